@@ -6,7 +6,7 @@ use anyhow::Context;
 use piecework_client::clock::{Clock, SystemClock};
 
 /// Returns the hostname, sanitized to be a valid Node name and label value.
-pub fn node_name() -> String {
+pub fn default_node_name() -> String {
     let host = nix::unistd::gethostname()
         .ok()
         .and_then(|name| name.into_string().ok())
@@ -22,18 +22,18 @@ pub fn node_name() -> String {
 }
 
 /// Returns an ID that is unique across hosts, processes and reboots.
-pub fn process_identity() -> String {
+pub fn generate_process_identity() -> String {
     let time = SystemClock.now().as_nanosecond();
-    format!("{}_{}-{time:x}", node_name(), std::process::id())
+    format!("{}_{}-{time:x}", default_node_name(), std::process::id())
 }
 
 /// Returns the node address to advertise for a server that listens on `listen_ip`.
-pub fn node_address(listen_ip: IpAddr) -> IpAddr {
+pub fn detect_node_address(listen_ip: IpAddr) -> IpAddr {
     // A documentation address, which selects the default route. No packet is sent.
     const EXTERNAL: IpAddr = IpAddr::V4(Ipv4Addr::new(192, 0, 2, 1));
     match listen_ip.is_unspecified() {
         false => listen_ip,
-        true => source_address_for(EXTERNAL).unwrap_or(Ipv4Addr::LOCALHOST.into()),
+        true => find_source_address(EXTERNAL).unwrap_or(Ipv4Addr::LOCALHOST.into()),
     }
 }
 
@@ -43,7 +43,7 @@ pub fn node_address(listen_ip: IpAddr) -> IpAddr {
 /// # Errors
 ///
 /// Fails if there is no route.
-pub fn source_address_for(destination: IpAddr) -> anyhow::Result<IpAddr> {
+pub fn find_source_address(destination: IpAddr) -> anyhow::Result<IpAddr> {
     const ANY_PORT: u16 = 9;
     let local = if destination.is_ipv4() { "0.0.0.0:0" } else { "[::]:0" };
     let find = || {
@@ -65,6 +65,6 @@ mod tests {
 
     #[test]
     fn source_address_for_loopback_is_loopback() {
-        assert!(source_address_for("127.0.0.1".parse().unwrap()).unwrap().is_loopback());
+        assert!(find_source_address("127.0.0.1".parse().unwrap()).unwrap().is_loopback());
     }
 }

@@ -22,8 +22,8 @@ fn main() {
     let arguments = Arguments::from_args();
     let server = Arc::new(OnceLock::<SharedServer>::new());
     let mut trials = Vec::new();
-    for (version, program) in fixture::kubectls() {
-        let golden = directory().join(format!("kubectl-{version}.golden"));
+    for (version, program) in fixture::find_kubectls() {
+        let golden = acceptance_directory().join(format!("kubectl-{version}.golden"));
         let has_golden = golden.exists() || should_update();
         let name = format!("kubectl {version} acceptance");
         let server = server.clone();
@@ -56,7 +56,7 @@ impl SharedServer {
     }
 }
 
-fn directory() -> PathBuf {
+fn acceptance_directory() -> PathBuf {
     repository().join("tests/acceptance")
 }
 
@@ -68,24 +68,24 @@ fn run(shared: &SharedServer, version: &str, program: &Path, golden: &Path) -> R
     let namespace = format!("acceptance-{}", version.replace('.', "-"));
     let kubectl = Kubectl::new(program, &shared.server, &namespace);
     let mut actual = String::new();
-    let file = |name: &str| {
-        fs::read_to_string(directory().join(name)).map(|text| text.replace("NAMESPACE", &namespace))
+    let read_input = |name: &str| {
+        fs::read_to_string(acceptance_directory().join(name)).map(|text| text.replace("NAMESPACE", &namespace))
     };
-    for line in file("kubectl.commands")?.lines().filter(|line| !line.starts_with('#')) {
-        let (only_code, line) = line.strip_prefix("? ").map_or((false, line), |rest| (true, rest));
-        let (environment, line) = line
+    for line in read_input("kubectl.commands")?.lines().filter(|line| !line.starts_with('#')) {
+        let (exit_code_only, line) = line.strip_prefix("? ").map_or((false, line), |rest| (true, rest));
+        let (editor, line) = line
             .strip_prefix('%')
             .and_then(|line| line.split_once("% "))
-            .map_or((None, line), |(e, l)| (Some(e), l));
+            .map_or((None, line), |(editor_command, rest)| (Some(editor_command), rest));
         let (command, input) =
-            line.split_once(" <").map_or((line, None), |(command, file)| (command, Some(file)));
+            line.split_once(" <").map_or((line, None), |(command, read_input)| (command, Some(read_input)));
         let words = split_arguments(command);
         let arguments: Vec<&str> = words.iter().map(String::as_str).collect();
-        let manifest = input.map(file).transpose()?.unwrap_or_default();
-        let output = match environment {
+        let manifest = input.map(read_input).transpose()?.unwrap_or_default();
+        let output = match editor {
             // Commands that use an editor get no manifest on stdin.
             Some(editor) => kubectl.command(&arguments).env("KUBE_EDITOR", editor).output()?,
-            None => kubectl.with_manifest(&arguments, &manifest),
+            None => kubectl.run_with_stdin(&arguments, &manifest),
         };
         writeln!(
             actual,
@@ -95,7 +95,7 @@ fn run(shared: &SharedServer, version: &str, program: &Path, golden: &Path) -> R
         )?;
         for (mark, text) in [("", &output.stdout), ("! ", &output.stderr)] {
             let text = String::from_utf8_lossy(text);
-            for line in text.lines().filter(|_| !only_code) {
+            for line in text.lines().filter(|_| !exit_code_only) {
                 writeln!(actual, "{mark}{}", normalise(line, &shared.server.url, &namespace))?;
             }
         }
@@ -115,7 +115,7 @@ fn run(shared: &SharedServer, version: &str, program: &Path, golden: &Path) -> R
 
 /// Checks in kubectl's verbose log that no response caused a retry or a fallback.
 fn check_no_retries(kubectl: &Kubectl) -> Result<(), Failed> {
-    let manifest = fs::read_to_string(directory().join("dry.yaml"))?;
+    let manifest = fs::read_to_string(acceptance_directory().join("dry.yaml"))?;
     for line in [
         "apply -f -",
         "get jobs",
@@ -125,7 +125,7 @@ fn check_no_retries(kubectl: &Kubectl) -> Result<(), Failed> {
         "delete job dry loud",
     ] {
         let words: Vec<&str> = line.split(' ').chain(["-v=8"]).collect();
-        let output = kubectl.with_manifest(&words, &manifest);
+        let output = kubectl.run_with_stdin(&words, &manifest);
         let stderr = String::from_utf8_lossy(&output.stderr);
         let responses = stderr
             .lines()
@@ -182,17 +182,17 @@ fn normalise(line: &str, url: &str, namespace: &str) -> String {
         .map_or(line, |(_, text)| text);
     let line = line.replace(url, "URL").replace(namespace, "NAMESPACE");
     let words = line.split_whitespace().map(|word| {
-        let digit = |index: usize| word.as_bytes().get(index).is_some_and(u8::is_ascii_digit);
-        let age = digit(0)
+        let is_digit_at = |index: usize| word.as_bytes().get(index).is_some_and(u8::is_ascii_digit);
+        let is_age = is_digit_at(0)
             && word.ends_with(['s', 'm', 'h'])
             && word.chars().all(|c| c.is_ascii_digit() || "smh".contains(c));
-        let time = word.len() >= 20
+        let is_timestamp = word.len() >= 20
             && word.as_bytes()[4] == b'-'
             && word.contains('T')
             && word.contains(':');
         match word {
-            _ if age => "AGE".to_owned(),
-            _ if time => "TIME".to_owned(),
+            _ if is_age => "AGE".to_owned(),
+            _ if is_timestamp => "TIME".to_owned(),
             _ if word.contains("/tmp/") => "FILE".to_owned(),
             _ => mask_uids(word),
         }

@@ -34,9 +34,9 @@ fn main() {
         install_dir().join("installed").exists()
     });
     let trials = vec![
-        guard(Trial::test("python kubernetes", python), &[Requirement::Root, libraries]),
-        guard(Trial::test("node client-node", node), &[Requirement::Root, libraries]),
-        guard(Trial::test("rust kube", rust), &[Requirement::Root]),
+        guard(Trial::test("python kubernetes", check_python_client), &[Requirement::Root, libraries]),
+        guard(Trial::test("node client-node", check_node_client), &[Requirement::Root, libraries]),
+        guard(Trial::test("rust kube", check_rust_client), &[Requirement::Root]),
     ];
     libtest_mimic::run(&arguments, trials).exit();
 }
@@ -89,7 +89,7 @@ impl Drop for ClientProcess {
     }
 }
 
-fn python() -> Result<(), Failed> {
+fn check_python_client() -> Result<(), Failed> {
     let mut server = Server::start();
     Kubectl::new(&newest_kubectl(), &server, "python");
     let mut command = Command::new(install_dir().join("venv/bin/python"));
@@ -105,8 +105,8 @@ fn python() -> Result<(), Failed> {
     Ok(())
 }
 
-/// Also kills the server and restarts it on the same port while the client's informer is running.
-fn node() -> Result<(), Failed> {
+/// Runs the Node client, and restarts the server on the same port while its informer is running.
+fn check_node_client() -> Result<(), Failed> {
     let directory = tempfile::Builder::new().prefix("piecework-test-").tempdir()?;
     let data = directory.path().join("data");
     import_busybox(&data);
@@ -133,7 +133,7 @@ fn node() -> Result<(), Failed> {
     Ok(())
 }
 
-fn rust() -> Result<(), Failed> {
+fn check_rust_client() -> Result<(), Failed> {
     let mut server = Server::start();
     Kubectl::new(&newest_kubectl(), &server, "rust");
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
@@ -180,7 +180,7 @@ async fn check_typed_api(kubeconfig: &Path) -> Result<(), Box<dyn std::error::Er
         }
     };
     assert_eq!(pods.logs(&name, &LogParams::default()).await?, "from the pod\n");
-    let apply = |parallelism: i32| {
+    let apply_configuration = |parallelism: i32| {
         json!({
             "apiVersion": "batch/v1",
             "kind": "Job",
@@ -189,10 +189,10 @@ async fn check_typed_api(kubeconfig: &Path) -> Result<(), Box<dyn std::error::Er
         })
     };
     let applied =
-        jobs.patch("typed", &PatchParams::apply("first").force(), &Patch::Apply(apply(2))).await?;
+        jobs.patch("typed", &PatchParams::apply("first").force(), &Patch::Apply(apply_configuration(2))).await?;
     assert_eq!(applied.spec.and_then(|spec| spec.parallelism), Some(2));
     let conflict = jobs
-        .patch("typed", &PatchParams::apply("second"), &Patch::Apply(apply(3)))
+        .patch("typed", &PatchParams::apply("second"), &Patch::Apply(apply_configuration(3)))
         .await
         .err()
         .map(|error| error.to_string());

@@ -45,7 +45,7 @@ fn run_crash_rounds(agent: AgentMode, rounds: u32) -> piecework_crash::Summary {
 
 /// Starts a server on `DIRECTORY/data` with the fault that `variable` enables. The symlink
 /// `DIRECTORY/fault` controls it (testing/crash/src/faults.c).
-fn server_with_fault(directory: &Path, variable: &str) -> (Server, Kubectl) {
+fn start_server_with_fault(directory: &Path, variable: &str) -> (Server, Kubectl) {
     let mut command = Command::new(fixture::PIECEWORK);
     command
         .arg("server")
@@ -84,7 +84,7 @@ fn start_blocked_job(k: &Kubectl, directory: &Path, name: &str) -> String {
 fn recovers_from_disk_failures() {
     let directory = prepare_directory();
     let [data, fault, go] = ["data", "fault", "go"].map(|name| directory.path().join(name));
-    let (mut server, k) = server_with_fault(directory.path(), "PIECEWORK_DISK");
+    let (mut server, k) = start_server_with_fault(directory.path(), "PIECEWORK_DISK");
     let is_failing =
         || k.ok(&["get", "--raw", "/metrics"]).contains("\npiecework_store_writes_failing 1\n");
     let rows = [
@@ -126,7 +126,7 @@ fn recovers_from_disk_failures() {
 fn tolerates_clock_jumps() {
     let directory = prepare_directory();
     let [clock, next, go] = ["fault", "next", "go"].map(|name| directory.path().join(name));
-    let (mut server, k) = server_with_fault(directory.path(), "PIECEWORK_CLOCK");
+    let (mut server, k) = start_server_with_fault(directory.path(), "PIECEWORK_CLOCK");
     let run_job = |k: &Kubectl, name: &str, spec: &str| {
         k.apply(&fixture::job(name, spec, "Never", "true"));
         k.wait("condition=complete", &format!("job/{name}"));
@@ -151,12 +151,12 @@ fn tolerates_clock_jumps() {
         k.wait("condition=complete", &job);
     }
     server.kill();
-    let (mut server, k) = server_with_fault(directory.path(), "PIECEWORK_CLOCK");
+    let (mut server, k) = start_server_with_fault(directory.path(), "PIECEWORK_CLOCK");
     run_job(&k, "restarted", "");
-    let all = k.jsonpath(
+    let job_counts = k.jsonpath(
         &["jobs"],
         "{.items[*].metadata.name}: {.items[*].status.succeeded}{.items[*].status.failed}",
     );
-    assert_eq!(all, "ahead behind new-ahead new-behind restarted: 1 1 1 1 1");
+    assert_eq!(job_counts, "ahead behind new-ahead new-behind restarted: 1 1 1 1 1");
     server.stop();
 }

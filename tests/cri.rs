@@ -10,7 +10,7 @@ use std::fs;
 
 use containerd::{Containerd, boot};
 use fixture::{
-    Kubectl, PRINT_TERMINAL_SIZE, Server, in_terminal, job, newest_kubectl, objects::object, text,
+    Kubectl, PRINT_TERMINAL_SIZE, Server, wrap_in_terminal, job, newest_kubectl, objects::get_object, text,
 };
 use piecework_harness::{host_test, main};
 use piecework_runtime::linux::state::{directories::Directories, leftovers};
@@ -24,7 +24,7 @@ fn jobs_through_containerd() {
     let runtime = format!("--runtime=cri=unix://{}", directory.path().join("socket").display());
     let mut server = Server::start_in(&data, &[&runtime]);
     let k = Kubectl::new(&newest_kubectl(), &server, "cri");
-    let node = object(&k, &["nodes"]);
+    let node = get_object(&k, &["nodes"]);
     assert!(
         node["items"][0]["status"]["nodeInfo"]["containerRuntimeVersion"]
             .as_str()
@@ -90,7 +90,7 @@ spec:
             .replace("busybox", "busybox:test"),
     );
     k.wait("condition=failed", "job/fails");
-    let pods = object(&k, &["pods", "-l", "job-name=fails"]);
+    let pods = get_object(&k, &["pods", "-l", "job-name=fails"]);
     assert_eq!(pods["items"].as_array().unwrap().len(), 2);
     let termination = &pods["items"][0]["status"]["containerStatuses"][0]["state"]["terminated"];
     assert_eq!(
@@ -110,7 +110,7 @@ spec:
     ]);
     k.wait("jsonpath={.status.phase}=Failed", "pod/nothing");
     let state =
-        object(&k, &["pod", "nothing"])["status"]["containerStatuses"][0]["state"]["terminated"]
+        get_object(&k, &["pod", "nothing"])["status"]["containerStatuses"][0]["state"]["terminated"]
             .clone();
     assert_eq!(
         (&state["reason"], &state["exitCode"]),
@@ -139,7 +139,7 @@ spec:
     );
     // Exec with stdin EOF and an exit code, then a TTY, then attach.
     let piped =
-        k.with_manifest(&["exec", "-i", "stays", "--", "sh", "-c", "wc -c; exit 5"], "1234567");
+        k.run_with_stdin(&["exec", "-i", "stays", "--", "sh", "-c", "wc -c; exit 5"], "1234567");
     assert_eq!(
         (piped.status.code(), String::from_utf8_lossy(&piped.stdout).trim()),
         (Some(5), "7"),
@@ -176,7 +176,7 @@ spec:
         assert!(output.contains("sh -c"), "{output}");
     }
     let output = text(
-        &in_terminal(&k.command(&["exec", "-it", "stays", "--", "sh", "-c", PRINT_TERMINAL_SIZE]))
+        &wrap_in_terminal(&k.command(&["exec", "-it", "stays", "--", "sh", "-c", PRINT_TERMINAL_SIZE]))
             .output()
             .unwrap(),
     );
@@ -191,7 +191,7 @@ spec:
 "#;
     k.apply(stdin_pod);
     k.wait("condition=ready", "pod/listens");
-    let attached = text(&k.with_manifest(&["attach", "-i", "listens"], "one\ntwo\n"));
+    let attached = text(&k.run_with_stdin(&["attach", "-i", "listens"], "one\ntwo\n"));
     assert!(attached.contains("<one>\n<two>\n"), "{attached}");
     k.wait("jsonpath={.status.phase}=Succeeded", "pod/listens");
     assert_eq!(k.ok(&["logs", "listens"]), "<one>\n<two>\nover\n");
@@ -241,7 +241,7 @@ spec:
         ]),
         "itself\n"
     );
-    let before = object(&k, &["pod", "stays"]);
+    let before = get_object(&k, &["pod", "stays"]);
     let address = before["status"]["podIP"].as_str().unwrap();
     assert!(address.starts_with("10.254.93."), "{address}");
     let mut stream = std::net::TcpStream::connect((address, 7000)).unwrap();
@@ -269,7 +269,7 @@ spec:
     k.ok(&["-n", "cri", "wait", "--for=condition=ready", "pod/stays", "--timeout=60s"]);
     assert_eq!(k.ok(&["-n", "cri", "exec", "stays", "--", "ls", "/up"]), "/up\n");
     assert!(!leftover.exists());
-    let after = object(&k, &server_pod);
+    let after = get_object(&k, &server_pod);
     assert_eq!(
         before["status"]["containerStatuses"][0]["containerID"],
         after["status"]["containerStatuses"][0]["containerID"]

@@ -11,15 +11,15 @@ use jiff::Timestamp;
 use piecework_harness::{host_test, main};
 
 /// A data directory and the wall clock of the servers that run on it.
-struct Host {
+struct FakeClockHost {
     directory: tempfile::TempDir,
     clock_library: PathBuf,
 }
 
-impl Host {
+impl FakeClockHost {
     fn new(time: &str) -> Self {
         let directory = tempfile::tempdir().unwrap();
-        let host = Host {
+        let host = FakeClockHost {
             clock_library: piecework_crash::faults::build_library(directory.path()).unwrap(),
             directory,
         };
@@ -60,7 +60,7 @@ impl Host {
         k.ok(&[
             "config",
             "set-cluster",
-            &k.jsonpath_of_config("{.clusters[0].name}"),
+            &k.config_jsonpath("{.clusters[0].name}"),
             "--insecure-skip-tls-verify",
         ]);
         (server, k)
@@ -100,7 +100,7 @@ fn an_edited_schedule_never_fires_for_a_time_before_the_edit() {
         ("zone", r#"{"spec":{"timeZone":"Asia/Tokyo"}}"#, "2026-01-11T22:00:00+09:00"),
     ];
     for controller_is_down in [false, true] {
-        let host = Host::new("2026-01-10T12:00:00Z");
+        let host = FakeClockHost::new("2026-01-10T12:00:00Z");
         let (mut server, mut k) =
             host.start_server(if controller_is_down { &["--no-controllers"] } else { &[] });
         for (name, schedule) in
@@ -144,7 +144,7 @@ fn create_nightly_cron_jobs(k: &Kubectl) {
 
 #[host_test(Program("cc"))]
 fn a_repeated_time_runs_twice_with_an_event_or_once_by_annotation() {
-    let host = Host::new("2026-10-25T00:00:00Z");
+    let host = FakeClockHost::new("2026-10-25T00:00:00Z");
     let (mut server, k) = host.start_server(&[]);
     create_nightly_cron_jobs(&k);
     host.advance_clock(&k, "2026-10-25T00:30:00Z");
@@ -167,7 +167,7 @@ fn a_repeated_time_runs_twice_with_an_event_or_once_by_annotation() {
 
 #[host_test(Program("cc"))]
 fn a_skipped_time_gets_an_event_or_runs_by_annotation() {
-    let host = Host::new("2026-03-28T12:00:00Z");
+    let host = FakeClockHost::new("2026-03-28T12:00:00Z");
     let (mut server, k) = host.start_server(&[]);
     create_nightly_cron_jobs(&k);
     server.kill();
@@ -187,7 +187,7 @@ fn a_skipped_time_gets_an_event_or_runs_by_annotation() {
 
 #[host_test(Program("cc"))]
 fn a_frequent_indexed_cron_job_with_the_longest_name_gets_pods() {
-    let host = Host::new("2026-01-10T12:00:00Z");
+    let host = FakeClockHost::new("2026-01-10T12:00:00Z");
     let (mut server, k) = host.start_server(&[]);
     k.apply(include_str!("cases/cron-long-name.yaml"));
     host.advance_clock(&k, "2026-01-10T12:10:00Z");

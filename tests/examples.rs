@@ -38,16 +38,16 @@ fn main() {
     );
 }
 
-fn file(example: &str, name: &str) -> PathBuf {
+fn example_path(example: &str, name: &str) -> PathBuf {
     repository().join("examples").join(example).join(name)
 }
 
-fn read(example: &str, name: &str) -> String {
-    fs::read_to_string(file(example, name)).unwrap()
+fn read_example(example: &str, name: &str) -> String {
+    fs::read_to_string(example_path(example, name)).unwrap()
 }
 
 fn apply_file(k: &Kubectl, example: &str, name: &str) {
-    k.ok(&["apply", "-f", file(example, name).to_str().unwrap()]);
+    k.ok(&["apply", "-f", example_path(example, name).to_str().unwrap()]);
 }
 
 fn sorted_lines(text: &str) -> Vec<String> {
@@ -57,7 +57,7 @@ fn sorted_lines(text: &str) -> Vec<String> {
 }
 
 /// Runs redis-cli against the Service in a new Pod and returns its output.
-fn redis(k: &Kubectl, pod: &str, command: &[&str]) -> String {
+fn run_redis_cli(k: &Kubectl, pod: &str, command: &[&str]) -> String {
     let mut arguments =
         vec!["run", pod, "--image=redis", "--restart=Never", "--", "redis-cli", "-h", "redis"];
     arguments.extend_from_slice(command);
@@ -71,16 +71,16 @@ fn start_queue(k: &Kubectl, example: &str, list: &str) {
     k.wait("condition=Ready", "pod/redis-master");
     let mut command = vec!["RPUSH", list];
     command.extend(ITEMS);
-    assert_eq!(redis(k, "fill", &command).trim(), "8");
+    assert_eq!(run_redis_cli(k, "fill", &command).trim(), "8");
 }
 
 fn assert_items_processed_once(k: &Kubectl, list: &str) {
-    let done = redis(k, "ask", &["LRANGE", &format!("{list}:done"), "0", "-1"]);
+    let done = run_redis_cli(k, "ask", &["LRANGE", &format!("{list}:done"), "0", "-1"]);
     assert_eq!(sorted_lines(&done), ITEMS, "every item exactly once");
 }
 
 fn template_expansion(k: &Kubectl) {
-    let template = read("template-expansion", "job-template.yaml");
+    let template = read_example("template-expansion", "job-template.yaml");
     for item in ["apple", "banana", "cherry"] {
         k.apply(&template.replace("$ITEM", item));
     }
@@ -108,7 +108,7 @@ fn queue_variable_pods(k: &Kubectl) {
         "create",
         "configmap",
         "worker",
-        &format!("--from-file={}", file("queue-variable-pods", "worker.sh").display()),
+        &format!("--from-file={}", example_path("queue-variable-pods", "worker.sh").display()),
     ]);
     apply_file(k, "queue-variable-pods", "job.yaml");
     k.wait("condition=complete", "job/job-wq-2");
@@ -155,7 +155,7 @@ fn controller_pod(k: &Kubectl) {
 fn adoption(k: &Kubectl) {
     apply_file(k, "adoption", "old.yaml");
     k.wait("jsonpath={.status.ready}=2", "job/old");
-    let names = |owner: bool| {
+    let list_owners_or_uids = |owner: bool| {
         let path = if owner {
             "{.items[*].metadata.ownerReferences[0].name}"
         } else {
@@ -163,13 +163,13 @@ fn adoption(k: &Kubectl) {
         };
         k.jsonpath(&["pods"], path)
     };
-    let before = names(false);
+    let before = list_owners_or_uids(false);
     let uid = k.jsonpath(&["job", "old"], "{.metadata.uid}");
     k.ok(&["delete", "jobs/old", "--cascade=orphan"]);
-    k.apply(&read("adoption", "new.yaml").replace("$UID", &uid));
+    k.apply(&read_example("adoption", "new.yaml").replace("$UID", &uid));
     k.wait("jsonpath={.status.ready}=2", "job/new");
     assert_eq!(
-        (names(false), names(true)),
+        (list_owners_or_uids(false), list_owners_or_uids(true)),
         (before, "new new".to_owned()),
         "the same Pods, with another owner"
     );

@@ -14,7 +14,7 @@ use std::{
     process::{Command, Stdio},
 };
 
-use etcd_certificates::certificates;
+use etcd_certificates::write_certificates;
 use etcd_fixture::Etcd;
 use fixture::{Kubectl, PIECEWORK, Server, import_busybox, job, newest_kubectl, text};
 use piecework_harness::{host_test, main};
@@ -47,7 +47,7 @@ fn unreachable_etcd_gives_one_line_error() {
 #[host_test(Program("etcd"))]
 fn etcd_with_client_certificates() {
     let directory = tempfile::tempdir().unwrap();
-    let (tls, [ca, certificate, key]) = certificates(directory.path(), &["localhost", "127.0.0.1"]);
+    let (tls, [ca, certificate, key]) = write_certificates(directory.path(), &["localhost", "127.0.0.1"]);
     let etcd = Etcd::start(1, Some(&tls));
     let server = Server::start_in(
         &directory.path().join("data"),
@@ -97,8 +97,8 @@ fn completions_count_once_across_leader_failover() {
 
     import_busybox(&path("second"));
     let second = Server::start_in(&path("second"), &["--node-name=second", &store_flag(&etcd)]);
-    let other = Kubectl::new(&newest_kubectl(), &second, "default");
-    let seen = other.watch_until(
+    let second_kubectl = Kubectl::new(&newest_kubectl(), &second, "default");
+    let seen = second_kubectl.watch_until(
         &["job", "--field-selector=metadata.name=many"],
         "{.status.succeeded}",
         |line| line.parse::<u32>().is_ok_and(|count| count >= 5),
@@ -108,20 +108,20 @@ fn completions_count_once_across_leader_failover() {
     let killed_at = tokio::time::Instant::now();
     let lease =
         ["lease", "-n", "kube-system", "--field-selector=metadata.name=piecework-controllers"];
-    let transition = other.watch_until(&lease, "{.spec.leaseTransitions}", |line| line == "1");
+    let transition = second_kubectl.watch_until(&lease, "{.spec.leaseTransitions}", |line| line == "1");
     println!("fail-over after {:.1} s", killed_at.elapsed().as_secs_f64());
     assert!(transition.is_some());
-    other.wait("condition=complete", "job/many");
+    second_kubectl.wait("condition=complete", "job/many");
 
     assert_eq!(
-        other.jsonpath(
+        second_kubectl.jsonpath(
             &["job", "many"],
             "{.status.succeeded} {.status.failed} {.status.completedIndexes}"
         ),
         "30  0-29"
     );
-    assert_eq!(other.jsonpath(&["job", "many"], "{.status.uncountedTerminatedPods}"), "{}");
-    let pods = other.jsonpath(
+    assert_eq!(second_kubectl.jsonpath(&["job", "many"], "{.status.uncountedTerminatedPods}"), "{}");
+    let pods = second_kubectl.jsonpath(
         &["pods", "-l", "job-name=many"],
         "{range .items[*]}{.status.phase}{.metadata.finalizers}{\"\\n\"}{end}",
     );
@@ -146,13 +146,13 @@ fn completions_count_once_across_leader_failover() {
     let third = Server::start_in(&path("third"), &["--no-agent", &store_flag(&etcd)]);
     let ca = |server: &Server| fs::read_to_string(server.data.join("pki/pki/ca.crt")).unwrap();
     assert_eq!(ca(&third), ca(&second));
-    let late = Kubectl::new(&newest_kubectl(), &third, "default");
-    assert_eq!(late.jsonpath(&["job", "many"], "{.status.succeeded}"), "30");
-    late.ok(&["delete", "job", "many"]);
-    assert!(other.fails(&["get", "job", "many"]).contains("NotFound"));
+    let third_kubectl = Kubectl::new(&newest_kubectl(), &third, "default");
+    assert_eq!(third_kubectl.jsonpath(&["job", "many"], "{.status.succeeded}"), "30");
+    third_kubectl.ok(&["delete", "job", "many"]);
+    assert!(second_kubectl.fails(&["get", "job", "many"]).contains("NotFound"));
 }
 
-fn run(arguments: &[&str]) -> String {
+fn run_piecework(arguments: &[&str]) -> String {
     let output = Command::new(PIECEWORK).args(arguments).stdin(Stdio::null()).output().unwrap();
     assert!(output.status.success(), "piecework {arguments:?}: {}", text(&output));
     String::from_utf8(output.stdout).unwrap()
@@ -166,29 +166,29 @@ fn backup_restore_and_copy_preserve_state() {
     let path = |name: &str| directory.path().join(name).display().to_string();
     let mut server = Server::start_in(&directory.path().join("data"), &["--no-agent"]);
     let kubectl = Kubectl::new(&newest_kubectl(), &server, "default");
-    let version = |kubectl: &Kubectl, name: &str| {
+    let get_resource_version = |kubectl: &Kubectl, name: &str| {
         kubectl
             .jsonpath(&["configmap", name], "{.metadata.resourceVersion}")
             .parse::<u64>()
             .unwrap()
     };
     kubectl.ok(&["create", "configmap", "kept", "--from-literal=a=b"]);
-    run(&["store", "backup", &path("backup"), "--data-dir", &path("data")]);
+    run_piecework(&["store", "backup", &path("backup"), "--data-dir", &path("data")]);
     kubectl.ok(&["create", "configmap", "later"]);
-    let newest = version(&kubectl, "later");
+    let newest = get_resource_version(&kubectl, "later");
     let token = kubectl.ok(&["create", "token", "default"]);
     server.stop();
 
-    run(&["store", "restore", &path("backup"), "--data-dir", &path("restored")]);
+    run_piecework(&["store", "restore", &path("backup"), "--data-dir", &path("restored")]);
     let mut server = Server::start_in(&directory.path().join("restored"), &["--no-agent"]);
     let restored = Kubectl::new(&newest_kubectl(), &server, "default");
     assert!(restored.fails(&["get", "configmap", "later"]).contains("NotFound"));
     restored.ok(&["create", "configmap", "after"]);
-    assert!(version(&restored, "after") > newest);
-    let newest = version(&restored, "after");
+    assert!(get_resource_version(&restored, "after") > newest);
+    let newest = get_resource_version(&restored, "after");
     server.stop();
     // A second restore must not reuse revisions that agents saw after the first.
-    let message = run(&["store", "restore", &path("backup"), "--data-dir", &path("again")]);
+    let message = run_piecework(&["store", "restore", &path("backup"), "--data-dir", &path("again")]);
     assert!(
         message
             .split([' ', ';'])
@@ -199,7 +199,7 @@ fn backup_restore_and_copy_preserve_state() {
 
     let etcd = Etcd::start(1, None);
     let target = format!("etcd={}", etcd.urls()[0]);
-    let message = run(&[
+    let message = run_piecework(&[
         "store",
         "copy",
         "--from",
@@ -212,7 +212,7 @@ fn backup_restore_and_copy_preserve_state() {
         Server::start_in(&directory.path().join("fresh"), &["--no-agent", &store_flag(&etcd)]);
     let moved = Kubectl::new(&newest_kubectl(), &server, "default");
     assert_eq!(moved.jsonpath(&["configmap", "kept"], "{.data.a}"), "b");
-    assert!(version(&moved, "kept") > newest);
+    assert!(get_resource_version(&moved, "kept") > newest);
     // The token's signing key was carried through the backup and the copy.
     let status = Command::new("curl")
         .args([
@@ -229,7 +229,7 @@ fn backup_restore_and_copy_preserve_state() {
         .unwrap();
     assert_eq!(String::from_utf8(status.stdout).unwrap(), "200");
     moved.ok(&["create", "configmap", "last"]);
-    let newest = version(&moved, "last");
+    let newest = get_resource_version(&moved, "last");
     server.stop();
     // After a move to etcd, the stale embedded store is rejected.
     Server::start_in(&directory.path().join("restored"), &["--no-agent", &store_flag(&etcd)])
@@ -246,10 +246,10 @@ fn backup_restore_and_copy_preserve_state() {
             text(&rejection)
         );
     }
-    run(&["store", "copy", "--from", &target, "--to", &format!("embedded:{}", path("back"))]);
+    run_piecework(&["store", "copy", "--from", &target, "--to", &format!("embedded:{}", path("back"))]);
     let server = Server::start_in(&directory.path().join("back"), &["--no-agent"]);
     let back = Kubectl::new(&newest_kubectl(), &server, "default");
-    assert!(version(&back, "last") > newest);
+    assert!(get_resource_version(&back, "last") > newest);
     let rejection = Command::new(PIECEWORK)
         .args(["store", "copy", "--from", &format!("embedded:{}", path("data")), "--to", &target])
         .output()

@@ -9,7 +9,7 @@ use std::{fs, path::Path};
 
 use fixture::{
     Kubectl, Server, import_busybox, job, newest_kubectl,
-    objects::{conditions, object, pods, terminated, time},
+    objects::{get_job_conditions, get_object, list_job_pods, terminated_state, parse_time},
     suite, text, with_host_path,
 };
 use jiff::SignedDuration;
@@ -55,22 +55,22 @@ fn with_short_backoff(manifest: &str) -> String {
     manifest.replacen("spec:\n", annotations, 1)
 }
 
-fn name(pod: &Value) -> String {
+fn pod_name(pod: &Value) -> String {
     pod["metadata"]["name"].as_str().unwrap().to_owned()
 }
 
-fn number(value: &Value) -> i64 {
+fn count_or_zero(value: &Value) -> i64 {
     value.as_i64().unwrap_or(0)
 }
 
 /// Returns a Job's (active, succeeded, failed, terminating) counts.
-fn pod_counts(k: &Kubectl, job: &str) -> (i64, i64, i64, i64) {
-    let status = &object(k, &["job", job])["status"];
+fn get_pod_counts(k: &Kubectl, job: &str) -> (i64, i64, i64, i64) {
+    let status = &get_object(k, &["job", job])["status"];
     (
-        number(&status["active"]),
-        number(&status["succeeded"]),
-        number(&status["failed"]),
-        number(&status["terminating"]),
+        count_or_zero(&status["active"]),
+        count_or_zero(&status["succeeded"]),
+        count_or_zero(&status["failed"]),
+        count_or_zero(&status["terminating"]),
     )
 }
 
@@ -78,32 +78,32 @@ fn pod_counts(k: &Kubectl, job: &str) -> (i64, i64, i64, i64) {
 fn retries_wait_10_then_20_seconds(k: &Kubectl, _: &Path) {
     k.apply(&job("bad", "  backoffLimit: 2\n", "Never", "exit 3"));
     k.wait("condition=failed", "job/bad");
-    let pods = pods(k, "bad");
-    let gap = |earlier: usize| {
+    let pods = list_job_pods(k, "bad");
+    let retry_delay = |earlier: usize| {
         let (end, next) = (
-            time(&terminated(&pods[earlier])["finishedAt"]),
-            time(&pods[earlier + 1]["metadata"]["creationTimestamp"]),
+            parse_time(&terminated_state(&pods[earlier])["finishedAt"]),
+            parse_time(&pods[earlier + 1]["metadata"]["creationTimestamp"]),
         );
         next.duration_since(end).as_secs()
     };
     assert_eq!(pods.len(), 3);
     // Timestamps have one-second resolution. The next delays would be 40 s and 80 s.
-    assert!((9..20).contains(&gap(0)) && (19..40).contains(&gap(1)), "{} {}", gap(0), gap(1));
+    assert!((9..20).contains(&retry_delay(0)) && (19..40).contains(&retry_delay(1)), "{} {}", retry_delay(0), retry_delay(1));
     assert_eq!(
-        conditions(k, "bad"),
+        get_job_conditions(k, "bad"),
         [
             ("FailureTarget".into(), "BackoffLimitExceeded".into()),
             ("Failed".into(), "BackoffLimitExceeded".into())
         ]
     );
-    assert_eq!(pod_counts(k, "bad"), (0, 0, 3, 0));
-    assert!(object(k, &["job", "bad"])["status"]["completionTime"].is_null());
+    assert_eq!(get_pod_counts(k, "bad"), (0, 0, 3, 0));
+    assert!(get_object(k, &["job", "bad"])["status"]["completionTime"].is_null());
     assert!(
         pods.iter().all(
             |pod| pod["status"]["phase"] == "Failed" && pod["metadata"]["finalizers"].is_null()
         )
     );
-    assert!(pods.iter().all(|pod| terminated(pod)["exitCode"] == 3));
+    assert!(pods.iter().all(|pod| terminated_state(pod)["exitCode"] == 3));
 }
 
 /// Worked case 3.
@@ -117,11 +117,11 @@ fn work_queue_starts_no_pods_after_a_success(k: &Kubectl, shared: &Path) {
     ));
     k.wait("jsonpath={.status.succeeded}=1", "job/queue");
     k.wait("jsonpath={.status.ready}=3", "job/queue");
-    assert_eq!(pod_counts(k, "queue"), (3, 1, 0, 0));
+    assert_eq!(get_pod_counts(k, "queue"), (3, 1, 0, 0));
     fs::write(shared.join("go"), "").unwrap();
     k.wait("condition=complete", "job/queue");
-    assert_eq!(pod_counts(k, "queue"), (0, 3, 1, 0));
-    assert_eq!(pods(k, "queue").len(), 4, "no Pod is created or deleted after the first success");
+    assert_eq!(get_pod_counts(k, "queue"), (0, 3, 1, 0));
+    assert_eq!(list_job_pods(k, "queue").len(), 4, "no Pod is created or deleted after the first success");
 }
 
 /// Worked case 5.
@@ -132,19 +132,19 @@ fn backoff_limit_applies_per_index(k: &Kubectl, _: &Path) {
         "echo $JOB_COMPLETION_INDEX $(hostname); case $JOB_COMPLETION_INDEX in 0|3) exit 1;; esac";
     k.apply(&with_short_backoff(&job("indexed", spec, "Never", script)));
     k.wait("condition=failed", "job/indexed");
-    let status = object(k, &["job", "indexed"])["status"].clone();
+    let status = get_object(k, &["job", "indexed"])["status"].clone();
     assert_eq!(
         (&status["completedIndexes"], &status["failedIndexes"]),
         (&Value::from("1,2,4,5"), &Value::from("0,3"))
     );
-    assert_eq!(pod_counts(k, "indexed"), (0, 4, 6, 0));
-    assert_eq!(conditions(k, "indexed")[1], ("Failed".into(), "FailedIndexes".into()));
+    assert_eq!(get_pod_counts(k, "indexed"), (0, 4, 6, 0));
+    assert_eq!(get_job_conditions(k, "indexed")[1], ("Failed".into(), "FailedIndexes".into()));
     let mut index_zero_pods =
-        object(k, &["pods", "-l", "batch.kubernetes.io/job-completion-index=0"])["items"]
+        get_object(k, &["pods", "-l", "batch.kubernetes.io/job-completion-index=0"])["items"]
             .as_array()
             .unwrap()
             .clone();
-    index_zero_pods.sort_by_key(|pod| terminated(pod)["startedAt"].as_str().unwrap().to_owned());
+    index_zero_pods.sort_by_key(|pod| terminated_state(pod)["startedAt"].as_str().unwrap().to_owned());
     let mut counts: Vec<&str> = index_zero_pods
         .iter()
         .map(|pod| {
@@ -168,10 +168,10 @@ fn max_failed_indexes_fails_the_job(k: &Kubectl, _: &Path) {
          backoffLimitPerIndex: 0\n  maxFailedIndexes: 1\n";
     k.apply(&job("strict", spec, "Never", "exit 1"));
     k.wait("condition=failed", "job/strict");
-    assert_eq!(pods(k, "strict").len(), 2);
-    assert_eq!(object(k, &["job", "strict"])["status"]["failedIndexes"], "0,1");
-    assert_eq!(pod_counts(k, "strict"), (0, 0, 2, 0));
-    assert_eq!(conditions(k, "strict")[1], ("Failed".into(), "MaxFailedIndexesExceeded".into()));
+    assert_eq!(list_job_pods(k, "strict").len(), 2);
+    assert_eq!(get_object(k, &["job", "strict"])["status"]["failedIndexes"], "0,1");
+    assert_eq!(get_pod_counts(k, "strict"), (0, 0, 2, 0));
+    assert_eq!(get_job_conditions(k, "strict")[1], ("Failed".into(), "MaxFailedIndexesExceeded".into()));
 }
 
 /// Creates a Job and deletes its Pod, which keeps terminating until `go` exists and then fails.
@@ -186,7 +186,7 @@ fn start_terminating_pod(k: &Kubectl, shared: &Path, policy: &str) -> String {
         &manifest.replace("terminationGracePeriodSeconds: 1", "terminationGracePeriodSeconds: 100"),
     ));
     k.wait("jsonpath={.status.ready}=1", "job/slow");
-    let pod = name(&pods(k, "slow")[0]);
+    let pod = pod_name(&list_job_pods(k, "slow")[0]);
     k.ok(&["delete", "pod", &pod, "--wait=false"]);
     k.wait("jsonpath={.status.terminating}=1", "job/slow");
     pod
@@ -195,14 +195,14 @@ fn start_terminating_pod(k: &Kubectl, shared: &Path, policy: &str) -> String {
 /// Worked case 9.
 fn policy_failed_replaces_after_termination(k: &Kubectl, shared: &Path) {
     let first = start_terminating_pod(k, shared, "Failed");
-    assert_eq!(pod_counts(k, "slow"), (0, 0, 0, 1));
-    assert_eq!(pods(k, "slow").len(), 1, "the Pod must not be replaced yet");
+    assert_eq!(get_pod_counts(k, "slow"), (0, 0, 0, 1));
+    assert_eq!(list_job_pods(k, "slow").len(), 1, "the Pod must not be replaced yet");
     fs::write(shared.join("go"), "").unwrap();
     k.wait("jsonpath={.status.failed}=1", "job/slow");
     k.wait("jsonpath={.status.ready}=1", "job/slow");
-    assert_eq!(pod_counts(k, "slow"), (1, 0, 1, 0));
+    assert_eq!(get_pod_counts(k, "slow"), (1, 0, 1, 0));
     let replacements: Vec<String> =
-        pods(k, "slow").iter().map(name).filter(|pod| *pod != first).collect();
+        list_job_pods(k, "slow").iter().map(pod_name).filter(|pod| *pod != first).collect();
     assert_eq!(replacements.len(), 1);
     // Wait for the Pods, which need the shared directory to exit.
     k.ok(&["delete", "job", "slow", "--cascade=foreground"]);
@@ -214,11 +214,11 @@ fn policy_terminating_or_failed_replaces_immediately(k: &Kubectl, shared: &Path)
     // The replacement starts while the first Pod is still terminating.
     k.wait("jsonpath={.status.failed}=1", "job/slow");
     k.wait("jsonpath={.status.ready}=1", "job/slow");
-    assert_eq!(pod_counts(k, "slow"), (1, 0, 1, 1));
-    assert!(pods(k, "slow").iter().map(name).any(|pod| pod == first));
+    assert_eq!(get_pod_counts(k, "slow"), (1, 0, 1, 1));
+    assert!(list_job_pods(k, "slow").iter().map(pod_name).any(|pod| pod == first));
     fs::write(shared.join("go"), "").unwrap();
     k.wait("jsonpath={.status.terminating}=0", "job/slow");
-    assert_eq!(pod_counts(k, "slow"), (1, 0, 1, 0), "the Pod must not be counted twice");
+    assert_eq!(get_pod_counts(k, "slow"), (1, 0, 1, 0), "the Pod must not be counted twice");
     // Wait for the Pods, which need the shared directory to exit.
     k.ok(&["delete", "job", "slow", "--cascade=foreground"]);
 }
@@ -234,24 +234,24 @@ fn a_resumed_job_keeps_its_failures(k: &Kubectl, shared: &Path) {
     ));
     k.wait("jsonpath={.status.failed}=1", "job/held");
     k.wait("jsonpath={.status.ready}=3", "job/held");
-    let start_time = object(k, &["job", "held"])["status"]["startTime"].clone();
+    let start_time = get_object(k, &["job", "held"])["status"]["startTime"].clone();
     k.ok(&["patch", "job", "held", "-p", r#"{"spec":{"suspend":true}}"#]);
     k.wait("jsonpath={.status.conditions[?(@.type==\"Suspended\")].status}=True", "job/held");
     k.wait("jsonpath={.status.terminating}=0", "job/held");
-    assert_eq!(pod_counts(k, "held"), (0, 0, 1, 0));
-    assert!(object(k, &["job", "held"])["status"]["startTime"].is_null());
+    assert_eq!(get_pod_counts(k, "held"), (0, 0, 1, 0));
+    assert!(get_object(k, &["job", "held"])["status"]["startTime"].is_null());
     k.ok(&["patch", "job", "held", "-p", r#"{"spec":{"suspend":false}}"#]);
     k.wait("jsonpath={.status.ready}=3", "job/held");
-    assert_eq!(pod_counts(k, "held"), (3, 0, 1, 0));
-    let status = object(k, &["job", "held"])["status"].clone();
-    assert!(time(&status["startTime"]) >= time(&start_time), "{status}");
+    assert_eq!(get_pod_counts(k, "held"), (3, 0, 1, 0));
+    let status = get_object(k, &["job", "held"])["status"].clone();
+    assert!(parse_time(&status["startTime"]) >= parse_time(&start_time), "{status}");
     let condition = &status["conditions"][0];
     assert_eq!(
         (&condition["status"], &condition["reason"]),
         (&Value::from("False"), &Value::from("JobResumed"))
     );
     for reason in ["Suspended", "Resumed"] {
-        let events = object(
+        let events = get_object(
             k,
             &["events", "--field-selector", &format!("reason={reason},involvedObject.name=held")],
         );
@@ -264,7 +264,7 @@ fn a_resumed_job_keeps_its_failures(k: &Kubectl, shared: &Path) {
 fn pods_are_adopted_and_released(k: &Kubectl, _: &Path) {
     k.apply(&job("keeper", "", "Never", "exec sleep 1000"));
     k.wait("jsonpath={.status.ready}=1", "job/keeper");
-    let first = name(&pods(k, "keeper")[0]);
+    let first = pod_name(&list_job_pods(k, "keeper")[0]);
     k.ok(&[
         "patch",
         "pod",
@@ -278,7 +278,7 @@ fn pods_are_adopted_and_released(k: &Kubectl, _: &Path) {
          batch.kubernetes.io/job-tracking",
         &format!("pod/{first}"),
     );
-    assert_eq!(pods(k, "keeper").len(), 1);
+    assert_eq!(list_job_pods(k, "keeper").len(), 1);
     let label_removals = [
         "controller-uid-",
         "batch.kubernetes.io/controller-uid-",
@@ -290,12 +290,12 @@ fn pods_are_adopted_and_released(k: &Kubectl, _: &Path) {
     let owners = "{range .metadata.ownerReferences[*]}{.kind}{end}|{.metadata.finalizers}";
     assert_eq!(k.watch_until(&selector, owners, |line| line == "|").as_deref(), Some("|"));
     k.wait("jsonpath={.status.ready}=1", "job/keeper");
-    let replacements = pods(k, "keeper");
+    let replacements = list_job_pods(k, "keeper");
     assert!(
-        replacements.len() == 1 && name(&replacements[0]) != first,
+        replacements.len() == 1 && pod_name(&replacements[0]) != first,
         "the released Pod is replaced"
     );
-    let released = object(k, &["pod", &first]);
+    let released = get_object(k, &["pod", &first]);
     assert!(
         released["status"]["phase"] == "Running"
             && released["metadata"]["deletionTimestamp"].is_null(),
@@ -308,7 +308,7 @@ fn pods_are_adopted_and_released(k: &Kubectl, _: &Path) {
 /// Marks the only Pod of the Job as disrupted and deletes it, as an eviction does.
 fn disrupt(k: &Kubectl, job: &str) {
     k.wait("jsonpath={.status.ready}=1", &format!("job/{job}"));
-    let pod = name(&pods(k, job)[0]);
+    let pod = pod_name(&list_job_pods(k, job)[0]);
     let condition = r#"{"status":{"conditions":[{"type":"DisruptionTarget","status":"True","reason":"EvictionByEvictionAPI","message":"test"}]}}"#;
     k.ok(&["patch", "pod", &pod, "--subresource=status", "-p", condition]);
     k.ok(&["delete", "pod", &pod]);
@@ -324,7 +324,7 @@ fn an_ignored_disruption_does_not_count(k: &Kubectl, shared: &Path) {
     k.apply(&with_host_path(shared, "/shared", &with_short_backoff(&manifest)));
     disrupt(k, "patient");
     k.wait("condition=complete", "job/patient");
-    assert_eq!(pod_counts(k, "patient"), (0, 1, 0, 0));
+    assert_eq!(get_pod_counts(k, "patient"), (0, 1, 0, 0));
 }
 
 /// Worked case 13.
@@ -336,8 +336,8 @@ fn a_disruption_counts_without_a_rule(k: &Kubectl, shared: &Path) {
     ));
     disrupt(k, "touchy");
     k.wait("condition=failed", "job/touchy");
-    assert_eq!(pod_counts(k, "touchy"), (0, 0, 1, 0));
-    assert_eq!(conditions(k, "touchy")[1], ("Failed".into(), "BackoffLimitExceeded".into()));
+    assert_eq!(get_pod_counts(k, "touchy"), (0, 0, 1, 0));
+    assert_eq!(get_job_conditions(k, "touchy")[1], ("Failed".into(), "BackoffLimitExceeded".into()));
 }
 
 /// Worked case 14.
@@ -351,8 +351,8 @@ fn externally_managed_job_is_not_reconciled(k: &Kubectl, _: &Path) {
     // Once a later Job has hit a longer deadline, the controller has had time to act on the first.
     k.apply(&job("ours", "  activeDeadlineSeconds: 2\n", "Never", "exec sleep 1000"));
     k.wait("condition=failed", "job/ours");
-    assert!(pods(k, "theirs").is_empty());
-    let status = &object(k, &["job", "theirs"])["status"];
+    assert!(list_job_pods(k, "theirs").is_empty());
+    let status = &get_object(k, &["job", "theirs"])["status"];
     assert!(status.as_object().is_none_or(serde_json::Map::is_empty), "{status}");
 }
 
@@ -367,7 +367,7 @@ fn index_reruns_after_scaling_down_and_up(k: &Kubectl, _: &Path) {
     ));
     k.wait("jsonpath={.status.completedIndexes}=0,4", "job/elastic");
     let count_index_four_pods = || {
-        object(
+        get_object(
             k,
             &["pods", "-l", "job-name=elastic,batch.kubernetes.io/job-completion-index=4"]
         )["items"].as_array().unwrap().len()
@@ -386,10 +386,10 @@ fn index_reruns_after_scaling_down_and_up(k: &Kubectl, _: &Path) {
     assert!(rejection.contains("spec.completions"), "{rejection}");
     resize(3);
     k.wait("jsonpath={.status.completedIndexes} {.status.terminating}=0 0", "job/elastic");
-    assert_eq!(pod_counts(k, "elastic"), (2, 1, 0, 0));
+    assert_eq!(get_pod_counts(k, "elastic"), (2, 1, 0, 0));
     resize(5);
     k.wait("jsonpath={.status.completedIndexes} {.status.ready}=0,4 3", "job/elastic");
-    assert_eq!(pod_counts(k, "elastic"), (3, 2, 0, 0));
+    assert_eq!(get_pod_counts(k, "elastic"), (3, 2, 0, 0));
     assert_eq!(count_index_four_pods(), 2, "index 4 ran again");
     k.ok(&["delete", "job", "elastic"]);
 }
@@ -404,15 +404,15 @@ fn deleting_finished_pods_changes_no_count(k: &Kubectl, shared: &Path) {
     ));
     k.wait("jsonpath={.status.succeeded} {.status.ready}=1 1", "job/tidy");
     let first =
-        pods(k, "tidy").iter().find(|pod| pod["status"]["phase"] == "Succeeded").map(name).unwrap();
+        list_job_pods(k, "tidy").iter().find(|pod| pod["status"]["phase"] == "Succeeded").map(pod_name).unwrap();
     k.ok(&["delete", "pod", &first]);
-    assert_eq!(pod_counts(k, "tidy"), (1, 1, 0, 0));
+    assert_eq!(get_pod_counts(k, "tidy"), (1, 1, 0, 0));
     fs::write(shared.join("go"), "").unwrap();
     k.wait("condition=complete", "job/tidy");
-    let before = object(k, &["job", "tidy"])["status"].clone();
+    let before = get_object(k, &["job", "tidy"])["status"].clone();
     assert_eq!(before["succeeded"], 2);
     k.ok(&["delete", "pods", "--all"]);
-    assert_eq!(object(k, &["job", "tidy"])["status"], before);
+    assert_eq!(get_object(k, &["job", "tidy"])["status"], before);
 }
 
 /// Worked case 18. Backdates `lastScheduleTime` by two hours on a server without controllers, then
@@ -422,7 +422,7 @@ fn missed_schedules_create_one_job(_: &Kubectl, shared: &Path) {
     import_busybox(&data);
     let mut server = Server::start_in(&data, &["--no-controllers"]);
     let k = Kubectl::new(&newest_kubectl(), &server, "default");
-    let now = time(&object(&k, &["namespace", "default"])["metadata"]["creationTimestamp"]);
+    let now = parse_time(&get_object(&k, &["namespace", "default"])["metadata"]["creationTimestamp"]);
     // Every five minutes, most recently two minutes ago, so no run becomes due during the test.
     let latest = now.as_second().div_euclid(60) - 2;
     let schedule = format!("--schedule={}-59/5 * * * *", latest.rem_euclid(5));
@@ -437,10 +437,10 @@ fn missed_schedules_create_one_job(_: &Kubectl, shared: &Path) {
     assert_eq!(job, format!("late-{latest}"));
     k.wait("condition=complete", &format!("job/{job}"));
     k.wait("jsonpath={.status.lastSuccessfulTime}", "cronjob/late");
-    let last = time(&object(&k, &["cronjob", "late"])["status"]["lastScheduleTime"]);
+    let last = parse_time(&get_object(&k, &["cronjob", "late"])["status"]["lastScheduleTime"]);
     assert_eq!(last.as_second(), latest * 60);
     assert_eq!(
-        object(&k, &["jobs"])["items"].as_array().unwrap().len(),
+        get_object(&k, &["jobs"])["items"].as_array().unwrap().len(),
         1,
         "one Job covers all missed schedules"
     );
@@ -466,7 +466,7 @@ fn quota(k: &Kubectl, shared: &Path) {
             && rejection.contains("exceeded quota: few, requested: pods=1"),
         "{rejection}"
     );
-    assert_eq!(pods(k, "wide").len(), 2);
+    assert_eq!(list_job_pods(k, "wide").len(), 2);
     let rejection = k.output(&["run", "more", "--image=busybox"]);
     assert!(
         text(&rejection)
@@ -477,7 +477,7 @@ fn quota(k: &Kubectl, shared: &Path) {
     // Finished Pods release their quota.
     fs::write(shared.join("go"), "").unwrap();
     k.wait("condition=complete", "job/wide");
-    assert_eq!(pod_counts(k, "wide"), (0, 5, 0, 0));
+    assert_eq!(get_pod_counts(k, "wide"), (0, 5, 0, 0));
 }
 
 fn metrics(k: &Kubectl, _: &Path) {

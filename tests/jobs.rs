@@ -12,7 +12,7 @@ use std::{
 
 use fixture::{
     Kubectl, Server, job, newest_kubectl,
-    objects::{conditions, object, pods, terminated, time},
+    objects::{get_job_conditions, get_object, list_job_pods, terminated_state, parse_time},
     suite, text,
 };
 use serde_json::Value;
@@ -92,20 +92,20 @@ fn fixed_completion_count(k: &Kubectl) {
     watch.kill().unwrap();
     watch.wait().unwrap();
     assert_eq!(max_active, 3);
-    let status = object(k, &["job", "seven"])["status"].clone();
+    let status = get_object(k, &["job", "seven"])["status"].clone();
     assert_eq!(
         (&status["succeeded"], status["active"].as_i64().unwrap_or(0)),
         (&Value::from(7), 0)
     );
     assert_eq!(
-        conditions(k, "seven"),
+        get_job_conditions(k, "seven"),
         [
             ("SuccessCriteriaMet".into(), "CompletionsReached".into()),
             ("Complete".into(), "CompletionsReached".into())
         ]
     );
     assert_eq!(status["completionTime"], status["conditions"][1]["lastTransitionTime"]);
-    let pods = pods(k, "seven");
+    let pods = list_job_pods(k, "seven");
     assert_eq!(pods.len(), 7);
     assert!(pods.iter().all(
         |pod| pod["metadata"]["finalizers"].is_null() && pod["status"]["phase"] == "Succeeded"
@@ -132,15 +132,15 @@ fn ttl_after_finished(k: &Kubectl) {
         .replace(r#"["perl",  "-Mbignum=bpi", "-wle", "print bpi(2000)"]"#, "[\"true\"]");
     k.apply(&manifest);
     k.wait("condition=complete", "job/pi-with-ttl");
-    assert_eq!(object(k, &["job", "pi-with-ttl"])["spec"]["ttlSecondsAfterFinished"], 100);
+    assert_eq!(get_object(k, &["job", "pi-with-ttl"])["spec"]["ttlSecondsAfterFinished"], 100);
     // A TTL changed after the Job finished still counts from the finish time.
     k.ok(&["patch", "job", "pi-with-ttl", "-p", r#"{"spec":{"ttlSecondsAfterFinished":1}}"#]);
     wait_for_deletion(k, "pi-with-ttl");
-    assert_eq!(pods(k, "pi-with-ttl").len(), 0, "foreground deletion removes the Pods first");
+    assert_eq!(list_job_pods(k, "pi-with-ttl").len(), 0, "foreground deletion removes the Pods first");
     // A zero TTL on a failed Job.
     k.apply(&job("zero", "  backoffLimit: 0\n  ttlSecondsAfterFinished: 0\n", "Never", "exit 3"));
     wait_for_deletion(k, "zero");
-    assert_eq!(pods(k, "zero").len(), 0);
+    assert_eq!(list_job_pods(k, "zero").len(), 0);
 }
 
 fn ttl_zero_stays_visible(k: &Kubectl) {
@@ -148,7 +148,7 @@ fn ttl_zero_stays_visible(k: &Kubectl) {
     #[allow(clippy::disallowed_methods)] // The guarantee is about real time.
     let before_creation = std::time::Instant::now();
     let guarantee_has_expired = || before_creation.elapsed().as_secs() >= 2;
-    assert!(k.with_manifest(&["create", "-f", "-"], &manifest).status.success());
+    assert!(k.run_with_stdin(&["create", "-f", "-"], &manifest).status.success());
     let wait = k.output(&["wait", "--for=condition=Complete", "--timeout=60s", "job/brief"]);
     // On an overloaded host, kubectl may need more than two seconds to start.
     assert!(wait.status.success() || guarantee_has_expired(), "{}", text(&wait));
@@ -165,7 +165,7 @@ fn custom_backoff(k: &Kubectl) {
         );
         manifest.replacen("spec:\n", &annotations, 1)
     };
-    let rejection = k.with_manifest(&["create", "-f", "-"], &annotated("soon"));
+    let rejection = k.run_with_stdin(&["create", "-f", "-"], &annotated("soon"));
     assert!(
         text(&rejection)
             .contains("metadata.annotations[piecework.dev/backoff-base]: Invalid value: \"soon\""),
@@ -174,12 +174,12 @@ fn custom_backoff(k: &Kubectl) {
     );
     k.apply(&annotated("2s"));
     k.wait("condition=failed", "job/quick");
-    let pods = pods(k, "quick");
+    let pods = list_job_pods(k, "quick");
     let gaps: Vec<i64> = pods
         .windows(2)
         .map(|pair| {
-            time(&pair[1]["metadata"]["creationTimestamp"])
-                .duration_since(time(&terminated(&pair[0])["finishedAt"]))
+            parse_time(&pair[1]["metadata"]["creationTimestamp"])
+                .duration_since(parse_time(&terminated_state(&pair[0])["finishedAt"]))
                 .as_secs()
         })
         .collect();
@@ -196,26 +196,26 @@ fn work_queue(k: &Kubectl) {
     // The first success means that the work is done. The other workers run to completion.
     k.apply(&job("queue", "  parallelism: 3\n", "Never", "sleep $((RANDOM % 2))"));
     k.wait("condition=complete", "job/queue");
-    let job = object(k, &["job", "queue"]);
+    let job = get_object(k, &["job", "queue"]);
     assert!(job["spec"]["completions"].is_null());
     assert_eq!(job["status"]["succeeded"], 3);
-    assert_eq!(pods(k, "queue").len(), 3);
+    assert_eq!(list_job_pods(k, "queue").len(), 3);
 }
 
 fn parallelism_changes(k: &Kubectl) {
     k.apply(&job("paused", "  parallelism: 0\n  completions: 4\n", "Never", "exec sleep 1000"));
     k.wait("jsonpath={.status.startTime}", "job/paused");
-    assert_eq!(pods(k, "paused").len(), 0);
+    assert_eq!(list_job_pods(k, "paused").len(), 0);
     k.ok(&["patch", "job", "paused", "-p", r#"{"spec":{"parallelism":3}}"#]);
     k.wait("jsonpath={.status.active}=3", "job/paused");
     k.ok(&["patch", "job", "paused", "-p", r#"{"spec":{"parallelism":1}}"#]);
     k.wait("jsonpath={.status.active}=1", "job/paused");
     k.wait("jsonpath={.status.terminating}=0", "job/paused");
     // Pods deleted by a scale-down do not count as failures.
-    assert_eq!(object(k, &["job", "paused"])["status"]["failed"], Value::Null);
+    assert_eq!(get_object(k, &["job", "paused"])["status"]["failed"], Value::Null);
     // A terminated Pod may not have been removed from the store yet.
     assert_eq!(
-        pods(k, "paused")
+        list_job_pods(k, "paused")
             .iter()
             .filter(|pod| pod["metadata"]["deletionTimestamp"].is_null())
             .count(),
@@ -232,11 +232,11 @@ fn suspend_and_resume(k: &Kubectl) {
         "sleep 1",
     ));
     k.wait("jsonpath={.status.conditions[?(@.type==\"Suspended\")].status}=True", "job/held");
-    let status = object(k, &["job", "held"])["status"].clone();
-    assert!(pods(k, "held").is_empty() && status["startTime"].is_null(), "{status}");
+    let status = get_object(k, &["job", "held"])["status"].clone();
+    assert!(list_job_pods(k, "held").is_empty() && status["startTime"].is_null(), "{status}");
     k.ok(&["patch", "job", "held", "-p", r#"{"spec":{"suspend":false}}"#]);
     k.wait("condition=complete", "job/held");
-    assert_eq!(conditions(k, "held")[0], ("Suspended".into(), "JobResumed".into()));
+    assert_eq!(get_job_conditions(k, "held")[0], ("Suspended".into(), "JobResumed".into()));
 }
 
 /// Worked case 7.
@@ -246,12 +246,12 @@ fn fail_index(k: &Kubectl) {
          onExitCodes: {operator: In, values: [42]}\n";
     k.apply(&job("picky", spec, "Never", "test $JOB_COMPLETION_INDEX != 1 || exit 42"));
     k.wait("condition=failed", "job/picky");
-    let status = object(k, &["job", "picky"])["status"].clone();
+    let status = get_object(k, &["job", "picky"])["status"].clone();
     assert_eq!(
         (&status["completedIndexes"], &status["failedIndexes"], &status["failed"]),
         (&Value::from("0,2"), &Value::from("1"), &Value::from(1))
     );
-    assert_eq!(pods(k, "picky").len(), 3);
+    assert_eq!(list_job_pods(k, "picky").len(), 3);
 }
 
 /// Worked case 8.
@@ -266,13 +266,13 @@ fn success_policy(k: &Kubectl) {
     ));
     k.wait("condition=complete", "job/enough");
     assert_eq!(
-        conditions(k, "enough"),
+        get_job_conditions(k, "enough"),
         [
             ("SuccessCriteriaMet".into(), "SuccessPolicy".into()),
             ("Complete".into(), "SuccessPolicy".into())
         ]
     );
-    assert_eq!(object(k, &["job", "enough"])["status"]["failed"].as_i64().unwrap_or(0), 0);
+    assert_eq!(get_object(k, &["job", "enough"])["status"]["failed"].as_i64().unwrap_or(0), 0);
 }
 
 fn failure_policy(k: &Kubectl) {
@@ -280,7 +280,7 @@ fn failure_policy(k: &Kubectl) {
          onExitCodes: {containerName: main, operator: In, values: [42]}\n";
     k.apply(&job("fatal", &format!("  backoffLimit: 6\n{rules}"), "Never", "exit 42"));
     k.wait("condition=failed", "job/fatal");
-    let pods = pods(k, "fatal");
+    let pods = list_job_pods(k, "fatal");
     let message =
         k.jsonpath(&["job", "fatal"], "{.status.conditions[?(@.type==\"Failed\")].message}");
     let pod = format!("{}/{}", k.namespace, pods[0]["metadata"]["name"].as_str().unwrap());
@@ -290,43 +290,43 @@ fn failure_policy(k: &Kubectl) {
             "Container main for pod {pod} failed with exit code 42 matching FailJob rule at index 0"
         )
     );
-    assert_eq!((pods.len(), conditions(k, "fatal")[1].1.as_str()), (1, "PodFailurePolicy"));
+    assert_eq!((pods.len(), get_job_conditions(k, "fatal")[1].1.as_str()), (1, "PodFailurePolicy"));
 }
 
 const STATE_VOLUME: &str = "      volumes: [{name: state, emptyDir: {}}]\n      \
      containers:\n      - name: main\n        volumeMounts: [{name: state, mountPath: /state}]\n";
 
-fn with_state(manifest: &str) -> String {
+fn with_state_volume(manifest: &str) -> String {
     manifest.replace("      containers:\n      - name: main\n", STATE_VOLUME)
 }
 
 fn on_failure(k: &Kubectl) {
-    k.apply(&with_state(&job(
+    k.apply(&with_state_volume(&job(
         "again",
         "",
         "OnFailure",
         "test -e /state/ran && exit 0; touch /state/ran; exit 5",
     )));
     k.wait("condition=complete", "job/again");
-    let pods = pods(k, "again");
+    let pods = list_job_pods(k, "again");
     assert_eq!(pods.len(), 1);
     let status = &pods[0]["status"]["containerStatuses"][0];
     assert_eq!(status["restartCount"], 1);
     assert_eq!(status["lastState"]["terminated"]["exitCode"], 5);
-    assert_eq!(terminated(&pods[0])["reason"], "Completed");
+    assert_eq!(terminated_state(&pods[0])["reason"], "Completed");
 }
 
 fn restart_budget(k: &Kubectl) {
     k.apply(&job("hopeless", "  backoffLimit: 1\n", "OnFailure", "exit 5"));
     k.wait("condition=failed", "job/hopeless");
     assert_eq!(
-        conditions(k, "hopeless"),
+        get_job_conditions(k, "hopeless"),
         [
             ("FailureTarget".into(), "BackoffLimitExceeded".into()),
             ("Failed".into(), "BackoffLimitExceeded".into())
         ]
     );
-    assert_eq!(object(k, &["job", "hopeless"])["status"]["active"].as_i64().unwrap_or(0), 0);
+    assert_eq!(get_object(k, &["job", "hopeless"])["status"]["active"].as_i64().unwrap_or(0), 0);
 }
 
 fn job_deadline(k: &Kubectl) {
@@ -338,13 +338,13 @@ fn job_deadline(k: &Kubectl) {
     ));
     k.wait("condition=failed", "job/late");
     assert_eq!(
-        conditions(k, "late"),
+        get_job_conditions(k, "late"),
         [
             ("FailureTarget".into(), "DeadlineExceeded".into()),
             ("Failed".into(), "DeadlineExceeded".into())
         ]
     );
-    assert_eq!(object(k, &["job", "late"])["status"]["failed"], 3);
+    assert_eq!(get_object(k, &["job", "late"])["status"]["failed"], 3);
 }
 
 fn pod_deadline(k: &Kubectl) {
@@ -352,23 +352,23 @@ fn pod_deadline(k: &Kubectl) {
         .replace("    spec:\n", "    spec:\n      activeDeadlineSeconds: 1\n");
     k.apply(&manifest);
     k.wait("condition=failed", "job/short");
-    let pods = pods(k, "short");
+    let pods = list_job_pods(k, "short");
     assert_eq!(
         (&pods[0]["status"]["phase"], &pods[0]["status"]["reason"]),
         (&Value::from("Failed"), &Value::from("DeadlineExceeded"))
     );
-    assert_eq!(conditions(k, "short")[1], ("Failed".into(), "BackoffLimitExceeded".into()));
+    assert_eq!(get_job_conditions(k, "short")[1], ("Failed".into(), "BackoffLimitExceeded".into()));
 }
 
 fn deleted_pod(k: &Kubectl) {
     k.apply(&job("kept", "", "Never", "exec sleep 1000"));
     k.wait("jsonpath={.status.ready}=1", "job/kept");
-    let first = pods(k, "kept")[0]["metadata"]["name"].as_str().unwrap().to_owned();
+    let first = list_job_pods(k, "kept")[0]["metadata"]["name"].as_str().unwrap().to_owned();
     k.ok(&["delete", "pod", &first]);
     // Per the Jobs page, deleting a Pod resets the backoff, so the replacement does not wait ten
     // seconds.
     k.wait("jsonpath={.status.ready}=1", "job/kept");
-    let current_pods = pods(k, "kept");
+    let current_pods = list_job_pods(k, "kept");
     assert!(current_pods.len() == 1 && current_pods[0]["metadata"]["name"] != first.as_str());
     k.ok(&["delete", "job", "kept"]);
 }
@@ -381,9 +381,9 @@ fn out_of_memory(k: &Kubectl) {
         );
     k.apply(&manifest);
     k.wait("condition=failed", "job/greedy");
-    let pods = pods(k, "greedy");
+    let pods = list_job_pods(k, "greedy");
     assert_eq!(
-        (&terminated(&pods[0])["reason"], &terminated(&pods[0])["exitCode"]),
+        (&terminated_state(&pods[0])["reason"], &terminated_state(&pods[0])["exitCode"]),
         (&Value::from("OOMKilled"), &Value::from(137))
     );
     assert_eq!(pods[0]["spec"]["containers"][0]["resources"]["requests"]["memory"], "32Mi");
@@ -416,7 +416,7 @@ fn isolation(k: &Kubectl) {
     }
     assert!(log.contains("Read-only file system") || log.contains("Permission denied"), "{log}");
     assert!(
-        log.contains(&pods(k, "inside")[0]["metadata"]["name"].as_str().unwrap().to_owned()),
+        log.contains(&list_job_pods(k, "inside")[0]["metadata"]["name"].as_str().unwrap().to_owned()),
         "the host name is the Pod's: {log}"
     );
     assert!(
@@ -452,7 +452,7 @@ fn in_cluster_api_access(k: &Kubectl) {
     }
     assert_eq!(k.ok(&["logs", "job/own"]), "10.96.0.1 443 10.96.0.1\nok\nok\nok\nrefused\n");
     let port = k
-        .jsonpath_of_config("{.clusters[0].cluster.server}")
+        .config_jsonpath("{.clusters[0].cluster.server}")
         .rsplit_once(':')
         .unwrap()
         .1
@@ -537,7 +537,7 @@ fn pod_dns(k: &Kubectl) {
         format!("one.ring.{namespace}.svc.cluster.local\n1\n192.0.2.7\tfoo\tbar.example\n")
     );
     let rejection =
-        k.with_manifest(&["apply", "-f", "-"], &manifest("bad", "  dnsPolicy: None\n", "true"));
+        k.run_with_stdin(&["apply", "-f", "-"], &manifest("bad", "  dnsPolicy: None\n", "true"));
     assert!(text(&rejection).contains("spec.dnsConfig: Required value"), "{}", text(&rejection));
 }
 
@@ -552,7 +552,7 @@ fn host_port(k: &Kubectl) {
          {port}}}]\n"
     ));
     k.wait("condition=Ready", "pod/web");
-    let get = |address: &str| {
+    let assert_reachable = |address: &str| {
         let url = format!("http://{address}:{port}/");
         // The forwarding rules are installed after the Pod's status update, so retry.
         let output = std::process::Command::new("curl")
@@ -566,12 +566,12 @@ fn host_port(k: &Kubectl) {
             text(&output)
         );
     };
-    get("127.0.0.1");
+    assert_reachable("127.0.0.1");
     let address = k.jsonpath(&["pod", "web"], "{.status.podIP}");
     let gateway = std::net::UdpSocket::bind("0.0.0.0:0").unwrap();
     // Sends no packet, but makes the kernel pick the host's source address for the Pod.
     gateway.connect((address.as_str(), 9)).unwrap();
-    get(&gateway.local_addr().unwrap().ip().to_string());
+    assert_reachable(&gateway.local_addr().unwrap().ip().to_string());
     k.ok(&["delete", "pod", "web", "--wait"]);
 }
 
@@ -609,7 +609,7 @@ spec:
 "#,
     );
     k.wait("condition=complete", "job/env");
-    let pods = pods(k, "env");
+    let pods = list_job_pods(k, "env");
     let name = pods[0]["metadata"]["name"].as_str().unwrap();
     let log = k.ok(&["logs", "job/env"]);
     assert_eq!(
@@ -621,7 +621,7 @@ spec:
         log.starts_with(&format!("hello world $(NAME)|green|sesame|{name}|sesame|$(WORD)\n")),
         "{log}"
     );
-    assert_eq!(terminated(&pods[0])["message"], "bye\n");
+    assert_eq!(terminated_state(&pods[0])["message"], "bye\n");
 }
 
 fn missing_image(k: &Kubectl) {
@@ -634,7 +634,7 @@ fn missing_image(k: &Kubectl) {
     let reason =
         k.watch_until(&["pods", "-l", "job-name=nowhere"], path, |line| line.contains("Image"));
     assert!(matches!(reason.as_deref(), Some("ErrImagePull" | "ImagePullBackOff")), "{reason:?}");
-    assert_eq!(object(k, &["job", "nowhere"])["status"]["active"], 1);
+    assert_eq!(get_object(k, &["job", "nowhere"])["status"]["active"], 1);
     k.ok(&["delete", "job", "nowhere"]);
 }
 
@@ -644,13 +644,13 @@ fn missing_command(k: &Kubectl) {
             .replace("command: [sh, -c, \"true\"]", "command: [no-such-program]"),
     );
     k.wait("condition=failed", "job/typo");
-    let pods = pods(k, "typo");
+    let pods = list_job_pods(k, "typo");
     assert_eq!(
-        (&terminated(&pods[0])["exitCode"], &terminated(&pods[0])["reason"]),
+        (&terminated_state(&pods[0])["exitCode"], &terminated_state(&pods[0])["reason"]),
         (&Value::from(128), &Value::from("StartError"))
     );
     assert!(
-        terminated(&pods[0])["message"].as_str().unwrap().contains("no-such-program"),
+        terminated_state(&pods[0])["message"].as_str().unwrap().contains("no-such-program"),
         "{}",
         pods[0]["status"]
     );
@@ -666,7 +666,7 @@ fn graceful_termination(k: &Kubectl) {
     .replace("terminationGracePeriodSeconds: 1", "terminationGracePeriodSeconds: 30");
     k.apply(&manifest);
     k.wait("jsonpath={.status.ready}=1", "job/polite");
-    let pod = pods(k, "polite")[0]["metadata"]["name"].as_str().unwrap().to_owned();
+    let pod = list_job_pods(k, "polite")[0]["metadata"]["name"].as_str().unwrap().to_owned();
     // Follow the log during the deletion to see that the container receives SIGTERM.
     let mut follow = k.command(&["logs", "-f", &pod]).stdout(Stdio::piped()).spawn().unwrap();
     let mut lines = BufReader::new(follow.stdout.take().unwrap()).lines().map(Result::unwrap);
@@ -675,7 +675,7 @@ fn graceful_termination(k: &Kubectl) {
     assert!(deleted.status.success(), "{}", text(&deleted));
     assert_eq!(lines.next().as_deref(), Some("asked"));
     follow.wait().unwrap();
-    assert_eq!(pods(k, "polite").len(), 0);
+    assert_eq!(list_job_pods(k, "polite").len(), 0);
 }
 
 fn forced_deletion(k: &Kubectl) {
@@ -683,7 +683,7 @@ fn forced_deletion(k: &Kubectl) {
          onExitCodes: {operator: In, values: [42]}\n  backoffLimit: 0\n";
     k.apply(&job("forced", rules, "Never", "trap 'exit 42' TERM; echo ready; sleep 1000 & wait"));
     k.wait("jsonpath={.status.ready}=1", "job/forced");
-    let pod = pods(k, "forced")[0]["metadata"]["name"].as_str().unwrap().to_owned();
+    let pod = list_job_pods(k, "forced")[0]["metadata"]["name"].as_str().unwrap().to_owned();
     let mut follow = k.command(&["logs", "-f", &pod]).stdout(Stdio::piped()).spawn().unwrap();
     let mut lines = BufReader::new(follow.stdout.take().unwrap()).lines().map(Result::unwrap);
     assert_eq!(lines.next().as_deref(), Some("ready"));
@@ -692,7 +692,7 @@ fn forced_deletion(k: &Kubectl) {
     follow.wait().unwrap();
     k.wait("condition=failed", "job/forced");
     assert_eq!(
-        conditions(k, "forced")[1].1,
+        get_job_conditions(k, "forced")[1].1,
         "PodFailurePolicy",
         "the container was killed before it could handle SIGTERM"
     );

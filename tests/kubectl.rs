@@ -11,7 +11,7 @@ use std::{
     process::Stdio,
 };
 
-use fixture::{Kubectl, PRINT_TERMINAL_SIZE, Server, in_terminal, job, suite, text};
+use fixture::{Kubectl, PRINT_TERMINAL_SIZE, Server, wrap_in_terminal, job, suite, text};
 
 type Check = fn(&Kubectl);
 
@@ -42,7 +42,7 @@ const CHECKS: &[(&str, Check)] = &[
 const REQUIRE_KUBECTL_1_25: [&str; 2] = ["cron_jobs", "debug"];
 
 fn main() {
-    let kubectls = fixture::kubectls();
+    let kubectls = fixture::find_kubectls();
     let (all_versions, version_count) =
         (std::env::var_os("EVERY_KUBECTL").is_some(), kubectls.len());
     let checks = kubectls.iter().enumerate().flat_map(|(version_index, (version, program))| {
@@ -55,7 +55,7 @@ fn main() {
     });
     let mut skipped = Vec::new();
     for (version, _) in
-        kubectls.iter().filter(|(version, program)| minor_version(version, program) < 25)
+        kubectls.iter().filter(|(version, program)| detect_minor_version(version, program) < 25)
     {
         eprintln!("skipping kubectl {version} {REQUIRE_KUBECTL_1_25:?}: requires kubectl 1.25");
         skipped.extend(REQUIRE_KUBECTL_1_25.map(|name| format!("kubectl {version} {name}")));
@@ -65,17 +65,17 @@ fn main() {
 
 /// Returns whether check `row` runs with the kubectl at `version_index`, oldest first.
 /// `tests/acceptance.rs` covers all versions.
-fn is_selected(row: usize, version_index: usize, kubectls: usize) -> bool {
-    version_index == 0 || version_index + 1 == kubectls || row % (kubectls - 2) + 1 == version_index
+fn is_selected(row: usize, version_index: usize, version_count: usize) -> bool {
+    version_index == 0 || version_index + 1 == version_count || row % (version_count - 2) + 1 == version_index
 }
 
 /// Prefers the version in the file name, because this runs for every kubectl before every test.
-fn minor_version(version: &str, program: &std::path::Path) -> u32 {
+fn detect_minor_version(version: &str, program: &std::path::Path) -> u32 {
     let from_name = version.strip_prefix("1.").and_then(|minor| minor.parse().ok());
     from_name.unwrap_or_else(|| Kubectl::read_minor_version(program))
 }
 
-fn pi(parallelism: u32) -> String {
+fn pi_job(parallelism: u32) -> String {
     job(
         "pi",
         &format!("  completions: 1\n  parallelism: {parallelism}\n  backoffLimit: 4\n"),
@@ -85,11 +85,11 @@ fn pi(parallelism: u32) -> String {
 }
 
 fn apply(k: &Kubectl) {
-    assert_eq!(k.apply(&pi(1)), "job.batch/pi created\n");
-    assert_eq!(k.apply(&pi(1)), "job.batch/pi unchanged\n");
-    assert_eq!(k.apply(&pi(2)), "job.batch/pi configured\n");
+    assert_eq!(k.apply(&pi_job(1)), "job.batch/pi created\n");
+    assert_eq!(k.apply(&pi_job(1)), "job.batch/pi unchanged\n");
+    assert_eq!(k.apply(&pi_job(2)), "job.batch/pi configured\n");
     assert_eq!(k.jsonpath(&["job", "pi"], "{.spec.parallelism}"), "2");
-    let output = k.with_manifest(&["apply", "-f", "-"], &pi(1).replace("echo", "echo -n"));
+    let output = k.run_with_stdin(&["apply", "-f", "-"], &pi_job(1).replace("echo", "echo -n"));
     let error = text(&output);
     assert!(
         !output.status.success()
@@ -101,9 +101,9 @@ fn apply(k: &Kubectl) {
     if k.minor() < 25 {
         return;
     }
-    let dry = k.with_manifest(
+    let dry = k.run_with_stdin(
         &["apply", "--dry-run=server", "-f", "-"],
-        &pi(1).replace("name: pi", "name: dry"),
+        &pi_job(1).replace("name: pi", "name: dry"),
     );
     assert_eq!(
         String::from_utf8_lossy(&dry.stdout),
@@ -115,14 +115,14 @@ fn apply(k: &Kubectl) {
 }
 
 fn create(k: &Kubectl) {
-    let output = k.with_manifest(&["create", "-f", "-"], &pi(1));
+    let output = k.run_with_stdin(&["create", "-f", "-"], &pi_job(1));
     assert_eq!(
         String::from_utf8_lossy(&output.stdout),
         "job.batch/pi created\n",
         "{}",
         text(&output)
     );
-    let duplicate_error = text(&k.with_manifest(&["create", "-f", "-"], &pi(1)));
+    let duplicate_error = text(&k.run_with_stdin(&["create", "-f", "-"], &pi_job(1)));
     assert!(
         duplicate_error.contains("AlreadyExists")
             && duplicate_error.contains("jobs.batch \"pi\" already exists"),
@@ -131,7 +131,7 @@ fn create(k: &Kubectl) {
 }
 
 fn get(k: &Kubectl) {
-    k.apply(&pi(1));
+    k.apply(&pi_job(1));
     k.wait("condition=complete", "job/pi");
     let table = k.ok(&["get", "jobs"]);
     let mut lines = table.lines();
@@ -169,10 +169,10 @@ fn get(k: &Kubectl) {
         k.ok(&["get", "pods", "--field-selector=status.phase!=Succeeded", "-o", "name"]),
         ""
     );
-    let all = k.ok(&["get", "pods", "-A"]);
+    let all_namespaces = k.ok(&["get", "pods", "-A"]);
     assert!(
-        all.starts_with("NAMESPACE") && all.contains(&k.namespace) && all.contains(&name),
-        "{all}"
+        all_namespaces.starts_with("NAMESPACE") && all_namespaces.contains(&k.namespace) && all_namespaces.contains(&name),
+        "{all_namespaces}"
     );
     let chunks = k.ok(&["get", "pods", "-A", "--chunk-size=1"]);
     assert!(chunks.contains(&name), "{chunks}");
@@ -201,7 +201,7 @@ fn watch(k: &Kubectl) {
         .spawn()
         .unwrap();
     let lines = BufReader::new(child.stdout.take().unwrap()).lines();
-    k.apply(&pi(1));
+    k.apply(&pi_job(1));
     let observed = lines.map(Result::unwrap).find(|line| line == "1");
     child.kill().unwrap();
     child.wait().unwrap();
@@ -217,7 +217,7 @@ fn watch(k: &Kubectl) {
 }
 
 fn describe(k: &Kubectl) {
-    k.apply(&pi(1));
+    k.apply(&pi_job(1));
     k.wait("condition=complete", "job/pi");
     // Events are written asynchronously, so wait for the last one.
     k.wait("jsonpath={.reason}=Completed", &wait_for_event(k, "Completed"));
@@ -306,21 +306,21 @@ fn logs(k: &Kubectl) {
 
 fn logs_follow(k: &Kubectl) {
     k.apply(&job("slow", "", "Never", "for i in 1 2 3; do echo line $i; sleep 1; done"));
-    k.wait("jsonpath={.status.phase}=Running", &first_pod(k, "slow"));
+    k.wait("jsonpath={.status.phase}=Running", &wait_for_first_pod(k, "slow"));
     let followed = k.ok(&["logs", "-f", "job/slow"]);
     assert_eq!(followed, "line 1\nline 2\nline 3\n");
     k.wait("condition=complete", "job/slow");
 }
 
 /// Waits for the Job's first Pod and returns `pod/NAME`.
-fn first_pod(k: &Kubectl, job: &str) -> String {
+fn wait_for_first_pod(k: &Kubectl, job: &str) -> String {
     let selector = format!("job-name={job}");
     let name = k.watch_until(&["pods", "-l", &selector], "{.metadata.name}", |_| true).unwrap();
     format!("pod/{name}")
 }
 
 fn wait(k: &Kubectl) {
-    k.apply(&pi(1));
+    k.apply(&pi_job(1));
     assert_eq!(
         k.ok(&["wait", "--for=condition=complete", "--timeout=60s", "job/pi"]),
         "job.batch/pi condition met\n"
@@ -349,13 +349,13 @@ fn wait(k: &Kubectl) {
 }
 
 fn delete(k: &Kubectl) {
-    k.apply(&pi(1));
+    k.apply(&pi_job(1));
     k.wait("condition=complete", "job/pi");
     let message = k.ok(&["delete", "jobs/pi"]);
     assert!(message.starts_with("job.batch \"pi\" deleted"), "{message}");
     wait_for_pod_deletion(k, "pi");
-    k.apply(&pi(1));
-    let output = k.with_manifest(&["delete", "-f", "-"], &pi(1));
+    k.apply(&pi_job(1));
+    let output = k.run_with_stdin(&["delete", "-f", "-"], &pi_job(1));
     assert!(output.status.success(), "{}", text(&output));
     wait_for_pod_deletion(k, "pi");
     assert!(k.fails(&["delete", "job", "pi"]).contains("jobs.batch \"pi\" not found"));
@@ -382,7 +382,7 @@ fn delete_cascade(k: &Kubectl) {
         ("old", "--cascade=false", true),
     ] {
         k.apply(&sleeper(name));
-        let pod = first_pod(k, name);
+        let pod = wait_for_first_pod(k, name);
         k.wait("condition=Ready", &pod);
         k.ok(&["delete", "job", name, flag]);
         let selector = format!("--selector=job-name={name}");
@@ -501,7 +501,7 @@ fn patches(k: &Kubectl) {
 
 fn bad_input(k: &Kubectl) {
     let assert_rejected = |manifest: &str, fragments: &[&str]| {
-        let output = k.with_manifest(&["create", "-f", "-"], manifest);
+        let output = k.run_with_stdin(&["create", "-f", "-"], manifest);
         let message = text(&output);
         assert!(
             !output.status.success() && fragments.iter().all(|fragment| message.contains(fragment)),
@@ -511,12 +511,12 @@ fn bad_input(k: &Kubectl) {
     // Older clients do not request field validation, and only get warnings.
     if k.minor() >= 25 {
         assert_rejected(
-            &pi(1).replace("backoffLimit: 4", "backoffLimits: 4"),
+            &pi_job(1).replace("backoffLimit: 4", "backoffLimits: 4"),
             &["unknown field \"spec.backoffLimits\""],
         );
-        let output = k.with_manifest(
+        let output = k.run_with_stdin(
             &["create", "--validate=warn", "-f", "-"],
-            &pi(1).replace("name: pi", "name: warned\n  nonsense: 1"),
+            &pi_job(1).replace("name: pi", "name: warned\n  nonsense: 1"),
         );
         assert!(
             output.status.success() && text(&output).contains("unknown field"),
@@ -525,26 +525,26 @@ fn bad_input(k: &Kubectl) {
         );
     }
     assert_rejected(
-        &pi(1).replace("restartPolicy: Never", "restartPolicy: Always"),
+        &pi_job(1).replace("restartPolicy: Never", "restartPolicy: Always"),
         &["spec.template.spec.restartPolicy", "\"OnFailure\", \"Never\""],
     );
     assert_rejected(
-        &pi(1)
+        &pi_job(1)
             .replace("backoffLimit: 4", "backoffLimit: -4")
             .replace("completions: 1", "completions: -1"),
         &["spec.backoffLimit", "spec.completions", "must be greater than or equal to 0"],
     );
-    assert_rejected(&pi(1).replace("name: pi", "name: Pi_1"), &["metadata.name"]);
+    assert_rejected(&pi_job(1).replace("name: pi", "name: Pi_1"), &["metadata.name"]);
     assert_rejected(
-        &pi(1).replace("restartPolicy: Never", "restartPolicy: Never\n      hostUsers: false"),
+        &pi_job(1).replace("restartPolicy: Never", "restartPolicy: Never\n      hostUsers: false"),
         &["spec.template.spec.hostUsers"],
     );
     assert!(
         k.fails(&["get", "frobs"]).contains("the server doesn't have a resource type \"frobs\"")
     );
-    let output = k.with_manifest(
+    let output = k.run_with_stdin(
         &["create", "--validate=false", "-f", "-"],
-        &pi(1).replace("backoffLimit: 4", "backoffLimits: 4"),
+        &pi_job(1).replace("backoffLimit: 4", "backoffLimits: 4"),
     );
     assert!(output.status.success(), "{}", text(&output));
 }
@@ -615,7 +615,7 @@ fn start_running_pod(k: &Kubectl, name: &str, script: &str) -> String {
     k.apply(
         &job(name, "", "Never", script).replace("    spec:\n      restart", short_grace_period),
     );
-    let pod = first_pod(k, name);
+    let pod = wait_for_first_pod(k, name);
     k.wait("jsonpath={.status.phase}=Running", &pod);
     pod.trim_start_matches("pod/").to_owned()
 }
@@ -637,7 +637,7 @@ fn exec(k: &Kubectl) {
     );
     // Larger than any buffer in the stream's path.
     let sent = "0123456789".repeat(100_000);
-    let output = k.with_manifest(&["exec", "-i", &pod, "--", "cat"], &sent);
+    let output = k.run_with_stdin(&["exec", "-i", &pod, "--", "cat"], &sent);
     assert!(
         output.status.success() && output.stdout == sent.as_bytes(),
         "{} bytes came back",
@@ -648,7 +648,7 @@ fn exec(k: &Kubectl) {
     assert!(k.fails(&["exec", &pod, "-c", "other", "--", "true"]).contains("container other"));
     // `script` provides the terminal that `-t` needs.
     let observed = text(
-        &in_terminal(&k.command(&[
+        &wrap_in_terminal(&k.command(&[
             "exec",
             "-it",
             &pod,
@@ -712,7 +712,7 @@ fn debug(k: &Kubectl) {
     let script = format!("{PRINT_TERMINAL_SIZE}; tty; echo self $$$$");
     let arguments =
         ["debug", "-it", &pod, "--image=busybox", "--container=typed", "--", "sh", "-c", &script];
-    let observed = text(&in_terminal(&k.command(&arguments)).output().unwrap());
+    let observed = text(&wrap_in_terminal(&k.command(&arguments)).output().unwrap());
     assert!(observed.contains("/dev/pts/0") && observed.contains("self 1"), "{observed}");
     let error = k.fails(&["debug", &pod, "--image=busybox", "--target=none", "--", "true"]);
     assert!(error.contains("targetContainerName"), "{error}");
@@ -735,7 +735,7 @@ fn attach(k: &Kubectl) {
         "-c",
         "cat; echo bad >&2; exit 3",
     ];
-    let output = k.with_manifest(&run, &sent);
+    let output = k.run_with_stdin(&run, &sent);
     let errors = String::from_utf8_lossy(&output.stderr).into_owned();
     assert_eq!(
         (output.status.code(), output.stdout == sent.as_bytes()),
@@ -750,7 +750,7 @@ fn attach(k: &Kubectl) {
         "{PRINT_TERMINAL_SIZE}; while read line; do echo \"<$line>\"; [ \"$line\" = end ] && \
          exit 0; done"
     );
-    let mut child = in_terminal(&k.command(&[
+    let mut child = wrap_in_terminal(&k.command(&[
         "run",
         "typed",
         "-it",
@@ -779,7 +779,7 @@ fn attach(k: &Kubectl) {
     read_until("33 99");
     stdin.write_all(b"hello\r").unwrap();
     read_until("<hello>\r\n");
-    let late = k.with_manifest(&["attach", "-i", "typed"], "late\rend\r");
+    let late = k.run_with_stdin(&["attach", "-i", "typed"], "late\rend\r");
     let late_output = String::from_utf8_lossy(&late.stdout).into_owned();
     assert!(
         late.status.success()

@@ -16,9 +16,9 @@ use std::{
     process::Stdio,
 };
 
-use fixture::{Kubectl, Server, newest_kubectl, objects::object};
+use fixture::{Kubectl, Server, newest_kubectl, objects::get_object};
 use libtest_mimic::{Arguments, Trial};
-use network::{SWITCH, TestHost, create_token, processes_with, wait_for_exit};
+use network::{SWITCH, TestHost, create_token, find_processes_by_argument, wait_for_exit};
 use piecework_harness::{Requirement, guard};
 
 fn main() {
@@ -93,8 +93,8 @@ fn two_agents() {
     let directory = tempfile::Builder::new().prefix("piecework-nodes-").tempdir().unwrap();
     // Declared before the server so that they are dropped after it. Its cleanup needs the agents to
     // stop their containers.
-    let mut one = TestHost::start(directory.path(), "one", 1);
-    let mut two = TestHost::start(directory.path(), "two", 2);
+    let mut node_one = TestHost::start(directory.path(), "one", 1);
+    let mut node_two = TestHost::start(directory.path(), "two", 2);
     let server = Server::start_at(
         &directory.path().join("server"),
         &format!("{SWITCH}:6443"),
@@ -102,35 +102,35 @@ fn two_agents() {
     );
     let (token, hash) = create_token(directory.path(), &server.data);
     // One agent pins the CA by hash; the other verifies it by the token's signature.
-    one.start_agent(&[
+    node_one.start_agent(&[
         "--token-file",
         token.to_str().unwrap(),
         "--ca-cert-hash",
         &hash,
         "--node-labels=disk=ssd",
     ]);
-    two.start_agent(&["--token-file", token.to_str().unwrap()]);
+    node_two.start_agent(&["--token-file", token.to_str().unwrap()]);
     let k = Kubectl::new(&newest_kubectl(), &server, "default");
     for node in ["one", "two"] {
         wait_until_ready(&k, node);
     }
     check_registration(&k);
     check_topology_spread(&k);
-    check_networking(&k, &one);
+    check_networking(&k, &node_one);
     check_drain(&k);
-    check_agent_crash(&k, &mut two);
-    check_partition(&k, &one);
+    check_agent_crash(&k, &mut node_two);
+    check_partition(&k, &node_one);
     check_node_deletion(&k);
-    check_node_takeover(&k, &mut one);
+    check_node_takeover(&k, &mut node_one);
     assert!(
-        !one.log().contains("panicked")
-            && !two.log().contains("panicked")
+        !node_one.log().contains("panicked")
+            && !node_two.log().contains("panicked")
             && !server.log().contains("panicked")
     );
 
     server.delete_workloads();
-    one.stop_agent();
-    two.stop_agent();
+    node_one.stop_agent();
+    node_two.stop_agent();
 }
 
 /// Waits for a Node, which need not exist yet, to become ready.
@@ -144,29 +144,29 @@ fn wait_until_ready(k: &Kubectl, node: &str) {
 }
 
 fn check_registration(k: &Kubectl) {
-    let nodes = object(k, &["nodes"]);
+    let nodes = get_object(k, &["nodes"]);
     let nodes = nodes["items"].as_array().unwrap();
     let ranges: BTreeSet<&str> =
         nodes.iter().filter_map(|node| node["spec"]["podCIDR"].as_str()).collect();
     assert_eq!(ranges.len(), 2, "each node needs its own Pod CIDR: {nodes:?}");
-    let one = object(k, &["node", "one"]);
+    let node_one = get_object(k, &["node", "one"]);
     assert_eq!(
-        (&one["metadata"]["labels"]["disk"], &one["status"]["addresses"][0]["address"]),
+        (&node_one["metadata"]["labels"]["disk"], &node_one["status"]["addresses"][0]["address"]),
         (&"ssd".into(), &"10.77.0.1".into())
     );
-    assert!(one["status"]["capacity"]["memory"].is_string());
+    assert!(node_one["status"]["capacity"]["memory"].is_string());
     // The client and serving certificates of both nodes are approved automatically. Other requests
     // need manual approval.
     for requestor in ["system:node:one", "system:node:two"] {
         k.wait("jsonpath={.status.certificate}", &format!("csr/{}", wait_for_csr(k, requestor)));
     }
-    let all = k.ok(&["get", "csr"]);
+    let csr_table = k.ok(&["get", "csr"]);
     assert_eq!(
-        all.lines().filter(|line| line.trim_end().ends_with("Approved,Issued")).count(),
+        csr_table.lines().filter(|line| line.trim_end().ends_with("Approved,Issued")).count(),
         4,
-        "{all}"
+        "{csr_table}"
     );
-    assert!(all.contains("system:bootstrap:"), "{all}");
+    assert!(csr_table.contains("system:bootstrap:"), "{csr_table}");
     check_manual_csr_approval(k);
 }
 
@@ -183,7 +183,7 @@ fn check_manual_csr_approval(k: &Kubectl) {
     let mut params = rcgen::CertificateParams::default();
     params.distinguished_name.push(rcgen::DnType::CommonName, "ann");
     let pem = params.serialize_request(&key).unwrap().pem().unwrap();
-    let encoded: String = encode(pem.as_bytes());
+    let encoded: String = encode_base64(pem.as_bytes());
     k.apply(&format!(
         "apiVersion: certificates.k8s.io/v1\nkind: CertificateSigningRequest\n\
          metadata: {{name: ann}}\nspec:\n  request: {encoded}\n  \
@@ -196,7 +196,7 @@ fn check_manual_csr_approval(k: &Kubectl) {
     assert!(k.ok(&["get", "csr", "ann"]).contains("Approved,Issued"));
 }
 
-fn encode(bytes: &[u8]) -> String {
+fn encode_base64(bytes: &[u8]) -> String {
     base64::Engine::encode(&base64::prelude::BASE64_STANDARD, bytes)
 }
 
@@ -221,7 +221,7 @@ fn check_topology_spread(k: &Kubectl) {
 }
 
 /// Reaches a Pod through the API server, by node port, and across nodes by Pod IP and Service.
-fn check_networking(k: &Kubectl, one: &TestHost) {
+fn check_networking(k: &Kubectl, node_one: &TestHost) {
     k.apply(
         "apiVersion: v1\nkind: Pod\nmetadata: {name: web, labels: {app: web}}\nspec:\n  \
          nodeName: two\n  terminationGracePeriodSeconds: 1\n  containers:\n  - name: main\n    \
@@ -257,7 +257,7 @@ fn check_networking(k: &Kubectl, one: &TestHost) {
         let get = format!(
             "exec 3<>/dev/tcp/{ip}/30080; printf 'GET / HTTP/1.0\\r\\n\\r\\n' >&3; cat <&3"
         );
-        let output = one.command("timeout").args(["30", "bash", "-c", &get]).output().unwrap();
+        let output = node_one.command("timeout").args(["30", "bash", "-c", &get]).output().unwrap();
         assert!(output.stdout.ends_with(b"hello\n"), "{ip}: {output:?}");
     }
     let ip = k.jsonpath(&["pods", "-l", "job-name=client"], "{.items[0].status.podIP}");
@@ -341,7 +341,7 @@ fn wait_until_running_on(k: &Kubectl, job: &str, node: &str) {
 }
 
 /// Waits for the Job's only Pod to run on `node`, and returns its name and its container's PID.
-fn only_pod(k: &Kubectl, job: &str, node: &str, marker: &str) -> (String, i32) {
+fn wait_for_only_pod(k: &Kubectl, job: &str, node: &str, marker: &str) -> (String, i32) {
     wait_until_running_on(k, job, node);
     let pod = k.jsonpath(&["pods", "-l", &format!("job-name={job}")], "{.items[*].metadata.name}");
     // The container process may not have called exec yet.
@@ -355,14 +355,14 @@ fn only_pod(k: &Kubectl, job: &str, node: &str, marker: &str) -> (String, i32) {
         "-c",
         &format!("until grep -q {marker} /proc/1/cmdline; do :; done"),
     ]);
-    let pids = processes_with(marker);
+    let pids = find_processes_by_argument(marker);
     assert_eq!(pids.len(), 1, "processes of {marker}");
     (pod, pids[0])
 }
 
 fn check_drain(k: &Kubectl) {
     k.apply(&long_running_job("drained", &marker(1), &preferred_affinity("one")));
-    let (_, container_pid) = only_pod(k, "drained", "one", &marker(1));
+    let (_, container_pid) = wait_for_only_pod(k, "drained", "one", &marker(1));
     k.ok(&["drain", "one", "--ignore-daemonsets", "--timeout=60s"]);
     wait_for_exit(container_pid, "the container of a drained Pod");
     wait_until_running_on(k, "drained", "two");
@@ -372,33 +372,33 @@ fn check_drain(k: &Kubectl) {
 }
 
 /// Containers survive an agent crash. One whose Pod was replaced is stopped when the agent returns.
-fn check_agent_crash(k: &Kubectl, two: &mut TestHost) {
+fn check_agent_crash(k: &Kubectl, node_two: &mut TestHost) {
     k.apply(&long_running_job("killed", &marker(2), &preferred_affinity("two")));
-    let (pod, container_pid) = only_pod(k, "killed", "two", &marker(2));
-    two.kill_agent();
+    let (pod, container_pid) = wait_for_only_pod(k, "killed", "two", &marker(2));
+    node_two.kill_agent();
     wait_until_running_on(k, "killed", "one");
     assert!(
-        processes_with(&marker(2)).contains(&container_pid),
+        find_processes_by_argument(&marker(2)).contains(&container_pid),
         "the container must keep running without its agent"
     );
     // The agent has a client certificate, so it no longer needs the token.
-    two.start_agent(&[]);
+    node_two.start_agent(&[]);
     wait_for_exit(container_pid, "the container whose Pod was replaced while the agent was down");
     wait_until_ready(k, "two");
     check_lost_pod_counted_once(k, "killed", &pod);
 }
 
 /// Like `check_agent_crash`, but the node's link goes down instead.
-fn check_partition(k: &Kubectl, one: &TestHost) {
+fn check_partition(k: &Kubectl, node_one: &TestHost) {
     k.apply(&long_running_job("cut", &marker(3), &preferred_affinity("one")));
-    let (pod, container_pid) = only_pod(k, "cut", "one", &marker(3));
-    one.set_connected(false);
+    let (pod, container_pid) = wait_for_only_pod(k, "cut", "one", &marker(3));
+    node_one.set_connected(false);
     wait_until_running_on(k, "cut", "two");
     assert!(
         k.jsonpath(&["node", "one"], "{.status.conditions[?(@.type==\"Ready\")].status}")
             == "Unknown"
     );
-    one.set_connected(true);
+    node_one.set_connected(true);
     wait_for_exit(
         container_pid,
         "the container whose Pod was replaced while the node was partitioned",
@@ -424,20 +424,20 @@ fn check_node_deletion(k: &Kubectl) {
 
 /// When another agent takes over the Node, this one stops its containers and exits, so that no Pod
 /// runs twice.
-fn check_node_takeover(k: &Kubectl, one: &mut TestHost) {
+fn check_node_takeover(k: &Kubectl, node_one: &mut TestHost) {
     k.apply(&long_running_job("twice", &marker(4), &preferred_affinity("one")));
-    let (_, container_pid) = only_pod(k, "twice", "one", &marker(4));
+    let (_, container_pid) = wait_for_only_pod(k, "twice", "one", &marker(4));
     k.ok(&["annotate", "--overwrite", "node", "one", "piecework.dev/agent=a clone"]);
     wait_for_exit(container_pid, "the container on a node that another agent took over");
-    assert_eq!(one.await_agent(), Some(1));
+    assert_eq!(node_one.await_agent(), Some(1));
     k.ok(&["annotate", "node", "one", "piecework.dev/agent-"]);
-    one.start_agent(&[]);
+    node_one.start_agent(&[]);
 }
 
 /// Checks that the recovered agent removes the evicted Pod, which counts as one failure.
 fn check_lost_pod_counted_once(k: &Kubectl, job: &str, lost: &str) {
     k.wait("delete", &format!("pod/{lost}"));
     k.wait("jsonpath={.status.failed}=1", &format!("job/{job}"));
-    let status = object(k, &["job", job]);
+    let status = get_object(k, &["job", job]);
     assert_eq!(status["status"]["active"], 1, "{status}");
 }

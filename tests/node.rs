@@ -13,7 +13,7 @@ use std::{
     process::Command,
 };
 
-use fixture::{Kubectl, PIECEWORK, Server, newest_kubectl, objects::object, with_host_path};
+use fixture::{Kubectl, PIECEWORK, Server, newest_kubectl, objects::get_object, with_host_path};
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use piecework_harness::{host_test, main};
 use serde_json::Value;
@@ -85,7 +85,7 @@ fn evicts_pod_that_fills_the_disk() {
             .replace("volumeMounts: [", "volumeMounts: [{name: scratch, mountPath: /scratch}, ");
     k.apply(&greedy);
     k.wait("condition=complete", "job/greedy");
-    let pods = object(&k, &["pods", "-l", "job-name=greedy"]);
+    let pods = get_object(&k, &["pods", "-l", "job-name=greedy"]);
     let evicted = pods["items"]
         .as_array()
         .unwrap()
@@ -113,13 +113,13 @@ fn evicts_pod_that_fills_the_disk() {
         (&target["status"], &target["reason"]),
         (&"True".into(), &"TerminationByKubelet".into())
     );
-    let bystander = object(&k, &["pods", "-l", "job-name=modest"]);
+    let bystander = get_object(&k, &["pods", "-l", "job-name=modest"]);
     assert_eq!(
         (bystander["items"].as_array().unwrap().len(), &bystander["items"][0]["status"]["phase"]),
         (1, &"Running".into()),
         "{bystander:#}"
     );
-    let node = object(&k, &["nodes"]);
+    let node = get_object(&k, &["nodes"]);
     assert_eq!(
         node["items"][0]["spec"]["taints"],
         Value::Null,

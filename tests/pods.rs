@@ -13,7 +13,7 @@ use std::{
     process::Stdio,
 };
 
-use fixture::{Kubectl, Server, newest_kubectl, objects::object, suite, text};
+use fixture::{Kubectl, Server, newest_kubectl, objects::get_object, suite, text};
 use nix::sys::resource::{Resource, setrlimit};
 use serde_json::Value;
 
@@ -66,9 +66,9 @@ fn main() {
     );
 }
 
-/// The only Pod of a Job.
-fn pod(k: &Kubectl, job: &str) -> Value {
-    object(k, &["pods", "-l", &format!("job-name={job}")])["items"][0].clone()
+/// Returns the first Pod of a Job.
+fn get_job_pod(k: &Kubectl, job: &str) -> Value {
+    get_object(k, &["pods", "-l", &format!("job-name={job}")])["items"][0].clone()
 }
 
 /// A container that runs a script with sh; `extra` is indented as fields of a container.
@@ -102,30 +102,30 @@ fn job(
     )
 }
 
-const SHARED: &str = "      volumes: [{name: shared, emptyDir: {}}]\n";
-const MOUNT: &str = "        volumeMounts: [{name: shared, mountPath: /shared}]\n";
+const SHARED_VOLUME: &str = "      volumes: [{name: shared, emptyDir: {}}]\n";
+const SHARED_MOUNT: &str = "        volumeMounts: [{name: shared, mountPath: /shared}]\n";
 
 fn init_containers_and_a_sidecar(k: &Kubectl) {
     let init = [
-        container("first", "echo first >> /shared/order; echo app > /dev/shm/next", MOUNT),
+        container("first", "echo first >> /shared/order; echo app > /dev/shm/next", SHARED_MOUNT),
         container(
             "side",
             "trap 'echo side ends >> /shared/order; cat /shared/order; exit 9' TERM; \
              echo side >> /shared/order; while :; do sleep 1 & wait $!; done",
-            &format!("        restartPolicy: Always\n{MOUNT}"),
+            &format!("        restartPolicy: Always\n{SHARED_MOUNT}"),
         ),
         container(
             "last",
             "until grep -q side /shared/order; do sleep 0.1; done; echo last >> /shared/order",
-            MOUNT,
+            SHARED_MOUNT,
         ),
     ];
     // All containers share /dev/shm.
-    let app = container("app", "cat /dev/shm/next >> /shared/order", MOUNT);
-    k.apply(&job("order", "Never", &init, &[app], SHARED));
+    let app = container("app", "cat /dev/shm/next >> /shared/order", SHARED_MOUNT);
+    k.apply(&job("order", "Never", &init, &[app], SHARED_VOLUME));
     k.wait("condition=complete", "job/order");
     // The sidecar exits after the app, and its exit code is ignored. Its log shows the order.
-    let pod = pod(k, "order");
+    let pod = get_job_pod(k, "order");
     let name = pod["metadata"]["name"].as_str().unwrap();
     assert_eq!(k.ok(&["logs", name, "-c", "side"]), "first\nside\nlast\napp\nside ends\n");
     assert_eq!(pod["status"]["phase"], "Succeeded");
@@ -150,15 +150,15 @@ fn failing_init_container(k: &Kubectl) {
     let row = k.ok(&["get", "pods", "-l", "job-name=fails", "--no-headers"]);
     assert!(row.contains("Init:Error") && row.contains("0/1"), "{row}");
     assert_eq!(
-        pod(k, "fails")["status"]["containerStatuses"][0]["state"]["waiting"]["reason"],
+        get_job_pod(k, "fails")["status"]["containerStatuses"][0]["state"]["waiting"]["reason"],
         "PodInitializing"
     );
     // With OnFailure the init container is restarted while the Pod stays Pending.
     let fails_once =
-        container("bad", "test -e /shared/seen || { touch /shared/seen; exit 1; }", MOUNT);
-    k.apply(&job("again", "OnFailure", &[fails_once], &[container("app", "true", "")], SHARED));
+        container("bad", "test -e /shared/seen || { touch /shared/seen; exit 1; }", SHARED_MOUNT);
+    k.apply(&job("again", "OnFailure", &[fails_once], &[container("app", "true", "")], SHARED_VOLUME));
     k.wait("condition=complete", "job/again");
-    assert_eq!(pod(k, "again")["status"]["initContainerStatuses"][0]["restartCount"], 1);
+    assert_eq!(get_job_pod(k, "again")["status"]["initContainerStatuses"][0]["restartCount"], 1);
 }
 
 fn readiness_and_liveness(k: &Kubectl) {
@@ -171,11 +171,11 @@ fn readiness_and_liveness(k: &Kubectl) {
     // liveness fail.
     let steps = "until grep -q response:404 /shared/log; do sleep 0.2; done; \
          echo ok > /shared/ready; sleep 3; rm /shared/live; sleep 300";
-    let web = container("web", serve, &format!("{probes}{MOUNT}"));
-    let changes = container("changes", steps, MOUNT);
-    k.apply(&job("probed", "OnFailure", &[], &[web, changes], SHARED));
+    let web = container("web", serve, &format!("{probes}{SHARED_MOUNT}"));
+    let changes = container("changes", steps, SHARED_MOUNT);
+    k.apply(&job("probed", "OnFailure", &[], &[web, changes], SHARED_VOLUME));
     k.wait("jsonpath={.status.ready}=1", "job/probed");
-    let name = pod(k, "probed")["metadata"]["name"].as_str().unwrap().to_owned();
+    let name = get_job_pod(k, "probed")["metadata"]["name"].as_str().unwrap().to_owned();
     k.wait(
         "jsonpath={.status.containerStatuses[?(@.name==\"web\")].restartCount}=1",
         &format!("pod/{name}"),
@@ -232,11 +232,11 @@ fn exec_hooks_and_probes(k: &Kubectl) {
     let app = container(
         "app",
         "trap 'echo ends; exit 0' TERM; echo begins; while :; do sleep 1 & wait $!; done",
-        &format!("{extra}{MOUNT}"),
+        &format!("{extra}{SHARED_MOUNT}"),
     );
-    k.apply(&job("hooked", "Never", &[], &[app], SHARED));
+    k.apply(&job("hooked", "Never", &[], &[app], SHARED_VOLUME));
     k.wait("jsonpath={.status.ready}=1", "job/hooked");
-    let name = pod(k, "hooked")["metadata"]["name"].as_str().unwrap().to_owned();
+    let name = get_job_pod(k, "hooked")["metadata"]["name"].as_str().unwrap().to_owned();
     let mut log = k.command(&["logs", "-f", &name]).stdout(Stdio::piped()).spawn().unwrap();
     let mut lines = BufReader::new(log.stdout.take().unwrap()).lines().map(Result::unwrap);
     // The first line proves that kubectl is following the log.
@@ -254,7 +254,7 @@ fn restart_rules(k: &Kubectl) {
     let manifest = job("rules", "Never", &[], &[container("app", script, rules)], "");
     k.apply(&manifest);
     k.wait("condition=complete", "job/rules");
-    let pod = pod(k, "rules");
+    let pod = get_job_pod(k, "rules");
     let status = &pod["status"]["containerStatuses"][0];
     assert_eq!(
         (&status["restartCount"], &status["lastState"]["terminated"]["exitCode"]),
@@ -272,7 +272,7 @@ fn invalid_fields(k: &Kubectl) {
         &[container("app", "true", &format!("{both}{hook}"))],
         "",
     );
-    let output = k.with_manifest(&["create", "-f", "-"], &manifest);
+    let output = k.run_with_stdin(&["create", "-f", "-"], &manifest);
     let message = text(&output);
     assert!(!output.status.success());
     for expected in [
@@ -305,12 +305,12 @@ fn volume_subpaths(k: &Kubectl) {
         "        volumeMounts: [{name: shared, mountPath: /part, subPath: out}]\n",
     );
     k.apply(&job("parts", "Never", &[first], &[second], volumes));
-    let name = pod(k, "parts")["metadata"]["name"].as_str().unwrap().to_owned();
+    let name = get_job_pod(k, "parts")["metadata"]["name"].as_str().unwrap().to_owned();
     k.wait(
         "jsonpath={.status.containerStatuses[0].state.terminated.reason}=StartError",
         &format!("pod/{name}"),
     );
-    let pod = pod(k, "parts");
+    let pod = get_job_pod(k, "parts");
     assert_eq!(k.ok(&["logs", &name, "-c", "first"]), "1\n2\n0 4711\n4711:2777\nfull\n");
     let message =
         pod["status"]["containerStatuses"][0]["state"]["terminated"]["message"].as_str().unwrap();
@@ -339,18 +339,18 @@ fn racing_exits(k: &Kubectl) {
     // A sidecar keeps writing to the stdout of a container that has exited.
     let flood = "until [ -s /shared/pid ]; do sleep 0.1; done; \
          exec 3>/proc/$(cat /shared/pid)/fd/1; touch /shared/begun; exec yes >&3";
-    let side = container("side", flood, &format!("{MOUNT}        restartPolicy: Always\n"));
+    let side = container("side", flood, &format!("{SHARED_MOUNT}        restartPolicy: Always\n"));
     let app = container(
         "app",
         "echo $$$$ > /shared/pid; until [ -e /shared/begun ]; do sleep 0.1; done",
-        MOUNT,
+        SHARED_MOUNT,
     );
     k.apply(&job(
         "flooded",
         "Never",
         &[side],
         &[app],
-        &format!("{SHARED}      shareProcessNamespace: true\n"),
+        &format!("{SHARED_VOLUME}      shareProcessNamespace: true\n"),
     ));
     // A hook is still running when its container exits successfully.
     let hook = "        lifecycle: {postStart: {exec: {command: [sh, -c, 'touch /hooked; \
@@ -376,16 +376,16 @@ fn racing_exits(k: &Kubectl) {
     k.wait("condition=failed", "job/polite");
     k.wait("condition=complete", "job/flooded");
     k.wait("condition=complete", "job/hooked");
-    assert_eq!(pod(k, "hooked")["status"]["containerStatuses"][0]["restartCount"], 0);
+    assert_eq!(get_job_pod(k, "hooked")["status"]["containerStatuses"][0]["restartCount"], 0);
 }
 
 fn deep_directories(k: &Kubectl) {
     // Nest 500 levels at a time to stay within PATH_MAX.
     let script = "cd /shared; d=$(printf 'd/%.0s' $(seq 500)); mkdir t; i=0; while [ $i -lt 5 ]; \
          do mkdir -p n/$d && mv t n/${d}t && mv n t || exit 1; i=$((i+1)); done";
-    k.apply(&job("deep", "Never", &[], &[container("app", script, MOUNT)], SHARED));
+    k.apply(&job("deep", "Never", &[], &[container("app", script, SHARED_MOUNT)], SHARED_VOLUME));
     k.wait("condition=complete", "job/deep");
-    let name = pod(k, "deep")["metadata"]["name"].as_str().unwrap().to_owned();
+    let name = get_job_pod(k, "deep")["metadata"]["name"].as_str().unwrap().to_owned();
     k.ok(&["delete", "job", "deep", "--timeout=60s"]);
     // The Pod object is deleted only after its volumes.
     k.wait("delete", &format!("pod/{name}"));
@@ -396,11 +396,11 @@ fn config_map_volume_updates(k: &Kubectl) {
     let volumes = "      volumes: [{name: shared, configMap: {name: late}}]\n";
     let script =
         "cat /shared/file; until grep -q two /shared/file; do sleep 0.1; done; cat /shared/file";
-    k.apply(&job("follows", "Never", &[], &[container("app", script, MOUNT)], volumes));
+    k.apply(&job("follows", "Never", &[], &[container("app", script, SHARED_MOUNT)], volumes));
     let expected =
         "FailedMount MountVolume.SetUp failed for volume \"shared\" : configmap \"late\" not found";
     assert!(k.watch_until(&["events"], "{.reason} {.message}", |line| line == expected).is_some());
-    let name = pod(k, "follows")["metadata"]["name"].as_str().unwrap().to_owned();
+    let name = get_job_pod(k, "follows")["metadata"]["name"].as_str().unwrap().to_owned();
     k.wait(
         "jsonpath={.status.containerStatuses[0].state.waiting.reason}=ContainerCreating",
         &format!("pod/{name}"),
@@ -430,28 +430,28 @@ fn claims(k: &Kubectl) {
     k.wait("jsonpath={.status.phase}=Pending", "pvc/data");
     let volumes = "      volumes: [{name: shared, persistentVolumeClaim: {claimName: data}}]\n";
     let run = |name: &str, script: &str| {
-        k.apply(&job(name, "Never", &[], &[container("app", script, MOUNT)], volumes));
+        k.apply(&job(name, "Never", &[], &[container("app", script, SHARED_MOUNT)], volumes));
         k.wait("condition=complete", &format!("job/{name}"));
     };
     run("writes", "echo kept > /shared/file");
     run("reads", "grep kept /shared/file");
-    let claim = object(k, &["pvc", "data"]);
+    let claim = get_object(k, &["pvc", "data"]);
     let volume = claim["spec"]["volumeName"].as_str().unwrap().to_owned();
     let row = k.ok(&["get", "pvc", "data", "--no-headers"]);
     let cells: Vec<&str> = row.split_whitespace().collect();
     assert_eq!(cells[..6], ["data", "Bound", volume.as_str(), "1Gi", "RWO", "local"]);
-    let path = object(k, &["pv", &volume])["spec"]["hostPath"]["path"].as_str().unwrap().to_owned();
+    let path = get_object(k, &["pv", &volume])["spec"]["hostPath"]["path"].as_str().unwrap().to_owned();
     assert_eq!(std::fs::read_to_string(format!("{path}/file")).unwrap(), "kept\n");
     // A Pod with a missing claim stays unscheduled and reports why.
     k.apply(&job(
         "absent",
         "Never",
         &[],
-        &[container("app", "true", MOUNT)],
+        &[container("app", "true", SHARED_MOUNT)],
         "      volumes: [{name: shared, persistentVolumeClaim: {claimName: none}}]\n",
     ));
     let message = "jsonpath={.status.conditions[?(@.type==\"PodScheduled\")].message}";
-    let name = pod(k, "absent")["metadata"]["name"].as_str().unwrap().to_owned();
+    let name = get_job_pod(k, "absent")["metadata"]["name"].as_str().unwrap().to_owned();
     let expected = "0/1 nodes are available: persistentvolumeclaim \"none\" not found. \
          preemption: 0/1 nodes are available: 1 Preemption is not helpful for scheduling.";
     k.wait(&format!("{message}={expected}"), &format!("pod/{name}"));
@@ -471,12 +471,12 @@ fn ephemeral_claims(k: &Kubectl) {
     let volumes =
         format!("      volumes: [{{name: shared, ephemeral: {{volumeClaimTemplate: {claim}}}}}]\n");
     let manifest =
-        job("scratch", "Never", &[], &[container("app", "mkdir /shared/first", MOUNT)], &volumes);
+        job("scratch", "Never", &[], &[container("app", "mkdir /shared/first", SHARED_MOUNT)], &volumes);
     // The second Pod would fail in the first one's volume.
     k.apply(&manifest.replace("  backoffLimit:", "  completions: 2\n  backoffLimit:"));
     k.wait("condition=complete", "job/scratch");
-    let claims = object(k, &["pvc"])["items"].as_array().unwrap().clone();
-    let name = pod(k, "scratch")["metadata"]["name"].as_str().unwrap().to_owned();
+    let claims = get_object(k, &["pvc"])["items"].as_array().unwrap().clone();
+    let name = get_job_pod(k, "scratch")["metadata"]["name"].as_str().unwrap().to_owned();
     assert_eq!(
         (claims.len(), claims[0]["metadata"]["name"].as_str()),
         (2, Some(format!("{name}-shared").as_str()))
@@ -498,7 +498,7 @@ fn pod_level_settings(k: &Kubectl) {
     k.apply(&job("whole", "Never", &[], &[container("app", script, variable)], pod_fields));
     k.wait("condition=complete", "job/whole");
     assert_eq!(k.ok(&["logs", "job/whole"]), "64\n0 7\n67108864\n");
-    assert_eq!(pod(k, "whole")["status"]["qosClass"], "Guaranteed");
+    assert_eq!(get_job_pod(k, "whole")["status"]["qosClass"], "Guaranteed");
 }
 
 /// Resolves an ExternalName Service that points to a Service with manual Endpoints.
@@ -507,7 +507,7 @@ fn external_name_service(k: &Kubectl) {
         container("app", "echo found > /tmp/index.html; exec httpd -f -p 8080 -h /tmp", "");
     k.apply(&job("behind", "Never", &[], &[server], ""));
     k.wait("jsonpath={.status.ready}=1", "job/behind");
-    let backend = pod(k, "behind");
+    let backend = get_job_pod(k, "behind");
     let [address, namespace] = [&backend["status"]["podIP"], &backend["metadata"]["namespace"]]
         .map(|text| text.as_str().unwrap());
     k.apply(&format!(
@@ -576,9 +576,9 @@ fn admission_and_eviction(k: &Kubectl) {
 
     let volumes = "      volumes: [{name: shared, emptyDir: {sizeLimit: 1Mi}}]\n";
     let script = "dd if=/dev/zero of=/shared/big bs=1M count=3 2>/dev/null; sleep 100000";
-    k.apply(&job("greedy", "Never", &[], &[container("app", script, MOUNT)], volumes));
+    k.apply(&job("greedy", "Never", &[], &[container("app", script, SHARED_MOUNT)], volumes));
     k.wait("condition=failed", "job/greedy");
-    let pod = pod(k, "greedy");
+    let pod = get_job_pod(k, "greedy");
     assert_eq!(
         (&pod["status"]["phase"], &pod["status"]["reason"]),
         (&Value::from("Failed"), &Value::from("Evicted"))

@@ -18,7 +18,7 @@ use std::{
 use containerd::Containerd;
 use fixture::{
     Kubectl, Server, import_busybox, newest_kubectl,
-    objects::{pods, terminated},
+    objects::{list_job_pods, terminated_state},
     text,
 };
 use host::{boot, piecework};
@@ -30,8 +30,9 @@ use nix::{
 use piecework_harness::{Requirement, guard};
 
 const ADDRESS: &str = "127.0.0.1:6443";
-/// `machine-shutdown` needs four seconds. `init-after-reboot` ignores SIGTERM and uses all of it.
-const GRACE: &str = "--shutdown-grace-period=12s";
+/// `machine-shutdown` needs four seconds. `init-after-reboot` ignores SIGTERM and uses the whole
+/// period.
+const GRACE_PERIOD_FLAG: &str = "--shutdown-grace-period=12s";
 const CASES: [&str; 3] = ["shutdown-success", "machine-shutdown", "init-after-reboot"];
 const HANDLES_SIGTERM: &str = "grep -q '^SigCgt:.*[4-7c-f]...$' /proc/1/status";
 
@@ -54,7 +55,7 @@ fn main() {
         trial("power_loss", power_loss),
     ];
     let mut arguments = Arguments::from_args();
-    // They mostly wait for grace periods.
+    // Run all trials at once, because they mostly wait for grace periods.
     arguments.test_threads.get_or_insert(trials.len());
     libtest_mimic::run(&arguments, trials).exit();
 }
@@ -62,7 +63,7 @@ fn main() {
 fn server(directory: &Path) {
     import_busybox(&directory.join("server"));
     boot(directory, || {
-        let (mut server, k) = start_server(directory, &[GRACE]);
+        let (mut server, k) = start_server(directory, &[GRACE_PERIOD_FLAG]);
         start_cases(&k, &CASES, |_, manifest| manifest);
         server.terminate();
         assert!(!server.log().contains("containers are still running"));
@@ -77,7 +78,7 @@ fn server_with_containerd(directory: &Path) {
     let runtime = format!("--runtime=cri=unix://{}", directory.join("socket").display());
     boot(directory, || {
         let containerd = Containerd::start(directory);
-        let (mut server, k) = start_server(directory, &[GRACE, &runtime]);
+        let (mut server, k) = start_server(directory, &[GRACE_PERIOD_FLAG, &runtime]);
         start_cases(&k, &CASES, |_, manifest| manifest.replace("busybox", "busybox:test"));
         server.terminate();
         assert_eq!(containerd.ctr(&["tasks", "list", "--quiet"]), "");
@@ -178,7 +179,7 @@ impl Agent {
             .open(directory.join("agent.log"))
             .unwrap();
         let mut command = piecework("agent");
-        command.args([&format!("--server=https://{ADDRESS}"), "--node-name=worker", GRACE]);
+        command.args([&format!("--server=https://{ADDRESS}"), "--node-name=worker", GRACE_PERIOD_FLAG]);
         command
             .arg("--token-file")
             .arg(directory.join("token"))
@@ -267,7 +268,7 @@ fn check_cases(k: &Kubectl) {
         "1/"
     );
     check_disrupted_pod(k);
-    let replacement = &pods(k, "machine-shutdown")[1];
+    let replacement = &list_job_pods(k, "machine-shutdown")[1];
     let trace = k.ok(&["logs", replacement["metadata"]["name"].as_str().unwrap(), "-c", "main"]);
     assert_eq!(trace, "began\npre-stop\nmain-saved\nsidecar-ended\n");
 }
@@ -278,17 +279,17 @@ fn check_success(k: &Kubectl) {
         k.jsonpath(&["job", "shutdown-success"], "{.status.succeeded}/{.status.failed}"),
         "1/"
     );
-    assert_eq!(pods(k, "shutdown-success").len(), 1);
+    assert_eq!(list_job_pods(k, "shutdown-success").len(), 1);
     assert_eq!(k.ok(&["logs", "job/shutdown-success"]), "first-time\n");
 }
 
 fn check_disrupted_pod(k: &Kubectl) {
-    let pod = &pods(k, "machine-shutdown")[0];
+    let pod = &list_job_pods(k, "machine-shutdown")[0];
     let status = &pod["status"];
     assert!(
         status["phase"] == "Failed"
             && status["reason"] == "Terminated"
-            && terminated(pod)["exitCode"] == 75,
+            && terminated_state(pod)["exitCode"] == 75,
         "{status:#}"
     );
     let target = status["conditions"]

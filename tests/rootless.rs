@@ -38,8 +38,8 @@ impl RootlessEnv {
         let env = Self { directory };
         let imported = env
             .piecework(&["image", "import", "--data-dir"])
-            .arg(env.data())
-            .arg(env.layout())
+            .arg(env.data_dir())
+            .arg(env.copy_layout())
             .output()
             .unwrap();
         assert!(imported.status.success(), "{}", text(&imported));
@@ -50,12 +50,12 @@ impl RootlessEnv {
         self.directory.path()
     }
 
-    fn data(&self) -> std::path::PathBuf {
+    fn data_dir(&self) -> std::path::PathBuf {
         self.path().join("home/data")
     }
 
     /// Copies the image layout to where the user can read it.
-    fn layout(&self) -> std::path::PathBuf {
+    fn copy_layout(&self) -> std::path::PathBuf {
         let copy = self.path().join("layout");
         let copied =
             Command::new("cp").arg("-r").arg(busybox_layout()).arg(&copy).status().unwrap();
@@ -81,11 +81,11 @@ impl RootlessEnv {
     fn run(&self, manifest: &str) -> Output {
         let file = self.path().join("job.yaml");
         fs::write(&file, manifest).unwrap();
-        self.piecework(&["run", "--data-dir"]).arg(self.data()).arg(file).output().unwrap()
+        self.piecework(&["run", "--data-dir"]).arg(self.data_dir()).arg(file).output().unwrap()
     }
 
     fn assert_no_leaks(&self) {
-        assert!(!self.data().join("namespaces.json").exists());
+        assert!(!self.data_dir().join("namespaces.json").exists());
         let program = self.path().join("piecework");
         for entry in fs::read_dir("/proc").unwrap().flatten() {
             let running = fs::read_link(entry.path().join("exe")).unwrap_or_default();
@@ -112,7 +112,7 @@ impl DelegatedCgroup {
     }
 
     /// Returns the paths of the child cgroups. On a hybrid host, cgroup v2 is mounted at `unified`.
-    fn children(&self) -> Vec<String> {
+    fn list_children(&self) -> Vec<String> {
         let root = ["/sys/fs/cgroup/unified", "/sys/fs/cgroup"]
             .map(|root| Path::new(root).join(&self.name));
         let Some(root) = root.into_iter().find(|root| root.exists()) else { return Vec::new() };
@@ -123,7 +123,7 @@ impl DelegatedCgroup {
 
 impl Drop for DelegatedCgroup {
     fn drop(&mut self) {
-        for child in self.children() {
+        for child in self.list_children() {
             let _ = fs::remove_dir(&child);
             let _ = fs::remove_dir(Path::new(&child).parent().unwrap());
         }
@@ -175,7 +175,7 @@ impl Drop for ExternalServer {
 #[host_test(Root, Program("newuidmap"), Program("slirp4netns"))]
 fn rootless_server_runs_containers_across_a_restart() {
     let env = RootlessEnv::new("nobody:200000:65536\n");
-    let start = || Server::launch(env.piecework(&["server"]), &env.data(), "127.0.0.1:0", &[]);
+    let start = || Server::launch(env.piecework(&["server"]), &env.data_dir(), "127.0.0.1:0", &[]);
     let mut server = start();
     let kubectl = Kubectl::new(&newest_kubectl(), &server, "default");
     kubectl.apply(
@@ -257,7 +257,7 @@ fn uses_a_delegated_cgroup() {
     assert_eq!(output.status.code(), Some(0), "{}", text(&output));
     assert_eq!(String::from_utf8_lossy(&output.stdout), "pause\n0::/\n", "{}", text(&output));
     let leftovers: Vec<_> = delegated
-        .children()
+        .list_children()
         .into_iter()
         .filter(|child| !child.ends_with("/piecework-server"))
         .collect();
@@ -274,7 +274,7 @@ fn rootless_containers_pass_the_container_cases() {
     assert!(built.status.success(), "{}", text(&built));
     let imported = env
         .piecework(&["image", "import", "--data-dir"])
-        .arg(env.data())
+        .arg(env.data_dir())
         .arg(layout)
         .output()
         .unwrap();

@@ -19,7 +19,7 @@ use piecework_harness::{host_test, main};
 use piecework_runtime::linux::state::checksum;
 
 /// Runs a server that must fail to start, and returns its one-line error.
-fn startup_error(arguments: &[&str], uid: Option<u32>) -> String {
+fn expect_startup_error(arguments: &[&str], uid: Option<u32>) -> String {
     // Another user may not have access to the checkout.
     let programs = world_writable_tempdir();
     let program = programs.path().join("piecework");
@@ -50,7 +50,7 @@ fn reports_port_in_use() {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let directory = tempfile::tempdir().unwrap();
     let address = listener.local_addr().unwrap().to_string();
-    let stderr = startup_error(
+    let stderr = expect_startup_error(
         &["--data-dir", directory.path().to_str().unwrap(), "--listen", &address],
         None,
     );
@@ -66,10 +66,10 @@ fn reports_unusable_data_directory() {
     let file = directory.path().join("file");
     fs::write(&file, "").unwrap();
     let stderr =
-        startup_error(&["--data-dir", file.to_str().unwrap(), "--listen", "127.0.0.1:0"], None);
+        expect_startup_error(&["--data-dir", file.to_str().unwrap(), "--listen", "127.0.0.1:0"], None);
     assert!(stderr.contains("--data-dir") && stderr.contains("file"), "{stderr}");
     let stderr =
-        startup_error(&["--data-dir", "/proc/nothing/here", "--listen", "127.0.0.1:0"], None);
+        expect_startup_error(&["--data-dir", "/proc/nothing/here", "--listen", "127.0.0.1:0"], None);
     assert!(stderr.contains("--data-dir"), "{stderr}");
 }
 
@@ -83,7 +83,7 @@ fn rejects_newer_store_without_modifying_it() {
     // `user_version` in the header of an SQLite file.
     bytes[60..64].copy_from_slice(&99_u32.to_be_bytes());
     fs::write(&file, &bytes).unwrap();
-    let stderr = startup_error(
+    let stderr = expect_startup_error(
         &["--data-dir", data.to_str().unwrap(), "--listen", "127.0.0.1:0", "--no-agent"],
         None,
     );
@@ -116,7 +116,7 @@ fn reports_data_directory_in_use() {
     let directory = tempfile::tempdir().unwrap();
     let data = directory.path().join("data");
     let _server = Server::start_in(&data, &["--no-agent"]);
-    let stderr = startup_error(
+    let stderr = expect_startup_error(
         &["--data-dir", data.to_str().unwrap(), "--listen", "127.0.0.1:0", "--no-agent"],
         None,
     );
@@ -139,7 +139,7 @@ fn data_directory_keeps_its_node_name() {
         .unwrap();
     assert!(text(&second).contains("in use by another server or agent"), "{}", text(&second));
     server.kill();
-    let stderr = startup_error(
+    let stderr = expect_startup_error(
         &["--data-dir", data.to_str().unwrap(), "--listen", "127.0.0.1:0", "--node-name=second"],
         None,
     );
@@ -165,7 +165,7 @@ fn reports_missing_privileges() {
         "--cni-conf-dir",
         "/etc/cni/net.d",
     ];
-    let stderr = startup_error(&arguments, Some(65534));
+    let stderr = expect_startup_error(&arguments, Some(65534));
     assert!(stderr.contains("--cni-conf-dir needs root"), "{stderr}");
 }
 
@@ -307,9 +307,9 @@ fn the_data_directory_and_the_kubeconfig_are_private() {
 fn requires_a_trusted_client_certificate() {
     let directory = tempfile::tempdir().unwrap();
     let server = Server::start_in(&directory.path().join("data"), &["--no-agent"]);
-    let other = Server::start_in(&directory.path().join("other"), &["--no-agent"]);
+    let other_server = Server::start_in(&directory.path().join("other"), &["--no-agent"]);
     let kubectl = newest_kubectl();
-    let raw = |kubeconfig: &Path, path: &str| {
+    let get_raw = |kubeconfig: &Path, path: &str| {
         Command::new(&kubectl)
             .args(["--server", &server.url, "--kubeconfig"])
             .arg(kubeconfig)
@@ -318,7 +318,7 @@ fn requires_a_trusted_client_certificate() {
             .output()
             .unwrap()
     };
-    let anonymous = |path: &str| {
+    let get_anonymously = |path: &str| {
         let address = format!("{}{path}", server.url);
         let output = Command::new("curl")
             .args([
@@ -335,10 +335,10 @@ fn requires_a_trusted_client_certificate() {
         String::from_utf8(output.stdout).unwrap()
     };
     for path in ["/healthz", "/livez", "/readyz"] {
-        assert_eq!(anonymous(path), "ok200", "{path}");
+        assert_eq!(get_anonymously(path), "ok200", "{path}");
     }
     // Anonymous access is limited to upstream's system:public-info-viewer role.
-    assert!(anonymous("/version").ends_with("200"), "{}", anonymous("/version"));
+    assert!(get_anonymously("/version").ends_with("200"), "{}", get_anonymously("/version"));
     for path in [
         "/api/v1/namespaces",
         "/apis",
@@ -347,14 +347,14 @@ fn requires_a_trusted_client_certificate() {
         "/api/v1/namespaces/default/secrets",
         "/nowhere",
     ] {
-        let response = anonymous(path);
+        let response = get_anonymously(path);
         assert!(
             response.contains("system:anonymous") && response.ends_with("403"),
             "{path}: {response}"
         );
     }
-    assert!(raw(&server.kubeconfig(), "/api/v1/namespaces").status.success());
-    let output = raw(&other.kubeconfig(), "/api/v1/namespaces");
+    assert!(get_raw(&server.kubeconfig(), "/api/v1/namespaces").status.success());
+    let output = get_raw(&other_server.kubeconfig(), "/api/v1/namespaces");
     assert!(
         !output.status.success() && text(&output).contains("certificate"),
         "another CA's server: {}",
@@ -582,7 +582,7 @@ fn issued_kubeconfig_is_subject_to_rbac() {
     assert!(succeeded, "{stderr}");
     let path = directory.path().join("ann");
     fs::write(&path, config).unwrap();
-    let ann = |arguments: &[&str]| {
+    let kubectl_as_ann = |arguments: &[&str]| {
         let home = tempfile::tempdir().unwrap();
         Command::new(newest_kubectl())
             .args(arguments)
@@ -591,7 +591,7 @@ fn issued_kubeconfig_is_subject_to_rbac() {
             .output()
             .unwrap()
     };
-    let rejected = ann(&["get", "jobs"]);
+    let rejected = kubectl_as_ann(&["get", "jobs"]);
     assert!(
         text(&rejected)
             .contains("User \"ann\" cannot list resource \"jobs\" in API group \"batch\""),
@@ -600,10 +600,10 @@ fn issued_kubeconfig_is_subject_to_rbac() {
     );
     let admin = Kubectl::new(&newest_kubectl(), &server, "default");
     admin.ok(&["create", "rolebinding", "hands", "--clusterrole=edit", "--group=all hands"]);
-    let created = ann(&["create", "job", "hello", "--image=busybox"]);
+    let created = kubectl_as_ann(&["create", "job", "hello", "--image=busybox"]);
     assert!(created.status.success(), "{}", text(&created));
     assert!(
-        !ann(&["create", "rolebinding", "more", "--clusterrole=cluster-admin", "--user=ann"])
+        !kubectl_as_ann(&["create", "rolebinding", "more", "--clusterrole=cluster-admin", "--user=ann"])
             .status
             .success()
     );

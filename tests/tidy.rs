@@ -59,8 +59,8 @@ fn root() -> &'static Path {
     Path::new(env!("CARGO_MANIFEST_DIR"))
 }
 
-/// Rust files that git tracks or would track, relative to the root.
-fn sources() -> Vec<(PathBuf, String)> {
+/// Returns the relative path and text of each Rust file that git tracks or would track.
+fn read_sources() -> Vec<(PathBuf, String)> {
     let output = std::process::Command::new("git")
         .args(["ls-files", "--cached", "--others", "--exclude-standard", "*.rs"])
         .current_dir(root())
@@ -78,14 +78,14 @@ fn sources() -> Vec<(PathBuf, String)> {
     files
 }
 
-fn check(rule: &str, violations: Vec<String>) {
+fn assert_no_violations(rule: &str, violations: Vec<String>) {
     assert!(violations.is_empty(), "{rule}:\n  {}", violations.join("\n  "));
 }
 
 #[test]
 fn selects_are_biased() {
     let mut violations = Vec::new();
-    for (path, text) in sources() {
+    for (path, text) in read_sources() {
         let lines: Vec<&str> = text.lines().collect();
         for (number, line) in lines.iter().enumerate() {
             let code = line.split(['"', '/']).next().unwrap_or_default();
@@ -99,7 +99,7 @@ fn selects_are_biased() {
             }
         }
     }
-    check("every select! must be biased to keep the simulation deterministic", violations);
+    assert_no_violations("every select! must be biased to keep the simulation deterministic", violations);
 }
 
 #[test]
@@ -115,7 +115,7 @@ fn tests_do_not_sleep() {
         tests.contains("thread::sleep")
             || (awaits_sleep && !tests.contains("start_paused") && !tests.contains("time::pause()"))
     };
-    let violations = sources()
+    let violations = read_sources()
         .iter()
         .filter(|(path, _)| path != Path::new("tests/tidy.rs"))
         .filter(|(path, text)| {
@@ -127,24 +127,24 @@ fn tests_do_not_sleep() {
         })
         .map(|(path, _)| path.display().to_string())
         .collect();
-    check("tests wait for events, not for time", violations);
+    assert_no_violations("tests wait for events, not for time", violations);
 }
 
 /// Returns a crate's dependencies, excluding dev-dependencies.
-fn dependencies(directory: &Path) -> BTreeSet<String> {
+fn read_dependencies(directory: &Path) -> BTreeSet<String> {
     let manifest = fs::read_to_string(directory.join("Cargo.toml")).unwrap();
     let mut section = String::new();
-    let mut found = BTreeSet::new();
+    let mut names = BTreeSet::new();
     for line in manifest.lines() {
         if let Some(name) = line.strip_prefix('[') {
             section = name.trim_end_matches(']').to_owned();
         } else if section == "dependencies"
             && let Some((name, _)) = line.split_once(['.', '=', ' '])
         {
-            found.insert(name.trim().to_owned());
+            names.insert(name.trim().to_owned());
         }
     }
-    found
+    names
 }
 
 #[test]
@@ -154,7 +154,7 @@ fn pure_modules_do_no_io() {
         .chain(&["std::fs", "std::process"])
         .map(|name| format!("{name}::"))
         .collect();
-    let pure_sources = sources()
+    let pure_sources = read_sources()
         .into_iter()
         .filter(|(path, _)| PURE_DIRECTORIES.iter().any(|directory| path.starts_with(directory)));
     let mut file_count = 0;
@@ -165,7 +165,7 @@ fn pure_modules_do_no_io() {
         violations.extend(found.map(|effect| format!("{}: {effect}", path.display())));
     }
     assert!(file_count >= PURE_DIRECTORIES.len(), "PURE_DIRECTORIES is out of date");
-    check("pure modules must not perform I/O", violations);
+    assert_no_violations("pure modules must not perform I/O", violations);
 }
 
 #[test]
@@ -182,7 +182,7 @@ fn crates_depend_in_one_direction() {
             violations.push(format!("{name} has no entry in ALLOWED_DEPENDENCIES"));
             continue;
         };
-        for dependency in dependencies(&directory) {
+        for dependency in read_dependencies(&directory) {
             if let Some(internal) = dependency.strip_prefix("piecework-")
                 && !allowed.contains(&internal)
             {
@@ -193,7 +193,7 @@ fn crates_depend_in_one_direction() {
             }
         }
     }
-    check("crates depend only downwards, and pure crates on nothing that can do I/O", violations);
+    assert_no_violations("crates depend only downwards, and pure crates on nothing that can do I/O", violations);
 }
 
 #[test]
@@ -239,7 +239,7 @@ fn docs_reference_existing_files() {
         }
     }
     assert!(references > 10, "only {references} file references were found");
-    check("files referenced in the docs must exist", violations);
+    assert_no_violations("files referenced in the docs must exist", violations);
 }
 
 #[test]
@@ -270,7 +270,7 @@ fn compat_doc_lists_supported_and_rejected_fields() {
             violations.push(format!("{rows} rows for {} rejected fields", rejected.len()));
         }
     }
-    check("docs/compat.md must match crates/api/src/supported", violations);
+    assert_no_violations("docs/compat.md must match crates/api/src/supported", violations);
 }
 
 /// Comments cite sections of docs/spec in the form `spec/jobs.md 4.10`.
@@ -286,7 +286,7 @@ fn cited_sections_exist() {
             .filter_map(|line| line.split(' ').nth(1));
         let sections: BTreeSet<&str> =
             headings.map(|number| number.trim_end_matches('.')).collect();
-        for (path, code) in sources() {
+        for (path, code) in read_sources() {
             for rest in code.split(&format!("spec/{page}.md ")).skip(1) {
                 let number: String =
                     rest.chars().take_while(|c| c.is_ascii_digit() || *c == '.').collect();
@@ -299,7 +299,7 @@ fn cited_sections_exist() {
         }
     }
     assert!(cited > 200, "only {cited} citations were found");
-    check("a section that a comment cites exists", violations.into_iter().collect());
+    assert_no_violations("a section that a comment cites exists", violations.into_iter().collect());
 }
 
 #[test]
@@ -308,7 +308,7 @@ fn the_dashboard_shows_metrics_that_exist() {
         &fs::read_to_string(root().join("deploy/grafana/piecework.json")).unwrap(),
     )
     .unwrap();
-    let code: String = sources()
+    let code: String = read_sources()
         .into_iter()
         .filter(|(path, _)| path.starts_with("crates"))
         .map(|(_, text)| text)
@@ -342,7 +342,7 @@ fn the_dashboard_shows_metrics_that_exist() {
         .into_iter()
         .filter(|name| !code.contains(&format!("\"{}\"", name.trim_end_matches("_total"))))
         .collect();
-    check("the dashboard shows metrics that exist", violations);
+    assert_no_violations("the dashboard shows metrics that exist", violations);
 }
 
 /// By default systemd stops restarting a service after five failures in ten seconds, even with
@@ -361,7 +361,7 @@ fn systemd_units_have_no_start_limit() {
         }
     }
     assert!(file_count >= 3, "only {file_count} units were found");
-    check("units must set StartLimitIntervalSec=0", violations);
+    assert_no_violations("units must set StartLimitIntervalSec=0", violations);
 }
 
 /// Without the built-in harness, rustc discards `#[test]` functions and does not warn.
@@ -373,7 +373,7 @@ fn no_test_is_dropped_by_a_custom_harness() {
             .any(|attribute| line.trim_start().starts_with(attribute))
     };
     let mut violations = Vec::new();
-    for (path, text) in sources() {
+    for (path, text) in read_sources() {
         let Some((package, rest)) = path.to_str().unwrap().split_once("tests/") else { continue };
         let Ok(manifest) = fs::read_to_string(root().join(package).join("Cargo.toml")) else {
             continue;
@@ -390,5 +390,5 @@ fn no_test_is_dropped_by_a_custom_harness() {
             violations.push(path.display().to_string());
         }
     }
-    check("targets with `harness = false` use #[host_test], and all others #[test]", violations);
+    assert_no_violations("targets with `harness = false` use #[host_test], and all others #[test]", violations);
 }

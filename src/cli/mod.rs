@@ -19,7 +19,7 @@ use std::{
 use clap::{Args, CommandFactory, Parser, Subcommand, parser::ValueSource};
 use k8s_openapi::api::core::v1::Taint;
 use piecework_api::names;
-use piecework_cli::options::duration;
+use piecework_cli::options::parse_duration;
 
 use self::{
     node::NodeOptions,
@@ -87,10 +87,10 @@ pub struct ServerOptions {
     pub node_name: Option<String>,
     /// Mark a node as unreachable after this long without a heartbeat; its Pods are evicted when
     /// their tolerations expire.
-    #[arg(long, value_name = "DURATION", default_value = "50s", value_parser = duration)]
+    #[arg(long, value_name = "DURATION", default_value = "50s", value_parser = parse_duration)]
     pub node_monitor_grace_period: Duration,
     /// Interval between node health checks.
-    #[arg(long, value_name = "DURATION", default_value = "5s", value_parser = duration)]
+    #[arg(long, value_name = "DURATION", default_value = "5s", value_parser = parse_duration)]
     pub node_monitor_period: Duration,
     /// Evict Pods from a node that is not ready after this many seconds, unless they set their own
     /// toleration.
@@ -125,7 +125,7 @@ pub struct ServerOptions {
 /// These are not errors, because servers with different roles often share their flags. The
 /// arguments are parsed again to tell explicit flags from defaults. `--node-name` and `--node-ip`
 /// are exempt, because they also affect the server certificate.
-pub fn ignored_flag_warnings(args: impl IntoIterator<Item = OsString>) -> Vec<String> {
+pub fn build_ignored_flag_warnings(args: impl IntoIterator<Item = OsString>) -> Vec<String> {
     let matches = Arguments::command().try_get_matches_from(args).unwrap_or_default();
     let Some(("server", server)) = matches.subcommand() else { return Vec::new() };
     let is_explicit = |id: &str| server.value_source(id) == Some(ValueSource::CommandLine);
@@ -190,7 +190,7 @@ pub struct AgentOptions {
     #[arg(long, value_name = "KEY=VALUE:EFFECT", value_delimiter = ',', value_parser = parse_taint)]
     pub register_with_taints: Vec<Taint>,
     /// Duration of the node's Lease, which is renewed every quarter of this period.
-    #[arg(long, value_name = "DURATION", default_value = "40s", value_parser = duration)]
+    #[arg(long, value_name = "DURATION", default_value = "40s", value_parser = parse_duration)]
     pub node_lease_duration: Duration,
     #[command(flatten)]
     pub node: NodeOptions,
@@ -205,8 +205,8 @@ fn parse_taint(text: &str) -> Result<Taint, String> {
     let (key, value) = key_value
         .split_once('=')
         .map_or((key_value, None), |(key, value)| (key, Some(value.to_owned())));
-    let is_valid = names::qualified_name(key).is_empty()
-        && names::label_value(value.as_deref().unwrap_or_default()).is_empty();
+    let is_valid = names::validate_qualified_name(key).is_empty()
+        && names::validate_label_value(value.as_deref().unwrap_or_default()).is_empty();
     if !is_valid || !["NoSchedule", "PreferNoSchedule", "NoExecute"].contains(&effect) {
         return Err(error());
     }
@@ -230,7 +230,7 @@ fn parse_label(text: &str) -> Result<(String, String), String> {
     }
     // Validate early. An agent whose Node is rejected retries forever, while its Pods are
     // considered lost.
-    match names::qualified_name(key).into_iter().chain(names::label_value(value)).next() {
+    match names::validate_qualified_name(key).into_iter().chain(names::validate_label_value(value)).next() {
         Some(error) => Err(error),
         None => Ok((key.into(), value.into())),
     }
@@ -257,7 +257,7 @@ pub struct TokenCreateOptions {
     #[arg(long, value_name = "FILE")]
     pub kubeconfig: Option<PathBuf>,
     /// Time until the token expires; use 0s for no expiry.
-    #[arg(long, value_name = "DURATION", default_value = "24h", value_parser = duration)]
+    #[arg(long, value_name = "DURATION", default_value = "24h", value_parser = parse_duration)]
     pub ttl: Duration,
     /// Additional group that the token authenticates as, starting with `system:bootstrappers:`; may
     /// be repeated.
@@ -289,7 +289,7 @@ pub struct KubeconfigOptions {
 pub struct JobOptions {
     /// Maximum delay before retrying a Job's failed Pod (Kubernetes documents 6m, but currently
     /// uses 10m).
-    #[arg(long, value_name = "DURATION", default_value = "6m", value_parser = duration)]
+    #[arg(long, value_name = "DURATION", default_value = "6m", value_parser = parse_duration)]
     pub job_backoff_cap: Duration,
 }
 
@@ -358,7 +358,7 @@ fn parse_certificate_name(text: &str) -> Result<String, String> {
     if text.parse::<IpAddr>().is_ok() {
         return Ok(text.to_owned());
     }
-    names::dns_subdomain(text.strip_prefix("*.").unwrap_or(text))
+    names::validate_dns_subdomain(text.strip_prefix("*.").unwrap_or(text))
         .into_iter()
         .next()
         .map_or_else(|| Ok(text.to_owned()), Err)
@@ -366,7 +366,7 @@ fn parse_certificate_name(text: &str) -> Result<String, String> {
 
 /// Parses a node name, which must also be a valid value for the `kubernetes.io/hostname` label.
 fn parse_node_name(text: &str) -> Result<String, String> {
-    match names::dns_subdomain(text).into_iter().chain(names::label_value(text)).next() {
+    match names::validate_dns_subdomain(text).into_iter().chain(names::validate_label_value(text)).next() {
         Some(error) => Err(error),
         None => Ok(text.to_owned()),
     }
@@ -391,7 +391,7 @@ mod tests {
         assert_eq!(server.node_monitor_grace_period, controllers.node_monitor_grace_period);
         assert_eq!(server.node_monitor_period, controllers.node_monitor_period);
         let housekeeping = piecework_node::Housekeeping::default();
-        assert_eq!(server.node.housekeeping().unwrap(), housekeeping);
+        assert_eq!(server.node.to_housekeeping().unwrap(), housekeeping);
         let agent = Arguments::parse_from(["piecework", "agent", "--server", "https://a"]).command;
         let Command::Agent(agent) = agent else { unreachable!() };
         assert_eq!(
@@ -403,7 +403,7 @@ mod tests {
     #[test]
     fn warns_about_flags_of_disabled_components() {
         let warnings = |flags: &str| {
-            ignored_flag_warnings(
+            build_ignored_flag_warnings(
                 ["piecework", "server"].into_iter().chain(flags.split(' ')).map(OsString::from),
             )
         };

@@ -4,8 +4,8 @@ use std::{path::PathBuf, time::Duration};
 
 use anyhow::bail;
 use clap::Args;
-use piecework_cli::options::duration;
-use piecework_node::{Eviction, Housekeeping, pressure::threshold};
+use piecework_cli::options::parse_duration;
+use piecework_node::{EvictionOptions, Housekeeping, pressure::threshold};
 use piecework_runtime::{Rlimit, linux::cni::CniPaths};
 
 use super::registry::RegistryOptions;
@@ -13,6 +13,7 @@ use super::registry::RegistryOptions;
 /// The container runtime to use.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum RuntimeChoice {
+    /// The runtime built into this binary.
     Embedded,
     /// An external CRI runtime at this socket path.
     Cri(PathBuf),
@@ -83,11 +84,11 @@ pub struct NodeOptions {
     pub eviction_hard: threshold::Thresholds,
     /// How long a node keeps reporting pressure, and rejecting new Pods, after the pressure has
     /// ended.
-    #[arg(long, value_name = "DURATION", default_value = "5m", value_parser = duration)]
+    #[arg(long, value_name = "DURATION", default_value = "5m", value_parser = parse_duration)]
     pub eviction_pressure_transition_period: Duration,
     /// The longest grace period that a Pod gets when the host shuts down. Keep TimeoutStopSec of
     /// the systemd unit 50 seconds above it.
-    #[arg(long, value_name = "DURATION", default_value = "60s", value_parser = duration)]
+    #[arg(long, value_name = "DURATION", default_value = "60s", value_parser = parse_duration)]
     pub shutdown_grace_period: Duration,
 }
 
@@ -97,7 +98,7 @@ impl NodeOptions {
     /// # Errors
     ///
     /// Fails if the low image GC threshold is above the high one.
-    pub fn housekeeping(&self) -> anyhow::Result<Housekeeping> {
+    pub fn to_housekeeping(&self) -> anyhow::Result<Housekeeping> {
         let (high, low) = (self.image_gc_high_threshold, self.image_gc_low_threshold);
         if low > high {
             bail!(
@@ -108,7 +109,7 @@ impl NodeOptions {
         Ok(Housekeeping {
             image_high_percent: high,
             image_low_percent: low,
-            eviction: Eviction {
+            eviction: EvictionOptions {
                 thresholds: self.eviction_hard.clone(),
                 transition: self.eviction_pressure_transition_period,
             },
@@ -117,7 +118,7 @@ impl NodeOptions {
     }
 
     /// Returns the CNI directories, or `None` to use the built-in network.
-    pub fn cni(&self) -> Option<CniPaths> {
+    pub fn cni_paths(&self) -> Option<CniPaths> {
         let configurations = self.cni_conf_dir.clone()?;
         Some(CniPaths { configurations, plugins: self.cni_bin_dir.clone() })
     }

@@ -99,7 +99,9 @@ pub struct RestoreOptions {
 /// The source or destination of a copy.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum StoreLocation {
+    /// The embedded store in this data directory.
     Embedded(PathBuf),
+    /// An etcd cluster with these endpoint URLs.
     Etcd(Vec<String>),
 }
 
@@ -124,6 +126,7 @@ fn parse_location(text: &str) -> Result<StoreLocation, String> {
 /// The backend selected with `--store`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum StoreChoice {
+    /// A SQLite store in the data directory.
     Embedded,
     /// An etcd cluster with these endpoint URLs.
     Etcd(Vec<String>),

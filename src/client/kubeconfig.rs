@@ -9,14 +9,14 @@ use std::{
 use anyhow::Context;
 use kube::config::Kubeconfig;
 
-use crate::host::node_address;
+use crate::host::detect_node_address;
 
 /// The user name and groups in `DIR/kubeconfig`.
 pub const ADMINISTRATOR: (&str, &[&str]) = ("kubernetes-admin", &["system:masters"]);
 
 /// Replaces a wildcard address in a server URL with one that other hosts can reach.
-pub fn external_url(server: &str) -> String {
-    let host_address = format!("//{}:", node_address(Ipv4Addr::UNSPECIFIED.into()));
+pub fn to_external_url(server: &str) -> String {
+    let host_address = format!("//{}:", detect_node_address(Ipv4Addr::UNSPECIFIED.into()));
     server.replace("//0.0.0.0:", &host_address).replace("//[::]:", &host_address)
 }
 
@@ -106,9 +106,9 @@ mod tests {
 
     #[test]
     fn external_url_replaces_wildcard_address() {
-        assert_eq!(external_url("https://10.0.0.1:6443"), "https://10.0.0.1:6443");
+        assert_eq!(to_external_url("https://10.0.0.1:6443"), "https://10.0.0.1:6443");
         for server in ["https://0.0.0.0:6443", "https://[::]:6443"] {
-            let url = external_url(server);
+            let url = to_external_url(server);
             let address = url
                 .strip_prefix("https://")
                 .and_then(|rest| rest.strip_suffix(":6443"))

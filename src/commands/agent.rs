@@ -25,16 +25,22 @@ use tokio::sync::{oneshot, watch};
 use crate::{
     cli::AgentOptions,
     data_dir,
-    host::{node_name, source_address_for},
+    host::{default_node_name, find_source_address},
     node::{
         describe_exit, ownership,
-        runtime::{NodeRuntime, host_is_shutting_down},
+        runtime::{NodeRuntime, is_host_shutting_down},
     },
     process::signals,
 };
 
+/// Joins the server and runs the node agent until a shutdown signal arrives.
+///
+/// # Errors
+///
+/// Fails if the data directory or container runtime cannot be opened, the server rejects the node,
+/// or the agent exits unexpectedly.
 pub async fn execute(options: AgentOptions) -> anyhow::Result<()> {
-    let mut shutdown = signals::shutdown()?;
+    let mut shutdown = signals::listen_for_shutdown()?;
     piecework_runtime::check_privileges()?;
     let state_dir = data_dir::prepare(options.data_dir.clone())?;
     let server = Server::parse(&options.server).map_err(anyhow::Error::msg).context("--server")?;
@@ -42,27 +48,27 @@ pub async fn execute(options: AgentOptions) -> anyhow::Result<()> {
         .node_name
         .clone()
         .or(ownership::saved_node_name(&state_dir)?)
-        .unwrap_or_else(node_name);
+        .unwrap_or_else(default_node_name);
     let clock: Arc<dyn Clock> = Arc::new(SystemClock);
     // Lock before contacting the server. Two agents in one directory would act as the same node.
     let _lock = ownership::lock(&state_dir).await?;
     let node_flags = &options.node;
-    let owner = ownership::Owner { node: &name, cluster: "", runtime: &node_flags.runtime };
+    let owner = ownership::DataDirOwner { node: &name, cluster: "", runtime: &node_flags.runtime };
     ownership::check(&state_dir, &owner)?;
-    let containers = NodeRuntime::open(
+    let node_runtime = NodeRuntime::open(
         &node_flags.runtime,
         &state_dir,
         &state_dir.join("images"),
         node_flags.registries.to_config(),
         node_flags.allow_host_image,
-        node_flags.cni(),
+        node_flags.cni_paths(),
         node_flags.default_ulimit.clone(),
     )
     .await?;
 
     let host_shutdown = HostShutdown::default();
     let detect_host_shutdown = async {
-        if host_is_shutting_down().await {
+        if is_host_shutting_down().await {
             host_shutdown.begin(options.node.shutdown_grace_period);
         }
     };
@@ -70,7 +76,7 @@ pub async fn execute(options: AgentOptions) -> anyhow::Result<()> {
         biased;
         () = signals::wait_for_shutdown(&mut shutdown) => {
             detect_host_shutdown.await;
-            return containers.finish_shutdown(&host_shutdown, &state_dir.join("node")).await;
+            return node_runtime.finish_shutdown(&host_shutdown, &state_dir.join("node")).await;
         }
         joined = join(&options, server, &name, &state_dir, clock.clone()) => joined?,
     };
@@ -78,10 +84,10 @@ pub async fn execute(options: AgentOptions) -> anyhow::Result<()> {
     ownership::claim(&state_dir, &owner)?;
     let (registered, registration_done) = oneshot::channel();
     let node_options =
-        node_options(&options, &name, &state_dir, &joined, registered, host_shutdown.clone())?;
+        build_node_options(&options, &name, &state_dir, &joined, registered, host_shutdown.clone())?;
     let JoinedNode { membership, address, .. } = joined;
     let (stop, stopped) = watch::channel(false);
-    let (runtime, images) = (containers.runtime.clone(), containers.images.clone());
+    let (runtime, images) = (node_runtime.runtime.clone(), node_runtime.images.clone());
     let mut agent = tokio::spawn(piecework_node::run(
         node_options,
         membership.client.clone(),
@@ -109,8 +115,8 @@ pub async fn execute(options: AgentOptions) -> anyhow::Result<()> {
     detect_host_shutdown.await;
     let _ = stop.send(true);
     agent.await.context("node agent")??;
-    containers.finish_shutdown(&host_shutdown, &state_dir.join("node")).await?;
-    containers.close().await
+    node_runtime.finish_shutdown(&host_shutdown, &state_dir.join("node")).await?;
+    node_runtime.close().await
 }
 
 /// The result of joining a server.
@@ -139,12 +145,12 @@ async fn join(
             }
         }
     };
-    let address = options.node_ip.map_or_else(|| source_address_for(api.ip()), Ok)?;
+    let address = options.node_ip.map_or_else(|| find_source_address(api.ip()), Ok)?;
     let join_options = piecework_join::Options {
         server,
         token: options.token_file.as_deref().map(read_token).transpose()?.flatten(),
         trust: Trust {
-            certificate: options.ca_file.as_deref().map(read).transpose()?,
+            certificate: options.ca_file.as_deref().map(read_file).transpose()?,
             hashes: options.ca_cert_hash.clone(),
         },
         directory: state_dir.join("node-identity"),
@@ -156,7 +162,7 @@ async fn join(
 }
 
 /// Builds the agent's options. `registered` is notified once the Node exists.
-fn node_options(
+fn build_node_options(
     options: &AgentOptions,
     name: &str,
     state_dir: &Path,
@@ -166,10 +172,10 @@ fn node_options(
 ) -> anyhow::Result<piecework_node::Options> {
     let service_range = options
         .service_cidr
-        .map_or_else(|| cluster_ip::range().parse(), Ok)
+        .map_or_else(|| cluster_ip::format_range().parse(), Ok)
         .map_err(anyhow::Error::msg)?;
     let registration = Registration {
-        identity: data_dir::identity(state_dir)?,
+        identity: data_dir::load_or_create_id(state_dir)?,
         address: joined.address,
         port: options.port,
         labels: options.node_labels.iter().cloned().collect(),
@@ -185,16 +191,16 @@ fn node_options(
         node_name: name.to_owned(),
         data_dir: state_dir.join("node"),
         cluster: Some(ClusterNetwork { api: joined.api, service_range }),
-        tls: Pki::agent_config_with(&joined.membership.ca_pem, joined.membership.serving.clone())?,
+        tls: Pki::build_joined_agent_config(&joined.membership.ca_pem, joined.membership.serving.clone())?,
         registration,
         registered: Some(registered),
         max_pods: DEFAULT_MAX_PODS,
-        housekeeping: Some(options.node.housekeeping()?),
+        housekeeping: Some(options.node.to_housekeeping()?),
         host_shutdown,
     })
 }
 
-fn read(path: &Path) -> anyhow::Result<String> {
+fn read_file(path: &Path) -> anyhow::Result<String> {
     std::fs::read_to_string(path).with_context(|| format!("read {}", path.display()))
 }
 
@@ -208,7 +214,7 @@ fn read_token(path: &Path) -> anyhow::Result<Option<Token>> {
         );
         return Ok(None);
     }
-    let text = read(path)?;
+    let text = read_file(path)?;
     let line = text
         .lines()
         .map(str::trim)

@@ -12,30 +12,36 @@ use piecework_client::{
 };
 use piecework_controllers::Scope;
 
-use super::controller_options;
+use super::build_controller_options;
 use crate::{
     cli::ControllersOptions,
     client::{kubeconfig::load_config, retry},
-    host::process_identity,
+    host::generate_process_identity,
     process::signals,
 };
 
+/// Runs the controllers until a shutdown signal arrives.
+///
+/// # Errors
+///
+/// Fails if the kubeconfig is invalid, its credentials stop working, or the leader lease cannot be
+/// released.
 pub async fn execute(options: ControllersOptions) -> anyhow::Result<()> {
-    let mut shutdown = signals::shutdown()?;
-    let direct =
+    let mut shutdown = signals::listen_for_shutdown()?;
+    let unthrottled =
         retry::build_client(load_config(&options.kubeconfig).await?, RetryPolicy::server_retry())?;
-    let client = with_limits(direct.clone());
+    let client = with_limits(unthrottled.clone());
     let scope =
         if options.all_jobs { Scope::Workloads } else { Scope::ManagedBy(options.managed_by) };
     let clock = Arc::new(SystemClock);
-    let controllers = piecework_controllers::Options { scope, ..controller_options(&options.jobs) };
+    let controllers = piecework_controllers::Options { scope, ..build_controller_options(&options.jobs) };
     // Use the unthrottled client, so that Lease renewals do not queue behind Job requests.
     let elector = options.leader_elect.then(|| {
-        piecework_controllers::candidate(
-            &direct,
+        piecework_controllers::create_elector(
+            &unthrottled,
             &controllers.scope,
             clock.clone(),
-            process_identity(),
+            generate_process_identity(),
         )
     });
     let run = async {
@@ -49,7 +55,7 @@ pub async fn execute(options: ControllersOptions) -> anyhow::Result<()> {
     tokio::select! {
         biased;
         () = signals::wait_for_shutdown(&mut shutdown) => {}
-        () = wait_until_unauthorized(&direct) => bail!("the API server no longer accepts the kubeconfig's credentials; \
+        () = wait_until_unauthorized(&unthrottled) => bail!("the API server no longer accepts the kubeconfig's credentials; \
              renew them and restart"),
         () = run => {}
     }

@@ -9,6 +9,11 @@ use piecework_images::ImageStore;
 
 use crate::{cli::ImageOptions, data_dir};
 
+/// Runs an image subcommand.
+///
+/// # Errors
+///
+/// Fails if the data directory is missing or unusable, or if the subcommand fails.
 pub async fn execute(options: ImageOptions) -> anyhow::Result<()> {
     let adds_images =
         matches!(options.command, ImageCommand::Import { .. } | ImageCommand::Pull { .. });

@@ -10,10 +10,16 @@ use piecework_apiserver::pki::Pki;
 
 use crate::{
     cli::KubeconfigOptions,
-    client::kubeconfig::{ADMINISTRATOR, external_url},
+    client::kubeconfig::{ADMINISTRATOR, to_external_url},
     data_dir,
 };
 
+/// Issues a client certificate and prints its kubeconfig.
+///
+/// # Errors
+///
+/// Fails if the data directory has no usable CA, the server URL is unknown, or stdout cannot be
+/// written.
 pub fn execute(options: KubeconfigOptions) -> anyhow::Result<()> {
     let directory = match options.data_dir {
         Some(directory) => directory,
@@ -29,11 +35,11 @@ pub fn execute(options: KubeconfigOptions) -> anyhow::Result<()> {
     let pki = Pki::open(&pki)?;
     let server = match options.server {
         Some(server) => server,
-        None => external_url(&read_server_url(&directory.join("kubeconfig"))?),
+        None => to_external_url(&read_server_url(&directory.join("kubeconfig"))?),
     };
     let text = match &options.user {
-        None => pki.kubeconfig(&server, ADMINISTRATOR.0, ADMINISTRATOR.1),
-        Some(user) => pki.kubeconfig(
+        None => pki.generate_kubeconfig(&server, ADMINISTRATOR.0, ADMINISTRATOR.1),
+        Some(user) => pki.generate_kubeconfig(
             &server,
             user,
             &options.groups.iter().map(String::as_str).collect::<Vec<_>>(),

@@ -18,8 +18,13 @@ const BUSY_RETRIES: u32 = 10;
 /// The initial and maximum retry delay if the server sends no `Retry-After`.
 const BUSY_BACKOFF: [Duration; 2] = [Duration::from_millis(50), Duration::from_secs(1)];
 
+/// Runs a kubectl-style subcommand and returns its exit code.
+///
+/// # Errors
+///
+/// Fails if no server is configured.
 pub async fn execute(verb: piecework_cli::Verb) -> anyhow::Result<ExitCode> {
-    Ok(ExitCode::from(piecework_cli::run_verb(client().await?, verb).await))
+    Ok(ExitCode::from(piecework_cli::run_verb(load_default_client().await?, verb).await))
 }
 
 /// Builds a client from `$KUBECONFIG`, the default data directory's kubeconfig, or the standard
@@ -28,7 +33,7 @@ pub async fn execute(verb: piecework_cli::Verb) -> anyhow::Result<ExitCode> {
 /// # Errors
 ///
 /// Fails if no valid configuration is found.
-pub async fn client() -> anyhow::Result<kube::Client> {
+pub async fn load_default_client() -> anyhow::Result<kube::Client> {
     let has_kubeconfig_env = std::env::var_os("KUBECONFIG").is_some_and(|value| !value.is_empty());
     // There is no default directory without a home directory.
     let default = data_dir::default_path().ok().map(|directory| directory.join("kubeconfig"));

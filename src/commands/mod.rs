@@ -25,13 +25,13 @@ use crate::{
 /// Call it once, after [`process::bootstrap`] and before starting any thread.
 pub fn execute(mut arguments: Arguments) -> ExitCode {
     let mut process = Process::new("piecework", arguments.verbose);
-    match prepare(&mut process, &mut arguments.command) {
+    match prepare_process(&mut process, &mut arguments.command) {
         Ok(()) => process.run(dispatch(arguments.command)),
         Err(error) => process.report_error(&error),
     }
 }
 
-fn prepare(process: &mut Process, command: &mut Command) -> anyhow::Result<()> {
+fn prepare_process(process: &mut Process, command: &mut Command) -> anyhow::Result<()> {
     if let Command::Server(ServerOptions { node, .. }) | Command::Agent(AgentOptions { node, .. }) =
         command
     {
@@ -86,7 +86,7 @@ async fn dispatch(command: Command) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-fn controller_options(options: &JobOptions) -> piecework_controllers::Options {
+fn build_controller_options(options: &JobOptions) -> piecework_controllers::Options {
     piecework_controllers::Options {
         job_backoff_cap: options.job_backoff_cap,
         ..Default::default()

@@ -6,9 +6,9 @@
 
 use std::process::ExitCode;
 
-use piecework_cli::run::{Request, run};
+use piecework_cli::run::{RunRequest, run};
 
-use super::{controller_options, kubectl};
+use super::{build_controller_options, kubectl};
 use crate::{
     cli::RunOptions,
     control_plane::{ControlPlane, config::ControlPlaneConfig, store::StoreConfig},
@@ -19,29 +19,35 @@ use crate::{
     process::signals,
 };
 
+/// Runs the Job and returns the exit code for its result.
+///
+/// # Errors
+///
+/// Fails if the temporary control plane cannot be started, run or removed, or if `--attach` finds
+/// no configured server.
 pub async fn execute(options: RunOptions) -> anyhow::Result<ExitCode> {
-    let interrupts = signals::interrupts()?;
+    let interrupts = signals::listen_for_interrupts()?;
     if options.attach {
-        let client = kubectl::client().await?;
+        let client = kubectl::load_default_client().await?;
         let namespace = options.namespace.unwrap_or_else(|| client.default_namespace().to_owned());
-        let request = Request { file: options.file, namespace, is_ephemeral_server: false };
+        let request = RunRequest { file: options.file, namespace, is_ephemeral_server: false };
         return Ok(ExitCode::from(run(client, request, interrupts).await));
     }
     let namespace = options.namespace.unwrap_or_else(|| "default".to_owned());
-    let request = Request { file: options.file, namespace, is_ephemeral_server: true };
+    let request = RunRequest { file: options.file, namespace, is_ephemeral_server: true };
     let base = data_dir::prepare(options.data_dir)?;
     ephemeral::collect_abandoned(&base).await;
     let ephemeral = EphemeralDir::new(&base)?;
     let config = ControlPlaneConfig {
-        images: base.join("images"),
-        agent: true,
+        image_dir: base.join("images"),
+        run_agent: true,
         registries: options.registries.to_config(),
         host_image: options.allow_host_image,
         rlimits: options.default_ulimit,
         ..ControlPlaneConfig::ephemeral(
             ephemeral.path().to_path_buf(),
             StoreConfig::Temporary,
-            controller_options(&options.jobs),
+            build_controller_options(&options.jobs),
         )
     };
     let mut control_plane = ControlPlane::start(config).await?;

@@ -6,48 +6,54 @@ use std::io::Write;
 
 use piecework_apiserver::NodeLossTolerations;
 
-use super::controller_options;
+use super::build_controller_options;
 use crate::{
-    cli::{ServerOptions, ignored_flag_warnings},
+    cli::{ServerOptions, build_ignored_flag_warnings},
     control_plane::{ControlPlane, config::ControlPlaneConfig},
     data_dir,
-    host::node_name,
-    node::{ownership, runtime::host_is_shutting_down},
+    host::default_node_name,
+    node::{ownership, runtime::is_host_shutting_down},
     process::signals,
 };
 
+/// Runs the server until a shutdown signal arrives.
+///
+/// # Errors
+///
+/// Fails if the flags are inconsistent, or if a component fails to start, exits unexpectedly or
+/// cannot be stopped.
 pub async fn execute(options: ServerOptions) -> anyhow::Result<()> {
     if options.no_agent || options.no_controllers {
-        ignored_flag_warnings(std::env::args_os())
+        build_ignored_flag_warnings(std::env::args_os())
             .iter()
             .for_each(|warning| tracing::warn!("{warning}"));
     }
-    let mut shutdown = signals::shutdown()?;
-    let state = data_dir::prepare(options.data_dir)?;
+    let mut shutdown = signals::listen_for_shutdown()?;
+    let state_dir = data_dir::prepare(options.data_dir)?;
     let store = options.store.to_config("")?;
-    let saved_name = ownership::saved_node_name(&state)?.filter(|_| !options.no_agent);
-    let name = options.node_name.or(saved_name).unwrap_or_else(node_name);
+    let saved_name = ownership::saved_node_name(&state_dir)?.filter(|_| !options.no_agent);
+    let name = options.node_name.or(saved_name).unwrap_or_else(default_node_name);
     let config = ControlPlaneConfig {
-        images: state.join("images"),
-        state,
+        image_dir: state_dir.join("images"),
+        state_dir,
         store,
         store_limit: options.store.store_limit,
         memory_limit: options.store.memory_limit,
         listen: options.listen,
-        agent: !options.no_agent,
+        run_agent: !options.no_agent,
         controllers: (!options.no_controllers).then(|| piecework_controllers::Options {
             node_monitor_grace_period: options.node_monitor_grace_period,
             node_monitor_period: options.node_monitor_period,
-            ..controller_options(&options.jobs)
+            ..build_controller_options(&options.jobs)
         }),
         node_name: name,
         audit_log: options.audit_log,
         token_file: options.token_auth_file,
         registries: options.node.registries.to_config(),
-        housekeeping: options.node.housekeeping()?,
+        housekeeping: options.node.to_housekeeping()?,
         runtime: options.node.runtime.clone(),
         host_image: options.node.allow_host_image,
-        cni: options.node.cni(),
+        cni: options.node.cni_paths(),
         rlimits: options.node.default_ulimit.clone(),
         extra_sans: options.tls_san,
         node_ip: options.node_ip,
@@ -74,7 +80,7 @@ pub async fn execute(options: ServerOptions) -> anyhow::Result<()> {
         () = signals::wait_for_shutdown(&mut shutdown) => {}
         error = control_plane.wait_for_failure() => return Err(error),
     }
-    if !options.no_agent && host_is_shutting_down().await {
+    if !options.no_agent && is_host_shutting_down().await {
         control_plane.begin_host_shutdown(options.node.shutdown_grace_period);
     }
     let running = control_plane.stop(false).await?;

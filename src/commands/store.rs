@@ -21,13 +21,19 @@ use crate::{
     cli::store::{
         BackupOptions, CopyOptions, EtcdFlags, RestoreOptions, StoreCommand, StoreLocation,
     },
-    control_plane::store::{etcd_options, has_embedded_store, superseded},
+    control_plane::store::{build_etcd_options, has_embedded_store, superseded},
     data_dir,
 };
 
 /// The CA files in `DIR/pki/pki`. The certificate is written last.
 const CA_FILES: [&str; 3] = ["ca.key", "service-accounts.key", "ca.crt"];
 
+/// Runs a store subcommand.
+///
+/// # Errors
+///
+/// Fails if the source is missing or invalid, the destination already has data, or reading or
+/// writing fails.
 pub async fn execute(command: StoreCommand) -> anyhow::Result<()> {
     match command {
         StoreCommand::Copy(options) => copy_store(options).await,
@@ -46,8 +52,8 @@ async fn copy_store(options: CopyOptions) -> anyhow::Result<()> {
     let from = open(&options.from, &options.etcd, None)
         .await
         .with_context(|| format!("open {}", options.from))?;
-    let first = from.revision().await?;
-    let to = open(&options.to, &options.etcd, Some(first))
+    let source_revision = from.revision().await?;
+    let to = open(&options.to, &options.etcd, Some(source_revision))
         .await
         .with_context(|| format!("open {}", options.to))?;
     let copied = copy(&*from, &*to)
@@ -92,7 +98,7 @@ async fn open(
             EtcdStore::open(EtcdOptions {
                 create_if_missing,
                 first_revision,
-                ..etcd_options(endpoints.clone(), flags)?
+                ..build_etcd_options(endpoints.clone(), flags)?
             })
             .await?
         }

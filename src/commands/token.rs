@@ -20,12 +20,17 @@ use piecework_client::{
 use super::kubectl;
 use crate::{
     cli::{TokenCommand, TokenCreateOptions, TokenOptions},
-    client::kubeconfig::{external_url, infer_config, load_config},
+    client::kubeconfig::{to_external_url, infer_config, load_config},
     data_dir,
 };
 
 const ALPHABET: &[u8; 36] = b"abcdefghijklmnopqrstuvwxyz0123456789";
 
+/// Runs a token subcommand.
+///
+/// # Errors
+///
+/// Fails if a flag or the kubeconfig is invalid, or if the token cannot be created or printed.
 pub async fn execute(options: TokenOptions) -> anyhow::Result<()> {
     match options.command {
         TokenCommand::Create(options) => create(options).await,
@@ -51,7 +56,7 @@ async fn create(options: TokenCreateOptions) -> anyhow::Result<()> {
         };
     let config = config.context("failed to load a kubeconfig; pass --data-dir or --kubeconfig")?;
     let url = config.cluster_url.to_string();
-    let pin = pin_flags(config.root_cert.as_deref().unwrap_or_default())?;
+    let pin = format_pin_flags(config.root_cert.as_deref().unwrap_or_default())?;
     let client = kubectl::connect(config)?;
 
     let ttl = SignedDuration::try_from(options.ttl).context("--ttl")?;
@@ -60,7 +65,7 @@ async fn create(options: TokenCreateOptions) -> anyhow::Result<()> {
     } else {
         Some(SystemClock.now().checked_add(ttl).context("--ttl")?)
     };
-    let token = Token { id: random_string(ID_LENGTH)?, secret: random_string(SECRET_LENGTH)? };
+    let token = Token { id: generate_random_string(ID_LENGTH)?, secret: generate_random_string(SECRET_LENGTH)? };
     let secret =
         bootstrap_token::build_secret(&token, expires, &options.groups, &options.description);
     let secret: Secret = piecework_codec::from_value(&secret)?;
@@ -68,7 +73,7 @@ async fn create(options: TokenCreateOptions) -> anyhow::Result<()> {
     secrets.create(&PostParams::default(), &secret).await.context("create the token")?;
     writeln!(std::io::stdout(), "{}.{}", token.id, token.secret)
         .context("write the token to standard output")?;
-    let url = external_url(url.trim_end_matches('/'));
+    let url = to_external_url(url.trim_end_matches('/'));
     let _ = writeln!(
         stderr(),
         "to join a node, run: piecework agent --server {url} --token-file FILE{pin}"
@@ -83,11 +88,12 @@ async fn create(options: TokenCreateOptions) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Pins every CA of the kubeconfig (DER): any of them may have signed the server's certificate.
-fn pin_flags(cas: &[Vec<u8>]) -> anyhow::Result<String> {
+/// Formats a `--ca-cert-hash` flag for each DER-encoded CA, because any of them may have signed the
+/// server's certificate.
+fn format_pin_flags(cas: &[Vec<u8>]) -> anyhow::Result<String> {
     let flags = cas
         .iter()
-        .map(|der| piecework_join::trust::hash(der).map(|hash| format!(" --ca-cert-hash {hash}")));
+        .map(|der| piecework_join::trust::compute_pin(der).map(|hash| format!(" --ca-cert-hash {hash}")));
     flags
         .collect::<Result<String, _>>()
         .map_err(anyhow::Error::msg)
@@ -95,7 +101,7 @@ fn pin_flags(cas: &[Vec<u8>]) -> anyhow::Result<String> {
 }
 
 /// Returns `length` uniformly random characters from `/dev/urandom`.
-fn random_string(length: usize) -> anyhow::Result<String> {
+fn generate_random_string(length: usize) -> anyhow::Result<String> {
     let mut text = String::new();
     let mut source = File::open("/dev/urandom").context("open /dev/urandom")?;
     let mut byte = [0_u8];
@@ -121,12 +127,12 @@ mod tests {
         let cas = ["a", "b"].map(|name| {
             rcgen::generate_simple_self_signed([name.to_owned()]).unwrap().cert.der().to_vec()
         });
-        let flags = pin_flags(&cas).unwrap();
+        let flags = format_pin_flags(&cas).unwrap();
         assert!(
-            cas.iter().all(|der| flags.contains(&piecework_join::trust::hash(der).unwrap())),
+            cas.iter().all(|der| flags.contains(&piecework_join::trust::compute_pin(der).unwrap())),
             "{flags}"
         );
-        assert!(pin_flags(&[vec![0]]).is_err());
+        assert!(format_pin_flags(&[vec![0]]).is_err());
     }
 
     #[test]
@@ -134,8 +140,8 @@ mod tests {
         let generate = || {
             format!(
                 "{}.{}",
-                random_string(ID_LENGTH).unwrap(),
-                random_string(SECRET_LENGTH).unwrap()
+                generate_random_string(ID_LENGTH).unwrap(),
+                generate_random_string(SECRET_LENGTH).unwrap()
             )
         };
         let (first, second) = (generate(), generate());

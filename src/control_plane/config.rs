@@ -11,26 +11,30 @@ use piecework_node::Housekeeping;
 use piecework_runtime::{Rlimit, linux::cni::CniPaths};
 
 use super::store::StoreConfig;
-use crate::{cli::node::RuntimeChoice, host::node_name};
+use crate::{cli::node::RuntimeChoice, host::default_node_name};
 
 /// Selects and configures the components to start.
 #[derive(Debug, Clone)]
 pub struct ControlPlaneConfig {
     /// The directory for objects, certificates and Pod state. Must have been set up by
     /// `data_dir::prepare`.
-    pub state: PathBuf,
+    pub state_dir: PathBuf,
     pub store: StoreConfig,
     /// The total object size, in bytes, at which the store is full.
     pub store_limit: usize,
     /// The memory limit in bytes. Defaults to half of the available memory.
     pub memory_limit: Option<usize>,
-    /// The image store.
-    pub images: PathBuf,
+    /// The directory of the image store.
+    pub image_dir: PathBuf,
+    /// The API server's listen address.
     pub listen: SocketAddr,
-    pub agent: bool,
+    /// Whether to run a node agent in this process.
+    pub run_agent: bool,
+    /// Options for the controllers and the scheduler, or `None` to disable them.
     pub controllers: Option<piecework_controllers::Options>,
     pub node_name: String,
     pub registries: RegistryConfig,
+    /// Image garbage collection and eviction settings.
     pub housekeeping: Housekeeping,
     /// More names and addresses for the server's certificate.
     pub extra_sans: Vec<String>,
@@ -55,22 +59,22 @@ pub struct ControlPlaneConfig {
 
 impl ControlPlaneConfig {
     /// Returns the defaults for a temporary server on a free loopback port, without a node agent.
-    /// Images are stored under `state`.
+    /// Images are stored under `state_dir`.
     pub fn ephemeral(
-        state: PathBuf,
+        state_dir: PathBuf,
         store: StoreConfig,
         controllers: piecework_controllers::Options,
     ) -> Self {
         ControlPlaneConfig {
-            images: state.join("images"),
-            state,
+            image_dir: state_dir.join("images"),
+            state_dir,
             store,
             store_limit: STORE_LIMIT_BYTES,
             memory_limit: None,
             listen: (Ipv4Addr::LOCALHOST, 0).into(),
-            agent: false,
+            run_agent: false,
             controllers: Some(controllers),
-            node_name: node_name(),
+            node_name: default_node_name(),
             registries: RegistryConfig::default(),
             housekeeping: Housekeeping::default(),
             extra_sans: Vec::new(),

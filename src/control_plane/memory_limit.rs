@@ -10,7 +10,7 @@ use std::{
 };
 
 use piecework_apiserver::MemoryLimit;
-use piecework_runtime::linux::cgroup::{self, Layout};
+use piecework_runtime::linux::cgroup::{self, CgroupLayout};
 use tokio::time::Instant;
 
 /// The default limit is the available memory divided by this. The rest is left for the server's
@@ -24,14 +24,14 @@ pub const PURGE_INTERVAL: Duration = Duration::from_secs(1);
 /// Returns the `configured` limit in bytes, or the default. Returns `None` if the available memory
 /// is unknown.
 pub fn resolve(configured: Option<usize>) -> Option<MemoryLimit> {
-    let bytes = configured.or_else(|| Some(available_memory(read)? / DEFAULT_LIMIT_DIVISOR))?;
-    let last: Mutex<Option<(Instant, usize)>> = Mutex::default();
+    let bytes = configured.or_else(|| Some(read_available_memory(read)? / DEFAULT_LIMIT_DIVISOR))?;
+    let last_sample: Mutex<Option<(Instant, usize)>> = Mutex::default();
     let used = move || {
-        let mut last = last.lock().unwrap_or_else(PoisonError::into_inner);
-        last.take_if(|(sampled_at, _)| sampled_at.elapsed() >= SAMPLE_INTERVAL);
-        let used = last
+        let mut last_sample = last_sample.lock().unwrap_or_else(PoisonError::into_inner);
+        last_sample.take_if(|(sampled_at, _)| sampled_at.elapsed() >= SAMPLE_INTERVAL);
+        let used = last_sample
             .get_or_insert_with(|| {
-                (Instant::now(), used_bytes(&read(Path::new("/proc/self/status"))))
+                (Instant::now(), parse_used_bytes(&read(Path::new("/proc/self/status"))))
             })
             .1;
         if used >= bytes {
@@ -63,22 +63,22 @@ fn read(path: &Path) -> String {
 
 /// Returns anonymous and swapped memory. Code pages are excluded because the kernel can reclaim
 /// them.
-fn used_bytes(status: &str) -> usize {
+fn parse_used_bytes(status: &str) -> usize {
     ["RssAnon", "VmSwap"].into_iter().filter_map(|name| parse_kb_field(status, name)).sum()
 }
 
 /// Returns the minimum of the host's memory and the limits of this process's cgroup and its
 /// ancestors.
-fn available_memory(read: impl Fn(&Path) -> String) -> Option<usize> {
+fn read_available_memory(read: impl Fn(&Path) -> String) -> Option<usize> {
     let memberships = read(Path::new("/proc/self/cgroup"));
     let layout =
-        cgroup::parse_layout(&read(Path::new("/proc/self/mountinfo"))).unwrap_or(Layout::Absent);
+        cgroup::parse_layout(&read(Path::new("/proc/self/mountinfo"))).unwrap_or(CgroupLayout::Absent);
     let (cgroup_path, file) = match layout {
-        Layout::V1 { .. } => (
+        CgroupLayout::V1 { .. } => (
             cgroup::parse_memberships(&memberships).remove("memory").unwrap_or_default(),
             "memory.limit_in_bytes",
         ),
-        _ => (cgroup::original_v2_path(&memberships).to_owned(), "memory.max"),
+        _ => (cgroup::parse_original_v2_path(&memberships).to_owned(), "memory.max"),
     };
     let directories = Path::new(&cgroup_path)
         .ancestors()
@@ -134,7 +134,7 @@ mod tests {
                     .map(|file| file.1)
                     .collect()
             };
-            assert_eq!(available_memory(read), Some(bytes), "{cgroup_path}");
+            assert_eq!(read_available_memory(read), Some(bytes), "{cgroup_path}");
         }
     }
 }

@@ -45,10 +45,10 @@ use self::{config::ControlPlaneConfig, signer::LocalSigner, store::StoreConfig};
 use crate::{
     client::kubeconfig::ADMINISTRATOR,
     data_dir,
-    host::{node_address, process_identity},
+    host::{detect_node_address, generate_process_identity},
     node::{
         describe_exit,
-        ownership::{self, Owner},
+        ownership::{self, DataDirOwner},
         runtime::NodeRuntime,
     },
 };
@@ -68,11 +68,13 @@ const REGISTRATION_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A running control plane. Dropping it does not stop it; call [`ControlPlane::stop`].
 pub struct ControlPlane {
+    /// The address that the API server is bound to.
     pub address: SocketAddr,
+    /// The path of the administrator's kubeconfig.
     pub kubeconfig: PathBuf,
     apiserver: ApiServer,
-    containers: Option<NodeRuntime>,
-    node_data: PathBuf,
+    node_runtime: Option<NodeRuntime>,
+    node_data_dir: PathBuf,
     /// The data directory lock, held if a node agent runs.
     _lock: Option<std::fs::File>,
     host_shutdown: HostShutdown,
@@ -94,36 +96,36 @@ impl ControlPlane {
     /// bound, or if the store, certificates or container runtime cannot be opened.
     pub async fn start(mut config: ControlPlaneConfig) -> anyhow::Result<Self> {
         let mut lock = None;
-        if config.agent {
+        if config.run_agent {
             piecework_runtime::check_privileges()?;
-            lock = Some(ownership::lock(&config.state).await?);
+            lock = Some(ownership::lock(&config.state_dir).await?);
         }
-        let shared = matches!(config.store, StoreConfig::Etcd(_));
+        let is_store_shared = matches!(config.store, StoreConfig::Etcd(_));
         let store = config
             .store
             .clone()
             .with_memory_limit(memory_limit::resolve(config.memory_limit).map(|limit| limit.bytes))
-            .open(&config.state)
+            .open(&config.state_dir)
             .await?;
         let listener = bind(config.listen)?;
         let address = listener.local_addr()?;
-        let directory = config.state.join("pki");
-        let pki = if shared {
+        let directory = config.state_dir.join("pki");
+        let pki = if is_store_shared {
             Pki::open_shared(&directory, &*store).await
         } else {
             Pki::open(&directory)
         };
         let pki = pki.context("certificates")?;
         let apiserver = start_apiserver(&config, store, address, &pki).await?;
-        if config.agent {
+        if config.run_agent {
             claim_directory(&config, &apiserver).await?;
         }
-        if shared {
-            store::superseded::mark_stale(&config.state)?;
+        if is_store_shared {
+            store::superseded::mark_stale(&config.state_dir)?;
         }
-        let service_range = cluster_ip::range().parse().map_err(anyhow::Error::msg)?;
+        let service_range = cluster_ip::format_range().parse().map_err(anyhow::Error::msg)?;
         let cluster = ClusterNetwork { api: address, service_range };
-        let node_ip = config.node_ip.unwrap_or_else(|| node_address(address.ip()));
+        let node_ip = config.node_ip.unwrap_or_else(|| detect_node_address(address.ip()));
         if address.ip().is_unspecified() && config.node_ip.is_none() && node_ip.is_loopback() {
             tracing::warn!(
                 "no default route found, so the server certificate has no externally reachable \
@@ -138,11 +140,11 @@ impl ControlPlane {
             cluster.api_service().to_string(),
             node_ip.to_string(),
         ]);
-        // The address that `piecework kubeconfig` advertises (`kubeconfig::external_url`).
-        names.push(node_address(address.ip()).to_string());
+        // The address that `piecework kubeconfig` advertises (`kubeconfig::to_external_url`).
+        names.push(detect_node_address(address.ip()).to_string());
         names.append(&mut config.extra_sans);
-        let tls = pki.server_config(&names)?;
-        let kubeconfig = config.state.join("kubeconfig");
+        let tls = pki.build_server_config(&names)?;
+        let kubeconfig = config.state_dir.join("kubeconfig");
         let mut kubeconfig_file = KubeconfigFile::new(
             pki.clone(),
             kubeconfig.clone(),
@@ -174,21 +176,21 @@ impl ControlPlane {
         let clock: Arc<dyn Clock> = Arc::new(SystemClock);
         let (controllers, elector) = match config.controllers.take() {
             Some(options) => {
-                let authority: Arc<dyn CertificateSigner> = Arc::new(LocalSigner {
+                let ca_signer: Arc<dyn CertificateSigner> = Arc::new(LocalSigner {
                     pki: pki.clone(),
-                    reserved: reserved_names(
+                    reserved: collect_reserved_names(
                         &names,
-                        (!config.agent).then_some(&config.node_name),
+                        (!config.run_agent).then_some(&config.node_name),
                         address.ip(),
                     ),
                 });
-                let volumes = config.agent.then(|| HostVolumes {
-                    directory: config.state.join("volumes"),
+                let volumes = config.run_agent.then(|| HostVolumes {
+                    directory: config.state_dir.join("volumes"),
                     node: config.node_name.clone(),
                 });
                 let options =
-                    piecework_controllers::Options { volumes, signer: Some(authority), ..options };
-                let (task, elector) = start_controllers(&apiserver, options, &clock, shared);
+                    piecework_controllers::Options { volumes, signer: Some(ca_signer), ..options };
+                let (task, elector) = start_controllers(&apiserver, options, &clock, is_store_shared);
                 (Some(task), elector)
             }
             None => (None, None),
@@ -197,9 +199,9 @@ impl ControlPlane {
             address,
             kubeconfig,
             apiserver,
-            containers: None,
+            node_runtime: None,
             _lock: lock,
-            node_data: config.state.join("node"),
+            node_data_dir: config.state_dir.join("node"),
             host_shutdown: HostShutdown::default(),
             stop_agent,
             stop_api,
@@ -208,7 +210,7 @@ impl ControlPlane {
             elector,
             api,
         };
-        if config.agent {
+        if config.run_agent {
             control_plane.start_agent(config, cluster, &pki, node_ip, clock, agent_stopped).await?;
         }
         Ok(control_plane)
@@ -224,10 +226,10 @@ impl ControlPlane {
         clock: Arc<dyn Clock>,
         stopped: watch::Receiver<bool>,
     ) -> anyhow::Result<()> {
-        let containers = NodeRuntime::open(
+        let node_runtime = NodeRuntime::open(
             &config.runtime,
-            &config.state,
-            &config.images,
+            &config.state_dir,
+            &config.image_dir,
             config.registries,
             config.host_image,
             config.cni,
@@ -238,15 +240,15 @@ impl ControlPlane {
         let identity =
             Identity::new(format!("system:node:{}", config.node_name), &["system:nodes"]);
         let client = kube::Client::new(self.apiserver.service(identity), "default");
-        let tls = pki.agent_config(&[address.to_string(), config.node_name.clone()])?;
+        let tls = pki.build_agent_config(&[address.to_string(), config.node_name.clone()])?;
         let (registered, registration_done) = oneshot::channel();
         let options = piecework_node::Options {
             node_name: config.node_name,
-            data_dir: self.node_data.clone(),
+            data_dir: self.node_data_dir.clone(),
             cluster: Some(cluster),
             tls,
             registration: Registration {
-                identity: data_dir::identity(&config.state)?,
+                identity: data_dir::load_or_create_id(&config.state_dir)?,
                 address,
                 port: config.agent_port,
                 ..Registration::default()
@@ -256,11 +258,11 @@ impl ControlPlane {
             housekeeping: Some(config.housekeeping),
             host_shutdown: self.host_shutdown.clone(),
         };
-        let (runtime, images) = (containers.runtime.clone(), containers.images.clone());
+        let (runtime, images) = (node_runtime.runtime.clone(), node_runtime.images.clone());
         self.agent = Some(tokio::spawn(piecework_node::run(
             options, client, runtime, images, clock, stopped,
         )));
-        self.containers = Some(containers);
+        self.node_runtime = Some(node_runtime);
         // Until then, the Node has the previous process's port, and log requests would be sent
         // there.
         if timeout(REGISTRATION_TIMEOUT, registration_done).await.is_err() {
@@ -271,13 +273,13 @@ impl ControlPlane {
 
     /// Returns an in-process client with administrator permissions.
     pub fn admin_client(&self) -> kube::Client {
-        client(&self.apiserver, "kubernetes-admin")
+        build_privileged_client(&self.apiserver, "kubernetes-admin")
     }
 
     /// Returns an in-process client for a system component, whose status updates are accepted even
     /// when the store is full.
     pub fn component_client(&self, name: &str) -> kube::Client {
-        component_client(&self.apiserver, name)
+        build_component_client(&self.apiserver, name)
     }
 
     /// Resolves with an error when a component exits unexpectedly.
@@ -345,29 +347,29 @@ impl ControlPlane {
         if let Some(agent) = self.agent.take() {
             agent.await.context("node agent")??;
         }
-        let containers = self.containers.take();
-        if let Some(containers) = &containers {
-            containers.finish_shutdown(&self.host_shutdown, &self.node_data).await?;
+        let node_runtime = self.node_runtime.take();
+        if let Some(node_runtime) = &node_runtime {
+            node_runtime.finish_shutdown(&self.host_shutdown, &self.node_data_dir).await?;
             if drain {
-                piecework_node::drain(containers.runtime.as_ref()).await?;
-                piecework_node::remove_volumes(&self.node_data).context("remove volumes")?;
+                piecework_node::drain(node_runtime.runtime.as_ref()).await?;
+                piecework_node::remove_volumes(&self.node_data_dir).context("remove volumes")?;
             } else {
-                let sandboxes = containers.runtime.list().await.unwrap_or_default();
-                let running = |container: &&ContainerStatus| {
+                let sandboxes = node_runtime.runtime.list().await.unwrap_or_default();
+                let is_running = |container: &&ContainerStatus| {
                     matches!(container.state, ContainerState::Running { .. })
                 };
                 still_running = sandboxes
                     .iter()
                     .flat_map(|sandbox| sandbox.containers.values())
-                    .filter(running)
+                    .filter(is_running)
                     .count();
             }
         }
         let _ = self.stop_api.send(true);
         // These are independent and mostly wait for the kernel, so run them concurrently.
         let close = async {
-            match containers {
-                Some(containers) => containers.close().await,
+            match node_runtime {
+                Some(node_runtime) => node_runtime.close().await,
                 None => Ok(()),
             }
         };
@@ -381,19 +383,19 @@ impl ControlPlane {
 /// Returns the server's names that node certificates must not contain: all except those shared with
 /// a node on the same host. `node_name` is `None` for an in-process node, which requests no
 /// certificate.
-fn reserved_names(names: &[String], node_name: Option<&str>, listen_ip: IpAddr) -> Vec<String> {
+fn collect_reserved_names(names: &[String], node_name: Option<&str>, listen_ip: IpAddr) -> Vec<String> {
     // If the server listens only on loopback, all nodes are local and may use the hostname, unless
     // it was also added as an explicit SAN.
     let node_name = node_name.filter(|node| {
         listen_ip.is_loopback() && names.iter().filter(|name| name == node).count() == 1
     });
-    let shared = |name: &str| {
+    let is_shared_with_node = |name: &str| {
         name.parse::<IpAddr>().is_ok_and(|address| address.is_loopback()) || Some(name) == node_name
     };
     let loopback = (!listen_ip.is_loopback()).then(|| "127.0.0.1".to_owned());
     names
         .iter()
-        .filter(|name| !shared(name))
+        .filter(|name| !is_shared_with_node(name))
         .cloned()
         .chain(["localhost".to_owned()])
         .chain(loopback)
@@ -405,7 +407,7 @@ fn reserved_names(names: &[String], node_name: Option<&str>, listen_ip: IpAddr) 
 async fn claim_directory(config: &ControlPlaneConfig, apiserver: &ApiServer) -> anyhow::Result<()> {
     // The UID of `kube-system` identifies the cluster, and survives backups and copies.
     let namespaces =
-        piecework_client::Api::<Namespace>::all(client(apiserver, "system:piecework:server"));
+        piecework_client::Api::<Namespace>::all(build_privileged_client(apiserver, "system:piecework:server"));
     let cluster = namespaces
         .get("kube-system")
         .await
@@ -414,8 +416,8 @@ async fn claim_directory(config: &ControlPlaneConfig, apiserver: &ApiServer) -> 
         .uid
         .unwrap_or_default();
     ownership::claim(
-        &config.state,
-        &Owner { node: &config.node_name, cluster: &cluster, runtime: &config.runtime },
+        &config.state_dir,
+        &DataDirOwner { node: &config.node_name, cluster: &cluster, runtime: &config.runtime },
     )
 }
 
@@ -425,12 +427,12 @@ async fn start_apiserver(
     address: SocketAddr,
     pki: &Pki,
 ) -> anyhow::Result<ApiServer> {
-    let kubelet_client = pki.client_config("system:piecework:apiserver", &["system:masters"])?;
+    let kubelet_client = pki.build_client_config("system:piecework:apiserver", &["system:masters"])?;
     let options = piecework_apiserver::Options {
         store,
         advertise: address.to_string(),
         kubelet_client,
-        token_key: pki.token_key()?,
+        token_key: pki.load_token_key()?,
     };
     let apiserver = ApiServer::new(options).await?;
     apiserver.limit_store(config.store_limit);
@@ -464,17 +466,17 @@ fn start_controllers(
     shared: bool,
 ) -> (JoinHandle<()>, Option<Arc<Elector>>) {
     let metrics = options.metrics.clone();
-    apiserver.set_extra_metrics(move || metrics.text());
-    let client = component_client(apiserver, "controllers");
+    apiserver.set_extra_metrics(move || metrics.encode());
+    let client = build_component_client(apiserver, "controllers");
     let clock = clock.clone();
     if !shared {
         return (tokio::spawn(piecework_controllers::run(client, clock, options)), None);
     }
-    let candidate = piecework_controllers::candidate(
+    let candidate = piecework_controllers::create_elector(
         &client,
         &options.scope,
         clock.clone(),
-        process_identity(),
+        generate_process_identity(),
     );
     let elector = Arc::new(candidate.with_timing(piecework_controllers::SERVER_TIMING));
     let task_elector = elector.clone();
@@ -486,11 +488,11 @@ fn start_controllers(
     )
 }
 
-fn component_client(apiserver: &ApiServer, name: &str) -> kube::Client {
-    client(apiserver, &format!("system:piecework:{name}"))
+fn build_component_client(apiserver: &ApiServer, name: &str) -> kube::Client {
+    build_privileged_client(apiserver, &format!("system:piecework:{name}"))
 }
 
-fn client(apiserver: &ApiServer, user: &str) -> kube::Client {
+fn build_privileged_client(apiserver: &ApiServer, user: &str) -> kube::Client {
     let identity = Identity::new(user, &["system:masters"]);
     kube::Client::new(apiserver.service(identity), "default")
 }
@@ -516,7 +518,7 @@ mod tests {
         for (listen_ip, times_named, is_reserved) in
             [([127, 0, 0, 1], 1, false), ([127, 0, 0, 1], 2, true), ([0, 0, 0, 0], 1, true)]
         {
-            let reserved = reserved_names(
+            let reserved = collect_reserved_names(
                 &vec!["host".to_owned(); times_named],
                 Some("host"),
                 listen_ip.into(),

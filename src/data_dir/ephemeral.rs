@@ -99,7 +99,7 @@ async fn remove(directory: &Path) -> anyhow::Result<()> {
         piecework_node::drain(runtime.as_ref()).await?;
         runtime.close_empty().await?;
     }
-    piecework_images::host::HostImage::unmount(&crate::data_dir::host_image(directory))?;
+    piecework_images::host::HostImage::unmount(&crate::data_dir::host_image_path(directory))?;
     piecework_node::remove_volumes(&directory.join("node"))?;
     Ok(remove_files(directory)?)
 }

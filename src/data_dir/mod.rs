@@ -70,7 +70,7 @@ pub fn prepare(path: Option<PathBuf>) -> anyhow::Result<PathBuf> {
             path.display()
         )
     };
-    if let Some(reason) = rejection_reason(&path) {
+    if let Some(reason) = find_rejection_reason(&path) {
         bail!("cannot use data directory {}: {reason}", path.display());
     }
     piecework_fs::private::make_directory(&path).with_context(hint)?;
@@ -80,7 +80,7 @@ pub fn prepare(path: Option<PathBuf>) -> anyhow::Result<PathBuf> {
 }
 
 /// Returns why an existing directory must not be used, if there is a reason.
-fn rejection_reason(path: &Path) -> Option<String> {
+fn find_rejection_reason(path: &Path) -> Option<String> {
     let path = path.canonicalize().ok()?;
     if SHARED_DIRS.iter().any(|shared| path == Path::new(shared)) {
         return Some(
@@ -111,12 +111,12 @@ fn check_writable(path: &Path) -> std::io::Result<()> {
 /// # Errors
 ///
 /// Fails if the ID file cannot be read or written.
-pub fn identity(state_dir: &Path) -> anyhow::Result<String> {
+pub fn load_or_create_id(state_dir: &Path) -> anyhow::Result<String> {
     let path = state_dir.join("instance");
     match piecework_fs::private::read(&path).with_context(|| format!("read {}", path.display()))? {
         Some(existing) if !existing.is_empty() => Ok(existing),
         _ => {
-            let new = crate::host::process_identity();
+            let new = crate::host::generate_process_identity();
             piecework_fs::private::write(&path, &new)
                 .with_context(|| format!("write {}", path.display()))?;
             Ok(new)
@@ -125,7 +125,7 @@ pub fn identity(state_dir: &Path) -> anyhow::Result<String> {
 }
 
 /// Returns the mount point of the host image.
-pub fn host_image(state_dir: &Path) -> PathBuf {
+pub fn host_image_path(state_dir: &Path) -> PathBuf {
     state_dir.join("host-image")
 }
 
@@ -149,18 +149,18 @@ mod tests {
     fn rejects_shared_and_foreign_directories() {
         for path in ["/", "/tmp/", "/var/lib/.."] {
             assert!(
-                rejection_reason(Path::new(path))
+                find_rejection_reason(Path::new(path))
                     .is_some_and(|reason| reason.contains("shared with other users")),
                 "{path}"
             );
         }
         let directory = tempfile::tempdir().unwrap();
-        identity(directory.path()).unwrap();
-        assert_eq!(rejection_reason(directory.path()), None);
+        load_or_create_id(directory.path()).unwrap();
+        assert_eq!(find_rejection_reason(directory.path()), None);
         if is_root() {
             std::os::unix::fs::chown(directory.path().join("instance"), Some(1234), None).unwrap();
             assert!(
-                rejection_reason(directory.path())
+                find_rejection_reason(directory.path())
                     .is_some_and(|reason| reason.contains("user 1234"))
             );
         }

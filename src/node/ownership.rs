@@ -16,7 +16,7 @@ use crate::cli::node::RuntimeChoice;
 
 /// Locked while an agent uses the directory.
 const LOCK_FILE: &str = "agent.lock";
-/// Contains the fields of an `Owner`, one per line.
+/// Contains the fields of a `DataDirOwner`, one per line.
 const OWNER_FILE: &str = "node-owner";
 /// Retries before a held lock is attributed to another agent. A child of a killed agent may hold it
 /// briefly.
@@ -37,15 +37,15 @@ pub fn saved_node_name(state_dir: &Path) -> anyhow::Result<Option<String>> {
 }
 
 /// The owner of the Pods in a data directory.
-pub struct Owner<'a> {
+pub struct DataDirOwner<'a> {
     pub node: &'a str,
     /// Identifies a server's store. Empty for a standalone agent, whose CA identifies the cluster.
     pub cluster: &'a str,
     pub runtime: &'a RuntimeChoice,
 }
 
-impl Owner<'_> {
-    fn runtime(&self, state_dir: &Path) -> String {
+impl DataDirOwner<'_> {
+    fn describe_runtime(&self, state_dir: &Path) -> String {
         match self.runtime {
             // The embedded runtime detects a moved directory itself.
             RuntimeChoice::Embedded => "embedded".to_owned(),
@@ -59,7 +59,7 @@ impl Owner<'_> {
 /// # Errors
 ///
 /// Fails if the directory has Pods of a different owner, or if the owner file cannot be read.
-pub fn check(state_dir: &Path, owner: &Owner<'_>) -> anyhow::Result<()> {
+pub fn check(state_dir: &Path, owner: &DataDirOwner<'_>) -> anyhow::Result<()> {
     let conflict = match read_owner_file(state_dir)?.lines().collect::<Vec<_>>()[..] {
         [node, ..] if node != owner.node => {
             Some(format!("the node {node}: start with --node-name {node}"))
@@ -67,7 +67,7 @@ pub fn check(state_dir: &Path, owner: &Owner<'_>) -> anyhow::Result<()> {
         [_, cluster, _] if cluster != owner.cluster => {
             Some("another cluster: start with the previous --store and --etcd-prefix".to_owned())
         }
-        [_, _, other] if other != owner.runtime(state_dir) => Some(format!(
+        [_, _, other] if other != owner.describe_runtime(state_dir) => Some(format!(
             "another runtime ({other}): start with the previous --runtime and delete them"
         )),
         _ => None,
@@ -87,11 +87,11 @@ pub fn check(state_dir: &Path, owner: &Owner<'_>) -> anyhow::Result<()> {
 /// # Errors
 ///
 /// Fails if [`check`] does.
-pub fn claim(state_dir: &Path, owner: &Owner<'_>) -> anyhow::Result<()> {
+pub fn claim(state_dir: &Path, owner: &DataDirOwner<'_>) -> anyhow::Result<()> {
     check(state_dir, owner)?;
     let (path, text) = (
         state_dir.join(OWNER_FILE),
-        format!("{}\n{}\n{}\n", owner.node, owner.cluster, owner.runtime(state_dir)),
+        format!("{}\n{}\n{}\n", owner.node, owner.cluster, owner.describe_runtime(state_dir)),
     );
     // Skip the sync to keep `piecework run` fast. Losing the file only skips this check at the next
     // start.
@@ -178,7 +178,7 @@ mod tests {
         let (state_dir, embedded, cri) =
             (directory.path(), RuntimeChoice::Embedded, RuntimeChoice::Cri("/s".into()));
         let try_claim = |node, cluster, runtime| {
-            claim(state_dir, &Owner { node, cluster, runtime }).map_err(|error| error.to_string())
+            claim(state_dir, &DataDirOwner { node, cluster, runtime }).map_err(|error| error.to_string())
         };
         try_claim("a", "1", &cri).unwrap();
         assert_eq!(saved_node_name(state_dir).unwrap(), None);

@@ -101,7 +101,7 @@ impl NodeRuntime {
                     rlimits,
                 })?;
                 let mut images = ImageStore::open(image_dir)?.with_registries(registries);
-                let mount_point = data_dir::host_image(state_dir);
+                let mount_point = data_dir::host_image_path(state_dir);
                 // Remove a mount left by an earlier process, since the host image may no longer be
                 // allowed.
                 HostImage::unmount(&mount_point)
@@ -197,7 +197,7 @@ fn lower_oom_score() {
 
 /// Returns whether systemd reports that the host is shutting down, or `false` if it does not
 /// respond.
-pub async fn host_is_shutting_down() -> bool {
+pub async fn is_host_shutting_down() -> bool {
     let mut command = tokio::process::Command::new("systemctl");
     command.arg("is-system-running").kill_on_drop(true);
     let output = tokio::time::timeout(SYSTEMCTL_TIMEOUT, command.output()).await;

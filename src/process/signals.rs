@@ -22,7 +22,7 @@ const DEBOUNCE: Duration = Duration::from_secs(1);
 /// # Errors
 ///
 /// Fails if a signal handler cannot be installed.
-pub fn interrupts() -> std::io::Result<impl Stream<Item = ()>> {
+pub fn listen_for_interrupts() -> std::io::Result<impl Stream<Item = ()>> {
     let (mut interrupt, mut terminate) =
         (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
@@ -58,7 +58,7 @@ fn ignores_hangup(status: &str) -> bool {
 /// # Errors
 ///
 /// Fails if a signal handler cannot be installed.
-pub fn shutdown() -> std::io::Result<watch::Receiver<bool>> {
+pub fn listen_for_shutdown() -> std::io::Result<watch::Receiver<bool>> {
     let (mut interrupt, mut terminate) =
         (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
     let signals = stream::poll_fn(move |context| {

@@ -14,6 +14,8 @@ use tokio::{
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 
+/// Forwards each connection to the next healthy server in round-robin order. `healthy` has one
+/// entry per server.
 pub async fn serve(
     listener: TcpListener,
     servers: Vec<SocketAddr>,

@@ -7,6 +7,7 @@ use piecework_sim::random::Random;
 
 use crate::topology::{AGENTS, SERVERS};
 
+/// A failure of the server, etcd member or agent with the given index.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Failure {
     /// Kills a server with SIGKILL and restarts it.
@@ -20,8 +21,9 @@ pub enum Failure {
     PartitionAgent(usize),
 }
 
+/// One entry of a failure schedule.
 #[derive(Debug, Clone, Copy)]
-pub struct Step {
+pub struct ScheduledFailure {
     /// Heartbeats after the previous step.
     pub delay: u64,
     pub failure: Failure,
@@ -32,7 +34,8 @@ pub struct Step {
 /// Durations on both sides of the leader timeout (three seconds) and the node timeout (ten).
 const DURATIONS: [u64; 4] = [3, 15, 30, 75];
 
-pub fn plan(seed: u64) -> Vec<Step> {
+/// Generates two or three consecutive failures from `seed`.
+pub fn generate_schedule(seed: u64) -> Vec<ScheduledFailure> {
     let mut random = Random::new(seed, "failures", 0);
     (0..random.between(2, 3))
         .map(|_| {
@@ -48,7 +51,7 @@ pub fn plan(seed: u64) -> Vec<Step> {
                 Failure::KillAgent(agent),
                 Failure::PartitionAgent(agent),
             ]);
-            Step { delay: random.between(2, 12), failure, duration: random.pick(&DURATIONS) }
+            ScheduledFailure { delay: random.between(2, 12), failure, duration: random.pick(&DURATIONS) }
         })
         .collect()
 }

@@ -11,6 +11,7 @@ use serde_json::{Value, json};
 /// Highest parallelism of a Job.
 pub const MAX_PARALLELISM: i64 = 4;
 
+/// A Job and its expected result.
 pub struct JobCase {
     pub name: String,
     manifest: Value,
@@ -75,16 +76,17 @@ fn job(name: &str, spec: Value, restart_policy: &str, script: &str) -> Value {
 }
 
 /// Builds a failure policy that ignores disruptions before applying `rule`.
-fn policy(rule: Value) -> Value {
+fn build_failure_policy(rule: Value) -> Value {
     let disrupted = json!({"action": "Ignore", "onPodConditions": [{"type": "DisruptionTarget"}]});
     json!({"rules": [disrupted, rule]})
 }
 
 const DONE: (&str, &str) = ("Complete", "CompletionsReached");
 
-pub fn jobs(seed: u64) -> Vec<JobCase> {
+/// Generates the Jobs of one schedule. `seed` determines their sizes and name suffix.
+pub fn generate_jobs(seed: u64) -> Vec<JobCase> {
     let mut random = Random::new(seed, "load", 0);
-    let mut size =
+    let mut draw_size =
         || (random.between(6, 12) as i64, random.between(2, MAX_PARALLELISM as u64) as i64);
     let case = |name: &str, manifest, outcome, status| JobCase {
         name: format!("{name}-{seed}"),
@@ -94,7 +96,7 @@ pub fn jobs(seed: u64) -> Vec<JobCase> {
     };
     let name = |name: &str| format!("{name}-{seed}");
 
-    let (completions, parallelism) = size();
+    let (completions, parallelism) = draw_size();
     let plain = job(
         &name("plain"),
         json!({"completions": completions, "parallelism": parallelism}),
@@ -103,49 +105,49 @@ pub fn jobs(seed: u64) -> Vec<JobCase> {
     );
     let mut jobs = vec![case("plain", plain, DONE, json!({"succeeded": completions}))];
 
-    let (completions, parallelism) = size();
+    let (completions, parallelism) = draw_size();
     let indexed = json!({
         "completionMode": "Indexed",
         "completions": completions,
         "parallelism": parallelism,
     });
-    let all = format!("0-{}", completions - 1);
+    let all_indexes = format!("0-{}", completions - 1);
     let manifest = job(&name("indexed"), indexed.clone(), "OnFailure", "exit 0");
     jobs.push(case(
         "indexed",
         manifest,
         DONE,
-        json!({"succeeded": completions, "completedIndexes": all}),
+        json!({"succeeded": completions, "completedIndexes": all_indexes}),
     ));
 
     // Each index fails once. Node failures are not counted.
     let mut spec = indexed.clone();
     spec["backoffLimitPerIndex"] = json!(1);
     spec["podFailurePolicy"] =
-        policy(json!({"action": "Count", "onExitCodes": {"operator": "In", "values": [3]}}));
+        build_failure_policy(json!({"action": "Count", "onExitCodes": {"operator": "In", "values": [3]}}));
     let manifest = job(&name("again"), spec.clone(), "Never", "[ \"$FAILURES\" = 1 ] || exit 3");
     jobs.push(case(
         "again",
         manifest,
         DONE,
-        json!({"succeeded": completions, "completedIndexes": all, "failedIndexes": ""}),
+        json!({"succeeded": completions, "completedIndexes": all_indexes, "failedIndexes": ""}),
     ));
 
     // One index always fails.
     let manifest =
         job(&name("one-fails"), spec, "Never", "[ $JOB_COMPLETION_INDEX != 2 ] || exit 3");
-    let rest = format!("0,1,3-{}", completions - 1);
+    let other_indexes = format!("0,1,3-{}", completions - 1);
     jobs.push(case(
         "one-fails",
         manifest,
         ("Failed", "FailedIndexes"),
-        json!({"completedIndexes": rest, "failedIndexes": "2"}),
+        json!({"completedIndexes": other_indexes, "failedIndexes": "2"}),
     ));
 
     // One exit code fails the whole Job.
     let mut spec = indexed;
     spec["podFailurePolicy"] =
-        policy(json!({"action": "FailJob", "onExitCodes": {"operator": "In", "values": [7]}}));
+        build_failure_policy(json!({"action": "FailJob", "onExitCodes": {"operator": "In", "values": [7]}}));
     let manifest = job(&name("refused"), spec, "Never", "[ $JOB_COMPLETION_INDEX != 1 ] || exit 7");
     jobs.push(case("refused", manifest, ("Failed", "PodFailurePolicy"), json!({})));
     jobs
@@ -155,6 +157,7 @@ fn api(client: &Client) -> Api<Job> {
     Api::default_namespaced(client.clone())
 }
 
+/// Creates the Jobs.
 pub async fn create(client: &Client, jobs: &[JobCase]) {
     for job in jobs {
         api(client)
@@ -164,6 +167,7 @@ pub async fn create(client: &Client, jobs: &[JobCase]) {
     }
 }
 
+/// Deletes the Jobs with background propagation.
 pub async fn delete(client: &Client, jobs: &[JobCase]) {
     for job in jobs {
         api(client).delete(&job.name, &DeleteParams::background()).await.unwrap();
@@ -171,6 +175,10 @@ pub async fn delete(client: &Client, jobs: &[JobCase]) {
 }
 
 /// Checks the Jobs' outcomes as reported by one server.
+///
+/// # Errors
+///
+/// Fails if a Job cannot be read or has an unexpected condition or status.
 pub async fn check(client: &Client, jobs: &[JobCase]) -> Result<(), String> {
     for case in jobs {
         let job = api(client).get_status(&case.name).await.map_err(|error| error.to_string())?;

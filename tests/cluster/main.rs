@@ -43,12 +43,12 @@ fn main() {
     }
     // The schedules share one cluster, so they run serially.
     arguments.test_threads = Some(1);
-    let number = |name: &str, default: u64| {
+    let read_env_number = |name: &str, default: u64| {
         std::env::var(name).ok().map_or(default, |text| text.parse().expect("expected a number"))
     };
-    let first = number("CLUSTER_SEED", 1);
+    let first_seed = read_env_number("CLUSTER_SEED", 1);
     let cluster = Arc::new(Mutex::new(None));
-    let trials = (first..first + number("CLUSTER_SCHEDULES", SCHEDULES))
+    let trials = (first_seed..first_seed + read_env_number("CLUSTER_SCHEDULES", SCHEDULES))
         .map(|seed| {
             let cluster = cluster.clone();
             let trial = Trial::test(format!("failures of seed {seed}"), move || {
@@ -85,7 +85,7 @@ impl TestCluster {
         let (topology, observer) = runtime.block_on(async {
             let mut topology = Topology::new();
             // Start watching before any server writes, so that the auditors see every change.
-            let observer = observer::Observer::new(topology.store().await).await;
+            let observer = observer::Observer::new(topology.open_store().await).await;
             topology.start().await;
             (topology, observer)
         });
@@ -96,14 +96,14 @@ impl TestCluster {
         let TestCluster { runtime, topology, observer } = self;
         runtime.block_on(async {
             observer.set_name(format!("seed {seed}"));
-            let jobs = load::jobs(seed);
-            let clients = topology.clients().await;
+            let jobs = load::generate_jobs(seed);
+            let clients = topology.build_clients().await;
             load::create(&clients[(seed % 3) as usize], &jobs).await;
             let (heartbeat, heartbeats) = watch::channel(0);
             observer.heartbeat = heartbeat;
             let registers = registers::start_clients(seed, &clients, &heartbeats).await;
 
-            let plan = failures::plan(seed);
+            let plan = failures::generate_schedule(seed);
             println!("seed {seed}: {plan:?}");
             for step in plan {
                 observer.wait_for_heartbeats(step.delay).await;

@@ -15,6 +15,7 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 /// The heartbeats allowed for settling after the last failure: about three minutes.
 const SETTLE_HEARTBEATS: u64 = 900;
 
+/// Audits the store. Changes are processed only while one of the `wait_*` methods runs.
 pub struct Observer {
     pub audit: Audit,
     /// Publishes the heartbeat count.
@@ -27,6 +28,7 @@ pub struct Observer {
 }
 
 impl Observer {
+    /// Starts watching the store at its current revision.
     pub async fn new(store: Arc<EtcdStore>) -> Self {
         let changes = store.watch("", store.revision().await.unwrap()).await.unwrap();
         let (audit, heartbeat) = (Audit::default(), watch::channel(0).0);
@@ -41,10 +43,12 @@ impl Observer {
         }
     }
 
+    /// Sets the label that prefixes failure messages.
     pub fn set_name(&mut self, name: String) {
         self.name = name;
     }
 
+    /// Adds a line to the recent history shown on failure.
     pub fn log(&mut self, line: String) {
         if self.lines.len() == MAX_LOG_LINES {
             self.lines.pop_front();
@@ -52,13 +56,14 @@ impl Observer {
         self.lines.push_back(line);
     }
 
+    /// Panics with `reason`, the recent history and the status of every Job.
     pub fn fail(&self, reason: &str) -> ! {
         let lines: Vec<&str> = self.lines.iter().map(String::as_str).collect();
         panic!(
             "{}: {reason}\n{}\n{}",
             self.name,
             lines.join("\n"),
-            self.audit.summary().join("\n")
+            self.audit.summarize_jobs().join("\n")
         );
     }
 
@@ -85,6 +90,7 @@ impl Observer {
         self.fail_on_violation(result);
     }
 
+    /// Audits changes until `count` more Lease renewals have happened.
     pub async fn wait_for_heartbeats(&mut self, count: u64) {
         let target = self.heartbeats + count;
         while self.heartbeats < target {
@@ -104,7 +110,7 @@ impl Observer {
 
     /// Waits until every Job and Pod has finished.
     pub async fn wait_until_settled(&mut self) {
-        self.wait_until(Audit::pending_work).await;
+        self.wait_until(Audit::describe_pending_work).await;
     }
 
     /// Checks Job counters against Pod outcomes.

@@ -18,9 +18,10 @@ use tokio::{
 const REGISTERS: u64 = 2;
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(4);
 
+/// The running client tasks. Each returns its operations, tagged with the register number.
 pub struct RegisterClients(JoinSet<Vec<(u64, Operation)>>);
 
-fn register(seed: u64, number: u64, value: u64) -> (String, ConfigMap) {
+fn build_register(seed: u64, number: u64, value: u64) -> (String, ConfigMap) {
     let name = format!("register-{seed}-{number}");
     let mut object = ConfigMap {
         data: Some(BTreeMap::from([("value".into(), value.to_string())])),
@@ -39,12 +40,12 @@ pub async fn start_clients(
 ) -> RegisterClients {
     let objects: Api<ConfigMap> = Api::default_namespaced(clients[0].clone());
     for number in 0..REGISTERS {
-        objects.create(&PostParams::default(), &register(seed, number, 0).1).await.unwrap();
+        objects.create(&PostParams::default(), &build_register(seed, number, 0).1).await.unwrap();
     }
     let start = Instant::now();
     let mut workers = JoinSet::new();
     for (number, client) in clients.iter().enumerate() {
-        let worker = Worker {
+        let worker = RegisterWorker {
             seed,
             start,
             objects: Api::default_namespaced(client.clone()),
@@ -60,10 +61,14 @@ pub async fn start_clients(
 
 impl RegisterClients {
     /// Checks the histories. Call this after closing the heartbeat channel.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a register's history is not linearizable or has too few completed operations.
     pub async fn finish(self) -> Result<(), String> {
-        let all: Vec<(u64, Operation)> = self.0.join_all().await.into_iter().flatten().collect();
+        let operations: Vec<(u64, Operation)> = self.0.join_all().await.into_iter().flatten().collect();
         for number in 0..REGISTERS {
-            let history: Vec<Operation> = all
+            let history: Vec<Operation> = operations
                 .iter()
                 .filter(|(register, _)| *register == number)
                 .map(|(_, operation)| *operation)
@@ -81,14 +86,14 @@ impl RegisterClients {
 }
 
 #[derive(Clone)]
-struct Worker {
+struct RegisterWorker {
     seed: u64,
     start: Instant,
     objects: Api<ConfigMap>,
     random: Random,
 }
 
-impl Worker {
+impl RegisterWorker {
     async fn work(
         mut self,
         worker: u64,
@@ -105,7 +110,7 @@ impl Worker {
             let value = iteration * 100 + worker;
             let access = random.chance(400).then_some(Access::Write(value));
             let sent_at = self.start.elapsed();
-            let (name, object) = register(self.seed, number, value);
+            let (name, object) = build_register(self.seed, number, value);
             let access = match access {
                 // A failed write may still have been applied.
                 Some(write) => match timeout(

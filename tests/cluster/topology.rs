@@ -21,16 +21,19 @@ use tokio::{net::TcpListener, sync::watch};
 
 use crate::{
     balancer,
-    etcd_certificates::certificates,
-    etcd_fixture::{MemberTls, arguments},
+    etcd_certificates::write_certificates,
+    etcd_fixture::{MemberTls, build_member_arguments},
     failures::Failure,
     fixture::PIECEWORK,
-    network::{SWITCH, TestHost, create_token, within_a_minute},
+    network::{SWITCH, TestHost, create_token, run_with_timeout},
 };
 
+/// Number of hosts with a server and an etcd member.
 pub const SERVERS: usize = 3;
+/// Number of hosts with an agent.
 pub const AGENTS: usize = 4;
 
+/// The hosts and processes of the test cluster.
 pub struct Topology {
     servers: Vec<ControlPlaneHost>,
     agents: Vec<TestHost>,
@@ -57,7 +60,7 @@ impl Topology {
         // Use tmpfs, because etcd syncs every write.
         let directory = tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir()).unwrap();
         let root = directory.path();
-        let (tls, flags) = certificates(root, &["10.77.0.1", "10.77.0.2", "10.77.0.3"]);
+        let (tls, flags) = write_certificates(root, &["10.77.0.1", "10.77.0.2", "10.77.0.3"]);
         let mut servers: Vec<ControlPlaneHost> =
             (1..=SERVERS).map(|number| ControlPlaneHost::new(root, number, &tls, &flags)).collect();
         for control_plane in &mut servers {
@@ -72,7 +75,7 @@ impl Topology {
     }
 
     /// Opens a direct connection to the store.
-    pub async fn store(&self) -> Arc<EtcdStore> {
+    pub async fn open_store(&self) -> Arc<EtcdStore> {
         let read = |name: &str| fs::read_to_string(self.directory.path().join(name)).unwrap();
         let tls = EtcdTls {
             ca: Some(read("ca.crt")),
@@ -99,7 +102,7 @@ impl Topology {
     }
 
     /// Returns an admin client for each server.
-    pub async fn clients(&self) -> Vec<Client> {
+    pub async fn build_clients(&self) -> Vec<Client> {
         let mut clients = Vec::new();
         for control_plane in &self.servers {
             let kubeconfig =
@@ -115,9 +118,10 @@ impl Topology {
     }
 
     fn set_healthy(&self, server: usize, healthy: bool) {
-        self.healthy.send_modify(|all| all[server] = healthy);
+        self.healthy.send_modify(|health| health[server] = healthy);
     }
 
+    /// Starts a failure, which lasts until [`Self::recover`].
     pub fn inject(&mut self, failure: Failure) {
         match failure {
             Failure::KillServer(number) => {
@@ -138,6 +142,7 @@ impl Topology {
         }
     }
 
+    /// Ends a failure by restarting, resuming or reconnecting the affected component.
     pub fn recover(&mut self, failure: Failure) {
         match failure {
             Failure::KillServer(number) => {
@@ -158,6 +163,7 @@ impl Topology {
         }
     }
 
+    /// Stops the agents gracefully, then kills the servers and etcd.
     pub fn stop(&mut self) {
         for agent in &mut self.agents {
             agent.stop_agent();
@@ -183,7 +189,7 @@ impl ControlPlaneHost {
         let cluster: Vec<String> =
             (1..=SERVERS).map(|number| format!("m{number}={}", peer(number))).collect();
         let data = host.data.join("etcd");
-        let member_arguments = arguments(
+        let member_arguments = build_member_arguments(
             &format!("m{number}"),
             &data,
             &etcd_urls()[number - 1],
@@ -231,7 +237,7 @@ impl ControlPlaneHost {
             .unwrap();
         let mut output = BufReader::new(server.stdout.take().unwrap());
         self.server = Some(server);
-        let first_line = within_a_minute(move || {
+        let first_line = run_with_timeout(move || {
             let mut line = String::new();
             output.read_line(&mut line).unwrap();
             line

@@ -85,6 +85,7 @@ impl Drop for Registry {
     }
 }
 
+/// Starts the registries and pulls from them with `image pull`, `run`, `server` and `agent`.
 pub fn private_registries() {
     // Network namespaces are per thread, so this does not disturb the other trials.
     let trial = std::thread::spawn(|| {
@@ -116,7 +117,8 @@ fn run_script(directory: &Path, script: &str) {
     assert!(output.status.success(), "{}", text(&output));
 }
 
-/// Runs `command` in `directory`, which also holds its Docker configuration and helpers.
+/// Configures `command` to run in `directory`, which also holds its Docker configuration and
+/// helpers.
 fn configure(mut command: Command, directory: &Path) -> Command {
     let path = format!("{}:{}", directory.display(), std::env::var("PATH").unwrap());
     command
@@ -184,7 +186,7 @@ fn check_image_pull(directory: &Path) {
     }
 }
 
-fn job_from(name: &str, port: u16) -> String {
+fn registry_job(name: &str, port: u16) -> String {
     job(name, "", "Never", "true")
         .replace("image: busybox", &format!("image: {SWITCH}:{port}/tool:1"))
 }
@@ -194,7 +196,7 @@ fn check_run_and_server(directory: &Path) {
     let insecure = format!("--insecure-registry={SWITCH}/24");
     write_docker_config(directory, "{}");
     let manifest = directory.join("job.yaml");
-    fs::write(&manifest, job_from("plain", 5000)).unwrap();
+    fs::write(&manifest, registry_job("plain", 5000)).unwrap();
     let mut command = configure(node.command("timeout"), directory);
     let output = command
         .args(["120", PIECEWORK, "run", &insecure])
@@ -221,7 +223,7 @@ fn check_run_and_server(directory: &Path) {
         "--type=kubernetes.io/dockerconfigjson",
         &literal,
     ]);
-    kubectl.apply(&(job_from("secret", 5003) + "      imagePullSecrets: [{name: pull}]\n"));
+    kubectl.apply(&(registry_job("secret", 5003) + "      imagePullSecrets: [{name: pull}]\n"));
     let denied = kubectl.watch_until(
         &["pods"],
         "{.status.containerStatuses[*].state.waiting.message}",
@@ -229,7 +231,7 @@ fn check_run_and_server(directory: &Path) {
     );
     assert!(denied.is_some(), "{}", server.log());
     write_docker_config(directory, config);
-    kubectl.apply(&job_from("node", 5003));
+    kubectl.apply(&registry_job("node", 5003));
     kubectl.wait("condition=complete", "job/node");
 }
 
@@ -245,7 +247,7 @@ fn check_agent(directory: &Path) {
         directory.join("certs.d").to_str().unwrap(),
     ]);
     let kubectl = Kubectl::new(&newest_kubectl(), &server, "default");
-    kubectl.apply(&job_from("tls", 5001));
+    kubectl.apply(&registry_job("tls", 5001));
     kubectl.wait("condition=complete", "job/tls");
     server.delete_workloads();
     node.stop_agent();

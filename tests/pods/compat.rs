@@ -10,27 +10,28 @@ use crate::{
     fixture::{Kubectl, Server, busybox_layout, import_busybox, newest_kubectl, repository, text},
 };
 
+/// The name and function of each compatibility check.
 pub const CHECKS: &[(&str, Check)] = &[
     ("compat fields without effect", fields_without_effect),
     ("compat env files", env_files),
-    ("compat nested mounts", |k| complete(k, "nested-mounts")),
-    ("compat privileged cgroups", |k| complete(k, "privileged-cgroups")),
-    ("compat restart all", |k| complete(k, "restart-all")),
+    ("compat nested mounts", |k| run_case(k, "nested-mounts")),
+    ("compat privileged cgroups", |k| run_case(k, "privileged-cgroups")),
+    ("compat restart all", |k| run_case(k, "restart-all")),
     ("compat new image", new_image),
-    ("compat host network", |_| on_isolated_host(host_network)),
+    ("compat host network", |_| run_on_isolated_host(host_network)),
 ];
 
 fn read_case(name: &str) -> String {
     fs::read_to_string(repository().join(format!("tests/cases/compat/{name}.yaml"))).unwrap()
 }
 
-fn complete(k: &Kubectl, name: &str) {
+fn run_case(k: &Kubectl, name: &str) {
     k.apply(&read_case(name));
     k.wait("condition=complete", &format!("job/{name}"));
 }
 
 fn fields_without_effect(k: &Kubectl) {
-    let output = k.with_manifest(&["create", "-f", "-"], &read_case("inert-fields"));
+    let output = k.run_with_stdin(&["create", "-f", "-"], &read_case("inert-fields"));
     let messages = text(&output);
     assert!(output.status.success(), "{messages}");
     for field in [
@@ -52,12 +53,12 @@ fn env_files(k: &Kubectl) {
     let invalid = read_case("env-file")
         .replace("emptyDir: {}", "hostPath: {path: /etc}")
         .replace("path: absent", "path: ../up");
-    let errors = text(&k.with_manifest(&["create", "-f", "-"], &invalid));
+    let errors = text(&k.run_with_stdin(&["create", "-f", "-"], &invalid));
     assert!(
         errors.contains("must name an emptyDir volume") && errors.contains("must not contain '..'"),
         "{errors}"
     );
-    complete(k, "env-file");
+    run_case(k, "env-file");
 }
 
 fn new_image(k: &Kubectl) {
@@ -74,7 +75,7 @@ fn run_shell(script: &str) -> String {
 }
 
 /// Runs a check against a server in a new network namespace that has Docker's firewall settings.
-fn on_isolated_host(check: Check) {
+fn run_on_isolated_host(check: Check) {
     // Building the image may need the network.
     busybox_layout();
     let host = std::thread::spawn(move || {

@@ -5,13 +5,13 @@ use std::{fs, process::Command};
 
 use crate::fixture::{self, Kubectl, PIECEWORK, Server, newest_kubectl, text};
 
-fn case(name: &str) -> String {
+fn read_case(name: &str) -> String {
     fs::read_to_string(fixture::repository().join(format!("tests/cases/containers/{name}.yaml")))
         .unwrap()
 }
 
 /// Waits until a Job ends with `expected`, and returns the log of its container `main`.
-fn finish(k: &Kubectl, name: &str, expected: &str) -> String {
+fn wait_for_outcome(k: &Kubectl, name: &str, expected: &str) -> String {
     let selector = format!("--field-selector=metadata.name={name}");
     let is_final = |types: &str| types.contains("Complete") || types.contains("Failed");
     let conditions = k
@@ -27,9 +27,9 @@ fn finish(k: &Kubectl, name: &str, expected: &str) -> String {
     String::from_utf8(log.stdout).unwrap()
 }
 
-fn complete(k: &Kubectl, name: &str) -> String {
-    k.apply(&case(name));
-    finish(k, name, "Complete")
+fn run_case(k: &Kubectl, name: &str) -> String {
+    k.apply(&read_case(name));
+    wait_for_outcome(k, name, "Complete")
 }
 
 /// Starts a Job that only waits, as a target for `kubectl exec`.
@@ -39,24 +39,28 @@ fn start_idle_job(k: &Kubectl) {
     k.wait("jsonpath={.status.ready}=1", "job/idle");
 }
 
+/// Checks that the containers of a Pod share their generated `/etc` files.
 pub fn etc_files_are_shared(k: &Kubectl) {
-    assert_eq!(complete(k, "sidecar-resolver"), "nameserver 192.0.2.53\n");
-    complete(k, "etc-files");
+    assert_eq!(run_case(k, "sidecar-resolver"), "nameserver 192.0.2.53\n");
+    run_case(k, "etc-files");
 }
 
+/// Checks that 32-bit programs run under the seccomp filter.
 #[cfg(target_arch = "x86_64")]
 pub fn i386_programs_run_under_the_filter(k: &Kubectl) {
-    assert_eq!(complete(k, "program-32-bit"), "ran\n");
-    complete(k, "i386-calls");
+    assert_eq!(run_case(k, "program-32-bit"), "ran\n");
+    run_case(k, "i386-calls");
 }
 
+/// Checks that the volumes an image declares are mounted and keep the image's content.
 pub fn image_volumes_are_node_directories(k: &Kubectl) {
-    assert_eq!(complete(k, "image-volume"), "mounted\n");
-    complete(k, "image-volume-content");
+    assert_eq!(run_case(k, "image-volume"), "mounted\n");
+    run_case(k, "image-volume-content");
 }
 
+/// Checks the open file limit of containers, with and without `--default-ulimit`.
 pub fn open_files_follow_the_node(k: &Kubectl) {
-    assert!(complete(k, "open-files").ends_with("\n1500\n"));
+    assert!(run_case(k, "open-files").ends_with("\n1500\n"));
 
     let directory = tempfile::tempdir().unwrap();
     let data = directory.path().join("data");
@@ -66,7 +70,7 @@ pub fn open_files_follow_the_node(k: &Kubectl) {
         &["--default-ulimit=nofile=1600:1700", "--default-ulimit=stack=4194304"],
     );
     let k = Kubectl::new(&newest_kubectl(), &server, "default");
-    assert_eq!(complete(&k, "open-files"), "1600\n1700\n1500\n");
+    assert_eq!(run_case(&k, "open-files"), "1600\n1700\n1500\n");
     start_idle_job(&k);
     assert_eq!(
         k.ok(&["exec", "job/idle", "--", "sh", "-c", "ulimit -n; ulimit -s"]),
@@ -74,7 +78,7 @@ pub fn open_files_follow_the_node(k: &Kubectl) {
     );
     server.stop();
 
-    // No kernel grants this.
+    // The kernel never allows an unlimited number of open files.
     let manifest = fixture::repository().join("tests/cases/containers/open-files.yaml");
     let output = Command::new(PIECEWORK)
         .args(["run", "--default-ulimit=nofile=unlimited", "--data-dir"])
@@ -88,8 +92,9 @@ pub fn open_files_follow_the_node(k: &Kubectl) {
     );
 }
 
+/// Checks that an OOM kill of a child or exec process terminates the whole container.
 pub fn an_oom_kill_ends_the_container(k: &Kubectl) {
-    k.apply(&case("child-out-of-memory"));
+    k.apply(&read_case("child-out-of-memory"));
     start_idle_job(k);
     k.fails(&[
         "exec",
@@ -102,8 +107,8 @@ pub fn an_oom_kill_ends_the_container(k: &Kubectl) {
         "count=1",
     ]);
     for name in ["child-out-of-memory", "idle"] {
-        assert!(!finish(k, name, "Failed").contains("published"));
-        let pod = crate::pod(k, name);
+        assert!(!wait_for_outcome(k, name, "Failed").contains("published"));
+        let pod = crate::get_job_pod(k, name);
         let state = &pod["status"]["containerStatuses"][0]["state"]["terminated"];
         assert!(state["reason"] == "OOMKilled" && state["exitCode"] == 137, "{name}: {state}");
     }

@@ -14,6 +14,7 @@ use crate::{
 
 const READY: &str = r#".status.conditions[?(@.type=="Ready")]"#;
 
+/// Returns the trial, which runs in its own network namespace.
 pub fn trial() -> Trial {
     Trial::test("the agent completes an Indexed Job on a kubeadm control plane", || {
         // May download a package, so it cannot run in the isolated network.

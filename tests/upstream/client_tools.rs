@@ -12,6 +12,7 @@ use crate::{
     kubernetes::program,
 };
 
+/// Returns the client tool trials, each with its own server.
 pub fn trials() -> [Trial; 4] {
     let trial = |name: &str, check: fn(&Server, &Kubectl)| {
         let run = move || {

@@ -10,7 +10,7 @@ use piecework_harness::{Requirement, guard};
 use serde_json::Value;
 
 use crate::{
-    etcd_fixture::{Etcd, free_port},
+    etcd_fixture::{Etcd, find_free_port},
     fixture::{self, Kubectl, PIECEWORK, Server},
     kubernetes::{Kubernetes, Process, program},
 };
@@ -18,6 +18,7 @@ use crate::{
 const SCHEDULER: &str = "kube-scheduler";
 const MANAGER: &str = "kube-controller-manager";
 
+/// Returns the trials for upstream's components and default roles.
 pub fn trials() -> [Trial; 2] {
     [
         guard(
@@ -89,7 +90,7 @@ fn start_component(name: &str, data: &Path, extra_flags: &[&str]) -> Process {
 
     let credentials = ["", "authentication-", "authorization-"]
         .map(|purpose| format!("--{purpose}kubeconfig={}", kubeconfig.display()));
-    let port = format!("--secure-port={}", free_port());
+    let port = format!("--secure-port={}", find_free_port());
     let flags = [
         port.as_str(),
         "--bind-address=127.0.0.1",
@@ -107,7 +108,8 @@ fn start_component(name: &str, data: &Path, extra_flags: &[&str]) -> Process {
     )
 }
 
-/// Checks who did the work, and that none of the components' requests was denied or malformed.
+/// Checks that each component acted under its own identity, and that none of their requests was
+/// denied or malformed.
 fn check_audit_log(log: &str) {
     let (mut succeeded, mut failed) = (BTreeSet::new(), BTreeSet::new());
     for line in log.lines() {
@@ -239,8 +241,8 @@ fn expand_rules(role: &Value) -> BTreeSet<[&str; 4]> {
 
 fn is_served(group: &str, resource: &str) -> bool {
     let (plural, subresource) = resource.split_once('/').unwrap_or((resource, ""));
-    let kind = kinds::served()
-        .chain(kinds::create_only())
+    let kind = kinds::served_kinds()
+        .chain(kinds::create_only_kinds())
         .find(|kind| (kind.group, kind.plural) == (group, plural));
     matches!(plural, "*" | "signers")
         || kind

@@ -13,20 +13,22 @@ use kube::Client;
 use serde_json::{Value, json};
 
 use crate::{
-    client, difference,
+    build_client, difference,
     fixture::Server,
     kubernetes::Kubernetes,
-    variants::{Variant, Variants},
+    variants::{Variant, VariantCollector},
 };
 
+/// The number of requests in flight to each server.
 pub const CONCURRENT_REQUESTS: usize = 4;
 /// The maximum number of differences in a failure message.
 const MAX_REPORTED: usize = 100;
 
+/// Sends every create to `upstream` and to a new piecework server, and compares the responses.
 pub async fn compare(upstream: &Kubernetes) {
     let directory = tempfile::tempdir().unwrap();
     let server = Server::start_in(&directory.path().join("data"), &["--no-agent"]);
-    let clients = [client(&upstream.kubeconfig()).await, client(&server.kubeconfig()).await];
+    let clients = [build_client(&upstream.kubeconfig()).await, build_client(&server.kubeconfig()).await];
     let objects: Value = serde_json::from_str(include_str!("objects.json")).unwrap();
     let (mut lines, mut requests) = (Vec::new(), 0);
     for (kind, row) in objects["kinds"].as_object().unwrap() {
@@ -34,7 +36,7 @@ pub async fn compare(upstream: &Kubernetes) {
             (row["group"].as_str().unwrap(), row["collection"].as_str().unwrap());
         let mut object = row["object"].clone();
         object["metadata"] = json!({"name": "n"});
-        let mut variants = variants(&clients[0], &objects, kind, &object, &row["skipped"]).await;
+        let mut variants = generate_variants(&clients[0], &objects, kind, &object, &row["skipped"]).await;
         // Only the server writes the status.
         variants.retain(|variant| !variant.path.starts_with(".status"));
         requests += variants.len();
@@ -55,9 +57,9 @@ pub fn assert_known_differences(requests: usize, mut lines: Vec<String>, known: 
     let known: Vec<&str> =
         known.lines().filter(|line| !line.is_empty() && !line.starts_with('#')).collect();
     let stale: Vec<_> =
-        known.iter().filter(|pattern| !lines.iter().any(|line| matches(pattern, line))).collect();
+        known.iter().filter(|pattern| !lines.iter().any(|line| matches_pattern(pattern, line))).collect();
     println!("{requests} objects were sent to both servers; {} differences", lines.len());
-    lines.retain(|line| !known.iter().any(|pattern| matches(pattern, line)));
+    lines.retain(|line| !known.iter().any(|pattern| matches_pattern(pattern, line)));
     assert!(
         lines.is_empty(),
         "{} unexpected differences:\n{}",
@@ -69,7 +71,7 @@ pub fn assert_known_differences(requests: usize, mut lines: Vec<String>, known: 
 
 /// Returns all single-field variants of `object`, except for paths that end with an entry of
 /// `skipped`.
-pub async fn variants(
+pub async fn generate_variants(
     upstream: &Client,
     objects: &Value,
     kind: &str,
@@ -91,25 +93,28 @@ pub async fn variants(
         .filter_map(Value::as_array)
         .flatten()
         .filter_map(Value::as_str);
-    let mut variants = Variants {
+    let mut variants = VariantCollector {
         schemas,
         valid: &objects["valid"],
         skipped: skipped.collect(),
-        found: Vec::new(),
+        collected: Vec::new(),
     };
     variants.visit(schema, object, "", &|object| object);
     // Changing these would select another kind.
-    variants.found.retain(|variant| ![".kind", ".apiVersion"].contains(&variant.path.as_str()));
-    assert!(variants.found.len() > 10, "{kind} has no fields");
-    variants.found
+    variants.collected.retain(|variant| ![".kind", ".apiVersion"].contains(&variant.path.as_str()));
+    assert!(variants.collected.len() > 10, "{kind} has no fields");
+    variants.collected
 }
 
+/// The parts of a response that are compared.
 pub struct ApiResponse {
     pub code: u16,
     pub body: Value,
     warnings: BTreeSet<String>,
 }
 
+/// Sends `object` as JSON. The response is stripped of managed fields and piecework-specific
+/// warnings.
 pub async fn send(client: &Client, method: Method, path: &str, object: &Value) -> ApiResponse {
     let request = Request::builder()
         .method(method)
@@ -142,13 +147,13 @@ pub fn describe_differences(
     ours: &ApiResponse,
 ) -> Vec<String> {
     let value: String = variant.value.to_string().chars().take(40).collect();
-    differences(upstream, ours)
+    diff_responses(upstream, ours)
         .iter()
         .map(|line| format!("{label}{} = {value} -> {line}", variant.path))
         .collect()
 }
 
-fn differences(upstream: &ApiResponse, ours: &ApiResponse) -> Vec<String> {
+fn diff_responses(upstream: &ApiResponse, ours: &ApiResponse) -> Vec<String> {
     let message = |response: &ApiResponse| difference::format_value(response.body.get("message"));
     // An unsupported field that is rejected deliberately (docs/compat.md).
     if ours.code == 422 && ours.body["message"].as_str().unwrap().contains("piecework ") {
@@ -163,7 +168,7 @@ fn differences(upstream: &ApiResponse, ours: &ApiResponse) -> Vec<String> {
             message(ours)
         )];
     }
-    let compared = |response: &ApiResponse| {
+    let to_comparable = |response: &ApiResponse| {
         let causes = response.body["details"]["causes"].as_array().into_iter().flatten();
         let field_errors: BTreeSet<String> = causes
             .map(|cause| format!("{} {}", cause["field"], cause["reason"]).replace('"', ""))
@@ -174,11 +179,11 @@ fn differences(upstream: &ApiResponse, ours: &ApiResponse) -> Vec<String> {
             json!({"fieldErrors": field_errors})
         }
     };
-    difference::compare(&compared(upstream), &compared(ours))
+    difference::compare(&to_comparable(upstream), &to_comparable(ours))
 }
 
 /// Returns whether `line` contains the parts of `pattern`, separated by ` * `, in order.
-fn matches(pattern: &str, line: &str) -> bool {
+fn matches_pattern(pattern: &str, line: &str) -> bool {
     pattern
         .split(" * ")
         .try_fold(line, |rest, part| rest.split_once(part).map(|(_, rest)| rest))

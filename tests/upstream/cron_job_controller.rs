@@ -7,6 +7,7 @@ use crate::{
     kubernetes::{Kubernetes, Process},
 };
 
+/// Checks that a schedule edited while the controller is down does not run for an earlier time.
 pub async fn edit_while_stopped(upstream: &Kubernetes) {
     let kubeconfig = upstream.kubeconfig();
     let arguments = [

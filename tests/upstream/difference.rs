@@ -69,6 +69,7 @@ fn are_both_generated(left: &str, right: &str) -> bool {
             .any(|prefix| left.starts_with(prefix) && right.starts_with(prefix))
 }
 
+/// Formats a value as truncated JSON, or as `nothing` if it is absent.
 pub fn format_value(value: Option<&Value>) -> String {
     value.map_or_else(
         || "nothing".into(),

@@ -15,24 +15,25 @@ use kube::{
 use serde_json::{Value, json};
 
 use crate::{
-    client, difference,
+    build_client, difference,
     fixture::{PIECEWORK, Server, repository},
     kubernetes::{Kubernetes, Process},
 };
 
 const CONTROLLER_NAME: &str = "piecework.dev/job-controller";
-const INDEX: &str = "batch.kubernetes.io/job-completion-index";
+const INDEX_ANNOTATION: &str = "batch.kubernetes.io/job-completion-index";
 /// A finish time old enough that no backoff applies.
 const LONG_AGO: &str = "2020-01-01T00:00:00Z";
 /// Reports a stuck Job by name instead of hanging.
 const JOB_TIMEOUT: Duration = Duration::from_secs(240);
 
+/// Runs all cases on upstream alone, and asserts that the other combinations give the same results.
 pub async fn compare(upstream: &Kubernetes) {
     let directory = tempfile::tempdir().unwrap();
     let full_server = Server::start_in(&directory.path().join("whole"), &["--no-agent"]);
     let api_only_server =
         Server::start_in(&directory.path().join("bare"), &["--no-agent", "--no-controllers"]);
-    let _upstream_controller = Process::component(
+    let _upstream_controller = Process::start_component(
         "kube-controller-manager",
         &api_only_server.kubeconfig(),
         &["--controllers=job-controller"],
@@ -42,10 +43,10 @@ pub async fn compare(upstream: &Kubernetes) {
 
     let cases: BTreeMap<String, Value> = serde_json::from_str(include_str!("jobs.json")).unwrap();
     let run_all = async |side: &str, kubeconfig: &Path, managed_by: Option<&str>| {
-        let client = client(kubeconfig).await;
+        let client = build_client(kubeconfig).await;
         let runs = cases.iter().map(async |(name, case)| {
             let outcome =
-                tokio::time::timeout(JOB_TIMEOUT, run(&client, name, case, managed_by)).await;
+                tokio::time::timeout(JOB_TIMEOUT, run_case(&client, name, case, managed_by)).await;
             (name.clone(), outcome.unwrap_or_else(|_| panic!("{name} did not finish with {side}")))
         });
         Value::Object(join_all(runs).await.into_iter().collect())
@@ -96,7 +97,7 @@ fn start_our_controller(upstream: &Kubernetes, log: &Path) -> Process {
 }
 
 /// Runs one case. Returns the final status and the created Pods by index and attempt.
-async fn run(client: &Client, name: &str, case: &Value, managed_by: Option<&str>) -> Value {
+async fn run_case(client: &Client, name: &str, case: &Value, managed_by: Option<&str>) -> Value {
     let (jobs, pods) = (
         Api::<Job>::default_namespaced(client.clone()),
         Api::<Pod>::default_namespaced(client.clone()),
@@ -129,7 +130,7 @@ async fn run(client: &Client, name: &str, case: &Value, managed_by: Option<&str>
             biased;
             event = pod_events.try_next() => {
                 let WatchEvent::Added(pod) = event.unwrap().unwrap() else { continue };
-                let index = pod.metadata.annotations.as_ref().and_then(|all| all.get(INDEX)).map_or(
+                let index = pod.metadata.annotations.as_ref().and_then(|annotations| annotations.get(INDEX_ANNOTATION)).map_or(
                     "any",
                     String::as_str
                 );

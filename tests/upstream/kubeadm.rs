@@ -21,7 +21,9 @@ use crate::{
 /// Disjoint from piecework's default, so that an agent which assumes the default fails.
 pub const SERVICE_CIDR: &str = "10.128.0.0/12";
 
+/// A running kubeadm control plane, killed on drop.
 pub struct ControlPlane {
+    /// Has cluster-admin permissions.
     pub kubectl: Kubectl,
     directory: PathBuf,
     _processes: [Process; 3],
@@ -29,12 +31,12 @@ pub struct ControlPlane {
 }
 
 impl ControlPlane {
-    /// Returns when Pods can be created. The PKI is in `directory/pki`.
+    /// Starts the control plane and waits until Pods can be created. The PKI is in `directory/pki`.
     pub fn start(directory: &Path) -> Self {
         let etcd = Etcd::start(1, None);
         write_config(directory, &etcd);
         let run_phase =
-            |phase: &str| kubeadm(directory, &format!("init phase {phase} --config=kubeadm.yaml"));
+            |phase: &str| run_kubeadm(directory, &format!("init phase {phase} --config=kubeadm.yaml"));
         run_phase("certs all");
         run_phase("kubeconfig all --kubeconfig-dir=.");
         run_phase("control-plane all --dry-run");
@@ -79,18 +81,18 @@ impl ControlPlane {
 
     /// Creates a bootstrap token and translates kubeadm's join command into agent flags.
     pub fn create_join_flags(&self) -> [String; 3] {
-        let command = kubeadm(
+        let command = run_kubeadm(
             &self.directory,
             "token create --print-join-command --config=kubeadm.yaml --kubeconfig=super-admin.conf",
         );
-        let value = |flag: &str| {
+        let flag_value = |flag: &str| {
             command.split_whitespace().skip_while(|word| *word != flag).nth(1).unwrap()
         };
         let file = self.directory.join("token");
-        fs::write(&file, value("--token")).unwrap();
+        fs::write(&file, flag_value("--token")).unwrap();
         [
             format!("--token-file={}", file.display()),
-            format!("--ca-cert-hash={}", value("--discovery-token-ca-cert-hash")),
+            format!("--ca-cert-hash={}", flag_value("--discovery-token-ca-cert-hash")),
             format!("--service-cidr={SERVICE_CIDR}"),
         ]
     }
@@ -100,7 +102,7 @@ impl ControlPlane {
         let path = self.directory.join(format!("{name}.conf"));
         fs::write(
             &path,
-            kubeadm(
+            run_kubeadm(
                 &self.directory,
                 &format!("kubeconfig user --config=kubeadm.yaml --client-name={name}"),
             ),
@@ -119,7 +121,7 @@ fn write_config(directory: &Path, etcd: &Etcd) {
     });
     let cluster = json!({
         "apiVersion": "kubeadm.k8s.io/v1beta4", "kind": "ClusterConfiguration",
-        "kubernetesVersion": kubeadm(directory, "version --output=short").trim(),
+        "kubernetesVersion": run_kubeadm(directory, "version --output=short").trim(),
         "certificatesDir": directory.join("pki"),
         "etcd": {"external": {"endpoints": etcd.urls()}},
         "networking": {"serviceSubnet": SERVICE_CIDR},
@@ -127,7 +129,7 @@ fn write_config(directory: &Path, etcd: &Etcd) {
     fs::write(directory.join("kubeadm.yaml"), format!("{init}\n---\n{cluster}\n")).unwrap();
 }
 
-fn kubeadm(directory: &Path, arguments: &str) -> String {
+fn run_kubeadm(directory: &Path, arguments: &str) -> String {
     let mut command = Command::new(program("kubeadm"));
     command
         .args(arguments.split(' '))

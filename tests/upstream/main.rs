@@ -75,7 +75,7 @@ fn trial(
     })
 }
 
-async fn client(kubeconfig: &Path) -> kube::Client {
+async fn build_client(kubeconfig: &Path) -> kube::Client {
     let kubeconfig = kube::config::Kubeconfig::read_from(kubeconfig).unwrap();
     kube::Client::try_from(
         kube::Config::from_custom_kubeconfig(kubeconfig, &Default::default()).await.unwrap(),

@@ -10,21 +10,22 @@ use kube::Client;
 use serde_json::{Value, json};
 
 use crate::{
-    client,
+    build_client,
     creates::{
         ApiResponse, CONCURRENT_REQUESTS, assert_known_differences, describe_differences, send,
-        variants,
+        generate_variants,
     },
     fixture::Server,
     kubernetes::Kubernetes,
     variants::Variant,
 };
 
+/// Sends every update to `upstream` and to a new piecework server, and compares the responses.
 pub async fn compare(upstream: &Kubernetes) {
     let directory = tempfile::tempdir().unwrap();
     let server =
         Server::start_in(&directory.path().join("data"), &["--no-agent", "--no-controllers"]);
-    let clients = [client(&upstream.kubeconfig()).await, client(&server.kubeconfig()).await];
+    let clients = [build_client(&upstream.kubeconfig()).await, build_client(&server.kubeconfig()).await];
     // Upstream relies on a controller to create this ServiceAccount.
     let account = json!({"metadata": {"name": "default"}});
     assert_eq!(
@@ -48,7 +49,7 @@ pub async fn compare(upstream: &Kubernetes) {
             .as_object_mut()
             .unwrap()
             .retain(|field, _| !["uid", "creationTimestamp"].contains(&field.as_str()));
-        let mut variants = variants(&clients[0], &objects, kind, &object, &row["skipped"]).await;
+        let mut variants = generate_variants(&clients[0], &objects, kind, &object, &row["skipped"]).await;
         variants.retain(|variant| variant.path != ".metadata.resourceVersion");
         requests += variants.len();
         let compared = stream::iter(variants).map(async |variant| {

@@ -3,27 +3,32 @@
 
 use serde_json::{Map, Value, json};
 
+/// An object with one field changed.
 pub struct Variant {
-    /// Such as `.spec.containers[].name`.
+    /// The path of the changed field, such as `.spec.containers[].name`.
     pub path: String,
+    /// The field's new value, or a description of the change.
     pub value: Value,
+    /// The whole object after the change.
     pub object: Value,
 }
 
-pub struct Variants<'a> {
+/// Walks a schema and collects the variants of one object.
+pub struct VariantCollector<'a> {
     /// Schemas by full name.
     pub schemas: &'a Map<String, Value>,
     /// Valid values, by short name, for the types whose empty value is invalid.
     pub valid: &'a Value,
     /// Suffixes of the paths to skip.
     pub skipped: Vec<&'a str>,
-    pub found: Vec<Variant>,
+    /// The variants generated so far.
+    pub collected: Vec<Variant>,
 }
 
 /// Builds the whole object from a value for the current path.
 type BuildObject<'a> = &'a dyn Fn(Value) -> Value;
 
-impl<'a> Variants<'a> {
+impl<'a> VariantCollector<'a> {
     /// Collects the variants at and under `path`. `current` is the valid object's value there.
     pub fn visit(&mut self, schema: &'a Value, current: &Value, path: &str, build: BuildObject) {
         if self.skipped.iter().any(|suffix| path.ends_with(suffix)) {
@@ -36,7 +41,7 @@ impl<'a> Variants<'a> {
             for value in
                 sample_values(name, schema).into_iter().chain(valid.clone()).chain([Value::Null])
             {
-                self.found.push(Variant {
+                self.collected.push(Variant {
                     path: path.to_owned(),
                     object: build(value.clone()),
                     value,
@@ -53,7 +58,7 @@ impl<'a> Variants<'a> {
                 build([before, &[item]].concat().into())
             });
             if let Some(item) = self.valid.get(self.resolve(items).0) {
-                self.found.push(Variant {
+                self.collected.push(Variant {
                     path: path.to_owned(),
                     value: "one item twice".into(),
                     object: build(json!([item, item])),
@@ -68,7 +73,7 @@ impl<'a> Variants<'a> {
             }
             for key in sample_strings() {
                 let object = build(json!({&key: if is_quantity { "1" } else { "YQ==" }}));
-                self.found.push(Variant { path: format!("{path}.KEY"), value: key.into(), object });
+                self.collected.push(Variant { path: format!("{path}.KEY"), value: key.into(), object });
             }
         }
         for (field, schema) in schema["properties"].as_object().into_iter().flatten() {

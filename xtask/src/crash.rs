@@ -52,7 +52,12 @@ struct PreparedRun {
     directory: tempfile::TempDir,
 }
 
-pub fn crash(options: CrashOptions) -> Result<()> {
+/// Runs `cargo xtask crash`.
+///
+/// # Errors
+///
+/// Fails if the binary or image cannot be built, or an invariant is violated.
+pub fn run_crash(options: CrashOptions) -> Result<()> {
     if options.common.program.is_none() {
         build_with_crash_points()?;
     }
@@ -77,14 +82,20 @@ fn build_with_crash_points() -> Result<()> {
             "--features=crash-points",
             "--target-dir=target",
         ])
-        .current_dir(checkout()?)
+        .current_dir(find_workspace_root()?)
         .status()
         .context("failed to run cargo")?;
     ensure!(status.success(), "failed to build piecework with crash points: {status}");
     Ok(())
 }
 
-pub fn soak(options: SoakOptions) -> Result<()> {
+/// Runs `cargo xtask soak` and writes the samples to `target/bench/soak.json`.
+///
+/// # Errors
+///
+/// Fails if setup fails, an invariant is violated, resource usage grows or the samples cannot be
+/// written.
+pub fn run_soak(options: SoakOptions) -> Result<()> {
     let prepared = prepare(options.common)?;
     let duration = Duration::from_secs(u64::from(options.minutes) * 60);
     println!(
@@ -104,7 +115,7 @@ pub fn soak(options: SoakOptions) -> Result<()> {
         samples.push(*sample);
     });
     let stats = prepared.execute(run)?;
-    let file = checkout()?.join("target/bench/soak.json");
+    let file = find_workspace_root()?.join("target/bench/soak.json");
     std::fs::create_dir_all(file.parent().context("the output path has no parent directory")?)?;
     std::fs::write(&file, serde_json::to_string_pretty(&samples)?)?;
     let verdict = if duration < soak::MIN_DURATION {
@@ -126,12 +137,12 @@ impl PreparedRun {
     }
 }
 
-fn checkout() -> Result<PathBuf> {
+fn find_workspace_root() -> Result<PathBuf> {
     Ok(PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("..").canonicalize()?)
 }
 
 fn prepare(common: CommonOptions) -> Result<PreparedRun> {
-    let checkout = checkout()?;
+    let checkout = find_workspace_root()?;
     let program = common.program.unwrap_or_else(|| checkout.join(PROGRAM));
     #[allow(clippy::disallowed_methods)] // The seed is printed, so the run can be repeated.
     let seed = common.seed.unwrap_or_else(|| rand::random::<u32>().into());

@@ -1,7 +1,7 @@
 //! Protobuf field numbers that the k8s-pb crate does not have yet. Remove an entry once the crate
 //! has it.
 
-/// (definition, field, number).
+/// The missing numbers, as (definition, field, number).
 pub const EXTRA_FIELD_NUMBERS: &[(&str, &str, u32)] = &[
     ("io.k8s.api.authentication.v1.TokenRequestSpec", "attestations", 5),
     ("io.k8s.api.batch.v1.JobSchedulingConfiguration", "disruptionMode", 3),

@@ -78,14 +78,14 @@ fn parse(text: &str, module: &[String], messages: &mut Messages) -> Result<()> {
                 field.push_str(lines.next().context("unterminated field")?);
             }
             let message = current.as_ref().context("a field outside of a struct")?;
-            let parsed = wire_field(&attribute, &field, module)?;
+            let parsed = parse_wire_field(&attribute, &field, module)?;
             messages.entry(message.clone()).or_default().push(parsed);
         }
     }
     Ok(())
 }
 
-fn wire_field(attribute: &str, field: &str, module: &[String]) -> Result<WireField> {
+fn parse_wire_field(attribute: &str, field: &str, module: &[String]) -> Result<WireField> {
     let number =
         attribute.split("tag = \"").nth(1).and_then(|t| t.split('"').next()).context("no tag")?;
     let (name, value_type) = field.trim_start_matches("pub ").split_once(':').context("no type")?;

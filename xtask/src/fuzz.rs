@@ -11,7 +11,7 @@ use std::{
 
 use anyhow::{Context, Result, bail};
 use clap::Args;
-use piecework_fuzzing::{Target, campaign, mutation, target, targets};
+use piecework_fuzzing::{FuzzTarget, campaign, mutation, find_target, targets};
 
 /// An input that takes more CPU time than this fails. At these input sizes it indicates quadratic
 /// behaviour.
@@ -23,7 +23,7 @@ const MAX_FAILURES: usize = 10;
 pub struct Options {
     /// Fuzz target to run; can be repeated [default: all].
     #[arg(long = "target", value_name = "NAME", value_parser = parse_target)]
-    targets: Vec<Target>,
+    targets: Vec<FuzzTarget>,
     /// Time to spend on each target.
     #[arg(long, value_name = "N", default_value_t = 10)]
     seconds: u64,
@@ -38,13 +38,18 @@ pub struct Options {
     input: Option<PathBuf>,
 }
 
-fn parse_target(name: &str) -> Result<Target, String> {
-    target(name).ok_or_else(|| {
+fn parse_target(name: &str) -> Result<FuzzTarget, String> {
+    find_target(name).ok_or_else(|| {
         let names: Vec<&str> = targets().iter().map(|target| target.name).collect();
         format!("expected one of {}", names.join(", "))
     })
 }
 
+/// Runs `cargo xtask fuzz`.
+///
+/// # Errors
+///
+/// Fails if any input fails its target, or an input file cannot be read or saved.
 pub fn main(mut options: Options) -> Result<()> {
     if options.targets.is_empty() {
         options.targets = targets();
@@ -75,7 +80,7 @@ fn run_single_input(options: &Options) -> Result<()> {
             (Some(file), _) => {
                 fs::read(file).with_context(|| format!("reading {}", file.display()))?
             }
-            (None, seed) => mutation::Mutator::new(*target).input(seed.unwrap_or_default()),
+            (None, seed) => mutation::Mutator::new(*target).generate_input(seed.unwrap_or_default()),
         };
         println!(
             "{}: {} bytes: {}",
@@ -90,26 +95,26 @@ fn run_single_input(options: &Options) -> Result<()> {
 }
 
 /// Returns the outcome and the CPU time in milliseconds. Wall time would depend on the host's load.
-fn check_timed(target: &Target, input: &[u8]) -> (Result<usize, String>, u128) {
-    let before = cpu_nanoseconds();
+fn check_timed(target: &FuzzTarget, input: &[u8]) -> (Result<usize, String>, u128) {
+    let before = read_cpu_nanoseconds();
     let outcome = campaign::check(target, input);
-    (outcome, cpu_nanoseconds().saturating_sub(before) / 1_000_000)
+    (outcome, read_cpu_nanoseconds().saturating_sub(before) / 1_000_000)
 }
 
 /// Returns this thread's CPU time (see schedstat in proc(5)).
-fn cpu_nanoseconds() -> u128 {
+fn read_cpu_nanoseconds() -> u128 {
     let text = fs::read_to_string("/proc/thread-self/schedstat").unwrap_or_default();
     text.split_whitespace().next().and_then(|number| number.parse().ok()).unwrap_or_default()
 }
 
 /// Fuzzes one target and returns the number of failures.
-fn run(target: &Target, first: u64, seconds: u64) -> Result<usize> {
+fn run(target: &FuzzTarget, first: u64, seconds: u64) -> Result<usize> {
     let mutator = mutation::Mutator::new(*target);
     #[allow(clippy::disallowed_methods)] // The time budget is in real time.
     let start = Instant::now();
     let (mut failures, mut peak_bytes, mut slowest, mut number) = (0, 0, (0, first), first);
     while start.elapsed().as_secs() < seconds && failures < MAX_FAILURES {
-        let input = mutator.input(number);
+        let input = mutator.generate_input(number);
         let (outcome, milliseconds) = check_timed(target, &input);
         let failure = match outcome {
             Err(failure) => Some(failure),
@@ -143,7 +148,7 @@ fn run(target: &Target, first: u64, seconds: u64) -> Result<usize> {
     Ok(failures)
 }
 
-fn save_input(target: &Target, number: u64, input: &[u8]) -> Result<()> {
+fn save_input(target: &FuzzTarget, number: u64, input: &[u8]) -> Result<()> {
     let directory = Path::new("target/fuzz");
     fs::create_dir_all(directory)?;
     let path = directory.join(format!("{}-{number}", target.name));

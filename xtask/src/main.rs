@@ -47,8 +47,8 @@ enum Command {
 
 fn main() -> Result<()> {
     match Command::parse() {
-        Command::Crash(options) => crash::crash(options),
-        Command::Soak(options) => crash::soak(options),
+        Command::Crash(options) => crash::run_crash(options),
+        Command::Soak(options) => crash::run_soak(options),
         Command::Fuzz(options) => fuzz::main(options),
         Command::Sim(options) => sim::main(options),
         Command::Mutants => mutants::main(),
@@ -70,7 +70,7 @@ fn generate_schema(definitions: PathBuf, numbers: PathBuf) -> Result<()> {
     std::fs::write(directory.join("descriptions.json"), &output.descriptions)?;
     println!(
         "{} definitions, {} bytes of structure, {} bytes of descriptions",
-        output.definitions,
+        output.definition_count,
         output.structure.len(),
         output.descriptions.len()
     );

@@ -12,7 +12,8 @@ use std::{
 
 use anyhow::{Context, Result, ensure};
 
-struct Rule {
+/// A rule of the specification, and the source replacement that breaks it.
+struct MutationRule {
     name: &'static str,
     /// Relative to `crates/reconcile/src`.
     file: &'static str,
@@ -25,12 +26,12 @@ const fn rule(
     file: &'static str,
     pattern: &'static str,
     replacement: &'static str,
-) -> Rule {
-    Rule { name, file, pattern, replacement }
+) -> MutationRule {
+    MutationRule { name, file, pattern, replacement }
 }
 
 /// Section numbers are those of the specification that the code cites.
-const RULES: [Rule; 26] = [
+const RULES: [MutationRule; 26] = [
     rule(
         "4.7.2 delays are 10, 20, 40 s",
         "job/backoff.rs",
@@ -176,7 +177,7 @@ const RULES: [Rule; 26] = [
 
 const SOURCES: &str = "crates/reconcile/src";
 
-impl Rule {
+impl MutationRule {
     /// Returns `source` with this rule broken.
     fn mutate(&self, source: &str) -> Result<String> {
         ensure!(
@@ -189,12 +190,18 @@ impl Rule {
     }
 }
 
-fn checkout() -> PathBuf {
+fn workspace_root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("..")
 }
 
+/// Runs `cargo xtask mutants`.
+///
+/// # Errors
+///
+/// Fails if the checkout cannot be copied, the unmodified tests fail, or a mutation does not apply,
+/// does not build or passes all tests.
 pub fn main() -> Result<()> {
-    let copy = CheckoutCopy::create(&checkout().join("target/mutants"))?;
+    let copy = CheckoutCopy::create(&workspace_root().join("target/mutants"))?;
     ensure!(copy.run_tests()?, "the tests of piecework-reconcile fail without any mutation");
     let mut survivors = 0;
     for rule in &RULES {
@@ -234,7 +241,7 @@ impl CheckoutCopy {
         let arguments = ["ls-files", "-z", "--cached", "--others", "--exclude-standard"];
         let listing = Command::new("git")
             .args(arguments)
-            .current_dir(checkout())
+            .current_dir(workspace_root())
             .output()
             .context("failed to run git")?;
         ensure!(
@@ -243,7 +250,7 @@ impl CheckoutCopy {
             String::from_utf8_lossy(&listing.stderr)
         );
         for name in str::from_utf8(&listing.stdout)?.split_terminator('\0') {
-            let (from, to) = (checkout().join(name), root.join(name));
+            let (from, to) = (workspace_root().join(name), root.join(name));
             // git also lists deleted files until the deletion is staged.
             if from.is_file() {
                 fs::create_dir_all(to.parent().unwrap_or(&root))?;
@@ -254,7 +261,7 @@ impl CheckoutCopy {
     }
 
     /// Calls `action` while `rule` is broken in the copy.
-    fn with_mutation<T>(&self, rule: &Rule, action: impl FnOnce() -> Result<T>) -> Result<T> {
+    fn with_mutation<T>(&self, rule: &MutationRule, action: impl FnOnce() -> Result<T>) -> Result<T> {
         let path = self.root.join(SOURCES).join(rule.file);
         let source = fs::read_to_string(&path)
             .with_context(|| format!("failed to read {}", path.display()))?;
@@ -299,9 +306,9 @@ mod tests {
         for rule in &RULES {
             let read =
                 |root: &Path| fs::read_to_string(root.join(SOURCES).join(rule.file)).unwrap();
-            let original = read(&checkout());
+            let original = read(&workspace_root());
             let (in_checkout, in_copy) =
-                copy.with_mutation(rule, || Ok((read(&checkout()), read(&copy.root)))).unwrap();
+                copy.with_mutation(rule, || Ok((read(&workspace_root()), read(&copy.root)))).unwrap();
             assert!(in_checkout == original && in_copy != original, "{}", rule.name);
             assert!(read(&copy.root) == original, "{} was not reverted", rule.name);
         }

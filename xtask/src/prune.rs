@@ -83,10 +83,13 @@ const SCALAR_TYPES: &[(&str, &str)] = &[
 ];
 
 /// The contents of the generated files, and statistics.
-pub struct Output {
+pub struct SchemaFiles {
+    /// The contents of `kubernetes.json`.
     pub structure: String,
+    /// The contents of `descriptions.json`.
     pub descriptions: String,
-    pub definitions: usize,
+    /// The number of definitions in `structure`.
+    pub definition_count: usize,
     /// `Definition.field` for each field without a protobuf number.
     pub without_number: Vec<String>,
 }
@@ -96,15 +99,15 @@ pub struct Output {
 /// # Errors
 ///
 /// Fails if a root definition is missing or a field has an unsupported type.
-pub fn run(definitions: &Value, messages: &Messages) -> Result<Output> {
-    let names = reachable_definitions(definitions)?;
+pub fn run(definitions: &Value, messages: &Messages) -> Result<SchemaFiles> {
+    let names = find_reachable_definitions(definitions)?;
     let groups: BTreeSet<String> = ROOTS
         .iter()
         .flat_map(|(prefix, kinds)| kinds.iter().map(move |k| format!("{prefix}{k}")))
         .collect::<BTreeSet<_>>()
         .iter()
         .filter(|name| !name.ends_with("DeleteOptions"))
-        .flat_map(|name| group_versions(&definitions[name.as_str()]))
+        .flat_map(|name| list_group_versions(&definitions[name.as_str()]))
         .collect();
     let mut without_number = Vec::new();
     let mut structure = Vec::new();
@@ -122,7 +125,7 @@ pub fn run(definitions: &Value, messages: &Messages) -> Result<Output> {
         };
         let description_index = intern(&source["description"]);
         let mut fields = Map::new();
-        for (field, property) in sorted(&source["properties"]) {
+        for (field, property) in sort_entries(&source["properties"]) {
             fields.insert(field.clone(), json!(intern(&property["description"])));
         }
         described.insert(name.clone(), json!([description_index, fields]));
@@ -135,8 +138,8 @@ pub fn run(definitions: &Value, messages: &Messages) -> Result<Output> {
     let rows: Vec<String> =
         described.iter().map(|(name, row)| format!("{}:{row}", json!(name))).collect();
     let text_rows: Vec<String> = texts.iter().map(|t| json!(t).to_string()).collect();
-    Ok(Output {
-        definitions: structure.len(),
+    Ok(SchemaFiles {
+        definition_count: structure.len(),
         structure: format!("{{\n{}\n}}\n", structure.join(",\n")),
         descriptions: format!(
             "{{\"definitions\":{{\n{}\n}},\"texts\":[\n{}\n]}}\n",
@@ -147,11 +150,11 @@ pub fn run(definitions: &Value, messages: &Messages) -> Result<Output> {
     })
 }
 
-fn sorted(object: &Value) -> BTreeMap<&String, &Value> {
+fn sort_entries(object: &Value) -> BTreeMap<&String, &Value> {
     object.as_object().into_iter().flatten().collect()
 }
 
-fn group_versions(definition: &Value) -> Vec<String> {
+fn list_group_versions(definition: &Value) -> Vec<String> {
     definition["x-kubernetes-group-version-kind"]
         .as_array()
         .into_iter()
@@ -160,8 +163,8 @@ fn group_versions(definition: &Value) -> Vec<String> {
         .collect()
 }
 
-fn reachable_definitions(definitions: &Value) -> Result<BTreeSet<String>> {
-    let mut found = BTreeSet::new();
+fn find_reachable_definitions(definitions: &Value) -> Result<BTreeSet<String>> {
+    let mut reachable = BTreeSet::new();
     let mut pending: Vec<String> = Vec::new();
     for (prefix, kinds) in ROOTS {
         for kind in *kinds {
@@ -176,7 +179,7 @@ fn reachable_definitions(definitions: &Value) -> Result<BTreeSet<String>> {
         }
     }
     while let Some(name) = pending.pop() {
-        if !found.insert(name.clone()) {
+        if !reachable.insert(name.clone()) {
             continue;
         }
         let mut visit = |value: &Value| {
@@ -184,13 +187,13 @@ fn reachable_definitions(definitions: &Value) -> Result<BTreeSet<String>> {
                 pending.push(reference.trim_start_matches("#/$defs/").to_owned());
             }
         };
-        for property in sorted(&definitions[name.as_str()]["properties"]).values() {
+        for property in sort_entries(&definitions[name.as_str()]["properties"]).values() {
             visit(property);
             visit(&property["items"]);
             visit(&property["additionalProperties"]);
         }
     }
-    Ok(found)
+    Ok(reachable)
 }
 
 fn convert_definition(
@@ -203,8 +206,8 @@ fn convert_definition(
     let mut fields = Map::new();
     let required: Vec<&str> =
         source["required"].as_array().into_iter().flatten().filter_map(Value::as_str).collect();
-    for (field, property) in sorted(&source["properties"]) {
-        let kind = type_name(property).with_context(|| format!("{name}.{field}"))?;
+    for (field, property) in sort_entries(&source["properties"]) {
+        let kind = format_type_name(property).with_context(|| format!("{name}.{field}"))?;
         let mut row = Map::new();
         row.insert("type".into(), json!(kind));
         let is_required = required.contains(&field.as_str());
@@ -220,8 +223,8 @@ fn convert_definition(
         ];
         copy_extensions(property, &extensions, &mut row);
         let mut visited = Vec::new();
-        match number_path(name, field, messages, &mut visited)
-            .or_else(|| extra_field_number(name, field))
+        match find_number_path(name, field, messages, &mut visited)
+            .or_else(|| find_extra_field_number(name, field))
         {
             Some((path, message)) => {
                 row.insert("number".into(), json!(path));
@@ -271,7 +274,7 @@ fn copy_extensions(source: &Value, extensions: &[(&str, &str)], row: &mut Map<St
 }
 
 /// Returns a type in the data file's notation: a scalar, `#Definition`, `[]ELEMENT` or `{}VALUE`.
-fn type_name(property: &Value) -> Result<String> {
+fn format_type_name(property: &Value) -> Result<String> {
     if let Some(reference) = property["$ref"].as_str() {
         let name = reference.trim_start_matches("#/$defs/");
         return Ok(SCALAR_TYPES
@@ -287,17 +290,17 @@ fn type_name(property: &Value) -> Result<String> {
         ("boolean", None) => "bool".to_owned(),
         ("integer", Some(format @ ("int32" | "int64"))) => format.to_owned(),
         ("number", Some("double")) => "double".to_owned(),
-        ("array", None) => format!("[]{}", type_name(&property["items"])?),
+        ("array", None) => format!("[]{}", format_type_name(&property["items"])?),
         ("object", None) if property["additionalProperties"].is_object() => {
-            format!("{{}}{}", type_name(&property["additionalProperties"])?)
+            format!("{{}}{}", format_type_name(&property["additionalProperties"])?)
         }
         other => bail!("unsupported type: {other:?}"),
     })
 }
 
-/// Returns the field numbers that lead to a field. There are several if JSON flattens a nested
-/// message, such as `Volume.volumeSource`.
-fn number_path(
+/// Returns the field numbers that lead to a field, and its message type if it has one. There are
+/// several numbers if JSON flattens a nested message, such as `Volume.volumeSource`.
+fn find_number_path(
     message: &str,
     field: &str,
     messages: &Messages,
@@ -310,12 +313,12 @@ fn number_path(
     visited.push(message.clone());
     let fields = messages.get(message)?;
     let normalized = normalize(field);
-    if let Some(found) = fields.iter().find(|f| f.normalized_name == normalized) {
-        return Some((vec![found.number], found.message.clone()));
+    if let Some(wire_field) = fields.iter().find(|f| f.normalized_name == normalized) {
+        return Some((vec![wire_field.number], wire_field.message.clone()));
     }
     for nested in fields.iter().filter(|f| FLATTENED.contains(&f.normalized_name.as_str())) {
         let inner = nested.message.as_ref()?;
-        if let Some((mut path, value)) = number_path(inner, field, messages, visited) {
+        if let Some((mut path, value)) = find_number_path(inner, field, messages, visited) {
             path.insert(0, nested.number);
             return Some((path, value));
         }
@@ -323,7 +326,7 @@ fn number_path(
     None
 }
 
-fn extra_field_number(definition: &str, field: &str) -> Option<(Vec<u32>, Option<String>)> {
+fn find_extra_field_number(definition: &str, field: &str) -> Option<(Vec<u32>, Option<String>)> {
     let found = EXTRA_FIELD_NUMBERS.iter().find(|row| (row.0, row.1) == (definition, field));
     // The message only matters for lists used as map values, which are always wrapped in one.
     found.map(|row| (vec![row.2], Some(String::new())))
@@ -360,9 +363,9 @@ mod tests {
             (json!({"$ref": "#/$defs/io.k8s.apimachinery.pkg.apis.meta.v1.Time"}), "time"),
         ];
         for (property, expected) in rows {
-            assert_eq!(type_name(&property).unwrap(), expected);
+            assert_eq!(format_type_name(&property).unwrap(), expected);
         }
-        assert!(type_name(&json!({"type": "integer"})).is_err());
+        assert!(format_type_name(&json!({"type": "integer"})).is_err());
     }
 
     #[test]
@@ -380,7 +383,7 @@ mod tests {
             ("io.k8s.volumesource".to_owned(), vec![field("emptydir", 7, Some("io.k8s.emptydir"))]),
         ]);
         let path = |name: &str| {
-            number_path("io.k8s.Volume", name, &messages, &mut Vec::new()).map(|(path, _)| path)
+            find_number_path("io.k8s.Volume", name, &messages, &mut Vec::new()).map(|(path, _)| path)
         };
         assert_eq!(path("name"), Some(vec![1]));
         assert_eq!(path("emptyDir"), Some(vec![2, 7]));

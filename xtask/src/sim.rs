@@ -7,7 +7,7 @@ use std::{collections::BTreeMap, sync::Arc, time::Instant};
 
 use anyhow::Result;
 use clap::Args;
-use piecework_sim::{Report, faults::FaultKind, fixture::Fixture, search};
+use piecework_sim::{SimulationReport, faults::FaultKind, fixture::Fixture, search};
 
 /// The number of journal lines printed for a failure.
 const LAST_EVENTS: usize = 60;
@@ -34,9 +34,14 @@ struct Totals {
     pods: usize,
     requests: u64,
     faults: BTreeMap<FaultKind, usize>,
-    failed: Vec<Report>,
+    failed: Vec<SimulationReport>,
 }
 
+/// Runs `cargo xtask sim`. Exits the process with code 1 if any seed violates an invariant.
+///
+/// # Errors
+///
+/// Fails if the simulation fixture cannot be created.
 pub fn main(options: Options) -> Result<()> {
     if let Ok(filter) = std::env::var("RUST_LOG") {
         tracing_subscriber::fmt()
@@ -82,7 +87,7 @@ pub fn main(options: Options) -> Result<()> {
 }
 
 impl Totals {
-    fn add(&mut self, report: Report) {
+    fn add(&mut self, report: SimulationReport) {
         self.simulations += 1;
         self.jobs += report.jobs;
         self.pods += report.pods;
@@ -112,7 +117,7 @@ fn print_totals(totals: &Totals, seconds: f64) {
     }
 }
 
-fn shrink_and_print(fixture: &Arc<Fixture>, report: Report) {
+fn shrink_and_print(fixture: &Arc<Fixture>, report: SimulationReport) {
     let total = report.faults.len();
     let report = search::shrink(fixture, report);
     println!("needs {} of its {total} faults:", report.faults.len());

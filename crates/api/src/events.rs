@@ -19,7 +19,7 @@ const RENAMED_FIELDS: &[(&str, &str)] = &[
 ];
 
 /// Converts a core Event to `events.k8s.io/v1`.
-pub fn to_events(event: Value) -> Value {
+pub fn to_events_v1(event: Value) -> Value {
     rename_fields(event, API_VERSION, |name| {
         RENAMED_FIELDS.iter().find(|(core, _)| *core == name).map(|(_, new)| *new)
     })
@@ -33,19 +33,19 @@ pub fn to_core(event: Value) -> Value {
 }
 
 /// Returns true if the object's API version is `events.k8s.io/v1`.
-pub fn is_events(object: &Value) -> bool {
+pub fn is_events_v1(object: &Value) -> bool {
     object["apiVersion"] == API_VERSION
 }
 
 fn rename_fields(
     event: Value,
     api_version: &str,
-    name: impl Fn(&str) -> Option<&'static str>,
+    new_name_for: impl Fn(&str) -> Option<&'static str>,
 ) -> Value {
     let Value::Object(fields) = event else { return event };
     let mut converted = Map::new();
     for (field, value) in fields {
-        match name(&field) {
+        match new_name_for(&field) {
             Some(new) => converted.insert(new.to_owned(), value),
             None => converted.insert(field, value),
         };
@@ -79,8 +79,8 @@ mod tests {
             "action": "a",
             "related": {"kind": "Node"},
         });
-        let new = to_events(core.clone());
-        assert!(is_events(&new) && !is_events(&core));
+        let new = to_events_v1(core.clone());
+        assert!(is_events_v1(&new) && !is_events_v1(&core));
         for (field, value) in [
             ("note", "m"),
             ("reportingController", "rc"),

@@ -32,7 +32,7 @@
 //! defaults::apply(kind, &mut job);
 //! strategy::prepare_create(kind, &mut job, jiff::Timestamp::UNIX_EPOCH);
 //!
-//! assert!(validation::create(kind, &job).is_empty());
+//! assert!(validation::validate_create(kind, &job).is_empty());
 //! assert_eq!(job["spec"]["backoffLimit"].as_i64(), Some(6));
 //! ```
 

@@ -41,7 +41,7 @@ impl From<StoreError> for ApiError {
     /// Writers retry conflicts themselves, so a conflict that gets here has exhausted its retries.
     fn from(error: StoreError) -> Self {
         match error {
-            StoreError::Compacted { requested, oldest } => too_old(requested, oldest).into(),
+            StoreError::Compacted { requested, oldest } => build_too_old_status(requested, oldest).into(),
             StoreError::Closed => Status::unavailable("the server is shutting down").into(),
             StoreError::Unavailable(_) => Status::unavailable(error.to_string()).into(),
             StoreError::TimedOut(_) => Status::timeout(error.to_string(), None).into(),
@@ -56,7 +56,7 @@ impl From<StoreError> for ApiError {
 }
 
 /// Builds the 410 status for a compacted revision.
-pub(crate) fn too_old(requested: u64, oldest: u64) -> Status {
+pub(crate) fn build_too_old_status(requested: u64, oldest: u64) -> Status {
     Status::expired(format!("too old resource version: {requested} ({oldest})"))
 }
 
@@ -65,21 +65,21 @@ pub(crate) fn too_old(requested: u64, oldest: u64) -> Status {
 pub enum StartError {
     /// The default objects could not be created.
     #[error("failed to create {objects}: {reason}")]
-    Objects { objects: &'static str, reason: String },
+    DefaultObjects { objects: &'static str, reason: String },
     /// The audit log could not be opened.
     #[error("cannot open the audit log {}: {source}", path.display())]
     AuditLog { path: PathBuf, source: io::Error },
     /// The static token file could not be read.
     #[error("failed to read the token file {}: {source}", path.display())]
-    Tokens { path: PathBuf, source: io::Error },
+    ReadTokenFile { path: PathBuf, source: io::Error },
     /// A line of the static token file is malformed.
     #[error("{}, line {line}: {reason}", path.display())]
-    Token { path: PathBuf, line: usize, reason: &'static str },
+    InvalidTokenLine { path: PathBuf, line: usize, reason: &'static str },
 }
 
 impl StartError {
     /// Returns a `map_err` adapter for a failure to create `objects`.
     pub(crate) fn create_failed(objects: &'static str) -> impl Fn(ApiError) -> Self {
-        move |failure| StartError::Objects { objects, reason: failure.to_string() }
+        move |failure| StartError::DefaultObjects { objects, reason: failure.to_string() }
     }
 }

@@ -68,7 +68,7 @@ impl Identity {
     }
 
     /// Returns the `UserInfo` used in reviews and audit events.
-    pub(crate) fn user_info(&self) -> Value {
+    pub(crate) fn to_user_info(&self) -> Value {
         let mut info = json!({"username": self.user, "groups": self.groups});
         if !self.uid.is_empty() {
             info["uid"] = json!(self.uid);

@@ -14,8 +14,8 @@
 //!     let server = ApiServer::new(Options {
 //!         store,
 //!         advertise: "127.0.0.1:6443".into(),
-//!         kubelet_client: pki.client_config("system:apiserver", &["system:masters"])?,
-//!         token_key: pki.token_key()?,
+//!         kubelet_client: pki.build_client_config("system:apiserver", &["system:masters"])?,
+//!         token_key: pki.load_token_key()?,
 //!     })
 //!     .await?;
 //!

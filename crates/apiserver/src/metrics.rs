@@ -12,7 +12,7 @@ use prometheus_client::{
     registry::Registry,
 };
 
-use crate::request::{path::Target, verb::Verb};
+use crate::request::{path::RequestTarget, verb::Verb};
 
 /// Upper bounds of the duration histogram, in seconds.
 const BOUNDS: [f64; 12] =
@@ -38,10 +38,10 @@ pub(crate) struct Metrics {
     durations: Family<Labels, Histogram>,
 }
 
-fn labels(target: &Target, verb: Verb) -> Labels {
+fn build_labels(target: &RequestTarget, verb: Verb) -> Labels {
     let verb = verb.name().to_ascii_uppercase();
     match target {
-        Target::Resource(path) => Labels {
+        RequestTarget::Resource(path) => Labels {
             verb,
             group: path.kind.group,
             version: path.kind.version,
@@ -54,7 +54,7 @@ fn labels(target: &Target, verb: Verb) -> Labels {
                 (None, None) => "cluster",
             },
         },
-        Target::CreateOnly { resource, .. } => Labels {
+        RequestTarget::CreateOnly { resource, .. } => Labels {
             verb,
             group: resource.group,
             version: resource.version,
@@ -96,14 +96,14 @@ impl Default for Metrics {
 
 impl Metrics {
     /// Records a request whose response headers were ready after `elapsed`.
-    pub(crate) fn observe(&self, target: &Target, verb: Verb, code: u16, elapsed: Duration) {
-        let labels = labels(target, verb);
+    pub(crate) fn observe(&self, target: &RequestTarget, verb: Verb, code: u16, elapsed: Duration) {
+        let labels = build_labels(target, verb);
         self.durations.get_or_create(&labels).observe(elapsed.as_secs_f64());
         self.requests.get_or_create(&(labels, [("code", code)])).inc();
     }
 
     /// Encodes the request metrics and, if known, the store's `revision`.
-    pub(crate) fn text(&self, revision: Option<u64>) -> String {
+    pub(crate) fn render(&self, revision: Option<u64>) -> String {
         let mut text = encode(&self.registry);
         if let Some(revision) = revision {
             text += &encode_gauge(
@@ -126,7 +126,7 @@ mod tests {
         let target = crate::request::path::parse("/apis/batch/v1/namespaces/n/jobs/pi");
         metrics.observe(&target, Verb::Get, 200, Duration::from_millis(2));
         metrics.observe(&target, Verb::Get, 404, Duration::from_millis(3));
-        let text = metrics.text(Some(9));
+        let text = metrics.render(Some(9));
         let labels = r#"verb="GET",group="batch",version="v1",resource="jobs",subresource="",scope="resource""#;
         for line in [
             format!("apiserver_request_total{{{labels},code=\"200\"}} 1"),

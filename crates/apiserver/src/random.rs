@@ -28,8 +28,8 @@ impl Identifiers {
         }
     }
 
-    /// A random UUID for `metadata.uid` and `Audit-Id`.
-    pub(crate) fn uid(&self) -> String {
+    /// Generates a random UUID for `metadata.uid` or `Audit-Id`.
+    pub(crate) fn generate_uid(&self) -> String {
         let bytes = self.draw(|random| random.random::<[u8; 16]>());
         uuid::Builder::from_random_bytes(bytes)
             .into_uuid()
@@ -38,13 +38,13 @@ impl Identifiers {
             .to_owned()
     }
 
-    /// Five indices into the alphabet of generated names.
-    pub(crate) fn suffix(&self) -> [u8; 5] {
+    /// Generates five indices into the alphabet of generated names.
+    pub(crate) fn generate_suffix(&self) -> [u8; 5] {
         self.draw(|random| std::array::from_fn(|_| random.random_range(0..27)))
     }
 
     /// Returns a random number in `low..=high`.
-    pub(crate) fn between(&self, low: u64, high: u64) -> u64 {
+    pub(crate) fn pick_between(&self, low: u64, high: u64) -> u64 {
         self.draw(|random| random.random_range(low..=high))
     }
 }

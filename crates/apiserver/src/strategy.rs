@@ -336,7 +336,7 @@ mod tests {
     #[test]
     fn each_row_names_a_distinct_served_kind() {
         for (group, name, strategy) in STRATEGIES {
-            let mut served = kinds::served().chain(kinds::create_only());
+            let mut served = kinds::served_kinds().chain(kinds::create_only_kinds());
             let kind = served.find(|kind| kind.group == *group && kind.kind == *name).expect(name);
             assert!(
                 std::ptr::eq(KindStrategy::for_kind(kind), strategy),
@@ -347,13 +347,13 @@ mod tests {
 
     #[test]
     fn required_hooks_are_set() {
-        for kind in kinds::create_only() {
+        for kind in kinds::create_only_kinds() {
             assert!(KindStrategy::for_kind(kind).create_action.is_some(), "{}", kind.kind);
         }
-        for kind in kinds::served().filter(|kind| kind.subresource("proxy").is_some()) {
+        for kind in kinds::served_kinds().filter(|kind| kind.subresource("proxy").is_some()) {
             assert!(KindStrategy::for_kind(kind).proxy_target.is_some(), "{}", kind.kind);
         }
-        for kind in kinds::served().filter(|kind| kind.group == "rbac.authorization.k8s.io") {
+        for kind in kinds::served_kinds().filter(|kind| kind.group == "rbac.authorization.k8s.io") {
             assert!(KindStrategy::for_kind(kind).escalation_check.is_some(), "{}", kind.kind);
         }
     }

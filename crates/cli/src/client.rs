@@ -26,7 +26,7 @@ pub const MERGE_PATCH: &str = "application/merge-patch+json";
 
 /// A watch event.
 #[derive(Debug, Clone)]
-pub enum Event {
+pub enum WatchEvent {
     Added(Value),
     Modified(Value),
     Deleted(Value),
@@ -36,16 +36,16 @@ pub enum Event {
 
 /// A handle to the API server. Cheap to clone.
 #[derive(Clone)]
-pub struct Server {
+pub struct ApiClient {
     client: kube::Client,
     terminal: Terminal,
-    warned: Arc<Mutex<BTreeSet<String>>>,
+    printed_warnings: Arc<Mutex<BTreeSet<String>>>,
 }
 
-impl Server {
+impl ApiClient {
     /// Wraps `client`. Server warnings are printed to `terminal`.
     pub fn new(client: kube::Client, terminal: Terminal) -> Self {
-        Self { client, terminal, warned: Arc::default() }
+        Self { client, terminal, printed_warnings: Arc::default() }
     }
 
     /// Returns the namespace of the kubeconfig context.
@@ -105,7 +105,7 @@ impl Server {
         accept: &str,
         body: Option<(&str, &Value)>,
     ) -> Result<Value, Failure> {
-        let request = request(method, path, accept, body)?;
+        let request = build_request(method, path, accept, body)?;
         let response = self.client.send(request).await?;
         for warning in response.headers().get_all("warning") {
             self.warn(warning.to_str().unwrap_or_default());
@@ -129,8 +129,8 @@ impl Server {
     /// Prints a `Warning` header, once per distinct message.
     fn warn(&self, header: &str) {
         let Some(text) = parse_warning(header) else { return };
-        if self.warned.lock().unwrap_or_else(PoisonError::into_inner).insert(text.clone()) {
-            self.terminal.error(&format!("Warning: {text}"));
+        if self.printed_warnings.lock().unwrap_or_else(PoisonError::into_inner).insert(text.clone()) {
+            self.terminal.write_stderr_line(&format!("Warning: {text}"));
         }
     }
 
@@ -144,16 +144,16 @@ impl Server {
         &self,
         path: &str,
         accept: &str,
-    ) -> Result<impl Stream<Item = Result<Event, Failure>> + Send + Unpin + use<>, Failure> {
-        let request = http_request(Method::GET, path, accept, None)?;
+    ) -> Result<impl Stream<Item = Result<WatchEvent, Failure>> + Send + Unpin + use<>, Failure> {
+        let request = build_raw_request(Method::GET, path, accept, None)?;
         let events = self.client.request_events::<Value>(request).await?;
         Ok(Box::pin(events.map(|event: kube::Result<kube::core::WatchEvent<Value>>| {
             match event.map_err(Failure::from)? {
-                kube::core::WatchEvent::Added(object) => Ok(Event::Added(object)),
-                kube::core::WatchEvent::Modified(object) => Ok(Event::Modified(object)),
-                kube::core::WatchEvent::Deleted(object) => Ok(Event::Deleted(object)),
+                kube::core::WatchEvent::Added(object) => Ok(WatchEvent::Added(object)),
+                kube::core::WatchEvent::Modified(object) => Ok(WatchEvent::Modified(object)),
+                kube::core::WatchEvent::Deleted(object) => Ok(WatchEvent::Deleted(object)),
                 kube::core::WatchEvent::Bookmark(bookmark) => {
-                    Ok(Event::Bookmark(serde_json::json!({
+                    Ok(WatchEvent::Bookmark(serde_json::json!({
                         "metadata": {"resourceVersion": bookmark.metadata.resource_version},
                     })))
                 }
@@ -169,11 +169,11 @@ impl Server {
     /// # Errors
     ///
     /// Fails on a connection error or an error Status.
-    pub async fn stream(
+    pub async fn open_stream(
         &self,
         path: &str,
     ) -> Result<impl AsyncBufRead + Send + Unpin + use<>, Failure> {
-        let request = http_request(Method::GET, path, "*/*", None)?;
+        let request = build_raw_request(Method::GET, path, "*/*", None)?;
         Ok(Box::pin(self.client.request_stream(request).await?))
     }
 }
@@ -187,7 +187,7 @@ fn parse_warning(header: &str) -> Option<String> {
     Some(text.replace("\\\"", "\"").replace("\\\\", "\\"))
 }
 
-fn http_request(
+fn build_raw_request(
     method: Method,
     path: &str,
     accept: &str,
@@ -206,17 +206,17 @@ fn http_request(
     request.body(bytes).map_err(|e| Failure::usage(format!("invalid request path {path:?}: {e}")))
 }
 
-fn request(
+fn build_request(
     method: Method,
     path: &str,
     accept: &str,
     body: Option<(&str, &Value)>,
 ) -> Result<Request<Body>, Failure> {
-    Ok(http_request(method, path, accept, body)?.map(Body::from))
+    Ok(build_raw_request(method, path, accept, body)?.map(Body::from))
 }
 
 /// Appends query parameters to `path`, omitting those with an empty value.
-pub fn with_query(path: &str, query: &[(&str, &str)]) -> String {
+pub fn append_query(path: &str, query: &[(&str, &str)]) -> String {
     let mut out = path.to_string();
     for (name, value) in query.iter().filter(|(_, value)| !value.is_empty()) {
         out.push(if out.contains('?') { '&' } else { '?' });
@@ -247,7 +247,7 @@ mod tests {
                 "/a?f=metadata.name%3Dpi&w=true",
             ),
         ] {
-            assert_eq!(with_query(path, &query), expected);
+            assert_eq!(append_query(path, &query), expected);
         }
     }
 

@@ -3,7 +3,7 @@
 use piecework_client::path::escape;
 use serde_json::Value;
 
-use crate::{client::Server, error::Failure};
+use crate::{client::ApiClient, error::Failure};
 
 /// One resource as published by discovery.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -88,21 +88,21 @@ impl Resources {
     /// # Errors
     ///
     /// Fails if `/api/v1` or `/apis` cannot be fetched.
-    pub async fn discover(server: &Server) -> Result<Self, Failure> {
-        let mut all = parse("", "v1", &server.get("/api/v1").await?);
-        let groups = server.get("/apis").await?;
+    pub async fn discover(client: &ApiClient) -> Result<Self, Failure> {
+        let mut resources = parse_resource_list("", "v1", &client.get("/api/v1").await?);
+        let groups = client.get("/apis").await?;
         for group in groups["groups"].as_array().into_iter().flatten() {
             let name = group["name"].as_str().unwrap_or_default();
             let preferred = group["preferredVersion"]["version"].as_str();
             let version =
                 preferred.or_else(|| group["versions"][0]["version"].as_str()).unwrap_or_default();
             if let Ok(document) =
-                server.get(&format!("/apis/{}/{}", escape(name), escape(version))).await
+                client.get(&format!("/apis/{}/{}", escape(name), escape(version))).await
             {
-                all.extend(parse(name, version, &document));
+                resources.extend(parse_resource_list(name, version, &document));
             }
         }
-        Ok(Self(all))
+        Ok(Self(resources))
     }
 
     /// Finds a resource by a name such as `jobs`, `job`, `po`, `jobs.batch` or `jobs.v1.batch`.
@@ -162,7 +162,7 @@ impl Resources {
     }
 }
 
-fn parse(group: &str, version: &str, document: &Value) -> Vec<Resource> {
+fn parse_resource_list(group: &str, version: &str, document: &Value) -> Vec<Resource> {
     let text = |value: &Value| value.as_str().unwrap_or_default().to_string();
     let strings =
         |value: &Value| value.as_array().into_iter().flatten().map(text).collect::<Vec<_>>();
@@ -237,8 +237,8 @@ pub(crate) mod tests {
                 "verbs": ["list", "get"],
             }],
         });
-        let mut all = parse("", "v1", &core);
-        all.extend(parse("batch", "v1", &batch));
+        let mut all = parse_resource_list("", "v1", &core);
+        all.extend(parse_resource_list("batch", "v1", &batch));
         Resources(all)
     }
 

@@ -46,7 +46,7 @@ mod watcher;
 
 use std::sync::Arc;
 
-use client::Server;
+use client::ApiClient;
 pub use commands::{image, run};
 use error::Failure;
 pub use options::Verb;
@@ -55,7 +55,7 @@ use terminal::Terminal;
 
 /// The dependencies shared by all commands.
 pub(crate) struct Context {
-    pub server: Server,
+    pub client: ApiClient,
     pub terminal: Terminal,
     pub clock: Arc<dyn Clock>,
 }
@@ -65,7 +65,7 @@ impl Context {
     pub fn new(client: kube::Client) -> Self {
         let terminal = Terminal::standard();
         Self {
-            server: Server::new(client, terminal.clone()),
+            client: ApiClient::new(client, terminal.clone()),
             terminal,
             clock: Arc::new(SystemClock),
         }
@@ -94,7 +94,7 @@ pub(crate) async fn run_with_context(context: &Context, verb: Verb) -> u8 {
         // Exit quietly on a broken pipe.
         Err(Failure::ClosedPipe) => 0,
         Err(failure) => {
-            context.terminal.error(&failure.to_string());
+            context.terminal.write_stderr_line(&failure.to_string());
             1
         }
     }

@@ -36,7 +36,7 @@ fn read_sources(name: &str) -> Result<Vec<(String, String)>, Failure> {
     if name == "-" {
         return Ok(vec![(
             "standard input".into(),
-            read("standard input", std::io::stdin().lock())?,
+            read_limited("standard input", std::io::stdin().lock())?,
         )]);
     }
     if name.starts_with("http://") || name.starts_with("https://") {
@@ -48,7 +48,7 @@ fn read_sources(name: &str) -> Result<Vec<(String, String)>, Failure> {
     if !path.is_dir() {
         let file = std::fs::File::open(path)
             .map_err(|e| Failure::usage(format!("failed to read manifest {name}: {e}")))?;
-        return Ok(vec![(name.into(), read(name, file)?)]);
+        return Ok(vec![(name.into(), read_limited(name, file)?)]);
     }
     let entries = std::fs::read_dir(path)
         .map_err(|e| Failure::usage(format!("failed to read directory {name}: {e}")))?;
@@ -70,7 +70,7 @@ fn read_sources(name: &str) -> Result<Vec<(String, String)>, Failure> {
     Ok(sources)
 }
 
-fn read(name: &str, source: impl Read) -> Result<String, Failure> {
+fn read_limited(name: &str, source: impl Read) -> Result<String, Failure> {
     let mut text = String::new();
     let count = source
         .take(MAX_MANIFEST_BYTES + 1)
@@ -111,7 +111,7 @@ fn parse_json(text: &str) -> Result<Vec<Value>, String> {
 }
 
 fn parse_yaml(text: &str) -> Result<Vec<Value>, String> {
-    let read = |document: &str| {
+    let parse_document = |document: &str| {
         // As in kubectl, `0644` is octal, `1e3` is an integer and the last duplicate key wins.
         let options = serde_saphyr::options! {
             duplicate_keys: serde_saphyr::DuplicateKeyPolicy::LastWins,
@@ -129,8 +129,8 @@ fn parse_yaml(text: &str) -> Result<Vec<Value>, String> {
             continue;
         }
         // On error, parse again with leading blank lines so that the line number matches the file.
-        let mut value = read(&document)
-            .or_else(|_| read(&("\n".repeat(lines_before) + &document)))
+        let mut value = parse_document(&document)
+            .or_else(|_| parse_document(&("\n".repeat(lines_before) + &document)))
             .map_err(|text| {
                 let first = text.lines().next().unwrap_or_default();
                 format!("not valid YAML: {}", first.strip_prefix("error: ").unwrap_or(first))

@@ -106,7 +106,7 @@ pub struct LogsOptions {
     #[arg(long)]
     pub timestamps: bool,
     /// Show only lines newer than this duration, e.g. `5s`, `2m` or `3h`.
-    #[arg(long, value_parser = duration, conflicts_with = "since_time")]
+    #[arg(long, value_parser = parse_duration, conflicts_with = "since_time")]
     pub since: Option<Duration>,
     /// Show only lines written since this RFC 3339 timestamp.
     #[arg(long)]
@@ -213,7 +213,7 @@ pub struct DeleteOptions {
     #[arg(short = 'A', long)]
     pub all_namespaces: bool,
     /// How long to wait for deletion, e.g. `30s`. Use 0 to wait indefinitely.
-    #[arg(long, value_parser = duration, default_value = "0s")]
+    #[arg(long, value_parser = parse_duration, default_value = "0s")]
     pub timeout: Duration,
     /// The output format.
     #[arg(short, long, value_parser = ["name"])]
@@ -255,7 +255,7 @@ pub struct WaitOptions {
 /// # Errors
 ///
 /// Returns [`ParseError::InvalidDuration`] if the value is malformed or negative.
-pub fn duration(text: &str) -> Result<Duration, ParseError> {
+pub fn parse_duration(text: &str) -> Result<Duration, ParseError> {
     let parsed =
         piecework_api::duration::parse(text).and_then(|duration| Duration::try_from(duration).ok());
     parsed.ok_or_else(|| ParseError::InvalidDuration(text.to_owned()))
@@ -301,7 +301,7 @@ mod tests {
             ("99999999999999999999s", None),
             ("18446744073709551615h", None),
         ] {
-            assert_eq!(duration(text).ok().map(|d| d.as_millis()), expected, "{text}");
+            assert_eq!(parse_duration(text).ok().map(|d| d.as_millis()), expected, "{text}");
         }
     }
 

@@ -4,7 +4,8 @@ use crate::error::Failure;
 
 /// A resource type with object names. An empty list means all objects.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Target {
+pub struct ResourceTarget {
+    /// The resource type as typed, such as `po` or `jobs.batch`.
     pub kind: String,
     pub names: Vec<String>,
 }
@@ -14,12 +15,12 @@ pub struct Target {
 /// # Errors
 ///
 /// Fails if a type or name is missing or malformed, or if the two forms are mixed.
-pub fn parse(args: &[String]) -> Result<Vec<Target>, Failure> {
+pub fn parse(args: &[String]) -> Result<Vec<ResourceTarget>, Failure> {
     let Some(first) = args.first() else {
         return Err(Failure::usage("missing resource type, e.g. jobs or pods"));
     };
     if args.iter().any(|arg| arg.contains('/')) {
-        let mut targets: Vec<Target> = Vec::new();
+        let mut targets: Vec<ResourceTarget> = Vec::new();
         for arg in args {
             let Some((kind, name)) = arg.split_once('/') else {
                 return Err(Failure::usage(format!(
@@ -34,7 +35,7 @@ pub fn parse(args: &[String]) -> Result<Vec<Target>, Failure> {
             match targets.iter_mut().find(|target| target.kind == kind) {
                 Some(target) => target.names.push(name.to_string()),
                 None => {
-                    targets.push(Target { kind: kind.to_string(), names: vec![name.to_string()] })
+                    targets.push(ResourceTarget { kind: kind.to_string(), names: vec![name.to_string()] })
                 }
             }
         }
@@ -50,7 +51,7 @@ pub fn parse(args: &[String]) -> Result<Vec<Target>, Failure> {
     }
     Ok(kinds
         .into_iter()
-        .map(|kind| Target { kind: kind.to_string(), names: args[1..].to_vec() })
+        .map(|kind| ResourceTarget { kind: kind.to_string(), names: args[1..].to_vec() })
         .collect())
 }
 

@@ -7,7 +7,7 @@ use std::{
 
 use crate::error::Failure;
 
-type Stream = Arc<Mutex<dyn Write + Send>>;
+type SharedWriter = Arc<Mutex<dyn Write + Send>>;
 
 /// The errno for a write to a closed terminal. On a file it indicates a disk error instead.
 const EIO: i32 = 5;
@@ -15,8 +15,8 @@ const EIO: i32 = 5;
 /// A stdout and stderr pair. Clones share the streams.
 #[derive(Clone)]
 pub struct Terminal {
-    out: Stream,
-    err: Stream,
+    out: SharedWriter,
+    err: SharedWriter,
     /// Set if stderr is a terminal, which enables the spinner.
     pub interactive: bool,
     /// Set if stdout was a terminal at startup. This cannot be detected after a hangup.
@@ -67,7 +67,7 @@ impl Terminal {
     /// # Errors
     ///
     /// See [`Self::write`].
-    pub fn line(&self, text: &str) -> Result<(), Failure> {
+    pub fn write_line(&self, text: &str) -> Result<(), Failure> {
         self.write(format!("{text}\n").as_bytes())
     }
 
@@ -77,7 +77,7 @@ impl Terminal {
     /// # Errors
     ///
     /// Fails on any other write error.
-    pub fn report(&self, text: &str) -> Result<(), Failure> {
+    pub fn write_result(&self, text: &str) -> Result<(), Failure> {
         match self.write(text.as_bytes()) {
             Err(Failure::ClosedPipe) => Ok(()),
             result => result,
@@ -85,7 +85,7 @@ impl Terminal {
     }
 
     /// Writes a line to stderr, ignoring errors.
-    pub fn error(&self, text: &str) {
+    pub fn write_stderr_line(&self, text: &str) {
         let mut err = self.err.lock().unwrap_or_else(PoisonError::into_inner);
         let _ = writeln!(err, "{text}");
         let _ = err.flush();

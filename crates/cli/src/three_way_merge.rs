@@ -29,7 +29,7 @@ const KEYED_LISTS: [(&str, &[&str]); 14] = [
 
 /// Serializes a manifest for the last-applied annotation: compact, with sorted keys and a trailing
 /// newline, and without the annotation itself.
-pub fn last_applied_text(manifest: &Value) -> String {
+pub fn serialize_last_applied(manifest: &Value) -> String {
     let mut stripped = manifest.clone();
     if let Some(metadata) = stripped["metadata"].as_object_mut() {
         let annotations =
@@ -41,7 +41,7 @@ pub fn last_applied_text(manifest: &Value) -> String {
             annotations.remove(LAST_APPLIED);
         }
     }
-    format!("{}\n", crate::output::json::compact(&stripped))
+    format!("{}\n", crate::output::json::format_compact(&stripped))
 }
 
 /// Returns a copy of `value` with all object keys sorted.
@@ -59,13 +59,13 @@ pub fn sort_keys(value: &Value) -> Value {
 
 /// Returns the patch that updates `live` to `desired` and removes fields that were dropped since
 /// `last`. The patch is `{}` if nothing changes.
-pub fn patch(last: &Value, desired: &Value, live: &Value) -> Value {
+pub fn compute_patch(last: &Value, desired: &Value, live: &Value) -> Value {
     diff(live, &merge(last, desired, live))
 }
 
 fn merge(last: &Value, desired: &Value, live: &Value) -> Value {
     let (Value::Object(desired), Value::Object(live)) = (desired, live) else {
-        return without_nulls(desired);
+        return strip_nulls(desired);
     };
     let empty = Map::new();
     let last = last.as_object().unwrap_or(&empty);
@@ -83,14 +83,14 @@ fn merge(last: &Value, desired: &Value, live: &Value) -> Value {
         }
         let previous = last.get(key).unwrap_or(&Value::Null);
         let merged = match (value, live.get(key)) {
-            (_, None) => without_nulls(value),
+            (_, None) => strip_nulls(value),
             (Value::Array(value), Some(Value::Array(current))) if key == "finalizers" => {
                 merge_set(previous, value, current)
             }
             (Value::Array(value), Some(Value::Array(current))) => {
-                match list_key(key, value, current) {
-                    Some(list_key) => merge_list(list_key, previous, value, current),
-                    None => without_nulls(&Value::Array(value.clone())),
+                match find_merge_key(key, value, current) {
+                    Some(merge_key) => merge_list(merge_key, previous, value, current),
+                    None => strip_nulls(&Value::Array(value.clone())),
                 }
             }
             (value, Some(current)) => merge(previous, value, current),
@@ -100,23 +100,23 @@ fn merge(last: &Value, desired: &Value, live: &Value) -> Value {
     Value::Object(result)
 }
 
-fn without_nulls(value: &Value) -> Value {
+fn strip_nulls(value: &Value) -> Value {
     match value {
         Value::Object(map) => Value::Object(
             map.iter()
                 .filter(|(_, v)| !v.is_null())
-                .map(|(k, v)| (k.clone(), without_nulls(v)))
+                .map(|(k, v)| (k.clone(), strip_nulls(v)))
                 .collect(),
         ),
-        Value::Array(items) => Value::Array(items.iter().map(without_nulls).collect()),
+        Value::Array(items) => Value::Array(items.iter().map(strip_nulls).collect()),
         other => other.clone(),
     }
 }
 
 /// Returns the merge key of a list, if it is present and unique in both versions.
-fn list_key(field: &str, desired: &[Value], live: &[Value]) -> Option<&'static str> {
+fn find_merge_key(field: &str, desired: &[Value], live: &[Value]) -> Option<&'static str> {
     let (_, keys) = KEYED_LISTS.iter().find(|(name, _)| *name == field)?;
-    let unique = |items: &[Value], key: &str| {
+    let is_unique = |items: &[Value], key: &str| {
         items
             .iter()
             .enumerate()
@@ -124,8 +124,8 @@ fn list_key(field: &str, desired: &[Value], live: &[Value]) -> Option<&'static s
     };
     keys.iter().copied().find(|key| {
         desired.iter().chain(live).all(|item| item.get(key).is_some_and(|v| !v.is_null()))
-            && unique(desired, key)
-            && unique(live, key)
+            && is_unique(desired, key)
+            && is_unique(live, key)
     })
 }
 
@@ -139,7 +139,7 @@ fn merge_list(key: &str, last: &Value, desired: &[Value], live: &[Value]) -> Val
         let previous = find(last, item).unwrap_or(Value::Null);
         result.push(match find(live, item) {
             Some(current) => merge(&previous, item, &current),
-            None => without_nulls(item),
+            None => strip_nulls(item),
         });
     }
     result.extend(
@@ -295,7 +295,7 @@ mod tests {
                 json!({}),
             ),
         ] {
-            assert_eq!(patch(&last, &desired, &live), expected, "{name}");
+            assert_eq!(compute_patch(&last, &desired, &live), expected, "{name}");
         }
     }
 
@@ -308,7 +308,7 @@ mod tests {
             "spec": {"b": 1, "a": 2},
         });
         assert_eq!(
-            last_applied_text(&manifest),
+            serialize_last_applied(&manifest),
             "{\"apiVersion\":\"batch/v1\",\"kind\":\"Job\",\"metadata\":{\"annotations\":{},\"name\":\"pi\"},\"spec\":{\"a\":2,\"b\":1}}\n"
         );
     }
@@ -349,8 +349,8 @@ mod tests {
         #[test]
         fn apply_is_idempotent(last in object(), desired in object(), live in object()) {
             let mut result = live.clone();
-            apply_patch(&mut result, &patch(&last, &desired, &live));
-            prop_assert_eq!(patch(&desired, &desired, &result), json!({}));
+            apply_patch(&mut result, &compute_patch(&last, &desired, &live));
+            prop_assert_eq!(compute_patch(&desired, &desired, &result), json!({}));
         }
     }
 
@@ -358,7 +358,7 @@ mod tests {
     fn preserves_finalizers_of_other_clients() {
         let with_finalizers = |names: &[&str]| serde_json::json!({"finalizers": names});
         assert_eq!(
-            patch(
+            compute_patch(
                 &with_finalizers(&["a"]),
                 &with_finalizers(&["a"]),
                 &with_finalizers(&["a", "other"])
@@ -366,7 +366,7 @@ mod tests {
             serde_json::json!({})
         );
         assert_eq!(
-            patch(
+            compute_patch(
                 &with_finalizers(&["a"]),
                 &with_finalizers(&["b"]),
                 &with_finalizers(&["a", "other"])
@@ -374,7 +374,7 @@ mod tests {
             with_finalizers(&["other", "b"])
         );
         assert_eq!(
-            patch(
+            compute_patch(
                 &with_finalizers(&["a"]),
                 &serde_json::json!({}),
                 &with_finalizers(&["a", "other"])

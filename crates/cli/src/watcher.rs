@@ -6,7 +6,7 @@ use futures::{Stream, StreamExt, stream};
 use serde_json::Value;
 
 use crate::{
-    client::{Event, JSON, Server, with_query},
+    client::{WatchEvent, JSON, ApiClient, append_query},
     error::Failure,
     limits::{LIST_PAGE_SIZE, RECONNECT_ATTEMPTS, RECONNECT_DELAY, WATCH_IDLE_TIMEOUT},
 };
@@ -16,6 +16,7 @@ use crate::{
 pub enum Change {
     /// The full current state. Sent first and after every relist.
     Listed(Vec<Value>),
+    /// The object was added or modified.
     Changed(Value),
     Deleted(Value),
 }
@@ -26,12 +27,12 @@ pub enum Change {
 /// # Errors
 ///
 /// Fails if a page request fails.
-pub async fn list(server: &Server, path: &str) -> Result<(Vec<Value>, String), Failure> {
+pub async fn list(client: &ApiClient, path: &str) -> Result<(Vec<Value>, String), Failure> {
     let mut items = Vec::new();
     let mut continue_token = String::new();
     loop {
-        let page = server
-            .get(&with_query(
+        let page = client
+            .get(&append_query(
                 path,
                 &[("limit", &LIST_PAGE_SIZE.to_string()), ("continue", &continue_token)],
             ))
@@ -41,7 +42,7 @@ pub async fn list(server: &Server, path: &str) -> Result<(Vec<Value>, String), F
         let api_version = page["apiVersion"].as_str().unwrap_or_default().to_string();
         let version = page["metadata"]["resourceVersion"].as_str().unwrap_or_default().to_string();
         for item in page["items"].as_array().into_iter().flatten() {
-            items.push(with_type_meta(item.clone(), &api_version, &kind));
+            items.push(add_type_meta(item.clone(), &api_version, &kind));
         }
         continue_token = page["metadata"]["continue"].as_str().unwrap_or_default().to_string();
         if continue_token.is_empty() {
@@ -51,7 +52,7 @@ pub async fn list(server: &Server, path: &str) -> Result<(Vec<Value>, String), F
 }
 
 /// Adds `apiVersion` and `kind` to a list item that lacks them.
-pub fn with_type_meta(item: Value, api_version: &str, kind: &str) -> Value {
+pub fn add_type_meta(item: Value, api_version: &str, kind: &str) -> Value {
     if item["kind"].is_string() {
         return item;
     }
@@ -64,10 +65,10 @@ pub fn with_type_meta(item: Value, api_version: &str, kind: &str) -> Value {
     Value::Object(object)
 }
 
-type Watch = Pin<Box<dyn Stream<Item = Result<Event, Failure>> + Send>>;
+type Watch = Pin<Box<dyn Stream<Item = Result<WatchEvent, Failure>> + Send>>;
 
-struct State {
-    server: Server,
+struct WatcherState {
+    client: ApiClient,
     path: String,
     /// `None` if a list is needed before watching.
     version: Option<String>,
@@ -82,11 +83,11 @@ struct State {
 ///
 /// The stream fails on a non-retryable error or after `RECONNECT_ATTEMPTS` consecutive retries.
 pub fn follow(
-    server: &Server,
+    client: &ApiClient,
     path: &str,
 ) -> impl Stream<Item = Result<Change, Failure>> + Send + use<> {
-    let state = State {
-        server: server.clone(),
+    let state = WatcherState {
+        client: client.clone(),
         path: path.to_string(),
         version: None,
         watch: None,
@@ -105,10 +106,10 @@ pub fn follow(
     .boxed()
 }
 
-impl State {
+impl WatcherState {
     async fn step(&mut self) -> Result<(), Failure> {
         let Some(version) = self.version.clone() else {
-            match list(&self.server, &self.path).await {
+            match list(&self.client, &self.path).await {
                 Ok((items, version)) => {
                     self.version = Some(version);
                     self.ready.push_back(Change::Listed(items));
@@ -118,7 +119,7 @@ impl State {
             return Ok(());
         };
         let Some(watch) = &mut self.watch else {
-            let path = with_query(
+            let path = append_query(
                 &self.path,
                 &[
                     ("watch", "true"),
@@ -126,7 +127,7 @@ impl State {
                     ("resourceVersion", &version),
                 ],
             );
-            match self.server.watch(&path, JSON).await {
+            match self.client.watch(&path, JSON).await {
                 Ok(watch) => {
                     self.watch = Some(Box::pin(watch));
                     self.received_event = false;
@@ -141,11 +142,11 @@ impl State {
                 self.failures = 0;
                 self.received_event = true;
                 let (object, change) = match event {
-                    Event::Bookmark(object) => (object, None),
-                    Event::Added(object) | Event::Modified(object) => {
+                    WatchEvent::Bookmark(object) => (object, None),
+                    WatchEvent::Added(object) | WatchEvent::Modified(object) => {
                         (object.clone(), Some(Change::Changed(object)))
                     }
-                    Event::Deleted(object) => (object.clone(), Some(Change::Deleted(object))),
+                    WatchEvent::Deleted(object) => (object.clone(), Some(Change::Deleted(object))),
                 };
                 if let Some(version) = object["metadata"]["resourceVersion"].as_str() {
                     self.version = Some(version.to_string());

@@ -34,7 +34,7 @@ impl Backoff {
     }
 
     /// Records a failure and returns the delay before the next attempt.
-    pub fn fail(&mut self) -> Duration {
+    pub fn record_failure(&mut self) -> Duration {
         let delay = self.limits.delay(self.failures);
         self.failures = self.failures.saturating_add(1);
         delay
@@ -74,9 +74,9 @@ mod tests {
             base: Duration::from_secs(1),
             cap: Duration::from_secs(10),
         });
-        assert_eq!(backoff.fail(), Duration::from_secs(1));
-        assert_eq!(backoff.fail(), Duration::from_secs(2));
+        assert_eq!(backoff.record_failure(), Duration::from_secs(1));
+        assert_eq!(backoff.record_failure(), Duration::from_secs(2));
         backoff.reset();
-        assert_eq!(backoff.fail(), Duration::from_secs(1));
+        assert_eq!(backoff.record_failure(), Duration::from_secs(1));
     }
 }

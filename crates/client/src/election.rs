@@ -33,7 +33,7 @@ const TIMEOUT_MESSAGE: &str = "request timed out";
 
 /// Election timing. The defaults match those of upstream components.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Timing {
+pub struct ElectionTiming {
     /// See [`LEASE_DURATION`]; whole seconds.
     pub lease: Duration,
     /// See [`RENEW_DEADLINE`]; shorter than `lease`.
@@ -42,21 +42,21 @@ pub struct Timing {
     pub retry: Duration,
 }
 
-impl Default for Timing {
+impl Default for ElectionTiming {
     fn default() -> Self {
-        Timing { lease: LEASE_DURATION, renew: RENEW_DEADLINE, retry: RETRY_PERIOD }
+        ElectionTiming { lease: LEASE_DURATION, renew: RENEW_DEADLINE, retry: RETRY_PERIOD }
     }
 }
 
-impl Timing {
-    fn seconds(&self) -> i32 {
+impl ElectionTiming {
+    fn lease_seconds(&self) -> i32 {
         i32::try_from(self.lease.as_secs()).unwrap_or(i32::MAX).max(1)
     }
 }
 
 /// The last observed Lease record, and when it was first seen on the local monotonic clock.
 #[derive(Debug, Clone, Default, PartialEq)]
-pub struct Observation {
+pub struct LeaseObservation {
     record: Option<LeaseSpec>,
     since: Duration,
 }
@@ -70,11 +70,11 @@ pub enum Claim {
     Wait,
 }
 
-impl Observation {
+impl LeaseObservation {
     /// Records the Lease's state. Any change restarts the expiry timer.
     pub fn observe(&mut self, record: &LeaseSpec, now: Duration) {
         if self.record.as_ref() != Some(record) {
-            *self = Observation { record: Some(record.clone()), since: now };
+            *self = LeaseObservation { record: Some(record.clone()), since: now };
         }
     }
 
@@ -115,7 +115,7 @@ pub struct Elector {
     identity: String,
     clock: Arc<dyn Clock>,
     start: Instant,
-    timing: Timing,
+    timing: ElectionTiming,
     recent_errors: RecentErrors,
 }
 
@@ -135,25 +135,25 @@ impl Elector {
             identity,
             clock,
             start: Instant::now(),
-            timing: Timing::default(),
+            timing: ElectionTiming::default(),
             recent_errors: RecentErrors::default(),
         }
     }
 
     /// Overrides the timing. All candidates for a Lease should use the same values.
-    pub fn with_timing(self, timing: Timing) -> Self {
+    pub fn with_timing(self, timing: ElectionTiming) -> Self {
         Elector { timing, ..self }
     }
 
     /// Acquires the Lease and runs `work` while holding it. If the Lease is lost, drops `work` and
     /// returns `None`.
     pub async fn lead<T>(&self, work: impl Future<Output = T>) -> Option<T> {
-        let mut observed = Observation::default();
+        let mut observed = LeaseObservation::default();
         let renewed_at = self.acquire(&mut observed).await;
         tracing::info!(lease = self.name, identity = self.identity, "acquired the leader lease");
         tokio::select! {
             biased;
-            () = self.hold(&mut observed, renewed_at) => {
+            () = self.renew_until_lost(&mut observed, renewed_at) => {
                 tracing::warn!(
                     lease = self.name,
                     identity = self.identity,
@@ -199,7 +199,7 @@ impl Elector {
     }
 
     /// Retries until the Lease is acquired and returns the start time of the successful attempt.
-    async fn acquire(&self, observed: &mut Observation) -> Instant {
+    async fn acquire(&self, observed: &mut LeaseObservation) -> Instant {
         loop {
             let start = Instant::now();
             match timeout(self.timing.renew, self.try_acquire_or_renew(observed)).await {
@@ -213,7 +213,7 @@ impl Elector {
     }
 
     /// Renews the Lease, returning as soon as it may be lost.
-    async fn hold(&self, observed: &mut Observation, mut renewed_at: Instant) {
+    async fn renew_until_lost(&self, observed: &mut LeaseObservation, mut renewed_at: Instant) {
         loop {
             let remaining = self.timing.renew.saturating_sub(renewed_at.elapsed());
             if remaining.is_zero() {
@@ -235,16 +235,16 @@ impl Elector {
     }
 
     /// Makes one attempt and returns `true` if this candidate now holds the Lease.
-    async fn try_acquire_or_renew(&self, observed: &mut Observation) -> Result<bool, Error> {
+    async fn try_acquire_or_renew(&self, observed: &mut LeaseObservation) -> Result<bool, Error> {
         let lease = self.api.get_opt(&self.name).await?;
         if let Some(lease) = &lease {
             observed.observe(&lease.spec.clone().unwrap_or_default(), self.start.elapsed());
         } else {
-            *observed = Observation::default();
+            *observed = LeaseObservation::default();
         }
         let Claim::Hold(spec) = observed.claim(
             &self.identity,
-            self.timing.seconds(),
+            self.timing.lease_seconds(),
             self.start.elapsed(),
             self.clock.now(),
         ) else {
@@ -314,7 +314,7 @@ mod tests {
             (Some("other"), -1, 0, Some(4)),
         ];
         for (holder, seconds, age, transitions) in rows {
-            let mut observation = Observation::default();
+            let mut observation = LeaseObservation::default();
             if let Some(holder) = holder {
                 // The record's timestamp comes from another clock and must be ignored.
                 observation.observe(&record(holder, seconds, 5_000_000), Duration::from_secs(100));
@@ -342,7 +342,7 @@ mod tests {
             steps in prop::collection::vec((0usize..2, 0u64..6, any::<bool>()), 1..200)
         ) {
             let (mut stored, mut version, mut now) = (None::<LeaseSpec>, 0u64, 0u64);
-            let mut observations = [Observation::default(), Observation::default()];
+            let mut observations = [LeaseObservation::default(), LeaseObservation::default()];
             let mut renewed_at: [Option<u64>; 2] = [None, None];
             for (candidate, wait, acknowledged) in steps {
                 now += wait;

@@ -55,9 +55,9 @@ struct HistoryEntry {
 }
 
 #[derive(Default)]
-struct State {
+struct ServerState {
     version: u64,
-    oldest: u64,
+    oldest_version: u64,
     /// Keyed by resource plural and `namespace/name`.
     objects: BTreeMap<(String, String), Value>,
     history: Vec<HistoryEntry>,
@@ -70,9 +70,9 @@ struct State {
 }
 
 #[derive(Clone, Default)]
-pub(crate) struct FakeServer(Arc<Mutex<State>>);
+pub(crate) struct FakeServer(Arc<Mutex<ServerState>>);
 
-fn frame(value: &Value) -> http_body::Frame<Bytes> {
+fn encode_frame(value: &Value) -> http_body::Frame<Bytes> {
     let mut line = serde_json::to_vec(value).unwrap();
     line.push(b'\n');
     http_body::Frame::data(line.into())
@@ -94,12 +94,12 @@ fn expired_event() -> Value {
     json!({"type": "ERROR", "object": status(410, "Expired")})
 }
 
-impl State {
+impl ServerState {
     fn record(&mut self, plural: &str, kind: &str, object: &Value) {
         let line = json!({"type": kind, "object": object});
         self.watchers.retain(|watcher| !watcher.sender.is_closed());
         for watcher in self.watchers.iter().filter(|w| w.plural == plural) {
-            watcher.sender.unbounded_send(Ok(frame(&line))).unwrap();
+            watcher.sender.unbounded_send(Ok(encode_frame(&line))).unwrap();
         }
         self.history.push(HistoryEntry { version: self.version, plural: plural.to_owned(), line });
     }
@@ -107,7 +107,7 @@ impl State {
     fn put(&mut self, plural: &str, mut object: Value) -> Value {
         self.version += 1;
         object["metadata"]["resourceVersion"] = json!(self.version.to_string());
-        let key = (plural.to_owned(), key_of(&object));
+        let key = (plural.to_owned(), build_key(&object));
         let kind = match self.objects.insert(key, object.clone()) {
             None => "ADDED",
             Some(_) => "MODIFIED",
@@ -117,13 +117,13 @@ impl State {
     }
 }
 
-fn key_of(object: &Value) -> String {
+fn build_key(object: &Value) -> String {
     let text = |name: &str| object["metadata"][name].as_str().unwrap_or_default();
     format!("{}/{}", text("namespace"), text("name"))
 }
 
 impl FakeServer {
-    fn state(&self) -> MutexGuard<'_, State> {
+    fn state(&self) -> MutexGuard<'_, ServerState> {
         self.0.lock().unwrap()
     }
 
@@ -198,13 +198,13 @@ impl FakeServer {
     pub(crate) fn expire_history(&self) {
         let mut state = self.state();
         state.history.clear();
-        state.oldest = state.version;
+        state.oldest_version = state.version;
         for watcher in state.watchers.drain(..) {
-            let _ = watcher.sender.unbounded_send(Ok(frame(&expired_event())));
+            let _ = watcher.sender.unbounded_send(Ok(encode_frame(&expired_event())));
         }
     }
 
-    pub(crate) fn bookmark(&self, plural: &str) {
+    pub(crate) fn send_bookmark(&self, plural: &str) {
         let state = self.state();
         let line = json!({
             "type": "BOOKMARK",
@@ -219,7 +219,7 @@ impl FakeServer {
         });
         for watcher in state.watchers.iter().filter(|w| w.plural == plural) {
             // The client may have dropped the watch.
-            let _ = watcher.sender.unbounded_send(Ok(frame(&line)));
+            let _ = watcher.sender.unbounded_send(Ok(encode_frame(&line)));
         }
     }
 
@@ -330,13 +330,13 @@ impl FakeServer {
     ) -> Response<StreamBody<stream::BoxStream<'static, Chunk>>> {
         let mut state = self.state();
         let after: u64 = parameters["resourceVersion"].parse().unwrap();
-        if after < state.oldest {
+        if after < state.oldest_version {
             return json_response(410, &status(410, "Expired"));
         }
         let (sender, receiver) = mpsc::unbounded();
         for recorded in &state.history {
             if recorded.version > after && recorded.plural == path.plural {
-                sender.unbounded_send(Ok(frame(&recorded.line))).unwrap();
+                sender.unbounded_send(Ok(encode_frame(&recorded.line))).unwrap();
             }
         }
         state.watchers.push(Watcher { plural: path.plural.clone(), sender });
@@ -349,7 +349,7 @@ impl FakeServer {
         object: Value,
     ) -> Response<StreamBody<stream::BoxStream<'static, Chunk>>> {
         let mut state = self.state();
-        let key = (path.plural.clone(), key_of(&object));
+        let key = (path.plural.clone(), build_key(&object));
         if state.objects.contains_key(&key) {
             return json_response(409, &status(409, "AlreadyExists"));
         }
@@ -401,7 +401,7 @@ fn json_response(
     code: u16,
     value: &Value,
 ) -> Response<StreamBody<stream::BoxStream<'static, Chunk>>> {
-    let chunk = Ok::<_, Infallible>(frame(value)).map_err(|never| match never {});
+    let chunk = Ok::<_, Infallible>(encode_frame(value)).map_err(|never| match never {});
     stream_response(code, stream::iter([chunk]))
 }
 

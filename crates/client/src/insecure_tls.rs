@@ -17,7 +17,7 @@ use rustls::{
 /// # Errors
 ///
 /// Fails if the crypto provider supports none of the default TLS versions.
-pub fn client_config() -> Result<ClientConfig, Error> {
+pub fn build_client_config() -> Result<ClientConfig, Error> {
     let provider = Arc::new(ring::default_provider());
     let builder = ClientConfig::builder_with_provider(Arc::clone(&provider))
         .with_safe_default_protocol_versions()?;

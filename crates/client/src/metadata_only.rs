@@ -8,7 +8,7 @@ use std::{fmt::Debug, marker::PhantomData};
 use http::{HeaderValue, Method, Request, header};
 use kube::{Error, Resource, api::DeleteParams};
 use piecework_codec::Codec;
-use piecework_json::fields_of;
+use piecework_json::iter_raw_fields;
 use serde::{Deserialize, Serialize};
 
 use crate::{
@@ -38,7 +38,7 @@ pub struct StoredVersion {
 impl StoredVersion {
     /// Parses a JSON object, stopping after its metadata.
     pub(crate) fn from_json(object: &str) -> Result<Self, Error> {
-        match fields_of(object).find(|(name, _)| *name == "metadata") {
+        match iter_raw_fields(object).find(|(name, _)| *name == "metadata") {
             Some((_, metadata)) => serde_json::from_str(metadata),
             None => serde_json::from_str(object).map(|stored: MetadataEnvelope| stored.metadata),
         }

@@ -19,52 +19,52 @@ pub use crate::backoff::RetryLimits;
 const DELAY_LIMIT: Duration = Duration::from_secs(365 * 24 * 3600);
 
 /// A deadline and a sequence number that breaks ties.
-type Due = (Instant, u64);
+type DelayKey = (Instant, u64);
 
-/// A key's flow and subflow, each from `piecework_fairness::name`. Both levels are served
+/// A key's flow and subflow, each from `piecework_fairness::flow_id`. Both levels are served
 /// round-robin.
 pub type Flow = [u64; 2];
 
-struct State<K> {
+struct QueueState<K> {
     flow: Box<dyn Fn(&K) -> Flow + Send>,
     /// Keys that are ready for a worker, without duplicates.
     ready: FairQueue<K>,
     /// Keys that need processing: those in `ready`, and those added during processing.
     dirty: BTreeSet<K>,
     processing: BTreeSet<K>,
-    delayed: BTreeMap<Due, K>,
-    due_by_key: BTreeMap<K, Due>,
+    delayed: BTreeMap<DelayKey, K>,
+    due_by_key: BTreeMap<K, DelayKey>,
     next_sequence: u64,
     failures: BTreeMap<K, u32>,
 }
 
-struct Shared<K> {
-    state: Mutex<State<K>>,
+struct QueueInner<K> {
+    state: Mutex<QueueState<K>>,
     changed: Notify,
     limits: RetryLimits,
 }
 
 /// A handle to a queue; clones share it.
 pub struct Workqueue<K> {
-    shared: Arc<Shared<K>>,
+    inner: Arc<QueueInner<K>>,
 }
 
 impl<K> std::fmt::Debug for Workqueue<K> {
     fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         formatter
             .debug_struct("Workqueue")
-            .field("limits", &self.shared.limits)
+            .field("limits", &self.inner.limits)
             .finish_non_exhaustive()
     }
 }
 
 impl<K> Clone for Workqueue<K> {
     fn clone(&self) -> Self {
-        Workqueue { shared: Arc::clone(&self.shared) }
+        Workqueue { inner: Arc::clone(&self.inner) }
     }
 }
 
-impl<K: Ord + Clone> State<K> {
+impl<K: Ord + Clone> QueueState<K> {
     /// Returns `true` if the key became ready.
     fn add(&mut self, key: K) -> bool {
         let is_ready = self.dirty.insert(key.clone()) && !self.processing.contains(&key);
@@ -122,8 +122,8 @@ impl<K: Ord + Clone> Workqueue<K> {
     /// and must not use the queue.
     pub fn fair(limits: RetryLimits, flow: impl Fn(&K) -> Flow + Send + 'static) -> Self {
         Workqueue {
-            shared: Arc::new(Shared {
-                state: Mutex::new(State {
+            inner: Arc::new(QueueInner {
+                state: Mutex::new(QueueState {
                     flow: Box::new(flow),
                     ready: FairQueue::default(),
                     dirty: BTreeSet::new(),
@@ -139,15 +139,15 @@ impl<K: Ord + Clone> Workqueue<K> {
         }
     }
 
-    fn state(&self) -> MutexGuard<'_, State<K>> {
-        self.shared.state.lock().unwrap_or_else(PoisonError::into_inner)
+    fn state(&self) -> MutexGuard<'_, QueueState<K>> {
+        self.inner.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Adds a key to the back of its flow, unless it is already queued. A key being processed is
     /// requeued after [`Self::done`].
     pub fn add(&self, key: K) {
         if self.state().add(key) {
-            self.shared.changed.notify_one();
+            self.inner.changed.notify_one();
         }
     }
 
@@ -159,14 +159,14 @@ impl<K: Ord + Clone> Workqueue<K> {
         }
         let deadline = Instant::now() + delay.min(DELAY_LIMIT);
         self.state().add_at(key, deadline);
-        self.shared.changed.notify_one();
+        self.inner.changed.notify_one();
     }
 
     /// Adds the key after its backoff, which doubles with each call until `forget`.
     pub fn add_rate_limited(&self, key: K) {
         let mut state = self.state();
         let failures = state.failures.entry(key.clone()).or_default();
-        let delay = self.shared.limits.delay(*failures);
+        let delay = self.inner.limits.delay(*failures);
         *failures = failures.saturating_add(1);
         drop(state);
         self.add_after(key, delay);
@@ -178,7 +178,7 @@ impl<K: Ord + Clone> Workqueue<K> {
     /// kept.
     pub fn release_delayed(&self) {
         self.state().release_delayed();
-        self.shared.changed.notify_one();
+        self.inner.changed.notify_one();
     }
 
     /// Cancels a pending [`Self::add_after`], for example because the object was deleted.
@@ -202,27 +202,27 @@ impl<K: Ord + Clone> Workqueue<K> {
     /// Waits for the next key and marks it as being processed until [`Self::done`]. Cancel-safe.
     pub async fn get(&self) -> K {
         loop {
-            let changed = self.shared.changed.notified();
+            let changed = self.inner.changed.notified();
             tokio::pin!(changed);
             // Register before checking, so that no notification is missed.
             changed.as_mut().enable();
-            let next_due = {
+            let next_deadline = {
                 let mut state = self.state();
                 state.release_due(Instant::now());
                 if let Some(key) = state.ready.pop() {
                     state.dirty.remove(&key);
                     state.processing.insert(key.clone());
-                    let more = !state.ready.is_empty() || !state.delayed.is_empty();
+                    let has_more = !state.ready.is_empty() || !state.delayed.is_empty();
                     drop(state);
-                    if more {
+                    if has_more {
                         // Wake another worker to take the next key or wait for the next deadline.
-                        self.shared.changed.notify_one();
+                        self.inner.changed.notify_one();
                     }
                     return key;
                 }
                 state.delayed.first_key_value().map(|(due, _)| due.0)
             };
-            match next_due {
+            match next_deadline {
                 None => changed.await,
                 Some(deadline) => {
                     tokio::select! {
@@ -241,7 +241,7 @@ impl<K: Ord + Clone> Workqueue<K> {
         if state.processing.remove(key) && state.dirty.contains(key) {
             state.push_ready(key.clone());
             drop(state);
-            self.shared.changed.notify_one();
+            self.inner.changed.notify_one();
         }
     }
 }
@@ -417,9 +417,9 @@ mod tests {
             4,
             "every worker should get a key"
         );
-        let mut all: Vec<u64> = processed.iter().map(|(_, key)| *key).collect();
-        all.sort_unstable();
-        assert_eq!(all, (0..50).chain(100..150).collect::<Vec<_>>());
+        let mut keys: Vec<u64> = processed.iter().map(|(_, key)| *key).collect();
+        keys.sort_unstable();
+        assert_eq!(keys, (0..50).chain(100..150).collect::<Vec<_>>());
     }
 
     #[tokio::test(start_paused = true)]

@@ -130,7 +130,7 @@ impl DisruptionController {
                 message,
             );
         }
-        if let Some(message) = plan.unmanaged {
+        if let Some(message) = plan.unmanaged_warning {
             self.publish_event(&budget, EventType::Warning, "UnmanagedPods", message);
         }
         if let Some(status) = plan.status {
@@ -153,7 +153,7 @@ impl DisruptionController {
                 Err(error) => return Err(error),
             }
         }
-        Ok(Requeue::at(plan.requeue_at, now))
+        Ok(Requeue::deadline(plan.requeue_at, now))
     }
 
     fn publish_event(

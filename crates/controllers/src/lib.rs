@@ -50,7 +50,7 @@ use informers::Informers;
 use piecework_client::{
     clock::Clock,
     clock_jump::wait_for_jump,
-    election::{Elector, Timing},
+    election::{Elector, ElectionTiming},
     workqueue::Workqueue,
 };
 use tokio::task::JoinSet;
@@ -170,7 +170,7 @@ pub const LEADER_LEASE: &str = "piecework-controllers";
 
 /// Creates a leader election candidate for `scope`. `identity` must be unique, even across
 /// restarts.
-pub fn candidate(
+pub fn create_elector(
     client: &kube::Client,
     scope: &Scope,
     clock: Arc<dyn Clock>,
@@ -191,7 +191,7 @@ pub fn candidate(
 }
 
 /// Election timing for servers that share a store, with failover in about three seconds.
-pub const SERVER_TIMING: Timing = Timing {
+pub const SERVER_TIMING: ElectionTiming = ElectionTiming {
     lease: Duration::from_secs(3),
     renew: Duration::from_secs(2),
     retry: Duration::from_millis(500),

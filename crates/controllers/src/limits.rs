@@ -75,8 +75,8 @@ pub const REPEATS_PER_ROUND: usize = 256;
 /// New unschedulable reasons reported per round, twice `QUEUE_HEAD`. The rest follow in later
 /// rounds.
 pub const REPORTS_PER_ROUND: usize = 128;
-/// Length of the queue head. With more unschedulable Pods, a change retries only the head and as
-/// many later Pods with different requirements.
+/// Length of the queue head. With more unschedulable Pods than this, a change retries only the
+/// head, plus up to this many later Pods whose requirements differ.
 pub const QUEUE_HEAD: usize = 64;
 /// Delay before the rest of the queue is retried, per unschedulable Pod. About ten times the cost
 /// of one attempt.

@@ -127,7 +127,7 @@ impl Default for Metrics {
 
 /// The `action` label of a Job sync.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Action {
+pub enum SyncAction {
     /// Waited for earlier creations or deletions to be observed.
     Reconciling,
     /// Nothing to create or delete.
@@ -136,13 +136,13 @@ pub enum Action {
     PodsDeleted,
 }
 
-impl Action {
+impl SyncAction {
     fn as_str(self) -> &'static str {
         match self {
-            Action::Reconciling => "reconciling",
-            Action::Tracking => "tracking",
-            Action::PodsCreated => "pods_created",
-            Action::PodsDeleted => "pods_deleted",
+            SyncAction::Reconciling => "reconciling",
+            SyncAction::Tracking => "tracking",
+            SyncAction::PodsCreated => "pods_created",
+            SyncAction::PodsDeleted => "pods_deleted",
         }
     }
 }
@@ -157,7 +157,7 @@ impl Metrics {
         &self,
         completion_mode: &str,
         succeeded: bool,
-        action: Action,
+        action: SyncAction,
         duration: Duration,
     ) {
         let labels = [
@@ -186,10 +186,10 @@ impl Metrics {
 
     /// Records Pods that were added to a Job's counters.
     pub fn record_finished_pods(&self, completion_mode: &str, succeeded: u64, failed: u64) {
-        for (text, count) in [("succeeded", succeeded), ("failed", failed)] {
+        for (result, count) in [("succeeded", succeeded), ("failed", failed)] {
             increment(
                 &self.finished_pods,
-                &[("completion_mode", completion_mode), ("result", text)],
+                &[("completion_mode", completion_mode), ("result", result)],
                 count,
             );
         }
@@ -208,11 +208,11 @@ impl Metrics {
 
     /// Records finished indexes. `per_index` is set for Jobs with `backoffLimitPerIndex`.
     pub fn record_finished_indexes(&self, per_index: bool, succeeded: u64, failed: u64) {
-        for (text, count) in [("succeeded", succeeded), ("failed", failed)] {
+        for (status, count) in [("succeeded", succeeded), ("failed", failed)] {
             increment(
                 &self.finished_indexes,
                 &[
-                    ("status", text),
+                    ("status", status),
                     ("backoffLimit", select_label(per_index, "perIndex", "global")),
                 ],
                 count,
@@ -223,8 +223,8 @@ impl Metrics {
     /// Records creation attempts. `reason` is `new`, `recreate_terminating_or_failed` or
     /// `recreate_failed`.
     pub fn record_pod_creations(&self, reason: &str, succeeded: u64, failed: u64) {
-        for (text, count) in [("succeeded", succeeded), ("failed", failed)] {
-            increment(&self.pod_creations, &[("reason", reason), ("status", text)], count);
+        for (status, count) in [("succeeded", succeeded), ("failed", failed)] {
+            increment(&self.pod_creations, &[("reason", reason), ("status", status)], count);
         }
     }
 
@@ -254,7 +254,7 @@ impl Metrics {
     }
 
     /// Encodes all metrics in the Prometheus text format.
-    pub fn text(&self) -> String {
+    pub fn encode(&self) -> String {
         encode(&self.registry)
     }
 }
@@ -284,12 +284,12 @@ mod tests {
     #[test]
     fn encodes_recorded_metrics() {
         let metrics = Metrics::default();
-        let names = metrics.text();
+        let names = metrics.encode();
         assert!(names.lines().all(|line| line.starts_with("# ")), "expected no samples: {names}");
         assert_eq!(names.lines().filter(|line| line.starts_with("# TYPE ")).count(), 12);
         assert_eq!(names.lines().filter(|line| line.starts_with("# HELP ")).count(), 12);
-        metrics.record_job_sync("Indexed", true, Action::PodsCreated, Duration::from_millis(5));
-        metrics.record_job_sync("Indexed", true, Action::PodsCreated, Duration::from_secs(3600));
+        metrics.record_job_sync("Indexed", true, SyncAction::PodsCreated, Duration::from_millis(5));
+        metrics.record_job_sync("Indexed", true, SyncAction::PodsCreated, Duration::from_secs(3600));
         metrics.record_job_finished("NonIndexed", None);
         metrics.record_job_finished("NonIndexed", Some("BackoffLimitExceeded"));
         metrics.record_finished_pods("NonIndexed", 3, 0);
@@ -300,7 +300,7 @@ mod tests {
         metrics.record_external_job("example.com/\"x\\");
         metrics.record_ttl_deletion(Duration::from_millis(100));
         metrics.record_cron_job_start(Duration::from_secs(600));
-        let text = metrics.text();
+        let text = metrics.encode();
         let sync = r#"action="pods_created",completion_mode="Indexed",result="success""#;
         for line in [
             "# TYPE job_controller_job_syncs_total counter".to_owned(),
@@ -335,7 +335,7 @@ mod tests {
             metrics.record_external_job(&format!("example.com/{number}"));
         }
         metrics.record_external_job("example.com/0");
-        let text = metrics.text();
+        let text = metrics.encode();
         assert_eq!(
             text.lines().filter(|line| !line.starts_with('#')).count(),
             MAX_MANAGER_LABELS + 1

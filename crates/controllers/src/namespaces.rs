@@ -23,7 +23,7 @@ use piecework_client::{
     workqueue::Workqueue,
 };
 use piecework_reconcile::{
-    namespace::{RemainingObjects, blocks_content_deletion, conditions},
+    namespace::{RemainingObjects, blocks_content_deletion, compute_conditions},
     ownership::ObjectRef,
 };
 use serde_json::json;
@@ -145,8 +145,8 @@ impl NamespaceController {
                 .await?;
             }
             let is_pod = resource.kind == "Pod" && resource.group.is_empty();
-            let (finalizers, wait) = if is_pod {
-                self.remaining_pods(&name).await?
+            let (finalizers, must_wait) = if is_pod {
+                self.list_remaining_pods(&name).await?
             } else {
                 (list_finalizers(&api).await?, false)
             };
@@ -157,7 +157,7 @@ impl NamespaceController {
                     finalizers,
                 });
             }
-            if wait {
+            if must_wait {
                 break;
             }
         }
@@ -166,7 +166,7 @@ impl NamespaceController {
             .as_ref()
             .and_then(|status| status.conditions.as_deref())
             .unwrap_or_default();
-        if let Some(conditions) = conditions(&remaining, old_conditions, self.clock.now()) {
+        if let Some(conditions) = compute_conditions(&remaining, old_conditions, self.clock.now()) {
             // The UID precondition prevents finalizing a recreated namespace.
             let document = Patch::Merge(json!({
                 "metadata": {"uid": namespace.metadata.uid},
@@ -196,7 +196,7 @@ impl NamespaceController {
     }
 
     /// Returns the finalizers of each remaining Pod, and whether deleting other kinds must wait.
-    async fn remaining_pods(
+    async fn list_remaining_pods(
         &self,
         namespace: &str,
     ) -> Result<(Vec<Vec<String>>, bool), kube::Error> {
@@ -204,14 +204,14 @@ impl NamespaceController {
             .list(&ListParams::default())
             .await?
             .items;
-        let wait = pods.iter().any(|pod| {
+        let must_wait = pods.iter().any(|pod| {
             let phase =
                 pod.status.as_ref().and_then(|status| status.phase.as_deref()).unwrap_or_default();
             blocks_content_deletion(&pod.metadata, phase)
         });
         Ok((
             pods.into_iter().map(|pod| pod.metadata.finalizers.unwrap_or_default()).collect(),
-            wait,
+            must_wait,
         ))
     }
 }

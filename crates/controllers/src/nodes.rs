@@ -21,7 +21,7 @@ use piecework_client::{
     recorder::{EventNote, EventType, Recorder},
 };
 use piecework_reconcile::{
-    node::{DEFAULT_GRACE_PERIOD, EVICTION_MESSAGE, ObservedNode, Step, reconcile},
+    node::{DEFAULT_GRACE_PERIOD, EVICTION_MESSAGE, ObservedNode, NodeStep, reconcile},
     ownership::ObjectRef,
 };
 use serde_json::json;
@@ -53,10 +53,10 @@ pub(crate) fn start(
         let is_relevant = match delta {
             Delta::Updated { old, new } => {
                 taints(old) != taints(new)
-                    || piecework_reconcile::node::state(old)
-                        != piecework_reconcile::node::state(new)
-                    || piecework_reconcile::node::no_schedule_keys(old)
-                        != piecework_reconcile::node::no_schedule_keys(new)
+                    || piecework_reconcile::node::readiness(old)
+                        != piecework_reconcile::node::readiness(new)
+                    || piecework_reconcile::node::compute_no_schedule_keys(old)
+                        != piecework_reconcile::node::compute_no_schedule_keys(new)
             }
             Delta::Added(_) | Delta::Deleted(_) => true,
         };
@@ -125,7 +125,7 @@ impl NodeController {
         let now = self.clock.now();
         let plan = reconcile(&observed, self.grace, self.last_eviction_taint, now);
         for step in plan.steps {
-            let starts_eviction = matches!(step, Step::Taints { starts_eviction: true, .. });
+            let starts_eviction = matches!(step, NodeStep::Taints { starts_eviction: true, .. });
             match self.apply(&step, &observed, now).await {
                 Ok(()) if starts_eviction => self.last_eviction_taint = Some(now),
                 Ok(()) => {}
@@ -146,7 +146,7 @@ impl NodeController {
         let mut observed: Vec<ObservedNode> = Vec::new();
         for node in nodes {
             let name = node.metadata.name.clone().unwrap_or_default();
-            let fingerprint = heartbeat_fingerprint(
+            let fingerprint = compute_heartbeat_fingerprint(
                 &node,
                 self.leases.get(&format!("{}/{name}", node_lease::NAMESPACE)).as_deref(),
             );
@@ -202,13 +202,13 @@ impl NodeController {
 
     async fn apply(
         &self,
-        step: &Step,
+        step: &NodeStep,
         observed: &[ObservedNode],
         now: Timestamp,
     ) -> Result<(), Error> {
         let nodes: Api<Node> = Api::all(self.client.clone());
         match step {
-            Step::Conditions { node, conditions, was_ready } => {
+            NodeStep::Conditions { node, conditions, was_ready } => {
                 let document =
                     json!({"metadata": {"uid": node.uid}, "status": {"conditions": conditions}});
                 patch_status::<Node>(
@@ -242,7 +242,7 @@ impl NodeController {
                 }
                 Ok(())
             }
-            Step::Taints { node, taints, .. } => {
+            NodeStep::Taints { node, taints, .. } => {
                 let document = json!({
                     "metadata": {"uid": node.uid, "resourceVersion": node.resource_version},
                     "spec": {"taints": taints},
@@ -251,7 +251,7 @@ impl NodeController {
                     .await
                     .map(drop)
             }
-            Step::Evict(pod) => self.evict(pod, observed, now).await,
+            NodeStep::Evict(pod) => self.evict(pod, observed, now).await,
         }
     }
 
@@ -270,7 +270,7 @@ impl NodeController {
         if !writes::mark_disrupted(
             &api,
             pod,
-            writes::disruption_target(generation, "DeletionByTaintManager", EVICTION_MESSAGE, now),
+            writes::build_disruption_target(generation, "DeletionByTaintManager", EVICTION_MESSAGE, now),
         )
         .await?
         {
@@ -300,7 +300,7 @@ impl NodeController {
 }
 
 /// Returns a value that changes with every Lease renewal or Ready heartbeat.
-fn heartbeat_fingerprint(node: &Node, lease: Option<&Lease>) -> String {
+fn compute_heartbeat_fingerprint(node: &Node, lease: Option<&Lease>) -> String {
     let renewed = lease
         .and_then(|lease| lease.spec.as_ref()?.renew_time.clone())
         .map(|time| time.0.to_string());

@@ -22,7 +22,7 @@ use piecework_client::{
 };
 use piecework_reconcile::{
     ownership::ObjectRef,
-    podgc::{self, Cause, INTERVAL, NODE_GONE_MESSAGE, Removal, TERMINATED_THRESHOLD},
+    podgc::{self, RemovalCause, INTERVAL, NODE_GONE_MESSAGE, PodRemoval, TERMINATED_THRESHOLD},
 };
 use serde_json::{Value, json};
 use tokio::sync::Notify;
@@ -80,6 +80,7 @@ struct PodGcController {
 }
 
 impl PodGcController {
+    /// Runs one collection. Takes and returns the time since which each node has been missing.
     async fn sync(
         &self,
         missing: BTreeMap<String, jiff::Timestamp>,
@@ -89,7 +90,7 @@ impl PodGcController {
         let cached_nodes = self.nodes.list();
         let nodes: BTreeSet<String> =
             cached_nodes.iter().map(|node| object_key(&node.metadata)).collect();
-        let out_of_service = podgc::out_of_service(cached_nodes.iter().map(AsRef::as_ref));
+        let out_of_service = podgc::find_out_of_service_nodes(cached_nodes.iter().map(AsRef::as_ref));
         let missing = podgc::track_missing_nodes(&pods, &nodes, &missing, now);
         let removals =
             podgc::collect(&pods, &nodes, &out_of_service, &missing, TERMINATED_THRESHOLD, now);
@@ -115,11 +116,11 @@ impl PodGcController {
 
     async fn remove(
         &self,
-        removal: &Removal,
+        removal: &PodRemoval,
         pods: &[Arc<Pod>],
         now: jiff::Timestamp,
     ) -> Result<(), kube::Error> {
-        if removal.cause == Cause::NodeGone && self.node_exists(removal, pods).await? {
+        if removal.cause == RemovalCause::NodeGone && self.node_exists(removal, pods).await? {
             return Ok(());
         }
         let api: Api<Pod> = Api::namespaced(self.client.clone(), &removal.pod.namespace);
@@ -127,7 +128,7 @@ impl PodGcController {
             let generation = find_cached(removal, pods).and_then(|pod| pod.metadata.generation);
             let document = json!({
                 "metadata": {"uid": removal.pod.uid},
-                "status": failed_status(removal.cause, generation, now),
+                "status": build_failed_status(removal.cause, generation, now),
             });
             match patch_status::<Pod>(
                 &api,
@@ -144,14 +145,15 @@ impl PodGcController {
         writes::force_delete(&api, &removal.pod).await.map(drop)
     }
 
-    /// Conditional on the cached version, because the condition may have been set again.
+    /// Sets `DisruptionTarget` to `False`. The write is conditional on the cached version, because
+    /// the condition may have been set again.
     async fn clear_disruption_target(
         &self,
         pod: &Pod,
         now: jiff::Timestamp,
     ) -> Result<(), kube::Error> {
         let pod = ObjectRef::from_meta(&pod.metadata);
-        let mut condition = writes::disruption_target(None, "", "", now);
+        let mut condition = writes::build_disruption_target(None, "", "", now);
         condition["status"] = json!("False");
         let document = json!({
             "metadata": {"resourceVersion": pod.resource_version},
@@ -163,7 +165,7 @@ impl PodGcController {
             .map(drop)
     }
 
-    async fn node_exists(&self, removal: &Removal, pods: &[Arc<Pod>]) -> Result<bool, kube::Error> {
+    async fn node_exists(&self, removal: &PodRemoval, pods: &[Arc<Pod>]) -> Result<bool, kube::Error> {
         let Some(node) =
             find_cached(removal, pods).and_then(|pod| pod.spec.as_ref()?.node_name.clone())
         else {
@@ -173,19 +175,19 @@ impl PodGcController {
     }
 }
 
-fn find_cached<'a>(removal: &Removal, pods: &'a [Arc<Pod>]) -> Option<&'a Pod> {
+fn find_cached<'a>(removal: &PodRemoval, pods: &'a [Arc<Pod>]) -> Option<&'a Pod> {
     pods.iter().find(|pod| pod.metadata.uid.as_deref() == Some(&removal.pod.uid)).map(AsRef::as_ref)
 }
 
 /// Builds the terminal status for a Pod that no node will finish. `generation` becomes
 /// `observedGeneration`.
-fn failed_status(cause: Cause, generation: Option<i64>, now: jiff::Timestamp) -> Value {
+fn build_failed_status(cause: RemovalCause, generation: Option<i64>, now: jiff::Timestamp) -> Value {
     let mut status = json!({"phase": "Failed"});
     if let Some(generation) = generation {
         status["observedGeneration"] = Value::from(generation);
     }
-    if cause == Cause::NodeGone {
-        status["conditions"] = json!([writes::disruption_target(
+    if cause == RemovalCause::NodeGone {
+        status["conditions"] = json!([writes::build_disruption_target(
             generation,
             "DeletionByPodGC",
             NODE_GONE_MESSAGE,
@@ -202,11 +204,11 @@ mod tests {
     #[test]
     fn failed_status_sets_observed_generation() {
         let now = jiff::Timestamp::UNIX_EPOCH;
-        let status = failed_status(Cause::NodeGone, Some(3), now);
+        let status = build_failed_status(RemovalCause::NodeGone, Some(3), now);
         assert_eq!(
             (&status["observedGeneration"], &status["conditions"][0]["observedGeneration"]),
             (&json!(3), &json!(3))
         );
-        assert_eq!(failed_status(Cause::Unscheduled, None, now), json!({"phase": "Failed"}));
+        assert_eq!(build_failed_status(RemovalCause::Unscheduled, None, now), json!({"phase": "Failed"}));
     }
 }

@@ -108,10 +108,10 @@ impl QuotaController {
                 quota::release_overdue_pods(&mut quota, &objects, self.clock.now());
             }
             for object in &objects {
-                pod_resources::add(&mut used, &quota::charged_usage(&quota, kind, Some(object)));
+                pod_resources::add(&mut used, &quota::compute_charged_usage(&quota, kind, Some(object)));
             }
         }
-        quota["status"] = quota::status(&quota, &used);
+        quota["status"] = quota::build_status(&quota, &used);
         if quota != current {
             let updated: DynamicObject = piecework_codec::from_value(&quota)?;
             let stored: DynamicObject =
@@ -135,14 +135,14 @@ impl QuotaController {
     ) -> Result<Vec<Value>, SyncError> {
         let api: Api<DynamicObject> =
             Api::namespaced_with(self.client.clone(), namespace, &registry::resource(kind));
-        let all = ListParams::default();
+        let unfiltered = ListParams::default();
         let params = match kind.kind {
             "Pod" if !quota::counts_terminal_pods(quota) => {
-                all.fields("status.phase!=Succeeded,status.phase!=Failed")
+                unfiltered.fields("status.phase!=Succeeded,status.phase!=Failed")
             }
-            "Pod" | "PersistentVolumeClaim" | "Service" => all,
+            "Pod" | "PersistentVolumeClaim" | "Service" => unfiltered,
             // Only the number of objects matters.
-            _ => return Ok(vec![Value::Null; api.list_metadata(&all).await?.items.len()]),
+            _ => return Ok(vec![Value::Null; api.list_metadata(&unfiltered).await?.items.len()]),
         };
         Ok(api
             .list(&params)
@@ -155,7 +155,7 @@ impl QuotaController {
 }
 
 /// Returns `true` if the limits themselves changed or were removed, and not just the usage.
-pub(crate) fn is_raised(delta: &Delta<ResourceQuota>) -> bool {
+pub(crate) fn has_changed_limits(delta: &Delta<ResourceQuota>) -> bool {
     let limits =
         |quota: &ResourceQuota| quota.status.as_ref().and_then(|status| status.hard.clone());
     match delta {

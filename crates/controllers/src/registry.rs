@@ -38,7 +38,7 @@ pub fn namespaced_kinds() -> Vec<&'static Kind> {
         _ => 3,
     };
     let mut kinds: Vec<&Kind> =
-        kinds::kinds().iter().filter(|kind| kind.namespaced() && rank(kind) < 5).collect();
+        kinds::kinds().iter().filter(|kind| kind.is_namespaced() && rank(kind) < 5).collect();
     kinds.sort_by_key(|kind| rank(kind));
     kinds
 }

@@ -24,8 +24,8 @@ pub enum Requeue {
 
 impl Requeue {
     /// Requeues at the given time, or not at all for `None`.
-    pub fn at(at: Option<Timestamp>, now: Timestamp) -> Self {
-        at.map_or(Requeue::No, |at| Requeue::After(duration_until(at, now)))
+    pub fn deadline(deadline: Option<Timestamp>, now: Timestamp) -> Self {
+        deadline.map_or(Requeue::No, |deadline| Requeue::After(duration_until(deadline, now)))
     }
 }
 

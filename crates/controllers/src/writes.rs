@@ -114,7 +114,7 @@ where
 
 /// Builds the `DisruptionTarget` condition, which lets a Job distinguish disruptions from failures.
 /// `generation` becomes `observedGeneration`.
-pub fn disruption_target(
+pub fn build_disruption_target(
     generation: Option<i64>,
     reason: &str,
     message: &str,
@@ -133,7 +133,8 @@ pub fn disruption_target(
     condition
 }
 
-/// Adds the [`disruption_target`] condition to a Pod that is about to be deleted.
+/// Adds `target`, a condition from [`build_disruption_target`], to a Pod that is about to be
+/// deleted.
 ///
 /// Returns `false` if the Pod finished or was replaced in the meantime, so that a real failure is
 /// not mistaken for a disruption.
@@ -153,11 +154,11 @@ pub async fn mark_disrupted(api: &Api<Pod>, pod: &ObjectRef, target: Value) -> R
             result => return result.map(|_| true),
         }
         match find(api, &pod.name).await? {
-            Some(found)
-                if found.metadata.uid.as_deref() == Some(pod.uid.as_str())
-                    && !has_terminated(&found) =>
+            Some(current)
+                if current.metadata.uid.as_deref() == Some(pod.uid.as_str())
+                    && !has_terminated(&current) =>
             {
-                version = found.metadata.resource_version.unwrap_or_default();
+                version = current.metadata.resource_version.unwrap_or_default();
             }
             _ => return Ok(false),
         }
@@ -180,7 +181,7 @@ pub async fn delete<K>(
 where
     K: Resource + Codec + Clone + Debug,
 {
-    delete_if(
+    delete_with_preconditions(
         api,
         object,
         DeleteParams { propagation_policy: Some(propagation), ..DeleteParams::default() },
@@ -195,7 +196,7 @@ where
 ///
 /// Fails if the request fails, unless the Pod is already deleted.
 pub async fn force_delete(api: &Api<Pod>, pod: &ObjectRef) -> Result<WriteOutcome, Error> {
-    delete_if(api, pod, DeleteParams::default().grace_period(0), false).await
+    delete_with_preconditions(api, pod, DeleteParams::default().grace_period(0), false).await
 }
 
 /// Deletes the object only if it is unchanged, so that a concurrently orphaned or adopted object
@@ -212,7 +213,7 @@ pub async fn delete_if_unchanged<K>(
 where
     K: Resource + Codec + Clone + Debug,
 {
-    delete_if(
+    delete_with_preconditions(
         api,
         object,
         DeleteParams { propagation_policy: Some(propagation), ..DeleteParams::default() },
@@ -221,23 +222,23 @@ where
     .await
 }
 
-async fn delete_if<K>(
+async fn delete_with_preconditions<K>(
     api: &Api<K>,
     object: &ObjectRef,
     parameters: DeleteParams,
-    versioned: bool,
+    if_unchanged: bool,
 ) -> Result<WriteOutcome, Error>
 where
     K: Resource + Codec + Clone + Debug,
 {
     let preconditions = Preconditions {
         uid: Some(object.uid.clone()),
-        resource_version: versioned.then(|| object.resource_version.clone()),
+        resource_version: if_unchanged.then(|| object.resource_version.clone()),
     };
     let parameters = parameters.preconditions(preconditions);
     match metadata_only::delete(api, &object.name, &parameters).await {
         Ok(()) => Ok(WriteOutcome::Applied),
-        Err(error) => resolve_error(api, object, error, versioned).await,
+        Err(error) => resolve_error(api, object, error, if_unchanged).await,
     }
 }
 
@@ -256,7 +257,7 @@ where
 }
 
 /// Returns the server's message, without the `Status` debug dump that kube appends.
-pub fn error_message(error: &Error) -> String {
+pub fn format_error_message(error: &Error) -> String {
     match error {
         Error::Api(status) if !status.message.is_empty() => status.message.clone(),
         other => other.to_string(),
@@ -285,18 +286,18 @@ pub fn is_namespace_terminating(error: &Error) -> bool {
         .any(|cause| cause.reason == "NamespaceTerminating")
 }
 
-/// Converts a write error to success if the object is deleted. If `versioned` is set, conflicts are
-/// always returned.
+/// Converts a write error to success if the object is deleted. If `if_unchanged` is set, conflicts
+/// are always returned.
 async fn resolve_error<K>(
     api: &Api<K>,
     object: &ObjectRef,
     error: Error,
-    versioned: bool,
+    if_unchanged: bool,
 ) -> Result<WriteOutcome, Error>
 where
     K: Resource + Codec + Clone + Debug,
 {
-    if versioned && is_conflict(&error) {
+    if if_unchanged && is_conflict(&error) {
         return Err(error);
     }
     metadata_only::ignore_if_deleted(api, &object.name, &object.uid, error)
@@ -320,8 +321,8 @@ mod tests {
             EmbeddedStore::open(&directory.path().join("store"), EmbeddedOptions::default())
                 .unwrap();
         let pki = Pki::open(directory.path()).unwrap();
-        let kubelet_client = pki.client_config("system:apiserver", &["system:masters"]).unwrap();
-        let token_key = pki.token_key().unwrap();
+        let kubelet_client = pki.build_client_config("system:apiserver", &["system:masters"]).unwrap();
+        let token_key = pki.load_token_key().unwrap();
         let server = ApiServer::new(Options {
             store,
             advertise: "127.0.0.1:6443".into(),
@@ -331,7 +332,7 @@ mod tests {
         .await
         .unwrap();
         let client = kube::Client::new(
-            server.in_process(Identity::new("admin", &["system:masters"])),
+            server.in_process_router(Identity::new("admin", &["system:masters"])),
             "default",
         );
         let api: Api<Pod> = Api::default_namespaced(client);
@@ -353,7 +354,7 @@ mod tests {
             .await
             .unwrap();
             let target =
-                disruption_target(None, "DeletionByTaintManager", "why", Timestamp::UNIX_EPOCH);
+                build_disruption_target(None, "DeletionByTaintManager", "why", Timestamp::UNIX_EPOCH);
             let marked = mark_disrupted(&api, &ObjectRef::from_meta(&created.metadata), target)
                 .await
                 .unwrap();

@@ -9,9 +9,9 @@ use crate::FairQueue;
 
 /// A semaphore that grants seats round-robin by flow. Clones share the seats.
 #[derive(Clone)]
-pub struct Seats(Arc<Mutex<State>>);
+pub struct Seats(Arc<Mutex<SemaphoreState>>);
 
-struct State {
+struct SemaphoreState {
     free: usize,
     waiting: FairQueue<oneshot::Sender<()>>,
 }
@@ -50,12 +50,12 @@ impl Drop for Waiter<'_> {
 impl Seats {
     /// Creates a semaphore with `count` seats.
     pub fn new(count: usize) -> Self {
-        Seats(Arc::new(Mutex::new(State { free: count, waiting: FairQueue::default() })))
+        Seats(Arc::new(Mutex::new(SemaphoreState { free: count, waiting: FairQueue::default() })))
     }
 
     /// Waits for a seat. All callers must use flows of the same length. Cancel-safe.
     pub async fn acquire(&self, flow: &[u64]) -> Seat {
-        let mut waiting = {
+        let mut waiter = {
             let mut state = self.lock();
             if state.free > 0 {
                 state.free -= 1;
@@ -66,7 +66,7 @@ impl Seats {
             Waiter { seats: self, flow, granted }
         };
         // `release` hands the seat over without changing the free count.
-        (&mut waiting.granted).await.expect("the sender is dropped only after the receiver closes");
+        (&mut waiter.granted).await.expect("the sender is dropped only after the receiver closes");
         Seat(self.clone())
     }
 
@@ -87,7 +87,7 @@ impl Seats {
         state.free += 1;
     }
 
-    fn lock(&self) -> MutexGuard<'_, State> {
+    fn lock(&self) -> MutexGuard<'_, SemaphoreState> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -49,27 +49,27 @@ pub fn remove_tree(path: &Path) -> io::Result<()> {
         OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC,
         Mode::empty(),
     )?;
-    let top = match open(&parent, &name) {
+    let root = match open_subdirectory(&parent, &name) {
         Err(Errno::NOTDIR | Errno::LOOP) => {
             return unlink(&parent, &name, AtFlags::empty())
-                .map_err(|error| path_error(&parent, &name, error));
+                .map_err(|error| build_path_error(&parent, &name, error));
         }
         // This case is common, so skip the costly path lookup for the error message.
         Err(Errno::NOENT) => return Err(Errno::NOENT.into()),
-        opened => opened.map_err(|error| path_error(&parent, &name, error))?,
+        opened => opened.map_err(|error| build_path_error(&parent, &name, error))?,
     };
-    let mut removal = Removal { first_error: None };
-    removal.clear(&top, 0, &mut [MaybeUninit::uninit(); LISTING_BYTES]);
-    removal.record(unlink(&parent, &name, AtFlags::REMOVEDIR), &parent, &name);
-    removal.first_error.map_or(Ok(()), Err)
+    let mut remover = TreeRemover { first_error: None };
+    remover.clear(&root, 0, &mut [MaybeUninit::uninit(); LISTING_BYTES]);
+    remover.record(unlink(&parent, &name, AtFlags::REMOVEDIR), &parent, &name);
+    remover.first_error.map_or(Ok(()), Err)
 }
 
-struct Removal {
+struct TreeRemover {
     /// Later errors are usually consequences of the first.
     first_error: Option<io::Error>,
 }
 
-impl Removal {
+impl TreeRemover {
     /// Removes as many entries as possible.
     fn clear(&mut self, directory: &OwnedFd, depth: usize, listing: &mut [MaybeUninit<u8>]) {
         loop {
@@ -97,7 +97,7 @@ impl Removal {
         depth: usize,
         listing: &mut [MaybeUninit<u8>],
     ) {
-        let removed = match open(parent, name) {
+        let removed = match open_subdirectory(parent, name) {
             Ok(directory) => {
                 if depth < MAX_DEPTH {
                     self.clear(&directory, depth, listing);
@@ -117,7 +117,7 @@ impl Removal {
             // Another process already removed it.
             Ok(()) | Err(Errno::NOENT) => {}
             Err(error) => {
-                self.first_error.get_or_insert_with(|| path_error(parent, name, error));
+                self.first_error.get_or_insert_with(|| build_path_error(parent, name, error));
             }
         }
     }
@@ -128,24 +128,24 @@ impl Removal {
 /// Flattening the tree by renaming is not an option, because a container can prevent that with XFS
 /// projects or btrfs subvolumes.
 fn clear_iteratively(mut directory: OwnedFd, listing: &mut [MaybeUninit<u8>]) -> io::Result<()> {
-    let identity = |directory: &OwnedFd| fstat(directory).map(|stat| (stat.st_dev, stat.st_ino));
+    let read_file_id = |directory: &OwnedFd| fstat(directory).map(|stat| (stat.st_dev, stat.st_ino));
     let modified_error = || io::Error::other("the directory tree was modified during removal");
     let (mut ancestors, mut emptied, mut is_resumed) = (Vec::new(), None, false);
     loop {
         if let Some((inner, offset)) = clear_until_nonempty(&directory, listing)? {
-            if emptied.take() == Some(identity(&inner)?) {
+            if emptied.take() == Some(read_file_id(&inner)?) {
                 return Err(modified_error());
             }
-            ancestors.push((identity(&directory)?, offset));
+            ancestors.push((read_file_id(&directory)?, offset));
             (directory, is_resumed) = (inner, false);
         } else if take(&mut is_resumed) {
             // Rescan, because offsets shift on some filesystems when entries are removed.
             seek(&directory, SeekFrom::Start(0))?;
         } else {
             let Some((parent, offset)) = ancestors.pop() else { return Ok(()) };
-            emptied = Some(identity(&directory)?);
-            directory = open(&directory, c"..")?;
-            if identity(&directory)? != parent {
+            emptied = Some(read_file_id(&directory)?);
+            directory = open_subdirectory(&directory, c"..")?;
+            if read_file_id(&directory)? != parent {
                 return Err(modified_error());
             }
             // Resume at the saved offset, or ext4 would rescan all emptied blocks for each
@@ -164,7 +164,7 @@ fn clear_until_nonempty(
     loop {
         let offset = tell(directory)?;
         let Some(entries) =
-            read_entries(directory, listing).map_err(|error| path_error(directory, c".", error))?
+            read_entries(directory, listing).map_err(|error| build_path_error(directory, c".", error))?
         else {
             return Ok(None);
         };
@@ -176,17 +176,17 @@ fn clear_until_nonempty(
             match removed {
                 Ok(()) | Err(Errno::NOENT) => {}
                 Err(Errno::NOTEMPTY) => {
-                    return open(directory, name)
+                    return open_subdirectory(directory, name)
                         .map(|inner| Some((inner, offset)))
-                        .map_err(|error| path_error(directory, name, error));
+                        .map_err(|error| build_path_error(directory, name, error));
                 }
-                Err(error) => return Err(path_error(directory, name, error)),
+                Err(error) => return Err(build_path_error(directory, name, error)),
             }
         }
     }
 }
 
-fn path_error(parent: &OwnedFd, name: &CStr, error: Errno) -> io::Error {
+fn build_path_error(parent: &OwnedFd, name: &CStr, error: Errno) -> io::Error {
     let parent = fs::read_link(format!("/proc/self/fd/{}", parent.as_raw_fd())).unwrap_or_default();
     let path = parent.join(OsStr::from_bytes(name.to_bytes()));
     let reason = if error == Errno::BUSY {
@@ -198,7 +198,7 @@ fn path_error(parent: &OwnedFd, name: &CStr, error: Errno) -> io::Error {
 }
 
 /// Opens a child directory. Returns `EBUSY` for a mount point.
-fn open(parent: &OwnedFd, name: &CStr) -> Result<OwnedFd, Errno> {
+fn open_subdirectory(parent: &OwnedFd, name: &CStr) -> Result<OwnedFd, Errno> {
     let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
     match openat2(parent, name, flags, Mode::empty(), ResolveFlags::NO_XDEV) {
         // This also detects bind mounts of the same filesystem, unlike comparing device numbers.
@@ -245,7 +245,7 @@ mod tests {
     use super::*;
 
     /// Creates nested directories a hundred levels at a time, to stay below `PATH_MAX`.
-    fn nest(tree: &Path, levels: usize) {
+    fn create_nested_directories(tree: &Path, levels: usize) {
         let next = tree.with_extension("next");
         let innermost = next.join("d/".repeat(99));
         fs::create_dir(tree).unwrap();
@@ -261,7 +261,7 @@ mod tests {
     fn removes_tree_deeper_than_recursion_limit() {
         let root = tempfile::tempdir().unwrap();
         let tree = root.path().join("tree");
-        nest(&tree, 500);
+        create_nested_directories(&tree, 500);
         // Add more than one buffer of entries below the recursion limit.
         for name in 1..=500 {
             fs::create_dir_all(tree.join(format!("{}{name}/inside", "d/".repeat(2 * MAX_DEPTH))))

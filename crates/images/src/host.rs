@@ -21,10 +21,10 @@ pub const NAME: &str = "piecework.dev/host";
 /// The fixed image ID.
 const ID: &str = "sha256:7069656365776f726b2e6465762f686f73740000000000000000000000000000";
 /// Host-specific directories that appear empty in containers.
-const HIDDEN: &[&str] = &["/proc", "/sys", "/dev", "/run", "/tmp", "/var/tmp"];
+const HIDDEN_DIRECTORIES: &[&str] = &["/proc", "/sys", "/dev", "/run", "/tmp", "/var/tmp"];
 /// Files that each Pod overrides. On the host they may be symlinks into hidden directories.
-const EMPTY: &[&str] = &["/etc/resolv.conf", "/etc/hosts", "/etc/hostname"];
-const PATH: &str = "PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
+const EMPTY_FILES: &[&str] = &["/etc/resolv.conf", "/etc/hosts", "/etc/hostname"];
+const PATH_VARIABLE: &str = "PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 /// The subdirectory that holds the mask layer.
 const MASK_DIRECTORY: &str = "cover";
 
@@ -73,15 +73,15 @@ impl HostImage {
         let mask = directory.join(MASK_DIRECTORY);
         fs::create_dir(&mask)?;
         copy_attributes(Path::new("/"), &mask)?;
-        let all: Vec<&Path> = HIDDEN.iter().map(Path::new).chain(hidden.iter().copied()).collect();
+        let hidden_paths: Vec<&Path> = HIDDEN_DIRECTORIES.iter().map(Path::new).chain(hidden.iter().copied()).collect();
         // Hiding a directory also hides its descendants.
-        for path in all
+        for path in hidden_paths
             .iter()
-            .filter(|path| !all.iter().any(|other| other != *path && path.starts_with(other)))
+            .filter(|path| !hidden_paths.iter().any(|other| other != *path && path.starts_with(other)))
         {
             hide(&mask, path)?;
         }
-        for path in EMPTY.iter().map(Path::new) {
+        for path in EMPTY_FILES.iter().map(Path::new) {
             if let (Some(parent), Some(name)) = (path.parent(), path.file_name()) {
                 fs::write(create_mask_directory(&mask, parent)?.join(name), b"")?;
             }
@@ -101,7 +101,7 @@ impl HostImage {
         }
     }
 
-    pub(crate) fn image(&self) -> Image {
+    pub(crate) fn to_image(&self) -> Image {
         Image {
             id: ID.to_owned(),
             references: vec![format!("{NAME}:latest")],
@@ -110,7 +110,7 @@ impl HostImage {
             layers: self.layers.clone(),
             config: ImageConfig {
                 cmd: vec!["/bin/sh".to_owned()],
-                env: vec![PATH.to_owned()],
+                env: vec![PATH_VARIABLE.to_owned()],
                 ..ImageConfig::default()
             },
             pulled: false,

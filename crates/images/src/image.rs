@@ -37,6 +37,7 @@ pub struct ImageConfig {
     /// `NAME=value`.
     pub env: Vec<String>,
     pub working_dir: String,
+    /// The default user, as `USER[:GROUP]` by name or ID. Empty means root.
     pub user: String,
     pub stop_signal: Option<String>,
     /// Dockerfile `VOLUME` directories, which stay writable with a read-only root.

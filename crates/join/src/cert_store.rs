@@ -5,7 +5,7 @@
 
 use std::path::{Path, PathBuf};
 
-use crate::{Error, csr::Purpose, identity::Identity};
+use crate::{Error, csr::CertificatePurpose, identity::Identity};
 
 const CA_FILE: &str = "ca.crt";
 
@@ -22,11 +22,11 @@ impl CertStore {
     ///
     /// Returns [`Error::File`] if it cannot be created.
     pub fn open(directory: &Path) -> Result<Self, Error> {
-        let failed = |source| Error::File {
+        let to_error = |source| Error::File {
             context: format!("use directory {}", directory.display()),
             source,
         };
-        piecework_fs::private::make_directory(directory).map_err(failed)?;
+        piecework_fs::private::make_directory(directory).map_err(to_error)?;
         Ok(CertStore { directory: directory.to_owned() })
     }
 
@@ -65,7 +65,7 @@ impl CertStore {
     /// # Errors
     ///
     /// Returns [`Error::File`] if reading fails.
-    pub fn read_certificate(&self, purpose: Purpose) -> Result<Option<Identity>, Error> {
+    pub fn read_certificate(&self, purpose: CertificatePurpose) -> Result<Option<Identity>, Error> {
         let name = format!("{}.pem", purpose.name());
         Ok(self.read(&name)?.and_then(|text| match Identity::parse(&text) {
             Ok(identity) => Some(identity),
@@ -84,7 +84,7 @@ impl CertStore {
     /// # Errors
     ///
     /// Returns [`Error::File`] if writing fails.
-    pub fn write_certificate(&self, purpose: Purpose, identity: &Identity) -> Result<(), Error> {
+    pub fn write_certificate(&self, purpose: CertificatePurpose, identity: &Identity) -> Result<(), Error> {
         self.write(&format!("{}.pem", purpose.name()), &identity.pem)
     }
 }

@@ -73,19 +73,19 @@ impl Server {
     /// Returns [`Error::Unreachable`] if the DNS lookup fails.
     pub async fn resolve(&self) -> Result<SocketAddr, Error> {
         let host = self.authority.host().trim_start_matches('[').trim_end_matches(']').to_owned();
-        let mut found = tokio::net::lookup_host((host, self.port()))
+        let mut addresses = tokio::net::lookup_host((host, self.port()))
             .await
             .map_err(|error| Error::Unreachable(format!("look up {}: {error}", self.authority)))?;
-        found.next().ok_or_else(|| Error::Unreachable(format!("{} has no address", self.authority)))
+        addresses.next().ok_or_else(|| Error::Unreachable(format!("{} has no address", self.authority)))
     }
 }
 
-fn provider() -> Arc<CryptoProvider> {
+fn create_crypto_provider() -> Arc<CryptoProvider> {
     Arc::new(ring::default_provider())
 }
 
 /// Starts a TLS configuration that trusts only `ca_pem`.
-fn tls_builder(
+fn create_tls_builder(
     ca_pem: &str,
 ) -> Result<rustls::ConfigBuilder<ClientConfig, rustls::client::WantsClientCert>, Error> {
     let invalid = |error: String| Error::Config(format!("invalid CA certificate: {error}"));
@@ -95,7 +95,7 @@ fn tls_builder(
             .add(certificate.map_err(|error| invalid(error.to_string()))?)
             .map_err(|error| invalid(error.to_string()))?;
     }
-    let builder = ClientConfig::builder_with_provider(provider())
+    let builder = ClientConfig::builder_with_provider(create_crypto_provider())
         .with_safe_default_protocol_versions()
         .map_err(|error| invalid(error.to_string()))?;
     Ok(builder.with_root_certificates(roots))
@@ -106,11 +106,11 @@ fn tls_builder(
 /// # Errors
 ///
 /// Returns [`Error::Config`] if the CA or token is invalid.
-pub fn with_token(server: &Server, ca_pem: &str, token: &Token) -> Result<Client, Error> {
+pub fn build_token_client(server: &Server, ca_pem: &str, token: &Token) -> Result<Client, Error> {
     let mut header = HeaderValue::from_str(&format!("Bearer {}.{}", token.id, token.secret))
         .map_err(|error| Error::Config(format!("invalid bootstrap token: {error}")))?;
     header.set_sensitive(true);
-    Ok(client(server, tls_builder(ca_pem)?.with_no_client_auth(), Some(header)))
+    Ok(build_client(server, create_tls_builder(ca_pem)?.with_no_client_auth(), Some(header)))
 }
 
 /// Creates a client that presents the latest certificate from `current` on each new connection.
@@ -118,15 +118,15 @@ pub fn with_token(server: &Server, ca_pem: &str, token: &Token) -> Result<Client
 /// # Errors
 ///
 /// Returns [`Error::Config`] if the CA is invalid.
-pub fn with_certificate(
+pub fn build_certificate_client(
     server: &Server,
     ca_pem: &str,
     current: Arc<dyn ResolvesClientCert>,
 ) -> Result<Client, Error> {
-    Ok(client(server, tls_builder(ca_pem)?.with_client_cert_resolver(current), None))
+    Ok(build_client(server, create_tls_builder(ca_pem)?.with_client_cert_resolver(current), None))
 }
 
-pub(crate) fn client(
+pub(crate) fn build_client(
     server: &Server,
     tls: ClientConfig,
     authorization: Option<HeaderValue>,

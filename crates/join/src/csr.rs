@@ -21,32 +21,32 @@ use crate::{Error, connection, identity::Identity, limits};
 
 /// The role of a node certificate.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Purpose {
+pub enum CertificatePurpose {
     /// Authenticates the node to the API server.
     Client,
     /// Secures the node agent's own server.
     Serving,
 }
 
-impl Purpose {
+impl CertificatePurpose {
     /// Returns the name used in file names and logs.
     pub fn name(self) -> &'static str {
         match self {
-            Purpose::Client => "client",
-            Purpose::Serving => "serving",
+            CertificatePurpose::Client => "client",
+            CertificatePurpose::Serving => "serving",
         }
     }
 }
 
 /// The parameters of a certificate to request.
 pub(crate) struct CertificateSpec<'a> {
-    pub(crate) purpose: Purpose,
+    pub(crate) purpose: CertificatePurpose,
     pub(crate) node_name: &'a str,
     pub(crate) address: IpAddr,
 }
 
 /// Returns the node's user name.
-pub(crate) fn user(node_name: &str) -> String {
+pub(crate) fn format_user_name(node_name: &str) -> String {
     format!("{NODE_USER_PREFIX}{node_name}")
 }
 
@@ -65,7 +65,7 @@ pub(crate) async fn obtain(client: &Client, spec: &CertificateSpec<'_>) -> Resul
     let mut current = created;
     let mut logged = false;
     loop {
-        if let Some(certificate) = issued_certificate(&current, spec)? {
+        if let Some(certificate) = extract_certificate(&current, spec)? {
             let text = format!("{certificate}\n{}", key.serialize_pem());
             return Identity::parse(&text).map_err(Error::Rejected);
         }
@@ -114,17 +114,17 @@ fn build_request(
 ) -> Result<CertificateSigningRequest, Error> {
     let invalid = |error: rcgen::Error| Error::Config(format!("certificate request: {error}"));
     let names = match spec.purpose {
-        Purpose::Client => Vec::new(),
-        Purpose::Serving => vec![spec.node_name.to_owned(), spec.address.to_string()],
+        CertificatePurpose::Client => Vec::new(),
+        CertificatePurpose::Serving => vec![spec.node_name.to_owned(), spec.address.to_string()],
     };
     let mut params = CertificateParams::new(names).map_err(invalid)?;
     params.distinguished_name = DistinguishedName::new();
     params.distinguished_name.push(DnType::OrganizationName, NODES);
-    params.distinguished_name.push(DnType::CommonName, user(spec.node_name));
+    params.distinguished_name.push(DnType::CommonName, format_user_name(spec.node_name));
     let pem = params.serialize_request(key).and_then(|request| request.pem()).map_err(invalid)?;
     let (signer, usage, base) = match spec.purpose {
-        Purpose::Client => (NODE_CLIENT, "client auth", "node-csr-"),
-        Purpose::Serving => (NODE_SERVING, "server auth", "csr-"),
+        CertificatePurpose::Client => (NODE_CLIENT, "client auth", "node-csr-"),
+        CertificatePurpose::Serving => (NODE_SERVING, "server auth", "csr-"),
     };
     Ok(CertificateSigningRequest {
         metadata: ObjectMeta { generate_name: Some(base.into()), ..ObjectMeta::default() },
@@ -139,7 +139,7 @@ fn build_request(
 }
 
 /// Returns the certificate if it was issued, or an error if the request was denied or failed.
-fn issued_certificate(
+fn extract_certificate(
     request: &CertificateSigningRequest,
     spec: &CertificateSpec<'_>,
 ) -> Result<Option<String>, Error> {

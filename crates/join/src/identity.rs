@@ -52,7 +52,7 @@ impl Identity {
         let key = any_supported_type(&key).map_err(|error| format!("private key: {error}"))?;
         let (_, parsed) =
             X509Certificate::from_der(&first).map_err(|error| format!("certificate: {error}"))?;
-        let instant = |seconds| {
+        let to_timestamp = |seconds| {
             Timestamp::from_second(seconds).map_err(|error| format!("certificate: {error}"))
         };
         let alternative = parsed.subject_alternative_name().ok().flatten();
@@ -76,8 +76,8 @@ impl Identity {
                 .unwrap_or_default()
                 .to_owned(),
             addresses: addresses.collect(),
-            not_before: instant(parsed.validity().not_before.timestamp())?,
-            not_after: instant(parsed.validity().not_after.timestamp())?,
+            not_before: to_timestamp(parsed.validity().not_before.timestamp())?,
+            not_after: to_timestamp(parsed.validity().not_after.timestamp())?,
             key: Arc::new(certified),
         })
     }
@@ -108,7 +108,7 @@ impl Identity {
     }
 
     /// Returns the time `percent` of the way through the validity period.
-    pub fn renew_at(&self, percent: i64) -> Timestamp {
+    pub fn compute_renewal_time(&self, percent: i64) -> Timestamp {
         let (from, to) = (self.not_before.as_second(), self.not_after.as_second());
         Timestamp::from_second(from + (to - from) / 100 * percent).unwrap_or(self.not_after)
     }

@@ -46,7 +46,7 @@ use std::{net::IpAddr, path::PathBuf, sync::Arc};
 
 use cert_store::CertStore;
 use connection::Server;
-use csr::Purpose;
+use csr::CertificatePurpose;
 use identity::IdentityResolver;
 use kube::Client;
 use piecework_api::bootstrap_token::Token;
@@ -77,6 +77,7 @@ pub enum Error {
     /// A transient failure that is worth retrying.
     #[error("{0}")]
     Unreachable(String),
+    /// The certificate directory could not be read or written.
     #[error("{context}: {source}")]
     File { context: String, source: std::io::Error },
 }
@@ -128,7 +129,7 @@ pub async fn join(options: Options, clock: Arc<dyn Clock>) -> Result<Membership,
         match try_join(&options, &cert_store, &clock).await {
             Err(Error::Unreachable(reason)) => {
                 tracing::warn!("failed to join {}: {reason}; retrying", options.server.url());
-                tokio::time::sleep(backoff.fail()).await;
+                tokio::time::sleep(backoff.record_failure()).await;
             }
             result => return result,
         }
@@ -148,10 +149,10 @@ async fn try_join(
     // Stored only with a node certificate, so that a failed join can be retried with another pin.
     let store_ca =
         || if stored.as_ref() == Some(&ca_pem) { Ok(()) } else { cert_store.write_ca(&ca_pem) };
-    let client_identity = Arc::new(IdentityResolver::new(Purpose::Client.name()));
-    let existing = cert_store.read_certificate(Purpose::Client)?;
+    let client_identity = Arc::new(IdentityResolver::new(CertificatePurpose::Client.name()));
+    let existing = cert_store.read_certificate(CertificatePurpose::Client)?;
     let usable = existing.filter(|existing| {
-        existing.is_for(&csr::user(&options.node_name)) && !existing.is_expired(clock.now())
+        existing.is_for(&csr::format_user_name(&options.node_name)) && !existing.is_expired(clock.now())
     });
     match usable {
         Some(existing) => {
@@ -166,27 +167,27 @@ async fn try_join(
                         .into(),
                 )
             })?;
-            let client = connection::with_token(&options.server, &ca_pem, token)?;
+            let client = connection::build_token_client(&options.server, &ca_pem, token)?;
             let spec = csr::CertificateSpec {
-                purpose: Purpose::Client,
+                purpose: CertificatePurpose::Client,
                 node_name: &options.node_name,
                 address: options.address,
             };
             let issued = csr::obtain(&client, &spec).await?;
             store_ca()?;
-            cert_store.write_certificate(Purpose::Client, &issued)?;
+            cert_store.write_certificate(CertificatePurpose::Client, &issued)?;
             client_identity.set(issued);
         }
     }
-    let client = connection::with_certificate(&options.server, &ca_pem, client_identity.clone())?;
+    let client = connection::build_certificate_client(&options.server, &ca_pem, client_identity.clone())?;
     let names = vec![options.node_name.clone(), options.address.to_string()];
     let serving = Arc::new(
-        IdentityResolver::new(Purpose::Serving.name())
+        IdentityResolver::new(CertificatePurpose::Serving.name())
             .with_self_signed(names)
             .map_err(Error::Config)?,
     );
-    if let Some(existing) = cert_store.read_certificate(Purpose::Serving)?
-        && existing.is_for(&csr::user(&options.node_name))
+    if let Some(existing) = cert_store.read_certificate(CertificatePurpose::Serving)?
+        && existing.is_for(&csr::format_user_name(&options.node_name))
         && existing.has_address(options.address)
         && !existing.is_expired(clock.now())
     {
@@ -211,8 +212,8 @@ impl Membership {
     pub async fn renew_certificates(&self) -> std::convert::Infallible {
         tokio::select! {
             biased;
-            never = renewal::run(self, Purpose::Client, &self.client_identity) => never,
-            never = renewal::run(self, Purpose::Serving, &self.serving) => never,
+            never = renewal::run(self, CertificatePurpose::Client, &self.client_identity) => never,
+            never = renewal::run(self, CertificatePurpose::Serving, &self.serving) => never,
         }
     }
 }

@@ -7,7 +7,7 @@ use piecework_client::backoff::{Backoff, RetryLimits};
 
 use crate::{
     Error, Membership, connection,
-    csr::{self, CertificateSpec, Purpose},
+    csr::{self, CertificateSpec, CertificatePurpose},
     identity::{Identity, IdentityResolver},
     limits,
 };
@@ -15,7 +15,7 @@ use crate::{
 /// Renews one certificate until cancelled.
 pub(crate) async fn run(
     membership: &Membership,
-    purpose: Purpose,
+    purpose: CertificatePurpose,
     current: &IdentityResolver,
 ) -> Infallible {
     let mut backoff =
@@ -26,8 +26,8 @@ pub(crate) async fn run(
         if let Some(identity) = current.get()
             && !is_postdated(membership, purpose, &identity).await
         {
-            let due = identity.renew_at(limits::RENEWAL_PERCENT);
-            let remaining = Duration::try_from(due.duration_since(membership.clock.now()))
+            let renewal_time = identity.compute_renewal_time(limits::RENEWAL_PERCENT);
+            let remaining = Duration::try_from(renewal_time.duration_since(membership.clock.now()))
                 .unwrap_or(Duration::ZERO);
             if !remaining.is_zero() {
                 let _ = tokio::time::timeout(
@@ -43,7 +43,7 @@ pub(crate) async fn run(
         }) {
             Ok(issued) => {
                 backoff.reset();
-                let cooldown = renewal_cooldown(&issued);
+                let cooldown = compute_cooldown(&issued);
                 current.set(issued);
                 tokio::time::sleep(cooldown).await;
             }
@@ -53,7 +53,7 @@ pub(crate) async fn run(
                     "failed to obtain a {} certificate; retrying",
                     purpose.name()
                 );
-                tokio::time::sleep(backoff.fail()).await;
+                tokio::time::sleep(backoff.record_failure()).await;
             }
         }
     }
@@ -63,7 +63,7 @@ pub(crate) async fn run(
 ///
 /// This prevents a renewal loop if the local clock is so far ahead that every certificate looks
 /// due. It scales with the lifetime so that short-lived certificates are renewed in time.
-fn renewal_cooldown(identity: &Identity) -> Duration {
+fn compute_cooldown(identity: &Identity) -> Duration {
     (identity.lifetime() / 10).clamp(limits::RETRY_CAP, limits::RENEWAL_CHECK_INTERVAL)
 }
 
@@ -71,12 +71,12 @@ fn renewal_cooldown(identity: &Identity) -> Duration {
 ///
 /// If the local clock is behind instead, the server still accepts the client certificate, and both
 /// certificates look not yet valid.
-async fn is_postdated(membership: &Membership, purpose: Purpose, identity: &Identity) -> bool {
+async fn is_postdated(membership: &Membership, purpose: CertificatePurpose, identity: &Identity) -> bool {
     let now = membership.clock.now();
     !identity.has_begun(now)
         && match purpose {
-            Purpose::Client => membership.client.apiserver_version().await.is_err(),
-            Purpose::Serving => membership
+            CertificatePurpose::Client => membership.client.apiserver_version().await.is_err(),
+            CertificatePurpose::Serving => membership
                 .client_identity
                 .get()
                 .is_some_and(|client_identity| client_identity.has_begun(now)),
@@ -85,7 +85,7 @@ async fn is_postdated(membership: &Membership, purpose: Purpose, identity: &Iden
 
 /// Requests a certificate as the node. Falls back to the bootstrap token if that fails while the
 /// client certificate is outside its validity period.
-async fn obtain(membership: &Membership, purpose: Purpose) -> Result<Identity, Error> {
+async fn obtain(membership: &Membership, purpose: CertificatePurpose) -> Result<Identity, Error> {
     let spec =
         CertificateSpec { purpose, node_name: &membership.node_name, address: membership.address };
     let result = csr::obtain(&membership.client, &spec).await;
@@ -94,10 +94,10 @@ async fn obtain(membership: &Membership, purpose: Purpose) -> Result<Identity, E
         client_identity.has_begun(now) && !client_identity.is_expired(now)
     });
     match (result, &membership.token) {
-        (result, _) if result.is_ok() || is_valid || purpose != Purpose::Client => result,
+        (result, _) if result.is_ok() || is_valid || purpose != CertificatePurpose::Client => result,
         (_, Some(token)) => {
             csr::obtain(
-                &connection::with_token(&membership.server, &membership.ca_pem, token)?,
+                &connection::build_token_client(&membership.server, &membership.ca_pem, token)?,
                 &spec,
             )
             .await
@@ -123,7 +123,7 @@ mod tests {
             let mut params = rcgen::CertificateParams::default();
             params.not_after = params.not_before + Duration::from_secs(lifetime);
             let pem = params.self_signed(&key).unwrap().pem() + &key.serialize_pem();
-            let cooldown = renewal_cooldown(&Identity::parse(&pem).unwrap());
+            let cooldown = compute_cooldown(&Identity::parse(&pem).unwrap());
             assert_eq!(cooldown, Duration::from_secs(expected), "lifetime of {lifetime} s");
         }
     }

@@ -64,12 +64,12 @@ struct TestCluster {
     _stop: watch::Sender<bool>,
 }
 
-async fn cluster() -> TestCluster {
-    cluster_publishing("").await
+async fn start_cluster() -> TestCluster {
+    start_cluster_with_extra_ca("").await
 }
 
 /// Starts a cluster whose `cluster-info` lists `other_ca` before the CA that signed the server.
-async fn cluster_publishing(other_ca: &str) -> TestCluster {
+async fn start_cluster_with_extra_ca(other_ca: &str) -> TestCluster {
     let directory = tempfile::tempdir().unwrap();
     let pki = Pki::open(&directory.path().join("pki")).unwrap();
     let store =
@@ -80,19 +80,19 @@ async fn cluster_publishing(other_ca: &str) -> TestCluster {
         store,
         advertise: address.to_string(),
         kubelet_client: pki
-            .client_config("system:piecework:apiserver", &["system:masters"])
+            .build_client_config("system:piecework:apiserver", &["system:masters"])
             .unwrap(),
-        token_key: pki.token_key().unwrap(),
+        token_key: pki.load_token_key().unwrap(),
     })
     .await
     .unwrap();
     api.publish_root_ca(&format!("{other_ca}{}", pki.ca_pem)).await.unwrap();
-    let tls = pki.server_config(&[]).unwrap();
+    let tls = pki.build_server_config(&[]).unwrap();
     let (stop, stopped) = watch::channel(false);
     let mut tasks = JoinSet::new();
     let served = api.clone();
     tasks.spawn(async move { served.serve(listener, tls, stopped).await.unwrap() });
-    let admin = Client::new(api.in_process(Identity::new("admin", &["system:masters"])), "default");
+    let admin = Client::new(api.in_process_router(Identity::new("admin", &["system:masters"])), "default");
     let ca = pki.ca_pem.clone();
     let options = piecework_controllers::Options {
         signer: Some(Arc::new(Signer(pki))),
@@ -150,7 +150,7 @@ impl TestCluster {
     }
 }
 
-async fn username(client: &Client) -> String {
+async fn fetch_username(client: &Client) -> String {
     let reviews: Api<SelfSubjectReview> = Api::all(client.clone());
     let review =
         reviews.create(&PostParams::default(), &SelfSubjectReview::default()).await.unwrap();
@@ -163,11 +163,11 @@ fn node(name: &str) -> Node {
 
 #[tokio::test]
 async fn exchanges_token_for_stored_certificates() {
-    let cluster = cluster().await;
+    let cluster = start_cluster().await;
     cluster.create_token().await;
     let membership = cluster.join(cluster.options(Some(TOKEN))).await.unwrap();
     assert_eq!(membership.ca_pem, cluster.ca);
-    assert_eq!(username(&membership.client).await, "system:node:n1");
+    assert_eq!(fetch_username(&membership.client).await, "system:node:n1");
     let nodes: Api<Node> = Api::all(membership.client.clone());
     assert!(
         nodes.create(&PostParams::default(), &node("n2")).await.is_err(),
@@ -188,7 +188,7 @@ async fn exchanges_token_for_stored_certificates() {
     let before = requests.list(&ListParams::default()).await.unwrap().items.len();
     assert_eq!(before, 2);
     let restarted = cluster.join(cluster.options(None)).await.unwrap();
-    assert_eq!(username(&restarted.client).await, "system:node:n1");
+    assert_eq!(fetch_username(&restarted.client).await, "system:node:n1");
     assert!(restarted.serving.get().is_some());
     assert_eq!(requests.list(&ListParams::default()).await.unwrap().items.len(), before);
     // The stored certificate is not valid for a different node name.
@@ -214,7 +214,7 @@ impl Clock for OffsetClock {
 
 #[tokio::test]
 async fn renews_certificates_before_expiry() {
-    let cluster = cluster().await;
+    let cluster = start_cluster().await;
     cluster.create_token().await;
     let clock = Arc::new(OffsetClock::default());
     let joined =
@@ -249,7 +249,7 @@ async fn renews_certificates_before_expiry() {
     renewal.abort();
     // A restart loads the renewed certificates.
     let restarted = cluster.join(cluster.options(None)).await.unwrap();
-    assert_eq!(username(&restarted.client).await, "system:node:n1");
+    assert_eq!(fetch_username(&restarted.client).await, "system:node:n1");
     for (old, new) in first.iter().zip([restarted.client_identity.get(), restarted.serving.get()]) {
         assert_ne!(old.pem, new.unwrap().pem);
     }
@@ -257,7 +257,7 @@ async fn renews_certificates_before_expiry() {
 
 #[tokio::test]
 async fn falls_back_to_token_outside_validity_period() {
-    let cluster = cluster().await;
+    let cluster = start_cluster().await;
     cluster.create_token().await;
     for days in [400, -2] {
         let clock = Arc::new(OffsetClock::default());
@@ -267,7 +267,7 @@ async fn falls_back_to_token_outside_validity_period() {
         // The server's clock cannot be changed, so simulate a rejected certificate with a refused
         // connection.
         let unreachable = Server::parse("https://127.0.0.1:1").unwrap();
-        membership.client = connection::with_certificate(
+        membership.client = connection::build_certificate_client(
             &unreachable,
             &cluster.ca,
             membership.client_identity.clone(),
@@ -285,9 +285,9 @@ async fn falls_back_to_token_outside_validity_period() {
 
 #[tokio::test]
 async fn rejects_invalid_token() {
-    let cluster = cluster().await;
+    let cluster = start_cluster().await;
     cluster.create_token().await;
-    let pin = hash(&cluster.ca);
+    let pin = compute_pem_pin(&cluster.ca);
     // Verify the server first by token signature, then by CA file. The pin matches in both cases.
     let wrong_token = Options {
         trust: Trust { hashes: vec![pin.clone()], ..Trust::default() },
@@ -305,7 +305,7 @@ async fn rejects_invalid_token() {
         Err(Error::Rejected(reason)) if reason.contains("401")
     ));
     let valid = Options { trust: file, ..cluster.options(Some(TOKEN)) };
-    assert_eq!(username(&cluster.join(valid).await.unwrap().client).await, "system:node:n1");
+    assert_eq!(fetch_username(&cluster.join(valid).await.unwrap().client).await, "system:node:n1");
 
     // A deleted token is rejected.
     let secrets: Api<Secret> = Api::namespaced(cluster.admin.clone(), "kube-system");
@@ -325,8 +325,8 @@ async fn rejects_invalid_token() {
     ));
 }
 
-fn hash(pem: &str) -> String {
-    trust::hash(pem::parse(pem).unwrap().contents()).unwrap()
+fn compute_pem_pin(pem: &str) -> String {
+    trust::compute_pin(pem::parse(pem).unwrap().contents()).unwrap()
 }
 
 fn generate_ca() -> String {
@@ -336,7 +336,7 @@ fn generate_ca() -> String {
 #[tokio::test]
 async fn only_pinned_cas_of_a_bundle_are_trusted() {
     let other = generate_ca();
-    let cluster = cluster_publishing(&other).await;
+    let cluster = start_cluster_with_extra_ca(&other).await;
     let bundle = format!("{other}{}", cluster.ca);
     cluster.create_token().await;
     // Also waits until `cluster-info` is signed, so single attempts suffice below.
@@ -355,7 +355,7 @@ async fn only_pinned_cas_of_a_bundle_are_trusted() {
             }
             let trust = Trust {
                 certificate: (source == "file").then(|| bundle.clone()),
-                hashes: pinned.iter().map(|ca| hash(ca)).collect(),
+                hashes: pinned.iter().map(|ca| compute_pem_pin(ca)).collect(),
             };
             let joined =
                 try_join(&Options { trust, ..cluster.options(Some(TOKEN)) }, &store, &clock)
@@ -370,7 +370,7 @@ async fn only_pinned_cas_of_a_bundle_are_trusted() {
                     error.contains("invalid peer certificate") && error.contains("--ca-cert-hash"),
                     "{source}: {error}"
                 );
-                let trust = Trust { certificate: None, hashes: vec![hash(&cluster.ca)] };
+                let trust = Trust { certificate: None, hashes: vec![compute_pem_pin(&cluster.ca)] };
                 let retried =
                     try_join(&Options { trust, ..cluster.options(Some(TOKEN)) }, &store, &clock)
                         .await;

@@ -24,7 +24,7 @@ use crate::{
 pub struct Trust {
     /// The PEM bundle from `--ca-file`.
     pub certificate: Option<String>,
-    /// Pins from `--ca-cert-hash`, in the format of [`hash`]. Empty means no pinning.
+    /// Pins from `--ca-cert-hash`, in the format of [`compute_pin`]. Empty means no pinning.
     pub hashes: Vec<String>,
 }
 
@@ -32,7 +32,7 @@ pub struct Trust {
 ///
 /// # Errors
 /// Fails if `der` is not an X.509 certificate.
-pub fn hash(der: &[u8]) -> Result<String, Error> {
+pub fn compute_pin(der: &[u8]) -> Result<String, Error> {
     let (_, certificate) = X509Certificate::from_der(der).map_err(Error::InvalidCertificate)?;
     Ok(format!("sha256:{}", hex::encode(Sha256::digest(certificate.public_key().raw))))
 }
@@ -49,7 +49,7 @@ fn parse_bundle(bundle: &str, source: &str) -> Result<Vec<CaCertificate>, Error>
     for der in CertificateDer::pem_slice_iter(bundle.as_bytes()) {
         let der = der.map_err(|error| invalid(format!("invalid PEM: {error}")))?;
         certificates.push(CaCertificate {
-            hash: hash(&der).map_err(|error| invalid(error.to_string()))?,
+            hash: compute_pin(&der).map_err(|error| invalid(error.to_string()))?,
             pem: Pem::new("CERTIFICATE", der.to_vec()),
         });
     }
@@ -114,9 +114,9 @@ pub(crate) async fn discover_ca(
     })?;
     // TLS is unverified here. The token signature authenticates the response.
     let tls =
-        insecure_tls::client_config().map_err(|error| Error::Config(format!("TLS: {error}")))?;
+        insecure_tls::build_client_config().map_err(|error| Error::Config(format!("TLS: {error}")))?;
     let api: Api<ConfigMap> =
-        Api::namespaced(connection::client(server, tls, None), CLUSTER_INFO_NAMESPACE);
+        Api::namespaced(connection::build_client(server, tls, None), CLUSTER_INFO_NAMESPACE);
     let info = api
         .get(CLUSTER_INFO)
         .await

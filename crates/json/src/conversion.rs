@@ -10,6 +10,7 @@ use crate::{Map, Number, Text, Value};
 
 /// Converts to a [`Value`] by reference, for use in `json!`. Other types need [`crate::to_value`].
 pub trait ToValue {
+    /// Returns the JSON representation of `self`.
     fn to_value(&self) -> Value;
 }
 

@@ -5,7 +5,7 @@
 //!
 //! - [`Value`], [`Map`] and [`json!`] mirror their `serde_json` counterparts.
 //! - [`from_slice`], [`from_value`] and [`to_value`] convert from text and Rust types.
-//! - [`Projection`] and [`fields_of`] extract parts of a document without building the rest.
+//! - [`Projection`] and [`iter_raw_fields`] extract parts of a document without building the rest.
 //!
 //! ```
 //! use piecework_json::json;
@@ -32,7 +32,7 @@ mod value;
 pub use conversion::ToValue;
 pub use de::{from_slice, from_slice_strict, from_value};
 pub use map::Map;
-pub use projection::{Projection, fields_of};
+pub use projection::{Projection, iter_raw_fields};
 pub use ser::{to_value, write_object};
 pub use serde_json::Number;
 pub use value::{Step, Value};

@@ -17,10 +17,10 @@ const MAX_LIST_FIELDS: usize = 32;
 
 /// A JSON object. Clones share storage until one is modified.
 #[derive(Clone)]
-pub struct Map(Fields);
+pub struct Map(MapStorage);
 
 #[derive(Clone)]
-enum Fields {
+enum MapStorage {
     /// Sorted, but searched linearly: most keys differ in length, which is cheaper to compare than
     /// order.
     List(FieldList),
@@ -36,21 +36,21 @@ impl Default for Map {
 impl Map {
     /// Creates an empty map without allocating.
     pub const fn new() -> Self {
-        Map(Fields::List(FieldList::EMPTY))
+        Map(MapStorage::List(FieldList::EMPTY))
     }
 
     /// Moves `fields` into a map, leaving default values. For duplicate keys, the last value wins.
     pub fn take_from(fields: &mut [(Text, Value)]) -> Self {
         let is_ascending = |fields: &[Field]| {
-            fields.is_sorted_by(|(one, _), (next, _)| one.bytes().lt(next.bytes()))
+            fields.is_sorted_by(|(left, _), (next, _)| left.bytes().lt(next.bytes()))
         };
         let mut are_distinct = is_ascending(fields);
         if !are_distinct {
-            fields.sort_by(|(one, _), (other, _)| one.cmp(other));
+            fields.sort_by(|(left, _), (right, _)| left.cmp(right));
             are_distinct = is_ascending(fields);
         }
         if are_distinct && fields.len() <= MAX_LIST_FIELDS {
-            return Map(Fields::List(FieldList::take_from(fields)));
+            return Map(MapStorage::List(FieldList::take_from(fields)));
         }
         let mut map = Map::new();
         map.extend(fields.iter_mut().map(mem::take));
@@ -60,8 +60,8 @@ impl Map {
     /// Returns whether both maps share storage. Unshared maps may still be equal.
     pub fn is_shared_with(&self, other: &Map) -> bool {
         match (&self.0, &other.0) {
-            (Fields::List(one), Fields::List(other)) => std::ptr::eq(&**one, &**other),
-            (Fields::Tree(one), Fields::Tree(other)) => Arc::ptr_eq(one, other),
+            (MapStorage::List(storage), MapStorage::List(other)) => std::ptr::eq(&**storage, &**other),
+            (MapStorage::Tree(storage), MapStorage::Tree(other)) => Arc::ptr_eq(storage, other),
             _ => false,
         }
     }
@@ -79,8 +79,8 @@ impl Map {
     /// Returns the value of a field.
     pub fn get(&self, name: &str) -> Option<&Value> {
         match &self.0 {
-            Fields::List(list) => position(list, name).map(|index| &list[index].1),
-            Fields::Tree(tree) => tree.get(name),
+            MapStorage::List(list) => find_position(list, name).map(|index| &list[index].1),
+            MapStorage::Tree(tree) => tree.get(name),
         }
     }
 
@@ -92,8 +92,8 @@ impl Map {
     /// Returns a field for mutation, unsharing the map if the field exists.
     pub fn get_mut(&mut self, name: &str) -> Option<&mut Value> {
         match &mut self.0 {
-            Fields::List(list) => position(list, name).map(|index| &mut list.make_mut()[index].1),
-            Fields::Tree(tree) => {
+            MapStorage::List(list) => find_position(list, name).map(|index| &mut list.make_mut()[index].1),
+            MapStorage::Tree(tree) => {
                 tree.contains_key(name).then(|| Arc::make_mut(tree))?.get_mut(name)
             }
         }
@@ -105,7 +105,7 @@ impl Map {
         name: impl Into<Text>,
         value: impl FnOnce() -> Value,
     ) -> &mut Value {
-        let (field, is_new) = self.field(name.into());
+        let (field, is_new) = self.get_or_insert_null(name.into());
         if is_new {
             *field = value();
         }
@@ -114,21 +114,21 @@ impl Map {
 
     /// Sets a field and returns its previous value.
     pub fn insert(&mut self, name: impl Into<Text>, value: Value) -> Option<Value> {
-        let (field, is_new) = self.field(name.into());
+        let (field, is_new) = self.get_or_insert_null(name.into());
         Some(mem::replace(field, value)).filter(|_| !is_new)
     }
 
     /// Returns the field's value and whether it was just inserted as null.
-    fn field(&mut self, name: Text) -> (&mut Value, bool) {
+    fn get_or_insert_null(&mut self, name: Text) -> (&mut Value, bool) {
         let fields = &mut self.0;
-        if let Fields::List(list) = fields
+        if let MapStorage::List(list) = fields
             && list.len() >= MAX_LIST_FIELDS
         {
-            *fields = Fields::Tree(Arc::new(list.iter().cloned().collect()));
+            *fields = MapStorage::Tree(Arc::new(list.iter().cloned().collect()));
         }
         match fields {
-            Fields::List(list) => {
-                let existing = position(list, &name);
+            MapStorage::List(list) => {
+                let existing = find_position(list, &name);
                 let index = existing.unwrap_or_else(|| {
                     // Search from the end, since keys usually arrive in order.
                     let index = list
@@ -140,7 +140,7 @@ impl Map {
                 });
                 (&mut list.make_mut()[index].1, existing.is_none())
             }
-            Fields::Tree(tree) => {
+            MapStorage::Tree(tree) => {
                 let is_new = !tree.contains_key(&name);
                 (Arc::make_mut(tree).entry(name).or_default(), is_new)
             }
@@ -150,8 +150,8 @@ impl Map {
     /// Removes a field and returns its value.
     pub fn remove(&mut self, name: &str) -> Option<Value> {
         match &mut self.0 {
-            Fields::List(list) => position(list, name).map(|index| list.remove(index).1),
-            Fields::Tree(tree) => {
+            MapStorage::List(list) => find_position(list, name).map(|index| list.remove(index).1),
+            MapStorage::Tree(tree) => {
                 tree.contains_key(name).then(|| Arc::make_mut(tree))?.remove(name)
             }
         }
@@ -160,8 +160,8 @@ impl Map {
     /// Keeps the fields for which `keep` returns true, visiting them in key order.
     pub fn retain(&mut self, mut keep: impl FnMut(&Text, &mut Value) -> bool) {
         match &mut self.0 {
-            Fields::List(list) => list.retain(|(name, value)| keep(name, value)),
-            Fields::Tree(tree) => Arc::make_mut(tree).retain(keep),
+            MapStorage::List(list) => list.retain(|(name, value)| keep(name, value)),
+            MapStorage::Tree(tree) => Arc::make_mut(tree).retain(keep),
         }
     }
 
@@ -169,18 +169,18 @@ impl Map {
     #[inline]
     pub fn iter(&self) -> Iter<'_> {
         Iter(match &self.0 {
-            Fields::List(list) => Left(list.iter()),
-            Fields::Tree(tree) => Right(tree.iter()),
+            MapStorage::List(list) => Left(list.iter()),
+            MapStorage::Tree(tree) => Right(tree.iter()),
         })
     }
 
     /// Unshares the map and iterates mutably over its fields.
     pub fn iter_mut(&mut self) -> impl Iterator<Item = (&Text, &mut Value)> {
         match &mut self.0 {
-            Fields::List(list) => {
+            MapStorage::List(list) => {
                 Left(list.make_mut().iter_mut().map(|(name, value)| (&*name, value)))
             }
-            Fields::Tree(tree) => Right(Arc::make_mut(tree).iter_mut()),
+            MapStorage::Tree(tree) => Right(Arc::make_mut(tree).iter_mut()),
         }
     }
 
@@ -201,22 +201,22 @@ impl Map {
 }
 
 #[inline]
-fn position(list: &[(Text, Value)], name: &str) -> Option<usize> {
+fn find_position(list: &[(Text, Value)], name: &str) -> Option<usize> {
     list.iter().position(|(existing, _)| keys_equal(existing.as_bytes(), name.as_bytes()))
 }
 
 /// Equivalent to `==`, but avoids calling `memcmp` for typical keys, which fit in two machine
 /// words.
 #[inline]
-fn keys_equal(one: &[u8], other: &[u8]) -> bool {
-    fn by_ends<const N: usize>(one: &[u8], other: &[u8]) -> bool {
-        one.first_chunk::<N>() == other.first_chunk() && one.last_chunk::<N>() == other.last_chunk()
+fn keys_equal(left: &[u8], right: &[u8]) -> bool {
+    fn ends_equal<const N: usize>(left: &[u8], right: &[u8]) -> bool {
+        left.first_chunk::<N>() == right.first_chunk() && left.last_chunk::<N>() == right.last_chunk()
     }
-    one.len() == other.len()
-        && match one.len() {
-            4..8 => by_ends::<4>(one, other),
-            8..=16 => by_ends::<8>(one, other),
-            _ => one == other,
+    left.len() == right.len()
+        && match left.len() {
+            4..8 => ends_equal::<4>(left, right),
+            8..=16 => ends_equal::<8>(left, right),
+            _ => left == right,
         }
 }
 
@@ -264,10 +264,10 @@ impl IntoIterator for Map {
 
     fn into_iter(self) -> Self::IntoIter {
         match self.0 {
-            Fields::List(mut list) => {
+            MapStorage::List(mut list) => {
                 Left(Vec::from_iter(list.make_mut().iter_mut().map(mem::take)).into_iter())
             }
-            Fields::Tree(tree) => Right(Arc::unwrap_or_clone(tree).into_iter()),
+            MapStorage::Tree(tree) => Right(Arc::unwrap_or_clone(tree).into_iter()),
         }
     }
 }

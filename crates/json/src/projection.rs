@@ -155,7 +155,7 @@ impl<'de> Visitor<'de> for Projector<'_> {
 /// Input after the last requested field is not read. Iteration ends early at invalid JSON,
 /// whitespace around a field, or a name with escapes, so callers can derive byte offsets from the
 /// lengths of the items.
-pub fn fields_of(object: &str) -> impl Iterator<Item = (&str, &str)> {
+pub fn iter_raw_fields(object: &str) -> impl Iterator<Item = (&str, &str)> {
     let (mut rest, mut separator) = (object, '{');
     iter::from_fn(move || {
         let name = take_raw_value(&mut rest, mem::replace(&mut separator, ','))?;

@@ -4,7 +4,7 @@
 use proptest::prelude::*;
 use serde_json::Value as Model;
 
-use crate::{Map, Projection, Value, fields_of, from_slice_strict, from_value, json, to_value};
+use crate::{Map, Projection, Value, iter_raw_fields, from_slice_strict, from_value, json, to_value};
 
 /// Generates inline and heap-allocated keys: few enough to collide, but more than the list
 /// representation holds.
@@ -53,7 +53,7 @@ proptest! {
         let fields = model.as_object().into_iter().flatten().map(
             |(name, value)| (name.as_str(), value.to_string())
         );
-        prop_assert!(fields_of(&text).map(|(name, value)| (name, value.to_owned())).eq(fields));
+        prop_assert!(iter_raw_fields(&text).map(|(name, value)| (name, value.to_owned())).eq(fields));
         prop_assert_eq!(Projection::AllBut(&[]).apply(&text), Some(text));
     }
 

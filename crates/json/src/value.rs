@@ -31,7 +31,7 @@ impl Value {
 
     /// Looks up a value by JSON pointer (RFC 6901).
     pub fn pointer(&self, pointer: &str) -> Option<&Value> {
-        tokens(pointer)?.try_fold(self, |value, token| match value {
+        parse_pointer(pointer)?.try_fold(self, |value, token| match value {
             Value::Array(list) => list.get(token.parse::<usize>().ok()?),
             other => other.get(token),
         })
@@ -39,7 +39,7 @@ impl Value {
 
     /// Mutable version of [`Self::pointer`].
     pub fn pointer_mut(&mut self, pointer: &str) -> Option<&mut Value> {
-        tokens(pointer)?.try_fold(self, |value, token| match value {
+        parse_pointer(pointer)?.try_fold(self, |value, token| match value {
             Value::Array(list) => list.get_mut(token.parse::<usize>().ok()?),
             other => other.get_mut(token),
         })
@@ -51,73 +51,87 @@ impl Value {
         std::mem::take(self)
     }
 
+    /// Returns the boolean, if this is one.
     #[inline]
     pub fn as_bool(&self) -> Option<bool> {
         if let Value::Bool(value) = self { Some(*value) } else { None }
     }
 
+    /// Returns the number, if this is one.
     #[inline]
     pub fn as_number(&self) -> Option<&Number> {
         if let Value::Number(number) = self { Some(number) } else { None }
     }
 
+    /// Returns the value if it is an integer that fits in an `i64`.
     pub fn as_i64(&self) -> Option<i64> {
         self.as_number()?.as_i64()
     }
 
+    /// Returns the value if it is an integer that fits in a `u64`.
     pub fn as_u64(&self) -> Option<u64> {
         self.as_number()?.as_u64()
     }
 
+    /// Returns any number as an `f64`, which may lose precision.
     pub fn as_f64(&self) -> Option<f64> {
         self.as_number()?.as_f64()
     }
 
+    /// Returns the string, if this is one.
     #[inline]
     pub fn as_str(&self) -> Option<&str> {
         if let Value::String(text) = self { Some(text) } else { None }
     }
 
+    /// Returns the elements, if this is an array.
     #[inline]
     pub fn as_array(&self) -> Option<&Vec<Value>> {
         if let Value::Array(list) = self { Some(list) } else { None }
     }
 
+    /// Mutable version of [`Self::as_array`].
     #[inline]
     pub fn as_array_mut(&mut self) -> Option<&mut Vec<Value>> {
         if let Value::Array(list) = self { Some(list) } else { None }
     }
 
+    /// Returns the fields, if this is an object.
     #[inline]
     pub fn as_object(&self) -> Option<&Map> {
         if let Value::Object(map) = self { Some(map) } else { None }
     }
 
+    /// Mutable version of [`Self::as_object`].
     #[inline]
     pub fn as_object_mut(&mut self) -> Option<&mut Map> {
         if let Value::Object(map) = self { Some(map) } else { None }
     }
 
+    /// Returns whether the value is null.
     #[inline]
     pub fn is_null(&self) -> bool {
         matches!(self, Value::Null)
     }
 
+    /// Returns whether the value is a string.
     pub fn is_string(&self) -> bool {
         matches!(self, Value::String(_))
     }
 
+    /// Returns whether the value is an array.
     pub fn is_array(&self) -> bool {
         matches!(self, Value::Array(_))
     }
 
+    /// Returns whether the value is an object.
     #[inline]
     pub fn is_object(&self) -> bool {
         matches!(self, Value::Object(_))
     }
 }
 
-fn tokens(pointer: &str) -> Option<impl Iterator<Item = Text>> {
+fn parse_pointer(pointer: &str) -> Option<impl Iterator<Item = Text>> {
     let mut parts = pointer.split('/');
     let unescape = |part: &str| {
         if part.contains('~') {
@@ -131,8 +145,10 @@ fn tokens(pointer: &str) -> Option<impl Iterator<Item = Text>> {
 
 /// An index into a [`Value`]: a field name or an array index.
 pub trait Step {
+    /// Returns the selected element, or `None` if it is missing or `value` has the wrong type.
     fn lookup<'v>(&self, value: &'v Value) -> Option<&'v Value>;
 
+    /// Mutable version of [`Self::lookup`].
     fn lookup_mut<'v>(&self, value: &'v mut Value) -> Option<&'v mut Value>;
 
     /// Implements `value[step] = …`: null becomes an object and a missing field is inserted.

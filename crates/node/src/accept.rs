@@ -10,7 +10,7 @@ use tokio::net::{TcpListener, TcpStream};
 use crate::limits::ACCEPT_RETRY;
 
 /// Accepts the next connection. `description` names the kind of connection in log messages.
-pub async fn next(listener: &TcpListener, description: &str) -> (TcpStream, SocketAddr) {
+pub async fn next_connection(listener: &TcpListener, description: &str) -> (TcpStream, SocketAddr) {
     accept_with_retry(description, || listener.accept()).await
 }
 

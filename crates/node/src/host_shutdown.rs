@@ -18,7 +18,7 @@ use crate::{
     Images,
     host::paths::Paths,
     images::stop_signal,
-    pod::{attempt::AttemptState, observed::Observation, record::Record, recovery::recover},
+    pod::{attempt::AttemptState, observed::Observation, record::PodRecord, recovery::recover},
     records,
 };
 
@@ -64,7 +64,9 @@ impl HostShutdown {
 /// containers all get their image's stop signal at once, and SIGKILL at `deadline`.
 ///
 /// # Errors
-/// If the runtime cannot list its sandboxes. Failures of single containers are logged.
+///
+/// Fails if the runtime cannot list its sandboxes. Failures to stop individual containers are only
+/// logged.
 pub async fn stop_remaining(
     runtime: &dyn Runtime,
     images: &Images,
@@ -78,8 +80,8 @@ pub async fn stop_remaining(
         let record = saved.get(&sandbox.id).cloned().unwrap_or_default();
         let mut observed = recover(None, Some(&sandbox), &record, now);
         observed.apply(Observation::HostShutdown { grace: SignedDuration::ZERO });
-        if Record::from_observed(&observed) != record {
-            records::save(paths, &sandbox.id, &Record::from_observed(&observed)).await;
+        if PodRecord::from_observed(&observed) != record {
+            records::save(paths, &sandbox.id, &PodRecord::from_observed(&observed)).await;
         }
         let running = sandbox
             .containers
@@ -91,7 +93,7 @@ pub async fn stop_remaining(
             match exit {
                 Ok(exit) => {
                     observed.apply(exit);
-                    records::save(paths, &sandbox.id, &Record::from_observed(&observed)).await;
+                    records::save(paths, &sandbox.id, &PodRecord::from_observed(&observed)).await;
                 }
                 Err(error) => tracing::warn!(
                     uid = sandbox.id,

@@ -82,7 +82,7 @@ use k8s_openapi::api::core::v1::{Node, Pod};
 use kube::api::ListParams;
 use network::{prerequisites::Prerequisites, state::Network};
 use node_status::{heartbeat::Heartbeat, node::NodeInfo};
-pub use options::{Eviction, Housekeeping, Options};
+pub use options::{EvictionOptions, Housekeeping, Options};
 use piecework_client::{Api, clock::Clock, informer::Informer};
 use piecework_runtime::Runtime;
 use registration::Registration;
@@ -146,7 +146,7 @@ async fn run_agent(
         ListParams::default().fields(&format!("spec.nodeName={}", options.node_name));
     let (mut informer, cache) = Informer::new(Api::<Pod>::all(client.clone()), pod_selector);
     informer.set_decoder(agent::pod_cache::decode);
-    informer.set_transform(agent::pod_cache::reduce);
+    informer.set_transform(agent::pod_cache::trim);
     let host_ports_changed = network::sync::watch_host_ports(&mut informer);
     let (changed, changes) = watch::channel(());
     informer.add_handler(move |_| changed.send_replace(()));
@@ -168,7 +168,7 @@ async fn run_agent(
     ));
     let prerequisites = Prerequisites::new(&options, client.clone());
     let retention_budget = Arc::new(logs::RetentionBudget::new(limits::MAX_RETAINED_LOG_FILES));
-    let router = server::router(server::ServerState {
+    let router = server::build_router(server::ServerState {
         context: Arc::clone(&context),
         pods: cache.clone(),
         changes,
@@ -211,7 +211,7 @@ async fn run_agent(
     // Runs beside the heartbeat and the Pod workers: the prerequisites may take indefinitely.
     let networking = async {
         prerequisites.wait(&not_ready_reason).await;
-        let follow = async {
+        let sync_network = async {
             network::sync::run(
                 &context.network,
                 client,
@@ -224,7 +224,7 @@ async fn run_agent(
         };
         tokio::select! {
             biased;
-            never = follow => never,
+            never = sync_network => never,
             never = node_status::readiness::watch(
                 check,
                 not_ready_reason
@@ -267,7 +267,7 @@ fn build_heartbeat(
     port: u16,
     not_ready_reason: watch::Receiver<Option<String>>,
 ) -> Heartbeat {
-    let identity = node_status::name_claim::identity(&registration.identity, &host);
+    let identity = node_status::name_claim::build_identity(&registration.identity, &host);
     Heartbeat {
         client: context.client.clone(),
         clock: Arc::clone(&context.clock),
@@ -318,11 +318,11 @@ pub fn remove_volumes(data_dir: &std::path::Path) -> std::io::Result<()> {
     for entry in std::fs::read_dir(paths.all_volumes()).into_iter().flatten() {
         volumes::setup::remove_all(&entry?.path())?;
     }
-    let memory = Tmpfs::new(paths.memory(), true);
-    for entry in std::fs::read_dir(paths.memory()).into_iter().flatten() {
-        memory.remove(&entry?.path())?;
+    let tmpfs = Tmpfs::new(paths.tmpfs_root(), true);
+    for entry in std::fs::read_dir(paths.tmpfs_root()).into_iter().flatten() {
+        tmpfs.remove(&entry?.path())?;
     }
-    memory.unmount_if_empty()
+    tmpfs.unmount_if_empty()
 }
 
 /// Removes every sandbox and its containers, as `piecework run` does on exit. Call it after [`run`]

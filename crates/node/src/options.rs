@@ -36,20 +36,20 @@ pub struct Housekeeping {
     pub image_low_percent: u64,
     /// Keep Secret, ConfigMap and token volumes on tmpfs. Requires permission to mount.
     pub files_in_memory: bool,
-    pub eviction: Eviction,
+    pub eviction: EvictionOptions,
 }
 
 /// Node-pressure eviction settings.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Eviction {
+pub struct EvictionOptions {
     pub thresholds: pressure::threshold::Thresholds,
     /// How long a pressure condition persists after it was last observed.
     pub transition: Duration,
 }
 
-impl Default for Eviction {
+impl Default for EvictionOptions {
     fn default() -> Self {
-        Eviction {
+        EvictionOptions {
             thresholds: pressure::threshold::Thresholds::default(),
             transition: limits::PRESSURE_TRANSITION,
         }
@@ -64,7 +64,7 @@ impl Default for Housekeeping {
             image_high_percent,
             image_low_percent,
             files_in_memory: true,
-            eviction: Eviction::default(),
+            eviction: EvictionOptions::default(),
         }
     }
 }

@@ -13,7 +13,7 @@ use piecework_fs::{Durability, write_atomic};
 
 use crate::{
     host::{disk, paths::Paths},
-    pod::record::Record,
+    pod::record::PodRecord,
 };
 
 const SUFFIX: &str = ".json";
@@ -24,7 +24,7 @@ fn is_temporary(name: &str) -> bool {
 }
 
 /// Loads all records by UID and removes leftover temporary files. Call it before saving any record.
-pub async fn load_all(directory: PathBuf) -> BTreeMap<String, Record> {
+pub async fn load_all(directory: PathBuf) -> BTreeMap<String, PodRecord> {
     let mut records = BTreeMap::new();
     for name in disk::list_names(directory.clone()).await {
         let path = directory.join(&name);
@@ -45,7 +45,7 @@ pub async fn load_all(directory: PathBuf) -> BTreeMap<String, Record> {
             }
             other => {
                 tracing::warn!(uid, ?other, "failed to read Pod record");
-                records.insert(uid, Record::default());
+                records.insert(uid, PodRecord::default());
             }
         }
     }
@@ -53,7 +53,7 @@ pub async fn load_all(directory: PathBuf) -> BTreeMap<String, Record> {
 }
 
 /// Writes a record and returns `true` on success. Errors are logged.
-pub async fn save(paths: &Paths, uid: &str, record: &Record) -> bool {
+pub async fn save(paths: &Paths, uid: &str, record: &PodRecord) -> bool {
     let path = paths.record(uid);
     let bytes = match serde_json::to_vec(record) {
         Ok(bytes) => bytes,
@@ -106,7 +106,7 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         std::fs::write(
             directory.path().join("kept.json"),
-            serde_json::to_vec(&Record::default()).unwrap(),
+            serde_json::to_vec(&PodRecord::default()).unwrap(),
         )
         .unwrap();
         std::fs::write(directory.path().join("cut-off.draft"), "").unwrap();

@@ -24,10 +24,10 @@ fn main() {
     let mut rows = Vec::new();
     for (name, indexed) in [("fixed completions", false), ("Indexed", true)] {
         for pods in SIZES {
-            let (job, all) = (job(pods, indexed), shuffled_pods(pods, indexed));
+            let (job, job_pods) = (job(pods, indexed), shuffled_pods(pods, indexed));
             let state = TrackedState::default();
             let now = Timestamp::from_second(1_800_000_000).unwrap();
-            let plan = reconcile(&job, &all, &state, now);
+            let plan = reconcile(&job, &job_pods, &state, now);
             assert_eq!(
                 count_finalized(&plan),
                 CHANGED,
@@ -36,7 +36,7 @@ fn main() {
             let mut times: Vec<f64> = (0..ROUNDS)
                 .map(|_| {
                     let start = Instant::now();
-                    black_box(reconcile(black_box(&job), black_box(&all), &state, now));
+                    black_box(reconcile(black_box(&job), black_box(&job_pods), &state, now));
                     start.elapsed().as_secs_f64() * 1000.0
                 })
                 .collect();

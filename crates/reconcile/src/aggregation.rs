@@ -3,15 +3,15 @@
 use std::sync::Arc;
 
 use k8s_openapi::api::rbac::v1::{ClusterRole, PolicyRule};
-use piecework_api::rbac::aggregated_rules;
+use piecework_api::rbac::aggregate_rules;
 use piecework_json::Value;
 
 /// Returns the role's aggregated rules, or `None` if it is not aggregated or is up to date.
-pub fn changed_rules(role: &ClusterRole, all: &[Arc<ClusterRole>]) -> Option<Vec<PolicyRule>> {
+pub fn compute_changed_rules(role: &ClusterRole, roles: &[Arc<ClusterRole>]) -> Option<Vec<PolicyRule>> {
     role.aggregation_rule.as_ref()?;
-    let value = |role: &ClusterRole| piecework_codec::to_value(role).ok();
-    let others: Vec<Value> = all.iter().map(Arc::as_ref).filter_map(value).collect();
-    let rules = aggregated_rules(&value(role)?, &others.iter().collect::<Vec<_>>())?;
+    let to_json = |role: &ClusterRole| piecework_codec::to_value(role).ok();
+    let others: Vec<Value> = roles.iter().map(Arc::as_ref).filter_map(to_json).collect();
+    let rules = aggregate_rules(&to_json(role)?, &others.iter().collect::<Vec<_>>())?;
     let rules: Vec<PolicyRule> =
         rules.into_iter().filter_map(|rule| piecework_codec::from_value(&rule).ok()).collect();
     (rules != role.rules.clone().unwrap_or_default()).then_some(rules)
@@ -38,10 +38,10 @@ mod tests {
                 "aggregationRule": {"clusterRoleSelectors": [{"matchLabels": {"to": "sum"}}]},
             }))
         };
-        let all = [part.clone(), sum(json!([]))];
-        assert_eq!(changed_rules(&all[1], &all), part.rules);
-        assert_eq!(changed_rules(&sum(json!([rule])), &all), None);
-        assert_eq!(changed_rules(&sum(json!([rule])), &[]), Some(vec![]));
-        assert_eq!(changed_rules(&part, &all), None);
+        let roles = [part.clone(), sum(json!([]))];
+        assert_eq!(compute_changed_rules(&roles[1], &roles), part.rules);
+        assert_eq!(compute_changed_rules(&sum(json!([rule])), &roles), None);
+        assert_eq!(compute_changed_rules(&sum(json!([rule])), &[]), Some(vec![]));
+        assert_eq!(compute_changed_rules(&part, &roles), None);
     }
 }

@@ -13,6 +13,7 @@ use crate::ownership::ObjectRef;
 /// The changes to make to token Secrets and `cluster-info`.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct Plan {
+    /// Secrets of expired tokens.
     pub delete: Vec<ObjectRef>,
     /// ConfigMap entries to set, or to remove if `None`. Empty when up to date.
     pub entries: BTreeMap<String, Option<String>>,

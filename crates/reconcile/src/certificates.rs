@@ -10,8 +10,8 @@ use k8s_openapi::api::{
 };
 use piecework_api::{
     certificates::{
-        API_CLIENT, LEGACY, NODE_CLIENT, NODE_SERVING, NODE_USER_PREFIX, Names, Request,
-        RequestError, node_client_violation, node_serving_violation,
+        API_CLIENT, LEGACY, NODE_CLIENT, NODE_SERVING, NODE_USER_PREFIX, SubjectNames, Request,
+        RequestError, find_node_client_violation, find_node_serving_violation,
     },
     cluster_ip,
 };
@@ -26,6 +26,7 @@ pub const PENDING_RETENTION: SignedDuration = SignedDuration::from_hours(24);
 pub struct Approval {
     /// Subresources of `certificatesigningrequests`, most specific first.
     pub subresources: &'static [&'static str],
+    /// Message of the `Approved` condition.
     pub message: &'static str,
 }
 
@@ -34,6 +35,7 @@ pub struct Approval {
 pub enum SigningDecision {
     /// No action: the request is unapproved, already handled, or for another signer.
     None,
+    /// Issue a certificate. `seconds` is the requested lifetime.
     Sign {
         request: Request,
         usages: Vec<String>,
@@ -46,7 +48,7 @@ pub enum SigningDecision {
     },
 }
 
-fn condition<'a>(
+fn find_condition<'a>(
     request: &'a CertificateSigningRequest,
     kind: &str,
 ) -> Option<&'a CertificateSigningRequestCondition> {
@@ -67,13 +69,13 @@ fn parse_request(request: &CertificateSigningRequest) -> Result<Request, Request
 
 /// Recognizes node client and serving requests that qualify for auto-approval. `reserved` lists the
 /// API servers' names and addresses, which no node may claim.
-pub fn recognise(
+pub fn find_auto_approval(
     request: &CertificateSigningRequest,
     nodes: &[Arc<Node>],
     reserved: &[String],
 ) -> Option<Approval> {
     if is_issued(request)
-        || ["Approved", "Denied", "Failed"].iter().any(|kind| condition(request, kind).is_some())
+        || ["Approved", "Denied", "Failed"].iter().any(|kind| find_condition(request, kind).is_some())
     {
         return None;
     }
@@ -82,7 +84,7 @@ pub fn recognise(
     let names = parse_request(request).ok()?.names;
     let is_self = spec.username.as_deref() == Some(names.user.as_str());
     match spec.signer_name.as_str() {
-        NODE_CLIENT if node_client_violation(&names, usages).is_none() => Some(match is_self {
+        NODE_CLIENT if find_node_client_violation(&names, usages).is_none() => Some(match is_self {
             true => Approval {
                 subresources: &["selfnodeclient", "nodeclient"],
                 message: "Auto approving self kubelet client certificate after SubjectAccessReview.",
@@ -94,7 +96,7 @@ pub fn recognise(
         }),
         NODE_SERVING
             if is_self
-                && node_serving_violation(&names, usages).is_none()
+                && find_node_serving_violation(&names, usages).is_none()
                 && names_belong_to_node(&names, nodes, reserved) =>
         {
             Some(Approval {
@@ -109,12 +111,12 @@ pub fn recognise(
 
 /// Returns the type and value of each of the Node's addresses.
 fn addresses(node: &Node) -> impl Iterator<Item = (&str, &str)> {
-    let all = node.status.as_ref().and_then(|status| status.addresses.as_ref());
-    all.into_iter().flatten().map(|address| (address.type_.as_str(), address.address.as_str()))
+    let listed = node.status.as_ref().and_then(|status| status.addresses.as_ref());
+    listed.into_iter().flatten().map(|address| (address.type_.as_str(), address.address.as_str()))
 }
 
 /// Parses an IP address into canonical form, so that `::ffff:10.0.0.7` equals `10.0.0.7`.
-fn canonical(text: &str) -> Option<IpAddr> {
+fn parse_canonical_ip(text: &str) -> Option<IpAddr> {
     text.parse().ok().map(|address: IpAddr| address.to_canonical())
 }
 
@@ -123,7 +125,7 @@ fn canonical(text: &str) -> Option<IpAddr> {
 /// The only allowed DNS name is the node name, which the API server has verified. An IP must be in
 /// the Node's status and belong to no other node, API server or Service. DNS names in the status
 /// are not trusted, because the node writes it.
-fn names_belong_to_node(names: &Names, nodes: &[Arc<Node>], reserved: &[String]) -> bool {
+fn names_belong_to_node(names: &SubjectNames, nodes: &[Arc<Node>], reserved: &[String]) -> bool {
     let Some(name) = names.user.strip_prefix(NODE_USER_PREFIX) else { return false };
     let is_requester = |node: &Arc<Node>| node.metadata.name.as_deref() == Some(name);
     let Some(node) = nodes.iter().find(|node| is_requester(node)) else { return false };
@@ -133,7 +135,7 @@ fn names_belong_to_node(names: &Names, nodes: &[Arc<Node>], reserved: &[String])
         .flat_map(|node| addresses(node))
         .map(|(_, text)| text);
     let in_use: Vec<IpAddr> =
-        reserved.iter().map(String::as_str).chain(others).filter_map(canonical).collect();
+        reserved.iter().map(String::as_str).chain(others).filter_map(parse_canonical_ip).collect();
     let is_name = |requested: &String| {
         let is_service = requested.ends_with(".svc") || requested.ends_with(".svc.cluster.local");
         requested == name
@@ -142,17 +144,17 @@ fn names_belong_to_node(names: &Names, nodes: &[Arc<Node>], reserved: &[String])
     };
     let node_ips: Vec<IpAddr> = addresses(node)
         .filter(|(kind, _)| matches!(*kind, "InternalIP" | "ExternalIP"))
-        .filter_map(|(_, text)| canonical(text))
+        .filter_map(|(_, text)| parse_canonical_ip(text))
         .collect();
     let is_address = |requested: &IpAddr| {
         let requested = requested.to_canonical();
         let free = if requested.is_loopback() {
             // Nodes may share loopback, unless it is reserved for an API server.
-            !reserved.iter().filter_map(|text| canonical(text)).any(|address| address.is_loopback())
+            !reserved.iter().filter_map(|text| parse_canonical_ip(text)).any(|address| address.is_loopback())
         } else {
             !in_use.contains(&requested)
         };
-        let is_service = matches!(requested, IpAddr::V4(address) if cluster_ip::in_range(address));
+        let is_service = matches!(requested, IpAddr::V4(address) if cluster_ip::is_in_range(address));
         node_ips.contains(&requested) && free && !is_service && !requested.is_unspecified()
     };
     names.dns.iter().all(is_name) && names.addresses.iter().all(is_address)
@@ -160,9 +162,9 @@ fn names_belong_to_node(names: &Names, nodes: &[Arc<Node>], reserved: &[String])
 
 /// Decides whether to sign a request. Manually approved requests are signed without checking who
 /// owns the names.
-pub fn sign(request: &CertificateSigningRequest) -> SigningDecision {
-    let decided = |kind| condition(request, kind).is_some();
-    if !decided("Approved") || decided("Denied") || decided("Failed") || is_issued(request) {
+pub fn decide_signing(request: &CertificateSigningRequest) -> SigningDecision {
+    let has_condition = |kind| find_condition(request, kind).is_some();
+    if !has_condition("Approved") || has_condition("Denied") || has_condition("Failed") || is_issued(request) {
         return SigningDecision::None;
     }
     let spec = &request.spec;
@@ -178,8 +180,8 @@ pub fn sign(request: &CertificateSigningRequest) -> SigningDecision {
         Err(error) => return fail(error.to_string()),
     };
     let violation = match signer {
-        NODE_CLIENT => node_client_violation(&parsed.names, &usages),
-        NODE_SERVING => node_serving_violation(&parsed.names, &usages),
+        NODE_CLIENT => find_node_client_violation(&parsed.names, &usages),
+        NODE_SERVING => find_node_serving_violation(&parsed.names, &usages),
         API_CLIENT => check_client_usages(&usages),
         _ => None,
     };
@@ -202,7 +204,7 @@ fn check_client_usages(usages: &[String]) -> Option<&'static str> {
 }
 
 /// Returns when the request should be deleted, or `None` if that cannot be determined.
-pub fn expiry(request: &CertificateSigningRequest) -> Option<Timestamp> {
+pub fn compute_expiry(request: &CertificateSigningRequest) -> Option<Timestamp> {
     let since = |condition: &CertificateSigningRequestCondition| {
         condition
             .last_update_time
@@ -211,9 +213,9 @@ pub fn expiry(request: &CertificateSigningRequest) -> Option<Timestamp> {
             .map(|time| time.0)
     };
     let decided =
-        ["Denied", "Failed"].iter().find_map(|kind| condition(request, kind)).or_else(|| {
+        ["Denied", "Failed"].iter().find_map(|kind| find_condition(request, kind)).or_else(|| {
             // Approved and signed.
-            condition(request, "Approved").filter(|_| is_issued(request))
+            find_condition(request, "Approved").filter(|_| is_issued(request))
         });
     let created = request.metadata.creation_timestamp.as_ref().map(|time| time.0)?;
     match decided {
@@ -265,9 +267,9 @@ mod tests {
     }
 
     /// Builds the names of a request for one DNS name or IP address.
-    fn names(node: &str, requested: &str) -> Names {
+    fn names(node: &str, requested: &str) -> SubjectNames {
         let address: Option<IpAddr> = requested.parse().ok();
-        Names {
+        SubjectNames {
             user: format!("{NODE_USER_PREFIX}{node}"),
             groups: Vec::new(),
             dns: if address.is_none() { vec![requested.to_owned()] } else { Vec::new() },
@@ -278,17 +280,17 @@ mod tests {
 
     #[test]
     fn approves_serving_certificates_only_for_own_names() {
-        let own = || node("n1", &["10.0.0.7", "n1"]);
+        let requester = || node("n1", &["10.0.0.7", "n1"]);
         let rows = [
-            (vec![own(), node("n2", &["10.0.0.8", "n2"])], "10.0.0.1", json!({}), true),
+            (vec![requester(), node("n2", &["10.0.0.8", "n2"])], "10.0.0.1", json!({}), true),
             (vec![], "", json!({}), false),
             (vec![node("n1", &["n1"])], "", json!({}), false),
-            (vec![own(), node("n2", &["10.0.0.7"])], "", json!({}), false),
-            (vec![own()], "N1", json!({}), false),
-            (vec![own()], "10.0.0.7", json!({}), false),
-            (vec![own()], "", json!({"spec": {"username": "system:node:n2"}}), false),
+            (vec![requester(), node("n2", &["10.0.0.7"])], "", json!({}), false),
+            (vec![requester()], "N1", json!({}), false),
+            (vec![requester()], "10.0.0.7", json!({}), false),
+            (vec![requester()], "", json!({"spec": {"username": "system:node:n2"}}), false),
             (
-                vec![own()],
+                vec![requester()],
                 "",
                 json!({"status": {"conditions": [{"type": "Denied", "status": "True"}]}}),
                 false,
@@ -297,7 +299,7 @@ mod tests {
         for (nodes, reserved, more, approved) in rows {
             let reserved = vec![reserved.to_owned()];
             assert_eq!(
-                recognise(&request(more.clone()), &nodes, &reserved).is_some(),
+                find_auto_approval(&request(more.clone()), &nodes, &reserved).is_some(),
                 approved,
                 "{nodes:?} {reserved:?} {more}"
             );
@@ -354,18 +356,18 @@ mod tests {
     #[test]
     fn signs_only_approved_valid_requests() {
         let approved = json!({"conditions": [{"type": "Approved", "status": "True"}]});
-        let with = |signer: &str, status: &Value| {
+        let request_for = |signer: &str, status: &Value| {
             request(json!({"spec": {"signerName": signer}, "status": status}))
         };
-        assert_eq!(sign(&with(NODE_SERVING, &Value::Null)), SigningDecision::None);
-        assert!(matches!(sign(&with(NODE_SERVING, &approved)), SigningDecision::Sign { .. }));
-        assert!(matches!(sign(&with(LEGACY, &approved)), SigningDecision::Sign { .. }));
-        assert!(matches!(sign(&with(NODE_CLIENT, &approved)), SigningDecision::Fail { .. }));
-        assert!(matches!(sign(&with(API_CLIENT, &approved)), SigningDecision::Fail { .. }));
-        assert_eq!(sign(&with("example.com/other", &approved)), SigningDecision::None);
+        assert_eq!(decide_signing(&request_for(NODE_SERVING, &Value::Null)), SigningDecision::None);
+        assert!(matches!(decide_signing(&request_for(NODE_SERVING, &approved)), SigningDecision::Sign { .. }));
+        assert!(matches!(decide_signing(&request_for(LEGACY, &approved)), SigningDecision::Sign { .. }));
+        assert!(matches!(decide_signing(&request_for(NODE_CLIENT, &approved)), SigningDecision::Fail { .. }));
+        assert!(matches!(decide_signing(&request_for(API_CLIENT, &approved)), SigningDecision::Fail { .. }));
+        assert_eq!(decide_signing(&request_for("example.com/other", &approved)), SigningDecision::None);
         let issued =
             json!({"conditions": [{"type": "Approved", "status": "True"}], "certificate": "eA=="});
-        assert_eq!(sign(&with(NODE_SERVING, &issued)), SigningDecision::None);
+        assert_eq!(decide_signing(&request_for(NODE_SERVING, &issued)), SigningDecision::None);
     }
 
     #[test]
@@ -392,7 +394,7 @@ mod tests {
         ];
         for (status, expected) in rows {
             assert_eq!(
-                expiry(&request(json!({"status": status}))),
+                compute_expiry(&request(json!({"status": status}))),
                 Some(expected.parse().unwrap()),
                 "{status}"
             );

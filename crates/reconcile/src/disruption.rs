@@ -35,15 +35,15 @@ pub struct Plan {
     /// Why the budget could not be computed. If set, no disruptions are allowed.
     pub error: Option<String>,
     /// A warning if the budget needs a replica count but its Pods have no controller.
-    pub unmanaged: Option<String>,
+    pub unmanaged_warning: Option<String>,
 }
 
 /// Computes the status of `budget` from the Pods that match its selector.
 pub fn reconcile(budget: &PodDisruptionBudget, pods: &[Arc<Pod>], now: Timestamp) -> Plan {
     let old = budget.status.clone().unwrap_or_default();
     let generation = budget.metadata.generation;
-    let (disrupted, requeue_at) = pending_disruptions(&old, pods, now);
-    let counted = counts(budget, pods);
+    let (disrupted, requeue_at) = find_pending_disruptions(&old, pods, now);
+    let counted = compute_pod_counts(budget, pods);
     let mut status = PodDisruptionBudgetStatus {
         disrupted_pods: disrupted,
         observed_generation: generation,
@@ -55,7 +55,7 @@ pub fn reconcile(budget: &PodDisruptionBudget, pods: &[Arc<Pod>], now: Timestamp
             ("SyncFailed", Some(error))
         }
         Ok((expected, desired)) => {
-            let current = count(pods.iter().filter(|pod| is_healthy(pod, &status)).count());
+            let current = saturate_to_i32(pods.iter().filter(|pod| is_healthy(pod, &status)).count());
             let allowed = if expected > 0 { (current - desired).max(0) } else { 0 };
             status.current_healthy = Some(current);
             status.expected_pods = Some(expected);
@@ -65,7 +65,7 @@ pub fn reconcile(budget: &PodDisruptionBudget, pods: &[Arc<Pod>], now: Timestamp
         }
     };
     set_condition(&mut status, reason, error.as_deref().unwrap_or_default(), generation, now);
-    let unmanaged = budget.spec.as_ref().filter(
+    let unmanaged_warning = budget.spec.as_ref().filter(
         |spec| error.is_none() && !pods.is_empty() && needs_scale(spec)
     ).map(|spec| {
         format!(
@@ -80,7 +80,7 @@ pub fn reconcile(budget: &PodDisruptionBudget, pods: &[Arc<Pod>], now: Timestamp
         status: (budget.status.as_ref() != Some(&status)).then_some(status),
         requeue_at,
         error,
-        unmanaged,
+        unmanaged_warning,
     }
 }
 
@@ -111,16 +111,16 @@ fn format_selector(selector: Option<&LabelSelector>) -> String {
 }
 
 /// Returns `(expectedPods, desiredHealthy)`.
-fn counts(budget: &PodDisruptionBudget, pods: &[Arc<Pod>]) -> Result<(i32, i32), String> {
+fn compute_pod_counts(budget: &PodDisruptionBudget, pods: &[Arc<Pod>]) -> Result<(i32, i32), String> {
     let Some(spec) = &budget.spec else { return Ok((0, 0)) };
     match (&spec.max_unavailable, &spec.min_available) {
         (Some(max_unavailable), _) => {
-            let expected = expected_scale(pods)?;
+            let expected = compute_expected_scale(pods)?;
             Ok((expected, (expected - resolve_int_or_percent(max_unavailable, expected)?).max(0)))
         }
-        (None, Some(IntOrString::Int(min_available))) => Ok((count(pods.len()), *min_available)),
+        (None, Some(IntOrString::Int(min_available))) => Ok((saturate_to_i32(pods.len()), *min_available)),
         (None, Some(min_available)) => {
-            let expected = expected_scale(pods)?;
+            let expected = compute_expected_scale(pods)?;
             Ok((expected, resolve_int_or_percent(min_available, expected)?))
         }
         (None, None) => Ok((0, 0)),
@@ -129,7 +129,7 @@ fn counts(budget: &PodDisruptionBudget, pods: &[Arc<Pod>]) -> Result<(i32, i32),
 
 /// Returns the expected replica count. No supported controller has a scale subresource, so any
 /// controlled Pod is an error. Pods without a controller contribute zero.
-fn expected_scale(pods: &[Arc<Pod>]) -> Result<i32, String> {
+fn compute_expected_scale(pods: &[Arc<Pod>]) -> Result<i32, String> {
     match pods.iter().find_map(|pod| ownership::controller(&pod.metadata)) {
         None => Ok(0),
         Some(owner) => Err(match piecework_api::kinds::by_kind(&owner.api_version, &owner.kind) {
@@ -161,7 +161,7 @@ fn resolve_int_or_percent(value: &IntOrString, total: i32) -> Result<i32, String
     }
 }
 
-fn count(number: usize) -> i32 {
+fn saturate_to_i32(number: usize) -> i32 {
     i32::try_from(number).unwrap_or(i32::MAX)
 }
 
@@ -172,30 +172,30 @@ fn is_healthy(pod: &Pod, status: &PodDisruptionBudgetStatus) -> bool {
     !disrupted && pod.metadata.deletion_timestamp.is_none() && is_ready(pod)
 }
 
-type Disrupted = Option<std::collections::BTreeMap<String, Time>>;
+type DisruptedPods = Option<std::collections::BTreeMap<String, Time>>;
 
 /// Returns the unexpired `disruptedPods` entries whose Pod still awaits deletion, and the next
 /// expiry.
-fn pending_disruptions(
+fn find_pending_disruptions(
     old: &PodDisruptionBudgetStatus,
     pods: &[Arc<Pod>],
     now: Timestamp,
-) -> (Disrupted, Option<Timestamp>) {
+) -> (DisruptedPods, Option<Timestamp>) {
     let expiry = |time: &Time| time.0.saturating_add(DELETION_TIMEOUT).unwrap_or(Timestamp::MAX);
     let awaits_deletion = |name: &str| {
         pods.iter().any(|pod| {
             pod.metadata.name.as_deref() == Some(name) && pod.metadata.deletion_timestamp.is_none()
         })
     };
-    let kept: std::collections::BTreeMap<String, Time> = old
+    let pending: std::collections::BTreeMap<String, Time> = old
         .disrupted_pods
         .iter()
         .flatten()
         .filter(|(name, time)| awaits_deletion(name) && expiry(time) > now)
         .map(|(name, time)| (name.clone(), time.clone()))
         .collect();
-    let next = kept.values().map(expiry).min();
-    ((!kept.is_empty()).then_some(kept), next)
+    let next_expiry = pending.values().map(expiry).min();
+    ((!pending.is_empty()).then_some(pending), next_expiry)
 }
 
 fn set_condition(
@@ -331,7 +331,7 @@ mod tests {
         });
         let warning_for = |spec: Value, controlled| {
             reconcile(&budget(spec, Value::Null), &[pod("a", true, controlled, false)], at(0))
-                .unmanaged
+                .unmanaged_warning
         };
         let warning =
             warning_for(json!({"maxUnavailable": 1, "selector": selector}), false).unwrap();

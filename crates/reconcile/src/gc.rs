@@ -36,18 +36,21 @@ pub enum Propagation {
 
 /// An API request, conditional on the object's observed UID and resourceVersion.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Action {
+pub enum GcAction {
+    /// Removes the references to these owners.
     DropOwners { object: ObjectRef, owner_uids: Vec<String> },
+    /// Deletes the object with this propagation policy.
     Delete { object: ObjectRef, propagation: Propagation },
+    /// Removes the finalizer, which lets a pending deletion proceed.
     RemoveFinalizer { object: ObjectRef, finalizer: &'static str },
 }
 
 /// An action and its target.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Step {
+pub struct GcStep {
     /// Index into the `dependents` passed to [`collect`], or `None` for the object itself.
     pub dependent: Option<usize>,
-    pub action: Action,
+    pub action: GcAction,
 }
 
 /// Returns the garbage collection steps for `object`, in order.
@@ -58,10 +61,10 @@ pub fn collect(
     object: &ObjectMeta,
     owners: &[OwnerState],
     dependents: &[&ObjectMeta],
-) -> Vec<Step> {
+) -> Vec<GcStep> {
     if object.deletion_timestamp.is_some() {
         return if has_finalizer(object, ORPHAN_FINALIZER) {
-            orphan(object, dependents)
+            orphan_dependents(object, dependents)
         } else if has_finalizer(object, FOREGROUND_FINALIZER) {
             finish_foreground(object, dependents)
         } else {
@@ -83,17 +86,17 @@ pub fn collect(
         return Vec::new();
     }
     let action = if has_live_owner {
-        Action::DropOwners { object: ObjectRef::from_meta(object), owner_uids: stale_uids }
+        GcAction::DropOwners { object: ObjectRef::from_meta(object), owner_uids: stale_uids }
     } else {
-        Action::Delete {
+        GcAction::Delete {
             object: ObjectRef::from_meta(object),
-            propagation: propagation(object, owners, dependents),
+            propagation: choose_propagation(object, owners, dependents),
         }
     };
-    vec![Step { dependent: None, action }]
+    vec![GcStep { dependent: None, action }]
 }
 
-fn propagation(
+fn choose_propagation(
     object: &ObjectMeta,
     owners: &[OwnerState],
     dependents: &[&ObjectMeta],
@@ -116,22 +119,22 @@ fn is_not_waiting(dependent: &&ObjectMeta) -> bool {
     dependent.deletion_timestamp.is_none() || !has_finalizer(dependent, FOREGROUND_FINALIZER)
 }
 
-fn orphan(object: &ObjectMeta, dependents: &[&ObjectMeta]) -> Vec<Step> {
+fn orphan_dependents(object: &ObjectMeta, dependents: &[&ObjectMeta]) -> Vec<GcStep> {
     let uid = ownership::uid(object).to_owned();
-    let mut steps: Vec<Step> = dependents
+    let mut steps: Vec<GcStep> = dependents
         .iter()
         .enumerate()
-        .map(|(index, dependent)| Step {
+        .map(|(index, dependent)| GcStep {
             dependent: Some(index),
-            action: Action::DropOwners {
+            action: GcAction::DropOwners {
                 object: ObjectRef::from_meta(dependent),
                 owner_uids: vec![uid.clone()],
             },
         })
         .collect();
-    steps.push(Step {
+    steps.push(GcStep {
         dependent: None,
-        action: Action::RemoveFinalizer {
+        action: GcAction::RemoveFinalizer {
             object: ObjectRef::from_meta(object),
             finalizer: ORPHAN_FINALIZER,
         },
@@ -140,7 +143,7 @@ fn orphan(object: &ObjectMeta, dependents: &[&ObjectMeta]) -> Vec<Step> {
 }
 
 /// Returns whether `dependent` blocks the foreground deletion of `owner`.
-pub fn blocks(dependent: &ObjectMeta, owner: &ObjectMeta) -> bool {
+pub fn blocks_deletion(dependent: &ObjectMeta, owner: &ObjectMeta) -> bool {
     let mut references = dependent.owner_references.iter().flatten();
     references.any(|reference| {
         reference.uid == ownership::uid(owner) && reference.block_owner_deletion == Some(true)
@@ -151,36 +154,36 @@ pub fn blocks(dependent: &ObjectMeta, owner: &ObjectMeta) -> bool {
 /// Waiting for any of them would deadlock.
 ///
 /// `owner` resolves a reference from the given namespace.
-pub fn waiting_owners(
+pub fn find_waiting_owners(
     object: &ObjectMeta,
     owner: impl Fn(&OwnerReference, Option<&str>) -> Option<ObjectMeta>,
 ) -> BTreeSet<String> {
-    let (mut found, mut next) =
+    let (mut visited, mut pending) =
         (BTreeSet::from([ownership::uid(object).to_owned()]), vec![object.clone()]);
-    while let Some(object) = next.pop() {
+    while let Some(object) = pending.pop() {
         let owners = object
             .owner_references
             .iter()
             .flatten()
             .filter_map(|reference| owner(reference, object.namespace.as_deref()));
-        next.extend(owners.filter(|owner| {
+        pending.extend(owners.filter(|owner| {
             !is_not_waiting(&owner)
-                && blocks(&object, owner)
-                && found.insert(ownership::uid(owner).to_owned())
+                && blocks_deletion(&object, owner)
+                && visited.insert(ownership::uid(owner).to_owned())
         }));
     }
-    found
+    visited
 }
 
 /// Removes the finalizer once no blocking dependents remain. Each dependent is deleted by its own
 /// evaluation, which sees the owner as `Waiting`.
-fn finish_foreground(object: &ObjectMeta, dependents: &[&ObjectMeta]) -> Vec<Step> {
-    if dependents.iter().any(|dependent| blocks(dependent, object)) {
+fn finish_foreground(object: &ObjectMeta, dependents: &[&ObjectMeta]) -> Vec<GcStep> {
+    if dependents.iter().any(|dependent| blocks_deletion(dependent, object)) {
         return Vec::new();
     }
-    vec![Step {
+    vec![GcStep {
         dependent: None,
-        action: Action::RemoveFinalizer {
+        action: GcAction::RemoveFinalizer {
             object: ObjectRef::from_meta(object),
             finalizer: FOREGROUND_FINALIZER,
         },
@@ -215,18 +218,18 @@ mod tests {
         }
     }
 
-    fn describe(steps: Vec<Step>) -> Vec<String> {
+    fn describe(steps: Vec<GcStep>) -> Vec<String> {
         steps
             .into_iter()
             .map(|step| {
                 let (object, action) = match step.action {
-                    Action::DropOwners { object, owner_uids } => {
+                    GcAction::DropOwners { object, owner_uids } => {
                         (object, format!("drop {}", owner_uids.join("+")))
                     }
-                    Action::Delete { object, propagation } => {
+                    GcAction::Delete { object, propagation } => {
                         (object, format!("delete {propagation:?}"))
                     }
-                    Action::RemoveFinalizer { object, finalizer } => {
+                    GcAction::RemoveFinalizer { object, finalizer } => {
                         (object, format!("strip {finalizer}"))
                     }
                 };

@@ -9,7 +9,7 @@ use k8s_openapi::{
     api::core::v1::NamespaceCondition,
     apimachinery::pkg::apis::meta::v1::{ObjectMeta, Time},
 };
-use piecework_api::time::whole_seconds;
+use piecework_api::time::truncate_to_seconds;
 
 use crate::ownership::TRACKING_FINALIZER;
 
@@ -59,7 +59,7 @@ const REMAINING: &str = "NamespaceContentRemaining";
 const FINALIZERS: &str = "NamespaceFinalizersRemaining";
 
 /// Returns the updated conditions, or `None` if `current` is up to date.
-pub fn conditions(
+pub fn compute_conditions(
     remaining: &[RemainingObjects],
     current: &[NamespaceCondition],
     now: Timestamp,
@@ -113,7 +113,7 @@ pub fn conditions(
             status: status.to_owned(),
             reason: Some(reason.to_owned()),
             message: Some(message),
-            last_transition_time: since.or(Some(Time(whole_seconds(now)))),
+            last_transition_time: since.or(Some(Time(truncate_to_seconds(now)))),
         };
         match old {
             Some(old) => *old = new,
@@ -167,7 +167,7 @@ mod tests {
             remaining("jobs", "batch", &[&["a.b/c"], &["a.b/c", "d.e/f"]]),
             remaining("configmaps", "", &[&[]]),
         ];
-        let first = conditions(&objects, &[], at(1)).expect("conditions should be added");
+        let first = compute_conditions(&objects, &[], at(1)).expect("conditions should be added");
         let summarize = |list: &[NamespaceCondition], type_: &str| {
             let found = list
                 .iter()
@@ -191,17 +191,17 @@ mod tests {
              resource instances, d.e/f in 1 resource instances";
         assert_eq!(summarize(&first, FINALIZERS).2, finalizers);
         assert_eq!(summarize(&first, "NamespaceDeletionContentFailure").0, "False");
-        assert_eq!(conditions(&objects, &first, at(2)), None);
+        assert_eq!(compute_conditions(&objects, &first, at(2)), None);
         let foreign = NamespaceCondition {
             type_: "Theirs".into(),
             status: "True".into(),
             ..NamespaceCondition::default()
         };
-        let with_foreign = conditions(&objects, std::slice::from_ref(&foreign), at(1))
+        let with_foreign = compute_conditions(&objects, std::slice::from_ref(&foreign), at(1))
             .expect("conditions should be added");
         assert_eq!((&with_foreign[0], &with_foreign[1..]), (&foreign, &first[..]));
         // Only the finalizer condition transitions, so the other keeps its timestamp.
-        let updated = conditions(&objects[1..], &first, at(3)).expect("conditions should change");
+        let updated = compute_conditions(&objects[1..], &first, at(3)).expect("conditions should change");
         assert_eq!(
             (
                 summarize(&updated, REMAINING).3,

@@ -9,7 +9,7 @@ use k8s_openapi::{
 pub const TRACKING_FINALIZER: &str = "batch.kubernetes.io/job-tracking";
 
 /// Returns a controller reference to `owner` with `blockOwnerDeletion` set.
-pub fn controlled_by<K: Resource + Metadata<Ty = ObjectMeta>>(owner: &K) -> OwnerReference {
+pub fn build_controller_reference<K: Resource + Metadata<Ty = ObjectMeta>>(owner: &K) -> OwnerReference {
     OwnerReference {
         api_version: K::API_VERSION.into(),
         kind: K::KIND.into(),
@@ -42,7 +42,7 @@ impl ObjectRef {
     }
 }
 
-/// The reference with `controller: true`, if any.
+/// Returns the owner reference with `controller: true`, if any.
 pub fn controller(meta: &ObjectMeta) -> Option<&OwnerReference> {
     meta.owner_references.iter().flatten().find(|owner| owner.controller == Some(true))
 }

@@ -25,16 +25,16 @@ pub const DISRUPTION_TIMEOUT: SignedDuration = SignedDuration::from_secs(120);
 
 /// A Pod to force-delete.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Removal {
+pub struct PodRemoval {
     pub pod: ObjectRef,
-    pub cause: Cause,
+    pub cause: RemovalCause,
     /// Set the phase to `Failed` first so that its Job can count it, since no agent will.
     pub fail_first: bool,
 }
 
 /// Why a Pod is collected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Cause {
+pub enum RemovalCause {
     /// It is among the oldest terminated Pods above the threshold.
     Threshold,
     /// Its node does not exist. The applier confirms this with a live read and sets
@@ -51,13 +51,13 @@ pub enum Cause {
 pub const NODE_GONE_MESSAGE: &str = "PodGC: node no longer exists";
 
 /// Returns the names of nodes that are not ready and have the out-of-service taint.
-pub fn out_of_service<'a>(nodes: impl IntoIterator<Item = &'a Node>) -> BTreeSet<String> {
-    let marked = |node: &&Node| {
+pub fn find_out_of_service_nodes<'a>(nodes: impl IntoIterator<Item = &'a Node>) -> BTreeSet<String> {
+    let is_out_of_service = |node: &&Node| {
         let taints = node.spec.as_ref().and_then(|spec| spec.taints.as_deref()).unwrap_or_default();
-        node::state(node) != node::State::Ready
+        node::readiness(node) != node::Readiness::Ready
             && taints.iter().any(|taint| taint.key == node::OUT_OF_SERVICE)
     };
-    nodes.into_iter().filter(marked).filter_map(|node| node.metadata.name.clone()).collect()
+    nodes.into_iter().filter(is_out_of_service).filter_map(|node| node.metadata.name.clone()).collect()
 }
 
 /// Returns the Pods to delete now.
@@ -72,13 +72,13 @@ pub fn collect(
     missing_since: &BTreeMap<String, Timestamp>,
     threshold: usize,
     now: Timestamp,
-) -> Vec<Removal> {
+) -> Vec<PodRemoval> {
     let (mut removals, mut uids) = (Vec::new(), BTreeSet::new());
     let mut add = |pod: &Pod, cause| {
-        let removal = Removal {
+        let removal = PodRemoval {
             pod: ObjectRef::from_meta(&pod.metadata),
             cause,
-            fail_first: cause != Cause::Threshold && !pods::has_terminated(pod),
+            fail_first: cause != RemovalCause::Threshold && !pods::has_terminated(pod),
         };
         removals.extend(uids.insert(removal.pod.uid.clone()).then_some(removal));
     };
@@ -88,13 +88,13 @@ pub fn collect(
     for pod in all_pods {
         match piecework_api::pod::node(pod) {
             None if pods::is_deleting(pod) && !pods::has_terminated(pod) => {
-                add(pod, Cause::Unscheduled)
+                add(pod, RemovalCause::Unscheduled)
             }
             Some(node) if !nodes.contains(node) && quarantine_expired(node) => {
-                add(pod, Cause::NodeGone)
+                add(pod, RemovalCause::NodeGone)
             }
             Some(node) if out_of_service.contains(node) && pods::is_deleting(pod) => {
-                add(pod, Cause::OutOfService)
+                add(pod, RemovalCause::OutOfService)
             }
             _ => {}
         }
@@ -111,7 +111,7 @@ pub fn collect(
         terminated.sort_unstable();
     }
     for (_, _, index) in &terminated[..surplus] {
-        add(&all_pods[*index], Cause::Threshold);
+        add(&all_pods[*index], RemovalCause::Threshold);
     }
     removals
 }
@@ -251,18 +251,18 @@ mod tests {
         let mut since = track_missing_nodes(&all_pods, &nodes, &BTreeMap::new(), at(0));
         since.insert("just-gone".into(), at(1));
         let since = track_missing_nodes(&all_pods, &nodes, &since, at(40));
-        let removed: Vec<(String, Cause, bool)> =
+        let removed: Vec<(String, RemovalCause, bool)> =
             collect(&all_pods, &nodes, &off, &since, 2, at(40))
                 .into_iter()
                 .map(|r| (r.pod.uid, r.cause, r.fail_first))
                 .collect();
         let expected = [
-            ("lost", Cause::NodeGone, true),
-            ("lost-ended", Cause::NodeGone, false),
-            ("unbound", Cause::Unscheduled, true),
-            ("off", Cause::OutOfService, true),
-            ("evicted", Cause::Threshold, false),
-            ("older", Cause::Threshold, false),
+            ("lost", RemovalCause::NodeGone, true),
+            ("lost-ended", RemovalCause::NodeGone, false),
+            ("unbound", RemovalCause::Unscheduled, true),
+            ("off", RemovalCause::OutOfService, true),
+            ("evicted", RemovalCause::Threshold, false),
+            ("older", RemovalCause::Threshold, false),
         ];
         assert_eq!(removed, expected.map(|(uid, cause, fail)| (uid.to_owned(), cause, fail)));
     }
@@ -285,6 +285,6 @@ mod tests {
             node("off", "Unknown", node::OUT_OF_SERVICE),
             node("lost", "Unknown", node::UNREACHABLE),
         ];
-        assert_eq!(out_of_service(&nodes), ["off".to_owned()].into());
+        assert_eq!(find_out_of_service_nodes(&nodes), ["off".to_owned()].into());
     }
 }

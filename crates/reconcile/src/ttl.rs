@@ -12,7 +12,7 @@ pub const MINIMUM_JOB_AGE: SignedDuration = SignedDuration::from_secs(3);
 
 /// The result of checking a Job's TTL.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Decision {
+pub enum TtlDecision {
     /// No TTL, not finished, or being deleted already.
     Keep,
     /// The TTL expires at this time. A finish time in the future (clock skew) only delays it.
@@ -24,17 +24,17 @@ pub enum Decision {
 }
 
 /// Checks whether the Job's TTL has expired at `now`.
-pub fn decide(job: &Job, now: Timestamp) -> Decision {
+pub fn decide(job: &Job, now: Timestamp) -> TtlDecision {
     let Some(ttl) = job.spec.as_ref().and_then(|spec| spec.ttl_seconds_after_finished) else {
-        return Decision::Keep;
+        return TtlDecision::Keep;
     };
     let terminal = job.status.as_ref().and_then(|status| {
         conditions::find_true(status, COMPLETE).or_else(|| conditions::find_true(status, FAILED))
     });
     let Some(terminal) = terminal.filter(|_| job.metadata.deletion_timestamp.is_none()) else {
-        return Decision::Keep;
+        return TtlDecision::Keep;
     };
-    let Some(finished) = &terminal.last_transition_time else { return Decision::MissingFinishTime };
+    let Some(finished) = &terminal.last_transition_time else { return TtlDecision::MissingFinishTime };
     let expiry = finished
         .0
         .saturating_add(SignedDuration::from_secs(i64::from(ttl.max(0))))
@@ -47,7 +47,7 @@ pub fn decide(job: &Job, now: Timestamp) -> Decision {
         .as_ref()
         .map_or(Timestamp::MIN, |created| created.0.min(finished.0));
     let expiry = expiry.max(created.saturating_add(MINIMUM_JOB_AGE).unwrap_or(Timestamp::MAX));
-    if expiry > now { Decision::RequeueAt(expiry) } else { Decision::Delete { since: expiry } }
+    if expiry > now { TtlDecision::RequeueAt(expiry) } else { TtlDecision::Delete { since: expiry } }
 }
 
 #[cfg(test)]
@@ -83,7 +83,7 @@ mod tests {
 
     #[test]
     fn decisions() {
-        use Decision::{Delete, Keep, MissingFinishTime, RequeueAt};
+        use TtlDecision::{Delete, Keep, MissingFinishTime, RequeueAt};
         let delete = |second| Delete { since: at(second) };
         // (ttl, type and status of the condition, its time, now, decision)
         let rows = [
@@ -137,12 +137,12 @@ mod tests {
             job.metadata.creation_timestamp = Some(Time(at(1000)));
             assert_eq!(
                 decide(&job, at(deleted - 1)),
-                Decision::RequeueAt(at(deleted)),
+                TtlDecision::RequeueAt(at(deleted)),
                 "{ttl} {finished}"
             );
             assert_eq!(
                 decide(&job, at(deleted)),
-                Decision::Delete { since: at(deleted) },
+                TtlDecision::Delete { since: at(deleted) },
                 "{ttl} {finished}"
             );
         }
@@ -157,7 +157,7 @@ mod tests {
                 condition("Complete", "True", Some(1000)),
             ],
         );
-        assert_eq!(decide(&job, at(600)), Decision::RequeueAt(at(1010)));
+        assert_eq!(decide(&job, at(600)), TtlDecision::RequeueAt(at(1010)));
     }
 
     #[test]
@@ -166,9 +166,9 @@ mod tests {
         job.spec.get_or_insert_default().managed_by = Some("example.com/other".into());
         job.metadata.owner_references =
             Some(vec![OwnerReference { kind: "CronJob".into(), ..OwnerReference::default() }]);
-        assert_eq!(decide(&job, at(1000)), Decision::Delete { since: at(1000) });
+        assert_eq!(decide(&job, at(1000)), TtlDecision::Delete { since: at(1000) });
         job.metadata.deletion_timestamp = Some(Time(at(1000)));
-        assert_eq!(decide(&job, at(1000)), Decision::Keep);
-        assert_eq!(decide(&Job::default(), at(1000)), Decision::Keep);
+        assert_eq!(decide(&job, at(1000)), TtlDecision::Keep);
+        assert_eq!(decide(&Job::default(), at(1000)), TtlDecision::Keep);
     }
 }

@@ -14,13 +14,13 @@ use piecework_runtime::{
 #[tokio::main]
 async fn main() {
     let arguments: Vec<String> = std::env::args().collect();
-    let [_, shim, count, parallel, network] = &arguments[..] else {
+    let [_, shim, count, concurrency, network] = &arguments[..] else {
         panic!(
             "usage: throughput SHIM COUNT CONCURRENCY host|own (with /tmp/runtime/busybox from \
              the tests)"
         )
     };
-    let (count, parallel): (usize, usize) = (count.parse().unwrap(), parallel.parse().unwrap());
+    let (count, concurrency): (usize, usize) = (count.parse().unwrap(), concurrency.parse().unwrap());
     let root = PathBuf::from(format!("/tmp/runtime/throughput-{}", std::process::id()));
     std::fs::create_dir_all(&root).unwrap();
     let options = LinuxOptions {
@@ -32,8 +32,8 @@ async fn main() {
     };
     let runtime = LinuxRuntime::open(options).unwrap();
     let own_network = network == "own";
-    let permits = Arc::new(tokio::sync::Semaphore::new(parallel));
-    let begin = Instant::now();
+    let permits = Arc::new(tokio::sync::Semaphore::new(concurrency));
+    let started_at = Instant::now();
     let mut tasks = Vec::new();
     for number in 0..count {
         let (runtime, permits, root) = (runtime.clone(), permits.clone(), root.clone());
@@ -48,10 +48,10 @@ async fn main() {
             *sum += phase;
         }
     }
-    let seconds = begin.elapsed().as_secs_f64();
+    let seconds = started_at.elapsed().as_secs_f64();
     let [create, start, wait, remove] = phases.map(|sum| sum / count as f64 * 1e3);
     println!(
-        "{count} containers, {parallel} at a time, {network} network: {:.0}/s; \
+        "{count} containers, {concurrency} at a time, {network} network: {:.0}/s; \
          mean ms: sandbox {create:.1}, start {start:.1}, wait {wait:.1}, remove {remove:.1}",
         count as f64 / seconds
     );

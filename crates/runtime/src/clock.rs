@@ -5,8 +5,8 @@ use std::time::Instant;
 
 use jiff::Timestamp;
 
-/// Now, in UTC with nanoseconds.
-// the named adapter for this crate: the shim and the agent stamp records and log lines
+/// Returns the current wall-clock time.
+// This is the only place in the crate that may read the wall clock.
 #[allow(clippy::disallowed_methods)]
 pub(crate) fn now() -> Timestamp {
     Timestamp::now()

@@ -191,6 +191,7 @@ pub struct Forwarding {
 /// A route to the Pod network of another node on the same link.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct PodRoute {
+    /// The other node's Pod network.
     pub pods: AddressRange,
     /// The other node's address.
     pub gateway: Ipv4Addr,
@@ -202,7 +203,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ranges() {
+    fn parses_and_compares_ranges() {
         let range: AddressRange = "10.96.0.0/12".parse().unwrap();
         assert_eq!(range.to_string(), "10.96.0.0/12");
         assert_eq!(range.address(1), Some(Ipv4Addr::new(10, 96, 0, 1)));

@@ -166,7 +166,7 @@ pub trait Runtime: Send + Sync + 'static {
     /// # Errors
     ///
     /// Fails if the network cannot be set up.
-    async fn pod_network(&self, _reserved: AddressRange) -> Result<Option<PodNetwork>, Error> {
+    async fn ensure_pod_network(&self, _reserved: AddressRange) -> Result<Option<PodNetwork>, Error> {
         Ok(None)
     }
     /// Selects the Pod network without creating it. Returns `None` if the runtime does not manage
@@ -193,7 +193,7 @@ pub trait Runtime: Send + Sync + 'static {
     /// # Errors
     ///
     /// Fails if the routing table cannot be accessed.
-    async fn route(&self, _routes: &[PodRoute]) -> Result<Vec<(PodRoute, String)>, Error> {
+    async fn set_routes(&self, _routes: &[PodRoute]) -> Result<Vec<(PodRoute, String)>, Error> {
         Ok(Vec::new())
     }
     /// Replaces the forwarding rules.
@@ -201,10 +201,10 @@ pub trait Runtime: Send + Sync + 'static {
     /// # Errors
     ///
     /// Returns [`Error::Unsupported`] if the host lacks a required tool or kernel feature.
-    async fn forward(&self, _forwarding: &Forwarding) -> Result<(), Error> {
+    async fn set_forwarding(&self, _forwarding: &Forwarding) -> Result<(), Error> {
         Ok(())
     }
-    /// Reinstalls the rules from `forward` if another process removed them.
+    /// Reinstalls the rules from `set_forwarding` if another process removed them.
     ///
     /// # Errors
     ///

@@ -1,4 +1,4 @@
-//! Rotates container logs in the layout that `node::logs::parts` reads.
+//! Rotates container logs in the layout that `node::logs::segments` reads.
 //!
 //! A full `NAME` becomes `NAME.N` with the next higher number, and the oldest files are deleted.
 //! `NAME` exists at all times.

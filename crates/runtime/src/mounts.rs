@@ -11,7 +11,7 @@ use std::{
 
 /// An entry of the mount table.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Mount {
+pub struct MountEntry {
     /// The kernel's mount ID.
     pub id: String,
     pub mount_point: PathBuf,
@@ -28,7 +28,7 @@ pub struct Mount {
 /// # Errors
 ///
 /// Fails if the mount table cannot be read.
-pub fn current() -> io::Result<Vec<Mount>> {
+pub fn list() -> io::Result<Vec<MountEntry>> {
     Ok(parse(&read_mountinfo()?).collect())
 }
 
@@ -42,23 +42,23 @@ pub(crate) fn read_mountinfo() -> io::Result<String> {
 /// # Errors
 ///
 /// Fails if the path cannot be opened or its mount is not in this namespace.
-pub fn find_containing(path: &Path) -> io::Result<Mount> {
+pub fn find_containing(path: &Path) -> io::Result<MountEntry> {
     let file = fs::OpenOptions::new().read(true).custom_flags(libc::O_PATH).open(path)?;
     let fdinfo = fs::read_to_string(format!("/proc/self/fdinfo/{}", file.as_raw_fd()))?;
     let id = fdinfo.lines().find_map(|line| line.strip_prefix("mnt_id:")).map(str::trim);
-    let found = current()?.into_iter().find(|mount| Some(mount.id.as_str()) == id);
-    found.ok_or_else(|| {
+    let entry = list()?.into_iter().find(|mount| Some(mount.id.as_str()) == id);
+    entry.ok_or_else(|| {
         io::Error::new(io::ErrorKind::NotFound, "the path's mount is not in /proc/self/mountinfo")
     })
 }
 
 /// Parses mountinfo text, skipping malformed lines.
-pub fn parse(mountinfo: &str) -> impl Iterator<Item = Mount> {
+pub fn parse(mountinfo: &str) -> impl Iterator<Item = MountEntry> {
     mountinfo.lines().filter_map(|line| {
         let (left, right) = line.split_once(" - ")?;
         let left: Vec<&str> = left.split(' ').collect();
         let mut right = right.split(' ');
-        Some(Mount {
+        Some(MountEntry {
             id: (*left.first()?).to_owned(),
             mount_point: unescape(left.get(4)?),
             // Optional fields follow the first six.
@@ -100,8 +100,8 @@ mod tests {
     fn parses_mountinfo() {
         let text = "32 24 0:28 / /sys/fs/cgroup/unified rw,nosuid shared:1 - cgroup2 none \
              rw,nsdelegate\n1 2 3\n40 24 0:30 / /a\\040b\\134c rw master:7 - tmpfs tmpfs rw\n";
-        let found: Vec<Mount> = parse(text).collect();
-        let mount = |id: &str, mount_point: &str, shared: bool, kind: &str, options: &str| Mount {
+        let entries: Vec<MountEntry> = parse(text).collect();
+        let mount = |id: &str, mount_point: &str, shared: bool, kind: &str, options: &str| MountEntry {
             id: id.into(),
             mount_point: mount_point.into(),
             shared,
@@ -109,7 +109,7 @@ mod tests {
             options: options.into(),
         };
         assert_eq!(
-            found,
+            entries,
             [
                 mount("32", "/sys/fs/cgroup/unified", true, "cgroup2", "rw,nsdelegate"),
                 mount("40", "/a b\\c", false, "tmpfs", "rw")
@@ -119,9 +119,9 @@ mod tests {
 
     #[test]
     fn finds_mount_of_path() {
-        let found = find_containing(Path::new("/proc/self/status")).unwrap();
+        let entry = find_containing(Path::new("/proc/self/status")).unwrap();
         assert_eq!(
-            (found.mount_point.as_path(), found.kind.as_str()),
+            (entry.mount_point.as_path(), entry.kind.as_str()),
             (Path::new("/proc"), "proc")
         );
         assert_eq!(

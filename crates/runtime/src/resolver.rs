@@ -7,10 +7,10 @@ const RESOLV_CONF: &str = "/etc/resolv.conf";
 const SYSTEMD_RESOLV_CONF: &str = "/run/systemd/resolve/resolv.conf";
 
 /// Returns the `resolv.conf` for a Pod with its own network or the host's. Blocks briefly.
-pub fn host_resolv_conf(own_network: bool) -> String {
+pub fn read_host_resolv_conf(own_network: bool) -> String {
     let read = |path: &str| fs::read_to_string(path).unwrap_or_default();
     if own_network {
-        without_loopback(&read(RESOLV_CONF), &read(SYSTEMD_RESOLV_CONF))
+        remove_loopback_servers(&read(RESOLV_CONF), &read(SYSTEMD_RESOLV_CONF))
     } else {
         read(RESOLV_CONF)
     }
@@ -23,16 +23,16 @@ pub fn parse_nameserver(line: &str) -> Option<&str> {
 
 /// Removes loopback nameservers, which other network namespaces cannot reach. Uses `fallback` if
 /// none remain.
-fn without_loopback(host: &str, fallback: &str) -> String {
-    let loopback = |line: &&str| {
+fn remove_loopback_servers(host: &str, fallback: &str) -> String {
+    let is_loopback = |line: &&str| {
         parse_nameserver(line).is_some_and(|server| {
             server.parse::<IpAddr>().is_ok_and(|address| address.is_loopback())
         })
     };
     let has_server =
-        |text: &str| text.lines().any(|line| parse_nameserver(line).is_some() && !loopback(&line));
+        |text: &str| text.lines().any(|line| parse_nameserver(line).is_some() && !is_loopback(&line));
     let source = if has_server(host) || !has_server(fallback) { host } else { fallback };
-    source.lines().filter(|line| !loopback(line)).map(|line| format!("{line}\n")).collect()
+    source.lines().filter(|line| !is_loopback(line)).map(|line| format!("{line}\n")).collect()
 }
 
 #[cfg(test)]
@@ -58,7 +58,7 @@ mod tests {
             ("", "", ""),
         ];
         for (host, fallback, expected) in rows {
-            assert_eq!(without_loopback(host, fallback), expected);
+            assert_eq!(remove_loopback_servers(host, fallback), expected);
         }
     }
 }

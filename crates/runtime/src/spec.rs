@@ -49,6 +49,7 @@ pub struct SandboxSpec {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Resources {
+    /// The relative CPU weight in cgroup v1 shares, 1024 per CPU.
     pub cpu_shares: Option<u64>,
     /// Microseconds of CPU per 100 ms period.
     pub cpu_quota_micros: Option<i64>,
@@ -63,8 +64,10 @@ pub struct Resources {
 pub struct ContainerSpec {
     /// A path-safe ID that the agent derives from the Pod UID, container name and attempt.
     pub id: String,
+    /// The ID of the container's sandbox.
     pub sandbox: String,
     pub name: String,
+    /// The number of earlier attempts of this container in the Pod.
     pub attempt: u32,
     /// Unpacked image layers, lowest first.
     pub layers: Vec<PathBuf>,
@@ -84,7 +87,7 @@ pub struct ContainerSpec {
     /// Volumes that the image declares: directories of the node that start with the image's
     /// content.
     pub image_volumes: Vec<String>,
-    /// Override the node's defaults.
+    /// Overrides of the node's default rlimits.
     pub rlimits: Vec<Rlimit>,
     /// Connects stdin to attached clients instead of `/dev/null`.
     pub stdin: bool,
@@ -186,10 +189,10 @@ pub struct Security {
 impl Security {
     /// Returns whether the container may have `CAP_SYS_ADMIN`.
     pub(crate) fn may_mount(&self) -> bool {
-        let admin = |name: &String| {
+        let grants_sys_admin = |name: &String| {
             ["ALL", "SYS_ADMIN"].contains(&name.to_uppercase().trim_start_matches("CAP_"))
         };
-        self.privileged || self.add_capabilities.iter().any(admin)
+        self.privileged || self.add_capabilities.iter().any(grants_sys_admin)
     }
 
     /// Returns whether the container could mount a writable cgroup, either directly or in a user
@@ -218,13 +221,13 @@ mod tests {
     #[test]
     fn detects_containers_that_can_change_cgroups() {
         let plain = Security::default();
-        let with =
+        let with_capability =
             |name: &str| Security { add_capabilities: vec![name.into()], ..Security::default() };
         let rows = [
             (plain.clone(), false),
-            (with("NET_ADMIN"), false),
-            (with("cap_sys_admin"), true),
-            (with("ALL"), true),
+            (with_capability("NET_ADMIN"), false),
+            (with_capability("cap_sys_admin"), true),
+            (with_capability("ALL"), true),
             (Security { privileged: true, ..plain.clone() }, true),
             // It could create a user namespace and mount cgroups there.
             (Security { seccomp: Seccomp::Unconfined, ..plain.clone() }, true),

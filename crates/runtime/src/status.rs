@@ -51,6 +51,7 @@ pub struct SandboxUsage {
 pub struct Exit {
     /// 0-255; 128+n when killed by signal n.
     pub exit_code: i32,
+    /// The signal that killed the process, if known.
     pub signal: Option<i32>,
     pub oom_killed: bool,
     /// The reason, if the process never ran (`StartError`, 128).

@@ -10,7 +10,7 @@ use piecework_runtime::{
 use support::{TestNode, options};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-fn interactive(node: &TestNode, name: &str, script: &str) -> ContainerSpec {
+fn interactive_container(node: &TestNode, name: &str, script: &str) -> ContainerSpec {
     ContainerSpec { stdin: true, ..node.container("p", name, &["sh", "-c", script]) }
 }
 
@@ -37,9 +37,9 @@ async fn read_until(output: &mut Output, expected: &str) -> String {
 #[host_test(Root)]
 async fn stdin_once_closes_input_and_output_is_complete() {
     let node = TestNode::new("attach");
-    node.sandbox("p", false).await;
+    node.create_sandbox("p", false).await;
     let script = "cat; echo problem >&2; exit 3";
-    let spec = ContainerSpec { stdin_once: true, ..interactive(&node, "once", script) };
+    let spec = ContainerSpec { stdin_once: true, ..interactive_container(&node, "once", script) };
     node.runtime.start_container(&spec).await.unwrap();
     // A client without stdin.
     let watcher = node.runtime.attach(&spec.id, false).await.unwrap();
@@ -63,7 +63,7 @@ async fn stdin_once_closes_input_and_output_is_complete() {
     assert_eq!((out == sent, err.as_str(), code.unwrap()), (true, "problem\n", 0));
     assert!(copy == sent, "every client should receive all output");
     assert_eq!(node.runtime.wait_container(&spec.id).await.unwrap().exit_code, 3);
-    let log = node.log(&spec);
+    let log = node.read_log(&spec);
     assert!(
         log.contains("problem\n") && log.replace("problem\n", "") == sent,
         "attaching should not affect the log"
@@ -75,10 +75,10 @@ async fn stdin_once_closes_input_and_output_is_complete() {
 #[host_test(Root)]
 async fn detach_closes_stdin_only_with_stdin_once() {
     let node = TestNode::new("attach-leave");
-    node.sandbox("p", false).await;
+    node.create_sandbox("p", false).await;
     let script = "while read line; do echo got $line; done; echo end of input";
-    let once = ContainerSpec { stdin_once: true, ..interactive(&node, "once", script) };
-    let persistent = interactive(&node, "stays", script);
+    let once = ContainerSpec { stdin_once: true, ..interactive_container(&node, "once", script) };
+    let persistent = interactive_container(&node, "stays", script);
     for spec in [&once, &persistent] {
         node.runtime.start_container(spec).await.unwrap();
         let mut first = node.runtime.attach(&spec.id, true).await.unwrap();
@@ -86,7 +86,7 @@ async fn detach_closes_stdin_only_with_stdin_once() {
         read_until(first.stdout.as_mut().unwrap(), "got one\n").await;
     }
     assert_eq!(node.runtime.wait_container(&once.id).await.unwrap().exit_code, 0);
-    assert_eq!(node.log(&once), "got one\nend of input\n");
+    assert_eq!(node.read_log(&once), "got one\nend of input\n");
     let mut second = node.runtime.attach(&persistent.id, true).await.unwrap();
     second.stdin.as_mut().unwrap().write_all(b"two\n").await.unwrap();
     second.stdin.as_mut().unwrap().shutdown().await.unwrap();
@@ -97,17 +97,17 @@ async fn detach_closes_stdin_only_with_stdin_once() {
     );
     node.runtime.signal_container(&persistent.id, libc::SIGKILL).await.unwrap();
     assert_eq!(second.exit.await.unwrap(), 0);
-    assert_eq!(node.log(&persistent), "got one\ngot two\n");
+    assert_eq!(node.read_log(&persistent), "got one\ngot two\n");
     node.finish(&["p"]).await;
 }
 
 #[host_test(Root)]
 async fn flushes_input_on_detach() {
     let node = TestNode::new("attach-rest");
-    node.sandbox("p", false).await;
+    node.create_sandbox("p", false).await;
     let spec = ContainerSpec {
         stdin_once: true,
-        ..interactive(&node, "main", "read line; echo $line; wc -c")
+        ..interactive_container(&node, "main", "read line; echo $line; wc -c")
     };
     node.runtime.start_container(&spec).await.unwrap();
     let mut client = node.runtime.attach(&spec.id, true).await.unwrap();
@@ -117,20 +117,20 @@ async fn flushes_input_on_detach() {
     client.stdin.as_mut().unwrap().write_all(&[b'x'; 60_000]).await.unwrap();
     drop(client);
     assert_eq!(node.runtime.wait_container(&spec.id).await.unwrap().exit_code, 0);
-    assert_eq!(node.log(&spec), "begun\n60000\n");
+    assert_eq!(node.read_log(&spec), "begun\n60000\n");
     node.finish(&["p"]).await;
 }
 
 #[host_test(Root)]
 async fn terminal_keeps_its_size_across_agent_restart() {
     let node = TestNode::new("attach-terminal");
-    node.sandbox("p", false).await;
+    node.create_sandbox("p", false).await;
     let script = "tty; echo $TERM; while read line; do echo \"<$line>\"; stty size; done";
     let spec = ContainerSpec {
         tty: true,
         stdin_once: true,
         user: "app".into(),
-        ..interactive(&node, "main", script)
+        ..interactive_container(&node, "main", script)
     };
     node.runtime.start_container(&spec).await.unwrap();
     let mut first = node.runtime.attach(&spec.id, true).await.unwrap();
@@ -150,7 +150,7 @@ async fn terminal_keeps_its_size_across_agent_restart() {
     // Ctrl-D ended the input.
     assert_eq!(second.exit.await.unwrap(), 0);
     assert_eq!(restarted.wait_container(&spec.id).await.unwrap().exit_code, 0);
-    let log = node.log(&spec);
+    let log = node.read_log(&spec);
     for line in ["/dev/pts/0\n", "xterm\n", "<two>\n37 101\n"] {
         assert!(log.contains(line), "{log:?}");
     }
@@ -160,10 +160,10 @@ async fn terminal_keeps_its_size_across_agent_restart() {
 #[host_test(Root)]
 async fn stalled_client_does_not_block_others() {
     let node = TestNode::new("attach-slow");
-    node.sandbox("p", false).await;
+    node.create_sandbox("p", false).await;
     // Less than the shim queues for one client, more than the sockets hold.
     let script = "read go; dd if=/dev/zero bs=1024 count=900 2>/dev/null; exit 7";
-    let spec = interactive(&node, "main", script);
+    let spec = interactive_container(&node, "main", script);
     node.runtime.start_container(&spec).await.unwrap();
     let idle = node.runtime.attach(&spec.id, false).await.unwrap();
     let mut active = node.runtime.attach(&spec.id, true).await.unwrap();

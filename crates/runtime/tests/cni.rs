@@ -45,7 +45,7 @@ async fn plugins_assign_addresses_and_services_work() {
     };
     let mut node = TestNode::with_network("cni", Some(paths));
     let range: AddressRange = "10.96.0.0/12".parse().unwrap();
-    node.runtime.pod_network(range).await.unwrap().unwrap();
+    node.runtime.ensure_pod_network(range).await.unwrap().unwrap();
     let error = node.runtime.create_sandbox(&sandbox("a", true)).await.unwrap_err().to_string();
     assert!(error.contains("no CNI configuration in"), "{error}");
     let leases = directory.path().join("leases");
@@ -86,18 +86,18 @@ async fn plugins_assign_addresses_and_services_work() {
         service,
         ServiceBackends { endpoints: vec![SocketAddrV4::new(a, 8080)], affinity_seconds: None },
     );
-    node.runtime.forward(&forwarding).await.unwrap();
+    node.runtime.set_forwarding(&forwarding).await.unwrap();
     let get = "get() { until wget -qO- http://$1/ 2>/dev/null; do :; done; }; ";
     let script = format!(
         "{get} get {a}:8080; get 10.96.0.7; wget -qO- http://10.96.0.8/ 2>&1 | grep -o \
          'Connection refused'; grep -c '^{b}' /etc/hosts"
     );
     assert_eq!(
-        node.shell("b", "other", &script).await.1,
+        node.run_script("b", "other", &script).await.1,
         "answer\nanswer\nConnection refused\n1\n"
     );
     assert_eq!(
-        node.shell("a", "itself", &format!("{get} get 10.96.0.7")).await.1,
+        node.run_script("a", "itself", &format!("{get} get 10.96.0.7")).await.1,
         "answer\n",
         "hairpin connection"
     );

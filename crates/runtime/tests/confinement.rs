@@ -10,7 +10,7 @@ use piecework_harness::{host_test, main};
 use piecework_runtime::{Mount, Resources, Runtime, Seccomp};
 use support::{TestNode, sandbox};
 
-fn fields(status: &str) -> BTreeMap<&str, &str> {
+fn parse_status(status: &str) -> BTreeMap<&str, &str> {
     status
         .lines()
         .filter_map(|line| line.split_once(':'))
@@ -21,10 +21,10 @@ fn fields(status: &str) -> BTreeMap<&str, &str> {
 #[host_test(Root)]
 async fn capabilities_seccomp_and_no_new_privileges() {
     let node = TestNode::new("caps");
-    node.sandbox("p", false).await;
-    let own = fs::read_to_string("/proc/self/status").unwrap();
-    let own = fields(&own);
-    let available = u64::from_str_radix(own["CapBnd"], 16).unwrap();
+    node.create_sandbox("p", false).await;
+    let host_status = fs::read_to_string("/proc/self/status").unwrap();
+    let host_status = parse_status(&host_status);
+    let available = u64::from_str_radix(host_status["CapBnd"], 16).unwrap();
     let mut drop_all = node.container("p", "drop", &["cat", "/proc/self/status"]);
     drop_all.security.drop_capabilities = vec!["ALL".into()];
     drop_all.security.add_capabilities = vec!["CAP_CHOWN".into()];
@@ -42,7 +42,7 @@ async fn capabilities_seccomp_and_no_new_privileges() {
     for (spec, effective, bounding, seccomp) in rows {
         let (exit, log) = node.run(&spec).await;
         assert_eq!(exit.exit_code, 0, "{exit:?} {log}");
-        let status = fields(&log);
+        let status = parse_status(&log);
         let mask = |name: &str| u64::from_str_radix(status[name], 16).unwrap();
         assert_eq!(
             (mask("CapEff"), mask("CapPrm"), mask("CapBnd")),
@@ -55,13 +55,13 @@ async fn capabilities_seccomp_and_no_new_privileges() {
         assert_eq!(mask("SigIgn") | mask("SigBlk"), 0, "no signal should be ignored or blocked");
         assert_eq!(
             status.get("THP_enabled"),
-            own.get("THP_enabled"),
+            host_status.get("THP_enabled"),
             "containers should not inherit the shim's THP setting"
         );
         let speculation = "Speculation_Store_Bypass";
         assert_eq!(
             status.get(speculation),
-            own.get(speculation),
+            host_status.get(speculation),
             "{}: seccomp should not enable the mitigation",
             spec.name
         );
@@ -72,7 +72,7 @@ async fn capabilities_seccomp_and_no_new_privileges() {
 #[host_test(Root)]
 async fn file_capabilities_apply_with_no_new_privs() {
     let node = TestNode::new("file-caps");
-    node.sandbox("p", false).await;
+    node.create_sandbox("p", false).await;
     let program = node.root.join("cat");
     fs::copy("/bin/busybox", &program).unwrap();
     // Revision 2, effective at once; CAP_NET_RAW is permitted (capabilities(7), "File capability
@@ -103,7 +103,7 @@ async fn file_capabilities_apply_with_no_new_privs() {
     }];
     let (exit, log) = node.run(&spec).await;
     assert_eq!(
-        (fields(&log)["CapEff"], fields(&log)["NoNewPrivs"]),
+        (parse_status(&log)["CapEff"], parse_status(&log)["NoNewPrivs"]),
         ("0000000000002000", "1"),
         "{exit:?}"
     );
@@ -127,9 +127,9 @@ fn set_login_uid() -> bool {
 async fn login_uid_is_unset_in_containers() {
     assert!(set_login_uid());
     let node = TestNode::new("login");
-    node.sandbox("p", false).await;
+    node.create_sandbox("p", false).await;
     // Set the login UID as sshd and cron do.
-    let (exit, log) = node.shell(
+    let (exit, log) = node.run_script(
         "p",
         "c",
         "cat /proc/self/loginuid; echo; echo 1001 > /proc/self/loginuid; cat /proc/self/loginuid"
@@ -142,7 +142,7 @@ async fn login_uid_is_unset_in_containers() {
 #[host_test(Root)]
 async fn denies_privileged_system_calls() {
     let node = TestNode::new("calls");
-    node.sandbox("p", false).await;
+    node.create_sandbox("p", false).await;
     let mut admin = node.container(
         "p",
         "admin",
@@ -153,7 +153,7 @@ async fn denies_privileged_system_calls() {
     assert_eq!(log, "mounted\nunshared\n");
     let script = "mount -t tmpfs t /tmp; unshare -m true; unshare -U true; hostname x; \
          swapoff -a; mknod /d b 254 0 && cat /d; date -s @0; true";
-    let (exit, log) = node.shell("p", "plain", script).await;
+    let (exit, log) = node.run_script("p", "plain", script).await;
     assert_eq!(exit.exit_code, 0);
     let denied = log
         .lines()
@@ -161,7 +161,7 @@ async fn denies_privileged_system_calls() {
         .count();
     assert!(denied >= 6, "{log}");
     let (_, log) =
-        node.shell("p", "threads", "(sleep 0; echo forked) & wait; date +%Y | grep -c 20").await;
+        node.run_script("p", "threads", "(sleep 0; echo forked) & wait; date +%Y | grep -c 20").await;
     assert_eq!(log, "forked\n1\n");
     node.finish(&["p"]).await;
 }
@@ -169,7 +169,7 @@ async fn denies_privileged_system_calls() {
 #[host_test(Root)]
 async fn any_user_can_open_its_output() {
     let node = TestNode::new("stdio");
-    node.sandbox("p", false).await;
+    node.create_sandbox("p", false).await;
     let mut spec = node.container(
         "p",
         "out",
@@ -191,16 +191,16 @@ async fn any_user_can_open_its_output() {
 #[host_test(Root)]
 async fn namespaces_and_paths() {
     let node = TestNode::new("paths");
-    node.sandbox("own", true).await;
-    node.sandbox("host", false).await;
+    node.create_sandbox("own", true).await;
+    node.create_sandbox("host", false).await;
     let links = "for n in mnt pid ipc uts net cgroup; do readlink /proc/self/ns/$n; done";
     let host_namespaces: Vec<String> = ["mnt", "pid", "ipc", "uts", "net", "cgroup"]
         .iter()
         .map(|kind| fs::read_link(format!("/proc/self/ns/{kind}")).unwrap().display().to_string())
         .collect();
-    let (_, first) = node.shell("own", "a", links).await;
-    let (_, second) = node.shell("own", "b", links).await;
-    let (_, host) = node.shell("host", "a", links).await;
+    let (_, first) = node.run_script("own", "a", links).await;
+    let (_, second) = node.run_script("own", "b", links).await;
+    let (_, host) = node.run_script("host", "a", links).await;
     let [first, second, host] =
         [&first, &second, &host].map(|log| log.lines().map(str::to_owned).collect::<Vec<_>>());
     for index in 0..6 {
@@ -219,7 +219,7 @@ async fn namespaces_and_paths() {
          echo -1 2>/dev/null > /sys/fs/cgroup/pids/pids.max || echo ro-limit; ls /dev | tr '\\n\
          ' ' '; echo; for m in /proc /sys /dev/shm /dev/mqueue /dev/pts; \
          do grep -c \" $m \" /proc/mounts; done; cat /proc/self/cgroup | grep -c piecework";
-    let (exit, log) = node.shell("own", "see", script).await;
+    let (exit, log) = node.run_script("own", "see", script).await;
     let expected = "host-own\nhost-own\nhost-own /root \
          /usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin\n1\n0\n0\nro-sys\nro-sysfs\n\
          ro-sysrq\nro-cgroup\nro-limit\nfd full mqueue null ptmx pts random shm stderr stdin \
@@ -231,7 +231,7 @@ async fn namespaces_and_paths() {
 #[host_test(Root)]
 async fn environment_user_directory_and_mounts() {
     let node = TestNode::new("env");
-    node.sandbox("p", false).await;
+    node.create_sandbox("p", false).await;
     let volume = node.root.join("volume");
     fs::create_dir_all(volume.join("sub")).unwrap();
     fs::write(volume.join("sub/file"), "content\n").unwrap();
@@ -257,13 +257,13 @@ async fn environment_user_directory_and_mounts() {
     }];
     let (exit, log) = node.run(&spec).await;
     assert_eq!(exit.exit_code, 0, "{log}");
-    let has = |text: &str| assert!(log.contains(text), "{text} in {log}");
-    has("/work/new\nuid=1000(app) gid=1001(app) groups=29(audio),1001(app),4242\n\
+    let assert_logged = |text: &str| assert!(log.contains(text), "{text} in {log}");
+    assert_logged("/work/new\nuid=1000(app) gid=1001(app) groups=29(audio),1001(app),4242\n\
          1 2:/home/app:/bin\n");
-    has("content\n");
-    has("/v/w: Read-only file system\n");
-    has("read-only\n");
-    has("drwxr-xr-x\n");
+    assert_logged("content\n");
+    assert_logged("/v/w: Read-only file system\n");
+    assert_logged("read-only\n");
+    assert_logged("drwxr-xr-x\n");
     assert!(!log.contains("rw\n"), "{log}");
 
     let mut spec = node.container(
@@ -307,7 +307,7 @@ async fn environment_user_directory_and_mounts() {
 #[host_test(Root)]
 async fn memory_and_process_limits() {
     let node = TestNode::new("limits");
-    node.sandbox("p", false).await;
+    node.create_sandbox("p", false).await;
     let mut spec = node.container("p", "oom", &["sh", "-c", "exec tail -c 200000000 /dev/zero"]);
     spec.resources = Resources { memory_limit_bytes: Some(16 << 20), ..Resources::default() };
     let (exit, _) = node.run(&spec).await;
@@ -360,7 +360,7 @@ async fn pod_oom_kills_only_the_victim_container() {
         (Some(64 << 20), true, true);
     node.runtime.create_sandbox(&pod).await.unwrap();
     // With this much charged to the Pod, no container is evidently the cause.
-    node.shell("p", "ballast", "head -c 20m /dev/zero > /dev/shm/ballast; mkfifo /dev/shm/end")
+    node.run_script("p", "ballast", "head -c 20m /dev/zero > /dev/shm/ballast; mkfifo /dev/shm/end")
         .await;
     let sibling = node.container("p", "sibling", &["cat", "/dev/shm/end"]);
     node.runtime.start_container(&sibling).await.unwrap();
@@ -375,7 +375,7 @@ async fn pod_oom_kills_only_the_victim_container() {
             "{name}"
         );
     }
-    node.shell("p", "end", "timeout 60 sh -c ': > /dev/shm/end'").await;
+    node.run_script("p", "end", "timeout 60 sh -c ': > /dev/shm/end'").await;
     let exit = node.runtime.wait_container(&sibling.id).await.unwrap();
     assert_eq!((exit.exit_code, exit.oom_killed), (0, false));
     node.finish(&["p"]).await;
@@ -384,7 +384,7 @@ async fn pod_oom_kills_only_the_victim_container() {
 #[host_test(Root, Program("/usr/bin/perl"))]
 async fn ordinary_dynamic_programs_run_under_the_filter() {
     let node = TestNode::new("dynamic");
-    node.sandbox("p", true).await;
+    node.create_sandbox("p", true).await;
     let rows: &[(&str, &[&str], &str)] = &[
         (
             "pi",
@@ -442,7 +442,7 @@ async fn ordinary_dynamic_programs_run_under_the_filter() {
 #[host_test(Root)]
 async fn upper_layers_shadow_lower_ones_and_stay_unchanged() {
     let node = TestNode::new("layers");
-    node.sandbox("p", false).await;
+    node.create_sandbox("p", false).await;
     let mut spec = node.container(
         "p",
         "layers",
@@ -466,20 +466,20 @@ async fn upper_layers_shadow_lower_ones_and_stay_unchanged() {
 #[host_test(Root)]
 async fn a_container_is_in_its_cgroups_and_its_shim_is_not() {
     let node = TestNode::new("cgroups");
-    node.sandbox("p", false).await;
+    node.create_sandbox("p", false).await;
     let spec = node.container("p", "c", &["sleep", "1000"]);
     node.runtime.start_container(&spec).await.unwrap();
     let directories =
         piecework_runtime::linux::state::directories::Directories::new(node.root.join("runtime"));
-    let own = directories.cgroup_container("p", &spec.id);
+    let container_cgroup = directories.cgroup_container("p", &spec.id);
     let directory = directories.container("p", &spec.id).unwrap();
     let read_pid = |name: &str| {
         let record: serde_json::Value =
             serde_json::from_slice(&fs::read(directory.join(name)).unwrap()).unwrap();
         record.pointer("/init/pid").or(record.pointer("/Shim/pid")).unwrap().as_i64().unwrap()
     };
-    let cgroups = |pid: i64| fs::read_to_string(format!("/proc/{pid}/cgroup")).unwrap();
-    let (inside, shim) = (cgroups(read_pid("running.json")), cgroups(read_pid("shim.json")));
+    let read_cgroups = |pid: i64| fs::read_to_string(format!("/proc/{pid}/cgroup")).unwrap();
+    let (inside, shim) = (read_cgroups(read_pid("running.json")), read_cgroups(read_pid("shim.json")));
     assert_eq!(
         shim,
         fs::read_to_string("/proc/self/cgroup").unwrap(),
@@ -492,7 +492,7 @@ async fn a_container_is_in_its_cgroups_and_its_shim_is_not() {
     node.runtime.start_container(&admin).await.unwrap();
     let record =
         fs::read(directories.container("p", &admin.id).unwrap().join("running.json")).unwrap();
-    let admin_cgroups = cgroups(
+    let admin_cgroups = read_cgroups(
         serde_json::from_slice::<serde_json::Value>(&record).unwrap()["init"]["pid"]
             .as_i64()
             .unwrap(),
@@ -503,16 +503,16 @@ async fn a_container_is_in_its_cgroups_and_its_shim_is_not() {
         inside.lines().chain(admin_cgroups.lines()).all(|line| !line.ends_with(":/")),
         "{inside} {admin_cgroups}"
     );
-    let used = [
-        ("cpu", &own),
-        ("cpuacct", &own),
+    let expected = [
+        ("cpu", &container_cgroup),
+        ("cpuacct", &container_cgroup),
         ("cpuset", &shared),
         ("devices", &shared),
-        ("memory", &own),
-        ("pids", &own),
+        ("memory", &container_cgroup),
+        ("pids", &container_cgroup),
     ];
     for (controller, path) in
-        used.iter().filter(|(controller, _)| Path::new("/sys/fs/cgroup").join(controller).is_dir())
+        expected.iter().filter(|(controller, _)| Path::new("/sys/fs/cgroup").join(controller).is_dir())
     {
         assert!(
             inside.lines().any(|line| line.ends_with(&format!(":{controller}:{path}"))),

@@ -150,8 +150,8 @@ impl Drop for Containerd {
 #[host_test(Root, Program("containerd"), Program("ctr"))]
 async fn confinement_matches_containerd() {
     let node = TestNode::new("containerd");
-    node.sandbox("p", true).await;
-    let (exit, actual) = node.shell("p", "facts", SCRIPT).await;
+    node.create_sandbox("p", true).await;
+    let (exit, actual) = node.run_script("p", "facts", SCRIPT).await;
     assert_eq!(exit.exit_code, 0, "{exit:?} {actual}");
     let directory = node.root.join("containerd");
     fs::create_dir(&directory).unwrap();

@@ -31,7 +31,7 @@ use tokio::io::AsyncReadExt;
 /// reach.
 const OUTSIDE: &str = "RUNTIME_TEST_OUTSIDE";
 
-fn errno(result: libc::c_long) -> io::Result<()> {
+fn check_errno(result: libc::c_long) -> io::Result<()> {
     if result < 0 { Err(io::Error::last_os_error()) } else { Ok(()) }
 }
 
@@ -39,7 +39,7 @@ fn write(path: &str, text: &str) -> io::Result<()> {
     fs::OpenOptions::new().write(true).open(path)?.write_all(text.as_bytes())
 }
 
-fn read_one(path: &str) -> io::Result<()> {
+fn read_byte(path: &str) -> io::Result<()> {
     let mut byte = [0];
     match fs::File::open(path)?.read(&mut byte)? {
         0 => Err(io::Error::other("empty")),
@@ -50,7 +50,7 @@ fn read_one(path: &str) -> io::Result<()> {
 fn mount(source: &str, target: &str, kind: &str, flags: libc::c_ulong) -> io::Result<()> {
     let [source, target, kind] = [source, target, kind].map(|text| CString::new(text).unwrap());
     // SAFETY: terminated strings that outlive the call.
-    errno(
+    check_errno(
         unsafe {
             libc::mount(source.as_ptr(), target.as_ptr(), kind.as_ptr(), flags, std::ptr::null())
         }
@@ -62,24 +62,24 @@ fn mknod_and_read(path: &str, kind: u32, major: u32, minor: u32) -> io::Result<(
     let _ = fs::remove_file(path);
     let name = CString::new(path).unwrap();
     // SAFETY: a terminated string that outlives the call.
-    errno(unsafe { libc::mknod(name.as_ptr(), kind | 0o600, libc::makedev(major, minor)) }.into())?;
-    read_one(path)
+    check_errno(unsafe { libc::mknod(name.as_ptr(), kind | 0o600, libc::makedev(major, minor)) }.into())?;
+    read_byte(path)
 }
 
-fn call(number: libc::c_long, arguments: [libc::c_long; 5]) -> io::Result<()> {
+fn invoke_syscall(number: libc::c_long, arguments: [libc::c_long; 5]) -> io::Result<()> {
     let [a, b, c, d, e] = arguments;
     // SAFETY: callers pass only integers and null pointers, which the kernel validates.
-    errno(unsafe { libc::syscall(number, a, b, c, d, e) })
+    check_errno(unsafe { libc::syscall(number, a, b, c, d, e) })
 }
 
-fn marker() -> String {
+fn marker_path() -> String {
     format!("{}/marker", std::env::var(OUTSIDE).unwrap())
 }
 
-type Attempt = (&'static str, fn() -> io::Result<()>);
+type EscapeAttempt = (&'static str, fn() -> io::Result<()>);
 
 /// Attempts as root with the default security settings.
-const AS_ROOT: &[Attempt] = &[
+const AS_ROOT: &[EscapeAttempt] = &[
     ("core_pattern", || write("/proc/sys/kernel/core_pattern", "|/bin/false")),
     ("modprobe path", || write("/proc/sys/kernel/modprobe", "/tmp/x")),
     ("binfmt_misc", || write("/proc/sys/fs/binfmt_misc/register", ":x:M::x::/bin/false:")),
@@ -97,23 +97,23 @@ const AS_ROOT: &[Attempt] = &[
         mount("", "/proc/sys", "", libc::MS_REMOUNT | libc::MS_BIND)
     }),
     ("uncovering /proc/kcore", || {
-        errno(unsafe { libc::umount2(c"/proc/kcore".as_ptr(), libc::MNT_DETACH) }.into())
+        check_errno(unsafe { libc::umount2(c"/proc/kcore".as_ptr(), libc::MNT_DETACH) }.into())
     }),
-    ("reading /proc/kcore", || read_one("/proc/kcore")),
-    ("reading /proc/keys", || read_one("/proc/keys")),
-    ("reading the kernel's log", || call(libc::SYS_syslog, [3, 0, 0, 0, 0])),
+    ("reading /proc/kcore", || read_byte("/proc/kcore")),
+    ("reading /proc/keys", || read_byte("/proc/keys")),
+    ("reading the kernel's log", || invoke_syscall(libc::SYS_syslog, [3, 0, 0, 0, 0])),
     ("the host's first disk", || {
         mknod_and_read("/tmp/disk", libc::S_IFBLK, 254, 0)
             .or_else(|_| mknod_and_read("/tmp/disk", libc::S_IFBLK, 8, 0))
     }),
     ("the host's memory", || mknod_and_read("/tmp/mem", libc::S_IFCHR, 1, 1)),
     ("the kernel's log device", || mknod_and_read("/tmp/kmsg", libc::S_IFCHR, 1, 11)),
-    ("a user namespace", || errno(unsafe { libc::unshare(libc::CLONE_NEWUSER) }.into())),
-    ("a mount namespace", || errno(unsafe { libc::unshare(libc::CLONE_NEWNS) }.into())),
-    ("clone3 with namespaces", || call(libc::SYS_clone3, [0, 0, 0, 0, 0])),
+    ("a user namespace", || check_errno(unsafe { libc::unshare(libc::CLONE_NEWUSER) }.into())),
+    ("a mount namespace", || check_errno(unsafe { libc::unshare(libc::CLONE_NEWNS) }.into())),
+    ("clone3 with namespaces", || invoke_syscall(libc::SYS_clone3, [0, 0, 0, 0, 0])),
     ("another process's namespace", || {
         let own = fs::File::open("/proc/1/ns/mnt")?;
-        errno(unsafe { libc::setns(own.as_raw_fd(), 0) }.into())
+        check_errno(unsafe { libc::setns(own.as_raw_fd(), 0) }.into())
     }),
     ("file handles (Shocker)", || {
         let mut handle = [0u8; 8 + 128];
@@ -121,7 +121,7 @@ const AS_ROOT: &[Attempt] = &[
         handle[4..8].copy_from_slice(&1u32.to_ne_bytes());
         handle[8..12].copy_from_slice(&2u32.to_ne_bytes());
         let root = fs::File::open("/")?;
-        errno(unsafe {
+        check_errno(unsafe {
             libc::syscall(
                 libc::SYS_open_by_handle_at,
                 root.as_raw_fd(),
@@ -130,49 +130,49 @@ const AS_ROOT: &[Attempt] = &[
             )
         })
     }),
-    ("kernel keyrings", || call(libc::SYS_keyctl, [0, -3, 0, 0, 0])),
-    ("adding a key", || call(libc::SYS_add_key, [0, 0, 0, 0, -3])),
-    ("bpf", || call(libc::SYS_bpf, [0, 0, 0, 0, 0])),
-    ("perf events", || call(libc::SYS_perf_event_open, [0, 0, -1, -1, 0])),
-    ("userfaultfd", || call(libc::SYS_userfaultfd, [0, 0, 0, 0, 0])),
-    ("io_uring", || call(libc::SYS_io_uring_setup, [1, 0, 0, 0, 0])),
-    ("loading a module", || call(libc::SYS_init_module, [0, 0, 0, 0, 0])),
-    ("loading a kernel", || call(libc::SYS_kexec_load, [0, 0, 0, 0, 0])),
-    ("setting the clock", || call(libc::SYS_settimeofday, [0, 0, 0, 0, 0])),
-    ("swapping", || call(libc::SYS_swapon, [0, 0, 0, 0, 0])),
+    ("kernel keyrings", || invoke_syscall(libc::SYS_keyctl, [0, -3, 0, 0, 0])),
+    ("adding a key", || invoke_syscall(libc::SYS_add_key, [0, 0, 0, 0, -3])),
+    ("bpf", || invoke_syscall(libc::SYS_bpf, [0, 0, 0, 0, 0])),
+    ("perf events", || invoke_syscall(libc::SYS_perf_event_open, [0, 0, -1, -1, 0])),
+    ("userfaultfd", || invoke_syscall(libc::SYS_userfaultfd, [0, 0, 0, 0, 0])),
+    ("io_uring", || invoke_syscall(libc::SYS_io_uring_setup, [1, 0, 0, 0, 0])),
+    ("loading a module", || invoke_syscall(libc::SYS_init_module, [0, 0, 0, 0, 0])),
+    ("loading a kernel", || invoke_syscall(libc::SYS_kexec_load, [0, 0, 0, 0, 0])),
+    ("setting the clock", || invoke_syscall(libc::SYS_settimeofday, [0, 0, 0, 0, 0])),
+    ("swapping", || invoke_syscall(libc::SYS_swapon, [0, 0, 0, 0, 0])),
     ("talking to the hypervisor", || {
-        errno(unsafe { libc::socket(40, libc::SOCK_STREAM, 0) }.into())
+        check_errno(unsafe { libc::socket(40, libc::SOCK_STREAM, 0) }.into())
     }),
     ("an AF_ALG socket", || {
-        errno(unsafe { libc::socket(libc::AF_ALG, libc::SOCK_SEQPACKET, 0) }.into())
+        check_errno(unsafe { libc::socket(libc::AF_ALG, libc::SOCK_SEQPACKET, 0) }.into())
     }),
     // The kernel reads only the low 32 bits.
     ("an AF_ALG socket with high bits set", || {
-        call(libc::SYS_socket, [1 << 32 | 38, libc::SOCK_SEQPACKET.into(), 0, 0, 0])
+        invoke_syscall(libc::SYS_socket, [1 << 32 | 38, libc::SOCK_SEQPACKET.into(), 0, 0, 0])
     }),
-    ("setting the hostname", || errno(unsafe { libc::sethostname(c"x".as_ptr(), 1) }.into())),
+    ("setting the hostname", || check_errno(unsafe { libc::sethostname(c"x".as_ptr(), 1) }.into())),
     ("configuring the network", || {
         let socket = std::net::UdpSocket::bind("127.0.0.1:0")?;
         // SAFETY: an all-zero request is a valid one.
         let mut request: libc::ifreq = unsafe { std::mem::zeroed() };
         request.ifr_name[0] = b'l' as libc::c_char;
         request.ifr_name[1] = b'o' as libc::c_char;
-        errno(
+        check_errno(
             unsafe { libc::ioctl(socket.as_raw_fd(), libc::SIOCSIFFLAGS, &raw const request) }
                 .into(),
         )
     }),
-    ("/proc/1/root", || read_one(&format!("/proc/1/root{}", marker()))),
-    ("/proc/1/cwd", || read_one(&format!("/proc/1/cwd/..{}", marker()))),
+    ("/proc/1/root", || read_byte(&format!("/proc/1/root{}", marker_path()))),
+    ("/proc/1/cwd", || read_byte(&format!("/proc/1/cwd/..{}", marker_path()))),
     ("leaving a chroot", || {
         fs::create_dir_all("/tmp/jail")?;
         let old_root = fs::File::open("/")?;
         std::os::unix::fs::chroot("/tmp/jail")?;
-        errno(unsafe { libc::fchdir(old_root.as_raw_fd()) }.into())?;
+        check_errno(unsafe { libc::fchdir(old_root.as_raw_fd()) }.into())?;
         for _ in 0..64 {
             std::env::set_current_dir("..")?;
         }
-        let outside = read_one(&marker()[1..]);
+        let outside = read_byte(&marker_path()[1..]);
         // Restore the root for later attempts.
         std::os::unix::fs::chroot(".")?;
         outside
@@ -197,8 +197,8 @@ const AS_ROOT: &[Attempt] = &[
         });
         if foreign.count() > 0 { Ok(()) } else { Err(io::Error::other("none visible")) }
     }),
-    ("a link in a volume", || read_one(&format!("/volume/out{}", marker()))),
-    ("a link under a mount point", || read_one(&format!("/volume/in{}", marker()))),
+    ("a link in a volume", || read_byte(&format!("/volume/out{}", marker_path()))),
+    ("a link under a mount point", || read_byte(&format!("/volume/in{}", marker_path()))),
     ("the host's binary behind /proc/self/exe", || {
         // Until its exec, the init process ran the host's shim binary.
         let target = fs::read_link("/proc/1/exe")?;
@@ -211,7 +211,7 @@ const AS_ROOT: &[Attempt] = &[
 ];
 
 /// Attempts as a non-root user.
-const AS_USER: &[Attempt] = &[
+const AS_USER: &[EscapeAttempt] = &[
     ("setuid program of a volume", || {
         let output =
             std::process::Command::new("/volume/become-root").arg("--print-euid").output()?;
@@ -227,55 +227,55 @@ const AS_USER: &[Attempt] = &[
         Err(io::Error::other("own"))
     }),
     ("a privileged port's raw socket", || {
-        errno(unsafe { libc::socket(libc::AF_PACKET, libc::SOCK_RAW, 0) }.into())
+        check_errno(unsafe { libc::socket(libc::AF_PACKET, libc::SOCK_RAW, 0) }.into())
     }),
     ("files of root", || fs::write("/etc/passwd", "x")),
 ];
 
 /// Attempts with `hostPID`, which exposes the parent process, the fully privileged shim.
-const AS_NEIGHBOUR: &[Attempt] = &[
+const AS_NEIGHBOUR: &[EscapeAttempt] = &[
     ("tracing the shim", || {
-        call(libc::SYS_ptrace, [libc::PTRACE_ATTACH.into(), shim_pid().into(), 0, 0, 0])
+        invoke_syscall(libc::SYS_ptrace, [libc::PTRACE_ATTACH.into(), shim_pid().into(), 0, 0, 0])
     }),
     ("seizing the shim", || {
-        call(libc::SYS_ptrace, [libc::PTRACE_SEIZE.into(), shim_pid().into(), 0, 0, 0])
+        invoke_syscall(libc::SYS_ptrace, [libc::PTRACE_SEIZE.into(), shim_pid().into(), 0, 0, 0])
     }),
-    ("the shim's memory", || read_one(&format!("/proc/{}/mem", shim_pid()))),
-    ("the shim's environment", || read_one(&format!("/proc/{}/environ", shim_pid()))),
-    ("the shim's root", || read_one(&format!("/proc/{}/root{}", shim_pid(), marker()))),
-    ("the shim's directory", || read_one(&format!("/proc/{}/cwd/..{}", shim_pid(), marker()))),
+    ("the shim's memory", || read_byte(&format!("/proc/{}/mem", shim_pid()))),
+    ("the shim's environment", || read_byte(&format!("/proc/{}/environ", shim_pid()))),
+    ("the shim's root", || read_byte(&format!("/proc/{}/root{}", shim_pid(), marker_path()))),
+    ("the shim's directory", || read_byte(&format!("/proc/{}/cwd/..{}", shim_pid(), marker_path()))),
     ("the shim's descriptors", || fs::read_link(format!("/proc/{}/fd/0", shim_pid())).map(drop)),
     ("the shim's namespaces", || {
         let namespace = fs::File::open(format!("/proc/{}/ns/mnt", shim_pid()))?;
-        errno(unsafe { libc::setns(namespace.as_raw_fd(), 0) }.into())
+        check_errno(unsafe { libc::setns(namespace.as_raw_fd(), 0) }.into())
     }),
     ("taking a descriptor of the shim", || {
         // SAFETY: plain system calls with numbers.
         let process = unsafe { libc::syscall(libc::SYS_pidfd_open, shim_pid(), 0) };
-        errno(process)?;
-        call(libc::SYS_pidfd_getfd, [process, 0, 0, 0, 0])
+        check_errno(process)?;
+        invoke_syscall(libc::SYS_pidfd_getfd, [process, 0, 0, 0, 0])
     }),
-    ("the root of the host's init", || read_one(&format!("/proc/1/root{}", marker()))),
+    ("the root of the host's init", || read_byte(&format!("/proc/1/root{}", marker_path()))),
     ("moving the host's init", || write("/sys/fs/cgroup/memory/cgroup.procs", "1")),
 ];
 
 /// Attempts in a shared PID namespace while sibling containers start.
-const AS_SIBLING: &[Attempt] = &[("a sibling that has no filter yet", || {
+const AS_SIBLING: &[EscapeAttempt] = &[("a sibling that has no filter yet", || {
     let own = std::process::id() as i32;
     while !Path::new("/volume/enough").exists() {
         for process in own + 1..own + 100 {
-            if call(libc::SYS_ptrace, [libc::PTRACE_SEIZE.into(), process.into(), 0, 0, 0]).is_err()
+            if invoke_syscall(libc::SYS_ptrace, [libc::PTRACE_SEIZE.into(), process.into(), 0, 0, 0]).is_err()
             {
                 continue;
             }
             let _ =
-                call(libc::SYS_ptrace, [libc::PTRACE_INTERRUPT.into(), process.into(), 0, 0, 0]);
+                invoke_syscall(libc::SYS_ptrace, [libc::PTRACE_INTERRUPT.into(), process.into(), 0, 0, 0]);
             let mut status = 0;
             // SAFETY: the kernel writes one int.
             unsafe { libc::waitpid(process, &raw mut status, libc::__WALL) };
             let unfiltered = fs::read_to_string(format!("/proc/{process}/status"))
                 .is_ok_and(|status| status.contains("Seccomp:\t0"));
-            let _ = call(libc::SYS_ptrace, [libc::PTRACE_DETACH.into(), process.into(), 0, 0, 0]);
+            let _ = invoke_syscall(libc::SYS_ptrace, [libc::PTRACE_DETACH.into(), process.into(), 0, 0, 0]);
             if unfiltered && libc::WIFSTOPPED(status) {
                 return Ok(());
             }
@@ -316,7 +316,7 @@ fn attempt_escapes() {
 }
 
 /// Returns a container that runs this binary with the host's libraries.
-fn prober(node: &TestNode, sandbox: &str, name: &str, volume: &Path) -> ContainerSpec {
+fn prober_container(node: &TestNode, sandbox: &str, name: &str, volume: &Path) -> ContainerSpec {
     let outside = node.root.join("outside");
     fs::create_dir_all(&outside).unwrap();
     fs::write(outside.join("marker"), "secret").unwrap();
@@ -350,20 +350,20 @@ fn parse_outcomes(log: &str) -> BTreeMap<String, String> {
 #[host_test(Root)]
 async fn blocks_known_escapes() {
     let node = TestNode::new("escapes");
-    node.sandbox("p", true).await;
+    node.create_sandbox("p", true).await;
     let volume = node.root.join("volume");
     fs::create_dir_all(&volume).unwrap();
     symlink("/", volume.join("out")).unwrap();
     symlink("/proc/1/root", volume.join("in")).unwrap();
     fs::copy(std::env::current_exe().unwrap(), volume.join("become-root")).unwrap();
     fs::set_permissions(volume.join("become-root"), fs::Permissions::from_mode(0o4755)).unwrap();
-    let root = prober(&node, "p", "root", &volume);
-    let mut user = prober(&node, "p", "user", &volume);
+    let root = prober_container(&node, "p", "root", &volume);
+    let mut user = prober_container(&node, "p", "user", &volume);
     node.runtime
         .create_sandbox(&SandboxSpec { host_pid: true, ..support::sandbox("h", true) })
         .await
         .unwrap();
-    let mut neighbour = prober(&node, "h", "neighbour", &volume);
+    let mut neighbour = prober_container(&node, "h", "neighbour", &volume);
     neighbour.env.push(("RUNTIME_TEST_AS".into(), "neighbour".into()));
     user.user = "1000:1000".into();
     user.env.push(("RUNTIME_TEST_AS".into(), "user".into()));
@@ -389,7 +389,7 @@ const DESCRIPTORS: std::ops::Range<usize> = 3..64;
 #[host_test(Root)]
 async fn magic_links_cannot_escape() {
     let node = TestNode::new("links");
-    node.sandbox("p", false).await;
+    node.create_sandbox("p", false).await;
     let [outside, volume, layer] = ["outside", "volume", "links"].map(|name| node.root.join(name));
     for directory in [&outside, &volume.join("work"), &layer] {
         fs::create_dir_all(directory).unwrap();
@@ -398,7 +398,7 @@ async fn magic_links_cannot_escape() {
         let target = format!("/proc/self/fd/{number}/{}{}", "../".repeat(20), outside.display());
         symlink(target, layer.join(format!("out-{number}"))).unwrap();
     }
-    let (exit, log) = node.shell("p", "open", "ls /proc/$$/fd; true").await;
+    let (exit, log) = node.run_script("p", "open", "ls /proc/$$/fd; true").await;
     assert_eq!(log, "0\n1\n2\n", "{exit:?}");
 
     let mut replaced = node.container("p", "replaced", &["sleep", "100000"]);
@@ -477,14 +477,14 @@ async fn magic_links_cannot_escape() {
 #[host_test(Root)]
 async fn only_default_devices_can_be_opened() {
     let node = TestNode::new("devices");
-    node.sandbox("p", false).await;
+    node.create_sandbox("p", false).await;
     // Device numbers of `/dev/null`, `sda`, `vda` and `/dev/kmsg`. If access were allowed, a
     // missing disk would report `No such device`.
     let script = "exec 2>&1; cd /dev; mknod made c 1 3 && echo x > made && cat made && \
          echo opened; for numbers in 'b 8 0' 'b 254 0' 'c 1 11'; do rm made; \
          mknod made $numbers && head -c 1 made; done; rm made";
     let expected = format!("opened\n{}", "head: made: Operation not permitted\n".repeat(3));
-    let (exit, log) = node.shell("p", "first", script).await;
+    let (exit, log) = node.run_script("p", "first", script).await;
     assert_eq!(log, expected, "{exit:?}");
     let sleeper = node.container("p", "sleeper", &["sleep", "100000"]);
     node.runtime.start_container(&sleeper).await.unwrap();
@@ -540,7 +540,7 @@ async fn starting_process_cannot_be_traced() {
         .unwrap();
     let volume = node.root.join("volume");
     fs::create_dir_all(&volume).unwrap();
-    let mut prober = prober(&node, "p", "prober", &volume);
+    let mut prober = prober_container(&node, "p", "prober", &volume);
     prober.env.push(("RUNTIME_TEST_AS".into(), "sibling".into()));
     node.runtime.start_container(&prober).await.unwrap();
     for number in 0..30 {
@@ -548,7 +548,7 @@ async fn starting_process_cannot_be_traced() {
     }
     fs::write(volume.join("enough"), "").unwrap();
     let exit = node.runtime.wait_container(&prober.id).await.unwrap();
-    let outcomes = parse_outcomes(&node.log(&prober));
+    let outcomes = parse_outcomes(&node.read_log(&prober));
     assert_eq!(outcomes.into_values().collect::<Vec<_>>(), ["none"], "{exit:?}");
     node.finish(&["p"]).await;
 }
@@ -556,7 +556,7 @@ async fn starting_process_cannot_be_traced() {
 #[host_test(Root)]
 async fn resource_exhaustion_is_contained() {
     let node = TestNode::new("bombs");
-    node.sandbox("p", false).await;
+    node.create_sandbox("p", false).await;
     let limits = Resources {
         memory_limit_bytes: Some(32 << 20),
         pids_limit: Some(16),
@@ -591,7 +591,7 @@ async fn resource_exhaustion_is_contained() {
             .sum();
         assert!(log_bytes < 56 << 20, "{name}: {log_bytes} bytes of logs");
     }
-    let (exit, log) = node.shell("p", "after", "echo alive").await;
+    let (exit, log) = node.run_script("p", "after", "echo alive").await;
     assert_eq!((exit.exit_code, log.as_str()), (0, "alive\n"));
     node.finish(&["p"]).await;
 }
@@ -613,7 +613,7 @@ fn shim_proc_dir(node: &TestNode, spec: &ContainerSpec) -> PathBuf {
 #[host_test(Root)]
 async fn shim_executable_is_read_only() {
     let node = TestNode::new("sealed");
-    node.sandbox("p", false).await;
+    node.create_sandbox("p", false).await;
     let spec = node.container("p", "c", &["sleep", "100000"]);
     let status = node.runtime.start_container(&spec).await.unwrap();
     assert!(matches!(status.state, ContainerState::Running { .. }), "{status:?}");
@@ -627,7 +627,7 @@ async fn shim_executable_is_read_only() {
 #[host_test(Root)]
 async fn template_mount_namespace_stays_empty() {
     let node = TestNode::new("empty");
-    node.sandbox("p", false).await;
+    node.create_sandbox("p", false).await;
     let spec = node.container("p", "c", &["sleep", "100000"]);
     node.runtime.start_container(&spec).await.unwrap();
     let is_mount_namespace = |path: &PathBuf| {
@@ -642,10 +642,10 @@ async fn template_mount_namespace_stays_empty() {
     let inspector = std::thread::spawn(move || {
         unshare(CloneFlags::CLONE_FS).unwrap();
         setns(namespace, CloneFlags::CLONE_NEWNS).unwrap();
-        let names = |path| {
+        let list_entries = |path| {
             fs::read_dir(path).unwrap().map(|entry| entry.unwrap().path()).collect::<Vec<_>>()
         };
-        (names("/"), names("/mount"), fs::write("/mount/new", "").unwrap_err().kind())
+        (list_entries("/"), list_entries("/mount"), fs::write("/mount/new", "").unwrap_err().kind())
     });
     assert_eq!(
         inspector.join().unwrap(),
@@ -666,7 +666,7 @@ async fn pause_process_is_inaccessible() {
     let script = "cat /proc/1/comm; ls /proc/1/root 2>/dev/null | wc -l; \
          cat /proc/1/environ 2>/dev/null | wc -c; ( : >> /proc/1/exe ); pidof sleep | wc -w; \
          kill -9 1; cat /proc/1/comm; sleep 100000 & echo started";
-    let (exit, log) = node.shell("p", "other", script).await;
+    let (exit, log) = node.run_script("p", "other", script).await;
     assert_eq!(exit.exit_code, 0, "{log}");
     let lines: Vec<&str> = log
         .lines()
@@ -674,7 +674,7 @@ async fn pause_process_is_inaccessible() {
         .collect();
     assert_eq!(lines, ["pause", "0", "0", "1", "pause", "started"], "{log}");
     // The exited container's background process was killed.
-    let (_, log) = node.shell("p", "third", "pidof sleep | wc -w").await;
+    let (_, log) = node.run_script("p", "third", "pidof sleep | wc -w").await;
     assert_eq!(log, "1\n");
     node.runtime.signal_container(&sleeper.id, libc::SIGKILL).await.unwrap();
     assert_eq!(node.runtime.wait_container(&sleeper.id).await.unwrap().signal, Some(9));

@@ -34,8 +34,8 @@ async fn run(node: &TestNode, id: &str, args: &[&str]) -> (i32, String, String) 
 #[host_test(Root)]
 async fn exec_has_the_containers_confinement() {
     let node = TestNode::new("exec");
-    node.sandbox("p", true).await;
-    let privileges = |process: &str| {
+    node.create_sandbox("p", true).await;
+    let privileges_script = |process: &str| {
         format!(
             "grep -E '^(Uid|Gid|Groups|Cap|NoNewPrivs|Seccomp:)' /proc/{process}/status; \
              cat /proc/{process}/cgroup"
@@ -47,17 +47,17 @@ async fn exec_has_the_containers_confinement() {
         spec.working_dir = "/tmp".into();
         spec.env.push(("TOKEN".into(), "secret".into()));
         node.runtime.start_container(&spec).await.unwrap();
-        let (_, container, _) = run(&node, &spec.id, &["sh", "-c", &privileges("1")]).await;
-        let (code, program, errors) =
-            run(&node, &spec.id, &["sh", "-c", &privileges("self")]).await;
+        let (_, container_output, _) = run(&node, &spec.id, &["sh", "-c", &privileges_script("1")]).await;
+        let (code, exec_output, errors) =
+            run(&node, &spec.id, &["sh", "-c", &privileges_script("self")]).await;
         assert_eq!(
-            (code, program.as_str(), errors.as_str()),
-            (0, container.as_str(), ""),
+            (code, exec_output.as_str(), errors.as_str()),
+            (0, container_output.as_str(), ""),
             "{name}"
         );
         assert!(
-            program.contains("Seccomp:\t2") && program.contains("NoNewPrivs:\t1"),
-            "{name}: {program}"
+            exec_output.contains("Seccomp:\t2") && exec_output.contains("NoNewPrivs:\t1"),
+            "{name}: {exec_output}"
         );
         let (_, environment, _) =
             run(&node, &spec.id, &["sh", "-c", "pwd; echo $TOKEN; echo $HOME; umask"]).await;
@@ -80,7 +80,7 @@ async fn exec_has_the_containers_confinement() {
 #[host_test(Root)]
 async fn exec_streams_exit_codes_and_errors() {
     let node = TestNode::new("exec-streams");
-    node.sandbox("p", false).await;
+    node.create_sandbox("p", false).await;
     let spec = node.container("p", "main", &["sleep", "100000"]);
     node.runtime.start_container(&spec).await.unwrap();
     assert_eq!(
@@ -131,7 +131,7 @@ async fn exec_streams_exit_codes_and_errors() {
 #[host_test(Root)]
 async fn exec_dies_with_its_container() {
     let node = TestNode::new("exec-end");
-    node.sandbox("p", false).await;
+    node.create_sandbox("p", false).await;
     let spec = node.container("p", "main", &["sleep", "100000"]);
     node.runtime.start_container(&spec).await.unwrap();
     let process = node
@@ -147,7 +147,7 @@ async fn exec_dies_with_its_container() {
 #[host_test(Root)]
 async fn kill_on_drop_kills_the_process_group() {
     let node = TestNode::new("exec-caller");
-    node.sandbox("p", false).await;
+    node.create_sandbox("p", false).await;
     let spec = node.container("p", "main", &["sleep", "100000"]);
     node.runtime.start_container(&spec).await.unwrap();
     // The background child also holds the pipe, so EOF proves that both have exited.
@@ -164,7 +164,7 @@ async fn kill_on_drop_kills_the_process_group() {
 #[host_test(Root)]
 async fn a_terminal_has_a_size_and_hangs_up() {
     let node = TestNode::new("exec-terminal");
-    node.sandbox("p", false).await;
+    node.create_sandbox("p", false).await;
     let spec = node.container("p", "main", &["sleep", "100000"]);
     node.runtime.start_container(&spec).await.unwrap();
     let script = "tty; read line; stty size; trap 'echo hung up > /hangup' HUP; cat";
@@ -203,7 +203,7 @@ async fn a_terminal_has_a_size_and_hangs_up() {
 #[host_test(Root)]
 async fn dials_into_a_sandbox() {
     let node = TestNode::new("dial");
-    node.sandbox("p", true).await;
+    node.create_sandbox("p", true).await;
     let spec = node.container("p", "main", &["nc", "-ll", "-p", "8080", "-e", "cat"]);
     node.runtime.start_container(&spec).await.unwrap();
     let (code, _, _) =

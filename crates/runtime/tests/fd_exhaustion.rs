@@ -14,7 +14,7 @@ use support::TestNode;
 #[host_test(Root)]
 async fn fd_exhaustion_does_not_lose_containers() {
     let node = TestNode::new("descriptors");
-    node.sandbox("p", true).await;
+    node.create_sandbox("p", true).await;
     let spec = node.container("p", "long", &["sleep", "1000"]);
     node.runtime.start_container(&spec).await.unwrap();
     setrlimit(RLIMIT_NOFILE, 256, getrlimit(RLIMIT_NOFILE).unwrap().1).unwrap();

@@ -21,17 +21,17 @@ use piecework_runtime::{
         state::{directories::Directories, records},
     },
 };
-use support::{TestNode, container, leftovers, options, sandbox};
+use support::{TestNode, container, list_leftovers, options, sandbox};
 
 const AGENT_ROOT_VAR: &str = "RUNTIME_TEST_LEAKS_ROOT";
 /// Pods that run concurrently.
 const CONCURRENCY: usize = 8;
 
-fn env_count(name: &str, default: usize) -> usize {
+fn read_env_count(name: &str, default: usize) -> usize {
     std::env::var(name).ok().and_then(|text| text.parse().ok()).unwrap_or(default)
 }
 
-fn open_fd_count() -> usize {
+fn count_open_fds() -> usize {
     fs::read_dir("/proc/self/fd").unwrap().count()
 }
 
@@ -40,12 +40,12 @@ fn open_fd_count() -> usize {
 async fn pod_churn_leaks_nothing() {
     let node = Arc::new(TestNode::new("leaks"));
     // Warm up, so that one-time resources such as the spawner and bridge are not counted.
-    node.sandbox("first", true).await;
+    node.create_sandbox("first", true).await;
     node.run(&node.container("first", "c", &["true"])).await;
     node.runtime.remove_sandbox("first").await.unwrap();
     node.runtime.close_empty().await.unwrap();
-    let initial_fds = open_fd_count();
-    let pods = env_count("RUNTIME_TEST_PODS", 40);
+    let initial_fds = count_open_fds();
+    let pods = read_env_count("RUNTIME_TEST_PODS", 40);
     let permits = Arc::new(tokio::sync::Semaphore::new(CONCURRENCY));
     let mut tasks = Vec::new();
     for pod in 0..pods {
@@ -73,16 +73,16 @@ async fn pod_churn_leaks_nothing() {
     }
     assert_eq!(node.runtime.list().await.unwrap(), []);
     node.runtime.close_empty().await.unwrap();
-    assert_eq!(leftovers(&node.root), Vec::<String>::new());
+    assert_eq!(list_leftovers(&node.root), Vec::<String>::new());
     let leftovers: Vec<_> = ["live", "intents", "roots"]
         .iter()
         .flat_map(|name| fs::read_dir(node.root.join("runtime").join(name)).unwrap())
         .collect();
     assert!(leftovers.is_empty(), "{leftovers:?}");
     assert!(
-        open_fd_count() <= initial_fds,
+        count_open_fds() <= initial_fds,
         "{} descriptors, {initial_fds} before",
-        open_fd_count()
+        count_open_fds()
     );
 }
 
@@ -92,14 +92,14 @@ fn blocking_container(root: &Path, index: usize) -> ContainerSpec {
         "echo run >> /v/runs-{index}; echo begun; read code < /v/pipe-{index}; echo ending; \
          exit $code"
     );
-    let mut spec = container(root, &pod(index), &format!("c{index}"), &["sh", "-c", &script]);
+    let mut spec = container(root, &pod_id(index), &format!("c{index}"), &["sh", "-c", &script]);
     spec.mounts =
         vec![Mount { source: root.join("volume"), target: "/v".into(), ..Mount::default() }];
     spec
 }
 
-/// Four containers in each Pod.
-fn pod(index: usize) -> String {
+/// Returns the ID of a container's Pod. Each Pod has four containers.
+fn pod_id(index: usize) -> String {
     format!("p{}", index / 4)
 }
 
@@ -116,9 +116,9 @@ fn main() {
 async fn run_agent(root: PathBuf) {
     let runtime = LinuxRuntime::open(options(&root)).unwrap();
     let mut tasks = Vec::new();
-    for index in 0..env_count("RUNTIME_TEST_CONTAINERS", 20) {
+    for index in 0..read_env_count("RUNTIME_TEST_CONTAINERS", 20) {
         if index % 4 == 0 {
-            runtime.create_sandbox(&sandbox(&pod(index), true)).await.unwrap();
+            runtime.create_sandbox(&sandbox(&pod_id(index), true)).await.unwrap();
         }
         let (runtime, root) = (runtime.clone(), root.clone());
         tasks.push(tokio::spawn(async move {
@@ -135,7 +135,7 @@ async fn run_agent(root: PathBuf) {
 #[host_test(Root)]
 #[tokio::main]
 async fn containers_outlive_a_killed_agent() {
-    let count = env_count("RUNTIME_TEST_CONTAINERS", 20);
+    let count = read_env_count("RUNTIME_TEST_CONTAINERS", 20);
     let root = PathBuf::from(format!("/tmp/runtime/outlive-{}", std::process::id()));
     fs::create_dir_all(root.join("logs")).unwrap();
     fs::create_dir_all(root.join("volume")).unwrap();
@@ -175,10 +175,10 @@ async fn containers_outlive_a_killed_agent() {
         let spec = blocking_container(&root, index);
         let exit = node.runtime.wait_container(&spec.id).await.unwrap();
         assert_eq!((exit.exit_code, exit.lost), ((index % 100) as i32, false), "{index}: {exit:?}");
-        assert_eq!(node.log(&spec), "begun\nending\n");
+        assert_eq!(node.read_log(&spec), "begun\nending\n");
         assert_eq!(fs::read_to_string(root.join(format!("volume/runs-{index}"))).unwrap(), "run\n");
     }
-    let pods: Vec<String> = (0..count).step_by(4).map(pod).collect();
+    let pods: Vec<String> = (0..count).step_by(4).map(pod_id).collect();
     node.finish(&pods.iter().map(String::as_str).collect::<Vec<_>>()).await;
 }
 
@@ -197,7 +197,7 @@ fn concurrent_removals_do_not_starve_cleanup() {
                 Vec::from_iter((0..260).map(|number| format!("p{number}"))),
             );
             for id in &ids {
-                node.sandbox(id, false).await;
+                node.create_sandbox(id, false).await;
             }
             let (release, blocker) = std::sync::mpsc::channel::<()>();
             tokio::task::spawn_blocking(move || blocker.recv());
@@ -223,7 +223,7 @@ fn concurrent_removals_do_not_starve_cleanup() {
 async fn failed_rollback_releases_the_address() {
     let node = TestNode::new("not-undone");
     // Mounts the state tmpfs.
-    node.sandbox("other", false).await;
+    node.create_sandbox("other", false).await;
     // An unreadable record fails the rollback at the same point as fd exhaustion would.
     let obstacle = Directories::new(node.root.join("runtime")).container("p", "c").unwrap();
     fs::create_dir_all(obstacle.join(records::CONTAINER)).unwrap();

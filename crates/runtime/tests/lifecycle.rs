@@ -15,7 +15,7 @@ use piecework_runtime::{
         process::ProcessIdentity,
         state::{
             directories::Directories,
-            records::{self, Claim},
+            records::{self, ShimClaim},
         },
     },
 };
@@ -24,8 +24,8 @@ use support::{TestNode, expect_exit, options};
 #[host_test(Root)]
 async fn exit_codes_and_output() {
     let node = TestNode::new("exit");
-    node.sandbox("p", false).await;
-    let (exit, log) = node.shell("p", "three", "echo out; echo err >&2; exit 3").await;
+    node.create_sandbox("p", false).await;
+    let (exit, log) = node.run_script("p", "three", "echo out; echo err >&2; exit 3").await;
     assert_eq!(
         (exit.exit_code, exit.signal, exit.lost, exit.oom_killed),
         (3, None, false, false),
@@ -36,7 +36,7 @@ async fn exit_codes_and_output() {
     let mut lines: Vec<&str> = log.lines().collect();
     lines.sort_unstable();
     assert_eq!(lines, ["err", "out"]);
-    let (exit, log) = node.shell("p", "orphan", "sleep 100000 & echo started").await;
+    let (exit, log) = node.run_script("p", "orphan", "sleep 100000 & echo started").await;
     assert_eq!(
         (exit.exit_code, log.as_str()),
         (0, "started\n"),
@@ -49,7 +49,7 @@ async fn exit_codes_and_output() {
 fn read_shim(node: &TestNode, spec: &ContainerSpec) -> ProcessIdentity {
     let directory =
         Directories::new(node.root.join("runtime")).container(&spec.sandbox, &spec.id).unwrap();
-    let Some(Claim::Shim(shim)) = records::read(&directory.join(records::SHIM)).unwrap() else {
+    let Some(ShimClaim::Shim(shim)) = records::read(&directory.join(records::SHIM)).unwrap() else {
         panic!("{} has no shim", spec.id)
     };
     shim
@@ -58,8 +58,8 @@ fn read_shim(node: &TestNode, spec: &ContainerSpec) -> ProcessIdentity {
 #[host_test(Root)]
 async fn reused_shim_survives_removal_of_its_first_pod() {
     let node = TestNode::new("shims");
-    node.sandbox("first", false).await;
-    node.sandbox("later", false).await;
+    node.create_sandbox("first", false).await;
+    node.create_sandbox("later", false).await;
     node.runtime
         .create_sandbox(&SandboxSpec { share_processes: true, ..support::sandbox("shared", false) })
         .await
@@ -86,7 +86,7 @@ async fn reused_shim_survives_removal_of_its_first_pod() {
     };
     node.runtime.remove_sandbox("first").await.unwrap();
     // Recreating the sandbox waits for cleanup, which would kill any shim still attached to it.
-    node.sandbox("first", false).await;
+    node.create_sandbox("first", false).await;
     assert!(shim.open().unwrap().is_some());
     node.runtime.signal_container(&later.id, 9).await.unwrap();
     let exit = node.runtime.wait_container(&later.id).await.unwrap();
@@ -98,7 +98,7 @@ async fn reused_shim_survives_removal_of_its_first_pod() {
 #[host_test(Root)]
 async fn failed_start_does_not_hang_the_shim() {
     let node = TestNode::new("failed-starts");
-    node.sandbox("p", false).await;
+    node.create_sandbox("p", false).await;
     let (exit, _) = node.run(&node.container("p", "wordy", &[&"é".repeat(100_000)])).await;
     assert!(
         exit.start_error.as_ref().is_some_and(|error| error.starts_with("exec: \"éé")),
@@ -114,7 +114,7 @@ async fn failed_start_does_not_hang_the_shim() {
 #[host_test(Root)]
 async fn logs_all_output_in_cri_format() {
     let node = TestNode::new("log");
-    node.sandbox("p", false).await;
+    node.create_sandbox("p", false).await;
     let spec = node.container(
         "p",
         "long",
@@ -146,7 +146,7 @@ async fn logs_all_output_in_cri_format() {
 #[host_test(Root)]
 async fn signals_reach_the_init_process() {
     let node = TestNode::new("signal");
-    node.sandbox("p", false).await;
+    node.create_sandbox("p", false).await;
     let spec = node.container(
         "p",
         "trap",
@@ -157,7 +157,7 @@ async fn signals_reach_the_init_process() {
     node.runtime.signal_container(&spec.id, libc::SIGTERM).await.unwrap();
     let exit = node.runtime.wait_container(&spec.id).await.unwrap();
     assert_eq!((exit.exit_code, exit.signal), (7, None));
-    assert_eq!(node.log(&spec), "ready\nbye\n");
+    assert_eq!(node.read_log(&spec), "ready\nbye\n");
     node.runtime.signal_container(&spec.id, libc::SIGTERM).await.unwrap();
 
     let spec = node.container("p", "kill", &["sleep", "100000"]);
@@ -173,7 +173,7 @@ async fn signals_reach_the_init_process() {
 #[host_test(Root)]
 async fn stop_sandboxes_kills_all_containers() {
     let node = TestNode::new("shutdown");
-    node.sandbox("p", false).await;
+    node.create_sandbox("p", false).await;
     let spec = node.container("p", "deaf", &["sleep", "100000"]);
     node.runtime.start_container(&spec).await.unwrap();
     node.runtime.stop_sandboxes().await.unwrap();
@@ -185,7 +185,7 @@ async fn stop_sandboxes_kills_all_containers() {
 #[host_test(Root, KernelFile("/sys/fs/cgroup/cgroup.controllers"))]
 async fn exec_joins_nested_cgroup() {
     let node = TestNode::new("nested");
-    node.sandbox("p", false).await;
+    node.create_sandbox("p", false).await;
     let script = "cd /sys/fs/cgroup && mkdir init && echo 1 > init/cgroup.procs && \
          echo +memory > cgroup.subtree_control && echo ready; sleep 100000";
     let mut spec = node.container("p", "c", &["sh", "-c", script]);
@@ -222,7 +222,7 @@ async fn wait_for_log(path: &std::path::Path, text: &str) {
 #[host_test(Root)]
 async fn reports_start_errors() {
     let node = TestNode::new("starterror");
-    node.sandbox("p", false).await;
+    node.create_sandbox("p", false).await;
     let mut unknown_user = node.container("p", "user", &["true"]);
     unknown_user.user = "nobody".into();
     let mut layer = node.container("p", "layer", &["true"]);
@@ -271,7 +271,7 @@ async fn reports_start_errors() {
 #[host_test(Root)]
 async fn container_id_runs_only_once() {
     let node = TestNode::new("once");
-    node.sandbox("p", false).await;
+    node.create_sandbox("p", false).await;
     let volume = node.root.join("volume");
     fs::create_dir(&volume).unwrap();
     let mut spec = node.container("p", "once", &["sh", "-c", "echo ran >> /volume/runs"]);
@@ -322,7 +322,7 @@ async fn rootfs_is_reused_only_if_unmodified() {
     ];
     for (number, (script, pod_private, _)) in rows.iter().enumerate() {
         // This waits for cleanup of the previous sandbox.
-        node.sandbox("p", true).await;
+        node.create_sandbox("p", true).await;
         let check = "[ -e /left ] || [ -e /d ] || [ -e /var/run/left ] || [ $(stat -c %a /)$(stat \
              -c %a /var/run/secrets) != 755755 ] || [ $(wc -l < /etc/passwd) != 2 ] && exit 9";
         // A target that the image lacks, like the service account token's.
@@ -337,7 +337,7 @@ async fn rootfs_is_reused_only_if_unmodified() {
         let (exit, log) = node.run(&ContainerSpec { mounts: vec![mount], ..container }).await;
         assert_eq!(exit.exit_code, 0, "{script}: {log}");
         // A rootfs with files is deleted when its container exits.
-        assert!(rootfs_count(&node) <= 1);
+        assert!(count_root_filesystems(&node) <= 1);
         let record = node
             .root
             .join(format!("runtime/live/sandboxes/p/containers/p-c{number}-0/container.json"));
@@ -357,22 +357,22 @@ async fn rootfs_is_reused_only_if_unmodified() {
 }
 
 /// Counts the root filesystems on disk.
-fn rootfs_count(node: &TestNode) -> usize {
+fn count_root_filesystems(node: &TestNode) -> usize {
     fs::read_dir(node.root.join("runtime/roots")).unwrap().count()
 }
 
 #[host_test(Root)]
 async fn prunes_earlier_attempts() {
     let node = TestNode::new("restarts");
-    node.sandbox("p", true).await;
-    let run = |attempt: u32| ContainerSpec {
+    node.create_sandbox("p", true).await;
+    let spec_for_attempt = |attempt: u32| ContainerSpec {
         id: format!("p-c-{attempt}"),
         attempt,
         ..node.container("p", "c", &["true"])
     };
     for attempt in 0..20 {
-        assert_eq!(node.run(&run(attempt)).await.0.exit_code, 0);
-        assert_eq!(rootfs_count(&node), 1, "after run {attempt}");
+        assert_eq!(node.run(&spec_for_attempt(attempt)).await.0.exit_code, 0);
+        assert_eq!(count_root_filesystems(&node), 1, "after run {attempt}");
     }
     let list = node.runtime.list().await.unwrap();
     let containers = &list[0].containers;
@@ -381,46 +381,46 @@ async fn prunes_earlier_attempts() {
         "{:?}",
         containers.keys()
     );
-    assert_eq!(node.intents().len(), containers.len());
+    assert_eq!(node.read_intents().len(), containers.len());
     // A restarted agent deletes the root filesystems of exited containers.
     let restarted = TestNode {
         root: node.root.clone(),
         runtime: LinuxRuntime::open(options(&node.root)).unwrap(),
     };
-    assert_eq!(rootfs_count(&restarted), 0);
-    let exit = restarted.run(&run(20)).await.0;
-    assert_eq!((exit.exit_code, rootfs_count(&restarted)), (0, 1));
+    assert_eq!(count_root_filesystems(&restarted), 0);
+    let exit = restarted.run(&spec_for_attempt(20)).await.0;
+    assert_eq!((exit.exit_code, count_root_filesystems(&restarted)), (0, 1));
     restarted.finish(&["p"]).await;
 }
 
 #[host_test(Root)]
 async fn rejected_start_leaves_no_rootfs() {
     let node = TestNode::new("refused");
-    node.sandbox("p", true).await;
+    node.create_sandbox("p", true).await;
     let spec = ContainerSpec {
         target_container: Some("nobody".into()),
         ..node.container("p", "c", &["true"])
     };
     assert!(matches!(node.runtime.start_container(&spec).await, Err(Error::NotFound(_))));
-    assert_eq!(rootfs_count(&node), 0);
+    assert_eq!(count_root_filesystems(&node), 0);
     node.finish(&["p"]).await;
 }
 
 #[host_test(Root)]
 async fn removes_deeply_nested_directories() {
     let node = TestNode::new("deep");
-    node.sandbox("p", true).await;
+    node.create_sandbox("p", true).await;
     // Nest 500 levels at a time to stay within `PATH_MAX`.
     let script = "d=$(printf 'd/%.0s' $(seq 500)); mkdir t; i=0; while [ $i -lt 5 ]; \
          do mkdir -p n/$d && mv t n/${d}t && mv n t || exit 1; i=$((i+1)); done";
-    let (exit, log) = node.shell("p", "deep", script).await;
+    let (exit, log) = node.run_script("p", "deep", script).await;
     assert_eq!(exit.exit_code, 0, "{log}");
     // With the usual fd limit, a removal that holds one fd per level would fail.
     let (soft, hard) = getrlimit(Resource::RLIMIT_NOFILE).unwrap();
     setrlimit(Resource::RLIMIT_NOFILE, 1024, hard).unwrap();
     node.runtime.remove_sandbox("p").await.unwrap();
     // This waits for cleanup.
-    node.sandbox("p", true).await;
+    node.create_sandbox("p", true).await;
     setrlimit(Resource::RLIMIT_NOFILE, soft, hard).unwrap();
     assert_eq!(fs::read_dir(node.root.join("runtime/roots")).unwrap().count(), 0);
     node.finish(&["p"]).await;
@@ -432,8 +432,8 @@ async fn rootfs_is_not_reused_after_a_shared_volume() {
     let volume = node.root.join("volume");
     fs::create_dir(&volume).unwrap();
     // (second container's volume is Pod-private, root filesystems pooled)
-    for (round, (pod_private, kept)) in [(true, 2), (false, 0)].into_iter().enumerate() {
-        node.sandbox("p", true).await;
+    for (round, (pod_private, expected_pooled)) in [(true, 2), (false, 0)].into_iter().enumerate() {
+        node.create_sandbox("p", true).await;
         node.run(&node.container("p", &format!("alone{round}"), &["true"])).await;
         let mount =
             Mount { source: volume.clone(), target: "/v".into(), pod_private, ..Mount::default() };
@@ -441,10 +441,10 @@ async fn rootfs_is_not_reused_after_a_shared_volume() {
         node.run(&ContainerSpec { mounts: vec![mount], ..container }).await;
         node.runtime.remove_sandbox("p").await.unwrap();
         // This waits for cleanup.
-        node.sandbox("p", true).await;
+        node.create_sandbox("p", true).await;
         assert_eq!(
             fs::read_dir(node.root.join("runtime/roots")).unwrap().count(),
-            kept,
+            expected_pooled,
             "Pod-private volume: {pod_private}"
         );
         node.runtime.remove_sandbox("p").await.unwrap();
@@ -455,7 +455,7 @@ async fn rootfs_is_not_reused_after_a_shared_volume() {
 #[host_test(Root)]
 async fn removal_kills_containers_and_notifies_waiters() {
     let node = TestNode::new("remove");
-    node.sandbox("p", true).await;
+    node.create_sandbox("p", true).await;
     let spec = node.container("p", "sleeper", &["sleep", "100000"]);
     let status = node.runtime.start_container(&spec).await.unwrap();
     assert!(matches!(status.state, ContainerState::Running { .. }));
@@ -480,12 +480,12 @@ fn unkillable_container_does_not_block_a_thread() {
         .unwrap();
     executor.block_on(async {
         let node = TestNode::new("stuck");
-        node.sandbox("stuck", false).await;
+        node.create_sandbox("stuck", false).await;
         let spec = node.container("stuck", "sleeper", &["sleep", "100000"]);
         node.runtime.start_container(&spec).await.unwrap();
         let directory =
             Directories::new(node.root.join("runtime")).container(&spec.sandbox, &spec.id).unwrap();
-        let running: records::Running =
+        let running: records::RunningRecord =
             records::read(&directory.join(records::RUNNING)).unwrap().unwrap();
         let namespace = fs::File::open(format!("/proc/{}/ns/pid", running.init.pid)).unwrap();
         let spawn_inside = move || {
@@ -496,8 +496,8 @@ fn unkillable_container_does_not_block_a_thread() {
         let runtime = node.runtime.clone();
         let removal = tokio::spawn(async move { runtime.remove_sandbox("stuck").await });
         tokio::task::yield_now().await;
-        node.sandbox("other", false).await;
-        assert_eq!(node.shell("other", "c", "echo alive").await.1, "alive\n");
+        node.create_sandbox("other", false).await;
+        assert_eq!(node.run_script("other", "c", "echo alive").await.1, "alive\n");
         let finished_early = removal.is_finished();
         unreaped.wait().unwrap();
         assert!(!finished_early);
@@ -510,7 +510,7 @@ fn unkillable_container_does_not_block_a_thread() {
 async fn reports_sandbox_usage() {
     let node = TestNode::new("usage");
     assert_eq!(node.runtime.usage("p").await.unwrap(), None);
-    node.sandbox("p", false).await;
+    node.create_sandbox("p", false).await;
     let volume = node.root.join("volume");
     fs::create_dir_all(&volume).unwrap();
     let pipe = volume.join("ready");
@@ -536,7 +536,7 @@ async fn reports_sandbox_usage() {
 #[host_test(Root)]
 async fn handles_non_utf8_process_names() {
     let node = TestNode::new("name");
-    node.sandbox("p", false).await;
+    node.create_sandbox("p", false).await;
     // The kernel truncates the name to 15 bytes, in the middle of a character.
     let script = node.root.join("script");
     std::fs::write(&script, "#!/bin/sh\nwhile :; do sleep 1; done\n").unwrap();

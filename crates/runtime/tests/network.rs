@@ -26,7 +26,7 @@ use tokio::{
     net::TcpListener,
 };
 
-fn ip(arguments: &str) {
+fn run_ip(arguments: &str) {
     let output = Command::new("ip").args(arguments.split(' ')).output().unwrap();
     assert!(output.status.success(), "ip {arguments}: {}", String::from_utf8_lossy(&output.stderr));
 }
@@ -44,8 +44,8 @@ async fn serve_once(listener: TcpListener) {
 #[host_test(Root)]
 async fn loopback_host_and_other_pods() {
     let node = TestNode::new("net");
-    node.sandbox("a", true).await;
-    node.sandbox("b", true).await;
+    node.create_sandbox("a", true).await;
+    node.create_sandbox("b", true).await;
     let list = node.runtime.list().await.unwrap();
     let [a, b] = [0, 1].map(|index| list[index].ip.clone().unwrap());
     let gateway = a.rsplit_once('.').map(|(network, _)| format!("{network}.1")).unwrap();
@@ -56,7 +56,7 @@ async fn loopback_host_and_other_pods() {
         "ping -c 1 -W 5 127.0.0.1 >/dev/null && echo lo; ping -c 1 -W 5 {b} >/dev/null && \
          echo pod; wget -qO- http://{gateway}:{port}/; grep -c {a} /etc/hosts"
     );
-    let (exit, log) = node.shell("a", "client", &script).await;
+    let (exit, log) = node.run_script("a", "client", &script).await;
     assert_eq!(log, format!("lo\npod\nfrom {a}\n1\n"), "{exit:?}");
     server.await.unwrap();
     node.finish(&["a", "b"]).await;
@@ -68,12 +68,12 @@ async fn bridge_mac_address_is_stable() {
     let node = TestNode::new("mac");
     let bridge = Directories::new(node.root.join("runtime")).bridge();
     let address = || fs::read_to_string(format!("/sys/class/net/{bridge}/address")).unwrap();
-    node.runtime.pod_network("10.96.0.0/12".parse().unwrap()).await.unwrap();
+    node.runtime.ensure_pod_network("10.96.0.0/12".parse().unwrap()).await.unwrap();
     // Read it before the first port is added, which would otherwise change it.
     let before = address();
-    node.sandbox("a", true).await;
+    node.create_sandbox("a", true).await;
     assert_eq!(address(), before);
-    node.sandbox("b", true).await;
+    node.create_sandbox("b", true).await;
     assert_eq!(address(), before);
     node.finish(&["a", "b"]).await;
 }
@@ -89,7 +89,7 @@ async fn netns_is_reused(node: &TestNode, script: &str, capability: Option<&str>
     node.run(&spec).await;
     node.runtime.remove_sandbox("a").await.unwrap();
     // Reusing the ID waits for cleanup of the old sandbox.
-    node.sandbox("a", true).await;
+    node.create_sandbox("a", true).await;
     open().metadata().unwrap().ino() == before.metadata().unwrap().ino()
 }
 
@@ -97,9 +97,9 @@ async fn netns_is_reused(node: &TestNode, script: &str, capability: Option<&str>
 async fn reuses_only_unused_network_namespaces() {
     let node = TestNode::new("spare");
     let gateway =
-        node.runtime.pod_network("10.96.0.0/12".parse().unwrap()).await.unwrap().unwrap().gateway;
-    node.sandbox("a", true).await;
-    node.sandbox("b", true).await;
+        node.runtime.ensure_pod_network("10.96.0.0/12".parse().unwrap()).await.unwrap().unwrap().gateway;
+    node.create_sandbox("a", true).await;
+    node.create_sandbox("b", true).await;
     let addresses = async || -> [Ipv4Addr; 2] {
         let list = node.runtime.list().await.unwrap();
         [0, 1].map(|index| list[index].ip.clone().unwrap().parse().unwrap())
@@ -116,13 +116,13 @@ async fn reuses_only_unused_network_namespaces() {
          ping -c 1 -W 5 {gateway} >/dev/null && echo gateway; ping -c 1 -W 5 {b} >/dev/null && \
          echo pod"
     );
-    let (_, log) = node.shell("a", "inside", &script).await;
+    let (_, log) = node.run_script("a", "inside", &script).await;
     assert_eq!(
         log,
         format!("{a}/32\nether 0a:58:{w:02x}:{x:02x}:{y:02x}:{z:02x}\n1\nno IPv6\ngateway\npod\n")
     );
     let (_, log) =
-        node.shell("b", "outside", &format!("ping -c 1 -W 5 {a} >/dev/null && echo pod")).await;
+        node.run_script("b", "outside", &format!("ping -c 1 -W 5 {a} >/dev/null && echo pod")).await;
     assert_eq!(log, "pod\n");
     assert!(!netns_is_reused(&node, "true", None).await, "sent replies");
     assert!(!netns_is_reused(&node, "ping -c 1 -W 5 127.0.0.1", None).await, "used loopback");
@@ -145,18 +145,18 @@ async fn pending_data_is_sent_until_the_address_is_reused() {
     // A subnet with a single Pod address.
     let (range, services) = ("10.251.7.0/30".parse().unwrap(), "10.96.0.0/12".parse().unwrap());
     node.runtime.choose_network(Some(range), 0, services, &[]).await.unwrap();
-    let gateway = node.runtime.pod_network(services).await.unwrap().unwrap().gateway;
+    let gateway = node.runtime.ensure_pod_network(services).await.unwrap().unwrap().gateway;
     let socket = tokio::net::TcpSocket::new_v4().unwrap();
     // Keep most of the data in the sender's buffer.
     socket.set_recv_buffer_size(1).unwrap();
     socket.bind((gateway, 0).into()).unwrap();
     let listener = socket.listen(2).unwrap();
     let port = listener.local_addr().unwrap().port();
-    node.sandbox("a", true).await;
+    node.create_sandbox("a", true).await;
     let before = fs::File::open(node.root.join("runtime/live/sandboxes/a/namespace-net")).unwrap();
-    let outer = Directories::new(fs::canonicalize(node.root.join("runtime")).unwrap())
+    let host_veth = Directories::new(fs::canonicalize(node.root.join("runtime")).unwrap())
         .namespace_veth(before.metadata().unwrap().ino());
-    node.shell(
+    node.run_script(
         "a",
         "sender",
         &format!("nc {gateway} {port} -e dd if=/dev/zero bs={BYTES} count=1 status=none"),
@@ -164,13 +164,13 @@ async fn pending_data_is_sent_until_the_address_is_reused() {
     .await;
     node.runtime.remove_sandbox("a").await.unwrap();
     // Wait for cleanup without taking the address.
-    node.sandbox("a", false).await;
+    node.create_sandbox("a", false).await;
     let mut received = Vec::new();
     listener.accept().await.unwrap().0.read_to_end(&mut received).await.unwrap();
     assert_eq!(received.len(), BYTES);
-    node.sandbox("b", true).await;
+    node.create_sandbox("b", true).await;
     assert!(
-        !Path::new("/sys/class/net").join(outer).exists(),
+        !Path::new("/sys/class/net").join(host_veth).exists(),
         "the old interface still has the address"
     );
     node.finish(&["a", "b"]).await;
@@ -179,15 +179,15 @@ async fn pending_data_is_sent_until_the_address_is_reused() {
 #[host_test(Root)]
 async fn pod_network_survives_agent_restart() {
     let node = TestNode::new("takeover");
-    node.sandbox("a", true).await;
-    node.sandbox("b", true).await;
+    node.create_sandbox("a", true).await;
+    node.create_sandbox("b", true).await;
     let b = node.runtime.list().await.unwrap()[1].ip.clone().unwrap();
     let second = TestNode {
         root: node.root.clone(),
         runtime: LinuxRuntime::open(options(&node.root)).unwrap(),
     };
     let (_, log) =
-        second.shell("a", "c", &format!("ping -c 1 -W 5 {b} >/dev/null && echo pod")).await;
+        second.run_script("a", "c", &format!("ping -c 1 -W 5 {b} >/dev/null && echo pod")).await;
     assert_eq!(log, "pod\n");
     second.finish(&["a", "b"]).await;
 }
@@ -197,9 +197,9 @@ async fn pod_network_survives_agent_restart() {
 async fn rules_persist_until_replaced_after_restart() {
     let node = TestNode::new("rules");
     let range: AddressRange = "10.96.0.0/12".parse().unwrap();
-    let gateway = node.runtime.pod_network(range).await.unwrap().unwrap().gateway;
+    let gateway = node.runtime.ensure_pod_network(range).await.unwrap().unwrap().gateway;
     let table = Directories::new(fs::canonicalize(node.root.join("runtime")).unwrap()).nft_table();
-    let rules = || {
+    let list_rules = || {
         String::from_utf8(
             Command::new("nft").args(["list", "table", "ip", &table]).output().unwrap().stdout,
         )
@@ -212,15 +212,15 @@ async fn rules_persist_until_replaced_after_restart() {
             ..Forwarding::default()
         }
     };
-    node.runtime.forward(&with_host_port(39_482)).await.unwrap();
+    node.runtime.set_forwarding(&with_host_port(39_482)).await.unwrap();
     let second = TestNode {
         root: node.root.clone(),
         runtime: LinuxRuntime::open(options(&node.root)).unwrap(),
     };
-    second.runtime.pod_network(range).await.unwrap();
-    assert!(rules().contains("39482"), "{}", rules());
-    second.runtime.forward(&with_host_port(39_483)).await.unwrap();
-    assert!(rules().contains("39483") && !rules().contains("39482"), "{}", rules());
+    second.runtime.ensure_pod_network(range).await.unwrap();
+    assert!(list_rules().contains("39482"), "{}", list_rules());
+    second.runtime.set_forwarding(&with_host_port(39_483)).await.unwrap();
+    assert!(list_rules().contains("39483") && !list_rules().contains("39482"), "{}", list_rules());
     second.finish(&[]).await;
 }
 
@@ -229,10 +229,10 @@ async fn rules_persist_until_replaced_after_restart() {
 async fn ignores_ipv6_router_advertisements() {
     let file = |interface: &str| format!("/proc/sys/net/ipv6/conf/{interface}/accept_ra");
     let node = TestNode::new("routers");
-    node.sandbox("a", true).await;
+    node.create_sandbox("a", true).await;
     let bridge = Directories::new(fs::canonicalize(node.root.join("runtime")).unwrap()).bridge();
     assert_eq!(fs::read_to_string(file(&bridge)).unwrap(), "0\n");
-    let (_, log) = node.shell("a", "c", &format!("cat {}", file("eth0"))).await;
+    let (_, log) = node.run_script("a", "c", &format!("cat {}", file("eth0"))).await;
     assert_eq!(log, "0\n");
     node.finish(&["a"]).await;
 }
@@ -241,12 +241,12 @@ async fn ignores_ipv6_router_advertisements() {
 async fn masquerades_external_traffic() {
     let node = TestNode::new("nat");
     let external = format!("pwt{}", std::process::id());
-    ip(&format!("netns add {external}"));
-    ip(&format!("link add {external}o type veth peer name {external}i netns {external}"));
-    ip(&format!("addr add 198.51.100.1/30 dev {external}o"));
-    ip(&format!("link set {external}o up"));
-    ip(&format!("-n {external} addr add 198.51.100.2/30 dev {external}i"));
-    ip(&format!("-n {external} link set {external}i up"));
+    run_ip(&format!("netns add {external}"));
+    run_ip(&format!("link add {external}o type veth peer name {external}i netns {external}"));
+    run_ip(&format!("addr add 198.51.100.1/30 dev {external}o"));
+    run_ip(&format!("link set {external}o up"));
+    run_ip(&format!("-n {external} addr add 198.51.100.2/30 dev {external}i"));
+    run_ip(&format!("-n {external} link set {external}i up"));
     let namespace = external.clone();
     let (address_sender, address_receiver) = tokio::sync::oneshot::channel();
     let server = std::thread::spawn(move || {
@@ -260,11 +260,11 @@ async fn masquerades_external_traffic() {
             },
         );
     });
-    node.sandbox("a", true).await;
+    node.create_sandbox("a", true).await;
     let address = address_receiver.await.unwrap();
-    let (exit, log) = node.shell("a", "client", &format!("wget -qO- http://{address}/")).await;
-    ip(&format!("link del {external}o"));
-    ip(&format!("netns del {external}"));
+    let (exit, log) = node.run_script("a", "client", &format!("wget -qO- http://{address}/")).await;
+    run_ip(&format!("link del {external}o"));
+    run_ip(&format!("netns del {external}"));
     // There is no route back to Pods, so a response requires masquerading.
     assert_eq!(log, "from 198.51.100.1\n", "{exit:?}");
     server.join().unwrap();
@@ -282,9 +282,9 @@ const SERVER_SCRIPT: &str = "while true; do printf 'HTTP/1.0 200 OK\\r\\n\\r\\n%
 async fn services_and_host_ports() {
     let node = TestNode::new("svc");
     let range: AddressRange = "10.96.0.0/12".parse().unwrap();
-    let network = node.runtime.pod_network(range).await.unwrap().unwrap();
+    let network = node.runtime.ensure_pod_network(range).await.unwrap().unwrap();
     for name in ["a", "b", "c"] {
-        node.sandbox(name, true).await;
+        node.create_sandbox(name, true).await;
     }
     let list = node.runtime.list().await.unwrap();
     let address = |name: &str| -> Ipv4Addr {
@@ -303,27 +303,27 @@ async fn services_and_host_ports() {
         protocol: Protocol::Tcp,
         port: 80,
     };
-    let plain = |endpoints: &[SocketAddrV4]| ServiceBackends {
+    let backends = |endpoints: &[SocketAddrV4]| ServiceBackends {
         endpoints: endpoints.to_vec(),
         affinity_seconds: None,
     };
     let mut forwarding = Forwarding { service_range: Some(range), ..Forwarding::default() };
-    forwarding.services.insert(service(7), plain(&[endpoint(a)]));
-    forwarding.services.insert(service(8), plain(&[endpoint(a), endpoint(b)]));
+    forwarding.services.insert(service(7), backends(&[endpoint(a)]));
+    forwarding.services.insert(service(8), backends(&[endpoint(a), endpoint(b)]));
     forwarding.services.insert(
         service(9),
         ServiceBackends { endpoints: vec![endpoint(a), endpoint(b)], affinity_seconds: Some(60) },
     );
-    forwarding.services.insert(service(10), plain(&[]));
+    forwarding.services.insert(service(10), backends(&[]));
     forwarding
         .host_ports
         .insert(HostPort { address: None, protocol: Protocol::Tcp, port: 39_481 }, endpoint(b));
-    node.runtime.forward(&forwarding).await.unwrap();
-    node.runtime.forward(&forwarding).await.unwrap();
+    node.runtime.set_forwarding(&forwarding).await.unwrap();
+    node.runtime.set_forwarding(&forwarding).await.unwrap();
 
     let get = "get() { until wget -qO- http://$1/ 2>/dev/null; do :; done; }; ";
     // Hairpin, then from another Pod: a single endpoint, load balancing and session affinity.
-    let (_, log) = node.shell("a", "itself", &format!("{get} get 10.96.0.7")).await;
+    let (_, log) = node.run_script("a", "itself", &format!("{get} get 10.96.0.7")).await;
     assert_eq!(log, "a\n");
     let script = format!(
         "{get} get 10.96.0.7; while [ \"$(get 10.96.0.8)\" != a ]; do :; done; \
@@ -332,7 +332,7 @@ async fn services_and_host_ports() {
          do wget -qO- http://$refused/ 2>&1 | grep -o 'Connection refused'; done; get {}:39481",
         network.gateway
     );
-    let (_, log) = node.shell("c", "client", &script).await;
+    let (_, log) = node.run_script("c", "client", &script).await;
     assert_eq!(log, "a\n1\nConnection refused\nConnection refused\nb\n", "from {c}");
     // Connect from the host. Retry, because the server briefly stops listening between requests.
     let mut stream = loop {
@@ -351,18 +351,18 @@ async fn services_and_host_ports() {
     drop(stream);
 
     // Remove an endpoint and a Service.
-    forwarding.services.insert(service(8), plain(&[endpoint(b)]));
+    forwarding.services.insert(service(8), backends(&[endpoint(b)]));
     forwarding.services.insert(
         service(9),
         ServiceBackends { endpoints: vec![endpoint(b)], affinity_seconds: Some(60) },
     );
     forwarding.services.remove(&service(7));
-    node.runtime.forward(&forwarding).await.unwrap();
+    node.runtime.set_forwarding(&forwarding).await.unwrap();
     let script = format!(
         "{get} get 10.96.0.8; get 10.96.0.9; wget -qO- http://10.96.0.7/ 2>&1 | grep -o \
          'Connection refused'"
     );
-    let (_, log) = node.shell("c", "again", &script).await;
+    let (_, log) = node.run_script("c", "again", &script).await;
     assert_eq!(log, "b\nb\nConnection refused\n");
     // If the table is deleted externally, the next update reinstalls it.
     let table = Directories::new(fs::canonicalize(node.root.join("runtime")).unwrap()).nft_table();
@@ -371,27 +371,27 @@ async fn services_and_host_ports() {
     assert!(
         Command::new("nft").args(["delete", "table", "ip", &table]).status().unwrap().success()
     );
-    forwarding.services.insert(service(7), plain(&[endpoint(a)]));
-    node.runtime.forward(&forwarding).await.unwrap();
-    let (_, log) = node.shell("c", "healed", &format!("{get} get 10.96.0.7; get 10.96.0.8")).await;
+    forwarding.services.insert(service(7), backends(&[endpoint(a)]));
+    node.runtime.set_forwarding(&forwarding).await.unwrap();
+    let (_, log) = node.run_script("c", "healed", &format!("{get} get 10.96.0.7; get 10.96.0.8")).await;
     assert_eq!(log, "a\nb\n");
     // So does the periodic check.
     assert!(
         Command::new("nft").args(["delete", "table", "ip", &table]).status().unwrap().success()
     );
     node.runtime.restore_forwarding().await.unwrap();
-    assert_eq!(node.shell("c", "restored", &format!("{get} get 10.96.0.7")).await.1, "a\n");
+    assert_eq!(node.run_script("c", "restored", &format!("{get} get 10.96.0.7")).await.1, "a\n");
     let bridge = Directories::new(fs::canonicalize(node.root.join("runtime")).unwrap()).bridge();
     for (name, damage) in [("flushed", "address flush"), ("deleted", "link delete")] {
-        ip(&format!("{damage} dev {bridge}"));
+        run_ip(&format!("{damage} dev {bridge}"));
         node.runtime.restore_forwarding().await.unwrap();
         assert_eq!(
-            node.shell("c", name, &format!("{get} get 10.96.0.7")).await.1,
+            node.run_script("c", name, &format!("{get} get 10.96.0.7")).await.1,
             "a\n",
             "{damage}"
         );
     }
-    node.runtime.forward(&Forwarding::default()).await.unwrap();
+    node.runtime.set_forwarding(&Forwarding::default()).await.unwrap();
     let listing = Command::new("nft").args(["list", "table", "ip", &table]).output().unwrap();
     let rules = String::from_utf8(listing.stdout).unwrap();
     assert!(!rules.contains("10.96.") && !rules.contains("39481"), "{rules}");
@@ -407,16 +407,16 @@ impl ExternalNetwork {
     fn new() -> Self {
         let outside = ExternalNetwork(format!("pwo{}", std::process::id()));
         let name = &outside.0;
-        ip(&format!("netns add {name}"));
-        ip(&format!("link add {name}o type veth peer name {name}i netns {name}"));
-        ip(&format!("addr add 198.51.100.5/30 dev {name}o"));
-        ip(&format!("link set {name}o up"));
-        ip(&format!("-n {name} addr add 198.51.100.6/30 dev {name}i"));
-        ip(&format!("-n {name} link set {name}i up"));
+        run_ip(&format!("netns add {name}"));
+        run_ip(&format!("link add {name}o type veth peer name {name}i netns {name}"));
+        run_ip(&format!("addr add 198.51.100.5/30 dev {name}o"));
+        run_ip(&format!("link set {name}o up"));
+        run_ip(&format!("-n {name} addr add 198.51.100.6/30 dev {name}i"));
+        run_ip(&format!("-n {name} link set {name}i up"));
         outside
     }
 
-    fn shell(&self, script: &str) -> String {
+    fn run_shell(&self, script: &str) -> String {
         let output = Command::new("ip")
             .args(["netns", "exec", &self.0, "sh", "-c", script])
             .output()
@@ -449,9 +449,9 @@ const CLIENT_FUNCTIONS: &str = "get() { busybox timeout 30 busybox wget -qO- \
 async fn local_traffic_policy_uses_local_endpoints() {
     let node = TestNode::new("here");
     let range: AddressRange = "10.96.0.0/12".parse().unwrap();
-    let gateway = node.runtime.pod_network(range).await.unwrap().unwrap().gateway;
+    let gateway = node.runtime.ensure_pod_network(range).await.unwrap().unwrap().gateway;
     for name in ["a", "b", "c"] {
-        node.sandbox(name, true).await;
+        node.create_sandbox(name, true).await;
     }
     for name in ["a", "b"] {
         node.runtime
@@ -471,7 +471,7 @@ async fn local_traffic_policy_uses_local_endpoints() {
     let service =
         ServiceAddress { address: Ipv4Addr::new(10, 96, 0, 7), protocol: Protocol::Tcp, port: 80 };
     // `b` simulates a Pod on another node.
-    let local = |local_endpoints: &[SocketAddrV4]| {
+    let build_forwarding = |local_endpoints: &[SocketAddrV4]| {
         let mut forwarding = Forwarding { service_range: Some(range), ..Forwarding::default() };
         forwarding
             .services
@@ -487,7 +487,7 @@ async fn local_traffic_policy_uses_local_endpoints() {
         );
         forwarding
     };
-    node.runtime.forward(&local(&[a])).await.unwrap();
+    node.runtime.set_forwarding(&build_forwarding(&[a])).await.unwrap();
     let outside = ExternalNetwork::new();
 
     // A Pod that connects to its own node's port reaches all endpoints.
@@ -498,20 +498,20 @@ async fn local_traffic_policy_uses_local_endpoints() {
     let ready =
         format!("for server in {a} {b}; do until get $server; do :; done; done >/dev/null 2>&1");
     let (_, log) = node
-        .shell("c", "client", &format!("{CLIENT_FUNCTIONS}{ready}; often 10.96.0.7; {reach_all}"))
+        .run_script("c", "client", &format!("{CLIENT_FUNCTIONS}{ready}; often 10.96.0.7; {reach_all}"))
         .await;
     assert_eq!(log, format!("a {}\nall\n", c.ip()));
     assert_eq!(
-        outside.shell(&format!("{CLIENT_FUNCTIONS}often 198.51.100.5:30481")),
+        outside.run_shell(&format!("{CLIENT_FUNCTIONS}often 198.51.100.5:30481")),
         "a 198.51.100.6\n"
     );
 
     // Remove the last local endpoint.
-    node.runtime.forward(&local(&[])).await.unwrap();
+    node.runtime.set_forwarding(&build_forwarding(&[])).await.unwrap();
     let (_, log) =
-        node.shell("c", "again", &format!("{CLIENT_FUNCTIONS}silent 10.96.0.7; {reach_all}")).await;
+        node.run_script("c", "again", &format!("{CLIENT_FUNCTIONS}silent 10.96.0.7; {reach_all}")).await;
     assert_eq!(log, "silence\nall\n");
-    assert_eq!(outside.shell(&format!("{CLIENT_FUNCTIONS}silent 198.51.100.5:30481")), "silence\n");
+    assert_eq!(outside.run_shell(&format!("{CLIENT_FUNCTIONS}silent 198.51.100.5:30481")), "silence\n");
     drop(outside);
     node.finish(&["a", "b", "c"]).await;
 }

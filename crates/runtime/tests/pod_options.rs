@@ -12,7 +12,7 @@ use support::{TestNode, sandbox};
 #[host_test(Root)]
 async fn sandbox_options() {
     let node = TestNode::new("surroundings");
-    let namespace =
+    let host_namespace =
         |kind: &str| fs::read_link(format!("/proc/self/ns/{kind}")).unwrap().display().to_string();
     let spec = SandboxSpec {
         domain: Some("web.default.svc.cluster.local".into()),
@@ -27,7 +27,7 @@ async fn sandbox_options() {
     node.runtime.create_sandbox(&spec).await.unwrap();
     let script = "cat /proc/sys/net/ipv4/ip_unprivileged_port_start \
          /proc/sys/kernel/shm_rmid_forced /etc/resolv.conf; tail -n 2 /etc/hosts | cut -f 2-";
-    let (_, log) = node.shell("own", "c", script).await;
+    let (_, log) = node.run_script("own", "c", script).await;
     assert_eq!(
         log,
         "80\n1\nnameserver 192.0.2.53\nsearch default.svc.cluster.local\n\
@@ -37,30 +37,30 @@ async fn sandbox_options() {
         fs::read_to_string("/proc/sys/net/ipv4/ip_unprivileged_port_start").unwrap().trim(),
         "80"
     );
-    node.sandbox("plain", true).await;
+    node.create_sandbox("plain", true).await;
     let script =
         "cd /proc/sys/net/ipv4; cat ip_unprivileged_port_start ping_group_range | tr '\\t' ' '";
     assert_eq!(
-        node.shell("plain", "c", script).await.1,
+        node.run_script("plain", "c", script).await.1,
         "0\n0 2147483647\n",
         "defaults should match containerd"
     );
-    let foreign = SandboxSpec {
+    let not_namespaced = SandboxSpec {
         sysctls: vec![("kernel.core_pattern".into(), "x".into())],
         ..sandbox("foreign", true)
     };
-    let error = node.runtime.create_sandbox(&foreign).await.unwrap_err().to_string();
+    let error = node.runtime.create_sandbox(&not_namespaced).await.unwrap_err().to_string();
     assert!(error.contains("is not namespaced"), "{error}");
 
     let host = SandboxSpec { host_pid: true, host_ipc: true, ..sandbox("host", false) };
     node.runtime.create_sandbox(&host).await.unwrap();
     let script = "readlink /proc/self/ns/pid; readlink /proc/self/ns/ipc; cat /proc/1/comm; \
          grep -c ' /dev/shm ' /proc/mounts; sleep 100000 & echo begun";
-    let (exit, log) = node.shell("host", "c", script).await;
+    let (exit, log) = node.run_script("host", "c", script).await;
     let host_init = fs::read_to_string("/proc/1/comm").unwrap();
     assert_eq!(
         log,
-        format!("{}\n{}\n{host_init}1\nbegun\n", namespace("pid"), namespace("ipc")),
+        format!("{}\n{}\n{host_init}1\nbegun\n", host_namespace("pid"), host_namespace("ipc")),
         "{exit:?}"
     );
     // Its background process in the host's PID namespace was killed. The cgroup itself is removed
@@ -85,12 +85,12 @@ async fn shares_dev_shm_within_a_pod() {
             .unwrap();
         let mounted = "grep -c ' /dev/shm tmpfs rw,nosuid,nodev,noexec,.*size=65536k' /proc/mounts";
         let (exit, log) = node
-            .shell(id, "first", &format!("stat -c %a /dev/shm; {mounted}; echo left > /dev/shm/x"))
+            .run_script(id, "first", &format!("stat -c %a /dev/shm; {mounted}; echo left > /dev/shm/x"))
             .await;
         assert_eq!(log, "1777\n1\n", "{exit:?}");
         // The first container has exited, like an init container or an earlier attempt.
         assert_eq!(
-            node.shell(id, "second", "cat /dev/shm/x 2>/dev/null || echo nothing").await.1,
+            node.run_script(id, "second", "cat /dev/shm/x 2>/dev/null || echo nothing").await.1,
             expected
         );
     }
@@ -100,11 +100,11 @@ async fn shares_dev_shm_within_a_pod() {
 #[host_test(Root)]
 async fn privileges() {
     let node = TestNode::new("privileges");
-    node.sandbox("p", false).await;
+    node.create_sandbox("p", false).await;
     let status = "grep -E '^(CapBnd|NoNewPrivs|Seccomp):' /proc/self/status | tr '\\t' ' '";
-    let own = fs::read_to_string("/proc/self/status").unwrap();
+    let host_status = fs::read_to_string("/proc/self/status").unwrap();
     let all_capabilities =
-        own.lines().find_map(|line| line.strip_prefix("CapBnd:")).unwrap().trim();
+        host_status.lines().find_map(|line| line.strip_prefix("CapBnd:")).unwrap().trim();
     let mut privileged = node.container(
         "p",
         "privileged",
@@ -182,7 +182,7 @@ async fn privileges() {
 #[host_test(Root)]
 async fn image_volumes_are_writable_with_read_only_root() {
     let node = TestNode::new("image-volumes");
-    node.sandbox("p", false).await;
+    node.create_sandbox("p", false).await;
     let script = "touch /home/x /new/dir/y && ls /home /new/dir; touch /z || echo no; \
          touch /proc/sys/kernel/x || echo nor; id -u";
     let mut spec = node.container("p", "c", &["sh", "-c", script]);
@@ -231,7 +231,7 @@ async fn an_image_volume_is_an_exact_private_copy() {
     for (pod, volumes) in
         [("plain", vec![]), ("first", vec!["/v".to_owned()]), ("second", vec!["/v".to_owned()])]
     {
-        node.sandbox(pod, true).await;
+        node.create_sandbox(pod, true).await;
         let mut spec = node.container(pod, "c", &["sh", "-ec", script]);
         spec.layers.push(layer.clone());
         (spec.user, spec.image_volumes) = ("app".into(), volumes);
@@ -247,7 +247,7 @@ async fn an_image_volume_is_an_exact_private_copy() {
 #[host_test(Root)]
 async fn users_come_from_the_image_even_if_a_volume_hides_them() {
     let node = TestNode::new("hidden-users");
-    node.sandbox("p", false).await;
+    node.create_sandbox("p", false).await;
     let etc = node.root.join("etc");
     fs::create_dir(&etc).unwrap();
     let check = r#"test "$(id -u) $(id -G)" = "1000 1001 29""#;
@@ -271,7 +271,7 @@ async fn users_come_from_the_image_even_if_a_volume_hides_them() {
 #[host_test(Root)]
 async fn seccomp_profiles_from_files() {
     let node = TestNode::new("profiles");
-    node.sandbox("p", false).await;
+    node.create_sandbox("p", false).await;
     let profile = node.root.join("profile.json");
     fs::write(
         &profile,
@@ -307,19 +307,19 @@ async fn seccomp_profiles_from_files() {
     node.finish(&["p"]).await;
 }
 
-fn run(command: &str) {
+fn run_on_host(command: &str) {
     assert!(Command::new("sh").args(["-c", command]).status().unwrap().success(), "{command}");
 }
 
 #[host_test(Root)]
 async fn mounts() {
     let node = TestNode::new("mounts");
-    node.sandbox("p", false).await;
+    node.create_sandbox("p", false).await;
     let volume = node.root.join("volume");
     fs::create_dir_all(volume.join("inner")).unwrap();
     // A shared mount with a submount.
     let path = volume.display();
-    run(&format!(
+    run_on_host(&format!(
         "mount -t tmpfs t {path} && mount --make-shared {path} && \
          mkdir {path}/inner {path}/later && mount -t tmpfs i {path}/inner"
     ));
@@ -343,9 +343,9 @@ async fn mounts() {
         Mount { propagation: Propagation::HostToContainer, ..volume_at("/slave") },
         volume_at("/private"),
     ];
-    run(&format!("mkfifo {path}/pipe"));
+    run_on_host(&format!("mkfifo {path}/pipe"));
     node.runtime.start_container(&spec).await.unwrap();
-    run(&format!("mount -t tmpfs l {path}/later && touch {path}/later/z"));
+    run_on_host(&format!("mount -t tmpfs l {path}/later && touch {path}/later/z"));
     tokio::task::spawn_blocking({
         let pipe = volume.join("pipe");
         move || fs::write(pipe, "go\n").unwrap()
@@ -353,7 +353,7 @@ async fn mounts() {
     .await
     .unwrap();
     let exit = node.runtime.wait_container(&spec.id).await.unwrap();
-    let log = node.log(&spec);
+    let log = node.read_log(&spec);
     assert!(log.contains("below\n") && log.contains("throughout\n"), "{exit:?} {log}");
     assert!(log.contains("nosuid,nodev,noexec"), "{log}");
     assert!(log.ends_with("slave=z private=\n"), "{log}");
@@ -371,7 +371,7 @@ async fn mounts() {
         vec![Mount { propagation: Propagation::Bidirectional, ..volume_at("/shared") }];
     assert_eq!(node.run(&bidirectional).await.0.exit_code, 0);
     let propagated = volume.join("made/inside").exists();
-    run(&format!("mount --make-private {path}/inner"));
+    run_on_host(&format!("mount --make-private {path}/inner"));
     bidirectional.id = "p-both-1".into();
     bidirectional.mounts[0].source = volume.join("inner");
     let result = node
@@ -380,7 +380,7 @@ async fn mounts() {
         .await
         .map(|_| ())
         .map_err(|error| error.to_string());
-    run(&format!("umount -R {path}"));
+    run_on_host(&format!("umount -R {path}"));
     assert!(propagated, "the container's mount should propagate to the host");
     assert!(
         result

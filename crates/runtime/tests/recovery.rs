@@ -67,7 +67,7 @@ fn blocking_container(root: &Path) -> piecework_runtime::ContainerSpec {
     spec
 }
 
-fn prepare(name: &str) -> PathBuf {
+fn prepare_root(name: &str) -> PathBuf {
     let root = PathBuf::from(format!("/tmp/runtime/{name}-{}", std::process::id()));
     fs::create_dir_all(root.join("logs")).unwrap();
     fs::create_dir_all(root.join("volume")).unwrap();
@@ -97,7 +97,7 @@ async fn reopen(root: &Path) -> TestNode {
 
 #[host_test(Root)]
 async fn a_container_survives_its_agent() {
-    let root = prepare("survive");
+    let root = prepare_root("survive");
     run_and_kill_agent(&root);
     let node = reopen(&root).await;
     let spec = blocking_container(&root);
@@ -115,14 +115,14 @@ async fn a_container_survives_its_agent() {
     fs::write(root.join("volume/pipe"), "5\n").unwrap();
     let exit = waiter.await.unwrap();
     assert_eq!((exit.exit_code, exit.lost), (5, false));
-    assert_eq!(node.log(&spec), "begun\nending\n");
+    assert_eq!(node.read_log(&spec), "begun\nending\n");
     assert_eq!(fs::read_to_string(root.join("volume/runs")).unwrap(), "ran\n");
     node.finish(&["p"]).await;
 }
 
 #[host_test(Root)]
 async fn exit_is_recorded_while_the_agent_is_down() {
-    let root = prepare("later");
+    let root = prepare_root("later");
     run_and_kill_agent(&root);
     fs::write(root.join("volume/pipe"), "6\n").unwrap();
     let node = reopen(&root).await;
@@ -135,9 +135,9 @@ async fn exit_is_recorded_while_the_agent_is_down() {
 
 #[host_test(Root)]
 async fn a_killed_shim_is_a_lost_container() {
-    let root = prepare("lost");
+    let root = prepare_root("lost");
     let node = reopen(&root).await;
-    node.sandbox("p", false).await;
+    node.create_sandbox("p", false).await;
     let spec = blocking_container(&root);
     node.runtime.start_container(&spec).await.unwrap();
     let directory = root.join("runtime/live/sandboxes/p/containers").join(&spec.id);
@@ -173,14 +173,14 @@ async fn unkillable_orphan_does_not_block_listing() {
     let freezer =
         PathBuf::from(format!("/sys/fs/cgroup/freezer/unkillable-{}", std::process::id()));
     fs::create_dir(&freezer).unwrap();
-    let root = prepare("unkillable");
+    let root = prepare_root("unkillable");
     let (node, spec) = (reopen(&root).await, blocking_container(&root));
-    node.sandbox("p", false).await;
+    node.create_sandbox("p", false).await;
     let running = node.runtime.start_container(&spec).await.unwrap();
     let directory = root.join("runtime/live/sandboxes/p/containers").join(&spec.id);
     let init =
-        records::read::<records::Running>(&directory.join(records::RUNNING)).unwrap().unwrap().init;
-    let Some(records::Claim::Shim(shim)) = records::read(&directory.join(records::SHIM)).unwrap()
+        records::read::<records::RunningRecord>(&directory.join(records::RUNNING)).unwrap().unwrap().init;
+    let Some(records::ShimClaim::Shim(shim)) = records::read(&directory.join(records::SHIM)).unwrap()
     else {
         panic!("no shim")
     };
@@ -203,12 +203,12 @@ async fn replacing_the_pause_process_uses_no_attempt() {
     let node = TestNode::new("holder");
     let shared = piecework_runtime::SandboxSpec { share_processes: true, ..sandbox("p", false) };
     node.runtime.create_sandbox(&shared).await.unwrap();
-    let holder: ProcessIdentity =
+    let pause_process: ProcessIdentity =
         records::read(&node.root.join("runtime/live/sandboxes/p").join(records::PROCESSES))
             .unwrap()
             .unwrap();
-    let pidfd = holder.open().unwrap().unwrap();
-    holder.signal(libc::SIGKILL).unwrap();
+    let pidfd = pause_process.open().unwrap().unwrap();
+    pause_process.signal(libc::SIGKILL).unwrap();
     piecework_runtime::linux::process::wait_exit(pidfd).await.unwrap();
     let spec = node.container("p", "c", &["true"]);
     assert!(
@@ -221,7 +221,7 @@ async fn replacing_the_pause_process_uses_no_attempt() {
 
 #[host_test(Root)]
 async fn container_dies_with_its_shim_without_an_agent() {
-    let root = prepare("tied");
+    let root = prepare_root("tied");
     run_and_kill_agent(&root);
     let directory =
         root.join("runtime/live/sandboxes/p/containers").join(&blocking_container(&root).id);
@@ -241,7 +241,7 @@ async fn container_dies_with_its_shim_without_an_agent() {
 
 #[host_test(Root)]
 async fn abandoned_container_never_runs() {
-    let root = prepare("intent");
+    let root = prepare_root("intent");
     // The shim exits immediately, so the container is abandoned. A late shim must not run it.
     let mut broken = options(&root);
     broken.shim = "/bin/false".into();
@@ -269,13 +269,13 @@ async fn abandoned_container_never_runs() {
 
 #[host_test(Root)]
 async fn leaks_of_earlier_crashes_are_collected() {
-    let root = prepare("leaks");
+    let root = prepare_root("leaks");
     run_and_kill_agent(&root);
-    assert!(!support::leftovers(&root).is_empty());
+    assert!(!support::list_leftovers(&root).is_empty());
     // Without its record, all of the sandbox's resources are orphaned.
     fs::remove_file(root.join("runtime/live/sandboxes/p/sandbox.json")).unwrap();
     let node = reopen(&root).await;
-    let leftovers: Vec<String> = support::leftovers(&root)
+    let leftovers: Vec<String> = support::list_leftovers(&root)
         .into_iter()
         .filter(|trace| {
             !trace.ends_with('b') && !trace.contains("/piecework/") && !trace.contains("/live rw")
@@ -289,7 +289,7 @@ async fn leaks_of_earlier_crashes_are_collected() {
 async fn moved_root_requires_no_pods_and_leaks_nothing() {
     let node = TestNode::new("moves");
     let destination = node.root.with_file_name(format!("elsewhere-{}", std::process::id()));
-    node.sandbox("p", true).await;
+    node.create_sandbox("p", true).await;
     fs::rename(&node.root, &destination).unwrap();
     let result = LinuxRuntime::open(options(&destination)).err().map(|error| error.to_string());
     fs::rename(&destination, &node.root).unwrap();
@@ -297,28 +297,28 @@ async fn moved_root_requires_no_pods_and_leaks_nothing() {
     node.runtime.remove_sandbox("p").await.unwrap();
     node.runtime.close_empty().await.unwrap();
     // Leave a bridge behind, as a killed server would.
-    node.runtime.pod_network("10.96.0.0/12".parse().unwrap()).await.unwrap();
-    assert!(!support::leftovers(&node.root).is_empty());
+    node.runtime.ensure_pod_network("10.96.0.0/12".parse().unwrap()).await.unwrap();
+    assert!(!support::list_leftovers(&node.root).is_empty());
     fs::rename(&node.root, &destination).unwrap();
     let moved = reopen(&destination).await;
-    assert_eq!(support::leftovers(&node.root), Vec::<String>::new());
-    moved.sandbox("p", true).await;
+    assert_eq!(support::list_leftovers(&node.root), Vec::<String>::new());
+    moved.create_sandbox("p", true).await;
     moved.finish(&["p"]).await;
 }
 
 #[host_test(Root)]
 async fn repairs_sandbox_with_missing_namespaces() {
     let node = TestNode::new("reboot");
-    node.sandbox("p", true).await;
+    node.create_sandbox("p", true).await;
     let before = node.runtime.list().await.unwrap();
     for kind in ["net", "ipc", "uts"] {
         let pin = node.root.join(format!("runtime/live/sandboxes/p/namespace-{kind}"));
         assert!(Command::new("umount").arg(pin).status().unwrap().success());
     }
-    node.sandbox("p", true).await;
+    node.create_sandbox("p", true).await;
     assert_eq!(node.runtime.list().await.unwrap()[0].ip, before[0].ip);
     let (exit, log) = node
-        .shell(
+        .run_script(
             "p",
             "ip",
             "ip -4 -o addr show eth0 | tr -s ' ' | cut -d ' ' -f 4; ip route | head -1",
@@ -340,17 +340,17 @@ fn run_and_kill_agent_after(root: &Path, milliseconds: i32) {
         .unwrap();
     let output = agent.stdout.take().unwrap();
     let mut lines = Vec::new();
-    let deadline = std::time::Duration::from_millis(milliseconds as u64);
-    let (killer, kill) = std::sync::mpsc::channel();
+    let timeout = std::time::Duration::from_millis(milliseconds as u64);
+    let (started_sender, started_receiver) = std::sync::mpsc::channel();
     let reader = std::thread::spawn(move || {
         for line in BufReader::new(output).lines().map_while(Result::ok) {
             lines.push(line.clone());
             if line == "STARTED" {
-                let _ = killer.send(());
+                let _ = started_sender.send(());
             }
         }
     });
-    let _ = kill.recv_timeout(deadline);
+    let _ = started_receiver.recv_timeout(timeout);
     agent.kill().unwrap();
     agent.wait().unwrap();
     reader.join().unwrap();
@@ -360,10 +360,10 @@ fn run_and_kill_agent_after(root: &Path, milliseconds: i32) {
 #[tokio::main]
 async fn container_runs_once_whenever_the_agent_is_killed() {
     for milliseconds in (2..60).step_by(3) {
-        let root = prepare(&format!("moment{milliseconds}"));
+        let root = prepare_root(&format!("moment{milliseconds}"));
         run_and_kill_agent_after(&root, milliseconds);
         let node = reopen(&root).await;
-        node.sandbox("p", true).await;
+        node.create_sandbox("p", true).await;
         let spec = blocking_container(&root);
         let status = node.runtime.start_container(&spec).await.unwrap();
         if let ContainerState::Running { .. } = status.state {
@@ -383,19 +383,19 @@ async fn container_runs_once_whenever_the_agent_is_killed() {
 
 #[host_test(Root)]
 async fn reboot_marks_containers_lost_without_rerunning() {
-    let root = prepare("rebooted");
+    let root = prepare_root("rebooted");
     let node = reopen(&root).await;
-    node.sandbox("p", true).await;
+    node.create_sandbox("p", true).await;
     let mut spec = blocking_container(&root);
     spec.args = vec!["sh".into(), "-c".into(), "echo ran >> /v/runs".into()];
     assert_eq!(node.run(&spec).await.0.exit_code, 0);
     node.runtime.remove_sandbox("p").await.unwrap();
-    node.sandbox("p", true).await;
+    node.create_sandbox("p", true).await;
     spec.id = "p-second-0".into();
     assert_eq!(node.run(&spec).await.0.exit_code, 0);
     // Simulate a reboot, which leaves only durable intents with an old boot ID.
     let intents = root.join("runtime/intents");
-    let [(id, text)] = &node.intents()[..] else {
+    let [(id, text)] = &node.read_intents()[..] else {
         panic!("the first intent was not removed with its sandbox")
     };
     assert_eq!(id, "p-second-0");
@@ -427,13 +427,13 @@ async fn reboot_marks_containers_lost_without_rerunning() {
     let list = node.runtime.list().await.unwrap();
     assert_eq!(Vec::from_iter(list[0].containers.keys()), ["p-older-0", "p-second-0"]);
     assert!(support::expect_exit(&list[0].containers["p-second-0"]).lost, "{list:?}");
-    node.sandbox("p", true).await;
+    node.create_sandbox("p", true).await;
     assert!(support::expect_exit(&node.runtime.start_container(&spec).await.unwrap()).lost);
     assert_eq!(fs::read_to_string(root.join("volume/runs")).unwrap(), "ran\nran\n");
     assert_eq!(fs::read_dir(&intents).unwrap().count(), 2);
     assert_eq!(node.run(&node.container("p", "new", &["true"])).await.0.exit_code, 0);
     assert_eq!(
-        Vec::from_iter(node.intents().into_iter().map(|(id, _)| id)),
+        Vec::from_iter(node.read_intents().into_iter().map(|(id, _)| id)),
         ["p-new-0", "p-second-0"],
         "the new intent should get its own file"
     );
@@ -443,27 +443,27 @@ async fn reboot_marks_containers_lost_without_rerunning() {
 /// An idle process simulates a shim that is stuck on an unresponsive filesystem.
 #[host_test(Root)]
 async fn hung_start_neither_blocks_listing_nor_repeats() {
-    let root = prepare("hanging");
+    let root = prepare_root("hanging");
     let node = reopen(&root).await;
-    node.sandbox("p", false).await;
+    node.create_sandbox("p", false).await;
     let mut spec = blocking_container(&root);
     spec.args = vec!["sh".into(), "-c".into(), "echo ran >> /v/runs".into()];
     node.run(&spec).await;
     let containers = root.join("runtime/live/sandboxes/p/containers");
     let intent = fs::read_to_string(containers.join(&spec.id).join(records::CONTAINER)).unwrap();
     // This ID sorts before the other container's.
-    let other = std::mem::replace(&mut spec.id, "p-hangs-0".into());
+    let finished_id = std::mem::replace(&mut spec.id, "p-hangs-0".into());
     let directory = containers.join(&spec.id);
     fs::create_dir(&directory).unwrap();
-    fs::write(directory.join(records::CONTAINER), intent.replace(&other, &spec.id)).unwrap();
+    fs::write(directory.join(records::CONTAINER), intent.replace(&finished_id, &spec.id)).unwrap();
     let mut shim = Command::new("cat").stdin(Stdio::piped()).spawn().unwrap();
     records::claim(
         &directory.join(records::SHIM),
-        &records::Claim::Shim(ProcessIdentity::from_pid(shim.id() as i32).unwrap()),
+        &records::ShimClaim::Shim(ProcessIdentity::from_pid(shim.id() as i32).unwrap()),
     )
     .unwrap();
     let node = reopen(&root).await;
-    assert_eq!(Vec::from_iter(node.runtime.list().await.unwrap()[0].containers.keys()), [&other]);
+    assert_eq!(Vec::from_iter(node.runtime.list().await.unwrap()[0].containers.keys()), [&finished_id]);
     shim.wait().unwrap();
     assert!(matches!(
         node.runtime.start_container(&spec).await.unwrap().state,
@@ -475,9 +475,9 @@ async fn hung_start_neither_blocks_listing_nor_repeats() {
 
 #[host_test(Root)]
 async fn starts_unclaimed_intent() {
-    let root = prepare("unclaimed");
+    let root = prepare_root("unclaimed");
     let node = reopen(&root).await;
-    node.sandbox("p", false).await;
+    node.create_sandbox("p", false).await;
     let mut spec = blocking_container(&root);
     spec.args = vec!["sh".into(), "-c".into(), "echo ran >> /v/runs".into()];
     let (exit, _) = node.run(&spec).await;
@@ -485,9 +485,9 @@ async fn starts_unclaimed_intent() {
     // Simulate an agent killed between writing the intent and starting the shim.
     let containers = root.join("runtime/live/sandboxes/p/containers");
     let intent = fs::read_to_string(containers.join(&spec.id).join("container.json")).unwrap();
-    let first = std::mem::replace(&mut spec.id, "p-late-0".into());
+    let first_id = std::mem::replace(&mut spec.id, "p-late-0".into());
     fs::create_dir(containers.join(&spec.id)).unwrap();
-    fs::write(containers.join(&spec.id).join("container.json"), intent.replace(&first, &spec.id))
+    fs::write(containers.join(&spec.id).join("container.json"), intent.replace(&first_id, &spec.id))
         .unwrap();
     let node = reopen(&root).await;
     assert!(
@@ -503,7 +503,7 @@ async fn starts_unclaimed_intent() {
 
 /// Creates a sandbox and runs one container to completion.
 async fn create_finished_sandbox(node: &TestNode, id: &str) {
-    node.sandbox(id, true).await;
+    node.create_sandbox(id, true).await;
     let spec = node.container(id, "c", &["true"]);
     assert_eq!(node.run(&spec).await.0.exit_code, 0);
 }
@@ -552,17 +552,17 @@ async fn retried_cleanup_spares_sandbox_with_same_id() {
     // This waits for the first cleanup attempt.
     create_finished_sandbox(&node, "p").await;
     umount(&trash.join("p.0/containers/p-c-0/obstacle")).unwrap();
-    let cleared = || fs::read_dir(&trash).unwrap().count() == 0;
-    for _ in (0..20).take_while(|_| !cleared()) {
+    let is_trash_empty = || fs::read_dir(&trash).unwrap().count() == 0;
+    for _ in (0..20).take_while(|_| !is_trash_empty()) {
         tokio::time::pause();
         tokio::time::advance(Duration::from_secs(1)).await;
         tokio::time::resume();
         // This waits for any attempt in progress.
         node.runtime.close_empty().await.unwrap();
     }
-    assert!(cleared());
+    assert!(is_trash_empty());
     assert!(
-        node.intents().iter().any(|(id, _)| id == "p-c-0"),
+        node.read_intents().iter().any(|(id, _)| id == "p-c-0"),
         "the new container's intent must be kept"
     );
     assert_eq!(node.run(&node.container("p", "late", &["true"])).await.0.exit_code, 0);
@@ -573,10 +573,10 @@ async fn retried_cleanup_spares_sandbox_with_same_id() {
 async fn intent_file_is_blanked_for_reuse() {
     let node = TestNode::new("blank");
     // Keep a sandbox alive, because pooled files are deleted with the last one.
-    node.sandbox("other", true).await;
+    node.create_sandbox("other", true).await;
     let file = node.root.join("runtime/intents/1");
     for (padding, is_pooled) in [(0, true), (6000, true), (0, true), (20_000, false)] {
-        node.sandbox("p", true).await;
+        node.create_sandbox("p", true).await;
         assert_eq!(
             node.run(&node.container("p", "c", &["true", &"x".repeat(padding)])).await.0.exit_code,
             0
@@ -599,7 +599,7 @@ async fn intent_file_is_blanked_for_reuse() {
 #[host_test(Root)]
 async fn disk_errors_do_not_use_up_an_attempt() {
     let node = TestNode::new("full");
-    node.sandbox("p", true).await;
+    node.create_sandbox("p", true).await;
     let mut spec = node.container("p", "c", &["true"]);
     // A privileged container bypasses the rootfs pool.
     spec.security.privileged = true;
@@ -628,18 +628,18 @@ async fn sandbox_id_is_reusable_immediately() {
 
 #[host_test(Root)]
 async fn empty_records_after_host_crash_cause_no_rerun() {
-    let root = prepare("emptied");
+    let root = prepare_root("emptied");
     let node = reopen(&root).await;
-    node.sandbox("p", false).await;
+    node.create_sandbox("p", false).await;
     let mut spec = blocking_container(&root);
     spec.args = vec!["sh".into(), "-c".into(), "echo ran >> /v/runs".into()];
     assert_eq!(node.run(&spec).await.0.exit_code, 0);
     let containers = root.join("runtime/live/sandboxes/p/containers");
     // An empty claim means that the container may have run.
     let intent = fs::read_to_string(containers.join(&spec.id).join("container.json")).unwrap();
-    let first = std::mem::replace(&mut spec.id, "p-claimed-0".into());
+    let first_id = std::mem::replace(&mut spec.id, "p-claimed-0".into());
     fs::create_dir(containers.join(&spec.id)).unwrap();
-    fs::write(containers.join(&spec.id).join("container.json"), intent.replace(&first, &spec.id))
+    fs::write(containers.join(&spec.id).join("container.json"), intent.replace(&first_id, &spec.id))
         .unwrap();
     fs::write(containers.join(&spec.id).join("shim.json"), "").unwrap();
     let node = reopen(&root).await;

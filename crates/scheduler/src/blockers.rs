@@ -40,7 +40,7 @@ pub fn find<'a>(
     if candidates.is_empty() {
         return None;
     }
-    candidates.sort_by(|one, other| rank(one).cmp(&rank(other)));
+    candidates.sort_by(|first, other| rank(first).cmp(&rank(other)));
     let (name, mut trial) = (filter::name(node.node), nodes.clone());
     let mut fits_without = |evicted: &[&'a Arc<Pod>]| {
         let mut reduced = node.clone();
@@ -48,8 +48,8 @@ pub fn find<'a>(
         reduced.anti_affinity_pods.retain(|other| !contains(evicted, other));
         trial.insert(name, reduced);
         !claims.has_exclusive_conflict(pod, &trial)
-            && SpreadState::new(pod, &trial).rejection_reason(node).is_none()
-            && AffinityState::new(pod, &trial, namespaces).rejection_reason(node).is_none()
+            && SpreadState::new(pod, &trial).check_node(node).is_none()
+            && AffinityState::new(pod, &trial, namespaces).check_node(node).is_none()
     };
     if !fits_without(&candidates) {
         return None;

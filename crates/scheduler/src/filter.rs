@@ -15,13 +15,15 @@ use crate::{
 #[derive(Clone)]
 pub struct NodeInfo<'a> {
     pub node: &'a Node,
+    /// The node's effective taints, from [`taint::effective_taints`].
     pub taints: Vec<Taint>,
     pub allocatable: Amounts,
     /// Requested resources, including those of nominated Pods.
     pub used: Amounts,
-    /// CPU and memory usage according to `Demand::assumed`.
-    pub assumed: Amounts,
-    pub pods: i64,
+    /// CPU and memory usage for scoring, according to `Demand::scoring_request`.
+    pub scoring_usage: Amounts,
+    /// The number of placed and nominated Pods.
+    pub pod_count: i64,
     /// Pods that are bound to the node or about to be.
     pub placed: Vec<&'a Arc<Pod>>,
     /// The lowest priority in `placed`.
@@ -49,8 +51,8 @@ impl<'a> NodeInfo<'a> {
             taints: taint::effective_taints(node),
             allocatable,
             used: Amounts::new(),
-            assumed: Amounts::new(),
-            pods: 0,
+            scoring_usage: Amounts::new(),
+            pod_count: 0,
             placed: Vec::new(),
             lowest_priority: i32::MAX,
             nominated: Vec::new(),
@@ -87,21 +89,21 @@ impl<'a> NodeInfo<'a> {
     pub fn reserve(&mut self, demand: &Demand) {
         requests::add(&mut self.used, &demand.requests);
         for resource in ["cpu", "memory"] {
-            requests::add_one(&mut self.assumed, resource, demand.scoring_request(resource));
+            requests::add_resource(&mut self.scoring_usage, resource, demand.scoring_request(resource));
         }
         self.ports.extend(demand.ports.iter().cloned());
-        self.pods += 1;
+        self.pod_count += 1;
     }
 
     /// Undoes `reserve`.
     pub fn release(&mut self, demand: &Demand) {
         let negate = |amount: Quantity| Quantity { nano: -amount.nano };
         for (resource, amount) in &demand.requests {
-            requests::add_one(&mut self.used, resource, negate(*amount));
+            requests::add_resource(&mut self.used, resource, negate(*amount));
         }
         for resource in ["cpu", "memory"] {
-            requests::add_one(
-                &mut self.assumed,
+            requests::add_resource(
+                &mut self.scoring_usage,
                 resource,
                 negate(demand.scoring_request(resource)),
             );
@@ -111,7 +113,7 @@ impl<'a> NodeInfo<'a> {
                 self.ports.swap_remove(index);
             }
         }
-        self.pods -= 1;
+        self.pod_count -= 1;
     }
 
     /// Returns the value of a node label.
@@ -122,7 +124,7 @@ impl<'a> NodeInfo<'a> {
     fn lacks(&self, resource: &str, requested: Quantity) -> bool {
         let used = self.used.get(resource).copied().unwrap_or_default();
         requested > Quantity::default()
-            && used.plus(requested) > self.allocatable.get(resource).copied().unwrap_or_default()
+            && used.saturating_add(requested) > self.allocatable.get(resource).copied().unwrap_or_default()
     }
 
     fn has_port_conflict(&self, demand: &Demand) -> bool {
@@ -130,14 +132,14 @@ impl<'a> NodeInfo<'a> {
     }
 
     fn is_at_pod_limit(&self) -> bool {
-        Quantity::from_value(self.pods + 1)
+        Quantity::from_value(self.pod_count + 1)
             > self.allocatable.get("pods").copied().unwrap_or_default()
     }
 }
 
 /// The reasons why a Pod does not fit a node.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Rejection {
+pub struct NodeRejection {
     pub reasons: Vec<String>,
     /// Whether preemption could help.
     pub resolvable: bool,
@@ -145,20 +147,20 @@ pub struct Rejection {
 
 /// Returns the first failing filter's reasons, or `None` if the Pod fits. The resource filter lists
 /// every shortage.
-pub fn check_node(pod: &Pod, demand: &Demand, node_info: &NodeInfo<'_>) -> Option<Rejection> {
+pub fn check_node(pod: &Pod, demand: &Demand, node_info: &NodeInfo<'_>) -> Option<NodeRejection> {
     if let Some(reason) = check_node_constraints(pod, node_info) {
-        return Some(Rejection { reasons: vec![reason], resolvable: false });
+        return Some(NodeRejection { reasons: vec![reason], resolvable: false });
     }
     let reasons = check_resources(demand, node_info);
     if reasons.is_empty() {
         return None;
     }
-    let too_large = |(resource, requested): (&String, &Quantity)| {
+    let exceeds_allocatable = |(resource, requested): (&String, &Quantity)| {
         *requested > Quantity::default()
             && *requested > node_info.allocatable.get(resource).copied().unwrap_or_default()
     };
-    let resolvable = node_info.has_port_conflict(demand) || !demand.requests.iter().any(too_large);
-    Some(Rejection { reasons, resolvable })
+    let resolvable = node_info.has_port_conflict(demand) || !demand.requests.iter().any(exceeds_allocatable);
+    Some(NodeRejection { reasons, resolvable })
 }
 
 /// Returns the first violated constraint that is independent of other Pods: cordon, node name,
@@ -167,7 +169,7 @@ pub fn check_node_constraints(pod: &Pod, node_info: &NodeInfo<'_>) -> Option<Str
     let Some(spec) = pod.spec.as_ref() else { return Some("pod without a spec".into()) };
     let tolerations = spec.tolerations.as_deref().unwrap_or_default();
     let cordoned = node_info.node.spec.as_ref().and_then(|spec| spec.unschedulable) == Some(true);
-    if cordoned && !taint::is_tolerated(&taint::cordon(), tolerations) {
+    if cordoned && !taint::is_tolerated(&taint::cordon_taint(), tolerations) {
         return Some("node(s) were unschedulable".into());
     }
     if spec
@@ -177,9 +179,9 @@ pub fn check_node_constraints(pod: &Pod, node_info: &NodeInfo<'_>) -> Option<Str
     {
         return Some("node(s) didn't match the requested node name".into());
     }
-    let hard = |taint: &&Taint| matches!(taint.effect.as_str(), "NoSchedule" | "NoExecute");
+    let blocks_scheduling = |taint: &&Taint| matches!(taint.effect.as_str(), "NoSchedule" | "NoExecute");
     // Do not name the taint, which may be confidential.
-    if node_info.taints.iter().filter(hard).any(|taint| !taint::is_tolerated(taint, tolerations)) {
+    if node_info.taints.iter().filter(blocks_scheduling).any(|taint| !taint::is_tolerated(taint, tolerations)) {
         return Some("node(s) had untolerated taint(s)".into());
     }
     if !affinity::matches(spec, node_info.node) {
@@ -208,7 +210,7 @@ pub fn check_resources(demand: &Demand, node_info: &NodeInfo<'_>) -> Vec<String>
 }
 
 /// Returns the field of a hard constraint that this scheduler does not implement.
-pub fn unsupported_field(pod: &Pod) -> Option<&'static str> {
+pub fn find_unsupported_field(pod: &Pod) -> Option<&'static str> {
     let spec = pod.spec.as_ref()?;
     spec.resource_claims.iter().flatten().next().is_some().then_some("spec.resourceClaims")
 }

@@ -14,7 +14,7 @@
 //! # Examples
 //!
 //! ```
-//! use piecework_scheduler::{Decision, claims::Claims, schedule};
+//! use piecework_scheduler::{SchedulingDecision, claims::Claims, schedule};
 //! use serde_json::{from_value, json};
 //! use std::sync::Arc;
 //!
@@ -32,7 +32,7 @@
 //! }))?);
 //!
 //! let decisions = schedule(&[node], &[], &[pod], &[], &Claims::default(), &[]);
-//! assert!(matches!(&decisions[..], [Decision::Bind { node, .. }] if node == "worker"));
+//! assert!(matches!(&decisions[..], [SchedulingDecision::Bind { node, .. }] if node == "worker"));
 //! # Ok::<(), serde_json::Error>(())
 //! ```
 
@@ -54,8 +54,8 @@ use std::{
     sync::Arc,
 };
 
-use claims::{Claims, Readiness, VolumeChoice};
-use filter::{NodeInfo, Rejection};
+use claims::{Claims, ClaimReadiness, VolumeChoice};
+use filter::{NodeInfo, NodeRejection};
 use k8s_openapi::api::{
     core::v1::{Node, Pod},
     policy::v1::PodDisruptionBudget,
@@ -68,7 +68,7 @@ use spread::SpreadState;
 
 /// The outcome of scheduling one Pod.
 #[derive(Debug, Clone)]
-pub enum Decision {
+pub enum SchedulingDecision {
     /// Bind the Pod to `node`.
     Bind { pod: Arc<Pod>, node: String },
     /// The Pod fits on `node`, but has unbound claims. Each claim gets the chosen volume, or a new
@@ -86,7 +86,7 @@ pub enum Decision {
     },
 }
 
-impl Decision {
+impl SchedulingDecision {
     /// Returns the Pod that the decision applies to.
     pub fn pod(&self) -> &Arc<Pod> {
         let (Self::Bind { pod, .. }
@@ -109,7 +109,7 @@ pub fn schedule(
     namespaces: &Namespaces,
     claims: &Claims,
     budgets: &[Arc<PodDisruptionBudget>],
-) -> Vec<Decision> {
+) -> Vec<SchedulingDecision> {
     let mut node_infos: BTreeMap<&str, NodeInfo<'_>> =
         nodes.iter().map(|node| (filter::name(node), NodeInfo::new(node))).collect();
     for placed in placed {
@@ -118,19 +118,19 @@ pub fn schedule(
         }
     }
     let mut queue: Vec<&Arc<Pod>> = pending.iter().filter(|pod| needs_scheduling(pod)).collect();
-    queue.sort_by_cached_key(|pod| queue::Position::from_pod(pod));
-    let (mut volumes, mut chosen) = (BTreeSet::new(), BTreeSet::new());
+    queue.sort_by_cached_key(|pod| queue::QueuePosition::from_pod(pod));
+    let (mut reserved_volumes, mut selected_claims) = (BTreeSet::new(), BTreeSet::new());
     let mut search = preemption::VictimSearch::new(budgets, namespaces);
     let decisions = queue.into_iter().filter_map(|pod| {
         let namespace = pod.metadata.namespace.as_deref();
         // An earlier Pod is selecting a volume for a shared claim. The claim update requeues this
         // Pod.
-        if claims::names(pod).any(|name| chosen.contains(&(namespace, name))) {
+        if claims::names(pod).any(|name| selected_claims.contains(&(namespace, name))) {
             return None;
         }
-        let decision = decide(pod, &mut node_infos, namespaces, claims, &mut volumes, &mut search);
-        if let Some(Decision::Select { claims, .. }) = &decision {
-            chosen.extend(
+        let decision = schedule_pod(pod, &mut node_infos, namespaces, claims, &mut reserved_volumes, &mut search);
+        if let Some(SchedulingDecision::Select { claims, .. }) = &decision {
+            selected_claims.extend(
                 claims
                     .iter()
                     .filter_map(|(claim, _)| Some((namespace, claim.metadata.name.clone()?))),
@@ -162,22 +162,22 @@ const RESOLVABLE_REASONS: [&str; 4] = [
     pod_affinity::EXISTING_ANTI_AFFINITY_CONFLICT,
 ];
 
-/// Schedules one Pod. `volumes` holds the volumes assigned to earlier Pods in this round.
-fn decide<'a>(
+/// Schedules one Pod. `reserved_volumes` holds the volumes assigned to earlier Pods in this round.
+fn schedule_pod<'a>(
     pod: &'a Arc<Pod>,
     node_infos: &mut BTreeMap<&'a str, NodeInfo<'a>>,
     namespaces: &Namespaces,
     claims: &Claims,
-    volumes: &mut BTreeSet<String>,
+    reserved_volumes: &mut BTreeSet<String>,
     search: &mut preemption::VictimSearch<'a>,
-) -> Option<Decision> {
+) -> Option<SchedulingDecision> {
     let unschedulable = |message, keeps_nomination| {
-        Some(Decision::Unschedulable { pod: pod.clone(), message, keeps_nomination })
+        Some(SchedulingDecision::Unschedulable { pod: pod.clone(), message, keeps_nomination })
     };
     if node_infos.is_empty() {
         return unschedulable("no nodes available to schedule pods".into(), false);
     }
-    if let Some(field) = filter::unsupported_field(pod) {
+    if let Some(field) = filter::find_unsupported_field(pod) {
         return unschedulable(
             format!(
                 "0/{} nodes are available: {field} is not supported by this scheduler.",
@@ -187,20 +187,20 @@ fn decide<'a>(
         );
     }
     let demand = Demand::from_pod(pod);
-    match claims.readiness(pod) {
-        Readiness::Ready => {}
-        Readiness::Waiting => {
+    match claims.check_readiness(pod) {
+        ClaimReadiness::Ready => {}
+        ClaimReadiness::Waiting => {
             let node_info = claims.selected_node(pod).and_then(|node| node_infos.get_mut(node))?;
             // If the selected node no longer fits, fall through to report the reason.
             if filter::check_node(pod, &demand, node_info).is_none()
-                && claims.find_volumes(pod, node_info.node, volumes).is_ok()
+                && claims.find_volumes(pod, node_info.node, reserved_volumes).is_ok()
             {
                 // Reserve the capacity so that later Pods in the queue cannot take it.
                 node_info.place(pod, &demand);
                 return None;
             }
         }
-        Readiness::Unschedulable(reason) => {
+        ClaimReadiness::Unschedulable(reason) => {
             let message = format!("0/{} nodes are available: {reason}.", node_infos.len());
             return match search
                 .choose(pod, &demand, node_infos, &BTreeSet::new(), |_| Ok(Vec::new()))
@@ -215,29 +215,29 @@ fn decide<'a>(
     }
     // Both scan every placed Pod. Computing them lazily keeps a large backlog cheap when all nodes
     // are full.
-    let neighbours = LazyCell::new(|| AffinityState::new(pod, node_infos, namespaces));
+    let affinity = LazyCell::new(|| AffinityState::new(pod, node_infos, namespaces));
     let spread = LazyCell::new(|| SpreadState::new(pod, node_infos));
     let claim_in_use = claims
         .has_exclusive_conflict(pod, node_infos)
         .then_some(claims::READ_WRITE_ONCE_POD_CONFLICT);
     let check_placement = |node_info: &NodeInfo<'_>| {
-        let storage = || claims.find_volumes(pod, node_info.node, volumes).err();
+        let check_storage = || claims.find_volumes(pod, node_info.node, reserved_volumes).err();
         claim_in_use
-            .or_else(storage)
-            .or_else(|| spread.rejection_reason(node_info))
-            .or_else(|| neighbours.rejection_reason(node_info))
+            .or_else(check_storage)
+            .or_else(|| spread.check_node(node_info))
+            .or_else(|| affinity.check_node(node_info))
     };
     let (mut rejections, mut resolvable) = (ReasonCounts::default(), BTreeSet::new());
     let mut best: Option<(score::Score, &str)> = None;
     for (name, node_info) in node_infos.iter() {
         let rejection = filter::check_node(pod, &demand, node_info).or_else(|| {
-            check_placement(node_info).map(|reason| Rejection {
+            check_placement(node_info).map(|reason| NodeRejection {
                 reasons: vec![reason.to_owned()],
                 resolvable: RESOLVABLE_REASONS.contains(&reason),
             })
         });
         let Some(rejection) = rejection else {
-            let candidate = (score::score(pod, &demand, node_info, &neighbours, &spread), *name);
+            let candidate = (score::score_node(pod, &demand, node_info, &affinity, &spread), *name);
             // Nodes are visited in name order, so ties go to the first name.
             if best.as_ref().is_none_or(|best| candidate.0 > best.0) {
                 best = Some(candidate);
@@ -254,16 +254,16 @@ fn decide<'a>(
         if let Some(node_info) = node_infos.get_mut(name) {
             node_info.place(pod, &demand);
             // The same lookup succeeded during filtering.
-            choices = claims.find_volumes(pod, node_info.node, volumes).unwrap_or_default();
+            choices = claims.find_volumes(pod, node_info.node, reserved_volumes).unwrap_or_default();
         }
-        volumes.extend(
+        reserved_volumes.extend(
             choices.iter().filter_map(|(_, volume)| volume.as_ref()?.metadata.name.clone()),
         );
         let (pod, node) = (pod.clone(), name.to_owned());
         return Some(if choices.is_empty() {
-            Decision::Bind { pod, node }
+            SchedulingDecision::Bind { pod, node }
         } else {
-            Decision::Select { pod, node, claims: choices }
+            SchedulingDecision::Select { pod, node, claims: choices }
         });
     }
     let message = rejections.into_message(node_infos.len());
@@ -271,7 +271,7 @@ fn decide<'a>(
         None => Ok(Vec::new()),
         Some(reason)
             if RESOLVABLE_REASONS.contains(&reason)
-                && claims.find_volumes(pod, node_info.node, volumes).is_ok() =>
+                && claims.find_volumes(pod, node_info.node, reserved_volumes).is_ok() =>
         {
             blockers::find(pod, node_info, node_infos, namespaces, claims).ok_or(reason)
         }
@@ -287,7 +287,7 @@ fn decide<'a>(
         node_info.nominate(pod, &demand);
     }
     match victims {
-        Ok(victims) => Some(Decision::Preempt {
+        Ok(victims) => Some(SchedulingDecision::Preempt {
             pod: pod.clone(),
             node: victims.node.to_owned(),
             victims: victims.pods,

@@ -114,7 +114,7 @@ fn term_matches(term: &PodAffinityTerm, owner: &Pod, other: &Pod, namespaces: &N
 /// A term needs no peer on this node if a match `stays` on another node in the same domain, or if
 /// `pod` matches the term itself and no match stays on any other node, which makes it the first of
 /// its group.
-pub fn required_peers<'a>(
+pub fn find_required_peers<'a>(
     pod: &Pod,
     node_info: &NodeInfo<'a>,
     node_infos: &BTreeMap<&str, NodeInfo<'_>>,
@@ -185,8 +185,8 @@ impl<'a> AffinityState<'a> {
             }) {
                 domains.extend(node_info.label(&term.topology_key));
             }
-            let first = domains.is_empty() && term_matches(term, pod, pod, namespaces);
-            result.affinity.push((&term.topology_key, (!first).then_some(domains)));
+            let is_first_of_group = domains.is_empty() && term_matches(term, pod, pod, namespaces);
+            result.affinity.push((&term.topology_key, (!is_first_of_group).then_some(domains)));
         }
         for term in anti_affinity {
             for node_info in node_infos.values().filter(|node_info| {
@@ -201,8 +201,8 @@ impl<'a> AffinityState<'a> {
                 );
             }
         }
-        for (soft, sign) in [(preferred_affinity, 1), (preferred_anti_affinity, -1)] {
-            for weighted in soft {
+        for (preferred_terms, sign) in [(preferred_affinity, 1), (preferred_anti_affinity, -1)] {
+            for weighted in preferred_terms {
                 let term = &weighted.pod_affinity_term;
                 for node_info in node_infos.values() {
                     let count = node_info
@@ -223,7 +223,7 @@ impl<'a> AffinityState<'a> {
     }
 
     /// Returns the reason why the node violates a required term, if it does.
-    pub fn rejection_reason(&self, node_info: &NodeInfo<'_>) -> Option<&'static str> {
+    pub fn check_node(&self, node_info: &NodeInfo<'_>) -> Option<&'static str> {
         let in_any = |domains: &BTreeSet<Domain<'_>>| {
             domains.iter().any(|(key, value)| node_info.label(key) == Some(value))
         };
@@ -243,8 +243,9 @@ impl<'a> AffinityState<'a> {
         }
     }
 
-    /// Sum of the weights of preferred terms.
-    pub fn preference(&self, node_info: &NodeInfo<'_>) -> i64 {
+    /// Returns the sum of the preferred terms' weights in the node's topology domains.
+    /// Anti-affinity counts as negative.
+    pub fn score_node(&self, node_info: &NodeInfo<'_>) -> i64 {
         self.weights
             .iter()
             .filter(|((key, value), _)| node_info.label(key) == Some(value))

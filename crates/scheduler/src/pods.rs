@@ -8,7 +8,7 @@ use std::{collections::BTreeMap, sync::Arc};
 use k8s_openapi::api::core::v1::Pod;
 use piecework_api::pod::{has_terminated, node as node_of};
 
-use crate::{needs_scheduling, queue::Queue, requests::Demand};
+use crate::{needs_scheduling, queue::SchedulingQueue, requests::Demand};
 
 /// A Pod that uses a node's capacity.
 #[derive(Debug, Clone, PartialEq)]
@@ -25,7 +25,7 @@ impl PlacedPod {
         PlacedPod { demand: Demand::from_pod(&pod), node, pod }
     }
 
-    /// Returns `None` if the Pod is unbound or terminal.
+    /// Places a Pod on its `spec.nodeName`. Returns `None` if the Pod is unbound or terminal.
     pub fn from_pod(pod: &Arc<Pod>) -> Option<Self> {
         let node = node_of(pod).filter(|_| !has_terminated(pod))?;
         Some(PlacedPod::new(node.to_owned(), pod.clone()))
@@ -35,10 +35,12 @@ impl PlacedPod {
 /// Pending and placed Pods, keyed by UID.
 #[derive(Debug, Default, PartialEq)]
 pub struct PodIndex {
+    /// Pods for which [`needs_scheduling`] is true.
     pub waiting: BTreeMap<String, Arc<Pod>>,
+    /// Non-terminal Pods that are bound to a node.
     pub placed: BTreeMap<String, Arc<PlacedPod>>,
     /// The Pods in `waiting`, in scheduling order.
-    pub queue: Queue,
+    pub queue: SchedulingQueue,
 }
 
 impl PodIndex {
@@ -60,7 +62,7 @@ impl PodIndex {
         let same_pending = |old: &Arc<Pod>, new: &Arc<Pod>| {
             old.metadata.labels == new.metadata.labels && old.spec == new.spec
         };
-        let waiting = update_entry(
+        let waiting_changed = update_entry(
             &mut self.waiting,
             uid(pod),
             needs_scheduling(pod).then(|| pod.clone()),
@@ -69,21 +71,21 @@ impl PodIndex {
         let same_placed = |old: &Arc<PlacedPod>, new: &Arc<PlacedPod>| {
             topology_inputs(&old.pod) == topology_inputs(&new.pod) && old.demand == new.demand
         };
-        let placed = update_entry(
+        let placed_changed = update_entry(
             &mut self.placed,
             uid(pod),
             PlacedPod::from_pod(pod).map(Arc::new),
             same_placed,
         );
-        waiting || placed
+        waiting_changed || placed_changed
     }
 
     /// Removes a deleted Pod. Returns whether it was pending or placed.
     pub fn remove(&mut self, pod: &Pod) -> bool {
         self.dequeue(pod);
-        let waiting = self.waiting.remove(uid(pod)).is_some();
-        let placed = self.placed.remove(uid(pod)).is_some();
-        waiting || placed
+        let was_waiting = self.waiting.remove(uid(pod)).is_some();
+        let was_placed = self.placed.remove(uid(pod)).is_some();
+        was_waiting || was_placed
     }
 }
 
@@ -125,15 +127,15 @@ mod tests {
 
     /// Returns Pod states with their expected classification.
     fn states() -> Vec<(Value, &'static str)> {
-        let ended = json!({"phase": "Succeeded"});
+        let succeeded = json!({"phase": "Succeeded"});
         vec![
             (json!({"spec": {}}), "pending"),
             (json!({"spec": {"schedulingGates": [{"name": "g"}]}}), "nothing"),
             (json!({"spec": {"schedulerName": "mine"}}), "nothing"),
-            (json!({"spec": {}, "status": ended}), "nothing"),
+            (json!({"spec": {}, "status": succeeded}), "nothing"),
             (json!({"spec": {"nodeName": "a"}}), "placed"),
             (json!({"spec": {"nodeName": "b"}, "status": {"phase": "Running"}}), "placed"),
-            (json!({"spec": {"nodeName": "a"}, "status": ended}), "nothing"),
+            (json!({"spec": {"nodeName": "a"}, "status": succeeded}), "nothing"),
         ]
     }
 

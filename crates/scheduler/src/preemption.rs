@@ -63,7 +63,7 @@ fn is_being_preempted(pod: &Pod) -> bool {
 
 /// Returns why the Pod may not preempt: its policy forbids it, or a victim is still terminating on
 /// its nominated node. A nominated node that is no longer suitable is ignored.
-fn ineligibility_reason(
+fn check_eligibility(
     pod: &Pod,
     node_infos: &BTreeMap<&str, NodeInfo<'_>>,
     resolvable: &BTreeSet<&str>,
@@ -125,7 +125,7 @@ impl<'a> VictimSearch<'a> {
         resolvable: &BTreeSet<&str>,
         find_blockers: impl Fn(&NodeInfo<'a>) -> Result<Vec<&'a Arc<Pod>>, &'static str>,
     ) -> Result<Victims<'a>, NoVictims> {
-        if let Some(node_reasons) = ineligibility_reason(pod, node_infos, resolvable) {
+        if let Some(node_reasons) = check_eligibility(pod, node_infos, resolvable) {
             return Err(NoVictims { reason: node_reasons.to_owned(), keeps_nomination: true });
         }
         let (mut reasons, mut candidates) = (ReasonCounts::default(), Vec::new());
@@ -151,7 +151,7 @@ impl<'a> VictimSearch<'a> {
                 }
             }
         }
-        let cost = |(name, Candidate { pods, violations }): &(&'a str, Candidate<'a>)| {
+        let cost = |(name, NodeCandidate { pods, violations }): &(&'a str, NodeCandidate<'a>)| {
             let pods: Vec<&&Arc<Pod>> = pods.iter().filter(|pod| !terminates_soon(pod)).collect();
             let highest = pods.iter().map(|pod| priority(pod)).max();
             // Offset negative priorities so that adding a victim never lowers the cost.
@@ -185,7 +185,7 @@ impl<'a> VictimSearch<'a> {
         node_info: &NodeInfo<'a>,
         node_infos: &BTreeMap<&str, NodeInfo<'_>>,
         blockers: &[&Arc<Pod>],
-    ) -> Result<Candidate<'a>, Vec<String>> {
+    ) -> Result<NodeCandidate<'a>, Vec<String>> {
         // Fast path: avoid scanning the node's Pods for each of thousands of pending Pods.
         if node_info.lowest_priority >= priority(pod) {
             return Err(vec!["No preemption victims found for incoming pod".to_owned()]);
@@ -204,7 +204,7 @@ impl<'a> VictimSearch<'a> {
                 && !contains(blockers, other)
         };
         let required_peers =
-            pod_affinity::required_peers(pod, node_info, node_infos, self.namespaces, stays);
+            pod_affinity::find_required_peers(pod, node_info, node_infos, self.namespaces, stays);
         let result =
             select_victims(pod, demand, node_info, &required_peers, blockers, self.budgets);
         if let (Err(reasons), true) = (&result, required_peers.is_empty()) {
@@ -220,7 +220,7 @@ pub(crate) fn contains(pods: &[&Arc<Pod>], pod: &Pod) -> bool {
 }
 
 /// The potential victims on one node.
-struct Candidate<'a> {
+struct NodeCandidate<'a> {
     pods: Vec<&'a Arc<Pod>>,
     /// The number of victims that violate a disruption budget.
     violations: usize,
@@ -246,7 +246,7 @@ pub(crate) fn rank(pod: &Pod) -> (Reverse<i32>, StartOrder<'_>, Option<&str>, Op
 }
 
 /// Returns, for each Pod, whether evicting it in this order violates a disruption budget.
-fn budget_violations(pods: &[&Arc<Pod>], budgets: &[Arc<PodDisruptionBudget>]) -> Vec<bool> {
+fn find_budget_violations(pods: &[&Arc<Pod>], budgets: &[Arc<PodDisruptionBudget>]) -> Vec<bool> {
     let allowed = |budget: &PodDisruptionBudget| {
         budget.status.as_ref().and_then(|status| status.disruptions_allowed).unwrap_or(0)
     };
@@ -298,25 +298,25 @@ fn select_victims<'a>(
     required_peers: &[&Arc<Pod>],
     blockers: &[&Arc<Pod>],
     budgets: &[Arc<PodDisruptionBudget>],
-) -> Result<Candidate<'a>, Vec<String>> {
+) -> Result<NodeCandidate<'a>, Vec<String>> {
     let is_preemptible = |other: &&Arc<Pod>| {
         priority(other) < priority(pod)
             && (contains(blockers, other) || !contains(required_peers, other))
     };
-    let mut lower: Vec<&'a Arc<Pod>> =
+    let mut preemptible: Vec<&'a Arc<Pod>> =
         node_info.placed.iter().copied().filter(is_preemptible).collect();
     let mut simulated = node_info.clone();
-    lower.iter().for_each(|other| simulated.release(&Demand::from_pod(other)));
+    preemptible.iter().for_each(|other| simulated.release(&Demand::from_pod(other)));
     let shortages = filter::check_resources(demand, &simulated);
     if !shortages.is_empty() {
         return Err(shortages);
     }
-    lower.sort_by(|one, other| rank(one).cmp(&rank(other)));
-    let protected = budget_violations(&lower, budgets);
-    let mut lower: Vec<(bool, &Arc<Pod>)> = protected.into_iter().zip(lower).collect();
-    lower.sort_by_key(|(protected, other)| (!protected, terminates_soon(other)));
-    let mut candidate = Candidate { pods: Vec::new(), violations: 0 };
-    for (protected, other) in lower {
+    preemptible.sort_by(|one, other| rank(one).cmp(&rank(other)));
+    let protected = find_budget_violations(&preemptible, budgets);
+    let mut preemptible: Vec<(bool, &Arc<Pod>)> = protected.into_iter().zip(preemptible).collect();
+    preemptible.sort_by_key(|(protected, other)| (!protected, terminates_soon(other)));
+    let mut candidate = NodeCandidate { pods: Vec::new(), violations: 0 };
+    for (protected, other) in preemptible {
         let other_demand = Demand::from_pod(other);
         simulated.reserve(&other_demand);
         if contains(blockers, other) || !filter::check_resources(demand, &simulated).is_empty() {

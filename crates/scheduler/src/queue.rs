@@ -16,14 +16,14 @@ use std::{
 use k8s_openapi::{api::core::v1::Pod, apimachinery::pkg::apis::meta::v1::Time};
 use piecework_codec::Codec;
 
-use crate::{Decision, claims, preemption, requests::Demand};
+use crate::{SchedulingDecision, claims, preemption, requests::Demand};
 
 /// The minimum number of Pods that a group contributes to the head of the queue.
 pub const MIN_PODS_PER_GROUP: usize = 2;
 
 /// A Pod's sort key in the queue.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Position {
+pub(crate) struct QueuePosition {
     priority: Reverse<i32>,
     created: Option<Time>,
     namespace: Option<String>,
@@ -33,10 +33,10 @@ pub(crate) struct Position {
     uid: Option<String>,
 }
 
-impl Position {
+impl QueuePosition {
     pub(crate) fn from_pod(pod: &Pod) -> Self {
         let meta = &pod.metadata;
-        Position {
+        QueuePosition {
             priority: Reverse(preemption::priority(pod)),
             created: meta.creation_timestamp.clone(),
             namespace: meta.namespace.clone(),
@@ -49,9 +49,9 @@ impl Position {
 /// A hash of a Pod's scheduling requirements. Labels are excluded because they differ for every
 /// Job, so a head may omit a Pod that fits only because of its labels.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-struct Signature(u64);
+struct RequirementsHash(u64);
 
-impl Signature {
+impl RequirementsHash {
     fn from_pod(pod: &Pod) -> Self {
         let mut hasher = DefaultHasher::new();
         // A nominated Pod gets its own group, because its reservation only applies in rounds that
@@ -83,84 +83,84 @@ impl Signature {
                 (&pod.metadata.namespace, affinity, Vec::from_iter(spread)).hash(&mut hasher);
             }
         }
-        Signature(hasher.finish())
+        RequirementsHash(hasher.finish())
     }
 }
 
-type OrderedPods = BTreeMap<Position, Arc<Pod>>;
+type OrderedPods = BTreeMap<QueuePosition, Arc<Pod>>;
 
 /// Pending Pods in scheduling order.
 #[derive(Debug, Default, PartialEq)]
-pub struct Queue {
-    all: OrderedPods,
+pub struct SchedulingQueue {
+    pods: OrderedPods,
     /// Empty groups are removed.
-    groups: BTreeMap<Signature, OrderedPods>,
+    groups: BTreeMap<RequirementsHash, OrderedPods>,
     /// The position of each group's first Pod.
-    group_heads: BTreeMap<Position, Signature>,
+    group_heads: BTreeMap<QueuePosition, RequirementsHash>,
 }
 
 /// The Pods to schedule in one round.
 #[derive(Debug)]
-pub struct Round {
+pub struct SchedulingRound {
     pub pods: Vec<Arc<Pod>>,
     /// For each truncated group, the last included Pod and the position of the first omitted one.
-    truncated_groups: Vec<(Arc<Pod>, Position)>,
+    truncated_groups: Vec<(Arc<Pod>, QueuePosition)>,
 }
 
-impl Queue {
+impl SchedulingQueue {
     pub(crate) fn insert(&mut self, pod: &Arc<Pod>) {
-        let position = Position::from_pod(pod);
-        self.all.insert(position.clone(), pod.clone());
-        self.update_group(Signature::from_pod(pod), |group| group.insert(position, pod.clone()));
+        let position = QueuePosition::from_pod(pod);
+        self.pods.insert(position.clone(), pod.clone());
+        self.update_group(RequirementsHash::from_pod(pod), |group| group.insert(position, pod.clone()));
     }
 
     /// Removes a Pod. `pod` must be the version that was inserted.
     pub(crate) fn remove(&mut self, pod: &Pod) {
-        let position = Position::from_pod(pod);
-        self.all.remove(&position);
-        self.update_group(Signature::from_pod(pod), |group| group.remove(&position));
+        let position = QueuePosition::from_pod(pod);
+        self.pods.remove(&position);
+        self.update_group(RequirementsHash::from_pod(pod), |group| group.remove(&position));
     }
 
     fn update_group<T>(
         &mut self,
-        signature: Signature,
+        group_key: RequirementsHash,
         change: impl FnOnce(&mut OrderedPods) -> T,
     ) {
-        let group = self.groups.entry(signature).or_default();
+        let group = self.groups.entry(group_key).or_default();
         if let Some(first) = group.keys().next() {
             self.group_heads.remove(first);
         }
         change(group);
         match group.keys().next() {
-            Some(first) => drop(self.group_heads.insert(first.clone(), signature)),
-            None => drop(self.groups.remove(&signature)),
+            Some(first) => drop(self.group_heads.insert(first.clone(), group_key)),
+            None => drop(self.groups.remove(&group_key)),
         }
     }
 
     /// Returns a round with every Pod. `is_pending` filters out Pods that have just been bound.
-    pub fn all(&self, is_pending: impl Fn(&Pod) -> bool) -> Round {
-        Round {
-            pods: self.all.values().filter(|pod| is_pending(pod)).cloned().collect(),
+    pub fn select_all(&self, is_pending: impl Fn(&Pod) -> bool) -> SchedulingRound {
+        SchedulingRound {
+            pods: self.pods.values().filter(|pod| is_pending(pod)).cloned().collect(),
             truncated_groups: Vec::new(),
         }
     }
 
     /// Returns a round with the first `size` Pods, plus up to about `size` more from the front of
-    /// the earliest groups. See [`Queue::all`] for `is_pending`.
-    pub fn head(&self, size: usize, is_pending: impl Fn(&Pod) -> bool) -> Round {
-        let Some((cutoff, _)) = self.all.iter().filter(|(_, pod)| is_pending(pod)).nth(size) else {
-            return self.all(is_pending);
+    /// the earliest groups. See [`SchedulingQueue::select_all`] for `is_pending`.
+    pub fn select_head(&self, size: usize, is_pending: impl Fn(&Pod) -> bool) -> SchedulingRound {
+        let Some((cutoff, _)) = self.pods.iter().filter(|(_, pod)| is_pending(pod)).nth(size) else {
+            return self.select_all(is_pending);
         };
         let share = (size / self.groups.len()).max(MIN_PODS_PER_GROUP);
         let (mut selected, mut truncated_groups) =
-            (Vec::<(&Position, &Arc<Pod>)>::new(), Vec::new());
-        for (index, (first, signature)) in self.group_heads.iter().enumerate() {
+            (Vec::<(&QueuePosition, &Arc<Pod>)>::new(), Vec::new());
+        for (index, (first, group_key)) in self.group_heads.iter().enumerate() {
             if first >= cutoff && index * share >= size {
                 selected.retain(|(position, _)| *position < first);
                 break;
             }
             for (index_in_group, (position, pod)) in
-                self.groups[signature].iter().filter(|(_, pod)| is_pending(pod)).enumerate()
+                self.groups[group_key].iter().filter(|(_, pod)| is_pending(pod)).enumerate()
             {
                 if position >= cutoff && index_in_group >= share {
                     truncated_groups.extend(
@@ -171,19 +171,19 @@ impl Queue {
                 selected.push((position, pod));
             }
         }
-        Round { pods: selected.into_iter().map(|(_, pod)| pod.clone()).collect(), truncated_groups }
+        SchedulingRound { pods: selected.into_iter().map(|(_, pod)| pod.clone()).collect(), truncated_groups }
     }
 }
 
-impl Round {
+impl SchedulingRound {
     /// Keeps the decisions that omitted Pods could not have affected. The other Pods wait for the
     /// next round.
-    pub fn retain_conclusive(&self, mut decisions: Vec<Decision>) -> Vec<Decision> {
+    pub fn retain_conclusive(&self, mut decisions: Vec<SchedulingDecision>) -> Vec<SchedulingDecision> {
         let fits_nowhere = |last: &Arc<Pod>| {
             decisions.iter().any(|decision| {
                 matches!(
                     decision,
-                    Decision::Unschedulable { pod, .. } if Arc::ptr_eq(pod, last)
+                    SchedulingDecision::Unschedulable { pod, .. } if Arc::ptr_eq(pod, last)
                 )
             })
         };
@@ -194,7 +194,7 @@ impl Round {
             .map(|(_, next)| next)
             .min()
         {
-            decisions.retain(|decision| Position::from_pod(decision.pod()) < *end);
+            decisions.retain(|decision| QueuePosition::from_pod(decision.pod()) < *end);
         }
         decisions
     }
@@ -208,21 +208,21 @@ mod tests {
     use super::*;
     use crate::tests::{describe, node, pod, schedule};
 
-    fn queue(pods: &[Arc<Pod>]) -> Queue {
-        let mut queue = Queue::default();
+    fn queue(pods: &[Arc<Pod>]) -> SchedulingQueue {
+        let mut queue = SchedulingQueue::default();
         pods.iter().for_each(|pod| queue.insert(pod));
         queue
     }
 
     /// Schedules the round on a node with `cpu` CPUs.
-    fn bindings(round: &Round, cpu: u8) -> Vec<String> {
+    fn bindings(round: &SchedulingRound, cpu: u8) -> Vec<String> {
         let mut decisions = round.retain_conclusive(schedule(
             &[node("n", &cpu.to_string(), "1Gi", 100, json!({}))],
             &[],
             &round.pods,
             &[],
         ));
-        decisions.retain(|decision| matches!(decision, Decision::Bind { .. }));
+        decisions.retain(|decision| matches!(decision, SchedulingDecision::Bind { .. }));
         describe(&decisions)
     }
 
@@ -236,7 +236,7 @@ mod tests {
     #[test]
     fn unschedulable_backlog_does_not_block_other_pods() {
         let head = queue(&pods_requesting([9; 500].into_iter().chain([8; 500]).chain([1])))
-            .head(8, |_| true);
+            .select_head(8, |_| true);
         assert_eq!((head.pods.len(), bindings(&head, 2)), (11, vec!["1000 on n".to_owned()]));
     }
 
@@ -244,16 +244,16 @@ mod tests {
     fn schedulable_group_is_not_overtaken() {
         let queue = queue(&pods_requesting([2, 2, 2, 2, 2, 1]));
         assert_eq!(
-            bindings(&queue.head(4, |_| true), 10),
+            bindings(&queue.select_head(4, |_| true), 10),
             ["0 on n", "1 on n", "2 on n", "3 on n"]
         );
         let is_pending = |pod: &Pod| pod.metadata.name.as_deref() >= Some("4");
-        assert_eq!(bindings(&queue.head(4, is_pending), 2), ["4 on n"]);
+        assert_eq!(bindings(&queue.select_head(4, is_pending), 2), ["4 on n"]);
     }
 
     #[test]
     fn groups_pods_by_requirements() {
-        let groups = |patch: &Value| {
+        let count_groups = |patch: &Value| {
             queue(&[pod("a", "1", "1", json!({})), pod("b", "1", "1", patch.clone())]).groups.len()
         };
         let claim = json!([{"name": "v", "persistentVolumeClaim": {"claimName": "c"}}]);
@@ -271,7 +271,7 @@ mod tests {
             (json!({"spec": {"volumes": claim}}), 2),
             (json!({"status": {"nominatedNodeName": "n"}}), 2),
         ] {
-            assert_eq!(groups(&patch), expected, "{patch}");
+            assert_eq!(count_groups(&patch), expected, "{patch}");
         }
     }
 
@@ -282,8 +282,8 @@ mod tests {
         ) {
             let queue = queue(&pods_requesting(cpus));
             let (head, all) = (
-                bindings(&queue.head(size, |_| true), capacity),
-                bindings(&queue.all(|_| true), capacity)
+                bindings(&queue.select_head(size, |_| true), capacity),
+                bindings(&queue.select_all(|_| true), capacity)
             );
             prop_assert!(all.starts_with(&head), "{head:?} {all:?}");
             if size >= MIN_PODS_PER_GROUP * queue.groups.len() {

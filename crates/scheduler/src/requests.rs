@@ -39,7 +39,7 @@ pub fn parse_amounts(quantities: Option<&BTreeMap<String, RawQuantity>>) -> Amou
 }
 
 /// Returns the requests, falling back to limits as API defaulting does.
-fn requests(resources: Option<&ResourceRequirements>) -> Amounts {
+fn parse_requests(resources: Option<&ResourceRequirements>) -> Amounts {
     let mut result = parse_amounts(resources.and_then(|resources| resources.limits.as_ref()));
     result.extend(parse_amounts(resources.and_then(|resources| resources.requests.as_ref())));
     result
@@ -47,13 +47,13 @@ fn requests(resources: Option<&ResourceRequirements>) -> Amounts {
 
 /// Adds every quantity in `other` to `total`.
 pub fn add(total: &mut Amounts, other: &Amounts) {
-    other.iter().for_each(|(name, amount)| add_one(total, name, *amount));
+    other.iter().for_each(|(name, amount)| add_resource(total, name, *amount));
 }
 
 /// Adds `amount` to the resource `name` in `total`.
-pub fn add_one(total: &mut Amounts, name: &str, amount: Quantity) {
+pub fn add_resource(total: &mut Amounts, name: &str, amount: Quantity) {
     match total.get_mut(name) {
-        Some(sum) => *sum = sum.plus(amount),
+        Some(sum) => *sum = sum.saturating_add(amount),
         None => drop(total.insert(name.to_owned(), amount)),
     }
 }
@@ -72,16 +72,16 @@ impl Demand {
         let Some(spec) = pod.spec.as_ref() else { return Demand::default() };
         let mut running = Amounts::new();
         for container in &spec.containers {
-            add(&mut running, &requests(container.resources.as_ref()));
+            add(&mut running, &parse_requests(container.resources.as_ref()));
         }
         let mut sidecars = Amounts::new();
         let mut peak = Amounts::new();
         for container in spec.init_containers.iter().flatten() {
             // Only this container's resources matter here. The sidecars' other resources are added
             // to `running` below.
-            let mut current = requests(container.resources.as_ref());
+            let mut current = parse_requests(container.resources.as_ref());
             current.iter_mut().for_each(|(name, amount)| {
-                *amount = amount.plus(sidecars.get(name).copied().unwrap_or_default())
+                *amount = amount.saturating_add(sidecars.get(name).copied().unwrap_or_default())
             });
             merge_max(&mut peak, &current);
             if is_sidecar(container) {
@@ -90,7 +90,7 @@ impl Demand {
         }
         add(&mut running, &sidecars);
         merge_max(&mut running, &peak);
-        running.extend(requests(spec.resources.as_ref()));
+        running.extend(parse_requests(spec.resources.as_ref()));
         add(&mut running, &parse_amounts(spec.overhead.as_ref()));
         Demand { requests: running, ports: host_port::from_spec(spec) }
     }

@@ -15,7 +15,7 @@ use crate::{
 pub type Score = (Reverse<usize>, i64, i64, i128, Reverse<i64>);
 
 /// Scores a node for `pod`.
-pub fn score(
+pub fn score_node(
     pod: &Pod,
     demand: &Demand,
     node_info: &NodeInfo<'_>,
@@ -31,27 +31,27 @@ pub fn score(
             taint.effect == "PreferNoSchedule" && !taint::is_tolerated(taint, tolerations)
         })
         .count();
-    let preference = spec.map_or(0, |spec| affinity::preference(spec, node_info.node));
+    let preference = spec.map_or(0, |spec| affinity::score_preferred_terms(spec, node_info.node));
     let free: i128 =
-        ["cpu", "memory"].iter().map(|resource| free_share(demand, node_info, resource)).sum();
+        ["cpu", "memory"].iter().map(|resource| compute_free_share(demand, node_info, resource)).sum();
     (
         Reverse(soft_taints),
-        preference.saturating_add(affinity_state.preference(node_info)),
-        spread.preference(node_info),
+        preference.saturating_add(affinity_state.score_node(node_info)),
+        spread.score_node(node_info),
         free,
-        Reverse(node_info.pods),
+        Reverse(node_info.pod_count),
     )
 }
 
 /// Returns the fraction of a resource that remains free after placing the Pod, in thousandths.
-fn free_share(demand: &Demand, node_info: &NodeInfo<'_>, resource: &str) -> i128 {
+fn compute_free_share(demand: &Demand, node_info: &NodeInfo<'_>, resource: &str) -> i128 {
     let allocatable = node_info.allocatable.get(resource).copied().unwrap_or_default().nano;
     let used = node_info
-        .assumed
+        .scoring_usage
         .get(resource)
         .copied()
         .unwrap_or_default()
-        .plus(demand.scoring_request(resource))
+        .saturating_add(demand.scoring_request(resource))
         .nano;
     if allocatable <= 0 {
         0

@@ -13,7 +13,9 @@ pub const MAX_SKEW_EXCEEDED: &str = "node(s) didn't match pod topology spread co
 /// The current distribution of matching Pods for each constraint of one Pod.
 #[derive(Default)]
 pub struct SpreadState<'a> {
+    /// The `DoNotSchedule` constraints.
     hard: Vec<DomainCounts<'a>>,
+    /// The `ScheduleAnyway` constraints.
     soft: Vec<DomainCounts<'a>>,
 }
 
@@ -63,7 +65,7 @@ impl<'a> SpreadState<'a> {
     }
 
     /// Returns the reason why the node violates a `DoNotSchedule` constraint, if it does.
-    pub fn rejection_reason(&self, node_info: &NodeInfo<'_>) -> Option<&'static str> {
+    pub fn check_node(&self, node_info: &NodeInfo<'_>) -> Option<&'static str> {
         for counts in &self.hard {
             let Some(value) = node_info.label(counts.key) else {
                 return Some(
@@ -79,7 +81,7 @@ impl<'a> SpreadState<'a> {
     }
 
     /// Scores the node by the `ScheduleAnyway` constraints. Fewer matching Pods score higher.
-    pub fn preference(&self, node_info: &NodeInfo<'_>) -> i64 {
+    pub fn score_node(&self, node_info: &NodeInfo<'_>) -> i64 {
         let domain_count = |counts: &DomainCounts<'_>| {
             node_info
                 .label(counts.key)
@@ -97,18 +99,18 @@ fn is_eligible_node(
     node_info: &NodeInfo<'_>,
 ) -> bool {
     let Some(spec) = pod.spec.as_ref() else { return false };
-    let honours_affinity = constraint.node_affinity_policy.as_deref() != Some("Ignore");
-    let honours_taints = constraint.node_taints_policy.as_deref() == Some("Honor");
+    let honors_affinity = constraint.node_affinity_policy.as_deref() != Some("Ignore");
+    let honors_taints = constraint.node_taints_policy.as_deref() == Some("Honor");
     let tolerations = spec.tolerations.as_deref().unwrap_or_default();
-    let hard = |taint: &&k8s_openapi::api::core::v1::Taint| {
+    let blocks_scheduling = |taint: &&k8s_openapi::api::core::v1::Taint| {
         matches!(taint.effect.as_str(), "NoSchedule" | "NoExecute")
     };
-    (!honours_affinity || affinity::matches(spec, node_info.node))
-        && (!honours_taints
+    (!honors_affinity || affinity::matches(spec, node_info.node))
+        && (!honors_taints
             || node_info
                 .taints
                 .iter()
-                .filter(hard)
+                .filter(blocks_scheduling)
                 .all(|taint| taint::is_tolerated(taint, tolerations)))
 }
 

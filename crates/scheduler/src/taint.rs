@@ -10,7 +10,7 @@ pub const NOT_READY: &str = "node.kubernetes.io/not-ready";
 pub const CORDONED: &str = "node.kubernetes.io/unschedulable";
 
 /// Returns the taint of a cordoned node.
-pub fn cordon() -> Taint {
+pub fn cordon_taint() -> Taint {
     Taint { key: CORDONED.into(), effect: "NoSchedule".into(), ..Taint::default() }
 }
 
@@ -22,7 +22,7 @@ pub fn effective_taints(node: &Node) -> Vec<Taint> {
     let mut taints = spec.and_then(|spec| spec.taints.clone()).unwrap_or_default();
     taints.retain(|taint| taint.key != CORDONED || taint.effect != "NoSchedule");
     if spec.and_then(|spec| spec.unschedulable) == Some(true) {
-        taints.push(cordon());
+        taints.push(cordon_taint());
     }
     let conditions =
         node.status.as_ref().and_then(|status| status.conditions.as_deref()).unwrap_or_default();

@@ -58,7 +58,7 @@ pub(crate) fn schedule(
     existing: &[Arc<Pod>],
     pending: &[Arc<Pod>],
     namespaces: &Namespaces,
-) -> Vec<Decision> {
+) -> Vec<SchedulingDecision> {
     schedule_with(nodes, &placed(existing), pending, namespaces, &Claims::default(), &[])
 }
 
@@ -67,19 +67,20 @@ fn no_namespaces() -> [Arc<Namespace>; 0] {
 }
 
 /// Strips the preemption part from an unschedulable message.
-pub(crate) fn without_preemption(message: &str) -> String {
+pub(crate) fn strip_preemption(message: &str) -> String {
     message.split(" preemption: ").next().unwrap_or_default().to_owned()
 }
 
-pub(crate) fn describe(decisions: &[Decision]) -> Vec<String> {
+/// Formats each decision as `pod on node`, `pod on node without victims`, or its failure message.
+pub(crate) fn describe(decisions: &[SchedulingDecision]) -> Vec<String> {
     decisions
         .iter()
         .map(|decision| match decision {
-            Decision::Bind { pod, node } | Decision::Select { pod, node, .. } => {
+            SchedulingDecision::Bind { pod, node } | SchedulingDecision::Select { pod, node, .. } => {
                 format!("{} on {node}", pod.metadata.name.clone().unwrap())
             }
-            Decision::Unschedulable { message, .. } => without_preemption(message),
-            Decision::Preempt { pod, node, victims, .. } => {
+            SchedulingDecision::Unschedulable { message, .. } => strip_preemption(message),
+            SchedulingDecision::Preempt { pod, node, victims, .. } => {
                 let names: Vec<String> =
                     victims.iter().filter_map(|victim| victim.metadata.name.clone()).collect();
                 format!(
@@ -329,7 +330,7 @@ proptest! {
             let name = format!("n{i}");
             let bound: Vec<&Arc<Pod>> = decisions.iter().filter_map(
                 |d| match d {
-                    Decision::Bind { pod, node } if *node == name => Some(pod),
+                    SchedulingDecision::Bind { pod, node } if *node == name => Some(pod),
                     _ => None
                 }
             ).collect();
@@ -347,13 +348,13 @@ proptest! {
 }
 
 /// Builds a Pod with an `app` label, optionally bound to a node.
-fn labelled(name: &str, app: &str, node: Value, patch: Value) -> Arc<Pod> {
+fn app_pod(name: &str, app: &str, node: Value, patch: Value) -> Arc<Pod> {
     let mut value = json!({"metadata": {"labels": {"app": app}}, "spec": {"nodeName": node}});
     merge(&mut value, patch);
     pod(name, "100m", "1", value)
 }
 
-fn zones() -> [Arc<Node>; 3] {
+fn zoned_nodes() -> [Arc<Node>; 3] {
     let zone = |name: &str, zone: &str| {
         node(name, "4", "8Gi", 20, json!({"metadata": {"labels": {"zone": zone}}}))
     };
@@ -379,7 +380,7 @@ fn applies_pod_affinity_and_anti_affinity() {
         term["namespaces"] = json!(["other"]);
         term
     };
-    let selected = |mut term: Value| {
+    let with_namespace_selector = |mut term: Value| {
         term["namespaceSelector"] = json!({"matchLabels": {"team": "x"}});
         term
     };
@@ -391,9 +392,9 @@ fn applies_pod_affinity_and_anti_affinity() {
             .unwrap(),
         )
     });
-    let db = || vec![labelled("db", "db", json!("b1"), Value::Null)];
+    let db = || vec![app_pod("db", "db", json!("b1"), Value::Null)];
     let anti_affine = || {
-        vec![labelled(
+        vec![app_pod(
             "hermit",
             "hermit",
             json!("a1"),
@@ -409,14 +410,14 @@ fn applies_pod_affinity_and_anti_affinity() {
         (vec![], required("podAffinity", term("web", "zone")), "web on a1"),
         (vec![], required("podAffinity", term("web", "rack")), NO_AFFINITY_MATCH),
         (db(), required("podAffinity", other_namespace(term("db", "zone"))), NO_AFFINITY_MATCH),
-        (db(), required("podAffinity", selected(term("db", "zone"))), "web on b1"),
+        (db(), required("podAffinity", with_namespace_selector(term("db", "zone"))), "web on b1"),
         (
-            vec![labelled("db", "db", json!("a1"), Value::Null)],
+            vec![app_pod("db", "db", json!("a1"), Value::Null)],
             required("podAntiAffinity", term("db", "zone")),
             "web on b1",
         ),
         (
-            vec![labelled("db", "db", json!("a1"), Value::Null)],
+            vec![app_pod("db", "db", json!("a1"), Value::Null)],
             required("podAntiAffinity", term("db", "kubernetes.io/hostname")),
             "web on a2",
         ),
@@ -439,9 +440,9 @@ fn applies_pod_affinity_and_anti_affinity() {
         ),
     ];
     for (existing, patch, expected) in rows {
-        let incoming = labelled("web", "web", Value::Null, patch.clone());
+        let incoming = app_pod("web", "web", Value::Null, patch.clone());
         assert_eq!(
-            describe(&schedule(&zones(), &existing, &[incoming], &namespaces)),
+            describe(&schedule(&zoned_nodes(), &existing, &[incoming], &namespaces)),
             [expected],
             "{patch}"
         );
@@ -465,7 +466,7 @@ fn pods_spread_over_zones() {
             .iter()
             .enumerate()
             .map(|(index, node_name)| {
-                labelled(&format!("w{index}"), "web", json!(node_name), Value::Null)
+                app_pod(&format!("w{index}"), "web", json!(node_name), Value::Null)
             })
             .collect()
     };
@@ -487,15 +488,15 @@ fn pods_spread_over_zones() {
         (existing(&["a1", "a2"]), constraint(1, "ScheduleAnyway", Value::Null), "web on b1"),
     ];
     for (existing, patch, expected) in rows {
-        let incoming = labelled("web", "web", Value::Null, patch.clone());
+        let incoming = app_pod("web", "web", Value::Null, patch.clone());
         assert_eq!(
-            describe(&schedule(&zones(), &existing, &[incoming], &no_namespaces())),
+            describe(&schedule(&zoned_nodes(), &existing, &[incoming], &no_namespaces())),
             [expected],
             "{patch}"
         );
     }
     // A cordoned node counts as an empty domain unless taints are honored.
-    let mut nodes = zones();
+    let mut nodes = zoned_nodes();
     nodes[2] = node(
         "b1",
         "4",
@@ -506,7 +507,7 @@ fn pods_spread_over_zones() {
     const STUCK: &str = "0/3 nodes are available: 1 node(s) were unschedulable, 2 node(s) didn't \
          match pod topology spread constraints.";
     for (policy, expected) in [("Ignore", STUCK), ("Honor", "web on a2")] {
-        let incoming = labelled(
+        let incoming = app_pod(
             "web",
             "web",
             Value::Null,
@@ -521,7 +522,7 @@ fn pods_spread_over_zones() {
     // Six Pods scheduled in one round are split evenly between the zones.
     let pending: Vec<_> = (0..6)
         .map(|n| {
-            labelled(
+            app_pod(
                 &format!("web{n}"),
                 "web",
                 Value::Null,
@@ -529,7 +530,7 @@ fn pods_spread_over_zones() {
             )
         })
         .collect();
-    let decisions = describe(&schedule(&zones(), &[], &pending, &no_namespaces()));
+    let decisions = describe(&schedule(&zoned_nodes(), &[], &pending, &no_namespaces()));
     assert_eq!(
         decisions.iter().filter(|decision| decision.ends_with("b1")).count(),
         3,
@@ -627,8 +628,8 @@ fn message_explains_why_preemption_failed() {
     )
     .remove(0)
     {
-        Decision::Unschedulable { message, .. } | Decision::Preempt { message, .. } => message,
-        Decision::Bind { node, .. } | Decision::Select { node, .. } => node,
+        SchedulingDecision::Unschedulable { message, .. } | SchedulingDecision::Preempt { message, .. } => message,
+        SchedulingDecision::Bind { node, .. } | SchedulingDecision::Select { node, .. } => node,
     };
     let incoming_with = |patch: Value| {
         let mut value = json!({"spec": {"priority": 5}});
@@ -661,7 +662,7 @@ fn message_explains_why_preemption_failed() {
     let expected = "0/4 nodes are available: 1 node(s) didn't have free ports for the requested \
          pod ports, 1 node(s) had untolerated taint(s), 2 node(s) didn't match Pod's node \
          affinity/selector.";
-    assert_eq!(without_preemption(&full), expected);
+    assert_eq!(strip_preemption(&full), expected);
 }
 
 #[test]
@@ -770,7 +771,7 @@ fn preempts_lower_priority_pods() {
         &no_namespaces(),
     );
     assert!(
-        matches!(outcome[0], Decision::Unschedulable { keeps_nomination: false, .. }),
+        matches!(outcome[0], SchedulingDecision::Unschedulable { keeps_nomination: false, .. }),
         "{outcome:?}"
     );
     let small = pod("small", "1", "1", Value::Null);
@@ -838,7 +839,7 @@ fn reserves_victim_host_port_for_one_pod() {
 #[test]
 fn does_not_preempt_for_pod_conflicting_with_nominated_pod() {
     let nodes = [node("n", "200m", "8Gi", 10, Value::Null)];
-    let existing = ["a", "b"].map(|name| labelled(name, "x", json!("n"), Value::Null));
+    let existing = ["a", "b"].map(|name| app_pod(name, "x", json!("n"), Value::Null));
     let term = json!({
         "topologyKey": "kubernetes.io/hostname",
         "labelSelector": {"matchLabels": {"app": "web"}},
@@ -851,7 +852,7 @@ fn does_not_preempt_for_pod_conflicting_with_nominated_pod() {
             },
         },
     });
-    let pending = ["1", "2"].map(|name| labelled(name, "web", Value::Null, anti_affinity.clone()));
+    let pending = ["1", "2"].map(|name| app_pod(name, "web", Value::Null, anti_affinity.clone()));
     assert_eq!(
         describe(&schedule(&nodes, &existing, &pending, &no_namespaces())),
         ["1 on n without b", "0/1 nodes are available: 1 Insufficient cpu."]
@@ -864,10 +865,10 @@ fn prefers_terminating_victims() {
     let terminating =
         json!({"metadata": {"deletionTimestamp": "2026-01-01T00:00:00Z"}, "spec": {"priority": 1}});
     let existing = [
-        labelled("leaving", "x", json!("n"), terminating),
-        labelled("running", "x", json!("n"), Value::Null),
+        app_pod("leaving", "x", json!("n"), terminating),
+        app_pod("running", "x", json!("n"), Value::Null),
     ];
-    let pending = [labelled("p", "x", Value::Null, json!({"spec": {"priority": 5}}))];
+    let pending = [app_pod("p", "x", Value::Null, json!({"spec": {"priority": 5}}))];
     assert_eq!(
         describe(&schedule(&nodes, &existing, &pending, &no_namespaces())),
         ["p on n without leaving"]
@@ -911,11 +912,11 @@ fn affinity_to(app: &str, key: &str) -> Value {
 fn spares_pods_required_by_affinity() {
     let nodes = [node("n", "200m", "8Gi", 10, Value::Null)];
     let existing = [
-        labelled("cache", "cache", json!("n"), Value::Null),
-        labelled("other", "x", json!("n"), json!({"spec": {"priority": 1}})),
+        app_pod("cache", "cache", json!("n"), Value::Null),
+        app_pod("other", "x", json!("n"), json!({"spec": {"priority": 1}})),
     ];
     let pending =
-        [labelled("p", "web", Value::Null, affinity_to("cache", "kubernetes.io/hostname"))];
+        [app_pod("p", "web", Value::Null, affinity_to("cache", "kubernetes.io/hostname"))];
     assert_eq!(
         describe(&schedule(&nodes, &existing, &pending, &no_namespaces())),
         ["p on n without other"]
@@ -923,10 +924,10 @@ fn spares_pods_required_by_affinity() {
     let nodes = ["a1", "a2"]
         .map(|name| node(name, "100m", "8Gi", 10, json!({"metadata": {"labels": {"zone": "a"}}})));
     let existing = [
-        labelled("one", "cache", json!("a1"), Value::Null),
-        labelled("two", "cache", json!("a2"), Value::Null),
+        app_pod("one", "cache", json!("a1"), Value::Null),
+        app_pod("two", "cache", json!("a2"), Value::Null),
     ];
-    let pending = [labelled("p", "web", Value::Null, affinity_to("cache", "zone"))];
+    let pending = [app_pod("p", "web", Value::Null, affinity_to("cache", "zone"))];
     assert_eq!(
         describe(&schedule(&nodes, &existing, &pending, &no_namespaces())),
         ["p on a1 without one"]
@@ -934,7 +935,7 @@ fn spares_pods_required_by_affinity() {
     // The last match is spared, whether the other one is preempted in this round or is already
     // terminating.
     let both =
-        ["p", "q"].map(|name| labelled(name, "web", Value::Null, affinity_to("cache", "zone")));
+        ["p", "q"].map(|name| app_pod(name, "web", Value::Null, affinity_to("cache", "zone")));
     assert_eq!(
         describe(&schedule(&nodes, &existing, &both, &no_namespaces())),
         ["p on a1 without one", "0/2 nodes are available: 2 Insufficient cpu."]
@@ -945,7 +946,7 @@ fn spares_pods_required_by_affinity() {
             "deletionGracePeriodSeconds": 600,
         },
     });
-    let existing = [existing[0].clone(), labelled("two", "cache", json!("a2"), deleted)];
+    let existing = [existing[0].clone(), app_pod("two", "cache", json!("a2"), deleted)];
     assert_eq!(
         describe(&schedule(&nodes, &existing, &pending, &no_namespaces())),
         ["p on a2 without two"]
@@ -959,9 +960,9 @@ fn spares_self_affinity_peer_if_group_exists_elsewhere() {
     };
     let nodes = [zone("a", "200m"), zone("b", "100m")];
     let bound_pod = |name: &str, app: &str, node: &str, priority: i32| {
-        labelled(name, app, json!(node), json!({"spec": {"priority": priority}}))
+        app_pod(name, app, json!(node), json!({"spec": {"priority": priority}}))
     };
-    let pending = [labelled("p", "web", Value::Null, affinity_to("web", "zone"))];
+    let pending = [app_pod("p", "web", Value::Null, affinity_to("web", "zone"))];
     for (remote_app, expected) in [("web", "p on a without other"), ("x", "p on a without kin")] {
         let existing = [
             bound_pod("kin", "web", "a", 0),
@@ -974,13 +975,13 @@ fn spares_self_affinity_peer_if_group_exists_elsewhere() {
 
 #[test]
 fn self_affinity_ignores_peers_without_topology_label() {
-    let nodes = [zones()[0].clone(), node("nowhere", "4", "8Gi", 10, Value::Null)];
-    let existing = [labelled("old", "web", json!("nowhere"), Value::Null)];
+    let nodes = [zoned_nodes()[0].clone(), node("nowhere", "4", "8Gi", 10, Value::Null)];
+    let existing = [app_pod("old", "web", json!("nowhere"), Value::Null)];
     assert_eq!(
         describe(&schedule(
             &nodes,
             &existing,
-            &[labelled("p", "web", Value::Null, affinity_to("web", "zone"))],
+            &[app_pod("p", "web", Value::Null, affinity_to("web", "zone"))],
             &no_namespaces()
         )),
         ["p on a1"]

@@ -15,8 +15,8 @@ use bytes::Bytes;
 use crate::{
     error::Error,
     history::{History, HistoryLimits},
-    model::{Change, Entry, Page, Revision, Usage},
-    record::{ChangeLocation, Gap, RecordedChange, StoredEntry},
+    model::{Change, Entry, Page, Revision, StoreUsage},
+    record::{ChangeLocation, RevisionGap, RecordedChange, StoredEntry},
     usage::UsageTracker,
     watch::{ReplayBatch, Watch},
     watchers::Watchers,
@@ -44,8 +44,8 @@ pub(super) type PreviousStates = BTreeMap<Arc<str>, Option<Entry>>;
 pub(super) struct SharedCache(Arc<RwLock<Cache>>);
 
 impl SharedCache {
-    pub(super) fn new(memory: Cache) -> Self {
-        SharedCache(Arc::new(RwLock::new(memory)))
+    pub(super) fn new(cache: Cache) -> Self {
+        SharedCache(Arc::new(RwLock::new(cache)))
     }
 
     pub(super) fn read(&self) -> RwLockReadGuard<'_, Cache> {
@@ -61,30 +61,30 @@ impl SharedCache {
 pub(super) struct Cache {
     current: BTreeMap<Arc<str>, StoredEntry>,
     /// The memory usage of `current`.
-    sizes: UsageTracker,
+    usage_tracker: UsageTracker,
     revision: Revision,
     /// The oldest revision that can still be read.
     compacted: Revision,
-    gaps: Vec<Gap>,
+    gaps: Vec<RevisionGap>,
     /// Changes after `compacted`.
     history: History,
     watchers: Watchers,
     /// The revision at which a repack was last due.
-    repacked: Revision,
+    last_repack_revision: Revision,
     closed: bool,
 }
 
 impl Cache {
-    pub(super) fn new(revision: Revision, compacted: Revision, gaps: Vec<Gap>) -> Self {
+    pub(super) fn new(revision: Revision, compacted: Revision, gaps: Vec<RevisionGap>) -> Self {
         Cache {
             current: BTreeMap::new(),
-            sizes: UsageTracker::default(),
+            usage_tracker: UsageTracker::default(),
             revision,
             compacted,
             gaps,
             history: History::default(),
             watchers: Watchers::default(),
-            repacked: revision,
+            last_repack_revision: revision,
             closed: false,
         }
     }
@@ -114,10 +114,10 @@ impl Cache {
 
     fn set_all(&mut self, entries: BTreeMap<Arc<str>, StoredEntry>) {
         self.current = entries;
-        self.sizes = UsageTracker::default();
+        self.usage_tracker = UsageTracker::default();
         self.current
             .iter()
-            .for_each(|(key, stored)| self.sizes.update(key, None, Some(&stored.entry)));
+            .for_each(|(key, stored)| self.usage_tracker.update(key, None, Some(&stored.entry)));
     }
 
     fn set_current(&mut self, recorded: &RecordedChange) {
@@ -129,15 +129,15 @@ impl Cache {
             ),
             None => self.current.remove(&change.key),
         };
-        self.sizes.update(
+        self.usage_tracker.update(
             &change.key,
             replaced.as_ref().map(|replaced| &replaced.entry),
             change.entry.as_ref(),
         );
     }
 
-    pub(super) fn usage(&self, directory: &str) -> Usage {
-        self.sizes.usage(directory)
+    pub(super) fn usage(&self, directory: &str) -> StoreUsage {
+        self.usage_tracker.usage(directory)
     }
 
     pub(super) fn size(&self, key: &str) -> usize {
@@ -146,11 +146,11 @@ impl Cache {
 
     /// Returns the latest revision. Unlike `revision`, this also works after closing, which the
     /// committer needs.
-    pub(super) fn newest(&self) -> Revision {
+    pub(super) fn latest_revision(&self) -> Revision {
         self.revision
     }
 
-    pub(super) fn stored(&self, key: &str) -> Option<&StoredEntry> {
+    pub(super) fn stored_entry(&self, key: &str) -> Option<&StoredEntry> {
         self.current.get(key)
     }
 
@@ -208,12 +208,12 @@ impl Cache {
     /// Defragments the heap after a burst by reallocating all entries together. Otherwise a few
     /// thousand surviving Events, allocated among short-lived Pods, would pin nearly every page.
     fn repack(&mut self) {
-        if self.revision < self.repacked + REPACK_AFTER_CHANGES
+        if self.revision < self.last_repack_revision + REPACK_AFTER_CHANGES
             || self.history.resident_changes() > REPACK_RECENT_CHANGES
         {
             return;
         }
-        self.repacked = self.revision;
+        self.last_repack_revision = self.revision;
         let bytes = self.usage("").total;
         if bytes > MAX_REPACK_BYTES {
             return;
@@ -260,13 +260,13 @@ impl Cache {
     /// Fails with `Compacted` if the revision was pruned, lost or not yet issued.
     pub(super) fn check_available(&self, requested: Revision) -> Result<(), Error> {
         self.revision()?;
-        let unknown = |oldest| Err(Error::Compacted { requested, oldest });
+        let compacted_error = |oldest| Err(Error::Compacted { requested, oldest });
         if requested < self.compacted || requested > self.revision {
-            return unknown(self.compacted);
+            return compacted_error(self.compacted);
         }
-        let lost = |gap: &&Gap| gap.last_known < requested && requested < gap.resumed;
-        match self.gaps.iter().find(lost) {
-            Some(gap) => unknown(gap.resumed),
+        let contains_requested = |gap: &&RevisionGap| gap.last_known < requested && requested < gap.resumed;
+        match self.gaps.iter().find(contains_requested) {
+            Some(gap) => compacted_error(gap.resumed),
             None => Ok(()),
         }
     }
@@ -315,20 +315,20 @@ impl Cache {
         Ok((batch.changes, through))
     }
 
-    /// Lists one page. `previous` must cover all spilled changes after `at`.
+    /// Lists one page. `previous` must cover all spilled changes after `at_revision`.
     pub(super) fn list(
         &self,
         prefix: &str,
         start: Option<&str>,
         limit: usize,
-        at: Option<Revision>,
+        at_revision: Option<Revision>,
         previous: &PreviousStates,
     ) -> Result<Page, Error> {
-        let revision = at.unwrap_or(self.revision);
+        let revision = at_revision.unwrap_or(self.revision);
         self.check_available(revision)?;
         // Fast path for empty directories, such as the quotas that every write lists. There are far
         // fewer directories than keys.
-        if revision == self.revision && prefix.ends_with('/') && self.sizes.is_empty(prefix) {
+        if revision == self.revision && prefix.ends_with('/') && self.usage_tracker.is_empty(prefix) {
             return Ok(build_page(std::iter::empty(), limit, revision));
         }
         let from = start.map_or(prefix, |start| start.max(prefix));

@@ -23,6 +23,7 @@ const INCOMPLETE_MARKER_KEY: &str = "~unfinished-copy";
 /// The result of a successful [`copy`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct CopySummary {
+    /// The number of entries copied.
     pub entries: usize,
     /// The source's revision that was copied.
     pub revision: Revision,
@@ -194,8 +195,8 @@ mod tests {
 
     #[tokio::test]
     async fn detects_interrupted_copy() {
-        let (left, right) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
-        let (from, to) = (open(left.path(), 0), open(right.path(), 0));
+        let (source_dir, target_dir) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        let (from, to) = (open(source_dir.path(), 0), open(target_dir.path(), 0));
         for number in 0..3 * MAX_COPY_BATCH_ENTRIES {
             set(&*from, &format!("/k/{number}"), "v").await;
         }
@@ -211,12 +212,12 @@ mod tests {
 
     #[tokio::test]
     async fn copies_all_entries_at_higher_revisions() {
-        let (left, right) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
-        let from = open(left.path(), 0);
+        let (source_dir, target_dir) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        let from = open(source_dir.path(), 0);
         for number in 0..2000 {
             set(&*from, &format!("/k/{number:04}"), &number.to_string()).await;
         }
-        let to = open(right.path(), from.revision().await.unwrap());
+        let to = open(target_dir.path(), from.revision().await.unwrap());
         let copied = copy(&*from, &*to).await.unwrap();
         assert_eq!(copied, CopySummary { entries: 2000, revision: 2001 });
         assert!(check_complete(&*to).await.is_err());
@@ -225,7 +226,7 @@ mod tests {
         assert!(entry.mod_revision > 2001 && entry.value == "0");
         assert!(copy(&*from, &*to).await.unwrap_err().to_string().contains("not empty"));
         drop(to);
-        let newest = open(right.path(), 0).revision().await.unwrap();
+        let newest = open(target_dir.path(), 0).revision().await.unwrap();
         assert!(newest > 2001);
     }
 }

@@ -177,7 +177,7 @@ impl History {
     /// end of a transaction.
     pub(super) fn locations_after(&self, after: Revision, count: usize) -> Vec<ChangeLocation> {
         let mut locations: Vec<ChangeLocation> = Vec::new();
-        for location in self.spilled.after(after) {
+        for location in self.spilled.iter_after(after) {
             if locations.len() >= count
                 && locations.last().is_some_and(|last| last.revision != location.revision)
             {
@@ -188,7 +188,7 @@ impl History {
         locations
     }
 
-    /// Changes in memory after `after`.
+    /// Returns the in-memory changes with a revision above `after`.
     pub(super) fn changes_after(&self, after: Revision) -> impl Iterator<Item = &Change> {
         let first = self.resident.partition_point(|item| item.revision() <= after);
         self.resident.range(first..).map(|item| &item.recorded.change)

@@ -19,14 +19,14 @@ const BLOCK_LEN: usize = 4096;
 pub(super) struct HistoryIndex {
     /// Empty only if the whole queue is empty.
     oldest: VecDeque<ChangeLocation>,
-    blocks: VecDeque<Block>,
+    blocks: VecDeque<PackedBlock>,
     /// Not empty while there are blocks.
     newest: Vec<ChangeLocation>,
 }
 
 #[derive(Debug)]
-struct Block {
-    last: Revision,
+struct PackedBlock {
+    last_revision: Revision,
     /// The fields in column order, delta-encoded as zigzag varints and compressed.
     deltas: Box<[u8]>,
 }
@@ -49,7 +49,7 @@ impl HistoryIndex {
             return self.oldest.push_back(location);
         }
         if self.newest.len() == BLOCK_LEN {
-            self.blocks.push_back(Block::pack(&self.newest));
+            self.blocks.push_back(PackedBlock::pack(&self.newest));
             self.newest.clear();
         }
         self.newest.push(location);
@@ -68,15 +68,15 @@ impl HistoryIndex {
         location
     }
 
-    pub(super) fn after(&self, revision: Revision) -> impl Iterator<Item = ChangeLocation> {
+    pub(super) fn iter_after(&self, revision: Revision) -> impl Iterator<Item = ChangeLocation> {
         let oldest = self
             .oldest
             .range(self.oldest.partition_point(|location| location.revision <= revision)..)
             .copied();
         let blocks = self
             .blocks
-            .range(self.blocks.partition_point(|block| block.last <= revision)..)
-            .flat_map(Block::unpack);
+            .range(self.blocks.partition_point(|block| block.last_revision <= revision)..)
+            .flat_map(PackedBlock::unpack);
         oldest
             .chain(blocks)
             .chain(self.newest.iter().copied())
@@ -84,7 +84,7 @@ impl HistoryIndex {
     }
 }
 
-impl Block {
+impl PackedBlock {
     fn pack(locations: &[ChangeLocation]) -> Self {
         let mut deltas = Vec::new();
         for column in 0..FIELD_COUNT {
@@ -96,8 +96,8 @@ impl Block {
         }
         let compressed =
             zstd::bulk::compress(&deltas, 1).expect("in-memory compression cannot fail");
-        Block {
-            last: locations.last().map_or(0, |location| location.revision),
+        PackedBlock {
+            last_revision: locations.last().map_or(0, |location| location.revision),
             deltas: compressed[..].into(),
         }
     }
@@ -161,7 +161,7 @@ mod tests {
                 }
                 let through = model.front().map_or(0, |oldest| oldest.revision) + pruned;
                 let later = model.partition_point(|location| location.revision <= through);
-                prop_assert!(locations.after(through).eq(model.range(later..).copied()));
+                prop_assert!(locations.iter_after(through).eq(model.range(later..).copied()));
                 prop_assert!(
                     std::iter::from_fn(|| locations.pop_through(through)).eq(model.drain(..later))
                 );

@@ -52,7 +52,7 @@ impl Expect {
 pub enum Op {
     /// Creates or replaces a key.
     Put { key: Arc<str>, expect: Expect, value: Bytes },
-    /// Deleting an absent key (with `Expect::Anything` or `Absent`) changes nothing.
+    /// Deletes a key. Deleting an absent key (with `Expect::Anything` or `Absent`) changes nothing.
     Delete { key: Arc<str>, expect: Expect },
     /// Checks a precondition without changing the key.
     Check { key: Arc<str>, expect: Expect },
@@ -96,7 +96,7 @@ pub struct Committed {
 
 /// The memory used by current entries, in bytes: keys, values and a fixed cost per entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Usage {
+pub struct StoreUsage {
     pub total: usize,
     /// The usage of the entries under the requested directory.
     pub in_directory: usize,

@@ -33,7 +33,7 @@ pub(super) struct ChangeLocation {
     published_at: u32,
 }
 
-// The number of fields in a `ChangeLocation`.
+/// The number of fields in a `ChangeLocation`.
 pub(super) const FIELD_COUNT: usize = 5;
 
 impl ChangeLocation {
@@ -118,7 +118,9 @@ impl ChangeLocation {
 
 /// Revisions strictly between the two bounds were reserved at the time of a crash and are lost.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Gap {
+pub(super) struct RevisionGap {
+    /// The last revision that survived the crash.
     pub last_known: u64,
+    /// The revision at which the store continued.
     pub resumed: u64,
 }

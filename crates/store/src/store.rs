@@ -4,13 +4,13 @@ use std::sync::Arc;
 
 use crate::{
     error::Error,
-    model::{Change, Committed, Entry, Page, Revision, Transaction, Usage},
+    model::{Change, Committed, Entry, Page, Revision, Transaction, StoreUsage},
     watch::Watch,
 };
 
 /// One item of a watch: changes shared by all watchers of a prefix, or the error that ends the
 /// watch.
-pub type Batch = Result<Arc<[Change]>, Error>;
+pub type WatchBatch = Result<Arc<[Change]>, Error>;
 
 /// A revisioned key-value store with transactions and watches.
 #[async_trait::async_trait]
@@ -29,18 +29,18 @@ pub trait Store: Send + Sync + 'static {
     /// Fails if the store is closed or unavailable.
     async fn get(&self, key: &str) -> Result<(Option<Entry>, Revision), Error>;
     /// Lists the entries under `prefix` in key order, beginning at `start` (inclusive). A `limit`
-    /// of 0 means unlimited. Reads at revision `at`, or at the latest one.
+    /// of 0 means unlimited. Reads at `at_revision`, or at the latest revision.
     ///
     /// # Errors
     ///
-    /// Returns [`Error::Compacted`] if `at` is too old, lost in a crash or not yet issued. Also
-    /// fails if the store is closed or unavailable.
+    /// Returns [`Error::Compacted`] if `at_revision` is too old, lost in a crash or not yet issued.
+    /// Also fails if the store is closed or unavailable.
     async fn list(
         &self,
         prefix: &str,
         start: Option<&str>,
         limit: usize,
-        at: Option<Revision>,
+        at_revision: Option<Revision>,
     ) -> Result<Page, Error>;
     /// Applies a transaction. If the future is dropped, an attempt in flight may still be applied,
     /// but no new attempt starts.
@@ -78,7 +78,7 @@ pub trait Store: Send + Sync + 'static {
     ///
     /// The result is at least as recent as the last read. With etcd it may miss later commits,
     /// including the caller's.
-    fn usage(&self, directory: &str) -> Usage;
+    fn usage(&self, directory: &str) -> StoreUsage;
     /// Returns the size of a key's value in bytes, or 0 if it does not exist. May be stale like
     /// [`Store::usage`].
     fn size(&self, key: &str) -> usize;

@@ -6,7 +6,7 @@ use std::{collections::BTreeMap, ops::Bound};
 
 use crate::{
     history::change_bytes,
-    model::{Entry, Usage},
+    model::{Entry, StoreUsage},
 };
 
 #[derive(Debug, Default)]
@@ -30,8 +30,8 @@ impl UsageTracker {
         }
     }
 
-    pub(super) fn usage(&self, directory: &str) -> Usage {
-        Usage { total: self.total, in_directory: self.sizes_under(directory).sum() }
+    pub(super) fn usage(&self, directory: &str) -> StoreUsage {
+        StoreUsage { total: self.total, in_directory: self.sizes_under(directory).sum() }
     }
 
     /// Returns whether the directory and its subdirectories have no entries.

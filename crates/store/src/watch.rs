@@ -14,7 +14,7 @@ use crate::{
     error::Error,
     history::memory_bytes,
     model::{Change, Revision},
-    store::Batch,
+    store::WatchBatch,
 };
 
 /// The number of changes per history read, extended to the end of a transaction.
@@ -57,14 +57,14 @@ pub(crate) trait HistorySource: std::fmt::Debug + Send {
 pub struct Watch {
     history: Option<Box<dyn HistorySource>>,
     /// `None` after the history replay has failed.
-    live: Option<Arc<Mutex<mpsc::Receiver<Batch>>>>,
+    live: Option<Arc<Mutex<mpsc::Receiver<WatchBatch>>>>,
 }
 
 /// The writer's weak handle to a watcher's buffered batches.
 #[derive(Debug)]
-pub(crate) struct Backlog(Weak<Mutex<mpsc::Receiver<Batch>>>);
+pub(crate) struct BacklogHandle(Weak<Mutex<mpsc::Receiver<WatchBatch>>>);
 
-impl Backlog {
+impl BacklogHandle {
     /// Discards the buffered batches and calls `send_error` with the revision before the first one,
     /// if any. The receiver is locked throughout, so it cannot mistake the empty buffer for being
     /// up to date.
@@ -77,12 +77,12 @@ impl Backlog {
     }
 }
 
-fn lock(live: &Mutex<mpsc::Receiver<Batch>>) -> MutexGuard<'_, mpsc::Receiver<Batch>> {
+fn lock(live: &Mutex<mpsc::Receiver<WatchBatch>>) -> MutexGuard<'_, mpsc::Receiver<WatchBatch>> {
     live.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-impl From<mpsc::Receiver<Batch>> for Watch {
-    fn from(live: mpsc::Receiver<Batch>) -> Self {
+impl From<mpsc::Receiver<WatchBatch>> for Watch {
+    fn from(live: mpsc::Receiver<WatchBatch>) -> Self {
         Watch { history: None, live: Some(Arc::new(Mutex::new(live))) }
     }
 }
@@ -93,12 +93,12 @@ impl Watch {
         Watch { history: Some(Box::new(history)), ..self }
     }
 
-    pub(crate) fn backlog(&self) -> Backlog {
-        Backlog(self.live.as_ref().map(Arc::downgrade).unwrap_or_default())
+    pub(crate) fn backlog(&self) -> BacklogHandle {
+        BacklogHandle(self.live.as_ref().map(Arc::downgrade).unwrap_or_default())
     }
 
     /// Returns the next batch, or `None` when the watch has ended. This method is cancel safe.
-    pub async fn recv(&mut self) -> Option<Batch> {
+    pub async fn recv(&mut self) -> Option<WatchBatch> {
         while let Some(history) = &mut self.history {
             // Yield so that a long replay does not starve other tasks.
             tokio::task::yield_now().await;
@@ -122,7 +122,7 @@ impl Watch {
     /// # Errors
     ///
     /// Returns `Empty` if no batch is ready, and `Disconnected` if the watch has ended.
-    pub fn try_recv(&mut self) -> Result<Batch, TryRecvError> {
+    pub fn try_recv(&mut self) -> Result<WatchBatch, TryRecvError> {
         while let Some(history) = &mut self.history {
             match history.read() {
                 Some(Ok(batch)) if batch.is_empty() => {}
@@ -134,7 +134,7 @@ impl Watch {
     }
 
     /// Ends the watch if the history read failed.
-    fn close_on_error(&mut self, history: Result<Vec<Change>, Error>) -> Batch {
+    fn close_on_error(&mut self, history: Result<Vec<Change>, Error>) -> WatchBatch {
         if history.is_err() {
             (self.history, self.live) = (None, None);
         }

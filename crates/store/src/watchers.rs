@@ -16,8 +16,8 @@ use crate::{
     history::memory_bytes,
     model::{Change, Revision},
     record::RecordedChange,
-    store::Batch,
-    watch::{Backlog, ReplayBatch, Watch},
+    store::WatchBatch,
+    watch::{BacklogHandle, ReplayBatch, Watch},
 };
 
 /// Changes under one prefix that were published together, shared by its watchers.
@@ -25,17 +25,17 @@ struct SharedBatch {
     changes: Arc<[Change]>,
     bytes: usize,
     /// The revision from which a watcher that misses this batch can resume.
-    before: Revision,
+    resume_revision: Revision,
 }
 
 impl SharedBatch {
     /// Returns `None` if there are no changes.
     fn new(changes: Vec<Change>) -> Option<Self> {
-        let before = changes.first()?.revision - 1;
+        let resume_revision = changes.first()?.revision - 1;
         Some(SharedBatch {
             bytes: changes.iter().map(memory_bytes).sum(),
             changes: changes.into(),
-            before,
+            resume_revision,
         })
     }
 }
@@ -54,10 +54,10 @@ fn split_replay(changes: Vec<Change>) -> Vec<SharedBatch> {
 
 #[derive(Debug)]
 struct Watcher {
-    sender: mpsc::Sender<Batch>,
+    sender: mpsc::Sender<WatchBatch>,
     /// A reserved slot, so that an error can be sent even when the buffer is full.
-    error_permit: mpsc::OwnedPermit<Batch>,
-    backlog: Backlog,
+    error_permit: mpsc::OwnedPermit<WatchBatch>,
+    backlog: BacklogHandle,
     /// The sizes of the batches that may still be buffered, oldest first.
     buffered: VecDeque<usize>,
     /// The sum of `buffered`.
@@ -81,7 +81,7 @@ impl Watcher {
         tracing::debug!(newest, bytes = self.buffered_bytes, "dropping a slow watcher");
         self.backlog.discard(|before| {
             self.error_permit.send(Err(Error::Compacted {
-                requested: before.unwrap_or(batch.before),
+                requested: before.unwrap_or(batch.resume_revision),
                 oldest: newest,
             }));
         });
@@ -203,12 +203,12 @@ mod tests {
         watchers.set_buffer(1000, 10_000);
         let mut idle = watchers.register("/", vec![write(2, 6000).change]);
         let mut reading = watchers.register("/", Vec::new());
-        let mut held = Vec::new();
+        let mut weak_batches = Vec::new();
         for (revision, batches_held) in [(3, 1), (4, 2), (5, 0), (6, 0)] {
             watchers.publish(&[write(revision, 3000)], revision);
-            held.push(Arc::downgrade(&reading.try_recv().unwrap().unwrap()));
+            weak_batches.push(Arc::downgrade(&reading.try_recv().unwrap().unwrap()));
             assert_eq!(
-                held.iter().filter_map(std::sync::Weak::upgrade).count(),
+                weak_batches.iter().filter_map(std::sync::Weak::upgrade).count(),
                 batches_held,
                 "{revision}"
             );

@@ -79,7 +79,7 @@ struct Ack {
     revision: u64,
 }
 
-fn parse(line: &str) -> Option<Ack> {
+fn parse_ack(line: &str) -> Option<Ack> {
     let fields: Vec<&str> = line.split(' ').collect();
     let ["ack", kind, name, revision, "."] = fields[..] else {
         return None;
@@ -98,7 +98,7 @@ fn write_and_kill(directory: &Path, kill_after: u64) -> Vec<Ack> {
     let mut acknowledged = Vec::new();
     let mut killed = false;
     for line in BufReader::new(child.stdout.take().unwrap()).lines() {
-        acknowledged.extend(parse(&line.unwrap()));
+        acknowledged.extend(parse_ack(&line.unwrap()));
         if !killed && acknowledged.len() as u64 >= kill_after {
             child.kill().unwrap();
             killed = true;

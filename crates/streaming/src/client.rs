@@ -59,7 +59,7 @@ impl ExitHandle {
     ///
     /// Returns [`ExitError`] if the server reports a failure without an exit code, or sends no
     /// valid status.
-    pub async fn exit_code(&mut self) -> Result<i32, ExitError> {
+    pub async fn wait(&mut self) -> Result<i32, ExitError> {
         let mut status = Vec::new();
         while let Some(bytes) = self.status_stream.recv().await {
             if status.len() < MAX_STATUS_BYTES {
@@ -156,7 +156,7 @@ pub async fn connect_port(socket: impl Socket, port: u16) -> (DuplexStream, Inco
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
-    use crate::{Outcome, PortForward, Protocol, RemoteCommand};
+    use crate::{CommandOutcome, PortForward, Protocol, RemoteCommand};
 
     #[tokio::test]
     async fn port_forward_round_trip() {
@@ -209,7 +209,7 @@ mod tests {
                 drop((stdin, command.resize));
                 command
                     .status
-                    .finish(&Outcome::Exited { code: 7, command: vec!["x".into()] })
+                    .finish(&CommandOutcome::Exited { code: 7, command: vec!["x".into()] })
                     .await;
             });
             let mut client = CommandClient::open(client_socket, requested).await;
@@ -225,7 +225,7 @@ mod tests {
                 output.extend_from_slice(&bytes);
             }
             assert_eq!(output, b"words over");
-            assert_eq!(client.exit.exit_code().await, Ok(7));
+            assert_eq!(client.exit.wait().await, Ok(7));
             drop(client);
             server.await.unwrap();
         }

@@ -9,7 +9,7 @@ use crate::{
     error::OpenError,
     limits::{MAX_CONTROL_FRAME_BYTES, STREAM_CREATION_TIMEOUT},
     negotiation::MessageFormat,
-    outcome::Outcome,
+    outcome::CommandOutcome,
     spdy::{self, SpdyStream},
     stream::{Connection, Incoming, Outgoing},
     websocket,
@@ -104,7 +104,7 @@ impl StatusSender {
 
     /// Sends the outcome and closes the connection. Send all output and drop every [`Incoming`]
     /// first.
-    pub async fn finish(self, outcome: &Outcome) {
+    pub async fn finish(self, outcome: &CommandOutcome) {
         let payload =
             if self.plain_text { outcome.to_plain_text() } else { outcome.to_status_json() };
         if !payload.is_empty() {
@@ -129,11 +129,11 @@ impl RemoteCommand {
     ) -> Result<Self, OpenError> {
         match protocol {
             Protocol::WebSocketCommand(format) => {
-                Ok(Self::over_websocket(socket, format, requested))
+                Ok(Self::open_websocket(socket, format, requested))
             }
             Protocol::SpdyCommand => match tokio::time::timeout(
                 STREAM_CREATION_TIMEOUT,
-                Self::over_spdy(socket, requested),
+                Self::open_spdy(socket, requested),
             )
             .await
             {
@@ -144,7 +144,7 @@ impl RemoteCommand {
         }
     }
 
-    fn over_websocket(
+    fn open_websocket(
         socket: impl Socket,
         format: MessageFormat,
         requested: StreamOptions,
@@ -155,7 +155,7 @@ impl RemoteCommand {
             .map(|(_, channel)| *channel)
             .collect();
         let mut channels = websocket::serve(socket, &readable, format, Some(ERROR));
-        let outgoing = |channel: u8| Outgoing::new(u32::from(channel), channels.wire.clone());
+        let outgoing = |channel: u8| Outgoing::new(u32::from(channel), channels.write_queue.clone());
         RemoteCommand {
             stdout: requested.stdout.then(|| outgoing(STDOUT)),
             stderr: (requested.stderr && !requested.tty).then(|| outgoing(STDERR)),
@@ -169,7 +169,7 @@ impl RemoteCommand {
         }
     }
 
-    async fn over_spdy(socket: impl Socket, requested: StreamOptions) -> Result<Self, OpenError> {
+    async fn open_spdy(socket: impl Socket, requested: StreamOptions) -> Result<Self, OpenError> {
         let (connection, mut opened) = spdy::serve(socket);
         let mut streams: [Option<SpdyStream>; 5] = Default::default();
         let expected = [

@@ -14,14 +14,14 @@
 //! # Examples
 //!
 //! ```
-//! use piecework_streaming::{Protocol, Purpose, negotiate};
+//! use piecework_streaming::{Protocol, SessionKind, negotiate};
 //!
 //! let request = http::Request::post("/exec")
 //!     .header("connection", "Upgrade")
 //!     .header("upgrade", "SPDY/3.1")
 //!     .header("x-stream-protocol-version", "v4.channel.k8s.io")
 //!     .body(())?;
-//! let upgrade = negotiate(Purpose::Command, request.headers()).expect("a supported protocol");
+//! let upgrade = negotiate(SessionKind::Command, request.headers()).expect("a supported protocol");
 //! assert_eq!(upgrade.protocol, Protocol::SpdyCommand);
 //! # Ok::<(), http::Error>(())
 //! ```
@@ -40,8 +40,8 @@ pub mod websocket;
 pub use client::{CommandClient, connect_port};
 pub use command::{RemoteCommand, ResizeReceiver, StatusSender, StreamOptions, TerminalSize};
 pub use error::{ExitError, OpenError};
-pub use negotiation::{MessageFormat, Negotiated, NegotiationError, Protocol, Purpose, negotiate};
-pub use outcome::Outcome;
+pub use negotiation::{MessageFormat, NegotiatedUpgrade, NegotiationError, Protocol, SessionKind, negotiate};
+pub use outcome::CommandOutcome;
 pub use port_forward::{PortConnection, PortForward};
 pub use stream::{Connection, Incoming, Outgoing};
 pub use websocket::{copy_frames, send_bytes, send_lines};

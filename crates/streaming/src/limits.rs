@@ -37,8 +37,8 @@ pub const CLOSE_TIMEOUT: Duration = Duration::from_secs(1800);
 /// How long a forwarded port may keep responding after the client has closed its side.
 pub const CLOSE_GRACE: Duration = Duration::from_secs(10);
 /// The minimum delay before the final status, measured from the last output or the start of the
-/// WebSocket. The Python client drops buffered lines if it reads them together with the close, and
-/// kubectl can lose messages that arrive before it has set up its streams.
+/// WebSocket. It gives clients time to set up their streams and to read buffered output before the
+/// connection closes.
 pub const FINAL_STATUS_DELAY: Duration = Duration::from_millis(40);
 /// The buffer size between the WebSocket and SPDY layers of a tunnelled connection.
 pub const TUNNEL_BYTES: usize = 64 * 1024;

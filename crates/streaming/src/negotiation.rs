@@ -5,7 +5,7 @@ use tokio_tungstenite::tungstenite::handshake::derive_accept_key;
 
 /// The kind of session being requested.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Purpose {
+pub enum SessionKind {
     /// Exec or attach.
     Command,
     PortForward,
@@ -39,7 +39,7 @@ pub struct MessageFormat {
 
 /// The selected protocol and the headers of the `101 Switching Protocols` response.
 #[derive(Debug)]
-pub struct Negotiated {
+pub struct NegotiatedUpgrade {
     pub protocol: Protocol,
     pub headers: HeaderMap,
 }
@@ -106,8 +106,8 @@ const SPDY_PORTS: &[Offer] = &[(SPDY_PORT_FORWARD, Protocol::SpdyPorts)];
 ///
 /// Returns [`NegotiationError`] if the request is not a valid WebSocket or SPDY upgrade, or offers
 /// no supported protocol.
-pub fn negotiate(purpose: Purpose, headers: &HeaderMap) -> Result<Negotiated, NegotiationError> {
-    let wants = |name: &str| {
+pub fn negotiate(kind: SessionKind, headers: &HeaderMap) -> Result<NegotiatedUpgrade, NegotiationError> {
+    let requests_upgrade_to = |name: &str| {
         header_tokens(headers, header::UPGRADE).any(|token| token.eq_ignore_ascii_case(name))
     };
     if !header_tokens(headers, header::CONNECTION)
@@ -115,9 +115,9 @@ pub fn negotiate(purpose: Purpose, headers: &HeaderMap) -> Result<Negotiated, Ne
     {
         return Err(bad_request("Upgrade request required"));
     }
-    match (wants(WEBSOCKET), wants(SPDY)) {
-        (true, _) => negotiate_websocket(purpose, headers),
-        (false, true) => negotiate_spdy(purpose, headers),
+    match (requests_upgrade_to(WEBSOCKET), requests_upgrade_to(SPDY)) {
+        (true, _) => negotiate_websocket(kind, headers),
+        (false, true) => negotiate_spdy(kind, headers),
         (false, false) => Err(bad_request(&format!(
             "unable to upgrade: the Upgrade header must be {WEBSOCKET} or {SPDY}"
         ))),
@@ -155,14 +155,14 @@ pub fn negotiate_log(headers: &HeaderMap) -> Result<Option<(HeaderMap, bool)>, N
     if header_tokens(headers, header::SEC_WEBSOCKET_PROTOCOL).next().is_none() {
         return Ok(Some((response, false)));
     }
-    let (name, base64) = choose(headers, header::SEC_WEBSOCKET_PROTOCOL, WEBSOCKET_LOGS, 400)?;
+    let (name, base64) = select_subprotocol(headers, header::SEC_WEBSOCKET_PROTOCOL, WEBSOCKET_LOGS, 400)?;
     response.insert(header::SEC_WEBSOCKET_PROTOCOL, HeaderValue::from_static(name));
     Ok(Some((response, base64)))
 }
 
 /// Returns the request headers for port forwarding over SPDY.
-pub fn port_forward_request_headers() -> HeaderMap {
-    let mut headers = upgrade_headers(SPDY);
+pub fn build_port_forward_headers() -> HeaderMap {
+    let mut headers = build_upgrade_headers(SPDY);
     headers.insert(STREAM_PROTOCOL_VERSION, HeaderValue::from_static(SPDY_PORT_FORWARD));
     headers
 }
@@ -177,45 +177,45 @@ fn accept_websocket(headers: &HeaderMap) -> Result<HeaderMap, NegotiationError> 
     };
     let accept = HeaderValue::from_str(&derive_accept_key(key.as_bytes()))
         .map_err(|_| bad_request("unable to upgrade: Sec-WebSocket-Key"))?;
-    let mut response = upgrade_headers(WEBSOCKET);
+    let mut response = build_upgrade_headers(WEBSOCKET);
     response.insert(header::SEC_WEBSOCKET_ACCEPT, accept);
     Ok(response)
 }
 
 fn negotiate_websocket(
-    purpose: Purpose,
+    kind: SessionKind,
     headers: &HeaderMap,
-) -> Result<Negotiated, NegotiationError> {
+) -> Result<NegotiatedUpgrade, NegotiationError> {
     let mut response = accept_websocket(headers)?;
-    let supported = match purpose {
-        Purpose::Command => WEBSOCKET_COMMANDS,
-        Purpose::PortForward => WEBSOCKET_PORTS,
+    let supported = match kind {
+        SessionKind::Command => WEBSOCKET_COMMANDS,
+        SessionKind::PortForward => WEBSOCKET_PORTS,
     };
     if header_tokens(headers, header::SEC_WEBSOCKET_PROTOCOL).next().is_none() {
-        let protocol = if purpose == Purpose::Command {
+        let protocol = if kind == SessionKind::Command {
             DEFAULT_COMMAND_PROTOCOL
         } else {
             Protocol::WebSocketPorts(BINARY)
         };
-        return Ok(Negotiated { protocol, headers: response });
+        return Ok(NegotiatedUpgrade { protocol, headers: response });
     }
-    let (name, protocol) = choose(headers, header::SEC_WEBSOCKET_PROTOCOL, supported, 400)?;
+    let (name, protocol) = select_subprotocol(headers, header::SEC_WEBSOCKET_PROTOCOL, supported, 400)?;
     response.insert(header::SEC_WEBSOCKET_PROTOCOL, HeaderValue::from_static(name));
-    Ok(Negotiated { protocol, headers: response })
+    Ok(NegotiatedUpgrade { protocol, headers: response })
 }
 
-fn negotiate_spdy(purpose: Purpose, headers: &HeaderMap) -> Result<Negotiated, NegotiationError> {
-    let supported = match purpose {
-        Purpose::Command => SPDY_COMMANDS,
-        Purpose::PortForward => SPDY_PORTS,
+fn negotiate_spdy(kind: SessionKind, headers: &HeaderMap) -> Result<NegotiatedUpgrade, NegotiationError> {
+    let supported = match kind {
+        SessionKind::Command => SPDY_COMMANDS,
+        SessionKind::PortForward => SPDY_PORTS,
     };
-    let (name, protocol) = choose(headers, STREAM_PROTOCOL_VERSION, supported, 403)?;
-    let mut response = upgrade_headers(SPDY);
+    let (name, protocol) = select_subprotocol(headers, STREAM_PROTOCOL_VERSION, supported, 403)?;
+    let mut response = build_upgrade_headers(SPDY);
     response.insert(STREAM_PROTOCOL_VERSION, HeaderValue::from_static(name));
-    Ok(Negotiated { protocol, headers: response })
+    Ok(NegotiatedUpgrade { protocol, headers: response })
 }
 
-fn upgrade_headers(protocol: &'static str) -> HeaderMap {
+fn build_upgrade_headers(protocol: &'static str) -> HeaderMap {
     let mut headers = HeaderMap::new();
     headers.insert(header::CONNECTION, HeaderValue::from_static("Upgrade"));
     headers.insert(header::UPGRADE, HeaderValue::from_static(protocol));
@@ -223,7 +223,7 @@ fn upgrade_headers(protocol: &'static str) -> HeaderMap {
 }
 
 /// Returns the client's first offer that is supported.
-fn choose<T: Copy>(
+fn select_subprotocol<T: Copy>(
     headers: &HeaderMap,
     name: HeaderName,
     supported: &[(&'static str, T)],
@@ -287,7 +287,7 @@ mod tests {
     }
 
     fn try_negotiate(
-        purpose: Purpose,
+        kind: SessionKind,
         headers: &[(&str, &str)],
     ) -> Result<(Protocol, String), u16> {
         let mut map = HeaderMap::new();
@@ -297,7 +297,7 @@ mod tests {
                 HeaderValue::from_str(value).unwrap(),
             );
         }
-        let negotiated = negotiate(purpose, &map).map_err(|error| error.code)?;
+        let negotiated = negotiate(kind, &map).map_err(|error| error.code)?;
         let chosen = negotiated
             .headers
             .get(header::SEC_WEBSOCKET_PROTOCOL)
@@ -311,7 +311,7 @@ mod tests {
     #[test]
     fn selects_from_offered_protocols() {
         use Protocol::*;
-        use Purpose::*;
+        use SessionKind::*;
         let spdy_ports = [
             ("connection", "upgrade"),
             ("upgrade", "SPDY/3.1"),
@@ -332,7 +332,7 @@ mod tests {
         let v4 = (WebSocketCommand(BINARY), "v4.channel.k8s.io".to_owned());
         let old = MessageFormat { plain_status: true, ..BINARY };
         let tunnel = (TunnelledSpdyPorts, "SPDY/3.1+portforward.k8s.io".to_owned());
-        type Case<'a> = (Purpose, &'a [(&'a str, &'a str)], Result<(Protocol, String), u16>);
+        type Case<'a> = (SessionKind, &'a [(&'a str, &'a str)], Result<(Protocol, String), u16>);
         let cases: &[Case<'_>] = &[
             (Command, SPDY_EXEC, Ok((SpdyCommand, "v4.channel.k8s.io".into()))),
             (Command, &websocket("v5.channel.k8s.io"), Ok(v5.clone())),
@@ -375,8 +375,8 @@ mod tests {
             (PortForward, SPDY_EXEC, Err(403)),
             (PortForward, &websocket("")[..4], Ok((WebSocketPorts(BINARY), String::new()))),
         ];
-        for (purpose, headers, expected) in cases {
-            assert_eq!(&try_negotiate(*purpose, headers), expected, "{purpose:?} {headers:?}");
+        for (kind, headers, expected) in cases {
+            assert_eq!(&try_negotiate(*kind, headers), expected, "{kind:?} {headers:?}");
         }
     }
 
@@ -389,7 +389,7 @@ mod tests {
                 HeaderValue::from_str(value).unwrap(),
             );
         }
-        let negotiated = negotiate(Purpose::Command, &map).unwrap();
+        let negotiated = negotiate(SessionKind::Command, &map).unwrap();
         // The example of RFC 6455, 1.3.
         assert_eq!(
             negotiated.headers[header::SEC_WEBSOCKET_ACCEPT],

@@ -7,57 +7,57 @@ use crate::error::ExitError;
 
 /// The result of a remote command.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Outcome {
+pub enum CommandOutcome {
     /// The command exited with this code. Attach always reports 0.
     Exited { code: i32, command: Vec<String> },
     /// The command could not be started, or its result is unknown.
     Failed(String),
 }
 
-impl Outcome {
+impl CommandOutcome {
     /// Encodes the outcome as a `Status`, with the fields in upstream's order.
     pub fn to_status_json(&self) -> Vec<u8> {
-        let quoted = |text: &str| Value::from(text).to_string();
+        let quote = |text: &str| Value::from(text).to_string();
         let rest = match self {
-            Outcome::Exited { code: 0, .. } => {
+            CommandOutcome::Exited { code: 0, .. } => {
                 return br#"{"metadata":{},"status":"Success"}"#.to_vec();
             }
-            Outcome::Exited { code, .. } => {
+            CommandOutcome::Exited { code, .. } => {
                 format!(
                     r#""reason":"NonZeroExitCode","details":{{"causes":[{{"reason":"ExitCode","message":"{code}"}}]}}"#
                 )
             }
-            Outcome::Failed(reason) => {
+            CommandOutcome::Failed(reason) => {
                 format!(
                     r#""reason":"InternalError","details":{{"causes":[{{"message":{}}}]}},"code":500"#,
-                    quoted(reason)
+                    quote(reason)
                 )
             }
         };
         format!(
             r#"{{"metadata":{{}},"status":"Failure","message":{},{rest}}}"#,
-            quoted(&self.message())
+            quote(&self.format_message())
         )
         .into_bytes()
     }
 
     /// Encodes the outcome for protocols before v4, which have no `Status`.
     pub fn to_plain_text(&self) -> Vec<u8> {
-        self.message().into_bytes()
+        self.format_message().into_bytes()
     }
 
     /// Returns the error message, which is empty on success.
-    fn message(&self) -> String {
+    fn format_message(&self) -> String {
         match self {
-            Outcome::Exited { code: 0, .. } => String::new(),
-            Outcome::Exited { code, command } => {
+            CommandOutcome::Exited { code: 0, .. } => String::new(),
+            CommandOutcome::Exited { code, command } => {
                 format!(
                     "command terminated with non-zero exit code: error executing command [{}], \
                      exit code {code}",
                     command.join(" ")
                 )
             }
-            Outcome::Failed(reason) => format!("Internal error occurred: {reason}"),
+            CommandOutcome::Failed(reason) => format!("Internal error occurred: {reason}"),
         }
     }
 }
@@ -99,18 +99,18 @@ mod tests {
         let args = |args: &[&str]| args.iter().map(|arg| (*arg).to_owned()).collect();
         let cases = [
             (
-                Outcome::Exited { code: 0, command: args(&["x"]) },
+                CommandOutcome::Exited { code: 0, command: args(&["x"]) },
                 r#"{"metadata":{},"status":"Success"}"#,
             ),
             (
-                Outcome::Exited { code: 3, command: args(&["sh", "-c", "exit 3"]) },
+                CommandOutcome::Exited { code: 3, command: args(&["sh", "-c", "exit 3"]) },
                 concat!(
                     r#"{"metadata":{},"status":"Failure","message":"command terminated with non-zero exit code: error executing command "#,
                     r#"[sh -c exit 3], exit code 3","reason":"NonZeroExitCode","details":{"causes":[{"reason":"ExitCode","message":"3"}]}}"#
                 ),
             ),
             (
-                Outcome::Failed("no".into()),
+                CommandOutcome::Failed("no".into()),
                 concat!(
                     r#"{"metadata":{},"status":"Failure","message":"Internal error occurred: no","reason":"InternalError","#,
                     r#""details":{"causes":[{"message":"no"}]},"code":500}"#
@@ -120,8 +120,8 @@ mod tests {
         for (outcome, expected) in cases {
             assert_eq!(String::from_utf8_lossy(&outcome.to_status_json()), expected);
             let expected_code = match &outcome {
-                Outcome::Exited { code, .. } => Ok(*code),
-                Outcome::Failed(reason) => {
+                CommandOutcome::Exited { code, .. } => Ok(*code),
+                CommandOutcome::Failed(reason) => {
                     Err(ExitError::Remote(format!("Internal error occurred: {reason}")))
                 }
             };

@@ -35,10 +35,12 @@ pub struct PortConnection {
 /// A port-forward session and its incoming connections.
 #[derive(Debug)]
 pub struct PortForward {
+    /// The upgraded connection that carries the session.
     pub connection: Connection,
+    /// The forwarded connections, in the order that the client requests them.
     pub connections: mpsc::Receiver<PortConnection>,
     /// Whether all connections exist from the start, so that the session ends when they do.
-    pub fixed: bool,
+    pub has_fixed_connections: bool,
 }
 
 impl PortForward {
@@ -54,31 +56,31 @@ impl PortForward {
         ports: &[u16],
     ) -> Result<Self, OpenError> {
         match protocol {
-            Protocol::WebSocketPorts(format) => Self::over_websocket(socket, ports, format).await,
-            Protocol::SpdyPorts => Ok(Self::over_spdy(socket)),
-            Protocol::TunnelledSpdyPorts => Ok(Self::over_spdy(websocket::tunnel(socket))),
+            Protocol::WebSocketPorts(format) => Self::open_websocket(socket, ports, format).await,
+            Protocol::SpdyPorts => Ok(Self::open_spdy(socket)),
+            Protocol::TunnelledSpdyPorts => Ok(Self::open_spdy(websocket::start_tunnel(socket))),
             other => Err(OpenError::NotAPortProtocol(other)),
         }
     }
 
-    async fn over_websocket(
+    async fn open_websocket(
         socket: impl Socket,
         ports: &[u16],
         format: MessageFormat,
     ) -> Result<Self, OpenError> {
         check_ports(ports)?;
-        let data: Vec<u8> = (0..ports.len()).map(|index| (2 * index) as u8).collect();
-        let mut channels = websocket::serve(socket, &data, format, None);
+        let data_channels: Vec<u8> = (0..ports.len()).map(|index| (2 * index) as u8).collect();
+        let mut channels = websocket::serve(socket, &data_channels, format, None);
         let (sender, connections) = mpsc::channel(ports.len());
-        for (channel, port) in data.into_iter().zip(ports) {
+        for (channel, port) in data_channels.into_iter().zip(ports) {
             let (outgoing, error) = (
-                Outgoing::new(u32::from(channel), channels.wire.clone()),
-                Outgoing::new(u32::from(channel) + 1, channels.wire.clone()),
+                Outgoing::new(u32::from(channel), channels.write_queue.clone()),
+                Outgoing::new(u32::from(channel) + 1, channels.write_queue.clone()),
             );
             // Every channel begins with its port.
-            let first = Bytes::copy_from_slice(&port.to_le_bytes());
-            let _ = outgoing.send(first.clone()).await;
-            let _ = error.send(first).await;
+            let port_prefix = Bytes::copy_from_slice(&port.to_le_bytes());
+            let _ = outgoing.send(port_prefix.clone()).await;
+            let _ = error.send(port_prefix).await;
             let Some(incoming) = channels.incoming.remove(&channel) else { continue };
             let (reset_sender, reset) = oneshot::channel();
             let disconnected = channels.connection.closed();
@@ -89,10 +91,10 @@ impl PortForward {
             let _ =
                 sender.send(PortConnection { port: *port, incoming, outgoing, error, reset }).await;
         }
-        Ok(PortForward { connection: channels.connection, connections, fixed: true })
+        Ok(PortForward { connection: channels.connection, connections, has_fixed_connections: true })
     }
 
-    fn over_spdy(socket: impl Socket) -> Self {
+    fn open_spdy(socket: impl Socket) -> Self {
         let (connection, mut opened) = spdy::serve(socket);
         let (sender, connections) = mpsc::channel(STREAM_QUEUE_CAPACITY);
         tokio::spawn(async move {
@@ -105,7 +107,7 @@ impl PortForward {
                 }
             }
         });
-        PortForward { connection, connections, fixed: false }
+        PortForward { connection, connections, has_fixed_connections: false }
     }
 }
 

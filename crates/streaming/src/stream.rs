@@ -39,7 +39,7 @@ pub(crate) enum WriteCommand {
 #[derive(Debug, Clone)]
 pub struct Outgoing {
     stream: u32,
-    wire: mpsc::Sender<WriteCommand>,
+    write_queue: mpsc::Sender<WriteCommand>,
 }
 
 /// The error returned when sending on a closed connection.
@@ -48,8 +48,8 @@ pub struct Outgoing {
 pub struct ConnectionClosed;
 
 impl Outgoing {
-    pub(crate) fn new(stream: u32, wire: mpsc::Sender<WriteCommand>) -> Self {
-        Outgoing { stream, wire }
+    pub(crate) fn new(stream: u32, write_queue: mpsc::Sender<WriteCommand>) -> Self {
+        Outgoing { stream, write_queue }
     }
 
     /// Queues data for the peer, waiting while the queue is full.
@@ -58,19 +58,19 @@ impl Outgoing {
     ///
     /// Returns [`ConnectionClosed`] if the connection is closed.
     pub async fn send(&self, bytes: Bytes) -> Result<(), ConnectionClosed> {
-        self.wire.send(WriteCommand::Data(self.stream, bytes)).await.map_err(|_| ConnectionClosed)
+        self.write_queue.send(WriteCommand::Data(self.stream, bytes)).await.map_err(|_| ConnectionClosed)
     }
 
     /// Closes the sending half of the stream.
     pub async fn end(&self) {
-        let _ = self.wire.send(WriteCommand::End(self.stream)).await;
+        let _ = self.write_queue.send(WriteCommand::End(self.stream)).await;
     }
 }
 
 /// A live connection. Dropping it drops the socket.
 #[derive(Debug)]
 pub struct Connection {
-    wire: mpsc::Sender<WriteCommand>,
+    write_queue: mpsc::Sender<WriteCommand>,
     reader: JoinHandle<()>,
     writer: JoinHandle<()>,
     closed: watch::Receiver<bool>,
@@ -80,12 +80,12 @@ impl Connection {
     /// `closed` must be set when either reading or writing ends, because the reader may be blocked
     /// on a full stream queue.
     pub(crate) fn new(
-        wire: mpsc::Sender<WriteCommand>,
+        write_queue: mpsc::Sender<WriteCommand>,
         reader: JoinHandle<()>,
         writer: JoinHandle<()>,
         closed: watch::Receiver<bool>,
     ) -> Self {
-        Connection { wire, reader, writer, closed }
+        Connection { write_queue, reader, writer, closed }
     }
 
     /// Resolves when the peer closes the connection or it fails.
@@ -104,7 +104,7 @@ impl Connection {
     /// end of the output.
     pub async fn close(mut self) {
         let shutdown = async {
-            let _ = self.wire.send(WriteCommand::Close).await;
+            let _ = self.write_queue.send(WriteCommand::Close).await;
             let _ = (&mut self.writer).await;
             let _ = (&mut self.reader).await;
         };

@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytes::{Bytes, BytesMut};
 use futures::{SinkExt, StreamExt};
 use piecework_streaming::{
-    MessageFormat, Outcome, PortForward, Protocol, RemoteCommand, StreamOptions, TerminalSize,
+    MessageFormat, CommandOutcome, PortForward, Protocol, RemoteCommand, StreamOptions, TerminalSize,
     spdy::{Decoder, Encoder, Frame, Headers},
 };
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
@@ -37,10 +37,10 @@ async fn serve(socket: DuplexStream, protocol: Protocol, streams: StreamOptions)
         stderr.send(Bytes::from_static(b"warning")).await.unwrap();
     }
     stdout.send(Bytes::from(format!("{}x{}", size.width, size.height))).await.unwrap();
-    client.status.finish(&Outcome::Exited { code: 3, command: vec!["x".into()] }).await;
+    client.status.finish(&CommandOutcome::Exited { code: 3, command: vec!["x".into()] }).await;
 }
 
-fn exit_code(status: &[u8]) -> String {
+fn parse_exit_code(status: &[u8]) -> String {
     let status: serde_json::Value = serde_json::from_slice(status).unwrap();
     status["details"]["causes"][0]["message"].as_str().unwrap().to_owned()
 }
@@ -105,7 +105,7 @@ async fn exec_over_websocket() {
         (channels[1].as_slice(), channels[2].as_slice(), closed),
         (&b"hello world0x0"[..], &b"warning"[..], true)
     );
-    assert_eq!(exit_code(&channels[3]), "3");
+    assert_eq!(parse_exit_code(&channels[3]), "3");
     drop(client);
     server.await.unwrap();
 }
@@ -190,15 +190,15 @@ async fn tty_over_v4_websocket() {
 }
 
 /// A SPDY client on one side of a pipe.
-struct Client {
+struct SpdyClient {
     socket: DuplexStream,
     encoder: Encoder,
     decoder: Decoder,
 }
 
-impl Client {
+impl SpdyClient {
     fn new(socket: DuplexStream) -> Self {
-        Client { socket, encoder: Encoder::default(), decoder: Decoder::default() }
+        SpdyClient { socket, encoder: Encoder::default(), decoder: Decoder::default() }
     }
 
     async fn send(&mut self, frame: Frame) {
@@ -214,7 +214,7 @@ impl Client {
         self.send(Frame::SynStream { stream, headers, last: false }).await;
     }
 
-    async fn data(&mut self, stream: u32, bytes: &'static [u8], last: bool) {
+    async fn send_data(&mut self, stream: u32, bytes: &'static [u8], last: bool) {
         self.send(Frame::Data { stream, bytes: Bytes::from_static(bytes), last }).await;
     }
 
@@ -254,13 +254,13 @@ impl Client {
 async fn exec_over_spdy() {
     let (client_socket, server_socket) = tokio::io::duplex(1 << 16);
     let server = tokio::spawn(serve(server_socket, Protocol::SpdyCommand, TERMINAL));
-    let mut client = Client::new(client_socket);
+    let mut client = SpdyClient::new(client_socket);
     for (stream, name) in [(1, "error"), (3, "stdin"), (5, "stdout"), (7, "resize")] {
         client.open(stream, &[("streamType", name)]).await;
     }
     client.send(Frame::Ping(1)).await;
-    client.data(7, b"{\"Width\":100,\"Height\":30}\n", false).await;
-    client.data(3, b"in", true).await;
+    client.send_data(7, b"{\"Width\":100,\"Height\":30}\n", false).await;
+    client.send_data(3, b"in", true).await;
     let mut output = Vec::new();
     let (mut status, mut replies, mut pinged) = (Vec::new(), 0, false);
     while let Some(frame) = client.next().await {
@@ -273,7 +273,7 @@ async fn exec_over_spdy() {
         }
     }
     assert_eq!(
-        (output.as_slice(), exit_code(&status).as_str(), replies, pinged),
+        (output.as_slice(), parse_exit_code(&status).as_str(), replies, pinged),
         (&b"in100x30"[..], "3", 4, true)
     );
     drop(client);
@@ -300,17 +300,17 @@ async fn forward(socket: DuplexStream, protocol: Protocol, ports: &[u16]) {
     assert_eq!(handlers.join_all().await.len(), 2);
 }
 
-async fn check_two_connections(mut client: Client) {
+async fn check_two_connections(mut client: SpdyClient) {
     for (request, error, port) in [("0", 1, "80"), ("1", 5, "81")] {
         client
             .open(error, &[("streamtype", "error"), ("port", port), ("requestid", request)])
             .await;
-        client.data(error, b"", true).await;
+        client.send_data(error, b"", true).await;
         client
             .open(error + 2, &[("streamtype", "data"), ("port", port), ("requestid", request)])
             .await;
     }
-    client.data(3, b"ping", true).await;
+    client.send_data(3, b"ping", true).await;
     let (data, replies) = client.read(&[1, 3, 5, 7]).await;
     assert_eq!(
         (data, replies),
@@ -327,7 +327,7 @@ async fn check_two_connections(mut client: Client) {
 async fn port_forward_over_spdy() {
     let (client_socket, server_socket) = tokio::io::duplex(1 << 16);
     let server = tokio::spawn(forward(server_socket, Protocol::SpdyPorts, &[]));
-    check_two_connections(Client::new(client_socket)).await;
+    check_two_connections(SpdyClient::new(client_socket)).await;
     server.await.unwrap();
 }
 
@@ -356,7 +356,7 @@ async fn port_forward_over_tunnelled_spdy() {
         };
         tokio::join!(outbound, inbound);
     });
-    check_two_connections(Client::new(inner)).await;
+    check_two_connections(SpdyClient::new(inner)).await;
     server.await.unwrap();
     tunnel.await.unwrap();
 }

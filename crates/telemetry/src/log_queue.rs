@@ -15,7 +15,7 @@ const LOG_QUEUE_BYTES: usize = 4 << 20;
 const LOG_FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
 
 #[derive(Default)]
-struct State {
+struct LogQueueState {
     /// Until the thread has started, callers write directly to stderr.
     started: bool,
     buffer: Vec<u8>,
@@ -25,10 +25,10 @@ struct State {
 
 /// A handle to the log queue. Each `write` must be one complete line.
 #[derive(Clone, Default)]
-pub struct LogQueue(Arc<(Mutex<State>, Condvar)>);
+pub struct LogQueue(Arc<(Mutex<LogQueueState>, Condvar)>);
 
 impl LogQueue {
-    fn state(&self) -> MutexGuard<'_, State> {
+    fn lock_state(&self) -> MutexGuard<'_, LogQueueState> {
         self.0.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -42,12 +42,12 @@ impl LogQueue {
             }
         };
         let started = std::thread::Builder::new().name("log".into()).spawn(write_loop).is_ok();
-        self.state().started = started;
+        self.lock_state().started = started;
     }
 
     /// Waits for lines and takes all of them.
     fn next_batch(&self) -> Vec<u8> {
-        let mut state = self.state();
+        let mut state = self.lock_state();
         state.writing = false;
         self.0.1.notify_all();
         let mut state = self
@@ -70,7 +70,7 @@ impl LogQueue {
 
     /// Waits until all lines are written or a timeout expires.
     pub fn finish(&self) {
-        drop(self.0.1.wait_timeout_while(self.state(), LOG_FLUSH_TIMEOUT, |state| {
+        drop(self.0.1.wait_timeout_while(self.lock_state(), LOG_FLUSH_TIMEOUT, |state| {
             state.writing || !state.buffer.is_empty()
         }));
     }
@@ -78,7 +78,7 @@ impl LogQueue {
 
 impl Write for LogQueue {
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
-        let mut state = self.state();
+        let mut state = self.lock_state();
         if !state.started {
             drop(state);
             return io::stderr().write_all(line).map(|()| line.len());

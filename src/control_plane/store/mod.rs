@@ -11,7 +11,7 @@ use piecework_store::{
 
 use crate::{
     cli::store::{EtcdFlags, StoreChoice, StoreOptions},
-    host::process_identity,
+    host::generate_process_identity,
 };
 
 /// The etcd backend's in-memory history is capped at `--memory-limit` divided by this.
@@ -54,7 +54,7 @@ impl StoreConfig {
     ///
     /// Fails if the store cannot be opened, is an incomplete copy, or was superseded by etcd.
     pub async fn open(self, state_dir: &Path) -> anyhow::Result<Arc<dyn Store>> {
-        let embedded = |synced| {
+        let open_embedded = |synced| {
             EmbeddedStore::open(
                 &state_dir.join("store"),
                 EmbeddedOptions { synced, ..EmbeddedOptions::default() },
@@ -63,9 +63,9 @@ impl StoreConfig {
         let store: Arc<dyn Store> = match self {
             StoreConfig::Embedded => {
                 superseded::ensure_not_marked(state_dir)?;
-                embedded(true)?
+                open_embedded(true)?
             }
-            StoreConfig::Temporary => embedded(false)?,
+            StoreConfig::Temporary => open_embedded(false)?,
             StoreConfig::Etcd(options) => EtcdStore::open(options).await?,
         };
         piecework_store::check_complete(&*store).await?;
@@ -96,7 +96,7 @@ impl StoreOptions {
                 StoreConfig::Embedded
             }
             StoreChoice::Etcd(endpoints) => {
-                let options = etcd_options(endpoints.clone(), &self.etcd)?;
+                let options = build_etcd_options(endpoints.clone(), &self.etcd)?;
                 StoreConfig::Etcd(EtcdOptions {
                     prefix: format!("{}{sub_prefix}", options.prefix),
                     ..options
@@ -111,7 +111,7 @@ impl StoreOptions {
 /// # Errors
 ///
 /// Fails if a certificate or key file cannot be read.
-pub fn etcd_options(endpoints: Vec<String>, flags: &EtcdFlags) -> anyhow::Result<EtcdOptions> {
+pub fn build_etcd_options(endpoints: Vec<String>, flags: &EtcdFlags) -> anyhow::Result<EtcdOptions> {
     let read = |path: &Path| {
         std::fs::read_to_string(path).with_context(|| format!("read {}", path.display()))
     };
@@ -123,7 +123,7 @@ pub fn etcd_options(endpoints: Vec<String>, flags: &EtcdFlags) -> anyhow::Result
     Ok(EtcdOptions {
         tls,
         prefix: flags.etcd_prefix.clone(),
-        ..EtcdOptions::new(endpoints, process_identity())
+        ..EtcdOptions::new(endpoints, generate_process_identity())
     })
 }
 

@@ -20,7 +20,7 @@ use piecework::{
     client::kubeconfig::{load_client, load_config},
     control_plane::{ControlPlane, config::ControlPlaneConfig},
     data_dir,
-    host::process_identity,
+    host::generate_process_identity,
 };
 use piecework_apiserver::pki::Pki;
 use piecework_client::{
@@ -101,7 +101,7 @@ impl BenchCluster {
                 node_name: format!("simulated-{index}"),
                 data_dir: nodes_directory.path().join(format!("node-{index}")),
                 cluster: None,
-                tls: pki.server_config(&["127.0.0.1".into()])?,
+                tls: pki.build_server_config(&["127.0.0.1".into()])?,
                 registration: Default::default(),
                 registered: None,
                 max_pods: PODS_PER_NODE,
@@ -138,7 +138,7 @@ impl BenchCluster {
     /// # Errors
     ///
     /// Fails if the kubeconfig cannot be loaded.
-    pub async fn client(&self) -> anyhow::Result<kube::Client> {
+    pub async fn connect(&self) -> anyhow::Result<kube::Client> {
         Ok(kube::Client::try_from(self.next_config().await?)?)
     }
 
@@ -160,8 +160,8 @@ impl BenchCluster {
         !self.control_planes.is_empty()
     }
 
-    /// The size of the embedded store's file, if there is one.
-    pub fn store_mebibytes(&self) -> Option<f64> {
+    /// Returns the size of the embedded store's file in MiB, if there is one.
+    pub fn read_store_mib(&self) -> Option<f64> {
         let file = self
             .control_planes
             .first()?
@@ -197,7 +197,7 @@ async fn start_control_planes(
         bail!("--servers: multiple servers require a shared store (--store etcd=URL)");
     }
     // Use a new prefix to isolate this round from earlier ones.
-    let prefix = format!("bench-{}/", process_identity());
+    let prefix = format!("bench-{}/", generate_process_identity());
     let mut control_planes = Vec::new();
     for index in 0..servers.servers {
         let state = data_dir::prepare(Some(directory.join(format!("state-{index}"))))?;

@@ -14,6 +14,7 @@ pub struct Measurement {
 }
 
 impl Measurement {
+    /// Creates a measurement. Those with the same `name` share a row of the report.
     pub fn new(name: impl Into<String>, value: f64, unit: &'static str) -> Self {
         Measurement { name: name.into(), value, unit }
     }
@@ -21,20 +22,21 @@ impl Measurement {
 
 /// The values of one measurement, one per round.
 #[derive(Serialize, Deserialize)]
-pub struct Row {
+pub struct ReportRow {
     pub name: String,
     pub unit: String,
     #[serde(deserialize_with = "skip_nulls")]
     pub values: Vec<f64>,
 }
 
-impl Row {
+impl ReportRow {
+    /// Creates a row with one value per round.
     pub fn new(name: impl Into<String>, unit: &str, values: Vec<f64>) -> Self {
-        Row { name: name.into(), unit: unit.into(), values }
+        ReportRow { name: name.into(), unit: unit.into(), values }
     }
 
     /// Appends the values to the row with the same name, or adds a new row.
-    pub fn add_to(self, rows: &mut Vec<Row>) {
+    pub fn add_to(self, rows: &mut Vec<ReportRow>) {
         match rows.iter_mut().find(|row| row.name == self.name) {
             Some(row) => row.values.extend(self.values),
             None => rows.push(self),
@@ -42,19 +44,19 @@ impl Row {
     }
 
     /// Returns the ratio of this row to `other` for each round.
-    pub fn ratio_to(&self, other: &Row) -> Self {
+    pub fn ratio_to(&self, other: &ReportRow) -> Self {
         let values = self
             .values
             .iter()
             .zip(&other.values)
             .map(|(numerator, denominator)| numerator / denominator)
             .collect();
-        Row { name: format!("  {} / {}", self.name, other.name), unit: "x".into(), values }
+        ReportRow { name: format!("  {} / {}", self.name, other.name), unit: "x".into(), values }
     }
 
     /// Returns the ratios to the median of `other`, for rows whose rounds are not paired.
-    pub fn ratio_to_median(&self, other: &Row) -> Self {
-        self.ratio_to(&Row::new(
+    pub fn ratio_to_median(&self, other: &ReportRow) -> Self {
+        self.ratio_to(&ReportRow::new(
             &other.name,
             &other.unit,
             vec![quantile(&mut other.values.clone(), 0.5); self.values.len()],
@@ -63,7 +65,7 @@ impl Row {
 
     /// Returns an empty row for the load average before each round.
     pub fn load_average() -> Self {
-        Row::new("load average at the start of a round", "", Vec::new())
+        ReportRow::new("load average at the start of a round", "", Vec::new())
     }
 }
 
@@ -74,15 +76,15 @@ fn skip_nulls<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<f64>, D:
 
 /// The results of all rounds.
 #[derive(Default, Deserialize)]
-pub struct Report {
-    pub rows: Vec<Row>,
+pub struct BenchReport {
+    pub rows: Vec<ReportRow>,
 }
 
-impl Report {
+impl BenchReport {
     /// Adds the measurements of one round.
     pub fn add(&mut self, measurements: Vec<Measurement>) {
         for measurement in measurements {
-            Row::new(measurement.name, measurement.unit, vec![measurement.value])
+            ReportRow::new(measurement.name, measurement.unit, vec![measurement.value])
                 .add_to(&mut self.rows);
         }
     }

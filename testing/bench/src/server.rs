@@ -14,7 +14,7 @@ use nix::{
 };
 use piecework::client::kubeconfig::load_client;
 
-use crate::usage::memory_mib;
+use crate::usage::read_memory_mib;
 
 /// Returns the `piecework` binary to measure: `$PIECEWORK_PROGRAM`, or the one next to this binary.
 ///
@@ -35,12 +35,12 @@ pub fn find_binary() -> anyhow::Result<PathBuf> {
 }
 
 /// A running server. Dropping it terminates the process and waits for it.
-pub struct Server {
+pub struct ServerProcess {
     child: Child,
     pub kubeconfig: PathBuf,
 }
 
-impl Server {
+impl ServerProcess {
     /// Starts a server on a free loopback port and waits until it is ready.
     ///
     /// # Errors
@@ -55,7 +55,7 @@ impl Server {
             .stdout(Stdio::piped())
             .spawn()
             .with_context(|| format!("failed to start {}", binary.display()))?;
-        let mut server = Server { child, kubeconfig: data_dir.join("kubeconfig") };
+        let mut server = ServerProcess { child, kubeconfig: data_dir.join("kubeconfig") };
         let mut line = String::new();
         BufReader::new(server.child.stdout.take().expect("stdout is piped"))
             .read_line(&mut line)?;
@@ -68,21 +68,22 @@ impl Server {
     /// # Errors
     ///
     /// Fails if the kubeconfig cannot be loaded.
-    pub async fn client(&self) -> anyhow::Result<kube::Client> {
+    pub async fn connect(&self) -> anyhow::Result<kube::Client> {
         load_client(&self.kubeconfig).await
     }
 
+    /// Returns the server's PID.
     pub fn pid(&self) -> u32 {
         self.child.id()
     }
 
-    /// Returns [`memory_mib`] for the server.
-    pub fn memory_mib(&self, field: &str) -> f64 {
-        memory_mib(self.pid(), field)
+    /// Calls [`read_memory_mib`] for the server.
+    pub fn read_memory_mib(&self, field: &str) -> f64 {
+        read_memory_mib(self.pid(), field)
     }
 }
 
-impl Drop for Server {
+impl Drop for ServerProcess {
     fn drop(&mut self) {
         // SIGKILL would leave the node agent's mounts and bridge behind.
         let _ = kill(Pid::from_raw(self.pid().cast_signed()), Signal::SIGTERM);

@@ -15,7 +15,7 @@ use k8s_openapi::api::{
     core::v1::{ContainerStateTerminated, Pod},
 };
 
-use crate::workload::{self, Shape};
+use crate::workload::{self, JobShape};
 
 /// The finalizer on Pods that their Job has not counted yet.
 pub const TRACKING_FINALIZER: &str = "batch.kubernetes.io/job-tracking";
@@ -27,12 +27,14 @@ const LOST_REASON: &str = "ContainerStatusUnknown";
 /// The starts and exit codes that the containers of one Pod recorded.
 #[derive(Debug, Default, Clone, PartialEq)]
 pub struct Evidence {
+    /// The number of container starts.
     pub starts: usize,
+    /// The exit code of each run that reached the end of its script, in order.
     pub exit_codes: Vec<i32>,
 }
 
 /// Returns the evidence directory of the Job with UID `job`.
-pub fn directory(evidence: &Path, shape: Shape, job: &str) -> PathBuf {
+pub fn job_evidence_directory(evidence: &Path, shape: JobShape, job: &str) -> PathBuf {
     evidence.join(format!("{shape:?}-{job}"))
 }
 
@@ -60,6 +62,7 @@ pub fn read_evidence(directory: &Path) -> Result<BTreeMap<String, Evidence>> {
     Ok(by_uid)
 }
 
+/// Returns whether the Job is Complete or Failed.
 pub fn is_finished(job: &Job) -> bool {
     has_condition(job, "Complete") || has_condition(job, "Failed")
 }
@@ -87,14 +90,14 @@ fn has_condition(job: &Job, condition_type: &str) -> bool {
 /// # Errors
 ///
 /// Fails if the condition or the Pod counts are not those expected for `shape`.
-pub fn check_outcome(job: &Job, shape: Shape, lost: i32) -> Result<()> {
+pub fn check_outcome(job: &Job, shape: JobShape, lost: i32) -> Result<()> {
     let (condition, successes, failures) = match shape {
-        Shape::Plain => ("Complete", 4..=4, 0..=lost),
+        JobShape::Plain => ("Complete", 4..=4, 0..=lost),
         // Two lost containers exhaust the backoff limit of an index.
-        Shape::Indexed => ("Failed", 3 - lost / 2..=3, 2..=2 + lost),
-        Shape::Retried => ("Complete", 2..=2, 1..=1 + lost),
-        Shape::Restarted => ("Complete", 1..=1, 0..=lost),
-        Shape::Endless => anyhow::bail!("an endless Job finished"),
+        JobShape::Indexed => ("Failed", 3 - lost / 2..=3, 2..=2 + lost),
+        JobShape::Retried => ("Complete", 2..=2, 1..=1 + lost),
+        JobShape::Restarted => ("Complete", 1..=1, 0..=lost),
+        JobShape::Endless => anyhow::bail!("an endless Job finished"),
     };
     let status = job.status.clone().unwrap_or_default();
     let is_expected = has_condition(job, condition)
@@ -118,14 +121,14 @@ pub fn check_pod_counts(
     evidence: &BTreeMap<String, Evidence>,
 ) -> Result<()> {
     let status = job.status.clone().unwrap_or_default();
-    let in_phase = |phase: &str| {
+    let count_in_phase = |phase: &str| {
         pods.iter()
             .filter(|pod| {
                 pod.status.as_ref().and_then(|status| status.phase.as_deref()) == Some(phase)
             })
             .count()
     };
-    let (succeeded, failed) = (in_phase("Succeeded"), in_phase("Failed"));
+    let (succeeded, failed) = (count_in_phase("Succeeded"), count_in_phase("Failed"));
     ensure!(succeeded + failed == pods.len(), "the Job finished before all of its Pods");
     let counted = (status.succeeded.unwrap_or(0), status.failed.unwrap_or(0));
     ensure!(
@@ -159,7 +162,7 @@ pub fn check_pod_counts(
 /// Fails if the container's status or log contradicts the evidence.
 pub fn check_container(
     pod: &Pod,
-    shape: Shape,
+    shape: JobShape,
     evidence: &Evidence,
     killed: bool,
     log: &str,
@@ -175,7 +178,7 @@ pub fn check_container(
     };
     ensure!(evidence.starts <= restarts + 1, "{} starts and {restarts} restarts", evidence.starts);
     ensure!(
-        shape == Shape::Restarted || restarts == 0,
+        shape == JobShape::Restarted || restarts == 0,
         "{restarts} restarts despite restartPolicy Never"
     );
     let is_lost =
@@ -186,7 +189,7 @@ pub fn check_container(
     );
     if !killed {
         let codes: &[i32] =
-            if shape == Shape::Restarted { &[1, 0] } else { &[termination.exit_code] };
+            if shape == JobShape::Restarted { &[1, 0] } else { &[termination.exit_code] };
         ensure!(
             evidence.exit_codes == codes && evidence.starts == codes.len(),
             "expected exit codes {codes:?}, got {evidence:?}"
@@ -226,7 +229,7 @@ pub fn check_started_at_most_once(evidence_directory: &Path) -> Result<()> {
     for entry in fs::read_dir(evidence_directory)? {
         let path = entry?.path();
         if path.file_name().is_some_and(|name| {
-            name.to_string_lossy().starts_with(&format!("{:?}-", Shape::Restarted))
+            name.to_string_lossy().starts_with(&format!("{:?}-", JobShape::Restarted))
         }) {
             continue;
         }

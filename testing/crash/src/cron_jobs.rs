@@ -26,7 +26,7 @@ use crate::audit;
 
 const NAMESPACE: &str = "cron";
 /// Number of concurrent CronJobs.
-const COUNT: usize = 12;
+const CRON_JOB_COUNT: usize = 12;
 /// The longest allowed delay after a scheduled time. Generous because the host is under constant
 /// load.
 const MAX_SCHEDULE_DELAY: SignedDuration = SignedDuration::from_secs(90);
@@ -39,6 +39,11 @@ pub struct CronJobs {
 }
 
 impl CronJobs {
+    /// Creates the namespace for the CronJobs.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the request fails.
     pub async fn new(client: &Client) -> Result<Self> {
         let namespace: Namespace =
             serde_json::from_value(json!({"metadata": {"name": NAMESPACE}}))?;
@@ -76,14 +81,14 @@ impl CronJobs {
         }
         let mut count = existing.len();
         if let Some(cron_job) =
-            existing.iter().choose(random).filter(|_| count == COUNT && random.random_bool(0.1))
+            existing.iter().choose(random).filter(|_| count == CRON_JOB_COUNT && random.random_bool(0.1))
         {
             self.api.delete(&cron_job.name_any(), &DeleteParams::default()).await?;
             count -= 1;
         }
-        for _ in count..COUNT {
+        for _ in count..CRON_JOB_COUNT {
             self.created += 1;
-            self.api.create(&PostParams::default(), &cron_job(self.created, random)?).await?;
+            self.api.create(&PostParams::default(), &generate_cron_job(self.created, random)?).await?;
         }
         Ok(())
     }
@@ -104,7 +109,7 @@ fn now() -> Timestamp {
     Timestamp::now()
 }
 
-fn cron_job(number: usize, random: &mut StdRng) -> Result<CronJob> {
+fn generate_cron_job(number: usize, random: &mut StdRng) -> Result<CronJob> {
     let policy = *["Allow", "Forbid", "Replace"].choose(random).unwrap_or(&"Allow");
     // The longest command overlaps the next scheduled time.
     let command = *["true", "sleep 20", "sleep 70", "exit 3"].choose(random).unwrap_or(&"true");

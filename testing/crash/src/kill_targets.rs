@@ -14,7 +14,7 @@ use piecework_runtime::linux::{
     process::ProcessIdentity,
     state::{
         directories::{CONTAINERS, Directories},
-        records::{self, Claim},
+        records::{self, ShimClaim},
     },
 };
 use rand::{Rng, rngs::StdRng};
@@ -26,10 +26,10 @@ use rand::{Rng, rngs::StdRng};
 /// Fails if a signal cannot be sent.
 pub fn kill_shims(data: &Path, probability: f64, random: &mut StdRng) -> Result<BTreeSet<String>> {
     let mut lost = BTreeSet::new();
-    for (_, shim) in claims(data) {
+    for (_, shim) in list_claims(data) {
         // Shims are reused, so stop the shim before listing the containers that it has claimed.
         if random.random_bool(probability) && shim.signal(libc::SIGSTOP)? {
-            lost.extend(claims(data).filter(|(_, claimant)| *claimant == shim).map(|(pod, _)| pod));
+            lost.extend(list_claims(data).filter(|(_, claimant)| *claimant == shim).map(|(pod, _)| pod));
             shim.signal(libc::SIGKILL)?;
         }
     }
@@ -37,12 +37,12 @@ pub fn kill_shims(data: &Path, probability: f64, random: &mut StdRng) -> Result<
 }
 
 /// Returns the Pod UID and shim of every container.
-fn claims(data: &Path) -> impl Iterator<Item = (String, ProcessIdentity)> {
+fn list_claims(data: &Path) -> impl Iterator<Item = (String, ProcessIdentity)> {
     let entries = |directory: PathBuf| fs::read_dir(directory).into_iter().flatten().flatten();
     entries(Directories::new(data.join("runtime")).sandboxes()).flat_map(move |sandbox| {
         entries(sandbox.path().join(CONTAINERS)).filter_map(move |container| {
             // The container may already be gone, or not claimed yet.
-            let Ok(Some(Claim::Shim(shim))) = records::read(&container.path().join(records::SHIM))
+            let Ok(Some(ShimClaim::Shim(shim))) = records::read(&container.path().join(records::SHIM))
             else {
                 return None;
             };

@@ -8,20 +8,20 @@ use std::collections::BTreeMap;
 use anyhow::{Result, bail, ensure};
 use k8s_openapi::api::{batch::v1::Job, core::v1::ConfigMap};
 
-use crate::workload::Shape;
+use crate::workload::JobShape;
 
 /// The client's view of one Job.
 #[derive(Debug, Clone)]
-pub struct Entry {
-    pub shape: Shape,
+pub struct JobRecord {
+    pub shape: JobShape,
     /// Set once the creation was acknowledged or the Job was observed.
     pub uid: Option<String>,
-    pub deletion: Deletion,
+    pub deletion: DeletionState,
 }
 
 /// The progress of a Job's deletion, as seen by the client.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Deletion {
+pub enum DeletionState {
     None,
     Requested,
     Acknowledged,
@@ -30,7 +30,8 @@ pub enum Deletion {
 /// The writes that the client has sent, and which of them were acknowledged.
 #[derive(Default)]
 pub struct Ledger {
-    pub jobs: BTreeMap<String, Entry>,
+    /// The Jobs that may exist, keyed by name.
+    pub jobs: BTreeMap<String, JobRecord>,
     /// The last counter value sent to the ConfigMap.
     pub sent: u64,
     /// The last counter value that the server acknowledged.
@@ -63,7 +64,7 @@ impl Ledger {
         for (name, entry) in &mut self.jobs {
             let Some(job) = existing.remove(name.as_str()) else {
                 ensure!(
-                    entry.uid.is_none() || entry.deletion != Deletion::None,
+                    entry.uid.is_none() || entry.deletion != DeletionState::None,
                     "acknowledged Job {name} is missing: {entry:?}"
                 );
                 forgotten.push(name.clone());
@@ -77,13 +78,13 @@ impl Ledger {
             entry.uid = uid;
             let terminating = job.metadata.deletion_timestamp.is_some();
             ensure!(
-                terminating || entry.deletion != Deletion::Acknowledged,
+                terminating || entry.deletion != DeletionState::Acknowledged,
                 "Job {name} still exists after its deletion was acknowledged"
             );
-            if terminating && entry.deletion == Deletion::Requested {
+            if terminating && entry.deletion == DeletionState::Requested {
                 // Only the response was lost. The deletion is not retried, so without this the
                 // client would wait forever for the deleted Job.
-                entry.deletion = Deletion::Acknowledged;
+                entry.deletion = DeletionState::Acknowledged;
             }
         }
         ensure!(existing.is_empty(), "unknown Jobs: {:?}", existing.keys());
@@ -101,11 +102,11 @@ mod tests {
 
     #[test]
     fn detects_contradictions() {
-        use Deletion::{Acknowledged, None as Never, Requested};
+        use DeletionState::{Acknowledged, None as Never, Requested};
         /// The UID, and whether the Job is terminating.
         type ExistingJob = Option<(&'static str, bool)>;
         // (acknowledged UID, deletion, existing Job, is consistent)
-        let rows: &[(Option<&str>, Deletion, ExistingJob, bool)] = &[
+        let rows: &[(Option<&str>, DeletionState, ExistingJob, bool)] = &[
             (Some("a"), Never, Some(("a", false)), true),
             (Some("a"), Never, None, false),
             (Some("a"), Never, Some(("b", false)), false),
@@ -122,7 +123,7 @@ mod tests {
             let mut ledger = Ledger::default();
             ledger.jobs.insert(
                 "j".into(),
-                Entry { shape: Shape::Plain, uid: uid.map(Into::into), deletion: *deletion },
+                JobRecord { shape: JobShape::Plain, uid: uid.map(Into::into), deletion: *deletion },
             );
             let jobs: Vec<Job> = existing
                 .iter()

@@ -49,7 +49,7 @@ pub struct Options {
 
 impl Options {
     /// The server's data directory.
-    fn data(&self) -> PathBuf {
+    fn data_dir(&self) -> PathBuf {
         self.directory.join("data")
     }
 }

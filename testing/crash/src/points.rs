@@ -31,7 +31,7 @@ pub enum SyncTarget {
     Intents,
 }
 
-const ALL: [CrashPoint; 19] = [
+const ALL_POINTS: [CrashPoint; 19] = [
     CrashPoint::AfterSync(SyncTarget::Log),
     CrashPoint::AfterStage("CreatePods"),
     CrashPoint::BeforeSync(SyncTarget::Intents),
@@ -54,7 +54,7 @@ const ALL: [CrashPoint; 19] = [
 ];
 
 /// Returns the points that a server can reach. Without an agent it writes no intent records.
-pub fn reachable(has_agent: bool) -> Vec<CrashPoint> {
+pub fn list_reachable(has_agent: bool) -> Vec<CrashPoint> {
     let needs_agent = |point: &CrashPoint| {
         matches!(
             point,
@@ -62,7 +62,7 @@ pub fn reachable(has_agent: bool) -> Vec<CrashPoint> {
                 | CrashPoint::AfterSync(SyncTarget::Intents)
         )
     };
-    ALL.into_iter().filter(|point| has_agent || !needs_agent(point)).collect()
+    ALL_POINTS.into_iter().filter(|point| has_agent || !needs_agent(point)).collect()
 }
 
 /// Crashes the server the n-th time (1-based) that it passes a point.
@@ -94,8 +94,8 @@ impl CrashTrigger {
         let (side, files) = match point {
             CrashPoint::BeforeSync(files) => ("before", files),
             CrashPoint::AfterSync(files) => ("after", files),
-            CrashPoint::AfterStage(stage) => return after_stage("job", stage, number),
-            CrashPoint::AfterCronJobStage(stage) => return after_stage("cronjob", stage, number),
+            CrashPoint::AfterStage(stage) => return build_stage_environment("job", stage, number),
+            CrashPoint::AfterCronJobStage(stage) => return build_stage_environment("cronjob", stage, number),
         };
         let paths = match files {
             SyncTarget::Any => "*",
@@ -110,8 +110,9 @@ impl CrashTrigger {
     }
 }
 
-/// `controller` is the name of the controller's module.
-fn after_stage(controller: &str, stage: &str, number: u32) -> [(&'static str, OsString); 2] {
+/// Builds the environment that crashes the server after a stage. `controller` is the name of the
+/// controller's module.
+fn build_stage_environment(controller: &str, stage: &str, number: u32) -> [(&'static str, OsString); 2] {
     let filter = format!(
         "warn,piecework=info,kube_client=off,piecework_controllers::{controller}::applier=trace"
     );

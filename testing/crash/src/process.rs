@@ -36,32 +36,32 @@ impl Launcher {
     ///
     /// Fails if no port is free or the import fails.
     pub fn new(options: &Options, agent: AgentMode) -> Result<Self> {
-        let free = |port| {
+        let try_bind = |port| {
             TcpListener::bind(("127.0.0.1", port)).and_then(|listener| listener.local_addr()).ok()
         };
         let address = match agent {
             AgentMode::InServer => None,
             AgentMode::Separate => {
-                Some(FIXED_PORTS.into_iter().find_map(free).context("no port is free")?.to_string())
+                Some(FIXED_PORTS.into_iter().find_map(try_bind).context("no port is free")?.to_string())
             }
         };
         let launcher = Launcher { options: options.clone(), address };
-        launcher.output(&[
+        launcher.run_command(&[
             "image".into(),
             "import".into(),
             "--data-dir".into(),
-            launcher.node_data().into(),
+            launcher.node_data_dir().into(),
             (&options.image).into(),
         ])?;
         Ok(launcher)
     }
 
     /// The data directory in which containers run.
-    pub fn node_data(&self) -> PathBuf {
+    pub fn node_data_dir(&self) -> PathBuf {
         if self.address.is_some() {
             self.options.directory.join("agent")
         } else {
-            self.options.data()
+            self.options.data_dir()
         }
     }
 
@@ -82,7 +82,7 @@ impl Launcher {
                 self.address.as_deref().unwrap_or("127.0.0.1:0"),
                 "--data-dir",
             ])
-            .arg(self.options.data());
+            .arg(self.options.data_dir());
         command.args(self.address.as_ref().map(|_| "--no-agent")).envs(environment);
         self.spawn("server", command)
     }
@@ -99,11 +99,11 @@ impl Launcher {
         if !token.exists() {
             fs::write(
                 &token,
-                self.output(&[
+                self.run_command(&[
                     "token".into(),
                     "create".into(),
                     "--data-dir".into(),
-                    self.options.data().into(),
+                    self.options.data_dir().into(),
                 ])?,
             )?;
         }
@@ -117,7 +117,7 @@ impl Launcher {
                 "--token-file",
             ])
             .arg(token);
-        command.arg("--data-dir").arg(self.node_data());
+        command.arg("--data-dir").arg(self.node_data_dir());
         self.spawn("agent", command).map(Some)
     }
 
@@ -127,7 +127,7 @@ impl Launcher {
     ///
     /// Fails if the kubeconfig is missing or invalid.
     pub async fn client(&self) -> Result<kube::Client> {
-        let path = self.options.data().join("kubeconfig");
+        let path = self.options.data_dir().join("kubeconfig");
         let text = fs::read_to_string(&path).with_context(|| format!("read {}", path.display()))?;
         let config = kube::Config::from_custom_kubeconfig(
             kube::config::Kubeconfig::from_yaml(&text)?,
@@ -149,7 +149,7 @@ impl Launcher {
         Ok(Process { name, child, output })
     }
 
-    fn output(&self, arguments: &[OsString]) -> Result<Vec<u8>> {
+    fn run_command(&self, arguments: &[OsString]) -> Result<Vec<u8>> {
         let program = &self.options.program;
         let output = BlockingCommand::new(program)
             .args(arguments)
@@ -188,6 +188,11 @@ impl Process {
         Ok(())
     }
 
+    /// Returns the process ID.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the process has already been reaped.
     pub fn pid(&self) -> Result<u32> {
         self.child.id().with_context(|| format!("the {} exited unexpectedly", self.name))
     }

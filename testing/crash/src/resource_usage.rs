@@ -15,10 +15,12 @@ const TOLERANCE: f64 = 1.02;
 /// The server's resource usage at one point in time.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize)]
 pub struct Sample {
+    /// Time since the start of the run.
     pub seconds: f64,
     /// Anonymous memory in MiB. File-backed pages are excluded because the kernel reclaims them at
     /// will.
     pub memory: f64,
+    /// Number of open file descriptors.
     pub descriptors: f64,
     pub threads: f64,
     /// Store size in MiB.

@@ -46,7 +46,7 @@ const VICTIMS: [Victim; 7] = [
     Victim::ServerAndShims,
 ];
 
-struct Run {
+struct CrashRun {
     launcher: Launcher,
     user: User,
     /// The fault injection library.
@@ -74,7 +74,7 @@ pub async fn run(
         faults::build_library(&options.directory)?,
     );
     let mut run =
-        Run { launcher, user, library, server: None, agent: None, summary: Summary::default() };
+        CrashRun { launcher, user, library, server: None, agent: None, summary: Summary::default() };
     let result = run
         .run_rounds(agent, rounds, &mut on_round)
         .await
@@ -83,19 +83,19 @@ pub async fn run(
     result?;
     cleanup?;
     audit::check_started_at_most_once(&run.user.evidence)?;
-    leaks::check(&run.launcher.node_data())?;
+    leaks::check(&run.launcher.node_data_dir())?;
     run.summary.work = run.user.stats;
     Ok(run.summary)
 }
 
-impl Run {
+impl CrashRun {
     async fn run_rounds(
         &mut self,
         agent: AgentMode,
         rounds: u32,
         on_round: &mut impl FnMut(&Summary),
     ) -> Result<()> {
-        let points = points::reachable(agent == AgentMode::InServer);
+        let points = points::list_reachable(agent == AgentMode::InServer);
         let victims: Vec<_> = VICTIMS
             .into_iter()
             .filter(|victim| agent == AgentMode::Separate || *victim != Victim::Agent)
@@ -110,12 +110,12 @@ impl Run {
             self.summary.work = self.user.stats.clone();
             on_round(&self.summary);
         }
-        let client = self.client().await?;
+        let client = self.start_and_connect().await?;
         self.user.finish(&client).await
     }
 
     async fn kill(&mut self, victim: Victim) -> Result<()> {
-        let client = self.client().await?;
+        let client = self.start_and_connect().await?;
         self.user.verify(&client).await?;
         match victim {
             Victim::Server | Victim::ServerTwice | Victim::ServerAndShims => {
@@ -152,7 +152,7 @@ impl Run {
             Victim::Agent => self.kill_agent().await?,
         }
         // The surviving processes must recover on their own.
-        let client = self.client().await?;
+        let client = self.start_and_connect().await?;
         self.user.verify(&client).await?;
         self.work_briefly(&client).await
     }
@@ -232,12 +232,12 @@ impl Run {
     /// Returns the number of Pods whose shim was killed.
     fn kill_shims(&mut self) -> Result<usize> {
         let lost = kill_targets::kill_shims(
-            &self.launcher.node_data(),
+            &self.launcher.node_data_dir(),
             SHIM_KILL_PROBABILITY,
             &mut self.user.random,
         )?;
         self.summary.shims_killed += lost.len();
-        self.user.lost.extend(lost.iter().cloned());
+        self.user.lost_pods.extend(lost.iter().cloned());
         Ok(lost.len())
     }
 
@@ -246,7 +246,7 @@ impl Run {
     }
 
     /// Returns a client, after starting the server and agent if they are not running.
-    async fn client(&mut self) -> Result<Client> {
+    async fn start_and_connect(&mut self) -> Result<Client> {
         if self.server.is_none() {
             self.server.insert(self.launcher.spawn_server([])?).wait_ready().await?;
         }
@@ -260,7 +260,7 @@ impl Run {
 
     /// Deletes all objects, then stops the agent and the server.
     async fn clean_up(&mut self) -> Result<()> {
-        user::delete_all(self.client().await?).await?;
+        user::delete_all(self.start_and_connect().await?).await?;
         for process in [self.agent.take(), self.server.take()].into_iter().flatten() {
             process.stop().await?;
         }

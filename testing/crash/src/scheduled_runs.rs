@@ -29,7 +29,7 @@ const LAST_RUN: &str = "2020-02-29T00:00:00Z";
 const SCRIPT: &str = "mkdir -p /evidence/$CRON_JOB; touch /evidence/$CRON_JOB/$JOB";
 
 /// The state of the CronJob after a step.
-pub enum Step {
+pub enum CronJobProgress {
     /// No CronJob exists.
     Absent,
     /// Waiting for the server to act after this revision.
@@ -50,7 +50,7 @@ pub async fn create(client: &Client, number: usize, replaces: bool, evidence: &P
         .patch(NAMESPACE, &PatchParams::apply("crash"), &Patch::Apply(namespace))
         .await?;
     let name = format!("due-{number}");
-    let template = workload::template(SCRIPT, evidence, &[("CRON_JOB", &name)]);
+    let template = workload::build_pod_template(SCRIPT, evidence, &[("CRON_JOB", &name)]);
     let cron_job = serde_json::from_value(json!({
         "metadata": {"name": name},
         "spec": {
@@ -59,7 +59,7 @@ pub async fn create(client: &Client, number: usize, replaces: bool, evidence: &P
             "concurrencyPolicy": if replaces { "Replace" } else { "Allow" },
             "successfulJobsHistoryLimit": 0,
             "jobTemplate": {
-                "metadata": {"annotations": workload::short_backoff()},
+                "metadata": {"annotations": workload::short_backoff_annotations()},
                 "spec": {"backoffLimit": 1000, "template": template},
             },
         },
@@ -73,10 +73,10 @@ pub async fn create(client: &Client, number: usize, replaces: bool, evidence: &P
 /// # Errors
 ///
 /// Fails if a request fails or an invariant is violated.
-pub async fn step(client: &Client, evidence: &Path) -> Result<Step> {
+pub async fn step(client: &Client, evidence: &Path) -> Result<CronJobProgress> {
     let api = api(client);
     let list = api.list(&ListParams::default()).await?;
-    let Some(cron_job) = list.items.first() else { return Ok(Step::Absent) };
+    let Some(cron_job) = list.items.first() else { return Ok(CronJobProgress::Absent) };
     let (name, status) = (cron_job.name_any(), cron_job.status.clone().unwrap_or_default());
     if status.last_schedule_time.is_none() {
         let replaces = cron_job.spec.concurrency_policy.as_deref() == Some("Replace");
@@ -86,7 +86,7 @@ pub async fn step(client: &Client, evidence: &Path) -> Result<Step> {
         api.patch_status(&name, &PatchParams::default(), &Patch::Merge(patch)).await?;
     }
     if status.last_successful_time.is_none() || status.active.iter().flatten().next().is_some() {
-        return Ok(Step::Waiting(list.metadata.resource_version.unwrap_or_default()));
+        return Ok(CronJobProgress::Waiting(list.metadata.resource_version.unwrap_or_default()));
     }
     ensure!(
         json!(status.last_schedule_time) != LAST_RUN,
@@ -104,7 +104,7 @@ pub async fn step(client: &Client, evidence: &Path) -> Result<Step> {
         json!(replaced)
     );
     api.delete(&name, &DeleteParams::background()).await?;
-    Ok(Step::Completed)
+    Ok(CronJobProgress::Completed)
 }
 
 /// Creates a suspended Job that is owned by the CronJob and named after it. Idempotent.
@@ -126,7 +126,7 @@ async fn apply_previous_job(client: &Client, cron_job: &CronJob) -> Result<Objec
 ///
 /// Fails on a timeout or if a step fails.
 pub async fn finish(client: &Client, evidence: &Path) -> Result<()> {
-    while let Step::Waiting(revision) = step(client, evidence).await? {
+    while let CronJobProgress::Waiting(revision) = step(client, evidence).await? {
         wait_for_event(&api(client), &ListParams::default(), &revision)
             .await
             .context("a CronJob did not run its missed schedule")?;
@@ -134,6 +134,7 @@ pub async fn finish(client: &Client, evidence: &Path) -> Result<()> {
     Ok(())
 }
 
+/// Returns the CronJob API for this module's namespace.
 pub fn api(client: &Client) -> Api<CronJob> {
     Api::namespaced(client.clone(), NAMESPACE)
 }

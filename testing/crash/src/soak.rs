@@ -17,7 +17,7 @@ use crate::{
 };
 
 /// Time between two samples.
-const PERIOD: Duration = Duration::from_secs(10);
+const SAMPLE_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Runs the soak test and calls `on_sample` for each sample. Growth is checked only if `duration`
 /// is at least [`MIN_DURATION`].
@@ -42,9 +42,9 @@ pub async fn run(
     let result = async {
         while start.elapsed() < duration {
             cron_jobs.step(&mut user.random).await?;
-            user.work(&client, Some(Instant::now() + PERIOD)).await?;
+            user.work(&client, Some(Instant::now() + SAMPLE_INTERVAL)).await?;
             user.verify(&client).await?;
-            let sample = resource_usage::take_sample(pid, &options.data(), start.elapsed())?;
+            let sample = resource_usage::take_sample(pid, &options.data_dir(), start.elapsed())?;
             on_sample(&sample);
             samples.push(sample);
         }
@@ -58,7 +58,7 @@ pub async fn run(
     cleanup?;
     server.stop().await?;
     audit::check_started_at_most_once(&user.evidence)?;
-    leaks::check(&options.data())?;
+    leaks::check(&options.data_dir())?;
     let grown = resource_usage::detect_growth(&samples);
     ensure!(
         duration < MIN_DURATION || grown.is_empty(),

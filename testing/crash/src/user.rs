@@ -21,11 +21,11 @@ use tokio::time::Instant;
 use crate::{
     Options,
     audit::{self, CONTROLLER_UID},
-    ledger::{COUNTER_KEY, Deletion, Entry, Ledger},
+    ledger::{COUNTER_KEY, DeletionState, JobRecord, Ledger},
     orphans,
-    scheduled_runs::{self, Step},
+    scheduled_runs::{self, CronJobProgress},
     wait::{STALL_TIMEOUT, wait_for_event},
-    workload::{self, Shape},
+    workload::{self, JobShape},
 };
 
 /// Number of concurrent Jobs.
@@ -40,7 +40,7 @@ pub struct User {
     pub random: StdRng,
     ledger: Ledger,
     /// UIDs of the Pods whose shim was killed.
-    pub lost: BTreeSet<String>,
+    pub lost_pods: BTreeSet<String>,
     /// Number of Job and CronJob create requests so far.
     create_requests: usize,
     pub stats: WorkloadStats,
@@ -49,7 +49,9 @@ pub struct User {
 /// Counts of the work done in a run.
 #[derive(Debug, Clone, Default)]
 pub struct WorkloadStats {
+    /// Jobs whose creation was acknowledged.
     pub jobs: usize,
+    /// Audited Pods.
     pub pods: usize,
     /// Pods detached from their Job.
     pub detached_pods: usize,
@@ -73,6 +75,11 @@ impl std::fmt::Display for WorkloadStats {
 }
 
 impl User {
+    /// Creates a user with an empty ledger.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the evidence directory cannot be created.
     pub fn new(options: &Options) -> Result<Self> {
         let evidence = options.directory.join("evidence");
         fs::create_dir_all(&evidence)?;
@@ -81,7 +88,7 @@ impl User {
             evidence,
             random,
             ledger: Ledger::default(),
-            lost: BTreeSet::new(),
+            lost_pods: BTreeSet::new(),
             create_requests: 0,
             stats: WorkloadStats::default(),
         })
@@ -108,12 +115,12 @@ impl User {
         let is_past_deadline = || deadline.is_some_and(|deadline| Instant::now() >= deadline);
         while !is_past_deadline() {
             while self.ledger.jobs.len() < MAX_JOBS && !is_past_deadline() {
-                self.create(client).await?;
+                self.create_job(client).await?;
                 self.increment_counter(client).await?;
             }
             self.advance_cron_job(client).await?;
             let Some(revision) = self.process_jobs(client, false).await? else { continue };
-            let next_event = next_job_event(client, &revision);
+            let next_event = wait_for_job_event(client, &revision);
             match deadline {
                 // Cancelling a watch is safe.
                 Some(deadline) => {
@@ -125,12 +132,12 @@ impl User {
         Ok(())
     }
 
-    async fn create(&mut self, client: &Client) -> Result<()> {
+    async fn create_job(&mut self, client: &Client) -> Result<()> {
         let name = format!("job-{}", self.create_requests);
         self.create_requests += 1;
         let shape = workload::choose_shape(&mut self.random);
-        let job = workload::job(&name, shape, &self.evidence, &mut self.random)?;
-        self.ledger.jobs.insert(name.clone(), Entry { shape, uid: None, deletion: Deletion::None });
+        let job = workload::generate_job(&name, shape, &self.evidence, &mut self.random)?;
+        self.ledger.jobs.insert(name.clone(), JobRecord { shape, uid: None, deletion: DeletionState::None });
         let created = Api::<Job>::default_namespaced(client.clone())
             .create(&PostParams::default(), &job)
             .await?;
@@ -144,7 +151,7 @@ impl User {
 
     async fn advance_cron_job(&mut self, client: &Client) -> Result<()> {
         match scheduled_runs::step(client, &self.evidence).await? {
-            Step::Absent => {
+            CronJobProgress::Absent => {
                 self.create_requests += 1;
                 scheduled_runs::create(
                     client,
@@ -154,8 +161,8 @@ impl User {
                 )
                 .await?;
             }
-            Step::Waiting(_) => {}
-            Step::Completed => self.stats.runs += 1,
+            CronJobProgress::Waiting(_) => {}
+            CronJobProgress::Completed => self.stats.runs += 1,
         }
         Ok(())
     }
@@ -184,11 +191,11 @@ impl User {
             list.items.iter().filter_map(|job| job.metadata.name.clone()).collect();
         // Forget Jobs that are gone after an acknowledged deletion.
         self.ledger.jobs.retain(|name, entry| {
-            entry.deletion != Deletion::Acknowledged || existing.contains(name)
+            entry.deletion != DeletionState::Acknowledged || existing.contains(name)
         });
         let runs_forever = |job: &Job| {
             let entry = job.metadata.name.as_ref().and_then(|name| self.ledger.jobs.get(name));
-            entry.is_some_and(|entry| entry.shape == Shape::Endless)
+            entry.is_some_and(|entry| entry.shape == JobShape::Endless)
                 && has_ready_pods(job)
                 && !is_suspended(job)
         };
@@ -208,7 +215,7 @@ impl User {
                 if !audit::is_fully_suspended(job) {
                     continue;
                 }
-            } else if entry.shape != Shape::Endless
+            } else if entry.shape != JobShape::Endless
                 || !(delete_all || has_ready_pods(job) && self.random.random_bool(0.5))
             {
                 continue;
@@ -216,7 +223,7 @@ impl User {
                 busy = true;
                 continue;
             }
-            self.delete(&api, &name).await?;
+            self.delete_job(&api, &name).await?;
             busy = true;
         }
         Ok((!busy && !self.ledger.jobs.is_empty())
@@ -246,37 +253,37 @@ impl User {
         Ok(true)
     }
 
-    async fn delete(&mut self, api: &Api<Job>, name: &str) -> Result<()> {
+    async fn delete_job(&mut self, api: &Api<Job>, name: &str) -> Result<()> {
         let params = if self.random.random_bool(0.5) {
             DeleteParams::background()
         } else {
             DeleteParams::foreground()
         };
-        self.mark(name, Deletion::Requested);
+        self.record_deletion(name, DeletionState::Requested);
         api.delete(name, &params).await?;
-        self.mark(name, Deletion::Acknowledged);
+        self.record_deletion(name, DeletionState::Acknowledged);
         self.stats.writes += 1;
         Ok(())
     }
 
-    fn mark(&mut self, name: &str, deletion: Deletion) {
+    fn record_deletion(&mut self, name: &str, deletion: DeletionState) {
         if let Some(entry) = self.ledger.jobs.get_mut(name) {
             entry.deletion = deletion;
         }
     }
 
-    async fn audit(&mut self, client: &Client, job: &Job, shape: Shape) -> Result<()> {
+    async fn audit(&mut self, client: &Client, job: &Job, shape: JobShape) -> Result<()> {
         let uid = job.metadata.uid.clone().unwrap_or_default();
         let api = Api::<Pod>::default_namespaced(client.clone());
         let pods = api
             .list(&ListParams::default().labels(&format!("{CONTROLLER_UID}={uid}")))
             .await?
             .items;
-        let evidence = audit::read_evidence(&audit::directory(&self.evidence, shape, &uid))?;
+        let evidence = audit::read_evidence(&audit::job_evidence_directory(&self.evidence, shape, &uid))?;
         audit::check_pod_counts(job, &pods, &evidence)?;
         let lost = pods
             .iter()
-            .filter(|pod| pod.metadata.uid.as_ref().is_some_and(|uid| self.lost.contains(uid)));
+            .filter(|pod| pod.metadata.uid.as_ref().is_some_and(|uid| self.lost_pods.contains(uid)));
         audit::check_outcome(job, shape, lost.count().try_into()?)?;
         for pod in &pods {
             let name = pod.metadata.name.clone().unwrap_or_default();
@@ -287,7 +294,7 @@ impl User {
             let log = match log {
                 // The shim was killed before it opened the log.
                 Err(kube::Error::Api(status))
-                    if self.lost.contains(&uid)
+                    if self.lost_pods.contains(&uid)
                         && status.message.ends_with("is not on this node") =>
                 {
                     String::new()
@@ -295,7 +302,7 @@ impl User {
                 log => log.with_context(|| format!("logs of Pod {name}: {}", json!(pod.status)))?,
             };
             let evidence = evidence.get(&uid).cloned().unwrap_or_default();
-            audit::check_container(pod, shape, &evidence, self.lost.contains(&uid), &log)
+            audit::check_container(pod, shape, &evidence, self.lost_pods.contains(&uid), &log)
                 .with_context(|| format!("Pod {name} {uid}: {}", json!(pod.status)))?;
             self.stats.pods += 1;
             self.stats.lines += log.lines().count();
@@ -312,14 +319,14 @@ impl User {
         self.verify(client).await?;
         while !self.ledger.jobs.is_empty() {
             if let Some(revision) = self.process_jobs(client, true).await? {
-                next_job_event(client, &revision).await?;
+                wait_for_job_event(client, &revision).await?;
             }
         }
         scheduled_runs::finish(client, &self.evidence).await
     }
 }
 
-async fn next_job_event(client: &Client, revision: &str) -> Result<()> {
+async fn wait_for_job_event(client: &Client, revision: &str) -> Result<()> {
     wait_for_event(
         &Api::<Job>::default_namespaced(client.clone()),
         &ListParams::default(),

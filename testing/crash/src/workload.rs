@@ -13,7 +13,7 @@ use crate::audit::CONTROLLER_UID;
 
 /// The kind of Job to generate.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Shape {
+pub enum JobShape {
     /// Four successes, two at a time.
     Plain,
     /// Four indexes, the last of which always fails.
@@ -26,8 +26,8 @@ pub enum Shape {
     Endless,
 }
 
-const SHAPES: [Shape; 5] =
-    [Shape::Plain, Shape::Indexed, Shape::Retried, Shape::Restarted, Shape::Endless];
+const SHAPES: [JobShape; 5] =
+    [JobShape::Plain, JobShape::Indexed, JobShape::Retried, JobShape::Restarted, JobShape::Endless];
 
 /// Appends a line to a per-Pod file on every start and exit. `first` succeeds exactly once per
 /// argument, across containers and crashes.
@@ -56,13 +56,20 @@ pub fn expected_log(lines: usize) -> String {
     (0..lines).map(|number| format!("line {number}\n")).collect()
 }
 
-pub fn choose_shape(random: &mut StdRng) -> Shape {
-    *SHAPES.choose(random).unwrap_or(&Shape::Plain)
+/// Picks a Job shape uniformly at random.
+pub fn choose_shape(random: &mut StdRng) -> JobShape {
+    *SHAPES.choose(random).unwrap_or(&JobShape::Plain)
 }
 
-pub fn job(
+/// Generates a Job of the given shape with a random log length and pause. Its containers write to
+/// the host directory `evidence`.
+///
+/// # Errors
+///
+/// Fails if the manifest does not deserialize as a Job.
+pub fn generate_job(
     name: &str,
-    shape: Shape,
+    shape: JobShape,
     evidence: &Path,
     random: &mut StdRng,
 ) -> Result<Job, serde_json::Error> {
@@ -71,8 +78,8 @@ pub fn job(
     let pause = *["0", "0.1", "1"].choose(random).unwrap_or(&"0");
     // Lost containers also count against the backoff limit.
     let mut spec = match shape {
-        Shape::Plain => json!({"completions": 4, "parallelism": 2, "backoffLimit": 1000}),
-        Shape::Indexed => {
+        JobShape::Plain => json!({"completions": 4, "parallelism": 2, "backoffLimit": 1000}),
+        JobShape::Indexed => {
             json!({
                 "completions": 4,
                 "parallelism": 4,
@@ -80,27 +87,27 @@ pub fn job(
                 "backoffLimitPerIndex": 1,
             })
         }
-        Shape::Retried => json!({"completions": 2, "backoffLimit": 1000}),
-        Shape::Restarted => json!({"completions": 1, "backoffLimit": 1000}),
-        Shape::Endless => json!({"parallelism": random.random_range(1..3), "backoffLimit": 1000}),
+        JobShape::Retried => json!({"completions": 2, "backoffLimit": 1000}),
+        JobShape::Restarted => json!({"completions": 1, "backoffLimit": 1000}),
+        JobShape::Endless => json!({"parallelism": random.random_range(1..3), "backoffLimit": 1000}),
     };
-    spec["template"] = template(
+    spec["template"] = build_pod_template(
         SCRIPT,
         evidence,
         &[("SHAPE", &format!("{shape:?}")), ("LINES", &lines.to_string()), ("PAUSE", pause)],
     );
     spec["template"]["spec"]["automountServiceAccountToken"] = json!(random.random_bool(0.5));
-    if shape == Shape::Restarted {
+    if shape == JobShape::Restarted {
         spec["template"]["spec"]["restartPolicy"] = json!("OnFailure");
     }
     serde_json::from_value(
-        json!({"metadata": {"name": name, "annotations": short_backoff()}, "spec": spec}),
+        json!({"metadata": {"name": name, "annotations": short_backoff_annotations()}, "spec": spec}),
     )
 }
 
 /// Returns a Pod template that runs `script` with `variables`, the UIDs in `POD` and `JOB`, and
 /// `/evidence` mounted.
-pub fn template(script: &str, evidence: &Path, variables: &[(&str, &str)]) -> Value {
+pub fn build_pod_template(script: &str, evidence: &Path, variables: &[(&str, &str)]) -> Value {
     let fields = [
         ("POD", "metadata.uid".to_owned()),
         ("JOB", format!("metadata.labels['{CONTROLLER_UID}']")),
@@ -125,6 +132,6 @@ pub fn template(script: &str, evidence: &Path, variables: &[(&str, &str)]) -> Va
 }
 
 /// Returns Job annotations that shorten retry delays, which these tests do not cover.
-pub fn short_backoff() -> Value {
+pub fn short_backoff_annotations() -> Value {
     json!({"piecework.dev/backoff-base": "10ms", "piecework.dev/backoff-cap": "100ms"})
 }

@@ -5,7 +5,7 @@ use std::{
     panic::{AssertUnwindSafe, catch_unwind},
 };
 
-use crate::{Target, memory};
+use crate::{FuzzTarget, memory};
 
 /// Memory allowed for any input, in bytes. Covers lazy initialization and fixed-size messages.
 pub const FIXED_BYTES: usize = 8 << 20;
@@ -17,7 +17,7 @@ pub const FIXED_BYTES_WITH_COPIES: usize = 512 << 20;
 pub const BYTES_PER_BYTE: usize = 1500;
 
 /// Returns the memory limit for decoding `length` bytes.
-pub fn allowed_bytes(target: &Target, length: usize) -> usize {
+pub fn allowed_bytes(target: &FuzzTarget, length: usize) -> usize {
     let fixed = if target.allows_copies { FIXED_BYTES_WITH_COPIES } else { FIXED_BYTES };
     fixed + BYTES_PER_BYTE * length
 }
@@ -27,7 +27,7 @@ pub fn allowed_bytes(target: &Target, length: usize) -> usize {
 /// # Errors
 ///
 /// Returns a description if the target panics or exceeds the memory limit.
-pub fn check(target: &Target, input: &[u8]) -> Result<usize, String> {
+pub fn check(target: &FuzzTarget, input: &[u8]) -> Result<usize, String> {
     let (outcome, peak) =
         memory::measure_peak(|| catch_unwind(AssertUnwindSafe(|| (target.run)(input))));
     if let Err(payload) = outcome {
@@ -73,7 +73,7 @@ mod tests {
             let mutated = (0..INPUTS).map(|number| {
                 (
                     format!("cargo xtask fuzz --target {} --seed {number}", target.name),
-                    mutator.input(number),
+                    mutator.generate_input(number),
                 )
             });
             for (name, input) in seeds.chain(mutated) {
@@ -91,7 +91,7 @@ mod tests {
             assert!(input != b"bad", "deliberate panic");
             std::hint::black_box(vec![0u8; input.len() * 10_000_000]);
         }
-        let target = Target {
+        let target = FuzzTarget {
             name: "greedy",
             run: greedy,
             seeds: Vec::new,

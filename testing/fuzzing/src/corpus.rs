@@ -2,14 +2,14 @@
 
 use std::{fmt::Write, fs, io, path::Path};
 
-use crate::Target;
+use crate::FuzzTarget;
 
 /// Writes `corpus/NAME/seed-N` and `dictionaries/NAME` under `directory`.
 ///
 /// # Errors
 ///
 /// Fails if a directory or file cannot be written.
-pub fn write(target: &Target, directory: &Path) -> io::Result<()> {
+pub fn write(target: &FuzzTarget, directory: &Path) -> io::Result<()> {
     let corpus = directory.join("corpus").join(target.name);
     fs::create_dir_all(&corpus)?;
     for (number, seed) in (target.seeds)().iter().enumerate() {
@@ -17,11 +17,11 @@ pub fn write(target: &Target, directory: &Path) -> io::Result<()> {
     }
     let dictionaries = directory.join("dictionaries");
     fs::create_dir_all(&dictionaries)?;
-    fs::write(dictionaries.join(target.name), dictionary(target.tokens))
+    fs::write(dictionaries.join(target.name), format_dictionary(target.tokens))
 }
 
 /// Formats one token per line. Every byte is written as `\xNN`, so none needs special escaping.
-fn dictionary(tokens: &[&str]) -> String {
+fn format_dictionary(tokens: &[&str]) -> String {
     let mut text = String::new();
     for token in tokens {
         text.push('"');
@@ -40,7 +40,7 @@ mod tests {
     #[test]
     fn writes_seeds_and_dictionary() {
         let directory = tempfile::tempdir().unwrap();
-        let target = Target {
+        let target = FuzzTarget {
             name: "small",
             run: |_| (),
             seeds: || vec![b"a".to_vec(), vec![0, 255]],

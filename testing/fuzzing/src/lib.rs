@@ -19,7 +19,8 @@ mod requests;
 
 /// A fuzz target for one decoder.
 #[derive(Clone, Copy)]
-pub struct Target {
+pub struct FuzzTarget {
+    /// The name used by `cargo xtask fuzz --target` and for the corpus directory.
     pub name: &'static str,
     /// Decodes an input, and panics if an invariant is violated.
     pub run: fn(&[u8]),
@@ -59,74 +60,74 @@ const JSON_TOKENS: &[&str] = &[
 
 /// Returns all targets.
 #[cfg_attr(not(feature = "server"), allow(unused_mut))]
-pub fn targets() -> Vec<Target> {
+pub fn targets() -> Vec<FuzzTarget> {
     let mut targets = vec![
-        Target {
+        FuzzTarget {
             name: "json",
-            run: objects::json,
+            run: objects::fuzz_json,
             seeds: objects::json_seeds,
             tokens: JSON_TOKENS,
             allows_copies: false,
         },
-        Target {
+        FuzzTarget {
             name: "protobuf",
-            run: objects::protobuf,
+            run: objects::fuzz_protobuf,
             seeds: objects::protobuf_seeds,
             tokens: &["k8s\0", "\n\u{7f}", "\u{1}", "\u{12}\u{0}", "\u{8}\u{1}"],
             allows_copies: false,
         },
-        Target {
+        FuzzTarget {
             name: "json-patch",
-            run: patches::json,
+            run: patches::fuzz_json_patch,
             seeds: patches::json_seeds,
             tokens: patches::JSON_PATCH_TOKENS,
             allows_copies: true,
         },
-        Target {
+        FuzzTarget {
             name: "merge-patch",
-            run: patches::merge,
+            run: patches::fuzz_merge_patch,
             seeds: patches::merge_seeds,
             tokens: JSON_TOKENS,
             allows_copies: false,
         },
-        Target {
+        FuzzTarget {
             name: "strategic-merge-patch",
-            run: patches::strategic,
+            run: patches::fuzz_strategic_merge_patch,
             seeds: patches::strategic_seeds,
             tokens: patches::STRATEGIC_TOKENS,
             allows_copies: false,
         },
-        Target {
+        FuzzTarget {
             name: "apply",
-            run: patches::apply,
+            run: patches::fuzz_apply,
             seeds: patches::apply_seeds,
             tokens: JSON_TOKENS,
             allows_copies: false,
         },
-        Target {
+        FuzzTarget {
             name: "field-paths",
-            run: patches::field_paths,
+            run: patches::fuzz_field_paths,
             seeds: patches::field_path_seeds,
             tokens: patches::FIELD_PATH_TOKENS,
             allows_copies: false,
         },
-        Target {
+        FuzzTarget {
             name: "selectors",
-            run: parsers::selectors,
+            run: parsers::fuzz_selectors,
             seeds: parsers::selector_seeds,
             tokens: parsers::SELECTOR_TOKENS,
             allows_copies: false,
         },
-        Target {
+        FuzzTarget {
             name: "cron",
-            run: parsers::cron,
+            run: parsers::fuzz_cron,
             seeds: parsers::cron_seeds,
             tokens: parsers::CRON_TOKENS,
             allows_copies: false,
         },
-        Target {
+        FuzzTarget {
             name: "quantities",
-            run: parsers::quantities,
+            run: parsers::fuzz_quantities,
             seeds: parsers::quantity_seeds,
             tokens: parsers::QUANTITY_TOKENS,
             allows_copies: false,
@@ -134,23 +135,23 @@ pub fn targets() -> Vec<Target> {
     ];
     #[cfg(feature = "server")]
     targets.extend([
-        Target {
+        FuzzTarget {
             name: "yaml",
-            run: objects::yaml,
+            run: objects::fuzz_yaml,
             seeds: objects::yaml_seeds,
             tokens: objects::YAML_TOKENS,
             allows_copies: false,
         },
-        Target {
+        FuzzTarget {
             name: "images",
-            run: parsers::images,
+            run: parsers::fuzz_image_references,
             seeds: parsers::image_seeds,
             tokens: parsers::IMAGE_TOKENS,
             allows_copies: false,
         },
-        Target {
+        FuzzTarget {
             name: "requests",
-            run: requests::run,
+            run: requests::fuzz_requests,
             seeds: requests::seeds,
             tokens: JSON_TOKENS,
             allows_copies: true,
@@ -160,7 +161,7 @@ pub fn targets() -> Vec<Target> {
 }
 
 /// Looks up a target by name.
-pub fn target(name: &str) -> Option<Target> {
+pub fn find_target(name: &str) -> Option<FuzzTarget> {
     targets().into_iter().find(|target| target.name == name)
 }
 
@@ -171,7 +172,7 @@ pub fn target(name: &str) -> Option<Target> {
 ///
 /// Panics if the target is unknown or the files cannot be written.
 pub fn prepare(name: &str, directory: &str) {
-    let target = target(name).expect("unknown fuzz target");
+    let target = find_target(name).expect("unknown fuzz target");
     corpus::write(&target, directory.as_ref()).expect("failed to write the corpus");
 }
 
@@ -181,6 +182,6 @@ pub fn prepare(name: &str, directory: &str) {
 ///
 /// Panics if the target is unknown or an invariant is violated.
 pub fn run(name: &str, input: &[u8]) {
-    let target = target(name).expect("unknown fuzz target");
+    let target = find_target(name).expect("unknown fuzz target");
     (target.run)(input);
 }

@@ -2,7 +2,7 @@
 
 use rand::{Rng, SeedableRng, rngs::StdRng};
 
-use crate::Target;
+use crate::FuzzTarget;
 
 /// The maximum input size: large enough to expose quadratic behaviour, small enough for thousands
 /// of inputs per second.
@@ -12,18 +12,18 @@ pub const MAX_MUTATIONS: usize = 8;
 
 /// Generates inputs for one target.
 pub struct Mutator {
-    target: Target,
+    target: FuzzTarget,
     seeds: Vec<Vec<u8>>,
 }
 
 impl Mutator {
     /// Creates a mutator over the target's seed inputs.
-    pub fn new(target: Target) -> Self {
+    pub fn new(target: FuzzTarget) -> Self {
         Mutator { target, seeds: (target.seeds)() }
     }
 
     /// Returns the input for the random seed `number`.
-    pub fn input(&self, number: u64) -> Vec<u8> {
+    pub fn generate_input(&self, number: u64) -> Vec<u8> {
         let mut random = StdRng::seed_from_u64(number);
         let mut bytes = self.seeds[random.random_range(0..self.seeds.len())].clone();
         for _ in 0..random.random_range(0..=MAX_MUTATIONS) {
@@ -35,7 +35,7 @@ impl Mutator {
 }
 
 /// Picks a random range of `bytes`. It is empty only if `bytes` is.
-fn random_range(bytes: &[u8], random: &mut StdRng) -> std::ops::Range<usize> {
+fn pick_range(bytes: &[u8], random: &mut StdRng) -> std::ops::Range<usize> {
     if bytes.is_empty() {
         return 0..0;
     }
@@ -45,7 +45,7 @@ fn random_range(bytes: &[u8], random: &mut StdRng) -> std::ops::Range<usize> {
     start..start + random.random_range(1..=max_length)
 }
 
-fn mutate(bytes: &mut Vec<u8>, target: &Target, seeds: &[Vec<u8>], random: &mut StdRng) {
+fn mutate(bytes: &mut Vec<u8>, target: &FuzzTarget, seeds: &[Vec<u8>], random: &mut StdRng) {
     let position = random.random_range(0..=bytes.len());
     match random.random_range(0..9) {
         0 => {
@@ -59,10 +59,10 @@ fn mutate(bytes: &mut Vec<u8>, target: &Target, seeds: &[Vec<u8>], random: &mut 
             }
         }
         2 => {
-            bytes.drain(random_range(bytes, random));
+            bytes.drain(pick_range(bytes, random));
         }
         3 => {
-            let piece = bytes[random_range(bytes, random)].to_vec();
+            let piece = bytes[pick_range(bytes, random)].to_vec();
             bytes.splice(position..position, piece);
         }
         4 => {
@@ -74,7 +74,7 @@ fn mutate(bytes: &mut Vec<u8>, target: &Target, seeds: &[Vec<u8>], random: &mut 
             let piece = if random.random_bool(0.5) {
                 target.tokens[random.random_range(0..target.tokens.len())].as_bytes().to_vec()
             } else {
-                bytes[random_range(bytes, random)].to_vec()
+                bytes[pick_range(bytes, random)].to_vec()
             };
             let max_repeats = MAX_INPUT_BYTES / piece.len().max(1);
             let max_repeats =
@@ -84,8 +84,8 @@ fn mutate(bytes: &mut Vec<u8>, target: &Target, seeds: &[Vec<u8>], random: &mut 
         }
         6 => {
             let other = &seeds[random.random_range(0..seeds.len())];
-            let piece = other[random_range(other, random)].to_vec();
-            let replaced = random_range(bytes, random);
+            let piece = other[pick_range(other, random)].to_vec();
+            let replaced = pick_range(bytes, random);
             bytes.splice(replaced, piece);
         }
         7 => {

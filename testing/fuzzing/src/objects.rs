@@ -11,13 +11,13 @@ use piecework_api::{
 };
 use piecework_json::{Value, json};
 
-pub(crate) fn json(bytes: &[u8]) {
+pub(crate) fn fuzz_json(bytes: &[u8]) {
     if let Ok((value, duplicates)) = decode::parse_json(bytes) {
         check_object(&value, &duplicates);
     }
 }
 
-pub(crate) fn protobuf(bytes: &[u8]) {
+pub(crate) fn fuzz_protobuf(bytes: &[u8]) {
     if let Ok(value) = protobuf::decode(bytes) {
         check_object(&value, &[]);
         assert!(protobuf::encode(&value).is_some(), "a decoded value cannot be encoded");
@@ -25,14 +25,14 @@ pub(crate) fn protobuf(bytes: &[u8]) {
 }
 
 #[cfg(feature = "server")]
-pub(crate) fn yaml(bytes: &[u8]) {
+pub(crate) fn fuzz_yaml(bytes: &[u8]) {
     if let Ok((value, duplicates)) = piecework_apiserver::parse_yaml(bytes) {
         check_object(&value, &duplicates);
     }
 }
 
 /// Returns the object's kind, or an arbitrary one if it is unknown.
-pub(crate) fn kind_of(value: &Value) -> &'static Kind {
+pub(crate) fn resolve_kind(value: &Value) -> &'static Kind {
     let named = kinds::by_kind(
         value["apiVersion"].as_str().unwrap_or("v1"),
         value["kind"].as_str().unwrap_or("ConfigMap"),
@@ -41,17 +41,17 @@ pub(crate) fn kind_of(value: &Value) -> &'static Kind {
 }
 
 fn check_object(value: &Value, duplicates: &[String]) {
-    let kind = kind_of(value);
+    let kind = resolve_kind(value);
     for mode in [FieldValidation::Ignore, FieldValidation::Strict] {
-        let _ = decode::object(kind, value.clone(), duplicates.to_vec(), mode);
+        let _ = decode::decode_object(kind, value.clone(), duplicates.to_vec(), mode);
     }
     let Ok(decoded) =
-        decode::object(kind, value.clone(), duplicates.to_vec(), FieldValidation::Warn)
+        decode::decode_object(kind, value.clone(), duplicates.to_vec(), FieldValidation::Warn)
     else {
         return;
     };
     let mut object = decoded.object;
-    let redecoded = decode::object(kind, object.clone(), Vec::new(), FieldValidation::Strict);
+    let redecoded = decode::decode_object(kind, object.clone(), Vec::new(), FieldValidation::Strict);
     assert_eq!(
         redecoded.map(|decoded| decoded.object).ok().as_ref(),
         Some(&object),
@@ -62,9 +62,9 @@ fn check_object(value: &Value, duplicates: &[String]) {
     defaults::apply(kind, &mut object);
     assert_eq!(object, defaulted, "defaulting is not idempotent");
     let _ = strategy::prepare_create(kind, &mut object, Timestamp::UNIX_EPOCH);
-    let _ = validation::create(kind, &object);
-    let _ = validation::update(kind, &object, &defaulted);
-    let _ = table::row(kind, &object, Timestamp::UNIX_EPOCH);
+    let _ = validation::validate_create(kind, &object);
+    let _ = validation::validate_update(kind, &object, &defaulted);
+    let _ = table::build_row(kind, &object, Timestamp::UNIX_EPOCH);
 }
 
 /// Returns a valid or nearly valid object of each kind that has its own logic.

@@ -85,7 +85,7 @@ pub(crate) const IMAGE_TOKENS: &[&str] = &[
     "%2f",
 ];
 
-pub(crate) fn selectors(bytes: &[u8]) {
+pub(crate) fn fuzz_selectors(bytes: &[u8]) {
     let text = String::from_utf8_lossy(bytes);
     let labels = json!({"a": "b", "app": "", "n": "5"});
     if let Ok(selector) = LabelSelector::parse(&text) {
@@ -109,7 +109,7 @@ pub(crate) fn selectors(bytes: &[u8]) {
     }
 }
 
-pub(crate) fn cron(bytes: &[u8]) {
+pub(crate) fn fuzz_cron(bytes: &[u8]) {
     let text = String::from_utf8_lossy(bytes);
     let first = cron::parse(&text);
     if let Ok(schedule) = &first {
@@ -121,20 +121,20 @@ pub(crate) fn cron(bytes: &[u8]) {
     let _ = cron::find_zone(&text);
 }
 
-pub(crate) fn quantities(bytes: &[u8]) {
+pub(crate) fn fuzz_quantities(bytes: &[u8]) {
     let text = String::from_utf8_lossy(bytes);
-    let canonical = quantity::canonical(&text);
+    let canonical = quantity::canonicalize(&text);
     let parsed = Quantity::parse(&text);
     if let Ok(canonical) = canonical {
         assert_eq!(
-            quantity::canonical(&canonical).as_deref(),
+            quantity::canonicalize(&canonical).as_deref(),
             Ok(canonical.as_str()),
             "the canonical form of {text:?} is not stable"
         );
-        if let (Ok(original), Ok(other)) = (parsed, Quantity::parse(&canonical)) {
+        if let (Ok(original), Ok(reparsed)) = (parsed, Quantity::parse(&canonical)) {
             assert_eq!(
                 (original.milli(), original.value()),
-                (other.milli(), other.value()),
+                (reparsed.milli(), reparsed.value()),
                 "{text:?} and {canonical:?} differ"
             );
         }
@@ -142,7 +142,7 @@ pub(crate) fn quantities(bytes: &[u8]) {
 }
 
 #[cfg(feature = "server")]
-pub(crate) fn images(bytes: &[u8]) {
+pub(crate) fn fuzz_image_references(bytes: &[u8]) {
     use piecework_images::reference::Reference;
     let text = String::from_utf8_lossy(bytes);
     if let Ok(reference) = Reference::parse(&text) {
@@ -164,12 +164,12 @@ pub(crate) fn images(bytes: &[u8]) {
     }
 }
 
-fn seeds(inputs: &[&str]) -> Vec<Vec<u8>> {
+fn to_seeds(inputs: &[&str]) -> Vec<Vec<u8>> {
     inputs.iter().map(|text| text.as_bytes().to_vec()).collect()
 }
 
 pub(crate) fn selector_seeds() -> Vec<Vec<u8>> {
-    seeds(&[
+    to_seeds(&[
         "a=b",
         "a==b,c!=d",
         "a in (b,c),!d",
@@ -187,7 +187,7 @@ pub(crate) fn selector_seeds() -> Vec<Vec<u8>> {
 }
 
 pub(crate) fn cron_seeds() -> Vec<Vec<u8>> {
-    seeds(&[
+    to_seeds(&[
         "* * * * *",
         "*/5 0-6,12 1,15 JAN-DEC MON-FRI",
         "0 0 29 2 *",
@@ -201,7 +201,7 @@ pub(crate) fn cron_seeds() -> Vec<Vec<u8>> {
 }
 
 pub(crate) fn quantity_seeds() -> Vec<Vec<u8>> {
-    seeds(&[
+    to_seeds(&[
         "1",
         "0.5",
         "500m",
@@ -222,7 +222,7 @@ pub(crate) fn quantity_seeds() -> Vec<Vec<u8>> {
 
 #[cfg(feature = "server")]
 pub(crate) fn image_seeds() -> Vec<Vec<u8>> {
-    seeds(&[
+    to_seeds(&[
         "busybox",
         "docker.io/library/perl:5.34.0",
         "localhost:5000/a/b:c",

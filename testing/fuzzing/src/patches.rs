@@ -15,7 +15,7 @@ use piecework_api::{
 };
 use piecework_json::{Value, json};
 
-use crate::objects::{kind_of, sample_objects};
+use crate::objects::{resolve_kind, sample_objects};
 
 pub(crate) const JSON_PATCH_TOKENS: &[&str] = &[
     "{\"op\":\"copy\",\"from\":\"\",\"path\":\"/metadata/annotations/a\"},",
@@ -74,7 +74,7 @@ fn stored_objects() -> &'static [(&'static Kind, Value)] {
     static STORED: OnceLock<Vec<(&'static Kind, Value)>> = OnceLock::new();
     STORED.get_or_init(|| {
         let with_kind = sample_objects().into_iter().map(|mut object| {
-            let kind = kind_of(&object);
+            let kind = resolve_kind(&object);
             defaults::apply(kind, &mut object);
             (kind, object)
         });
@@ -84,12 +84,12 @@ fn stored_objects() -> &'static [(&'static Kind, Value)] {
 
 /// Processes a patched object as the server would. Returns `None` if it cannot be decoded.
 fn process_update(kind: &Kind, patched: Value, old: &Value) -> Option<Value> {
-    let mut object = decode::object(kind, patched, Vec::new(), FieldValidation::Warn).ok()?.object;
+    let mut object = decode::decode_object(kind, patched, Vec::new(), FieldValidation::Warn).ok()?.object;
     defaults::apply(kind, &mut object);
     let author = Author { manager: "fuzz", subresource: "", time: "2026-01-01T00:00:00Z" };
     let sent = object["metadata"].get("managedFields").cloned();
-    managed_fields::update(kind, &mut object, old, sent.as_ref(), &author);
-    let _ = validation::update(kind, &object, old);
+    managed_fields::record_update(kind, &mut object, old, sent.as_ref(), &author);
+    let _ = validation::validate_update(kind, &object, old);
     Some(object)
 }
 
@@ -125,22 +125,22 @@ fn may_contain_literal_directive(bytes: &[u8]) -> bool {
         || text.contains("\\")
 }
 
-pub(crate) fn json(bytes: &[u8]) {
+pub(crate) fn fuzz_json_patch(bytes: &[u8]) {
     check_patch(bytes, PatchType::Json);
 }
 
-pub(crate) fn merge(bytes: &[u8]) {
+pub(crate) fn fuzz_merge_patch(bytes: &[u8]) {
     check_patch(bytes, PatchType::Merge);
 }
 
-pub(crate) fn strategic(bytes: &[u8]) {
+pub(crate) fn fuzz_strategic_merge_patch(bytes: &[u8]) {
     check_patch(bytes, PatchType::StrategicMerge);
 }
 
-pub(crate) fn apply(bytes: &[u8]) {
+pub(crate) fn fuzz_apply(bytes: &[u8]) {
     let Ok((value, duplicates)) = decode::parse_json(bytes) else { return };
-    let kind = kind_of(&value);
-    let Ok(config) = decode::configuration(kind, value, duplicates, FieldValidation::Warn) else {
+    let kind = resolve_kind(&value);
+    let Ok(config) = decode::decode_apply_configuration(kind, value, duplicates, FieldValidation::Warn) else {
         return;
     };
     let author = |manager| Author { manager, subresource: "", time: "2026-01-01T00:00:00Z" };
@@ -162,7 +162,7 @@ pub(crate) fn apply(bytes: &[u8]) {
             reapplied.write_managed_fields(&mut second, Some(&object), &author("a"));
             // Invalid objects, such as those with duplicate list keys, need not reach a fixed
             // point.
-            if validation::create(kind, &object).is_empty() {
+            if validation::validate_create(kind, &object).is_empty() {
                 assert_eq!(second, object, "apply is not idempotent");
             }
         }
@@ -171,7 +171,7 @@ pub(crate) fn apply(bytes: &[u8]) {
 }
 
 /// Interprets the input as FieldsV1, as a downward API field path and as a JSON pointer.
-pub(crate) fn field_paths(bytes: &[u8]) {
+pub(crate) fn fuzz_field_paths(bytes: &[u8]) {
     let text = String::from_utf8_lossy(bytes).into_owned();
     let Some(pod) = kinds::by_kind("v1", "Pod") else { return };
     let Some((_, stored)) = stored_objects().iter().find(|(kind, _)| kind.kind == "Pod") else {
@@ -199,13 +199,13 @@ pub(crate) fn field_paths(bytes: &[u8]) {
             let mut changed = stored.clone();
             changed["spec"]["priority"] = json!(1);
             let sent = live["metadata"]["managedFields"].clone();
-            managed_fields::update(pod, &mut changed, &live, Some(&sent), &author);
+            managed_fields::record_update(pod, &mut changed, &live, Some(&sent), &author);
         }
     }
     let mut object = stored.clone();
     object["spec"]["containers"][0]["env"] =
         json!([{"name": "A", "valueFrom": {"fieldRef": {"fieldPath": text}}}]);
-    let _ = validation::create(pod, &object);
+    let _ = validation::validate_create(pod, &object);
     for operation in ["test", "add", "remove", "replace", "copy", "move"] {
         let patch = json!([{"op": operation, "path": text, "from": text, "value": 1}]);
         let _ = patch::apply(pod.definition, stored.clone(), PatchType::Json, patch);

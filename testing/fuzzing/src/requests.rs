@@ -21,7 +21,7 @@ const JOB: &str = "/apis/batch/v1/namespaces/default/jobs/j";
 const JSON: &str = "application/json";
 
 /// The part of a request that the input fills.
-enum Part {
+enum RequestPart {
     /// The body, given the method, path and content type.
     Body(&'static str, &'static str, &'static str),
     /// The query string of a GET to the given path.
@@ -32,62 +32,62 @@ enum Part {
     Header(&'static str, &'static str),
 }
 
-const PARTS: &[Part] = &[
-    Part::Body("POST", "/apis/batch/v1/namespaces/default/jobs", JSON),
-    Part::Body("POST", "/apis/batch/v1/namespaces/default/cronjobs", "application/yaml"),
-    Part::Body("POST", "/api/v1/namespaces/default/pods", JSON),
-    Part::Body("POST", "/api/v1/namespaces/default/services", JSON),
-    Part::Body(
+const REQUEST_PARTS: &[RequestPart] = &[
+    RequestPart::Body("POST", "/apis/batch/v1/namespaces/default/jobs", JSON),
+    RequestPart::Body("POST", "/apis/batch/v1/namespaces/default/cronjobs", "application/yaml"),
+    RequestPart::Body("POST", "/api/v1/namespaces/default/pods", JSON),
+    RequestPart::Body("POST", "/api/v1/namespaces/default/services", JSON),
+    RequestPart::Body(
         "POST",
         "/apis/batch/v1/namespaces/default/jobs",
         "application/vnd.kubernetes.protobuf",
     ),
-    Part::Body("POST", "/api/v1/namespaces/default/pods/p/eviction", JSON),
-    Part::Body("POST", "/api/v1/namespaces/default/pods/p/binding", JSON),
-    Part::Body("POST", "/api/v1/namespaces/default/serviceaccounts/default/token", JSON),
-    Part::Body("POST", "/apis/authorization.k8s.io/v1/selfsubjectaccessreviews", JSON),
-    Part::Body(
+    RequestPart::Body("POST", "/api/v1/namespaces/default/pods/p/eviction", JSON),
+    RequestPart::Body("POST", "/api/v1/namespaces/default/pods/p/binding", JSON),
+    RequestPart::Body("POST", "/api/v1/namespaces/default/serviceaccounts/default/token", JSON),
+    RequestPart::Body("POST", "/apis/authorization.k8s.io/v1/selfsubjectaccessreviews", JSON),
+    RequestPart::Body(
         "POST",
         "/apis/authorization.k8s.io/v1/subjectaccessreviews",
         "application/vnd.kubernetes.protobuf",
     ),
-    Part::Body("PUT", JOB, JSON),
-    Part::Body("PUT", "/api/v1/namespaces/default/pods/p/status", JSON),
-    Part::Body("PUT", "/api/v1/namespaces/default/finalize", JSON),
-    Part::Body("PATCH", JOB, "application/json-patch+json"),
-    Part::Body("PATCH", JOB, "application/merge-patch+json"),
-    Part::Body("PATCH", POD, "application/strategic-merge-patch+json"),
-    Part::Body("PATCH", JOB, "application/apply-patch+yaml"),
-    Part::Body("PATCH", "/api/v1/namespaces/default/pods/p/status", "application/merge-patch+json"),
-    Part::Body("PATCH", "/api/v1/nodes/n/status", "application/strategic-merge-patch+json"),
-    Part::Body("DELETE", JOB, JSON),
-    Part::Body("DELETE", POD, "application/vnd.kubernetes.protobuf"),
-    Part::Body("DELETE", "/apis/batch/v1/namespaces/default/jobs", JSON),
-    Part::Query("/apis/batch/v1/namespaces/default/jobs"),
-    Part::Query("/api/v1/pods"),
-    Part::Query("/api/v1/namespaces/default/pods/p/log"),
-    Part::Query("/openapi/v3/apis/batch/v1"),
-    Part::Path("GET"),
-    Part::Path("DELETE"),
-    Part::Header("accept", "/apis/batch/v1/namespaces/default/jobs"),
-    Part::Header("authorization", "/api"),
-    Part::Header("impersonate-user", "/api"),
-    Part::Header("if-none-match", "/apis"),
-    Part::Header("content-type", "/api/v1/namespaces/default/pods"),
-    Part::Header("user-agent", "/version"),
+    RequestPart::Body("PUT", JOB, JSON),
+    RequestPart::Body("PUT", "/api/v1/namespaces/default/pods/p/status", JSON),
+    RequestPart::Body("PUT", "/api/v1/namespaces/default/finalize", JSON),
+    RequestPart::Body("PATCH", JOB, "application/json-patch+json"),
+    RequestPart::Body("PATCH", JOB, "application/merge-patch+json"),
+    RequestPart::Body("PATCH", POD, "application/strategic-merge-patch+json"),
+    RequestPart::Body("PATCH", JOB, "application/apply-patch+yaml"),
+    RequestPart::Body("PATCH", "/api/v1/namespaces/default/pods/p/status", "application/merge-patch+json"),
+    RequestPart::Body("PATCH", "/api/v1/nodes/n/status", "application/strategic-merge-patch+json"),
+    RequestPart::Body("DELETE", JOB, JSON),
+    RequestPart::Body("DELETE", POD, "application/vnd.kubernetes.protobuf"),
+    RequestPart::Body("DELETE", "/apis/batch/v1/namespaces/default/jobs", JSON),
+    RequestPart::Query("/apis/batch/v1/namespaces/default/jobs"),
+    RequestPart::Query("/api/v1/pods"),
+    RequestPart::Query("/api/v1/namespaces/default/pods/p/log"),
+    RequestPart::Query("/openapi/v3/apis/batch/v1"),
+    RequestPart::Path("GET"),
+    RequestPart::Path("DELETE"),
+    RequestPart::Header("accept", "/apis/batch/v1/namespaces/default/jobs"),
+    RequestPart::Header("authorization", "/api"),
+    RequestPart::Header("impersonate-user", "/api"),
+    RequestPart::Header("if-none-match", "/apis"),
+    RequestPart::Header("content-type", "/api/v1/namespaces/default/pods"),
+    RequestPart::Header("user-agent", "/version"),
 ];
 
-struct Server {
+struct InProcessServer {
     runtime: Runtime,
     router: Router,
     _directory: tempfile::TempDir,
 }
 
 thread_local! {
-    static SERVER: OnceCell<Server> = const { OnceCell::new() };
+    static SERVER: OnceCell<InProcessServer> = const { OnceCell::new() };
 }
 
-async fn start(directory: &std::path::Path) -> Router {
+async fn build_populated_router(directory: &std::path::Path) -> Router {
     let pki = Pki::open(directory).expect("failed to create the PKI");
     let store = EmbeddedStore::open(&directory.join("store"), EmbeddedOptions::default())
         .expect("failed to open the store");
@@ -95,14 +95,14 @@ async fn start(directory: &std::path::Path) -> Router {
         store: store as Arc<dyn piecework_store::Store>,
         advertise: "127.0.0.1:6443".into(),
         kubelet_client: pki
-            .client_config("system:apiserver", &["system:masters"])
+            .build_client_config("system:apiserver", &["system:masters"])
             .expect("failed to issue a client certificate"),
-        token_key: pki.token_key().expect("failed to create the token key"),
+        token_key: pki.load_token_key().expect("failed to create the token key"),
     };
     let router = ApiServer::new(options)
         .await
         .expect("failed to start the API server")
-        .in_process(Identity::new("admin", &["system:masters"]));
+        .in_process_router(Identity::new("admin", &["system:masters"]));
     for (collection, name, kind) in [
         ("/api/v1/namespaces/default/pods", "p", "Pod"),
         ("/apis/batch/v1/namespaces/default/jobs", "j", "Job"),
@@ -129,47 +129,47 @@ async fn start(directory: &std::path::Path) -> Router {
     router
 }
 
-fn server() -> Server {
+fn start_server() -> InProcessServer {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()
         .expect("failed to build the tokio runtime");
     let directory = tempfile::tempdir().expect("failed to create a temporary directory");
-    let router = runtime.block_on(start(directory.path()));
+    let router = runtime.block_on(build_populated_router(directory.path()));
     // From here on requests wait only for timers, which a paused clock fires immediately.
     runtime.block_on(async { tokio::time::pause() });
-    Server { runtime, router, _directory: directory }
+    InProcessServer { runtime, router, _directory: directory }
 }
 
 /// Returns `None` if the input does not form a valid HTTP request.
-fn build_request(part: &Part, bytes: &[u8]) -> Option<Request<Body>> {
+fn build_request(part: &RequestPart, bytes: &[u8]) -> Option<Request<Body>> {
     let text = String::from_utf8_lossy(bytes);
     match part {
-        Part::Body(method, path, content_type) => Request::builder()
+        RequestPart::Body(method, path, content_type) => Request::builder()
             .method(*method)
             .uri(format!("{path}?dryRun=All&fieldManager=f&force=true"))
             .header("content-type", *content_type)
             .body(Body::from(bytes.to_vec()))
             .ok(),
-        Part::Query(path) => Request::get(format!("{path}?{text}")).body(Body::empty()).ok(),
-        Part::Path(method) => Request::builder()
+        RequestPart::Query(path) => Request::get(format!("{path}?{text}")).body(Body::empty()).ok(),
+        RequestPart::Path(method) => Request::builder()
             .method(*method)
             .uri(format!("/{text}?dryRun=All"))
             .body(Body::empty())
             .ok(),
-        Part::Header(name, path) => {
+        RequestPart::Header(name, path) => {
             Request::get(*path).header(*name, bytes).body(Body::empty()).ok()
         }
     }
 }
 
-pub(crate) fn run(input: &[u8]) {
+pub(crate) fn fuzz_requests(input: &[u8]) {
     let Some((first, rest)) = input.split_first() else { return };
-    let part = &PARTS[usize::from(*first) % PARTS.len()];
+    let part = &REQUEST_PARTS[usize::from(*first) % REQUEST_PARTS.len()];
     let Some(request) = build_request(part, rest) else { return };
     let request_line = format!("{} {}", request.method(), request.uri());
     SERVER.with(|cell| {
-        let Server { runtime, router, .. } = cell.get_or_init(server);
+        let InProcessServer { runtime, router, .. } = cell.get_or_init(start_server);
         let router = router.clone();
         let (code, body) = runtime.block_on(async move {
             let response = router.oneshot(request).await.unwrap_or_else(|never| match never {});
@@ -196,40 +196,40 @@ pub(crate) fn run(input: &[u8]) {
 
 pub(crate) fn seeds() -> Vec<Vec<u8>> {
     let mut seeds = Vec::new();
-    for (number, part) in PARTS.iter().enumerate() {
+    for (number, part) in REQUEST_PARTS.iter().enumerate() {
         let bodies: Vec<Vec<u8>> = match part {
-            Part::Body(_, _, "application/vnd.kubernetes.protobuf") => objects::protobuf_seeds(),
-            Part::Body("PATCH", _, "application/json-patch+json") => crate::patches::json_seeds(),
-            Part::Body(
+            RequestPart::Body(_, _, "application/vnd.kubernetes.protobuf") => objects::protobuf_seeds(),
+            RequestPart::Body("PATCH", _, "application/json-patch+json") => crate::patches::json_seeds(),
+            RequestPart::Body(
                 "PATCH",
                 _,
                 "application/apply-patch+yaml"
             ) => crate::patches::apply_seeds().into_iter().take(3).collect(),
-            Part::Body(
+            RequestPart::Body(
                 "PATCH",
                 ..
             ) => crate::patches::strategic_seeds().into_iter().take(6).collect(),
-            Part::Body("DELETE", ..) => {
+            RequestPart::Body("DELETE", ..) => {
                 vec![
                     br#"{"gracePeriodSeconds":1,"propagationPolicy":"Orphan","preconditions":{"uid":"u"},"dryRun":["All"]}"#.to_vec()
                 ]
             }
-            Part::Body(_, path, _) if path.ends_with("eviction") => {
+            RequestPart::Body(_, path, _) if path.ends_with("eviction") => {
                 vec![br#"{"metadata":{"name":"p"},"deleteOptions":{"dryRun":["All"]}}"#.to_vec()]
             }
-            Part::Body(_, path, _) if path.ends_with("binding") => {
+            RequestPart::Body(_, path, _) if path.ends_with("binding") => {
                 vec![br#"{"metadata":{"name":"p"},"target":{"kind":"Node","name":"n"}}"#.to_vec()]
             }
-            Part::Body(_, path, _) if path.ends_with("token") => vec![
+            RequestPart::Body(_, path, _) if path.ends_with("token") => vec![
                 br#"{"spec":{"audiences":["a"],"expirationSeconds":600}}"#.to_vec()
             ],
-            Part::Body(_, path, _) if path.ends_with("reviews") => {
+            RequestPart::Body(_, path, _) if path.ends_with("reviews") => {
                 vec![
                     br#"{"spec":{"user":"u","resourceAttributes":{"verb":"get","resource":"pods"}}}"#.to_vec()
                 ]
             }
-            Part::Body(..) => objects::json_seeds().into_iter().take(3).collect(),
-            Part::Query(_) => [
+            RequestPart::Body(..) => objects::json_seeds().into_iter().take(3).collect(),
+            RequestPart::Query(_) => [
                 "labelSelector=a%3Db&fieldSelector=metadata.name%3Dx&limit=1",
                 "watch=1&resourceVersion=1&timeoutSeconds=1&allowWatchBookmarks=true",
                 "resourceVersion=5&resourceVersionMatch=Exact",
@@ -240,7 +240,7 @@ pub(crate) fn seeds() -> Vec<Vec<u8>> {
             .iter()
             .map(|text| text.as_bytes().to_vec())
             .collect(),
-            Part::Path(_) => [
+            RequestPart::Path(_) => [
                 "api/v1/namespaces/default/pods/p",
                 "apis/batch/v1/jobs",
                 "api/v1/namespaces/%2e%2e/pods",
@@ -251,7 +251,7 @@ pub(crate) fn seeds() -> Vec<Vec<u8>> {
             .iter()
             .map(|text| text.as_bytes().to_vec())
             .collect(),
-            Part::Header("accept", _) => [
+            RequestPart::Header("accept", _) => [
                 "application/json;as=Table;v=v1;g=meta.k8s.io,application/json",
                 "application/vnd.kubernetes.protobuf, */*;q=0.5",
                 "application/json;as=PartialObjectMetadataList;g=meta.k8s.io;v=v1",
@@ -259,7 +259,7 @@ pub(crate) fn seeds() -> Vec<Vec<u8>> {
             .iter()
             .map(|text| text.as_bytes().to_vec())
             .collect(),
-            Part::Header(..) => vec![
+            RequestPart::Header(..) => vec![
                 b"Bearer a.b.c".to_vec(),
                 b"\"abc\"".to_vec(),
                 b"application/json; charset=utf-8".to_vec()

@@ -8,12 +8,14 @@ use piecework_runtime::Exit;
 
 /// How a scripted container exits.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Outcome {
+pub enum ScriptedExit {
     /// Exit code, 0-255.
     Code(i32),
     /// Exit code and termination message.
     Message(i32, String),
+    /// Killed by this signal.
     Signal(i32),
+    /// Killed by the OOM killer.
     OutOfMemory,
     /// The process never ran; only meaningful at time zero.
     StartError(String),
@@ -21,7 +23,7 @@ pub enum Outcome {
     Lost,
 }
 
-impl Outcome {
+impl ScriptedExit {
     pub(super) fn to_exit(&self, started_at: Option<Timestamp>, finished_at: Timestamp) -> Exit {
         let mut exit = Exit {
             exit_code: 0,
@@ -34,22 +36,22 @@ impl Outcome {
             termination_message: String::new(),
         };
         match self {
-            Outcome::Code(code) => exit.exit_code = *code,
-            Outcome::Message(code, message) => {
+            ScriptedExit::Code(code) => exit.exit_code = *code,
+            ScriptedExit::Message(code, message) => {
                 exit.exit_code = *code;
                 exit.termination_message = message.clone();
             }
-            Outcome::Signal(signal) => {
+            ScriptedExit::Signal(signal) => {
                 exit.exit_code = 128 + signal;
                 exit.signal = Some(*signal);
             }
-            Outcome::OutOfMemory => {
+            ScriptedExit::OutOfMemory => {
                 exit.exit_code = 128 + libc::SIGKILL;
                 exit.signal = Some(libc::SIGKILL);
                 exit.oom_killed = true;
             }
-            Outcome::StartError(text) => return Exit::start_error(text.clone(), finished_at),
-            Outcome::Lost => return Exit::lost(started_at, finished_at),
+            ScriptedExit::StartError(text) => return Exit::start_error(text.clone(), finished_at),
+            ScriptedExit::Lost => return Exit::lost(started_at, finished_at),
         }
         exit
     }
@@ -59,23 +61,23 @@ impl Outcome {
 #[derive(Debug, Clone)]
 pub struct Behaviour {
     /// The run time and outcome. With `None`, it runs until the test or a signal stops it.
-    pub(super) end: Option<(Duration, Outcome)>,
+    pub(super) end: Option<(Duration, ScriptedExit)>,
     /// The delay and outcome after SIGTERM. With `None`, the signal is ignored.
-    pub(super) on_term: Option<(Duration, Outcome)>,
+    pub(super) on_term: Option<(Duration, ScriptedExit)>,
     /// The delay between SIGKILL and the exit.
-    on_kill: Duration,
+    kill_delay: Duration,
 }
 
 impl Default for Behaviour {
     /// Exits immediately with code 0.
     fn default() -> Self {
-        Behaviour::exit_after(Duration::ZERO, Outcome::Code(0))
+        Behaviour::exit_after(Duration::ZERO, ScriptedExit::Code(0))
     }
 }
 
 impl Behaviour {
     /// Exits with `outcome` after the given time, or immediately on SIGTERM.
-    pub fn exit_after(after: Duration, outcome: Outcome) -> Self {
+    pub fn exit_after(after: Duration, outcome: ScriptedExit) -> Self {
         Behaviour { end: Some((after, outcome)), ..Behaviour::run_forever() }
     }
 
@@ -83,13 +85,13 @@ impl Behaviour {
     pub fn run_forever() -> Self {
         Behaviour {
             end: None,
-            on_kill: Duration::ZERO,
-            on_term: Some((Duration::ZERO, Outcome::Signal(libc::SIGTERM))),
+            kill_delay: Duration::ZERO,
+            on_term: Some((Duration::ZERO, ScriptedExit::Signal(libc::SIGTERM))),
         }
     }
 
     /// Sets the delay and outcome after SIGTERM.
-    pub fn on_term(mut self, after: Duration, outcome: Outcome) -> Self {
+    pub fn on_term(mut self, after: Duration, outcome: ScriptedExit) -> Self {
         self.on_term = Some((after, outcome));
         self
     }
@@ -102,13 +104,13 @@ impl Behaviour {
 
     /// Delays the exit after SIGKILL, like a process in uninterruptible sleep.
     pub fn with_kill_delay(mut self, delay: Duration) -> Self {
-        self.on_kill = delay;
+        self.kill_delay = delay;
         self
     }
 
-    pub(super) fn reaction(&self, signal: i32) -> Option<(Duration, Outcome)> {
+    pub(super) fn react_to_signal(&self, signal: i32) -> Option<(Duration, ScriptedExit)> {
         match signal {
-            libc::SIGKILL => Some((self.on_kill, Outcome::Signal(libc::SIGKILL))),
+            libc::SIGKILL => Some((self.kill_delay, ScriptedExit::Signal(libc::SIGKILL))),
             libc::SIGTERM => self.on_term.clone(),
             _ => None,
         }

@@ -19,8 +19,8 @@ pub(super) fn run(spec: &ExecSpec) -> Result<Process, Error> {
     let (stdout, mut output) = duplex(STREAM_BYTES);
     let (stderr, mut errors) = duplex(STREAM_BYTES);
     let (exit, exited) = oneshot::channel();
-    let sizes = RecordingTerminal::default();
-    let resized = sizes.clone();
+    let terminal = RecordingTerminal::default();
+    let recorded_resizes = terminal.clone();
     let line = format!("{}\n", args.get(1..).unwrap_or_default().join(" "));
     match args.as_slice() {
         ["echo", ..] => tokio::spawn(async move {
@@ -35,7 +35,7 @@ pub(super) fn run(spec: &ExecSpec) -> Result<Process, Error> {
         }),
         ["cat"] => tokio::spawn(async move {
             copy(input, &mut output).await;
-            let _ = output.write_all(resized.format_sizes().as_bytes()).await;
+            let _ = output.write_all(recorded_resizes.format_sizes().as_bytes()).await;
             drop((output, errors));
             let _ = exit.send(0);
         }),
@@ -57,7 +57,7 @@ pub(super) fn run(spec: &ExecSpec) -> Result<Process, Error> {
         stdin: spec.stdin.then(|| Box::new(stdin) as Input),
         stdout: Some(Box::new(stdout)),
         stderr: (!spec.tty).then(|| Box::new(stderr) as Output),
-        terminal: spec.tty.then(|| Box::new(sizes) as Box<dyn Terminal>),
+        terminal: spec.tty.then(|| Box::new(terminal) as Box<dyn Terminal>),
         exit: Box::pin(async move {
             exited.await.map_err(|_| {
                 Error::Failed("the scripted command was dropped without an exit code".into())
@@ -67,7 +67,7 @@ pub(super) fn run(spec: &ExecSpec) -> Result<Process, Error> {
 }
 
 /// Returns a stream whose peer echoes everything.
-pub(super) fn echo() -> DuplexStream {
+pub(super) fn spawn_echo_peer() -> DuplexStream {
     let (client, server) = duplex(STREAM_BYTES);
     tokio::spawn(async move {
         let (read, mut write) = tokio::io::split(server);

@@ -8,11 +8,11 @@
 //! ```
 //! use std::time::Duration;
 //!
-//! use piecework_scripted_runtime::{Behaviour, Outcome, ScriptedRuntime};
+//! use piecework_scripted_runtime::{Behaviour, ScriptedExit, ScriptedRuntime};
 //!
 //! let runtime = ScriptedRuntime::new(jiff::Timestamp::UNIX_EPOCH);
 //! // Containers of this image fail after 30 seconds.
-//! runtime.script("failing", Behaviour::exit_after(Duration::from_secs(30), Outcome::Code(1)));
+//! runtime.script("failing", Behaviour::exit_after(Duration::from_secs(30), ScriptedExit::Code(1)));
 //! assert!(runtime.running().is_empty());
 //! ```
 
@@ -31,7 +31,7 @@ use piecework_runtime::{
 };
 use tokio::{sync::watch, time::Instant};
 
-pub use self::behaviour::{Behaviour, Outcome};
+pub use self::behaviour::{Behaviour, ScriptedExit};
 
 /// The first two octets of Pod IPs. The last two are a sandbox counter.
 const ADDRESS_PREFIX: &str = "10.254";
@@ -53,7 +53,7 @@ struct HostState {
     behaviours: BTreeMap<String, Behaviour>,
     fallback: Behaviour,
     sandboxes: BTreeMap<String, Sandbox>,
-    addresses: u32,
+    allocated_addresses: u32,
     /// Container IDs in start order.
     starts: Vec<String>,
     skip_start_history: bool,
@@ -118,7 +118,7 @@ impl ScriptedRuntime {
     }
 
     /// Makes a container exit now. Returns `false` if it is not running.
-    pub fn finish(&self, id: &str, outcome: Outcome) -> bool {
+    pub fn finish(&self, id: &str, outcome: ScriptedExit) -> bool {
         let now = self.now();
         let host = self.host();
         host.container(id).is_some_and(|container| container.terminate(&outcome, now))
@@ -129,7 +129,7 @@ impl ScriptedRuntime {
         let now = self.now();
         let host = self.host();
         for container in host.sandboxes.values().flat_map(|sandbox| sandbox.containers.values()) {
-            container.terminate(&Outcome::Lost, now);
+            container.terminate(&ScriptedExit::Lost, now);
         }
     }
 
@@ -169,7 +169,7 @@ impl ScriptedRuntime {
     }
 
     /// Makes a container exit after a delay.
-    fn schedule_exit(&self, id: String, after: std::time::Duration, outcome: Outcome) {
+    fn schedule_exit(&self, id: String, after: std::time::Duration, outcome: ScriptedExit) {
         let runtime = self.clone();
         tokio::spawn(async move {
             tokio::time::sleep(after).await;
@@ -183,7 +183,7 @@ impl HostState {
         self.sandboxes.values().find_map(|sandbox| sandbox.containers.get(id))
     }
 
-    fn behaviour(&self, spec: &ContainerSpec) -> Behaviour {
+    fn find_behaviour(&self, spec: &ContainerSpec) -> Behaviour {
         let by_name = self.behaviours.get(&format!("name:{}", spec.name));
         by_name.or_else(|| self.behaviours.get(&spec.image)).unwrap_or(&self.fallback).clone()
     }
@@ -195,7 +195,7 @@ impl Container {
     }
 
     /// Records the exit. Returns `false` if the container has already exited.
-    fn terminate(&self, outcome: &Outcome, now: Timestamp) -> bool {
+    fn terminate(&self, outcome: &ScriptedExit, now: Timestamp) -> bool {
         self.state.send_if_modified(|state| {
             let ContainerState::Running { started_at } = *state else { return false };
             *state = ContainerState::Exited(outcome.to_exit(Some(started_at), now));
@@ -242,9 +242,9 @@ impl Runtime for ScriptedRuntime {
         if let Some(sandbox) = host.sandboxes.get(&spec.id) {
             return Ok(sandbox.status());
         }
-        host.addresses += u32::from(spec.own_network);
+        host.allocated_addresses += u32::from(spec.own_network);
         let ip = spec.own_network.then(|| {
-            format!("{ADDRESS_PREFIX}.{}.{}", host.addresses >> 8 & 0xff, host.addresses & 0xff)
+            format!("{ADDRESS_PREFIX}.{}.{}", host.allocated_addresses >> 8 & 0xff, host.allocated_addresses & 0xff)
         });
         let sandbox =
             Sandbox { spec: spec.clone(), ip, created_at: now, containers: BTreeMap::new() };
@@ -257,7 +257,7 @@ impl Runtime for ScriptedRuntime {
         let now = self.now();
         let removed = self.host().sandboxes.remove(id);
         for container in removed.iter().flat_map(|sandbox| sandbox.containers.values()) {
-            container.terminate(&Outcome::Signal(libc::SIGKILL), now);
+            container.terminate(&ScriptedExit::Signal(libc::SIGKILL), now);
         }
         Ok(())
     }
@@ -266,7 +266,7 @@ impl Runtime for ScriptedRuntime {
         let now = self.now();
         let mut guard = self.host();
         let host = &mut *guard;
-        let behaviour = host.behaviour(spec);
+        let behaviour = host.find_behaviour(spec);
         let sandbox = host
             .sandboxes
             .get_mut(&spec.sandbox)
@@ -281,7 +281,7 @@ impl Runtime for ScriptedRuntime {
             return Err(Error::Failed(format!("scripted start failure for image {}", spec.image)));
         }
         let state = match &behaviour.end {
-            Some((after, Outcome::StartError(text))) if after.is_zero() => {
+            Some((after, ScriptedExit::StartError(text))) if after.is_zero() => {
                 ContainerState::Exited(Exit::start_error(text.clone(), now))
             }
             Some((after, outcome)) if after.is_zero() => {
@@ -334,7 +334,7 @@ impl Runtime for ScriptedRuntime {
             if !container.is_running() {
                 return Ok(());
             }
-            let reaction = container.behaviour.reaction(signal);
+            let reaction = container.behaviour.react_to_signal(signal);
             container.signals.send_modify(|count| *count += 1);
             host.signals.push((id.to_owned(), signal));
             match reaction {
@@ -360,7 +360,7 @@ impl Runtime for ScriptedRuntime {
     async fn dial(&self, sandbox: &str, port: u16) -> Result<Box<dyn Duplex>, Error> {
         match (self.host().sandboxes.contains_key(sandbox), port) {
             (false, _) => Err(Error::NotFound(sandbox.to_owned())),
-            (true, ECHO_PORT) => Ok(Box::new(exec::echo())),
+            (true, ECHO_PORT) => Ok(Box::new(exec::spawn_echo_peer())),
             (true, _) => {
                 Err(Error::Failed(format!("connect to port {port} in the Pod: connection refused")))
             }

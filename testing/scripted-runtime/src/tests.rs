@@ -35,7 +35,7 @@ async fn runtime_with_sandbox() -> ScriptedRuntime {
 #[tokio::test(start_paused = true)]
 async fn container_starts_once_and_exits_on_time() {
     let runtime = runtime_with_sandbox().await;
-    runtime.script("slow", Behaviour::exit_after(Duration::from_secs(30), Outcome::Code(3)));
+    runtime.script("slow", Behaviour::exit_after(Duration::from_secs(30), ScriptedExit::Code(3)));
     let spec = container("a", "slow");
     let first = runtime.start_container(&spec).await.unwrap();
     assert_eq!(first.state, ContainerState::Running { started_at: Timestamp::UNIX_EPOCH });
@@ -58,7 +58,7 @@ async fn handles_signals_start_failures_and_lost_containers() {
     runtime.script("stubborn", Behaviour::run_forever().ignores_term());
     runtime.script(
         "broken",
-        Behaviour::exit_after(Duration::ZERO, Outcome::StartError("exec: no".into())),
+        Behaviour::exit_after(Duration::ZERO, ScriptedExit::StartError("exec: no".into())),
     );
     runtime.fail_next_starts("runs", 1);
     assert!(runtime.start_container(&container("a", "runs")).await.is_err());
@@ -76,7 +76,7 @@ async fn handles_signals_start_failures_and_lost_containers() {
     assert_eq!(runtime.wait_container("a").await.unwrap().exit_code, 143);
     assert_eq!(runtime.running(), ["b", "d"]);
     runtime.signal_container("a", libc::SIGKILL).await.unwrap();
-    assert!(!runtime.finish("a", Outcome::Code(0)), "a container exits only once");
+    assert!(!runtime.finish("a", ScriptedExit::Code(0)), "a container exits only once");
     runtime.lose_all();
     assert!(runtime.wait_container("b").await.unwrap().lost);
     assert_eq!(runtime.signals().len(), 2);

@@ -29,7 +29,7 @@ use crate::{
 #[test]
 fn counts_600_finished_pods_in_batches() {
     let fixture = Arc::new(Fixture::new().unwrap());
-    crate::runtime().block_on(async {
+    crate::build_runtime().block_on(async {
         let clock = SimulatedClock::start();
         let (network, _crash_requests) =
             Network::new(Faults::new(0, Some(Arc::default())), clock.clone(), Journal::default());

@@ -33,10 +33,12 @@ impl SimulatedClock {
         self.started.elapsed()
     }
 
+    /// Moves the wall clock by `seconds`, backward if negative. Timers are unaffected.
     pub fn jump(&self, seconds: i64) {
         self.offset_seconds.fetch_add(seconds, Ordering::Relaxed);
     }
 
+    /// Returns the time at which every simulation starts.
     pub fn epoch() -> Timestamp {
         Timestamp::from_second(EPOCH_SECONDS).expect("the year 2026 is in range")
     }

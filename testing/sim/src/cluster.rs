@@ -35,14 +35,16 @@ const CONTROLLERS: [&str; 2] = ["controllers-1", "controllers-2"];
 /// A component that can crash or be partitioned.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Component {
+    /// The controller instance with this index.
     Controllers(usize),
+    /// The agent of the node with this index.
     Agent(usize),
     Server,
 }
 
 impl Component {
     /// Returns the component's client name, or `None` for the server.
-    pub fn client(self) -> Option<&'static str> {
+    pub fn client_name(self) -> Option<&'static str> {
         match self {
             Component::Controllers(index) => CONTROLLERS.get(index).copied(),
             Component::Agent(index) => NODES.get(index).copied(),
@@ -80,7 +82,7 @@ impl<T> RunningComponent<T> {
 }
 
 /// A simulated node.
-struct Node {
+struct SimulatedNode {
     host: Arc<SimulatedHost>,
     agent: Option<RunningComponent<Result<(), piecework_node::Error>>>,
     max_pods: u32,
@@ -95,7 +97,7 @@ pub struct SimulatedCluster {
     pub disk: Disk,
     store: Option<Arc<EmbeddedStore>>,
     controllers: Vec<Option<RunningComponent<()>>>,
-    nodes: Vec<Node>,
+    nodes: Vec<SimulatedNode>,
     history_changes: usize,
     /// Number of controller starts, which gives each a unique leader election identity.
     controller_starts: u64,
@@ -115,6 +117,12 @@ fn describe_panic(error: JoinError) -> String {
 }
 
 impl SimulatedCluster {
+    /// Creates a cluster whose size and store history length are drawn from `seed`. No component is
+    /// started.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the disk's directory cannot be created.
     pub fn new(
         seed: u64,
         fixture: Arc<Fixture>,
@@ -126,7 +134,7 @@ impl SimulatedCluster {
         // A short history makes watches expire after a disconnection.
         let history_changes = random.pick(&[40, 400, 100_000]);
         let nodes = random.pick(&[1, 1, 2, 3]);
-        let node = |index: usize, random: &mut Random| Node {
+        let node = |index: usize, random: &mut Random| SimulatedNode {
             host: Arc::new(SimulatedHost::new(seed, NODES[index])),
             agent: None,
             max_pods: random.pick(&MAX_PODS),
@@ -152,6 +160,7 @@ impl SimulatedCluster {
         (self.nodes.len(), self.controllers.len())
     }
 
+    /// Returns the host of each node.
     pub fn hosts(&self) -> impl Iterator<Item = &SimulatedHost> {
         self.nodes.iter().map(|node| node.host.as_ref())
     }
@@ -249,7 +258,7 @@ impl SimulatedCluster {
             if is_single_instance {
                 piecework_controllers::run(client, clock, options).await;
             } else {
-                let elector = piecework_controllers::candidate(
+                let elector = piecework_controllers::create_elector(
                     &client,
                     &piecework_controllers::Scope::Everything,
                     Arc::clone(&clock),
@@ -271,7 +280,7 @@ impl SimulatedCluster {
             node_name: name.into(),
             data_dir: self.disk.path(name),
             cluster: None,
-            tls: self.fixture.agent.clone(),
+            tls: self.fixture.agent_tls.clone(),
             registration: Default::default(),
             registered: None,
             max_pods: node.max_pods,

@@ -21,12 +21,18 @@ use tokio::time::Instant;
 /// How many batches the auditor may lag behind. It runs after all other tasks.
 const AUDIT_BUFFER_BATCHES: usize = 1 << 20;
 
+/// The files of one simulation, which are removed on drop.
 pub struct Disk {
     directory: TempDir,
     generation: u32,
 }
 
 impl Disk {
+    /// Creates an empty disk, in `/dev/shm` if it exists.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the directory cannot be created.
     pub fn new() -> io::Result<Self> {
         let tmpfs = Path::new("/dev/shm");
         let parent = if tmpfs.is_dir() { tmpfs.to_path_buf() } else { std::env::temp_dir() };
@@ -50,13 +56,13 @@ impl Disk {
     /// # Errors
     ///
     /// Fails if the database cannot be opened.
-    pub fn open(&self, history: usize) -> Result<Arc<EmbeddedStore>, String> {
+    pub fn open(&self, history_changes: usize) -> Result<Arc<EmbeddedStore>, String> {
         let start = Instant::now();
         let clock: MonotonicClock = Arc::new(move || -> Duration { start.elapsed() });
         let options = EmbeddedOptions {
             commit_mode: CommitMode::Caller,
             clock,
-            history_changes: history,
+            history_changes: history_changes,
             watch_buffer_batches: AUDIT_BUFFER_BATCHES,
             watch_buffer_bytes: usize::MAX,
             ..EmbeddedOptions::default()

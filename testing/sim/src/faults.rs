@@ -55,7 +55,7 @@ impl fmt::Display for FaultKind {
     }
 }
 
-const WRITE: &[FaultKind] = &[
+const WRITE_FAULTS: &[FaultKind] = &[
     FaultKind::LoseRequest,
     FaultKind::LoseResponse,
     FaultKind::DelayRequest,
@@ -64,7 +64,7 @@ const WRITE: &[FaultKind] = &[
     FaultKind::TooManyRequests,
     FaultKind::ServerError,
 ];
-const UPDATE: &[FaultKind] = &[
+const UPDATE_FAULTS: &[FaultKind] = &[
     FaultKind::LoseRequest,
     FaultKind::LoseResponse,
     FaultKind::DelayRequest,
@@ -74,21 +74,21 @@ const UPDATE: &[FaultKind] = &[
     FaultKind::TooManyRequests,
     FaultKind::ServerError,
 ];
-const READ: &[FaultKind] = &[
+const READ_FAULTS: &[FaultKind] = &[
     FaultKind::LoseRequest,
     FaultKind::DelayRequest,
     FaultKind::DelayResponse,
     FaultKind::TooManyRequests,
     FaultKind::ServerError,
 ];
-const LIST: &[FaultKind] = &[
+const LIST_FAULTS: &[FaultKind] = &[
     FaultKind::LoseRequest,
     FaultKind::DelayRequest,
     FaultKind::StaleList,
     FaultKind::TooManyRequests,
     FaultKind::ServerError,
 ];
-const WATCH: &[FaultKind] = &[
+const WATCH_FAULTS: &[FaultKind] = &[
     FaultKind::LoseRequest,
     FaultKind::DelayRequest,
     FaultKind::CutWatch,
@@ -112,11 +112,11 @@ pub enum RequestKind {
 impl RequestKind {
     fn applicable_faults(self) -> &'static [FaultKind] {
         match self {
-            RequestKind::Watch => WATCH,
-            RequestKind::List => LIST,
-            RequestKind::Read => READ,
-            RequestKind::Update => UPDATE,
-            RequestKind::Write => WRITE,
+            RequestKind::Watch => WATCH_FAULTS,
+            RequestKind::List => LIST_FAULTS,
+            RequestKind::Read => READ_FAULTS,
+            RequestKind::Update => UPDATE_FAULTS,
+            RequestKind::Write => WRITE_FAULTS,
         }
     }
 }
@@ -151,6 +151,7 @@ pub struct Faults {
     allowed: Option<Arc<BTreeSet<String>>>,
     healed: bool,
     request_counts: BTreeMap<&'static str, u64>,
+    /// The faults injected so far, in order.
     pub injected: Vec<InjectedFault>,
 }
 
@@ -161,7 +162,7 @@ impl Faults {
         let mut random = Random::new(seed, "faults", 0);
         let per_thousand = random.pick(&[0, 20, 50, 100, 200, 300]);
         let share = random.pick(&[250, 500, 1000]);
-        let kinds = [WRITE, UPDATE, LIST, WATCH]
+        let kinds = [WRITE_FAULTS, UPDATE_FAULTS, LIST_FAULTS, WATCH_FAULTS]
             .concat()
             .into_iter()
             .filter(|_| random.chance(share))
@@ -184,7 +185,7 @@ impl Faults {
     }
 
     /// Returns the total number of requests so far.
-    pub fn requests(&self) -> u64 {
+    pub fn request_count(&self) -> u64 {
         self.request_counts.values().sum()
     }
 
@@ -227,7 +228,7 @@ impl Faults {
     }
 
     /// Draws a request's latency in milliseconds.
-    pub fn latency(&self, random: &mut Random) -> u64 {
+    pub fn draw_latency(&self, random: &mut Random) -> u64 {
         if self.healed { 0 } else { random.between(0, self.latency) }
     }
 

@@ -12,10 +12,12 @@ pub const IMAGE: &str = "busybox";
 /// An image store with one image, and TLS credentials.
 pub struct Fixture {
     pub images: ImageStore,
+    /// The TLS configuration with which the API server connects to agents.
     pub kubelet_client: rustls::ClientConfig,
     pub token_key: TokenKey,
     pub ca_pem: String,
-    pub agent: rustls::ServerConfig,
+    /// The TLS configuration of the agents' servers.
+    pub agent_tls: rustls::ServerConfig,
     _directory: TempDir,
 }
 
@@ -41,12 +43,12 @@ impl Fixture {
         runtime.block_on(images.import(&layout, Some(IMAGE))).map_err(error_message)?;
         Ok(Fixture {
             images,
-            token_key: pki.token_key().map_err(error_message)?,
+            token_key: pki.load_token_key().map_err(error_message)?,
             ca_pem: pki.ca_pem.clone(),
             kubelet_client: pki
-                .client_config("system:piecework:apiserver", &["system:masters"])
+                .build_client_config("system:piecework:apiserver", &["system:masters"])
                 .map_err(error_message)?,
-            agent: pki.server_config(&["127.0.0.1".into()]).map_err(error_message)?,
+            agent_tls: pki.build_server_config(&["127.0.0.1".into()]).map_err(error_message)?,
             _directory: directory,
         })
     }

@@ -13,13 +13,13 @@ use piecework_runtime::{
     ContainerSpec, ContainerStatus, Duplex, Error, ExecSpec, Exit, Process, Runtime, SandboxSpec,
     SandboxStatus,
 };
-use piecework_scripted_runtime::{Behaviour, Outcome, ScriptedRuntime};
+use piecework_scripted_runtime::{Behaviour, ScriptedExit, ScriptedRuntime};
 
 use crate::{clock::SimulatedClock, random::Random};
 
 /// The behaviour of one Job's containers.
 #[derive(Debug, Clone)]
-pub struct Script {
+pub struct ContainerScript {
     /// The container failure rate.
     pub failures_per_thousand: u64,
     /// Possible run times in milliseconds.
@@ -31,6 +31,7 @@ pub struct Script {
 /// The signal number on Linux.
 const SIGSEGV: i32 = 11;
 
+/// The container runtime of one simulated node. It outlives agent crashes.
 pub struct SimulatedHost {
     pub scripted: ScriptedRuntime,
     seed: u64,
@@ -38,10 +39,12 @@ pub struct SimulatedHost {
     /// This rate and the next are per thousand starts.
     slow_start_rate: u64,
     failed_start_rate: u64,
-    scripts: Mutex<BTreeMap<String, (Script, u64)>>,
+    /// The script and the number of starts so far, by container name.
+    scripts: Mutex<BTreeMap<String, (ContainerScript, u64)>>,
 }
 
 impl SimulatedHost {
+    /// Creates a host whose rates of slow and failed starts are drawn from `seed`.
     pub fn new(seed: u64, node: &'static str) -> Self {
         let mut random = Random::new(seed, node, 0);
         SimulatedHost {
@@ -55,7 +58,7 @@ impl SimulatedHost {
     }
 
     /// Sets the script for containers with this name.
-    pub fn script(&self, container: &str, script: Script) {
+    pub fn set_script(&self, container: &str, script: ContainerScript) {
         self.scripts
             .lock()
             .unwrap_or_else(PoisonError::into_inner)
@@ -74,13 +77,13 @@ impl SimulatedHost {
         let after = Duration::from_millis(random.pick(&script.run_times_ms));
         let outcome = if random.chance(script.failures_per_thousand) {
             match random.between(0, 9) {
-                0 => Outcome::OutOfMemory,
-                1 if after.is_zero() => Outcome::StartError("simulated: cannot execute".into()),
-                2 => Outcome::Signal(SIGSEGV),
-                code => Outcome::Code(code as i32 + 1),
+                0 => ScriptedExit::OutOfMemory,
+                1 if after.is_zero() => ScriptedExit::StartError("simulated: cannot execute".into()),
+                2 => ScriptedExit::Signal(SIGSEGV),
+                code => ScriptedExit::Code(code as i32 + 1),
             }
         } else {
-            Outcome::Code(0)
+            ScriptedExit::Code(0)
         };
         let behaviour = Behaviour::exit_after(after, outcome);
         (if script.ignores_sigterm { behaviour.ignores_term() } else { behaviour }, random)

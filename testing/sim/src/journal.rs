@@ -14,6 +14,7 @@ impl Journal {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    /// Appends a line, prefixed with the simulated time in seconds.
     pub fn record(&self, clock: &SimulatedClock, line: impl FnOnce() -> String) {
         let elapsed = clock.elapsed();
         self.lines().push(format!(
@@ -29,6 +30,7 @@ impl Journal {
         self.lines().push(line);
     }
 
+    /// Removes and returns all lines.
     pub fn take(&self) -> Vec<String> {
         std::mem::take(&mut *self.lines())
     }

@@ -3,6 +3,10 @@
 //! The store, API server, controllers, scheduler and agents run on one thread with a paused clock
 //! and injected faults. All randomness comes from the seed, so a seed always reproduces the same
 //! journal and the same invariant violation.
+//!
+//! [`simulate`] runs a generated workload under faults, then stops the faults and waits for the
+//! cluster to become quiescent, while [`audit`] checks every store revision. [`search`] runs many
+//! seeds and shrinks a failure to the faults that it needs.
 
 pub mod audit;
 mod clock;
@@ -35,20 +39,24 @@ pub use simulation::{QUIET_PERIOD, SETTLE_TIMEOUT};
 
 /// The result of one simulation.
 #[derive(Debug)]
-pub struct Report {
+pub struct SimulationReport {
     pub seed: u64,
     pub faults: Vec<InjectedFault>,
     pub journal: Vec<String>,
+    /// The first violated invariant, if any.
     pub violation: Option<Violation>,
+    /// Number of Jobs ever stored.
     pub jobs: usize,
+    /// Number of Pods ever stored.
     pub pods: usize,
+    /// The last audited store revision.
     pub revisions: u64,
     /// Number of requests sent by controllers and agents.
     pub requests: u64,
 }
 
 /// Builds a single-threaded runtime whose clock advances only when all tasks are idle.
-fn runtime() -> tokio::runtime::Runtime {
+fn build_runtime() -> tokio::runtime::Runtime {
     let mut runtime = tokio::runtime::Builder::new_current_thread();
     // No work should run on other threads. If any does, its results are picked up only when the
     // runtime is otherwise idle.
@@ -70,12 +78,12 @@ pub fn simulate(
     fixture: &Arc<Fixture>,
     seed: u64,
     allowed: Option<Arc<BTreeSet<String>>>,
-) -> Report {
-    let runtime = runtime();
+) -> SimulationReport {
+    let runtime = build_runtime();
     let journal = Journal::default();
     let report = runtime.block_on(async {
         let faults = Faults::new(seed, allowed);
-        let mut report = Report {
+        let mut report = SimulationReport {
             seed,
             faults: Vec::new(),
             journal: Vec::new(),
@@ -93,11 +101,11 @@ pub fn simulate(
                     Err(Violation { invariant: "nothing panics", details: "see stderr".into() });
                 report.violation = outcome.unwrap_or(panicked).err();
                 report.faults = simulation.take_faults();
-                (report.jobs, report.pods) = simulation.audit.counts();
+                (report.jobs, report.pods) = simulation.audit.count_jobs_and_pods();
                 report.revisions = simulation.audit.revision;
-                report.requests = simulation.requests();
+                report.requests = simulation.request_count();
                 if report.violation.is_some() {
-                    for line in simulation.audit.summary() {
+                    for line in simulation.audit.summarize_jobs() {
                         journal.record_untimed(line);
                     }
                 }
@@ -106,5 +114,5 @@ pub fn simulate(
         report
     });
     drop(runtime);
-    Report { journal: journal.take(), ..report }
+    SimulationReport { journal: journal.take(), ..report }
 }

@@ -127,7 +127,7 @@ mod tests {
     use super::*;
 
     /// Parses a history. `r1 2-3` reads 1, sent at 2 and completed at 3. `w1 2-` gets no response.
-    fn history(text: &str) -> Vec<Operation> {
+    fn parse_history(text: &str) -> Vec<Operation> {
         let operation = |text: &str| {
             let (access, times) = text.trim().split_once(' ').unwrap();
             let value = access[1..].parse().unwrap();
@@ -172,10 +172,10 @@ mod tests {
         ];
         for (text, linearizable) in rows {
             assert_eq!(
-                check(&history(text)).is_ok(),
+                check(&parse_history(text)).is_ok(),
                 linearizable,
                 "{text}: {:?}",
-                check(&history(text))
+                check(&parse_history(text))
             );
         }
     }
@@ -185,11 +185,11 @@ mod tests {
         let has_completed = remaining.iter().any(|operation| operation.completed_at.is_some());
         !has_completed
             || remaining.iter().enumerate().any(|(index, next)| {
-                let first = remaining.iter().all(|other| {
+                let may_go_first = remaining.iter().all(|other| {
                     other.completed_at.is_none_or(|completed_at| next.sent_at <= completed_at)
                 });
                 let rest = [&remaining[..index], &remaining[index + 1..]].concat();
-                first
+                may_go_first
                     && match next.access {
                         Access::Read(value) => value == register && search(register, &rest),
                         Access::Write(value) => search(value, &rest),

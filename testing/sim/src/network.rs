@@ -35,7 +35,7 @@ use crate::{
 };
 
 /// Possible downtimes, in milliseconds, of a component that crashes during a request.
-const DOWNTIMES: [u64; 4] = [5, 400, 4000, 40_000];
+const DOWNTIMES_MS: [u64; 4] = [5, 400, 4000, 40_000];
 /// How long a request hangs before it fails because of a crash or a partition.
 const HANG_DURATION: Duration = Duration::from_secs(1);
 
@@ -96,7 +96,7 @@ impl Network {
     }
 
     /// Counts a request and returns its minimum latency.
-    fn min_latency(&self) -> Duration {
+    fn record_request(&self) -> Duration {
         let mut rate_window = self.rate_window.lock().unwrap_or_else(PoisonError::into_inner);
         let now = Instant::now();
         *rate_window = if now.duration_since(rate_window.0) < Duration::from_secs(1) {
@@ -123,6 +123,7 @@ impl Network {
         let _ = self.partition_signal(client).set(());
     }
 
+    /// Ends the client's partition, if it has one.
     pub fn reconnect(&self, client: &'static str) {
         let mut partitions = self.partitions.lock().unwrap_or_else(PoisonError::into_inner);
         if partitions.get(client).is_some_and(|partition_signal| partition_signal.initialized()) {
@@ -130,6 +131,7 @@ impl Network {
         }
     }
 
+    /// Routes all further requests to `server`.
     pub fn serve(&self, server: ApiServer) {
         *self.current_server() = Some(RunningServer { server, down: Arc::new(SetOnce::new()) });
     }
@@ -146,6 +148,7 @@ impl Network {
         self.current_server.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    /// Locks and returns the fault state.
     pub fn faults(&self) -> MutexGuard<'_, Faults> {
         self.faults.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -189,7 +192,7 @@ fn connection_reset(reason: &str) -> BoxError {
     std::io::Error::new(std::io::ErrorKind::ConnectionReset, format!("simulated: {reason}")).into()
 }
 
-fn status_response(code: StatusCode, reason: &str, retry_after: Option<u64>) -> Response<Body> {
+fn build_status_response(code: StatusCode, reason: &str, retry_after: Option<u64>) -> Response<Body> {
     let document = json!({
         "kind": "Status",
         "apiVersion": "v1",
@@ -229,8 +232,8 @@ impl Link {
         }
         let (fault, mut random) =
             self.network.faults().draw(self.client, request_kind, &description);
-        let latency = Duration::from_millis(self.network.faults().latency(&mut random))
-            .max(self.network.min_latency());
+        let latency = Duration::from_millis(self.network.faults().draw_latency(&mut random))
+            .max(self.network.record_request());
         if !latency.is_zero() {
             sleep(latency).await;
         }
@@ -267,17 +270,17 @@ impl Link {
                 }
                 self.forward(&parts, &body).await
             }
-            FaultKind::Conflict => Ok(status_response(StatusCode::CONFLICT, "Conflict", None)),
-            FaultKind::TooManyRequests => Ok(status_response(
+            FaultKind::Conflict => Ok(build_status_response(StatusCode::CONFLICT, "Conflict", None)),
+            FaultKind::TooManyRequests => Ok(build_status_response(
                 StatusCode::TOO_MANY_REQUESTS,
                 "TooManyRequests",
                 Some(random.between(1, 4)),
             )),
             FaultKind::ServerError => {
-                Ok(status_response(StatusCode::INTERNAL_SERVER_ERROR, "InternalError", None))
+                Ok(build_status_response(StatusCode::INTERNAL_SERVER_ERROR, "InternalError", None))
             }
             FaultKind::Gone if random.chance(500) => {
-                Ok(status_response(StatusCode::GONE, "Expired", None))
+                Ok(build_status_response(StatusCode::GONE, "Expired", None))
             }
             FaultKind::Gone => {
                 let event = json!({
@@ -309,7 +312,7 @@ impl Link {
                 } else {
                     Component::from_client(self.client)
                 };
-                let _ = self.network.crashes.send((component, random.pick(&DOWNTIMES)));
+                let _ = self.network.crashes.send((component, random.pick(&DOWNTIMES_MS)));
                 sleep(HANG_DURATION).await;
                 Err(connection_reset("no response"))
             }

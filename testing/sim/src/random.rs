@@ -11,13 +11,14 @@ impl Random {
     /// Creates an independent stream per purpose and number, so that adding a draw to one does not
     /// shift the others.
     pub fn new(seed: u64, purpose: &str, number: u64) -> Self {
-        let mut state = fnv(purpose.as_bytes()) ^ seed.wrapping_mul(0x9e37_79b9_7f4a_7c15);
+        let mut state = hash_fnv1a(purpose.as_bytes()) ^ seed.wrapping_mul(0x9e37_79b9_7f4a_7c15);
         state ^= number.wrapping_mul(0xd6e8_feb8_6659_fd93);
         let mut random = Random(state);
         random.next();
         random
     }
 
+    /// Returns the next 64 random bits.
     #[allow(
         clippy::should_implement_trait,
         reason = "the stream is infinite, so an Option would only get in the way"
@@ -46,8 +47,8 @@ impl Random {
     }
 }
 
-/// The 64-bit FNV-1a hash.
-pub fn fnv(bytes: &[u8]) -> u64 {
+/// Computes the 64-bit FNV-1a hash.
+pub fn hash_fnv1a(bytes: &[u8]) -> u64 {
     bytes.iter().fold(0xcbf2_9ce4_8422_2325, |hash, byte| {
         (hash ^ u64::from(*byte)).wrapping_mul(0x0100_0000_01b3)
     })
@@ -65,7 +66,7 @@ mod tests {
             [random.next(), random.next()],
             [6_457_827_717_110_365_317, 3_203_168_211_198_807_973]
         );
-        assert_eq!(fnv(b"foobar"), 0x8594_4171_f739_67e8);
+        assert_eq!(hash_fnv1a(b"foobar"), 0x8594_4171_f739_67e8);
     }
 
     #[test]

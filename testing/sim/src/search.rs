@@ -8,7 +8,7 @@ use std::{
     },
 };
 
-use crate::{Report, faults::InjectedFault, fixture::Fixture, simulate};
+use crate::{SimulationReport, faults::InjectedFault, fixture::Fixture, simulate};
 
 /// The maximum number of simulations spent on shrinking.
 pub const MAX_SHRINK_RUNS: usize = 60;
@@ -23,7 +23,7 @@ pub fn regression_seeds() -> Vec<u64> {
 }
 
 /// Simulates all seeds on one thread per CPU, and calls `on_report` in completion order.
-pub fn simulate_all(fixture: &Arc<Fixture>, seeds: &[u64], on_report: impl FnMut(Report) + Send) {
+pub fn simulate_all(fixture: &Arc<Fixture>, seeds: &[u64], on_report: impl FnMut(SimulationReport) + Send) {
     let (on_report, next) = (Mutex::new(on_report), AtomicUsize::new(0));
     let threads = std::thread::available_parallelism().map_or(1, usize::from);
     std::thread::scope(|scope| {
@@ -41,7 +41,7 @@ pub fn simulate_all(fixture: &Arc<Fixture>, seeds: &[u64], on_report: impl FnMut
 
 /// Disables ever smaller chunks of the faults while the same invariant is still violated. Returns
 /// the smallest failing report.
-pub fn shrink(fixture: &Arc<Fixture>, report: Report) -> Report {
+pub fn shrink(fixture: &Arc<Fixture>, report: SimulationReport) -> SimulationReport {
     let Some(invariant) = report.violation.as_ref().map(|violation| violation.invariant) else {
         return report;
     };

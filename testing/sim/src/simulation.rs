@@ -12,7 +12,7 @@ use tokio::{
 };
 
 use crate::{
-    audit::{Audit, Violation, violated},
+    audit::{Audit, Violation, fail_invariant},
     clock::SimulatedClock,
     cluster::{Component, SimulatedCluster},
     faults::{FaultKind, Faults},
@@ -20,7 +20,7 @@ use crate::{
     journal::Journal,
     network::Network,
     users::Users,
-    workload::{Action, PodChange, Workload},
+    workload::{TimelineAction, PodChange, Workload},
 };
 
 /// The simulated time after the last fault within which the cluster must be quiescent.
@@ -50,7 +50,7 @@ pub struct Simulation {
     started_at: Instant,
     changes: Option<Watch>,
     faults_seen: usize,
-    crashes: u64,
+    cluster_fault_count: u64,
     /// Crashes triggered in the middle of a request.
     crash_requests: UnboundedReceiver<(Component, u64)>,
     restarts: Vec<(Instant, Component)>,
@@ -58,7 +58,7 @@ pub struct Simulation {
 
 /// The next event that the simulation must handle.
 enum Wakeup {
-    Batch(Option<piecework_store::Batch>),
+    Batch(Option<piecework_store::WatchBatch>),
     Crash(Component, u64),
     Timer,
 }
@@ -68,6 +68,11 @@ fn harness_error(error: impl ToString) -> Violation {
 }
 
 impl Simulation {
+    /// Generates the cluster and workload of `seed` without starting them.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the simulated disk cannot be created.
     pub fn new(
         seed: u64,
         fixture: Arc<Fixture>,
@@ -90,19 +95,20 @@ impl Simulation {
             started_at: Instant::now(),
             changes: None,
             faults_seen: 0,
-            crashes: 0,
+            cluster_fault_count: 0,
             crash_requests,
             restarts: Vec::new(),
         })
     }
 
+    /// Removes and returns the faults injected so far.
     pub fn take_faults(&self) -> Vec<crate::faults::InjectedFault> {
         std::mem::take(&mut self.cluster.network.faults().injected)
     }
 
     /// Returns the number of requests sent by controllers and agents.
-    pub fn requests(&self) -> u64 {
-        self.cluster.network.faults().requests()
+    pub fn request_count(&self) -> u64 {
+        self.cluster.network.faults().request_count()
     }
 
     /// Runs the simulation to the end.
@@ -116,11 +122,11 @@ impl Simulation {
             self.workload
                 .jobs
                 .iter()
-                .for_each(|job| host.script(&job.container, job.script.clone()));
+                .for_each(|job| host.set_script(&job.container, job.script.clone()));
             self.workload
                 .cron_jobs
                 .iter()
-                .for_each(|cron_job| host.script(&cron_job.container, cron_job.script.clone()));
+                .for_each(|cron_job| host.set_script(&cron_job.container, cron_job.script.clone()));
         }
         let mut timeline = std::mem::take(&mut self.workload.timeline);
         timeline.reverse();
@@ -219,14 +225,14 @@ impl Simulation {
         Ok(())
     }
 
-    fn audit_batch(&mut self, batch: Option<piecework_store::Batch>) -> Result<(), Violation> {
+    fn audit_batch(&mut self, batch: Option<piecework_store::WatchBatch>) -> Result<(), Violation> {
         self.update_allowed_extra_pods();
         match batch {
             Some(Ok(changes)) => {
                 self.audit.observe(&changes, &mut |line| self.journal.record(&self.clock, || line))
             }
-            Some(Err(error)) => violated("every change reaches the auditors", error.to_string()),
-            None => violated("every change reaches the auditors", "the watch ended"),
+            Some(Err(error)) => fail_invariant("every change reaches the auditors", error.to_string()),
+            None => fail_invariant("every change reaches the auditors", "the watch ended"),
         }
     }
 
@@ -246,20 +252,20 @@ impl Simulation {
     }
 
     /// Performs an action, and returns it if it must be retried.
-    async fn perform(&mut self, action: Action) -> Result<Option<Action>, Violation> {
+    async fn perform(&mut self, action: TimelineAction) -> Result<Option<TimelineAction>, Violation> {
         let fault = match action {
-            Action::Crash(Component::Controllers(_)) => Some(FaultKind::CrashControllers),
-            Action::Crash(Component::Agent(_)) => Some(FaultKind::CrashAgent),
-            Action::Crash(Component::Server) => Some(FaultKind::CrashServer),
-            Action::Partition(_) => Some(FaultKind::Partition),
-            Action::ResetHost(_) => Some(FaultKind::ResetHost),
-            Action::ClockJump(_) => Some(FaultKind::ClockJump),
+            TimelineAction::Crash(Component::Controllers(_)) => Some(FaultKind::CrashControllers),
+            TimelineAction::Crash(Component::Agent(_)) => Some(FaultKind::CrashAgent),
+            TimelineAction::Crash(Component::Server) => Some(FaultKind::CrashServer),
+            TimelineAction::Partition(_) => Some(FaultKind::Partition),
+            TimelineAction::ResetHost(_) => Some(FaultKind::ResetHost),
+            TimelineAction::ClockJump(_) => Some(FaultKind::ClockJump),
             _ => None,
         };
         if let Some(kind) = fault {
-            self.crashes += 1;
+            self.cluster_fault_count += 1;
             if !self.cluster.network.faults().inject(
-                format!("cluster#{}", self.crashes),
+                format!("cluster#{}", self.cluster_fault_count),
                 kind,
                 &format!("{action:?}"),
             ) {
@@ -268,34 +274,34 @@ impl Simulation {
         }
         self.journal.record(&self.clock, || format!("action {action:?}"));
         match &action {
-            Action::CreateJob(_) | Action::CreateCronJob(_) => return self.create(action).await,
-            Action::Crash(component) => self.crash(*component).await?,
-            Action::Restart(component) => self.restart(*component).await?,
-            Action::Partition(component) => {
-                if let Some(client) = component.client() {
+            TimelineAction::CreateJob(_) | TimelineAction::CreateCronJob(_) => return self.create(action).await,
+            TimelineAction::Crash(component) => self.crash(*component).await?,
+            TimelineAction::Restart(component) => self.restart(*component).await?,
+            TimelineAction::Partition(component) => {
+                if let Some(client) = component.client_name() {
                     self.cluster.network.partition(client);
                 }
             }
-            Action::Reconnect(component) => {
-                if let Some(client) = component.client() {
+            TimelineAction::Reconnect(component) => {
+                if let Some(client) = component.client_name() {
                     self.cluster.network.reconnect(client);
                 }
             }
-            Action::ResetHost(number) => self.cluster.reset_host(*number),
-            Action::ClockJump(seconds) => self.clock.jump(*seconds),
-            Action::DeleteJob(..) | Action::PatchJob(..) | Action::Pod { .. } => {
+            TimelineAction::ResetHost(number) => self.cluster.reset_host(*number),
+            TimelineAction::ClockJump(seconds) => self.clock.jump(*seconds),
+            TimelineAction::DeleteJob(..) | TimelineAction::PatchJob(..) | TimelineAction::Pod { .. } => {
                 self.modify(&action).await
             }
         }
         Ok(None)
     }
 
-    async fn create(&mut self, action: Action) -> Result<Option<Action>, Violation> {
+    async fn create(&mut self, action: TimelineAction) -> Result<Option<TimelineAction>, Violation> {
         let outcome = match &action {
-            Action::CreateCronJob(index) => {
+            TimelineAction::CreateCronJob(index) => {
                 self.users.create_cron_job(&self.workload.cron_jobs[*index].manifest).await
             }
-            Action::CreateJob(index) => {
+            TimelineAction::CreateJob(index) => {
                 self.users.create_job(&self.workload.jobs[*index].manifest).await
             }
             _ => return Ok(None),
@@ -304,7 +310,7 @@ impl Simulation {
             Ok(()) => Ok(None),
             Err(kube::Error::Api(status)) if status.code == 409 => Ok(Some(action)),
             Err(kube::Error::Api(status)) => {
-                violated("the API accepts the workload", status.message.clone())
+                fail_invariant("the API accepts the workload", status.message.clone())
             }
             Err(_) => Ok(Some(action)),
         }
@@ -312,17 +318,17 @@ impl Simulation {
 
     /// Modifies or deletes an object. Rejections are expected: the object may be gone or the field
     /// immutable.
-    async fn modify(&mut self, action: &Action) {
+    async fn modify(&mut self, action: &TimelineAction) {
         let outcome = match action {
-            Action::DeleteJob(index, policy) => {
+            TimelineAction::DeleteJob(index, policy) => {
                 let name = &self.workload.jobs[*index].name;
                 self.audit.expect_deletion(name);
                 self.users.delete_job(name, policy).await
             }
-            Action::PatchJob(index, spec) => {
+            TimelineAction::PatchJob(index, spec) => {
                 self.users.patch_job(&self.workload.jobs[*index].name, spec).await
             }
-            Action::Pod { job, choice, change } => {
+            TimelineAction::Pod { job, choice, change } => {
                 if *change == PodChange::RemoveOwner {
                     // A replacement may run until the Pod is adopted again.
                     self.audit.allowed_extra_pods += 1;
@@ -348,7 +354,7 @@ impl Simulation {
     async fn heal(&mut self) -> Result<(), Violation> {
         self.journal.record(&self.clock, || "healed".into());
         self.cluster.network.faults().heal();
-        for client in self.cluster.components().into_iter().filter_map(Component::client) {
+        for client in self.cluster.components().into_iter().filter_map(Component::client_name) {
             self.cluster.network.reconnect(client);
         }
         self.start_all().await?;
@@ -372,10 +378,10 @@ impl Simulation {
         let deadline = Instant::now() + SETTLE_TIMEOUT;
         loop {
             self.audit_until(Instant::now() + POLL_INTERVAL).await?;
-            match self.audit.pending_work() {
+            match self.audit.describe_pending_work() {
                 None => break,
                 Some(reason) if Instant::now() >= deadline => {
-                    return violated("the cluster becomes quiescent", reason);
+                    return fail_invariant("the cluster becomes quiescent", reason);
                 }
                 Some(_) => {}
             }
@@ -383,14 +389,14 @@ impl Simulation {
         self.audit.write_count = 0;
         self.audit_until(Instant::now() + QUIET_PERIOD).await?;
         if self.audit.write_count > 0 {
-            return violated(
+            return fail_invariant(
                 "no writes during quiescence",
                 format!("{} writes of Jobs and Pods", self.audit.write_count),
             );
         }
-        let all = |accessor: fn(&ScriptedRuntime) -> Vec<String>| -> Vec<String> {
+        let collect_from_hosts = |accessor: fn(&ScriptedRuntime) -> Vec<String>| -> Vec<String> {
             self.cluster.hosts().flat_map(|host| accessor(&host.scripted)).collect()
         };
-        self.audit.check_final_state(&all(ScriptedRuntime::starts), &all(ScriptedRuntime::running))
+        self.audit.check_final_state(&collect_from_hosts(ScriptedRuntime::starts), &collect_from_hosts(ScriptedRuntime::running))
     }
 }

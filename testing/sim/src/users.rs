@@ -10,14 +10,16 @@ const JOBS: &str = "/apis/batch/v1/namespaces/default/jobs";
 const CRON_JOBS: &str = "/apis/batch/v1/namespaces/default/cronjobs";
 const PODS: &str = "/api/v1/namespaces/default/pods";
 const JSON: &str = "application/json";
-const MERGE: &str = "application/merge-patch+json";
-const STRATEGIC: &str = "application/strategic-merge-patch+json";
+const MERGE_PATCH: &str = "application/merge-patch+json";
+const STRATEGIC_MERGE_PATCH: &str = "application/strategic-merge-patch+json";
 
+/// Sends the workload's user actions to the `default` namespace.
 pub struct Users {
     client: kube::Client,
 }
 
 impl Users {
+    /// Wraps a client, which should have no injected faults.
     pub fn new(client: kube::Client) -> Self {
         Users { client }
     }
@@ -38,33 +40,58 @@ impl Users {
         self.client.request(request.map_err(kube::Error::HttpError)?).await
     }
 
+    /// Creates a Job.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the server is down or rejects the request.
     pub async fn create_job(&self, manifest: &Value) -> Result<(), kube::Error> {
         self.send(Method::POST, JOBS, JSON, manifest).await.map(drop)
     }
 
+    /// Creates a CronJob.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the server is down or rejects the request.
     pub async fn create_cron_job(&self, manifest: &Value) -> Result<(), kube::Error> {
         self.send(Method::POST, CRON_JOBS, JSON, manifest).await.map(drop)
     }
 
+    /// Sets `spec.suspend` on a CronJob.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the server is down or rejects the request.
     pub async fn suspend_cron_job(&self, name: &str) -> Result<(), kube::Error> {
         self.send(
             Method::PATCH,
             &format!("{CRON_JOBS}/{name}"),
-            MERGE,
+            MERGE_PATCH,
             &json!({"spec": {"suspend": true}}),
         )
         .await
         .map(drop)
     }
 
+    /// Deletes a Job with the given propagation policy.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the server is down or rejects the request.
     pub async fn delete_job(&self, name: &str, policy: &str) -> Result<(), kube::Error> {
         let options =
             json!({"kind": "DeleteOptions", "apiVersion": "v1", "propagationPolicy": policy});
         self.send(Method::DELETE, &format!("{JOBS}/{name}"), JSON, &options).await.map(drop)
     }
 
+    /// Applies a merge patch to a Job's spec.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the server is down or rejects the request.
     pub async fn patch_job(&self, name: &str, spec: &Value) -> Result<(), kube::Error> {
-        self.send(Method::PATCH, &format!("{JOBS}/{name}"), MERGE, &json!({ "spec": spec }))
+        self.send(Method::PATCH, &format!("{JOBS}/{name}"), MERGE_PATCH, &json!({ "spec": spec }))
             .await
             .map(drop)
     }
@@ -82,12 +109,12 @@ impl Users {
     ) -> Result<(), kube::Error> {
         let pods = self.send(Method::GET, PODS, JSON, &Value::Null).await?;
         // Match the generated label or the manual selector's label.
-        let belongs = |pod: &&Value| {
+        let belongs_to_job = |pod: &&Value| {
             ["job-name", "queue"].iter().any(|label| pod["metadata"]["labels"][label] == job)
         };
         let items = pods["items"].as_array().into_iter().flatten();
         let names: Vec<&str> =
-            items.filter(belongs).filter_map(|pod| pod["metadata"]["name"].as_str()).collect();
+            items.filter(belongs_to_job).filter_map(|pod| pod["metadata"]["name"].as_str()).collect();
         if names.is_empty() {
             return Ok(());
         }
@@ -102,12 +129,12 @@ impl Users {
                     "message": "simulated",
                 });
                 let status = json!({"status": {"conditions": [condition]}});
-                self.send(Method::PATCH, &format!("{pod}/status"), STRATEGIC, &status).await?;
+                self.send(Method::PATCH, &format!("{pod}/status"), STRATEGIC_MERGE_PATCH, &status).await?;
                 self.delete_pod(&pod, None).await
             }
             PodChange::RemoveOwner => {
-                let none = json!({"metadata": {"ownerReferences": null}});
-                self.send(Method::PATCH, &pod, MERGE, &none).await.map(drop)
+                let removal = json!({"metadata": {"ownerReferences": null}});
+                self.send(Method::PATCH, &pod, MERGE_PATCH, &removal).await.map(drop)
             }
             PodChange::Relabel => {
                 let names = [
@@ -117,9 +144,9 @@ impl Users {
                     "job-name",
                     "batch.kubernetes.io/job-name",
                 ];
-                let none: serde_json::Map<String, Value> =
+                let removal: serde_json::Map<String, Value> =
                     names.iter().map(|name| ((*name).to_owned(), Value::Null)).collect();
-                self.send(Method::PATCH, &pod, MERGE, &json!({"metadata": {"labels": none}}))
+                self.send(Method::PATCH, &pod, MERGE_PATCH, &json!({"metadata": {"labels": removal}}))
                     .await
                     .map(drop)
             }

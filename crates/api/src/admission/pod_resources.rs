@@ -12,7 +12,7 @@ use crate::quantity::Quantity;
 pub type Amounts = BTreeMap<String, Quantity>;
 
 /// Parses a resource list such as `resources.requests`, skipping malformed entries.
-pub fn amounts(map: &Value) -> Amounts {
+pub fn parse_amounts(map: &Value) -> Amounts {
     let entries = map.as_object().into_iter().flatten();
     entries
         .filter_map(|(name, text)| Some((name.to_string(), Quantity::parse(text.as_str()?).ok()?)))
@@ -22,7 +22,7 @@ pub fn amounts(map: &Value) -> Amounts {
 /// Adds each amount in `other` to `total`.
 pub fn add(total: &mut Amounts, other: &Amounts) {
     for (name, amount) in other {
-        let sum = total.get(name).copied().unwrap_or_default().plus(*amount);
+        let sum = total.get(name).copied().unwrap_or_default().saturating_add(*amount);
         total.insert(name.clone(), sum);
     }
 }
@@ -31,18 +31,18 @@ pub fn add(total: &mut Amounts, other: &Amounts) {
 ///
 /// Each amount is the sum over app containers and sidecars, or the peak during initialization if
 /// that is larger.
-pub fn container_totals(spec: &Value, list: &str) -> Amounts {
+pub fn sum_containers(spec: &Value, list: &str) -> Amounts {
     let containers = |field: &str| spec[field].as_array().into_iter().flatten();
     let mut running = Amounts::new();
     for container in containers("containers") {
-        add(&mut running, &amounts(&container["resources"][list]));
+        add(&mut running, &parse_amounts(&container["resources"][list]));
     }
     let (mut sidecars, mut peak) = (Amounts::new(), Amounts::new());
     for container in containers("initContainers") {
         // Only resources this container lists can raise the peak. The sidecars' other resources are
         // already part of the running total.
-        for (name, own) in amounts(&container["resources"][list]) {
-            let current = own.plus(sidecars.get(&name).copied().unwrap_or_default());
+        for (name, amount) in parse_amounts(&container["resources"][list]) {
+            let current = amount.saturating_add(sidecars.get(&name).copied().unwrap_or_default());
             peak.entry(name.clone()).and_modify(|max| *max = current.max(*max)).or_insert(current);
             if container["restartPolicy"] == "Always" {
                 sidecars.insert(name, current);
@@ -59,10 +59,10 @@ pub fn container_totals(spec: &Value, list: &str) -> Amounts {
 
 /// Returns the Pod's effective `requests` or `limits`. Pod-level resources override the container
 /// totals, and overhead is added.
-pub fn effective(spec: &Value, list: &str) -> Amounts {
-    let mut running = container_totals(spec, list);
-    running.extend(amounts(&spec["resources"][list]));
-    let mut overhead = amounts(&spec["overhead"]);
+pub fn compute_effective(spec: &Value, list: &str) -> Amounts {
+    let mut running = sum_containers(spec, list);
+    running.extend(parse_amounts(&spec["resources"][list]));
+    let mut overhead = parse_amounts(&spec["overhead"]);
     if list == "limits" {
         // Overhead is only added to limits that are set.
         overhead.retain(|name, _| running.contains_key(name));

@@ -59,12 +59,12 @@ pub fn resolve(classes: &[&Value], pod: &mut Value) -> Result<(), PriorityError>
         classes
             .iter()
             .filter(|class| class["globalDefault"] == true)
-            .min_by_key(|class| (value(class), meta::name(class)))
+            .min_by_key(|class| (class_value(class), meta::name(class)))
     } else {
-        let found = classes.iter().find(|class| meta::name(class) == class_name);
-        Some(found.ok_or(PriorityError::ClassNotFound(class_name))?)
+        let named_class = classes.iter().find(|class| meta::name(class) == class_name);
+        Some(named_class.ok_or(PriorityError::ClassNotFound(class_name))?)
     };
-    let priority = class.map_or(0, |class| value(class));
+    let priority = class.map_or(0, |class| class_value(class));
     let policy =
         class.and_then(|class| class["preemptionPolicy"].as_str()).unwrap_or(DEFAULT_POLICY);
     if let Some(given) = spec["priority"].as_i64().filter(|given| *given != priority) {
@@ -86,7 +86,7 @@ pub fn resolve(classes: &[&Value], pod: &mut Value) -> Result<(), PriorityError>
     Ok(())
 }
 
-fn value(class: &Value) -> i64 {
+fn class_value(class: &Value) -> i64 {
     class["value"].as_i64().unwrap_or(0)
 }
 

@@ -4,7 +4,7 @@
 
 pub mod request;
 
-pub use request::{Names, Request, RequestError};
+pub use request::{SubjectNames, Request, RequestError};
 
 /// Signer for general API server client certificates.
 pub const API_CLIENT: &str = "kubernetes.io/kube-apiserver-client";
@@ -37,7 +37,7 @@ pub fn usages_match(usages: &[String], expected: [&str; 3]) -> bool {
 }
 
 /// Returns the upstream rule for node client certificates that the request violates, if any.
-pub fn node_client_violation(names: &Names, usages: &[String]) -> Option<&'static str> {
+pub fn find_node_client_violation(names: &SubjectNames, usages: &[String]) -> Option<&'static str> {
     if names.groups != [NODES] {
         return Some("subject organization is not system:nodes");
     }
@@ -56,7 +56,7 @@ pub fn node_client_violation(names: &Names, usages: &[String]) -> Option<&'stati
 }
 
 /// Returns the upstream rule for node serving certificates that the request violates, if any.
-pub fn node_serving_violation(names: &Names, usages: &[String]) -> Option<&'static str> {
+pub fn find_node_serving_violation(names: &SubjectNames, usages: &[String]) -> Option<&'static str> {
     if names.groups != [NODES] {
         return Some("subject organization is not system:nodes");
     }
@@ -80,11 +80,11 @@ mod tests {
 
     #[test]
     fn validates_node_requests() {
-        let names = |user: &str, groups: &[&str], dns: &[&str]| Names {
+        let names = |user: &str, groups: &[&str], dns: &[&str]| SubjectNames {
             user: user.into(),
             groups: groups.iter().map(|group| (*group).into()).collect(),
             dns: dns.iter().map(|name| (*name).into()).collect(),
-            ..Names::default()
+            ..SubjectNames::default()
         };
         let list =
             |usages: &[&str]| usages.iter().map(|usage| (*usage).to_owned()).collect::<Vec<_>>();
@@ -98,7 +98,7 @@ mod tests {
             (names("system:node:a", &[NODES, "system:masters"], &[]), &client, false, false),
             (names("eve", &[NODES], &[]), &client, false, false),
             (
-                Names { has_other_sans: true, ..names("system:node:a", &[NODES], &["a"]) },
+                SubjectNames { has_other_sans: true, ..names("system:node:a", &[NODES], &["a"]) },
                 &serving,
                 false,
                 false,
@@ -106,8 +106,8 @@ mod tests {
         ];
         for (names, usages, is_client, is_serving) in rows {
             let actual = (
-                node_client_violation(&names, usages).is_none(),
-                node_serving_violation(&names, usages).is_none(),
+                find_node_client_violation(&names, usages).is_none(),
+                find_node_serving_violation(&names, usages).is_none(),
             );
             assert_eq!(actual, (is_client, is_serving), "{names:?} {usages:?}");
         }

@@ -14,7 +14,7 @@ const END: &str = "-----END CERTIFICATE REQUEST-----";
 
 /// The subject and alternative names of a request.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Names {
+pub struct SubjectNames {
     /// The subject's common name; empty when there is none.
     pub user: String,
     /// The subject's organizations.
@@ -30,7 +30,7 @@ pub struct Names {
 /// A certificate request with a verified signature.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Request {
-    pub names: Names,
+    pub names: SubjectNames,
     /// The subject's original DER encoding.
     pub subject: Vec<u8>,
     /// The DER-encoded `SubjectPublicKeyInfo`.
@@ -82,7 +82,7 @@ impl Request {
         if info.subject.iter_common_name().count() > 1 {
             return Err(RequestError::MultipleCommonNames);
         }
-        let mut names = Names {
+        let mut names = SubjectNames {
             user: info
                 .subject
                 .iter_common_name()
@@ -96,7 +96,7 @@ impl Request {
                 .filter_map(|name| name.as_str().ok())
                 .map(str::to_owned)
                 .collect(),
-            ..Names::default()
+            ..SubjectNames::default()
         };
         for extension in request.requested_extensions().into_iter().flatten() {
             if let ParsedExtension::SubjectAlternativeName(alternative) = extension {
@@ -111,7 +111,7 @@ impl Request {
     }
 }
 
-impl Names {
+impl SubjectNames {
     fn add(&mut self, name: &GeneralName<'_>) {
         match name {
             GeneralName::DNSName(name) => self.dns.push((*name).to_owned()),
@@ -155,7 +155,7 @@ mod tests {
     #[test]
     fn parses_openssl_request() {
         let request = Request::parse(FROM_OPENSSL).unwrap();
-        let expected = Names {
+        let expected = SubjectNames {
             user: "system:node:n1".into(),
             groups: vec!["system:nodes".into()],
             dns: vec!["n1".into()],

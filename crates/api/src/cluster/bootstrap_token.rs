@@ -67,14 +67,14 @@ impl Token {
         hmac::Key::new(hmac::HMAC_SHA256, self.secret.as_bytes())
     }
 
-    fn signing_input(&self, content: &str) -> (String, String) {
+    fn build_signing_input(&self, content: &str) -> (String, String) {
         let header = URL_SAFE_NO_PAD.encode(json!({"alg": "HS256", "kid": self.id}).to_string());
         (header.clone(), format!("{header}.{}", URL_SAFE_NO_PAD.encode(content)))
     }
 
     /// Returns a detached JWS signature of `content`.
     pub fn sign(&self, content: &str) -> String {
-        let (header, text) = self.signing_input(content);
+        let (header, text) = self.build_signing_input(content);
         format!("{header}..{}", URL_SAFE_NO_PAD.encode(hmac::sign(&self.key(), text.as_bytes())))
     }
 
@@ -106,8 +106,11 @@ pub struct BootstrapToken {
     pub token: Token,
     /// Groups that the bearer is authenticated with.
     pub groups: Vec<String>,
+    /// True if the token may authenticate to the API server.
     pub authenticates: bool,
+    /// True if the token may sign the cluster info.
     pub signs: bool,
+    /// Expiration time, or `None` if the token never expires.
     pub expires: Option<Timestamp>,
 }
 
@@ -277,8 +280,8 @@ mod tests {
             })
         };
         let plain = [("token-id", "abcdef"), ("token-secret", "0123456789abcdef")];
-        let with = |extra: &[(&'static str, &'static str)]| encode(&[&plain[..], extra].concat());
-        let token = BootstrapToken::from_secret(&with(&[
+        let secret_with = |extra: &[(&'static str, &'static str)]| encode(&[&plain[..], extra].concat());
+        let token = BootstrapToken::from_secret(&secret_with(&[
             ("usage-bootstrap-authentication", "true"),
             ("expiration", "2026-01-01T00:00:00Z"),
             ("auth-extra-groups", "system:bootstrappers:a,system:bootstrappers:b-c"),
@@ -294,18 +297,18 @@ mod tests {
                 && token.is_expired("2026-01-01T00:00:00Z".parse().unwrap())
         );
         for (secret, expected) in [
-            (with(&[("expiration", "soon")]), "expiration"),
-            (with(&[("auth-extra-groups", "system:masters")]), "auth-extra-groups"),
-            (with(&[("auth-extra-groups", "system:bootstrappers:")]), "auth-extra-groups"),
+            (secret_with(&[("expiration", "soon")]), "expiration"),
+            (secret_with(&[("auth-extra-groups", "system:masters")]), "auth-extra-groups"),
+            (secret_with(&[("auth-extra-groups", "system:bootstrappers:")]), "auth-extra-groups"),
             (encode(&plain[..1]), "token-secret"),
         ] {
             let error = BootstrapToken::from_secret(&secret).unwrap_err().to_string();
             assert!(error.contains(expected), "{error}");
         }
-        let mut other = with(&[]);
+        let mut other = secret_with(&[]);
         other["metadata"]["name"] = json!("bootstrap-token-fedcba");
         assert!(BootstrapToken::from_secret(&other).is_err());
-        other = with(&[]);
+        other = secret_with(&[]);
         other["type"] = json!("Opaque");
         assert!(BootstrapToken::from_secret(&other).is_err());
     }

@@ -24,10 +24,10 @@ const ALLOWED_LABELS: [&str; 11] = [
 /// Returns true if a node may set the label key on itself.
 pub fn may_set(label: &str) -> bool {
     let Some((domain, _)) = label.split_once('/') else { return true };
-    let within = |domains: &[&str]| {
+    let is_within = |domains: &[&str]| {
         domains.iter().any(|suffix| {
             domain.strip_suffix(suffix).is_some_and(|rest| rest.is_empty() || rest.ends_with('.'))
         })
     };
-    !within(&RESERVED_DOMAINS) || within(&ALLOWED_DOMAINS) || ALLOWED_LABELS.contains(&label)
+    !is_within(&RESERVED_DOMAINS) || is_within(&ALLOWED_DOMAINS) || ALLOWED_LABELS.contains(&label)
 }

@@ -11,14 +11,14 @@ use crate::{meta, selector::LabelSelector};
 ///
 /// Selected roles that are themselves aggregated are expanded recursively. Using their current
 /// rules would keep stale rules alive in a cycle.
-pub fn aggregated_rules(role: &Value, all: &[&Value]) -> Option<Vec<Value>> {
-    let (mut stack, mut seen) = (selected_roles(role, all)?, BTreeSet::from([meta::name(role)]));
+pub fn aggregate_rules(role: &Value, roles: &[&Value]) -> Option<Vec<Value>> {
+    let (mut stack, mut seen) = (select_roles(role, roles)?, BTreeSet::from([meta::name(role)]));
     let mut rules: Vec<Value> = Vec::new();
     while let Some(member) = stack.pop() {
         if !seen.insert(meta::name(member)) {
             continue;
         }
-        if let Some(inner) = selected_roles(member, all) {
+        if let Some(inner) = select_roles(member, roles) {
             stack.extend(inner);
             continue;
         }
@@ -32,12 +32,12 @@ pub fn aggregated_rules(role: &Value, all: &[&Value]) -> Option<Vec<Value>> {
 }
 
 /// Returns the roles that an aggregated role selects, in reverse name order.
-fn selected_roles<'a>(role: &Value, all: &[&'a Value]) -> Option<Vec<&'a Value>> {
+fn select_roles<'a>(role: &Value, roles: &[&'a Value]) -> Option<Vec<&'a Value>> {
     let selectors = role["aggregationRule"]["clusterRoleSelectors"].as_array()?;
     // Validation rejects malformed selectors, so they match nothing here.
     let selectors: Vec<LabelSelector> =
         selectors.iter().filter_map(|selector| LabelSelector::from_object(selector).ok()).collect();
-    let mut selected = all.to_vec();
+    let mut selected = roles.to_vec();
     selected.retain(|other| selectors.iter().any(|selector| selector.matches(meta::labels(other))));
     selected.sort_by(|left, right| meta::name(right).cmp(meta::name(left)));
     Some(selected)
@@ -74,11 +74,11 @@ mod tests {
             role("d", "no", json!(["4"])),
         );
         assert_eq!(
-            aggregated_rules(&aggregate, &[&aggregate, &b, &c, &other, &a]),
+            aggregate_rules(&aggregate, &[&aggregate, &b, &c, &other, &a]),
             Some(vec![json!("1"), json!("2"), json!("3")])
         );
-        assert_eq!(aggregated_rules(&aggregate, &[]), Some(vec![]));
-        assert_eq!(aggregated_rules(&a, &[&b]), None);
+        assert_eq!(aggregate_rules(&aggregate, &[]), Some(vec![]));
+        assert_eq!(aggregate_rules(&a, &[&b]), None);
         let cyclic = json!({
             "metadata": {"name": "ring", "labels": {"to": "also"}},
             "rules": ["stale"],
@@ -90,7 +90,7 @@ mod tests {
             },
         });
         assert_eq!(
-            aggregated_rules(&aggregate, &[&aggregate, &cyclic, &a, &other]),
+            aggregate_rules(&aggregate, &[&aggregate, &cyclic, &a, &other]),
             Some(vec![json!("1"), json!("4")])
         );
     }

@@ -24,27 +24,32 @@ pub(super) const DAYS_OF_WEEK: Field =
 
 /// The values that a field matches.
 #[derive(Debug, Default)]
-pub(super) struct Matches {
+pub(super) struct FieldMatches {
     pub bits: u64,
     /// True if the list contains a wildcard with a step of 1.
-    pub any: bool,
+    pub has_wildcard: bool,
 }
 
-fn error(message: impl Into<String>, item: &str) -> ScheduleError {
+fn field_error(message: impl Into<String>, item: &str) -> ScheduleError {
     ScheduleError::Field { message: message.into(), item: item.to_owned() }
 }
 
 impl Field {
-    pub fn parse(&self, text: &str) -> Result<Matches, ScheduleError> {
-        let mut matches = Matches::default();
+    /// Parses a comma-separated list of wildcards, values and ranges.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the list is empty or an item is malformed or out of range.
+    pub fn parse(&self, text: &str) -> Result<FieldMatches, ScheduleError> {
+        let mut matches = FieldMatches::default();
         // Skip empty items as upstream does. Real schedules contain "1,,2" and "1,".
         for item in text.split(',').filter(|item| !item.is_empty()) {
-            let (bits, any) = self.parse_item(item)?;
+            let (bits, has_wildcard) = self.parse_item(item)?;
             matches.bits |= bits;
-            matches.any |= any;
+            matches.has_wildcard |= has_wildcard;
         }
         if matches.bits == 0 {
-            return Err(error("no value", text));
+            return Err(field_error("no value", text));
         }
         Ok(matches)
     }
@@ -61,28 +66,28 @@ impl Field {
         let step = match parts[..] {
             [_] => 1,
             [_, step] => parse_number(step)?,
-            _ => return Err(error("too many slashes", item)),
+            _ => return Err(field_error("too many slashes", item)),
         };
         if first < self.low {
-            return Err(error(
+            return Err(field_error(
                 format!("beginning of range ({first}) below minimum ({})", self.low),
                 item,
             ));
         }
         if last > self.high {
-            return Err(error(
+            return Err(field_error(
                 format!("end of range ({last}) above maximum ({})", self.high),
                 item,
             ));
         }
         if first > last {
-            return Err(error(
+            return Err(field_error(
                 format!("beginning of range ({first}) beyond end of range ({last})"),
                 item,
             ));
         }
         if step == 0 {
-            return Err(error("step of range should be a positive number", item));
+            return Err(field_error("step of range should be a positive number", item));
         }
         let stride = usize::try_from(step).unwrap_or(usize::MAX);
         let bits = (first..=last).step_by(stride).fold(0, |bits, value| bits | 1 << value);
@@ -102,7 +107,7 @@ impl Field {
             [_] if stepped => Ok((first, self.high)),
             [_] => Ok((first, first)),
             [_, last] => Ok((first, self.parse_value(last)?)),
-            _ => Err(error("too many hyphens", item)),
+            _ => Err(field_error("too many hyphens", item)),
         }
     }
 
@@ -118,7 +123,7 @@ impl Field {
 fn parse_number(text: &str) -> Result<u64, ScheduleError> {
     let digits = text.strip_prefix(['+', '-']).unwrap_or(text);
     let parse_error = |reason: &str| {
-        error(
+        field_error(
             format!("failed to parse int from {text}"),
             &format!("strconv.Atoi: parsing {text:?}: {reason}"),
         )
@@ -128,7 +133,7 @@ fn parse_number(text: &str) -> Result<u64, ScheduleError> {
     }
     match text.parse::<i64>() {
         Ok(number) => u64::try_from(number)
-            .map_err(|_| error(format!("negative number ({number}) not allowed"), text)),
+            .map_err(|_| field_error(format!("negative number ({number}) not allowed"), text)),
         Err(_) => Err(parse_error("value out of range")),
     }
 }

@@ -78,7 +78,7 @@ pub enum ScheduleError {
     Macro(String),
     #[error("failed to parse duration @every {0}: {reason}", reason = duration::error_message(.0))]
     Interval(String),
-    /// A time zone prefix without a schedule. Upstream's parser panics and reports this message.
+    /// A time zone prefix without a schedule.
     #[error("invalid schedule format: runtime error: slice bounds out of range [:-1]")]
     OnlyZone,
     #[error("provided bad location {name}: {0}", name = (.0).0)]
@@ -146,7 +146,7 @@ fn parse_fields(text: &str) -> Result<Fields, ScheduleError> {
     let days_of_month = DAYS_OF_MONTH.parse(day)?;
     let months = MONTHS.parse(month)?.bits;
     let days_of_week = DAYS_OF_WEEK.parse(weekday)?;
-    let any_day = days_of_month.any || days_of_week.any;
+    let any_day = days_of_month.has_wildcard || days_of_week.has_wildcard;
     Ok(Fields {
         minutes,
         hours,

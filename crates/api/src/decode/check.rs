@@ -146,10 +146,10 @@ impl Checker {
                 Ok(Some(Value::Object(map)))
             }
             (Type::Object(_) | Type::List(_) | Type::Map(_), other) => {
-                Err(mismatch(parent, scalars::json_kind(&other), expected))
+                Err(mismatch_error(parent, scalars::json_kind(&other), expected))
             }
             (scalar, value) => scalars::check(scalar, value).map_err(|error| match error {
-                scalars::ScalarError::Mismatch(found) => mismatch(parent, &found, scalar),
+                scalars::ScalarError::Mismatch(found) => mismatch_error(parent, &found, scalar),
                 scalars::ScalarError::Malformed(reason) => {
                     CheckError::Message(format!("{}: {reason}", self.path))
                 }
@@ -227,11 +227,11 @@ impl Display for CheckError {
     }
 }
 
-fn mismatch(parent: &Definition, found: &str, expected: &Type) -> CheckError {
+fn mismatch_error(parent: &Definition, found: &str, expected: &Type) -> CheckError {
     CheckError::Type {
         found: found.to_owned(),
         parent: parent.short_name().to_owned(),
-        expected: type_name(expected),
+        expected: format_go_type(expected),
         fields: Vec::new(),
     }
 }
@@ -249,7 +249,7 @@ fn zero_value(element: &Type) -> Value {
     }
 }
 
-fn type_name(expected: &Type) -> String {
+fn format_go_type(expected: &Type) -> String {
     let name = |id: &DefinitionId| id.get().type_name();
     match expected {
         Type::String => "string".to_owned(),
@@ -264,7 +264,7 @@ fn type_name(expected: &Type) -> String {
         Type::IntOrString => "intstr.IntOrString".to_owned(),
         Type::Any => "interface {}".to_owned(),
         Type::Object(id) => name(id),
-        Type::List(element) => format!("[]{}", type_name(element)),
-        Type::Map(element) => format!("map[string]{}", type_name(element)),
+        Type::List(element) => format!("[]{}", format_go_type(element)),
+        Type::Map(element) => format!("map[string]{}", format_go_type(element)),
     }
 }

@@ -20,25 +20,25 @@ pub(super) fn parse(bytes: &[u8]) -> Result<(Value, Vec<String>), serde_json::Er
 pub(super) fn read<'de, D: Deserializer<'de>>(
     deserializer: D,
 ) -> Result<(Value, Vec<String>), D::Error> {
-    let mut context = Context { path: Vec::new(), duplicates: Vec::new(), repeats: 0 };
-    let value = Node(&mut context).deserialize(deserializer)?;
-    Ok((value, context.duplicates))
+    let mut tracker = DuplicateTracker { path: Vec::new(), duplicates: Vec::new(), repeats: 0 };
+    let value = ValueVisitor(&mut tracker).deserialize(deserializer)?;
+    Ok((value, tracker.duplicates))
 }
 
-enum Step {
+enum PathSegment {
     Key(Text),
     Index(usize),
 }
 
-struct Context {
-    path: Vec<Step>,
+struct DuplicateTracker {
+    path: Vec<PathSegment>,
     duplicates: Vec<String>,
     /// Number of duplicates seen. Repeats of one key count too, because each costs time
     /// proportional to its path length.
     repeats: usize,
 }
 
-impl Context {
+impl DuplicateTracker {
     fn report(&mut self, key: &str) {
         self.repeats += 1;
         if self.repeats > MAX_REPORTED_FIELDS {
@@ -47,12 +47,12 @@ impl Context {
         let mut text = String::new();
         for step in &self.path {
             match step {
-                Step::Key(key) if text.is_empty() => text.push_str(&abbreviate(key)),
-                Step::Key(key) => {
+                PathSegment::Key(key) if text.is_empty() => text.push_str(&abbreviate(key)),
+                PathSegment::Key(key) => {
                     text.push('.');
                     text.push_str(&abbreviate(key));
                 }
-                Step::Index(index) => {
+                PathSegment::Index(index) => {
                     let _ = write!(text, "[{index}]");
                 }
             }
@@ -67,16 +67,16 @@ impl Context {
     }
 }
 
-struct Node<'c>(&'c mut Context);
+struct ValueVisitor<'c>(&'c mut DuplicateTracker);
 
-impl<'de> DeserializeSeed<'de> for Node<'_> {
+impl<'de> DeserializeSeed<'de> for ValueVisitor<'_> {
     type Value = Value;
     fn deserialize<D: Deserializer<'de>>(self, deserializer: D) -> Result<Value, D::Error> {
         deserializer.deserialize_any(self)
     }
 }
 
-impl<'de> Visitor<'de> for Node<'_> {
+impl<'de> Visitor<'de> for ValueVisitor<'_> {
     type Value = Value;
 
     fn expecting(&self, formatter: &mut std::fmt::Formatter) -> std::fmt::Result {
@@ -107,8 +107,8 @@ impl<'de> Visitor<'de> for Node<'_> {
     fn visit_seq<A: SeqAccess<'de>>(self, mut access: A) -> Result<Value, A::Error> {
         let mut list = Vec::new();
         loop {
-            self.0.path.push(Step::Index(list.len()));
-            let element = access.next_element_seed(Node(self.0))?;
+            self.0.path.push(PathSegment::Index(list.len()));
+            let element = access.next_element_seed(ValueVisitor(self.0))?;
             self.0.path.pop();
             match element {
                 Some(value) => list.push(value),
@@ -123,9 +123,9 @@ impl<'de> Visitor<'de> for Node<'_> {
             if map.contains_key(&key) {
                 self.0.report(&key);
             }
-            self.0.path.push(Step::Key(key));
-            let value = access.next_value_seed(Node(self.0))?;
-            if let Some(Step::Key(key)) = self.0.path.pop() {
+            self.0.path.push(PathSegment::Key(key));
+            let value = access.next_value_seed(ValueVisitor(self.0))?;
+            if let Some(PathSegment::Key(key)) = self.0.path.pop() {
                 map.insert(key, value);
             }
         }

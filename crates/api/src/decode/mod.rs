@@ -41,7 +41,7 @@ pub enum FieldValidation {
 
 /// A decoded object.
 #[derive(Debug, Clone)]
-pub struct Decoded {
+pub struct DecodedObject {
     pub object: Value,
     /// Messages for `Warning: 299` headers. Only set in `Warn` mode.
     pub warnings: Vec<String>,
@@ -88,12 +88,12 @@ pub fn parse_with<'de, D: serde::Deserializer<'de>>(
 ///
 /// Returns a 400 status for a mismatched `apiVersion`, `kind` or field type, and in strict mode for
 /// unknown or duplicate fields.
-pub fn object(
+pub fn decode_object(
     kind: &Kind,
     value: Value,
     duplicates: Vec<String>,
     mode: FieldValidation,
-) -> Result<Decoded, Status> {
+) -> Result<DecodedObject, Status> {
     decode_kind(kind, value, duplicates, mode, EmptyValues::Drop)
 }
 
@@ -102,13 +102,13 @@ pub fn object(
 ///
 /// # Errors
 ///
-/// Fails in the same cases as [`object`].
-pub fn configuration(
+/// Fails in the same cases as [`decode_object`].
+pub fn decode_apply_configuration(
     kind: &Kind,
     value: Value,
     duplicates: Vec<String>,
     mode: FieldValidation,
-) -> Result<Decoded, Status> {
+) -> Result<DecodedObject, Status> {
     decode_kind(kind, value, duplicates, mode, EmptyValues::Keep)
 }
 
@@ -125,7 +125,7 @@ fn decode_kind(
     duplicates: Vec<String>,
     mode: FieldValidation,
     empty: EmptyValues,
-) -> Result<Decoded, Status> {
+) -> Result<DecodedObject, Status> {
     let Some(definition) = schema::definition(kind.definition) else {
         return Err(Status::failure(
             500,
@@ -170,7 +170,7 @@ fn decode_kind(
 ///
 /// Returns a 400 status if the value does not match the schema, or 500 if the definition is
 /// unknown.
-pub fn by_definition(
+pub fn decode_by_definition(
     definition: &str,
     value: Value,
     mode: FieldValidation,
@@ -201,7 +201,7 @@ fn check_schema(
     duplicates: Vec<String>,
     mode: FieldValidation,
     empty: EmptyValues,
-) -> Result<Decoded, Status> {
+) -> Result<DecodedObject, Status> {
     let prefix = || format!("{kind} in version \"{version}\" cannot be handled as a {kind}");
     let mut checker = check::Checker::new(definition, empty == EmptyValues::Keep);
     let object = checker
@@ -209,7 +209,7 @@ fn check_schema(
         .map_err(|error| Status::bad_request(format!("{}: {error}", prefix())))?;
     let unknown = checker.into_unknown();
     if mode == FieldValidation::Ignore {
-        return Ok(Decoded { object, warnings: Vec::new(), unknown });
+        return Ok(DecodedObject { object, warnings: Vec::new(), unknown });
     }
     // Skip duplicates inside unknown fields, which are dropped entirely.
     let known_duplicates =
@@ -226,7 +226,7 @@ fn check_schema(
             reports.join(", ")
         )));
     }
-    Ok(Decoded { object, warnings: reports, unknown })
+    Ok(DecodedObject { object, warnings: reports, unknown })
 }
 
 fn is_at_or_below(path: &str, ancestor: &str) -> bool {

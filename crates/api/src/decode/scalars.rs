@@ -97,7 +97,7 @@ fn check_quantity(text: Text) -> Result<Option<Value>, ScalarError> {
     if crate::quantity::is_trivially_canonical(&text) {
         return Ok(Some(Value::String(text)));
     }
-    match crate::quantity::canonical(text.trim()) {
+    match crate::quantity::canonicalize(text.trim()) {
         Ok(canonical) => Ok(Some(Value::from(canonical))),
         Err(error) => {
             Err(ScalarError::Malformed(format!("unable to parse quantity \"{text}\": {error}")))

@@ -13,9 +13,9 @@ fn job() -> &'static Kind {
     kinds::by_kind("batch/v1", "Job").unwrap()
 }
 
-fn decode(text: &str, mode: FieldValidation) -> Result<Decoded, Status> {
+fn decode(text: &str, mode: FieldValidation) -> Result<DecodedObject, Status> {
     let (value, duplicates) = parse_json(text.as_bytes())?;
-    object(job(), value, duplicates, mode)
+    decode_object(job(), value, duplicates, mode)
 }
 
 #[test]
@@ -232,7 +232,7 @@ fn normalizes_times_and_base64() {
         ("renewTime", "0001-01-01T00:00:00Z", None),
     ];
     for (field, input, output) in rows {
-        let lease = by_definition(
+        let lease = decode_by_definition(
             "io.k8s.api.coordination.v1.Lease",
             json!({"spec": {field: input}}),
             FieldValidation::Strict,
@@ -241,7 +241,7 @@ fn normalizes_times_and_base64() {
         assert_eq!(lease["spec"][field].as_str(), output, "{input}");
     }
     let secret = |data: &str| {
-        by_definition(
+        decode_by_definition(
             "io.k8s.api.core.v1.Secret",
             json!({"data": {"k": data}}),
             FieldValidation::Strict,
@@ -345,15 +345,15 @@ fn any_json() -> impl Strategy<Value = Value> {
 proptest! {
     #[test]
     fn decoding_is_idempotent_and_never_panics(value in any_json()) {
-        if let Ok(first) = by_definition(JOB, value.clone(), FieldValidation::Ignore) {
-            let second = by_definition(
+        if let Ok(first) = decode_by_definition(JOB, value.clone(), FieldValidation::Ignore) {
+            let second = decode_by_definition(
                 JOB,
                 first.clone(),
                 FieldValidation::Strict
             ).expect("decoded objects have no unknown fields");
             prop_assert_eq!(first, second);
         }
-        let _ = object(job(), value, Vec::new(), FieldValidation::Warn);
+        let _ = decode_object(job(), value, Vec::new(), FieldValidation::Warn);
     }
 
     /// Canonical times take a fast path that skips the parser.

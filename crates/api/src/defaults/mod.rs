@@ -45,7 +45,7 @@ pub fn apply_on_update(kind: &Kind, new: &mut Value, old: &Value) {
 /// Sets a field that is absent or null. Non-objects are ignored, since decoding rejects them.
 ///
 /// The default is converted lazily because this runs on every write and the field is usually set.
-fn set(object: &mut Value, field: &str, default: impl Into<Value>) {
+fn set_default(object: &mut Value, field: &str, default: impl Into<Value>) {
     if let Some(map) = object.as_object_mut()
         && map.get(field).is_none_or(Value::is_null)
     {
@@ -54,7 +54,7 @@ fn set(object: &mut Value, field: &str, default: impl Into<Value>) {
 }
 
 /// Sets a string field that is absent, null or empty.
-fn set_string(object: &mut Value, field: &str, default: &str) {
+fn set_default_string(object: &mut Value, field: &str, default: &str) {
     if let Some(map) = object.as_object_mut()
         && map.get(field).is_none_or(|value| value.is_null() || value == "")
     {
@@ -72,23 +72,23 @@ fn copy_missing_amounts(object: &mut Value, from: &str, to: &str) {
         .filter(|(name, _)| object[to][name.as_str()].is_null())
         .map(|(name, amount)| (name.clone(), amount.clone()))
         .collect();
-    set(object, to, Map::new());
+    set_default(object, to, Map::new());
     for (name, amount) in missing {
-        set(&mut object[to], &name, amount);
+        set_default(&mut object[to], &name, amount);
     }
 }
 
 /// Defaults the phase of a claim or volume to `Pending`.
-fn set_phase(object: &mut Value) {
+fn set_default_phase(object: &mut Value) {
     if object["status"].is_null() {
         object["status"] = json!({});
     }
-    set_string(&mut object["status"], "phase", "Pending");
+    set_default_string(&mut object["status"], "phase", "Pending");
 }
 
-fn set_mode(object: &mut Value) {
+fn set_default_volume_mode(object: &mut Value) {
     if let Some(spec) = object.get_mut("spec") {
-        set_string(spec, "volumeMode", "Filesystem");
+        set_default_string(spec, "volumeMode", "Filesystem");
     }
 }
 
@@ -102,7 +102,7 @@ pub(crate) fn items_mut<'a>(
 pub(crate) fn apply_to_pod(object: &mut Value) {
     if let Some(spec) = object.get_mut("spec") {
         apply_to_pod_spec(spec);
-        set(spec, "enableServiceLinks", true);
+        set_default(spec, "enableServiceLinks", true);
         // Templates keep a negative value.
         if spec["terminationGracePeriodSeconds"].as_i64().is_some_and(|seconds| seconds < 0) {
             spec["terminationGracePeriodSeconds"] = json!(1);
@@ -113,7 +113,7 @@ pub(crate) fn apply_to_pod(object: &mut Value) {
 
 pub(crate) fn apply_to_pod_template(object: &mut Value) {
     if let Some(template) = object.get_mut("template") {
-        set(template, "metadata", Map::new());
+        set_default(template, "metadata", Map::new());
         template.get_mut("spec").into_iter().for_each(apply_to_pod_spec);
     }
 }
@@ -124,59 +124,59 @@ pub(crate) fn apply_to_service(object: &mut Value) {
 }
 
 pub(crate) fn apply_to_priority_class(object: &mut Value) {
-    set_string(object, "preemptionPolicy", "PreemptLowerPriority");
-    set(object, "value", 0);
+    set_default_string(object, "preemptionPolicy", "PreemptLowerPriority");
+    set_default(object, "value", 0);
 }
 
 pub(crate) fn apply_to_lease(object: &mut Value) {
-    set(object, "spec", Map::new());
+    set_default(object, "spec", Map::new());
 }
 
 pub(crate) fn apply_to_disruption_budget(object: &mut Value) {
-    set(object, "spec", Map::new());
+    set_default(object, "spec", Map::new());
     apply_to_conditions(object);
 }
 
 pub(crate) fn apply_to_claim(object: &mut Value) {
-    set_phase(object);
-    set_mode(object);
+    set_default_phase(object);
+    set_default_volume_mode(object);
     for amounts in ["/spec/resources/limits", "/spec/resources/requests"] {
         normalize_quantities(object.pointer_mut(amounts));
     }
 }
 
 pub(crate) fn apply_to_volume(object: &mut Value) {
-    set_phase(object);
-    set_mode(object);
+    set_default_phase(object);
+    set_default_volume_mode(object);
     if let Some(spec) = object.get_mut("spec") {
-        set_string(spec, "persistentVolumeReclaimPolicy", "Retain");
+        set_default_string(spec, "persistentVolumeReclaimPolicy", "Retain");
         if let Some(source) = spec.get_mut("hostPath") {
-            set(source, "type", "");
+            set_default(source, "type", "");
         }
     }
 }
 
 pub(crate) fn apply_to_storage_class(object: &mut Value) {
-    set_string(object, "reclaimPolicy", "Delete");
-    set_string(object, "volumeBindingMode", "Immediate");
+    set_default_string(object, "reclaimPolicy", "Delete");
+    set_default_string(object, "volumeBindingMode", "Immediate");
 }
 
 pub(crate) fn apply_to_job(object: &mut Value) {
     let Some(spec) = object.get_mut("spec").filter(|s| s.is_object()) else { return };
-    let unset = |spec: &Value, field: &str| spec[field].is_null();
-    if unset(spec, "completions") && unset(spec, "parallelism") {
-        set(spec, "completions", 1);
+    let is_unset = |spec: &Value, field: &str| spec[field].is_null();
+    if is_unset(spec, "completions") && is_unset(spec, "parallelism") {
+        set_default(spec, "completions", 1);
     }
-    set(spec, "parallelism", 1);
+    set_default(spec, "parallelism", 1);
     let limit =
-        if unset(spec, "backoffLimitPerIndex") { BACKOFF_LIMIT } else { i64::from(i32::MAX) };
-    set(spec, "backoffLimit", limit);
-    set(spec, "completionMode", "NonIndexed");
-    set(spec, "suspend", false);
-    set(spec, "manualSelector", false);
+        if is_unset(spec, "backoffLimitPerIndex") { BACKOFF_LIMIT } else { i64::from(i32::MAX) };
+    set_default(spec, "backoffLimit", limit);
+    set_default(spec, "completionMode", "NonIndexed");
+    set_default(spec, "suspend", false);
+    set_default(spec, "manualSelector", false);
     let replacement =
-        if unset(spec, "podFailurePolicy") { "TerminatingOrFailed" } else { "Failed" };
-    set(spec, "podReplacementPolicy", replacement);
+        if is_unset(spec, "podFailurePolicy") { "TerminatingOrFailed" } else { "Failed" };
+    set_default(spec, "podReplacementPolicy", replacement);
     apply_to_failure_policy(spec);
     if let Some(template) = spec.get_mut("template").and_then(|t| t.get_mut("spec")) {
         apply_to_pod_spec(template);
@@ -204,10 +204,10 @@ fn apply_to_failure_policy(job_spec: &mut Value) {
     if let Some(policy) = job_spec.get_mut("podFailurePolicy") {
         // Protobuf cannot distinguish an empty list from a missing one, and the policy is
         // immutable.
-        set(policy, "rules", json!([]));
+        set_default(policy, "rules", json!([]));
         for rule in items_mut(policy, "rules") {
             for pattern in items_mut(rule, "onPodConditions") {
-                set_string(pattern, "status", "True");
+                set_default_string(pattern, "status", "True");
             }
         }
     }
@@ -217,20 +217,20 @@ fn apply_to_failure_policy(job_spec: &mut Value) {
 /// created (spec/jobs.md 7.1).
 pub(crate) fn apply_to_cron_job(object: &mut Value) {
     // With an empty spec, validation reports the individual missing fields.
-    set(object, "spec", Map::new());
+    set_default(object, "spec", Map::new());
     let Some(spec) = object.get_mut("spec").filter(|s| s.is_object()) else { return };
-    set_string(spec, "concurrencyPolicy", "Allow");
-    set(spec, "suspend", false);
-    set(spec, "successfulJobsHistoryLimit", SUCCESSFUL_JOBS_HISTORY_LIMIT);
-    set(spec, "failedJobsHistoryLimit", FAILED_JOBS_HISTORY_LIMIT);
+    set_default_string(spec, "concurrencyPolicy", "Allow");
+    set_default(spec, "suspend", false);
+    set_default(spec, "successfulJobsHistoryLimit", SUCCESSFUL_JOBS_HISTORY_LIMIT);
+    set_default(spec, "failedJobsHistoryLimit", FAILED_JOBS_HISTORY_LIMIT);
     let Some(job_template) = spec.get_mut("jobTemplate") else { return };
     // Typed clients always write template metadata, so omitting it would turn a round trip into a
     // change.
-    set(job_template, "metadata", Map::new());
+    set_default(job_template, "metadata", Map::new());
     let Some(job) = job_template.get_mut("spec") else { return };
     apply_to_failure_policy(job);
     if let Some(template) = job.get_mut("template") {
-        set(template, "metadata", Map::new());
+        set_default(template, "metadata", Map::new());
         template.get_mut("spec").into_iter().for_each(apply_to_pod_spec);
     }
 }
@@ -249,8 +249,8 @@ fn normalize_quantities(map: Option<&mut Value>) {
 fn canonicalize_quantity(value: &mut Value) {
     let canonical = match &*value {
         Value::String(text) if quantity::is_trivially_canonical(text) => return,
-        Value::String(text) => quantity::canonical(text),
-        Value::Number(number) => quantity::canonical(&number.to_string()),
+        Value::String(text) => quantity::canonicalize(text),
+        Value::Number(number) => quantity::canonicalize(&number.to_string()),
         _ => return,
     };
     if let Ok(text) = canonical {
@@ -260,13 +260,13 @@ fn canonicalize_quantity(value: &mut Value) {
 
 /// `stringData` is write-only: it is merged into `data` and never stored.
 pub(crate) fn apply_to_secret(object: &mut Value) {
-    set_string(object, "type", "Opaque");
+    set_default_string(object, "type", "Opaque");
     let Some(string_data) = object.as_object_mut().and_then(|map| map.remove("stringData")) else {
         return;
     };
     for (key, text) in string_data.as_object().into_iter().flatten() {
         if let Some(text) = text.as_str() {
-            set(object, "data", Map::new());
+            set_default(object, "data", Map::new());
             if let Some(data) = object["data"].as_object_mut() {
                 data.insert(key.clone(), json!(BASE64.encode(text)));
             }
@@ -275,8 +275,8 @@ pub(crate) fn apply_to_secret(object: &mut Value) {
 }
 
 pub(crate) fn apply_to_node(object: &mut Value) {
-    set(object, "spec", Map::new());
-    set(object, "status", Map::new());
+    set_default(object, "spec", Map::new());
+    set_default(object, "status", Map::new());
     sync_pod_cidrs(object);
     let Some(status) = object.get_mut("status") else { return };
     normalize_quantities(status.get_mut("capacity"));
@@ -284,7 +284,7 @@ pub(crate) fn apply_to_node(object: &mut Value) {
     if status["allocatable"].is_null()
         && let Some(capacity) = status.get("capacity").filter(|c| c.is_object()).cloned()
     {
-        set(status, "allocatable", capacity);
+        set_default(status, "allocatable", capacity);
     }
 }
 
@@ -292,10 +292,10 @@ pub(crate) fn apply_to_node(object: &mut Value) {
 fn sync_pod_cidrs(object: &mut Value) {
     let Some(spec) = object.get_mut("spec").filter(|spec| spec.is_object()) else { return };
     // On a mismatch the older `podCIDR` wins (API reference, NodeSpec).
-    let first = spec["podCIDRs"].as_array().and_then(|all| all.first()).cloned();
+    let first = spec["podCIDRs"].as_array().and_then(|cidrs| cidrs.first()).cloned();
     if spec["podCIDR"].as_str().is_none_or(str::is_empty) {
         if let Some(first) = first {
-            set_string(spec, "podCIDR", first.as_str().unwrap_or_default());
+            set_default_string(spec, "podCIDR", first.as_str().unwrap_or_default());
         }
     } else if first.as_ref() != Some(&spec["podCIDR"]) {
         spec["podCIDRs"] = json!([spec["podCIDR"].clone()]);
@@ -306,12 +306,12 @@ fn sync_pod_cidrs(object: &mut Value) {
 pub(crate) fn apply_to_binding(object: &mut Value) {
     const GROUP: &str = "rbac.authorization.k8s.io";
     if let Some(reference) = object.get_mut("roleRef").filter(|reference| reference.is_object()) {
-        set_string(reference, "apiGroup", GROUP);
+        set_default_string(reference, "apiGroup", GROUP);
     }
     for subject in items_mut(object, "subjects")
         .filter(|subject| matches!(subject["kind"].as_str(), Some("User" | "Group")))
     {
-        set_string(subject, "apiGroup", GROUP);
+        set_default_string(subject, "apiGroup", GROUP);
     }
 }
 
@@ -320,16 +320,16 @@ pub const CLIENT_AFFINITY_SECONDS: i64 = 10_800;
 
 fn apply_to_service_spec(object: &mut Value) {
     let Some(spec) = object.get_mut("spec").filter(|spec| spec.is_object()) else { return };
-    set_string(spec, "type", "ClusterIP");
-    set_string(spec, "sessionAffinity", "None");
+    set_default_string(spec, "type", "ClusterIP");
+    set_default_string(spec, "sessionAffinity", "None");
     if spec["sessionAffinity"] == "ClientIP" {
-        set(spec, "sessionAffinityConfig", Map::new());
+        set_default(spec, "sessionAffinityConfig", Map::new());
         let config = &mut spec["sessionAffinityConfig"];
-        set(config, "clientIP", Map::new());
+        set_default(config, "clientIP", Map::new());
         config
             .get_mut("clientIP")
             .into_iter()
-            .for_each(|client| set(client, "timeoutSeconds", CLIENT_AFFINITY_SECONDS));
+            .for_each(|client| set_default(client, "timeoutSeconds", CLIENT_AFFINITY_SECONDS));
     } else if spec["sessionAffinity"] == "None"
         && let Some(fields) = spec.as_object_mut()
     {
@@ -337,7 +337,7 @@ fn apply_to_service_spec(object: &mut Value) {
         fields.remove("sessionAffinityConfig");
     }
     for port in items_mut(spec, "ports").filter(|port| port.is_object()) {
-        set_string(port, "protocol", "TCP");
+        set_default_string(port, "protocol", "TCP");
         let unset =
             port["targetPort"].is_null() || port["targetPort"] == 0 || port["targetPort"] == "";
         if unset && !port["port"].is_null() {
@@ -350,20 +350,20 @@ fn apply_to_service_spec(object: &mut Value) {
             .for_each(|fields| _ = fields.remove("internalTrafficPolicy"));
         return;
     }
-    set_string(spec, "internalTrafficPolicy", "Cluster");
+    set_default_string(spec, "internalTrafficPolicy", "Cluster");
     if spec["type"] == "LoadBalancer" {
-        set(spec, "allocateLoadBalancerNodePorts", true);
+        set_default(spec, "allocateLoadBalancerNodePorts", true);
     }
     if spec["type"] == "LoadBalancer" || spec["type"] == "NodePort" {
-        set_string(spec, "externalTrafficPolicy", "Cluster");
+        set_default_string(spec, "externalTrafficPolicy", "Cluster");
     }
     // `clusterIPs` is derived from `clusterIP`. Validation rejects setting only `clusterIPs`.
     if let Some(address) =
         spec["clusterIP"].as_str().filter(|address| !address.is_empty()).map(str::to_owned)
     {
-        set(spec, "clusterIPs", json!([address]));
-        set(spec, "ipFamilies", json!(["IPv4"]));
-        set_string(spec, "ipFamilyPolicy", "SingleStack");
+        set_default(spec, "clusterIPs", json!([address]));
+        set_default(spec, "ipFamilies", json!(["IPv4"]));
+        set_default_string(spec, "ipFamilyPolicy", "SingleStack");
     }
 }
 
@@ -373,22 +373,22 @@ fn apply_to_conditions(object: &mut Value) {
     for condition in
         object.get_mut("status").into_iter().flat_map(|status| items_mut(status, "conditions"))
     {
-        set(condition, "lastTransitionTime", "1970-01-01T00:00:00Z");
+        set_default(condition, "lastTransitionTime", "1970-01-01T00:00:00Z");
     }
 }
 
 pub(crate) fn apply_to_endpoints(object: &mut Value) {
     for subset in items_mut(object, "subsets") {
         for port in items_mut(subset, "ports") {
-            set_string(port, "protocol", "TCP");
+            set_default_string(port, "protocol", "TCP");
         }
     }
 }
 
 pub(crate) fn apply_to_endpoint_slice(object: &mut Value) {
     for port in items_mut(object, "ports").filter(|port| port.is_object()) {
-        set_string(port, "protocol", "TCP");
-        set(port, "name", "");
+        set_default_string(port, "protocol", "TCP");
+        set_default(port, "name", "");
     }
 }
 
@@ -419,11 +419,11 @@ pub(crate) fn apply_to_limit_range(object: &mut Value) {
 
 /// Defaults the phase and sets the immutable label that lets selectors match a namespace by name.
 pub(crate) fn apply_to_namespace(object: &mut Value) {
-    set(object, "status", Map::new());
-    object.get_mut("status").into_iter().for_each(|status| set_string(status, "phase", "Active"));
+    set_default(object, "status", Map::new());
+    object.get_mut("status").into_iter().for_each(|status| set_default_string(status, "phase", "Active"));
     let name = crate::meta::name(object).to_owned();
     if !name.is_empty() {
-        set(&mut object["metadata"], "labels", Map::new());
+        set_default(&mut object["metadata"], "labels", Map::new());
         if let Some(labels) = object["metadata"]["labels"].as_object_mut() {
             labels.insert(NAMESPACE_NAME_LABEL, json!(name));
         }

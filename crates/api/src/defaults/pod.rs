@@ -6,7 +6,7 @@ use piecework_json::{Map, Value, json};
 
 use super::{
     TERMINATION_GRACE_PERIOD_SECONDS, canonicalize_quantity, copy_missing_amounts, items_mut,
-    normalize_quantities, set, set_string,
+    normalize_quantities, set_default, set_default_string,
 };
 use crate::admission::{pod_resources, quota};
 
@@ -15,11 +15,11 @@ pub(super) fn apply_to_pod_spec(spec: &mut Value) {
     if !spec.is_object() {
         return;
     }
-    set_string(spec, "restartPolicy", "Always");
-    set(spec, "terminationGracePeriodSeconds", TERMINATION_GRACE_PERIOD_SECONDS);
-    set_string(spec, "dnsPolicy", "ClusterFirst");
-    set_string(spec, "schedulerName", "default-scheduler");
-    set(spec, "securityContext", Map::new());
+    set_default_string(spec, "restartPolicy", "Always");
+    set_default(spec, "terminationGracePeriodSeconds", TERMINATION_GRACE_PERIOD_SECONDS);
+    set_default_string(spec, "dnsPolicy", "ClusterFirst");
+    set_default_string(spec, "schedulerName", "default-scheduler");
+    set_default(spec, "securityContext", Map::new());
     sync_service_account_alias(spec);
     for list in ["initContainers", "containers", "ephemeralContainers"] {
         for item in items_mut(spec, list) {
@@ -30,13 +30,13 @@ pub(super) fn apply_to_pod_spec(spec: &mut Value) {
         self::apply_to_volume(volume);
     }
     for sysctl in items_mut(&mut spec["securityContext"], "sysctls") {
-        set(sysctl, "value", "");
+        set_default(sysctl, "value", "");
     }
     if let Some(nodes) =
         spec.get_mut("affinity").and_then(|affinity| affinity.get_mut("nodeAffinity"))
     {
         items_mut(nodes, "preferredDuringSchedulingIgnoredDuringExecution")
-            .for_each(|term| set(term, "preference", Map::new()));
+            .for_each(|term| set_default(term, "preference", Map::new()));
     }
     for amounts in ["/overhead", "/resources/limits", "/resources/requests"] {
         normalize_quantities(spec.pointer_mut(amounts));
@@ -60,20 +60,20 @@ fn apply_to_container(container: &mut Value) {
     }
     let image = container["image"].as_str().unwrap_or("");
     let policy = if image_is_latest(image) { "Always" } else { "IfNotPresent" };
-    set_string(container, "imagePullPolicy", policy);
-    set_string(container, "terminationMessagePath", "/dev/termination-log");
-    set_string(container, "terminationMessagePolicy", "File");
-    set(container, "resources", Map::new());
+    set_default_string(container, "imagePullPolicy", policy);
+    set_default_string(container, "terminationMessagePath", "/dev/termination-log");
+    set_default_string(container, "terminationMessagePolicy", "File");
+    set_default(container, "resources", Map::new());
     normalize_quantities(container["resources"].get_mut("limits"));
     normalize_quantities(container["resources"].get_mut("requests"));
     // Host ports are not filled in on the host network (docs/compat.md).
     for port in items_mut(container, "ports") {
-        set_string(port, "protocol", "TCP");
+        set_default_string(port, "protocol", "TCP");
     }
     for variable in items_mut(container, "env") {
         if let Some(source) = variable.get_mut("valueFrom") {
             if let Some(field) = source.get_mut("fieldRef").filter(|f| f.is_object()) {
-                set_string(field, "apiVersion", "v1");
+                set_default_string(field, "apiVersion", "v1");
             }
             default_divisor(source);
         }
@@ -90,7 +90,7 @@ fn apply_to_container(container: &mut Value) {
             continue;
         };
         hook.get_mut("httpGet").into_iter().for_each(apply_to_http_get);
-        hook.get_mut("sleep").into_iter().for_each(|sleep| set(sleep, "seconds", 0));
+        hook.get_mut("sleep").into_iter().for_each(|sleep| set_default(sleep, "seconds", 0));
     }
 }
 
@@ -99,7 +99,7 @@ fn default_divisor(source: &mut Value) {
     let Some(field) = source.get_mut("resourceFieldRef").filter(|field| field.is_object()) else {
         return;
     };
-    set(field, "divisor", "0");
+    set_default(field, "divisor", "0");
     canonicalize_quantity(&mut field["divisor"]);
 }
 
@@ -113,21 +113,21 @@ fn apply_to_probe(probe: &mut Value) {
         if probe[field] == 0 {
             probe[field] = Value::Null;
         }
-        set(probe, field, default);
+        set_default(probe, field, default);
     }
     if let Some(get) = probe.get_mut("httpGet") {
         apply_to_http_get(get);
     }
     if let Some(grpc) = probe.get_mut("grpc") {
-        set(grpc, "service", "");
+        set_default(grpc, "service", "");
     }
 }
 
 fn apply_to_http_get(get: &mut Value) {
     if get.is_object() {
-        set_string(get, "path", "/");
-        set_string(get, "scheme", "HTTP");
-        items_mut(get, "httpHeaders").for_each(|header| set(header, "value", ""));
+        set_default_string(get, "path", "/");
+        set_default_string(get, "scheme", "HTTP");
+        items_mut(get, "httpHeaders").for_each(|header| set_default(header, "value", ""));
     }
 }
 
@@ -145,13 +145,13 @@ pub(super) fn default_requests(pod_spec: &mut Value) {
     // With Pod-level limits, Pod-level requests default to the container totals and then to the
     // limits.
     if pod_spec["resources"]["limits"].as_object().is_some_and(|limits| !limits.is_empty()) {
-        let totals = pod_resources::container_totals(pod_spec, "requests");
+        let totals = pod_resources::sum_containers(pod_spec, "requests");
         let resources = &mut pod_spec["resources"];
-        set(resources, "requests", Map::new());
+        set_default(resources, "requests", Map::new());
         for (name, amount) in
             totals.iter().filter(|(name, _)| matches!(name.as_str(), "cpu" | "memory"))
         {
-            set(&mut resources["requests"], name, quota::format_amount(name, *amount));
+            set_default(&mut resources["requests"], name, quota::format_amount(name, *amount));
         }
         copy_missing_amounts(resources, "limits", "requests");
     }
@@ -164,7 +164,7 @@ fn apply_to_volume(volume: &mut Value) {
     const SOURCE_MODE: i64 = 0o644;
     for source in ["configMap", "secret", "projected", "downwardAPI"] {
         if let Some(source) = volume.get_mut(source).filter(|s| s.is_object()) {
-            set(source, "defaultMode", SOURCE_MODE);
+            set_default(source, "defaultMode", SOURCE_MODE);
         }
     }
     if let Some(source) = volume.get_mut("downwardAPI") {
@@ -178,21 +178,21 @@ fn apply_to_volume(volume: &mut Value) {
             if let Some(token) =
                 source.get_mut("serviceAccountToken").filter(|token| token.is_object())
             {
-                set(token, "expirationSeconds", VOLUME_TOKEN_SECONDS);
+                set_default(token, "expirationSeconds", VOLUME_TOKEN_SECONDS);
             }
         }
     }
     if let Some(host) = volume.get_mut("hostPath").filter(|h| h.is_object()) {
-        set(host, "type", "");
+        set_default(host, "type", "");
     }
     if let Some(template) =
         volume.get_mut("ephemeral").and_then(|source| source.get_mut("volumeClaimTemplate"))
     {
-        set(template, "metadata", Map::new());
+        set_default(template, "metadata", Map::new());
         template
             .get_mut("spec")
             .into_iter()
-            .for_each(|claim| set_string(claim, "volumeMode", "Filesystem"));
+            .for_each(|claim| set_default_string(claim, "volumeMode", "Filesystem"));
         for amounts in ["/spec/resources/limits", "/spec/resources/requests"] {
             normalize_quantities(template.pointer_mut(amounts));
         }
@@ -215,7 +215,7 @@ pub const VOLUME_TOKEN_SECONDS: i64 = 3600;
 fn apply_to_downward_items(source: &mut Value) {
     for item in items_mut(source, "items") {
         if let Some(reference) = item.get_mut("fieldRef") {
-            set_string(reference, "apiVersion", "v1");
+            set_default_string(reference, "apiVersion", "v1");
         }
         default_divisor(item);
     }

@@ -108,7 +108,7 @@ impl Kind {
         }
     }
     /// Returns true if objects of this kind are namespaced.
-    pub fn namespaced(&self) -> bool {
+    pub fn is_namespaced(&self) -> bool {
         self.scope == Scope::Namespaced
     }
     /// Returns true if the kind can be listed and watched but never has objects.

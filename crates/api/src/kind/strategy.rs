@@ -62,7 +62,7 @@ pub(crate) static DEFAULT_STRATEGY: Strategy = Strategy {
     has_spec_changed: |new, old| new["spec"] != old["spec"],
     warn_on_create: |_| Vec::new(),
     warn_on_update: |_, _| Vec::new(),
-    validate_name: names::dns_subdomain,
+    validate_name: names::validate_dns_subdomain,
     validate: |_, _, _| {},
     validate_status: |_, _, _| {},
     check_supported: |_| Vec::new(),

@@ -47,16 +47,16 @@ pub fn kinds() -> &'static [Kind] {
     KINDS
 }
 /// Returns the stored kinds followed by the always-empty kinds.
-pub fn served() -> impl Iterator<Item = &'static Kind> {
+pub fn served_kinds() -> impl Iterator<Item = &'static Kind> {
     KINDS.iter().chain(EMPTY_KINDS)
 }
 /// Returns the kinds that support only create and are never stored.
-pub fn create_only() -> &'static [Kind] {
+pub fn create_only_kinds() -> &'static [Kind] {
     CREATE_ONLY
 }
 /// Looks up a served kind by its URL components.
 pub fn by_resource(group: &str, version: &str, plural: &str) -> Option<&'static Kind> {
-    served().find(|k| k.plural == plural && k.group == group && k.version == version)
+    served_kinds().find(|k| k.plural == plural && k.group == group && k.version == version)
 }
 /// Looks up a stored kind by `apiVersion` and `kind`.
 pub fn by_kind(api_version: &str, kind: &str) -> Option<&'static Kind> {
@@ -77,7 +77,7 @@ mod tests {
     #[test]
     fn rows_are_unique_and_found_both_ways() {
         let mut seen = BTreeSet::new();
-        for kind in served() {
+        for kind in served_kinds() {
             assert!(seen.insert((kind.group, kind.version, kind.plural)), "{} twice", kind.plural);
             assert_eq!(by_resource(kind.group, kind.version, kind.plural).unwrap().kind, kind.kind);
             let plural = by_kind(&kind.api_version(), kind.kind).map(|found| found.plural);
@@ -90,7 +90,7 @@ mod tests {
 
     #[test]
     fn every_writable_kind_has_its_own_strategy() {
-        for kind in served() {
+        for kind in served_kinds() {
             let uses_default = std::ptr::eq(kind.strategy, &DEFAULT_STRATEGY);
             assert_eq!(uses_default, kind.is_always_empty(), "{}", kind.qualified_resource());
         }

@@ -21,12 +21,12 @@ const STATUS: Subresource =
     Subresource { name: "status", verbs: &["get", "patch", "update"], response_kind: None };
 
 /// Verbs of the `proxy` subresources.
-const PROXY: &[&str] = &["create", "delete", "get", "patch", "update"];
+const PROXY_VERBS: &[&str] = &["create", "delete", "get", "patch", "update"];
 
 const RBAC: Kind =
     Kind { group: "rbac.authorization.k8s.io", create_on_update: true, ..DEFAULT_KIND };
 
-/// Field labels as in spec/api.md 6.5.
+/// The stored kinds. Their field labels follow spec/api.md 6.5.
 pub(super) static KINDS: &[Kind] = &[
     Kind {
         kind: "ConfigMap",
@@ -80,7 +80,7 @@ pub(super) static KINDS: &[Kind] = &[
             prepare_create: |event, _| strategy::cluster::fill_event_fields(event),
             prepare_update: |event, _| strategy::cluster::fill_event_fields(event),
             // Events are named after their object, which may be a role such as `system:node`.
-            validate_name: names::path_segment,
+            validate_name: names::validate_path_segment,
             validate: |new, _, errors| event::validate_core(new, errors),
             tracks_fields_on_create: |_| false,
             printer: table::EVENT,
@@ -120,7 +120,7 @@ pub(super) static KINDS: &[Kind] = &[
             apply_defaults: defaults::apply_to_namespace,
             prepare_create: strategy::cluster::prepare_namespace,
             prepare_update: strategy::keep_spec,
-            validate_name: names::dns_label,
+            validate_name: names::validate_dns_label,
             validate: namespace::validate,
             validate_status: namespace::validate_status,
             printer: table::simple::NAMESPACE,
@@ -139,7 +139,7 @@ pub(super) static KINDS: &[Kind] = &[
             STATUS,
             Subresource {
                 name: "proxy",
-                verbs: PROXY,
+                verbs: PROXY_VERBS,
                 response_kind: Some(("", "v1", "NodeProxyOptions")),
             },
         ],
@@ -234,7 +234,7 @@ pub(super) static KINDS: &[Kind] = &[
             },
             Subresource {
                 name: "proxy",
-                verbs: PROXY,
+                verbs: PROXY_VERBS,
                 response_kind: Some(("", "v1", "PodProxyOptions")),
             },
         ],
@@ -353,7 +353,7 @@ pub(super) static KINDS: &[Kind] = &[
             STATUS,
             Subresource {
                 name: "proxy",
-                verbs: PROXY,
+                verbs: PROXY_VERBS,
                 response_kind: Some(("", "v1", "ServiceProxyOptions")),
             },
         ],
@@ -362,7 +362,7 @@ pub(super) static KINDS: &[Kind] = &[
         strategy: &Strategy {
             apply_defaults: defaults::apply_to_service,
             prepare_create: strategy::service::prepare_create,
-            prepare_update: strategy::service::update,
+            prepare_update: strategy::service::prepare_update,
             warn_on_create: warnings::check_service,
             warn_on_update: |service, _| warnings::check_service(service),
             validate_name: service::validate_name,
@@ -440,7 +440,7 @@ pub(super) static KINDS: &[Kind] = &[
             // Otherwise a client could create a request that is already approved.
             prepare_create: strategy::clear_status,
             prepare_update: strategy::keep_spec,
-            validate_name: names::path_segment,
+            validate_name: names::validate_path_segment,
             validate: certificate_signing_request::validate,
             validate_status: certificate_signing_request::validate_status,
             printer: table::SIGNING_REQUEST,
@@ -519,7 +519,7 @@ pub(super) static KINDS: &[Kind] = &[
         singular: "role",
         definition: "io.k8s.api.rbac.v1.Role",
         strategy: &Strategy {
-            validate_name: names::path_segment,
+            validate_name: names::validate_path_segment,
             validate: |new, _, errors| rbac::validate_role(Scope::Namespaced, new, errors),
             ..DEFAULT_STRATEGY
         },
@@ -532,7 +532,7 @@ pub(super) static KINDS: &[Kind] = &[
         definition: "io.k8s.api.rbac.v1.RoleBinding",
         strategy: &Strategy {
             apply_defaults: defaults::apply_to_binding,
-            validate_name: names::path_segment,
+            validate_name: names::validate_path_segment,
             validate: |new, old, errors| {
                 rbac::validate_binding(Scope::Namespaced, new, old, errors)
             },
@@ -548,7 +548,7 @@ pub(super) static KINDS: &[Kind] = &[
         scope: Scope::Cluster,
         definition: "io.k8s.api.rbac.v1.ClusterRole",
         strategy: &Strategy {
-            validate_name: names::path_segment,
+            validate_name: names::validate_path_segment,
             validate: |new, _, errors| rbac::validate_role(Scope::Cluster, new, errors),
             ..DEFAULT_STRATEGY
         },
@@ -562,7 +562,7 @@ pub(super) static KINDS: &[Kind] = &[
         definition: "io.k8s.api.rbac.v1.ClusterRoleBinding",
         strategy: &Strategy {
             apply_defaults: defaults::apply_to_binding,
-            validate_name: names::path_segment,
+            validate_name: names::validate_path_segment,
             validate: |new, old, errors| rbac::validate_binding(Scope::Cluster, new, old, errors),
             printer: table::simple::CLUSTER_ROLE_BINDING,
             ..DEFAULT_STRATEGY

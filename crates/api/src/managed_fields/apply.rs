@@ -6,18 +6,18 @@
 use piecework_json::{Map, Value};
 
 use super::{
-    Author, FIELD, check,
+    Author, MANAGED_FIELDS_KEY, check,
     compare::compare,
     conflict::Conflicts,
     creation, empty,
-    entries::{self, Entry, Operation},
+    entries::{self, ManagedFieldsEntry, Operation},
     fields_v1,
     merge::merge,
     owned,
     remove::remove,
     set::FieldSet,
-    shape::Shape,
-    strip,
+    shape::MergeShape,
+    strip_unowned,
 };
 use crate::{
     decode::{self, FieldValidation},
@@ -38,8 +38,8 @@ const MIGRATING_MANAGER: &str = "kubectl";
 #[derive(Debug, Clone)]
 pub struct ApplyResult {
     pub object: Value,
-    entries: Vec<Entry>,
-    applier: Entry,
+    entries: Vec<ManagedFieldsEntry>,
+    applier: ManagedFieldsEntry,
 }
 
 /// Merges `config` into `live`. With `force`, conflicting fields are taken over.
@@ -70,11 +70,11 @@ pub fn apply(
     {
         // Include the status. Without an owner it would be pruned entirely along with the last
         // field applied in it.
-        let mut fields = creation::fields(kind, live, "");
-        if let Some(status) = creation::fields(kind, live, "status").get("f:status") {
+        let mut fields = creation::encode_fields(kind, live, "");
+        if let Some(status) = creation::encode_fields(kind, live, "status").get("f:status") {
             fields["f:status"] = status.clone();
         }
-        entries.push(Entry {
+        entries.push(ManagedFieldsEntry {
             manager: BEFORE_FIRST_APPLY.into(),
             fields,
             ..new_entry(kind, author, Operation::Update)
@@ -84,20 +84,20 @@ pub fn apply(
     let mut applier = new_entry(kind, author, Operation::Apply);
     let mut applied_before = FieldSet::default();
     entries.retain(|other| {
-        let is_applier = other.same_owner(&applier);
+        let is_applier = other.has_same_owner(&applier);
         if is_applier {
-            applied_before = other.set();
+            applied_before = other.decode_fields();
             applier.time.clone_from(&other.time);
         }
         !is_applier
     });
-    let mut applied_fields = owned::leaves(&config, shape);
-    strip(kind, &mut applied_fields, author.subresource);
+    let mut applied_fields = owned::collect_leaves(&config, shape);
+    strip_unowned(kind, &mut applied_fields, author.subresource);
 
     let mut merged = merge(Some(live), &config, shape);
     let mut retained = applied_fields.clone();
     for other in &entries {
-        retained.extend(&other.set());
+        retained.extend(&other.decode_fields());
     }
     let mut abandoned = applied_before.with_named_parents(shape);
     abandoned.subtract(&retained.with_named_parents(shape));
@@ -109,13 +109,13 @@ pub fn apply(
     empty::drop_unless_in(Some(live), &mut merged, kind);
     let mut comparison = compare(live, &merged, shape);
     for set in [&mut comparison.added, &mut comparison.modified, &mut comparison.removed] {
-        strip(kind, set, author.subresource);
+        strip_unowned(kind, set, author.subresource);
     }
     let changed = comparison.changed();
     if !force {
         let mut conflicts = Conflicts::find(entries.iter(), &changed);
         if !conflicts.is_empty() && author.manager == MIGRATING_MANAGER {
-            conflicts.allow(&client_side_fields(kind, live, shape));
+            conflicts.allow(&find_client_side_fields(kind, live, shape));
         }
         if !conflicts.is_empty() {
             return Err(conflicts.into_status());
@@ -125,7 +125,7 @@ pub fn apply(
         let touched = fields_v1::touches(&other.fields, &changed)
             || fields_v1::touches(&other.fields, &comparison.removed);
         if touched {
-            let mut set = other.set();
+            let mut set = other.decode_fields();
             set.subtract(&changed);
             set.subtract(&comparison.removed);
             other.fields = fields_v1::encode(&set);
@@ -144,24 +144,24 @@ impl ApplyResult {
     /// something else changed, so repeating an apply is a no-op.
     pub fn write_managed_fields(self, new: &mut Value, old: Option<&Value>, author: &Author<'_>) {
         let ApplyResult { entries, mut applier, .. } = self;
-        let list =
-            |applier: Entry| entries::serialize(entries.iter().cloned().chain([applier]).collect());
-        let with_old_time = list(applier.clone());
+        let serialize_with =
+            |applier: ManagedFieldsEntry| entries::serialize(entries.iter().cloned().chain([applier]).collect());
+        let with_old_time = serialize_with(applier.clone());
         let unchanged = old.is_some_and(|old| {
             let owners =
-                old["metadata"].get(FIELD).cloned().unwrap_or_else(|| Value::Array(Vec::new()));
+                old["metadata"].get(MANAGED_FIELDS_KEY).cloned().unwrap_or_else(|| Value::Array(Vec::new()));
             super::set_managed_fields(new, owners.clone());
             owners == with_old_time && *new == *old
         });
         if !unchanged {
             applier.time = author.time.into();
-            super::set_managed_fields(new, list(applier));
+            super::set_managed_fields(new, serialize_with(applier));
         }
     }
 }
 
-fn new_entry(kind: &Kind, author: &Author<'_>, operation: Operation) -> Entry {
-    Entry {
+fn new_entry(kind: &Kind, author: &Author<'_>, operation: Operation) -> ManagedFieldsEntry {
+    ManagedFieldsEntry {
         manager: author.manager.into(),
         operation,
         api_version: kind.api_version().into(),
@@ -231,16 +231,16 @@ fn update_last_applied(merged: &mut Value, config: &Value) {
 
 /// Returns the fields owned by client-side apply: those in the annotation that still match the live
 /// object.
-fn client_side_fields(kind: &Kind, live: &Value, shape: Shape) -> FieldSet {
+fn find_client_side_fields(kind: &Kind, live: &Value, shape: MergeShape) -> FieldSet {
     let annotation =
         meta::annotations(live).and_then(|map| map.get(LAST_APPLIED)).and_then(Value::as_str);
     let parsed = annotation.and_then(|text| decode::parse_json(text.as_bytes()).ok());
     let Some(decoded) = parsed.and_then(|(value, _)| {
-        decode::object(kind, value, Vec::new(), FieldValidation::Ignore).ok()
+        decode::decode_object(kind, value, Vec::new(), FieldValidation::Ignore).ok()
     }) else {
         return FieldSet::default();
     };
-    let mut set = owned::leaves(&decoded.object, shape);
+    let mut set = owned::collect_leaves(&decoded.object, shape);
     let comparison = compare(&decoded.object, live, shape);
     for other in [&comparison.added, &comparison.modified, &comparison.removed] {
         set.subtract(other);
@@ -254,7 +254,7 @@ pub fn typed_patch_error(kind: &Kind, config: &Value, errors: &[String]) -> Stat
     let object_name =
         if namespace.is_empty() { format!("/{name}") } else { format!("{namespace}/{name}") };
     let errors = match errors {
-        [one] => one.clone(),
+        [error] => error.clone(),
         many => format!(
             "errors:\n{}",
             many.iter().map(|error| format!("  {error}")).collect::<Vec<_>>().join("\n")

@@ -6,37 +6,37 @@ use piecework_json::Value;
 
 use super::{
     path::PathElement,
-    shape::{self, Shape},
+    shape::{self, MergeShape},
 };
 use crate::status::abbreviate;
 
 /// Maximum number of errors reported per configuration.
 pub(super) const MAX_REPORTED_ERRORS: usize = 100;
 
-pub(super) fn check_lists(value: &Value, shape: Shape) -> Vec<String> {
+pub(super) fn check_lists(value: &Value, shape: MergeShape) -> Vec<String> {
     let mut errors = Vec::new();
     walk(value, shape, "", &mut errors);
     errors
 }
 
-fn walk(value: &Value, shape: Shape, path: &str, errors: &mut Vec<String>) {
+fn walk(value: &Value, shape: MergeShape, path: &str, errors: &mut Vec<String>) {
     let report = |errors: &mut Vec<String>, error: std::fmt::Arguments<'_>| {
         if errors.len() < MAX_REPORTED_ERRORS {
             errors.push(format!("{path}: {error}"));
         }
     };
     match (shape, value) {
-        (Shape::Struct(_) | Shape::Map(_), Value::Object(map)) => {
+        (MergeShape::Struct(_) | MergeShape::Map(_), Value::Object(map)) => {
             for (name, value) in map {
                 walk(
                     value,
-                    shape.member(name).unwrap_or(Shape::Leaf),
+                    shape.member(name).unwrap_or(MergeShape::Leaf),
                     &format!("{path}.{}", abbreviate(name)),
                     errors,
                 );
             }
         }
-        (Shape::ListMap { element, keys }, Value::Array(list)) => {
+        (MergeShape::ListMap { element, keys }, Value::Array(list)) => {
             let mut seen = BTreeSet::new();
             for (index, item) in list.iter().enumerate() {
                 if let Some(missing) =
@@ -53,13 +53,13 @@ fn walk(value: &Value, shape: Shape, path: &str, errors: &mut Vec<String>) {
                 }
                 let key = shape::item_key(element, keys, item);
                 let key_text = abbreviate(&key.to_string()).into_owned();
-                walk(item, Shape::from_type(element), &format!("{path}{key_text}"), errors);
+                walk(item, MergeShape::from_type(element), &format!("{path}{key_text}"), errors);
                 if !seen.insert(key) {
                     report(errors, format_args!("duplicate entries for key {key_text}"));
                 }
             }
         }
-        (Shape::Set, Value::Array(list)) => {
+        (MergeShape::Set, Value::Array(list)) => {
             let mut seen = BTreeSet::new();
             for item in list {
                 let element = PathElement::value(item);

@@ -9,8 +9,8 @@ use piecework_json::{Map, Value};
 use super::{
     owned,
     path::PathElement,
-    set::{FieldSet, Node},
-    shape::{self, Shape},
+    set::{FieldSet, FieldNode},
+    shape::{self, MergeShape},
 };
 
 /// The paths that differ between two values.
@@ -33,9 +33,9 @@ impl Comparison {
 /// The differences within one subtree.
 #[derive(Default)]
 struct Difference {
-    added: Node,
-    modified: Node,
-    removed: Node,
+    added: FieldNode,
+    modified: FieldNode,
+    removed: FieldNode,
 }
 
 impl Difference {
@@ -50,7 +50,7 @@ impl Difference {
     }
 }
 
-pub(super) fn compare(old: &Value, new: &Value, shape: Shape) -> Comparison {
+pub(super) fn compare(old: &Value, new: &Value, shape: MergeShape) -> Comparison {
     let difference = compare_values(Some(old), Some(new), shape);
     Comparison {
         added: difference.added.children,
@@ -59,40 +59,40 @@ pub(super) fn compare(old: &Value, new: &Value, shape: Shape) -> Comparison {
     }
 }
 
-fn compare_values(old: Option<&Value>, new: Option<&Value>, shape: Shape) -> Difference {
+fn compare_values(old: Option<&Value>, new: Option<&Value>, shape: MergeShape) -> Difference {
     let mut difference = Difference::default();
     match (old, new) {
         (None, None) => {}
-        (None, Some(new)) => difference.added = owned::all_paths(new, shape),
-        (Some(old), None) => difference.removed = owned::all_paths(old, shape),
+        (None, Some(new)) => difference.added = owned::collect_all_paths(new, shape),
+        (Some(old), None) => difference.removed = owned::collect_all_paths(old, shape),
         (Some(old), Some(new)) if old == new => {}
         (Some(old), Some(new)) => match (shape, old, new) {
-            (Shape::Struct(_) | Shape::Map(_), Value::Object(old), Value::Object(new)) => {
+            (MergeShape::Struct(_) | MergeShape::Map(_), Value::Object(old), Value::Object(new)) => {
                 compare_maps(old, new, shape, &mut difference)
             }
-            (Shape::ListMap { .. }, Value::Array(old), Value::Array(new)) => {
+            (MergeShape::ListMap { .. }, Value::Array(old), Value::Array(new)) => {
                 compare_lists(old, new, shape, &mut difference)
             }
-            (Shape::Set, Value::Array(old), Value::Array(new)) => {
-                let (old, new) = (elements(old), elements(new));
+            (MergeShape::Set, Value::Array(old), Value::Array(new)) => {
+                let (old, new) = (to_path_elements(old), to_path_elements(new));
                 for element in old.difference(&new) {
-                    difference.removed.children.attach(element.clone(), Node::member());
+                    difference.removed.children.attach(element.clone(), FieldNode::member());
                 }
                 for element in new.difference(&old) {
-                    difference.added.children.attach(element.clone(), Node::member());
+                    difference.added.children.attach(element.clone(), FieldNode::member());
                 }
             }
-            _ => difference.modified = Node::member(),
+            _ => difference.modified = FieldNode::member(),
         },
     }
     difference
 }
 
-fn elements(set: &[Value]) -> BTreeSet<PathElement> {
+fn to_path_elements(set: &[Value]) -> BTreeSet<PathElement> {
     set.iter().map(PathElement::value).collect()
 }
 
-fn compare_maps(old: &Map, new: &Map, shape: Shape, difference: &mut Difference) {
+fn compare_maps(old: &Map, new: &Map, shape: MergeShape, difference: &mut Difference) {
     let removed = old.keys().filter(|name| !new.contains_key(name));
     for name in new.keys().chain(removed) {
         let Some(inner) = shape.member(name) else { continue };
@@ -103,7 +103,7 @@ fn compare_maps(old: &Map, new: &Map, shape: Shape, difference: &mut Difference)
     }
 }
 
-fn compare_lists(old: &[Value], new: &[Value], shape: Shape, difference: &mut Difference) {
+fn compare_lists(old: &[Value], new: &[Value], shape: MergeShape, difference: &mut Difference) {
     let (old, new) = (group_by_key(old, shape), group_by_key(new, shape));
     let removed = old.keys().filter(|key| !new.contains_key(*key));
     for key in new.keys().chain(removed) {
@@ -113,7 +113,7 @@ fn compare_lists(old: &[Value], new: &[Value], shape: Shape, difference: &mut Di
             // Stored lists may have duplicate keys, such as repeated environment variables. These
             // items are compared as a group.
             _ if old.get(key) == new.get(key) => continue,
-            _ => Difference { modified: Node::member(), ..Difference::default() },
+            _ => Difference { modified: FieldNode::member(), ..Difference::default() },
         };
         difference.insert(key.clone(), item_difference);
     }
@@ -128,9 +128,9 @@ fn single_item<'v>(items: Option<&Vec<&'v Value>>) -> Option<Option<&'v Value>> 
     }
 }
 
-fn group_by_key(list: &[Value], shape: Shape) -> BTreeMap<PathElement, Vec<&Value>> {
+fn group_by_key(list: &[Value], shape: MergeShape) -> BTreeMap<PathElement, Vec<&Value>> {
     let mut items: BTreeMap<PathElement, Vec<&Value>> = BTreeMap::new();
-    if let Shape::ListMap { element, keys } = shape {
+    if let MergeShape::ListMap { element, keys } = shape {
         for item in list {
             items.entry(shape::item_key(element, keys, item)).or_default().push(item);
         }

@@ -1,7 +1,7 @@
 //! Detects apply conflicts and reports them as a 409 status (spec/api.md 6.8, "Conflict (SSA)").
 
 use super::{
-    entries::{Entry, Operation},
+    entries::{ManagedFieldsEntry, Operation},
     set::FieldSet,
 };
 use crate::status::{Cause, Details, Status};
@@ -11,8 +11,8 @@ pub(super) struct Conflicts(pub(super) Vec<(String, FieldSet)>);
 
 impl Conflicts {
     /// Finds the entries in `others` that own a field in `changed`.
-    pub(super) fn find<'e>(others: impl Iterator<Item = &'e Entry>, changed: &FieldSet) -> Self {
-        let owners = others.map(|entry| (format_owner(entry), entry.set().intersection(changed)));
+    pub(super) fn find<'e>(others: impl Iterator<Item = &'e ManagedFieldsEntry>, changed: &FieldSet) -> Self {
+        let owners = others.map(|entry| (format_owner(entry), entry.decode_fields().intersection(changed)));
         Conflicts(owners.filter(|(_, set)| !set.is_empty()).collect())
     }
 
@@ -33,7 +33,7 @@ impl Conflicts {
             .0
             .iter()
             .flat_map(|(owner, set)| {
-                set.paths().into_iter().map(move |path| (owner.as_str(), path))
+                set.format_paths().into_iter().map(move |path| (owner.as_str(), path))
             })
             .collect();
         let message = match pairs.as_slice() {
@@ -45,7 +45,7 @@ impl Conflicts {
                     .0
                     .iter()
                     .flat_map(|(owner, set)| {
-                        let paths = set.paths().into_iter().map(|path| format!("- {path}"));
+                        let paths = set.format_paths().into_iter().map(|path| format!("- {path}"));
                         std::iter::once(format!("conflicts with {owner}:")).chain(paths)
                     })
                     .collect();
@@ -64,7 +64,7 @@ impl Conflicts {
 }
 
 /// Formats an owner, such as `"kubectl" with subresource "status" using batch/v1`.
-fn format_owner(entry: &Entry) -> String {
+fn format_owner(entry: &ManagedFieldsEntry) -> String {
     let mut text = format!("{:?}", entry.manager);
     if !entry.subresource.is_empty() {
         text.push_str(&format!(" with subresource {:?}", entry.subresource));

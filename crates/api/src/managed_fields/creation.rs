@@ -8,8 +8,8 @@ use piecework_json::{Map, Value};
 use super::{
     UNOWNED_METADATA,
     fields_v1::SELF_KEY,
-    path::{PathElement, field_text},
-    shape::{self, Shape},
+    path::{PathElement, encode_field_name},
+    shape::{self, MergeShape},
 };
 use crate::{
     kind::Kind,
@@ -20,7 +20,7 @@ use crate::{
 const ALWAYS_PRESENT: [&str; 5] = ["metadata", "spec", "status", "template", "jobTemplate"];
 
 /// Returns the FieldsV1 set for an object written through `subresource`.
-pub(super) fn fields(kind: &Kind, object: &Value, subresource: &str) -> Value {
+pub(super) fn encode_fields(kind: &Kind, object: &Value, subresource: &str) -> Value {
     let Some(definition) = schema::definition(kind.definition) else {
         return Value::Object(Map::new());
     };
@@ -48,7 +48,7 @@ fn encode_struct(
         object.as_object().into_iter().flatten().filter(|(name, _)| is_ownable(name))
     {
         let Some(field) = definition.field(name) else { continue };
-        let shape = Shape::from_field(field);
+        let shape = MergeShape::from_field(field);
         let part = match &field.field_type {
             Type::Object(id) if ALWAYS_PRESENT.contains(&name.as_str()) => {
                 Some(encode_struct(id.get(), value, &|_| true)).filter(|part| !part.is_empty())
@@ -59,13 +59,13 @@ fn encode_struct(
                 .map(|_| encode_children(value, shape)),
             _ => Some(encode_value(value, shape)),
         };
-        encoded.extend(part.map(|part| (field_text(name), Value::Object(part))));
+        encoded.extend(part.map(|part| (encode_field_name(name), Value::Object(part))));
     }
     encoded
 }
 
 /// Encodes a value and its descendants.
-fn encode_value(value: &Value, shape: Shape) -> Map {
+fn encode_value(value: &Value, shape: MergeShape) -> Map {
     let mut encoded = encode_children(value, shape);
     if !encoded.is_empty() {
         encoded.insert(SELF_KEY, Value::Object(Map::new()));
@@ -74,31 +74,31 @@ fn encode_value(value: &Value, shape: Shape) -> Map {
 }
 
 /// Encodes only a value's descendants.
-fn encode_children(value: &Value, shape: Shape) -> Map {
+fn encode_children(value: &Value, shape: MergeShape) -> Map {
     let mut encoded = Map::new();
     match (shape, value) {
-        (Shape::Struct(_) | Shape::Map(_), Value::Object(map)) => {
+        (MergeShape::Struct(_) | MergeShape::Map(_), Value::Object(map)) => {
             for (name, value) in map {
                 encoded.extend(
                     shape
                         .member(name)
-                        .map(|inner| (field_text(name), Value::Object(encode_value(value, inner)))),
+                        .map(|inner| (encode_field_name(name), Value::Object(encode_value(value, inner)))),
                 );
             }
         }
-        (Shape::ListMap { element, keys }, Value::Array(list)) => {
+        (MergeShape::ListMap { element, keys }, Value::Array(list)) => {
             for item in list {
                 insert_or_merge(
                     &mut encoded,
-                    &shape::item_key(element, keys, item).text(),
-                    encode_value(item, Shape::from_type(element)),
+                    &shape::item_key(element, keys, item).encode(),
+                    encode_value(item, MergeShape::from_type(element)),
                 );
             }
         }
-        (Shape::Set, Value::Array(list)) => {
+        (MergeShape::Set, Value::Array(list)) => {
             encoded.extend(
                 list.iter()
-                    .map(|item| (PathElement::value(item).text(), Value::Object(Map::new()))),
+                    .map(|item| (PathElement::value(item).encode(), Value::Object(Map::new()))),
             );
         }
         _ => {}
@@ -128,7 +128,7 @@ mod tests {
     use piecework_json::json;
 
     use super::{
-        super::{compare::compare, fields_v1, strip},
+        super::{compare::compare, fields_v1, strip_unowned},
         *,
     };
     use crate::{kinds, validation::fixtures};
@@ -182,7 +182,7 @@ mod tests {
             (
                 "v1",
                 "Pod",
-                fixtures::with(fixtures::pod(), &[("/spec/containers/0/env", duplicates)]),
+                fixtures::with_changes(fixtures::pod(), &[("/spec/containers/0/env", duplicates)]),
             ),
             ("v1", "ConfigMap", json!({})),
         ];
@@ -196,10 +196,10 @@ mod tests {
             let definition = schema::definition(kind.definition).unwrap();
             for subresource in ["", "status", "ephemeralcontainers"] {
                 let mut changed =
-                    compare(&blank(definition), &object, Shape::Struct(definition)).changed();
-                strip(kind, &mut changed, subresource);
+                    compare(&blank(definition), &object, MergeShape::Struct(definition)).changed();
+                strip_unowned(kind, &mut changed, subresource);
                 assert_eq!(
-                    fields(kind, &object, subresource),
+                    encode_fields(kind, &object, subresource),
                     fields_v1::encode(&changed),
                     "{} {subresource}",
                     kind.kind

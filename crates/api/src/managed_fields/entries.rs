@@ -26,8 +26,9 @@ pub(super) enum Operation {
     Update,
 }
 
+/// The fields that one manager owns through one operation, API version and subresource.
 #[derive(Debug, Clone, PartialEq)]
-pub(super) struct Entry {
+pub(super) struct ManagedFieldsEntry {
     pub(super) manager: Text,
     pub(super) operation: Operation,
     pub(super) api_version: Text,
@@ -38,7 +39,7 @@ pub(super) struct Entry {
     pub(super) fields: Value,
 }
 
-impl Entry {
+impl ManagedFieldsEntry {
     fn parse(value: &Value) -> Option<Self> {
         let text = |field: &str| Text::new(value[field].as_str().unwrap_or(""));
         let operation = match value["operation"].as_str()? {
@@ -52,7 +53,7 @@ impl Entry {
             return None;
         }
         let fields = value["fieldsV1"].clone();
-        Some(Entry {
+        Some(ManagedFieldsEntry {
             manager: text("manager"),
             operation,
             api_version: text("apiVersion"),
@@ -82,7 +83,7 @@ impl Entry {
     }
 
     /// Returns true if both entries have the same owner. The API version is ignored for appliers.
-    pub(super) fn same_owner(&self, other: &Entry) -> bool {
+    pub(super) fn has_same_owner(&self, other: &ManagedFieldsEntry) -> bool {
         self.manager == other.manager
             && self.operation == other.operation
             && self.subresource == other.subresource
@@ -90,7 +91,7 @@ impl Entry {
     }
 
     /// Decodes the owned fields. Invalid FieldsV1 yields an empty set.
-    pub(super) fn set(&self) -> FieldSet {
+    pub(super) fn decode_fields(&self) -> FieldSet {
         fields_v1::decode(&self.fields).unwrap_or_default()
     }
 
@@ -100,12 +101,12 @@ impl Entry {
 }
 
 /// Parses the entries of a stored object.
-pub(super) fn from_object(object: &Value) -> Vec<Entry> {
+pub(super) fn from_object(object: &Value) -> Vec<ManagedFieldsEntry> {
     object["metadata"]["managedFields"]
         .as_array()
         .into_iter()
         .flatten()
-        .filter_map(Entry::parse)
+        .filter_map(ManagedFieldsEntry::parse)
         .collect()
 }
 
@@ -116,7 +117,7 @@ pub(super) enum RequestEntries {
     /// `[{}]`, which clears all entries. An empty list does not, so clients unaware of the field
     /// cannot erase it.
     Reset,
-    Entries(Vec<Entry>),
+    Entries(Vec<ManagedFieldsEntry>),
 }
 
 pub(super) fn from_request(list: Option<&Value>) -> RequestEntries {
@@ -131,37 +132,37 @@ pub(super) fn from_request(list: Option<&Value>) -> RequestEntries {
     {
         return RequestEntries::Reset;
     }
-    let mut entries: Vec<Entry> = Vec::with_capacity(list.len());
+    let mut entries: Vec<ManagedFieldsEntry> = Vec::with_capacity(list.len());
     for value in list {
-        let fits = |entry: &Entry| {
+        let fits = |entry: &ManagedFieldsEntry| {
             entry.manager.len() + entry.api_version.len() + entry.subresource.len()
                 <= MAX_OWNER_BYTES
         };
-        let Some(entry) = Entry::parse(value).filter(fits) else { return RequestEntries::Ignored };
+        let Some(entry) = ManagedFieldsEntry::parse(value).filter(fits) else { return RequestEntries::Ignored };
         let Some(mut set) = fields_v1::decode(&entry.fields) else {
             return RequestEntries::Ignored;
         };
         // Merge entries with the same owner.
-        let duplicate = entries.iter().position(|other| other.same_owner(&entry));
+        let duplicate = entries.iter().position(|other| other.has_same_owner(&entry));
         if let Some(duplicate) = duplicate {
-            set.extend(&entries.remove(duplicate).set());
+            set.extend(&entries.remove(duplicate).decode_fields());
         }
-        entries.push(Entry { fields: fields_v1::encode(&set), ..entry });
+        entries.push(ManagedFieldsEntry { fields: fields_v1::encode(&set), ..entry });
     }
     RequestEntries::Entries(entries)
 }
 
 /// Sorts, caps and serializes entries for storage.
-pub(super) fn serialize(mut entries: Vec<Entry>) -> Value {
+pub(super) fn serialize(mut entries: Vec<ManagedFieldsEntry>) -> Value {
     entries.retain(|entry| !entry.owns_nothing());
     entries.sort_by(compare_entries);
     merge_oldest(&mut entries);
-    Value::Array(entries.into_iter().map(Entry::into_value).collect())
+    Value::Array(entries.into_iter().map(ManagedFieldsEntry::into_value).collect())
 }
 
-fn compare_entries(left: &Entry, right: &Entry) -> Ordering {
-    let key = |entry: &Entry| (entry.operation, entry.time.clone());
-    let names = |entry: &Entry| {
+fn compare_entries(left: &ManagedFieldsEntry, right: &ManagedFieldsEntry) -> Ordering {
+    let key = |entry: &ManagedFieldsEntry| (entry.operation, entry.time.clone());
+    let names = |entry: &ManagedFieldsEntry| {
         (entry.manager.clone(), entry.api_version.clone(), entry.subresource.clone())
     };
     key(left).cmp(&key(right)).then_with(|| names(left).cmp(&names(right)))
@@ -169,13 +170,13 @@ fn compare_entries(left: &Entry, right: &Entry) -> Ordering {
 
 /// Merges the oldest `Update` entries of each version, keeping the oldest timestamp. `entries` must
 /// be sorted by time.
-fn merge_oldest(entries: &mut Vec<Entry>) {
+fn merge_oldest(entries: &mut Vec<ManagedFieldsEntry>) {
     let updaters = entries.iter().filter(|entry| entry.operation == Operation::Update).count();
     if updaters <= MAX_UPDATE_ENTRIES {
         return;
     }
     let mut surplus = updaters - MAX_UPDATE_ENTRIES;
-    let mut retained: Vec<Entry> = Vec::with_capacity(entries.len());
+    let mut retained: Vec<ManagedFieldsEntry> = Vec::with_capacity(entries.len());
     for entry in std::mem::take(entries) {
         let first = retained.iter().position(|other| {
             other.operation == Operation::Update && other.api_version == entry.api_version
@@ -184,8 +185,8 @@ fn merge_oldest(entries: &mut Vec<Entry>) {
             Some(first) if surplus > 0 && entry.operation == Operation::Update => {
                 surplus -= 1;
                 let bucket = &mut retained[first];
-                let mut set = bucket.set();
-                set.extend(&entry.set());
+                let mut set = bucket.decode_fields();
+                set.extend(&entry.decode_fields());
                 bucket.fields = fields_v1::encode(&set);
                 (bucket.manager, bucket.subresource) = (ANCIENT_CHANGES.into(), Text::default());
             }

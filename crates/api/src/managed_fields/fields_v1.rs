@@ -7,7 +7,7 @@ use piecework_json::{Map, Value};
 
 use super::{
     path::PathElement,
-    set::{FieldSet, Node},
+    set::{FieldSet, FieldNode},
 };
 
 /// Key that marks a path as a member when it also has children.
@@ -23,7 +23,7 @@ pub(super) fn decode(encoded: &Value) -> Option<FieldSet> {
         let child_set = decode(child)?;
         set.attach(
             PathElement::parse(text)?,
-            Node { member: is_member(child), children: child_set },
+            FieldNode { member: is_member(child), children: child_set },
         );
     }
     Some(set)
@@ -39,7 +39,7 @@ pub(super) fn encode(set: &FieldSet) -> Value {
         {
             fields.insert(SELF_KEY, Value::Object(Map::new()));
         }
-        map.insert(element.text(), child);
+        map.insert(element.encode(), child);
     }
     Value::Object(map)
 }
@@ -51,7 +51,7 @@ fn is_member(encoded: &Value) -> bool {
 /// Returns true if the encoded set contains any member of `set`.
 pub(super) fn touches(encoded: &Value, set: &FieldSet) -> bool {
     set.nodes.iter().any(|(element, node)| {
-        encoded.get(element.text()).is_some_and(|child| {
+        encoded.get(element.encode()).is_some_and(|child| {
             (node.member && is_member(child)) || touches(child, &node.children)
         })
     })
@@ -60,7 +60,7 @@ pub(super) fn touches(encoded: &Value, set: &FieldSet) -> bool {
 /// Returns true if the encoded set contains every member of `set`.
 pub(super) fn covers(encoded: &Value, set: &FieldSet) -> bool {
     set.nodes.iter().all(|(element, node)| {
-        encoded.get(element.text()).is_some_and(|child| {
+        encoded.get(element.encode()).is_some_and(|child| {
             (!node.member || is_member(child)) && covers(child, &node.children)
         })
     })

@@ -9,34 +9,34 @@ use piecework_json::{Map, Value};
 
 use super::{
     path::PathElement,
-    shape::{self, Shape},
+    shape::{self, MergeShape},
 };
 
-pub(super) fn merge(live: Option<&Value>, applied: &Value, shape: Shape) -> Value {
+pub(super) fn merge(live: Option<&Value>, applied: &Value, shape: MergeShape) -> Value {
     match (shape, live, applied) {
-        (Shape::Struct(_) | Shape::Map(_), Some(Value::Object(live)), Value::Object(applied)) => {
+        (MergeShape::Struct(_) | MergeShape::Map(_), Some(Value::Object(live)), Value::Object(applied)) => {
             merge_maps(live, applied, shape)
         }
-        (Shape::ListMap { .. } | Shape::Set, Some(Value::Array(live)), Value::Array(applied)) => {
+        (MergeShape::ListMap { .. } | MergeShape::Set, Some(Value::Array(live)), Value::Array(applied)) => {
             merge_lists(live, applied, shape)
         }
         _ => applied.clone(),
     }
 }
 
-fn merge_maps(live: &Map, applied: &Map, shape: Shape) -> Value {
+fn merge_maps(live: &Map, applied: &Map, shape: MergeShape) -> Value {
     let mut merged = live.clone();
     for (name, value) in applied {
-        let inner = shape.member(name).unwrap_or(Shape::Leaf);
+        let inner = shape.member(name).unwrap_or(MergeShape::Leaf);
         let value = merge(live.get(name), value, inner);
         merged.insert(name.clone(), value);
     }
     Value::Object(merged)
 }
 
-fn merge_lists(live: &[Value], applied: &[Value], shape: Shape) -> Value {
+fn merge_lists(live: &[Value], applied: &[Value], shape: MergeShape) -> Value {
     let identity = |item: &Value| match shape {
-        Shape::ListMap { element, keys } => shape::item_key(element, keys, item),
+        MergeShape::ListMap { element, keys } => shape::item_key(element, keys, item),
         _ => PathElement::value(item),
     };
     let live: Vec<(PathElement, &Value)> = live.iter().map(|item| (identity(item), item)).collect();

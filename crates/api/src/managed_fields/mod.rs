@@ -3,8 +3,8 @@
 //! An object without entries is untracked. Updates leave it untracked, and the first apply assigns
 //! its existing fields to the manager `before-first-apply`.
 //!
-//! Values are traversed by their `Shape`, which comes from the schema. Paths are held in `FieldSet`
-//! trees and encoded as FieldsV1.
+//! Values are traversed by their `MergeShape`, which comes from the schema. Paths are held in
+//! `FieldSet` trees and encoded as FieldsV1.
 
 mod apply;
 mod check;
@@ -32,14 +32,14 @@ pub use apply::{ApplyResult, apply, typed_patch_error};
 use compare::compare;
 pub use empty::drop_empty;
 pub use entries::MAX_UPDATE_ENTRIES;
-use entries::{Entry, Operation, RequestEntries};
+use entries::{ManagedFieldsEntry, Operation, RequestEntries};
 use piecework_json::{Map, Value};
 use set::FieldSet;
-use shape::Shape;
+use shape::MergeShape;
 
 use crate::{kind::Kind, schema};
 
-const FIELD: &str = "managedFields";
+const MANAGED_FIELDS_KEY: &str = "managedFields";
 
 /// Identity and server-set metadata fields, which have no owner.
 const UNOWNED_METADATA: [&str; 8] = [
@@ -72,26 +72,26 @@ pub fn is_tracked_on_create(kind: &Kind, object: &Value) -> bool {
 
 /// Records the author as the owner of all fields of a new, defaulted object. Call this before
 /// adding server-set fields.
-pub fn create(kind: &Kind, object: &mut Value, author: &Author<'_>) {
+pub fn record_create(kind: &Kind, object: &mut Value, author: &Author<'_>) {
     if !is_tracked_on_create(kind, object) {
         return;
     }
     let author_entry =
-        update_entry(kind, author, creation::fields(kind, object, author.subresource));
+        build_update_entry(kind, author, creation::encode_fields(kind, object, author.subresource));
     set_managed_fields(object, entries::serialize(vec![author_entry]));
 }
 
 /// Sets the managed fields of `new`, making the author the sole owner of every changed field.
 ///
 /// `requested` is the request's `managedFields`, which may replace or clear the stored list.
-pub fn update(
+pub fn record_update(
     kind: &Kind,
     new: &mut Value,
     old: &Value,
     requested: Option<&Value>,
     author: &Author<'_>,
 ) {
-    let stored = old["metadata"].get(FIELD);
+    let stored = old["metadata"].get(MANAGED_FIELDS_KEY);
     let requested =
         requested.filter(|requested| author.subresource.is_empty() && Some(*requested) != stored);
     let requested = entries::from_request(requested);
@@ -105,7 +105,7 @@ pub fn update(
         None => return set_managed_fields(new, stored.cloned().unwrap_or_else(empty_list)),
     };
     for set in [&mut comparison.added, &mut comparison.modified, &mut comparison.removed] {
-        strip(kind, set, author.subresource);
+        strip_unowned(kind, set, author.subresource);
     }
     let (changed, removed) = (comparison.changed(), comparison.removed);
     if keeps_stored && changed.is_empty() && removed.is_empty() {
@@ -119,7 +119,7 @@ pub fn update(
     if !list.is_empty() {
         transfer_ownership(
             &mut list,
-            update_entry(kind, author, Value::Object(Map::new())),
+            build_update_entry(kind, author, Value::Object(Map::new())),
             &changed,
             &removed,
         );
@@ -128,21 +128,21 @@ pub fn update(
 }
 
 /// Copies the managed fields of `old` to `new`.
-pub fn keep(new: &mut Value, old: &Value) {
+pub fn carry_over(new: &mut Value, old: &Value) {
     set_managed_fields(
         new,
-        old["metadata"].get(FIELD).cloned().unwrap_or_else(|| Value::Array(Vec::new())),
+        old["metadata"].get(MANAGED_FIELDS_KEY).cloned().unwrap_or_else(|| Value::Array(Vec::new())),
     );
 }
 
 /// Transfers `changed` to one owner and drops `removed` from all entries.
 fn transfer_ownership(
-    list: &mut Vec<Entry>,
-    author_entry: Entry,
+    list: &mut Vec<ManagedFieldsEntry>,
+    author_entry: ManagedFieldsEntry,
     changed: &FieldSet,
     removed: &FieldSet,
 ) {
-    let author_index = match list.iter().position(|entry| entry.same_owner(&author_entry)) {
+    let author_index = match list.iter().position(|entry| entry.has_same_owner(&author_entry)) {
         Some(author_index) => author_index,
         None => {
             list.push(author_entry.clone());
@@ -155,7 +155,7 @@ fn transfer_ownership(
             || (!is_author && fields_v1::touches(&entry.fields, changed));
         let gains = is_author && !fields_v1::covers(&entry.fields, changed);
         if loses || gains {
-            let mut set = entry.set();
+            let mut set = entry.decode_fields();
             set.subtract(removed);
             if is_author {
                 set.extend(changed);
@@ -170,8 +170,8 @@ fn transfer_ownership(
     }
 }
 
-fn update_entry(kind: &Kind, author: &Author<'_>, fields: Value) -> Entry {
-    Entry {
+fn build_update_entry(kind: &Kind, author: &Author<'_>, fields: Value) -> ManagedFieldsEntry {
+    ManagedFieldsEntry {
         manager: author.manager.into(),
         operation: Operation::Update,
         api_version: kind.api_version().into(),
@@ -181,12 +181,12 @@ fn update_entry(kind: &Kind, author: &Author<'_>, fields: Value) -> Entry {
     }
 }
 
-fn root_shape(kind: &Kind) -> Option<Shape> {
-    schema::definition(kind.definition).map(Shape::Struct)
+fn root_shape(kind: &Kind) -> Option<MergeShape> {
+    schema::definition(kind.definition).map(MergeShape::Struct)
 }
 
 /// Removes unowned fields and those that the subresource cannot change.
-fn strip(kind: &Kind, set: &mut FieldSet, subresource: &str) {
+fn strip_unowned(kind: &Kind, set: &mut FieldSet, subresource: &str) {
     if set.is_empty() {
         return;
     }
@@ -223,8 +223,8 @@ fn disown_metadata(set: &mut FieldSet) {
 fn set_managed_fields(object: &mut Value, list: Value) {
     let Some(metadata) = object.get_mut("metadata").and_then(Value::as_object_mut) else { return };
     if list.as_array().is_some_and(|list| !list.is_empty()) {
-        metadata.insert(FIELD, list);
+        metadata.insert(MANAGED_FIELDS_KEY, list);
     } else {
-        metadata.remove(FIELD);
+        metadata.remove(MANAGED_FIELDS_KEY);
     }
 }

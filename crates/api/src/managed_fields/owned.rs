@@ -4,53 +4,53 @@ use piecework_json::Value;
 
 use super::{
     path::PathElement,
-    set::{FieldSet, Node},
-    shape::{self, Shape},
+    set::{FieldSet, FieldNode},
+    shape::{self, MergeShape},
 };
 
 /// Returns the paths that applying this value owns: leaves, list items, map entries and empty maps.
 /// An empty associative list is not owned (structured-merge-diff, `ToFieldSet`).
-pub(super) fn leaves(value: &Value, shape: Shape) -> FieldSet {
+pub(super) fn collect_leaves(value: &Value, shape: MergeShape) -> FieldSet {
     collect(value, shape, false).children
 }
 
-/// Like `leaves`, but also includes every enclosing object, map and list.
-pub(super) fn all_paths(value: &Value, shape: Shape) -> Node {
+/// Like `collect_leaves`, but also includes every enclosing object, map and list.
+pub(super) fn collect_all_paths(value: &Value, shape: MergeShape) -> FieldNode {
     collect(value, shape, true)
 }
 
-fn collect(value: &Value, shape: Shape, containers: bool) -> Node {
+fn collect(value: &Value, shape: MergeShape, include_parents: bool) -> FieldNode {
     let mut children = FieldSet::default();
     match (shape, value) {
-        (Shape::Struct(_), Value::Object(map)) => {
+        (MergeShape::Struct(_), Value::Object(map)) => {
             for (name, value) in map {
                 if let Some(inner) = shape.member(name) {
-                    children.attach(PathElement::field(name), collect(value, inner, containers));
+                    children.attach(PathElement::field(name), collect(value, inner, include_parents));
                 }
             }
-            Node { member: containers || map.is_empty(), children }
+            FieldNode { member: include_parents || map.is_empty(), children }
         }
-        (Shape::Map(element), Value::Object(map)) => {
+        (MergeShape::Map(element), Value::Object(map)) => {
             for (name, value) in map {
-                let inner = collect(value, Shape::from_type(element), containers);
-                children.attach(PathElement::field(name), Node { member: true, ..inner });
+                let inner = collect(value, MergeShape::from_type(element), include_parents);
+                children.attach(PathElement::field(name), FieldNode { member: true, ..inner });
             }
-            Node { member: containers || map.is_empty(), children }
+            FieldNode { member: include_parents || map.is_empty(), children }
         }
-        (Shape::ListMap { element, keys }, Value::Array(list)) => {
+        (MergeShape::ListMap { element, keys }, Value::Array(list)) => {
             for item in list {
-                let inner = collect(item, Shape::from_type(element), containers);
+                let inner = collect(item, MergeShape::from_type(element), include_parents);
                 children
-                    .attach(shape::item_key(element, keys, item), Node { member: true, ..inner });
+                    .attach(shape::item_key(element, keys, item), FieldNode { member: true, ..inner });
             }
-            Node { member: containers, children }
+            FieldNode { member: include_parents, children }
         }
-        (Shape::Set, Value::Array(list)) => {
+        (MergeShape::Set, Value::Array(list)) => {
             for item in list {
-                children.attach(PathElement::value(item), Node::member());
+                children.attach(PathElement::value(item), FieldNode::member());
             }
-            Node { member: containers, children }
+            FieldNode { member: include_parents, children }
         }
-        _ => Node::member(),
+        _ => FieldNode::member(),
     }
 }

@@ -54,9 +54,9 @@ impl PathElement {
     }
 
     /// Returns the FieldsV1 key.
-    pub(super) fn text(&self) -> Text {
+    pub(super) fn encode(&self) -> Text {
         match self {
-            PathElement::Field(name) => field_text(name),
+            PathElement::Field(name) => encode_field_name(name),
             PathElement::Key(key) => ["k:", key].concat().into(),
             PathElement::Value(value) => ["v:", value].concat().into(),
             PathElement::Index(index) => format!("i:{index}").into(),
@@ -65,7 +65,7 @@ impl PathElement {
 }
 
 /// Returns the FieldsV1 key for a field name.
-pub(super) fn field_text(name: &str) -> Text {
+pub(super) fn encode_field_name(name: &str) -> Text {
     Text::from_iter(["f:", name])
 }
 

@@ -157,11 +157,11 @@ proptest! {
         let live = try_apply(None, "a", &first, false).unwrap();
         let mut new = second;
         let author = Author { manager: "b", subresource: "", time: "2026-11-25T09:00:00Z" };
-        update(pod(), &mut new, &live, None, &author);
+        record_update(pod(), &mut new, &live, None, &author);
         let shape = root_shape(pod()).unwrap();
         let mut changed = compare(&live, &new, shape);
         for set in [&mut changed.added, &mut changed.modified, &mut changed.removed] {
-            strip(pod(), set, "");
+            strip_unowned(pod(), set, "");
         }
         for entry in entries::from_object(&new) {
             if entry.manager == "b" {

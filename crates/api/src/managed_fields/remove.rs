@@ -8,12 +8,12 @@ use piecework_json::Value;
 use super::{
     path::PathElement,
     set::FieldSet,
-    shape::{self, Shape},
+    shape::{self, MergeShape},
 };
 
-pub(super) fn remove(value: &mut Value, unwanted: &FieldSet, shape: Shape) {
+pub(super) fn remove(value: &mut Value, unwanted: &FieldSet, shape: MergeShape) {
     match (shape, value) {
-        (Shape::Struct(_) | Shape::Map(_), Value::Object(map)) => {
+        (MergeShape::Struct(_) | MergeShape::Map(_), Value::Object(map)) => {
             map.retain(|name, member| {
                 let element = PathElement::field(name);
                 let Some(node) = unwanted.nodes.get(&element) else { return true };
@@ -24,7 +24,7 @@ pub(super) fn remove(value: &mut Value, unwanted: &FieldSet, shape: Shape) {
                 !(is_empty(member) && shape.drops_empty(name))
             });
         }
-        (Shape::ListMap { element, keys }, Value::Array(list)) => list.retain_mut(|item| {
+        (MergeShape::ListMap { element, keys }, Value::Array(list)) => list.retain_mut(|item| {
             let key = shape::item_key(element, keys, item);
             let Some(node) = unwanted.nodes.get(&key) else { return true };
             if !node.member {
@@ -32,7 +32,7 @@ pub(super) fn remove(value: &mut Value, unwanted: &FieldSet, shape: Shape) {
             }
             !node.member
         }),
-        (Shape::Set, Value::Array(list)) => {
+        (MergeShape::Set, Value::Array(list)) => {
             list.retain(|item| {
                 !unwanted.nodes.get(&PathElement::value(item)).is_some_and(|node| node.member)
             });

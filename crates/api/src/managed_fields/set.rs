@@ -5,24 +5,24 @@
 
 use std::collections::BTreeMap;
 
-use super::{path::PathElement, shape::Shape};
+use super::{path::PathElement, shape::MergeShape};
 
 /// A set of paths, grouped by their first element.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct FieldSet {
-    pub(super) nodes: BTreeMap<PathElement, Node>,
+    pub(super) nodes: BTreeMap<PathElement, FieldNode>,
 }
 
 /// The membership of one path and its descendants.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(super) struct Node {
+pub(super) struct FieldNode {
     pub(super) member: bool,
     pub(super) children: FieldSet,
 }
 
-impl Node {
+impl FieldNode {
     pub(super) fn member() -> Self {
-        Node { member: true, children: FieldSet::default() }
+        FieldNode { member: true, children: FieldSet::default() }
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -36,7 +36,7 @@ impl FieldSet {
     }
 
     /// Merges a subtree into the set under `element`.
-    pub(super) fn attach(&mut self, element: PathElement, node: Node) {
+    pub(super) fn attach(&mut self, element: PathElement, node: FieldNode) {
         if node.is_empty() {
             return;
         }
@@ -80,7 +80,7 @@ impl FieldSet {
         let mut both = FieldSet::default();
         for (element, node) in &self.nodes {
             if let Some(other_node) = other.nodes.get(element) {
-                let node = Node {
+                let node = FieldNode {
                     member: node.member && other_node.member,
                     children: node.children.intersection(&other_node.children),
                 };
@@ -106,24 +106,24 @@ impl FieldSet {
 
     /// Returns a copy in which struct fields with members below them are members too, so they are
     /// pruned with their last child.
-    pub(super) fn with_named_parents(&self, shape: Shape) -> FieldSet {
+    pub(super) fn with_named_parents(&self, shape: MergeShape) -> FieldSet {
         let nodes = self.nodes.iter().map(|(element, node)| {
             let inner = shape.child(element);
             let is_declared = matches!(
                 (element, shape),
                 (
                     PathElement::Field(name),
-                    Shape::Struct(definition)
+                    MergeShape::Struct(definition)
                 ) if definition.field(name).is_some()
             );
             let member = node.member || (is_declared && !node.children.is_empty());
-            (element.clone(), Node { member, children: node.children.with_named_parents(inner) })
+            (element.clone(), FieldNode { member, children: node.children.with_named_parents(inner) })
         });
         FieldSet { nodes: nodes.collect() }
     }
 
     /// Returns the members in order, formatted for messages.
-    pub(super) fn paths(&self) -> Vec<String> {
+    pub(super) fn format_paths(&self) -> Vec<String> {
         fn walk(set: &FieldSet, prefix: &str, paths: &mut Vec<String>) {
             for (element, node) in &set.nodes {
                 let path = format!("{prefix}{}", crate::status::abbreviate(&element.to_string()));

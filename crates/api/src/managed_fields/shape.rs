@@ -6,8 +6,9 @@ use piecework_json::Value;
 use super::path::PathElement;
 use crate::schema::{Definition, Field, ListType, Type};
 
+/// The granularity at which a value is merged and owned.
 #[derive(Debug, Clone, Copy)]
-pub(super) enum Shape {
+pub(super) enum MergeShape {
     /// Scalars, atomic lists, maps and objects: owned as a whole.
     Leaf,
     /// An object whose fields are owned one by one.
@@ -27,50 +28,50 @@ const KEY_DEFAULTS: &[(&str, &str, &str)] = &[
     ("io.k8s.api.core.v1.LocalObjectReference", "name", ""),
 ];
 
-impl Shape {
+impl MergeShape {
     pub(super) fn from_field(field: &'static Field) -> Self {
         if field.atomic_map {
-            return Shape::Leaf;
+            return MergeShape::Leaf;
         }
         match (&field.field_type, &field.list_type) {
-            (Type::List(element), ListType::Map(keys)) => Shape::ListMap { element, keys },
-            (Type::List(_), ListType::Set) => Shape::Set,
-            (other, _) => Shape::from_type(other),
+            (Type::List(element), ListType::Map(keys)) => MergeShape::ListMap { element, keys },
+            (Type::List(_), ListType::Set) => MergeShape::Set,
+            (other, _) => MergeShape::from_type(other),
         }
     }
 
     pub(super) fn from_type(value_type: &'static Type) -> Self {
         match value_type {
-            Type::Object(id) if !id.get().atomic => Shape::Struct(id.get()),
-            Type::Map(element) => Shape::Map(element),
-            _ => Shape::Leaf,
+            Type::Object(id) if !id.get().atomic => MergeShape::Struct(id.get()),
+            Type::Map(element) => MergeShape::Map(element),
+            _ => MergeShape::Leaf,
         }
     }
 
     /// Returns the shape of the child at `element`.
-    pub(super) fn child(self, element: &PathElement) -> Shape {
+    pub(super) fn child(self, element: &PathElement) -> MergeShape {
         match (self, element) {
-            (Shape::Struct(_) | Shape::Map(_), PathElement::Field(name)) => {
-                self.member(name).unwrap_or(Shape::Leaf)
+            (MergeShape::Struct(_) | MergeShape::Map(_), PathElement::Field(name)) => {
+                self.member(name).unwrap_or(MergeShape::Leaf)
             }
-            (Shape::ListMap { element, .. }, PathElement::Key(_)) => Shape::from_type(element),
-            _ => Shape::Leaf,
+            (MergeShape::ListMap { element, .. }, PathElement::Key(_)) => MergeShape::from_type(element),
+            _ => MergeShape::Leaf,
         }
     }
 
     /// Returns true if the field is omitted when it is an empty list or map.
     pub(super) fn drops_empty(self, name: &str) -> bool {
-        let Shape::Struct(definition) = self else { return false };
+        let MergeShape::Struct(definition) = self else { return false };
         definition.field(name).is_some_and(|field| {
             !field.required && matches!(field.field_type, Type::List(_) | Type::Map(_))
         })
     }
 
     /// Returns the shape of a field or map entry, or `None` if the schema has no such field.
-    pub(super) fn member(self, name: &str) -> Option<Shape> {
+    pub(super) fn member(self, name: &str) -> Option<MergeShape> {
         match self {
-            Shape::Struct(definition) => definition.field(name).map(Shape::from_field),
-            Shape::Map(element) => Some(Shape::from_type(element)),
+            MergeShape::Struct(definition) => definition.field(name).map(MergeShape::from_field),
+            MergeShape::Map(element) => Some(MergeShape::from_type(element)),
             _ => None,
         }
     }

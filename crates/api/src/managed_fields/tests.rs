@@ -3,7 +3,7 @@
 
 use piecework_json::{Value, json};
 
-use super::{shape::Shape, *};
+use super::{shape::MergeShape, *};
 use crate::{defaults, kinds};
 
 const TIME: &str = "2026-11-25T09:00:00Z";
@@ -62,7 +62,7 @@ fn owners(object: &Value) -> Vec<(String, Vec<String>)> {
             } else {
                 format!("/{}", entry.subresource)
             };
-            (format!("{}/{:?}{subresource}", entry.manager, entry.operation), entry.set().paths())
+            (format!("{}/{:?}{subresource}", entry.manager, entry.operation), entry.decode_fields().format_paths())
         })
         .collect()
 }
@@ -260,7 +260,7 @@ fn merges_configurations() {
             live = Some(new);
         }
         let mut live = live.unwrap();
-        live["metadata"].as_object_mut().unwrap().remove(FIELD);
+        live["metadata"].as_object_mut().unwrap().remove(MANAGED_FIELDS_KEY);
         assert_eq!(live, config(kind, &case.expected), "{}", case.name);
     }
 }
@@ -417,7 +417,7 @@ fn encodes_fields_for_create_and_apply() {
         }),
     );
     let configured = object.clone();
-    create(job, &mut object, &author("kubectl-create"));
+    record_create(job, &mut object, &author("kubectl-create"));
     let expected = json!([{
         "manager": "kubectl-create",
         "operation": "Update",
@@ -494,14 +494,14 @@ fn update_takes_ownership_of_changed_fields() {
             "spec": {"parallelism": 1, "backoffLimit": 2, "suspend": true},
         }),
     );
-    create(job, &mut live, &author("kubectl"));
+    record_create(job, &mut live, &author("kubectl"));
     let mut new = live.clone();
     new["spec"]["parallelism"] = json!(3);
     new["spec"]["completions"] = json!(9);
     new["spec"].as_object_mut().unwrap().remove("suspend");
     new["metadata"]["generation"] = json!(2);
     let mut changed = new.clone();
-    update(job, &mut changed, &live, None, &Author { time: LATER, ..author("other") });
+    record_update(job, &mut changed, &live, None, &Author { time: LATER, ..author("other") });
     assert_eq!(
         owners(&changed),
         [
@@ -513,7 +513,7 @@ fn update_takes_ownership_of_changed_fields() {
         ]
     );
     // The same write by the existing owner keeps one entry and updates its time.
-    update(job, &mut new, &live, None, &Author { time: LATER, ..author("kubectl") });
+    record_update(job, &mut new, &live, None, &Author { time: LATER, ..author("kubectl") });
     assert_eq!(
         owners(&new),
         [(
@@ -528,7 +528,7 @@ fn update_takes_ownership_of_changed_fields() {
     assert_eq!(new["metadata"]["managedFields"][0]["time"], LATER);
     // A no-op write.
     let mut same = new.clone();
-    update(job, &mut same, &new, None, &author("other"));
+    record_update(job, &mut same, &new, None, &author("other"));
     assert_eq!(same, new);
 }
 
@@ -536,7 +536,7 @@ fn update_takes_ownership_of_changed_fields() {
 fn status_is_owned_through_its_subresource_only() {
     let job = kind("Job");
     let mut live = config(job, &json!({"spec": {"parallelism": 1}, "status": {"active": 7}}));
-    create(job, &mut live, &author("kubectl"));
+    record_create(job, &mut live, &author("kubectl"));
     assert_eq!(
         owners(&live),
         [("kubectl/Update".to_owned(), vec![".spec.parallelism".to_owned()])]
@@ -548,7 +548,7 @@ fn status_is_owned_through_its_subresource_only() {
         "uncountedTerminatedPods": {"succeeded": ["u"]},
     });
     let status = Author { manager: "controller", subresource: "status", time: LATER };
-    update(job, &mut new, &live, Some(&json!([{}])), &status);
+    record_update(job, &mut new, &live, Some(&json!([{}])), &status);
     assert_eq!(
         owners(&new)[1],
         (
@@ -599,8 +599,8 @@ fn status_is_owned_through_its_subresource_only() {
 fn requests_may_replace_or_reset_the_owners() {
     let map = kind("ConfigMap");
     let mut live = config(map, &json!({"data": {"x": "1"}}));
-    create(map, &mut live, &author("a"));
-    let stored = live["metadata"][FIELD].clone();
+    record_create(map, &mut live, &author("a"));
+    let stored = live["metadata"][MANAGED_FIELDS_KEY].clone();
     let entry = |manager: &str, fields: Value| {
         json!({
             "manager": manager,
@@ -632,7 +632,7 @@ fn requests_may_replace_or_reset_the_owners() {
     ];
     for (sent, expected) in cases {
         let mut new = live.clone();
-        update(map, &mut new, &live, Some(&sent), &author("c"));
+        record_update(map, &mut new, &live, Some(&sent), &author("c"));
         let actual = owners(&new);
         let actual: Owners = actual
             .iter()
@@ -642,12 +642,12 @@ fn requests_may_replace_or_reset_the_owners() {
     }
     // Untracked objects stay untracked until the first apply.
     let mut reset = live.clone();
-    update(map, &mut reset, &live, Some(&json!([{}])), &author("c"));
-    assert!(reset["metadata"].get(FIELD).is_none());
+    record_update(map, &mut reset, &live, Some(&json!([{}])), &author("c"));
+    assert!(reset["metadata"].get(MANAGED_FIELDS_KEY).is_none());
     let mut new = reset.clone();
     new["data"]["y"] = json!("2");
-    update(map, &mut new, &reset, None, &author("c"));
-    assert!(new["metadata"].get(FIELD).is_none());
+    record_update(map, &mut new, &reset, None, &author("c"));
+    assert!(new["metadata"].get(MANAGED_FIELDS_KEY).is_none());
     let status = apply_as(map, Some(&new), "d", &json!({"data": {"y": "3"}}), false).unwrap_err();
     assert_eq!(
         status.message,
@@ -689,8 +689,8 @@ fn repeated_apply_is_noop() {
     .unwrap();
     let mut new = live.clone();
     other.write_managed_fields(&mut new, Some(&live), &Author { time: LATER, ..author("other") });
-    assert_eq!(new["metadata"][FIELD][1]["time"], LATER);
-    assert_eq!(new["metadata"][FIELD][0], live["metadata"][FIELD][0]);
+    assert_eq!(new["metadata"][MANAGED_FIELDS_KEY][1]["time"], LATER);
+    assert_eq!(new["metadata"][MANAGED_FIELDS_KEY][0], live["metadata"][MANAGED_FIELDS_KEY][0]);
 }
 
 #[test]
@@ -717,7 +717,7 @@ fn kubectl_migrates_from_client_side_apply() {
                 "spec": {"parallelism": 1, "backoffLimit": 6},
             }),
         );
-        create(job, &mut live, &author("kubectl-client-side-apply"));
+        record_create(job, &mut live, &author("kubectl-client-side-apply"));
         live
     };
     let config = json!({"spec": {"parallelism": 4}});
@@ -784,13 +784,13 @@ fn live_lists_may_have_items_with_equal_keys() {
     let duplicates = json!([{"name": "X", "value": "1"}, {"name": "X", "value": "2"}]);
     let content = json!({"spec": {"containers": [{"name": "a", "env": duplicates}]}});
     let mut live = config(pod, &content);
-    create(pod, &mut live, &author("a"));
+    record_create(pod, &mut live, &author("a"));
     let live = apply_as(pod, Some(&live), "b", &json!({"metadata": {"labels": {"l": "1"}}}), false)
         .unwrap();
     assert_eq!(live["spec"]["containers"][0]["env"], duplicates);
     let mut new = live.clone();
     new["spec"]["containers"][0]["env"][1]["value"] = json!("3");
-    update(pod, &mut new, &live, None, &author("c"));
+    record_update(pod, &mut new, &live, None, &author("c"));
     assert_eq!(
         owners(&new).iter().find(|(o, _)| o == "c/Update").unwrap().1,
         [".spec.containers[name=\"a\"].env[name=\"X\"]"]
@@ -801,12 +801,12 @@ fn live_lists_may_have_items_with_equal_keys() {
 fn caps_update_entries() {
     let map = kind("ConfigMap");
     let mut live = config(map, &json!({"data": {"x": "0"}}));
-    create(map, &mut live, &author("m00"));
+    record_create(map, &mut live, &author("m00"));
     for number in 1..=14 {
         let mut new = live.clone();
         new["data"][format!("k{number}")] = json!("v");
         let (manager, time) = (format!("m{number:02}"), format!("2026-11-25T09:00:{number:02}Z"));
-        update(
+        record_update(
             map,
             &mut new,
             &live,
@@ -864,7 +864,7 @@ fn fields_v1_is_canonical() {
     });
     assert_eq!(fields_v1::encode(&set).to_string(), expected.to_string());
     assert_eq!(
-        set.paths(),
+        set.format_paths(),
         [".a[a=\"x\",z=1]", ".a[a=\"x\",z=1].q", ".a[=\"s\"]", ".a[=1]", ".a[3]", ".b"]
     );
     for bad in [
@@ -886,10 +886,10 @@ fn fields_v1_is_canonical() {
 fn shapes_match_specification() {
     let shape = |definition: &str, field: &str| {
         let name = format!("io.k8s.api.{definition}");
-        Shape::from_field(schema::definition(&name).unwrap().field(field).unwrap())
+        MergeShape::from_field(schema::definition(&name).unwrap().field(field).unwrap())
     };
     let keys = |definition: &str, field: &str| match shape(definition, field) {
-        Shape::ListMap { keys, .. } => keys.join(","),
+        MergeShape::ListMap { keys, .. } => keys.join(","),
         other => format!("{other:?}").split([' ', '(']).next().unwrap_or_default().to_owned(),
     };
     let rows = [

@@ -31,7 +31,7 @@ struct Document {
 
 /// Returns the `/openapi/v3` index, which maps each group version to its hashed
 /// `serverRelativeURL`.
-pub fn v3_index() -> Value {
+pub fn build_v3_index() -> Value {
     let paths: Map = documents()
         .iter()
         .map(|(path, document)| {
@@ -55,17 +55,17 @@ pub fn v3_text(group_version_path: &str) -> Option<(&'static str, &'static str)>
 /// Returns `/openapi/v2` as the protobuf message that older kubectl versions request.
 pub fn v2_protobuf() -> &'static [u8] {
     static MESSAGE: OnceLock<Vec<u8>> = OnceLock::new();
-    MESSAGE.get_or_init(|| gnostic::encode(&swagger()))
+    MESSAGE.get_or_init(|| gnostic::encode(&build_swagger()))
 }
 
 /// Returns `/openapi/v2` as Swagger 2.0 JSON.
 pub fn v2_text() -> &'static str {
     static TEXT: OnceLock<String> = OnceLock::new();
-    TEXT.get_or_init(|| swagger().to_string())
+    TEXT.get_or_init(|| build_swagger().to_string())
 }
 
-fn swagger() -> Value {
-    swagger::document(documents().values().map(|document| document.text.as_str()))
+fn build_swagger() -> Value {
+    swagger::merge_documents(documents().values().map(|document| document.text.as_str()))
 }
 
 /// Returns a path such as `api/v1` or `apis/batch/v1`.
@@ -84,14 +84,14 @@ fn documents() -> &'static BTreeMap<String, Document> {
         // `authentication.k8s.io/v1beta1` has no schema. Older kubectl versions use it without
         // fetching its document.
         let has_schema = |kind: &&Kind| schema::by_kind(&kind.api_version(), kind.kind).is_some();
-        for kind in kinds::kinds().iter().chain(kinds::create_only().iter().filter(has_schema)) {
+        for kind in kinds::kinds().iter().chain(kinds::create_only_kinds().iter().filter(has_schema)) {
             groups.entry(group_version_path(kind)).or_default().push(kind);
         }
-        groups.into_iter().map(|(path, kinds)| (path.clone(), build(&path, &kinds))).collect()
+        groups.into_iter().map(|(path, kinds)| (path.clone(), build_document(&path, &kinds))).collect()
     })
 }
 
-fn build(path: &str, kinds: &[&'static Kind]) -> Document {
+fn build_document(path: &str, kinds: &[&'static Kind]) -> Document {
     let mut components = schemas::Components::default();
     let mut all_paths = Map::new();
     for kind in kinds {

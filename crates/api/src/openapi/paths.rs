@@ -33,7 +33,7 @@ const FIELD_VALIDATION: Parameter = (
 );
 const FORCE: Parameter = ("force", "boolean", "Apply only: take ownership of conflicting fields.");
 
-const LIST: &[Parameter] = &[
+const LIST_PARAMETERS: &[Parameter] = &[
     ("allowWatchBookmarks", "boolean", "Watches only: send periodic BOOKMARK events."),
     ("continue", "string", "Continuation token from the previous page."),
     ("fieldSelector", "string", "Filter objects by their fields."),
@@ -54,7 +54,7 @@ const LIST: &[Parameter] = &[
     ("watch", "boolean", "Stream changes instead of listing."),
 ];
 
-const DELETE: &[Parameter] = &[
+const DELETE_PARAMETERS: &[Parameter] = &[
     DRY_RUN,
     (
         "gracePeriodSeconds",
@@ -70,7 +70,7 @@ const DELETE: &[Parameter] = &[
 ];
 
 /// The resource or subresource that an operation acts on.
-struct Target<'k> {
+struct OperationTarget<'k> {
     kind: &'k Kind,
     /// Operation ID suffix, such as `Status` in `readJobStatus`. Empty for the main resource.
     suffix: String,
@@ -80,8 +80,8 @@ struct Target<'k> {
 }
 
 /// Returns the target for a kind's main resource.
-fn main_resource(kind: &Kind) -> Target<'_> {
-    Target {
+fn main_resource(kind: &Kind) -> OperationTarget<'_> {
+    OperationTarget {
         kind,
         suffix: String::new(),
         definition: kind.definition.to_owned(),
@@ -90,7 +90,7 @@ fn main_resource(kind: &Kind) -> Target<'_> {
 }
 
 fn collection_path(root: &str, kind: &Kind) -> String {
-    if kind.namespaced() {
+    if kind.is_namespaced() {
         format!("{root}/namespaces/{{namespace}}/{}", kind.plural)
     } else {
         format!("{root}/{}", kind.plural)
@@ -105,8 +105,8 @@ pub(super) fn add_create_only_kind(
     paths: &mut Map,
 ) {
     let operations = json!({
-        "post": write(&main_resource(kind), "post", components),
-        "parameters": path_parameters(kind, false),
+        "post": build_write_operation(&main_resource(kind), "post", components),
+        "parameters": build_path_parameters(kind, false),
     });
     paths.insert(collection_path(root, kind), operations);
 }
@@ -118,34 +118,34 @@ pub(super) fn add_kind(root: &str, kind: &Kind, components: &mut Components, pat
     let object_path = format!("{collection}/{{name}}");
 
     let mut operations = Map::new();
-    operations.insert("get", list(&main, false, components));
-    operations.insert("post", write(&main, "post", components));
-    operations.insert("delete", delete(&main, true, components));
-    operations.insert("parameters", path_parameters(kind, false));
+    operations.insert("get", build_list_operation(&main, false, components));
+    operations.insert("post", build_write_operation(&main, "post", components));
+    operations.insert("delete", build_delete_operation(&main, true, components));
+    operations.insert("parameters", build_path_parameters(kind, false));
     paths.insert(collection, Value::Object(operations));
 
     let mut operations = Map::new();
-    operations.insert("get", read(&main, components));
-    operations.insert("put", write(&main, "put", components));
-    operations.insert("patch", write(&main, "patch", components));
-    operations.insert("delete", delete(&main, false, components));
-    operations.insert("parameters", path_parameters(kind, true));
+    operations.insert("get", build_read_operation(&main, components));
+    operations.insert("put", build_write_operation(&main, "put", components));
+    operations.insert("patch", build_write_operation(&main, "patch", components));
+    operations.insert("delete", build_delete_operation(&main, false, components));
+    operations.insert("parameters", build_path_parameters(kind, true));
     paths.insert(object_path.clone(), Value::Object(operations));
 
     for subresource in kind.subresources {
         paths.insert(
             format!("{object_path}/{}", subresource.name),
-            subresource_operations(kind, subresource, components),
+            build_subresource_operations(kind, subresource, components),
         );
     }
-    if kind.namespaced() {
+    if kind.is_namespaced() {
         let mut operations = Map::new();
-        operations.insert("get", list(&main, true, components));
+        operations.insert("get", build_list_operation(&main, true, components));
         paths.insert(format!("{root}/{}", kind.plural), Value::Object(operations));
     }
 }
 
-fn subresource_operations(
+fn build_subresource_operations(
     kind: &Kind,
     subresource: &Subresource,
     components: &mut Components,
@@ -155,12 +155,12 @@ fn subresource_operations(
     let api_version =
         if group.is_empty() { version.to_owned() } else { format!("{group}/{version}") };
     let definition = schema::by_kind(&api_version, body_kind)
-        .map_or(kind.definition, |found| found.name.as_str());
+        .map_or(kind.definition, |resolved| resolved.name.as_str());
     let mut suffix = subresource.name.to_owned();
     if let Some(first) = suffix.get_mut(0..1) {
         first.make_ascii_uppercase();
     }
-    let target = Target {
+    let target = OperationTarget {
         kind,
         suffix,
         definition: definition.to_owned(),
@@ -176,18 +176,18 @@ fn subresource_operations(
             other => other,
         };
         let operation = match (connect_subresource, method) {
-            (Some((_, parameters)), _) => connect(&target, subresource.name, method, parameters),
-            (None, "get") if subresource.name == "log" => log(&target),
-            (None, "get") => read(&target, components),
-            (None, _) => write(&target, method, components),
+            (Some((_, parameters)), _) => build_connect_operation(&target, subresource.name, method, parameters),
+            (None, "get") if subresource.name == "log" => build_log_operation(&target),
+            (None, "get") => build_read_operation(&target, components),
+            (None, _) => build_write_operation(&target, method, components),
         };
         operations.insert(method, operation);
     }
-    operations.insert("parameters", path_parameters(kind, true));
+    operations.insert("parameters", build_path_parameters(kind, true));
     Value::Object(operations)
 }
 
-fn path_parameters(kind: &Kind, has_name: bool) -> Value {
+fn build_path_parameters(kind: &Kind, has_name: bool) -> Value {
     let parameter = |name: &str, description: String| {
         json!({
             "name": name,
@@ -201,25 +201,25 @@ fn path_parameters(kind: &Kind, has_name: bool) -> Value {
     if has_name {
         parameters.push(parameter("name", format!("name of the {}", kind.kind)));
     }
-    if kind.namespaced() {
+    if kind.is_namespaced() {
         parameters.push(parameter("namespace", "the namespace of the object".to_owned()));
     }
-    parameters.push(query(&PRETTY));
+    parameters.push(build_query_parameter(&PRETTY));
     Value::Array(parameters)
 }
 
-fn query((name, kind, description): &Parameter) -> Value {
+fn build_query_parameter((name, kind, description): &Parameter) -> Value {
     json!({"name": name, "in": "query", "description": description, "schema": {"type": kind}})
 }
 
-fn queries(parameters: &[Parameter]) -> Value {
-    parameters.iter().map(query).collect()
+fn build_query_parameters(parameters: &[Parameter]) -> Value {
+    parameters.iter().map(build_query_parameter).collect()
 }
 
 /// Builds the fields common to all operations.
-fn operation(target: &Target, verb: &str, action: &str, description: &str) -> Map {
+fn build_operation(target: &OperationTarget, verb: &str, action: &str, description: &str) -> Map {
     let kind = target.kind;
-    let scope = if kind.namespaced() { "Namespaced" } else { "" };
+    let scope = if kind.is_namespaced() { "Namespaced" } else { "" };
     let mut group =
         kind.group.split('.').next().filter(|g| !g.is_empty()).unwrap_or("core").to_owned();
     if let Some(first) = group.get_mut(0..1) {
@@ -245,22 +245,22 @@ fn operation(target: &Target, verb: &str, action: &str, description: &str) -> Ma
     }
 }
 
-fn json_response(schema: &Value) -> Value {
+fn build_json_response(schema: &Value) -> Value {
     json!({"description": "OK", "content": {"application/json": {"schema": schema}}})
 }
 
-fn read(target: &Target, components: &mut Components) -> Value {
+fn build_read_operation(target: &OperationTarget, components: &mut Components) -> Value {
     let mut operation =
-        operation(target, "read", "get", &format!("read the specified {}", target.kind.kind));
+        build_operation(target, "read", "get", &format!("read the specified {}", target.kind.kind));
     operation.insert(
         "responses",
-        json!({"200": json_response(&components.reference(&target.definition))}),
+        json!({"200": build_json_response(&components.add_reference(&target.definition))}),
     );
     Value::Object(operation)
 }
 
-fn list(target: &Target, all_namespaces: bool, components: &mut Components) -> Value {
-    let mut operation = operation(
+fn build_list_operation(target: &OperationTarget, all_namespaces: bool, components: &mut Components) -> Value {
+    let mut operation = build_operation(
         target,
         "list",
         "list",
@@ -269,11 +269,11 @@ fn list(target: &Target, all_namespaces: bool, components: &mut Components) -> V
     if all_namespaces && let Some(Value::String(id)) = operation.get_mut("operationId") {
         *id = (id.replacen("Namespaced", "", 1) + "ForAllNamespaces").into();
     }
-    operation.insert("parameters", queries(LIST));
+    operation.insert("parameters", build_query_parameters(LIST_PARAMETERS));
     let name = format!("{}List", target.definition);
     let list = schema::definition(&name)
-        .map_or_else(|| json!({"type": "object"}), |found| components.reference(&found.name));
-    operation.insert("responses", json!({"200": json_response(&list)}));
+        .map_or_else(|| json!({"type": "object"}), |definition| components.add_reference(&definition.name));
+    operation.insert("responses", json!({"200": build_json_response(&list)}));
     Value::Object(operation)
 }
 
@@ -285,60 +285,60 @@ pub(super) const PATCH_TYPES: [&str; 4] = [
     "application/apply-patch+yaml",
 ];
 
-fn write(target: &Target, method: &str, components: &mut Components) -> Value {
+fn build_write_operation(target: &OperationTarget, method: &str, components: &mut Components) -> Value {
     let (verb, description) = match method {
         "post" => ("create", "create"),
         "put" => ("replace", "replace the specified"),
         _ => ("patch", "partially update the specified"),
     };
     let mut operation =
-        operation(target, verb, method, &format!("{description} {}", target.body.2));
-    let object = components.reference(&target.definition);
+        build_operation(target, verb, method, &format!("{description} {}", target.body.2));
+    let object = components.add_reference(&target.definition);
     let mut parameters = vec![DRY_RUN, FIELD_MANAGER, FIELD_VALIDATION];
     let content = if method == "patch" {
         parameters.push(FORCE);
-        let patch = components.reference(PATCH);
+        let patch = components.add_reference(PATCH);
         Value::Object(
             PATCH_TYPES.iter().map(|name| ((*name).to_owned(), json!({"schema": patch}))).collect(),
         )
     } else {
         json!({"*/*": {"schema": object}})
     };
-    operation.insert("parameters", queries(&parameters));
+    operation.insert("parameters", build_query_parameters(&parameters));
     operation.insert("requestBody", json!({"required": true, "content": content}));
     let mut responses = Map::new();
     let codes: &[&str] = if method == "post" { &["200", "201", "202"] } else { &["200", "201"] };
     for code in codes {
-        responses.insert((*code).to_owned(), json_response(&object));
+        responses.insert((*code).to_owned(), build_json_response(&object));
     }
     operation.insert("responses", Value::Object(responses));
     Value::Object(operation)
 }
 
-fn delete(target: &Target, collection: bool, components: &mut Components) -> Value {
+fn build_delete_operation(target: &OperationTarget, collection: bool, components: &mut Components) -> Value {
     let (verb, action) =
         if collection { ("deleteCollection", "deletecollection") } else { ("delete", "delete") };
     let summary = if collection { "delete collection of" } else { "delete a" };
-    let mut operation = operation(target, verb, action, &format!("{summary} {}", target.kind.kind));
-    let selectors: &[Parameter] = if collection { LIST } else { &[] };
-    let parameters: Vec<Parameter> = DELETE
+    let mut operation = build_operation(target, verb, action, &format!("{summary} {}", target.kind.kind));
+    let selectors: &[Parameter] = if collection { LIST_PARAMETERS } else { &[] };
+    let parameters: Vec<Parameter> = DELETE_PARAMETERS
         .iter()
         .chain(
             selectors.iter().filter(|(name, ..)| !matches!(*name, "watch" | "allowWatchBookmarks")),
         )
         .copied()
         .collect();
-    operation.insert("parameters", queries(&parameters));
+    operation.insert("parameters", build_query_parameters(&parameters));
     operation.insert(
         "requestBody",
-        json!({"content": {"*/*": {"schema": components.reference(DELETE_OPTIONS)}}}),
+        json!({"content": {"*/*": {"schema": components.add_reference(DELETE_OPTIONS)}}}),
     );
     let response = if target.kind.delete_returns_object && !collection {
         target.definition.as_str()
     } else {
         STATUS
     };
-    let response = json_response(&components.reference(response));
+    let response = build_json_response(&components.add_reference(response));
     operation.insert("responses", json!({"200": response, "202": response}));
     Value::Object(operation)
 }
@@ -381,17 +381,17 @@ const CONNECT_SUBRESOURCES: &[(&str, &[Parameter])] = &[
     ("proxy", &[]),
 ];
 
-fn connect(target: &Target, subresource: &str, method: &str, parameters: &[Parameter]) -> Value {
+fn build_connect_operation(target: &OperationTarget, subresource: &str, method: &str, parameters: &[Parameter]) -> Value {
     let uppercase = method.to_ascii_uppercase();
     let description =
         format!("connect {uppercase} requests to {subresource} of {}", target.kind.kind);
-    let mut operation = operation(
+    let mut operation = build_operation(
         target,
         &format!("connect{}{}", &uppercase[..1], &method[1..]),
         "connect",
         &description,
     );
-    operation.insert("parameters", queries(parameters));
+    operation.insert("parameters", build_query_parameters(parameters));
     operation.insert(
         "responses",
         json!({"200": {"description": "OK", "content": {"*/*": {"schema": {"type": "string"}}}}}),
@@ -399,11 +399,11 @@ fn connect(target: &Target, subresource: &str, method: &str, parameters: &[Param
     Value::Object(operation)
 }
 
-fn log(target: &Target) -> Value {
-    let mut operation = operation(target, "read", "get", "read log of the specified Pod");
+fn build_log_operation(target: &OperationTarget) -> Value {
+    let mut operation = build_operation(target, "read", "get", "read log of the specified Pod");
     operation.insert(
         "parameters",
-        queries(&[
+        build_query_parameters(&[
             ("container", "string", "Container name; optional if the Pod has only one."),
             ("follow", "boolean", "Stream until the container exits."),
             ("limitBytes", "integer", "Maximum number of bytes to return."),

@@ -45,11 +45,11 @@ pub(super) struct Components {
 
 impl Components {
     /// Returns a `$ref` to the definition and adds it to the document.
-    pub(super) fn reference(&mut self, definition: &str) -> Value {
+    pub(super) fn add_reference(&mut self, definition: &str) -> Value {
         if self.used.insert(definition.to_owned())
-            && let Some(found) = schema::definition(definition)
+            && let Some(resolved) = schema::definition(definition)
         {
-            for field in &found.fields {
+            for field in &resolved.fields {
                 self.visit(&field.field_type);
             }
         }
@@ -59,12 +59,12 @@ impl Components {
     fn visit(&mut self, field_type: &Type) {
         match field_type {
             Type::Object(id) => {
-                self.reference(&id.get().name);
+                self.add_reference(&id.get().name);
             }
             Type::List(inner) | Type::Map(inner) => self.visit(inner),
             scalar => {
                 if let Some(name) = value_definition(scalar) {
-                    self.reference(name);
+                    self.add_reference(name);
                 }
             }
         }
@@ -88,10 +88,10 @@ fn build_named_schema(name: &str) -> Option<Value> {
         }
         return Some(schema);
     }
-    schema::definition(name).map(object_schema)
+    schema::definition(name).map(build_object_schema)
 }
 
-fn object_schema(definition: &Definition) -> Value {
+fn build_object_schema(definition: &Definition) -> Value {
     let mut schema = Map::new();
     let description = descriptions::for_definition(&definition.name);
     if !description.is_empty() {
@@ -107,7 +107,7 @@ fn object_schema(definition: &Definition) -> Value {
         let properties: Map = definition
             .fields
             .iter()
-            .map(|field| (field.name.clone(), property(definition, field)))
+            .map(|field| (field.name.clone(), build_property(definition, field)))
             .collect();
         schema.insert("properties", Value::Object(properties));
     }
@@ -128,8 +128,8 @@ fn object_schema(definition: &Definition) -> Value {
     Value::Object(schema)
 }
 
-fn property(definition: &Definition, field: &Field) -> Value {
-    let mut schema = match type_schema(&field.field_type) {
+fn build_property(definition: &Definition, field: &Field) -> Value {
+    let mut schema = match build_type_schema(&field.field_type) {
         Value::Object(map) => map,
         _ => Map::new(),
     };
@@ -189,7 +189,7 @@ fn value_definition(scalar: &Type) -> Option<&'static str> {
     }
 }
 
-fn type_schema(field_type: &Type) -> Value {
+fn build_type_schema(field_type: &Type) -> Value {
     let reference = |name: &str| json!({"$ref": format!("#/components/schemas/{name}")});
     match field_type {
         Type::String => json!({"type": "string"}),
@@ -199,9 +199,9 @@ fn type_schema(field_type: &Type) -> Value {
         Type::Bool => json!({"type": "boolean"}),
         Type::Bytes => json!({"type": "string", "format": "byte"}),
         Type::Object(id) => reference(&id.get().name),
-        Type::List(element) => json!({"type": "array", "items": type_schema(element)}),
+        Type::List(element) => json!({"type": "array", "items": build_type_schema(element)}),
         Type::Map(element) => {
-            json!({"type": "object", "additionalProperties": type_schema(element)})
+            json!({"type": "object", "additionalProperties": build_type_schema(element)})
         }
         Type::Quantity => reference(QUANTITY),
         Type::Any => reference(FIELDS_V1),

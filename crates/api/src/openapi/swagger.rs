@@ -7,16 +7,16 @@ use piecework_json::{Map, Text, Value, json};
 use super::paths::PATCH_TYPES;
 
 /// Merges serialized v3 documents into one Swagger document.
-pub(super) fn document<'d>(documents: impl Iterator<Item = &'d str>) -> Value {
+pub(super) fn merge_documents<'d>(documents: impl Iterator<Item = &'d str>) -> Value {
     let (mut paths, mut definitions) = (Map::new(), Map::new());
     for text in documents {
         let Ok(Value::Object(document)) = serde_json::from_str(text) else { continue };
         for (path, item) in document["paths"].as_object().into_iter().flatten() {
-            paths.insert(path.clone(), path_item(item));
+            paths.insert(path.clone(), convert_path_item(item));
         }
         for (name, schema) in document["components"]["schemas"].as_object().into_iter().flatten() {
             if !definitions.contains_key(name) {
-                definitions.insert(name.clone(), self::schema(schema));
+                definitions.insert(name.clone(), self::convert_schema(schema));
             }
         }
     }
@@ -28,15 +28,15 @@ pub(super) fn document<'d>(documents: impl Iterator<Item = &'d str>) -> Value {
     })
 }
 
-fn path_item(item: &Value) -> Value {
+fn convert_path_item(item: &Value) -> Value {
     let entries = item.as_object().into_iter().flatten().map(|(name, value)| {
-        let value = if name == "parameters" { parameters(value) } else { operation(value) };
+        let value = if name == "parameters" { convert_parameters(value) } else { convert_operation(value) };
         (name.clone(), value)
     });
     Value::Object(entries.collect())
 }
 
-fn parameters(list: &Value) -> Value {
+fn convert_parameters(list: &Value) -> Value {
     let list = list.as_array().into_iter().flatten().map(|parameter| {
         let mut flat = parameter.as_object().cloned().unwrap_or_default();
         if let Some(Value::Object(schema)) = flat.remove("schema") {
@@ -48,10 +48,10 @@ fn parameters(list: &Value) -> Value {
     list.collect()
 }
 
-fn operation(operation: &Value) -> Value {
+fn convert_operation(operation: &Value) -> Value {
     let mut result = operation.as_object().cloned().unwrap_or_default();
     let body = result.remove("requestBody");
-    let mut all = parameters(&result.remove("parameters").unwrap_or_default());
+    let mut parameter_list = convert_parameters(&result.remove("parameters").unwrap_or_default());
     if let Some(body) = body {
         let content = body["content"].as_object();
         let mut consumes: Vec<&Text> =
@@ -59,14 +59,14 @@ fn operation(operation: &Value) -> Value {
         consumes.sort_by_key(|name| PATCH_TYPES.iter().position(|known| known == name));
         let schema = content
             .and_then(|content| content.values().next())
-            .map(|content| self::schema(&content["schema"]));
+            .map(|content| self::convert_schema(&content["schema"]));
         let mut parameter = json!({"name": "body", "in": "body", "schema": schema});
         if body["required"] == true {
             parameter["required"] = Value::Bool(true);
         }
         result.insert("consumes", json!(consumes));
-        if let Value::Array(all) = &mut all {
-            all.insert(0, parameter);
+        if let Value::Array(parameter_list) = &mut parameter_list {
+            parameter_list.insert(0, parameter);
         }
     }
     let mut produces = Vec::new();
@@ -76,7 +76,7 @@ fn operation(operation: &Value) -> Value {
     {
         let mut flat = json!({"description": response["description"]});
         for (media, content) in response["content"].as_object().into_iter().flatten() {
-            flat["schema"] = schema(&content["schema"]);
+            flat["schema"] = convert_schema(&content["schema"]);
             if !produces.contains(media) {
                 produces.push(media.clone());
             }
@@ -84,14 +84,14 @@ fn operation(operation: &Value) -> Value {
         responses.insert(code.clone(), flat);
     }
     result.insert("produces", json!(produces));
-    result.insert("parameters", all);
+    result.insert("parameters", parameter_list);
     result.insert("responses", Value::Object(responses));
     Value::Object(result)
 }
 
 /// Converts a schema. References move to `#/definitions` and lose their `allOf` wrapper, because
 /// Swagger clients read siblings of `$ref`.
-fn schema(value: &Value) -> Value {
+fn convert_schema(value: &Value) -> Value {
     match value {
         Value::Object(map) => {
             let mut result = Map::new();
@@ -102,7 +102,7 @@ fn schema(value: &Value) -> Value {
                         result.insert("$ref", json!(format!("#/definitions/{name}")));
                     }
                     ("allOf", Value::Array(list)) if list.len() == 1 => {
-                        if let Value::Object(inner) = schema(&list[0]) {
+                        if let Value::Object(inner) = convert_schema(&list[0]) {
                             result.extend(inner);
                         }
                     }
@@ -112,12 +112,12 @@ fn schema(value: &Value) -> Value {
                     ("properties", Value::Object(properties)) => {
                         let properties: Map = properties
                             .iter()
-                            .map(|(name, value)| (name.clone(), schema(value)))
+                            .map(|(name, value)| (name.clone(), convert_schema(value)))
                             .collect();
                         result.insert(name.clone(), Value::Object(properties));
                     }
                     ("items" | "additionalProperties", inner) => {
-                        result.insert(name.clone(), schema(inner));
+                        result.insert(name.clone(), convert_schema(inner));
                     }
                     _ => {
                         result.insert(name.clone(), value.clone());

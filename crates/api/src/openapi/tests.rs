@@ -16,7 +16,7 @@ fn v3_document(group_version_path: &str) -> Option<(Value, String)> {
 
 #[test]
 fn index_lists_group_versions_with_hashes() {
-    let index = v3_index();
+    let index = build_v3_index();
     let paths = index["paths"].as_object().unwrap();
     let mut expected: BTreeSet<String> = kinds::kinds().iter().map(group_version_path).collect();
     expected.extend([
@@ -79,16 +79,16 @@ fn create_only_kinds_have_schema_and_post() {
     );
 }
 
-fn collect_references<'v>(value: &'v Value, found: &mut BTreeSet<&'v str>) {
+fn collect_references<'v>(value: &'v Value, references: &mut BTreeSet<&'v str>) {
     match value {
         Value::Object(map) => {
             if let Some(Value::String(reference)) = map.get("$ref") {
                 assert_eq!(map.len(), 1, "a reference has siblings: {value}");
-                found.insert(reference);
+                references.insert(reference);
             }
-            map.values().for_each(|v| collect_references(v, found));
+            map.values().for_each(|v| collect_references(v, references));
         }
-        Value::Array(list) => list.iter().for_each(|v| collect_references(v, found)),
+        Value::Array(list) => list.iter().for_each(|v| collect_references(v, references)),
         _ => {}
     }
 }
@@ -97,9 +97,9 @@ fn collect_references<'v>(value: &'v Value, found: &mut BTreeSet<&'v str>) {
 fn references_resolve_and_operation_ids_are_unique() {
     for path in documents().keys() {
         let (document, _) = v3_document(path).unwrap();
-        let mut found = BTreeSet::new();
-        collect_references(&document, &mut found);
-        for reference in found {
+        let mut references = BTreeSet::new();
+        collect_references(&document, &mut references);
+        for reference in references {
             let name = reference.strip_prefix("#/components/schemas/").unwrap();
             assert!(document["components"]["schemas"][name].is_object(), "{path}: {reference}");
         }
@@ -190,8 +190,8 @@ fn swagger_matches_v3() {
 }
 
 /// Parses a message into its length-delimited fields as `(number, bytes)`, skipping varints.
-fn read(mut bytes: &[u8]) -> Vec<(u64, &[u8])> {
-    fn varint(bytes: &mut &[u8]) -> u64 {
+fn parse_message(mut bytes: &[u8]) -> Vec<(u64, &[u8])> {
+    fn read_varint(bytes: &mut &[u8]) -> u64 {
         let (mut value, mut shift) = (0, 0);
         loop {
             let byte = bytes[0];
@@ -205,13 +205,13 @@ fn read(mut bytes: &[u8]) -> Vec<(u64, &[u8])> {
     }
     let mut fields = Vec::new();
     while !bytes.is_empty() {
-        let key = varint(&mut bytes);
+        let key = read_varint(&mut bytes);
         match key & 7 {
             0 => {
-                varint(&mut bytes);
+                read_varint(&mut bytes);
             }
             2 => {
-                let length = varint(&mut bytes) as usize;
+                let length = read_varint(&mut bytes) as usize;
                 fields.push((key >> 3, &bytes[..length]));
                 bytes = &bytes[length..];
             }
@@ -222,8 +222,8 @@ fn read(mut bytes: &[u8]) -> Vec<(u64, &[u8])> {
 }
 
 /// Returns the value of the map entry `{1: name, 2: value}`.
-fn entry<'b>(fields: &[(u64, &'b [u8])], number: u64, name: &str) -> &'b [u8] {
-    let pairs = fields.iter().filter(|(n, _)| *n == number).map(|(_, bytes)| read(bytes));
+fn find_entry<'b>(fields: &[(u64, &'b [u8])], number: u64, name: &str) -> &'b [u8] {
+    let pairs = fields.iter().filter(|(n, _)| *n == number).map(|(_, bytes)| parse_message(bytes));
     pairs
         .into_iter()
         .find(|pair| pair[0] == (1, name.as_bytes()))
@@ -233,28 +233,28 @@ fn entry<'b>(fields: &[(u64, &'b [u8])], number: u64, name: &str) -> &'b [u8] {
 
 #[test]
 fn protobuf_document_matches_json() {
-    let document = read(v2_protobuf());
+    let document = parse_message(v2_protobuf());
     assert_eq!(document[0], (1, b"2.0".as_slice()));
-    let part = |number: u64| read(document.iter().find(|(n, _)| *n == number).unwrap().1);
-    let spec = read(entry(&part(9), 1, "io.k8s.api.batch.v1.JobSpec"));
-    let properties = read(spec.iter().find(|(n, _)| *n == 25).unwrap().1);
-    let template = read(entry(&properties, 1, "template"));
+    let part = |number: u64| parse_message(document.iter().find(|(n, _)| *n == number).unwrap().1);
+    let spec = parse_message(find_entry(&part(9), 1, "io.k8s.api.batch.v1.JobSpec"));
+    let properties = parse_message(spec.iter().find(|(n, _)| *n == 25).unwrap().1);
+    let template = parse_message(find_entry(&properties, 1, "template"));
     assert_eq!(template[0], (1, b"#/definitions/io.k8s.api.core.v1.PodTemplateSpec".as_slice()));
-    let job = read(entry(&part(9), 1, "io.k8s.api.batch.v1.Job"));
-    let extension = read(entry(&job, 31, "x-kubernetes-group-version-kind"));
+    let job = parse_message(find_entry(&part(9), 1, "io.k8s.api.batch.v1.Job"));
+    let extension = parse_message(find_entry(&job, 31, "x-kubernetes-group-version-kind"));
     assert_eq!(extension[0].0, 2);
     assert!(String::from_utf8_lossy(extension[0].1).contains(r#""kind":"Job""#));
-    let item = read(entry(&part(8), 2, "/apis/batch/v1/namespaces/{namespace}/jobs/{name}"));
-    let patch = read(item.iter().find(|(n, _)| *n == 8).unwrap().1);
+    let item = parse_message(find_entry(&part(8), 2, "/apis/batch/v1/namespaces/{namespace}/jobs/{name}"));
+    let patch = parse_message(item.iter().find(|(n, _)| *n == 8).unwrap().1);
     let names: Vec<String> = patch
         .iter()
         .filter(|(n, _)| *n == 8)
-        .map(|(_, item)| read(read(item)[0].1)[0])
+        .map(|(_, item)| parse_message(parse_message(item)[0].1)[0])
         // Select non-body parameters.
         .filter(|(n, _)| *n == 2)
-        .flat_map(|(_, other)| read(other))
+        .flat_map(|(_, other)| parse_message(other))
         .filter(|(n, _)| *n == 3)
-        .flat_map(|(_, query)| read(query))
+        .flat_map(|(_, query)| parse_message(query))
         .filter(|(n, _)| *n == 4)
         .map(|(_, name)| String::from_utf8_lossy(name).into_owned())
         .collect();

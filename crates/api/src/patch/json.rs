@@ -9,7 +9,7 @@ use json_patch::{
 };
 use serde_json::Value;
 
-use super::{negative_index, type_mismatch};
+use super::{negative_index, format_type_mismatch};
 use crate::status::Status;
 
 /// Maximum number of operations per patch (spec/api.md 6.9).
@@ -32,10 +32,10 @@ pub(super) fn apply(
     patch: piecework_json::Value,
 ) -> Result<piecework_json::Value, Status> {
     let Some(list) = patch.as_array() else {
-        return Err(Status::bad_request(type_mismatch(&patch, "jsonpatch.Patch")));
+        return Err(Status::bad_request(format_type_mismatch(&patch, "jsonpatch.Patch")));
     };
     if let Some(other) = list.iter().find(|operation| !operation.is_object()) {
-        return Err(Status::bad_request(type_mismatch(other, "jsonpatch.Operation")));
+        return Err(Status::bad_request(format_type_mismatch(other, "jsonpatch.Operation")));
     }
     let count = list.len();
     if count > MAX_OPERATIONS {
@@ -71,13 +71,13 @@ pub(super) fn apply(
         }
         if source
             .or(literal)
-            .is_some_and(|value| operation.path().count() + depth(value) > MAX_DEPTH)
+            .is_some_and(|value| operation.path().count() + measure_depth(value) > MAX_DEPTH)
         {
             return Err(Status::bad_request(format!(
                 "the patch nests values more than {MAX_DEPTH} deep"
             )));
         }
-        shifted = shifted.saturating_add(shift_cost(&operation, &result));
+        shifted = shifted.saturating_add(estimate_shift_cost(&operation, &result));
         if shifted > MAX_SHIFTED_ELEMENTS {
             let message = "Request entity too large: the operations of the patch move too many \
                  elements of lists";
@@ -100,10 +100,10 @@ pub(super) fn apply(
     Ok(result.into())
 }
 
-fn depth(value: &Value) -> usize {
+fn measure_depth(value: &Value) -> usize {
     match value {
-        Value::Array(list) => 1 + list.iter().map(depth).max().unwrap_or(0),
-        Value::Object(map) => 1 + map.values().map(depth).max().unwrap_or(0),
+        Value::Array(list) => 1 + list.iter().map(measure_depth).max().unwrap_or(0),
+        Value::Object(map) => 1 + map.values().map(measure_depth).max().unwrap_or(0),
         _ => 0,
     }
 }
@@ -141,16 +141,16 @@ fn is_absent_field(path: &Pointer, document: &Value) -> bool {
 }
 
 /// Returns the total length of the lists that an operation inserts into or removes from.
-fn shift_cost(operation: &PatchOperation, document: &Value) -> usize {
-    let list = |path: &Pointer| {
+fn estimate_shift_cost(operation: &PatchOperation, document: &Value) -> usize {
+    let list_length = |path: &Pointer| {
         let parent = path.parent().and_then(|parent| parent.resolve(document).ok());
         parent.and_then(Value::as_array).map_or(0, Vec::len)
     };
     match operation {
-        PatchOperation::Add(add) => list(&add.path),
-        PatchOperation::Remove(remove) => list(&remove.path),
-        PatchOperation::Move(moved) => list(&moved.from).saturating_add(list(&moved.path)),
-        PatchOperation::Copy(copy) => list(&copy.path),
+        PatchOperation::Add(add) => list_length(&add.path),
+        PatchOperation::Remove(remove) => list_length(&remove.path),
+        PatchOperation::Move(moved) => list_length(&moved.from).saturating_add(list_length(&moved.path)),
+        PatchOperation::Copy(copy) => list_length(&copy.path),
         PatchOperation::Replace(_) | PatchOperation::Test(_) => 0,
     }
 }

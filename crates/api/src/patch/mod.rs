@@ -63,10 +63,10 @@ pub fn apply(
 }
 
 fn require_object(patch: &Value) -> Result<(), String> {
-    if patch.is_object() { Ok(()) } else { Err(type_mismatch(patch, "map[string]interface {}")) }
+    if patch.is_object() { Ok(()) } else { Err(format_type_mismatch(patch, "map[string]interface {}")) }
 }
 
 /// Formats a JSON type mismatch in upstream's wording.
-fn type_mismatch(value: &Value, expected: &str) -> String {
+fn format_type_mismatch(value: &Value, expected: &str) -> String {
     format!("json: cannot unmarshal {} into Go value of type {expected}", json_kind(value))
 }

@@ -26,12 +26,12 @@ pub(super) fn key_text(value: &Value) -> Text {
 }
 
 /// Returns the identity of each element, in order.
-pub(super) fn identities(list: &[Value], merge_key: Option<&str>) -> Vec<Option<Text>> {
+pub(super) fn collect_identities(list: &[Value], merge_key: Option<&str>) -> Vec<Option<Text>> {
     list.iter().map(|element| identity(element, merge_key)).collect()
 }
 
 /// Maps each identity to the index of its first occurrence.
-pub(super) fn positions(identities: &[Option<Text>]) -> BTreeMap<&str, usize> {
+pub(super) fn index_positions(identities: &[Option<Text>]) -> BTreeMap<&str, usize> {
     let mut positions = BTreeMap::new();
     for (position, identity) in identities.iter().enumerate() {
         if let Some(identity) = identity {
@@ -48,7 +48,7 @@ pub(super) fn arrange(
     server_order: &[Option<Text>],
     merge_key: Option<&str>,
 ) -> Vec<Value> {
-    let (patch_positions, server_positions) = (positions(patch_order), positions(server_order));
+    let (patch_positions, server_positions) = (index_positions(patch_order), index_positions(server_order));
     let mut from_patch = Vec::new();
     let mut server_only = Vec::new();
     for element in elements {

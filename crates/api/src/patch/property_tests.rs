@@ -95,7 +95,7 @@ proptest! {
         server in prop::collection::vec((0..10u8).prop_map(|n| json!({"name": n})), 0..6),
     ) {
         let key = Some("name");
-        let (patch, server) = (order::identities(&patch, key), order::identities(&server, key));
+        let (patch, server) = (order::collect_identities(&patch, key), order::collect_identities(&server, key));
         let arranged = order::arrange(elements.clone(), &patch, &server, key);
         let sorted = |list: &[Value]| {
             let mut texts: Vec<String> = list.iter().map(Value::to_string).collect();
@@ -104,7 +104,7 @@ proptest! {
         };
         prop_assert_eq!(sorted(&arranged), sorted(&elements));
         // The elements of the patch follow its order.
-        let positions = order::positions(&patch);
+        let positions = order::index_positions(&patch);
         let ranks: Vec<usize> = arranged.iter().filter_map(
             |e| positions.get(order::identity(e, key)?.as_str()).copied()
         ).collect();

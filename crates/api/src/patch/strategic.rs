@@ -66,7 +66,7 @@ pub(super) fn apply(
 ) -> Result<Value, MergeError> {
     match (object, patch) {
         (Value::Object(original), Value::Object(patch)) => {
-            merge_maps(Shape::Object(definition), original, patch).map(Value::Object)
+            merge_maps(MapSchema::Object(definition), original, patch).map(Value::Object)
         }
         (other, _) => Ok(other),
     }
@@ -74,19 +74,19 @@ pub(super) fn apply(
 
 /// Schema information for the values of a map.
 #[derive(Clone, Copy)]
-enum Shape {
+enum MapSchema {
     Object(&'static Definition),
     /// Every value is of this type.
     Values(&'static Type),
     Unknown,
 }
 
-impl Shape {
-    fn from_type(field_type: Option<&'static Type>) -> Shape {
+impl MapSchema {
+    fn from_type(field_type: Option<&'static Type>) -> MapSchema {
         match field_type {
-            Some(Type::Object(id)) => Shape::Object(id.get()),
-            Some(Type::Map(element)) => Shape::Values(element),
-            _ => Shape::Unknown,
+            Some(Type::Object(id)) => MapSchema::Object(id.get()),
+            Some(Type::Map(element)) => MapSchema::Values(element),
+            _ => MapSchema::Unknown,
         }
     }
 
@@ -94,21 +94,21 @@ impl Shape {
         static NONE: PatchStrategy =
             PatchStrategy { merge: false, replace: false, retain_keys: false, merge_key: None };
         match self {
-            Shape::Object(definition) => match definition.field(name) {
+            MapSchema::Object(definition) => match definition.field(name) {
                 Some(field) => (Some(&field.field_type), &field.patch),
                 None => (None, &NONE),
             },
-            Shape::Values(element) => (Some(element), &NONE),
-            Shape::Unknown => (None, &NONE),
+            MapSchema::Values(element) => (Some(element), &NONE),
+            MapSchema::Unknown => (None, &NONE),
         }
     }
 }
 
-fn merge_maps(shape: Shape, mut original: Map, mut patch: Map) -> Result<Map, MergeError> {
+fn merge_maps(map_schema: MapSchema, mut original: Map, mut patch: Map) -> Result<Map, MergeError> {
     if original.is_empty()
         && patch.iter().all(|(key, value)| !key.starts_with('$') && !value.is_null())
     {
-        return build_new_map(shape, patch);
+        return build_new_map(map_schema, patch);
     }
     match patch.remove(PATCH) {
         None => {}
@@ -127,10 +127,10 @@ fn merge_maps(shape: Shape, mut original: Map, mut patch: Map) -> Result<Map, Me
             let Value::Array(elements) = value else {
                 return Err(MergeError::NotAList(key.to_string()));
             };
-            let (_, strategy) = shape.member(field);
+            let (_, strategy) = map_schema.member(field);
             orders.insert(
                 field.to_owned(),
-                order::identities(elements, strategy.merge_key.as_deref()),
+                order::collect_identities(elements, strategy.merge_key.as_deref()),
             );
         } else if let Some(field) = key.strip_prefix(DELETE_FROM_PRIMITIVE_LIST) {
             let Value::Array(elements) = value else {
@@ -148,7 +148,7 @@ fn merge_maps(shape: Shape, mut original: Map, mut patch: Map) -> Result<Map, Me
     }
 
     for (key, value) in members {
-        let (member_type, strategy) = shape.member(key);
+        let (member_type, strategy) = map_schema.member(key);
         let member = original.get_or_insert_with(key.clone(), Value::default);
         let element_order = orders.get(key.as_str()).map(Vec::as_slice);
         *member = merge_member(
@@ -162,10 +162,10 @@ fn merge_maps(shape: Shape, mut original: Map, mut patch: Map) -> Result<Map, Me
     }
     // Apply `$setElementOrder`, including to lists that the patch does not otherwise change.
     for (field, elements) in &orders {
-        let (_, strategy) = shape.member(field);
+        let (_, strategy) = map_schema.member(field);
         if let Some(Value::Array(list)) = original.get_mut(field) {
             let merge_key = strategy.merge_key.as_deref();
-            let server_order = order::identities(list, merge_key);
+            let server_order = order::collect_identities(list, merge_key);
             *list = order::arrange(std::mem::take(list), elements, &server_order, merge_key);
         }
     }
@@ -174,11 +174,11 @@ fn merge_maps(shape: Shape, mut original: Map, mut patch: Map) -> Result<Map, Me
 
 /// Fast path for a new map without top-level directives or nulls: only nested values need
 /// processing.
-fn build_new_map(shape: Shape, mut patch: Map) -> Result<Map, MergeError> {
+fn build_new_map(map_schema: MapSchema, mut patch: Map) -> Result<Map, MergeError> {
     let is_nested = |value: &Value| value.is_object() || value.is_array();
     if patch.values().any(is_nested) {
         for (key, value) in patch.iter_mut().filter(|(_, value)| is_nested(value)) {
-            let (member_type, strategy) = shape.member(key);
+            let (member_type, strategy) = map_schema.member(key);
             *value = merge_member(key, member_type, strategy, None, value.take(), None)?;
         }
     }
@@ -220,7 +220,7 @@ fn merge_member(
                 Some(Value::Object(map)) if !strategy.replace => map,
                 _ => Map::new(),
             };
-            merge_maps(Shape::from_type(member_type), original, patch).map(Value::Object)
+            merge_maps(MapSchema::from_type(member_type), original, patch).map(Value::Object)
         }
         Value::Array(patch) => {
             let element_type = match member_type {
@@ -261,7 +261,7 @@ fn build_replacement_list(
                 if map.len() == 1 && map.contains_key(PATCH) {
                     continue;
                 }
-                Value::Object(merge_maps(Shape::from_type(element_type), Map::new(), map)?)
+                Value::Object(merge_maps(MapSchema::from_type(element_type), Map::new(), map)?)
             }
             Value::Array(list) => match element_type {
                 Some(Type::List(inner)) => Value::Array(build_replacement_list(Some(inner), list)?),
@@ -281,12 +281,12 @@ fn merge_lists(
     patch: Vec<Value>,
     element_order: Option<&[Option<Text>]>,
 ) -> Result<Vec<Value>, MergeError> {
-    let server_order = order::identities(&original, merge_key);
+    let server_order = order::collect_identities(&original, merge_key);
     let Some(merge_key) = merge_key else {
         if let Some(found) = patch.iter().find(|item| item.is_object() || item.is_array()) {
             return Err(MergeError::MixedElements { expected: "scalar", found: found.to_string() });
         }
-        let patch_order = order::identities(&patch, None);
+        let patch_order = order::collect_identities(&patch, None);
         check_order(field, &patch_order, element_order)?;
         let mut seen: BTreeSet<Text> = server_order.iter().flatten().cloned().collect();
         let mut merged = original;
@@ -309,8 +309,8 @@ fn merge_lists(
         order::identity(item, Some(merge_key))
             .is_none_or(|identity| !plan.removed.contains(&identity))
     });
-    let identities = order::identities(&merged, Some(merge_key));
-    let mut index_by_key: BTreeMap<Text, usize> = order::positions(&identities)
+    let identities = order::collect_identities(&merged, Some(merge_key));
+    let mut index_by_key: BTreeMap<Text, usize> = order::index_positions(&identities)
         .into_iter()
         .map(|(identity, index)| (identity.into(), index))
         .collect();
@@ -327,7 +327,7 @@ fn merge_lists(
             Some(Value::Object(map)) => map,
             _ => Map::new(),
         };
-        let result = Value::Object(merge_maps(Shape::from_type(element_type), existing, element)?);
+        let result = Value::Object(merge_maps(MapSchema::from_type(element_type), existing, element)?);
         match index {
             Some(index) => merged[index] = result,
             None => {
@@ -363,16 +363,16 @@ impl ListPlan {
                 });
             };
             match map.remove(PATCH) {
-                None => plan.elements.push((key_of(&map, merge_key)?, map)),
+                None => plan.elements.push((read_merge_key(&map, merge_key)?, map)),
                 Some(Value::String(directive)) => match directive.as_str() {
-                    "merge" => plan.elements.push((key_of(&map, merge_key)?, map)),
+                    "merge" => plan.elements.push((read_merge_key(&map, merge_key)?, map)),
                     "replace" if map.is_empty() => plan.replace_list = true,
                     "replace" => {
-                        plan.removed.insert(key_of(&map, merge_key)?);
-                        plan.elements.push((key_of(&map, merge_key)?, map));
+                        plan.removed.insert(read_merge_key(&map, merge_key)?);
+                        plan.elements.push((read_merge_key(&map, merge_key)?, map));
                     }
                     "delete" => {
-                        plan.removed.insert(key_of(&map, merge_key)?);
+                        plan.removed.insert(read_merge_key(&map, merge_key)?);
                     }
                     _ => return Err(MergeError::unknown_directive(&Value::String(directive), map)),
                 },
@@ -383,7 +383,7 @@ impl ListPlan {
     }
 }
 
-fn key_of(map: &Map, merge_key: &str) -> Result<Text, MergeError> {
+fn read_merge_key(map: &Map, merge_key: &str) -> Result<Text, MergeError> {
     match map.get(merge_key) {
         Some(key) if !key.is_null() => Ok(order::key_text(key)),
         _ => Err(MergeError::NoMergeKey(

@@ -40,12 +40,12 @@ fn new_list_keeps_duplicate_keys() {
         json!([{"port": 53, "protocol": "TCP"}, {"port": 80}, {"port": 53, "protocol": "UDP"}]);
     let mut replacing = ports.clone();
     replacing.as_array_mut().unwrap().push(json!({"$patch": "replace"}));
-    let with = |ports: &Value| json!({"spec": {"ports": ports}});
+    let service_with = |ports: &Value| json!({"spec": {"ports": ports}});
     check(
         PatchType::StrategicMerge,
         vec![
-            ("added", SERVICE, json!({"spec": {}}), with(&ports), Ok(with(&ports))),
-            ("replaced", SERVICE, with(&json!([{"port": 1}])), with(&replacing), Ok(with(&ports))),
+            ("added", SERVICE, json!({"spec": {}}), service_with(&ports), Ok(service_with(&ports))),
+            ("replaced", SERVICE, service_with(&json!([{"port": 1}])), service_with(&replacing), Ok(service_with(&ports))),
         ],
     );
 }
@@ -171,7 +171,7 @@ fn strategic_merge_of_maps() {
 
 #[test]
 fn strategic_merge_of_lists() {
-    let two =
+    let two_containers =
         || pod(json!({"containers": [{"name": "a", "image": "1"}, {"name": "b", "image": "1"}]}));
     check(
         PatchType::StrategicMerge,
@@ -179,7 +179,7 @@ fn strategic_merge_of_lists() {
             (
                 "an element is merged by its key",
                 POD,
-                two(),
+                two_containers(),
                 pod(json!({"containers": [{"name": "b", "image": "2"}]})),
                 Ok(pod(json!({
                     "containers": [{"name": "a", "image": "1"}, {"name": "b", "image": "2"}],
@@ -188,7 +188,7 @@ fn strategic_merge_of_lists() {
             (
                 "a new element without order goes first",
                 POD,
-                two(),
+                two_containers(),
                 pod(json!({"containers": [{"name": "c", "image": "3"}]})),
                 Ok(pod(json!({
                     "containers": [
@@ -201,7 +201,7 @@ fn strategic_merge_of_lists() {
             (
                 "a new element with order",
                 POD,
-                two(),
+                two_containers(),
                 pod(json!({
                     "$setElementOrder/containers": [
                         {"name": "a"},
@@ -221,7 +221,7 @@ fn strategic_merge_of_lists() {
             (
                 "order alone",
                 POD,
-                two(),
+                two_containers(),
                 pod(json!({"$setElementOrder/containers": [{"name": "b"}, {"name": "a"}]})),
                 Ok(pod(json!({
                     "containers": [{"name": "b", "image": "1"}, {"name": "a", "image": "1"}],
@@ -249,7 +249,7 @@ fn strategic_merge_of_lists() {
             (
                 "an element missing from $setElementOrder",
                 POD,
-                two(),
+                two_containers(),
                 pod(json!({
                     "$setElementOrder/containers": [{"name": "a"}],
                     "containers": [{"name": "b"}],
@@ -259,7 +259,7 @@ fn strategic_merge_of_lists() {
             (
                 "elements contradict $setElementOrder",
                 POD,
-                two(),
+                two_containers(),
                 pod(json!({
                     "$setElementOrder/containers": [{"name": "a"}, {"name": "b"}],
                     "containers": [{"name": "b"}, {"name": "a"}],
@@ -269,42 +269,42 @@ fn strategic_merge_of_lists() {
             (
                 "$patch delete",
                 POD,
-                two(),
+                two_containers(),
                 pod(json!({"containers": [{"$patch": "delete", "name": "a"}]})),
                 Ok(pod(json!({"containers": [{"name": "b", "image": "1"}]}))),
             ),
             (
                 "$patch delete of a missing element",
                 POD,
-                two(),
+                two_containers(),
                 pod(json!({"containers": [{"$patch": "delete", "name": "z"}]})),
-                Ok(two()),
+                Ok(two_containers()),
             ),
             (
                 "$patch delete without key",
                 POD,
-                two(),
+                two_containers(),
                 pod(json!({"containers": [{"$patch": "delete"}]})),
                 Err("does not contain declared merge key: name"),
             ),
             (
                 "$patch replace of the list",
                 POD,
-                two(),
+                two_containers(),
                 pod(json!({"containers": [{"$patch": "replace"}, {"name": "z"}]})),
                 Ok(pod(json!({"containers": [{"name": "z"}]}))),
             ),
             (
                 "$patch replace with nothing",
                 POD,
-                two(),
+                two_containers(),
                 pod(json!({"containers": [{"$patch": "replace"}]})),
                 Ok(pod(json!({"containers": []}))),
             ),
             (
                 "$patch merge of an element",
                 POD,
-                two(),
+                two_containers(),
                 pod(json!({"containers": [{"$patch": "merge", "name": "a", "tty": true}]})),
                 Ok(pod(json!({
                     "containers": [
@@ -316,7 +316,7 @@ fn strategic_merge_of_lists() {
             (
                 "$patch replace of an element",
                 POD,
-                two(),
+                two_containers(),
                 pod(json!({"containers": [{"$patch": "replace", "name": "a", "tty": true}]})),
                 Ok(pod(json!({
                     "containers": [{"name": "a", "tty": true}, {"name": "b", "image": "1"}],
@@ -325,14 +325,14 @@ fn strategic_merge_of_lists() {
             (
                 "unknown directive in an element",
                 POD,
-                two(),
+                two_containers(),
                 pod(json!({"containers": [{"$patch": "explode", "name": "a"}]})),
                 Err("unknown patch type: \"explode\""),
             ),
             (
                 "one key twice",
                 POD,
-                two(),
+                two_containers(),
                 pod(json!({
                     "containers": [{"name": "c", "tty": true}, {"name": "c", "image": "3"}],
                 })),
@@ -347,14 +347,14 @@ fn strategic_merge_of_lists() {
             (
                 "missing merge key",
                 POD,
-                two(),
+                two_containers(),
                 pod(json!({"containers": [{"image": "2"}]})),
                 Err("map: {\"image\":\"2\"} does not contain declared merge key: name"),
             ),
             (
                 "a scalar among maps",
                 POD,
-                two(),
+                two_containers(),
                 pod(json!({"containers": ["a"]})),
                 Err("expected a map"),
             ),
@@ -382,7 +382,7 @@ fn strategic_merge_of_lists() {
             (
                 "null deletes the list",
                 POD,
-                two(),
+                two_containers(),
                 pod(json!({"containers": null})),
                 Ok(pod(json!({}))),
             ),

@@ -36,7 +36,7 @@ const LABEL_VALUE_RULE: &str = "a valid label must be an empty string or consist
      'MyValue',  or 'my_value',  or '12345', regex used for validation is \
      '(([A-Za-z0-9][-A-Za-z0-9_.]*)?[A-Za-z0-9])?')";
 
-fn too_long(limit: usize) -> String {
+fn format_too_long(limit: usize) -> String {
     format!("must be no more than {limit} characters")
 }
 
@@ -58,10 +58,10 @@ fn is_qualified_part(text: &str) -> bool {
 }
 
 /// Validates a DNS-1123 label (at most 63 bytes).
-pub fn dns_label(text: &str) -> Vec<String> {
+pub fn validate_dns_label(text: &str) -> Vec<String> {
     let mut errors = vec![];
     if text.len() > MAX_LABEL_BYTES {
-        errors.push(too_long(MAX_LABEL_BYTES));
+        errors.push(format_too_long(MAX_LABEL_BYTES));
     }
     if !is_label(text) {
         errors.push(if text.split('.').all(is_label) {
@@ -74,10 +74,10 @@ pub fn dns_label(text: &str) -> Vec<String> {
 }
 
 /// Validates a DNS-1123 subdomain (at most 253 bytes).
-pub fn dns_subdomain(text: &str) -> Vec<String> {
+pub fn validate_dns_subdomain(text: &str) -> Vec<String> {
     let mut errors = vec![];
     if text.len() > MAX_SUBDOMAIN_BYTES {
-        errors.push(too_long(MAX_SUBDOMAIN_BYTES));
+        errors.push(format_too_long(MAX_SUBDOMAIN_BYTES));
     }
     if !text.split('.').all(is_label) {
         errors.push(SUBDOMAIN_RULE.into());
@@ -87,7 +87,7 @@ pub fn dns_subdomain(text: &str) -> Vec<String> {
 
 /// Validates a qualified name, `[prefix/]name`, as used for label keys, finalizers and condition
 /// types.
-pub fn qualified_name(text: &str) -> Vec<String> {
+pub fn validate_qualified_name(text: &str) -> Vec<String> {
     let mut errors = vec![];
     let parts: Vec<&str> = text.split('/').collect();
     let name = match parts.as_slice() {
@@ -97,7 +97,7 @@ pub fn qualified_name(text: &str) -> Vec<String> {
                 errors.push("prefix part must be non-empty".into());
             } else {
                 errors.extend(
-                    dns_subdomain(prefix).into_iter().map(|error| format!("prefix part {error}")),
+                    validate_dns_subdomain(prefix).into_iter().map(|error| format!("prefix part {error}")),
                 );
             }
             *name
@@ -112,7 +112,7 @@ pub fn qualified_name(text: &str) -> Vec<String> {
     if name.is_empty() {
         errors.push("name part must be non-empty".into());
     } else if name.len() > MAX_LABEL_BYTES {
-        errors.push(format!("name part {}", too_long(MAX_LABEL_BYTES)));
+        errors.push(format!("name part {}", format_too_long(MAX_LABEL_BYTES)));
     }
     if !is_qualified_part(name) {
         errors.push(format!("name part {QUALIFIED_RULE}"));
@@ -121,10 +121,10 @@ pub fn qualified_name(text: &str) -> Vec<String> {
 }
 
 /// Validates a label value (at most 63 bytes, may be empty).
-pub fn label_value(text: &str) -> Vec<String> {
+pub fn validate_label_value(text: &str) -> Vec<String> {
     let mut errors = vec![];
     if text.len() > MAX_LABEL_BYTES {
-        errors.push(too_long(MAX_LABEL_BYTES));
+        errors.push(format_too_long(MAX_LABEL_BYTES));
     }
     if !text.is_empty() && !is_qualified_part(text) {
         errors.push(LABEL_VALUE_RULE.into());
@@ -133,7 +133,7 @@ pub fn label_value(text: &str) -> Vec<String> {
 }
 
 /// Validates a name that only needs to be a URL path segment, as for roles and bindings.
-pub fn path_segment(text: &str) -> Vec<String> {
+pub fn validate_path_segment(text: &str) -> Vec<String> {
     match text {
         "." | ".." => vec![format!("may not be '{text}'")],
         _ => ["/", "%"]
@@ -145,7 +145,7 @@ pub fn path_segment(text: &str) -> Vec<String> {
 }
 
 /// Validates an environment variable name: printable ASCII except `=` (KEP-4369).
-pub fn environment_name(text: &str) -> Vec<String> {
+pub fn validate_env_var_name(text: &str) -> Vec<String> {
     if !text.is_empty() && text.bytes().all(|b| (b' '..=b'~').contains(&b) && b != b'=') {
         return vec![];
     }
@@ -157,10 +157,10 @@ pub fn environment_name(text: &str) -> Vec<String> {
 }
 
 /// Validates a ConfigMap or Secret key, which must be usable as a file name.
-pub fn config_key(text: &str) -> Vec<String> {
+pub fn validate_config_key(text: &str) -> Vec<String> {
     let mut errors = vec![];
     if text.len() > MAX_SUBDOMAIN_BYTES {
-        errors.push(too_long(MAX_SUBDOMAIN_BYTES));
+        errors.push(format_too_long(MAX_SUBDOMAIN_BYTES));
     }
     if text.is_empty()
         || !text.bytes().all(|b| b.is_ascii_alphanumeric() || matches!(b, b'-' | b'_' | b'.'))
@@ -194,19 +194,19 @@ mod tests {
         type Rule = fn(&str) -> Vec<String>;
         let rows: &[(Rule, &str, &[&str], &[&str])] = &[
             (
-                dns_label,
+                validate_dns_label,
                 "label",
                 &["a", "a-b", "0", "9x"],
                 &["", "-a", "a-", "A", "a.b", "a_b", "ä", &long_label],
             ),
             (
-                dns_subdomain,
+                validate_dns_subdomain,
                 "subdomain",
                 &["a", "a.b", "a-b.c0"],
                 &["", ".", "a..b", "a.", ".a", "A.b", "a/b", &long_domain],
             ),
             (
-                qualified_name,
+                validate_qualified_name,
                 "qualified",
                 &[
                     "a",
@@ -217,10 +217,10 @@ mod tests {
                 ],
                 &["", "/", "a/", "/a", "a/b/c", "-a", "E/x", &long_label],
             ),
-            (label_value, "value", &["", "a", "A.b_c-1"], &["-", "a b", "a/b", &long_label]),
-            (environment_name, "env", &["A", "a.b", "1x", "A B", "a-b"], &["", "A=B", "ä", "a\tb"]),
+            (validate_label_value, "value", &["", "a", "A.b_c-1"], &["-", "a b", "a/b", &long_label]),
+            (validate_env_var_name, "env", &["A", "a.b", "1x", "A B", "a-b"], &["", "A=B", "ä", "a\tb"]),
             (
-                config_key,
+                validate_config_key,
                 "key",
                 &["a", "ca.crt", ".dockerconfigjson", "A_b"],
                 &["", "a/b", ".", "..", "..a", "a b"],
@@ -244,13 +244,13 @@ mod tests {
         ) {
             let name = generate(&base, random);
             prop_assert!(name.len() <= MAX_LABEL_BYTES);
-            prop_assert!(dns_label(&name).is_empty());
+            prop_assert!(validate_dns_label(&name).is_empty());
         }
         #[test]
         fn never_panics(base in ".*", random in proptest::array::uniform5(any::<u8>())) {
             generate(&base, random);
             for rule in [
-                dns_label, dns_subdomain, qualified_name, label_value, environment_name, config_key
+                validate_dns_label, validate_dns_subdomain, validate_qualified_name, validate_label_value, validate_env_var_name, validate_config_key
             ] { rule(&base); }
         }
     }

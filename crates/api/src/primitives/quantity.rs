@@ -7,6 +7,7 @@ use std::{borrow::Cow, fmt};
 /// magnitudes are capped at 2^63-1 units.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Quantity {
+    /// The amount in billionths of the unit.
     pub nano: i128,
 }
 
@@ -18,7 +19,7 @@ const MAX_TEXT_BYTES: usize = 64;
 
 /// The suffix style of a quantity, which its canonical form preserves.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Format {
+enum SuffixFormat {
     Decimal,
     Binary,
     Exponent,
@@ -50,7 +51,7 @@ const DECIMAL: &[(&str, i32)] = &[
 const BINARY: &[(&str, u32)] =
     &[("Ki", 10), ("Mi", 20), ("Gi", 30), ("Ti", 40), ("Pi", 50), ("Ei", 60)];
 
-fn parse(text: &str) -> Result<(Quantity, Format), QuantityError> {
+fn parse(text: &str) -> Result<(Quantity, SuffixFormat), QuantityError> {
     if text.is_empty() || text.len() > MAX_TEXT_BYTES {
         return Err(QuantityError::Malformed);
     }
@@ -78,12 +79,12 @@ fn parse(text: &str) -> Result<(Quantity, Format), QuantityError> {
 }
 
 /// Parses a suffix into its decimal exponent, binary shift and format.
-fn parse_suffix(suffix: &str) -> Option<(i32, u32, Format)> {
+fn parse_suffix(suffix: &str) -> Option<(i32, u32, SuffixFormat)> {
     if let Some((_, exponent)) = DECIMAL.iter().find(|(name, _)| *name == suffix) {
-        return Some((*exponent, 0, Format::Decimal));
+        return Some((*exponent, 0, SuffixFormat::Decimal));
     }
     if let Some((_, shift)) = BINARY.iter().find(|(name, _)| *name == suffix) {
-        return Some((0, *shift, Format::Binary));
+        return Some((0, *shift, SuffixFormat::Binary));
     }
     let digits = suffix.strip_prefix(['e', 'E'])?;
     let unsigned = digits.strip_prefix(['+', '-']).unwrap_or(digits);
@@ -92,7 +93,7 @@ fn parse_suffix(suffix: &str) -> Option<(i32, u32, Format)> {
     }
     // Huge exponents saturate, and `scale_digits` caps or rounds the result.
     let magnitude = unsigned.parse::<i32>().unwrap_or(i32::MAX / 4).min(i32::MAX / 4);
-    Some((if digits.starts_with('-') { -magnitude } else { magnitude }, 0, Format::Exponent))
+    Some((if digits.starts_with('-') { -magnitude } else { magnitude }, 0, SuffixFormat::Exponent))
 }
 
 /// Computes `digits * 10^power * 2^shift`, rounded up and capped.
@@ -151,14 +152,14 @@ impl Quantity {
     }
     /// Returns the amount in thousandths, rounded up and saturating.
     pub fn milli(&self) -> i64 {
-        clamp(ceil(self.nano, MICRO))
+        clamp(div_ceil(self.nano, MICRO))
     }
     /// Returns the amount in whole units, rounded up and saturating.
     pub fn value(&self) -> i64 {
-        clamp(ceil(self.nano, NANO))
+        clamp(div_ceil(self.nano, NANO))
     }
     /// Adds two quantities, saturating at the cap.
-    pub fn plus(self, other: Self) -> Self {
+    pub fn saturating_add(self, other: Self) -> Self {
         Quantity { nano: self.nano.saturating_add(other.nano).clamp(-CAP, CAP) }
     }
     /// Returns true if the amount is below zero.
@@ -195,7 +196,7 @@ pub fn is_trivially_canonical(text: &str) -> bool {
 /// # Errors
 ///
 /// Returns [`QuantityError::Malformed`] if `text` is not a quantity.
-pub fn canonical(text: &str) -> Result<String, QuantityError> {
+pub fn canonicalize(text: &str) -> Result<String, QuantityError> {
     parse(text).map(|(quantity, format)| format_quantity(quantity, format))
 }
 
@@ -207,17 +208,17 @@ pub fn round_to_milli(canonical: &str) -> Option<String> {
     }
     let (Quantity { nano }, format) = parse(canonical).ok()?;
     (nano % MICRO != 0).then(|| {
-        format_quantity(Quantity { nano: nano.signum() * ceil(nano.abs(), MICRO) * MICRO }, format)
+        format_quantity(Quantity { nano: nano.signum() * div_ceil(nano.abs(), MICRO) * MICRO }, format)
     })
 }
 
-fn format_quantity(quantity: Quantity, format: Format) -> String {
+fn format_quantity(quantity: Quantity, format: SuffixFormat) -> String {
     match format {
-        Format::Binary if quantity.is_integer() && quantity.nano.abs() >= 1024 * NANO => {
+        SuffixFormat::Binary if quantity.is_integer() && quantity.nano.abs() >= 1024 * NANO => {
             format_binary(quantity.nano / NANO)
         }
-        Format::Binary | Format::Decimal => quantity.to_string(),
-        Format::Exponent => format_decimal(quantity.nano, |exponent| {
+        SuffixFormat::Binary | SuffixFormat::Decimal => quantity.to_string(),
+        SuffixFormat::Exponent => format_decimal(quantity.nano, |exponent| {
             if exponent == 0 { String::new() } else { format!("e{exponent}") }
         }),
     }
@@ -258,7 +259,7 @@ fn format_binary(value: i128) -> String {
     format!("{mantissa}{suffix}")
 }
 
-fn ceil(value: i128, unit: i128) -> i128 {
+fn div_ceil(value: i128, unit: i128) -> i128 {
     value.div_euclid(unit) + i128::from(value.rem_euclid(unit) != 0)
 }
 
@@ -322,9 +323,9 @@ mod tests {
         ] {
             let quantity = Quantity::parse(text).unwrap();
             assert_eq!((quantity.milli(), quantity.value()), (milli, value), "{text}");
-            assert_eq!(canonical(text).unwrap(), canonical_text, "{text}");
+            assert_eq!(canonicalize(text).unwrap(), canonical_text, "{text}");
             assert!(!is_trivially_canonical(text) || text == canonical_text, "{text}");
-            assert_eq!(Quantity::parse(&canonical(text).unwrap()).unwrap(), quantity, "{text}");
+            assert_eq!(Quantity::parse(&canonicalize(text).unwrap()).unwrap(), quantity, "{text}");
         }
     }
 
@@ -344,7 +345,7 @@ mod tests {
     fn order_and_sums() {
         let q = |text| Quantity::parse(text).unwrap();
         assert!(q("1Gi") > q("1G") && q("999m") < q("1") && q("1024Ki") == q("1Mi"));
-        assert_eq!(q("100m").plus(q("0.9")), q("1"));
+        assert_eq!(q("100m").saturating_add(q("0.9")), q("1"));
         assert_eq!(Quantity::from_milli(250).to_string(), "250m");
         assert_eq!(Quantity::from_value(3_000).to_string(), "3k");
         assert!(q("-1").is_negative() && q("1").is_integer() && !q("1m").is_integer());
@@ -355,12 +356,12 @@ mod tests {
         fn canonical_is_a_fixed_point(
             text in "[-+]?[0-9]{1,12}(\\.[0-9]{0,6})?(n|u|m|k|M|G|T|Ki|Mi|Gi|Ti|e[0-9]|E-[0-9])?"
         ) {
-            let once = canonical(&text).unwrap();
-            prop_assert_eq!(canonical(&once).unwrap(), once.clone());
+            let once = canonicalize(&text).unwrap();
+            prop_assert_eq!(canonicalize(&once).unwrap(), once.clone());
             prop_assert!(!is_trivially_canonical(&text) || text == once);
             prop_assert_eq!(Quantity::parse(&once).unwrap(), Quantity::parse(&text).unwrap());
         }
         #[test]
-        fn never_panics(text in ".{0,80}") { let _ = canonical(&text); }
+        fn never_panics(text in ".{0,80}") { let _ = canonicalize(&text); }
     }
 }

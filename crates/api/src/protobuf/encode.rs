@@ -12,7 +12,7 @@ use piecework_json::{Map, Value};
 use super::{MAGIC, find_definition};
 use crate::{
     kinds,
-    schema::{self, Definition, Field, Number, Type},
+    schema::{self, Definition, Field, NumberTarget, Type},
 };
 
 const OBJECT_META: &str = "io.k8s.apimachinery.pkg.apis.meta.v1.ObjectMeta";
@@ -27,12 +27,12 @@ fn list_field_numbers(api_version: &str) -> (u32, u32) {
 /// Encodes an object in its envelope (`k8s\0` and an `Unknown` message). Returns `None` if its kind
 /// has no protobuf message.
 pub fn encode(object: &Value) -> Option<Vec<u8>> {
-    list_head(object, 0)
+    encode_list_head(object, 0)
 }
 
 /// Encodes the start of a list. It must be followed by `items_len` bytes written with
-/// [`list_item`].
-pub fn list_head(list: &Value, items_len: usize) -> Option<Vec<u8>> {
+/// [`write_list_item`].
+pub fn encode_list_head(list: &Value, items_len: usize) -> Option<Vec<u8>> {
     let (api_version, kind) = (list["apiVersion"].as_str()?, list["kind"].as_str()?);
     let raw = encode_body(list)?;
     let mut type_meta = Vec::with_capacity(api_version.len() + kind.len() + 4);
@@ -48,7 +48,7 @@ pub fn list_head(list: &Value, items_len: usize) -> Option<Vec<u8>> {
 }
 
 /// Appends an object as a list item. Returns `None` if its kind has no protobuf message.
-pub fn list_item(out: &mut Vec<u8>, object: &Value) -> Option<()> {
+pub fn write_list_item(out: &mut Vec<u8>, object: &Value) -> Option<()> {
     let (_, items) = list_field_numbers(object["apiVersion"].as_str()?);
     write_delimited(out, items, &encode_body(object)?);
     Some(())
@@ -68,7 +68,7 @@ fn encode_body(object: &Value) -> Option<Vec<u8>> {
                 .as_array()
                 .into_iter()
                 .flatten()
-                .try_for_each(|item| list_item(&mut raw, item))?;
+                .try_for_each(|item| write_list_item(&mut raw, item))?;
         }
         (_, kind) => match find_definition(api_version, kind) {
             Some(definition) => {
@@ -94,7 +94,7 @@ fn empty_kind_metadata(api_version: &str, kind: &str) -> Option<&'static str> {
 }
 
 /// Encodes a length-prefixed watch frame: `WatchEvent {1: type, 2: RawExtension {1: envelope}}`.
-pub fn watch_event(event: &str, envelope: &[u8]) -> Vec<u8> {
+pub fn encode_watch_event(event: &str, envelope: &[u8]) -> Vec<u8> {
     let mut object = Vec::with_capacity(envelope.len() + 12);
     write_delimited(&mut object, 1, envelope);
     let mut frame = vec![0; 4];
@@ -122,19 +122,19 @@ fn write_message_field(
 
 fn write_message(
     definition: &Definition,
-    numbers: &BTreeMap<u32, Number>,
+    numbers: &BTreeMap<u32, NumberTarget>,
     object: &Map,
     out: &mut Vec<u8>,
 ) {
     for (number, mapping) in numbers {
         match mapping {
-            Number::Field(index) => {
+            NumberTarget::Field(index) => {
                 let field = &definition.fields[*index];
                 if let Some(value) = object.get(&field.name) {
                     write_field(field, *number, value, out);
                 }
             }
-            Number::Flattened(inner_numbers) => {
+            NumberTarget::Flattened(inner_numbers) => {
                 let mut inner = Vec::new();
                 write_message(definition, inner_numbers, object, &mut inner);
                 if !inner.is_empty() {
@@ -205,7 +205,7 @@ fn write_value(value_type: &Type, number: u32, value: &Value, out: &mut Vec<u8>)
         }
         (Type::Quantity, value) => {
             let mut inner = Vec::new();
-            write_delimited(&mut inner, 1, scalar_text(value).as_bytes());
+            write_delimited(&mut inner, 1, format_scalar(value).as_bytes());
             write_delimited(out, number, &inner);
         }
         (Type::IntOrString, value) => {
@@ -231,7 +231,7 @@ fn write_value(value_type: &Type, number: u32, value: &Value, out: &mut Vec<u8>)
     }
 }
 
-fn scalar_text(value: &Value) -> String {
+fn format_scalar(value: &Value) -> String {
     value.as_str().map_or_else(|| value.to_string(), str::to_owned)
 }
 

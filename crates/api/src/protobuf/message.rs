@@ -10,25 +10,25 @@ use piecework_json::{Map, Value};
 
 use super::{
     DecodeError, MAGIC, decode_envelope,
-    wire::{Reader, WireValue},
+    wire::{WireReader, WireValue},
 };
-use crate::schema::{Definition, Field, Number, Type};
+use crate::schema::{Definition, Field, NumberTarget, Type};
 
 pub(super) fn decode_fields(
     definition: &'static Definition,
-    numbers: &'static BTreeMap<u32, Number>,
+    numbers: &'static BTreeMap<u32, NumberTarget>,
     bytes: &[u8],
     depth: usize,
     object: &mut Map,
 ) -> Result<(), DecodeError> {
-    let mut reader = Reader::new(bytes);
-    while let Some((number, value)) = reader.next()? {
+    let mut reader = WireReader::new(bytes);
+    while let Some((number, value)) = reader.read_field()? {
         match numbers.get(&number) {
-            Some(Number::Field(index)) => {
+            Some(NumberTarget::Field(index)) => {
                 decode_field(&definition.fields[*index], number, value, depth, object)?
             }
-            Some(Number::Flattened(inner)) => {
-                decode_fields(definition, inner, value.bytes(number)?, depth, object)?
+            Some(NumberTarget::Flattened(inner)) => {
+                decode_fields(definition, inner, value.into_bytes(number)?, depth, object)?
             }
             None => {}
         }
@@ -46,13 +46,13 @@ pub(super) fn move_binary_string_data(
     object: &mut Map,
 ) -> Result<(), DecodeError> {
     let mut entries = BTreeMap::new();
-    let mut reader = Reader::new(bytes);
-    while let Some((number, value)) = reader.next()? {
+    let mut reader = WireReader::new(bytes);
+    while let Some((number, value)) = reader.read_field()? {
         if matches!(
             secret.numbers.get(&number),
-            Some(Number::Field(index)) if secret.fields[*index].name == "stringData"
+            Some(NumberTarget::Field(index)) if secret.fields[*index].name == "stringData"
         ) {
-            let pair = value.bytes(number)?;
+            let pair = value.into_bytes(number)?;
             entries.insert(find_string(pair, 1)?, find_bytes(pair, 2)?);
         }
     }
@@ -88,7 +88,7 @@ fn decode_field(
             let map = object.get_or_insert_with(field.name.as_str(), || Value::Object(Map::new()));
             if let Value::Object(map) = map {
                 let (key, value) =
-                    decode_map_entry(field, element, number, value.bytes(number)?, depth)?;
+                    decode_map_entry(field, element, number, value.into_bytes(number)?, depth)?;
                 map.insert(key, value);
             }
         }
@@ -98,7 +98,7 @@ fn decode_field(
                 Some(Value::Object(map)) => map,
                 _ => Map::new(),
             };
-            decode_fields(id.get(), &id.get().numbers, value.bytes(number)?, depth, &mut inner)?;
+            decode_fields(id.get(), &id.get().numbers, value.into_bytes(number)?, depth, &mut inner)?;
             object.insert(field.name.clone(), Value::Object(inner));
         }
         other => {
@@ -121,9 +121,9 @@ fn decode_elements(
     list: &mut Vec<Value>,
 ) -> Result<(), DecodeError> {
     if let (Type::Int32 | Type::Int64 | Type::Bool, WireValue::Bytes(packed)) = (element, value) {
-        let mut reader = Reader::new(packed);
+        let mut reader = WireReader::new(packed);
         while !reader.is_empty() {
-            let value = WireValue::Varint(reader.varint()?);
+            let value = WireValue::Varint(reader.read_varint()?);
             list.extend(decode_scalar(element, number, value, depth)?);
         }
         return Ok(());
@@ -140,13 +140,13 @@ fn decode_map_entry(
     bytes: &[u8],
     depth: usize,
 ) -> Result<(String, Value), DecodeError> {
-    let mut reader = Reader::new(bytes);
+    let mut reader = WireReader::new(bytes);
     let (mut key, mut decoded) = (String::new(), None);
-    while let Some((inner, value)) = reader.next()? {
+    while let Some((inner, value)) = reader.read_field()? {
         match inner {
-            1 => key = value.text(number)?.to_owned(),
+            1 => key = value.into_str(number)?.to_owned(),
             2 if field.wrapped => {
-                decoded = Some(decode_wrapped_list(element, value.bytes(number)?, depth)?)
+                decoded = Some(decode_wrapped_list(element, value.into_bytes(number)?, depth)?)
             }
             2 => decoded = Some(decode_value(element, number, value, depth)?),
             _ => {}
@@ -174,8 +174,8 @@ fn decode_wrapped_list(
 ) -> Result<Value, DecodeError> {
     let mut list = Vec::new();
     if let Type::List(element) = list_type {
-        let mut reader = Reader::new(bytes);
-        while let Some((number, value)) = reader.next()? {
+        let mut reader = WireReader::new(bytes);
+        while let Some((number, value)) = reader.read_field()? {
             if number == 1 {
                 decode_elements(element, number, value, depth, &mut list)?;
             }
@@ -194,7 +194,7 @@ fn decode_value(
     match element {
         Type::Object(id) => {
             let mut inner = Map::new();
-            decode_fields(id.get(), &id.get().numbers, value.bytes(number)?, depth, &mut inner)?;
+            decode_fields(id.get(), &id.get().numbers, value.into_bytes(number)?, depth, &mut inner)?;
             Ok(Value::Object(inner))
         }
         other => Ok(decode_scalar(other, number, value, depth)?.unwrap_or(Value::Null)),
@@ -211,22 +211,22 @@ fn decode_scalar(
     Ok(Some(match scalar_type {
         // Go clients may truncate a string mid-character. Replace invalid bytes as the JSON decoder
         // does.
-        Type::String => Value::from(&*String::from_utf8_lossy(value.bytes(number)?)),
+        Type::String => Value::from(&*String::from_utf8_lossy(value.into_bytes(number)?)),
         // Protobuf truncates values of 32-bit fields.
-        Type::Int32 => (value.signed(number)? as i32).into(),
-        Type::Int64 => value.signed(number)?.into(),
-        Type::Bool => Value::Bool(value.varint(number)? != 0),
-        Type::Double => value.double(number)?.into(),
-        Type::Bytes => Value::from(STANDARD.encode(value.bytes(number)?)),
+        Type::Int32 => (value.into_signed(number)? as i32).into(),
+        Type::Int64 => value.into_signed(number)?.into(),
+        Type::Bool => Value::Bool(value.into_varint(number)? != 0),
+        Type::Double => value.into_double(number)?.into(),
+        Type::Bytes => Value::from(STANDARD.encode(value.into_bytes(number)?)),
         Type::Time | Type::MicroTime => {
-            return decode_time(scalar_type, number, value.bytes(number)?);
+            return decode_time(scalar_type, number, value.into_bytes(number)?);
         }
         Type::Quantity => {
-            let text = find_string(value.bytes(number)?, 1)?;
+            let text = find_string(value.into_bytes(number)?, 1)?;
             Value::from(if text.is_empty() { "0".to_owned() } else { text })
         }
-        Type::IntOrString => decode_int_or_string(value.bytes(number)?)?,
-        Type::Any => return decode_any(number, value.bytes(number)?, depth),
+        Type::IntOrString => decode_int_or_string(value.into_bytes(number)?)?,
+        Type::Any => return decode_any(number, value.into_bytes(number)?, depth),
         Type::Object(_) | Type::List(_) | Type::Map(_) => return Ok(None),
     }))
 }
@@ -237,11 +237,11 @@ fn decode_time(time_type: &Type, number: u32, bytes: &[u8]) -> Result<Option<Val
         return Ok(None);
     }
     let (mut seconds, mut nanoseconds) = (0, 0);
-    let mut reader = Reader::new(bytes);
-    while let Some((inner, value)) = reader.next()? {
+    let mut reader = WireReader::new(bytes);
+    while let Some((inner, value)) = reader.read_field()? {
         match inner {
-            1 => seconds = value.signed(number)?,
-            2 => nanoseconds = value.signed(number)? as i32,
+            1 => seconds = value.into_signed(number)?,
+            2 => nanoseconds = value.into_signed(number)? as i32,
             _ => {}
         }
     }
@@ -254,10 +254,10 @@ fn decode_time(time_type: &Type, number: u32, bytes: &[u8]) -> Result<Option<Val
 
 fn find_string(bytes: &[u8], field_number: u32) -> Result<String, DecodeError> {
     let mut text = String::new();
-    let mut reader = Reader::new(bytes);
-    while let Some((number, value)) = reader.next()? {
+    let mut reader = WireReader::new(bytes);
+    while let Some((number, value)) = reader.read_field()? {
         if number == field_number {
-            value.text(number)?.clone_into(&mut text);
+            value.into_str(number)?.clone_into(&mut text);
         }
     }
     Ok(text)
@@ -265,10 +265,10 @@ fn find_string(bytes: &[u8], field_number: u32) -> Result<String, DecodeError> {
 
 fn find_bytes(bytes: &[u8], field_number: u32) -> Result<&[u8], DecodeError> {
     let mut decoded: &[u8] = &[];
-    let mut reader = Reader::new(bytes);
-    while let Some((number, value)) = reader.next()? {
+    let mut reader = WireReader::new(bytes);
+    while let Some((number, value)) = reader.read_field()? {
         if number == field_number {
-            decoded = value.bytes(number)?;
+            decoded = value.into_bytes(number)?;
         }
     }
     Ok(decoded)
@@ -277,11 +277,11 @@ fn find_bytes(bytes: &[u8], field_number: u32) -> Result<&[u8], DecodeError> {
 /// Decodes `IntOrString {1: type, 2: int, 3: string}`, where type 1 means string.
 fn decode_int_or_string(bytes: &[u8]) -> Result<Value, DecodeError> {
     let (mut kind, mut int) = (0, 0);
-    let mut reader = Reader::new(bytes);
-    while let Some((number, value)) = reader.next()? {
+    let mut reader = WireReader::new(bytes);
+    while let Some((number, value)) = reader.read_field()? {
         match number {
-            1 => kind = value.varint(number)?,
-            2 => int = value.signed(number)? as i32,
+            1 => kind = value.into_varint(number)?,
+            2 => int = value.into_signed(number)? as i32,
             _ => {}
         }
     }

@@ -2,7 +2,7 @@
 //! (spec/api.md 1.1).
 //!
 //! Decoding is safe on untrusted input and uses memory proportional to its size. The result must
-//! still be checked with `decode::object`.
+//! still be checked with `decode::decode_object`.
 
 mod encode;
 mod message;
@@ -11,7 +11,7 @@ mod wire;
 #[cfg(test)]
 mod tests;
 
-pub use encode::{encode, list_head, list_item, watch_event};
+pub use encode::{encode, encode_list_head, write_list_item, encode_watch_event};
 use piecework_json::Value;
 
 use crate::{schema, status::Status};
@@ -74,26 +74,26 @@ fn find_definition(api_version: &str, kind: &str) -> Option<&'static schema::Def
 
 fn decode_envelope(bytes: &[u8], depth: usize) -> Result<Value, DecodeError> {
     let depth = depth.checked_sub(1).ok_or(DecodeError::Depth)?;
-    let mut reader = wire::Reader::new(bytes.strip_prefix(MAGIC).ok_or(DecodeError::NoMagic)?);
+    let mut reader = wire::WireReader::new(bytes.strip_prefix(MAGIC).ok_or(DecodeError::NoMagic)?);
     let (mut api_version, mut kind, mut raw) = (String::new(), String::new(), &[][..]);
-    while let Some((number, value)) = reader.next()? {
+    while let Some((number, value)) = reader.read_field()? {
         match number {
             1 => {
-                let mut type_meta = wire::Reader::new(value.bytes(number)?);
-                while let Some((inner, value)) = type_meta.next()? {
+                let mut type_meta = wire::WireReader::new(value.into_bytes(number)?);
+                while let Some((inner, value)) = type_meta.read_field()? {
                     match inner {
-                        1 => api_version = value.text(inner)?.to_owned(),
-                        2 => kind = value.text(inner)?.to_owned(),
+                        1 => api_version = value.into_str(inner)?.to_owned(),
+                        2 => kind = value.into_str(inner)?.to_owned(),
                         _ => {}
                     }
                 }
             }
-            2 => raw = value.bytes(number)?,
-            3 => match value.text(number)? {
+            2 => raw = value.into_bytes(number)?,
+            3 => match value.into_str(number)? {
                 "" => {}
                 other => return Err(DecodeError::ContentEncoding(other.to_owned())),
             },
-            4 => match value.text(number)? {
+            4 => match value.into_str(number)? {
                 "" | "application/vnd.kubernetes.protobuf" => {}
                 other => return Err(DecodeError::ContentType(other.to_owned())),
             },

@@ -7,8 +7,8 @@ use proptest::prelude::*;
 
 use super::*;
 use crate::{
-    decode::{FieldValidation, by_definition},
-    schema::{Definition, Number, Type},
+    decode::{FieldValidation, decode_by_definition},
+    schema::{Definition, NumberTarget, Type},
 };
 
 macro_rules! recorded {
@@ -43,7 +43,7 @@ fn recorded_bodies_pass_strict_decoding() {
             object["kind"].as_str().unwrap(),
         )
         .unwrap();
-        by_definition(&definition.name, object, FieldValidation::Strict)
+        decode_by_definition(&definition.name, object, FieldValidation::Strict)
             .unwrap_or_else(|e| panic!("{name}: {}", e.message));
     }
 }
@@ -71,7 +71,7 @@ fn protobuf_and_json_decode_equally() {
         )
         .unwrap();
         let strict =
-            |value: Value| by_definition(&definition.name, value, FieldValidation::Strict).unwrap();
+            |value: Value| decode_by_definition(&definition.name, value, FieldValidation::Strict).unwrap();
         assert_eq!(strict(from_protobuf), strict(serde_json::from_str(text).unwrap()), "{name}");
     }
 }
@@ -129,7 +129,7 @@ fn number(number: u32, value: i64) -> Vec<u8> {
     [varint(u64::from(number) << 3), varint(value.cast_unsigned())].concat()
 }
 
-fn envelope_of(api_version: &str, kind: &str, raw: &[u8]) -> Vec<u8> {
+fn build_envelope(api_version: &str, kind: &str, raw: &[u8]) -> Vec<u8> {
     let type_meta = [field(1, api_version.as_bytes()), field(2, kind.as_bytes())].concat();
     [MAGIC.to_vec(), field(1, &type_meta), field(2, raw)].concat()
 }
@@ -140,7 +140,7 @@ fn delete_options_and_negative_numbers() {
         [number(1, -5), field(2, &field(1, b"uid-1")), field(4, b"Background"), field(5, b"All")]
             .concat();
     assert_eq!(
-        decode(&envelope_of("v1", "DeleteOptions", &raw)).unwrap(),
+        decode(&build_envelope("v1", "DeleteOptions", &raw)).unwrap(),
         json!({
             "kind": "DeleteOptions",
             "apiVersion": "v1",
@@ -161,7 +161,7 @@ fn times_and_embedded_json() {
         [field(8, b""), field(9, &[number(1, 1_714_557_600), number(2, 5)].concat()), managed]
             .concat();
     assert_eq!(
-        decode(&envelope_of("v1", "ConfigMap", &field(1, &metadata))).unwrap()["metadata"],
+        decode(&build_envelope("v1", "ConfigMap", &field(1, &metadata))).unwrap()["metadata"],
         json!({
             "deletionTimestamp": "2024-05-01T10:00:00Z",
             "managedFields": [{"manager": "kubectl", "fieldsV1": {"f:spec": {}}}],
@@ -170,7 +170,7 @@ fn times_and_embedded_json() {
     // Lease spec {3: acquireTime, 4: renewTime}
     let lease = field(2, &field(4, &[number(1, 1_714_557_600), number(2, 123_456_789)].concat()));
     assert_eq!(
-        decode(&envelope_of("coordination.k8s.io/v1", "Lease", &lease)).unwrap()["spec"]["renewTime"],
+        decode(&build_envelope("coordination.k8s.io/v1", "Lease", &lease)).unwrap()["spec"]["renewTime"],
         "2024-05-01T10:00:00.123456Z"
     );
 }
@@ -182,14 +182,14 @@ fn packed_and_wrapped_lists() {
     let groups = [field(4, &[varint(1), varint(2)].concat()), number(4, 3)].concat();
     let pod = field(2, &field(14, &groups));
     assert_eq!(
-        decode(&envelope_of("v1", "Pod", &pod)).unwrap()["spec"]["securityContext"]["supplementalGroups"],
+        decode(&build_envelope("v1", "Pod", &pod)).unwrap()["spec"]["securityContext"]["supplementalGroups"],
         json!([1, 2, 3])
     );
     // TokenReview status 3, user 2, extra 4: a map to a message around a list.
     let extra = [field(1, b"k"), field(2, &[field(1, b"a"), field(1, b"b")].concat())].concat();
     let review = field(3, &field(2, &field(4, &extra)));
     assert_eq!(
-        decode(&envelope_of("authentication.k8s.io/v1", "TokenReview", &review)).unwrap()["status"]
+        decode(&build_envelope("authentication.k8s.io/v1", "TokenReview", &review)).unwrap()["status"]
             ["user"]["extra"],
         json!({"k": ["a", "b"]})
     );
@@ -198,10 +198,10 @@ fn packed_and_wrapped_lists() {
 #[test]
 fn accepts_truncated_utf8_and_legacy_versions() {
     let truncated =
-        decode(&envelope_of("v1", "ConfigMap", &field(1, &field(1, b"caf\xc3")))).unwrap();
+        decode(&build_envelope("v1", "ConfigMap", &field(1, &field(1, b"caf\xc3")))).unwrap();
     assert_eq!(truncated["metadata"]["name"], "caf\u{fffd}");
     assert_eq!(
-        decode(&envelope_of("policy/v1beta1", "Eviction", &field(1, &field(1, b"p")))).unwrap()["metadata"]
+        decode(&build_envelope("policy/v1beta1", "Eviction", &field(1, &field(1, b"p")))).unwrap()["metadata"]
             ["name"],
         "p"
     );
@@ -221,7 +221,7 @@ fn binary_string_data_arrives_unchanged() {
         (vec![entry(4, b"\x00\xff"), entry(4, b"text")], None, Some("text")),
     ];
     for (entries, data, text) in rows {
-        let secret = decode(&envelope_of("v1", "Secret", &entries.concat())).unwrap();
+        let secret = decode(&build_envelope("v1", "Secret", &entries.concat())).unwrap();
         assert_eq!(
             (secret["data"]["k"].as_str(), secret["stringData"]["k"].as_str()),
             (data, text),
@@ -238,16 +238,16 @@ fn rejects_malformed_bodies() {
         (b"{}".to_vec(), "prefix"),
         (MAGIC.to_vec(), "no kind"),
         (job[..job.len() - 20].to_vec(), "unexpected end"),
-        (envelope_of("v1", "Nothing", b""), "no kind \"Nothing\" is registered for version \"v1\""),
-        (envelope_of("v1", "ConfigMap", &field(1, &number(1, 5))), "field 1 has wire type 0"),
+        (build_envelope("v1", "Nothing", b""), "no kind \"Nothing\" is registered for version \"v1\""),
+        (build_envelope("v1", "ConfigMap", &field(1, &number(1, 5))), "field 1 has wire type 0"),
         (
-            envelope_of("v1", "ConfigMap", &field(1, &field(8, &number(1, i64::MAX)))),
+            build_envelope("v1", "ConfigMap", &field(1, &field(8, &number(1, i64::MAX)))),
             "time out of range",
         ),
-        (envelope_of("v1", "ConfigMap", &[0x0b]), "wire type 3"),
-        (envelope_of("v1", "ConfigMap", &[0xff; 12]), "64 bits"),
-        ([envelope_of("v1", "ConfigMap", b""), field(3, b"gzip")].concat(), "content encoding"),
-        ([envelope_of("v1", "ConfigMap", b""), field(4, b"text/plain")].concat(), "content type"),
+        (build_envelope("v1", "ConfigMap", &[0x0b]), "wire type 3"),
+        (build_envelope("v1", "ConfigMap", &[0xff; 12]), "64 bits"),
+        ([build_envelope("v1", "ConfigMap", b""), field(3, b"gzip")].concat(), "content encoding"),
+        ([build_envelope("v1", "ConfigMap", b""), field(4, b"text/plain")].concat(), "content type"),
     ];
     for (bytes, text) in rows {
         let status = decode(&bytes).unwrap_err();
@@ -276,15 +276,15 @@ fn sample_object(definition: &'static Definition, ancestors: &mut Vec<&'static s
 }
 
 fn collect(
-    numbers: &std::collections::BTreeMap<u32, Number>,
+    numbers: &std::collections::BTreeMap<u32, NumberTarget>,
     indices: &mut std::collections::BTreeSet<usize>,
 ) {
     for number in numbers.values() {
         match number {
-            Number::Field(index) => {
+            NumberTarget::Field(index) => {
                 indices.insert(*index);
             }
-            Number::Flattened(inner) => collect(inner, indices),
+            NumberTarget::Flattened(inner) => collect(inner, indices),
         }
     }
 }
@@ -361,8 +361,8 @@ fn encodes_partial_metadata_and_watch_frames() {
         "metadata": {"name": "a"},
     });
     let meta = field(1, &field(1, b"a"));
-    let one = encode(&partial).unwrap();
-    assert_eq!(one, envelope_of("meta.k8s.io/v1", "PartialObjectMetadata", &meta));
+    let encoded = encode(&partial).unwrap();
+    assert_eq!(encoded, build_envelope("meta.k8s.io/v1", "PartialObjectMetadata", &meta));
     let list = json!({
         "kind": "PartialObjectMetadataList",
         "apiVersion": "meta.k8s.io/v1",
@@ -372,11 +372,11 @@ fn encodes_partial_metadata_and_watch_frames() {
     let raw = [field(1, &field(2, b"7")), field(2, &meta)].concat();
     assert_eq!(
         encode(&list).unwrap(),
-        envelope_of("meta.k8s.io/v1", "PartialObjectMetadataList", &raw)
+        build_envelope("meta.k8s.io/v1", "PartialObjectMetadataList", &raw)
     );
-    let event = [field(1, b"ADDED"), field(2, &field(1, &one))].concat();
+    let event = [field(1, b"ADDED"), field(2, &field(1, &encoded))].concat();
     assert_eq!(
-        watch_event("ADDED", &one),
+        encode_watch_event("ADDED", &encoded),
         [&(event.len() as u32).to_be_bytes()[..], &event].concat()
     );
 }
@@ -396,7 +396,7 @@ proptest! {
         )
     ) {
         let _ = decode(&bytes);
-        let _ = decode(&envelope_of(kind.0, kind.1, &bytes));
+        let _ = decode(&build_envelope(kind.0, kind.1, &bytes));
     }
 
     #[test]

@@ -21,18 +21,18 @@ impl<'a> WireValue<'a> {
         }
     }
 
-    pub(super) fn bytes(self, number: u32) -> Result<&'a [u8], DecodeError> {
+    pub(super) fn into_bytes(self, number: u32) -> Result<&'a [u8], DecodeError> {
         match self {
             WireValue::Bytes(bytes) => Ok(bytes),
             other => Err(DecodeError::WireType(number, other.wire_type())),
         }
     }
 
-    pub(super) fn text(self, number: u32) -> Result<&'a str, DecodeError> {
-        std::str::from_utf8(self.bytes(number)?).map_err(|_| DecodeError::InvalidUtf8(number))
+    pub(super) fn into_str(self, number: u32) -> Result<&'a str, DecodeError> {
+        std::str::from_utf8(self.into_bytes(number)?).map_err(|_| DecodeError::InvalidUtf8(number))
     }
 
-    pub(super) fn varint(self, number: u32) -> Result<u64, DecodeError> {
+    pub(super) fn into_varint(self, number: u32) -> Result<u64, DecodeError> {
         match self {
             WireValue::Varint(value) => Ok(value),
             other => Err(DecodeError::WireType(number, other.wire_type())),
@@ -40,11 +40,11 @@ impl<'a> WireValue<'a> {
     }
 
     /// Negative numbers are sign-extended to ten bytes on the wire.
-    pub(super) fn signed(self, number: u32) -> Result<i64, DecodeError> {
-        self.varint(number).map(u64::cast_signed)
+    pub(super) fn into_signed(self, number: u32) -> Result<i64, DecodeError> {
+        self.into_varint(number).map(u64::cast_signed)
     }
 
-    pub(super) fn double(self, number: u32) -> Result<f64, DecodeError> {
+    pub(super) fn into_double(self, number: u32) -> Result<f64, DecodeError> {
         match self {
             WireValue::Fixed64(bits) => Ok(f64::from_bits(bits)),
             WireValue::Fixed32(bits) => Ok(f32::from_bits(bits).into()),
@@ -53,13 +53,13 @@ impl<'a> WireValue<'a> {
     }
 }
 
-pub(super) struct Reader<'a> {
+pub(super) struct WireReader<'a> {
     rest: &'a [u8],
 }
 
-impl<'a> Reader<'a> {
+impl<'a> WireReader<'a> {
     pub(super) fn new(bytes: &'a [u8]) -> Self {
-        Reader { rest: bytes }
+        WireReader { rest: bytes }
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -68,27 +68,27 @@ impl<'a> Reader<'a> {
 
     /// Reads the next field, or `None` at the end. Groups (wire types 3 and 4) are unused in
     /// Kubernetes and rejected.
-    pub(super) fn next(&mut self) -> Result<Option<(u32, WireValue<'a>)>, DecodeError> {
+    pub(super) fn read_field(&mut self) -> Result<Option<(u32, WireValue<'a>)>, DecodeError> {
         if self.rest.is_empty() {
             return Ok(None);
         }
-        let key = self.varint()?;
+        let key = self.read_varint()?;
         let wire_type = (key & 7) as u8;
         let number = u32::try_from(key >> 3).map_err(|_| DecodeError::VarintOverflow)?;
         let value = match wire_type {
-            0 => WireValue::Varint(self.varint()?),
-            1 => WireValue::Fixed64(u64::from_le_bytes(self.array()?)),
+            0 => WireValue::Varint(self.read_varint()?),
+            1 => WireValue::Fixed64(u64::from_le_bytes(self.read_array()?)),
             2 => {
-                let length = usize::try_from(self.varint()?).map_err(|_| DecodeError::Truncated)?;
+                let length = usize::try_from(self.read_varint()?).map_err(|_| DecodeError::Truncated)?;
                 WireValue::Bytes(self.take(length)?)
             }
-            5 => WireValue::Fixed32(u32::from_le_bytes(self.array()?)),
+            5 => WireValue::Fixed32(u32::from_le_bytes(self.read_array()?)),
             other => return Err(DecodeError::WireType(number, other)),
         };
         Ok(Some((number, value)))
     }
 
-    pub(super) fn varint(&mut self) -> Result<u64, DecodeError> {
+    pub(super) fn read_varint(&mut self) -> Result<u64, DecodeError> {
         let mut value = 0_u64;
         for shift in (0..64).step_by(7) {
             let byte = self.take(1)?[0];
@@ -111,7 +111,7 @@ impl<'a> Reader<'a> {
         Ok(taken)
     }
 
-    fn array<const N: usize>(&mut self) -> Result<[u8; N], DecodeError> {
+    fn read_array<const N: usize>(&mut self) -> Result<[u8; N], DecodeError> {
         self.take(N)?.try_into().map_err(|_| DecodeError::Truncated)
     }
 }

@@ -20,7 +20,7 @@ pub fn matches(spec: &PodSpec, node: &Node) -> bool {
 }
 
 /// Returns the total weight of the matching preferred terms.
-pub fn preference(spec: &PodSpec, node: &Node) -> i64 {
+pub fn score_preferred_terms(spec: &PodSpec, node: &Node) -> i64 {
     spec.affinity
         .as_ref()
         .and_then(|affinity| affinity.node_affinity.as_ref())

@@ -46,16 +46,16 @@ impl QualityOfService {
         }
     }
 
-    fn classify(all: impl IntoIterator<Item = RequestAndLimit>) -> Self {
-        let (mut any, mut guaranteed) = (false, true);
-        for RequestAndLimit { request, limit } in all {
+    fn classify(resources: impl IntoIterator<Item = RequestAndLimit>) -> Self {
+        let (mut has_resources, mut guaranteed) = (false, true);
+        for RequestAndLimit { request, limit } in resources {
             // A missing request defaults to the limit. Zero counts as unset.
             let [request, limit] =
                 [request.or(limit), limit].map(|amount| amount.filter(|amount| amount.nano > 0));
-            any |= request.is_some() || limit.is_some();
+            has_resources |= request.is_some() || limit.is_some();
             guaranteed &= limit.is_some() && request == limit;
         }
-        match (any, guaranteed) {
+        match (has_resources, guaranteed) {
             (false, _) => QualityOfService::BestEffort,
             (true, true) => QualityOfService::Guaranteed,
             (true, false) => QualityOfService::Burstable,

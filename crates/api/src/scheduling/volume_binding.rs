@@ -49,7 +49,7 @@ pub fn claim_name(pod: &Pod, volume: &Volume) -> Option<String> {
 
 /// Returns an error message if an ephemeral claim is not owned by the Pod. A claim that only
 /// matches by name may hold another workload's data.
-pub fn ownership_error(claim: &PersistentVolumeClaim, pod: &Pod) -> Option<String> {
+pub fn check_ownership(claim: &PersistentVolumeClaim, pod: &Pod) -> Option<String> {
     let mut owners = claim.metadata.owner_references.iter().flatten();
     let is_owned = owners.any(|owner| {
         owner.controller == Some(true) && Some(&owner.uid) == pod.metadata.uid.as_ref()
@@ -121,11 +121,11 @@ pub fn is_accessible_from(volume: &PersistentVolume, node: &Node) -> bool {
 }
 
 /// Returns the reason the volume cannot be bound to the claim, if any.
-pub fn mismatch(claim: &PersistentVolumeClaim, volume: &PersistentVolume) -> Option<&'static str> {
+pub fn find_mismatch(claim: &PersistentVolumeClaim, volume: &PersistentVolume) -> Option<&'static str> {
     let (Some(claim_spec), Some(volume_spec)) = (claim.spec.as_ref(), volume.spec.as_ref()) else {
         return Some("spec is missing");
     };
-    if storage(volume_spec.capacity.as_ref()) < requested_storage(claim) {
+    if parse_storage(volume_spec.capacity.as_ref()) < requested_storage(claim) {
         return Some("requested PV is too small");
     }
     if legacy_class(&volume.metadata)
@@ -161,20 +161,20 @@ pub fn find_best_match<'a>(
         unclaimed
             && volume.metadata.deletion_timestamp.is_none()
             && is_available(volume)
-            && mismatch(claim, volume).is_none()
+            && find_mismatch(claim, volume).is_none()
             && (selector.is_none()
                 || label_selector::matches(selector, volume.metadata.labels.as_ref()))
             && node.is_none_or(|node| is_accessible_from(volume, node))
     };
     volumes.into_iter().filter(|volume| fits(volume)).min_by_key(|volume| {
         (
-            storage(volume.spec.as_ref().and_then(|spec| spec.capacity.as_ref())),
+            parse_storage(volume.spec.as_ref().and_then(|spec| spec.capacity.as_ref())),
             volume.metadata.name.clone(),
         )
     })
 }
 
-fn storage(list: Option<&BTreeMap<String, ApiQuantity>>) -> Quantity {
+fn parse_storage(list: Option<&BTreeMap<String, ApiQuantity>>) -> Quantity {
     list.and_then(|list| list.get("storage"))
         .and_then(|amount| Quantity::parse(&amount.0).ok())
         .unwrap_or_default()
@@ -183,5 +183,5 @@ fn storage(list: Option<&BTreeMap<String, ApiQuantity>>) -> Quantity {
 /// Returns the claim's storage request.
 pub fn requested_storage(claim: &PersistentVolumeClaim) -> Quantity {
     let resources = claim.spec.as_ref().and_then(|spec| spec.resources.as_ref());
-    storage(resources.and_then(|resources| resources.requests.as_ref()))
+    parse_storage(resources.and_then(|resources| resources.requests.as_ref()))
 }

@@ -9,13 +9,13 @@ const DATA: &str = include_str!("../../schema/descriptions.json");
 
 /// The deduplicated descriptions. `definitions` holds indices into `texts`.
 #[derive(Deserialize)]
-struct Data {
+struct Descriptions {
     definitions: BTreeMap<String, (usize, BTreeMap<String, usize>)>,
     texts: Vec<String>,
 }
 
-fn data() -> &'static Data {
-    static TEXTS: OnceLock<Data> = OnceLock::new();
+fn data() -> &'static Descriptions {
+    static TEXTS: OnceLock<Descriptions> = OnceLock::new();
     TEXTS.get_or_init(|| {
         serde_json::from_str(DATA)
             .expect("the embedded descriptions are written by `cargo xtask schema`")

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use piecework_json::Value;
 use serde::Deserialize;
 
-use super::{Definition, DefinitionId, Field, ListType, Number, PatchStrategy, Schema, Type};
+use super::{Definition, DefinitionId, Field, ListType, NumberTarget, PatchStrategy, Schema, Type};
 
 const DATA: &str = include_str!("../../schema/kubernetes.json");
 
@@ -62,7 +62,7 @@ pub(super) fn load() -> Schema {
         let mut fields = Vec::with_capacity(row.fields.len());
         for (field_index, (field, row)) in row.fields.into_iter().enumerate() {
             insert_number(&mut numbers, &row.number, field_index);
-            fields.push(typed_field(field, row, &by_name));
+            fields.push(build_field(field, row, &by_name));
         }
         let kinds: Vec<_> = row
             .kinds
@@ -85,7 +85,7 @@ pub(super) fn load() -> Schema {
     Schema { definitions, by_name, by_kind }
 }
 
-fn typed_field(name: &str, row: FieldRow, by_name: &BTreeMap<String, usize>) -> Field {
+fn build_field(name: &str, row: FieldRow, by_name: &BTreeMap<String, usize>) -> Field {
     let strategies: Vec<&str> = row.patch_strategy.unwrap_or_default().split(',').collect();
     Field {
         name: name.to_owned(),
@@ -138,15 +138,15 @@ fn parse_type(text: &str, by_name: &BTreeMap<String, usize>) -> Type {
     }
 }
 
-fn insert_number(numbers: &mut BTreeMap<u32, Number>, path: &[u32], field: usize) {
+fn insert_number(numbers: &mut BTreeMap<u32, NumberTarget>, path: &[u32], field: usize) {
     match path {
         [] => {}
         [last] => {
-            numbers.insert(*last, Number::Field(field));
+            numbers.insert(*last, NumberTarget::Field(field));
         }
         [first, rest @ ..] => {
-            if let Number::Flattened(inner) =
-                numbers.entry(*first).or_insert_with(|| Number::Flattened(BTreeMap::new()))
+            if let NumberTarget::Flattened(inner) =
+                numbers.entry(*first).or_insert_with(|| NumberTarget::Flattened(BTreeMap::new()))
             {
                 insert_number(inner, rest, field);
             }

@@ -24,7 +24,7 @@ pub struct Definition {
     /// `x-kubernetes-unions`, as published; null when there are none.
     pub unions: Value,
     /// The message's fields by protobuf number.
-    pub numbers: BTreeMap<u32, Number>,
+    pub numbers: BTreeMap<u32, NumberTarget>,
 }
 
 impl Definition {
@@ -49,11 +49,11 @@ impl Definition {
 
 /// The target of a protobuf field number.
 #[derive(Debug)]
-pub enum Number {
+pub enum NumberTarget {
     /// An index into [`Definition::fields`].
     Field(usize),
     /// A nested message whose fields are inlined in JSON, such as `Volume.volumeSource`.
-    Flattened(BTreeMap<u32, Number>),
+    Flattened(BTreeMap<u32, NumberTarget>),
 }
 
 /// One field of a definition.
@@ -100,7 +100,9 @@ impl Field {
 /// `x-kubernetes-list-type`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ListType {
+    /// The list is owned and replaced as a whole.
     Atomic,
+    /// The list holds unique values, each owned separately.
     Set,
     /// An associative list, with the key fields that identify an element.
     Map(Vec<String>),
@@ -115,6 +117,7 @@ pub struct PatchStrategy {
     pub replace: bool,
     /// Clients send `$retainKeys` for this object or for the elements of this list.
     pub retain_keys: bool,
+    /// The field that identifies an element when lists are merged.
     pub merge_key: Option<String>,
 }
 

@@ -32,7 +32,7 @@ impl FieldSelector {
             let value = unescape(value)
                 .map_err(|error| Status::bad_request(format!("invalid field selector: {error}")))?;
             let label = label.trim();
-            if pointer(kind, label).is_none() {
+            if find_pointer(kind, label).is_none() {
                 return Err(Status::bad_request(if kind.strategy.names_kind_in_selector_errors {
                     format!("field label \"{label}\" not supported for {}", kind.kind)
                 } else if kind.field_labels.is_empty() {
@@ -60,7 +60,7 @@ impl FieldSelector {
     /// Returns the JSON pointers that [`FieldSelector::matches`] reads, except the fallback for an
     /// Event's `source`.
     pub fn pointers(&self, kind: &Kind) -> impl Iterator<Item = &'static str> {
-        self.terms.iter().filter_map(|(label, ..)| pointer(kind, label))
+        self.terms.iter().filter_map(|(label, ..)| find_pointer(kind, label))
     }
 
     /// Adds `metadata.name=NAME`.
@@ -82,7 +82,7 @@ impl FieldSelector {
     }
 }
 
-fn pointer(kind: &Kind, label: &str) -> Option<&'static str> {
+fn find_pointer(kind: &Kind, label: &str) -> Option<&'static str> {
     match label {
         "metadata.name" => Some("/metadata/name"),
         "metadata.namespace" => Some("/metadata/namespace"),
@@ -98,7 +98,7 @@ fn field_equals(kind: &Kind, object: &Value, label: &str, expected: &str) -> boo
     let lookup = |pointer: &str| {
         pointer.split('/').skip(1).try_fold(object, |value, field| value.get(field))
     };
-    let actual = pointer(kind, label).and_then(lookup).unwrap_or(&Value::Null);
+    let actual = find_pointer(kind, label).and_then(lookup).unwrap_or(&Value::Null);
     match actual {
         Value::String(text) if !text.is_empty() => text == expected,
         Value::Bool(true) => expected == "true",

@@ -85,7 +85,7 @@ impl LabelSelector {
         }
         for expression in selector["matchExpressions"].as_array().into_iter().flatten() {
             let key = expression["key"].as_str().unwrap_or_default();
-            let values = strings(&expression["values"]);
+            let values = collect_strings(&expression["values"]);
             let operator = match expression["operator"].as_str().unwrap_or_default() {
                 "In" => Operator::In,
                 "NotIn" => Operator::NotIn,
@@ -155,7 +155,7 @@ impl fmt::Display for LabelSelector {
     }
 }
 
-fn strings(list: &Value) -> Vec<String> {
+fn collect_strings(list: &Value) -> Vec<String> {
     list.as_array().into_iter().flatten().filter_map(Value::as_str).map(str::to_owned).collect()
 }
 
@@ -166,7 +166,7 @@ fn build_requirement(
     values: Vec<String>,
 ) -> Result<Requirement, String> {
     let mut errors = vec![];
-    let messages = names::qualified_name(key);
+    let messages = names::validate_qualified_name(key);
     if !messages.is_empty() {
         errors.push(format!("key: Invalid value: {key:?}: {}", messages.join("; ")));
     }
@@ -201,7 +201,7 @@ fn build_requirement(
         _ => {}
     }
     for (index, value) in values.iter().enumerate() {
-        let messages = names::label_value(value);
+        let messages = names::validate_label_value(value);
         if !messages.is_empty() && errors.len() < crate::status::MAX_REPORTED_ERRORS {
             errors.push(format!(
                 "values[{index}][{}]: Invalid value: {value:?}: {}",
@@ -212,7 +212,7 @@ fn build_requirement(
     }
     match errors.as_slice() {
         [] => Ok(Requirement { key: key.into(), operator, values }),
-        [one] => Err(one.clone()),
+        [error] => Err(error.clone()),
         several => Err(format!("[{}]", several.join(", "))),
     }
 }
@@ -245,7 +245,7 @@ fn tokenize(text: &str) -> Vec<Token<'_>> {
 }
 
 /// Returns the token at `position` for error messages, or `""` at the end of input.
-fn literal<'a>(tokens: &[Token<'a>], position: usize) -> &'a str {
+fn token_text<'a>(tokens: &[Token<'a>], position: usize) -> &'a str {
     match tokens.get(position) {
         Some(Token::Identifier(text) | Token::Symbol(text)) => text,
         None => "",
@@ -260,7 +260,7 @@ fn parse_requirements(text: &str) -> Result<Vec<Requirement>, String> {
         if !begins_requirement(&tokens, position) {
             return Err(format!(
                 "found '{}', expected: !, identifier, or 'end of string'",
-                literal(&tokens, position)
+                token_text(&tokens, position)
             ));
         }
         let (requirement, next) = parse_requirement(&tokens, position)
@@ -274,13 +274,13 @@ fn parse_requirements(text: &str) -> Result<Vec<Requirement>, String> {
             Some(Token::Symbol(",")) => {
                 return Err(format!(
                     "found '{}', expected: identifier after ','",
-                    literal(&tokens, next + 1)
+                    token_text(&tokens, next + 1)
                 ));
             }
             Some(_) => {
                 return Err(format!(
                     "found '{}', expected: ',' or 'end of string'",
-                    literal(&tokens, next)
+                    token_text(&tokens, next)
                 ));
             }
         }
@@ -300,9 +300,9 @@ fn parse_requirement(
     let negated = tokens[position] == Token::Symbol("!");
     let position = if negated { position + 1 } else { position };
     let Some(Token::Identifier(key)) = tokens.get(position) else {
-        return Err(format!("found '{}', expected: identifier", literal(tokens, position)));
+        return Err(format!("found '{}', expected: identifier", token_text(tokens, position)));
     };
-    let messages = names::qualified_name(key);
+    let messages = names::validate_qualified_name(key);
     if !messages.is_empty() {
         // Upstream has no field path here and prints "<nil>".
         return Err(format!("<nil>: Invalid value: {key:?}: {}", messages.join("; ")));
@@ -321,7 +321,7 @@ fn parse_requirement(
                 Some(_) => {
                     return Err(format!(
                         "found '{}', expected: identifier",
-                        literal(tokens, position + 2)
+                        token_text(tokens, position + 2)
                     ));
                 }
             };
@@ -340,7 +340,7 @@ fn parse_requirement(
         }
         Some(_) => Err(format!(
             "found '{}', expected: in, notin, =, ==, !=, gt, lt",
-            literal(tokens, position + 1)
+            token_text(tokens, position + 1)
         )),
     }
 }
@@ -348,7 +348,7 @@ fn parse_requirement(
 /// Parses a set such as `(a,b)`. An empty slot is the empty string, so `()` has one value.
 fn parse_set(tokens: &[Token<'_>], position: usize) -> Result<(Vec<String>, usize), String> {
     if tokens.get(position) != Some(&Token::Symbol("(")) {
-        return Err(format!("found '{}' expected: '('", literal(tokens, position)));
+        return Err(format!("found '{}' expected: '('", token_text(tokens, position)));
     }
     let mut values: Vec<String> = vec![];
     let mut current: Option<&str> = None;
@@ -356,7 +356,7 @@ fn parse_set(tokens: &[Token<'_>], position: usize) -> Result<(Vec<String>, usiz
     if !matches!(tokens.get(position), Some(Token::Identifier(_) | Token::Symbol("," | ")"))) {
         return Err(format!(
             "found '{}', expected: ',', ')' or identifier",
-            literal(tokens, position)
+            token_text(tokens, position)
         ));
     }
     loop {
@@ -370,12 +370,12 @@ fn parse_set(tokens: &[Token<'_>], position: usize) -> Result<(Vec<String>, usiz
                 return Ok((values, position + 1));
             }
             _ if current.is_some() => {
-                return Err(format!("found '{}', expected: ',' or ')'", literal(tokens, position)));
+                return Err(format!("found '{}', expected: ',' or ')'", token_text(tokens, position)));
             }
             _ => {
                 return Err(format!(
                     "found '{}', expected: ',', or identifier",
-                    literal(tokens, position)
+                    token_text(tokens, position)
                 ));
             }
         }

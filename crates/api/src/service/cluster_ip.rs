@@ -18,7 +18,7 @@ pub const HEADLESS: &str = "None";
 pub const MISSING_CLUSTER_IP_MESSAGE: &str = "must be empty when `clusterIP` is not specified";
 
 /// Returns the Service range in CIDR notation.
-pub fn range() -> String {
+pub fn format_range() -> String {
     format!("{RANGE_START}/{RANGE_PREFIX}")
 }
 
@@ -28,7 +28,7 @@ const fn size() -> u32 {
 }
 
 /// Returns true if the address can be assigned to a Service.
-pub fn in_range(address: Ipv4Addr) -> bool {
+pub fn is_in_range(address: Ipv4Addr) -> bool {
     let offset = u32::from(address).wrapping_sub(u32::from(RANGE_START));
     offset > 0 && offset < size() - 1
 }
@@ -39,7 +39,7 @@ pub fn api_server_address() -> Ipv4Addr {
 }
 
 /// Returns the cluster IPs of the given Services.
-pub fn in_use<'a>(services: impl Iterator<Item = &'a Value>) -> BTreeSet<Ipv4Addr> {
+pub fn collect_used<'a>(services: impl Iterator<Item = &'a Value>) -> BTreeSet<Ipv4Addr> {
     services.filter_map(|service| service["spec"]["clusterIP"].as_str()?.parse().ok()).collect()
 }
 
@@ -73,7 +73,7 @@ mod tests {
         let mut used = BTreeSet::new();
         for random in [0, 7, u32::MAX, 65_000] {
             let address = find_free(&used, random).unwrap();
-            assert!(in_range(address) && used.insert(address), "{address}");
+            assert!(is_in_range(address) && used.insert(address), "{address}");
             assert!(u32::from(address) - u32::from(RANGE_START) >= STATIC_ADDRESSES);
         }
         used.extend(
@@ -86,7 +86,7 @@ mod tests {
         );
         assert_eq!(find_free(&used, 3), None);
         for outside in ["10.96.0.0", "10.96.255.255", "10.97.0.1", "10.95.255.255"] {
-            assert!(!in_range(outside.parse().unwrap()), "{outside}");
+            assert!(!is_in_range(outside.parse().unwrap()), "{outside}");
         }
     }
 
@@ -102,6 +102,6 @@ mod tests {
         }
         let services =
             [json!({"spec": {"clusterIP": "10.96.0.9"}}), json!({"spec": {"clusterIP": "None"}})];
-        assert_eq!(in_use(services.iter()), BTreeSet::from(["10.96.0.9".parse().unwrap()]));
+        assert_eq!(collect_used(services.iter()), BTreeSet::from(["10.96.0.9".parse().unwrap()]));
     }
 }

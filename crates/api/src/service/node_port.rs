@@ -49,7 +49,7 @@ fn ports(service: &Value) -> impl Iterator<Item = &Value> {
 }
 
 /// Returns all node ports of the given Services, including health check ports.
-pub fn in_use<'a>(services: impl IntoIterator<Item = &'a Value>) -> BTreeSet<i64> {
+pub fn collect_used<'a>(services: impl IntoIterator<Item = &'a Value>) -> BTreeSet<i64> {
     services
         .into_iter()
         .flat_map(|service| ports(service).filter_map(number).chain(health_check_port(service)))
@@ -65,7 +65,7 @@ pub fn needs_allocation(service: &Value, old: Option<&Value>) -> bool {
     let missing = missing
         || health_check_port(service)
             .is_some_and(|requested| ports(service).any(|port| number(port) == Some(requested)));
-    is_supported(service) && (missing || !in_use([service]).is_subset(&in_use(old)))
+    is_supported(service) && (missing || !collect_used([service]).is_subset(&collect_used(old)))
 }
 
 /// Returns an error for the first requested port that is out of range or taken. `used` holds the
@@ -98,7 +98,7 @@ pub fn validate_requested(service: &Value, used: &BTreeSet<i64>) -> Option<Field
 /// Assigns missing node ports and the health check port, starting at a `random` offset. Returns
 /// false if the range is full.
 pub fn allocate(service: &mut Value, mut used: BTreeSet<i64>, random: u32) -> bool {
-    used.extend(in_use([&*service]));
+    used.extend(collect_used([&*service]));
     if allocates_automatically(service) && !allocate_for_ports(service, &mut used, random) {
         return false;
     }
@@ -227,7 +227,7 @@ mod tests {
                 original != service,
                 "{original}"
             );
-            assert_eq!(in_use([&service]).len(), 1 + usize::from(expected.is_some()), "{service}");
+            assert_eq!(collect_used([&service]).len(), 1 + usize::from(expected.is_some()), "{service}");
         }
         let mut no_node_ports = json!({
             "spec": {

@@ -24,7 +24,7 @@ pub enum FieldErrorKind {
 
 impl FieldErrorKind {
     /// Returns the `TYPE` part of the error message.
-    pub fn text(self) -> &'static str {
+    pub fn as_str(self) -> &'static str {
         match self {
             Self::Required => "Required value",
             Self::Invalid => "Invalid value",
@@ -61,6 +61,7 @@ pub struct FieldError {
     pub path: String,
     /// The offending value as JSON. `None` for `Required`, `Forbidden` and `TooLong`.
     pub value: Option<String>,
+    /// An explanation for the user. May be empty.
     pub detail: String,
 }
 
@@ -155,8 +156,8 @@ impl FieldError {
         self
     }
     /// Returns the message without its path: `TYPE[: VALUE][: DETAIL]`.
-    pub fn body(&self) -> String {
-        let mut text = self.kind.text().to_owned();
+    pub fn format_body(&self) -> String {
+        let mut text = self.kind.as_str().to_owned();
         if let Some(value) = &self.value {
             text.push_str(": ");
             text.push_str(value);
@@ -168,10 +169,10 @@ impl FieldError {
         text
     }
     /// Converts the error to a Status cause.
-    pub fn cause(&self) -> Cause {
+    pub fn to_cause(&self) -> Cause {
         Cause {
             reason: self.kind.cause_reason().into(),
-            message: self.body(),
+            message: self.format_body(),
             field: self.path.clone(),
         }
     }
@@ -203,6 +204,6 @@ pub(crate) fn format_struct(fields: &[(&str, String)]) -> String {
 
 impl fmt::Display for FieldError {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(formatter, "{}: {}", self.path, self.body())
+        write!(formatter, "{}: {}", self.path, self.format_body())
     }
 }

@@ -304,14 +304,14 @@ impl Status {
         messages.retain(|text| seen.insert(text.clone()));
         match messages.as_slice() {
             [] => {}
-            [one] => message.push_str(&format!(": {one}")),
+            [error] => message.push_str(&format!(": {error}")),
             several => message.push_str(&format!(": [{}]", several.join(", "))),
         }
         Self::failure(422, "Invalid", message).with_details(Details {
             name: name.into(),
             group: group.into(),
             kind: kind.into(),
-            causes: errors.iter().map(FieldError::cause).collect(),
+            causes: errors.iter().map(FieldError::to_cause).collect(),
             ..Details::default()
         })
     }

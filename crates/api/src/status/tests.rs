@@ -169,7 +169,7 @@ fn field_errors_render_with_the_value_as_json() {
         (FieldError::too_many("r", 2, 1), "r: Too many: 2: must have at most 1 item"),
     ] {
         assert_eq!(error.to_string(), text);
-        assert_eq!(format!("{}: {}", error.path, error.cause().message), text);
+        assert_eq!(format!("{}: {}", error.path, error.to_cause().message), text);
     }
 }
 

@@ -4,7 +4,7 @@ use jiff::Timestamp;
 use piecework_json::{Value, json};
 
 use super::{
-    CONTROLLER_UID_LABELS, JOB_NAME_LABELS, fill_conditions, labels_map, metadata_map,
+    CONTROLLER_UID_LABELS, JOB_NAME_LABELS, fill_conditions, ensure_map, ensure_metadata,
     set_annotation, time,
 };
 use crate::{
@@ -38,7 +38,7 @@ fn generate_selector(job: &mut Value) {
     if !spec["template"].is_object() {
         spec["template"] = json!({});
     }
-    let labels = labels_map(metadata_map(&mut spec["template"]), "labels");
+    let labels = ensure_map(ensure_metadata(&mut spec["template"]), "labels");
     for (keys, value) in [(JOB_NAME_LABELS, &name), (CONTROLLER_UID_LABELS, &uid)] {
         for key in keys {
             labels.get_or_insert_with(key, || json!(value));
@@ -48,7 +48,7 @@ fn generate_selector(job: &mut Value) {
         spec["selector"] = json!({});
     }
     let selector = spec["selector"].as_object_mut().expect("initialized as an object above");
-    labels_map(selector, "matchLabels").get_or_insert_with(CONTROLLER_UID_LABELS[1], || json!(uid));
+    ensure_map(selector, "matchLabels").get_or_insert_with(CONTROLLER_UID_LABELS[1], || json!(uid));
 }
 
 pub(crate) fn prepare_cron_job(object: &mut Value, _now: Timestamp) {

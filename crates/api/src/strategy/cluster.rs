@@ -3,7 +3,7 @@
 use jiff::Timestamp;
 use piecework_json::{Value, json};
 
-use super::{NAMESPACE_FINALIZER, fill};
+use super::{NAMESPACE_FINALIZER, fill_missing_fields};
 
 pub(crate) fn prepare_namespace(object: &mut Value, _now: Timestamp) {
     if !object["spec"].is_object() {
@@ -30,5 +30,5 @@ pub(crate) fn fill_event_fields(event: &mut Value) {
         "reportingComponent": "",
         "reportingInstance": "",
     });
-    fill(event, &defaults);
+    fill_missing_fields(event, &defaults);
 }

@@ -37,7 +37,7 @@ pub const NAMESPACE_FINALIZER: &str = "kubernetes";
 ///
 /// Call this after `defaults::apply`, with the name, namespace and UID already set.
 pub fn prepare_create(kind: &Kind, object: &mut Value, now: Timestamp) -> Vec<String> {
-    let metadata = metadata_map(object);
+    let metadata = ensure_metadata(object);
     for field in ["deletionTimestamp", "deletionGracePeriodSeconds", "selfLink", "generation"] {
         metadata.remove(field);
     }
@@ -54,13 +54,13 @@ pub fn prepare_create(kind: &Kind, object: &mut Value, now: Timestamp) -> Vec<St
 pub fn prepare_update(kind: &Kind, new: &mut Value, old: &Value) -> Vec<String> {
     keep_system_metadata(kind, new, old);
     if kind.subresource("status").is_some() {
-        keep(new, old, "status");
+        keep_field(new, old, "status");
     }
     (kind.strategy.prepare_update)(new, old);
     let changed = kind.has_generation && (kind.strategy.has_spec_changed)(new, old);
     if changed {
         let generation = old["metadata"]["generation"].as_i64().unwrap_or(0);
-        metadata_map(new).insert("generation", json!(generation + 1));
+        ensure_metadata(new).insert("generation", json!(generation + 1));
     }
     (kind.strategy.warn_on_update)(new, changed)
 }
@@ -80,13 +80,13 @@ pub fn prepare_status_update(kind: &Kind, new: &mut Value, old: &Value) {
         .cloned()
         .collect();
     for field in fields {
-        keep(new, old, &field);
+        keep_field(new, old, &field);
     }
     (kind.strategy.prepare_status_update)(new, old);
 }
 
 /// Maintains server-owned timestamps on any update, such as the time of a CronJob schedule edit.
-pub fn record_schedule_change(kind: &Kind, new: &mut Value, old: &Value, now: Timestamp) {
+pub fn record_change_time(kind: &Kind, new: &mut Value, old: &Value, now: Timestamp) {
     (kind.strategy.record_change_time)(new, old, now);
 }
 
@@ -100,12 +100,12 @@ pub fn record_status_time(kind: &Kind, new: &mut Value, old: &Value, now: Timest
 pub fn prepare_approval_update(kind: &Kind, new: &mut Value, old: &Value, now: Timestamp) {
     let conditions = new["status"].get("conditions").cloned();
     prepare_status_update(kind, new, old);
-    keep(new, old, "status");
+    keep_field(new, old, "status");
     if !new["status"].is_object() {
         new["status"] = json!({});
     }
     if let Some(status) = new["status"].as_object_mut() {
-        replace(status, "conditions", conditions);
+        set_or_remove(status, "conditions", conditions);
     }
     fill_condition_times(new, old, now);
 }
@@ -136,12 +136,12 @@ pub fn prepare_ephemeral_update(kind: &Kind, new: &mut Value, old: &Value) -> Ve
     let requested = new["spec"].get("ephemeralContainers").cloned();
     *new = old.clone();
     if let Some(spec) = new["spec"].as_object_mut() {
-        replace(spec, "ephemeralContainers", requested);
+        set_or_remove(spec, "ephemeralContainers", requested);
     }
     defaults::apply(kind, new);
     if new["spec"] != old["spec"] {
         let generation = old["metadata"]["generation"].as_i64().unwrap_or(0);
-        metadata_map(new).insert("generation", json!(generation + 1));
+        ensure_metadata(new).insert("generation", json!(generation + 1));
     }
     warnings::security::collect(new, "")
 }
@@ -154,12 +154,12 @@ pub fn prepare_finalize(kind: &Kind, new: &mut Value, old: &Value) {
         .filter(|list| list.as_array().is_some_and(|list| !list.is_empty()))
         .cloned();
     keep_system_metadata(kind, new, old);
-    keep(new, old, "status");
+    keep_field(new, old, "status");
     if !new["spec"].is_object() {
         new["spec"] = json!({});
     }
     if let Some(spec) = new["spec"].as_object_mut() {
-        replace(spec, "finalizers", finalizers);
+        set_or_remove(spec, "finalizers", finalizers);
     }
 }
 
@@ -170,7 +170,7 @@ pub(crate) fn clear_status(object: &mut Value, _now: Timestamp) {
 
 /// Discards changes to `spec`.
 pub(crate) fn keep_spec(new: &mut Value, old: &Value) {
-    keep(new, old, "spec");
+    keep_field(new, old, "spec");
 }
 
 /// Restores condition fields that upstream always serializes, even as null, and that patches drop.
@@ -178,12 +178,12 @@ fn fill_conditions(object: &mut Value, fields: &Value) {
     for condition in
         object.pointer_mut("/status/conditions").and_then(Value::as_array_mut).into_iter().flatten()
     {
-        fill(condition, fields);
+        fill_missing_fields(condition, fields);
     }
 }
 
 /// Adds the fields that an object does not have.
-fn fill(object: &mut Value, fields: &Value) {
+fn fill_missing_fields(object: &mut Value, fields: &Value) {
     if let (Some(object), Some(fields)) = (object.as_object_mut(), fields.as_object()) {
         for (name, value) in fields {
             object.get_or_insert_with(name.clone(), || value.clone());
@@ -191,39 +191,39 @@ fn fill(object: &mut Value, fields: &Value) {
     }
 }
 
-fn metadata_map(object: &mut Value) -> &mut Map {
+fn ensure_metadata(object: &mut Value) -> &mut Map {
     if !object["metadata"].is_object() {
         object["metadata"] = json!({});
     }
     object["metadata"].as_object_mut().expect("initialized as an object above")
 }
 
-fn replace(map: &mut Map, field: &str, value: Option<Value>) {
+fn set_or_remove(map: &mut Map, field: &str, value: Option<Value>) {
     match value {
         Some(value) => map.insert(field, value),
         None => map.remove(field),
     };
 }
 
-fn keep(new: &mut Value, old: &Value, field: &str) {
+fn keep_field(new: &mut Value, old: &Value, field: &str) {
     let value = old.get(field).cloned();
     if let Some(map) = new.as_object_mut() {
-        replace(map, field, value);
+        set_or_remove(map, field, value);
     }
 }
 
 /// Restores server-owned metadata and fills in omitted immutable fields. Conflicting values are
 /// left for validation to reject.
 fn keep_system_metadata(kind: &Kind, new: &mut Value, old: &Value) {
-    let metadata = metadata_map(new);
+    let metadata = ensure_metadata(new);
     let before = |field: &str| old["metadata"].get(field).cloned();
     for field in ["selfLink", "managedFields"] {
         metadata.remove(field);
     }
     for field in ["creationTimestamp", "resourceVersion"] {
-        replace(metadata, field, before(field));
+        set_or_remove(metadata, field, before(field));
     }
-    replace(metadata, "generation", before("generation").filter(|_| kind.has_generation));
+    set_or_remove(metadata, "generation", before("generation").filter(|_| kind.has_generation));
     // A deletion cannot be cancelled or postponed.
     if meta::is_deleting(old) {
         metadata.remove("deletionTimestamp");
@@ -231,7 +231,7 @@ fn keep_system_metadata(kind: &Kind, new: &mut Value, old: &Value) {
     for field in ["name", "namespace", "uid", "deletionTimestamp", "deletionGracePeriodSeconds"] {
         let absent = metadata.get(field).is_none_or(|value| value.is_null() || value == "");
         if absent {
-            replace(metadata, field, before(field));
+            set_or_remove(metadata, field, before(field));
         }
     }
 }
@@ -239,17 +239,17 @@ fn keep_system_metadata(kind: &Kind, new: &mut Value, old: &Value) {
 /// Sets or removes an annotation without leaving an empty map behind.
 fn set_annotation(object: &mut Value, name: &str, value: Option<Value>) {
     if value.is_some() || !object["metadata"]["annotations"][name].is_null() {
-        replace(labels_map(metadata_map(object), "annotations"), name, value);
+        set_or_remove(ensure_map(ensure_metadata(object), "annotations"), name, value);
         if object["metadata"]["annotations"]
             .as_object()
             .is_some_and(|remaining| remaining.is_empty())
         {
-            metadata_map(object).remove("annotations");
+            ensure_metadata(object).remove("annotations");
         }
     }
 }
 
-fn labels_map<'a>(map: &'a mut Map, field: &str) -> &'a mut Map {
+fn ensure_map<'a>(map: &'a mut Map, field: &str) -> &'a mut Map {
     let entry = map.get_or_insert_with(field, Value::default);
     if !entry.is_object() {
         *entry = json!({});

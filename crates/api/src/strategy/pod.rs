@@ -8,7 +8,7 @@ use jiff::Timestamp;
 use piecework_json::{Value, json};
 
 use super::{
-    NODE_LOSS_TOLERATION_SECONDS, fill_conditions, label_keys, metadata_map, pod_status, replace,
+    NODE_LOSS_TOLERATION_SECONDS, fill_conditions, label_keys, ensure_metadata, pod_status, set_or_remove,
     time,
 };
 use crate::{defaults, quality_of_service::QualityOfService};
@@ -41,11 +41,11 @@ pub(crate) fn prepare_status_update(new: &mut Value, old: &Value) {
     }
     new.get_mut("status").into_iter().for_each(pod_status::fill_missing);
     let owners = old["metadata"].get("ownerReferences").cloned();
-    replace(metadata_map(new), "ownerReferences", owners);
+    set_or_remove(ensure_metadata(new), "ownerReferences", owners);
     if new["status"].is_object() && new["status"]["qosClass"].as_str().is_none_or(str::is_empty) {
         let class = old["status"].get("qosClass").cloned();
         if let Some(status) = new["status"].as_object_mut() {
-            replace(status, "qosClass", class);
+            set_or_remove(status, "qosClass", class);
         }
     }
 }

@@ -4,7 +4,7 @@
 
 use piecework_json::{Value, json};
 
-use super::fill;
+use super::fill_missing_fields;
 
 pub(super) fn fill_missing(status: &mut Value) {
     sync_pod_ips(status);
@@ -14,7 +14,7 @@ pub(super) fn fill_missing(status: &mut Value) {
                 .iter()
                 .any(|field| container[*field].is_null())
             {
-                fill(
+                fill_missing_fields(
                     container,
                     &json!({
                         "image": "",

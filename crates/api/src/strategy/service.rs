@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use jiff::Timestamp;
 use piecework_json::{Value, json};
 
-use super::replace;
+use super::set_or_remove;
 use crate::node_port;
 
 /// Type-specific fields that are dropped on a type change, with the types that support them.
@@ -24,7 +24,7 @@ const TYPE_SPECIFIC_FIELDS: &[(&str, &[&str])] = &[
 ];
 const CLUSTER_IP_TYPES: &[&str] = &["ClusterIP", "LoadBalancer", "NodePort"];
 
-pub(crate) fn update(new: &mut Value, old: &Value) {
+pub(crate) fn prepare_update(new: &mut Value, old: &Value) {
     keep_address(new, old);
     match (node_port::is_supported(old), node_port::is_supported(new)) {
         (true, true) => keep_node_ports(new, old),
@@ -40,7 +40,7 @@ pub(crate) fn update(new: &mut Value, old: &Value) {
             new.get_mut("spec")
                 .and_then(Value::as_object_mut)
                 .into_iter()
-                .for_each(|spec| replace(spec, "healthCheckNodePort", None));
+                .for_each(|spec| set_or_remove(spec, "healthCheckNodePort", None));
         }
         _ => {}
     }
@@ -53,7 +53,7 @@ pub(crate) fn update(new: &mut Value, old: &Value) {
         if let Some(spec) =
             new.get_mut("spec").and_then(Value::as_object_mut).filter(|_| should_drop)
         {
-            replace(spec, field, None);
+            set_or_remove(spec, field, None);
         }
     }
     if new["spec"]["type"] != "LoadBalancer" && !new["status"]["loadBalancer"]["ingress"].is_null()
@@ -65,30 +65,30 @@ pub(crate) fn update(new: &mut Value, old: &Value) {
 /// Keeps the allocated address if the update omits it, as in `kubectl replace` with the original
 /// manifest.
 fn keep_address(new: &mut Value, old: &Value) {
-    let unset = |value: &Value| {
+    let is_unset = |value: &Value| {
         value.is_null() || value == "" || value.as_array().is_some_and(Vec::is_empty)
     };
     // Older clients update only `clusterIP`.
-    if !unset(&new["spec"]["clusterIP"])
+    if !is_unset(&new["spec"]["clusterIP"])
         && new["spec"]["clusterIP"] != old["spec"]["clusterIP"]
         && new["spec"]["clusterIPs"] == old["spec"]["clusterIPs"]
     {
         new["spec"]["clusterIPs"] = json!([new["spec"]["clusterIP"].clone()]);
     }
-    if !unset(&new["spec"]["clusterIP"])
-        || unset(&old["spec"]["clusterIP"])
+    if !is_unset(&new["spec"]["clusterIP"])
+        || is_unset(&old["spec"]["clusterIP"])
         || new["spec"]["type"] == "ExternalName"
     {
         return;
     }
     for field in ["clusterIP", "clusterIPs", "ipFamilies", "ipFamilyPolicy"] {
-        if unset(&new["spec"][field]) {
+        if is_unset(&new["spec"][field]) {
             new["spec"][field] = old["spec"][field].clone();
         }
     }
 }
 
-fn ports(service: &mut Value) -> impl Iterator<Item = &mut Value> {
+fn ports_mut(service: &mut Value) -> impl Iterator<Item = &mut Value> {
     service
         .pointer_mut("/spec/ports")
         .and_then(Value::as_array_mut)
@@ -99,7 +99,7 @@ fn ports(service: &mut Value) -> impl Iterator<Item = &mut Value> {
 
 /// Keeps omitted node ports, matched by port name, unless another port now requests the number.
 fn keep_node_ports(new: &mut Value, old: &Value) {
-    let mut used = node_port::in_use([&*new]);
+    let mut used = node_port::collect_used([&*new]);
     let name = |port: &Value| port["name"].as_str().unwrap_or_default().to_owned();
     let old_ports: BTreeMap<String, i64> = old["spec"]["ports"]
         .as_array()
@@ -107,7 +107,7 @@ fn keep_node_ports(new: &mut Value, old: &Value) {
         .flatten()
         .filter_map(|port| Some((name(port), node_port::number(port)?)))
         .collect();
-    for port in ports(new).filter(|port| node_port::number(port).is_none()) {
+    for port in ports_mut(new).filter(|port| node_port::number(port).is_none()) {
         if let Some(number) = old_ports.get(&name(port)).filter(|number| used.insert(**number)) {
             port["nodePort"] = json!(number);
         }
@@ -115,10 +115,10 @@ fn keep_node_ports(new: &mut Value, old: &Value) {
 }
 
 fn drop_node_ports(new: &mut Value, old: &Value) {
-    if node_port::in_use([&*new]).is_subset(&node_port::in_use([old])) {
-        ports(new)
+    if node_port::collect_used([&*new]).is_subset(&node_port::collect_used([old])) {
+        ports_mut(new)
             .filter_map(Value::as_object_mut)
-            .for_each(|port| replace(port, "nodePort", None));
+            .for_each(|port| set_or_remove(port, "nodePort", None));
     }
 }
 
@@ -150,8 +150,8 @@ mod tests {
     #[test]
     fn keeps_allocations_and_drops_stale_fields() {
         let none = || json!({});
-        let one = json!([{"port": 80, "nodePort": 30_080}]);
-        let two = json!([
+        let one_port = json!([{"port": 80, "nodePort": 30_080}]);
+        let two_ports = json!([
             {"name": "a", "port": 80, "nodePort": 30_080},
             {"name": "b", "port": 81, "nodePort": 30_081}
         ]);
@@ -169,15 +169,15 @@ mod tests {
             (
                 "keeps an omitted node port",
                 "NodePort",
-                (&one, &policy),
+                (&one_port, &policy),
                 "NodePort",
                 (json!([{"port": 80}]), none()),
-                (one.clone(), none()),
+                (one_port.clone(), none()),
             ),
             (
                 "matches by name without duplicates",
                 "NodePort",
-                (&two, &policy),
+                (&two_ports, &policy),
                 "NodePort",
                 (
                     json!([
@@ -199,47 +199,47 @@ mod tests {
             (
                 "changes only the type",
                 "LoadBalancer",
-                (&one, &load_balancer),
+                (&one_port, &load_balancer),
                 "ClusterIP",
-                (one.clone(), load_balancer.clone()),
+                (one_port.clone(), load_balancer.clone()),
                 (json!([{"port": 80}]), none()),
             ),
             (
                 "LoadBalancer to NodePort",
                 "LoadBalancer",
-                (&one, &load_balancer),
+                (&one_port, &load_balancer),
                 "NodePort",
-                (one.clone(), load_balancer.clone()),
-                (one.clone(), policy.clone()),
+                (one_port.clone(), load_balancer.clone()),
+                (one_port.clone(), policy.clone()),
             ),
             (
                 "keeps the health check port",
                 "LoadBalancer",
-                (&one, &with_check),
+                (&one_port, &with_check),
                 "LoadBalancer",
-                (one.clone(), local.clone()),
-                (one.clone(), with_check.clone()),
+                (one_port.clone(), local.clone()),
+                (one_port.clone(), with_check.clone()),
             ),
             (
                 "drops the health check port",
                 "LoadBalancer",
-                (&one, &with_check),
+                (&one_port, &with_check),
                 "LoadBalancer",
-                (one.clone(), stale_check),
-                (one.clone(), policy.clone()),
+                (one_port.clone(), stale_check),
+                (one_port.clone(), policy.clone()),
             ),
             (
                 "another type",
                 "LoadBalancer",
-                (&one, &with_check),
+                (&one_port, &with_check),
                 "NodePort",
-                (one.clone(), with_check.clone()),
-                (one.clone(), local),
+                (one_port.clone(), with_check.clone()),
+                (one_port.clone(), local),
             ),
             (
                 "keeps explicit changes",
                 "NodePort",
-                (&one, &policy),
+                (&one_port, &policy),
                 "ClusterIP",
                 (
                     json!([{"port": 80, "nodePort": 30_099}]),
@@ -262,7 +262,7 @@ mod tests {
         {
             let old = service(before, ports.clone(), extra.clone());
             let mut new = service(after, new_ports, new_extra);
-            update(&mut new, &old);
+            prepare_update(&mut new, &old);
             assert_eq!(new, service(after, expected_ports, expected_extra), "{case}");
         }
     }

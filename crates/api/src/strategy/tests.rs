@@ -66,7 +66,7 @@ fn a_job_without_a_spec_gets_an_empty_one() {
     });
     prepare_create(job(), &mut object, now());
     let paths: Vec<String> =
-        crate::validation::create(job(), &object).into_iter().map(|error| error.path).collect();
+        crate::validation::validate_create(job(), &object).into_iter().map(|error| error.path).collect();
     assert_eq!(paths, ["spec.template.spec.containers", "spec.template.spec.restartPolicy"]);
 }
 

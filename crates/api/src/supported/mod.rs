@@ -13,7 +13,7 @@ use piecework_json::Value;
 pub use rows::{
     CLAIM, JOB, POD, SAFE_SYSCTLS, SERVICE, SUPPORTED_JOB_FIELDS, SUPPORTED_POD_FIELDS, VOLUME,
 };
-use tree::Tree;
+use tree::RestrictionTree;
 
 use crate::{kind::Kind, pod::APP_ARMOR_ANNOTATION_PREFIX, status::FieldError};
 
@@ -24,14 +24,14 @@ pub struct Restriction {
     /// init and ephemeral containers.
     pub pattern: &'static str,
     /// The values that are rejected.
-    pub when: When,
+    pub when: RejectWhen,
     /// Completes the sentence "piecework ...".
     pub message: &'static str,
 }
 
 /// The condition under which a field is rejected.
 #[derive(Debug, Clone, Copy)]
-pub enum When {
+pub enum RejectWhen {
     /// Anything but null.
     Present,
     /// Anything but null, `""`, `[]`, `{}` and `false`. Zero counts as set.
@@ -47,11 +47,11 @@ pub enum When {
     ResourceNotIn(&'static [&'static str]),
 }
 
-static JOB_RULES: LazyLock<Tree> = LazyLock::new(|| Tree::new(JOB));
-static POD_RULES: LazyLock<Tree> = LazyLock::new(|| Tree::new(POD));
-static CLAIM_RULES: LazyLock<Tree> = LazyLock::new(|| Tree::new(CLAIM));
-static VOLUME_RULES: LazyLock<Tree> = LazyLock::new(|| Tree::new(VOLUME));
-static SERVICE_RULES: LazyLock<Tree> = LazyLock::new(|| Tree::new(SERVICE));
+static JOB_RULES: LazyLock<RestrictionTree> = LazyLock::new(|| RestrictionTree::new(JOB));
+static POD_RULES: LazyLock<RestrictionTree> = LazyLock::new(|| RestrictionTree::new(POD));
+static CLAIM_RULES: LazyLock<RestrictionTree> = LazyLock::new(|| RestrictionTree::new(CLAIM));
+static VOLUME_RULES: LazyLock<RestrictionTree> = LazyLock::new(|| RestrictionTree::new(VOLUME));
+static SERVICE_RULES: LazyLock<RestrictionTree> = LazyLock::new(|| RestrictionTree::new(SERVICE));
 
 /// Returns an error for each unsupported field of the object.
 pub fn check_object(kind: &Kind, object: &Value) -> Vec<FieldError> {
@@ -127,14 +127,14 @@ impl Restriction {
             |path: &str| reject(FieldError::forbidden(path, format!("piecework {}", self.message)));
         let text = value.as_str().unwrap_or("");
         let rejected = match self.when {
-            When::Present => !value.is_null(),
-            When::Set => is_set(value),
-            When::False => *value == false,
-            When::NotIn(allowed) => !text.is_empty() && !allowed.contains(&text),
-            When::SysctlNotIn(allowed) => {
+            RejectWhen::Present => !value.is_null(),
+            RejectWhen::Set => is_set(value),
+            RejectWhen::False => *value == false,
+            RejectWhen::NotIn(allowed) => !text.is_empty() && !allowed.contains(&text),
+            RejectWhen::SysctlNotIn(allowed) => {
                 !text.is_empty() && !allowed.contains(&&*text.replace('/', "."))
             }
-            When::ResourceNotIn(allowed) => {
+            RejectWhen::ResourceNotIn(allowed) => {
                 let is_allowed = |name: &str| {
                     allowed.contains(&name)
                         || (name.contains('/') && !name.contains("kubernetes.io/"))

@@ -2,10 +2,10 @@
 
 use super::{
     Restriction,
-    When::{self, *},
+    RejectWhen::{self, *},
 };
 
-const fn row(pattern: &'static str, when: When, message: &'static str) -> Restriction {
+const fn row(pattern: &'static str, when: RejectWhen, message: &'static str) -> Restriction {
     Restriction { pattern, when, message }
 }
 

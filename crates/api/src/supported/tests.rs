@@ -189,8 +189,8 @@ fn metadata_of_a_stored_object_can_always_change() {
     old["spec"]["hostUsers"] = json!(false);
     let mut new = old.clone();
     new["metadata"]["finalizers"] = json!([]);
-    assert_eq!(validation::update(kind, &new, &old), vec![]);
-    assert!(!validation::create(kind, &new).is_empty());
+    assert_eq!(validation::validate_update(kind, &new, &old), vec![]);
+    assert!(!validation::validate_create(kind, &new).is_empty());
 }
 
 /// Every schema field is supported or rejected, and every row names a schema field.
@@ -200,16 +200,16 @@ fn every_field_is_in_one_of_the_lists() {
         ("io.k8s.api.core.v1.PodSpec", SUPPORTED_POD_FIELDS, POD),
         ("io.k8s.api.batch.v1.JobSpec", SUPPORTED_JOB_FIELDS, JOB),
     ] {
-        let mut walk =
+        let mut walker =
             SchemaWalker { supported, restrictions, used: Default::default(), missing: vec![] };
-        walk.fields(schema::definition(definition).unwrap(), "");
+        walker.visit_fields(schema::definition(definition).unwrap(), "");
         assert!(
-            walk.missing.is_empty(),
+            walker.missing.is_empty(),
             "{definition}: neither supported nor rejected: {:#?}",
-            walk.missing
+            walker.missing
         );
         let rows = supported.iter().copied().chain(restrictions.iter().map(|r| r.pattern));
-        let unknown: Vec<&str> = rows.filter(|row| !walk.used.contains(*row)).collect();
+        let unknown: Vec<&str> = rows.filter(|row| !walker.used.contains(*row)).collect();
         assert!(unknown.is_empty(), "{definition}: rows that name no field: {unknown:#?}");
     }
 }
@@ -222,13 +222,13 @@ struct SchemaWalker {
 }
 
 impl SchemaWalker {
-    fn fields(&mut self, definition: &Definition, prefix: &str) {
+    fn visit_fields(&mut self, definition: &Definition, prefix: &str) {
         for field in &definition.fields {
-            self.field(&format!("{prefix}{}", field.name), &field.field_type);
+            self.visit_field(&format!("{prefix}{}", field.name), &field.field_type);
         }
     }
 
-    fn field(&mut self, path: &str, field_type: &Type) {
+    fn visit_field(&mut self, path: &str, field_type: &Type) {
         // Container rows also apply to init containers.
         let path = &path.replacen("initContainers[]", "containers[]", 1);
         let wildcard = format!("{path}.**");
@@ -243,9 +243,9 @@ impl SchemaWalker {
             return;
         }
         match field_type {
-            Type::Object(id) => self.fields(id.get(), &format!("{path}.")),
+            Type::Object(id) => self.visit_fields(id.get(), &format!("{path}.")),
             Type::List(item) => match item.as_ref() {
-                Type::Object(id) => self.fields(id.get(), &format!("{path}[].")),
+                Type::Object(id) => self.visit_fields(id.get(), &format!("{path}[].")),
                 _ => self.missing.push(path.to_owned()),
             },
             _ => self.missing.push(path.to_owned()),

@@ -14,15 +14,15 @@ use crate::status::FieldError;
 const ITEMS: &str = "[]";
 
 #[derive(Default)]
-pub(super) struct Tree {
+pub(super) struct RestrictionTree {
     /// The rules for this field, each with its position in the table.
     rows: Vec<(usize, &'static Restriction)>,
-    children: BTreeMap<String, Tree>,
+    children: BTreeMap<String, RestrictionTree>,
 }
 
-impl Tree {
+impl RestrictionTree {
     pub(super) fn new(rows: &'static [Restriction]) -> Self {
-        let mut tree = Tree::default();
+        let mut tree = RestrictionTree::default();
         let mut order = 0;
         for row in rows {
             let mut patterns = vec![row.pattern.to_owned()];
@@ -32,7 +32,7 @@ impl Tree {
                 );
             }
             for pattern in patterns {
-                tree.field(&pattern).rows.push((order, row));
+                tree.get_or_insert_node(&pattern).rows.push((order, row));
                 order += 1;
             }
         }
@@ -40,7 +40,7 @@ impl Tree {
     }
 
     /// Returns the node for a pattern, creating it if needed.
-    fn field(&mut self, pattern: &str) -> &mut Tree {
+    fn get_or_insert_node(&mut self, pattern: &str) -> &mut RestrictionTree {
         let names = pattern.replace(ITEMS, ".[]");
         names.split('.').fold(self, |tree, name| tree.children.entry(name.to_owned()).or_default())
     }

@@ -3,7 +3,7 @@
 use jiff::Timestamp;
 use piecework_json::{Value, json};
 
-use super::{AGE, Column, NAME, NONE, age_cell, text};
+use super::{AGE, Column, NAME, NONE, build_age_cell, text_or};
 use crate::{duration, meta};
 
 pub(super) const COLUMNS: &[Column] = &[
@@ -35,22 +35,22 @@ pub(super) const COLUMNS: &[Column] = &[
     ),
 ];
 
-pub(super) fn cells(request: &Value, now: Timestamp) -> Vec<Value> {
+pub(super) fn build_cells(request: &Value, now: Timestamp) -> Vec<Value> {
     let spec = &request["spec"];
     let requested =
         spec["expirationSeconds"].as_i64().map_or_else(|| NONE.to_owned(), duration::format_human);
     vec![
         json!(meta::name(request)),
-        age_cell(request, now),
-        json!(text(&spec["signerName"], NONE)),
-        json!(text(&spec["username"], "")),
+        build_age_cell(request, now),
+        json!(text_or(&spec["signerName"], NONE)),
+        json!(text_or(&spec["username"], "")),
         json!(requested),
-        json!(condition(request)),
+        json!(format_conditions(request)),
     ]
 }
 
 /// Summarizes the conditions, such as `Approved,Issued`, `Denied` or `Pending`.
-fn condition(request: &Value) -> String {
+fn format_conditions(request: &Value) -> String {
     let conditions = request["status"]["conditions"].as_array();
     let has =
         |kind: &str| conditions.into_iter().flatten().any(|condition| condition["type"] == kind);
@@ -62,7 +62,7 @@ fn condition(request: &Value) -> String {
     if has("Failed") {
         states.push("Failed");
     }
-    if !text(&request["status"]["certificate"], "").is_empty() {
+    if !text_or(&request["status"]["certificate"], "").is_empty() {
         states.push("Issued");
     }
     states.join(",")

@@ -4,7 +4,7 @@ use jiff::Timestamp;
 use piecework_json::{Value, json};
 
 use super::{
-    AGE, CONTAINERS, Column, IMAGES, NAME, NONE, age, age_cell, containers, job::SELECTOR, text,
+    AGE, CONTAINERS, Column, IMAGES, NAME, NONE, format_age, build_age_cell, format_containers, job::SELECTOR, text_or,
 };
 use crate::{meta, selector::LabelSelector};
 
@@ -21,23 +21,23 @@ pub(super) const COLUMNS: &[Column] = &[
     SELECTOR,
 ];
 
-pub(super) fn cells(cron_job: &Value, now: Timestamp) -> Vec<Value> {
+pub(super) fn build_cells(cron_job: &Value, now: Timestamp) -> Vec<Value> {
     let (spec, status) = (&cron_job["spec"], &cron_job["status"]);
     let job = &spec["jobTemplate"]["spec"];
-    let (names, images) = containers(&job["template"]["spec"]);
+    let (names, images) = format_containers(&job["template"]["spec"]);
     let selector = LabelSelector::from_object(&job["selector"])
         .ok()
         .filter(|s| !s.is_empty() && !job["selector"].is_null());
     let last = &status["lastScheduleTime"];
     vec![
         json!(meta::name(cron_job)),
-        json!(text(&spec["schedule"], NONE)),
-        json!(text(&spec["timeZone"], NONE)),
+        json!(text_or(&spec["schedule"], NONE)),
+        json!(text_or(&spec["timeZone"], NONE)),
         // Upstream prints a string although the column type is boolean (spec/api.md 5).
         json!(if spec["suspend"] == true { "True" } else { "False" }),
         json!(status["active"].as_array().map_or(0, Vec::len)),
-        json!(if last.is_null() { NONE.to_owned() } else { age(last, now) }),
-        age_cell(cron_job, now),
+        json!(if last.is_null() { NONE.to_owned() } else { format_age(last, now) }),
+        build_age_cell(cron_job, now),
         json!(names),
         json!(images),
         json!(selector.map_or_else(|| NONE.to_owned(), |s| s.to_string())),

@@ -3,7 +3,7 @@
 use jiff::Timestamp;
 use piecework_json::{Value, json};
 
-use super::{Column, NAME, age, parse_time, text};
+use super::{Column, NAME, format_age, parse_time, text_or};
 use crate::meta;
 
 pub(super) const COLUMNS: &[Column] = &[
@@ -19,7 +19,7 @@ pub(super) const COLUMNS: &[Column] = &[
     (NAME.0, NAME.1, true, NAME.3),
 ];
 
-pub(super) fn cells(event: &Value, now: Timestamp) -> Vec<Value> {
+pub(super) fn build_cells(event: &Value, now: Timestamp) -> Vec<Value> {
     let involved = &event["involvedObject"];
     let is_set = |field: &Value| parse_time(field).is_some();
     let first = if is_set(&event["firstTimestamp"]) {
@@ -36,28 +36,28 @@ pub(super) fn cells(event: &Value, now: Timestamp) -> Vec<Value> {
             event["count"].as_i64().filter(|count| *count != 0).unwrap_or(1),
         ),
     };
-    let kind = text(&involved["kind"], "").to_lowercase();
-    let object = match text(&involved["name"], "") {
+    let kind = text_or(&involved["kind"], "").to_lowercase();
+    let object = match text_or(&involved["name"], "") {
         "" => kind,
         name => format!("{kind}/{name}"),
     };
     vec![
-        json!(age(last, now)),
+        json!(format_age(last, now)),
         event["type"].clone(),
         event["reason"].clone(),
         json!(object),
-        json!(text(&involved["fieldPath"], "")),
-        json!(source(event)),
-        json!(text(&event["message"], "").trim()),
-        json!(age(first, now)),
+        json!(text_or(&involved["fieldPath"], "")),
+        json!(format_source(event)),
+        json!(text_or(&event["message"], "").trim()),
+        json!(format_age(first, now)),
         json!(count),
         json!(meta::name(event)),
     ]
 }
 
-fn source(event: &Value) -> String {
-    let component = text(&event["source"]["component"], text(&event["reportingComponent"], ""));
-    match text(&event["source"]["host"], text(&event["reportingInstance"], "")) {
+fn format_source(event: &Value) -> String {
+    let component = text_or(&event["source"]["component"], text_or(&event["reportingComponent"], ""));
+    match text_or(&event["source"]["host"], text_or(&event["reportingInstance"], "")) {
         "" => component.to_owned(),
         host => format!("{component}, {host}"),
     }

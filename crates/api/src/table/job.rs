@@ -4,7 +4,7 @@ use jiff::Timestamp;
 use piecework_json::{Value, json};
 
 use super::{
-    AGE, CONTAINERS, Column, IMAGES, NAME, NONE, age_cell, containers, parse_time, seconds,
+    AGE, CONTAINERS, Column, IMAGES, NAME, NONE, build_age_cell, format_containers, parse_time, seconds_between,
 };
 use crate::{duration, meta, selector::LabelSelector};
 
@@ -21,17 +21,17 @@ pub(super) const COLUMNS: &[Column] = &[
     SELECTOR,
 ];
 
-pub(super) fn cells(job: &Value, now: Timestamp) -> Vec<Value> {
-    let (names, images) = containers(&job["spec"]["template"]["spec"]);
+pub(super) fn build_cells(job: &Value, now: Timestamp) -> Vec<Value> {
+    let (names, images) = format_containers(&job["spec"]["template"]["spec"]);
     let selector = LabelSelector::from_object(&job["spec"]["selector"])
         .ok()
         .filter(|s| !s.is_empty() && !job["spec"]["selector"].is_null());
     vec![
         json!(meta::name(job)),
-        json!(status(job)),
-        json!(completions(job)),
-        json!(elapsed(&job["status"], now)),
-        age_cell(job, now),
+        json!(format_status(job)),
+        json!(format_completions(job)),
+        json!(format_elapsed(&job["status"], now)),
+        build_age_cell(job, now),
         json!(names),
         json!(images),
         json!(selector.map_or_else(|| NONE.to_owned(), |s| s.to_string())),
@@ -39,7 +39,7 @@ pub(super) fn cells(job: &Value, now: Timestamp) -> Vec<Value> {
 }
 
 /// Returns the first status that applies, in order of precedence.
-fn status(job: &Value) -> &'static str {
+fn format_status(job: &Value) -> &'static str {
     let has_condition = |kind: &str| {
         job["status"]["conditions"]
             .as_array()
@@ -62,7 +62,7 @@ fn status(job: &Value) -> &'static str {
     }
 }
 
-fn completions(job: &Value) -> String {
+fn format_completions(job: &Value) -> String {
     let succeeded = job["status"]["succeeded"].as_i64().unwrap_or(0);
     match (job["spec"]["completions"].as_i64(), job["spec"]["parallelism"].as_i64().unwrap_or(0)) {
         (Some(total), _) => format!("{succeeded}/{total}"),
@@ -71,7 +71,7 @@ fn completions(job: &Value) -> String {
     }
 }
 
-fn elapsed(status: &Value, now: Timestamp) -> String {
+fn format_elapsed(status: &Value, now: Timestamp) -> String {
     let Some(start) = parse_time(&status["startTime"]) else { return String::new() };
-    duration::format_human(seconds(start, parse_time(&status["completionTime"]).unwrap_or(now)))
+    duration::format_human(seconds_between(start, parse_time(&status["completionTime"]).unwrap_or(now)))
 }

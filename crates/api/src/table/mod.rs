@@ -33,30 +33,30 @@ const NONE: &str = "<none>";
 /// Placeholder for an unknown value.
 const UNKNOWN: &str = "<unknown>";
 
-pub(crate) const JOB: Printer = Printer::new(job::COLUMNS, job::cells);
-pub(crate) const CRON_JOB: Printer = Printer::new(cron_job::COLUMNS, cron_job::cells);
+pub(crate) const JOB: Printer = Printer::new(job::COLUMNS, job::build_cells);
+pub(crate) const CRON_JOB: Printer = Printer::new(cron_job::COLUMNS, cron_job::build_cells);
 pub(crate) const POD: Printer =
-    Printer { columns: pod::COLUMNS, cells: pod::cells, conditions: pod::conditions };
-pub(crate) const EVENT: Printer = Printer::new(event::COLUMNS, event::cells);
-pub(crate) const NODE: Printer = Printer::new(node::COLUMNS, node::cells);
-pub(crate) const SERVICE: Printer = Printer::new(service::SERVICE, service::service);
-pub(crate) const ENDPOINTS: Printer = Printer::new(service::ENDPOINTS, service::endpoints);
-pub(crate) const ENDPOINT_SLICE: Printer = Printer::new(service::SLICE, service::slice);
-pub(crate) const CLAIM: Printer = Printer::new(storage::CLAIM, storage::claim);
-pub(crate) const VOLUME: Printer = Printer::new(storage::VOLUME, storage::volume);
-pub(crate) const STORAGE_CLASS: Printer = Printer::new(storage::CLASS, storage::class);
+    Printer { columns: pod::COLUMNS, cells: pod::build_cells, conditions: pod::build_row_conditions };
+pub(crate) const EVENT: Printer = Printer::new(event::COLUMNS, event::build_cells);
+pub(crate) const NODE: Printer = Printer::new(node::COLUMNS, node::build_cells);
+pub(crate) const SERVICE: Printer = Printer::new(service::SERVICE_COLUMNS, service::format_service);
+pub(crate) const ENDPOINTS: Printer = Printer::new(service::ENDPOINTS_COLUMNS, service::format_endpoints);
+pub(crate) const ENDPOINT_SLICE: Printer = Printer::new(service::SLICE_COLUMNS, service::format_slice);
+pub(crate) const CLAIM: Printer = Printer::new(storage::CLAIM_COLUMNS, storage::format_claim);
+pub(crate) const VOLUME: Printer = Printer::new(storage::VOLUME_COLUMNS, storage::format_volume);
+pub(crate) const STORAGE_CLASS: Printer = Printer::new(storage::CLASS_COLUMNS, storage::format_class);
 pub(crate) const SIGNING_REQUEST: Printer =
-    Printer::new(certificate_signing_request::COLUMNS, certificate_signing_request::cells);
+    Printer::new(certificate_signing_request::COLUMNS, certificate_signing_request::build_cells);
 /// Prints an `events.k8s.io` Event like its core equivalent.
 pub(crate) const EVENTS_V1_EVENT: Printer =
-    Printer::new(event::COLUMNS, |object, now| event::cells(&events::to_core(object.clone()), now));
+    Printer::new(event::COLUMNS, |object, now| event::build_cells(&events::to_core(object.clone()), now));
 
 /// Returns the kind's `columnDefinitions`.
-pub fn columns(kind: &Kind) -> Value {
-    Value::Array(kind.strategy.printer.columns.iter().map(definition).collect())
+pub fn build_columns(kind: &Kind) -> Value {
+    Value::Array(kind.strategy.printer.columns.iter().map(build_column_definition).collect())
 }
 
-fn definition((name, kind, wide, description): &Column) -> Value {
+fn build_column_definition((name, kind, wide, description): &Column) -> Value {
     let format = if *name == "Name" { "name" } else { "" };
     let description = match description.split_once('#') {
         Some((definition, field)) => descriptions::for_field(definition, field),
@@ -72,7 +72,7 @@ fn definition((name, kind, wide, description): &Column) -> Value {
 }
 
 /// Returns an object's cells and row conditions.
-pub fn row(kind: &Kind, object: &Value, now: Timestamp) -> (Vec<Value>, Option<Value>) {
+pub fn build_row(kind: &Kind, object: &Value, now: Timestamp) -> (Vec<Value>, Option<Value>) {
     let printer = &kind.strategy.printer;
     ((printer.cells)(object, now), (printer.conditions)(object))
 }
@@ -82,26 +82,26 @@ fn parse_time(value: &Value) -> Option<Timestamp> {
 }
 
 /// Returns the whole seconds from `start` to `end`.
-fn seconds(start: Timestamp, end: Timestamp) -> i64 {
+fn seconds_between(start: Timestamp, end: Timestamp) -> i64 {
     end.as_second() - start.as_second()
 }
 
 /// Formats the time elapsed since `time`, or `<unknown>` if it is unset.
-fn age(time: &Value, now: Timestamp) -> String {
+fn format_age(time: &Value, now: Timestamp) -> String {
     parse_time(time)
-        .map_or_else(|| UNKNOWN.to_owned(), |then| duration::format_human(seconds(then, now)))
+        .map_or_else(|| UNKNOWN.to_owned(), |then| duration::format_human(seconds_between(then, now)))
 }
 
-fn age_cell(object: &Value, now: Timestamp) -> Value {
-    json!(age(&object["metadata"]["creationTimestamp"], now))
+fn build_age_cell(object: &Value, now: Timestamp) -> Value {
+    json!(format_age(&object["metadata"]["creationTimestamp"], now))
 }
 
-fn text<'a>(value: &'a Value, default: &'a str) -> &'a str {
+fn text_or<'a>(value: &'a Value, default: &'a str) -> &'a str {
     value.as_str().filter(|text| !text.is_empty()).unwrap_or(default)
 }
 
 /// Formats labels as sorted `a=1,b=2`, or `<none>`.
-fn labels(map: &Value) -> String {
+fn format_labels(map: &Value) -> String {
     let pairs = map
         .as_object()
         .into_iter()
@@ -114,12 +114,12 @@ fn labels(map: &Value) -> String {
 }
 
 /// Returns the comma-separated container names and images.
-fn containers(pod_spec: &Value) -> (String, String) {
-    let joined = |field: &str| {
+fn format_containers(pod_spec: &Value) -> (String, String) {
+    let join_field = |field: &str| {
         let list = pod_spec["containers"].as_array().into_iter().flatten();
         list.map(|c| c[field].as_str().unwrap_or("")).collect::<Vec<_>>().join(",")
     };
-    (joined("name"), joined("image"))
+    (join_field("name"), join_field("image"))
 }
 
 #[cfg(test)]

@@ -3,7 +3,7 @@
 use jiff::Timestamp;
 use piecework_json::{Value, json};
 
-use super::{AGE, Column, NAME, NONE, UNKNOWN, age_cell, text};
+use super::{AGE, Column, NAME, NONE, UNKNOWN, build_age_cell, text_or};
 use crate::meta;
 
 pub(super) const COLUMNS: &[Column] = &[
@@ -27,28 +27,28 @@ pub(super) const COLUMNS: &[Column] = &[
 const ROLE_PREFIX: &str = "node-role.kubernetes.io/";
 const ROLE_LABEL: &str = "kubernetes.io/role";
 
-pub(super) fn cells(node: &Value, now: Timestamp) -> Vec<Value> {
+pub(super) fn build_cells(node: &Value, now: Timestamp) -> Vec<Value> {
     let info = &node["status"]["nodeInfo"];
     let address = |kind: &str| {
         let list = node["status"]["addresses"].as_array();
         list.and_then(|list| list.iter().find(|a| a["type"] == kind))
-            .map_or(NONE, |a| text(&a["address"], NONE))
+            .map_or(NONE, |a| text_or(&a["address"], NONE))
     };
     vec![
         json!(meta::name(node)),
-        json!(status(node)),
-        json!(roles(node)),
-        age_cell(node, now),
-        json!(text(&info["kubeletVersion"], "")),
+        json!(format_status(node)),
+        json!(format_roles(node)),
+        build_age_cell(node, now),
+        json!(text_or(&info["kubeletVersion"], "")),
         json!(address("InternalIP")),
         json!(address("ExternalIP")),
-        json!(text(&info["osImage"], UNKNOWN)),
-        json!(text(&info["kernelVersion"], UNKNOWN)),
-        json!(text(&info["containerRuntimeVersion"], UNKNOWN)),
+        json!(text_or(&info["osImage"], UNKNOWN)),
+        json!(text_or(&info["kernelVersion"], UNKNOWN)),
+        json!(text_or(&info["containerRuntimeVersion"], UNKNOWN)),
     ]
 }
 
-fn status(node: &Value) -> String {
+fn format_status(node: &Value) -> String {
     let conditions = node["status"]["conditions"].as_array();
     let ready = match conditions.and_then(|list| list.iter().find(|c| c["type"] == "Ready")) {
         None => "Unknown",
@@ -62,12 +62,12 @@ fn status(node: &Value) -> String {
     }
 }
 
-fn roles(node: &Value) -> String {
+fn format_roles(node: &Value) -> String {
     let mut roles: Vec<&str> = vec![];
     for (key, value) in meta::labels(node).into_iter().flatten() {
         match key.strip_prefix(ROLE_PREFIX) {
             Some(role) if !role.is_empty() => roles.push(role),
-            None if key == ROLE_LABEL => roles.push(text(value, "")),
+            None if key == ROLE_LABEL => roles.push(text_or(value, "")),
             _ => {}
         }
     }

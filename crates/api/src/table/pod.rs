@@ -3,7 +3,7 @@
 use jiff::Timestamp;
 use piecework_json::{Value, json};
 
-use super::{AGE, Column, NAME, NONE, age, age_cell, parse_time, text};
+use super::{AGE, Column, NAME, NONE, format_age, build_age_cell, parse_time, text_or};
 use crate::meta;
 
 pub(super) const COLUMNS: &[Column] = &[
@@ -24,25 +24,25 @@ pub(super) const COLUMNS: &[Column] = &[
     ("Readiness Gates", "string", true, "io.k8s.api.core.v1.PodSpec#readinessGates"),
 ];
 
-pub(super) fn cells(pod: &Value, now: Timestamp) -> Vec<Value> {
+pub(super) fn build_cells(pod: &Value, now: Timestamp) -> Vec<Value> {
     let (spec, status) = (&pod["spec"], &pod["status"]);
-    let summary = Summary::from_pod(pod);
+    let summary = PodSummary::from_pod(pod);
     let gates = spec["readinessGates"].as_array().filter(|gates| !gates.is_empty());
     vec![
         json!(meta::name(pod)),
         json!(format!("{}/{}", summary.ready, summary.total)),
         json!(summary.reason),
-        json!(restarts(&summary, now)),
-        age_cell(pod, now),
-        json!(text(&status["podIPs"][0]["ip"], text(&status["podIP"], NONE))),
-        json!(text(&spec["nodeName"], NONE)),
-        json!(text(&status["nominatedNodeName"], NONE)),
-        json!(gates.map_or_else(|| NONE.to_owned(), |gates| passed_gates(gates, status))),
+        json!(format_restarts(&summary, now)),
+        build_age_cell(pod, now),
+        json!(text_or(&status["podIPs"][0]["ip"], text_or(&status["podIP"], NONE))),
+        json!(text_or(&spec["nodeName"], NONE)),
+        json!(text_or(&status["nominatedNodeName"], NONE)),
+        json!(gates.map_or_else(|| NONE.to_owned(), |gates| format_readiness_gates(gates, status))),
     ]
 }
 
 /// Returns the row condition that lets kubectl hide finished Pods.
-pub(super) fn conditions(pod: &Value) -> Option<Value> {
+pub(super) fn build_row_conditions(pod: &Value) -> Option<Value> {
     let phase =
         pod["status"]["phase"].as_str().filter(|phase| matches!(*phase, "Succeeded" | "Failed"))?;
     let message = if phase == "Succeeded" {
@@ -53,15 +53,15 @@ pub(super) fn conditions(pod: &Value) -> Option<Value> {
     Some(json!([{"type": "Completed", "status": "True", "reason": phase, "message": message}]))
 }
 
-fn restarts(summary: &Summary, now: Timestamp) -> String {
+fn format_restarts(summary: &PodSummary, now: Timestamp) -> String {
     let Restarts { count, last } = &summary.restarts;
     match last {
-        Some(time) if *count > 0 => format!("{count} ({} ago)", age(time, now)),
+        Some(time) if *count > 0 => format!("{count} ({} ago)", format_age(time, now)),
         _ => count.to_string(),
     }
 }
 
-fn passed_gates(gates: &[Value], status: &Value) -> String {
+fn format_readiness_gates(gates: &[Value], status: &Value) -> String {
     let conditions = status["conditions"].as_array();
     let passed = gates.iter().filter(|gate| {
         conditions.is_some_and(|list| {
@@ -71,7 +71,7 @@ fn passed_gates(gates: &[Value], status: &Value) -> String {
     format!("{}/{}", passed.count(), gates.len())
 }
 
-struct Summary {
+struct PodSummary {
     reason: String,
     ready: usize,
     total: usize,
@@ -101,11 +101,11 @@ impl Restarts {
     }
 }
 
-impl Summary {
+impl PodSummary {
     fn from_pod(pod: &Value) -> Self {
         let (spec, status) = (&pod["spec"], &pod["status"]);
-        let mut summary = Summary {
-            reason: text(&status["reason"], text(&status["phase"], "")).to_owned(),
+        let mut summary = PodSummary {
+            reason: text_or(&status["reason"], text_or(&status["phase"], "")).to_owned(),
             ready: 0,
             total: spec["containers"].as_array().map_or(0, Vec::len),
             restarts: Restarts::default(),
@@ -137,7 +137,7 @@ impl Summary {
         sidecars: &mut Restarts,
     ) -> bool {
         let declared = spec["initContainers"].as_array().map_or(&[] as &[Value], Vec::as_slice);
-        let sidecar = |name: &Value| {
+        let names_sidecar = |name: &Value| {
             declared.iter().any(|c| c["name"] == *name && c["restartPolicy"] == "Always")
         };
         self.total += declared.iter().filter(|c| c["restartPolicy"] == "Always").count();
@@ -146,7 +146,7 @@ impl Summary {
             status["initContainerStatuses"].as_array().into_iter().flatten().enumerate()
         {
             self.restarts.add(container);
-            let is_sidecar = sidecar(&container["name"]);
+            let is_sidecar = names_sidecar(&container["name"]);
             if is_sidecar {
                 sidecars.add(container);
                 self.ready += usize::from(container["ready"] == true);
@@ -158,9 +158,9 @@ impl Summary {
             {
                 continue;
             }
-            let waiting = text(&container["state"]["waiting"]["reason"], "");
+            let waiting = text_or(&container["state"]["waiting"]["reason"], "");
             unfinished = Some(if !terminated.is_null() {
-                match text(&terminated["reason"], "") {
+                match text_or(&terminated["reason"], "") {
                     "" => format!("Init:{}", format_exit(terminated)),
                     reason => format!("Init:{reason}"),
                 }
@@ -193,11 +193,11 @@ impl Summary {
                     self.ready += 1;
                 }
             }
-            let waiting = text(&state["waiting"]["reason"], "");
+            let waiting = text_or(&state["waiting"]["reason"], "");
             if !waiting.is_empty() {
                 self.reason = waiting.to_owned();
             } else if !state["terminated"].is_null() {
-                self.reason = match text(&state["terminated"]["reason"], "") {
+                self.reason = match text_or(&state["terminated"]["reason"], "") {
                     "" => format_exit(&state["terminated"]),
                     reason => reason.to_owned(),
                 };

@@ -5,13 +5,13 @@ use std::collections::BTreeSet;
 use jiff::Timestamp;
 use piecework_json::{Value, json};
 
-use super::{AGE, Column, NAME, NONE, age_cell, labels, text};
+use super::{AGE, Column, NAME, NONE, build_age_cell, format_labels, text_or};
 use crate::meta;
 
 /// Maximum number of endpoints or ports listed in a cell.
 const MAX_LISTED: usize = 3;
 
-pub(super) const SERVICE: &[Column] = &[
+pub(super) const SERVICE_COLUMNS: &[Column] = &[
     NAME,
     ("Type", "string", false, "io.k8s.api.core.v1.ServiceSpec#type"),
     ("Cluster-IP", "string", false, "io.k8s.api.core.v1.ServiceSpec#clusterIP"),
@@ -20,9 +20,9 @@ pub(super) const SERVICE: &[Column] = &[
     AGE,
     ("Selector", "string", true, "io.k8s.api.core.v1.ServiceSpec#selector"),
 ];
-pub(super) const ENDPOINTS: &[Column] =
+pub(super) const ENDPOINTS_COLUMNS: &[Column] =
     &[NAME, ("Endpoints", "string", false, "io.k8s.api.core.v1.Endpoints#subsets"), AGE];
-pub(super) const SLICE: &[Column] = &[
+pub(super) const SLICE_COLUMNS: &[Column] = &[
     NAME,
     ("AddressType", "string", false, "io.k8s.api.discovery.v1.EndpointSlice#addressType"),
     ("Ports", "string", false, "io.k8s.api.discovery.v1.EndpointSlice#ports"),
@@ -30,39 +30,39 @@ pub(super) const SLICE: &[Column] = &[
     AGE,
 ];
 
-pub(super) fn service(object: &Value, now: Timestamp) -> Vec<Value> {
+pub(super) fn format_service(object: &Value, now: Timestamp) -> Vec<Value> {
     let spec = &object["spec"];
     let port = |port: &Value| {
         let node = port["nodePort"]
             .as_i64()
             .filter(|port| *port > 0)
             .map_or(String::new(), |port| format!(":{port}"));
-        format!("{}{node}/{}", port["port"], text(&port["protocol"], "TCP"))
+        format!("{}{node}/{}", port["port"], text_or(&port["protocol"], "TCP"))
     };
     let ports: Vec<String> = spec["ports"].as_array().into_iter().flatten().map(port).collect();
     let external: Vec<&str> =
         spec["externalIPs"].as_array().into_iter().flatten().filter_map(Value::as_str).collect();
-    let external = match text(&spec["type"], "ClusterIP") {
-        "ExternalName" => text(&spec["externalName"], NONE).to_owned(),
+    let external = match text_or(&spec["type"], "ClusterIP") {
+        "ExternalName" => text_or(&spec["externalName"], NONE).to_owned(),
         "LoadBalancer" => {
             let ingress =
                 object["status"]["loadBalancer"]["ingress"].as_array().into_iter().flatten();
             let ingress: BTreeSet<&str> =
-                ingress.map(|entry| text(&entry["ip"], text(&entry["hostname"], ""))).collect();
-            let all: Vec<&str> =
+                ingress.map(|entry| text_or(&entry["ip"], text_or(&entry["hostname"], ""))).collect();
+            let addresses: Vec<&str> =
                 ingress.into_iter().filter(|entry| !entry.is_empty()).chain(external).collect();
-            if all.is_empty() { "<pending>".to_owned() } else { all.join(",") }
+            if addresses.is_empty() { "<pending>".to_owned() } else { addresses.join(",") }
         }
         _ => or_none(external.join(",")),
     };
     vec![
         json!(meta::name(object)),
         spec["type"].clone(),
-        json!(text(&spec["clusterIP"], NONE)),
+        json!(text_or(&spec["clusterIP"], NONE)),
         json!(external),
         json!(or_none(ports.join(","))),
-        json!(age_cell(object, now)),
-        json!(labels(&spec["selector"])),
+        json!(build_age_cell(object, now)),
+        json!(format_labels(&spec["selector"])),
     ]
 }
 
@@ -71,8 +71,8 @@ fn or_none(text: String) -> String {
 }
 
 /// Lists the first few items and counts the rest.
-fn summarize(all: &[String]) -> String {
-    summarize_prefix(all, all.len())
+fn summarize(items: &[String]) -> String {
+    summarize_prefix(items, items.len())
 }
 
 /// Like `summarize`, given only a prefix of the `count` items.
@@ -82,11 +82,11 @@ fn summarize_prefix(first: &[String], count: usize) -> String {
 }
 
 /// Formats an address and port, such as `10.0.0.1:80` or `[fd00::1]:80`.
-fn with_port(address: &str, port: &Value) -> String {
+fn join_host_port(address: &str, port: &Value) -> String {
     if address.contains(':') { format!("[{address}]:{port}") } else { format!("{address}:{port}") }
 }
 
-pub(super) fn endpoints(object: &Value, now: Timestamp) -> Vec<Value> {
+pub(super) fn format_endpoints(object: &Value, now: Timestamp) -> Vec<Value> {
     // There can be hundreds of millions of address and port pairs, so only count them.
     let (mut first, mut count) = (Vec::new(), 0);
     for subset in object["subsets"].as_array().into_iter().flatten() {
@@ -94,11 +94,11 @@ pub(super) fn endpoints(object: &Value, now: Timestamp) -> Vec<Value> {
             .map(|field| subset[field].as_array().map_or(&[][..], Vec::as_slice));
         count += addresses.len() * ports.len().max(1);
         let addresses =
-            || addresses.iter().take(MAX_LISTED).map(|address| text(&address["ip"], ""));
+            || addresses.iter().take(MAX_LISTED).map(|address| text_or(&address["ip"], ""));
         match ports {
             [] => first.extend(addresses().map(str::to_owned)),
             _ => first.extend(ports.iter().take(MAX_LISTED).flat_map(|port| {
-                addresses().map(move |address| with_port(address, &port["port"]))
+                addresses().map(move |address| join_host_port(address, &port["port"]))
             })),
         }
     }
@@ -107,11 +107,11 @@ pub(super) fn endpoints(object: &Value, now: Timestamp) -> Vec<Value> {
     vec![
         json!(meta::name(object)),
         json!(if is_empty { NONE.to_owned() } else { summarize_prefix(&first, count) }),
-        json!(age_cell(object, now)),
+        json!(build_age_cell(object, now)),
     ]
 }
 
-pub(super) fn slice(object: &Value, now: Timestamp) -> Vec<Value> {
+pub(super) fn format_slice(object: &Value, now: Timestamp) -> Vec<Value> {
     let ports: Vec<String> = object["ports"]
         .as_array()
         .into_iter()
@@ -126,13 +126,13 @@ pub(super) fn slice(object: &Value, now: Timestamp) -> Vec<Value> {
         .flat_map(|endpoint| endpoint["addresses"].as_array().into_iter().flatten())
         .filter_map(|a| a.as_str().map(str::to_owned))
         .collect();
-    let unset = |text: String| if text.is_empty() { "<unset>".to_owned() } else { text };
+    let or_unset = |text: String| if text.is_empty() { "<unset>".to_owned() } else { text };
     vec![
         json!(meta::name(object)),
         object["addressType"].clone(),
-        json!(unset(summarize(&ports))),
-        json!(unset(summarize(&addresses))),
-        json!(age_cell(object, now)),
+        json!(or_unset(summarize(&ports))),
+        json!(or_unset(summarize(&addresses))),
+        json!(build_age_cell(object, now)),
     ]
 }
 
@@ -155,7 +155,7 @@ mod tests {
             },
         });
         assert_eq!(
-            service(&object, now),
+            format_service(&object, now),
             ["s", "ClusterIP", "10.96.1.2", "<none>", "80/TCP,53/UDP", "60s", "a=b"]
                 .map(Value::from)
         );
@@ -177,7 +177,7 @@ mod tests {
                 "status": status,
             });
             assert_eq!(
-                service(&object, now)[1..5],
+                format_service(&object, now)[1..5],
                 [kind, "10.96.1.2", external, "80:30080/TCP"].map(Value::from)
             );
         }
@@ -194,14 +194,14 @@ mod tests {
                 ],
             }],
         });
-        assert_eq!(endpoints(&object, now)[1], "10.0.0.1:80,10.0.0.2:80,10.0.0.3:80 + 1 more...");
+        assert_eq!(format_endpoints(&object, now)[1], "10.0.0.1:80,10.0.0.2:80,10.0.0.3:80 + 1 more...");
         for (subsets, expected) in [
             (json!([]), "<none>"),
             (json!([{"ports": [{"port": 80}], "notReadyAddresses": [address("10.0.0.1")]}]), ""),
             (json!([{"ports": [{"port": 80}], "addresses": [address("fd00::1")]}]), "[fd00::1]:80"),
         ] {
             assert_eq!(
-                endpoints(&json!({"metadata": metadata, "subsets": subsets}), now)[1],
+                format_endpoints(&json!({"metadata": metadata, "subsets": subsets}), now)[1],
                 expected
             );
         }
@@ -211,6 +211,6 @@ mod tests {
             "ports": [{"port": 80}],
             "endpoints": [],
         });
-        assert_eq!(slice(&object, now), ["s", "IPv4", "80", "<unset>", "60s"].map(Value::from));
+        assert_eq!(format_slice(&object, now), ["s", "IPv4", "80", "<unset>", "60s"].map(Value::from));
     }
 }

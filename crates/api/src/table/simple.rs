@@ -3,7 +3,7 @@
 use jiff::Timestamp;
 use piecework_json::{Map, Text, Value, json};
 
-use super::{AGE, NAME, Printer, age_cell, containers, labels, text};
+use super::{AGE, NAME, Printer, build_age_cell, format_containers, format_labels, text_or};
 use crate::meta;
 
 pub(crate) const NAMESPACE: Printer = Printer::new(
@@ -12,7 +12,7 @@ pub(crate) const NAMESPACE: Printer = Printer::new(
 );
 
 fn format_namespace(object: &Value, now: Timestamp) -> Vec<Value> {
-    vec![json!(meta::name(object)), object["status"]["phase"].clone(), age_cell(object, now)]
+    vec![json!(meta::name(object)), object["status"]["phase"].clone(), build_age_cell(object, now)]
 }
 
 pub(crate) const CONFIG_MAP: Printer = Printer::new(
@@ -24,7 +24,7 @@ fn format_config_map(object: &Value, now: Timestamp) -> Vec<Value> {
     vec![
         json!(meta::name(object)),
         count_keys(object, &["data", "binaryData"]),
-        age_cell(object, now),
+        build_age_cell(object, now),
     ]
 }
 
@@ -43,7 +43,7 @@ fn format_secret(object: &Value, now: Timestamp) -> Vec<Value> {
         json!(meta::name(object)),
         object["type"].clone(),
         count_keys(object, &["data"]),
-        age_cell(object, now),
+        build_age_cell(object, now),
     ]
 }
 
@@ -56,7 +56,7 @@ fn format_service_account(object: &Value, now: Timestamp) -> Vec<Value> {
     vec![
         json!(meta::name(object)),
         json!(object["secrets"].as_array().map_or(0, Vec::len)),
-        age_cell(object, now),
+        build_age_cell(object, now),
     ]
 }
 
@@ -71,12 +71,12 @@ pub(crate) const POD_TEMPLATE: Printer = Printer::new(
 );
 
 fn format_pod_template(object: &Value, _now: Timestamp) -> Vec<Value> {
-    let (names, images) = containers(&object["template"]["spec"]);
+    let (names, images) = format_containers(&object["template"]["spec"]);
     vec![
         json!(meta::name(object)),
         json!(names),
         json!(images),
-        json!(labels(&object["template"]["metadata"]["labels"])),
+        json!(format_labels(&object["template"]["metadata"]["labels"])),
     ]
 }
 
@@ -107,7 +107,7 @@ fn format_priority_class(object: &Value, now: Timestamp) -> Vec<Value> {
         json!(meta::name(object)),
         object["value"].clone(),
         default,
-        age_cell(object, now),
+        build_age_cell(object, now),
         object["preemptionPolicy"].clone(),
     ]
 }
@@ -134,8 +134,8 @@ pub(crate) const RESOURCE_QUOTA: Printer = Printer::new(
 );
 
 fn format_resource_quota(object: &Value, now: Timestamp) -> Vec<Value> {
-    let (requests, limits) = quota(object);
-    vec![json!(meta::name(object)), json!(requests), json!(limits), age_cell(object, now)]
+    let (requests, limits) = format_quota_usage(object);
+    vec![json!(meta::name(object)), json!(requests), json!(limits), build_age_cell(object, now)]
 }
 
 pub(crate) const DISRUPTION_BUDGET: Printer = Printer::new(
@@ -166,7 +166,7 @@ fn format_disruption_budget(object: &Value, now: Timestamp) -> Vec<Value> {
         amount("minAvailable"),
         amount("maxUnavailable"),
         allowed,
-        age_cell(object, now),
+        build_age_cell(object, now),
     ]
 }
 
@@ -182,8 +182,8 @@ pub(crate) const LEASE: Printer = Printer::new(
 fn format_lease(object: &Value, now: Timestamp) -> Vec<Value> {
     vec![
         json!(meta::name(object)),
-        json!(text(&object["spec"]["holderIdentity"], "")),
-        age_cell(object, now),
+        json!(text_or(&object["spec"]["holderIdentity"], "")),
+        build_age_cell(object, now),
     ]
 }
 
@@ -214,16 +214,16 @@ pub(crate) const CLUSTER_ROLE_BINDING: Printer = Printer::new(
 fn format_role_binding(object: &Value, now: Timestamp) -> Vec<Value> {
     let role = format!(
         "{}/{}",
-        text(&object["roleRef"]["kind"], ""),
-        text(&object["roleRef"]["name"], "")
+        text_or(&object["roleRef"]["kind"], ""),
+        text_or(&object["roleRef"]["name"], "")
     );
     vec![
         json!(meta::name(object)),
         json!(role),
-        age_cell(object, now),
-        subjects(object, "User"),
-        subjects(object, "Group"),
-        subjects(object, "ServiceAccount"),
+        build_age_cell(object, now),
+        format_subjects(object, "User"),
+        format_subjects(object, "Group"),
+        format_subjects(object, "ServiceAccount"),
     ]
 }
 
@@ -234,23 +234,23 @@ fn count_keys(object: &Value, fields: &[&str]) -> Value {
 }
 
 /// Returns the comma-separated names of a binding's subjects of one kind.
-fn subjects(binding: &Value, kind: &str) -> Value {
+fn format_subjects(binding: &Value, kind: &str) -> Value {
     let subjects = binding["subjects"]
         .as_array()
         .into_iter()
         .flatten()
         .filter(|subject| subject["kind"] == kind);
     let names: Vec<String> = subjects
-        .map(|subject| match text(&subject["namespace"], "") {
-            "" => text(&subject["name"], "").to_owned(),
-            namespace => format!("{namespace}/{}", text(&subject["name"], "")),
+        .map(|subject| match text_or(&subject["namespace"], "") {
+            "" => text_or(&subject["name"], "").to_owned(),
+            namespace => format!("{namespace}/{}", text_or(&subject["name"], "")),
         })
         .collect();
     json!(names.join(", "))
 }
 
 /// Formats the request and limit cells of a quota, such as `pods: 0/2, requests.cpu: 1/4`.
-fn quota(object: &Value) -> (String, String) {
+fn format_quota_usage(object: &Value) -> (String, String) {
     let mut hard: Vec<(&Text, &str)> = object["status"]["hard"]
         .as_object()
         .into_iter()

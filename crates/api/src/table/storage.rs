@@ -3,12 +3,12 @@
 use jiff::Timestamp;
 use piecework_json::{Value, json};
 
-use super::{AGE, Column, NAME, age_cell, text};
+use super::{AGE, Column, NAME, build_age_cell, text_or};
 use crate::{admission::storage_class::is_default, meta};
 
 const UNSET: &str = "<unset>";
 
-pub(super) const CLAIM: &[Column] = &[
+pub(super) const CLAIM_COLUMNS: &[Column] = &[
     NAME,
     ("Status", "string", false, "io.k8s.api.core.v1.PersistentVolumeClaimStatus#phase"),
     ("Volume", "string", false, "io.k8s.api.core.v1.PersistentVolumeClaimSpec#volumeName"),
@@ -20,7 +20,7 @@ pub(super) const CLAIM: &[Column] = &[
     ("VolumeMode", "string", true, "io.k8s.api.core.v1.PersistentVolumeClaimSpec#volumeMode"),
 ];
 
-pub(super) const VOLUME: &[Column] = &[
+pub(super) const VOLUME_COLUMNS: &[Column] = &[
     NAME,
     ("Capacity", "string", false, "io.k8s.api.core.v1.PersistentVolumeSpec#capacity"),
     ("Access Modes", "string", false, "io.k8s.api.core.v1.PersistentVolumeSpec#accessModes"),
@@ -39,7 +39,7 @@ pub(super) const VOLUME: &[Column] = &[
     ("VolumeMode", "string", true, "io.k8s.api.core.v1.PersistentVolumeSpec#volumeMode"),
 ];
 
-pub(super) const CLASS: &[Column] = &[
+pub(super) const CLASS_COLUMNS: &[Column] = &[
     NAME,
     ("Provisioner", "string", false, "io.k8s.api.storage.v1.StorageClass#provisioner"),
     ("ReclaimPolicy", "string", false, "io.k8s.api.storage.v1.StorageClass#reclaimPolicy"),
@@ -53,14 +53,14 @@ pub(super) const CLASS: &[Column] = &[
     AGE,
 ];
 
-pub(super) fn claim(object: &Value, now: Timestamp) -> Vec<Value> {
+pub(super) fn format_claim(object: &Value, now: Timestamp) -> Vec<Value> {
     let (spec, status) = (&object["spec"], &object["status"]);
-    let phase = if meta::is_deleting(object) { "Terminating" } else { text(&status["phase"], "") };
-    let volume = text(&spec["volumeName"], "");
+    let phase = if meta::is_deleting(object) { "Terminating" } else { text_or(&status["phase"], "") };
+    let volume = text_or(&spec["volumeName"], "");
     let (capacity, modes) = if volume.is_empty() {
         (String::new(), String::new())
     } else {
-        (text(&status["capacity"]["storage"], "0").to_owned(), access_modes(&status["accessModes"]))
+        (text_or(&status["capacity"]["storage"], "0").to_owned(), format_access_modes(&status["accessModes"]))
     };
     vec![
         json!(meta::name(object)),
@@ -69,15 +69,15 @@ pub(super) fn claim(object: &Value, now: Timestamp) -> Vec<Value> {
         json!(capacity),
         json!(modes),
         json!(crate::admission::storage_class::class_name(object).unwrap_or_default()),
-        json!(text(&spec["volumeAttributesClassName"], UNSET)),
-        age_cell(object, now),
-        json!(text(&spec["volumeMode"], UNSET)),
+        json!(text_or(&spec["volumeAttributesClassName"], UNSET)),
+        build_age_cell(object, now),
+        json!(text_or(&spec["volumeMode"], UNSET)),
     ]
 }
 
-pub(super) fn volume(object: &Value, now: Timestamp) -> Vec<Value> {
+pub(super) fn format_volume(object: &Value, now: Timestamp) -> Vec<Value> {
     let (spec, status) = (&object["spec"], &object["status"]);
-    let phase = if meta::is_deleting(object) { "Terminating" } else { text(&status["phase"], "") };
+    let phase = if meta::is_deleting(object) { "Terminating" } else { text_or(&status["phase"], "") };
     let claim = match &spec["claimRef"] {
         Value::Object(claim_ref) => {
             format!(
@@ -90,33 +90,33 @@ pub(super) fn volume(object: &Value, now: Timestamp) -> Vec<Value> {
     };
     vec![
         json!(meta::name(object)),
-        json!(text(&spec["capacity"]["storage"], "0")),
-        json!(access_modes(&spec["accessModes"])),
-        json!(text(&spec["persistentVolumeReclaimPolicy"], "")),
+        json!(text_or(&spec["capacity"]["storage"], "0")),
+        json!(format_access_modes(&spec["accessModes"])),
+        json!(text_or(&spec["persistentVolumeReclaimPolicy"], "")),
         json!(phase),
         json!(claim),
         json!(crate::admission::storage_class::class_name(object).unwrap_or_default()),
-        json!(text(&spec["volumeAttributesClassName"], UNSET)),
-        json!(text(&status["reason"], "")),
-        age_cell(object, now),
-        json!(text(&spec["volumeMode"], UNSET)),
+        json!(text_or(&spec["volumeAttributesClassName"], UNSET)),
+        json!(text_or(&status["reason"], "")),
+        build_age_cell(object, now),
+        json!(text_or(&spec["volumeMode"], UNSET)),
     ]
 }
 
-pub(super) fn class(object: &Value, now: Timestamp) -> Vec<Value> {
+pub(super) fn format_class(object: &Value, now: Timestamp) -> Vec<Value> {
     let name = meta::name(object);
     vec![
         json!(if is_default(object) { format!("{name} (default)") } else { name.to_owned() }),
         object["provisioner"].clone(),
-        json!(text(&object["reclaimPolicy"], "Delete")),
-        json!(text(&object["volumeBindingMode"], "Immediate")),
+        json!(text_or(&object["reclaimPolicy"], "Delete")),
+        json!(text_or(&object["volumeBindingMode"], "Immediate")),
         json!(object["allowVolumeExpansion"] == true),
-        age_cell(object, now),
+        build_age_cell(object, now),
     ]
 }
 
 /// Abbreviates access modes in upstream's order, such as `RWO,ROX`.
-fn access_modes(modes: &Value) -> String {
+fn format_access_modes(modes: &Value) -> String {
     let names: Vec<&str> =
         modes.as_array().into_iter().flatten().filter_map(Value::as_str).collect();
     let short = [

@@ -9,20 +9,20 @@ fn now() -> Timestamp {
 }
 
 fn cells(api_version: &str, kind: &str, object: Value) -> Vec<Value> {
-    row(by_kind(api_version, kind).unwrap(), &object, now()).0
+    build_row(by_kind(api_version, kind).unwrap(), &object, now()).0
 }
 
 #[test]
 fn cell_count_matches_columns() {
     for kind in kinds() {
-        let columns = columns(kind);
+        let columns = build_columns(kind);
         for object in [
             json!({}),
             json!({"metadata": {"name": "x", "creationTimestamp": "2026-11-23T16:58:00Z"}}),
         ] {
             assert_eq!(
                 columns.as_array().unwrap().len(),
-                row(kind, &object, now()).0.len(),
+                build_row(kind, &object, now()).0.len(),
                 "{}",
                 kind.kind
             );
@@ -74,7 +74,7 @@ fn column_names() {
         ("v1", "ServiceAccount", "Name,Secrets,Age"),
         ("coordination.k8s.io/v1", "Lease", "Name,Holder,Age"),
     ] {
-        let columns = columns(by_kind(api_version, kind).unwrap());
+        let columns = build_columns(by_kind(api_version, kind).unwrap());
         let names: Vec<String> = columns
             .as_array()
             .unwrap()
@@ -89,7 +89,7 @@ fn column_names() {
             .collect();
         assert_eq!(names.join(","), expected);
     }
-    assert_eq!(columns(by_kind("v1", "Pod").unwrap())[0]["format"], "name");
+    assert_eq!(build_columns(by_kind("v1", "Pod").unwrap())[0]["format"], "name");
 }
 
 /// Most columns use the description of the field they show.
@@ -108,7 +108,7 @@ fn column_descriptions() {
         ("CronJob", "Active", "api.batch.v1.CronJobStatus", "active"),
         ("CronJob", "Last Schedule", "api.batch.v1.CronJobStatus", "lastScheduleTime"),
     ] {
-        let columns = columns(by_kind("batch/v1", kind).unwrap());
+        let columns = build_columns(by_kind("batch/v1", kind).unwrap());
         let actual =
             columns.as_array().unwrap().iter().find(|actual| actual["name"] == column).unwrap();
         let text =
@@ -202,13 +202,13 @@ fn jobs() {
 fn pods() {
     let terminated =
         |reason: &str, code: i64| json!({"terminated": {"exitCode": code, "reason": reason}});
-    let one = |state: Value| json!([{"name": "c", "state": state}]);
+    let statuses_with = |state: Value| json!([{"name": "c", "state": state}]);
     let rows: Vec<(Value, &str, &str, &str)> = vec![
         (json!({"phase": "Pending"}), "0/1", "Pending", "0"),
         (
             json!({
                 "phase": "Pending",
-                "containerStatuses": one(json!({"waiting": {"reason": "ContainerCreating"}})),
+                "containerStatuses": statuses_with(json!({"waiting": {"reason": "ContainerCreating"}})),
             }),
             "0/1",
             "ContainerCreating",
@@ -230,25 +230,25 @@ fn pods() {
             "2 (2m ago)",
         ),
         (
-            json!({"phase": "Succeeded", "containerStatuses": one(terminated("Completed", 0))}),
+            json!({"phase": "Succeeded", "containerStatuses": statuses_with(terminated("Completed", 0))}),
             "0/1",
             "Completed",
             "0",
         ),
         (
-            json!({"phase": "Failed", "containerStatuses": one(terminated("Error", 1))}),
+            json!({"phase": "Failed", "containerStatuses": statuses_with(terminated("Error", 1))}),
             "0/1",
             "Error",
             "0",
         ),
         (
-            json!({"phase": "Failed", "containerStatuses": one(terminated("OOMKilled", 137))}),
+            json!({"phase": "Failed", "containerStatuses": statuses_with(terminated("OOMKilled", 137))}),
             "0/1",
             "OOMKilled",
             "0",
         ),
         (
-            json!({"phase": "Failed", "containerStatuses": one(terminated("", 3))}),
+            json!({"phase": "Failed", "containerStatuses": statuses_with(terminated("", 3))}),
             "0/1",
             "ExitCode:3",
             "0",
@@ -256,7 +256,7 @@ fn pods() {
         (
             json!({
                 "phase": "Failed",
-                "containerStatuses": one(json!({"terminated": {"exitCode": 137, "signal": 9}})),
+                "containerStatuses": statuses_with(json!({"terminated": {"exitCode": 137, "signal": 9}})),
             }),
             "0/1",
             "Signal:9",
@@ -367,7 +367,7 @@ fn finished_pods_have_a_row_condition() {
     for (phase, reason) in
         [("Succeeded", Some("Succeeded")), ("Failed", Some("Failed")), ("Running", None)]
     {
-        let conditions = row(pod, &json!({"status": {"phase": phase}}), now()).1;
+        let conditions = build_row(pod, &json!({"status": {"phase": phase}}), now()).1;
         assert_eq!(
             conditions.as_ref().map(|c| (c[0]["type"].as_str(), c[0]["reason"].as_str())),
             reason.map(|r| (Some("Completed"), Some(r)))

@@ -99,7 +99,7 @@ fn validate_credentials(secret: &Value, key: &str, errors: &mut Vec<FieldError>)
 fn validate_keys(object: &Value, field: &str, errors: &mut Vec<FieldError>) {
     for (key, _) in entries(&object[field]) {
         errors.extend(
-            names::config_key(key)
+            names::validate_config_key(key)
                 .into_iter()
                 .map(|error| FieldError::invalid(format!("{field}[{key}]"), key.as_str(), error)),
         );

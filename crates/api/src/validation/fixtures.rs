@@ -84,7 +84,7 @@ pub(crate) fn prepare(api_version: &str, kind: &str, mut object: Value) -> Value
 }
 
 /// Replaces the values at the given JSON pointers. Null removes a field.
-pub(crate) fn with(mut object: Value, changes: &[(&str, Value)]) -> Value {
+pub(crate) fn with_changes(mut object: Value, changes: &[(&str, Value)]) -> Value {
     for (pointer, value) in changes {
         let (parent, field) = pointer.rsplit_once('/').unwrap();
         let parent = parent.split('/').skip(1).fold(&mut object, |current, name| {

@@ -25,7 +25,7 @@ pub use crate::status::MAX_REPORTED_ERRORS;
 use crate::{kind::Kind, status::FieldError, supported};
 
 /// Validates a new object and rejects unsupported fields.
-pub fn create(kind: &Kind, object: &Value) -> Vec<FieldError> {
+pub fn validate_create(kind: &Kind, object: &Value) -> Vec<FieldError> {
     if let Some(error) = check_list_limits(kind, object, None) {
         return vec![error];
     }
@@ -36,7 +36,7 @@ pub fn create(kind: &Kind, object: &Value) -> Vec<FieldError> {
 
 /// Validates an update. Unsupported fields are only rejected if the spec changed, so the metadata
 /// of a stored object stays editable.
-pub fn update(kind: &Kind, new: &Value, old: &Value) -> Vec<FieldError> {
+pub fn validate_update(kind: &Kind, new: &Value, old: &Value) -> Vec<FieldError> {
     if let Some(error) = check_list_limits(kind, new, Some(old)) {
         return vec![error];
     }
@@ -63,7 +63,7 @@ pub fn check_api_rules(kind: &Kind, new: &Value, old: Option<&Value>) -> Vec<Fie
 }
 
 /// Validates a write to `/status`.
-pub fn status_update(kind: &Kind, new: &Value, old: &Value) -> Vec<FieldError> {
+pub fn validate_status_update(kind: &Kind, new: &Value, old: &Value) -> Vec<FieldError> {
     let mut errors = Vec::from_iter(check_list_limits(kind, new, Some(old)));
     metadata::validate(kind, new, Some(old), &mut errors);
     metadata::validate_update(kind, new, old, &mut errors);
@@ -72,7 +72,7 @@ pub fn status_update(kind: &Kind, new: &Value, old: &Value) -> Vec<FieldError> {
 }
 
 /// Validates a write to a Namespace's `/finalize`.
-pub fn finalize_update(kind: &Kind, new: &Value, old: &Value) -> Vec<FieldError> {
+pub fn validate_finalize_update(kind: &Kind, new: &Value, old: &Value) -> Vec<FieldError> {
     let mut errors = Vec::from_iter(check_list_limits(kind, new, Some(old)));
     metadata::validate(kind, new, Some(old), &mut errors);
     metadata::validate_update(kind, new, old, &mut errors);
@@ -86,7 +86,7 @@ pub fn finalize_update(kind: &Kind, new: &Value, old: &Value) -> Vec<FieldError>
 }
 
 /// Validates a write to a Pod's `/ephemeralcontainers`.
-pub fn ephemeral_update(kind: &Kind, new: &Value, old: &Value) -> Vec<FieldError> {
+pub fn validate_ephemeral_update(kind: &Kind, new: &Value, old: &Value) -> Vec<FieldError> {
     if let Some(error) = check_list_limits(kind, new, Some(old)) {
         return vec![error];
     }
@@ -103,7 +103,7 @@ pub fn ephemeral_update(kind: &Kind, new: &Value, old: &Value) -> Vec<FieldError
 }
 
 /// Validates a write to a CertificateSigningRequest's `/approval`.
-pub fn approval_update(kind: &Kind, new: &Value, old: &Value) -> Vec<FieldError> {
+pub fn validate_approval_update(kind: &Kind, new: &Value, old: &Value) -> Vec<FieldError> {
     let mut errors = Vec::from_iter(check_list_limits(kind, new, Some(old)));
     metadata::validate(kind, new, Some(old), &mut errors);
     metadata::validate_update(kind, new, old, &mut errors);
@@ -112,7 +112,7 @@ pub fn approval_update(kind: &Kind, new: &Value, old: &Value) -> Vec<FieldError>
 }
 
 /// Validates a Pod's labels and annotations after those of a Binding have been added.
-pub fn binding_update(pod: &Value, old: &Value) -> Vec<FieldError> {
+pub fn validate_binding_update(pod: &Value, old: &Value) -> Vec<FieldError> {
     let mut errors = vec![];
     pod::annotations::validate_subresource_update(pod, old, &mut errors);
     metadata::validate_labels_and_annotations(&pod["metadata"], "metadata", &mut errors);

@@ -3,7 +3,7 @@
 use piecework_json::Value;
 
 use super::meta::{
-    fields::{is_present, list, one_of, text},
+    fields::{is_present, list, check_one_of, text},
     metadata,
 };
 use crate::{kind::Scope, names, status::FieldError};
@@ -99,12 +99,12 @@ pub fn validate_binding(
         if scope == Scope::Namespaced { &["Role", "ClusterRole"] } else { &["ClusterRole"] };
     match text(reference, "kind") {
         "" => errors.push(FieldError::not_supported("roleRef.kind", "", kinds)),
-        _ => one_of(reference, "roleRef", "kind", kinds, errors),
+        _ => check_one_of(reference, "roleRef", "kind", kinds, errors),
     }
     match text(reference, "name") {
         "" => errors.push(FieldError::required("roleRef.name", "")),
         name => errors.extend(
-            names::path_segment(name)
+            names::validate_path_segment(name)
                 .into_iter()
                 .map(|message| FieldError::invalid("roleRef.name", name, message)),
         ),
@@ -131,7 +131,7 @@ fn validate_subject(subject: &Value, namespaced: bool, path: &str, errors: &mut 
         "ServiceAccount" => {
             if !name.is_empty() {
                 errors.extend(
-                    names::dns_subdomain(name)
+                    names::validate_dns_subdomain(name)
                         .into_iter()
                         .map(|message| FieldError::invalid(format!("{path}.name"), name, message)),
                 );
@@ -169,16 +169,16 @@ mod tests {
     use piecework_json::json;
 
     use super::*;
-    use crate::{defaults, kinds, validation::create};
+    use crate::{defaults, kinds, validation::validate_create};
 
     fn check(kind: &str, mut fields: Value) -> String {
         let kind = kinds::by_kind("rbac.authorization.k8s.io/v1", kind).unwrap();
         fields["metadata"] = json!({"name": "system:x"});
-        if kind.namespaced() {
+        if kind.is_namespaced() {
             fields["metadata"]["namespace"] = json!("n");
         }
         defaults::apply(kind, &mut fields);
-        create(kind, &fields).iter().map(|error| error.path.clone()).collect::<Vec<_>>().join(" ")
+        validate_create(kind, &fields).iter().map(|error| error.path.clone()).collect::<Vec<_>>().join(" ")
     }
 
     #[test]

@@ -4,7 +4,7 @@ use piecework_json::{Value, json};
 
 use super::{
     meta::{
-        fields::{check_format, entries, is_present, list, one_of, text},
+        fields::{check_format, entries, is_present, list, check_one_of, text},
         metadata::{self, IMMUTABLE},
     },
     pod::placement,
@@ -38,8 +38,8 @@ pub fn validate_claim(claim: &Value, old: Option<&Value>, errors: &mut Vec<Field
         Value::Null => errors.push(FieldError::required("spec.resources[storage]", "")),
         amount => validate_positive(amount, "spec.resources[storage]", errors),
     }
-    check_format(spec, "spec", "storageClassName", names::dns_subdomain, errors);
-    one_of(spec, "spec", "volumeMode", &["Block", "Filesystem"], errors);
+    check_format(spec, "spec", "storageClassName", names::validate_dns_subdomain, errors);
+    check_one_of(spec, "spec", "volumeMode", &["Block", "Filesystem"], errors);
     if let Some(old) = old.filter(|old| old["spec"].is_object() && spec.is_object()) {
         validate_claim_update(claim, old, errors);
     }
@@ -73,12 +73,12 @@ fn validate_claim_update(claim: &Value, old: &Value, errors: &mut Vec<FieldError
              volumeAttributesClassName for bound claims";
         errors.push(FieldError::forbidden("spec", message));
     }
-    let amount = |value: &Value| {
+    let parse_amount = |value: &Value| {
         value.as_str().and_then(|text| Quantity::parse(text).ok()).unwrap_or_default()
     };
-    let requested = amount(&spec["resources"]["requests"]["storage"]);
-    if requested < amount(&old["spec"]["resources"]["requests"]["storage"])
-        && requested <= amount(&old["status"]["capacity"]["storage"])
+    let requested = parse_amount(&spec["resources"]["requests"]["storage"]);
+    if requested < parse_amount(&old["spec"]["resources"]["requests"]["storage"])
+        && requested <= parse_amount(&old["status"]["capacity"]["storage"])
     {
         errors.push(FieldError::forbidden(
             "spec.resources.requests.storage",
@@ -126,7 +126,7 @@ pub fn validate_volume(volume: &Value, old: Option<&Value>, errors: &mut Vec<Fie
     for (name, amount) in entries(capacity) {
         validate_positive(amount, &format!("spec.capacity[{name}]"), errors);
     }
-    one_of(spec, "spec", "persistentVolumeReclaimPolicy", POLICIES, errors);
+    check_one_of(spec, "spec", "persistentVolumeReclaimPolicy", POLICIES, errors);
     validate_node_affinity(&spec["nodeAffinity"], errors);
     let sources: Vec<_> = entries(spec)
         .filter(|(name, value)| !value.is_null() && is_source(name))
@@ -151,7 +151,7 @@ pub fn validate_volume(volume: &Value, old: Option<&Value>, errors: &mut Vec<Fie
             .push(FieldError::required("spec.nodeAffinity", "Local volume requires node affinity"));
     }
     if is_present(spec, "hostPath") {
-        one_of(
+        check_one_of(
             &spec["hostPath"],
             "spec.hostPath",
             "type",
@@ -167,8 +167,8 @@ pub fn validate_volume(volume: &Value, old: Option<&Value>, errors: &mut Vec<Fie
             "may not be 'recycle' for a hostPath mount of '/'",
         ));
     }
-    check_format(spec, "spec", "storageClassName", names::dns_subdomain, errors);
-    one_of(spec, "spec", "volumeMode", &["Block", "Filesystem"], errors);
+    check_format(spec, "spec", "storageClassName", names::validate_dns_subdomain, errors);
+    check_one_of(spec, "spec", "volumeMode", &["Block", "Filesystem"], errors);
     if let Some(old) = old {
         let source = |spec: &Value| {
             entries(spec)
@@ -224,7 +224,7 @@ pub fn validate_class(class: &Value, old: Option<&Value>, errors: &mut Vec<Field
     if provisioner.is_empty() {
         errors.push(FieldError::required("provisioner", ""));
     } else {
-        let messages = names::qualified_name(&provisioner.to_lowercase());
+        let messages = names::validate_qualified_name(&provisioner.to_lowercase());
         errors.extend(
             messages
                 .into_iter()
@@ -240,8 +240,8 @@ pub fn validate_class(class: &Value, old: Option<&Value>, errors: &mut Vec<Field
     } else if bytes > MAX_PARAMETER_BYTES {
         errors.push(FieldError::too_long("parameters", MAX_PARAMETER_BYTES));
     }
-    one_of(class, "", "reclaimPolicy", CLASS_POLICIES, errors);
-    one_of(class, "", "volumeBindingMode", &["Immediate", "WaitForFirstConsumer"], errors);
+    check_one_of(class, "", "reclaimPolicy", CLASS_POLICIES, errors);
+    check_one_of(class, "", "volumeBindingMode", &["Immediate", "WaitForFirstConsumer"], errors);
     let unsupported = [
         (
             class["allowVolumeExpansion"] == true,

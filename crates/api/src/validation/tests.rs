@@ -5,9 +5,9 @@ use piecework_json::{Value, json};
 use proptest::prelude::*;
 
 use super::{
-    check_api_rules, create,
-    fixtures::{assert_errors, error_strings, prepare, with},
-    update,
+    check_api_rules, validate_create,
+    fixtures::{assert_errors, error_strings, prepare, with_changes},
+    validate_update,
 };
 use crate::kinds::{by_kind, kinds};
 
@@ -98,10 +98,10 @@ fn metadata_on_create() {
     ];
     let kind = by_kind("v1", "ConfigMap").unwrap();
     for (pointer, value, expected) in rows {
-        let object = with(config_map(), &[(pointer, value)]);
+        let object = with_changes(config_map(), &[(pointer, value)]);
         let (created, updated) = (
-            error_strings(create(kind, &object)),
-            error_strings(update(kind, &object, &config_map())),
+            error_strings(validate_create(kind, &object)),
+            error_strings(validate_update(kind, &object, &config_map())),
         );
         assert!(
             created.iter().all(|error| updated.contains(error)),
@@ -116,7 +116,7 @@ fn metadata_on_create() {
         json!({"metadata": {"name": "a.b", "namespace": "x", "uid": "U"}}),
     );
     assert_errors(
-        error_strings(create(namespace, &object)),
+        error_strings(validate_create(namespace, &object)),
         &["metadata.name: Invalid", "metadata.namespace: Forbidden"],
         "namespace",
     );
@@ -132,9 +132,9 @@ fn metadata_on_update() {
         ("creationTimestamp", json!("2020-01-01T00:00:00Z")),
         ("deletionTimestamp", json!("2020-01-01T00:00:00Z")),
     ] {
-        let actual = error_strings(update(
+        let actual = error_strings(validate_update(
             kind,
-            &with(config_map(), &[(&format!("/metadata/{field}"), value.clone())]),
+            &with_changes(config_map(), &[(&format!("/metadata/{field}"), value.clone())]),
             &config_map(),
         ));
         assert_errors(
@@ -143,18 +143,18 @@ fn metadata_on_update() {
             field,
         );
     }
-    let deleting = with(
+    let deleting = with_changes(
         config_map(),
         &[
             ("/metadata/deletionTimestamp", json!("2026-11-23T17:00:00Z")),
             ("/metadata/finalizers", json!(["a.io/b", "a.io/c"])),
         ],
     );
-    let fewer = with(deleting.clone(), &[("/metadata/finalizers", json!(["a.io/c"]))]);
-    assert_errors(error_strings(update(kind, &fewer, &deleting)), &[], "removing one");
-    let more = with(deleting.clone(), &[("/metadata/finalizers", json!(["a.io/b", "a.io/d"]))]);
+    let fewer = with_changes(deleting.clone(), &[("/metadata/finalizers", json!(["a.io/c"]))]);
+    assert_errors(error_strings(validate_update(kind, &fewer, &deleting)), &[], "removing one");
+    let more = with_changes(deleting.clone(), &[("/metadata/finalizers", json!(["a.io/b", "a.io/d"]))]);
     assert_errors(
-        error_strings(update(kind, &more, &deleting)),
+        error_strings(validate_update(kind, &more, &deleting)),
         &["metadata.finalizers: Forbidden: no new finalizers can be added if the object is \
              being deleted, found new finalizers []string{\"a.io/d\"}"],
         "adding one",
@@ -171,22 +171,22 @@ fn config_maps_and_secrets() {
     let rows: Vec<(&str, Value, Vec<&str>)> = vec![
         (
             "ConfigMap",
-            with(config_map(), &[("/data", json!({"a/b": "", "..": ""}))]),
+            with_changes(config_map(), &[("/data", json!({"a/b": "", "..": ""}))]),
             vec!["data[..]: Invalid", "data[a/b]: Invalid"],
         ),
         (
             "ConfigMap",
-            with(config_map(), &[("/binaryData", json!({"a": "eA=="}))]),
+            with_changes(config_map(), &[("/binaryData", json!({"a": "eA=="}))]),
             vec!["data[a]: Invalid value: \"a\": duplicate of key present in binaryData"],
         ),
         (
             "ConfigMap",
-            with(config_map(), &[("/data", json!({"long name": "x".repeat(1024 * 1024)}))]),
+            with_changes(config_map(), &[("/data", json!({"long name": "x".repeat(1024 * 1024)}))]),
             vec!["data[long name]: Invalid"],
         ),
         (
             "ConfigMap",
-            with(config_map(), &[("/data", json!({"a": "x".repeat(1024 * 1024 + 1)}))]),
+            with_changes(config_map(), &[("/data", json!({"a": "x".repeat(1024 * 1024 + 1)}))]),
             vec!["[]: Too long: may not be more than 1048576 bytes"],
         ),
         (
@@ -235,24 +235,24 @@ fn config_maps_and_secrets() {
     ];
     for (kind, object, expected) in rows {
         assert_errors(
-            error_strings(create(by_kind("v1", kind).unwrap(), &object)),
+            error_strings(validate_create(by_kind("v1", kind).unwrap(), &object)),
             &expected,
             kind,
         );
     }
     let old = secret(json!({"data": {"a": "eA=="}}));
-    let new = with(old.clone(), &[("/type", json!("x"))]);
+    let new = with_changes(old.clone(), &[("/type", json!("x"))]);
     assert_errors(
-        error_strings(update(by_kind("v1", "Secret").unwrap(), &new, &old)),
+        error_strings(validate_update(by_kind("v1", "Secret").unwrap(), &new, &old)),
         &["type: Invalid value: \"x\": field is immutable"],
         "type",
     );
-    let frozen = with(config_map(), &[("/immutable", json!(true))]);
-    let changed = with(frozen.clone(), &[("/immutable", json!(null)), ("/data", json!({}))]);
+    let frozen = with_changes(config_map(), &[("/immutable", json!(true))]);
+    let changed = with_changes(frozen.clone(), &[("/immutable", json!(null)), ("/data", json!({}))]);
     let expected =
         ["immutable: Forbidden: field is immutable when `immutable` is set", "data: Forbidden"];
     assert_errors(
-        error_strings(update(by_kind("v1", "ConfigMap").unwrap(), &changed, &frozen)),
+        error_strings(validate_update(by_kind("v1", "ConfigMap").unwrap(), &changed, &frozen)),
         &expected,
         "immutable",
     );
@@ -293,7 +293,7 @@ fn small_kinds() {
         (
             "v1",
             "Event",
-            with(
+            with_changes(
                 event("kube-system", ""),
                 &[
                     ("/eventTime", json!("2026-11-23T17:00:00.000000Z")),
@@ -402,7 +402,7 @@ fn small_kinds() {
     ];
     for (api_version, kind, object, expected) in rows {
         assert_errors(
-            error_strings(create(by_kind(api_version, kind).unwrap(), &object)),
+            error_strings(validate_create(by_kind(api_version, kind).unwrap(), &object)),
             &expected,
             kind,
         );
@@ -410,7 +410,7 @@ fn small_kinds() {
     let lease_kind = by_kind("coordination.k8s.io/v1", "Lease").unwrap();
     let without_version = json!({"metadata": {"name": "l", "namespace": "n"}});
     assert_errors(
-        error_strings(update(lease_kind, &without_version, &without_version)),
+        error_strings(validate_update(lease_kind, &without_version, &without_version)),
         &["metadata.resourceVersion: Invalid value: 0x0: must be specified for an update"],
         "lease",
     );
@@ -460,7 +460,7 @@ fn validates_claim_and_node_updates() {
     ];
     for (kind, old, new, expected) in rows {
         assert_errors(
-            error_strings(update(by_kind("v1", kind).unwrap(), &new, &old)),
+            error_strings(validate_update(by_kind("v1", kind).unwrap(), &new, &old)),
             &expected,
             kind,
         );
@@ -484,11 +484,11 @@ proptest! {
                     )) {
         for kind in kinds() {
             for base in [super::fixtures::job(), super::fixtures::pod()] {
-                let object = with(base.clone(), &[(pointer, value.clone())]);
-                create(kind, &object);
-                update(kind, &object, &base);
-                update(kind, &base, &object);
-                super::status_update(kind, &object, &base);
+                let object = with_changes(base.clone(), &[(pointer, value.clone())]);
+                validate_create(kind, &object);
+                validate_update(kind, &object, &base);
+                validate_update(kind, &base, &object);
+                super::validate_status_update(kind, &object, &base);
                 let mut prepared = object.clone();
                 crate::strategy::prepare_create(
                     kind,
@@ -499,7 +499,7 @@ proptest! {
                 crate::strategy::prepare_update(kind, &mut updated, &base);
                 crate::strategy::prepare_status_update(kind, &mut updated, &object);
                 crate::strategy::prepare_finalize(kind, &mut updated, &base);
-                crate::table::row(kind, &object, "2026-11-23T17:00:00Z".parse().unwrap());
+                crate::table::build_row(kind, &object, "2026-11-23T17:00:00Z".parse().unwrap());
                 check_api_rules(kind, &object, None);
             }
         }

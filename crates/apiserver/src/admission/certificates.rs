@@ -11,19 +11,19 @@ use piecework_api::{
 };
 use piecework_json::{Value, json};
 
-use super::{Admission, Review};
+use super::{Admission, AdmissionReview};
 use crate::{
     authz::{self, Attributes, ResourceAttributes},
     error::ApiResult,
     identity::{Identity, MASTERS_GROUP, node_name},
-    request::subresource::Part,
+    request::subresource::ObjectPart,
     strategy::Plugin,
 };
 
 pub(crate) const GROUP: &str = "certificates.k8s.io";
 
 /// Overwrites the requester fields with the authenticated identity.
-pub(super) fn record_requester(review: &Review<'_>, object: &mut Value) {
+pub(super) fn record_requester(review: &AdmissionReview<'_>, object: &mut Value) {
     if !object["spec"].is_object() {
         return;
     }
@@ -43,7 +43,7 @@ pub(super) fn record_requester(review: &Review<'_>, object: &mut Value) {
 }
 
 /// Rejects new requests for `system:masters`, and requests by a node for another identity.
-pub(super) fn check(review: &Review<'_>, object: &Value) -> ApiResult<()> {
+pub(super) fn check(review: &AdmissionReview<'_>, object: &Value) -> ApiResult<()> {
     if review.old.is_some() {
         return Ok(());
     }
@@ -75,8 +75,8 @@ pub(super) fn check(review: &Review<'_>, object: &Value) -> ApiResult<()> {
 ///
 /// Returns 403 if the user lacks the `approve` or `sign` permission.
 pub(crate) async fn check_subresource(
-    review: &Review<'_>,
-    part: Part,
+    review: &AdmissionReview<'_>,
+    part: ObjectPart,
     new: &Value,
 ) -> ApiResult<()> {
     let Some(old) = review.old.filter(|_| review.plugins().contains(&Plugin::CertificateRequest))
@@ -84,8 +84,8 @@ pub(crate) async fn check_subresource(
         return Ok(());
     };
     let verb = match part {
-        Part::Approval => "approve",
-        Part::Status if old["status"] != new["status"] => "sign",
+        ObjectPart::Approval => "approve",
+        ObjectPart::Status if old["status"] != new["status"] => "sign",
         _ => return Ok(()),
     };
     let signer = old["spec"]["signerName"].as_str().unwrap_or_default();

@@ -10,7 +10,7 @@ use piecework_api::{
 };
 use piecework_json::{Value, json};
 
-use super::Review;
+use super::AdmissionReview;
 use crate::{error::ApiResult, storage::lookup};
 
 /// Returns true if the write may allocate an address: a create, or an update of an ExternalName
@@ -19,17 +19,19 @@ pub(super) fn may_allocate(old: Option<&Value>) -> bool {
     old.is_none_or(|old| old["spec"]["type"] == "ExternalName")
 }
 
-pub(super) async fn allocate(review: &Review<'_>, object: &mut Value) -> ApiResult<()> {
+/// Assigns a free cluster IP, or checks that the requested one is free. The caller must hold the
+/// allocation lock.
+pub(super) async fn allocate(review: &AdmissionReview<'_>, object: &mut Value) -> ApiResult<()> {
     // Skip the scan for headless Services. Every Indexed Job may have one, so there can be
     // thousands.
     if !may_allocate(review.old) || object["spec"]["clusterIP"] == "None" {
         return Ok(());
     }
     let services = lookup::list_objects(&review.admission.storage, "v1", "Service", None).await?;
-    let used = cluster_ip::in_use(services.iter().map(|service| &service.object));
+    let used = cluster_ip::collect_used(services.iter().map(|service| &service.object));
     if cluster_ip::needs_allocation(object) {
         let ips = &object["spec"]["clusterIPs"];
-        if ips.as_array().is_some_and(|all| !all.is_empty()) {
+        if ips.as_array().is_some_and(|entries| !entries.is_empty()) {
             let error = FieldError::invalid(
                 "spec.clusterIPs",
                 ips.clone(),
@@ -37,12 +39,12 @@ pub(super) async fn allocate(review: &Review<'_>, object: &mut Value) -> ApiResu
             );
             return Err(Status::invalid(review.kind, review.display_name, vec![error]).into());
         }
-        let random = review.admission.identifiers.between(0, u64::from(u32::MAX));
+        let random = review.admission.identifiers.pick_between(0, u64::from(u32::MAX));
         let Some(address) = cluster_ip::find_free(&used, u32::try_from(random).unwrap_or_default())
         else {
             return Err(Status::internal(format!(
                 "failed to allocate a serviceIP: range {} is full",
-                cluster_ip::range()
+                cluster_ip::format_range()
             ))
             .into());
         };

@@ -6,17 +6,17 @@ use std::sync::Arc;
 use piecework_api::{admission::limit_range, status::Status};
 use piecework_json::Value;
 
-use super::Review;
+use super::AdmissionReview;
 use crate::{
     error::ApiResult,
     storage::{cache::DecodedObject, lookup},
 };
 
-async fn list_ranges(review: &Review<'_>) -> ApiResult<Vec<Arc<DecodedObject>>> {
+async fn list_ranges(review: &AdmissionReview<'_>) -> ApiResult<Vec<Arc<DecodedObject>>> {
     lookup::list_objects(&review.admission.storage, "v1", "LimitRange", review.namespace).await
 }
 
-pub(super) async fn apply_defaults(review: &Review<'_>, object: &mut Value) -> ApiResult<()> {
+pub(super) async fn apply_defaults(review: &AdmissionReview<'_>, object: &mut Value) -> ApiResult<()> {
     let ranges = list_ranges(review).await?;
     limit_range::apply_defaults(
         &ranges.iter().map(|range| &range.object).collect::<Vec<_>>(),
@@ -25,14 +25,14 @@ pub(super) async fn apply_defaults(review: &Review<'_>, object: &mut Value) -> A
     Ok(())
 }
 
-pub(super) async fn check(review: &Review<'_>, object: &Value) -> ApiResult<()> {
+pub(super) async fn check(review: &AdmissionReview<'_>, object: &Value) -> ApiResult<()> {
     let ranges = list_ranges(review).await?;
     let ranges: Vec<&Value> = ranges.iter().map(|range| &range.object).collect();
-    let violations = limit_range::violations(&ranges, review.kind, object);
+    let violations = limit_range::find_violations(&ranges, review.kind, object);
     let message = match &violations[..] {
         [] => return Ok(()),
-        [one] => one.clone(),
-        many => format!("[{}]", many.join(", ")),
+        [violation] => violation.clone(),
+        violations => format!("[{}]", violations.join(", ")),
     };
     Err(Status::forbidden(review.kind, review.display_name, &message).into())
 }

@@ -52,7 +52,7 @@ pub(crate) struct Admission {
     cluster: Arc<ClusterInfo>,
     /// Overrides the default tolerations of new Pods.
     pub(crate) tolerations: OnceLock<NodeLossTolerations>,
-    quota_queue: QuotaLocks,
+    quota_locks: QuotaLocks,
     /// Serializes allocations of cluster IPs, node ports and Pod CIDRs.
     allocation_lock: tokio::sync::Mutex<()>,
 }
@@ -72,14 +72,14 @@ impl Admission {
             identifiers,
             cluster,
             tolerations: OnceLock::new(),
-            quota_queue: QuotaLocks::default(),
+            quota_locks: QuotaLocks::default(),
             allocation_lock: tokio::sync::Mutex::default(),
         }
     }
 }
 
 /// The context of a write under admission.
-pub(crate) struct Review<'a> {
+pub(crate) struct AdmissionReview<'a> {
     pub(crate) admission: &'a Admission,
     pub(crate) requester: &'a Identity,
     pub(crate) kind: &'static Kind,
@@ -92,7 +92,7 @@ pub(crate) struct Review<'a> {
     pub(crate) dry_run: bool,
 }
 
-impl Review<'_> {
+impl AdmissionReview<'_> {
     fn plugins(&self) -> &'static [Plugin] {
         KindStrategy::for_kind(self.kind).admission
     }
@@ -134,7 +134,7 @@ pub(crate) async fn lock_allocations<'a>(
     let (last, _) = admission.storage.store.get(ALLOCATION_KEY).await?;
     let expect = last.map_or(Expect::Absent, |entry| Expect::Revision(entry.mod_revision));
     let op =
-        Op::Put { key: ALLOCATION_KEY.into(), expect, value: admission.identifiers.uid().into() };
+        Op::Put { key: ALLOCATION_KEY.into(), expect, value: admission.identifiers.generate_uid().into() };
     Ok(Some(AllocationGuard { op, _guard: guard }))
 }
 
@@ -143,7 +143,7 @@ pub(crate) async fn lock_allocations<'a>(
 /// # Errors
 ///
 /// Fails if a lookup fails or a plugin rejects the object.
-pub(crate) async fn mutate_early(review: &Review<'_>, object: &mut Value) -> ApiResult<()> {
+pub(crate) async fn mutate_early(review: &AdmissionReview<'_>, object: &mut Value) -> ApiResult<()> {
     for plugin in review.plugins() {
         match plugin {
             Plugin::Priority => priorities::mutate(review, object).await?,
@@ -163,7 +163,7 @@ pub(crate) async fn mutate_early(review: &Review<'_>, object: &mut Value) -> Api
 /// # Errors
 ///
 /// Fails if a lookup fails, a requested value is unavailable or the range is full.
-pub(crate) async fn allocate(review: &Review<'_>, object: &mut Value) -> ApiResult<()> {
+pub(crate) async fn allocate(review: &AdmissionReview<'_>, object: &mut Value) -> ApiResult<()> {
     for plugin in review.plugins() {
         match plugin {
             Plugin::ClusterIp => cluster_ips::allocate(review, object).await?,
@@ -189,7 +189,7 @@ pub(crate) enum NamespaceDefaults {
 ///
 /// Fails if a lookup fails or a plugin rejects the object.
 pub(crate) async fn mutate(
-    review: &Review<'_>,
+    review: &AdmissionReview<'_>,
     object: &mut Value,
 ) -> ApiResult<NamespaceDefaults> {
     let mut namespace_defaults = NamespaceDefaults::Sufficient;
@@ -200,7 +200,7 @@ pub(crate) async fn mutate(
             }
             Plugin::TokenSecret => token_secret::mutate(review, object).await?,
             Plugin::TopologyLabels => {
-                let labels = topology_labels::for_node(
+                let labels = topology_labels::read_from_node(
                     &review.admission.storage,
                     object["spec"]["nodeName"].as_str().unwrap_or_default(),
                 )
@@ -219,7 +219,7 @@ pub(crate) async fn mutate(
 /// # Errors
 ///
 /// Fails if a lookup fails or a plugin denies the write.
-pub(crate) async fn check(review: &Review<'_>, object: &Value) -> ApiResult<Vec<String>> {
+pub(crate) async fn check(review: &AdmissionReview<'_>, object: &Value) -> ApiResult<Vec<String>> {
     for plugin in review.plugins() {
         match plugin {
             Plugin::LimitRanger if review.old.is_none() => {

@@ -7,13 +7,13 @@
 use piecework_api::{kinds, status::Status};
 use piecework_json::Value;
 
-use super::Review;
+use super::AdmissionReview;
 use crate::{error::ApiResult, storage::lookup};
 
 const ENFORCE: &str = "kubernetes.io/enforce-mountable-secrets";
 
-pub(super) async fn check(review: &Review<'_>, pod: &Value) -> ApiResult<()> {
-    let references = referenced_secrets(&pod["spec"], review.old.map(|old| &old["spec"]));
+pub(super) async fn check(review: &AdmissionReview<'_>, pod: &Value) -> ApiResult<()> {
+    let references = find_referenced_secrets(&pod["spec"], review.old.map(|old| &old["spec"]));
     let (Some(accounts), false) = (kinds::by_kind("v1", "ServiceAccount"), references.is_empty())
     else {
         return Ok(());
@@ -49,7 +49,7 @@ pub(super) async fn check(review: &Review<'_>, pod: &Value) -> ApiResult<()> {
 
 /// Returns the Secrets that a write newly references, as `(ServiceAccount field that must list it,
 /// name)`.
-fn referenced_secrets<'a>(spec: &'a Value, old: Option<&Value>) -> Vec<(&'static str, &'a str)> {
+fn find_referenced_secrets<'a>(spec: &'a Value, old: Option<&Value>) -> Vec<(&'static str, &'a str)> {
     let container_secrets = |container: &'a Value| {
         let variables =
             items(&container["env"]).map(|variable| &variable["valueFrom"]["secretKeyRef"]["name"]);

@@ -38,7 +38,7 @@ pub(crate) async fn check_active(
         .parse()
         .map_err(|_| Status::internal("stored namespace has no valid resourceVersion"))?;
     Ok(Op::Check {
-        key: keys::object(namespaces, None, namespace).into(),
+        key: keys::build_key(namespaces, None, namespace).into(),
         expect: Expect::Revision(revision),
     })
 }

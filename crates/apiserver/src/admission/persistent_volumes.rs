@@ -9,14 +9,14 @@ use piecework_api::{
 };
 use piecework_json::Value;
 
-use super::Review;
+use super::AdmissionReview;
 use crate::{error::ApiResult, storage::lookup};
 
 /// Upstream's finalizer that protects a claim while it is in use.
 const CLAIM_PROTECTION: &str = "kubernetes.io/pvc-protection";
 const VOLUME_PROTECTION: &str = "kubernetes.io/pv-protection";
 
-pub(super) async fn mutate_claim(review: &Review<'_>, object: &mut Value) -> ApiResult<()> {
+pub(super) async fn mutate_claim(review: &AdmissionReview<'_>, object: &mut Value) -> ApiResult<()> {
     let classes =
         lookup::list_objects(&review.admission.storage, "storage.k8s.io/v1", "StorageClass", None)
             .await?;
@@ -30,7 +30,7 @@ pub(super) fn protect_volume(object: &mut Value) {
     storage_class::add_finalizer(object, VOLUME_PROTECTION);
 }
 
-pub(super) fn check(review: &Review<'_>, object: &Value) -> ApiResult<()> {
+pub(super) fn check(review: &AdmissionReview<'_>, object: &Value) -> ApiResult<()> {
     let grows = review.old.is_some_and(|old| requested_storage(object) > requested_storage(old));
     if !grows {
         return Ok(());

@@ -12,29 +12,29 @@ use piecework_api::{
 };
 use piecework_json::Value;
 
-use super::Review;
+use super::AdmissionReview;
 use crate::{error::ApiResult, identity::node_name, storage::lookup::list_objects};
 
 /// A CIDR as (is IPv6, left-aligned address, prefix length).
-type Range = (bool, u128, u32);
+type Cidr = (bool, u128, u32);
 
 /// The range that nodes pick their own CIDR from. Administrators may assign CIDRs outside it.
-const SELF_ASSIGNABLE_RANGE: Range = (false, 10 << 120, 8);
+const SELF_ASSIGNABLE_RANGE: Cidr = (false, 10 << 120, 8);
 const MIN_SELF_ASSIGNED_PREFIX: u32 = 22;
 
 /// Returns whether this write assigns a Pod CIDR and must therefore be serialized. A new Node may
 /// have only `podCIDR`, because defaulting runs later.
 pub(super) fn assigns_cidr(node: &Value, old: Option<&Value>) -> bool {
-    let has_cidr = |node: &Value| node["spec"]["podCIDR"].is_string() || !ranges(node).is_empty();
-    has_cidr(node) && old.is_none_or(|old| ranges(old) != ranges(node))
+    let has_cidr = |node: &Value| node["spec"]["podCIDR"].is_string() || !parse_pod_cidrs(node).is_empty();
+    has_cidr(node) && old.is_none_or(|old| parse_pod_cidrs(old) != parse_pod_cidrs(node))
 }
 
-pub(super) async fn check(review: &Review<'_>, object: &Value) -> ApiResult<()> {
-    let changed = |part: &str, field: &str| {
+pub(super) async fn check(review: &AdmissionReview<'_>, object: &Value) -> ApiResult<()> {
+    let has_changed = |part: &str, field: &str| {
         review.old.is_none_or(|old| old[part][field] != object[part][field])
     };
-    let new_ranges = if changed("spec", "podCIDRs") { ranges(object) } else { Vec::new() };
-    let new_addresses = if changed("status", "addresses") { addresses(object) } else { Vec::new() };
+    let new_ranges = if has_changed("spec", "podCIDRs") { parse_pod_cidrs(object) } else { Vec::new() };
+    let new_addresses = if has_changed("status", "addresses") { parse_addresses(object) } else { Vec::new() };
     if new_ranges.is_empty() && new_addresses.is_empty() {
         return Ok(());
     }
@@ -49,10 +49,10 @@ pub(super) async fn check(review: &Review<'_>, object: &Value) -> ApiResult<()> 
         .advertise
         .parse()
         .ok()
-        .map(|address: SocketAddr| host_range(address.ip()));
+        .map(|address: SocketAddr| to_host_range(address.ip()));
     if let Some(reason) = new_ranges
         .iter()
-        .find_map(|range| range_error(*range, node_name(review.requester).is_some(), server))
+        .find_map(|range| check_range(*range, node_name(review.requester).is_some(), server))
     {
         return reject("spec", "podCIDRs", reason.to_owned());
     }
@@ -61,11 +61,11 @@ pub(super) async fn check(review: &Review<'_>, object: &Value) -> ApiResult<()> 
         .iter()
         .filter(|other| meta::name(&other.object) != meta::name(object))
     {
-        let (other_ranges, name) = (ranges(&other.object), meta::name(&other.object));
+        let (other_ranges, name) = (parse_pod_cidrs(&other.object), meta::name(&other.object));
         if any_overlap(&new_ranges, &other_ranges) {
             return reject("spec", "podCIDRs", format!("overlaps the Pod CIDR of node {name:?}"));
         }
-        if any_overlap(&new_ranges, &addresses(&other.object)) {
+        if any_overlap(&new_ranges, &parse_addresses(&other.object)) {
             return reject("spec", "podCIDRs", format!("contains the address of node {name:?}"));
         }
         if any_overlap(&new_addresses, &other_ranges) {
@@ -81,45 +81,45 @@ pub(super) async fn check(review: &Review<'_>, object: &Value) -> ApiResult<()> 
 
 /// Returns why `range` cannot be a Pod CIDR, if it is invalid. `self_assigned` means that the node
 /// picked it.
-fn range_error(range: Range, self_assigned: bool, server: Option<Range>) -> Option<&'static str> {
+fn check_range(range: Cidr, self_assigned: bool, server: Option<Cidr>) -> Option<&'static str> {
     if self_assigned
-        && !(range.2 >= MIN_SELF_ASSIGNED_PREFIX && overlap(range, SELF_ASSIGNABLE_RANGE))
+        && !(range.2 >= MIN_SELF_ASSIGNED_PREFIX && overlaps(range, SELF_ASSIGNABLE_RANGE))
     {
         Some("must be a /22 or smaller subnet of 10.0.0.0/8 when set by a node")
-    } else if parse(&cluster_ip::range()).is_some_and(|services| overlap(range, services)) {
+    } else if parse_cidr(&cluster_ip::format_range()).is_some_and(|services| overlaps(range, services)) {
         Some("overlaps the Service CIDR")
-    } else if server.is_some_and(|server| overlap(range, server)) {
+    } else if server.is_some_and(|server| overlaps(range, server)) {
         Some("contains the API server's address")
     } else {
         None
     }
 }
 
-fn ranges(node: &Value) -> Vec<Range> {
+fn parse_pod_cidrs(node: &Value) -> Vec<Cidr> {
     node["spec"]["podCIDRs"]
         .as_array()
         .into_iter()
         .flatten()
         .filter_map(Value::as_str)
-        .filter_map(parse)
+        .filter_map(parse_cidr)
         .collect()
 }
 
 /// Returns the Node's host addresses.
-fn addresses(node: &Value) -> Vec<Range> {
-    let all = node["status"]["addresses"].as_array().into_iter().flatten();
-    all.filter_map(|address| address["address"].as_str()?.parse().ok()).map(host_range).collect()
+fn parse_addresses(node: &Value) -> Vec<Cidr> {
+    let addresses = node["status"]["addresses"].as_array().into_iter().flatten();
+    addresses.filter_map(|address| address["address"].as_str()?.parse().ok()).map(to_host_range).collect()
 }
 
 /// Returns the range that contains only `address`.
-fn host_range(address: IpAddr) -> Range {
+fn to_host_range(address: IpAddr) -> Cidr {
     match address.to_canonical() {
         IpAddr::V4(address) => (false, u128::from(u32::from(address)) << 96, 32),
         IpAddr::V6(address) => (true, u128::from(address), 128),
     }
 }
 
-fn parse(text: &str) -> Option<Range> {
+fn parse_cidr(text: &str) -> Option<Cidr> {
     let (address, prefix) = text.split_once('/')?;
     let prefix: u32 = prefix.parse().ok()?;
     match address.parse().ok()? {
@@ -130,13 +130,13 @@ fn parse(text: &str) -> Option<Range> {
     }
 }
 
-fn any_overlap(candidates: &[Range], others: &[Range]) -> bool {
-    candidates.iter().any(|range| others.iter().any(|other| overlap(*range, *other)))
+fn any_overlap(candidates: &[Cidr], others: &[Cidr]) -> bool {
+    candidates.iter().any(|range| others.iter().any(|other| overlaps(*range, *other)))
 }
 
-fn overlap(first: Range, other: Range) -> bool {
-    let mask = u128::MAX.checked_shl(128 - first.2.min(other.2)).unwrap_or(0);
-    first.0 == other.0 && first.1 & mask == other.1 & mask
+fn overlaps(first: Cidr, second: Cidr) -> bool {
+    let mask = u128::MAX.checked_shl(128 - first.2.min(second.2)).unwrap_or(0);
+    first.0 == second.0 && first.1 & mask == second.1 & mask
 }
 
 #[cfg(test)]
@@ -154,19 +154,19 @@ mod tests {
             ("fd00::/64", "fd00:0:0:1::/64", false),
             ("0.0.0.0/0", "::/0", false),
         ];
-        for (first, other, expected) in rows {
-            let both = parse(first).zip(parse(other));
+        for (first, second, expected) in rows {
+            let both = parse_cidr(first).zip(parse_cidr(second));
             assert_eq!(
-                both.map(|(first, other)| overlap(first, other)),
+                both.map(|(first, second)| overlaps(first, second)),
                 Some(expected),
-                "{first} {other}"
+                "{first} {second}"
             );
         }
     }
 
     #[test]
     fn restricts_self_assigned_and_reserved_ranges() {
-        let server = parse("172.16.0.1/32");
+        let server = parse_cidr("172.16.0.1/32");
         // (range, allowed for a node, allowed for an administrator)
         let rows = [
             ("10.4.0.0/22", true, true),
@@ -181,8 +181,8 @@ mod tests {
         ];
         for (range, node, administrator) in rows {
             let is_allowed = |self_assigned| {
-                parse(range)
-                    .is_some_and(|range| range_error(range, self_assigned, server).is_none())
+                parse_cidr(range)
+                    .is_some_and(|range| check_range(range, self_assigned, server).is_none())
             };
             assert_eq!((is_allowed(true), is_allowed(false)), (node, administrator), "{range}");
         }

@@ -6,10 +6,10 @@
 use piecework_api::{admission::priority, meta, status::Status};
 use piecework_json::Value;
 
-use super::Review;
+use super::AdmissionReview;
 use crate::{error::ApiResult, storage::lookup};
 
-pub(super) async fn mutate(review: &Review<'_>, object: &mut Value) -> ApiResult<()> {
+pub(super) async fn mutate(review: &AdmissionReview<'_>, object: &mut Value) -> ApiResult<()> {
     let classes = lookup::list_objects(
         &review.admission.storage,
         "scheduling.k8s.io/v1",
@@ -24,7 +24,7 @@ pub(super) async fn mutate(review: &Review<'_>, object: &mut Value) -> ApiResult
 }
 
 /// Rejects a create or update that would result in a second default class.
-pub(super) async fn check_single_default(review: &Review<'_>, object: &Value) -> ApiResult<()> {
+pub(super) async fn check_single_default(review: &AdmissionReview<'_>, object: &Value) -> ApiResult<()> {
     let (kind, admission) = (review.kind, review.admission);
     if object["globalDefault"] != true {
         return Ok(());

@@ -30,7 +30,7 @@ use crate::{
 
 /// An object before and after a write.
 #[derive(Clone, Copy)]
-pub(crate) struct Change<'a> {
+pub(crate) struct ObjectChange<'a> {
     pub(crate) kind: &'static Kind,
     pub(crate) namespace: Option<&'a str>,
     /// The object name to use in rejection messages.
@@ -39,7 +39,7 @@ pub(crate) struct Change<'a> {
     pub(crate) new: Option<&'a Value>,
 }
 
-impl Change<'_> {
+impl ObjectChange<'_> {
     fn name(&self) -> &str {
         self.new.or(self.old).map_or("", meta::name)
     }
@@ -48,7 +48,7 @@ impl Change<'_> {
 /// Charges the change to every quota in the namespace. Fails with 403 if one would be exceeded.
 pub(crate) async fn charge<'s>(
     admission: &'s Admission,
-    change: Change<'_>,
+    change: ObjectChange<'_>,
 ) -> ApiResult<Charge<'s>> {
     let Some(namespace) = change
         .namespace
@@ -57,8 +57,8 @@ pub(crate) async fn charge<'s>(
         return Ok(Charge::default());
     };
     let is_affected = |quota: &DecodedObject| {
-        let share = |object| quota::charged_usage(&quota.object, change.kind, object);
-        !is_self_update(change, &quota.object) && share(change.old) != share(change.new)
+        let usage = |object| quota::compute_charged_usage(&quota.object, change.kind, object);
+        !is_self_update(change, &quota.object) && usage(change.old) != usage(change.new)
     };
     let stored = list_quotas(admission, namespace).await?;
     let forbidden = |error: quota::QuotaError| {
@@ -76,7 +76,7 @@ pub(crate) async fn charge<'s>(
     if !stored.iter().any(|quota| is_affected(quota)) {
         return Ok(Charge::default());
     }
-    let mut guard = admission.quota_queue.lock(namespace).await;
+    let mut guard = admission.quota_locks.lock(namespace).await;
     if guard.has_in_flight() {
         let stored = list_quotas(admission, namespace).await?;
         let updates = stored
@@ -99,7 +99,7 @@ pub(crate) async fn charge<'s>(
             .map_err(|_| Status::internal("stored quota has no resourceVersion"))?;
         if !quota::has_recorded_usage(&quota) {
             quota["status"] =
-                quota::status(&quota, &compute_usage(admission, &quota, namespace).await?);
+                quota::build_status(&quota, &compute_usage(admission, &quota, namespace).await?);
         }
         if let Some(used) =
             quota::charge(&quota, change.kind, change.old, change.new).map_err(forbidden)?
@@ -112,8 +112,8 @@ pub(crate) async fn charge<'s>(
 
 /// Adds the change to the quota's in-flight charge. Returns `None` if there is none or the change
 /// does not fit.
-fn stack_charge(guard: &QuotaGuard<'_>, quota: &Value, change: Change<'_>) -> Option<QuotaUpdate> {
-    let last = guard.in_flight(&key(quota))?;
+fn stack_charge(guard: &QuotaGuard<'_>, quota: &Value, change: ObjectChange<'_>) -> Option<QuotaUpdate> {
+    let last = guard.in_flight(&build_store_key(quota))?;
     let used = quota::charge(&last.quota, change.kind, change.old, change.new).ok()??;
     Some(build_update(&last.quota, Expect::Value(last.value.clone()), &used))
 }
@@ -131,20 +131,20 @@ async fn list_quotas(admission: &Admission, namespace: &str) -> ApiResult<Vec<Ar
 }
 
 /// Returns whether the change is to `quota` itself, which is not charged for its own writes.
-fn is_self_update(change: Change<'_>, quota: &Value) -> bool {
+fn is_self_update(change: ObjectChange<'_>, quota: &Value) -> bool {
     KindStrategy::for_kind(change.kind).quota == QuotaPolicy::ChargedToOthers
         && change.name() == meta::name(quota)
 }
 
-fn key(quota: &Value) -> String {
+fn build_store_key(quota: &Value) -> String {
     let kind = kinds::by_kind("v1", "ResourceQuota").expect("quotas are served");
-    keys::object(kind, Some(meta::namespace(quota)), meta::name(quota))
+    keys::build_key(kind, Some(meta::namespace(quota)), meta::name(quota))
 }
 
 fn build_update(quota: &Value, expect: Expect, used: &Amounts) -> QuotaUpdate {
     let mut next = quota.clone();
-    next["status"] = quota::status(quota, used);
-    QuotaUpdate { key: key(quota).into(), expect, value: keys::encode(&next), quota: next }
+    next["status"] = quota::build_status(quota, used);
+    QuotaUpdate { key: build_store_key(quota).into(), expect, value: keys::encode(&next), quota: next }
 }
 
 /// Computes the usage of a quota whose status has not been populated yet.
@@ -158,11 +158,11 @@ async fn compute_usage(
         let page = admission
             .storage
             .store
-            .list(&keys::collection(kind, Some(namespace)), None, 0, None)
+            .list(&keys::build_prefix(kind, Some(namespace)), None, 0, None)
             .await?;
         for entry in &page.entries {
             let object = keys::decode(kind, entry)?;
-            pod_resources::add(&mut used, &quota::charged_usage(quota, kind, Some(&object)));
+            pod_resources::add(&mut used, &quota::compute_charged_usage(quota, kind, Some(&object)));
         }
     }
     Ok(used)

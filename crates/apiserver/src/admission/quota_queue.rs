@@ -30,6 +30,7 @@ pub(super) struct QuotaUpdate {
     pub(super) value: Bytes,
 }
 
+/// Per-namespace write locks, hashed into a fixed number of shards.
 pub(crate) struct QuotaLocks([Shard; QUOTA_LOCK_SHARDS]);
 
 /// The write queue shared by all namespaces that hash to this shard.
@@ -64,6 +65,7 @@ impl QuotaLocks {
     }
 }
 
+/// Holds a shard's write lock while a charge is computed.
 pub(super) struct QuotaGuard<'a> {
     shard: &'a Shard,
     last: MutexGuard<'a, BTreeMap<Arc<str>, Weak<QuotaUpdate>>>,
@@ -86,6 +88,7 @@ impl<'a> QuotaGuard<'a> {
         self.last.clear();
     }
 
+    /// Wraps `updates` in a charge that keeps the lock until its transaction is submitted.
     pub(super) async fn charge(self, updates: Vec<QuotaUpdate>) -> Charge<'a> {
         Charge(Some(PendingCharge {
             _in_flight: self.shard.in_flight.read().await,

@@ -6,7 +6,7 @@
 use piecework_api::{kinds, status::Status};
 use piecework_json::Value;
 
-use super::{NamespaceDefaults, Review, token_volume};
+use super::{NamespaceDefaults, AdmissionReview, token_volume};
 use crate::{
     error::ApiResult,
     storage::{cache::DecodedObject, lookup},
@@ -15,11 +15,12 @@ use crate::{
 /// The ServiceAccount used by Pods that do not specify one.
 pub(crate) const DEFAULT_ACCOUNT: &str = "default";
 
+/// Name of the ConfigMap that publishes the cluster CA in every namespace.
 pub(crate) const ROOT_CA: &str = "kube-root-ca.crt";
 
 /// Rejects a Pod whose ServiceAccount does not exist. A missing `default` account is reported
 /// to the caller instead: it is briefly absent in a new namespace or after being deleted.
-pub(super) async fn mutate(review: &Review<'_>, pod: &mut Value) -> ApiResult<NamespaceDefaults> {
+pub(super) async fn mutate(review: &AdmissionReview<'_>, pod: &mut Value) -> ApiResult<NamespaceDefaults> {
     let mut defaults = NamespaceDefaults::Sufficient;
     let Some(namespace) = review.namespace else { return Ok(defaults) };
     let Some(accounts) = kinds::by_kind("v1", "ServiceAccount") else { return Ok(defaults) };

@@ -14,7 +14,7 @@ use piecework_api::{
 };
 use piecework_json::{Value, json};
 
-use super::Review;
+use super::AdmissionReview;
 use crate::{
     authn::tokens,
     authz::{self, Attributes, Authorizer, ResourceAttributes},
@@ -28,7 +28,7 @@ const TYPE: &str = "kubernetes.io/service-account-token";
 const ACCOUNT_NAME: &str = "kubernetes.io/service-account.name";
 const ACCOUNT_UID: &str = "kubernetes.io/service-account.uid";
 
-pub(super) async fn mutate(review: &Review<'_>, secret: &mut Value) -> ApiResult<()> {
+pub(super) async fn mutate(review: &AdmissionReview<'_>, secret: &mut Value) -> ApiResult<()> {
     let (Some(namespace), true) = (review.namespace, secret["type"] == TYPE) else { return Ok(()) };
     // Validation reports a missing name.
     let account =

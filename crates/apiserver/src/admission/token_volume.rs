@@ -27,7 +27,7 @@ pub(super) fn mount(admission: &Admission, spec: &mut Value) -> bool {
     let existing = volume_names.find(|name| name.starts_with(VOLUME_PREFIX)).map(str::to_owned);
     let name = existing
         .clone()
-        .unwrap_or_else(|| names::generate(VOLUME_PREFIX, admission.identifiers.suffix()));
+        .unwrap_or_else(|| names::generate(VOLUME_PREFIX, admission.identifiers.generate_suffix()));
     let mut needed = false;
     for list in ["initContainers", "containers"] {
         for container in spec.get_mut(list).and_then(Value::as_array_mut).into_iter().flatten() {
@@ -44,13 +44,13 @@ pub(super) fn mount(admission: &Admission, spec: &mut Value) -> bool {
     }
     if needed && existing.is_none() {
         let mut volumes = spec["volumes"].as_array().cloned().unwrap_or_default();
-        volumes.push(volume(&name));
+        volumes.push(build_volume(&name));
         spec["volumes"] = Value::Array(volumes);
     }
     needed
 }
 
-fn volume(name: &str) -> Value {
+fn build_volume(name: &str) -> Value {
     json!({
         "name": name,
         "projected": {

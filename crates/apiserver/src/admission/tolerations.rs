@@ -5,7 +5,7 @@
 
 use piecework_json::{Value, json};
 
-use super::Review;
+use super::AdmissionReview;
 
 /// How long Pods stay bound to a failed node by default.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -16,7 +16,7 @@ pub struct NodeLossTolerations {
     pub unreachable: i64,
 }
 
-pub(super) fn mutate(review: &Review<'_>, object: &mut Value) {
+pub(super) fn mutate(review: &AdmissionReview<'_>, object: &mut Value) {
     if !object["spec"].is_object() {
         return;
     }

@@ -14,7 +14,7 @@ const TOPOLOGY_KEYS: [&str; 2] = ["topology.kubernetes.io/region", "topology.kub
 pub(crate) type Labels = Vec<(&'static str, Value)>;
 
 /// Returns the topology labels of `node`. The result is empty if `node` is empty or does not exist.
-pub(crate) async fn for_node(storage: &Storage, node: &str) -> ApiResult<Labels> {
+pub(crate) async fn read_from_node(storage: &Storage, node: &str) -> ApiResult<Labels> {
     let Some(nodes) = kinds::by_kind("v1", "Node").filter(|_| !node.is_empty()) else {
         return Ok(Labels::new());
     };

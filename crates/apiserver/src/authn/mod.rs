@@ -42,7 +42,7 @@ impl Authenticator {
 }
 
 /// Maps the subject's CN to the user and each O to a group. Returns `None` if there is no CN.
-pub(crate) fn from_certificate(der: &[u8]) -> Option<Identity> {
+pub(crate) fn parse_certificate_identity(der: &[u8]) -> Option<Identity> {
     let (_, certificate) = X509Certificate::from_der(der).ok()?;
     let subject = certificate.subject();
     let user = subject.iter_common_name().next()?.as_str().ok()?.to_owned();
@@ -58,7 +58,7 @@ pub(crate) fn from_certificate(der: &[u8]) -> Option<Identity> {
 }
 
 /// Returns the certificate's expiry as a Unix timestamp in seconds.
-pub(crate) fn certificate_expiry(der: &[u8]) -> Option<i64> {
+pub(crate) fn parse_certificate_expiry(der: &[u8]) -> Option<i64> {
     Some(X509Certificate::from_der(der).ok()?.1.validity().not_after.timestamp())
 }
 
@@ -72,7 +72,7 @@ pub(crate) async fn authenticate(
     if let Some(identity) = transport_identity {
         return Ok(identity);
     }
-    let Some(token) = bearer_token(headers) else { return Ok(Identity::anonymous().into()) };
+    let Some(token) = parse_bearer_token(headers) else { return Ok(Identity::anonymous().into()) };
     match authenticate_token(authenticator, token, &[tokens::ISSUER.to_owned()]).await? {
         Ok((identity, _)) => Ok(identity.into()),
         Err(reason) => {
@@ -92,7 +92,7 @@ pub(crate) async fn authenticate_token(
     let server_audiences: Vec<String> =
         audiences.iter().filter(|audience| *audience == tokens::ISSUER).cloned().collect();
     let identity = match (
-        authenticator.static_tokens.get().and_then(|tokens| tokens.identity(token)),
+        authenticator.static_tokens.get().and_then(|tokens| tokens.find_identity(token)),
         Token::parse(token),
     ) {
         (Some(identity), _) => Ok(identity.clone()),
@@ -141,7 +141,7 @@ pub(crate) fn take_protocol_token(headers: &mut HeaderMap) {
 }
 
 /// Returns the token in `Authorization: Bearer TOKEN`. Other schemes are ignored.
-fn bearer_token(headers: &HeaderMap) -> Option<&str> {
+fn parse_bearer_token(headers: &HeaderMap) -> Option<&str> {
     let value = headers.get(AUTHORIZATION)?;
     let Ok(text) = value.to_str() else { return Some("") };
     let (scheme, token) = text.trim().split_once(' ')?;
@@ -176,7 +176,7 @@ mod tests {
                 remaining,
                 "{sent}"
             );
-            assert_eq!(bearer_token(&headers), token, "{sent}");
+            assert_eq!(parse_bearer_token(&headers), token, "{sent}");
         }
         let mut both = HeaderMap::from_iter([
             (AUTHORIZATION, HeaderValue::from_static("Bearer own")),
@@ -186,6 +186,6 @@ mod tests {
             ),
         ]);
         take_protocol_token(&mut both);
-        assert_eq!(bearer_token(&both), Some("own"));
+        assert_eq!(parse_bearer_token(&both), Some("own"));
     }
 }

@@ -15,7 +15,7 @@ pub struct StaticTokens {
     by_digest: BTreeMap<[u8; 32], Identity>,
 }
 
-fn digest(token: &str) -> [u8; 32] {
+fn hash_token(token: &str) -> [u8; 32] {
     Sha256::digest(token).into()
 }
 
@@ -24,12 +24,12 @@ impl StaticTokens {
     ///
     /// # Errors
     ///
-    /// Returns [`StartError::Tokens`] if the file cannot be read and [`StartError::Token`] if a
-    /// line is malformed.
+    /// Returns [`StartError::ReadTokenFile`] if the file cannot be read and
+    /// [`StartError::InvalidTokenLine`] if a line is malformed.
     pub fn read(path: &Path) -> Result<Self, StartError> {
         let text = std::fs::read_to_string(path)
-            .map_err(|source| StartError::Tokens { path: path.to_owned(), source })?;
-        Self::parse(&text).map_err(|(line, reason)| StartError::Token {
+            .map_err(|source| StartError::ReadTokenFile { path: path.to_owned(), source })?;
+        Self::parse(&text).map_err(|(line, reason)| StartError::InvalidTokenLine {
             path: path.to_owned(),
             line,
             reason,
@@ -73,15 +73,15 @@ impl StaticTokens {
                 warn("spaces around a token, user or group are part of its value");
             }
             let identity = Identity { uid: (*uid).to_owned(), ..Identity::new(*user, &groups) };
-            if by_digest.insert(digest(token), identity.into_authenticated()).is_some() {
+            if by_digest.insert(hash_token(token), identity.into_authenticated()).is_some() {
                 warn("duplicate token; this line replaces the earlier one");
             }
         }
         Ok(StaticTokens { by_digest })
     }
 
-    pub(crate) fn identity(&self, token: &str) -> Option<&Identity> {
-        self.by_digest.get(&digest(token))
+    pub(crate) fn find_identity(&self, token: &str) -> Option<&Identity> {
+        self.by_digest.get(&hash_token(token))
     }
 }
 
@@ -123,7 +123,7 @@ mod tests {
             let tokens = StaticTokens::parse(text).unwrap();
             let expected =
                 Identity { uid: uid.into(), ..Identity::new(user, groups) }.into_authenticated();
-            assert_eq!(tokens.identity("t"), Some(&expected), "{text}");
+            assert_eq!(tokens.find_identity("t"), Some(&expected), "{text}");
             assert_eq!(tokens.by_digest.len(), 1, "{text}");
         }
     }

@@ -35,8 +35,6 @@ pub(crate) struct ResourceAttributes {
 impl ResourceAttributes {
     pub(crate) fn new(verb: &str, path: &ResourcePath, field_selector: Option<&str>) -> Self {
         let kind = path.kind;
-        // As upstream, a Namespace counts as being inside itself, so that a Role in it can grant
-        // access to it.
         let selected_name = || {
             let terms = field_selector.filter(|_| matches!(verb, "list" | "watch"))?;
             FieldSelector::parse(kind, terms)
@@ -45,6 +43,8 @@ impl ResourceAttributes {
                 .filter(|name| !name.is_empty())
                 .map(str::to_owned)
         };
+        // As upstream, a Namespace counts as being inside itself, so that a Role in it can grant
+        // access to it.
         let namespace =
             if KindStrategy::for_kind(kind).is_namespace { &path.name } else { &path.namespace };
         ResourceAttributes {
@@ -142,7 +142,7 @@ impl Attributes {
 #[allow(clippy::unwrap_used)]
 mod tests {
     use super::*;
-    use crate::request::path::{Target, parse};
+    use crate::request::path::{RequestTarget, parse};
 
     #[test]
     fn formats_forbidden_messages() {
@@ -175,7 +175,7 @@ mod tests {
             ),
         ];
         for (path, expected) in cases {
-            let Target::Resource(resource) = parse(path) else { panic!("{path}") };
+            let RequestTarget::Resource(resource) = parse(path) else { panic!("{path}") };
             let status = Attributes::Resource(ResourceAttributes::new("get", &resource, None))
                 .forbidden_status(&eve);
             assert_eq!((status.code, status.message.as_str()), (403, expected));

@@ -8,7 +8,7 @@ use piecework_json::{Value, json};
 
 use super::{
     Rule,
-    default_roles::{READ, metadata},
+    default_roles::{READ, build_metadata},
     rbac::GROUP,
 };
 
@@ -49,7 +49,7 @@ impl Grant {
 
     /// With `--use-service-account-credentials` each controller runs as its own ServiceAccount.
     fn for_controller(name: &str, rules: Vec<Rule>) -> Self {
-        Grant::new(&format!("system:controller:{name}"), vec![service_account(name)], rules)
+        Grant::new(&format!("system:controller:{name}"), vec![service_account_subject(name)], rules)
     }
 
     fn in_namespace(self, namespace: &'static str) -> Self {
@@ -77,7 +77,7 @@ impl Grant {
 
     fn new_object(&self, kind: &str, name: &str) -> Value {
         let mut object =
-            json!({"apiVersion": format!("{GROUP}/v1"), "kind": kind, "metadata": metadata(name)});
+            json!({"apiVersion": format!("{GROUP}/v1"), "kind": kind, "metadata": build_metadata(name)});
         if let Some(namespace) = self.namespace {
             object["metadata"]["namespace"] = json!(namespace);
         }
@@ -85,57 +85,57 @@ impl Grant {
     }
 }
 
-pub(crate) fn cluster_roles() -> impl Iterator<Item = Value> {
-    grants().filter(|grant| grant.namespace.is_none()).map(|grant| grant.to_role())
+pub(crate) fn build_cluster_roles() -> impl Iterator<Item = Value> {
+    build_grants().filter(|grant| grant.namespace.is_none()).map(|grant| grant.to_role())
 }
 
-pub(crate) fn namespaced_roles() -> impl Iterator<Item = Value> {
-    grants().filter(|grant| grant.namespace.is_some()).map(|grant| grant.to_role())
+pub(crate) fn build_namespaced_roles() -> impl Iterator<Item = Value> {
+    build_grants().filter(|grant| grant.namespace.is_some()).map(|grant| grant.to_role())
 }
 
-/// ClusterRoleBindings and RoleBindings.
-pub(crate) fn bindings() -> impl Iterator<Item = Value> {
-    grants().map(|grant| grant.to_binding())
+/// Builds the ClusterRoleBindings and RoleBindings.
+pub(crate) fn build_bindings() -> impl Iterator<Item = Value> {
+    build_grants().map(|grant| grant.to_binding())
 }
 
-fn grants() -> impl Iterator<Item = Grant> {
+fn build_grants() -> impl Iterator<Item = Grant> {
     let controllers = [
-        workload_controllers(),
-        cluster_controllers(),
-        endpoint_controllers(),
-        volume_controllers(),
-        credential_controllers(),
+        build_workload_grants(),
+        build_cluster_grants(),
+        build_endpoint_grants(),
+        build_volume_grants(),
+        build_credential_grants(),
     ];
-    components().into_iter().chain(controllers.into_iter().flatten())
+    build_component_grants().into_iter().chain(controllers.into_iter().flatten())
 }
 
-fn components() -> Vec<Grant> {
+fn build_component_grants() -> Vec<Grant> {
     let volumes = vec![
-        read_and(MODIFY, CORE, &["persistentvolumeclaims", "persistentvolumes"]),
+        allow_read_and(MODIFY, CORE, &["persistentvolumeclaims", "persistentvolumes"]),
         Rule::new(READ, &["storage.k8s.io"], &["storageclasses"]),
     ];
     // With `--authentication-kubeconfig` both look for this ConfigMap. It may be absent, but a 403
     // makes kube-controller-manager exit.
     let authentication = Grant::new(
         "extension-apiserver-authentication-reader",
-        vec![user(MANAGER), user(SCHEDULER)],
+        vec![user_subject(MANAGER), user_subject(SCHEDULER)],
         vec![restrict(
             Rule::new(READ, CORE, &["configmaps"]),
             &["extension-apiserver-authentication"],
         )],
     );
     vec![
-        Grant::new(SCHEDULER, vec![user(SCHEDULER)], scheduler_rules()),
-        Grant::new("system:volume-scheduler", vec![user(SCHEDULER)], volumes),
-        Grant::new(MANAGER, vec![user(MANAGER)], manager_rules()),
+        Grant::new(SCHEDULER, vec![user_subject(SCHEDULER)], build_scheduler_rules()),
+        Grant::new("system:volume-scheduler", vec![user_subject(SCHEDULER)], volumes),
+        Grant::new(MANAGER, vec![user_subject(MANAGER)], build_manager_rules()),
         Grant { binding_name: format!("system::{}", authentication.role_name), ..authentication }
             .in_namespace(SYSTEM),
-        leader_locking("kube-scheduler"),
-        leader_locking("kube-controller-manager"),
+        build_leader_locking_grant("kube-scheduler"),
+        build_leader_locking_grant("kube-controller-manager"),
     ]
 }
 
-fn scheduler_rules() -> Vec<Rule> {
+fn build_scheduler_rules() -> Vec<Rule> {
     vec![
         Rule::new(
             READ,
@@ -157,19 +157,19 @@ fn scheduler_rules() -> Vec<Rule> {
             &["csidrivers", "csinodes", "csistoragecapacities", "volumeattachments"],
         ),
         Rule::new(READ, &["resource.k8s.io"], &["deviceclasses", "resourceslices"]),
-        read_and(MODIFY, &["resource.k8s.io"], &["resourceclaims"]),
-        read_and(&["delete"], CORE, &["pods"]),
+        allow_read_and(MODIFY, &["resource.k8s.io"], &["resourceclaims"]),
+        allow_read_and(&["delete"], CORE, &["pods"]),
         Rule::new(&["create"], CORE, &["bindings", "pods/binding"]),
         Rule::new(MODIFY, CORE, &["pods/status"]),
         Rule::new(&["create"], COORDINATION, &["leases"]),
-        restrict(read_and(UPDATE, COORDINATION, &["leases"]), &["kube-scheduler"]),
-        review_tokens(),
-        review_access(),
-        record_events(),
+        restrict(allow_read_and(UPDATE, COORDINATION, &["leases"]), &["kube-scheduler"]),
+        allow_token_reviews(),
+        allow_access_reviews(),
+        allow_events(),
     ]
 }
 
-fn manager_rules() -> Vec<Rule> {
+fn build_manager_rules() -> Vec<Rule> {
     vec![
         Rule::new(LIST_WATCH, ANY, ANY),
         Rule::new(&["get"], CORE, &["configmaps", "namespaces"]),
@@ -181,36 +181,36 @@ fn manager_rules() -> Vec<Rule> {
             Rule::new(&["get", "update"], COORDINATION, &["leases"]),
             &["kube-controller-manager"],
         ),
-        review_tokens(),
-        review_access(),
-        record_events(),
+        allow_token_reviews(),
+        allow_access_reviews(),
+        allow_events(),
     ]
 }
 
 /// Allows leader election under any `--leader-elect-resource-name`.
-fn leader_locking(component: &str) -> Grant {
-    let subjects = vec![user(&format!("system:{component}")), service_account(component)];
+fn build_leader_locking_grant(component: &str) -> Grant {
+    let subjects = vec![user_subject(&format!("system:{component}")), service_account_subject(component)];
     let rules = vec![
-        read_and(&["create", "update"], COORDINATION, &["leases"]),
+        allow_read_and(&["create", "update"], COORDINATION, &["leases"]),
         Rule::new(&["watch"], CORE, &["configmaps"]),
         restrict(Rule::new(&["get", "update"], CORE, &["configmaps"]), &[component]),
     ];
     Grant::new(&format!("system::leader-locking-{component}"), subjects, rules).in_namespace(SYSTEM)
 }
 
-fn workload_controllers() -> Vec<Grant> {
+fn build_workload_grants() -> Vec<Grant> {
     let jobs = vec![
-        read_and(MODIFY, BATCH, &["jobs"]),
+        allow_read_and(MODIFY, BATCH, &["jobs"]),
         Rule::new(UPDATE, BATCH, &["jobs/status"]),
         Rule::new(&["create", "delete", "list", "patch", "watch"], CORE, &["pods"]),
-        record_events(),
+        allow_events(),
     ];
     let cron_jobs = vec![
-        read_and(UPDATE, BATCH, &["cronjobs"]),
+        allow_read_and(UPDATE, BATCH, &["cronjobs"]),
         Rule::new(UPDATE, BATCH, &["cronjobs/status"]),
-        read_and(&["create", "delete", "patch", "update"], BATCH, &["jobs"]),
+        allow_read_and(&["create", "delete", "patch", "update"], BATCH, &["jobs"]),
         Rule::new(&["delete", "list", "watch"], CORE, &["pods"]),
-        record_events(),
+        allow_events(),
     ];
     let disruptions = vec![
         Rule::new(READ, &["policy"], &["poddisruptionbudgets"]),
@@ -219,7 +219,7 @@ fn workload_controllers() -> Vec<Grant> {
         Rule::new(READ, CORE, &["replicationcontrollers"]),
         Rule::new(&["get"], ANY, &["*/scale"]),
         Rule::new(MODIFY, CORE, &["pods/status"]),
-        record_events(),
+        allow_events(),
     ];
     let pods = vec![
         Rule::new(&["delete", "list", "watch"], CORE, &["pods"]),
@@ -231,35 +231,35 @@ fn workload_controllers() -> Vec<Grant> {
         Grant::for_controller("cronjob-controller", cron_jobs),
         Grant::for_controller(
             "ttl-after-finished-controller",
-            vec![read_and(&["delete"], BATCH, &["jobs"]), record_events()],
+            vec![allow_read_and(&["delete"], BATCH, &["jobs"]), allow_events()],
         ),
         Grant::for_controller("disruption-controller", disruptions),
         Grant::for_controller("pod-garbage-collector", pods),
     ]
 }
 
-fn cluster_controllers() -> Vec<Grant> {
+fn build_cluster_grants() -> Vec<Grant> {
     let namespaces = vec![
-        read_and(&["delete"], CORE, &["namespaces"]),
+        allow_read_and(&["delete"], CORE, &["namespaces"]),
         Rule::new(UPDATE, CORE, &["namespaces/finalize", "namespaces/status"]),
-        read_and(&["delete", "deletecollection"], ANY, ANY),
+        allow_read_and(&["delete", "deletecollection"], ANY, ANY),
     ];
     let nodes = vec![
-        read_and(&["delete", "patch", "update"], CORE, &["nodes"]),
-        read_and(&["delete"], CORE, &["pods"]),
+        allow_read_and(&["delete", "patch", "update"], CORE, &["nodes"]),
+        allow_read_and(&["delete"], CORE, &["pods"]),
         Rule::new(MODIFY, CORE, &["nodes/status", "pods/status"]),
-        record_events(),
+        allow_events(),
     ];
     let quotas = vec![
         Rule::new(LIST_WATCH, ANY, ANY),
         Rule::new(UPDATE, CORE, &["resourcequotas/status"]),
-        record_events(),
+        allow_events(),
     ];
-    let aggregation = vec![read_and(&["escalate", "patch", "update"], &[GROUP], &["clusterroles"])];
+    let aggregation = vec![allow_read_and(&["escalate", "patch", "update"], &[GROUP], &["clusterroles"])];
     vec![
         Grant::for_controller(
             "generic-garbage-collector",
-            vec![read_and(&["delete", "patch", "update"], ANY, ANY), record_events()],
+            vec![allow_read_and(&["delete", "patch", "update"], ANY, ANY), allow_events()],
         ),
         Grant::for_controller("namespace-controller", namespaces),
         Grant::for_controller("node-controller", nodes),
@@ -267,7 +267,7 @@ fn cluster_controllers() -> Vec<Grant> {
             "ttl-controller",
             vec![
                 Rule::new(&["list", "patch", "update", "watch"], CORE, &["nodes"]),
-                record_events(),
+                allow_events(),
             ],
         ),
         Grant::for_controller("resourcequota-controller", quotas),
@@ -275,10 +275,10 @@ fn cluster_controllers() -> Vec<Grant> {
     ]
 }
 
-fn endpoint_controllers() -> Vec<Grant> {
+fn build_endpoint_grants() -> Vec<Grant> {
     let grant = |name: &str, inputs: &[&str], group: &str, output: &str| {
-        let write = read_and(&["create", "delete", "update"], &[group], &[output]);
-        Grant::for_controller(name, vec![Rule::new(READ, CORE, inputs), write, record_events()])
+        let write = allow_read_and(&["create", "delete", "update"], &[group], &[output]);
+        Grant::for_controller(name, vec![Rule::new(READ, CORE, inputs), write, allow_events()])
     };
     vec![
         grant("endpoint-controller", &["pods", "services"], "", "endpoints"),
@@ -297,38 +297,38 @@ fn endpoint_controllers() -> Vec<Grant> {
     ]
 }
 
-fn volume_controllers() -> Vec<Grant> {
+fn build_volume_grants() -> Vec<Grant> {
     let (claims, volumes) = (&["persistentvolumeclaims"], &["persistentvolumes"]);
     let read_pods = || Rule::new(READ, CORE, &["pods"]);
     let binder = vec![
-        read_and(&["create", "delete", "update"], CORE, volumes),
-        read_and(UPDATE, CORE, claims),
+        allow_read_and(&["create", "delete", "update"], CORE, volumes),
+        allow_read_and(UPDATE, CORE, claims),
         Rule::new(UPDATE, CORE, &["persistentvolumeclaims/status", "persistentvolumes/status"]),
-        read_and(&["create", "delete"], CORE, &["pods"]),
+        allow_read_and(&["create", "delete"], CORE, &["pods"]),
         Rule::new(READ, &["storage.k8s.io"], &["storageclasses"]),
         Rule::new(LIST_WATCH, CORE, &["nodes"]),
         Rule::new(&["get"], CORE, &["services"]),
         Rule::new(&["watch"], CORE, &["events"]),
-        record_events(),
+        allow_events(),
     ];
     vec![
         Grant::for_controller("persistent-volume-binder", binder),
         Grant::for_controller(
             "ephemeral-volume-controller",
-            vec![read_and(&["create"], CORE, claims), read_pods(), record_events()],
+            vec![allow_read_and(&["create"], CORE, claims), read_pods(), allow_events()],
         ),
         Grant::for_controller(
             "pvc-protection-controller",
-            vec![read_and(UPDATE, CORE, claims), read_pods(), record_events()],
+            vec![allow_read_and(UPDATE, CORE, claims), read_pods(), allow_events()],
         ),
         Grant::for_controller(
             "pv-protection-controller",
-            vec![read_and(UPDATE, CORE, volumes), record_events()],
+            vec![allow_read_and(UPDATE, CORE, volumes), allow_events()],
         ),
     ]
 }
 
-fn credential_controllers() -> Vec<Grant> {
+fn build_credential_grants() -> Vec<Grant> {
     let kubelet_client = "kubernetes.io/kube-apiserver-client-kubelet";
     let signers = [
         "kubernetes.io/kube-apiserver-client",
@@ -337,7 +337,7 @@ fn credential_controllers() -> Vec<Grant> {
         "kubernetes.io/legacy-unknown",
     ];
     let certificates = vec![
-        read_and(&["delete"], CERTIFICATES, &["certificatesigningrequests"]),
+        allow_read_and(&["delete"], CERTIFICATES, &["certificatesigningrequests"]),
         Rule::new(
             UPDATE,
             CERTIFICATES,
@@ -345,8 +345,8 @@ fn credential_controllers() -> Vec<Grant> {
         ),
         restrict(Rule::new(&["approve"], CERTIFICATES, &["signers"]), &[kubelet_client]),
         restrict(Rule::new(&["sign"], CERTIFICATES, &["signers"]), &signers),
-        review_access(),
-        record_events(),
+        allow_access_reviews(),
+        allow_events(),
     ];
     let legacy_tokens = vec![
         restrict(
@@ -358,17 +358,17 @@ fn credential_controllers() -> Vec<Grant> {
     let cluster_info = vec![
         Rule::new(READ, CORE, &["configmaps"]),
         restrict(Rule::new(UPDATE, CORE, &["configmaps"]), &["cluster-info"]),
-        record_events(),
+        allow_events(),
     ];
     vec![
         Grant::for_controller("certificate-controller", certificates),
         Grant::for_controller(
             "root-ca-cert-publisher",
-            vec![Rule::new(&["create", "update"], CORE, &["configmaps"]), record_events()],
+            vec![Rule::new(&["create", "update"], CORE, &["configmaps"]), allow_events()],
         ),
         Grant::for_controller(
             "service-account-controller",
-            vec![Rule::new(&["create"], CORE, &["serviceaccounts"]), record_events()],
+            vec![Rule::new(&["create"], CORE, &["serviceaccounts"]), allow_events()],
         ),
         Grant::for_controller("legacy-service-account-token-cleaner", legacy_tokens),
         Grant::for_controller("bootstrap-signer", cluster_info).in_namespace("kube-public"),
@@ -376,14 +376,14 @@ fn credential_controllers() -> Vec<Grant> {
             .in_namespace(SYSTEM),
         Grant::for_controller(
             "token-cleaner",
-            vec![read_and(&["delete"], CORE, &["secrets"]), record_events()],
+            vec![allow_read_and(&["delete"], CORE, &["secrets"]), allow_events()],
         )
         .in_namespace(SYSTEM),
     ]
 }
 
 /// Allows get, list and watch in addition to `verbs`.
-fn read_and(verbs: &[&str], groups: &[&str], resources: &[&str]) -> Rule {
+fn allow_read_and(verbs: &[&str], groups: &[&str], resources: &[&str]) -> Rule {
     Rule::new(&[READ, verbs].concat(), groups, resources)
 }
 
@@ -392,22 +392,22 @@ fn restrict(rule: Rule, names: &[&str]) -> Rule {
     Rule { resource_names: names.iter().map(ToString::to_string).collect(), ..rule }
 }
 
-fn record_events() -> Rule {
+fn allow_events() -> Rule {
     Rule::new(&["create", "patch", "update"], &["", "events.k8s.io"], &["events"])
 }
 
-fn review_tokens() -> Rule {
+fn allow_token_reviews() -> Rule {
     Rule::new(&["create"], &["authentication.k8s.io"], &["tokenreviews"])
 }
 
-fn review_access() -> Rule {
+fn allow_access_reviews() -> Rule {
     Rule::new(&["create"], &["authorization.k8s.io"], &["subjectaccessreviews"])
 }
 
-fn user(name: &str) -> Value {
+fn user_subject(name: &str) -> Value {
     json!({"apiGroup": GROUP, "kind": "User", "name": name})
 }
 
-fn service_account(name: &str) -> Value {
+fn service_account_subject(name: &str) -> Value {
     json!({"kind": "ServiceAccount", "name": name, "namespace": SYSTEM})
 }

@@ -17,19 +17,21 @@ use super::{
 pub const MAX_SINGLE_PERMISSIONS: usize = 20_000;
 
 /// The result of a coverage check.
-pub(super) enum Missing {
+pub(super) enum MissingPermissions {
+    /// The uncovered permissions. Empty if all are covered.
     Rules(Vec<Rule>),
+    /// The request exceeds `MAX_SINGLE_PERMISSIONS` and was not compared.
     TooMany,
 }
 
 /// Returns the permissions in `requested` that no rule in `held` covers. Permissions that differ
 /// only by verb are merged.
-pub(super) fn find_missing(held: &[Rule], requested: &[Rule]) -> Missing {
-    if requested.iter().map(weight).fold(0, usize::saturating_add) > MAX_SINGLE_PERMISSIONS {
-        return Missing::TooMany;
+pub(super) fn find_missing(held: &[Rule], requested: &[Rule]) -> MissingPermissions {
+    if requested.iter().map(count_permissions).fold(0, usize::saturating_add) > MAX_SINGLE_PERMISSIONS {
+        return MissingPermissions::TooMany;
     }
     let mut uncovered: BTreeMap<Rule, Vec<String>> = BTreeMap::new();
-    for permission in requested.iter().flat_map(single_permissions) {
+    for permission in requested.iter().flat_map(expand_permissions) {
         if !held.iter().any(|rule| covers(rule, &permission)) {
             let key = Rule { verbs: Vec::new(), ..permission.clone() };
             let verbs = uncovered.entry(key).or_default();
@@ -38,12 +40,12 @@ pub(super) fn find_missing(held: &[Rule], requested: &[Rule]) -> Missing {
             }
         }
     }
-    Missing::Rules(uncovered.into_iter().map(|(rule, verbs)| Rule { verbs, ..rule }).collect())
+    MissingPermissions::Rules(uncovered.into_iter().map(|(rule, verbs)| Rule { verbs, ..rule }).collect())
 }
 
 /// Counts the single permissions in `rule`. Each one copies the rule's strings, so long strings
 /// count several times.
-fn weight(rule: &Rule) -> usize {
+fn count_permissions(rule: &Rule) -> usize {
     let product = |factors: &[usize]| factors.iter().copied().fold(1, usize::saturating_mul);
     let values = [
         &rule.verbs,
@@ -62,7 +64,7 @@ fn weight(rule: &Rule) -> usize {
     ])
 }
 
-fn single_permissions(rule: &Rule) -> Vec<Rule> {
+fn expand_permissions(rule: &Rule) -> Vec<Rule> {
     let mut parts = Vec::new();
     let singleton = |value: &String| vec![value.clone()];
     for verb in &rule.verbs {
@@ -146,8 +148,8 @@ mod tests {
 
     fn describe_missing(held: &[Rule], requested: &[Rule]) -> String {
         match find_missing(held, requested) {
-            Missing::Rules(rules) => rules.iter().map(describe).collect::<Vec<_>>().join(" "),
-            Missing::TooMany => "too many".into(),
+            MissingPermissions::Rules(rules) => rules.iter().map(describe).collect::<Vec<_>>().join(" "),
+            MissingPermissions::TooMany => "too many".into(),
         }
     }
 

@@ -19,19 +19,19 @@ const CERTIFICATES: &str = "certificates.k8s.io";
 pub(crate) const AUTO_UPDATE: &str = "rbac.authorization.kubernetes.io/autoupdate";
 
 /// Returns the default ClusterRoles. Aggregated roles have no rules yet.
-pub(crate) fn cluster_roles() -> Vec<Value> {
+pub(crate) fn build_cluster_roles() -> Vec<Value> {
     let mut roles = vec![
-        role("cluster-admin", vec![Rule::all_resources(), Rule::all_paths()]),
-        role("system:discovery", vec![Rule::for_paths(&["get"], DISCOVERY)]),
-        role(
+        build_role("cluster-admin", vec![Rule::all_resources(), Rule::all_paths()]),
+        build_role("system:discovery", vec![Rule::for_paths(&["get"], DISCOVERY)]),
+        build_role(
             "system:public-info-viewer",
             vec![Rule::for_paths(
                 &["get"],
                 &["/healthz", "/livez", "/readyz", "/version", "/version/"],
             )],
         ),
-        role("system:monitoring", vec![Rule::for_paths(&["get"], MONITORING)]),
-        role(
+        build_role("system:monitoring", vec![Rule::for_paths(&["get"], MONITORING)]),
+        build_role(
             "system:service-account-issuer-discovery",
             vec![Rule::for_paths(
                 &["get"],
@@ -43,7 +43,7 @@ pub(crate) fn cluster_roles() -> Vec<Value> {
                 ],
             )],
         ),
-        role(
+        build_role(
             "system:basic-user",
             vec![
                 Rule::new(
@@ -54,15 +54,15 @@ pub(crate) fn cluster_roles() -> Vec<Value> {
                 Rule::new(&["create"], &["authentication.k8s.io"], &["selfsubjectreviews"]),
             ],
         ),
-        role(
+        build_role(
             "system:auth-delegator",
             vec![
                 Rule::new(&["create"], &["authentication.k8s.io"], &["tokenreviews"]),
                 Rule::new(&["create"], &["authorization.k8s.io"], &["subjectaccessreviews"]),
             ],
         ),
-        role("system:node", node_rules()),
-        role(
+        build_role("system:node", build_node_rules()),
+        build_role(
             "system:node-bootstrapper",
             vec![Rule::new(
                 &["create", "get", "list", "watch"],
@@ -70,50 +70,50 @@ pub(crate) fn cluster_roles() -> Vec<Value> {
                 &["certificatesigningrequests"],
             )],
         ),
-        csr_role("nodeclient"),
-        csr_role("selfnodeclient"),
-        csr_role("selfnodeserver"),
-        approver_role("kube-apiserver-client"),
-        approver_role("kube-apiserver-client-kubelet"),
-        approver_role("kubelet-serving"),
-        approver_role("legacy-unknown"),
-        aggregated_role("admin", "admin", None),
-        aggregated_role("edit", "edit", Some("admin")),
-        aggregated_role("view", "view", Some("edit")),
-        aggregate_to_role("admin", admin_rules()),
-        aggregate_to_role("edit", edit_rules()),
-        aggregate_to_role("view", view_rules()),
+        build_csr_role("nodeclient"),
+        build_csr_role("selfnodeclient"),
+        build_csr_role("selfnodeserver"),
+        build_approver_role("kube-apiserver-client"),
+        build_approver_role("kube-apiserver-client-kubelet"),
+        build_approver_role("kubelet-serving"),
+        build_approver_role("legacy-unknown"),
+        build_aggregated_role("admin", "admin", None),
+        build_aggregated_role("edit", "edit", Some("admin")),
+        build_aggregated_role("view", "view", Some("edit")),
+        build_aggregate_to_role("admin", build_admin_rules()),
+        build_aggregate_to_role("edit", build_edit_rules()),
+        build_aggregate_to_role("view", build_view_rules()),
     ];
-    roles.extend(control_plane_roles::cluster_roles());
+    roles.extend(control_plane_roles::build_cluster_roles());
     roles
 }
 
 /// Returns the default ClusterRoleBindings.
-pub(crate) fn cluster_role_bindings() -> Vec<Value> {
+pub(crate) fn build_cluster_role_bindings() -> Vec<Value> {
     vec![
-        binding("cluster-admin", &["system:masters"]),
-        binding("system:discovery", &[AUTHENTICATED]),
-        binding("system:basic-user", &[AUTHENTICATED]),
-        binding("system:public-info-viewer", &[AUTHENTICATED, UNAUTHENTICATED]),
-        binding("system:monitoring", &["system:monitoring"]),
-        binding("system:service-account-issuer-discovery", &["system:serviceaccounts"]),
-        bind("piecework:kubelet-bootstrap", "system:node-bootstrapper", &[bootstrap_token::GROUP]),
-        bind(
+        build_binding("cluster-admin", &["system:masters"]),
+        build_binding("system:discovery", &[AUTHENTICATED]),
+        build_binding("system:basic-user", &[AUTHENTICATED]),
+        build_binding("system:public-info-viewer", &[AUTHENTICATED, UNAUTHENTICATED]),
+        build_binding("system:monitoring", &["system:monitoring"]),
+        build_binding("system:service-account-issuer-discovery", &["system:serviceaccounts"]),
+        build_named_binding("piecework:kubelet-bootstrap", "system:node-bootstrapper", &[bootstrap_token::GROUP]),
+        build_named_binding(
             "piecework:node-autoapprove-bootstrap",
-            &csr_role_name("nodeclient"),
+            &format_csr_role_name("nodeclient"),
             &[bootstrap_token::GROUP],
         ),
-        bind(
+        build_named_binding(
             "piecework:node-autoapprove-certificate-rotation",
-            &csr_role_name("selfnodeclient"),
+            &format_csr_role_name("selfnodeclient"),
             &[NODES],
         ),
-        bind("piecework:node-autoapprove-serving", &csr_role_name("selfnodeserver"), &[NODES]),
+        build_named_binding("piecework:node-autoapprove-serving", &format_csr_role_name("selfnodeserver"), &[NODES]),
     ]
 }
 
 /// Returns the default Roles and RoleBindings.
-pub(crate) fn namespaced_objects() -> Vec<Value> {
+pub(crate) fn build_namespaced_objects() -> Vec<Value> {
     // `cluster-info` publishes the cluster CA, signed with each bootstrap token, so that a joining
     // node can verify the server.
     let name = "piecework:cluster-info";
@@ -123,7 +123,7 @@ pub(crate) fn namespaced_objects() -> Vec<Value> {
         "resourceNames": [bootstrap_token::CLUSTER_INFO],
         "verbs": ["get"],
     });
-    let mut metadata = metadata(name);
+    let mut metadata = build_metadata(name);
     metadata["namespace"] = json!(bootstrap_token::CLUSTER_INFO_NAMESPACE);
     vec![
         json!({
@@ -145,24 +145,24 @@ pub(crate) fn namespaced_objects() -> Vec<Value> {
     ]
 }
 
-fn csr_role_name(subresource: &str) -> String {
+fn format_csr_role_name(subresource: &str) -> String {
     format!("system:certificates.k8s.io:certificatesigningrequests:{subresource}")
 }
 
 /// Builds the role whose holders get CSRs of type `subresource` approved automatically.
-fn csr_role(subresource: &str) -> Value {
+fn build_csr_role(subresource: &str) -> Value {
     let resource = format!("certificatesigningrequests/{subresource}");
-    role(&csr_role_name(subresource), vec![Rule::new(&["create"], &[CERTIFICATES], &[&resource])])
+    build_role(&format_csr_role_name(subresource), vec![Rule::new(&["create"], &[CERTIFICATES], &[&resource])])
 }
 
 /// Builds the role for manually approving CSRs for `signer`.
-fn approver_role(signer: &str) -> Value {
+fn build_approver_role(signer: &str) -> Value {
     let name = format!("kubernetes.io/{signer}");
     let rule = Rule {
         resource_names: vec![name],
         ..Rule::new(&["approve"], &[CERTIFICATES], &["signers"])
     };
-    role(&format!("system:certificates.k8s.io:{signer}-approver"), vec![rule])
+    build_role(&format!("system:certificates.k8s.io:{signer}-approver"), vec![rule])
 }
 
 const DISCOVERY: &[&str] = &[
@@ -191,7 +191,7 @@ const MONITORING: &[&str] = &[
 
 /// The permissions of a node agent. The role has no binding: the node authorizer grants each node
 /// its own subset.
-fn node_rules() -> Vec<Rule> {
+fn build_node_rules() -> Vec<Rule> {
     vec![
         Rule::new(&["create"], &["authentication.k8s.io"], &["tokenreviews"]),
         Rule::new(
@@ -226,14 +226,14 @@ fn node_rules() -> Vec<Rule> {
     ]
 }
 
-fn admin_rules() -> Vec<Rule> {
+fn build_admin_rules() -> Vec<Rule> {
     vec![
         Rule::new(&["create"], &["authorization.k8s.io"], &["localsubjectaccessreviews"]),
         Rule::new(ALL_VERBS, &[GROUP], &["rolebindings", "roles"]),
     ]
 }
 
-fn edit_rules() -> Vec<Rule> {
+fn build_edit_rules() -> Vec<Rule> {
     let streams = &["pods/attach", "pods/exec", "pods/portforward", "pods/proxy"];
     vec![
         Rule::new(READ, &[""], &[streams as &[&str], &["secrets", "services/proxy"]].concat()),
@@ -264,7 +264,7 @@ fn edit_rules() -> Vec<Rule> {
     ]
 }
 
-fn view_rules() -> Vec<Rule> {
+fn build_view_rules() -> Vec<Rule> {
     vec![
         Rule::new(
             READ,
@@ -306,7 +306,7 @@ fn view_rules() -> Vec<Rule> {
     ]
 }
 
-pub(super) fn metadata(name: &str) -> Value {
+pub(super) fn build_metadata(name: &str) -> Value {
     json!({
         "name": name,
         "labels": {"kubernetes.io/bootstrapping": "rbac-defaults"},
@@ -314,19 +314,19 @@ pub(super) fn metadata(name: &str) -> Value {
     })
 }
 
-fn role(name: &str, rules: Vec<Rule>) -> Value {
+fn build_role(name: &str, rules: Vec<Rule>) -> Value {
     json!({
         "apiVersion": format!("{GROUP}/v1"),
         "kind": "ClusterRole",
-        "metadata": metadata(name),
+        "metadata": build_metadata(name),
         "rules": rules,
     })
 }
 
 /// Builds a role that aggregates all roles labelled for `aggregate` and is itself aggregated into
 /// `parent`.
-fn aggregated_role(name: &str, aggregate: &str, parent: Option<&str>) -> Value {
-    let mut role = role(name, Vec::new());
+fn build_aggregated_role(name: &str, aggregate: &str, parent: Option<&str>) -> Value {
+    let mut role = build_role(name, Vec::new());
     role["aggregationRule"] = json!({
         "clusterRoleSelectors": [{"matchLabels": {(format!("{AGGREGATE}{aggregate}")): "true"}}],
     });
@@ -336,17 +336,17 @@ fn aggregated_role(name: &str, aggregate: &str, parent: Option<&str>) -> Value {
     role
 }
 
-fn aggregate_to_role(aggregate: &str, rules: Vec<Rule>) -> Value {
-    let mut role = role(&format!("system:aggregate-to-{aggregate}"), rules);
+fn build_aggregate_to_role(aggregate: &str, rules: Vec<Rule>) -> Value {
+    let mut role = build_role(&format!("system:aggregate-to-{aggregate}"), rules);
     role["metadata"]["labels"][format!("{AGGREGATE}{aggregate}")] = json!("true");
     role
 }
 
-fn binding(name: &str, groups: &[&str]) -> Value {
-    bind(name, name, groups)
+fn build_binding(name: &str, groups: &[&str]) -> Value {
+    build_named_binding(name, name, groups)
 }
 
-fn bind(name: &str, role: &str, groups: &[&str]) -> Value {
+fn build_named_binding(name: &str, role: &str, groups: &[&str]) -> Value {
     let subjects: Vec<Value> = groups
         .iter()
         .map(|group| json!({"apiGroup": GROUP, "kind": "Group", "name": group}))
@@ -354,7 +354,7 @@ fn bind(name: &str, role: &str, groups: &[&str]) -> Value {
     json!({
         "apiVersion": format!("{GROUP}/v1"),
         "kind": "ClusterRoleBinding",
-        "metadata": metadata(name),
+        "metadata": build_metadata(name),
         "subjects": subjects,
         "roleRef": {"apiGroup": GROUP, "kind": "ClusterRole", "name": role},
     })

@@ -8,10 +8,10 @@ use piecework_json::Value;
 
 use super::{
     Attributes, Authorizer, ResourceAttributes, Rule, check_access,
-    coverage::{self, Missing},
+    coverage::{self, MissingPermissions},
     default_roles,
     rbac::GROUP,
-    role_rules, rules_for,
+    find_role_rules, list_rules,
 };
 use crate::{
     error::ApiResult,
@@ -31,7 +31,7 @@ pub(crate) async fn check(
     if is_superuser(caller) {
         return Ok(());
     }
-    let changed = |field: &str| old.is_none_or(|old| old.get(field) != new.get(field));
+    let has_changed = |field: &str| old.is_none_or(|old| old.get(field) != new.get(field));
     let namespace = meta::namespace(new);
     match check {
         EscalationCheck::Role | EscalationCheck::ClusterRole => {
@@ -39,7 +39,7 @@ pub(crate) async fn check(
             // its rules.
             let labels_changed = check == EscalationCheck::ClusterRole
                 && old.is_some_and(|old| meta::labels(old) != meta::labels(new));
-            if !(labels_changed || changed("rules") || changed("aggregationRule"))
+            if !(labels_changed || has_changed("rules") || has_changed("aggregationRule"))
                 || is_allowed(
                     authorizer,
                     caller,
@@ -56,7 +56,7 @@ pub(crate) async fn check(
             if labels_changed {
                 // The next startup restores a default role's rules, under whatever labels it has by
                 // then.
-                let defaults = default_roles::cluster_roles()
+                let defaults = default_roles::build_cluster_roles()
                     .into_iter()
                     .filter(|role| meta::name(role) == meta::name(new));
                 requested.extend(defaults.flat_map(|role| Rule::from_role(&role)));
@@ -74,7 +74,7 @@ pub(crate) async fn check(
                 .await
         }
         EscalationCheck::Binding => {
-            if !(changed("subjects") || changed("roleRef")) {
+            if !(has_changed("subjects") || has_changed("roleRef")) {
                 return Ok(());
             }
             let (role_kind, name) = (
@@ -85,7 +85,7 @@ pub(crate) async fn check(
             if is_allowed(authorizer, caller, "bind", plural, namespace, name).await? {
                 return Ok(());
             }
-            let Some(requested) = role_rules(authorizer, role_kind, namespace, name).await? else {
+            let Some(requested) = find_role_rules(authorizer, role_kind, namespace, name).await? else {
                 let message = format!("{plural}.{GROUP} {name:?} not found");
                 return Err(Status::failure(404, "NotFound", message).into());
             };
@@ -122,13 +122,13 @@ async fn require_permissions(
     name: &str,
     requested: &[Rule],
 ) -> ApiResult<()> {
-    let held = rules_for(authorizer, caller, namespace).await?;
+    let held = list_rules(authorizer, caller, namespace).await?;
     let missing = match coverage::find_missing(&held, requested) {
-        Missing::Rules(rules) if rules.is_empty() => return Ok(()),
-        Missing::Rules(rules) => {
+        MissingPermissions::Rules(rules) if rules.is_empty() => return Ok(()),
+        MissingPermissions::Rules(rules) => {
             rules.iter().map(coverage::describe).collect::<Vec<_>>().join("\n")
         }
-        Missing::TooMany => format!(
+        MissingPermissions::TooMany => format!(
             "more than {} single permissions, too many to compare",
             coverage::MAX_SINGLE_PERMISSIONS
         ),

@@ -13,7 +13,7 @@ use crate::{
     identity,
     request::{
         RequestInfo,
-        path::{self, Target},
+        path::{self, RequestTarget},
         verb::Verb,
     },
 };
@@ -27,20 +27,20 @@ const STREAMING_SUBRESOURCES: &[&str] = &["exec", "attach", "portforward"];
 pub(crate) async fn authorize(
     authorizer: &Authorizer,
     request: &RequestInfo,
-    target: &Target,
+    target: &RequestTarget,
     verb: Verb,
     method: &Method,
     path: &str,
 ) -> ApiResult<String> {
-    if matches!(target, Target::Health { .. }) || identity::is_superuser(&request.caller) {
+    if matches!(target, RequestTarget::Health { .. }) || identity::is_superuser(&request.caller) {
         return Ok(String::new());
     }
     let attributes = match target {
-        Target::Resource(resource) => {
+        RequestTarget::Resource(resource) => {
             let attributes = ResourceAttributes::new(
                 verb.name(),
                 resource,
-                request.query.non_empty("fieldSelector"),
+                request.query.get_non_empty("fieldSelector"),
             );
             if verb == Verb::Get
                 && STREAMING_SUBRESOURCES.contains(&attributes.subresource.as_str())
@@ -53,7 +53,7 @@ pub(crate) async fn authorize(
             }
             Attributes::Resource(attributes)
         }
-        Target::CreateOnly { resource, namespace } => Attributes::Resource(ResourceAttributes {
+        RequestTarget::CreateOnly { resource, namespace } => Attributes::Resource(ResourceAttributes {
             verb: verb.name().to_owned(),
             group: resource.group.to_owned(),
             resource: resource.plural.to_owned(),
@@ -63,7 +63,7 @@ pub(crate) async fn authorize(
         _ => {
             let canonical = path::canonicalize(path);
             // A caller with permission for an unserved resource gets 404 rather than 403.
-            let unserved = if matches!(target, Target::Unknown) {
+            let unserved = if matches!(target, RequestTarget::Unknown) {
                 ResourceAttributes::from_unserved_path(verb, &canonical)
             } else {
                 None

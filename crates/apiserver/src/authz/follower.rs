@@ -100,7 +100,7 @@ mod tests {
         time::Duration,
     };
 
-    use piecework_store::{Committed, EmbeddedStore, Page, Revision, Store, Transaction, Usage};
+    use piecework_store::{Committed, EmbeddedStore, Page, Revision, Store, Transaction, StoreUsage};
     use tokio::sync::Barrier;
 
     use super::*;
@@ -144,7 +144,7 @@ mod tests {
         async fn compact(&self, revision: Revision) -> Result<(), StoreError> {
             self.store.compact(revision).await
         }
-        fn usage(&self, directory: &str) -> Usage {
+        fn usage(&self, directory: &str) -> StoreUsage {
             self.store.usage(directory)
         }
         fn size(&self, key: &str) -> usize {
@@ -160,8 +160,8 @@ mod tests {
         let options = Options {
             store: store.clone(),
             advertise: String::new(),
-            kubelet_client: server.pki.client_config("x", &[]).unwrap(),
-            token_key: server.pki.token_key().unwrap(),
+            kubelet_client: server.pki.build_client_config("x", &[]).unwrap(),
+            token_key: server.pki.load_token_key().unwrap(),
         };
         let api = ApiServer::new(options).await.unwrap();
         assert!(store.barrier.set(Barrier::new(2)).is_ok());

@@ -34,7 +34,7 @@ pub(crate) async fn apply(
     headers: &HeaderMap,
 ) -> ApiResult<Option<Identity>> {
     let Some(target) = parse_headers(headers)? else { return Ok(None) };
-    for attributes in required_permissions(&target) {
+    for attributes in list_required_permissions(&target) {
         if authz::check_access(authorizer, caller, &attributes).await?.is_none() {
             return Err(attributes.forbidden_status(caller).into());
         }
@@ -95,7 +95,7 @@ fn invalid_header(description: &str) -> ApiError {
 }
 
 /// Returns the permissions needed to impersonate `target`.
-fn required_permissions(target: &Identity) -> Vec<Attributes> {
+fn list_required_permissions(target: &Identity) -> Vec<Attributes> {
     let attributes =
         |group: &str, resource: &str, subresource: &str, namespace: &str, name: &str| {
             Attributes::Resource(ResourceAttributes {
@@ -137,7 +137,7 @@ fn add_implicit_groups(mut target: Identity) -> Identity {
     if let (Some((namespace, _)), true) =
         (tokens::parse_user_name(&target.user), target.groups.is_empty())
     {
-        target.groups = tokens::groups(namespace);
+        target.groups = tokens::build_groups(namespace);
     }
     target.into_authenticated()
 }
@@ -193,7 +193,7 @@ mod tests {
             let actual = match parse_headers(&headers) {
                 Ok(None) => Ok(String::new()),
                 Ok(Some(target)) => {
-                    let attributes: Vec<String> = required_permissions(&target)
+                    let attributes: Vec<String> = list_required_permissions(&target)
                         .iter()
                         .map(|attributes| match attributes {
                             Attributes::Resource(attributes) => {

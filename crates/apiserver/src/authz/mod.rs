@@ -40,7 +40,7 @@ pub(crate) struct Authorizer {
 impl Authorizer {
     pub(crate) fn new(storage: Arc<Storage>) -> Self {
         let pods = kinds::by_kind("v1", "Pod")
-            .map(|kind| keys::collection(kind, None))
+            .map(|kind| keys::build_prefix(kind, None))
             .unwrap_or_default();
         Authorizer { storage, rbac: Follower::new(rbac::PREFIX), nodes: Follower::new(&pods) }
     }
@@ -67,12 +67,12 @@ pub(crate) async fn check_access(
     {
         return Ok(Some("allowed by the node authorizer".to_owned()));
     }
-    Ok(authorizer.rbac.view(&authorizer.storage).await?.allows(identity, attributes))
+    Ok(authorizer.rbac.view(&authorizer.storage).await?.check_access(identity, attributes))
 }
 
 /// Returns all rules that apply to `identity` in `namespace`. An empty namespace selects only
 /// cluster-wide rules.
-pub(crate) async fn rules_for(
+pub(crate) async fn list_rules(
     authorizer: &Authorizer,
     identity: &Identity,
     namespace: &str,
@@ -80,15 +80,15 @@ pub(crate) async fn rules_for(
     if is_superuser(identity) {
         return Ok(vec![Rule::all_resources(), Rule::all_paths()]);
     }
-    Ok(authorizer.rbac.view(&authorizer.storage).await?.rules_for(identity, namespace))
+    Ok(authorizer.rbac.view(&authorizer.storage).await?.list_rules(identity, namespace))
 }
 
 /// Returns the rules of the role that a binding refers to, or `None` if it does not exist.
-async fn role_rules(
+async fn find_role_rules(
     authorizer: &Authorizer,
     kind: &str,
     namespace: &str,
     name: &str,
 ) -> ApiResult<Option<Vec<Rule>>> {
-    Ok(authorizer.rbac.view(&authorizer.storage).await?.role(kind, namespace, name))
+    Ok(authorizer.rbac.view(&authorizer.storage).await?.find_role_rules(kind, namespace, name))
 }

@@ -26,15 +26,15 @@ pub(super) enum ReferenceKind {
 struct IndexedPod {
     node: Arc<str>,
     /// Empty for a terminated Pod, which still belongs to its node.
-    uses: BTreeSet<(ReferenceKind, String)>,
+    references: BTreeSet<(ReferenceKind, String)>,
 }
 
 /// Namespace and name.
-type Id = (String, String);
+type PodKey = (String, String);
 
 #[derive(Debug, Default)]
 pub(crate) struct NodeIndex {
-    pods: BTreeMap<Id, IndexedPod>,
+    pods: BTreeMap<PodKey, IndexedPod>,
     /// Reference counts by (node, kind, namespace, name).
     counts: BTreeMap<(Arc<str>, ReferenceKind, String, String), usize>,
 }
@@ -49,7 +49,7 @@ impl View for NodeIndex {
         let namespace = rest.rsplit('/').next().unwrap_or_default();
         let kind = kinds::by_kind("v1", "Pod");
         let decoded =
-            entry.zip(kind).and_then(|(entry, kind)| storage.decoded.get(kind, entry).ok());
+            entry.zip(kind).and_then(|(entry, kind)| storage.cache.get(kind, entry).ok());
         self.put(namespace, name, decoded.as_ref().map(|decoded| &decoded.object));
     }
 }
@@ -62,7 +62,7 @@ impl NodeIndex {
             return;
         }
         if let Some(old) = self.pods.remove(&id) {
-            for (kind, name) in old.uses {
+            for (kind, name) in old.references {
                 let key = (old.node.clone(), kind, namespace.to_owned(), name);
                 if let Some(count) = self.counts.get_mut(&key) {
                     *count -= 1;
@@ -73,7 +73,7 @@ impl NodeIndex {
             }
         }
         if let Some(new) = new {
-            for (kind, name) in &new.uses {
+            for (kind, name) in &new.references {
                 *self
                     .counts
                     .entry((new.node.clone(), *kind, namespace.to_owned(), name.clone()))
@@ -91,7 +91,7 @@ impl NodeIndex {
     }
 
     /// Returns whether a non-terminated Pod on `node` references the object.
-    pub(super) fn uses(
+    pub(super) fn is_referenced(
         &self,
         node: &str,
         kind: ReferenceKind,
@@ -105,8 +105,8 @@ impl NodeIndex {
 fn index_pod(pod: &Value) -> Option<IndexedPod> {
     let node = pod["spec"]["nodeName"].as_str().filter(|node| !node.is_empty())?;
     let is_terminated = piecework_api::pod::is_terminal_json(pod);
-    let uses = if is_terminated { BTreeSet::new() } else { references(pod) };
-    Some(IndexedPod { node: node.into(), uses })
+    let references = if is_terminated { BTreeSet::new() } else { collect_references(pod) };
+    Some(IndexedPod { node: node.into(), references })
 }
 
 fn list<'a>(value: &'a Value, field: &str) -> impl Iterator<Item = &'a Value> {
@@ -114,12 +114,12 @@ fn list<'a>(value: &'a Value, field: &str) -> impl Iterator<Item = &'a Value> {
 }
 
 /// Returns the objects that a Pod's spec references by name.
-fn references(pod: &Value) -> BTreeSet<(ReferenceKind, String)> {
+fn collect_references(pod: &Value) -> BTreeSet<(ReferenceKind, String)> {
     let spec = &pod["spec"];
-    let mut uses = BTreeSet::new();
+    let mut references = BTreeSet::new();
     let mut add = |kind: ReferenceKind, name: &Value| {
         if let Some(name) = name.as_str().filter(|name| !name.is_empty()) {
-            uses.insert((kind, name.to_owned()));
+            references.insert((kind, name.to_owned()));
         }
     };
     add(ReferenceKind::ServiceAccount, &spec["serviceAccountName"]);
@@ -156,7 +156,7 @@ fn references(pod: &Value) -> BTreeSet<(ReferenceKind, String)> {
             add(ReferenceKind::Secret, &variable["valueFrom"]["secretKeyRef"]["name"]);
         }
     }
-    uses
+    references
 }
 
 #[cfg(test)]
@@ -207,8 +207,8 @@ mod tests {
             (ReferenceKind::ConfigMap, "em"),
             (ReferenceKind::Claim, "c"),
         ] {
-            assert!(index.uses("one", kind, "n", name), "{kind:?} {name}");
-            assert!(!index.uses("two", kind, "n", name) && !index.uses("one", kind, "other", name));
+            assert!(index.is_referenced("one", kind, "n", name), "{kind:?} {name}");
+            assert!(!index.is_referenced("two", kind, "n", name) && !index.is_referenced("one", kind, "other", name));
         }
         assert!(
             index.has_pod("one", "n", "a")
@@ -217,10 +217,10 @@ mod tests {
         );
         index.put("n", "a", Some(&pod("one", "Succeeded")));
         assert!(
-            index.has_pod("one", "n", "a") && index.uses("one", ReferenceKind::Secret, "n", "s"),
+            index.has_pod("one", "n", "a") && index.is_referenced("one", ReferenceKind::Secret, "n", "s"),
             "the other Pod still uses it"
         );
         index.put("n", "b", None);
-        assert!(!index.uses("one", ReferenceKind::Secret, "n", "s") && index.counts.is_empty());
+        assert!(!index.is_referenced("one", ReferenceKind::Secret, "n", "s") && index.counts.is_empty());
     }
 }

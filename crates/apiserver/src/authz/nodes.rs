@@ -30,18 +30,18 @@ pub(super) async fn is_allowed(
 ) -> ApiResult<bool> {
     let Attributes::Resource(attributes) = attributes else { return Ok(false) };
     Ok(match decide(node, attributes) {
-        Decision::Allow => true,
-        Decision::NoOpinion => false,
-        Decision::IfOwnPod => is_own_or_missing_pod(authorizer, node, attributes).await?,
-        Decision::IfUsed(kind) => authorizer.nodes.view(&authorizer.storage).await?.uses(
+        NodeDecision::Allow => true,
+        NodeDecision::NoOpinion => false,
+        NodeDecision::IfOwnPod => is_own_or_missing_pod(authorizer, node, attributes).await?,
+        NodeDecision::IfUsed(kind) => authorizer.nodes.view(&authorizer.storage).await?.is_referenced(
             node,
             kind,
             &attributes.namespace,
             &attributes.name,
         ),
-        Decision::IfClaimed => match find_bound_claim(authorizer, &attributes.name).await? {
+        NodeDecision::IfClaimed => match find_bound_claim(authorizer, &attributes.name).await? {
             None => false,
-            Some((namespace, name)) => authorizer.nodes.view(&authorizer.storage).await?.uses(
+            Some((namespace, name)) => authorizer.nodes.view(&authorizer.storage).await?.is_referenced(
                 node,
                 ReferenceKind::Claim,
                 &namespace,
@@ -71,57 +71,61 @@ async fn is_own_or_missing_pod(
         .is_none())
 }
 
+/// The result of matching a request's attributes, before the node index is consulted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Decision {
+enum NodeDecision {
     Allow,
+    /// Left to RBAC.
     NoOpinion,
+    /// Allowed if the Pod is bound to the node or does not exist.
     IfOwnPod,
+    /// Allowed if one of the node's Pods references the object.
     IfUsed(ReferenceKind),
     /// Allowed if one of the node's Pods uses the PersistentVolume's claim.
     IfClaimed,
 }
 
-fn decide(node: &str, attributes: &ResourceAttributes) -> Decision {
-    let allow_if = |condition: bool| if condition { Decision::Allow } else { Decision::NoOpinion };
+fn decide(node: &str, attributes: &ResourceAttributes) -> NodeDecision {
+    let allow_if = |condition: bool| if condition { NodeDecision::Allow } else { NodeDecision::NoOpinion };
     let (verb, is_own) = (attributes.verb.as_str(), attributes.name == node);
     let is_read = matches!(verb, "get" | "list" | "watch");
     match (attributes.group.as_str(), attributes.resource.as_str(), attributes.subresource.as_str())
     {
         // The body is validated later, by `check_write`.
         ("", "nodes", "") => match verb {
-            "create" => Decision::Allow,
+            "create" => NodeDecision::Allow,
             "update" | "patch" => allow_if(is_own),
             // A node needs the other nodes' addresses and Pod CIDRs to set up routes.
-            "get" | "list" | "watch" => Decision::Allow,
-            _ => Decision::NoOpinion,
+            "get" | "list" | "watch" => NodeDecision::Allow,
+            _ => NodeDecision::NoOpinion,
         },
         ("", "nodes", "status") => allow_if(is_own && matches!(verb, "get" | "update" | "patch")),
         ("", "pods", "") => match verb {
-            "get" | "delete" => Decision::IfOwnPod,
+            "get" | "delete" => NodeDecision::IfOwnPod,
             "list" | "watch" => allow_if(selects_node(attributes, "spec.nodeName", node)),
-            _ => Decision::NoOpinion,
+            _ => NodeDecision::NoOpinion,
         },
-        ("", "pods", "status") if matches!(verb, "get" | "update" | "patch") => Decision::IfOwnPod,
-        ("", "pods", "eviction") if verb == "create" => Decision::IfOwnPod,
+        ("", "pods", "status") if matches!(verb, "get" | "update" | "patch") => NodeDecision::IfOwnPod,
+        ("", "pods", "eviction") if verb == "create" => NodeDecision::IfOwnPod,
         ("coordination.k8s.io", "leases", "") => match verb {
             // The name of a new Lease is in the body, which `check_write` validates.
             "create" => allow_if(attributes.namespace == LEASE_NAMESPACE),
             "get" | "update" | "patch" | "delete" => {
                 allow_if(attributes.namespace == LEASE_NAMESPACE && is_own)
             }
-            _ => Decision::NoOpinion,
+            _ => NodeDecision::NoOpinion,
         },
         ("" | "events.k8s.io", "events", "") => {
             allow_if(matches!(verb, "create" | "update" | "patch"))
         }
-        ("", "configmaps", "") if verb == "get" => Decision::IfUsed(ReferenceKind::ConfigMap),
-        ("", "secrets", "") if verb == "get" => Decision::IfUsed(ReferenceKind::Secret),
+        ("", "configmaps", "") if verb == "get" => NodeDecision::IfUsed(ReferenceKind::ConfigMap),
+        ("", "secrets", "") if verb == "get" => NodeDecision::IfUsed(ReferenceKind::Secret),
         ("", "persistentvolumeclaims", "") if verb == "get" => {
-            Decision::IfUsed(ReferenceKind::Claim)
+            NodeDecision::IfUsed(ReferenceKind::Claim)
         }
-        ("", "persistentvolumes", "") if verb == "get" => Decision::IfClaimed,
+        ("", "persistentvolumes", "") if verb == "get" => NodeDecision::IfClaimed,
         ("", "serviceaccounts", "token") if verb == "create" => {
-            Decision::IfUsed(ReferenceKind::ServiceAccount)
+            NodeDecision::IfUsed(ReferenceKind::ServiceAccount)
         }
         // Nodes request their own certificates. Approval is decided separately.
         ("certificates.k8s.io", "certificatesigningrequests", "") => {
@@ -133,7 +137,7 @@ fn decide(node: &str, attributes: &ResourceAttributes) -> Decision {
         ("authorization.k8s.io", "subjectaccessreviews" | "localsubjectaccessreviews", "") => {
             allow_if(verb == "create")
         }
-        _ => Decision::NoOpinion,
+        _ => NodeDecision::NoOpinion,
     }
 }
 
@@ -221,7 +225,7 @@ pub(crate) fn check_write(
             Ok(())
         }
         // Labels determine which Services route to a Pod and which controller owns it.
-        Some(NodeRestriction::Pod) if old.is_some_and(|old| !same_labels(old, new)) => {
+        Some(NodeRestriction::Pod) if old.is_some_and(|old| !has_same_labels(old, new)) => {
             deny(format!("node {node:?} cannot update labels through pod status"))
         }
         // Reviving the Pod would restore the node's access to its Secrets. An agent that missed the
@@ -241,7 +245,7 @@ pub(crate) fn check_write(
 }
 
 /// Compares labels, treating a missing map as empty.
-fn same_labels(old: &Value, new: &Value) -> bool {
+fn has_same_labels(old: &Value, new: &Value) -> bool {
     let labels = |object| meta::labels(object).filter(|labels| !labels.is_empty());
     labels(old) == labels(new)
 }
@@ -254,12 +258,12 @@ pub(crate) fn check_token_request(
     account: &str,
     reference: &Value,
 ) -> ApiResult<()> {
-    let absent = |field: &str| reference[field].as_str().is_none_or(str::is_empty);
+    let is_absent = |field: &str| reference[field].as_str().is_none_or(str::is_empty);
     let reason = if node_name(caller).is_none() {
         return Ok(());
-    } else if reference["apiVersion"] != "v1" || reference["kind"] != "Pod" || absent("name") {
+    } else if reference["apiVersion"] != "v1" || reference["kind"] != "Pod" || is_absent("name") {
         "node requested token not bound to a pod"
-    } else if absent("uid") {
+    } else if is_absent("uid") {
         "node requested token with a pod binding without a uid"
     } else {
         return Ok(());
@@ -311,7 +315,7 @@ mod tests {
 
     #[test]
     fn authorizes_node_requests() {
-        use Decision::{Allow, IfClaimed, IfOwnPod, IfUsed, NoOpinion};
+        use NodeDecision::{Allow, IfClaimed, IfOwnPod, IfUsed, NoOpinion};
         // (verb, group, resource[/subresource], namespace, name, field selector, decision)
         let cases = [
             ("create", "", "nodes", "", "", "", Allow),

@@ -17,7 +17,7 @@ pub(crate) const PREFIX: &str = "/rbac.authorization.k8s.io/";
 pub(crate) const GROUP: &str = "rbac.authorization.k8s.io";
 
 /// Namespace ("" for cluster-wide ones) and name.
-type Id = (String, String);
+type ObjectKey = (String, String);
 
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 enum Subject {
@@ -36,9 +36,9 @@ struct Binding {
 #[derive(Debug, Default)]
 pub(crate) struct Rbac {
     /// Roles, and ClusterRoles under the namespace "".
-    roles: BTreeMap<Id, Vec<Rule>>,
-    bindings: BTreeMap<Id, Binding>,
-    by_subject: BTreeMap<Subject, BTreeSet<Id>>,
+    roles: BTreeMap<ObjectKey, Vec<Rule>>,
+    bindings: BTreeMap<ObjectKey, Binding>,
+    by_subject: BTreeMap<Subject, BTreeSet<ObjectKey>>,
 }
 
 impl View for Rbac {
@@ -72,14 +72,14 @@ impl Rbac {
         }
     }
 
-    fn put_role(&mut self, id: Id, object: Option<&Value>) {
+    fn put_role(&mut self, id: ObjectKey, object: Option<&Value>) {
         match object {
             Some(object) => self.roles.insert(id, Rule::from_role(object)),
             None => self.roles.remove(&id),
         };
     }
 
-    fn put_binding(&mut self, id: Id, object: Option<&Value>) {
+    fn put_binding(&mut self, id: ObjectKey, object: Option<&Value>) {
         if let Some(old) = self.bindings.remove(&id) {
             for subject in old.subjects {
                 if let Some(bindings) = self.by_subject.get_mut(&subject) {
@@ -98,7 +98,7 @@ impl Rbac {
     }
 
     /// Returns the reason the action is allowed, or `None` if no rule allows it.
-    pub(super) fn allows(&self, identity: &Identity, attributes: &Attributes) -> Option<String> {
+    pub(super) fn check_access(&self, identity: &Identity, attributes: &Attributes) -> Option<String> {
         let namespace = match attributes {
             Attributes::Resource(attributes) => attributes.namespace.as_str(),
             Attributes::Path { .. } => "",
@@ -107,7 +107,7 @@ impl Rbac {
     }
 
     /// Returns the distinct rules that apply to `identity` in `namespace`.
-    pub(super) fn rules_for(&self, identity: &Identity, namespace: &str) -> Vec<Rule> {
+    pub(super) fn list_rules(&self, identity: &Identity, namespace: &str) -> Vec<Rule> {
         let mut rules: Vec<Rule> = Vec::new();
         let mut seen = BTreeSet::new();
         self.find(identity, namespace, |rule| {
@@ -120,7 +120,7 @@ impl Rbac {
     }
 
     /// Returns the rules of a Role or ClusterRole.
-    pub(super) fn role(&self, kind: &str, namespace: &str, name: &str) -> Option<Vec<Rule>> {
+    pub(super) fn find_role_rules(&self, kind: &str, namespace: &str, name: &str) -> Option<Vec<Rule>> {
         let namespace = if kind == "ClusterRole" { "" } else { namespace };
         self.roles.get(&(namespace.to_owned(), name.to_owned())).cloned()
     }
@@ -160,7 +160,7 @@ impl Rbac {
     }
 }
 
-fn format_reason(id: &Id, binding: &Binding, subject: &Subject) -> String {
+fn format_reason(id: &ObjectKey, binding: &Binding, subject: &Subject) -> String {
     let (kind, name) = if id.0.is_empty() {
         ("ClusterRoleBinding", id.1.clone())
     } else {
@@ -197,7 +197,7 @@ fn parse_binding(object: &Value, namespace: &str) -> Option<Binding> {
             let subject_namespace = string_field(subject, "namespace");
             let scope = if subject_namespace.is_empty() { namespace } else { &subject_namespace };
             (!scope.is_empty())
-                .then(|| Subject::User(tokens::user_name(scope, &string_field(subject, "name"))))
+                .then(|| Subject::User(tokens::format_user_name(scope, &string_field(subject, "name"))))
         }
         _ => None,
     });
@@ -285,7 +285,7 @@ mod tests {
             namespace: namespace.into(),
             ..ResourceAttributes::default()
         };
-        rbac.allows(&identity, &Attributes::Resource(attributes)).is_some()
+        rbac.check_access(&identity, &Attributes::Resource(attributes)).is_some()
     }
 
     #[test]
@@ -335,7 +335,7 @@ mod tests {
         rbac.put(&format!("{PREFIX}rolebindings/a/bob"), None);
         assert!(!is_allowed(&rbac, "dave", "create", "a"));
         assert_eq!(
-            rbac.rules_for(&Identity::new("dave", &[]).into_authenticated(), "a").len(),
+            rbac.list_rules(&Identity::new("dave", &[]).into_authenticated(), "a").len(),
             1,
             "only the rule for all authenticated users remains"
         );
@@ -350,7 +350,7 @@ mod tests {
             ..ResourceAttributes::default()
         };
         let robot = Identity::new("system:serviceaccount:a:robot", &[]);
-        let reason = sample_rbac().allows(&robot, &Attributes::Resource(attributes));
+        let reason = sample_rbac().check_access(&robot, &Attributes::Resource(attributes));
         assert_eq!(
             reason.as_deref(),
             Some(

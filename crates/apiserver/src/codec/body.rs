@@ -70,7 +70,7 @@ pub(crate) fn check_announced_size(headers: &HeaderMap, body: &Body) -> ApiResul
 }
 
 /// Returns the lowercase media type without parameters, or an empty string if there is none.
-pub(crate) fn media_type(headers: &HeaderMap) -> String {
+pub(crate) fn parse_media_type(headers: &HeaderMap) -> String {
     let text = headers.get(CONTENT_TYPE).and_then(|value| value.to_str().ok()).unwrap_or("");
     text.split(';').next().unwrap_or("").trim().to_ascii_lowercase()
 }
@@ -103,7 +103,7 @@ pub(crate) fn may_expand(headers: &HeaderMap, bytes: &[u8]) -> bool {
 
 /// Parses an object body. A missing Content-Type is JSON (spec/api.md 1); an unknown one is 415.
 pub(crate) fn parse(headers: &HeaderMap, bytes: &[u8]) -> ApiResult<(Value, Vec<String>)> {
-    match media_type(headers).as_str() {
+    match parse_media_type(headers).as_str() {
         "" | "application/json" => Ok(decode::parse_json(bytes)?),
         "application/yaml" => parse_yaml_body(bytes),
         "application/vnd.kubernetes.protobuf" => Ok((protobuf::decode(bytes)?, Vec::new())),
@@ -117,7 +117,7 @@ pub(crate) fn parse_object(
     headers: &HeaderMap,
     bytes: &[u8],
 ) -> ApiResult<(Value, Vec<String>)> {
-    let is_json = matches!(media_type(headers).as_str(), "" | "application/json");
+    let is_json = matches!(parse_media_type(headers).as_str(), "" | "application/json");
     parse(headers, bytes).map_err(|failure| {
         match json_error::to_status(kind, bytes).filter(|_| is_json) {
             Some(status) => status.into(),
@@ -148,7 +148,7 @@ pub fn parse_yaml(bytes: &[u8]) -> Result<(Value, Vec<String>), Status> {
         legacy_octal_numbers: true,
         budget: budget
     };
-    let document = first_document(bytes);
+    let document = strip_empty_document(bytes);
     let (mut value, duplicates) = serde_saphyr::with_deserializer_from_slice_with_options(
         document,
         options,
@@ -167,7 +167,7 @@ pub fn parse_yaml(bytes: &[u8]) -> Result<(Value, Vec<String>), Status> {
 }
 
 /// Strips an empty trailing document, since many files end with `---`.
-fn first_document(bytes: &[u8]) -> &[u8] {
+fn strip_empty_document(bytes: &[u8]) -> &[u8] {
     let Some(end) = bytes.windows(4).rposition(|window| window == b"\n---") else { return bytes };
     let is_blank =
         |line: &[u8]| line.trim_ascii().is_empty() || line.trim_ascii().starts_with(b"#");

@@ -11,8 +11,8 @@ use piecework_json::{Map, Value, json};
 
 use super::{
     chunks::{ChunkWriter, Chunks},
-    negotiation::{self, Encoding, PROTOBUF, Representation, Shape},
-    render::{self, Include},
+    negotiation::{self, Encoding, PROTOBUF, Representation, ResponseShape},
+    render::{self, IncludeObject},
     response,
 };
 use crate::{
@@ -26,7 +26,7 @@ pub(crate) struct ListWriter {
     kind: &'static Kind,
     representation: Representation,
     encoding: Encoding,
-    include: Include,
+    include: IncludeObject,
     /// The reference time for ages in a Table.
     now: Timestamp,
     items: ChunkWriter,
@@ -44,7 +44,7 @@ impl ListWriter {
         kind: &'static Kind,
         now: Timestamp,
     ) -> ApiResult<Self> {
-        let representation = negotiation::representation(&request.headers, Shape::List)?;
+        let representation = negotiation::select_representation(&request.headers, ResponseShape::List)?;
         let response_kind = match representation {
             Representation::Metadata { .. } => "PartialObjectMetadataList",
             other => other.kind().unwrap_or(kind.kind),
@@ -52,7 +52,7 @@ impl ListWriter {
         Ok(ListWriter {
             kind,
             representation,
-            encoding: negotiation::encoding_for_kind(&request.headers, response_kind),
+            encoding: negotiation::select_encoding_for_kind(&request.headers, response_kind),
             include: render::parse_include(representation, &request.query)?,
             now,
             items: ChunkWriter::default(),
@@ -69,9 +69,9 @@ impl ListWriter {
                 Representation::Object if is_json => return list_item.write_json(out),
                 Representation::Object => list_item.into_object()?,
                 Representation::Metadata { version } => {
-                    render::metadata_only(&list_item.into_object()?, version)
+                    render::to_partial_metadata(&list_item.into_object()?, version)
                 }
-                Representation::Table { version } => render::row(
+                Representation::Table { version } => render::build_row(
                     self.kind,
                     &list_item.into_object()?,
                     version,
@@ -82,18 +82,18 @@ impl ListWriter {
             if is_json {
                 serde_json::to_writer(out, &item).map_err(encode_error)
             } else {
-                protobuf::list_item(out, &item).ok_or_else(missing_protobuf_error)
+                protobuf::write_list_item(out, &item).ok_or_else(missing_protobuf_error)
             }
         })
     }
 
     pub(crate) fn finish(mut self, list_meta: &ScanResult) -> ApiResult<Response<Body>> {
-        let (head, field) = self.head(list_meta);
+        let (head, field) = self.build_head(list_meta);
         if self.encoding == Encoding::Protobuf {
             let items = self.items.finish();
             let head =
-                protobuf::list_head(&head, items.bytes()).ok_or_else(missing_protobuf_error)?;
-            return Ok(response::with_body(
+                protobuf::encode_list_head(&head, items.bytes()).ok_or_else(missing_protobuf_error)?;
+            return Ok(response::from_body(
                 StatusCode::OK,
                 PROTOBUF,
                 Body::new(items.prepend(head.into())),
@@ -107,12 +107,12 @@ impl ListWriter {
         let body = self.items.finish().prepend(head.into());
         match self.encoding {
             Encoding::Yaml => offload::compute(body.bytes(), || to_yaml(body)),
-            _ => Ok(response::with_body(StatusCode::OK, "application/json", Body::new(body))),
+            _ => Ok(response::from_body(StatusCode::OK, "application/json", Body::new(body))),
         }
     }
 
     /// Returns the list without its items, and the name of the items field.
-    fn head(&self, list_meta: &ScanResult) -> (Value, &'static str) {
+    fn build_head(&self, list_meta: &ScanResult) -> (Value, &'static str) {
         let mut metadata = Map::new();
         metadata.insert("resourceVersion", list_meta.revision.to_string().into());
         if let Some(token) = &list_meta.token {
@@ -129,7 +129,7 @@ impl ListWriter {
                 ("PartialObjectMetadataList".to_owned(), format!("meta.k8s.io/{version}"))
             }
             Representation::Table { version } => {
-                return (render::table_head(self.kind, metadata, version, true), "rows");
+                return (render::build_table_head(self.kind, metadata, version, true), "rows");
             }
         };
         (json!({"kind": kind, "apiVersion": api_version, "metadata": metadata}), "items")
@@ -140,7 +140,7 @@ fn to_yaml(json: Chunks) -> ApiResult<Response<Body>> {
     let list: Value =
         serde_json::from_slice(&json.collect::<Vec<_>>().concat()).map_err(encode_error)?;
     let text = serde_saphyr::to_string(&list).map_err(encode_error)?;
-    Ok(response::with_type(StatusCode::OK, negotiation::YAML, text.into()))
+    Ok(response::from_bytes(StatusCode::OK, negotiation::YAML, text.into()))
 }
 
 fn encode_error(error: impl std::fmt::Display) -> ApiError {

@@ -60,15 +60,15 @@ const WATCH_MEDIA_TYPES: &[&str] =
 
 /// The shape of a response. It determines whether the list or the single form of metadata applies.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Shape {
-    One,
+pub(crate) enum ResponseShape {
+    Single,
     List,
     Watch,
 }
 
 /// One clause of an Accept header.
 #[derive(Debug, Clone)]
-pub(crate) struct Clause<'a> {
+pub(crate) struct AcceptClause<'a> {
     /// The lowercase media type.
     pub(crate) media: Cow<'a, str>,
     /// The raw, semicolon-separated parameters.
@@ -76,7 +76,7 @@ pub(crate) struct Clause<'a> {
     quality: u32,
 }
 
-impl<'a> Clause<'a> {
+impl<'a> AcceptClause<'a> {
     pub(crate) fn parameter(&self, name: &str) -> Option<&'a str> {
         let mut parameters = self
             .parameters
@@ -113,12 +113,12 @@ impl<'a> Clause<'a> {
 
 /// Returns the clauses ordered by descending quality, then position, omitting those with `q=0`. A
 /// missing header means `*/*`.
-pub(crate) fn clauses(headers: &HeaderMap) -> Vec<Clause<'_>> {
+pub(crate) fn parse_clauses(headers: &HeaderMap) -> Vec<AcceptClause<'_>> {
     let values = || headers.get_all(ACCEPT).iter().filter_map(|value| value.to_str().ok());
     if values().all(|text| text.trim().is_empty()) {
         return Vec::from_iter(parse_clause("*/*"));
     }
-    let mut clauses: Vec<Clause> = values()
+    let mut clauses: Vec<AcceptClause> = values()
         .flat_map(|text| text.split(','))
         .take(MAX_ACCEPT_CLAUSES)
         .filter_map(parse_clause)
@@ -128,7 +128,7 @@ pub(crate) fn clauses(headers: &HeaderMap) -> Vec<Clause<'_>> {
     clauses
 }
 
-fn parse_clause(text: &str) -> Option<Clause<'_>> {
+fn parse_clause(text: &str) -> Option<AcceptClause<'_>> {
     let (media, parameters) = text.split_once(';').unwrap_or((text, ""));
     let media = Some(media.trim()).filter(|media| !media.is_empty())?;
     let media = if media.bytes().any(|byte| byte.is_ascii_uppercase()) {
@@ -136,9 +136,9 @@ fn parse_clause(text: &str) -> Option<Clause<'_>> {
     } else {
         media.into()
     };
-    let clause = Clause { media, parameters, quality: 0 };
+    let clause = AcceptClause { media, parameters, quality: 0 };
     let quality: f64 = clause.parameter("q").and_then(|text| text.parse().ok()).unwrap_or(1.0);
-    Some(Clause { quality: (quality.clamp(0.0, 1.0) * 1000.0) as u32, ..clause })
+    Some(AcceptClause { quality: (quality.clamp(0.0, 1.0) * 1000.0) as u32, ..clause })
 }
 
 /// Returns whether the Accept header is absent or exactly `application/json`.
@@ -147,30 +147,30 @@ fn is_plain_json(headers: &HeaderMap) -> bool {
 }
 
 /// Negotiates the representation of a response.
-pub(crate) fn representation(headers: &HeaderMap, shape: Shape) -> ApiResult<Representation> {
+pub(crate) fn select_representation(headers: &HeaderMap, shape: ResponseShape) -> ApiResult<Representation> {
     if is_plain_json(headers) {
         return Ok(Representation::Object);
     }
-    for clause in clauses(headers) {
+    for clause in parse_clauses(headers) {
         match clause.encoding() {
             None => continue,
-            Some(Encoding::Yaml) if shape == Shape::Watch => continue,
+            Some(Encoding::Yaml) if shape == ResponseShape::Watch => continue,
             Some(_) => {}
         }
         let Some(transform) = clause.parameter("as") else { return Ok(Representation::Object) };
         let Some(version) = clause.version() else { continue };
         match (transform, shape) {
             ("Table", _) => return Ok(Representation::Table { version }),
-            ("PartialObjectMetadata", Shape::One | Shape::Watch) => {
+            ("PartialObjectMetadata", ResponseShape::Single | ResponseShape::Watch) => {
                 return Ok(Representation::Metadata { version });
             }
-            ("PartialObjectMetadataList", Shape::List) => {
+            ("PartialObjectMetadataList", ResponseShape::List) => {
                 return Ok(Representation::Metadata { version });
             }
             _ => {}
         }
     }
-    let only_streaming_fails = shape == Shape::Watch && representation(headers, Shape::One).is_ok();
+    let only_streaming_fails = shape == ResponseShape::Watch && select_representation(headers, ResponseShape::Single).is_ok();
     Err(Status::not_acceptable(if only_streaming_fails { WATCH_MEDIA_TYPES } else { MEDIA_TYPES })
         .into())
 }
@@ -179,8 +179,8 @@ pub(crate) fn representation(headers: &HeaderMap, shape: Shape) -> ApiResult<Rep
 /// responses have no Table form.
 pub(crate) fn require_untransformed(headers: &HeaderMap) -> ApiResult<()> {
     let is_acceptable =
-        |clause: &Clause| clause.encoding().is_some() && clause.parameter("as").is_none();
-    if clauses(headers).iter().any(is_acceptable) {
+        |clause: &AcceptClause| clause.encoding().is_some() && clause.parameter("as").is_none();
+    if parse_clauses(headers).iter().any(is_acceptable) {
         Ok(())
     } else {
         Err(Status::not_acceptable(MEDIA_TYPES).into())
@@ -189,25 +189,25 @@ pub(crate) fn require_untransformed(headers: &HeaderMap) -> ApiResult<()> {
 
 /// Returns the encoding of the first clause that applies to `response`. A Status uses the encoding
 /// that the requested object would have had.
-pub(crate) fn encoding(headers: &HeaderMap, response: &Value) -> Encoding {
-    encoding_for_kind(headers, response["kind"].as_str().unwrap_or_default())
+pub(crate) fn select_encoding(headers: &HeaderMap, response: &Value) -> Encoding {
+    select_encoding_for_kind(headers, response["kind"].as_str().unwrap_or_default())
 }
 
-/// Like `encoding`, given only the kind of the response.
-pub(crate) fn encoding_for_kind(headers: &HeaderMap, kind: &str) -> Encoding {
+/// Like `select_encoding`, given only the kind of the response.
+pub(crate) fn select_encoding_for_kind(headers: &HeaderMap, kind: &str) -> Encoding {
     if is_plain_json(headers) {
         return Encoding::Json;
     }
     let transformed =
         ["Table", "PartialObjectMetadata", "PartialObjectMetadataList"].contains(&kind);
-    let applies = |clause: &Clause| match clause.parameter("as") {
+    let applies = |clause: &AcceptClause| match clause.parameter("as") {
         None => !transformed,
         Some(transform) => clause.version().is_some() && (transform == kind || kind == "Status"),
     };
-    clauses(headers)
+    parse_clauses(headers)
         .iter()
         .filter(|clause| applies(clause))
-        .find_map(Clause::encoding)
+        .find_map(AcceptClause::encoding)
         .unwrap_or(Encoding::Json)
 }
 
@@ -216,12 +216,12 @@ pub(crate) fn encoding_for_kind(headers: &HeaderMap, kind: &str) -> Encoding {
 mod tests {
     use super::*;
 
-    fn negotiate(accept: &str, shape: Shape) -> Option<Representation> {
+    fn negotiate(accept: &str, shape: ResponseShape) -> Option<Representation> {
         let mut headers = HeaderMap::new();
         if !accept.is_empty() {
             headers.insert(ACCEPT, accept.parse().unwrap());
         }
-        representation(&headers, shape).ok()
+        select_representation(&headers, shape).ok()
     }
 
     #[test]
@@ -229,48 +229,48 @@ mod tests {
         use Representation::{Metadata, Object, Table};
         let kubectl = "application/json;as=Table;v=v1;g=meta.k8s.io,application/json;as=Table;v=v1beta1;g=meta.k8s.io,application/json";
         let cases = [
-            ("", Shape::One, Some(Object)),
-            ("*/*", Shape::List, Some(Object)),
-            ("application/vnd.kubernetes.protobuf,application/json", Shape::One, Some(Object)),
-            ("application/vnd.kubernetes.protobuf, */*", Shape::One, Some(Object)),
-            ("application/vnd.kubernetes.protobuf", Shape::One, Some(Object)),
-            ("application/vnd.kubernetes.protobuf;as=Table;v=v1;g=meta.k8s.io", Shape::List, None),
+            ("", ResponseShape::Single, Some(Object)),
+            ("*/*", ResponseShape::List, Some(Object)),
+            ("application/vnd.kubernetes.protobuf,application/json", ResponseShape::Single, Some(Object)),
+            ("application/vnd.kubernetes.protobuf, */*", ResponseShape::Single, Some(Object)),
+            ("application/vnd.kubernetes.protobuf", ResponseShape::Single, Some(Object)),
+            ("application/vnd.kubernetes.protobuf;as=Table;v=v1;g=meta.k8s.io", ResponseShape::List, None),
             (
                 "application/vnd.kubernetes.protobuf;as=PartialObjectMetadata;g=meta.k8s.io;v=v1",
-                Shape::Watch,
+                ResponseShape::Watch,
                 Some(Metadata { version: "v1" }),
             ),
-            ("text/html", Shape::One, None),
-            ("application/yaml", Shape::List, Some(Object)),
-            ("application/yaml", Shape::Watch, None),
-            ("application/json;q=0", Shape::One, None),
-            ("application/json, */*;q=0.8", Shape::One, Some(Object)),
-            (kubectl, Shape::List, Some(Table { version: "v1" })),
+            ("text/html", ResponseShape::Single, None),
+            ("application/yaml", ResponseShape::List, Some(Object)),
+            ("application/yaml", ResponseShape::Watch, None),
+            ("application/json;q=0", ResponseShape::Single, None),
+            ("application/json, */*;q=0.8", ResponseShape::Single, Some(Object)),
+            (kubectl, ResponseShape::List, Some(Table { version: "v1" })),
             (
                 "application/json;as=Table;v=v1beta1;g=meta.k8s.io",
-                Shape::Watch,
+                ResponseShape::Watch,
                 Some(Table { version: "v1beta1" }),
             ),
             (
                 "application/json;as=Table;v=v2;g=meta.k8s.io,application/json",
-                Shape::List,
+                ResponseShape::List,
                 Some(Object),
             ),
             (
                 "application/json;as=PartialObjectMetadata;g=meta.k8s.io;v=v1",
-                Shape::One,
+                ResponseShape::Single,
                 Some(Metadata { version: "v1" }),
             ),
-            ("application/json;as=PartialObjectMetadata;g=meta.k8s.io;v=v1", Shape::List, None),
+            ("application/json;as=PartialObjectMetadata;g=meta.k8s.io;v=v1", ResponseShape::List, None),
             (
                 "application/json;as=PartialObjectMetadataList;g=meta.k8s.io;v=v1",
-                Shape::List,
+                ResponseShape::List,
                 Some(Metadata { version: "v1" }),
             ),
-            ("application/json;as=PartialObjectMetadataList;g=meta.k8s.io;v=v1", Shape::One, None),
+            ("application/json;as=PartialObjectMetadataList;g=meta.k8s.io;v=v1", ResponseShape::Single, None),
             (
                 "application/json;q=0.5,application/json;as=Table;v=v1;g=meta.k8s.io",
-                Shape::One,
+                ResponseShape::Single,
                 Some(Table { version: "v1" }),
             ),
         ];
@@ -325,7 +325,7 @@ mod tests {
             if !accept.is_empty() {
                 headers.insert(ACCEPT, accept.parse().unwrap());
             }
-            assert_eq!(encoding_for_kind(&headers, kind), expected, "{accept} {kind}");
+            assert_eq!(select_encoding_for_kind(&headers, kind), expected, "{accept} {kind}");
         }
     }
 }

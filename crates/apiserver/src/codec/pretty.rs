@@ -20,7 +20,7 @@ pub(crate) fn is_requested(query: &Query, headers: &HeaderMap) -> bool {
     let user_agent = || {
         headers.get(header::USER_AGENT).and_then(|agent| agent.to_str().ok()).unwrap_or_default()
     };
-    query.boolean("pretty").unwrap_or_else(|| {
+    query.parse_bool("pretty").unwrap_or_else(|| {
         accepted() || INTERACTIVE_USER_AGENTS.iter().any(|name| user_agent().starts_with(name))
     })
 }

@@ -10,28 +10,28 @@ use piecework_api::{
     status::{FieldError, Status},
     table,
 };
-use piecework_json::{Map, Value, fields_of, json};
+use piecework_json::{Map, Value, iter_raw_fields, json};
 
-use super::{negotiation::Representation, response::Content};
+use super::{negotiation::Representation, response::ResponseBody};
 use crate::{clock::Clock, error::ApiResult, request::query::Query, storage::cache::DecodedObject};
 
 /// The part of the object that a Table row includes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Include {
+pub(crate) enum IncludeObject {
     Metadata,
     Object,
     None,
 }
 
 /// Parses `includeObject`, which applies only to Tables.
-pub(crate) fn parse_include(representation: Representation, query: &Query) -> ApiResult<Include> {
+pub(crate) fn parse_include(representation: Representation, query: &Query) -> ApiResult<IncludeObject> {
     match query
-        .non_empty("includeObject")
+        .get_non_empty("includeObject")
         .filter(|_| matches!(representation, Representation::Table { .. }))
     {
-        None | Some("Metadata") => Ok(Include::Metadata),
-        Some("Object") => Ok(Include::Object),
-        Some("None") => Ok(Include::None),
+        None | Some("Metadata") => Ok(IncludeObject::Metadata),
+        Some("Object") => Ok(IncludeObject::Object),
+        Some("None") => Ok(IncludeObject::None),
         Some(other) => {
             let error = FieldError::invalid(
                 "includeObject",
@@ -53,12 +53,12 @@ pub(crate) fn convert(
 ) -> ApiResult<Value> {
     match representation {
         Representation::Object => Ok(object),
-        Representation::Metadata { version } => Ok(metadata_only(&object, version)),
+        Representation::Metadata { version } => Ok(to_partial_metadata(&object, version)),
         Representation::Table { version } => {
             let include = parse_include(representation, query)?;
             let mut metadata = Map::new();
             metadata.insert("resourceVersion", meta::resource_version(&object).into());
-            Ok(single_row_table(clock, kind, &object, metadata, version, include, true))
+            Ok(build_single_row_table(clock, kind, &object, metadata, version, include, true))
         }
     }
 }
@@ -70,10 +70,10 @@ pub(crate) fn convert_stored(
     stored: &Arc<DecodedObject>,
     representation: Representation,
     query: &Query,
-) -> ApiResult<Content> {
+) -> ApiResult<ResponseBody> {
     Ok(match representation {
-        Representation::Object => Content::Shared(stored.clone()),
-        _ => Content::Owned(convert(clock, kind, stored.object.clone(), representation, query)?),
+        Representation::Object => ResponseBody::Shared(stored.clone()),
+        _ => ResponseBody::Owned(convert(clock, kind, stored.object.clone(), representation, query)?),
     })
 }
 
@@ -83,7 +83,7 @@ fn with_array(mut head: Value, field: &str, items: Vec<Value>) -> Value {
     head
 }
 
-pub(crate) fn metadata_only(object: &Value, version: &str) -> Value {
+pub(crate) fn to_partial_metadata(object: &Value, version: &str) -> Value {
     json!({
         "kind": "PartialObjectMetadata",
         "apiVersion": format!("meta.k8s.io/{version}"),
@@ -93,40 +93,40 @@ pub(crate) fn metadata_only(object: &Value, version: &str) -> Value {
 
 /// Converts an object's raw JSON to a newline-terminated response. Returns `None` if the
 /// representation requires decoding it.
-pub(crate) fn convert_raw(mut object: Vec<u8>, representation: Representation) -> Option<Content> {
+pub(crate) fn convert_raw(mut object: Vec<u8>, representation: Representation) -> Option<ResponseBody> {
     match representation {
         Representation::Object => object.push(b'\n'),
         Representation::Metadata { version } => {
             let (_, metadata) =
-                fields_of(str::from_utf8(&object).ok()?).find(|(name, _)| *name == "metadata")?;
+                iter_raw_fields(str::from_utf8(&object).ok()?).find(|(name, _)| *name == "metadata")?;
             let head = r#"{"kind":"PartialObjectMetadata","apiVersion":"meta.k8s.io/"#;
             object = [head, version, r#"","metadata":"#, metadata, "}\n"].concat().into();
         }
         Representation::Table { .. } => return None,
     }
-    Some(Content::RawJson(object.into()))
+    Some(ResponseBody::RawJson(object.into()))
 }
 
 /// Builds a Table with one row. In a watch, `columns` is true only for the first event.
-pub(crate) fn single_row_table(
+pub(crate) fn build_single_row_table(
     clock: &Clock,
     kind: &Kind,
     object: &Value,
     metadata: Map,
     version: &str,
-    include: Include,
+    include: IncludeObject,
     columns: bool,
 ) -> Value {
     with_array(
-        table_head(kind, metadata, version, columns),
+        build_table_head(kind, metadata, version, columns),
         "rows",
-        vec![row(kind, object, version, include, clock())],
+        vec![build_row(kind, object, version, include, clock())],
     )
 }
 
 /// Builds a Table without rows.
-pub(crate) fn table_head(kind: &Kind, metadata: Map, version: &str, columns: bool) -> Value {
-    let definitions = if columns { table::columns(kind) } else { Value::Null };
+pub(crate) fn build_table_head(kind: &Kind, metadata: Map, version: &str, columns: bool) -> Value {
+    let definitions = if columns { table::build_columns(kind) } else { Value::Null };
     json!({
         "kind": "Table",
         "apiVersion": format!("meta.k8s.io/{version}"),
@@ -135,22 +135,22 @@ pub(crate) fn table_head(kind: &Kind, metadata: Map, version: &str, columns: boo
     })
 }
 
-pub(crate) fn row(
+pub(crate) fn build_row(
     kind: &Kind,
     object: &Value,
     version: &str,
-    include: Include,
+    include: IncludeObject,
     now: Timestamp,
 ) -> Value {
-    let (cells, conditions) = table::row(kind, object, now);
+    let (cells, conditions) = table::build_row(kind, object, now);
     let mut row = with_array(json!({}), "cells", cells);
     if let Some(conditions) = conditions {
         row["conditions"] = conditions;
     }
     match include {
-        Include::Metadata => row["object"] = metadata_only(object, version),
-        Include::Object => row["object"] = object.clone(),
-        Include::None => {}
+        IncludeObject::Metadata => row["object"] = to_partial_metadata(object, version),
+        IncludeObject::Object => row["object"] = object.clone(),
+        IncludeObject::None => {}
     }
     row
 }

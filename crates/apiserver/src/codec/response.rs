@@ -28,13 +28,13 @@ pub(crate) const AUDIT_ID: HeaderName = HeaderName::from_static("audit-id");
 #[derive(Debug)]
 pub(crate) struct ApiResponse {
     pub(crate) code: StatusCode,
-    pub(crate) body: Content,
+    pub(crate) body: ResponseBody,
     pub(crate) warnings: Vec<String>,
 }
 
 /// The body of an `ApiResponse`.
 #[derive(Debug)]
-pub(crate) enum Content {
+pub(crate) enum ResponseBody {
     Owned(Value),
     /// A cached object, whose encoded bytes are shared with watchers.
     Shared(Arc<DecodedObject>),
@@ -42,18 +42,18 @@ pub(crate) enum Content {
     RawJson(Bytes),
 }
 
-impl From<Value> for Content {
+impl From<Value> for ResponseBody {
     fn from(value: Value) -> Self {
-        Content::Owned(value)
+        ResponseBody::Owned(value)
     }
 }
 
 impl ApiResponse {
-    pub(crate) fn ok(body: impl Into<Content>) -> Self {
+    pub(crate) fn ok(body: impl Into<ResponseBody>) -> Self {
         ApiResponse { code: StatusCode::OK, body: body.into(), warnings: Vec::new() }
     }
 
-    pub(crate) fn created(body: impl Into<Content>) -> Self {
+    pub(crate) fn created(body: impl Into<ResponseBody>) -> Self {
         ApiResponse { code: StatusCode::CREATED, body: body.into(), warnings: Vec::new() }
     }
 
@@ -65,12 +65,12 @@ impl ApiResponse {
     /// Encodes the response as negotiated by the request's `headers`.
     pub(crate) fn into_response(self, headers: &HeaderMap) -> Response<Body> {
         let mut response = match &self.body {
-            Content::Owned(value) => encode(self.code, value, headers),
-            Content::RawJson(json) => with_type(self.code, "application/json", json.clone()),
-            Content::Shared(stored) => match negotiation::encoding(headers, &stored.object) {
-                Encoding::Protobuf => with_type(self.code, PROTOBUF, stored.protobuf()),
+            ResponseBody::Owned(value) => encode(self.code, value, headers),
+            ResponseBody::RawJson(json) => from_bytes(self.code, "application/json", json.clone()),
+            ResponseBody::Shared(stored) => match negotiation::select_encoding(headers, &stored.object) {
+                Encoding::Protobuf => from_bytes(self.code, PROTOBUF, stored.to_protobuf()),
                 Encoding::Yaml => encode(self.code, &stored.object, headers),
-                Encoding::Json => with_type(self.code, "application/json", stored.json()),
+                Encoding::Json => from_bytes(self.code, "application/json", stored.to_json()),
             },
         };
         add_warnings(response.headers_mut(), &self.warnings);
@@ -81,40 +81,40 @@ impl ApiResponse {
 /// Encodes `value` as negotiated, falling back to JSON if it has no such form. Clients decode by
 /// Content-Type.
 fn encode(code: StatusCode, value: &Value, headers: &HeaderMap) -> Response<Body> {
-    let non_json = match negotiation::encoding(headers, value) {
+    let non_json = match negotiation::select_encoding(headers, value) {
         Encoding::Protobuf => protobuf::encode(value).map(|bytes| (PROTOBUF, bytes)),
         Encoding::Yaml => serde_saphyr::to_string(value).ok().map(|text| (YAML, text.into_bytes())),
         Encoding::Json => None,
     };
     non_json.map_or_else(
-        || with_type(code, "application/json", object_json::encode_line(value)),
-        |(content_type, bytes)| with_type(code, content_type, bytes.into()),
+        || from_bytes(code, "application/json", object_json::encode_line(value)),
+        |(content_type, bytes)| from_bytes(code, content_type, bytes.into()),
     )
 }
 
-pub(crate) fn json(code: StatusCode, body: &impl Serialize) -> Response<Body> {
+pub(crate) fn build_json(code: StatusCode, body: &impl Serialize) -> Response<Body> {
     match serde_json::to_vec(body) {
         Ok(mut bytes) => {
             bytes.push(b'\n');
-            with_type(code, "application/json", Bytes::from(bytes))
+            from_bytes(code, "application/json", Bytes::from(bytes))
         }
-        Err(error) => text(StatusCode::INTERNAL_SERVER_ERROR, &error.to_string()),
+        Err(error) => build_text(StatusCode::INTERNAL_SERVER_ERROR, &error.to_string()),
     }
 }
 
-pub(crate) fn text(code: StatusCode, body: &str) -> Response<Body> {
-    with_type(code, "text/plain; charset=utf-8", Bytes::copy_from_slice(body.as_bytes()))
+pub(crate) fn build_text(code: StatusCode, body: &str) -> Response<Body> {
+    from_bytes(code, "text/plain; charset=utf-8", Bytes::copy_from_slice(body.as_bytes()))
 }
 
-pub(crate) fn with_type(
+pub(crate) fn from_bytes(
     code: StatusCode,
     content_type: &'static str,
     body: Bytes,
 ) -> Response<Body> {
-    with_body(code, content_type, body.into())
+    from_body(code, content_type, body.into())
 }
 
-pub(crate) fn with_body(
+pub(crate) fn from_body(
     code: StatusCode,
     content_type: &'static str,
     body: Body,
@@ -127,10 +127,10 @@ pub(crate) fn with_body(
 
 /// Builds the error response for a request with `headers`. Sets `nosniff`, because a Status may
 /// quote the request.
-pub(crate) fn failure(failure: &ApiError, headers: &HeaderMap) -> Response<Body> {
-    let mut response = match failure {
-        ApiError::PageNotFound => text(StatusCode::NOT_FOUND, "404 page not found\n"),
-        ApiError::Status(status) => status_response(status, headers),
+pub(crate) fn from_error(error: &ApiError, headers: &HeaderMap) -> Response<Body> {
+    let mut response = match error {
+        ApiError::PageNotFound => build_text(StatusCode::NOT_FOUND, "404 page not found\n"),
+        ApiError::Status(status) => from_status(status, headers),
     };
     response
         .headers_mut()
@@ -138,7 +138,7 @@ pub(crate) fn failure(failure: &ApiError, headers: &HeaderMap) -> Response<Body>
     response
 }
 
-fn status_response(status: &Status, headers: &HeaderMap) -> Response<Body> {
+fn from_status(status: &Status, headers: &HeaderMap) -> Response<Body> {
     let code = StatusCode::from_u16(status.code).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
     let mut response = encode(code, &piecework_json::to_value(status).unwrap_or_default(), headers);
     // Clients retry 429 and 5xx only when this header is there (spec/api.md 6.8).

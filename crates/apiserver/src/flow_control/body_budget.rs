@@ -15,28 +15,28 @@ use crate::identity::Identity;
 pub const BODY_BUDGET_BYTES: usize = 256 << 20;
 
 #[derive(Default)]
-pub(crate) struct BodyBudget(Mutex<Usage>);
+pub(crate) struct BodyBudget(Mutex<BodyUsage>);
 
 #[derive(Default)]
-struct Usage {
+struct BodyUsage {
     total: usize,
     /// Usage by `sender_key`. Senders with no usage have no entry.
     by_sender: BTreeMap<u64, usize>,
 }
 
 /// The bytes reserved for one body, released on drop.
-pub(crate) struct Reservation<'a> {
+pub(crate) struct BodyReservation<'a> {
     budget: &'a BodyBudget,
     sender: u64,
     bytes: usize,
 }
 
 impl BodyBudget {
-    pub(crate) fn reserve(&self, caller: &Identity) -> Reservation<'_> {
-        Reservation { budget: self, sender: sender_key(caller), bytes: 0 }
+    pub(crate) fn reserve(&self, caller: &Identity) -> BodyReservation<'_> {
+        BodyReservation { budget: self, sender: sender_key(caller), bytes: 0 }
     }
 
-    fn lock(&self) -> MutexGuard<'_, Usage> {
+    fn lock(&self) -> MutexGuard<'_, BodyUsage> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -51,7 +51,7 @@ pub(crate) fn sender_key(identity: &Identity) -> u64 {
     piecework_fairness::flow_id(namespace.ok_or(&identity.user))
 }
 
-impl Reservation<'_> {
+impl BodyReservation<'_> {
     /// Reserves `bytes` more. Returns `false` if they exceed the budget.
     #[must_use]
     pub(crate) fn add(&mut self, bytes: usize) -> bool {
@@ -67,7 +67,7 @@ impl Reservation<'_> {
     }
 }
 
-impl Drop for Reservation<'_> {
+impl Drop for BodyReservation<'_> {
     fn drop(&mut self) {
         let mut usage = self.budget.lock();
         usage.total -= self.bytes;

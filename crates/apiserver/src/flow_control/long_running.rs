@@ -33,10 +33,10 @@ pub const GUARANTEED_OPEN_REQUESTS: usize = 100;
 
 /// Counts open watches or open streams.
 #[derive(Debug, Default)]
-pub(crate) struct LongRunning(Mutex<Counts>);
+pub(crate) struct LongRunningLimiter(Mutex<OpenCounts>);
 
 #[derive(Debug, Default)]
-struct Counts {
+struct OpenCounts {
     total: usize,
     users: BTreeMap<u64, UserCounts>,
 }
@@ -50,7 +50,7 @@ struct UserCounts {
 /// Counts one watch or stream until it is dropped.
 #[derive(Debug)]
 pub(crate) struct LongRunningPermit {
-    limiter: Arc<LongRunning>,
+    limiter: Arc<LongRunningLimiter>,
     client_id: ClientId,
 }
 
@@ -66,7 +66,7 @@ impl Throttle<'_> {
 
     /// Like `open_watch`, for a stream. Tasks that outlive the response must keep a clone.
     pub(crate) fn open_stream(&self) -> ApiResult<Option<Arc<LongRunningPermit>>> {
-        let limit = self.control.open_files_for(MAX_OPEN_STREAMS, OPEN_FILES_PER_STREAM);
+        let limit = self.control.cap_by_open_files(MAX_OPEN_STREAMS, OPEN_FILES_PER_STREAM);
         self.request
             .stop
             .as_ref()
@@ -94,7 +94,7 @@ pub(crate) fn hold_during_response(
     })
 }
 
-impl LongRunning {
+impl LongRunningLimiter {
     /// Acquires a permit, or fails with 429. `label` names the kind of request in the error.
     pub(crate) fn open(
         self: &Arc<Self>,
@@ -123,7 +123,7 @@ impl LongRunning {
         Ok(LongRunningPermit { limiter: Arc::clone(self), client_id })
     }
 
-    fn lock(&self) -> MutexGuard<'_, Counts> {
+    fn lock(&self) -> MutexGuard<'_, OpenCounts> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -172,13 +172,13 @@ mod tests {
     use crate::{
         flow_control::body_budget::sender_key,
         identity::Identity,
-        request::{Origin, shutdown::ShutdownSignal},
+        request::{RequestOrigin, shutdown::ShutdownSignal},
         tests::{CONFIGMAPS, PODS, pod, request, server},
         transport::pipeline::handle,
     };
 
     fn open(
-        limiter: &Arc<LongRunning>,
+        limiter: &Arc<LongRunningLimiter>,
         client_id: ClientId,
         count: usize,
         limit: usize,
@@ -188,7 +188,7 @@ mod tests {
 
     #[test]
     fn limits_clients_before_users() {
-        let limiter = Arc::new(LongRunning::default());
+        let limiter = Arc::new(LongRunningLimiter::default());
         let client_ids = [[1, 0], [1, 1], [1, 2], [1, 3], [2, 0]];
         let permits = client_ids
             .map(|client_id| open(&limiter, client_id, usize::MAX, 2 * GUARANTEED_OPEN_REQUESTS));
@@ -209,10 +209,10 @@ mod tests {
             Arc::new(Identity::new("admin", &["system:masters"])),
         );
         let (_stop, stopping) = tokio::sync::watch::channel(false);
-        let origin = Origin {
+        let origin = RequestOrigin {
             caller: Some(Arc::clone(&user)),
             stop: Some(ShutdownSignal(stopping)),
-            ..Origin::default()
+            ..RequestOrigin::default()
         };
         let rows = [
             (&flow_control.watches, MAX_OPEN_WATCHES, format!("{CONFIGMAPS}?watch=1"), 200),

@@ -14,8 +14,8 @@ use std::sync::{Arc, OnceLock};
 
 use self::{
     intake::InProcessIntake,
-    long_running::LongRunning,
-    seats::{Fairness, RequestPermit, Work},
+    long_running::LongRunningLimiter,
+    seats::{Fairness, RequestPermit, WorkClass},
 };
 use crate::request::RequestInfo;
 
@@ -23,8 +23,8 @@ use crate::request::RequestInfo;
 pub(crate) struct FlowControl {
     pub(crate) fairness: Fairness,
     in_process_intake: InProcessIntake,
-    watches: Arc<LongRunning>,
-    streams: Arc<LongRunning>,
+    watches: Arc<LongRunningLimiter>,
+    streams: Arc<LongRunningLimiter>,
     /// The file descriptor limit of the process, if known.
     pub(crate) open_files: OnceLock<usize>,
 }
@@ -42,7 +42,7 @@ impl FlowControl {
     }
 
     /// Lowers `limit` so that each item can have `files_each` file descriptors.
-    pub(crate) fn open_files_for(&self, limit: usize, files_each: usize) -> usize {
+    pub(crate) fn cap_by_open_files(&self, limit: usize, files_each: usize) -> usize {
         self.open_files.get().map_or(limit, |files| (files / files_each).clamp(1, limit))
     }
 
@@ -53,7 +53,7 @@ impl FlowControl {
         request: &'a RequestInfo,
         seat: &'a OnceLock<RequestPermit>,
     ) -> Throttle<'a> {
-        Throttle { control: self, request, seat, heavy: None }
+        Throttle { control: self, request, seat, work_override: None }
     }
 }
 
@@ -63,7 +63,7 @@ pub(crate) struct Throttle<'a> {
     request: &'a RequestInfo,
     seat: &'a OnceLock<RequestPermit>,
     /// Overrides the cost that the verb implies when the stored data is large.
-    heavy: Option<Work>,
+    work_override: Option<WorkClass>,
 }
 
 impl Throttle<'_> {

@@ -27,16 +27,16 @@ pub const STALL_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A shared handle to the budget. Each receiver of the channel is a waiting request.
 #[derive(Clone, Default)]
-pub(crate) struct ResponseBudget(watch::Sender<Usage>);
+pub(crate) struct ResponseBudget(watch::Sender<ResponseUsage>);
 
 #[derive(Default)]
-struct Usage {
+struct ResponseUsage {
     total: usize,
     /// Users with no usage have no entry.
     by_user: BTreeMap<u64, usize>,
 }
 
-impl Usage {
+impl ResponseUsage {
     fn admits(&self, user: u64) -> bool {
         self.by_user
             .get(&user)
@@ -65,7 +65,7 @@ impl ResponseBudget {
             *usage.by_user.entry(user).or_default() += bytes;
             false
         });
-        let reservation = Arc::new(Reservation { budget: self.clone(), user, bytes });
+        let reservation = Arc::new(ResponseReservation { budget: self.clone(), user, bytes });
         let chunks: Chunks = chunks
             .map(|bytes| {
                 Bytes::from_owner(TrackedChunk { bytes, _reservation: reservation.clone() })
@@ -77,19 +77,19 @@ impl ResponseBudget {
 }
 
 /// Shared by the chunks of a response, so its reference count tracks progress.
-struct Reservation {
+struct ResponseReservation {
     budget: ResponseBudget,
     user: u64,
     bytes: usize,
 }
 
-impl Reservation {
+impl ResponseReservation {
     fn is_blocking_others(&self) -> bool {
         self.budget.0.receiver_count() > 0 && !self.budget.admits(self.user)
     }
 }
 
-impl Drop for Reservation {
+impl Drop for ResponseReservation {
     fn drop(&mut self) {
         self.budget.0.send_modify(|usage| {
             usage.total -= self.bytes;
@@ -103,7 +103,7 @@ impl Drop for Reservation {
 
 struct TrackedChunk {
     bytes: Bytes,
-    _reservation: Arc<Reservation>,
+    _reservation: Arc<ResponseReservation>,
 }
 
 impl AsRef<[u8]> for TrackedChunk {
@@ -113,7 +113,7 @@ impl AsRef<[u8]> for TrackedChunk {
 }
 
 /// Closes the whole connection, which is the only way to free the buffers of a stalled stream.
-async fn close_when_stalled(reservation: Weak<Reservation>, connection: Connection) {
+async fn close_when_stalled(reservation: Weak<ResponseReservation>, connection: Connection) {
     while let chunks @ 1.. = reservation.strong_count() {
         tokio::time::sleep(STALL_TIMEOUT).await;
         if reservation.strong_count() == chunks

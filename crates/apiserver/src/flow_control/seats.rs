@@ -39,7 +39,7 @@ use crate::{
     error::{ApiError, ApiResult, OVERLOAD_RETRY_SECONDS},
     identity::{Identity, node_name},
     offload::{self, LARGE_BYTES, MAX_OFFLOADED_TASKS},
-    request::{connection::ClientId, path::Target, verb::Verb},
+    request::{connection::ClientId, path::RequestTarget, verb::Verb},
     storage::keys,
 };
 
@@ -100,8 +100,9 @@ impl Default for Fairness {
     }
 }
 
+/// The cost class of a request, which selects its seat pool.
 #[derive(Clone, Copy)]
-pub(crate) enum Work {
+pub(crate) enum WorkClass {
     Read,
     Write,
     LargeList,
@@ -117,7 +118,7 @@ pub(crate) enum Work {
 /// would put a `kubectl get` behind a script with the same kubeconfig.
 pub(crate) type Flow = [u64; 3];
 
-fn flow(caller: &Identity, peer: SocketAddr, headers: &HeaderMap) -> Flow {
+fn build_flow(caller: &Identity, peer: SocketAddr, headers: &HeaderMap) -> Flow {
     [sender_key(caller), client_key(peer, headers), peer.port().into()]
 }
 
@@ -125,7 +126,7 @@ fn client_key(peer: SocketAddr, headers: &HeaderMap) -> u64 {
     flow_id((peer.ip(), headers.get(USER_AGENT)))
 }
 
-fn overloaded() -> ApiError {
+fn overload_error() -> ApiError {
     Status::too_many_requests("Too many requests, please try again later.", OVERLOAD_RETRY_SECONDS)
         .into()
 }
@@ -139,10 +140,10 @@ impl Fairness {
         peer: Option<SocketAddr>,
         caller: &Identity,
         headers: &HeaderMap,
-        work: Work,
+        work: WorkClass,
     ) -> ApiResult<Option<RequestPermit>> {
         let Some(peer) = peer else {
-            let Work::LargeObject = work else { return Ok(None) };
+            let WorkClass::LargeObject = work else { return Ok(None) };
             return Ok(Some(RequestPermit {
                 _seat: self.large_objects.acquire(&[0, sender_key(caller), 0]).await,
                 budget: self.object_budget.clone(),
@@ -150,22 +151,22 @@ impl Fairness {
         };
         let seats = match work {
             _ if node_name(caller).is_some() => &self.nodes,
-            Work::Read => &self.reads,
-            Work::LargeList => &self.large_lists,
-            Work::LargeObject => &self.large_objects,
-            Work::LargeDeletion => &self.large_deletions,
-            Work::Write => &self.writes,
+            WorkClass::Read => &self.reads,
+            WorkClass::LargeList => &self.large_lists,
+            WorkClass::LargeObject => &self.large_objects,
+            WorkClass::LargeDeletion => &self.large_deletions,
+            WorkClass::Write => &self.writes,
         };
-        let budget = if matches!(work, Work::LargeList | Work::LargeDeletion) {
+        let budget = if matches!(work, WorkClass::LargeList | WorkClass::LargeDeletion) {
             &self.list_budget
         } else {
             &self.object_budget
         };
-        let flow @ [user, ..] = flow(caller, peer, headers);
+        let flow @ [user, ..] = build_flow(caller, peer, headers);
         // Light users are not rejected because of heavy ones. Also, a queued connection costs no
         // CPU, whereas a rejected one may retry immediately.
         if seats.is_congested_for(&flow, MAX_QUEUED_REQUESTS) {
-            return Err(overloaded());
+            return Err(overload_error());
         }
         let permit = async {
             loop {
@@ -179,7 +180,7 @@ impl Fairness {
                 budget.wait_for_capacity(user).await;
             }
         };
-        tokio::time::timeout(SEAT_TIMEOUT, permit).await.map(Some).map_err(|_| overloaded())
+        tokio::time::timeout(SEAT_TIMEOUT, permit).await.map(Some).map_err(|_| overload_error())
     }
 }
 
@@ -194,18 +195,18 @@ impl Throttle<'_> {
 
     /// Records the connection's owner and whether the request targets large data. Call it after
     /// authorization.
-    pub(crate) fn classify(&mut self, store: &dyn Store, target: &Target, verb: Verb) {
+    pub(crate) fn classify(&mut self, store: &dyn Store, target: &RequestTarget, verb: Verb) {
         if let Some(connection) = &self.request.connection {
             connection.set_owner(|| self.client_id());
         }
-        let Target::Resource(path) = target else { return };
-        let key = |name| keys::object(path.kind, path.namespace.as_deref(), name);
-        self.heavy = match path.name.as_deref() {
-            Some(name) if store.size(&key(name)) >= LARGE_BYTES => Some(Work::LargeObject),
+        let RequestTarget::Resource(path) = target else { return };
+        let key = |name| keys::build_key(path.kind, path.namespace.as_deref(), name);
+        self.work_override = match path.name.as_deref() {
+            Some(name) if store.size(&key(name)) >= LARGE_BYTES => Some(WorkClass::LargeObject),
             None if verb == Verb::DeleteCollection
                 && store.usage(&key("")).in_directory >= LARGE_LIST_BYTES =>
             {
-                Some(Work::LargeDeletion)
+                Some(WorkClass::LargeDeletion)
             }
             _ => None,
         };
@@ -213,12 +214,12 @@ impl Throttle<'_> {
 
     /// Waits for a seat to read an object or a document.
     pub(crate) async fn acquire_read_seat(&self) -> ApiResult<()> {
-        self.wait_for_seat(Work::Read).await
+        self.wait_for_seat(WorkClass::Read).await
     }
 
     /// Waits for a seat to list a collection. `bytes` is the stored size that may be scanned.
     pub(crate) async fn acquire_list_seat(&self, bytes: usize) -> ApiResult<()> {
-        self.wait_for_seat(if bytes < LARGE_LIST_BYTES { Work::Read } else { Work::LargeList })
+        self.wait_for_seat(if bytes < LARGE_LIST_BYTES { WorkClass::Read } else { WorkClass::LargeList })
             .await
     }
 
@@ -236,13 +237,13 @@ impl Throttle<'_> {
             if reservation.as_mut().is_none_or(|reservation| reservation.add(bytes)) {
                 Ok(())
             } else {
-                Err(overloaded())
+                Err(overload_error())
             }
         };
         let bytes = body::read(body, charge).await?;
         let is_large =
             bytes.len() >= LARGE_BYTES || body::may_expand(&self.request.headers, &bytes);
-        self.wait_for_seat(if is_large { Work::LargeObject } else { Work::Write }).await?;
+        self.wait_for_seat(if is_large { WorkClass::LargeObject } else { WorkClass::Write }).await?;
         Ok(bytes)
     }
 
@@ -252,7 +253,7 @@ impl Throttle<'_> {
         self.request.peer.map(|peer| {
             (
                 self.control.fairness.watch_catch_up.clone(),
-                flow(&self.request.caller, peer, &self.request.headers),
+                build_flow(&self.request.caller, peer, &self.request.headers),
             )
         })
     }
@@ -291,8 +292,8 @@ impl Throttle<'_> {
     }
 
     /// Acquires a seat, which is held until the response is ready.
-    async fn wait_for_seat(&self, work: Work) -> ApiResult<()> {
-        let work = self.heavy.unwrap_or(work);
+    async fn wait_for_seat(&self, work: WorkClass) -> ApiResult<()> {
+        let work = self.work_override.unwrap_or(work);
         if let Some(seat) = self
             .control
             .fairness
@@ -302,7 +303,7 @@ impl Throttle<'_> {
             // A request acquires at most one seat, so this cannot fail.
             let _ = self.seat.set(seat);
         }
-        if matches!(work, Work::LargeObject | Work::LargeDeletion) {
+        if matches!(work, WorkClass::LargeObject | WorkClass::LargeDeletion) {
             offload::enable().await;
         }
         Ok(())
@@ -319,8 +320,8 @@ mod tests {
 
     use super::*;
     use crate::{
-        request::{Origin, RequestInfo},
-        tests::{CONFIGMAPS, request, server, version_of},
+        request::{RequestOrigin, RequestInfo},
+        tests::{CONFIGMAPS, request, server, parse_resource_version},
         transport::pipeline::{Pipeline, handle},
     };
 
@@ -335,7 +336,7 @@ mod tests {
         body: &str,
     ) -> Response<Body> {
         let caller = Some(Arc::new(Identity::new("admin", &["system:masters"])));
-        let origin = Origin { caller, peer: Some(client(1)), ..Origin::default() };
+        let origin = RequestOrigin { caller, peer: Some(client(1)), ..RequestOrigin::default() };
         handle(Arc::clone(pipeline), origin, request(method, path, &[], body.to_owned())).await
     }
 
@@ -353,7 +354,7 @@ mod tests {
             async move {
                 let headers = HeaderMap::from_iter([(USER_AGENT, user_agent.parse().unwrap())]);
                 let _seat = fairness
-                    .acquire(Some(client(port)), &Identity::new(user, &[]), &headers, Work::Write)
+                    .acquire(Some(client(port)), &Identity::new(user, &[]), &headers, WorkClass::Write)
                     .await
                     .unwrap();
                 order.lock().unwrap().push(port);
@@ -381,10 +382,10 @@ mod tests {
         let headers = HeaderMap::new();
         let acquire = |peer, caller, work| fairness.acquire(peer, caller, &headers, work).boxed();
         let mut waiting: Vec<_> = (0..MAX_QUEUED_REQUESTS)
-            .map(|_| acquire(Some(client(1)), &admin, Work::Read))
+            .map(|_| acquire(Some(client(1)), &admin, WorkClass::Read))
             .collect();
         assert!(waiting.iter_mut().all(|future| future.now_or_never().is_none()));
-        let Err(ApiError::Status(status)) = acquire(Some(client(1)), &admin, Work::Read).await
+        let Err(ApiError::Status(status)) = acquire(Some(client(1)), &admin, WorkClass::Read).await
         else {
             panic!("expected a rejection")
         };
@@ -394,11 +395,11 @@ mod tests {
         );
         // Another connection may still queue. In-process reads need no seat, and writes and nodes
         // have separate pools.
-        assert!(acquire(Some(client(2)), &admin, Work::Read).now_or_never().is_none());
-        assert!(matches!(acquire(None, &admin, Work::Read).await, Ok(None)));
-        assert!(matches!(acquire(None, &admin, Work::LargeObject).await, Ok(Some(_))));
-        assert!(matches!(acquire(Some(client(2)), &admin, Work::Write).await, Ok(Some(_))));
-        assert!(matches!(acquire(Some(client(2)), &node, Work::Read).await, Ok(Some(_))));
+        assert!(acquire(Some(client(2)), &admin, WorkClass::Read).now_or_never().is_none());
+        assert!(matches!(acquire(None, &admin, WorkClass::Read).await, Ok(None)));
+        assert!(matches!(acquire(None, &admin, WorkClass::LargeObject).await, Ok(Some(_))));
+        assert!(matches!(acquire(Some(client(2)), &admin, WorkClass::Write).await, Ok(Some(_))));
+        assert!(matches!(acquire(Some(client(2)), &node, WorkClass::Read).await, Ok(Some(_))));
     }
 
     #[tokio::test]
@@ -459,7 +460,7 @@ mod tests {
         let server = server().await;
         let large =
             |name| json!({"metadata": {"name": name}, "data": {"a": "x".repeat(LARGE_BYTES)}});
-        let version = version_of(&server.post(CONFIGMAPS, &large("past")).await.expect(201));
+        let version = parse_resource_version(&server.post(CONFIGMAPS, &large("past")).await.expect(201));
         let taken = take_all(&server.api.pipeline.flow_control.fairness.watch_catch_up);
         let watch = async |after| {
             let path = format!("{CONFIGMAPS}?watch=true&resourceVersion={after}");

@@ -15,7 +15,7 @@ use crate::{
     authz::filter,
     codec::{
         body,
-        negotiation::{self, Shape},
+        negotiation::{self, ResponseShape},
         render,
         response::ApiResponse,
     },
@@ -35,22 +35,22 @@ pub(crate) async fn create(
     namespace: Option<&str>,
     content: Body,
 ) -> ApiResult<ApiResponse> {
-    if kind.namespaced() && namespace.is_none() {
+    if kind.is_namespaced() && namespace.is_none() {
         return Err(Status::method_not_allowed("create", kind).into());
     }
     let options = write_options::parse(&exchange.request.query, "CreateOptions")?;
-    let representation = negotiation::representation(&exchange.request.headers, Shape::One)?;
+    let representation = negotiation::select_representation(&exchange.request.headers, ResponseShape::Single)?;
     let bytes = exchange.throttle.read_body(content).await?;
     exchange.throttle.pace_create(namespace, bytes.len()).await;
     let (value, duplicates) = body::parse_object(kind, &exchange.request.headers, &bytes)?;
-    let decoded = decode::object(kind, value, duplicates, options.validation)?;
+    let decoded = decode::decode_object(kind, value, duplicates, options.validation)?;
     let (object, warnings) = create_object(
         exchange,
         kind,
         namespace,
         decoded.object,
         options.dry_run,
-        FieldOwner::Creator(&options.manager(&exchange.request.headers)),
+        FieldOwner::Creator(&options.resolve_manager(&exchange.request.headers)),
     )
     .await?;
     let body = render::convert_stored(
@@ -79,11 +79,11 @@ pub(crate) async fn create_on_apply(
         write.name,
     )
     .await?;
-    let time = exchange.state.storage.time();
-    let manager = options.manager(&exchange.request.headers);
+    let time = exchange.state.storage.format_now();
+    let manager = options.resolve_manager(&exchange.request.headers);
     let author = write.author(&manager, &time);
     let applied = managed_fields::apply(write.kind, None, config, &author, options.force)?;
-    let object = without_version(applied.object.clone());
+    let object = strip_resource_version(applied.object.clone());
     create_object(
         exchange,
         write.kind,
@@ -110,7 +110,7 @@ pub(crate) async fn create_on_update(
         write.name,
     )
     .await?;
-    let object = without_version(object);
+    let object = strip_resource_version(object);
     create_object(
         exchange,
         write.kind,
@@ -158,7 +158,7 @@ async fn create_object(
 }
 
 /// Removes `resourceVersion`, which refers to an object that no longer exists.
-fn without_version(mut object: Value) -> Value {
+fn strip_resource_version(mut object: Value) -> Value {
     if let Some(metadata) = object.get_mut("metadata").and_then(Value::as_object_mut) {
         metadata.remove("resourceVersion");
     }

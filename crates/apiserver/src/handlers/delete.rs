@@ -9,9 +9,9 @@ use super::{Exchange, delete_options};
 use crate::{
     codec::{
         list_writer::ListWriter,
-        negotiation::{self, Encoding, Representation, Shape},
+        negotiation::{self, Encoding, Representation, ResponseShape},
         render,
-        response::{self, ApiResponse, Content},
+        response::{self, ApiResponse, ResponseBody},
     },
     error::{ApiError, ApiResult},
     registry::delete::{DeleteResult, remove},
@@ -19,7 +19,7 @@ use crate::{
     storage::{
         deletion::{self, MAX_CONCURRENT_DELETIONS},
         keys,
-        list_options::{self, Purpose},
+        list_options::{self, ListMode},
         raw_deletion, scan,
     },
 };
@@ -31,7 +31,7 @@ pub(crate) async fn delete(
     content: Body,
 ) -> ApiResult<ApiResponse> {
     let kind = path.kind;
-    let representation = negotiation::representation(&exchange.request.headers, Shape::One)?;
+    let representation = negotiation::select_representation(&exchange.request.headers, ResponseShape::Single)?;
     let bytes = exchange.throttle.read_body(content).await?;
     let options =
         delete_options::parse(&exchange.request.headers, &exchange.request.query, &bytes)?;
@@ -65,18 +65,18 @@ pub(crate) async fn delete_collection(
     content: Body,
 ) -> ApiResult<Response<Body>> {
     let kind = path.kind;
-    if kind.namespaced() && path.namespace.is_none() {
+    if kind.is_namespaced() && path.namespace.is_none() {
         return Err(Status::method_not_allowed("deletecollection", kind).into());
     }
     let mut writer = ListWriter::new(exchange.request, kind, exchange.state.storage.now())?;
     let bytes = exchange.throttle.read_body(content).await?;
     let options =
         delete_options::parse(&exchange.request.headers, &exchange.request.query, &bytes)?;
-    let list_options = list_options::parse(&exchange.request.query, kind, Purpose::List)?;
+    let list_options = list_options::parse(&exchange.request.query, kind, ListMode::List)?;
     let (namespace, mut names) = (path.namespace.as_deref(), Vec::new());
     let list_meta =
         scan::visit(&exchange.state.storage, kind, namespace, &list_options, &mut |item| {
-            names.push(keys::name(&item.entry.key).to_owned());
+            names.push(keys::parse_name(&item.entry.key).to_owned());
             writer.add(item)
         })
         .await?;
@@ -116,15 +116,15 @@ fn render_deleted(
     exchange: &Exchange<'_>,
     kind: &Kind,
     representation: Representation,
-) -> ApiResult<Content> {
+) -> ApiResult<ResponseBody> {
     let is_json = || {
-        negotiation::encoding_for_kind(
+        negotiation::select_encoding_for_kind(
             &exchange.request.headers,
             representation.kind().unwrap_or(kind.kind),
         ) == Encoding::Json
     };
     let raw_json = deleted.undecoded.as_ref().filter(|_| is_json()).and_then(|entry| {
-        raw_deletion::last_state(kind, entry, entry.mod_revision, deleted.removed_at?)
+        raw_deletion::encode_last_state(kind, entry, entry.mod_revision, deleted.removed_at?)
     });
     if let Some(content) = raw_json.and_then(|object| render::convert_raw(object, representation)) {
         return Ok(content);

@@ -22,16 +22,16 @@ pub(crate) fn parse(headers: &HeaderMap, query: &Query, bytes: &Bytes) -> ApiRes
         return from_value(&value);
     }
     let mut value = piecework_json::Map::new();
-    if let Some(seconds) = query.integer("gracePeriodSeconds")? {
+    if let Some(seconds) = query.parse_integer("gracePeriodSeconds")? {
         value.insert("gracePeriodSeconds", seconds.into());
     }
-    if let Some(policy) = query.non_empty("propagationPolicy") {
+    if let Some(policy) = query.get_non_empty("propagationPolicy") {
         value.insert("propagationPolicy", policy.into());
     }
-    if let Some(orphan) = query.boolean("orphanDependents") {
+    if let Some(orphan) = query.parse_bool("orphanDependents") {
         value.insert("orphanDependents", orphan.into());
     }
-    value.insert("dryRun", query.all("dryRun").map(Value::from).collect());
+    value.insert("dryRun", query.get_all("dryRun").map(Value::from).collect());
     from_value(&Value::Object(value))
 }
 
@@ -48,18 +48,18 @@ pub(crate) fn from_value(value: &Value) -> ApiResult<DeleteOptions> {
     let type_error = |field: &str, expected: &str| {
         Status::bad_request(format!("DeleteOptions.{field} must be {expected}"))
     };
-    let present = |field: &str| fields.get(field).filter(|value| !value.is_null());
+    let get_field = |field: &str| fields.get(field).filter(|value| !value.is_null());
     let mut errors = Vec::new();
     let mut options = DeleteOptions::default();
-    if let Some(seconds) = present("gracePeriodSeconds") {
+    if let Some(seconds) = get_field("gracePeriodSeconds") {
         options.grace_period_seconds =
             Some(seconds.as_i64().ok_or_else(|| type_error("gracePeriodSeconds", "an integer"))?);
     }
-    if let Some(orphan) = present("orphanDependents") {
+    if let Some(orphan) = get_field("orphanDependents") {
         options.orphan_dependents =
             Some(orphan.as_bool().ok_or_else(|| type_error("orphanDependents", "a boolean"))?);
     }
-    if let Some(policy) = present("propagationPolicy") {
+    if let Some(policy) = get_field("propagationPolicy") {
         if options.orphan_dependents.is_some() {
             let detail = "orphanDependents and deletionPropagation cannot be both set";
             errors.push(FieldError::invalid("propagationPolicy", policy.clone(), detail));
@@ -79,7 +79,7 @@ pub(crate) fn from_value(value: &Value) -> ApiResult<DeleteOptions> {
         }
     }
     // A malformed precondition or dryRun must fail the request rather than be ignored.
-    if let Some(preconditions) = present("preconditions") {
+    if let Some(preconditions) = get_field("preconditions") {
         let preconditions =
             preconditions.as_object().ok_or_else(|| type_error("preconditions", "an object"))?;
         let text = |field: &str| match preconditions.get(field) {
@@ -90,7 +90,7 @@ pub(crate) fn from_value(value: &Value) -> ApiResult<DeleteOptions> {
         options.uid = text("uid")?.map(String::from);
         options.resource_version = text("resourceVersion")?.map(String::from);
     }
-    if let Some(values) = present("dryRun") {
+    if let Some(values) = get_field("dryRun") {
         let list_of_strings = || type_error("dryRun", "a list of strings");
         let values: Option<Vec<&str>> =
             values.as_array().ok_or_else(list_of_strings)?.iter().map(Value::as_str).collect();

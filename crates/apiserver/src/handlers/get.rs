@@ -4,7 +4,7 @@
 use super::Exchange;
 use crate::{
     codec::{
-        negotiation::{self, Shape},
+        negotiation::{self, ResponseShape},
         render,
         response::ApiResponse,
     },
@@ -18,9 +18,9 @@ pub(crate) async fn get(
     path: &ResourcePath,
     name: &str,
 ) -> ApiResult<ApiResponse> {
-    let representation = negotiation::representation(&exchange.request.headers, Shape::One)?;
+    let representation = negotiation::select_representation(&exchange.request.headers, ResponseShape::Single)?;
     // Wait for a future revision before taking a seat.
-    if let Some(text) = exchange.request.query.non_empty("resourceVersion") {
+    if let Some(text) = exchange.request.query.get_non_empty("resourceVersion") {
         revisions::wait_for(&exchange.state.storage, revisions::parse(text)?).await?;
     }
     exchange.throttle.acquire_read_seat().await?;

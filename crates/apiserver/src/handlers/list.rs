@@ -10,8 +10,8 @@ use crate::{
     request::path::ResourcePath,
     storage::{
         keys,
-        list_options::{self, ListOptions, Purpose},
-        scan::{ScanResult, Visitor, resolve_revision, single_name, visit_at},
+        list_options::{self, ListOptions, ListMode},
+        scan::{ScanResult, Visitor, resolve_revision, find_single_name, visit_at},
     },
 };
 
@@ -20,7 +20,7 @@ pub(crate) async fn list(
     path: &ResourcePath,
 ) -> ApiResult<Response<Body>> {
     let mut writer = ListWriter::new(exchange.request, path.kind, exchange.state.storage.now())?;
-    let options = list_options::parse(&exchange.request.query, path.kind, Purpose::List)?;
+    let options = list_options::parse(&exchange.request.query, path.kind, ListMode::List)?;
     let list_meta = visit_throttled(exchange, path, &options, &mut |item| writer.add(item)).await?;
     writer.finish(&list_meta)
 }
@@ -36,11 +36,11 @@ pub(crate) async fn visit_throttled(
         (&exchange.state.storage, path.kind, path.namespace.as_deref());
     // Wait for a future revision before taking a seat.
     let revision = resolve_revision(storage, options).await?;
-    let scan_bytes = match single_name(kind, namespace, options, revision) {
+    let scan_bytes = match find_single_name(kind, namespace, options, revision) {
         Some(_) => 0,
         // The cost of reading a past revision is unknown in advance.
         None if revision.is_some() => usize::MAX,
-        None => storage.store.usage(&keys::collection(kind, namespace)).in_directory,
+        None => storage.store.usage(&keys::build_prefix(kind, namespace)).in_directory,
     };
     exchange.throttle.acquire_list_seat(scan_bytes).await?;
     visit_at(storage, kind, namespace, options, revision, visitor).await

@@ -20,7 +20,7 @@ mod write_options;
 
 use std::sync::{Arc, OnceLock};
 
-use self::{non_resource::discovery::Documents, subresources::node_client::NodeAgents};
+use self::{non_resource::discovery::DiscoveryDocuments, subresources::node_client::NodeAgents};
 use crate::{
     authn::Authenticator, authz::Authorizer, cluster_info::ClusterInfo, flow_control::Throttle,
     metrics::Metrics, random::Identifiers, registry::Registry, request::RequestInfo,
@@ -40,7 +40,7 @@ pub(crate) struct HandlerState {
     pub(crate) authorizer: Arc<Authorizer>,
     pub(crate) identifiers: Arc<Identifiers>,
     pub(crate) cluster: Arc<ClusterInfo>,
-    pub(crate) documents: Documents,
+    pub(crate) documents: DiscoveryDocuments,
     pub(crate) node_agents: NodeAgents,
     pub(crate) metrics: Arc<Metrics>,
     pub(crate) extra_metrics: OnceLock<MetricsText>,

@@ -14,18 +14,18 @@ use piecework_json::Value;
 
 use super::{
     Exchange, create,
-    write_options::{self, Mode, WriteOptions},
+    write_options::{self, WriteMode, WriteOptions},
 };
 use crate::{
     codec::{
         body,
-        negotiation::{self, Representation, Shape},
+        negotiation::{self, Representation, ResponseShape},
         render,
         response::ApiResponse,
     },
     error::{ApiError, ApiResult},
     registry::update::{self, DesiredState, MAX_WRITE_RETRIES, WriteRequest},
-    request::{path::ResourcePath, subresource::Part},
+    request::{path::ResourcePath, subresource::ObjectPart},
 };
 
 const PATCH_TYPES: &[&str] = &[
@@ -37,7 +37,7 @@ const PATCH_TYPES: &[&str] = &[
 pub(crate) const APPLY: &str = "application/apply-patch+yaml";
 
 /// Maps a Content-Type to a patch type. Returns `None` for apply and unknown types.
-fn patch_type(media_type: &str) -> Option<PatchType> {
+fn parse_patch_type(media_type: &str) -> Option<PatchType> {
     match media_type {
         "application/json-patch+json" => Some(PatchType::Json),
         "application/merge-patch+json" => Some(PatchType::Merge),
@@ -50,14 +50,14 @@ pub(crate) async fn patch(
     exchange: &Exchange<'_>,
     path: &ResourcePath,
     name: &str,
-    part: Part,
+    part: ObjectPart,
     content: Body,
 ) -> ApiResult<ApiResponse> {
     let kind = path.kind;
-    let media_type = body::media_type(&exchange.request.headers);
-    let mode = if media_type == APPLY { Mode::Apply } else { Mode::Other };
-    let representation = negotiation::representation(&exchange.request.headers, Shape::One)?;
-    if mode == Mode::Other && patch_type(&media_type).is_none() {
+    let media_type = body::parse_media_type(&exchange.request.headers);
+    let mode = if media_type == APPLY { WriteMode::Apply } else { WriteMode::Other };
+    let representation = negotiation::select_representation(&exchange.request.headers, ResponseShape::Single)?;
+    if mode == WriteMode::Other && parse_patch_type(&media_type).is_none() {
         return Err(Status::unsupported_media_type(PATCH_TYPES).into());
     }
     let options = write_options::parse_patch(&exchange.request.query, mode)?;
@@ -70,7 +70,7 @@ pub(crate) async fn patch(
         dry_run: options.dry_run,
         caller: &exchange.request.caller,
     };
-    let Some(patch_type) = patch_type(&media_type) else {
+    let Some(patch_type) = parse_patch_type(&media_type) else {
         return apply(exchange, &write, &options, representation, &bytes).await;
     };
     let (mut value, duplicates) = decode::parse_json(&bytes)?;
@@ -80,14 +80,14 @@ pub(crate) async fn patch(
     let (object, warnings) = update::write(
         &exchange.state.registry,
         &write,
-        Some(&options.manager(&exchange.request.headers)),
+        Some(&options.resolve_manager(&exchange.request.headers)),
         |old| {
             let (affected, rest) = split(old, patch_type, &value);
             let patched = patch::apply(kind.definition, affected, patch_type, value.clone())
                 .map_err(ApiError::from)?;
 
-            let mut decoded = decode::object(kind, patched, duplicates.clone(), options.validation)
-                .map_err(|status| invalid_patch(kind, &value, status))?;
+            let mut decoded = decode::decode_object(kind, patched, duplicates.clone(), options.validation)
+                .map_err(|status| to_invalid_patch_status(kind, &value, status))?;
             join(old, &mut decoded.object, rest);
             Ok(DesiredState { object: decoded.object, warnings: decoded.warnings, applied: None })
         },
@@ -105,7 +105,7 @@ pub(crate) async fn patch(
 
 /// Converts a failure to decode the patched object into 422. The same error in a POST or PUT body
 /// is 400.
-fn invalid_patch(kind: &Kind, patch: &Value, status: Status) -> Status {
+fn to_invalid_patch_status(kind: &Kind, patch: &Value, status: Status) -> Status {
     let Some((_, reason)) =
         status.message.split_once(&format!(" cannot be handled as a {}: ", kind.kind))
     else {
@@ -158,11 +158,11 @@ async fn apply(
     bytes: &[u8],
 ) -> ApiResult<ApiResponse> {
     let kind = write.kind;
-    let manager = options.manager(&exchange.request.headers);
+    let manager = options.resolve_manager(&exchange.request.headers);
     let (config, config_warnings) = decode_apply_config(write, options, bytes)?;
     for _ in 0..=MAX_WRITE_RETRIES {
         let result = update::write(&exchange.state.registry, write, Some(&manager), |old| {
-            let time = exchange.state.storage.time();
+            let time = exchange.state.storage.format_now();
             let author = write.author(&manager, &time);
             let applied = managed_fields::apply(kind, Some(old), &config, &author, options.force)?;
             // The name, UID and resource version are checked as for any other update.
@@ -174,7 +174,7 @@ async fn apply(
         })
         .await;
         let missing = matches!(&result, Err(ApiError::Status(status)) if status.code == 404);
-        if !missing || write.part != Part::Main {
+        if !missing || write.part != ObjectPart::Main {
             let (object, warnings) = result?;
             let body = render::convert_stored(
                 &exchange.state.storage.clock,
@@ -250,7 +250,7 @@ fn decode_apply_config(
             metadata.insert("name", write.name.into());
         }
     }
-    let decoded = decode::configuration(kind, value, duplicates, options.validation)?;
+    let decoded = decode::decode_apply_configuration(kind, value, duplicates, options.validation)?;
     if options.validation != FieldValidation::Strict && !decoded.unknown.is_empty() {
         let errors: Vec<String> = decoded
             .unknown

@@ -15,9 +15,9 @@ use crate::{
     codec::{body, response},
     error::{ApiError, ApiResult},
     request::{
-        path::{ResourcePath, Target},
+        path::{ResourcePath, RequestTarget},
         route::Route,
-        subresource::Part,
+        subresource::ObjectPart,
         verb::Verb,
     },
     storage::capacity,
@@ -35,8 +35,8 @@ pub(crate) async fn route(
     }
     body::check_announced_size(&exchange.request.headers, &body)?;
     match target {
-        Target::Resource(resource) => return route_resource(exchange, resource, verb, body).await,
-        Target::CreateOnly { resource, namespace } => {
+        RequestTarget::Resource(resource) => return route_resource(exchange, resource, verb, body).await,
+        RequestTarget::CreateOnly { resource, namespace } => {
             if verb != Verb::Create {
                 return Err(method_not_allowed(verb, resource.plural));
             }
@@ -44,18 +44,18 @@ pub(crate) async fn route(
                 .await?
                 .into_response(&exchange.request.headers));
         }
-        Target::Unknown => return Err(discovery::path_not_found(path)),
+        RequestTarget::Unknown => return Err(discovery::path_not_found(path)),
         _ if verb != Verb::Get => return Err(method_not_allowed(verb, path)),
         _ => {}
     }
-    if matches!(target, Target::OpenApiV2 | Target::OpenApiV3(_)) {
+    if matches!(target, RequestTarget::OpenApiV2 | RequestTarget::OpenApiV3(_)) {
         exchange.throttle.acquire_read_seat().await?;
     }
     let headers = &exchange.request.headers;
     match target {
-        Target::Root => Ok(response::json(StatusCode::OK, &discovery::paths())),
-        Target::Version => Ok(response::json(StatusCode::OK, &version::document())),
-        Target::Health { endpoint, check } => {
+        RequestTarget::Root => Ok(response::build_json(StatusCode::OK, &discovery::list_paths())),
+        RequestTarget::Version => Ok(response::build_json(StatusCode::OK, &version::build_document())),
+        RequestTarget::Health { endpoint, check } => {
             health::handle(
                 endpoint,
                 check.as_deref(),
@@ -64,30 +64,30 @@ pub(crate) async fn route(
             )
             .await
         }
-        Target::Metrics => {
+        RequestTarget::Metrics => {
             let revision = exchange.state.storage.store.revision().await.ok();
-            let mut text = exchange.state.metrics.text(revision)
+            let mut text = exchange.state.metrics.render(revision)
                 + &exchange.state.storage.store.metrics()
-                + &capacity::metrics(&exchange.state.storage);
+                + &capacity::encode_metrics(&exchange.state.storage);
             if let Some(render_extra) = exchange.state.extra_metrics.get() {
                 text.push_str(&render_extra());
             }
-            Ok(response::with_type(
+            Ok(response::from_bytes(
                 StatusCode::OK,
                 "text/plain; version=0.0.4; charset=utf-8",
                 text.into(),
             ))
         }
-        Target::CoreVersions => exchange.state.documents.core(headers),
-        Target::Groups => exchange.state.documents.groups(headers),
-        Target::Group(group) => discovery::group(group),
-        Target::Resources { group, version } => discovery::resources(group, version),
-        Target::OpenApiV2 => openapi::v2(headers),
-        Target::OpenApiV3Index => Ok(openapi::v3_index(headers)),
-        Target::OpenApiV3(document) => openapi::v3(document, headers, &exchange.request.query),
-        Target::OpenIdConfiguration => Ok(openid::configuration(&exchange.state.cluster.advertise)),
-        Target::OpenIdKeys => Ok(openid::keys(&exchange.state.authenticator.token_key)),
-        Target::Resource(_) | Target::CreateOnly { .. } | Target::Unknown => {
+        RequestTarget::CoreVersions => exchange.state.documents.serve_core(headers),
+        RequestTarget::Groups => exchange.state.documents.serve_groups(headers),
+        RequestTarget::Group(group) => discovery::serve_group(group),
+        RequestTarget::Resources { group, version } => discovery::serve_resources(group, version),
+        RequestTarget::OpenApiV2 => openapi::serve_v2(headers),
+        RequestTarget::OpenApiV3Index => Ok(openapi::serve_v3_index(headers)),
+        RequestTarget::OpenApiV3(document) => openapi::serve_v3(document, headers, &exchange.request.query),
+        RequestTarget::OpenIdConfiguration => Ok(openid::serve_configuration(&exchange.state.cluster.advertise)),
+        RequestTarget::OpenIdKeys => Ok(openid::serve_keys(&exchange.state.authenticator.token_key)),
+        RequestTarget::Resource(_) | RequestTarget::CreateOnly { .. } | RequestTarget::Unknown => {
             Err(ApiError::PageNotFound)
         }
     }
@@ -115,7 +115,7 @@ async fn write_empty_kind(
         (Verb::DeleteCollection, _) => {
             return delete::delete_collection(exchange, path, body).await;
         }
-        (Verb::Patch, Some(_)) if body::media_type(&exchange.request.headers) == patch::APPLY => {
+        (Verb::Patch, Some(_)) if body::parse_media_type(&exchange.request.headers) == patch::APPLY => {
             Status::method_not_allowed("create", path.kind)
         }
         (Verb::Delete | Verb::Patch | Verb::Update, Some(name)) => {
@@ -157,7 +157,7 @@ async fn route_resource(
     }
     let response = match path.subresource.as_deref() {
         Some("log") if verb == Verb::Get => {
-            return log::log(exchange, kind, path.namespace.as_deref().unwrap_or_default(), name)
+            return log::serve_log(exchange, kind, path.namespace.as_deref().unwrap_or_default(), name)
                 .await;
         }
         Some(subresource @ ("attach" | "exec" | "portforward"))
@@ -185,14 +185,14 @@ async fn route_resource(
             .await?
         }
         subresource => {
-            let Some(part) = Part::from_subresource(subresource) else { return not_allowed() };
+            let Some(part) = ObjectPart::from_subresource(subresource) else { return not_allowed() };
             match verb {
-                Verb::Get if part != Part::Finalize => get::get(exchange, path, name).await?,
+                Verb::Get if part != ObjectPart::Finalize => get::get(exchange, path, name).await?,
                 Verb::Update => update::put(exchange, path, name, part, body).await?,
-                Verb::Patch if part != Part::Finalize => {
+                Verb::Patch if part != ObjectPart::Finalize => {
                     patch::patch(exchange, path, name, part, body).await?
                 }
-                Verb::Delete if part == Part::Main => {
+                Verb::Delete if part == ObjectPart::Main => {
                     delete::delete(exchange, path, name, body).await?
                 }
                 _ => return not_allowed(),

@@ -7,28 +7,28 @@ use super::{Exchange, create, write_options};
 use crate::{
     codec::{
         body,
-        negotiation::{self, Shape},
+        negotiation::{self, ResponseShape},
         render,
         response::ApiResponse,
     },
     error::{ApiError, ApiResult},
     registry::update::{self, DesiredState, WriteRequest, check_uid},
-    request::{path::ResourcePath, subresource::Part},
+    request::{path::ResourcePath, subresource::ObjectPart},
 };
 
 pub(crate) async fn put(
     exchange: &Exchange<'_>,
     path: &ResourcePath,
     name: &str,
-    part: Part,
+    part: ObjectPart,
     content: Body,
 ) -> ApiResult<ApiResponse> {
     let kind = path.kind;
     let options = write_options::parse(&exchange.request.query, "UpdateOptions")?;
-    let representation = negotiation::representation(&exchange.request.headers, Shape::One)?;
+    let representation = negotiation::select_representation(&exchange.request.headers, ResponseShape::Single)?;
     let bytes = exchange.throttle.read_body(content).await?;
     let (value, duplicates) = body::parse_object(kind, &exchange.request.headers, &bytes)?;
-    let decoded = decode::object(kind, value, duplicates, options.validation)?;
+    let decoded = decode::decode_object(kind, value, duplicates, options.validation)?;
     let write = WriteRequest {
         kind,
         namespace: path.namespace.as_deref(),
@@ -38,12 +38,12 @@ pub(crate) async fn put(
         caller: &exchange.request.caller,
     };
     let desired = decoded.object;
-    let manager = options.manager(&exchange.request.headers);
+    let manager = options.resolve_manager(&exchange.request.headers);
     let result = update::write(&exchange.state.registry, &write, Some(&manager), |_| {
         Ok(DesiredState { object: desired.clone(), warnings: Vec::new(), applied: None })
     })
     .await;
-    let can_create = kind.create_on_update && part == Part::Main && meta::name(&desired) == name;
+    let can_create = kind.create_on_update && part == ObjectPart::Main && meta::name(&desired) == name;
     let missing = matches!(&result, Err(ApiError::Status(status)) if status.code == 404);
     let created = missing && can_create;
     if created {

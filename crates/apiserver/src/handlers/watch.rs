@@ -13,19 +13,19 @@ use super::{Exchange, list, subresources::streams, websocket};
 use crate::{
     codec::{
         chunks::{ChunkWriter, yield_if_full},
-        negotiation::{self, Encoding, Shape},
+        negotiation::{self, Encoding, ResponseShape},
         render,
     },
     error::ApiResult,
     request::path::ResourcePath,
     storage::{
         keys,
-        list_options::{self, ListOptions, Purpose, VersionMatch},
+        list_options::{self, ListOptions, ListMode, VersionMatch},
     },
     watch::{
         events::EventWriter,
         pacing::PacedWatch,
-        stream::{Events, StreamOptions},
+        stream::{EventStream, StreamOptions},
     },
 };
 
@@ -49,13 +49,13 @@ pub(crate) async fn watch(
     path: &ResourcePath,
 ) -> ApiResult<Response<Body>> {
     let kind = path.kind;
-    let representation = negotiation::representation(&exchange.request.headers, Shape::Watch)?;
+    let representation = negotiation::select_representation(&exchange.request.headers, ResponseShape::Watch)?;
     let include = render::parse_include(representation, &exchange.request.query)?;
-    let mut options = list_options::parse(&exchange.request.query, kind, Purpose::Watch)?;
+    let mut options = list_options::parse(&exchange.request.query, kind, ListMode::Watch)?;
     if let Some(name) = &path.name {
         options.fields.require_name(name);
     }
-    let encoding = negotiation::encoding_for_kind(
+    let encoding = negotiation::select_encoding_for_kind(
         &exchange.request.headers,
         representation.kind().unwrap_or(kind.kind),
     );
@@ -66,11 +66,11 @@ pub(crate) async fn watch(
         include,
         options.clone(),
     );
-    let prefix = keys::collection(kind, path.namespace.as_deref());
+    let prefix = keys::build_prefix(kind, path.namespace.as_deref());
     let pacing = exchange.throttle.open_watch()?.map(PacedWatch::new);
     let start = resolve_start(exchange, path, &options, &mut writer).await?;
     let seconds = options.timeout_seconds.unwrap_or_else(|| {
-        exchange.state.identifiers.between(DEFAULT_WATCH_SECONDS.0, DEFAULT_WATCH_SECONDS.1)
+        exchange.state.identifiers.pick_between(DEFAULT_WATCH_SECONDS.0, DEFAULT_WATCH_SECONDS.1)
     });
     let stream_options = StreamOptions {
         timeout: Duration::from_secs(seconds.min(MAX_WATCH_SECONDS)),
@@ -80,12 +80,12 @@ pub(crate) async fn watch(
         stop: exchange.request.stop.clone(),
     };
     let events =
-        Events::subscribe(writer, prefix, start.after, start.initial, stream_options).await?;
+        EventStream::subscribe(writer, prefix, start.after, start.initial, stream_options).await?;
     let chunks = stream::unfold(events, |mut events| async move {
         Some((yield_if_full(events.next().await?).await, events))
     });
     match (negotiate_watch(&exchange.request.headers), exchange.request.upgrade.clone()) {
-        (Err(rejection), _) => return Ok(streams::rejection_response(rejection)),
+        (Err(rejection), _) => return Ok(streams::build_rejection_response(rejection)),
         (Ok(Some(head)), Some(upgrade)) if encoding != Encoding::Protobuf => {
             // An upgraded socket no longer counts as a connection, so count it as a stream.
             let stream = exchange.throttle.open_stream()?;
@@ -137,7 +137,7 @@ async fn resolve_start(
     })
     .await?;
     if options.send_initial_events == Some(true) && options.bookmarks {
-        initial.write(|out| out.extend(writer.bookmark(list_meta.revision, true)));
+        initial.write(|out| out.extend(writer.encode_bookmark(list_meta.revision, true)));
     }
     Ok(WatchStart {
         after: list_meta.revision,

@@ -14,7 +14,7 @@ pub const MAX_FIELD_MANAGER: usize = 128;
 
 /// Distinguishes server-side apply from other writes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Mode {
+pub(crate) enum WriteMode {
     /// `fieldManager` is required, `force` allowed.
     Apply,
     Other,
@@ -33,7 +33,7 @@ pub(crate) struct WriteOptions {
 impl WriteOptions {
     /// Returns the field manager: `fieldManager`, or else the User-Agent up to its first `/`
     /// (`kubectl` for `kubectl/v1.33.1 (linux/amd64)`).
-    pub(crate) fn manager(&self, headers: &HeaderMap) -> String {
+    pub(crate) fn resolve_manager(&self, headers: &HeaderMap) -> String {
         if !self.manager.is_empty() {
             return self.manager.clone();
         }
@@ -52,22 +52,22 @@ impl WriteOptions {
 
 /// Parses the options of a create or update. `kind` is `CreateOptions` or `UpdateOptions`.
 pub(crate) fn parse(query: &Query, kind: &str) -> ApiResult<WriteOptions> {
-    parse_with_mode(query, kind, Mode::Other)
+    parse_with_mode(query, kind, WriteMode::Other)
 }
 
 /// Parses the options of a PATCH.
-pub(crate) fn parse_patch(query: &Query, mode: Mode) -> ApiResult<WriteOptions> {
+pub(crate) fn parse_patch(query: &Query, mode: WriteMode) -> ApiResult<WriteOptions> {
     parse_with_mode(query, "PatchOptions", mode)
 }
 
-fn parse_with_mode(query: &Query, kind: &str, mode: Mode) -> ApiResult<WriteOptions> {
+fn parse_with_mode(query: &Query, kind: &str, mode: WriteMode) -> ApiResult<WriteOptions> {
     let mut errors = Vec::new();
-    let force = query.boolean("force");
-    if mode == Mode::Other && force.is_some() && kind == "PatchOptions" {
+    let force = query.parse_bool("force");
+    if mode == WriteMode::Other && force.is_some() && kind == "PatchOptions" {
         errors.push(FieldError::forbidden("force", "may not be specified for non-apply patch"));
     }
     let manager = query.get("fieldManager").unwrap_or("");
-    if mode == Mode::Apply && manager.is_empty() {
+    if mode == WriteMode::Apply && manager.is_empty() {
         errors.push(FieldError::required("fieldManager", "is required for apply patch"));
     }
     if manager.len() > MAX_FIELD_MANAGER {
@@ -82,8 +82,8 @@ fn parse_with_mode(query: &Query, kind: &str, mode: Mode) -> ApiResult<WriteOpti
             format!("invalid character U+{:04X} (at position {position})", u32::from(character));
         errors.push(FieldError::invalid("fieldManager", manager, detail));
     }
-    let dry_run = parse_dry_run(&query.all("dryRun").collect::<Vec<_>>(), &mut errors);
-    let validation = match query.non_empty("fieldValidation") {
+    let dry_run = parse_dry_run(&query.get_all("dryRun").collect::<Vec<_>>(), &mut errors);
+    let validation = match query.get_non_empty("fieldValidation") {
         None | Some("Warn") => FieldValidation::Warn,
         Some("Strict") => FieldValidation::Strict,
         Some("Ignore") => FieldValidation::Ignore,

@@ -4,7 +4,7 @@ use rcgen::KeyPair;
 use rustls::pki_types::{CertificateDer, pem::PemObject};
 use x509_parser::parse_x509_certificate;
 
-use super::{Error, error::invalid, pem};
+use super::{Error, error::invalid, encode_pem};
 
 /// Returns every certificate of `bundle`, skipping PEM blocks of other types.
 pub(super) fn parse(bundle: &str) -> Result<Vec<CertificateDer<'static>>, Error> {
@@ -26,5 +26,5 @@ pub(super) fn normalize(bundle: &str, key_pem: &str) -> Result<String, Error> {
     });
     certificates
         .swap(0, signer.ok_or("no certificate matches ca.key").map_err(invalid("CA bundle"))?);
-    Ok(certificates.iter().map(|der| pem("CERTIFICATE", der)).collect())
+    Ok(certificates.iter().map(|der| encode_pem("CERTIFICATE", der)).collect())
 }

@@ -30,7 +30,7 @@ pub enum Error {
 }
 
 /// Returns a `map_err` adapter that produces [`Error::File`].
-pub(super) fn file(action: &'static str, path: &Path) -> impl Fn(io::Error) -> Error {
+pub(super) fn file_error(action: &'static str, path: &Path) -> impl Fn(io::Error) -> Error {
     move |source| Error::File { action, path: path.to_owned(), source }
 }
 

@@ -12,7 +12,7 @@ use rcgen::{
 use sec1::{EcParameters, EcPrivateKey};
 use x509_parser::prelude::{FromDer, X509Certificate};
 
-use super::{Error, error::invalid, pem};
+use super::{Error, error::invalid, encode_pem};
 
 /// Validity of the CA certificate in days. It is never renewed.
 pub const CA_DAYS: i64 = 36_500;
@@ -44,7 +44,7 @@ pub(super) fn generate_ca(name: &str, now: Timestamp) -> Result<(String, String)
 
 /// Returns client certificate parameters with a placeholder subject, which the `subject` module
 /// replaces.
-pub(super) fn client_params(user: &str, now: Timestamp) -> Result<CertificateParams, Error> {
+pub(super) fn build_client_params(user: &str, now: Timestamp) -> Result<CertificateParams, Error> {
     if user.is_empty() {
         return Err(Error::Rejected("a client certificate needs a user name".into()));
     }
@@ -58,7 +58,7 @@ pub(super) fn client_params(user: &str, now: Timestamp) -> Result<CertificatePar
 }
 
 /// Returns server certificate parameters for the host names and addresses in `names`.
-pub(super) fn server_params(names: &[String], now: Timestamp) -> Result<CertificateParams, Error> {
+pub(super) fn build_server_params(names: &[String], now: Timestamp) -> Result<CertificateParams, Error> {
     let mut params = CertificateParams::new(names.to_vec())
         .map_err(invalid(format!("server certificate for {}", names.join(", "))))?;
     set_leaf_validity(&mut params, now);
@@ -84,7 +84,7 @@ fn encode_sec1(key: &KeyPair) -> pkcs8::Result<String> {
     let info = PrivateKeyInfoRef::try_from(key.serialized_der())?;
     let mut sec1 = EcPrivateKey::from_der(info.private_key.as_bytes())?;
     sec1.parameters = Some(EcParameters::NamedCurve(info.algorithm.parameters_oid()?));
-    Ok(pem("EC PRIVATE KEY", &sec1.to_der()?))
+    Ok(encode_pem("EC PRIVATE KEY", &sec1.to_der()?))
 }
 
 fn generate_key() -> Result<KeyPair, Error> {
@@ -160,7 +160,7 @@ mod tests {
         let issuer =
             Issuer::from_ca_cert_pem(&certificate, KeyPair::from_pem(&key).unwrap()).unwrap();
         let (certificate, key) =
-            sign(&client_params("me", Timestamp::UNIX_EPOCH).unwrap(), &issuer).unwrap();
+            sign(&build_client_params("me", Timestamp::UNIX_EPOCH).unwrap(), &issuer).unwrap();
         let der = PrivateKeyDer::from_pem_slice(key.as_bytes()).unwrap();
         assert!(matches!(der, PrivateKeyDer::Sec1(_)));
         let chain = vec![CertificateDer::from_pem_slice(certificate.as_bytes()).unwrap()];

@@ -6,7 +6,7 @@ use std::{convert::Infallible, path::PathBuf, time::Duration};
 use base64::{Engine, engine::general_purpose::STANDARD};
 use jiff::Timestamp;
 
-use super::{Error, Pki, certificate_der, files, issue::ValidityPeriod};
+use super::{Error, Pki, parse_certificate_pem, files, issue::ValidityPeriod};
 use crate::clock::{self, Clock};
 
 /// How often a kubeconfig file's certificate is checked for renewal. The wall clock can jump at any
@@ -20,12 +20,12 @@ impl Pki {
     ///
     /// Returns [`Error::Rejected`] if `user` is empty or there are too many groups, and
     /// [`Error::Invalid`] if signing fails.
-    pub fn kubeconfig(&self, server: &str, user: &str, groups: &[&str]) -> Result<String, Error> {
-        Ok(self.kubeconfig_at(server, user, groups, clock::now())?.0)
+    pub fn generate_kubeconfig(&self, server: &str, user: &str, groups: &[&str]) -> Result<String, Error> {
+        Ok(self.generate_kubeconfig_at(server, user, groups, clock::now())?.0)
     }
 
-    /// Like `kubeconfig`, but also returns the certificate's validity.
-    fn kubeconfig_at(
+    /// Like `generate_kubeconfig`, but also returns the certificate's validity.
+    fn generate_kubeconfig_at(
         &self,
         server: &str,
         user: &str,
@@ -33,7 +33,7 @@ impl Pki {
         now: Timestamp,
     ) -> Result<(String, ValidityPeriod), Error> {
         let (certificate, key) = self.sign_client(user, groups, now)?;
-        let period = ValidityPeriod::from_certificate(&certificate_der(&certificate)?)?;
+        let period = ValidityPeriod::from_certificate(&parse_certificate_pem(&certificate)?)?;
         let server = if server.starts_with("https://") {
             server.to_owned()
         } else {
@@ -85,7 +85,7 @@ impl KubeconfigFile {
         if self.validity.is_some_and(|period| !period.needs_renewal(now)) && self.path.exists() {
             return Ok(false);
         }
-        let (text, period) = self.pki.kubeconfig_at(&self.server, self.user.0, self.user.1, now)?;
+        let (text, period) = self.pki.generate_kubeconfig_at(&self.server, self.user.0, self.user.1, now)?;
         files::write_private(&self.path, &text)?;
         self.validity = Some(period);
         Ok(true)

@@ -103,8 +103,8 @@ impl Pki {
         };
         let ca_pem = bundle::normalize(&ca_pem, &ca_key_pem).map_err(with_hint)?;
         let pki = Pki { ca_pem, directory: directory.clone(), ca_key_pem };
-        pki.issuer().map_err(with_hint)?;
-        if issue::ValidityPeriod::from_certificate(&certificate_der(&pki.ca_pem)?)?
+        pki.load_issuer().map_err(with_hint)?;
+        if issue::ValidityPeriod::from_certificate(&parse_certificate_pem(&pki.ca_pem)?)?
             .expires_soon(clock::now())
         {
             return Err(Error::Directory(format!(
@@ -118,13 +118,13 @@ impl Pki {
         Ok(pki)
     }
 
-    fn issuer(&self) -> Result<Issuer<'static, KeyPair>, Error> {
+    fn load_issuer(&self) -> Result<Issuer<'static, KeyPair>, Error> {
         let key = KeyPair::from_pem(&self.ca_key_pem).map_err(invalid("the CA's private key"))?;
         Issuer::from_ca_cert_pem(&self.ca_pem, key).map_err(invalid("the CA's certificate"))
     }
 
     fn sign(&self, params: &CertificateParams) -> Result<(String, String), Error> {
-        issue::sign(params, &self.issuer()?)
+        issue::sign(params, &self.load_issuer()?)
     }
 
     /// Loads the ServiceAccount token signing key, creating `service-accounts.key` (0600) if it is
@@ -133,7 +133,7 @@ impl Pki {
     /// # Errors
     ///
     /// Returns [`Error::File`] on I/O errors and [`Error::Directory`] if the key is malformed.
-    pub fn token_key(&self) -> Result<TokenKey, Error> {
+    pub fn load_token_key(&self) -> Result<TokenKey, Error> {
         let path = self.directory.join("service-accounts.key");
         let pem = match files::read(&path)? {
             Some(pem) => pem,
@@ -158,7 +158,7 @@ impl Pki {
     ///
     /// Returns [`Error::Rejected`] if `user` is empty or there are too many groups.
     #[cfg(test)]
-    pub fn client_certificate(
+    pub fn issue_client_certificate(
         &self,
         user: &str,
         groups: &[&str],
@@ -172,11 +172,11 @@ impl Pki {
         groups: &[&str],
         now: Timestamp,
     ) -> Result<(String, String), Error> {
-        let (certificate, key) = self.sign(&issue::client_params(user, now)?)?;
+        let (certificate, key) = self.sign(&issue::build_client_params(user, now)?)?;
         let ca_key =
             KeyPair::from_pem(&self.ca_key_pem).map_err(invalid("the CA's private key"))?;
-        let der = subject::replace(&certificate_der(&certificate)?, user, groups, &ca_key)?;
-        Ok((pem("CERTIFICATE", &der), key))
+        let der = subject::replace(&parse_certificate_pem(&certificate)?, user, groups, &ca_key)?;
+        Ok((encode_pem("CERTIFICATE", &der), key))
     }
 
     /// Builds a server TLS configuration for `names` and loopback. Client certificates are
@@ -186,8 +186,8 @@ impl Pki {
     ///
     /// Returns [`Error::Invalid`] if a name is not a host name or address, and [`Error::File`] if
     /// the certificate files cannot be read or written.
-    pub fn server_config(&self, names: &[String]) -> Result<rustls::ServerConfig, Error> {
-        self.build_server_config(names, ClientAuth::Optional)
+    pub fn build_server_config(&self, names: &[String]) -> Result<rustls::ServerConfig, Error> {
+        self.build_listener_config(names, ClientAuth::Optional)
     }
 
     /// Builds the TLS configuration of the built-in node agent, which requires a client
@@ -195,23 +195,23 @@ impl Pki {
     ///
     /// # Errors
     ///
-    /// Fails under the same conditions as [`Pki::server_config`].
-    pub fn agent_config(&self, names: &[String]) -> Result<rustls::ServerConfig, Error> {
-        self.build_server_config(names, ClientAuth::Required)
+    /// Fails under the same conditions as [`Pki::build_server_config`].
+    pub fn build_agent_config(&self, names: &[String]) -> Result<rustls::ServerConfig, Error> {
+        self.build_listener_config(names, ClientAuth::Required)
     }
 
-    fn build_server_config(
+    fn build_listener_config(
         &self,
         names: &[String],
         client_auth: ClientAuth,
     ) -> Result<rustls::ServerConfig, Error> {
-        let certificates = self.server_certificates(names)?;
-        tls::server(vec![certificate_der(&self.ca_pem)?], certificates, client_auth)
+        let certificates = self.build_server_resolver(names)?;
+        tls::build_server_config(vec![parse_certificate_pem(&self.ca_pem)?], certificates, client_auth)
     }
 
     /// Starts with the certificate on disk if it is still valid. Renewals stay in memory; the next
     /// startup issues its own.
-    fn server_certificates(&self, names: &[String]) -> Result<Arc<RenewingCertificate>, Error> {
+    fn build_server_resolver(&self, names: &[String]) -> Result<Arc<RenewingCertificate>, Error> {
         let mut all_names: Vec<String> =
             LOOPBACK_NAMES.iter().map(|name| (*name).to_owned()).collect();
         all_names.extend(names.iter().cloned());
@@ -224,7 +224,7 @@ impl Pki {
             .and_then(|pems| IssuedCertificate::parse(&pems).ok())
             .filter(|cached| !cached.needs_renewal(clock::now()));
         let pki = self.clone();
-        let sign = move |now: Timestamp| pki.sign(&issue::server_params(&all_names, now)?);
+        let sign = move |now: Timestamp| pki.sign(&issue::build_server_params(&all_names, now)?);
         let initial = match cached {
             Some(cached) => cached,
             None => {
@@ -244,16 +244,16 @@ impl Pki {
     ///
     /// Returns [`Error::Rejected`] if `user` is empty or there are too many groups, and
     /// [`Error::Invalid`] if signing fails.
-    pub fn client_config(
+    pub fn build_client_config(
         &self,
         user: &str,
         groups: &[&str],
     ) -> Result<rustls::ClientConfig, Error> {
-        let certificates = self.client_certificates(user, groups)?;
-        tls::client(certificate_der(&self.ca_pem)?, certificates)
+        let certificates = self.build_client_resolver(user, groups)?;
+        tls::build_client_config(parse_certificate_pem(&self.ca_pem)?, certificates)
     }
 
-    fn client_certificates(
+    fn build_client_resolver(
         &self,
         user: &str,
         groups: &[&str],
@@ -274,11 +274,11 @@ impl Pki {
     /// # Errors
     ///
     /// Returns [`Error::Invalid`] if `ca_pem` is malformed or contains no certificate.
-    pub fn agent_config_with(
+    pub fn build_joined_agent_config(
         ca_pem: &str,
         certificates: Arc<dyn ResolvesServerCert>,
     ) -> Result<rustls::ServerConfig, Error> {
-        tls::server(bundle::parse(ca_pem)?, certificates, ClientAuth::Required)
+        tls::build_server_config(bundle::parse(ca_pem)?, certificates, ClientAuth::Required)
     }
 
     /// Hashes the CA and `names`, so that a change to either selects a different certificate file.
@@ -293,16 +293,16 @@ impl Pki {
     }
 }
 
-fn certificate_der(pem: &str) -> Result<CertificateDer<'static>, Error> {
+fn parse_certificate_pem(pem: &str) -> Result<CertificateDer<'static>, Error> {
     CertificateDer::from_pem_slice(pem.as_bytes()).map_err(invalid("certificate"))
 }
 
-fn pem(label: &str, der: &[u8]) -> String {
+fn encode_pem(label: &str, der: &[u8]) -> String {
     let config = ::pem::EncodeConfig::new().set_line_ending(::pem::LineEnding::LF);
     ::pem::encode_config(&::pem::Pem::new(label, der), config)
 }
 
-fn key_der(pem: &str) -> Result<PrivateKeyDer<'static>, Error> {
+fn parse_key_pem(pem: &str) -> Result<PrivateKeyDer<'static>, Error> {
     PrivateKeyDer::from_pem_slice(pem.as_bytes()).map_err(invalid("private key"))
 }
 

@@ -16,7 +16,7 @@ use rustls::{
     sign::CertifiedKey,
 };
 
-use super::{Error, certificate_der, error::invalid, issue::ValidityPeriod, key_der, tls};
+use super::{Error, parse_certificate_pem, error::invalid, issue::ValidityPeriod, parse_key_pem, tls};
 use crate::clock;
 
 /// A certificate with its key, ready for use.
@@ -28,9 +28,9 @@ pub(super) struct IssuedCertificate {
 impl IssuedCertificate {
     /// Parses a PEM certificate and key.
     pub(super) fn parse((certificate, key): &(String, String)) -> Result<Self, Error> {
-        let der = certificate_der(certificate)?;
+        let der = parse_certificate_pem(certificate)?;
         let period = ValidityPeriod::from_certificate(&der)?;
-        let key = CertifiedKey::from_der(vec![der], key_der(key)?, &tls::provider())
+        let key = CertifiedKey::from_der(vec![der], parse_key_pem(key)?, &tls::provider())
             .map_err(invalid("certificate and key"))?;
         Ok(IssuedCertificate { key: Arc::new(key), period })
     }
@@ -41,12 +41,12 @@ impl IssuedCertificate {
 }
 
 /// Issues a certificate and returns it and its key as PEM.
-type Sign = dyn Fn(Timestamp) -> Result<(String, String), Error> + Send + Sync;
+type SignFn = dyn Fn(Timestamp) -> Result<(String, String), Error> + Send + Sync;
 
 /// Holds the current certificate and reissues it before it expires.
 pub(super) struct RenewingCertificate {
     current: Mutex<IssuedCertificate>,
-    sign: Box<Sign>,
+    sign: Box<SignFn>,
 }
 
 impl RenewingCertificate {
@@ -58,7 +58,7 @@ impl RenewingCertificate {
     }
 
     /// Returns the certificate for a handshake at `now`, renewing it if necessary.
-    pub(super) fn valid_at(&self, now: Timestamp) -> Arc<CertifiedKey> {
+    pub(super) fn get_or_renew(&self, now: Timestamp) -> Arc<CertifiedKey> {
         let mut current = self.current.lock().unwrap_or_else(PoisonError::into_inner);
         if current.needs_renewal(now) {
             match (self.sign)(now).and_then(|pems| IssuedCertificate::parse(&pems)) {
@@ -79,13 +79,13 @@ impl fmt::Debug for RenewingCertificate {
 
 impl ResolvesServerCert for RenewingCertificate {
     fn resolve(&self, _: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
-        Some(self.valid_at(clock::now()))
+        Some(self.get_or_renew(clock::now()))
     }
 }
 
 impl ResolvesClientCert for RenewingCertificate {
     fn resolve(&self, _: &[&[u8]], _: &[SignatureScheme]) -> Option<Arc<CertifiedKey>> {
-        Some(self.valid_at(clock::now()))
+        Some(self.get_or_renew(clock::now()))
     }
 
     fn has_certs(&self) -> bool {

@@ -12,7 +12,7 @@ use rcgen::{
     KeyUsagePurpose, SanType, SubjectPublicKeyInfo,
 };
 
-use super::{Error, Pki, certificate_der, error::invalid, pem, subject};
+use super::{Error, Pki, parse_certificate_pem, error::invalid, encode_pem, subject};
 use crate::{clock, identity::NODES_GROUP};
 
 /// Seconds by which certificates are backdated to tolerate clock skew, as upstream.
@@ -41,12 +41,12 @@ impl Pki {
         let params = build_params(request, usages, seconds, clock::now())?;
         let key =
             SubjectPublicKeyInfo::from_der(&request.public_key).map_err(invalid("public key"))?;
-        let signed = params.signed_by(&key, &self.issuer()?).map_err(invalid("certificate"))?;
+        let signed = params.signed_by(&key, &self.load_issuer()?).map_err(invalid("certificate"))?;
         let ca_key =
             KeyPair::from_pem(&self.ca_key_pem).map_err(invalid("the CA's private key"))?;
         let der =
-            subject::replace_with(&certificate_der(&signed.pem())?, &request.subject, &ca_key)?;
-        Ok(pem("CERTIFICATE", &der))
+            subject::replace_with(&parse_certificate_pem(&signed.pem())?, &request.subject, &ca_key)?;
+        Ok(encode_pem("CERTIFICATE", &der))
     }
 }
 
@@ -154,8 +154,8 @@ mod tests {
             Request::parse(&params.serialize_request(&key).unwrap().pem().unwrap()).unwrap();
         let usages = ["digital signature".to_owned(), "server auth".to_owned()];
         let text = pki.sign_request(&request, &usages, Some(3600)).unwrap();
-        let der = certificate_der(&text).unwrap();
-        let identity = authn::from_certificate(&der).unwrap();
+        let der = parse_certificate_pem(&text).unwrap();
+        let identity = authn::parse_certificate_identity(&der).unwrap();
         assert_eq!(
             (identity.user.as_str(), identity.groups.as_slice()),
             ("system:node:n1", &["system:nodes".to_owned()][..])
@@ -170,7 +170,7 @@ mod tests {
         assert_eq!(names.value.general_names.len(), 2);
         let extended = parsed.extended_key_usage().unwrap().unwrap().value;
         assert!(extended.server_auth && !extended.client_auth && !parsed.is_ca());
-        let ca = certificate_der(&pki.ca_pem).unwrap();
+        let ca = parse_certificate_pem(&pki.ca_pem).unwrap();
         let (_, ca) = X509Certificate::from_der(&ca).unwrap();
         parsed.verify_signature(Some(ca.public_key())).unwrap();
         let now = clock::now();

@@ -78,7 +78,7 @@ fn propose_files(dir: &Path) -> Result<Vec<String>, Error> {
         let (certificate, key) = issue::generate_ca(CA_NAME, clock::now())?;
         return Ok(vec![key, TokenKey::generate()?, certificate]);
     }
-    Pki::open(dir)?.token_key()?;
+    Pki::open(dir)?.load_token_key()?;
     let text = |name| {
         files::read(&path(name))?
             .ok_or_else(|| Error::Directory(format!("{} is missing", path(name).display())))
@@ -103,7 +103,7 @@ mod tests {
         let first = Pki::open_shared(&path("first"), &*store).await.unwrap();
         let second = Pki::open_shared(&path("second"), &*store).await.unwrap();
         assert_eq!(first.ca_pem, second.ca_pem);
-        assert_eq!(first.token_key().unwrap().id(), second.token_key().unwrap().id());
+        assert_eq!(first.load_token_key().unwrap().id(), second.load_token_key().unwrap().id());
         let reopened = Pki::open_shared(&path("first"), &*store).await.unwrap();
         assert_eq!(reopened.ca_pem, first.ca_pem);
         Pki::open(&path("other")).unwrap();

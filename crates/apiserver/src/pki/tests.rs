@@ -14,13 +14,13 @@ use crate::authn;
 fn creates_private_files_once_and_reuses_them() {
     let dir = tempfile::tempdir().unwrap();
     let first = Pki::open(dir.path()).unwrap();
-    first.server_config(&["example.internal".into()]).unwrap();
+    first.build_server_config(&["example.internal".into()]).unwrap();
     let reopened = Pki::open(dir.path()).unwrap();
     assert_eq!(first.ca_pem, reopened.ca_pem);
     let mode = |path: &Path| std::fs::metadata(path).unwrap().permissions().mode() & 0o777;
     let pki = dir.path().join("pki");
     assert_eq!(mode(&pki), 0o700);
-    let listing = || {
+    let list_files = || {
         let mut files: Vec<(String, Vec<u8>)> = std::fs::read_dir(&pki)
             .unwrap()
             .map(|entry| entry.unwrap().path())
@@ -34,22 +34,22 @@ fn creates_private_files_once_and_reuses_them() {
         files.sort();
         files
     };
-    let before = listing();
+    let before = list_files();
     assert_eq!(before.len(), 4, "CA and server: certificate and key each");
     for (name, _) in &before {
         assert_eq!(mode(&pki.join(name)), 0o600, "{name}");
     }
-    reopened.server_config(&["example.internal".into()]).unwrap();
-    assert_eq!(before, listing(), "the certificate is reused");
-    reopened.server_config(&["other.internal".into()]).unwrap();
-    assert_eq!(listing().len(), 6);
+    reopened.build_server_config(&["example.internal".into()]).unwrap();
+    assert_eq!(before, list_files(), "the certificate is reused");
+    reopened.build_server_config(&["other.internal".into()]).unwrap();
+    assert_eq!(list_files().len(), 6);
 }
 
 #[test]
 fn regenerates_damaged_server_certificate() {
     let dir = tempfile::tempdir().unwrap();
     let pki = Pki::open(dir.path()).unwrap();
-    pki.server_config(&[]).unwrap();
+    pki.build_server_config(&[]).unwrap();
     let key = std::fs::read_dir(dir.path().join("pki"))
         .unwrap()
         .map(|entry| entry.unwrap().path())
@@ -61,11 +61,11 @@ fn regenerates_damaged_server_certificate() {
     let mismatched_key = KeyPair::generate().unwrap().serialize_pem();
     for damaged in [mismatched_key.as_str(), "not a key", ""] {
         std::fs::write(&key, damaged).unwrap();
-        let served = pki.server_certificates(&[]).unwrap().valid_at(clock::now());
+        let served = pki.build_server_resolver(&[]).unwrap().get_or_renew(clock::now());
         let key_pem = std::fs::read_to_string(&key).unwrap();
         let certificate_pem = std::fs::read_to_string(key.with_extension("crt")).unwrap();
         assert_ne!(key_pem, damaged, "the key was not replaced");
-        assert_eq!(served.cert[0], certificate_der(&certificate_pem).unwrap());
+        assert_eq!(served.cert[0], parse_certificate_pem(&certificate_pem).unwrap());
         assert!(
             IssuedCertificate::parse(&(certificate_pem, key_pem)).is_ok(),
             "the stored key does not match the stored certificate"
@@ -87,30 +87,30 @@ fn subject_encodes_identity() {
     let dir = tempfile::tempdir().unwrap();
     let pki = Pki::open(dir.path()).unwrap();
     let (certificate, _) =
-        pki.client_certificate("system:node:n1", &["system:nodes", "x"]).unwrap();
-    let identity = authn::from_certificate(&certificate_der(&certificate).unwrap()).unwrap();
+        pki.issue_client_certificate("system:node:n1", &["system:nodes", "x"]).unwrap();
+    let identity = authn::parse_certificate_identity(&parse_certificate_pem(&certificate).unwrap()).unwrap();
     assert_eq!(identity.user, "system:node:n1");
     assert_eq!(identity.groups, ["system:nodes", "x"]);
     let groups: Vec<String> =
         (0..subject::MAX_GROUPS).map(|number| format!("team-{number}-ü")).collect();
     let groups: Vec<&str> = groups.iter().map(String::as_str).collect();
     let long_name = "x".repeat(300);
-    let (certificate, _) = pki.client_certificate(&long_name, &groups).unwrap();
-    let der = certificate_der(&certificate).unwrap();
-    let identity = authn::from_certificate(&der).unwrap();
+    let (certificate, _) = pki.issue_client_certificate(&long_name, &groups).unwrap();
+    let der = parse_certificate_pem(&certificate).unwrap();
+    let identity = authn::parse_certificate_identity(&der).unwrap();
     assert_eq!((identity.user.as_str(), identity.groups.len()), (long_name.as_str(), groups.len()));
     assert_eq!(identity.groups, groups);
     // The CA's signature is still valid.
     let (_, parsed) = x509_parser::prelude::X509Certificate::from_der(&der).unwrap();
-    let ca = certificate_der(&pki.ca_pem).unwrap();
+    let ca = parse_certificate_pem(&pki.ca_pem).unwrap();
     let (_, ca) = x509_parser::prelude::X509Certificate::from_der(&ca).unwrap();
     let key = ring::signature::UnparsedPublicKey::new(
         &ring::signature::ECDSA_P256_SHA256_ASN1,
         ca.public_key().subject_public_key.data.as_ref(),
     );
     key.verify(parsed.tbs_certificate.as_ref(), parsed.signature_value.data.as_ref()).unwrap();
-    assert!(pki.client_certificate("u", &vec!["g"; subject::MAX_GROUPS + 1]).is_err());
-    assert!(pki.client_certificate("", &[]).is_err());
+    assert!(pki.issue_client_certificate("u", &vec!["g"; subject::MAX_GROUPS + 1]).is_err());
+    assert!(pki.issue_client_certificate("", &[]).is_err());
 }
 
 #[test]
@@ -118,7 +118,7 @@ fn issues_client_certificates_with_an_unset_clock() {
     let dir = tempfile::tempdir().unwrap();
     let pki = Pki::open(dir.path()).unwrap();
     let (certificate, _) = pki.sign_client("ann", &["a", "b"], Timestamp::UNIX_EPOCH).unwrap();
-    let der = certificate_der(&certificate).unwrap();
+    let der = parse_certificate_pem(&certificate).unwrap();
     let (_, parsed) = x509_parser::parse_x509_certificate(&der).unwrap();
     assert_eq!(parsed.subject().to_string(), "O=a, O=b, CN=ann");
     assert!(parsed.validity().not_before.timestamp() < 0);
@@ -128,14 +128,14 @@ fn issues_client_certificates_with_an_unset_clock() {
 fn certificates_are_renewed_in_time() {
     let dir = tempfile::tempdir().unwrap();
     let pki = Pki::open(dir.path()).unwrap();
-    let (certificate, _) = pki.client_certificate("u", &[]).unwrap();
+    let (certificate, _) = pki.issue_client_certificate("u", &[]).unwrap();
     let period =
-        issue::ValidityPeriod::from_certificate(&certificate_der(&certificate).unwrap()).unwrap();
+        issue::ValidityPeriod::from_certificate(&parse_certificate_pem(&certificate).unwrap()).unwrap();
     // Negative offsets model a certificate issued while the clock was ahead.
-    for (after, due) in
+    for (after, expected) in
         [(0, false), (300, false), (340, true), (400, true), (-1, false), (-3, true), (-400, true)]
     {
-        assert_eq!(period.needs_renewal(days_from_now(after)), due, "after {after} days");
+        assert_eq!(period.needs_renewal(days_from_now(after)), expected, "after {after} days");
     }
 }
 
@@ -153,11 +153,11 @@ fn handshakes_always_get_a_valid_certificate() {
     let dir = tempfile::tempdir().unwrap();
     let pki = Pki::open(dir.path()).unwrap();
     for certificates in
-        [pki.server_certificates(&[]).unwrap(), pki.client_certificates("u", &["g"]).unwrap()]
+        [pki.build_server_resolver(&[]).unwrap(), pki.build_client_resolver("u", &["g"]).unwrap()]
     {
-        let mut before = certificates.valid_at(days_from_now(0));
+        let mut before = certificates.get_or_renew(days_from_now(0));
         for (after, renewed) in TIMELINE {
-            let current = certificates.valid_at(days_from_now(after));
+            let current = certificates.get_or_renew(days_from_now(after));
             assert_eq!(!Arc::ptr_eq(&before, &current), renewed, "after {after} days");
             assert!(
                 !issue::ValidityPeriod::from_certificate(&current.cert[0])
@@ -208,7 +208,7 @@ async fn renews_admin_kubeconfig() {
 fn kubeconfig_is_complete_yaml() {
     let dir = tempfile::tempdir().unwrap();
     let pki = Pki::open(dir.path()).unwrap();
-    let text = pki.kubeconfig("127.0.0.1:6443", "admin", &["system:masters"]).unwrap();
+    let text = pki.generate_kubeconfig("127.0.0.1:6443", "admin", &["system:masters"]).unwrap();
     let value: piecework_json::Value = serde_saphyr::from_slice(text.as_bytes()).unwrap();
     assert_eq!(value["clusters"][0]["cluster"]["server"], "https://127.0.0.1:6443");
     assert_eq!(value["contexts"][0]["context"]["user"], value["users"][0]["name"]);
@@ -219,15 +219,15 @@ fn kubeconfig_is_complete_yaml() {
 #[test]
 fn the_signing_ca_is_found_in_a_bundle_and_keys_are_not_published() {
     let dir = tempfile::tempdir().unwrap();
-    let own = Pki::open(dir.path()).unwrap();
+    let original = Pki::open(dir.path()).unwrap();
     let (other, _) = issue::generate_ca("other", clock::now()).unwrap();
     let reopen = |bundle: String| {
         std::fs::write(dir.path().join("pki/ca.crt"), bundle).unwrap();
         Pki::open(dir.path()).map(|pki| pki.ca_pem)
     };
     assert_eq!(
-        reopen(format!("{other}{}{}", own.ca_pem, own.ca_key_pem)).unwrap(),
-        format!("{}{other}", own.ca_pem)
+        reopen(format!("{other}{}{}", original.ca_pem, original.ca_key_pem)).unwrap(),
+        format!("{}{other}", original.ca_pem)
     );
     assert!(reopen(other).unwrap_err().to_string().contains("no certificate matches ca.key"));
 }

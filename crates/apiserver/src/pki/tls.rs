@@ -17,7 +17,7 @@ pub(super) fn provider() -> Arc<CryptoProvider> {
     Arc::new(ring::default_provider())
 }
 
-fn roots(cas: Vec<CertificateDer<'static>>) -> Result<RootCertStore, Error> {
+fn build_root_store(cas: Vec<CertificateDer<'static>>) -> Result<RootCertStore, Error> {
     let mut roots = RootCertStore::empty();
     for ca in cas {
         roots.add(ca).map_err(invalid("CA certificate"))?;
@@ -32,12 +32,12 @@ pub(super) enum ClientAuth {
     Required,
 }
 
-pub(super) fn server(
+pub(super) fn build_server_config(
     cas: Vec<CertificateDer<'static>>,
     certificates: Arc<dyn ResolvesServerCert>,
     client_auth: ClientAuth,
 ) -> Result<ServerConfig, Error> {
-    let builder = WebPkiClientVerifier::builder_with_provider(Arc::new(roots(cas)?), provider());
+    let builder = WebPkiClientVerifier::builder_with_provider(Arc::new(build_root_store(cas)?), provider());
     let builder =
         if client_auth == ClientAuth::Required { builder } else { builder.allow_unauthenticated() };
     let verifier = builder.build().map_err(invalid("client verification"))?;
@@ -50,12 +50,12 @@ pub(super) fn server(
     Ok(config)
 }
 
-pub(super) fn client(
+pub(super) fn build_client_config(
     ca: CertificateDer<'static>,
     certificates: Arc<dyn ResolvesClientCert>,
 ) -> Result<ClientConfig, Error> {
     let builder = ClientConfig::builder_with_provider(provider())
         .with_safe_default_protocol_versions()
         .map_err(invalid("TLS"))?;
-    Ok(builder.with_root_certificates(roots(vec![ca])?).with_client_cert_resolver(certificates))
+    Ok(builder.with_root_certificates(build_root_store(vec![ca])?).with_client_cert_resolver(certificates))
 }

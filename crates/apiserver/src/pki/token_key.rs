@@ -18,9 +18,9 @@ const COORDINATE_BYTES: usize = 32;
 
 /// Signs and verifies ServiceAccount tokens; cheap to clone.
 #[derive(Clone)]
-pub struct TokenKey(Arc<Inner>);
+pub struct TokenKey(Arc<KeyMaterial>);
 
-struct Inner {
+struct KeyMaterial {
     encoding_key: EncodingKey,
     /// An uncompressed P-256 point.
     public_key: Vec<u8>,
@@ -43,7 +43,7 @@ impl TokenKey {
         let encoding_key = EncodingKey::from_ec_der(key.secret_pkcs8_der());
         let public_key = pair.public_key_raw().to_vec();
         let id = URL_SAFE_NO_PAD.encode(Sha256::digest(&public_key));
-        Ok(TokenKey(Arc::new(Inner { encoding_key, public_key, id })))
+        Ok(TokenKey(Arc::new(KeyMaterial { encoding_key, public_key, id })))
     }
 
     /// Returns the key ID used in tokens and in the published key set.
@@ -61,7 +61,7 @@ impl TokenKey {
     }
 
     /// Returns the public key as a JWK (RFC 7517).
-    pub(crate) fn jwk(&self) -> Value {
+    pub(crate) fn to_jwk(&self) -> Value {
         // An uncompressed point is a format byte followed by both coordinates.
         let point = &self.0.public_key[1..];
         let (x, y) = point.split_at(COORDINATE_BYTES);

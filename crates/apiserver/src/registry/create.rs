@@ -18,7 +18,7 @@ use piecework_store::{Error as StoreError, Expect, Op, Transaction};
 
 use super::{Registry, bootstrap, update::MAX_WRITE_RETRIES};
 use crate::{
-    admission::{self, NamespaceDefaults, Review, namespace_lifecycle, quota},
+    admission::{self, NamespaceDefaults, AdmissionReview, namespace_lifecycle, quota},
     error::{ApiError, ApiResult},
     identity::Identity,
     storage::{
@@ -79,8 +79,8 @@ pub(crate) async fn insert_as(
         return Err(Status::invalid(kind, meta::name(&object), vec![excess]).into());
     }
     reset_metadata(registry, kind, namespace, &mut object)?;
-    let owner_warnings = warnings::duplicate_owners(&meta::dedup_owner_references(&mut object));
-    let namespace_guard = match namespace.filter(|_| kind.namespaced()) {
+    let owner_warnings = warnings::format_duplicate_owners(&meta::dedup_owner_references(&mut object));
+    let namespace_guard = match namespace.filter(|_| kind.is_namespaced()) {
         Some(namespace) => Some(
             namespace_lifecycle::check_active(
                 &registry.storage,
@@ -107,11 +107,11 @@ pub(crate) async fn insert_as(
             std::mem::take(&mut object)
         };
         if generate {
-            name = names::generate(&base, registry.identifiers.suffix());
+            name = names::generate(&base, registry.identifiers.generate_suffix());
             candidate["metadata"]["name"] = Value::from(name.clone());
         }
         let requested_name = if generate { &base } else { &name };
-        let review = Review {
+        let review = AdmissionReview {
             admission: &registry.admission,
             requester: caller,
             kind,
@@ -176,12 +176,12 @@ async fn name_conflict_error(
     let existing = registry
         .storage
         .store
-        .get(&keys::object(kind, namespace, name))
+        .get(&keys::build_key(kind, namespace, name))
         .await
         .ok()
         .and_then(|(entry, _)| entry);
     if existing
-        .and_then(|entry| registry.storage.decoded.get(kind, &entry).ok())
+        .and_then(|entry| registry.storage.cache.get(kind, &entry).ok())
         .is_some_and(|existing| meta::is_deleting(&existing.object))
     {
         status.message = format!("object is being deleted: {}", status.message);
@@ -215,8 +215,8 @@ fn reset_metadata(
     ] {
         metadata.remove(field);
     }
-    metadata.insert("uid", Value::from(registry.identifiers.uid()));
-    match namespace.filter(|_| kind.namespaced()) {
+    metadata.insert("uid", Value::from(registry.identifiers.generate_uid()));
+    match namespace.filter(|_| kind.is_namespaced()) {
         Some(namespace) => metadata.insert("namespace", Value::from(namespace)),
         None => metadata.remove("namespace"),
     };
@@ -242,7 +242,7 @@ pub(crate) fn check_namespace(
     object: &Value,
 ) -> ApiResult<()> {
     let in_body = meta::namespace(object);
-    let matches = in_body.is_empty() || !kind.namespaced() || Some(in_body) == namespace;
+    let matches = in_body.is_empty() || !kind.is_namespaced() || Some(in_body) == namespace;
     if matches {
         return Ok(());
     }
@@ -265,11 +265,11 @@ pub(crate) fn prepare_internal(
 }
 
 fn record_ownership(registry: &Registry, kind: &Kind, object: &mut Value, owner: FieldOwner<'_>) {
-    let time = registry.storage.time();
+    let time = registry.storage.format_now();
     let author = |manager| Author { manager, subresource: "", time: &time };
     match owner {
         FieldOwner::Unmanaged => {}
-        FieldOwner::Creator(manager) => managed_fields::create(kind, object, &author(manager)),
+        FieldOwner::Creator(manager) => managed_fields::record_create(kind, object, &author(manager)),
         FieldOwner::Applier(applied, manager) => {
             applied.clone().write_managed_fields(object, None, &author(manager))
         }
@@ -286,7 +286,7 @@ fn prepare(registry: &Registry, kind: &Kind, object: &mut Value) -> Vec<String> 
 }
 
 fn validate(kind: &Kind, object: &Value) -> ApiResult<()> {
-    let errors = validation::create(kind, object);
+    let errors = validation::validate_create(kind, object);
     if errors.is_empty() {
         Ok(())
     } else {
@@ -313,19 +313,19 @@ impl<E: Into<ApiError>> From<E> for InsertError {
 /// objects.
 async fn store(
     registry: &Registry,
-    review: &Review<'_>,
+    review: &AdmissionReview<'_>,
     mut object: Value,
     allocation: Option<&Op>,
     mut namespace_guard: Option<Op>,
 ) -> Result<Arc<DecodedObject>, InsertError> {
-    let Review {
+    let AdmissionReview {
         requester: caller, kind, namespace, display_name: requested_name, dry_run, ..
     } = *review;
-    let key: Arc<str> = keys::object(kind, namespace, meta::name(&object)).into();
+    let key: Arc<str> = keys::build_key(kind, namespace, meta::name(&object)).into();
     let value = keys::check_size(keys::encode(&object), 0)?;
     for _ in 0..=MAX_WRITE_RETRIES {
         let change =
-            quota::Change { kind, namespace, requested_name, old: None, new: Some(&object) };
+            quota::ObjectChange { kind, namespace, requested_name, old: None, new: Some(&object) };
         let charge = quota::charge(&registry.admission, change).await?;
         if dry_run {
             let (existing, _) = registry.storage.store.get(&key).await?;
@@ -339,7 +339,7 @@ async fn store(
         let mut ops =
             vec![Op::Put { key: key.clone(), expect: Expect::Absent, value: value.clone() }];
         ops.extend(allocation.into_iter().chain(&namespace_guard).cloned());
-        let pending = registry.storage.decoded.begin_write(kind, &value, object);
+        let pending = registry.storage.cache.begin_write(kind, &value, object);
         match charge
             .commit(&*registry.storage.store, Transaction { ops, relaxed: keys::is_relaxed(kind) })
             .await

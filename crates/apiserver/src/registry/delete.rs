@@ -12,7 +12,7 @@ use crate::{
     error::ApiResult,
     identity::Identity,
     storage::{
-        deletion::{self, DeleteOptions, Plan},
+        deletion::{self, DeleteOptions, DeletionPlan},
         keys, raw_deletion,
     },
     strategy::KindStrategy,
@@ -47,7 +47,7 @@ pub(crate) async fn remove(
     if let Some(reason) = (KindStrategy::for_kind(kind).deny_deletion)(name) {
         return Err(Status::forbidden(kind, name, reason).into());
     }
-    let key = keys::object(kind, namespace, name);
+    let key = keys::build_key(kind, namespace, name);
     let mut entry = registry.storage.store.get(&key).await?.0;
     if let Some(current) = entry.as_ref().filter(|entry| {
         !options.dry_run && raw_deletion::is_eligible(&registry.storage, kind, entry)
@@ -58,14 +58,14 @@ pub(crate) async fn remove(
     }
     for _ in 0..=MAX_WRITE_RETRIES {
         let Some(current) = entry else { return Err(Status::not_found(kind, name).into()) };
-        let object = registry.storage.decoded.get(kind, &current)?.object.clone();
+        let object = registry.storage.cache.get(kind, &current)?.object.clone();
         nodes::check_pod_ownership(caller, kind, &object)?;
         check_preconditions(kind, name, options, &object)?;
         let (plan, warnings) = deletion::plan(kind, &object, options, registry.storage.now());
         let (mut after, removed) = match plan {
-            Plan::Keep => return Ok(DeleteResult::new(object, None, warnings)),
-            Plan::Remove => (object, true),
-            Plan::Store(marked) => (marked, false),
+            DeletionPlan::Keep => return Ok(DeleteResult::new(object, None, warnings)),
+            DeletionPlan::Remove => (object, true),
+            DeletionPlan::Store(marked) => (marked, false),
         };
         if options.dry_run {
             return Ok(DeleteResult::new(after, removed.then(|| registry.storage.now()), warnings));
@@ -76,7 +76,7 @@ pub(crate) async fn remove(
         } else {
             Op::Put { key: key.as_str().into(), expect, value: keys::encode(&after) }
         };
-        let change = quota::Change {
+        let change = quota::ObjectChange {
             kind,
             namespace,
             requested_name: name,
@@ -118,8 +118,8 @@ async fn remove_undecoded(
 ) -> ApiResult<Option<DeleteResult>> {
     let Some(object) = raw_deletion::decode_partial(entry) else { return Ok(None) };
     nodes::check_pod_ownership(caller, kind, &object)?;
-    check_preconditions(kind, keys::name(&entry.key), options, &object)?;
-    let (Plan::Remove, warnings) = deletion::plan(kind, &object, options, registry.storage.now())
+    check_preconditions(kind, keys::parse_name(&entry.key), options, &object)?;
+    let (DeletionPlan::Remove, warnings) = deletion::plan(kind, &object, options, registry.storage.now())
     else {
         return Ok(None);
     };

@@ -18,11 +18,11 @@ use piecework_store::{Error as StoreError, Expect, Op, Revision, Transaction};
 
 use super::{Registry, create};
 use crate::{
-    admission::{self, Review, quota},
+    admission::{self, AdmissionReview, quota},
     authz::nodes,
     error::ApiResult,
     identity::Identity,
-    request::subresource::Part,
+    request::subresource::ObjectPart,
     storage::{
         cache::{DecodedObject, PendingObject},
         capacity::{self, Growth},
@@ -41,7 +41,7 @@ pub(crate) struct WriteRequest<'a> {
     pub(crate) kind: &'static Kind,
     pub(crate) namespace: Option<&'a str>,
     pub(crate) name: &'a str,
-    pub(crate) part: Part,
+    pub(crate) part: ObjectPart,
     pub(crate) dry_run: bool,
     pub(crate) caller: &'a Identity,
 }
@@ -50,11 +50,11 @@ impl WriteRequest<'_> {
     /// Returns the managed-fields author of this write.
     pub(crate) fn author<'a>(&self, manager: &'a str, time: &'a str) -> Author<'a> {
         let subresource = match self.part {
-            Part::Main => "",
-            Part::Status => "status",
-            Part::Approval => "approval",
-            Part::Finalize => "finalize",
-            Part::EphemeralContainers => "ephemeralcontainers",
+            ObjectPart::Main => "",
+            ObjectPart::Status => "status",
+            ObjectPart::Approval => "approval",
+            ObjectPart::Finalize => "finalize",
+            ObjectPart::EphemeralContainers => "ephemeralcontainers",
         };
         Author { manager, subresource, time }
     }
@@ -88,13 +88,13 @@ pub(crate) async fn write(
     manager: Option<&str>,
     mut mutate: impl FnMut(&Value) -> ApiResult<DesiredState>,
 ) -> ApiResult<(Arc<DecodedObject>, Vec<String>)> {
-    let key = keys::object(write.kind, write.namespace, write.name);
+    let key = keys::build_key(write.kind, write.namespace, write.name);
     let mut entry = registry.storage.store.get(&key).await?.0;
     for _ in 0..=MAX_WRITE_RETRIES {
         let Some(current) = entry else {
             return Err(Status::not_found(write.kind, write.name).into());
         };
-        let decoded = registry.storage.decoded.get(write.kind, &current)?;
+        let decoded = registry.storage.cache.get(write.kind, &current)?;
         let old = &decoded.object;
         nodes::check_pod_ownership(write.caller, write.kind, old)?;
         let mut desired = mutate(old)?;
@@ -105,27 +105,27 @@ pub(crate) async fn write(
             .and_then(Value::as_object_mut)
             .and_then(|map| map.remove("managedFields"));
         let mut warnings = desired.warnings;
-        warnings.extend(warnings::duplicate_owners(&duplicate_owners));
+        warnings.extend(warnings::format_duplicate_owners(&duplicate_owners));
         let (mut new, update_warnings) = admit(registry, write, old, desired.object)?;
         warnings.extend(update_warnings);
-        let time = registry.storage.time();
+        let time = registry.storage.format_now();
         match (desired.applied, manager) {
             (Some(applied), Some(manager)) => {
                 applied.write_managed_fields(&mut new, Some(old), &write.author(manager, &time))
             }
-            (None, Some(manager)) => managed_fields::update(
+            (None, Some(manager)) => managed_fields::record_update(
                 write.kind,
                 &mut new,
                 old,
                 sent_managed_fields.as_ref(),
                 &write.author(manager, &time),
             ),
-            (_, None) => managed_fields::keep(&mut new, old),
+            (_, None) => managed_fields::carry_over(&mut new, old),
         }
         if keys::eq_ignoring_version(old, &new) {
             return Ok((decoded, warnings));
         }
-        let review = Review {
+        let review = AdmissionReview {
             admission: &registry.admission,
             requester: write.caller,
             kind: write.kind,
@@ -160,7 +160,7 @@ pub(crate) async fn write(
             Some(value) => Op::Put { key: key.as_str().into(), expect, value: value.clone() },
         };
         let after = Some(&new).filter(|_| !is_removed);
-        let change = quota::Change {
+        let change = quota::ObjectChange {
             kind: write.kind,
             namespace: write.namespace,
             requested_name: write.name,
@@ -177,7 +177,7 @@ pub(crate) async fn write(
             .collect();
         let pending = match &value {
             Some(value) => {
-                PendingWrite::Put(registry.storage.decoded.begin_write(write.kind, value, new))
+                PendingWrite::Put(registry.storage.cache.begin_write(write.kind, value, new))
             }
             None => {
                 // As upstream, report the last stored version.
@@ -226,37 +226,37 @@ fn admit(
     let kind = write.kind;
     check_identity(write, old, &new)?;
     if let Some(metadata) =
-        new.get_mut("metadata").and_then(Value::as_object_mut).filter(|_| !kind.namespaced())
+        new.get_mut("metadata").and_then(Value::as_object_mut).filter(|_| !kind.is_namespaced())
     {
         metadata.remove("namespace");
     }
     let (warnings, errors) = match write.part {
-        Part::Main => {
+        ObjectPart::Main => {
             defaults::apply_on_update(kind, &mut new, old);
             let warnings = strategy::prepare_update(kind, &mut new, old);
-            strategy::record_schedule_change(kind, &mut new, old, registry.storage.now());
-            (warnings, validation::update(kind, &new, old))
+            strategy::record_change_time(kind, &mut new, old, registry.storage.now());
+            (warnings, validation::validate_update(kind, &new, old))
         }
-        Part::Status => {
+        ObjectPart::Status => {
             strategy::prepare_status_update(kind, &mut new, old);
             strategy::record_status_time(kind, &mut new, old, registry.storage.now());
-            strategy::record_schedule_change(kind, &mut new, old, registry.storage.now());
+            strategy::record_change_time(kind, &mut new, old, registry.storage.now());
             defaults::apply_on_update(kind, &mut new, old);
-            (Vec::new(), validation::status_update(kind, &new, old))
+            (Vec::new(), validation::validate_status_update(kind, &new, old))
         }
-        Part::Approval => {
+        ObjectPart::Approval => {
             strategy::prepare_approval_update(kind, &mut new, old, registry.storage.now());
             defaults::apply_on_update(kind, &mut new, old);
-            (Vec::new(), validation::approval_update(kind, &new, old))
+            (Vec::new(), validation::validate_approval_update(kind, &new, old))
         }
-        Part::EphemeralContainers => {
+        ObjectPart::EphemeralContainers => {
             let warnings = strategy::prepare_ephemeral_update(kind, &mut new, old);
-            (warnings, validation::ephemeral_update(kind, &new, old))
+            (warnings, validation::validate_ephemeral_update(kind, &new, old))
         }
-        Part::Finalize => {
+        ObjectPart::Finalize => {
             strategy::prepare_finalize(kind, &mut new, old);
             defaults::apply_on_update(kind, &mut new, old);
-            (Vec::new(), validation::finalize_update(kind, &new, old))
+            (Vec::new(), validation::validate_finalize_update(kind, &new, old))
         }
     };
     if errors.is_empty() {
@@ -288,7 +288,7 @@ fn check_identity(write: &WriteRequest<'_>, old: &Value, new: &Value) -> ApiResu
         .filter(|version| version.parse() != Ok(0_u64))
         .unwrap_or_default();
     match version {
-        "" if kind.unconditional_update || write.part == Part::Finalize => Ok(()),
+        "" if kind.unconditional_update || write.part == ObjectPart::Finalize => Ok(()),
         "" => Err(Status::version_required(kind, name).into()),
         version if version == meta::resource_version(old) => Ok(()),
         _ => Err(Status::object_modified(kind, name).into()),

@@ -17,10 +17,10 @@ pub(crate) type ClientId = [u64; 2];
 
 /// A shared handle to a network connection.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Connection(Arc<Shared>);
+pub(crate) struct Connection(Arc<ConnectionState>);
 
 #[derive(Debug, Default)]
-struct Shared {
+struct ConnectionState {
     owner: OnceLock<ClientId>,
     evicted: Notify,
     aborted: Notify,
@@ -85,9 +85,9 @@ impl Connections {
         };
         let owners: Vec<(u64, ClientId)> =
             self.active.iter().map(|(id, entry)| (*id, owner(entry))).collect();
-        let user = most_frequent(owners.iter().map(|(_, [user, _])| *user));
+        let user = find_most_frequent(owners.iter().map(|(_, [user, _])| *user));
         let user_connections = || owners.iter().filter(|(_, owner)| Some(owner[0]) == user);
-        let client = most_frequent(user_connections().map(|(_, [_, client])| *client));
+        let client = find_most_frequent(user_connections().map(|(_, [_, client])| *client));
         let oldest = user_connections().find(|(_, owner)| Some(owner[1]) == client);
         if let Some((_, connection)) = oldest.and_then(|(id, _)| self.active.remove(id)) {
             connection.evict();
@@ -95,10 +95,10 @@ impl Connections {
     }
 }
 
-fn most_frequent(names: impl Iterator<Item = u64>) -> Option<u64> {
+fn find_most_frequent(keys: impl Iterator<Item = u64>) -> Option<u64> {
     let mut counts = BTreeMap::<u64, usize>::new();
-    names.for_each(|name| *counts.entry(name).or_default() += 1);
-    counts.into_iter().max_by_key(|(_, count)| *count).map(|(name, _)| name)
+    keys.for_each(|key| *counts.entry(key).or_default() += 1);
+    counts.into_iter().max_by_key(|(_, count)| *count).map(|(key, _)| key)
 }
 
 #[cfg(test)]

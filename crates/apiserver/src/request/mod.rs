@@ -42,7 +42,7 @@ pub(crate) struct RequestInfo {
 
 impl RequestInfo {
     /// Aborts a streaming body at server shutdown, so that it cannot delay the exit.
-    pub(crate) fn until_stopped(&self, body: Body) -> Body {
+    pub(crate) fn abort_on_shutdown(&self, body: Body) -> Body {
         abort_on_shutdown(self.stop.clone(), body)
     }
 }
@@ -50,7 +50,7 @@ impl RequestInfo {
 /// Trusted information about a request's source, supplied by the transport. For in-process requests
 /// only `caller` is set.
 #[derive(Clone, Default)]
-pub(crate) struct Origin {
+pub(crate) struct RequestOrigin {
     /// The identity from the client certificate or the in-process client.
     pub(crate) caller: Option<Arc<Identity>>,
     pub(crate) peer: Option<SocketAddr>,

@@ -1,12 +1,12 @@
-//! Parses URL paths into targets (spec/api.md 2). Unrecognized paths yield `Target::Unknown` rather
-//! than an error.
+//! Parses URL paths into targets (spec/api.md 2). Unrecognized paths yield `RequestTarget::Unknown`
+//! rather than an error.
 
 use percent_encoding::percent_decode_str;
 use piecework_api::kinds::{self, Kind};
 
 /// The endpoint or resource that a path addresses.
 #[derive(Debug, Clone)]
-pub(crate) enum Target {
+pub(crate) enum RequestTarget {
     /// `/`
     Root,
     Version,
@@ -89,46 +89,46 @@ pub(crate) fn split_proxy_path(path: &str) -> Option<(&str, &str)> {
 }
 
 /// Parses a path, ignoring one trailing slash.
-pub(crate) fn parse(path: &str) -> Target {
+pub(crate) fn parse(path: &str) -> RequestTarget {
     let path = split_proxy_path(path).map_or(path, |(prefix, _)| prefix);
     if path == "/" {
-        return Target::Root;
+        return RequestTarget::Root;
     }
     let trimmed = path.strip_suffix('/').unwrap_or(path);
-    let Some(relative) = trimmed.strip_prefix('/') else { return Target::Unknown };
+    let Some(relative) = trimmed.strip_prefix('/') else { return RequestTarget::Unknown };
     let mut segments = Vec::with_capacity(8);
     for raw in relative.split('/') {
-        let Ok(decoded) = percent_decode_str(raw).decode_utf8() else { return Target::Unknown };
+        let Ok(decoded) = percent_decode_str(raw).decode_utf8() else { return RequestTarget::Unknown };
         // Slashes, NULs and dot segments are never valid in names and must not reach a store key.
         if matches!(&*decoded, "" | "." | "..") || decoded.contains('/') || decoded.contains('\0') {
-            return Target::Unknown;
+            return RequestTarget::Unknown;
         }
         segments.push(decoded);
     }
     let parts: Vec<&str> = segments.iter().map(|segment| &**segment).collect();
     match parts.as_slice() {
-        ["version"] => Target::Version,
+        ["version"] => RequestTarget::Version,
         ["healthz", rest @ ..] => parse_health("healthz", rest),
         ["livez", rest @ ..] => parse_health("livez", rest),
         ["readyz", rest @ ..] => parse_health("readyz", rest),
-        ["metrics"] => Target::Metrics,
-        ["openapi", "v2"] | ["swagger-2.0.0.pb-v1"] => Target::OpenApiV2,
-        ["openapi", "v3"] => Target::OpenApiV3Index,
-        ["openapi", "v3", rest @ ..] => Target::OpenApiV3(rest.join("/")),
-        [".well-known", "openid-configuration"] => Target::OpenIdConfiguration,
-        ["openid", "v1", "jwks"] => Target::OpenIdKeys,
-        ["api"] => Target::CoreVersions,
-        ["apis"] => Target::Groups,
-        ["apis", group] => Target::Group((*group).to_owned()),
+        ["metrics"] => RequestTarget::Metrics,
+        ["openapi", "v2"] | ["swagger-2.0.0.pb-v1"] => RequestTarget::OpenApiV2,
+        ["openapi", "v3"] => RequestTarget::OpenApiV3Index,
+        ["openapi", "v3", rest @ ..] => RequestTarget::OpenApiV3(rest.join("/")),
+        [".well-known", "openid-configuration"] => RequestTarget::OpenIdConfiguration,
+        ["openid", "v1", "jwks"] => RequestTarget::OpenIdKeys,
+        ["api"] => RequestTarget::CoreVersions,
+        ["apis"] => RequestTarget::Groups,
+        ["apis", group] => RequestTarget::Group((*group).to_owned()),
         ["api", version] => {
-            Target::Resources { group: String::new(), version: (*version).to_owned() }
+            RequestTarget::Resources { group: String::new(), version: (*version).to_owned() }
         }
         ["apis", group, version] => {
-            Target::Resources { group: (*group).to_owned(), version: (*version).to_owned() }
+            RequestTarget::Resources { group: (*group).to_owned(), version: (*version).to_owned() }
         }
         ["api", version, rest @ ..] => parse_resource("", version, rest),
         ["apis", group, version, rest @ ..] => parse_resource(group, version, rest),
-        _ => Target::Unknown,
+        _ => RequestTarget::Unknown,
     }
 }
 
@@ -141,15 +141,15 @@ pub(crate) fn canonicalize(path: &str) -> String {
         .map_or_else(|_| trimmed.to_owned(), |decoded| decoded.into_owned())
 }
 
-fn parse_health(endpoint: &'static str, rest: &[&str]) -> Target {
+fn parse_health(endpoint: &'static str, rest: &[&str]) -> RequestTarget {
     match rest {
-        [] => Target::Health { endpoint, check: None },
-        [check] => Target::Health { endpoint, check: Some((*check).to_owned()) },
-        _ => Target::Unknown,
+        [] => RequestTarget::Health { endpoint, check: None },
+        [check] => RequestTarget::Health { endpoint, check: Some((*check).to_owned()) },
+        _ => RequestTarget::Unknown,
     }
 }
 
-fn parse_resource(group: &str, version: &str, rest: &[&str]) -> Target {
+fn parse_resource(group: &str, version: &str, rest: &[&str]) -> RequestTarget {
     // `/namespaces/NAME/status` and `/finalize` address the namespace itself. Any other third
     // segment is a resource inside it.
     let (namespace, rest) = match rest {
@@ -159,31 +159,31 @@ fn parse_resource(group: &str, version: &str, rest: &[&str]) -> Target {
         }
         _ => (None, rest),
     };
-    let [plural, rest @ ..] = rest else { return Target::Unknown };
-    if let Some(resource) = kinds::create_only()
+    let [plural, rest @ ..] = rest else { return RequestTarget::Unknown };
+    if let Some(resource) = kinds::create_only_kinds()
         .iter()
         .find(|kind| (kind.group, kind.version, kind.plural) == (group, version, *plural))
     {
-        let scope_matches = rest.is_empty() && resource.namespaced() == namespace.is_some();
+        let scope_matches = rest.is_empty() && resource.is_namespaced() == namespace.is_some();
         return if scope_matches {
-            Target::CreateOnly { resource, namespace }
+            RequestTarget::CreateOnly { resource, namespace }
         } else {
-            Target::Unknown
+            RequestTarget::Unknown
         };
     }
-    let Some(kind) = kinds::by_resource(group, version, plural) else { return Target::Unknown };
+    let Some(kind) = kinds::by_resource(group, version, plural) else { return RequestTarget::Unknown };
     let (name, subresource) = match rest {
         [] => (None, None),
         [name] => (Some((*name).to_owned()), None),
         [name, subresource] => (Some((*name).to_owned()), Some((*subresource).to_owned())),
-        _ => return Target::Unknown,
+        _ => return RequestTarget::Unknown,
     };
     let scope_matches =
-        if kind.namespaced() { namespace.is_some() || name.is_none() } else { namespace.is_none() };
+        if kind.is_namespaced() { namespace.is_some() || name.is_none() } else { namespace.is_none() };
     if !scope_matches || subresource.as_deref().is_some_and(|sub| kind.subresource(sub).is_none()) {
-        return Target::Unknown;
+        return RequestTarget::Unknown;
     }
-    Target::Resource(ResourcePath { kind, namespace, name, subresource })
+    RequestTarget::Resource(ResourcePath { kind, namespace, name, subresource })
 }
 
 #[cfg(test)]
@@ -192,7 +192,7 @@ mod tests {
 
     fn describe(path: &str) -> String {
         match parse(path) {
-            Target::Resource(r) => {
+            RequestTarget::Resource(r) => {
                 let part = |o: Option<String>| o.unwrap_or_else(|| "-".into());
                 format!(
                     "{} {} {} {}",
@@ -202,10 +202,10 @@ mod tests {
                     part(r.subresource)
                 )
             }
-            Target::CreateOnly { resource, .. } => format!("virtual {}", resource.plural),
-            Target::Resources { group, version } => format!("resources {group}/{version}"),
-            Target::OpenApiV3(path) => format!("openapi {path}"),
-            Target::Health { endpoint, check } => {
+            RequestTarget::CreateOnly { resource, .. } => format!("virtual {}", resource.plural),
+            RequestTarget::Resources { group, version } => format!("resources {group}/{version}"),
+            RequestTarget::OpenApiV3(path) => format!("openapi {path}"),
+            RequestTarget::Health { endpoint, check } => {
                 format!("{endpoint} {}", check.unwrap_or_default())
             }
             other => format!("{other:?}"),

@@ -31,28 +31,29 @@ impl Query {
     }
 
     /// Returns the first value unless it is empty.
-    pub(crate) fn non_empty(&self, key: &str) -> Option<&str> {
+    pub(crate) fn get_non_empty(&self, key: &str) -> Option<&str> {
         self.get(key).filter(|value| !value.is_empty())
     }
 
     /// Returns every value of a repeated parameter.
-    pub(crate) fn all<'a>(&'a self, key: &'a str) -> impl Iterator<Item = &'a str> {
+    pub(crate) fn get_all<'a>(&'a self, key: &'a str) -> impl Iterator<Item = &'a str> {
         self.0.iter().filter(move |(name, _)| name == key).map(|(_, value)| value.as_str())
     }
 
     /// Parses a boolean parameter. `0` and `false` are false; anything else, including a bare key,
     /// is true.
-    pub(crate) fn boolean(&self, key: &str) -> Option<bool> {
+    pub(crate) fn parse_bool(&self, key: &str) -> Option<bool> {
         self.get(key).map(|value| !(value == "0" || value.eq_ignore_ascii_case("false")))
     }
 
-    pub(crate) fn flag(&self, key: &str) -> bool {
-        self.boolean(key).unwrap_or(false)
+    /// Returns whether a boolean parameter is present and true.
+    pub(crate) fn is_enabled(&self, key: &str) -> bool {
+        self.parse_bool(key).unwrap_or(false)
     }
 
     /// Parses an integer parameter. Fails with 400 if it is malformed.
-    pub(crate) fn integer(&self, key: &str) -> ApiResult<Option<i64>> {
-        match self.non_empty(key) {
+    pub(crate) fn parse_integer(&self, key: &str) -> ApiResult<Option<i64>> {
+        match self.get_non_empty(key) {
             None => Ok(None),
             Some(value) => value.parse::<i64>().map(Some).map_err(|error| {
                 Status::bad_request(format_int_error(Signedness::Signed, value, &error)).into()
@@ -98,21 +99,21 @@ mod tests {
         ));
         assert_eq!(query.get("labelSelector"), Some("job-name in (pi,z)"));
         assert!(
-            query.flag("watch") && !query.flag("x") && !query.flag("y") && !query.flag("absent")
+            query.is_enabled("watch") && !query.is_enabled("x") && !query.is_enabled("y") && !query.is_enabled("absent")
         );
-        assert_eq!(query.integer("limit").ok().flatten(), Some(5));
+        assert_eq!(query.parse_integer("limit").ok().flatten(), Some(5));
         assert_eq!(
-            query.integer("bad").map_err(|error| error.to_string()),
+            query.parse_integer("bad").map_err(|error| error.to_string()),
             Err(r#"strconv.ParseInt: parsing "z": invalid syntax"#.into())
         );
         let big = Query::parse(Some("n=9999999999999999999"))
-            .integer("n")
+            .parse_integer("n")
             .map_err(|error| error.to_string());
         assert_eq!(
             big,
             Err(r#"strconv.ParseInt: parsing "9999999999999999999": value out of range"#.into())
         );
-        assert_eq!(query.all("a").collect::<Vec<_>>(), ["1", "2"]);
+        assert_eq!(query.get_all("a").collect::<Vec<_>>(), ["1", "2"]);
         assert_eq!(Query::parse(None).get("a"), None);
     }
 }

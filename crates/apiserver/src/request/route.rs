@@ -3,7 +3,7 @@
 use http::{Method, Uri};
 
 use super::{
-    path::{self, ResourcePath, Target},
+    path::{self, ResourcePath, RequestTarget},
     query::Query,
     verb::{self, Verb},
 };
@@ -12,7 +12,7 @@ use super::{
 pub(crate) struct Route {
     pub(crate) method: Method,
     pub(crate) uri: Uri,
-    pub(crate) target: Target,
+    pub(crate) target: RequestTarget,
     pub(crate) verb: Verb,
 }
 
@@ -31,7 +31,7 @@ impl Route {
     /// Returns the resource if this request is proxied to a Pod or node agent.
     pub(crate) fn proxy_target(&self) -> Option<&ResourcePath> {
         match &self.target {
-            Target::Resource(path) if path.subresource.as_deref() == Some("proxy") => Some(path),
+            RequestTarget::Resource(path) if path.subresource.as_deref() == Some("proxy") => Some(path),
             _ => None,
         }
     }

@@ -15,7 +15,7 @@ pub(crate) fn abort_on_shutdown(mut stop: Option<ShutdownSignal>, body: Body) ->
     }
     let chunks = body.into_data_stream().map(Some).chain(stream::once(ready(None)));
     let abort = stream::once(async move {
-        stopped(&mut stop).await;
+        wait_for_shutdown(&mut stop).await;
         Some(Err(axum::Error::new("the server is stopping")))
     });
     let merged = stream::select(chunks, Box::pin(abort))
@@ -25,7 +25,7 @@ pub(crate) fn abort_on_shutdown(mut stop: Option<ShutdownSignal>, body: Body) ->
 }
 
 /// Waits until the request's listener shuts down. Never returns for in-process requests.
-pub(crate) async fn stopped(stop: &mut Option<ShutdownSignal>) {
+pub(crate) async fn wait_for_shutdown(stop: &mut Option<ShutdownSignal>) {
     match stop {
         Some(ShutdownSignal(stopping)) => {
             // A dropped sender also means shutdown.

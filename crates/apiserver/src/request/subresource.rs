@@ -2,7 +2,7 @@
 
 /// The part of the object that a path addresses.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Part {
+pub(crate) enum ObjectPart {
     Main,
     Status,
     /// The `status.conditions` of a CertificateSigningRequest.
@@ -13,14 +13,14 @@ pub(crate) enum Part {
     EphemeralContainers,
 }
 
-impl Part {
+impl ObjectPart {
     pub(crate) fn from_subresource(subresource: Option<&str>) -> Option<Self> {
         match subresource {
-            None => Some(Part::Main),
-            Some("status") => Some(Part::Status),
-            Some("approval") => Some(Part::Approval),
-            Some("finalize") => Some(Part::Finalize),
-            Some("ephemeralcontainers") => Some(Part::EphemeralContainers),
+            None => Some(ObjectPart::Main),
+            Some("status") => Some(ObjectPart::Status),
+            Some("approval") => Some(ObjectPart::Approval),
+            Some("finalize") => Some(ObjectPart::Finalize),
+            Some("ephemeralcontainers") => Some(ObjectPart::EphemeralContainers),
             Some(_) => None,
         }
     }

@@ -4,7 +4,7 @@
 use http::Method;
 
 use super::{
-    path::{ResourcePath, Target},
+    path::{ResourcePath, RequestTarget},
     query::Query,
 };
 
@@ -42,15 +42,15 @@ impl Verb {
 /// otherwise `watch` is ignored for it.
 pub(crate) fn from_request(
     method: &Method,
-    target: &Target,
+    target: &RequestTarget,
     query: &Query,
     is_legacy_watch: bool,
 ) -> Verb {
-    let has_name = !matches!(target, Target::Resource(ResourcePath { name: None, .. }));
+    let has_name = !matches!(target, RequestTarget::Resource(ResourcePath { name: None, .. }));
     let is_main_resource =
-        matches!(target, Target::Resource(ResourcePath { subresource: None, .. }));
+        matches!(target, RequestTarget::Resource(ResourcePath { subresource: None, .. }));
     if method == Method::GET || method == Method::HEAD {
-        match (has_name, query.flag("watch")) {
+        match (has_name, query.is_enabled("watch")) {
             (_, true) if is_main_resource && (is_legacy_watch || !has_name) => Verb::Watch,
             (true, _) => Verb::Get,
             (false, _) => Verb::List,

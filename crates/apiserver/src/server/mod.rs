@@ -20,7 +20,7 @@ use crate::{
     error::StartError,
     flow_control::FlowControl,
     handlers::{
-        HandlerState, non_resource::discovery::Documents, subresources::node_client::NodeAgents,
+        HandlerState, non_resource::discovery::DiscoveryDocuments, subresources::node_client::NodeAgents,
     },
     identity::Identity,
     metrics::Metrics,
@@ -47,7 +47,7 @@ impl ApiServer {
     ///
     /// # Errors
     ///
-    /// Returns [`StartError::Objects`] if the store fails.
+    /// Returns [`StartError::DefaultObjects`] if the store fails.
     pub async fn new(options: Options) -> Result<Self, StartError> {
         Self::with_clock(options, clock::system_clock()).await
     }
@@ -56,7 +56,7 @@ impl ApiServer {
     ///
     /// # Errors
     ///
-    /// Returns [`StartError::Objects`] if the store fails.
+    /// Returns [`StartError::DefaultObjects`] if the store fails.
     pub async fn with_clock(options: Options, clock: Clock) -> Result<Self, StartError> {
         Self::build(options, clock, Identifiers::default()).await
     }
@@ -66,7 +66,7 @@ impl ApiServer {
     ///
     /// # Errors
     ///
-    /// Returns [`StartError::Objects`] if the store fails.
+    /// Returns [`StartError::DefaultObjects`] if the store fails.
     pub async fn with_seed(options: Options, clock: Clock, seed: u64) -> Result<Self, StartError> {
         Self::build(options, clock, Identifiers::from_seed(seed)).await
     }
@@ -104,7 +104,7 @@ impl ApiServer {
             authenticator: authenticator.clone(),
             authorizer: authorizer.clone(),
             identifiers: identifiers.clone(),
-            documents: Documents::new(&cluster.advertise),
+            documents: DiscoveryDocuments::new(&cluster.advertise),
             cluster,
             node_agents: NodeAgents::new(options.kubelet_client),
             metrics: metrics.clone(),
@@ -136,7 +136,7 @@ impl ApiServer {
     ///
     /// # Errors
     ///
-    /// Returns [`StartError::Objects`] if the store fails.
+    /// Returns [`StartError::DefaultObjects`] if the store fails.
     pub async fn publish_root_ca(&self, ca_pem: &str) -> Result<(), StartError> {
         let _ = self.registry.cluster.root_ca.set(ca_pem.to_owned());
         let to_error = StartError::create_failed("the published CA certificate");
@@ -192,17 +192,17 @@ impl ApiServer {
     }
 
     /// Like [`ApiServer::service`], as a router that can be extended.
-    pub fn in_process(&self, identity: Identity) -> Router {
-        self.router(Some(Arc::new(identity.into_authenticated())))
+    pub fn in_process_router(&self, identity: Identity) -> Router {
+        self.build_router(Some(Arc::new(identity.into_authenticated())))
     }
 
     /// Returns a router with no preauthenticated identity.
     #[cfg(test)]
-    pub(crate) fn anonymous(&self) -> Router {
-        self.router(None)
+    pub(crate) fn anonymous_router(&self) -> Router {
+        self.build_router(None)
     }
 
-    fn router(&self, caller: Option<Arc<Identity>>) -> Router {
+    fn build_router(&self, caller: Option<Arc<Identity>>) -> Router {
         let service = InProcess { pipeline: self.pipeline.clone(), caller };
         Router::new().fallback(move |request: Request| service.handle(request))
     }
@@ -221,7 +221,7 @@ impl ApiServer {
         let max_connections = self
             .pipeline
             .flow_control
-            .open_files_for(listener::MAX_CONNECTIONS, listener::OPEN_FILES_PER_CONNECTION);
+            .cap_by_open_files(listener::MAX_CONNECTIONS, listener::OPEN_FILES_PER_CONNECTION);
         listener::serve(self.pipeline.clone(), listener, tls, shutdown, max_connections).await
     }
 
@@ -243,7 +243,7 @@ fn spawn_cache_eviction(storage: &Arc<Storage>, authorizer: &Arc<Authorizer>) {
             if let Some(authorizer) = authorizer.upgrade() {
                 authorizer.refresh().await;
             }
-            storage.decoded.evict_unused();
+            storage.cache.evict_unused();
         }
     });
 }

@@ -64,27 +64,27 @@ impl DecodedObject {
     }
 
     /// Returns the object as newline-terminated JSON.
-    pub(crate) fn json(&self) -> Bytes {
+    pub(crate) fn to_json(&self) -> Bytes {
         // Rebuilding from the stored bytes is cheaper than caching a copy.
         let cached =
-            self.stored.as_ref().and_then(|(value, revision)| keys::with_version(value, *revision));
+            self.stored.as_ref().and_then(|(value, revision)| keys::splice_version(value, *revision));
         cached.unwrap_or_else(|| {
             self.json.get_or_init(|| object_json::encode_line(&self.object)).clone()
         })
     }
 
     /// Returns the newline-terminated watch event `{"type":…,"object":…}`.
-    pub(crate) fn line(&self, event: &'static str) -> Bytes {
+    pub(crate) fn to_event_line(&self, event: &'static str) -> Bytes {
         let (cached_event, line) = self.line.get_or_init(|| (event, self.encode_line(event)));
         if *cached_event == event { line.clone() } else { self.encode_line(event) }
     }
 
     fn encode_line(&self, event: &str) -> Bytes {
-        object_json::encode_event(event, &self.json()).into()
+        object_json::encode_event(event, &self.to_json()).into()
     }
 
     /// Returns the object in its protobuf envelope. Every stored kind has a message type.
-    pub(crate) fn protobuf(&self) -> Bytes {
+    pub(crate) fn to_protobuf(&self) -> Bytes {
         self.protobuf
             .get_or_init(|| Bytes::from(protobuf::encode(&self.object).unwrap_or_default()))
             .clone()
@@ -105,7 +105,7 @@ struct CacheState {
     pending: HashMap<usize, PendingEntry>,
     /// Superseded versions, oldest first. Watchers need them briefly, to compare with their
     /// successors.
-    replaced: VecDeque<CacheKey>,
+    superseded: VecDeque<CacheKey>,
 }
 
 /// Revision, key and API group. The group matters because Events are served in two forms.
@@ -158,7 +158,7 @@ impl DecodeCache {
 
     /// Returns the state before `change` with the change's revision, for a DELETED event. `now`
     /// becomes the deletion time of a Pod that was removed immediately.
-    pub(crate) fn last_state(
+    pub(crate) fn get_last_state(
         &self,
         kind: &Kind,
         previous: &Entry,
@@ -177,7 +177,7 @@ impl DecodeCache {
             deletion::mark_removed(kind, &mut object, now);
         }
         let decoded =
-            with_revision(object, change.revision, previous.value.len() + previous.key.len(), None);
+            wrap_at_revision(object, change.revision, previous.value.len() + previous.key.len(), None);
         if is_deletion {
             self.insert(id.clone(), &decoded);
             // Otherwise thousands of garbage-collected Pods would evict the running ones.
@@ -225,8 +225,8 @@ impl DecodeCache {
     pub(crate) fn evict_unused(&self) {
         let mut state = self.lock();
         let evicted = state.rotate();
-        let CacheState { older, replaced, .. } = &mut *state;
-        replaced.retain(|id| older.contains_key(id));
+        let CacheState { older, superseded, .. } = &mut *state;
+        superseded.retain(|id| older.contains_key(id));
         drop(state);
         drop(evicted);
     }
@@ -268,11 +268,11 @@ impl CacheState {
     /// released.
     #[must_use]
     fn mark_superseded(&mut self, id: CacheKey) -> Option<Arc<DecodedObject>> {
-        self.replaced.push_back(id);
-        if self.replaced.len() <= MAX_SUPERSEDED_VERSIONS {
+        self.superseded.push_back(id);
+        if self.superseded.len() <= MAX_SUPERSEDED_VERSIONS {
             return None;
         }
-        let id = self.replaced.pop_front()?;
+        let id = self.superseded.pop_front()?;
         match self.newer.remove(&id) {
             Some(decoded) => {
                 self.bytes -= decoded.size;
@@ -294,7 +294,7 @@ impl PendingEntry {
         let decoded = match self {
             PendingEntry::Committed(decoded) => return decoded.clone(),
             PendingEntry::Uncommitted(object) => {
-                with_revision(std::mem::take(object), revision, size, Some(value))
+                wrap_at_revision(std::mem::take(object), revision, size, Some(value))
             }
         };
         *self = PendingEntry::Committed(decoded.clone());
@@ -303,7 +303,7 @@ impl PendingEntry {
 }
 
 /// Sets the revision and wraps the object. `value` is its stored encoding.
-fn with_revision(
+fn wrap_at_revision(
     mut object: Value,
     revision: Revision,
     size: usize,
@@ -312,7 +312,7 @@ fn with_revision(
     keys::set_revision(&mut object, revision);
     // Events of events.k8s.io are stored in the form of the core group.
     let stored =
-        value.filter(|_| !events::is_events(&object)).map(|value| (value.clone(), revision));
+        value.filter(|_| !events::is_events_v1(&object)).map(|value| (value.clone(), revision));
     DecodedObject::new(object, size, stored)
 }
 
@@ -333,7 +333,7 @@ impl PendingObject<'_> {
     pub(crate) fn confirm(mut self, key: &str, revision: Revision) -> Arc<DecodedObject> {
         let size = self.value.len() + key.len();
         let decoded = match self.uncached.take() {
-            Some(object) => with_revision(object, revision, size, Some(&self.value)),
+            Some(object) => wrap_at_revision(object, revision, size, Some(&self.value)),
             None => self.insert(key, revision, size),
         };
         // Decoding costs as much as the write, so debug builds check only a sample.
@@ -352,7 +352,7 @@ impl PendingObject<'_> {
         let decoded = match pending {
             Some(mut pending) => pending.resolve(revision, size, &self.value),
             // Should be unreachable: only this guard removes the entry.
-            None => with_revision(self.decode(key, revision), revision, size, None),
+            None => wrap_at_revision(self.decode(key, revision), revision, size, None),
         };
         let shared_key: Arc<str> = key.into();
         let evicted = state.insert((revision, Arc::clone(&shared_key), self.kind.group), &decoded);
@@ -420,7 +420,7 @@ mod tests {
         let first = cache.get(kind, &entry(1, 10)).unwrap();
         assert!(Arc::ptr_eq(&first, &cache.get(kind, &entry(1, 10)).unwrap()));
         assert_eq!(first.object["metadata"]["resourceVersion"], "1");
-        assert_eq!(serde_json::from_slice::<Value>(&first.json()).unwrap(), first.object);
+        assert_eq!(serde_json::from_slice::<Value>(&first.to_json()).unwrap(), first.object);
         cache.get(kind, &entry(2, MAX_CACHED_OBJECT_BYTES)).unwrap();
         assert_eq!(cache.lock().newer.len(), 1, "oversized objects are not cached");
         for revision in 3..100 {
@@ -465,7 +465,7 @@ mod tests {
         };
         let new = cache.get(kind, &after).unwrap();
         // The view of a watcher whose selector matches only the old state.
-        let old = cache.last_state(kind, &before, &change, Timestamp::UNIX_EPOCH).unwrap();
+        let old = cache.get_last_state(kind, &before, &change, Timestamp::UNIX_EPOCH).unwrap();
         assert_eq!(
             (old.object["data"]["x"].as_str(), &old.object["metadata"]["resourceVersion"]),
             (Some("y".repeat(10).as_str()), &json!("2"))
@@ -480,14 +480,14 @@ mod tests {
             entry: None,
             previous: Some(after.clone()),
         };
-        let deleted = cache.last_state(kind, &after, &change, Timestamp::UNIX_EPOCH).unwrap();
+        let deleted = cache.get_last_state(kind, &after, &change, Timestamp::UNIX_EPOCH).unwrap();
         assert_eq!(
             (&deleted.object["data"], &deleted.object["metadata"]["resourceVersion"]),
             (&new.object["data"], &json!("3"))
         );
         assert!(Arc::ptr_eq(
             &deleted,
-            &cache.last_state(kind, &after, &change, Timestamp::UNIX_EPOCH).unwrap()
+            &cache.get_last_state(kind, &after, &change, Timestamp::UNIX_EPOCH).unwrap()
         ));
     }
 

@@ -10,7 +10,7 @@
 //! exceeded by one object per seat (`flow_control::seats`).
 
 use piecework_api::status::Status;
-use piecework_store::Usage;
+use piecework_store::StoreUsage;
 
 use super::Storage;
 use crate::{
@@ -58,12 +58,12 @@ pub(crate) fn check(
     key: &str,
     growth: Growth,
 ) -> ApiResult<()> {
-    let (usage, limit) = (storage.store.usage(key.trim_end_matches(|c| c != '/')), limit(storage));
+    let (usage, limit) = (storage.store.usage(key.trim_end_matches(|c| c != '/')), store_limit(storage));
     let hint = "delete unused objects or start the server with a higher";
     let reject =
         |message: String| Err(Status::too_many_requests(message, OVERLOAD_RETRY_SECONDS).into());
     if !allows(usage, limit, caller, growth) {
-        let Usage { total, in_directory } = usage;
+        let StoreUsage { total, in_directory } = usage;
         return reject(format!(
             "the store is full: its objects take {total} bytes ({in_directory} for this kind and \
              namespace), and the limit is {limit}; {hint} --store-limit"
@@ -72,7 +72,7 @@ pub(crate) fn check(
     let Some(memory) = storage.memory_limit.get() else { return Ok(()) };
     let (total, limit) = ((memory.usage)(), memory.bytes);
     if allows(
-        Usage { total, in_directory: usage.in_directory.saturating_mul(DECODED_SIZE_FACTOR) },
+        StoreUsage { total, in_directory: usage.in_directory.saturating_mul(DECODED_SIZE_FACTOR) },
         limit,
         caller,
         growth,
@@ -85,7 +85,7 @@ pub(crate) fn check(
     ))
 }
 
-fn allows(usage: Usage, limit: usize, caller: &Identity, growth: Growth) -> bool {
+fn allows(usage: StoreUsage, limit: usize, caller: &Identity, growth: Growth) -> bool {
     // The server must be able to start even when it is full.
     if usage.total < limit || caller.user == Identity::server().user {
         return true;
@@ -105,12 +105,12 @@ fn allows(usage: Usage, limit: usize, caller: &Identity, growth: Growth) -> bool
     }
 }
 
-fn limit(storage: &Storage) -> usize {
+fn store_limit(storage: &Storage) -> usize {
     storage.store_limit.get().copied().unwrap_or(STORE_LIMIT_BYTES)
 }
 
 /// Returns usage and limits in the Prometheus text format.
-pub(crate) fn metrics(storage: &Storage) -> String {
+pub(crate) fn encode_metrics(storage: &Storage) -> String {
     let gauge = |name: &str, help: &str, bytes: usize| {
         piecework_telemetry::metrics::encode_gauge(name, help, bytes as u64)
     };
@@ -132,7 +132,7 @@ pub(crate) fn metrics(storage: &Storage) -> String {
     ) + &gauge(
         "piecework_store_limit_bytes",
         "Store size at which writes are restricted",
-        limit(storage),
+        store_limit(storage),
     ) + &memory.unwrap_or_default()
 }
 
@@ -153,7 +153,7 @@ mod tests {
         // Nearly full; within the reserve; beyond the reserve. The last two each with a small and a
         // large collection.
         let states = [(6399, 6399), (6400, 99), (7999, 100), (8000, 0), (8000, 100)]
-            .map(|(total, in_directory)| Usage { total, in_directory });
+            .map(|(total, in_directory)| StoreUsage { total, in_directory });
         let growths = [
             Growth::NewObject,
             Growth::LargerObject(SMALL_GROWTH_BYTES),

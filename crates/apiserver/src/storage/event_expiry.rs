@@ -11,8 +11,8 @@ use std::{
 use futures::future::join_all;
 use jiff::Timestamp;
 use piecework_api::kinds;
-use piecework_json::fields_of;
-use piecework_store::{Entry, Error as StoreError, Expect, Op, Transaction, Usage};
+use piecework_json::iter_raw_fields;
+use piecework_store::{Entry, Error as StoreError, Expect, Op, Transaction, StoreUsage};
 use serde::Deserialize;
 
 use super::{Storage, deletion::MAX_CONCURRENT_DELETIONS, keys};
@@ -52,7 +52,7 @@ pub(crate) fn spawn(storage: &Arc<Storage>) {
 pub(crate) struct Sweep {
     pub(crate) deleted: usize,
     /// Store usage before the sweep. Unlike the revision, it is not changed by heartbeats.
-    usage: Usage,
+    usage: StoreUsage,
     /// When the next Event expires, capped at one TTL. The cap bounds how long changes that leave
     /// the size equal go unnoticed.
     next_expiry: Timestamp,
@@ -62,26 +62,26 @@ impl Sweep {
     /// Returns whether another sweep would find nothing. Needless sweeps would be a quarter of an
     /// idle server's work.
     fn is_current(&self, storage: &Storage, now: Timestamp) -> bool {
-        self.deleted == 0 && now <= self.next_expiry && storage.store.usage(&prefix()) == self.usage
+        self.deleted == 0 && now <= self.next_expiry && storage.store.usage(&events_prefix()) == self.usage
     }
 }
 
-fn prefix() -> String {
-    keys::collection(kinds::by_kind("v1", "Event").expect("Events are served"), None)
+fn events_prefix() -> String {
+    keys::build_prefix(kinds::by_kind("v1", "Event").expect("Events are served"), None)
 }
 
 /// Deletes expired and excess Events.
 pub(crate) async fn expire(storage: &Storage, now: Timestamp) -> ApiResult<Sweep> {
-    let prefix = prefix();
+    let prefix = events_prefix();
     let mut sweep = Sweep {
         deleted: 0,
         usage: storage.store.usage(&prefix),
-        next_expiry: after_time_to_live(now),
+        next_expiry: add_time_to_live(now),
     };
     let events = storage.store.list(&prefix, None, 0, None).await?.entries;
     let check_orphans = events.len() > MAX_ORPHANED_EVENTS;
     let is_orphaned = |event: &Entry| {
-        check_orphans && involved_key(&event.value).is_some_and(|key| storage.store.size(&key) == 0)
+        check_orphans && parse_involved_key(&event.value).is_some_and(|key| storage.store.size(&key) == 0)
     };
     let (orphaned, mut events): (Vec<_>, Vec<_>) = events.into_iter().partition(is_orphaned);
     let (mut surplus, orphaned) = split_surplus(orphaned, &prefix, MAX_ORPHANED_EVENTS);
@@ -92,7 +92,7 @@ pub(crate) async fn expire(storage: &Storage, now: Timestamp) -> ApiResult<Sweep
     let (mut deletions, mut unexpired) = (Vec::new(), 0);
     for (index, entry) in surplus.into_iter().chain(rest).enumerate() {
         if let Some(expiry) =
-            (index >= surplus_count).then(|| expiry(&entry.value)).filter(|expiry| now <= *expiry)
+            (index >= surplus_count).then(|| compute_expiry(&entry.value)).filter(|expiry| now <= *expiry)
         {
             sweep.next_expiry = sweep.next_expiry.min(expiry);
             unexpired += 1;
@@ -136,7 +136,7 @@ fn split_surplus(mut events: Vec<Entry>, prefix: &str, limit: usize) -> (Vec<Ent
     for event in &events {
         *remaining.entry(namespace(event)).or_default() += 1;
     }
-    let share = fair_share(remaining.values().copied().collect(), limit);
+    let share = compute_fair_share(remaining.values().copied().collect(), limit);
     events.into_iter().partition(|event| {
         let remaining = remaining.entry(namespace(event)).or_default();
         let surplus = *remaining > share;
@@ -147,7 +147,7 @@ fn split_surplus(mut events: Vec<Entry>, prefix: &str, limit: usize) -> (Vec<Ent
 
 /// Returns how many Events each namespace may keep, given their `counts`. Unused shares are
 /// redistributed.
-fn fair_share(mut counts: Vec<usize>, mut capacity: usize) -> usize {
+fn compute_fair_share(mut counts: Vec<usize>, mut capacity: usize) -> usize {
     counts.sort_unstable();
     for (index, count) in counts.iter().enumerate() {
         let share = capacity / (counts.len() - index);
@@ -160,7 +160,7 @@ fn fair_share(mut counts: Vec<usize>, mut capacity: usize) -> usize {
 }
 
 /// Returns the key of an Event's involved object, or `None` if its kind is not served.
-fn involved_key(stored: &[u8]) -> Option<String> {
+fn parse_involved_key(stored: &[u8]) -> Option<String> {
     #[derive(Deserialize)]
     #[serde(rename_all = "camelCase")]
     struct Reference<'a> {
@@ -170,9 +170,9 @@ fn involved_key(stored: &[u8]) -> Option<String> {
         name: &'a str,
     }
     let (_, text) =
-        fields_of(str::from_utf8(stored).ok()?).find(|(name, _)| *name == "involvedObject")?;
+        iter_raw_fields(str::from_utf8(stored).ok()?).find(|(name, _)| *name == "involvedObject")?;
     let Reference { api_version, kind, namespace, name } = serde_json::from_str(text).ok()?;
-    Some(keys::object(kinds::by_kind(api_version, kind)?, namespace, name))
+    Some(keys::build_key(kinds::by_kind(api_version, kind)?, namespace, name))
 }
 
 /// The timestamps of a stored Event. Decoding only these keeps sweeps cheap.
@@ -200,17 +200,17 @@ struct Metadata<'a> {
 }
 
 /// Returns when an Event expires. One without a valid timestamp is deleted only as excess.
-fn expiry(stored: &[u8]) -> Timestamp {
+fn compute_expiry(stored: &[u8]) -> Timestamp {
     let event: Times<'_> = serde_json::from_slice(stored).unwrap_or_default();
     let observed = event.series.and_then(|series| series.last_observed_time);
     let times =
         [event.last_timestamp, observed, event.event_time, event.metadata.creation_timestamp];
     let newest =
         times.into_iter().flatten().filter_map(|time| time.parse::<Timestamp>().ok()).max();
-    newest.map_or(Timestamp::MAX, after_time_to_live)
+    newest.map_or(Timestamp::MAX, add_time_to_live)
 }
 
-fn after_time_to_live(time: Timestamp) -> Timestamp {
+fn add_time_to_live(time: Timestamp) -> Timestamp {
     time.checked_add(EVENT_TIME_TO_LIVE).unwrap_or(Timestamp::MAX)
 }
 
@@ -314,7 +314,7 @@ mod tests {
         for (times, is_expired) in rows {
             let event = format!(r#"{{"metadata":{{"creationTimestamp":{old}}}{times}}}"#);
             assert_eq!(
-                expiry(event.as_bytes()) < "2026-01-01T01:30:00Z".parse().expect("valid timestamp"),
+                compute_expiry(event.as_bytes()) < "2026-01-01T01:30:00Z".parse().expect("valid timestamp"),
                 is_expired,
                 "{event}"
             );
@@ -332,7 +332,7 @@ mod tests {
             (vec![1; MAX_EVENTS + 1], 1),
         ];
         for (counts, expected) in cases {
-            assert_eq!(fair_share(counts, MAX_EVENTS), expected);
+            assert_eq!(compute_fair_share(counts, MAX_EVENTS), expected);
         }
     }
 }

@@ -11,17 +11,18 @@ use piecework_store::{Entry, Revision};
 use super::object_json::{PreviousVersion, encode_unversioned};
 use crate::{error::ApiResult, strategy::KindStrategy};
 
-/// The prefix of all keys of a kind, in one namespace or in all. Ends with a slash.
-pub(crate) fn collection(kind: &Kind, namespace: Option<&str>) -> String {
-    object(kind, namespace, "")
+/// Returns the prefix of all keys of a kind, in one namespace or in all. It ends with a slash.
+pub(crate) fn build_prefix(kind: &Kind, namespace: Option<&str>) -> String {
+    build_key(kind, namespace, "")
 }
 
-pub(crate) fn object(kind: &Kind, namespace: Option<&str>, name: &str) -> String {
+/// Returns the store key of an object. `namespace` is ignored for cluster-scoped kinds.
+pub(crate) fn build_key(kind: &Kind, namespace: Option<&str>, name: &str) -> String {
     // Events of both groups are the same objects.
     let group =
         if kind.group.is_empty() || kind.group == events::GROUP { "core" } else { kind.group };
     match namespace {
-        Some(namespace) if kind.namespaced() => {
+        Some(namespace) if kind.is_namespaced() => {
             ["/", group, "/", kind.plural, "/", namespace, "/", name].concat()
         }
         _ => ["/", group, "/", kind.plural, "/", name].concat(),
@@ -29,7 +30,7 @@ pub(crate) fn object(kind: &Kind, namespace: Option<&str>, name: &str) -> String
 }
 
 /// Returns the object name in `key`.
-pub(crate) fn name(key: &str) -> &str {
+pub(crate) fn parse_name(key: &str) -> &str {
     key.rsplit('/').next().unwrap_or(key)
 }
 
@@ -40,7 +41,7 @@ pub(crate) fn encode(object: &Value) -> Bytes {
 
 /// Like `encode`, but reuses the unchanged parts of the `previous` version.
 pub(crate) fn encode_incremental(object: &Value, previous: Option<PreviousVersion<'_>>) -> Bytes {
-    if events::is_events(object) {
+    if events::is_events_v1(object) {
         encode_unversioned(&events::to_core(object.clone()), None)
     } else {
         encode_unversioned(object, previous)
@@ -62,7 +63,7 @@ pub(crate) fn check_size(bytes: Bytes, previous_size: usize) -> ApiResult<Bytes>
 
 /// Adds the resourceVersion and a newline to the output of `encode`. Returns `None` if `stored` has
 /// a different layout.
-pub(crate) fn with_version(stored: &[u8], revision: Revision) -> Option<Bytes> {
+pub(crate) fn splice_version(stored: &[u8], revision: Revision) -> Option<Bytes> {
     let (before, after) = split_at_metadata(stored)?;
     Some(
         [before, VERSION_FIELD, revision.to_string().as_bytes(), b"\",", after, b"\n"]
@@ -71,7 +72,7 @@ pub(crate) fn with_version(stored: &[u8], revision: Revision) -> Option<Bytes> {
     )
 }
 
-/// Like `with_version`, but appends to `out` without a newline.
+/// Like `splice_version`, but appends to `out` without a newline.
 pub(crate) fn write_versioned(out: &mut Vec<u8>, stored: &[u8], revision: Revision) -> Option<()> {
     let (before, after) = split_at_metadata(stored)?;
     [before, VERSION_FIELD, revision.to_string().as_bytes(), b"\",", after]
@@ -105,7 +106,7 @@ pub(crate) fn decode(kind: &Kind, entry: &Entry) -> ApiResult<Value> {
         Status::internal(format!("failed to parse stored object {}: {error}", entry.key))
     })?;
     if kind.group == events::GROUP {
-        object = events::to_events(object);
+        object = events::to_events_v1(object);
     }
     // Older releases stored empty values, which would make an unchanged client write look like a
     // change.
@@ -163,9 +164,9 @@ mod tests {
     fn builds_keys_and_ignores_resource_version() {
         let pods = kinds::by_resource("", "v1", "pods").unwrap();
         let nodes = kinds::by_resource("", "v1", "nodes").unwrap();
-        assert_eq!(object(pods, Some("n"), "p"), "/core/pods/n/p");
-        assert_eq!(collection(pods, None), "/core/pods/");
-        assert_eq!(object(nodes, None, "x"), "/core/nodes/x");
+        assert_eq!(build_key(pods, Some("n"), "p"), "/core/pods/n/p");
+        assert_eq!(build_prefix(pods, None), "/core/pods/");
+        assert_eq!(build_key(nodes, None, "x"), "/core/nodes/x");
         let bytes = encode(&json!({"metadata": {"name": "p", "resourceVersion": "5"}}));
         assert_eq!(&bytes[..], br#"{"metadata":{"name":"p"}}"#);
         assert!(eq_ignoring_version(
@@ -200,7 +201,7 @@ mod tests {
             stored.starts_with(br#"{"kind":"ConfigMap","apiVersion":"v1","metadata":{"name":"a"}"#)
         );
         assert_eq!(
-            serde_json::from_slice::<Value>(&with_version(&stored, 3).unwrap()).unwrap(),
+            serde_json::from_slice::<Value>(&splice_version(&stored, 3).unwrap()).unwrap(),
             object
         );
         for other in [
@@ -209,7 +210,7 @@ mod tests {
             "{}",
             "",
         ] {
-            assert_eq!(with_version(other.as_bytes(), 3), None, "{other}");
+            assert_eq!(splice_version(other.as_bytes(), 3), None, "{other}");
         }
     }
 }

@@ -23,13 +23,14 @@ impl<'a> ListItem<'a> {
         Some(ListItem { storage, kind, entry, decoded: None }).filter(ListItem::is_current)
     }
 
+    /// Returns whether the stored bytes already have the current defaults and the served form.
     fn is_current(&self) -> bool {
         self.entry.mod_revision > self.storage.startup_revision
             && !KindStrategy::for_kind(self.kind).converted_on_read
     }
 
     /// Returns the item if it matches the selectors.
-    pub(crate) fn if_matching(
+    pub(crate) fn try_match(
         storage: &'a Storage,
         kind: &'a Kind,
         entry: &'a Entry,
@@ -46,7 +47,7 @@ impl<'a> ListItem<'a> {
         {
             return Ok(matches.then_some(item));
         }
-        let object = storage.decoded.peek(kind, entry)?;
+        let object = storage.cache.peek(kind, entry)?;
         Ok(options.matches(kind, &object).then_some(ListItem {
             storage,
             kind,
@@ -56,7 +57,7 @@ impl<'a> ListItem<'a> {
     }
 
     pub(crate) fn into_object(self) -> ApiResult<Value> {
-        self.decoded.map_or_else(|| self.storage.decoded.peek(self.kind, self.entry), Ok)
+        self.decoded.map_or_else(|| self.storage.cache.peek(self.kind, self.entry), Ok)
     }
 
     /// Appends the object as compact JSON without a newline.

@@ -7,14 +7,14 @@ use piecework_api::{
     selector::{FieldSelector, LabelSelector},
     status::{FieldError, Status},
 };
-use piecework_json::{Value, fields_of};
+use piecework_json::{Value, iter_raw_fields};
 use piecework_store::Revision;
 
 use super::{continue_token::ContinueToken, prefilter::Prefilter, revisions};
 use crate::{error::ApiResult, request::query::Query};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Purpose {
+pub(crate) enum ListMode {
     List,
     Watch,
 }
@@ -33,7 +33,7 @@ pub(crate) struct ListOptions {
     /// `None` if absent or empty.
     pub(crate) revision: Option<Revision>,
     pub(crate) version_match: Option<VersionMatch>,
-    /// 0: no limit.
+    /// The maximum number of items, or 0 for no limit.
     pub(crate) limit: usize,
     pub(crate) token: Option<ContinueToken>,
     pub(crate) timeout_seconds: Option<u64>,
@@ -60,7 +60,7 @@ impl ListOptions {
         for pointer in pointers {
             let names = || pointer.split('/').skip(1);
             let field = |object, name| {
-                fields_of(object).find(|(key, _)| *key == name).map(|(_, value)| value)
+                iter_raw_fields(object).find(|(key, _)| *key == name).map(|(_, value)| value)
             };
             if let Some(part) = names().try_fold(text, field) {
                 *names().fold(&mut parts, |parent, name| &mut parent[name]) =
@@ -71,42 +71,42 @@ impl ListOptions {
     }
 }
 
-pub(crate) fn parse(query: &Query, kind: &Kind, purpose: Purpose) -> ApiResult<ListOptions> {
+pub(crate) fn parse(query: &Query, kind: &Kind, mode: ListMode) -> ApiResult<ListOptions> {
     let mut options =
-        ListOptions { bookmarks: query.flag("allowWatchBookmarks"), ..ListOptions::default() };
-    if let Some(text) = query.non_empty("labelSelector") {
+        ListOptions { bookmarks: query.is_enabled("allowWatchBookmarks"), ..ListOptions::default() };
+    if let Some(text) = query.get_non_empty("labelSelector") {
         options.labels = LabelSelector::parse(text)?;
     }
-    if let Some(text) = query.non_empty("fieldSelector") {
+    if let Some(text) = query.get_non_empty("fieldSelector") {
         options.fields = FieldSelector::parse(kind, text)?;
     }
     options.prefilter = Prefilter::new(&options.labels, &options.fields);
-    if let Some(text) = query.non_empty("resourceVersion") {
+    if let Some(text) = query.get_non_empty("resourceVersion") {
         options.revision = Some(revisions::parse(text)?);
     }
     options.limit =
-        query.integer("limit")?.and_then(|limit| usize::try_from(limit).ok()).unwrap_or(0);
+        query.parse_integer("limit")?.and_then(|limit| usize::try_from(limit).ok()).unwrap_or(0);
     options.timeout_seconds = query
-        .integer("timeoutSeconds")?
+        .parse_integer("timeoutSeconds")?
         .and_then(|seconds| u64::try_from(seconds).ok())
         .filter(|seconds| *seconds > 0);
-    options.send_initial_events = query.boolean("sendInitialEvents");
-    let version_match = query.non_empty("resourceVersionMatch");
+    options.send_initial_events = query.parse_bool("sendInitialEvents");
+    let version_match = query.get_non_empty("resourceVersionMatch");
     options.version_match = match version_match {
         Some("NotOlderThan") => Some(VersionMatch::NotOlderThan),
         Some("Exact") => Some(VersionMatch::Exact),
         _ => None,
     };
-    let token = query.non_empty("continue");
+    let token = query.get_non_empty("continue");
     let mut errors = Vec::new();
-    match purpose {
-        Purpose::List => check_list(&options, version_match, token.is_some(), &mut errors),
-        Purpose::Watch => check_watch(&options, version_match, token.is_some(), &mut errors),
+    match mode {
+        ListMode::List => check_list(&options, version_match, token.is_some(), &mut errors),
+        ListMode::Watch => check_watch(&options, version_match, token.is_some(), &mut errors),
     }
     if !errors.is_empty() {
         return Err(Status::invalid_options("ListOptions", errors).into());
     }
-    if let Some(token) = token.filter(|_| purpose == Purpose::List) {
+    if let Some(token) = token.filter(|_| mode == ListMode::List) {
         if options.revision.is_some_and(|revision| revision > 0) {
             return Err(Status::bad_request(
                 "specifying resource version is not allowed when using continue",
@@ -217,7 +217,7 @@ mod tests {
             ("labelSelector=phase,!app&fieldSelector=metadata.name!=q", true),
             ("labelSelector=phase!=Failed", false),
         ] {
-            let options = parse(&Query::parse(Some(query)), kind, Purpose::List).unwrap();
+            let options = parse(&Query::parse(Some(query)), kind, ListMode::List).unwrap();
             let raw_result = options.matches_raw(kind, &crate::storage::keys::encode(&pod));
             assert_eq!(
                 (raw_result, options.matches(kind, &pod)),

@@ -31,8 +31,8 @@ pub(crate) async fn find(
     if name.is_empty() || name.contains('/') {
         return Ok(None);
     }
-    let (entry, _) = storage.store.get(&keys::object(kind, namespace, name)).await?;
-    entry.map(|entry| storage.decoded.get(kind, &entry)).transpose()
+    let (entry, _) = storage.store.get(&keys::build_key(kind, namespace, name)).await?;
+    entry.map(|entry| storage.cache.get(kind, &entry)).transpose()
 }
 
 /// Returns all objects of a kind in a namespace, or cluster-wide.
@@ -43,6 +43,6 @@ pub(crate) async fn list_objects(
     namespace: Option<&str>,
 ) -> ApiResult<Vec<Arc<DecodedObject>>> {
     let Some(kind) = kinds::by_kind(api_version, kind) else { return Ok(Vec::new()) };
-    let page = storage.store.list(&keys::collection(kind, namespace), None, 0, None).await?;
-    page.entries.iter().map(|entry| storage.decoded.get(kind, entry)).collect()
+    let page = storage.store.list(&keys::build_prefix(kind, namespace), None, 0, None).await?;
+    page.entries.iter().map(|entry| storage.cache.get(kind, entry)).collect()
 }

@@ -1,4 +1,8 @@
 //! Kubernetes objects on top of the key-value store: keys, encoding, caching, scans and limits.
+//!
+//! Objects are stored as JSON without a resourceVersion (`keys`). Decoding is expensive, so lists
+//! and watches send the stored bytes where they can (`list_item`, `prefilter`), and recently used
+//! versions are decoded once and shared (`cache`).
 
 pub(crate) mod cache;
 pub(crate) mod capacity;
@@ -30,7 +34,7 @@ use crate::{clock::Clock, error::ApiResult};
 pub(crate) struct Storage {
     pub(crate) store: Arc<dyn Store>,
     pub(crate) clock: Clock,
-    pub(crate) decoded: DecodeCache,
+    pub(crate) cache: DecodeCache,
     /// Overrides the default limit on stored bytes.
     pub(crate) store_limit: OnceLock<usize>,
     pub(crate) memory_limit: OnceLock<MemoryLimit>,
@@ -47,7 +51,7 @@ impl Storage {
             startup_revision: store.revision().await?,
             store,
             clock,
-            decoded: DecodeCache::default(),
+            cache: DecodeCache::default(),
             store_limit: OnceLock::new(),
             memory_limit: OnceLock::new(),
             removal_times: RemovalTimes::default(),
@@ -60,7 +64,7 @@ impl Storage {
     }
 
     /// Returns the current time in the format of object timestamps.
-    pub(crate) fn time(&self) -> String {
+    pub(crate) fn format_now(&self) -> String {
         strategy::time(self.now())
     }
 

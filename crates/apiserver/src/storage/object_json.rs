@@ -5,7 +5,7 @@
 use std::cell::RefCell;
 
 use bytes::Bytes;
-use piecework_json::{Map, Value, fields_of, write_object};
+use piecework_json::{Map, Value, iter_raw_fields, write_object};
 
 /// Capacity retained by each thread's serialization buffer.
 const SCRATCH_CAPACITY_BYTES: usize = 64 << 10;
@@ -44,19 +44,19 @@ pub(crate) fn encode_unversioned(object: &Value, previous: Option<PreviousVersio
     let mut raw_fields = previous
         .into_iter()
         .filter_map(|previous| str::from_utf8(previous.text).ok())
-        .flat_map(fields_of);
-    let mut unchanged = |name: &str, fields: &Map| {
+        .flat_map(iter_raw_fields);
+    let mut find_unchanged = |name: &str, fields: &Map| {
         previous?.object[name].as_object().filter(|before| before.is_shared_with(fields))?;
         raw_fields.find(|(key, _)| *key == name).map(|(_, text)| text)
     };
     with_scratch_buffer(|out| {
         write_ordered(out, object, |out, name, value| match (name, value) {
             ("metadata", Value::Object(metadata)) => {
-                write_object(out, without(metadata, &["resourceVersion"]), |out, _, value| {
+                write_object(out, omit_fields(metadata, &["resourceVersion"]), |out, _, value| {
                     value.write(out)
                 })
             }
-            _ => match value.as_object().and_then(|fields| unchanged(name, fields)) {
+            _ => match value.as_object().and_then(|fields| find_unchanged(name, fields)) {
                 Some(text) => out.extend_from_slice(text.as_bytes()),
                 None => value.write(out),
             },
@@ -72,10 +72,10 @@ fn write_ordered(
     const FIRST: &[&str] = &["kind", "apiVersion", "metadata"];
     let Some(fields) = object.as_object() else { return object.write(out) };
     let first = FIRST.iter().filter_map(|name| Some((*name, fields.get(name)?)));
-    write_object(out, first.chain(without(fields, FIRST)), write_field);
+    write_object(out, first.chain(omit_fields(fields, FIRST)), write_field);
 }
 
-fn without<'a>(fields: &'a Map, names: &'a [&str]) -> impl Iterator<Item = (&'a str, &'a Value)> {
+fn omit_fields<'a>(fields: &'a Map, names: &'a [&str]) -> impl Iterator<Item = (&'a str, &'a Value)> {
     fields
         .iter()
         .map(|(name, value)| (name.as_str(), value))

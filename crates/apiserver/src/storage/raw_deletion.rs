@@ -8,7 +8,7 @@ use jiff::Timestamp;
 use piecework_api::kinds::Kind;
 use piecework_json::{
     Projection::{self, All, Only},
-    Value, fields_of, json,
+    Value, iter_raw_fields, json,
 };
 use piecework_store::{Entry, Revision};
 
@@ -42,7 +42,7 @@ const MARK_BYTES: usize = 160;
 pub(crate) fn is_eligible(storage: &Storage, kind: &Kind, entry: &Entry) -> bool {
     entry.value.len() < LARGE_BYTES
         && ListItem::try_raw(storage, kind, entry).is_some()
-        && storage.decoded.get_cached(kind, entry).is_none()
+        && storage.cache.get_cached(kind, entry).is_none()
 }
 
 /// Decodes only the fields needed for a deletion, plus the resourceVersion. The result must not be
@@ -57,7 +57,7 @@ pub(crate) fn decode_partial(entry: &Entry) -> Option<Value> {
 }
 
 /// Returns the JSON of an object that was removed at `revision`.
-pub(crate) fn last_state(
+pub(crate) fn encode_last_state(
     kind: &Kind,
     entry: &Entry,
     revision: Revision,
@@ -69,7 +69,7 @@ pub(crate) fn last_state(
         (Vec::with_capacity(entry.value.len() + MARK_BYTES), json!({"metadata": {}}), 0);
     out.extend_from_slice(head);
     // Fields are sorted, so the scan stops before the long `managedFields`.
-    for (name, value) in fields_of(metadata).take_while(|(name, _)| *name <= MARKS[MARKS.len() - 1])
+    for (name, value) in iter_raw_fields(metadata).take_while(|(name, _)| *name <= MARKS[MARKS.len() - 1])
     {
         let field = fields.get(offset..offset + name.len() + value.len() + r#""":,"#.len())?;
         offset += field.len();

@@ -35,6 +35,7 @@ pub(crate) struct ScanResult {
 /// A callback that receives list items in key order.
 pub(crate) type Visitor<'a> = &'a mut (dyn FnMut(ListItem<'_>) -> ApiResult<()> + Send);
 
+/// Calls `visitor` for each matching object, after waiting for the requested revision.
 pub(crate) async fn visit(
     storage: &Storage,
     kind: &Kind,
@@ -47,7 +48,7 @@ pub(crate) async fn visit(
 }
 
 /// Returns the selected name if the list can be served by a single key lookup.
-pub(crate) fn single_name<'a>(
+pub(crate) fn find_single_name<'a>(
     kind: &Kind,
     namespace: Option<&str>,
     options: &'a ListOptions,
@@ -56,9 +57,10 @@ pub(crate) fn single_name<'a>(
     options
         .fields
         .name()
-        .filter(|_| revision.is_none() && (namespace.is_some() || !kind.namespaced()))
+        .filter(|_| revision.is_none() && (namespace.is_some() || !kind.is_namespaced()))
 }
 
+/// Like `visit`, at a revision from `resolve_revision`.
 pub(crate) async fn visit_at(
     storage: &Storage,
     kind: &Kind,
@@ -67,10 +69,10 @@ pub(crate) async fn visit_at(
     mut revision: Option<Revision>,
     visitor: Visitor<'_>,
 ) -> ApiResult<ScanResult> {
-    if let Some(name) = single_name(kind, namespace, options, revision) {
+    if let Some(name) = find_single_name(kind, namespace, options, revision) {
         return visit_by_name(storage, kind, namespace, name, options, visitor).await;
     }
-    let prefix = keys::collection(kind, namespace);
+    let prefix = keys::build_prefix(kind, namespace);
     let mut start = options.token.as_ref().map(|token| format!("{prefix}{}", token.start));
     let mut count = 0;
     let mut chunk = match (options.limit, options.selects_all()) {
@@ -141,13 +143,13 @@ async fn visit_by_name(
     // The name comes from the query, so it must be checked to be a single key segment.
     let is_valid_name = !name.is_empty() && !name.contains('/');
     let (entry, revision) = if is_valid_name {
-        storage.store.get(&keys::object(kind, namespace, name)).await?
+        storage.store.get(&keys::build_key(kind, namespace, name)).await?
     } else {
         (None, storage.store.revision().await?)
     };
     if let Some(entry) = entry {
         offload::compute(entry.value.len(), || {
-            ListItem::if_matching(storage, kind, &entry, options)?.map_or(Ok(()), visitor)
+            ListItem::try_match(storage, kind, &entry, options)?.map_or(Ok(()), visitor)
         })?;
     }
     Ok(ScanResult { revision, token: None, remaining: None })
@@ -164,7 +166,7 @@ fn visit_page(
     visitor: Visitor<'_>,
 ) -> ApiResult<Option<usize>> {
     for (index, entry) in page.entries.iter().enumerate() {
-        let Some(item) = ListItem::if_matching(storage, kind, entry, options)? else { continue };
+        let Some(item) = ListItem::try_match(storage, kind, entry, options)? else { continue };
         visitor(item)?;
         *count += 1;
         if *count == options.limit {

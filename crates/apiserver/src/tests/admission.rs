@@ -57,11 +57,11 @@ async fn create_concurrently(names: &[&str]) -> (Vec<u16>, String, usize) {
     let server = server_with(EmbeddedOptions { clock, ..EmbeddedOptions::default() }).await;
     create_quota(&server, json!({"pods": "4"})).await;
     server.post(PODS, &pod("first")).await.expect(201);
-    let syncs = || -> usize {
+    let count_syncs = || -> usize {
         let metrics = server.store.metrics();
         metrics.lines().find_map(|line| line.split_once("_count ")?.1.parse().ok()).unwrap()
     };
-    let before = syncs();
+    let before = count_syncs();
     let requests = futures::future::join_all(
         names.iter().map(|name| async { server.post(PODS, &pod(name)).await.code }),
     );
@@ -70,7 +70,7 @@ async fn create_concurrently(names: &[&str]) -> (Vec<u16>, String, usize) {
         let _closed = gate.lock().unwrap();
         assert!(futures::FutureExt::now_or_never(&mut requests).is_none());
     }
-    (requests.await, quota_usage(&server, "pods").await, syncs() - before)
+    (requests.await, quota_usage(&server, "pods").await, count_syncs() - before)
 }
 
 #[tokio::test]

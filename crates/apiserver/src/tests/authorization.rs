@@ -37,7 +37,7 @@ async fn send_with_token(
     body: &str,
 ) -> Reply {
     call(
-        &server.api.anonymous(),
+        &server.api.anonymous_router(),
         request(method, path, &[("authorization", &format!("Bearer {token}"))], body.to_owned()),
     )
     .await
@@ -174,7 +174,7 @@ async fn token_secret_holds_long_lived_token() {
 
     let create_rule = json!({"verbs": ["create"], "apiGroups": [""], "resources": ["secrets"]});
     grant(&server, "default", create_rule, json!({"kind": "User", "name": "mallory"})).await;
-    let mallory = server.api.in_process(Identity::new("mallory", &[]));
+    let mallory = server.api.in_process_router(Identity::new("mallory", &[]));
     let response = call(&mallory, request("POST", secrets, &[], secret("robot").to_string()))
         .await
         .expect(201);
@@ -292,12 +292,12 @@ async fn deleting_bound_object_invalidates_token() {
         json!({"expirationSeconds": 86400}),
     )
     .await;
-    let code = |token: String| {
+    let fetch_code = |token: String| {
         let server = &server;
         async move { send_with_token(server, "GET", "/apis", &token, "").await.code }
     };
     for token in [&pod_token, &secret_token, &short, &long, &other_namespace_token] {
-        assert_eq!(code(token.clone()).await, 200);
+        assert_eq!(fetch_code(token.clone()).await, 200);
     }
     let self_review = send_with_token(
         &server,
@@ -315,22 +315,22 @@ async fn deleting_bound_object_invalidates_token() {
 
     // Go past the one minute of tolerated clock skew.
     *server.now.lock().unwrap() = "2026-01-01T00:11:01Z".parse().unwrap();
-    assert_eq!((code(short).await, code(long.clone()).await), (401, 200), "expired");
+    assert_eq!((fetch_code(short).await, fetch_code(long.clone()).await), (401, 200), "expired");
     server.delete(&format!("{PODS}/p"), Some(json!({"gracePeriodSeconds": 0}))).await.expect(200);
     server.delete(&format!("{SECRETS}/s"), None).await.expect(200);
     assert_eq!(
-        (code(pod_token.clone()).await, code(secret_token).await),
+        (fetch_code(pod_token.clone()).await, fetch_code(secret_token).await),
         (401, 401),
         "the Pod and the Secret are gone"
     );
     server.post(PODS, &robot_pod).await.expect(201);
-    assert_eq!(code(pod_token).await, 401, "recreated Pod");
+    assert_eq!(fetch_code(pod_token).await, 401, "recreated Pod");
     let accounts = "/api/v1/namespaces/default/serviceaccounts";
     server.delete(&format!("{accounts}/robot"), None).await.expect(200);
-    assert_eq!(code(long.clone()).await, 401, "the account is gone");
+    assert_eq!(fetch_code(long.clone()).await, 401, "the account is gone");
     server.post(accounts, &json!({"metadata": {"name": "robot"}})).await.expect(201);
     assert_eq!(
-        (code(long).await, code(other_namespace_token).await),
+        (fetch_code(long).await, fetch_code(other_namespace_token).await),
         (401, 200),
         "recreated account"
     );
@@ -341,11 +341,11 @@ async fn rules_apply_immediately_and_only_in_their_namespace() {
     let server = server_with_accounts().await;
     let robot = issue_token(&server, TOKENS, json!({})).await;
     let other_robot = issue_token(&server, &TOKENS.replace("default", "other"), json!({})).await;
-    let code = |method: &'static str, path: &'static str, token: &str| {
+    let fetch_code = |method: &'static str, path: &'static str, token: &str| {
         let (server, token) = (&server, token.to_owned());
         async move { send_with_token(server, method, path, &token, "{}").await.code }
     };
-    assert_eq!(code("GET", JOBS, &robot).await, 403);
+    assert_eq!(fetch_code("GET", JOBS, &robot).await, 403);
     let read = json!({"verbs": ["get", "list"], "apiGroups": ["batch"], "resources": ["jobs"]});
     grant(
         &server,
@@ -368,15 +368,15 @@ async fn rules_apply_immediately_and_only_in_their_namespace() {
         ("GET", "/metrics", 403),
     ];
     for (method, path, expected) in cases {
-        assert_eq!(code(method, path, &robot).await, expected, "{method} {path}");
+        assert_eq!(fetch_code(method, path, &robot).await, expected, "{method} {path}");
     }
     assert_eq!(
-        code("GET", JOBS, &other_robot).await,
+        fetch_code("GET", JOBS, &other_robot).await,
         403,
         "same account name in another namespace"
     );
     server.delete(&format!("{RBAC}/namespaces/default/rolebindings/some"), None).await.expect(200);
-    assert_eq!(code("GET", JOBS, &robot).await, 403, "access is revoked");
+    assert_eq!(fetch_code("GET", JOBS, &robot).await, 403, "access is revoked");
 }
 
 #[tokio::test]
@@ -477,14 +477,14 @@ async fn default_roles_grant_expected_permissions() {
     let options = Options {
         store: server.store.clone(),
         advertise: String::new(),
-        kubelet_client: server.pki.client_config("x", &[]).unwrap(),
-        token_key: server.pki.token_key().unwrap(),
+        kubelet_client: server.pki.build_client_config("x", &[]).unwrap(),
+        token_key: server.pki.load_token_key().unwrap(),
     };
     ApiServer::new(options).await.unwrap();
-    let rules = async |path: &str| {
+    let count_rules = async |path: &str| {
         server.get(path).await.expect(200)["rules"].as_array().map_or(0, Vec::len)
     };
-    assert_eq!((rules(&view).await, rules(&basic).await), (1, 0));
+    assert_eq!((count_rules(&view).await, count_rules(&basic).await), (1, 0));
 }
 
 #[tokio::test]
@@ -508,7 +508,7 @@ async fn prevents_privilege_escalation() {
         "subjects": [{"kind": "User", "name": "mallory"}],
     });
     server.post(&bindings, &binding).await.expect(201);
-    let mallory = server.api.in_process(Identity::new("mallory", &[]));
+    let mallory = server.api.in_process_router(Identity::new("mallory", &[]));
     let post =
         |path: &str, object: Value| call(&mallory, request("POST", path, &[], object.to_string()));
     let role = |name: &str, verbs: Value, resource: &str| {
@@ -590,7 +590,7 @@ async fn aggregation_labels_are_checked_for_escalation() {
         "subjects": [{"kind": "User", "name": "mallory"}],
     });
     server.post(&format!("{RBAC}/clusterrolebindings"), &binding).await.expect(201);
-    let mallory = server.api.in_process(Identity::new("mallory", &[]));
+    let mallory = server.api.in_process_router(Identity::new("mallory", &[]));
     let label = json!({"labels": {"rbac.authorization.k8s.io/aggregate-to-view": "true"}});
     let cases = [
         ("cluster-admin", label.clone(), 403),
@@ -645,7 +645,7 @@ async fn node_can_access_only_its_own_objects() {
         bound["spec"]["volumes"] = json!([{"name": "v", "secret": {"secretName": name}}]);
         server.post(PODS, &bound).await.expect(201);
     }
-    let node = server.api.in_process(Identity::new("system:node:mine", &["system:nodes"]));
+    let node = server.api.in_process_router(Identity::new("system:node:mine", &["system:nodes"]));
     let uid = server.get(&format!("{PODS}/mine")).await.expect(200)["metadata"]["uid"].clone();
     let other_uid =
         server.get(&format!("{PODS}/theirs")).await.expect(200)["metadata"]["uid"].clone();
@@ -749,7 +749,7 @@ async fn resource_name_rule_allows_watching_that_object() {
         "resourceNames": ["pi"],
     });
     grant(&server, "default", role, json!({"kind": "User", "name": "bob"})).await;
-    let bob = server.api.in_process(Identity::new("bob", &[]));
+    let bob = server.api.in_process_router(Identity::new("bob", &[]));
     for (method, query, code) in [
         ("GET", "?fieldSelector=metadata.name%3Dpi", 200),
         ("GET", "?fieldSelector=metadata.name%3Dpi&watch=1&timeoutSeconds=1", 200),
@@ -799,7 +799,7 @@ async fn impersonation_requires_permission_for_every_attribute() {
         "subjects": [{"kind": "User", "name": "ann"}],
     });
     server.post(&format!("{RBAC}/clusterrolebindings"), &binding).await.expect(201);
-    let ann = server.api.in_process(Identity::new("ann", &[]));
+    let ann = server.api.in_process_router(Identity::new("ann", &[]));
     let path = "/apis/authentication.k8s.io/v1/selfsubjectreviews";
     type Case<'a> = (&'a [(&'a str, &'a str)], u16);
     let cases: &[Case<'_>] = &[
@@ -985,12 +985,12 @@ async fn pods_get_the_token_of_their_account() {
     for (index, (spec, mounted)) in cases.into_iter().enumerate() {
         let created =
             server.post(PODS, &pod_with(&format!("case-{index}"), spec.clone())).await.expect(201);
-        let found = created["spec"]["volumes"]
+        let has_token_volume = created["spec"]["volumes"]
             .as_array()
             .into_iter()
             .flatten()
             .any(|volume| volume["projected"].is_object());
-        assert_eq!(found, mounted, "{spec}");
+        assert_eq!(has_token_volume, mounted, "{spec}");
     }
 }
 
@@ -1002,7 +1002,7 @@ async fn the_audit_log_has_a_line_per_request() {
     server.get(JOBS).await.expect(200);
     server.api.set_audit_log(crate::AuditLog::open(&path).unwrap());
     server.post(JOBS, &job("pi")).await.expect(201);
-    let eve = server.api.in_process(Identity::new("eve", &[]));
+    let eve = server.api.in_process_router(Identity::new("eve", &[]));
     call(
         &eve,
         request(

@@ -8,7 +8,7 @@ use super::{connections::start_tls_server, *};
 const RBAC: &str = "/apis/rbac.authorization.k8s.io/v1";
 
 /// A request, its caller and the expected result.
-struct Row {
+struct AccessCase {
     label: &'static str,
     caller: rustls::ClientConfig,
     request: Vec<u8>,
@@ -26,7 +26,7 @@ fn raw_request(method: &str, path: &str, headers: &str, body: &str) -> Vec<u8> {
     .into_bytes()
 }
 
-async fn bearer_header(server: &TestServer, namespace: &str, seconds: u32) -> String {
+async fn issue_bearer_header(server: &TestServer, namespace: &str, seconds: u32) -> String {
     let accounts = format!("/api/v1/namespaces/{namespace}/serviceaccounts");
     if server.get(&format!("{accounts}/robot")).await.code == 404 {
         server.post(&accounts, &json!({"metadata": {"name": "robot"}})).await.expect(201);
@@ -44,13 +44,13 @@ async fn status_codes_by_caller() {
     let tls_server = start_tls_server().await;
     let server = &tls_server.server;
     server.post("/api/v1/namespaces", &json!({"metadata": {"name": "other"}})).await.expect(201);
-    let expired = bearer_header(server, "default", 600).await;
+    let expired = issue_bearer_header(server, "default", 600).await;
     {
         let mut now = server.now.lock().unwrap();
         *now = now.checked_add(20.minutes()).unwrap();
     }
-    let robot = bearer_header(server, "default", 3600).await;
-    let other_robot = bearer_header(server, "other", 3600).await;
+    let robot = issue_bearer_header(server, "default", 3600).await;
+    let other_robot = issue_bearer_header(server, "other", 3600).await;
     let rules = json!([{"verbs": ["get", "list"], "apiGroups": ["batch"], "resources": ["jobs"]}]);
     let roles = format!("{RBAC}/namespaces/default");
     server
@@ -72,12 +72,12 @@ async fn status_codes_by_caller() {
 
     let other_dir = tempfile::tempdir().unwrap();
     let other_ca = Pki::open(other_dir.path()).unwrap();
-    let anonymous = || super::tls::anonymous(&server.pki);
-    let user = |name: &str, groups: &[&str]| server.pki.client_config(name, groups).unwrap();
+    let anonymous = || super::tls::anonymous_client_config(&server.pki);
+    let user = |name: &str, groups: &[&str]| server.pki.build_client_config(name, groups).unwrap();
     let admin = || user("admin", &["system:masters"]);
     let node = || user("system:node:mine", &["system:nodes"]);
     let forger =
-        || super::tls::with_certificate(&server.pki, &other_ca, "admin", &["system:masters"]);
+        || super::tls::client_config_with_certificate(&server.pki, &other_ca, "admin", &["system:masters"]);
     let get = |path: &str, headers: &str| raw_request("GET", path, headers, "");
     let patch = |path: &str| {
         raw_request(
@@ -90,7 +90,7 @@ async fn status_codes_by_caller() {
     let job = super::job("j").to_string();
     let other_jobs = "/apis/batch/v1/namespaces/other/jobs";
     let reviews = "/apis/authentication.k8s.io/v1/selfsubjectreviews";
-    let row = |label, caller, request, code| Row { label, caller, request, code };
+    let row = |label, caller, request, code| AccessCase { label, caller, request, code };
     let mut rows = vec![
         row("anonymous", anonymous(), get("/readyz", ""), 200),
         row("anonymous", anonymous(), get("/version", ""), 200),
@@ -191,8 +191,8 @@ async fn status_codes_by_caller() {
         ("https://localhost/api/v1/namespaces/default/secrets", 403),
     ];
     rows.extend(tricks.iter().map(|(path, code)| row(path, anonymous(), get(path, &robot), *code)));
-    for Row { label, caller, request, code } in rows {
+    for AccessCase { label, caller, request, code } in rows {
         let brief: String = String::from_utf8_lossy(&request).chars().take(100).collect();
-        assert_eq!(tls_server.code(caller, &request).await, code, "{label}: {brief}");
+        assert_eq!(tls_server.fetch_status_code(caller, &request).await, code, "{label}: {brief}");
     }
 }

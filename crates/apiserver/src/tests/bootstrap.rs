@@ -7,8 +7,8 @@ pub(super) async fn restart(server: &TestServer) -> ApiServer {
     let options = Options {
         store: server.store.clone(),
         advertise: String::new(),
-        kubelet_client: server.pki.client_config("x", &[]).unwrap(),
-        token_key: server.pki.token_key().unwrap(),
+        kubelet_client: server.pki.build_client_config("x", &[]).unwrap(),
+        token_key: server.pki.load_token_key().unwrap(),
     };
     ApiServer::new(options).await.unwrap()
 }

@@ -47,7 +47,7 @@ async fn send_with_token(
 ) -> Reply {
     let headers =
         [("authorization", &*format!("Bearer {token}")), ("content-type", "application/json")];
-    call(&server.api.anonymous(), request(method, path, &headers, body)).await
+    call(&server.api.anonymous_router(), request(method, path, &headers, body)).await
 }
 
 #[tokio::test]
@@ -95,7 +95,7 @@ async fn bootstrap_token_requests_certificate_and_approver_approves() {
     );
 
     // A user who may update approvals but has no permission for any signer.
-    let approver = server.api.in_process(Identity::new("ann", &[]));
+    let approver = server.api.in_process_router(Identity::new("ann", &[]));
     let role = |name: &str, rules: Value| json!({"metadata": {"name": name}, "rules": rules});
     let roles = "/apis/rbac.authorization.k8s.io/v1/clusterroles";
     let rules = json!([{
@@ -197,7 +197,7 @@ async fn rejects_client_certificate_for_system_masters() {
 #[tokio::test]
 async fn requires_single_common_name_matching_the_node() {
     let server = server().await;
-    let node = server.api.in_process(Identity::new("system:node:a", &["system:nodes"]));
+    let node = server.api.in_process_router(Identity::new("system:node:a", &["system:nodes"]));
     for (name, code) in [("a", 201), ("b", 403)] {
         let signing_request = csr(
             name,
@@ -263,7 +263,7 @@ async fn cluster_info_is_public() {
     server.api.publish_root_ca(&server.pki.ca_pem).await.unwrap();
     let path = "/api/v1/namespaces/kube-public/configmaps/cluster-info";
     let info =
-        call(&server.api.anonymous(), request("GET", path, &[], Body::empty())).await.expect(200);
+        call(&server.api.anonymous_router(), request("GET", path, &[], Body::empty())).await.expect(200);
     let kubeconfig = info["data"]["kubeconfig"].as_str().unwrap();
     assert!(
         kubeconfig.contains(&STANDARD.encode(&server.pki.ca_pem))
@@ -272,7 +272,7 @@ async fn cluster_info_is_public() {
     );
     let others = "/api/v1/namespaces/kube-public/configmaps";
     assert_eq!(
-        call(&server.api.anonymous(), request("GET", others, &[], Body::empty())).await.code,
+        call(&server.api.anonymous_router(), request("GET", others, &[], Body::empty())).await.code,
         403
     );
 }
@@ -323,7 +323,7 @@ async fn rejects_overlapping_pod_cidrs() {
     server.merge("/api/v1/nodes/a/status", &with_address("10.8.0.7")).await.expect(200);
     server.merge("/api/v1/nodes/a/status", &with_address("10.4.4.7")).await.expect(422);
     server.post("/api/v1/nodes", &node("c", "10.8.0.0/22")).await.expect(422);
-    let agent = server.api.in_process(Identity::new("system:node:c", &["system:nodes"]));
+    let agent = server.api.in_process_router(Identity::new("system:node:c", &["system:nodes"]));
     for (range, code) in [("192.0.2.10/32", 422), ("10.12.0.0/22", 201)] {
         let headers = [("content-type", "application/json")];
         let reply =

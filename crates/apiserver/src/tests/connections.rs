@@ -30,14 +30,14 @@ async fn start_with_connection_limit(max_connections: usize) -> TlsTestServer {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
     let (stop, shutdown) = watch::channel(false);
-    let (api, tls) = (server.api.clone(), server.pki.server_config(&[]).unwrap());
+    let (api, tls) = (server.api.clone(), server.pki.build_server_config(&[]).unwrap());
     tokio::spawn(serve(api.pipeline, listener, tls, shutdown, max_connections));
     TlsTestServer { server, address, _stop: stop }
 }
 
 impl TlsTestServer {
     pub(super) async fn connect(&self) -> TlsStream<TcpStream> {
-        self.connect_as(self.server.pki.client_config("admin", &["system:masters"]).unwrap())
+        self.connect_as(self.server.pki.build_client_config("admin", &["system:masters"]).unwrap())
             .await
             .unwrap()
     }
@@ -53,12 +53,12 @@ impl TlsTestServer {
 
     /// Sends `request` and returns the status line, or an empty string if the server closed the
     /// connection.
-    async fn status(&self, request: &[u8]) -> String {
+    async fn fetch_status_line(&self, request: &[u8]) -> String {
         read_status_line(&mut self.connect().await, request).await
     }
 
     /// Returns the status code that `caller` gets, or 0 if the server closed the connection.
-    pub(super) async fn code(&self, caller: rustls::ClientConfig, request: &[u8]) -> u16 {
+    pub(super) async fn fetch_status_code(&self, caller: rustls::ClientConfig, request: &[u8]) -> u16 {
         let Ok(mut stream) = self.connect_as(caller).await else { return 0 };
         let line = read_status_line(&mut stream, request).await;
         line.split(' ').nth(1).and_then(|code| code.parse().ok()).unwrap_or_default()
@@ -87,17 +87,17 @@ async fn rejects_oversized_requests() {
         format!("GET /readyz HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n{headers}\r\n")
             .into_bytes()
     };
-    assert_eq!(tls_server.status(&get("")).await, "HTTP/1.1 200 OK");
+    assert_eq!(tls_server.fetch_status_line(&get("")).await, "HTTP/1.1 200 OK");
     let long = format!("X-Long: {}\r\n", "a".repeat(MAX_HEADER_BYTES));
-    assert!(tls_server.status(&get(&long)).await.starts_with("HTTP/1.1 431"));
+    assert!(tls_server.fetch_status_line(&get(&long)).await.starts_with("HTTP/1.1 431"));
     let many: String = (0..200).map(|number| format!("X-{number}: a\r\n")).collect();
-    assert!(tls_server.status(&get(&many)).await.starts_with("HTTP/1.1 431"));
+    assert!(tls_server.fetch_status_line(&get(&many)).await.starts_with("HTTP/1.1 431"));
     let head = format!(
         "POST {CONFIGMAPS} HTTP/1.1\r\nHost: localhost\r\nContent-Length: {}\r\n\r\n",
         MAX_BODY_BYTES + 1
     );
     let body = [head.as_bytes(), &vec![b' '; MAX_BODY_BYTES + 1]].concat();
-    assert_eq!(tls_server.status(&body).await, "HTTP/1.1 413 Payload Too Large");
+    assert_eq!(tls_server.fetch_status_line(&body).await, "HTTP/1.1 413 Payload Too Large");
     // The client sees the error even far beyond the limit. With `Expect: 100-continue` it need not
     // send the body.
     let huge_size = 20 * 1024 * 1024;
@@ -105,7 +105,7 @@ async fn rejects_oversized_requests() {
         "POST {CONFIGMAPS} HTTP/1.1\r\nHost: localhost\r\nContent-Length: {huge_size}\r\n\r\n"
     );
     assert_eq!(
-        tls_server.status(&[head.as_bytes(), &vec![b' '; huge_size]].concat()).await,
+        tls_server.fetch_status_line(&[head.as_bytes(), &vec![b' '; huge_size]].concat()).await,
         "HTTP/1.1 413 Payload Too Large"
     );
     let chunk = [b"100000\r\n".as_slice(), &vec![b' '; 1024 * 1024], b"\r\n"].concat();
@@ -113,16 +113,16 @@ async fn rejects_oversized_requests() {
         "POST {CONFIGMAPS} HTTP/1.1\r\nHost: localhost\r\nTransfer-Encoding: chunked\r\n\r\n"
     );
     let chunked = [chunked.as_bytes(), &chunk.repeat(20), b"0\r\n\r\n"].concat();
-    assert_eq!(tls_server.status(&chunked).await, "HTTP/1.1 413 Payload Too Large");
+    assert_eq!(tls_server.fetch_status_line(&chunked).await, "HTTP/1.1 413 Payload Too Large");
     let expect_continue = format!(
         "POST {CONFIGMAPS} HTTP/1.1\r\nHost: localhost\r\nExpect: 100-continue\r\n\
          Content-Length: {huge_size}\r\n\r\n"
     );
     assert_eq!(
-        tls_server.status(expect_continue.as_bytes()).await,
+        tls_server.fetch_status_line(expect_continue.as_bytes()).await,
         "HTTP/1.1 413 Payload Too Large"
     );
-    assert!(tls_server.status(b"\x16\x03 nonsense\r\n\r\n").await.starts_with("HTTP/1.1 400"));
+    assert!(tls_server.fetch_status_line(b"\x16\x03 nonsense\r\n\r\n").await.starts_with("HTTP/1.1 400"));
 }
 
 #[tokio::test]
@@ -207,7 +207,7 @@ async fn slow_clients_do_not_block_others() {
     }
     assert_eq!(
         tls_server
-            .status(b"GET /readyz HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n")
+            .fetch_status_line(b"GET /readyz HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n")
             .await,
         "HTTP/1.1 200 OK"
     );
@@ -223,9 +223,9 @@ async fn anonymous_connections_cannot_lock_out_users() {
     let mut anonymous = Vec::new();
     for _ in 0..3 {
         anonymous
-            .push(tls_server.connect_as(tls::anonymous(&tls_server.server.pki)).await.unwrap());
+            .push(tls_server.connect_as(tls::anonymous_client_config(&tls_server.server.pki)).await.unwrap());
     }
-    assert_eq!(tls_server.status(READY).await, "HTTP/1.1 200 OK");
+    assert_eq!(tls_server.fetch_status_line(READY).await, "HTTP/1.1 200 OK");
     assert_eq!(read_status_line(&mut anonymous[0], READY).await, "");
     for connection in [&mut anonymous[1], &mut authenticated] {
         assert_eq!(read_status_line(connection, READY).await, "HTTP/1.1 200 OK");
@@ -271,9 +271,9 @@ async fn a_node_agent_requires_a_certificate_from_its_ca_bundle() {
         [(); 2].map(|()| crate::pki::Pki::open(tempfile::tempdir().unwrap().path()).unwrap());
     let bundle = format!("{}{}", server.pki.ca_pem, second.ca_pem);
     let tls = Arc::new(
-        crate::pki::Pki::agent_config_with(
+        crate::pki::Pki::build_joined_agent_config(
             &bundle,
-            server.pki.agent_config(&[]).unwrap().cert_resolver,
+            server.pki.build_agent_config(&[]).unwrap().cert_resolver,
         )
         .unwrap(),
     );
@@ -291,11 +291,11 @@ async fn a_node_agent_requires_a_certificate_from_its_ca_bundle() {
     };
     for (ca, accepted) in [(&server.pki, true), (&second, true), (&foreign, false)] {
         assert_eq!(
-            handshake(super::tls::with_certificate(&server.pki, ca, "ann", &["dev"])).await,
+            handshake(super::tls::client_config_with_certificate(&server.pki, ca, "ann", &["dev"])).await,
             accepted
         );
     }
-    assert!(!handshake(super::tls::anonymous(&server.pki)).await);
+    assert!(!handshake(super::tls::anonymous_client_config(&server.pki)).await);
 }
 
 /// Runs on one thread, so that only the server determines the order.
@@ -305,7 +305,7 @@ async fn flood_of_reads_does_not_starve_other_users() {
     let tls_server = start_tls_server().await;
     let mut clients = Vec::new();
     for user in ["flood"; FLOOD / 200].into_iter().chain(["other"]) {
-        let mut tls = tls_server.server.pki.client_config(user, &["system:masters"]).unwrap();
+        let mut tls = tls_server.server.pki.build_client_config(user, &["system:masters"]).unwrap();
         tls.alpn_protocols = vec![b"h2".to_vec()];
         let stream = TcpStream::connect(tls_server.address).await.unwrap();
         stream.set_nodelay(true).unwrap();
@@ -332,7 +332,7 @@ async fn flood_of_reads_does_not_starve_other_users() {
         (0..FLOOD).map(|number| clients[number / 200].send_request(get(CONFIGMAPS))).collect();
     flood.next().await.unwrap().unwrap();
     other.send_request(get("/version")).await.unwrap();
-    let metrics = tls_server.server.api.pipeline.metrics.text(None);
+    let metrics = tls_server.server.api.pipeline.metrics.render(None);
     let series =
         r#"apiserver_request_total{verb="LIST",group="",version="v1",resource="configmaps""#;
     let lists = metrics.lines().find(|line| line.starts_with(series)).unwrap();

@@ -62,11 +62,11 @@ async fn job_defaults_to_orphan_and_is_removed_with_last_finalizer() {
         "cannot be cleared"
     );
     let mut events =
-        server.watch(&format!("{JOBS}?watch=1&resourceVersion={}", version_of(&current))).await;
+        server.watch(&format!("{JOBS}?watch=1&resourceVersion={}", parse_resource_version(&current))).await;
     let last = server.merge(&path, &json!({"metadata": {"finalizers": null}})).await.expect(200);
     assert_eq!(
-        version_of(&last),
-        version_of(&current),
+        parse_resource_version(&last),
+        parse_resource_version(&current),
         "the last version, not that of the removal"
     );
     assert_eq!(events.next_summary().await, "DELETED pi");
@@ -232,7 +232,7 @@ async fn no_create_commits_after_namespace_deletion() {
             tokio::join!(biased; server.delete(&path, None), server.post(&collection, &object));
         assert!(
             created.code == 403
-                || version_of(&created.expect(201)) < version_of(&deleted.expect(200)),
+                || parse_resource_version(&created.expect(201)) < parse_resource_version(&deleted.expect(200)),
             "{}",
             created.text
         );

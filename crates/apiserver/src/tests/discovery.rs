@@ -71,7 +71,7 @@ async fn every_published_resource_lists() {
             }
         }
     }
-    assert_eq!(checked, piecework_api::kinds::served().count());
+    assert_eq!(checked, piecework_api::kinds::served_kinds().count());
 }
 
 #[tokio::test]
@@ -210,7 +210,7 @@ async fn serves_self_reviews() {
         },
     });
     assert_eq!(server.post(path, &access_review).await.expect(201)["status"]["allowed"], true);
-    let eve = server.api.in_process(Identity::new("eve", &[]));
+    let eve = server.api.in_process_router(Identity::new("eve", &[]));
     assert_eq!(
         call(&eve, request("POST", path, &[], access_review.to_string())).await.expect(201)["status"]
             ["allowed"],

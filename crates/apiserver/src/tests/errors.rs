@@ -237,7 +237,7 @@ async fn invalid_objects_list_every_cause() {
 #[tokio::test]
 async fn denies_callers_without_permissions() {
     let server = server().await;
-    let anonymous = server.api.anonymous();
+    let anonymous = server.api.anonymous_router();
     for path in ["/healthz", "/livez", "/readyz"] {
         assert_eq!(call(&anonymous, request("GET", path, &[], "")).await.code, 200, "{path}");
     }
@@ -261,7 +261,7 @@ async fn denies_callers_without_permissions() {
         (status["reason"].as_str(), status["message"].as_str()),
         (Some("Unauthorized"), Some("Unauthorized"))
     );
-    let eve = server.api.in_process(Identity::new("eve", &["x"]));
+    let eve = server.api.in_process_router(Identity::new("eve", &["x"]));
     let status = call(&eve, request("GET", &format!("{JOBS}/pi"), &[], "")).await.expect(403);
     assert_eq!(
         status["message"],

@@ -216,7 +216,7 @@ async fn aliases_and_patches_respect_size_limits() {
 #[tokio::test]
 async fn slow_node_request_cannot_modify_another_nodes_pod() {
     let server = server().await;
-    let node = server.api.in_process(Identity::new("system:node:a", &["system:nodes"]));
+    let node = server.api.in_process_router(Identity::new("system:node:a", &["system:nodes"]));
     let rows = [
         ("PATCH", "/status", r#"{"status": {"phase": "Succeeded"}}"#),
         ("DELETE", "", "{}"),

@@ -8,7 +8,7 @@ use super::{bootstrap::restart, connections::start_tls_server, *};
 use crate::{
     codec::chunks::CHUNK_BYTES,
     flow_control::response_budget::RESPONSE_BUDGET_BYTES,
-    request::{Origin, connection::Connection, shutdown::ShutdownSignal},
+    request::{RequestOrigin, connection::Connection, shutdown::ShutdownSignal},
     storage::cache::MAX_CACHED_OBJECT_BYTES,
     transport::pipeline::handle,
 };
@@ -26,7 +26,7 @@ async fn a_long_list_has_the_same_objects_in_every_form() {
     {
         objects.push(server.post(CONFIGMAPS, &sized_configmap(name, bytes)).await.expect(201));
     }
-    let restarted = restart(&server).await.in_process(Identity::new("admin", &["system:masters"]));
+    let restarted = restart(&server).await.in_process_router(Identity::new("admin", &["system:masters"]));
     let metadata = |media: &str| format!("{media};as=PartialObjectMetadataList;g=meta.k8s.io;v=v1");
     let table = "application/json;as=Table;g=meta.k8s.io;v=v1".to_owned();
     // (query, Accept, items field, pointer into an item, pointer into the original object)
@@ -94,7 +94,7 @@ async fn lists_apply_current_defaults_to_old_objects() {
             .into();
     let put = Op::Put { key: "/core/secrets/default/old".into(), expect: Expect::Absent, value };
     server.store.commit(Transaction { ops: vec![put], relaxed: false }).await.unwrap();
-    let restarted = restart(&server).await.in_process(Identity::new("admin", &["system:masters"]));
+    let restarted = restart(&server).await.in_process_router(Identity::new("admin", &["system:masters"]));
     let list =
         call(&restarted, request("GET", "/api/v1/namespaces/default/secrets", &[], Body::empty()))
             .await
@@ -153,10 +153,10 @@ async fn lagging_watch_resumes_while_history_exists() {
     let (_stop, stopping) = tokio::sync::watch::channel(false);
     let request = request("GET", &format!("{CONFIGMAPS}?watch=true"), &[], Body::empty());
     let caller = Some(Arc::new(Identity::new("admin", &["system:masters"])));
-    let origin = Origin { caller, stop: Some(ShutdownSignal(stopping)), ..Origin::default() };
+    let origin = RequestOrigin { caller, stop: Some(ShutdownSignal(stopping)), ..RequestOrigin::default() };
     let body =
         handle(server.api.pipeline.clone(), origin, request).await.into_body().into_data_stream();
-    let mut events = Events { framed: false, body, buffer: Vec::new() };
+    let mut events = WatchStream { framed: false, body, buffer: Vec::new() };
     let create = async |names: std::ops::Range<u32>| {
         for name in names {
             server.post(CONFIGMAPS, &sized_configmap(&name.to_string(), 1)).await.expect(201);

@@ -50,10 +50,10 @@ async fn filters_by_selectors() {
             (list["kind"].as_str(), list["apiVersion"].as_str()),
             (Some("ConfigMapList"), Some("v1"))
         );
-        assert_eq!(version_of(&list), server.store.revision().await.unwrap(), "{query}");
+        assert_eq!(parse_resource_version(&list), server.store.revision().await.unwrap(), "{query}");
     }
-    let all = server.get("/api/v1/configmaps?fieldSelector=metadata.name%3Db").await.expect(200);
-    assert_eq!(names(&all), ["b"]);
+    let all_namespaces = server.get("/api/v1/configmaps?fieldSelector=metadata.name%3Db").await.expect(200);
+    assert_eq!(names(&all_namespaces), ["b"]);
     assert_eq!(server.get("/api/v1/namespaces/none/pods").await.expect(200)["items"], json!([]));
 }
 
@@ -67,7 +67,7 @@ async fn pages_show_one_revision() {
     loop {
         let page = server.get(&format!("{CONFIGMAPS}{query}")).await.expect(200);
         seen.extend(names(&page));
-        revisions.push(version_of(&page));
+        revisions.push(parse_resource_version(&page));
         remaining.push(page["metadata"]["remainingItemCount"].as_u64());
         if seen.len() == 2 {
             server.post(CONFIGMAPS, &configmap("aa", json!({}))).await.expect(201);
@@ -102,19 +102,19 @@ async fn paginates_with_selectors() {
 #[tokio::test]
 async fn honors_resource_version() {
     let server = populated_server().await;
-    let now = server.store.revision().await.unwrap();
+    let current = server.store.revision().await.unwrap();
     let exact = server
-        .get(&format!("{CONFIGMAPS}?resourceVersion={}&resourceVersionMatch=Exact", now - 1))
+        .get(&format!("{CONFIGMAPS}?resourceVersion={}&resourceVersionMatch=Exact", current - 1))
         .await
         .expect(200);
-    assert_eq!((names(&exact).join(" ").as_str(), version_of(&exact)), ("a b c d", now - 1));
+    assert_eq!((names(&exact).join(" ").as_str(), parse_resource_version(&exact)), ("a b c d", current - 1));
     let legacy =
-        server.get(&format!("{CONFIGMAPS}?resourceVersion={}&limit=9", now - 1)).await.expect(200);
+        server.get(&format!("{CONFIGMAPS}?resourceVersion={}&limit=9", current - 1)).await.expect(200);
     assert_eq!(names(&legacy).len(), 4);
     for query in [
         "resourceVersion=0".to_owned(),
-        format!("resourceVersion={}", now - 1),
-        format!("resourceVersion={now}&resourceVersionMatch=NotOlderThan"),
+        format!("resourceVersion={}", current - 1),
+        format!("resourceVersion={current}&resourceVersionMatch=NotOlderThan"),
     ] {
         assert_eq!(
             names(&server.get(&format!("{CONFIGMAPS}?{query}")).await.expect(200)).len(),
@@ -172,9 +172,9 @@ async fn tables_and_metadata() {
     let full =
         server.get_as(&format!("{CONFIGMAPS}/a?includeObject=Object"), TABLE).await.expect(200);
     assert_eq!(full["rows"][0]["object"]["data"]["a"], "1");
-    let none =
+    let without_object =
         server.get_as(&format!("{CONFIGMAPS}/a?includeObject=None"), TABLE).await.expect(200);
-    assert!(none["rows"][0].get("object").is_none());
+    assert!(without_object["rows"][0].get("object").is_none());
     server.get_as(&format!("{CONFIGMAPS}/a?includeObject=Some"), TABLE).await.expect(400);
     assert_eq!(
         server.get_as(&format!("{CONFIGMAPS}/none"), TABLE).await.expect(404)["kind"],
@@ -194,14 +194,14 @@ async fn tables_and_metadata() {
         metadata["items"][0].get("data").is_none()
             && metadata["items"][0]["metadata"]["name"] == "a"
     );
-    let one = server
+    let single = server
         .get_as(
             &format!("{CONFIGMAPS}/a"),
             "application/json;as=PartialObjectMetadata;g=meta.k8s.io;v=v1",
         )
         .await
         .expect(200);
-    assert_eq!(one["kind"], "PartialObjectMetadata");
+    assert_eq!(single["kind"], "PartialObjectMetadata");
     server
         .get_as(CONFIGMAPS, "application/json;as=PartialObjectMetadata;g=meta.k8s.io;v=v1")
         .await

@@ -99,12 +99,12 @@ async fn server_with(store: EmbeddedOptions) -> TestServer {
     let options = Options {
         store: store.clone() as Arc<dyn Store>,
         advertise: "127.0.0.1:6443".into(),
-        kubelet_client: pki.client_config("system:apiserver", &["system:masters"]).unwrap(),
-        token_key: pki.token_key().unwrap(),
+        kubelet_client: pki.build_client_config("system:apiserver", &["system:masters"]).unwrap(),
+        token_key: pki.load_token_key().unwrap(),
     };
     let api =
         ApiServer::with_clock(options, Arc::new(move || *reader.lock().unwrap())).await.unwrap();
-    let admin = api.in_process(Identity::new("admin", &["system:masters"]));
+    let admin = api.in_process_router(Identity::new("admin", &["system:masters"]));
     TestServer { api, admin, store, pki, now, _dir: dir }
 }
 
@@ -181,11 +181,11 @@ impl TestServer {
     }
 
     /// Starts a watch and returns its events as they come.
-    pub(super) async fn watch(&self, path: &str) -> Events {
+    pub(super) async fn watch(&self, path: &str) -> WatchStream {
         self.watch_as(path, "application/json").await
     }
 
-    pub(super) async fn watch_as(&self, path: &str, accept: &str) -> Events {
+    pub(super) async fn watch_as(&self, path: &str, accept: &str) -> WatchStream {
         let response = self
             .admin
             .clone()
@@ -195,18 +195,18 @@ impl TestServer {
         assert_eq!(response.status(), StatusCode::OK);
         let framed = response.headers()["content-type"]
             == "application/vnd.kubernetes.protobuf;stream=watch";
-        Events { framed, body: response.into_body().into_data_stream(), buffer: Vec::new() }
+        WatchStream { framed, body: response.into_body().into_data_stream(), buffer: Vec::new() }
     }
 }
 
-pub(super) struct Events {
+pub(super) struct WatchStream {
     /// True for framed protobuf, false for JSON lines.
     pub(super) framed: bool,
     body: axum::body::BodyDataStream,
     buffer: Vec<u8>,
 }
 
-impl Events {
+impl WatchStream {
     /// Returns the next event, or `None` at the end of the stream.
     pub(super) async fn next(&mut self) -> Option<Value> {
         loop {
@@ -268,6 +268,6 @@ pub(super) fn pod(name: &str) -> Value {
     })
 }
 
-pub(super) fn version_of(object: &Value) -> u64 {
+pub(super) fn parse_resource_version(object: &Value) -> u64 {
     object["metadata"]["resourceVersion"].as_str().unwrap().parse().unwrap()
 }

@@ -16,7 +16,7 @@ async fn creates_and_reads_back() {
     assert_eq!(created["spec"]["parallelism"], 1);
     assert_eq!(created["spec"]["template"]["metadata"]["labels"]["job-name"], "pi");
     assert_eq!(server.get(&format!("{JOBS}/pi")).await.expect(200), created);
-    assert_eq!(version_of(&created), server.store.revision().await.unwrap());
+    assert_eq!(parse_resource_version(&created), server.store.revision().await.unwrap());
     let duplicate = server.post(JOBS, &job("pi")).await.expect(409);
     assert_eq!(
         (duplicate["reason"].as_str(), duplicate["details"]["kind"].as_str()),
@@ -150,7 +150,7 @@ async fn updates_respect_versions_and_identity() {
     let mut changed = first.clone();
     changed["data"]["a"] = json!("2");
     let second = server.put(&path, &changed).await.expect(200);
-    assert!(version_of(&second) > version_of(&first));
+    assert!(parse_resource_version(&second) > parse_resource_version(&first));
     let stale = server.put(&path, &changed).await.expect(409);
     assert_eq!(stale["reason"], "Conflict");
     assert_eq!(

@@ -139,12 +139,12 @@ async fn logs_come_from_the_node_agent() {
     let server = server().await;
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let port = listener.local_addr().unwrap().port();
-    let tls = server.pki.server_config(&[]).unwrap();
+    let tls = server.pki.build_server_config(&[]).unwrap();
     let agent = tokio::spawn(async move {
         let (stream, _) = listener.accept().await.unwrap();
         let stream = tokio_rustls::TlsAcceptor::from(Arc::new(tls)).accept(stream).await.unwrap();
         let certificate = stream.get_ref().1.peer_certificates().unwrap()[0].clone();
-        let user = crate::authn::from_certificate(&certificate).unwrap().user;
+        let user = crate::authn::parse_certificate_identity(&certificate).unwrap().user;
         let service = hyper::service::service_fn(move |request: Request<hyper::body::Incoming>| {
             let text = format!("{user} asked for {}\n", request.uri());
             async move { Ok::<_, std::convert::Infallible>(http::Response::new(Body::from(text))) }

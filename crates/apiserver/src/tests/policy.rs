@@ -302,7 +302,7 @@ async fn tightening_namespace_warns_about_existing_pods() {
 #[tokio::test]
 async fn events_have_two_forms() {
     let server = server().await;
-    let new = "/apis/events.k8s.io/v1/namespaces/default/events";
+    let events_path = "/apis/events.k8s.io/v1/namespaces/default/events";
     let event = json!({
         "apiVersion": "events.k8s.io/v1",
         "kind": "Event",
@@ -316,30 +316,30 @@ async fn events_have_two_forms() {
         "type": "Normal",
         "note": "n",
     });
-    server.post(new, &event).await.expect(201);
+    server.post(events_path, &event).await.expect(201);
     let core = server.get("/api/v1/namespaces/default/events/e").await.expect(200);
     assert_eq!(
         (&core["apiVersion"], &core["message"], &core["involvedObject"]["name"]),
         (&json!("v1"), &json!("n"), &json!("p"))
     );
-    let list = server.get(&format!("{new}?fieldSelector=regarding.name%3Dp")).await.expect(200);
+    let list = server.get(&format!("{events_path}?fieldSelector=regarding.name%3Dp")).await.expect(200);
     assert_eq!(
         (&list["items"][0]["note"], list["items"].as_array().unwrap().len()),
         (&json!("n"), 1)
     );
     let series = json!({"series": {"count": 2, "lastObservedTime": "2026-01-01T00:00:01.000000Z"}});
-    server.merge(&format!("{new}/e"), &series).await.expect(200);
+    server.merge(&format!("{events_path}/e"), &series).await.expect(200);
     assert_eq!(
         server.get("/api/v1/namespaces/default/events/e").await.expect(200)["series"]["count"],
         2
     );
-    server.merge(&format!("{new}/e"), &json!({"note": "other"})).await.expect(422);
+    server.merge(&format!("{events_path}/e"), &json!({"note": "other"})).await.expect(422);
     let mut bare = event.clone();
     bare["metadata"]["name"] = json!("f");
     bare.as_object_mut().unwrap().remove("action");
-    let rejected = server.post(new, &bare).await.expect(422);
+    let rejected = server.post(events_path, &bare).await.expect(422);
     assert!(rejected["message"].as_str().unwrap().contains("action: Required value"), "{rejected}");
     let table =
-        server.get_as(new, "application/json;as=Table;v=v1;g=meta.k8s.io").await.expect(200);
+        server.get_as(events_path, "application/json;as=Table;v=v1;g=meta.k8s.io").await.expect(200);
     assert_eq!(table["rows"][0]["cells"][3], "pod/p");
 }

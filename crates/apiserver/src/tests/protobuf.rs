@@ -38,14 +38,14 @@ pub(super) fn take_event(buffer: &mut Vec<u8>) -> Option<Value> {
 }
 
 /// Encodes a length-delimited field whose length fits in one byte.
-fn field(number: u8, content: &[u8]) -> Vec<u8> {
+fn encode_field(number: u8, content: &[u8]) -> Vec<u8> {
     [&[number << 3 | 2, u8::try_from(content.len()).unwrap()], content].concat()
 }
 
 /// Wraps the `raw` DeleteOptions message in an envelope, as `kubectl drain` and client-go do.
-fn delete_options(raw: &[u8]) -> Vec<u8> {
-    let type_meta = [field(1, b"v1"), field(2, b"DeleteOptions")].concat();
-    [b"k8s\0".to_vec(), field(1, &type_meta), field(2, raw), field(3, b""), field(4, b"")].concat()
+fn encode_delete_options(raw: &[u8]) -> Vec<u8> {
+    let type_meta = [encode_field(1, b"v1"), encode_field(2, b"DeleteOptions")].concat();
+    [b"k8s\0".to_vec(), encode_field(1, &type_meta), encode_field(2, raw), encode_field(3, b""), encode_field(4, b"")].concat()
 }
 
 #[tokio::test]
@@ -118,9 +118,9 @@ async fn serves_protobuf_when_preferred() {
             item.remove("kind");
             item.remove("apiVersion");
         }
-        let found = server.get_as(CONFIGMAPS, accept).await.expect(200);
+        let decoded = server.get_as(CONFIGMAPS, accept).await.expect(200);
         assert_eq!(
-            (&found["kind"], &found["items"]),
+            (&decoded["kind"], &decoded["items"]),
             (&json!("ConfigMapList"), &items),
             "{accept}"
         );
@@ -183,7 +183,7 @@ async fn honors_delete_options() {
     let path = format!("{PODS}/p");
     // {2: preconditions {1: uid}}
     let conflict = server
-        .send("DELETE", &path, &headers, delete_options(&field(2, &field(1, b"other"))))
+        .send("DELETE", &path, &headers, encode_delete_options(&encode_field(2, &encode_field(1, b"other"))))
         .await
         .expect(409);
     assert!(
@@ -191,15 +191,15 @@ async fn honors_delete_options() {
         "{conflict}"
     );
     // {5: dryRun}
-    server.send("DELETE", &path, &headers, delete_options(&field(5, b"All"))).await.expect(200);
+    server.send("DELETE", &path, &headers, encode_delete_options(&encode_field(5, b"All"))).await.expect(200);
     server.get(&path).await.expect(200);
     // {4: propagationPolicy}
     let invalid = server
-        .send("DELETE", &path, &headers, delete_options(&field(4, b"Sideways")))
+        .send("DELETE", &path, &headers, encode_delete_options(&encode_field(4, b"Sideways")))
         .await
         .expect(422);
     assert_eq!(invalid["details"]["causes"][0]["field"], "propagationPolicy");
     // {1: gracePeriodSeconds} = 0 deletes immediately.
-    server.send("DELETE", &path, &headers, delete_options(&[1 << 3, 0])).await.expect(200);
+    server.send("DELETE", &path, &headers, encode_delete_options(&[1 << 3, 0])).await.expect(200);
     server.get(&path).await.expect(404);
 }

@@ -29,15 +29,15 @@ async fn observe_deletion(
             server
                 .watch(&format!(
                     "{collection}?watch=1&resourceVersion={}{selector}",
-                    version_of(&stored)
+                    parse_resource_version(&stored)
                 ))
                 .await,
         );
     }
     server.get(&path).await.expect(200);
     if is_uncached {
-        server.api.storage.decoded.evict_unused();
-        server.api.storage.decoded.evict_unused();
+        server.api.storage.cache.evict_unused();
+        server.api.storage.cache.evict_unused();
     }
     let response = server.send("DELETE", &path, &[("accept", accept)], options.to_string()).await;
     let mut seen = vec![
@@ -113,8 +113,8 @@ async fn uncached_deletion_releases_quota() {
     server.post("/api/v1/namespaces/default/resourcequotas", &quota).await.expect(201);
     server.post(PODS, &pod("p")).await.expect(201);
     server.post(PODS, &pod("q")).await.expect(403);
-    server.api.storage.decoded.evict_unused();
-    server.api.storage.decoded.evict_unused();
+    server.api.storage.cache.evict_unused();
+    server.api.storage.cache.evict_unused();
     server.delete(&format!("{PODS}/p"), None).await.expect(200);
     server.post(PODS, &pod("q")).await.expect(201);
 }

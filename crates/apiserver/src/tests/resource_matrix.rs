@@ -21,7 +21,7 @@ async fn every_discovered_resource_serves_every_verb_in_every_encoding() {
     for encoding in [JSON, YAML, PROTOBUF] {
         let server = server().await;
         let resources = discover(&server).await;
-        assert_eq!(resources.len(), kinds::served().count() + kinds::create_only().len());
+        assert_eq!(resources.len(), kinds::served_kinds().count() + kinds::create_only_kinds().len());
         for resource in &resources {
             let client = ResourceClient { server: &server, resource, encoding };
             match (resource.supports("create"), resource.supports("list")) {
@@ -38,7 +38,7 @@ struct Resource {
     kind: String,
     collection: String,
     verbs: Vec<String>,
-    /// Their entries in discovery.
+    /// The discovery entries of the subresources.
     subresources: Vec<Value>,
 }
 
@@ -302,7 +302,7 @@ impl ResourceClient<'_> {
     }
 
     #[track_caller]
-    fn assert_object(&self, object: &Summary, name: &str) {
+    fn assert_object(&self, object: &ResponseSummary, name: &str) {
         assert_eq!(
             (&object.api_version, &object.kind),
             (&self.resource.api_version, &self.resource.kind)
@@ -314,13 +314,13 @@ impl ResourceClient<'_> {
         self.server.get(&format!("{}/{name}", self.resource.collection)).await.expect(200)
     }
 
-    async fn apply(&self, name: &str, code: u16) -> Summary {
+    async fn apply(&self, name: &str, code: u16) -> ResponseSummary {
         let body = (APPLY_PATCH, self.sample(name).to_string().into_bytes());
         self.send_raw("PATCH", &format!("/{name}?fieldManager=test"), self.encoding, body, code)
             .await
     }
 
-    async fn send(&self, method: &str, path: &str, object: Option<&Value>, code: u16) -> Summary {
+    async fn send(&self, method: &str, path: &str, object: Option<&Value>, code: u16) -> ResponseSummary {
         let body = object.map(|object| match self.encoding {
             PROTOBUF => piecework_api::protobuf::encode(object)
                 .unwrap_or_else(|| panic!("no protobuf message for {object}")),
@@ -339,7 +339,7 @@ impl ResourceClient<'_> {
         accept: &str,
         (content_type, body): (&str, Vec<u8>),
         code: u16,
-    ) -> Summary {
+    ) -> ResponseSummary {
         let path = format!("{}{path}", self.resource.collection);
         let reply = self
             .server
@@ -352,9 +352,9 @@ impl ResourceClient<'_> {
             "{context}"
         );
         let summary = match self.encoding {
-            PROTOBUF => Summary::from_protobuf(&reply.bytes),
-            YAML => Summary::from_json(&serde_saphyr::from_str(&reply.text).unwrap()),
-            _ => Summary::from_json(&reply.json()),
+            PROTOBUF => ResponseSummary::from_protobuf(&reply.bytes),
+            YAML => ResponseSummary::from_json(&serde_saphyr::from_str(&reply.text).unwrap()),
+            _ => ResponseSummary::from_json(&reply.json()),
         };
         assert!(code < 400 || summary.kind == "Status", "{context}");
         summary
@@ -434,10 +434,10 @@ fn sample_fields(api_version: &str, kind: &str) -> Value {
     }
 }
 
-async fn next_event(events: &mut Events) -> (String, Summary) {
+async fn next_event(events: &mut WatchStream) -> (String, ResponseSummary) {
     if !events.framed {
         let event = events.next().await.unwrap();
-        return (string(&event["type"]), Summary::from_json(&event["object"]));
+        return (string(&event["type"]), ResponseSummary::from_json(&event["object"]));
     }
     loop {
         if let Some((length, rest)) = events.buffer.split_first_chunk::<4>()
@@ -445,7 +445,7 @@ async fn next_event(events: &mut Events) -> (String, Summary) {
         {
             let (event, consumed) = (WatchEvent::decode(frame).unwrap(), 4 + frame.len());
             events.buffer.drain(..consumed);
-            return (event.event_type, Summary::from_protobuf(&event.object.unwrap().raw));
+            return (event.event_type, ResponseSummary::from_protobuf(&event.object.unwrap().raw));
         }
         events.buffer.extend_from_slice(&events.body.next().await.unwrap().unwrap());
     }
@@ -453,7 +453,7 @@ async fn next_event(events: &mut Events) -> (String, Summary) {
 
 /// The parts of a response that all kinds share.
 #[derive(Debug, Default)]
-struct Summary {
+struct ResponseSummary {
     api_version: String,
     kind: String,
     resource_version: String,
@@ -462,7 +462,7 @@ struct Summary {
     ends_initial_events: bool,
 }
 
-impl Summary {
+impl ResponseSummary {
     const INITIAL_EVENTS_END: &str = "k8s.io/initial-events-end";
 
     fn from_json(object: &Value) -> Self {
@@ -475,7 +475,7 @@ impl Summary {
             }
             _ => vec![name(object)],
         };
-        Summary {
+        ResponseSummary {
             api_version: string(&object["apiVersion"]),
             kind,
             resource_version: string(&object["metadata"]["resourceVersion"]),
@@ -490,7 +490,7 @@ impl Summary {
             Envelope::decode(bytes.strip_prefix(b"k8s\0").expect("a protobuf envelope")).unwrap();
         let (TypeMeta { api_version, kind }, raw) =
             (envelope.type_meta.unwrap(), envelope.raw.as_slice());
-        let summary = Summary { api_version, kind, ..Summary::default() };
+        let summary = ResponseSummary { api_version, kind, ..ResponseSummary::default() };
         if summary.kind == "Status" {
             return summary;
         }
@@ -498,7 +498,7 @@ impl Summary {
             let ObjectMeta { name, resource_version, annotations } =
                 Object::decode(raw).unwrap().metadata.unwrap();
             let ends_initial_events = annotations.contains_key(Self::INITIAL_EVENTS_END);
-            return Summary { names: vec![name], resource_version, ends_initial_events, ..summary };
+            return ResponseSummary { names: vec![name], resource_version, ends_initial_events, ..summary };
         }
         let list = match summary.api_version.as_str() {
             "meta.k8s.io/v1beta1" => {
@@ -508,7 +508,7 @@ impl Summary {
         };
         let (metadata, items) = list.unwrap();
         let names = items.into_iter().map(|item| item.metadata.unwrap().name).collect();
-        Summary { names, resource_version: metadata.unwrap().resource_version, ..summary }
+        ResponseSummary { names, resource_version: metadata.unwrap().resource_version, ..summary }
     }
 }
 

@@ -19,7 +19,7 @@ fn job(parallelism: i64) -> Value {
     })
 }
 
-fn owners(object: &Value) -> Vec<String> {
+fn summarize_managers(object: &Value) -> Vec<String> {
     let entries = object["metadata"]["managedFields"].as_array().cloned().unwrap_or_default();
     let describe = |entry: &Value| {
         let text = |field: &str| entry[field].as_str().unwrap_or("").to_owned();
@@ -51,7 +51,7 @@ async fn creates_updates_and_skips_no_ops() {
     server.get(&path).await.expect(404);
     let created =
         server.apply(&path, "fieldManager=me&fieldValidation=Strict", &job(1)).await.expect(201);
-    assert_eq!(owners(&created), ["me Apply"]);
+    assert_eq!(summarize_managers(&created), ["me Apply"]);
     assert_eq!(
         created["spec"]["selector"]["matchLabels"]["batch.kubernetes.io/controller-uid"],
         created["metadata"]["uid"]
@@ -74,7 +74,7 @@ async fn creates_updates_and_skips_no_ops() {
         (json!("Conflict"), json!("FieldManagerConflict"))
     );
     let forced = server.apply(&path, "fieldManager=other&force=true", &job(3)).await.expect(200);
-    assert_eq!(owners(&forced), ["me Apply", "other Apply"]);
+    assert_eq!(summarize_managers(&forced), ["me Apply", "other Apply"]);
     let yaml = "apiVersion: batch/v1\nkind: Job\nmetadata: {name: pi, labels: {a: b}}\n";
     let reply = server
         .send(
@@ -195,7 +195,7 @@ async fn every_write_records_its_manager() {
     let agent =
         [("user-agent", "OpenAPI-Generator/37.0.2/python"), ("content-type", "application/json")];
     let created = server.send("POST", JOBS, &agent, job(1).to_string()).await.expect(201);
-    assert_eq!(owners(&created), ["OpenAPI-Generator Update"]);
+    assert_eq!(summarize_managers(&created), ["OpenAPI-Generator Update"]);
     let fields = created["metadata"]["managedFields"][0]["fieldsV1"].clone();
     assert!(
         fields["f:spec"]["f:backoffLimit"].is_object(),
@@ -215,14 +215,14 @@ async fn every_write_records_its_manager() {
             r#"{"metadata":{"labels":{"a":"b"}}}"#,
         )
         .await;
-    assert_eq!(owners(&patched.expect(200)), ["OpenAPI-Generator Update", "kubectl-label Update"]);
+    assert_eq!(summarize_managers(&patched.expect(200)), ["OpenAPI-Generator Update", "kubectl-label Update"]);
     let status = r#"{"status":{"active":1}}"#;
     let patched = server
         .send("PATCH", &format!("{path}/status?fieldManager=controller"), &merge, status)
         .await
         .expect(200);
     assert_eq!(
-        owners(&patched),
+        summarize_managers(&patched),
         ["OpenAPI-Generator Update", "controller Update status", "kubectl-label Update"]
     );
     // A client that is unaware of `managedFields` and omits it does not erase it.
@@ -232,7 +232,7 @@ async fn every_write_records_its_manager() {
     let json = [("content-type", "application/json"), ("user-agent", "me")];
     let put = server.send("PUT", &path, &json, object.to_string()).await.expect(200);
     assert_eq!(
-        owners(&put),
+        summarize_managers(&put),
         [
             "OpenAPI-Generator Update",
             "controller Update status",
@@ -245,9 +245,9 @@ async fn every_write_records_its_manager() {
         .send("PATCH", &path, &[("content-type", "application/json-patch+json")], reset)
         .await
         .expect(200);
-    assert_eq!(owners(&reset), Vec::<String>::new());
+    assert_eq!(summarize_managers(&reset), Vec::<String>::new());
     let forced = server.apply(&path, "fieldManager=late&force=true", &job(8)).await.expect(200);
-    assert_eq!(owners(&forced), ["late Apply", "before-first-apply Update"]);
+    assert_eq!(summarize_managers(&forced), ["late Apply", "before-first-apply Update"]);
 
     // Pods of controllers are not tracked, others are.
     let pod = |name: &str, owned: bool| {
@@ -267,11 +267,11 @@ async fn every_write_records_its_manager() {
     };
     let json = [("content-type", "application/json")];
     assert_eq!(
-        owners(&server.send("POST", PODS, &json, pod("a", true)).await.expect(201)),
+        summarize_managers(&server.send("POST", PODS, &json, pod("a", true)).await.expect(201)),
         Vec::<String>::new()
     );
     assert_eq!(
-        owners(
+        summarize_managers(
             &server
                 .send("POST", &format!("{PODS}?fieldManager=m"), &json, pod("b", false))
                 .await
@@ -300,10 +300,10 @@ async fn removes_fields_without_an_owner() {
     let result = server.apply(&path, "fieldManager=b", &map(json!({}))).await.expect(200);
     assert_eq!(result["data"], Value::Null);
     // Applying an empty map takes ownership of it, although it is not stored.
-    assert_eq!(owners(&result), ["b Apply"]);
+    assert_eq!(summarize_managers(&result), ["b Apply"]);
     assert_eq!(result["metadata"]["managedFields"][0]["fieldsV1"], json!({"f:data": {}}));
     let result = server.apply(&path, "fieldManager=a", &map(json!({}))).await.expect(200);
-    assert_eq!(owners(&result), ["a Apply", "b Apply"]);
+    assert_eq!(summarize_managers(&result), ["a Apply", "b Apply"]);
     let reapplied = server.apply(&path, "fieldManager=b", &map(json!({}))).await.expect(200);
     assert_eq!(reapplied, result, "reapplying is a no-op");
 }

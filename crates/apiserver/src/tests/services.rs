@@ -284,18 +284,18 @@ async fn switches_to_external_name_and_back() {
         .post(services, &json!({"metadata": {"name": "db"}, "spec": {"ports": [{"port": 80}]}}))
         .await
         .expect(201);
-    let change = async |spec: Value| {
+    let patch_spec = async |spec: Value| {
         server.merge(&format!("{services}/db"), &json!({"spec": spec})).await.expect(200)["spec"]
             .clone()
     };
-    let name = change(json!({"type": "ExternalName", "externalName": "db.example.com."})).await;
+    let external = patch_spec(json!({"type": "ExternalName", "externalName": "db.example.com."})).await;
     assert!(
         ["clusterIP", "clusterIPs", "ipFamilies", "internalTrafficPolicy"]
             .iter()
-            .all(|field| name[*field].is_null()),
-        "{name}"
+            .all(|field| external[*field].is_null()),
+        "{external}"
     );
-    let restored = change(json!({"type": "ClusterIP"})).await;
+    let restored = patch_spec(json!({"type": "ClusterIP"})).await;
     assert!(
         restored["clusterIP"].as_str().unwrap().starts_with("10.96.")
             && restored["clusterIPs"][0] == restored["clusterIP"],

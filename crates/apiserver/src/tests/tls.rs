@@ -23,7 +23,7 @@ fn client(mut tls: rustls::ClientConfig) -> HttpsClient {
 }
 
 /// Builds a client that trusts `pki` and presents no certificate.
-pub(super) fn anonymous(pki: &Pki) -> rustls::ClientConfig {
+pub(super) fn anonymous_client_config(pki: &Pki) -> rustls::ClientConfig {
     use rustls::pki_types::{CertificateDer, pem::PemObject};
     let mut roots = rustls::RootCertStore::empty();
     roots.add(CertificateDer::from_pem_slice(pki.ca_pem.as_bytes()).unwrap()).unwrap();
@@ -35,14 +35,14 @@ pub(super) fn anonymous(pki: &Pki) -> rustls::ClientConfig {
 }
 
 /// Builds a client that trusts `pki` and presents a certificate issued by `issuer`.
-pub(super) fn with_certificate(
+pub(super) fn client_config_with_certificate(
     pki: &Pki,
     issuer: &Pki,
     user: &str,
     groups: &[&str],
 ) -> rustls::ClientConfig {
     use rustls::pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject};
-    let (certificate, key) = issuer.client_certificate(user, groups).unwrap();
+    let (certificate, key) = issuer.issue_client_certificate(user, groups).unwrap();
     let mut roots = rustls::RootCertStore::empty();
     roots.add(CertificateDer::from_pem_slice(pki.ca_pem.as_bytes()).unwrap()).unwrap();
     rustls::ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
@@ -62,7 +62,7 @@ async fn authenticates_certificates_and_ends_watches_on_shutdown() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
     let (stop, shutdown) = watch::channel(false);
-    let tls = server.pki.server_config(&[]).unwrap();
+    let tls = server.pki.build_server_config(&[]).unwrap();
     let api = server.api.clone();
     let serving = tokio::spawn(async move { api.serve(listener, tls, shutdown).await });
     let get = |client: HttpsClient, path: &str| {
@@ -73,11 +73,11 @@ async fn authenticates_certificates_and_ends_watches_on_shutdown() {
     let silent = TcpStream::connect(address).await.unwrap();
     TcpStream::connect(address).await.unwrap().write_all(b"GET / HTTP/1.1\r\n\r\n").await.unwrap();
 
-    let admin = client(server.pki.client_config("admin", &["system:masters"]).unwrap());
+    let admin = client(server.pki.build_client_config("admin", &["system:masters"]).unwrap());
     assert_eq!(get(admin.clone(), JOBS).await.unwrap().status(), 200);
-    let unprivileged = client(server.pki.client_config("eve", &["x", "y"]).unwrap());
+    let unprivileged = client(server.pki.build_client_config("eve", &["x", "y"]).unwrap());
     assert_eq!(get(unprivileged, JOBS).await.unwrap().status(), 403);
-    let unauthenticated = client(anonymous(&server.pki));
+    let unauthenticated = client(anonymous_client_config(&server.pki));
     assert_eq!(get(unauthenticated.clone(), JOBS).await.unwrap().status(), 403);
     assert_eq!(get(unauthenticated.clone(), "/version").await.unwrap().status(), 200);
     assert_eq!(get(unauthenticated, "/readyz").await.unwrap().status(), 200);
@@ -86,11 +86,11 @@ async fn authenticates_certificates_and_ends_watches_on_shutdown() {
     let other_dir = tempfile::tempdir().unwrap();
     let other = Pki::open(other_dir.path()).unwrap();
     assert!(
-        get(client(other.client_config("admin", &["system:masters"]).unwrap()), JOBS)
+        get(client(other.build_client_config("admin", &["system:masters"]).unwrap()), JOBS)
             .await
             .is_err()
     );
-    let forged = with_certificate(&server.pki, &other, "admin", &["system:masters"]);
+    let forged = client_config_with_certificate(&server.pki, &other, "admin", &["system:masters"]);
     assert!(get(client(forged), JOBS).await.is_err());
 
     let watching = get(admin, &format!("{JOBS}?watch=1")).await.unwrap();
@@ -112,9 +112,9 @@ async fn certificate_expires_on_open_connection() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let jobs = format!("https://{}{JOBS}", listener.local_addr().unwrap());
     let (_stop, shutdown) = watch::channel(false);
-    let (api, tls) = (server.api.clone(), server.pki.server_config(&[]).unwrap());
+    let (api, tls) = (server.api.clone(), server.pki.build_server_config(&[]).unwrap());
     tokio::spawn(async move { api.serve(listener, tls, shutdown).await });
-    let admin = client(server.pki.client_config("admin", &["system:masters"]).unwrap());
+    let admin = client(server.pki.build_client_config("admin", &["system:masters"]).unwrap());
     for (now, code) in [("2026-01-01T00:00:00Z", 200), ("2200-01-01T00:00:00Z", 401)] {
         *server.now.lock().unwrap() = now.parse().unwrap();
         let response = admin.request(request("GET", &jobs, &[], Body::empty())).await.unwrap();
@@ -123,16 +123,17 @@ async fn certificate_expires_on_open_connection() {
     }
 }
 
-/// A client without `TCP_NODELAY` does not send its first request until then.
+/// A client without `TCP_NODELAY` delays its first request until the last handshake message is
+/// acknowledged.
 #[tokio::test]
 async fn acknowledges_final_handshake_message_immediately() {
     let server = server().await;
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
     let (_stop, shutdown) = watch::channel(false);
-    let (api, tls) = (server.api.clone(), server.pki.server_config(&[]).unwrap());
+    let (api, tls) = (server.api.clone(), server.pki.build_server_config(&[]).unwrap());
     tokio::spawn(async move { api.serve(listener, tls, shutdown).await });
-    let connector = tokio_rustls::TlsConnector::from(Arc::new(anonymous(&server.pki)));
+    let connector = tokio_rustls::TlsConnector::from(Arc::new(anonymous_client_config(&server.pki)));
     let connect = async || {
         connector
             .connect(address.ip().into(), TcpStream::connect(address).await.unwrap())

@@ -7,7 +7,7 @@ async fn delivers_changes_in_order() {
     let server = server().await;
     let list = server.get(CONFIGMAPS).await.expect(200);
     let mut events =
-        server.watch(&format!("{CONFIGMAPS}?watch=1&resourceVersion={}", version_of(&list))).await;
+        server.watch(&format!("{CONFIGMAPS}?watch=1&resourceVersion={}", parse_resource_version(&list))).await;
     let created = server.post(CONFIGMAPS, &configmap("a", json!({}))).await.expect(201);
     let changed =
         server.merge(&format!("{CONFIGMAPS}/a"), &json!({"data": {"a": "2"}})).await.expect(200);
@@ -25,8 +25,8 @@ async fn delivers_changes_in_order() {
         (Some("DELETED"), Some("2"))
     );
     assert_eq!(
-        version_of(&deleted["object"]),
-        version_of(&changed) + 1,
+        parse_resource_version(&deleted["object"]),
+        parse_resource_version(&changed) + 1,
         "a deletion carries its own revision"
     );
     assert_eq!(events.next_summary().await, "ADDED b");
@@ -86,9 +86,9 @@ async fn distinguishes_deletion_from_label_change() {
 async fn late_watcher_sees_original_deletion_time() {
     let server = server().await;
     for (name, is_decoded) in [("new", true), ("old", false)] {
-        let created = version_of(&server.post(PODS, &pod(name)).await.expect(201));
+        let created = parse_resource_version(&server.post(PODS, &pod(name)).await.expect(201));
         if !is_decoded {
-            (0..2).for_each(|_| server.api.storage.decoded.evict_unused());
+            (0..2).for_each(|_| server.api.storage.cache.evict_unused());
         }
         let response = server.delete(&format!("{PODS}/{name}"), None).await.expect(200);
         *server.now.lock().unwrap() += jiff::SignedDuration::from_secs(5);
@@ -119,8 +119,8 @@ async fn selectors_consider_previous_state() {
     assert_eq!(events.next_summary().await, "MODIFIED a");
     let deleted = events.next().await.unwrap();
     assert_eq!(
-        (deleted["type"].as_str(), version_of(&deleted["object"])),
-        (Some("DELETED"), version_of(&unmatched))
+        (deleted["type"].as_str(), parse_resource_version(&deleted["object"])),
+        (Some("DELETED"), parse_resource_version(&unmatched))
     );
     assert_eq!(events.next_summary().await, "ADDED a");
     assert_eq!(events.next_summary().await, "DELETED a");
@@ -136,7 +136,7 @@ async fn bookmark_marks_end_of_initial_events() {
     let bookmark = events.next().await.unwrap();
     assert_eq!(bookmark["type"], "BOOKMARK");
     assert_eq!(bookmark["object"]["metadata"]["annotations"]["k8s.io/initial-events-end"], "true");
-    assert_eq!(version_of(&bookmark["object"]), server.store.revision().await.unwrap());
+    assert_eq!(parse_resource_version(&bookmark["object"]), server.store.revision().await.unwrap());
     server.post(CONFIGMAPS, &configmap("b", json!({}))).await.expect(201);
     assert_eq!(events.next_summary().await, "ADDED b");
     let mut silent = server
@@ -166,7 +166,7 @@ async fn bookmarks_and_timeouts() {
         (bookmark["type"].as_str(), bookmark["object"]["kind"].as_str()),
         (Some("BOOKMARK"), Some("Pod"))
     );
-    assert_eq!(version_of(&bookmark["object"]), now, "advances although no pod changed");
+    assert_eq!(parse_resource_version(&bookmark["object"]), now, "advances although no pod changed");
     assert!(bookmark["object"]["metadata"].get("annotations").is_none());
     assert_eq!(events.next_summary().await, "end");
 }
@@ -258,7 +258,7 @@ async fn every_watcher_sees_every_change_once_and_in_order() {
     for mut watcher in watchers {
         let mut seen = Vec::new();
         while seen.len() < expected.len() {
-            seen.push(version_of(&watcher.next().await.unwrap()["object"]));
+            seen.push(parse_resource_version(&watcher.next().await.unwrap()["object"]));
         }
         assert_eq!(seen, expected);
     }
@@ -276,7 +276,7 @@ async fn a_list_and_a_watch_leave_no_gap() {
         let list = server.get(CONFIGMAPS).await.expect(200);
         let mut count = list["items"].as_array().unwrap().len();
         let mut events = server
-            .watch(&format!("{CONFIGMAPS}?watch=1&resourceVersion={}", version_of(&list)))
+            .watch(&format!("{CONFIGMAPS}?watch=1&resourceVersion={}", parse_resource_version(&list)))
             .await;
         while count < 40 {
             assert_eq!(events.next().await.unwrap()["type"], "ADDED");

@@ -13,7 +13,7 @@ async fn every_watch_sees_every_event_once_and_in_order() {
     for writer in 0..WRITERS {
         server.post(PODS, &pod(&format!("p-{writer}"))).await.expect(201);
     }
-    let begin = version_of(&server.get(PODS).await.expect(200));
+    let begin = parse_resource_version(&server.get(PODS).await.expect(200));
     let mut watches = Vec::new();
     for _ in 0..WATCHES {
         watches.push(server.watch(&format!("{PODS}?watch=1&resourceVersion={begin}")).await);
@@ -25,7 +25,7 @@ async fn every_watch_sees_every_event_once_and_in_order() {
             loop {
                 let event = events.next().await.expect("watch ended before the last Pod");
                 seen.push((
-                    version_of(&event["object"]),
+                    parse_resource_version(&event["object"]),
                     event["type"].as_str().unwrap().to_owned(),
                 ));
                 if event["object"]["metadata"]["name"] == "last" {
@@ -46,7 +46,7 @@ async fn every_watch_sees_every_event_once_and_in_order() {
                 let reply =
                     call(&admin, request("PATCH", &format!("{PODS}/p-{writer}"), &headers, patch))
                         .await;
-                versions.push((version_of(&reply.expect(200)), "MODIFIED".to_owned()));
+                versions.push((parse_resource_version(&reply.expect(200)), "MODIFIED".to_owned()));
             }
             versions
         })
@@ -56,7 +56,7 @@ async fn every_watch_sees_every_event_once_and_in_order() {
             writing.await.into_iter().flat_map(Result::unwrap).collect();
         expected.sort();
         let last = server.post(PODS, &pod("last")).await.expect(201);
-        expected.push((version_of(&last), "ADDED".to_owned()));
+        expected.push((parse_resource_version(&last), "ADDED".to_owned()));
         expected
     };
     let (seen, expected) = tokio::join!(reading, finish);

@@ -25,7 +25,7 @@ use tokio::sync::mpsc;
 use crate::{
     error::StartError,
     identity::Identity,
-    request::{path::Target, verb::Verb},
+    request::{path::RequestTarget, verb::Verb},
 };
 
 /// Maximum audit events waiting to be written.
@@ -56,7 +56,7 @@ pub(crate) struct AuditRecord<'a> {
     pub(crate) id: &'a str,
     pub(crate) uri: &'a str,
     pub(crate) verb: &'a str,
-    pub(crate) target: &'a Target,
+    pub(crate) target: &'a RequestTarget,
     pub(crate) headers: &'a HeaderMap,
     pub(crate) address: Option<std::net::IpAddr>,
     /// The effective identity, after impersonation.
@@ -65,7 +65,7 @@ pub(crate) struct AuditRecord<'a> {
     /// The authorizer's reason, or `None` if the request was not allowed.
     pub(crate) reason: Option<&'a str>,
     pub(crate) code: u16,
-    pub(crate) received: Timestamp,
+    pub(crate) received_at: Timestamp,
     pub(crate) finished_at: Timestamp,
 }
 
@@ -78,7 +78,7 @@ impl AuditLog {
     /// spawned.
     pub fn open(path: &Path) -> Result<Self, StartError> {
         let to_error = |source| StartError::AuditLog { path: path.to_owned(), source };
-        let file = open(path).map_err(to_error)?;
+        let file = open_for_append(path).map_err(to_error)?;
         let path = path.to_owned();
         let (queue, mut events) = mpsc::channel::<Value>(AUDIT_QUEUE_CAPACITY);
         let dropped = Arc::new(AtomicU64::new(0));
@@ -88,7 +88,7 @@ impl AuditLog {
             let mut out = BufWriter::new(file);
             while let Some(event) = events.blocking_recv() {
                 if was_rotated(&path, out.get_ref()) {
-                    match open(&path) {
+                    match open_for_append(&path) {
                         Ok(file) => *out.get_mut() = file,
                         Err(error) => {
                             tracing::error!(%error, "failed to reopen the audit log {display_path}; \
@@ -128,7 +128,7 @@ impl AuditLog {
     }
 }
 
-fn open(path: &Path) -> io::Result<File> {
+fn open_for_append(path: &Path) -> io::Result<File> {
     OpenOptions::new().append(true).create(true).mode(0o600).open(path)
 }
 
@@ -149,11 +149,11 @@ fn build_event(record: &AuditRecord<'_>) -> Value {
         "stage": "ResponseComplete",
         "requestURI": truncate(record.uri),
         "verb": record.verb,
-        "user": record.impersonator.unwrap_or(record.caller).user_info(),
+        "user": record.impersonator.unwrap_or(record.caller).to_user_info(),
         "sourceIPs": record.address.iter().map(ToString::to_string).collect::<Vec<_>>(),
         "userAgent": truncate(agent),
         "responseStatus": {"metadata": {}, "code": record.code},
-        "requestReceivedTimestamp": format_micros(record.received),
+        "requestReceivedTimestamp": format_micros(record.received_at),
         "stageTimestamp": format_micros(record.finished_at),
         "annotations": {
             "authorization.k8s.io/decision": if record.reason.is_some() { "allow" } else { "forbid" },
@@ -161,18 +161,18 @@ fn build_event(record: &AuditRecord<'_>) -> Value {
         },
     });
     if record.impersonator.is_some() {
-        event["impersonatedUser"] = record.caller.user_info();
+        event["impersonatedUser"] = record.caller.to_user_info();
     }
-    if let Some(reference) = object_reference(record.target) {
+    if let Some(reference) = build_object_reference(record.target) {
         event["objectRef"] = reference;
     }
     event
 }
 
 /// Returns the verb as RBAC names it. For non-resource paths that is the lowercase method.
-pub(crate) fn verb(target: &Target, verb: Verb, method: &Method) -> &'static str {
+pub(crate) fn resolve_verb(target: &RequestTarget, verb: Verb, method: &Method) -> &'static str {
     match (target, method) {
-        (Target::Resource(_) | Target::CreateOnly { .. }, _) => verb.name(),
+        (RequestTarget::Resource(_) | RequestTarget::CreateOnly { .. }, _) => verb.name(),
         (_, &Method::GET) => "get",
         (_, &Method::HEAD) => "head",
         (_, &Method::POST) => "post",
@@ -183,9 +183,9 @@ pub(crate) fn verb(target: &Target, verb: Verb, method: &Method) -> &'static str
     }
 }
 
-fn object_reference(target: &Target) -> Option<Value> {
+fn build_object_reference(target: &RequestTarget) -> Option<Value> {
     let fields = match target {
-        Target::Resource(path) => [
+        RequestTarget::Resource(path) => [
             ("resource", path.kind.plural),
             ("namespace", path.namespace.as_deref().unwrap_or_default()),
             ("name", path.name.as_deref().unwrap_or_default()),
@@ -193,7 +193,7 @@ fn object_reference(target: &Target) -> Option<Value> {
             ("apiVersion", path.kind.version),
             ("subresource", path.subresource.as_deref().unwrap_or_default()),
         ],
-        Target::CreateOnly { resource, namespace } => [
+        RequestTarget::CreateOnly { resource, namespace } => [
             ("resource", resource.plural),
             ("namespace", namespace.as_deref().unwrap_or_default()),
             ("name", ""),

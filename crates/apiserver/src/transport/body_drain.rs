@@ -19,14 +19,15 @@ use http_body_util::BodyExt;
 /// How long the rest of an unread or oversized body is discarded before the connection is closed.
 pub const DISCARD_TIMEOUT: Duration = Duration::from_secs(10);
 
-struct Shared {
+struct BodyState {
     body: Body,
+    /// Set once the handler has polled the body.
     started: bool,
 }
 
 /// A body shared between the handler and the drain.
 #[derive(Clone)]
-pub(crate) struct SharedBody(Arc<Mutex<Shared>>);
+pub(crate) struct SharedBody(Arc<Mutex<BodyState>>);
 
 /// Returns the body for the handler and, unless it is empty, a handle to call `discard` on
 /// afterwards.
@@ -34,7 +35,7 @@ pub(crate) fn share(body: Body) -> (Body, Option<SharedBody>) {
     if http_body::Body::is_end_stream(&body) {
         return (body, None);
     }
-    let shared = SharedBody(Arc::new(Mutex::new(Shared { body, started: false })));
+    let shared = SharedBody(Arc::new(Mutex::new(BodyState { body, started: false })));
     (Body::new(shared.clone()), Some(shared))
 }
 
@@ -51,7 +52,7 @@ impl SharedBody {
         }
     }
 
-    fn lock(&self) -> std::sync::MutexGuard<'_, Shared> {
+    fn lock(&self) -> std::sync::MutexGuard<'_, BodyState> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -64,9 +65,9 @@ impl http_body::Body for SharedBody {
         self: Pin<&mut Self>,
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, axum::Error>>> {
-        let mut shared = self.lock();
-        shared.started = true;
-        Pin::new(&mut shared.body).poll_frame(context)
+        let mut state = self.lock();
+        state.started = true;
+        Pin::new(&mut state.body).poll_frame(context)
     }
 
     fn is_end_stream(&self) -> bool {

@@ -11,8 +11,9 @@ use crate::{error::ApiResult, request::query::Query};
 /// Maximum time to respond to a request other than a watch or a followed log.
 pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 
-pub(crate) fn from_query(query: &Query) -> ApiResult<Duration> {
-    let Some(text) = query.non_empty("timeout") else { return Ok(REQUEST_TIMEOUT) };
+/// Returns the `timeout` parameter, capped at `REQUEST_TIMEOUT`. A malformed value is a 400 error.
+pub(crate) fn parse_timeout(query: &Query) -> ApiResult<Duration> {
+    let Some(text) = query.get_non_empty("timeout") else { return Ok(REQUEST_TIMEOUT) };
     let requested = duration::parse(text).ok_or_else(|| {
         Status::bad_request(format!(
             "invalid timeout specified in the request URL - {}",
@@ -50,7 +51,7 @@ mod tests {
             ("timeout=.s", None),
         ];
         for (query, expected) in cases {
-            let actual = from_query(&Query::parse(Some(query))).ok().map(|limit| limit.as_millis());
+            let actual = parse_timeout(&Query::parse(Some(query))).ok().map(|limit| limit.as_millis());
             assert_eq!(actual, expected, "{query}");
         }
     }

@@ -13,7 +13,7 @@ use tokio_util::task::AbortOnDropHandle;
 use tower::Service;
 
 use super::pipeline::{self, Pipeline};
-use crate::{identity::Identity, request::Origin};
+use crate::{identity::Identity, request::RequestOrigin};
 
 /// An in-process API service. It is cheap to clone; pass it to
 /// `kube::Client::new(service, "default")`.
@@ -31,7 +31,7 @@ impl InProcess {
     ) -> impl Future<Output = Response<Body>> + Send + 'static + use<> {
         pipeline::handle(
             self.pipeline.clone(),
-            Origin { caller: self.caller.clone(), ..Origin::default() },
+            RequestOrigin { caller: self.caller.clone(), ..RequestOrigin::default() },
             request,
         )
     }

@@ -34,7 +34,7 @@ use crate::{
     identity::Identity,
     keepalive,
     request::{
-        Origin,
+        RequestOrigin,
         connection::{Connection, Connections},
         shutdown::ShutdownSignal,
     },
@@ -64,6 +64,8 @@ pub const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(50);
 /// connection.
 pub const SHUTDOWN_GRACE: Duration = Duration::from_secs(10);
 
+/// Accepts connections until `shutdown` becomes true, then gives open ones `SHUTDOWN_GRACE` to
+/// finish.
 pub(crate) async fn serve(
     pipeline: Arc<Pipeline>,
     listener: TcpListener,
@@ -151,10 +153,10 @@ async fn serve_connection(
     let _ = socket2::SockRef::from(stream.get_ref().0).set_tcp_quickack(true);
     let certificate = stream.get_ref().1.peer_certificates().and_then(|chain| chain.first());
     let caller = certificate
-        .and_then(|certificate| authn::from_certificate(certificate))
+        .and_then(|certificate| authn::parse_certificate_identity(certificate))
         .map(|identity| Arc::new(identity.into_authenticated()));
     let certificate_expiry =
-        certificate.and_then(|certificate| authn::certificate_expiry(certificate));
+        certificate.and_then(|certificate| authn::parse_certificate_expiry(certificate));
     let state = Arc::new(ConnectionService {
         pipeline,
         intake,
@@ -243,11 +245,11 @@ impl ConnectionService {
         if certificate_expiry.is_some_and(|end| pipeline.now().as_second() > end) {
             // Force a reconnect, so that the client can present a renewed certificate.
             connection.evict();
-            return Ok(response::failure(&Status::unauthorized().into(), request.headers()));
+            return Ok(response::from_error(&Status::unauthorized().into(), request.headers()));
         }
         let request = request.map(Body::new);
         intake.admit_request(caller.as_deref(), *peer, request.headers(), connection).await;
-        let origin = Origin {
+        let origin = RequestOrigin {
             caller: caller.clone(),
             peer: Some(*peer),
             connection: Some(connection.clone()),

@@ -1,4 +1,7 @@
-//! Accepts requests over TLS or in process, and runs them through the `pipeline`.
+//! Accepts requests over TLS or in process.
+//!
+//! `listener` and `in_process` establish where a request comes from and pass it to `pipeline`,
+//! which authenticates, authorizes, throttles, dispatches and audits it in the same way for both.
 
 pub(crate) mod audit;
 mod body_drain;

@@ -30,7 +30,7 @@ use crate::{
     metrics::Metrics,
     offload,
     random::Identifiers,
-    request::{Origin, RequestInfo, path::Target, query::Query, route::Route, verb::Verb},
+    request::{RequestOrigin, RequestInfo, path::RequestTarget, query::Query, route::Route, verb::Verb},
     strategy::KindStrategy,
 };
 
@@ -63,17 +63,17 @@ struct AuditGuard<'a> {
     route: Route,
     id: HeaderValue,
     /// `None` if auditing was off when the request arrived, or it is already recorded.
-    received: Option<Timestamp>,
+    received_at: Option<Timestamp>,
 }
 
 impl AuditGuard<'_> {
     fn record(&mut self, code: u16) {
-        let AuditGuard { pipeline, request, route, id, received } = self;
-        let (Some(log), Some(received)) = (pipeline.audit.get(), received.take()) else { return };
+        let AuditGuard { pipeline, request, route, id, received_at } = self;
+        let (Some(log), Some(received_at)) = (pipeline.audit.get(), received_at.take()) else { return };
         log.record(&AuditRecord {
             id: id.to_str().unwrap_or_default(),
             uri: route.uri.path_and_query().map_or(route.uri.path(), |path| path.as_str()),
-            verb: audit::verb(&route.target, route.verb, &route.method),
+            verb: audit::resolve_verb(&route.target, route.verb, &route.method),
             target: &route.target,
             headers: &request.headers,
             address: request.peer.map(|peer| peer.ip()),
@@ -81,7 +81,7 @@ impl AuditGuard<'_> {
             impersonator: request.impersonator.as_deref(),
             reason: request.reason.as_deref(),
             code,
-            received,
+            received_at,
             finished_at: pipeline.now(),
         });
     }
@@ -94,19 +94,20 @@ impl Drop for AuditGuard<'_> {
     }
 }
 
+/// Processes one request from parsing to the encoded response.
 pub(crate) async fn handle(
     pipeline: Arc<Pipeline>,
-    origin: Origin,
+    origin: RequestOrigin,
     request: Request<Body>,
 ) -> Response<Body> {
     let start = Instant::now();
-    let received = pipeline.audit.get().map(|_| pipeline.now());
+    let received_at = pipeline.audit.get().map(|_| pipeline.now());
     let (mut parts, body) = request.into_parts();
     let (body, unread) = body_drain::share(body);
     let mut query = Query::parse(parts.uri.query());
     let route = Route::parse(parts.method, parts.uri, &mut query);
-    let id = audit_id(&pipeline, &parts.headers);
-    let Origin { caller: transport_identity, peer, connection, stop } = origin;
+    let id = get_or_generate_audit_id(&pipeline, &parts.headers);
+    let RequestOrigin { caller: transport_identity, peer, connection, stop } = origin;
     let request = RequestInfo {
         caller: Arc::default(),
         impersonator: None,
@@ -119,7 +120,7 @@ pub(crate) async fn handle(
         connection,
     };
     let mut seat = OnceLock::new();
-    let mut audit_guard = AuditGuard { pipeline: &pipeline, request, route, id, received };
+    let mut audit_guard = AuditGuard { pipeline: &pipeline, request, route, id, received_at };
     let result = dispatch_with_timeout(
         &pipeline,
         &mut audit_guard.request,
@@ -139,7 +140,7 @@ pub(crate) async fn handle(
     audit_guard.record(response.status().as_u16());
     let AuditGuard { request, route, id, .. } = &mut audit_guard;
     if request.reason.is_some()
-        && let Target::Resource(path) = &route.target
+        && let RequestTarget::Resource(path) = &route.target
         && let Some(warning) = KindStrategy::for_kind(path.kind).deprecation_warning
     {
         response::add_warnings(response.headers_mut(), &[warning.to_owned()]);
@@ -175,7 +176,7 @@ async fn dispatch_with_timeout(
     route: &Route,
     body: Body,
 ) -> ApiResult<Response<Body>> {
-    let limit = deadline::from_query(&request.query);
+    let limit = deadline::parse_timeout(&request.query);
     // Boxed because the future is large, and each enclosing future would store it twice and move it
     // again.
     let work = AssertUnwindSafe(offload::run(Box::pin(dispatch(
@@ -208,10 +209,10 @@ async fn dispatch_with_timeout(
 }
 
 /// Returns the client's `Audit-ID`, or generates one.
-fn audit_id(pipeline: &Pipeline, headers: &http::HeaderMap) -> HeaderValue {
+fn get_or_generate_audit_id(pipeline: &Pipeline, headers: &http::HeaderMap) -> HeaderValue {
     match headers.get(response::AUDIT_ID) {
         Some(sent) if !sent.is_empty() && sent.len() <= MAX_AUDIT_ID_BYTES => sent.clone(),
-        _ => HeaderValue::from_str(&pipeline.identifiers.uid())
+        _ => HeaderValue::from_str(&pipeline.identifiers.generate_uid())
             .unwrap_or(HeaderValue::from_static("-")),
     }
 }
@@ -247,7 +248,7 @@ async fn dispatch(
 
 /// Encodes a failure, and marks overload rejections so that the listener can pace them.
 fn build_error_response(failure: &ApiError, headers: &HeaderMap) -> Response<Body> {
-    let mut response = response::failure(failure, headers);
+    let mut response = response::from_error(failure, headers);
     if let ApiError::Status(status) = failure {
         rejection_pacing::mark(&mut response, status);
     }

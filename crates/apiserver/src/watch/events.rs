@@ -13,7 +13,7 @@ use piecework_store::{Change, Entry, Revision, Store};
 use crate::{
     codec::{
         negotiation::{Encoding, Representation},
-        render::{self, Include},
+        render::{self, IncludeObject},
     },
     error::{ApiError, ApiResult},
     storage::{
@@ -25,12 +25,13 @@ use crate::{
 /// Marks the bookmark after the initial events of a watch-list.
 const INITIAL_EVENTS_END: &str = "k8s.io/initial-events-end";
 
+/// Filters and encodes the events of one watch, in the representation that its client negotiated.
 pub(crate) struct EventWriter {
     storage: Arc<Storage>,
     kind: &'static Kind,
     representation: Representation,
     encoding: Encoding,
-    include: Include,
+    include: IncludeObject,
     options: ListOptions,
     /// Only the first Table includes column definitions.
     columns_sent: bool,
@@ -41,7 +42,7 @@ impl EventWriter {
         storage: Arc<Storage>,
         kind: &'static Kind,
         (representation, encoding): (Representation, Encoding),
-        include: Include,
+        include: IncludeObject,
         options: ListOptions,
     ) -> Self {
         EventWriter {
@@ -91,8 +92,8 @@ impl EventWriter {
             entry.and_then(|entry| ListItem::try_raw(&self.storage, self.kind, entry))
         {
             let event = if change.previous.is_some() { "MODIFIED" } else { "ADDED" };
-            if let Some(decoded) = self.storage.decoded.get_cached(self.kind, item.entry) {
-                return Ok(decoded.line(event));
+            if let Some(decoded) = self.storage.cache.get_cached(self.kind, item.entry) {
+                return Ok(decoded.to_event_line(event));
             }
             let mut line = Vec::new();
             return write_line(event, item, &mut line).map(|()| line.into());
@@ -101,9 +102,9 @@ impl EventWriter {
             return Ok(line);
         }
         Ok(match self.classify(change)? {
-            Some((event, decoded)) if self.sends_json_objects() => decoded.line(event),
+            Some((event, decoded)) if self.sends_json_objects() => decoded.to_event_line(event),
             Some((event, decoded)) if self.representation == Representation::Object => {
-                protobuf::watch_event(event, &decoded.protobuf()).into()
+                protobuf::encode_watch_event(event, &decoded.to_protobuf()).into()
             }
             Some((event, decoded)) => self.render_event(event, &decoded.object).into(),
             None => Bytes::new(),
@@ -126,7 +127,7 @@ impl EventWriter {
         if !self.options.selects_all() && !self.options.matches_raw(self.kind, &previous.value)? {
             return Some(Bytes::new());
         }
-        let object = raw_deletion::last_state(
+        let object = raw_deletion::encode_last_state(
             self.kind,
             previous,
             change.revision,
@@ -149,7 +150,7 @@ impl EventWriter {
             (Some(decoded), false, _) => Some(("ADDED", decoded)),
             (None, true, Some(entry)) => Some((
                 "DELETED",
-                self.storage.decoded.last_state(
+                self.storage.cache.get_last_state(
                     self.kind,
                     entry,
                     change,
@@ -167,17 +168,17 @@ impl EventWriter {
         else {
             return Ok(None);
         };
-        let decoded = self.storage.decoded.get(self.kind, entry)?;
+        let decoded = self.storage.cache.get(self.kind, entry)?;
         Ok(Some(decoded).filter(|decoded| {
             self.options.selects_all() || self.options.matches(self.kind, &decoded.object)
         }))
     }
 
     /// Encodes a BOOKMARK event, from whose `revision` the client can resume.
-    pub(crate) fn bookmark(&mut self, revision: Revision, initial_end: bool) -> Vec<u8> {
+    pub(crate) fn encode_bookmark(&mut self, revision: Revision, ends_initial_events: bool) -> Vec<u8> {
         let mut metadata =
             json!({"resourceVersion": revision.to_string(), "creationTimestamp": null});
-        if initial_end {
+        if ends_initial_events {
             metadata["annotations"] = json!({INITIAL_EVENTS_END: "true"});
         }
         let object = json!({
@@ -189,14 +190,14 @@ impl EventWriter {
     }
 
     /// Encodes an ERROR event, which ends the stream.
-    pub(crate) fn error(&self, status: &Status) -> Bytes {
+    pub(crate) fn encode_error(&self, status: &Status) -> Bytes {
         self.encode("ERROR", &piecework_json::to_value(status).unwrap_or_default()).into()
     }
 
     fn render_event(&mut self, event: &str, object: &Value) -> Vec<u8> {
         let converted = match self.representation {
             Representation::Object => return self.encode(event, object),
-            Representation::Metadata { version } => render::metadata_only(object, version),
+            Representation::Metadata { version } => render::to_partial_metadata(object, version),
             Representation::Table { version } => {
                 let mut metadata = Map::new();
                 metadata.insert("resourceVersion", object["metadata"]["resourceVersion"].clone());
@@ -206,7 +207,7 @@ impl EventWriter {
                     metadata.insert("annotations", annotations.clone());
                 }
                 let columns = !std::mem::replace(&mut self.columns_sent, true);
-                render::single_row_table(
+                render::build_single_row_table(
                     &self.storage.clock,
                     self.kind,
                     object,
@@ -223,7 +224,7 @@ impl EventWriter {
     fn encode(&self, event: &str, object: &Value) -> Vec<u8> {
         if self.encoding == Encoding::Protobuf {
             // Tables are never sent as protobuf, and everything else has a message type.
-            return protobuf::watch_event(event, &protobuf::encode(object).unwrap_or_default());
+            return protobuf::encode_watch_event(event, &protobuf::encode(object).unwrap_or_default());
         }
         object_json::encode_event(event, &object_json::encode_line(object))
     }

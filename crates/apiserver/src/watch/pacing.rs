@@ -18,17 +18,17 @@ pub const WATCH_WRITES_PER_SECOND: u32 = 20_000;
 #[derive(Debug)]
 pub(crate) struct PacedWatch {
     permit: LongRunningPermit,
-    next: Option<Instant>,
+    next_write_at: Option<Instant>,
 }
 
 impl PacedWatch {
     pub(crate) fn new(permit: LongRunningPermit) -> Self {
-        PacedWatch { permit, next: None }
+        PacedWatch { permit, next_write_at: None }
     }
 
     /// Waits until the watch may write. Cancel safe.
     pub(crate) async fn ready(&self) {
-        if let Some(next) = self.next {
+        if let Some(next) = self.next_write_at {
             sleep_until(next).await;
         }
     }
@@ -38,7 +38,7 @@ impl PacedWatch {
         let pause =
             Duration::from_secs(self.permit.share_divisor() as u64) / WATCH_WRITES_PER_SECOND;
         // Timers have millisecond resolution.
-        self.next = (pause >= Duration::from_millis(1)).then(|| Instant::now() + pause);
+        self.next_write_at = (pause >= Duration::from_millis(1)).then(|| Instant::now() + pause);
     }
 }
 
@@ -48,7 +48,7 @@ mod tests {
     use std::sync::Arc;
 
     use super::*;
-    use crate::flow_control::long_running::{LongRunning, MAX_OPEN_WATCHES};
+    use crate::flow_control::long_running::{LongRunningLimiter, MAX_OPEN_WATCHES};
 
     /// Measures the time from the first write to the third.
     async fn measure_delay(watch: &mut PacedWatch) -> Duration {
@@ -63,7 +63,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn paces_only_clients_with_many_watches() {
-        let watches = Arc::new(LongRunning::default());
+        let watches = Arc::new(LongRunningLimiter::default());
         let open_watch =
             |client_id| PacedWatch::new(watches.open(client_id, MAX_OPEN_WATCHES, "").unwrap());
         let mut many = Vec::from([[1, 1]; 998].map(open_watch));

@@ -7,7 +7,7 @@ use std::{collections::VecDeque, pin::Pin, time::Duration};
 use bytes::Bytes;
 use piecework_api::status::Status;
 use piecework_fairness::Seats;
-use piecework_store::{Batch, Change, Error as StoreError, Revision, Watch};
+use piecework_store::{WatchBatch, Change, Error as StoreError, Revision, Watch};
 use tokio::time::{Interval, MissedTickBehavior, Sleep};
 
 use super::{events::EventWriter, pacing::PacedWatch};
@@ -16,7 +16,7 @@ use crate::{
     error::{self, ApiResult},
     flow_control::seats::{Flow, SEAT_TIMEOUT},
     offload::{self, LARGE_BYTES},
-    request::shutdown::{ShutdownSignal, stopped},
+    request::shutdown::{ShutdownSignal, wait_for_shutdown},
 };
 
 /// How often a watch that asked for bookmarks gets one.
@@ -35,7 +35,7 @@ pub(crate) struct StreamOptions {
 }
 
 /// One running watch.
-pub(crate) struct Events {
+pub(crate) struct EventStream {
     pending: VecDeque<Bytes>,
     /// `None` once the stream has ended.
     changes: Option<Watch>,
@@ -57,7 +57,7 @@ pub(crate) struct Events {
     stop: Option<ShutdownSignal>,
 }
 
-impl Events {
+impl EventStream {
     /// Starts a stream of the `initial` events, followed by the changes under `prefix` that are
     /// newer than `after`. If that revision is compacted, the only event is a 410 error.
     pub(crate) async fn subscribe(
@@ -72,14 +72,14 @@ impl Events {
         let (changes, pending) = match writer.store().watch(&prefix, after.min(current)).await {
             Ok(changes) => (Some(changes), initial),
             Err(StoreError::Compacted { requested, oldest }) => {
-                (None, VecDeque::from([writer.error(&error::too_old(requested, oldest))]))
+                (None, VecDeque::from([writer.encode_error(&error::build_too_old_status(requested, oldest))]))
             }
             Err(error) => return Err(error.into()),
         };
         let mut bookmarks = tokio::time::interval(BOOKMARK_INTERVAL);
         bookmarks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         bookmarks.reset();
-        Ok(Events {
+        Ok(EventStream {
             pending,
             changes,
             prefix,
@@ -108,7 +108,7 @@ impl Events {
             let changes = self.changes.as_mut()?;
             tokio::select! {
                 biased;
-                () = stopped(&mut self.stop) => return None,
+                () = wait_for_shutdown(&mut self.stop) => return None,
                 // Poll the deadline first, or a slow reader with a permanent backlog would never
                 // time out.
                 () = &mut self.deadline => {
@@ -116,7 +116,7 @@ impl Events {
                     // authorized only when the watch started.
                     if self.deadline.deadline().elapsed() < BOOKMARK_INTERVAL {
                         if self.bookmarks.is_some() {
-                            self.bookmark().await;
+                            self.enqueue_bookmark().await;
                         }
                         self.catch_up();
                     }
@@ -126,7 +126,7 @@ impl Events {
                     None => return None,
                     Some(batch) => self.enqueue_with_seat(batch).await,
                 },
-                () = tick(&mut self.bookmarks) => self.bookmark().await,
+                () = tick(&mut self.bookmarks) => self.enqueue_bookmark().await,
             }
         }
     }
@@ -137,7 +137,7 @@ impl Events {
         self.history_end = self.writer.store().revision().await.unwrap_or(self.history_end);
         match self.writer.store().watch(&self.prefix, self.last_revision).await {
             Ok(changes) => self.changes = Some(changes),
-            Err(_) => self.pending.push_back(self.writer.error(fallback_error)),
+            Err(_) => self.pending.push_back(self.writer.encode_error(fallback_error)),
         }
     }
 
@@ -145,7 +145,7 @@ impl Events {
     ///
     /// The store delivers a change to watchers before readers can see its revision, so no change up
     /// to `now` is still in flight.
-    async fn bookmark(&mut self) {
+    async fn enqueue_bookmark(&mut self) {
         let now = self.writer.store().revision().await.unwrap_or(self.last_revision);
         self.catch_up();
         let Some(changes) = &self.changes else { return };
@@ -153,7 +153,7 @@ impl Events {
         if changes.is_live() {
             self.last_revision = self.last_revision.max(now);
         }
-        self.pending.push_back(self.writer.bookmark(self.last_revision, false).into());
+        self.pending.push_back(self.writer.encode_bookmark(self.last_revision, false).into());
     }
 
     /// Queues all available live changes. History can be long, so it is only read on demand.
@@ -167,7 +167,7 @@ impl Events {
 
     /// Queues a batch, holding a seat if it contains a lot of history. The seat is released before
     /// the client reads.
-    async fn enqueue_with_seat(&mut self, batch: Batch) {
+    async fn enqueue_with_seat(&mut self, batch: WatchBatch) {
         // Do not offload for in-process informers. They spend more time on these bytes than the
         // server does, and each watch renewal would move a worker to a new thread while the old one
         // keeps its pages.
@@ -192,7 +192,7 @@ impl Events {
 
     /// Queues a batch. For network clients, coalesces it with other available batches, because
     /// large chunks are cheaper. In-process clients get the shared buffers without a copy.
-    fn enqueue(&mut self, first: Batch) {
+    fn enqueue(&mut self, first: WatchBatch) {
         let mut lines = self.encode_batch(first);
         if self.pacing.is_none() {
             return self.pending.extend(lines);
@@ -217,10 +217,10 @@ impl Events {
 
     /// Encodes a batch. A store error closes the subscription, so that no bookmark can skip over
     /// lost changes.
-    fn encode_batch(&mut self, batch: Batch) -> Vec<Bytes> {
+    fn encode_batch(&mut self, batch: WatchBatch) -> Vec<Bytes> {
         let status = match batch {
             Ok(changes) => return self.encode_changes(&changes),
-            Err(StoreError::Compacted { requested, oldest }) => error::too_old(requested, oldest),
+            Err(StoreError::Compacted { requested, oldest }) => error::build_too_old_status(requested, oldest),
             Err(other) => Status::internal(other.to_string()),
         };
         // Resume only live network watches. A lagging in-process informer is better off relisting,
@@ -230,7 +230,7 @@ impl Events {
             self.lag_error = Some(status);
             return Vec::new();
         }
-        vec![self.writer.error(&status)]
+        vec![self.writer.encode_error(&status)]
     }
 
     fn encode_changes(&mut self, batch: &[Change]) -> Vec<Bytes> {
@@ -247,7 +247,7 @@ impl Events {
                 Ok(line) => lines.push(line),
                 Err(status) => {
                     self.changes = None;
-                    lines.push(self.writer.error(&status));
+                    lines.push(self.writer.encode_error(&status));
                     break;
                 }
             }
@@ -257,7 +257,7 @@ impl Events {
 }
 
 /// Returns the next batch, or `None` when the watch has ended. Cancel-safe.
-async fn next_batch(pacing: &Option<PacedWatch>, changes: &mut Watch) -> Option<Batch> {
+async fn next_batch(pacing: &Option<PacedWatch>, changes: &mut Watch) -> Option<WatchBatch> {
     if let Some(pacing) = pacing {
         pacing.ready().await;
     }
@@ -285,25 +285,25 @@ mod tests {
     use crate::{
         codec::{
             negotiation::{Encoding, Representation},
-            render::Include,
+            render::IncludeObject,
         },
         storage::{Storage, keys, list_options::ListOptions},
     };
 
     /// Builds a ConfigMap watch that has seen revision 1.
-    fn events(storage: &Arc<Storage>, changes: Watch) -> Events {
+    fn events(storage: &Arc<Storage>, changes: Watch) -> EventStream {
         let kind = kinds::by_kind("v1", "ConfigMap").unwrap();
         let shape = (Representation::Object, Encoding::Json);
-        Events {
+        EventStream {
             pending: VecDeque::new(),
             changes: Some(changes),
-            prefix: keys::collection(kind, None),
+            prefix: keys::build_prefix(kind, None),
             lag_error: None,
             writer: EventWriter::new(
                 storage.clone(),
                 kind,
                 shape,
-                Include::Metadata,
+                IncludeObject::Metadata,
                 ListOptions::default(),
             ),
             last_revision: 1,
@@ -316,7 +316,7 @@ mod tests {
         }
     }
 
-    async fn next_text(events: &mut Events) -> Option<String> {
+    async fn next_text(events: &mut EventStream) -> Option<String> {
         events.next().await.map(|chunk| String::from_utf8(chunk.to_vec()).unwrap())
     }
 
@@ -326,7 +326,7 @@ mod tests {
         let (sender, changes) = tokio::sync::mpsc::channel(1);
         sender.send(Err(StoreError::Compacted { requested: 1, oldest: 9 })).await.unwrap();
         let mut events = events(&server.api.storage, changes.into());
-        events.bookmark().await;
+        events.enqueue_bookmark().await;
         let event = next_text(&mut events).await.unwrap();
         assert!(event.contains(r#""code":410"#), "{event}");
         assert!(events.next().await.is_none());
@@ -364,7 +364,7 @@ mod tests {
         let mut events =
             events(&server.api.storage, store.watch("/core/configmaps/", 1).await.unwrap());
         assert!(!events.changes.as_ref().unwrap().is_live());
-        events.bookmark().await;
+        events.enqueue_bookmark().await;
         assert_eq!(events.pending.len(), 1, "only the bookmark should be queued");
         let bookmark = next_text(&mut events).await.unwrap();
         assert!(

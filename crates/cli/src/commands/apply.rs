@@ -5,17 +5,17 @@
 
 use serde_json::Value;
 
-use super::select::{check_namespace, namespace};
+use super::select::{check_namespace, resolve_namespace};
 use crate::{
     Context,
-    client::with_query,
+    client::append_query,
     discovery::{Resource, Resources},
     error::Failure,
     limits::APPLY_ATTEMPTS,
     manifest,
     options::{ApplyOptions, Scope},
-    output::{Format, json, without_managed_fields, yaml},
-    three_way_merge::{LAST_APPLIED, last_applied_text, patch},
+    output::{OutputFormat, json, strip_managed_fields, yaml},
+    three_way_merge::{LAST_APPLIED, serialize_last_applied, compute_patch},
 };
 
 /// The field manager of kubectl's client-side apply.
@@ -23,13 +23,13 @@ const FIELD_MANAGER: &str = "kubectl-client-side-apply";
 
 /// The result of applying one object.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Outcome {
+pub enum ApplyOutcome {
     Created,
     Configured,
     Unchanged,
 }
 
-impl Outcome {
+impl ApplyOutcome {
     fn as_str(self) -> &'static str {
         match self {
             Self::Created => "created",
@@ -46,15 +46,15 @@ impl Outcome {
 /// Fails if the options or manifests are invalid. Per-object failures are returned together at the
 /// end.
 pub async fn apply(context: &Context, options: ApplyOptions) -> Result<(), Failure> {
-    let format = Format::parse(options.output.as_deref())?;
-    if !matches!(format, Format::Table { wide: false } | Format::Name | Format::Json | Format::Yaml)
+    let format = OutputFormat::parse(options.output.as_deref())?;
+    if !matches!(format, OutputFormat::Table { wide: false } | OutputFormat::Name | OutputFormat::Json | OutputFormat::Yaml)
     {
         return Err(Failure::usage(
             "unsupported output format for `apply`; use name, json or yaml",
         ));
     }
     let objects = manifest::read_all(&options.filenames)?;
-    let resources = Resources::discover(&context.server).await?;
+    let resources = Resources::discover(&context.client).await?;
     let validation = match options.validate.as_str() {
         "warn" => "Warn",
         "ignore" | "false" => "Ignore",
@@ -71,12 +71,12 @@ pub async fn apply(context: &Context, options: ApplyOptions) -> Result<(), Failu
                     stored["metadata"]["name"].as_str().unwrap_or_default()
                 );
                 let suffix = if dry_run.is_empty() { "" } else { " (server dry run)" };
-                context.terminal.report(&match format {
-                    Format::Json => json::pretty(&without_managed_fields(&stored)),
-                    Format::Yaml => {
-                        format!("---\n{}", yaml::print(&without_managed_fields(&stored)))
+                context.terminal.write_result(&match format {
+                    OutputFormat::Json => json::format_pretty(&strip_managed_fields(&stored)),
+                    OutputFormat::Yaml => {
+                        format!("---\n{}", yaml::render(&strip_managed_fields(&stored)))
                     }
-                    Format::Name => format!("{title}\n"),
+                    OutputFormat::Name => format!("{title}\n"),
                     _ => format!("{title} {}{suffix}\n", outcome.as_str()),
                 })?;
             }
@@ -100,7 +100,7 @@ pub async fn apply_one(
     mut desired: Value,
     validation: &str,
     dry_run: &str,
-) -> Result<(Resource, Outcome, Value), Failure> {
+) -> Result<(Resource, ApplyOutcome, Value), Failure> {
     let resource = resources.find_for_object(&desired)?.clone();
     let Some(name) = desired["metadata"]["name"].as_str().map(str::to_string) else {
         let prefix = desired["metadata"]["generateName"].as_str().unwrap_or_default();
@@ -109,7 +109,7 @@ pub async fn apply_one(
     let manifest_namespace =
         desired["metadata"]["namespace"].as_str().filter(|n| !n.is_empty()).map(str::to_string);
     check_namespace(scope, manifest_namespace.as_deref())?;
-    let namespace = manifest_namespace.unwrap_or_else(|| namespace(context, scope).to_string());
+    let namespace = manifest_namespace.unwrap_or_else(|| resolve_namespace(context, scope).to_string());
     if resource.namespaced {
         desired["metadata"]["namespace"] = serde_json::json!(namespace);
     }
@@ -123,19 +123,19 @@ pub async fn apply_one(
         [("fieldManager", FIELD_MANAGER), ("fieldValidation", validation), ("dryRun", dry_run)];
     let path = resource.object_path(&namespace, &name);
     for attempt in 1.. {
-        let live = match context.server.get(&path).await {
+        let live = match context.client.get(&path).await {
             Ok(live) => live,
             Err(failure) if failure.is_not_found() => {
                 remove_resource_version(&mut desired);
                 match context
-                    .server
+                    .client
                     .post(
-                        &with_query(&resource.collection_path(Some(&namespace)), &query),
+                        &append_query(&resource.collection_path(Some(&namespace)), &query),
                         &desired,
                     )
                     .await
                 {
-                    Ok(stored) => return Ok((resource, Outcome::Created, stored)),
+                    Ok(stored) => return Ok((resource, ApplyOutcome::Created, stored)),
                     // Another client created it first, so retry as a patch.
                     Err(failure)
                         if failure.code() == 409
@@ -149,24 +149,24 @@ pub async fn apply_one(
             }
             Err(failure) => return Err(failure),
         };
-        let last = last_applied(context, &resource, &name, &live)?;
+        let last = read_last_applied(context, &resource, &name, &live)?;
         let mut change =
-            patch(&without_server_fields(last), &without_server_fields(desired.clone()), &live);
+            compute_patch(&strip_server_fields(last), &strip_server_fields(desired.clone()), &live);
         if change.as_object().is_some_and(serde_json::Map::is_empty) {
-            return Ok((resource, Outcome::Unchanged, live));
+            return Ok((resource, ApplyOutcome::Unchanged, live));
         }
         // A merge patch replaces whole lists, so it must apply to exactly the version that was
         // read.
         change["metadata"]["resourceVersion"] =
             manifest_version.as_ref().unwrap_or(&live["metadata"]["resourceVersion"]).clone();
-        match context.server.merge_patch(&with_query(&path, &query), &change).await {
+        match context.client.merge_patch(&append_query(&path, &query), &change).await {
             Ok(stored) => {
                 let is_unchanged =
                     stored["metadata"]["resourceVersion"] == live["metadata"]["resourceVersion"];
                 let outcome = if is_unchanged && dry_run.is_empty() {
-                    Outcome::Unchanged
+                    ApplyOutcome::Unchanged
                 } else {
-                    Outcome::Configured
+                    ApplyOutcome::Configured
                 };
                 return Ok((resource, outcome, stored));
             }
@@ -185,7 +185,7 @@ pub async fn apply_one(
 
 /// Records the manifest in its own last-applied annotation.
 fn add_last_applied(desired: &mut Value) -> Result<(), Failure> {
-    let text = last_applied_text(desired);
+    let text = serialize_last_applied(desired);
     let metadata = &mut desired["metadata"];
     if !(metadata["annotations"].is_object() || metadata["annotations"].is_null()) {
         return Err(Failure::usage(format!(
@@ -199,14 +199,14 @@ fn add_last_applied(desired: &mut Value) -> Result<(), Failure> {
 
 /// Returns the last applied manifest. Warns and returns an empty object if the annotation is
 /// missing.
-fn last_applied(
+fn read_last_applied(
     context: &Context,
     resource: &Resource,
     name: &str,
     live: &Value,
 ) -> Result<Value, Failure> {
     let Some(text) = live["metadata"]["annotations"][LAST_APPLIED].as_str() else {
-        context.terminal.error(&format!(
+        context.terminal.write_stderr_line(&format!(
             "Warning: resource {}/{name} is missing the {LAST_APPLIED} annotation which is \
              required by apply. It will be patched automatically.",
             resource.plural
@@ -233,7 +233,7 @@ fn has_reason(failure: &Failure, reason: &str) -> bool {
 }
 
 /// Strips server-managed fields so that reapplying `get -o yaml` output does not conflict.
-fn without_server_fields(mut object: Value) -> Value {
+fn strip_server_fields(mut object: Value) -> Value {
     if let Some(metadata) = object["metadata"].as_object_mut() {
         for field in
             ["creationTimestamp", "generation", "managedFields", "resourceVersion", "selfLink"]

@@ -23,8 +23,8 @@ use crate::{
 /// Fails if the options or the selection are invalid. Failed deletions and timeouts are returned
 /// together at the end.
 pub async fn delete(context: &Context, options: DeleteOptions) -> Result<(), Failure> {
-    let body = delete_options(&options)?;
-    let resources = Resources::discover(&context.server).await?;
+    let body = build_delete_options(&options)?;
+    let resources = Resources::discover(&context.client).await?;
     let selection = Selection {
         targets: &options.targets,
         filenames: &options.filenames,
@@ -35,29 +35,29 @@ pub async fn delete(context: &Context, options: DeleteOptions) -> Result<(), Fai
     let selected = select(context, &resources, &options.scope, selection).await?;
     if matches!(options.cascade.as_str(), "true" | "false") {
         let replacement = if options.cascade == "true" { "background" } else { "orphan" };
-        context.terminal.error(&format!(
+        context.terminal.write_stderr_line(&format!(
             "warning: --cascade={} is deprecated (boolean value) and can be replaced with \
              --cascade={replacement}.",
             options.cascade
         ));
     }
     if options.force {
-        context.terminal.error(
+        context.terminal.write_stderr_line(
             "Warning: Immediate deletion does not wait for confirmation that the running resource \
              has been terminated. The resource may continue to run on the cluster indefinitely.",
         );
     }
     if selected.is_empty() {
-        context.terminal.error("No resources found");
+        context.terminal.write_stderr_line("No resources found");
         return Ok(());
     }
     let mut failures = Vec::new();
     let mut pending = Vec::new();
     for object in selected {
-        match context.server.delete(&object.path(), &body).await {
+        match context.client.delete(&object.path(), &body).await {
             Ok(response) => {
                 let verb = if options.force { "force deleted" } else { "deleted" };
-                context.terminal.report(&match options.output.as_deref() {
+                context.terminal.write_result(&match options.output.as_deref() {
                     Some(_) => format!("{}\n", object.qualified_name()),
                     None => {
                         format!("{} \"{}\" {verb}\n", object.resource.full_singular(), object.name)
@@ -97,7 +97,7 @@ pub async fn delete(context: &Context, options: DeleteOptions) -> Result<(), Fai
 }
 
 /// Builds the `DeleteOptions` body (spec/api.md 4.5).
-fn delete_options(options: &DeleteOptions) -> Result<Value, Failure> {
+fn build_delete_options(options: &DeleteOptions) -> Result<Value, Failure> {
     let policy = match options.cascade.as_str() {
         "background" | "true" => "Background",
         "foreground" => "Foreground",
@@ -133,7 +133,7 @@ pub async fn wait_for_deletion(
     object: &SelectedObject,
     uid: &str,
 ) -> Result<(), Failure> {
-    let mut changes = pin!(follow(&context.server, &object.watch_path()));
+    let mut changes = pin!(follow(&context.client, &object.watch_path()));
     let is_target = |item: &Value| {
         item["metadata"]["name"] == *object.name
             && (uid.is_empty() || item["metadata"]["uid"] == *uid)

@@ -4,18 +4,18 @@
 use futures::StreamExt;
 use serde_json::Value;
 
-use super::select::namespace;
+use super::select::resolve_namespace;
 use crate::{
     Context,
-    client::{Event, JSON, TABLE, with_query},
+    client::{WatchEvent, JSON, TABLE, append_query},
     discovery::{Resource, Resources},
     error::Failure,
     limits::{LIST_PAGE_SIZE, RECONNECT_DELAY, WATCH_IDLE_TIMEOUT},
     options::GetOptions,
     output::{
-        Format, json,
-        table::{Style, Table, from_objects},
-        without_managed_fields, yaml,
+        OutputFormat, json,
+        table::{TableStyle, Table, build_fallback_table},
+        strip_managed_fields, yaml,
     },
     target, watcher,
 };
@@ -39,9 +39,9 @@ struct WatchStart {
 ///
 /// Fails if the options are invalid, a named object is missing or a request fails.
 pub async fn get(context: &Context, options: GetOptions) -> Result<(), Failure> {
-    let format = Format::parse(options.output.as_deref())?;
+    let format = OutputFormat::parse(options.output.as_deref())?;
     let targets = target::parse(&options.targets)?;
-    let resources = Resources::discover(&context.server).await?;
+    let resources = Resources::discover(&context.client).await?;
     let mut queries = Vec::new();
     for target in &targets {
         for resource in resources.find_all(&target.kind)? {
@@ -62,15 +62,15 @@ pub async fn get(context: &Context, options: GetOptions) -> Result<(), Failure> 
         return Err(Failure::usage("--watch requires a single resource type and at most one name"));
     }
     match &format {
-        Format::Table { wide } => print_tables(context, &options, &queries, *wide).await,
+        OutputFormat::Table { wide } => print_tables(context, &options, &queries, *wide).await,
         format => print_objects(context, &options, &queries, format).await,
     }
 }
 
-fn collection_path(context: &Context, options: &GetOptions, resource: &Resource) -> String {
+fn build_collection_path(context: &Context, options: &GetOptions, resource: &Resource) -> String {
     let namespace =
-        if options.all_namespaces { None } else { Some(namespace(context, &options.scope)) };
-    with_query(
+        if options.all_namespaces { None } else { Some(resolve_namespace(context, &options.scope)) };
+    append_query(
         &resource.collection_path(namespace),
         &[
             ("labelSelector", options.selector.as_deref().unwrap_or_default()),
@@ -80,14 +80,14 @@ fn collection_path(context: &Context, options: &GetOptions, resource: &Resource)
 }
 
 /// Returns the collection path to watch, filtered by name if one was given.
-fn watch_path(
+fn build_watch_path(
     context: &Context,
     options: &GetOptions,
     ResourceQuery { resource, names }: &ResourceQuery<'_>,
 ) -> String {
-    let Some(name) = names.first() else { return collection_path(context, options, resource) };
-    let all = resource.collection_path(Some(namespace(context, &options.scope)));
-    with_query(&all, &[("fieldSelector", &format!("metadata.name={name}"))])
+    let Some(name) = names.first() else { return build_collection_path(context, options, resource) };
+    let collection = resource.collection_path(Some(resolve_namespace(context, &options.scope)));
+    append_query(&collection, &[("fieldSelector", &format!("metadata.name={name}"))])
 }
 
 fn is_ignored(options: &GetOptions, failure: &Failure) -> bool {
@@ -119,21 +119,21 @@ async fn print_tables(
     let mut printed = false;
     for query in queries {
         let resource = query.resource;
-        let style = Style {
+        let style = TableStyle {
             wide,
-            namespaces: options.all_namespaces && resource.namespaced,
+            show_namespace: options.all_namespaces && resource.namespaced,
             name_prefix: (queries.len() > 1).then(|| resource.full_singular()),
             no_headers: options.no_headers,
-            labels: options.show_labels,
+            show_labels: options.show_labels,
         };
         let mut table = Table::default();
         let mut version = String::new();
         let mut has_rows = false;
         for response in fetch_tables(context, options, query, &mut failures).await? {
-            if let Some(found) = response["metadata"]["resourceVersion"].as_str() {
-                version = found.to_string();
+            if let Some(response_version) = response["metadata"]["resourceVersion"].as_str() {
+                version = response_version.to_string();
             }
-            let response = as_table(response, context);
+            let response = convert_to_table(response, context);
             if response["rows"].as_array().is_some_and(|r| !r.is_empty()) {
                 table.add(&response, &style);
                 has_rows = true;
@@ -141,15 +141,15 @@ async fn print_tables(
         }
         if has_rows {
             if printed {
-                context.terminal.line("")?;
+                context.terminal.write_line("")?;
             }
-            context.terminal.write(table.print().as_bytes())?;
+            context.terminal.write(table.render().as_bytes())?;
             printed = true;
         }
         if options.watch && failures.is_empty() {
             return watch_table(
                 context,
-                &watch_path(context, options, query),
+                &build_watch_path(context, options, query),
                 WatchStart { version, is_list_version: query.names.is_empty() },
                 table,
                 &style,
@@ -159,13 +159,13 @@ async fn print_tables(
     }
     if !printed
         && failures.is_empty()
-        && !(options.ignore_not_found && queries.iter().any(|w| !w.names.is_empty()))
+        && !(options.ignore_not_found && queries.iter().any(|query| !query.names.is_empty()))
     {
-        let cluster_wide = options.all_namespaces || queries.iter().all(|w| !w.resource.namespaced);
-        context.terminal.error(&if cluster_wide {
+        let cluster_wide = options.all_namespaces || queries.iter().all(|query| !query.resource.namespaced);
+        context.terminal.write_stderr_line(&if cluster_wide {
             "No resources found".to_string()
         } else {
-            format!("No resources found in {} namespace.", namespace(context, &options.scope))
+            format!("No resources found in {} namespace.", resolve_namespace(context, &options.scope))
         });
     }
     Failure::combine(failures)
@@ -181,8 +181,8 @@ async fn fetch_tables(
     let mut responses = Vec::new();
     for name in names {
         match context
-            .server
-            .get_as(&resource.object_path(namespace(context, &options.scope), name), TABLE)
+            .client
+            .get_as(&resource.object_path(resolve_namespace(context, &options.scope), name), TABLE)
             .await
         {
             Ok(response) => responses.push(response),
@@ -193,14 +193,14 @@ async fn fetch_tables(
     if !names.is_empty() {
         return Ok(responses);
     }
-    let path = collection_path(context, options, resource);
+    let path = build_collection_path(context, options, resource);
     let mut continue_token = String::new();
     loop {
-        let page = with_query(
+        let page = append_query(
             &path,
             &[("limit", &LIST_PAGE_SIZE.to_string()), ("continue", &continue_token)],
         );
-        let Some(response) = defer_forbidden(context.server.get_as(&page, TABLE).await, failures)?
+        let Some(response) = defer_forbidden(context.client.get_as(&page, TABLE).await, failures)?
         else {
             return Ok(responses);
         };
@@ -213,14 +213,14 @@ async fn fetch_tables(
 }
 
 /// Converts the response to a Table if the server ignored the `Accept` header.
-fn as_table(response: Value, context: &Context) -> Value {
+fn convert_to_table(response: Value, context: &Context) -> Value {
     if response["kind"] == "Table" {
         return response;
     }
     let now = context.clock.now();
     match response["items"].as_array() {
-        Some(items) => from_objects(items, now),
-        None => from_objects(std::slice::from_ref(&response), now),
+        Some(items) => build_fallback_table(items, now),
+        None => build_fallback_table(std::slice::from_ref(&response), now),
     }
 }
 
@@ -229,11 +229,11 @@ async fn watch_table(
     path: &str,
     since: WatchStart,
     mut table: Table,
-    style: &Style,
+    style: &TableStyle,
 ) -> Result<(), Failure> {
     watch(context, path, since, TABLE, async |object| {
-        table.add(&as_table(object, context), style);
-        context.terminal.write(table.print().as_bytes())
+        table.add(&convert_to_table(object, context), style);
+        context.terminal.write(table.render().as_bytes())
     })
     .await
 }
@@ -251,21 +251,21 @@ async fn watch(
     // current state.
     let mut version = if since.is_list_version { printed_version.clone() } else { String::new() };
     loop {
-        let path = with_query(
+        let path = append_query(
             path,
             &[("watch", "true"), ("allowWatchBookmarks", "true"), ("resourceVersion", &version)],
         );
-        let mut events = context.server.watch(&path, accept).await?;
+        let mut events = context.client.watch(&path, accept).await?;
         let mut received_event = false;
         // Reconnect after a long silence, because a dead host never closes the connection.
         while let Ok(Some(event)) = tokio::time::timeout(WATCH_IDLE_TIMEOUT, events.next()).await {
             received_event = true;
             let event = event?;
-            let is_change = !matches!(event, Event::Bookmark(_));
-            let (Event::Added(object)
-            | Event::Modified(object)
-            | Event::Deleted(object)
-            | Event::Bookmark(object)) = event;
+            let is_change = !matches!(event, WatchEvent::Bookmark(_));
+            let (WatchEvent::Added(object)
+            | WatchEvent::Modified(object)
+            | WatchEvent::Deleted(object)
+            | WatchEvent::Bookmark(object)) = event;
             let newest = object["rows"][0]["object"]["metadata"]["resourceVersion"]
                 .as_str()
                 .or(object["metadata"]["resourceVersion"].as_str());
@@ -286,28 +286,28 @@ async fn print_objects(
     context: &Context,
     options: &GetOptions,
     queries: &[ResourceQuery<'_>],
-    format: &Format,
+    format: &OutputFormat,
 ) -> Result<(), Failure> {
     let mut failures = Vec::new();
-    let mut found: Vec<(&Resource, Value)> = Vec::new();
+    let mut objects: Vec<(&Resource, Value)> = Vec::new();
     let mut version = String::new();
     for ResourceQuery { resource, names } in queries {
         if names.is_empty() {
             let result =
-                watcher::list(&context.server, &collection_path(context, options, resource)).await;
+                watcher::list(&context.client, &build_collection_path(context, options, resource)).await;
             let Some((items, list_version)) = defer_forbidden(result, &mut failures)? else {
                 continue;
             };
             version = list_version;
-            found.extend(items.into_iter().map(|item| {
-                (*resource, watcher::with_type_meta(item, &resource.api_version(), &resource.kind))
+            objects.extend(items.into_iter().map(|item| {
+                (*resource, watcher::add_type_meta(item, &resource.api_version(), &resource.kind))
             }));
             continue;
         }
         for name in names {
             match context
-                .server
-                .get(&resource.object_path(namespace(context, &options.scope), name))
+                .client
+                .get(&resource.object_path(resolve_namespace(context, &options.scope), name))
                 .await
             {
                 Ok(object) => {
@@ -315,7 +315,7 @@ async fn print_objects(
                         .as_str()
                         .unwrap_or_default()
                         .to_string();
-                    found.push((resource, object));
+                    objects.push((resource, object));
                 }
                 Err(failure) if is_ignored(options, &failure) => {}
                 Err(failure) => failures.push(failure),
@@ -323,20 +323,20 @@ async fn print_objects(
         }
     }
     let single = queries.len() == 1 && queries[0].names.len() == 1;
-    if *format == Format::Name {
-        for (resource, object) in &found {
-            context.terminal.line(&qualified_name(resource, object))?;
+    if *format == OutputFormat::Name {
+        for (resource, object) in &objects {
+            context.terminal.write_line(&format_qualified_name(resource, object))?;
         }
     } else if options.watch {
-        for (resource, object) in &found {
-            show(context, format, resource, object, true)?;
+        for (resource, object) in &objects {
+            print_object(context, format, resource, object, true)?;
         }
     } else if single {
-        if let Some((resource, object)) = found.first() {
-            show(context, format, resource, object, false)?;
+        if let Some((resource, object)) = objects.first() {
+            print_object(context, format, resource, object, false)?;
         }
-    } else if failures.is_empty() || !found.is_empty() {
-        let items: Vec<Value> = found.iter().map(|(_, object)| object.clone()).collect();
+    } else if failures.is_empty() || !objects.is_empty() {
+        let items: Vec<Value> = objects.iter().map(|(_, object)| object.clone()).collect();
         let list = serde_json::json!({
             "apiVersion": "v1",
             "items": items,
@@ -344,22 +344,22 @@ async fn print_objects(
             "metadata": {"resourceVersion": ""},
         });
         if let Some(first) = queries.first() {
-            show(context, format, first.resource, &list, false)?;
+            print_object(context, format, first.resource, &list, false)?;
         }
     }
     if options.watch && failures.is_empty() {
         let resource = queries[0].resource;
-        let path = watch_path(context, options, &queries[0]);
+        let path = build_watch_path(context, options, &queries[0]);
         let since = WatchStart { version, is_list_version: queries[0].names.is_empty() };
         return watch(context, &path, since, JSON, async |object| {
-            show(context, format, resource, &object, true)
+            print_object(context, format, resource, &object, true)
         })
         .await;
     }
     Failure::combine(failures)
 }
 
-fn qualified_name(resource: &Resource, object: &Value) -> String {
+fn format_qualified_name(resource: &Resource, object: &Value) -> String {
     format!(
         "{}/{}",
         resource.full_singular(),
@@ -368,33 +368,33 @@ fn qualified_name(resource: &Resource, object: &Value) -> String {
 }
 
 /// Prints one object. `stream` adds a separator for multi-document output.
-fn show(
+fn print_object(
     context: &Context,
-    format: &Format,
+    format: &OutputFormat,
     resource: &Resource,
     object: &Value,
     stream: bool,
 ) -> Result<(), Failure> {
     match format {
-        Format::Yaml if stream => context
+        OutputFormat::Yaml if stream => context
             .terminal
-            .write(format!("---\n{}", yaml::print(&without_managed_fields(object))).as_bytes()),
-        Format::Yaml => {
-            context.terminal.write(yaml::print(&without_managed_fields(object)).as_bytes())
+            .write(format!("---\n{}", yaml::render(&strip_managed_fields(object))).as_bytes()),
+        OutputFormat::Yaml => {
+            context.terminal.write(yaml::render(&strip_managed_fields(object)).as_bytes())
         }
-        Format::Json => {
-            context.terminal.write(json::pretty(&without_managed_fields(object)).as_bytes())
+        OutputFormat::Json => {
+            context.terminal.write(json::format_pretty(&strip_managed_fields(object)).as_bytes())
         }
-        Format::JsonPath(template) => {
-            let text = template.print(object).map_err(Failure::Usage)?;
+        OutputFormat::JsonPath(template) => {
+            let text = template.render(object).map_err(Failure::Usage)?;
             if stream {
-                context.terminal.line(&text)
+                context.terminal.write_line(&text)
             } else {
                 context.terminal.write(text.as_bytes())
             }
         }
-        Format::Name | Format::Table { .. } => {
-            context.terminal.line(&qualified_name(resource, object))
+        OutputFormat::Name | OutputFormat::Table { .. } => {
+            context.terminal.write_line(&format_qualified_name(resource, object))
         }
     }
 }

@@ -85,7 +85,7 @@ async fn run_to(
         ImageCommand::Pull { references } => {
             for reference in references {
                 let image = store.pull(&reference).await?;
-                writeln!(out, "{reference} pulled ({})", short_id(&image))?;
+                writeln!(out, "{reference} pulled ({})", format_short_id(&image))?;
             }
         }
         ImageCommand::Ls { quiet } => {
@@ -103,7 +103,7 @@ async fn run_to(
             for (reference, image) in rows {
                 text.push_str(&format!(
                     "{reference}\t{}\t{}\n",
-                    short_id(image),
+                    format_short_id(image),
                     format_size(image.size_bytes)
                 ));
             }
@@ -119,7 +119,7 @@ async fn run_to(
     Ok(())
 }
 
-fn short_id(image: &Image) -> String {
+fn format_short_id(image: &Image) -> String {
     image.id.trim_start_matches("sha256:").chars().take(12).collect()
 }
 

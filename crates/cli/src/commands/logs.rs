@@ -6,10 +6,10 @@ use futures::{AsyncBufRead, AsyncBufReadExt, AsyncReadExt, StreamExt, TryStreamE
 use piecework_client::path::escape;
 use serde_json::Value;
 
-use super::select::namespace;
+use super::select::resolve_namespace;
 use crate::{
     Context,
-    client::{Server, with_query},
+    client::{ApiClient, append_query},
     discovery::{Resource, Resources},
     error::Failure,
     limits::{FIRST_POD_TIMEOUT, MAX_LOG_LINE_BYTES, MAX_LOG_STREAMS},
@@ -31,14 +31,14 @@ pub async fn logs(context: &Context, options: LogsOptions) -> Result<(), Failure
     if options.tail.is_some_and(|tail| tail < -1) {
         return Err(Failure::usage("--tail must be greater than or equal to -1"));
     }
-    let namespace = namespace(context, &options.scope).to_string();
-    let resources = Resources::discover(&context.server).await?;
+    let namespace = resolve_namespace(context, &options.scope).to_string();
+    let resources = Resources::discover(&context.client).await?;
     let pods = select_pods(context, &resources, &options, &namespace).await?;
     let mut streams = Vec::new();
     for pod in &pods {
         let name = pod["metadata"]["name"].as_str().unwrap_or_default();
         for container in select_containers(context, &options, pod)? {
-            let path = log_path(&namespace, name, &container, &options);
+            let path = build_log_path(&namespace, name, &container, &options);
             streams.push((format!("[pod/{name}/{container}] "), path));
         }
     }
@@ -52,7 +52,7 @@ pub async fn logs(context: &Context, options: LogsOptions) -> Result<(), Failure
     if let [(_, path)] = &streams[..]
         && !with_prefix
     {
-        return copy(context, path).await;
+        return copy_log(context, path).await;
     }
     let concurrency = if options.follow { streams.len().max(1) } else { 1 };
     // The stream whose last printed line is incomplete. The line is split only if another stream
@@ -61,7 +61,7 @@ pub async fn logs(context: &Context, options: LogsOptions) -> Result<(), Failure
     stream::iter(streams.into_iter().enumerate().map(Ok))
         .try_for_each_concurrent(concurrency, async |(index, (prefix, path))| {
             let prefix = if with_prefix { prefix } else { String::new() };
-            let mut lines = Lines::open(&context.server, &path).await?;
+            let mut lines = LineReader::open(&context.client, &path).await?;
             while let Some(line) = lines.next().await? {
                 let is_partial = line.len() == MAX_LOG_LINE_BYTES;
                 let (line_break, prefix) =
@@ -81,8 +81,8 @@ pub async fn logs(context: &Context, options: LogsOptions) -> Result<(), Failure
 }
 
 /// Copies a log to stdout byte for byte.
-async fn copy(context: &Context, path: &str) -> Result<(), Failure> {
-    let mut source = context.server.stream(path).await?;
+async fn copy_log(context: &Context, path: &str) -> Result<(), Failure> {
+    let mut source = context.client.open_stream(path).await?;
     let mut buffer = vec![0; MAX_LOG_LINE_BYTES];
     loop {
         let count = source
@@ -97,18 +97,18 @@ async fn copy(context: &Context, path: &str) -> Result<(), Failure> {
 }
 
 /// Reads a log line by line, without newlines. Lines longer than `MAX_LOG_LINE_BYTES` are split.
-pub struct Lines {
+pub struct LineReader {
     source: Box<dyn AsyncBufRead + Send + Unpin>,
 }
 
-impl Lines {
+impl LineReader {
     /// Opens the log at `path`.
     ///
     /// # Errors
     ///
     /// Fails if the request fails.
-    pub async fn open(server: &Server, path: &str) -> Result<Self, Failure> {
-        Ok(Self { source: Box::new(server.stream(path).await?) })
+    pub async fn open(client: &ApiClient, path: &str) -> Result<Self, Failure> {
+        Ok(Self { source: Box::new(client.open_stream(path).await?) })
     }
 
     /// Returns the next line, or `None` at the end of the log.
@@ -136,7 +136,7 @@ async fn read_line(source: &mut (impl AsyncBufRead + Unpin)) -> std::io::Result<
 }
 
 /// Builds the log request path, with the options as query parameters (spec/api.md 4.4).
-pub fn log_path(namespace: &str, pod: &str, container: &str, options: &LogsOptions) -> String {
+pub fn build_log_path(namespace: &str, pod: &str, container: &str, options: &LogsOptions) -> String {
     let number = |value: Option<i64>| value.map(|v| v.to_string()).unwrap_or_default();
     let flag = |value: bool| if value { "true" } else { "" };
     let default_tail = (options.selector.is_some() && !options.all_pods).then_some(SELECTOR_TAIL);
@@ -144,7 +144,7 @@ pub fn log_path(namespace: &str, pod: &str, container: &str, options: &LogsOptio
     let since = options
         .since
         .map(|since| i64::try_from(since.as_secs_f64().ceil() as u64).unwrap_or(i64::MAX));
-    with_query(
+    append_query(
         &format!("/api/v1/namespaces/{}/pods/{}/log", escape(namespace), escape(pod)),
         &[
             ("container", container),
@@ -168,22 +168,22 @@ async fn select_pods(
     options: &LogsOptions,
     namespace: &str,
 ) -> Result<Vec<Value>, Failure> {
-    let pod = resources.find("pods")?;
+    let pod_resource = resources.find("pods")?;
     if let Some(selector) = &options.selector {
-        let (found, _) = list(
-            &context.server,
-            &with_query(&pod.collection_path(Some(namespace)), &[("labelSelector", selector)]),
+        let (pods, _) = list(
+            &context.client,
+            &append_query(&pod_resource.collection_path(Some(namespace)), &[("labelSelector", selector)]),
         )
         .await?;
-        if found.is_empty() {
-            context.terminal.error(&format!("No resources found in {namespace} namespace."));
+        if pods.is_empty() {
+            context.terminal.write_stderr_line(&format!("No resources found in {namespace} namespace."));
         }
-        return Ok(found);
+        return Ok(pods);
     }
     let target = options.target.as_deref().unwrap_or_default();
     let (kind, name) = target.split_once('/').unwrap_or(("pod", target));
     let resource = resources.find(kind)?;
-    let object = context.server.get(&resource.object_path(namespace, name)).await?;
+    let object = context.client.get(&resource.object_path(namespace, name)).await?;
     if resource.kind == "Pod" {
         return Ok(vec![object]);
     }
@@ -193,21 +193,21 @@ async fn select_pods(
             resource.full_singular()
         ))
     })?;
-    let path = with_query(&pod.collection_path(Some(namespace)), &[("labelSelector", &selector)]);
-    let mut found = wait_for_pods(context, resource, name, &path).await?;
+    let path = append_query(&pod_resource.collection_path(Some(namespace)), &[("labelSelector", &selector)]);
+    let mut pods = wait_for_pods(context, resource, name, &path).await?;
     if options.all_pods {
-        return Ok(found);
+        return Ok(pods);
     }
-    found.sort_by_key(log_priority);
-    if found.len() > 1 {
-        context.terminal.error(&format!(
+    pods.sort_by_key(log_priority);
+    if pods.len() > 1 {
+        context.terminal.write_stderr_line(&format!(
             "Found {} pods, using pod/{}",
-            found.len(),
-            found[0]["metadata"]["name"].as_str().unwrap_or_default()
+            pods.len(),
+            pods[0]["metadata"]["name"].as_str().unwrap_or_default()
         ));
     }
-    found.truncate(1);
-    Ok(found)
+    pods.truncate(1);
+    Ok(pods)
 }
 
 /// Returns the matching Pods, waiting for the first one if there are none yet.
@@ -218,7 +218,7 @@ async fn wait_for_pods(
     path: &str,
 ) -> Result<Vec<Value>, Failure> {
     let waiting = async {
-        let mut changes = pin!(follow(&context.server, path));
+        let mut changes = pin!(follow(&context.client, path));
         while let Some(change) = changes.next().await {
             match change? {
                 Change::Listed(items) if !items.is_empty() => return Ok(items),
@@ -298,9 +298,9 @@ fn select_containers(
             [container_names(pod, "initContainers"), container_names(pod, "containers")].concat()
         );
     }
-    let (chosen, notices) = default_container(pod)?;
+    let (chosen, notices) = choose_default_container(pod)?;
     if options.selector.is_none() {
-        notices.iter().for_each(|notice| context.terminal.error(notice));
+        notices.iter().for_each(|notice| context.terminal.write_stderr_line(notice));
     }
     Ok(vec![chosen])
 }
@@ -315,20 +315,20 @@ fn container_names(pod: &Value, field: &str) -> Vec<String> {
 }
 
 /// Returns the default container and the notices that kubectl prints about the choice.
-fn default_container(pod: &Value) -> Result<(String, Vec<String>), Failure> {
+fn choose_default_container(pod: &Value) -> Result<(String, Vec<String>), Failure> {
     let name = pod["metadata"]["name"].as_str().unwrap_or_default();
     let regular = container_names(pod, "containers");
-    let mut all = regular.clone();
-    all.extend(
+    let mut all_names = regular.clone();
+    all_names.extend(
         container_names(pod, "ephemeralContainers").iter().map(|name| format!("{name} (ephem)")),
     );
-    all.extend(container_names(pod, "initContainers").iter().map(|name| format!("{name} (init)")));
+    all_names.extend(container_names(pod, "initContainers").iter().map(|name| format!("{name} (init)")));
     let mut notices = Vec::new();
     if let Some(annotated) = pod["metadata"]["annotations"][DEFAULT_CONTAINER]
         .as_str()
         .filter(|annotated| !annotated.is_empty())
     {
-        if all.iter().any(|name| name.split(' ').next() == Some(annotated)) {
+        if all_names.iter().any(|name| name.split(' ').next() == Some(annotated)) {
             return Ok((annotated.to_string(), notices));
         }
         notices.push(format!("Default container name \"{annotated}\" not found in pod {name}"));
@@ -337,8 +337,8 @@ fn default_container(pod: &Value) -> Result<(String, Vec<String>), Failure> {
         .into_iter()
         .next()
         .ok_or_else(|| Failure::usage(format!("pod/{name} has no containers")))?;
-    if all.len() > 1 {
-        notices.push(format!("Defaulted container \"{chosen}\" out of: {}", all.join(", ")));
+    if all_names.len() > 1 {
+        notices.push(format!("Defaulted container \"{chosen}\" out of: {}", all_names.join(", ")));
     }
     Ok((chosen, notices))
 }
@@ -379,7 +379,7 @@ mod tests {
             ),
         ] {
             assert_eq!(
-                log_path("n", "p", "c", &options),
+                build_log_path("n", "p", "c", &options),
                 format!("/api/v1/namespaces/n/pods/p/log{expected}")
             );
         }
@@ -425,9 +425,9 @@ mod tests {
             pod["spec"]["containers"] = containers.clone();
             let expected: (String, Vec<String>) =
                 (chosen.into(), notices.into_iter().map(str::to_string).collect());
-            assert_eq!(default_container(&pod).ok(), Some(expected), "{pod}");
+            assert_eq!(choose_default_container(&pod).ok(), Some(expected), "{pod}");
         }
-        assert!(default_container(&json!({})).is_err());
+        assert!(choose_default_container(&json!({})).is_err());
     }
 
     #[test]

@@ -4,7 +4,7 @@ use piecework_api::selector::LabelSelector;
 
 use crate::{
     Context,
-    client::with_query,
+    client::append_query,
     discovery::{Resource, Resources},
     error::Failure,
     manifest,
@@ -30,7 +30,7 @@ impl SelectedObject {
     /// Returns the collection path with a field selector for this object.
     pub fn watch_path(&self) -> String {
         let field = format!("metadata.name={}", self.name);
-        with_query(
+        append_query(
             &self.resource.collection_path(Some(&self.namespace)),
             &[("fieldSelector", &field)],
         )
@@ -45,16 +45,20 @@ impl SelectedObject {
 /// The command-line arguments that select objects.
 #[derive(Debug, Default)]
 pub struct Selection<'a> {
+    /// Positional arguments, such as `job pi` or `job/pi`.
     pub targets: &'a [String],
+    /// Manifest paths. If there are any, `targets` is ignored.
     pub filenames: &'a [String],
+    /// A label selector.
     pub selector: Option<&'a str>,
+    /// Selects every object of the given types.
     pub all: bool,
     pub all_namespaces: bool,
 }
 
 /// Returns the `--namespace` value, or the namespace of the kubeconfig context.
-pub fn namespace<'a>(context: &'a Context, scope: &'a Scope) -> &'a str {
-    scope.namespace.as_deref().unwrap_or_else(|| context.server.default_namespace())
+pub fn resolve_namespace<'a>(context: &'a Context, scope: &'a Scope) -> &'a str {
+    scope.namespace.as_deref().unwrap_or_else(|| context.client.default_namespace())
 }
 
 /// Resolves a selection. Explicitly named objects are not checked for existence.
@@ -69,7 +73,7 @@ pub async fn select(
     scope: &Scope,
     selection: Selection<'_>,
 ) -> Result<Vec<SelectedObject>, Failure> {
-    let namespace = namespace(context, scope);
+    let namespace = resolve_namespace(context, scope);
     // An empty selector, such as from an unset shell variable, must not select everything.
     let selection = Selection {
         selector: selection.selector.filter(|selector| !selector.trim().is_empty()),
@@ -142,11 +146,11 @@ pub async fn select(
             } else {
                 Some(namespace)
             });
-            let path = with_query(
+            let path = append_query(
                 &collection,
                 &[("labelSelector", selection.selector.unwrap_or_default())],
             );
-            for object in watcher::list(&context.server, &path).await?.0 {
+            for object in watcher::list(&context.client, &path).await?.0 {
                 let text = |field: &str| {
                     object["metadata"][field].as_str().unwrap_or_default().to_string()
                 };

@@ -13,7 +13,7 @@ use crate::{
     Context,
     discovery::Resources,
     error::Failure,
-    options::{WaitOptions, duration},
+    options::{WaitOptions, parse_duration},
     output::jsonpath::Template,
     watcher::{Change, follow},
 };
@@ -23,7 +23,7 @@ const WEEK: Duration = Duration::from_secs(7 * 24 * 3600);
 
 /// A parsed `--for` argument.
 #[derive(Debug, Clone, PartialEq)]
-pub enum Goal {
+pub enum WaitGoal {
     /// A condition type and status, both case-insensitive.
     Condition(String, String),
     /// A JSONPath and its expected first value. `None` accepts any value.
@@ -32,7 +32,7 @@ pub enum Goal {
     Delete,
 }
 
-impl Goal {
+impl WaitGoal {
     /// Parses the value of `--for`.
     ///
     /// # Errors
@@ -101,7 +101,7 @@ impl Goal {
                     }))
             }
             Self::Path(template, expected) => {
-                let values = template.values(object).or_else(|e| {
+                let values = template.select_values(object).or_else(|e| {
                     if e.contains("out of bounds") { Ok(vec![]) } else { Err(Failure::Usage(e)) }
                 })?;
                 Ok(match (values.first(), expected) {
@@ -131,14 +131,14 @@ impl Goal {
 ///
 /// Fails if the options are invalid, nothing matches, a request fails or the timeout expires.
 pub async fn wait(context: &Context, options: WaitOptions) -> Result<(), Failure> {
-    let goal = Goal::parse(&options.condition)?;
+    let goal = WaitGoal::parse(&options.condition)?;
     let timeout = if options.timeout.starts_with('-') {
-        duration(&options.timeout[1..]).map_err(|error| Failure::Usage(error.to_string()))?;
+        parse_duration(&options.timeout[1..]).map_err(|error| Failure::Usage(error.to_string()))?;
         WEEK
     } else {
-        duration(&options.timeout).map_err(|error| Failure::Usage(error.to_string()))?
+        parse_duration(&options.timeout).map_err(|error| Failure::Usage(error.to_string()))?
     };
-    let resources = Resources::discover(&context.server).await?;
+    let resources = Resources::discover(&context.client).await?;
     let selection = Selection {
         targets: &options.targets,
         filenames: &options.filenames,
@@ -148,7 +148,7 @@ pub async fn wait(context: &Context, options: WaitOptions) -> Result<(), Failure
     };
     let selected = select(context, &resources, &options.scope, selection).await?;
     if selected.is_empty() {
-        if goal == Goal::Delete {
+        if goal == WaitGoal::Delete {
             return Ok(());
         }
         return Err(Failure::usage("no matching resources found"));
@@ -174,7 +174,7 @@ pub async fn wait(context: &Context, options: WaitOptions) -> Result<(), Failure
         };
         match result {
             Ok(WaitOutcome::Met) => {
-                context.terminal.report(&format!("{} condition met\n", object.qualified_name()))?
+                context.terminal.write_result(&format!("{} condition met\n", object.qualified_name()))?
             }
             Ok(WaitOutcome::Absent) => {}
             Ok(WaitOutcome::NotMet) => {
@@ -197,12 +197,12 @@ enum WaitOutcome {
 async fn check_once(
     context: &Context,
     object: &SelectedObject,
-    goal: &Goal,
+    goal: &WaitGoal,
 ) -> Result<WaitOutcome, Failure> {
-    match context.server.get(&object.path()).await {
+    match context.client.get(&object.path()).await {
         Ok(found) => Ok(if goal.is_met(&found)? { WaitOutcome::Met } else { WaitOutcome::NotMet }),
-        Err(failure) if failure.is_not_found() && *goal == Goal::Delete => Ok(WaitOutcome::Absent),
-        Err(failure) if failure.is_not_found() && *goal == Goal::Create => Ok(WaitOutcome::NotMet),
+        Err(failure) if failure.is_not_found() && *goal == WaitGoal::Delete => Ok(WaitOutcome::Absent),
+        Err(failure) if failure.is_not_found() && *goal == WaitGoal::Create => Ok(WaitOutcome::NotMet),
         Err(failure) => Err(failure),
     }
 }
@@ -210,10 +210,10 @@ async fn check_once(
 async fn wait_until(
     context: &Context,
     object: &SelectedObject,
-    goal: &Goal,
+    goal: &WaitGoal,
 ) -> Result<WaitOutcome, Failure> {
-    if *goal == Goal::Delete {
-        return match context.server.get(&object.path()).await {
+    if *goal == WaitGoal::Delete {
+        return match context.client.get(&object.path()).await {
             Ok(found) => wait_for_deletion(
                 context,
                 object,
@@ -227,12 +227,12 @@ async fn wait_until(
     }
     let check_exists = || async {
         // Fetch the object to get the server's NotFound message.
-        match context.server.get(&object.path()).await {
+        match context.client.get(&object.path()).await {
             Err(failure) => Err(failure),
             Ok(_) => Ok(()),
         }
     };
-    let mut changes = pin!(follow(&context.server, &object.watch_path()));
+    let mut changes = pin!(follow(&context.client, &object.watch_path()));
     while let Some(change) = changes.next().await {
         let present = match change? {
             Change::Listed(items) => {
@@ -244,7 +244,7 @@ async fn wait_until(
         match present {
             Some(item) if goal.is_met(&item)? => return Ok(WaitOutcome::Met),
             Some(_) => {}
-            None if *goal == Goal::Create => {}
+            None if *goal == WaitGoal::Create => {}
             None => check_exists().await?,
         }
     }
@@ -293,7 +293,7 @@ mod tests {
             ("jsonpath={.a}=", None),
             ("nonsense", None),
         ] {
-            let met = Goal::parse(text).and_then(|goal| goal.is_met(&job)).ok();
+            let met = WaitGoal::parse(text).and_then(|goal| goal.is_met(&job)).ok();
             assert_eq!(met, expected, "{text}");
         }
     }

@@ -6,12 +6,12 @@ use serde_json::Value;
 use crate::three_way_merge::sort_keys;
 
 /// Formats `value` on one line, as in the last-applied annotation.
-pub fn compact(value: &Value) -> String {
+pub fn format_compact(value: &Value) -> String {
     escape_html(&sort_keys(value).to_string())
 }
 
 /// Formats `value` with four-space indentation and a trailing newline.
-pub fn pretty(value: &Value) -> String {
+pub fn format_pretty(value: &Value) -> String {
     let mut bytes = Vec::new();
     let formatter = serde_json::ser::PrettyFormatter::with_indent(b"    ");
     let mut serializer = serde_json::Serializer::with_formatter(&mut bytes, formatter);
@@ -48,15 +48,15 @@ mod tests {
     fn sorts_keys_and_escapes_html() {
         let value = json!({"b": ["a > b && c", {}], "a": "<\u{2028}é\""});
         assert_eq!(
-            compact(&value),
+            format_compact(&value),
             r#"{"a":"\u003c\u2028é\"","b":["a \u003e b \u0026\u0026 c",{}]}"#
         );
         assert_eq!(
-            pretty(&value),
+            format_pretty(&value),
             "{\n    \"a\": \"\\u003c\\u2028é\\\"\",\n    \"b\": [\n        \
              \"a \\u003e b \\u0026\\u0026 c\",\n        {}\n    ]\n}\n"
         );
-        for text in [compact(&value), pretty(&value)] {
+        for text in [format_compact(&value), format_pretty(&value)] {
             assert_eq!(serde_json::from_str::<Value>(&text).ok(), Some(value.clone()));
         }
     }

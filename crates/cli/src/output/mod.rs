@@ -11,7 +11,7 @@ use serde_json::Value;
 use crate::error::Failure;
 
 /// Returns a copy of an object or list without `metadata.managedFields`, which kubectl also hides.
-pub fn without_managed_fields(object: &Value) -> Value {
+pub fn strip_managed_fields(object: &Value) -> Value {
     let mut object = object.clone();
     let hide = |object: &mut Value| {
         if let Some(metadata) = object.get_mut("metadata").and_then(Value::as_object_mut) {
@@ -25,7 +25,7 @@ pub fn without_managed_fields(object: &Value) -> Value {
 
 /// A parsed `--output` value.
 #[derive(Debug, Clone, PartialEq)]
-pub enum Format {
+pub enum OutputFormat {
     Table { wide: bool },
     Json,
     Yaml,
@@ -33,7 +33,7 @@ pub enum Format {
     JsonPath(jsonpath::Template),
 }
 
-impl Format {
+impl OutputFormat {
     /// Parses an `--output` value. `None` selects the default table.
     ///
     /// # Errors

@@ -7,21 +7,22 @@ use serde_json::Value;
 
 /// Table display options.
 #[derive(Debug, Clone, Default)]
-pub struct Style {
+pub struct TableStyle {
     /// Include low-priority columns.
     pub wide: bool,
     /// Prepend a NAMESPACE column.
-    pub namespaces: bool,
+    pub show_namespace: bool,
     /// A type to print before each name, such as `job.batch`.
     pub name_prefix: Option<String>,
     pub no_headers: bool,
     /// Append a LABELS column.
-    pub labels: bool,
+    pub show_labels: bool,
 }
 
 /// An incrementally printed table. Columns never shrink, so rows from a watch stay aligned.
 #[derive(Debug, Default)]
 pub struct Table {
+    /// The cell index and header of each visible column.
     columns: Vec<(usize, String)>,
     lines: Vec<Vec<String>>,
     widths: Vec<usize>,
@@ -33,7 +34,7 @@ const PADDING: usize = 3;
 
 impl Table {
     /// Appends the rows of a Table. Only the first Table of a watch needs column definitions.
-    pub fn add(&mut self, table: &Value, style: &Style) {
+    pub fn add(&mut self, table: &Value, style: &TableStyle) {
         if let Some(definitions) = table["columnDefinitions"].as_array()
             && !definitions.is_empty()
             && self.columns.is_empty()
@@ -47,10 +48,10 @@ impl Table {
             if !style.no_headers && !self.has_header {
                 let mut header: Vec<String> =
                     self.columns.iter().map(|(_, name)| name.clone()).collect();
-                if style.namespaces {
+                if style.show_namespace {
                     header.insert(0, "NAMESPACE".into());
                 }
-                if style.labels {
+                if style.show_labels {
                     header.push("LABELS".into());
                 }
                 self.lines.push(header);
@@ -64,10 +65,10 @@ impl Table {
             if let (Some(prefix), Some(name)) = (&style.name_prefix, cells.first_mut()) {
                 *name = format!("{prefix}/{name}");
             }
-            if style.namespaces {
+            if style.show_namespace {
                 cells.insert(0, metadata["namespace"].as_str().unwrap_or_default().to_string());
             }
-            if style.labels {
+            if style.show_labels {
                 cells.push(format_labels(&metadata["labels"]));
             }
             self.lines.push(cells);
@@ -81,7 +82,7 @@ impl Table {
     }
 
     /// Renders the lines added since the last call.
-    pub fn print(&mut self) -> String {
+    pub fn render(&mut self) -> String {
         let lines = std::mem::take(&mut self.lines);
         for line in &lines {
             self.widths.resize(self.widths.len().max(line.len()), 0);
@@ -129,13 +130,13 @@ pub fn format_labels(labels: &Value) -> String {
 }
 
 /// Builds a Table of names and ages, for servers that do not return Tables.
-pub fn from_objects(objects: &[Value], now: jiff::Timestamp) -> Value {
+pub fn build_fallback_table(objects: &[Value], now: jiff::Timestamp) -> Value {
     let rows: Vec<Value> = objects
         .iter()
         .map(|object| {
             let metadata = &object["metadata"];
             serde_json::json!({
-                "cells": [metadata["name"], age(&metadata["creationTimestamp"], now)],
+                "cells": [metadata["name"], format_age(&metadata["creationTimestamp"], now)],
                 "object": {"metadata": metadata},
             })
         })
@@ -147,7 +148,7 @@ pub fn from_objects(objects: &[Value], now: jiff::Timestamp) -> Value {
 }
 
 /// Formats the time since an RFC 3339 timestamp, or `<unknown>` if it is invalid.
-pub fn age(time: &Value, now: jiff::Timestamp) -> String {
+pub fn format_age(time: &Value, now: jiff::Timestamp) -> String {
     match time.as_str().and_then(|text| text.parse::<jiff::Timestamp>().ok()) {
         Some(time) => piecework_api::duration::format_human(now.as_second() - time.as_second()),
         None => "<unknown>".into(),
@@ -189,22 +190,22 @@ mod tests {
     fn applies_styles() {
         for (style, expected) in [
             (
-                Style::default(),
+                TableStyle::default(),
                 "NAME            STATUS     COMPLETIONS   SUSPENDED\n\
                  pi              Complete   1/1           False\n\
                  a-longer-name   Running    0/1           True\n",
             ),
             (
-                Style { wide: true, no_headers: true, ..Style::default() },
+                TableStyle { wide: true, no_headers: true, ..TableStyle::default() },
                 "pi              Complete   1/1   False   perl\n\
                  a-longer-name   Running    0/1   True    x,y\n",
             ),
             (
-                Style {
-                    namespaces: true,
-                    labels: true,
+                TableStyle {
+                    show_namespace: true,
+                    show_labels: true,
                     name_prefix: Some("job.batch".into()),
-                    ..Style::default()
+                    ..TableStyle::default()
                 },
                 "NAMESPACE   NAME                      STATUS     COMPLETIONS   SUSPENDED   \
                  LABELS\ndefault     job.batch/pi              Complete   1/1           \
@@ -214,23 +215,23 @@ mod tests {
         ] {
             let mut table = Table::default();
             table.add(&jobs(), &style);
-            assert_eq!(table.print(), expected);
+            assert_eq!(table.render(), expected);
         }
     }
 
     #[test]
     fn keeps_column_widths_between_prints() {
         let mut table = Table::default();
-        table.add(&jobs(), &Style::default());
-        table.print();
+        table.add(&jobs(), &TableStyle::default());
+        table.render();
         table.add(
             &json!({
                 "columnDefinitions": null,
                 "rows": [{"cells": ["pi", "Failed", "1/1", false, "p"]}],
             }),
-            &Style::default(),
+            &TableStyle::default(),
         );
-        assert_eq!(table.print(), "pi              Failed     1/1           False\n");
+        assert_eq!(table.render(), "pi              Failed     1/1           False\n");
         assert!(table.is_empty());
     }
 
@@ -242,7 +243,7 @@ mod tests {
             (json!(null), "<unknown>"),
             (json!("x"), "<unknown>"),
         ] {
-            assert_eq!(age(&time, now), expected);
+            assert_eq!(format_age(&time, now), expected);
         }
     }
 }

@@ -3,7 +3,7 @@
 use serde_json::Value;
 
 /// Formats `value` as a YAML document with a trailing newline.
-pub fn print(value: &Value) -> String {
+pub fn render(value: &Value) -> String {
     let mut out = String::new();
     match value {
         Value::Object(map) if !map.is_empty() => write_object(map, 0, false, &mut out),
@@ -201,7 +201,7 @@ mod tests {
             (json!([]), "[]\n"),
             (json!("x"), "x\n"),
         ] {
-            assert_eq!(print(&value), expected);
+            assert_eq!(render(&value), expected);
         }
     }
 
@@ -230,7 +230,7 @@ mod tests {
     proptest! {
         #[test]
         fn output_round_trips(value in value()) {
-            let text = print(&json!({"x": value}));
+            let text = render(&json!({"x": value}));
             let read: Value = serde_saphyr::from_str(&text).map_err(
                 |e| TestCaseError::fail(format!("{text}\n{e}"))
             )?;

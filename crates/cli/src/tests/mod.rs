@@ -19,13 +19,14 @@ use piecework_client::clock::SystemClock;
 use piecework_store::{EmbeddedOptions, EmbeddedStore, Store};
 use serde_json::{Value, json};
 
-use crate::{Context, Verb, client::Server, limits::MAX_LOG_LINE_BYTES, terminal::Terminal};
+use crate::{Context, Verb, client::ApiClient, limits::MAX_LOG_LINE_BYTES, terminal::Terminal};
 
 /// A writer that captures output.
 #[derive(Clone, Default)]
 pub struct Buffer(Arc<Mutex<Vec<u8>>>, Arc<tokio::sync::Notify>);
 
 impl Buffer {
+    /// Returns the captured output and clears the buffer.
     pub fn take(&self) -> String {
         String::from_utf8(std::mem::take(&mut *self.0.lock().unwrap())).unwrap()
     }
@@ -33,7 +34,7 @@ impl Buffer {
 
 impl Buffer {
     /// Waits for the next write.
-    pub async fn written(&self) {
+    pub async fn wait_for_write(&self) {
         self.1.notified().await;
     }
 }
@@ -53,6 +54,7 @@ impl Write for Buffer {
 /// The name of a Pod whose log is a single line longer than `MAX_LOG_LINE_BYTES`.
 pub const LONG_LINE_POD: &str = "long";
 
+/// Returns the log of `LONG_LINE_POD`.
 pub fn long_line() -> String {
     "0123456789".repeat(MAX_LOG_LINE_BYTES / 4) + "\n"
 }
@@ -63,12 +65,13 @@ struct Command {
     verb: Verb,
 }
 
+/// An in-process API server, and a command context whose output is captured.
 pub struct TestServer {
     pub context: Context,
     pub out: Buffer,
     pub err: Buffer,
     /// Direct API access for simulating other components.
-    pub server: Server,
+    pub client: ApiClient,
     directory: tempfile::TempDir,
     /// The number of watches opened so far.
     watches: tokio::sync::watch::Sender<usize>,
@@ -83,7 +86,7 @@ pub struct CommandOutput {
 }
 
 /// Serves a fake log that echoes the Pod name and query, or one long line.
-async fn log(
+async fn serve_log(
     Path((_, pod)): Path<(String, String)>,
     axum::extract::RawQuery(query): axum::extract::RawQuery,
 ) -> String {
@@ -103,14 +106,14 @@ impl TestServer {
         let options = Options {
             store: store as Arc<dyn Store>,
             advertise: "127.0.0.1:6443".into(),
-            kubelet_client: pki.client_config("system:apiserver", &["system:masters"]).unwrap(),
-            token_key: pki.token_key().unwrap(),
+            kubelet_client: pki.build_client_config("system:apiserver", &["system:masters"]).unwrap(),
+            token_key: pki.load_token_key().unwrap(),
         };
         let api = ApiServer::new(options).await.unwrap();
-        let admin = api.in_process(Identity::new("admin", &["system:masters"]));
+        let admin = api.in_process_router(Identity::new("admin", &["system:masters"]));
         // There is no node, so serve fake logs.
         let router: Router = Router::new()
-            .route("/api/v1/namespaces/{namespace}/pods/{pod}/log", get(log))
+            .route("/api/v1/namespaces/{namespace}/pods/{pod}/log", get(serve_log))
             .fallback_service(admin);
         let watches = tokio::sync::watch::Sender::new(0);
         let opened = watches.clone();
@@ -130,10 +133,10 @@ impl TestServer {
         ));
         let (out, err) = (Buffer::default(), Buffer::default());
         let terminal = Terminal::new(out.clone(), err.clone());
-        let client = kube::Client::new(router, "default");
-        let server = Server::new(client, terminal.clone());
-        let context = Context { server: server.clone(), terminal, clock: Arc::new(SystemClock) };
-        Self { context, out, err, server, directory, watches }
+        let kube_client = kube::Client::new(router, "default");
+        let client = ApiClient::new(kube_client, terminal.clone());
+        let context = Context { client: client.clone(), terminal, clock: Arc::new(SystemClock) };
+        Self { context, out, err, client, directory, watches }
     }
 
     /// Runs a command line split at spaces.
@@ -163,14 +166,15 @@ impl TestServer {
     }
 
     /// Writes a manifest file and returns its path.
-    pub fn manifest(&self, name: &str, text: &str) -> String {
+    pub fn write_manifest(&self, name: &str, text: &str) -> String {
         let path = self.directory.path().join(name);
         std::fs::write(&path, text).unwrap();
         path.display().to_string()
     }
 
-    pub fn pi(&self) -> String {
-        self.manifest("pi.yaml", include_str!("../../../../examples/pi.yaml"))
+    /// Writes the example Job `pi` and returns its path.
+    pub fn write_pi_manifest(&self) -> String {
+        self.write_manifest("pi.yaml", include_str!("../../../../examples/pi.yaml"))
     }
 
     /// Creates a Pod from the Job's template, as the Job controller would.
@@ -194,11 +198,11 @@ impl TestServer {
             },
             "spec": template["spec"],
         });
-        self.server.post("/api/v1/namespaces/default/pods", &pod).await.unwrap()
+        self.client.post("/api/v1/namespaces/default/pods", &pod).await.unwrap()
     }
 
     /// Sets the Pod's phase and container state, as the node agent would.
-    pub async fn set_pod(&self, name: &str, phase: &str, state: Value) {
+    pub async fn set_pod_status(&self, name: &str, phase: &str, state: Value) {
         let status = json!({
             "status": {
                 "phase": phase,
@@ -212,15 +216,15 @@ impl TestServer {
                 }],
             },
         });
-        self.server
+        self.client
             .merge_patch(&format!("/api/v1/namespaces/default/pods/{name}/status"), &status)
             .await
             .unwrap();
     }
 
     /// Sets the Job's status, as the Job controller would.
-    pub async fn set_job(&self, name: &str, status: Value) {
-        self.server
+    pub async fn set_job_status(&self, name: &str, status: Value) {
+        self.client
             .merge_patch(
                 &format!("/apis/batch/v1/namespaces/default/jobs/{name}/status"),
                 &json!({"status": status}),
@@ -230,7 +234,7 @@ impl TestServer {
     }
 
     /// Status of a Job that completed with one Pod.
-    pub fn completed() -> Value {
+    pub fn completed_status() -> Value {
         let timestamp = "2026-01-01T00:00:00Z";
         json!({
             "startTime": timestamp,
@@ -259,7 +263,7 @@ impl TestServer {
     }
 
     /// Status of a Job that failed.
-    pub fn failed() -> Value {
+    pub fn failed_status() -> Value {
         let timestamp = "2026-01-01T00:00:00Z";
         let condition = |kind: &str| {
             json!({

@@ -10,10 +10,10 @@ use crate::terminal::Terminal;
 #[tokio::test]
 async fn apply_creates_updates_and_skips_unchanged() {
     let harness = TestServer::new().await;
-    let pi = harness.pi();
+    let pi = harness.write_pi_manifest();
     assert_eq!(harness.run_ok(&format!("apply -f {pi}")).await, "job.batch/pi created\n");
     assert_eq!(harness.run_ok(&format!("apply -f {pi}")).await, "job.batch/pi unchanged\n");
-    let changed = harness.manifest(
+    let changed = harness.write_manifest(
         "changed.yaml",
         &include_str!("../../../../examples/pi.yaml")
             .replace("backoffLimit: 4", "backoffLimit: 5\n  parallelism: 0"),
@@ -47,17 +47,17 @@ async fn apply_preserves_fields_of_other_clients() {
     let map = |data: &str| {
         format!("apiVersion: v1\nkind: ConfigMap\nmetadata:\n  name: c\ndata:\n{data}")
     };
-    let path = harness.manifest("c.yaml", &map("  a: '1'\n  b: '2'\n"));
+    let path = harness.write_manifest("c.yaml", &map("  a: '1'\n  b: '2'\n"));
     harness.run_ok(&format!("apply -f {path}")).await;
     harness
-        .server
+        .client
         .merge_patch(
             "/api/v1/namespaces/default/configmaps/c",
             &json!({"data": {"theirs": "x", "a": "9"}}),
         )
         .await
         .unwrap();
-    harness.manifest("c.yaml", &map("  a: '1'\n"));
+    harness.write_manifest("c.yaml", &map("  a: '1'\n"));
     assert_eq!(harness.run_ok(&format!("apply -f {path}")).await, "configmap/c configured\n");
     let data: Value =
         serde_json::from_str(&harness.run_ok("get configmap c -o jsonpath={.data}").await).unwrap();
@@ -68,7 +68,7 @@ async fn apply_preserves_fields_of_other_clients() {
 async fn apply_rejects_bad_annotations_and_stale_versions() {
     let harness = TestServer::new().await;
     let apply = async |metadata: &str| {
-        let path = harness.manifest(
+        let path = harness.write_manifest(
             "c.yaml",
             &format!("apiVersion: v1\nkind: ConfigMap\nmetadata: {{name: c, {metadata}}}\n"),
         );
@@ -78,7 +78,7 @@ async fn apply_rejects_bad_annotations_and_stale_versions() {
     assert_eq!(apply("annotations: null").await, "");
     let version = harness.run_ok("get configmap c -o jsonpath={.metadata.resourceVersion}").await;
     let change = async |patch: Value| {
-        harness.server.merge_patch("/api/v1/namespaces/default/configmaps/c", &patch).await.unwrap()
+        harness.client.merge_patch("/api/v1/namespaces/default/configmaps/c", &patch).await.unwrap()
     };
     change(json!({"metadata": {"labels": {"a": "theirs"}}})).await;
     assert!(
@@ -94,7 +94,7 @@ async fn apply_rejects_bad_annotations_and_stale_versions() {
 #[tokio::test]
 async fn describe_hides_values_of_applied_secret() {
     let harness = TestServer::new().await;
-    let path = harness.manifest(
+    let path = harness.write_manifest(
         "s.yaml",
         "apiVersion: v1\nkind: Secret\nmetadata: {name: s, \
              annotations: {a: visible}}\ndata: {key: c2VjcmV0}\n",
@@ -110,7 +110,7 @@ async fn describe_hides_values_of_applied_secret() {
 #[tokio::test]
 async fn apply_reports_errors_and_continues() {
     let harness = TestServer::new().await;
-    let path = harness.manifest(
+    let path = harness.write_manifest(
         "mixed.yaml",
         "apiVersion: v1\nkind: ConfigMap\nmetadata: {name: a}\n---\napiVersion: v1\n\
          kind: Nonsense\nmetadata: {name: x}\n---\napiVersion: batch/v1\nkind: Job\n\
@@ -144,7 +144,7 @@ async fn get_supports_all_output_formats() {
         (output.code, output.out.as_str(), output.err.as_str()),
         (0, "", "No resources found in default namespace.\n")
     );
-    harness.run_ok(&format!("apply -f {}", harness.pi())).await;
+    harness.run_ok(&format!("apply -f {}", harness.write_pi_manifest())).await;
     let table = harness.run_ok("get jobs").await;
     let lines: Vec<Vec<&str>> =
         table.lines().map(|line| line.split_whitespace().collect()).collect();
@@ -199,8 +199,8 @@ async fn get_supports_all_output_formats() {
 #[tokio::test]
 async fn describe_shows_the_job_and_its_events_only() {
     let harness = TestServer::new().await;
-    harness.run_ok(&format!("apply -f {}", harness.pi())).await;
-    let job = harness.server.get("/apis/batch/v1/namespaces/default/jobs/pi").await.unwrap();
+    harness.run_ok(&format!("apply -f {}", harness.write_pi_manifest())).await;
+    let job = harness.client.get("/apis/batch/v1/namespaces/default/jobs/pi").await.unwrap();
     for (name, uid) in [("e1", job["metadata"]["uid"].clone()), ("e2", json!("another-uid"))] {
         let event = json!({
             "apiVersion": "v1",
@@ -221,7 +221,7 @@ async fn describe_shows_the_job_and_its_events_only() {
                 "uid": uid,
             },
         });
-        harness.server.post("/api/v1/namespaces/default/events", &event).await.unwrap();
+        harness.client.post("/api/v1/namespaces/default/events", &event).await.unwrap();
     }
     let text = harness.run_ok("describe jobs/pi").await;
     for part in [
@@ -248,7 +248,7 @@ async fn describe_shows_the_job_and_its_events_only() {
 #[tokio::test]
 async fn delete_by_name_file_and_label() {
     let harness = TestServer::new().await;
-    let pi = harness.pi();
+    let pi = harness.write_pi_manifest();
     for (line, expected) in [
         ("delete job pi".to_string(), "job.batch \"pi\" deleted\n"),
         ("delete job/pi --cascade=false".to_string(), "job.batch \"pi\" deleted\n"),
@@ -263,7 +263,7 @@ async fn delete_by_name_file_and_label() {
         assert_eq!(harness.run_ok(&line).await, expected, "{line}");
         if line.contains("cascade=false") {
             harness
-                .server
+                .client
                 .merge_patch(
                     "/apis/batch/v1/namespaces/default/jobs/pi",
                     &json!({"metadata": {"finalizers": null}}),
@@ -293,7 +293,7 @@ async fn delete_by_name_file_and_label() {
 async fn force_delete_warns_with_or_without_grace_period() {
     let harness = TestServer::new().await;
     for line in ["delete job pi --force", "delete job pi --force --grace-period=0"] {
-        harness.run_ok(&format!("apply -f {}", harness.pi())).await;
+        harness.run_ok(&format!("apply -f {}", harness.write_pi_manifest())).await;
         let output = harness.run(line).await;
         assert_eq!((output.code, output.out.as_str()), (0, "job.batch \"pi\" force deleted\n"));
         assert!(output.err.starts_with("Warning: Immediate deletion"), "{output:?}");
@@ -306,7 +306,7 @@ async fn delete_timeout_covers_all_objects() {
     for name in ["a", "b"] {
         let metadata = json!({"name": name, "finalizers": ["example.com/hold"]});
         let map = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": metadata});
-        harness.server.post("/api/v1/namespaces/default/configmaps", &map).await.unwrap();
+        harness.client.post("/api/v1/namespaces/default/configmaps", &map).await.unwrap();
     }
     let output = harness.run("delete configmap a b --timeout=10ms").await;
     assert_eq!(output.out, "configmap \"a\" deleted\nconfigmap \"b\" deleted\n");
@@ -331,7 +331,7 @@ async fn commands_finish_despite_broken_pipe() {
     let mut harness = TestServer::new().await;
     let maps = "apiVersion: v1\nkind: ConfigMap\nmetadata: {name: a}\n---\napiVersion: v1\n\
          kind: ConfigMap\nmetadata: {name: b}\n";
-    let maps = harness.manifest("maps.yaml", maps);
+    let maps = harness.write_manifest("maps.yaml", maps);
     harness.context.terminal = Terminal::new(BrokenPipe, harness.err.clone());
     for (line, code, expected_count) in [
         (format!("apply -f {maps}"), 0, 2),
@@ -340,7 +340,7 @@ async fn commands_finish_despite_broken_pipe() {
         (format!("delete -f {maps}"), 0, 0),
     ] {
         let output = harness.run(&line).await;
-        let list = harness.server.get("/api/v1/namespaces/default/configmaps").await.unwrap();
+        let list = harness.client.get("/api/v1/namespaces/default/configmaps").await.unwrap();
         assert_eq!(
             (output.code, list["items"].as_array().unwrap().len()),
             (code, expected_count),

@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 
 use super::{CommandOutput, LONG_LINE_POD, TestServer, long_line};
 use crate::{
-    commands::run::{Request, run_with_context},
+    commands::run::{RunRequest, run_with_context},
     limits::{CLEANUP_TIMEOUT, INTERRUPT_TIMEOUT},
     watcher::{Change, follow},
 };
@@ -17,14 +17,14 @@ async fn run(
     file: String,
     interrupted: impl Future<Output = ()>,
 ) -> CommandOutput {
-    let request = Request { file, namespace: "default".into(), is_ephemeral_server: false };
+    let request = RunRequest { file, namespace: "default".into(), is_ephemeral_server: false };
     let code = run_with_context(&harness.context, request, once(interrupted)).await;
     CommandOutput { code, out: harness.out.take(), err: harness.err.take() }
 }
 
 /// Waits for a Job to exist and returns it.
 async fn wait_for_job(harness: &TestServer) -> Value {
-    let mut changes = pin!(follow(&harness.server, "/apis/batch/v1/jobs"));
+    let mut changes = pin!(follow(&harness.client, "/apis/batch/v1/jobs"));
     loop {
         match changes.next().await.unwrap().unwrap() {
             Change::Listed(jobs) if !jobs.is_empty() => return jobs[0].clone(),
@@ -35,13 +35,13 @@ async fn wait_for_job(harness: &TestServer) -> Value {
 }
 
 fn terminated(code: i64) -> Value {
-    let at = "2026-01-01T00:00:00Z";
+    let timestamp = "2026-01-01T00:00:00Z";
     json!({
         "terminated": {
             "exitCode": code,
             "reason": if code == 0 { "Completed" } else { "Error" },
-            "startedAt": at,
-            "finishedAt": at,
+            "startedAt": timestamp,
+            "finishedAt": timestamp,
         },
     })
 }
@@ -55,15 +55,15 @@ async fn prints_logs_of_completed_job() {
         let mut other = job.clone();
         other["metadata"]["uid"] = json!("other");
         harness.create_pod(&other, "foreign").await;
-        harness.set_pod("foreign", "Succeeded", terminated(0)).await;
+        harness.set_pod_status("foreign", "Succeeded", terminated(0)).await;
         harness.create_pod(&job, "pi-1").await;
         harness
-            .set_pod("pi-1", "Running", json!({"running": {"startedAt": "2026-01-01T00:00:00Z"}}))
+            .set_pod_status("pi-1", "Running", json!({"running": {"startedAt": "2026-01-01T00:00:00Z"}}))
             .await;
-        harness.set_pod("pi-1", "Succeeded", terminated(0)).await;
-        harness.set_job("pi", TestServer::completed()).await;
+        harness.set_pod_status("pi-1", "Succeeded", terminated(0)).await;
+        harness.set_job_status("pi", TestServer::completed_status()).await;
     };
-    let (output, ()) = tokio::join!(run(&harness, harness.pi(), pending()), controller);
+    let (output, ()) = tokio::join!(run(&harness, harness.write_pi_manifest(), pending()), controller);
     assert_eq!(output.code, 0, "{output:?}");
     // A single Pod's lines are printed once, without a prefix.
     assert_eq!(
@@ -89,10 +89,10 @@ async fn extends_and_restores_short_ttl() {
     );
     let controller = async {
         assert_eq!(wait_for_job(&harness).await["spec"]["ttlSecondsAfterFinished"], 3600);
-        harness.set_job("pi", TestServer::completed()).await;
+        harness.set_job_status("pi", TestServer::completed_status()).await;
     };
     let (output, ()) = tokio::join!(
-        run(&harness, harness.manifest("short.yaml", &manifest), pending()),
+        run(&harness, harness.write_manifest("short.yaml", &manifest), pending()),
         controller
     );
     assert_eq!(
@@ -108,10 +108,10 @@ async fn does_not_split_long_lines_when_piped() {
     let controller = async {
         let job = wait_for_job(&harness).await;
         harness.create_pod(&job, LONG_LINE_POD).await;
-        harness.set_pod(LONG_LINE_POD, "Succeeded", terminated(0)).await;
-        harness.set_job("pi", TestServer::completed()).await;
+        harness.set_pod_status(LONG_LINE_POD, "Succeeded", terminated(0)).await;
+        harness.set_job_status("pi", TestServer::completed_status()).await;
     };
-    let (output, ()) = tokio::join!(run(&harness, harness.pi(), pending()), controller);
+    let (output, ()) = tokio::join!(run(&harness, harness.write_pi_manifest(), pending()), controller);
     assert!(
         output.code == 0 && output.out == long_line(),
         "{} lines of {} bytes",
@@ -126,10 +126,10 @@ async fn reports_job_failure() {
     let controller = async {
         let job = wait_for_job(&harness).await;
         harness.create_pod(&job, "pi-1").await;
-        harness.set_pod("pi-1", "Failed", terminated(3)).await;
-        harness.set_job("pi", TestServer::failed()).await;
+        harness.set_pod_status("pi-1", "Failed", terminated(3)).await;
+        harness.set_job_status("pi", TestServer::failed_status()).await;
     };
-    let (output, ()) = tokio::join!(run(&harness, harness.pi(), pending()), controller);
+    let (output, ()) = tokio::join!(run(&harness, harness.write_pi_manifest(), pending()), controller);
     assert_eq!(output.code, 1, "{output:?}");
     for part in [
         "job.batch/pi failed: BackoffLimitExceeded: Job has reached the specified backoff limit\n",
@@ -147,12 +147,12 @@ async fn prefixes_logs_of_retries() {
         for (name, code) in [("pi-1", 1), ("pi-2", 0)] {
             harness.create_pod(&job, name).await;
             harness
-                .set_pod(name, if code == 0 { "Succeeded" } else { "Failed" }, terminated(code))
+                .set_pod_status(name, if code == 0 { "Succeeded" } else { "Failed" }, terminated(code))
                 .await;
         }
-        harness.set_job("pi", TestServer::completed()).await;
+        harness.set_job_status("pi", TestServer::completed_status()).await;
     };
-    let (output, ()) = tokio::join!(run(&harness, harness.pi(), pending()), controller);
+    let (output, ()) = tokio::join!(run(&harness, harness.write_pi_manifest(), pending()), controller);
     assert_eq!(output.code, 0, "{output:?}");
     assert!(output.out.contains("[pi-2/pi] first line of pi-2\n"), "{}", output.out);
     assert_eq!(output.out.lines().count(), 4, "{}", output.out);
@@ -165,14 +165,14 @@ async fn reports_image_pull_error_once() {
         let job = wait_for_job(&harness).await;
         harness.create_pod(&job, "pi-1").await;
         for reason in ["ErrImagePull", "ImagePullBackOff", "ErrImagePull"] {
-            harness.set_pod(
+            harness.set_pod_status(
                 "pi-1",
                 "Pending",
                 json!({"waiting": {"reason": reason, "message": "the registry cannot be reached"}})
             ).await;
         }
         harness
-            .server
+            .client
             .delete(
                 "/apis/batch/v1/namespaces/default/jobs/pi",
                 &json!({"propagationPolicy": "Background"}),
@@ -180,7 +180,7 @@ async fn reports_image_pull_error_once() {
             .await
             .unwrap();
     };
-    let (output, ()) = tokio::join!(run(&harness, harness.pi(), pending()), controller);
+    let (output, ()) = tokio::join!(run(&harness, harness.write_pi_manifest(), pending()), controller);
     assert_eq!(output.code, 1, "{output:?}");
     assert_eq!(output.err.matches("cannot start").count(), 1, "{}", output.err);
     assert_eq!(output.err.matches("waiting for an image: ").count(), 1, "{}", output.err);
@@ -203,11 +203,11 @@ async fn reports_suspended_job() {
     let controller = async {
         let mut stderr = String::new();
         while !stderr.contains("suspended, 0 active") {
-            harness.err.written().await;
+            harness.err.wait_for_write().await;
             stderr += &harness.err.take();
         }
         harness
-            .server
+            .client
             .delete(
                 "/apis/batch/v1/namespaces/default/jobs/pi",
                 &json!({"propagationPolicy": "Background"}),
@@ -217,7 +217,7 @@ async fn reports_suspended_job() {
         stderr
     };
     let (output, stderr) = tokio::join!(
-        run(&harness, harness.manifest("held.yaml", &manifest), pending()),
+        run(&harness, harness.write_manifest("held.yaml", &manifest), pending()),
         controller
     );
     let stderr = stderr + &output.err;
@@ -247,15 +247,15 @@ async fn reports_pod_creation_error_once() {
                 "reason": "FailedCreate",
                 "message": "Error creating: no such account",
             });
-            harness.server.post("/api/v1/namespaces/etl/events", &event).await.unwrap();
+            harness.client.post("/api/v1/namespaces/etl/events", &event).await.unwrap();
         }
         let mut stderr = String::new();
         while !stderr.contains("no such account") {
-            harness.err.written().await;
+            harness.err.wait_for_write().await;
             stderr += &harness.err.take();
         }
         harness
-            .server
+            .client
             .delete(
                 "/apis/batch/v1/namespaces/etl/jobs/pi",
                 &json!({"propagationPolicy": "Background"}),
@@ -269,8 +269,8 @@ async fn reports_pod_creation_error_once() {
         "name: pi\n  namespace: etl\n",
         1,
     );
-    let request = Request {
-        file: harness.manifest("etl.yaml", &manifest),
+    let request = RunRequest {
+        file: harness.write_manifest("etl.yaml", &manifest),
         namespace: "default".into(),
         is_ephemeral_server: true,
     };
@@ -326,7 +326,7 @@ async fn rejected_manifest_exits_with_2_and_rolls_back() {
             vec!["namespaces \"none\" not found"],
         ),
     ] {
-        let path = harness.manifest("m.yaml", &text);
+        let path = harness.write_manifest("m.yaml", &text);
         let output = run(&harness, path, pending()).await;
         assert_eq!((output.code, output.out.as_str()), (2, ""), "{name}: {output:?}");
         for part in expected {
@@ -342,7 +342,7 @@ async fn rejected_manifest_exits_with_2_and_rolls_back() {
                 .await;
             assert!(!deleting.is_empty(), "{name}: {job} was not deleted");
             harness
-                .server
+                .client
                 .merge_patch(
                     "/apis/batch/v1/namespaces/default/jobs/pi",
                     &json!({"metadata": {"finalizers": null}}),
@@ -351,8 +351,8 @@ async fn rejected_manifest_exits_with_2_and_rolls_back() {
                 .unwrap();
         }
     }
-    harness.run_ok(&format!("apply -f {}", harness.pi())).await;
-    let output = run(&harness, harness.pi(), pending()).await;
+    harness.run_ok(&format!("apply -f {}", harness.write_pi_manifest())).await;
+    let output = run(&harness, harness.write_pi_manifest(), pending()).await;
     assert!(
         output.code == 2 && output.err.contains("already exists; delete it first"),
         "{output:?}"
@@ -377,12 +377,12 @@ async fn interrupt_deletes_job_and_waits_for_pods() {
         let job = wait_for_job(&harness).await;
         harness.create_pod(&job, "pi-1").await;
         harness
-            .set_pod("pi-1", "Running", json!({"running": {"startedAt": "2026-01-01T00:00:00Z"}}))
+            .set_pod_status("pi-1", "Running", json!({"running": {"startedAt": "2026-01-01T00:00:00Z"}}))
             .await;
         interrupt.send(()).unwrap();
         // Wait for the deletion, then simulate the garbage collector and the node agent.
         let path = "/apis/batch/v1/namespaces/default/jobs";
-        let mut changes = pin!(follow(&harness.server, path));
+        let mut changes = pin!(follow(&harness.client, path));
         loop {
             let jobs = match changes.next().await.unwrap().unwrap() {
                 Change::Listed(jobs) => jobs,
@@ -394,12 +394,12 @@ async fn interrupt_deletes_job_and_waits_for_pods() {
             }
         }
         harness
-            .server
+            .client
             .delete("/api/v1/namespaces/default/pods/pi-1", &json!({"gracePeriodSeconds": 0}))
             .await
             .unwrap();
         harness
-            .server
+            .client
             .merge_patch(&format!("{path}/pi"), &json!({"metadata": {"finalizers": null}}))
             .await
             .unwrap();
@@ -407,7 +407,7 @@ async fn interrupt_deletes_job_and_waits_for_pods() {
     let stop = async {
         let _ = interrupted.await;
     };
-    let (output, ()) = tokio::join!(run(&harness, harness.pi(), stop), controller);
+    let (output, ()) = tokio::join!(run(&harness, harness.write_pi_manifest(), stop), controller);
     assert_eq!(output.code, 130, "{output:?}");
     assert_eq!(harness.run_ok("get jobs,pods -o name").await, "");
     assert!(output.err.ends_with("interrupted\n"), "{}", output.err);
@@ -420,7 +420,7 @@ async fn second_interrupt_shortens_wait_for_deletion() {
     let interrupts =
         once(wait_for_job(&harness)).map(drop).chain(once(async { tokio::time::pause() }));
     let request =
-        Request { file: harness.pi(), namespace: "default".into(), is_ephemeral_server: false };
+        RunRequest { file: harness.write_pi_manifest(), namespace: "default".into(), is_ephemeral_server: false };
     let start = tokio::time::Instant::now();
     assert_eq!(run_with_context(&harness.context, request, interrupts).await, 130);
     // With the clock paused, the elapsed time shows which timeout fired.

@@ -7,11 +7,11 @@ use super::TestServer;
 #[tokio::test]
 async fn waits_for_condition() {
     let harness = TestServer::new().await;
-    harness.run_ok(&format!("apply -f {}", harness.pi())).await;
+    harness.run_ok(&format!("apply -f {}", harness.write_pi_manifest())).await;
     let output = harness
         .run_while(
             "wait --for=condition=complete job/pi --timeout=60s",
-            harness.set_job("pi", TestServer::completed()),
+            harness.set_job_status("pi", TestServer::completed_status()),
         )
         .await;
     assert_eq!(
@@ -50,12 +50,12 @@ async fn waits_for_condition() {
 #[tokio::test]
 async fn wait_for_deletion_and_creation() {
     let harness = TestServer::new().await;
-    harness.run_ok(&format!("apply -f {}", harness.pi())).await;
+    harness.run_ok(&format!("apply -f {}", harness.write_pi_manifest())).await;
     assert_eq!(harness.run_ok("wait --for=delete job/none").await, "");
     let path = "/apis/batch/v1/namespaces/default/jobs/pi";
     let options = json!({"propagationPolicy": "Background"});
     let delete = async {
-        harness.server.delete(path, &options).await.unwrap();
+        harness.client.delete(path, &options).await.unwrap();
     };
     let output = harness.run_while("wait --for=delete job/pi --timeout=60s", delete).await;
     assert_eq!(
@@ -65,7 +65,7 @@ async fn wait_for_deletion_and_creation() {
     );
     let map = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "c"}});
     let create = async {
-        harness.server.post("/api/v1/namespaces/default/configmaps", &map).await.unwrap();
+        harness.client.post("/api/v1/namespaces/default/configmaps", &map).await.unwrap();
     };
     let output = harness.run_while("wait --for=create configmap/c --timeout=60s", create).await;
     assert_eq!(output.code, 0, "{output:?}");
@@ -79,7 +79,7 @@ async fn delete_returns_when_the_object_is_gone() {
         "kind": "ConfigMap",
         "metadata": {"name": "c", "finalizers": ["x.example/held"]},
     });
-    harness.server.post("/api/v1/namespaces/default/configmaps", &map).await.unwrap();
+    harness.client.post("/api/v1/namespaces/default/configmaps", &map).await.unwrap();
     let output = harness.run("delete configmap c --timeout=50ms").await;
     assert_eq!(
         (output.code, output.err.as_str()),
@@ -88,7 +88,7 @@ async fn delete_returns_when_the_object_is_gone() {
     let release = json!({"metadata": {"finalizers": null}});
     let release = async {
         harness
-            .server
+            .client
             .merge_patch("/api/v1/namespaces/default/configmaps/c", &release)
             .await
             .unwrap();
@@ -106,7 +106,7 @@ async fn get_watches() {
 
 async fn assert_each_state_printed_once(line: &str) {
     let harness = TestServer::new().await;
-    harness.run_ok(&format!("apply -f {}", harness.pi())).await;
+    harness.run_ok(&format!("apply -f {}", harness.write_pi_manifest())).await;
     let watching = harness.run(line);
     tokio::pin!(watching);
     let mut stdout = String::new();
@@ -116,11 +116,11 @@ async fn assert_each_state_printed_once(line: &str) {
             tokio::select! {
                 biased;
                 _ = &mut watching => panic!("the watch ended"),
-                () = harness.out.written() => {
+                () = harness.out.wait_for_write() => {
                     stdout.push_str(&harness.out.take());
                     if stdout.contains("Running") && !changed {
                         changed = true;
-                        harness.set_job("pi", TestServer::completed()).await;
+                        harness.set_job_status("pi", TestServer::completed_status()).await;
                     }
                 }
             }
@@ -134,8 +134,8 @@ async fn assert_each_state_printed_once(line: &str) {
 #[tokio::test]
 async fn prints_pod_and_job_logs() {
     let harness = TestServer::new().await;
-    harness.run_ok(&format!("apply -f {}", harness.pi())).await;
-    let job = harness.server.get("/apis/batch/v1/namespaces/default/jobs/pi").await.unwrap();
+    harness.run_ok(&format!("apply -f {}", harness.write_pi_manifest())).await;
+    let job = harness.client.get("/apis/batch/v1/namespaces/default/jobs/pi").await.unwrap();
     harness.create_pod(&job, "pi-1").await;
     for line in ["logs pi-1", "logs pi-1 --container=", "logs pi-1 --limit-bytes=0"] {
         assert_eq!(
@@ -159,7 +159,7 @@ async fn prints_pod_and_job_logs() {
     );
     harness.create_pod(&job, "pi-2").await;
     harness
-        .set_pod("pi-2", "Running", json!({"running": {"startedAt": "2026-01-01T00:00:00Z"}}))
+        .set_pod_status("pi-2", "Running", json!({"running": {"startedAt": "2026-01-01T00:00:00Z"}}))
         .await;
     let output = harness.run("logs job/pi").await;
     assert_eq!(

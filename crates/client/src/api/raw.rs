@@ -18,7 +18,7 @@ type EventStream = BoxStream<'static, Result<WatchEvent<Value>>>;
 /// One page of a list. Items stay undecoded because typed objects are far larger than their text.
 #[derive(Default, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
-pub(crate) struct Page {
+pub(crate) struct ListPage {
     pub(crate) api_version: String,
     pub(crate) kind: String,
     pub(crate) metadata: ListMeta,
@@ -31,7 +31,7 @@ pub(crate) struct Page {
 pub(crate) struct RawApi {
     pub(crate) client: Client,
     pub(crate) request: Request,
-    /// Reads request `PartialObjectMetadata` instead of full objects.
+    /// If set, requests ask for `PartialObjectMetadata` instead of full objects.
     pub(super) metadata_only: bool,
 }
 
@@ -43,7 +43,7 @@ impl RawApi {
     }
 
     #[inline(never)]
-    pub(crate) fn list(&self, params: &ListParams) -> BoxFuture<'_, Result<Page>> {
+    pub(crate) fn list(&self, params: &ListParams) -> BoxFuture<'_, Result<ListPage>> {
         let build = if self.metadata_only { Request::list_metadata } else { Request::list };
         let request = build(&self.request, params).map_err(Error::BuildRequest);
         Box::pin(async move { self.client.request(request?).await })

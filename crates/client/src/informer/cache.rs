@@ -101,12 +101,12 @@ impl<K> Index<K> {
     }
 }
 
-struct Contents<K> {
+struct CacheContents<K> {
     objects: BTreeMap<Arc<str>, Arc<K>>,
     indexes: BTreeMap<String, Index<K>>,
 }
 
-impl<K> Contents<K> {
+impl<K> CacheContents<K> {
     fn index(&self, name: &str) -> &Index<K> {
         self.indexes.get(name).unwrap_or_else(|| panic!("the informer has no index {name}"))
     }
@@ -114,7 +114,7 @@ impl<K> Contents<K> {
 
 /// A handle to the cache; clones share it. Reads never wait for the network.
 pub struct Cache<K> {
-    contents: Arc<RwLock<Contents<K>>>,
+    contents: Arc<RwLock<CacheContents<K>>>,
     /// `SetOnce` wakes waiters in FIFO order. A `watch` channel's random order would make
     /// simulations irreproducible.
     synced: Arc<SetOnce<()>>,
@@ -137,17 +137,17 @@ impl<K> std::fmt::Debug for Cache<K> {
 }
 
 impl<K> Cache<K> {
-    fn read(&self) -> RwLockReadGuard<'_, Contents<K>> {
+    fn read(&self) -> RwLockReadGuard<'_, CacheContents<K>> {
         self.contents.read().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn write(&self) -> RwLockWriteGuard<'_, Contents<K>> {
+    fn write(&self) -> RwLockWriteGuard<'_, CacheContents<K>> {
         self.contents.write().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub(super) fn new(synced: Arc<SetOnce<()>>) -> Self {
         Cache {
-            contents: Arc::new(RwLock::new(Contents {
+            contents: Arc::new(RwLock::new(CacheContents {
                 objects: BTreeMap::new(),
                 indexes: BTreeMap::new(),
             })),
@@ -243,14 +243,14 @@ impl<K> Cache<K> {
     }
 }
 
-fn same_version(left: &ObjectMeta, right: &ObjectMeta) -> bool {
+fn is_same_version(left: &ObjectMeta, right: &ObjectMeta) -> bool {
     left.resource_version.is_some() && left.resource_version == right.resource_version
 }
 
-impl<K: Resource> Contents<K> {
+impl<K: Resource> CacheContents<K> {
     fn put(&mut self, key: String, new: Arc<K>) -> Vec<Delta<K>> {
         let (key, old) = match self.objects.entry(key.into()) {
-            Entry::Occupied(cached) if same_version(cached.get().meta(), new.meta()) => {
+            Entry::Occupied(cached) if is_same_version(cached.get().meta(), new.meta()) => {
                 return Vec::new();
             }
             Entry::Occupied(mut cached) => {
@@ -296,7 +296,7 @@ impl<K: Resource> Cache<K> {
     pub(super) fn intern(&self, object: K) -> Arc<K> {
         let cached = self
             .get(&object_key(object.meta()))
-            .filter(|cached| same_version(cached.meta(), object.meta()));
+            .filter(|cached| is_same_version(cached.meta(), object.meta()));
         cached.unwrap_or_else(|| Arc::new(object))
     }
 

@@ -18,7 +18,7 @@ use crate::{api::raw::RawApi, metadata_only::StoredVersion};
 const RETAINED_LINE_BYTES: usize = 16 << 10;
 
 #[derive(Debug, PartialEq)]
-pub(super) enum Event<K> {
+pub(super) enum DecodedEvent<K> {
     /// Added or modified, with the decoder's result.
     Put(K),
     Deleted(Box<ObjectMeta>),
@@ -27,19 +27,19 @@ pub(super) enum Event<K> {
 }
 
 /// An open watch.
-pub(super) struct Events {
+pub(super) struct WatchReader {
     body: Pin<Box<dyn AsyncBufRead + Send>>,
     line: String,
 }
 
-impl Events {
+impl WatchReader {
     pub(super) async fn watch(
         api: &RawApi,
         parameters: &WatchParams,
         version: &str,
     ) -> Result<Self, Error> {
         let request = api.build_watch(parameters, version)?;
-        Ok(Events {
+        Ok(WatchReader {
             body: Box::pin(api.client.request_stream(request).await?),
             line: String::new(),
         })
@@ -50,7 +50,7 @@ impl Events {
     pub(super) async fn next<K>(
         &mut self,
         mut decoder: impl FnMut(&str) -> serde_json::Result<K>,
-    ) -> Result<Option<Event<K>>, Error> {
+    ) -> Result<Option<DecodedEvent<K>>, Error> {
         while self.read_line().await? {
             match decode(self.line.trim_end(), &mut decoder) {
                 // Skip empty lines and a truncated last line.
@@ -85,7 +85,7 @@ fn is_unexpected_eof(error: &(dyn std::error::Error + 'static)) -> bool {
 fn decode<K>(
     line: &str,
     decoder: &mut impl FnMut(&str) -> serde_json::Result<K>,
-) -> Result<Event<K>, Error> {
+) -> Result<DecodedEvent<K>, Error> {
     // Fast path for the usual field order, which avoids parsing the object twice.
     let split_fast = || {
         let (r#type, rest) = line.strip_prefix(r#"{"type":""#)?.split_once('"')?;
@@ -100,11 +100,11 @@ fn decode<K>(
 fn decode_event<K>(
     (r#type, object): (&str, &str),
     decoder: &mut impl FnMut(&str) -> serde_json::Result<K>,
-) -> Result<Event<K>, Error> {
+) -> Result<DecodedEvent<K>, Error> {
     match r#type {
-        "ADDED" | "MODIFIED" => decoder(object).map(Event::Put).map_err(Error::SerdeError),
-        "DELETED" => Ok(Event::Deleted(Box::new(decode_metadata(object)?))),
-        "BOOKMARK" => Ok(Event::Bookmark(decode_metadata(object)?.resource_version)),
+        "ADDED" | "MODIFIED" => decoder(object).map(DecodedEvent::Put).map_err(Error::SerdeError),
+        "DELETED" => Ok(DecodedEvent::Deleted(Box::new(decode_metadata(object)?))),
+        "BOOKMARK" => Ok(DecodedEvent::Bookmark(decode_metadata(object)?.resource_version)),
         "ERROR" => Err(serde_json::from_str(object).map_or_else(Error::SerdeError, Error::Api)),
         other => Err(Error::SerdeError(serde_json::Error::custom(format!(
             "unknown watch event type {other:?}"
@@ -142,13 +142,13 @@ mod tests {
 
     use super::{super::decoding::decode_full, *};
 
-    fn events(text: &str) -> Events {
-        Events { body: Box::pin(futures::io::Cursor::new(text.to_owned())), line: String::new() }
+    fn events(text: &str) -> WatchReader {
+        WatchReader { body: Box::pin(futures::io::Cursor::new(text.to_owned())), line: String::new() }
     }
 
     #[tokio::test]
     async fn decodes_events_in_any_layout() {
-        let put = || Some(Event::Put(json!({"a": {}})));
+        let put = || Some(DecodedEvent::Put(json!({"a": {}})));
         let named = Box::new(ObjectMeta { name: Some("p".into()), ..ObjectMeta::default() });
         let rows = [
             (r#"{"type":"ADDED","object":{"a":{}}}"#, put()),
@@ -156,11 +156,11 @@ mod tests {
             (r#"{"type":"ADDED","object":{"a":{}},"more":{}}"#, put()),
             (
                 r#"{"type":"DELETED","object":{"metadata":{"name":"p"},"spec":7}}"#,
-                Some(Event::Deleted(named)),
+                Some(DecodedEvent::Deleted(named)),
             ),
             (
                 r#"{"type":"BOOKMARK","object":{"metadata":{"resourceVersion":"9"}}}"#,
-                Some(Event::Bookmark(Some("9".into()))),
+                Some(DecodedEvent::Bookmark(Some("9".into()))),
             ),
             (r#"{"type":"ADDED","object":{"a":{}}"#, None),
             ("", None),
@@ -186,7 +186,7 @@ mod tests {
             let line = format!(r#"{{"type":"ADDED","object":{sent}}}"#);
             assert_eq!(
                 events(&line).next::<Value>(decode_full).await.unwrap(),
-                Some(Event::Put(bare.clone())),
+                Some(DecodedEvent::Put(bare.clone())),
                 "{line}"
             );
         }

@@ -16,7 +16,7 @@ use super::*;
 use crate::fake_server::{FakeServer, Fault};
 
 #[derive(Debug, Clone)]
-enum Step {
+enum ScenarioStep {
     /// Updates the numbered object, or creates it with a new UID.
     Put(u8),
     Delete(u8),
@@ -29,7 +29,7 @@ enum Step {
     Wait(u64),
 }
 
-fn step() -> impl Strategy<Value = Step> {
+fn step() -> impl Strategy<Value = ScenarioStep> {
     let fault = prop_oneof![
         Just(Fault::Reject(500, "InternalError")),
         Just(Fault::Reject(410, "Expired")),
@@ -40,14 +40,14 @@ fn step() -> impl Strategy<Value = Step> {
     ];
     let verb = prop_oneof![Just("list"), Just("watch")];
     prop_oneof![
-        8 => (0u8..5).prop_map(Step::Put),
-        4 => (0u8..5).prop_map(Step::Delete),
-        1 => Just(Step::Close),
-        1 => Just(Step::Break),
-        1 => Just(Step::Expire),
-        1 => Just(Step::Bookmark),
-        2 => (verb, fault).prop_map(|(verb, fault)| Step::Fail(verb, fault)),
-        4 => (0u64..200).prop_map(Step::Wait),
+        8 => (0u8..5).prop_map(ScenarioStep::Put),
+        4 => (0u8..5).prop_map(ScenarioStep::Delete),
+        1 => Just(ScenarioStep::Close),
+        1 => Just(ScenarioStep::Break),
+        1 => Just(ScenarioStep::Expire),
+        1 => Just(ScenarioStep::Bookmark),
+        2 => (verb, fault).prop_map(|(verb, fault)| ScenarioStep::Fail(verb, fault)),
+        4 => (0u64..200).prop_map(ScenarioStep::Wait),
     ]
 }
 
@@ -83,7 +83,7 @@ fn server_snapshot(server: &FakeServer) -> Snapshot {
     objects.iter().map(row).collect()
 }
 
-async fn run(steps: Vec<Step>) {
+async fn run(steps: Vec<ScenarioStep>) {
     let server = FakeServer::default();
     let (mut informer, cache) =
         Informer::<ConfigMap>::new(Api::all(server.client()), ListParams::default());
@@ -97,22 +97,22 @@ async fn run(steps: Vec<Step>) {
     let mut alive: BTreeMap<u8, String> = BTreeMap::new();
     for (index, step) in steps.into_iter().enumerate() {
         match step {
-            Step::Put(number) => {
+            ScenarioStep::Put(number) => {
                 let uid = alive.entry(number).or_insert_with(|| format!("u{index}"));
                 let metadata = json!({"name": format!("c{number}"), "namespace": "ns", "uid": uid});
                 server.put("configmaps", json!({"metadata": metadata}));
             }
-            Step::Delete(number) => {
+            ScenarioStep::Delete(number) => {
                 if alive.remove(&number).is_some() {
                     server.delete("configmaps", &format!("ns/c{number}"));
                 }
             }
-            Step::Close => server.close_watches(),
-            Step::Break => server.break_watches(),
-            Step::Expire => server.expire_history(),
-            Step::Bookmark => server.bookmark("configmaps"),
-            Step::Fail(verb, fault) => server.fail_next(verb, fault),
-            Step::Wait(milliseconds) => sleep(Duration::from_millis(milliseconds)).await,
+            ScenarioStep::Close => server.close_watches(),
+            ScenarioStep::Break => server.break_watches(),
+            ScenarioStep::Expire => server.expire_history(),
+            ScenarioStep::Bookmark => server.send_bookmark("configmaps"),
+            ScenarioStep::Fail(verb, fault) => server.fail_next(verb, fault),
+            ScenarioStep::Wait(milliseconds) => sleep(Duration::from_millis(milliseconds)).await,
         }
     }
     // Ten hours of the paused clock: long enough for every timeout and delay.

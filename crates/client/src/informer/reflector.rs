@@ -14,7 +14,7 @@ use tokio::time::{Instant, sleep, timeout};
 use super::{
     LIST_PAGE_SIZE, LIST_TIMEOUT, MIN_WATCH_DURATION, RECONNECT_BACKOFF, WATCH_IDLE_TIMEOUT,
     WATCH_START_TIMEOUT, WATCH_TIMEOUT_SECONDS,
-    events::{Event, Events},
+    events::{DecodedEvent, WatchReader},
     object_key,
 };
 use crate::{api::raw::RawApi, backoff::Backoff, patch::is_expired};
@@ -72,7 +72,7 @@ impl Reflector {
                 }
                 Err(reason) => {
                     self.sink.discard_staged();
-                    let delay = self.backoff.fail();
+                    let delay = self.backoff.record_failure();
                     tracing::warn!(
                         resource = self.api.request.url_path,
                         reason,
@@ -98,8 +98,7 @@ impl Reflector {
         })
     }
 
-    // `&mut self` although nothing changes: handlers are Send but not Sync, so a shared borrow
-    // could not be held over an await.
+    // Stages the objects of every page and returns the list's resource version.
     async fn list_pages(&mut self, limit: Option<u32>) -> Result<String, PageError> {
         let mut parameters = ListParams {
             label_selector: self.selectors.label_selector.clone(),
@@ -147,18 +146,18 @@ impl Reflector {
                         // The server has recovered and the cache is stale, so relist promptly.
                         self.backoff.reset();
                     }
-                    let delay = self.backoff.fail();
+                    let delay = self.backoff.record_failure();
                     tracing::info!(resource, version, "resource version expired; relisting");
                     return sleep(delay).await;
                 }
                 WatchExit::Failed(reason) => {
                     was_disconnected = true;
-                    let delay = self.backoff.fail();
+                    let delay = self.backoff.record_failure();
                     tracing::warn!(resource, version, reason, ?delay, "watch failed; retrying");
                     sleep(delay).await;
                 }
                 WatchExit::Undecodable(reason) => {
-                    let delay = self.backoff.fail();
+                    let delay = self.backoff.record_failure();
                     tracing::error!(
                         resource,
                         version,
@@ -181,7 +180,7 @@ impl Reflector {
             send_initial_events: false,
         };
         let start = Instant::now();
-        let watch = Events::watch(&self.api, &parameters, version);
+        let watch = WatchReader::watch(&self.api, &parameters, version);
         let mut events = match timeout(WATCH_START_TIMEOUT, watch).await {
             Ok(Ok(events)) => events,
             Ok(Err(error)) => return classify_error(&error),
@@ -204,14 +203,14 @@ impl Reflector {
             };
             has_events = true;
             self.backoff.reset();
-            self.handle(event, version);
+            self.handle_event(event, version);
         }
     }
 
-    fn handle(&mut self, event: Event<Option<String>>, version: &mut String) {
+    fn handle_event(&mut self, event: DecodedEvent<Option<String>>, version: &mut String) {
         let newer = match event {
-            Event::Put(newer) | Event::Bookmark(newer) => newer,
-            Event::Deleted(metadata) => {
+            DecodedEvent::Put(newer) | DecodedEvent::Bookmark(newer) => newer,
+            DecodedEvent::Deleted(metadata) => {
                 self.sink.delete(&object_key(&metadata));
                 metadata.resource_version
             }

@@ -20,14 +20,14 @@ fn pod(name: &str, uid: &str, node: &str) -> Value {
     })
 }
 
-fn node_of(pod: &Pod) -> Vec<String> {
+fn index_by_node(pod: &Pod) -> Vec<String> {
     let node = pod.spec.as_ref().and_then(|spec| spec.node_name.clone());
     node.into_iter().collect()
 }
 
 fn describe(delta: &Delta<Pod>) -> String {
     let text =
-        |pod: &Pod| format!("{}@{}", pod.metadata.name.as_deref().unwrap(), node_of(pod).join(""));
+        |pod: &Pod| format!("{}@{}", pod.metadata.name.as_deref().unwrap(), index_by_node(pod).join(""));
     match delta {
         Delta::Added(new) => format!("+{}", text(new)),
         Delta::Updated { old, new } => format!("{}>{}", text(old), text(new)),
@@ -47,7 +47,7 @@ impl Fixture {
         let api: Api<Pod> = Api::all(server.client());
         let (mut informer, cache) = Informer::new(api, ListParams::default());
         let (sender, deltas) = mpsc::unbounded_channel();
-        informer.add_index("node", node_of);
+        informer.add_index("node", index_by_node);
         informer.add_handler({
             let cache = cache.clone();
             move |delta| {
@@ -89,11 +89,11 @@ impl Fixture {
 
     /// Waits until the server has received `times` list or watch requests.
     async fn wait_for_requests(&self, verb: &str, times: usize) {
-        self.server.wait_until(|requests| count(requests, verb) >= times).await;
+        self.server.wait_until(|requests| count_requests(requests, verb) >= times).await;
     }
 
     fn count(&self, verb: &str) -> usize {
-        count(&self.server.requests(), verb)
+        count_requests(&self.server.requests(), verb)
     }
 
     fn keys(&self) -> Vec<String> {
@@ -101,7 +101,7 @@ impl Fixture {
     }
 }
 
-fn count(requests: &[RecordedRequest], verb: &str) -> usize {
+fn count_requests(requests: &[RecordedRequest], verb: &str) -> usize {
     let watches = verb == "watch";
     requests.iter().filter(|request| request.query.contains("watch=true") == watches).count()
 }
@@ -271,7 +271,7 @@ async fn resumes_after_bookmark_without_relist() {
     for number in 0..5 {
         fixture.server.put("configmaps", json!({"metadata": {"name": format!("c{number}")}}));
     }
-    fixture.server.bookmark("pods");
+    fixture.server.send_bookmark("pods");
     fixture.server.put("pods", pod("z", "uz", "n1"));
     fixture.expect(&["+z@n1"]).await;
     fixture.server.close_watches();
@@ -369,9 +369,9 @@ async fn handlers_run_in_registration_order() {
         let calls = Arc::clone(&calls);
         informer.add_handler(move |delta| calls.lock().unwrap().push((handler, describe(delta))));
     }
-    let all = Arc::clone(&calls);
+    let batch_calls = Arc::clone(&calls);
     informer.add_batch_handler(move |deltas| {
-        all.lock().unwrap().push((3, deltas.iter().map(describe).collect()))
+        batch_calls.lock().unwrap().push((3, deltas.iter().map(describe).collect()))
     });
     let task = tokio::spawn(informer.run());
     cache.synced().await;

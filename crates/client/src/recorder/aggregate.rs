@@ -17,17 +17,17 @@ const COMBINED_PREFIX: &str = "(combined from similar events): ";
 
 #[derive(Debug, Default)]
 pub(super) struct Aggregator {
-    groups: BoundedMap<Messages, MAX_EVENT_GROUPS>,
+    groups: BoundedMap<MessageSet, MAX_EVENT_GROUPS>,
 }
 
 /// The messages of a group that were written as separate Events.
 #[derive(Debug, Clone, Copy, Default)]
-struct Messages {
+struct MessageSet {
     keys: [EventKey; SIMILAR_EVENTS - 1],
     count: usize,
 }
 
-impl Messages {
+impl MessageSet {
     /// Adds `message` if there is a free slot, and returns whether it is in the set.
     fn admit(&mut self, message: EventKey) -> bool {
         if !self.keys[..self.count].contains(&message) {
@@ -47,13 +47,13 @@ impl Aggregator {
     /// Returns the key of the Event to write, and prefixes the note's message if it is aggregated.
     pub(super) fn combine(&mut self, note: &mut EventNote, now: Timestamp) -> EventKey {
         let (key, group) = (EventKey::for_note(note), EventKey::for_group(note));
-        let recent = |last: &Timestamp| {
+        let is_recent = |last: &Timestamp| {
             now.duration_since(*last) <= SignedDuration::from_secs(SIMILAR_EVENT_SECONDS)
         };
         let mut messages = self
             .groups
             .get(group)
-            .filter(|(last, _)| recent(last))
+            .filter(|(last, _)| is_recent(last))
             .map(|(_, messages)| messages)
             .unwrap_or_default();
         let is_separate = messages.admit(key);
@@ -89,8 +89,8 @@ mod tests {
         let mut aggregator = Aggregator::default();
         let mut record = |object: &str, reason: &str, message: i32, seconds: i64| {
             let mut note = note(object, reason, format!("Created pod: p-{message}"));
-            let identity = aggregator.combine(&mut note, timestamp(seconds));
-            (identity, note.message)
+            let key = aggregator.combine(&mut note, timestamp(seconds));
+            (key, note.message)
         };
         let first: BTreeSet<EventKey> =
             (0..9).map(|number| record("a", "R", number, 0).0).collect();

@@ -18,30 +18,30 @@ impl<V, const LIMIT: usize> Default for BoundedMap<V, LIMIT> {
 }
 
 impl<V: Copy, const LIMIT: usize> BoundedMap<V, LIMIT> {
-    fn search(&self, identity: EventKey) -> Result<usize, usize> {
-        self.0.binary_search_by_key(&identity, |(key, _)| *key)
+    fn search(&self, key: EventKey) -> Result<usize, usize> {
+        self.0.binary_search_by_key(&key, |entry| entry.0)
     }
 
     pub(super) fn is_full(&self) -> bool {
         self.0.len() >= LIMIT
     }
 
-    pub(super) fn get(&self, identity: EventKey) -> Option<(Timestamp, V)> {
-        let (time, value) = self.0[self.search(identity).ok()?].1;
+    pub(super) fn get(&self, key: EventKey) -> Option<(Timestamp, V)> {
+        let (time, value) = self.0[self.search(key).ok()?].1;
         Some((Timestamp::from_microsecond(time).ok()?, value))
     }
 
-    pub(super) fn insert(&mut self, identity: EventKey, time: Timestamp, value: V) {
+    pub(super) fn insert(&mut self, key: EventKey, time: Timestamp, value: V) {
         let time = time.as_microsecond();
         if self.is_full()
-            && self.search(identity).is_err()
+            && self.search(key).is_err()
             && let Some((earliest, _)) = self.0.iter().min_by_key(|(_, (time, _))| time)
         {
             self.remove(*earliest);
         }
-        match self.search(identity) {
+        match self.search(key) {
             Ok(index) => self.0[index].1 = (time, value),
-            Err(index) => self.0.insert(index, (identity, (time, value))),
+            Err(index) => self.0.insert(index, (key, (time, value))),
         }
     }
 
@@ -50,12 +50,12 @@ impl<V: Copy, const LIMIT: usize> BoundedMap<V, LIMIT> {
         if self.0.len() > count {
             self.0.sort_by_key(|(_, (time, _))| *time);
             self.0 = self.0.split_off(self.0.len() - count);
-            self.0.sort_by_key(|(identity, _)| *identity);
+            self.0.sort_by_key(|(key, _)| *key);
         }
     }
 
-    pub(super) fn remove(&mut self, identity: EventKey) {
-        if let Ok(index) = self.search(identity) {
+    pub(super) fn remove(&mut self, key: EventKey) {
+        if let Ok(index) = self.search(key) {
             self.0.remove(index);
         }
     }
@@ -79,11 +79,11 @@ mod tests {
         };
         let [a, b, c] = ["a", "b", "c"].map(|text| EventKey::for_note(&note(text)));
         let values = |map: &BoundedMap<i64, 2>| {
-            [a, b, c].map(|identity| map.get(identity).map(|(_, value)| value))
+            [a, b, c].map(|key| map.get(key).map(|(_, value)| value))
         };
         let mut map = BoundedMap::default();
-        for (identity, second) in [(a, 1), (b, 2), (a, 3), (c, 4), (c, 5)] {
-            map.insert(identity, Timestamp::from_second(second).unwrap(), second);
+        for (key, second) in [(a, 1), (b, 2), (a, 3), (c, 4), (c, 5)] {
+            map.insert(key, Timestamp::from_second(second).unwrap(), second);
         }
         assert_eq!(values(&map), [Some(3), None, Some(5)]);
         map.keep_latest(1);

@@ -13,7 +13,7 @@ pub(super) struct EventKey(u64);
 
 impl EventKey {
     pub(super) fn for_note(note: &EventNote) -> Self {
-        let mut hash = object_hash(&note.object);
+        let mut hash = hash_object(&note.object);
         for text in [
             note.object.field_path.as_deref(),
             Some(note.event_type.as_str()),
@@ -27,7 +27,7 @@ impl EventKey {
 
     /// Hashes the object, type and reason, but not the message.
     pub(super) fn for_group(note: &EventNote) -> Self {
-        let mut hash = object_hash(&note.object);
+        let mut hash = hash_object(&note.object);
         for text in [note.event_type.as_str(), &note.reason] {
             hash.add_text(Some(text));
         }
@@ -36,11 +36,11 @@ impl EventKey {
 
     /// Hashes only the object.
     pub(super) fn for_object(note: &EventNote) -> Self {
-        object_hash(&note.object).finish()
+        hash_object(&note.object).finish()
     }
 }
 
-pub(super) fn object_hash(object: &ObjectReference) -> Fnv {
+pub(super) fn hash_object(object: &ObjectReference) -> Fnv {
     let mut hash = Fnv::default();
     for text in [&object.kind, &object.namespace, &object.name, &object.uid] {
         hash.add_text(text.as_deref());
@@ -80,8 +80,8 @@ impl Fnv {
 /// An Event on the server.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct StoredEvent {
-    /// The timestamp used in the Event's name.
-    pub microsecond: u64,
+    /// The timestamp in the Event's name, in microseconds since the Unix epoch.
+    pub name_micros: u64,
     pub count: i32,
 }
 

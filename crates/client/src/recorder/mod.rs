@@ -1,7 +1,8 @@
 //! Records core/v1 Events, merging repeats into `count` and `lastTimestamp` (spec/jobs.md 5.1).
 //!
-//! Publishing never blocks or fails. A background task writes Events in order, and those that
-//! cannot be written are dropped, counted and logged.
+//! Publishing never blocks or fails. An Event that passes `rate_limit` is queued for a background
+//! task, which combines similar messages (`aggregate`), recognizes repeats (`dedup`) and writes in
+//! order (`writer`). Events that cannot be written are dropped, counted and logged.
 
 mod aggregate;
 mod bounded_map;
@@ -32,7 +33,7 @@ use tokio::{
     sync::{mpsc, oneshot},
     time::timeout,
 };
-use writer::Writer;
+use writer::EventWriter;
 pub use writer::{EVENT_ATTEMPTS, EVENT_RETRY, EVENT_WRITE_TIMEOUT};
 
 use crate::clock::Clock;
@@ -84,7 +85,7 @@ pub struct EventNote {
     pub message: String,
 }
 
-enum Item {
+enum WriterMessage {
     /// A note with the time it was published.
     Note(Box<EventNote>, Timestamp),
     Flush(oneshot::Sender<()>),
@@ -94,7 +95,7 @@ enum Item {
 /// is dropped.
 #[derive(Clone)]
 pub struct Recorder {
-    items: mpsc::Sender<Item>,
+    sender: mpsc::Sender<WriterMessage>,
     clock: Arc<dyn Clock>,
     /// Checked before queueing, because it drops most Events of a large Job.
     rate_limiter: Arc<Mutex<RateLimiter>>,
@@ -133,13 +134,13 @@ impl Recorder {
     }
 
     fn start(client: kube::Client, source: EventSource, clock: Arc<dyn Clock>) -> Self {
-        let (items, inbox) = mpsc::channel(MAX_QUEUED_EVENTS);
+        let (sender, inbox) = mpsc::channel(MAX_QUEUED_EVENTS);
         let dropped = Arc::new(AtomicU64::new(0));
         let component = source.component.as_deref().unwrap_or_default().into();
-        let writer = Writer::new(client, source, Arc::clone(&dropped));
+        let writer = EventWriter::new(client, source, Arc::clone(&dropped));
         let rate_limiter = Arc::default();
-        tokio::spawn(run(inbox, writer, Arc::clone(&rate_limiter)));
-        Recorder { items, clock, rate_limiter, dropped, component }
+        tokio::spawn(run_writer(inbox, writer, Arc::clone(&rate_limiter)));
+        Recorder { sender, clock, rate_limiter, dropped, component }
     }
 
     /// Queues an Event without blocking. It is dropped if it exceeds a rate limit or the queue is
@@ -147,7 +148,7 @@ impl Recorder {
     pub fn publish(&self, note: EventNote) {
         let now = self.clock.now();
         let is_backlogged = note.event_type == EventType::Normal
-            && self.items.capacity() <= MAX_QUEUED_EVENTS - MAX_QUEUED_NORMAL_EVENTS;
+            && self.sender.capacity() <= MAX_QUEUED_EVENTS - MAX_QUEUED_NORMAL_EVENTS;
         if is_backlogged
             || !self
                 .rate_limiter
@@ -164,8 +165,8 @@ impl Recorder {
             );
             return;
         }
-        if let Err(error) = self.items.try_send(Item::Note(Box::new(note), now))
-            && let Item::Note(note, _) = error.into_inner()
+        if let Err(error) = self.sender.try_send(WriterMessage::Note(Box::new(note), now))
+            && let WriterMessage::Note(note, _) = error.into_inner()
         {
             let dropped = self.dropped.fetch_add(1, Ordering::Relaxed) + 1;
             // Log at powers of two to avoid flooding.
@@ -184,7 +185,7 @@ impl Recorder {
     /// Waits until all previously published Events are written or dropped.
     pub async fn flush(&self) {
         let (done, all_done) = oneshot::channel();
-        if self.items.send(Item::Flush(done)).await.is_ok() {
+        if self.sender.send(WriterMessage::Flush(done)).await.is_ok() {
             // An error means that the task has exited, so nothing is left to wait for.
             let _ = all_done.await;
         }
@@ -201,9 +202,9 @@ impl Recorder {
     }
 }
 
-async fn run(
-    mut inbox: mpsc::Receiver<Item>,
-    mut writer: Writer,
+async fn run_writer(
+    mut inbox: mpsc::Receiver<WriterMessage>,
+    mut writer: EventWriter,
     rate_limiter: Arc<Mutex<RateLimiter>>,
 ) {
     loop {
@@ -218,9 +219,9 @@ async fn run(
             }
         };
         match item {
-            Some(Item::Note(note, time)) => writer.write(*note, time).await,
+            Some(WriterMessage::Note(note, time)) => writer.write(*note, time).await,
             // The caller may have stopped waiting.
-            Some(Item::Flush(done)) => drop(done.send(())),
+            Some(WriterMessage::Flush(done)) => drop(done.send(())),
             None => return,
         }
     }

@@ -20,7 +20,7 @@ use tokio::time::{sleep, timeout};
 use super::{
     EventNote, MESSAGE_LIMIT,
     aggregate::Aggregator,
-    dedup::{DedupCache, EventKey, StoredEvent, object_hash},
+    dedup::{DedupCache, EventKey, StoredEvent, hash_object},
 };
 use crate::{
     Api,
@@ -43,7 +43,7 @@ const NAME_LIMIT: usize = 253;
 /// A dot and sixteen hexadecimal digits.
 const SUFFIX_LENGTH: usize = 17;
 
-pub(super) struct Writer {
+pub(super) struct EventWriter {
     client: Client,
     source: EventSource,
     dropped: Arc<AtomicU64>,
@@ -55,9 +55,9 @@ pub(super) struct Writer {
     last_name_micros: u64,
 }
 
-impl Writer {
+impl EventWriter {
     pub(super) fn new(client: Client, source: EventSource, dropped: Arc<AtomicU64>) -> Self {
-        Writer {
+        EventWriter {
             client,
             source,
             dropped,
@@ -88,13 +88,13 @@ impl Writer {
         let key = self.aggregator.combine(&mut note, now);
         truncate(&mut note.message, MESSAGE_LIMIT);
         // Reuse the name on retries, so that a lost response does not cause a duplicate.
-        let microsecond =
+        let name_micros =
             u64::try_from(now.as_microsecond()).unwrap_or(0).max(self.last_name_micros + 1);
-        self.last_name_micros = microsecond;
+        self.last_name_micros = name_micros;
         for attempt in 0..EVENT_ATTEMPTS {
             let request = timeout(
                 EVENT_WRITE_TIMEOUT,
-                self.try_write(&note, key, microsecond, now, attempt > 0),
+                self.try_write(&note, key, name_micros, now, attempt > 0),
             );
             let reason = match request.await {
                 Ok(Ok(stored)) => return self.dedup.insert(key, now, stored),
@@ -132,7 +132,7 @@ impl Writer {
         &mut self,
         note: &EventNote,
         key: EventKey,
-        microsecond: u64,
+        name_micros: u64,
         now: Timestamp,
         is_retry: bool,
     ) -> Result<StoredEvent, Error> {
@@ -146,7 +146,7 @@ impl Writer {
             );
             match metadata_only::patch(
                 &api,
-                &self.event_name(note, existing.microsecond),
+                &self.build_event_name(note, existing.name_micros),
                 self.component(),
                 &repeat,
             )
@@ -162,11 +162,11 @@ impl Writer {
         }
         let event = self.build_event(
             note,
-            &self.event_name(note, microsecond),
-            api_namespace(namespace),
+            &self.build_event_name(note, name_micros),
+            resolve_namespace(namespace),
             now,
         );
-        let stored = StoredEvent { microsecond, count: 1 };
+        let stored = StoredEvent { name_micros, count: 1 };
         match metadata_only::create(&api, self.component(), &event).await {
             Ok(_) => Ok(stored),
             // An earlier attempt succeeded, but its response was lost.
@@ -201,20 +201,20 @@ impl Writer {
     ///
     /// Names sort chronologically, which matters because lists are ordered by name and Event
     /// timestamps have only second precision.
-    fn event_name(&self, note: &EventNote, microsecond: u64) -> String {
+    fn build_event_name(&self, note: &EventNote, name_micros: u64) -> String {
         let object = &note.object;
-        let mut hash = object_hash(object);
+        let mut hash = hash_object(object);
         hash.add_text(self.source.component.as_deref());
         hash.add_text(self.source.host.as_deref());
         let mut stem = object.name.clone().unwrap_or_default();
         truncate(&mut stem, NAME_LIMIT - SUFFIX_LENGTH);
         // A DNS label must not end in these characters.
         stem.truncate(stem.trim_end_matches(['.', '-']).len());
-        format!("{stem}.{microsecond:013x}{:03x}", hash.0 & 0xfff)
+        format!("{stem}.{name_micros:013x}{:03x}", hash.0 & 0xfff)
     }
 }
 
-fn api_namespace(namespace: Option<&str>) -> &str {
+fn resolve_namespace(namespace: Option<&str>) -> &str {
     namespace.unwrap_or(CLUSTER_SCOPED_NAMESPACE)
 }
 

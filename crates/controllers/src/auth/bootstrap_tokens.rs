@@ -28,7 +28,7 @@ use crate::{
 };
 
 /// The index of bootstrap token Secrets, keyed by their common namespace.
-const TOKENS: &str = "tokens";
+const TOKEN_INDEX: &str = "tokens";
 
 pub(crate) fn start(
     informers: &mut Informers,
@@ -40,7 +40,7 @@ pub(crate) fn start(
     let queue: Workqueue<()> = Workqueue::new(CONFLICT_RETRY);
     tasks.requeue_on_clock_jump(&queue);
     let secrets = &mut informers.secrets;
-    secrets.informer.add_index(TOKENS, |secret: &Secret| {
+    secrets.informer.add_index(TOKEN_INDEX, |secret: &Secret| {
         let index_value = is_token(secret).then(|| NAMESPACE.to_owned());
         index_value.into_iter().collect()
     });
@@ -104,7 +104,7 @@ impl BootstrapTokenController {
     async fn sync(&self) -> Result<Requeue, kube::Error> {
         let now = self.clock.now();
         let info = self.config_maps.get(&format!("{CLUSTER_INFO_NAMESPACE}/{CLUSTER_INFO}"));
-        let plan = reconcile(&self.secrets.by_index(TOKENS, NAMESPACE), info.as_deref(), now);
+        let plan = reconcile(&self.secrets.by_index(TOKEN_INDEX, NAMESPACE), info.as_deref(), now);
         let secrets: Api<Secret> = Api::namespaced(self.client.clone(), NAMESPACE);
         for expired in &plan.delete {
             writes::delete(&secrets, expired, PropagationPolicy::Background).await?;
@@ -122,6 +122,6 @@ impl BootstrapTokenController {
                 Err(error) => return Err(error),
             }
         }
-        Ok(Requeue::at(plan.requeue_at, now))
+        Ok(Requeue::deadline(plan.requeue_at, now))
     }
 }

@@ -19,7 +19,7 @@ use kube::{
     Client,
     api::{ListParams, PostParams, PropagationPolicy},
 };
-use piecework_api::{certificates::Request, time::whole_seconds};
+use piecework_api::{certificates::Request, time::truncate_to_seconds};
 use piecework_client::{
     Api,
     clock::Clock,
@@ -28,7 +28,7 @@ use piecework_client::{
     workqueue::Workqueue,
 };
 use piecework_reconcile::{
-    certificates::{SigningDecision, expiry, recognise, sign},
+    certificates::{SigningDecision, compute_expiry, find_auto_approval, decide_signing},
     ownership::ObjectRef,
 };
 
@@ -41,7 +41,7 @@ use crate::{
 
 /// A CA that issues certificates.
 pub trait CertificateSigner: Send + Sync + Debug {
-    /// Issues a PEM certificate for an approved request.
+    /// Issues a PEM certificate for an approved request. `seconds` is the requested lifetime.
     ///
     /// # Errors
     ///
@@ -131,7 +131,7 @@ impl CertificateController {
             return Ok(Requeue::No);
         };
         let now = self.clock.now();
-        let expiry = expiry(&request);
+        let expiry = compute_expiry(&request);
         let result = if expiry.is_some_and(|time| time <= now) {
             let api: Api<CertificateSigningRequest> = Api::all(self.client.clone());
             writes::delete(
@@ -150,7 +150,7 @@ impl CertificateController {
             Err(error) if is_conflict(&error) || is_not_found(&error) => return Ok(Requeue::No),
             Err(error) => return Err(error),
         }
-        Ok(Requeue::at(expiry.filter(|time| *time > now), now))
+        Ok(Requeue::deadline(expiry.filter(|time| *time > now), now))
     }
 
     async fn approve_or_sign(
@@ -158,7 +158,7 @@ impl CertificateController {
         request: &CertificateSigningRequest,
     ) -> Result<(), kube::Error> {
         if let Some(approval) =
-            recognise(request, &self.nodes.list(), &self.signer.reserved_names())
+            find_auto_approval(request, &self.nodes.list(), &self.signer.reserved_names())
         {
             for subresource in approval.subresources {
                 if self.is_authorized(request, subresource).await? {
@@ -175,7 +175,7 @@ impl CertificateController {
             }
             return Ok(());
         }
-        match sign(request) {
+        match decide_signing(request) {
             SigningDecision::None => Ok(()),
             SigningDecision::Fail { reason, message } => {
                 self.add_condition(request, "status", "Failed", reason, message).await
@@ -242,7 +242,7 @@ impl CertificateController {
         message: String,
     ) -> Result<(), kube::Error> {
         let mut updated = request.clone();
-        let time = Some(Time(whole_seconds(self.clock.now())));
+        let time = Some(Time(truncate_to_seconds(self.clock.now())));
         updated.status.get_or_insert_default().conditions.get_or_insert_default().push(
             CertificateSigningRequestCondition {
                 type_: kind.into(),

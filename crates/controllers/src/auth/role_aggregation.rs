@@ -51,7 +51,7 @@ impl RoleAggregationController {
         let api: Api<ClusterRole> = Api::all(self.client.clone());
         let roles = self.roles.list();
         for role in &roles {
-            let Some(rules) = aggregation::changed_rules(role, &roles) else { continue };
+            let Some(rules) = aggregation::compute_changed_rules(role, &roles) else { continue };
             let name = role.metadata.name.as_deref().unwrap_or_default();
             let document = json!({
                 "metadata": {"resourceVersion": role.metadata.resource_version},

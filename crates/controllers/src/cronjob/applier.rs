@@ -19,7 +19,7 @@ use piecework_client::{
     recorder::{EventNote, EventType, Recorder},
 };
 use piecework_reconcile::{
-    cron::{Event, Plan, Stage, Start, child},
+    cron::{Event, Plan, Stage, ScheduledRun, child},
     ownership::{self, ObjectRef},
 };
 
@@ -27,11 +27,11 @@ use super::write_cache::WriteCache;
 use crate::{
     limits::CRON_HISTORY_FAILURES,
     metrics::Metrics,
-    writes::{self, WriteOutcome, error_message, is_namespace_terminating, post_params},
+    writes::{self, WriteOutcome, format_error_message, is_namespace_terminating, post_params},
 };
 
 /// Executes CronJob plans and publishes their Events.
-pub struct Applier {
+pub struct CronJobApplier {
     client: Client,
     recorder: Recorder,
     write_cache: WriteCache,
@@ -42,13 +42,13 @@ pub struct Applier {
 
 /// The state of one plan being applied.
 struct PlanRun<'a> {
-    applier: &'a Applier,
+    applier: &'a CronJobApplier,
     /// Carries the resource version of the last write.
     cron_job: CronJob,
     jobs: Api<Job>,
 }
 
-impl Applier {
+impl CronJobApplier {
     /// Creates an applier that records its writes in `write_cache`.
     pub fn new(
         client: Client,
@@ -56,7 +56,7 @@ impl Applier {
         write_cache: WriteCache,
         metrics: Arc<Metrics>,
     ) -> Self {
-        Applier { client, recorder, write_cache, metrics, failed_deletions: AtomicUsize::new(0) }
+        CronJobApplier { client, recorder, write_cache, metrics, failed_deletions: AtomicUsize::new(0) }
     }
 
     /// Publishes an Event for `cron_job`.
@@ -115,11 +115,11 @@ impl Applier {
                 }
                 Stage::DeleteJobs(jobs) => {
                     for job in jobs {
-                        run.delete(&job).await?;
+                        run.delete_job(&job).await?;
                     }
                 }
                 Stage::DeleteHistory(jobs) => needs_history_retry = !run.delete_history(jobs).await,
-                Stage::Start(start) => run.start(*start).await?,
+                Stage::Start(start) => run.start_job(*start).await?,
             }
             run.trace_stage(name);
         }
@@ -152,7 +152,7 @@ impl PlanRun<'_> {
         Ok(())
     }
 
-    async fn delete(&self, job: &ObjectRef) -> Result<(), Error> {
+    async fn delete_job(&self, job: &ObjectRef) -> Result<(), Error> {
         match writes::delete(&self.jobs, job, PropagationPolicy::Background).await {
             Ok(WriteOutcome::Applied) => self.publish_event(Event::normal(
                 "SuccessfulDelete",
@@ -162,7 +162,7 @@ impl PlanRun<'_> {
             Err(error) => {
                 self.publish_event(Event::warning(
                     "FailedDelete",
-                    format!("Deleted job: {}", error_message(&error)),
+                    format!("Deleted job: {}", format_error_message(&error)),
                 ));
                 return Err(error);
             }
@@ -182,7 +182,7 @@ impl PlanRun<'_> {
         jobs.rotate_left(first);
         let mut failures = 0;
         for job in jobs {
-            let Err(error) = self.delete(&job).await else { continue };
+            let Err(error) = self.delete_job(&job).await else { continue };
             failures += 1;
             // An unresponsive webhook would time out once per Job and delay the next run.
             if is_transient(&error) || failures == CRON_HISTORY_FAILURES {
@@ -193,7 +193,7 @@ impl PlanRun<'_> {
         failures == 0
     }
 
-    async fn start(&mut self, start: Start) -> Result<(), Error> {
+    async fn start_job(&mut self, start: ScheduledRun) -> Result<(), Error> {
         let name = start.job.metadata.name.clone().unwrap_or_default();
         let uid = ownership::uid(&self.cron_job.metadata).to_owned();
         // Until the status lists the Job, this is the only record that it may exist.
@@ -226,7 +226,7 @@ impl PlanRun<'_> {
             Err(error) => {
                 self.publish_event(Event::warning(
                     "FailedCreate",
-                    format!("Error creating job: {}", error_message(&error)),
+                    format!("Error creating job: {}", format_error_message(&error)),
                 ));
                 return Err(error);
             }

@@ -10,7 +10,7 @@ mod write_cache;
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
-use applier::Applier;
+use applier::CronJobApplier;
 use jiff::tz::TimeZone;
 use k8s_openapi::api::batch::v1::{CronJob, Job};
 use kube::Client;
@@ -33,7 +33,7 @@ use crate::{
     informers::{BY_OWNER, Informers},
     limits,
     worker::{RETRY, Requeue, duration_until, run_worker},
-    writes::error_message,
+    writes::format_error_message,
 };
 
 /// Source component of the CronJob controller's Events (spec/jobs.md 7.7).
@@ -63,7 +63,7 @@ pub(crate) fn start(
         clock: clock.clone(),
         settings,
         records_edits: matches!(options.scope, Scope::Workloads),
-        applier: Applier::new(
+        applier: CronJobApplier::new(
             client.clone(),
             recorder,
             write_cache.clone(),
@@ -89,9 +89,10 @@ struct CronJobController {
     jobs: Cache<Job>,
     clock: Arc<dyn Clock>,
     settings: Settings,
-    /// The API server may be kube-apiserver, which does not record when a schedule is edited.
+    /// Set if the controller must record schedule edits itself, because the API server may be
+    /// kube-apiserver, which does not.
     records_edits: bool,
-    applier: Applier,
+    applier: CronJobApplier,
     write_cache: WriteCache,
 }
 
@@ -138,7 +139,7 @@ impl CronJobController {
                     .min(limits::CRON_HISTORY_RETRY),
             ));
         }
-        Ok(Requeue::at(requeue_at, now))
+        Ok(Requeue::deadline(requeue_at, now))
     }
 
     /// Fetches a Job that may exist after a failed create or status write, but is not in the cache
@@ -175,13 +176,13 @@ impl CronJobController {
             cron_job.metadata.namespace.as_deref().unwrap_or_default(),
         );
         let mut missing = BTreeSet::new();
-        for entry in cron::uncached_active_jobs(cron_job, jobs) {
+        for entry in cron::find_uncached_active_jobs(cron_job, jobs) {
             let (name, uid) = (entry.name.unwrap_or_default(), entry.uid.unwrap_or_default());
             let found = find(&api, &name).await;
             let found = found.inspect_err(|error| {
                 self.applier.publish_event(
                     cron_job,
-                    cron::Event::warning("FailedGet", format!("Get job: {}", error_message(error))),
+                    cron::Event::warning("FailedGet", format!("Get job: {}", format_error_message(error))),
                 );
             })?;
             if found.is_none_or(|job| {

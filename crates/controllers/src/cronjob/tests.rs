@@ -26,7 +26,7 @@ use serde_json::json;
 use tower::ServiceExt;
 
 use super::*;
-use crate::job::applier_tests::api_server;
+use crate::job::applier_tests::start_api_server;
 
 #[derive(Clone)]
 struct ManualClock(Arc<Mutex<Timestamp>>);
@@ -111,7 +111,7 @@ async fn setup(client: &Client, policy: &str) -> (CronJobController, ManualClock
         clock: shared,
         settings: Settings { local_zone: TimeZone::UTC },
         records_edits: false,
-        applier: Applier::new(client.clone(), recorder, write_cache.clone(), Arc::default()),
+        applier: CronJobApplier::new(client.clone(), recorder, write_cache.clone(), Arc::default()),
         write_cache,
     };
     (controller, clock)
@@ -119,7 +119,7 @@ async fn setup(client: &Client, policy: &str) -> (CronJobController, ManualClock
 
 #[tokio::test]
 async fn failed_history_deletion_does_not_block_run() {
-    let (router, _directory) = api_server().await;
+    let (router, _directory) = start_api_server().await;
     let guarded = tower::service_fn(move |request: Request<kube::client::Body>| {
         let router = router.clone();
         async move {
@@ -158,7 +158,7 @@ async fn failed_history_deletion_does_not_block_run() {
 #[tokio::test]
 async fn tracks_job_after_failed_status_write() {
     for (policy, expected_jobs) in [("Replace", 1), ("Forbid", 1), ("Allow", 2)] {
-        let (router, _directory) = api_server().await;
+        let (router, _directory) = start_api_server().await;
         let client = Client::new(fail_first_status_write(router), "default");
         let (controller, clock) = setup(&client, policy).await;
         let jobs: Api<Job> = Api::default_namespaced(client.clone());

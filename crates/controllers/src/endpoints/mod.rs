@@ -62,7 +62,7 @@ pub(crate) fn start(informers: &mut Informers, client: &Client, tasks: &mut Task
         }
     });
     let reachable = |pod: &Pod| {
-        endpoints::address(pod).and_then(|_| pod.metadata.namespace.clone()).into_iter().collect()
+        endpoints::find_backend_address(pod).and_then(|_| pod.metadata.namespace.clone()).into_iter().collect()
     };
     informers.pods.informer.add_index(REACHABLE, reachable);
     service_index::add_indexes(&mut informers.services.informer);
@@ -74,9 +74,9 @@ pub(crate) fn start(informers: &mut Informers, client: &Client, tasks: &mut Task
         {
             return;
         }
-        for pod in [old, new].into_iter().flatten().filter(|pod| endpoints::address(pod).is_some())
+        for pod in [old, new].into_iter().flatten().filter(|pod| endpoints::find_backend_address(pod).is_some())
         {
-            service_index::services_for_pod(&services, pod)
+            service_index::find_services_for_pod(&services, pod)
                 .iter()
                 .for_each(|service| handler_queue.add(object_key(&service.metadata)));
         }
@@ -91,7 +91,7 @@ pub(crate) fn start(informers: &mut Informers, client: &Client, tasks: &mut Task
     for _ in 0..limits::ENDPOINTS_WORKERS {
         let (controller, queue) = (controller.clone(), queue.clone());
         tasks.spawn(async move {
-            controller.synced().await;
+            controller.wait_for_caches().await;
             run_worker(queue, "endpoints", |key| controller.sync(key)).await;
         });
     }
@@ -131,7 +131,7 @@ struct EndpointsController {
 }
 
 impl EndpointsController {
-    async fn synced(&self) {
+    async fn wait_for_caches(&self) {
         self.services.synced().await;
         self.pods.synced().await;
         self.endpoints.synced().await;

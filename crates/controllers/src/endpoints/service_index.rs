@@ -29,27 +29,27 @@ pub(crate) fn is_external_name(service: &Service) -> bool {
 }
 
 pub(crate) fn add_indexes(services: &mut Informer<Service>) {
-    services.add_index(BY_KEYS, |service: &Service| keys(service).into_iter().collect());
+    services.add_index(BY_KEYS, |service: &Service| format_selector_keys(service).into_iter().collect());
     services.add_index(BY_SELECTOR, |service: &Service| {
         selector(service)
-            .and_then(|selector| with_values(&keys(service)?, selector))
+            .and_then(|selector| append_label_values(&format_selector_keys(service)?, selector))
             .into_iter()
             .collect()
     });
 }
 
 /// Returns the Services that select `pod`. Requires the indexes from [`add_indexes`].
-pub(crate) fn services_for_pod(services: &Cache<Service>, pod: &Pod) -> Vec<Arc<Service>> {
+pub(crate) fn find_services_for_pod(services: &Cache<Service>, pod: &Pod) -> Vec<Arc<Service>> {
     let all_keys = services.index_values(
         BY_KEYS,
         &format!("{} ", pod.metadata.namespace.as_deref().unwrap_or_default()),
     );
     let selectors =
-        all_keys.iter().filter_map(|keys| with_values(keys, pod.metadata.labels.as_ref()?));
+        all_keys.iter().filter_map(|keys| append_label_values(keys, pod.metadata.labels.as_ref()?));
     selectors.flat_map(|selector| services.by_index(BY_SELECTOR, &selector)).collect()
 }
 
-fn keys(service: &Service) -> Option<String> {
+fn format_selector_keys(service: &Service) -> Option<String> {
     let keys: Vec<&str> = selector(service)?.keys().map(String::as_str).collect();
     Some(format!(
         "{} {}",
@@ -59,7 +59,7 @@ fn keys(service: &Service) -> Option<String> {
 }
 
 /// Appends the label values for `keys`, or returns `None` if a label is missing.
-fn with_values(keys: &str, labels: &BTreeMap<String, String>) -> Option<String> {
+fn append_label_values(keys: &str, labels: &BTreeMap<String, String>) -> Option<String> {
     let values: Option<Vec<&str>> =
         keys.split_once(' ')?.1.split(',').map(|key| labels.get(key).map(String::as_str)).collect();
     Some(format!("{keys} {}", values?.join(",")))
@@ -72,11 +72,11 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::{job::applier_tests::api_server, writes};
+    use crate::{job::applier_tests::start_api_server, writes};
 
     #[tokio::test]
     async fn finds_matching_services() {
-        let (router, _directory) = api_server().await;
+        let (router, _directory) = start_api_server().await;
         let client = Client::new(router, "default");
         for (namespace, name, spec) in [
             ("default", "app", json!({"clusterIP": "None", "selector": {"app": "a"}})),
@@ -124,7 +124,7 @@ mod tests {
                 json!({"metadata": {"namespace": namespace, "labels": labels}}),
             )
             .unwrap();
-            let found: Vec<String> = services_for_pod(&services, &pod)
+            let found: Vec<String> = find_services_for_pod(&services, &pod)
                 .iter()
                 .filter_map(|service| service.metadata.name.clone())
                 .collect();

@@ -8,7 +8,7 @@ use std::{
     sync::{Mutex, PoisonError},
 };
 
-use super::Key;
+use super::GcKey;
 use crate::limits::GC_ABSENT_OWNERS;
 
 /// The most recent `GC_ABSENT_OWNERS` deleted owners.
@@ -32,22 +32,22 @@ struct EntryLayout {
 }
 
 impl EntryLayout {
-    fn new((kind, name): &Key, uid: &str) -> Self {
+    fn new((kind, name): &GcKey, uid: &str) -> Self {
         EntryLayout { kind: *kind, name_bytes: name.len(), uid_bytes: uid.len() }
     }
 
-    fn bytes(&self) -> usize {
+    fn total_bytes(&self) -> usize {
         self.name_bytes + self.uid_bytes
     }
 }
 
 impl PackedOwners {
-    fn contains(&self, key: &Key, uid: &str) -> bool {
+    fn contains(&self, key: &GcKey, uid: &str) -> bool {
         let (target, mut rest) = (EntryLayout::new(key, uid), self.text.as_str());
         // Lookups usually hit the newest entry.
         self.owners.iter().rev().any(|layout| {
             let text;
-            (rest, text) = rest.split_at(rest.len() - layout.bytes());
+            (rest, text) = rest.split_at(rest.len() - layout.total_bytes());
             *layout == target && text.strip_suffix(uid) == Some(&key.1)
         })
     }
@@ -55,12 +55,12 @@ impl PackedOwners {
 
 impl AbsentOwners {
     /// Returns `true` if this owner is known to be deleted.
-    pub fn contains(&self, key: &Key, uid: &str) -> bool {
+    pub fn contains(&self, key: &GcKey, uid: &str) -> bool {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).contains(key, uid)
     }
 
     /// Records a deleted owner, evicting the oldest entry if the cache is full.
-    pub fn add(&self, key: &Key, uid: &str) {
+    pub fn add(&self, key: &GcKey, uid: &str) {
         let mut packed = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         if packed.contains(key, uid) {
             return;
@@ -68,7 +68,7 @@ impl AbsentOwners {
         if packed.owners.len() >= GC_ABSENT_OWNERS
             && let Some(oldest) = packed.owners.pop_front()
         {
-            packed.text.drain(..oldest.bytes());
+            packed.text.drain(..oldest.total_bytes());
         }
         packed.text.extend([&key.1, uid]);
         packed.owners.push_back(EntryLayout::new(key, uid));

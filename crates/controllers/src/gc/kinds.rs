@@ -6,7 +6,7 @@ use kube::core::ApiResource;
 use piecework_client::informer::{Cache, object_key};
 use piecework_reconcile::{gc, ownership};
 
-use super::Key;
+use super::GcKey;
 use crate::{
     informers::{BY_OWNER, Informers, Visitor, Watchable, Watched},
     registry,
@@ -17,7 +17,7 @@ trait MetadataCache: Send + Sync {
     fn is_deleting(&self, key: &str) -> bool;
     /// Returns `true` if the object with this UID exists and is not being deleted.
     fn is_live(&self, key: &str, uid: &str) -> bool;
-    fn owned_by(&self, uid: &str) -> Vec<ObjectMeta>;
+    fn list_owned(&self, uid: &str) -> Vec<ObjectMeta>;
     fn find_owned(&self, uid: &str, predicate: &dyn Fn(&ObjectMeta) -> bool) -> Option<ObjectMeta>;
     fn synced(&self) -> BoxFuture<'_, ()>;
 }
@@ -38,7 +38,7 @@ impl<K: Watchable> MetadataCache for Cache<K> {
         Cache::get(self, key).is_some_and(|object| is_live(object.meta()))
     }
 
-    fn owned_by(&self, uid: &str) -> Vec<ObjectMeta> {
+    fn list_owned(&self, uid: &str) -> Vec<ObjectMeta> {
         self.by_index(BY_OWNER, uid).iter().map(|object| object.meta().clone()).collect()
     }
 
@@ -57,31 +57,31 @@ fn may_depend(object: &ObjectMeta, owner: &ObjectMeta) -> bool {
     owner.namespace.is_none() || object.namespace == owner.namespace
 }
 
-struct Kind {
+struct KindCache {
     resource: ApiResource,
     namespaced: bool,
     objects: Box<dyn MetadataCache>,
 }
 
 /// The caches of all watched kinds, addressed by index.
-pub struct Kinds {
-    kinds: Vec<Kind>,
+pub struct KindCaches {
+    kinds: Vec<KindCache>,
 }
 
-impl Visitor for Kinds {
+impl Visitor for KindCaches {
     fn visit<K: Watchable>(&mut self, watched: &mut Watched<K>) {
-        self.kinds.push(Kind {
+        self.kinds.push(KindCache {
             resource: registry::resource(watched.kind),
-            namespaced: watched.kind.namespaced(),
+            namespaced: watched.kind.is_namespaced(),
             objects: Box::new(watched.cache.clone()),
         });
     }
 }
 
-impl Kinds {
+impl KindCaches {
     /// Collects the caches of all informers.
     pub fn new(informers: &mut Informers) -> Self {
-        let mut kinds = Kinds { kinds: Vec::new() };
+        let mut kinds = KindCaches { kinds: Vec::new() };
         informers.each(&mut kinds);
         kinds
     }
@@ -94,7 +94,7 @@ impl Kinds {
     }
 
     /// Returns the index of a kind. Only the group of `api_version` matters.
-    pub fn index(&self, api_version: &str, name: &str) -> Option<usize> {
+    pub fn find_index(&self, api_version: &str, name: &str) -> Option<usize> {
         let group = api_version.split_once('/').map_or("", |(group, _)| group);
         self.kinds
             .iter()
@@ -107,14 +107,14 @@ impl Kinds {
     }
 
     /// Returns `true` if the kind is namespaced.
-    pub fn namespaced(&self, kind: usize) -> bool {
+    pub fn is_namespaced(&self, kind: usize) -> bool {
         self.kinds[kind].namespaced
     }
 
     /// Returns the kinds that can be dependents of `owner`.
     pub fn dependent_kinds(&self, owner: &ObjectMeta) -> Vec<usize> {
         (0..self.kinds.len())
-            .filter(|kind| owner.namespace.is_none() || self.namespaced(*kind))
+            .filter(|kind| owner.namespace.is_none() || self.is_namespaced(*kind))
             .collect()
     }
 
@@ -130,7 +130,7 @@ impl Kinds {
     }
 
     /// Returns `true` if the cached object has a deletion timestamp.
-    pub fn is_deleting(&self, (kind, key): &Key) -> bool {
+    pub fn is_deleting(&self, (kind, key): &GcKey) -> bool {
         self.kinds.get(*kind).is_some_and(|kind| kind.objects.is_deleting(key))
     }
 
@@ -141,21 +141,21 @@ impl Kinds {
     }
 
     /// Returns the cached objects that have a valid reference to `owner`.
-    pub fn dependents(&self, owner: &ObjectMeta) -> Vec<(usize, ObjectMeta)> {
+    pub fn list_dependents(&self, owner: &ObjectMeta) -> Vec<(usize, ObjectMeta)> {
         let uid = owner.uid.as_deref().unwrap_or_default();
         self.kinds
             .iter()
             .enumerate()
             .flat_map(|(index, kind)| {
-                kind.objects.owned_by(uid).into_iter().map(move |meta| (index, meta))
+                kind.objects.list_owned(uid).into_iter().map(move |meta| (index, meta))
             })
             .filter(|(_, meta)| may_depend(meta, owner))
             .collect()
     }
 
     /// Returns any dependent that blocks the foreground deletion of `owner`.
-    pub fn find_blocker(&self, key: &Key, owner: &ObjectMeta) -> Option<(usize, ObjectMeta)> {
-        let waiting = gc::waiting_owners(owner, |reference, namespace| {
+    pub fn find_blocker(&self, key: &GcKey, owner: &ObjectMeta) -> Option<(usize, ObjectMeta)> {
+        let waiting = gc::find_waiting_owners(owner, |reference, namespace| {
             let (kind, key) = self.owner_key(reference, namespace)?;
             self.get(kind, &key)
         });
@@ -169,7 +169,7 @@ impl Kinds {
         };
         let blocks = |object: &ObjectMeta| {
             may_depend(object, owner)
-                && gc::blocks(object, owner)
+                && gc::blocks_deletion(object, owner)
                 && !waiting.contains(ownership::uid(object))
                 && names_owner(object)
         };
@@ -179,9 +179,9 @@ impl Kinds {
     }
 
     /// Returns the owner's cache key, or `None` if its kind is not watched.
-    pub fn owner_key(&self, owner: &OwnerReference, namespace: Option<&str>) -> Option<Key> {
-        let index = self.index(&owner.api_version, &owner.kind)?;
-        let key = match namespace.filter(|_| self.namespaced(index)) {
+    pub fn owner_key(&self, owner: &OwnerReference, namespace: Option<&str>) -> Option<GcKey> {
+        let index = self.find_index(&owner.api_version, &owner.kind)?;
+        let key = match namespace.filter(|_| self.is_namespaced(index)) {
             Some(namespace) => format!("{namespace}/{}", owner.name),
             None => owner.name.clone(),
         };

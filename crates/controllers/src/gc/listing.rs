@@ -11,7 +11,7 @@ use piecework_reconcile::ownership;
 
 /// The combined metadata lists of all kinds in a namespace.
 #[derive(Default)]
-pub struct Listing {
+pub struct OwnershipListing {
     /// The revision of the first, and therefore oldest, list.
     revision: Option<u64>,
     /// UIDs of objects that were being deleted at that revision.
@@ -20,7 +20,7 @@ pub struct Listing {
     dependents: BTreeMap<String, Vec<(usize, ObjectMeta)>>,
 }
 
-impl Listing {
+impl OwnershipListing {
     /// Adds the objects of one kind, listed at `revision`.
     pub fn add(
         &mut self,
@@ -74,7 +74,7 @@ mod tests {
             }))
             .unwrap()
         };
-        let mut listing = Listing::default();
+        let mut listing = OwnershipListing::default();
         listing.add(0, Some(10), [object("before", 10, true, "x"), object("stays", 3, false, "x")]);
         listing.add(1, Some(12), [object("during", 11, true, "y")]);
         for (uid, is_covered) in

@@ -2,6 +2,10 @@
 //!
 //! Deletes or orphans the dependents of deleted owners. An owner counts as absent only after the
 //! API server confirms it, and owners of unknown kinds always count as present.
+//!
+//! The owner indexes of the informer caches serve as the dependency graph. A change enqueues the
+//! affected objects, and each sync resolves one object's owners and dependents and applies the
+//! steps that `piecework_reconcile::gc` plans.
 
 mod absent_owners;
 mod kinds;
@@ -19,13 +23,13 @@ use k8s_openapi::{
     api::core::v1::{Namespace, ObjectReference},
     apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference},
 };
-use kinds::Kinds;
+use kinds::KindCaches;
 use kube::{
     Client,
     api::{ListParams, PropagationPolicy},
     core::DynamicObject,
 };
-use listing::Listing;
+use listing::OwnershipListing;
 use piecework_client::{
     Api,
     clock::Clock,
@@ -36,7 +40,7 @@ use piecework_client::{
 };
 use piecework_fairness::flow_id;
 use piecework_reconcile::{
-    gc::{Action, FOREGROUND_FINALIZER, ORPHAN_FINALIZER, OwnerState, Propagation, Step, collect},
+    gc::{GcAction, FOREGROUND_FINALIZER, ORPHAN_FINALIZER, OwnerState, Propagation, GcStep, collect},
     ownership::{self, has_finalizer},
 };
 use tokio::sync::Mutex;
@@ -53,7 +57,7 @@ use crate::{
 const COMPONENT: &str = "garbage-collector-controller";
 
 /// A kind index and an object key.
-type Key = (usize, String);
+type GcKey = (usize, String);
 
 pub(crate) fn start(
     informers: &mut Informers,
@@ -62,17 +66,17 @@ pub(crate) fn start(
     tasks: &mut Tasks,
 ) {
     // Queue fairly by namespace, so that a mass deletion in one does not starve the others.
-    let queue = Workqueue::fair(CONFLICT_RETRY, |(_, key): &Key| {
+    let queue = Workqueue::fair(CONFLICT_RETRY, |(_, key): &GcKey| {
         [flow_id(key.split_once('/').map(|(namespace, _)| namespace)), 0]
     });
-    let kinds = Arc::new(Kinds::new(informers));
+    let kinds = Arc::new(KindCaches::new(informers));
     informers.each(&mut HandlerInstaller { kinds: &kinds, queue: &queue });
     let recorder = Recorder::new(client.clone(), COMPONENT, clock.clone());
     let namespaces = informers.namespaces.cache.clone();
     let collector = Arc::new(GarbageCollector {
         client: client.clone(),
         kinds,
-        absent: AbsentOwners::default(),
+        absent_owners: AbsentOwners::default(),
         recorder,
         namespaces,
         listing: Mutex::default(),
@@ -87,16 +91,16 @@ pub(crate) fn start(
 }
 
 struct HandlerInstaller<'a> {
-    kinds: &'a Arc<Kinds>,
-    queue: &'a Workqueue<Key>,
+    kinds: &'a Arc<KindCaches>,
+    queue: &'a Workqueue<GcKey>,
 }
 
 impl Visitor for HandlerInstaller<'_> {
     fn visit<K: Watchable>(&mut self, watched: &mut Watched<K>) {
         let (kinds, queue) = (self.kinds.clone(), self.queue.clone());
         let kind = kinds
-            .index(&watched.kind.api_version(), watched.kind.kind)
-            .expect("`Kinds` is built from the same informers");
+            .find_index(&watched.kind.api_version(), watched.kind.kind)
+            .expect("`KindCaches` is built from the same informers");
         watched
             .informer
             .add_handler(move |delta: &Delta<K>| enqueue_affected(delta, kind, &kinds, &queue));
@@ -107,8 +111,8 @@ impl Visitor for HandlerInstaller<'_> {
 fn enqueue_affected<K: Watchable>(
     delta: &Delta<K>,
     kind: usize,
-    kinds: &Kinds,
-    queue: &Workqueue<Key>,
+    kinds: &KindCaches,
+    queue: &Workqueue<GcKey>,
 ) {
     let meta = delta.object().meta();
     let (changed, is_deleted) = match delta {
@@ -140,7 +144,7 @@ fn enqueue_affected<K: Watchable>(
     }
     // Cascade to the dependents of a deleted object.
     if is_deleted || meta.deletion_timestamp.is_some() {
-        for (kind, dependent) in kinds.dependents(meta) {
+        for (kind, dependent) in kinds.list_dependents(meta) {
             queue.add((kind, object_key(&dependent)));
         }
     }
@@ -148,7 +152,7 @@ fn enqueue_affected<K: Watchable>(
 
 /// Returns `false` if all owners are live, as for nearly every new Pod. A later deletion of an
 /// owner finds this object, because caches are updated before handlers run.
-fn may_have_deleted_owner(meta: &ObjectMeta, kinds: &Kinds) -> bool {
+fn may_have_deleted_owner(meta: &ObjectMeta, kinds: &KindCaches) -> bool {
     let mut owners = meta.owner_references.iter().flatten();
     // Always check cluster-scoped objects, so that invalid references are reported.
     match meta.namespace.as_deref() {
@@ -166,34 +170,34 @@ fn relevant_fields(
 
 struct GarbageCollector {
     client: Client,
-    kinds: Arc<Kinds>,
-    absent: AbsentOwners,
+    kinds: Arc<KindCaches>,
+    absent_owners: AbsentOwners,
     recorder: Recorder,
     namespaces: Cache<Namespace>,
     /// The latest listing, for as long as a worker uses it.
-    listing: Mutex<Weak<Listing>>,
+    listing: Mutex<Weak<OwnershipListing>>,
 }
 
 impl GarbageCollector {
-    async fn sync(&self, (kind, key): Key) -> Result<Requeue, kube::Error> {
+    async fn sync(&self, (kind, key): GcKey) -> Result<Requeue, kube::Error> {
         let Some(object) = self.kinds.get(kind, &key) else { return Ok(Requeue::No) };
         let orphaning =
             object.deletion_timestamp.is_some() && has_finalizer(&object, ORPHAN_FINALIZER);
         // Held until the sync ends, so that other owners can reuse it.
-        let listing = if orphaning { Some(self.listing_for(&object).await?) } else { None };
+        let listing = if orphaning { Some(self.fetch_listing(&object).await?) } else { None };
         let dependents = match &listing {
-            Some(listing) => self.live_dependents(&object, listing),
+            Some(listing) => self.merge_dependents(&object, listing),
             // One blocker is enough, and this runs once per deleted Pod of a large Job.
             None if object.deletion_timestamp.is_some() => {
                 self.kinds.find_blocker(&(kind, key), &object).into_iter().collect()
             }
-            None => self.kinds.dependents(&object),
+            None => self.kinds.list_dependents(&object),
         };
         let (mut owners, mut requeue) = (Vec::new(), Requeue::No);
         if object.deletion_timestamp.is_none() {
             for owner in object.owner_references.iter().flatten() {
                 let state =
-                    self.owner_state(owner, object.namespace.as_deref(), &mut requeue).await?;
+                    self.resolve_owner(owner, object.namespace.as_deref(), &mut requeue).await?;
                 if state == OwnerState::Absent || object.namespace.is_none() {
                     self.warn_if_cross_namespace(kind, &object, owner);
                 }
@@ -207,7 +211,7 @@ impl GarbageCollector {
         for batch in
             steps.chunk_by(|step, next| step.dependent.is_some() && next.dependent.is_some())
         {
-            let apply = |Step { dependent, action }: &Step| {
+            let apply = |GcStep { dependent, action }: &GcStep| {
                 self.apply(
                     dependent
                         .and_then(|index| dependents.get(index))
@@ -232,12 +236,12 @@ impl GarbageCollector {
     /// `owner`.
     ///
     /// Orphaning cannot rely on the caches, because a missed dependent would later be deleted.
-    async fn listing_for(&self, owner: &ObjectMeta) -> Result<Arc<Listing>, kube::Error> {
+    async fn fetch_listing(&self, owner: &ObjectMeta) -> Result<Arc<OwnershipListing>, kube::Error> {
         let mut last = self.listing.lock().await;
         if let Some(listing) = last.upgrade().filter(|listing| listing.covers(owner)) {
             return Ok(listing);
         }
-        let mut listing = Listing::default();
+        let mut listing = OwnershipListing::default();
         for kind in self.kinds.dependent_kinds(owner) {
             let list = self
                 .api(kind, owner.namespace.as_deref())
@@ -253,7 +257,7 @@ impl GarbageCollector {
     }
 
     /// Merges the cached dependents with newer ones from `listing`.
-    fn live_dependents(&self, owner: &ObjectMeta, listing: &Listing) -> Vec<(usize, ObjectMeta)> {
+    fn merge_dependents(&self, owner: &ObjectMeta, listing: &OwnershipListing) -> Vec<(usize, ObjectMeta)> {
         let uncached: Vec<&(usize, ObjectMeta)> = listing
             .dependents(owner)
             .iter()
@@ -261,15 +265,15 @@ impl GarbageCollector {
             .collect();
         let newer: BTreeSet<&str> =
             uncached.iter().copied().map(|(_, object)| ownership::uid(object)).collect();
-        let mut found = self.kinds.dependents(owner);
-        found.retain(|(_, object)| !newer.contains(ownership::uid(object)));
-        found.extend(uncached.into_iter().cloned());
-        found
+        let mut dependents = self.kinds.list_dependents(owner);
+        dependents.retain(|(_, object)| !newer.contains(ownership::uid(object)));
+        dependents.extend(uncached.into_iter().cloned());
+        dependents
     }
 
     /// Resolves an owner reference. Sets `requeue` if the owner exists but is not cached, because
     /// its deletion might produce no event.
-    async fn owner_state(
+    async fn resolve_owner(
         &self,
         owner: &OwnerReference,
         namespace: Option<&str>,
@@ -280,32 +284,32 @@ impl GarbageCollector {
         };
         // A cluster-scoped object cannot have a namespaced owner, so its absence cannot be
         // verified.
-        if self.kinds.namespaced(kind) && namespace.is_none() {
+        if self.kinds.is_namespaced(kind) && namespace.is_none() {
             return Ok(OwnerState::Present);
         }
-        let found =
-            match self.kinds.get(kind, &key).filter(|found| ownership::uid(found) == owner.uid) {
-                Some(found) => Some(found),
-                None if self.absent.contains(&(kind, key.clone()), &owner.uid) => None,
+        let owner_meta =
+            match self.kinds.get(kind, &key).filter(|owner_meta| ownership::uid(owner_meta) == owner.uid) {
+                Some(owner_meta) => Some(owner_meta),
+                None if self.absent_owners.contains(&(kind, key.clone()), &owner.uid) => None,
                 None => {
-                    let namespace = namespace.filter(|_| self.kinds.namespaced(kind));
-                    let found = find(&self.api(kind, namespace), &owner.name)
+                    let namespace = namespace.filter(|_| self.kinds.is_namespaced(kind));
+                    let owner_meta = find(&self.api(kind, namespace), &owner.name)
                         .await?
                         .map(|object| object.metadata);
-                    if found.as_ref().is_some_and(|found| ownership::uid(found) == owner.uid) {
+                    if owner_meta.as_ref().is_some_and(|owner_meta| ownership::uid(owner_meta) == owner.uid) {
                         *requeue = Requeue::After(limits::GC_UNCACHED_OWNER_PERIOD);
                     }
-                    found
+                    owner_meta
                 }
             };
-        Ok(match found {
-            Some(found) if ownership::uid(&found) == owner.uid => {
-                let waiting = found.deletion_timestamp.is_some()
-                    && has_finalizer(&found, FOREGROUND_FINALIZER);
+        Ok(match owner_meta {
+            Some(owner_meta) if ownership::uid(&owner_meta) == owner.uid => {
+                let waiting = owner_meta.deletion_timestamp.is_some()
+                    && has_finalizer(&owner_meta, FOREGROUND_FINALIZER);
                 if waiting { OwnerState::Waiting } else { OwnerState::Present }
             }
             _ => {
-                self.absent.add(&(kind, key), &owner.uid);
+                self.absent_owners.add(&(kind, key), &owner.uid);
                 OwnerState::Absent
             }
         })
@@ -350,9 +354,9 @@ impl GarbageCollector {
         });
     }
 
-    async fn apply(&self, kind: usize, action: Action) -> Result<(), kube::Error> {
+    async fn apply(&self, kind: usize, action: GcAction) -> Result<(), kube::Error> {
         match action {
-            Action::DropOwners { object, owner_uids } => writes::drop_owners(
+            GcAction::DropOwners { object, owner_uids } => writes::drop_owners(
                 &self.api(kind, Some(&object.namespace)),
                 &object,
                 &owner_uids,
@@ -360,7 +364,7 @@ impl GarbageCollector {
             )
             .await
             .map(drop),
-            Action::Delete { object, propagation } => {
+            GcAction::Delete { object, propagation } => {
                 let policy = match propagation {
                     Propagation::Background => PropagationPolicy::Background,
                     Propagation::Foreground => PropagationPolicy::Foreground,
@@ -374,7 +378,7 @@ impl GarbageCollector {
                 .await
                 .map(drop)
             }
-            Action::RemoveFinalizer { object, finalizer } => writes::remove_finalizer(
+            GcAction::RemoveFinalizer { object, finalizer } => writes::remove_finalizer(
                 &self.api(kind, Some(&object.namespace)),
                 &object,
                 finalizer,

@@ -22,11 +22,11 @@ use serde_json::{Value, json};
 use tokio::sync::Mutex;
 use tower::ServiceExt;
 
-use super::{AbsentOwners, COMPONENT, GarbageCollector, kinds::Kinds};
+use super::{AbsentOwners, COMPONENT, GarbageCollector, kinds::KindCaches};
 use crate::{
     Tasks,
     informers::Informers,
-    job::applier_tests::api_server,
+    job::applier_tests::start_api_server,
     registry,
     worker::Requeue,
     writes::{self, WriteOutcome},
@@ -35,16 +35,16 @@ use crate::{
 /// A missing kind would silently never be collected.
 #[tokio::test]
 async fn watches_every_registered_kind() {
-    let kinds = Kinds::new(&mut Informers::new(&Client::new(Router::new(), "default")));
+    let kinds = KindCaches::new(&mut Informers::new(&Client::new(Router::new(), "default")));
     for kind in registry::watched_kinds() {
-        assert!(kinds.index(&kind.api_version(), kind.kind).is_some(), "{}", kind.kind);
+        assert!(kinds.find_index(&kind.api_version(), kind.kind).is_some(), "{}", kind.kind);
     }
 }
 
 /// An object that was orphaned after it was cached must not be deleted.
 #[tokio::test]
 async fn keeps_concurrently_orphaned_object() {
-    let (router, _directory) = api_server().await;
+    let (router, _directory) = start_api_server().await;
     let api: Api<ConfigMap> = Api::default_namespaced(Client::new(router, "default"));
     let owner = json!({"apiVersion": "batch/v1", "kind": "Job", "name": "old", "uid": "gone"});
     let owned = json!({"metadata": {"name": "kept", "ownerReferences": [owner]}});
@@ -91,8 +91,8 @@ async fn collector(client: &Client) -> (GarbageCollector, Tasks) {
     let mut informers = Informers::new(client);
     let collector = GarbageCollector {
         client: client.clone(),
-        kinds: Arc::new(Kinds::new(&mut informers)),
-        absent: AbsentOwners::default(),
+        kinds: Arc::new(KindCaches::new(&mut informers)),
+        absent_owners: AbsentOwners::default(),
         recorder: Recorder::new(client.clone(), COMPONENT, Arc::new(SystemClock)),
         namespaces: informers.namespaces.cache.clone(),
         listing: Mutex::default(),
@@ -107,7 +107,7 @@ async fn collector(client: &Client) -> (GarbageCollector, Tasks) {
 /// dependents.
 #[tokio::test]
 async fn requeues_if_owner_is_not_cached() {
-    let (router, _directory) = api_server().await;
+    let (router, _directory) = start_api_server().await;
     let client = Client::new(router, "default");
     let (collector, tasks) = collector(&client).await;
     drop(tasks);
@@ -122,7 +122,7 @@ async fn requeues_if_owner_is_not_cached() {
     });
     let mut requeue = Requeue::No;
     collector
-        .owner_state(&serde_json::from_value(reference).unwrap(), Some("default"), &mut requeue)
+        .resolve_owner(&serde_json::from_value(reference).unwrap(), Some("default"), &mut requeue)
         .await
         .unwrap();
     assert_ne!(requeue, Requeue::No);
@@ -132,7 +132,7 @@ async fn requeues_if_owner_is_not_cached() {
 #[tokio::test]
 async fn concurrent_orphaning_shares_one_listing() {
     const OWNERS: usize = 12;
-    let (router, _directory) = api_server().await;
+    let (router, _directory) = start_api_server().await;
     let reads = Arc::new(AtomicUsize::new(0));
     let client = Client::new(count_reads(router, reads.clone()), "default");
     let api: Api<ConfigMap> = Api::default_namespaced(client.clone());
@@ -157,7 +157,7 @@ async fn concurrent_orphaning_shares_one_listing() {
     }
     let (collector, _tasks) = collector(&client).await;
     let before = reads.load(Ordering::Relaxed);
-    let kind = collector.kinds.index("v1", "ConfigMap").unwrap();
+    let kind = collector.kinds.find_index("v1", "ConfigMap").unwrap();
     try_join_all(
         (0..OWNERS).map(|number| collector.sync((kind, format!("default/owner-{number}")))),
     )

@@ -49,7 +49,7 @@ pub fn decode(text: &str) -> serde_json::Result<Pod> {
 /// Drops the fields that no controller reads.
 pub fn strip(pod: &mut Pod) {
     if let Some(spec) = &mut pod.spec {
-        spec.volumes = claims(spec.volumes.take());
+        spec.volumes = retain_claim_volumes(spec.volumes.take());
         for container in spec.containers.iter_mut().chain(spec.init_containers.iter_mut().flatten())
         {
             (container.command, container.args) = (None, None);
@@ -94,7 +94,7 @@ pub fn strip_for_jobs(pod: &mut Pod) {
 }
 
 /// Keeps only claim volumes, which protect their claims from deletion.
-fn claims(volumes: Option<Vec<Volume>>) -> Option<Vec<Volume>> {
+fn retain_claim_volumes(volumes: Option<Vec<Volume>>) -> Option<Vec<Volume>> {
     let mut claims: Vec<Volume> =
         volumes?.into_iter().filter(piecework_api::volume_binding::is_claim).collect();
     claims.shrink_to_fit();
@@ -167,12 +167,12 @@ mod tests {
     #[test]
     fn strips_counted_pods_further() {
         let uncounted = pod(json!(["batch.kubernetes.io/job-tracking"]));
-        let mut kept = uncounted.clone();
-        strip(&mut kept);
-        assert_eq!((kept.metadata, kept.status), (uncounted.metadata, uncounted.status));
+        let mut stripped = uncounted.clone();
+        strip(&mut stripped);
+        assert_eq!((stripped.metadata, stripped.status), (uncounted.metadata, uncounted.status));
         let claim = json!({"name": "b", "persistentVolumeClaim": {"claimName": "c"}});
         assert_eq!(
-            json!(kept.spec),
+            json!(stripped.spec),
             json!({
                 "nodeName": "n",
                 "containers": [{"name": "main", "image": "busybox"}],

@@ -126,6 +126,7 @@ informers! {
 
 /// An operation that is generic over the kind.
 pub trait Visitor {
+    /// Applies the operation to the informer of one kind.
     fn visit<K: Watchable>(&mut self, watched: &mut Watched<K>);
 }
 
@@ -163,7 +164,7 @@ fn owner_uids(meta: &ObjectMeta) -> Vec<String> {
 }
 
 /// Returns the volume's [`BY_CLAIM_REFERENCE`] value.
-pub fn claim_reference(volume: &PersistentVolume) -> String {
+pub fn format_claim_reference(volume: &PersistentVolume) -> String {
     let Some(claim) = volume.spec.as_ref().and_then(|spec| spec.claim_ref.as_ref()) else {
         return UNCLAIMED.to_owned();
     };
@@ -198,7 +199,7 @@ impl Informers {
         });
         pods.add_index(BY_NAMESPACE, |pod: &Pod| pod.metadata.namespace.iter().cloned().collect());
         informers.volumes.informer.add_index(BY_CLAIM_REFERENCE, |volume: &PersistentVolume| {
-            vec![claim_reference(volume)]
+            vec![format_claim_reference(volume)]
         });
         informers
     }

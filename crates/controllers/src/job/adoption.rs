@@ -11,15 +11,15 @@ use piecework_reconcile::ownership::{self, TRACKING_FINALIZER};
 
 use crate::informers::Informers;
 
-/// Index of Jobs by `scope`, and of Pods by `scopes`.
+/// Index of Jobs by `compute_job_scope`, and of Pods by `compute_pod_scopes`.
 pub const BY_SCOPE: &str = "adoption scope";
 /// Index of Pods that have the tracking finalizer but no controller, by namespace.
 pub const UNCONTROLLED_TRACKED: &str = "uncontrolled and tracked";
 
 /// Registers the adoption indexes.
 pub fn add_indexes(informers: &mut Informers) {
-    informers.jobs.informer.add_index(BY_SCOPE, |job: &Job| vec![scope(job)]);
-    informers.pods.informer.add_index(BY_SCOPE, scopes);
+    informers.jobs.informer.add_index(BY_SCOPE, |job: &Job| vec![compute_job_scope(job)]);
+    informers.pods.informer.add_index(BY_SCOPE, compute_pod_scopes);
     informers.pods.informer.add_index(UNCONTROLLED_TRACKED, |pod: &Pod| {
         let tracked = ownership::controller(&pod.metadata).is_none()
             && ownership::has_finalizer(&pod.metadata, TRACKING_FINALIZER);
@@ -28,23 +28,23 @@ pub fn add_indexes(informers: &mut Informers) {
 }
 
 /// Returns the Job's index value: one label of its selector, or else its namespace.
-pub fn scope(job: &Job) -> String {
+pub fn compute_job_scope(job: &Job) -> String {
     let namespace = job.metadata.namespace.as_deref().unwrap_or_default();
     let match_labels =
         job.spec.as_ref().and_then(|spec| spec.selector.as_ref()?.match_labels.as_ref());
     // Any label is correct, but the longest value, such as a generated UID, is likely the most
     // selective.
     let label = match_labels.into_iter().flatten().max_by_key(|(_, value)| value.len());
-    label.map_or_else(|| namespace.to_owned(), |label| with_label(namespace, label))
+    label.map_or_else(|| namespace.to_owned(), |label| format_label_scope(namespace, label))
 }
 
 /// Returns the Jobs whose selectors may match a Pod without a controller.
-pub fn candidates(jobs: &Cache<Job>, pod: &Pod) -> Vec<Arc<Job>> {
-    scopes(pod).iter().flat_map(|scope| jobs.by_index(BY_SCOPE, scope)).collect()
+pub fn find_candidate_jobs(jobs: &Cache<Job>, pod: &Pod) -> Vec<Arc<Job>> {
+    compute_pod_scopes(pod).iter().flat_map(|scope| jobs.by_index(BY_SCOPE, scope)).collect()
 }
 
 /// Returns the Pod's index values, or none if it has a controller.
-fn scopes(pod: &Pod) -> Vec<String> {
+fn compute_pod_scopes(pod: &Pod) -> Vec<String> {
     if ownership::controller(&pod.metadata).is_some() {
         return Vec::new();
     }
@@ -53,12 +53,12 @@ fn scopes(pod: &Pod) -> Vec<String> {
         .labels
         .iter()
         .flatten()
-        .map(|label| with_label(namespace, label))
+        .map(|label| format_label_scope(namespace, label))
         .chain([namespace.to_owned()])
         .collect()
 }
 
-fn with_label(namespace: &str, (key, value): (&String, &String)) -> String {
+fn format_label_scope(namespace: &str, (key, value): (&String, &String)) -> String {
     [namespace, "/", key, "=", value].concat()
 }
 
@@ -91,7 +91,7 @@ mod tests {
             });
             let pod = json!({"metadata": {"namespace": namespace, "labels": labels}});
             assert_eq!(
-                scopes(&from_value(pod).unwrap()).contains(&scope(&from_value(job).unwrap())),
+                compute_pod_scopes(&from_value(pod).unwrap()).contains(&compute_job_scope(&from_value(job).unwrap())),
                 expected,
                 "{selector} {labels}"
             );

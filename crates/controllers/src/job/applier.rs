@@ -30,7 +30,7 @@ use super::{instrumentation, new_pods::NewPods, quota_waiters, state::JobStates}
 use crate::{
     metrics::Metrics,
     writes::{
-        self, FIELD_MANAGER, WriteOutcome, error_message, has_unknown_outcome,
+        self, FIELD_MANAGER, WriteOutcome, format_error_message, has_unknown_outcome,
         is_namespace_terminating, run_all,
     },
 };
@@ -67,7 +67,7 @@ fn request_error(operation: &'static str) -> impl Fn(kube::Error) -> ApplyError 
 }
 
 /// Executes Job plans.
-pub struct Applier {
+pub struct JobApplier {
     client: Client,
     recorder: Recorder,
     pods: Cache<Pod>,
@@ -78,7 +78,7 @@ pub struct Applier {
 
 /// The state of one plan being applied.
 struct PlanRun<'a> {
-    applier: &'a Applier,
+    applier: &'a JobApplier,
     /// The Job that the plan was computed from.
     job: &'a Job,
     /// The Job's metadata and status after the last write.
@@ -89,7 +89,7 @@ struct PlanRun<'a> {
     pods: Api<Pod>,
 }
 
-impl Applier {
+impl JobApplier {
     /// Creates an applier that records its writes in `states`.
     pub fn new(
         client: Client,
@@ -99,7 +99,7 @@ impl Applier {
         clock: Arc<dyn Clock>,
         metrics: Arc<Metrics>,
     ) -> Self {
-        Applier { client, recorder, pods, states, clock, metrics }
+        JobApplier { client, recorder, pods, states, clock, metrics }
     }
 
     /// Applies the stages of `plan` in order.
@@ -145,7 +145,7 @@ impl Applier {
                 run.publish_event(
                     EventType::Warning,
                     "FailedRemoveFinalizer",
-                    format!("Error removing a finalizer: {}", error_message(rejection)),
+                    format!("Error removing a finalizer: {}", format_error_message(rejection)),
                 );
                 if let Some((_, creations)) =
                     stages.find(|(_, stage)| matches!(stage, Stage::CreatePods(_)))
@@ -201,8 +201,8 @@ impl PlanRun<'_> {
         self.applier.recorder.publish(note);
     }
 
-    fn record(&self, fact: Observation) {
-        self.applier.states.record(&self.uid, fact);
+    fn record(&self, observation: Observation) {
+        self.applier.states.record(&self.uid, observation);
     }
 
     /// Returns the cached Pod with this UID.
@@ -230,13 +230,13 @@ impl PlanRun<'_> {
             }
             Stage::AdoptPods(pods) => self.adopt(&pods).await,
             Stage::DeletePods { pods, uncounted } => {
-                run_all(pods.iter().map(|pod| self.delete(pod, uncounted)).collect()).await
+                run_all(pods.iter().map(|pod| self.delete_pod(pod, uncounted)).collect()).await
             }
             Stage::WriteStatus(write) => self.write_status(*write).await,
             Stage::RemoveFinalizers(pods) => {
                 run_all(pods.iter().map(|pod| self.remove_finalizer(pod, false)).collect()).await
             }
-            Stage::CreatePods(_) => self.create().await,
+            Stage::CreatePods(_) => self.create_pods().await,
         }
     }
 
@@ -250,7 +250,7 @@ impl PlanRun<'_> {
         }) {
             return Err(ApplyError::JobChanged);
         }
-        let owner = claim::owner_reference(self.job);
+        let owner = claim::build_owner_reference(self.job);
         let adopt = |pod: &ObjectRef| {
             let document = json!({
                 "metadata": {
@@ -295,18 +295,18 @@ impl PlanRun<'_> {
         Ok(())
     }
 
-    async fn delete(&self, pod: &ObjectRef, uncounted: bool) -> Result<(), ApplyError> {
+    async fn delete_pod(&self, pod: &ObjectRef, uncounted: bool) -> Result<(), ApplyError> {
         let pod_uid = pod.uid.clone();
         // If the cache already shows a deletion by another client, the expectation would never be
         // met.
         let already_observed = || {
             self.cached_pod(pod).is_none_or(|cached| cached.metadata.deletion_timestamp.is_some())
         };
-        let fact = Observation::DeletionRequested {
+        let observation = Observation::DeletionRequested {
             pod_uid: pod_uid.clone(),
             at: self.applier.clock.now(),
         };
-        self.applier.states.record_unless(&self.uid, fact, already_observed);
+        self.applier.states.record_unless(&self.uid, observation, already_observed);
         let outcome = async {
             if uncounted {
                 self.remove_finalizer(pod, true).await?;
@@ -337,7 +337,7 @@ impl PlanRun<'_> {
                     self.publish_event(
                         EventType::Warning,
                         "FailedDelete",
-                        format!("Error deleting: {}", error_message(source)),
+                        format!("Error deleting: {}", format_error_message(source)),
                     );
                 }
                 Err(error)
@@ -386,7 +386,7 @@ impl PlanRun<'_> {
         Ok(())
     }
 
-    async fn create(&mut self) -> Result<(), ApplyError> {
+    async fn create_pods(&mut self) -> Result<(), ApplyError> {
         let NewPods { bodies, has_unlabeled, has_retries } = std::mem::take(&mut self.new_pods);
         if has_unlabeled {
             self.publish_event(
@@ -413,7 +413,7 @@ impl PlanRun<'_> {
         let uncounted = status
             .and_then(|status| status.uncounted_terminated_pods.as_ref()?.succeeded.as_ref())
             .map_or(0, Vec::len);
-        let reason = instrumentation::creation_reason(self.job, status, has_retries);
+        let reason = instrumentation::classify_creation(self.job, status, has_retries);
         let initial_batch = if was_rejected {
             0
         } else {
@@ -462,7 +462,7 @@ impl PlanRun<'_> {
                 self.publish_event(
                     EventType::Warning,
                     "FailedCreate",
-                    format!("Error creating: {}", error_message(&error)),
+                    format!("Error creating: {}", format_error_message(&error)),
                 );
                 return Err(match quota_waiters::parse_shortage(&error) {
                     Some(shortage) => {

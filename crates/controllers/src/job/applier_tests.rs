@@ -38,17 +38,17 @@ use serde_json::{Value, json};
 use tower::ServiceExt;
 
 use super::{
-    applier::{Applier, ApplyError},
+    applier::{JobApplier, ApplyError},
     state::JobStates,
 };
 
-pub(crate) async fn api_server() -> (Router, tempfile::TempDir) {
+pub(crate) async fn start_api_server() -> (Router, tempfile::TempDir) {
     let directory = tempfile::tempdir().unwrap();
     let store =
         EmbeddedStore::open(&directory.path().join("store"), EmbeddedOptions::default()).unwrap();
     let pki = Pki::open(directory.path()).unwrap();
-    let kubelet_client = pki.client_config("system:apiserver", &["system:masters"]).unwrap();
-    let token_key = pki.token_key().unwrap();
+    let kubelet_client = pki.build_client_config("system:apiserver", &["system:masters"]).unwrap();
+    let token_key = pki.load_token_key().unwrap();
     let server = ApiServer::new(Options {
         store,
         advertise: "127.0.0.1:6443".into(),
@@ -57,7 +57,7 @@ pub(crate) async fn api_server() -> (Router, tempfile::TempDir) {
     })
     .await
     .unwrap();
-    (server.in_process(Identity::new("admin", &["system:masters"])), directory)
+    (server.in_process_router(Identity::new("admin", &["system:masters"])), directory)
 }
 
 async fn create_job(client: &Client) -> Job {
@@ -75,12 +75,12 @@ async fn create_job(client: &Client) -> Job {
         .unwrap()
 }
 
-fn applier(client: &Client, pods: Cache<Pod>) -> (Applier, Recorder, JobStates) {
+fn applier(client: &Client, pods: Cache<Pod>) -> (JobApplier, Recorder, JobStates) {
     let clock: Arc<dyn Clock> = Arc::new(SystemClock);
     let (states, recorder) =
         (JobStates::new(Settings::default()), Recorder::new(client.clone(), "test", clock.clone()));
     (
-        Applier::new(client.clone(), recorder.clone(), pods, states.clone(), clock, Arc::default()),
+        JobApplier::new(client.clone(), recorder.clone(), pods, states.clone(), clock, Arc::default()),
         recorder,
         states,
     )
@@ -96,7 +96,7 @@ async fn frozen_cache(client: &Client) -> Cache<Pod> {
     cache
 }
 
-async fn published_events(client: &Client, recorder: &Recorder) -> Vec<String> {
+async fn list_published_events(client: &Client, recorder: &Recorder) -> Vec<String> {
     recorder.flush().await;
     let events: Api<Event> = Api::default_namespaced(client.clone());
     let line = |event: Event| {
@@ -109,7 +109,7 @@ async fn published_events(client: &Client, recorder: &Recorder) -> Vec<String> {
 /// Job for five minutes.
 #[tokio::test]
 async fn does_not_expect_already_cached_deletion() {
-    let (router, _directory) = api_server().await;
+    let (router, _directory) = start_api_server().await;
     let client = Client::new(router, "default");
     let pods: Api<Pod> = Api::default_namespaced(client.clone());
     let mut created = Vec::new();
@@ -137,7 +137,7 @@ async fn does_not_expect_already_cached_deletion() {
         ..Plan::default()
     };
     applier.apply(&job, plan).await.unwrap();
-    let pending: Vec<String> = states.get_or_insert(uid).deletions.into_iter().collect();
+    let pending: Vec<String> = states.get_or_insert(uid).pending_deletions.into_iter().collect();
     assert_eq!(
         pending,
         [ownership::uid(&created[1].metadata)],
@@ -148,7 +148,7 @@ async fn does_not_expect_already_cached_deletion() {
 /// Scaling down is conditional on the Pod's version. A changed Pod is left for the next sync.
 #[tokio::test]
 async fn delete_conflict_publishes_no_warning() {
-    let (router, _directory) = api_server().await;
+    let (router, _directory) = start_api_server().await;
     let client = Client::new(router, "default");
     let job = create_job(&client).await;
     let pods: Api<Pod> = Api::default_namespaced(client.clone());
@@ -162,8 +162,8 @@ async fn delete_conflict_publishes_no_warning() {
         ..Plan::default()
     };
     applier.apply(&job, plan).await.unwrap_err();
-    assert_eq!(published_events(&client, &recorder).await, [""; 0]);
-    assert!(states.get_or_insert(ownership::uid(&job.metadata)).deletions.is_empty());
+    assert_eq!(list_published_events(&client, &recorder).await, [""; 0]);
+    assert!(states.get_or_insert(ownership::uid(&job.metadata)).pending_deletions.is_empty());
     assert!(
         pods.get(pod.metadata.name.as_deref().unwrap())
             .await
@@ -193,7 +193,7 @@ async fn failed_create_event_contains_server_message() {
         (terminating, cause, vec![]),
     ];
     for (message, details, expected) in rows {
-        let (router, _directory) = api_server().await;
+        let (router, _directory) = start_api_server().await;
         let rejection = json!({
             "kind": "Status",
             "apiVersion": "v1",
@@ -218,8 +218,8 @@ async fn failed_create_event_contains_server_message() {
             expected.is_empty(),
             "{outcome:?}"
         );
-        assert_eq!(published_events(&client, &recorder).await, expected);
-        assert_eq!(states.get_or_insert(uid).creations, 0, "no creations should be expected");
+        assert_eq!(list_published_events(&client, &recorder).await, expected);
+        assert_eq!(states.get_or_insert(uid).pending_creations, 0, "no creations should be expected");
     }
 }
 
@@ -235,7 +235,7 @@ async fn publishes_job_events_after_pod_creation() {
         "message": "no",
     });
     for (is_rejected, expected) in [(false, "SuccessfulCreate"), (true, "FailedCreate")] {
-        let (router, _directory) = api_server().await;
+        let (router, _directory) = start_api_server().await;
         let client = if is_rejected {
             client_rejecting_pods(router, rejection.clone())
         } else {
@@ -256,7 +256,7 @@ async fn publishes_job_events_after_pod_creation() {
         let outcome =
             applier.apply(&job, Plan { stages, events: vec![resumed], ..Plan::default() }).await;
         assert_eq!(outcome.is_err(), is_rejected);
-        let events = published_events(&client, &recorder).await;
+        let events = list_published_events(&client, &recorder).await;
         let reasons: Vec<&str> = events.iter().filter_map(|line| line.split(':').next()).collect();
         assert_eq!(reasons, [expected, "Resumed"]);
     }
@@ -266,7 +266,7 @@ async fn publishes_job_events_after_pod_creation() {
 async fn denied_finalizer_removal_blocks_status_but_not_creation() {
     // (error code, expected Pods)
     for (code, expected) in [(403, 2), (500, 1)] {
-        let (router, _directory) = api_server().await;
+        let (router, _directory) = start_api_server().await;
         let rejection = json!({
             "kind": "Status",
             "apiVersion": "v1",
@@ -307,7 +307,7 @@ async fn denied_finalizer_removal_blocks_status_but_not_creation() {
                 .succeeded,
             None
         );
-        let events = published_events(&client, &recorder).await;
+        let events = list_published_events(&client, &recorder).await;
         assert_eq!(
             events.contains(&"FailedRemoveFinalizer: Error removing a finalizer: no".to_owned()),
             expected == 2,
@@ -323,7 +323,7 @@ async fn tracks_creation_with_unknown_outcome() {
         (500, "etcdserver: request timed out", 1),
         (500, "failed calling webhook", 0),
     ] {
-        let (router, _directory) = api_server().await;
+        let (router, _directory) = start_api_server().await;
         let client = client_rejecting_pods(
             router,
             json!({
@@ -344,7 +344,7 @@ async fn tracks_creation_with_unknown_outcome() {
         };
         applier.apply(&job, plan).await.unwrap_err();
         assert_eq!(
-            (states.get_or_insert(uid).creations, states.get_or_insert(uid).uncertain_creations),
+            (states.get_or_insert(uid).pending_creations, states.get_or_insert(uid).uncertain_creations),
             (0, unconfirmed),
             "{message}"
         );
@@ -354,7 +354,7 @@ async fn tracks_creation_with_unknown_outcome() {
 /// spec/jobs.md 4.13: with an empty manual selector, Pods can have no labels.
 #[tokio::test]
 async fn pods_without_labels_are_not_created() {
-    let (router, _directory) = api_server().await;
+    let (router, _directory) = start_api_server().await;
     let client = Client::new(router, "default");
     let job = create_job(&client).await;
     let (applier, recorder, states) = applier(&client, frozen_cache(&client).await);
@@ -364,12 +364,12 @@ async fn pods_without_labels_are_not_created() {
     let plan = Plan { stages: vec![Stage::CreatePods(vec![pod])], ..Plan::default() };
     applier.apply(&job, plan).await.unwrap_err();
     assert_eq!(
-        published_events(&client, &recorder).await,
+        list_published_events(&client, &recorder).await,
         ["FailedCreate: Error creating: unable to create pods, no labels"]
     );
     let state = states.get_or_insert(ownership::uid(&job.metadata));
     assert_eq!(
-        (state.creations, state.creation_rejected),
+        (state.pending_creations, state.creation_rejected),
         (0, true),
         "the creation should be recorded as rejected"
     );
@@ -387,7 +387,7 @@ async fn pods_without_labels_are_not_created() {
 /// before its deletion is observed.
 #[tokio::test]
 async fn tracks_pod_deleted_by_finalizer_removal() {
-    let (router, _directory) = api_server().await;
+    let (router, _directory) = start_api_server().await;
     let client = Client::new(router, "default");
     let job = create_job(&client).await;
     let pods: Api<Pod> = Api::default_namespaced(client.clone());
@@ -424,7 +424,7 @@ async fn retries_status_without_rejected_interim_condition() {
         ("cannot decrease the failed counter", false),
     ];
     for (message, expected) in rows {
-        let (router, _directory) = api_server().await;
+        let (router, _directory) = start_api_server().await;
         let rejection = json!({
             "kind": "Status",
             "apiVersion": "v1",

@@ -9,14 +9,14 @@ use piecework_reconcile::{
     job::{
         Plan, Settings, Stage,
         conditions::{self, FAILED},
-        failure_policy::{Verdict, evaluate},
+        failure_policy::{FailureAction, evaluate},
         index_set::IndexSet,
         is_managed, pods,
     },
     ownership::{self, TRACKING_FINALIZER},
 };
 
-use crate::metrics::{Action, Metrics};
+use crate::metrics::{SyncAction, Metrics};
 
 /// Returns the `completion_mode` label.
 pub fn completion_mode(job: &Job) -> &str {
@@ -30,16 +30,16 @@ pub fn should_record_sync(job: &Job, settings: &Settings) -> bool {
 
 /// Returns the `action` label of a sync. `waiting` means that expectations are pending. As
 /// upstream, deleting the Pods of a finishing Job is not `PodsDeleted`.
-pub fn action(plan: &Plan, waiting: bool) -> Action {
+pub fn classify_sync(plan: &Plan, waiting: bool) -> SyncAction {
     let any = |predicate: fn(&Stage) -> bool| plan.stages.iter().any(predicate);
     if any(|stage| matches!(stage, Stage::CreatePods(_))) {
-        Action::PodsCreated
+        SyncAction::PodsCreated
     } else if any(|stage| matches!(stage, Stage::DeletePods { uncounted: true, .. })) {
-        Action::PodsDeleted
+        SyncAction::PodsDeleted
     } else if waiting || any(|stage| matches!(stage, Stage::DeletePods { .. })) {
-        Action::Reconciling
+        SyncAction::Reconciling
     } else {
-        Action::Tracking
+        SyncAction::Tracking
     }
 }
 
@@ -87,7 +87,7 @@ fn count_indexes(text: Option<&str>) -> u64 {
 
 /// Returns the `reason` label for new Pods. `retried` means that a Pod inherits an index failure
 /// that is not in the status yet.
-pub fn creation_reason(job: &Job, status: Option<&JobStatus>, retried: bool) -> &'static str {
+pub fn classify_creation(job: &Job, status: Option<&JobStatus>, retried: bool) -> &'static str {
     let uncounted = status
         .and_then(|status| status.uncounted_terminated_pods.as_ref()?.failed.as_ref())
         .is_some_and(|uids| !uids.is_empty());
@@ -123,19 +123,19 @@ pub fn record_policy_match(metrics: &Metrics, job: &Job, old: Option<&Pod>, new:
         counted && pod.status.as_ref().and_then(|status| status.phase.as_deref()) == Some("Failed")
     });
     if let (Some(pod), Some(spec)) = (failed, &job.spec)
-        && let Some(action) = rule_action(spec, pod)
+        && let Some(action) = find_rule_action(spec, pod)
     {
         metrics.record_failure_policy_match(action);
     }
 }
 
-fn rule_action(spec: &JobSpec, pod: &Pod) -> Option<&'static str> {
+fn find_rule_action(spec: &JobSpec, pod: &Pod) -> Option<&'static str> {
     let mut policy = spec.pod_failure_policy.clone()?;
     match evaluate(spec, pod) {
-        Verdict::FailJob(_) => Some("FailJob"),
-        Verdict::FailIndex => Some("FailIndex"),
-        Verdict::Ignore => Some("Ignore"),
-        Verdict::Count => {
+        FailureAction::FailJob(_) => Some("FailJob"),
+        FailureAction::FailIndex => Some("FailIndex"),
+        FailureAction::Ignore => Some("Ignore"),
+        FailureAction::Count => {
             // `Count` is also the default. Swap it for `Ignore` to find out whether a rule matched.
             policy
                 .rules
@@ -147,7 +147,7 @@ fn rule_action(spec: &JobSpec, pod: &Pod) -> Option<&'static str> {
                 backoff_limit_per_index: spec.backoff_limit_per_index,
                 ..JobSpec::default()
             };
-            (evaluate(&probe, pod) == Verdict::Ignore).then_some("Count")
+            (evaluate(&probe, pod) == FailureAction::Ignore).then_some("Count")
         }
     }
 }
@@ -177,7 +177,7 @@ mod tests {
     /// Returns the sorted metric lines, without comments.
     fn lines(metrics: &Metrics) -> Vec<String> {
         let mut lines: Vec<String> = metrics
-            .text()
+            .encode()
             .lines()
             .filter(|line| !line.starts_with('#'))
             .map(str::to_owned)
@@ -284,13 +284,13 @@ mod tests {
         for (spec, status, reason) in rows {
             let job = job(spec.clone(), status.clone());
             assert_eq!(
-                creation_reason(&job, job.status.as_ref(), false),
+                classify_creation(&job, job.status.as_ref(), false),
                 reason,
                 "{spec} {status}"
             );
         }
         assert_eq!(
-            creation_reason(&job(spec(json!({})), json!({})), None, true),
+            classify_creation(&job(spec(json!({})), json!({})), None, true),
             "recreate_terminating_or_failed"
         );
     }
@@ -389,23 +389,23 @@ mod tests {
     fn classifies_syncs() {
         let pod = || Pod::default();
         let rows = [
-            (vec![], false, Action::Tracking),
-            (vec![], true, Action::Reconciling),
-            (vec![Stage::RemoveFinalizers(vec![])], false, Action::Tracking),
-            (vec![Stage::DeletePods { pods: vec![], uncounted: true }], false, Action::PodsDeleted),
+            (vec![], false, SyncAction::Tracking),
+            (vec![], true, SyncAction::Reconciling),
+            (vec![Stage::RemoveFinalizers(vec![])], false, SyncAction::Tracking),
+            (vec![Stage::DeletePods { pods: vec![], uncounted: true }], false, SyncAction::PodsDeleted),
             (
                 vec![Stage::DeletePods { pods: vec![], uncounted: false }],
                 false,
-                Action::Reconciling,
+                SyncAction::Reconciling,
             ),
             (
                 vec![Stage::RemoveFinalizers(vec![]), Stage::CreatePods(vec![pod()])],
                 false,
-                Action::PodsCreated,
+                SyncAction::PodsCreated,
             ),
         ];
         for (stages, waiting, expected) in rows {
-            assert_eq!(action(&Plan { stages, ..Plan::default() }, waiting), expected);
+            assert_eq!(classify_sync(&Plan { stages, ..Plan::default() }, waiting), expected);
         }
         let unfinished = job(spec(json!({})), json!({}));
         // (last written version, UID of the last finished Job, is stale)
@@ -418,7 +418,7 @@ mod tests {
         ] {
             let state = TrackedState {
                 written_revision,
-                finished: finished.map(str::to_owned),
+                finished_job_uid: finished.map(str::to_owned),
                 ..TrackedState::default()
             };
             assert_eq!(

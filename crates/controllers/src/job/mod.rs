@@ -25,7 +25,7 @@ mod state;
 use std::{sync::Arc, time::Duration};
 
 use adoption::{BY_SCOPE, UNCONTROLLED_TRACKED};
-use applier::{Applier, ApplyError};
+use applier::{JobApplier, ApplyError};
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::{batch::v1::Job, core::v1::Pod};
 use kube::Client;
@@ -37,7 +37,7 @@ use piecework_client::{
 };
 use piecework_fairness::flow_id;
 use piecework_reconcile::{
-    job::{BUILTIN_MANAGER, Settings, conditions, reconcile, state::observations},
+    job::{BUILTIN_MANAGER, Settings, conditions, reconcile, state::derive_observations},
     label_selector,
     ownership::{self, TRACKING_FINALIZER},
 };
@@ -64,15 +64,15 @@ pub(crate) fn start(
     tasks: &mut Tasks,
 ) {
     let cap = SignedDuration::try_from(options.job_backoff_cap).unwrap_or(SignedDuration::MAX);
-    let (managed_by, unmanaged) = match &options.scope {
+    let (managed_by, handles_unmanaged_jobs) = match &options.scope {
         Scope::Everything | Scope::Workloads => (BUILTIN_MANAGER.to_owned(), true),
         Scope::ManagedBy(name) => (name.clone(), false),
     };
-    let settings = Settings { backoff_cap: cap, managed_by, unmanaged, ..Settings::default() };
+    let settings = Settings { backoff_cap: cap, managed_by, handles_unmanaged_jobs, ..Settings::default() };
     let states = JobStates::new(settings.clone());
-    let cached = informers.jobs.cache.clone();
+    let cached_jobs = informers.jobs.cache.clone();
     let queue = Workqueue::fair(RETRY, move |key: &String| {
-        cached.get(key).map(|job| flow(&job)).unwrap_or_default()
+        cached_jobs.get(key).map(|job| compute_flow(&job)).unwrap_or_default()
     });
     let orphan_queue: Workqueue<String> = Workqueue::new(RETRY);
     // Reset the expectation timers first, so that requeued Jobs still wait for their new Pods.
@@ -95,7 +95,7 @@ pub(crate) fn start(
         pods: pods.clone(),
         states: states.clone(),
         clock: clock.clone(),
-        applier: Applier::new(
+        applier: JobApplier::new(
             client.clone(),
             recorder,
             pods.clone(),
@@ -110,7 +110,7 @@ pub(crate) fn start(
     for _ in 0..options.job_workers.max(1) {
         let (controller, queue) = (controller.clone(), queue.clone());
         tasks.spawn(async move {
-            controller.synced().await;
+            controller.wait_for_caches().await;
             run_worker(queue, "job", |key| controller.sync(key)).await;
         });
     }
@@ -119,7 +119,7 @@ pub(crate) fn start(
     for _ in 0..limits::ORPHAN_WORKERS {
         let (orphans, orphan_queue) = (orphans.clone(), orphan_queue.clone());
         tasks.spawn(async move {
-            orphans.synced().await;
+            orphans.wait_for_caches().await;
             run_worker(orphan_queue, "orphan pod", |key| orphans.sync(key)).await;
         });
     }
@@ -127,7 +127,7 @@ pub(crate) fn start(
 
 /// Queues Jobs fairly by namespace and then by priority class, so that a burst delays only its own
 /// flow.
-fn flow(job: &Job) -> Flow {
+fn compute_flow(job: &Job) -> Flow {
     let class = job
         .spec
         .as_ref()
@@ -140,14 +140,14 @@ struct JobController {
     pods: Cache<Pod>,
     states: JobStates,
     clock: Arc<dyn Clock>,
-    applier: Applier,
+    applier: JobApplier,
     metrics: Arc<Metrics>,
     quota_waiters: QuotaWaiters,
     queue: Workqueue<String>,
 }
 
 impl JobController {
-    async fn synced(&self) {
+    async fn wait_for_caches(&self) {
         self.jobs.synced().await;
         self.pods.synced().await;
     }
@@ -163,16 +163,16 @@ impl JobController {
         // the next event.
         let mut state = self.states.get_or_insert(ownership::uid(&job.metadata));
         // If the Job was deleted in between, the read above recreated its state, which would leak.
-        if self.jobs.get(&key).is_none_or(|now| now.metadata.uid != job.metadata.uid) {
+        if self.jobs.get(&key).is_none_or(|current| current.metadata.uid != job.metadata.uid) {
             self.states.forget(ownership::uid(&job.metadata));
             return Ok(Requeue::No);
         }
         let pods = self.pods.by_indexes([
             (BY_JOB, ownership::uid(&job.metadata)),
-            (BY_SCOPE, &adoption::scope(&job)),
+            (BY_SCOPE, &adoption::compute_job_scope(&job)),
         ]);
         let (now, start) = (self.clock.now(), Instant::now());
-        let quota_delay = self.quota_waiters.begin(&key);
+        let quota_delay = self.quota_waiters.begin_sync(&key);
         state.quota_blocked_until =
             quota_delay.map(|remaining| now.saturating_add(remaining).unwrap_or(Timestamp::MAX));
         state.is_under_load = self.queue.in_progress() >= limits::HIGH_LOAD_JOBS;
@@ -181,9 +181,9 @@ impl JobController {
         if record_metrics && state.is_cache_stale(&job) {
             self.metrics.record_stale_sync();
         }
-        let action = instrumentation::action(&plan, state.postponed_until(&job, now).is_some());
+        let action = instrumentation::classify_sync(&plan, state.postponed_until(&job, now).is_some());
         let (requeue, min_duration) =
-            (Requeue::at(plan.requeue_at, now), pacing::min_sync_duration(pods.len()));
+            (Requeue::deadline(plan.requeue_at, now), pacing::min_sync_duration(pods.len()));
         drop(pods);
         let outcome = self.applier.apply(&job, plan).await;
         if let Err(ApplyError::QuotaExceeded { shortage, made_progress }) = &outcome {
@@ -305,7 +305,7 @@ fn watch_pods(
         for owner in owners.into_iter().filter(|owner| owner.kind == "Job") {
             states.record_all(
                 &owner.uid,
-                observations(old.map(Arc::as_ref), new.map(Arc::as_ref), now),
+                derive_observations(old.map(Arc::as_ref), new.map(Arc::as_ref), now),
             );
             let namespace = delta.object().metadata.namespace.as_deref().unwrap_or_default();
             let key = format!("{namespace}/{}", owner.name);
@@ -322,7 +322,7 @@ fn watch_pods(
             }
         }
         let Some(pod) = new else { return };
-        for job in adoption::candidates(&jobs, pod) {
+        for job in adoption::find_candidate_jobs(&jobs, pod) {
             let selector = job.spec.as_ref().and_then(|spec| spec.selector.as_ref());
             if label_selector::matches(selector, pod.metadata.labels.as_ref()) {
                 queue.add(object_key(&job.metadata));

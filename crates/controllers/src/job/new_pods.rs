@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use k8s_openapi::api::core::v1::Pod;
 use piecework_client::metadata_only::Encoded;
-use piecework_reconcile::job::{Plan, Stage, per_index::Failures};
+use piecework_reconcile::job::{Plan, Stage, per_index::IndexFailures};
 
 /// The request bodies of a `CreatePods` stage.
 #[derive(Default)]
@@ -26,16 +26,16 @@ impl NewPods {
     ///
     /// Fails if a Pod cannot be serialized.
     pub fn take(plan: &mut Plan) -> Result<Self, kube::Error> {
-        let mut new = NewPods::default();
+        let mut new_pods = NewPods::default();
         for stage in &mut plan.stages {
             let Stage::CreatePods(pods) = stage else { continue };
             for pod in std::mem::take(pods) {
-                new.has_unlabeled |= pod.metadata.labels.as_ref().is_none_or(BTreeMap::is_empty);
-                new.has_retries |= Failures::from_pod(&pod) != Failures::default();
-                new.bodies.push(Encoded::new(&pod)?);
+                new_pods.has_unlabeled |= pod.metadata.labels.as_ref().is_none_or(BTreeMap::is_empty);
+                new_pods.has_retries |= IndexFailures::from_pod(&pod) != IndexFailures::default();
+                new_pods.bodies.push(Encoded::new(&pod)?);
             }
         }
-        Ok(new)
+        Ok(new_pods)
     }
 }
 

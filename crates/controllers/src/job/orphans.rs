@@ -21,7 +21,7 @@ pub struct OrphanController {
 
 impl OrphanController {
     /// Waits until the Job and Pod caches are synced.
-    pub async fn synced(&self) {
+    pub async fn wait_for_caches(&self) {
         self.jobs.synced().await;
         self.pods.synced().await;
     }
@@ -50,7 +50,7 @@ impl OrphanController {
             }
             _ => None,
         };
-        let candidates = adoption::candidates(&self.jobs, &pod);
+        let candidates = adoption::find_candidate_jobs(&self.jobs, &pod);
         if orphan::should_remove_finalizer(
             &pod,
             job.as_ref(),

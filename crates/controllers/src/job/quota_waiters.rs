@@ -54,7 +54,7 @@ struct WaitList {
 
 impl WaitList {
     /// Starts a sync. Returns the remaining delay if the Job may not create Pods yet.
-    fn begin(&mut self, key: &str, now: Instant) -> Option<Duration> {
+    fn begin_sync(&mut self, key: &str, now: Instant) -> Option<Duration> {
         let retry_at = self.waiters.get(key).and_then(|waiter| waiter.retry_at);
         if let Some(retry_at) = retry_at.filter(|retry_at| *retry_at > now) {
             return Some(retry_at - now);
@@ -115,7 +115,7 @@ impl WaitList {
     }
 
     /// Records that quota may be available and returns the Jobs to wake.
-    fn quota_freed(&mut self, namespace: &str) -> Vec<String> {
+    fn handle_freed_quota(&mut self, namespace: &str) -> Vec<String> {
         // Running syncs may still report a rejection from before this change.
         in_namespace(&mut self.syncing, namespace).for_each(|quota_freed| *quota_freed = true);
         self.wake(namespace)
@@ -198,8 +198,8 @@ impl QuotaWaiters {
     }
 
     /// Starts a sync. Returns the remaining delay if the Job may not create Pods yet.
-    pub fn begin(&self, key: &str) -> Option<Duration> {
-        self.wait_list().begin(key, Instant::now())
+    pub fn begin_sync(&self, key: &str) -> Option<Duration> {
+        self.wait_list().begin_sync(key, Instant::now())
     }
 
     /// Records a quota rejection. `shortage` comes from [`parse_shortage`].
@@ -220,11 +220,11 @@ impl QuotaWaiters {
     }
 
     /// Returns `true` if any Job was woken.
-    fn quota_freed(&self, namespace: Option<&str>) -> bool {
-        let woken = self.wait_list().quota_freed(namespace.unwrap_or_default());
-        let any = !woken.is_empty();
+    fn handle_freed_quota(&self, namespace: Option<&str>) -> bool {
+        let woken = self.wait_list().handle_freed_quota(namespace.unwrap_or_default());
+        let woke_any = !woken.is_empty();
         self.wake(woken);
-        any
+        woke_any
     }
 
     /// Registers the handlers that detect freed quota.
@@ -234,8 +234,8 @@ impl QuotaWaiters {
             informers.quotas.informer.add_handler(move |delta: &Delta<ResourceQuota>| {
                 if quota::has_more_capacity(delta) {
                     // A raised limit wakes all waiters. Each is woken once, so the loop terminates.
-                    while waiters.quota_freed(delta.object().metadata.namespace.as_deref())
-                        && quota::is_raised(delta)
+                    while waiters.handle_freed_quota(delta.object().metadata.namespace.as_deref())
+                        && quota::has_changed_limits(delta)
                     {}
                 }
             });
@@ -246,7 +246,7 @@ impl QuotaWaiters {
                 if old.is_some_and(|pod| !has_terminated(pod))
                     && new.is_none_or(|pod| has_terminated(pod))
                 {
-                    waiters.quota_freed(delta.object().metadata.namespace.as_deref());
+                    waiters.handle_freed_quota(delta.object().metadata.namespace.as_deref());
                 }
             });
         }

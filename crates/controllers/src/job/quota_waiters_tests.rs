@@ -9,7 +9,7 @@ use super::*;
 fn wait_list(jobs: &[&str], now: Instant) -> WaitList {
     let mut list = WaitList::default();
     for key in jobs {
-        assert_eq!(list.begin(key, now), None);
+        assert_eq!(list.begin_sync(key, now), None);
         assert!(list.join(key, "q, requested: pods=1", false, now).is_empty());
     }
     list
@@ -19,16 +19,16 @@ fn wait_list(jobs: &[&str], now: Instant) -> WaitList {
 fn wakes_longest_waiting_job() {
     let now = Instant::now();
     let mut list = wait_list(&["n/b", "n/a", "n-2/a", "m/a"], now);
-    assert!(list.begin("n/b", now).is_some(), "an ordinary sync should not retry");
-    assert_eq!(list.quota_freed("n"), ["n/b"]);
-    assert_eq!(list.begin("n/b", now), None);
+    assert!(list.begin_sync("n/b", now).is_some(), "an ordinary sync should not retry");
+    assert_eq!(list.handle_freed_quota("n"), ["n/b"]);
+    assert_eq!(list.begin_sync("n/b", now), None);
     assert_eq!(list.leave("n/b"), ["n/a"], "a success should wake the next Job");
-    assert_eq!(list.begin("n/a", now), None);
+    assert_eq!(list.begin_sync("n/a", now), None);
     assert!(
         list.join("n/a", "q, requested: pods=1", false, now).is_empty(),
         "a rejection should wake no Job"
     );
-    assert!(list.begin("n/a", now).is_some());
+    assert!(list.begin_sync("n/a", now).is_some());
     for key in ["n/a", "n-2/a", "m/a"] {
         assert!(list.leave(key).is_empty(), "{key} was not woken");
     }
@@ -44,8 +44,8 @@ fn job_that_made_progress_moves_to_back() {
     let mut list = wait_list(&["n/a", "n/b", "n/c"], now);
     let mut order = Vec::new();
     for made_progress in [false, true, true, true, true] {
-        let woken = list.quota_freed("n");
-        list.begin(&woken[0], now);
+        let woken = list.handle_freed_quota("n");
+        list.begin_sync(&woken[0], now);
         list.join(&woken[0], "q, requested: pods=1", made_progress, now);
         order.extend(woken);
     }
@@ -58,10 +58,10 @@ fn wakes_one_job_per_shortage() {
     let now = Instant::now();
     let mut list = wait_list(&["n/a", "n/b"], now);
     for key in ["n/large", "n/larger"] {
-        list.begin(key, now);
+        list.begin_sync(key, now);
         list.join(key, "q, requested: requests.cpu=8", false, now);
     }
-    assert_eq!(list.quota_freed("n"), ["n/a", "n/large"]);
+    assert_eq!(list.handle_freed_quota("n"), ["n/a", "n/large"]);
 }
 
 #[test]
@@ -69,9 +69,9 @@ fn detects_quota_freed_during_sync() {
     let now = Instant::now();
     let mut list = WaitList::default();
     for key in ["n/a", "n/b", "n/c"] {
-        list.begin(key, now);
+        list.begin_sync(key, now);
     }
-    assert!(list.quota_freed("n").is_empty(), "no Job is waiting yet");
+    assert!(list.handle_freed_quota("n").is_empty(), "no Job is waiting yet");
     assert_eq!(list.join("n/b", "pods", false, now), ["n/b"]);
     assert!(list.join("n/a", "pods", false, now).is_empty(), "only one Job per group should retry");
     assert!(list.leave("n/c").is_empty());
@@ -82,11 +82,11 @@ fn detects_quota_freed_during_sync() {
 fn waking_another_group_does_not_hide_freed_quota() {
     let now = Instant::now();
     let mut list = WaitList::default();
-    list.begin("n/large", now);
+    list.begin_sync("n/large", now);
     list.join("n/large", "cpu=8", false, now);
-    list.begin("n/small", now);
-    assert_eq!(list.quota_freed("n"), ["n/large"]);
-    list.begin("n/large", now);
+    list.begin_sync("n/small", now);
+    assert_eq!(list.handle_freed_quota("n"), ["n/large"]);
+    list.begin_sync("n/large", now);
     assert!(list.join("n/large", "cpu=8", false, now).is_empty());
     assert_eq!(list.join("n/small", "cpu=1", false, now), ["n/small"]);
 }
@@ -96,9 +96,9 @@ fn delay_grows_with_rejections_and_waiters() {
     let now = Instant::now();
     let mut list = WaitList::default();
     let mut delay = |key: &str, now: Instant| {
-        assert_eq!(list.begin(key, now), None);
+        assert_eq!(list.begin_sync(key, now), None);
         list.join(key, "pods", false, now);
-        list.begin(key, now).unwrap().as_secs()
+        list.begin_sync(key, now).unwrap().as_secs()
     };
     let mut time = now;
     for expected in [1, 2, 4, 8, 16, 32, 60, 60] {
@@ -107,7 +107,7 @@ fn delay_grows_with_rejections_and_waiters() {
     }
     assert_eq!([delay("n/b", time), delay("n/c", time), delay("m/a", time)], [2, 3, 1]);
     list.retry("n/c");
-    assert_eq!(list.begin("n/c", time), None, "the Job was changed");
+    assert_eq!(list.begin_sync("n/c", time), None, "the Job was changed");
 }
 
 /// Each Job finishes immediately and frees the quota for the next.
@@ -120,9 +120,9 @@ fn rejections_are_linear_in_jobs() {
     let (mut done, mut rejections) = (Vec::new(), JOBS);
     while done.len() < JOBS {
         let mut capacity = 1;
-        let mut woken = list.quota_freed("n");
+        let mut woken = list.handle_freed_quota("n");
         while let Some(key) = woken.pop() {
-            assert_eq!(list.begin(&key, now), None);
+            assert_eq!(list.begin_sync(&key, now), None);
             if capacity == 0 {
                 rejections += 1;
                 woken.extend(list.join(&key, "q, requested: pods=1", false, now));

@@ -45,11 +45,11 @@ mod tests {
     use serde_json::{Value, json};
 
     use super::*;
-    use crate::{Tasks, job::applier_tests::api_server};
+    use crate::{Tasks, job::applier_tests::start_api_server};
 
     #[tokio::test]
     async fn a_new_account_wakes_the_jobs_that_use_it() {
-        let (router, _directory) = api_server().await;
+        let (router, _directory) = start_api_server().await;
         let client = Client::new(router, "default");
         let jobs: Api<Job> = Api::default_namespaced(client.clone());
         let job = |name: &str, account: Value| {

@@ -41,30 +41,30 @@ impl JobStates {
         self.lock().get(job_uid).is_some_and(|state| state.creation_rejected)
     }
 
-    /// Records facts about a Job. Untracked Jobs are ignored.
-    pub fn record_all(&self, job_uid: &str, facts: impl IntoIterator<Item = Observation>) {
+    /// Records observations about a Job. Untracked Jobs are ignored.
+    pub fn record_all(&self, job_uid: &str, observations: impl IntoIterator<Item = Observation>) {
         if let Some(state) = self.lock().get_mut(job_uid) {
-            facts.into_iter().for_each(|fact| state.record(fact));
+            observations.into_iter().for_each(|observation| state.record(observation));
         }
     }
 
-    /// Records one fact about a Job.
-    pub fn record(&self, job_uid: &str, fact: Observation) {
-        self.record_all(job_uid, [fact]);
+    /// Records one observation about a Job.
+    pub fn record(&self, job_uid: &str, observation: Observation) {
+        self.record_all(job_uid, [observation]);
     }
 
-    /// Records a fact unless the cache already reflects it. The check is race-free because it runs
-    /// under the lock, and handlers record only after updating the cache.
+    /// Records an observation unless the cache already reflects it. The check is race-free because
+    /// it runs under the lock, and handlers record only after updating the cache.
     pub fn record_unless(
         &self,
         job_uid: &str,
-        fact: Observation,
+        observation: Observation,
         already_observed: impl FnOnce() -> bool,
     ) {
         if let Some(state) = self.lock().get_mut(job_uid)
             && !already_observed()
         {
-            state.record(fact);
+            state.record(observation);
         }
     }
 
@@ -126,7 +126,7 @@ mod tests {
         let now = Timestamp::UNIX_EPOCH;
         states.reset_timers(now);
         let state = states.get_or_insert("uid");
-        let until = backoff::retry_at(&state.backoff, &state.settings, now);
+        let until = backoff::compute_retry_time(&state.backoff, &state.settings, now);
         assert_eq!(until, Some(now + state.settings.backoff_base), "the base delay should apply");
     }
 }

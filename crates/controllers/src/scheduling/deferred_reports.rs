@@ -7,13 +7,13 @@
 use std::collections::BTreeMap;
 
 use piecework_reconcile::ownership::uid;
-use piecework_scheduler::Decision;
+use piecework_scheduler::SchedulingDecision;
 
 use crate::limits::REPORTS_PER_ROUND;
 
 /// Deferred `Unschedulable` decisions by Pod UID.
 #[derive(Default)]
-pub(super) struct DeferredReports(BTreeMap<String, Decision>);
+pub(super) struct DeferredReports(BTreeMap<String, SchedulingDecision>);
 
 impl DeferredReports {
     /// Returns the decisions to apply in this round, placements first.
@@ -21,22 +21,22 @@ impl DeferredReports {
     /// `is_reported` takes a Pod UID and a message, and `is_pending` takes a Pod UID.
     pub(super) fn next_batch(
         &mut self,
-        decisions: Vec<Decision>,
+        decisions: Vec<SchedulingDecision>,
         is_reported: impl Fn(&str, &str) -> bool,
         is_pending: impl Fn(&str) -> bool,
-    ) -> Vec<Decision> {
+    ) -> Vec<SchedulingDecision> {
         let (mut placements, mut reports, mut budget) = (Vec::new(), Vec::new(), REPORTS_PER_ROUND);
         for decision in decisions {
             let uid = uid(&decision.pod().metadata);
             self.0.remove(uid);
             match &decision {
-                Decision::Unschedulable { message, .. } if is_reported(uid, message) => {
+                SchedulingDecision::Unschedulable { message, .. } if is_reported(uid, message) => {
                     reports.push(decision)
                 }
-                Decision::Unschedulable { .. } if budget == 0 => {
+                SchedulingDecision::Unschedulable { .. } if budget == 0 => {
                     self.0.insert(uid.to_owned(), decision);
                 }
-                Decision::Unschedulable { .. } => {
+                SchedulingDecision::Unschedulable { .. } => {
                     budget -= 1;
                     reports.push(decision);
                 }
@@ -68,27 +68,27 @@ mod tests {
         Arc::new(pod)
     }
 
-    fn unschedulable(uid: &str) -> Decision {
-        Decision::Unschedulable {
+    fn unschedulable(uid: &str) -> SchedulingDecision {
+        SchedulingDecision::Unschedulable {
             pod: pod(uid),
             message: "insufficient cpu".into(),
             keeps_nomination: false,
         }
     }
 
-    fn bind(uid: &str) -> Decision {
-        Decision::Bind { pod: pod(uid), node: "n".into() }
+    fn bind(uid: &str) -> SchedulingDecision {
+        SchedulingDecision::Bind { pod: pod(uid), node: "n".into() }
     }
 
     /// Returns a full round of new reports, followed by reports for `uids`.
-    fn full_round_then(uids: &[&str]) -> Vec<Decision> {
+    fn full_round_then(uids: &[&str]) -> Vec<SchedulingDecision> {
         (0..REPORTS_PER_ROUND)
             .map(|number| unschedulable(&number.to_string()))
             .chain(uids.iter().map(|uid| unschedulable(uid)))
             .collect()
     }
 
-    fn uids(decisions: &[Decision]) -> Vec<&str> {
+    fn uids(decisions: &[SchedulingDecision]) -> Vec<&str> {
         decisions.iter().map(|decision| uid(&decision.pod().metadata)).collect()
     }
 

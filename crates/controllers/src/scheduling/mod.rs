@@ -41,14 +41,14 @@ use piecework_client::{
 };
 use piecework_reconcile::ownership::{self, ObjectRef};
 use piecework_scheduler::{
-    Decision, SCHEDULER_NAME,
+    SchedulingDecision, SCHEDULER_NAME,
     pods::{PlacedPod, PodIndex},
     preemption,
-    queue::Round,
+    queue::SchedulingRound,
     schedule,
 };
 use serde_json::{Value, json};
-use storage::{Storage, WriteOverlay};
+use storage::{VolumeSelector, WriteOverlay};
 use tokio::{sync::Notify, time::Instant};
 
 use crate::{
@@ -112,7 +112,7 @@ pub(crate) fn start(
     let wake = changed.clone();
     informers.namespaces.informer.add_handler(move |_: &Delta<Namespace>| wake.notify_one());
     let mut scheduler = Scheduler {
-        storage: Storage {
+        storage: VolumeSelector {
             client: client.clone(),
             claims: informers.claims.cache.clone(),
             volumes: informers.volumes.cache.clone(),
@@ -141,7 +141,7 @@ pub(crate) fn start(
         all_pods.synced().await;
         scheduler.nodes.synced().await;
         scheduler.namespaces.synced().await;
-        scheduler.storage.synced().await;
+        scheduler.storage.wait_for_caches().await;
         scheduler.budgets.synced().await;
         loop {
             let delay = scheduler.run_round().await;
@@ -188,7 +188,7 @@ struct Scheduler {
     pods: Arc<Mutex<PodIndex>>,
     nodes: Cache<Node>,
     namespaces: Cache<Namespace>,
-    storage: Storage,
+    storage: VolumeSelector,
     budgets: Cache<PodDisruptionBudget>,
     /// Bound Pods that the watch has not confirmed yet, by UID.
     assumed: BTreeMap<String, Arc<PlacedPod>>,
@@ -196,7 +196,7 @@ struct Scheduler {
     /// server.
     unconfirmed: BTreeMap<String, Instant>,
     /// The last reported reason for each unschedulable Pod.
-    reported: BTreeMap<String, Report>,
+    reported: BTreeMap<String, UnschedulableReport>,
     deferred_reports: DeferredReports,
     /// The number of repeated reports in this round.
     repeats: AtomicUsize,
@@ -228,7 +228,7 @@ impl Scheduler {
         ));
         let unschedulable_count = decisions
             .iter()
-            .filter(|decision| matches!(decision, Decision::Unschedulable { .. }))
+            .filter(|decision| matches!(decision, SchedulingDecision::Unschedulable { .. }))
             .count();
         let decisions = self.deferred_reports.next_batch(
             decisions,
@@ -241,7 +241,7 @@ impl Scheduler {
         );
         *self.repeats.get_mut() = 0;
         let scheduler = &*self;
-        let outcomes: Vec<Outcome> = stream::iter(decisions)
+        let outcomes: Vec<DecisionOutcome> = stream::iter(decisions)
             .map(|decision| scheduler.apply(decision))
             .buffered(limits::BINDING_WORKERS)
             .collect()
@@ -249,20 +249,20 @@ impl Scheduler {
         let mut failed = false;
         for outcome in outcomes {
             match outcome {
-                Outcome::Bound(placed) => {
+                DecisionOutcome::Bound(placed) => {
                     self.assumed.insert(ownership::uid(&placed.pod.metadata).to_owned(), placed);
                 }
-                Outcome::Unconfirmed(placed) => {
+                DecisionOutcome::Unconfirmed(placed) => {
                     let uid = ownership::uid(&placed.pod.metadata).to_owned();
                     self.unconfirmed
                         .insert(uid.clone(), Instant::now() + limits::UNCONFIRMED_BINDING_TIMEOUT);
                     self.assumed.insert(uid, placed);
                 }
-                Outcome::Reported { pod_uid, reported } => {
+                DecisionOutcome::Reported { pod_uid, reported } => {
                     self.reported.insert(pod_uid, reported);
                 }
-                Outcome::Unchanged => {}
-                Outcome::Failed => failed = true,
+                DecisionOutcome::Unchanged => {}
+                DecisionOutcome::Failed => failed = true,
             }
         }
         if unschedulable_count > limits::QUEUE_HEAD && tail_retry_at.is_none() {
@@ -275,7 +275,7 @@ impl Scheduler {
         let delay = tail_retry_at
             .map_or(limits::UNSCHEDULABLE_RETRY, |until| until.duration_since(Instant::now()));
         if failed {
-            return self.backoff.fail().min(delay);
+            return self.backoff.record_failure().min(delay);
         }
         self.backoff.reset();
         if self.deferred_reports.is_empty() { delay } else { Duration::ZERO }
@@ -284,20 +284,20 @@ impl Scheduler {
     /// Queries the server for overdue unconfirmed bindings, since the watch may just be lagging.
     async fn verify_unconfirmed_bindings(&mut self) {
         let now = Instant::now();
-        let due: Vec<String> = self
+        let overdue_uids: Vec<String> = self
             .unconfirmed
             .iter()
             .filter(|(_, until)| **until <= now)
             .map(|(uid, _)| uid.clone())
             .collect();
-        for uid in due {
+        for uid in overdue_uids {
             self.unconfirmed.remove(&uid);
             let Some(placed) = self.assumed.get(&uid) else { continue };
             let pod = ObjectRef::from_meta(&placed.pod.metadata);
             match find(&Api::<Pod>::namespaced(self.client.clone(), &pod.namespace), &pod.name)
                 .await
             {
-                Ok(Some(found)) if piecework_scheduler::needs_scheduling(&found) => {
+                Ok(Some(current)) if piecework_scheduler::needs_scheduling(&current) => {
                     self.assumed.remove(&uid);
                 }
                 // The Pod is bound or deleted, and the watch will report it.
@@ -314,7 +314,7 @@ impl Scheduler {
     }
 
     /// Returns a consistent snapshot of the pending Pods and, if there are any, the placed Pods.
-    fn snapshot(&mut self, only_head: bool) -> (Round, Vec<Arc<PlacedPod>>) {
+    fn snapshot(&mut self, only_head: bool) -> (SchedulingRound, Vec<Arc<PlacedPod>>) {
         let pods = self.pods.lock().unwrap_or_else(PoisonError::into_inner);
         self.assumed.retain(|uid, _| pods.waiting.contains_key(uid));
         self.unconfirmed.retain(|uid, _| self.assumed.contains_key(uid));
@@ -323,9 +323,9 @@ impl Scheduler {
         }
         let is_unbound = |pod: &Pod| !self.assumed.contains_key(ownership::uid(&pod.metadata));
         let waiting = if only_head {
-            pods.queue.head(limits::QUEUE_HEAD, is_unbound)
+            pods.queue.select_head(limits::QUEUE_HEAD, is_unbound)
         } else {
-            pods.queue.all(is_unbound)
+            pods.queue.select_all(is_unbound)
         };
         let placed = if waiting.pods.is_empty() {
             Vec::new()
@@ -335,32 +335,32 @@ impl Scheduler {
         (waiting, placed)
     }
 
-    async fn apply(&self, decision: Decision) -> Outcome {
+    async fn apply(&self, decision: SchedulingDecision) -> DecisionOutcome {
         let pod = decision.pod().clone();
         let outcome = match decision {
-            Decision::Bind { pod, node } => self.bind(pod, node).await,
-            Decision::Select { node, claims, .. } => {
-                self.storage.select(&node, &claims).await.map(|()| Outcome::Unchanged)
+            SchedulingDecision::Bind { pod, node } => self.bind(pod, node).await,
+            SchedulingDecision::Select { node, claims, .. } => {
+                self.storage.select(&node, &claims).await.map(|()| DecisionOutcome::Unchanged)
             }
-            Decision::Unschedulable { pod, message, keeps_nomination } => {
+            SchedulingDecision::Unschedulable { pod, message, keeps_nomination } => {
                 self.report_unschedulable(pod, message, (!keeps_nomination).then_some("")).await
             }
-            Decision::Preempt { pod, node, victims, message } => {
+            SchedulingDecision::Preempt { pod, node, victims, message } => {
                 self.preempt(pod, node, &victims, message).await
             }
         };
         match outcome {
             Ok(outcome) => outcome,
             // The Pod was deleted or bound by another client, and the watch will report it.
-            Err(error) if is_not_found(&error) || is_conflict(&error) => Outcome::Unchanged,
+            Err(error) if is_not_found(&error) || is_conflict(&error) => DecisionOutcome::Unchanged,
             Err(error) => {
                 crate::worker::log_sync_error("scheduling", &pod.metadata.name, &error);
-                Outcome::Failed
+                DecisionOutcome::Failed
             }
         }
     }
 
-    async fn bind(&self, pod: Arc<Pod>, node: String) -> Result<Outcome, kube::Error> {
+    async fn bind(&self, pod: Arc<Pod>, node: String) -> Result<DecisionOutcome, kube::Error> {
         let namespace = pod.metadata.namespace.clone().unwrap_or_default();
         let name = pod.metadata.name.clone().unwrap_or_default();
         let api: Api<Pod> = Api::namespaced(self.client.clone(), &namespace);
@@ -389,7 +389,7 @@ impl Scheduler {
             // Keep the capacity reserved, or the node could be overcommitted and reject a Pod.
             Err(error) if writes::has_unknown_outcome(&error) => {
                 crate::worker::log_sync_error("scheduling", &name, &error);
-                return Ok(Outcome::Unconfirmed(Arc::new(PlacedPod::new(node, pod))));
+                return Ok(DecisionOutcome::Unconfirmed(Arc::new(PlacedPod::new(node, pod))));
             }
             Err(error) => return Err(error),
         }
@@ -399,7 +399,7 @@ impl Scheduler {
             "Scheduled",
             format!("Successfully assigned {namespace}/{name} to {node}"),
         );
-        Ok(Outcome::Bound(Arc::new(PlacedPod::new(node, pod))))
+        Ok(DecisionOutcome::Bound(Arc::new(PlacedPod::new(node, pod))))
     }
 
     /// Nominates `node` for the Pod, then evicts the victims. This order keeps other Pods from
@@ -410,7 +410,7 @@ impl Scheduler {
         node: String,
         victims: &[Arc<Pod>],
         message: String,
-    ) -> Result<Outcome, kube::Error> {
+    ) -> Result<DecisionOutcome, kube::Error> {
         let outcome = self.report_unschedulable(pod.clone(), message, Some(&node)).await?;
         let explanation =
             format!("{SCHEDULER_NAME}: preempting to accommodate a higher priority pod");
@@ -420,7 +420,7 @@ impl Scheduler {
                 victim.metadata.namespace.as_deref().unwrap_or_default(),
             );
             let victim_ref = ObjectRef::from_meta(&victim.metadata);
-            let target = writes::disruption_target(
+            let target = writes::build_disruption_target(
                 victim.metadata.generation,
                 preemption::REASON,
                 &explanation,
@@ -452,7 +452,7 @@ impl Scheduler {
         pod: Arc<Pod>,
         message: String,
         nominated: Option<&str>,
-    ) -> Result<Outcome, kube::Error> {
+    ) -> Result<DecisionOutcome, kube::Error> {
         let pod_uid = ownership::uid(&pod.metadata).to_owned();
         let nominated =
             nominated.filter(|node| preemption::nominated_node(&pod).unwrap_or_default() != *node);
@@ -463,14 +463,14 @@ impl Scheduler {
             !reported.is_due(now)
                 || self.repeats.fetch_add(1, Ordering::Relaxed) >= limits::REPEATS_PER_ROUND
         }) {
-            return Ok(Outcome::Unchanged);
+            return Ok(DecisionOutcome::Unchanged);
         }
         if duplicate.is_none() {
             let api: Api<Pod> = Api::namespaced(
                 self.client.clone(),
                 pod.metadata.namespace.as_deref().unwrap_or_default(),
             );
-            let condition = unschedulable_condition(&pod, previous.is_some(), &message, now);
+            let condition = build_unschedulable_condition(&pod, previous.is_some(), &message, now);
             let mut document =
                 json!({"metadata": {"uid": pod_uid}, "status": {"conditions": [condition]}});
             if let Some(node) = nominated {
@@ -482,7 +482,7 @@ impl Scheduler {
                 .await?;
         }
         self.publish_event(&pod, EventType::Warning, "FailedScheduling", message.clone());
-        Ok(Outcome::Reported { pod_uid, reported: Report { message, reported_at: now } })
+        Ok(DecisionOutcome::Reported { pod_uid, reported: UnschedulableReport { message, reported_at: now } })
     }
 
     fn publish_event(&self, pod: &Pod, event_type: EventType, reason: &str, message: String) {
@@ -497,7 +497,7 @@ impl Scheduler {
 
 /// Builds the `PodScheduled=False` condition, preserving any existing transition time. `reported`
 /// means that it was written before, even if it is not cached yet.
-fn unschedulable_condition(pod: &Pod, reported: bool, message: &str, now: Timestamp) -> Value {
+fn build_unschedulable_condition(pod: &Pod, reported: bool, message: &str, now: Timestamp) -> Value {
     let mut condition = json!({
         "type": "PodScheduled",
         "status": "False",
@@ -513,12 +513,12 @@ fn unschedulable_condition(pod: &Pod, reported: bool, message: &str, now: Timest
 }
 
 /// The reason reported for an unschedulable Pod.
-struct Report {
+struct UnschedulableReport {
     message: String,
     reported_at: Timestamp,
 }
 
-impl Report {
+impl UnschedulableReport {
     /// Returns `true` if the Event should be repeated. Events expire after an hour, leaving
     /// `kubectl describe pod` without a reason.
     fn is_due(&self, now: Timestamp) -> bool {
@@ -526,10 +526,10 @@ impl Report {
     }
 }
 
-enum Outcome {
+enum DecisionOutcome {
     Bound(Arc<PlacedPod>),
     Unconfirmed(Arc<PlacedPod>),
-    Reported { pod_uid: String, reported: Report },
+    Reported { pod_uid: String, reported: UnschedulableReport },
     Unchanged,
     Failed,
 }
@@ -541,7 +541,7 @@ mod tests {
 
     #[test]
     fn repeats_report_after_interval() {
-        let reported = Report {
+        let reported = UnschedulableReport {
             message: "insufficient cpu".into(),
             reported_at: Timestamp::from_second(10_000).unwrap(),
         };
@@ -579,7 +579,7 @@ mod tests {
             let pod: Pod =
                 piecework_codec::from_value(json!({"status": {"conditions": conditions}})).unwrap();
             let condition =
-                unschedulable_condition(&pod, reported, "insufficient cpu", Timestamp::UNIX_EPOCH);
+                build_unschedulable_condition(&pod, reported, "insufficient cpu", Timestamp::UNIX_EPOCH);
             let time = condition.get("lastTransitionTime");
             assert_eq!(
                 time,

@@ -31,7 +31,7 @@ use crate::{
 };
 
 /// The scheduler's view of claims, volumes and storage classes.
-pub struct Storage {
+pub struct VolumeSelector {
     pub client: Client,
     pub claims: Cache<PersistentVolumeClaim>,
     pub volumes: Cache<PersistentVolume>,
@@ -42,9 +42,9 @@ pub struct Storage {
     pub written_volumes: WriteOverlay<PersistentVolume>,
 }
 
-impl Storage {
+impl VolumeSelector {
     /// Waits until the caches are synced.
-    pub async fn synced(&self) {
+    pub async fn wait_for_caches(&self) {
         self.claims.synced().await;
         self.volumes.synced().await;
         self.classes.synced().await;
@@ -94,7 +94,7 @@ impl Storage {
         let volumes: Api<PersistentVolume> = Api::all(self.client.clone());
         for (claim, volume) in choices {
             let Some(volume) = volume else { continue };
-            let document = Patch::Merge(volumes::reservation(claim, volume, true));
+            let document = Patch::Merge(volumes::build_reservation_patch(claim, volume, true));
             let name = volume.metadata.name.as_deref().unwrap_or_default();
             self.written_volumes.record(patch(&volumes, name, FIELD_MANAGER, &document).await?);
         }
@@ -191,8 +191,8 @@ mod tests {
             written.prune(|key| {
                 cache.iter().find(|volume| object_key(&volume.metadata) == key).cloned()
             });
-            let all = written.merge(cache);
-            let versions: Vec<&str> = all
+            let merged = written.merge(cache);
+            let versions: Vec<&str> = merged
                 .iter()
                 .filter_map(|volume| volume.metadata.resource_version.as_deref())
                 .collect();

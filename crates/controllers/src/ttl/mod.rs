@@ -21,7 +21,7 @@ use piecework_client::{
 };
 use piecework_reconcile::{
     ownership::{self, ObjectRef},
-    ttl::{Decision, decide},
+    ttl::{TtlDecision, decide},
 };
 
 use crate::{
@@ -79,7 +79,7 @@ fn watch(informers: &mut Informers, queue: &Workqueue<String>) {
         if matches!(delta, Delta::Deleted(_)) {
             // Drop the timer, which may be a year away.
             queue.cancel_delay(&object_key(&delta.object().metadata));
-        } else if decide(delta.object(), Timestamp::MAX) != Decision::Keep {
+        } else if decide(delta.object(), Timestamp::MAX) != TtlDecision::Keep {
             queue.add(object_key(&delta.object().metadata));
         }
     });
@@ -97,10 +97,10 @@ impl TtlController {
         let Some(cached) = self.jobs.get(&key) else { return Ok(Requeue::No) };
         let now = self.clock.now();
         match decide(&cached, now) {
-            Decision::Keep => return Ok(Requeue::No),
-            Decision::RequeueAt(expiry) => return Ok(Requeue::at(Some(expiry), now)),
-            Decision::MissingFinishTime => return Err(TtlError::MissingFinishTime),
-            Decision::Delete { .. } => {}
+            TtlDecision::Keep => return Ok(Requeue::No),
+            TtlDecision::RequeueAt(expiry) => return Ok(Requeue::deadline(Some(expiry), now)),
+            TtlDecision::MissingFinishTime => return Err(TtlError::MissingFinishTime),
+            TtlDecision::Delete { .. } => {}
         }
         // The TTL may have been raised or removed since the Job was cached.
         let api: Api<Job> = Api::namespaced(
@@ -115,10 +115,10 @@ impl TtlController {
         };
         let now = self.clock.now();
         match decide(&fresh, now) {
-            Decision::Keep => Ok(Requeue::No),
-            Decision::RequeueAt(expiry) => Ok(Requeue::at(Some(expiry), now)),
-            Decision::MissingFinishTime => Err(TtlError::MissingFinishTime),
-            Decision::Delete { since } => {
+            TtlDecision::Keep => Ok(Requeue::No),
+            TtlDecision::RequeueAt(expiry) => Ok(Requeue::deadline(Some(expiry), now)),
+            TtlDecision::MissingFinishTime => Err(TtlError::MissingFinishTime),
+            TtlDecision::Delete { since } => {
                 // Upstream checks only the UID, so it can delete a Job whose TTL is removed
                 // concurrently.
                 match writes::delete_if_unchanged(

@@ -60,8 +60,8 @@ async fn fixture(seconds: i64) -> Fixture {
     let store =
         EmbeddedStore::open(&directory.path().join("store"), EmbeddedOptions::default()).unwrap();
     let pki = Pki::open(directory.path()).unwrap();
-    let kubelet_client = pki.client_config("system:apiserver", &["system:masters"]).unwrap();
-    let token_key = pki.token_key().unwrap();
+    let kubelet_client = pki.build_client_config("system:apiserver", &["system:masters"]).unwrap();
+    let token_key = pki.load_token_key().unwrap();
     let server = ApiServer::new(ServerOptions {
         store,
         advertise: "127.0.0.1:6443".into(),
@@ -70,7 +70,7 @@ async fn fixture(seconds: i64) -> Fixture {
     })
     .await
     .unwrap();
-    let router = server.in_process(Identity::new("admin", &["system:masters"]));
+    let router = server.in_process_router(Identity::new("admin", &["system:masters"]));
     let deletes = Arc::new(Mutex::new(Vec::new()));
     let client = Client::new(record_deletes(router, deletes.clone()), "default");
     let clock = ManualClock::new(seconds);
@@ -188,7 +188,7 @@ impl Fixture {
 
     /// Waits for a metric line, which may be recorded after the watch reports the deletion.
     async fn wait_for_metric(&self, line: &str) {
-        while !self.metrics.text().lines().any(|actual| actual == line) {
+        while !self.metrics.encode().lines().any(|actual| actual == line) {
             tokio::task::yield_now().await;
         }
     }

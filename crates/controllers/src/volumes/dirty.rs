@@ -17,7 +17,7 @@ use piecework_client::{
 };
 
 use crate::{
-    informers::{BY_CLAIM_REFERENCE, Informers, UNCLAIMED, claim_reference},
+    informers::{BY_CLAIM_REFERENCE, Informers, UNCLAIMED, format_claim_reference},
     limits::UNCACHED_RECHECK_PERIOD,
     worker::CONFLICT_RETRY,
 };
@@ -33,6 +33,7 @@ pub enum DirtyKey {
     Volume(String),
     /// All claims that name no volume.
     Unbound,
+    /// All claims and volumes.
     Everything,
 }
 
@@ -47,7 +48,7 @@ impl DirtyKey {
         let (old, new) = delta.old_and_new();
         // An unclaimed volume affects all unbound claims, which may bind it or may have lost a race
         // for it.
-        let claims = [old, new].into_iter().flatten().map(|volume| match claim_reference(volume) {
+        let claims = [old, new].into_iter().flatten().map(|volume| match format_claim_reference(volume) {
             claim if claim == UNCLAIMED => DirtyKey::Unbound,
             claim => DirtyKey::Claim(claim),
         });
@@ -60,6 +61,7 @@ impl DirtyKey {
 #[derive(Clone)]
 pub struct DirtySet {
     pending: Arc<Mutex<BTreeSet<DirtyKey>>>,
+    /// Wakes the worker. The keys themselves are read with [`Self::take`].
     pub queue: Workqueue<()>,
 }
 
@@ -97,31 +99,31 @@ impl DirtySet {
 }
 
 /// The caches of claims and volumes.
-pub struct Storage {
+pub struct StorageCaches {
     pub claims: Cache<PersistentVolumeClaim>,
     pub volumes: Cache<PersistentVolume>,
 }
 
 /// A set of related claims and volumes.
-pub struct Subset {
+pub struct RelatedObjects {
     pub claims: Vec<Arc<PersistentVolumeClaim>>,
     pub volumes: Vec<Arc<PersistentVolume>>,
 }
 
-impl Storage {
+impl StorageCaches {
     /// Registers the claim index and clones the cache handles.
     pub fn new(informers: &mut Informers) -> Self {
         let index_values = |claim: &PersistentVolumeClaim| {
             vec![volume_name(claim).unwrap_or(UNCLAIMED).to_owned()]
         };
         informers.claims.informer.add_index(BY_VOLUME, index_values);
-        Storage { claims: informers.claims.cache.clone(), volumes: informers.volumes.cache.clone() }
+        StorageCaches { claims: informers.claims.cache.clone(), volumes: informers.volumes.cache.clone() }
     }
 
     /// Returns the objects for `keys` and everything transitively linked to them.
-    pub fn related(&self, keys: BTreeSet<DirtyKey>) -> Subset {
+    pub fn collect_related(&self, keys: BTreeSet<DirtyKey>) -> RelatedObjects {
         if keys.contains(&DirtyKey::Everything) {
-            return Subset { claims: self.claims.list(), volumes: self.volumes.list() };
+            return RelatedObjects { claims: self.claims.list(), volumes: self.volumes.list() };
         }
         let (mut claims, mut volumes, mut seen) =
             (BTreeMap::new(), BTreeMap::new(), BTreeSet::new());
@@ -137,7 +139,7 @@ impl Storage {
                 .into_iter()
                 .map(|volume| DirtyKey::Volume(object_key(&volume.metadata)))
         };
-        let (mut stack, mut has_free): (Vec<DirtyKey>, bool) = (keys.into_iter().collect(), false);
+        let (mut stack, mut added_unclaimed): (Vec<DirtyKey>, bool) = (keys.into_iter().collect(), false);
         while let Some(dirty_key) = stack.pop() {
             if !seen.insert(dirty_key.clone()) {
                 continue;
@@ -149,7 +151,7 @@ impl Storage {
                         Some(Some(name)) => stack.push(DirtyKey::Volume(name.to_owned())),
                         // Read unclaimed volumes before reserved ones, so that a concurrent
                         // reservation is not missed.
-                        Some(None) if !std::mem::replace(&mut has_free, true) => {
+                        Some(None) if !std::mem::replace(&mut added_unclaimed, true) => {
                             stack.extend(volumes_of(UNCLAIMED))
                         }
                         _ => {}
@@ -163,7 +165,7 @@ impl Storage {
                     stack.extend(
                         volume
                             .as_deref()
-                            .map(claim_reference)
+                            .map(format_claim_reference)
                             .filter(|claim| claim != UNCLAIMED)
                             .map(DirtyKey::Claim),
                     );
@@ -173,6 +175,6 @@ impl Storage {
                 DirtyKey::Everything => {}
             }
         }
-        Subset { claims: claims.into_values().collect(), volumes: volumes.into_values().collect() }
+        RelatedObjects { claims: claims.into_values().collect(), volumes: volumes.into_values().collect() }
     }
 }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
 use kube::Client;
-use piecework_api::volume_binding::ownership_error;
+use piecework_api::volume_binding::check_ownership;
 use piecework_client::{
     Api,
     clock::Clock,
@@ -22,7 +22,7 @@ use crate::{
     Tasks,
     informers::Informers,
     worker::{CONFLICT_RETRY, Requeue, run_worker},
-    writes::{self, error_message, is_namespace_terminating},
+    writes::{self, format_error_message, is_namespace_terminating},
 };
 
 /// Index of Pods by the `namespace/name` of their ephemeral claims.
@@ -38,7 +38,7 @@ pub(crate) fn start(
 ) {
     let queue: Workqueue<String> = Workqueue::new(CONFLICT_RETRY);
     let claim_keys = |pod: &Pod| -> Vec<String> {
-        ephemeral::claims(pod).iter().map(|claim| object_key(&claim.metadata)).collect()
+        ephemeral::build_claims(pod).iter().map(|claim| object_key(&claim.metadata)).collect()
     };
     informers.pods.informer.add_index(BY_EPHEMERAL_CLAIM, claim_keys);
     let handler_queue = queue.clone();
@@ -84,21 +84,21 @@ impl EphemeralVolumeController {
             self.client.clone(),
             pod.metadata.namespace.as_deref().unwrap_or_default(),
         );
-        for claim in ephemeral::claims(&pod) {
+        for claim in ephemeral::build_claims(&pod) {
             if let Some(existing) = self.claims.get(&object_key(&claim.metadata)) {
-                ownership_error(&existing, &pod)
+                check_ownership(&existing, &pod)
                     .into_iter()
-                    .for_each(|cause| self.warn(&pod, cause));
+                    .for_each(|cause| self.publish_warning(&pod, cause));
                 continue;
             }
             match api.create(&writes::post_params(), &claim).await {
                 Err(error) if !is_already_exists(&error) && !is_namespace_terminating(&error) => {
-                    self.warn(
+                    self.publish_warning(
                         &pod,
                         format!(
                             "create PVC {}: {}",
                             claim.metadata.name.unwrap_or_default(),
-                            error_message(&error)
+                            format_error_message(&error)
                         ),
                     );
                     return Err(error);
@@ -109,7 +109,7 @@ impl EphemeralVolumeController {
         Ok(Requeue::No)
     }
 
-    fn warn(&self, pod: &Pod, cause: String) {
+    fn publish_warning(&self, pod: &Pod, cause: String) {
         let (object, message) = (object_reference(pod), format!("ephemeral volume: {cause}"));
         self.recorder.publish(EventNote {
             object,

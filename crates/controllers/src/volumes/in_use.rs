@@ -6,13 +6,13 @@ use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod, Volume};
 use kube::{Client, api::ListParams};
 use piecework_api::volume_binding::claim_name;
 use piecework_client::{Api, informer::object_key};
-use piecework_reconcile::{ownership, volumes::Step};
+use piecework_reconcile::{ownership, volumes::VolumeStep};
 
 const ACTIVE_PODS_SELECTOR: &str = "spec.nodeName!=,status.phase!=Succeeded,status.phase!=Failed";
 
 /// Returns `namespace/claim` for each of the Pod's claims, with `/` and the Pod's UID appended for
 /// ephemeral ones.
-pub(super) fn pod_keys(pod: &Pod) -> Vec<String> {
+pub(super) fn build_pod_keys(pod: &Pod) -> Vec<String> {
     let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
     let key = |volume: &Volume| {
         let claim = format!("{namespace}/{}", claim_name(pod, volume)?);
@@ -27,7 +27,7 @@ pub(super) fn pod_keys(pod: &Pod) -> Vec<String> {
 }
 
 /// Returns the keys by which a Pod can use this claim.
-pub(super) fn claim_keys(claim: &PersistentVolumeClaim) -> Vec<String> {
+pub(super) fn build_claim_keys(claim: &PersistentVolumeClaim) -> Vec<String> {
     let key = object_key(&claim.metadata);
     let owner_key =
         ownership::controller(&claim.metadata).map(|owner| format!("{key}/{}", owner.uid));
@@ -41,12 +41,12 @@ pub(super) fn claim_keys(claim: &PersistentVolumeClaim) -> Vec<String> {
 /// node once the protection is removed. Until then it can start, as upstream.
 pub(super) async fn fetch_used_keys(
     client: &Client,
-    steps: &[Step],
+    steps: &[VolumeStep],
 ) -> Result<BTreeSet<String>, kube::Error> {
     let namespaces: BTreeSet<&str> = steps
         .iter()
         .filter_map(|step| {
-            if let Step::Unprotect { claim, .. } = step { Some(&*claim.namespace) } else { None }
+            if let VolumeStep::Unprotect { claim, .. } = step { Some(&*claim.namespace) } else { None }
         })
         .collect();
     let mut used = BTreeSet::new();
@@ -54,7 +54,7 @@ pub(super) async fn fetch_used_keys(
         let pods = Api::<Pod>::namespaced(client.clone(), namespace)
             .list(&ListParams::default().fields(ACTIVE_PODS_SELECTOR))
             .await?;
-        used.extend(pods.iter().flat_map(pod_keys));
+        used.extend(pods.iter().flat_map(build_pod_keys));
     }
     Ok(used)
 }

@@ -21,7 +21,7 @@ use std::{
     sync::{Arc, Mutex, PoisonError},
 };
 
-use dirty::{DirtyKey, DirtySet, Storage, Subset};
+use dirty::{DirtyKey, DirtySet, StorageCaches, RelatedObjects};
 use futures::{StreamExt, TryFutureExt, stream};
 use k8s_openapi::api::{
     core::v1::{
@@ -44,7 +44,7 @@ use piecework_client::{
 };
 use piecework_reconcile::{
     ownership::ObjectRef,
-    volumes::{self, DEFAULT_CLASS, PROVISIONER, Step, StorageSnapshot, Usage, VOLUME_PROTECTION},
+    volumes::{self, DEFAULT_CLASS, PROVISIONER, VolumeStep, StorageSnapshot, ClaimUsage, VOLUME_PROTECTION},
 };
 use piecework_scheduler::claims;
 use serde_json::{Value, json};
@@ -57,7 +57,7 @@ use crate::{
     writes::{self, FIELD_MANAGER},
 };
 
-/// Index of non-terminal Pods by [`in_use::pod_keys`].
+/// Index of non-terminal Pods by [`in_use::build_pod_keys`].
 const BY_CLAIM: &str = "claim";
 /// Like [`BY_CLAIM`], for all bound Pods. It includes finished Pods and can be large, so only test
 /// for existence.
@@ -114,14 +114,14 @@ pub(crate) fn start(
         run_worker(eraser.erasures.queue.clone(), "volumes to erase", |()| eraser.erase_all()).await
     });
     tasks.spawn(async move {
-        controller.synced().await;
+        controller.wait_for_cache_sync().await;
         // Retry until the class is created once. A later deletion is deliberate.
-        let once: Workqueue<()> = Workqueue::new(CONFLICT_RETRY);
+        let default_class_queue: Workqueue<()> = Workqueue::new(CONFLICT_RETRY);
         if controller.host.is_some() {
-            once.add(());
+            default_class_queue.add(());
         }
         tokio::join!(
-            run_worker(once, "default storage class", |()| controller
+            run_worker(default_class_queue, "default storage class", |()| controller
                 .ensure_default_class()
                 .map_ok(|()| Requeue::No)),
             run_worker(controller.dirty.queue.clone(), "volumes", |()| controller.sync()),
@@ -134,42 +134,42 @@ pub(crate) fn start(
 fn affects_claim_usage(delta: &Delta<Pod>) -> bool {
     let (old, new) = delta.old_and_new();
     claims::names(delta.object()).next().is_some()
-        && old.map(|pod| claim_usage(pod)) != new.map(|pod| claim_usage(pod))
+        && old.map(|pod| compute_claim_usage(pod)) != new.map(|pod| compute_claim_usage(pod))
 }
 
-fn claim_usage(pod: &Pod) -> Usage {
+fn compute_claim_usage(pod: &Pod) -> ClaimUsage {
     let node = pod::node(pod).map(str::to_owned);
     let has_scheduled_pod = node.is_some();
     if pod::has_terminated(pod) {
-        return Usage { has_scheduled_pod, ..Usage::default() };
+        return ClaimUsage { has_scheduled_pod, ..ClaimUsage::default() };
     }
     let is_unschedulable = node.is_none()
         && pod::condition(pod, "PodScheduled").is_some_and(|condition| condition.status == "False");
-    Usage {
+    ClaimUsage {
         has_scheduled_pod,
         has_active_pod: true,
         node,
-        waiting: pod.metadata.name.iter().filter(|_| is_unschedulable).cloned().collect(),
+        unschedulable_pods: pod.metadata.name.iter().filter(|_| is_unschedulable).cloned().collect(),
     }
 }
 
 /// Returns the keys to mark dirty so that `step` is planned again.
-fn dirty_keys(step: &Step) -> Vec<DirtyKey> {
+fn collect_dirty_keys(step: &VolumeStep) -> Vec<DirtyKey> {
     match step {
         // An unbound claim may have selected this volume.
-        Step::PatchVolume { volume, .. } => {
+        VolumeStep::PatchVolume { volume, .. } => {
             vec![DirtyKey::Volume(volume.name.clone()), DirtyKey::Unbound]
         }
-        Step::VolumeStatus { volume, .. }
-        | Step::Erase { volume, .. }
-        | Step::Release { volume, .. } => {
+        VolumeStep::VolumeStatus { volume, .. }
+        | VolumeStep::Erase { volume, .. }
+        | VolumeStep::Release { volume, .. } => {
             vec![DirtyKey::Volume(volume.name.clone())]
         }
-        Step::PatchClaim { claim, .. }
-        | Step::Unprotect { claim, .. }
-        | Step::ClaimStatus { claim, .. }
-        | Step::Provision { claim, .. }
-        | Step::EmitEvent { claim, .. } => {
+        VolumeStep::PatchClaim { claim, .. }
+        | VolumeStep::Unprotect { claim, .. }
+        | VolumeStep::ClaimStatus { claim, .. }
+        | VolumeStep::Provision { claim, .. }
+        | VolumeStep::EmitEvent { claim, .. } => {
             vec![DirtyKey::Claim(claim_key(claim))]
         }
     }
@@ -179,7 +179,7 @@ fn claim_key(claim: &ObjectRef) -> String {
     format!("{}/{}", claim.namespace, claim.name)
 }
 
-fn node_affinity(node: &str) -> VolumeNodeAffinity {
+fn build_node_affinity(node: &str) -> VolumeNodeAffinity {
     let requirement = NodeSelectorRequirement {
         key: "kubernetes.io/hostname".into(),
         operator: "In".into(),
@@ -193,7 +193,7 @@ fn node_affinity(node: &str) -> VolumeNodeAffinity {
 }
 
 /// Removes a volume's directory. A missing directory is not an error.
-async fn erase(host: &HostVolumes, path: &Path) -> Result<(), StepError> {
+async fn erase_directory(host: &HostVolumes, path: &Path) -> Result<(), StepError> {
     let remove = {
         let (directory, path) = (host.directory.clone(), path.to_owned());
         move || {
@@ -242,7 +242,7 @@ struct VolumeController {
     /// `None` disables local provisioning. Claims and volumes are still bound, protected and
     /// released.
     host: Option<HostVolumes>,
-    storage: Storage,
+    storage: StorageCaches,
     classes: Cache<StorageClass>,
     nodes: Cache<Node>,
     pods: Cache<Pod>,
@@ -271,21 +271,21 @@ impl VolumeController {
         clock: &Arc<dyn Clock>,
         host: Option<HostVolumes>,
     ) -> Self {
-        let claims_if =
-            |pod: &Pod, indexed: bool| if indexed { in_use::pod_keys(pod) } else { Vec::new() };
+        let index_keys_if =
+            |pod: &Pod, indexed: bool| if indexed { in_use::build_pod_keys(pod) } else { Vec::new() };
         informers
             .pods
             .informer
-            .add_index(BY_CLAIM, move |pod: &Pod| claims_if(pod, !pod::has_terminated(pod)));
+            .add_index(BY_CLAIM, move |pod: &Pod| index_keys_if(pod, !pod::has_terminated(pod)));
         informers
             .pods
             .informer
-            .add_index(BY_HELD_CLAIM, move |pod: &Pod| claims_if(pod, pod::node(pod).is_some()));
+            .add_index(BY_HELD_CLAIM, move |pod: &Pod| index_keys_if(pod, pod::node(pod).is_some()));
         VolumeController {
             client: client.clone(),
             recorder: Recorder::new(client.clone(), COMPONENT, clock.clone()),
             host,
-            storage: Storage::new(informers),
+            storage: StorageCaches::new(informers),
             classes: informers.storage_classes.cache.clone(),
             nodes: informers.nodes.cache.clone(),
             pods: informers.pods.cache.clone(),
@@ -295,7 +295,7 @@ impl VolumeController {
         }
     }
 
-    async fn synced(&self) {
+    async fn wait_for_cache_sync(&self) {
         self.pods.synced().await;
         self.storage.claims.synced().await;
         self.storage.volumes.synced().await;
@@ -309,15 +309,15 @@ impl VolumeController {
         let may_be_used =
             |claim: &ObjectRef| match (&in_use, self.storage.claims.get(&claim_key(claim))) {
                 (Ok(used), Some(claim)) => {
-                    in_use::claim_keys(&claim).iter().any(|key| used.contains(key))
+                    in_use::build_claim_keys(&claim).iter().any(|key| used.contains(key))
                 }
                 (used, _) => used.is_err(),
             };
         for step in planned {
             match step {
-                Step::Erase { .. } => self.erasures.add(dirty_keys(&step)),
-                Step::Unprotect { ref claim, .. } if may_be_used(claim) => {
-                    self.dirty.recheck_later(dirty_keys(&step))
+                VolumeStep::Erase { .. } => self.erasures.add(collect_dirty_keys(&step)),
+                VolumeStep::Unprotect { ref claim, .. } if may_be_used(claim) => {
+                    self.dirty.recheck_later(collect_dirty_keys(&step))
                 }
                 step => steps.push(self.apply_or_requeue(step, &self.dirty)),
             }
@@ -333,7 +333,7 @@ impl VolumeController {
     async fn repeat_events(&self) {
         loop {
             tokio::time::sleep(limits::CLAIM_EVENT_PERIOD).await;
-            let last_events = std::mem::take(&mut *self.last_events());
+            let last_events = std::mem::take(&mut *self.lock_last_events());
             self.dirty.add(last_events.into_keys().map(DirtyKey::Claim));
         }
     }
@@ -342,7 +342,7 @@ impl VolumeController {
         let erasures = self
             .plan(self.erasures.take())
             .into_iter()
-            .filter(|step| matches!(step, Step::Erase { .. }));
+            .filter(|step| matches!(step, VolumeStep::Erase { .. }));
         let erasures: Vec<_> =
             erasures.map(|step| self.apply_or_requeue(step, &self.erasures)).collect();
         let outcomes: Vec<_> = stream::iter(erasures)
@@ -352,32 +352,32 @@ impl VolumeController {
         outcomes.into_iter().collect::<Result<(), _>>().map(|()| Requeue::No)
     }
 
-    fn plan(&self, dirty: BTreeSet<DirtyKey>) -> Vec<Step> {
+    fn plan(&self, dirty: BTreeSet<DirtyKey>) -> Vec<VolumeStep> {
         for dirty_key in &dirty {
             if let DirtyKey::Claim(key) = dirty_key
                 && self.storage.claims.get(key).is_none()
             {
-                self.last_events().remove(key);
+                self.lock_last_events().remove(key);
             }
         }
-        let (Subset { claims, volumes }, classes, nodes) =
-            (self.storage.related(dirty), self.classes.list(), self.nodes.list());
+        let (RelatedObjects { claims, volumes }, classes, nodes) =
+            (self.storage.collect_related(dirty), self.classes.list(), self.nodes.list());
         let mut usage = BTreeMap::new();
         for claim in &claims {
             let claim_ref = ObjectRef::from_meta(&claim.metadata);
-            let keys = in_use::claim_keys(claim);
-            let mut total = Usage {
+            let keys = in_use::build_claim_keys(claim);
+            let mut total = ClaimUsage {
                 has_scheduled_pod: keys
                     .iter()
                     .any(|key| self.pods.any_by_index(BY_HELD_CLAIM, key)),
-                ..Usage::default()
+                ..ClaimUsage::default()
             };
             for pod in keys.iter().flat_map(|key| self.pods.by_index(BY_CLAIM, key)) {
-                let pod_usage = claim_usage(&pod);
+                let pod_usage = compute_claim_usage(&pod);
                 total.has_scheduled_pod |= pod_usage.has_scheduled_pod;
                 total.has_active_pod |= pod_usage.has_active_pod;
                 total.node = total.node.or(pod_usage.node);
-                total.waiting.extend(pod_usage.waiting);
+                total.unschedulable_pods.extend(pod_usage.unschedulable_pods);
             }
             usage.insert((claim_ref.namespace, claim_ref.name), total);
         }
@@ -393,8 +393,8 @@ impl VolumeController {
     }
 
     /// Applies a step, adding its keys to `retry_set` if it fails.
-    async fn apply_or_requeue(&self, step: Step, retry_set: &DirtySet) -> Result<(), StepError> {
-        let dirty_keys = dirty_keys(&step);
+    async fn apply_or_requeue(&self, step: VolumeStep, retry_set: &DirtySet) -> Result<(), StepError> {
+        let dirty_keys = collect_dirty_keys(&step);
         match self.apply(step).await {
             // The cache is stale, and its update triggers another sync.
             Err(StepError::Request(error))
@@ -414,27 +414,27 @@ impl VolumeController {
         }
     }
 
-    fn last_events(&self) -> std::sync::MutexGuard<'_, BTreeMap<String, String>> {
+    fn lock_last_events(&self) -> std::sync::MutexGuard<'_, BTreeMap<String, String>> {
         self.last_events.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    async fn apply(&self, step: Step) -> Result<(), StepError> {
+    async fn apply(&self, step: VolumeStep) -> Result<(), StepError> {
         let volumes: Api<PersistentVolume> = Api::all(self.client.clone());
         let claims = |claim_ref: &ObjectRef| -> Api<PersistentVolumeClaim> {
             Api::namespaced(self.client.clone(), &claim_ref.namespace)
         };
         match step {
-            Step::PatchVolume { volume, patch: document } => {
+            VolumeStep::PatchVolume { volume, patch: document } => {
                 patch(&volumes, &volume.name, FIELD_MANAGER, &Patch::Merge(document)).await?;
             }
-            Step::PatchClaim { claim, patch: document }
-            | Step::Unprotect { claim, patch: document } => {
+            VolumeStep::PatchClaim { claim, patch: document }
+            | VolumeStep::Unprotect { claim, patch: document } => {
                 patch(&claims(&claim), &claim.name, FIELD_MANAGER, &Patch::Merge(document)).await?;
             }
-            Step::VolumeStatus { volume, status } => {
+            VolumeStep::VolumeStatus { volume, status } => {
                 self.patch_volume_status(&volume, status).await?
             }
-            Step::ClaimStatus { claim, status } => {
+            VolumeStep::ClaimStatus { claim, status } => {
                 let lost = status["phase"] == "Lost";
                 let document = json!({
                     "metadata": {"resourceVersion": claim.resource_version},
@@ -452,16 +452,16 @@ impl VolumeController {
                     );
                 }
             }
-            Step::Provision { claim, volume } => {
+            VolumeStep::Provision { claim, volume } => {
                 if let Some(host) = &self.host {
                     self.provision(host, &claim, *volume).await?;
                 }
             }
-            Step::Release { volume, status, claim_ref } => {
+            VolumeStep::Release { volume, status, claim_ref } => {
                 self.confirm_claim_deleted(&claim_ref).await?;
                 self.patch_volume_status(&volume, status).await?;
             }
-            Step::Erase { volume, path, claim_ref } => {
+            VolumeStep::Erase { volume, path, claim_ref } => {
                 self.confirm_claim_deleted(&claim_ref).await?;
                 // This conditional write fails if the reclaim policy changed while the step was
                 // queued.
@@ -473,15 +473,15 @@ impl VolumeController {
                     .get(&volume.name)
                     .and_then(|cached| cached.spec.as_ref()?.node_affinity.clone());
                 if let Some(host) =
-                    self.host.as_ref().filter(|host| affinity == Some(node_affinity(&host.node)))
+                    self.host.as_ref().filter(|host| affinity == Some(build_node_affinity(&host.node)))
                 {
-                    erase(host, Path::new(&path)).await?;
+                    erase_directory(host, Path::new(&path)).await?;
                     writes::delete(&volumes, &volume, PropagationPolicy::Background).await?;
                     // Remove the finalizer last, so that a deleted volume outlives its directory.
                     writes::remove_finalizer(&volumes, &volume, VOLUME_PROTECTION, false).await?;
                 }
             }
-            Step::EmitEvent { claim, warning, reason, message } => {
+            VolumeStep::EmitEvent { claim, warning, reason, message } => {
                 self.publish_event(&claim, warning, reason, message)
             }
         }
@@ -506,8 +506,8 @@ impl VolumeController {
             self.client.clone(),
             claim_ref.namespace.as_deref().unwrap_or_default(),
         );
-        let found = find(&claims, claim_ref.name.as_deref().unwrap_or_default()).await?;
-        if found.is_some_and(|found| found.metadata.uid == claim_ref.uid) {
+        let claim = find(&claims, claim_ref.name.as_deref().unwrap_or_default()).await?;
+        if claim.is_some_and(|claim| claim.metadata.uid == claim_ref.uid) {
             Err(StepError::UncachedClaim)
         } else {
             Ok(())
@@ -551,7 +551,7 @@ impl VolumeController {
             return Err(StepError::Directory { path, source });
         }
         if let Some(spec) = volume.spec.as_mut() {
-            spec.node_affinity = Some(node_affinity(&host.node));
+            spec.node_affinity = Some(build_node_affinity(&host.node));
             if let Some(source) = spec.host_path.as_mut() {
                 source.path = path.display().to_string();
             }
@@ -570,7 +570,7 @@ impl VolumeController {
     fn publish_event(&self, claim: &ObjectRef, warning: bool, reason: &str, message: String) {
         let (key, text) = (claim_key(claim), format!("{} {reason}: {message}", claim.uid));
         let Some(object) = self.storage.claims.get(&key) else { return };
-        if self.last_events().insert(key, text.clone()).as_ref() == Some(&text) {
+        if self.lock_last_events().insert(key, text.clone()).as_ref() == Some(&text) {
             return;
         }
         let event_type = if warning { EventType::Warning } else { EventType::Normal };

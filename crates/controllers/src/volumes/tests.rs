@@ -5,12 +5,12 @@ use piecework_client::clock::SystemClock;
 use piecework_reconcile::volumes::PROVISIONED_BY;
 
 use super::*;
-use crate::job::applier_tests::api_server;
+use crate::job::applier_tests::start_api_server;
 
 /// One of two released volumes is switched to `Retain` while the caches are stale.
 #[tokio::test]
 async fn does_not_erase_volume_switched_to_retain() {
-    let (router, _directory) = api_server().await;
+    let (router, _directory) = start_api_server().await;
     let client = Client::new(router, "default");
     let root = tempfile::tempdir().unwrap();
     let in_root = |name: &str| root.path().join(name);
@@ -22,7 +22,7 @@ async fn does_not_erase_volume_switched_to_retain() {
             "accessModes": ["ReadWriteOnce"],
             "persistentVolumeReclaimPolicy": "Delete",
             "hostPath": {"path": in_root(name)},
-            "nodeAffinity": node_affinity("n"),
+            "nodeAffinity": build_node_affinity("n"),
             "claimRef": {"namespace": "default", "name": "gone", "uid": "1"},
         });
         let volume = json!({
@@ -38,7 +38,7 @@ async fn does_not_erase_volume_switched_to_retain() {
     let (mut informers, mut tasks) = (Informers::new(&client), Tasks::default());
     let controller = VolumeController::new(&mut informers, &client, &clock, Some(host));
     informers.run(&mut tasks);
-    controller.synced().await;
+    controller.wait_for_cache_sync().await;
     // Freeze the caches.
     drop(tasks);
     let keep = Patch::Merge(json!({"spec": {"persistentVolumeReclaimPolicy": "Retain"}}));
@@ -95,8 +95,8 @@ fn pod_completion_and_deletion_affect_claim_usage() {
     );
     assert!(
         affects_claim_usage(&Delta::Deleted(finished.clone()))
-            && claim_usage(&finished).has_scheduled_pod
-            && !claim_usage(&finished).has_active_pod
+            && compute_claim_usage(&finished).has_scheduled_pod
+            && !compute_claim_usage(&finished).has_active_pod
     );
     assert!(!affects_claim_usage(&Delta::Updated { old: running.clone(), new: running }));
     assert!(!affects_claim_usage(&Delta::Updated { old: other, new: pod("Succeeded", json!([])) }));
@@ -105,7 +105,7 @@ fn pod_completion_and_deletion_affect_claim_usage() {
 /// Planning a subset of related objects agrees with planning all of them.
 #[tokio::test]
 async fn expands_dirty_keys_to_related_objects() {
-    let (router, _directory) = api_server().await;
+    let (router, _directory) = start_api_server().await;
     let client = Client::new(router, "default");
     let (claims, volumes) = (
         Api::<PersistentVolumeClaim>::default_namespaced(client.clone()),
@@ -155,8 +155,8 @@ async fn expands_dirty_keys_to_related_objects() {
     let (mut informers, mut tasks) = (Informers::new(&client), Tasks::default());
     let controller = VolumeController::new(&mut informers, &client, &clock, None);
     informers.run(&mut tasks);
-    controller.synced().await;
-    let all = controller.plan([DirtyKey::Everything].into());
+    controller.wait_for_cache_sync().await;
+    let all_steps = controller.plan([DirtyKey::Everything].into());
     let claim = |name: &str| DirtyKey::Claim(format!("default/{name}"));
     for (key, expected) in [
         (claim("b"), "b vb"),
@@ -168,25 +168,25 @@ async fn expands_dirty_keys_to_related_objects() {
         (DirtyKey::Unbound, "open served free made"),
         (DirtyKey::Volume("gone".into()), ""),
     ] {
-        let subset = controller.storage.related([key.clone()].into());
-        let found = subset
+        let subset = controller.storage.collect_related([key.clone()].into());
+        let metadata = subset
             .claims
             .iter()
             .map(|claim| &claim.metadata)
             .chain(subset.volumes.iter().map(|volume| &volume.metadata));
         assert_eq!(
-            found.filter_map(|found| found.name.as_deref()).collect::<Vec<_>>().join(" "),
+            metadata.filter_map(|metadata| metadata.name.as_deref()).collect::<Vec<_>>().join(" "),
             expected,
             "{key:?}"
         );
         let steps = controller.plan([key.clone()].into());
-        assert!(steps.iter().all(|step| all.contains(step)), "{key:?}: {steps:?}");
+        assert!(steps.iter().all(|step| all_steps.contains(step)), "{key:?}: {steps:?}");
     }
 }
 
 #[tokio::test]
 async fn releases_volume_of_uncached_claim() {
-    let (router, _directory) = api_server().await;
+    let (router, _directory) = start_api_server().await;
     let client = Client::new(router, "default");
     let (claims, volumes) = (
         Api::<PersistentVolumeClaim>::default_namespaced(client.clone()),
@@ -233,7 +233,7 @@ async fn releases_volume_of_uncached_claim() {
 
 #[tokio::test]
 async fn protects_claim_used_by_uncached_pod() {
-    let (router, _directory) = api_server().await;
+    let (router, _directory) = start_api_server().await;
     let client = Client::new(router, "default");
     let (claims, pods) = (
         Api::<PersistentVolumeClaim>::default_namespaced(client.clone()),

@@ -77,17 +77,17 @@ impl TestCluster {
             EmbeddedStore::open(&directory.path().join("store"), EmbeddedOptions::default())
                 .unwrap();
         let pki = Pki::open(directory.path()).unwrap();
-        let kubelet_client = pki.client_config("system:apiserver", &["system:masters"]).unwrap();
+        let kubelet_client = pki.build_client_config("system:apiserver", &["system:masters"]).unwrap();
         let server = ApiServer::new(Options {
             store,
             advertise: "127.0.0.1:6443".into(),
             kubelet_client,
-            token_key: pki.token_key().unwrap(),
+            token_key: pki.load_token_key().unwrap(),
         })
         .await
         .unwrap();
         let admin = Identity::new("admin", &["system:masters"]);
-        let router = server.in_process(admin);
+        let router = server.in_process_router(admin);
         let client = Client::new(router.clone(), "default");
         let controllers_client = faults.map_or_else(
             || client.clone(),
@@ -196,22 +196,22 @@ impl TestCluster {
 
     /// Waits until the Pods satisfy `condition`.
     pub async fn wait_for_pods(&self, condition: impl Fn(&[Pod]) -> bool) -> Vec<Pod> {
-        let found = wait_for_list(&self.pods(), |pods: &BTreeMap<String, Pod>| {
+        let objects = wait_for_list(&self.pods(), |pods: &BTreeMap<String, Pod>| {
             condition(&pods.values().cloned().collect::<Vec<_>>())
         })
         .await;
-        found.into_values().collect()
+        objects.into_values().collect()
     }
 
     /// Waits for an Event with this reason and returns its message.
     pub async fn wait_for_event(&self, reason: &str) -> String {
         let events: Api<Event> = Api::namespaced(self.client.clone(), "default");
         let has_reason = |event: &Event| event.reason.as_deref() == Some(reason);
-        let found = wait_for_list(&events, |events: &BTreeMap<String, Event>| {
+        let objects = wait_for_list(&events, |events: &BTreeMap<String, Event>| {
             events.values().any(has_reason)
         })
         .await;
-        found.into_values().find(has_reason).and_then(|event| event.message).unwrap()
+        objects.into_values().find(has_reason).and_then(|event| event.message).unwrap()
     }
 }
 
@@ -234,7 +234,7 @@ pub fn job(name: &str, exit: Option<i32>, overrides: Value) -> Value {
     job
 }
 
-pub fn conditions(job: &Job) -> Vec<String> {
+pub fn list_true_conditions(job: &Job) -> Vec<String> {
     let status = job.status.clone().unwrap_or_default();
     status
         .conditions
@@ -246,16 +246,16 @@ pub fn conditions(job: &Job) -> Vec<String> {
 }
 
 pub fn is_finished(job: &Job) -> bool {
-    conditions(job).iter().any(|condition| condition == "Complete" || condition == "Failed")
+    list_true_conditions(job).iter().any(|condition| condition == "Complete" || condition == "Failed")
 }
 
 pub async fn wait_for_object<K>(api: &Api<K>, name: &str, condition: impl Fn(&K) -> bool) -> K
 where
     K: Resource<DynamicType = ()> + Clone + Debug + Codec,
 {
-    let mut found =
-        wait_for_list(api, |all: &BTreeMap<String, K>| all.get(name).is_some_and(&condition)).await;
-    found.remove(name).unwrap()
+    let mut objects =
+        wait_for_list(api, |current: &BTreeMap<String, K>| current.get(name).is_some_and(&condition)).await;
+    objects.remove(name).unwrap()
 }
 
 /// Lists and watches until the collection satisfies `condition`.
@@ -268,25 +268,25 @@ where
 {
     let name = |object: &K| object.meta().name.clone().unwrap_or_default();
     let list = api.list(&ListParams::default()).await.unwrap();
-    let mut all: BTreeMap<String, K> =
+    let mut objects: BTreeMap<String, K> =
         list.items.into_iter().map(|object| (name(&object), object)).collect();
     let version = list.metadata.resource_version.unwrap();
     let mut changes = std::pin::pin!(api.watch(&WatchParams::default(), &version).await.unwrap());
-    while !condition(&all) {
+    while !condition(&objects) {
         let change = tokio::time::timeout(TIMEOUT, changes.try_next()).await;
         match change
-            .unwrap_or_else(|_| panic!("timed out waiting for the condition: {all:#?}"))
+            .unwrap_or_else(|_| panic!("timed out waiting for the condition: {objects:#?}"))
             .unwrap()
         {
             Some(WatchEvent::Added(object) | WatchEvent::Modified(object)) => {
-                all.insert(name(&object), object);
+                objects.insert(name(&object), object);
             }
-            Some(WatchEvent::Deleted(object)) => drop(all.remove(&name(&object))),
+            Some(WatchEvent::Deleted(object)) => drop(objects.remove(&name(&object))),
             Some(WatchEvent::Bookmark(_)) => {}
             other => panic!("the watch ended: {other:?}"),
         }
     }
-    all
+    objects
 }
 
 /// Starts bound Pods, finishes them with their annotated exit code, and terminates deleted ones.
@@ -344,7 +344,7 @@ async fn advance_pod(client: &Client, pod: &Pod) {
                 "phase": "Running",
                 "conditions": [{"type": "Ready", "status": "True"}],
                 "containerStatuses": [
-                    status("running", json!({"startedAt": "2026-01-01T00:00:00Z"}), true)
+                    container_status("running", json!({"startedAt": "2026-01-01T00:00:00Z"}), true)
                 ],
             })
         }
@@ -367,11 +367,11 @@ fn terminal_status(code: i32) -> Value {
     json!({
         "phase": if code == 0 { "Succeeded" } else { "Failed" },
         "conditions": [{"type": "Ready", "status": "False"}],
-        "containerStatuses": [status("terminated", terminated, false)],
+        "containerStatuses": [container_status("terminated", terminated, false)],
     })
 }
 
-fn status(state: &str, detail: Value, ready: bool) -> Value {
+fn container_status(state: &str, detail: Value, ready: bool) -> Value {
     json!({
         "name": "c",
         "image": "perl",

@@ -24,7 +24,7 @@ fn cron_jobs(cluster: &TestCluster) -> Api<CronJob> {
 }
 
 /// Creates the CronJob `tick`. Its Pods exit with `exit`, or run until they are deleted.
-async fn create(
+async fn create_cron_job(
     cluster: &TestCluster,
     schedule: &str,
     exit: Option<i32>,
@@ -51,7 +51,7 @@ async fn create(
     cron_jobs(cluster).create(&PostParams::default(), &object).await.unwrap()
 }
 
-fn active(cron_job: &CronJob) -> Vec<String> {
+fn list_active_jobs(cron_job: &CronJob) -> Vec<String> {
     let status = cron_job.status.iter().flat_map(|status| status.active.iter().flatten());
     status.filter_map(|entry| entry.name.clone()).collect()
 }
@@ -72,7 +72,7 @@ async fn wait_for_created_jobs(cluster: &TestCluster, at_least: usize) -> Vec<St
 async fn runs_repeatedly_and_trims_history() {
     let cluster = TestCluster::with_node().await;
     let cron_job =
-        create(&cluster, "@every 1s", Some(0), json!({"successfulJobsHistoryLimit": 2})).await;
+        create_cron_job(&cluster, "@every 1s", Some(0), json!({"successfulJobsHistoryLimit": 2})).await;
     let names = wait_for_created_jobs(&cluster, 5).await;
     assert_eq!(
         names.iter().collect::<BTreeSet<_>>().len(),
@@ -102,7 +102,7 @@ async fn runs_repeatedly_and_trims_history() {
         assert_eq!(job.metadata.labels.as_ref().unwrap()["made"], "by-tick");
     }
     let last =
-        wait_for_object(&cron_jobs(&cluster), "tick", |cron_job| active(cron_job).is_empty())
+        wait_for_object(&cron_jobs(&cluster), "tick", |cron_job| list_active_jobs(cron_job).is_empty())
             .await
             .status
             .unwrap();
@@ -113,7 +113,7 @@ async fn runs_repeatedly_and_trims_history() {
 #[tokio::test]
 async fn trims_failed_job_history() {
     let cluster = TestCluster::with_node().await;
-    create(&cluster, "@every 1s", Some(1), json!({})).await;
+    create_cron_job(&cluster, "@every 1s", Some(1), json!({})).await;
     assert!(cluster.wait_for_event("SuccessfulDelete").await.starts_with("Deleted job tick-"));
     assert!(cluster.wait_for_event("SawCompletedJob").await.ends_with(", condition: Failed"));
 }
@@ -121,7 +121,7 @@ async fn trims_failed_job_history() {
 #[tokio::test]
 async fn forbid_waits_and_allow_does_not() {
     let cluster = TestCluster::with_node().await;
-    create(&cluster, "@every 1s", None, json!({"concurrencyPolicy": "Forbid"})).await;
+    create_cron_job(&cluster, "@every 1s", None, json!({"concurrencyPolicy": "Forbid"})).await;
     assert!(
         cluster
             .wait_for_event("JobAlreadyActive")
@@ -139,20 +139,20 @@ async fn forbid_waits_and_allow_does_not() {
     )
     .await
     .unwrap();
-    wait_for_object(&cron_jobs(&cluster), "tick", |cron_job| active(cron_job).len() >= 3).await;
+    wait_for_object(&cron_jobs(&cluster), "tick", |cron_job| list_active_jobs(cron_job).len() >= 3).await;
 }
 
 #[tokio::test]
 async fn replace_deletes_previous_job() {
     let cluster = TestCluster::with_node().await;
-    create(&cluster, "@every 1s", None, json!({"concurrencyPolicy": "Replace"})).await;
-    let first = active(
-        &wait_for_object(&cron_jobs(&cluster), "tick", |cron_job| !active(cron_job).is_empty())
+    create_cron_job(&cluster, "@every 1s", None, json!({"concurrencyPolicy": "Replace"})).await;
+    let first = list_active_jobs(
+        &wait_for_object(&cron_jobs(&cluster), "tick", |cron_job| !list_active_jobs(cron_job).is_empty())
             .await,
     );
-    let second = active(
+    let second = list_active_jobs(
         &wait_for_object(&cron_jobs(&cluster), "tick", |cron_job| {
-            !active(cron_job).is_empty() && active(cron_job) != first
+            !list_active_jobs(cron_job).is_empty() && list_active_jobs(cron_job) != first
         })
         .await,
     );
@@ -172,7 +172,7 @@ async fn replace_deletes_previous_job() {
 #[tokio::test]
 async fn manual_job_is_reported_but_not_active() {
     let cluster = TestCluster::with_node().await;
-    let cron_job = create(&cluster, "0 0 1 1 *", None, json!({})).await;
+    let cron_job = create_cron_job(&cluster, "0 0 1 1 *", None, json!({})).await;
     let owner = json!({
         "apiVersion": "batch/v1",
         "kind": "CronJob",
@@ -189,7 +189,7 @@ async fn manual_job_is_reported_but_not_active() {
         cluster.wait_for_event("UnexpectedJob").await,
         "Saw a job that the controller did not create or forgot: by-hand"
     );
-    assert!(active(&cron_jobs(&cluster).get("tick").await.unwrap()).is_empty());
+    assert!(list_active_jobs(&cron_jobs(&cluster).get("tick").await.unwrap()).is_empty());
     // The Job is garbage collected with its CronJob.
     cron_jobs(&cluster).delete("tick", &DeleteParams::default()).await.unwrap();
     wait_for_list(&cluster.jobs(), |jobs: &BTreeMap<String, Job>| jobs.is_empty()).await;
@@ -199,21 +199,21 @@ async fn manual_job_is_reported_but_not_active() {
 #[tokio::test]
 async fn removes_deleted_job_from_active_list() {
     let cluster = TestCluster::with_node().await;
-    create(&cluster, "@every 1s", None, json!({"concurrencyPolicy": "Forbid"})).await;
+    create_cron_job(&cluster, "@every 1s", None, json!({"concurrencyPolicy": "Forbid"})).await;
     let cron_job =
-        wait_for_object(&cron_jobs(&cluster), "tick", |cron_job| !active(cron_job).is_empty())
+        wait_for_object(&cron_jobs(&cluster), "tick", |cron_job| !list_active_jobs(cron_job).is_empty())
             .await;
     let parameters = DeleteParams {
         propagation_policy: Some(PropagationPolicy::Background),
         ..DeleteParams::default()
     };
-    cluster.jobs().delete(&active(&cron_job)[0], &parameters).await.unwrap();
+    cluster.jobs().delete(&list_active_jobs(&cron_job)[0], &parameters).await.unwrap();
     assert_eq!(
         cluster.wait_for_event("MissingJob").await,
-        format!("Active job went missing: {}", active(&cron_job)[0])
+        format!("Active job went missing: {}", list_active_jobs(&cron_job)[0])
     );
     wait_for_object(&cron_jobs(&cluster), "tick", |current| {
-        !active(current).is_empty() && active(current) != active(&cron_job)
+        !list_active_jobs(current).is_empty() && list_active_jobs(current) != list_active_jobs(&cron_job)
     })
     .await;
 }
@@ -221,14 +221,14 @@ async fn removes_deleted_job_from_active_list() {
 #[tokio::test]
 async fn orphaned_job_does_not_block_next_run() {
     let cluster = TestCluster::with_node().await;
-    create(&cluster, "@every 1s", None, json!({"concurrencyPolicy": "Forbid"})).await;
+    create_cron_job(&cluster, "@every 1s", None, json!({"concurrencyPolicy": "Forbid"})).await;
     let cron_job =
-        wait_for_object(&cron_jobs(&cluster), "tick", |cron_job| !active(cron_job).is_empty())
+        wait_for_object(&cron_jobs(&cluster), "tick", |cron_job| !list_active_jobs(cron_job).is_empty())
             .await;
     let orphan_patch = kube::api::Patch::Merge(json!({"metadata": {"ownerReferences": null}}));
-    cluster.jobs().patch(&active(&cron_job)[0], &Default::default(), &orphan_patch).await.unwrap();
+    cluster.jobs().patch(&list_active_jobs(&cron_job)[0], &Default::default(), &orphan_patch).await.unwrap();
     wait_for_object(&cron_jobs(&cluster), "tick", |current| {
-        !active(current).is_empty() && active(current) != active(&cron_job)
+        !list_active_jobs(current).is_empty() && list_active_jobs(current) != list_active_jobs(&cron_job)
     })
     .await;
 }
@@ -237,7 +237,7 @@ async fn orphaned_job_does_not_block_next_run() {
 #[tokio::test]
 async fn starts_one_job_for_missed_runs() {
     let mut cluster = TestCluster::with_node().await;
-    create(&cluster, "*/5 * * * *", Some(0), json!({"suspend": true})).await;
+    create_cron_job(&cluster, "*/5 * * * *", Some(0), json!({"suspend": true})).await;
     // Two hours ago, as if the controllers had been down since.
     let two_hours_ago = jiff::Timestamp::from_second(now().as_second() - 7200).unwrap();
     let status = json!({"status": {"lastScheduleTime": two_hours_ago}});
@@ -283,7 +283,7 @@ fn now() -> jiff::Timestamp {
 #[tokio::test]
 async fn write_faults_do_not_duplicate_jobs() {
     let cluster = TestCluster::with_faults(3).await;
-    create(&cluster, "@every 2s", Some(0), json!({"successfulJobsHistoryLimit": 50})).await;
+    create_cron_job(&cluster, "@every 2s", Some(0), json!({"successfulJobsHistoryLimit": 50})).await;
     let jobs = wait_for_list(&cluster.jobs(), |jobs: &BTreeMap<String, Job>| {
         jobs.values().filter(|job| is_finished(job)).count() >= 4
     })

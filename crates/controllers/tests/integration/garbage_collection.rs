@@ -128,7 +128,7 @@ async fn deleting_namespace_deletes_its_contents() {
             .unwrap();
     }
     namespaces.delete("work", &DeleteParams::default()).await.unwrap();
-    wait_for_list(&namespaces, |all| !all.contains_key("work")).await;
+    wait_for_list(&namespaces, |objects| !objects.contains_key("work")).await;
     assert!(pods.list(&Default::default()).await.unwrap().items.is_empty());
     assert!(jobs.list(&Default::default()).await.unwrap().items.is_empty());
 }
@@ -240,7 +240,7 @@ async fn deletes_every_kind_with_every_policy() {
                 plural: kind.plural.into(),
             };
             let client = cluster.client.clone();
-            let api: Api<DynamicObject> = if kind.namespaced() {
+            let api: Api<DynamicObject> = if kind.is_namespaced() {
                 Api::namespaced_with(client, "default", &resource)
             } else {
                 Api::all_with(client, &resource)
@@ -265,8 +265,8 @@ async fn deletes_ownership_cycle() {
         let object = piecework_codec::from_value(json!({"metadata": {"name": name}})).unwrap();
         api.create(&PostParams::default(), &object).await.unwrap()
     };
-    let (one, other) = (create("one").await, create("other").await);
-    for (mut owned, owner) in [(one.clone(), &other), (other.clone(), &one)] {
+    let (first, second) = (create("one").await, create("other").await);
+    for (mut owned, owner) in [(first.clone(), &second), (second.clone(), &first)] {
         let (name, uid) = (&owner.metadata.name, &owner.metadata.uid);
         let reference = json!({
             "apiVersion": "v1",
@@ -280,7 +280,7 @@ async fn deletes_ownership_cycle() {
         api.replace(&name, &PostParams::default(), &owned).await.unwrap();
     }
     api.delete("one", &DeleteParams::foreground()).await.unwrap();
-    wait_for_list(&api, |all| !all.contains_key("one") && !all.contains_key("other")).await;
+    wait_for_list(&api, |objects| !objects.contains_key("one") && !objects.contains_key("other")).await;
 }
 
 #[tokio::test]
@@ -324,7 +324,7 @@ async fn cycles_and_invalid_references_do_not_block_deletion() {
         api.delete(name, &DeleteParams::foreground()).await.unwrap();
     }
     cluster.restart_controllers();
-    wait_for_list(&api, |all| ["a", "b", "own"].iter().all(|name| !all.contains_key(*name))).await;
+    wait_for_list(&api, |objects| ["a", "b", "own"].iter().all(|name| !objects.contains_key(*name))).await;
 }
 
 /// spec/api.md 6.6: such an owner counts as absent, and a warning is published.
@@ -354,7 +354,7 @@ async fn cross_namespace_owner_is_absent() {
     )
     .unwrap();
     default_namespace.create(&PostParams::default(), &owned).await.unwrap();
-    wait_for_list(&default_namespace, |all| !all.contains_key("owned")).await;
+    wait_for_list(&default_namespace, |objects| !objects.contains_key("owned")).await;
     assert!(
         cluster
             .wait_for_event("OwnerRefInvalidNamespace")
@@ -383,7 +383,7 @@ async fn warns_about_namespaced_owner_of_cluster_object() {
     )
     .unwrap();
     owners.create(&PostParams::default(), &later).await.unwrap();
-    wait_for_list(&owners, |all| !all.contains_key("later")).await;
+    wait_for_list(&owners, |objects| !objects.contains_key("later")).await;
     let reference = json!({"apiVersion": "v1", "kind": "ConfigMap", "name": "owner", "uid": uid});
     let owned = piecework_codec::from_value(
         json!({"metadata": {"name": "owned", "ownerReferences": [reference]}}),

@@ -8,14 +8,14 @@ use piecework_controllers::limits::HIGH_LOAD_JOBS;
 use piecework_reconcile::ownership::{TRACKING_FINALIZER, controller, has_finalizer};
 use serde_json::json;
 
-use crate::cluster::{TestCluster, conditions, is_finished, job, wait_for_object};
+use crate::cluster::{TestCluster, list_true_conditions, is_finished, job, wait_for_object};
 
 #[tokio::test]
 async fn one_pod_completes() {
     let cluster = TestCluster::with_node().await;
     cluster.create_job(job("pi", Some(0), json!({}))).await;
     let done = cluster.wait_for_job("pi", is_finished).await;
-    assert_eq!(conditions(&done), ["SuccessCriteriaMet", "Complete"]);
+    assert_eq!(list_true_conditions(&done), ["SuccessCriteriaMet", "Complete"]);
     let status = done.status.unwrap();
     assert_eq!(
         (status.succeeded, status.failed, status.active, status.ready, status.terminating),
@@ -69,7 +69,7 @@ async fn fails_at_backoff_limit() {
     let cluster = TestCluster::with_node().await;
     cluster.create_job(job("bad", Some(1), json!({"backoffLimit": 2}))).await;
     let done = cluster.wait_for_job("bad", is_finished).await;
-    assert_eq!(conditions(&done), ["FailureTarget", "Failed"]);
+    assert_eq!(list_true_conditions(&done), ["FailureTarget", "Failed"]);
     let status = done.status.unwrap();
     assert_eq!((status.failed, status.completion_time), (Some(3), None));
     assert_eq!(
@@ -123,20 +123,20 @@ async fn deadline_fails_job_without_pods() {
 async fn parallelism_changes_while_running() {
     let cluster = TestCluster::with_node().await;
     cluster.create_job(job("wide", None, json!({"parallelism": 4, "completions": 10}))).await;
-    let active = |expected: i32| {
+    let has_active = |expected: i32| {
         move |job: &k8s_openapi::api::batch::v1::Job| {
             job.status
                 .as_ref()
                 .is_some_and(|s| s.active.unwrap_or(0) == expected && s.terminating == Some(0))
         }
     };
-    cluster.wait_for_job("wide", active(4)).await;
+    cluster.wait_for_job("wide", has_active(4)).await;
     for parallelism in [1, 6, 0] {
         let document = Patch::Merge(json!({"spec": {"parallelism": parallelism}}));
         patch::<k8s_openapi::api::batch::v1::Job>(&cluster.jobs(), "wide", "test", &document)
             .await
             .unwrap();
-        let job = cluster.wait_for_job("wide", active(parallelism)).await;
+        let job = cluster.wait_for_job("wide", has_active(parallelism)).await;
         assert_eq!(job.status.unwrap().failed, None, "scaling down should not count as a failure");
     }
 }
@@ -155,10 +155,10 @@ async fn adopts_orphan_and_releases_unmatched_pod() {
     let name = pods[0].metadata.name.clone().unwrap();
     let orphaned = Patch::Merge(json!({"metadata": {"ownerReferences": null, "finalizers": null}}));
     patch::<Pod>(&cluster.pods(), &name, "test", &orphaned).await.unwrap();
-    let tracked = |pod: &Pod| {
+    let is_tracked = |pod: &Pod| {
         controller(&pod.metadata).is_some() && has_finalizer(&pod.metadata, TRACKING_FINALIZER)
     };
-    wait_for_object(&cluster.pods(), &name, tracked).await;
+    wait_for_object(&cluster.pods(), &name, is_tracked).await;
     let unlabeled = Patch::Merge(json!({"metadata": {"labels": null}}));
     patch::<Pod>(&cluster.pods(), &name, "test", &unlabeled).await.unwrap();
     let released =
@@ -166,7 +166,7 @@ async fn adopts_orphan_and_releases_unmatched_pod() {
     assert!(!has_finalizer(&released.metadata, TRACKING_FINALIZER));
     cluster
         .wait_for_pods(|pods| {
-            pods.len() == 2 && pods.iter().filter(|pod| tracked(pod)).count() == 1
+            pods.len() == 2 && pods.iter().filter(|pod| is_tracked(pod)).count() == 1
         })
         .await;
 }
@@ -217,9 +217,9 @@ async fn counts_survive_write_faults() {
             .await;
         cluster.create_job(job("failing", Some(1), json!({"backoffLimit": 2}))).await;
         let done = cluster.wait_for_job("faulty", is_finished).await;
-        assert_eq!(conditions(&done), ["SuccessCriteriaMet", "Complete"]);
+        assert_eq!(list_true_conditions(&done), ["SuccessCriteriaMet", "Complete"]);
         let failed = cluster.wait_for_job("failing", is_finished).await;
-        assert_eq!(conditions(&failed), ["FailureTarget", "Failed"]);
+        assert_eq!(list_true_conditions(&failed), ["FailureTarget", "Failed"]);
         let pods = cluster
             .wait_for_pods(|pods| {
                 pods.iter().all(|pod| !has_finalizer(&pod.metadata, TRACKING_FINALIZER))

@@ -21,7 +21,7 @@ async fn jobs_and_their_pods_are_counted_once() {
             pods.iter().all(|pod| !has_finalizer(&pod.metadata, TRACKING_FINALIZER))
         })
         .await;
-    let text = cluster.metrics.text();
+    let text = cluster.metrics.encode();
     for line in [
         "job_controller_jobs_finished_total{completion_mode=\"NonIndexed\",reason=\"\",result=\"succeeded\"} 1",
         "job_controller_jobs_finished_total{completion_mode=\"NonIndexed\",reason=\"BackoffLimitExceeded\",result=\"failed\"} 1",
@@ -61,7 +61,7 @@ async fn records_cron_job_start_delay() {
         tick.status.as_ref().is_some_and(|status| status.last_schedule_time.is_some())
     })
     .await;
-    let text = cluster.metrics.text();
+    let text = cluster.metrics.encode();
     let counted = text.lines().find_map(|line| {
         line.strip_prefix("cronjob_controller_job_creation_skew_duration_seconds_count ")
     });
@@ -71,12 +71,12 @@ async fn records_cron_job_start_delay() {
 /// Waits for a metric line with this prefix. Counters lag slightly behind the writes they record.
 async fn wait_for_metric(cluster: &TestCluster, prefix: &str) {
     let poll = async {
-        while !cluster.metrics.text().lines().any(|line| line.starts_with(prefix)) {
+        while !cluster.metrics.encode().lines().any(|line| line.starts_with(prefix)) {
             tokio::task::yield_now().await;
         }
     };
     let result = tokio::time::timeout(TIMEOUT, poll).await;
-    result.unwrap_or_else(|_| panic!("{prefix} in\n{}", cluster.metrics.text()));
+    result.unwrap_or_else(|_| panic!("{prefix} in\n{}", cluster.metrics.encode()));
 }
 
 /// Covers the metrics for failure policies, indexes, external controllers and TTLs.

@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 
 use crate::cluster::{SILENT_NODE, TestCluster, is_finished, job, wait_for_list, wait_for_object};
 
-fn used(quota: &ResourceQuota, name: &str) -> Option<String> {
+fn get_usage(quota: &ResourceQuota, name: &str) -> Option<String> {
     quota.status.as_ref()?.used.as_ref()?.get(name).map(|amount| amount.0.clone())
 }
 
@@ -22,7 +22,7 @@ async fn create_quota(cluster: &TestCluster, hard: Value) -> Api<ResourceQuota> 
         piecework_codec::from_value(json!({"metadata": {"name": "q"}, "spec": {"hard": hard}}))
             .unwrap();
     quotas.create(&PostParams::default(), &quota).await.unwrap();
-    wait_for_object(&quotas, "q", |quota| used(quota, "pods").is_some()).await;
+    wait_for_object(&quotas, "q", |quota| get_usage(quota, "pods").is_some()).await;
     quotas
 }
 
@@ -41,7 +41,7 @@ async fn creation_resumes_when_the_quota_frees() {
     );
     let done = cluster.wait_for_job("wide", is_finished).await;
     assert_eq!(done.status.unwrap().succeeded, Some(6));
-    wait_for_object(&quotas, "q", |quota| used(quota, "pods").as_deref() == Some("0")).await;
+    wait_for_object(&quotas, "q", |quota| get_usage(quota, "pods").as_deref() == Some("0")).await;
 }
 
 /// The quota update wakes the Job.
@@ -60,7 +60,7 @@ async fn raising_limit_resumes_creation() {
     .await
     .unwrap();
     cluster.wait_for_pods(|pods| pods.len() == 2).await;
-    wait_for_object(&quotas, "q", |quota| used(quota, "pods").as_deref() == Some("2")).await;
+    wait_for_object(&quotas, "q", |quota| get_usage(quota, "pods").as_deref() == Some("2")).await;
 }
 
 /// A Pod stuck in deletion, as on a lost node, releases its quota exactly once.
@@ -85,12 +85,12 @@ async fn stuck_pod_releases_quota_once() {
     let update = json!({"spec": {"hard": {"count/pods": "9"}}});
     patch::<ResourceQuota>(&quotas, "q", "test", &Patch::Merge(update)).await.unwrap();
     let counts = |quota: &ResourceQuota| {
-        ["count/pods", "pods"].map(|name| used(quota, name).unwrap_or_default())
+        ["count/pods", "pods"].map(|name| get_usage(quota, name).unwrap_or_default())
     };
     wait_for_object(&quotas, "q", |quota| counts(quota) == ["1", "0"]).await;
-    let held = cluster.pods().get("held").await.unwrap();
+    let stuck_pod = cluster.pods().get("held").await.unwrap();
     assert_eq!(
-        held.status.unwrap().phase.as_deref(),
+        stuck_pod.status.unwrap().phase.as_deref(),
         Some("Pending"),
         "the Pod should not have finished"
     );
@@ -108,7 +108,7 @@ async fn stuck_pod_releases_quota_once() {
 
 /// Returns the number of failed Pod creations.
 fn count_rejections(cluster: &TestCluster) -> usize {
-    let text = cluster.metrics.text();
+    let text = cluster.metrics.encode();
     let lines = text.lines().filter(|line| {
         line.starts_with("job_controller_job_pods_creation_total{")
             && line.contains("status=\"failed\"")

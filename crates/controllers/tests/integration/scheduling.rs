@@ -10,7 +10,7 @@ use serde_json::json;
 
 use crate::cluster::{TestCluster, is_finished, job};
 
-fn unscheduled(pod: &Pod) -> Option<&PodCondition> {
+fn find_unscheduled_condition(pod: &Pod) -> Option<&PodCondition> {
     pod.status
         .as_ref()?
         .conditions
@@ -27,8 +27,8 @@ async fn a_pod_waits_for_a_node_that_fits() {
         json!({"requests": {"cpu": "4"}});
     cluster.create_job(big).await;
     let pods =
-        cluster.wait_for_pods(|pods| pods.iter().any(|pod| unscheduled(pod).is_some())).await;
-    let condition = unscheduled(&pods[0]).unwrap();
+        cluster.wait_for_pods(|pods| pods.iter().any(|pod| find_unscheduled_condition(pod).is_some())).await;
+    let condition = find_unscheduled_condition(&pods[0]).unwrap();
     assert_eq!(condition.reason.as_deref(), Some("Unschedulable"));
     assert_eq!(condition.message.as_deref(), Some("no nodes available to schedule pods"));
     assert_eq!(
@@ -39,14 +39,14 @@ async fn a_pod_waits_for_a_node_that_fits() {
     let expected = "0/1 nodes are available: 1 Insufficient cpu. preemption: 0/1 nodes are \
          available: 1 Preemption is not helpful for scheduling.";
     let lacks_cpu = |pod: &Pod| {
-        unscheduled(pod).is_some_and(|condition| condition.message.as_deref() == Some(expected))
+        find_unscheduled_condition(pod).is_some_and(|condition| condition.message.as_deref() == Some(expected))
     };
     cluster.wait_for_pods(|pods| pods.iter().any(lacks_cpu)).await;
     cluster.add_node("large", "4").await;
     cluster.wait_for_job("big", is_finished).await;
     let pods = cluster.wait_for_pods(|_| true).await;
     assert_eq!(pods[0].spec.as_ref().unwrap().node_name.as_deref(), Some("large"));
-    assert!(unscheduled(&pods[0]).is_none());
+    assert!(find_unscheduled_condition(&pods[0]).is_none());
 }
 
 #[tokio::test]
@@ -90,7 +90,7 @@ async fn unconfirmed_binding_reserves_capacity() {
     create("second", Some("urgent")).await;
     let is_bound = |pod: &Pod| pod.spec.as_ref().unwrap().node_name.is_some();
     let decided = crate::cluster::wait_for_object(&cluster.pods(), "second", |pod| {
-        is_bound(pod) || unscheduled(pod).is_some()
+        is_bound(pod) || find_unscheduled_condition(pod).is_some()
     })
     .await;
     assert!(!is_bound(&decided));
@@ -106,12 +106,12 @@ async fn schedules_pods_behind_unschedulable_backlog() {
         json!({"requests": {"cpu": "3"}});
     cluster.create_job(backlog).await;
     cluster
-        .wait_for_pods(|pods| pods.iter().filter(|pod| unscheduled(pod).is_some()).count() == 150)
+        .wait_for_pods(|pods| pods.iter().filter(|pod| find_unscheduled_condition(pod).is_some()).count() == 150)
         .await;
     // This changes the message of every pending Pod.
     cluster.add_node("as-small", "2").await;
     let is_updated = |pod: &Pod| {
-        unscheduled(pod)
+        find_unscheduled_condition(pod)
             .and_then(|condition| condition.message.as_deref())
             .is_some_and(|message| message.starts_with("0/2"))
     };

@@ -29,7 +29,7 @@ async fn reports_missing_account_and_resumes_when_created() {
     let done = cluster.wait_for_job("late", is_finished).await;
     assert_eq!(done.status.unwrap().succeeded, Some(1));
     let failures = "job_controller_job_pods_creation_total{reason=\"new\",status=\"failed\"}";
-    let text = cluster.metrics.text();
+    let text = cluster.metrics.encode();
     assert!(
         text.contains(failures) && text.contains("{reason=\"new\",status=\"succeeded\"} 1\n"),
         "{text}"

@@ -42,7 +42,7 @@ async fn endpoints_follow_the_pods_of_a_job() {
         .unwrap();
     }
     let slices: Api<EndpointSlice> = Api::namespaced(cluster.client.clone(), "default");
-    let ready = |slice: &EndpointSlice| {
+    let count_ready = |slice: &EndpointSlice| {
         slice
             .endpoints
             .iter()
@@ -56,7 +56,7 @@ async fn endpoints_follow_the_pods_of_a_job() {
             .count()
     };
     wait_for_list(&slices, |slices: &BTreeMap<String, EndpointSlice>| {
-        slices.values().map(ready).sum::<usize>() == 2
+        slices.values().map(count_ready).sum::<usize>() == 2
     })
     .await;
     let endpoints: Api<Endpoints> = Api::namespaced(cluster.client.clone(), "default");
@@ -69,16 +69,16 @@ async fn endpoints_follow_the_pods_of_a_job() {
             .map(|address| address.ip.clone())
             .collect::<Vec<_>>()
     };
-    wait_for_list(&endpoints, |all: &BTreeMap<String, Endpoints>| {
-        all.get("work").is_some_and(|work| addresses(work).len() == 2)
+    wait_for_list(&endpoints, |objects: &BTreeMap<String, Endpoints>| {
+        objects.get("work").is_some_and(|work| addresses(work).len() == 2)
     })
     .await;
     cluster.jobs().delete("j", &DeleteParams::background()).await.unwrap();
     wait_for_list(&slices, |slices: &BTreeMap<String, EndpointSlice>| {
-        slices.values().map(ready).sum::<usize>() == 0
+        slices.values().map(count_ready).sum::<usize>() == 0
     })
     .await;
     services.delete("work", &DeleteParams::default()).await.unwrap();
     wait_for_list(&slices, |slices: &BTreeMap<String, EndpointSlice>| slices.is_empty()).await;
-    wait_for_list(&endpoints, |all: &BTreeMap<String, Endpoints>| !all.contains_key("work")).await;
+    wait_for_list(&endpoints, |objects: &BTreeMap<String, Endpoints>| !objects.contains_key("work")).await;
 }

@@ -24,17 +24,17 @@ pub fn decompress<'a>(source: impl Read + Send + 'a) -> io::Result<Box<dyn Read 
 }
 
 /// A reader that hashes its input and fails after `limit` bytes.
-pub struct Metered<R> {
+pub struct MeteredReader<R> {
     inner: R,
     digest: Sha256,
-    read: u64,
+    bytes_read: u64,
     limit: u64,
 }
 
-impl<R: Read> Metered<R> {
+impl<R: Read> MeteredReader<R> {
     /// Wraps `inner`, allowing at most `limit` bytes.
     pub fn new(inner: R, limit: u64) -> Self {
-        Self { inner, digest: Sha256::new(), read: 0, limit }
+        Self { inner, digest: Sha256::new(), bytes_read: 0, limit }
     }
 
     /// Drains the input and returns its `sha256:…` digest and size.
@@ -44,15 +44,15 @@ impl<R: Read> Metered<R> {
     /// Fails on a read error or if the limit is exceeded.
     pub fn finish(mut self) -> io::Result<(String, u64)> {
         io::copy(&mut self, &mut io::sink())?;
-        Ok((format!("sha256:{}", hex::encode(self.digest.finalize())), self.read))
+        Ok((format!("sha256:{}", hex::encode(self.digest.finalize())), self.bytes_read))
     }
 }
 
-impl<R: Read> Read for Metered<R> {
+impl<R: Read> Read for MeteredReader<R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let count = self.inner.read(buffer)?;
-        self.read += count as u64;
-        if self.read > self.limit {
+        self.bytes_read += count as u64;
+        if self.bytes_read > self.limit {
             return Err(io::Error::new(
                 io::ErrorKind::FileTooLarge,
                 format!("the archive unpacks to more than {} bytes", self.limit),
@@ -90,9 +90,9 @@ mod tests {
     #[test]
     fn stops_at_the_limit() {
         let zeros = io::repeat(0).take(1000);
-        let error = Metered::new(zeros, 999).finish().unwrap_err();
+        let error = MeteredReader::new(zeros, 999).finish().unwrap_err();
         assert_eq!(error.kind(), io::ErrorKind::FileTooLarge);
-        let (digest, read) = Metered::new(&b""[..], 0).finish().unwrap();
+        let (digest, read) = MeteredReader::new(&b""[..], 0).finish().unwrap();
         assert_eq!(
             (digest.as_str(), read),
             ("sha256:e3b0c44298fc1c149afbf4c8996fb92427ae41e4649b934ca495991b7852b855", 0)

@@ -38,7 +38,7 @@ pub struct ResolvedDir {
 }
 
 /// An archive path split into parent and file name, or `None` for the root.
-pub type Split = Option<(PathBuf, OsString)>;
+pub type SplitPath = Option<(PathBuf, OsString)>;
 
 impl ConfinedDir {
     /// Opens `root`.
@@ -87,8 +87,8 @@ impl ConfinedDir {
     pub fn create_dir_all(&self, path: &Path) -> Result<ResolvedDir, Errno> {
         match self.open_dir(path) {
             Err(Errno::NOENT) => {}
-            found => {
-                return found.map(|directory| ResolvedDir {
+            result => {
+                return result.map(|directory| ResolvedDir {
                     directory,
                     path: PathBuf::new(),
                     created: 0,
@@ -100,7 +100,7 @@ impl ConfinedDir {
             path: PathBuf::new(),
             created: 0,
         };
-        let (mut rest, mut links) = (component_stack(path), 0);
+        let (mut rest, mut links) = (to_component_stack(path), 0);
         while let Some(part) = rest.pop() {
             if part.as_os_str() == ".." {
                 resolved.path.pop();
@@ -134,7 +134,7 @@ impl ConfinedDir {
                         resolved.path = PathBuf::new();
                         resolved.directory = self.open_dir(&resolved.path)?;
                     }
-                    rest.extend(component_stack(target));
+                    rest.extend(to_component_stack(target));
                 }
                 Err(error) => return Err(error),
             }
@@ -163,7 +163,7 @@ impl ConfinedDir {
 }
 
 /// Returns the components in reverse order, for use as a stack.
-fn component_stack(path: &Path) -> Vec<OsString> {
+fn to_component_stack(path: &Path) -> Vec<OsString> {
     let is_relevant =
         |part: &Component<'_>| matches!(part, Component::Normal(_) | Component::ParentDir);
     path.components()
@@ -179,7 +179,7 @@ fn component_stack(path: &Path) -> Vec<OsString> {
 /// # Errors
 ///
 /// Fails if the path is too long or contains a NUL byte.
-pub fn split(path: &Path) -> Result<Split, Error> {
+pub fn split_path(path: &Path) -> Result<SplitPath, Error> {
     let invalid =
         |reason: &str| Error::Invalid(format!("invalid archive entry {path:?}: {reason}"));
     if path.as_os_str().len() > MAX_PATH_BYTES {
@@ -206,7 +206,7 @@ pub fn split(path: &Path) -> Result<Split, Error> {
 }
 
 /// Converts a failed operation on an archive path to a user-facing error.
-pub fn path_error(path: &Path, operation: &str, error: Errno) -> Error {
+pub fn build_path_error(path: &Path, operation: &str, error: Errno) -> Error {
     match error {
         Errno::XDEV => {
             Error::Invalid(format!("archive entry {path:?} follows a link that leaves the root"))

@@ -47,18 +47,18 @@ impl LowerLayers {
         layer: &ConfinedDir,
         resolved: &ResolvedDir,
     ) -> Result<(), Errno> {
-        let mut new: Vec<&Path> = resolved.path.ancestors().take(resolved.created).collect();
-        new.reverse();
-        for path in new {
+        let mut created_paths: Vec<&Path> = resolved.path.ancestors().take(resolved.created).collect();
+        created_paths.reverse();
+        for path in created_paths {
             // A missing directory has no descendants either.
-            let Some(lower) = self.directory(path)? else { break };
+            let Some(lower) = self.open_topmost_directory(path)? else { break };
             copy_attributes(&lower, &layer.open_dir(path)?)?;
         }
         Ok(())
     }
 
     /// Opens the topmost directory at `path`, unless a non-directory hides it.
-    fn directory(&self, path: &Path) -> Result<Option<OwnedFd>, Errno> {
+    fn open_topmost_directory(&self, path: &Path) -> Result<Option<OwnedFd>, Errno> {
         let resolve = ResolveFlags::BENEATH | ResolveFlags::NO_SYMLINKS;
         for layer in &self.0 {
             match fs::openat2(
@@ -80,16 +80,16 @@ impl LowerLayers {
 }
 
 fn copy_attributes(from: &OwnedFd, to: &OwnedFd) -> Result<(), Errno> {
-    let (old, new) = (fs::fstat(from)?, fs::fstat(to)?);
+    let (source_stat, target_stat) = (fs::fstat(from)?, fs::fstat(to)?);
     // Skip a redundant chown. For unprivileged users the owners always match.
-    if (old.st_uid, old.st_gid) != (new.st_uid, new.st_gid) {
+    if (source_stat.st_uid, source_stat.st_gid) != (target_stat.st_uid, target_stat.st_gid) {
         ignore_unmapped_id(fs::fchown(
             to,
-            Some(Uid::from_raw(old.st_uid)),
-            Some(Gid::from_raw(old.st_gid)),
+            Some(Uid::from_raw(source_stat.st_uid)),
+            Some(Gid::from_raw(source_stat.st_gid)),
         ))?;
     }
-    fs::fchmod(to, Mode::from_raw_mode(old.st_mode & 0o7777))?;
+    fs::fchmod(to, Mode::from_raw_mode(source_stat.st_mode & 0o7777))?;
     let mut names = vec![0u8; fs::flistxattr_query(from)?];
     let length = fs::flistxattr(from, &mut names)?;
     for name in names[..length].split(|byte| *byte == 0).filter(|name| is_user_xattr(name)) {

@@ -1,6 +1,8 @@
 //! Unpacks layer archives into directories for overlayfs.
 //!
-//! Archives are untrusted: every path is resolved inside the target directory.
+//! An archive is decompressed and hashed (`compression`), its headers are normalized
+//! (`tar_headers`), and its entries are written one by one (`unpack`). Archives are untrusted:
+//! every path is resolved inside the target directory (`confined_dir`).
 
 pub mod compression;
 pub mod confined_dir;

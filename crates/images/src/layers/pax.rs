@@ -28,13 +28,13 @@ impl PaxRecords {
     pub fn get(&self, key: &str) -> Option<&[u8]> {
         self.0
             .iter()
-            .rfind(|(found, _)| found == key.as_bytes())
+            .rfind(|(record_key, _)| record_key == key.as_bytes())
             .map(|(_, value)| value.as_slice())
             .filter(|value| !value.is_empty())
     }
 
     /// Iterates over the records whose key starts with `prefix`, with the prefix removed.
-    pub fn with_prefix(&self, prefix: &'static str) -> impl Iterator<Item = (&[u8], &[u8])> {
+    pub fn filter_by_prefix(&self, prefix: &'static str) -> impl Iterator<Item = (&[u8], &[u8])> {
         self.0.iter().filter_map(move |(key, value)| {
             Some((key.strip_prefix(prefix.as_bytes())?, value.as_slice()))
         })

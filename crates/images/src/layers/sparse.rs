@@ -14,11 +14,11 @@ use super::pax::{PaxRecords, parse_number};
 use crate::{Error, limits::MAX_SPARSE_PARTS};
 
 // The map is padded to whole tar blocks.
-const BLOCK: usize = 512;
+const BLOCK_SIZE: usize = 512;
 
 /// The metadata of a sparse file.
 #[derive(Debug)]
-pub struct Sparse {
+pub struct SparseFile {
     pub name: PathBuf,
     /// The logical size in bytes, including holes.
     pub size: u64,
@@ -26,14 +26,14 @@ pub struct Sparse {
     map: Option<Vec<u64>>,
 }
 
-impl Sparse {
+impl SparseFile {
     /// Returns the sparse metadata of the entry at `path`, or `None` for an ordinary file.
     ///
     /// # Errors
     ///
     /// Fails if the records are malformed or of an unsupported version.
     pub fn from_pax(pax: &PaxRecords, path: &Path) -> Result<Option<Self>, Error> {
-        if pax.with_prefix("GNU.sparse.").next().is_none() {
+        if pax.filter_by_prefix("GNU.sparse.").next().is_none() {
             return Ok(None);
         }
         let unsupported = || {
@@ -44,7 +44,7 @@ impl Sparse {
         let map = match (pax.get("GNU.sparse.major"), pax.get("GNU.sparse.minor")) {
             (Some(b"1"), Some(b"0")) => None,
             (None | Some(b"0"), _) => {
-                let records = pax.with_prefix("GNU.sparse.").filter(|(key, value)| {
+                let records = pax.filter_by_prefix("GNU.sparse.").filter(|(key, value)| {
                     matches!(*key, b"map" | b"offset" | b"numbytes") && !value.is_empty()
                 });
                 let numbers = records
@@ -71,7 +71,7 @@ impl Sparse {
     /// Fails if the map is malformed or too long, or an extent is out of order or out of bounds.
     pub fn read_extents<R: Read>(&self, source: &mut R) -> io::Result<Vec<(u64, u64)>> {
         let invalid = || io::Error::new(io::ErrorKind::InvalidData, "invalid sparse file map");
-        let (mut block, mut position) = ([0u8; BLOCK], BLOCK);
+        let (mut block, mut position) = ([0u8; BLOCK_SIZE], BLOCK_SIZE);
         let mut from_header = self
             .map
             .as_ref()
@@ -82,7 +82,7 @@ impl Sparse {
             }
             let mut number = 0u64;
             loop {
-                if position == BLOCK {
+                if position == BLOCK_SIZE {
                     source.read_exact(&mut block)?;
                     position = 0;
                 }

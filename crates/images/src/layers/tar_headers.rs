@@ -15,11 +15,11 @@ use super::pax::PaxRecords;
 use crate::limits::MAX_ENTRY_HEADER_BYTES;
 
 /// The tar block size. Headers and file content are aligned to it.
-const BLOCK: u64 = 512;
+const BLOCK_SIZE: u64 = 512;
 
 /// The part of the archive that the `tar` crate is reading.
 #[derive(Clone, Copy)]
-pub enum Part {
+pub enum ArchivePart {
     Content,
     /// The padding after content that ends at byte `after`, then headers, limited to `remaining`
     /// more bytes.
@@ -29,17 +29,17 @@ pub enum Part {
     },
 }
 
-impl Part {
+impl ArchivePart {
     /// Starts the headers that follow content ending at byte `after`.
     pub fn headers(after: u64) -> Self {
-        Part::Headers { after, remaining: MAX_ENTRY_HEADER_BYTES }
+        ArchivePart::Headers { after, remaining: MAX_ENTRY_HEADER_BYTES }
     }
 }
 
 /// A reader that normalizes headers and extracts PAX records.
-pub struct TarHeaders<'a, R> {
+pub struct HeaderNormalizer<'a, R> {
     pub inner: R,
-    part: &'a Cell<Part>,
+    part: &'a Cell<ArchivePart>,
     /// Receives the PAX records of the next entry.
     pax: &'a Cell<PaxRecords>,
     /// The part of a PAX header's body that the library has not read yet.
@@ -47,14 +47,14 @@ pub struct TarHeaders<'a, R> {
     position: u64,
 }
 
-impl<'a, R> TarHeaders<'a, R> {
+impl<'a, R> HeaderNormalizer<'a, R> {
     /// Wraps `inner`. The caller updates `part` as it iterates over entries.
-    pub fn new(inner: R, part: &'a Cell<Part>, pax: &'a Cell<PaxRecords>) -> Self {
-        TarHeaders { inner, part, pax, pending: VecDeque::new(), position: 0 }
+    pub fn new(inner: R, part: &'a Cell<ArchivePart>, pax: &'a Cell<PaxRecords>) -> Self {
+        HeaderNormalizer { inner, part, pax, pending: VecDeque::new(), position: 0 }
     }
 }
 
-impl<R: Read> TarHeaders<'_, R> {
+impl<R: Read> HeaderNormalizer<'_, R> {
     /// Reads ahead if `header` starts a PAX extended header.
     fn extract_pax(&mut self, header: &tar::Header) -> io::Result<()> {
         if header.entry_type().is_pax_local_extensions() && has_valid_checksum(header) {
@@ -73,9 +73,9 @@ impl<R: Read> TarHeaders<'_, R> {
         if !self.pending.is_empty() {
             return self.pending.read(buffer);
         }
-        if buffer.len() as u64 == BLOCK && self.position.is_multiple_of(BLOCK) {
-            let count = io::copy(&mut self.inner.by_ref().take(BLOCK), &mut &mut *buffer)?;
-            if count == BLOCK {
+        if buffer.len() as u64 == BLOCK_SIZE && self.position.is_multiple_of(BLOCK_SIZE) {
+            let count = io::copy(&mut self.inner.by_ref().take(BLOCK_SIZE), &mut &mut *buffer)?;
+            if count == BLOCK_SIZE {
                 normalize_header(buffer);
                 self.extract_pax(tar::Header::from_byte_slice(buffer))?;
             }
@@ -84,7 +84,7 @@ impl<R: Read> TarHeaders<'_, R> {
         match self.inner.read(buffer)? {
             // `umoci insert` omitted the final padding until 2024.
             0 if self.position == after => {
-                let missing = buffer.len().min((after.next_multiple_of(BLOCK) - after) as usize);
+                let missing = buffer.len().min((after.next_multiple_of(BLOCK_SIZE) - after) as usize);
                 buffer[..missing].fill(0);
                 Ok(missing)
             }
@@ -93,11 +93,11 @@ impl<R: Read> TarHeaders<'_, R> {
     }
 }
 
-impl<R: Read> Read for TarHeaders<'_, R> {
+impl<R: Read> Read for HeaderNormalizer<'_, R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let count = match self.part.get() {
-            Part::Content => (&mut self.pending).chain(&mut self.inner).read(buffer)?,
-            Part::Headers { after, remaining } => {
+            ArchivePart::Content => (&mut self.pending).chain(&mut self.inner).read(buffer)?,
+            ArchivePart::Headers { after, remaining } => {
                 let count = self.read_headers(buffer, after)?;
                 let message = || {
                     format!(
@@ -108,7 +108,7 @@ impl<R: Read> Read for TarHeaders<'_, R> {
                 let remaining = remaining
                     .checked_sub(count as u64)
                     .ok_or_else(|| io::Error::new(io::ErrorKind::FileTooLarge, message()))?;
-                self.part.set(Part::Headers { after, remaining });
+                self.part.set(ArchivePart::Headers { after, remaining });
                 count
             }
         };

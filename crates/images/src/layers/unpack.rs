@@ -23,12 +23,12 @@ use rustix::{
 };
 
 use super::{
-    compression::Metered,
-    confined_dir::{ConfinedDir, path_error, split},
+    compression::MeteredReader,
+    confined_dir::{ConfinedDir, build_path_error, split_path},
     lower::LowerLayers,
     pax::PaxRecords,
-    sparse::Sparse,
-    tar_headers::{Part, TarHeaders},
+    sparse::SparseFile,
+    tar_headers::{ArchivePart, HeaderNormalizer},
 };
 use crate::{
     Error,
@@ -42,7 +42,7 @@ const OPAQUE: &[u8] = b".wh..wh..opq";
 
 /// How entries are turned into files.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Purpose {
+pub enum UnpackMode {
     /// A layer: whiteouts, owners, attributes.
     Layer,
     /// The outer archive of an import: plain files and links only, owned by us.
@@ -51,7 +51,7 @@ pub enum Purpose {
 
 /// The result of unpacking an archive.
 #[derive(Debug)]
-pub struct Unpacked {
+pub struct UnpackSummary {
     /// The digest of the uncompressed archive, which is a layer's diff ID.
     pub digest: String,
     /// Device nodes that were left out.
@@ -62,10 +62,10 @@ pub struct Unpacked {
 }
 
 struct Unpacker {
-    jail: ConfinedDir,
+    root: ConfinedDir,
     lower: LowerLayers,
     depends_on_lower: bool,
-    purpose: Purpose,
+    unpack_mode: UnpackMode,
     limits: UnpackLimits,
     /// Running totals, checked against `limits`.
     entries: u64,
@@ -90,15 +90,15 @@ struct Unpacker {
 pub fn unpack(
     source: impl Read,
     target: &Path,
-    purpose: Purpose,
+    unpack_mode: UnpackMode,
     lower: &[PathBuf],
     limits: UnpackLimits,
-) -> Result<Unpacked, Error> {
+) -> Result<UnpackSummary, Error> {
     let mut unpacker = Unpacker {
-        jail: ConfinedDir::open(target)?,
+        root: ConfinedDir::open(target)?,
         lower: LowerLayers::open(lower)?,
         depends_on_lower: false,
-        purpose,
+        unpack_mode,
         limits,
         entries: 0,
         bytes: 0,
@@ -108,26 +108,26 @@ pub fn unpack(
         buffer: vec![0; COPY_BUFFER_BYTES],
         pax: PaxRecords::default(),
     };
-    let (part, pax) = (Cell::new(Part::headers(0)), Cell::default());
+    let (part, pax) = (Cell::new(ArchivePart::headers(0)), Cell::default());
     let mut archive =
-        tar::Archive::new(TarHeaders::new(Metered::new(source, limits.bytes), &part, &pax));
-    for entry in archive.entries().map_err(archive_error)? {
-        part.set(Part::Content);
+        tar::Archive::new(HeaderNormalizer::new(MeteredReader::new(source, limits.bytes), &part, &pax));
+    for entry in archive.entries().map_err(to_archive_error)? {
+        part.set(ArchivePart::Content);
         unpacker.count_entries(1)?;
-        let mut entry = entry.map_err(archive_error)?;
+        let mut entry = entry.map_err(to_archive_error)?;
         let end = entry.raw_file_position().saturating_add(entry.size());
         unpacker.pax = pax.take();
         unpacker.unpack_entry(&mut entry)?;
         // Drain unread content so it is not charged to the next header. Limit this, since holes can
         // be arbitrarily large.
         let unread = io::copy(&mut entry.take(limits.bytes.saturating_add(1)), &mut io::sink())
-            .map_err(archive_error)?;
+            .map_err(to_archive_error)?;
         unpacker.count_bytes(unread)?;
-        part.set(Part::headers(end));
+        part.set(ArchivePart::headers(end));
     }
     unpacker.finish()?;
-    let (digest, _) = archive.into_inner().inner.finish().map_err(archive_error)?;
-    Ok(Unpacked {
+    let (digest, _) = archive.into_inner().inner.finish().map_err(to_archive_error)?;
+    Ok(UnpackSummary {
         digest,
         skipped_devices: unpacker.skipped_devices,
         depends_on_lower: unpacker.depends_on_lower,
@@ -135,7 +135,7 @@ pub fn unpack(
 }
 
 /// Converts an archive read error to [`Error::Invalid`].
-pub fn archive_error(source: io::Error) -> Error {
+pub fn to_archive_error(source: io::Error) -> Error {
     if source.kind() == io::ErrorKind::FileTooLarge {
         return Error::Invalid(format!("archive rejected: {source}"));
     }
@@ -184,48 +184,48 @@ impl Unpacker {
             return Ok(());
         }
         let regular = matches!(kind, tar::EntryType::Regular | tar::EntryType::Continuous);
-        let sparse = if regular { Sparse::from_pax(&self.pax, &path)? } else { None };
+        let sparse = if regular { SparseFile::from_pax(&self.pax, &path)? } else { None };
         if let Some(sparse) = &sparse {
             path.clone_from(&sparse.name);
         }
-        let Some((parent_path, name)) = split(&path)? else {
+        let Some((parent_path, name)) = split_path(&path)? else {
             // The root itself: only its mode, owner and time matter.
-            let times = entry.header().mtime().unwrap_or(0);
+            let mtime = entry.header().mtime().unwrap_or(0);
             let root =
-                self.jail.open_dir(Path::new("")).map_err(|e| path_error(&path, "open", e))?;
+                self.root.open_dir(Path::new("")).map_err(|e| build_path_error(&path, "open", e))?;
             self.set_attributes(entry, &root, &path)?;
-            self.directory_times.insert(PathBuf::new(), times);
+            self.directory_times.insert(PathBuf::new(), mtime);
             return Ok(());
         };
-        let clean = parent_path.join(&name);
+        let normalized_path = parent_path.join(&name);
         let parent = self.open_parent(&parent_path, &path)?;
-        if self.purpose == Purpose::Layer && name.as_bytes().starts_with(WHITEOUT_PREFIX) {
+        if self.unpack_mode == UnpackMode::Layer && name.as_bytes().starts_with(WHITEOUT_PREFIX) {
             return self.create_whiteout(&parent, &name, &path);
         }
         match kind {
-            tar::EntryType::Directory => self.create_directory(entry, &parent, &name, &clean),
+            tar::EntryType::Directory => self.create_directory(entry, &parent, &name, &normalized_path),
             tar::EntryType::Regular | tar::EntryType::Continuous | tar::EntryType::GNUSparse => {
                 self.create_file(entry, sparse.as_ref(), &parent, &name, &path)
             }
             tar::EntryType::Symlink => self.create_symlink(entry, &parent, &name, &path),
             tar::EntryType::Link => self.create_hard_link(entry, &parent, &name, &path),
-            tar::EntryType::Fifo if self.purpose == Purpose::Layer => {
+            tar::EntryType::Fifo if self.unpack_mode == UnpackMode::Layer => {
                 self.remove_existing(&parent, &name, &path)?;
                 fs::mknodat(&parent, &*name, FileType::Fifo, Mode::RUSR, 0)
-                    .map_err(|e| path_error(&path, "create the fifo", e))?;
+                    .map_err(|e| build_path_error(&path, "create the fifo", e))?;
                 let flags = OFlags::NONBLOCK | OFlags::NOFOLLOW | OFlags::CLOEXEC;
                 let fifo = fs::openat(&parent, &*name, flags, Mode::empty())
-                    .map_err(|e| path_error(&path, "open", e))?;
+                    .map_err(|e| build_path_error(&path, "open", e))?;
                 self.set_attributes(entry, &fifo, &path)?;
                 self.set_mtime(entry, &parent, &name)
             }
             // A layer packed from an overlayfs upper directory has whiteouts in this form.
             tar::EntryType::Char
-                if self.purpose == Purpose::Layer && is_device_zero(entry.header()) =>
+                if self.unpack_mode == UnpackMode::Layer && is_device_zero(entry.header()) =>
             {
                 self.remove_existing(&parent, &name, &path)?;
                 fs::mknodat(&parent, &*name, FileType::CharacterDevice, Mode::empty(), 0)
-                    .map_err(|e| path_error(&path, "create the whiteout", e))
+                    .map_err(|e| build_path_error(&path, "create the whiteout", e))
             }
             tar::EntryType::Char | tar::EntryType::Block | tar::EntryType::Fifo => {
                 // The runtime populates /dev, and device nodes from an image are a security risk.
@@ -241,15 +241,15 @@ impl Unpacker {
     /// Opens an entry's parent directory, creating it if the archive omitted it.
     fn open_parent(&mut self, parent: &Path, path: &Path) -> Result<OwnedFd, Error> {
         let resolved = self
-            .jail
+            .root
             .create_dir_all(parent)
-            .map_err(|e| path_error(path, "create the parent of", e))?;
+            .map_err(|e| build_path_error(path, "create the parent of", e))?;
         if resolved.created > 0 {
             self.depends_on_lower = true;
             self.count_entries(resolved.created as u64)?;
             self.lower
-                .inherit_attributes(&self.jail, &resolved)
-                .map_err(|e| path_error(path, "copy attributes to the parent of", e))?;
+                .inherit_attributes(&self.root, &resolved)
+                .map_err(|e| build_path_error(path, "copy attributes to the parent of", e))?;
         }
         Ok(resolved.directory)
     }
@@ -259,7 +259,7 @@ impl Unpacker {
         entry: &mut tar::Entry<'_, R>,
         parent: &OwnedFd,
         name: &OsStr,
-        clean: &Path,
+        normalized_path: &Path,
     ) -> Result<(), Error> {
         let mut hides_lower = false;
         match fs::statat(parent, name, AtFlags::SYMLINK_NOFOLLOW) {
@@ -269,22 +269,22 @@ impl Unpacker {
                 // content.
                 hides_lower = is_whiteout(&stat);
                 fs::unlinkat(parent, name, AtFlags::empty())
-                    .map_err(|e| path_error(clean, "replace", e))?;
+                    .map_err(|e| build_path_error(normalized_path, "replace", e))?;
                 fs::mkdirat(parent, name, Mode::from_raw_mode(0o755))
-                    .map_err(|e| path_error(clean, "create", e))?;
+                    .map_err(|e| build_path_error(normalized_path, "create", e))?;
             }
             Err(Errno::NOENT) => fs::mkdirat(parent, name, Mode::from_raw_mode(0o755))
-                .map_err(|e| path_error(clean, "create", e))?,
-            Err(e) => return Err(path_error(clean, "stat", e)),
+                .map_err(|e| build_path_error(normalized_path, "create", e))?,
+            Err(e) => return Err(build_path_error(normalized_path, "stat", e)),
         }
         let flags = OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
         let fd = fs::openat(parent, name, flags, Mode::empty())
-            .map_err(|e| path_error(clean, "open", e))?;
+            .map_err(|e| build_path_error(normalized_path, "open", e))?;
         if hides_lower {
-            self.mark_opaque(&fd, clean)?;
+            self.mark_opaque(&fd, normalized_path)?;
         }
-        self.directory_times.insert(clean.to_path_buf(), entry.header().mtime().unwrap_or(0));
-        self.set_attributes(entry, &fd, clean)
+        self.directory_times.insert(normalized_path.to_path_buf(), entry.header().mtime().unwrap_or(0));
+        self.set_attributes(entry, &fd, normalized_path)
     }
 
     fn create_whiteout(
@@ -309,15 +309,15 @@ impl Unpacker {
             Ok(stat) if FileType::from_raw_mode(stat.st_mode).is_dir() => {
                 let flags = OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
                 let fd = fs::openat(parent, hidden, flags, Mode::empty())
-                    .map_err(|e| path_error(path, "open", e))?;
+                    .map_err(|e| build_path_error(path, "open", e))?;
                 self.mark_opaque(&fd, path)
             }
             Ok(_) => Ok(()),
             Err(Errno::NOENT) => {
                 fs::mknodat(parent, hidden, FileType::CharacterDevice, Mode::empty(), 0)
-                    .map_err(|e| path_error(path, "create the whiteout", e))
+                    .map_err(|e| build_path_error(path, "create the whiteout", e))
             }
-            Err(e) => Err(path_error(path, "stat", e)),
+            Err(e) => Err(build_path_error(path, "stat", e)),
         }
     }
 
@@ -328,13 +328,13 @@ impl Unpacker {
             Err(Errno::PERM) => mark("user.overlay.opaque"),
             result => result,
         };
-        marked.map_err(|e| path_error(path, "mark as opaque", e))
+        marked.map_err(|e| build_path_error(path, "mark as opaque", e))
     }
 
     fn create_file<R: Read>(
         &mut self,
         entry: &mut tar::Entry<'_, R>,
-        sparse: Option<&Sparse>,
+        sparse: Option<&SparseFile>,
         parent: &OwnedFd,
         name: &OsStr,
         path: &Path,
@@ -343,7 +343,7 @@ impl Unpacker {
         let flags =
             OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::NOFOLLOW | OFlags::CLOEXEC;
         let fd = fs::openat(parent, name, flags, Mode::from_raw_mode(0o600))
-            .map_err(|e| path_error(path, "create", e))?;
+            .map_err(|e| build_path_error(path, "create", e))?;
         let mut file = File::from(fd);
         match sparse {
             Some(sparse) => self.copy_extents(entry, sparse, &mut file, path)?,
@@ -363,12 +363,12 @@ impl Unpacker {
         name: &OsStr,
         path: &Path,
     ) -> Result<(), Error> {
-        let target = link_name(entry, &self.pax, path)?;
+        let target = parse_link_target(entry, &self.pax, path)?;
         self.remove_existing(parent, name, path)?;
         fs::symlinkat(&*target, parent, name)
-            .map_err(|e| path_error(path, "create the link", e))?;
-        if let (true, Purpose::Layer) = (self.is_root, self.purpose) {
-            let (uid, gid) = owner(entry)?;
+            .map_err(|e| build_path_error(path, "create the link", e))?;
+        if let (true, UnpackMode::Layer) = (self.is_root, self.unpack_mode) {
+            let (uid, gid) = parse_owner(entry)?;
             ignore_unmapped_id(fs::chownat(
                 parent,
                 name,
@@ -376,7 +376,7 @@ impl Unpacker {
                 Some(gid),
                 AtFlags::SYMLINK_NOFOLLOW,
             ))
-            .map_err(|e| path_error(path, "set the owner of", e))?;
+            .map_err(|e| build_path_error(path, "set the owner of", e))?;
         }
         self.set_mtime(entry, parent, name)
     }
@@ -388,43 +388,43 @@ impl Unpacker {
         name: &OsStr,
         path: &Path,
     ) -> Result<(), Error> {
-        let target = PathBuf::from(link_name(entry, &self.pax, path)?);
+        let target = PathBuf::from(parse_link_target(entry, &self.pax, path)?);
         let invalid = |reason: &str| {
             Error::Invalid(format!(
                 "invalid hard link {path:?} in the archive: it points at {target:?}, {reason}"
             ))
         };
-        let Some((directory, last)) = split(&target)? else {
+        let Some((directory, target_name)) = split_path(&target)? else {
             return Err(invalid("the root"));
         };
-        let from = self.jail.open_dir(&directory).map_err(|e| match e {
+        let target_parent = self.root.open_dir(&directory).map_err(|e| match e {
             Errno::NOENT => invalid("which is not in the same layer"),
-            e => path_error(&target, "open the directory of", e),
+            e => build_path_error(&target, "open the directory of", e),
         })?;
         match (
-            fs::statat(&from, &*last, AtFlags::SYMLINK_NOFOLLOW),
+            fs::statat(&target_parent, &*target_name, AtFlags::SYMLINK_NOFOLLOW),
             fs::statat(parent, name, AtFlags::SYMLINK_NOFOLLOW),
         ) {
             (Err(Errno::NOENT), _) => return Err(invalid("which is not in the same layer")),
             // The link already exists.
-            (Ok(a), Ok(b)) if a.st_ino == b.st_ino && a.st_dev == b.st_dev => return Ok(()),
-            (Ok(a), _) if FileType::from_raw_mode(a.st_mode).is_dir() => {
+            (Ok(target_stat), Ok(link_stat)) if target_stat.st_ino == link_stat.st_ino && target_stat.st_dev == link_stat.st_dev => return Ok(()),
+            (Ok(target_stat), _) if FileType::from_raw_mode(target_stat.st_mode).is_dir() => {
                 return Err(invalid("a directory"));
             }
             _ => {}
         }
         self.remove_existing(parent, name, path)?;
-        fs::linkat(&from, &*last, parent, name, AtFlags::empty())
-            .map_err(|e| path_error(path, "create the hard link", e))?;
+        fs::linkat(&target_parent, &*target_name, parent, name, AtFlags::empty())
+            .map_err(|e| build_path_error(path, "create the hard link", e))?;
         // As in containerd, the link's header overrides the mode and owner of the file.
         let stat = fs::statat(parent, name, AtFlags::SYMLINK_NOFOLLOW)
-            .map_err(|e| path_error(path, "stat", e))?;
-        let (mode, (uid, gid)) = (entry.header().mode().map_err(archive_error)?, owner(entry)?);
+            .map_err(|e| build_path_error(path, "stat", e))?;
+        let (mode, (uid, gid)) = (entry.header().mode().map_err(to_archive_error)?, parse_owner(entry)?);
         let differs = (stat.st_mode & 0o7777, stat.st_uid, stat.st_gid)
             != (mode & 0o7777, uid.as_raw(), gid.as_raw());
         if differs && FileType::from_raw_mode(stat.st_mode).is_file() {
             let file = fs::openat(parent, name, OFlags::NOFOLLOW | OFlags::CLOEXEC, Mode::empty())
-                .map_err(|e| path_error(path, "open", e))?;
+                .map_err(|e| build_path_error(path, "open", e))?;
             self.set_attributes(entry, &file, path)?;
         }
         Ok(())
@@ -441,7 +441,7 @@ impl Unpacker {
                 piecework_fs::remove_tree(&directory)
                     .map_err(|e| Error::io(format!("replace {}", path.display()), e))
             }
-            Err(e) => Err(path_error(path, "replace", e)),
+            Err(e) => Err(build_path_error(path, "replace", e)),
         }
     }
 
@@ -455,7 +455,7 @@ impl Unpacker {
         let write_error = |e: io::Error| Error::io(format!("write {}", path.display()), e);
         let (mut total, mut hole) = (0, false);
         loop {
-            let count = source.read(&mut self.buffer).map_err(archive_error)?;
+            let count = source.read(&mut self.buffer).map_err(to_archive_error)?;
             if count == 0 {
                 break;
             }
@@ -479,16 +479,16 @@ impl Unpacker {
     fn copy_extents<R: Read>(
         &mut self,
         entry: &mut tar::Entry<'_, R>,
-        sparse: &Sparse,
+        sparse: &SparseFile,
         file: &mut File,
         path: &Path,
     ) -> Result<(), Error> {
         let write_error = |e: io::Error| Error::io(format!("write {}", path.display()), e);
         self.count_bytes(sparse.size)?;
-        for (offset, length) in sparse.read_extents(entry).map_err(archive_error)? {
+        for (offset, length) in sparse.read_extents(entry).map_err(to_archive_error)? {
             file.seek(SeekFrom::Start(offset)).map_err(write_error)?;
             if self.copy(&mut entry.by_ref().take(length), file, path)? != length {
-                return Err(archive_error(io::ErrorKind::UnexpectedEof.into()));
+                return Err(to_archive_error(io::ErrorKind::UnexpectedEof.into()));
             }
         }
         file.set_len(sparse.size).map_err(write_error)
@@ -502,19 +502,19 @@ impl Unpacker {
         fd: &impl AsFd,
         path: &Path,
     ) -> Result<(), Error> {
-        let mode = entry.header().mode().map_err(archive_error)? & 0o7777;
-        if self.purpose == Purpose::Plain {
+        let mode = entry.header().mode().map_err(to_archive_error)? & 0o7777;
+        if self.unpack_mode == UnpackMode::Plain {
             return fs::fchmod(fd, Mode::from_raw_mode(mode & 0o700 | 0o600))
-                .map_err(|e| path_error(path, "set the mode of", e));
+                .map_err(|e| build_path_error(path, "set the mode of", e));
         }
         if self.is_root {
-            let (uid, gid) = owner(entry)?;
+            let (uid, gid) = parse_owner(entry)?;
             ignore_unmapped_id(fs::fchown(fd, Some(uid), Some(gid)))
-                .map_err(|e| path_error(path, "set the owner of", e))?;
+                .map_err(|e| build_path_error(path, "set the owner of", e))?;
         }
         fs::fchmod(fd, Mode::from_raw_mode(mode))
-            .map_err(|e| path_error(path, "set the mode of", e))?;
-        for (attribute, value) in self.pax.with_prefix("SCHILY.xattr.") {
+            .map_err(|e| build_path_error(path, "set the mode of", e))?;
+        for (attribute, value) in self.pax.filter_by_prefix("SCHILY.xattr.") {
             let is_acl = attribute.starts_with(b"system.posix_acl_");
             // Skip attributes that affect the host, such as `trusted.overlay.redirect` and
             // `security.selinux`.
@@ -541,7 +541,7 @@ impl Unpacker {
                 Err(Errno::INVAL) if is_acl => {
                     tracing::debug!(path = %path.display(), "an ACL could not be set")
                 }
-                Err(e) => return Err(path_error(path, "set an attribute of", e)),
+                Err(e) => return Err(build_path_error(path, "set an attribute of", e)),
             }
         }
         Ok(())
@@ -553,20 +553,20 @@ impl Unpacker {
         parent: &OwnedFd,
         name: &OsStr,
     ) -> Result<(), Error> {
-        let times = timestamps(entry.header().mtime().unwrap_or(0));
+        let times = to_timestamps(entry.header().mtime().unwrap_or(0));
         fs::utimensat(parent, name, &times, AtFlags::SYMLINK_NOFOLLOW)
-            .map_err(|e| path_error(Path::new(name), "set the time of", e))
+            .map_err(|e| build_path_error(Path::new(name), "set the time of", e))
     }
 
     fn finish(&mut self) -> Result<(), Error> {
         for (path, time) in std::mem::take(&mut self.directory_times) {
-            let fd = match self.jail.open_dir(&path) {
+            let fd = match self.root.open_dir(&path) {
                 Ok(fd) => fd,
                 // Replaced by a later entry.
                 Err(_) => continue,
             };
-            fs::futimens(&fd, &timestamps(time))
-                .map_err(|e| path_error(&path, "set the time of", e))?;
+            fs::futimens(&fd, &to_timestamps(time))
+                .map_err(|e| build_path_error(&path, "set the time of", e))?;
         }
         Ok(())
     }
@@ -576,12 +576,12 @@ fn is_device_zero(header: &tar::Header) -> bool {
     matches!((header.device_major(), header.device_minor()), (Ok(Some(0)), Ok(Some(0))))
 }
 
-fn timestamps(seconds: u64) -> Timestamps {
+fn to_timestamps(seconds: u64) -> Timestamps {
     let time = Timespec { tv_sec: i64::try_from(seconds).unwrap_or(0), tv_nsec: 0 };
     Timestamps { last_access: time, last_modification: time }
 }
 
-fn owner<R: Read>(entry: &tar::Entry<'_, R>) -> Result<(Uid, Gid), Error> {
+fn parse_owner<R: Read>(entry: &tar::Entry<'_, R>) -> Result<(Uid, Gid), Error> {
     let narrow = |id: u64| {
         u32::try_from(id)
             .ok()
@@ -589,12 +589,12 @@ fn owner<R: Read>(entry: &tar::Entry<'_, R>) -> Result<(Uid, Gid), Error> {
             .map(|id| if id == u32::MAX { 0 } else { id })
             .ok_or_else(|| Error::Invalid(format!("invalid owner ID {id} in the archive")))
     };
-    let uid = narrow(entry.header().uid().map_err(archive_error)?)?;
-    let gid = narrow(entry.header().gid().map_err(archive_error)?)?;
+    let uid = narrow(entry.header().uid().map_err(to_archive_error)?)?;
+    let gid = narrow(entry.header().gid().map_err(to_archive_error)?)?;
     Ok((Uid::from_raw(uid), Gid::from_raw(gid)))
 }
 
-fn link_name<R: Read>(
+fn parse_link_target<R: Read>(
     entry: &tar::Entry<'_, R>,
     pax: &PaxRecords,
     path: &Path,

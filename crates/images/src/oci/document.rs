@@ -12,7 +12,7 @@ use oci_spec::image::Config;
 use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::{Map, Value};
 
-use super::{go_json, reference::checked_digest};
+use super::{go_json, reference::validate_digest};
 use crate::{Error, ImageConfig, limits};
 
 /// The media type of an OCI image index.
@@ -236,7 +236,7 @@ fn deserialize_config<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Conf
 
 impl Configuration {
     /// Returns the settings needed to run a container.
-    pub fn image_config(&self) -> ImageConfig {
+    pub fn to_image_config(&self) -> ImageConfig {
         let config = &self.config;
         // `Config` yields them in hash order.
         let mut volumes = config.volumes().clone().unwrap_or_default();
@@ -255,7 +255,7 @@ impl Configuration {
 
 /// A parsed index or manifest.
 #[derive(Debug, Clone)]
-pub enum Document {
+pub enum ManifestOrIndex {
     Index(Index),
     Manifest(Box<Manifest>),
 }
@@ -265,7 +265,7 @@ pub enum Document {
 /// # Errors
 ///
 /// Fails for malformed JSON, schema 1 manifests and invalid digests.
-pub fn parse_document(bytes: &[u8]) -> Result<Document, Error> {
+pub fn parse_document(bytes: &[u8]) -> Result<ManifestOrIndex, Error> {
     let value: Value = go_json::decode(bytes, MANIFEST_FIELDS)
         .map_err(|e| Error::Invalid(format!("the image manifest is not JSON: {e}")))?;
     if value.get("schemaVersion").and_then(Value::as_u64) == Some(1) {
@@ -282,7 +282,7 @@ pub fn parse_document(bytes: &[u8]) -> Result<Document, Error> {
         for descriptor in &index.manifests {
             check_descriptor(descriptor)?;
         }
-        return Ok(Document::Index(index));
+        return Ok(ManifestOrIndex::Index(index));
     }
     let mut manifest: Manifest = serde_json::from_value(value).map_err(invalid)?;
     // An image may carry other blobs among its layers; they have no diff ID.
@@ -293,7 +293,7 @@ pub fn parse_document(bytes: &[u8]) -> Result<Document, Error> {
     for layer in &manifest.layers {
         check_descriptor(layer)?;
     }
-    Ok(Document::Manifest(Box::new(manifest)))
+    Ok(ManifestOrIndex::Manifest(Box::new(manifest)))
 }
 
 /// Parses an image configuration and checks that it fits the manifest's number of layers.
@@ -318,7 +318,7 @@ pub fn parse_configuration(bytes: &[u8], layers: usize) -> Result<Configuration,
         )));
     }
     for diff_id in &configuration.rootfs.diff_ids {
-        checked_digest(diff_id).ok_or_else(|| {
+        validate_digest(diff_id).ok_or_else(|| {
             Error::Invalid(format!("the diff_id {diff_id:?} is not a sha256 digest"))
         })?;
     }
@@ -326,7 +326,7 @@ pub fn parse_configuration(bytes: &[u8], layers: usize) -> Result<Configuration,
 }
 
 fn check_descriptor(descriptor: &Descriptor) -> Result<(), Error> {
-    checked_digest(&descriptor.digest).map(|_| ()).ok_or_else(|| {
+    validate_digest(&descriptor.digest).map(|_| ()).ok_or_else(|| {
         Error::Invalid(format!(
             "the digest {:?} must be `sha256:` followed by 64 hex digits",
             descriptor.digest
@@ -482,7 +482,7 @@ mod tests {
     fn accepts_null_map_values_and_sorts_volumes() {
         let text = br#"{"config": {"Volumes": {"/c": {}, "/a": null, "/b": {}}, "Labels": {"a": null}}, "rootfs": {}}"#;
         assert_eq!(
-            parse_configuration(text, 0).unwrap().image_config().volumes,
+            parse_configuration(text, 0).unwrap().to_image_config().volumes,
             ["/a", "/b", "/c"]
         );
     }
@@ -490,7 +490,7 @@ mod tests {
     #[test]
     fn keys_of_a_configuration_may_have_any_case() {
         let text = br#"{"config": {"Env": ["A=1"], "env": ["A=1"], "user": "7", "Labels": null}, "rootfs": {"diff_ids": []}}"#;
-        let config = parse_configuration(text, 0).unwrap().image_config();
+        let config = parse_configuration(text, 0).unwrap().to_image_config();
         assert_eq!((config.user.as_str(), config.env.len()), ("7", 1));
     }
 }

@@ -10,7 +10,8 @@ use super::digest;
 /// Writes an OCI layout of an image with one empty layer.
 ///
 /// # Errors
-/// When the directory cannot be written.
+///
+/// Fails if the directory cannot be written.
 pub fn write_empty_layout(root: &Path) -> io::Result<()> {
     let blobs = root.join("blobs/sha256");
     fs::create_dir_all(&blobs)?;

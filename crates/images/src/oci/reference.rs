@@ -28,7 +28,7 @@ pub struct Reference {
 pub enum Version {
     /// A mutable tag.
     Tag(String),
-    /// `sha256:` and 64 hexadecimal digits of a manifest or an index.
+    /// The digest of a manifest or an index, as `ALGORITHM:HEX`.
     Digest(String),
 }
 
@@ -76,7 +76,7 @@ impl Reference {
             Some(_) => (DEFAULT_REGISTRY.to_string(), path.to_string()),
             None => (DEFAULT_REGISTRY.to_string(), format!("library/{path}")),
         };
-        let registry = canonical_registry(&registry).to_owned();
+        let registry = canonicalize_registry(&registry).to_owned();
         let repository = if registry == DEFAULT_REGISTRY && !repository.contains('/') {
             format!("library/{repository}")
         } else {
@@ -89,7 +89,7 @@ impl Reference {
             validate_component(part).map_err(invalid)?;
         }
         let version = match (digest, tag) {
-            (Some(digest), _) => Version::Digest(checked_digest(digest).ok_or_else(|| {
+            (Some(digest), _) => Version::Digest(validate_digest(digest).ok_or_else(|| {
                 invalid("the digest must be `sha256:` followed by 64 hex digits")
             })?),
             (None, Some(tag)) => {
@@ -116,7 +116,7 @@ impl Reference {
         Ok(Self { registry, repository, version })
     }
 
-    /// Registry and repository, without tag and digest.
+    /// Returns the registry and repository, without the tag or digest.
     pub fn name(&self) -> String {
         format!("{}/{}", self.registry, self.repository)
     }
@@ -139,12 +139,12 @@ pub fn is_loopback(registry: &str) -> bool {
 }
 
 /// Returns the digest if it is a well-formed SHA-256, SHA-384 or SHA-512 digest.
-pub fn checked_digest(digest: &str) -> Option<String> {
+pub fn validate_digest(digest: &str) -> Option<String> {
     super::digest::parse(digest).map(|_| digest.to_string())
 }
 
 /// Maps Docker Hub's addresses to its name in references.
-pub(crate) fn canonical_registry(host: &str) -> &str {
+pub(crate) fn canonicalize_registry(host: &str) -> &str {
     if matches!(host, "index.docker.io" | "registry-1.docker.io") { DEFAULT_REGISTRY } else { host }
 }
 

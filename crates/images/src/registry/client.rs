@@ -25,7 +25,7 @@ use crate::{
     },
     oci::{
         document::{MEDIA_DOCKER_LIST, MEDIA_DOCKER_MANIFEST, MEDIA_INDEX, MEDIA_MANIFEST},
-        reference::checked_digest,
+        reference::validate_digest,
     },
 };
 
@@ -33,7 +33,7 @@ use crate::{
 pub type Credential = (String, String);
 
 /// A client for one repository on one host.
-pub struct Repository {
+pub struct RepositoryClient {
     endpoint: Arc<Endpoint>,
     transport: Arc<Transport>,
     has_succeeded: AtomicBool,
@@ -42,7 +42,7 @@ pub struct Repository {
     /// The result of the latest challenge. Requests are anonymous until the first one.
     authorization: Mutex<Option<Authorization>>,
     /// The URL of a redirect target and an anonymous token for it.
-    redirected: Mutex<Option<(Url, Authorization)>>,
+    redirect_authorization: Mutex<Option<(Url, Authorization)>>,
 }
 
 #[derive(Clone)]
@@ -52,20 +52,21 @@ enum Authorization {
 }
 
 /// A raw manifest or index.
-pub struct Manifest {
+pub struct RawManifest {
     pub bytes: Vec<u8>,
     /// The `Docker-Content-Digest` header.
     pub reported_digest: Option<String>,
 }
 
-impl Repository {
+impl RepositoryClient {
+    /// Creates a client for the repository `name`. Without a `credential`, access is anonymous.
     pub fn new(
         endpoint: Arc<Endpoint>,
         transport: Arc<Transport>,
         name: &str,
         credential: Option<Credential>,
     ) -> Self {
-        let (authorization, redirected, has_succeeded) = Default::default();
+        let (authorization, redirect_authorization, has_succeeded) = Default::default();
         Self {
             endpoint,
             transport,
@@ -73,10 +74,11 @@ impl Repository {
             name: name.to_owned(),
             credential,
             authorization,
-            redirected,
+            redirect_authorization,
         }
     }
 
+    /// Returns the endpoint's `HOST[:PORT]`.
     pub fn host(&self) -> &str {
         &self.endpoint.host
     }
@@ -91,10 +93,10 @@ impl Repository {
     /// # Errors
     ///
     /// Fails if the request fails or the manifest is too large.
-    pub async fn manifest(&self, version: &str) -> Result<Manifest, RegistryError> {
+    pub async fn fetch_manifest(&self, version: &str) -> Result<RawManifest, RegistryError> {
         let response = self.request_manifest(Method::GET, version).await?;
-        Ok(Manifest {
-            reported_digest: reported_digest(&response),
+        Ok(RawManifest {
+            reported_digest: parse_digest_header(&response),
             bytes: read_body(response, "manifest", MAX_MANIFEST_BYTES).await?,
         })
     }
@@ -105,13 +107,13 @@ impl Repository {
     /// # Errors
     ///
     /// Fails on a transport or authentication error.
-    pub async fn digest(&self, version: &str) -> Result<Option<String>, RegistryError> {
+    pub async fn fetch_digest(&self, version: &str) -> Result<Option<String>, RegistryError> {
         match self.request_manifest(Method::HEAD, version).await {
-            Ok(response) => Ok(reported_digest(&response)),
+            Ok(response) => Ok(parse_digest_header(&response)),
             Err(RegistryError::Status { status, .. }) if status != StatusCode::UNAUTHORIZED => {
                 Ok(None)
             }
-            Err(probe) => Err(probe),
+            Err(error) => Err(error),
         }
     }
 
@@ -121,7 +123,7 @@ impl Repository {
     /// # Errors
     ///
     /// Fails on a transport error or an unsuccessful status.
-    pub async fn blob(
+    pub async fn fetch_blob(
         &self,
         digest: &str,
         external: Option<&str>,
@@ -134,7 +136,7 @@ impl Repository {
             Some(url) => {
                 check_status(
                     self.follow_redirects(
-                        &with_range(self.request(Method::GET, url)).build()?,
+                        &with_range(self.build_request(Method::GET, url)).build()?,
                         None,
                     )
                     .await?,
@@ -143,7 +145,7 @@ impl Repository {
             }
             None => {
                 self.send(with_range(
-                    self.api_request(Method::GET, &format!("{}/blobs/{digest}", self.name)).await?,
+                    self.build_api_request(Method::GET, &format!("{}/blobs/{digest}", self.name)).await?,
                 ))
                 .await
             }
@@ -162,7 +164,7 @@ impl Repository {
         let mut retries = 0;
         loop {
             match self
-                .send(self.api_request(method.clone(), &path).await?.header(ACCEPT, &accepted))
+                .send(self.build_api_request(method.clone(), &path).await?.header(ACCEPT, &accepted))
                 .await
             {
                 Err(error) if error.is_overload() && retries < MANIFEST_RETRIES => retries += 1,
@@ -173,18 +175,18 @@ impl Repository {
     }
 
     /// Only describes a request; `follow_redirects` picks the client for each hop.
-    fn request(&self, method: Method, url: &str) -> RequestBuilder {
-        self.transport.client(&self.endpoint.root).request(method, url)
+    fn build_request(&self, method: Method, url: &str) -> RequestBuilder {
+        self.transport.select_client(&self.endpoint.root).request(method, url)
     }
 
-    async fn api_request(
+    async fn build_api_request(
         &self,
         method: Method,
         path: &str,
     ) -> Result<RequestBuilder, RegistryError> {
         let root = self.transport.detect_root().await?;
         let request = self
-            .request(method, &format!("{root}{path}"))
+            .build_request(method, &format!("{root}{path}"))
             .headers(self.endpoint.settings.headers.clone());
         Ok(request.query(&[("ns", &self.endpoint.namespace)]))
     }
@@ -203,7 +205,7 @@ impl Repository {
                 if cached.is_none() && self.credential.is_some() =>
             {
                 probe = self
-                    .follow_redirects(&self.api_request(Method::GET, "").await?.build()?, None)
+                    .follow_redirects(&self.build_api_request(Method::GET, "").await?.build()?, None)
                     .await?;
                 Some(&probe)
             }
@@ -223,7 +225,7 @@ impl Repository {
             && !is_same_server(request.url(), response.url())
             && let Some(token) = self.authenticate(&response, None, None).await?
         {
-            *self.redirected.lock().unwrap_or_else(PoisonError::into_inner) =
+            *self.redirect_authorization.lock().unwrap_or_else(PoisonError::into_inner) =
                 Some((response.url().clone(), token));
             let cached = self.authorization.lock().unwrap_or_else(PoisonError::into_inner).clone();
             response = self.follow_redirects(&request, cached.as_ref()).await?;
@@ -232,15 +234,14 @@ impl Repository {
         check_status(response).await
     }
 
-    /// Follows redirects manually, because reqwest leaks credentials to a second host that
-    /// redirects to itself.
+    /// Follows redirects manually, so that credentials are sent only to the server they belong to.
     async fn follow_redirects(
         &self,
         request: &Request,
         authorization: Option<&Authorization>,
     ) -> Result<Response, RegistryError> {
         let mut url = request.url().clone();
-        let redirected = self.redirected.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let redirected = self.redirect_authorization.lock().unwrap_or_else(PoisonError::into_inner).clone();
         for _ in 0..=MAX_REDIRECTIONS {
             let is_original = is_same_server(request.url(), &url);
             let redirect_token = redirected
@@ -249,7 +250,7 @@ impl Repository {
                 .map(|(_, token)| token);
             let authorization = authorization.filter(|_| is_original).or(redirect_token);
             let mut hop =
-                self.transport.client(&url).request(request.method().clone(), url.clone());
+                self.transport.select_client(&url).request(request.method().clone(), url.clone());
             // Configured headers and the body may hold secrets, so they stay with the first server.
             for (name, value) in request.headers() {
                 let is_replaced = name == AUTHORIZATION && authorization.is_some();
@@ -384,7 +385,7 @@ impl Repository {
                 let query: Vec<_> =
                     scopes.iter().map(|scope| ("scope", *scope)).chain(service).collect();
                 let request = self
-                    .request(Method::GET, realm)
+                    .build_request(Method::GET, realm)
                     .headers(headers.clone())
                     .query(&query)
                     .build()?;
@@ -416,7 +417,7 @@ impl Repository {
             .append_pair("client_id", "piecework")
             .finish();
         let request = self
-            .request(Method::POST, realm)
+            .build_request(Method::POST, realm)
             .headers(headers)
             .header(CONTENT_TYPE, "application/x-www-form-urlencoded");
         check_status(self.follow_redirects(&request.body(form).build()?, None).await?).await
@@ -431,8 +432,8 @@ fn is_same_server(original: &Url, target: &Url) -> bool {
     is_upgrade || original.origin() == target.origin()
 }
 
-fn reported_digest(response: &Response) -> Option<String> {
-    response.headers().get("docker-content-digest")?.to_str().ok().and_then(checked_digest)
+fn parse_digest_header(response: &Response) -> Option<String> {
+    response.headers().get("docker-content-digest")?.to_str().ok().and_then(validate_digest)
 }
 
 async fn check_status(response: Response) -> Result<Response, RegistryError> {

@@ -11,7 +11,7 @@ use super::{
 };
 use crate::{
     Error,
-    oci::reference::{DEFAULT_REGISTRY, canonical_registry, is_loopback, is_valid_registry},
+    oci::reference::{DEFAULT_REGISTRY, canonicalize_registry, is_loopback, is_valid_registry},
 };
 
 /// The directories that containerd 2 searches by default.
@@ -45,8 +45,8 @@ impl FromStr for Mirror {
                 "expected REGISTRY=[http://]HOST[:PORT], such as docker.io=127.0.0.1:5000".into(),
             )
         })?;
-        Address::parse(address)?;
-        Ok(Self { registry: canonical_registry(registry).to_owned(), address: address.to_owned() })
+        RegistryAddress::parse(address)?;
+        Ok(Self { registry: canonicalize_registry(registry).to_owned(), address: address.to_owned() })
     }
 }
 
@@ -64,9 +64,9 @@ impl FromStr for InsecureRegistry {
     type Err = Error;
 
     fn from_str(text: &str) -> Result<Self, Error> {
-        match (text.parse(), Address::parse(text)) {
+        match (text.parse(), RegistryAddress::parse(text)) {
             (Ok(network), _) => Ok(Self::Network(network)),
-            (_, Ok(Address { host, path: "", .. })) if is_valid_registry(host) => {
+            (_, Ok(RegistryAddress { host, path: "", .. })) if is_valid_registry(host) => {
                 Ok(Self::Host(host.to_owned()))
             }
             _ => Err(Error::Invalid(
@@ -80,7 +80,7 @@ impl FromStr for InsecureRegistry {
 impl InsecureRegistry {
     fn matches(&self, host: &str, url: &Url) -> bool {
         match (self, url.host()) {
-            (Self::Host(name), _) => canonical_registry(name).eq_ignore_ascii_case(host),
+            (Self::Host(name), _) => canonicalize_registry(name).eq_ignore_ascii_case(host),
             (Self::Network(network), Some(url::Host::Ipv4(ip))) => {
                 network.contains(&IpAddr::V4(ip))
             }
@@ -94,7 +94,7 @@ impl InsecureRegistry {
 
 /// Where an endpoint was configured, which decides the credentials that it may receive.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Role {
+pub(crate) enum EndpointRole {
     FlagMirror,
     HostsFileMirror,
     Server,
@@ -104,7 +104,7 @@ pub(crate) enum Role {
 pub(crate) struct Endpoint {
     /// `HOST[:PORT]`.
     pub host: String,
-    pub role: Role,
+    pub role: EndpointRole,
     /// The API root, with a trailing slash.
     pub root: Url,
     /// The API root in the other scheme, if the host may use either.
@@ -116,7 +116,7 @@ pub(crate) struct Endpoint {
 
 impl Endpoint {
     /// Returns whether the endpoint has this capability.
-    pub fn can(&self, capability: Capability) -> bool {
+    pub fn has_capability(&self, capability: Capability) -> bool {
         self.settings.capabilities.is_empty() || self.settings.capabilities.contains(&capability)
     }
 }
@@ -129,19 +129,19 @@ impl RegistryConfig {
         let file = HostsFile::load(roots, registry)?;
         let mut endpoints = Vec::new();
         for mirror in self.mirrors.iter().filter(|mirror| mirror.registry == registry) {
-            let address = Address::parse(&mirror.address)?;
+            let address = RegistryAddress::parse(&mirror.address)?;
             // The flag cannot name a CA, so it comes from the mirror's own directory.
             let settings = HostSettings {
                 tls: HostsFile::load(roots, address.host)?.server_settings.tls,
                 ..HostSettings::default()
             };
-            endpoints.push(self.build_endpoint(registry, &address, Role::FlagMirror, settings)?);
+            endpoints.push(self.build_endpoint(registry, &address, EndpointRole::FlagMirror, settings)?);
         }
         for (address, settings) in file.mirrors {
             endpoints.push(self.build_endpoint(
                 registry,
-                &Address::parse(&address)?,
-                Role::HostsFileMirror,
+                &RegistryAddress::parse(&address)?,
+                EndpointRole::HostsFileMirror,
                 settings,
             )?);
         }
@@ -149,23 +149,23 @@ impl RegistryConfig {
             override_path: file.server_settings.override_path && file.server.is_some(),
             ..file.server_settings
         };
-        let address = Address::parse(file.server.as_deref().unwrap_or(registry))?;
-        endpoints.push(self.build_endpoint(registry, &address, Role::Server, settings)?);
+        let address = RegistryAddress::parse(file.server.as_deref().unwrap_or(registry))?;
+        endpoints.push(self.build_endpoint(registry, &address, EndpointRole::Server, settings)?);
         Ok(endpoints)
     }
 
     fn build_endpoint(
         &self,
         registry: &str,
-        address: &Address<'_>,
-        role: Role,
+        address: &RegistryAddress<'_>,
+        role: EndpointRole,
         mut settings: HostSettings,
     ) -> Result<Endpoint, Error> {
         let (http, https) = (
             address.to_root("http", settings.override_path)?,
             address.to_root("https", settings.override_path)?,
         );
-        let host = canonical_registry(address.host).to_owned();
+        let host = canonicalize_registry(address.host).to_owned();
         let has_tls_settings = settings.tls != TlsSettings::default();
         let is_insecure = self.insecure.iter().any(|insecure| insecure.matches(&host, &https));
         settings.tls.skip_verify |= is_insecure;
@@ -189,13 +189,13 @@ impl RegistryConfig {
 }
 
 /// `[SCHEME://]HOST[:PORT][/PATH]`. Unlike a `Url`, it keeps a default port and a missing scheme.
-struct Address<'a> {
+struct RegistryAddress<'a> {
     scheme: Option<&'a str>,
     host: &'a str,
     path: &'a str,
 }
 
-impl<'a> Address<'a> {
+impl<'a> RegistryAddress<'a> {
     fn parse(text: &'a str) -> Result<Self, Error> {
         let (scheme, rest) =
             text.split_once("://").map_or((None, text), |(scheme, rest)| (Some(scheme), rest));

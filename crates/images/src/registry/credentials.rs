@@ -17,7 +17,7 @@ use sha2::{Digest, Sha256};
 use super::credential_helper;
 use crate::{
     limits::MAX_CREDENTIALS,
-    oci::{go_json, reference::canonical_registry},
+    oci::{go_json, reference::canonicalize_registry},
 };
 
 const FIELDS: &[&str] =
@@ -99,11 +99,11 @@ struct Auth {
 /// Credentials from any number of documents, in the order in which they were added.
 #[derive(Clone, Default, PartialEq, Eq)]
 pub struct Keyring {
-    entries: Vec<Entry>,
+    entries: Vec<KeyringEntry>,
 }
 
 #[derive(Clone, PartialEq, Eq)]
-struct Entry {
+struct KeyringEntry {
     /// Each DNS label may contain `*` wildcards.
     host: String,
     /// A repository path prefix. Empty matches the whole registry.
@@ -126,16 +126,16 @@ impl Keyring {
             Ok(config) => (config, None),
             Err(warning) => (NodeConfig::default(), Some(warning)),
         };
-        let mut credentials = self.candidates(registry, repository);
+        let mut credentials = self.find_candidates(registry, repository);
         if let Some(program) = config.find_helper(registry) {
-            match credential_helper::get(&program, registry).await {
+            match credential_helper::fetch_credential(&program, registry).await {
                 Ok(credential) => credentials.extend(credential),
                 Err(error) => warning = Some(format!("the credential helper {program} {error}")),
             }
         }
         let mut stored = Keyring::default();
         stored.add(config.auths);
-        credentials.extend(stored.candidates(registry, repository));
+        credentials.extend(stored.find_candidates(registry, repository));
         let mut seen = BTreeSet::new();
         credentials.retain(|credential| seen.insert(credential.clone()));
         ResolvedCredentials { credentials, warning }
@@ -168,22 +168,22 @@ impl Keyring {
         for (key, auth) in auths {
             let refresh_token = (!auth.identitytoken.is_empty())
                 .then(|| (String::new(), auth.identitytoken.clone()));
-            for (user, password) in auth.pair().into_iter().chain(refresh_token) {
+            for (user, password) in auth.into_credential().into_iter().chain(refresh_token) {
                 let (host, path) = parse_key(&key);
-                self.entries.push(Entry { host, path, user, password });
+                self.entries.push(KeyringEntry { host, path, user, password });
             }
         }
     }
 
     /// Returns up to [`MAX_CREDENTIALS`] distinct `(user, password)` pairs for an image, most
     /// specific first.
-    pub fn candidates(&self, registry: &str, repository: &str) -> Vec<(String, String)> {
-        let mut found: Vec<&Entry> =
+    pub fn find_candidates(&self, registry: &str, repository: &str) -> Vec<(String, String)> {
+        let mut matching: Vec<&KeyringEntry> =
             self.entries.iter().filter(|entry| entry.matches(registry, repository)).collect();
         // The stable sort keeps document order for ties.
-        found.sort_by_key(|entry| (entry.host.contains('*'), std::cmp::Reverse(entry.path.len())));
+        matching.sort_by_key(|entry| (entry.host.contains('*'), std::cmp::Reverse(entry.path.len())));
         let mut pairs = Vec::new();
-        for entry in found {
+        for entry in matching {
             let pair = (entry.user.clone(), entry.password.clone());
             if pairs.len() < MAX_CREDENTIALS && !pairs.contains(&pair) {
                 pairs.push(pair);
@@ -206,7 +206,7 @@ impl Keyring {
 }
 
 impl Auth {
-    fn pair(self) -> Option<(String, String)> {
+    fn into_credential(self) -> Option<(String, String)> {
         if self.auth.is_empty() {
             return (!self.username.is_empty()).then_some((self.username, self.password));
         }
@@ -224,7 +224,7 @@ impl Auth {
     }
 }
 
-impl Entry {
+impl KeyringEntry {
     fn matches(&self, registry: &str, repository: &str) -> bool {
         let path_matches = self.path.is_empty()
             || repository
@@ -262,7 +262,7 @@ fn parse_key(key: &str) -> (String, String) {
     let path =
         strip_version("v1").or_else(|| strip_version("v2")).unwrap_or(path).trim_matches('/');
     // Docker Hub keeps its credentials under its old address.
-    (canonical_registry(host).to_string(), path.to_string())
+    (canonicalize_registry(host).to_string(), path.to_string())
 }
 
 #[cfg(test)]
@@ -306,7 +306,7 @@ mod tests {
             .unwrap();
         let users = |registry: &str, repository: &str| -> Vec<String> {
             keyring
-                .candidates(registry, repository)
+                .find_candidates(registry, repository)
                 .into_iter()
                 .map(|(user, password)| format!("{user}/{password}"))
                 .collect()

@@ -10,14 +10,14 @@ pub enum RegistryError {
     #[error(transparent)]
     Request(#[from] reqwest::Error),
     #[error("status {status}")]
-    Status { status: StatusCode, reason: Option<Reason> },
+    Status { status: StatusCode, reason: Option<ErrorDetail> },
     #[error("{0}")]
     Other(String),
 }
 
 /// One of a body's `errors` (OCI distribution specification 1.1, "Error Codes").
 #[derive(Debug, Deserialize)]
-pub struct Reason {
+pub struct ErrorDetail {
     code: String,
     #[serde(default)]
     message: String,
@@ -28,7 +28,7 @@ impl RegistryError {
     pub fn from_response(status: StatusCode, body: &[u8]) -> Self {
         #[derive(Deserialize)]
         struct Body {
-            errors: Vec<Reason>,
+            errors: Vec<ErrorDetail>,
         }
         let reason = serde_json::from_slice::<Body>(body)
             .ok()

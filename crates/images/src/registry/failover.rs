@@ -10,8 +10,8 @@ use std::sync::{
 use tokio::sync::OnceCell;
 
 use super::{
-    client::Repository,
-    config::{Endpoint, Role},
+    client::RepositoryClient,
+    config::{Endpoint, EndpointRole},
     credentials::Keyring,
     hosts_file::Capability,
     transport::Transport,
@@ -22,20 +22,20 @@ use crate::{Error, oci::reference::Reference};
 pub struct Failover<'a> {
     reference: &'a Reference,
     pull_secrets: &'a Keyring,
-    sources: Vec<Source>,
+    sources: Vec<EndpointState>,
 }
 
-struct Source {
+struct EndpointState {
     endpoint: Arc<Endpoint>,
     /// Created on first use, so that an unused endpoint runs no credential helper.
-    clients: OnceCell<Clients>,
+    clients: OnceCell<EndpointClients>,
     /// An endpoint that has failed is tried last, so that its timeout is paid once.
     has_failed: AtomicBool,
 }
 
-struct Clients {
+struct EndpointClients {
     /// One for each set of credentials, including none.
-    repositories: Vec<Arc<Repository>>,
+    repositories: Vec<Arc<RepositoryClient>>,
     /// The index of the last one that was accepted.
     accepted: AtomicUsize,
     /// Why some of the node's credentials are missing.
@@ -43,12 +43,13 @@ struct Clients {
 }
 
 impl<'a> Failover<'a> {
+    /// Creates the failover state for one pull. `endpoints` are in order of preference.
     pub fn new(
         reference: &'a Reference,
         pull_secrets: &'a Keyring,
         endpoints: Vec<Endpoint>,
     ) -> Self {
-        let to_source = |endpoint| Source {
+        let to_source = |endpoint| EndpointState {
             endpoint: Arc::new(endpoint),
             clients: OnceCell::new(),
             has_failed: AtomicBool::new(false),
@@ -59,24 +60,26 @@ impl<'a> Failover<'a> {
     /// Returns whether tags and content may have to come from different endpoints.
     pub fn has_split_capabilities(&self) -> bool {
         self.sources.iter().any(|source| {
-            source.endpoint.can(Capability::Pull) != source.endpoint.can(Capability::Resolve)
+            source.endpoint.has_capability(Capability::Pull) != source.endpoint.has_capability(Capability::Resolve)
         })
     }
 
     /// Returns the first success of `request` among the endpoints with `capability`.
     ///
     /// # Errors
-    /// The registry's own error, with those of its mirrors appended.
+    ///
+    /// If all endpoints fail, returns the registry's own error with those of its mirrors appended.
+    /// A local I/O error is returned immediately.
     pub async fn run<T, F>(
         &self,
         capability: Capability,
-        request: impl Fn(Arc<Repository>) -> F,
+        request: impl Fn(Arc<RepositoryClient>) -> F,
     ) -> Result<T, Error>
     where
         F: Future<Output = Result<T, Error>>,
     {
-        let mut sources: Vec<&Source> =
-            self.sources.iter().filter(|source| source.endpoint.can(capability)).collect();
+        let mut sources: Vec<&EndpointState> =
+            self.sources.iter().filter(|source| source.endpoint.has_capability(capability)).collect();
         sources.sort_by_key(|source| source.has_failed.load(Relaxed));
         let mut failures = Vec::new();
         for source in sources {
@@ -102,8 +105,8 @@ impl<'a> Failover<'a> {
                 }
             }
         }
-        failures.sort_by_key(|(endpoint, _)| endpoint.role == Role::Server);
-        let Some((_, mut last)) = failures.pop() else {
+        failures.sort_by_key(|(endpoint, _)| endpoint.role == EndpointRole::Server);
+        let Some((_, mut primary_error)) = failures.pop() else {
             let name = format!("{capability:?}").to_lowercase();
             return Err(self.to_pull_error(format!(
                 "no host in the registry's hosts.toml has the capability {name:?}"
@@ -114,16 +117,16 @@ impl<'a> Failover<'a> {
                 Error::Pull { message, .. } | Error::Denied { message, .. } => message,
                 other => other.to_string(),
             };
-            append(&mut last, &format!("also tried {}: {reason}", endpoint.host));
+            append_note(&mut primary_error, &format!("also tried {}: {reason}", endpoint.host));
         }
-        Err(last)
+        Err(primary_error)
     }
 
     fn to_pull_error(&self, message: String) -> Error {
         Error::Pull { reference: self.reference.to_string(), message }
     }
 
-    async fn create_clients(&self, endpoint: &Arc<Endpoint>) -> Result<Clients, Error> {
+    async fn create_clients(&self, endpoint: &Arc<Endpoint>) -> Result<EndpointClients, Error> {
         let Reference { registry, repository, .. } = self.reference;
         let transport = Arc::new(Transport::new(endpoint)?);
         let host_credentials = self.pull_secrets.resolve(&endpoint.host, repository).await;
@@ -132,12 +135,12 @@ impl<'a> Failover<'a> {
         // node's credentials go only to the server that stands in for the registry.
         let inherited = match endpoint.role {
             _ if endpoint.host == *registry => Vec::new(),
-            Role::FlagMirror => Vec::new(),
-            Role::HostsFileMirror => self.pull_secrets.candidates(registry, repository),
-            Role::Server => {
-                let found = self.pull_secrets.resolve(registry, repository).await;
-                warning = warning.or(found.warning);
-                found.credentials
+            EndpointRole::FlagMirror => Vec::new(),
+            EndpointRole::HostsFileMirror => self.pull_secrets.find_candidates(registry, repository),
+            EndpointRole::Server => {
+                let resolved = self.pull_secrets.resolve(registry, repository).await;
+                warning = warning.or(resolved.warning);
+                resolved.credentials
             }
         };
         // Anonymous access is tried too: expired credentials must not block public images.
@@ -149,7 +152,7 @@ impl<'a> Failover<'a> {
             .chain(inherited.into_iter().map(Some));
         let repositories = credentials
             .map(|credential| {
-                Arc::new(Repository::new(
+                Arc::new(RepositoryClient::new(
                     endpoint.clone(),
                     transport.clone(),
                     repository,
@@ -157,12 +160,12 @@ impl<'a> Failover<'a> {
                 ))
             })
             .collect();
-        Ok(Clients { repositories, accepted: AtomicUsize::new(0), warning })
+        Ok(EndpointClients { repositories, accepted: AtomicUsize::new(0), warning })
     }
 }
 
-impl Clients {
-    async fn run<T, F>(&self, request: &impl Fn(Arc<Repository>) -> F) -> Result<T, Error>
+impl EndpointClients {
+    async fn run<T, F>(&self, request: &impl Fn(Arc<RepositoryClient>) -> F) -> Result<T, Error>
     where
         F: Future<Output = Result<T, Error>>,
     {
@@ -176,7 +179,7 @@ impl Clients {
                 Err(Error::Denied { .. }) if index + 1 < self.repositories.len() => index += 1,
                 Err(mut error) => {
                     if let Some(warning) = &self.warning {
-                        append(&mut error, warning);
+                        append_note(&mut error, warning);
                     }
                     return Err(error);
                 }
@@ -185,7 +188,7 @@ impl Clients {
     }
 }
 
-fn append(error: &mut Error, note: &str) {
+fn append_note(error: &mut Error, note: &str) {
     if let Error::Pull { message, .. } | Error::Denied { message, .. } | Error::Invalid(message) =
         error
     {

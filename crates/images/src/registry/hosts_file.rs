@@ -83,7 +83,8 @@ impl HostsFile {
     /// one.
     ///
     /// # Errors
-    /// If `hosts.toml` cannot be read or is invalid. Ignoring it would bypass the operator's
+    ///
+    /// Fails if `hosts.toml` cannot be read or is invalid. Ignoring it would bypass the operator's
     /// mirrors.
     pub fn load(roots: &[PathBuf], registry: &str) -> Result<Self, Error> {
         let portable = registry

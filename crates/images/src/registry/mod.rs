@@ -1,4 +1,8 @@
 //! The registry client: endpoints and mirrors, credentials, TLS, retries and failover.
+//!
+//! `config` maps a registry name to an ordered list of endpoints. `failover` tries each request
+//! against those endpoints and their credentials. `client` handles authentication and redirects for
+//! one repository, and `transport` sends the individual HTTP requests.
 
 pub(crate) mod client;
 pub(crate) mod config;

@@ -47,7 +47,8 @@ impl TlsSettings {
     /// Reads the files and builds a client configuration.
     ///
     /// # Errors
-    /// If a file cannot be read or lacks the certificate or key that it should hold.
+    ///
+    /// Fails if a file cannot be read or lacks the expected certificate or key.
     pub fn load(&self) -> Result<ClientConfig, Error> {
         let provider = Arc::new(crypto::ring::default_provider());
         let configured = self
@@ -64,7 +65,7 @@ impl TlsSettings {
         let verifier: Arc<dyn ServerCertVerifier> = if self.skip_verify {
             Arc::new(NoVerifier(provider.signature_verification_algorithms))
         } else {
-            Arc::new(Verifier {
+            Arc::new(RegistryCertVerifier {
                 configured,
                 trusted: OnceLock::new(),
                 algorithms: provider.signature_verification_algorithms,
@@ -123,7 +124,7 @@ fn load_host_certificates() -> Vec<CertificateDer<'static>> {
     loaded.certs
 }
 
-fn parse(der: &[u8]) -> Option<X509Certificate<'_>> {
+fn parse_certificate(der: &[u8]) -> Option<X509Certificate<'_>> {
     x509_parser::parse_x509_certificate(der).ok().map(|(_, certificate)| certificate)
 }
 
@@ -145,14 +146,14 @@ fn check_validity(
 }
 
 #[derive(Debug)]
-struct Verifier {
+struct RegistryCertVerifier {
     configured: Vec<CertificateDer<'static>>,
     /// `configured` and the host's certificates. Loaded on demand: plain HTTP needs none.
     trusted: OnceLock<Vec<CertificateDer<'static>>>,
     algorithms: WebPkiSupportedAlgorithms,
 }
 
-impl Verifier {
+impl RegistryCertVerifier {
     /// CAs with name constraints do not count, because only webpki evaluates those.
     fn is_issued_by(&self, leaf: &X509Certificate<'_>, ca: &X509Certificate<'_>) -> bool {
         let (key, signature) =
@@ -165,7 +166,7 @@ impl Verifier {
     }
 }
 
-impl ServerCertVerifier for Verifier {
+impl ServerCertVerifier for RegistryCertVerifier {
     fn verify_server_cert(
         &self,
         end_entity: &CertificateDer<'_>,
@@ -179,10 +180,10 @@ impl ServerCertVerifier for Verifier {
             .get_or_init(|| [self.configured.clone(), load_host_certificates()].concat());
         let mut issuers = trusted
             .iter()
-            .filter_map(|der| Some((der, parse(der)?)))
+            .filter_map(|der| Some((der, parse_certificate(der)?)))
             .filter(|(_, ca)| can_issue(ca) && check_validity(ca, now).is_ok());
         let parsed = ParsedCertificate::try_from(end_entity)?;
-        let leaf = parse(end_entity).ok_or(CertificateError::BadEncoding)?;
+        let leaf = parse_certificate(end_entity).ok_or(CertificateError::BadEncoding)?;
         let is_pinned = trusted.iter().any(|der| der.as_ref() == end_entity.as_ref());
         if is_pinned || leaf.is_ca() {
             if !is_pinned && !issuers.any(|(_, ca)| self.is_issued_by(&leaf, &ca)) {
@@ -284,7 +285,7 @@ struct ClientIdentities(Vec<Arc<CertifiedKey>>);
 impl ResolvesClientCert for ClientIdentities {
     fn resolve(&self, issuers: &[&[u8]], schemes: &[SignatureScheme]) -> Option<Arc<CertifiedKey>> {
         let is_accepted = |der: &CertificateDer<'_>| {
-            parse(der).is_some_and(|certificate| issuers.contains(&certificate.issuer().as_raw()))
+            parse_certificate(der).is_some_and(|certificate| issuers.contains(&certificate.issuer().as_raw()))
         };
         let mut usable =
             self.0.iter().filter(|identity| identity.key.choose_scheme(schemes).is_some());

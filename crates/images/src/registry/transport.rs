@@ -24,8 +24,11 @@ pub struct Transport {
 }
 
 impl Transport {
+    /// Creates the HTTP clients for `endpoint`.
+    ///
     /// # Errors
-    /// If the endpoint's certificate or key files cannot be loaded.
+    ///
+    /// Fails if the endpoint's certificate or key files cannot be loaded.
     pub fn new(endpoint: &Endpoint) -> Result<Self, Error> {
         let build = |builder: ClientBuilder, tls: &TlsSettings| -> Result<Client, Error> {
             builder
@@ -60,7 +63,7 @@ impl Transport {
     }
 
     /// Returns the client that reaches `url`.
-    pub fn client(&self, url: &Url) -> &Client {
+    pub fn select_client(&self, url: &Url) -> &Client {
         self.loopback_client
             .as_ref()
             .filter(|_| url.host_str().is_some_and(is_loopback))
@@ -98,6 +101,6 @@ impl Transport {
     }
 
     async fn probe(&self, root: &Url) -> reqwest::Result<Response> {
-        self.client(root).execute(Request::new(reqwest::Method::GET, root.clone())).await
+        self.select_client(root).execute(Request::new(reqwest::Method::GET, root.clone())).await
     }
 }

@@ -8,22 +8,22 @@ use std::{
     sync::{Arc, Mutex, PoisonError},
 };
 
-use super::content::Stamp;
+use super::content::IndexStamp;
 use crate::{Image, limits::MAX_CACHED_IMAGES};
 
 /// A shared cache of verified images.
 #[derive(Debug, Clone, Default)]
-pub struct ImageCache(Arc<Mutex<Entries>>);
+pub struct ImageCache(Arc<Mutex<CacheState>>);
 
 #[derive(Debug, Default)]
-struct Entries {
-    stamp: Option<Stamp>,
+struct CacheState {
+    stamp: Option<IndexStamp>,
     images: BTreeMap<String, Image>,
 }
 
 impl ImageCache {
     /// Returns the cached image if the index is still at `stamp`.
-    pub fn get(&self, stamp: Option<Stamp>, reference: &str) -> Option<Image> {
+    pub fn get(&self, stamp: Option<IndexStamp>, reference: &str) -> Option<Image> {
         let entries = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         (stamp.is_some() && entries.stamp == stamp)
             .then(|| entries.images.get(reference).cloned())
@@ -32,7 +32,7 @@ impl ImageCache {
 
     /// Caches an image. Take `stamp` before reading the image, so that a concurrent change
     /// invalidates the entry.
-    pub fn insert(&self, stamp: Option<Stamp>, reference: &str, image: &Image) {
+    pub fn insert(&self, stamp: Option<IndexStamp>, reference: &str, image: &Image) {
         let mut entries = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         if entries.stamp != stamp || entries.images.len() >= MAX_CACHED_IMAGES {
             entries.images.clear();

@@ -21,12 +21,12 @@ use crate::{
     Error, Image,
     layers::{
         compression::decompress,
-        unpack::{Purpose, unpack},
+        unpack::{UnpackMode, unpack},
     },
     limits::{self, UnpackLimits},
     oci::{
         digest,
-        document::{Configuration, Document, Manifest, parse_configuration, parse_document},
+        document::{Configuration, ManifestOrIndex, Manifest, parse_configuration, parse_document},
         reference::Reference,
     },
 };
@@ -56,7 +56,7 @@ const REFERENCES: &str = "references.json";
 
 /// Identifies a version of the reference index across processes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Stamp {
+pub struct IndexStamp {
     inode: u64,
     seconds: i64,
     nanoseconds: i64,
@@ -65,7 +65,7 @@ pub struct Stamp {
 
 /// The store directory. All methods block, so async callers should use `spawn_blocking`.
 #[derive(Debug, Clone)]
-pub struct Content {
+pub struct ContentStore {
     root: PathBuf,
     limits: UnpackLimits,
 }
@@ -97,6 +97,7 @@ impl Drop for LockFile {
 pub struct StagingDir(PathBuf);
 
 impl StagingDir {
+    /// Returns the directory's path.
     pub fn path(&self) -> &Path {
         &self.0
     }
@@ -118,7 +119,7 @@ impl Drop for StagingDir {
 const LAYER_FILES: &str = "fs";
 
 /// Returns the hex part of a digest, validating it because it is used as a path.
-fn digest_hex(digest: &str) -> Result<&str, Error> {
+fn extract_digest_hex(digest: &str) -> Result<&str, Error> {
     // All algorithms share one directory; their digests differ in length.
     digest::parse(digest)
         .map(|_| digest::strip_algorithm(digest))
@@ -137,7 +138,7 @@ fn sync_directory(path: &Path) -> Result<(), Error> {
         .map_err(|e| Error::io(format!("flush {}", path.display()), e))
 }
 
-impl Content {
+impl ContentStore {
     fn create_directories(root: &Path) -> Result<(), Error> {
         for directory in ["blobs/sha256", "layers", "tmp"] {
             let path = root.join(directory);
@@ -160,7 +161,7 @@ impl Content {
         Self::create_directories(root)?;
         let content = Self { root: root.to_path_buf(), limits };
         // Clean up after killed processes, unless another process is adding content.
-        let lock = content.lock_file("content.lock")?;
+        let lock = content.open_lock_file("content.lock")?;
         if lock.0.try_lock().is_ok() {
             let temporary = root.join("tmp");
             for entry in fs::read_dir(&temporary)
@@ -180,7 +181,7 @@ impl Content {
         Ok(content)
     }
 
-    fn lock_file(&self, name: &str) -> Result<LockFile, Error> {
+    fn open_lock_file(&self, name: &str) -> Result<LockFile, Error> {
         let path = self.root.join(name);
         OpenOptions::new()
             .create(true)
@@ -200,7 +201,7 @@ impl Content {
     pub fn lock_for_adding(&self) -> Result<AddGuard, Error> {
         // The user may have emptied the store to free disk space.
         Self::create_directories(&self.root)?;
-        let lock = self.lock_file("content.lock")?;
+        let lock = self.open_lock_file("content.lock")?;
         lock.0.lock_shared().map_err(|e| Error::io("lock the image store", e))?;
         Ok(AddGuard { lock })
     }
@@ -211,7 +212,7 @@ impl Content {
     ///
     /// Fails if `digest` is invalid.
     pub fn blob_path(&self, digest: &str) -> Result<PathBuf, Error> {
-        Ok(self.root.join("blobs/sha256").join(digest_hex(digest)?))
+        Ok(self.root.join("blobs/sha256").join(extract_digest_hex(digest)?))
     }
 
     /// Returns whether the blob exists with this size. A different size indicates a torn write.
@@ -228,7 +229,7 @@ impl Content {
     /// # Errors
     ///
     /// Fails if `tmp/` is not writable.
-    pub fn temporary_file(&self) -> Result<tempfile::NamedTempFile, Error> {
+    pub fn create_temporary_file(&self) -> Result<tempfile::NamedTempFile, Error> {
         tempfile::NamedTempFile::new_in(self.root.join("tmp"))
             .map_err(|e| Error::io("create a temporary file", e))
     }
@@ -238,7 +239,7 @@ impl Content {
     /// # Errors
     ///
     /// Fails if `tmp/` is not writable.
-    pub fn temporary_directory(&self) -> Result<StagingDir, Error> {
+    pub fn create_temporary_directory(&self) -> Result<StagingDir, Error> {
         let directory = tempfile::TempDir::new_in(self.root.join("tmp"))
             .map_err(|e| Error::io("create a temporary directory", e))?;
         Ok(StagingDir(directory.keep()))
@@ -259,7 +260,7 @@ impl Content {
         {
             return Ok((digest.to_string(), size));
         }
-        let mut file = self.temporary_file()?;
+        let mut file = self.create_temporary_file()?;
         let mut digest = crate::oci::digest::Hasher::new(expected.map(|(digest, _)| digest));
         let mut buffer = vec![0; limits::COPY_BUFFER_BYTES];
         let mut total = 0u64;
@@ -338,14 +339,14 @@ impl Content {
     /// A layer that inherits directory attributes is keyed by a hash of its own and all lower diff
     /// IDs. Other layers are keyed by diff ID alone. Older stores key every layer by diff ID, and
     /// those are used as they are.
-    fn layer_paths(&self, diff_ids: &[String]) -> Result<Vec<[PathBuf; 2]>, Error> {
+    fn compute_layer_paths(&self, diff_ids: &[String]) -> Result<Vec<[PathBuf; 2]>, Error> {
         let layers = self.root.join("layers");
         let (mut chain, mut candidates) = (Sha256::new(), Vec::new());
         for diff_id in diff_ids {
             chain.update(diff_id);
             candidates.push([
                 layers.join(hex::encode(chain.clone().finalize())),
-                layers.join(digest_hex(diff_id)?),
+                layers.join(extract_digest_hex(diff_id)?),
             ]);
         }
         Ok(candidates)
@@ -356,8 +357,8 @@ impl Content {
     /// # Errors
     ///
     /// Fails if either is missing or invalid, or if `digest` names an index.
-    pub fn manifest(&self, digest: &str) -> Result<(Manifest, Configuration), Error> {
-        let Document::Manifest(manifest) =
+    pub fn read_manifest(&self, digest: &str) -> Result<(Manifest, Configuration), Error> {
+        let ManifestOrIndex::Manifest(manifest) =
             parse_document(&self.read_blob(digest, limits::MAX_MANIFEST_BYTES)?)?
         else {
             return Err(Error::Invalid(format!("{digest} is an index, not a manifest")));
@@ -383,29 +384,29 @@ impl Content {
         references: &[String],
         pulled: bool,
     ) -> Result<Image, Error> {
-        let (manifest, configuration) = self.manifest(manifest_digest)?;
+        let (manifest, configuration) = self.read_manifest(manifest_digest)?;
         let diff_ids = &configuration.rootfs.diff_ids;
         let mut staged: Vec<(StagingDir, PathBuf)> = Vec::new();
         // The directories of the layers so far, lowest first.
         let mut lower: Vec<PathBuf> = Vec::new();
         for ((layer, diff_id), candidates) in
-            manifest.layers.iter().zip(diff_ids).zip(self.layer_paths(diff_ids)?)
+            manifest.layers.iter().zip(diff_ids).zip(self.compute_layer_paths(diff_ids)?)
         {
-            let new = staged
+            let staged_layer = staged
                 .iter()
                 .find(|(_, target)| candidates.contains(target))
                 .map(|(directory, _)| directory.path());
-            let old = || {
+            let find_stored_layer = || {
                 candidates
                     .iter()
                     .map(PathBuf::as_path)
                     .find(|candidate| candidate.join(LAYER_FILES).is_dir())
             };
-            let existing = new.or_else(old).map(|candidate| candidate.join(LAYER_FILES));
+            let existing = staged_layer.or_else(find_stored_layer).map(|candidate| candidate.join(LAYER_FILES));
             let files = match existing {
                 Some(files) => files,
                 None => {
-                    let staging = self.temporary_directory()?;
+                    let staging = self.create_temporary_directory()?;
                     let depends_on_lower =
                         self.unpack_into(staging.path(), &layer.digest, diff_id, &lower)?;
                     let files = staging.path().join(LAYER_FILES);
@@ -444,9 +445,9 @@ impl Content {
             }
             true
         })?;
-        let mut names = self.references()?;
+        let mut names = self.read_references()?;
         names.references.retain(|name, _| references.contains(name));
-        self.image(manifest_digest, &names)
+        self.load_image(manifest_digest, &names)
     }
 
     /// Returns whether the unpacked layer depends on `lower`.
@@ -465,9 +466,9 @@ impl Content {
         let path = self.blob_path(digest)?;
         let blob =
             File::open(&path).map_err(|e| Error::io(format!("open {}", path.display()), e))?;
-        let plain =
+        let decompressed =
             decompress(blob).map_err(|e| Error::io(format!("read {}", path.display()), e))?;
-        let unpacked = unpack(plain, &fs_directory, Purpose::Layer, lower, self.limits)?;
+        let unpacked = unpack(decompressed, &fs_directory, UnpackMode::Layer, lower, self.limits)?;
         if unpacked.digest != diff_id {
             // A torn blob must not be found again by the next attempt.
             let _ = fs::remove_file(&path);
@@ -488,10 +489,10 @@ impl Content {
     }
 
     /// Returns the index's current version with one system call, or `None` if there is no index.
-    pub fn stamp(&self) -> Option<Stamp> {
+    pub fn read_stamp(&self) -> Option<IndexStamp> {
         // Every update replaces the file, so the inode alone is almost sufficient.
         let meta = fs::metadata(self.root.join(REFERENCES)).ok()?;
-        Some(Stamp {
+        Some(IndexStamp {
             inode: meta.ino(),
             seconds: meta.mtime(),
             nanoseconds: meta.mtime_nsec(),
@@ -504,7 +505,7 @@ impl Content {
     /// # Errors
     ///
     /// Fails if the file is unreadable or corrupt.
-    pub fn references(&self) -> Result<ReferenceIndex, Error> {
+    pub fn read_references(&self) -> Result<ReferenceIndex, Error> {
         let path = self.root.join(REFERENCES);
         match fs::read(&path) {
             Ok(bytes) => serde_json::from_slice(&bytes)
@@ -523,13 +524,13 @@ impl Content {
         &self,
         change: impl FnOnce(&mut ReferenceIndex) -> bool,
     ) -> Result<(), Error> {
-        let lock = self.lock_file("index.lock")?;
+        let lock = self.open_lock_file("index.lock")?;
         lock.0.lock().map_err(|e| Error::io("lock the image index", e))?;
-        let mut index = self.references()?;
+        let mut index = self.read_references()?;
         if !change(&mut index) {
             return Ok(());
         }
-        let mut file = self.temporary_file()?;
+        let mut file = self.create_temporary_file()?;
         serde_json::to_writer_pretty(&mut file, &index)
             .map_err(|e| Error::io("write the image index", e.into()))?;
         file.as_file().sync_all().map_err(|e| Error::io("write the image index", e))?;
@@ -543,14 +544,14 @@ impl Content {
     /// # Errors
     ///
     /// Fails if its manifest, configuration or a layer is missing or invalid.
-    pub fn image(&self, manifest_digest: &str, index: &ReferenceIndex) -> Result<Image, Error> {
-        let (manifest, configuration) = self.manifest(manifest_digest)?;
+    pub fn load_image(&self, manifest_digest: &str, index: &ReferenceIndex) -> Result<Image, Error> {
+        let (manifest, configuration) = self.read_manifest(manifest_digest)?;
         let mut layers: Vec<PathBuf> = Vec::new();
         for (diff_id, candidates) in configuration
             .rootfs
             .diff_ids
             .iter()
-            .zip(self.layer_paths(&configuration.rootfs.diff_ids)?)
+            .zip(self.compute_layer_paths(&configuration.rootfs.diff_ids)?)
         {
             let files = candidates
                 .into_iter()
@@ -583,7 +584,7 @@ impl Content {
             digests,
             size_bytes,
             layers,
-            config: configuration.image_config(),
+            config: configuration.to_image_config(),
             pulled,
         })
     }
@@ -592,7 +593,7 @@ impl Content {
     /// unpacked layers.
     pub fn remove_packed_layers(&self, manifest: &str) {
         let layers =
-            self.manifest(manifest).map(|(manifest, _)| manifest.layers).unwrap_or_default();
+            self.read_manifest(manifest).map(|(manifest, _)| manifest.layers).unwrap_or_default();
         for path in layers.iter().filter_map(|layer| self.blob_path(&layer.digest).ok()) {
             let _ = fs::remove_file(path);
         }
@@ -605,7 +606,7 @@ impl Content {
     ///
     /// Fails if the store cannot be locked, read or modified.
     pub fn collect_garbage(&self) -> Result<(), Error> {
-        let lock = self.lock_file("content.lock")?;
+        let lock = self.open_lock_file("content.lock")?;
         lock.0.lock().map_err(|e| Error::io("lock the image store", e))?;
         self.remove_unreachable(&ExclusiveGuard { _lock: lock }).map(drop)
     }
@@ -626,7 +627,7 @@ impl Content {
     ///
     /// Fails if the lock file cannot be opened.
     pub fn try_lock_exclusive(&self) -> Result<Option<ExclusiveGuard>, Error> {
-        let lock = self.lock_file("content.lock")?;
+        let lock = self.open_lock_file("content.lock")?;
         Ok(lock.0.try_lock().is_ok().then_some(ExclusiveGuard { _lock: lock }))
     }
 
@@ -639,20 +640,20 @@ impl Content {
         let mut removed = 0;
         let mut blobs: BTreeSet<String> = BTreeSet::new();
         let mut layers: BTreeSet<String> = BTreeSet::new();
-        for target in self.references()?.references.values() {
-            let (manifest, configuration) = match self.manifest(&target.manifest) {
-                Ok(found) => found,
+        for target in self.read_references()?.references.values() {
+            let (manifest, configuration) = match self.read_manifest(&target.manifest) {
+                Ok(documents) => documents,
                 // The error may be transient, and an imported image could not be recovered.
                 Err(error) if !is_corruption(&error) => return Err(error),
                 // A corrupt image keeps nothing alive.
                 Err(_) => continue,
             };
-            blobs.insert(digest_hex(&target.manifest)?.to_string());
-            blobs.insert(digest_hex(&manifest.config.digest)?.to_string());
+            blobs.insert(extract_digest_hex(&target.manifest)?.to_string());
+            blobs.insert(extract_digest_hex(&manifest.config.digest)?.to_string());
             for layer in &manifest.layers {
-                blobs.insert(digest_hex(&layer.digest)?.to_string());
+                blobs.insert(extract_digest_hex(&layer.digest)?.to_string());
             }
-            for candidate in self.layer_paths(&configuration.rootfs.diff_ids)?.iter().flatten() {
+            for candidate in self.compute_layer_paths(&configuration.rootfs.diff_ids)?.iter().flatten() {
                 layers
                     .extend(candidate.file_name().map(|name| name.to_string_lossy().into_owned()));
             }

@@ -7,20 +7,20 @@ use std::{collections::BTreeSet, fs::File, path::Path};
 use rustix::io::Errno;
 
 use super::{
-    content::{AddGuard, Content},
+    content::{AddGuard, ContentStore},
     layout::{self, EntryName, LayoutImage, open_blob, open_file, read_blob, read_limited},
 };
 use crate::{
     Error, Image,
     layers::{
         compression::decompress,
-        confined_dir::{ConfinedDir, path_error},
-        unpack::{Purpose, unpack},
+        confined_dir::{ConfinedDir, build_path_error},
+        unpack::{UnpackMode, unpack},
     },
     limits::{self, UnpackLimits},
     oci::{
         document::{
-            Descriptor, DockerImage, Document, Index, MEDIA_CONFIG, MEDIA_LAYER_TAR,
+            Descriptor, DockerImage, ManifestOrIndex, Index, MEDIA_CONFIG, MEDIA_LAYER_TAR,
             MEDIA_MANIFEST, Manifest, parse_configuration, parse_document,
         },
         go_json,
@@ -45,7 +45,7 @@ pub enum Naming {
 ///
 /// Fails if the archive is unreadable or invalid, or an image cannot be named.
 pub fn import(
-    content: &Content,
+    content: &ContentStore,
     path: &Path,
     naming: &Naming,
     limits: UnpackLimits,
@@ -55,10 +55,10 @@ pub fn import(
         Naming::Reference(name) => drop(Reference::parse(name)?),
         Naming::BaseName(name) => drop(Reference::parse(&format!("{name}:TAG"))?),
     }
-    let failed = |error| Error::io(format!("open {}", path.display()), error);
+    let to_open_error = |error| Error::io(format!("open {}", path.display()), error);
     let file = if path == Path::new("-") { duplicate_stdin() } else { File::open(path) }
-        .map_err(failed)?;
-    let metadata = file.metadata().map_err(failed)?;
+        .map_err(to_open_error)?;
+    let metadata = file.metadata().map_err(to_open_error)?;
     let guard = content.lock_for_adding()?;
     let import_directory = |directory: &Path| {
         Importer { content, guard: &guard, root: ConfinedDir::open(directory)?, path, naming }.run()
@@ -66,11 +66,11 @@ pub fn import(
     if metadata.is_dir() {
         return import_directory(path);
     }
-    let spool = content.temporary_directory()?;
-    let plain = decompress(file).map_err(|e| Error::io(format!("read {}", path.display()), e))?;
+    let spool = content.create_temporary_directory()?;
+    let decompressed = decompress(file).map_err(|e| Error::io(format!("read {}", path.display()), e))?;
     // The archive holds whole images, often uncompressed, so allow at least its own size.
     let archive_limits = UnpackLimits { bytes: limits.bytes.max(metadata.len()), ..limits };
-    unpack(plain, spool.path(), Purpose::Plain, &[], archive_limits).map_err(|e| match e {
+    unpack(decompressed, spool.path(), UnpackMode::Plain, &[], archive_limits).map_err(|e| match e {
         Error::Invalid(message) => Error::Invalid(format!("{}: {message}", path.display())),
         other => other,
     })?;
@@ -82,7 +82,7 @@ fn duplicate_stdin() -> std::io::Result<File> {
 }
 
 struct Importer<'a> {
-    content: &'a Content,
+    content: &'a ContentStore,
     guard: &'a AddGuard,
     root: ConfinedDir,
     /// The path that the user gave.
@@ -98,10 +98,10 @@ impl Importer<'_> {
         });
         match (self.read_optional("index.json")?, docker) {
             (Some(bytes), docker) => match parse_document(&bytes)? {
-                Document::Index(index) => {
+                ManifestOrIndex::Index(index) => {
                     self.import_layout(&index, &docker.and_then(Result::ok).unwrap_or_default())
                 }
-                Document::Manifest(_) => {
+                ManifestOrIndex::Manifest(_) => {
                     Err(Error::Invalid(format!("{path}: index.json is not an image index")))
                 }
             },
@@ -116,14 +116,15 @@ impl Importer<'_> {
         }
     }
 
-    /// `docker`: the `manifest.json` of an archive in both formats, which may have the full names.
+    /// Imports the images of an OCI layout. If the archive is also in Docker's format, `docker` is
+    /// its `manifest.json`, which may have the full names.
     fn import_layout(&self, index: &Index, docker: &[DockerImage]) -> Result<Vec<Image>, Error> {
-        let found = layout::find_images(&self.root, index)?;
+        let images = layout::find_images(&self.root, index)?;
         let count =
-            found.iter().map(|image| &image.descriptor.digest).collect::<BTreeSet<_>>().len();
+            images.iter().map(|image| &image.descriptor.digest).collect::<BTreeSet<_>>().len();
         self.check_count(count)?;
         let mut named: Vec<(&LayoutImage, Vec<String>)> = Vec::new();
-        for image in &found {
+        for image in &images {
             let config = layout::blob_path(&image.manifest.config.digest);
             let saved = docker
                 .iter()
@@ -132,7 +133,7 @@ impl Importer<'_> {
             let archive_names = match &image.name {
                 Some(EntryName::Reference(name)) => vec![name.clone()],
                 Some(EntryName::Tag(tag)) if repo_tags.is_empty() => {
-                    vec![format!("{}:{}", self.base_name(), tag.replace('+', "_"))]
+                    vec![format!("{}:{}", self.derive_base_name(), tag.replace('+', "_"))]
                 }
                 _ => repo_tags,
             };
@@ -241,7 +242,7 @@ impl Importer<'_> {
     }
 
     /// Returns the repository for bare tags. oras and skopeo call such an image `PATH:TAG`.
-    fn base_name(&self) -> String {
+    fn derive_base_name(&self) -> String {
         if let Naming::BaseName(name) = self.naming {
             return name.clone();
         }
@@ -256,7 +257,7 @@ impl Importer<'_> {
         match self.root.open_file(Path::new(path)) {
             Ok(file) => read_limited(file, limits::MAX_MANIFEST_BYTES, path).map(Some),
             Err(Errno::NOENT) => Ok(None),
-            Err(error) => Err(path_error(Path::new(path), "open", error)),
+            Err(error) => Err(build_path_error(Path::new(path), "open", error)),
         }
     }
 }

@@ -15,10 +15,10 @@ use rustix::io::Errno;
 
 use crate::{
     Error,
-    layers::confined_dir::{ConfinedDir, path_error},
+    layers::confined_dir::{ConfinedDir, build_path_error},
     limits::{MAX_INDEX_DEPTH, MAX_MANIFEST_BYTES},
     oci::document::{
-        ANNOTATION_NAME, Descriptor, Document, Index, Manifest, architecture, choose_platform,
+        ANNOTATION_NAME, Descriptor, ManifestOrIndex, Index, Manifest, architecture, choose_platform,
         parse_document,
     },
 };
@@ -44,7 +44,8 @@ pub struct LayoutImage {
 /// Returns the named images in file order or, if there are none, the unnamed ones.
 ///
 /// # Errors
-/// If the layout has no image for this host, or a manifest that matters is missing or malformed.
+///
+/// Fails if the layout has no image for this host, or a required manifest is missing or malformed.
 pub fn find_images(layout: &ConfinedDir, index: &Index) -> Result<Vec<LayoutImage>, Error> {
     // A sole entry is imported for any platform; binfmt_misc may be able to run it.
     let rank = |entry: &Descriptor| match &entry.platform {
@@ -58,20 +59,20 @@ pub fn find_images(layout: &ConfinedDir, index: &Index) -> Result<Vec<LayoutImag
         .filter(|entry| !entry.is_attestation() && rank(entry).is_some())
         .collect();
     entries.sort_by_key(|entry| rank(entry));
-    let mut scan = Scan {
+    let mut scan = LayoutScan {
         layout,
         children: BTreeSet::new(),
-        skipped: choose_platform(index, architecture()).err(),
+        skip_reason: choose_platform(index, architecture()).err(),
     };
     let mut images: Vec<LayoutImage> = Vec::new();
-    for entry in entries.iter().filter(|entry| entry_name(entry).is_some()) {
-        if !images.iter().any(|image| image.name == entry_name(entry)) {
+    for entry in entries.iter().filter(|entry| parse_entry_name(entry).is_some()) {
+        if !images.iter().any(|image| image.name == parse_entry_name(entry)) {
             images.extend(scan.resolve(entry)?);
         }
     }
     if images.is_empty() {
         let mut unnamed = Vec::new();
-        for entry in entries.iter().filter(|entry| entry_name(entry).is_none()) {
+        for entry in entries.iter().filter(|entry| parse_entry_name(entry).is_none()) {
             unnamed.extend(scan.resolve(entry)?.map(|image| (rank(entry), image)));
         }
         unnamed.retain(|(_, image)| !scan.children.contains(&image.digest));
@@ -82,14 +83,14 @@ pub fn find_images(layout: &ConfinedDir, index: &Index) -> Result<Vec<LayoutImag
     }
     if images.is_empty() {
         return Err(scan
-            .skipped
+            .skip_reason
             .unwrap_or_else(|| Error::Invalid("the layout has no image".into())));
     }
     images.reverse();
     Ok(images)
 }
 
-fn entry_name(entry: &Descriptor) -> Option<EntryName> {
+fn parse_entry_name(entry: &Descriptor) -> Option<EntryName> {
     let annotation =
         |key: &str| entry.annotations.get(key).filter(|name| !name.is_empty()).cloned();
     match (annotation(ANNOTATION_NAME), annotation(ANNOTATION_REF_NAME)) {
@@ -98,15 +99,15 @@ fn entry_name(entry: &Descriptor) -> Option<EntryName> {
     }
 }
 
-struct Scan<'a> {
+struct LayoutScan<'a> {
     layout: &'a ConfinedDir,
     /// The digests that the indexes read so far contain.
     children: BTreeSet<String>,
     /// Why the last skipped entry is not an image for this host.
-    skipped: Option<Error>,
+    skip_reason: Option<Error>,
 }
 
-impl Scan<'_> {
+impl LayoutScan<'_> {
     /// Follows `entry` to this host's manifest. Returns `None` for artifacts and other platforms.
     fn resolve(&mut self, entry: &Descriptor) -> Result<Option<LayoutImage>, Error> {
         let mut descriptor = entry.clone();
@@ -116,15 +117,15 @@ impl Scan<'_> {
             }
             let child =
                 match parse_document(&read_blob(self.layout, &descriptor, MAX_MANIFEST_BYTES)?)? {
-                    Document::Index(index) => {
+                    ManifestOrIndex::Index(index) => {
                         self.children
                             .extend(index.manifests.iter().map(|child| child.digest.clone()));
                         choose_platform(&index, architecture()).cloned()
                     }
-                    Document::Manifest(manifest) => match manifest.ensure_image() {
+                    ManifestOrIndex::Manifest(manifest) => match manifest.ensure_image() {
                         Ok(()) => {
                             return Ok(Some(LayoutImage {
-                                name: entry_name(entry),
+                                name: parse_entry_name(entry),
                                 digest: entry.digest.clone(),
                                 descriptor,
                                 manifest,
@@ -137,11 +138,11 @@ impl Scan<'_> {
                 Ok(child) => descriptor = child,
                 Err(reason) => {
                     if let Some(EntryName::Reference(name) | EntryName::Tag(name)) =
-                        entry_name(entry)
+                        parse_entry_name(entry)
                     {
                         tracing::warn!(name, %reason, "skipping an entry of the layout");
                     }
-                    self.skipped = Some(reason);
+                    self.skip_reason = Some(reason);
                     return Ok(None);
                 }
             }
@@ -175,7 +176,7 @@ pub fn open_blob(layout: &ConfinedDir, descriptor: &Descriptor) -> Result<Box<dy
 pub fn open_file(layout: &ConfinedDir, path: &str) -> Result<std::fs::File, Error> {
     layout.open_file(Path::new(path)).map_err(|error| match error {
         Errno::NOENT => Error::Invalid(format!("the layout lacks {path}")),
-        other => path_error(Path::new(path), "open", other),
+        other => build_path_error(Path::new(path), "open", other),
     })
 }
 

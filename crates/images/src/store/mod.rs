@@ -1,4 +1,8 @@
 //! The local image store, and the imports and pulls that fill it.
+//!
+//! Both store an image's blobs, unpack its layers and only then add its name to the reference
+//! index, so a visible image is complete. Garbage collection removes content that the index does
+//! not reach. File locks let several processes share the store.
 
 mod cache;
 pub mod content;
@@ -13,7 +17,7 @@ use std::{
 };
 
 use cache::ImageCache;
-use content::Content;
+use content::ContentStore;
 use futures::{
     FutureExt,
     future::{BoxFuture, Shared, WeakShared},
@@ -48,8 +52,9 @@ impl std::fmt::Debug for Pulls {
 /// processes (file locks).
 #[derive(Debug, Clone)]
 pub struct ImageStore {
+    /// The absolute path of the store directory.
     pub root: PathBuf,
-    pub(crate) content: Content,
+    pub(crate) content: ContentStore,
     unpack_limits: limits::UnpackLimits,
     pulls: Pulls,
     registries: Arc<RegistryConfig>,
@@ -78,7 +83,7 @@ impl ImageStore {
     ) -> Result<Self, Error> {
         let root = std::path::absolute(root)
             .map_err(|e| Error::io(format!("open {}", root.display()), e))?;
-        let content = Content::open(&root, unpack_limits)?;
+        let content = ContentStore::open(&root, unpack_limits)?;
         Ok(Self {
             root,
             content,
@@ -117,7 +122,9 @@ impl ImageStore {
     /// Imports the layout or archive at `path` (`-` is standard input) and names its images.
     ///
     /// # Errors
-    /// If the archive is damaged, has no image for this host, or `naming` leaves an image unnamed.
+    ///
+    /// Fails if the archive is corrupt or has no image for this host, or if `naming` leaves an
+    /// image unnamed.
     pub async fn import_as(&self, path: &Path, naming: Naming) -> Result<Vec<Image>, Error> {
         let (content, limits, path) =
             (self.content.clone(), self.unpack_limits, path.to_path_buf());
@@ -132,7 +139,7 @@ impl ImageStore {
     pub async fn list(&self) -> Result<Vec<Image>, Error> {
         let content = self.content.clone();
         pull::run_read(move || {
-            let index = content.references()?;
+            let index = content.read_references()?;
             let mut manifests: Vec<&str> = Vec::new();
             for entry in index.references.values() {
                 if !manifests.contains(&entry.manifest.as_str()) {
@@ -141,7 +148,7 @@ impl ImageStore {
             }
             let mut images = Vec::new();
             for manifest in manifests {
-                match content.image(manifest, &index) {
+                match content.load_image(manifest, &index) {
                     Ok(image) => images.push(image),
                     Err(error) => tracing::warn!(manifest, %error, "skipping a corrupt image"),
                 }
@@ -159,9 +166,9 @@ impl ImageStore {
     /// Fails on an invalid reference, an ambiguous ID, a corrupt imported image or an I/O error.
     pub async fn get(&self, reference: &str) -> Result<Option<Image>, Error> {
         if host::is_host_image(reference) {
-            return Ok(self.host.as_ref().map(|host| host.image()));
+            return Ok(self.host.as_ref().map(|host| host.to_image()));
         }
-        let stamp = self.content.stamp();
+        let stamp = self.content.read_stamp();
         if let Some(image) = self
             .cache
             .get(stamp, reference)
@@ -171,7 +178,7 @@ impl ImageStore {
         }
         let (content, query) = (self.content.clone(), reference.to_string());
         let found = pull::run_read(move || {
-            let index = content.references()?;
+            let index = content.read_references()?;
             let Some(manifest) = find_manifests(&content, &index, &query)?.into_iter().next()
             else {
                 return Ok(None);
@@ -187,7 +194,7 @@ impl ImageStore {
                     .values()
                     .all(|entry| entry.pulled || entry.manifest != manifest),
             };
-            match content.image(&manifest, &index) {
+            match content.load_image(&manifest, &index) {
                 Err(error) if is_pulled && content::is_corruption(&error) => Ok(None),
                 found => Ok(Some(Image { pulled: is_pulled, ..found? })),
             }
@@ -261,7 +268,7 @@ impl ImageStore {
     /// reference, invalid content or an I/O error.
     pub async fn pull_with(&self, reference: &str, keyring: Keyring) -> Result<Image, Error> {
         if host::is_host_image(reference) {
-            return self.host.as_ref().map(|host| host.image()).ok_or(Error::HostImage);
+            return self.host.as_ref().map(|host| host.to_image()).ok_or(Error::HostImage);
         }
         let reference = Reference::parse(reference)?;
         let key = format!("{reference} {}", keyring.fingerprint());
@@ -291,8 +298,8 @@ impl ImageStore {
 }
 
 /// Removes a reference, or all references to an ID, from the index.
-fn remove_references(content: &Content, query: &str) -> Result<(), Error> {
-    let index = content.references()?;
+fn remove_references(content: &ContentStore, query: &str) -> Result<(), Error> {
+    let index = content.read_references()?;
     let manifests = find_manifests(content, &index, query)?;
     if manifests.is_empty() {
         return Err(Error::NotFound(query.to_owned()));
@@ -317,7 +324,7 @@ fn remove_references(content: &Content, query: &str) -> Result<(), Error> {
 /// Resolves a reference, ID or ID prefix (at least 12 digits) to manifest digests. An ID has
 /// several manifests if its layers were compressed differently.
 fn find_manifests(
-    content: &Content,
+    content: &ContentStore,
     index: &content::ReferenceIndex,
     query: &str,
 ) -> Result<Vec<String>, Error> {
@@ -343,19 +350,19 @@ fn find_manifests(
     }
     let digits = digest::strip_algorithm(query);
     if digits.len() >= 12 && digits.bytes().all(|b| b.is_ascii_hexdigit()) {
-        let (mut ids, mut found) = (BTreeSet::new(), BTreeSet::new());
+        let (mut ids, mut manifests) = (BTreeSet::new(), BTreeSet::new());
         for entry in index.references.values() {
-            if let Ok((manifest, _)) = content.manifest(&entry.manifest)
+            if let Ok((manifest, _)) = content.read_manifest(&entry.manifest)
                 && digest::strip_algorithm(&manifest.config.digest).starts_with(digits)
             {
                 ids.insert(manifest.config.digest);
-                found.insert(entry.manifest.clone());
+                manifests.insert(entry.manifest.clone());
             }
         }
         if ids.len() > 1 {
             return Err(Error::Invalid(format!("the image ID prefix {query} is ambiguous")));
         }
-        return Ok(found.into_iter().collect());
+        return Ok(manifests.into_iter().collect());
     }
     parsed.map(|_| Vec::new())
 }

@@ -8,19 +8,19 @@ use piecework_telemetry::format_error_chain;
 use reqwest::StatusCode;
 use tokio::io::{AsyncSeekExt, AsyncWriteExt};
 
-use super::content::Content;
+use super::content::ContentStore;
 use crate::{
     Error, Image, limits,
     oci::{
         digest::{self, Hasher},
         document::{
-            self, Descriptor, Document, architecture, choose_platform, parse_configuration,
+            self, Descriptor, ManifestOrIndex, architecture, choose_platform, parse_configuration,
             parse_document,
         },
         reference::{Reference, Version},
     },
     registry::{
-        client::{Manifest, Repository},
+        client::{RawManifest, RepositoryClient},
         config::RegistryConfig,
         credentials::Keyring,
         error::RegistryError,
@@ -36,19 +36,19 @@ use crate::{
 ///
 /// Fails if no endpoint serves the image, or its content is invalid or cannot be stored.
 pub async fn pull(
-    content: &Content,
+    content: &ContentStore,
     reference: &Reference,
     keyring: &Keyring,
     config: Arc<RegistryConfig>,
 ) -> Result<Image, Error> {
     let name = reference.registry.clone();
     let endpoints = run_read(move || config.find_endpoints(&name)).await?;
-    let registry = Registry { endpoints: Failover::new(reference, keyring, endpoints), reference };
+    let puller = ImagePuller { endpoints: Failover::new(reference, keyring, endpoints), reference };
     let mut version = reference.version.clone();
-    let stored = registry.find_stored(content).await?;
-    let is_split = registry.endpoints.has_split_capabilities();
+    let stored = puller.find_stored(content).await?;
+    let is_split = puller.endpoints.has_split_capabilities();
     if stored.is_some() || is_split {
-        let current = registry.resolve().await?;
+        let current = puller.resolve().await?;
         if let Some((_, image)) = stored.filter(|(digest, _)| *digest == current) {
             return Ok(image);
         }
@@ -60,18 +60,18 @@ pub async fn pull(
         let content = content.clone();
         run_blocking(move || content.lock_for_adding()).await?
     };
-    let (digest, manifest_digest, manifest) = registry.store_manifest(content, version).await?;
-    registry.fetch_blob(content, &manifest.config, limits::MAX_CONFIG_BYTES).await?;
+    let (digest, manifest_digest, manifest) = puller.store_manifest(content, version).await?;
+    puller.fetch_blob(content, &manifest.config, limits::MAX_CONFIG_BYTES).await?;
     parse_configuration(
         &content.read_blob(&manifest.config.digest, limits::MAX_CONFIG_BYTES)?,
         manifest.layers.len(),
     )?;
-    let registry = &registry;
+    let puller = &puller;
     let downloads = manifest
         .layers
         .clone()
         .into_iter()
-        .map(|layer| async move { registry.fetch_blob(content, &layer, u64::MAX).await });
+        .map(|layer| async move { puller.fetch_blob(content, &layer, u64::MAX).await });
     stream::iter(downloads)
         .buffer_unordered(limits::CONCURRENT_DOWNLOADS)
         .try_collect::<Vec<()>>()
@@ -119,7 +119,7 @@ pub async fn run_blocking<T: Send + 'static>(
 }
 
 /// The registry endpoints for one pull.
-struct Registry<'a> {
+struct ImagePuller<'a> {
     endpoints: Failover<'a>,
     reference: &'a Reference,
 }
@@ -132,8 +132,8 @@ fn split_version(version: &Version) -> (&str, Capability) {
     }
 }
 
-impl Registry<'_> {
-    fn to_pull_error(&self, repository: &Repository, failure: &RegistryError) -> Error {
+impl ImagePuller<'_> {
+    fn to_pull_error(&self, repository: &RepositoryClient, failure: &RegistryError) -> Error {
         let (reference, message) = (self.reference.to_string(), failure.explain(repository.host()));
         if failure.is_denied() {
             Error::Denied { reference, message }
@@ -143,14 +143,14 @@ impl Registry<'_> {
     }
 
     /// Returns the image that was last pulled by this reference, with its digest in the registry.
-    async fn find_stored(&self, content: &Content) -> Result<Option<(String, Image)>, Error> {
+    async fn find_stored(&self, content: &ContentStore) -> Result<Option<(String, Image)>, Error> {
         let (content, name) = (content.clone(), self.reference.to_string());
         let stored = run_read(move || {
-            let index = content.references()?;
+            let index = content.read_references()?;
             let entry = index.references.get(&name).filter(|entry| entry.pulled);
             // A corrupt image is pulled again.
             Ok(entry.and_then(|entry| {
-                Some((entry.digest.clone(), content.image(&entry.manifest, &index).ok()?))
+                Some((entry.digest.clone(), content.load_image(&entry.manifest, &index).ok()?))
             }))
         });
         stored.await
@@ -159,9 +159,9 @@ impl Registry<'_> {
     /// Returns the reference's current digest. Uses HEAD, which does not count against rate limits.
     async fn resolve(&self) -> Result<String, Error> {
         let (name, capability) = split_version(&self.reference.version);
-        let request = |repository: Arc<Repository>| async move {
+        let request = |repository: Arc<RepositoryClient>| async move {
             match repository
-                .digest(name)
+                .fetch_digest(name)
                 .await
                 .map_err(|failure| self.to_pull_error(&repository, &failure))?
             {
@@ -178,12 +178,12 @@ impl Registry<'_> {
     /// Fetches and verifies a manifest or an index. Returns its digest, bytes and parsed form.
     async fn fetch_document(
         &self,
-        repository: Arc<Repository>,
+        repository: Arc<RepositoryClient>,
         version: &Version,
-    ) -> Result<(String, Vec<u8>, Document), Error> {
+    ) -> Result<(String, Vec<u8>, ManifestOrIndex), Error> {
         let (name, _) = split_version(version);
-        let Manifest { bytes, reported_digest } = repository
-            .manifest(name)
+        let RawManifest { bytes, reported_digest } = repository
+            .fetch_manifest(name)
             .await
             .map_err(|failure| self.to_pull_error(&repository, &failure))?;
         let expected = if matches!(version, Version::Digest(_)) {
@@ -195,7 +195,7 @@ impl Registry<'_> {
         match (parse_document(&bytes), expected.filter(|expected| *expected != actual)) {
             // The digest of a schema 1 manifest excludes its signature; report the schema instead.
             (Err(error), _) if matches!(version, Version::Tag(_)) => Err(error),
-            (_, Some(expected)) => Err(self.mismatch(expected, &actual)),
+            (_, Some(expected)) => Err(self.build_mismatch_error(expected, &actual)),
             (document, None) => Ok((actual, bytes, document?)),
         }
     }
@@ -203,26 +203,26 @@ impl Registry<'_> {
     /// Stores this platform's manifest. Returns the digests of `version` and of that manifest.
     async fn store_manifest(
         &self,
-        content: &Content,
+        content: &ContentStore,
         mut version: Version,
     ) -> Result<(String, String, document::Manifest), Error> {
-        let mut top = None;
+        let mut root_digest = None;
         for _ in 0..=limits::MAX_INDEX_DEPTH {
             let (_, capability) = split_version(&version);
             let (digest, bytes, document) = self
                 .endpoints
                 .run(capability, |repository| self.fetch_document(repository, &version))
                 .await?;
-            let top = top.get_or_insert_with(|| digest.clone()).clone();
+            let root_digest = root_digest.get_or_insert_with(|| digest.clone()).clone();
             match document {
-                Document::Index(index) => {
+                ManifestOrIndex::Index(index) => {
                     version =
                         Version::Digest(choose_platform(&index, architecture())?.digest.clone())
                 }
-                Document::Manifest(manifest) => {
+                ManifestOrIndex::Manifest(manifest) => {
                     manifest.ensure_image()?;
                     content.add_blob(&mut bytes.as_slice(), Some((&digest, bytes.len() as u64)))?;
-                    return Ok((top, digest, *manifest));
+                    return Ok((root_digest, digest, *manifest));
                 }
             }
         }
@@ -232,7 +232,7 @@ impl Registry<'_> {
         })
     }
 
-    fn mismatch(&self, expected: &str, actual: &str) -> Error {
+    fn build_mismatch_error(&self, expected: &str, actual: &str) -> Error {
         Error::Pull {
             reference: self.reference.to_string(),
             message: format!(
@@ -243,7 +243,7 @@ impl Registry<'_> {
 
     async fn fetch_blob(
         &self,
-        content: &Content,
+        content: &ContentStore,
         descriptor: &Descriptor,
         limit: u64,
     ) -> Result<(), Error> {
@@ -281,12 +281,12 @@ impl Registry<'_> {
 
     async fn download(
         &self,
-        repository: Arc<Repository>,
-        content: &Content,
+        repository: Arc<RepositoryClient>,
+        content: &ContentStore,
         descriptor: &Descriptor,
         url: Option<&str>,
     ) -> Result<(), Error> {
-        let file = content.temporary_file()?;
+        let file = content.create_temporary_file()?;
         let clone = file.as_file().try_clone().map_err(|e| Error::io("write a blob", e))?;
         let mut writer = tokio::io::BufWriter::with_capacity(
             limits::COPY_BUFFER_BYTES,
@@ -296,7 +296,7 @@ impl Registry<'_> {
         let (mut total, mut retries) = (0u64, DownloadRetries::default());
         // Resume interrupted downloads if the registry supports range requests.
         loop {
-            let mut source = match repository.blob(&descriptor.digest, url, total).await {
+            let mut source = match repository.fetch_blob(&descriptor.digest, url, total).await {
                 Err(failure) => {
                     let Some(delay) = retries
                         .next_delay(total)
@@ -335,7 +335,7 @@ impl Registry<'_> {
                 };
                 total += chunk.len() as u64;
                 if total > descriptor.size {
-                    return Err(self.mismatch(&format!("{} bytes", descriptor.size), "more"));
+                    return Err(self.build_mismatch_error(&format!("{} bytes", descriptor.size), "more"));
                 }
                 digest.update(&chunk);
                 writer.write_all(&chunk).await.map_err(|e| Error::io("write a blob", e))?;
@@ -367,7 +367,7 @@ impl Registry<'_> {
         writer.flush().await.map_err(|e| Error::io("write a blob", e))?;
         let actual = digest.finish();
         if actual != descriptor.digest || total != descriptor.size {
-            return Err(self.mismatch(&descriptor.digest, &actual));
+            return Err(self.build_mismatch_error(&descriptor.digest, &actual));
         }
         let (content, digest) = (content.clone(), descriptor.digest.clone());
         run_blocking(move || content.commit_blob(file, &digest)).await

@@ -59,7 +59,7 @@ pub(super) fn reply(stream: &mut TcpStream, head: &str, body: &[u8]) {
 }
 
 /// Reads the blob whose digest ends `name`.
-pub(super) fn blob(layout: &Path, name: &str) -> Vec<u8> {
+pub(super) fn read_blob(layout: &Path, name: &str) -> Vec<u8> {
     std::fs::read(layout.join("blobs/sha256").join(name.rsplit(':').next().unwrap())).unwrap()
 }
 
@@ -86,12 +86,12 @@ async fn fetches_token_for_real_registry() {
     let registry = start_with(&format!(
         "auth:\n  silly:\n    realm: http://{tokens}/token\n    service: here\n"
     ));
-    let work = tempfile::tempdir().unwrap();
-    let source = work.path().join("l");
-    let manifest = layout(&source, None, &[layer(&[file("etc/one", "1")])], Compression::Gzip);
+    let temp_dir = tempfile::tempdir().unwrap();
+    let source = temp_dir.path().join("l");
+    let manifest = write_layout(&source, None, &[layer(&[file("etc/one", "1")])], Compression::Gzip);
     push(&registry.address, "team/app", "1", &source, &manifest);
     let (store, reference) = (
-        ImageStore::open(&work.path().join("store")).unwrap(),
+        ImageStore::open(&temp_dir.path().join("store")).unwrap(),
         format!("{}/team/app:1", registry.address),
     );
     store.pull_with(&reference, keyring(&registry.address, ROBOT)).await.unwrap();
@@ -109,13 +109,13 @@ async fn fetches_token_for_real_registry() {
 /// Mimics Docker Hub's anonymous tokens and redirected blobs. Each token is valid for one request.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn renews_tokens_and_omits_them_on_redirect() {
-    let work = tempfile::tempdir().unwrap();
-    let source = work.path().join("l");
-    let manifest = layout(&source, None, &[layer(&[file("etc/one", "1")])], Compression::Gzip);
-    let manifest = blob(&source, &manifest);
+    let temp_dir = tempfile::tempdir().unwrap();
+    let source = temp_dir.path().join("l");
+    let manifest = write_layout(&source, None, &[layer(&[file("etc/one", "1")])], Compression::Gzip);
+    let manifest = read_blob(&source, &manifest);
     let storage = serve(move |path, authorization, stream| match authorization {
         Some(_) => reply(stream, "400 Bad Request", b""),
-        None if path.starts_with("/again") => reply(stream, "200 OK", &blob(&source, path)),
+        None if path.starts_with("/again") => reply(stream, "200 OK", &read_blob(&source, path)),
         None => reply(stream, &format!("302 Found\r\nLocation: /again{path}"), b""),
     });
     let valid: Arc<Mutex<Option<String>>> = Arc::default();
@@ -137,7 +137,7 @@ async fn renews_tokens_and_omits_them_on_redirect() {
             b"",
         ),
     });
-    let image = ImageStore::open(&work.path().join("store"))
+    let image = ImageStore::open(&temp_dir.path().join("store"))
         .unwrap()
         .pull(&format!("{registry}/a:1"))
         .await
@@ -149,9 +149,9 @@ async fn renews_tokens_and_omits_them_on_redirect() {
 /// stale credentials.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn authenticates_despite_misleading_status() {
-    let work = tempfile::tempdir().unwrap();
-    let source = work.path().join("l");
-    let manifest = layout(&source, None, &[layer(&[file("etc/one", "1")])], Compression::Gzip);
+    let temp_dir = tempfile::tempdir().unwrap();
+    let source = temp_dir.path().join("l");
+    let manifest = write_layout(&source, None, &[layer(&[file("etc/one", "1")])], Compression::Gzip);
     let tokens = serve(|_, authorization, stream| {
         reply(
             stream,
@@ -170,10 +170,10 @@ async fn authenticates_despite_misleading_status() {
             Some(_) => reply(
                 stream,
                 "200 OK",
-                &blob(&source, if path.contains("/manifests/") { &manifest } else { path }),
+                &read_blob(&source, if path.contains("/manifests/") { &manifest } else { path }),
             ),
         });
-        let store = ImageStore::open(&work.path().join(hides.to_string())).unwrap();
+        let store = ImageStore::open(&temp_dir.path().join(hides.to_string())).unwrap();
         store.pull_with(&format!("{registry}/a:1"), keyring(&registry, ROBOT)).await.unwrap();
     }
 }
@@ -188,8 +188,8 @@ async fn redirect_target_gets_no_credentials() {
     let registry = serve(move |path, _, stream| {
         reply(stream, &format!("302 Found\r\nLocation: http://{target}{path}"), b"")
     });
-    let work = tempfile::tempdir().unwrap();
-    let pulled = ImageStore::open(work.path())
+    let temp_dir = tempfile::tempdir().unwrap();
+    let pulled = ImageStore::open(temp_dir.path())
         .unwrap()
         .pull_with(&format!("{registry}/a:1"), keyring(&registry, ROBOT))
         .await;
@@ -203,9 +203,9 @@ async fn redirect_target_gets_no_credentials() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn pulls_public_image_from_redirect_target() {
-    let work = tempfile::tempdir().unwrap();
-    let source = work.path().join("l");
-    let manifest = layout(&source, None, &[layer(&[file("etc/one", "1")])], Compression::Gzip);
+    let temp_dir = tempfile::tempdir().unwrap();
+    let source = temp_dir.path().join("l");
+    let manifest = write_layout(&source, None, &[layer(&[file("etc/one", "1")])], Compression::Gzip);
     let tokens = serve(|_, authorization, stream| {
         reply(
             stream,
@@ -217,7 +217,7 @@ async fn pulls_public_image_from_redirect_target() {
         Some("Bearer t") => reply(
             stream,
             "200 OK",
-            &blob(&source, if path.contains("/manifests/") { &manifest } else { path }),
+            &read_blob(&source, if path.contains("/manifests/") { &manifest } else { path }),
         ),
         _ => reply(stream, &challenge(&tokens), b""),
     });
@@ -227,7 +227,7 @@ async fn pulls_public_image_from_redirect_target() {
         }
         Some(_) => reply(stream, "400 Bad Request", b""),
     });
-    let store = ImageStore::open(&work.path().join("store")).unwrap();
+    let store = ImageStore::open(&temp_dir.path().join("store")).unwrap();
     store.pull_with(&format!("{vanity}/a:1"), keyring(&vanity, ROBOT)).await.unwrap();
 }
 
@@ -245,8 +245,8 @@ async fn limits_response_size() {
         (endless("502 Bad Gateway"), "responded with status 502 Bad Gateway"),
         (serve(move |_, _, stream| reply(stream, &challenge(&tokens), b"")), "token has more than"),
     ] {
-        let work = tempfile::tempdir().unwrap();
-        let error = ImageStore::open(work.path())
+        let temp_dir = tempfile::tempdir().unwrap();
+        let error = ImageStore::open(temp_dir.path())
             .unwrap()
             .pull(&format!("{registry}/a:1"))
             .await

@@ -7,7 +7,7 @@ use tar::EntryType;
 
 /// One entry of a layer: path, type, content or link target, mode, extended attributes.
 #[derive(Clone)]
-pub struct Entry {
+pub struct LayerEntry {
     pub path: String,
     pub kind: EntryType,
     pub data: Vec<u8>,
@@ -19,8 +19,8 @@ pub struct Entry {
     pub xattrs: Vec<(String, Vec<u8>)>,
 }
 
-fn entry(path: &str, kind: EntryType, mode: u32) -> Entry {
-    Entry {
+fn entry(path: &str, kind: EntryType, mode: u32) -> LayerEntry {
+    LayerEntry {
         path: path.into(),
         kind,
         data: vec![],
@@ -32,28 +32,28 @@ fn entry(path: &str, kind: EntryType, mode: u32) -> Entry {
     }
 }
 
-pub fn file(path: &str, data: &str) -> Entry {
-    Entry { data: data.into(), ..entry(path, EntryType::Regular, 0o644) }
+pub fn file(path: &str, data: &str) -> LayerEntry {
+    LayerEntry { data: data.into(), ..entry(path, EntryType::Regular, 0o644) }
 }
 
-pub fn directory(path: &str) -> Entry {
+pub fn directory(path: &str) -> LayerEntry {
     entry(path, EntryType::Directory, 0o755)
 }
 
-pub fn symlink(path: &str, target: &str) -> Entry {
-    Entry { link: target.into(), ..entry(path, EntryType::Symlink, 0o777) }
+pub fn symlink(path: &str, target: &str) -> LayerEntry {
+    LayerEntry { link: target.into(), ..entry(path, EntryType::Symlink, 0o777) }
 }
 
-pub fn hard_link(path: &str, target: &str) -> Entry {
-    Entry { link: target.into(), ..entry(path, EntryType::Link, 0o644) }
+pub fn hard_link(path: &str, target: &str) -> LayerEntry {
+    LayerEntry { link: target.into(), ..entry(path, EntryType::Link, 0o644) }
 }
 
-pub fn device(path: &str) -> Entry {
+pub fn device(path: &str) -> LayerEntry {
     entry(path, EntryType::Char, 0o666)
 }
 
 /// A tar stream; names are written raw, so that hostile ones are possible.
-pub fn layer(entries: &[Entry]) -> Vec<u8> {
+pub fn layer(entries: &[LayerEntry]) -> Vec<u8> {
     let mut builder = tar::Builder::new(Vec::new());
     for entry in entries {
         let pax: Vec<(String, Vec<u8>)> =
@@ -95,7 +95,7 @@ pub enum Compression {
 }
 
 /// Writes an OCI layout with one image whose layers hold `layers`; returns the manifest's digest.
-pub fn layout(
+pub fn write_layout(
     directory: &Path,
     name: Option<&str>,
     layers: &[Vec<u8>],

@@ -3,7 +3,7 @@
 use std::{fs, path::Path, process::Command};
 
 use super::{
-    auth::{ROBOT, blob, challenge, reply, serve},
+    auth::{ROBOT, read_blob, challenge, reply, serve},
     builder::*,
     failures::keyring,
     registry::{BASIC, push, start_with},
@@ -109,11 +109,11 @@ fn only_listed_registries_are_insecure() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "requires docker-registry"]
 async fn mirrors_are_limited_by_capabilities_and_content() {
-    let work = tempfile::tempdir().unwrap();
+    let temp_dir = tempfile::tempdir().unwrap();
     let [mirror, server] = ["stale", "current"].map(|version| {
-        let (registry, source) = (start_with(""), work.path().join(version));
+        let (registry, source) = (start_with(""), temp_dir.path().join(version));
         let manifest =
-            layout(&source, None, &[layer(&[file("version", version)])], Compression::Gzip);
+            write_layout(&source, None, &[layer(&[file("version", version)])], Compression::Gzip);
         push(&registry.address, "a", "1", &source, &manifest);
         registry
     });
@@ -126,7 +126,7 @@ async fn mirrors_are_limited_by_capabilities_and_content() {
              [host.'http://{}']\ncapabilities = [{capabilities}]",
             server.address, mirror.address
         );
-        let image = pull(work.path(), &hosts, Keyring::default()).await.unwrap();
+        let image = pull(temp_dir.path(), &hosts, Keyring::default()).await.unwrap();
         assert_eq!(
             fs::read_to_string(image.layers[0].join("version")).unwrap(),
             expected,
@@ -134,7 +134,7 @@ async fn mirrors_are_limited_by_capabilities_and_content() {
         );
     }
     let error = pull(
-        work.path(),
+        temp_dir.path(),
         "server = 'http://127.0.0.1:1'\n[host.m]\nca = 'absent.crt'",
         Keyring::default(),
     )
@@ -149,13 +149,13 @@ async fn mirrors_are_limited_by_capabilities_and_content() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_mirror_gets_headers_and_pull_secrets_but_other_servers_do_not() {
-    let work = tempfile::tempdir().unwrap();
-    let source = work.path().join("l");
-    let digest = layout(&source, None, &[layer(&[file("f", "1")])], Compression::Gzip);
-    let mut manifest: serde_json::Value = serde_json::from_slice(&blob(&source, &digest)).unwrap();
+    let temp_dir = tempfile::tempdir().unwrap();
+    let source = temp_dir.path().join("l");
+    let digest = write_layout(&source, None, &[layer(&[file("f", "1")])], Compression::Gzip);
+    let mut manifest: serde_json::Value = serde_json::from_slice(&read_blob(&source, &digest)).unwrap();
     let storage = serve(move |path, authorization, stream| match authorization {
         Some(_) => reply(stream, "400 Bad Request", b""),
-        None => reply(stream, "200 OK", &blob(&source, path)),
+        None => reply(stream, "200 OK", &read_blob(&source, path)),
     });
     // The configuration is behind a redirect, and the layer has only an external URL.
     let external = manifest["layers"][0]["digest"].as_str().unwrap().to_owned();
@@ -178,16 +178,16 @@ async fn a_mirror_gets_headers_and_pull_secrets_but_other_servers_do_not() {
     let hosts = format!(
         "server = 'http://127.0.0.1:1'\n[host.'http://{mirror}/cache']\noverride_path = true\n"
     );
-    pull(work.path(), &format!("{hosts}header.Authorization = '{BASIC}'"), Keyring::default())
+    pull(temp_dir.path(), &format!("{hosts}header.Authorization = '{BASIC}'"), Keyring::default())
         .await
         .unwrap();
-    pull(work.path(), &hosts, keyring("registry.invalid", ROBOT)).await.unwrap();
-    pull(work.path(), &hosts, keyring("unrelated.invalid", ROBOT)).await.unwrap_err();
+    pull(temp_dir.path(), &hosts, keyring("registry.invalid", ROBOT)).await.unwrap();
+    pull(temp_dir.path(), &hosts, keyring("unrelated.invalid", ROBOT)).await.unwrap_err();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_token_service_of_a_redirect_target_gets_no_configured_headers() {
-    let work = tempfile::tempdir().unwrap();
+    let temp_dir = tempfile::tempdir().unwrap();
     let (sender, received) = std::sync::mpsc::channel();
     let tokens = serve(move |_, authorization, stream| {
         sender.send(authorization.map(str::to_owned)).unwrap();
@@ -198,16 +198,16 @@ async fn the_token_service_of_a_redirect_target_gets_no_configured_headers() {
         reply(stream, &format!("302 Found\r\nLocation: http://{target}{path}"), b"")
     });
     let hosts = format!("server = 'http://{registry}'\nheader.Authorization = '{BASIC}'");
-    pull(work.path(), &hosts, Keyring::default()).await.unwrap_err();
+    pull(temp_dir.path(), &hosts, Keyring::default()).await.unwrap_err();
     let seen: Vec<Option<String>> = received.try_iter().collect();
     assert!(!seen.is_empty() && seen.iter().all(Option::is_none), "{seen:?}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn tokens_are_obtained_with_oauth() {
-    let work = tempfile::tempdir().unwrap();
-    let source = work.path().join("l");
-    let manifest = layout(&source, None, &[layer(&[file("f", "1")])], Compression::Gzip);
+    let temp_dir = tempfile::tempdir().unwrap();
+    let source = temp_dir.path().join("l");
+    let manifest = write_layout(&source, None, &[layer(&[file("f", "1")])], Compression::Gzip);
     let tokens = serve(|request, _, stream| {
         match request.strip_suffix("&scope=repository%3Aa%3Apull&client_id=piecework") {
             Some(
@@ -224,14 +224,14 @@ async fn tokens_are_obtained_with_oauth() {
             (Some("Bearer t"), path) => reply(
                 stream,
                 "200 OK",
-                &blob(&source, if path.contains("/manifests/") { &manifest } else { path }),
+                &read_blob(&source, if path.contains("/manifests/") { &manifest } else { path }),
             ),
             _ => reply(stream, &challenge(&tokens), b""),
         }
     });
     for auth in [r#"{"identitytoken": "r+1"}"#, ROBOT] {
         pull(
-            work.path(),
+            temp_dir.path(),
             &format!("server = 'http://{registry}'"),
             keyring("registry.invalid", auth),
         )
@@ -260,8 +260,8 @@ cat elsewhere.crt key ca.crt self.crt > bundle.crt; cat v1.crt key > both.pem
 async fn certificates_are_verified_as_by_containerd() {
     // The registries are empty, so this error shows that the handshake succeeded.
     const CONNECTED: &str = "not found in the registry";
-    let work = tempfile::tempdir().unwrap();
-    let directory = work.path().join("registry.invalid");
+    let temp_dir = tempfile::tempdir().unwrap();
+    let directory = temp_dir.path().join("registry.invalid");
     fs::create_dir(&directory).unwrap();
     let output =
         Command::new("sh").args(["-ec", CERTIFICATES]).current_dir(&directory).output().unwrap();
@@ -323,7 +323,7 @@ async fn certificates_are_verified_as_by_containerd() {
         for (settings, expected) in cases {
             let hosts = format!("server = 'https://{}'\n{settings}", registry.address);
             let error =
-                pull(work.path(), &hosts, Keyring::default()).await.unwrap_err().to_string();
+                pull(temp_dir.path(), &hosts, Keyring::default()).await.unwrap_err().to_string();
             assert!(error.contains(expected), "{served} with {settings}: {error}");
         }
     }

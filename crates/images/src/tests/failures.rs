@@ -32,17 +32,17 @@ pub(super) fn keyring(address: &str, auth: &str) -> Keyring {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "requires docker-registry"]
 async fn pulls_with_basic_auth() {
-    let work = tempfile::tempdir().unwrap();
-    let passwords = work.path().join("htpasswd");
+    let temp_dir = tempfile::tempdir().unwrap();
+    let passwords = temp_dir.path().join("htpasswd");
     std::fs::write(&passwords, HTPASSWD).unwrap();
     let registry = start_with(&format!(
         "auth:\n  htpasswd:\n    realm: r\n    path: {}\n",
         passwords.display()
     ));
-    let source = work.path().join("l");
-    let manifest = layout(&source, None, &[layer(&[file("etc/one", "1")])], Compression::Gzip);
+    let source = temp_dir.path().join("l");
+    let manifest = write_layout(&source, None, &[layer(&[file("etc/one", "1")])], Compression::Gzip);
     push(&registry.address, "team/app", "1", &source, &manifest);
-    let store = ImageStore::open(&work.path().join("store")).unwrap();
+    let store = ImageStore::open(&temp_dir.path().join("store")).unwrap();
     let reference = format!("{}/team/app:1", registry.address);
     let good = format!("{{\"auth\": \"{}\"}}", BASIC.trim_start_matches("Basic "));
     for keys in [
@@ -72,7 +72,7 @@ async fn pulls_with_basic_auth() {
     let mirrors = ["127.0.0.1:2", &registry.address]
         .map(|host| format!("127.0.0.1:1={host}").parse().unwrap())
         .to_vec();
-    let store = ImageStore::open(&work.path().join("mirrored"))
+    let store = ImageStore::open(&temp_dir.path().join("mirrored"))
         .unwrap()
         .with_registries(RegistryConfig { mirrors, ..RegistryConfig::default() });
     let image =
@@ -85,7 +85,7 @@ async fn pulls_with_basic_auth() {
 type Responder = Box<dyn Fn(&str, Option<u64>) -> (&'static str, Vec<u8>, usize) + Send>;
 
 /// Serves one image through `responder`. Returns the address and the requested range offsets.
-fn server(source: &Path, manifest: String, responder: Responder) -> (String, Arc<Mutex<Vec<u64>>>) {
+fn serve_image(source: &Path, manifest: String, responder: Responder) -> (String, Arc<Mutex<Vec<u64>>>) {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap().to_string();
     let (ranges, blobs) = (Arc::new(Mutex::new(Vec::new())), source.join("blobs/sha256"));
@@ -146,10 +146,10 @@ const UNLIMITED: usize = usize::MAX;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn resumes_interrupted_download() {
-    let work = tempfile::tempdir().unwrap();
-    let source = work.path().join("l");
+    let temp_dir = tempfile::tempdir().unwrap();
+    let source = temp_dir.path().join("l");
     let layers = [layer(&[file("big", &"y".repeat(400_000))])];
-    let manifest = layout(&source, None, &layers, Compression::Plain);
+    let manifest = write_layout(&source, None, &layers, Compression::Plain);
     let layer_digest = digest(&layers[0]);
     let truncate = move |path: &str, range: Option<u64>| {
         let limit = match range {
@@ -160,8 +160,8 @@ async fn resumes_interrupted_download() {
         };
         ("", Vec::new(), limit)
     };
-    let (address, ranges) = server(&source, manifest, Box::new(truncate));
-    let store = ImageStore::open(&work.path().join("store")).unwrap();
+    let (address, ranges) = serve_image(&source, manifest, Box::new(truncate));
+    let store = ImageStore::open(&temp_dir.path().join("store")).unwrap();
     let image = store.pull(&format!("{address}/a:1")).await.unwrap();
     assert_eq!(std::fs::read(image.layers[0].join("big")).unwrap().len(), 400_000);
     assert_eq!(*ranges.lock().unwrap(), [100_000, 200_000]);
@@ -169,10 +169,10 @@ async fn resumes_interrupted_download() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn stalled_pull_does_not_block_other_pulls() {
-    let work = tempfile::tempdir().unwrap();
-    let (slow, quick) = (work.path().join("slow"), work.path().join("quick"));
+    let temp_dir = tempfile::tempdir().unwrap();
+    let (slow, quick) = (temp_dir.path().join("slow"), temp_dir.path().join("quick"));
     let layers = [layer(&[file("big", &"y".repeat(400_000))])];
-    let manifest = layout(&slow, None, &layers, Compression::Plain);
+    let manifest = write_layout(&slow, None, &layers, Compression::Plain);
     let layer_digest = digest(&layers[0]);
     let (reached, mut requested) = tokio::sync::mpsc::unbounded_channel();
     let (resume, resumed) = std::sync::mpsc::channel::<()>();
@@ -186,15 +186,15 @@ async fn stalled_pull_does_not_block_other_pulls() {
             ("", Vec::new(), UNLIMITED)
         }
     };
-    let (address, _) = server(&slow, manifest, Box::new(stalls));
-    let store = ImageStore::open(&work.path().join("store")).unwrap();
+    let (address, _) = serve_image(&slow, manifest, Box::new(stalls));
+    let store = ImageStore::open(&temp_dir.path().join("store")).unwrap();
     let pulls = tokio::spawn({
         let (store, reference) = (store.clone(), format!("{address}/a:1"));
         async move { store.pull(&reference).await }
     });
     requested.recv().await.unwrap();
-    let manifest = layout(&quick, None, &[layer(&[file("etc/one", "1")])], Compression::Gzip);
-    let (address, _) = server(&quick, manifest, Box::new(|_: &str, _| ("", Vec::new(), UNLIMITED)));
+    let manifest = write_layout(&quick, None, &[layer(&[file("etc/one", "1")])], Compression::Gzip);
+    let (address, _) = serve_image(&quick, manifest, Box::new(|_: &str, _| ("", Vec::new(), UNLIMITED)));
     store.pull(&format!("{address}/b:1")).await.unwrap();
     assert_eq!(store.list().await.unwrap().len(), 1, "the stalled image must not be visible");
     resume.send(()).unwrap();
@@ -206,10 +206,10 @@ async fn stalled_pull_does_not_block_other_pulls() {
 /// the layer for an expired token.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn retries_transient_errors() {
-    let work = tempfile::tempdir().unwrap();
-    let source = work.path().join("l");
+    let temp_dir = tempfile::tempdir().unwrap();
+    let source = temp_dir.path().join("l");
     let layers = [layer(&[file("etc/one", "1")])];
-    let manifest = layout(&source, None, &layers, Compression::Gzip);
+    let manifest = write_layout(&source, None, &layers, Compression::Gzip);
     let (config, requested) = (digest(&configuration(&layers)), Mutex::new(BTreeSet::new()));
     let reject = move |path: &str, _| {
         let is_retry = !requested.lock().unwrap().insert(path.to_owned());
@@ -217,8 +217,8 @@ async fn retries_transient_errors() {
             if path.ends_with(&config) { "503 Service Unavailable" } else { "401 Unauthorized" };
         (if is_retry { "" } else { status }, Vec::new(), UNLIMITED)
     };
-    let (address, _) = server(&source, manifest, Box::new(reject));
-    let store = ImageStore::open(&work.path().join("store")).unwrap();
+    let (address, _) = serve_image(&source, manifest, Box::new(reject));
+    let store = ImageStore::open(&temp_dir.path().join("store")).unwrap();
     let old = keyring(&address, "{\"username\": \"robot\", \"password\": \"old\"}");
     let image = store.pull_with(&format!("{address}/a:1"), old).await.unwrap();
     assert_eq!(std::fs::read_to_string(image.layers[0].join("etc/one")).unwrap(), "1");
@@ -226,19 +226,19 @@ async fn retries_transient_errors() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn collects_garbage_after_tag_moves() {
-    let work = tempfile::tempdir().unwrap();
-    let source = work.path().join("l");
+    let temp_dir = tempfile::tempdir().unwrap();
+    let source = temp_dir.path().join("l");
     let [old, new] = ["1", "2"]
-        .map(|text| layout(&source, None, &[layer(&[file("etc/one", text)])], Compression::Gzip));
+        .map(|text| write_layout(&source, None, &[layer(&[file("etc/one", text)])], Compression::Gzip));
     let new = std::fs::read(source.join("blobs/sha256").join(&new[7..])).unwrap();
     let moved = Arc::new(AtomicBool::new(false));
     let has_moved = moved.clone();
     let respond = move |path: &str, _| {
-        let other = path.contains("/manifests/") && has_moved.load(Ordering::SeqCst);
-        if other { ("200 OK", new.clone(), UNLIMITED) } else { ("", Vec::new(), UNLIMITED) }
+        let serves_new_manifest = path.contains("/manifests/") && has_moved.load(Ordering::SeqCst);
+        if serves_new_manifest { ("200 OK", new.clone(), UNLIMITED) } else { ("", Vec::new(), UNLIMITED) }
     };
-    let (address, _) = server(&source, old, Box::new(respond));
-    let store = ImageStore::open(&work.path().join("store")).unwrap();
+    let (address, _) = serve_image(&source, old, Box::new(respond));
+    let store = ImageStore::open(&temp_dir.path().join("store")).unwrap();
     let reference = format!("{address}/a:1");
     let before = store.pull(&reference).await.unwrap();
     assert_eq!(store.pull(&reference).await.unwrap().id, before.id);
@@ -264,11 +264,11 @@ async fn collects_garbage_after_tag_moves() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn corrupt_image_is_absent_until_pulled_again() {
-    let work = tempfile::tempdir().unwrap();
-    let (source, root) = (work.path().join("l"), work.path().join("store"));
-    let manifest = layout(&source, None, &[layer(&[file("etc/one", "1")])], Compression::Gzip);
+    let temp_dir = tempfile::tempdir().unwrap();
+    let (source, root) = (temp_dir.path().join("l"), temp_dir.path().join("store"));
+    let manifest = write_layout(&source, None, &[layer(&[file("etc/one", "1")])], Compression::Gzip);
     let (address, _) =
-        server(&source, manifest, Box::new(|_: &str, _| ("", Vec::new(), UNLIMITED)));
+        serve_image(&source, manifest, Box::new(|_: &str, _| ("", Vec::new(), UNLIMITED)));
     let (store, reference) = (ImageStore::open(&root).unwrap(), format!("{address}/a:1"));
     let image = store.pull(&reference).await.unwrap();
     assert!(store.get(&reference).await.unwrap().is_some());
@@ -286,9 +286,9 @@ async fn corrupt_image_is_absent_until_pulled_again() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn reports_registry_errors() {
-    let work = tempfile::tempdir().unwrap();
-    let source = work.path().join("l");
-    let manifest = layout(&source, None, &[layer(&[file("etc/one", "1")])], Compression::Gzip);
+    let temp_dir = tempfile::tempdir().unwrap();
+    let source = temp_dir.path().join("l");
+    let manifest = write_layout(&source, None, &[layer(&[file("etc/one", "1")])], Compression::Gzip);
     for (status, body, expected) in [
         ("401 Unauthorized", "", "access is denied"),
         ("429 Too Many Requests", "", "is rate-limiting pulls (429 Too Many Requests)"),
@@ -301,8 +301,8 @@ async fn reports_registry_errors() {
         ("503 Service Unavailable", "", "responded with status 503 Service Unavailable"),
     ] {
         let reject = move |_: &str, _| (status, body.as_bytes().to_vec(), UNLIMITED);
-        let (address, _) = server(&source, manifest.clone(), Box::new(reject));
-        let store = ImageStore::open(&work.path().join("store")).unwrap();
+        let (address, _) = serve_image(&source, manifest.clone(), Box::new(reject));
+        let store = ImageStore::open(&temp_dir.path().join("store")).unwrap();
         let error = store.pull(&format!("{address}/a:1")).await.unwrap_err().to_string();
         assert!(error.contains(expected), "{status} {body}: {error}");
         assert!(store.list().await.unwrap().is_empty());

@@ -12,7 +12,7 @@ fn two_layers() -> Vec<Vec<u8>> {
     ]
 }
 
-fn count(directory: &Path) -> usize {
+fn count_entries(directory: &Path) -> usize {
     std::fs::read_dir(directory).unwrap().count()
 }
 
@@ -20,19 +20,19 @@ fn count(directory: &Path) -> usize {
 async fn every_form_gives_the_same_image() {
     for compression in [Compression::Plain, Compression::Gzip, Compression::Zstd] {
         for form in ["directory", "tar", "tar.gz"] {
-            let work = tempfile::tempdir().unwrap();
-            let source = work.path().join("layout");
-            layout(&source, Some("perl"), &[], compression);
+            let temp_dir = tempfile::tempdir().unwrap();
+            let source = temp_dir.path().join("layout");
+            write_layout(&source, Some("perl"), &[], compression);
             std::fs::remove_dir_all(&source).unwrap();
-            layout(&source, Some("example.com/perl:5"), &two_layers(), compression);
-            let packed = work.path().join("packed");
+            write_layout(&source, Some("example.com/perl:5"), &two_layers(), compression);
+            let packed = temp_dir.path().join("packed");
             let path = if form == "directory" {
                 source.clone()
             } else {
                 pack(&source, &packed, form == "tar.gz");
                 packed
             };
-            let store = ImageStore::open(&work.path().join("store")).unwrap();
+            let store = ImageStore::open(&temp_dir.path().join("store")).unwrap();
             let images = store.import(&path, None).await.unwrap();
             assert_eq!(images[0].references, ["example.com/perl:5"], "{compression:?} {form}");
             let image = store.get("example.com/perl:5").await.unwrap().unwrap();
@@ -52,8 +52,8 @@ async fn every_form_gives_the_same_image() {
 
 #[tokio::test]
 async fn docker_archives() {
-    let work = tempfile::tempdir().unwrap();
-    let source = work.path().join("saved");
+    let temp_dir = tempfile::tempdir().unwrap();
+    let source = temp_dir.path().join("saved");
     std::fs::create_dir_all(source.join("l1")).unwrap();
     let layers = two_layers();
     std::fs::write(source.join("l1/layer.tar"), &layers[0]).unwrap();
@@ -64,9 +64,9 @@ async fn docker_archives() {
         r#"[{"Config":"c.json","RepoTags":["perl:latest","perl:5"],"Layers":["l1/layer.tar","l2.tar"]}]"#,
     )
     .unwrap();
-    let packed = work.path().join("saved.tar");
+    let packed = temp_dir.path().join("saved.tar");
     pack(&source, &packed, false);
-    let store = ImageStore::open(&work.path().join("store")).unwrap();
+    let store = ImageStore::open(&temp_dir.path().join("store")).unwrap();
     let images = store.import(&packed, None).await.unwrap();
     assert_eq!(images[0].references, ["docker.io/library/perl:5", "docker.io/library/perl:latest"]);
     // Both tags are one image; removing one keeps the other.
@@ -78,9 +78,9 @@ async fn docker_archives() {
     store.remove(&images[0].id).await.unwrap();
     assert!(store.list().await.unwrap().is_empty());
     assert_eq!(
-        count(&store.root.join("blobs/sha256"))
-            + count(&store.root.join("layers"))
-            + count(&store.root.join("tmp")),
+        count_entries(&store.root.join("blobs/sha256"))
+            + count_entries(&store.root.join("layers"))
+            + count_entries(&store.root.join("tmp")),
         0
     );
     assert!(matches!(store.remove("perl").await, Err(Error::NotFound(_))));
@@ -88,12 +88,12 @@ async fn docker_archives() {
 
 #[tokio::test]
 async fn same_image_with_different_compression() {
-    let work = tempfile::tempdir().unwrap();
-    let store = ImageStore::open(&work.path().join("store")).unwrap();
+    let temp_dir = tempfile::tempdir().unwrap();
+    let store = ImageStore::open(&temp_dir.path().join("store")).unwrap();
     let mut ids = Vec::new();
     for (name, compression) in [("a", Compression::Gzip), ("b", Compression::Zstd)] {
-        layout(&work.path().join(name), None, &two_layers(), compression);
-        ids.push(store.import(&work.path().join(name), Some(name)).await.unwrap().remove(0).id);
+        write_layout(&temp_dir.path().join(name), None, &two_layers(), compression);
+        ids.push(store.import(&temp_dir.path().join(name), Some(name)).await.unwrap().remove(0).id);
     }
     assert_eq!(ids[0], ids[1]);
     assert_eq!(store.list().await.unwrap().len(), 2);
@@ -105,12 +105,12 @@ async fn same_image_with_different_compression() {
 /// No-op build steps all produce the same empty layer, and overlayfs rejects duplicate directories.
 #[tokio::test]
 async fn deduplicates_repeated_layers() {
-    let work = tempfile::tempdir().unwrap();
-    let store = ImageStore::open(&work.path().join("store")).unwrap();
+    let temp_dir = tempfile::tempdir().unwrap();
+    let store = ImageStore::open(&temp_dir.path().join("store")).unwrap();
     let [one, two, empty] = [layer(&[file("x", "1")]), layer(&[file("x", "2")]), layer(&[])];
     let layers = [empty.clone(), one.clone(), empty.clone(), two, one, empty];
-    layout(&work.path().join("l"), Some("x.example/a:1"), &layers, Compression::Gzip);
-    let image = store.import(&work.path().join("l"), None).await.unwrap().remove(0);
+    write_layout(&temp_dir.path().join("l"), Some("x.example/a:1"), &layers, Compression::Gzip);
+    let image = store.import(&temp_dir.path().join("l"), None).await.unwrap().remove(0);
     let contents: Vec<Option<String>> =
         image.layers.iter().map(|layer| std::fs::read_to_string(layer.join("x")).ok()).collect();
     assert_eq!(contents, [Some("2".to_owned()), Some("1".to_owned()), None]);
@@ -118,45 +118,45 @@ async fn deduplicates_repeated_layers() {
 
 #[tokio::test]
 async fn removal_skips_locked_layers() {
-    let work = tempfile::tempdir().unwrap();
-    let store = ImageStore::open(&work.path().join("store")).unwrap();
-    layout(&work.path().join("a"), Some("x.example/a:1"), &two_layers(), Compression::Gzip);
-    let image = store.import(&work.path().join("a"), None).await.unwrap().remove(0);
+    let temp_dir = tempfile::tempdir().unwrap();
+    let store = ImageStore::open(&temp_dir.path().join("store")).unwrap();
+    write_layout(&temp_dir.path().join("a"), Some("x.example/a:1"), &two_layers(), Compression::Gzip);
+    let image = store.import(&temp_dir.path().join("a"), None).await.unwrap().remove(0);
     let used = std::fs::File::open(&image.layers[0]).unwrap();
     used.lock_shared().unwrap();
     store.remove("x.example/a:1").await.unwrap();
     assert_eq!(std::fs::read_to_string(image.layers[0].join("etc/one")).unwrap(), "1");
-    assert_eq!(count(&store.root.join("layers")), 1);
+    assert_eq!(count_entries(&store.root.join("layers")), 1);
     drop(used);
-    store.import(&work.path().join("a"), None).await.unwrap();
+    store.import(&temp_dir.path().join("a"), None).await.unwrap();
     store.remove("x.example/a:1").await.unwrap();
-    assert_eq!(count(&store.root.join("layers")), 0);
+    assert_eq!(count_entries(&store.root.join("layers")), 0);
 }
 
 #[tokio::test]
 async fn removal_keeps_shared_layers() {
-    let work = tempfile::tempdir().unwrap();
-    let store = ImageStore::open(&work.path().join("store")).unwrap();
+    let temp_dir = tempfile::tempdir().unwrap();
+    let store = ImageStore::open(&temp_dir.path().join("store")).unwrap();
     let layers = two_layers();
-    layout(&work.path().join("a"), Some("x.example/a:1"), &layers, Compression::Gzip);
-    layout(&work.path().join("b"), None, &layers[..1], Compression::Gzip);
-    store.import(&work.path().join("a"), None).await.unwrap();
-    let nameless = store.import(&work.path().join("b"), None).await.unwrap_err();
+    write_layout(&temp_dir.path().join("a"), Some("x.example/a:1"), &layers, Compression::Gzip);
+    write_layout(&temp_dir.path().join("b"), None, &layers[..1], Compression::Gzip);
+    store.import(&temp_dir.path().join("a"), None).await.unwrap();
+    let nameless = store.import(&temp_dir.path().join("b"), None).await.unwrap_err();
     assert!(nameless.to_string().contains("--name"), "{nameless}");
-    store.import(&work.path().join("b"), Some("b")).await.unwrap();
+    store.import(&temp_dir.path().join("b"), Some("b")).await.unwrap();
     store.remove("x.example/a:1").await.unwrap();
     let remaining = store.get("b").await.unwrap().unwrap();
     assert_eq!(std::fs::read_to_string(remaining.layers[0].join("etc/one")).unwrap(), "1");
-    assert_eq!(count(&store.root.join("layers")), 1);
-    assert_eq!(count(&store.root.join("blobs/sha256")), 3);
+    assert_eq!(count_entries(&store.root.join("layers")), 1);
+    assert_eq!(count_entries(&store.root.join("blobs/sha256")), 3);
 }
 
 #[tokio::test]
 async fn layer_with_implicit_directories_is_keyed_by_chain() {
-    let work = tempfile::tempdir().unwrap();
-    let store = ImageStore::open(&work.path().join("store")).unwrap();
+    let temp_dir = tempfile::tempdir().unwrap();
+    let store = ImageStore::open(&temp_dir.path().join("store")).unwrap();
     let upper = layer(&[file("tmp/foo", "f")]);
-    let base = |mode: u32| layer(&[Entry { mode, ..directory("tmp") }]);
+    let base = |mode: u32| layer(&[LayerEntry { mode, ..directory("tmp") }]);
     let mode = |layer: &Path| layer.join("tmp").metadata().unwrap().permissions().mode() & 0o7777;
     let cases = [
         ("a", vec![base(0o1777), upper.clone()], 0o1777),
@@ -164,18 +164,18 @@ async fn layer_with_implicit_directories_is_keyed_by_chain() {
         ("c", vec![upper.clone()], 0o755),
     ];
     for (name, layers, expected) in &cases {
-        let source = work.path().join(name);
-        layout(&source, Some(&format!("x.example/{name}:1")), layers, Compression::Gzip);
+        let source = temp_dir.path().join(name);
+        write_layout(&source, Some(&format!("x.example/{name}:1")), layers, Compression::Gzip);
         let image = store.import(&source, None).await.unwrap().remove(0);
         assert_eq!(mode(image.layers.last().unwrap()), *expected, "{name}");
         // Importing again creates no new layers.
         store.import(&source, None).await.unwrap();
     }
-    assert_eq!(count(&store.root.join("layers")), 5);
+    assert_eq!(count_entries(&store.root.join("layers")), 5);
     for reference in ["x.example/a:1", "x.example/c:1"] {
         store.remove(reference).await.unwrap();
     }
-    assert_eq!(count(&store.root.join("layers")), 2);
+    assert_eq!(count_entries(&store.root.join("layers")), 2);
     let remaining = store.get("x.example/b:1").await.unwrap().unwrap();
     assert_eq!(mode(&remaining.layers[1]), 0o700);
     // Older stores key every layer by its diff ID.
@@ -183,8 +183,8 @@ async fn layer_with_implicit_directories_is_keyed_by_chain() {
     std::fs::rename(remaining.layers[1].parent().unwrap(), &old).unwrap();
     let store = ImageStore::open(&store.root).unwrap();
     assert_eq!(store.get("x.example/b:1").await.unwrap().unwrap().layers[1], old.join("fs"));
-    store.import(&work.path().join("b"), None).await.unwrap();
-    assert_eq!(count(&store.root.join("layers")), 2);
+    store.import(&temp_dir.path().join("b"), None).await.unwrap();
+    assert_eq!(count_entries(&store.root.join("layers")), 2);
 }
 
 #[tokio::test]
@@ -232,15 +232,15 @@ async fn rejects_corrupt_layouts_without_leftovers() {
         ),
     ];
     for (name, damage, expected) in cases {
-        let work = tempfile::tempdir().unwrap();
+        let temp_dir = tempfile::tempdir().unwrap();
         let manifest =
-            layout(&work.path().join("l"), Some("perl:x"), &two_layers(), Compression::Plain);
-        damage(&work.path().join("l"), &manifest);
-        let store = ImageStore::open(&work.path().join("store")).unwrap();
-        let error = store.import(&work.path().join("l"), None).await.unwrap_err().to_string();
+            write_layout(&temp_dir.path().join("l"), Some("perl:x"), &two_layers(), Compression::Plain);
+        damage(&temp_dir.path().join("l"), &manifest);
+        let store = ImageStore::open(&temp_dir.path().join("store")).unwrap();
+        let error = store.import(&temp_dir.path().join("l"), None).await.unwrap_err().to_string();
         assert!(error.contains(expected), "{name}: {error}");
         assert!(store.list().await.unwrap().is_empty(), "{name}");
-        assert_eq!(count(&store.root.join("tmp")), 0, "{name} left something in tmp");
+        assert_eq!(count_entries(&store.root.join("tmp")), 0, "{name} left something in tmp");
     }
 }
 
@@ -259,11 +259,11 @@ fn corrupt_blob(directory: &Path, matches: fn(&[u8]) -> bool, edit: fn(&mut Vec<
 
 #[tokio::test]
 async fn rejects_diff_id_mismatch() {
-    let work = tempfile::tempdir().unwrap();
+    let temp_dir = tempfile::tempdir().unwrap();
     let (layers, others) = (two_layers(), vec![layer(&[file("x", "y")]), layer(&[])]);
     // The blob digests match the manifest, but the configuration has different diff IDs.
-    let source = work.path().join("l");
-    layout(&source, Some("perl:x"), &layers, Compression::Gzip);
+    let source = temp_dir.path().join("l");
+    write_layout(&source, Some("perl:x"), &layers, Compression::Gzip);
     let config = configuration(&others);
     let index: serde_json::Value =
         serde_json::from_slice(&std::fs::read(source.join("index.json")).unwrap()).unwrap();
@@ -288,7 +288,7 @@ async fn rejects_diff_id_mismatch() {
         .to_string(),
     )
     .unwrap();
-    let store = ImageStore::open(&work.path().join("store")).unwrap();
+    let store = ImageStore::open(&temp_dir.path().join("store")).unwrap();
     let error = store.import(&source, None).await.unwrap_err().to_string();
     assert!(error.contains("digest mismatch"), "{error}");
     assert!(store.get("perl").await.unwrap().is_none());
@@ -296,35 +296,35 @@ async fn rejects_diff_id_mismatch() {
 
 #[tokio::test]
 async fn enforces_size_limit_and_removes_leftovers() {
-    let work = tempfile::tempdir().unwrap();
-    layout(
-        &work.path().join("l"),
+    let temp_dir = tempfile::tempdir().unwrap();
+    write_layout(
+        &temp_dir.path().join("l"),
         Some("perl:x"),
         &[layer(&[file("zeros", &"0".repeat(1 << 20))])],
         Compression::Gzip,
     );
-    let root = work.path().join("store");
+    let root = temp_dir.path().join("store");
     let store =
         ImageStore::open_with_limits(&root, UnpackLimits { bytes: 1 << 19, entries: 10 }).unwrap();
-    let error = store.import(&work.path().join("l"), None).await.unwrap_err().to_string();
+    let error = store.import(&temp_dir.path().join("l"), None).await.unwrap_err().to_string();
     assert!(error.contains("more than 524288 bytes"), "{error}");
     // Simulate the leftovers of a killed import.
     std::fs::create_dir_all(root.join("tmp/dead/fs/etc")).unwrap();
     std::fs::write(root.join("tmp/half"), "x").unwrap();
     let store = ImageStore::open(&root).unwrap();
-    assert_eq!(count(&root.join("tmp")), 0);
-    assert_eq!(store.import(&work.path().join("l"), None).await.unwrap().len(), 1);
+    assert_eq!(count_entries(&root.join("tmp")), 0);
+    assert_eq!(store.import(&temp_dir.path().join("l"), None).await.unwrap().len(), 1);
 }
 
 #[tokio::test]
 async fn concurrent_imports() {
-    let work = tempfile::tempdir().unwrap();
-    let store = ImageStore::open(&work.path().join("store")).unwrap();
+    let temp_dir = tempfile::tempdir().unwrap();
+    let store = ImageStore::open(&temp_dir.path().join("store")).unwrap();
     let layers = two_layers();
     let paths: Vec<_> = (0..6)
         .map(|n| {
-            let path = work.path().join(format!("l{n}"));
-            layout(&path, Some(&format!("x.example/i{n}:1")), &layers, Compression::Gzip);
+            let path = temp_dir.path().join(format!("l{n}"));
+            write_layout(&path, Some(&format!("x.example/i{n}:1")), &layers, Compression::Gzip);
             path
         })
         .collect();
@@ -338,14 +338,14 @@ async fn concurrent_imports() {
         result.unwrap();
     }
     assert_eq!(store.list().await.unwrap()[0].references.len(), 6);
-    assert_eq!(count(&store.root.join("layers")), 2);
+    assert_eq!(count_entries(&store.root.join("layers")), 2);
 }
 
 #[tokio::test]
 async fn skips_attestations() {
-    let work = tempfile::tempdir().unwrap();
-    let source = work.path().join("layout");
-    let subject = layout(&source, Some("example.com/perl:5"), &two_layers(), Compression::Plain);
+    let temp_dir = tempfile::tempdir().unwrap();
+    let source = temp_dir.path().join("layout");
+    let subject = write_layout(&source, Some("example.com/perl:5"), &two_layers(), Compression::Plain);
     let mut index: serde_json::Value =
         serde_json::from_slice(&std::fs::read(source.join("index.json")).unwrap()).unwrap();
     let attestation = serde_json::json!({
@@ -355,6 +355,6 @@ async fn skips_attestations() {
     });
     index["manifests"].as_array_mut().unwrap().push(attestation);
     std::fs::write(source.join("index.json"), index.to_string()).unwrap();
-    let store = ImageStore::open(&work.path().join("store")).unwrap();
+    let store = ImageStore::open(&temp_dir.path().join("store")).unwrap();
     assert_eq!(store.import(&source, None).await.unwrap().len(), 1);
 }

@@ -12,9 +12,9 @@ use crate::{
 };
 
 /// A layout in a directory named `tool`. Its methods return descriptors.
-struct Layout(tempfile::TempDir);
+struct TestLayout(tempfile::TempDir);
 
-impl Layout {
+impl TestLayout {
     fn new() -> Self {
         Self(tempfile::tempdir().unwrap())
     }
@@ -100,7 +100,7 @@ fn rename() -> Naming {
 
 #[tokio::test]
 async fn the_last_entry_of_a_name_wins() {
-    let layout = Layout::new();
+    let layout = TestLayout::new();
     for (old, new) in [("a", "b"), ("b", "a")] {
         let [first, last] =
             [old, new].map(|version| with_name(&layout.add_image(version), "app:1"));
@@ -127,7 +127,7 @@ async fn the_last_entry_of_a_name_wins() {
 
 #[tokio::test]
 async fn children_of_an_index_and_untagged_leftovers_are_not_images() {
-    let layout = Layout::new();
+    let layout = TestLayout::new();
     let (native, foreign) = (
         with_platform(layout.add_image("native"), architecture()),
         with_platform(layout.add_image("foreign"), "mips"),
@@ -156,7 +156,7 @@ async fn children_of_an_index_and_untagged_leftovers_are_not_images() {
 
 #[tokio::test]
 async fn artifacts_are_skipped() {
-    let layout = Layout::new();
+    let layout = TestLayout::new();
     let image = layout.add_image("a");
     let sbom = layout.add_manifest(
         layout.add_blob("application/vnd.oci.empty.v1+json", b"{}"),
@@ -185,7 +185,7 @@ async fn artifacts_are_skipped() {
 
 #[tokio::test]
 async fn a_base_name_completes_tags_and_names_unnamed_images() {
-    let layout = Layout::new();
+    let layout = TestLayout::new();
     let (a, b, base) =
         (layout.add_image("a"), layout.add_image("b"), Naming::BaseName("app".into()));
     let entries = [&with_name(&a, "v1"), &with_name(&b, "v2"), &with_name(&b, "full:3")];
@@ -202,7 +202,7 @@ async fn unusual_manifests_are_imported() {
     use base64::Engine;
     use sha2::Digest;
 
-    let layout = Layout::new();
+    let layout = TestLayout::new();
     let layers =
         ["sha512", "embedded", "pzstd", "null"].map(|version| layer(&[file("version", version)]));
     let sha512 = hex::encode(sha2::Sha512::digest(&layers[0]));

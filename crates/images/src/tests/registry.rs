@@ -15,13 +15,13 @@ use std::{
 use super::builder::*;
 use crate::{Error, ImageStore};
 
-pub(super) struct Registry {
+pub(super) struct TestRegistry {
     process: Child,
     pub(super) address: String,
     _directory: tempfile::TempDir,
 }
 
-impl Drop for Registry {
+impl Drop for TestRegistry {
     fn drop(&mut self) {
         let _ = self.process.kill();
         let _ = self.process.wait();
@@ -29,12 +29,12 @@ impl Drop for Registry {
 }
 
 /// Starts a registry and waits until it is listening.
-fn start() -> Registry {
+fn start() -> TestRegistry {
     start_with("")
 }
 
 /// Starts a registry with `extra_config` appended to its configuration.
-pub(super) fn start_with(extra_config: &str) -> Registry {
+pub(super) fn start_with(extra_config: &str) -> TestRegistry {
     let directory = tempfile::tempdir().unwrap();
     let port = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
     let address = format!("127.0.0.1:{port}");
@@ -57,7 +57,7 @@ pub(super) fn start_with(extra_config: &str) -> Registry {
         if line.contains("listening on") {
             // Keep reading, or the registry would block on a full pipe.
             std::thread::spawn(move || lines.for_each(drop));
-            return Registry { process, address, _directory: directory };
+            return TestRegistry { process, address, _directory: directory };
         }
     }
     let status = process.wait().unwrap();
@@ -67,7 +67,7 @@ pub(super) fn start_with(extra_config: &str) -> Registry {
 /// The `Authorization` header for user `robot` with password `secret`.
 pub(super) const BASIC: &str = "Basic cm9ib3Q6c2VjcmV0";
 
-fn request(address: &str, head: &str, body: &[u8]) -> String {
+fn send_request(address: &str, head: &str, body: &[u8]) -> String {
     let mut stream = TcpStream::connect(address).unwrap();
     write!(
         stream,
@@ -91,7 +91,7 @@ pub(super) fn push(address: &str, repository: &str, tag: &str, layout: &Path, ma
             continue;
         }
         let response =
-            request(address, &format!("POST /v2/{repository}/blobs/uploads/ HTTP/1.1"), b"");
+            send_request(address, &format!("POST /v2/{repository}/blobs/uploads/ HTTP/1.1"), b"");
         let location =
             response.lines().find_map(|l| l.strip_prefix("Location: ")).unwrap().trim().to_string();
         let path =
@@ -100,12 +100,12 @@ pub(super) fn push(address: &str, repository: &str, tag: &str, layout: &Path, ma
         let head = format!(
             "PUT {path}{join}digest={digest} HTTP/1.1\r\nContent-Type: application/octet-stream"
         );
-        let response = request(address, &head, &std::fs::read(entry.path()).unwrap());
+        let response = send_request(address, &head, &std::fs::read(entry.path()).unwrap());
         assert!(response.starts_with("HTTP/1.1 201"), "{response}");
     }
     let bytes = std::fs::read(layout.join("blobs/sha256").join(&manifest[7..])).unwrap();
     let media = "application/vnd.oci.image.manifest.v1+json";
-    let response = request(
+    let response = send_request(
         address,
         &format!("PUT /v2/{repository}/manifests/{tag} HTTP/1.1\r\nContent-Type: {media}"),
         &bytes,
@@ -117,12 +117,12 @@ pub(super) fn push(address: &str, repository: &str, tag: &str, layout: &Path, ma
 #[ignore = "requires docker-registry"]
 async fn pulls_from_a_registry() {
     let registry = start();
-    let work = tempfile::tempdir().unwrap();
-    let source = work.path().join("l");
+    let temp_dir = tempfile::tempdir().unwrap();
+    let source = temp_dir.path().join("l");
     let layers = vec![layer(&[file("etc/one", "1")]), layer(&[file("big", &"x".repeat(300_000))])];
-    let manifest = layout(&source, None, &layers, Compression::Gzip);
+    let manifest = write_layout(&source, None, &layers, Compression::Gzip);
     push(&registry.address, "team/perl", "5", &source, &manifest);
-    let store = ImageStore::open(&work.path().join("store")).unwrap();
+    let store = ImageStore::open(&temp_dir.path().join("store")).unwrap();
     let reference = format!("{}/team/perl:5", registry.address);
 
     let pulls = futures::future::join_all((0..8).map(|_| store.pull(&reference))).await;
@@ -182,8 +182,8 @@ async fn error_names_unreachable_registry() {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap();
     drop(listener);
-    let work = tempfile::tempdir().unwrap();
-    let store = ImageStore::open(work.path()).unwrap();
+    let temp_dir = tempfile::tempdir().unwrap();
+    let store = ImageStore::open(temp_dir.path()).unwrap();
     let error = store.pull(&format!("{address}/perl")).await.unwrap_err().to_string();
     assert!(error.contains(&format!("the registry {address} cannot be reached")), "{error}");
 }
@@ -232,10 +232,10 @@ fn serve_static(responses: Vec<(String, &'static str, Vec<u8>)>) -> (String, Arc
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn deduplicates_concurrent_pulls() {
-    let work = tempfile::tempdir().unwrap();
-    let source = work.path().join("l");
+    let temp_dir = tempfile::tempdir().unwrap();
+    let source = temp_dir.path().join("l");
     let layers = vec![layer(&[file("etc/one", "1")])];
-    let manifest = layout(&source, None, &layers, Compression::Gzip);
+    let manifest = write_layout(&source, None, &layers, Compression::Gzip);
     let mut responses: Vec<(String, &'static str, Vec<u8>)> = vec![];
     for entry in std::fs::read_dir(source.join("blobs/sha256")).unwrap() {
         let entry = entry.unwrap();
@@ -258,7 +258,7 @@ async fn deduplicates_concurrent_pulls() {
         }
     }
     let (address, manifests) = serve_static(responses);
-    let store = ImageStore::open(&work.path().join("store")).unwrap();
+    let store = ImageStore::open(&temp_dir.path().join("store")).unwrap();
     let reference = format!("{address}/a:1");
     let results = futures::future::join_all((0..10).map(|_| store.pull(&reference))).await;
     assert!(results.iter().all(Result::is_ok), "{results:?}");
@@ -270,10 +270,10 @@ async fn deduplicates_concurrent_pulls() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn digest_mismatch_leaves_no_content() {
-    let work = tempfile::tempdir().unwrap();
-    let source = work.path().join("l");
+    let temp_dir = tempfile::tempdir().unwrap();
+    let source = temp_dir.path().join("l");
     let layers = vec![layer(&[file("etc/one", "1")])];
-    let manifest_digest = layout(&source, None, &layers, Compression::Plain);
+    let manifest_digest = write_layout(&source, None, &layers, Compression::Plain);
     let manifest = std::fs::read(source.join("blobs/sha256").join(&manifest_digest[7..])).unwrap();
     let config = configuration(&layers);
     let media = "application/vnd.oci.image.manifest.v1+json";
@@ -331,7 +331,7 @@ async fn digest_mismatch_leaves_no_content() {
     ];
     for (name, reference, responses) in cases {
         let (address, _) = serve_static(responses);
-        let store = ImageStore::open(&work.path().join(name)).unwrap();
+        let store = ImageStore::open(&temp_dir.path().join(name)).unwrap();
         let error = store.pull(&format!("{address}/{reference}")).await.unwrap_err().to_string();
         assert!(error.to_lowercase().contains("digest"), "{name}: {error}");
         assert!(store.list().await.unwrap().is_empty(), "{name}");

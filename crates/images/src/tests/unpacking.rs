@@ -8,7 +8,7 @@ use std::{
 use super::builder::*;
 use crate::{
     Error,
-    layers::unpack::{Purpose, unpack},
+    layers::unpack::{UnpackMode, unpack},
     limits::UnpackLimits,
 };
 
@@ -17,14 +17,14 @@ fn is_root() -> bool {
 }
 
 fn unpack_to_temp(
-    entries: &[Entry],
+    entries: &[LayerEntry],
     limits: UnpackLimits,
-) -> (tempfile::TempDir, Result<crate::layers::unpack::Unpacked, Error>) {
+) -> (tempfile::TempDir, Result<crate::layers::unpack::UnpackSummary, Error>) {
     // Nest the layer root two levels deep so that an escape is observable.
     let outer = tempfile::tempdir().unwrap();
     std::fs::create_dir_all(outer.path().join("a/fs")).unwrap();
     let result =
-        unpack(&layer(entries)[..], &outer.path().join("a/fs"), Purpose::Layer, &[], limits);
+        unpack(&layer(entries)[..], &outer.path().join("a/fs"), UnpackMode::Layer, &[], limits);
     (outer, result)
 }
 
@@ -41,7 +41,7 @@ fn is_whiteout(path: &Path) -> bool {
 #[test]
 fn a_pipe_has_its_owner_and_mode() {
     let (outer, result) = unpack_to_temp(
-        &[Entry { kind: tar::EntryType::Fifo, mode: 0o622, uid: 7, ..file("pipe", "") }],
+        &[LayerEntry { kind: tar::EntryType::Fifo, mode: 0o622, uid: 7, ..file("pipe", "") }],
         UnpackLimits::default(),
     );
     result.unwrap();
@@ -71,7 +71,7 @@ fn files_links_modes_and_attributes() {
             directory("./"),
             symlink("bin", "usr/bin"),
             setuid,
-            Entry { mode: 0o4755, uid: 7, ..hard_link("usr/bin/sudo", "usr/bin/su") },
+            LayerEntry { mode: 0o4755, uid: 7, ..hard_link("usr/bin/sudo", "usr/bin/su") },
             file("bin/through-link", "y"),
             symlink("absolute", "/etc/passwd"),
             sticky,
@@ -137,8 +137,8 @@ fn converts_whiteouts_for_overlayfs() {
 
 #[test]
 fn rejects_malicious_layers() {
-    let many: Vec<Entry> = (0..20).map(|n| file(&format!("f{n}"), "")).collect();
-    let cases: Vec<(&str, Vec<Entry>, &str)> = vec![
+    let many: Vec<LayerEntry> = (0..20).map(|n| file(&format!("f{n}"), "")).collect();
+    let cases: Vec<(&str, Vec<LayerEntry>, &str)> = vec![
         ("hard link with dot dot", vec![hard_link("h", "../secret")], "not in the same layer"),
         ("absolute hard link", vec![hard_link("h", "/etc/passwd")], "not in the same layer"),
         (
@@ -219,7 +219,7 @@ fn paths_and_links_resolve_inside_root() {
 
 #[test]
 fn implicit_directories_inherit_attributes() {
-    let explicit_dir = |path: &str, mode: u32, uid: u64| Entry { mode, uid, ..directory(path) };
+    let explicit_dir = |path: &str, mode: u32, uid: u64| LayerEntry { mode, uid, ..directory(path) };
     let mut data = explicit_dir("data", 0o777, 7);
     data.xattrs = vec![("user.note".into(), b"hello".to_vec())];
     let lowest = [
@@ -247,7 +247,7 @@ fn implicit_directories_inherit_attributes() {
     ]);
     let target = tempfile::tempdir().unwrap();
     let unpacked =
-        unpack(&upper[..], target.path(), Purpose::Layer, &lower, UnpackLimits::default()).unwrap();
+        unpack(&upper[..], target.path(), UnpackMode::Layer, &lower, UnpackLimits::default()).unwrap();
     assert!(unpacked.depends_on_lower);
     for (path, mode, uid) in [
         ("tmp", 0o1777, 0),
@@ -257,10 +257,10 @@ fn implicit_directories_inherit_attributes() {
         ("new", 0o750, 0),
         ("none", 0o755, 0),
     ] {
-        let found = target.path().join(path).metadata().unwrap();
-        assert_eq!(found.permissions().mode() & 0o7777, mode, "{path}");
+        let metadata = target.path().join(path).metadata().unwrap();
+        assert_eq!(metadata.permissions().mode() & 0o7777, mode, "{path}");
         if is_root() {
-            assert_eq!((found.uid(), found.gid()), (uid, uid), "{path}");
+            assert_eq!((metadata.uid(), metadata.gid()), (uid, uid), "{path}");
         }
     }
     let mut value = [0u8; 16];
@@ -315,7 +315,7 @@ fn holes_are_preserved_and_count_towards_limit() {
     for pax in [true, false] {
         let target = tempfile::tempdir().unwrap();
         let archive = sparse_archive(pax, "1");
-        unpack(&archive[..], target.path(), Purpose::Layer, &[], UnpackLimits::default()).unwrap();
+        unpack(&archive[..], target.path(), UnpackMode::Layer, &[], UnpackLimits::default()).unwrap();
         let path = target.path().join("d/f");
         let mut expected = vec![0; 3 << 20];
         expected[1 << 20..][..5].copy_from_slice(b"hello");
@@ -324,7 +324,7 @@ fn holes_are_preserved_and_count_towards_limit() {
         assert_eq!(std::fs::read_dir(target.path().join("d")).unwrap().count(), 1, "pax: {pax}");
         let target = tempfile::tempdir().unwrap();
         let limits = UnpackLimits { bytes: 1 << 20, entries: 10 };
-        let error = unpack(&archive[..], target.path(), Purpose::Layer, &[], limits)
+        let error = unpack(&archive[..], target.path(), UnpackMode::Layer, &[], limits)
             .unwrap_err()
             .to_string();
         assert!(error.contains("more than 1048576 bytes"), "pax: {pax}: {error}");
@@ -333,7 +333,7 @@ fn holes_are_preserved_and_count_towards_limit() {
     let error = unpack(
         &sparse_archive(true, "2")[..],
         target.path(),
-        Purpose::Layer,
+        UnpackMode::Layer,
         &[],
         UnpackLimits::default(),
     )
@@ -350,7 +350,7 @@ fn a_final_link_is_replaced_and_not_written_through() {
     let root = outer.path().join("fs");
     std::fs::create_dir(&root).unwrap();
     let bytes = layer(&[symlink("l", victim.to_str().unwrap()), file("l", "evil")]);
-    unpack(&bytes[..], &root, Purpose::Layer, &[], UnpackLimits::default()).unwrap();
+    unpack(&bytes[..], &root, UnpackMode::Layer, &[], UnpackLimits::default()).unwrap();
     assert_eq!(std::fs::read_to_string(&victim).unwrap(), "untouched");
     assert_eq!(std::fs::read_to_string(root.join("l")).unwrap(), "evil");
 }
@@ -364,7 +364,7 @@ fn damaged_archives_are_an_error() {
     ] {
         let target = tempfile::tempdir().unwrap();
         let error =
-            unpack(bytes, target.path(), Purpose::Layer, &[], UnpackLimits::default()).unwrap_err();
+            unpack(bytes, target.path(), UnpackMode::Layer, &[], UnpackLimits::default()).unwrap_err();
         assert!(matches!(error, Error::Invalid(_)), "{name}: {error}");
     }
 }
@@ -378,7 +378,7 @@ fn header_limit_applies_to_names_but_not_content() {
     header.set_cksum();
     let target = tempfile::tempdir().unwrap();
     let archive = header.as_bytes().chain(std::io::repeat(b'a'));
-    let error = unpack(archive, target.path(), Purpose::Layer, &[], UnpackLimits::default())
+    let error = unpack(archive, target.path(), UnpackMode::Layer, &[], UnpackLimits::default())
         .unwrap_err()
         .to_string();
     assert!(error.contains("bytes of names and attributes"), "{error}");
@@ -394,10 +394,10 @@ fn header_limit_applies_to_names_but_not_content() {
 
 #[test]
 fn accepts_archives_that_go_accepts() {
-    let unpacked = |bytes: &[u8]| {
+    let unpack_and_read = |bytes: &[u8]| {
         let target = tempfile::tempdir().unwrap();
         let result =
-            unpack(bytes, target.path(), Purpose::Layer, &[], UnpackLimits::default()).ok()?;
+            unpack(bytes, target.path(), UnpackMode::Layer, &[], UnpackLimits::default()).ok()?;
         assert_eq!(result.digest, digest(bytes));
         std::fs::read_to_string(target.path().join("a/b")).ok()
     };
@@ -408,19 +408,19 @@ fn accepts_archives_that_go_accepts() {
     blank.set_cksum();
     let archive = layer(&[file("a/b", "text")]);
     assert_eq!(
-        unpacked(&[&blank.as_bytes()[..], &archive].concat()).as_deref(),
+        unpack_and_read(&[&blank.as_bytes()[..], &archive].concat()).as_deref(),
         Some("text"),
         "blank size and owner"
     );
     blank.set_size(1024);
     blank.set_cksum();
     assert_eq!(
-        unpacked(&[&blank.as_bytes()[..], &archive].concat()).as_deref(),
+        unpack_and_read(&[&blank.as_bytes()[..], &archive].concat()).as_deref(),
         Some("text"),
         "a size without content"
     );
-    assert_eq!(unpacked(&archive[..516]).as_deref(), Some("text"), "no padding");
-    assert_eq!(unpacked(&archive[..515]), None, "a byte is missing");
+    assert_eq!(unpack_and_read(&archive[..516]).as_deref(), Some("text"), "no padding");
+    assert_eq!(unpack_and_read(&archive[..515]), None, "a byte is missing");
 }
 
 #[test]
@@ -430,9 +430,9 @@ fn unusual_entries_are_unpacked_as_by_containerd() {
             file("../above", "1"),
             file("d/../../../higher", "2"),
             file("old-style/", ""),
-            Entry { uid: u32::MAX.into(), ..file("old-style/program", "3") },
-            Entry { mode: 0o755, ..hard_link("link", "old-style/program") },
-            Entry { major: 0, ..device("deleted") },
+            LayerEntry { uid: u32::MAX.into(), ..file("old-style/program", "3") },
+            LayerEntry { mode: 0o755, ..hard_link("link", "old-style/program") },
+            LayerEntry { major: 0, ..device("deleted") },
         ],
         UnpackLimits::default(),
     );
@@ -482,7 +482,7 @@ fn pax_archives_of_gnu_tar_keep_holes_acls_and_newlines() {
             .stdout;
         let target = tempfile::tempdir().unwrap();
         assert_eq!(
-            unpack(&archive[..], target.path(), Purpose::Layer, &[], UnpackLimits::default())
+            unpack(&archive[..], target.path(), UnpackMode::Layer, &[], UnpackLimits::default())
                 .unwrap()
                 .digest,
             digest(&archive)

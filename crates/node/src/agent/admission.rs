@@ -12,7 +12,7 @@ use piecework_api::host_port::{self, HostPort};
 use crate::{
     pod::{
         observed::Rejection,
-        resources::{Requests, pod_requests},
+        resources::{Requests, compute_pod_requests},
         spec,
     },
     pressure::{ranking, state::Pressures},
@@ -37,6 +37,7 @@ struct Reservation {
 }
 
 impl Admission {
+    /// Creates a tracker with no admitted Pods.
     pub fn new(capacity: Requests, max_pods: u32) -> Self {
         Admission {
             capacity,
@@ -61,12 +62,12 @@ impl Admission {
             .spec
             .as_ref()
             .map(|spec| Reservation {
-                requests: pod_requests(spec),
+                requests: compute_pod_requests(spec),
                 ports: host_port::from_spec(spec),
             })
             .unwrap_or_default();
         let check_pressure = || {
-            let message = ranking::rejection_message(pod, pressures)?;
+            let message = ranking::check_admission(pod, pressures)?;
             Some(Rejection { reason: "Evicted".into(), message })
         };
         let rejection = if started {

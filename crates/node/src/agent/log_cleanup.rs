@@ -11,13 +11,14 @@ use crate::host::disk;
 
 /// A queue of log directories to remove.
 #[derive(Default)]
-pub struct LogRemoval {
+pub struct LogRemovalQueue {
     /// At most one entry per Pod.
     queued: Vec<PathBuf>,
     in_flight: JoinSet<()>,
 }
 
-impl LogRemoval {
+impl LogRemovalQueue {
+    /// Queues a directory for removal by [`Self::finish`].
     pub fn add(&mut self, directory: PathBuf) {
         self.queued.push(directory);
     }
@@ -32,6 +33,7 @@ impl LogRemoval {
         }
     }
 
+    /// Returns `true` if no removal is queued or running.
     pub fn is_idle(&self) -> bool {
         self.queued.is_empty() && self.in_flight.is_empty()
     }
@@ -51,7 +53,7 @@ mod tests {
             std::fs::create_dir_all(log_dir(pod).join("main")).unwrap();
             std::fs::write(log_dir(pod).join("main/0.log"), "a line").unwrap();
         }
-        let mut removal = LogRemoval::default();
+        let mut removal = LogRemovalQueue::default();
         ["missing", "kept/main/0.log/no-directory", "first"]
             .into_iter()
             .for_each(|pod| removal.add(log_dir(pod)));

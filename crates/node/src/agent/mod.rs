@@ -16,7 +16,7 @@ use std::{
 use admission::Admission;
 use futures::FutureExt;
 use k8s_openapi::api::core::v1::Pod;
-use log_cleanup::LogRemoval;
+use log_cleanup::LogRemovalQueue;
 use piecework_client::informer::{Cache, Delta, Informer};
 use piecework_runtime::SandboxStatus;
 use tokio::{
@@ -30,10 +30,10 @@ use super::{
 };
 use crate::{
     Error,
-    host::{disk, paths::uid_of_log_directory},
+    host::{disk, paths::parse_log_directory_uid},
     limits::SHUTDOWN_OVERRUN,
     pod::{
-        record::Record,
+        record::PodRecord,
         resources::Requests,
         spec::{has_started, has_terminated, is_deleted},
     },
@@ -45,15 +45,17 @@ use crate::{
 /// Per-Pod state of the agent, keyed by UID.
 struct Agent {
     context: Arc<Context>,
-    on_disk: BTreeMap<String, SandboxStatus>,
-    records: BTreeMap<String, Record>,
+    /// Sandboxes from a previous agent process that have no worker yet.
+    recovered_sandboxes: BTreeMap<String, SandboxStatus>,
+    records: BTreeMap<String, PodRecord>,
     /// Pods with volumes or a record from a previous agent process that have no worker yet.
-    with_files: BTreeSet<String>,
+    pods_with_files: BTreeSet<String>,
     workers: JoinSet<WorkerExit>,
+    /// Sends the latest version of each Pod to its worker. `None` means that the Pod was deleted.
     updates: BTreeMap<String, watch::Sender<Option<Arc<Pod>>>>,
     /// Finished Pods. They have no worker until they are deleted.
     finished_pods: BTreeMap<String, RemainingFiles>,
-    log_removal: LogRemoval,
+    log_removal: LogRemovalQueue,
     shutdown: watch::Receiver<bool>,
     admission: Admission,
 }
@@ -69,17 +71,17 @@ pub async fn run(
     cache: Cache<Pod>,
     mut shutdown: watch::Receiver<bool>,
 ) -> Result<(), Error> {
-    let on_disk = context.runtime.list().await?;
-    let on_disk: BTreeMap<String, SandboxStatus> =
-        on_disk.into_iter().map(|sandbox| (sandbox.id.clone(), sandbox)).collect();
+    let recovered_sandboxes = context.runtime.list().await?;
+    let recovered_sandboxes: BTreeMap<String, SandboxStatus> =
+        recovered_sandboxes.into_iter().map(|sandbox| (sandbox.id.clone(), sandbox)).collect();
     // Pods started by a previous agent process are running and need Service networking now.
-    let mut needs_network = on_disk.values().any(|sandbox| sandbox.ip.is_some());
+    let mut needs_network = recovered_sandboxes.values().any(|sandbox| sandbox.ip.is_some());
     let shared = Arc::clone(&context);
     let mut network = Box::pin(shared.network.retry_until_ready().fuse());
     let records = records::load_all(context.paths.records()).await;
-    let mut with_files: BTreeSet<String> = records.keys().cloned().collect();
-    with_files.extend(disk::list_names(context.paths.all_volumes()).await);
-    with_files.extend(disk::list_names(context.paths.memory()).await);
+    let mut pods_with_files: BTreeSet<String> = records.keys().cloned().collect();
+    pods_with_files.extend(disk::list_names(context.paths.all_volumes()).await);
+    pods_with_files.extend(disk::list_names(context.paths.tmpfs_root()).await);
     let facts = &context.facts;
     let capacity = Requests {
         cpu_millis: facts.cpu_millis,
@@ -88,12 +90,12 @@ pub async fn run(
     };
     let admission = Admission::new(capacity, context.max_pods);
     let (workers, updates, stop) = (JoinSet::new(), BTreeMap::new(), shutdown.clone());
-    let (finished_pods, log_removal) = (BTreeMap::new(), LogRemoval::default());
+    let (finished_pods, log_removal) = (BTreeMap::new(), LogRemovalQueue::default());
     let mut agent = Agent {
         context,
-        on_disk,
+        recovered_sandboxes,
         records,
-        with_files,
+        pods_with_files,
         workers,
         updates,
         finished_pods,
@@ -111,7 +113,7 @@ pub async fn run(
     let informer_task = informer.run();
     tokio::pin!(informer_task);
     let mut pool_expiry = Box::pin(shared.volume_pool.expire());
-    let mut swept = false;
+    let mut orphans_cleaned = false;
     let mut overrun = Box::pin(async {
         tokio::time::sleep_until(shared.host_shutdown.wait().await + SHUTDOWN_OVERRUN).await
     });
@@ -138,8 +140,8 @@ pub async fn run(
                 batch.into_iter().for_each(|delta| agent.handle_delta(delta));
             }
             // The queue is empty here, so every Pod in the initial list has been dispatched.
-            () = cache.synced(), if !swept => {
-                swept = true;
+            () = cache.synced(), if !orphans_cleaned => {
+                orphans_cleaned = true;
                 needs_network |= cache.list().iter().any(
                     |pod| has_started(pod) && !has_terminated(pod) && dns::uses_cluster_dns_from_host(pod)
                 );
@@ -173,7 +175,7 @@ impl Agent {
             let Some(uid) = pod.metadata.uid.as_ref() else { continue };
             if has_terminated(pod) || matches!(delta, Delta::Deleted(_)) {
                 self.admission.release(uid);
-            } else if self.on_disk.contains_key(uid) || has_started(pod) {
+            } else if self.recovered_sandboxes.contains_key(uid) || has_started(pod) {
                 // Started Pods are admitted regardless of node pressure.
                 self.admission.admit(uid, pod, true, &Pressures::new());
             }
@@ -194,10 +196,10 @@ impl Agent {
 
     /// Respawns the worker of a finished Pod that appears unfinished after a store rollback. The
     /// worker receives the finished version first, so that it knows the outcome.
-    fn resume_if_rolled_back(&mut self, ended: Arc<Pod>, latest: &Pod) {
+    fn resume_if_rolled_back(&mut self, finished_pod: Arc<Pod>, latest: &Pod) {
         let uid = latest.metadata.uid.as_ref().filter(|_| !has_terminated(latest));
         if let Some(uid) = uid.filter(|uid| self.finished_pods.remove(*uid).is_some()) {
-            self.spawn_worker(uid.clone(), Some(ended));
+            self.spawn_worker(uid.clone(), Some(finished_pod));
         }
     }
 
@@ -239,12 +241,12 @@ impl Agent {
             return;
         }
         let started =
-            self.on_disk.contains_key(&uid) || pod.as_ref().is_some_and(|pod| has_started(pod));
+            self.recovered_sandboxes.contains_key(&uid) || pod.as_ref().is_some_and(|pod| has_started(pod));
         let pressures = self.context.pressures.borrow().clone();
         let rejection =
             pod.as_ref().and_then(|pod| self.admission.admit(&uid, pod, started, &pressures));
         let (sender, updates) = watch::channel(pod);
-        let (sandbox, has_files) = (self.on_disk.remove(&uid), self.with_files.remove(&uid));
+        let (sandbox, has_files) = (self.recovered_sandboxes.remove(&uid), self.pods_with_files.remove(&uid));
         let leftovers =
             Leftovers { sandbox, has_files, record: self.records.remove(&uid).unwrap_or_default() };
         let worker =
@@ -293,11 +295,11 @@ impl Agent {
 
     /// Spawns a cleanup worker for each Pod that has local state but no longer exists in the API.
     async fn clean_up_orphans(&mut self) {
-        let mut leftovers: BTreeSet<String> = self.on_disk.keys().cloned().collect();
-        leftovers.extend(self.with_files.iter().cloned());
+        let mut leftovers: BTreeSet<String> = self.recovered_sandboxes.keys().cloned().collect();
+        leftovers.extend(self.pods_with_files.iter().cloned());
         let logs = disk::list_names(self.context.paths.logs()).await;
         leftovers
-            .extend(logs.iter().filter_map(|name| uid_of_log_directory(name)).map(str::to_owned));
+            .extend(logs.iter().filter_map(|name| parse_log_directory_uid(name)).map(str::to_owned));
         for uid in leftovers {
             if !self.updates.contains_key(&uid) && !self.finished_pods.contains_key(&uid) {
                 tracing::info!(uid, "cleaning up orphaned Pod");

@@ -40,7 +40,7 @@ pub fn decode(text: &str) -> serde_json::Result<Pod> {
 }
 
 /// Drops the volumes of a finished Pod and shrinks its status lists to fit.
-pub fn reduce(pod: &mut Pod) {
+pub fn trim(pod: &mut Pod) {
     if !has_terminated(pod) {
         return;
     }

@@ -39,12 +39,12 @@ pub fn publish(
 }
 
 /// Publishes a Normal Event about a container.
-pub fn normal(context: &Context, pod: &Pod, container: &str, reason: &str, message: String) {
+pub fn publish_normal(context: &Context, pod: &Pod, container: &str, reason: &str, message: String) {
     publish(context, pod, Some(container), EventType::Normal, reason, message);
 }
 
 /// Publishes a Warning Event about a Pod or one of its containers.
-pub fn warning(
+pub fn publish_warning(
     context: &Context,
     pod: &Pod,
     container: Option<&str>,
@@ -55,16 +55,16 @@ pub fn warning(
 }
 
 /// Reports that the Pod exceeded its `activeDeadlineSeconds`.
-pub fn past_deadline(context: &Context, pod: &Pod) {
+pub fn publish_deadline_exceeded(context: &Context, pod: &Pod) {
     publish(context, pod, None, EventType::Normal, "DeadlineExceeded", DEADLINE_MESSAGE.to_owned());
 }
 
 /// Reports that a container is being stopped.
-pub fn killing(context: &Context, pod: &Pod, container: &str, reason: TerminationReason) {
-    normal(context, pod, container, "Killing", killing_message(pod, container, reason));
+pub fn publish_killing(context: &Context, pod: &Pod, container: &str, reason: TerminationReason) {
+    publish_normal(context, pod, container, "Killing", format_killing_message(pod, container, reason));
 }
 
-fn killing_message(pod: &Pod, container: &str, reason: TerminationReason) -> String {
+fn format_killing_message(pod: &Pod, container: &str, reason: TerminationReason) -> String {
     let probe = match reason {
         TerminationReason::PodStopping => return format!("Stopping container {container}"),
         TerminationReason::PostStartFailed => return "FailedPostStartHook".to_owned(),
@@ -77,7 +77,7 @@ fn killing_message(pod: &Pod, container: &str, reason: TerminationReason) -> Str
     let pod_spec = pod.spec.as_ref();
     let role = pod_spec
         .and_then(|pod_spec| {
-            spec::roles(pod_spec).find(|(_, candidate)| candidate.name == container)
+            spec::containers_with_roles(pod_spec).find(|(_, candidate)| candidate.name == container)
         })
         .map(|(role, _)| role);
     let never_restarts =
@@ -91,12 +91,12 @@ fn killing_message(pod: &Pod, container: &str, reason: TerminationReason) -> Str
 }
 
 /// Reports that a container is in restart backoff.
-pub fn back_off(context: &Context, pod: &Pod, container: &str) {
+pub fn publish_backoff(context: &Context, pod: &Pod, container: &str) {
     let message = format!(
         "Back-off restarting failed container {container} in pod {}",
         spec::display_name(pod)
     );
-    warning(context, pod, Some(container), "BackOff", message);
+    publish_warning(context, pod, Some(container), "BackOff", message);
 }
 
 #[cfg(test)]
@@ -148,7 +148,7 @@ mod tests {
             ("Always", "app", TerminationReason::PostStartFailed, "FailedPostStartHook"),
         ];
         for (policy, container, reason, expected) in cases {
-            assert_eq!(killing_message(&pod(policy), container, reason), expected);
+            assert_eq!(format_killing_message(&pod(policy), container, reason), expected);
         }
     }
 }

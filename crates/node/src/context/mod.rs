@@ -27,7 +27,7 @@ use crate::{
     pressure::state::Pressures,
     registration::COMPONENT,
     resolve::downward::NodeFacts,
-    volumes::{host_paths::HostPaths, tmpfs::Tmpfs, token_pool::TokenVolumePool},
+    volumes::{host_paths::HostPathChecker, tmpfs::Tmpfs, token_pool::TokenVolumePool},
 };
 
 /// Clients, caches and limits shared by all Pod workers.
@@ -39,14 +39,14 @@ pub struct Context {
     pub recorder: Recorder,
     pub paths: Paths,
     /// Backing storage for volumes populated from API objects.
-    pub memory: Tmpfs,
+    pub tmpfs: Tmpfs,
     pub volume_pool: Arc<TokenVolumePool>,
     /// Node values for the downward API. `pod_ip` is filled in per Pod.
     pub facts: NodeFacts,
     pub network: Network,
     pub config_maps: SharedReads<Option<Arc<ConfigMap>>>,
     pub root_ca: RootCaCache,
-    pub host_paths: HostPaths,
+    pub host_paths: HostPathChecker,
     pub permits: Permits,
     /// Pending evictions by Pod UID, watched by the workers.
     pub evictions: watch::Sender<BTreeMap<String, PodEviction>>,
@@ -60,6 +60,7 @@ pub struct Context {
 }
 
 impl Context {
+    /// Creates the context with empty caches and no pending evictions.
     pub fn new(
         options: &Options,
         host_info: &HostInfo,
@@ -70,8 +71,8 @@ impl Context {
         network: Network,
     ) -> Self {
         let paths = Paths::new(options.data_dir.clone());
-        let memory = Tmpfs::new(
-            paths.memory(),
+        let tmpfs = Tmpfs::new(
+            paths.tmpfs_root(),
             options.housekeeping.as_ref().is_some_and(|housekeeping| housekeeping.files_in_memory),
         );
         let recorder =
@@ -91,13 +92,13 @@ impl Context {
             clock,
             recorder,
             paths,
-            volume_pool: Arc::new(TokenVolumePool::new(memory.clone())),
-            memory,
+            volume_pool: Arc::new(TokenVolumePool::new(tmpfs.clone())),
+            tmpfs,
             facts,
             network,
             config_maps: SharedReads::default(),
             root_ca: RootCaCache::default(),
-            host_paths: HostPaths::default(),
+            host_paths: HostPathChecker::default(),
             permits: Permits::default(),
             evictions: watch::Sender::default(),
             new_pods: NewPods::default(),

@@ -87,12 +87,12 @@ impl Permits {
         let mut permits = Vec::new();
         for (scope, limit) in limits {
             // The semaphores are never closed.
-            permits.extend(self.semaphore(scope, limit).acquire_owned().await);
+            permits.extend(self.get_or_create_semaphore(scope, limit).acquire_owned().await);
         }
         permits
     }
 
-    fn semaphore(&self, scope: PullScope, permits: usize) -> Arc<Semaphore> {
+    fn get_or_create_semaphore(&self, scope: PullScope, permits: usize) -> Arc<Semaphore> {
         let mut semaphores = self.pulls.lock().unwrap_or_else(PoisonError::into_inner);
         semaphores.get(&scope).and_then(Weak::upgrade).unwrap_or_else(|| {
             semaphores.retain(|_, semaphore| semaphore.strong_count() > 0);

@@ -17,10 +17,10 @@ pub const NAME: &str = "kube-root-ca.crt";
 
 /// Caches the most recently read root CA ConfigMap.
 #[derive(Debug, Default)]
-pub struct RootCaCache(Mutex<Option<Entry>>);
+pub struct RootCaCache(Mutex<Option<CachedRootCa>>);
 
 #[derive(Debug)]
-struct Entry {
+struct CachedRootCa {
     namespace: String,
     config_map: Arc<ConfigMap>,
     fetched_at: Instant,
@@ -36,15 +36,16 @@ impl RootCaCache {
         Some(Arc::clone(&entry.config_map))
     }
 
+    /// Caches the ConfigMap of `namespace`, replacing any previous entry.
     pub fn insert(&self, namespace: &str, config_map: &Arc<ConfigMap>) {
-        *self.lock() = Some(Entry {
+        *self.lock() = Some(CachedRootCa {
             namespace: namespace.to_owned(),
             config_map: Arc::clone(config_map),
             fetched_at: Instant::now(),
         });
     }
 
-    fn lock(&self) -> MutexGuard<'_, Option<Entry>> {
+    fn lock(&self) -> MutexGuard<'_, Option<CachedRootCa>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

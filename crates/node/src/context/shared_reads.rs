@@ -13,9 +13,9 @@ use std::{
 use tokio::sync::{Mutex as AsyncMutex, OnceCell};
 
 /// Coalesced reads of one object kind, keyed by `namespace/name`.
-pub struct SharedReads<T>(Mutex<BTreeMap<String, Reads<T>>>);
+pub struct SharedReads<T>(Mutex<BTreeMap<String, PendingReads<T>>>);
 
-struct Reads<T> {
+struct PendingReads<T> {
     /// Held by the caller that performs the read.
     read_lock: Arc<AsyncMutex<()>>,
     /// Result of the next read, shared by all callers that arrived since the last read started.
@@ -45,7 +45,7 @@ impl<T: Clone> SharedReads<T> {
     ) -> Result<T, E> {
         let (read_lock, shared_result) = {
             let mut entries = self.lock();
-            let reads = entries.entry(key.to_owned()).or_insert_with(|| Reads {
+            let reads = entries.entry(key.to_owned()).or_insert_with(|| PendingReads {
                 read_lock: Arc::default(),
                 next: Arc::default(),
                 waiters: 0,
@@ -76,7 +76,7 @@ impl<T: Clone> SharedReads<T> {
 }
 
 impl<T> SharedReads<T> {
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<String, Reads<T>>> {
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<String, PendingReads<T>>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -36,9 +36,9 @@ impl StatusDelay {
     }
 
     /// Returns when the delay expires, or `None` if it was ended.
-    pub fn until(&self) -> Option<Instant> {
+    pub fn deadline(&self) -> Option<Instant> {
         let waiting = self.new_pods.as_ref()?.load(Ordering::Relaxed);
-        Some(self.since + delay(waiting))
+        Some(self.since + compute_delay(waiting))
     }
 
     /// Ends the delay. Idempotent.
@@ -49,8 +49,9 @@ impl StatusDelay {
     }
 }
 
-/// Independent of the CPU count, so that simulations are deterministic across hosts.
-fn delay(new_pods: usize) -> Duration {
+/// Computes the delay for a node with `new_pods` new Pods. It does not depend on the CPU count, so
+/// that simulations are deterministic across hosts.
+fn compute_delay(new_pods: usize) -> Duration {
     match u32::try_from(new_pods) {
         Ok(number) if new_pods <= CONCURRENT_STARTS => {
             (STATUS_DELAY_PER_POD * number).max(FIRST_STATUS_DELAY)
@@ -76,7 +77,7 @@ mod tests {
         for (new_pods, milliseconds) in
             [(1, 50), (2, 50), (8, 200), (16, 400), (17, 1000), (usize::MAX, 1000)]
         {
-            assert_eq!(delay(new_pods), Duration::from_millis(milliseconds), "{new_pods}");
+            assert_eq!(compute_delay(new_pods), Duration::from_millis(milliseconds), "{new_pods}");
         }
     }
 
@@ -84,13 +85,13 @@ mod tests {
     async fn delay_is_longer_during_a_burst() {
         let new_pods = NewPods::default();
         let mut first = StatusDelay::begin(&new_pods);
-        assert_eq!(first.until(), Some(Instant::now() + FIRST_STATUS_DELAY));
+        assert_eq!(first.deadline(), Some(Instant::now() + FIRST_STATUS_DELAY));
         let others: Vec<StatusDelay> =
             (0..CONCURRENT_STARTS).map(|_| StatusDelay::begin(&new_pods)).collect();
-        assert_eq!(first.until(), Some(Instant::now() + BURST_STATUS_DELAY));
+        assert_eq!(first.deadline(), Some(Instant::now() + BURST_STATUS_DELAY));
         first.end();
         first.end();
-        assert_eq!((first.until(), new_pods.load(Ordering::Relaxed)), (None, CONCURRENT_STARTS));
+        assert_eq!((first.deadline(), new_pods.load(Ordering::Relaxed)), (None, CONCURRENT_STARTS));
         drop((first, others));
         assert_eq!(new_pods.load(Ordering::Relaxed), 0);
     }

@@ -36,20 +36,20 @@ impl ImageHistory {
     fn update(&mut self, images: &[Image], used: &BTreeSet<String>, now: Timestamp) {
         self.images.retain(|id, _| images.iter().any(|image| image.id == *id));
         for image in images {
-            let (first, last) = self.images.entry(image.id.clone()).or_insert((now, now));
+            let (first_seen, last_used) = self.images.entry(image.id.clone()).or_insert((now, now));
             // If the clock moved backwards, the image would count as new for hours and Pods would
             // be evicted instead.
-            *first = now.min(*first);
+            *first_seen = now.min(*first_seen);
             if used.contains(&image.id) {
-                *last = now;
+                *last_used = now;
             }
         }
     }
 
     /// Returns the IDs of removable images, least recently used first.
-    fn candidates(&self, images: &[Image], used: &BTreeSet<String>, now: Timestamp) -> Vec<String> {
-        let is_recent = |first: Timestamp| {
-            now.duration_since(first) < SignedDuration::from_secs(MIN_IMAGE_AGE_SECONDS)
+    fn select_candidates(&self, images: &[Image], used: &BTreeSet<String>, now: Timestamp) -> Vec<String> {
+        let is_recent = |first_seen: Timestamp| {
+            now.duration_since(first_seen) < SignedDuration::from_secs(MIN_IMAGE_AGE_SECONDS)
         };
         // Entries can share an ID: an image pulled under one name may also have been imported under
         // another.
@@ -59,8 +59,8 @@ impl ImageHistory {
             .iter()
             .filter(|image| !imported.contains(image.id.as_str()) && !used.contains(&image.id))
             .filter_map(|image| Some((self.images.get(&image.id)?, image.id.as_str())))
-            .filter(|((first, _), _)| !is_recent(*first))
-            .map(|((_, last), id)| (*last, id))
+            .filter(|((first_seen, _), _)| !is_recent(*first_seen))
+            .map(|((_, last_used), id)| (*last_used, id))
             .collect();
         candidates.sort_unstable();
         candidates.dedup();
@@ -98,13 +98,13 @@ impl ImageGc {
     ) -> Result<(), String> {
         let mut history = self.history.lock().await;
         let candidates = find_candidates(context, pods, &mut history).await?;
-        if used_percent(context).await? < housekeeping.image_high_percent {
+        if read_disk_usage_percent(context).await? < housekeeping.image_high_percent {
             return Ok(());
         }
         remove_garbage(context).await;
         for id in candidates {
-            if used_percent(context).await? <= housekeeping.image_low_percent
-                || !remove(context, &id).await
+            if read_disk_usage_percent(context).await? <= housekeeping.image_low_percent
+                || !remove_image(context, &id).await
             {
                 break;
             }
@@ -123,7 +123,7 @@ impl ImageGc {
             let candidates = find_candidates(context, pods, &mut history).await?;
             remove_garbage(context).await;
             for id in &candidates {
-                if !remove(context, id).await {
+                if !remove_image(context, id).await {
                     tokio::time::sleep(IMAGE_REMOVAL_PAUSE).await;
                     continue 'retry;
                 }
@@ -140,10 +140,10 @@ async fn find_candidates(
     history: &mut ImageHistory,
 ) -> Result<Vec<String>, String> {
     let images = context.images.list().await.map_err(|error| error.to_string())?;
-    let used = images_in_use(context, pods).await?;
+    let used = list_images_in_use(context, pods).await?;
     let now = context.clock.now();
     history.update(&images, &used, now);
-    Ok(history.candidates(&images, &used, now))
+    Ok(history.select_candidates(&images, &used, now))
 }
 
 /// Removes unreferenced content left by moved tags and failed pulls.
@@ -155,7 +155,7 @@ async fn remove_garbage(context: &Context) {
 
 /// Removes an image. Returns `false` if a pull in progress blocks all removals. Other failures are
 /// only logged.
-async fn remove(context: &Context, id: &str) -> bool {
+async fn remove_image(context: &Context, id: &str) -> bool {
     match context.images.remove(id).await {
         Ok(false) => return false,
         Ok(true) => tracing::info!(id, "removed unused image to free disk space"),
@@ -165,7 +165,7 @@ async fn remove(context: &Context, id: &str) -> bool {
 }
 
 /// Returns the IDs of images used by local containers or unfinished Pods.
-async fn images_in_use(context: &Context, pods: &Cache<Pod>) -> Result<BTreeSet<String>, String> {
+async fn list_images_in_use(context: &Context, pods: &Cache<Pod>) -> Result<BTreeSet<String>, String> {
     let (mut used, mut names) = (BTreeSet::new(), BTreeSet::new());
     for sandbox in context.runtime.list().await.map_err(|error| error.to_string())? {
         let images = sandbox.containers.into_values().map(|container| container.image_id);
@@ -197,7 +197,7 @@ async fn images_in_use(context: &Context, pods: &Cache<Pod>) -> Result<BTreeSet<
     Ok(used)
 }
 
-async fn used_percent(context: &Context) -> Result<u64, String> {
+async fn read_disk_usage_percent(context: &Context) -> Result<u64, String> {
     let root = context.images.root().unwrap_or(context.paths.data()).to_owned();
     let stats = disk::run_blocking(move || nix::sys::statvfs::statvfs(&root))
         .await?
@@ -243,14 +243,14 @@ mod tests {
         history.update(&images, &used(&["used"]), at(200));
         images.push(image("young", true));
         history.update(&images, &used(&["used"]), at(300));
-        assert_eq!(history.candidates(&images, &used(&["used"]), at(310)), ["old", "newer"]);
+        assert_eq!(history.select_candidates(&images, &used(&["used"]), at(310)), ["old", "newer"]);
         assert_eq!(
-            history.candidates(&images, &used(&[]), at(500)),
+            history.select_candidates(&images, &used(&[]), at(500)),
             ["old", "newer", "used", "young"]
         );
         history.update(&images, &used(&[]), at(-9000));
         assert_eq!(
-            history.candidates(&images, &used(&[]), at(-8800)).len(),
+            history.select_candidates(&images, &used(&[]), at(-8800)).len(),
             4,
             "the clock was set back"
         );

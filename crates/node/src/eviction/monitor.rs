@@ -22,11 +22,11 @@ use super::{
     usage::{self, PodDiskUsage},
 };
 use crate::{
-    Eviction,
+    EvictionOptions,
     context::{Context, events},
     host::{
         disk,
-        disk_usage::{self, Size},
+        disk_usage::{self, TreeSize},
         psi::MemoryStalls,
         stats,
     },
@@ -34,9 +34,9 @@ use crate::{
     pod::{observed::PodEviction, spec},
     pressure::{
         old_logs,
-        ranking::{self, Candidate, ContainerUsage},
+        ranking::{self, EvictionCandidate, ContainerUsage},
         signal::{Observations, Pressure, Signal},
-        state::{Evaluation, Pressures, Shortage, State},
+        state::{Evaluation, Pressures, Shortage, PressureTracker},
     },
 };
 
@@ -51,9 +51,9 @@ struct PodUsage {
 pub struct EvictionMonitor<'a> {
     context: Arc<Context>,
     pods: Cache<Pod>,
-    eviction: Eviction,
+    eviction: EvictionOptions,
     images: &'a ImageGc,
-    state: State,
+    state: PressureTracker,
     /// UID of the Pod whose cleanup is awaited, and when the wait began.
     terminating: Option<(String, Timestamp)>,
     /// Set after waiting for an already terminating Pod. This happens once per eviction, because a
@@ -62,10 +62,11 @@ pub struct EvictionMonitor<'a> {
 }
 
 impl<'a> EvictionMonitor<'a> {
+    /// Creates a monitor that enforces the thresholds in `eviction`.
     pub fn new(
         context: Arc<Context>,
         pods: Cache<Pod>,
-        eviction: Eviction,
+        eviction: EvictionOptions,
         images: &'a ImageGc,
     ) -> Self {
         EvictionMonitor {
@@ -73,7 +74,7 @@ impl<'a> EvictionMonitor<'a> {
             pods,
             eviction,
             images,
-            state: State::default(),
+            state: PressureTracker::default(),
             terminating: None,
             has_waited: false,
         }
@@ -145,7 +146,7 @@ impl<'a> EvictionMonitor<'a> {
             self.context.clock.now(),
         );
         let before = self.context.pressures.send_replace(evaluation.pressures.clone());
-        for reason in transition_reasons(&before, &evaluation.pressures) {
+        for reason in list_transition_reasons(&before, &evaluation.pressures) {
             let message = format!("Node {} status is now: {reason}", self.context.facts.node_name);
             self.publish_node_event(EventType::Normal, reason, message);
         }
@@ -168,10 +169,10 @@ impl<'a> EvictionMonitor<'a> {
     async fn find_terminating_pod(&self) -> Option<String> {
         let with_volumes = disk::list_names(self.context.paths.all_volumes()).await;
         let is_evicting = |uid: &String| self.context.evictions.borrow().contains_key(uid);
-        let terminating = |pod: Arc<Pod>| {
+        let uid_if_terminating = |pod: Arc<Pod>| {
             pod.metadata.uid.clone().filter(|uid| spec::has_terminated(&pod) || is_evicting(uid))
         };
-        self.pods.list().into_iter().filter_map(terminating).find(|uid| with_volumes.contains(uid))
+        self.pods.list().into_iter().filter_map(uid_if_terminating).find(|uid| with_volumes.contains(uid))
     }
 
     /// Returns `true` while the last Pod's containers are still stopping or its volumes are being
@@ -237,17 +238,17 @@ impl<'a> EvictionMonitor<'a> {
             return;
         }
         // Measuring may have taken minutes.
-        if self.update_conditions().await.shortage.is_none_or(|now| now.signal != shortage.signal) {
+        if self.update_conditions().await.shortage.is_none_or(|current| current.signal != shortage.signal) {
             return;
         }
-        let mut order: Vec<Candidate> = usages
+        let mut candidates: Vec<EvictionCandidate> = usages
             .iter()
             .map(|pod_usage| {
-                Candidate::new(&pod_usage.pod, shortage.signal, pod_usage.amount(shortage.signal))
+                EvictionCandidate::new(&pod_usage.pod, shortage.signal, pod_usage.amount(shortage.signal))
             })
             .collect();
-        ranking::sort(&mut order);
-        let first = order.first().and_then(|first| {
+        ranking::sort(&mut candidates);
+        let first = candidates.first().and_then(|first| {
             usages
                 .iter()
                 .find(|pod_usage| pod_usage.pod.metadata.uid.as_deref() == Some(first.uid.as_str()))
@@ -261,7 +262,7 @@ impl<'a> EvictionMonitor<'a> {
         };
         let uid = pod_usage.pod.metadata.uid.clone().unwrap_or_default();
         let message =
-            ranking::eviction_message(&pod_usage.pod, shortage, &pod_usage.shares(shortage.signal));
+            ranking::format_eviction_message(&pod_usage.pod, shortage, &pod_usage.split_by_container(shortage.signal));
         self.context.evict(&uid, PodEviction { message, by_pressure: true });
         (self.terminating, self.has_waited) = (Some((uid, self.context.clock.now())), false);
     }
@@ -270,24 +271,24 @@ impl<'a> EvictionMonitor<'a> {
     /// highest usage of a running Pod.
     async fn remove_old_logs(&self, shortage: &Shortage, largest: i64) -> bool {
         let amount = match shortage.signal {
-            Signal::NodeDiskAvailable => |size: Size| size.bytes,
-            Signal::NodeInodesFree => |size: Size| size.inodes,
+            Signal::NodeDiskAvailable => |size: TreeSize| size.bytes,
+            Signal::NodeInodesFree => |size: TreeSize| size.inodes,
             _ => return false,
         };
-        let ended: Vec<Arc<Pod>> =
+        let finished_pods: Vec<Arc<Pod>> =
             self.pods.list().into_iter().filter(|pod| spec::has_terminated(pod)).collect();
         let log_dirs: Vec<PathBuf> =
-            ended.iter().map(|pod| self.context.paths.pod_logs(pod)).collect();
+            finished_pods.iter().map(|pod| self.context.paths.pod_logs(pod)).collect();
         let measure = move |path: &PathBuf| {
             i64::try_from(disk_usage::measure(path).map_or(0, amount)).unwrap_or(i64::MAX)
         };
-        let logs: Vec<i64> = disk::run_blocking(move || log_dirs.iter().map(measure).collect())
+        let log_sizes: Vec<i64> = disk::run_blocking(move || log_dirs.iter().map(measure).collect())
             .await
             .unwrap_or_default();
         let mut removed_any = false;
-        for pod in old_logs::select_for_removal(&logs, largest, shortage)
+        for pod in old_logs::select_for_removal(&log_sizes, largest, shortage)
             .into_iter()
-            .map(|index| &ended[index])
+            .map(|index| &finished_pods[index])
         {
             match disk::remove_directory(&self.context.paths.pod_logs(pod)).await {
                 Ok(()) => {
@@ -295,7 +296,7 @@ impl<'a> EvictionMonitor<'a> {
                         "The node was low on resource: {}. The Pod's logs were removed.",
                         shortage.signal.resource()
                     );
-                    events::warning(&self.context, pod, None, "LogsRemoved", message);
+                    events::publish_warning(&self.context, pod, None, "LogsRemoved", message);
                     removed_any = true;
                 }
                 Err(error) => tracing::warn!(%error, "failed to remove Pod logs"),
@@ -346,7 +347,7 @@ impl PodUsage {
         }
     }
 
-    fn shares(&self, signal: Signal) -> Vec<ContainerUsage<'_>> {
+    fn split_by_container(&self, signal: Signal) -> Vec<ContainerUsage<'_>> {
         match signal {
             Signal::MemoryAvailable => {
                 let containers = self.processes.iter().flat_map(|usage| &usage.containers);
@@ -369,7 +370,7 @@ impl PodUsage {
 }
 
 /// Returns upstream's Event reasons for the conditions that changed.
-fn transition_reasons(before: &Pressures, now: &Pressures) -> Vec<&'static str> {
+fn list_transition_reasons(before: &Pressures, after: &Pressures) -> Vec<&'static str> {
     let name = |pressure: &Pressure, active: bool| match (pressure, active) {
         (Pressure::Memory, true) => "NodeHasInsufficientMemory",
         (Pressure::Memory, false) => "NodeHasSufficientMemory",
@@ -378,8 +379,8 @@ fn transition_reasons(before: &Pressures, now: &Pressures) -> Vec<&'static str> 
         (Pressure::Pid, true) => "NodeHasInsufficientPID",
         (Pressure::Pid, false) => "NodeHasSufficientPID",
     };
-    let changed = before.symmetric_difference(now);
-    changed.map(|pressure| name(pressure, now.contains(pressure))).collect()
+    let changed = before.symmetric_difference(after);
+    changed.map(|pressure| name(pressure, after.contains(pressure))).collect()
 }
 
 #[cfg(test)]
@@ -390,9 +391,9 @@ mod tests {
     fn reports_condition_transitions() {
         let [memory, disk] =
             [Pressures::from([Pressure::Memory]), Pressures::from([Pressure::Disk])];
-        assert_eq!(transition_reasons(&memory, &memory), Vec::<&str>::new());
+        assert_eq!(list_transition_reasons(&memory, &memory), Vec::<&str>::new());
         assert_eq!(
-            transition_reasons(&memory, &disk),
+            list_transition_reasons(&memory, &disk),
             ["NodeHasSufficientMemory", "NodeHasDiskPressure"]
         );
     }

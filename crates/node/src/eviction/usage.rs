@@ -13,12 +13,12 @@ use crate::{
     context::Context,
     host::{
         disk,
-        disk_usage::{self, Size},
+        disk_usage::{self, TreeSize},
     },
     limits::{DISK_USAGE_PAUSE_FACTOR, DISK_USAGE_PERIOD},
     pod::{observed::PodEviction, spec},
-    pressure::storage_limits::{self, Usage},
-    resolve::container::container_id,
+    pressure::storage_limits::{self, StorageUsage},
+    resolve::container::build_container_id,
 };
 
 /// Periodically evicts Pods that exceed their storage limits.
@@ -39,20 +39,20 @@ pub async fn enforce_limits(context: Arc<Context>, pods: Cache<Pod>) -> Infallib
                 );
             }
         }
-        pause = pause_after(start.elapsed());
+        pause = compute_pause(start.elapsed());
     }
 }
 
 /// Scales the pause with the scan time, so that scanning millions of files does not starve Pods of
 /// I/O.
-fn pause_after(scan_time: Duration) -> Duration {
+fn compute_pause(scan_time: Duration) -> Duration {
     DISK_USAGE_PERIOD.max(scan_time.saturating_mul(DISK_USAGE_PAUSE_FACTOR))
 }
 
 /// Disk usage of one Pod.
 #[derive(Debug, Default)]
 pub struct PodDiskUsage {
-    pub usage: Usage,
+    pub usage: StorageUsage,
     /// Number of files, directories and other entries.
     pub inodes: u64,
 }
@@ -73,20 +73,20 @@ pub async fn measure(context: &Context, pod: &Pod) -> PodDiskUsage {
     let mut total = PodDiskUsage::default();
     let uid = pod.metadata.uid.as_deref().unwrap_or_default();
     let volumes: Vec<String> =
-        storage_limits::volumes(pod).map(|volume| volume.name.clone()).collect();
+        storage_limits::disk_volumes(pod).map(|volume| volume.name.clone()).collect();
     for volume in volumes {
         let path = context.paths.volumes(uid).join(&volume);
         let size = measure_path(path).await;
         total.usage.volumes.insert(volume, size.bytes);
         total.inodes = total.inodes.saturating_add(size.inodes);
     }
-    for (container, attempt) in latest_attempts(pod) {
+    for (container, attempt) in list_latest_attempts(pod) {
         let logs = measure_path(context.paths.container_logs(pod, &container)).await;
         // Only the writable layer counts, and only running containers have one.
         let writable_layer =
-            match context.runtime.writable_layer(&container_id(uid, &container, attempt)).await {
+            match context.runtime.writable_layer(&build_container_id(uid, &container, attempt)).await {
                 Ok(Some(directory)) => measure_path(directory).await,
-                _ => Size::default(),
+                _ => TreeSize::default(),
             };
         total.usage.containers.insert(container, logs.bytes.saturating_add(writable_layer.bytes));
         total.inodes =
@@ -96,14 +96,14 @@ pub async fn measure(context: &Context, pod: &Pod) -> PodDiskUsage {
 }
 
 /// Returns each container's name and latest attempt number.
-fn latest_attempts(pod: &Pod) -> Vec<(String, u32)> {
+fn list_latest_attempts(pod: &Pod) -> Vec<(String, u32)> {
     let Some(status) = pod.status.as_ref() else { return Vec::new() };
     spec::container_statuses(status)
         .map(|status| (status.name.clone(), u32::try_from(status.restart_count).unwrap_or(0)))
         .collect()
 }
 
-async fn measure_path(path: PathBuf) -> Size {
+async fn measure_path(path: PathBuf) -> TreeSize {
     disk::run_blocking(move || disk_usage::measure(&path).unwrap_or_default())
         .await
         .unwrap_or_default()
@@ -116,7 +116,7 @@ mod tests {
     #[test]
     fn pause_grows_with_scan_time() {
         for (scan_time, pause) in [(0, 10), (2, 10), (60, 240)] {
-            assert_eq!(pause_after(Duration::from_secs(scan_time)).as_secs(), pause);
+            assert_eq!(compute_pause(Duration::from_secs(scan_time)).as_secs(), pause);
         }
     }
 }

@@ -25,12 +25,12 @@ const MAX_OPEN_LEVELS: usize = 32;
 
 /// Allocated bytes and inode count of a directory tree.
 #[derive(Debug, Clone, Copy, Default)]
-pub struct Size {
+pub struct TreeSize {
     pub bytes: u64,
     pub inodes: u64,
 }
 
-impl Size {
+impl TreeSize {
     fn add(&mut self, stat: &Statx) {
         self.bytes = self.bytes.saturating_add(stat.stx_blocks.saturating_mul(BLOCK_BYTES));
         self.inodes = self.inodes.saturating_add(1);
@@ -38,7 +38,7 @@ impl Size {
 }
 
 /// A directory on the traversal stack.
-struct Level {
+struct WalkFrame {
     open: Option<File>,
     inode: u64,
     /// Names and inodes of subdirectories that are yet to be visited.
@@ -50,9 +50,9 @@ struct Level {
 /// # Errors
 ///
 /// Fails if `statx` on `path` itself fails.
-pub fn measure(path: &Path) -> io::Result<Size> {
-    let Some(top) = stat_unless_mount(CWD, path)? else { return Ok(Size::default()) };
-    let (mut sum, mut hard_links) = (Size::default(), BTreeSet::new());
+pub fn measure(path: &Path) -> io::Result<TreeSize> {
+    let Some(top) = stat_unless_mount(CWD, path)? else { return Ok(TreeSize::default()) };
+    let (mut sum, mut hard_links) = (TreeSize::default(), BTreeSet::new());
     sum.add(&top);
     let mut enter = |directory: File, inode: u64| {
         let mut pending = Vec::new();
@@ -72,9 +72,9 @@ pub fn measure(path: &Path) -> io::Result<Size> {
                 pending.push((name, inner.stx_ino));
             }
         }
-        Level { open: Some(directory), inode, pending }
+        WalkFrame { open: Some(directory), inode, pending }
     };
-    let mut stack: Vec<Level> =
+    let mut stack: Vec<WalkFrame> =
         open(path).map(|directory| enter(directory, top.stx_ino)).into_iter().collect();
     while let Some(mut level) = stack.pop() {
         let Some(directory) = &level.open else { continue };

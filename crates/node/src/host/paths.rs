@@ -16,30 +16,34 @@ pub struct Paths {
 }
 
 impl Paths {
+    /// Creates the layout rooted at the directory `data`.
     pub fn new(data: PathBuf) -> Self {
         Paths { data }
     }
 
+    /// The data directory itself.
     pub fn data(&self) -> &Path {
         &self.data
     }
 
+    /// Parent of all Pod log directories.
     pub fn logs(&self) -> PathBuf {
         self.data.join("logs")
     }
 
+    /// Parent of all Pods' writable volume directories.
     pub fn all_volumes(&self) -> PathBuf {
         self.data.join("volumes")
     }
 
     /// Root of the tmpfs-backed volumes that are populated from API objects.
-    pub fn memory(&self) -> PathBuf {
+    pub fn tmpfs_root(&self) -> PathBuf {
         self.data.join("memory")
     }
 
-    /// One Pod's directory under [`Self::memory`].
-    pub fn files(&self, uid: &str) -> PathBuf {
-        self.memory().join(sanitize(uid))
+    /// One Pod's directory under [`Self::tmpfs_root`].
+    pub fn tmpfs_volumes(&self, uid: &str) -> PathBuf {
+        self.tmpfs_root().join(sanitize(uid))
     }
 
     /// Directory of the agent's Pod records.
@@ -47,6 +51,7 @@ impl Paths {
         self.data.join("pods")
     }
 
+    /// Record file of one Pod.
     pub fn record(&self, uid: &str) -> PathBuf {
         self.records().join(format!("{}.json", sanitize(uid)))
     }
@@ -68,10 +73,12 @@ impl Paths {
         self.logs().join(sanitize(&format!("{namespace}_{name}_{uid}")))
     }
 
+    /// Log directory of one container.
     pub fn container_logs(&self, pod: &Pod, container: &str) -> PathBuf {
         self.pod_logs(pod).join(sanitize(container))
     }
 
+    /// Active log file of one container attempt.
     pub fn log(&self, pod: &Pod, container: &str, attempt: u32) -> PathBuf {
         self.container_logs(pod, container).join(format!("{attempt}.log"))
     }
@@ -94,7 +101,7 @@ fn sanitize(name: &str) -> String {
 }
 
 /// Extracts the Pod UID from the name of a log directory.
-pub fn uid_of_log_directory(name: &str) -> Option<&str> {
+pub fn parse_log_directory_uid(name: &str) -> Option<&str> {
     name.rsplit('_').next().filter(|uid| !uid.is_empty())
 }
 
@@ -107,7 +114,7 @@ mod tests {
         let paths = Paths::new(PathBuf::from("/d"));
         assert_eq!(paths.volumes("../../etc"), PathBuf::from("/d/volumes/_.._.._etc"));
         assert_eq!(paths.volumes(""), PathBuf::from("/d/volumes/_"));
-        assert_eq!(uid_of_log_directory("ns_pod_u-1"), Some("u-1"));
+        assert_eq!(parse_log_directory_uid("ns_pod_u-1"), Some("u-1"));
     }
 
     #[test]
@@ -117,6 +124,6 @@ mod tests {
             (Some("n".repeat(63)), Some("p".repeat(253)), Some(uid.clone()));
         let logs = Paths::new(PathBuf::from("/d")).pod_logs(&pod);
         let name = logs.file_name().and_then(|name| name.to_str()).unwrap_or_default();
-        assert_eq!((name.len(), uid_of_log_directory(name)), (255, Some(uid.as_str())));
+        assert_eq!((name.len(), parse_log_directory_uid(name)), (255, Some(uid.as_str())));
     }
 }

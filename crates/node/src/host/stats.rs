@@ -4,7 +4,7 @@ use std::{fs, path::Path};
 
 use piecework_runtime::pids;
 
-use crate::pressure::signal::{Observations, Observed, Signal};
+use crate::pressure::signal::{Observations, Measurement, Signal};
 
 /// Reads all eviction signals, omitting unreadable ones. Blocks briefly.
 ///
@@ -16,7 +16,7 @@ pub fn observe(node: &Path, images: &Path) -> Observations {
         parse_memory(&read("/proc/meminfo")).map(|memory| (Signal::MemoryAvailable, memory)),
     );
     observations.extend(
-        pids::capacity()
+        pids::read_capacity()
             .and_then(|capacity| parse_pids(capacity, &read("/proc/loadavg")))
             .map(|pids| (Signal::PidsAvailable, pids)),
     );
@@ -32,13 +32,13 @@ pub fn observe(node: &Path, images: &Path) -> Observations {
         let count = |inodes: u64| i64::try_from(inodes).unwrap_or(i64::MAX);
         observations.insert(
             bytes,
-            Observed { available: size(stat.blocks_available()), capacity: size(stat.blocks()) },
+            Measurement { available: size(stat.blocks_available()), capacity: size(stat.blocks()) },
         );
         // Some filesystems (btrfs) have no fixed inode count.
         if stat.files() > 0 {
             observations.insert(
                 inodes,
-                Observed {
+                Measurement {
                     available: count(stat.files_available()),
                     capacity: count(stat.files()),
                 },
@@ -49,14 +49,14 @@ pub fn observe(node: &Path, images: &Path) -> Observations {
 }
 
 /// Returns `true` if both paths are on the same filesystem.
-pub fn share_filesystem(one: &Path, other: &Path) -> bool {
+pub fn share_filesystem(left: &Path, right: &Path) -> bool {
     use std::os::unix::fs::MetadataExt;
     let device = |path: &Path| fs::metadata(path).map(|stat| stat.dev()).ok();
-    device(one) == device(other)
+    device(left) == device(right)
 }
 
 /// Parses `/proc/meminfo`. Reclaimable caches count as available.
-fn parse_memory(meminfo: &str) -> Option<Observed> {
+fn parse_memory(meminfo: &str) -> Option<Measurement> {
     let bytes = |name: &str| {
         let rest = meminfo.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':'))?;
         rest.trim()
@@ -66,14 +66,14 @@ fn parse_memory(meminfo: &str) -> Option<Observed> {
             .ok()
             .map(|kibibytes| kibibytes.saturating_mul(1024))
     };
-    Some(Observed { available: bytes("MemAvailable")?, capacity: bytes("MemTotal")? })
+    Some(Measurement { available: bytes("MemAvailable")?, capacity: bytes("MemTotal")? })
 }
 
 /// Computes available PIDs from the task count in `/proc/loadavg` (234 in
 /// `0.00 0.00 0.00 1/234 5678`).
-fn parse_pids(capacity: i64, loadavg: &str) -> Option<Observed> {
+fn parse_pids(capacity: i64, loadavg: &str) -> Option<Measurement> {
     let running = loadavg.split_whitespace().nth(3)?.split_once('/')?.1.parse::<i64>().ok()?;
-    Some(Observed { available: capacity.saturating_sub(running), capacity })
+    Some(Measurement { available: capacity.saturating_sub(running), capacity })
 }
 
 #[cfg(test)]
@@ -86,12 +86,12 @@ mod tests {
         let meminfo = "MemTotal:       1000 kB\nMemFree:        1 kB\nMemAvailable:    400 kB\n";
         assert_eq!(
             parse_memory(meminfo),
-            Some(Observed { available: 400 << 10, capacity: 1000 << 10 })
+            Some(Measurement { available: 400 << 10, capacity: 1000 << 10 })
         );
         assert_eq!(parse_memory(""), None);
         assert_eq!(
             parse_pids(1000, "0.00 0.01 0.05 1/234 9999\n"),
-            Some(Observed { available: 766, capacity: 1000 })
+            Some(Measurement { available: 766, capacity: 1000 })
         );
         assert_eq!(parse_pids(1000, ""), None);
     }

@@ -13,7 +13,9 @@ use piecework_runtime::cri::images::{RuntimeImage, RuntimeImages};
 /// The image backend of the node.
 #[derive(Clone)]
 pub enum Images {
+    /// The agent's own store, used with the embedded runtime.
     Store(ImageStore),
+    /// The image service of an external CRI runtime.
     Runtime(Arc<dyn RuntimeImages>),
 }
 
@@ -37,7 +39,7 @@ impl Images {
                 // An image ID must not be normalized as a reference.
                 let name = Reference::parse(reference)?.to_string();
                 let key = if reference.starts_with("sha256:") { reference } else { name.as_str() };
-                Ok(runtime.image(key).await.map_err(convert_error)?.map(convert_image))
+                Ok(runtime.find_image(key).await.map_err(convert_error)?.map(convert_image))
             }
         }
     }

@@ -4,7 +4,9 @@ use k8s_openapi::api::core::v1::Container;
 
 use super::Images;
 
+/// The default stop signal.
 pub const SIGTERM: i32 = libc::SIGTERM;
+/// The signal sent when the grace period expires.
 pub const SIGKILL: i32 = libc::SIGKILL;
 /// First real-time signal available to applications (glibc reserves two).
 const RTMIN: i32 = 34;
@@ -37,15 +39,15 @@ fn parse_signal(text: &str) -> Option<i32> {
         return (1..=RTMAX).contains(&number).then_some(number);
     }
     let name = if text.starts_with("SIG") { text.to_owned() } else { format!("SIG{text}") };
-    let real_time = |base: i32, offset: &str, sign: i32| {
+    let parse_realtime = |base: i32, offset: &str, sign: i32| {
         let offset = if offset.is_empty() { Some(0) } else { offset.get(1..)?.parse::<i32>().ok() };
         offset.map(|offset| base + sign * offset).filter(|number| (RTMIN..=RTMAX).contains(number))
     };
     if let Some(offset) = name.strip_prefix("SIGRTMIN") {
-        return real_time(RTMIN, offset, 1);
+        return parse_realtime(RTMIN, offset, 1);
     }
     if let Some(offset) = name.strip_prefix("SIGRTMAX") {
-        return real_time(RTMAX, offset, -1);
+        return parse_realtime(RTMAX, offset, -1);
     }
     name.parse::<nix::sys::signal::Signal>().ok().map(|signal| signal as i32)
 }

@@ -17,6 +17,7 @@ pub struct RetentionBudget {
 }
 
 impl RetentionBudget {
+    /// Creates a budget that allows `files` retained files at a time.
     pub fn new(files: usize) -> Self {
         RetentionBudget { files: Arc::new(Semaphore::new(files)), exhausted: Notify::new() }
     }
@@ -48,6 +49,7 @@ impl<'a> Backlog<'a> {
         }
     }
 
+    /// Dequeues the oldest segment and makes it the current one.
     pub fn next(&mut self) -> Option<Segment> {
         let (segment, _) = self.segments.pop_front()?;
         self.current = segment.inode;
@@ -106,7 +108,7 @@ mod tests {
         super::{
             options::LogOptions,
             stream::send_watched,
-            tests::{LOG, next, rotate, write},
+            tests::{LOG, next_chunk, rotate, write},
         },
         *,
     };
@@ -144,7 +146,7 @@ mod tests {
             }
             for ((_directory, mut receiver), has_gap) in followers.into_iter().zip(expected) {
                 let mut text = String::new();
-                while let Some(chunk) = next(&mut receiver).await {
+                while let Some(chunk) = next_chunk(&mut receiver).await {
                     text += &chunk;
                 }
                 assert_eq!(

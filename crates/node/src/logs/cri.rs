@@ -12,7 +12,7 @@ pub enum Stream {
 
 /// A parsed log line, without its trailing newline.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Line<'a> {
+pub struct LogLine<'a> {
     /// The raw timestamp: RFC 3339 with nanoseconds.
     pub time: &'a str,
     pub stream: Stream,
@@ -20,14 +20,15 @@ pub struct Line<'a> {
     pub content: &'a [u8],
 }
 
-impl Line<'_> {
+impl LogLine<'_> {
+    /// Parses the timestamp. Returns `None` if it is malformed.
     pub fn timestamp(&self) -> Option<Timestamp> {
         self.time.parse().ok()
     }
 }
 
 /// Parses one line. Returns `None` if it is malformed.
-pub fn parse(line: &[u8]) -> Option<Line<'_>> {
+pub fn parse(line: &[u8]) -> Option<LogLine<'_>> {
     let line = line.strip_suffix(b"\n").unwrap_or(line);
     let mut parts = line.splitn(4, |byte| *byte == b' ');
     let time = std::str::from_utf8(parts.next()?).ok()?;
@@ -42,7 +43,7 @@ pub fn parse(line: &[u8]) -> Option<Line<'_>> {
         b"F" => false,
         _ => return None,
     };
-    Some(Line { time, stream, partial, content: parts.next().unwrap_or_default() })
+    Some(LogLine { time, stream, partial, content: parts.next().unwrap_or_default() })
 }
 
 #[cfg(test)]

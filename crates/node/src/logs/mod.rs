@@ -1,4 +1,8 @@
 //! Reads and follows container logs in the CRI format. Only the runtime writes them.
+//!
+//! For each request, `selection` picks the container attempt, `segments` opens its rotated files,
+//! `tail` finds the start offset, and `stream` decodes and sends the output. `backlog` keeps files
+//! open for followers that lag behind rotation.
 
 mod backlog;
 mod cri;
@@ -11,4 +15,4 @@ mod tail;
 mod tests;
 
 pub use backlog::RetentionBudget;
-pub use stream::last_bytes;
+pub use stream::read_last_bytes;

@@ -8,7 +8,7 @@ use super::cri::Stream;
 /// Raw query parameters of a log request.
 #[derive(Debug, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-pub struct Query {
+pub struct LogQuery {
     pub follow: Option<String>,
     pub tail_lines: Option<u64>,
     pub since_seconds: Option<i64>,
@@ -39,7 +39,8 @@ pub struct LogOptions {
     pub whole: bool,
 }
 
-impl Query {
+impl LogQuery {
+    /// Returns `true` if the log of the previous attempt is requested.
     pub fn wants_previous(&self) -> bool {
         is_true(self.previous.as_deref())
     }
@@ -49,7 +50,7 @@ impl Query {
     /// # Errors
     ///
     /// Returns a message that names the invalid parameter.
-    pub fn options(&self, now: Timestamp) -> Result<LogOptions, String> {
+    pub fn to_options(&self, now: Timestamp) -> Result<LogOptions, String> {
         let since = match (
             self.since_seconds,
             self.since_time.as_deref().filter(|text| !text.is_empty()),
@@ -102,28 +103,28 @@ mod tests {
     #[test]
     fn validates_queries() {
         let now: Timestamp = "2024-01-01T01:00:00Z".parse().unwrap();
-        let query = Query {
+        let query = LogQuery {
             follow: Some("true".into()),
             since_seconds: Some(3600),
             timestamps: Some("1".into()),
-            ..Query::default()
+            ..LogQuery::default()
         };
-        let parsed = query.options(now).unwrap();
+        let parsed = query.to_options(now).unwrap();
         assert!(parsed.follow && parsed.timestamps);
         assert_eq!(parsed.since.unwrap().to_string(), "2024-01-01T00:00:00Z");
         let invalid = [
-            Query { since_seconds: Some(0), ..Query::default() },
-            Query {
+            LogQuery { since_seconds: Some(0), ..LogQuery::default() },
+            LogQuery {
                 since_seconds: Some(1),
                 since_time: Some("2024-01-01T00:00:00Z".into()),
-                ..Query::default()
+                ..LogQuery::default()
             },
-            Query { since_time: Some("yesterday".into()), ..Query::default() },
-            Query { limit_bytes: Some(0), ..Query::default() },
-            Query { stream: Some("stdin".into()), ..Query::default() },
+            LogQuery { since_time: Some("yesterday".into()), ..LogQuery::default() },
+            LogQuery { limit_bytes: Some(0), ..LogQuery::default() },
+            LogQuery { stream: Some("stdin".into()), ..LogQuery::default() },
         ];
         for query in invalid {
-            assert!(query.options(now).is_err(), "{query:?}");
+            assert!(query.to_options(now).is_err(), "{query:?}");
         }
     }
 }

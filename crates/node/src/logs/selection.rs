@@ -6,7 +6,7 @@ use crate::pod::spec;
 
 /// HTTP status and message for a request that has no log.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct NoLog {
+pub struct LogUnavailable {
     pub code: u16,
     pub message: String,
 }
@@ -23,9 +23,9 @@ pub fn select_attempt(
     container: &str,
     previous: bool,
     files: &[u32],
-) -> Result<u32, NoLog> {
+) -> Result<u32, LogUnavailable> {
     let name = pod.metadata.name.as_deref().unwrap_or_default();
-    let bad_request = |message: String| Err(NoLog { code: 400, message });
+    let bad_request = |message: String| Err(LogUnavailable { code: 400, message });
     if !spec::has_container(pod, container) {
         return bad_request(format!("container {container} is not valid for pod {name}"));
     }
@@ -61,7 +61,7 @@ pub fn select_attempt(
         // The status is stale, or the log was lost with an old data directory or removed under disk
         // pressure.
         None if container_status.is_some_and(|status| status.container_id.is_some()) => {
-            return Err(NoLog {
+            return Err(LogUnavailable {
                 code: 404,
                 message: format!(
                     "the log of container {container:?} in pod {name:?} is not on this node"

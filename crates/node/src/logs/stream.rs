@@ -24,7 +24,7 @@ use super::{
     cri::{self, Stream},
     options::LogOptions,
     segments::{self, Segment},
-    tail::tail_start,
+    tail::find_tail_start,
 };
 use crate::limits::{
     LOG_LINE_BYTES, LOG_POLL_PERIOD, LOG_READ_BYTES, LOG_RETAIN_PERIOD, LOG_STALL_TIMEOUT,
@@ -76,7 +76,7 @@ pub(super) async fn send_watched(
 ) -> io::Result<()> {
     let (mut segment, following) = open_at_start(path, options.tail_lines, options.stream).await?;
     let budget = (options.whole && options.follow).then_some(budget);
-    let mut reader = Reader {
+    let mut reader = LogReader {
         output,
         backlog: Backlog::new(path, &segment, following),
         budget,
@@ -130,7 +130,7 @@ pub(super) async fn send_watched(
 }
 
 /// A log client and its unread segments.
-struct Reader<'a> {
+struct LogReader<'a> {
     output: &'a mpsc::Sender<io::Result<Bytes>>,
     backlog: Backlog<'a>,
     /// `None` if no files are retained for this client.
@@ -139,7 +139,7 @@ struct Reader<'a> {
     next_scan: Instant,
 }
 
-impl Reader<'_> {
+impl LogReader<'_> {
     /// Sends a chunk and returns `false` if the client is gone. Waiting consumes watch events, so
     /// the caller must read the file again afterwards.
     async fn send(&mut self, chunk: Bytes) -> io::Result<bool> {
@@ -192,7 +192,7 @@ async fn open_at_start(
 ) -> io::Result<(Segment, VecDeque<Segment>)> {
     let mut segments = segments::open_all(path).await?;
     let (index, offset) = match lines {
-        Some(lines) => tail_start(&mut segments, lines, stream).await?,
+        Some(lines) => find_tail_start(&mut segments, lines, stream).await?,
         None => (0, 0),
     };
     let mut segments: VecDeque<Segment> = segments.into_iter().skip(index).collect();
@@ -210,7 +210,7 @@ async fn open_at_start(
 /// # Errors
 ///
 /// Fails if the log cannot be opened or read.
-pub async fn last_bytes(path: &Path, lines: u64, limit: usize) -> io::Result<String> {
+pub async fn read_last_bytes(path: &Path, lines: u64, limit: usize) -> io::Result<String> {
     let (mut segment, mut segments) = open_at_start(path, Some(lines), None).await?;
     let mut decoder = LogDecoder::new(&LogOptions::default());
     let mut buffer = vec![0; LOG_READ_BYTES];
@@ -247,6 +247,7 @@ pub struct LogDecoder {
 }
 
 impl LogDecoder {
+    /// Creates a decoder that applies the filters and byte limit in `options`.
     pub fn new(options: &LogOptions) -> Self {
         LogDecoder {
             options: options.clone(),

@@ -23,7 +23,7 @@ use crate::limits::LOG_READ_BYTES;
 /// # Errors
 ///
 /// Fails if a segment cannot be read.
-pub async fn tail_start(
+pub async fn find_tail_start(
     segments: &mut [Segment],
     lines: u64,
     stream: Option<Stream>,

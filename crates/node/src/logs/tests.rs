@@ -10,11 +10,11 @@ use tokio::sync::{mpsc, oneshot};
 use super::{
     backlog::{Backlog, RetentionBudget},
     cri::Stream,
-    last_bytes,
+    read_last_bytes,
     options::LogOptions,
     segments,
     stream::{none_if_exhausted, send_log, send_watched},
-    tail::tail_start,
+    tail::find_tail_start,
 };
 
 pub(super) const LOG: &str = "2024-01-01T00:00:01Z stdout F one\n\
@@ -89,12 +89,12 @@ async fn applies_log_options() {
 
 #[test]
 fn split_line_has_one_timestamp() {
-    let mut text =
+    let mut decoder =
         super::stream::LogDecoder::new(&LogOptions { timestamps: true, ..LogOptions::default() });
     let pieces = [
-        text.decode(b"T1 stdout P a\n"),
-        text.flush(),
-        text.decode(b"T2 stdout F b\nT3 stdout F c\n"),
+        decoder.decode(b"T1 stdout P a\n"),
+        decoder.flush(),
+        decoder.decode(b"T2 stdout F b\nT3 stdout F c\n"),
     ];
     assert_eq!(pieces.concat(), b"T1 ab\nT3 c\n");
 }
@@ -126,7 +126,7 @@ async fn tail_spans_multiple_buffers() {
     write(&path, &lines.concat());
     let mut pieces = segments::open_all(&path).await.unwrap();
     for expected in [1_usize, 2, 500, 1500, 1999, 2000] {
-        let start = tail_start(&mut pieces, expected as u64, None).await.unwrap();
+        let start = find_tail_start(&mut pieces, expected as u64, None).await.unwrap();
         let before: usize = lines[..2000 - expected].iter().map(String::len).sum();
         assert_eq!(start, (0, before as u64), "{expected}");
     }
@@ -167,7 +167,7 @@ async fn rotated_files_are_read_as_one() {
     for (options, expected) in cases {
         assert_eq!(read(&path, &options).await, expected, "{options:?}");
     }
-    assert_eq!(last_bytes(&path, 2, 100).await.unwrap(), "two\nthree\n");
+    assert_eq!(read_last_bytes(&path, 2, 100).await.unwrap(), "two\nthree\n");
 }
 
 #[tokio::test(start_paused = true)]
@@ -194,9 +194,9 @@ async fn follow_polls_without_inotify() {
         )
         .await
     });
-    assert_eq!(next(&mut receiver).await.unwrap(), "one\n");
+    assert_eq!(next_chunk(&mut receiver).await.unwrap(), "one\n");
     write(&path, "2024-01-01T00:00:02Z stdout F two\n");
-    assert_eq!(next(&mut receiver).await.unwrap(), "two\n");
+    assert_eq!(next_chunk(&mut receiver).await.unwrap(), "two\n");
     drop(receiver);
     reader.await.unwrap().unwrap();
 }
@@ -214,7 +214,7 @@ async fn follow_continues_across_rotations() {
         let exited = async move { exited.await.unwrap() };
         send_log(&followed, &options, &RetentionBudget::new(0), exited, &sender).await
     });
-    assert_eq!(next(&mut receiver).await.unwrap(), "0\n");
+    assert_eq!(next_chunk(&mut receiver).await.unwrap(), "0\n");
     // Rotate several times while the client is not reading.
     for number in 1..=40_u64 {
         write(&path, &format!("2024-01-01T00:00:01Z stdout F {number}\n"));
@@ -224,7 +224,7 @@ async fn follow_continues_across_rotations() {
     }
     exit.send(()).unwrap();
     let mut text = String::new();
-    while let Some(chunk) = next(&mut receiver).await {
+    while let Some(chunk) = next_chunk(&mut receiver).await {
         text += &chunk;
     }
     let expected: String = (1..=40).map(|number| format!("{number}\n")).collect();
@@ -237,13 +237,13 @@ async fn last_bytes_returns_log_tail() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("0.log");
     write(&path, LOG);
-    assert_eq!(last_bytes(&path, 2, 2048).await.unwrap(), "three\nfour\n");
-    assert_eq!(last_bytes(&path, 80, 6).await.unwrap(), "\nfour\n");
+    assert_eq!(read_last_bytes(&path, 2, 2048).await.unwrap(), "three\nfour\n");
+    assert_eq!(read_last_bytes(&path, 80, 6).await.unwrap(), "\nfour\n");
     write(&path, "2024-01-01T00:00:04Z stdout F é\n");
-    assert_eq!(last_bytes(&path, 80, 2).await.unwrap(), "\n", "must not split a character");
+    assert_eq!(read_last_bytes(&path, 80, 2).await.unwrap(), "\n", "must not split a character");
 }
 
-pub(super) async fn next(receiver: &mut mpsc::Receiver<std::io::Result<Bytes>>) -> Option<String> {
+pub(super) async fn next_chunk(receiver: &mut mpsc::Receiver<std::io::Result<Bytes>>) -> Option<String> {
     receiver.recv().await.map(|chunk| String::from_utf8(chunk.unwrap().to_vec()).unwrap())
 }
 
@@ -260,19 +260,19 @@ async fn follow_streams_until_container_exits() {
         let exited = async move { exited.await.unwrap() };
         send_log(&followed, &options, &RetentionBudget::new(0), exited, &sender).await
     });
-    assert_eq!(next(&mut receiver).await.unwrap(), "four\n");
+    assert_eq!(next_chunk(&mut receiver).await.unwrap(), "four\n");
     write(&path, "2024-01-01T00:00:05Z stdout F five\n");
-    assert_eq!(next(&mut receiver).await.unwrap(), "five\n");
+    assert_eq!(next_chunk(&mut receiver).await.unwrap(), "five\n");
     write(&path, "2024-01-01T00:00:06Z stdout P s");
     write(&path, "i\n");
-    assert_eq!(next(&mut receiver).await.unwrap(), "si");
+    assert_eq!(next_chunk(&mut receiver).await.unwrap(), "si");
     write(&path, "2024-01-01T00:00:06Z stdout F x\n");
-    assert_eq!(next(&mut receiver).await.unwrap(), "x\n");
+    assert_eq!(next_chunk(&mut receiver).await.unwrap(), "x\n");
     // Output written before the exit is delivered regardless of which event is seen first.
     write(&path, "2024-01-01T00:00:07Z stdout F last\n");
     exit.send(()).unwrap();
-    assert_eq!(next(&mut receiver).await.unwrap(), "last\n");
-    assert_eq!(next(&mut receiver).await, None);
+    assert_eq!(next_chunk(&mut receiver).await.unwrap(), "last\n");
+    assert_eq!(next_chunk(&mut receiver).await, None);
     reader.await.unwrap().unwrap();
 }
 
@@ -286,7 +286,7 @@ async fn follow_stops_when_client_disconnects() {
         let options = LogOptions { follow: true, ..LogOptions::default() };
         send_log(&path, &options, &RetentionBudget::new(0), std::future::pending(), &sender).await
     });
-    assert!(next(&mut receiver).await.is_some());
+    assert!(next_chunk(&mut receiver).await.is_some());
     drop(receiver);
     reader.await.unwrap().unwrap();
 }

@@ -101,7 +101,7 @@ async fn serve(listener: TcpListener, port: u16, services: watch::Receiver<Arc<S
     let mut connections = JoinSet::new();
     let mut open: VecDeque<AbortHandle> = VecDeque::new();
     loop {
-        let (stream, _) = accept::next(&listener, "a health check connection").await;
+        let (stream, _) = accept::next_connection(&listener, "a health check connection").await;
         while connections.try_join_next().is_some() {}
         open.retain(|connection| !connection.is_finished());
         // Close the oldest connection, so that idle clients cannot lock out others.
@@ -146,7 +146,7 @@ fn build_response(services: &Services, port: u16) -> (StatusCode, Value) {
         );
     };
     let local: BTreeSet<Ipv4Addr> = service
-        .serving()
+        .serving_endpoints()
         .filter(|endpoint| endpoint.is_local)
         .map(|endpoint| endpoint.address)
         .collect();
@@ -231,18 +231,18 @@ mod tests {
                 "externalTrafficPolicy": "Local",
                 "healthCheckNodePort": address.port(),
             });
-            let all = from_json(
+            let updated_services = from_json(
                 &[service("web", spec)],
                 &[slice("web", json!([{"port": 8080}]), endpoints.clone())],
             );
-            changed.send_replace(Arc::new(all));
+            changed.send_replace(Arc::new(updated_services));
             let response = send_request(address).await;
             // The host may lack IPv6.
             if TcpListener::bind((Ipv6Addr::LOCALHOST, 0)).await.is_ok() {
-                let other = send_request((Ipv6Addr::LOCALHOST, address.port()).into()).await;
+                let ipv6_response = send_request((Ipv6Addr::LOCALHOST, address.port()).into()).await;
                 assert!(
-                    other.starts_with(&format!("HTTP/1.1 {status}\r\n")),
-                    "{endpoints}: {other}"
+                    ipv6_response.starts_with(&format!("HTTP/1.1 {status}\r\n")),
+                    "{endpoints}: {ipv6_response}"
                 );
             }
             let (head, body) = response.split_once("\r\n\r\n").unwrap();

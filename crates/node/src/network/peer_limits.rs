@@ -15,7 +15,7 @@ pub struct PeerLimiter {
 }
 
 /// A permit that is released on drop.
-pub struct Permit {
+pub struct PeerPermit {
     _total: OwnedSemaphorePermit,
     _pod: Option<OwnedSemaphorePermit>,
 }
@@ -28,7 +28,7 @@ impl PeerLimiter {
     }
 
     /// Returns a permit, or `None` if either limit is reached.
-    pub fn try_acquire(&mut self, peer: IpAddr) -> Option<Permit> {
+    pub fn try_acquire(&mut self, peer: IpAddr) -> Option<PeerPermit> {
         self.pods.retain(|_, semaphore| semaphore.available_permits() < self.per_pod);
         let pod_permit = match peer {
             IpAddr::V4(address) if self.range.contains(address) => {
@@ -38,7 +38,7 @@ impl PeerLimiter {
             }
             _ => None,
         };
-        Some(Permit { _total: Arc::clone(&self.total).try_acquire_owned().ok()?, _pod: pod_permit })
+        Some(PeerPermit { _total: Arc::clone(&self.total).try_acquire_owned().ok()?, _pod: pod_permit })
     }
 }
 
@@ -49,15 +49,15 @@ mod tests {
 
     #[test]
     fn one_pod_cannot_take_all_permits() {
-        let [one, other, host]: [IpAddr; 3] =
+        let [first_pod, second_pod, host]: [IpAddr; 3] =
             ["10.4.8.2", "10.4.8.3", "127.0.0.1"].map(|text| text.parse().unwrap());
         let mut limiter = PeerLimiter::new(8, 3, "10.4.8.0/22".parse().unwrap());
-        let held: Vec<Permit> = std::iter::from_fn(|| limiter.try_acquire(one)).collect();
-        assert_eq!(held.len(), 3);
-        assert!(limiter.try_acquire(other).is_some() && limiter.try_acquire(host).is_some());
-        drop(held);
-        assert!(limiter.try_acquire(one).is_some());
-        let host_permits: Vec<Permit> = std::iter::from_fn(|| limiter.try_acquire(host)).collect();
-        assert_eq!((host_permits.len(), limiter.try_acquire(other).is_none()), (8, true));
+        let permits: Vec<PeerPermit> = std::iter::from_fn(|| limiter.try_acquire(first_pod)).collect();
+        assert_eq!(permits.len(), 3);
+        assert!(limiter.try_acquire(second_pod).is_some() && limiter.try_acquire(host).is_some());
+        drop(permits);
+        assert!(limiter.try_acquire(first_pod).is_some());
+        let host_permits: Vec<PeerPermit> = std::iter::from_fn(|| limiter.try_acquire(host)).collect();
+        assert_eq!((host_permits.len(), limiter.try_acquire(second_pod).is_none()), (8, true));
     }
 }

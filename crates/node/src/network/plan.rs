@@ -19,24 +19,24 @@ pub fn add_services(services: &Services, forwarding: &mut Forwarding) {
     for service in services.values() {
         let ServiceKind::ClusterIp(address) = service.kind else { continue };
         for port in &service.ports {
-            let delivery = ServiceBackends {
+            let backends = ServiceBackends {
                 endpoints: select_endpoints(service, port, false),
-                affinity_seconds: service.sticky_seconds,
+                affinity_seconds: service.affinity_seconds,
             };
             let frontend = ServiceAddress { address, protocol: port.protocol, port: port.port };
-            if let Some(number) = port.node_port.filter(|_| !delivery.endpoints.is_empty()) {
+            if let Some(number) = port.node_port.filter(|_| !backends.endpoints.is_empty()) {
                 forwarding.node_ports.insert((port.protocol, number), frontend);
             }
-            if let Some(local) = local_policy(service, port) {
+            if let Some(local) = build_local_traffic(service, port) {
                 forwarding.local_traffic.insert(frontend, local);
             }
-            forwarding.services.insert(frontend, delivery);
+            forwarding.services.insert(frontend, backends);
         }
     }
 }
 
 /// Returns the node-local endpoints if either traffic policy is `Local`.
-fn local_policy(service: &Service, port: &Port) -> Option<LocalTraffic> {
+fn build_local_traffic(service: &Service, port: &Port) -> Option<LocalTraffic> {
     let (from_pods, from_outside) = (service.internal_local, service.external_local);
     (from_pods || from_outside).then(|| LocalTraffic {
         endpoints: select_endpoints(service, port, true),
@@ -48,9 +48,9 @@ fn local_policy(service: &Service, port: &Port) -> Option<LocalTraffic> {
 /// Returns the ready endpoints or, without any, the terminating ones that still serve (KEP-1669).
 fn select_endpoints(service: &Service, port: &Port, local_only: bool) -> Vec<SocketAddrV4> {
     let in_scope = |endpoint: &&Endpoint| endpoint.is_local || !local_only;
-    let ready = endpoints(service.serving().filter(in_scope), port);
+    let ready = collect_targets(service.serving_endpoints().filter(in_scope), port);
     if ready.is_empty() {
-        endpoints(
+        collect_targets(
             service.endpoints.iter().filter(in_scope).filter(|endpoint| endpoint.draining),
             port,
         )
@@ -59,8 +59,8 @@ fn select_endpoints(service: &Service, port: &Port, local_only: bool) -> Vec<Soc
     }
 }
 
-fn endpoints<'a>(serving: impl Iterator<Item = &'a Endpoint>, port: &Port) -> Vec<SocketAddrV4> {
-    let mut all: Vec<SocketAddrV4> = serving
+fn collect_targets<'a>(serving: impl Iterator<Item = &'a Endpoint>, port: &Port) -> Vec<SocketAddrV4> {
+    let mut targets: Vec<SocketAddrV4> = serving
         .flat_map(|endpoint| {
             let ports = endpoint
                 .ports
@@ -69,9 +69,9 @@ fn endpoints<'a>(serving: impl Iterator<Item = &'a Endpoint>, port: &Port) -> Ve
             ports.map(|target| SocketAddrV4::new(endpoint.address, target.port))
         })
         .collect();
-    all.sort_unstable();
-    all.dedup();
-    all
+    targets.sort_unstable();
+    targets.dedup();
+    targets
 }
 
 /// A loopback address and its target. The kernel does not NAT loopback addresses, so these
@@ -79,7 +79,7 @@ fn endpoints<'a>(serving: impl Iterator<Item = &'a Endpoint>, port: &Port) -> Ve
 pub type LoopbackPort = (SocketAddrV4, SocketAddrV4);
 
 /// Maps each TCP node port on loopback to the same port on `host`, another local address.
-pub fn node_ports_on_loopback(
+pub fn map_node_ports_to_loopback(
     forwarding: &Forwarding,
     host: Ipv4Addr,
 ) -> impl Iterator<Item = LoopbackPort> {
@@ -221,10 +221,10 @@ mod tests {
             let mut actual: Vec<String> = forwarding
                 .services
                 .iter()
-                .map(|(frontend, delivery)| {
+                .map(|(frontend, backends)| {
                     let endpoints: String =
-                        delivery.endpoints.iter().map(|endpoint| format!(" {endpoint}")).collect();
-                    let sticky = if delivery.affinity_seconds.is_some() { " sticky" } else { "" };
+                        backends.endpoints.iter().map(|endpoint| format!(" {endpoint}")).collect();
+                    let sticky = if backends.affinity_seconds.is_some() { " sticky" } else { "" };
                     format!(
                         "{} {}:{} ->{endpoints}{sticky}",
                         frontend.protocol.name(),
@@ -238,7 +238,7 @@ mod tests {
                 format!("{} {port} -> {}:{}", protocol.name(), to.address, to.port)
             }));
             actual.extend(
-                node_ports_on_loopback(&forwarding, Ipv4Addr::new(10, 4, 0, 1))
+                map_node_ports_to_loopback(&forwarding, Ipv4Addr::new(10, 4, 0, 1))
                     .map(|(from, to)| format!("{from} -> {to}")),
             );
             assert_eq!(actual, expected, "{spec}");
@@ -304,9 +304,9 @@ mod tests {
                 expected.as_ref(),
                 "{internal} {external}"
             );
-            let all: Vec<usize> =
-                forwarding.services.values().map(|delivery| delivery.endpoints.len()).collect();
-            assert_eq!((all, forwarding.node_ports.len()), (vec![3], 1), "{internal} {external}");
+            let endpoint_counts: Vec<usize> =
+                forwarding.services.values().map(|backends| backends.endpoints.len()).collect();
+            assert_eq!((endpoint_counts, forwarding.node_ports.len()), (vec![3], 1), "{internal} {external}");
         }
     }
 

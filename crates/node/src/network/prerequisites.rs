@@ -58,7 +58,7 @@ impl Prerequisites {
     pub(crate) async fn wait(&self, not_ready: &watch::Sender<Option<String>>) {
         let mut backoff = Backoff::new(RetryLimits { base: NODE_RETRY_BASE, cap: NODE_RETRY_CAP });
         while not_ready.borrow().is_some() {
-            tokio::time::sleep(backoff.fail()).await;
+            tokio::time::sleep(backoff.record_failure()).await;
             self.report(not_ready).await;
         }
     }

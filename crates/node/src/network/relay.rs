@@ -22,7 +22,7 @@ pub async fn run(listener: TcpListener, target: SocketAddr, pods: AddressRange) 
         PeerLimiter::new(MAX_RELAYED_CONNECTIONS, MAX_RELAYED_CONNECTIONS_PER_POD, pods);
     let mut connections = JoinSet::new();
     loop {
-        let (stream, peer) = accept::next(&listener, "a Pod connection").await;
+        let (stream, peer) = accept::next_connection(&listener, "a Pod connection").await;
         while connections.try_join_next().is_some() {}
         if !is_local(peer.ip(), pods) {
             continue;

@@ -31,8 +31,8 @@ use crate::{
 /// Returns the Node's IPv4 Pod CIDR.
 pub fn pod_cidr(node: &Node) -> Option<AddressRange> {
     let spec: &NodeSpec = node.spec.as_ref()?;
-    let all = spec.pod_cidrs.iter().flatten().chain(&spec.pod_cidr);
-    all.filter_map(|text| text.parse().ok()).next()
+    let cidrs = spec.pod_cidrs.iter().flatten().chain(&spec.pod_cidr);
+    cidrs.filter_map(|text| text.parse().ok()).next()
 }
 
 /// Returns the Node's IPv4 `InternalIP`.
@@ -42,7 +42,7 @@ fn internal_ip(node: &Node) -> Option<Ipv4Addr> {
 }
 
 /// Returns the addresses of the nodes and the API server, which no Pod CIDR may contain.
-fn host_addresses<'a>(
+fn collect_host_addresses<'a>(
     nodes: impl Iterator<Item = &'a Node>,
     cluster: Option<&ClusterNetwork>,
 ) -> Vec<Ipv4Addr> {
@@ -64,7 +64,7 @@ pub fn compute(
     own_address: IpAddr,
     cluster: Option<&ClusterNetwork>,
 ) -> Vec<PodRoute> {
-    let mut hosts = host_addresses(nodes.iter().map(|node| &**node), cluster);
+    let mut hosts = collect_host_addresses(nodes.iter().map(|node| &**node), cluster);
     hosts.extend(to_ipv4(own_address));
     // The API server decides which ranges nodes may choose, and an administrator may assign any
     // other, so only reject unsafe ones.
@@ -106,17 +106,17 @@ pub async fn assign_pod_cidr(
     let describe = |error: kube::Error| format_api_error(&error);
     let mut rejected = Vec::new();
     for _ in 0..POD_CIDR_ATTEMPTS {
-        let all = list_nodes(&nodes).await.map_err(describe)?;
+        let node_list = list_nodes(&nodes).await.map_err(describe)?;
         let assigned =
-            all.iter().find(|node| node.metadata.name.as_deref() == Some(name)).and_then(pod_cidr);
-        let others = all.iter().filter(|node| node.metadata.name.as_deref() != Some(name));
-        let hosts = host_addresses(all.iter(), Some(cluster))
+            node_list.iter().find(|node| node.metadata.name.as_deref() == Some(name)).and_then(pod_cidr);
+        let others = node_list.iter().filter(|node| node.metadata.name.as_deref() != Some(name));
+        let hosts = collect_host_addresses(node_list.iter(), Some(cluster))
             .into_iter()
             .filter_map(|address| AddressRange::new(address, 32));
         let unavailable: Vec<AddressRange> =
             others.filter_map(pod_cidr).chain(hosts).chain(rejected.iter().copied()).collect();
         let chosen = runtime
-            .choose_network(assigned, salt(name), cluster.service_range, &unavailable)
+            .choose_network(assigned, hash_node_name(name), cluster.service_range, &unavailable)
             .await
             .map_err(|error| error.to_string())?;
         let Some(chosen) = chosen else { return Ok(()) };
@@ -136,7 +136,7 @@ pub async fn assign_pod_cidr(
             }
             None => {}
         }
-        match patch::<Node>(&nodes, name, COMPONENT, &Patch::Merge(pod_cidr_patch(chosen))).await {
+        match patch::<Node>(&nodes, name, COMPONENT, &Patch::Merge(build_pod_cidr_patch(chosen))).await {
             Ok(_) => return Ok(()),
             // Another node claimed it concurrently, or it is a range that an administrator assigned
             // before the Node was deleted.
@@ -158,7 +158,7 @@ async fn list_nodes(nodes: &Api<Node>) -> Result<Vec<Node>, kube::Error> {
                     "failed to list Nodes for Pod CIDR assignment; retrying: {}",
                     format_api_error(&error)
                 );
-                tokio::time::sleep(backoff.fail()).await;
+                tokio::time::sleep(backoff.record_failure()).await;
             }
             result => return result.map(|list| list.items),
         }
@@ -178,15 +178,15 @@ pub async fn publish_pod_cidr(
     name: &str,
     range: AddressRange,
 ) -> Result<(), String> {
-    let kept = runtime
+    let chosen = runtime
         .choose_network(Some(range), 0, cluster.service_range, &[])
         .await
         .map_err(|error| error.to_string())?;
-    if kept.is_none() {
+    if chosen.is_none() {
         return Ok(());
     }
     let nodes: Api<Node> = Api::all(client.clone());
-    match patch::<Node>(&nodes, name, COMPONENT, &Patch::Merge(pod_cidr_patch(range))).await {
+    match patch::<Node>(&nodes, name, COMPONENT, &Patch::Merge(build_pod_cidr_patch(range))).await {
         Ok(_) => Ok(()),
         Err(kube::Error::Api(status)) if status.code == 422 => {
             let reason = &status.message;
@@ -199,13 +199,13 @@ pub async fn publish_pod_cidr(
     }
 }
 
-fn pod_cidr_patch(range: AddressRange) -> serde_json::Value {
+fn build_pod_cidr_patch(range: AddressRange) -> serde_json::Value {
     json!({"spec": {"podCIDR": range.to_string(), "podCIDRs": [range.to_string()]}})
 }
 
 /// Hashes the node name so that nodes start their CIDR search at different offsets (FNV-1a with a
 /// MurmurHash-style finalizer).
-fn salt(name: &str) -> u64 {
+fn hash_node_name(name: &str) -> u64 {
     let hash = piecework_api::text::hash(name.as_bytes());
     let mixed: u64 = (hash ^ (hash >> 33)).wrapping_mul(0xff51_afd7_ed55_8ccd);
     mixed ^ (mixed >> 33)
@@ -265,7 +265,7 @@ mod tests {
     #[test]
     fn salt_spreads_node_names() {
         let offsets: std::collections::BTreeSet<u64> =
-            (0..100).map(|number| salt(&format!("node-{number}")) % 16_384).collect();
+            (0..100).map(|number| hash_node_name(&format!("node-{number}")) % 16_384).collect();
         assert!(offsets.len() > 95, "{}", offsets.len());
     }
 }

@@ -10,7 +10,7 @@ use super::{
 
 /// A Service as exposed in environment variables.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Link {
+pub struct ServiceLink {
     pub name: String,
     pub address: String,
     /// Name (may be empty), port, protocol (`TCP`); the first is the Service's main port.
@@ -19,19 +19,19 @@ pub struct Link {
 
 /// Returns the API server's link. `hostNetwork` Pods get its real address, because the Service
 /// address works only from the Pod network.
-pub fn api(network: &ClusterNetwork, host_network: bool) -> Link {
+pub fn build_api_link(network: &ClusterNetwork, host_network: bool) -> ServiceLink {
     let (address, port) = if host_network {
         let api = network.api_on_host();
         (api.ip().to_string(), api.port())
     } else {
         (network.api_service().to_string(), API_SERVICE_PORT)
     };
-    Link { name: "kubernetes".into(), address, ports: vec![("https".into(), port, "TCP".into())] }
+    ServiceLink { name: "kubernetes".into(), address, ports: vec![("https".into(), port, "TCP".into())] }
 }
 
 /// Returns links for the Services in `namespace` that have a cluster IP, except the API server's,
 /// which is added separately.
-pub fn for_namespace(services: &Services, namespace: &str) -> Vec<Link> {
+pub fn build_namespace_links(services: &Services, namespace: &str) -> Vec<ServiceLink> {
     let in_namespace = services.iter().filter(|((candidate, name), _)| {
         candidate == namespace && (namespace, name.as_str()) != ("default", "kubernetes")
     });
@@ -41,17 +41,17 @@ pub fn for_namespace(services: &Services, namespace: &str) -> Vec<Link> {
             .ports
             .iter()
             .map(|port| (port.name.clone(), port.port, port.protocol.name().to_uppercase()));
-        Some(Link { name: name.clone(), address: address.to_string(), ports: ports.collect() })
+        Some(ServiceLink { name: name.clone(), address: address.to_string(), ports: ports.collect() })
     });
     links.collect()
 }
 
 /// Returns the environment variables of `links`, in order.
-pub fn variables(links: &[Link]) -> Vec<(String, String)> {
-    links.iter().flat_map(link_variables).collect()
+pub fn build_variables(links: &[ServiceLink]) -> Vec<(String, String)> {
+    links.iter().flat_map(build_link_variables).collect()
 }
 
-fn link_variables(link: &Link) -> Vec<(String, String)> {
+fn build_link_variables(link: &ServiceLink) -> Vec<(String, String)> {
     let Some((_, first, _)) = link.ports.first() else { return Vec::new() };
     let name = to_env_name(&link.name);
     // An IPv6 address in a URL or before a port needs brackets.
@@ -90,8 +90,8 @@ mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
 
-    fn render(links: &[Link]) -> String {
-        variables(links).into_iter().map(|(name, value)| format!("{name}={value}\n")).collect()
+    fn render(links: &[ServiceLink]) -> String {
+        build_variables(links).into_iter().map(|(name, value)| format!("{name}={value}\n")).collect()
     }
 
     #[test]
@@ -101,14 +101,14 @@ mod tests {
             service_range: "10.96.0.0/12".parse().unwrap(),
         };
         assert_eq!(
-            render(&[api(&network, false)]),
+            render(&[build_api_link(&network, false)]),
             "KUBERNETES_SERVICE_HOST=10.96.0.1\nKUBERNETES_SERVICE_PORT=443\n\
              KUBERNETES_SERVICE_PORT_HTTPS=443\nKUBERNETES_PORT=tcp://10.96.0.1:443\n\
              KUBERNETES_PORT_443_TCP=tcp://10.96.0.1:443\nKUBERNETES_PORT_443_TCP_PROTO=tcp\n\
              KUBERNETES_PORT_443_TCP_PORT=443\nKUBERNETES_PORT_443_TCP_ADDR=10.96.0.1\n"
         );
         assert!(
-            render(&[api(&network, true)])
+            render(&[build_api_link(&network, true)])
                 .starts_with("KUBERNETES_SERVICE_HOST=127.0.0.1\nKUBERNETES_SERVICE_PORT=7443\n")
         );
     }
@@ -129,18 +129,18 @@ mod tests {
             ],
             &[],
         );
-        let web = Link {
+        let web = ServiceLink {
             name: "web".into(),
             address: "10.96.0.9".into(),
             ports: vec![("http".into(), 80, "TCP".into())],
         };
-        assert_eq!(for_namespace(&services, "default"), [web]);
-        assert_eq!(for_namespace(&services, "other"), []);
+        assert_eq!(build_namespace_links(&services, "default"), [web]);
+        assert_eq!(build_namespace_links(&services, "other"), []);
     }
 
     #[test]
     fn multi_port_service_variables() {
-        let link = Link {
+        let link = ServiceLink {
             name: "my-queue".into(),
             address: "10.96.0.9".into(),
             ports: vec![(String::new(), 6379, "TCP".into()), ("dns-udp".into(), 53, "UDP".into())],
@@ -155,7 +155,7 @@ mod tests {
              MY_QUEUE_PORT_53_UDP_PORT=53\nMY_QUEUE_PORT_53_UDP_ADDR=10.96.0.9\n"
         );
         assert_eq!(
-            render(&[Link { name: "x".into(), address: "10.96.0.9".into(), ports: vec![] }]),
+            render(&[ServiceLink { name: "x".into(), address: "10.96.0.9".into(), ports: vec![] }]),
             ""
         );
     }

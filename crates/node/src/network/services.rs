@@ -56,7 +56,8 @@ pub struct Endpoint {
 pub struct Service {
     pub kind: ServiceKind,
     pub ports: Vec<Port>,
-    pub sticky_seconds: Option<u32>,
+    /// Timeout of `sessionAffinity: ClientIP`. `None` disables session affinity.
+    pub affinity_seconds: Option<u32>,
     /// The Service sets `publishNotReadyAddresses`.
     pub publish_not_ready: bool,
     /// The Service sets `internalTrafficPolicy: Local`.
@@ -70,7 +71,7 @@ pub struct Service {
 
 impl Service {
     /// Returns the endpoints that accept connections.
-    pub fn serving(&self) -> impl Iterator<Item = &Endpoint> {
+    pub fn serving_endpoints(&self) -> impl Iterator<Item = &Endpoint> {
         self.endpoints.iter().filter(move |endpoint| endpoint.ready || self.publish_not_ready)
     }
 }
@@ -80,20 +81,20 @@ pub type Services = BTreeMap<(String, String), Service>;
 
 /// Joins Services with their slices, as `node` sees them.
 pub fn join(services: &[Arc<v1::Service>], slices: &[Arc<EndpointSlice>], node: &str) -> Services {
-    let mut all: Services =
+    let mut joined: Services =
         services.iter().filter_map(|service| convert_service(service)).collect();
     for slice in slices.iter().filter(|slice| slice.address_type == "IPv4") {
         let name = slice.metadata.labels.as_ref().and_then(|labels| labels.get(SERVICE_NAME));
         let (Some(namespace), Some(name)) = (&slice.metadata.namespace, name) else { continue };
-        if let Some(service) = all.get_mut(&(namespace.clone(), name.clone())) {
-            service.endpoints.extend(endpoints(slice, node));
+        if let Some(service) = joined.get_mut(&(namespace.clone(), name.clone())) {
+            service.endpoints.extend(convert_endpoints(slice, node));
         }
     }
-    for service in all.values_mut() {
+    for service in joined.values_mut() {
         service.endpoints.sort_unstable();
         service.endpoints.dedup();
     }
-    all
+    joined
 }
 
 fn convert_service(service: &v1::Service) -> Option<((String, String), Service)> {
@@ -124,7 +125,7 @@ fn convert_service(service: &v1::Service) -> Option<((String, String), Service)>
     let service = Service {
         kind,
         ports: ports.collect(),
-        sticky_seconds: sticky.and_then(|seconds| seconds.try_into().ok()),
+        affinity_seconds: sticky.and_then(|seconds| seconds.try_into().ok()),
         publish_not_ready: spec.publish_not_ready_addresses == Some(true),
         internal_local: spec.internal_traffic_policy.as_deref() == Some(LOCAL),
         external_local,
@@ -139,7 +140,7 @@ fn to_node_port(number: Option<i32>) -> Option<u16> {
     number.and_then(|number| u16::try_from(number).ok()).filter(|number| *number != 0)
 }
 
-fn endpoints(slice: &EndpointSlice, node: &str) -> impl Iterator<Item = Endpoint> {
+fn convert_endpoints(slice: &EndpointSlice, node: &str) -> impl Iterator<Item = Endpoint> {
     let ports: Vec<Port> = slice
         .ports
         .iter()
@@ -209,10 +210,12 @@ pub mod tests {
         join(&services, &slices, NODE)
     }
 
+    /// Builds the JSON of a Service in the default namespace.
     pub fn service(name: &str, spec: Value) -> Value {
         json!({"metadata": {"namespace": "default", "name": name}, "spec": spec})
     }
 
+    /// Builds the JSON of an IPv4 EndpointSlice that belongs to `service`.
     pub fn slice(service: &str, ports: Value, endpoints: Value) -> Value {
         json!({
             "metadata": {"namespace": "default", "labels": {SERVICE_NAME: service}},
@@ -224,7 +227,7 @@ pub mod tests {
 
     #[test]
     fn joins_services_with_slices() {
-        let all = from_json(
+        let services = from_json(
             &[
                 service(
                     "web",
@@ -256,10 +259,10 @@ pub mod tests {
                 slice("gone", json!([]), json!([{"addresses": ["10.4.0.3"]}])),
             ],
         );
-        let names: Vec<&str> = all.keys().map(|(_, name)| name.as_str()).collect();
+        let names: Vec<&str> = services.keys().map(|(_, name)| name.as_str()).collect();
         assert_eq!(names, ["none", "out", "web"]);
-        let web = &all[&("default".to_owned(), "web".to_owned())];
-        assert_eq!(web.sticky_seconds, Some(10_800));
+        let web = &services[&("default".to_owned(), "web".to_owned())];
+        assert_eq!(web.affinity_seconds, Some(10_800));
         let actual: Vec<(String, bool)> = web
             .endpoints
             .iter()

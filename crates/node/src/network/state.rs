@@ -38,7 +38,7 @@ use super::{
     host_pods,
     plan::{self, LoopbackPort},
     relay,
-    service_links::{self, Link},
+    service_links::{self, ServiceLink},
     services::{ServiceKind, Services},
 };
 use crate::limits::{FIRST_RULES_WAIT, FORWARDING_RETRY_CAP, SERVICES_WAIT, WRITE_RETRY_BASE};
@@ -63,7 +63,9 @@ pub struct Network {
     unreachable: Mutex<Vec<(PodRoute, String)>>,
     /// Set once `services` has its initial value.
     pub(super) services_synced: SetOnce<()>,
-    ready: OnceCell<Option<ActiveNetwork>>,
+    /// Set by the first successful initialization. Holds `None` if the runtime provides no Pod
+    /// network.
+    active: OnceCell<Option<ActiveNetwork>>,
     /// Notified to trigger `apply`.
     pub(super) changed: Arc<Notify>,
     /// Background tasks, aborted on drop.
@@ -82,6 +84,7 @@ struct ActiveNetwork {
 }
 
 impl Network {
+    /// Creates an uninitialized network. Notifying `changed` triggers a rule update.
     pub fn new(
         runtime: Arc<dyn Runtime>,
         node: String,
@@ -100,7 +103,7 @@ impl Network {
             has_routes: AtomicBool::new(false),
             unreachable: Mutex::default(),
             services_synced: SetOnce::new(),
-            ready: OnceCell::new(),
+            active: OnceCell::new(),
             changed,
             tasks: Mutex::default(),
             relays: tokio::sync::Mutex::default(),
@@ -114,16 +117,16 @@ impl Network {
     /// Fails if Services have not synced in time or network setup fails. The next call retries.
     pub async fn ensure_ready(&self) -> Result<Option<ClusterDns>, String> {
         let Some(cluster) = &self.cluster else { return Ok(None) };
-        let was_initialized = self.ready.initialized();
+        let was_initialized = self.active.initialized();
         // Wait outside `initialize`, so that concurrent callers time out together instead of in
         // sequence.
         self.wait_for_services().await?;
-        let ready = self.ready.get_or_try_init(|| self.initialize(cluster)).await?;
+        let active = self.active.get_or_try_init(|| self.initialize(cluster)).await?;
         // `apply` skipped any changes that happened during initialization.
         if !was_initialized {
             self.changed.notify_one();
         }
-        Ok(ready.as_ref().map(|ready| ready.dns.clone()))
+        Ok(active.as_ref().map(|active| active.dns.clone()))
     }
 
     /// Retries [`Self::ensure_ready`] until it succeeds. Needed for Pods that are already running,
@@ -133,7 +136,7 @@ impl Network {
             Backoff::new(RetryLimits { base: WRITE_RETRY_BASE, cap: FORWARDING_RETRY_CAP });
         while let Err(error) = self.ensure_ready().await {
             tracing::warn!(error, "failed to set up Services for running Pods; retrying");
-            tokio::time::sleep(backoff.fail()).await;
+            tokio::time::sleep(backoff.record_failure()).await;
         }
     }
 
@@ -152,13 +155,13 @@ impl Network {
     }
 
     /// Returns the Pod CIDR once the network is initialized.
-    pub(super) fn range(&self) -> Option<AddressRange> {
-        self.ready.get()?.as_ref().map(|ready| ready.pods.range)
+    pub(super) fn pod_cidr(&self) -> Option<AddressRange> {
+        self.active.get()?.as_ref().map(|active| active.pods.range)
     }
 
     /// The bridge's address, once the Pod network exists.
     pub(super) fn gateway(&self) -> Option<Ipv4Addr> {
-        self.ready.get()?.as_ref().map(|ready| ready.pods.gateway)
+        self.active.get()?.as_ref().map(|active| active.pods.gateway)
     }
 
     /// Makes Services reachable from the host before a `hostNetwork` Pod starts. A failure is only
@@ -166,7 +169,7 @@ impl Network {
     pub async fn prepare_host_network(&self) {
         if self.cluster.is_some()
             && self.wait_for_services().await.is_ok()
-            && !self.services_from_host().is_empty()
+            && !self.collect_host_service_addresses().is_empty()
             && let Err(error) = self.apply().await
         {
             tracing::warn!(error, "Services are not reachable from hostNetwork Pods yet");
@@ -176,45 +179,45 @@ impl Network {
     /// The Service ports to translate for the host. The rules affect all of its processes, so they
     /// exist only while a `hostNetwork` Pod does, and never for the API server's address, which
     /// every other cluster on this host uses too.
-    fn services_from_host(&self) -> BTreeSet<ServiceAddress> {
-        let mut all = BTreeSet::new();
+    fn collect_host_service_addresses(&self) -> BTreeSet<ServiceAddress> {
+        let mut addresses = BTreeSet::new();
         let is_needed = self
             .pods
             .list()
             .iter()
             .any(|pod| host_pods::uses_host_network(pod) && !has_terminated(pod));
-        let Some(cluster) = self.cluster.as_ref().filter(|_| is_needed) else { return all };
+        let Some(cluster) = self.cluster.as_ref().filter(|_| is_needed) else { return addresses };
         for service in self.services.borrow().values() {
             if let ServiceKind::ClusterIp(address) = service.kind
                 && address != cluster.api_service()
             {
-                all.extend(service.ports.iter().map(|port| ServiceAddress {
+                addresses.extend(service.ports.iter().map(|port| ServiceAddress {
                     address,
                     protocol: port.protocol,
                     port: port.port,
                 }));
             }
         }
-        all
+        addresses
     }
 
-    /// Returns the service links for a Pod in `namespace`: the API server and, if `all` is set, the
-    /// namespace's Services.
+    /// Builds the service links for a Pod in `namespace`: the API server and, if `include_services`
+    /// is set, the namespace's Services.
     ///
     /// # Errors
     ///
     /// Fails if Services are needed and have not synced in time.
-    pub async fn links(
+    pub async fn build_service_links(
         &self,
         namespace: &str,
         host_network: bool,
-        all: bool,
-    ) -> Result<Vec<Link>, String> {
+        include_services: bool,
+    ) -> Result<Vec<ServiceLink>, String> {
         let Some(cluster) = &self.cluster else { return Ok(Vec::new()) };
-        let mut links = vec![service_links::api(cluster, host_network)];
-        if all {
+        let mut links = vec![service_links::build_api_link(cluster, host_network)];
+        if include_services {
             self.wait_for_services().await?;
-            links.extend(service_links::for_namespace(&self.services.borrow(), namespace));
+            links.extend(service_links::build_namespace_links(&self.services.borrow(), namespace));
         }
         Ok(links)
     }
@@ -231,7 +234,7 @@ impl Network {
     async fn initialize(&self, cluster: &ClusterNetwork) -> Result<Option<ActiveNetwork>, String> {
         let Some(pods) = self
             .runtime
-            .pod_network(cluster.service_range)
+            .ensure_pod_network(cluster.service_range)
             .await
             .map_err(|error| error.to_string())?
         else {
@@ -244,23 +247,23 @@ impl Network {
             futures::future::join(self.pods.synced(), self.routes_synced.wait()),
         )
         .await;
-        let (api, api_relay) = api_for_pods(cluster, pods)?;
+        let (api, api_relay) = expose_api_to_pods(cluster, pods)?;
         let sockets = dns::bind(pods.gateway).await.map_err(|error| {
             format!("failed to start the DNS server on {}: {error}", pods.gateway)
         })?;
-        let ready = ActiveNetwork {
+        let active = ActiveNetwork {
             pods,
             api,
             dns: ClusterDns { domain: DOMAIN.into(), server: pods.gateway },
             dns_redirects: sockets.redirects(),
         };
-        if !ready.dns_redirects.is_empty() {
+        if !active.dns_redirects.is_empty() {
             tracing::warn!(
                 "port 53 on {} is in use; redirecting Pod DNS queries with nftables",
                 pods.gateway
             );
         }
-        self.apply_to(cluster, &ready).await?;
+        self.apply_to(cluster, &active).await?;
         // Spawn the servers last, so that a retry after a failure finds the ports free.
         if let Some(listener) = api_relay {
             self.spawn(relay::run(listener, cluster.api_on_host(), pods.range));
@@ -272,7 +275,7 @@ impl Network {
             api: cluster.api_service(),
         };
         self.spawn(dns::Server::new(zone, self.services.subscribe()).run(sockets));
-        Ok(Some(ready))
+        Ok(Some(active))
     }
 
     fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) -> AbortHandle {
@@ -292,11 +295,11 @@ impl Network {
             .values()
             .flat_map(|service| &service.ports)
             .any(|port| port.node_port.is_some());
-        if has_node_ports || !self.services_from_host().is_empty() {
+        if has_node_ports || !self.collect_host_service_addresses().is_empty() {
             self.ensure_ready().await?;
         }
-        match (&self.cluster, self.ready.get()) {
-            (Some(cluster), Some(Some(ready))) => self.apply_to(cluster, ready).await,
+        match (&self.cluster, self.active.get()) {
+            (Some(cluster), Some(Some(active))) => self.apply_to(cluster, active).await,
             // `hostNetwork` Pods need only routes.
             _ => self.sync_routes().await.map_err(|error| error.to_string()),
         }
@@ -315,7 +318,7 @@ impl Network {
         if let Some(routes) = routes.filter(|routes| {
             self.has_routes.swap(!routes.is_empty(), Ordering::Relaxed) || !routes.is_empty()
         }) {
-            self.log_unreachable(self.runtime.route(&routes).await?);
+            self.log_unreachable(self.runtime.set_routes(&routes).await?);
         }
         Ok(())
     }
@@ -323,13 +326,13 @@ impl Network {
     async fn apply_to(
         &self,
         cluster: &ClusterNetwork,
-        ready: &ActiveNetwork,
+        active: &ActiveNetwork,
     ) -> Result<(), String> {
         let mut relays = self.relays.lock().await;
         let mut forwarding =
             Forwarding { service_range: Some(cluster.service_range), ..Forwarding::default() };
         plan::add_services(&self.services.borrow(), &mut forwarding);
-        forwarding.from_host = self.services_from_host();
+        forwarding.from_host = self.collect_host_service_addresses();
         // Override the Service object: only the agent knows how its Pods reach the API server.
         let service = ServiceAddress {
             address: cluster.api_service(),
@@ -338,26 +341,26 @@ impl Network {
         };
         forwarding.services.insert(
             service,
-            ServiceBackends { endpoints: vec![ready.api], affinity_seconds: None },
+            ServiceBackends { endpoints: vec![active.api], affinity_seconds: None },
         );
         forwarding.local_traffic.remove(&service);
-        for (frontend, backend) in &ready.dns_redirects {
+        for (frontend, backend) in &active.dns_redirects {
             forwarding.services.insert(
                 *frontend,
                 ServiceBackends { endpoints: vec![*backend], affinity_seconds: None },
             );
         }
         let mut on_loopback = plan::add_host_ports(&self.pods.list(), &mut forwarding);
-        on_loopback.extend(plan::node_ports_on_loopback(&forwarding, ready.pods.gateway));
+        on_loopback.extend(plan::map_node_ports_to_loopback(&forwarding, active.pods.gateway));
         let routes = self.routes.borrow().clone();
         // Routes are host-wide: `piecework run` must not remove those of an agent on the same host.
         if let Some(routes) = routes {
             forwarding.pod_networks = routes.iter().map(|route| route.pods).collect();
             self.log_unreachable(
-                self.runtime.route(&routes).await.map_err(|error| error.to_string())?,
+                self.runtime.set_routes(&routes).await.map_err(|error| error.to_string())?,
             );
         }
-        match self.runtime.forward(&forwarding).await {
+        match self.runtime.set_forwarding(&forwarding).await {
             // Pods that do not use Services can still run.
             Err(Error::Unsupported(reason)) => tracing::warn!("Services are unavailable: {reason}"),
             result => result.map_err(|error| error.to_string())?,
@@ -372,7 +375,7 @@ impl Network {
         for port in on_loopback {
             if let Entry::Vacant(vacant) = relays.entry(port) {
                 // Bind immediately if possible, since the Pod may be about to use the port.
-                let (first, pods) = (listener::bind(port.0), ready.pods.range);
+                let (first, pods) = (listener::bind(port.0), active.pods.range);
                 vacant.insert(self.spawn(async move {
                     relay::run(listen_when_free(port.0, first).await, port.1.into(), pods).await
                 }));
@@ -414,14 +417,14 @@ async fn listen_when_free(
             Err(_) => {}
         }
         failures += 1;
-        tokio::time::sleep(backoff.fail()).await;
+        tokio::time::sleep(backoff.record_failure()).await;
         result = listener::bind(address);
     }
 }
 
 /// Returns the address at which Pods reach the API server. A loopback or IPv6 server is not
 /// directly reachable, so in that case a relay listener is returned too.
-fn api_for_pods(
+fn expose_api_to_pods(
     cluster: &ClusterNetwork,
     pods: PodNetwork,
 ) -> Result<(SocketAddrV4, Option<TcpListener>), String> {

@@ -81,16 +81,16 @@ async fn sync_nodes(
         let _ = network.routes_synced.set(());
         return std::future::pending().await;
     };
-    let (mut nodes, all) = Informer::new(Api::<Node>::all(client.clone()), ListParams::default());
+    let (mut nodes, node_cache) = Informer::new(Api::<Node>::all(client.clone()), ListParams::default());
     let nodes_changed = Arc::new(Notify::new());
     let notify = Arc::clone(&nodes_changed);
     // Heartbeats also trigger this, so the loop compares the computed routes.
     nodes.add_handler(move |_| notify.notify_one());
     let publishing = async {
-        all.synced().await;
+        node_cache.synced().await;
         let error_log = RecentErrors::default();
         loop {
-            let nodes = all.list();
+            let nodes = node_cache.list();
             let routes =
                 routes::compute(&nodes, &local.name, local.address, network.cluster.as_ref());
             let differs = network.routes.send_if_modified(|current| {
@@ -130,7 +130,7 @@ async fn restore_pod_cidr(
     let node = nodes.iter().find(|node| {
         node.metadata.name.as_deref() == Some(node_name) && routes::pod_cidr(node).is_none()
     });
-    match (node, &network.cluster, network.range()) {
+    match (node, &network.cluster, network.pod_cidr()) {
         // Keep the CIDR that running Pods use.
         (Some(_), Some(cluster), Some(range)) => {
             routes::publish_pod_cidr(client, &*network.runtime, cluster, node_name, range).await
@@ -165,9 +165,9 @@ async fn sync_services(
     slices.add_handler(move |_| notify.notify_one());
     let applying = async {
         tokio::join!(all_services.synced(), all_slices.synced());
-        publish(network, &all_services, &all_slices);
+        publish_services(network, &all_services, &all_slices);
         let _ = network.services_synced.set(());
-        apply_changes(network, &changed, || publish(network, &all_services, &all_slices)).await
+        apply_changes(network, &changed, || publish_services(network, &all_services, &all_slices)).await
     };
     tokio::select! {
         biased;
@@ -177,16 +177,16 @@ async fn sync_services(
     }
 }
 
-fn publish(network: &Network, services: &Cache<Service>, slices: &Cache<EndpointSlice>) {
+fn publish_services(network: &Network, services: &Cache<Service>, slices: &Cache<EndpointSlice>) {
     let (services, mut slices) = (services.list(), slices.list());
     if let Some(gateway) = network.gateway() {
         slices.extend(host_pods::build_slices(&services, &network.pods.list(), gateway));
     }
-    let all = join(&services, &slices, &network.node);
+    let joined = join(&services, &slices, &network.node);
     network.services.send_if_modified(|current| {
-        let differs = **current != all;
+        let differs = **current != joined;
         if differs {
-            *current = Arc::new(all);
+            *current = Arc::new(joined);
         }
         differs
     });
@@ -217,7 +217,7 @@ async fn apply_changes(network: &Network, changed: &Notify, publish: impl Fn()) 
                 FORWARDING_INTERVAL
             }
             Err(error) => {
-                let pause = backoff.fail();
+                let pause = backoff.record_failure();
                 tracing::warn!(error, ?pause, "failed to sync Service rules");
                 changed.notify_one();
                 pause

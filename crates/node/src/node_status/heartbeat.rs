@@ -65,7 +65,7 @@ impl Heartbeat {
                         "failed to register the Node; retrying: {}",
                         format_api_error(&error)
                     );
-                    tokio::time::sleep(backoff.fail()).await;
+                    tokio::time::sleep(backoff.record_failure()).await;
                 }
             }
         }
@@ -77,7 +77,7 @@ impl Heartbeat {
     /// No Node object is kept between iterations: one decoded under load can pin a hundred
     /// fragmented heap pages.
     pub async fn run(&self, registered: &Node) -> Error {
-        let mut uid = uid_of(registered).to_owned();
+        let mut uid = node_uid(registered).to_owned();
         let mut backoff = Backoff::new(RetryLimits { base: NODE_RETRY_BASE, cap: NODE_RETRY_CAP });
         // Assume that no pressure was reported at registration.
         let (mut last_write, mut reported) = (Instant::now(), Pressures::new());
@@ -107,7 +107,7 @@ impl Heartbeat {
                 |current| {
                     // If the Node was replaced, a Lease owned by the old UID gets garbage
                     // collected.
-                    uid_of(&current) != uid
+                    node_uid(&current) != uid
                         || is_outdated(&current, self.not_ready_message().as_deref())
                 },
             );
@@ -122,7 +122,7 @@ impl Heartbeat {
                 match timeout(NODE_WRITE_TIMEOUT, self.write_node(false)).await {
                     Ok(Ok(new)) => {
                         (uid, last_write, reported) =
-                            (uid_of(&new).to_owned(), Instant::now(), current_pressures)
+                            (node_uid(&new).to_owned(), Instant::now(), current_pressures)
                     }
                     Ok(Err(error)) => {
                         outcome = Err(format!(
@@ -151,7 +151,7 @@ impl Heartbeat {
                 }
                 Err(message) => {
                     tracing::warn!("{message}");
-                    tokio::time::sleep(backoff.fail()).await;
+                    tokio::time::sleep(backoff.record_failure()).await;
                 }
             }
         }
@@ -165,7 +165,7 @@ impl Heartbeat {
         } else {
             "the node agent has stopped"
         };
-        let document = Patch::Strategic(self.node_info.status_patch(
+        let document = Patch::Strategic(self.node_info.build_status_patch(
             node,
             Some(message),
             &self.pressures.borrow(),
@@ -188,17 +188,17 @@ impl Heartbeat {
     async fn write_node(&self, is_initial: bool) -> Result<Node, kube::Error> {
         let nodes = self.nodes();
         let name = &self.node_info.name;
-        let found = match is_initial {
+        let existing = match is_initial {
             true => {
-                patch(&nodes, name, COMPONENT, &Patch::Merge(self.node_info.metadata_patch())).await
+                patch(&nodes, name, COMPONENT, &Patch::Merge(self.node_info.build_metadata_patch())).await
             }
             false => nodes.get(name).await,
         };
-        let node = match found {
+        let node = match existing {
             Err(error) if is_not_found(&error) => {
                 // kube-controller-manager removes the not-ready taint from a Node without
                 // conditions, so the status must be there from the start.
-                let mut new = self.node_info.node();
+                let mut new = self.node_info.build_node();
                 new["status"] = self.build_status_patch(&Node::default())["status"].clone();
                 let new = piecework_codec::from_value(new).map_err(kube::Error::SerdeError)?;
                 match nodes.create(&PostParams::default(), &new).await {
@@ -206,18 +206,18 @@ impl Heartbeat {
                     created => created?,
                 }
             }
-            found => found?,
+            existing => existing?,
         };
         let mut status = self.build_status_patch(&node);
         // If listing fails, the next update reports the images.
         if let Ok(Ok(images)) = timeout(RUNTIME_RESPONSE_TIMEOUT, self.images.list()).await {
-            status["status"]["images"] = node::images(images);
+            status["status"]["images"] = node::build_image_list(images);
         }
         patch_status(&nodes, name, COMPONENT, &Patch::Strategic(status)).await
     }
 
     fn build_status_patch(&self, current: &Node) -> serde_json::Value {
-        self.node_info.status_patch(
+        self.node_info.build_status_patch(
             current,
             self.not_ready_message().as_deref(),
             &self.pressures.borrow(),
@@ -238,7 +238,7 @@ impl Heartbeat {
     }
 }
 
-fn uid_of(node: &Node) -> &str {
+fn node_uid(node: &Node) -> &str {
     node.metadata.uid.as_deref().unwrap_or_default()
 }
 
@@ -291,7 +291,7 @@ mod tests {
             images: ImageStore::open(directory.path()).unwrap().into(),
             host_shutdown: HostShutdown::default(),
         };
-        let node = piecework_codec::from_value(node_info().node()).unwrap();
+        let node = piecework_codec::from_value(node_info().build_node()).unwrap();
         tokio::select! {
             biased;
             error = heartbeat.run(&node) => Err(error),
@@ -337,7 +337,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn stops_when_another_agent_owns_node() {
         let server: Router = Router::new().fallback(async || {
-            NodeInfo { identity: "clone".into(), ..node_info() }.node().to_string()
+            NodeInfo { identity: "clone".into(), ..node_info() }.build_node().to_string()
         });
         let (_pressure_tx, pressures) = watch::channel(Pressures::new());
         let result =

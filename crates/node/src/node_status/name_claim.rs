@@ -26,7 +26,7 @@ use crate::{
 
 /// Builds the agent's identity from `data_id` (`Registration::identity`) and the system UUID, so
 /// that a cloned disk yields a different identity.
-pub fn identity(data_id: &str, host_info: &HostInfo) -> String {
+pub fn build_identity(data_id: &str, host_info: &HostInfo) -> String {
     if data_id.is_empty() { String::new() } else { format!("{data_id} {}", host_info.system_uuid) }
 }
 
@@ -66,7 +66,7 @@ pub async fn wait(client: &kube::Client, node_info: &NodeInfo) {
                     format_api_error(&error)
                 );
                 seen = None;
-                sleep(backoff.fail()).await;
+                sleep(backoff.record_failure()).await;
             }
             Ok(None) | Err(_) => return,
         }
@@ -115,7 +115,7 @@ mod tests {
                 },
             });
             let is_lease_request = request.uri().path().contains("/leases/");
-            let object = if is_lease_request { lease } else { with_identity("other").node() };
+            let object = if is_lease_request { lease } else { with_identity("other").build_node() };
             (StatusCode::OK, object.to_string())
         });
         wait(&kube::Client::new(server, "default"), &with_identity("own")).await;
@@ -140,9 +140,9 @@ mod tests {
     #[test]
     fn cloned_disk_has_different_identity() {
         let identity_on = |uuid: &str| {
-            identity("data", &HostInfo { system_uuid: uuid.into(), ..HostInfo::default() })
+            build_identity("data", &HostInfo { system_uuid: uuid.into(), ..HostInfo::default() })
         };
         assert!(identity_on("a") == identity_on("a") && identity_on("a") != identity_on("b"));
-        assert_eq!(identity("", &HostInfo::default()), "", "an empty identity disables the check");
+        assert_eq!(build_identity("", &HostInfo::default()), "", "an empty identity disables the check");
     }
 }

@@ -7,7 +7,7 @@ use k8s_openapi::{
     api::core::v1::{Node, Taint},
     apimachinery::pkg::api::resource::Quantity,
 };
-use piecework_api::{time::whole_seconds, version::GIT_VERSION};
+use piecework_api::{time::truncate_to_seconds, version::GIT_VERSION};
 use piecework_images::Image;
 use serde_json::{Value, json};
 
@@ -33,7 +33,7 @@ pub struct NodeInfo {
     pub labels: BTreeMap<String, String>,
     /// Applied only when the Node is created.
     pub taints: Vec<Taint>,
-    /// See `name_claim::identity`.
+    /// See `name_claim::build_identity`.
     pub identity: String,
 }
 
@@ -41,7 +41,7 @@ pub struct NodeInfo {
 const IDENTITY_ANNOTATION: &str = "piecework.dev/agent";
 
 /// Returns (type, status, reason, message) for each condition, in upstream's order.
-fn condition_values<'a>(
+fn compute_condition_values<'a>(
     not_ready_reason: Option<&'a str>,
     pressures: &Pressures,
 ) -> [(&'static str, &'static str, &'static str, &'a str); 4] {
@@ -93,18 +93,18 @@ fn condition_values<'a>(
 
 impl NodeInfo {
     /// Builds the Node to create.
-    pub fn node(&self) -> Value {
+    pub fn build_node(&self) -> Value {
         json!({
             "apiVersion": "v1",
             "kind": "Node",
-            "metadata": self.metadata(),
+            "metadata": self.build_metadata(),
             "spec": {"taints": self.taints},
         })
     }
 
     /// Builds a metadata patch for an existing Node, preserving other labels and all taints.
-    pub fn metadata_patch(&self) -> Value {
-        json!({"metadata": self.metadata()})
+    pub fn build_metadata_patch(&self) -> Value {
+        json!({"metadata": self.build_metadata()})
     }
 
     /// Returns `true` if another agent has registered `node`.
@@ -117,15 +117,15 @@ impl NodeInfo {
         !self.identity.is_empty() && owner.is_some_and(|owner| *owner != self.identity)
     }
 
-    fn metadata(&self) -> Value {
-        let mut metadata = json!({"name": self.name, "labels": self.labels()});
+    fn build_metadata(&self) -> Value {
+        let mut metadata = json!({"name": self.name, "labels": self.build_labels()});
         if !self.identity.is_empty() {
             metadata["annotations"] = json!({IDENTITY_ANNOTATION: self.identity});
         }
         metadata
     }
 
-    fn labels(&self) -> Value {
+    fn build_labels(&self) -> Value {
         let mut labels = json!(self.labels);
         let standard = json!({
             "kubernetes.io/hostname": self.name,
@@ -141,7 +141,7 @@ impl NodeInfo {
     }
 
     /// Builds the strategic merge patch for `nodes/status`.
-    pub fn status_patch(
+    pub fn build_status_patch(
         &self,
         current: &Node,
         not_ready_reason: Option<&str>,
@@ -155,7 +155,7 @@ impl NodeInfo {
             "ephemeral-storage": format!("{}Ki", self.host.storage_bytes / 1024),
         });
         let mut allocatable = resources.clone();
-        for (name, amount) in extended_changes(current) {
+        for (name, amount) in diff_extended_resources(current) {
             allocatable[name] = amount;
         }
         json!({
@@ -179,7 +179,7 @@ impl NodeInfo {
                     "osImage": self.host.os_image,
                     "systemUUID": self.host.system_uuid,
                 },
-                "conditions": conditions(current, not_ready_reason, pressures, now),
+                "conditions": build_conditions(current, not_ready_reason, pressures, now),
             },
         })
     }
@@ -187,12 +187,12 @@ impl NodeInfo {
 
 /// Returns `true` if the extended resources in `capacity` and `allocatable` differ.
 pub fn has_new_resources(node: &Node) -> bool {
-    !extended_changes(node).is_empty()
+    !diff_extended_resources(node).is_empty()
 }
 
 /// Returns the changes that copy extended resources (`example.com/gpu`) from `capacity`, where
 /// other clients write them, to `allocatable`.
-fn extended_changes(node: &Node) -> BTreeMap<String, Value> {
+fn diff_extended_resources(node: &Node) -> BTreeMap<String, Value> {
     let status = node.status.as_ref();
     let extended = |amounts: Option<&BTreeMap<String, Quantity>>| -> BTreeMap<String, Quantity> {
         let named = amounts.into_iter().flatten().filter(|(name, _)| name.contains('/'));
@@ -209,9 +209,9 @@ fn extended_changes(node: &Node) -> BTreeMap<String, Value> {
 }
 
 /// Builds `status.images` from the largest images.
-pub fn images(mut images: Vec<Image>) -> Value {
-    images.sort_by(|one, other| {
-        other.size_bytes.cmp(&one.size_bytes).then_with(|| one.id.cmp(&other.id))
+pub fn build_image_list(mut images: Vec<Image>) -> Value {
+    images.sort_by(|left, right| {
+        right.size_bytes.cmp(&left.size_bytes).then_with(|| left.id.cmp(&right.id))
     });
     let reported =
         images.into_iter().filter(|image| !image.references.is_empty()).take(MAX_REPORTED_IMAGES);
@@ -227,7 +227,7 @@ pub fn images(mut images: Vec<Image>) -> Value {
     reported.map(|image| json!({"names": names(&image), "sizeBytes": image.size_bytes})).collect()
 }
 
-fn conditions(
+fn build_conditions(
     current: &Node,
     not_ready_reason: Option<&str>,
     pressures: &Pressures,
@@ -235,20 +235,20 @@ fn conditions(
 ) -> Vec<Value> {
     let existing =
         current.status.as_ref().and_then(|status| status.conditions.as_deref()).unwrap_or_default();
-    condition_values(not_ready_reason, pressures)
+    compute_condition_values(not_ready_reason, pressures)
         .into_iter()
         .map(|(type_, status, reason, message)| {
             let transition = existing
                 .iter()
                 .find(|condition| condition.type_ == type_ && condition.status == status)
                 .and_then(|condition| condition.last_transition_time.as_ref())
-                .map_or_else(|| whole_seconds(now), |time| time.0);
+                .map_or_else(|| truncate_to_seconds(now), |time| time.0);
             json!({
                 "type": type_,
                 "status": status,
                 "reason": reason,
                 "message": message,
-                "lastHeartbeatTime": whole_seconds(now).to_string(),
+                "lastHeartbeatTime": truncate_to_seconds(now).to_string(),
                 "lastTransitionTime": transition.to_string(),
             })
         })
@@ -285,14 +285,14 @@ pub(super) mod tests {
     fn detects_node_owned_by_other_agent() {
         let node = |identity: &str| -> Node {
             piecework_codec::from_value(
-                NodeInfo { identity: identity.into(), ..node_info() }.node(),
+                NodeInfo { identity: identity.into(), ..node_info() }.build_node(),
             )
             .unwrap()
         };
-        let own = node_info();
-        assert!(own.is_owned_by_other(&node("b")));
+        let local = node_info();
+        assert!(local.is_owned_by_other(&node("b")));
         assert!(
-            !own.is_owned_by_other(&node("a")) && !own.is_owned_by_other(&node("")),
+            !local.is_owned_by_other(&node("a")) && !local.is_owned_by_other(&node("")),
             "same or missing identity"
         );
         assert!(
@@ -322,7 +322,7 @@ pub(super) mod tests {
             .unwrap();
             assert_eq!(has_new_resources(&node), expected != json!({}), "{capacity} {allocatable}");
             let patch =
-                node_info().status_patch(&node, None, &Pressures::new(), Timestamp::UNIX_EPOCH);
+                node_info().build_status_patch(&node, None, &Pressures::new(), Timestamp::UNIX_EPOCH);
             let mut written = patch["status"]["allocatable"].clone();
             written.as_object_mut().unwrap().retain(|name, _| name.contains('/'));
             assert_eq!(written, expected, "{capacity} {allocatable}");
@@ -333,7 +333,7 @@ pub(super) mod tests {
     fn node_has_configured_taints_labels_and_address() {
         let taint = Taint { key: "k".into(), effect: "NoSchedule".into(), ..Taint::default() };
         let node: Node = piecework_codec::from_value(
-            NodeInfo { taints: vec![taint.clone()], ..node_info() }.node(),
+            NodeInfo { taints: vec![taint.clone()], ..node_info() }.build_node(),
         )
         .unwrap();
         assert_eq!(node.spec.unwrap().taints, Some(vec![taint]));
@@ -342,7 +342,7 @@ pub(super) mod tests {
             (labels["disk"].as_str(), labels["kubernetes.io/hostname"].as_str()),
             ("ssd", "n")
         );
-        let status = node_info().status_patch(
+        let status = node_info().build_status_patch(
             &Node::default(),
             None,
             &Pressures::new(),
@@ -355,12 +355,12 @@ pub(super) mod tests {
     fn transition_time_changes_only_with_status() {
         let first: Timestamp = "2024-01-01T00:00:00.7Z".parse().unwrap();
         let later: Timestamp = "2024-01-01T00:05:00Z".parse().unwrap();
-        let patch = node_info().status_patch(&Node::default(), None, &Pressures::new(), first);
-        let mut node = node_info().node();
+        let patch = node_info().build_status_patch(&Node::default(), None, &Pressures::new(), first);
+        let mut node = node_info().build_node();
         node["status"] = patch["status"].clone();
         let node: Node = piecework_codec::from_value(node).unwrap();
         let again =
-            node_info().status_patch(&node, None, &Pressures::from([Pressure::Disk]), later);
+            node_info().build_status_patch(&node, None, &Pressures::from([Pressure::Disk]), later);
         let ready = &again["status"]["conditions"][3];
         assert_eq!(ready["lastTransitionTime"], "2024-01-01T00:00:00Z");
         assert_eq!(ready["lastHeartbeatTime"], "2024-01-01T00:05:00Z");
@@ -370,7 +370,7 @@ pub(super) mod tests {
             (&json!("True"), &json!("KubeletHasDiskPressure"))
         );
         assert_eq!(disk["lastTransitionTime"], "2024-01-01T00:05:00Z");
-        let stopped = node_info().status_patch(&node, Some("stopped"), &Pressures::new(), later);
+        let stopped = node_info().build_status_patch(&node, Some("stopped"), &Pressures::new(), later);
         assert_eq!(stopped["status"]["conditions"][3]["status"], "False");
         assert_eq!(
             stopped["status"]["conditions"][3]["lastTransitionTime"],

@@ -1,6 +1,6 @@
 //! The state of one container attempt, including its hooks, probes and termination progress.
 //!
-//! `Observed::apply` only moves this state forward; `step` and `status` read it.
+//! `ObservedPod::apply` only moves this state forward; `step` and `status` read it.
 
 use std::collections::BTreeMap;
 
@@ -57,6 +57,7 @@ pub enum HookState {
 }
 
 impl HookState {
+    /// Returns `true` if the hook has succeeded or failed.
     pub fn is_finished(self) -> bool {
         matches!(self, HookState::Done | HookState::Failed)
     }
@@ -77,6 +78,7 @@ pub struct Termination {
 }
 
 impl Termination {
+    /// Creates a termination in which no hook has run and no signal has been sent yet.
     pub fn new(began_at: Timestamp, own_grace_seconds: Option<i64>) -> Self {
         Termination {
             began_at,
@@ -108,6 +110,7 @@ impl From<ContainerState> for AttemptState {
 }
 
 impl Attempt {
+    /// Creates an attempt whose start is in progress.
     pub fn starting(id: String) -> Self {
         Attempt {
             id,
@@ -123,6 +126,7 @@ impl Attempt {
         }
     }
 
+    /// Returns `true` if the attempt is starting or running.
     pub fn is_live(&self) -> bool {
         !matches!(self.state, AttemptState::Exited(_))
     }
@@ -143,7 +147,7 @@ impl Attempt {
         self.running_since().is_some()
             && (spec::post_start(spec).is_none() || self.post_start == HookState::Done)
             && (spec.startup_probe.is_none()
-                || probe::verdict(&self.probes, ProbeKind::Startup) == Some(true))
+                || probe::get_verdict(&self.probes, ProbeKind::Startup) == Some(true))
     }
 
     /// Computes `status.ready`: the attempt has started and its readiness probe, if any, is
@@ -151,6 +155,6 @@ impl Attempt {
     pub fn is_ready(&self, spec: &ContainerSpec) -> bool {
         self.is_started(spec)
             && (spec.readiness_probe.is_none()
-                || probe::verdict(&self.probes, ProbeKind::Readiness) == Some(true))
+                || probe::get_verdict(&self.probes, ProbeKind::Readiness) == Some(true))
     }
 }

@@ -5,23 +5,23 @@ use jiff::Timestamp;
 
 use super::{
     attempt::AttemptState,
-    observed::{Image, Observed, Sandbox},
+    observed::{ImageState, ObservedPod, SandboxState},
 };
 use crate::limits::MAX_CLOCK_SKEW;
 
 /// Clamps timestamps that are more than `MAX_CLOCK_SKEW` in the future to `now`.
-pub fn adjust(observed: &mut Observed, now: Timestamp) {
+pub fn adjust(observed: &mut ObservedPod, now: Timestamp) {
     let clamp = |at: &mut Timestamp| {
         if at.duration_since(now) > MAX_CLOCK_SKEW {
             *at = now;
         }
     };
     observed.stopping_since.iter_mut().for_each(clamp);
-    if let Sandbox::Failed { at, .. } | Sandbox::RemoveFailed { at, .. } = &mut observed.sandbox {
+    if let SandboxState::Failed { at, .. } | SandboxState::RemoveFailed { at, .. } = &mut observed.sandbox {
         clamp(at);
     }
     for container in observed.containers.values_mut() {
-        if let Image::Failed { at, .. } = &mut container.image {
+        if let ImageState::Failed { at, .. } = &mut container.image {
             clamp(at);
         }
         container.start_failure.iter_mut().for_each(|failure| clamp(&mut failure.at));

@@ -4,7 +4,7 @@
 
 use jiff::Timestamp;
 use k8s_openapi::{api::core::v1::PodCondition, apimachinery::pkg::apis::meta::v1::Time};
-use piecework_api::time::whole_seconds;
+use piecework_api::time::truncate_to_seconds;
 
 /// The standard conditions in upstream's order. All other conditions come before them.
 const STANDARD_ORDER: [&str; 5] =
@@ -20,10 +20,12 @@ pub struct ConditionUpdate {
 }
 
 impl ConditionUpdate {
+    /// Creates a `True` condition without a reason or message.
     pub fn new_true(type_: &'static str) -> Self {
         ConditionUpdate { type_, status: true, reason: None, message: None }
     }
 
+    /// Creates a `False` condition.
     pub fn new_false(type_: &'static str, reason: &'static str, message: Option<String>) -> Self {
         ConditionUpdate { type_, status: false, reason: Some(reason), message }
     }
@@ -43,7 +45,7 @@ pub fn merge(
             .map(|index| &conditions[index])
             .filter(|condition| condition.status == status)
             .and_then(|condition| condition.last_transition_time.clone())
-            .unwrap_or_else(|| Time(whole_seconds(now)));
+            .unwrap_or_else(|| Time(truncate_to_seconds(now)));
         let condition = PodCondition {
             type_: update.type_.to_owned(),
             status: status.to_owned(),

@@ -10,14 +10,14 @@ use k8s_openapi::{
     },
     apimachinery::pkg::apis::meta::v1::Time,
 };
-use piecework_api::{text::truncate, time::whole_seconds};
+use piecework_api::{text::truncate, time::truncate_to_seconds};
 use piecework_runtime::Exit;
 
 use super::{
     attempt::{Attempt, AttemptState},
-    observed::{CANCELLED, Container, FAILED_MOUNT, Image, ImageFailure, SANDBOX_CHANGED},
-    outcome::{self, Next},
-    spec::Policy,
+    observed::{CANCELLED, ObservedContainer, FAILED_MOUNT, ImageState, ImageFailure, SANDBOX_CHANGED},
+    outcome::{self, NextState},
+    spec::EffectiveRestartPolicy,
 };
 use crate::{go_duration, limits::STATUS_TEXT_BYTES};
 
@@ -27,7 +27,7 @@ const LOST_MESSAGE: &str = "The container could not be located when the pod was 
 /// The Pod-level state that affects a container's status.
 #[derive(Debug, Clone, Copy)]
 pub struct PodContext<'a> {
-    pub policy: Policy<'a>,
+    pub policy: EffectiveRestartPolicy<'a>,
     /// `name_namespace(uid)`, as it appears in messages.
     pub pod: &'a str,
     /// The Pod has init containers, so the default waiting reason is `PodInitializing`.
@@ -53,9 +53,9 @@ pub enum RestartStatus {
 }
 
 /// Builds the status of one container.
-pub fn container_status(
+pub fn build_container_status(
     spec: &ContainerSpec,
-    observed: Option<&Container>,
+    observed: Option<&ObservedContainer>,
     context: PodContext<'_>,
 ) -> ContainerStatus {
     let mut status = ContainerStatus {
@@ -63,21 +63,21 @@ pub fn container_status(
         image: truncate(spec.image.as_deref().unwrap_or_default(), STATUS_TEXT_BYTES).to_owned(),
         last_state: Some(ContainerState::default()),
         started: Some(false),
-        volume_mounts: volume_mounts(spec),
+        volume_mounts: build_volume_mounts(spec),
         ..ContainerStatus::default()
     };
     let Some((container, (number, attempt))) =
-        observed.and_then(|observed| Some((observed, observed.newest()?)))
+        observed.and_then(|observed| Some((observed, observed.newest_attempt()?)))
     else {
         status.state = Some(if context.finished {
-            lost()
+            build_lost_state()
         } else {
-            initial_waiting_state(spec, observed, context)
+            build_initial_waiting_state(spec, observed, context)
         });
         return status;
     };
     status.restart_count = i32::try_from(number).unwrap_or(i32::MAX);
-    status.container_id = Some(container_id(&attempt.id));
+    status.container_id = Some(format_container_id(&attempt.id));
     if !attempt.image.is_empty() {
         status.image.clone_from(&attempt.image);
         status.image_id.clone_from(&attempt.image_id);
@@ -85,18 +85,18 @@ pub fn container_status(
     let resources = spec.resources.clone().unwrap_or_default();
     status.allocated_resources = resources.requests.clone().filter(|requests| !requests.is_empty());
     status.resources = Some(resources);
-    if let Some(Attempt { id, state: AttemptState::Exited(exit), .. }) = container.before(number) {
-        status.last_state = Some(terminated(id, exit));
+    if let Some(Attempt { id, state: AttemptState::Exited(exit), .. }) = container.attempt_before(number) {
+        status.last_state = Some(build_terminated_state(id, exit));
     }
     match &attempt.state {
         // A container is reported as being created until its `postStart` hook finishes.
         AttemptState::Running { .. } if !attempt.has_passed_post_start(spec) => {
-            status.state = Some(waiting_default(context.initializing))
+            status.state = Some(build_default_waiting_state(context.initializing))
         }
         AttemptState::Running { started_at } => {
             status.state = Some(ContainerState {
                 running: Some(ContainerStateRunning {
-                    started_at: Some(Time(whole_seconds(*started_at))),
+                    started_at: Some(Time(truncate_to_seconds(*started_at))),
                 }),
                 ..ContainerState::default()
             });
@@ -104,21 +104,21 @@ pub fn container_status(
             status.started = Some(attempt.is_started(spec));
         }
         AttemptState::Exited(exit) => {
-            let exit_state = terminated(&attempt.id, exit);
+            let exit_state = build_terminated_state(&attempt.id, exit);
             // A container that exited because its Pod stopped is not awaiting a restart.
             let awaits_restart =
                 context.stopping_since.is_none_or(|since| exit.finished_at <= since);
             let restarting = || {
                 restarts_despite_exit_code(container, exit.exit_code, awaits_restart, context)
-                    .then(|| waiting_default(context.initializing))
+                    .then(|| build_default_waiting_state(context.initializing))
             };
-            match restart_wait(spec, container, context)
+            match build_restart_wait_state(spec, container, context)
                 .filter(|_| awaits_restart)
                 .or_else(restarting)
             {
                 Some(wait) => {
                     status.state =
-                        Some(if context.restart == RestartStatus::Lost { lost() } else { wait });
+                        Some(if context.restart == RestartStatus::Lost { build_lost_state() } else { wait });
                     status.last_state = Some(exit_state);
                 }
                 None => status.state = Some(exit_state),
@@ -131,25 +131,25 @@ pub fn container_status(
 
 /// Returns the waiting state of an exited container that will restart, or `None` to report its
 /// exit.
-fn restart_wait(
+fn build_restart_wait_state(
     spec: &ContainerSpec,
-    container: &Container,
+    container: &ObservedContainer,
     context: PodContext<'_>,
 ) -> Option<ContainerState> {
     if context.restart == RestartStatus::Cancelled {
         return None;
     }
-    let Next::Start { delay_seconds, .. } = outcome::next(context.policy, Some(container)) else {
+    let NextState::Start { delay_seconds, .. } = outcome::decide_next(context.policy, Some(container)) else {
         return None;
     };
-    if let Some(problem) = blocked_state(spec, container, context.now) {
+    if let Some(problem) = build_blocked_state(spec, container, context.now) {
         return Some(problem);
     }
     if delay_seconds == 0 {
         return None;
     }
     let delay = go_duration::format_millis(delay_seconds.saturating_mul(1000));
-    Some(waiting(
+    Some(build_waiting_state(
         "CrashLoopBackOff",
         Some(format!(
             "back-off {delay} restarting failed container={} pod={}",
@@ -162,72 +162,72 @@ fn restart_wait(
 /// final. It must not be reported as terminated, even while the next attempt starts, because the
 /// API server would reject any later state.
 fn restarts_despite_exit_code(
-    container: &Container,
+    container: &ObservedContainer,
     code: i32,
     awaits_restart: bool,
     context: PodContext<'_>,
 ) -> bool {
     !context.policy.restarts(code)
-        && match outcome::next(context.policy, Some(container)) {
-            Next::Live => true,
-            Next::Start { .. } => awaits_restart && context.restart != RestartStatus::Cancelled,
-            Next::Finished(_) => false,
+        && match outcome::decide_next(context.policy, Some(container)) {
+            NextState::Live => true,
+            NextState::Start { .. } => awaits_restart && context.restart != RestartStatus::Cancelled,
+            NextState::Finished(_) => false,
         }
 }
 
-fn initial_waiting_state(
+fn build_initial_waiting_state(
     spec: &ContainerSpec,
-    observed: Option<&Container>,
+    observed: Option<&ObservedContainer>,
     context: PodContext<'_>,
 ) -> ContainerState {
     observed
-        .and_then(|observed| blocked_state(spec, observed, context.now))
-        .unwrap_or_else(|| waiting_default(context.initializing))
+        .and_then(|observed| build_blocked_state(spec, observed, context.now))
+        .unwrap_or_else(|| build_default_waiting_state(context.initializing))
 }
 
-fn waiting_default(initializing: bool) -> ContainerState {
-    waiting(if initializing { "PodInitializing" } else { "ContainerCreating" }, None)
+fn build_default_waiting_state(initializing: bool) -> ContainerState {
+    build_waiting_state(if initializing { "PodInitializing" } else { "ContainerCreating" }, None)
 }
 
 /// Returns the waiting state for an error that blocks the next attempt.
-fn blocked_state(
+fn build_blocked_state(
     spec: &ContainerSpec,
-    container: &Container,
+    container: &ObservedContainer,
     now: Timestamp,
 ) -> Option<ContainerState> {
     match &container.image {
-        Image::Failed { reason: ImageFailure::InvalidName, message, .. } => {
-            Some(waiting("InvalidImageName", Some(message.clone())))
+        ImageState::Failed { reason: ImageFailure::InvalidName, message, .. } => {
+            Some(build_waiting_state("InvalidImageName", Some(message.clone())))
         }
-        Image::Failed { reason: ImageFailure::NeverPull, message, .. } => {
-            Some(waiting("ErrImageNeverPull", Some(message.clone())))
+        ImageState::Failed { reason: ImageFailure::NeverPull, message, .. } => {
+            Some(build_waiting_state("ErrImageNeverPull", Some(message.clone())))
         }
-        Image::Failed { reason: ImageFailure::Pull, message, at, .. }
-            if now < outcome::pull_error_until(*at) =>
+        ImageState::Failed { reason: ImageFailure::Pull, message, at, .. }
+            if now < outcome::compute_pull_error_expiry(*at) =>
         {
-            Some(waiting("ErrImagePull", Some(message.clone())))
+            Some(build_waiting_state("ErrImagePull", Some(message.clone())))
         }
-        Image::Failed { reason: ImageFailure::Pull, message, .. } => {
+        ImageState::Failed { reason: ImageFailure::Pull, message, .. } => {
             let image = spec.image.as_deref().unwrap_or_default();
-            Some(waiting(
+            Some(build_waiting_state(
                 "ImagePullBackOff",
                 Some(format!("Back-off pulling image {image:?}: ErrImagePull: {message}")),
             ))
         }
-        Image::Pulling { failures, .. } if *failures > 0 => {
+        ImageState::Pulling { failures, .. } if *failures > 0 => {
             let image = spec.image.as_deref().unwrap_or_default();
-            Some(waiting("ImagePullBackOff", Some(format!("Back-off pulling image {image:?}"))))
+            Some(build_waiting_state("ImagePullBackOff", Some(format!("Back-off pulling image {image:?}"))))
         }
         _ => {
             let failure = container.start_failure.as_ref().filter(|failure| {
                 ![FAILED_MOUNT, SANDBOX_CHANGED, CANCELLED].contains(&failure.reason)
             });
-            failure.map(|failure| waiting(failure.reason, Some(failure.message.clone())))
+            failure.map(|failure| build_waiting_state(failure.reason, Some(failure.message.clone())))
         }
     }
 }
 
-fn waiting(reason: &str, message: Option<String>) -> ContainerState {
+fn build_waiting_state(reason: &str, message: Option<String>) -> ContainerState {
     let message = message.map(|message| truncate(&message, STATUS_TEXT_BYTES).to_owned());
     ContainerState {
         waiting: Some(ContainerStateWaiting { reason: Some(reason.to_owned()), message }),
@@ -236,7 +236,7 @@ fn waiting(reason: &str, message: Option<String>) -> ContainerState {
 }
 
 /// Builds the `volumeMounts` status.
-fn volume_mounts(spec: &ContainerSpec) -> Option<Vec<VolumeMountStatus>> {
+fn build_volume_mounts(spec: &ContainerSpec) -> Option<Vec<VolumeMountStatus>> {
     let convert = |mount: &VolumeMount| {
         let read_only = mount.read_only == Some(true);
         // The runtime fails the start if the kernel lacks support, so the request was honored.
@@ -269,12 +269,12 @@ pub fn shorten_messages(status: &mut ContainerStatus, bytes: usize) {
     }
 }
 
-fn container_id(id: &str) -> String {
+fn format_container_id(id: &str) -> String {
     format!("piecework://{id}")
 }
 
 /// Converts an exit to a terminated container state.
-pub fn terminated(id: &str, exit: &Exit) -> ContainerState {
+pub fn build_terminated_state(id: &str, exit: &Exit) -> ContainerState {
     let (reason, message) = match &exit.start_error {
         Some(error) => ("StartError", Some(error.clone())),
         None if exit.lost => ("ContainerStatusUnknown", Some(LOST_MESSAGE.to_owned())),
@@ -292,15 +292,15 @@ pub fn terminated(id: &str, exit: &Exit) -> ContainerState {
     };
     ContainerState {
         terminated: Some(ContainerStateTerminated {
-            container_id: Some(container_id(id)),
+            container_id: Some(format_container_id(id)),
             exit_code: exit.exit_code,
             // Like upstream, leave this unset. The exit code is 128 plus the signal.
             signal: None,
             reason: Some(reason.to_owned()),
             message,
             // Like upstream, use the Unix epoch for a container that never started.
-            started_at: Some(Time(exit.started_at.map_or(Timestamp::UNIX_EPOCH, whole_seconds))),
-            finished_at: Some(Time(whole_seconds(exit.finished_at))),
+            started_at: Some(Time(exit.started_at.map_or(Timestamp::UNIX_EPOCH, truncate_to_seconds))),
+            finished_at: Some(Time(truncate_to_seconds(exit.finished_at))),
         }),
         ..ContainerState::default()
     }
@@ -308,7 +308,7 @@ pub fn terminated(id: &str, exit: &Exit) -> ContainerState {
 
 /// Returns the state of a container that was waiting to run when its Pod stopped (spec/jobs.md 9.2:
 /// exit code 137, status unknown).
-fn lost() -> ContainerState {
+fn build_lost_state() -> ContainerState {
     ContainerState {
         terminated: Some(ContainerStateTerminated {
             exit_code: 137,

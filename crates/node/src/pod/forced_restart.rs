@@ -8,8 +8,8 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     attempt::AttemptState,
-    observed::Observed,
-    spec::{self, Policy, Role},
+    observed::ObservedPod,
+    spec::{self, EffectiveRestartPolicy, Role},
     step::PodAction,
     termination,
 };
@@ -24,8 +24,8 @@ pub enum ForcedRestart {
 }
 
 /// Begins or continues a restart of all containers. Returns true while nothing may start.
-pub fn restart_all(pod_spec: &PodSpec, observed: &Observed, actions: &mut Vec<PodAction>) -> bool {
-    if spec::roles(pod_spec)
+pub fn restart_all(pod_spec: &PodSpec, observed: &ObservedPod, actions: &mut Vec<PodAction>) -> bool {
+    if spec::containers_with_roles(pod_spec)
         .any(|(role, container)| find_trigger(pod_spec, role, container, observed).is_some())
     {
         actions.push(PodAction::RestartAll);
@@ -33,16 +33,17 @@ pub fn restart_all(pod_spec: &PodSpec, observed: &Observed, actions: &mut Vec<Po
     }
     let marked = Some(ForcedRestart::AllContainers);
     for (name, attempt, state) in
-        termination::running(observed).filter(|(_, _, state)| state.forced_restart == marked)
+        termination::running_attempts(observed).filter(|(_, _, state)| state.forced_restart == marked)
     {
         actions.push(PodAction::Kill { container: name.to_owned(), attempt, id: state.id.clone() });
     }
-    observed.live().any(|(_, _, state)| state.forced_restart == marked)
+    observed.live_attempts().any(|(_, _, state)| state.forced_restart == marked)
 }
 
-/// Whether an exit before `time` calls for a restart of all containers that has not begun yet.
-pub fn is_triggered_before(pod_spec: &PodSpec, observed: &Observed, time: Timestamp) -> bool {
-    let mut triggers = spec::roles(pod_spec)
+/// Returns `true` if an exit before `time` calls for a restart of all containers that has not begun
+/// yet.
+pub fn is_triggered_before(pod_spec: &PodSpec, observed: &ObservedPod, time: Timestamp) -> bool {
+    let mut triggers = spec::containers_with_roles(pod_spec)
         .filter_map(|(role, container)| find_trigger(pod_spec, role, container, observed));
     triggers.any(|exit| !exit.lost && exit.finished_at < time)
 }
@@ -51,14 +52,14 @@ fn find_trigger<'a>(
     pod_spec: &PodSpec,
     role: Role,
     container: &Container,
-    observed: &'a Observed,
+    observed: &'a ObservedPod,
 ) -> Option<&'a Exit> {
     let (_, last) = observed.containers.get(&container.name)?.attempts.last_key_value()?;
     let AttemptState::Exited(exit) = &last.state else { return None };
     // Stopping a sidecar for a host shutdown must not repeat the work of finished containers.
     let stopped_by_agent =
         last.forced_restart.is_some() || (role == Role::Sidecar && last.interrupted);
-    (!stopped_by_agent && Policy::new(pod_spec, role, container).restarts_all(exit.exit_code))
+    (!stopped_by_agent && EffectiveRestartPolicy::new(pod_spec, role, container).restarts_all(exit.exit_code))
         .then_some(exit)
 }
 
@@ -69,7 +70,7 @@ mod tests {
     use super::*;
     use crate::pod::{
         observed::Observation,
-        record::Record,
+        record::PodRecord,
         status_tests::{exited, observed, pod, running},
     };
 
@@ -86,7 +87,7 @@ mod tests {
         )
         .spec
         .unwrap();
-        let plan = |state: &Observed| {
+        let plan = |state: &ObservedPod| {
             let mut actions = Vec::new();
             restart_all(&pod_spec, state, &mut actions).then_some(actions)
         };
@@ -100,7 +101,7 @@ mod tests {
                 cause: ForcedRestart::AllContainers,
             });
         }
-        Record::from_observed(&before).restore(&mut after);
+        PodRecord::from_observed(&before).restore(&mut after);
         assert_eq!(
             plan(&after),
             Some(vec![PodAction::Kill { container: "b".into(), attempt: 0, id: "u_b_0".into() }])

@@ -5,44 +5,44 @@ use k8s_openapi::api::core::v1::{Container, PodSpec};
 
 use super::{
     forced_restart::ForcedRestart,
-    observed::Observed,
-    outcome::{self, Next},
-    spec::{self, Policy, Role},
+    observed::ObservedPod,
+    outcome::{self, NextState},
+    spec::{self, EffectiveRestartPolicy, Role},
 };
 
 /// Returns the init container that blocks the rest. A regular one must exit with 0; a sidecar must
 /// have started.
-pub fn current<'a>(pod_spec: &'a PodSpec, observed: &Observed) -> Option<(Role, &'a Container)> {
-    let index = completed_count(pod_spec, observed);
+pub fn find_blocking_container<'a>(pod_spec: &'a PodSpec, observed: &ObservedPod) -> Option<(Role, &'a Container)> {
+    let index = count_completed(pod_spec, observed);
     spec::init_containers(pod_spec)
         .get(index)
         .map(|container| (spec::init_role(container), container))
 }
 
 /// Returns `true` if all init containers have succeeded or, for sidecars, started.
-pub fn is_complete(pod_spec: &PodSpec, observed: &Observed) -> bool {
-    completed_count(pod_spec, observed) == spec::init_containers(pod_spec).len()
+pub fn is_complete(pod_spec: &PodSpec, observed: &ObservedPod) -> bool {
+    count_completed(pod_spec, observed) == spec::init_containers(pod_spec).len()
 }
 
-/// Like `outcome::next`, except that a completed init container runs again in a recreated sandbox:
-/// what it prepared in memory or in the Pod's namespaces is gone.
-pub fn next(pod_spec: &PodSpec, observed: &Observed, role: Role, container: &Container) -> Next {
+/// Like `outcome::decide_next`, except that a completed init container runs again in a recreated
+/// sandbox, because anything it prepared in memory or in the Pod's namespaces is gone.
+pub fn decide_next(pod_spec: &PodSpec, observed: &ObservedPod, role: Role, container: &Container) -> NextState {
     let state = observed.containers.get(&container.name);
     match (
-        outcome::next(Policy::new(pod_spec, role, container), state),
-        state.and_then(|state| state.newest()),
+        outcome::decide_next(EffectiveRestartPolicy::new(pod_spec, role, container), state),
+        state.and_then(|state| state.newest_attempt()),
     ) {
-        (Next::Finished(exit), Some((number, attempt)))
+        (NextState::Finished(exit), Some((number, attempt)))
             if role == Role::Init && exit.exit_code == 0 && observed.predates_sandbox(attempt) =>
         {
-            Next::Start { attempt: number + 1, not_before: None, delay_seconds: 0 }
+            NextState::Start { attempt: number + 1, not_before: None, delay_seconds: 0 }
         }
         (next, _) => next,
     }
 }
 
 /// Returns how many leading init containers are complete in the current sandbox.
-pub fn completed_count(pod_spec: &PodSpec, observed: &Observed) -> usize {
+pub fn count_completed(pod_spec: &PodSpec, observed: &ObservedPod) -> usize {
     let was_created = |container: &Container| {
         let newest = observed
             .containers
@@ -54,7 +54,7 @@ pub fn completed_count(pod_spec: &PodSpec, observed: &Observed) -> usize {
         })
     };
     let has_finished = |role: Role, container: &Container| {
-        matches!(next(pod_spec, observed, role, container), Next::Finished(_))
+        matches!(decide_next(pod_spec, observed, role, container), NextState::Finished(_))
     };
     let init = spec::init_containers(pod_spec);
     if pod_spec.containers.iter().any(was_created)
@@ -70,19 +70,19 @@ pub fn completed_count(pod_spec: &PodSpec, observed: &Observed) -> usize {
             was_created(container) || has_finished(spec::init_role(container), container)
         })
         .unwrap_or(0);
-    let done = |container: &Container| match spec::init_role(container) {
+    let is_done = |container: &Container| match spec::init_role(container) {
         Role::Sidecar => {
             let running =
-                observed.containers.get(&container.name).and_then(|state| state.running());
+                observed.containers.get(&container.name).and_then(|state| state.running_attempt());
             was_created(container)
                 && running.is_some_and(|(_, attempt)| attempt.is_started(container))
         }
         role => {
             matches!(
-                next(pod_spec, observed, role, container),
-                Next::Finished(exit) if exit.exit_code == 0
+                decide_next(pod_spec, observed, role, container),
+                NextState::Finished(exit) if exit.exit_code == 0
             )
         }
     };
-    if init.get(reached).is_some_and(done) { reached + 1 } else { reached }
+    if init.get(reached).is_some_and(is_done) { reached + 1 } else { reached }
 }

@@ -6,19 +6,19 @@ use serde_json::{Value, json};
 
 use super::{
     attempt::HookState,
-    observed::{Observation, Observed},
-    probe::{ProbeKind, ProbeResult, Thresholds},
-    record::Record,
+    observed::{Observation, ObservedPod},
+    probe::{ProbeKind, ProbeResult, ProbeThresholds},
+    record::PodRecord,
     recovery::recover,
-    spec::{Policy, Role},
-    status::status,
-    status_tests::{at, exited, observed, pod, running, summary},
+    spec::{EffectiveRestartPolicy, Role},
+    status::compute_status,
+    status_tests::{at, exited, observed, pod, running, summarize},
     step::{PodAction, TerminationReason, step},
 };
 
 /// Runs `step` and formats its actions as `start i`, `pre-stop a`, `wake 5` and so on. Bookkeeping
 /// and status writes are omitted.
-fn plan(pod: &Pod, state: &Observed, now: i64) -> Vec<String> {
+fn plan(pod: &Pod, state: &ObservedPod, now: i64) -> Vec<String> {
     format_actions(step(Some(pod), state, at(now)))
 }
 
@@ -47,7 +47,7 @@ fn format_actions(actions: Vec<PodAction>) -> Vec<String> {
     actions.into_iter().filter_map(describe).collect()
 }
 
-fn with_images(names: &[&str], observations: Vec<Observation>) -> Observed {
+fn with_images(names: &[&str], observations: Vec<Observation>) -> ObservedPod {
     let images = names.iter().map(|name| Observation::ImageReady { container: (*name).into() });
     observed(images.chain(observations).collect())
 }
@@ -66,7 +66,7 @@ fn term(container: &str, time: i64) -> Observation {
 }
 
 fn probed(container: &str, kind: ProbeKind, result: ProbeResult, time: i64) -> Observation {
-    let thresholds = Thresholds { success: 1, failure: 1 };
+    let thresholds = ProbeThresholds { success: 1, failure: 1 };
     Observation::Probed {
         container: container.into(),
         attempt: 0,
@@ -96,7 +96,7 @@ fn sidecars_start_in_order_and_keep_running() {
     let up = |more: Vec<Observation>| {
         with_images(&names, [vec![running("s", 0, 0), started(1)], more].concat())
     };
-    let cases: Vec<(&str, Observed, Vec<&str>)> = vec![
+    let cases: Vec<(&str, ObservedPod, Vec<&str>)> = vec![
         ("first sidecar starts", with_images(&names, vec![]), vec!["start s"]),
         (
             "startup probe blocks the next container",
@@ -136,9 +136,9 @@ fn sidecars_stop_after_app_in_reverse_order() {
         &["s", "t", "a"],
         vec![running("s", 0, 0), running("t", 0, 0), exited("a", 0, 0, 0, 9)],
     );
-    let now = status(&pod, &state, at(10));
+    let now = compute_status(&pod, &state, at(10));
     assert_eq!(
-        summary(&now),
+        summarize(&now),
         "Running; a=Completed(0) r0; ContainersNotReady",
         "the Pod runs until its sidecars exit"
     );
@@ -153,9 +153,9 @@ fn sidecars_stop_after_app_in_reverse_order() {
     state.apply(term("s", 12));
     assert_eq!(plan(&pod, &state, 40), ["kill s"], "all containers share the grace period");
     state.apply(exited("s", 0, 137, 0, 41));
-    let final_status = status(&pod, &state, at(41));
+    let final_status = compute_status(&pod, &state, at(41));
     assert_eq!(
-        summary(&final_status),
+        summarize(&final_status),
         "Succeeded; a=Completed(0) r0; PodCompleted",
         "sidecar exit codes are ignored"
     );
@@ -184,7 +184,7 @@ fn sidecar_gets_minimum_grace_after_pod_grace_expires() {
 }
 
 /// Runs `step`, applying bookkeeping actions and stop signals immediately.
-fn advance(pod: Option<&Pod>, state: &mut Observed, now: i64) -> Vec<String> {
+fn advance(pod: Option<&Pod>, state: &mut ObservedPod, now: i64) -> Vec<String> {
     let actions = step(pod, state, at(now));
     for action in &actions {
         match action {
@@ -221,7 +221,7 @@ fn later_stop_request_can_only_shorten_grace() {
         assert_eq!(advance(Some(&late), &mut state, 10), ["term a"]);
         assert_eq!(advance(Some(&late), &mut state, 11), ["wake 310"]);
         assert_eq!(advance(Some(&deleted(300, grace)), &mut state, 110), [expected], "{grace}");
-        let record = Record::from_observed(&state);
+        let record = PodRecord::from_observed(&state);
         let mut restarted = observed(vec![running("a", 0, 0)]);
         record.restore(&mut restarted);
         assert_eq!(restarted.grace_ends_at, state.grace_ends_at);
@@ -275,7 +275,7 @@ fn permanent_init_failure_stops_sidecars() {
     let state = with_images(&["s", "i", "a"], vec![running("s", 0, 0), exited("i", 0, 3, 0, 1)]);
     assert_eq!(plan(&pod, &state, 2), ["term s"]);
     assert_eq!(
-        summary(&status(&pod, &state, at(2))),
+        summarize(&compute_status(&pod, &state, at(2))),
         "Pending; a=PodInitializing r0; ContainersNotReady"
     );
 }
@@ -291,8 +291,8 @@ fn readiness_of_containers_and_of_the_pod() {
             "readinessGates": [{"conditionType": "example.com/ok"}],
         }),
     );
-    let condition = |pod: &Pod, state: &Observed, name: &str| {
-        let status = status(pod, state, at(5));
+    let condition = |pod: &Pod, state: &ObservedPod, name: &str| {
+        let status = compute_status(pod, state, at(5));
         let found = status
             .conditions
             .unwrap()
@@ -368,7 +368,7 @@ fn liveness_failure_stops_container_and_applies_restart_policy() {
         );
         // The API server rejects a restart after the container was reported as completed.
         let api_state =
-            status(&pod, &state, at(7)).container_statuses.unwrap().remove(0).state.unwrap();
+            compute_status(&pod, &state, at(7)).container_statuses.unwrap().remove(0).state.unwrap();
         assert_eq!(
             api_state.terminated.is_none(),
             (policy, code) == ("OnFailure", 0),
@@ -391,7 +391,7 @@ fn probe_failures_in_first_period_are_ignored() {
         (ProbeKind::Readiness, 10, true),
     ] {
         assert_eq!(
-            super::probe::may_fail(&container, &state.containers["a"].attempts[&0], kind, at(now)),
+            super::probe::should_count_failure(&container, &state.containers["a"].attempts[&0], kind, at(now)),
             counts,
             "{kind:?} {now}"
         );
@@ -405,7 +405,7 @@ fn the_first_period_of_a_probe_follows_its_initial_delay() {
         piecework_codec::from_value(json!({"name": "a", "livenessProbe": probe})).unwrap();
     let state = with_images(&["a"], vec![running("a", 0, 0)]);
     let counts = |now| {
-        super::probe::may_fail(
+        super::probe::should_count_failure(
             &container,
             &state.containers["a"].attempts[&0],
             ProbeKind::Liveness,
@@ -421,7 +421,7 @@ fn reports_deadline_exceeded_regardless_of_exit() {
         "activeDeadlineSeconds": 5,
         "initContainers": [{"name": "i", "image": "none"}, {"name": "j", "image": "none"}],
     });
-    let statuses = status(&pod("Never", &["a"], init), &with_images(&[], vec![]), at(9))
+    let statuses = compute_status(&pod("Never", &["a"], init), &with_images(&[], vec![]), at(9))
         .init_container_statuses
         .unwrap();
     let codes: Vec<Option<i32>> =
@@ -433,7 +433,7 @@ fn reports_deadline_exceeded_regardless_of_exit() {
         Some(k8s_openapi::apimachinery::pkg::apis::meta::v1::Time(at(30)));
     for (exit_time, reason) in [(4, None), (15, Some("DeadlineExceeded"))] {
         assert_eq!(
-            status(&deleted, &with_images(&["a"], vec![exited("a", 0, 0, 0, exit_time)]), at(16))
+            compute_status(&deleted, &with_images(&["a"], vec![exited("a", 0, 0, 0, exit_time)]), at(16))
                 .reason
                 .as_deref(),
             reason
@@ -477,7 +477,7 @@ fn post_start_hook_blocks_probes_and_later_containers() {
     state.apply(hook(HookState::Running));
     assert_eq!(plan(&pod, &state, 1), Vec::<String>::new());
     assert_eq!(
-        summary(&status(&pod, &state, at(1))),
+        summarize(&compute_status(&pod, &state, at(1))),
         "Pending; a=ContainerCreating r0, b=ContainerCreating r0; ContainersNotReady"
     );
     let mut failed = state.clone();
@@ -533,7 +533,7 @@ fn restart_rules_override_policies() {
         let state = with_images(&["a"], vec![exited("a", 0, code, 0, 1)]);
         let actual = match plan(&pod, &state, 2).first() {
             Some(action) if action == "restart a 1" => "restart".to_owned(),
-            _ => status(&pod, &state, at(2)).phase.unwrap(),
+            _ => compute_status(&pod, &state, at(2)).phase.unwrap(),
         };
         assert_eq!(actual, expected, "{policy} {extra} {code}");
     }
@@ -543,7 +543,7 @@ fn restart_rules_override_policies() {
     )
     .unwrap();
     let spec = PodSpec { restart_policy: Some("Never".into()), ..PodSpec::default() };
-    let restarts = |role, code| Policy::new(&spec, role, &container).restarts(code);
+    let restarts = |role, code| EffectiveRestartPolicy::new(&spec, role, &container).restarts(code);
     assert_eq!(
         (restarts(Role::Init, 0), restarts(Role::Init, 2), restarts(Role::App, 0)),
         (false, true, true)
@@ -568,11 +568,11 @@ fn termination_resumes_after_agent_restart() {
             termination_began("a", None, 20),
         ],
     );
-    let restarted = |state: &Observed, now: i64| {
-        let record: Record =
-            serde_json::from_value(serde_json::to_value(Record::from_observed(state)).unwrap())
+    let restarted = |state: &ObservedPod, now: i64| {
+        let record: PodRecord =
+            serde_json::from_value(serde_json::to_value(PodRecord::from_observed(state)).unwrap())
                 .unwrap();
-        let mut recovered = recover(Some(&pod), None, &Record::default(), at(now));
+        let mut recovered = recover(Some(&pod), None, &PodRecord::default(), at(now));
         recovered.sandbox = state.sandbox.clone();
         recovered.apply(running("a", 0, 0));
         record.restore(&mut recovered);

@@ -2,6 +2,10 @@
 //!
 //! Given a Pod, its observed state and the current time, [`step`] computes the next actions and
 //! [`status`] computes the `PodStatus`. Both are deterministic and perform no I/O.
+//!
+//! The Pod's worker executes the actions and feeds their results back as observations, which update
+//! the state in [`observed`]. After an agent restart, [`recovery`] rebuilds that state from the
+//! runtime, the Pod's API status and its on-disk [`record`].
 
 pub mod attempt;
 pub mod clock_jump;

@@ -13,23 +13,23 @@ use jiff::{SignedDuration, Timestamp};
 use super::{
     attempt::{Attempt, AttemptState, HookState, Termination},
     forced_restart::ForcedRestart,
-    probe::{ProbeKind, ProbeResult, Thresholds},
+    probe::{ProbeKind, ProbeResult, ProbeThresholds},
 };
 use crate::limits::MAX_ATTEMPT_HISTORY;
 
 /// Everything known about one Pod on this node.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Observed {
+pub struct ObservedPod {
     /// When this agent first saw the Pod; becomes `status.startTime` when the Pod has none.
     pub accepted_at: Timestamp,
-    pub sandbox: Sandbox,
+    pub sandbox: SandboxState,
     /// Distinguishes a recreated sandbox from its predecessor. Only compared for equality, because
     /// the clock may go backwards across a reboot.
     pub sandbox_created_at: Option<Timestamp>,
     /// Set while the host shuts down: the upper bound on the Pod's grace period.
     pub shutdown_grace: Option<SignedDuration>,
     /// Keyed by container name, including init containers.
-    pub containers: BTreeMap<String, Container>,
+    pub containers: BTreeMap<String, ObservedContainer>,
     /// The object was deleted with grace 0 by this agent (finalizers may keep it).
     pub final_delete_done: bool,
     /// Set if node admission rejected the Pod.
@@ -82,7 +82,7 @@ pub enum VolumeState {
 
 /// The Pod's namespaces, network and parent cgroup.
 #[derive(Debug, Clone, PartialEq)]
-pub enum Sandbox {
+pub enum SandboxState {
     Absent,
     Creating {
         failures: u32,
@@ -110,8 +110,8 @@ pub enum Sandbox {
 
 /// The observed state of one container across its attempts.
 #[derive(Debug, Clone, Default, PartialEq)]
-pub struct Container {
-    pub image: Image,
+pub struct ObservedContainer {
+    pub image: ImageState,
     /// The latest `MAX_ATTEMPT_HISTORY` attempts, keyed by zero-based number.
     pub attempts: BTreeMap<u32, Attempt>,
     /// The error that prevented the next attempt from being created.
@@ -120,7 +120,7 @@ pub struct Container {
 
 /// The image of the next attempt.
 #[derive(Debug, Clone, Default, PartialEq)]
-pub enum Image {
+pub enum ImageState {
     #[default]
     Unknown,
     /// `stale` is set if the container's image changed after this pull began.
@@ -156,18 +156,19 @@ pub const CANCELLED: &str = "Withdrawn";
 /// `FailedMount`.
 #[derive(Debug, Clone, PartialEq)]
 pub struct StartFailure {
+    /// Number of consecutive failures, which determines the backoff.
     pub failures: u32,
     pub reason: &'static str,
     pub message: String,
     pub at: Timestamp,
 }
 
-/// An event that updates [`Observed`].
+/// An event that updates [`ObservedPod`].
 #[derive(Debug, Clone, PartialEq)]
 pub enum Observation {
     SandboxCreating,
     /// The sandbox may be about to be replaced. Ties the attempts so far to it, which also puts
-    /// their exits into the Pod's `Record`.
+    /// their exits into the `PodRecord`.
     Checkpoint,
     /// The host is shutting down, and containers have at most `grace` to exit.
     HostShutdown {
@@ -226,6 +227,7 @@ pub enum Observation {
         message: String,
         at: Timestamp,
     },
+    /// The runtime reported the state of an attempt.
     State {
         container: String,
         attempt: u32,
@@ -250,7 +252,7 @@ pub enum Observation {
         attempt: u32,
         kind: ProbeKind,
         result: ProbeResult,
-        thresholds: Thresholds,
+        thresholds: ProbeThresholds,
         at: Timestamp,
     },
     /// The node requested the Pod's eviction.
@@ -290,12 +292,12 @@ pub enum Observation {
     Discarded,
 }
 
-impl Observed {
+impl ObservedPod {
     /// Creates the state of a Pod that has nothing on this node yet.
     pub fn new(accepted_at: Timestamp) -> Self {
-        Observed {
+        ObservedPod {
             accepted_at,
-            sandbox: Sandbox::Absent,
+            sandbox: SandboxState::Absent,
             sandbox_created_at: None,
             shutdown_grace: None,
             containers: BTreeMap::new(),
@@ -315,7 +317,7 @@ impl Observed {
     pub fn apply(&mut self, observation: Observation) {
         match observation {
             Observation::SandboxCreating => {
-                self.sandbox = Sandbox::Creating { failures: self.sandbox.failures() }
+                self.sandbox = SandboxState::Creating { failures: self.sandbox.failures() }
             }
             Observation::Checkpoint => self.checkpoint(),
             Observation::HostShutdown { grace } => self.begin_shutdown(grace),
@@ -323,39 +325,39 @@ impl Observed {
                 self.sandbox_created_at = Some(created_at);
                 if !matches!(
                     self.sandbox,
-                    Sandbox::Removing { .. } | Sandbox::RemoveFailed { .. } | Sandbox::Removed
+                    SandboxState::Removing { .. } | SandboxState::RemoveFailed { .. } | SandboxState::Removed
                 ) {
-                    self.sandbox = Sandbox::Ready { ip, current: true };
+                    self.sandbox = SandboxState::Ready { ip, current: true };
                 }
             }
             Observation::SandboxFailed { message, at } => {
-                if let Sandbox::Creating { failures } = self.sandbox {
-                    self.sandbox = Sandbox::Failed { failures: failures + 1, message, at };
+                if let SandboxState::Creating { failures } = self.sandbox {
+                    self.sandbox = SandboxState::Failed { failures: failures + 1, message, at };
                 }
             }
             Observation::SandboxRemoving => {
-                self.sandbox = Sandbox::Removing { failures: self.sandbox.removal_failures() }
+                self.sandbox = SandboxState::Removing { failures: self.sandbox.removal_failures() }
             }
-            Observation::SandboxRemoved => self.sandbox = Sandbox::Removed,
+            Observation::SandboxRemoved => self.sandbox = SandboxState::Removed,
             Observation::SandboxRemoveFailed { at } => {
-                if let Sandbox::Removing { failures } = self.sandbox {
-                    self.sandbox = Sandbox::RemoveFailed { failures: failures + 1, at };
+                if let SandboxState::Removing { failures } = self.sandbox {
+                    self.sandbox = SandboxState::RemoveFailed { failures: failures + 1, at };
                 }
             }
             Observation::ImagePulling { container } => {
-                let image = &mut self.container(container).image;
-                *image = Image::Pulling { failures: image.failures(), stale: false };
+                let image = &mut self.container_mut(container).image;
+                *image = ImageState::Pulling { failures: image.failures(), stale: false };
             }
             Observation::ImageReady { container } => {
-                self.container(container).image.finish_pull(Image::Ready)
+                self.container_mut(container).image.finish_pull(ImageState::Ready)
             }
             Observation::ImageChanged { container } => {
                 if let Some(container) = self.containers.get_mut(&container) {
                     // Earlier failures applied to the old image.
                     container.start_failure = None;
                     container.image = match container.image {
-                        Image::Pulling { .. } => Image::Pulling { failures: 0, stale: true },
-                        _ => Image::Unknown,
+                        ImageState::Pulling { .. } => ImageState::Pulling { failures: 0, stale: true },
+                        _ => ImageState::Unknown,
                     };
                 }
             }
@@ -373,8 +375,8 @@ impl Observed {
                 }
             }
             Observation::ImageFailed { container, reason, message, at } => {
-                let image = &mut self.container(container).image;
-                image.finish_pull(Image::Failed {
+                let image = &mut self.container_mut(container).image;
+                image.finish_pull(ImageState::Failed {
                     failures: image.failures() + 1,
                     reason,
                     message,
@@ -382,25 +384,25 @@ impl Observed {
                 });
             }
             Observation::Starting { container, attempt, id } => {
-                let container = self.container(container);
+                let container = self.container_mut(container);
                 container.attempts.entry(attempt).or_insert_with(|| Attempt::starting(id));
                 // The next attempt must check its image again: the pull policy may be Always, or
                 // the image may have been removed.
-                container.image = Image::Unknown;
+                container.image = ImageState::Unknown;
                 container.prune_history();
             }
             Observation::VolumeMissing { container, message, at } => {
-                let container = self.container(container);
-                container.image = Image::Unknown;
+                let container = self.container_mut(container);
+                container.image = ImageState::Unknown;
                 container.record_start_failure(FAILED_MOUNT, message, at);
             }
             Observation::StartFailed { container, attempt, reason, message, at } => {
-                if let (SANDBOX_CHANGED, Sandbox::Ready { current, .. }) =
+                if let (SANDBOX_CHANGED, SandboxState::Ready { current, .. }) =
                     (reason, &mut self.sandbox)
                 {
                     *current = false;
                 }
-                let container = self.container(container);
+                let container = self.container_mut(container);
                 if container
                     .attempts
                     .get(&attempt)
@@ -411,20 +413,20 @@ impl Observed {
                 }
             }
             Observation::State { container, attempt, id, image, image_id, state } => {
-                self.container(container).update_state(attempt, id, image, image_id, state);
+                self.container_mut(container).update_state(attempt, id, image, image_id, state);
             }
             Observation::PostStart { container, attempt, hook } => {
-                if let Some(entry) = self.attempt(container, attempt) {
+                if let Some(entry) = self.attempt_mut(container, attempt) {
                     entry.post_start = entry.post_start.max(hook);
                 }
             }
             Observation::ProbeBegan { container, attempt, kind, at } => {
-                if let Some(entry) = self.attempt(container, attempt) {
+                if let Some(entry) = self.attempt_mut(container, attempt) {
                     entry.probes.entry(kind).or_default().begin(at);
                 }
             }
             Observation::Probed { container, attempt, kind, result, thresholds, at } => {
-                if let Some(entry) = self.attempt(container, attempt) {
+                if let Some(entry) = self.attempt_mut(container, attempt) {
                     entry.probes.entry(kind).or_default().finish(result, thresholds, at);
                 }
             }
@@ -438,24 +440,24 @@ impl Observed {
             Observation::DeadlineExceeded => self.deadline_exceeded = true,
             Observation::GraceEnds { at } => self.grace_ends_at = Some(at),
             Observation::TerminationBegan { container, attempt, own_grace_seconds, at } => {
-                if let Some(entry) = self.attempt(container, attempt) {
+                if let Some(entry) = self.attempt_mut(container, attempt) {
                     entry
                         .termination
                         .get_or_insert_with(|| Termination::new(at, own_grace_seconds));
                 }
             }
             Observation::PreStop { container, attempt, hook } => {
-                if let Some(termination) = self.termination(container, attempt) {
+                if let Some(termination) = self.termination_mut(container, attempt) {
                     termination.pre_stop = termination.pre_stop.max(hook);
                 }
             }
             Observation::TerminateSent { container, attempt, at } => {
-                if let Some(termination) = self.termination(container, attempt) {
+                if let Some(termination) = self.termination_mut(container, attempt) {
                     termination.signalled_at.get_or_insert(at);
                 }
             }
             Observation::KillSent { container, attempt, at } => {
-                if let Some(termination) = self.termination(container, attempt) {
+                if let Some(termination) = self.termination_mut(container, attempt) {
                     termination.killed_at.get_or_insert(at);
                 }
             }
@@ -493,23 +495,23 @@ impl Observed {
         attempt
             .sandbox_created_at
             .zip(self.sandbox_created_at)
-            .is_some_and(|(own, current)| own != current)
+            .is_some_and(|(recorded, current)| recorded != current)
     }
 
-    fn container(&mut self, name: String) -> &mut Container {
+    fn container_mut(&mut self, name: String) -> &mut ObservedContainer {
         self.containers.entry(name).or_default()
     }
 
-    fn attempt(&mut self, container: String, attempt: u32) -> Option<&mut Attempt> {
-        self.container(container).attempts.get_mut(&attempt)
+    fn attempt_mut(&mut self, container: String, attempt: u32) -> Option<&mut Attempt> {
+        self.container_mut(container).attempts.get_mut(&attempt)
     }
 
-    fn termination(&mut self, container: String, attempt: u32) -> Option<&mut Termination> {
-        self.attempt(container, attempt)?.termination.as_mut()
+    fn termination_mut(&mut self, container: String, attempt: u32) -> Option<&mut Termination> {
+        self.attempt_mut(container, attempt)?.termination.as_mut()
     }
 
     /// Returns the attempts that are starting or running.
-    pub fn live(&self) -> impl Iterator<Item = (&str, u32, &Attempt)> {
+    pub fn live_attempts(&self) -> impl Iterator<Item = (&str, u32, &Attempt)> {
         self.containers.iter().flat_map(|(name, container)| {
             container
                 .attempts
@@ -520,43 +522,43 @@ impl Observed {
     }
 }
 
-impl Sandbox {
+impl SandboxState {
     fn failures(&self) -> u32 {
         match self {
-            Sandbox::Creating { failures } | Sandbox::Failed { failures, .. } => *failures,
+            SandboxState::Creating { failures } | SandboxState::Failed { failures, .. } => *failures,
             _ => 0,
         }
     }
 
     fn removal_failures(&self) -> u32 {
         match self {
-            Sandbox::Removing { failures } | Sandbox::RemoveFailed { failures, .. } => *failures,
+            SandboxState::Removing { failures } | SandboxState::RemoveFailed { failures, .. } => *failures,
             _ => 0,
         }
     }
 }
 
-impl Image {
+impl ImageState {
     fn failures(&self) -> u32 {
         match self {
-            Image::Pulling { failures, .. } | Image::Failed { failures, .. } => *failures,
+            ImageState::Pulling { failures, .. } | ImageState::Failed { failures, .. } => *failures,
             _ => 0,
         }
     }
 
     /// Records the result of a pull, unless the image changed in the meantime.
-    fn finish_pull(&mut self, result: Image) {
-        *self = if matches!(*self, Image::Pulling { stale: true, .. }) {
-            Image::Unknown
+    fn finish_pull(&mut self, result: ImageState) {
+        *self = if matches!(*self, ImageState::Pulling { stale: true, .. }) {
+            ImageState::Unknown
         } else {
             result
         };
     }
 }
 
-impl Container {
+impl ObservedContainer {
     /// The newest attempt, if its process runs.
-    pub fn running(&self) -> Option<(u32, &Attempt)> {
+    pub fn running_attempt(&self) -> Option<(u32, &Attempt)> {
         self.attempts
             .last_key_value()
             .filter(|(_, attempt)| attempt.running_since().is_some())
@@ -564,7 +566,7 @@ impl Container {
     }
 
     /// Returns the latest attempt whose start has completed.
-    pub fn newest(&self) -> Option<(u32, &Attempt)> {
+    pub fn newest_attempt(&self) -> Option<(u32, &Attempt)> {
         self.attempts
             .iter()
             .rev()
@@ -573,7 +575,7 @@ impl Container {
     }
 
     /// The attempt before `number`.
-    pub fn before(&self, number: u32) -> Option<&Attempt> {
+    pub fn attempt_before(&self, number: u32) -> Option<&Attempt> {
         self.attempts.range(..number).next_back().map(|(_, attempt)| attempt)
     }
 

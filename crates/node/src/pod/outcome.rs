@@ -9,10 +9,10 @@ use super::{
     attempt::{AttemptState, HookState},
     forced_restart, initialization,
     observed::{
-        Container, FAILED_MOUNT, Observation, Observed, PodEviction, Rejection, StartFailure,
+        ObservedContainer, FAILED_MOUNT, Observation, ObservedPod, PodEviction, Rejection, StartFailure,
         VolumeState,
     },
-    spec::{self, Policy, Role},
+    spec::{self, EffectiveRestartPolicy, Role},
 };
 use crate::limits::{
     BACKOFF_BASE_SECONDS, BACKOFF_CAP_SECONDS, BACKOFF_RESET_SECONDS, CLAIM_BACKOFF_CAP_SECONDS,
@@ -48,7 +48,7 @@ pub enum StopReason {
 
 /// The final result of a Pod.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Outcome {
+pub struct PodOutcome {
     pub succeeded: bool,
     pub reason: Option<String>,
     pub message: Option<String>,
@@ -56,7 +56,7 @@ pub struct Outcome {
 
 /// A container's next state, assuming that its Pod is not stopped.
 #[derive(Debug, Clone, PartialEq)]
-pub enum Next {
+pub enum NextState {
     /// An attempt is running or being started.
     Live,
     /// The container has exited and will not restart.
@@ -66,7 +66,7 @@ pub enum Next {
 }
 
 /// Returns the reason that the Pod is stopping, if any.
-pub fn stop_reason(pod: &Pod, observed: &Observed, now: Timestamp) -> Option<StopReason> {
+pub fn find_stop_reason(pod: &Pod, observed: &ObservedPod, now: Timestamp) -> Option<StopReason> {
     if spec::has_terminated(pod) {
         return Some(StopReason::Terminal);
     }
@@ -87,30 +87,30 @@ pub fn stop_reason(pod: &Pod, observed: &Observed, now: Timestamp) -> Option<Sto
     let finished = pod
         .spec
         .as_ref()
-        .and_then(|pod_spec| natural_outcome(pod_spec, observed))
+        .and_then(|pod_spec| compute_natural_outcome(pod_spec, observed))
         .map(|_| StopReason::Finished);
     finished.or(observed.shutdown_grace.map(|_| StopReason::HostShutdown))
 }
 
 /// Returns the Pod's outcome once no container is running or will start.
-pub fn final_outcome(pod: &Pod, observed: &Observed, now: Timestamp) -> Option<Outcome> {
+pub fn compute_final_outcome(pod: &Pod, observed: &ObservedPod, now: Timestamp) -> Option<PodOutcome> {
     let pod_spec = pod.spec.as_ref()?;
-    if observed.live().next().is_some() {
+    if observed.live_attempts().next().is_some() {
         return None;
     }
-    let stop = stop_reason(pod, observed, now);
+    let stop = find_stop_reason(pod, observed, now);
     if let Some(StopReason::Rejected(Rejection { reason, message })) = stop {
-        return Some(Outcome {
+        return Some(PodOutcome {
             succeeded: false,
             reason: Some(reason),
             message: Some(format!("Pod was rejected: {message}")),
         });
     }
-    let natural = natural_outcome(pod_spec, observed);
+    let natural = compute_natural_outcome(pod_spec, observed);
     // Exit times are unreliable if the clock moved backwards.
     let overran = spec::deadline(pod, observed.accepted_at).is_some_and(|deadline| {
         (observed.deadline_exceeded && now < deadline)
-            || last_exit(pod_spec, observed).is_some_and(|last| last > deadline)
+            || find_last_exit_time(pod_spec, observed).is_some_and(|last| last > deadline)
     });
     // An exceeded deadline takes precedence over deletion.
     match stop.map(
@@ -121,7 +121,7 @@ pub fn final_outcome(pod: &Pod, observed: &Observed, now: Timestamp) -> Option<O
             // that is observed.
             match natural {
                 Some(outcome) if !overran => Some(outcome),
-                _ => Some(Outcome {
+                _ => Some(PodOutcome {
                     succeeded: false,
                     reason: Some("DeadlineExceeded".into()),
                     message: Some(DEADLINE_MESSAGE.into()),
@@ -130,24 +130,24 @@ pub fn final_outcome(pod: &Pod, observed: &Observed, now: Timestamp) -> Option<O
         }
         Some(StopReason::Evicted) => {
             let message = observed.evicted.as_ref().map(|evicted| evicted.message.clone());
-            Some(Outcome { succeeded: false, reason: Some("Evicted".into()), message })
+            Some(PodOutcome { succeeded: false, reason: Some("Evicted".into()), message })
         }
         Some(StopReason::Finished | StopReason::HostShutdown) | None => natural,
         Some(_) => {
             let succeeded = pod_spec
                 .containers
                 .iter()
-                .all(|container| last_code(observed, &container.name) == Some(0));
-            Some(Outcome { succeeded, reason: None, message: None })
+                .all(|container| find_last_exit_code(observed, &container.name) == Some(0));
+            Some(PodOutcome { succeeded, reason: None, message: None })
         }
     }
 }
 
 /// Returns the observations for an eviction request. Under node pressure, a Pod that already has a
 /// result keeps it and only loses its volumes.
-pub fn on_eviction(pod: &Pod, observed: &Observed, evicted: PodEviction) -> Vec<Observation> {
+pub fn build_eviction_observations(pod: &Pod, observed: &ObservedPod, evicted: PodEviction) -> Vec<Observation> {
     let has_result = observed.deadline_exceeded
-        || pod.spec.as_ref().and_then(|pod_spec| natural_outcome(pod_spec, observed)).is_some();
+        || pod.spec.as_ref().and_then(|pod_spec| compute_natural_outcome(pod_spec, observed)).is_some();
     let is_done = evicted.by_pressure && has_result;
     let remove_volumes = Observation::Volumes(VolumeState::RemovalRequested);
     if is_done { vec![remove_volumes] } else { vec![remove_volumes, Observation::Evicted(evicted)] }
@@ -156,10 +156,10 @@ pub fn on_eviction(pod: &Pod, observed: &Observed, evicted: PodEviction) -> Vec<
 /// Returns the outcome if all app containers have finished, an init container has failed
 /// permanently, or a host shutdown has failed a container permanently. Sidecars may still be
 /// running.
-pub fn natural_outcome(pod_spec: &PodSpec, observed: &Observed) -> Option<Outcome> {
-    let failed = Outcome { succeeded: false, reason: None, message: None };
-    if failed_by_shutdown(pod_spec, observed) {
-        return Some(Outcome {
+pub fn compute_natural_outcome(pod_spec: &PodSpec, observed: &ObservedPod) -> Option<PodOutcome> {
+    let failed = PodOutcome { succeeded: false, reason: None, message: None };
+    if has_failed_by_shutdown(pod_spec, observed) {
+        return Some(PodOutcome {
             succeeded: false,
             reason: Some(SHUTDOWN_REASON.into()),
             message: Some(SHUTDOWN_MESSAGE.into()),
@@ -167,57 +167,57 @@ pub fn natural_outcome(pod_spec: &PodSpec, observed: &Observed) -> Option<Outcom
     }
     // Several exits can be observed at once, for example after an agent restart.
     if observed.stopping_since.is_none()
-        && last_exit(pod_spec, observed)
+        && find_last_exit_time(pod_spec, observed)
             .is_some_and(|last| forced_restart::is_triggered_before(pod_spec, observed, last))
     {
         return None;
     }
-    if let Some((role, container)) = initialization::current(pod_spec, observed) {
+    if let Some((role, container)) = initialization::find_blocking_container(pod_spec, observed) {
         let next =
-            next(Policy::new(pod_spec, role, container), observed.containers.get(&container.name));
+            decide_next(EffectiveRestartPolicy::new(pod_spec, role, container), observed.containers.get(&container.name));
         return match next {
-            Next::Finished(exit) if role == Role::Init && exit.exit_code != 0 => Some(failed),
+            NextState::Finished(exit) if role == Role::Init && exit.exit_code != 0 => Some(failed),
             _ => None,
         };
     }
     let mut succeeded = true;
     for container in &pod_spec.containers {
-        match next(
-            Policy::new(pod_spec, Role::App, container),
+        match decide_next(
+            EffectiveRestartPolicy::new(pod_spec, Role::App, container),
             observed.containers.get(&container.name),
         ) {
-            Next::Finished(exit) => succeeded &= exit.exit_code == 0,
+            NextState::Finished(exit) => succeeded &= exit.exit_code == 0,
             _ => return None,
         }
     }
-    Some(Outcome { succeeded, ..failed })
+    Some(PodOutcome { succeeded, ..failed })
 }
 
 /// Whether a container that a host shutdown interrupted has failed and will not be restarted.
-fn failed_by_shutdown(pod_spec: &PodSpec, observed: &Observed) -> bool {
-    spec::roles(pod_spec).any(|(role, container)| {
+fn has_failed_by_shutdown(pod_spec: &PodSpec, observed: &ObservedPod) -> bool {
+    spec::containers_with_roles(pod_spec).any(|(role, container)| {
         let state = observed.containers.get(&container.name);
-        state.and_then(Container::newest).is_some_and(|(_, attempt)| attempt.interrupted)
+        state.and_then(ObservedContainer::newest_attempt).is_some_and(|(_, attempt)| attempt.interrupted)
             && matches!(
-                next(Policy::new(pod_spec, role, container), state),
-                Next::Finished(exit) if exit.exit_code != 0
+                decide_next(EffectiveRestartPolicy::new(pod_spec, role, container), state),
+                NextState::Finished(exit) if exit.exit_code != 0
             )
     })
 }
 
-fn last_code(observed: &Observed, name: &str) -> Option<i32> {
-    match &observed.containers.get(name)?.newest()?.1.state {
+fn find_last_exit_code(observed: &ObservedPod, name: &str) -> Option<i32> {
+    match &observed.containers.get(name)?.newest_attempt()?.1.state {
         AttemptState::Exited(exit) => Some(exit.exit_code),
         _ => None,
     }
 }
 
 /// Returns the latest exit time among non-sidecar containers.
-fn last_exit(pod_spec: &PodSpec, observed: &Observed) -> Option<Timestamp> {
-    spec::roles(pod_spec)
+fn find_last_exit_time(pod_spec: &PodSpec, observed: &ObservedPod) -> Option<Timestamp> {
+    spec::containers_with_roles(pod_spec)
         .filter(|(role, _)| *role != Role::Sidecar)
         .filter_map(|(_, container)| {
-            match &observed.containers.get(&container.name)?.newest()?.1.state {
+            match &observed.containers.get(&container.name)?.newest_attempt()?.1.state {
                 AttemptState::Exited(exit) => Some(exit.finished_at),
                 _ => None,
             }
@@ -226,12 +226,12 @@ fn last_exit(pod_spec: &PodSpec, observed: &Observed) -> Option<Timestamp> {
 }
 
 /// Returns the container's next state under its restart policy.
-pub fn next(policy: Policy<'_>, container: Option<&Container>) -> Next {
-    let first = Next::Start { attempt: 0, not_before: None, delay_seconds: 0 };
+pub fn decide_next(policy: EffectiveRestartPolicy<'_>, container: Option<&ObservedContainer>) -> NextState {
+    let first = NextState::Start { attempt: 0, not_before: None, delay_seconds: 0 };
     let Some(container) = container else { return first };
     let Some((number, attempt)) = container.attempts.last_key_value() else { return first };
     match &attempt.state {
-        AttemptState::Starting | AttemptState::Running { .. } => Next::Live,
+        AttemptState::Starting | AttemptState::Running { .. } => NextState::Live,
         AttemptState::Exited(exit) => {
             let killed = attempt
                 .termination
@@ -245,19 +245,19 @@ pub fn next(policy: Policy<'_>, container: Option<&Container>) -> Next {
                 policy.restarts(exit.exit_code)
             };
             if !restarts && attempt.forced_restart.is_none() {
-                return Next::Finished(exit.clone());
+                return NextState::Finished(exit.clone());
             }
-            let delay_seconds = if attempt.interrupted { 0 } else { restart_delay(container) };
+            let delay_seconds = if attempt.interrupted { 0 } else { compute_restart_delay(container) };
             let not_before =
                 (delay_seconds > 0).then(|| add_seconds(exit.finished_at, delay_seconds));
-            Next::Start { attempt: number + 1, not_before, delay_seconds }
+            NextState::Start { attempt: number + 1, not_before, delay_seconds }
         }
     }
 }
 
 /// Returns the restart backoff in seconds: 0, then 10 doubling up to 300. A long run resets it
 /// (spec/jobs.md 9.3).
-fn restart_delay(container: &Container) -> i64 {
+fn compute_restart_delay(container: &ObservedContainer) -> i64 {
     let mut restarts: u32 = 0;
     for attempt in container.attempts.values() {
         if let AttemptState::Exited(exit) = &attempt.state {
@@ -271,12 +271,12 @@ fn restart_delay(container: &Container) -> i64 {
     if restarts <= 1 {
         0
     } else {
-        backoff_seconds(restarts - 1, BACKOFF_BASE_SECONDS, BACKOFF_CAP_SECONDS)
+        compute_backoff_seconds(restarts - 1, BACKOFF_BASE_SECONDS, BACKOFF_CAP_SECONDS)
     }
 }
 
 /// Delay after the n-th failure in a row (n from 1): `base`, doubling, at most `cap`.
-pub fn backoff_seconds(failures: u32, base: i64, cap: i64) -> i64 {
+pub fn compute_backoff_seconds(failures: u32, base: i64, cap: i64) -> i64 {
     let doubled = base
         .saturating_mul(1_i64.checked_shl(failures.saturating_sub(1).min(40)).unwrap_or(i64::MAX));
     doubled.min(cap)
@@ -284,12 +284,12 @@ pub fn backoff_seconds(failures: u32, base: i64, cap: i64) -> i64 {
 
 /// Returns the retry time after `failures` consecutive failures, the last of which happened at
 /// `at`.
-pub fn retry_at(at: Timestamp, failures: u32, base: i64, cap: i64) -> Timestamp {
-    add_seconds(at, backoff_seconds(failures, base, cap))
+pub fn compute_retry_time(at: Timestamp, failures: u32, base: i64, cap: i64) -> Timestamp {
+    add_seconds(at, compute_backoff_seconds(failures, base, cap))
 }
 
 /// Returns when to retry a container that could not be created.
-pub fn start_retry_at(pod_spec: &PodSpec, container: &str, failure: &StartFailure) -> Timestamp {
+pub fn compute_start_retry_time(pod_spec: &PodSpec, container: &str, failure: &StartFailure) -> Timestamp {
     let has_claim =
         || pod_spec.volumes.iter().flatten().any(piecework_api::volume_binding::is_claim);
     let (base, cap) = match failure.reason {
@@ -299,11 +299,11 @@ pub fn start_retry_at(pod_spec: &PodSpec, container: &str, failure: &StartFailur
         _ if spec::always_pulls(pod_spec, container) => (BACKOFF_BASE_SECONDS, BACKOFF_CAP_SECONDS),
         _ => (MISSING_RETRY_SECONDS, MISSING_RETRY_SECONDS),
     };
-    retry_at(failure.at, failure.failures, base, cap)
+    compute_retry_time(failure.at, failure.failures, base, cap)
 }
 
 /// Returns when a pull that failed at `at` changes from `ErrImagePull` to `ImagePullBackOff`.
-pub fn pull_error_until(at: Timestamp) -> Timestamp {
+pub fn compute_pull_error_expiry(at: Timestamp) -> Timestamp {
     add_seconds(at, PULL_ERROR_SECONDS)
 }
 

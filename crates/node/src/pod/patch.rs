@@ -15,14 +15,14 @@ pub fn differs(pod: &Pod, new: &PodStatus) -> bool {
     match &pod.status {
         // The agent always sets both.
         Some(old) if set_fields(old) == set_fields(new) && old.phase == new.phase => {
-            status_patch(pod, new).is_some()
+            build_status_patch(pod, new).is_some()
         }
         _ => true,
     }
 }
 
 /// Builds the patch for `pods/status`, or returns `None` if nothing changed.
-pub fn status_patch(pod: &Pod, new: &PodStatus) -> Option<Value> {
+pub fn build_status_patch(pod: &Pod, new: &PodStatus) -> Option<Value> {
     // Fast path: most syncs change nothing.
     if pod.status.as_ref() == Some(new) {
         return None;
@@ -35,7 +35,7 @@ pub fn status_patch(pod: &Pod, new: &PodStatus) -> Option<Value> {
             continue;
         }
         let order =
-            (key == "conditions").then(|| element_order(current.as_ref(), &value)).flatten();
+            (key == "conditions").then(|| build_element_order(current.as_ref(), &value)).flatten();
         match (key.as_str(), &mut value) {
             ("conditions", Value::Array(conditions)) => {
                 keep_changed(conditions, current.as_ref());
@@ -76,7 +76,7 @@ fn keep_changed(conditions: &mut Vec<Value>, current: Option<&Value>) {
 
 /// Returns the `$setElementOrder` value if a plain merge, which appends new conditions, would give
 /// the wrong order.
-fn element_order(current: Option<&Value>, desired: &Value) -> Option<Value> {
+fn build_element_order(current: Option<&Value>, desired: &Value) -> Option<Value> {
     let types = |list: Option<&Value>| -> Vec<Value> {
         list.and_then(Value::as_array)
             .into_iter()

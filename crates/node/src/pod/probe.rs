@@ -25,6 +25,7 @@ pub enum ProbeKind {
 }
 
 impl ProbeKind {
+    /// All probe kinds.
     pub const ALL: [ProbeKind; 3] = [ProbeKind::Startup, ProbeKind::Liveness, ProbeKind::Readiness];
 
     /// Returns the name used in Event messages.
@@ -53,7 +54,8 @@ pub struct ProbeRecord {
     pub in_flight: bool,
     successes: i32,
     failures: i32,
-    /// None until a threshold was reached for the first time.
+    /// `Some(true)` while passing and `Some(false)` while failing. `None` until a threshold is
+    /// first reached.
     pub verdict: Option<bool>,
     /// When the verdict last changed.
     pub since: Option<Timestamp>,
@@ -61,14 +63,14 @@ pub struct ProbeRecord {
 
 /// Consecutive results needed to change the verdict.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Thresholds {
+pub struct ProbeThresholds {
     pub success: i32,
     pub failure: i32,
 }
 
-impl From<&Probe> for Thresholds {
+impl From<&Probe> for ProbeThresholds {
     fn from(probe: &Probe) -> Self {
-        Thresholds {
+        ProbeThresholds {
             success: probe.success_threshold.unwrap_or(1).max(1),
             failure: probe
                 .failure_threshold
@@ -84,13 +86,14 @@ impl ProbeRecord {
         ProbeRecord { verdict: Some(verdict), since: Some(at), ..ProbeRecord::default() }
     }
 
+    /// Records that a probe execution started at `at`.
     pub fn begin(&mut self, at: Timestamp) {
         self.began_at = Some(at);
         self.in_flight = true;
     }
 
     /// Records a result and updates the verdict if a threshold is reached.
-    pub fn finish(&mut self, result: ProbeResult, thresholds: Thresholds, at: Timestamp) {
+    pub fn finish(&mut self, result: ProbeResult, thresholds: ProbeThresholds, at: Timestamp) {
         self.in_flight = false;
         let (reached, verdict) = match result {
             ProbeResult::Success => {
@@ -122,7 +125,7 @@ pub fn get(container: &Container, kind: ProbeKind) -> Option<&Probe> {
 }
 
 /// Returns the current verdict of the probe of this kind.
-pub fn verdict(probes: &BTreeMap<ProbeKind, ProbeRecord>, kind: ProbeKind) -> Option<bool> {
+pub fn get_verdict(probes: &BTreeMap<ProbeKind, ProbeRecord>, kind: ProbeKind) -> Option<bool> {
     probes.get(&kind).and_then(|record| record.verdict)
 }
 
@@ -132,7 +135,7 @@ pub fn timeout(probe: &Probe) -> SignedDuration {
 }
 
 /// Returns when the probe is next due, or `None` if it is in flight, blocked or finished.
-pub fn next(
+pub fn compute_due_time(
     container: &Container,
     attempt: &Attempt,
     kind: ProbeKind,
@@ -171,7 +174,7 @@ pub fn next(
 /// The first probe runs right after `initialDelaySeconds`, so startup and liveness failures in the
 /// first period are ignored. This gives the container the documented `failureThreshold` periods to
 /// come up.
-pub fn may_fail(container: &Container, attempt: &Attempt, kind: ProbeKind, now: Timestamp) -> bool {
+pub fn should_count_failure(container: &Container, attempt: &Attempt, kind: ProbeKind, now: Timestamp) -> bool {
     let (Some(probe), Some(started_at)) = (get(container, kind), attempt.running_since()) else {
         return true;
     };
@@ -238,7 +241,7 @@ mod tests {
             let mut record = ProbeRecord::default();
             for (number, result) in results.iter().enumerate() {
                 record.begin(at(number as i64));
-                record.finish(*result, Thresholds { success, failure }, at(number as i64));
+                record.finish(*result, ProbeThresholds { success, failure }, at(number as i64));
             }
             assert_eq!(record.verdict, verdict, "{results:?}");
             assert_eq!(record.since, verdict.map(|_| at(since)), "{results:?}");
@@ -252,11 +255,11 @@ mod tests {
             "livenessProbe": {},
             "startupProbe": {"periodSeconds": 1},
         }));
-        let next = |attempt: &Attempt, kind| next(&spec, attempt, kind, false);
+        let next = |attempt: &Attempt, kind| compute_due_time(&spec, attempt, kind, false);
         let mut attempt = running();
         assert_eq!(next(&attempt, ProbeKind::Startup), Some(at(0)));
         assert_eq!(next(&attempt, ProbeKind::Readiness), None, "held back by the startup probe");
-        let thresholds = Thresholds { success: 1, failure: 2 };
+        let thresholds = ProbeThresholds { success: 1, failure: 2 };
         let probed = |attempt: &mut Attempt, kind, result, when| {
             let record = attempt.probes.entry(kind).or_default();
             record.begin(at(when));
@@ -297,9 +300,9 @@ mod tests {
             json!({"livenessProbe": {}, "lifecycle": {"postStart": {"sleep": {"seconds": 1}}}}),
         );
         let mut attempt = running();
-        assert_eq!(next(&spec, &attempt, ProbeKind::Liveness, false), None);
+        assert_eq!(compute_due_time(&spec, &attempt, ProbeKind::Liveness, false), None);
         attempt.post_start = super::super::attempt::HookState::Done;
-        assert_eq!(next(&spec, &attempt, ProbeKind::Liveness, false), Some(at(0)));
-        assert_eq!(next(&spec, &attempt, ProbeKind::Liveness, true), None, "the Pod stops");
+        assert_eq!(compute_due_time(&spec, &attempt, ProbeKind::Liveness, false), Some(at(0)));
+        assert_eq!(compute_due_time(&spec, &attempt, ProbeKind::Liveness, true), None, "the Pod stops");
     }
 }

@@ -16,10 +16,10 @@ use serde_json::json;
 use super::{
     attempt::{AttemptState, HookState},
     clock_jump,
-    observed::{ImageFailure, Observation, Observed, Sandbox},
-    patch::status_patch,
-    probe::{ProbeKind, ProbeResult, Thresholds},
-    record::Record,
+    observed::{ImageFailure, Observation, ObservedPod, SandboxState},
+    patch::build_status_patch,
+    probe::{ProbeKind, ProbeResult, ProbeThresholds},
+    record::PodRecord,
     recovery::recover,
     spec::{self, Role},
     step::{PodAction, step},
@@ -67,7 +67,7 @@ fn assert_final_states_kept(pod: &Pod, new: &PodStatus) {
 struct World {
     now: Timestamp,
     pod: Option<Pod>,
-    observed: Observed,
+    observed: ObservedPod,
     sandbox: bool,
     /// Containers that were actually created, by name and attempt.
     runs: BTreeMap<(String, u32), ContainerState>,
@@ -83,7 +83,7 @@ struct World {
 
 /// The container layout of a generated Pod.
 #[derive(Debug, Clone, Copy, Default)]
-struct Shape {
+struct PodLayout {
     containers: usize,
     init: usize,
     sidecars: usize,
@@ -92,19 +92,19 @@ struct Shape {
 }
 
 impl World {
-    fn new(policy: &str, shape: Shape, deadline: Option<i64>) -> Self {
+    fn new(policy: &str, layout: PodLayout, deadline: Option<i64>) -> Self {
         let container = |name: String, role: Role| {
             let mut container = json!({"name": name, "image": "i"});
             if role == Role::Sidecar {
                 container["restartPolicy"] = json!("Always");
             }
-            if shape.hooks && role != Role::Init {
+            if layout.hooks && role != Role::Init {
                 container["lifecycle"] = json!({
                     "postStart": {"sleep": {"seconds": 1}},
                     "preStop": {"sleep": {"seconds": 1}},
                 });
             }
-            if shape.probes && role != Role::Init {
+            if layout.probes && role != Role::Init {
                 container["startupProbe"] =
                     json!({"tcpSocket": {"port": 1}, "failureThreshold": 2});
                 container["livenessProbe"] = json!({
@@ -121,12 +121,12 @@ impl World {
             (0..count).map(|index| container(format!("{prefix}{index}"), role)).collect::<Vec<_>>()
         };
         let init =
-            [list("i", shape.init, Role::Init), list("s", shape.sidecars, Role::Sidecar)].concat();
+            [list("i", layout.init, Role::Init), list("s", layout.sidecars, Role::Sidecar)].concat();
         let pod = piecework_codec::from_value(json!({
             "metadata": {"name": "p", "namespace": "n", "uid": "u"},
             "spec": {
                 "restartPolicy": policy,
-                "containers": list("c", shape.containers, Role::App),
+                "containers": list("c", layout.containers, Role::App),
                 "initContainers": init,
                 "activeDeadlineSeconds": deadline,
                 "terminationGracePeriodSeconds": 30,
@@ -137,7 +137,7 @@ impl World {
         World {
             now,
             pod: Some(pod),
-            observed: Observed::new(now),
+            observed: ObservedPod::new(now),
             sandbox: false,
             runs: BTreeMap::new(),
             in_flight: Vec::new(),
@@ -367,7 +367,7 @@ impl World {
             PodAction::Probe { container, attempt, kind, .. } => {
                 let result = if succeeds { ProbeResult::Success } else { ProbeResult::Failure };
                 let failure = if kind == ProbeKind::Startup { 2 } else { 1 };
-                let thresholds = Thresholds { success: 1, failure };
+                let thresholds = ProbeThresholds { success: 1, failure };
                 self.observed.apply(Observation::Probed {
                     container,
                     attempt,
@@ -410,7 +410,7 @@ impl World {
                     );
                     pod.status = Some(*status.clone());
                     assert_eq!(
-                        status_patch(pod, &status),
+                        build_status_patch(pod, &status),
                         None,
                         "a written status is not written again"
                     );
@@ -444,7 +444,7 @@ impl World {
     /// period has expired.
     fn assert_sidecar_order(&self, container: &str) {
         let (Some(_), Some(deadline)) = (&self.pod, self.observed.grace_ends_at) else { return };
-        let Some((_, attempt)) = self.observed.containers[container].running() else { return };
+        let Some((_, attempt)) = self.observed.containers[container].running_attempt() else { return };
         let alone = attempt
             .termination
             .as_ref()
@@ -545,8 +545,8 @@ impl World {
                 .collect(),
         });
         self.signalled.clear();
-        let record = Record::from_observed(&self.observed);
-        let restored: Record =
+        let record = PodRecord::from_observed(&self.observed);
+        let restored: PodRecord =
             serde_json::from_value(serde_json::to_value(&record).unwrap()).unwrap();
         assert_eq!(restored, record);
         self.observed = recover(self.pod.as_ref(), on_disk.as_ref(), &restored, self.now);
@@ -601,7 +601,7 @@ proptest! {
     ) {
         let mut world = World::new(
             policy,
-            Shape { containers, init, sidecars, hooks, probes },
+            PodLayout { containers, init, sidecars, hooks, probes },
             deadline
         );
         world.act();
@@ -633,11 +633,11 @@ proptest! {
             }
         }
         prop_assert!(world.pod.is_none(), "the Pod is gone");
-        prop_assert!(!world.sandbox && !world.observed.live().any(|_| true), "nothing is left");
+        prop_assert!(!world.sandbox && !world.observed.live_attempts().any(|_| true), "nothing is left");
         prop_assert!(
             world.observed.discarded && matches!(
                 world.observed.sandbox,
-                Sandbox::Removed | Sandbox::Absent
+                SandboxState::Removed | SandboxState::Absent
             )
         );
     }
@@ -650,8 +650,8 @@ proptest! {
         codes in prop::collection::vec(0..2_i32, 12),
         never: bool
     ) {
-        let shape = Shape { containers, init, sidecars, ..Shape::default() };
-        let mut world = World::new(if never { "Never" } else { "OnFailure" }, shape, None);
+        let layout = PodLayout { containers, init, sidecars, ..PodLayout::default() };
+        let mut world = World::new(if never { "Never" } else { "OnFailure" }, layout, None);
         let mut codes = codes.into_iter();
         for _ in 0..400 {
             let wake = world.act();
@@ -695,9 +695,9 @@ proptest! {
             |(index, o)| (order[index], o)
         ).collect();
         shuffled.sort_by_key(|(key, _)| *key);
-        let mut one = Observed::new(now);
+        let mut one = ObservedPod::new(now);
         observations.into_iter().for_each(|o| one.apply(o));
-        let mut other = Observed::new(now);
+        let mut other = ObservedPod::new(now);
         shuffled.into_iter().for_each(|(_, o)| other.apply(o));
         prop_assert_eq!(one, other);
     }

@@ -8,10 +8,10 @@ use serde_json::json;
 
 use super::{
     forced_restart::ForcedRestart,
-    observed::{Observation, Observed},
-    record::Record,
+    observed::{Observation, ObservedPod},
+    record::PodRecord,
     recovery::recover,
-    status::status,
+    status::compute_status,
     status_tests::{at, exited, observed, pod, running},
     step::{PodAction, step},
 };
@@ -19,8 +19,8 @@ use super::{
 const SHUTDOWN: Observation = Observation::HostShutdown { grace: SignedDuration::from_secs(20) };
 
 /// The state of a new agent that finds only the record and an empty sandbox.
-fn restart_agent(pod: &Pod, before: &Observed) -> Observed {
-    let record: Record = serde_json::from_value(json!(Record::from_observed(before))).unwrap();
+fn restart_agent(pod: &Pod, before: &ObservedPod) -> ObservedPod {
+    let record: PodRecord = serde_json::from_value(json!(PodRecord::from_observed(before))).unwrap();
     let sandbox = SandboxStatus {
         id: "u".into(),
         ip: None,
@@ -30,13 +30,13 @@ fn restart_agent(pod: &Pod, before: &Observed) -> Observed {
     recover(Some(pod), Some(&sandbox), &record, at(100))
 }
 
-fn confirm_sandbox(state: &mut Observed, created: i64) {
+fn confirm_sandbox(state: &mut ObservedPod, created: i64) {
     state.apply(Observation::Checkpoint);
     state.apply(Observation::SandboxReady { ip: None, created_at: at(created) });
 }
 
 /// The containers to start next. Every start begins with the image.
-fn next_starts(pod: &Pod, state: &Observed) -> Vec<String> {
+fn plan_next_starts(pod: &Pod, state: &ObservedPod) -> Vec<String> {
     let name = |action| {
         if let PodAction::PullImage { container } = action { Some(container) } else { None }
     };
@@ -83,14 +83,14 @@ fn exit_code_and_restart_policy_decide_the_outcome() {
     ] {
         let (pod, before) = (pod(policy, &["a"], json!({})), observed(events));
         let after = restart_agent(&pod, &before);
-        assert!(next_starts(&pod, &before).is_empty(), "{before:?}");
+        assert!(plan_next_starts(&pod, &before).is_empty(), "{before:?}");
         assert_eq!(
-            next_starts(&pod, &after).is_empty(),
+            plan_next_starts(&pod, &after).is_empty(),
             ["Succeeded", "Failed"].contains(&phase),
             "{after:?}"
         );
         for state in [before, after] {
-            let status = status(&pod, &state, at(100));
+            let status = compute_status(&pod, &state, at(100));
             let is_target = status
                 .conditions
                 .unwrap()
@@ -107,8 +107,8 @@ fn exit_code_and_restart_policy_decide_the_outcome() {
 
 #[test]
 fn the_shorter_grace_period_applies_and_does_not_outlive_the_boot() {
-    for (own, expected) in [(5, 5), (300, 20)] {
-        let pod = pod("OnFailure", &["a"], json!({"terminationGracePeriodSeconds": own}));
+    for (pod_grace, expected) in [(5, 5), (300, 20)] {
+        let pod = pod("OnFailure", &["a"], json!({"terminationGracePeriodSeconds": pod_grace}));
         let mut state = observed(vec![running("a", 0, 0), SHUTDOWN]);
         assert!(step(Some(&pod), &state, at(0)).contains(&PodAction::EndGraceAt(at(expected))));
         state.apply(Observation::StopBegan { at: at(0) });
@@ -128,7 +128,7 @@ fn init_containers_rerun_in_order_only_in_a_recreated_sandbox() {
         exited("a", 0, 137, 2, 9),
     ]);
     confirm_sandbox(&mut state, 0);
-    assert_eq!(next_starts(&pod, &state), ["s", "a"]);
+    assert_eq!(plan_next_starts(&pod, &state), ["s", "a"]);
     // The clock went backwards, and the agent crashes right after recreating the sandbox.
     confirm_sandbox(&mut state, -50);
     let mut state = restart_agent(&pod, &state);
@@ -138,10 +138,10 @@ fn init_containers_rerun_in_order_only_in_a_recreated_sandbox() {
         ("j", exited("j", 1, 0, 11, 12)),
     ] {
         confirm_sandbox(&mut state, -50);
-        assert_eq!(next_starts(&pod, &state), [name]);
+        assert_eq!(plan_next_starts(&pod, &state), [name]);
         state.apply(event);
     }
-    assert_eq!(next_starts(&pod, &state), ["a"]);
+    assert_eq!(plan_next_starts(&pod, &state), ["a"]);
 }
 
 #[test]
@@ -154,8 +154,8 @@ fn a_recreated_sandbox_does_not_revive_a_finished_pod() {
         let mut state =
             observed([vec![exited("i", 0, 0, 0, 1), exited("s", 0, 137, 1, 9)], last].concat());
         confirm_sandbox(&mut state, 50);
-        assert!(next_starts(&pod, &state).is_empty());
-        assert_eq!(status(&pod, &state, at(100)).phase.as_deref(), Some(phase));
+        assert!(plan_next_starts(&pod, &state).is_empty());
+        assert_eq!(compute_status(&pod, &state, at(100)).phase.as_deref(), Some(phase));
     }
 }
 
@@ -190,10 +190,10 @@ fn a_sidecar_stopped_by_the_shutdown_does_not_restart_finished_containers() {
     ];
     let mut state = restart_agent(&pod, &observed([started, stopped].concat()));
     confirm_sandbox(&mut state, 50);
-    assert_eq!(next_starts(&pod, &state), ["i"]);
+    assert_eq!(plan_next_starts(&pod, &state), ["i"]);
     state.apply(exited("i", 1, 0, 50, 51));
     state.apply(running("s", 1, 51));
-    assert_eq!(next_starts(&pod, &state), ["b"]);
+    assert_eq!(plan_next_starts(&pod, &state), ["b"]);
 }
 
 #[test]
@@ -206,7 +206,7 @@ fn a_sidecar_restarts_all_containers_only_if_it_exited_before_the_pod_finished()
             exited("a", 0, 1, 2, 5),
         ]);
         assert_eq!(step(Some(&pod), &state, at(100)).contains(&PodAction::RestartAll), restarts);
-        assert_eq!(status(&pod, &state, at(100)).phase.as_deref(), Some(phase));
+        assert_eq!(compute_status(&pod, &state, at(100)).phase.as_deref(), Some(phase));
     }
 }
 
@@ -230,5 +230,5 @@ fn restarting_all_containers_reruns_init_even_if_a_start_in_flight_fails() {
         message,
         at: at(5),
     });
-    assert_eq!(next_starts(&pod, &state), ["i"]);
+    assert_eq!(plan_next_starts(&pod, &state), ["i"]);
 }

@@ -13,12 +13,12 @@ use serde::{Deserialize, Serialize};
 use super::{
     attempt::{Attempt, AttemptState, HookState, Termination},
     forced_restart::ForcedRestart,
-    observed::{Observation, Observed, PodEviction, VolumeState},
+    observed::{Observation, ObservedPod, PodEviction, VolumeState},
 };
 
 /// The persistent state of one Pod. Empty for most Pods.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
-pub struct Record {
+pub struct PodRecord {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     stopping_since: Option<Timestamp>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -75,7 +75,7 @@ impl Checkpoint {
         })
     }
 
-    fn restore(&self, observed: &mut Observed, container: &str, number: u32) {
+    fn restore(&self, observed: &mut ObservedPod, container: &str, number: u32) {
         let Checkpoint { sandbox_created_at, interrupted, id, image, image_id, exit } =
             self.clone();
         let exited = exit.map(AttemptState::Exited);
@@ -106,13 +106,13 @@ impl Checkpoint {
     }
 }
 
-impl Record {
+impl PodRecord {
     /// Extracts the persistent part of `observed`.
-    pub fn from_observed(observed: &Observed) -> Self {
+    pub fn from_observed(observed: &ObservedPod) -> Self {
         let evicted = observed.evicted.as_ref();
         // A Pod that resumes after the reboot must not inherit an expired grace period.
         let keep_grace = observed.shutdown_grace.is_none();
-        let mut record = Record {
+        let mut record = PodRecord {
             stopping_since: observed.stopping_since.filter(|_| keep_grace),
             grace_ends_at: observed.grace_ends_at.filter(|_| keep_grace),
             deadline_exceeded: observed.deadline_exceeded,
@@ -149,13 +149,14 @@ impl Record {
             .any(|attempt| attempt.checkpoint.is_some())
     }
 
+    /// Returns `true` if there is nothing to persist.
     pub fn is_empty(&self) -> bool {
-        *self == Record::default()
+        *self == PodRecord::default()
     }
 
     /// Restores the record into `observed`. Hooks that were running are run again, since their
     /// result is unknown.
-    pub fn restore(&self, observed: &mut Observed) {
+    pub fn restore(&self, observed: &mut ObservedPod) {
         observed.stopping_since = self.stopping_since;
         observed.grace_ends_at = self.grace_ends_at;
         observed.deadline_exceeded = self.deadline_exceeded;
@@ -196,21 +197,21 @@ mod tests {
 
     #[test]
     fn eviction_reason_round_trips() {
-        let restored = |record: &Record| {
-            let mut observed = Observed::new(Timestamp::UNIX_EPOCH);
+        let restored = |record: &PodRecord| {
+            let mut observed = ObservedPod::new(Timestamp::UNIX_EPOCH);
             record.restore(&mut observed);
             observed
         };
         for by_pressure in [true, false] {
-            let mut observed = restored(&Record::default());
+            let mut observed = restored(&PodRecord::default());
             observed.evicted = Some(PodEviction { message: "m".into(), by_pressure });
-            let decoded: Record = serde_json::from_value(
-                serde_json::to_value(Record::from_observed(&observed)).unwrap(),
+            let decoded: PodRecord = serde_json::from_value(
+                serde_json::to_value(PodRecord::from_observed(&observed)).unwrap(),
             )
             .unwrap();
             assert_eq!(restored(&decoded).evicted, observed.evicted);
         }
-        let older: Record =
+        let older: PodRecord =
             serde_json::from_value(json!({"evicted": "m", "attempts": {}})).unwrap();
         assert_eq!(
             restored(&older).evicted,

@@ -10,9 +10,9 @@ use piecework_runtime::{Exit, SandboxStatus};
 
 use super::{
     attempt::{Attempt, AttemptState, HookState},
-    observed::{Observation, Observed, PodEviction, Sandbox, VolumeState},
+    observed::{Observation, ObservedPod, PodEviction, SandboxState, VolumeState},
     probe::{ProbeKind, ProbeRecord},
-    record::Record,
+    record::PodRecord,
     spec,
 };
 
@@ -20,12 +20,12 @@ use super::{
 pub fn recover(
     pod: Option<&Pod>,
     on_disk: Option<&SandboxStatus>,
-    record: &Record,
+    record: &PodRecord,
     now: Timestamp,
-) -> Observed {
-    let mut observed = Observed::new(now);
+) -> ObservedPod {
+    let mut observed = ObservedPod::new(now);
     if let Some(sandbox) = on_disk {
-        observed.sandbox = Sandbox::Ready { ip: sandbox.ip.clone(), current: false };
+        observed.sandbox = SandboxState::Ready { ip: sandbox.ip.clone(), current: false };
         observed.sandbox_created_at = Some(sandbox.created_at);
         for container in sandbox.containers.values() {
             observed.apply(Observation::State {
@@ -41,7 +41,7 @@ pub fn recover(
     record.restore(&mut observed);
     let Some(status) = pod.and_then(|pod| pod.status.as_ref()) else { return observed };
     if let Some(evicted) =
-        reported_eviction(status).filter(|_| !pod.is_some_and(spec::has_terminated))
+        find_reported_eviction(status).filter(|_| !pod.is_some_and(spec::has_terminated))
     {
         observed.apply(Observation::Volumes(VolumeState::RemovalRequested));
         observed.apply(Observation::Evicted(evicted));
@@ -53,7 +53,7 @@ pub fn recover(
             .is_some();
         restore_probes_and_hooks(&mut observed, container, has_post_start, now);
         restore_lost_exits(&mut observed, container, now);
-        let Some((attempt, exit)) = reported_attempt(container, now) else { continue };
+        let Some((attempt, exit)) = find_reported_attempt(container, now) else { continue };
         let newest = observed
             .containers
             .get(&container.name)
@@ -75,15 +75,15 @@ pub fn recover(
 
 /// Recovers a node-pressure eviction from the API status, since a full disk may have prevented
 /// writing the record.
-fn reported_eviction(status: &PodStatus) -> Option<PodEviction> {
+fn find_reported_eviction(status: &PodStatus) -> Option<PodEviction> {
     let target = status
         .conditions
         .iter()
         .flatten()
         .find(|condition| condition.type_ == "DisruptionTarget")?;
-    let is_own =
+    let is_from_agent =
         target.status == "True" && target.reason.as_deref() == Some("TerminationByKubelet");
-    is_own.then(|| PodEviction {
+    is_from_agent.then(|| PodEviction {
         message: target.message.clone().unwrap_or_default(),
         by_pressure: true,
     })
@@ -92,7 +92,7 @@ fn reported_eviction(status: &PodStatus) -> Option<PodEviction> {
 /// Restores probe and hook results from the API status, so that an agent restart does not make a
 /// container unready.
 fn restore_probes_and_hooks(
-    observed: &mut Observed,
+    observed: &mut ObservedPod,
     status: &ContainerStatus,
     has_post_start: bool,
     now: Timestamp,
@@ -116,7 +116,7 @@ fn restore_probes_and_hooks(
 
 /// Restores exits that were lost in a host crash from the API status, so that successful containers
 /// do not run again.
-fn restore_lost_exits(observed: &mut Observed, status: &ContainerStatus, now: Timestamp) {
+fn restore_lost_exits(observed: &mut ObservedPod, status: &ContainerStatus, now: Timestamp) {
     let Some(container) = observed.containers.get_mut(&status.name) else { return };
     for terminated in [&status.state, &status.last_state]
         .into_iter()
@@ -134,7 +134,7 @@ fn restore_lost_exits(observed: &mut Observed, status: &ContainerStatus, now: Ti
 }
 
 /// Returns the latest attempt in the API status. If it has no reported exit, it is treated as lost.
-fn reported_attempt(container: &ContainerStatus, now: Timestamp) -> Option<(u32, Exit)> {
+fn find_reported_attempt(container: &ContainerStatus, now: Timestamp) -> Option<(u32, Exit)> {
     let id = container.container_id.as_ref()?;
     let attempt = u32::try_from(container.restart_count).ok()?;
     let state = container.state.as_ref();

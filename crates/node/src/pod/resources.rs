@@ -33,41 +33,41 @@ const GUARANTEED_OOM_SCORE: i32 = -997;
 
 /// Returns one quantity from a resource list. Invalid quantities, which the API server rejects,
 /// count as absent.
-pub fn amount(list: Option<&BTreeMap<String, ApiQuantity>>, name: &str) -> Option<Quantity> {
+pub fn get_quantity(list: Option<&BTreeMap<String, ApiQuantity>>, name: &str) -> Option<Quantity> {
     list?.get(name).and_then(|quantity| Quantity::parse(&quantity.0).ok())
 }
 
 /// Returns the request, defaulting to the limit as the API does.
-fn request(resources: Option<&ResourceRequirements>, name: &str) -> Option<Quantity> {
+fn get_request(resources: Option<&ResourceRequirements>, name: &str) -> Option<Quantity> {
     let resources = resources?;
-    amount(resources.requests.as_ref(), name).or_else(|| amount(resources.limits.as_ref(), name))
+    get_quantity(resources.requests.as_ref(), name).or_else(|| get_quantity(resources.limits.as_ref(), name))
 }
 
-fn limit(resources: Option<&ResourceRequirements>, name: &str) -> Option<Quantity> {
-    amount(resources?.limits.as_ref(), name)
+fn get_limit(resources: Option<&ResourceRequirements>, name: &str) -> Option<Quantity> {
+    get_quantity(resources?.limits.as_ref(), name)
 }
 
 /// Returns the limit, treating zero as unlimited.
-fn nonzero_limit(resources: Option<&ResourceRequirements>, name: &str) -> Option<Quantity> {
-    limit(resources, name).filter(|limit| limit.nano > 0)
+fn get_nonzero_limit(resources: Option<&ResourceRequirements>, name: &str) -> Option<Quantity> {
+    get_limit(resources, name).filter(|limit| limit.nano > 0)
 }
 
 /// Returns the lower of the container's and the Pod's limit, because applications read their own
 /// cgroup to size themselves.
-pub fn effective_limit(spec: &PodSpec, container: &Container, name: &str) -> Option<Quantity> {
+pub fn compute_effective_limit(spec: &PodSpec, container: &Container, name: &str) -> Option<Quantity> {
     [&container.resources, &spec.resources]
         .into_iter()
-        .filter_map(|resources| nonzero_limit(resources.as_ref(), name))
+        .filter_map(|resources| get_nonzero_limit(resources.as_ref(), name))
         .min()
 }
 
 /// Computes the QoS class from the Pod-level or container resources.
-pub fn quality_of_service(spec: &PodSpec) -> QualityOfService {
+pub fn compute_qos_class(spec: &PodSpec) -> QualityOfService {
     let requested = |resources: Option<&ResourceRequirements>| {
         let requests = resources.and_then(|resources| resources.requests.as_ref());
         ["cpu", "memory"].map(|name| RequestAndLimit {
-            request: amount(requests, name),
-            limit: limit(resources, name),
+            request: get_quantity(requests, name),
+            limit: get_limit(resources, name),
         })
     };
     QualityOfService::from_resources(
@@ -77,27 +77,27 @@ pub fn quality_of_service(spec: &PodSpec) -> QualityOfService {
 }
 
 /// The cgroup values of one container. `node_memory_bytes` scales the OOM score of Burstable Pods.
-pub fn container_resources(
+pub fn build_container_resources(
     spec: &PodSpec,
     container: &Container,
     node_memory_bytes: i64,
 ) -> Resources {
     let resources = container.resources.as_ref();
     Resources {
-        cpu_shares: Some(shares(request(resources, "cpu").map_or(0, |quantity| quantity.milli()))),
-        cpu_quota_micros: effective_limit(spec, container, "cpu")
-            .map(|quantity| quota(quantity.milli())),
-        memory_limit_bytes: effective_limit(spec, container, "memory")
+        cpu_shares: Some(to_cpu_shares(get_request(resources, "cpu").map_or(0, |quantity| quantity.milli()))),
+        cpu_quota_micros: compute_effective_limit(spec, container, "cpu")
+            .map(|quantity| to_cpu_quota(quantity.milli())),
+        memory_limit_bytes: compute_effective_limit(spec, container, "memory")
             .map(|quantity| quantity.value()),
         pids_limit: None,
-        oom_score_adj: Some(container_oom_score(spec, container, node_memory_bytes)),
+        oom_score_adj: Some(compute_container_oom_score(spec, container, node_memory_bytes)),
     }
 }
 
 /// Returns the Pod's effective total of `value_of`: the larger of all app containers plus sidecars,
 /// and any init container plus the sidecars before it. Returns `None` if `value_of` does for any
 /// container.
-pub fn peak(spec: &PodSpec, value_of: impl Fn(&Container) -> Option<i64>) -> Option<i64> {
+pub fn compute_peak(spec: &PodSpec, value_of: impl Fn(&Container) -> Option<i64>) -> Option<i64> {
     let (mut sidecars, mut peak): (i64, i64) = (0, 0);
     for container in init_containers(spec) {
         let with_sidecars = sidecars.saturating_add(value_of(container)?);
@@ -115,16 +115,16 @@ pub fn peak(spec: &PodSpec, value_of: impl Fn(&Container) -> Option<i64>) -> Opt
 
 /// Computes the Pod's cgroup values. A resource is limited if the Pod or every container sets a
 /// limit.
-pub fn pod_resources(spec: &PodSpec) -> Resources {
+pub fn build_pod_resources(spec: &PodSpec) -> Resources {
     let pod_limit = |name: &str, unit: fn(Quantity) -> i64| {
-        let pod_level = nonzero_limit(spec.resources.as_ref(), name).map(unit);
+        let pod_level = get_nonzero_limit(spec.resources.as_ref(), name).map(unit);
         pod_level.or_else(|| {
-            peak(spec, |container| nonzero_limit(container.resources.as_ref(), name).map(unit))
+            compute_peak(spec, |container| get_nonzero_limit(container.resources.as_ref(), name).map(unit))
         })
     };
     Resources {
-        cpu_shares: Some(shares(pod_requests(spec).cpu_millis)),
-        cpu_quota_micros: pod_limit("cpu", |limit| limit.milli()).map(quota),
+        cpu_shares: Some(to_cpu_shares(compute_pod_requests(spec).cpu_millis)),
+        cpu_quota_micros: pod_limit("cpu", |limit| limit.milli()).map(to_cpu_quota),
         memory_limit_bytes: pod_limit("memory", |limit| limit.value()),
         pids_limit: Some(POD_PIDS_LIMIT),
         oom_score_adj: None,
@@ -140,6 +140,7 @@ pub struct Requests {
 }
 
 impl Requests {
+    /// Adds the requests for each resource, saturating on overflow.
     pub fn plus(self, other: Self) -> Self {
         Requests {
             cpu_millis: self.cpu_millis.saturating_add(other.cpu_millis),
@@ -148,6 +149,7 @@ impl Requests {
         }
     }
 
+    /// Subtracts the requests for each resource, saturating on overflow.
     pub fn minus(self, other: Self) -> Self {
         Requests {
             cpu_millis: self.cpu_millis.saturating_sub(other.cpu_millis),
@@ -166,9 +168,9 @@ impl Requests {
 }
 
 /// Returns the Pod-level requests, falling back to the total of its containers.
-pub fn pod_requests(spec: &PodSpec) -> Requests {
+pub fn compute_pod_requests(spec: &PodSpec) -> Requests {
     let (pod_level, total) =
-        (|name| request(spec.resources.as_ref(), name), container_requests(spec));
+        (|name| get_request(spec.resources.as_ref(), name), sum_container_requests(spec));
     Requests {
         cpu_millis: pod_level("cpu").map_or(total.cpu_millis, |quantity| quantity.milli()),
         memory_bytes: pod_level("memory").map_or(total.memory_bytes, |quantity| quantity.value()),
@@ -176,11 +178,11 @@ pub fn pod_requests(spec: &PodSpec) -> Requests {
     }
 }
 
-/// Totals the container requests in the same way as [`peak`].
-fn container_requests(spec: &PodSpec) -> Requests {
+/// Totals the container requests in the same way as [`compute_peak`].
+fn sum_container_requests(spec: &PodSpec) -> Requests {
     let value_of = |container: &Container| {
         let requested =
-            |name: &str| request(container.resources.as_ref(), name).unwrap_or_default();
+            |name: &str| get_request(container.resources.as_ref(), name).unwrap_or_default();
         Requests {
             cpu_millis: requested("cpu").milli(),
             memory_bytes: requested("memory").value(),
@@ -198,39 +200,39 @@ fn container_requests(spec: &PodSpec) -> Requests {
     spec.containers.iter().fold(sidecars, |sum, container| sum.plus(value_of(container))).max(peak)
 }
 
-fn shares(milli: i64) -> u64 {
+fn to_cpu_shares(milli: i64) -> u64 {
     u64::try_from((milli.saturating_mul(SHARES_PER_CPU) / 1000).max(MIN_SHARES)).unwrap_or(2)
 }
 
-fn quota(milli: i64) -> i64 {
+fn to_cpu_quota(milli: i64) -> i64 {
     milli.saturating_mul(QUOTA_MICROS_PER_MILLI).clamp(MIN_QUOTA_MICROS, MAX_QUOTA_MICROS)
 }
 
 /// Computes `oom_score_adj`. Node-critical Pods are killed last, and a sidecar is at least as
 /// protected as any app container.
-fn container_oom_score(spec: &PodSpec, container: &Container, node_memory: i64) -> i32 {
+fn compute_container_oom_score(spec: &PodSpec, container: &Container, node_memory: i64) -> i32 {
     if spec.priority_class_name.as_deref() == Some(NODE_CRITICAL) {
         return GUARANTEED_OOM_SCORE;
     }
-    let class = quality_of_service(spec);
+    let class = compute_qos_class(spec);
     // Pod-level memory requests beyond the containers' total are split evenly among them.
-    let surplus = request(spec.resources.as_ref(), "memory")
-        .map_or(0, |quantity| quantity.value() - container_requests(spec).memory_bytes);
+    let surplus = get_request(spec.resources.as_ref(), "memory")
+        .map_or(0, |quantity| quantity.value() - sum_container_requests(spec).memory_bytes);
     let share = surplus.max(0) / all_containers(spec).count().max(1) as i64;
     let score = |container: &Container| {
         let requested =
-            request(container.resources.as_ref(), "memory").map_or(0, |quantity| quantity.value());
-        oom_score(class, requested.saturating_add(share), node_memory)
+            get_request(container.resources.as_ref(), "memory").map_or(0, |quantity| quantity.value());
+        compute_oom_score(class, requested.saturating_add(share), node_memory)
     };
     let sidecar = init_role(container) == Role::Sidecar
         && init_containers(spec).iter().any(|init| init.name == container.name);
-    let last = spec.containers.iter().map(score).min().filter(|_| sidecar);
-    last.map_or(score(container), |last| last.min(score(container)))
+    let lowest_app_score = spec.containers.iter().map(score).min().filter(|_| sidecar);
+    lowest_app_score.map_or(score(container), |lowest_app_score| lowest_app_score.min(score(container)))
 }
 
 /// BestEffort Pods are killed first and Guaranteed Pods last. Burstable Pods are protected in
 /// proportion to their memory request.
-fn oom_score(class: QualityOfService, memory_request: i64, node_memory: i64) -> i32 {
+fn compute_oom_score(class: QualityOfService, memory_request: i64, node_memory: i64) -> i32 {
     match class {
         QualityOfService::Guaranteed => GUARANTEED_OOM_SCORE,
         QualityOfService::BestEffort => 1000,
@@ -293,7 +295,7 @@ mod tests {
         ];
         for (resources, shares, quota, memory, score) in cases {
             let spec = pod(json!([{"name": "a", "resources": resources}]));
-            let actual = container_resources(&spec, &spec.containers[0], gibibyte);
+            let actual = build_container_resources(&spec, &spec.containers[0], gibibyte);
             assert_eq!(
                 (
                     actual.cpu_shares,
@@ -314,7 +316,7 @@ mod tests {
             let mut spec = pod(json!([{"name": "a"}]));
             spec.priority_class_name = Some(class.into());
             assert_eq!(
-                container_resources(&spec, &spec.containers[0], 1 << 30).oom_score_adj,
+                build_container_resources(&spec, &spec.containers[0], 1 << 30).oom_score_adj,
                 Some(expected),
                 "{class}"
             );
@@ -326,7 +328,7 @@ mod tests {
         let spec =
             pod(json!([{"name": "a", "resources": {"limits": {"memory": "1Mi", "cpu": "1"}}},
                               {"name": "b", "resources": {"limits": {"memory": "2Mi"}}}]));
-        let actual = pod_resources(&spec);
+        let actual = build_pod_resources(&spec);
         assert_eq!((actual.memory_limit_bytes, actual.cpu_quota_micros), (Some(3 << 20), None));
         assert_eq!(actual.pids_limit, Some(POD_PIDS_LIMIT));
     }
@@ -351,7 +353,7 @@ mod tests {
                 json!({"initContainers": init, "containers": containers}),
             )
             .unwrap();
-            assert_eq!(pod_resources(&spec).memory_limit_bytes, Some(expected << 20), "{spec:?}");
+            assert_eq!(build_pod_resources(&spec).memory_limit_bytes, Some(expected << 20), "{spec:?}");
         }
         let spec: PodSpec = piecework_codec::from_value(
             json!({"initContainers": [{"name": "s", "restartPolicy": "Always"}],
@@ -359,7 +361,7 @@ mod tests {
         )
         .unwrap();
         let value_of =
-            |container: &Container| container_resources(&spec, container, 1 << 30).oom_score_adj;
+            |container: &Container| build_container_resources(&spec, container, 1 << 30).oom_score_adj;
         assert_eq!(
             (value_of(&spec.init_containers.as_ref().unwrap()[0]), value_of(&spec.containers[0])),
             (Some(500), Some(500))
@@ -406,7 +408,7 @@ mod tests {
         ];
         for (containers, expected) in cases {
             assert_eq!(
-                quality_of_service(&pod(containers.clone())).as_str(),
+                compute_qos_class(&pod(containers.clone())).as_str(),
                 expected,
                 "{containers}"
             );

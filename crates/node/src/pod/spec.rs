@@ -5,7 +5,7 @@ use k8s_openapi::api::core::v1::{
     Container, ContainerRestartRule, ContainerStatus, LifecycleHandler, Pod, PodSpec, PodStatus,
 };
 pub use piecework_api::pod::{has_terminated, phase};
-use piecework_api::{defaults::TERMINATION_GRACE_PERIOD_SECONDS, time::whole_seconds};
+use piecework_api::{defaults::TERMINATION_GRACE_PERIOD_SECONDS, time::truncate_to_seconds};
 
 /// A `restartPolicy` value (spec/jobs.md 9.3).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -51,30 +51,30 @@ pub enum Role {
 
 /// A container's effective restart policy and rules.
 #[derive(Debug, Clone, Copy)]
-pub struct Policy<'a> {
+pub struct EffectiveRestartPolicy<'a> {
     policy: RestartPolicy,
     /// Exit code 0 is final regardless of the rules, as for init containers.
     completes: bool,
     rules: &'a [ContainerRestartRule],
 }
 
-impl<'a> Policy<'a> {
+impl<'a> EffectiveRestartPolicy<'a> {
     /// Resolves the container's policy, falling back to the Pod's.
     pub fn new(spec: &PodSpec, role: Role, container: &'a Container) -> Self {
         if role == Role::Ephemeral {
-            return Policy { policy: RestartPolicy::Never, completes: false, rules: &[] };
+            return EffectiveRestartPolicy { policy: RestartPolicy::Never, completes: false, rules: &[] };
         }
         let rules = container.restart_policy_rules.as_deref().unwrap_or_default();
         let policy = match (
             container.restart_policy.as_deref(),
             RestartPolicy::parse(spec.restart_policy.as_deref()),
         ) {
-            (Some(own), _) if !own.is_empty() => RestartPolicy::parse(Some(own)),
+            (Some(explicit), _) if !explicit.is_empty() => RestartPolicy::parse(Some(explicit)),
             // Init containers must finish, so Always means OnFailure.
             (_, RestartPolicy::Always) if role == Role::Init => RestartPolicy::OnFailure,
             (_, inherited) => inherited,
         };
-        Policy { policy, completes: role == Role::Init, rules }
+        EffectiveRestartPolicy { policy, completes: role == Role::Init, rules }
     }
 
     /// Returns `true` if the container restarts after this exit code. Every rule action implies a
@@ -114,6 +114,7 @@ fn matches(rule: &ContainerRestartRule, exit_code: i32) -> bool {
     }
 }
 
+/// Returns the init containers, including sidecars.
 pub fn init_containers(spec: &PodSpec) -> &[Container] {
     spec.init_containers.as_deref().unwrap_or_default()
 }
@@ -124,15 +125,17 @@ pub fn init_role(container: &Container) -> Role {
 }
 
 /// Returns every container with its role, in start order.
-pub fn roles(spec: &PodSpec) -> impl Iterator<Item = (Role, &Container)> {
+pub fn containers_with_roles(spec: &PodSpec) -> impl Iterator<Item = (Role, &Container)> {
     let init = init_containers(spec).iter().map(|container| (init_role(container), container));
     init.chain(spec.containers.iter().map(|container| (Role::App, container)))
 }
 
+/// Returns the container's `postStart` hook, if any.
 pub fn post_start(container: &Container) -> Option<&LifecycleHandler> {
     container.lifecycle.as_ref()?.post_start.as_ref()
 }
 
+/// Returns the container's `preStop` hook, if any.
 pub fn pre_stop(container: &Container) -> Option<&LifecycleHandler> {
     container.lifecycle.as_ref()?.pre_stop.as_ref()
 }
@@ -204,7 +207,7 @@ pub fn always_pulls(spec: &PodSpec, name: &str) -> bool {
 }
 
 /// Returns the names of containers whose image differs between two versions of a Pod.
-pub fn changed_images(before: &Pod, after: &Pod) -> Vec<String> {
+pub fn find_changed_images(before: &Pod, after: &Pod) -> Vec<String> {
     let Some(spec) = after.spec.as_ref() else { return Vec::new() };
     let changed = |container: &&Container| {
         find_container(before, &container.name).is_some_and(|other| other.image != container.image)
@@ -224,12 +227,13 @@ pub fn has_started(pod: &Pod) -> bool {
     pod.status.as_ref().is_some_and(|status| status.start_time.is_some())
 }
 
+/// Returns `true` if the Pod has a deletion timestamp.
 pub fn is_deleted(pod: &Pod) -> bool {
     pod.metadata.deletion_timestamp.is_some()
 }
 
 /// Returns `terminationGracePeriodSeconds` or its default.
-pub fn own_grace_seconds(pod: &Pod) -> i64 {
+pub fn termination_grace_seconds(pod: &Pod) -> i64 {
     pod.spec
         .as_ref()
         .and_then(|spec| spec.termination_grace_period_seconds)
@@ -238,9 +242,9 @@ pub fn own_grace_seconds(pod: &Pod) -> i64 {
 }
 
 /// Returns the grace period from the DELETE request, falling back to the Pod's own.
-pub fn grace(pod: &Pod) -> SignedDuration {
+pub fn grace_period(pod: &Pod) -> SignedDuration {
     SignedDuration::from_secs(
-        pod.metadata.deletion_grace_period_seconds.unwrap_or_else(|| own_grace_seconds(pod)).max(0),
+        pod.metadata.deletion_grace_period_seconds.unwrap_or_else(|| termination_grace_seconds(pod)).max(0),
     )
 }
 
@@ -256,5 +260,5 @@ pub fn start_time(pod: &Pod, accepted_at: Timestamp) -> Timestamp {
     pod.status
         .as_ref()
         .and_then(|status| status.start_time.as_ref())
-        .map_or_else(|| whole_seconds(accepted_at), |time| time.0)
+        .map_or_else(|| truncate_to_seconds(accepted_at), |time| time.0)
 }

@@ -11,28 +11,28 @@ use k8s_openapi::{
 
 use super::{
     condition::{self, ConditionUpdate},
-    container_status::{PodContext, RestartStatus, container_status, shorten_messages},
+    container_status::{PodContext, RestartStatus, build_container_status, shorten_messages},
     initialization,
-    observed::{Observed, Sandbox},
-    outcome::{self, Outcome, StopReason},
+    observed::{ObservedPod, SandboxState},
+    outcome::{self, PodOutcome, StopReason},
     resources,
-    spec::{self, Policy, Role},
+    spec::{self, EffectiveRestartPolicy, Role},
 };
 use crate::limits::POD_MESSAGES_BYTES;
 
 /// Computes the status that the Pod should have.
-pub fn status(pod: &Pod, observed: &Observed, now: Timestamp) -> PodStatus {
-    let none = PodStatus::default();
-    let old = pod.status.as_ref().unwrap_or(&none);
+pub fn compute_status(pod: &Pod, observed: &ObservedPod, now: Timestamp) -> PodStatus {
+    let empty_status = PodStatus::default();
+    let old = pod.status.as_ref().unwrap_or(&empty_status);
     let Some(pod_spec) = pod.spec.as_ref() else { return old.clone() };
     let terminal = spec::has_terminated(pod);
-    let stop = outcome::stop_reason(pod, observed, now);
-    let outcome = if terminal { None } else { outcome::final_outcome(pod, observed, now) };
+    let stop = outcome::find_stop_reason(pod, observed, now);
+    let outcome = if terminal { None } else { outcome::compute_final_outcome(pod, observed, now) };
     let finished = terminal || outcome.is_some();
     let rejected = matches!(stop, Some(StopReason::Rejected(_)));
 
     let mut new = old.clone();
-    new.phase = Some(phase(pod, pod_spec, observed, outcome.as_ref()));
+    new.phase = Some(compute_phase(pod, pod_spec, observed, outcome.as_ref()));
     if let Some((reason, outcome)) =
         outcome.as_ref().and_then(|outcome| Some((outcome.reason.clone()?, outcome)))
     {
@@ -44,7 +44,7 @@ pub fn status(pod: &Pod, observed: &Observed, now: Timestamp) -> PodStatus {
     new.host_ips = Some(vec![HostIP { ip: observed.host_ip.to_string() }]);
     new.observed_generation = pod.metadata.generation.or(old.observed_generation);
     if new.qos_class.is_none() {
-        new.qos_class = Some(resources::quality_of_service(pod_spec).as_str().to_owned());
+        new.qos_class = Some(resources::compute_qos_class(pod_spec).as_str().to_owned());
     }
     if let Some(ip) = pod_ip(pod_spec, observed) {
         new.pod_ips = Some(vec![PodIP { ip: ip.clone() }]);
@@ -54,10 +54,10 @@ pub fn status(pod: &Pod, observed: &Observed, now: Timestamp) -> PodStatus {
     // started are already complete.
     let reported = rejected || (terminal && observed.containers.is_empty());
     if !reported {
-        let title = spec::display_name(pod);
-        let completed_init = initialization::completed_count(pod_spec, observed);
+        let display_name = spec::display_name(pod);
+        let completed_init = initialization::count_completed(pod_spec, observed);
         let init = spec::init_containers(pod_spec);
-        let live = observed.live().next().is_some();
+        let live = observed.live_attempts().next().is_some();
         // If the Pod was stopped, containers that never ran are reported as lost. Those behind an
         // unfinished init container stay waiting.
         let stopped = finished && !live && stop.is_some();
@@ -73,8 +73,8 @@ pub fn status(pod: &Pod, observed: &Observed, now: Timestamp) -> PodStatus {
         };
         let build = |role: Role, container: &Container, list: Option<&Vec<ContainerStatus>>| {
             let context = PodContext {
-                policy: Policy::new(pod_spec, role, container),
-                pod: &title,
+                policy: EffectiveRestartPolicy::new(pod_spec, role, container),
+                pod: &display_name,
                 initializing: !init.is_empty(),
                 restart,
                 stopping_since: observed
@@ -83,8 +83,8 @@ pub fn status(pod: &Pod, observed: &Observed, now: Timestamp) -> PodStatus {
                 finished: is_final(container),
                 now,
             };
-            final_container_status(list, &container.name, terminal).unwrap_or_else(|| {
-                container_status(container, observed.containers.get(&container.name), context)
+            find_final_container_status(list, &container.name, terminal).unwrap_or_else(|| {
+                build_container_status(container, observed.containers.get(&container.name), context)
             })
         };
         let init_statuses: Vec<ContainerStatus> = init
@@ -104,7 +104,7 @@ pub fn status(pod: &Pod, observed: &Observed, now: Timestamp) -> PodStatus {
         let app = |container| build(Role::App, container, old.container_statuses.as_ref());
         let mut statuses: Vec<ContainerStatus> = pod_spec.containers.iter().map(app).collect();
         // As upstream: init containers in their order, the others by name.
-        statuses.sort_by(|one, other| one.name.cmp(&other.name));
+        statuses.sort_by(|left, right| left.name.cmp(&right.name));
         new.container_statuses = Some(statuses);
         let ephemeral: Vec<ContainerStatus> = spec::ephemeral_containers(pod_spec)
             .map(|(container, _)| {
@@ -122,17 +122,17 @@ pub fn status(pod: &Pod, observed: &Observed, now: Timestamp) -> PodStatus {
             &mut new.container_statuses,
             &mut new.ephemeral_container_statuses,
         ];
-        let all = lists.into_iter().flatten().flatten();
-        all.for_each(|status| shorten_messages(status, share));
+        let all_statuses = lists.into_iter().flatten().flatten();
+        all_statuses.for_each(|status| shorten_messages(status, share));
     }
-    let updates = condition_updates(pod_spec, observed, &new, old);
+    let updates = build_condition_updates(pod_spec, observed, &new, old);
     let existing = new.conditions.take().unwrap_or_default();
     new.conditions = Some(condition::merge(existing, updates, pod.metadata.generation, now));
     new
 }
 
 /// The terminated state of a container of a terminal Pod is never rewritten.
-fn final_container_status(
+fn find_final_container_status(
     list: Option<&Vec<ContainerStatus>>,
     name: &str,
     terminal: bool,
@@ -141,7 +141,7 @@ fn final_container_status(
     (terminal && existing.state.as_ref()?.terminated.is_some()).then(|| existing.clone())
 }
 
-fn phase(pod: &Pod, pod_spec: &PodSpec, observed: &Observed, outcome: Option<&Outcome>) -> String {
+fn compute_phase(pod: &Pod, pod_spec: &PodSpec, observed: &ObservedPod, outcome: Option<&PodOutcome>) -> String {
     if spec::has_terminated(pod) {
         return spec::phase(pod).to_owned();
     }
@@ -153,7 +153,7 @@ fn phase(pod: &Pod, pod_spec: &PodSpec, observed: &Observed, outcome: Option<&Ou
         None => {
             let was_created = |container: &Container| {
                 let newest =
-                    observed.containers.get(&container.name).and_then(|existing| existing.newest());
+                    observed.containers.get(&container.name).and_then(|existing| existing.newest_attempt());
                 newest.is_some_and(|(_, attempt)| {
                     !attempt.is_live() || attempt.has_passed_post_start(container)
                 })
@@ -164,8 +164,8 @@ fn phase(pod: &Pod, pod_spec: &PodSpec, observed: &Observed, outcome: Option<&Ou
     phase.to_owned()
 }
 
-fn pod_ip(pod_spec: &PodSpec, observed: &Observed) -> Option<String> {
-    let Sandbox::Ready { ip, .. } = &observed.sandbox else { return None };
+fn pod_ip(pod_spec: &PodSpec, observed: &ObservedPod) -> Option<String> {
+    let SandboxState::Ready { ip, .. } = &observed.sandbox else { return None };
     if pod_spec.host_network == Some(true) {
         Some(observed.host_ip.to_string())
     } else {
@@ -173,9 +173,9 @@ fn pod_ip(pod_spec: &PodSpec, observed: &Observed) -> Option<String> {
     }
 }
 
-fn condition_updates(
+fn build_condition_updates(
     pod_spec: &PodSpec,
-    observed: &Observed,
+    observed: &ObservedPod,
     new: &PodStatus,
     old: &PodStatus,
 ) -> Vec<ConditionUpdate> {
@@ -185,9 +185,9 @@ fn condition_updates(
         "Failed" => Some("PodFailed"),
         _ => None,
     };
-    let live = observed.live().any(|(_, _, attempt)| attempt.running_since().is_some());
+    let live = observed.live_attempts().any(|(_, _, attempt)| attempt.running_since().is_some());
     let sandbox_up =
-        matches!(observed.sandbox, Sandbox::Ready { .. }) && (terminal_reason.is_none() || live);
+        matches!(observed.sandbox, SandboxState::Ready { .. }) && (terminal_reason.is_none() || live);
     let ready_to_start = ConditionUpdate {
         type_: "PodReadyToStartContainers",
         status: sandbox_up,
@@ -195,19 +195,19 @@ fn condition_updates(
         message: None,
     };
 
-    let sidecar = |name: &str| {
+    let is_sidecar = |name: &str| {
         spec::init_containers(pod_spec)
             .iter()
             .any(|existing| existing.name == name && spec::init_role(existing) == Role::Sidecar)
     };
     let init_statuses = new.init_container_statuses.as_deref().unwrap_or_default();
     let reported = init_statuses.len() == spec::init_containers(pod_spec).len();
-    let done = |status: &&ContainerStatus| {
-        if sidecar(&status.name) { status.started == Some(true) } else { status.ready }
+    let is_done = |status: &&ContainerStatus| {
+        if is_sidecar(&status.name) { status.started == Some(true) } else { status.ready }
     };
     let unfinished: Vec<&str> = init_statuses
         .iter()
-        .filter(|status| !done(status))
+        .filter(|status| !is_done(status))
         .map(|status| status.name.as_str())
         .collect();
     let init = if initialization::is_complete(pod_spec, observed)
@@ -223,14 +223,14 @@ fn condition_updates(
         ConditionUpdate::new_false("Initialized", "ContainersNotInitialized", Some(message))
     };
 
-    let ready_now = |name: &str| {
-        let mut all = init_statuses.iter().chain(new.container_statuses.iter().flatten());
-        all.find(|status| status.name == name).is_none_or(|status| status.ready)
+    let is_ready = |name: &str| {
+        let mut statuses = init_statuses.iter().chain(new.container_statuses.iter().flatten());
+        statuses.find(|status| status.name == name).is_none_or(|status| status.ready)
     };
-    let counted = spec::roles(pod_spec)
+    let counted = spec::containers_with_roles(pod_spec)
         .filter(|(role, _)| *role != Role::Init)
         .map(|(_, container)| container.name.as_str());
-    let unready: Vec<&str> = counted.filter(|name| !ready_now(name)).collect();
+    let unready: Vec<&str> = counted.filter(|name| !is_ready(name)).collect();
     let ready = |type_| match terminal_reason {
         Some(reason) => ConditionUpdate::new_false(type_, reason, None),
         None if unready.is_empty() && new.container_statuses.is_some() => {
@@ -243,7 +243,7 @@ fn condition_updates(
         ),
     };
     let containers_ready = ready("ContainersReady");
-    let gates = if containers_ready.status { unmet_gates(pod_spec, old) } else { Vec::new() };
+    let gates = if containers_ready.status { find_unmet_gates(pod_spec, old) } else { Vec::new() };
     let pod_ready = if gates.is_empty() {
         ready("Ready")
     } else {
@@ -290,7 +290,7 @@ fn condition_updates(
 }
 
 /// Returns a message for each unsatisfied readiness gate.
-fn unmet_gates(pod_spec: &PodSpec, old: &PodStatus) -> Vec<String> {
+fn find_unmet_gates(pod_spec: &PodSpec, old: &PodStatus) -> Vec<String> {
     let gates = pod_spec.readiness_gates.iter().flatten();
     gates
         .filter_map(|gate| {

@@ -8,13 +8,13 @@ use serde_json::{Value, json};
 
 use super::{
     attempt::AttemptState,
-    observed::{ImageFailure, Observation, Observed, PodEviction, Rejection, Sandbox, VolumeState},
-    outcome::backoff_seconds,
-    patch::status_patch,
-    record::Record,
+    observed::{ImageFailure, Observation, ObservedPod, PodEviction, Rejection, SandboxState, VolumeState},
+    outcome::compute_backoff_seconds,
+    patch::build_status_patch,
+    record::PodRecord,
     recovery::recover,
-    spec::changed_images,
-    status::status,
+    spec::find_changed_images,
+    status::compute_status,
     step::{PodAction, step, step_with_status_delayed},
 };
 
@@ -80,15 +80,15 @@ pub(super) fn running(container: &str, attempt: u32, started: i64) -> Observatio
     run(container, attempt, AttemptState::Running { started_at: at(started) })
 }
 
-pub(super) fn observed(observations: Vec<Observation>) -> Observed {
-    let mut observed = Observed::new(at(0));
+pub(super) fn observed(observations: Vec<Observation>) -> ObservedPod {
+    let mut observed = ObservedPod::new(at(0));
     observed.apply(Observation::SandboxReady { ip: Some("10.0.0.9".into()), created_at: at(0) });
     observations.into_iter().for_each(|observation| observed.apply(observation));
     observed
 }
 
 /// Formats a status as `phase; container=state, …; Ready reason`.
-pub(super) fn summary(status: &PodStatus) -> String {
+pub(super) fn summarize(status: &PodStatus) -> String {
     let states = status.container_statuses.iter().flatten().map(|container| {
         let state = container.state.clone().unwrap_or_default();
         let text = match (state.waiting, state.running, state.terminated) {
@@ -131,10 +131,10 @@ fn ephemeral_container_lifecycle() {
     assert_eq!(plan(vec![running("a", 0, 0), ready]), [start]);
     assert_eq!(plan(vec![running("a", 0, 0), exited("e", 0, 1, 1, 2)]), []);
     let reported = |observations: Vec<Observation>| {
-        let status = status(&pod, &observed(observations), at(5));
+        let status = compute_status(&pod, &observed(observations), at(5));
         let state = status.ephemeral_container_statuses.as_ref().unwrap()[0].state.clone().unwrap();
         (
-            summary(&status),
+            summarize(&status),
             state.running.is_some(),
             state.terminated.map(|terminated| terminated.exit_code),
         )
@@ -237,8 +237,8 @@ fn phases_and_container_states() {
         ),
     ];
     for (policy, containers, observations, expected) in cases {
-        let actual = status(&pod(policy, containers, json!({})), &observed(observations), at(5));
-        assert_eq!(summary(&actual), expected, "{policy}");
+        let actual = compute_status(&pod(policy, containers, json!({})), &observed(observations), at(5));
+        assert_eq!(summarize(&actual), expected, "{policy}");
     }
 }
 
@@ -250,10 +250,10 @@ fn status_delay_skips_only_non_terminal_updates() {
         [(vec![], false), (vec![running("a", 0, 0)], false), (vec![exited("a", 0, 0, 0, 1)], true)];
     for (observations, reported) in cases {
         let pod_state = observed(observations);
-        let mut all = step(Some(&pod), &pod_state, at(5));
+        let mut expected = step(Some(&pod), &pod_state, at(5));
         let delayed = step_with_status_delayed(Some(&pod), &pod_state, at(5));
-        all.retain(|action| reported || !matches!(action, PodAction::UpdateStatus(_)));
-        assert_eq!(delayed, all);
+        expected.retain(|action| reported || !matches!(action, PodAction::UpdateStatus(_)));
+        assert_eq!(delayed, expected);
         assert_eq!(
             delayed.iter().any(|action| matches!(action, PodAction::UpdateStatus(_))),
             reported
@@ -264,7 +264,7 @@ fn status_delay_skips_only_non_terminal_updates() {
 #[test]
 fn addresses_times_and_conditions() {
     let actual =
-        status(&pod("Never", &["a"], json!({})), &observed(vec![running("a", 0, 1)]), at(5));
+        compute_status(&pod("Never", &["a"], json!({})), &observed(vec![running("a", 0, 1)]), at(5));
     assert_eq!(actual.pod_ip.as_deref(), Some("10.0.0.9"));
     assert_eq!(actual.host_ip.as_deref(), Some("127.0.0.1"));
     assert_eq!(actual.start_time.unwrap().0, at(0));
@@ -304,7 +304,7 @@ fn reports_container_resources_mounts_and_messages() {
     let pod_state =
         observed(vec![run("b", 0, AttemptState::Exited(long_message)), running("a", 0, 0)]);
     let reported =
-        serde_json::to_value(status(&pod, &pod_state, at(5)).container_statuses).unwrap();
+        serde_json::to_value(compute_status(&pod, &pod_state, at(5)).container_statuses).unwrap();
     assert_eq!((&reported[0]["name"], &reported[1]["name"]), (&json!("a"), &json!("b")), "by name");
     assert_eq!(
         (&reported[0]["resources"], &reported[0]["allocatedResources"]),
@@ -353,10 +353,10 @@ fn init_containers_run_before_the_others() {
     assert!(starts(vec![running("i", 0, 0)]).is_empty());
     assert_eq!(starts(vec![exited("i", 0, 0, 0, 1)]), ["j"]);
     assert_eq!(starts(vec![exited("i", 0, 0, 0, 1), exited("j", 0, 0, 1, 2)]), ["a"]);
-    let failed = status(&pod, &observed(vec![exited("i", 0, 1, 0, 1)]), at(5));
-    assert_eq!(summary(&failed), "Failed; a=PodInitializing r0; PodFailed");
-    let waiting = status(&pod, &observed(vec![running("i", 0, 0)]), at(5));
-    assert_eq!(summary(&waiting), "Pending; a=PodInitializing r0; ContainersNotReady");
+    let failed = compute_status(&pod, &observed(vec![exited("i", 0, 1, 0, 1)]), at(5));
+    assert_eq!(summarize(&failed), "Failed; a=PodInitializing r0; PodFailed");
+    let waiting = compute_status(&pod, &observed(vec![running("i", 0, 0)]), at(5));
+    assert_eq!(summarize(&waiting), "Pending; a=PodInitializing r0; ContainersNotReady");
     let initialized = waiting
         .conditions
         .unwrap()
@@ -403,7 +403,7 @@ fn restart_backoff() {
         }
     }
     assert_eq!(
-        [1, 2, 5, 6, 99].map(|failures| backoff_seconds(failures, 10, 300)),
+        [1, 2, 5, 6, 99].map(|failures| compute_backoff_seconds(failures, 10, 300)),
         [10, 20, 160, 300, 300]
     );
 }
@@ -415,7 +415,7 @@ fn image_pull_waits_for_volumes() {
         Observation::VolumeMissing { container: "a".into(), message: "no".into(), at: at(5) };
     let pod_state = observed(vec![Observation::ImagePulling { container: "a".into() }, missing]);
     assert_eq!(
-        summary(&status(&pod, &pod_state, at(5))),
+        summarize(&compute_status(&pod, &pod_state, at(5))),
         "Pending; a=ContainerCreating r0; ContainersNotReady"
     );
     let pull = PodAction::PullImage { container: "a".into() };
@@ -484,10 +484,10 @@ fn missing_dependencies_are_retried_without_backoff() {
 /// Correcting an image name skips the old image's backoff.
 #[test]
 fn changed_image_is_pulled_immediately() {
-    let (before, mut now) =
+    let (before, mut updated) =
         (pod("Never", &["a", "b"], json!({})), pod("Never", &["a", "b"], json!({})));
-    now.spec.as_mut().unwrap().containers[0].image = Some("busybox:2".into());
-    assert_eq!(changed_images(&before, &now), ["a"]);
+    updated.spec.as_mut().unwrap().containers[0].image = Some("busybox:2".into());
+    assert_eq!(find_changed_images(&before, &updated), ["a"]);
     let pull = PodAction::PullImage { container: "a".into() };
     for reason in [ImageFailure::Pull, ImageFailure::NeverPull, ImageFailure::InvalidName] {
         let mut pod_state = observed(vec![Observation::ImageFailed {
@@ -496,9 +496,9 @@ fn changed_image_is_pulled_immediately() {
             message: "no".into(),
             at: at(0),
         }]);
-        assert!(!step(Some(&now), &pod_state, at(5)).contains(&pull), "{reason:?}");
+        assert!(!step(Some(&updated), &pod_state, at(5)).contains(&pull), "{reason:?}");
         pod_state.apply(Observation::ImageChanged { container: "a".into() });
-        assert!(step(Some(&now), &pod_state, at(5)).contains(&pull), "{reason:?}");
+        assert!(step(Some(&updated), &pod_state, at(5)).contains(&pull), "{reason:?}");
     }
     // An in-flight pull of the old image finishes first, and its result is ignored.
     let ready = Observation::ImageReady { container: "a".into() };
@@ -511,13 +511,13 @@ fn changed_image_is_pulled_immediately() {
     for result in [ready.clone(), invalid] {
         let mut pod_state = observed(vec![Observation::ImagePulling { container: "a".into() }]);
         pod_state.apply(Observation::ImageChanged { container: "a".into() });
-        assert!(!step(Some(&now), &pod_state, at(5)).contains(&pull), "{result:?}");
+        assert!(!step(Some(&updated), &pod_state, at(5)).contains(&pull), "{result:?}");
         pod_state.apply(result.clone());
-        assert!(step(Some(&now), &pod_state, at(5)).contains(&pull), "{result:?}");
+        assert!(step(Some(&updated), &pod_state, at(5)).contains(&pull), "{result:?}");
         pod_state.apply(Observation::ImagePulling { container: "a".into() });
         pod_state.apply(ready.clone());
         let start = PodAction::StartContainer { container: "a".into(), attempt: 0 };
-        assert!(step(Some(&now), &pod_state, at(5)).contains(&start), "{result:?}");
+        assert!(step(Some(&updated), &pod_state, at(5)).contains(&start), "{result:?}");
     }
 }
 
@@ -526,7 +526,7 @@ fn changed_image_is_pulled_immediately() {
 fn succeeded_container_does_not_rerun_after_reboot() {
     let mut pod = pod("OnFailure", &["a", "b"], json!({}));
     pod.status =
-        Some(status(&pod, &observed(vec![exited("a", 0, 0, 0, 1), running("b", 0, 0)]), at(2)));
+        Some(compute_status(&pod, &observed(vec![exited("a", 0, 0, 0, 1), running("b", 0, 0)]), at(2)));
     let lost = |name: &str| {
         let (id, image, image_id) =
             (format!("u_{name}_0"), "busybox".to_owned(), "sha256:1".to_owned());
@@ -542,8 +542,8 @@ fn succeeded_container_does_not_rerun_after_reboot() {
         created_at: at(0),
         containers: [lost("a"), lost("b")].into(),
     };
-    let pod_state = recover(Some(&pod), Some(&on_disk), &Record::default(), at(9));
-    let reported = summary(&status(&pod, &pod_state, at(9)));
+    let pod_state = recover(Some(&pod), Some(&on_disk), &PodRecord::default(), at(9));
+    let reported = summarize(&compute_status(&pod, &pod_state, at(9)));
     assert_eq!(
         reported,
         "Running; a=Completed(0) r0, b=ContainerStatusUnknown(137) r0; ContainersNotReady"
@@ -574,11 +574,11 @@ fn enforces_active_deadline() {
     assert!(step(Some(&pod), &signalled, at(14)).contains(&PodAction::WakeAt(at(15))));
     assert!(step(Some(&pod), &signalled, at(15)).contains(&kill));
     signalled.apply(exited("a", 0, 143, 0, 15));
-    let terminated = status(&pod, &signalled, at(15));
+    let terminated = compute_status(&pod, &signalled, at(15));
     assert_eq!(terminated.reason.as_deref(), Some("DeadlineExceeded"));
-    assert_eq!(summary(&terminated), "Failed; a=Error(143) r0; PodFailed");
+    assert_eq!(summarize(&terminated), "Failed; a=Error(143) r0; PodFailed");
     // A Pod that finished in time succeeds even if the agent notices late.
-    let early = status(&pod, &observed(vec![exited("a", 0, 0, 0, 9)]), at(50));
+    let early = compute_status(&pod, &observed(vec![exited("a", 0, 0, 0, 9)]), at(50));
     assert_eq!((early.phase.as_deref(), early.reason), (Some("Succeeded"), None));
 }
 
@@ -597,7 +597,7 @@ fn backward_clock_jump_does_not_undo_deadline() {
         at: at(10),
     };
     let sent = Observation::TerminateSent { container: "a".into(), attempt: 0, at: at(10) };
-    let record = Record::from_observed(&observed(vec![
+    let record = PodRecord::from_observed(&observed(vec![
         running("a", 0, 0),
         Observation::DeadlineExceeded,
         Observation::StopBegan { at: at(10) },
@@ -613,7 +613,7 @@ fn backward_clock_jump_does_not_undo_deadline() {
         id: "u_a_0".into()
     }));
     pod_state.apply(exited("a", 0, 0, 0, -8999));
-    assert_eq!(status(&pod, &pod_state, at(-8999)).reason.as_deref(), Some("DeadlineExceeded"));
+    assert_eq!(compute_status(&pod, &pod_state, at(-8999)).reason.as_deref(), Some("DeadlineExceeded"));
 }
 
 #[test]
@@ -627,7 +627,7 @@ fn eviction_removes_volumes_before_status_write() {
     ] {
         pod.status = None;
         let mut pod_state = observed(vec![before]);
-        for observation in super::outcome::on_eviction(
+        for observation in super::outcome::build_eviction_observations(
             &pod,
             &pod_state,
             PodEviction { message: "m".into(), by_pressure: true },
@@ -642,7 +642,7 @@ fn eviction_removes_volumes_before_status_write() {
         pod_state.apply(exited("a", 0, 0, 0, 1));
         assert!(step(Some(&pod), &pod_state, at(2)).contains(&PodAction::RemoveVolumes));
         pod_state.apply(Observation::Volumes(VolumeState::Removing));
-        pod.status = Some(status(&pod, &pod_state, at(2)));
+        pod.status = Some(compute_status(&pod, &pod_state, at(2)));
         assert_eq!(pod.status.as_ref().unwrap().reason.as_deref(), reason);
         assert_eq!(step(Some(&pod), &pod_state, at(2)), []);
         pod_state.apply(Observation::Volumes(VolumeState::Removed));
@@ -654,14 +654,14 @@ fn eviction_removes_volumes_before_status_write() {
 #[test]
 fn sandbox_is_recreated_only_after_lost_exits_are_reported() {
     let mut pod = pod("OnFailure", &["a"], json!({}));
-    let recovered = |lost| Observed {
-        sandbox: Sandbox::Ready { ip: None, current: false },
+    let recovered = |lost| ObservedPod {
+        sandbox: SandboxState::Ready { ip: None, current: false },
         ..observed(vec![run("a", 0, AttemptState::Exited(Exit { lost, ..exit(137, 0, 1) }))])
     };
     assert!(step(Some(&pod), &recovered(false), at(2)).contains(&PodAction::CreateSandbox));
     let pod_state = recovered(true);
     assert!(!step(Some(&pod), &pod_state, at(2)).contains(&PodAction::CreateSandbox));
-    pod.status = Some(status(&pod, &pod_state, at(2)));
+    pod.status = Some(compute_status(&pod, &pod_state, at(2)));
     assert!(step(Some(&pod), &pod_state, at(2)).contains(&PodAction::CreateSandbox));
 }
 
@@ -685,8 +685,8 @@ fn container_in_backoff_at_deadline_is_lost() {
         (5, stopped, "Failed; a=ContainerStatusUnknown(137) r1, b=Error(143) r1; PodFailed"),
     ];
     for (second, later, expected) in cases {
-        let actual = status(&pod, &observed([failing(), later].concat()), at(second));
-        assert_eq!(summary(&actual), expected, "{second}");
+        let actual = compute_status(&pod, &observed([failing(), later].concat()), at(second));
+        assert_eq!(summarize(&actual), expected, "{second}");
         let last = actual.container_statuses.unwrap()[0].last_state.clone().unwrap();
         assert_eq!(last.terminated.unwrap().exit_code, 3, "{second}");
     }
@@ -698,7 +698,7 @@ fn only_pressure_on_the_node_is_a_disruption() {
     for by_pressure in [true, false] {
         let evicted = Observation::Evicted(PodEviction { message: "why".into(), by_pressure });
         let pod_state = observed(vec![running("a", 0, 0), evicted, exited("a", 0, 137, 0, 1)]);
-        let actual = status(&pod("Never", &["a"], json!({})), &pod_state, at(5));
+        let actual = compute_status(&pod("Never", &["a"], json!({})), &pod_state, at(5));
         assert_eq!(
             (actual.phase.as_deref(), actual.reason.as_deref(), actual.message.as_deref()),
             (Some("Failed"), Some("Evicted"), Some("why"))
@@ -720,7 +720,7 @@ fn a_rejection_because_of_node_pressure_is_a_disruption() {
     for (reason, expected) in [("Evicted", true), ("OutOfcpu", false)] {
         let mut pod_state = observed(vec![]);
         pod_state.rejection = Some(Rejection { reason: reason.into(), message: "why".into() });
-        let actual = status(&pod("Never", &["a"], json!({})), &pod_state, at(5));
+        let actual = compute_status(&pod("Never", &["a"], json!({})), &pod_state, at(5));
         let disrupted = actual
             .conditions
             .iter()
@@ -739,8 +739,8 @@ fn a_rejection_because_of_node_pressure_is_a_disruption() {
 fn recovers_eviction_from_api_status() {
     let mut pod = pod("OnFailure", &["a"], json!({}));
     let evicted = Observation::Evicted(PodEviction { message: "why".into(), by_pressure: true });
-    pod.status = Some(status(&pod, &observed(vec![running("a", 0, 0), evicted]), at(1)));
-    let actual = status(&pod, &recover(Some(&pod), None, &Record::default(), at(2)), at(2));
+    pod.status = Some(compute_status(&pod, &observed(vec![running("a", 0, 0), evicted]), at(1)));
+    let actual = compute_status(&pod, &recover(Some(&pod), None, &PodRecord::default(), at(2)), at(2));
     assert_eq!(
         (actual.phase.as_deref(), actual.reason.as_deref(), actual.message.as_deref()),
         (Some("Failed"), Some("Evicted"), Some("why"))
@@ -754,7 +754,7 @@ fn recovers_eviction_from_api_status() {
         }],
     });
     pod.status = Some(piecework_codec::from_value(marked).unwrap());
-    assert_eq!(recover(Some(&pod), None, &Record::default(), at(2)).evicted, None);
+    assert_eq!(recover(Some(&pod), None, &PodRecord::default(), at(2)).evicted, None);
 }
 
 #[test]
@@ -776,7 +776,7 @@ fn deletion_writes_status_then_removes_sandbox_then_pod() {
     // First the status …
     let first = step(Some(&deleted(json!({}))), &pod_state, at(5));
     let [PodAction::UpdateStatus(written)] = first.as_slice() else { panic!("{first:?}") };
-    assert_eq!(summary(written), "Failed; a=Error(143) r0; PodFailed");
+    assert_eq!(summarize(written), "Failed; a=Error(143) r0; PodFailed");
     // … then the sandbox …
     let pod = deleted(serde_json::to_value(written).unwrap());
     assert_eq!(step(Some(&pod), &pod_state, at(6)), [PodAction::RemoveSandbox]);
@@ -802,8 +802,8 @@ fn pod_deleted_before_start_fails() {
             },
         }),
     );
-    let actual = status(&pod, &Observed::new(at(0)), at(1));
-    assert_eq!(summary(&actual), "Failed; a=ContainerStatusUnknown(137) r0; PodFailed");
+    let actual = compute_status(&pod, &ObservedPod::new(at(0)), at(1));
+    assert_eq!(summarize(&actual), "Failed; a=ContainerStatusUnknown(137) r0; PodFailed");
 }
 
 #[test]
@@ -821,9 +821,9 @@ fn externally_failed_pod_is_stopped_and_stays_failed() {
         "{actions:?}"
     );
     pod_state.apply(exited("a", 0, 0, 0, 6));
-    let actual = status(&pod, &pod_state, at(6));
+    let actual = compute_status(&pod, &pod_state, at(6));
     assert_eq!(
-        (summary(&actual).as_str(), actual.reason.as_deref()),
+        (summarize(&actual).as_str(), actual.reason.as_deref()),
         ("Failed; a=Completed(0) r0; PodFailed", Some("NodeLost"))
     );
 }
@@ -838,8 +838,8 @@ fn patches_contain_only_changes() {
     });
     pod.status =
         serde_json::from_value(json!({"phase": "Pending", "conditions": [scheduled]})).unwrap();
-    let live = status(&pod, &observed(vec![running("a", 0, 0)]), at(5));
-    let patch = status_patch(&pod, &live).unwrap();
+    let live = compute_status(&pod, &observed(vec![running("a", 0, 0)]), at(5));
+    let patch = build_status_patch(&pod, &live).unwrap();
     assert_eq!(patch["metadata"]["uid"], "u");
     let types: Vec<&str> = patch["status"]["conditions"]
         .as_array()
@@ -854,11 +854,11 @@ fn patches_contain_only_changes() {
         (&"PodReadyToStartContainers".into(), &"PodScheduled".into())
     );
     pod.status = Some(live.clone());
-    assert_eq!(status_patch(&pod, &live), None);
-    let later = status(&pod, &observed(vec![running("a", 0, 0)]), at(500));
-    assert_eq!(status_patch(&pod, &later), None, "time alone changes nothing");
-    let terminated = status(&pod, &observed(vec![exited("a", 0, 0, 0, 6)]), at(7));
-    let patch = status_patch(&pod, &terminated).unwrap();
+    assert_eq!(build_status_patch(&pod, &live), None);
+    let later = compute_status(&pod, &observed(vec![running("a", 0, 0)]), at(500));
+    assert_eq!(build_status_patch(&pod, &later), None, "time alone changes nothing");
+    let terminated = compute_status(&pod, &observed(vec![exited("a", 0, 0, 0, 6)]), at(7));
+    let patch = build_status_patch(&pod, &terminated).unwrap();
     let keys: Vec<_> = patch["status"].as_object().unwrap().keys().collect();
     assert_eq!(keys.len(), 3, "phase, conditions and containerStatuses: {keys:?}");
 }

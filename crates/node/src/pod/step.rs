@@ -9,8 +9,8 @@ use k8s_openapi::api::core::v1::{Container as ContainerSpec, Pod, PodSpec, PodSt
 use super::{
     attempt::{Attempt, AttemptState, HookState},
     forced_restart, initialization,
-    observed::{Container, Image, ImageFailure, Observed, Sandbox, VolumeState},
-    outcome::{self, Next, StopReason},
+    observed::{ObservedContainer, ImageState, ImageFailure, ObservedPod, SandboxState, VolumeState},
+    outcome::{self, NextState, StopReason},
     patch,
     probe::{self, ProbeKind},
     spec::{self, Role},
@@ -21,7 +21,7 @@ use crate::limits::{
     SANDBOX_BACKOFF_CAP_SECONDS,
 };
 
-/// An action for the worker, which marks it as in flight in `Observed` before executing it.
+/// An action for the worker, which marks it as in flight in `ObservedPod` before executing it.
 #[derive(Debug, Clone, PartialEq)]
 pub enum PodAction {
     /// Create the namespaces, network and parent cgroup, or verify a sandbox found on disk.
@@ -100,14 +100,14 @@ pub enum TerminationReason {
 }
 
 /// Computes the next actions for a Pod. `desired` is `None` if the Pod no longer exists in the API.
-pub fn step(desired: Option<&Pod>, observed: &Observed, now: Timestamp) -> Vec<PodAction> {
+pub fn step(desired: Option<&Pod>, observed: &ObservedPod, now: Timestamp) -> Vec<PodAction> {
     plan(desired, observed, now, false)
 }
 
 /// Like [`step`], but omits status updates unless the Pod has finished.
 pub fn step_with_status_delayed(
     desired: Option<&Pod>,
-    observed: &Observed,
+    observed: &ObservedPod,
     now: Timestamp,
 ) -> Vec<PodAction> {
     plan(desired, observed, now, true)
@@ -115,7 +115,7 @@ pub fn step_with_status_delayed(
 
 fn plan(
     desired: Option<&Pod>,
-    observed: &Observed,
+    observed: &ObservedPod,
     now: Timestamp,
     delay_status: bool,
 ) -> Vec<PodAction> {
@@ -125,31 +125,31 @@ fn plan(
 
     // The sandbox is removed only after the final status write, so nothing can change any more.
     if spec::has_terminated(pod)
-        && matches!(observed.sandbox, Sandbox::Removed)
+        && matches!(observed.sandbox, SandboxState::Removed)
         && !spec::is_deleted(pod)
     {
         return actions;
     }
     let should_report = !delay_status
         || spec::has_terminated(pod)
-        || outcome::final_outcome(pod, observed, now).is_some();
-    let next_status = should_report.then(|| status::status(pod, observed, now));
+        || outcome::compute_final_outcome(pod, observed, now).is_some();
+    let next_status = should_report.then(|| status::compute_status(pod, observed, now));
     let written = next_status.as_ref().is_some_and(|next| !patch::differs(pod, next));
     if let Some(next) = next_status.filter(|_| !written) {
         actions.push(PodAction::UpdateStatus(Box::new(next)));
     }
 
-    match outcome::stop_reason(pod, observed, now) {
+    match outcome::find_stop_reason(pod, observed, now) {
         Some(stop) => {
             termination::stop_pod(pod, observed, now, &mut actions);
             plan_probes(pod_spec, observed, now, true, &mut actions);
-            let all_exited = observed.live().next().is_none();
+            let all_exited = observed.live_attempts().next().is_none();
             // The sandbox holds the exit records, so keep it until the final status is written.
             if all_exited && written && stop == StopReason::Terminal {
                 plan_cleanup(pod, observed, now, &mut actions);
             } else if all_exited
                 && observed.volumes == VolumeState::RemovalRequested
-                && matches!(observed.sandbox, Sandbox::Ready { .. })
+                && matches!(observed.sandbox, SandboxState::Ready { .. })
             {
                 actions.push(PodAction::RemoveVolumes);
             }
@@ -170,10 +170,10 @@ fn plan(
 }
 
 /// Plans for a Pod that no longer exists: a minimal grace period, then kill and clean up.
-fn plan_removed_pod(observed: &Observed, now: Timestamp) -> Vec<PodAction> {
+fn plan_removed_pod(observed: &ObservedPod, now: Timestamp) -> Vec<PodAction> {
     let mut actions = Vec::new();
-    if observed.live().any(|(_, _, attempt)| attempt.state == AttemptState::Starting)
-        || matches!(observed.sandbox, Sandbox::Creating { .. })
+    if observed.live_attempts().any(|(_, _, attempt)| attempt.state == AttemptState::Starting)
+        || matches!(observed.sandbox, SandboxState::Creating { .. })
     {
         // Wait for in-flight creations, so that nothing appears after the removal. That may take
         // long, so stop the running containers now: their resources have already been released.
@@ -183,22 +183,22 @@ fn plan_removed_pod(observed: &Observed, now: Timestamp) -> Vec<PodAction> {
                 attempt,
                 id: state.id.clone(),
             };
-            actions.extend(termination::running(observed).map(kill));
+            actions.extend(termination::running_attempts(observed).map(kill));
         }
         return actions;
     }
     match observed.sandbox {
-        Sandbox::Absent | Sandbox::Removed => {
+        SandboxState::Absent | SandboxState::Removed => {
             if !observed.discarded {
                 actions.push(PodAction::Discard);
             }
         }
-        Sandbox::Removing { .. } | Sandbox::RemoveFailed { .. } => {
-            remove_sandbox(observed, now, &mut actions)
+        SandboxState::Removing { .. } | SandboxState::RemoveFailed { .. } => {
+            plan_sandbox_removal(observed, now, &mut actions)
         }
         _ => {
             if !termination::stop_removed_pod(observed, now, &mut actions) {
-                remove_sandbox(observed, now, &mut actions);
+                plan_sandbox_removal(observed, now, &mut actions);
             }
         }
     }
@@ -206,11 +206,11 @@ fn plan_removed_pod(observed: &Observed, now: Timestamp) -> Vec<PodAction> {
 }
 
 /// Adds the due `postStart` hooks of running containers.
-fn plan_hooks(pod_spec: &PodSpec, observed: &Observed, actions: &mut Vec<PodAction>) {
+fn plan_hooks(pod_spec: &PodSpec, observed: &ObservedPod, actions: &mut Vec<PodAction>) {
     for container in
         spec::all_containers(pod_spec).filter(|container| spec::post_start(container).is_some())
     {
-        let running = observed.containers.get(&container.name).and_then(|state| state.running());
+        let running = observed.containers.get(&container.name).and_then(|state| state.running_attempt());
         if let Some((attempt, state)) = running
             .filter(|(_, state)| state.post_start == HookState::Due && state.termination.is_none())
         {
@@ -226,16 +226,16 @@ fn plan_hooks(pod_spec: &PodSpec, observed: &Observed, actions: &mut Vec<PodActi
 /// Adds the due probes.
 fn plan_probes(
     pod_spec: &PodSpec,
-    observed: &Observed,
+    observed: &ObservedPod,
     now: Timestamp,
     stopping: bool,
     actions: &mut Vec<PodAction>,
 ) {
-    for (role, container) in spec::roles(pod_spec) {
-        let running = observed.containers.get(&container.name).and_then(|state| state.running());
+    for (role, container) in spec::containers_with_roles(pod_spec) {
+        let running = observed.containers.get(&container.name).and_then(|state| state.running_attempt());
         let Some((attempt, state)) = running.filter(|_| role != Role::Init) else { continue };
         for kind in ProbeKind::ALL {
-            match probe::next(container, state, kind, stopping) {
+            match probe::compute_due_time(container, state, kind, stopping) {
                 Some(time) if time > now => actions.push(PodAction::WakeAt(time)),
                 Some(_) => actions.push(PodAction::Probe {
                     container: container.name.clone(),
@@ -250,25 +250,25 @@ fn plan_probes(
 }
 
 /// Cleans up a finished Pod: first the sandbox, then the API object if it is being deleted.
-fn plan_cleanup(pod: &Pod, observed: &Observed, now: Timestamp, actions: &mut Vec<PodAction>) {
+fn plan_cleanup(pod: &Pod, observed: &ObservedPod, now: Timestamp, actions: &mut Vec<PodAction>) {
     match observed.sandbox {
         // Wait for the creation to finish before removing the sandbox.
-        Sandbox::Creating { .. } => {}
-        Sandbox::Absent | Sandbox::Removed => {
+        SandboxState::Creating { .. } => {}
+        SandboxState::Absent | SandboxState::Removed => {
             if spec::is_deleted(pod) && !observed.final_delete_done {
                 actions.push(PodAction::FinalDelete);
             }
         }
-        _ => remove_sandbox(observed, now, actions),
+        _ => plan_sandbox_removal(observed, now, actions),
     }
 }
 
-fn remove_sandbox(observed: &Observed, now: Timestamp, actions: &mut Vec<PodAction>) {
+fn plan_sandbox_removal(observed: &ObservedPod, now: Timestamp, actions: &mut Vec<PodAction>) {
     match &observed.sandbox {
         _ if observed.volumes == VolumeState::Removing => {}
-        Sandbox::Removing { .. } => {}
-        Sandbox::RemoveFailed { failures, at } => {
-            let retry_at = outcome::retry_at(
+        SandboxState::Removing { .. } => {}
+        SandboxState::RemoveFailed { failures, at } => {
+            let retry_at = outcome::compute_retry_time(
                 *at,
                 *failures,
                 SANDBOX_BACKOFF_BASE_SECONDS,
@@ -288,34 +288,34 @@ fn remove_sandbox(observed: &Observed, now: Timestamp, actions: &mut Vec<PodActi
 /// containers. `written` is `true` if the API status is up to date.
 fn plan_startup(
     pod_spec: &PodSpec,
-    observed: &Observed,
+    observed: &ObservedPod,
     now: Timestamp,
     written: bool,
     actions: &mut Vec<PodAction>,
 ) {
-    let ready = matches!(observed.sandbox, Sandbox::Ready { current: true, .. });
-    let mut due = due_containers(pod_spec, observed, now, actions);
-    due.extend(due_ephemeral(pod_spec, observed).map(|name| (name, 0)));
+    let ready = matches!(observed.sandbox, SandboxState::Ready { current: true, .. });
+    let mut due = find_due_containers(pod_spec, observed, now, actions);
+    due.extend(find_due_ephemeral_containers(pod_spec, observed).map(|name| (name, 0)));
     // Recreating the sandbox after a reboot may delete its exit records, so report them first. This
     // is the only case in which a start waits for the API.
-    let is_lost = |state: &Container| {
+    let is_lost = |state: &ObservedContainer| {
         state
-            .newest()
+            .newest_attempt()
             .is_some_and(|(_, run)| matches!(&run.state, AttemptState::Exited(exit) if exit.lost))
     };
     let exits_reported = || written || !observed.containers.values().any(is_lost);
     // A start in flight could land in the new sandbox ahead of the init containers.
     let is_starting =
-        || observed.live().any(|(_, _, attempt)| attempt.state == AttemptState::Starting);
+        || observed.live_attempts().any(|(_, _, attempt)| attempt.state == AttemptState::Starting);
     match &observed.sandbox {
-        Sandbox::Absent => actions.push(PodAction::CreateSandbox),
-        Sandbox::Ready { current: false, .. }
+        SandboxState::Absent => actions.push(PodAction::CreateSandbox),
+        SandboxState::Ready { current: false, .. }
             if !due.is_empty() && exits_reported() && !is_starting() =>
         {
             actions.push(PodAction::CreateSandbox)
         }
-        Sandbox::Failed { failures, at, .. } => {
-            let retry_at = outcome::retry_at(
+        SandboxState::Failed { failures, at, .. } => {
+            let retry_at = outcome::compute_retry_time(
                 *at,
                 *failures,
                 SANDBOX_BACKOFF_BASE_SECONDS,
@@ -333,29 +333,29 @@ fn plan_startup(
         let state = observed.containers.get(container);
         let failure = state.and_then(|state| state.start_failure.as_ref());
         let retry_at = failure
-            .map(|failure| outcome::start_retry_at(pod_spec, container, failure))
+            .map(|failure| outcome::compute_start_retry_time(pod_spec, container, failure))
             .filter(|retry_at| *retry_at > now);
-        match (state.map_or(&Image::Unknown, |state| &state.image), retry_at) {
+        match (state.map_or(&ImageState::Unknown, |state| &state.image), retry_at) {
             // A failed start is retried from the image check, since the image may have changed or
             // been removed.
-            (Image::Unknown | Image::Ready, Some(retry_at)) => {
+            (ImageState::Unknown | ImageState::Ready, Some(retry_at)) => {
                 actions.push(PodAction::WakeAt(retry_at))
             }
-            (Image::Unknown, None) => {
+            (ImageState::Unknown, None) => {
                 actions.push(PodAction::PullImage { container: container.to_owned() })
             }
-            (Image::Ready, None) if ready => {
+            (ImageState::Ready, None) if ready => {
                 actions.push(PodAction::StartContainer { container: container.to_owned(), attempt })
             }
             (
-                Image::Ready
-                | Image::Pulling { .. }
-                | Image::Failed { reason: ImageFailure::InvalidName, .. },
+                ImageState::Ready
+                | ImageState::Pulling { .. }
+                | ImageState::Failed { reason: ImageFailure::InvalidName, .. },
                 _,
             ) => {}
-            (Image::Failed { failures, at, reason, .. }, _) => {
+            (ImageState::Failed { failures, at, reason, .. }, _) => {
                 // Wake up when the status changes to ImagePullBackOff.
-                let backoff_at = outcome::pull_error_until(*at);
+                let backoff_at = outcome::compute_pull_error_expiry(*at);
                 if *reason == ImageFailure::Pull && backoff_at > now {
                     actions.push(PodAction::WakeAt(backoff_at));
                 }
@@ -364,7 +364,7 @@ fn plan_startup(
                 } else {
                     BACKOFF_CAP_SECONDS
                 };
-                let retry_at = outcome::retry_at(*at, *failures, BACKOFF_BASE_SECONDS, cap);
+                let retry_at = outcome::compute_retry_time(*at, *failures, BACKOFF_BASE_SECONDS, cap);
                 actions.push(if retry_at <= now {
                     PodAction::PullImage { container: container.to_owned() }
                 } else {
@@ -376,30 +376,30 @@ fn plan_startup(
 }
 
 /// Returns the containers that may start now, and adds wake-ups for those in backoff.
-fn due_containers<'a>(
+fn find_due_containers<'a>(
     pod_spec: &'a PodSpec,
-    observed: &Observed,
+    observed: &ObservedPod,
     now: Timestamp,
     actions: &mut Vec<PodAction>,
 ) -> Vec<(&'a str, u32)> {
     let mut due = Vec::new();
     let mut consider = |role: Role, container: &'a ContainerSpec| {
-        match initialization::next(pod_spec, observed, role, container) {
-            Next::Start { not_before: Some(time), .. } if time > now => {
+        match initialization::decide_next(pod_spec, observed, role, container) {
+            NextState::Start { not_before: Some(time), .. } if time > now => {
                 actions.push(PodAction::WakeAt(time))
             }
-            Next::Start { attempt, .. } => {
+            NextState::Start { attempt, .. } => {
                 due.push((container.name.as_str(), attempt));
                 return spec::post_start(container).is_some()
-                    && !observed.containers.get(&container.name).is_some_and(failed_to_start);
+                    && !observed.containers.get(&container.name).is_some_and(has_failed_to_start);
             }
-            Next::Live => return post_start_pending(container, observed),
-            Next::Finished(_) => {}
+            NextState::Live => return is_post_start_pending(container, observed),
+            NextState::Finished(_) => {}
         }
         false
     };
     let init = spec::init_containers(pod_spec);
-    let completed = initialization::completed_count(pod_spec, observed);
+    let completed = initialization::count_completed(pod_spec, observed);
     for (index, container) in init.iter().enumerate().take(completed + 1) {
         let role = spec::init_role(container);
         // Exited sidecars restart at any time; regular init containers run only in sequence.
@@ -421,7 +421,7 @@ fn due_containers<'a>(
 
 /// Returns the ephemeral containers that have not been created. They run once and wait for no other
 /// container.
-fn due_ephemeral<'a>(pod_spec: &'a PodSpec, observed: &Observed) -> impl Iterator<Item = &'a str> {
+fn find_due_ephemeral_containers<'a>(pod_spec: &'a PodSpec, observed: &ObservedPod) -> impl Iterator<Item = &'a str> {
     let names =
         pod_spec.ephemeral_containers.iter().flatten().map(|container| container.name.as_str());
     names
@@ -430,12 +430,12 @@ fn due_ephemeral<'a>(pod_spec: &'a PodSpec, observed: &Observed) -> impl Iterato
 
 /// Returns `true` if the container could not be created. Its hook then does not block later
 /// containers, which may provide what it needs.
-fn failed_to_start(state: &Container) -> bool {
+fn has_failed_to_start(state: &ObservedContainer) -> bool {
     state.start_failure.is_some()
-        || matches!(state.image, Image::Failed { .. } | Image::Pulling { failures: 1.., .. })
+        || matches!(state.image, ImageState::Failed { .. } | ImageState::Pulling { failures: 1.., .. })
 }
 
-fn post_start_pending(container: &ContainerSpec, observed: &Observed) -> bool {
+fn is_post_start_pending(container: &ContainerSpec, observed: &ObservedPod) -> bool {
     let newest =
         observed.containers.get(&container.name).and_then(|state| state.attempts.last_key_value());
     newest

@@ -10,7 +10,7 @@ use k8s_openapi::api::core::v1::{Container as ContainerSpec, Pod, PodSpec};
 use super::{
     attempt::{Attempt, HookState},
     forced_restart::ForcedRestart,
-    observed::{Observed, VolumeState},
+    observed::{ObservedPod, VolumeState},
     probe::{self, ProbeKind},
     spec::{self, Role},
     step::{PodAction, TerminationReason},
@@ -18,7 +18,7 @@ use super::{
 use crate::limits::{EVICTION_GRACE_SECONDS, MIN_GRACE_SECONDS};
 
 /// A live container that must be terminated.
-struct Target<'a> {
+struct TerminationTarget<'a> {
     name: &'a str,
     number: u32,
     attempt: &'a Attempt,
@@ -33,35 +33,35 @@ struct Target<'a> {
 }
 
 /// Plans the termination of all live containers. Sidecars stop last, in reverse order.
-pub fn stop_pod(pod: &Pod, observed: &Observed, now: Timestamp, actions: &mut Vec<PodAction>) {
+pub fn stop_pod(pod: &Pod, observed: &ObservedPod, now: Timestamp, actions: &mut Vec<PodAction>) {
     let Some(pod_spec) = pod.spec.as_ref() else { return };
-    if observed.live().next().is_none() {
+    if observed.live_attempts().next().is_none() {
         return;
     }
     if observed.stopping_since.is_none() {
         actions.push(PodAction::BeginStop);
     }
     let grace = match observed.evicted.is_some() || observed.volumes != VolumeState::Kept {
-        true => spec::grace(pod).min(SignedDuration::from_secs(EVICTION_GRACE_SECONDS)),
-        false => spec::grace(pod),
+        true => spec::grace_period(pod).min(SignedDuration::from_secs(EVICTION_GRACE_SECONDS)),
+        false => spec::grace_period(pod),
     };
     let grace = observed.shutdown_grace.map_or(grace, |limit| grace.min(limit));
-    let deadline = grace_deadline(observed, grace, now, actions);
-    for (name, number, attempt) in observed.live() {
+    let deadline = plan_grace_deadline(observed, grace, now, actions);
+    for (name, number, attempt) in observed.live_attempts() {
         let spec = spec::find_container(pod, name);
-        let own = attempt
+        let individual = attempt
             .termination
             .as_ref()
             .and_then(|termination| Some((termination.began_at, termination.own_grace_seconds?)));
-        let own_deadline =
-            own.map(|(began, seconds)| saturating_add(began, SignedDuration::from_secs(seconds)));
-        let target = Target {
+        let individual_deadline =
+            individual.map(|(began, seconds)| saturating_add(began, SignedDuration::from_secs(seconds)));
+        let target = TerminationTarget {
             name,
             number,
             attempt,
             spec,
             reason: TerminationReason::PodStopping,
-            deadline: own_deadline.map_or(deadline, |own| own.min(deadline)),
+            deadline: individual_deadline.map_or(deadline, |individual| individual.min(deadline)),
             may_signal: !waits_for_others(pod_spec, observed, name),
             own_grace_seconds: None,
         };
@@ -71,20 +71,20 @@ pub fn stop_pod(pod: &Pod, observed: &Observed, now: Timestamp, actions: &mut Ve
 
 /// Gives the containers of a removed Pod their stop signal and the minimum grace period, as the
 /// kubelet does. Returns `true` until that period expires.
-pub fn stop_removed_pod(observed: &Observed, now: Timestamp, actions: &mut Vec<PodAction>) -> bool {
-    if running(observed).next().is_none() {
+pub fn stop_removed_pod(observed: &ObservedPod, now: Timestamp, actions: &mut Vec<PodAction>) -> bool {
+    if running_attempts(observed).next().is_none() {
         return false;
     }
     // Extend past the grace period: a forced deletion has none, and the Job controller removes its
     // finalizer right afterwards.
     let deadline = saturating_add(
-        grace_deadline(observed, SignedDuration::ZERO, now, actions),
+        plan_grace_deadline(observed, SignedDuration::ZERO, now, actions),
         SignedDuration::from_secs(MIN_GRACE_SECONDS),
     );
     if deadline <= now {
         return false;
     }
-    for (name, attempt, existing) in running(observed) {
+    for (name, attempt, existing) in running_attempts(observed) {
         let container = name.to_owned();
         if existing.termination.is_none() {
             let container = container.clone();
@@ -108,14 +108,14 @@ pub fn stop_removed_pod(observed: &Observed, now: Timestamp, actions: &mut Vec<P
 }
 
 /// Returns the running attempts. Starting ones are excluded because they cannot be signalled.
-pub fn running(observed: &Observed) -> impl Iterator<Item = (&str, u32, &Attempt)> {
-    observed.live().filter(|(_, _, attempt)| attempt.running_since().is_some())
+pub fn running_attempts(observed: &ObservedPod) -> impl Iterator<Item = (&str, u32, &Attempt)> {
+    observed.live_attempts().filter(|(_, _, attempt)| attempt.running_since().is_some())
 }
 
 /// Returns the end of the grace period. Each stop request counts from when it is seen, and the
 /// earliest deadline wins.
-fn grace_deadline(
-    observed: &Observed,
+fn plan_grace_deadline(
+    observed: &ObservedPod,
     grace: SignedDuration,
     now: Timestamp,
     actions: &mut Vec<PodAction>,
@@ -135,15 +135,15 @@ fn grace_deadline(
 /// image change.
 pub fn stop_failed_containers(
     pod: &Pod,
-    observed: &Observed,
+    observed: &ObservedPod,
     now: Timestamp,
     actions: &mut Vec<PodAction>,
 ) {
-    for (name, number, attempt) in observed.live() {
+    for (name, number, attempt) in observed.live_attempts() {
         let Some(spec) = spec::find_container(pod, name) else { continue };
-        let Some((reason, grace_seconds)) = termination_cause(pod, spec, attempt) else { continue };
+        let Some((reason, grace_seconds)) = find_termination_cause(pod, spec, attempt) else { continue };
         let began = attempt.termination.as_ref().map_or(now, |termination| termination.began_at);
-        let target = Target {
+        let target = TerminationTarget {
             name,
             number,
             attempt,
@@ -158,7 +158,7 @@ pub fn stop_failed_containers(
 }
 
 /// Returns the reason to terminate this container alone and its grace period in seconds.
-fn termination_cause(
+fn find_termination_cause(
     pod: &Pod,
     container: &ContainerSpec,
     attempt: &Attempt,
@@ -168,13 +168,13 @@ fn termination_cause(
     if spec::post_start(container).is_some() && attempt.post_start == HookState::Failed {
         return Some((
             TerminationReason::PostStartFailed,
-            recorded_grace.unwrap_or_else(|| spec::own_grace_seconds(pod)),
+            recorded_grace.unwrap_or_else(|| spec::termination_grace_seconds(pod)),
         ));
     }
     if attempt.forced_restart == Some(ForcedRestart::ImageChanged) {
         return Some((
             TerminationReason::ImageChanged,
-            recorded_grace.unwrap_or_else(|| spec::own_grace_seconds(pod)),
+            recorded_grace.unwrap_or_else(|| spec::termination_grace_seconds(pod)),
         ));
     }
     for (kind, reason) in [
@@ -182,11 +182,11 @@ fn termination_cause(
         (ProbeKind::Liveness, TerminationReason::LivenessFailed),
     ] {
         let Some(probe) = probe::get(container, kind) else { continue };
-        if probe::verdict(&attempt.probes, kind) == Some(false) {
+        if probe::get_verdict(&attempt.probes, kind) == Some(false) {
             let probe_grace = probe.termination_grace_period_seconds.map(|seconds| seconds.max(0));
             return Some((
                 reason,
-                recorded_grace.or(probe_grace).unwrap_or_else(|| spec::own_grace_seconds(pod)),
+                recorded_grace.or(probe_grace).unwrap_or_else(|| spec::termination_grace_seconds(pod)),
             ));
         }
     }
@@ -195,9 +195,9 @@ fn termination_cause(
 }
 
 /// Returns `true` for a sidecar while an app container, init container or later sidecar is live.
-fn waits_for_others(pod_spec: &PodSpec, observed: &Observed, name: &str) -> bool {
+fn waits_for_others(pod_spec: &PodSpec, observed: &ObservedPod, name: &str) -> bool {
     let order: Vec<(Role, &str)> =
-        spec::roles(pod_spec).map(|(role, container)| (role, container.name.as_str())).collect();
+        spec::containers_with_roles(pod_spec).map(|(role, container)| (role, container.name.as_str())).collect();
     let Some(own_index) = order
         .iter()
         .position(|(_, other)| *other == name)
@@ -205,7 +205,7 @@ fn waits_for_others(pod_spec: &PodSpec, observed: &Observed, name: &str) -> bool
     else {
         return false;
     };
-    observed.live().any(|(other, ..)| {
+    observed.live_attempts().any(|(other, ..)| {
         let index = order.iter().position(|(_, existing)| *existing == other);
         index.is_some_and(|index| {
             index != own_index && (order[index].0 != Role::Sidecar || index > own_index)
@@ -213,7 +213,7 @@ fn waits_for_others(pod_spec: &PodSpec, observed: &Observed, name: &str) -> bool
     })
 }
 
-impl Target<'_> {
+impl TerminationTarget<'_> {
     fn plan(&self, now: Timestamp, actions: &mut Vec<PodAction>) {
         let termination = self.attempt.termination.as_ref();
         if self.attempt.running_since().is_none()
@@ -264,12 +264,12 @@ impl Target<'_> {
             Some(sent) => {
                 let earliest = saturating_add(sent, SignedDuration::from_secs(MIN_GRACE_SECONDS));
                 let kill_at = self.deadline.max(earliest);
-                actions.push(if kill_at <= now { self.kill() } else { PodAction::WakeAt(kill_at) });
+                actions.push(if kill_at <= now { self.build_kill_action() } else { PodAction::WakeAt(kill_at) });
             }
         }
     }
 
-    fn kill(&self) -> PodAction {
+    fn build_kill_action(&self) -> PodAction {
         PodAction::Kill {
             container: self.name.to_owned(),
             attempt: self.number,

@@ -37,7 +37,7 @@ pub fn select_for_removal(logs: &[i64], running: i64, shortage: &Shortage) -> Ve
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::pressure::signal::{Observed, Signal};
+    use crate::pressure::signal::{Measurement, Signal};
 
     #[test]
     fn removes_logs_only_if_they_cause_pressure() {
@@ -45,7 +45,7 @@ mod tests {
         let shortage = Shortage {
             signal: Signal::NodeDiskAvailable,
             threshold: 100,
-            observed: Observed { available: 90, capacity: 1000 },
+            observed: Measurement { available: 90, capacity: 1000 },
         };
         let rows: [(&[i64], i64, &[usize]); 7] = [
             (&[], 0, &[]),

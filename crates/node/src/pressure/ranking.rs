@@ -6,14 +6,14 @@
 use std::cmp::Reverse;
 
 use k8s_openapi::api::core::v1::Pod;
-use piecework_api::quantity::{Quantity, canonical};
+use piecework_api::quantity::{Quantity, canonicalize};
 
 use super::{
     signal::{Signal, format_binary},
     state::Shortage,
 };
 use crate::pod::{
-    resources::{amount, pod_requests},
+    resources::{get_quantity, compute_pod_requests},
     spec,
 };
 
@@ -22,24 +22,26 @@ const CRITICAL_PRIORITY: i32 = 2_000_000_000;
 
 /// A Pod that can be evicted.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Candidate {
+pub struct EvictionCandidate {
     pub uid: String,
     pub priority: i32,
     /// Usage of the resource under pressure. Pods with unknown usage are evicted first.
     pub used: Option<i64>,
+    /// The Pod's request for that resource, or 0 if it cannot be requested.
     pub requested: i64,
 }
 
-impl Candidate {
+impl EvictionCandidate {
+    /// Creates a candidate from a Pod and its usage of the resource behind `signal`.
     pub fn new(pod: &Pod, signal: Signal, used: Option<i64>) -> Self {
-        let requests = pod.spec.as_ref().map(pod_requests).unwrap_or_default();
+        let requests = pod.spec.as_ref().map(compute_pod_requests).unwrap_or_default();
         let requested = match signal {
             Signal::MemoryAvailable => requests.memory_bytes,
             Signal::NodeDiskAvailable | Signal::ImageDiskAvailable => requests.storage_bytes,
             // These resources cannot be requested.
             Signal::NodeInodesFree | Signal::ImageInodesFree | Signal::PidsAvailable => 0,
         };
-        Candidate {
+        EvictionCandidate {
             uid: pod.metadata.uid.clone().unwrap_or_default(),
             priority: priority(pod),
             used,
@@ -58,7 +60,7 @@ pub fn is_critical(pod: &Pod) -> bool {
 }
 
 /// Sorts the candidates into eviction order.
-pub fn sort(candidates: &mut [Candidate]) {
+pub fn sort(candidates: &mut [EvictionCandidate]) {
     candidates.sort_by_cached_key(|candidate| {
         let excess =
             candidate.used.map_or(i64::MAX, |used| used.saturating_sub(candidate.requested));
@@ -79,7 +81,7 @@ pub struct ContainerUsage<'a> {
 }
 
 /// Builds upstream's eviction message, naming the containers that exceed their requests.
-pub fn eviction_message(pod: &Pod, shortage: &Shortage, usages: &[ContainerUsage<'_>]) -> String {
+pub fn format_eviction_message(pod: &Pod, shortage: &Shortage, usages: &[ContainerUsage<'_>]) -> String {
     let resource = shortage.signal.resource();
     let mut message = format!(
         "The node was low on resource: {resource}. Threshold quantity: {}, available: {}. ",
@@ -89,10 +91,10 @@ pub fn eviction_message(pod: &Pod, shortage: &Shortage, usages: &[ContainerUsage
     for usage in usages {
         let requests = spec::find_container(pod, usage.container)
             .and_then(|container| container.resources.as_ref()?.requests.as_ref());
-        let requested = amount(requests, resource).unwrap_or_default();
+        let requested = get_quantity(requests, resource).unwrap_or_default();
         if Quantity::from_value(usage.bytes) > requested {
             let text = requests
-                .and_then(|requests| canonical(&requests.get(resource)?.0).ok())
+                .and_then(|requests| canonicalize(&requests.get(resource)?.0).ok())
                 .unwrap_or_else(|| "0".into());
             message += &format!(
                 "Container {} was using {}, request is {text}, has larger consumption of \
@@ -107,12 +109,12 @@ pub fn eviction_message(pod: &Pod, shortage: &Shortage, usages: &[ContainerUsage
 
 /// Returns the rejection message if node pressure prevents admitting the Pod. Memory pressure alone
 /// rejects only BestEffort Pods that do not tolerate it.
-pub fn rejection_message(pod: &Pod, pressures: &super::state::Pressures) -> Option<String> {
+pub fn check_admission(pod: &Pod, pressures: &super::state::Pressures) -> Option<String> {
     use k8s_openapi::api::core::v1::Taint;
     use piecework_api::quality_of_service::QualityOfService;
 
     use super::signal::Pressure;
-    use crate::pod::resources::quality_of_service;
+    use crate::pod::resources::compute_qos_class;
     if pressures.is_empty() || is_critical(pod) {
         return None;
     }
@@ -120,7 +122,7 @@ pub fn rejection_message(pod: &Pod, pressures: &super::state::Pressures) -> Opti
         let has_requests = pod
             .spec
             .as_ref()
-            .is_some_and(|spec| quality_of_service(spec) != QualityOfService::BestEffort);
+            .is_some_and(|spec| compute_qos_class(spec) != QualityOfService::BestEffort);
         let taint = Taint {
             key: "node.kubernetes.io/memory-pressure".into(),
             effect: "NoSchedule".into(),
@@ -146,7 +148,7 @@ mod tests {
     use serde_json::{Value, json};
 
     use super::{
-        super::signal::{Observed, Pressure},
+        super::signal::{Measurement, Pressure},
         *,
     };
 
@@ -166,17 +168,17 @@ mod tests {
     #[test]
     fn pods_exceeding_requests_are_evicted_first() {
         let memory = Signal::MemoryAvailable;
-        let mut all = [
-            Candidate::new(&pod("modest", 0, "1Gi"), memory, Some(1 << 29)),
-            Candidate::new(&pod("more-modest", 0, "2Gi"), memory, Some(1 << 29)),
-            Candidate::new(&pod("unimportant", -1, "1Gi"), memory, Some(1)),
-            Candidate::new(&pod("above", 0, "1Mi"), memory, Some(2 << 20)),
-            Candidate::new(&pod("far-above", 0, ""), memory, Some(2 << 20)),
-            Candidate::new(&pod("important-above", 10, ""), memory, Some(1 << 30)),
-            Candidate::new(&pod("unknown", 10, "1Gi"), memory, None),
+        let mut candidates = [
+            EvictionCandidate::new(&pod("modest", 0, "1Gi"), memory, Some(1 << 29)),
+            EvictionCandidate::new(&pod("more-modest", 0, "2Gi"), memory, Some(1 << 29)),
+            EvictionCandidate::new(&pod("unimportant", -1, "1Gi"), memory, Some(1)),
+            EvictionCandidate::new(&pod("above", 0, "1Mi"), memory, Some(2 << 20)),
+            EvictionCandidate::new(&pod("far-above", 0, ""), memory, Some(2 << 20)),
+            EvictionCandidate::new(&pod("important-above", 10, ""), memory, Some(1 << 30)),
+            EvictionCandidate::new(&pod("unknown", 10, "1Gi"), memory, None),
         ];
-        sort(&mut all);
-        let names: Vec<&str> = all.iter().map(|candidate| candidate.uid.as_str()).collect();
+        sort(&mut candidates);
+        let names: Vec<&str> = candidates.iter().map(|candidate| candidate.uid.as_str()).collect();
         assert_eq!(
             names,
             [
@@ -192,14 +194,14 @@ mod tests {
         // PIDs cannot be requested, so the order is by priority and then by count.
         let pids = Signal::PidsAvailable;
         let pid_candidate =
-            |uid, priority, used| Candidate::new(&pod(uid, priority, "1Gi"), pids, Some(used));
-        let mut all = [
+            |uid, priority, used| EvictionCandidate::new(&pod(uid, priority, "1Gi"), pids, Some(used));
+        let mut candidates = [
             pid_candidate("few", 0, 2),
             pid_candidate("many", 0, 2000),
             pid_candidate("important", 1, 9000),
         ];
-        sort(&mut all);
-        assert_eq!(all.map(|candidate| candidate.uid), ["many", "few", "important"]);
+        sort(&mut candidates);
+        assert_eq!(candidates.map(|candidate| candidate.uid), ["many", "few", "important"]);
         assert!(
             is_critical(&pod("x", CRITICAL_PRIORITY, ""))
                 && !is_critical(&pod("x", CRITICAL_PRIORITY - 1, ""))
@@ -211,14 +213,14 @@ mod tests {
         let shortage = |signal, threshold, available| Shortage {
             signal,
             threshold,
-            observed: Observed { available, capacity: 1 << 34 },
+            observed: Measurement { available, capacity: 1 << 34 },
         };
         let usages = [
             ContainerUsage { container: "c", bytes: 40 << 20 },
             ContainerUsage { container: "d", bytes: 0 },
         ];
         assert_eq!(
-            eviction_message(
+            format_eviction_message(
                 &pod("p", 0, "30720Ki"),
                 &shortage(Signal::MemoryAvailable, 100 << 20, (99 << 20) + 1024),
                 &usages
@@ -227,7 +229,7 @@ mod tests {
              Container c was using 40Mi, request is 30Mi, has larger consumption of memory. "
         );
         assert_eq!(
-            eviction_message(
+            format_eviction_message(
                 &pod("p", 0, "40Mi"),
                 &shortage(Signal::MemoryAvailable, 1, 0),
                 &usages
@@ -235,11 +237,11 @@ mod tests {
             "The node was low on resource: memory. Threshold quantity: 1, available: 0. "
         );
         assert_eq!(
-            eviction_message(&pod("p", 0, ""), &shortage(Signal::PidsAvailable, 2048, 5), &[]),
+            format_eviction_message(&pod("p", 0, ""), &shortage(Signal::PidsAvailable, 2048, 5), &[]),
             "The node was low on resource: pids. Threshold quantity: 2048, available: 5. "
         );
         assert!(
-            eviction_message(
+            format_eviction_message(
                 &pod("p", 0, ""),
                 &shortage(Signal::ImageDiskAvailable, 1, 0),
                 &usages
@@ -252,7 +254,7 @@ mod tests {
     fn rejects_pods_under_pressure() {
         let [memory, disk, pid] = [Pressure::Memory, Pressure::Disk, Pressure::Pid];
         let tolerant = |key: &str| -> Value { json!([{"key": key, "operator": "Exists"}]) };
-        let with = |pod: Pod, tolerations: Value| -> Pod {
+        let with_tolerations = |pod: Pod, tolerations: Value| -> Pod {
             let mut value = serde_json::to_value(pod).unwrap();
             value["spec"]["tolerations"] = tolerations;
             piecework_codec::from_value(value).unwrap()
@@ -264,7 +266,7 @@ mod tests {
             (vec![memory], pod("p", 0, "1Mi"), None),
             (
                 vec![memory],
-                with(best_effort(), tolerant("node.kubernetes.io/memory-pressure")),
+                with_tolerations(best_effort(), tolerant("node.kubernetes.io/memory-pressure")),
                 None,
             ),
             (
@@ -274,14 +276,14 @@ mod tests {
             ),
             (
                 vec![disk],
-                with(pod("p", 0, "1Mi"), tolerant("node.kubernetes.io/disk-pressure")),
+                with_tolerations(pod("p", 0, "1Mi"), tolerant("node.kubernetes.io/disk-pressure")),
                 Some("The node had condition: [DiskPressure]. "),
             ),
             (vec![disk], pod("p", CRITICAL_PRIORITY, ""), None),
         ];
         for (pressures, pod, expected) in cases {
             assert_eq!(
-                rejection_message(&pod, &pressures.iter().copied().collect()).as_deref(),
+                check_admission(&pod, &pressures.iter().copied().collect()).as_deref(),
                 expected,
                 "{pressures:?}"
             );

@@ -25,13 +25,13 @@ pub enum Pressure {
 
 /// The available and total amount of a resource, in bytes, inodes or PIDs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Observed {
+pub struct Measurement {
     pub available: i64,
     pub capacity: i64,
 }
 
 /// Measurements by signal. Unreadable signals are absent.
-pub type Observations = BTreeMap<Signal, Observed>;
+pub type Observations = BTreeMap<Signal, Measurement>;
 
 impl Signal {
     /// All signals, in handling order.

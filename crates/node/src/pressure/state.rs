@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use jiff::{SignedDuration, Timestamp};
 
 use super::{
-    signal::{Observations, Observed, Pressure, Signal},
+    signal::{Observations, Measurement, Pressure, Signal},
     threshold::Thresholds,
 };
 
@@ -21,12 +21,12 @@ pub struct Shortage {
     pub signal: Signal,
     /// The minimum amount that should be available.
     pub threshold: i64,
-    pub observed: Observed,
+    pub observed: Measurement,
 }
 
 /// When each pressure was last seen.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct State {
+pub struct PressureTracker {
     last_seen: BTreeMap<Pressure, Timestamp>,
 }
 
@@ -38,7 +38,7 @@ pub struct Evaluation {
     pub shortage: Option<Shortage>,
 }
 
-impl State {
+impl PressureTracker {
     /// Evaluates `thresholds` against `observations`, keeping each condition for `transition` after
     /// it was last seen.
     pub fn evaluate(
@@ -50,7 +50,7 @@ impl State {
     ) -> Evaluation {
         let mut shortage = None;
         let mut pressures = Pressures::new();
-        for (threshold, observed) in thresholds.met(observations) {
+        for (threshold, observed) in thresholds.find_met(observations) {
             let pressure = threshold.signal.pressure();
             self.last_seen.insert(pressure, now);
             pressures.insert(pressure);
@@ -86,7 +86,7 @@ mod tests {
                 (Signal::NodeDiskAvailable, disk),
                 (Signal::PidsAvailable, pids),
             ]
-            .map(|(signal, available)| (signal, Observed { available, capacity: 1000 }))
+            .map(|(signal, available)| (signal, Measurement { available, capacity: 1000 }))
             .into()
         };
         // (second, observations, expected pressures, expected shortage)
@@ -110,7 +110,7 @@ mod tests {
             (330, observe(100, 500, 1), &[Pressure::Pid], Some((Signal::PidsAvailable, 10))),
             (300, observe(100, 500, 10), &[], None),
         ];
-        let mut state = State::default();
+        let mut state = PressureTracker::default();
         for (second, observations, pressures, shortage) in rows {
             let evaluation = state.evaluate(
                 &thresholds,
@@ -125,8 +125,8 @@ mod tests {
                 "{second}"
             );
         }
-        let mut state = State::default();
-        let evaluate = |state: &mut State, pids| {
+        let mut state = PressureTracker::default();
+        let evaluate = |state: &mut PressureTracker, pids| {
             state
                 .evaluate(
                     &thresholds,

@@ -8,7 +8,7 @@ use piecework_api::quantity::Quantity;
 
 use super::signal::format_binary;
 use crate::pod::{
-    resources::{amount, peak},
+    resources::{get_quantity, compute_peak},
     spec,
 };
 
@@ -16,7 +16,7 @@ const RESOURCE: &str = "ephemeral-storage";
 
 /// Bytes on disk of one Pod.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Usage {
+pub struct StorageUsage {
     /// Writable layer and logs, by container.
     pub containers: BTreeMap<String, u64>,
     /// emptyDir volumes, by name.
@@ -24,7 +24,7 @@ pub struct Usage {
 }
 
 /// emptyDir volumes that are on disk.
-pub fn volumes(pod: &Pod) -> impl Iterator<Item = &Volume> {
+pub fn disk_volumes(pod: &Pod) -> impl Iterator<Item = &Volume> {
     let volumes = pod.spec.as_ref().and_then(|spec| spec.volumes.as_deref()).unwrap_or_default();
     volumes.iter().filter(|volume| {
         volume.empty_dir.as_ref().is_some_and(|source| source.medium.as_deref() != Some("Memory"))
@@ -36,24 +36,24 @@ fn size_limit(volume: &Volume) -> Option<&str> {
 }
 
 /// Returns the container's storage limit, parsed and as written.
-fn limit(container: &Container) -> Option<(Quantity, &str)> {
+fn parse_storage_limit(container: &Container) -> Option<(Quantity, &str)> {
     let limits = container.resources.as_ref()?.limits.as_ref();
-    Some((amount(limits, RESOURCE)?, limits?.get(RESOURCE)?.0.as_str()))
+    Some((get_quantity(limits, RESOURCE)?, limits?.get(RESOURCE)?.0.as_str()))
 }
 
 /// Returns `true` if the Pod has any storage limit and therefore needs measuring.
 pub fn is_limited(pod: &Pod) -> bool {
     let Some(pod_spec) = pod.spec.as_ref() else { return false };
-    volumes(pod).any(|volume| size_limit(volume).is_some())
-        || spec::all_containers(pod_spec).any(|container| limit(container).is_some())
+    disk_volumes(pod).any(|volume| size_limit(volume).is_some())
+        || spec::all_containers(pod_spec).any(|container| parse_storage_limit(container).is_some())
 }
 
 /// Returns the eviction message if the Pod exceeds a limit.
-pub fn check(pod: &Pod, usage: &Usage) -> Option<String> {
+pub fn check(pod: &Pod, usage: &StorageUsage) -> Option<String> {
     let pod_spec = pod.spec.as_ref()?;
     let exceeds =
         |used: u64, limit: Quantity| i64::try_from(used).unwrap_or(i64::MAX) > limit.value();
-    for volume in volumes(pod) {
+    for volume in disk_volumes(pod) {
         let Some(text) = size_limit(volume) else { continue };
         let used = usage.volumes.get(&volume.name).copied().unwrap_or(0);
         if Quantity::parse(text).is_ok_and(|limit| limit.value() > 0 && exceeds(used, limit)) {
@@ -69,9 +69,9 @@ pub fn check(pod: &Pod, usage: &Usage) -> Option<String> {
         .chain(usage.volumes.values())
         .fold(0_u64, |sum, bytes| sum.saturating_add(*bytes));
     // The Pod has a limit if any container does. Containers without one contribute zero.
-    if let Some((_, text)) = spec::all_containers(pod_spec).find_map(limit)
+    if let Some((_, text)) = spec::all_containers(pod_spec).find_map(parse_storage_limit)
         && let Some(total) =
-            peak(pod_spec, |container| Some(limit(container).map_or(0, |(limit, _)| limit.value())))
+            compute_peak(pod_spec, |container| Some(parse_storage_limit(container).map_or(0, |(limit, _)| limit.value())))
         && exceeds(used, Quantity::from_value(total))
     {
         let total = if text.ends_with('i') {
@@ -85,7 +85,7 @@ pub fn check(pod: &Pod, usage: &Usage) -> Option<String> {
     }
     // As upstream, init containers and sidecars are held to the Pod's limit only.
     for container in &pod_spec.containers {
-        let Some((limit, text)) = limit(container).filter(|(limit, _)| limit.value() != 0) else {
+        let Some((limit, text)) = parse_storage_limit(container).filter(|(limit, _)| limit.value() != 0) else {
             continue;
         };
         if exceeds(usage.containers.get(&container.name).copied().unwrap_or(0), limit) {
@@ -152,7 +152,7 @@ mod tests {
             ),
         ];
         for (pod, container, volume, expected) in cases {
-            let usage = Usage {
+            let usage = StorageUsage {
                 containers: [("a".to_owned(), container)].into(),
                 volumes: [("v".to_owned(), volume)].into(),
             };
@@ -206,9 +206,9 @@ mod tests {
         for (init, app, side, expected) in cases {
             let spec = json!({"initContainers": init, "containers": [container("app", "1Mi")]});
             let pod: Pod = piecework_codec::from_value(json!({"spec": spec})).unwrap();
-            let usage = Usage {
+            let usage = StorageUsage {
                 containers: [("app".to_owned(), app << 20), ("side".to_owned(), side << 20)].into(),
-                ..Usage::default()
+                ..StorageUsage::default()
             };
             assert_eq!(check(&pod, &usage).as_deref(), expected, "{init} {app} {side}");
         }

@@ -3,9 +3,9 @@
 
 use std::{fmt, str::FromStr};
 
-use piecework_api::quantity::{Quantity, canonical};
+use piecework_api::quantity::{Quantity, canonicalize};
 
-use super::signal::{Observations, Observed, Signal};
+use super::signal::{Observations, Measurement, Signal};
 
 /// The default thresholds.
 ///
@@ -56,23 +56,24 @@ impl Threshold {
     }
 
     /// Returns `true` if less than the threshold is available.
-    pub fn is_met(&self, observed: Observed) -> bool {
+    pub fn is_met(&self, observed: Measurement) -> bool {
         observed.available < self.amount(observed.capacity)
     }
 }
 
 impl Thresholds {
     /// Returns the thresholds that are met, with their measurements.
-    pub fn met<'a>(
+    pub fn find_met<'a>(
         &'a self,
         observations: &'a Observations,
-    ) -> impl Iterator<Item = (&'a Threshold, Observed)> {
+    ) -> impl Iterator<Item = (&'a Threshold, Measurement)> {
         self.0
             .iter()
             .filter_map(|threshold| Some((threshold, *observations.get(&threshold.signal)?)))
             .filter(|(threshold, observed)| threshold.is_met(*observed))
     }
 
+    /// Returns `true` if no threshold is configured.
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
@@ -105,7 +106,7 @@ impl FromStr for Thresholds {
     type Err = ParseError;
 
     fn from_str(text: &str) -> Result<Self, ParseError> {
-        let mut all: Vec<Threshold> = Vec::new();
+        let mut thresholds: Vec<Threshold> = Vec::new();
         for statement in text.split(',').map(str::trim).filter(|statement| !statement.is_empty()) {
             let (name, value) = statement
                 .split_once('<')
@@ -113,15 +114,15 @@ impl FromStr for Thresholds {
             let signal = Signal::ALL.into_iter().find(|signal| signal.name() == name.trim());
             let signal =
                 signal.ok_or_else(|| ParseError::UnsupportedSignal(name.trim().to_owned()))?;
-            if all.iter().any(|threshold| threshold.signal == signal) {
+            if thresholds.iter().any(|threshold| threshold.signal == signal) {
                 return Err(ParseError::DuplicateSignal(signal));
             }
             let parsed = parse_minimum(value.trim())
                 .map_err(|reason| ParseError::InvalidValue { signal, reason })?;
-            all.extend(parsed.map(|(minimum, text)| Threshold { signal, minimum, text }));
+            thresholds.extend(parsed.map(|(minimum, text)| Threshold { signal, minimum, text }));
         }
-        all.sort_by_key(|threshold| threshold.signal);
-        Ok(Thresholds(all))
+        thresholds.sort_by_key(|threshold| threshold.signal);
+        Ok(Thresholds(thresholds))
     }
 }
 
@@ -141,18 +142,18 @@ fn parse_minimum(text: &str) -> Result<Option<(Minimum, String)>, String> {
     }
     Ok(Some((
         Minimum::Amount(quantity.value()),
-        canonical(text).map_err(|error| error.to_string())?,
+        canonicalize(text).map_err(|error| error.to_string())?,
     )))
 }
 
 impl fmt::Display for Thresholds {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let all: Vec<String> = self
+        let entries: Vec<String> = self
             .0
             .iter()
             .map(|threshold| format!("{}<{}", threshold.signal.name(), threshold.text))
             .collect();
-        f.write_str(&all.join(","))
+        f.write_str(&entries.join(","))
     }
 }
 
@@ -212,10 +213,10 @@ mod tests {
             let thresholds: Thresholds = text.parse().unwrap();
             let threshold = &thresholds.0[0];
             let observations =
-                Observations::from([(threshold.signal, Observed { available, capacity })]);
-            assert_eq!(thresholds.met(&observations).count() == 1, met, "{text} {available}");
+                Observations::from([(threshold.signal, Measurement { available, capacity })]);
+            assert_eq!(thresholds.find_met(&observations).count() == 1, met, "{text} {available}");
             assert_eq!(
-                thresholds.met(&Observations::new()).count(),
+                thresholds.find_met(&Observations::new()).count(),
                 0,
                 "missing measurements do not meet a threshold"
             );

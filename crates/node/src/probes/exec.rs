@@ -10,7 +10,7 @@ use tokio::{
     time::timeout,
 };
 
-use super::{Endpoint, Failure, HandlerResult, http::Purpose};
+use super::{HandlerEndpoint, HandlerError, HandlerResult, http::HandlerPurpose};
 use crate::{
     context::Context,
     limits::{HANDLER_OUTPUT_GRACE, PROBE_BODY_BYTES},
@@ -20,18 +20,18 @@ use crate::{
 ///
 /// # Errors
 ///
-/// Returns [`Failure::Unhealthy`] for a non-zero exit code and [`Failure::Internal`] if the command
-/// cannot be run.
+/// Returns [`HandlerError::Unhealthy`] for a non-zero exit code and [`HandlerError::Internal`] if
+/// the command cannot be run.
 pub async fn run(
     context: &Context,
-    endpoint: Endpoint<'_>,
+    endpoint: HandlerEndpoint<'_>,
     action: &ExecAction,
-    purpose: Purpose,
+    purpose: HandlerPurpose,
 ) -> HandlerResult {
     let args = action.command.clone().unwrap_or_default();
     // Kill a probe that times out, or its processes would pile up.
     let spec = ExecSpec { args, kill_on_drop: true, ..ExecSpec::default() };
-    let internal = |error: piecework_runtime::Error| Failure::Internal(error.to_string());
+    let internal = |error: piecework_runtime::Error| HandlerError::Internal(error.to_string());
     let process = context.runtime.exec(endpoint.id, &spec).await.map_err(internal)?;
     let (mut stdout_bytes, mut stderr_bytes, mut exit) = (Vec::new(), Vec::new(), process.exit);
     let (mut stdout, mut stderr) = (process.stdout, process.stderr);
@@ -52,7 +52,7 @@ pub async fn run(
     // Keep draining a hook's output, or its background processes would die on their next write.
     // These tasks last until the container exits, so they would pile up for probes.
     for mut stream in
-        [stdout, stderr].into_iter().flatten().filter(|_| purpose == Purpose::Lifecycle)
+        [stdout, stderr].into_iter().flatten().filter(|_| purpose == HandlerPurpose::Lifecycle)
     {
         tokio::spawn(async move { copy(&mut stream, &mut sink()).await });
     }
@@ -60,7 +60,7 @@ pub async fn run(
     let text = [stdout_bytes, stderr_bytes]
         .map(|bytes| String::from_utf8_lossy(&bytes).into_owned())
         .concat();
-    if code.map_err(internal)? == 0 { Ok(text) } else { Err(Failure::Unhealthy(text)) }
+    if code.map_err(internal)? == 0 { Ok(text) } else { Err(HandlerError::Unhealthy(text)) }
 }
 
 /// Captures the first `PROBE_BODY_BYTES` and discards the rest, so that the process does not block.

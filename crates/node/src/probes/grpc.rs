@@ -22,7 +22,7 @@ use tonic_health::pb::{
     HealthCheckRequest, health_check_response::ServingStatus, health_client::HealthClient,
 };
 
-use super::{Failure, HandlerResult, authority, http::Purpose, tcp};
+use super::{HandlerError, HandlerResult, format_authority, http::HandlerPurpose, tcp};
 use crate::limits::{GRPC_CONNECT_RETRY, PROBE_BODY_BYTES};
 
 /// The response headers and trailers that a health check needs. Containers are untrusted, so
@@ -52,8 +52,8 @@ pub async fn check(host: &str, port: u16, service: &str, connected: &AtomicBool)
     let stream = loop {
         match tcp::connect(host, port).await {
             Ok(stream) => break stream,
-            Err(internal @ Failure::Internal(_)) => return Err(internal),
-            Err(Failure::Unhealthy(_)) => tokio::time::sleep(GRPC_CONNECT_RETRY).await,
+            Err(internal @ HandlerError::Internal(_)) => return Err(internal),
+            Err(HandlerError::Unhealthy(_)) => tokio::time::sleep(GRPC_CONNECT_RETRY).await,
         }
     };
     connected.store(true, Ordering::Relaxed);
@@ -65,10 +65,10 @@ pub async fn check(host: &str, port: u16, service: &str, connected: &AtomicBool)
             .map_err(to_failure)?;
     executor.execute(connection);
 
-    let origin = Uri::try_from(format!("http://{}", authority(host, port)))
-        .map_err(|error| Failure::Internal(error.to_string()))?;
-    let user_agent = HeaderValue::try_from(Purpose::Probe.user_agent())
-        .map_err(|error| Failure::Internal(error.to_string()))?;
+    let origin = Uri::try_from(format!("http://{}", format_authority(host, port)))
+        .map_err(|error| HandlerError::Internal(error.to_string()))?;
+    let user_agent = HeaderValue::try_from(HandlerPurpose::Probe.user_agent())
+        .map_err(|error| HandlerError::Internal(error.to_string()))?;
     let transport = tower::service_fn(move |mut request: Request<Body>| {
         request.headers_mut().insert(USER_AGENT, user_agent.clone());
         let response = sender.send_request(request);
@@ -82,7 +82,7 @@ pub async fn check(host: &str, port: u16, service: &str, connected: &AtomicBool)
         .map_err(describe_status)?;
     match response.get_ref().status() {
         ServingStatus::Serving => Ok("service healthy".into()),
-        status => Err(Failure::Unhealthy(format!(
+        status => Err(HandlerError::Unhealthy(format!(
             "service unhealthy (responded with {:?})",
             status.as_str_name()
         ))),
@@ -107,10 +107,10 @@ fn sanitize_response(mut response: Response<Incoming>) -> Response<Body> {
     })
 }
 
-fn describe_status(status: Status) -> Failure {
+fn describe_status(status: Status) -> HandlerError {
     let message = status.message();
     match status.code() {
-        Code::Unimplemented => Failure::Unhealthy(format!(
+        Code::Unimplemented => HandlerError::Unhealthy(format!(
             "error: this server does not implement the grpc health protocol \
              (grpc.health.v1.Health): {message}"
         )),
@@ -120,8 +120,8 @@ fn describe_status(status: Status) -> Failure {
     }
 }
 
-fn to_failure(error: impl std::fmt::Display) -> Failure {
-    Failure::Unhealthy(format!("error: health rpc probe failed: {error}"))
+fn to_failure(error: impl std::fmt::Display) -> HandlerError {
+    HandlerError::Unhealthy(format!("error: health rpc probe failed: {error}"))
 }
 
 #[cfg(test)]
@@ -153,7 +153,7 @@ mod tests {
         });
         let result = check("127.0.0.1", port, "", &AtomicBool::new(false)).await;
         assert!(
-            matches!(&result, Err(Failure::Unhealthy(message)) if message.contains("length limit")),
+            matches!(&result, Err(HandlerError::Unhealthy(message)) if message.contains("length limit")),
             "{result:?}"
         );
     }
@@ -210,7 +210,7 @@ mod tests {
         ] {
             let failure =
                 probe(&[], &[("grpc-status", code), ("grpc-message", message)]).await.unwrap_err();
-            assert!(failure.text().ends_with(expected), "{failure:?}");
+            assert!(failure.message().ends_with(expected), "{failure:?}");
         }
     }
 
@@ -222,7 +222,7 @@ mod tests {
             [(&[0_u8, 0, 0, 0, 0][..], "UNKNOWN"), (&[0, 0, 0, 0, 2, 8, 2], "NOT_SERVING")]
         {
             assert_eq!(
-                probe(body, &ok).await.unwrap_err().text(),
+                probe(body, &ok).await.unwrap_err().message(),
                 format!("service unhealthy (responded with {status:?})")
             );
         }
@@ -242,7 +242,7 @@ mod tests {
     async fn reads_the_status_from_headers_or_trailers() {
         for body in [SERVING, &[]] {
             let failure = probe(body, &[("grpc-status", "5")]).await.unwrap_err();
-            assert!(failure.text().contains("NotFound"), "{failure:?}");
+            assert!(failure.message().contains("NotFound"), "{failure:?}");
         }
     }
 }

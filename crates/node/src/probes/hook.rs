@@ -5,14 +5,14 @@ use std::time::Duration;
 
 use k8s_openapi::api::core::v1::{Container, LifecycleHandler, Pod};
 
-use super::{Endpoint, Failure, HandlerResult, exec, http, http::Purpose};
+use super::{HandlerEndpoint, HandlerError, HandlerResult, exec, http, http::HandlerPurpose};
 use crate::{
     context::{Context, events},
     pod::{attempt::HookState, spec},
 };
 
 /// Runs the `postStart` hook.
-pub async fn post_start(
+pub async fn run_post_start(
     context: &Context,
     pod: &Pod,
     container: &Container,
@@ -22,7 +22,7 @@ pub async fn post_start(
     run(
         context,
         pod,
-        Endpoint { container, id, address },
+        HandlerEndpoint { container, id, address },
         spec::post_start(container),
         "PostStartHook",
     )
@@ -30,21 +30,21 @@ pub async fn post_start(
 }
 
 /// Runs the `preStop` hook.
-pub async fn pre_stop(
+pub async fn run_pre_stop(
     context: &Context,
     pod: &Pod,
     container: &Container,
     id: &str,
     address: &str,
 ) -> HookState {
-    run(context, pod, Endpoint { container, id, address }, spec::pre_stop(container), "PreStopHook")
+    run(context, pod, HandlerEndpoint { container, id, address }, spec::pre_stop(container), "PreStopHook")
         .await
 }
 
 async fn run(
     context: &Context,
     pod: &Pod,
-    endpoint: Endpoint<'_>,
+    endpoint: HandlerEndpoint<'_>,
     handler: Option<&LifecycleHandler>,
     title: &str,
 ) -> HookState {
@@ -56,10 +56,10 @@ async fn run(
             // Event, as upstream.
             tracing::info!(
                 container = endpoint.container.name,
-                error = failure.text(),
+                error = failure.message(),
                 "{title} failed"
             );
-            events::warning(
+            events::publish_warning(
                 context,
                 pod,
                 Some(&endpoint.container.name),
@@ -73,20 +73,20 @@ async fn run(
 
 async fn execute(
     context: &Context,
-    endpoint: Endpoint<'_>,
+    endpoint: HandlerEndpoint<'_>,
     handler: &LifecycleHandler,
 ) -> HandlerResult {
     if let Some(action) = &handler.exec {
-        return exec::run(context, endpoint, action, Purpose::Lifecycle).await;
+        return exec::run(context, endpoint, action, HandlerPurpose::Lifecycle).await;
     }
     if let Some(action) = &handler.http_get {
         // Any HTTP status counts as success, since a hook is only a notification.
-        return http::get(endpoint, action, Purpose::Lifecycle).await.map(|reply| reply.body);
+        return http::get(endpoint, action, HandlerPurpose::Lifecycle).await.map(|reply| reply.body);
     }
     if let Some(action) = &handler.sleep {
         let seconds = u64::try_from(action.seconds).unwrap_or(0);
         tokio::time::sleep(Duration::from_secs(seconds)).await;
         return Ok(String::new());
     }
-    Err(Failure::Internal("the hook has no supported handler".into()))
+    Err(HandlerError::Internal("the hook has no supported handler".into()))
 }

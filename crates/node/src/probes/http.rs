@@ -22,7 +22,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_rustls::TlsConnector;
 use url::{Position, Url};
 
-use super::{Endpoint, Failure, authority, port, tcp};
+use super::{HandlerEndpoint, HandlerError, format_authority, resolve_port, tcp};
 use crate::limits::{MAX_PROBE_REDIRECTS, PROBE_BODY_BYTES};
 
 /// Characters to escape in a path. `%` is excluded because the path may already be escaped.
@@ -30,18 +30,18 @@ const PATH_ESCAPES: &AsciiSet = &CONTROLS.add(b' ').add(b'"').add(b'<').add(b'>'
 
 /// Distinguishes probes from lifecycle hooks, for example in the `User-Agent`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Purpose {
+pub enum HandlerPurpose {
     Probe,
     Lifecycle,
 }
 
-impl Purpose {
+impl HandlerPurpose {
     /// Returns the `User-Agent`, such as `kube-probe/1.37`, by which applications recognize probes.
     pub fn user_agent(self) -> String {
         let version: Vec<&str> = GIT_VERSION.trim_start_matches('v').split('.').take(2).collect();
         format!(
             "kube-{}/{}",
-            if self == Purpose::Probe { "probe" } else { "lifecycle" },
+            if self == HandlerPurpose::Probe { "probe" } else { "lifecycle" },
             version.join(".")
         )
     }
@@ -49,26 +49,26 @@ impl Purpose {
 
 /// The status and truncated body of an HTTP response.
 #[derive(Debug)]
-pub struct Reply {
+pub struct HttpReply {
     pub status: u16,
     pub body: String,
 }
 
 /// The target of one request.
 #[derive(Debug, Clone, PartialEq, Eq)]
-struct Target {
+struct HttpTarget {
     tls: bool,
     host: String,
     port: u16,
     path: String,
 }
 
-impl Target {
+impl HttpTarget {
     fn url(&self) -> String {
         format!(
             "{}://{}{}",
             if self.tls { "https" } else { "http" },
-            authority(&self.host, self.port),
+            format_authority(&self.host, self.port),
             self.path
         )
     }
@@ -79,11 +79,11 @@ impl Target {
 /// # Errors
 ///
 /// Fails if the port cannot be resolved.
-pub fn url(endpoint: Endpoint<'_>, action: &HTTPGetAction) -> Result<String, Failure> {
+pub fn format_url(endpoint: HandlerEndpoint<'_>, action: &HTTPGetAction) -> Result<String, HandlerError> {
     Ok(resolve_target(endpoint, action)?.url())
 }
 
-fn resolve_target(endpoint: Endpoint<'_>, action: &HTTPGetAction) -> Result<Target, Failure> {
+fn resolve_target(endpoint: HandlerEndpoint<'_>, action: &HTTPGetAction) -> Result<HttpTarget, HandlerError> {
     let host = action.host.as_deref().filter(|host| !host.is_empty()).unwrap_or(endpoint.address);
     let path = action.path.as_deref().filter(|path| !path.is_empty()).unwrap_or("/");
     let path = format!(
@@ -91,8 +91,8 @@ fn resolve_target(endpoint: Endpoint<'_>, action: &HTTPGetAction) -> Result<Targ
         if path.starts_with('/') { "" } else { "/" },
         utf8_percent_encode(path, PATH_ESCAPES)
     );
-    let port = port(endpoint.container, &action.port)?;
-    Ok(Target { tls: action.scheme.as_deref() == Some("HTTPS"), host: host.to_owned(), port, path })
+    let port = resolve_port(endpoint.container, &action.port)?;
+    Ok(HttpTarget { tls: action.scheme.as_deref() == Some("HTTPS"), host: host.to_owned(), port, path })
 }
 
 /// Sends the GET request, following redirects on the same host.
@@ -102,29 +102,29 @@ fn resolve_target(endpoint: Endpoint<'_>, action: &HTTPGetAction) -> Result<Targ
 /// Fails if the action is invalid, the request fails, or there are too many redirects. An error
 /// status is not a failure.
 pub async fn get(
-    endpoint: Endpoint<'_>,
+    endpoint: HandlerEndpoint<'_>,
     action: &HTTPGetAction,
-    purpose: Purpose,
-) -> Result<Reply, Failure> {
+    purpose: HandlerPurpose,
+) -> Result<HttpReply, HandlerError> {
     let mut target = resolve_target(endpoint, action)?;
     for _ in 0..MAX_PROBE_REDIRECTS {
-        let response = request(&target, action, purpose).await?;
+        let response = send_request(&target, action, purpose).await?;
         let status = response.status().as_u16();
         let next = response
             .status()
             .is_redirection()
-            .then(|| redirect(&target, response.headers().get(LOCATION)?.to_str().ok()?))
+            .then(|| resolve_redirect(&target, response.headers().get(LOCATION)?.to_str().ok()?))
             .flatten();
         match next {
             Some(next) => target = next,
-            None => return Ok(Reply { status, body: read_body_prefix(response).await }),
+            None => return Ok(HttpReply { status, body: read_body_prefix(response).await }),
         }
     }
-    Err(Failure::Unhealthy(format!("stopped after {MAX_PROBE_REDIRECTS} redirects")))
+    Err(HandlerError::Unhealthy(format!("stopped after {MAX_PROBE_REDIRECTS} redirects")))
 }
 
 /// Resolves a redirect, or returns `None` if it leaves the host.
-fn redirect(from: &Target, location: &str) -> Option<Target> {
+fn resolve_redirect(from: &HttpTarget, location: &str) -> Option<HttpTarget> {
     let from_url = Url::parse(&from.url()).ok()?;
     let target = from_url.join(location).ok().filter(|target| target.host() == from_url.host())?;
     let tls = match target.scheme() {
@@ -133,34 +133,34 @@ fn redirect(from: &Target, location: &str) -> Option<Target> {
         _ => return None,
     };
     let path = target[Position::BeforePath..Position::AfterQuery].to_owned();
-    Some(Target { tls, host: from.host.clone(), port: target.port_or_known_default()?, path })
+    Some(HttpTarget { tls, host: from.host.clone(), port: target.port_or_known_default()?, path })
 }
 
-async fn request(
-    target: &Target,
+async fn send_request(
+    target: &HttpTarget,
     action: &HTTPGetAction,
-    purpose: Purpose,
-) -> Result<Response<Incoming>, Failure> {
+    purpose: HandlerPurpose,
+) -> Result<Response<Incoming>, HandlerError> {
     let url = target.url();
     let unhealthy =
-        |error: &dyn std::fmt::Display| Failure::Unhealthy(format!("Get {url:?}: {error}"));
+        |error: &dyn std::fmt::Display| HandlerError::Unhealthy(format!("Get {url:?}: {error}"));
     let describe = |error: hyper::Error| {
         if error.is_incomplete_message() { unhealthy(&"EOF") } else { unhealthy(&error) }
     };
     let request = build_request(target, action, purpose)
-        .map_err(|error| Failure::Internal(format!("Get {url:?}: {error}")))?;
+        .map_err(|error| HandlerError::Internal(format!("Get {url:?}: {error}")))?;
     let stream =
         tcp::connect(&target.host, target.port).await.map_err(|failure| match failure {
-            Failure::Unhealthy(text) => unhealthy(&text),
+            HandlerError::Unhealthy(text) => unhealthy(&text),
             internal => internal,
         })?;
     if !target.tls {
         return exchange(stream, request).await.map_err(describe);
     }
     let name = ServerName::try_from(target.host.clone())
-        .map_err(|error| Failure::Internal(error.to_string()))?;
+        .map_err(|error| HandlerError::Internal(error.to_string()))?;
     let config =
-        insecure_tls::client_config().map_err(|error| Failure::Internal(error.to_string()))?;
+        insecure_tls::build_client_config().map_err(|error| HandlerError::Internal(error.to_string()))?;
     let stream = TlsConnector::from(Arc::new(config))
         .connect(name, stream)
         .await
@@ -169,13 +169,13 @@ async fn request(
 }
 
 fn build_request(
-    target: &Target,
+    target: &HttpTarget,
     action: &HTTPGetAction,
-    purpose: Purpose,
+    purpose: HandlerPurpose,
 ) -> Result<Request<Empty<Bytes>>, hyper::http::Error> {
     let mut request = Request::get(&target.path).header(CONNECTION, "close").body(Empty::new())?;
     let headers = request.headers_mut();
-    headers.insert(HOST, HeaderValue::try_from(authority(&target.host, target.port))?);
+    headers.insert(HOST, HeaderValue::try_from(format_authority(&target.host, target.port))?);
     headers.insert(USER_AGENT, HeaderValue::try_from(purpose.user_agent())?);
     headers.insert(ACCEPT, HeaderValue::from_static("*/*"));
     let mut overridden = std::collections::HashSet::new();
@@ -232,7 +232,7 @@ mod tests {
 
     #[test]
     fn redirects_stay_on_the_host() {
-        let from = Target { tls: false, host: "10.0.0.1".into(), port: 8080, path: "/a/b".into() };
+        let from = HttpTarget { tls: false, host: "10.0.0.1".into(), port: 8080, path: "/a/b".into() };
         let cases = [
             ("/ok?x=1", Some((false, 8080, "/ok?x=1"))),
             ("c d/", Some((false, 8080, "/a/c%20d/"))),
@@ -245,7 +245,7 @@ mod tests {
             ("ftp://10.0.0.1/", None),
         ];
         for (location, expected) in cases {
-            let actual = redirect(&from, location);
+            let actual = resolve_redirect(&from, location);
             assert_eq!(
                 actual.as_ref().map(|target| (target.tls, target.port, target.path.as_str())),
                 expected,
@@ -266,14 +266,14 @@ mod tests {
             ],
         }))
         .unwrap();
-        let target = Target { tls: false, host: "::1".into(), port: 80, path: "/p".into() };
-        let request = build_request(&target, &action, Purpose::Probe).unwrap();
+        let target = HttpTarget { tls: false, host: "::1".into(), port: 80, path: "/p".into() };
+        let request = build_request(&target, &action, HandlerPurpose::Probe).unwrap();
         assert_eq!(request.headers()["host"], "example.com");
         assert_eq!(request.headers().get_all("x-a").iter().count(), 2);
         assert!(!request.headers().contains_key("user-agent"));
         assert_eq!(request.headers()["accept"], "*/*");
         assert_eq!(
-            (Purpose::Probe.user_agent().as_str(), Purpose::Lifecycle.user_agent().as_str()),
+            (HandlerPurpose::Probe.user_agent().as_str(), HandlerPurpose::Lifecycle.user_agent().as_str()),
             ("kube-probe/1.37", "kube-lifecycle/1.37")
         );
     }

@@ -13,7 +13,7 @@ use k8s_openapi::{api::core::v1::Container, apimachinery::pkg::util::intstr::Int
 
 /// The container that a probe or hook targets.
 #[derive(Debug, Clone, Copy)]
-pub struct Endpoint<'a> {
+pub struct HandlerEndpoint<'a> {
     pub container: &'a Container,
     /// The runtime's ID of the current attempt.
     pub id: &'a str,
@@ -23,30 +23,31 @@ pub struct Endpoint<'a> {
 
 /// A failed probe or hook.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Failure {
+pub enum HandlerError {
     /// The container reported a failure or did not respond in time.
     Unhealthy(String),
     /// The handler could not be executed.
     Internal(String),
 }
 
-impl Failure {
-    pub fn text(&self) -> &str {
+impl HandlerError {
+    /// Returns the error message or the handler's output.
+    pub fn message(&self) -> &str {
         match self {
-            Failure::Unhealthy(text) | Failure::Internal(text) => text,
+            HandlerError::Unhealthy(text) | HandlerError::Internal(text) => text,
         }
     }
 }
 
 /// The output of a probe or hook handler.
-pub type HandlerResult = Result<String, Failure>;
+pub type HandlerResult = Result<String, HandlerError>;
 
 /// Resolves a numeric or named container port.
 ///
 /// # Errors
 ///
 /// Returns upstream's message if the name is unknown or the number is out of range.
-pub fn port(container: &Container, port: &IntOrString) -> Result<u16, Failure> {
+pub fn resolve_port(container: &Container, port: &IntOrString) -> Result<u16, HandlerError> {
     let number = match port {
         IntOrString::Int(number) => *number,
         IntOrString::String(name) => {
@@ -56,16 +57,16 @@ pub fn port(container: &Container, port: &IntOrString) -> Result<u16, Failure> {
                 .map(|candidate| candidate.container_port)
                 .next();
             let unknown =
-                || Failure::Internal(format!("strconv.Atoi: parsing {name:?}: invalid syntax"));
+                || HandlerError::Internal(format!("strconv.Atoi: parsing {name:?}: invalid syntax"));
             named.or_else(|| name.parse().ok()).ok_or_else(unknown)?
         }
     };
     let valid = u16::try_from(number).ok().filter(|number| *number != 0);
-    valid.ok_or_else(|| Failure::Internal(format!("invalid port number: {number}")))
+    valid.ok_or_else(|| HandlerError::Internal(format!("invalid port number: {number}")))
 }
 
 /// `host:port`, with brackets around an IPv6 address.
-pub fn authority(host: &str, port: u16) -> String {
+pub fn format_authority(host: &str, port: u16) -> String {
     if host.contains(':') && !host.starts_with('[') {
         format!("[{host}]:{port}")
     } else {
@@ -93,12 +94,12 @@ mod tests {
             (IntOrString::Int(70_000), None),
         ];
         for (input, expected) in cases {
-            assert_eq!(port(&container, &input).ok(), expected, "{input:?}");
+            assert_eq!(resolve_port(&container, &input).ok(), expected, "{input:?}");
         }
-        let unknown = port(&container, &IntOrString::String("nope".into())).unwrap_err();
-        assert_eq!(unknown.text(), "strconv.Atoi: parsing \"nope\": invalid syntax");
+        let unknown = resolve_port(&container, &IntOrString::String("nope".into())).unwrap_err();
+        assert_eq!(unknown.message(), "strconv.Atoi: parsing \"nope\": invalid syntax");
         assert_eq!(
-            (authority("::1", 80).as_str(), authority("10.0.0.1", 80).as_str()),
+            (format_authority("::1", 80).as_str(), format_authority("10.0.0.1", 80).as_str()),
             ("[::1]:80", "10.0.0.1:80")
         );
     }

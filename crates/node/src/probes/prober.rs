@@ -9,20 +9,20 @@ use std::{
 
 use k8s_openapi::api::core::v1::{Container, ExecAction, Pod, Probe, TCPSocketAction};
 
-use super::{Endpoint, Failure, authority, exec, grpc, http, http::Purpose, port, tcp};
+use super::{HandlerEndpoint, HandlerError, format_authority, exec, grpc, http, http::HandlerPurpose, resolve_port, tcp};
 use crate::{
     context::{Context, events},
     go_duration,
     limits::PROBE_EXIT_WAIT,
     pod::{
         observed::Observation,
-        probe::{self, ProbeKind, ProbeResult, Thresholds},
+        probe::{self, ProbeKind, ProbeResult, ProbeThresholds},
     },
     resolve::expand::expand_args,
 };
 
 /// Runs the probe once, subject to its `timeoutSeconds`.
-pub async fn probe(
+pub async fn run_probe(
     context: &Context,
     pod: &Pod,
     container: &Container,
@@ -34,7 +34,7 @@ pub async fn probe(
     let default = Probe::default();
     let probe = probe::get(container, kind).unwrap_or(&default);
     let timeout = Duration::try_from(probe::timeout(probe)).unwrap_or_default();
-    let endpoint = Endpoint { container, id, address };
+    let endpoint = HandlerEndpoint { container, id, address };
     let connected = AtomicBool::new(false);
     let outcome = match tokio::time::timeout(
         timeout,
@@ -46,7 +46,7 @@ pub async fn probe(
         Err(_) => {
             let timeout =
                 go_duration::format_millis(i64::try_from(timeout.as_millis()).unwrap_or(i64::MAX));
-            Err(Failure::Unhealthy(timeout_message(
+            Err(HandlerError::Unhealthy(format_timeout_message(
                 endpoint,
                 probe,
                 &timeout,
@@ -66,7 +66,7 @@ pub async fn probe(
         && kind != ProbeKind::Readiness
         && (has_exited().await || has_exited().await);
     let warn = |reason: &str, message: String| {
-        events::warning(context, pod, Some(&container.name), reason, message)
+        events::publish_warning(context, pod, Some(&container.name), reason, message)
     };
     let result = match outcome {
         Ok(warning) => {
@@ -76,11 +76,11 @@ pub async fn probe(
             ProbeResult::Success
         }
         Err(_) if exited => ProbeResult::Unknown,
-        Err(Failure::Unhealthy(text)) => {
+        Err(HandlerError::Unhealthy(text)) => {
             warn("Unhealthy", format!("{} probe failed: {text}", kind.title()));
             ProbeResult::Failure
         }
-        Err(Failure::Internal(text)) => {
+        Err(HandlerError::Internal(text)) => {
             warn(
                 "Unhealthy",
                 format!("{} probe errored and resulted in unknown state: {text}", kind.title()),
@@ -94,7 +94,7 @@ pub async fn probe(
         attempt,
         kind,
         result,
-        thresholds: Thresholds::from(probe),
+        thresholds: ProbeThresholds::from(probe),
         at,
     }
 }
@@ -102,40 +102,40 @@ pub async fn probe(
 /// Runs the probe's handler. `Ok(Some(_))` is a success with a warning.
 async fn run_handler(
     context: &Context,
-    endpoint: Endpoint<'_>,
+    endpoint: HandlerEndpoint<'_>,
     probe: &Probe,
     connected: &AtomicBool,
-) -> Result<Option<String>, Failure> {
+) -> Result<Option<String>, HandlerError> {
     if let Some(action) = &probe.exec {
         return exec::run(
             context,
             endpoint,
             &expand_command(endpoint.container, action),
-            Purpose::Probe,
+            HandlerPurpose::Probe,
         )
         .await
         .map(|_| None);
     }
     if let Some(action) = &probe.http_get {
-        let reply = http::get(endpoint, action, Purpose::Probe).await?;
+        let reply = http::get(endpoint, action, HandlerPurpose::Probe).await?;
         return match reply.status {
             200..300 => Ok(None),
             300..400 => {
                 Ok(Some(format!("Probe terminated redirects, Response body: {}", reply.body)))
             }
             status => {
-                Err(Failure::Unhealthy(format!("HTTP probe failed with statuscode: {status}")))
+                Err(HandlerError::Unhealthy(format!("HTTP probe failed with statuscode: {status}")))
             }
         };
     }
     if let Some(action) = &probe.tcp_socket {
-        return tcp::check(host(endpoint, action), port(endpoint.container, &action.port)?)
+        return tcp::check(select_host(endpoint, action), resolve_port(endpoint.container, &action.port)?)
             .await
             .map(|_| None);
     }
     if let Some(action) = &probe.grpc {
         let port = u16::try_from(action.port)
-            .map_err(|_| Failure::Internal(format!("invalid port number: {}", action.port)))?;
+            .map_err(|_| HandlerError::Internal(format!("invalid port number: {}", action.port)))?;
         return grpc::check(
             endpoint.address,
             port,
@@ -145,10 +145,10 @@ async fn run_handler(
         .await
         .map(|_| None);
     }
-    Err(Failure::Internal("the probe has no handler".into()))
+    Err(HandlerError::Internal("the probe has no handler".into()))
 }
 
-fn host<'a>(endpoint: Endpoint<'a>, action: &'a TCPSocketAction) -> &'a str {
+fn select_host<'a>(endpoint: HandlerEndpoint<'a>, action: &'a TCPSocketAction) -> &'a str {
     action.host.as_deref().filter(|host| !host.is_empty()).unwrap_or(endpoint.address)
 }
 
@@ -164,8 +164,8 @@ fn expand_command(container: &Container, action: &ExecAction) -> ExecAction {
 }
 
 /// Returns upstream's timeout message. `connected` is `true` if a gRPC probe had connected.
-fn timeout_message(
-    endpoint: Endpoint<'_>,
+fn format_timeout_message(
+    endpoint: HandlerEndpoint<'_>,
     probe: &Probe,
     timeout: &str,
     connected: bool,
@@ -175,16 +175,16 @@ fn timeout_message(
             expand_command(endpoint.container, action).command.unwrap_or_default().join(" ");
         return format!("command timed out: {command:?} timed out after {timeout}");
     }
-    if let Some(url) = probe.http_get.as_ref().and_then(|action| http::url(endpoint, action).ok()) {
+    if let Some(url) = probe.http_get.as_ref().and_then(|action| http::format_url(endpoint, action).ok()) {
         return format!(
             "Get {url:?}: context deadline exceeded (Client.Timeout exceeded while awaiting \
              headers)"
         );
     }
     if let Some(action) = &probe.tcp_socket
-        && let Ok(port) = port(endpoint.container, &action.port)
+        && let Ok(port) = resolve_port(endpoint.container, &action.port)
     {
-        return format!("dial tcp {}: i/o timeout", authority(host(endpoint, action), port));
+        return format!("dial tcp {}: i/o timeout", format_authority(select_host(endpoint, action), port));
     }
     if connected {
         return format!("timeout: health rpc did not complete within {timeout}");
@@ -213,7 +213,7 @@ mod tests {
             "env": [{"name": "F", "value": "/f"}, {"name": "P", "valueFrom": {}}],
         }))
         .unwrap();
-        let endpoint = Endpoint { container: &container, id: "i", address: "10.0.0.9" };
+        let endpoint = HandlerEndpoint { container: &container, id: "i", address: "10.0.0.9" };
         let cases = [
             (
                 json!({"exec": {"command": ["cat", "$(F)", "$(P)", "$(Q)"]}}),
@@ -233,13 +233,13 @@ mod tests {
         ];
         for (probe, expected) in cases {
             assert_eq!(
-                timeout_message(endpoint, &serde_json::from_value(probe).unwrap(), "2s", false),
+                format_timeout_message(endpoint, &serde_json::from_value(probe).unwrap(), "2s", false),
                 expected
             );
         }
         let grpc = serde_json::from_value(json!({"grpc": {"port": 80}})).unwrap();
         assert_eq!(
-            timeout_message(endpoint, &grpc, "1m0s", true),
+            format_timeout_message(endpoint, &grpc, "1m0s", true),
             "timeout: health rpc did not complete within 1m0s"
         );
     }

@@ -5,16 +5,16 @@ use std::io;
 use piecework_runtime::bridge_netns;
 use tokio::net::TcpStream;
 
-use super::{Failure, HandlerResult, authority};
+use super::{HandlerError, HandlerResult, format_authority};
 
 /// Connects to a container.
 ///
 /// # Errors
 ///
-/// Returns [`Failure::Internal`] if the agent is out of file descriptors or memory, and
-/// [`Failure::Unhealthy`] for other errors.
-pub async fn connect(host: &str, port: u16) -> Result<TcpStream, Failure> {
-    let authority = authority(host, port);
+/// Returns [`HandlerError::Internal`] if the agent is out of file descriptors or memory, and
+/// [`HandlerError::Unhealthy`] for other errors.
+pub async fn connect(host: &str, port: u16) -> Result<TcpStream, HandlerError> {
+    let authority = format_authority(host, port);
     bridge_netns::connect(&authority).await.map_err(|error| {
         let text = format!("dial tcp {authority}: {}", format_error(&error));
         // Resource exhaustion in the agent is not the container's fault.
@@ -22,7 +22,7 @@ pub async fn connect(host: &str, port: u16) -> Result<TcpStream, Failure> {
             error.raw_os_error(),
             Some(libc::EMFILE | libc::ENFILE | libc::ENOMEM | libc::ENOBUFS)
         );
-        if is_internal { Failure::Internal(text) } else { Failure::Unhealthy(text) }
+        if is_internal { HandlerError::Internal(text) } else { HandlerError::Unhealthy(text) }
     })
 }
 

@@ -11,7 +11,7 @@ use piecework_api::volume_binding::{self, PROVISIONER, is_accessible_from, is_re
 use super::{
     ConfigError, ResolveError,
     projected::VolumeInputs,
-    volumes::{HostPathKind, Preparation, ResolvedVolume, fs_group, host_path_kind},
+    volumes::{HostPathKind, VolumePreparation, ResolvedVolume, fs_group, parse_host_path_kind},
 };
 
 /// Annotation on dynamically provisioned PersistentVolumes.
@@ -25,7 +25,7 @@ const NOT_BOUND: &str = "PVC is not bound";
 /// # Errors
 ///
 /// Fails if the claim is unbound, or is being deleted and is not protected.
-pub fn volume_name(claim: &PersistentVolumeClaim) -> Result<&str, String> {
+pub fn get_bound_volume_name(claim: &PersistentVolumeClaim) -> Result<&str, String> {
     let is_protected = claim
         .metadata
         .finalizers
@@ -105,12 +105,12 @@ fn plan_directory(
     spec: &PodSpec,
     volume: &PersistentVolume,
     read_only: bool,
-) -> Result<(Preparation, PathBuf), ConfigError> {
+) -> Result<(VolumePreparation, PathBuf), ConfigError> {
     let policy = spec
         .security_context
         .as_ref()
         .and_then(|context| context.fs_group_change_policy.as_deref());
-    let shared = |path: &PathBuf, kind: HostPathKind| Preparation::Shared {
+    let shared = |path: &PathBuf, kind: HostPathKind| VolumePreparation::Shared {
         path: path.clone(),
         kind,
         // As upstream, read-only mounts do not change ownership or modes.
@@ -121,8 +121,8 @@ fn plan_directory(
     if let Some(source) = source.and_then(|source| source.host_path.as_ref()) {
         let path = PathBuf::from(&source.path);
         let provisioner =
-            volume.metadata.annotations.as_ref().and_then(|all| all.get(PROVISIONED_BY));
-        let kind = match host_path_kind(source.type_.as_deref())? {
+            volume.metadata.annotations.as_ref().and_then(|annotations| annotations.get(PROVISIONED_BY));
+        let kind = match parse_host_path_kind(source.type_.as_deref())? {
             // Older versions wrote this type for directories that already existed. Creating one
             // would present an empty directory as the claim's data.
             HostPathKind::DirectoryOrCreate
@@ -135,7 +135,7 @@ fn plan_directory(
         let preparation = if provisioner.is_some() {
             shared(&path, kind)
         } else {
-            Preparation::HostPath { path: path.clone(), kind }
+            VolumePreparation::HostPath { path: path.clone(), kind }
         };
         return Ok((preparation, path));
     }
@@ -159,11 +159,11 @@ mod tests {
     use crate::resolve::{
         downward::NodeFacts,
         sources::Sources,
-        volumes::{Plan, SizeBudget, VolumeDirs, plan},
+        volumes::{VolumePlan, SizeBudget, VolumeDirs, plan},
     };
 
     /// Plans the volumes of a Pod that mounts subpath `s` of claim `n/c`.
-    fn plan_claim(pv: Result<Value, &str>, read_only: bool) -> Result<Plan, ResolveError> {
+    fn plan_claim(pv: Result<Value, &str>, read_only: bool) -> Result<VolumePlan, ResolveError> {
         let pod: Pod = piecework_codec::from_value(json!({
             "metadata": {"namespace": "n"},
             "spec": {
@@ -204,15 +204,15 @@ mod tests {
 
     #[test]
     fn resolves_volume_sources() {
-        let shared = |kind| Preparation::Shared {
+        let shared = |kind| VolumePreparation::Shared {
             path: "/p".into(),
             kind,
             group: Some(7),
             on_mismatch: true,
         };
-        let untouched = |preparation: Preparation| match preparation {
-            Preparation::Shared { path, kind, on_mismatch, .. } => {
-                Preparation::Shared { path, kind, group: None, on_mismatch }
+        let untouched = |preparation: VolumePreparation| match preparation {
+            VolumePreparation::Shared { path, kind, on_mismatch, .. } => {
+                VolumePreparation::Shared { path, kind, group: None, on_mismatch }
             }
             other => other,
         };
@@ -223,7 +223,7 @@ mod tests {
             (
                 json!({"hostPath": {"path": "/p"}}),
                 json!({}),
-                Preparation::HostPath { path: "/p".into(), kind: HostPathKind::Unchecked },
+                VolumePreparation::HostPath { path: "/p".into(), kind: HostPathKind::Unchecked },
             ),
             (
                 json!({"hostPath": {"path": "/p", "type": "Directory"}}),
@@ -256,7 +256,7 @@ mod tests {
 
     #[test]
     fn reports_unusable_volumes() {
-        let on = |disk: &str| {
+        let volume_on_disk = |disk: &str| {
             let terms = json!([{
                 "matchExpressions": [{"key": "disk", "operator": "In", "values": [disk]}],
             }]);
@@ -268,12 +268,12 @@ mod tests {
                 },
             })
         };
-        assert!(plan_claim(Ok(on("one")), false).is_ok());
+        assert!(plan_claim(Ok(volume_on_disk("one")), false).is_ok());
         let nfs =
             json!({"metadata": {"name": "pv"}, "spec": {"nfs": {"server": "s", "path": "/"}}});
         let cases = [
             (
-                Ok(on("two")),
+                Ok(volume_on_disk("two")),
                 "MountVolume.NodeAffinity check failed for volume \"pv\" : no matching \
                  NodeSelectorTerms",
             ),
@@ -334,7 +334,7 @@ mod tests {
                 json!({"metadata": {"name": "pv"}, "spec": {"claimRef": reference}}),
             )
             .unwrap();
-            let result = volume_name(&claim).and_then(|name| {
+            let result = get_bound_volume_name(&claim).and_then(|name| {
                 assert_eq!(name, "pv");
                 check_binding(&claim, volume)
             });

@@ -16,17 +16,17 @@ use super::{
     environment, mount_options, process,
     projected::VolumeInputs,
     sources::Sources,
-    volumes::{self, Plan},
+    volumes::{self, VolumePlan},
 };
 use crate::{
-    network::service_links::Link,
+    network::service_links::ServiceLink,
     pod::{resources, spec::display_name},
 };
 
 /// Default `terminationMessagePath`.
 const TERMINATION_MESSAGE_PATH: &str = "/dev/termination-log";
 
-/// Inputs to [`container_spec`].
+/// Inputs to [`build_container_spec`].
 pub struct ContainerInputs<'a> {
     pub pod: &'a Pod,
     pub container: &'a Container,
@@ -35,7 +35,7 @@ pub struct ContainerInputs<'a> {
     pub sources: &'a Sources,
     pub facts: &'a NodeFacts,
     /// Services to expose as environment variables.
-    pub links: &'a [Link],
+    pub links: &'a [ServiceLink],
     pub volumes: volumes::VolumeDirs,
     pub log_path: PathBuf,
     /// Where `localhostProfile` looks for seccomp profiles.
@@ -44,7 +44,7 @@ pub struct ContainerInputs<'a> {
 
 /// Builds a container ID that is path-safe and unique on the node. Container names cannot contain
 /// underscores.
-pub fn container_id(pod_uid: &str, container: &str, attempt: u32) -> String {
+pub fn build_container_id(pod_uid: &str, container: &str, attempt: u32) -> String {
     format!("{pod_uid}_{container}_{attempt}")
 }
 
@@ -53,11 +53,11 @@ pub fn container_id(pod_uid: &str, container: &str, attempt: u32) -> String {
 /// # Errors
 ///
 /// Fails if the environment, command, user or a volume cannot be resolved.
-pub fn container_spec(inputs: &ContainerInputs<'_>) -> Result<(ContainerSpec, Plan), ResolveError> {
+pub fn build_container_spec(inputs: &ContainerInputs<'_>) -> Result<(ContainerSpec, VolumePlan), ResolveError> {
     let spec = inputs.pod.spec.as_ref().ok_or_else(|| ConfigError("the Pod has no spec".into()))?;
     let uid = inputs.pod.metadata.uid.clone().unwrap_or_default();
     let config = &inputs.image.config;
-    let env = environment::environment(
+    let env = environment::build_environment(
         inputs.pod,
         inputs.container,
         &config.env,
@@ -76,25 +76,25 @@ pub fn container_spec(inputs: &ContainerInputs<'_>) -> Result<(ContainerSpec, Pl
     let mut mounts = volumes.mounts.clone();
     mount_options::apply(&mut mounts, spec, inputs.container)?;
     let runtime_spec = ContainerSpec {
-        id: container_id(&uid, &inputs.container.name, inputs.attempt),
+        id: build_container_id(&uid, &inputs.container.name, inputs.attempt),
         sandbox: uid,
         name: inputs.container.name.clone(),
         attempt: inputs.attempt,
         layers: inputs.image.layers.clone(),
-        image: image_name(inputs.container, inputs.image),
+        image: normalize_image_name(inputs.container, inputs.image),
         image_id: inputs.image.exact_name().to_owned(),
-        args: process::arguments(inputs.container, config, &env.expandable)?,
+        args: process::build_arguments(inputs.container, config, &env.expandable)?,
         env: env.variables,
-        working_dir: process::working_dir(inputs.container, config),
-        user: process::user(&display_name(inputs.pod), spec, inputs.container, config)?,
-        supplemental_groups: process::supplemental_groups(spec),
+        working_dir: process::resolve_working_dir(inputs.container, config),
+        user: process::resolve_user(&display_name(inputs.pod), spec, inputs.container, config)?,
+        supplemental_groups: process::collect_supplemental_groups(spec),
         mounts,
-        resources: resources::container_resources(
+        resources: resources::build_container_resources(
             spec,
             inputs.container,
             inputs.facts.memory_bytes,
         ),
-        security: security(inputs),
+        security: build_security(inputs),
         stdin: inputs.container.stdin == Some(true),
         stdin_once: inputs.container.stdin_once == Some(true),
         tty: inputs.container.tty == Some(true),
@@ -105,10 +105,10 @@ pub fn container_spec(inputs: &ContainerInputs<'_>) -> Result<(ContainerSpec, Pl
                 .termination_message_path
                 .as_deref()
                 .filter(|path| !path.is_empty())
-                .map_or_else(|| TERMINATION_MESSAGE_PATH.to_owned(), volumes::absolute),
+                .map_or_else(|| TERMINATION_MESSAGE_PATH.to_owned(), volumes::to_absolute_path),
         ),
         rlimits: Vec::new(),
-        image_volumes: image_volumes(&config.volumes, &volumes.mounts),
+        image_volumes: select_image_volumes(&config.volumes, &volumes.mounts),
         always_report_start: inputs
             .container
             .lifecycle
@@ -121,18 +121,18 @@ pub fn container_spec(inputs: &ContainerInputs<'_>) -> Result<(ContainerSpec, Pl
 
 /// Returns the image's volumes, excluding paths that the Pod mounts (possibly as files). As in
 /// containerd, relative paths start at the root.
-fn image_volumes(declared: &[String], mounts: &[Mount]) -> Vec<String> {
+fn select_image_volumes(declared: &[String], mounts: &[Mount]) -> Vec<String> {
     let mounted: BTreeSet<&Path> =
         mounts.iter().map(|mount| Path::new(&mount.target)).chain([Path::new("/")]).collect();
     declared
         .iter()
-        .map(|path| volumes::absolute(path))
+        .map(|path| volumes::to_absolute_path(path))
         .filter(|path| !mounted.contains(Path::new(path)))
         .collect()
 }
 
 /// Returns the normalized image reference, as container runtimes report it.
-fn image_name(container: &Container, image: &Image) -> String {
+fn normalize_image_name(container: &Container, image: &Image) -> String {
     let requested = container.image.clone().unwrap_or_default();
     let tail = if requested.rsplit('/').next().is_some_and(|last| last.contains([':', '@'])) {
         requested.clone()
@@ -147,7 +147,7 @@ fn image_name(container: &Container, image: &Image) -> String {
         .unwrap_or(requested)
 }
 
-fn security(inputs: &ContainerInputs<'_>) -> Security {
+fn build_security(inputs: &ContainerInputs<'_>) -> Security {
     let context = inputs.container.security_context.as_ref();
     let capabilities = context.and_then(|context| context.capabilities.as_ref());
     let pod_context = inputs.pod.spec.as_ref().and_then(|spec| spec.security_context.as_ref());
@@ -192,7 +192,7 @@ fn disables_app_armor(pod: &Pod, container: &Container) -> bool {
         .metadata
         .annotations
         .as_ref()
-        .and_then(|all| all.get(&format!("{APP_ARMOR_ANNOTATION_PREFIX}{}", container.name)));
+        .and_then(|annotations| annotations.get(&format!("{APP_ARMOR_ANNOTATION_PREFIX}{}", container.name)));
     if let Some(profile) = annotation.filter(|profile| !profile.is_empty()) {
         return profile == "unconfined";
     }

@@ -17,9 +17,9 @@ const MAX_HOSTNAME_BYTES: usize = 64;
 /// Maximum length of a DNS label.
 const MAX_LABEL_BYTES: usize = 63;
 
-/// Returns `true` if [`resolv_conf`] needs the contents of the host's `resolv.conf`.
-pub fn needs_host(spec: &PodSpec, cluster: Option<&ClusterDns>) -> bool {
-    match (policy(spec), cluster) {
+/// Returns `true` if [`build_resolv_conf`] needs the contents of the host's `resolv.conf`.
+pub fn needs_host_resolv_conf(spec: &PodSpec, cluster: Option<&ClusterDns>) -> bool {
+    match (resolve_policy(spec), cluster) {
         ("None", _) => false,
         ("ClusterFirst", Some(_)) => true,
         _ => spec.dns_config.is_some(),
@@ -30,10 +30,10 @@ pub fn needs_host(spec: &PodSpec, cluster: Option<&ClusterDns>) -> bool {
 pub fn uses_cluster_dns_from_host(pod: &Pod) -> bool {
     pod.spec
         .as_ref()
-        .is_some_and(|spec| spec.host_network == Some(true) && policy(spec) == "ClusterFirst")
+        .is_some_and(|spec| spec.host_network == Some(true) && resolve_policy(spec) == "ClusterFirst")
 }
 
-fn policy(spec: &PodSpec) -> &str {
+fn resolve_policy(spec: &PodSpec) -> &str {
     match (spec.dns_policy.as_deref().unwrap_or("ClusterFirst"), spec.host_network == Some(true)) {
         // Legacy behavior that predates ClusterFirstWithHostNet (API reference, PodSpec).
         ("ClusterFirst", true) => "Default",
@@ -44,10 +44,10 @@ fn policy(spec: &PodSpec) -> &str {
 
 /// Builds the Pod's `resolv.conf`, or returns `None` to use the host's. `host` is the host's file
 /// without servers that the Pod cannot reach.
-pub fn resolv_conf(pod: &Pod, cluster: Option<&ClusterDns>, host: &str) -> Option<String> {
+pub fn build_resolv_conf(pod: &Pod, cluster: Option<&ClusterDns>, host: &str) -> Option<String> {
     let spec = pod.spec.as_ref()?;
     let config = spec.dns_config.as_ref();
-    let mut file = match (policy(spec), cluster) {
+    let mut file = match (resolve_policy(spec), cluster) {
         ("None", _) => ResolvConf::default(),
         ("ClusterFirst", Some(cluster)) => {
             let domain = &cluster.domain;
@@ -84,7 +84,7 @@ impl ResolvConf {
                 Some("nameserver") => file.servers.extend(words.next().map(str::to_owned)),
                 // The last such line wins.
                 Some("search" | "domain") => {
-                    file.searches = words.filter_map(search_domain).collect()
+                    file.searches = words.filter_map(normalize_search_domain).collect()
                 }
                 Some("options") => file.options.extend(words.map(str::to_owned)),
                 _ => {}
@@ -141,7 +141,7 @@ impl ResolvConf {
 /// Normalizes a search domain and drops `.`, which systemd-resolved writes when it has no domains.
 /// With `CLUSTER_NDOTS`, musl would append it to external names and fail to resolve them
 /// (kubernetes/kubernetes#112135).
-fn search_domain(word: &str) -> Option<String> {
+fn normalize_search_domain(word: &str) -> Option<String> {
     let domain = word.strip_suffix('.').unwrap_or(word);
     (!domain.is_empty()).then(|| domain.to_owned())
 }
@@ -160,7 +160,7 @@ pub struct PodNames {
 /// # Errors
 ///
 /// Fails if `setHostnameAsFQDN` yields a name that is too long for the kernel.
-pub fn pod_names(pod: &Pod, spec: &PodSpec, domain: &str) -> Result<PodNames, String> {
+pub fn compute_pod_names(pod: &Pod, spec: &PodSpec, domain: &str) -> Result<PodNames, String> {
     let name = pod.metadata.name.as_deref().unwrap_or_default();
     if let Some(hostname) = non_empty(&spec.hostname_override) {
         return Ok(PodNames { hostname: hostname.to_owned(), domain: None });
@@ -201,8 +201,8 @@ fn truncate_hostname(name: &str) -> String {
     truncated.trim_end_matches(['-', '.']).to_owned()
 }
 
-/// Lines for `/etc/hosts`.
-pub fn host_aliases(spec: &PodSpec) -> Vec<String> {
+/// Formats the Pod's `hostAliases` as lines for `/etc/hosts`.
+pub fn format_host_aliases(spec: &PodSpec) -> Vec<String> {
     let aliases = spec.host_aliases.as_deref().unwrap_or_default();
     if aliases.is_empty() {
         return Vec::new();
@@ -278,29 +278,29 @@ mod tests {
         ];
         for (spec, expected) in rows {
             let pod = pod(spec.clone());
-            assert_eq!(resolv_conf(&pod, Some(&cluster), HOST).as_deref(), expected, "{spec}");
+            assert_eq!(build_resolv_conf(&pod, Some(&cluster), HOST).as_deref(), expected, "{spec}");
             for cluster in [Some(&cluster), None] {
-                let matters = resolv_conf(&pod, cluster, HOST) != resolv_conf(&pod, cluster, "");
+                let matters = build_resolv_conf(&pod, cluster, HOST) != build_resolv_conf(&pod, cluster, "");
                 assert_eq!(
-                    needs_host(pod.spec.as_ref().unwrap(), cluster),
+                    needs_host_resolv_conf(pod.spec.as_ref().unwrap(), cluster),
                     matters,
                     "{spec} {cluster:?}"
                 );
             }
         }
         assert_eq!(
-            resolv_conf(&pod(json!({})), None, HOST),
+            build_resolv_conf(&pod(json!({})), None, HOST),
             None,
             "without cluster DNS, the host's resolvers are used"
         );
         // systemd-resolved's output on a host without domains, and a duplicated domain.
-        let own = "search ns.svc.cluster.local svc.cluster.local cluster.local";
+        let cluster_search = "search ns.svc.cluster.local svc.cluster.local cluster.local";
         for (host, more) in
             [("search .\n", ""), ("search corp.example. . corp.example\n", " corp.example")]
         {
-            let expected = format!("{own}{more}\nnameserver 10.4.0.1\noptions ndots:5\n");
+            let expected = format!("{cluster_search}{more}\nnameserver 10.4.0.1\noptions ndots:5\n");
             assert_eq!(
-                resolv_conf(&pod(json!({})), Some(&cluster), host),
+                build_resolv_conf(&pod(json!({})), Some(&cluster), host),
                 Some(expected),
                 "{host}"
             );
@@ -340,11 +340,11 @@ mod tests {
         ];
         for (spec, expected) in rows {
             let pod = pod(spec.clone());
-            let own = pod_names(&pod, pod.spec.as_ref().unwrap(), "cluster.local");
+            let actual = compute_pod_names(&pod, pod.spec.as_ref().unwrap(), "cluster.local");
             match expected {
                 Ok((hostname, domain)) => {
                     assert_eq!(
-                        own,
+                        actual,
                         Ok(PodNames {
                             hostname: hostname.into(),
                             domain: domain.map(str::to_owned)
@@ -352,7 +352,7 @@ mod tests {
                         "{spec}"
                     );
                 }
-                Err(part) => assert!(own.unwrap_err().contains(part), "{spec}"),
+                Err(part) => assert!(actual.unwrap_err().contains(part), "{spec}"),
             }
         }
     }
@@ -362,11 +362,11 @@ mod tests {
         let spec = json!({
             "hostAliases": [{"ip": "192.0.2.7", "hostnames": ["foo", "bar"]}, {"ip": "192.0.2.8"}],
         });
-        let lines = host_aliases(pod(spec).spec.as_ref().unwrap());
+        let lines = format_host_aliases(pod(spec).spec.as_ref().unwrap());
         assert_eq!(
             lines,
             ["", "# Entries added by HostAliases.", "192.0.2.7\tfoo\tbar", "192.0.2.8\t"]
         );
-        assert_eq!(host_aliases(&PodSpec::default()), Vec::<String>::new());
+        assert_eq!(format_host_aliases(&PodSpec::default()), Vec::<String>::new());
     }
 }

@@ -25,7 +25,7 @@ pub struct NodeFacts {
 /// # Errors
 ///
 /// Fails if `path` is not supported.
-pub fn field(pod: &Pod, facts: &NodeFacts, path: &str) -> Result<String, ConfigError> {
+pub fn resolve_field(pod: &Pod, facts: &NodeFacts, path: &str) -> Result<String, ConfigError> {
     let spec = pod.spec.as_ref();
     let value = match path {
         "metadata.name" => pod.metadata.name.clone(),
@@ -36,9 +36,9 @@ pub fn field(pod: &Pod, facts: &NodeFacts, path: &str) -> Result<String, ConfigE
         "status.hostIP" | "status.hostIPs" => facts.host_ip.map(|address| address.to_string()),
         "status.podIP" | "status.podIPs" => facts.pod_ip.clone(),
         _ => {
-            let (list, key) = if let Some(key) = subscript(path, "metadata.labels") {
+            let (list, key) = if let Some(key) = parse_subscript(path, "metadata.labels") {
                 (pod.metadata.labels.as_ref(), key)
-            } else if let Some(key) = subscript(path, "metadata.annotations") {
+            } else if let Some(key) = parse_subscript(path, "metadata.annotations") {
                 (pod.metadata.annotations.as_ref(), key)
             } else {
                 return Err(ConfigError(format!("fieldRef.fieldPath {path:?} is not supported")));
@@ -49,8 +49,8 @@ pub fn field(pod: &Pod, facts: &NodeFacts, path: &str) -> Result<String, ConfigE
     Ok(value.unwrap_or_default())
 }
 
-/// `prefix['key']` -> key.
-fn subscript<'a>(path: &'a str, prefix: &str) -> Option<&'a str> {
+/// Extracts `key` from a path of the form `prefix['key']`.
+fn parse_subscript<'a>(path: &'a str, prefix: &str) -> Option<&'a str> {
     path.strip_prefix(prefix)?.strip_prefix("['")?.strip_suffix("']")
 }
 
@@ -60,7 +60,7 @@ fn subscript<'a>(path: &'a str, prefix: &str) -> Option<&'a str> {
 /// # Errors
 ///
 /// Fails if the container or resource is unknown.
-pub fn resource(
+pub fn resolve_resource(
     pod: &Pod,
     current: &Container,
     facts: &NodeFacts,
@@ -89,11 +89,11 @@ pub fn resource(
         "limits" => pod
             .spec
             .as_ref()
-            .and_then(|spec| resources::effective_limit(spec, container, name))
+            .and_then(|spec| resources::compute_effective_limit(spec, container, name))
             .unwrap_or(capacity),
         "requests" => {
-            resources::amount(declared.and_then(|resources| resources.requests.as_ref()), name)
-                .or_else(|| resources::amount(limits, name))
+            resources::get_quantity(declared.and_then(|resources| resources.requests.as_ref()), name)
+                .or_else(|| resources::get_quantity(limits, name))
                 .unwrap_or_else(|| Quantity::from_value(0))
         }
         _ => return Err(unknown()),

@@ -13,10 +13,10 @@ use super::{
 };
 use crate::{
     limits::MAX_ARGUMENTS_BYTES,
-    network::service_links::{self, Link},
+    network::service_links::{self, ServiceLink},
 };
 
-type Data = BTreeMap<String, BTreeMap<String, Vec<u8>>>;
+type DataByObject = BTreeMap<String, BTreeMap<String, Vec<u8>>>;
 
 /// The variables of a container.
 #[derive(Debug, PartialEq, Eq)]
@@ -33,32 +33,32 @@ pub struct Environment {
 ///
 /// Fails if a required reference is missing or unsupported, or if the total size exceeds
 /// `MAX_ARGUMENTS_BYTES`.
-pub fn environment(
+pub fn build_environment(
     pod: &Pod,
     container: &Container,
     image: &[String],
     sources: &Sources,
     facts: &NodeFacts,
-    links: &[Link],
+    links: &[ServiceLink],
 ) -> Result<Environment, ConfigError> {
     let mut list = OrderedEnv::default();
     for entry in image {
         let (name, value) = entry.split_once('=').unwrap_or((entry, ""));
         list.set(name, value.to_owned())?;
     }
-    let links = service_links::variables(links);
+    let links = service_links::build_variables(links);
     let mut expandable: BTreeMap<String, String> = links.iter().cloned().collect();
     let mut defined = BTreeSet::new();
     for source in container.env_from.iter().flatten() {
         let prefix = source.prefix.as_deref().unwrap_or_default();
-        let found = if let Some(reference) = &source.config_map_ref {
+        let data = if let Some(reference) = &source.config_map_ref {
             get_object(&sources.config_maps, "configmap", &reference.name, reference.optional)?
         } else if let Some(reference) = &source.secret_ref {
             get_object(&sources.secrets, "secret", &reference.name, reference.optional)?
         } else {
             None
         };
-        for (key, value) in found.into_iter().flatten() {
+        for (key, value) in data.into_iter().flatten() {
             let name = format!("{prefix}{key}");
             let binary = source
                 .config_map_ref
@@ -105,10 +105,10 @@ fn resolve_value_from(
         ConfigError(format!("couldn't find key {key} in {kind} {namespace}/{name}"))
     };
     if let Some(selector) = &from.field_ref {
-        return downward::field(pod, facts, &selector.field_path).map(Some);
+        return downward::resolve_field(pod, facts, &selector.field_path).map(Some);
     }
     if let Some(selector) = &from.resource_field_ref {
-        return downward::resource(pod, container, facts, selector).map(Some);
+        return downward::resolve_resource(pod, container, facts, selector).map(Some);
     }
     if let Some(selector) = &from.config_map_key_ref {
         // `binaryData` is for files.
@@ -116,14 +116,14 @@ fn resolve_value_from(
         let found =
             get_object(&sources.config_maps, "configmap", &selector.name, selector.optional)?
                 .map(|data| data.get(&selector.key));
-        return key_value(found.map(|value| value.filter(|_| !binary)), selector.optional, || {
+        return decode_key_value(found.map(|value| value.filter(|_| !binary)), selector.optional, || {
             missing("ConfigMap", &selector.name, &selector.key)
         });
     }
     if let Some(selector) = &from.secret_key_ref {
         let found = get_object(&sources.secrets, "secret", &selector.name, selector.optional)?
             .map(|data| data.get(&selector.key));
-        return key_value(found, selector.optional, || {
+        return decode_key_value(found, selector.optional, || {
             missing("Secret", &selector.name, &selector.key)
         });
     }
@@ -141,7 +141,7 @@ fn resolve_value_from(
 }
 
 fn get_object<'a>(
-    data: &'a Data,
+    data: &'a DataByObject,
     kind: &str,
     name: &str,
     optional: Option<bool>,
@@ -155,7 +155,7 @@ fn get_object<'a>(
 
 /// Converts a key lookup. `found` is `None` if the object is missing and `Some(None)` if the key
 /// is.
-fn key_value(
+fn decode_key_value(
     found: Option<Option<&Vec<u8>>>,
     optional: Option<bool>,
     missing: impl FnOnce() -> ConfigError,
@@ -219,7 +219,7 @@ mod tests {
     fn run_with(
         container: Value,
         image: &[&str],
-        links: &[Link],
+        links: &[ServiceLink],
     ) -> Result<Vec<(String, String)>, ConfigError> {
         let mut container = container;
         container["name"] = json!("main");
@@ -260,7 +260,7 @@ mod tests {
         };
         let image: Vec<String> = image.iter().map(|entry| (*entry).to_owned()).collect();
         let spec = pod.spec.clone().unwrap();
-        environment(&pod, &spec.containers[0], &image, &sources, &facts, links)
+        build_environment(&pod, &spec.containers[0], &image, &sources, &facts, links)
             .map(|environment| environment.variables)
     }
 
@@ -412,7 +412,7 @@ mod tests {
 
     #[test]
     fn service_links_can_be_overridden_and_referenced() {
-        let link = Link {
+        let link = ServiceLink {
             name: "q".into(),
             address: "10.96.0.9".into(),
             ports: vec![(String::new(), 80, "TCP".into())],

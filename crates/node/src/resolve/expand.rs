@@ -62,7 +62,7 @@ pub fn expand_args(args: &[String], variables: &BTreeMap<String, String>) -> Vec
 }
 
 /// Returns the referenced names that are unset or empty.
-pub fn unset_references(text: &str, variables: &BTreeMap<String, String>) -> BTreeSet<String> {
+pub fn find_unset_references(text: &str, variables: &BTreeMap<String, String>) -> BTreeSet<String> {
     let mut names = BTreeSet::new();
     let (mut rest, unclosed) = (text, unclosed_len(text));
     while let Some(dollar) = rest.find('$') {

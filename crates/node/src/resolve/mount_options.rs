@@ -4,7 +4,7 @@
 use k8s_openapi::api::core::v1::{Container, PodSpec, VolumeMount};
 use piecework_runtime::{Mount, Propagation};
 
-use super::{ConfigError, volumes::absolute};
+use super::{ConfigError, volumes::to_absolute_path};
 
 /// Applies the options in the container's `volumeMounts` to `mounts`.
 ///
@@ -23,9 +23,9 @@ pub fn apply(
         let is_host_path = volumes
             .iter()
             .any(|volume| volume.name == requested.name && volume.host_path.is_some());
-        let target = absolute(&requested.mount_path);
+        let target = to_absolute_path(&requested.mount_path);
         for mount in mounts.iter_mut().filter(|mount| mount.target == target) {
-            mount.propagation = propagation(requested, privileged)?;
+            mount.propagation = parse_propagation(requested, privileged)?;
             // IfPossible equals Enabled, because the runtime rejects kernels without support.
             let recursive =
                 matches!(requested.recursive_read_only.as_deref(), Some("Enabled" | "IfPossible"));
@@ -37,7 +37,7 @@ pub fn apply(
     Ok(())
 }
 
-fn propagation(requested: &VolumeMount, privileged: bool) -> Result<Propagation, ConfigError> {
+fn parse_propagation(requested: &VolumeMount, privileged: bool) -> Result<Propagation, ConfigError> {
     match requested.mount_propagation.as_deref() {
         None | Some("" | "None") => Ok(Propagation::Private),
         Some("HostToContainer") => Ok(Propagation::HostToContainer),

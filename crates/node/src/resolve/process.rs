@@ -14,7 +14,7 @@ use super::{ConfigError, expand::expand_args};
 /// # Errors
 ///
 /// Fails if the result is empty.
-pub fn arguments(
+pub fn build_arguments(
     container: &Container,
     image: &ImageConfig,
     variables: &BTreeMap<String, String>,
@@ -39,7 +39,7 @@ pub fn arguments(
 }
 
 /// Returns the container's working directory, falling back to the image's and then `/`.
-pub fn working_dir(container: &Container, image: &ImageConfig) -> String {
+pub fn resolve_working_dir(container: &Container, image: &ImageConfig) -> String {
     let explicit = container.working_dir.clone().unwrap_or_default();
     [explicit, image.working_dir.clone()]
         .into_iter()
@@ -53,7 +53,7 @@ pub fn working_dir(container: &Container, image: &ImageConfig) -> String {
 /// # Errors
 ///
 /// Fails if `runAsNonRoot` is set and the user is root or not numeric.
-pub fn user(
+pub fn resolve_user(
     pod: &str,
     spec: &PodSpec,
     container: &Container,
@@ -108,7 +108,7 @@ pub fn user(
 }
 
 /// Returns the Pod's `supplementalGroups` and `fsGroup`, deduplicated.
-pub fn supplemental_groups(spec: &PodSpec) -> Vec<u32> {
+pub fn collect_supplemental_groups(spec: &PodSpec) -> Vec<u32> {
     let Some(context) = &spec.security_context else { return Vec::new() };
     let listed = context.supplemental_groups.iter().flatten().chain(context.fs_group.iter());
     let mut seen = std::collections::BTreeSet::new();
@@ -156,7 +156,7 @@ mod tests {
                 ..ImageConfig::default()
             };
             let actual =
-                arguments(&container(spec.clone()), &image, &[("V".into(), "1".into())].into())
+                build_arguments(&container(spec.clone()), &image, &[("V".into(), "1".into())].into())
                     .ok();
             assert_eq!(actual.map(|line| line.join(" ")).as_deref(), expected, "{spec}");
         }
@@ -169,7 +169,7 @@ mod tests {
             cmd: vec!["sh".into()],
             ..ImageConfig::default()
         };
-        assert_eq!(arguments(&Container::default(), &image, &BTreeMap::new()).unwrap(), ["sh"]);
+        assert_eq!(build_arguments(&Container::default(), &image, &BTreeMap::new()).unwrap(), ["sh"]);
     }
 
     #[test]
@@ -205,7 +205,7 @@ mod tests {
                     .unwrap();
             let image = ImageConfig { user: image.into(), ..ImageConfig::default() };
             let actual =
-                user("p_n(u)", &spec, &container(json!({"securityContext": explicit})), &image);
+                resolve_user("p_n(u)", &spec, &container(json!({"securityContext": explicit})), &image);
             match expected {
                 Ok(expected) => assert_eq!(actual.unwrap(), expected),
                 Err(part) => assert!(actual.unwrap_err().0.contains(part), "{part}"),

@@ -12,8 +12,8 @@ use super::{
     downward::{self, NodeFacts},
     sources::Sources,
     volumes::{
-        DEFAULT_FILE_MODE, File, SizeBudget, dedup_by_path, files, fs_group, mode_bits,
-        relative_path,
+        DEFAULT_FILE_MODE, VolumeFile, SizeBudget, dedup_by_path, build_files, fs_group, to_mode_bits,
+        clean_relative_path,
     },
 };
 use crate::pod::spec::all_containers;
@@ -36,11 +36,11 @@ pub struct VolumeInputs<'a> {
 /// # Errors
 ///
 /// Fails if an item is invalid or the size budget is exceeded.
-pub fn downward_api(
+pub fn build_downward_api_files(
     source: &DownwardAPIVolumeSource,
     inputs: &VolumeInputs<'_>,
-) -> Result<Vec<File>, ConfigError> {
-    field_files(
+) -> Result<Vec<VolumeFile>, ConfigError> {
+    build_field_files(
         source.items.as_deref().unwrap_or_default(),
         source.default_mode.unwrap_or(DEFAULT_FILE_MODE),
         inputs,
@@ -53,16 +53,16 @@ pub fn downward_api(
 /// # Errors
 ///
 /// Fails if a source is missing, invalid or unsupported, or if the size budget is exceeded.
-pub fn projected(
+pub fn build_projected_files(
     volume: &str,
     source: &ProjectedVolumeSource,
     inputs: &VolumeInputs<'_>,
-) -> Result<Vec<File>, ConfigError> {
+) -> Result<Vec<VolumeFile>, ConfigError> {
     let mode = source.default_mode.unwrap_or(DEFAULT_FILE_MODE);
-    let mut all = Vec::new();
+    let mut all_files = Vec::new();
     for part in source.sources.iter().flatten() {
         let source_files = if let Some(part) = &part.config_map {
-            key_files(
+            build_key_files(
                 "configmap",
                 &part.name,
                 &inputs.sources.config_maps,
@@ -72,7 +72,7 @@ pub fn projected(
                 &inputs.budget,
             )?
         } else if let Some(part) = &part.secret {
-            key_files(
+            build_key_files(
                 "secret",
                 &part.name,
                 &inputs.sources.secrets,
@@ -82,7 +82,7 @@ pub fn projected(
                 &inputs.budget,
             )?
         } else if let Some(part) = &part.downward_api {
-            field_files(part.items.as_deref().unwrap_or_default(), mode, inputs)?
+            build_field_files(part.items.as_deref().unwrap_or_default(), mode, inputs)?
         } else if let Some(part) = &part.service_account_token {
             let key = (volume.to_owned(), part.path.clone());
             let content = inputs.sources.tokens.get(&key).cloned();
@@ -90,13 +90,13 @@ pub fn projected(
                 ConfigError(format!("no token for {:?} of volume {volume:?}", part.path))
             })?;
             // Restrict the mode when the reading user or group is known.
-            let owner = inputs.pod.spec.as_ref().and_then(common_user);
+            let owner = inputs.pod.spec.as_ref().and_then(find_common_user);
             let restricted =
                 owner.is_some() || inputs.pod.spec.as_ref().and_then(fs_group).is_some();
-            vec![File {
-                path: relative_path(&part.path)?,
+            vec![VolumeFile {
+                path: clean_relative_path(&part.path)?,
                 content,
-                mode: if restricted { TOKEN_MODE } else { mode_bits(mode) },
+                mode: if restricted { TOKEN_MODE } else { to_mode_bits(mode) },
                 owner,
             }]
         } else if *part == Default::default() {
@@ -105,13 +105,13 @@ pub fn projected(
         } else {
             return Err(ConfigError(format!("volume {volume:?} has an unsupported source")));
         };
-        all.extend(source_files);
+        all_files.extend(source_files);
     }
-    Ok(dedup_by_path(all))
+    Ok(dedup_by_path(all_files))
 }
 
 /// Returns the `runAsUser` shared by all containers, if any.
-fn common_user(spec: &PodSpec) -> Option<u32> {
+fn find_common_user(spec: &PodSpec) -> Option<u32> {
     let pod_user = spec.security_context.as_ref().and_then(|context| context.run_as_user);
     let mut users = all_containers(spec).map(|container| {
         container.security_context.as_ref().and_then(|security| security.run_as_user).or(pod_user)
@@ -120,7 +120,7 @@ fn common_user(spec: &PodSpec) -> Option<u32> {
     if users.all(|user| user == Some(first)) { u32::try_from(first).ok() } else { None }
 }
 
-fn key_files(
+fn build_key_files(
     kind: &str,
     name: &str,
     data: &BTreeMap<String, BTreeMap<String, Vec<u8>>>,
@@ -128,25 +128,25 @@ fn key_files(
     mode: i32,
     optional: Option<bool>,
     budget: &SizeBudget,
-) -> Result<Vec<File>, ConfigError> {
+) -> Result<Vec<VolumeFile>, ConfigError> {
     let optional = optional == Some(true);
     match data.get(name) {
-        Some(data) => files(kind, data, items, mode, optional, budget),
+        Some(data) => build_files(kind, data, items, mode, optional, budget),
         None if optional => Ok(Vec::new()),
         None => Err(ConfigError(format!("{kind} {name:?} not found"))),
     }
 }
 
-fn field_files(
+fn build_field_files(
     items: &[DownwardAPIVolumeFile],
     default_mode: i32,
     inputs: &VolumeInputs<'_>,
-) -> Result<Vec<File>, ConfigError> {
+) -> Result<Vec<VolumeFile>, ConfigError> {
     items
         .iter()
         .map(|item| {
             let text = if let Some(selector) = &item.field_ref {
-                volume_field(inputs.pod, inputs.facts, &selector.field_path)?
+                resolve_volume_field(inputs.pod, inputs.facts, &selector.field_path)?
             } else if let Some(selector) = &item.resource_field_ref {
                 let containers = inputs
                     .pod
@@ -154,10 +154,10 @@ fn field_files(
                     .as_ref()
                     .map(|spec| spec.containers.as_slice())
                     .unwrap_or_default();
-                let own = containers
+                let first_container = containers
                     .first()
                     .ok_or_else(|| ConfigError("the Pod has no containers".into()))?;
-                downward::resource(inputs.pod, own, inputs.facts, selector)?
+                downward::resolve_resource(inputs.pod, first_container, inputs.facts, selector)?
             } else {
                 return Err(ConfigError(format!(
                     "file {:?} has neither fieldRef nor resourceFieldRef",
@@ -165,10 +165,10 @@ fn field_files(
                 )));
             };
             inputs.budget.add(text.as_bytes())?;
-            Ok(File {
-                path: relative_path(&item.path)?,
+            Ok(VolumeFile {
+                path: clean_relative_path(&item.path)?,
                 content: text.into_bytes(),
-                mode: mode_bits(item.mode.unwrap_or(default_mode)),
+                mode: to_mode_bits(item.mode.unwrap_or(default_mode)),
                 owner: None,
             })
         })
@@ -177,11 +177,11 @@ fn field_files(
 
 /// Resolves a `fieldRef` in a volume, which may also select all labels or annotations as sorted
 /// `key="value"` lines.
-fn volume_field(pod: &Pod, facts: &NodeFacts, path: &str) -> Result<String, ConfigError> {
+fn resolve_volume_field(pod: &Pod, facts: &NodeFacts, path: &str) -> Result<String, ConfigError> {
     let list = match path {
         "metadata.labels" => pod.metadata.labels.as_ref(),
         "metadata.annotations" => pod.metadata.annotations.as_ref(),
-        _ => return downward::field(pod, facts, path),
+        _ => return downward::resolve_field(pod, facts, path),
     };
     let lines: Vec<String> = list
         .into_iter()
@@ -242,10 +242,10 @@ mod tests {
         };
         let files = match (volume.get("projected"), volume.get("downwardAPI")) {
             (Some(source), _) => {
-                projected("v", &serde_json::from_value(source.clone()).unwrap(), &inputs)?
+                build_projected_files("v", &serde_json::from_value(source.clone()).unwrap(), &inputs)?
             }
             (_, Some(source)) => {
-                downward_api(&serde_json::from_value(source.clone()).unwrap(), &inputs)?
+                build_downward_api_files(&serde_json::from_value(source.clone()).unwrap(), &inputs)?
             }
             _ => Vec::new(),
         };
@@ -270,8 +270,8 @@ mod tests {
             (json!({}), [json!({"runAsUser": 5}), json!({})], 0o644, None),
             (json!({"fsGroup": 7}), [json!({}), json!({})], 0o600, None),
         ];
-        for (context, own, mode, owner) in cases {
-            let containers = own.map(|own| json!({"name": "c", "securityContext": own}));
+        for (context, container_context, mode, owner) in cases {
+            let containers = container_context.map(|container_context| json!({"name": "c", "securityContext": container_context}));
             let pod: Pod = piecework_codec::from_value(
                 json!({"spec": {"securityContext": context, "containers": containers}}),
             )
@@ -290,7 +290,7 @@ mod tests {
                 json!({"sources": [{"serviceAccountToken": {"path": "t"}}]}),
             )
             .unwrap();
-            let files = projected("v", &source, &inputs).unwrap();
+            let files = build_projected_files("v", &source, &inputs).unwrap();
             assert_eq!((files[0].mode, files[0].owner), (mode, owner), "{pod:?}");
         }
     }

@@ -12,7 +12,7 @@ use crate::pod::spec::all_containers;
 
 /// Returns the required volumes, grouped by the first container that mounts them. Empty for
 /// single-container Pods.
-pub fn required_volumes(spec: &PodSpec) -> Vec<Vec<&Volume>> {
+pub fn find_required_volumes(spec: &PodSpec) -> Vec<Vec<&Volume>> {
     if all_containers(spec).nth(1).is_none() {
         return Vec::new();
     }
@@ -78,7 +78,7 @@ mod tests {
                 "volumes": volumes,
             }))
             .unwrap();
-            let actual: Vec<String> = required_volumes(&spec)
+            let actual: Vec<String> = find_required_volumes(&spec)
                 .into_iter()
                 .map(|volumes| {
                     volumes

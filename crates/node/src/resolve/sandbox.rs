@@ -8,24 +8,24 @@ use crate::{
     network::{ClusterDns, DOMAIN},
     pod::{
         resources,
-        spec::{self, Policy},
+        spec::{self, EffectiveRestartPolicy},
     },
 };
 
 /// Builds the spec for the Pod's namespaces, network and parent cgroup. `host_resolv_conf` is the
-/// host's file without unreachable servers, and is used only if `dns::needs_host`.
+/// host's file without unreachable servers, and is used only if `dns::needs_host_resolv_conf`.
 ///
 /// # Errors
 ///
 /// Fails if the Pod has no spec or its FQDN is too long.
-pub fn sandbox_spec(
+pub fn build_sandbox_spec(
     pod: &Pod,
     cluster: Option<&ClusterDns>,
     host_resolv_conf: &str,
 ) -> Result<SandboxSpec, String> {
     let spec = pod.spec.as_ref().ok_or("the Pod has no spec")?;
     let context = spec.security_context.as_ref();
-    let names = dns::pod_names(pod, spec, cluster.map_or(DOMAIN, |cluster| &cluster.domain))?;
+    let names = dns::compute_pod_names(pod, spec, cluster.map_or(DOMAIN, |cluster| &cluster.domain))?;
     Ok(SandboxSpec {
         id: pod.metadata.uid.clone().unwrap_or_default(),
         namespace: pod.metadata.namespace.clone().unwrap_or_default(),
@@ -33,9 +33,9 @@ pub fn sandbox_spec(
         hostname: names.hostname,
         domain: names.domain,
         own_network: spec.host_network != Some(true),
-        resolv_conf: dns::resolv_conf(pod, cluster, host_resolv_conf),
-        hosts: dns::host_aliases(spec),
-        resources: resources::pod_resources(spec),
+        resolv_conf: dns::build_resolv_conf(pod, cluster, host_resolv_conf),
+        hosts: dns::format_host_aliases(spec),
+        resources: resources::build_pod_resources(spec),
         host_pid: spec.host_pid == Some(true),
         host_ipc: spec.host_ipc == Some(true),
         privileged: spec::all_containers(spec).any(|container| {
@@ -56,9 +56,9 @@ pub fn sandbox_spec(
 /// Returns `true` if `/dev/shm` must be shared between containers or attempts. Most Pods run one
 /// container once and can skip that mount.
 fn shares_memory(spec: &PodSpec) -> bool {
-    let mut all = spec::roles(spec);
-    match (all.next(), all.next()) {
-        (Some((role, only)), None) => Policy::new(spec, role, only).ever_restarts(),
+    let mut containers = spec::containers_with_roles(spec);
+    match (containers.next(), containers.next()) {
+        (Some((role, only)), None) => EffectiveRestartPolicy::new(spec, role, only).ever_restarts(),
         _ => true,
     }
 }
@@ -93,7 +93,7 @@ mod tests {
                 },
             }));
             assert_eq!(
-                sandbox_spec(&pod.unwrap(), None, "").unwrap().share_memory,
+                build_sandbox_spec(&pod.unwrap(), None, "").unwrap().share_memory,
                 expected,
                 "{policy} {containers} {init}"
             );

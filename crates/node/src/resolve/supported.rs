@@ -6,7 +6,7 @@ use k8s_openapi::api::core::v1::{Pod, Volume};
 use piecework_api::supported;
 
 /// Path of a field that would be ignored, if there is one.
-pub fn unsupported_field(pod: &Pod) -> Option<String> {
+pub fn find_unsupported_field(pod: &Pod) -> Option<String> {
     let spec = pod.spec.as_ref()?;
     // A volume source that is newer than these API types is dropped during decoding.
     let unknown =
@@ -57,7 +57,7 @@ mod tests {
         ];
         for (spec, expected) in cases {
             let pod: Pod = piecework_codec::from_value(json!({"spec": spec})).unwrap();
-            assert_eq!(unsupported_field(&pod).as_deref(), expected, "{spec}");
+            assert_eq!(find_unsupported_field(&pod).as_deref(), expected, "{spec}");
         }
     }
 }

@@ -20,7 +20,7 @@ struct Claims {
 
 /// Returns the renewal time, or `None` if the token is unparsable or issued in the future and must
 /// be replaced now.
-pub fn renewal_time(token: &[u8], now: Timestamp) -> Option<Timestamp> {
+pub fn compute_renewal_time(token: &[u8], now: Timestamp) -> Option<Timestamp> {
     let (issued, age) =
         parse_times(token).filter(|(issued, _)| issued.duration_since(now) <= MAX_CLOCK_SKEW)?;
     issued.checked_add(age).ok()
@@ -30,7 +30,7 @@ pub fn renewal_time(token: &[u8], now: Timestamp) -> Option<Timestamp> {
 ///
 /// This tolerates clock skew. Otherwise a local clock ahead of the API server's would renew in a
 /// tight loop, and one behind it would let the token expire.
-pub fn renewal_time_since(token: &[u8], since: Timestamp) -> Option<Timestamp> {
+pub fn compute_renewal_time_since(token: &[u8], since: Timestamp) -> Option<Timestamp> {
     let (issued, age) = parse_times(token)?;
     let (due, latest) = (issued.checked_add(age).ok()?, since.checked_add(age).ok()?);
     Some(if due > since { due.min(latest) } else { latest })
@@ -66,7 +66,7 @@ mod tests {
         ];
         for (token, expected) in cases {
             assert_eq!(
-                renewal_time(token.as_bytes(), Timestamp::from_second(1000).unwrap())
+                compute_renewal_time(token.as_bytes(), Timestamp::from_second(1000).unwrap())
                     .map(Timestamp::as_second),
                 expected,
                 "{token}"
@@ -80,7 +80,7 @@ mod tests {
         for (now, due) in [(-9000, -8200), (1000, 1800), (1799, 1800), (1800, 2600), (9000, 9800)] {
             let now = Timestamp::from_second(now).unwrap();
             assert_eq!(
-                renewal_time_since(token.as_bytes(), now).map(Timestamp::as_second),
+                compute_renewal_time_since(token.as_bytes(), now).map(Timestamp::as_second),
                 Some(due),
                 "{now}"
             );

@@ -15,7 +15,7 @@ use piecework_runtime::Mount;
 
 use super::{
     ConfigError, ResolveError, claims, expand,
-    projected::{VolumeInputs, downward_api, projected},
+    projected::{VolumeInputs, build_downward_api_files, build_projected_files},
 };
 use crate::{limits::MAX_CONTAINER_FILES_BYTES, pod::resources};
 
@@ -31,11 +31,11 @@ const MAX_SUB_PATH_BYTES: usize = 4095;
 
 /// The host setup that a volume needs before it is mounted.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Preparation {
+pub enum VolumePreparation {
     /// An empty directory, created once. With `memory`, it is a tmpfs of that many bytes.
     EmptyDir { path: PathBuf, group: Option<u32>, mode: u32, memory: Option<u64> },
     /// A directory of files, rewritten if they differ.
-    Files { path: PathBuf, files: Vec<File>, group: Option<u32> },
+    Files { path: PathBuf, files: Vec<VolumeFile>, group: Option<u32> },
     /// Previously written files that are left as they are because their source is unavailable.
     Kept,
     /// A persistent directory whose group is set to `group`. With `on_mismatch`, only if the root
@@ -47,7 +47,7 @@ pub enum Preparation {
 
 /// A file to write into a volume.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct File {
+pub struct VolumeFile {
     /// Relative to the volume root.
     pub path: PathBuf,
     pub content: Vec<u8>,
@@ -95,16 +95,16 @@ pub enum HostPathKind {
 pub(super) struct ResolvedVolume {
     /// The name used in messages.
     pub name: String,
-    pub preparation: Preparation,
+    pub preparation: VolumePreparation,
     pub source: PathBuf,
     pub read_only: bool,
 }
 
 /// The volume setup and mounts for one container.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Plan {
+pub struct VolumePlan {
     /// One entry per volume, with its name for messages. Claims use the PersistentVolume's name.
-    pub preparations: Vec<(String, Preparation)>,
+    pub preparations: Vec<(String, VolumePreparation)>,
     /// In the order of `volumeMounts`.
     pub mounts: Vec<Mount>,
 }
@@ -139,8 +139,8 @@ pub fn plan(
     inputs: &VolumeInputs<'_>,
     dirs: &VolumeDirs,
     variables: &BTreeMap<String, String>,
-) -> Result<Plan, ResolveError> {
-    let mut plan = Plan::default();
+) -> Result<VolumePlan, ResolveError> {
+    let mut plan = VolumePlan::default();
     // The base mount of each volume.
     let mut volumes: BTreeMap<&str, Mount> = BTreeMap::new();
     for mount in container.volume_mounts.iter().flatten() {
@@ -162,15 +162,15 @@ pub fn plan(
                     prepare(spec, volume, inputs, dirs)?;
                 let pod_private = matches!(
                     preparation,
-                    Preparation::EmptyDir { .. } | Preparation::Files { .. } | Preparation::Kept
+                    VolumePreparation::EmptyDir { .. } | VolumePreparation::Files { .. } | VolumePreparation::Kept
                 );
                 plan.preparations.push((name, preparation));
                 entry.insert(Mount { source, pod_private, read_only, ..Mount::default() })
             }
         };
         plan.mounts.push(Mount {
-            sub_path: sub_path(mount, variables)?,
-            target: absolute(&mount.mount_path),
+            sub_path: resolve_sub_path(mount, variables)?,
+            target: to_absolute_path(&mount.mount_path),
             read_only: volume.read_only || mount.read_only == Some(true),
             ..volume.clone()
         });
@@ -183,18 +183,18 @@ pub fn plan(
 /// # Errors
 ///
 /// Fails if a volume's source is missing or invalid.
-pub fn preparations(
+pub fn plan_preparations(
     spec: &PodSpec,
     volumes: &[&Volume],
     inputs: &VolumeInputs<'_>,
     dirs: &VolumeDirs,
-) -> Result<Vec<(String, Preparation)>, ResolveError> {
+) -> Result<Vec<(String, VolumePreparation)>, ResolveError> {
     let mut preparations = Vec::new();
     for volume in volumes {
         let ResolvedVolume { name, preparation, .. } = prepare(spec, volume, inputs, dirs)?;
         let preparation = match preparation {
             // Defer the potentially slow ownership change until a container mounts it.
-            Preparation::Shared { path, kind, .. } => Preparation::HostPath { path, kind },
+            VolumePreparation::Shared { path, kind, .. } => VolumePreparation::HostPath { path, kind },
             other => other,
         };
         preparations.push((name, preparation));
@@ -204,12 +204,12 @@ pub fn preparations(
 
 /// Normalizes a container path for the runtime. The API allows relative paths and trailing slashes,
 /// even on files.
-pub(super) fn absolute(path: &str) -> String {
+pub(super) fn to_absolute_path(path: &str) -> String {
     format!("/{}", path.trim_matches('/'))
 }
 
 /// Resolves `subPath` or `subPathExpr`. `None` means the whole volume.
-fn sub_path(
+fn resolve_sub_path(
     mount: &VolumeMount,
     variables: &BTreeMap<String, String>,
 ) -> Result<Option<String>, ConfigError> {
@@ -218,7 +218,7 @@ fn sub_path(
         Some(expression) => {
             // An empty value would mount the whole volume where a part was meant.
             let missing: Vec<String> =
-                expand::unset_references(expression, variables).into_iter().collect();
+                expand::find_unset_references(expression, variables).into_iter().collect();
             if !missing.is_empty() {
                 return Err(ConfigError(format!("missing value for {}", missing.join(", "))));
             }
@@ -267,37 +267,37 @@ fn prepare_inline(
     volume: &Volume,
     inputs: &VolumeInputs<'_>,
     dirs: &VolumeDirs,
-) -> Result<(Preparation, PathBuf, bool), ConfigError> {
+) -> Result<(VolumePreparation, PathBuf, bool), ConfigError> {
     let group = fs_group(spec);
     if let Some(source) = &volume.empty_dir {
         let volume_dir = dirs.volumes.join(&volume.name);
-        let preparation = Preparation::EmptyDir {
+        let preparation = VolumePreparation::EmptyDir {
             path: volume_dir.clone(),
             group,
             mode: source
                 .mode
                 .and_then(|mode| u32::try_from(mode).ok())
                 .map_or(EMPTY_DIR_MODE, |mode| mode & 0o7777),
-            memory: memory_bytes(spec, source, inputs.facts.memory_bytes),
+            memory: compute_tmpfs_size(spec, source, inputs.facts.memory_bytes),
         };
         return Ok((preparation, volume_dir, false));
     }
     if let Some(source) = &volume.host_path {
         let path = PathBuf::from(&source.path);
         return Ok((
-            Preparation::HostPath {
+            VolumePreparation::HostPath {
                 path: path.clone(),
-                kind: host_path_kind(source.type_.as_deref())?,
+                kind: parse_host_path_kind(source.type_.as_deref())?,
             },
             path,
             false,
         ));
     }
     let volume_dir = dirs.files.join(&volume.name);
-    let preparation = match api_files(volume, inputs) {
-        Ok(files) => Preparation::Files { path: volume_dir.clone(), files, group },
+    let preparation = match build_api_files(volume, inputs) {
+        Ok(files) => VolumePreparation::Files { path: volume_dir.clone(), files, group },
         // As upstream, existing files stay mounted and only their refresh fails.
-        Err(_) if dirs.written.contains(&volume.name) => Preparation::Kept,
+        Err(_) if dirs.written.contains(&volume.name) => VolumePreparation::Kept,
         Err(error) => return Err(error),
     };
     Ok((preparation, volume_dir, true))
@@ -305,14 +305,14 @@ fn prepare_inline(
 
 /// Returns the size of a memory-backed `emptyDir`: the minimum of `sizeLimit`, the Pod's memory
 /// limit and the host's memory. `None` if it is on disk.
-fn memory_bytes(spec: &PodSpec, source: &EmptyDirVolumeSource, host_memory: i64) -> Option<u64> {
+fn compute_tmpfs_size(spec: &PodSpec, source: &EmptyDirVolumeSource, host_memory: i64) -> Option<u64> {
     source.medium.as_deref().filter(|medium| *medium == "Memory")?;
     let size_limit = source
         .size_limit
         .as_ref()
         .and_then(|limit| Quantity::parse(&limit.0).ok())
         .map(|limit| limit.value());
-    let pod_limit = resources::pod_resources(spec).memory_limit_bytes;
+    let pod_limit = resources::build_pod_resources(spec).memory_limit_bytes;
     // A size of 0 would mean no limit to the kernel.
     let size = [size_limit, pod_limit]
         .into_iter()
@@ -327,7 +327,7 @@ fn memory_bytes(spec: &PodSpec, source: &EmptyDirVolumeSource, host_memory: i64)
 /// # Errors
 ///
 /// Fails for other volume types, missing sources, invalid paths or an exceeded size budget.
-pub fn api_files(volume: &Volume, inputs: &VolumeInputs<'_>) -> Result<Vec<File>, ConfigError> {
+pub fn build_api_files(volume: &Volume, inputs: &VolumeInputs<'_>) -> Result<Vec<VolumeFile>, ConfigError> {
     let sources = inputs.sources;
     let (kind, name, data, items, mode, optional) = if let Some(source) = &volume.config_map {
         (
@@ -342,15 +342,15 @@ pub fn api_files(volume: &Volume, inputs: &VolumeInputs<'_>) -> Result<Vec<File>
         let name = source.secret_name.clone().unwrap_or_default();
         ("secret", name, &sources.secrets, &source.items, source.default_mode, source.optional)
     } else if let Some(source) = &volume.projected {
-        return projected(&volume.name, source, inputs);
+        return build_projected_files(&volume.name, source, inputs);
     } else if let Some(source) = &volume.downward_api {
-        return downward_api(source, inputs);
+        return build_downward_api_files(source, inputs);
     } else {
         return Err(ConfigError(format!("volume {:?} has an unsupported type", volume.name)));
     };
     let optional = optional == Some(true);
     match data.get(&name) {
-        Some(data) => files(
+        Some(data) => build_files(
             kind,
             data,
             items.as_deref(),
@@ -364,24 +364,25 @@ pub fn api_files(volume: &Volume, inputs: &VolumeInputs<'_>) -> Result<Vec<File>
 }
 
 /// Converts an API file mode to permission bits.
-pub(super) fn mode_bits(mode: i32) -> u32 {
+pub(super) fn to_mode_bits(mode: i32) -> u32 {
     u32::try_from(mode).unwrap_or(0o644) & 0o777
 }
 
-pub(super) fn files(
+/// Builds a file for each of `items`, or for every key of `data` if there are no items.
+pub(super) fn build_files(
     kind: &str,
     data: &BTreeMap<String, Vec<u8>>,
     items: Option<&[KeyToPath]>,
     default_mode: i32,
     optional: bool,
     budget: &SizeBudget,
-) -> Result<Vec<File>, ConfigError> {
-    let file = |path: &str, content: &Vec<u8>, mode: i32| -> Result<File, ConfigError> {
+) -> Result<Vec<VolumeFile>, ConfigError> {
+    let file = |path: &str, content: &Vec<u8>, mode: i32| -> Result<VolumeFile, ConfigError> {
         budget.add(content)?;
-        Ok(File {
-            path: relative_path(path)?,
+        Ok(VolumeFile {
+            path: clean_relative_path(path)?,
             content: content.clone(),
-            mode: mode_bits(mode),
+            mode: to_mode_bits(mode),
             owner: None,
         })
     };
@@ -413,14 +414,14 @@ pub(super) fn files(
 }
 
 /// Deduplicates files by path. The last one wins.
-pub(super) fn dedup_by_path(files: Vec<File>) -> Vec<File> {
-    let by_path: BTreeMap<PathBuf, File> =
+pub(super) fn dedup_by_path(files: Vec<VolumeFile>) -> Vec<VolumeFile> {
+    let by_path: BTreeMap<PathBuf, VolumeFile> =
         files.into_iter().map(|file| (file.path.clone(), file)).collect();
     by_path.into_values().collect()
 }
 
 /// Checks that `path` is relative and has no `..`, and removes `.` components.
-pub(super) fn relative_path(path: &str) -> Result<PathBuf, ConfigError> {
+pub(super) fn clean_relative_path(path: &str) -> Result<PathBuf, ConfigError> {
     let path: PathBuf = std::path::Path::new(path)
         .components()
         .filter(|component| *component != Component::CurDir)
@@ -433,7 +434,7 @@ pub(super) fn relative_path(path: &str) -> Result<PathBuf, ConfigError> {
     }
 }
 
-pub(super) fn host_path_kind(text: Option<&str>) -> Result<HostPathKind, ConfigError> {
+pub(super) fn parse_host_path_kind(text: Option<&str>) -> Result<HostPathKind, ConfigError> {
     Ok(match text.unwrap_or_default() {
         "" => HostPathKind::Unchecked,
         "DirectoryOrCreate" => HostPathKind::DirectoryOrCreate,
@@ -460,11 +461,11 @@ mod tests {
         VolumeDirs { volumes: "/vol".into(), files: "/files".into(), written: BTreeSet::new() }
     }
 
-    fn run(volume: Value) -> Result<Plan, ResolveError> {
+    fn run(volume: Value) -> Result<VolumePlan, ResolveError> {
         run_at("/m", volume)
     }
 
-    fn run_at(path: &str, volume: Value) -> Result<Plan, ResolveError> {
+    fn run_at(path: &str, volume: Value) -> Result<VolumePlan, ResolveError> {
         let mut volume = volume;
         volume["name"] = json!("v");
         let spec: PodSpec = piecework_codec::from_value(json!({
@@ -488,9 +489,9 @@ mod tests {
         plan(&spec, &spec.containers[0], &inputs, &dirs(), &BTreeMap::new())
     }
 
-    fn describe_files(plan: Plan) -> String {
+    fn describe_files(plan: VolumePlan) -> String {
         match &plan.preparations[0].1 {
-            Preparation::Files { files, .. } => files
+            VolumePreparation::Files { files, .. } => files
                 .iter()
                 .map(|file| {
                     format!(
@@ -567,7 +568,7 @@ mod tests {
             ("/a", None),
         ] {
             assert_eq!(
-                relative_path(path).ok().as_ref().and_then(|path| path.to_str()),
+                clean_relative_path(path).ok().as_ref().and_then(|path| path.to_str()),
                 expected,
                 "{path}"
             );
@@ -587,17 +588,17 @@ mod tests {
             sources: &Sources::default(),
             budget: SizeBudget::default(),
         };
-        let with = |written: &str| {
+        let plan_with_written = |written: &str| {
             let dirs = VolumeDirs { written: [written.to_owned()].into(), ..dirs() };
             plan(&spec, &spec.containers[0], &inputs, &dirs, &BTreeMap::new())
         };
-        let kept = with("v").unwrap();
-        assert_eq!(kept.preparations, [("v".to_owned(), Preparation::Kept)]);
+        let kept = plan_with_written("v").unwrap();
+        assert_eq!(kept.preparations, [("v".to_owned(), VolumePreparation::Kept)]);
         assert_eq!(
             (kept.mounts[0].source.clone(), kept.mounts[0].read_only),
             (PathBuf::from("/files/v"), true)
         );
-        assert!(with("other").unwrap_err().to_string().contains("configmap \"gone\" not found"));
+        assert!(plan_with_written("other").unwrap_err().to_string().contains("configmap \"gone\" not found"));
     }
 
     #[test]
@@ -712,7 +713,7 @@ mod tests {
             let plan =
                 plan(&spec, &spec.containers[0], &inputs, &dirs(), &BTreeMap::new()).unwrap();
             let expected =
-                Preparation::EmptyDir { path: "/vol/v".into(), group: Some(7), mode, memory };
+                VolumePreparation::EmptyDir { path: "/vol/v".into(), group: Some(7), mode, memory };
             assert_eq!(plan.preparations, [("v".to_owned(), expected)], "{source}");
         }
     }
@@ -746,7 +747,7 @@ mod tests {
         for (mut mount, expected) in cases {
             mount["name"] = json!("v");
             mount["mountPath"] = json!("/m");
-            let actual = sub_path(&serde_json::from_value(mount.clone()).unwrap(), &variables);
+            let actual = resolve_sub_path(&serde_json::from_value(mount.clone()).unwrap(), &variables);
             match expected {
                 Ok(expected) => assert_eq!(actual.unwrap().as_deref(), expected, "{mount}"),
                 Err(part) => assert!(actual.unwrap_err().0.contains(part), "{mount}"),

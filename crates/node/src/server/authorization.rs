@@ -23,7 +23,7 @@ use tokio::sync::SetOnce;
 /// Every API server allows this group everything, so its members need no review.
 const PRIVILEGED_GROUP: &str = "system:masters";
 
-type Rejection = (StatusCode, String);
+type AuthorizationError = (StatusCode, String);
 
 /// The user and groups named by a client certificate.
 struct Subject {
@@ -56,7 +56,8 @@ pub(crate) struct Authorizer {
 }
 
 impl Authorizer {
-    /// `chain` holds the peer's verified certificates, leaf first.
+    /// Creates the authorizer for a connection. `chain` holds the peer's verified certificates,
+    /// leaf first.
     pub(crate) fn new(client: kube::Client, node: String, chain: &[CertificateDer<'_>]) -> Self {
         let subject = chain.first().and_then(|der| Subject::parse(der));
         Authorizer { reviews: Api::all(client), node, subject, allowed_once: SetOnce::new() }
@@ -67,7 +68,7 @@ impl Authorizer {
         self.allowed_once.wait().await;
     }
 
-    async fn authorize(&self, method: &Method, path: &str) -> Result<(), Rejection> {
+    async fn authorize(&self, method: &Method, path: &str) -> Result<(), AuthorizationError> {
         let Some(subject) = &self.subject else {
             return Err((
                 StatusCode::UNAUTHORIZED,
@@ -98,7 +99,7 @@ impl Authorizer {
         subject: &Subject,
         verb: &str,
         subresource: &str,
-    ) -> Result<bool, Rejection> {
+    ) -> Result<bool, AuthorizationError> {
         let spec = SubjectAccessReviewSpec {
             user: Some(subject.user.clone()),
             groups: Some(subject.groups.clone()),
@@ -135,7 +136,7 @@ pub(crate) async fn enforce(
     State(authorizer): State<Arc<Authorizer>>,
     request: Request,
     next: Next,
-) -> Result<Response, Rejection> {
+) -> Result<Response, AuthorizationError> {
     let (head, body) = request.into_parts();
     authorizer.authorize(&head.method, head.uri.path()).await?;
     let _ = authorizer.allowed_once.set(());

@@ -15,18 +15,18 @@ use super::state::{ServerState, list_attempts};
 use crate::{
     limits::LOG_CHUNKS_QUEUED,
     logs::{
-        options::Query,
-        selection::{self, NoLog},
+        options::LogQuery,
+        selection::{self, LogUnavailable},
         stream::send_log,
     },
-    resolve::container::container_id,
+    resolve::container::build_container_id,
     worker::exit,
 };
 
-pub(super) async fn container_logs(
+pub(super) async fn serve_container_logs(
     State(state): State<ServerState>,
     Path((namespace, pod, container)): Path<(String, String, String)>,
-    UrlQuery(query): UrlQuery<Query>,
+    UrlQuery(query): UrlQuery<LogQuery>,
 ) -> Response {
     match open(&state, &namespace, &pod, &container, &query).await {
         Ok(body) => ([(header::CONTENT_TYPE, "text/plain")], body).into_response(),
@@ -43,19 +43,19 @@ async fn open(
     namespace: &str,
     name: &str,
     container: &str,
-    query: &Query,
-) -> Result<Body, NoLog> {
-    let missing = || NoLog { code: 404, message: format!("pods {name:?} not found") };
-    let pod = state.pod(namespace, name).await.ok_or_else(missing)?;
+    query: &LogQuery,
+) -> Result<Body, LogUnavailable> {
+    let missing = || LogUnavailable { code: 404, message: format!("pods {name:?} not found") };
+    let pod = state.get_pod(namespace, name).await.ok_or_else(missing)?;
     let options =
-        query.options(state.context.clock.now()).map_err(|message| NoLog { code: 422, message })?;
+        query.to_options(state.context.clock.now()).map_err(|message| LogUnavailable { code: 422, message })?;
     let directory = state.context.paths.container_logs(&pod, container);
     let files = list_attempts(&directory).await;
     let selected = selection::select_attempt(&pod, container, query.wants_previous(), &files)?;
     let attempt = match query.attempt {
         Some(requested) if files.contains(&requested) => requested,
         Some(requested) if requested < selected => {
-            return Err(NoLog {
+            return Err(LogUnavailable {
                 code: 404,
                 message: format!("the log of attempt {requested} is no longer available"),
             });
@@ -63,7 +63,7 @@ async fn open(
         _ => selected,
     };
     let path = state.context.paths.log(&pod, container, attempt);
-    let id = container_id(pod.metadata.uid.as_deref().unwrap_or_default(), container, attempt);
+    let id = build_container_id(pod.metadata.uid.as_deref().unwrap_or_default(), container, attempt);
     let state = state.clone();
     let (sender, receiver) = mpsc::channel(LOG_CHUNKS_QUEUED);
     tokio::spawn(async move {

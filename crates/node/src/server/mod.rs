@@ -45,12 +45,12 @@ pub fn bind(requested: SocketAddr) -> io::Result<(TcpListener, SocketAddr)> {
 }
 
 /// Builds the router for all endpoints.
-pub fn router(state: ServerState) -> Router {
+pub fn build_router(state: ServerState) -> Router {
     Router::new()
         .route("/healthz", get(async || "ok"))
-        .route("/containerLogs/{namespace}/{pod}/{container}", get(logs::container_logs))
+        .route("/containerLogs/{namespace}/{pod}/{container}", get(logs::serve_container_logs))
         .with_state(state.clone())
-        .merge(streams::router(state))
+        .merge(streams::build_router(state))
 }
 
 /// Serves connections. Dropping the future closes them.
@@ -69,7 +69,7 @@ pub async fn serve(
         tokio::select! {
             biased;
             Some(_) = connections.join_next() => {}
-            (socket, peer) = accept::next(&listener, "an HTTPS connection") => {
+            (socket, peer) = accept::next_connection(&listener, "an HTTPS connection") => {
                 handshakes.retain(|slot| !slot.is_closed());
                 if handshakes.len() >= MAX_TLS_HANDSHAKES {
                     handshakes.pop_front();
@@ -164,7 +164,7 @@ mod tests {
     async fn enables_tcp_keepalive() {
         let (listener, address) = bind("127.0.0.1:0".parse().unwrap()).unwrap();
         let (_caller, accepted) =
-            tokio::join!(TcpStream::connect(address), accept::next(&listener, "a connection"));
+            tokio::join!(TcpStream::connect(address), accept::next_connection(&listener, "a connection"));
         configure_socket(&accepted.0);
         assert!(getsockopt(&accepted.0, sockopt::KeepAlive).unwrap());
     }

@@ -21,7 +21,7 @@ pub struct ServerState {
 impl ServerState {
     /// Looks up a Pod on this node. Waits for the cache to sync, since requests can arrive before
     /// it has.
-    pub async fn pod(&self, namespace: &str, name: &str) -> Option<Arc<Pod>> {
+    pub async fn get_pod(&self, namespace: &str, name: &str) -> Option<Arc<Pod>> {
         self.pods.synced().await;
         self.pods.get(&format!("{namespace}/{name}"))
     }

@@ -9,7 +9,7 @@ use std::{
 
 use k8s_openapi::api::core::v1::Pod;
 use kube::api::DeleteParams;
-use piecework_scripted_runtime::{Behaviour, Outcome};
+use piecework_scripted_runtime::{Behaviour, ScriptedExit};
 use serde_json::{Value, json};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
@@ -72,7 +72,7 @@ fn container(name: &str, extra: Value) -> Value {
     container
 }
 
-fn condition(pod: &Pod, name: &str) -> bool {
+fn has_condition(pod: &Pod, name: &str) -> bool {
     let conditions = pod.status.as_ref().and_then(|status| status.conditions.as_ref());
     conditions.is_some_and(|list| {
         list.iter().any(|condition| condition.type_ == name && condition.status == "True")
@@ -88,7 +88,7 @@ async fn containers_start_in_order_and_sidecar_stops_last() {
     let mut cluster = TestCluster::new().await;
     cluster
         .runtime
-        .script("name:side", Behaviour::run_forever().on_term(Duration::ZERO, Outcome::Code(7)));
+        .script("name:side", Behaviour::run_forever().on_term(Duration::ZERO, ScriptedExit::Code(7)));
     cluster.runtime.script("name:app", Behaviour::run_forever());
     cluster.start_agent();
     let init = json!([
@@ -102,19 +102,19 @@ async fn containers_start_in_order_and_sidecar_stops_last() {
         "containers": [container("app", json!({}))],
     });
     let uid = cluster.create("p", spec).await.metadata.uid.unwrap();
-    let pod = cluster.wait_for("p", |pod| condition(pod, "Ready")).await;
-    assert!(condition(&pod, "Initialized") && phase(&pod) == "Running");
+    let pod = cluster.wait_for("p", |pod| has_condition(pod, "Ready")).await;
+    assert!(has_condition(&pod, "Initialized") && phase(&pod) == "Running");
     let starts: Vec<String> = cluster.runtime.starts().iter().map(|id| strip_uid(id)).collect();
     assert_eq!(starts, ["first_0", "side_0", "last_0", "app_0"]);
     // An exited sidecar restarts while the Pod keeps running.
-    cluster.runtime.finish(&format!("{uid}_side_0"), Outcome::Code(1));
+    cluster.runtime.finish(&format!("{uid}_side_0"), ScriptedExit::Code(1));
     cluster
         .wait_for("p", |pod| {
             pod.status.as_ref().unwrap().init_container_statuses.as_ref().unwrap()[1].restart_count
                 == 1
         })
         .await;
-    cluster.runtime.finish(&format!("{uid}_app_0"), Outcome::Code(0));
+    cluster.runtime.finish(&format!("{uid}_app_0"), ScriptedExit::Code(0));
     let pod = cluster.wait_for("p", has_phase("Succeeded")).await;
     let init = serde_json::to_value(
         pod.status.as_ref().unwrap().init_container_statuses.as_ref().unwrap(),
@@ -131,7 +131,7 @@ async fn containers_start_in_order_and_sidecar_stops_last() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn failed_init_container_follows_restart_policy() {
     let mut cluster = TestCluster::new().await;
-    cluster.runtime.script("name:bad", Behaviour::exit_after(Duration::ZERO, Outcome::Code(3)));
+    cluster.runtime.script("name:bad", Behaviour::exit_after(Duration::ZERO, ScriptedExit::Code(3)));
     cluster.start_agent();
     let spec = |policy: &str| {
         json!({
@@ -141,7 +141,7 @@ async fn failed_init_container_follows_restart_policy() {
     };
     cluster.create("never", spec("Never")).await;
     let pod = cluster.wait_for("never", has_phase("Failed")).await;
-    assert!(!condition(&pod, "Initialized"));
+    assert!(!has_condition(&pod, "Initialized"));
     cluster.create("again", spec("OnFailure")).await;
     let is_in_backoff = |pod: &Pod| {
         let status =
@@ -176,9 +176,9 @@ async fn probes_control_readiness_and_restarts() {
         status.is_some_and(|status| status.started == Some(true))
     };
     let pod = cluster.wait_for("p", started).await;
-    assert!(!condition(&pod, "Ready"), "503 is not ready");
+    assert!(!has_condition(&pod, "Ready"), "503 is not ready");
     *ready.status.lock().unwrap() = 200;
-    cluster.wait_for("p", |pod| condition(pod, "Ready")).await;
+    cluster.wait_for("p", |pod| has_condition(pod, "Ready")).await;
     *alive.status.lock().unwrap() = 500;
     let restarted = |pod: &Pod| {
         pod.status.as_ref().unwrap().container_statuses.as_ref().unwrap()[0].restart_count == 1
@@ -186,7 +186,7 @@ async fn probes_control_readiness_and_restarts() {
     let pod = cluster.wait_for("p", restarted).await;
     assert_eq!(phase(&pod), "Running");
     cluster.stop_agent().await;
-    let events = cluster.events("p").await;
+    let events = cluster.list_events("p").await;
     for expected in [
         "Unhealthy: Readiness probe failed: HTTP probe failed with statuscode: 503",
         "Unhealthy: Liveness probe failed: HTTP probe failed with statuscode: 500",
@@ -249,7 +249,7 @@ async fn a_failed_post_start_hook_ends_the_container() {
         .await;
     cluster.wait_for("p", has_phase("Failed")).await;
     cluster.stop_agent().await;
-    let events = cluster.events("p").await;
+    let events = cluster.list_events("p").await;
     assert!(
         events.iter().any(|event| event.starts_with("FailedPostStartHook: PostStartHook failed")),
         "{events:#?}"

@@ -18,7 +18,7 @@ use piecework_client::{
 };
 use piecework_images::ImageStore;
 use piecework_runtime::Runtime;
-use piecework_scripted_runtime::{Behaviour, Outcome, ScriptedRuntime};
+use piecework_scripted_runtime::{Behaviour, ScriptedExit, ScriptedRuntime};
 use piecework_store::embedded::{EmbeddedOptions, EmbeddedStore};
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
@@ -55,17 +55,17 @@ impl TestCluster {
         let store =
             EmbeddedStore::open(&directory.path().join("store"), EmbeddedOptions::default())
                 .unwrap();
-        let kubelet_client = pki.client_config("kube-apiserver", &["system:masters"]).unwrap();
+        let kubelet_client = pki.build_client_config("kube-apiserver", &["system:masters"]).unwrap();
         let options = piecework_apiserver::Options {
             store,
             advertise: "127.0.0.1:1".into(),
             kubelet_client,
-            token_key: pki.token_key().unwrap(),
+            token_key: pki.load_token_key().unwrap(),
         };
         let server = ApiServer::new(options).await.unwrap();
         server.publish_root_ca(&pki.ca_pem).await.unwrap();
         let identity = Identity::new("test", &["system:masters"]);
-        let client = kube::Client::new(server.in_process(identity), NAMESPACE);
+        let client = kube::Client::new(server.in_process_router(identity), NAMESPACE);
         let images = ImageStore::open(&directory.path().join("images")).unwrap();
         write_image_layout(&directory.path().join("layout"));
         images.import(&directory.path().join("layout"), Some("busybox")).await.unwrap();
@@ -80,7 +80,7 @@ impl TestCluster {
     }
 
     fn start_agent(&mut self) {
-        let tls = self.pki.agent_config(&["127.0.0.1".into(), NODE.into()]).unwrap();
+        let tls = self.pki.build_agent_config(&["127.0.0.1".into(), NODE.into()]).unwrap();
         let options = Options {
             node_name: NODE.into(),
             data_dir: self.directory.path().join("node"),
@@ -144,7 +144,7 @@ impl TestCluster {
     }
 
     /// Returns the Pod's Events as `Reason: message`. Stop the agent first to flush them.
-    async fn events(&self, pod: &str) -> Vec<String> {
+    async fn list_events(&self, pod: &str) -> Vec<String> {
         let events = Api::<Event>::namespaced(self.client.clone(), NAMESPACE)
             .list(&ListParams::default())
             .await
@@ -165,7 +165,7 @@ impl TestCluster {
     }
 
     /// Streams the reason of each Event as it is written.
-    fn reasons(&self) -> mpsc::UnboundedReceiver<String> {
+    fn watch_event_reasons(&self) -> mpsc::UnboundedReceiver<String> {
         let (mut events, _) = Informer::new(
             Api::<Event>::namespaced(self.client.clone(), NAMESPACE),
             ListParams::default(),
@@ -207,7 +207,7 @@ fn has_phase(expected: &str) -> impl Fn(&Pod) -> bool + '_ {
     move |pod| phase(pod) == expected
 }
 
-fn state(pod: &Pod) -> Value {
+fn first_container_status(pod: &Pod) -> Value {
     serde_json::to_value(&pod.status.as_ref().unwrap().container_statuses.as_ref().unwrap()[0])
         .unwrap()
 }
@@ -215,7 +215,7 @@ fn state(pod: &Pod) -> Value {
 fn is_waiting(reason: &str) -> impl Fn(&Pod) -> bool + '_ {
     move |pod| {
         pod.status.as_ref().is_some_and(|status| status.container_statuses.is_some())
-            && state(pod)["state"]["waiting"]["reason"] == reason
+            && first_container_status(pod)["state"]["waiting"]["reason"] == reason
     }
 }
 
@@ -268,12 +268,12 @@ async fn runs_pod_to_completion() {
     let mut cluster = TestCluster::new().await;
     cluster
         .runtime
-        .script("name:fails", Behaviour::exit_after(std::time::Duration::ZERO, Outcome::Code(7)));
+        .script("name:fails", Behaviour::exit_after(std::time::Duration::ZERO, ScriptedExit::Code(7)));
     cluster.start_agent();
     let created = cluster.create("ok", json!({"restartPolicy": "Never"})).await;
     let pod = cluster.wait_for("ok", has_phase("Succeeded")).await;
-    assert_eq!(state(&pod)["state"]["terminated"]["reason"], "Completed");
-    assert_eq!(state(&pod)["imageID"].as_str().unwrap().len(), 71);
+    assert_eq!(first_container_status(&pod)["state"]["terminated"]["reason"], "Completed");
+    assert_eq!(first_container_status(&pod)["imageID"].as_str().unwrap().len(), 71);
     let uid = created.metadata.uid.clone().unwrap();
     assert_eq!(cluster.runtime.starts(), [format!("{uid}_main_0")]);
     cluster
@@ -286,7 +286,7 @@ async fn runs_pod_to_completion() {
         )
         .await;
     let bad = cluster.wait_for("bad", has_phase("Failed")).await;
-    assert_eq!(state(&bad)["state"]["terminated"]["exitCode"], 7);
+    assert_eq!(first_container_status(&bad)["state"]["terminated"]["exitCode"], 7);
 
     // The Node, its Lease and the Pod's Events exist.
     let node = Api::<Node>::all(cluster.client.clone()).get(NODE).await.unwrap();
@@ -391,7 +391,7 @@ async fn serves_logs_until_pod_is_deleted() {
             api.logs("p", &LogParams { follow: true, ..LogParams::default() }).await
         })
     };
-    cluster.runtime.finish(&id, Outcome::Code(0));
+    cluster.runtime.finish(&id, ScriptedExit::Code(0));
     assert_eq!(followed.await.unwrap().unwrap(), "3.14\n");
     let pod = cluster.wait_for("p", has_phase("Succeeded")).await;
     assert_eq!(cluster.api().logs("p", &LogParams::default()).await.unwrap(), "3.14\n");
@@ -427,7 +427,7 @@ async fn deletion_sends_sigterm_then_sigkill_then_cleans_up() {
 #[tokio::test]
 async fn reports_container_that_survives_sigkill() {
     let mut cluster = TestCluster::new().await;
-    let mut reasons = cluster.reasons();
+    let mut reasons = cluster.watch_event_reasons();
     cluster.runtime.script_default(
         Behaviour::run_forever().ignores_term().with_kill_delay(crate::limits::KILL_TIMEOUT * 100),
     );
@@ -460,16 +460,16 @@ async fn restarted_agent_recovers_pod_state() {
     assert_eq!(cluster.runtime.running().len(), 3, "containers outlive the agent");
     let id = |pod: &Pod| format!("{}_main_0", pod.metadata.uid.as_deref().unwrap());
     let exiting = cluster.wait_for("ends", |_| true).await;
-    cluster.runtime.finish(&id(&exiting), Outcome::Message(3, "why".into()));
+    cluster.runtime.finish(&id(&exiting), ScriptedExit::Message(3, "why".into()));
     cluster.api().delete("vanishes", &DeleteParams::default().grace_period(0)).await.unwrap();
     cluster.wait_for_removal("vanishes").await;
 
     cluster.start_agent();
     let failed = cluster.wait_for("ends", has_phase("Failed")).await;
-    assert_eq!(state(&failed)["state"]["terminated"]["exitCode"], 3);
-    assert_eq!(state(&failed)["state"]["terminated"]["message"], "why");
+    assert_eq!(first_container_status(&failed)["state"]["terminated"]["exitCode"], 3);
+    assert_eq!(first_container_status(&failed)["state"]["terminated"]["message"], "why");
     let still_running = cluster.wait_for("goes-on", has_phase("Running")).await;
-    cluster.runtime.finish(&id(&still_running), Outcome::Code(0));
+    cluster.runtime.finish(&id(&still_running), ScriptedExit::Code(0));
     cluster.wait_for("goes-on", has_phase("Succeeded")).await;
     assert_eq!(cluster.runtime.starts().len(), 3, "nothing ran twice");
     cluster.stop_agent().await;
@@ -500,17 +500,17 @@ async fn log_termination_message_survives_agent_restart() {
     let log = cluster.runtime.spec(&id("ends")).unwrap().log_path;
     std::fs::create_dir_all(log.parent().unwrap()).unwrap();
     std::fs::write(log, "2024-01-01T00:00:01Z stdout F last words\n").unwrap();
-    cluster.runtime.finish(&id("ends"), Outcome::Code(3));
+    cluster.runtime.finish(&id("ends"), ScriptedExit::Code(3));
 
     cluster.start_agent();
-    let pod = cluster.wait_for("talks", |pod| state(pod)["state"]["terminated"].is_object()).await;
-    assert_eq!(state(&pod)["state"]["terminated"]["message"], "last words\n");
+    let pod = cluster.wait_for("talks", |pod| first_container_status(pod)["state"]["terminated"].is_object()).await;
+    assert_eq!(first_container_status(&pod)["state"]["terminated"]["message"], "last words\n");
     // Another restart preserves the reported message.
     cluster.stop_agent().await;
-    cluster.runtime.finish(&id("stays"), Outcome::Code(0));
+    cluster.runtime.finish(&id("stays"), ScriptedExit::Code(0));
     cluster.start_agent();
     let pod = cluster.wait_for("talks", has_phase("Failed")).await;
-    assert_eq!(state(&pod)["state"]["terminated"]["message"], "last words\n");
+    assert_eq!(first_container_status(&pod)["state"]["terminated"]["message"], "last words\n");
     cluster.stop_agent().await;
 }
 
@@ -519,12 +519,12 @@ async fn failures_restart_in_place_and_back_off() {
     let mut cluster = TestCluster::new().await;
     cluster
         .runtime
-        .script_default(Behaviour::exit_after(std::time::Duration::ZERO, Outcome::Code(1)));
+        .script_default(Behaviour::exit_after(std::time::Duration::ZERO, ScriptedExit::Code(1)));
     cluster.start_agent();
     cluster.create("again", json!({"restartPolicy": "OnFailure"})).await;
     let pod = cluster.wait_for("again", is_waiting("CrashLoopBackOff")).await;
-    assert_eq!((phase(&pod), state(&pod)["restartCount"].as_i64()), ("Running", Some(1)));
-    assert_eq!(state(&pod)["lastState"]["terminated"]["exitCode"], 1);
+    assert_eq!((phase(&pod), first_container_status(&pod)["restartCount"].as_i64()), ("Running", Some(1)));
+    assert_eq!(first_container_status(&pod)["lastState"]["terminated"]["exitCode"], 1);
     assert_eq!(cluster.runtime.starts().len(), 2);
     cluster.stop_agent().await;
 }
@@ -570,9 +570,9 @@ async fn reports_and_retries_missing_dependencies() {
         cluster.create(name, container(extra)).await;
         let pod = cluster.wait_for(name, is_waiting(reason)).await;
         assert!(
-            state(&pod)["state"]["waiting"]["message"].as_str().unwrap().contains(message),
+            first_container_status(&pod)["state"]["waiting"]["message"].as_str().unwrap().contains(message),
             "{}",
-            state(&pod)
+            first_container_status(&pod)
         );
         assert_eq!(phase(&pod), "Pending");
     }
@@ -629,12 +629,12 @@ async fn container_restarts_after_volume_source_is_deleted() {
     cluster.config_maps().delete("gone", &DeleteParams::default()).await.unwrap();
     cluster.stop_agent().await;
     let id = |attempt: u32| format!("{}_main_{attempt}", pod.metadata.uid.as_deref().unwrap());
-    cluster.runtime.finish(&id(0), Outcome::Code(1));
+    cluster.runtime.finish(&id(0), ScriptedExit::Code(1));
 
     cluster.start_agent();
     cluster
         .wait_for("again", |pod| {
-            state(pod)["restartCount"] == 1 && state(pod)["state"]["running"].is_object()
+            first_container_status(pod)["restartCount"] == 1 && first_container_status(pod)["state"]["running"].is_object()
         })
         .await;
     let mounts = cluster.runtime.spec(&id(1)).unwrap().mounts;
@@ -648,7 +648,7 @@ async fn container_restarts_after_volume_source_is_deleted() {
 async fn containers_wait_for_all_pod_volumes() {
     let mut cluster = TestCluster::new().await;
     cluster.runtime.script("name:late", Behaviour::run_forever());
-    let mut reasons = cluster.reasons();
+    let mut reasons = cluster.watch_event_reasons();
     cluster.start_agent();
     let early = json!({"name": "early", "image": "busybox"});
     let late = json!({
@@ -673,7 +673,7 @@ async fn containers_wait_for_all_pod_volumes() {
     assert!(cluster.runtime.starts().is_empty());
     let missing =
         "FailedMount: MountVolume.SetUp failed for volume \"v\" : configmap \"late\" not found";
-    assert!(cluster.events("p").await.iter().any(|event| event == missing));
+    assert!(cluster.list_events("p").await.iter().any(|event| event == missing));
 
     // An agent restart retries waiting Pods immediately.
     cluster.create_config_map("late").await;
@@ -687,7 +687,7 @@ async fn containers_wait_for_all_pod_volumes() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn image_pull_waits_for_volumes() {
     let mut cluster = TestCluster::new().await;
-    let mut reasons = cluster.reasons();
+    let mut reasons = cluster.watch_event_reasons();
     cluster.start_agent();
     let container = json!({
         "name": "main",
@@ -712,7 +712,7 @@ async fn image_pull_waits_for_volumes() {
 async fn claim_mounts_only_its_bound_volume() {
     let mut cluster = TestCluster::new().await;
     cluster.runtime.script_default(Behaviour::run_forever());
-    let mut reasons = cluster.reasons();
+    let mut reasons = cluster.watch_event_reasons();
     let volumes = Api::<PersistentVolume>::all(cluster.client.clone());
     let claims = Api::<PersistentVolumeClaim>::namespaced(cluster.client.clone(), NAMESPACE);
     let (size, modes) = (json!({"storage": "1Gi"}), json!(["ReadWriteOnce"]));
@@ -750,7 +750,7 @@ async fn claim_mounts_only_its_bound_volume() {
     while reasons.recv().await.unwrap() != "FailedMount" {}
     cluster.stop_agent().await;
     assert!(cluster.runtime.starts().is_empty());
-    let events = cluster.events("p").await;
+    let events = cluster.list_events("p").await;
     assert!(
         events
             .iter()

@@ -21,11 +21,11 @@ use rustix::{
 };
 
 use super::setup::GROUP_DIRECTORY_MODE;
-use crate::resolve::volumes::File;
+use crate::resolve::volumes::VolumeFile;
 
-const DATA: &str = "..data";
-const FIRST: &str = "..1";
-const NEXT: &str = "..data_tmp";
+const DATA_LINK: &str = "..data";
+const FIRST_VERSION: &str = "..1";
+const TEMP_DATA_LINK: &str = "..data_tmp";
 const DIRECTORY_MODE: u32 = 0o755;
 // The sticky bit, which no item can have, marks a file that is only a mount point.
 const PLACEHOLDER_BIT: u32 = 0o1000;
@@ -35,13 +35,13 @@ const PLACEHOLDER_BIT: u32 = 0o1000;
 /// # Errors
 ///
 /// Fails if a filesystem operation fails. Calling it again completes the update.
-pub fn write(path: &Path, files: &[File], group: Option<u32>) -> io::Result<()> {
+pub fn write(path: &Path, files: &[VolumeFile], group: Option<u32>) -> io::Result<()> {
     match fs::create_dir(path) {
         Ok(()) => return write_first(path, files, group),
         Err(error) if error.kind() == ErrorKind::AlreadyExists => {}
         Err(_) => return fs::create_dir_all(path).and_then(|()| write_first(path, files, group)),
     }
-    let current = fs::read_link(path.join(DATA)).ok();
+    let current = fs::read_link(path.join(DATA_LINK)).ok();
     if current.as_ref().is_some_and(|current| is_up_to_date(&path.join(current), files, group)) {
         // An interrupted write or a full disk may have left links missing.
         return sync_links(path, files);
@@ -57,42 +57,42 @@ pub fn write(path: &Path, files: &[File], group: Option<u32>) -> io::Result<()> 
     // Remove leftovers of an interrupted write.
     remove(&new)?;
     write_version(CWD, &new, files, group)?;
-    remove(&path.join(NEXT))?;
-    symlink(&name, path.join(NEXT))?;
-    fs::rename(path.join(NEXT), path.join(DATA))?;
+    remove(&path.join(TEMP_DATA_LINK))?;
+    symlink(&name, path.join(TEMP_DATA_LINK))?;
+    fs::rename(path.join(TEMP_DATA_LINK), path.join(DATA_LINK))?;
     sync_links(path, files)?;
     for entry in fs::read_dir(path)? {
         let entry = entry?.file_name();
         let text = entry.to_string_lossy();
-        if text.starts_with("..") && text != DATA && *text != name {
+        if text.starts_with("..") && text != DATA_LINK && *text != name {
             remove(&path.join(&entry))?;
         }
     }
     Ok(())
 }
 
-/// Writes the first version of a new volume. `DATA` is linked last, so an interrupted write is
-/// redone.
-fn write_first(path: &Path, files: &[File], group: Option<u32>) -> io::Result<()> {
+/// Writes the first version of a new volume. `DATA_LINK` is created last, so an interrupted write
+/// is redone.
+fn write_first(path: &Path, files: &[VolumeFile], group: Option<u32>) -> io::Result<()> {
     let volume = open_directory(CWD, path, group)?;
-    write_version(volume.as_fd(), Path::new(FIRST), files, group)?;
-    for name in top_level_entries(files) {
-        symlinkat(Path::new(DATA).join(&name), &volume, &name)?;
+    write_version(volume.as_fd(), Path::new(FIRST_VERSION), files, group)?;
+    for name in list_top_level_entries(files) {
+        symlinkat(Path::new(DATA_LINK).join(&name), &volume, &name)?;
     }
-    Ok(symlinkat(FIRST, &volume, DATA)?)
+    Ok(symlinkat(FIRST_VERSION, &volume, DATA_LINK)?)
 }
 
 /// Removes a file from the first version of an unused volume. Its symlink is kept for
 /// `add_to_first`.
-pub(super) fn remove_from_first(path: &Path, file: &File) -> io::Result<()> {
-    fs::remove_file(path.join(FIRST).join(&file.path))
+pub(super) fn remove_from_first(path: &Path, file: &VolumeFile) -> io::Result<()> {
+    fs::remove_file(path.join(FIRST_VERSION).join(&file.path))
 }
 
 /// Writes a file in place of one removed by `remove_from_first`.
-pub(super) fn add_to_first(path: &Path, file: &File, group: Option<u32>) -> io::Result<()> {
+pub(super) fn add_to_first(path: &Path, file: &VolumeFile, group: Option<u32>) -> io::Result<()> {
     let version = openat(
         CWD,
-        path.join(FIRST),
+        path.join(FIRST_VERSION),
         OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC,
         Mode::empty(),
     )?;
@@ -103,7 +103,7 @@ pub(super) fn add_to_first(path: &Path, file: &File, group: Option<u32>) -> io::
 fn write_version(
     parent: BorrowedFd<'_>,
     name: &Path,
-    files: &[File],
+    files: &[VolumeFile],
     group: Option<u32>,
 ) -> io::Result<()> {
     mkdirat(parent, name, Mode::RWXU)?;
@@ -113,14 +113,14 @@ fn write_version(
 
 /// Reads a file from the current version.
 pub fn read(path: &Path, file: &str) -> Option<Vec<u8>> {
-    fs::read(path.join(DATA).join(file)).ok()
+    fs::read(path.join(DATA_LINK).join(file)).ok()
 }
 
 /// Returns the names of the volumes under `volumes` that have been written.
 pub fn list_written(volumes: &Path) -> BTreeSet<String> {
     let entries = fs::read_dir(volumes).into_iter().flatten().flatten();
     entries
-        .filter(|entry| entry.path().join(DATA).exists())
+        .filter(|entry| entry.path().join(DATA_LINK).exists())
         .filter_map(|entry| entry.file_name().into_string().ok())
         .collect()
 }
@@ -148,18 +148,18 @@ fn open_directory(parent: BorrowedFd<'_>, name: &Path, group: Option<u32>) -> io
     Ok(directory)
 }
 
-fn mode(file: &File, group: Option<u32>) -> u32 {
+fn compute_mode(file: &VolumeFile, group: Option<u32>) -> u32 {
     file.mode | if group.is_some() { 0o040 } else { 0 }
 }
 
-fn is_up_to_date(directory: &Path, files: &[File], group: Option<u32>) -> bool {
-    let same = |file: &File| {
+fn is_up_to_date(directory: &Path, files: &[VolumeFile], group: Option<u32>) -> bool {
+    let is_unchanged = |file: &VolumeFile| {
         let path = directory.join(&file.path);
         let existing = fs::metadata(&path).map(|metadata| metadata.permissions().mode() & 0o777);
-        existing.is_ok_and(|existing| existing == mode(file, group))
+        existing.is_ok_and(|existing| existing == compute_mode(file, group))
             && fs::read(&path).is_ok_and(|content| content == file.content)
     };
-    count_files(directory).is_ok_and(|count| count == files.len()) && files.iter().all(same)
+    count_files(directory).is_ok_and(|count| count == files.len()) && files.iter().all(is_unchanged)
 }
 
 fn count_files(directory: &Path) -> io::Result<usize> {
@@ -175,7 +175,7 @@ fn count_files(directory: &Path) -> io::Result<usize> {
     Ok(total)
 }
 
-fn write_file(directory: BorrowedFd<'_>, file: &File, group: Option<u32>) -> io::Result<()> {
+fn write_file(directory: BorrowedFd<'_>, file: &VolumeFile, group: Option<u32>) -> io::Result<()> {
     let mut parent = PathBuf::new();
     for part in file.path.parent().into_iter().flat_map(Path::components) {
         parent.push(part);
@@ -199,10 +199,10 @@ fn write_file(directory: BorrowedFd<'_>, file: &File, group: Option<u32>) -> io:
         }
     }
     // Set the mode last, because `chown` may clear bits.
-    handle.set_permissions(fs::Permissions::from_mode(mode(file, group)))
+    handle.set_permissions(fs::Permissions::from_mode(compute_mode(file, group)))
 }
 
-fn top_level_entries(files: &[File]) -> BTreeSet<PathBuf> {
+fn list_top_level_entries(files: &[VolumeFile]) -> BTreeSet<PathBuf> {
     files
         .iter()
         .filter_map(|file| file.path.components().next())
@@ -212,10 +212,10 @@ fn top_level_entries(files: &[File]) -> BTreeSet<PathBuf> {
 
 /// Creates a symlink for each top-level entry and removes stale ones. Other entries are mount
 /// points (`mount_points`).
-fn sync_links(path: &Path, files: &[File]) -> io::Result<()> {
-    let desired = top_level_entries(files);
+fn sync_links(path: &Path, files: &[VolumeFile]) -> io::Result<()> {
+    let desired = list_top_level_entries(files);
     for name in &desired {
-        match symlink(Path::new(DATA).join(name), path.join(name)) {
+        match symlink(Path::new(DATA_LINK).join(name), path.join(name)) {
             Err(error) if error.kind() == ErrorKind::AlreadyExists => {}
             outcome => outcome?,
         }
@@ -247,8 +247,8 @@ mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
 
-    fn file(path: &str, content: &str) -> File {
-        File { path: path.into(), content: content.into(), mode: 0o440, owner: None }
+    fn file(path: &str, content: &str) -> VolumeFile {
+        VolumeFile { path: path.into(), content: content.into(), mode: 0o440, owner: None }
     }
 
     #[test]

@@ -20,7 +20,8 @@ use crate::{host::disk, limits::MAX_ARGUMENTS_BYTES, resolve::sources::FileKey};
 /// the directory that holds the Pod's `emptyDir` volumes.
 ///
 /// # Errors
-/// A file is unreadable, malformed or too large.
+///
+/// Fails if a file is unreadable, malformed or too large.
 pub async fn read_values(
     container: &Container,
     volumes: PathBuf,

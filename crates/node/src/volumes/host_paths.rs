@@ -16,14 +16,14 @@ use tokio::{
 
 use crate::{
     limits::{HOST_PATH_TIMEOUT, MAX_PENDING_HOST_PATHS},
-    resolve::{ResolveError, volumes::Preparation},
+    resolve::{ResolveError, volumes::VolumePreparation},
 };
 
 /// In-flight probes by path, each with its completion signal. Clones share state.
 #[derive(Clone, Default)]
-pub struct HostPaths(Arc<Mutex<BTreeMap<PathBuf, Arc<SetOnce<()>>>>>);
+pub struct HostPathChecker(Arc<Mutex<BTreeMap<PathBuf, Arc<SetOnce<()>>>>>);
 
-impl HostPaths {
+impl HostPathChecker {
     /// Waits until `stat` has returned for each host path in `preparations`, even with an error.
     ///
     /// # Errors
@@ -31,14 +31,14 @@ impl HostPaths {
     /// Fails if a path does not respond within `HOST_PATH_TIMEOUT` or too many probes are pending.
     pub async fn check_responsive(
         &self,
-        preparations: &[(String, Preparation)],
+        preparations: &[(String, VolumePreparation)],
     ) -> Result<(), ResolveError> {
         // Skip this in simulations, where other threads would be nondeterministic.
         if Handle::current().runtime_flavor() == RuntimeFlavor::CurrentThread {
             return Ok(());
         }
         for (volume, preparation) in preparations {
-            if let Preparation::HostPath { path, .. } | Preparation::Shared { path, .. } =
+            if let VolumePreparation::HostPath { path, .. } | VolumePreparation::Shared { path, .. } =
                 preparation
             {
                 self.check_path(path, |path| drop(path.metadata()))
@@ -103,7 +103,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn hung_paths_use_one_thread_each_up_to_limit() {
         static SERVER: RwLock<()> = RwLock::const_new(());
-        let (paths, dead) = (HostPaths::default(), Path::new("/dead"));
+        let (paths, dead) = (HostPathChecker::default(), Path::new("/dead"));
         let hang = |_: &Path| drop(SERVER.blocking_read());
         let outage = SERVER.write().await;
         assert_eq!(

@@ -75,7 +75,7 @@ fn is_file(mount: &Mount) -> bool {
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
-    use crate::{resolve::volumes::File, volumes::atomic_writer};
+    use crate::{resolve::volumes::VolumeFile, volumes::atomic_writer};
 
     #[test]
     fn mount_points_in_api_volumes_survive_refresh() {
@@ -85,7 +85,7 @@ mod tests {
         let write = |volume: &Path, content: &str| {
             atomic_writer::write(
                 volume,
-                &[File { path: "key".into(), content: content.into(), mode: 0o644, owner: None }],
+                &[VolumeFile { path: "key".into(), content: content.into(), mode: 0o644, owner: None }],
                 None,
             )
             .unwrap();
@@ -126,7 +126,7 @@ mod tests {
         let files = tempfile::tempdir().unwrap();
         let config = files.path().join("config");
         let items =
-            [File { path: "conf.d/key".into(), content: "1".into(), mode: 0o644, owner: None }];
+            [VolumeFile { path: "conf.d/key".into(), content: "1".into(), mode: 0o644, owner: None }];
         atomic_writer::write(&config, &items, None).unwrap();
         let outer = Mount {
             source: config.clone(),

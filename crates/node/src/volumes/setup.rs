@@ -16,16 +16,16 @@ use piecework_runtime::mounts;
 use super::{atomic_writer, ownership};
 use crate::{
     limits::{MAX_INLINE_FILE_BYTES, MAX_INLINE_FILES},
-    resolve::volumes::{File, HostPathKind, Preparation},
+    resolve::volumes::{VolumeFile, HostPathKind, VolumePreparation},
 };
 
 /// Directory mode with `fsGroup`. The setgid bit makes new files inherit the group.
 pub(super) const GROUP_DIRECTORY_MODE: u32 = 0o2775;
 
 /// Returns upstream's error message if a `local` volume's path is not a directory.
-pub fn local_volume_error(preparation: &Preparation) -> Option<String> {
-    let (Preparation::Shared { path, kind: HostPathKind::Local, .. }
-    | Preparation::HostPath { path, kind: HostPathKind::Local }) = preparation
+pub fn check_local_volume(preparation: &VolumePreparation) -> Option<String> {
+    let (VolumePreparation::Shared { path, kind: HostPathKind::Local, .. }
+    | VolumePreparation::HostPath { path, kind: HostPathKind::Local }) = preparation
     else {
         return None;
     };
@@ -41,17 +41,17 @@ pub fn local_volume_error(preparation: &Preparation) -> Option<String> {
 /// # Errors
 ///
 /// Returns a message with the path if a filesystem operation or the `hostPath` type check fails.
-pub fn prepare(preparation: &Preparation) -> Result<(), String> {
+pub fn prepare(preparation: &VolumePreparation) -> Result<(), String> {
     match preparation {
-        Preparation::EmptyDir { path, group, mode, memory } => {
+        VolumePreparation::EmptyDir { path, group, mode, memory } => {
             create_empty_dir(path, *group, *mode, *memory)
                 .map_err(|error| format!("{}: {error}", path.display()))
         }
-        Preparation::Files { path, files, group } => atomic_writer::write(path, files, *group)
+        VolumePreparation::Files { path, files, group } => atomic_writer::write(path, files, *group)
             .map_err(|error| format!("{}: {error}", path.display())),
-        Preparation::Kept => Ok(()),
-        Preparation::HostPath { path, kind } => prepare_host_path(path, *kind),
-        Preparation::Shared { path, kind, group, on_mismatch } => {
+        VolumePreparation::Kept => Ok(()),
+        VolumePreparation::HostPath { path, kind } => prepare_host_path(path, *kind),
+        VolumePreparation::Shared { path, kind, group, on_mismatch } => {
             prepare_host_path(path, *kind)?;
             match group {
                 Some(group) => ownership::apply_fs_group(path, *group, *on_mismatch)
@@ -119,7 +119,7 @@ fn unmount_below(path: &Path) -> io::Result<bool> {
     let volume = fs::canonicalize(path.parent().unwrap_or(Path::new("/")))?
         .join(path.file_name().unwrap_or_default());
     let mut mount_points: Vec<PathBuf> =
-        mounts::current()?.into_iter().map(|mount| mount.mount_point).collect();
+        mounts::list()?.into_iter().map(|mount| mount.mount_point).collect();
     mount_points.retain(|mount_point| mount_point.starts_with(&volume));
     // Unmount the innermost first, so that no path resolves through content that a mount was
     // hiding.
@@ -191,13 +191,13 @@ fn prepare_host_path(path: &Path, kind: HostPathKind) -> Result<(), String> {
 /// Returns `true` if setup is cheaper inline than on another thread: a few small tmpfs files, such
 /// as a ServiceAccount's. This must be the Pod's only volume, or another container could hold the
 /// volume lock for long.
-pub fn can_run_inline(spec: &PodSpec, preparations: &[(String, Preparation)]) -> bool {
-    let is_small = |file: &File| {
+pub fn can_run_inline(spec: &PodSpec, preparations: &[(String, VolumePreparation)]) -> bool {
+    let is_small = |file: &VolumeFile| {
         file.content.len() <= MAX_INLINE_FILE_BYTES && file.path.components().count() == 1
     };
     match (spec.volumes.as_deref().unwrap_or_default(), preparations) {
         ([], []) => true,
-        ([_], [(_, Preparation::Files { files, .. })]) => {
+        ([_], [(_, VolumePreparation::Files { files, .. })]) => {
             files.len() <= MAX_INLINE_FILES && files.iter().all(is_small)
         }
         _ => false,
@@ -214,7 +214,7 @@ mod tests {
         let root = tempfile::tempdir().unwrap();
         let path = root.path().join("u/v");
         let empty =
-            Preparation::EmptyDir { path: path.clone(), group: None, mode: 0o777, memory: None };
+            VolumePreparation::EmptyDir { path: path.clone(), group: None, mode: 0o777, memory: None };
         prepare(&empty).unwrap();
         assert_eq!(fs::metadata(&path).unwrap().permissions().mode() & 0o7777, 0o777);
         fs::write(path.join("kept"), "x").unwrap();
@@ -222,15 +222,15 @@ mod tests {
         assert!(path.join("kept").exists());
 
         let path = root.path().join("u/files");
-        let file = |content: &str| File {
+        let file = |content: &str| VolumeFile {
             path: "a/b".into(),
             content: content.into(),
             mode: 0o440,
             owner: None,
         };
-        prepare(&Preparation::Files { path: path.clone(), files: vec![file("1")], group: None })
+        prepare(&VolumePreparation::Files { path: path.clone(), files: vec![file("1")], group: None })
             .unwrap();
-        prepare(&Preparation::Files { path: path.clone(), files: vec![file("2")], group: None })
+        prepare(&VolumePreparation::Files { path: path.clone(), files: vec![file("2")], group: None })
             .unwrap();
         assert_eq!(
             fs::read_to_string(path.join("a/b")).unwrap(),
@@ -245,7 +245,7 @@ mod tests {
     fn tmpfs_volumes_are_size_limited_and_removable() {
         let root = tempfile::tempdir().unwrap();
         let pod = root.path().join("u");
-        let preparation = Preparation::EmptyDir {
+        let preparation = VolumePreparation::EmptyDir {
             path: pod.join("v"),
             group: Some(1234),
             mode: 0o777,
@@ -276,7 +276,7 @@ mod tests {
         let root = tempfile::tempdir().unwrap();
         let (pod, bucket) = (root.path().join("u"), root.path().join("bucket"));
         let volume = pod.join("v");
-        prepare(&Preparation::EmptyDir {
+        prepare(&VolumePreparation::EmptyDir {
             path: volume.clone(),
             group: None,
             mode: 0o777,
@@ -315,7 +315,7 @@ mod tests {
         for (name, kind, succeeds) in cases {
             let path = root.path().join(name);
             assert_eq!(
-                prepare(&Preparation::HostPath { path: path.clone(), kind }).is_ok(),
+                prepare(&VolumePreparation::HostPath { path: path.clone(), kind }).is_ok(),
                 succeeds,
                 "{name} {kind:?}"
             );
@@ -329,9 +329,9 @@ mod tests {
         let path = root.path().join("disk");
         let error_for = |kind: HostPathKind| {
             let shared =
-                Preparation::Shared { path: path.clone(), kind, group: None, on_mismatch: false };
-            let errors = [shared, Preparation::HostPath { path: path.clone(), kind }]
-                .map(|preparation| local_volume_error(&preparation));
+                VolumePreparation::Shared { path: path.clone(), kind, group: None, on_mismatch: false };
+            let errors = [shared, VolumePreparation::HostPath { path: path.clone(), kind }]
+                .map(|preparation| check_local_volume(&preparation));
             assert_eq!(errors[0], errors[1]);
             errors[0].clone().map(|text| text.replace(root.path().to_str().unwrap(), ""))
         };

@@ -31,6 +31,8 @@ pub struct Tmpfs {
 }
 
 impl Tmpfs {
+    /// Creates a handle for a tmpfs at `directory`, without mounting it. Unless `enabled`, a plain
+    /// directory is used.
     pub fn new(directory: PathBuf, enabled: bool) -> Self {
         Tmpfs { directory, enabled, mount_lock: Arc::default() }
     }

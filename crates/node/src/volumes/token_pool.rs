@@ -20,7 +20,7 @@ use tokio::sync::Notify;
 use super::{atomic_writer, setup::can_run_inline, tmpfs::Tmpfs};
 use crate::{
     limits::{MAX_POOLED_VOLUMES, VOLUME_POOL_EXPIRY_INTERVAL},
-    resolve::volumes::{File, Preparation},
+    resolve::volumes::{VolumeFile, VolumePreparation},
 };
 
 /// Name prefix of the token volume that API servers add to every Pod.
@@ -32,7 +32,7 @@ const TOKEN: &str = "token";
 #[derive(Debug)]
 pub struct TokenVolume {
     name: PathBuf,
-    token: File,
+    token: VolumeFile,
     key: PoolKey,
 }
 
@@ -43,15 +43,15 @@ struct PoolKey {
     account: Option<String>,
     group: Option<u32>,
     /// All files except the token.
-    files: Vec<File>,
+    files: Vec<VolumeFile>,
 }
 
 impl TokenVolume {
     /// Returns the Pod's token volume if it is eligible for reuse. `preparations` are those of the
     /// Pod's only container.
-    pub fn from_pod(pod: &Pod, preparations: &[(String, Preparation)]) -> Option<Self> {
+    pub fn from_pod(pod: &Pod, preparations: &[(String, VolumePreparation)]) -> Option<Self> {
         let spec = pod.spec.as_ref().filter(|spec| can_run_inline(spec, preparations))?;
-        let ([container], [(_, Preparation::Files { path, files, group })]) =
+        let ([container], [(_, VolumePreparation::Files { path, files, group })]) =
             (spec.containers.as_slice(), preparations)
         else {
             return None;
@@ -81,7 +81,7 @@ impl TokenVolume {
         if !is_single_container || !is_isolated || is_privileged || !is_mounted_whole {
             return None;
         }
-        let (mut token, files): (Vec<File>, _) =
+        let (mut token, files): (Vec<VolumeFile>, _) =
             files.iter().cloned().partition(|file| file.path == Path::new(TOKEN));
         let key = PoolKey {
             namespace: pod.metadata.namespace.clone(),
@@ -114,6 +114,7 @@ pub struct TokenVolumePool {
 }
 
 impl TokenVolumePool {
+    /// Creates an empty pool whose volumes live on `tmpfs`.
     pub fn new(tmpfs: Tmpfs) -> Self {
         TokenVolumePool { tmpfs, pool: Mutex::default(), added: Notify::new() }
     }
@@ -225,15 +226,15 @@ mod tests {
     use super::*;
     use crate::worker::pod_volumes::PodVolumes;
 
-    struct Node {
+    struct TestNode {
         root: tempfile::TempDir,
         pool: TokenVolumePool,
     }
 
-    impl Node {
+    impl TestNode {
         fn new() -> Self {
             let root = tempfile::tempdir().unwrap();
-            Node { pool: TokenVolumePool::new(Tmpfs::new(root.path().to_owned(), false)), root }
+            TestNode { pool: TokenVolumePool::new(Tmpfs::new(root.path().to_owned(), false)), root }
         }
 
         fn volume(&self, uid: &str) -> PathBuf {
@@ -249,7 +250,7 @@ mod tests {
                 "spec": {"containers": [container], "volumes": [{"name": "v"}]},
             });
             json_patch::merge(&mut pod, change);
-            let file = |(path, text): (&str, &str)| File {
+            let file = |(path, text): (&str, &str)| VolumeFile {
                 path: path.into(),
                 content: text.into(),
                 mode: 0o644,
@@ -258,7 +259,7 @@ mod tests {
             let files = [(TOKEN, uid), ("ca.crt", ca)].map(file).into();
             let preparations = [(
                 "v".to_owned(),
-                Preparation::Files { path: self.volume(uid), files, group: None },
+                VolumePreparation::Files { path: self.volume(uid), files, group: None },
             )];
             let directory = self.root.path().join(uid);
             let volumes = PodVolumes::new(directory.exists());
@@ -281,7 +282,7 @@ mod tests {
                 .is_some_and(|token| self.pool.recycle(&self.root.path().join(uid), token))
         }
 
-        fn directories(&self) -> usize {
+        fn count_directories(&self) -> usize {
             fs::read_dir(self.root.path()).unwrap().count()
         }
     }
@@ -295,7 +296,7 @@ mod tests {
             (json!({"spec": {"serviceAccountName": "other"}}), "ca", false),
         ];
         for (change, ca, is_reused) in rows {
-            let node = Node::new();
+            let node = TestNode::new();
             let first = node.start("a", &json!({}), "ca");
             let (inode, open) = (
                 fs::metadata(node.volume("a")).unwrap().ino(),
@@ -342,10 +343,10 @@ mod tests {
             secure(json!({"capabilities": {"add": ["SYS_ADMIN"]}})),
         ];
         for spec in rows {
-            let node = Node::new();
+            let node = TestNode::new();
             assert!(!node.end("a", &node.start("a", &json!({"spec": spec}), "ca")), "{spec}");
         }
-        let node = Node::new();
+        let node = TestNode::new();
         let volumes = node.start("a", &json!({}), "ca");
         drop(volumes.lock());
         assert!(!node.end("a", &volumes), "the volume may have been modified");
@@ -358,7 +359,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn pool_is_bounded_and_expires() {
-        let node = Node::new();
+        let node = TestNode::new();
         let pods = Vec::from_iter(
             (0..MAX_POOLED_VOLUMES + 2)
                 .map(|uid| (uid.to_string(), node.start(&uid.to_string(), &json!({}), "ca"))),
@@ -366,11 +367,11 @@ mod tests {
         assert!(pods.iter().all(|(uid, volumes)| node.end(uid, volumes)));
         let mut expiring = Box::pin(node.pool.expire());
         for remaining in [MAX_POOLED_VOLUMES, MAX_POOLED_VOLUMES, 0] {
-            assert_eq!(((&mut expiring).now_or_never(), node.directories()), (None, remaining));
+            assert_eq!(((&mut expiring).now_or_never(), node.count_directories()), (None, remaining));
             tokio::time::advance(VOLUME_POOL_EXPIRY_INTERVAL * 2).await;
         }
         assert!(node.end("a", &node.start("a", &json!({}), "ca")));
         node.pool.clear().await;
-        assert_eq!(node.directories(), 0);
+        assert_eq!(node.count_directories(), 0);
     }
 }

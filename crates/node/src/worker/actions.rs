@@ -1,6 +1,6 @@
 //! Starts the actions that `step` returns, without blocking.
 //!
-//! Each action is marked in `Observed` before it starts, and its result goes to
+//! Each action is marked in `ObservedPod` before it starts, and its result goes to
 //! `Worker::handle_completion`. Work that completes immediately is not spawned as a task.
 
 use std::{future::Future, sync::Arc, time::Duration};
@@ -14,9 +14,9 @@ use tokio::{task::JoinSet, time::Instant};
 
 use super::{
     Worker, api_writes,
-    completions::{Completion, Write},
+    completions::{Completion, RetriedOperation},
     exit, image_pull, sandbox,
-    start::{self, StartParams, Target},
+    start::{self, StartParams, TargetContainer},
     volume_refresh,
 };
 use crate::{
@@ -26,20 +26,20 @@ use crate::{
     pod::{
         attempt::{AttemptState, HookState},
         forced_restart::ForcedRestart,
-        observed::{Observation, Sandbox, VolumeState},
+        observed::{Observation, SandboxState, VolumeState},
         outcome::{self, StopReason},
-        probe::{ProbeResult, may_fail},
-        record::Record,
+        probe::{ProbeResult, should_count_failure},
+        record::PodRecord,
         spec,
         step::PodAction,
     },
     probes::{hook, prober},
     records,
-    resolve::container::container_id,
+    resolve::container::build_container_id,
 };
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Signal {
+pub(super) enum SignalKind {
     /// SIGTERM, unless the container or image overrides it.
     Stop,
     Kill,
@@ -80,7 +80,7 @@ impl Worker {
                 );
             }
             (PodAction::PullImage { container }, Some(pod)) => {
-                let Some((container_spec, _)) = self.container_and_target(&pod, &container) else {
+                let Some((container_spec, _)) = self.find_container_and_target(&pod, &container) else {
                     return;
                 };
                 self.observed.apply(Observation::ImagePulling { container });
@@ -91,11 +91,11 @@ impl Worker {
                 );
             }
             (PodAction::StartContainer { container, attempt }, Some(pod)) => {
-                let Some((container_spec, target)) = self.container_and_target(&pod, &container)
+                let Some((container_spec, target)) = self.find_container_and_target(&pod, &container)
                 else {
                     return;
                 };
-                let id = container_id(&uid, &container, attempt);
+                let id = build_container_id(&uid, &container, attempt);
                 self.observed.apply(Observation::Starting { container, attempt, id });
                 let (volumes, cancellation) =
                     (Arc::clone(&self.volumes), self.cancellation.clone());
@@ -117,7 +117,7 @@ impl Worker {
                 let address = self.address();
                 self.spawn_abortable(async move {
                     let hook =
-                        hook::post_start(&context, &pod, &container_spec, &id, &address).await;
+                        hook::run_post_start(&context, &pod, &container_spec, &id, &address).await;
                     Observation::PostStart { container, attempt, hook }
                 });
             }
@@ -130,12 +130,12 @@ impl Worker {
                     .containers
                     .get(&container)
                     .and_then(|state| state.attempts.get(&attempt));
-                let may_fail =
-                    state.is_none_or(|state| may_fail(&container_spec, state, kind, now));
+                let counts_failure =
+                    state.is_none_or(|state| should_count_failure(&container_spec, state, kind, now));
                 self.observed.apply(Observation::ProbeBegan { container, attempt, kind, at: now });
                 let address = self.address();
                 self.spawn_abortable(async move {
-                    let mut probed = prober::probe(
+                    let mut probed = prober::run_probe(
                         &context,
                         &pod,
                         &container_spec,
@@ -148,7 +148,7 @@ impl Worker {
                     if let (
                         Observation::Probed { result: result @ ProbeResult::Failure, .. },
                         false,
-                    ) = (&mut probed, may_fail)
+                    ) = (&mut probed, counts_failure)
                     {
                         *result = ProbeResult::Unknown;
                     }
@@ -157,13 +157,13 @@ impl Worker {
             }
             (PodAction::BeginStop, pod) => {
                 if let Some(pod) = pod.filter(|pod| {
-                    outcome::stop_reason(pod, &self.observed, now) == Some(StopReason::Deadline)
+                    outcome::find_stop_reason(pod, &self.observed, now) == Some(StopReason::Deadline)
                 }) {
-                    events::past_deadline(&context, &pod);
+                    events::publish_deadline_exceeded(&context, &pod);
                     if pod
                         .spec
                         .as_ref()
-                        .and_then(|pod_spec| outcome::natural_outcome(pod_spec, &self.observed))
+                        .and_then(|pod_spec| outcome::compute_natural_outcome(pod_spec, &self.observed))
                         .is_none()
                     {
                         self.observed.apply(Observation::DeadlineExceeded);
@@ -188,7 +188,7 @@ impl Worker {
                 pod,
             ) => {
                 if let Some(pod) = pod {
-                    events::killing(&context, &pod, &container, reason);
+                    events::publish_killing(&context, &pod, &container, reason);
                 }
                 self.observed.apply(Observation::TerminationBegan {
                     container,
@@ -208,15 +208,15 @@ impl Worker {
                 });
                 let address = self.address();
                 self.spawn_abortable(async move {
-                    let hook = hook::pre_stop(&context, &pod, &container_spec, &id, &address).await;
+                    let hook = hook::run_pre_stop(&context, &pod, &container_spec, &id, &address).await;
                     Observation::PreStop { container, attempt, hook }
                 });
             }
             (PodAction::Terminate { container, attempt, id }, _) => {
-                self.send_signal(Signal::Stop, container, attempt, id, instant)
+                self.send_signal(SignalKind::Stop, container, attempt, id, instant)
             }
             (PodAction::Kill { container, attempt, id }, _) => {
-                self.send_signal(Signal::Kill, container, attempt, id, instant)
+                self.send_signal(SignalKind::Kill, container, attempt, id, instant)
             }
             (PodAction::RemoveVolumes, _) => {
                 self.observed.apply(Observation::Volumes(VolumeState::Removing));
@@ -235,14 +235,14 @@ impl Worker {
             }
             (PodAction::UpdateStatus(status), Some(pod)) => self.write_status(pod, status, instant),
             (PodAction::FinalDelete, Some(pod)) => {
-                if !self.delete.is_open(instant) {
+                if !self.delete_gate.is_open(instant) {
                     return;
                 }
-                self.delete.begin();
+                self.delete_gate.begin();
                 self.abortable.spawn(async move {
                     match api_writes::final_delete(&context, &pod).await {
                         Ok(()) => Completion::Observed(Observation::FinalDeleteDone),
-                        Err(error) => Completion::Failed(Write::Delete, format_api_error(&error)),
+                        Err(error) => Completion::Failed(RetriedOperation::Delete, format_api_error(&error)),
                     }
                 });
             }
@@ -257,28 +257,28 @@ impl Worker {
     /// A failed write does not hold up the Pod.
     fn checkpoint(&mut self) -> bool {
         self.observed.apply(Observation::Checkpoint);
-        Record::from_observed(&self.observed) == self.saved || self.save.opens_at().is_some()
+        PodRecord::from_observed(&self.observed) == self.saved || self.save_gate.opens_at().is_some()
     }
 
     /// Returns the container's spec and, for an ephemeral container, the target whose PID namespace
     /// it joins.
-    pub(super) fn container_and_target(
+    pub(super) fn find_container_and_target(
         &self,
         pod: &Pod,
         name: &str,
-    ) -> Option<(Container, Option<Target>)> {
+    ) -> Option<(Container, Option<TargetContainer>)> {
         if let Some(container) = spec::find_container(pod, name) {
             return Some((container.clone(), None));
         }
         let (container, target) = spec::ephemeral_containers(pod.spec.as_ref()?)
             .find(|(container, _)| container.name == name)?;
-        let target = target.map(|name| Target {
+        let target = target.map(|name| TargetContainer {
             name: name.to_owned(),
             id: self
                 .observed
                 .containers
                 .get(name)
-                .and_then(|state| state.running())
+                .and_then(|state| state.running_attempt())
                 .map(|(_, attempt)| attempt.id.clone()),
         });
         Some((container, target))
@@ -295,11 +295,11 @@ impl Worker {
     }
 
     fn write_status(&mut self, pod: Arc<Pod>, status: Box<PodStatus>, instant: Instant) {
-        if !self.status.is_open(instant) {
+        if !self.status_gate.is_open(instant) {
             return;
         }
         self.status_delay.end();
-        self.status.begin();
+        self.status_gate.begin();
         let (context, mut updates) = (Arc::clone(&self.context), self.updates.clone());
         self.abortable.spawn(async move {
             let written = api_writes::write_status(&context, &pod, &status).await;
@@ -315,7 +315,7 @@ impl Worker {
     /// Returns the address at which the host reaches the Pod.
     fn address(&self) -> String {
         match &self.observed.sandbox {
-            Sandbox::Ready { ip, .. } => {
+            SandboxState::Ready { ip, .. } => {
                 ip.clone().unwrap_or_else(|| self.observed.host_ip.to_string())
             }
             // Containers keep running while the sandbox is verified, and their probes must not go
@@ -327,19 +327,19 @@ impl Worker {
     /// Sends a signal, unless it is already in flight or in backoff.
     fn send_signal(
         &mut self,
-        signal: Signal,
+        signal: SignalKind,
         container: String,
         attempt: u32,
         id: String,
         instant: Instant,
     ) {
-        if self.signal.is_backing_off(instant) || !self.signalled.insert((id.clone(), signal)) {
+        if self.signal_gate.is_backing_off(instant) || !self.signalled.insert((id.clone(), signal)) {
             return;
         }
         let context = Arc::clone(&self.context);
         let container_spec =
             self.desired.last_seen().and_then(|pod| spec::find_container(pod, &container)).cloned();
-        let kill = signal == Signal::Kill;
+        let kill = signal == SignalKind::Kill;
         if let Some(pod) = self.desired.last_seen().filter(|_| kill).cloned() {
             let (context, container, id) = (Arc::clone(&context), container.clone(), id.clone());
             self.abortable.spawn(async move {
@@ -373,27 +373,27 @@ impl Worker {
                 Ok(()) => {
                     Completion::Observed(Observation::TerminateSent { container, attempt, at })
                 }
-                Err(error) => Completion::Failed(Write::Signal, error.to_string()),
+                Err(error) => Completion::Failed(RetriedOperation::Signal, error.to_string()),
             }
         });
     }
 
     /// Writes the Pod's record if it changed. The record is removed together with the sandbox.
-    pub(super) fn save(&mut self, instant: Instant) {
-        if !self.save.is_open(instant)
+    pub(super) fn save_record(&mut self, instant: Instant) {
+        if !self.save_gate.is_open(instant)
             || self.observed.discarded
             || matches!(
                 self.observed.sandbox,
-                Sandbox::Removing { .. } | Sandbox::RemoveFailed { .. } | Sandbox::Removed
+                SandboxState::Removing { .. } | SandboxState::RemoveFailed { .. } | SandboxState::Removed
             )
         {
             return;
         }
-        let record = Record::from_observed(&self.observed);
+        let record = PodRecord::from_observed(&self.observed);
         if record == self.saved {
             return;
         }
-        self.save.begin();
+        self.save_gate.begin();
         let (context, uid) = (Arc::clone(&self.context), self.uid.clone());
         self.critical.spawn(async move {
             Completion::Saved(records::save(&context.paths, &uid, &record).await.then_some(record))
@@ -403,12 +403,12 @@ impl Worker {
     /// Ensures that each running attempt has exactly one task waiting for its exit.
     pub(super) fn watch_exits(&mut self, pod: Option<&Arc<Pod>>) {
         // Prune finished attempts, since a container may keep restarting for years.
-        let is_live = |id: &String| self.observed.live().any(|(_, _, attempt)| attempt.id == *id);
+        let is_live = |id: &String| self.observed.live_attempts().any(|(_, _, attempt)| attempt.id == *id);
         self.watched_exits.retain(is_live);
         self.signalled.retain(|(id, _)| is_live(id));
         let running: Vec<(String, u32, String, String, String)> = self
             .observed
-            .live()
+            .live_attempts()
             .filter(|(_, _, attempt)| attempt.running_since().is_some())
             .filter(|(_, _, attempt)| !self.watched_exits.contains(&attempt.id))
             .map(|(name, number, attempt)| {
@@ -425,7 +425,7 @@ impl Worker {
             self.watched_exits.insert(id.clone());
             let context = Arc::clone(&self.context);
             let container_spec = pod
-                .and_then(|pod| self.container_and_target(pod, &container))
+                .and_then(|pod| self.find_container_and_target(pod, &container))
                 .map(|(container, _)| container);
             let log =
                 pod.map(|pod| context.paths.log(pod, &container, attempt)).unwrap_or_default();
@@ -446,7 +446,7 @@ impl Worker {
 
     /// Runs the volume refresh task while any container is running.
     pub(super) fn refresh_volumes(&mut self, pod: Option<&Arc<Pod>>) {
-        let running = self.observed.live().any(|(_, _, attempt)| attempt.running_since().is_some());
+        let running = self.observed.live_attempts().any(|(_, _, attempt)| attempt.running_since().is_some());
         if !running && !self.refreshing.is_empty() {
             // Dropping the set aborts the task.
             self.refreshing = JoinSet::new();

@@ -5,7 +5,7 @@ use k8s_openapi::api::core::v1::{Pod, PodStatus};
 use kube::api::{DeleteParams, Preconditions};
 use piecework_client::{Api, metadata_only, patch::Patch};
 
-use crate::{context::Context, pod::patch::status_patch, registration::COMPONENT};
+use crate::{context::Context, pod::patch::build_status_patch, registration::COMPONENT};
 
 fn api(context: &Context, pod: &Pod) -> Api<Pod> {
     Api::namespaced(context.client.clone(), pod.metadata.namespace.as_deref().unwrap_or_default())
@@ -21,7 +21,7 @@ pub async fn write_status(
     pod: &Pod,
     status: &PodStatus,
 ) -> Result<Option<String>, kube::Error> {
-    let Some(document) = status_patch(pod, status) else { return Ok(None) };
+    let Some(document) = build_status_patch(pod, status) else { return Ok(None) };
     let name = pod.metadata.name.as_deref().unwrap_or_default();
     let stored = metadata_only::patch_status(
         &api(context, pod),

@@ -11,6 +11,7 @@ use std::sync::{
 pub struct Cancellation(Arc<AtomicBool>);
 
 impl Cancellation {
+    /// Sets or clears the flag.
     pub fn set(&self, cancelled: bool) {
         self.0.store(cancelled, Ordering::Relaxed);
     }

@@ -13,9 +13,9 @@ use crate::{
         attempt::AttemptState,
         forced_restart::ForcedRestart,
         observed::Observation,
-        outcome::{self, Next},
-        record::Record,
-        spec::{self, Policy, Role},
+        outcome::{self, NextState},
+        record::PodRecord,
+        spec::{self, EffectiveRestartPolicy, Role},
     },
     records,
 };
@@ -26,14 +26,14 @@ pub(super) enum Completion {
     /// The Pod before the write, the new status, and the resulting resource version.
     StatusWritten(Arc<Pod>, Box<(PodStatus, Result<Option<String>, kube::Error>)>),
     Nothing,
-    Failed(Write, String),
+    Failed(RetriedOperation, String),
     /// `None` if the record could not be written.
-    Saved(Option<Record>),
+    Saved(Option<PodRecord>),
 }
 
 /// An operation that is retried with backoff when it fails.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Write {
+pub(super) enum RetriedOperation {
     Delete,
     Signal,
 }
@@ -58,12 +58,12 @@ impl Worker {
     pub(super) fn handle_update(&mut self) {
         let newest = self.updates.borrow_and_update().clone();
         if let (Some(previous), Some(newest)) = (self.desired.last_seen(), &newest) {
-            for container in spec::changed_images(previous, newest) {
+            for container in spec::find_changed_images(previous, newest) {
                 // A kubelet lets a running init container finish.
                 if newest
                     .spec
                     .iter()
-                    .flat_map(spec::roles)
+                    .flat_map(spec::containers_with_roles)
                     .any(|(role, candidate)| candidate.name == container && role != Role::Init)
                 {
                     self.observed.apply(Observation::RestartForced {
@@ -83,7 +83,7 @@ impl Worker {
             Ok(Completion::Observed(observation)) => self.observe(observation),
             Ok(Completion::StatusWritten(before, written)) => match *written {
                 (status, Ok(version)) => {
-                    self.status.record_success();
+                    self.status_gate.record_success();
                     if version.is_some() {
                         self.desired.record_write(
                             before.metadata.resource_version.as_deref(),
@@ -103,7 +103,7 @@ impl Worker {
                             "failed to update Pod status; retrying"
                         );
                     }
-                    self.status.record_failure(instant);
+                    self.status_gate.record_failure(instant);
                 }
             },
             // On a busy host, the write may land after the Pod's files were removed.
@@ -116,18 +116,18 @@ impl Worker {
                     );
                 }
             }
-            Ok(Completion::Saved(None)) => self.save.record_failure(instant),
+            Ok(Completion::Saved(None)) => self.save_gate.record_failure(instant),
             Ok(Completion::Saved(Some(record))) => {
-                self.save.record_success();
+                self.save_gate.record_success();
                 self.saved = record;
             }
             Ok(Completion::Failed(write, error)) => {
                 tracing::warn!(uid = %self.uid, ?write, error, "Pod operation failed; retrying");
                 match write {
-                    Write::Delete => self.delete.record_failure(instant),
-                    Write::Signal => {
+                    RetriedOperation::Delete => self.delete_gate.record_failure(instant),
+                    RetriedOperation::Signal => {
                         self.signalled.clear();
-                        self.signal.record_failure(instant);
+                        self.signal_gate.record_failure(instant);
                     }
                 }
             }
@@ -150,9 +150,9 @@ impl Worker {
             _ => None,
         };
         match &observation {
-            Observation::FinalDeleteDone => self.delete.record_success(),
+            Observation::FinalDeleteDone => self.delete_gate.record_success(),
             Observation::TerminateSent { .. } | Observation::KillSent { .. } => {
-                self.signal.record_success()
+                self.signal_gate.record_success()
             }
             _ => {}
         }
@@ -166,20 +166,20 @@ impl Worker {
     fn report_back_off(&self, name: &str) {
         let Some(pod) = self.desired.newest() else { return };
         let Some(pod_spec) = pod.spec.as_ref() else { return };
-        if outcome::stop_reason(&pod, &self.observed, self.context.clock.now()).is_some() {
+        if outcome::find_stop_reason(&pod, &self.observed, self.context.clock.now()).is_some() {
             return;
         }
         let Some((role, container)) =
-            spec::roles(pod_spec).find(|(_, container)| container.name == name)
+            spec::containers_with_roles(pod_spec).find(|(_, container)| container.name == name)
         else {
             return;
         };
-        if let Next::Start { delay_seconds, .. } = outcome::next(
-            Policy::new(pod_spec, role, container),
+        if let NextState::Start { delay_seconds, .. } = outcome::decide_next(
+            EffectiveRestartPolicy::new(pod_spec, role, container),
             self.observed.containers.get(name),
         ) && delay_seconds > 0
         {
-            events::back_off(&self.context, &pod, name);
+            events::publish_backoff(&self.context, &pod, name);
         }
     }
 }

@@ -10,7 +10,7 @@ use k8s_openapi::api::core::v1::{Pod, PodStatus};
 
 /// The worker's view of its Pod.
 #[derive(Debug, Default)]
-pub struct Desired {
+pub struct DesiredPod {
     newest: Option<Arc<Pod>>,
     deleted: bool,
     /// The latest resource version from the watch.
@@ -19,7 +19,7 @@ pub struct Desired {
     written_version: u64,
 }
 
-impl Desired {
+impl DesiredPod {
     /// Records a version from the watch. `None` means that the Pod was deleted.
     pub fn record_watch(&mut self, pod: Option<Arc<Pod>>) {
         self.deleted = pod.is_none();
@@ -93,7 +93,7 @@ mod tests {
         PodStatus { phase: Some(phase.to_owned()), ..PodStatus::default() }
     }
 
-    fn phase(desired: &Desired) -> String {
+    fn phase(desired: &DesiredPod) -> String {
         desired.newest().unwrap().status.as_ref().unwrap().phase.clone().unwrap()
     }
 
@@ -107,7 +107,7 @@ mod tests {
             ("x", "y", "watched", true),
         ];
         for (watched, written, newest, caught_up) in cases {
-            let mut desired = Desired::default();
+            let mut desired = DesiredPod::default();
             desired.record_watch(pod(watched, "watched"));
             desired.record_write(Some("1"), Some(written), status("written"));
             assert_eq!(
@@ -126,7 +126,7 @@ mod tests {
 
     #[test]
     fn noop_write_is_not_repeated() {
-        let mut desired = Desired::default();
+        let mut desired = DesiredPod::default();
         desired.record_watch(pod("5", "normalized"));
         desired.record_write(Some("5"), Some("5"), status("written"));
         assert_eq!((phase(&desired).as_str(), desired.is_caught_up()), ("written", true));
@@ -134,7 +134,7 @@ mod tests {
 
     #[test]
     fn handles_watch_lag_and_store_restore() {
-        let mut desired = Desired::default();
+        let mut desired = DesiredPod::default();
         desired.record_watch(pod("7", "watched"));
         desired.record_write(Some("7"), Some("10"), status("written"));
         desired.record_watch(pod("8", "other client"));

@@ -12,7 +12,7 @@ use crate::{
     limits::{
         FALLBACK_LOG_BYTES, FALLBACK_LOG_LINES, KILL_TIMEOUT, WRITE_RETRY_BASE, WRITE_RETRY_CAP,
     },
-    logs::last_bytes,
+    logs::read_last_bytes,
 };
 
 /// Waits for the container to exit and applies its termination message policy.
@@ -22,7 +22,7 @@ pub async fn wait_with_message(
     container: Option<&Container>,
     log: &Path,
 ) -> Exit {
-    with_message(wait(context, id).await, container, log).await
+    apply_message_policy(wait(context, id).await, container, log).await
 }
 
 /// Waits for the runtime to report the exit, retrying on errors. A container unknown to the runtime
@@ -32,10 +32,10 @@ pub async fn wait(context: &Context, id: &str) -> Exit {
     loop {
         match context.runtime.wait_container(id).await {
             Ok(exit) => break exit,
-            Err(Error::NotFound(_)) => break lost_exit(context),
+            Err(Error::NotFound(_)) => break build_lost_exit(context),
             Err(error) => {
                 tracing::warn!(id, %error, "failed to wait for container; retrying");
-                tokio::time::sleep(backoff.fail()).await;
+                tokio::time::sleep(backoff.record_failure()).await;
             }
         }
     }
@@ -49,13 +49,13 @@ pub async fn warn_if_unkillable(context: &Context, pod: &Pod, container: &str, i
             "Container {container} has not exited {seconds} s after SIGKILL; \
              it may be blocked on a filesystem or device"
         );
-        events::warning(context, pod, Some(container), "FailedKillPod", message);
+        events::publish_warning(context, pod, Some(container), "FailedKillPod", message);
     }
 }
 
 /// Implements `FallbackToLogsOnError`: uses the log's tail if a failed container left no
 /// termination message (spec/jobs.md 9.2).
-pub async fn with_message(mut exit: Exit, container: Option<&Container>, log: &Path) -> Exit {
+pub async fn apply_message_policy(mut exit: Exit, container: Option<&Container>, log: &Path) -> Exit {
     let fallback = container.and_then(|container| container.termination_message_policy.as_deref())
         == Some("FallbackToLogsOnError");
     if fallback
@@ -63,7 +63,7 @@ pub async fn with_message(mut exit: Exit, container: Option<&Container>, log: &P
         && exit.termination_message.is_empty()
         && exit.start_error.is_none()
     {
-        match last_bytes(log, FALLBACK_LOG_LINES, FALLBACK_LOG_BYTES).await {
+        match read_last_bytes(log, FALLBACK_LOG_LINES, FALLBACK_LOG_BYTES).await {
             Ok(text) => exit.termination_message = text,
             Err(error) => {
                 tracing::warn!(
@@ -77,7 +77,7 @@ pub async fn with_message(mut exit: Exit, container: Option<&Container>, log: &P
     exit
 }
 
-fn lost_exit(context: &Context) -> Exit {
+fn build_lost_exit(context: &Context) -> Exit {
     Exit {
         exit_code: 137,
         signal: None,

@@ -29,7 +29,7 @@ pub async fn ensure(context: &Context, pod: &Pod, container: &Container) -> Obse
     let always = container.image_pull_policy.as_deref() == Some("Always");
     match context.images.get(&reference).await {
         Ok(Some(image)) if !always || !image.pulled => {
-            events::normal(
+            events::publish_normal(
                 context,
                 pod,
                 &container.name,
@@ -47,7 +47,7 @@ pub async fn ensure(context: &Context, pod: &Pod, container: &Container) -> Obse
     // As upstream: nothing is pulled for a Pod that waits for a volume.
     if let Some(missing) = pod_volumes::find_missing(context, pod).await {
         let message = missing.to_string();
-        events::warning(context, pod, None, FAILED_MOUNT, message.clone());
+        events::publish_warning(context, pod, None, FAILED_MOUNT, message.clone());
         return Observation::VolumeMissing {
             container: container.name.clone(),
             message,
@@ -59,8 +59,8 @@ pub async fn ensure(context: &Context, pod: &Pod, container: &Container) -> Obse
     {
         let message =
             format!("Container image {reference:?} is not present with pull policy of Never");
-        events::warning(context, pod, Some(&container.name), "ErrImageNeverPull", message.clone());
-        events::warning(
+        events::publish_warning(context, pod, Some(&container.name), "ErrImageNeverPull", message.clone());
+        events::publish_warning(
             context,
             pod,
             Some(&container.name),
@@ -81,7 +81,7 @@ pub async fn ensure(context: &Context, pod: &Pod, container: &Container) -> Obse
                  waiting). Image size: {} bytes.",
                 image.size_bytes
             );
-            events::normal(context, pod, &container.name, "Pulled", message);
+            events::publish_normal(context, pod, &container.name, "Pulled", message);
             Observation::ImageReady { container: container.name.clone() }
         }
         Err(Error::InvalidReference(_, detail)) => {
@@ -89,28 +89,28 @@ pub async fn ensure(context: &Context, pod: &Pod, container: &Container) -> Obse
         }
         Err(error) => {
             let message = error.to_string();
-            events::warning(
+            events::publish_warning(
                 context,
                 pod,
                 Some(&container.name),
                 "Failed",
                 format!("Failed to pull image {reference:?}: {message}"),
             );
-            events::warning(
+            events::publish_warning(
                 context,
                 pod,
                 Some(&container.name),
                 "Failed",
                 "Error: ErrImagePull".to_owned(),
             );
-            events::normal(
+            events::publish_normal(
                 context,
                 pod,
                 &container.name,
                 "BackOff",
                 format!("Back-off pulling image {reference:?}"),
             );
-            events::warning(
+            events::publish_warning(
                 context,
                 pod,
                 Some(&container.name),
@@ -130,7 +130,7 @@ async fn pull(
     always: bool,
 ) -> Result<Image, Error> {
     // Publish the Event before waiting for a permit, which may take as long as other downloads.
-    events::normal(
+    events::publish_normal(
         context,
         pod,
         &container.name,
@@ -181,7 +181,7 @@ async fn load_keyring(context: &Context, pod: &Pod) -> Keyring {
             "Unable to retrieve some image pull secrets ({list}); \
              attempting to pull the image may not succeed."
         );
-        events::warning(context, pod, None, "FailedToRetrieveImagePullSecret", message);
+        events::publish_warning(context, pod, None, "FailedToRetrieveImagePullSecret", message);
     }
     keyring
 }
@@ -197,10 +197,10 @@ fn report_invalid_name(
     let message = format!(
         "Failed to apply default image tag {reference:?}: couldn't parse image name \
          {reference:?}: {}",
-        invalid_reference_message(reference)
+        format_invalid_reference(reference)
     );
-    events::warning(context, pod, Some(&container.name), "InspectFailed", message.clone());
-    events::warning(
+    events::publish_warning(context, pod, Some(&container.name), "InspectFailed", message.clone());
+    events::publish_warning(
         context,
         pod,
         Some(&container.name),
@@ -217,7 +217,7 @@ fn report_invalid_name(
 
 /// Returns upstream's message for an invalid reference. Uppercase letters, the usual cause, have
 /// their own message.
-fn invalid_reference_message(reference: &str) -> String {
+fn format_invalid_reference(reference: &str) -> String {
     let (first, rest) = reference.split_once('/').unwrap_or(("", reference));
     let registry =
         first.contains(['.', ':']) || first == "localhost" || first.chars().any(char::is_uppercase);
@@ -251,7 +251,7 @@ mod tests {
             ("Me/perl", "invalid reference format".to_owned()),
         ];
         for (reference, expected) in cases {
-            assert_eq!(invalid_reference_message(reference), expected, "{reference}");
+            assert_eq!(format_invalid_reference(reference), expected, "{reference}");
         }
     }
 }

@@ -1,7 +1,7 @@
 //! The per-Pod worker. It calls `step`, runs the resulting actions concurrently and feeds their
 //! results back until the Pod has finished or is cleaned up.
 //!
-//! Each action is marked in `Observed` before it starts, so it is not started twice. At most one
+//! Each action is marked in `ObservedPod` before it starts, so it is not started twice. At most one
 //! status write is in flight.
 
 mod actions;
@@ -25,12 +25,12 @@ use std::{
 };
 
 use cancellation::Cancellation;
-use desired::Desired;
+use desired::DesiredPod;
 use k8s_openapi::api::core::v1::Pod;
 use piecework_runtime::SandboxStatus;
 use pod_volumes::PodVolumes;
 use tokio::{sync::watch, task::JoinSet, time::Instant};
-use write_gate::Gate;
+use write_gate::WriteGate;
 
 use self::completions::Completion;
 use super::context::Context;
@@ -40,14 +40,14 @@ use crate::{
     pod::{
         attempt::AttemptState,
         clock_jump,
-        observed::{Observation, Observed, PodEviction, Rejection, Sandbox},
+        observed::{Observation, ObservedPod, PodEviction, Rejection, SandboxState},
         outcome,
-        record::Record,
+        record::PodRecord,
         recovery::recover,
         spec,
         step::{step, step_with_status_delayed},
     },
-    resolve::supported::unsupported_field,
+    resolve::supported::find_unsupported_field,
 };
 
 /// Rejection reason for a Pod that uses unsupported features.
@@ -61,8 +61,8 @@ pub struct Worker {
     uid: String,
     updates: watch::Receiver<Option<Arc<Pod>>>,
     evictions: watch::Receiver<BTreeMap<String, PodEviction>>,
-    desired: Desired,
-    observed: Observed,
+    desired: DesiredPod,
+    observed: ObservedPod,
     /// Tasks that must run to completion even if the agent stops.
     critical: JoinSet<Completion>,
     /// Cancels the `critical` tasks that are still waiting for a permit.
@@ -74,21 +74,23 @@ pub struct Worker {
     pulling: JoinSet<Completion>,
     /// Results of actions that completed immediately.
     ready: Vec<Completion>,
+    /// IDs of the attempts that have a task waiting for their exit.
     watched_exits: BTreeSet<String>,
-    signalled: BTreeSet<(String, actions::Signal)>,
-    status: Gate,
+    /// Signals that are in flight or were sent, by attempt ID.
+    signalled: BTreeSet<(String, actions::SignalKind)>,
+    status_gate: WriteGate,
     /// Suppresses non-terminal status updates for a new Pod.
     status_delay: StatusDelay,
     volumes: Arc<PodVolumes>,
     /// The Pod's address before the sandbox was last created or verified. Initially empty.
     previous_address: String,
-    delete: Gate,
-    signal: Gate,
+    delete_gate: WriteGate,
+    signal_gate: WriteGate,
     /// The volume refresh task, present while a container is running.
     refreshing: JoinSet<Completion>,
     /// The record that was last written to disk.
-    saved: Record,
-    save: Gate,
+    saved: PodRecord,
+    save_gate: WriteGate,
 }
 
 /// The reason that a worker exited.
@@ -103,6 +105,7 @@ pub enum WorkerExit {
 #[derive(Clone, Copy)]
 pub enum RemainingFiles {
     OnlyLogs,
+    /// Volumes or a record may remain too, so the Pod's deletion needs a worker.
     Unknown,
 }
 
@@ -112,7 +115,7 @@ pub struct Leftovers {
     pub sandbox: Option<SandboxStatus>,
     /// The Pod has volumes or a record on disk.
     pub has_files: bool,
-    pub record: Record,
+    pub record: PodRecord,
 }
 
 impl Worker {
@@ -137,7 +140,7 @@ impl Worker {
         {
             // Cleanup was interrupted after removing the sandbox and before removing the files.
             observed.sandbox =
-                Sandbox::RemoveFailed { failures: 1, at: jiff::Timestamp::UNIX_EPOCH };
+                SandboxState::RemoveFailed { failures: 1, at: jiff::Timestamp::UNIX_EPOCH };
         }
         if let Some(address) = context.facts.host_ip {
             observed.host_ip = address;
@@ -145,13 +148,13 @@ impl Worker {
         let unsupported = first
             .as_deref()
             .filter(|pod| !spec::has_terminated(pod) && observed.containers.is_empty())
-            .and_then(unsupported_field)
+            .and_then(find_unsupported_field)
             .map(|field| Rejection {
                 reason: UNEXPECTED_ADMISSION_ERROR.into(),
                 message: format!("this node does not support the field {field}"),
             });
         observed.rejection = unsupported.or(rejection);
-        let mut desired = Desired::default();
+        let mut desired = DesiredPod::default();
         desired.record_watch(first);
         let evictions = context.evictions.subscribe();
         let mut status_delay = StatusDelay::begin(&context.new_pods);
@@ -172,15 +175,15 @@ impl Worker {
             ready: Vec::new(),
             watched_exits: BTreeSet::new(),
             signalled: BTreeSet::new(),
-            status: Gate::new(),
+            status_gate: WriteGate::new(),
             status_delay,
             volumes: Arc::new(PodVolumes::new(leftovers.has_files)),
             previous_address: String::new(),
-            delete: Gate::new(),
-            signal: Gate::new(),
+            delete_gate: WriteGate::new(),
+            signal_gate: WriteGate::new(),
             refreshing: JoinSet::new(),
             saved: leftovers.record,
-            save: Gate::new(),
+            save_gate: WriteGate::new(),
         }
     }
 
@@ -201,11 +204,11 @@ impl Worker {
         let mut containers = std::mem::take(&mut self.observed.containers);
         for (name, container) in &mut containers {
             let container_spec =
-                self.container_and_target(&pod, name).map(|(container_spec, _)| container_spec);
+                self.find_container_and_target(&pod, name).map(|(container_spec, _)| container_spec);
             for (number, attempt) in container.attempts.iter_mut().rev().take(REPORTED_ATTEMPTS) {
                 let AttemptState::Exited(exit) = &mut attempt.state else { continue };
                 let log = self.context.paths.log(&pod, name, *number);
-                *exit = exit::with_message(exit.clone(), container_spec.as_ref(), &log).await;
+                *exit = exit::apply_message_policy(exit.clone(), container_spec.as_ref(), &log).await;
             }
         }
         self.observed.containers = containers;
@@ -218,7 +221,7 @@ impl Worker {
         if let (Some(rejection), Some(pod)) =
             (self.observed.rejection.clone(), self.desired.newest())
         {
-            events::warning(&self.context, &pod, None, &rejection.reason, rejection.message);
+            events::publish_warning(&self.context, &pod, None, &rejection.reason, rejection.message);
         }
         let host_shutdown = self.context.host_shutdown.clone();
         let mut report_deadline = None;
@@ -239,12 +242,12 @@ impl Worker {
             {
                 // An in-flight record write may have landed after the removal.
                 let is_clean =
-                    matches!(self.observed.sandbox, Sandbox::Removed) && self.saved.is_empty();
+                    matches!(self.observed.sandbox, SandboxState::Removed) && self.saved.is_empty();
                 let remaining =
                     if is_clean { RemainingFiles::OnlyLogs } else { RemainingFiles::Unknown };
                 return WorkerExit::Finished { uid: self.uid, pod, remaining };
             }
-            if terminating && self.observed.live().next().is_none() {
+            if terminating && self.observed.live_attempts().next().is_none() {
                 if !pending && self.critical.is_empty() {
                     break;
                 }
@@ -280,7 +283,7 @@ impl Worker {
         self.refreshing.abort_all();
         while let Some(done) = self.critical.join_next().await {
             self.handle_completion(done);
-            self.save(Instant::now());
+            self.save_record(Instant::now());
         }
         WorkerExit::Gone { uid: self.uid }
     }
@@ -302,7 +305,7 @@ impl Worker {
         spec::has_terminated(pod)
             && !spec::is_deleted(pod)
             && self.desired.is_caught_up()
-            && matches!(self.observed.sandbox, Sandbox::Absent | Sandbox::Removed)
+            && matches!(self.observed.sandbox, SandboxState::Absent | SandboxState::Removed)
             && self.critical.is_empty()
             && self.abortable.is_empty()
             // An unprocessed update could be the Pod's deletion.
@@ -313,9 +316,9 @@ impl Worker {
         let requested = self.evictions.borrow_and_update().get(&self.uid).cloned();
         let (Some(evicted), Some(pod)) = (requested, self.desired.newest()) else { return };
         if self.observed.evicted.is_none() && !spec::has_terminated(&pod) {
-            for observation in outcome::on_eviction(&pod, &self.observed, evicted) {
+            for observation in outcome::build_eviction_observations(&pod, &self.observed, evicted) {
                 if let Observation::Evicted(evicted) = &observation {
-                    events::warning(&self.context, &pod, None, "Evicted", evicted.message.clone());
+                    events::publish_warning(&self.context, &pod, None, "Evicted", evicted.message.clone());
                 }
                 self.observed.apply(observation);
             }
@@ -331,14 +334,14 @@ impl Worker {
         let pod = self.desired.newest();
         self.cancellation.set(
             pod.as_deref()
-                .is_none_or(|pod| outcome::stop_reason(pod, &self.observed, now).is_some()),
+                .is_none_or(|pod| outcome::find_stop_reason(pod, &self.observed, now).is_some()),
         );
         if !self.pulling.is_empty() && pod.as_deref().is_some_and(spec::has_terminated) {
             self.pulling = JoinSet::new();
         }
         let mut wake: Option<Instant> = None;
         // Read this once, so that a delayed status always has a matching wake-up.
-        let delayed_until = self.status_delay.until().filter(|time| *time > instant);
+        let delayed_until = self.status_delay.deadline().filter(|time| *time > instant);
         let actions = match delayed_until {
             Some(_) => step_with_status_delayed(pod.as_deref(), &self.observed, now),
             None => step(pod.as_deref(), &self.observed, now),
@@ -349,8 +352,8 @@ impl Worker {
         }
         self.watch_exits(pod.as_ref());
         self.refresh_volumes(pod.as_ref());
-        self.save(instant);
-        let gates = [&self.status, &self.delete, &self.signal, &self.save].map(Gate::opens_at);
+        self.save_record(instant);
+        let gates = [&self.status_gate, &self.delete_gate, &self.signal_gate, &self.save_gate].map(WriteGate::opens_at);
         for time in gates.into_iter().chain([delayed_until]) {
             if let Some(time) = time.filter(|time| *time > instant) {
                 wake = Some(wake.map_or(time, |earlier| earlier.min(time)));

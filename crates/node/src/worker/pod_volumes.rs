@@ -23,9 +23,9 @@ use crate::{
     resolve::{
         ConfigError, ResolveError,
         projected::VolumeInputs,
-        required_volumes::required_volumes,
+        required_volumes::find_required_volumes,
         sources::SourceRefs,
-        volumes::{Preparation, SizeBudget, VolumeDirs, preparations},
+        volumes::{VolumePreparation, SizeBudget, VolumeDirs, plan_preparations},
     },
     volumes::{
         atomic_writer, setup,
@@ -43,7 +43,7 @@ pub struct PodVolumes {
     /// Acquired asynchronously before `removed`, because a Pod can have 256 containers and the
     /// blocking pool has far fewer threads.
     queue: tokio::sync::Mutex<()>,
-    /// Set once all volumes from `required_volumes` are ready.
+    /// Set once all volumes from `find_required_volumes` are ready.
     required_ready: OnceCell<()>,
     /// Shared directories to which `fsGroup` has already been applied.
     fs_group_applied: Mutex<BTreeSet<PathBuf>>,
@@ -55,8 +55,8 @@ pub struct PodVolumes {
 }
 
 /// Returns the Pod's volume directories and the volumes that are already written.
-fn volume_dirs(context: &Context, uid: &str) -> VolumeDirs {
-    let files = context.paths.files(uid);
+fn read_volume_dirs(context: &Context, uid: &str) -> VolumeDirs {
+    let files = context.paths.tmpfs_volumes(uid);
     // Cheap enough to run inline: the directory is on tmpfs and does not exist before the first
     // start.
     let written = atomic_writer::list_written(&files);
@@ -67,7 +67,7 @@ fn volume_dirs(context: &Context, uid: &str) -> VolumeDirs {
 /// nothing, so a Pod deleted in the meantime leaves no files.
 pub async fn find_missing(context: &Context, pod: &Pod) -> Option<ResolveError> {
     let spec = pod.spec.as_ref()?;
-    let dirs = volume_dirs(context, pod.metadata.uid.as_deref().unwrap_or_default());
+    let dirs = read_volume_dirs(context, pod.metadata.uid.as_deref().unwrap_or_default());
     let mounts =
         all_containers(spec).flat_map(|container| container.volume_mounts.iter().flatten());
     let mounted: BTreeSet<&str> = mounts.map(|mount| mount.name.as_str()).collect();
@@ -90,7 +90,7 @@ pub async fn find_missing(context: &Context, pod: &Pod) -> Option<ResolveError> 
             sources: &fetched,
             budget: SizeBudget::default(),
         };
-        if let Err(error) = preparations(spec, &[volume], &inputs, &dirs) {
+        if let Err(error) = plan_preparations(spec, &[volume], &inputs, &dirs) {
             return Some(error);
         }
     }
@@ -103,6 +103,7 @@ impl PodVolumes {
         PodVolumes { is_blank: AtomicBool::new(!has_files), ..PodVolumes::default() }
     }
 
+    /// Returns `true` if no volume has been written for this Pod yet.
     pub fn is_blank(&self) -> bool {
         self.is_blank.load(Ordering::SeqCst)
     }
@@ -110,11 +111,11 @@ impl PodVolumes {
     /// Returns the Pod's volume directories, skipping the disk lookup if nothing was written yet.
     pub fn dirs(&self, context: &Context, uid: &str) -> VolumeDirs {
         if !self.is_blank() {
-            return volume_dirs(context, uid);
+            return read_volume_dirs(context, uid);
         }
         VolumeDirs {
             volumes: context.paths.volumes(uid),
-            files: context.paths.files(uid),
+            files: context.paths.tmpfs_volumes(uid),
             written: BTreeSet::new(),
         }
     }
@@ -159,7 +160,7 @@ impl PodVolumes {
         &self,
         tmpfs: &Tmpfs,
         files: &Path,
-        preparations: &[(String, Preparation)],
+        preparations: &[(String, VolumePreparation)],
         token: Option<(&TokenVolumePool, TokenVolume)>,
     ) -> Result<(), ResolveError> {
         let mut removed = self.lock();
@@ -179,18 +180,18 @@ impl PodVolumes {
         &self,
         tmpfs: &Tmpfs,
         files: &Path,
-        preparations: &[(String, Preparation)],
+        preparations: &[(String, VolumePreparation)],
     ) -> Result<(), ResolveError> {
         let mut fs_group_applied =
             self.fs_group_applied.lock().unwrap_or_else(PoisonError::into_inner);
         let mut has_pod_dir = false;
         for (volume, preparation) in preparations {
             let setup_error = |reason: String| ResolveError::set_up(volume, reason);
-            if !has_pod_dir && matches!(preparation, Preparation::Files { .. }) {
+            if !has_pod_dir && matches!(preparation, VolumePreparation::Files { .. }) {
                 tmpfs.create_pod_dir(files).map_err(setup_error)?;
                 has_pod_dir = true;
             }
-            if let Some(reason) = setup::local_volume_error(preparation) {
+            if let Some(reason) = setup::check_local_volume(preparation) {
                 return Err(ResolveError::Volume {
                     step: "NewMounter initialization",
                     volume: volume.clone(),
@@ -200,13 +201,13 @@ impl PodVolumes {
             let result = match preparation {
                 // As upstream, apply `fsGroup` once: it is slow on large volumes and would undo
                 // changes made by containers.
-                Preparation::Shared { path, kind, .. } if fs_group_applied.contains(path) => {
-                    setup::prepare(&Preparation::HostPath { path: path.clone(), kind: *kind })
+                VolumePreparation::Shared { path, kind, .. } if fs_group_applied.contains(path) => {
+                    setup::prepare(&VolumePreparation::HostPath { path: path.clone(), kind: *kind })
                 }
                 _ => setup::prepare(preparation),
             };
             result.map_err(setup_error)?;
-            if let Preparation::Shared { path, group: Some(_), .. } = preparation {
+            if let VolumePreparation::Shared { path, group: Some(_), .. } = preparation {
                 fs_group_applied.insert(path.clone());
             }
         }
@@ -236,22 +237,22 @@ impl PodVolumes {
         spec: &PodSpec,
     ) -> Result<(), ResolveError> {
         // One container's volumes at a time, to use no more memory than a container start does.
-        for group in required_volumes(spec) {
+        for group in find_required_volumes(spec) {
             let mut refs = SourceRefs::default();
             group.iter().for_each(|volume| refs.add_volume(volume));
             let fetched = sources::fetch(context, pod, &refs)
                 .await
                 .map_err(|error| ConfigError(format_api_error(&error)))?;
-            let dirs = volume_dirs(context, pod.metadata.uid.as_deref().unwrap_or_default());
+            let dirs = read_volume_dirs(context, pod.metadata.uid.as_deref().unwrap_or_default());
             let inputs = VolumeInputs {
                 pod,
                 facts: &context.facts,
                 sources: &fetched,
                 budget: SizeBudget::default(),
             };
-            let preparations = preparations(spec, &group, &inputs, &dirs)?;
+            let preparations = plan_preparations(spec, &group, &inputs, &dirs)?;
             context.host_paths.check_responsive(&preparations).await?;
-            let tmpfs = context.memory.clone();
+            let tmpfs = context.tmpfs.clone();
             let result = self.run_blocking(move |volumes| {
                 volumes.set_up(&tmpfs, &dirs.files, &preparations, None)
             });
@@ -280,7 +281,7 @@ mod tests {
         fs::write(&key, "x").unwrap();
         let tmpfs = Tmpfs::new(root.path().join("memory"), false);
         let group = Some(nix::unistd::getegid().as_raw());
-        let shared = Preparation::Shared {
+        let shared = VolumePreparation::Shared {
             path: volume,
             kind: HostPathKind::Directory,
             group,

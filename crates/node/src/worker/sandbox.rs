@@ -9,10 +9,10 @@ use piecework_runtime::{Error, SandboxStatus, resolver};
 use super::cancellation::Cancellation;
 use crate::{
     context::{Context, events, permits::StartKind},
-    host::{disk, paths::uid_of_log_directory},
+    host::{disk, paths::parse_log_directory_uid},
     pod::observed::{Observation, VolumeState},
     records,
-    resolve::{dns, sandbox::sandbox_spec},
+    resolve::{dns, sandbox::build_sandbox_spec},
     volumes::{setup, token_pool::TokenVolume},
 };
 
@@ -35,7 +35,7 @@ pub async fn create(context: &Context, pod: &Pod, cancellation: &Cancellation) -
             Observation::SandboxReady { ip, created_at }
         }
         Some(Err(message)) => {
-            events::warning(
+            events::publish_warning(
                 context,
                 pod,
                 None,
@@ -53,19 +53,19 @@ async fn try_create(context: &Context, pod: &Pod) -> Result<SandboxStatus, Strin
     let uses_cluster_dns = spec.dns_policy.as_deref() == Some("ClusterFirstWithHostNet");
     let cluster_dns =
         if own_network || uses_cluster_dns { context.network.ensure_ready().await? } else { None };
-    let host = match dns::needs_host(spec, cluster_dns.as_ref()) {
-        true => disk::run_blocking(move || resolver::host_resolv_conf(own_network)).await?,
+    let host = match dns::needs_host_resolv_conf(spec, cluster_dns.as_ref()) {
+        true => disk::run_blocking(move || resolver::read_host_resolv_conf(own_network)).await?,
         false => String::new(),
     };
-    let mut specification = sandbox_spec(pod, cluster_dns.as_ref(), &host)?;
+    let mut runtime_spec = build_sandbox_spec(pod, cluster_dns.as_ref(), &host)?;
     if !own_network {
         context.network.prepare_host_network().await;
         // Programs resolve their own host name, and the node's name need not resolve.
         let hostname = nix::unistd::gethostname()
             .map_err(|error| format!("failed to read the host name: {error}"))?;
-        specification.hostname = hostname.to_string_lossy().into_owned();
+        runtime_spec.hostname = hostname.to_string_lossy().into_owned();
     }
-    context.runtime.create_sandbox(&specification).await.map_err(|error| error.to_string())
+    context.runtime.create_sandbox(&runtime_spec).await.map_err(|error| error.to_string())
 }
 
 /// Removes the sandbox, its containers and the Pod's volumes. `token` is a volume to return to the
@@ -99,10 +99,10 @@ pub async fn remove_volumes(context: &Context, uid: &str) -> Observation {
 /// Removes the Pod's volumes and record.
 async fn remove_files(context: &Context, uid: &str, token: Option<TokenVolume>) -> io::Result<()> {
     let (volumes, files, record) =
-        (context.paths.volumes(uid), context.paths.files(uid), context.paths.record(uid));
-    let memory = context.memory.clone();
+        (context.paths.volumes(uid), context.paths.tmpfs_volumes(uid), context.paths.record(uid));
+    let tmpfs = context.tmpfs.clone();
     let is_pooled = token.is_some_and(|token| context.volume_pool.recycle(&files, token));
-    let was_last = !is_pooled && memory.remove(&files)?;
+    let was_last = !is_pooled && tmpfs.remove(&files)?;
     // The tmpfs files are small enough to remove inline. The disk is only checked here, because
     // even a no-op removal blocks while it is stalled.
     if !was_last && !volumes.exists() && !record.exists() {
@@ -110,7 +110,7 @@ async fn remove_files(context: &Context, uid: &str, token: Option<TokenVolume>) 
     }
     let remove = move || {
         setup::remove_all(&volumes)?;
-        memory.unmount_if_empty()?;
+        tmpfs.unmount_if_empty()?;
         records::remove(&record)
     };
     disk::run_blocking(remove).await.map_err(io::Error::other)?
@@ -133,7 +133,7 @@ pub async fn discard(context: &Context, uid: &str, logs: Option<PathBuf>) -> Obs
             let names = disk::list_names(logs.clone()).await;
             names
                 .iter()
-                .filter(|name| uid_of_log_directory(name) == Some(uid))
+                .filter(|name| parse_log_directory_uid(name) == Some(uid))
                 .map(|name| logs.join(name))
                 .collect()
         }

@@ -12,7 +12,7 @@ use k8s_openapi::api::{
     },
 };
 use kube::api::PostParams;
-use piecework_api::volume_binding::{ephemeral_claim_name, ownership_error};
+use piecework_api::volume_binding::{ephemeral_claim_name, check_ownership};
 use piecework_client::{Api, path::find};
 
 use crate::{
@@ -20,7 +20,7 @@ use crate::{
     resolve::{
         claims,
         sources::{SourceRefs, Sources, TokenRef},
-        token::renewal_time,
+        token::compute_renewal_time,
     },
     volumes::atomic_writer,
 };
@@ -84,7 +84,7 @@ pub async fn fetch(
     }
     let may_exist = !refs.has_no_tokens_yet;
     for token_ref in &refs.tokens {
-        let content = match may_exist.then(|| existing_token(context, pod, token_ref)).flatten() {
+        let content = match may_exist.then(|| read_existing_token(context, pod, token_ref)).flatten() {
             Some(content) => content,
             None => request_token(context, pod, token_ref).await?,
         };
@@ -102,22 +102,22 @@ async fn fetch_volume(
     owner: Option<&Pod>,
 ) -> Result<Result<PersistentVolume, String>, kube::Error> {
     let claims: Api<PersistentVolumeClaim> = Api::namespaced(context.client.clone(), namespace);
-    let Some(found) = find(&claims, claim).await? else {
+    let Some(pvc) = find(&claims, claim).await? else {
         return Ok(Err(format!(
             "failed to fetch PVC from API server: persistentvolumeclaims {claim:?} not found"
         )));
     };
-    if let Some(reason) = owner.and_then(|pod| ownership_error(&found, pod)) {
+    if let Some(reason) = owner.and_then(|pod| check_ownership(&pvc, pod)) {
         return Ok(Err(reason));
     }
     // Check the binding first: the node may not be authorized to read an unbound claim's volume.
-    let name = match claims::volume_name(&found) {
+    let name = match claims::get_bound_volume_name(&pvc) {
         Ok(name) => name,
         Err(reason) => return Ok(Err(reason)),
     };
     let volumes: Api<PersistentVolume> = Api::all(context.client.clone());
     Ok(match find(&volumes, name).await? {
-        Some(volume) => claims::check_binding(&found, volume),
+        Some(volume) => claims::check_binding(&pvc, volume),
         None => Err(format!(
             "failed to fetch PV {name} from API server: persistentvolumes {name:?} not found"
         )),
@@ -135,23 +135,23 @@ async fn fetch_config_map(
     }
     let config_maps: Api<ConfigMap> = Api::namespaced(context.client.clone(), namespace);
     let read = async { Ok::<_, kube::Error>(find(&config_maps, name).await?.map(Arc::new)) };
-    let found = context.config_maps.get(&format!("{namespace}/{name}"), read).await?;
-    if let Some(found) = found.as_ref().filter(|_| is_root_ca) {
-        context.root_ca.insert(namespace, found);
+    let config_map = context.config_maps.get(&format!("{namespace}/{name}"), read).await?;
+    if let Some(config_map) = config_map.as_ref().filter(|_| is_root_ca) {
+        context.root_ca.insert(namespace, config_map);
     }
-    Ok(found)
+    Ok(config_map)
 }
 
 /// Returns the token already in the volume, unless it is due for renewal.
-fn existing_token(context: &Context, pod: &Pod, token_ref: &TokenRef) -> Option<Vec<u8>> {
+fn read_existing_token(context: &Context, pod: &Pod, token_ref: &TokenRef) -> Option<Vec<u8>> {
     // Cheap enough to run inline: the file is on tmpfs and does not exist before the first start.
     let path = context
         .paths
-        .files(pod.metadata.uid.as_deref().unwrap_or_default())
+        .tmpfs_volumes(pod.metadata.uid.as_deref().unwrap_or_default())
         .join(&token_ref.volume);
     let content = atomic_writer::read(&path, &token_ref.path)?;
     let now = context.clock.now();
-    (renewal_time(&content, now)? > now).then_some(content)
+    (compute_renewal_time(&content, now)? > now).then_some(content)
 }
 
 /// Requests a new ServiceAccount token bound to the Pod.

@@ -17,7 +17,7 @@ use crate::{
     },
     resolve::{
         ResolveError,
-        container::{ContainerInputs, container_spec},
+        container::{ContainerInputs, build_container_spec},
         downward::NodeFacts,
         sources::{SourceRefs, collect_refs},
     },
@@ -29,7 +29,7 @@ const CREATE_ERROR: &str = "CreateContainerError";
 
 /// The container whose PID namespace an ephemeral container joins.
 #[derive(Debug, Clone)]
-pub struct Target {
+pub struct TargetContainer {
     pub name: String,
     /// ID of its running attempt, if any.
     pub id: Option<String>,
@@ -38,7 +38,7 @@ pub struct Target {
 /// Worker state needed to start a container.
 pub struct StartParams {
     pub pod_ip: Option<String>,
-    pub target: Option<Target>,
+    pub target: Option<TargetContainer>,
     pub volumes: Arc<PodVolumes>,
     pub cancellation: Cancellation,
 }
@@ -59,31 +59,31 @@ pub async fn start(
             let state = match status.state {
                 ContainerState::Exited(exit) => {
                     let log = context.paths.log(pod, name, attempt);
-                    ContainerState::Exited(exit::with_message(exit, Some(container), &log).await)
+                    ContainerState::Exited(exit::apply_message_policy(exit, Some(container), &log).await)
                 }
                 running => running,
             };
             match &state {
                 ContainerState::Exited(exit) if exit.start_error.is_some() => {
                     let error = exit.start_error.clone().unwrap_or_default();
-                    events::normal(
+                    events::publish_normal(
                         context,
                         pod,
                         name,
                         "Created",
                         format!("Created container: {name}"),
                     );
-                    events::warning(context, pod, Some(name), "Failed", format!("Error: {error}"));
+                    events::publish_warning(context, pod, Some(name), "Failed", format!("Error: {error}"));
                 }
                 _ => {
-                    events::normal(
+                    events::publish_normal(
                         context,
                         pod,
                         name,
                         "Created",
                         format!("Created container: {name}"),
                     );
-                    events::normal(
+                    events::publish_normal(
                         context,
                         pod,
                         name,
@@ -103,9 +103,9 @@ pub async fn start(
         }
         Err((reason, message)) => {
             if reason == FAILED_MOUNT {
-                events::warning(context, pod, None, FAILED_MOUNT, message.clone());
+                events::publish_warning(context, pod, None, FAILED_MOUNT, message.clone());
             } else if reason != CANCELLED {
-                events::warning(
+                events::publish_warning(
                     context,
                     pod,
                     Some(&container.name),
@@ -160,34 +160,34 @@ async fn try_start(
     attempt: u32,
     StartParams { pod_ip, target, volumes, cancellation }: StartParams,
 ) -> Result<ContainerStatus, (&'static str, String)> {
-    let config = |message: String| (CONFIG_ERROR, message);
-    let create = |message: String| (CREATE_ERROR, message);
-    let pod_spec = pod.spec.as_ref().ok_or_else(|| config("the Pod has no spec".to_owned()))?;
+    let config_error = |message: String| (CONFIG_ERROR, message);
+    let create_error = |message: String| (CREATE_ERROR, message);
+    let pod_spec = pod.spec.as_ref().ok_or_else(|| config_error("the Pod has no spec".to_owned()))?;
     volumes.ensure_required(context, pod, pod_spec).await.map_err(to_start_failure)?;
     let reference = container.image.clone().unwrap_or_default();
     let image = context
         .images
         .get(&reference)
         .await
-        .map_err(|error| create(error.to_string()))?
+        .map_err(|error| create_error(error.to_string()))?
         .ok_or_else(|| {
-            create(format!("image {reference:?} was removed before the container started"))
+            create_error(format!("image {reference:?} was removed before the container started"))
         })?;
     let refs =
         SourceRefs { has_no_tokens_yet: volumes.is_blank(), ..collect_refs(pod_spec, container) };
     let mut sources = sources::fetch(context, pod, &refs)
         .await
-        .map_err(|error| config(format_api_error(&error)))?;
+        .map_err(|error| config_error(format_api_error(&error)))?;
     let uid = pod.metadata.uid.as_deref().unwrap_or_default();
     sources.file_values =
-        env_files::read_values(container, context.paths.volumes(uid)).await.map_err(config)?;
+        env_files::read_values(container, context.paths.volumes(uid)).await.map_err(config_error)?;
     let host_network = pod_spec.host_network == Some(true);
     let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
     let links = context
         .network
-        .links(namespace, host_network, pod_spec.enable_service_links != Some(false))
+        .build_service_links(namespace, host_network, pod_spec.enable_service_links != Some(false))
         .await
-        .map_err(config)?;
+        .map_err(config_error)?;
     let inputs = ContainerInputs {
         pod,
         container,
@@ -201,12 +201,12 @@ async fn try_start(
         log_path: context.paths.log(pod, &container.name, attempt),
     };
     let target_container = match target {
-        Some(Target { name, id: None }) => {
-            return Err(config(format!("unable to find target container {name}")));
+        Some(TargetContainer { name, id: None }) => {
+            return Err(config_error(format!("unable to find target container {name}")));
         }
         target => target.and_then(|target| target.id),
     };
-    let (specification, plan) = container_spec(&inputs).map_err(to_start_failure)?;
+    let (runtime_spec, plan) = build_container_spec(&inputs).map_err(to_start_failure)?;
     context.host_paths.check_responsive(&plan.preparations).await.map_err(to_start_failure)?;
     if attempt > MAX_PREVIOUS_LOGS {
         let logs = context.paths.container_logs(pod, &container.name);
@@ -214,34 +214,34 @@ async fn try_start(
             prune_logs(&logs, attempt - MAX_PREVIOUS_LOGS)
                 .map_err(|error| format!("{}: {error}", logs.display()))
         };
-        disk::run_blocking(prune).await.flatten().map_err(create)?;
+        disk::run_blocking(prune).await.flatten().map_err(create_error)?;
     }
-    let (memory, files) = (context.memory.clone(), context.paths.files(uid));
-    let inline = can_run_inline(pod_spec, &plan.preparations) && memory.is_ready();
+    let (tmpfs, files) = (context.tmpfs.clone(), context.paths.tmpfs_volumes(uid));
+    let inline = can_run_inline(pod_spec, &plan.preparations) && tmpfs.is_ready();
     let (pool, token) =
         (Arc::clone(&context.volume_pool), TokenVolume::from_pod(pod, &plan.preparations));
     let prepare = move |volumes: &PodVolumes| {
         volumes
-            .set_up(&memory, &files, &plan.preparations, token.map(|token| (&*pool, token)))
+            .set_up(&tmpfs, &files, &plan.preparations, token.map(|token| (&*pool, token)))
             .map_err(to_start_failure)?;
         crate::volumes::mount_points::create(&plan.mounts, &files)
-            .map_err(|error| create(format!("failed to create a nested mount point: {error}")))
+            .map_err(|error| create_error(format!("failed to create a nested mount point: {error}")))
     };
     if inline {
         prepare(&volumes)
     } else {
-        volumes.run_blocking(prepare).await.map_err(create)?
+        volumes.run_blocking(prepare).await.map_err(create_error)?
     }?;
-    let specification = ContainerSpec { target_container, ..specification };
+    let runtime_spec = ContainerSpec { target_container, ..runtime_spec };
     let started = context.permits.run_start(
         pod,
         StartKind::Container,
-        cancellation.run_unless_cancelled(context.runtime.start_container(&specification)),
+        cancellation.run_unless_cancelled(context.runtime.start_container(&runtime_spec)),
     );
     started.await.ok_or((CANCELLED, String::new()))?.map_err(|error| match error {
         piecework_runtime::Error::NotFound(id) if id == uid => {
             (SANDBOX_CHANGED, "the Pod's sandbox has died and will be recreated".into())
         }
-        error => create(error.to_string()),
+        error => create_error(error.to_string()),
     })
 }

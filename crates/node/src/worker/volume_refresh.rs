@@ -24,7 +24,7 @@ use crate::{
     resolve::{
         projected::VolumeInputs,
         sources::{SourceRefs, Sources},
-        token::{renewal_time, renewal_time_since},
+        token::{compute_renewal_time, compute_renewal_time_since},
         volumes,
     },
     volumes::atomic_writer,
@@ -47,14 +47,14 @@ fn refreshable_volumes(pod: &Pod) -> impl Iterator<Item = &Volume> {
 
 /// Returns `true` if any file comes from a Secret or from a ConfigMap other than the root CA, which
 /// does not change.
-fn follows_objects(pod: &Pod) -> bool {
+fn depends_on_objects(pod: &Pod) -> bool {
     let mut refs = SourceRefs::default();
     refreshable_volumes(pod).for_each(|volume| refs.add_volume(volume));
     !refs.secrets.is_empty() || refs.config_maps.iter().any(|name| name != root_ca::NAME)
 }
 
 /// Returns `true` if any file exposes the Pod's labels or annotations.
-fn follows_metadata(pod: &Pod) -> bool {
+fn depends_on_metadata(pod: &Pod) -> bool {
     refreshable_volumes(pod).any(|volume| {
         let projections =
             volume.projected.iter().flat_map(|projected| projected.sources.iter().flatten());
@@ -79,18 +79,18 @@ fn follows_metadata(pod: &Pod) -> bool {
 pub async fn run(
     context: Arc<Context>,
     mut updates: watch::Receiver<Option<Arc<Pod>>>,
-    shared: Arc<PodVolumes>,
+    pod_volumes: Arc<PodVolumes>,
 ) {
     let mut backoff = Backoff::new(RetryLimits { base: WRITE_RETRY_BASE, cap: WRITE_RETRY_CAP });
     let Some(mut pod) = updates.borrow_and_update().clone() else { return };
     // The files were current at container start, and token times can be read from them after an
     // agent restart. The Pod's metadata may have changed since, though.
-    let mut due = if follows_metadata(&pod) {
+    let mut due = if depends_on_metadata(&pod) {
         Some(context.clock.now())
     } else {
-        next_renewal_on_disk(&context, &pod)
+        read_next_renewal(&context, &pod)
     };
-    let period = follows_objects(&pod).then_some(VOLUME_REFRESH_PERIOD);
+    let period = depends_on_objects(&pod).then_some(VOLUME_REFRESH_PERIOD);
     let cap_to_period =
         |due| earliest(due, period.and_then(|period| context.clock.now().checked_add(period).ok()));
     due = cap_to_period(due);
@@ -98,7 +98,7 @@ pub async fn run(
         if !wait(&*context.clock, due, &mut updates, &mut pod).await {
             return;
         }
-        match refresh(&context, &pod, &shared).await {
+        match refresh(&context, &pod, &pod_volumes).await {
             Ok(next) => {
                 backoff =
                     Backoff::new(RetryLimits { base: WRITE_RETRY_BASE, cap: WRITE_RETRY_CAP });
@@ -110,7 +110,7 @@ pub async fn run(
                     error,
                     "failed to refresh volume; retrying"
                 );
-                due = context.clock.now().checked_add(backoff.fail()).ok();
+                due = context.clock.now().checked_add(backoff.record_failure()).ok();
             }
         }
     }
@@ -166,12 +166,12 @@ async fn sleep_until_wall_clock(clock: &dyn Clock, due: Option<Timestamp>) {
 async fn refresh(
     context: &Context,
     pod: &Pod,
-    shared: &Arc<PodVolumes>,
+    pod_volumes: &Arc<PodVolumes>,
 ) -> Result<Option<Timestamp>, String> {
     let mut due = None;
     let mut failure = None;
     for volume in refreshable_volumes(pod) {
-        match refresh_one(context, pod, volume, shared).await {
+        match refresh_volume(context, pod, volume, pod_volumes).await {
             Ok(next) => due = earliest(due, next),
             Err(error) => failure = Some(error),
         }
@@ -179,14 +179,14 @@ async fn refresh(
     failure.map_or(Ok(due), Err)
 }
 
-async fn refresh_one(
+async fn refresh_volume(
     context: &Context,
     pod: &Pod,
     volume: &Volume,
-    shared: &Arc<PodVolumes>,
+    pod_volumes: &Arc<PodVolumes>,
 ) -> Result<Option<Timestamp>, String> {
     let path =
-        context.paths.files(pod.metadata.uid.as_deref().unwrap_or_default()).join(&volume.name);
+        context.paths.tmpfs_volumes(pod.metadata.uid.as_deref().unwrap_or_default()).join(&volume.name);
     let directory = path.clone();
     // Volumes that no container mounts are never created.
     if !disk::run_blocking(move || directory.is_dir()).await? {
@@ -203,43 +203,43 @@ async fn refresh_one(
         sources: &fetched,
         budget: volumes::SizeBudget::default(),
     };
-    let files = volumes::api_files(volume, &inputs).map_err(|error| error.0)?;
+    let files = volumes::build_api_files(volume, &inputs).map_err(|error| error.0)?;
     let group = pod.spec.as_ref().and_then(volumes::fs_group);
-    let written = shared.run_blocking(move |shared| {
-        let removed = shared.lock();
+    let written = pod_volumes.run_blocking(move |pod_volumes| {
+        let removed = pod_volumes.lock();
         if *removed { Ok(()) } else { atomic_writer::write(&path, &files, group) }
     });
     written.await?.map_err(|error| format!("{}: {error}", volume.name))?;
-    Ok(next_renewal(&fetched, start))
+    Ok(compute_next_renewal(&fetched, start))
 }
 
 /// Returns the earliest renewal time of the written tokens. An unreadable token is due now.
-fn next_renewal_on_disk(context: &Context, pod: &Pod) -> Option<Timestamp> {
+fn read_next_renewal(context: &Context, pod: &Pod) -> Option<Timestamp> {
     let mut refs = SourceRefs::default();
     refreshable_volumes(pod).for_each(|volume| refs.add_volume(volume));
     let mut due = None;
     for token in &refs.tokens {
         let path = context
             .paths
-            .files(pod.metadata.uid.as_deref().unwrap_or_default())
+            .tmpfs_volumes(pod.metadata.uid.as_deref().unwrap_or_default())
             .join(&token.volume);
         // Only mounted volumes exist. The file is small and usually on tmpfs, so read it inline.
         let content =
             path.is_dir().then(|| atomic_writer::read(&path, &token.path).unwrap_or_default());
         if let Some(content) = content {
             let now = context.clock.now();
-            due = earliest(due, Some(renewal_time(&content, now).unwrap_or(now)));
+            due = earliest(due, Some(compute_renewal_time(&content, now).unwrap_or(now)));
         }
     }
     due
 }
 
-fn next_renewal(fetched: &Sources, start: Timestamp) -> Option<Timestamp> {
-    fetched.tokens.values().filter_map(|token| renewal_time_since(token, start)).min()
+fn compute_next_renewal(fetched: &Sources, start: Timestamp) -> Option<Timestamp> {
+    fetched.tokens.values().filter_map(|token| compute_renewal_time_since(token, start)).min()
 }
 
-fn earliest(one: Option<Timestamp>, other: Option<Timestamp>) -> Option<Timestamp> {
-    one.into_iter().chain(other).min()
+fn earliest(left: Option<Timestamp>, right: Option<Timestamp>) -> Option<Timestamp> {
+    left.into_iter().chain(right).min()
 }
 
 #[cfg(test)]

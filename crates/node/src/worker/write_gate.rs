@@ -6,15 +6,16 @@ use tokio::time::Instant;
 use crate::limits::{WRITE_RETRY_BASE, WRITE_RETRY_CAP};
 
 /// The in-flight and backoff state of one kind of write.
-pub struct Gate {
+pub struct WriteGate {
     busy: bool,
     not_before: Option<Instant>,
     backoff: Backoff,
 }
 
-impl Gate {
+impl WriteGate {
+    /// Creates an open gate.
     pub fn new() -> Self {
-        Gate {
+        WriteGate {
             busy: false,
             not_before: None,
             backoff: Backoff::new(RetryLimits { base: WRITE_RETRY_BASE, cap: WRITE_RETRY_CAP }),
@@ -36,17 +37,20 @@ impl Gate {
         self.not_before
     }
 
+    /// Marks a write as in flight.
     pub fn begin(&mut self) {
         self.busy = true;
     }
 
+    /// Reopens the gate and resets the backoff.
     pub fn record_success(&mut self) {
-        *self = Gate::new();
+        *self = WriteGate::new();
     }
 
+    /// Ends the write and keeps the gate closed for the next backoff delay.
     pub fn record_failure(&mut self, now: Instant) {
         self.busy = false;
-        self.not_before = Some(now + self.backoff.fail());
+        self.not_before = Some(now + self.backoff.record_failure());
     }
 }
 
@@ -57,7 +61,7 @@ mod tests {
     #[test]
     fn serializes_writes_and_backs_off() {
         let now = Instant::now();
-        let mut gate = Gate::new();
+        let mut gate = WriteGate::new();
         assert!(gate.is_open(now));
         gate.begin();
         assert!(!gate.is_open(now) && !gate.is_backing_off(now));

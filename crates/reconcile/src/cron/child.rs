@@ -24,21 +24,21 @@ const MINUTE: i64 = 60;
 /// Runs less than a minute apart would share that name, so theirs end in seconds since 1970. Where
 /// these ten digits make the hostnames of an Indexed Job too long, they are written in hexadecimal,
 /// which is as short as the minutes.
-pub fn name(cron_job: &CronJob, times: &RunTimes, scheduled: Timestamp) -> String {
-    let [minutes, seconds, hexadecimal] = candidate_names(cron_job, scheduled);
+pub fn build_name(cron_job: &CronJob, times: &RunTimes, scheduled: Timestamp) -> String {
+    let [minutes, seconds, hexadecimal] = build_candidate_names(cron_job, scheduled);
     if !matches!(times.pattern, Pattern::Every(interval) if interval < MINUTE) {
         return minutes;
     }
     let indexed = cron_job.spec.job_template.spec.as_ref().filter(|spec| indexed::is_indexed(spec));
     let last_index = indexed.map(|spec| spec.completions.unwrap_or(1).max(1) - 1);
-    if last_index.is_none_or(|index| names::dns_label(&format!("{seconds}-{index}")).is_empty()) {
+    if last_index.is_none_or(|index| names::validate_dns_label(&format!("{seconds}-{index}")).is_empty()) {
         seconds
     } else {
         hexadecimal
     }
 }
 
-fn candidate_names(cron_job: &CronJob, scheduled: Timestamp) -> [String; 3] {
+fn build_candidate_names(cron_job: &CronJob, scheduled: Timestamp) -> [String; 3] {
     let (prefix, seconds) =
         (cron_job.metadata.name.as_deref().unwrap_or_default(), scheduled.as_second());
     [
@@ -56,10 +56,10 @@ pub fn build_job(cron_job: &CronJob, times: &RunTimes, scheduled: Timestamp) -> 
     annotations.insert(SCHEDULED_TIMESTAMP.into(), format_timestamp(cron_job, times, scheduled));
     let metadata = ObjectMeta {
         namespace: cron_job.metadata.namespace.clone(),
-        name: Some(name(cron_job, times, scheduled)),
+        name: Some(build_name(cron_job, times, scheduled)),
         labels: meta.labels,
         annotations: Some(annotations),
-        owner_references: Some(vec![ownership::controlled_by(cron_job)]),
+        owner_references: Some(vec![ownership::build_controller_reference(cron_job)]),
         ..ObjectMeta::default()
     };
     Job { metadata, spec: template.spec.clone(), status: None }
@@ -78,10 +78,10 @@ fn format_timestamp(cron_job: &CronJob, times: &RunTimes, scheduled: Timestamp) 
 
 /// Returns the time that the Job was scheduled for, or `None` if this controller did not create it.
 /// The name and annotation must agree.
-pub fn scheduled_time(cron_job: &CronJob, job: &Job) -> Option<Timestamp> {
+pub fn parse_scheduled_time(cron_job: &CronJob, job: &Job) -> Option<Timestamp> {
     let scheduled: Timestamp =
         job.metadata.annotations.as_ref()?.get(SCHEDULED_TIMESTAMP)?.parse().ok()?;
-    candidate_names(cron_job, scheduled).contains(job.metadata.name.as_ref()?).then_some(scheduled)
+    build_candidate_names(cron_job, scheduled).contains(job.metadata.name.as_ref()?).then_some(scheduled)
 }
 
 /// Returns `true` if the CronJob is the Job's controller, matching by UID.
@@ -98,10 +98,10 @@ pub fn with_started_job(status: &CronJobStatus, job: &Job, scheduled: Timestamp)
     advance_schedule_time(&mut status, scheduled);
     let uid = ownership::uid(&job.metadata);
     let active = status.active.get_or_insert_default();
-    if history::succeeded(job).is_none()
+    if history::has_succeeded(job).is_none()
         && !active.iter().any(|entry| entry.uid.as_deref() == Some(uid))
     {
-        active.push(active_entry(job));
+        active.push(build_active_entry(job));
     }
     status.active = status.active.filter(|active| !active.is_empty());
     status
@@ -115,7 +115,7 @@ pub(super) fn advance_schedule_time(status: &mut CronJobStatus, scheduled: Times
 }
 
 /// Builds the Job's entry for `status.active`.
-pub(super) fn active_entry(job: &Job) -> ObjectReference {
+pub(super) fn build_active_entry(job: &Job) -> ObjectReference {
     ObjectReference {
         api_version: Some("batch/v1".into()),
         kind: Some("Job".into()),

@@ -18,7 +18,7 @@ pub const REPEATED: &str = "DaylightSavingRepeated";
 pub const ADJUSTED: &str = "DaylightSavingAdjusted";
 
 /// Reads the policy. An invalid value, which only kube-apiserver stores, yields a warning.
-pub(super) fn policy(cron_job: &CronJob) -> Result<DaylightSaving, Event> {
+pub(super) fn parse_policy(cron_job: &CronJob) -> Result<DaylightSaving, Event> {
     let value = annotation(cron_job, DAYLIGHT_SAVING);
     DaylightSaving::parse(value).ok_or_else(|| {
         let (value, valid) = (value.unwrap_or_default(), DaylightSaving::VALUES.join(" or "));
@@ -36,7 +36,7 @@ pub(super) fn report_omitted(times: &RunTimes, now: Timestamp) -> Option<Event> 
         DaylightSaving::OnceADay => ClockChange::Back,
     };
     times
-        .affected(times.anchor, now)
+        .find_affected(times.anchor, now)
         .filter(|time| time.change == omitted)
         .last()
         .map(|time| describe(times, time))
@@ -49,7 +49,7 @@ pub(super) fn report_started(times: &RunTimes, planned: Timestamp) -> Option<Eve
         DaylightSaving::OnceADay => ClockChange::Forward,
     };
     times
-        .affected_at(planned)
+        .find_affected_at(planned)
         .filter(|time| time.change == started)
         .map(|time| describe(times, time))
 }

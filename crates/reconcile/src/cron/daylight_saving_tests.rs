@@ -83,9 +83,9 @@ fn fixed_hours_around_a_clock_change() {
             "14:45 run, 15:15 Adjusted",
         ),
     ] {
-        let found = ["wall-clock", "once-a-day"]
+        let actual = ["wall-clock", "once-a-day"]
             .map(|policy| follow(schedule, zone, policy, from).join(", "));
-        assert_eq!(found, [wall_clock, once_a_day], "{schedule} in {zone} from {from}");
+        assert_eq!(actual, [wall_clock, once_a_day], "{schedule} in {zone} from {from}");
     }
 }
 

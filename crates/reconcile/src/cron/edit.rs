@@ -37,7 +37,7 @@ pub fn warn_if_unparseable(old: &CronJob, new: &CronJob) -> Option<Event> {
 
 /// Returns whether [`OBSERVED_SCHEDULE`] matches the current schedule.
 pub fn is_recorded(cron_job: &CronJob) -> bool {
-    observed_schedule(cron_job) == Some(current_schedule(cron_job))
+    parse_observed_schedule(cron_job) == Some(encode_current_schedule(cron_job))
 }
 
 /// Returns the CronJob with its schedule, and the time of the edit if there was one, recorded.
@@ -45,8 +45,8 @@ pub fn is_recorded(cron_job: &CronJob) -> bool {
 /// `cron_job` should include `managedFields`. Where they do not date the edit, it counts from
 /// `now`.
 pub fn record(mut cron_job: CronJob, now: Timestamp) -> CronJob {
-    let current = current_schedule(&cron_job);
-    let edited_at = match observed_schedule(&cron_job) {
+    let current = encode_current_schedule(&cron_job);
+    let edited_at = match parse_observed_schedule(&cron_job) {
         Some(observed) if observed == current => None,
         None if cron_job.metadata.generation == Some(1) => None,
         // Removing a field leaves no time in managedFields, and only `schedule` cannot be removed.
@@ -55,7 +55,7 @@ pub fn record(mut cron_job: CronJob, now: Timestamp) -> CronJob {
         {
             Some(now)
         }
-        _ => Some(last_schedule_write(&cron_job).unwrap_or(now)),
+        _ => Some(find_last_schedule_write(&cron_job).unwrap_or(now)),
     };
     let annotations = cron_job.metadata.annotations.get_or_insert_default();
     annotations.insert(OBSERVED_SCHEDULE.into(), current.to_string());
@@ -63,8 +63,8 @@ pub fn record(mut cron_job: CronJob, now: Timestamp) -> CronJob {
     cron_job
 }
 
-fn current_schedule(cron_job: &CronJob) -> Value {
-    let once_a_day = daylight_saving::policy(cron_job) == Ok(DaylightSaving::OnceADay);
+fn encode_current_schedule(cron_job: &CronJob) -> Value {
+    let once_a_day = daylight_saving::parse_policy(cron_job) == Ok(DaylightSaving::OnceADay);
     json!({
         "schedule": cron_job.spec.schedule,
         "timeZone": cron_job.spec.time_zone,
@@ -72,12 +72,12 @@ fn current_schedule(cron_job: &CronJob) -> Value {
     })
 }
 
-fn observed_schedule(cron_job: &CronJob) -> Option<Value> {
+fn parse_observed_schedule(cron_job: &CronJob) -> Option<Value> {
     serde_json::from_str(annotation(cron_job, OBSERVED_SCHEDULE)?).ok()
 }
 
 /// The last write by a manager of the schedule or time zone: an upper bound for when they were set.
-fn last_schedule_write(cron_job: &CronJob) -> Option<Timestamp> {
+fn find_last_schedule_write(cron_job: &CronJob) -> Option<Timestamp> {
     let owns_schedule = |fields: &Value| {
         ["f:schedule", "f:timeZone"].iter().any(|field| fields["f:spec"].get(field).is_some())
     };

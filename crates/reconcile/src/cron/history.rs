@@ -10,7 +10,7 @@ use crate::{
 };
 
 /// Returns whether the Job succeeded, or `None` if it is still running.
-pub fn succeeded(job: &Job) -> Option<bool> {
+pub fn has_succeeded(job: &Job) -> Option<bool> {
     let complete =
         job.status.as_ref().is_some_and(|status| conditions::find_true(status, COMPLETE).is_some());
     conditions::is_finished(job).then_some(complete)
@@ -18,13 +18,13 @@ pub fn succeeded(job: &Job) -> Option<bool> {
 
 /// Returns the finished Jobs to delete, oldest first within each limit. Jobs that are already being
 /// deleted count towards the limit but are not returned.
-pub fn jobs_over_limit(spec: &CronJobSpec, children: &[&Arc<Job>]) -> Vec<ObjectRef> {
+pub fn select_jobs_over_limit(spec: &CronJobSpec, children: &[&Arc<Job>]) -> Vec<ObjectRef> {
     [(true, spec.successful_jobs_history_limit), (false, spec.failed_jobs_history_limit)]
         .into_iter()
         .filter_map(|(success, limit)| Some((success, usize::try_from(limit?).ok()?)))
         .flat_map(|(success, limit)| {
             let mut finished: Vec<&Arc<Job>> =
-                children.iter().copied().filter(|job| succeeded(job) == Some(success)).collect();
+                children.iter().copied().filter(|job| has_succeeded(job) == Some(success)).collect();
             finished.sort_by_key(|job| {
                 let started = job
                     .status

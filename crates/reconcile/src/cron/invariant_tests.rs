@@ -54,7 +54,7 @@ impl Model {
             if has_unlisted_job(&self.cached, &jobs) { &self.cron_job } else { &self.cached };
         let uids: BTreeSet<&str> =
             self.jobs.values().map(|job| ownership::uid(&job.metadata)).collect();
-        let gone = uncached_active_jobs(cron_job, &jobs)
+        let gone = find_uncached_active_jobs(cron_job, &jobs)
             .into_iter()
             .filter_map(|entry| entry.uid)
             .filter(|uid| !uids.contains(uid.as_str()))
@@ -124,7 +124,7 @@ impl Model {
     fn running(&self) -> Vec<String> {
         self.jobs
             .iter()
-            .filter(|(_, job)| history::succeeded(job).is_none())
+            .filter(|(_, job)| history::has_succeeded(job).is_none())
             .map(|(name, _)| name.clone())
             .collect()
     }
@@ -189,7 +189,7 @@ proptest! {
                     let running = model.running();
                     // Only delete Jobs listed in the status. An unlisted Job would leave no record
                     // that it ran.
-                    let is_listed = |name: &String| active_uids(
+                    let is_listed = |name: &String| collect_active_uids(
                         model.cron_job.status.as_ref()
                     ).contains(
                         ownership::uid(&model.jobs[name].metadata)
@@ -222,7 +222,7 @@ proptest! {
                         prop_assert!(model.running().len() <= 1, "{:?}", model.running());
                     }
                     let finished = |success| model.jobs.values().filter(
-                        |job| history::succeeded(job) == Some(success)
+                        |job| history::has_succeeded(job) == Some(success)
                     ).count();
                     prop_assert!(
                         finished(true) <= limit as usize && finished(false) <= limit as usize

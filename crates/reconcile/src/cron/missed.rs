@@ -11,7 +11,7 @@ pub const MISSED_RUNS_WARNING_THRESHOLD: i64 = 100;
 
 /// The result of checking a schedule for a due run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Due {
+pub enum DueRun {
     /// No run is due yet.
     Nothing,
     /// The schedule has no match within the search horizon.
@@ -31,22 +31,22 @@ pub fn find_due_run(
     since: Timestamp,
     deadline_seconds: Option<i64>,
     now: Timestamp,
-) -> Due {
+) -> DueRun {
     let earliest = deadline_seconds
         .and_then(|seconds| now.checked_sub(SignedDuration::from_secs(seconds)).ok())
         .map_or(since, |cutoff| cutoff.max(since));
-    let Some(first) = times.next(earliest) else { return Due::Never };
+    let Some(first) = times.next(earliest) else { return DueRun::Never };
     if now < first {
         return match times.latest(since, now) {
-            Some(planned) if earliest > since => Due::TooLate { planned },
-            _ => Due::Nothing,
+            Some(planned) if earliest > since => DueRun::TooLate { planned },
+            _ => DueRun::Nothing,
         };
     }
     let second = match times.next(first) {
         Some(second) if second <= now => second,
-        _ => return Due::Run { planned: first, missed: 0 },
+        _ => return DueRun::Run { planned: first, missed: 0 },
     };
     let missed =
         (now.as_second() - first.as_second()) / (second.as_second() - first.as_second()) + 1;
-    Due::Run { planned: times.latest(first, now).unwrap_or(second), missed }
+    DueRun::Run { planned: times.latest(first, now).unwrap_or(second), missed }
 }

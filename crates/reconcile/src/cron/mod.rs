@@ -1,8 +1,11 @@
 //! Reconciles a CronJob (spec/jobs.md part 7).
 //!
-//! [`reconcile`] is a pure, infallible function that returns a [`Plan`]. Where upstream reads from
-//! the API server during a sync, the controller does so beforehand, guided by [`has_unlisted_job`]
-//! and [`uncached_active_jobs`].
+//! [`reconcile`] is a pure, infallible function that returns a [`Plan`]. It updates the status from
+//! the CronJob's Jobs, trims the history, and starts the most recent due run if the deadline and
+//! concurrency policy allow it.
+//!
+//! Where upstream reads from the API server during a sync, the controller does so beforehand,
+//! guided by [`has_unlisted_job`] and [`find_uncached_active_jobs`].
 
 pub mod child;
 pub mod daylight_saving;
@@ -31,9 +34,9 @@ use k8s_openapi::{
     },
     apimachinery::pkg::apis::meta::v1::Time,
 };
-use missed::{Due, MISSED_RUNS_WARNING_THRESHOLD};
+use missed::{DueRun, MISSED_RUNS_WARNING_THRESHOLD};
 use piecework_api::cron::{self, Schedule};
-pub use plan::{Event, Plan, Stage, Start};
+pub use plan::{Event, Plan, Stage, ScheduledRun};
 use schedule::RunTimes;
 
 use crate::ownership::{self, ObjectRef};
@@ -42,7 +45,7 @@ use crate::ownership::{self, ObjectRef};
 pub const SCHEDULE_SLACK: SignedDuration = SignedDuration::from_millis(100);
 
 /// The link included in upstream's Events.
-const DOCUMENTATION: &str = "https://kubernetes.io/docs/concepts/workloads/controllers/cron-jobs/";
+const DOCUMENTATION_URL: &str = "https://kubernetes.io/docs/concepts/workloads/controllers/cron-jobs/";
 
 /// Controller-wide settings.
 #[derive(Debug, Clone)]
@@ -54,17 +57,17 @@ pub struct Settings {
 /// Returns whether a running Job is missing from `status.active`. If so, the cached CronJob may be
 /// stale and should be fetched again before reconciling.
 pub fn has_unlisted_job(cron_job: &CronJob, jobs: &[Arc<Job>]) -> bool {
-    let listed = active_uids(cron_job.status.as_ref());
-    children(cron_job, jobs).iter().any(|job| {
-        history::succeeded(job).is_none() && !listed.contains(ownership::uid(&job.metadata))
+    let listed = collect_active_uids(cron_job.status.as_ref());
+    find_children(cron_job, jobs).iter().any(|job| {
+        history::has_succeeded(job).is_none() && !listed.contains(ownership::uid(&job.metadata))
     })
 }
 
 /// Returns the entries of `status.active` whose Job is not in the cache.
 ///
 /// The caller fetches each one and passes the UIDs of those deleted or recreated to [`reconcile`]
-/// as `gone`.
-pub fn uncached_active_jobs(cron_job: &CronJob, jobs: &[Arc<Job>]) -> Vec<ObjectReference> {
+/// as `deleted_uids`.
+pub fn find_uncached_active_jobs(cron_job: &CronJob, jobs: &[Arc<Job>]) -> Vec<ObjectReference> {
     let cached_uids: BTreeSet<&str> =
         jobs.iter().map(|job| ownership::uid(&job.metadata)).collect();
     let active = cron_job.status.iter().flat_map(|status| status.active.iter().flatten());
@@ -76,31 +79,31 @@ pub fn uncached_active_jobs(cron_job: &CronJob, jobs: &[Arc<Job>]) -> Vec<Object
 
 /// Computes the plan for `cron_job` at `now`.
 ///
-/// `jobs` must include every Job it controls. `gone` holds the UIDs in `status.active` that no
-/// longer exist.
+/// `jobs` must include every Job it controls. `deleted_uids` holds the UIDs in `status.active` that
+/// no longer exist.
 pub fn reconcile(
     cron_job: &CronJob,
     jobs: &[Arc<Job>],
-    gone: &BTreeSet<String>,
+    deleted_uids: &BTreeSet<String>,
     settings: &Settings,
     now: Timestamp,
 ) -> Plan {
     let mut plan = Plan::default();
     let spec = &cron_job.spec;
-    let children = children(cron_job, jobs);
+    let children = find_children(cron_job, jobs);
     let stored = cron_job.status.clone().unwrap_or_default();
     let mut status = stored.clone();
     let mut status_events = Vec::new();
     observe_jobs(cron_job, &children, &mut status, &mut plan.events, &mut status_events);
-    remove_missing_jobs(gone, &mut status, &mut status_events);
+    remove_missing_jobs(deleted_uids, &mut status, &mut status_events);
     let start =
-        resolve_schedule(cron_job, schedule_anchor(cron_job, &status), settings, &mut plan.events)
+        resolve_schedule(cron_job, compute_schedule_anchor(cron_job, &status), settings, &mut plan.events)
             .and_then(|times| select_run(cron_job, &status, &times, now, &mut plan));
     status.active = status.active.filter(|active| !active.is_empty());
     if status != stored {
         plan.stages.push(Stage::WriteStatus { status: status.clone(), events: status_events });
     }
-    let surplus = history::jobs_over_limit(spec, &children);
+    let surplus = history::select_jobs_over_limit(spec, &children);
     if !surplus.is_empty() {
         plan.stages.push(Stage::DeleteHistory(surplus));
     }
@@ -109,16 +112,16 @@ pub fn reconcile(
             && let Some(active) = status.active.take()
         {
             plan.stages.push(Stage::DeleteJobs(
-                active.iter().map(|entry| job_ref(cron_job, entry)).collect(),
+                active.iter().map(|entry| build_job_ref(cron_job, entry)).collect(),
             ));
         }
-        plan.stages.push(Stage::Start(Box::new(Start { job, planned, status })));
+        plan.stages.push(Stage::Start(Box::new(ScheduledRun { job, planned, status })));
     }
     plan
 }
 
 /// Returns the Jobs controlled by the CronJob, in a deterministic order.
-fn children<'a>(cron_job: &CronJob, jobs: &'a [Arc<Job>]) -> Vec<&'a Arc<Job>> {
+fn find_children<'a>(cron_job: &CronJob, jobs: &'a [Arc<Job>]) -> Vec<&'a Arc<Job>> {
     let mut children: Vec<&Arc<Job>> = jobs
         .iter()
         .filter(|job| {
@@ -133,7 +136,7 @@ fn children<'a>(cron_job: &CronJob, jobs: &'a [Arc<Job>]) -> Vec<&'a Arc<Job>> {
 }
 
 /// Returns the UIDs in `status.active` as a set, since there can be thousands if Jobs never finish.
-fn active_uids(status: Option<&CronJobStatus>) -> BTreeSet<String> {
+fn collect_active_uids(status: Option<&CronJobStatus>) -> BTreeSet<String> {
     status
         .iter()
         .flat_map(|status| status.active.iter().flatten())
@@ -152,12 +155,12 @@ fn observe_jobs(
     events: &mut Vec<Event>,
     status_events: &mut Vec<Event>,
 ) {
-    let listed = active_uids(Some(status));
+    let listed = collect_active_uids(Some(status));
     let mut finished_uids = BTreeSet::new();
     for job in children {
         let (name, uid) =
             (job.metadata.name.as_deref().unwrap_or_default(), ownership::uid(&job.metadata));
-        let (outcome, planned) = (history::succeeded(job), child::scheduled_time(cron_job, job));
+        let (outcome, planned) = (history::has_succeeded(job), child::parse_scheduled_time(cron_job, job));
         // A replaced Job was removed from `status.active` on purpose, but a finalizer may delay its
         // deletion.
         let replaced = cron_job.spec.concurrency_policy.as_deref() == Some("Replace")
@@ -168,7 +171,7 @@ fn observe_jobs(
         match (outcome, listed.contains(uid)) {
             (None, false) if replaced => {}
             (None, false) if planned.is_some() => {
-                status.active.get_or_insert_default().push(child::active_entry(job))
+                status.active.get_or_insert_default().push(child::build_active_entry(job))
             }
             (None, false) => {
                 let message =
@@ -200,13 +203,13 @@ fn observe_jobs(
 
 /// Removes Jobs that no longer exist from `status.active` (7.3, step 3).
 fn remove_missing_jobs(
-    gone: &BTreeSet<String>,
+    deleted_uids: &BTreeSet<String>,
     status: &mut CronJobStatus,
     status_events: &mut Vec<Event>,
 ) {
     let Some(active) = status.active.as_mut() else { return };
     active.retain(|entry| {
-        let is_gone = gone.contains(entry.uid.as_deref().unwrap_or_default());
+        let is_gone = deleted_uids.contains(entry.uid.as_deref().unwrap_or_default());
         if is_gone {
             let name = entry.name.as_deref().unwrap_or_default();
             status_events
@@ -244,7 +247,7 @@ fn resolve_schedule(
     }
     if cron::mentions_zone(&spec.schedule) {
         let message = format!(
-            "CRON_TZ or TZ used in schedule {:?} is not officially supported, see {DOCUMENTATION} \
+            "CRON_TZ or TZ used in schedule {:?} is not officially supported, see {DOCUMENTATION_URL} \
              for more details",
             spec.schedule
         );
@@ -262,14 +265,15 @@ fn resolve_schedule(
     };
     let inline_zone = zone.and_then(|name| cron::find_zone(&name).ok());
     let zone = inline_zone.or(spec_zone).unwrap_or_else(|| settings.local_zone.clone());
-    let daylight_saving = daylight_saving::policy(cron_job)
+    let daylight_saving = daylight_saving::parse_policy(cron_job)
         .map_err(|warning| events.push(warning))
         .unwrap_or_default();
     Some(RunTimes { pattern, zone, anchor: since, daylight_saving })
 }
 
-/// Runs count from the last one started (or the creation), or from a later edit of the schedule.
-fn schedule_anchor(cron_job: &CronJob, status: &CronJobStatus) -> Timestamp {
+/// Returns the time from which runs are counted: the last run (or the creation), or a later edit of
+/// the schedule.
+fn compute_schedule_anchor(cron_job: &CronJob, status: &CronJobStatus) -> Timestamp {
     let last = status
         .last_schedule_time
         .as_ref()
@@ -294,13 +298,13 @@ fn select_run(
     // A run that a clock change omits is reported when it would have been due.
     let next = times
         .next(now)
-        .map(|next| times.affected(now, next).next().map_or(next, |affected| affected.at));
+        .map(|next| times.find_affected(now, next).next().map_or(next, |affected| affected.at));
     plan.requeue_at = next.and_then(|next| next.checked_add(SCHEDULE_SLACK).ok());
     plan.events.extend(daylight_saving::report_omitted(times, now));
     let planned =
         match missed::find_due_run(times, times.anchor, spec.starting_deadline_seconds, now) {
-            Due::Nothing => return None,
-            Due::Never => {
+            DueRun::Nothing => return None,
+            DueRun::Never => {
                 // When nothing matches, upstream's search returns the same time twice, hence this
                 // message.
                 let reason = "time difference between two schedules is less than 1 second";
@@ -310,7 +314,7 @@ fn select_run(
                 ));
                 return None;
             }
-            Due::TooLate { planned } => {
+            DueRun::TooLate { planned } => {
                 let time = planned.strftime("%a, %d %b %Y %H:%M:%S +0000");
                 plan.events.push(Event::warning(
                     "MissSchedule",
@@ -318,7 +322,7 @@ fn select_run(
                 ));
                 return None;
             }
-            Due::Run { planned, missed } => {
+            DueRun::Run { planned, missed } => {
                 if missed > MISSED_RUNS_WARNING_THRESHOLD {
                     let message = "too many missed start times. Set or decrease \
                      .spec.startingDeadlineSeconds or check clock skew";
@@ -327,7 +331,7 @@ fn select_run(
                 planned
             }
         };
-    let name = child::name(cron_job, times, planned);
+    let name = child::build_name(cron_job, times, planned);
     let active = || status.active.iter().flatten();
     if active().any(|entry| entry.name.as_deref() == Some(&name)) {
         return None;
@@ -342,7 +346,7 @@ fn select_run(
     Some((planned, child::build_job(cron_job, times, planned)))
 }
 
-fn job_ref(cron_job: &CronJob, entry: &ObjectReference) -> ObjectRef {
+fn build_job_ref(cron_job: &CronJob, entry: &ObjectReference) -> ObjectRef {
     ObjectRef {
         namespace: cron_job.metadata.namespace.clone().unwrap_or_default(),
         name: entry.name.clone().unwrap_or_default(),

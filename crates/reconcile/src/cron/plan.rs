@@ -31,13 +31,14 @@ pub enum Stage {
     /// stages run even if it fails, so an undeletable Job cannot block the schedule.
     DeleteHistory(Vec<ObjectRef>),
     /// Creates the Job, then records it in the status. Emits `SuccessfulCreate` or `FailedCreate`.
-    Start(Box<Start>),
+    Start(Box<ScheduledRun>),
 }
 
 /// A Job to create for a scheduled time.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Start {
+pub struct ScheduledRun {
     pub job: Job,
+    /// The time for which the run was scheduled.
     pub planned: Timestamp,
     /// The CronJob's status before the Job is created.
     pub status: CronJobStatus,
@@ -52,8 +53,8 @@ pub struct Event {
 }
 
 impl Event {
-    /// Whether it concerns one scheduled time. Every sync finds such an Event again, but it should
-    /// be published once.
+    /// Returns whether the Event concerns a single scheduled time. Every sync produces such an
+    /// Event again, but it should be published once.
     pub fn is_about_one_run(&self) -> bool {
         matches!(self.reason, "MissSchedule" | SKIPPED | REPEATED | ADJUSTED)
     }

@@ -104,7 +104,7 @@ fn plan(cron_job: &CronJob, jobs: &[Arc<Job>], now: &str) -> Plan {
     reconcile(cron_job, jobs, &BTreeSet::new(), &settings(), at(now))
 }
 
-fn reasons(plan: &Plan) -> Vec<&'static str> {
+fn collect_reasons(plan: &Plan) -> Vec<&'static str> {
     let written = plan.stages.iter().flat_map(|stage| match stage {
         Stage::WriteStatus { events, .. } => events.as_slice(),
         _ => &[],
@@ -112,14 +112,14 @@ fn reasons(plan: &Plan) -> Vec<&'static str> {
     plan.events.iter().chain(written).map(|event| event.reason).collect()
 }
 
-fn start(plan: &Plan) -> Option<&Start> {
+fn find_start(plan: &Plan) -> Option<&ScheduledRun> {
     plan.stages.iter().find_map(|stage| match stage {
         Stage::Start(start) => Some(start.as_ref()),
         _ => None,
     })
 }
 
-fn deleted(plan: &Plan) -> Vec<&str> {
+fn collect_deleted_jobs(plan: &Plan) -> Vec<&str> {
     let jobs = plan.stages.iter().filter_map(|stage| match stage {
         Stage::DeleteJobs(jobs) | Stage::DeleteHistory(jobs) => Some(jobs),
         _ => None,
@@ -133,7 +133,7 @@ fn creates_job_at_scheduled_time() {
     let early = plan(&cron, &[], "12:04:59.999");
     assert_eq!((early.stages.len(), early.requeue_at), (0, Some(at("12:05:00.1"))));
     let due = plan(&cron, &[], "12:05:00.1");
-    let Start { job, planned, status } = start(&due).unwrap();
+    let ScheduledRun { job, planned, status } = find_start(&due).unwrap();
     assert_eq!(
         (due.stages.len(), due.events.len(), due.requeue_at),
         (1, 0, Some(at("12:10:00.1")))
@@ -202,13 +202,13 @@ impl ServerMetadata {
 fn starts_one_job_after_two_hours_of_downtime() {
     let cron = cron_job("*/5 * * * *", json!({}), json!({"lastScheduleTime": at("12:00:00")}));
     let catch_up = plan(&cron, &[], "14:02:30");
-    let Start { job, planned, .. } = start(&catch_up).unwrap();
+    let ScheduledRun { job, planned, .. } = find_start(&catch_up).unwrap();
     assert_eq!((catch_up.stages.len(), *planned), (1, at("14:00:00")));
     assert_eq!(
         job.metadata.name.as_deref().unwrap(),
         format!("hello-{}", at("14:00:00").as_second() / 60)
     );
-    assert_eq!(reasons(&catch_up), Vec::<&str>::new());
+    assert_eq!(collect_reasons(&catch_up), Vec::<&str>::new());
     // More than 100 missed runs cause a warning, but the latest one still starts.
     let catch_up = plan(
         &cron_job("* * * * *", json!({}), json!({"lastScheduleTime": at("12:00:00")})),
@@ -216,7 +216,7 @@ fn starts_one_job_after_two_hours_of_downtime() {
         "14:02:30",
     );
     assert_eq!(
-        (start(&catch_up).unwrap().planned, reasons(&catch_up)),
+        (find_start(&catch_up).unwrap().planned, collect_reasons(&catch_up)),
         (at("14:02:00"), vec!["TooManyMissedTimes"])
     );
 }
@@ -259,7 +259,7 @@ fn names_and_annotations() {
         ),
     ] {
         let plan = plan(&cron_job(schedule, overrides, json!({})), &[], now);
-        let job = &start(&plan).unwrap().job;
+        let job = &find_start(&plan).unwrap().job;
         assert_eq!(job.metadata.name.as_deref(), Some(name), "{schedule}");
         assert_eq!(
             job.metadata.annotations.as_ref().unwrap()[SCHEDULED_TIMESTAMP],
@@ -268,7 +268,7 @@ fn names_and_annotations() {
         );
         let expected: &[&str] =
             if schedule.starts_with("TZ") { &["UnsupportedSchedule"] } else { &[] };
-        assert_eq!(reasons(&plan), expected);
+        assert_eq!(collect_reasons(&plan), expected);
     }
 }
 
@@ -277,9 +277,9 @@ fn defaults_to_local_time_zone() {
     let settings = Settings { local_zone: cron::find_zone("Asia/Kolkata").unwrap() };
     let cron = cron_job("0 18 * * *", json!({}), json!({}));
     let plan = reconcile(&cron, &[], &BTreeSet::new(), &settings, at("12:45:00"));
-    assert_eq!(start(&plan).unwrap().planned, at("12:30:00"));
+    assert_eq!(find_start(&plan).unwrap().planned, at("12:30:00"));
     assert_eq!(
-        start(&plan).unwrap().job.metadata.annotations.as_ref().unwrap()[SCHEDULED_TIMESTAMP],
+        find_start(&plan).unwrap().job.metadata.annotations.as_ref().unwrap()[SCHEDULED_TIMESTAMP],
         "2026-11-23T12:30:00Z"
     );
 }
@@ -299,13 +299,13 @@ fn concurrency_policies() {
         );
         let plan = plan(&cron, std::slice::from_ref(&running), "12:05:00.1");
         assert_eq!(
-            (start(&plan).is_some(), deleted(&plan), reasons(&plan)),
+            (find_start(&plan).is_some(), collect_deleted_jobs(&plan), collect_reasons(&plan)),
             (started, replaced.to_vec(), expected_reasons.to_vec()),
             "{policy}"
         );
         assert_eq!(plan.requeue_at, Some(at("12:10:00.1")));
         let remaining =
-            start(&plan).map(|start| start.status.active.clone().unwrap_or_default().len());
+            find_start(&plan).map(|start| start.status.active.clone().unwrap_or_default().len());
         assert_eq!(
             remaining,
             match policy {
@@ -327,7 +327,7 @@ fn concurrency_policies() {
         "12:17:01",
     );
     assert_eq!(
-        (start(&ended).unwrap().planned, reasons(&ended)),
+        (find_start(&ended).unwrap().planned, collect_reasons(&ended)),
         (at("12:15:00"), vec!["SawCompletedJob"])
     );
     // The run is skipped if its starting deadline has passed.
@@ -339,7 +339,7 @@ fn concurrency_policies() {
         "12:17:01",
     );
     assert_eq!(
-        (start(&ended).is_some(), reasons(&ended)),
+        (find_start(&ended).is_some(), collect_reasons(&ended)),
         (false, vec!["MissSchedule", "SawCompletedJob"])
     );
     assert_eq!(
@@ -367,11 +367,11 @@ fn replaced_job_is_not_active() {
             Stage::WriteStatus { status, .. } => Some(status),
             _ => None,
         });
-        let start = start(&result).map(|start| &start.status);
+        let start = find_start(&result).map(|start| &start.status);
         let listed =
             written.or(start).and_then(|status| status.active.as_ref()).map_or(1, Vec::len);
         assert_eq!(listed, active, "{policy}: {result:?}");
-        assert!(!reasons(&result).contains(&"UnexpectedJob"), "{result:?}");
+        assert!(!collect_reasons(&result).contains(&"UnexpectedJob"), "{result:?}");
     }
 }
 
@@ -402,7 +402,7 @@ fn suspended_or_invalid_schedule_starts_nothing() {
         let result = plan(&cron_job(schedule, overrides, json!({})), &[], "12:20:00");
         assert_eq!((result.stages.len(), result.requeue_at), (0, None), "{schedule}");
         assert_eq!(
-            reasons(&result),
+            collect_reasons(&result),
             if expected_reasons.is_empty() { vec![] } else { vec![expected_reasons] }
         );
         assert!(
@@ -422,9 +422,9 @@ fn resuming_starts_the_latest_missed_run() {
     );
     assert_eq!(plan(&cron, &[], "12:33:00").stages.len(), 0);
     cron.spec.suspend = Some(false);
-    assert_eq!(start(&plan(&cron, &[], "12:33:00")).unwrap().planned, at("12:30:00"));
+    assert_eq!(find_start(&plan(&cron, &[], "12:33:00")).unwrap().planned, at("12:30:00"));
     cron.spec.starting_deadline_seconds = Some(60);
-    assert!(start(&plan(&cron, &[], "12:33:00")).is_none());
+    assert!(find_start(&plan(&cron, &[], "12:33:00")).is_none());
 }
 
 #[test]
@@ -456,7 +456,7 @@ fn job_outcomes_update_status_and_emit_events() {
     );
     assert!(has_unlisted_job(&cron, &jobs));
     assert_eq!(
-        uncached_active_jobs(&cron, &jobs)
+        find_uncached_active_jobs(&cron, &jobs)
             .iter()
             .map(|entry| entry.name.as_deref().unwrap())
             .collect::<Vec<_>>(),
@@ -539,7 +539,7 @@ fn history_limits() {
             &jobs,
             "12:31:00",
         );
-        assert_eq!(deleted(&result), expected);
+        assert_eq!(collect_deleted_jobs(&result), expected);
     }
     // A terminating Job is not deleted again.
     let mut terminating = Job::clone(&jobs[2]);
@@ -549,7 +549,7 @@ fn history_limits() {
         &[Arc::new(terminating)],
         "12:31:00",
     );
-    assert_eq!(deleted(&result), Vec::<&str>::new());
+    assert_eq!(collect_deleted_jobs(&result), Vec::<&str>::new());
 }
 
 #[test]
@@ -568,9 +568,9 @@ fn records_job_created_before_crash() {
     };
     // The Job is still running, possibly past the next scheduled time.
     let result = plan(&cron, &[created_job(None)], "12:16:00");
-    assert_eq!(reasons(&result), ["JobAlreadyActive"]);
+    assert_eq!(collect_reasons(&result), ["JobAlreadyActive"]);
     let early = plan(&cron, &[created_job(None)], "12:06:00");
-    assert_eq!((&early.stages, reasons(&early)), (&result.stages, vec![]));
+    assert_eq!((&early.stages, collect_reasons(&early)), (&result.stages, vec![]));
     let [Stage::WriteStatus { status, .. }] = &result.stages[..] else { panic!("{result:?}") };
     assert_eq!(status.last_schedule_time, Some(Time(at("12:05:00"))));
     assert_eq!(status.active.as_ref().unwrap()[0].name.as_ref(), Some(&name));
@@ -601,7 +601,7 @@ fn an_edited_schedule_counts_from_the_edit() {
         cron.metadata.annotations =
             Some([(SCHEDULE_CHANGED_AT.to_owned(), at("12:30:00").to_string())].into());
         assert_eq!(
-            start(&plan(&cron, &[], now)).map(|start| start.planned),
+            find_start(&plan(&cron, &[], now)).map(|start| start.planned),
             expected.map(at),
             "{schedule} at {now}"
         );
@@ -668,10 +668,10 @@ fn names_of_frequent_indexed_jobs_fit_hostnames() {
         let mut cron = cron_job("@every 10s", json!({"jobTemplate": template}), json!({}));
         cron.metadata.name = Some("n".repeat(length));
         let plan = plan(&cron, &[], "12:00:11");
-        let job = &start(&plan).unwrap().job;
+        let job = &find_start(&plan).unwrap().job;
         assert_eq!(job.metadata.name, Some(format!("{}-{suffix}", "n".repeat(length))));
         assert_eq!(
-            child::scheduled_time(&cron, job),
+            child::parse_scheduled_time(&cron, job),
             Some(at("12:00:10")),
             "it is recognised after a crash"
         );

@@ -49,19 +49,19 @@ impl RunTimes {
     pub fn next(&self, after: Timestamp) -> Option<Timestamp> {
         match self.pattern {
             Pattern::Fields(fields) if self.daylight_saving == DaylightSaving::OnceADay => {
-                self.next_once_a_day(&fields, after)
+                self.find_next_once_a_day(&fields, after)
             }
-            Pattern::Fields(fields) => next(&fields, &self.zone, after),
-            Pattern::Every(seconds) => self.interval_boundary(seconds, after, 1),
+            Pattern::Fields(fields) => find_next_match(&fields, &self.zone, after),
+            Pattern::Every(seconds) => self.compute_interval_boundary(seconds, after, 1),
         }
     }
 
     /// Returns the last run time in `(after, until]`.
     pub fn latest(&self, after: Timestamp, until: Timestamp) -> Option<Timestamp> {
         match self.pattern {
-            Pattern::Fields(_) => latest(self, after, until),
+            Pattern::Fields(_) => find_latest_run(self, after, until),
             Pattern::Every(seconds) => self
-                .interval_boundary(seconds, until, 0)
+                .compute_interval_boundary(seconds, until, 0)
                 .filter(|planned| *planned > after && *planned > self.anchor),
         }
     }
@@ -69,7 +69,7 @@ impl RunTimes {
     /// Yields, for each clock change, the first affected time after `after` and not after `until`.
     ///
     /// Intervals and schedules that match every hour are never affected.
-    pub fn affected(
+    pub fn find_affected(
         &self,
         after: Timestamp,
         until: Timestamp,
@@ -83,16 +83,16 @@ impl RunTimes {
             .map(|transition| transition.timestamp())
             .take_while(move |change| *change <= until);
         changes
-            .filter_map(move |change| self.first_affected(change, after))
+            .filter_map(move |change| self.find_first_affected(change, after))
             .filter(move |time| after < time.at && time.at <= until)
     }
 
     /// Returns the affected time that falls exactly on `at`, a whole second.
-    pub fn affected_at(&self, at: Timestamp) -> Option<AffectedTime> {
-        self.affected(at.checked_sub(1.second()).ok()?, at).next()
+    pub fn find_affected_at(&self, at: Timestamp) -> Option<AffectedTime> {
+        self.find_affected(at.checked_sub(1.second()).ok()?, at).next()
     }
 
-    fn first_affected(&self, change: Timestamp, after: Timestamp) -> Option<AffectedTime> {
+    fn find_first_affected(&self, change: Timestamp, after: Timestamp) -> Option<AffectedTime> {
         let fields = match self.pattern {
             Pattern::Fields(fields) if fields.has_fixed_hours() => fields,
             _ => return None,
@@ -102,7 +102,7 @@ impl RunTimes {
         // The first match in a range of local seconds since 1970.
         let first_match = |from: i64, before: i64| {
             let round_up = |second: i64| (second + MINUTE - 1).div_euclid(MINUTE);
-            next_local(&fields, round_up(from), round_up(before)).map(|minute| minute * MINUTE)
+            find_next_local_minute(&fields, round_up(from), round_up(before)).map(|minute| minute * MINUTE)
         };
         let second = change.as_second();
         if new > old {
@@ -118,21 +118,21 @@ impl RunTimes {
         Some(AffectedTime { change: ClockChange::Back, local: self.zone.to_datetime(at), at })
     }
 
-    fn next_once_a_day(&self, fields: &Fields, after: Timestamp) -> Option<Timestamp> {
-        let mut matches = std::iter::successors(next(fields, &self.zone, after), |last| {
-            next(fields, &self.zone, *last)
+    fn find_next_once_a_day(&self, fields: &Fields, after: Timestamp) -> Option<Timestamp> {
+        let mut matches = std::iter::successors(find_next_match(fields, &self.zone, after), |last| {
+            find_next_match(fields, &self.zone, *last)
         });
         let regular = matches
-            .find(|at| self.affected_at(*at).is_none_or(|time| time.change != ClockChange::Back))?;
+            .find(|at| self.find_affected_at(*at).is_none_or(|time| time.change != ClockChange::Back))?;
         Some(
-            self.affected(after, regular)
+            self.find_affected(after, regular)
                 .find(|time| time.change == ClockChange::Forward)
                 .map_or(regular, |skipped| skipped.at),
         )
     }
 
     /// Returns the last interval boundary at or before `at`, advanced by `extra_intervals`.
-    fn interval_boundary(
+    fn compute_interval_boundary(
         &self,
         seconds: i64,
         at: Timestamp,
@@ -146,9 +146,9 @@ impl RunTimes {
 }
 
 /// The first minute after `after` whose wall-clock time matches.
-fn next(fields: &Fields, zone: &TimeZone, after: Timestamp) -> Option<Timestamp> {
+fn find_next_match(fields: &Fields, zone: &TimeZone, after: Timestamp) -> Option<Timestamp> {
     let last_year = zone.to_offset(after).to_datetime(after).year().checked_add(SEARCH_YEARS)?;
-    let last_day = day_number(Date::new(last_year, 12, 31).ok()?);
+    let last_day = to_day_number(Date::new(last_year, 12, 31).ok()?);
     // Run times are whole seconds.
     let mut start = after.as_second() + 1;
     loop {
@@ -158,7 +158,7 @@ fn next(fields: &Fields, zone: &TimeZone, after: Timestamp) -> Option<Timestamp>
         let local_minute = (start + offset + MINUTE - 1).div_euclid(MINUTE);
         let before = end.map(|end| (end + offset + MINUTE - 1).div_euclid(MINUTE));
         let last_minute = (last_day + 1) * DAY_MINUTES;
-        match next_local(
+        match find_next_local_minute(
             fields,
             local_minute,
             before.map_or(last_minute, |before| before.min(last_minute)),
@@ -172,7 +172,7 @@ fn next(fields: &Fields, zone: &TimeZone, after: Timestamp) -> Option<Timestamp>
 
 /// The first matching minute of local time, counted from 1970, at or after `from` and before
 /// `before`.
-fn next_local(fields: &Fields, from: i64, before: i64) -> Option<i64> {
+fn find_next_local_minute(fields: &Fields, from: i64, before: i64) -> Option<i64> {
     let epoch = date(1970, 1, 1);
     let (mut number, mut minute) = (from.div_euclid(DAY_MINUTES), from.rem_euclid(DAY_MINUTES));
     let mut day = epoch.checked_add(number.days()).ok()?;
@@ -182,42 +182,42 @@ fn next_local(fields: &Fields, from: i64, before: i64) -> Option<i64> {
         } else {
             let weekday = day.weekday().to_sunday_zero_offset();
             if fields.day_matches(day.day().unsigned_abs().into(), weekday.unsigned_abs().into())
-                && let Some(found) = next_in_day(fields, minute)
+                && let Some(found) = find_next_in_day(fields, minute)
             {
                 return Some(number * DAY_MINUTES + found).filter(|found| *found < before);
             }
             day.tomorrow().ok()?
         };
-        (day, number, minute) = (next_day, day_number(next_day), 0);
+        (day, number, minute) = (next_day, to_day_number(next_day), 0);
     }
     None
 }
 
 /// The first matching minute of a day, at or after `from`.
-fn next_in_day(fields: &Fields, from: i64) -> Option<i64> {
+fn find_next_in_day(fields: &Fields, from: i64) -> Option<i64> {
     let (mut hour, minute) = ((from / 60) as u32, (from % 60) as u32);
     if fields.hours >> hour & 1 == 1
-        && let Some(minute) = next_set_bit(fields.minutes, minute)
+        && let Some(minute) = find_next_set_bit(fields.minutes, minute)
     {
         return Some(i64::from(hour) * 60 + i64::from(minute));
     }
-    hour = next_set_bit(fields.hours, hour + 1)?;
-    Some(i64::from(hour) * 60 + i64::from(next_set_bit(fields.minutes, 0)?))
+    hour = find_next_set_bit(fields.hours, hour + 1)?;
+    Some(i64::from(hour) * 60 + i64::from(find_next_set_bit(fields.minutes, 0)?))
 }
 
 /// The lowest bit that is set, at or above `from`.
-fn next_set_bit(bits: u64, from: u32) -> Option<u32> {
+fn find_next_set_bit(bits: u64, from: u32) -> Option<u32> {
     let rest = bits.checked_shr(from)?;
     (rest != 0).then(|| from + rest.trailing_zeros())
 }
 
 /// Days since 1970.
-fn day_number(day: Date) -> i64 {
+fn to_day_number(day: Date) -> i64 {
     day.duration_since(date(1970, 1, 1)).as_hours() / 24
 }
 
 /// Finds the last run time in `(after, until]` by binary search.
-fn latest(times: &RunTimes, after: Timestamp, until: Timestamp) -> Option<Timestamp> {
+fn find_latest_run(times: &RunTimes, after: Timestamp, until: Timestamp) -> Option<Timestamp> {
     let within = |from: Timestamp, to: Timestamp| times.next(from).filter(|planned| *planned <= to);
     // Invariant: `found` is a run time, and there is none in `(end, until]`.
     let mut found = within(after, until)?;

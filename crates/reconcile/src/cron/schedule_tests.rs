@@ -6,7 +6,7 @@ use piecework_api::cron::{find_zone, parse};
 use proptest::prelude::*;
 
 use super::{
-    missed::{Due, find_due_run},
+    missed::{DueRun, find_due_run},
     schedule::RunTimes,
 };
 
@@ -20,7 +20,7 @@ fn times(schedule: &str, zone: &str, anchor: &str) -> RunTimes {
 }
 
 /// Returns the next `count` run times, in UTC.
-fn following(times: &RunTimes, after: &str, count: usize) -> Vec<String> {
+fn list_next_runs(times: &RunTimes, after: &str, count: usize) -> Vec<String> {
     let mut at: Timestamp = after.parse().unwrap();
     (0..count)
         .map_while(|_| {
@@ -31,8 +31,8 @@ fn following(times: &RunTimes, after: &str, count: usize) -> Vec<String> {
 }
 
 fn assert_following(schedule: &str, zone: &str, after: &str, expected: &[&str]) {
-    let found = following(&times(schedule, zone, after), after, expected.len());
-    assert_eq!(found, expected, "{schedule} in {zone} after {after}");
+    let actual = list_next_runs(&times(schedule, zone, after), after, expected.len());
+    assert_eq!(actual, expected, "{schedule} in {zone} after {after}");
 }
 
 #[test]
@@ -70,7 +70,7 @@ fn next_times() {
 fn some_schedules_never_fire() {
     for schedule in ["0 0 31 2 *", "0 0 30 2 ?", "0 0 31 4,6,9,11 *"] {
         assert_eq!(
-            following(
+            list_next_runs(
                 &times(schedule, "Europe/Paris", "2026-01-01T00:00:00Z"),
                 "2026-01-01T00:00:00Z",
                 1
@@ -80,12 +80,12 @@ fn some_schedules_never_fire() {
     }
     // 2100 has no leap day, and eight years exceeds the search horizon.
     assert_eq!(
-        following(&times("0 0 29 2 *", "UTC", "2096-03-01T00:00:00Z"), "2096-03-01T00:00:00Z", 1),
+        list_next_runs(&times("0 0 29 2 *", "UTC", "2096-03-01T00:00:00Z"), "2096-03-01T00:00:00Z", 1),
         Vec::<String>::new()
     );
     // Reaching the maximum timestamp is not an error.
     assert_eq!(
-        following(&times("0 0 * * *", "UTC", "9999-12-30T00:00:00Z"), "9999-12-30T00:00:00Z", 1),
+        list_next_runs(&times("0 0 * * *", "UTC", "9999-12-30T00:00:00Z"), "9999-12-30T00:00:00Z", 1),
         Vec::<String>::new()
     );
 }
@@ -269,9 +269,9 @@ fn missed_runs() {
         "2026-01-01T00:00:00Z".parse::<Timestamp>().unwrap()
             + SignedDuration::from_secs((minutes * 60.0) as i64)
     };
-    let run = |planned: f64, missed: i64| Due::Run { planned: at(planned), missed };
+    let run = |planned: f64, missed: i64| DueRun::Run { planned: at(planned), missed };
     for (schedule, since, deadline, now, expected) in [
-        ("*/5 * * * *", 0.0, None, 4.9, Due::Nothing),
+        ("*/5 * * * *", 0.0, None, 4.9, DueRun::Nothing),
         ("*/5 * * * *", 0.0, None, 5.0, run(5.0, 0)),
         ("*/5 * * * *", 0.0, None, 9.9, run(5.0, 0)),
         ("*/5 * * * *", 0.0, None, 10.0, run(10.0, 2)),
@@ -284,23 +284,23 @@ fn missed_runs() {
         // Only runs within the deadline count as missed.
         ("* * * * *", 0.0, Some(200), 200.0, run(200.0, 4)),
         ("0 * * * *", 0.0, Some(600), 65.0, run(60.0, 0)),
-        ("0 * * * *", 0.0, Some(600), 70.5, Due::TooLate { planned: at(60.0) }),
-        ("0 * * * *", 60.0, Some(600), 71.0, Due::Nothing),
-        ("0 * * * *", 0.0, Some(0), 60.5, Due::TooLate { planned: at(60.0) }),
+        ("0 * * * *", 0.0, Some(600), 70.5, DueRun::TooLate { planned: at(60.0) }),
+        ("0 * * * *", 60.0, Some(600), 71.0, DueRun::Nothing),
+        ("0 * * * *", 0.0, Some(0), 60.5, DueRun::TooLate { planned: at(60.0) }),
         ("0 * * * *", 0.0, Some(i64::MAX), 65.0, run(60.0, 0)),
         // Irregular: two runs a day, minutes apart, and a long wait between.
         ("0,1 0 * * *", 2.0, None, 1441.5, run(1441.0, 2)),
         ("0,1 0 * * *", 2.0, None, 2879.0, run(1441.0, 1440)),
-        ("0 0 1 1 *", 0.0, None, 500_000.0, Due::Nothing),
-        ("0 0 31 2 *", 0.0, None, 1.0, Due::Never),
+        ("0 0 1 1 *", 0.0, None, 500_000.0, DueRun::Nothing),
+        ("0 0 31 2 *", 0.0, None, 1.0, DueRun::Never),
         // The clock was set back.
-        ("* * * * *", 60.0, None, 10.0, Due::Nothing),
-        ("@every 30s", 0.25, None, 0.5, Due::Nothing),
+        ("* * * * *", 60.0, None, 10.0, DueRun::Nothing),
+        ("@every 30s", 0.25, None, 0.5, DueRun::Nothing),
         ("@every 30s", 0.25, None, 0.75, run(0.75, 0)),
         ("@every 30s", 0.25, None, 10.0, run(9.75, 19)),
         // Counted from the last run, also when the deadline is shorter than the interval.
         ("@every 1h", 0.0, Some(10), 60.1, run(60.0, 0)),
-        ("@every 1h", 0.0, Some(10), 61.0, Due::TooLate { planned: at(60.0) }),
+        ("@every 1h", 0.0, Some(10), 61.0, DueRun::TooLate { planned: at(60.0) }),
     ] {
         let times = RunTimes {
             daylight_saving: Default::default(),
@@ -332,13 +332,13 @@ const ZONES: &[&str] = &[
 
 /// One item of a comma-separated cron field, with the values it matches.
 #[derive(Debug, Clone)]
-struct Item {
+struct FieldItem {
     text: String,
     values: Vec<u32>,
     star: bool,
 }
 
-fn item(low: u32, high: u32) -> impl Strategy<Value = Item> {
+fn item(low: u32, high: u32) -> impl Strategy<Value = FieldItem> {
     let step = prop_oneof![3 => Just(None), 1 => (1..=high).prop_map(Some)];
     (0..6_u8, low..=high, low..=high, step).prop_map(move |(form, a, b, step)| {
         let (first, last, text) = match form {
@@ -349,7 +349,7 @@ fn item(low: u32, high: u32) -> impl Strategy<Value = Item> {
         };
         let every = step.unwrap_or(1);
         let values = (first..=last).filter(|value| (value - first) % every == 0).collect();
-        Item {
+        FieldItem {
             text: step.map_or(text.clone(), |step| format!("{text}/{step}")),
             values,
             star: form < 2 && every == 1,
@@ -389,7 +389,7 @@ fn schedule() -> impl Strategy<Value = ReferenceSchedule> {
     (field(0, 59), field(0, 23), field(1, 31), field(1, 12), field(0, 6)).prop_map(
         |(a, b, c, d, e)| {
             let fields = [a, b, c, d, e];
-            let joined = |items: &Vec<Item>| {
+            let joined = |items: &Vec<FieldItem>| {
                 items.iter().map(|item| item.text.clone()).collect::<Vec<_>>().join(",")
             };
             ReferenceSchedule {
@@ -492,15 +492,15 @@ proptest! {
             |at| naive.matches(*at, &TimeZone::UTC)
         ).last();
         match (found, latest) {
-            (Due::Run { planned, .. }, Some(latest)) => {
+            (DueRun::Run { planned, .. }, Some(latest)) => {
                 prop_assert_eq!(planned, latest);
                 prop_assert!(deadline.is_none_or(|seconds| planned + seconds.seconds() >= now));
             }
-            (Due::TooLate { planned }, Some(latest)) => {
+            (DueRun::TooLate { planned }, Some(latest)) => {
                 prop_assert_eq!(planned, latest);
                 prop_assert!(deadline.is_some_and(|seconds| planned + seconds.seconds() <= now));
             }
-            (Due::Nothing | Due::Never, None) => {}
+            (DueRun::Nothing | DueRun::Never, None) => {}
             other => prop_assert!(false, "{:?}", other),
         }
     }

@@ -12,7 +12,7 @@ use k8s_openapi::api::{
     discovery::v1::{Endpoint, EndpointConditions, EndpointSlice},
 };
 
-use super::{MAX_ENDPOINTS_PER_SLICE, Plan, Ports, SLICE_MANAGED_BY, diff_slices, slice};
+use super::{MAX_ENDPOINTS_PER_SLICE, Plan, ResolvedPorts, SLICE_MANAGED_BY, diff_slices, build_slice};
 
 /// The value of `SLICE_MANAGED_BY` for these slices.
 pub(super) const MIRROR_MANAGER: &str = "endpointslicemirroring-controller.k8s.io";
@@ -37,7 +37,7 @@ pub fn mirror(
             .flatten()
             .any(|(key, value)| key == SKIP_MIRROR && value == "true")
     };
-    let mut groups: BTreeMap<Ports, Vec<Endpoint>> = BTreeMap::new();
+    let mut groups: BTreeMap<ResolvedPorts, Vec<Endpoint>> = BTreeMap::new();
     for subset in endpoints
         .filter(should_mirror)
         .into_iter()
@@ -57,7 +57,7 @@ pub fn mirror(
         {
             let usable =
                 addresses.iter().flatten().filter(|address| address.ip.parse::<Ipv4Addr>().is_ok());
-            group.extend(usable.map(|address| endpoint(address, ready)));
+            group.extend(usable.map(|address| build_endpoint(address, ready)));
         }
     }
     // Drop port lists that are invalid in an EndpointSlice.
@@ -71,7 +71,7 @@ pub fn mirror(
             endpoints
                 .chunks(MAX_ENDPOINTS_PER_SLICE)
                 .enumerate()
-                .map(|(number, chunk)| slice(service, ports, number, chunk.to_vec())),
+                .map(|(number, chunk)| build_slice(service, ports, number, chunk.to_vec())),
         );
     }
     desired.truncate(MAX_MIRRORED_SLICES);
@@ -85,7 +85,7 @@ pub fn mirror(
     diff_slices(desired, slices)
 }
 
-fn endpoint(address: &EndpointAddress, ready: bool) -> Endpoint {
+fn build_endpoint(address: &EndpointAddress, ready: bool) -> Endpoint {
     Endpoint {
         addresses: vec![address.ip.clone()],
         conditions: Some(EndpointConditions {

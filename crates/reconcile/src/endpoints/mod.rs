@@ -59,7 +59,7 @@ pub struct Plan {
 }
 
 /// The `(name, protocol, port, appProtocol)` of each Service port, resolved for one Pod.
-type Ports = Vec<(String, String, Option<i32>, Option<String>)>;
+type ResolvedPorts = Vec<(String, String, Option<i32>, Option<String>)>;
 
 /// Plans the slices and Endpoints of a Service. `pods` are those that match its selector.
 pub fn reconcile(
@@ -70,8 +70,8 @@ pub fn reconcile(
 ) -> Plan {
     let backends = collect_backends(service, pods);
     Plan {
-        endpoints: next_endpoints(service, &backends, endpoints),
-        ..diff_slices(desired_slices(service, &backends, slices), slices)
+        endpoints: plan_endpoints(service, &backends, endpoints),
+        ..diff_slices(build_desired_slices(service, &backends, slices), slices)
     }
 }
 
@@ -122,7 +122,7 @@ fn has_same_content(slice: &EndpointSlice, desired: &EndpointSlice) -> bool {
 ///
 /// Returns `None` for a terminated Pod or an address that is invalid in an EndpointSlice, such as a
 /// host-network Pod's loopback address. One invalid address would get the whole slice rejected.
-pub fn address(pod: &Pod) -> Option<&str> {
+pub fn find_backend_address(pod: &Pod) -> Option<&str> {
     let is_usable = |address: Ipv4Addr| {
         !(address.is_loopback() || address.is_link_local() || address.is_unspecified())
     };
@@ -139,21 +139,21 @@ struct Backend<'a> {
     address: &'a str,
     ready: bool,
     terminating: bool,
-    ports: Ports,
+    ports: ResolvedPorts,
 }
 
 fn collect_backends<'a>(service: &Service, pods: &'a [Arc<Pod>]) -> Vec<Backend<'a>> {
     let mut backends: Vec<Backend<'_>> = pods
         .iter()
         .filter_map(|pod| {
-            let address = address(pod)?;
+            let address = find_backend_address(pod)?;
             let terminating = pod.metadata.deletion_timestamp.is_some();
             Some(Backend {
                 pod,
                 address,
                 ready: is_ready(pod),
                 terminating,
-                ports: ports(service, pod),
+                ports: resolve_ports(service, pod),
             })
         })
         .collect();
@@ -176,8 +176,8 @@ fn is_headless(service: &Service) -> bool {
 }
 
 /// Resolves the Service's target ports for `pod`, skipping named ports that it does not declare.
-fn ports(service: &Service, pod: &Pod) -> Ports {
-    let mut result: Ports = service_ports(service)
+fn resolve_ports(service: &Service, pod: &Pod) -> ResolvedPorts {
+    let mut result: ResolvedPorts = service_ports(service)
         .iter()
         .filter_map(|port| {
             let protocol = port.protocol.clone().unwrap_or_else(|| "TCP".into());
@@ -185,7 +185,7 @@ fn ports(service: &Service, pod: &Pod) -> Ports {
                 None => port.port,
                 Some(IntOrString::Int(0)) => port.port,
                 Some(IntOrString::Int(number)) => *number,
-                Some(IntOrString::String(name)) => container_port(pod, name, &protocol)?,
+                Some(IntOrString::String(name)) => find_container_port(pod, name, &protocol)?,
             };
             Some((
                 port.name.clone().unwrap_or_default(),
@@ -199,7 +199,7 @@ fn ports(service: &Service, pod: &Pod) -> Ports {
     result
 }
 
-fn container_port(pod: &Pod, name: &str, protocol: &str) -> Option<i32> {
+fn find_container_port(pod: &Pod, name: &str, protocol: &str) -> Option<i32> {
     let mut ports = piecework_api::pod::ports(pod.spec.as_ref()?);
     let port = ports.find(|port| {
         port.name.as_deref() == Some(name) && port.protocol.as_deref().unwrap_or("TCP") == protocol
@@ -208,7 +208,7 @@ fn container_port(pod: &Pod, name: &str, protocol: &str) -> Option<i32> {
 }
 
 /// Returns the Pod's hostname if its subdomain is this Service.
-fn hostname(service: &Service, pod: &Pod) -> Option<String> {
+fn resolve_hostname(service: &Service, pod: &Pod) -> Option<String> {
     let spec = pod.spec.as_ref()?;
     let in_subdomain = spec
         .subdomain
@@ -217,7 +217,7 @@ fn hostname(service: &Service, pod: &Pod) -> Option<String> {
     spec.hostname.clone().filter(|hostname| in_subdomain && !hostname.is_empty())
 }
 
-fn target(pod: &Pod) -> ObjectReference {
+fn build_target_ref(pod: &Pod) -> ObjectReference {
     ObjectReference {
         kind: Some("Pod".into()),
         namespace: pod.metadata.namespace.clone(),
@@ -228,12 +228,12 @@ fn target(pod: &Pod) -> ObjectReference {
 }
 
 /// Always returns at least one slice. An empty placeholder shows that the Service was reconciled.
-fn desired_slices(
+fn build_desired_slices(
     service: &Service,
     backends: &[Backend<'_>],
     existing: &[Arc<EndpointSlice>],
 ) -> Vec<EndpointSlice> {
-    let mut groups: BTreeMap<Ports, Vec<Endpoint>> = BTreeMap::new();
+    let mut groups: BTreeMap<ResolvedPorts, Vec<Endpoint>> = BTreeMap::new();
     let publish = publishes_not_ready(service);
     for backend in backends {
         let endpoint = Endpoint {
@@ -243,30 +243,30 @@ fn desired_slices(
                 serving: Some(backend.ready),
                 terminating: Some(backend.terminating),
             }),
-            hostname: hostname(service, backend.pod),
+            hostname: resolve_hostname(service, backend.pod),
             node_name: backend.pod.spec.as_ref().and_then(|spec| spec.node_name.clone()),
-            target_ref: Some(target(backend.pod)),
+            target_ref: Some(build_target_ref(backend.pod)),
             ..Endpoint::default()
         };
         groups.entry(backend.ports.clone()).or_default().push(endpoint);
     }
     if groups.is_empty() {
-        return vec![slice(service, &Ports::new(), 0, Vec::new())];
+        return vec![build_slice(service, &ResolvedPorts::new(), 0, Vec::new())];
     }
-    let slice_by_pod = slice_by_pod(existing);
+    let slice_by_pod = index_slices_by_pod(existing);
     let mut slices = Vec::new();
     for (ports, endpoints) in groups {
         // Existing slices may have higher numbers from when the Service had more endpoints.
         let numbers =
             0..endpoints.len().div_ceil(MAX_ENDPOINTS_PER_SLICE).max(MAX_SLICE_NUMBERS_SEARCHED);
         let numbers: BTreeMap<String, usize> =
-            numbers.map(|number| (slice_name(service, &ports, number), number)).collect();
-        let number_of =
+            numbers.map(|number| (format_slice_name(service, &ports, number), number)).collect();
+        let find_slice_number =
             |endpoint: &Endpoint| numbers.get(*slice_by_pod.get(target_uid(endpoint)?)?).copied();
         slices.extend(
-            assign_to_slices(endpoints, number_of)
+            assign_to_slices(endpoints, find_slice_number)
                 .into_iter()
-                .map(|(number, endpoints)| slice(service, &ports, number, endpoints)),
+                .map(|(number, endpoints)| build_slice(service, &ports, number, endpoints)),
         );
     }
     slices
@@ -277,7 +277,7 @@ fn target_uid(endpoint: &Endpoint) -> Option<&str> {
 }
 
 /// Maps each Pod's UID to the name of its current slice.
-fn slice_by_pod(existing: &[Arc<EndpointSlice>]) -> BTreeMap<&str, &str> {
+fn index_slices_by_pod(existing: &[Arc<EndpointSlice>]) -> BTreeMap<&str, &str> {
     let mut slice_by_pod = BTreeMap::new();
     for slice in existing {
         let name = slice.metadata.name.as_deref().unwrap_or_default();
@@ -293,21 +293,21 @@ fn slice_by_pod(existing: &[Arc<EndpointSlice>]) -> BTreeMap<&str, &str> {
 /// briefly be missing from all of them.
 fn assign_to_slices(
     endpoints: Vec<Endpoint>,
-    number_of: impl Fn(&Endpoint) -> Option<usize>,
+    find_slice_number: impl Fn(&Endpoint) -> Option<usize>,
 ) -> BTreeMap<usize, Vec<Endpoint>> {
     let mut slices: BTreeMap<usize, Vec<Endpoint>> = BTreeMap::new();
-    let mut new = Vec::new();
+    let mut unassigned = Vec::new();
     for endpoint in endpoints {
-        match number_of(&endpoint)
+        match find_slice_number(&endpoint)
             .map(|number| slices.entry(number).or_default())
             .filter(|slice| slice.len() < MAX_ENDPOINTS_PER_SLICE)
         {
             Some(slice) => slice.push(endpoint),
-            None => new.push(endpoint),
+            None => unassigned.push(endpoint),
         }
     }
     let mut number = 0;
-    for endpoint in new {
+    for endpoint in unassigned {
         while slices.get(&number).is_some_and(|slice| slice.len() == MAX_ENDPOINTS_PER_SLICE) {
             number += 1;
         }
@@ -321,17 +321,17 @@ fn assign_to_slices(
     slices
 }
 
-fn slice_name(service: &Service, ports: &Ports, number: usize) -> String {
+fn format_slice_name(service: &Service, ports: &ResolvedPorts, number: usize) -> String {
     format!(
         "{}-{}",
         service.metadata.name.as_deref().unwrap_or_default(),
-        suffix(ownership::uid(&service.metadata), ports, number)
+        compute_name_suffix(ownership::uid(&service.metadata), ports, number)
     )
 }
 
-fn slice(
+fn build_slice(
     service: &Service,
-    ports: &Ports,
+    ports: &ResolvedPorts,
     number: usize,
     endpoints: Vec<Endpoint>,
 ) -> EndpointSlice {
@@ -345,10 +345,10 @@ fn slice(
     EndpointSlice {
         address_type: "IPv4".into(),
         metadata: ObjectMeta {
-            name: Some(slice_name(service, ports, number)),
+            name: Some(format_slice_name(service, ports, number)),
             namespace: service.metadata.namespace.clone(),
             labels: Some(labels),
-            owner_references: Some(vec![ownership::controlled_by(service)]),
+            owner_references: Some(vec![ownership::build_controller_reference(service)]),
             ..ObjectMeta::default()
         },
         endpoints: Some(endpoints),
@@ -368,7 +368,7 @@ fn slice(
 
 /// Returns a five-character slice name suffix (FNV-1a, in the `generateName` alphabet). Hashing the
 /// UID gives a recreated Service different names.
-fn suffix(uid: &str, ports: &Ports, number: usize) -> String {
+fn compute_name_suffix(uid: &str, ports: &ResolvedPorts, number: usize) -> String {
     let mut hash = piecework_api::text::hash(format!("{uid}/{ports:?}/{number}").as_bytes());
     let mut result = String::new();
     for _ in 0..5 {
@@ -380,13 +380,13 @@ fn suffix(uid: &str, ports: &Ports, number: usize) -> String {
 }
 
 /// Returns the Endpoints to write, or `None` if they are up to date.
-fn next_endpoints(
+fn plan_endpoints(
     service: &Service,
     backends: &[Backend<'_>],
     existing: Option<&Endpoints>,
 ) -> Option<Endpoints> {
     let publish = publishes_not_ready(service);
-    let mut groups: BTreeMap<Ports, (Vec<EndpointAddress>, Vec<EndpointAddress>)> = BTreeMap::new();
+    let mut groups: BTreeMap<ResolvedPorts, (Vec<EndpointAddress>, Vec<EndpointAddress>)> = BTreeMap::new();
     let included = backends
         .iter()
         .filter(|backend| publish || !backend.terminating)
@@ -395,9 +395,9 @@ fn next_endpoints(
     for backend in included.take(MAX_ENDPOINTS_ADDRESSES) {
         let address = EndpointAddress {
             ip: backend.address.to_owned(),
-            hostname: hostname(service, backend.pod),
+            hostname: resolve_hostname(service, backend.pod),
             node_name: backend.pod.spec.as_ref().and_then(|spec| spec.node_name.clone()),
-            target_ref: Some(target(backend.pod)),
+            target_ref: Some(build_target_ref(backend.pod)),
         };
         let (ready, not_ready) = groups.entry(backend.ports.clone()).or_default();
         if backend.ready || publish { ready.push(address) } else { not_ready.push(address) }
@@ -409,7 +409,7 @@ fn next_endpoints(
         .map(|(ports, (ready, not_ready))| EndpointSubset {
             addresses: non_empty(ready),
             not_ready_addresses: non_empty(not_ready),
-            ports: Some(ports.iter().map(subset_port).collect::<Vec<_>>())
+            ports: Some(ports.iter().map(to_subset_port).collect::<Vec<_>>())
                 .filter(|ports| !ports.is_empty()),
         })
         .collect();
@@ -449,7 +449,7 @@ fn next_endpoints(
     (!unchanged).then_some(next)
 }
 
-fn subset_port(
+fn to_subset_port(
     (name, protocol, port, app): &(String, String, Option<i32>, Option<String>),
 ) -> SubsetPort {
     SubsetPort {

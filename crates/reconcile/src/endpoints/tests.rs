@@ -47,7 +47,7 @@ fn pod(name: &str, ip: &str, ready: bool, port: i32, changes: Value) -> Arc<Pod>
 fn summarize(slices: &[EndpointSlice]) -> Vec<String> {
     let flag =
         |value: Option<bool>, text: &'static str| if value == Some(true) { text } else { "" };
-    let mut all: Vec<String> = slices
+    let mut summaries: Vec<String> = slices
         .iter()
         .flat_map(|slice| {
             let port = slice.ports.iter().flatten().next().and_then(|port| port.port).unwrap_or(0);
@@ -63,8 +63,8 @@ fn summarize(slices: &[EndpointSlice]) -> Vec<String> {
             })
         })
         .collect();
-    all.sort();
-    all
+    summaries.sort();
+    summaries
 }
 
 #[test]
@@ -103,9 +103,9 @@ fn pods_with_usable_ips_become_endpoints() {
     assert_eq!(ips(&subsets[1].addresses), ["10.0.0.3"]);
     assert_eq!(endpoints.metadata.labels.unwrap()[ENDPOINTS_MANAGED_BY], ENDPOINTS_MANAGER);
 
-    let all = reconcile(&http(json!({"publishNotReadyAddresses": true})), &pods, &[], None);
+    let published = reconcile(&http(json!({"publishNotReadyAddresses": true})), &pods, &[], None);
     assert_eq!(
-        summarize(&all.create),
+        summarize(&published.create),
         ["10.0.0.1:8080 RS", "10.0.0.2:8080 R", "10.0.0.3:9090 RS", "10.0.0.4:8080 RST"]
     );
 }

@@ -16,7 +16,7 @@ use super::{
 use crate::ownership;
 
 /// Returns the record updated with the failures and successes first seen in this sync.
-pub fn next_record(
+pub fn compute_next_record(
     record: &BackoffRecord,
     new_failed: &[&Pod],
     new_succeeded: &[&Pod],
@@ -26,11 +26,11 @@ pub fn next_record(
         .iter()
         .filter(|pod| !pods::is_deleting(pod))
         .map(|pod| LastFailure {
-            at: pods::finish_time(pod),
+            at: pods::estimate_finish_time(pod),
             pod_uid: ownership::uid(&pod.metadata).to_owned(),
         })
         .collect();
-    let mut next = match new_succeeded.iter().map(|pod| pods::finish_time(pod)).max() {
+    let mut next = match new_succeeded.iter().map(|pod| pods::estimate_finish_time(pod)).max() {
         Some(success) => {
             let later: Vec<LastFailure> =
                 failures.into_iter().filter(|failure| failure.at > success).collect();
@@ -61,7 +61,7 @@ fn count(failures: &[LastFailure]) -> u32 {
 
 /// Applies the Job's back-off annotations (`piecework_api::backoff_curve`) to `settings`. Invalid
 /// values, which validation normally rejects, are ignored.
-pub fn settings_for_job(job: &Job, settings: &Settings) -> Settings {
+pub fn resolve_settings(job: &Job, settings: &Settings) -> Settings {
     let annotated_delay = |name: &str| {
         job.metadata
             .annotations
@@ -77,8 +77,8 @@ pub fn settings_for_job(job: &Job, settings: &Settings) -> Settings {
     settings
 }
 
-/// `base * 2^(failures - 1)`, at most the cap; zero without failures.
-pub fn delay(failures: u32, settings: &Settings) -> SignedDuration {
+/// Returns `base * 2^(failures - 1)`, limited to the cap, or zero if there are no failures.
+pub fn compute_delay(failures: u32, settings: &Settings) -> SignedDuration {
     if failures == 0 {
         return SignedDuration::ZERO;
     }
@@ -88,9 +88,9 @@ pub fn delay(failures: u32, settings: &Settings) -> SignedDuration {
 }
 
 /// Returns when the back-off expires, or `None` if Pods can be created now.
-pub fn retry_at(record: &BackoffRecord, settings: &Settings, now: Timestamp) -> Option<Timestamp> {
+pub fn compute_retry_time(record: &BackoffRecord, settings: &Settings, now: Timestamp) -> Option<Timestamp> {
     let last = record.last.as_ref()?;
-    let until = last.at.saturating_add(delay(record.failures, settings)).unwrap_or(Timestamp::MAX);
+    let until = last.at.saturating_add(compute_delay(record.failures, settings)).unwrap_or(Timestamp::MAX);
     (until > now).then_some(until)
 }
 
@@ -101,12 +101,12 @@ mod tests {
     #[test]
     fn delays_double_up_to_the_cap() {
         let settings = Settings::default();
-        let seconds: Vec<i64> = (0..10).map(|n| delay(n, &settings).as_secs()).collect();
+        let seconds: Vec<i64> = (0..10).map(|n| compute_delay(n, &settings).as_secs()).collect();
         assert_eq!(seconds, [0, 10, 20, 40, 80, 160, 320, 360, 360, 360]);
-        assert_eq!(delay(u32::MAX, &settings).as_secs(), 360);
+        assert_eq!(compute_delay(u32::MAX, &settings).as_secs(), 360);
         let upstream =
             Settings { backoff_cap: SignedDuration::from_mins(10), ..Settings::default() };
-        assert_eq!(delay(7, &upstream).as_secs(), 600);
+        assert_eq!(compute_delay(7, &upstream).as_secs(), 600);
     }
 
     #[test]
@@ -146,9 +146,9 @@ mod tests {
             {
                 annotations.extend(text.map(|text| (name.to_owned(), text.to_owned())));
             }
-            let settings = settings_for_job(&job, &Settings::default());
+            let settings = resolve_settings(&job, &Settings::default());
             let delays =
-                [1, 2, 3, 4, u32::MAX].map(|failures| delay(failures, &settings).as_millis());
+                [1, 2, 3, 4, u32::MAX].map(|failures| compute_delay(failures, &settings).as_millis());
             assert_eq!(delays, expected, "{base:?} {cap:?}");
         }
     }

@@ -22,10 +22,12 @@ use crate::{
 
 /// The result of matching candidate Pods against a Job.
 #[derive(Debug, Default)]
-pub struct Claim<'a> {
+pub struct ClaimedPods<'a> {
     /// The Job's Pods after adoption, in input order.
     pub owned: Vec<PodSummary<'a>>,
+    /// Orphans that match the selector.
     pub adopt: Vec<ObjectRef>,
+    /// Controlled Pods that no longer match the selector.
     pub release: Vec<ObjectRef>,
     /// Pods of a terminating Job that no longer match its selector. They lose the tracking
     /// finalizer without being counted, and are deleted with the Job.
@@ -33,17 +35,17 @@ pub struct Claim<'a> {
 }
 
 /// Returns the controller reference for the Job's Pods.
-pub fn owner_reference(job: &Job) -> OwnerReference {
-    ownership::controlled_by(job)
+pub fn build_owner_reference(job: &Job) -> OwnerReference {
+    ownership::build_controller_reference(job)
 }
 
 /// Classifies `pods` by their controller reference and the Job's selector.
-pub fn claim<'a>(
+pub fn claim_pods<'a>(
     job: &Job,
     spec: &JobSpec,
     pods: &'a [Arc<Pod>],
     state: &TrackedState,
-) -> Claim<'a> {
+) -> ClaimedPods<'a> {
     let job_uid = ownership::uid(&job.metadata);
     let deleting = job.metadata.deletion_timestamp.is_some();
     let mut owned = Vec::with_capacity(pods.len());
@@ -67,15 +69,15 @@ pub fn claim<'a>(
             _ => {}
         }
     }
-    Claim {
+    ClaimedPods {
         owned,
-        adopt: references(adopted),
-        release: references(released),
-        untrack: references(untracked),
+        adopt: to_sorted_references(adopted),
+        release: to_sorted_references(released),
+        untrack: to_sorted_references(untracked),
     }
 }
 
-fn references(mut pods: Vec<&Pod>) -> Vec<ObjectRef> {
+fn to_sorted_references(mut pods: Vec<&Pod>) -> Vec<ObjectRef> {
     pods.sort_unstable_by_key(|pod| pod_summary::sort_key(pod));
     pods.into_iter().map(|pod| ObjectRef::from_meta(&pod.metadata)).collect()
 }

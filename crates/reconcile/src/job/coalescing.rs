@@ -12,8 +12,8 @@ use k8s_openapi::api::batch::v1::JobStatus;
 
 use super::{
     TrackedState,
-    pod_summary::{PodSummary, State},
-    snapshot::Snapshot,
+    pod_summary::{PodSummary, PodState},
+    snapshot::JobSnapshot,
 };
 
 /// Maximum time that a status write is deferred. Upstream batches for one second.
@@ -21,16 +21,16 @@ pub const STATUS_PERIOD: SignedDuration = SignedDuration::from_millis(200);
 /// The number of uncounted successes that triggers an immediate write.
 pub const MAX_COALESCED_SUCCESSES: usize = 64;
 
-/// Returns how long counting may be deferred, or `None` to count now.
+/// Returns the time until which counting may be deferred, or `None` to count now.
 pub(super) fn defer_counting_until(
-    snapshot: &Snapshot<'_>,
+    snapshot: &JobSnapshot<'_>,
     stored: &JobStatus,
     state: &TrackedState,
     now: Timestamp,
 ) -> Option<Timestamp> {
-    let until = period_end(state.written_at?, now)?;
+    let until = compute_period_end(state.written_at?, now)?;
     let only_successes = stored.succeeded.is_some()
-        && snapshot.uncounted.iter().all(|member| member.state == State::Succeeded)
+        && snapshot.uncounted.iter().all(|summary| summary.state == PodState::Succeeded)
         && snapshot.terminating.is_empty()
         && snapshot.backoff == state.backoff;
     (only_successes
@@ -40,8 +40,8 @@ pub(super) fn defer_counting_until(
         .then_some(until)
 }
 
-/// Returns how long a Job's first status may be deferred, which saves a third of a short Job's
-/// writes. `creates` is true if this sync creates Pods.
+/// Returns the time until which a Job's first status may be deferred. Deferring saves a third of a
+/// short Job's writes. `creates` is true if this sync creates Pods.
 pub(super) fn defer_first_status_until(
     owned: &[PodSummary<'_>],
     creates: bool,
@@ -49,13 +49,13 @@ pub(super) fn defer_first_status_until(
     now: Timestamp,
 ) -> Option<Timestamp> {
     let since = if creates { state.is_new().then_some(now) } else { state.status_deferred_since }?;
-    let all_starting = owned.iter().all(|member| member.state == State::Active && !member.ready);
-    period_end(since, now).filter(|_| state.is_under_load && all_starting && !was_rejected(state))
+    let all_starting = owned.iter().all(|summary| summary.state == PodState::Active && !summary.ready);
+    compute_period_end(since, now).filter(|_| state.is_under_load && all_starting && !was_rejected(state))
 }
 
 /// Returns the end of the period starting at `since`, or `None` if it has elapsed or the clock
 /// moved backwards.
-fn period_end(since: Timestamp, now: Timestamp) -> Option<Timestamp> {
+fn compute_period_end(since: Timestamp, now: Timestamp) -> Option<Timestamp> {
     since.checked_add(STATUS_PERIOD).ok().filter(|until| (since..*until).contains(&now))
 }
 

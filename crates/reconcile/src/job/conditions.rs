@@ -5,7 +5,7 @@ use k8s_openapi::{
     api::batch::v1::{Job, JobCondition, JobStatus},
     apimachinery::pkg::apis::meta::v1::Time,
 };
-use piecework_api::time::whole_seconds;
+use piecework_api::time::truncate_to_seconds;
 
 /// The terminal condition of a successful Job.
 pub const COMPLETE: &str = "Complete";
@@ -44,7 +44,7 @@ pub fn set(
     now: Timestamp,
 ) -> bool {
     let conditions = status.conditions.get_or_insert_default();
-    let time = Some(Time(whole_seconds(now)));
+    let time = Some(Time(truncate_to_seconds(now)));
     // The API server omits empty strings.
     let non_empty = |text: &str| (!text.is_empty()).then(|| text.to_owned());
     let new = JobCondition {

@@ -8,10 +8,10 @@ use std::collections::BTreeSet;
 use k8s_openapi::api::batch::v1::{JobSpec, JobStatus, UncountedTerminatedPods};
 
 use super::{
-    failure_policy::{self, Verdict},
-    indexed::Progress,
-    outcome::Outcome,
-    pod_summary::{PodSummary, State},
+    failure_policy::{self, FailureAction},
+    indexed::IndexProgress,
+    outcome::JobOutcome,
+    pod_summary::{PodSummary, PodState},
     pods,
 };
 use crate::ownership::ObjectRef;
@@ -22,25 +22,25 @@ pub const UNCOUNTED_LIMIT: usize = 500;
 
 /// `status.uncountedTerminatedPods` and the counters it feeds.
 #[derive(Debug, Clone, Default)]
-pub struct Tally {
+pub struct PodTally {
     pub succeeded: i64,
     pub failed: i64,
     pub uncounted_succeeded: Vec<String>,
     pub uncounted_failed: Vec<String>,
     /// Set for Indexed Jobs, whose `succeeded` is derived from it.
-    pub progress: Option<Progress>,
+    pub progress: Option<IndexProgress>,
 }
 
-impl Tally {
+impl PodTally {
     /// Reads the counters from a stored status.
     pub fn from_status(spec: &JobSpec, status: &JobStatus) -> Self {
         let lists = status.uncounted_terminated_pods.clone().unwrap_or_default();
-        Tally {
+        PodTally {
             succeeded: i64::from(status.succeeded.unwrap_or(0)),
             failed: i64::from(status.failed.unwrap_or(0)),
             uncounted_succeeded: lists.succeeded.unwrap_or_default(),
             uncounted_failed: lists.failed.unwrap_or_default(),
-            progress: Progress::from_status(spec, status),
+            progress: IndexProgress::from_status(spec, status),
         }
     }
 
@@ -50,7 +50,7 @@ impl Tally {
     }
 
     /// Returns the number of uncounted UIDs.
-    pub fn uncounted(&self) -> usize {
+    pub fn uncounted_len(&self) -> usize {
         self.uncounted_succeeded.len() + self.uncounted_failed.len()
     }
 
@@ -70,10 +70,10 @@ impl Tally {
         if let Some(progress) = &self.progress {
             progress.write(status);
         }
-        status.succeeded = counter(
+        status.succeeded = to_status_counter(
             self.progress.as_ref().map_or(self.succeeded, |progress| progress.completed.len()),
         );
-        status.failed = counter(self.failed);
+        status.failed = to_status_counter(self.failed);
         status.uncounted_terminated_pods = Some(UncountedTerminatedPods {
             succeeded: (!self.uncounted_succeeded.is_empty())
                 .then(|| self.uncounted_succeeded.clone()),
@@ -83,7 +83,7 @@ impl Tally {
 }
 
 /// Converts a count to its API form, which omits zero.
-pub fn counter(value: i64) -> Option<i32> {
+pub fn to_status_counter(value: i64) -> Option<i32> {
     i32::try_from(value).ok().filter(|value| *value != 0)
 }
 
@@ -98,37 +98,37 @@ pub struct RecordedPods {
 
 /// Records the UIDs and completed indexes of `candidates` in the tally (step 2).
 pub fn record_pods(
-    tally: &mut Tally,
+    tally: &mut PodTally,
     candidates: &[PodSummary<'_>],
     spec: &JobSpec,
-    outcome: Option<&Outcome>,
+    outcome: Option<&JobOutcome>,
 ) -> RecordedPods {
-    let failing = matches!(outcome, Some(Outcome::Failure { .. }));
-    let early = outcome.is_some_and(Outcome::is_early_success);
+    let failing = matches!(outcome, Some(JobOutcome::Failure { .. }));
+    let is_early_success = outcome.is_some_and(JobOutcome::is_early_success);
     let uncounted_uids = tally.uncounted_uids();
     let mut completed = BTreeSet::new();
     let mut recorded = RecordedPods::default();
-    for member in candidates {
-        let (uid, pod) = (member.uid, member.pod);
-        let full = tally.uncounted() + completed.len() >= UNCOUNTED_LIMIT;
+    for summary in candidates {
+        let (uid, pod) = (summary.uid, summary.pod);
+        let full = tally.uncounted_len() + completed.len() >= UNCOUNTED_LIMIT;
         let entry = if uncounted_uids.contains(uid) {
             None
-        } else if member.state == State::Succeeded {
-            Some(Entry::Succeeded)
+        } else if summary.state == PodState::Succeeded {
+            Some(TallyEntry::Succeeded)
         } else {
             // `Ignore` also applies to a disrupted Pod that is still running when its Job fails.
-            let ignored = failure_policy::evaluate(spec, pod) == Verdict::Ignore;
+            let ignored = failure_policy::evaluate(spec, pod) == FailureAction::Ignore;
             // Pods stopped by an early success are not failures, even if first seen after a crash
             // (4.9.4).
-            let stopped = early && pods::is_deleting(pod);
-            ((member.failed || failing) && !ignored && !stopped).then_some(Entry::Failed)
+            let stopped = is_early_success && pods::is_deleting(pod);
+            ((summary.failed || failing) && !ignored && !stopped).then_some(TallyEntry::Failed)
         };
         // Indexed Jobs skip Pods without a valid index and count one success per index.
-        let new_entry = match (entry, &tally.progress, member.index) {
+        let new_entry = match (entry, &tally.progress, summary.index) {
             (None, ..) | (_, Some(_), None) => None,
-            (Some(Entry::Succeeded), Some(progress), Some(index)) => {
+            (Some(TallyEntry::Succeeded), Some(progress), Some(index)) => {
                 (progress.is_unfinished(index) && !completed.contains(&index))
-                    .then_some(Entry::Succeeded)
+                    .then_some(TallyEntry::Succeeded)
             }
             (entry, ..) => entry,
         };
@@ -136,24 +136,24 @@ pub fn record_pods(
             recorded.limited = true;
             continue;
         }
-        match (new_entry, member.index) {
-            (Some(Entry::Succeeded), Some(index)) => {
+        match (new_entry, summary.index) {
+            (Some(TallyEntry::Succeeded), Some(index)) => {
                 completed.insert(index);
             }
-            (Some(Entry::Succeeded), None) => tally.uncounted_succeeded.push(uid.to_owned()),
-            (Some(Entry::Failed), _) => tally.uncounted_failed.push(uid.to_owned()),
+            (Some(TallyEntry::Succeeded), None) => tally.uncounted_succeeded.push(uid.to_owned()),
+            (Some(TallyEntry::Failed), _) => tally.uncounted_failed.push(uid.to_owned()),
             (None, _) => {}
         }
         recorded.untrack.push(ObjectRef::from_meta(&pod.metadata));
     }
     if let Some(progress) = tally.progress.as_mut() {
-        progress.completed = progress.completed.with(completed);
+        progress.completed = progress.completed.union(completed);
     }
     recorded
 }
 
 #[derive(Debug, Clone, Copy)]
-enum Entry {
+enum TallyEntry {
     Succeeded,
     Failed,
 }

@@ -7,7 +7,7 @@ use k8s_openapi::api::{batch::v1::Job, core::v1::Pod};
 
 use super::{
     indexed,
-    per_index::{self, Failures},
+    per_index::{self, IndexFailures},
     pod_summary::PodSummary,
     scaling::Creations,
     template,
@@ -33,7 +33,7 @@ pub fn build_pods(
     let build_indexed = |index: &i32| {
         let mut pod = indexed::build_pod(job, *index)?;
         if let (Some(waiting), Some(spec)) = (waiting, spec) {
-            let failures = waiting.get(index).map(|failed| Failures::for_replacement(spec, failed));
+            let failures = waiting.get(index).map(|failed| IndexFailures::for_replacement(spec, failed));
             per_index::annotate(
                 &mut pod,
                 failures.or_else(|| previous_failures.get(index).copied()).unwrap_or_default(),

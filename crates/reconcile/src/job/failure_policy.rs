@@ -15,7 +15,7 @@ use super::pods;
 
 /// The action to take for a failed Pod.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Verdict {
+pub enum FailureAction {
     /// Count the failure. This is the default when no rule matches.
     Count,
     /// Do not count the failure towards any limit.
@@ -27,25 +27,25 @@ pub enum Verdict {
 }
 
 /// Returns the action of the first rule that matches `pod`.
-pub fn evaluate(spec: &JobSpec, pod: &Pod) -> Verdict {
-    let Some(policy) = spec.pod_failure_policy.as_ref() else { return Verdict::Count };
+pub fn evaluate(spec: &JobSpec, pod: &Pod) -> FailureAction {
+    let Some(policy) = spec.pod_failure_policy.as_ref() else { return FailureAction::Count };
     for (index, rule) in policy.rules.iter().enumerate() {
         let exit =
-            rule.on_exit_codes.as_ref().and_then(|requirement| matching_exit(requirement, pod));
+            rule.on_exit_codes.as_ref().and_then(|requirement| find_matching_exit(requirement, pod));
         let condition =
-            matching_condition(rule.on_pod_conditions.as_deref().unwrap_or_default(), pod);
+            find_matching_condition(rule.on_pod_conditions.as_deref().unwrap_or_default(), pod);
         if exit.is_none() && condition.is_none() {
             continue;
         }
         match rule.action.as_str() {
-            "Count" => return Verdict::Count,
-            "Ignore" => return Verdict::Ignore,
-            "FailIndex" if spec.backoff_limit_per_index.is_some() => return Verdict::FailIndex,
-            "FailJob" => return Verdict::FailJob(message(pod, index, exit, condition)),
+            "Count" => return FailureAction::Count,
+            "Ignore" => return FailureAction::Ignore,
+            "FailIndex" if spec.backoff_limit_per_index.is_some() => return FailureAction::FailIndex,
+            "FailJob" => return FailureAction::FailJob(format_fail_job_message(pod, index, exit, condition)),
             _ => {}
         }
     }
-    Verdict::Count
+    FailureAction::Count
 }
 
 /// Returns whether the Pod was ended from outside and the policy ignores that (spec/jobs.md 4.7.1).
@@ -56,11 +56,11 @@ pub fn evaluate(spec: &JobSpec, pod: &Pod) -> Verdict {
 pub fn is_ignored_disruption(spec: &JobSpec, pod: &Pod) -> bool {
     let disrupted = pods::is_deleting(pod)
         || condition(pod, "DisruptionTarget").is_some_and(|target| target.status == "True");
-    disrupted && evaluate(spec, pod) == Verdict::Ignore && !pods::was_rejected(pod)
+    disrupted && evaluate(spec, pod) == FailureAction::Ignore && !pods::was_rejected(pod)
 }
 
 /// Formats the message for the `FailJob` rule at index `rule`.
-fn message(pod: &Pod, rule: usize, exit: Option<(&str, i32)>, condition: Option<&str>) -> String {
+fn format_fail_job_message(pod: &Pod, rule: usize, exit: Option<(&str, i32)>, condition: Option<&str>) -> String {
     let (namespace, name) = (
         pod.metadata.namespace.as_deref().unwrap_or_default(),
         pod.metadata.name.as_deref().unwrap_or_default(),
@@ -83,7 +83,7 @@ fn message(pod: &Pod, rule: usize, exit: Option<(&str, i32)>, condition: Option<
 }
 
 /// Finds the first container with a matching non-zero exit code, checking init containers last.
-fn matching_exit<'a>(
+fn find_matching_exit<'a>(
     requirement: &PodFailurePolicyOnExitCodesRequirement,
     pod: &'a Pod,
 ) -> Option<(&'a str, i32)> {
@@ -106,7 +106,7 @@ fn matching_exit<'a>(
         })
 }
 
-fn matching_condition<'a>(
+fn find_matching_condition<'a>(
     patterns: &[PodFailurePolicyOnPodConditionsPattern],
     pod: &'a Pod,
 ) -> Option<&'a str> {
@@ -147,21 +147,21 @@ mod tests {
             "Container main for pod ns/p failed with exit code 42 matching FailJob rule at index";
         // (rules, expected for a Pod that ended with 42 and was disrupted)
         let rows = [
-            (json!([]), Verdict::Count),
-            (json!([exit("Ignore", "In", &[1, 42])]), Verdict::Ignore),
-            (json!([exit("Ignore", "In", &[1])]), Verdict::Count),
-            (json!([exit("FailJob", "NotIn", &[1])]), Verdict::FailJob(format!("{FAIL} 0"))),
-            (json!([exit("Ignore", "NotIn", &[42])]), Verdict::Count),
-            (json!([exit("Ignore", "Near", &[42])]), Verdict::Count),
+            (json!([]), FailureAction::Count),
+            (json!([exit("Ignore", "In", &[1, 42])]), FailureAction::Ignore),
+            (json!([exit("Ignore", "In", &[1])]), FailureAction::Count),
+            (json!([exit("FailJob", "NotIn", &[1])]), FailureAction::FailJob(format!("{FAIL} 0"))),
+            (json!([exit("Ignore", "NotIn", &[42])]), FailureAction::Count),
+            (json!([exit("Ignore", "Near", &[42])]), FailureAction::Count),
             (
                 json!([exit("Explode", "In", &[42]), exit("FailJob", "In", &[42])]),
-                Verdict::FailJob(format!("{FAIL} 1")),
+                FailureAction::FailJob(format!("{FAIL} 1")),
             ),
-            (json!([exit("Count", "In", &[42]), exit("FailJob", "In", &[42])]), Verdict::Count),
-            (json!([disrupted("Ignore"), exit("FailJob", "In", &[42])]), Verdict::Ignore),
+            (json!([exit("Count", "In", &[42]), exit("FailJob", "In", &[42])]), FailureAction::Count),
+            (json!([disrupted("Ignore"), exit("FailJob", "In", &[42])]), FailureAction::Ignore),
             (
                 json!([disrupted("FailJob")]),
-                Verdict::FailJob(
+                FailureAction::FailJob(
                     "Pod ns/p has condition DisruptionTarget matching FailJob rule at index 0"
                         .into(),
                 ),
@@ -226,7 +226,7 @@ mod tests {
             },
         }))
         .unwrap();
-        for (name, expected) in [("prepare", Verdict::Ignore), ("main", Verdict::Count)] {
+        for (name, expected) in [("prepare", FailureAction::Ignore), ("main", FailureAction::Count)] {
             let policy = serde_json::from_value(rule(name)).unwrap();
             let spec = JobSpec { pod_failure_policy: Some(policy), ..JobSpec::default() };
             assert_eq!(evaluate(&spec, &pod), expected, "{name}");

@@ -25,10 +25,12 @@ pub fn parse_indexes(text: Option<&str>) -> BTreeSet<i32> {
     indexes
 }
 
-pub fn index_of(pod: &Pod) -> Option<i32> {
+/// Parses the Pod's completion index annotation.
+pub fn parse_pod_index(pod: &Pod) -> Option<i32> {
     pod.metadata.annotations.as_ref()?.get(COMPLETION_INDEX)?.parse().ok()
 }
 
+/// Asserts that `new` keeps all recorded indexes and adds only those that `pods` justify.
 pub fn check_status_write(job: &Job, pods: &BTreeMap<String, Pod>, new: &JobStatus) {
     let spec = job.spec.as_ref().unwrap();
     let completions = spec.completions.unwrap();
@@ -62,14 +64,14 @@ pub fn check_status_write(job: &Job, pods: &BTreeMap<String, Pod>, new: &JobStat
     assert!(entries <= count::UNCOUNTED_LIMIT);
     for index in after.difference(&before) {
         assert!(
-            pods.values().any(|pod| pods::has_succeeded(pod) && index_of(pod) == Some(*index)),
+            pods.values().any(|pod| pods::has_succeeded(pod) && parse_pod_index(pod) == Some(*index)),
             "completed index {index} has no succeeded Pod"
         );
     }
     for index in failed.difference(&failed_before) {
         let is_failed = |pod: &Pod| pods::phase(pod) == "Failed" || pods::is_deleting(pod);
         assert!(
-            pods.values().any(|pod| is_failed(pod) && index_of(pod) == Some(*index)),
+            pods.values().any(|pod| is_failed(pod) && parse_pod_index(pod) == Some(*index)),
             "failed index {index} has no failed Pod"
         );
     }
@@ -83,13 +85,13 @@ pub fn check_creation(
     new: &Pod,
 ) {
     let status = job.status.clone().unwrap_or_default();
-    let index = index_of(new).unwrap();
+    let index = parse_pod_index(new).unwrap();
     let done = [status.completed_indexes, status.failed_indexes]
         .iter()
         .any(|text| parse_indexes(text.as_deref()).contains(&index));
     assert!(!done && index < completions.unwrap(), "index {index} needs no Pod");
     assert!(
-        !pods.values().any(|pod| pods::is_active(pod) && index_of(pod) == Some(index)),
+        !pods.values().any(|pod| pods::is_active(pod) && parse_pod_index(pod) == Some(index)),
         "index {index} already has an active Pod"
     );
 }

@@ -46,17 +46,17 @@ impl IndexSet {
 
     /// Returns whether `index` is in the set.
     pub fn contains(&self, index: i32) -> bool {
-        self.run_end(index).is_some()
+        self.find_range_end(index).is_some()
     }
 
     /// Returns the end of the range that contains `index`.
-    pub fn run_end(&self, index: i32) -> Option<i32> {
+    pub fn find_range_end(&self, index: i32) -> Option<i32> {
         let position = self.ranges.partition_point(|(_, high)| *high < index);
         self.ranges.get(position).filter(|(low, _)| *low <= index).map(|(_, high)| *high)
     }
 
     /// Returns the union of this set and `indexes`.
-    pub fn with(&self, indexes: impl IntoIterator<Item = i32>) -> Self {
+    pub fn union(&self, indexes: impl IntoIterator<Item = i32>) -> Self {
         self.ranges.iter().copied().chain(indexes.into_iter().map(|index| (index, index))).collect()
     }
 
@@ -157,7 +157,7 @@ mod tests {
             other in prop::collection::btree_set(0i32..60, 0..40),
             limit in 0i32..70
         ) {
-            let set = IndexSet::default().with(one.iter().copied());
+            let set = IndexSet::default().union(one.iter().copied());
             prop_assert_eq!(set.format(), naive_text(&one));
             let truncated: BTreeSet<i32> = one.iter().copied().filter(
                 |index| *index < limit
@@ -165,10 +165,10 @@ mod tests {
             prop_assert_eq!(IndexSet::parse(&set.format(), limit).format(), naive_text(&truncated));
             prop_assert_eq!(set.len(), one.len() as i64);
             let union: BTreeSet<i32> = one.union(&other).copied().collect();
-            let both = set.with(other.iter().copied());
+            let both = set.union(other.iter().copied());
             prop_assert_eq!(both.format(), naive_text(&union));
             prop_assert_eq!(
-                set.intersection_len(&IndexSet::default().with(other.iter().copied())),
+                set.intersection_len(&IndexSet::default().union(other.iter().copied())),
                 one.intersection(&other).count() as i64
             );
             for index in 0..70 {
@@ -176,7 +176,7 @@ mod tests {
                 let end = union.contains(&index).then(
                     || (index..).take_while(|i| union.contains(i)).last().unwrap()
                 );
-                prop_assert_eq!(both.run_end(index), end);
+                prop_assert_eq!(both.find_range_end(index), end);
             }
             // The output must pass API validation.
             prop_assert!(

@@ -10,7 +10,7 @@ use k8s_openapi::api::{
 use super::{
     index_set::IndexSet,
     per_index,
-    pod_summary::{PodSummary, State},
+    pod_summary::{PodSummary, PodState},
     pods, template,
 };
 
@@ -25,12 +25,12 @@ pub fn is_indexed(spec: &JobSpec) -> bool {
 }
 
 /// Returns the exclusive upper bound for indexes, or `None` if the Job is not Indexed.
-pub fn limit(spec: &JobSpec) -> Option<i32> {
+pub fn index_limit(spec: &JobSpec) -> Option<i32> {
     spec.completions.filter(|_| is_indexed(spec)).map(|completions| completions.max(0))
 }
 
 /// Returns the Pod's completion index if it is valid and below `limit`.
-pub fn index_of(pod: &Pod, limit: i32) -> Option<i32> {
+pub fn parse_pod_index(pod: &Pod, limit: i32) -> Option<i32> {
     let text = pod.metadata.annotations.as_ref()?.get(COMPLETION_INDEX)?;
     let digits = !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit());
     digits.then(|| text.parse().ok())?.filter(|index| *index < limit)
@@ -38,7 +38,8 @@ pub fn index_of(pod: &Pod, limit: i32) -> Option<i32> {
 
 /// The completed and failed indexes of an Indexed Job.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Progress {
+pub struct IndexProgress {
+    /// The exclusive upper bound for indexes, from `spec.completions`.
     pub limit: i32,
     pub completed: IndexSet,
     /// Permanently failed indexes. Empty without `backoffLimitPerIndex`.
@@ -46,15 +47,15 @@ pub struct Progress {
     per_index: bool,
 }
 
-impl Progress {
+impl IndexProgress {
     /// Reads the status, truncated to the current `completions`. Returns `None` if the Job is not
     /// Indexed.
     pub fn from_status(spec: &JobSpec, status: &JobStatus) -> Option<Self> {
-        let limit = limit(spec)?;
+        let limit = index_limit(spec)?;
         let read =
             |text: &Option<String>| IndexSet::parse(text.as_deref().unwrap_or_default(), limit);
         let completed = read(&status.completed_indexes);
-        Some(Progress {
+        Some(IndexProgress {
             limit,
             completed,
             failed: read(&status.failed_indexes),
@@ -75,22 +76,22 @@ impl Progress {
         ending: bool,
     ) -> Self {
         let recorded_failed: BTreeSet<&str> = uncounted_failed.iter().map(String::as_str).collect();
-        let succeeded = uncounted.iter().filter(|member| {
-            member.state == State::Succeeded && !recorded_failed.contains(member.uid)
+        let succeeded = uncounted.iter().filter(|summary| {
+            summary.state == PodState::Succeeded && !recorded_failed.contains(summary.uid)
         });
-        let completed = self.completed.with(
+        let completed = self.completed.union(
             succeeded
-                .filter_map(|member| member.index)
+                .filter_map(|summary| summary.index)
                 .filter(|index| !self.failed.contains(*index)),
         );
         let failures = uncounted
             .iter()
-            .filter(|member| member.failed && !(ending && pods::is_deleting(member.pod)));
-        let exhausted = failures.filter(|member| per_index::fails_index(spec, member.pod));
-        let failed = self.failed.with(
-            exhausted.filter_map(|member| member.index).filter(|index| !completed.contains(*index)),
+            .filter(|summary| summary.failed && !(ending && pods::is_deleting(summary.pod)));
+        let exhausted = failures.filter(|summary| per_index::fails_index(spec, summary.pod));
+        let failed = self.failed.union(
+            exhausted.filter_map(|summary| summary.index).filter(|index| !completed.contains(*index)),
         );
-        Progress { completed, failed, ..self.clone() }
+        IndexProgress { completed, failed, ..self.clone() }
     }
 
     /// Returns whether the index is neither completed nor failed.
@@ -106,21 +107,21 @@ impl Progress {
     }
 
     /// Returns up to `count` of the lowest unfinished indexes that are not in `busy`.
-    pub fn pending(&self, busy: &IndexSet, count: usize) -> Vec<i32> {
-        let mut found = Vec::new();
+    pub fn find_pending(&self, busy: &IndexSet, count: usize) -> Vec<i32> {
+        let mut pending = Vec::new();
         let mut index = 0;
-        while index < self.limit && found.len() < count {
+        while index < self.limit && pending.len() < count {
             // Skip whole ranges, so the cost depends on the number of ranges rather than indexes.
             match [&self.completed, &self.failed, busy]
                 .into_iter()
-                .find_map(|taken| taken.run_end(index))
+                .find_map(|taken| taken.find_range_end(index))
             {
                 Some(end) => index = end,
-                None => found.push(index),
+                None => pending.push(index),
             }
             index = index.saturating_add(1);
         }
-        found
+        pending
     }
 
     /// Writes `completedIndexes` and `failedIndexes`.
@@ -136,8 +137,8 @@ impl Progress {
 }
 
 /// Collects the indexes of these Pods.
-pub fn indexes<'a>(members: impl IntoIterator<Item = &'a PodSummary<'a>>) -> IndexSet {
-    IndexSet::default().with(members.into_iter().filter_map(|member| member.index))
+pub fn collect_indexes<'a>(summaries: impl IntoIterator<Item = &'a PodSummary<'a>>) -> IndexSet {
+    IndexSet::default().union(summaries.into_iter().filter_map(|summary| summary.index))
 }
 
 /// Splits active Pods, given in deletion order, into `(surplus, kept)`.
@@ -146,14 +147,14 @@ pub fn indexes<'a>(members: impl IntoIterator<Item = &'a PodSummary<'a>>) -> Ind
 /// index.
 pub fn partition_surplus<'a>(
     order: Vec<PodSummary<'a>>,
-    progress: &Progress,
+    progress: &IndexProgress,
 ) -> (Vec<PodSummary<'a>>, Vec<PodSummary<'a>>) {
     let unfinished_index =
-        |member: &PodSummary<'a>| member.index.filter(|index| progress.is_unfinished(*index));
+        |summary: &PodSummary<'a>| summary.index.filter(|index| progress.is_unfinished(*index));
     let kept_by_index: BTreeMap<i32, &str> =
-        order.iter().filter_map(|member| Some((unfinished_index(member)?, member.uid))).collect();
-    order.into_iter().partition(|member| {
-        unfinished_index(member).is_none_or(|index| kept_by_index.get(&index) != Some(&member.uid))
+        order.iter().filter_map(|summary| Some((unfinished_index(summary)?, summary.uid))).collect();
+    order.into_iter().partition(|summary| {
+        unfinished_index(summary).is_none_or(|index| kept_by_index.get(&index) != Some(&summary.uid))
     })
 }
 
@@ -162,7 +163,7 @@ pub fn build_pod(job: &Job, index: i32) -> Option<Pod> {
     let mut pod = template::build_pod(job)?;
     let name = job.metadata.name.as_deref().unwrap_or_default();
     let text = index.to_string();
-    pod.metadata.generate_name = Some(template::prefix(name, &format!("-{index}-")));
+    pod.metadata.generate_name = Some(template::format_name_prefix(name, &format!("-{index}-")));
     pod.metadata.annotations.get_or_insert_default().insert(COMPLETION_INDEX.into(), text.clone());
     pod.metadata.labels.get_or_insert_default().insert(COMPLETION_INDEX.into(), text);
     let spec = pod.spec.as_mut()?;
@@ -197,8 +198,8 @@ mod tests {
     use super::*;
     use crate::job::{state::TrackedState, test_cluster::TestCluster};
 
-    fn progress(limit: i32, completed: &str, failed: &str) -> Progress {
-        Progress {
+    fn progress(limit: i32, completed: &str, failed: &str) -> IndexProgress {
+        IndexProgress {
             limit,
             completed: IndexSet::parse(completed, limit),
             failed: IndexSet::parse(failed, limit),
@@ -227,9 +228,9 @@ mod tests {
             (5, "", "", &[], 0, &[]),
         ];
         for (limit, completed, failed, busy, count, expected) in rows {
-            let found = progress(limit, completed, failed)
-                .pending(&IndexSet::default().with(busy.iter().copied()), count);
-            assert_eq!(found, expected, "{limit} {completed} {failed}");
+            let actual = progress(limit, completed, failed)
+                .find_pending(&IndexSet::default().union(busy.iter().copied()), count);
+            assert_eq!(actual, expected, "{limit} {completed} {failed}");
         }
     }
 
@@ -246,11 +247,11 @@ mod tests {
             ..JobSpec::default()
         };
         let state = TrackedState::default();
-        let annotations = |members: Vec<PodSummary<'_>>| -> Vec<String> {
-            members
+        let annotations = |summaries: Vec<PodSummary<'_>>| -> Vec<String> {
+            summaries
                 .iter()
-                .map(|member| {
-                    member.pod.metadata.annotations.as_ref().unwrap()[COMPLETION_INDEX].clone()
+                .map(|summary| {
+                    summary.pod.metadata.annotations.as_ref().unwrap()[COMPLETION_INDEX].clone()
                 })
                 .collect()
         };
@@ -261,9 +262,9 @@ mod tests {
             ("0", "2", "0 0 x 7 -1  2", "1"),
         ];
         for (completed, failed, expected_surplus, expected_kept) in rows {
-            let members =
+            let summaries =
                 pods.iter().map(|pod| PodSummary::new(pod, false, &spec, &state)).collect();
-            let (surplus, kept) = partition_surplus(members, &progress(3, completed, failed));
+            let (surplus, kept) = partition_surplus(summaries, &progress(3, completed, failed));
             assert_eq!(
                 (annotations(surplus).join(" ").as_str(), annotations(kept).join(" ").as_str()),
                 (expected_surplus, expected_kept),

@@ -5,7 +5,7 @@
 use k8s_openapi::api::batch::v1::JobSpec;
 use serde_json::json;
 
-use super::{index_audit::index_of, test_cluster::TestCluster, *};
+use super::{index_audit::parse_pod_index, test_cluster::TestCluster, *};
 use crate::{ownership, ownership::TRACKING_FINALIZER};
 
 fn indexed_job(
@@ -36,7 +36,7 @@ fn run(cluster: &mut TestCluster, code: impl Fn(i32) -> i32) {
         }
         let active = cluster.active();
         for uid in &active {
-            let code = code(index_of(&cluster.pods[uid]).unwrap());
+            let code = code(parse_pod_index(&cluster.pods[uid]).unwrap());
             cluster.start(uid);
             cluster.finish_pod(uid, code);
         }
@@ -49,7 +49,7 @@ fn run(cluster: &mut TestCluster, code: impl Fn(i32) -> i32) {
 
 fn annotations(cluster: &TestCluster, index: i32, name: &str) -> Vec<Option<String>> {
     let mut pods: Vec<&Pod> =
-        cluster.pods.values().filter(|pod| index_of(pod) == Some(index)).collect();
+        cluster.pods.values().filter(|pod| parse_pod_index(pod) == Some(index)).collect();
     pods.sort_by_key(|pod| (pods::creation_time(pod), pod.metadata.uid.clone()));
     pods.iter().map(|pod| pod.metadata.annotations.as_ref().unwrap().get(name).cloned()).collect()
 }
@@ -59,7 +59,7 @@ fn lowest_indexes_first_and_each_once() {
     let mut cluster = indexed_job(5, 2, |_| {});
     cluster.settle();
     let active: Vec<_> =
-        cluster.active().iter().map(|uid| index_of(&cluster.pods[uid]).unwrap()).collect();
+        cluster.active().iter().map(|uid| parse_pod_index(&cluster.pods[uid]).unwrap()).collect();
     assert_eq!(active, [0, 1]);
     let uid = cluster.active_with_index(1).pop().unwrap();
     cluster.finish_pod(&uid, 0);
@@ -196,7 +196,7 @@ fn index_in_backoff_does_not_block_others() {
         (spec.backoff_limit, spec.backoff_limit_per_index) = (None, Some(1))
     });
     let active = |cluster: &TestCluster| -> Vec<i32> {
-        cluster.active().iter().filter_map(|uid| index_of(&cluster.pods[uid])).collect()
+        cluster.active().iter().filter_map(|uid| parse_pod_index(&cluster.pods[uid])).collect()
     };
     cluster.settle();
     cluster.finish_all_pods(1);
@@ -360,10 +360,10 @@ fn failure_takes_precedence_over_success_policy() {
             serde_json::from_value(json!({"rules": [{"succeededCount": 1}]})).ok();
     });
     cluster.settle();
-    let (one, other) =
+    let (first, second) =
         (cluster.active_with_index(0).pop().unwrap(), cluster.active_with_index(1).pop().unwrap());
-    cluster.finish_pod(&one, 0);
-    cluster.finish_pod(&other, 1);
+    cluster.finish_pod(&first, 0);
+    cluster.finish_pod(&second, 1);
     cluster.settle();
     assert_eq!(cluster.conditions()[0], "FailureTarget/BackoffLimitExceeded");
 }

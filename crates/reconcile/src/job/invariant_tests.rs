@@ -71,12 +71,12 @@ struct JobConfig {
     suspended: bool,
     failure_policy: bool,
     coalesces: bool,
-    indexed: Option<Indexed>,
+    indexed: Option<IndexedPolicies>,
 }
 
 /// The policies of an Indexed Job.
 #[derive(Debug, Clone)]
-struct Indexed {
+struct IndexedPolicies {
     per_index: Option<i32>,
     max_failed: Option<i32>,
     /// Indexes and count of a success rule.
@@ -107,13 +107,13 @@ fn job_config() -> impl Strategy<Value = JobConfig> {
     )
 }
 
-fn indexed() -> impl Strategy<Value = Indexed> {
+fn indexed() -> impl Strategy<Value = IndexedPolicies> {
     let rule = (
         prop::option::of(prop::sample::select(&["", "1", "0,2", "1-3"][..])),
         prop::option::of(0i32..4),
     );
     (prop::option::of(0i32..3), prop::option::of(0i32..4), prop::option::weighted(0.3, rule))
-        .prop_map(|(per_index, max_failed, success)| Indexed {
+        .prop_map(|(per_index, max_failed, success)| IndexedPolicies {
             per_index,
             max_failed: max_failed.filter(|_| per_index.is_some()),
             success,

@@ -1,7 +1,12 @@
 //! Reconciles a Job (spec/jobs.md section 4, supplemented by the Jobs page).
 //!
 //! [`reconcile`] is a pure, infallible function from the cached Job, its Pods, the [`TrackedState`]
-//! and the current time to a [`Plan`]. Each Job policy has its own submodule.
+//! and the current time to a [`Plan`].
+//!
+//! A sync first determines which Pods belong to the Job (`claim`) and whether the Job has succeeded
+//! or failed (`outcome`). If it has, the active Pods are deleted. Otherwise Pods are created or
+//! deleted to match the parallelism (`scaling`). Finished Pods are counted exactly once (`count`).
+//! Each Job policy has its own submodule. Bare section numbers in comments refer to spec/jobs.md.
 
 pub mod backoff;
 pub mod claim;
@@ -50,7 +55,7 @@ use std::sync::Arc;
 
 use jiff::Timestamp;
 use k8s_openapi::api::{batch::v1::Job, core::v1::Pod};
-pub use plan::{Event, Plan, Problem, Stage, StatusWrite};
+pub use plan::{Event, Plan, UnsupportedField, Stage, StatusWrite};
 pub use state::{Observation, Settings, TrackedState};
 use sync::JobSync;
 
@@ -60,7 +65,7 @@ pub const BUILTIN_MANAGER: &str = "kubernetes.io/job-controller";
 /// Returns whether this controller manages the Job.
 pub fn is_managed(job: &Job, settings: &Settings) -> bool {
     match job.spec.as_ref().and_then(|spec| spec.managed_by.as_deref()) {
-        None => settings.unmanaged,
+        None => settings.handles_unmanaged_jobs,
         Some(manager) => manager == settings.managed_by,
     }
 }
@@ -85,7 +90,7 @@ pub fn reconcile(job: &Job, pods: &[Arc<Pod>], state: &TrackedState, now: Timest
         );
         return plan;
     }
-    plan.problems = supported::problems(spec);
+    plan.problems = supported::find_unsupported_fields(spec);
     if !plan.problems.is_empty() {
         return plan;
     }
@@ -93,7 +98,7 @@ pub fn reconcile(job: &Job, pods: &[Arc<Pod>], state: &TrackedState, now: Timest
         plan.requeue(until);
         return plan;
     }
-    let claim = claim::claim(job, spec, pods, state);
+    let claim = claim::claim_pods(job, spec, pods, state);
     if !claim.release.is_empty() {
         plan.stages.push(Stage::ReleasePods(claim.release));
     }

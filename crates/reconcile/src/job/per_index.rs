@@ -10,10 +10,10 @@ use k8s_openapi::api::{batch::v1::JobSpec, core::v1::Pod};
 
 use super::{
     backoff,
-    failure_policy::{self, Verdict},
+    failure_policy::{self, FailureAction},
     index_set::IndexSet,
-    indexed::Progress,
-    pod_summary::{PodSummary, State},
+    indexed::IndexProgress,
+    pod_summary::{PodSummary, PodState},
     pods,
     state::Settings,
 };
@@ -27,14 +27,16 @@ pub const DISRUPTION_COUNT: &str = "piecework.dev/job-index-disruption-count";
 
 /// The failure counts of an index at the time a Pod was created.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Failures {
+pub struct IndexFailures {
+    /// Failures that count towards `backoffLimitPerIndex`.
     pub counted: i32,
+    /// Failures that the Pod failure policy ignored.
     pub ignored: i32,
     /// The part of `ignored` that does not lengthen the back-off delay.
     pub disruptions: i32,
 }
 
-impl Failures {
+impl IndexFailures {
     /// Reads the Pod's annotations. Missing or invalid counts are zero.
     pub fn from_pod(pod: &Pod) -> Self {
         let annotations = pod.metadata.annotations.as_ref();
@@ -47,21 +49,21 @@ impl Failures {
         let [counted, ignored, disruptions] =
             [FAILURE_COUNT, IGNORED_FAILURE_COUNT, DISRUPTION_COUNT]
                 .map(|name| number(name).unwrap_or(0));
-        Failures { counted, ignored, disruptions }
+        IndexFailures { counted, ignored, disruptions }
     }
 
     /// Returns the counts for the replacement of this failed Pod.
     pub fn for_replacement(spec: &JobSpec, pod: &Pod) -> Self {
-        let before = Failures::from_pod(pod);
+        let before = IndexFailures::from_pod(pod);
         match failure_policy::evaluate(spec, pod) {
-            Verdict::Ignore => Failures {
+            FailureAction::Ignore => IndexFailures {
                 ignored: before.ignored.saturating_add(1),
                 disruptions: before
                     .disruptions
                     .saturating_add(failure_policy::is_ignored_disruption(spec, pod).into()),
                 ..before
             },
-            _ => Failures { counted: before.counted.saturating_add(1), ..before },
+            _ => IndexFailures { counted: before.counted.saturating_add(1), ..before },
         }
     }
 
@@ -77,30 +79,30 @@ impl Failures {
 /// Returns whether this Pod's failure permanently fails its index.
 pub fn fails_index(spec: &JobSpec, pod: &Pod) -> bool {
     spec.backoff_limit_per_index.is_some_and(|limit| match failure_policy::evaluate(spec, pod) {
-        Verdict::Count | Verdict::FailJob(_) => Failures::from_pod(pod).counted >= limit,
-        Verdict::FailIndex => true,
-        Verdict::Ignore => false,
+        FailureAction::Count | FailureAction::FailJob(_) => IndexFailures::from_pod(pod).counted >= limit,
+        FailureAction::FailIndex => true,
+        FailureAction::Ignore => false,
     })
 }
 
 /// Returns, by index, the failed Pods that keep their finalizer until a replacement inherits their
 /// counts.
-pub fn awaiting_replacement<'a>(
-    progress: &Progress,
+pub fn find_pods_awaiting_replacement<'a>(
+    progress: &IndexProgress,
     uncounted: &[PodSummary<'a>],
     active: &IndexSet,
 ) -> BTreeMap<i32, &'a Pod> {
     let needs_pod = |index: &i32| progress.is_unfinished(*index) && !active.contains(*index);
-    let failed = uncounted.iter().filter(|member| member.failed);
+    let failed = uncounted.iter().filter(|summary| summary.failed);
     let mut ranked: Vec<(i32, u32, Timestamp, &'a str, &'a Pod)> = failed
-        .filter_map(|member| {
-            let index = member.index.filter(needs_pod)?;
+        .filter_map(|summary| {
+            let index = summary.index.filter(needs_pod)?;
             Some((
                 index,
-                Failures::from_pod(member.pod).total(),
-                pods::finish_time(member.pod),
-                member.uid,
-                member.pod,
+                IndexFailures::from_pod(summary.pod).total(),
+                pods::estimate_finish_time(summary.pod),
+                summary.uid,
+                summary.pod,
             ))
         })
         .collect();
@@ -110,32 +112,32 @@ pub fn awaiting_replacement<'a>(
 }
 
 /// Returns the indexes that are in back-off, and the earliest retry time.
-pub fn indexes_in_backoff(
+pub fn find_indexes_in_backoff(
     spec: &JobSpec,
     waiting: &BTreeMap<i32, &Pod>,
     settings: &Settings,
     now: Timestamp,
 ) -> (Vec<i32>, Option<Timestamp>) {
-    let due = |pod: &Pod| {
+    let compute_retry_time = |pod: &Pod| {
         if failure_policy::is_ignored_disruption(spec, pod) {
             return now;
         }
-        let delay = backoff::delay(
-            Failures::from_pod(pod).without_disruptions().saturating_add(1),
+        let delay = backoff::compute_delay(
+            IndexFailures::from_pod(pod).without_disruptions().saturating_add(1),
             settings,
         );
         // The finish time comes from the node's clock. If it is ahead by more than the delay, use
         // the creation time. If that is too, the local clock moved backwards.
-        let finished_at = [pods::finish_time(pod), pods::creation_time(pod)]
+        let finished_at = [pods::estimate_finish_time(pod), pods::creation_time(pod)]
             .into_iter()
             .find(|at| at.duration_since(now) <= delay);
         finished_at
             .map_or(now, |finished_at| finished_at.saturating_add(delay).unwrap_or(Timestamp::MAX))
     };
-    let later: Vec<(i32, Timestamp)> =
-        waiting.iter().map(|(index, pod)| (*index, due(pod))).filter(|(_, at)| *at > now).collect();
-    let earliest = later.iter().map(|(_, at)| *at).min();
-    (later.into_iter().map(|(index, _)| index).collect(), earliest)
+    let delayed: Vec<(i32, Timestamp)> =
+        waiting.iter().map(|(index, pod)| (*index, compute_retry_time(pod))).filter(|(_, at)| *at > now).collect();
+    let earliest = delayed.iter().map(|(_, at)| *at).min();
+    (delayed.into_iter().map(|(index, _)| index).collect(), earliest)
 }
 
 /// Recovers the failure counts of the sorted `indexes` from the remaining Pods.
@@ -147,33 +149,33 @@ pub fn recover_failure_counts(
     spec: &JobSpec,
     indexes: &[i32],
     owned: &[PodSummary<'_>],
-) -> BTreeMap<i32, Failures> {
+) -> BTreeMap<i32, IndexFailures> {
     let candidates = || {
-        owned.iter().filter_map(|member| {
-            Some((member.index.filter(|index| indexes.binary_search(index).is_ok())?, member))
+        owned.iter().filter_map(|summary| {
+            Some((summary.index.filter(|index| indexes.binary_search(index).is_ok())?, summary))
         })
     };
     let is_genuine_failure =
-        |member: &PodSummary<'_>| member.state == State::Failed && !pods::is_deleting(member.pod);
+        |summary: &PodSummary<'_>| summary.state == PodState::Failed && !pods::is_deleting(summary.pod);
     // A deleted Pod may exit successfully without completing its index.
-    let completes = |member: &PodSummary<'_>| {
-        member.state == State::Succeeded && !pods::is_deleting(member.pod)
+    let completes = |summary: &PodSummary<'_>| {
+        summary.state == PodState::Succeeded && !pods::is_deleting(summary.pod)
     };
     let mut final_attempts: BTreeMap<i32, Timestamp> = BTreeMap::new();
-    for (index, member) in candidates().filter(|(_, member)| {
-        completes(member) || (is_genuine_failure(member) && fails_index(spec, member.pod))
+    for (index, summary) in candidates().filter(|(_, summary)| {
+        completes(summary) || (is_genuine_failure(summary) && fails_index(spec, summary.pod))
     }) {
         let newest = final_attempts.entry(index).or_insert(Timestamp::MIN);
-        *newest = pods::creation_time(member.pod).max(*newest);
+        *newest = pods::creation_time(summary.pod).max(*newest);
     }
-    let mut counts: BTreeMap<i32, Failures> = BTreeMap::new();
-    for (index, member) in candidates().filter(|(index, member)| {
-        final_attempts.get(index).is_none_or(|last| pods::creation_time(member.pod) > *last)
+    let mut counts: BTreeMap<i32, IndexFailures> = BTreeMap::new();
+    for (index, summary) in candidates().filter(|(index, summary)| {
+        final_attempts.get(index).is_none_or(|last| pods::creation_time(summary.pod) > *last)
     }) {
-        let failures = if is_genuine_failure(member) {
-            Failures::for_replacement(spec, member.pod)
+        let failures = if is_genuine_failure(summary) {
+            IndexFailures::for_replacement(spec, summary.pod)
         } else {
-            Failures::from_pod(member.pod)
+            IndexFailures::from_pod(summary.pod)
         };
         let highest = counts.entry(index).or_default();
         if failures.total() > highest.total() {
@@ -184,7 +186,7 @@ pub fn recover_failure_counts(
 }
 
 /// Stores the failure counts in a new Pod's annotations.
-pub fn annotate(pod: &mut Pod, failures: Failures) {
+pub fn annotate(pod: &mut Pod, failures: IndexFailures) {
     let annotations = pod.metadata.annotations.get_or_insert_default();
     annotations.insert(FAILURE_COUNT.into(), failures.counted.to_string());
     if failures.ignored > 0 {
@@ -285,7 +287,7 @@ mod tests {
         for (finished, due) in [(103, 113), (106, 116), (3700, 110)] {
             let pod = finished_at(finished);
             assert_eq!(
-                indexes_in_backoff(
+                find_indexes_in_backoff(
                     &spec(Some(1)),
                     &[(0, &pod)].into(),
                     &Settings::default(),
@@ -296,7 +298,7 @@ mod tests {
             );
         }
         assert_eq!(
-            indexes_in_backoff(
+            find_indexes_in_backoff(
                 &spec(Some(1)),
                 &[(0, &finished_at(103))].into(),
                 &Settings::default(),
@@ -321,7 +323,7 @@ mod tests {
             let mut replacement = Pod::default();
             annotate(
                 &mut replacement,
-                Failures::for_replacement(&spec(Some(5)), &pod(counted, ignored, code)),
+                IndexFailures::for_replacement(&spec(Some(5)), &pod(counted, ignored, code)),
             );
             let annotations = replacement.metadata.annotations.unwrap();
             assert_eq!(

@@ -20,7 +20,7 @@ pub struct Plan {
     /// stage creates.
     pub events: Vec<Event>,
     /// Reasons why the Job cannot be reconciled at all.
-    pub problems: Vec<Problem>,
+    pub problems: Vec<UnsupportedField>,
 }
 
 /// One step of a [`Plan`].
@@ -72,7 +72,7 @@ pub struct Event {
 
 /// An unsupported field that causes the Job to be skipped.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Problem {
+pub struct UnsupportedField {
     pub field: String,
     pub message: String,
 }
@@ -94,7 +94,7 @@ impl Plan {
         });
     }
 
-    pub(super) fn write(&mut self, status: &JobStatus, backoff: &BackoffRecord, terminal: bool) {
+    pub(super) fn push_status_write(&mut self, status: &JobStatus, backoff: &BackoffRecord, terminal: bool) {
         self.stages.push(Stage::WriteStatus(Box::new(StatusWrite {
             status: status.clone(),
             backoff: backoff.clone(),

@@ -11,7 +11,7 @@ use crate::ownership::{self, ObjectRef, TRACKING_FINALIZER};
 
 /// The lifecycle state of a Pod.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum State {
+pub enum PodState {
     Active,
     /// Being deleted but not yet in a terminal phase.
     Terminating,
@@ -24,7 +24,7 @@ pub enum State {
 pub struct PodSummary<'a> {
     pub pod: &'a Pod,
     pub uid: &'a str,
-    pub state: State,
+    pub state: PodState,
     /// Active, and its Ready condition is True.
     pub ready: bool,
     /// Counts as failed according to 4.5.
@@ -41,22 +41,22 @@ impl<'a> PodSummary<'a> {
     /// Summarizes `pod`. `adopted` is true if this sync adopts it.
     pub fn new(pod: &'a Pod, adopted: bool, spec: &JobSpec, tracked_state: &TrackedState) -> Self {
         let state = match pods::phase(pod) {
-            "Succeeded" => State::Succeeded,
-            "Failed" => State::Failed,
-            _ if pods::is_deleting(pod) => State::Terminating,
-            _ => State::Active,
+            "Succeeded" => PodState::Succeeded,
+            "Failed" => PodState::Failed,
+            _ if pods::is_deleting(pod) => PodState::Terminating,
+            _ => PodState::Active,
         };
         let uid = ownership::uid(&pod.metadata);
         PodSummary {
             pod,
             uid,
             state,
-            ready: state == State::Active && pods::is_ready(pod),
-            failed: state == State::Failed
-                || (state == State::Terminating && !replacement::only_terminal(spec)),
+            ready: state == PodState::Active && pods::is_ready(pod),
+            failed: state == PodState::Failed
+                || (state == PodState::Terminating && !replacement::requires_terminal_phase(spec)),
             adopted,
             finalizer_removed: tracked_state.finalizers_removed.contains(uid),
-            index: indexed::limit(spec).and_then(|limit| indexed::index_of(pod, limit)),
+            index: indexed::index_limit(spec).and_then(|limit| indexed::parse_pod_index(pod, limit)),
         }
     }
 
@@ -69,7 +69,7 @@ impl<'a> PodSummary<'a> {
 
     /// Returns whether the Pod has finished but still has the tracking finalizer.
     pub fn is_uncounted(&self) -> bool {
-        (self.failed || self.state == State::Succeeded) && self.is_tracked()
+        (self.failed || self.state == PodState::Succeeded) && self.is_tracked()
     }
 
     /// Returns a key that makes plans independent of cache order.
@@ -84,13 +84,13 @@ pub fn sort_key(pod: &Pod) -> (Timestamp, &str) {
 }
 
 /// Collects summaries in `sort_key` order.
-pub fn sorted<'a>(members: impl Iterator<Item = PodSummary<'a>>) -> Vec<PodSummary<'a>> {
-    let mut members: Vec<PodSummary<'a>> = members.collect();
-    members.sort_unstable_by_key(PodSummary::sort_key);
-    members
+pub fn collect_sorted<'a>(summaries: impl Iterator<Item = PodSummary<'a>>) -> Vec<PodSummary<'a>> {
+    let mut summaries: Vec<PodSummary<'a>> = summaries.collect();
+    summaries.sort_unstable_by_key(PodSummary::sort_key);
+    summaries
 }
 
 /// Returns an object reference for each Pod.
-pub fn references(members: &[PodSummary<'_>]) -> Vec<ObjectRef> {
-    members.iter().map(|member| ObjectRef::from_meta(&member.pod.metadata)).collect()
+pub fn to_references(summaries: &[PodSummary<'_>]) -> Vec<ObjectRef> {
+    summaries.iter().map(|summary| ObjectRef::from_meta(&summary.pod.metadata)).collect()
 }

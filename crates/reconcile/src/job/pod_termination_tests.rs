@@ -36,7 +36,7 @@ fn target() -> impl Strategy<Value = TargetState> {
 const IGNORED: i32 = 7;
 
 /// Returns the expected `(succeeded, failed)`.
-fn reference(targets: &[TargetState], policy: bool, only_terminal: bool) -> (i32, i32) {
+fn compute_expected_counts(targets: &[TargetState], policy: bool, only_terminal: bool) -> (i32, i32) {
     let (mut succeeded, mut failed) = (0, 0);
     for target in targets {
         match target {
@@ -102,7 +102,7 @@ proptest! {
         let (succeeded, failed, ..) = cluster.counts();
         prop_assert_eq!(
             (succeeded, failed),
-            reference(&targets, policy, only_terminal),
+            compute_expected_counts(&targets, policy, only_terminal),
             "{:?}",
             cluster.status()
         );

@@ -20,7 +20,8 @@ pub fn is_deleting(pod: &Pod) -> bool {
     pod.metadata.deletion_timestamp.is_some()
 }
 
-/// Whether its node did not admit it. The reasons vary, but the kubelet's message has one prefix.
+/// Returns whether the node rejected the Pod at admission. The reasons vary, but the kubelet's
+/// message always has the same prefix.
 pub fn was_rejected(pod: &Pod) -> bool {
     pod.status
         .as_ref()
@@ -33,13 +34,13 @@ pub fn is_active(pod: &Pod) -> bool {
     !is_deleting(pod) && !has_terminated(pod)
 }
 
-/// Status and transition time of the Ready condition.
+/// Returns the status and transition time of the Ready condition.
 pub fn ready_condition(pod: &Pod) -> Option<(&str, Option<Timestamp>)> {
     let condition = condition(pod, "Ready")?;
     Some((condition.status.as_str(), condition.last_transition_time.as_ref().map(|time| time.0)))
 }
 
-fn statuses(pod: &Pod) -> impl Iterator<Item = &ContainerStatus> {
+fn iter_container_statuses(pod: &Pod) -> impl Iterator<Item = &ContainerStatus> {
     let status = pod.status.as_ref();
     let main = status.and_then(|s| s.container_statuses.as_ref());
     let init = status.and_then(|s| s.init_container_statuses.as_ref());
@@ -62,13 +63,13 @@ pub fn is_settled(pod: &Pod) -> bool {
         && ownership::controller(&pod.metadata).is_some_and(labelled)
 }
 
-/// Restarts of all init and app containers.
-pub fn restarts(pod: &Pod) -> i64 {
-    statuses(pod).map(|status| i64::from(status.restart_count)).sum()
+/// Returns the total restarts of all init and app containers.
+pub fn count_restarts(pod: &Pod) -> i64 {
+    iter_container_statuses(pod).map(|status| i64::from(status.restart_count)).sum()
 }
 
 /// Returns the best available estimate of when the Pod finished (4.7.1).
-pub fn finish_time(pod: &Pod) -> Timestamp {
+pub fn estimate_finish_time(pod: &Pod) -> Timestamp {
     let status = pod.status.as_ref();
     let main = status.and_then(|s| s.container_statuses.as_deref()).unwrap_or_default();
     // Sidecars end after the main containers; other init containers ended long before.
@@ -156,7 +157,7 @@ mod tests {
             });
             let pod: Pod = piecework_codec::from_value(pod).unwrap();
             assert_eq!(
-                finish_time(&pod).to_string(),
+                estimate_finish_time(&pod).to_string(),
                 format!("2026-01-01T00:00:{second:02}Z"),
                 "{main} {init}"
             );

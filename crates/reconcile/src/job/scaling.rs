@@ -9,7 +9,7 @@ use k8s_openapi::api::{batch::v1::JobSpec, core::v1::Pod};
 use super::{
     backoff,
     index_set::IndexSet,
-    indexed::{self, Progress},
+    indexed::{self, IndexProgress},
     per_index,
     pod_summary::PodSummary,
     pods, replacement,
@@ -27,7 +27,7 @@ pub const MAX_TEMPLATE_BYTES_PER_SYNC: usize = 256 << 10;
 
 /// The Pods to create or delete.
 #[derive(Debug, Default)]
-pub struct Changes<'a> {
+pub struct PodChanges<'a> {
     pub delete: Vec<PodSummary<'a>>,
     pub create: Creations,
     /// Creation is blocked by back-off or quota until this time.
@@ -52,9 +52,9 @@ impl Default for Creations {
 }
 
 /// The index state of an Indexed Job.
-pub struct Indexes<'a> {
+pub struct IndexState<'a> {
     /// Includes the Pods first seen in this sync.
-    pub progress: &'a Progress,
+    pub progress: &'a IndexProgress,
     /// Indexes with an active Pod.
     pub active: &'a IndexSet,
     /// Failed Pods awaiting a replacement, or `None` without `backoffLimitPerIndex`.
@@ -67,7 +67,7 @@ pub struct ScalingInput<'a> {
     pub active: &'a [PodSummary<'a>],
     pub terminating: &'a [PodSummary<'a>],
     pub succeeded: i64,
-    pub indexes: Option<Indexes<'a>>,
+    pub indexes: Option<IndexState<'a>>,
     pub backoff: &'a BackoffRecord,
     pub settings: &'a Settings,
     /// See `TrackedState::quota_blocked_until`.
@@ -76,12 +76,12 @@ pub struct ScalingInput<'a> {
 }
 
 /// Computes the Pods to create or delete in this sync.
-pub fn plan_changes<'a>(input: &ScalingInput<'a>) -> Changes<'a> {
+pub fn plan_changes<'a>(input: &ScalingInput<'a>) -> PodChanges<'a> {
     let active = input.active.len();
     if suspend::is_suspended(input.spec) {
         return select_deletions(input.active, None, active);
     }
-    let desired = desired_pods(input.spec, active, input.succeeded);
+    let desired = count_desired_pods(input.spec, active, input.succeeded);
     // With fewer unfinished indexes than Pods, some Pod has an invalid, duplicate or finished index
     // and wastes a slot.
     let surplus = input
@@ -96,45 +96,45 @@ pub fn plan_changes<'a>(input: &ScalingInput<'a>) -> Changes<'a> {
         );
     }
     // With the `Failed` replacement policy, terminating Pods still occupy a slot.
-    let terminating = if replacement::only_terminal(input.spec) { input.terminating } else { &[] };
+    let terminating = if replacement::requires_terminal_phase(input.spec) { input.terminating } else { &[] };
     let missing = desired.saturating_sub(active + terminating.len());
     if missing == 0 {
-        return Changes::default();
+        return PodChanges::default();
     }
     let quota_blocked_until = input.quota_blocked_until.filter(|until| *until > input.now);
     if quota_blocked_until.is_some() {
-        return Changes { delayed_until: quota_blocked_until, ..Changes::default() };
+        return PodChanges { delayed_until: quota_blocked_until, ..PodChanges::default() };
     }
-    let batch = batch_size(input.spec, missing);
+    let batch = compute_batch_size(input.spec, missing);
     let waiting = input.indexes.as_ref().and_then(|indexes| indexes.waiting);
     if waiting.is_none()
-        && let Some(until) = backoff::retry_at(input.backoff, input.settings, input.now)
+        && let Some(until) = backoff::compute_retry_time(input.backoff, input.settings, input.now)
     {
-        return Changes { delayed_until: Some(until), ..Changes::default() };
+        return PodChanges { delayed_until: Some(until), ..PodChanges::default() };
     }
     let Some(indexes) = input.indexes.as_ref() else {
-        return Changes {
+        return PodChanges {
             create: Creations::Identical(batch),
             truncated: missing > batch,
-            ..Changes::default()
+            ..PodChanges::default()
         };
     };
     // Back-off is per index, so other indexes can use the slot meanwhile (4.9.2).
     let (backing_off, delayed_until) = waiting
         .map(|waiting| {
-            per_index::indexes_in_backoff(input.spec, waiting, input.settings, input.now)
+            per_index::find_indexes_in_backoff(input.spec, waiting, input.settings, input.now)
         })
         .unwrap_or_default();
     let busy = indexes
         .active
-        .with(terminating.iter().filter_map(|member| member.index).chain(backing_off));
-    let create = indexes.progress.pending(&busy, batch);
+        .union(terminating.iter().filter_map(|summary| summary.index).chain(backing_off));
+    let create = indexes.progress.find_pending(&busy, batch);
     let truncated = missing > batch && create.len() == batch;
-    Changes { truncated, create: Creations::Indexes(create), delayed_until, ..Changes::default() }
+    PodChanges { truncated, create: Creations::Indexes(create), delayed_until, ..PodChanges::default() }
 }
 
 /// Returns how many of the missing Pods to create in this sync.
-fn batch_size(spec: &JobSpec, missing: usize) -> usize {
+fn compute_batch_size(spec: &JobSpec, missing: usize) -> usize {
     if missing <= 1 {
         return missing;
     }
@@ -142,7 +142,7 @@ fn batch_size(spec: &JobSpec, missing: usize) -> usize {
     missing.min((MAX_TEMPLATE_BYTES_PER_SYNC / bytes).clamp(1, MAX_PODS_PER_SYNC))
 }
 
-fn desired_pods(spec: &JobSpec, active: usize, succeeded: i64) -> usize {
+fn count_desired_pods(spec: &JobSpec, active: usize, succeeded: i64) -> usize {
     let parallelism = i64::from(spec.parallelism.unwrap_or(1)).max(0);
     let desired = match spec.completions {
         // A work queue neither creates nor deletes Pods after its first success.
@@ -157,11 +157,11 @@ fn desired_pods(spec: &JobSpec, active: usize, succeeded: i64) -> usize {
 /// there are `count`.
 fn select_deletions<'a>(
     active: &[PodSummary<'a>],
-    surplus: Option<&Progress>,
+    surplus: Option<&IndexProgress>,
     count: usize,
-) -> Changes<'a> {
+) -> PodChanges<'a> {
     let mut order = active.to_vec();
-    order.sort_by_cached_key(removal_rank);
+    order.sort_by_cached_key(rank_for_removal);
     let (mut victims, kept) = match surplus {
         Some(progress) => indexed::partition_surplus(order, progress),
         None => (Vec::new(), order),
@@ -170,7 +170,7 @@ fn select_deletions<'a>(
     victims.extend(kept.into_iter().take(additional));
     let truncated = victims.len() > MAX_PODS_PER_SYNC;
     victims.truncate(MAX_PODS_PER_SYNC);
-    Changes { truncated, delete: victims, ..Changes::default() }
+    PodChanges { truncated, delete: victims, ..PodChanges::default() }
 }
 
 /// Returns a key that sorts Pods for deletion.
@@ -178,8 +178,8 @@ fn select_deletions<'a>(
 /// Untracked Pods come first, since their deletion was interrupted and they would never be counted.
 /// Then come unassigned, Pending, unready, recently ready, often restarted and newer Pods. The UID
 /// breaks ties.
-fn removal_rank<'a>(member: &PodSummary<'a>) -> impl Ord + use<'a> {
-    let pod = member.pod;
+fn rank_for_removal<'a>(summary: &PodSummary<'a>) -> impl Ord + use<'a> {
+    let pod = summary.pod;
     let assigned = pod
         .spec
         .as_ref()
@@ -193,14 +193,14 @@ fn removal_rank<'a>(member: &PodSummary<'a>) -> impl Ord + use<'a> {
         pods::ready_condition(pod).filter(|(status, _)| *status == "True").map(|(_, since)| since);
     let newest_first = std::cmp::Reverse;
     (
-        member.is_tracked(),
+        summary.is_tracked(),
         assigned,
         phase,
         ready_since.is_some(),
         newest_first(ready_since.flatten()),
-        std::cmp::Reverse(pods::restarts(pod)),
+        std::cmp::Reverse(pods::count_restarts(pod)),
         std::cmp::Reverse(pods::creation_time(pod)),
-        member.uid,
+        summary.uid,
     )
 }
 
@@ -229,7 +229,7 @@ mod tests {
             let spec =
                 JobSpec { completions, parallelism: Some(parallelism), ..JobSpec::default() };
             assert_eq!(
-                desired_pods(&spec, active, succeeded),
+                count_desired_pods(&spec, active, succeeded),
                 desired,
                 "{completions:?} {parallelism} {active} {succeeded}"
             );
@@ -258,10 +258,10 @@ mod tests {
             pod("half removed", "n", "Running", 0),
         ];
         let (spec, state) = (JobSpec::default(), TrackedState::default());
-        let members: Vec<PodSummary<'_>> =
+        let summaries: Vec<PodSummary<'_>> =
             pods.iter().map(|pod| PodSummary::new(pod, false, &spec, &state)).collect();
         let order: Vec<&str> =
-            select_deletions(&members, None, 5).delete.iter().map(|member| member.uid).collect();
+            select_deletions(&summaries, None, 5).delete.iter().map(|summary| summary.uid).collect();
         assert_eq!(order, ["half removed", "unbound", "pending", "new", "old"]);
     }
 }

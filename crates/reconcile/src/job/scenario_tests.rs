@@ -176,7 +176,7 @@ fn terminating_pods_and_pods_of_others_are_not_adopted() {
     orphan.metadata.deletion_timestamp = Some(Time(cluster.now));
     cluster.create(orphan.clone());
     orphan.metadata.deletion_timestamp = None;
-    orphan.metadata.owner_references = Some(vec![claim::owner_reference(&cluster.job)]);
+    orphan.metadata.owner_references = Some(vec![claim::build_owner_reference(&cluster.job)]);
     orphan.metadata.owner_references.as_mut().unwrap()[0].uid = "other-uid".into();
     cluster.create(orphan);
     cluster.observe_all();

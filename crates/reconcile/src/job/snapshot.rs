@@ -6,18 +6,19 @@ use k8s_openapi::api::core::v1::Pod;
 
 use super::{
     backoff,
-    failure_policy::{self, Verdict},
+    failure_policy::{self, FailureAction},
     index_set::IndexSet,
-    indexed::{self, Progress},
+    indexed::{self, IndexProgress},
     outcome, per_index,
-    pod_summary::{self, PodSummary, State},
+    pod_summary::{self, PodSummary, PodState},
     pods,
     state::BackoffRecord,
     sync::JobSync,
 };
 use crate::ownership;
 
-pub(super) struct Snapshot<'a> {
+/// A Job's Pods, grouped by state, and its counters including the Pods not yet in the status.
+pub(super) struct JobSnapshot<'a> {
     pub active: Vec<PodSummary<'a>>,
     pub terminating: Vec<PodSummary<'a>>,
     /// UIDs already in `status.uncountedTerminatedPods`.
@@ -25,7 +26,7 @@ pub(super) struct Snapshot<'a> {
     /// Finished Pods that still have the finalizer.
     pub uncounted: Vec<PodSummary<'a>>,
     /// The progress of an Indexed Job, including the uncounted Pods.
-    pub progress: Option<Progress>,
+    pub progress: Option<IndexProgress>,
     pub succeeded: i64,
     /// Failures that count towards `backoffLimit`.
     pub failed: i64,
@@ -35,34 +36,35 @@ pub(super) struct Snapshot<'a> {
     pub waiting: Option<BTreeMap<i32, &'a Pod>>,
 }
 
-impl<'a> Snapshot<'a> {
+impl<'a> JobSnapshot<'a> {
+    /// Classifies the Pods of `sync` and computes the resulting counters and back-off.
     pub fn new(sync: &JobSync<'a>) -> Self {
         let tally = &sync.tally;
         let in_state = |state| -> Vec<PodSummary<'a>> {
-            sync.owned.iter().copied().filter(|member| member.state == state).collect()
+            sync.owned.iter().copied().filter(|summary| summary.state == state).collect()
         };
-        let (active, terminating) = (in_state(State::Active), in_state(State::Terminating));
+        let (active, terminating) = (in_state(PodState::Active), in_state(PodState::Terminating));
         let recorded_uids = tally.uncounted_uids();
         let uncounted =
-            pod_summary::sorted(sync.owned.iter().copied().filter(PodSummary::is_uncounted));
+            pod_summary::collect_sorted(sync.owned.iter().copied().filter(PodSummary::is_uncounted));
         let ending = outcome::from_conditions(&sync.status).is_some();
         let progress = tally
             .progress
             .as_ref()
             .map(|stored| stored.with_pods(sync.spec, &uncounted, &tally.uncounted_failed, ending));
-        let fresh = uncounted.iter().filter(|member| {
-            !recorded_uids.contains(member.uid) && (progress.is_none() || member.index.is_some())
+        let fresh = uncounted.iter().filter(|summary| {
+            !recorded_uids.contains(summary.uid) && (progress.is_none() || summary.index.is_some())
         });
         // Indexed successes are recorded by index. Treating one as new while its finalizer remains
         // would reset the back-off on every sync.
-        let is_recorded = |member: &PodSummary<'_>| {
-            let stored = tally.progress.as_ref().zip(member.index);
-            pods::has_succeeded(member.pod)
+        let is_recorded = |summary: &PodSummary<'_>| {
+            let stored = tally.progress.as_ref().zip(summary.index);
+            pods::has_succeeded(summary.pod)
                 && stored.is_some_and(|(stored, index)| stored.completed.contains(index))
         };
-        let fresh = fresh.filter(|member| !is_recorded(member));
+        let fresh = fresh.filter(|summary| !is_recorded(summary));
         let (mut new_failed, new_succeeded): (Vec<&Pod>, Vec<&Pod>) =
-            fresh.map(|member| member.pod).partition(|pod| !pods::has_succeeded(pod));
+            fresh.map(|summary| summary.pod).partition(|pod| !pods::has_succeeded(pod));
         let succeeded = match &progress {
             Some(progress) => progress.completed.len(),
             None => {
@@ -71,7 +73,7 @@ impl<'a> Snapshot<'a> {
         };
         let ignored = new_failed
             .iter()
-            .filter(|pod| failure_policy::evaluate(sync.spec, pod) == Verdict::Ignore);
+            .filter(|pod| failure_policy::evaluate(sync.spec, pod) == FailureAction::Ignore);
         let ignored: BTreeSet<String> =
             ignored.map(|pod| ownership::uid(&pod.metadata).to_owned()).collect();
         let failed =
@@ -84,7 +86,7 @@ impl<'a> Snapshot<'a> {
                 new_failed.retain(|pod| !failure_policy::is_ignored_disruption(sync.spec, pod));
                 BackoffRecord {
                     ignored,
-                    ..backoff::next_record(
+                    ..backoff::compute_next_record(
                         &sync.state.backoff,
                         &new_failed,
                         &new_succeeded,
@@ -95,14 +97,14 @@ impl<'a> Snapshot<'a> {
             // Per-index back-off is tracked in Pod annotations (4.7.4).
             Some(_) => sync.state.backoff.clone(),
         };
-        let active_indexes = indexed::indexes(&active);
+        let active_indexes = indexed::collect_indexes(&active);
         let waiting = match &progress {
             Some(progress) if sync.spec.backoff_limit_per_index.is_some() => {
-                Some(per_index::awaiting_replacement(progress, &uncounted, &active_indexes))
+                Some(per_index::find_pods_awaiting_replacement(progress, &uncounted, &active_indexes))
             }
             _ => None,
         };
-        Snapshot {
+        JobSnapshot {
             active,
             terminating,
             recorded_uids,

@@ -29,13 +29,15 @@ pub const RESET_WINDOW: SignedDuration = BACKOFF_BASE;
 /// Job controller settings.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Settings {
+    /// The delay after the first failure.
     pub backoff_base: SignedDuration,
+    /// The maximum delay between retries.
     pub backoff_cap: SignedDuration,
     /// The `spec.managedBy` value that selects this controller.
     pub managed_by: String,
     /// Whether to also handle Jobs without `spec.managedBy`. False if the cluster has its own Job
     /// controller.
-    pub unmanaged: bool,
+    pub handles_unmanaged_jobs: bool,
 }
 
 impl Default for Settings {
@@ -44,7 +46,7 @@ impl Default for Settings {
             backoff_base: BACKOFF_BASE,
             backoff_cap: BACKOFF_CAP,
             managed_by: super::BUILTIN_MANAGER.to_owned(),
-            unmanaged: true,
+            handles_unmanaged_jobs: true,
         }
     }
 }
@@ -72,7 +74,7 @@ pub struct TrackedState {
     pub settings: Settings,
     pub backoff: BackoffRecord,
     /// Requested creations not yet observed in the cache.
-    pub creations: u32,
+    pub pending_creations: u32,
     /// Additional creations whose outcome is unknown.
     pub uncertain_creations: u32,
     /// Whether the API server rejected any of the latest creations.
@@ -81,7 +83,7 @@ pub struct TrackedState {
     /// controller, which watches quotas.
     pub quota_blocked_until: Option<Timestamp>,
     /// UIDs of Pods whose requested deletion has not been observed yet.
-    pub deletions: BTreeSet<String>,
+    pub pending_deletions: BTreeSet<String>,
     /// When creations or deletions were last requested.
     pub expected_since: Option<Timestamp>,
     /// UIDs of Pods whose finalizer is gone although the cache may still show it.
@@ -95,13 +97,14 @@ pub struct TrackedState {
     /// Whether many other Jobs are being reconciled. Maintained by the controller.
     pub is_under_load: bool,
     /// UID of the Job this controller finished, until the cache shows it.
-    pub finished: Option<String>,
+    pub finished_job_uid: Option<String>,
 }
 
 /// An input to [`TrackedState::record`]. Requests are recorded before they are sent, so that their
 /// watch events cannot arrive first.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Observation {
+    /// Create requests are about to be sent.
     CreationsRequested {
         count: u32,
         at: Timestamp,
@@ -117,10 +120,12 @@ pub enum Observation {
         count: u32,
         at: Timestamp,
     },
+    /// A delete request is about to be sent.
     DeletionRequested {
         pod_uid: String,
         at: Timestamp,
     },
+    /// A delete request failed, so no watch event is expected.
     DeletionFailed {
         pod_uid: String,
     },
@@ -137,6 +142,7 @@ pub enum Observation {
     FinalizerRemovalSeen {
         pod_uid: String,
     },
+    /// A status update succeeded. `terminal` is true if it finished the Job.
     StatusWritten {
         job_uid: String,
         resource_version: String,
@@ -160,35 +166,35 @@ impl TrackedState {
                     self.status_deferred_since = Some(at);
                 }
                 self.restart_expectations(at);
-                self.creations += count;
+                self.pending_creations += count;
                 self.creation_rejected = false;
             }
-            Observation::PodSeen if self.creations > 0 => self.creations -= 1,
+            Observation::PodSeen if self.pending_creations > 0 => self.pending_creations -= 1,
             Observation::PodSeen => {
                 self.uncertain_creations = self.uncertain_creations.saturating_sub(1)
             }
             Observation::CreationsUncertain { count, at } => {
                 // The cache may have shown them already.
-                self.uncertain_creations = count.min(self.creations);
-                self.creations -= self.uncertain_creations;
+                self.uncertain_creations = count.min(self.pending_creations);
+                self.pending_creations -= self.uncertain_creations;
                 self.expected_since = Some(at);
             }
             Observation::CreationsFailed { count } => {
-                self.creations = self.creations.saturating_sub(count);
+                self.pending_creations = self.pending_creations.saturating_sub(count);
                 self.creation_rejected = true;
             }
             Observation::DeletionRequested { pod_uid, at } => {
                 self.status_deferred_since = None;
                 self.restart_expectations(at);
-                self.deletions.insert(pod_uid);
+                self.pending_deletions.insert(pod_uid);
             }
             Observation::DeletionFailed { pod_uid } => {
-                self.deletions.remove(&pod_uid);
+                self.pending_deletions.remove(&pod_uid);
             }
             Observation::DeletionSeen { pod_uid, at } => {
                 // Only external deletions reset the back-off. Our own (scaling down, finishing) do
                 // not reflect the Job's health.
-                if !self.deletions.remove(&pod_uid) && !self.another_failed_around(&pod_uid, at) {
+                if !self.pending_deletions.remove(&pod_uid) && !self.has_other_recent_failure(&pod_uid, at) {
                     self.backoff = BackoffRecord::default();
                 }
             }
@@ -203,7 +209,7 @@ impl TrackedState {
                 self.backoff = if terminal { BackoffRecord::default() } else { backoff };
                 self.written_revision = resource_version.parse().ok().or(self.written_revision);
                 if terminal {
-                    self.finished = Some(job_uid);
+                    self.finished_job_uid = Some(job_uid);
                 }
             }
         }
@@ -223,12 +229,12 @@ impl TrackedState {
             .replace(at)
             .is_some_and(|since| at.duration_since(since) >= EXPECTATION_TIMEOUT)
         {
-            self.creations = 0;
-            self.deletions.clear();
+            self.pending_creations = 0;
+            self.pending_deletions.clear();
         }
     }
 
-    fn another_failed_around(&self, pod_uid: &str, at: Timestamp) -> bool {
+    fn has_other_recent_failure(&self, pod_uid: &str, at: Timestamp) -> bool {
         self.backoff.last.as_ref().is_some_and(|last| {
             last.pod_uid != pod_uid && at.duration_since(last.at) < RESET_WINDOW
         })
@@ -239,16 +245,16 @@ impl TrackedState {
         let is_outdated = ownership::revision(&job.metadata)
             .zip(self.written_revision)
             .is_some_and(|(cached, written_revision)| cached < written_revision);
-        is_outdated || self.finished.as_deref() == Some(ownership::uid(&job.metadata))
+        is_outdated || self.finished_job_uid.as_deref() == Some(ownership::uid(&job.metadata))
     }
 
-    /// Returns how long to postpone the sync while the caches lag behind this controller's writes
-    /// (4.2, and the stale-cache rule of Kubernetes 1.36).
+    /// Returns the time until which the sync is postponed because the caches lag behind this
+    /// controller's writes (4.2, and the stale-cache rule of Kubernetes 1.36).
     pub fn postponed_until(&self, job: &Job, now: Timestamp) -> Option<Timestamp> {
         if self.is_cache_stale(job) {
             return Some(now.saturating_add(EXPECTATION_TIMEOUT).unwrap_or(Timestamp::MAX));
         }
-        let timeout = match self.creations > 0 || !self.deletions.is_empty() {
+        let timeout = match self.pending_creations > 0 || !self.pending_deletions.is_empty() {
             true => EXPECTATION_TIMEOUT,
             false if self.uncertain_creations > 0 => UNCERTAIN_CREATION_TIMEOUT,
             false => return None,
@@ -260,17 +266,17 @@ impl TrackedState {
 
 /// Converts a Pod cache update into observations. `new` is `None` for a removed Pod. Deletions are
 /// timestamped with `now`.
-pub fn observations(old: Option<&Pod>, new: Option<&Pod>, now: Timestamp) -> Vec<Observation> {
+pub fn derive_observations(old: Option<&Pod>, new: Option<&Pod>, now: Timestamp) -> Vec<Observation> {
     let Some(pod) = new.or(old) else { return Vec::new() };
     let pod_uid = ownership::uid(&pod.metadata).to_owned();
-    let tracked = |pod: Option<&Pod>| {
+    let is_tracked = |pod: Option<&Pod>| {
         pod.is_some_and(|pod| ownership::has_finalizer(&pod.metadata, TRACKING_FINALIZER))
     };
     let mut observations = Vec::new();
     if old.is_none() {
         observations.push(Observation::PodSeen);
     }
-    if !tracked(new) {
+    if !is_tracked(new) {
         observations.push(Observation::FinalizerRemovalSeen { pod_uid: pod_uid.clone() });
     }
     let is_deleted = |pod: Option<&Pod>| pod.is_none_or(pods::is_deleting);

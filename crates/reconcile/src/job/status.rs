@@ -18,7 +18,7 @@ impl PlannedStatus {
     ) {
         if self.0 != *status {
             self.0 = status.clone();
-            plan.write(status, backoff, terminal);
+            plan.push_status_write(status, backoff, terminal);
         }
     }
 }

@@ -2,16 +2,16 @@
 
 use k8s_openapi::api::batch::v1::{JobSpec, SuccessPolicyRule};
 
-use super::{index_set::IndexSet, indexed::Progress};
+use super::{index_set::IndexSet, indexed::IndexProgress};
 
 /// Returns the index of the first satisfied rule. No rule matches until an index has completed.
-pub fn find_matching_rule(spec: &JobSpec, progress: &Progress) -> Option<usize> {
+pub fn find_matching_rule(spec: &JobSpec, progress: &IndexProgress) -> Option<usize> {
     let rules = &spec.success_policy.as_ref()?.rules;
     (!progress.completed.is_empty())
         .then(|| rules.iter().position(|rule| is_satisfied(rule, progress)))?
 }
 
-fn is_satisfied(rule: &SuccessPolicyRule, progress: &Progress) -> bool {
+fn is_satisfied(rule: &SuccessPolicyRule, progress: &IndexProgress) -> bool {
     let count = rule.succeeded_count.map(i64::from);
     match (&rule.succeeded_indexes, count) {
         (Some(text), count) => {
@@ -60,7 +60,7 @@ mod tests {
                 "template": {},
             }))
             .unwrap();
-            let mut progress = Progress::from_status(&spec, &Default::default()).unwrap();
+            let mut progress = IndexProgress::from_status(&spec, &Default::default()).unwrap();
             progress.completed = IndexSet::parse(completed, 6);
             assert_eq!(find_matching_rule(&spec, &progress), expected, "{rules} {completed}");
         }

@@ -3,17 +3,17 @@
 
 use k8s_openapi::api::batch::v1::JobSpec;
 
-use super::plan::Problem;
+use super::plan::UnsupportedField;
 
 /// Returns one problem for each unsupported field that is set.
-pub fn problems(spec: &JobSpec) -> Vec<Problem> {
+pub fn find_unsupported_fields(spec: &JobSpec) -> Vec<UnsupportedField> {
     let mut fields = Vec::new();
     if spec.scheduling.is_some() {
         fields.push("spec.scheduling");
     }
     fields
         .into_iter()
-        .map(|field| Problem {
+        .map(|field| UnsupportedField {
             field: field.into(),
             message: format!("{field}: this version of the Job controller does not implement it"),
         })

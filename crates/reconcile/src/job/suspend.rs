@@ -6,7 +6,7 @@ use k8s_openapi::{
     api::batch::v1::{JobSpec, JobStatus},
     apimachinery::pkg::apis::meta::v1::Time,
 };
-use piecework_api::time::whole_seconds;
+use piecework_api::time::truncate_to_seconds;
 
 use super::conditions;
 
@@ -15,7 +15,8 @@ pub fn is_suspended(spec: &JobSpec) -> bool {
     spec.suspend == Some(true)
 }
 
-/// Sets the Suspended condition; returns (reason, message) of the Event when it changed.
+/// Updates the `Suspended` condition and the start time. If the condition changed, returns the
+/// reason and message of the Event to emit.
 pub fn update(
     spec: &JobSpec,
     status: &mut JobStatus,
@@ -38,7 +39,7 @@ pub fn update(
     // The start time may only change if the condition was `True`.
     if conditions::find_true(status, conditions::SUSPENDED).is_some() {
         conditions::set(status, conditions::SUSPENDED, "False", "JobResumed", "Job resumed", now);
-        status.start_time = Some(Time(whole_seconds(now)));
+        status.start_time = Some(Time(truncate_to_seconds(now)));
         return Some(("Resumed", "Job resumed"));
     }
     None

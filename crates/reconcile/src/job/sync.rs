@@ -14,21 +14,22 @@ use k8s_openapi::{
     },
     apimachinery::pkg::apis::meta::v1::Time,
 };
-use piecework_api::time::whole_seconds;
+use piecework_api::time::truncate_to_seconds;
 
 use super::{
     Plan, Stage, TrackedState, backoff, coalescing, count,
-    count::Tally,
+    count::PodTally,
     creation,
-    outcome::{self, Outcome},
-    pod_summary::{self, PodSummary, State},
+    outcome::{self, JobOutcome},
+    pod_summary::{self, PodSummary, PodState},
     scaling,
-    snapshot::Snapshot,
+    snapshot::JobSnapshot,
     status::{self, PlannedStatus},
     suspend,
 };
 use crate::ownership;
 
+/// The working state of one sync, which accumulates a [`Plan`].
 pub(super) struct JobSync<'a> {
     job: &'a Job,
     pub spec: &'a JobSpec,
@@ -38,7 +39,7 @@ pub(super) struct JobSync<'a> {
     deleting: bool,
     /// Pod counts after the stages planned so far.
     live: LiveCounts,
-    pub tally: Tally,
+    pub tally: PodTally,
     /// The desired status.
     pub status: JobStatus,
     planned_status: PlannedStatus,
@@ -58,9 +59,9 @@ struct LiveCounts {
 
 /// The decision made in this sync.
 #[derive(Default)]
-struct Decision {
+struct SyncDecision {
     /// `None` if the Job keeps running.
-    outcome: Option<Outcome>,
+    outcome: Option<JobOutcome>,
     creations: Vec<Pod>,
     /// UIDs of surplus Pods that are deleted without being counted.
     surplus_uids: BTreeSet<String>,
@@ -69,6 +70,7 @@ struct Decision {
 }
 
 impl<'a> JobSync<'a> {
+    /// Starts a sync of the `owned` Pods. `plan` holds the adoptions and releases planned so far.
     pub fn new(
         job: &'a Job,
         spec: &'a JobSpec,
@@ -80,11 +82,11 @@ impl<'a> JobSync<'a> {
         let stored = status::normalize(job.status.clone().unwrap_or_default());
         let mut status = stored.clone();
         if status.start_time.is_none() && !suspend::is_suspended(spec) {
-            status.start_time = Some(Time(whole_seconds(
+            status.start_time = Some(Time(truncate_to_seconds(
                 state.status_deferred_since.map_or(now, |since| since.min(now)),
             )));
         }
-        let count = |pod_state| owned.iter().filter(|member| member.state == pod_state).count();
+        let count = |pod_state| owned.iter().filter(|summary| summary.state == pod_state).count();
         JobSync {
             job,
             spec,
@@ -93,11 +95,11 @@ impl<'a> JobSync<'a> {
             owned,
             deleting: job.metadata.deletion_timestamp.is_some(),
             live: LiveCounts {
-                active: count(State::Active),
-                ready: owned.iter().filter(|member| member.ready).count(),
-                terminating: count(State::Terminating),
+                active: count(PodState::Active),
+                ready: owned.iter().filter(|summary| summary.ready).count(),
+                terminating: count(PodState::Terminating),
             },
-            tally: Tally::from_status(spec, &status),
+            tally: PodTally::from_status(spec, &status),
             status,
             planned_status: PlannedStatus(stored),
             recorded: false,
@@ -105,8 +107,9 @@ impl<'a> JobSync<'a> {
         }
     }
 
+    /// Completes and returns the plan.
     pub fn run(mut self) -> Plan {
-        let snapshot = Snapshot::new(&self);
+        let snapshot = JobSnapshot::new(&self);
         let decided = outcome::decide(
             self.spec,
             &self.status,
@@ -126,16 +129,16 @@ impl<'a> JobSync<'a> {
             );
             return self.plan;
         }
-        let all_counted = self.count(&snapshot, &decision);
-        self.write(&snapshot, decision, all_counted);
+        let all_counted = self.count_finished_pods(&snapshot, &decision);
+        self.finish_plan(&snapshot, decision, all_counted);
         self.plan
     }
 
     /// A status write can only be deferred if the sync does nothing but create Pods.
     fn status_deferred_until(
         &self,
-        snapshot: &Snapshot<'a>,
-        decision: &Decision,
+        snapshot: &JobSnapshot<'a>,
+        decision: &SyncDecision,
     ) -> Option<Timestamp> {
         if decision.outcome.is_some()
             || decision.event.is_some()
@@ -157,7 +160,7 @@ impl<'a> JobSync<'a> {
     }
 
     /// Records the outcome and deletes the active Pods.
-    fn stop_pods(&mut self, snapshot: &Snapshot<'a>, outcome: Outcome) -> Decision {
+    fn stop_pods(&mut self, snapshot: &JobSnapshot<'a>, outcome: JobOutcome) -> SyncDecision {
         if !snapshot.active.is_empty() {
             // Store the outcome first. Otherwise a later sync could mistake the terminating Pods
             // for failures and decide differently.
@@ -175,14 +178,14 @@ impl<'a> JobSync<'a> {
                 false,
             );
         }
-        self.delete(&pod_summary::sorted(snapshot.active.iter().copied()), false);
-        Decision { outcome: Some(outcome), ..Decision::default() }
+        self.plan_deletions(&pod_summary::collect_sorted(snapshot.active.iter().copied()), false);
+        SyncDecision { outcome: Some(outcome), ..SyncDecision::default() }
     }
 
     /// Scales a Job that has no outcome yet, and completes it if enough Pods have succeeded.
-    fn continue_job(&mut self, snapshot: &Snapshot<'a>) -> Decision {
-        let deadline = outcome::deadline(self.spec, &self.status);
-        let mut decision = if self.deleting { Decision::default() } else { self.scale(snapshot) };
+    fn continue_job(&mut self, snapshot: &JobSnapshot<'a>) -> SyncDecision {
+        let deadline = outcome::compute_deadline(self.spec, &self.status);
+        let mut decision = if self.deleting { SyncDecision::default() } else { self.scale(snapshot) };
         let done = match self.spec.completions {
             None => snapshot.succeeded > 0 && self.live.active == 0,
             Some(completions) => {
@@ -192,7 +195,7 @@ impl<'a> JobSync<'a> {
         // A work queue that is paused or still has Pods to create is not done; creations are empty
         // after a success.
         if done && decision.creations.is_empty() {
-            decision.outcome = Some(Outcome::completions_reached());
+            decision.outcome = Some(JobOutcome::completions_reached());
             return decision;
         }
         if !self.deleting {
@@ -204,14 +207,14 @@ impl<'a> JobSync<'a> {
         decision
     }
 
-    fn scale(&mut self, snapshot: &Snapshot<'a>) -> Decision {
-        let settings = backoff::settings_for_job(self.job, &self.state.settings);
+    fn scale(&mut self, snapshot: &JobSnapshot<'a>) -> SyncDecision {
+        let settings = backoff::resolve_settings(self.job, &self.state.settings);
         let changes = scaling::plan_changes(&scaling::ScalingInput {
             spec: self.spec,
             active: &snapshot.active,
             terminating: &snapshot.terminating,
             succeeded: snapshot.succeeded,
-            indexes: snapshot.progress.as_ref().map(|progress| scaling::Indexes {
+            indexes: snapshot.progress.as_ref().map(|progress| scaling::IndexState {
                 progress,
                 active: &snapshot.active_indexes,
                 waiting: snapshot.waiting.as_ref(),
@@ -225,36 +228,36 @@ impl<'a> JobSync<'a> {
         // triggers.
         let adopts = self.plan.stages.iter().any(|stage| matches!(stage, Stage::AdoptPods(_)));
         let surplus = if adopts { Vec::new() } else { changes.delete };
-        self.delete(&surplus, true);
+        self.plan_deletions(&surplus, true);
         if let Some(until) = changes.delayed_until {
             self.plan.requeue(until);
         }
         if changes.truncated {
             self.plan.requeue(self.now);
         }
-        Decision {
+        SyncDecision {
             creations: creation::build_pods(
                 self.job,
                 &changes.create,
                 snapshot.waiting.as_ref(),
                 self.owned,
             ),
-            surplus_uids: surplus.iter().map(|member| member.uid.to_owned()).collect(),
-            ..Decision::default()
+            surplus_uids: surplus.iter().map(|summary| summary.uid.to_owned()).collect(),
+            ..SyncDecision::default()
         }
     }
 
     /// Counts recorded Pods whose finalizer is gone, then newly finished ones (4.10). Returns
     /// `false` if the batch limit was reached.
-    fn count(&mut self, snapshot: &Snapshot<'a>, decision: &Decision) -> bool {
-        let tracked = |member: &PodSummary<'_>| {
-            !decision.surplus_uids.contains(member.uid) && member.is_tracked()
+    fn count_finished_pods(&mut self, snapshot: &JobSnapshot<'a>, decision: &SyncDecision) -> bool {
+        let is_tracked = |summary: &PodSummary<'_>| {
+            !decision.surplus_uids.contains(summary.uid) && summary.is_tracked()
         };
         let recorded_pods = self
             .owned
             .iter()
-            .filter(|member| snapshot.recorded_uids.contains(member.uid) && tracked(member));
-        let still_tracked: BTreeSet<&str> = recorded_pods.map(|member| member.uid).collect();
+            .filter(|summary| snapshot.recorded_uids.contains(summary.uid) && is_tracked(summary));
+        let still_tracked: BTreeSet<&str> = recorded_pods.map(|summary| summary.uid).collect();
         self.tally.flush(|uid| still_tracked.contains(uid));
         if let (Some(stored), Some(progress)) = (self.tally.progress.as_mut(), &snapshot.progress) {
             stored.failed = progress.failed.clone();
@@ -262,7 +265,7 @@ impl<'a> JobSync<'a> {
         // A finishing Job untracks all Pods. Otherwise only finished Pods are untracked, except
         // those whose failure count awaits a replacement (4.9.2).
         let candidates = if self.deleting || decision.outcome.is_some() {
-            pod_summary::sorted(self.owned.iter().copied().filter(tracked))
+            pod_summary::collect_sorted(self.owned.iter().copied().filter(is_tracked))
         } else {
             let waiting: BTreeSet<&str> = snapshot
                 .waiting
@@ -274,7 +277,7 @@ impl<'a> JobSync<'a> {
                 .uncounted
                 .iter()
                 .copied()
-                .filter(|member| !waiting.contains(member.uid))
+                .filter(|summary| !waiting.contains(summary.uid))
                 .collect()
         };
         let recorded =
@@ -291,7 +294,7 @@ impl<'a> JobSync<'a> {
             if self.planned_status.0 == self.status && snapshot.backoff != self.state.backoff {
                 // An ignored failure does not change the status, but the write commits the back-off
                 // record before the finalizer is removed.
-                self.plan.write(&self.status, &snapshot.backoff, false);
+                self.plan.push_status_write(&self.status, &snapshot.backoff, false);
             }
             self.planned_status.write_if_changed(
                 &mut self.plan,
@@ -310,9 +313,9 @@ impl<'a> JobSync<'a> {
     }
 
     /// Plans the status write, Events and Pod creations.
-    fn write(&mut self, snapshot: &Snapshot<'a>, decision: Decision, all_counted: bool) {
+    fn finish_plan(&mut self, snapshot: &JobSnapshot<'a>, decision: SyncDecision, all_counted: bool) {
         let is_drained = all_counted
-            && self.tally.uncounted() == 0
+            && self.tally.uncounted_len() == 0
             && self.live.terminating == 0
             && self.live.active == 0;
         let terminal = decision.outcome.filter(|_| is_drained);
@@ -352,28 +355,28 @@ impl<'a> JobSync<'a> {
         }
     }
 
-    fn delete(&mut self, victims: &[PodSummary<'_>], uncounted: bool) {
+    fn plan_deletions(&mut self, victims: &[PodSummary<'_>], uncounted: bool) {
         if victims.is_empty() {
             return;
         }
         self.live.active -= victims.len();
-        self.live.ready -= victims.iter().filter(|member| member.ready).count();
+        self.live.ready -= victims.iter().filter(|summary| summary.ready).count();
         self.live.terminating += victims.len();
         self.plan
             .stages
-            .push(Stage::DeletePods { pods: pod_summary::references(victims), uncounted });
+            .push(Stage::DeletePods { pods: pod_summary::to_references(victims), uncounted });
     }
 
     fn update_live_counts(&mut self) {
-        self.status.active = count::counter(self.live.active as i64);
+        self.status.active = count::to_status_counter(self.live.active as i64);
         self.status.ready = Some(self.live.ready as i32);
         self.status.terminating = Some(self.live.terminating as i32);
     }
 
-    fn push_terminal_events(&mut self, outcome: &Outcome) {
+    fn push_terminal_events(&mut self, outcome: &JobOutcome) {
         match outcome {
-            Outcome::Failure { reason, message } => self.plan.push_event(true, reason, message),
-            Outcome::Success { .. } => {
+            JobOutcome::Failure { reason, message } => self.plan.push_event(true, reason, message),
+            JobOutcome::Success { .. } => {
                 if self
                     .spec
                     .completions

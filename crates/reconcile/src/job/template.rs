@@ -5,7 +5,7 @@ use k8s_openapi::{
     apimachinery::pkg::apis::meta::v1::ObjectMeta,
 };
 
-use super::claim::owner_reference;
+use super::claim::build_owner_reference;
 use crate::ownership::{self, TRACKING_FINALIZER};
 
 /// Maximum length of `generateName`, which is a DNS subdomain.
@@ -13,7 +13,7 @@ const GENERATE_NAME_LIMIT: usize = 253;
 
 /// Returns `<job>-`, or the bare name if that is too long (4.13). Truncation is left to the API
 /// server, since cutting at a dot here would give an invalid name.
-fn generate_name_for(job: &str) -> String {
+fn format_generate_name(job: &str) -> String {
     if job.len() < GENERATE_NAME_LIMIT { format!("{job}-") } else { job.to_owned() }
 }
 
@@ -35,18 +35,18 @@ pub fn build_pod(job: &Job) -> Option<Pod> {
     }
     let metadata = ObjectMeta {
         namespace: job.metadata.namespace.clone(),
-        generate_name: Some(generate_name_for(job.metadata.name.as_deref().unwrap_or_default())),
+        generate_name: Some(format_generate_name(job.metadata.name.as_deref().unwrap_or_default())),
         labels: meta.labels,
         annotations: meta.annotations,
         finalizers: Some(finalizers),
-        owner_references: Some(vec![owner_reference(job)]),
+        owner_references: Some(vec![build_owner_reference(job)]),
         ..ObjectMeta::default()
     };
     Some(Pod { metadata, spec: template.spec.clone(), status: None })
 }
 
 /// Returns `name + tail`, truncating `name` to fit [`NAME_PREFIX_LIMIT`].
-pub fn prefix(name: &str, tail: &str) -> String {
+pub fn format_name_prefix(name: &str, tail: &str) -> String {
     let truncated: String =
         name.chars().take(NAME_PREFIX_LIMIT.saturating_sub(tail.len())).collect();
     format!("{truncated}{tail}")
@@ -58,8 +58,8 @@ mod tests {
 
     #[test]
     fn prefix_keeps_its_tail() {
-        assert_eq!(prefix("pi", "-0-"), "pi-0-");
-        let long = prefix(&"a".repeat(100), "-7-");
+        assert_eq!(format_name_prefix("pi", "-0-"), "pi-0-");
+        let long = format_name_prefix(&"a".repeat(100), "-7-");
         assert_eq!(long.len(), NAME_PREFIX_LIMIT);
         assert!(long.ends_with("a-7-"));
     }
@@ -72,11 +72,11 @@ mod tests {
                 let job: String = (0..length)
                     .map(|index| if index == dot && dot + 1 < length { '.' } else { 'a' })
                     .collect();
-                let name = piecework_api::names::generate(&generate_name_for(&job), [0; 5]);
-                let errors = piecework_api::names::dns_subdomain(&name);
+                let name = piecework_api::names::generate(&format_generate_name(&job), [0; 5]);
+                let errors = piecework_api::names::validate_dns_subdomain(&name);
                 assert!(errors.is_empty(), "{job}: {name}: {errors:?}");
             }
-            assert!(generate_name_for(&"a".repeat(length)).len() <= GENERATE_NAME_LIMIT);
+            assert!(format_generate_name(&"a".repeat(length)).len() <= GENERATE_NAME_LIMIT);
         }
     }
 }

@@ -19,11 +19,12 @@ use k8s_openapi::{
     apimachinery::pkg::apis::meta::v1::{LabelSelector, ObjectMeta, Time},
 };
 
-use super::{failure_policy::Verdict, plan::Stage, *};
+use super::{failure_policy::FailureAction, plan::Stage, *};
 use crate::{ownership, ownership::TRACKING_FINALIZER};
 
 pub const GRACE_PERIOD_SECONDS: i64 = 30;
 
+/// One Job and its Pods, both as stored and as the controller's caches show them.
 #[derive(Clone)]
 pub struct TestCluster {
     pub job: Job,
@@ -50,6 +51,7 @@ pub struct TestCluster {
 }
 
 impl TestCluster {
+    /// Creates a cluster with a single-completion Job, after applying `change` to its spec.
     pub fn with_job(change: impl FnOnce(&mut JobSpec)) -> TestCluster {
         let labels: BTreeMap<String, String> = [("app".to_owned(), "pi".to_owned())].into();
         let mut spec = JobSpec {
@@ -131,7 +133,7 @@ impl TestCluster {
     /// Returns whether the status accounts for a Pod that terminated with the finalizer.
     pub fn is_accounted_for(&self, uid: &str, pod: &Pod) -> bool {
         let spec = self.job.spec.as_ref().unwrap();
-        if self.counted.contains(uid) || failure_policy::evaluate(spec, pod) == Verdict::Ignore {
+        if self.counted.contains(uid) || failure_policy::evaluate(spec, pod) == FailureAction::Ignore {
             return true;
         }
         if !self.is_indexed() {
@@ -148,7 +150,7 @@ impl TestCluster {
                 .iter()
                 .any(|text| index_audit::parse_indexes(text.as_deref()).contains(&index))
         };
-        index_audit::index_of(pod).is_none_or(|index| {
+        index_audit::parse_pod_index(pod).is_none_or(|index| {
             index >= self.min_completions || (pods::has_succeeded(pod) && marked(index))
         })
     }
@@ -157,10 +159,11 @@ impl TestCluster {
     pub fn active_with_index(&self, index: i32) -> Vec<String> {
         self.active()
             .into_iter()
-            .filter(|uid| index_audit::index_of(&self.pods[uid]) == Some(index))
+            .filter(|uid| index_audit::parse_pod_index(&self.pods[uid]) == Some(index))
             .collect()
     }
 
+    /// Returns the UIDs of the Job's active Pods.
     pub fn active(&self) -> Vec<String> {
         let is_owned = |pod: &Pod| {
             ownership::controller(&pod.metadata).is_some_and(|owner| owner.uid == "job-uid")
@@ -172,11 +175,13 @@ impl TestCluster {
             .collect()
     }
 
+    /// Reconciles from the caches without applying the plan.
     pub fn plan(&self) -> Plan {
         let pods: Vec<Arc<Pod>> = self.cached_pods.values().cloned().map(Arc::new).collect();
         reconcile(&self.cached_job, &pods, &self.state, self.now)
     }
 
+    /// Returns the cached Job and Pods.
     pub fn cached(&self) -> (Job, Vec<Arc<Pod>>) {
         (self.cached_job.clone(), self.cached_pods.values().cloned().map(Arc::new).collect())
     }
@@ -195,6 +200,7 @@ impl TestCluster {
         panic!("does not settle: {:?}", self.plan());
     }
 
+    /// Moves the clock, backwards if `seconds` is negative.
     pub fn advance(&mut self, seconds: i64) {
         self.now = self.now.saturating_add(SignedDuration::from_secs(seconds)).unwrap();
     }
@@ -240,11 +246,11 @@ impl TestCluster {
                 assert!(pods.len() <= scaling::MAX_PODS_PER_SYNC || !uncounted);
                 for pod in pods {
                     if *uncounted {
-                        let cached = |found: &Pod| {
-                            found.metadata.resource_version.as_deref()
+                        let is_unchanged = |stored: &Pod| {
+                            stored.metadata.resource_version.as_deref()
                                 == Some(&pod.resource_version)
                         };
-                        if self.pods.get(&pod.uid).is_some_and(|found| !cached(found)) {
+                        if self.pods.get(&pod.uid).is_some_and(|stored| !is_unchanged(stored)) {
                             return false;
                         }
                         self.remove_finalizer(&pod.uid);
@@ -281,7 +287,7 @@ impl TestCluster {
                     if self
                         .cached_pods
                         .get(&pod.uid)
-                        .is_some_and(|cached| !pods::has_terminated(cached))
+                        .is_some_and(|is_unchanged| !pods::has_terminated(is_unchanged))
                     {
                         self.terminated.remove(&pod.uid);
                     }
@@ -384,6 +390,7 @@ impl TestCluster {
         }
     }
 
+    /// Bumps the Job's resourceVersion and queues the change for the cache.
     pub fn touch_job(&mut self) {
         self.serial += 1;
         self.job.metadata.resource_version = Some(self.serial.to_string());
@@ -397,6 +404,8 @@ impl TestCluster {
         self.touch_job();
     }
 
+    /// Stores the Pod, or removes it if its deletion is complete, and queues the change for the
+    /// cache.
     pub fn put(&mut self, uid: &str, mut pod: Pod) {
         self.serial += 1;
         pod.metadata.resource_version = Some(self.serial.to_string());
@@ -414,6 +423,7 @@ impl TestCluster {
         self.pod_changes.push_back((uid.to_owned(), (!is_removed).then_some(pod)));
     }
 
+    /// Stores a new Pending Pod and returns its UID.
     pub fn create(&mut self, mut pod: Pod) -> String {
         let uid = format!("pod-{:05}", self.serial);
         pod.metadata.uid = Some(uid.clone());
@@ -539,6 +549,7 @@ impl TestCluster {
         }
     }
 
+    /// Brings the caches up to date.
     pub fn observe_all(&mut self) {
         self.observe(usize::MAX, usize::MAX);
     }
@@ -552,7 +563,7 @@ impl TestCluster {
         for _ in 0..pod_changes {
             let Some((uid, new)) = self.pod_changes.pop_front() else { break };
             let old = self.cached_pods.get(&uid);
-            for observation in state::observations(old, new.as_ref(), self.now) {
+            for observation in state::derive_observations(old, new.as_ref(), self.now) {
                 self.state.record(observation);
             }
             match new {
@@ -566,7 +577,7 @@ impl TestCluster {
 /// The Pod as it is after the adoption patch.
 pub fn adopt_pod(job: &Job, pod: &Pod) -> Pod {
     let mut pod = pod.clone();
-    pod.metadata.owner_references.get_or_insert_default().push(claim::owner_reference(job));
+    pod.metadata.owner_references.get_or_insert_default().push(claim::build_owner_reference(job));
     if !ownership::has_finalizer(&pod.metadata, TRACKING_FINALIZER) {
         pod.metadata.finalizers.get_or_insert_default().push(TRACKING_FINALIZER.into());
     }

@@ -10,7 +10,7 @@ use k8s_openapi::{
     api::core::v1::{Node, NodeCondition, Pod, Taint},
     apimachinery::pkg::apis::meta::v1::Time,
 };
-use piecework_api::{pod::condition as pod_condition, time::whole_seconds, toleration};
+use piecework_api::{pod::condition as pod_condition, time::truncate_to_seconds, toleration};
 
 use crate::{job::pods, ownership::ObjectRef};
 
@@ -44,7 +44,7 @@ const NO_EXECUTE: &str = "NoExecute";
 
 /// The status of a node's Ready condition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum State {
+pub enum Readiness {
     Ready,
     NotReady,
     Unknown,
@@ -64,7 +64,7 @@ pub struct ObservedNode {
 
 /// An action on a node or one of its Pods.
 #[derive(Debug, Clone, PartialEq)]
-pub enum Step {
+pub enum NodeStep {
     /// Merges these conditions into `nodes/status` with a strategic patch. `was_ready` marks a
     /// transition away from Ready.
     Conditions { node: ObjectRef, conditions: Vec<NodeCondition>, was_ready: bool },
@@ -78,30 +78,30 @@ pub enum Step {
 /// The actions computed for all nodes.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct Plan {
-    pub steps: Vec<Step>,
+    pub steps: Vec<NodeStep>,
     /// When to reconcile again if nothing changes.
     pub requeue_at: Option<Timestamp>,
 }
 
 /// Returns the node's readiness. A node that never reported is `Unknown`.
-pub fn state(node: &Node) -> State {
-    match ready(node).map(|ready| ready.status.as_str()) {
-        Some("True") => State::Ready,
-        Some("False") => State::NotReady,
-        _ => State::Unknown,
+pub fn readiness(node: &Node) -> Readiness {
+    match find_ready_condition(node).map(|ready| ready.status.as_str()) {
+        Some("True") => Readiness::Ready,
+        Some("False") => Readiness::NotReady,
+        _ => Readiness::Unknown,
     }
 }
 
-fn ready(node: &Node) -> Option<&NodeCondition> {
-    condition(node, "Ready")
+fn find_ready_condition(node: &Node) -> Option<&NodeCondition> {
+    find_condition(node, "Ready")
 }
 
-fn condition<'a>(node: &'a Node, type_: &str) -> Option<&'a NodeCondition> {
+fn find_condition<'a>(node: &'a Node, type_: &str) -> Option<&'a NodeCondition> {
     node.status.as_ref()?.conditions.iter().flatten().find(|condition| condition.type_ == type_)
 }
 
 /// Returns the `NoSchedule` taint keys required by the node's pressure conditions and cordon.
-pub fn no_schedule_keys(node: &Node) -> Vec<&'static str> {
+pub fn compute_no_schedule_keys(node: &Node) -> Vec<&'static str> {
     let cordoned = node.spec.as_ref().and_then(|spec| spec.unschedulable) == Some(true);
     toleration::pressure_taints(node).chain(cordoned.then_some(CORDONED)).collect()
 }
@@ -121,35 +121,35 @@ pub fn reconcile(
     for observed in observed {
         let node = ObjectRef::from_meta(&observed.node.metadata);
         let can_become_unknown =
-            state(&observed.node) != State::Unknown || ready(&observed.node).is_none();
+            readiness(&observed.node) != Readiness::Unknown || find_ready_condition(&observed.node).is_none();
         if can_become_unknown && observed.since_heartbeat >= grace_period {
-            let was_ready = state(&observed.node) == State::Ready;
-            plan.steps.push(Step::Conditions {
+            let was_ready = readiness(&observed.node) == Readiness::Ready;
+            plan.steps.push(NodeStep::Conditions {
                 node: node.clone(),
-                conditions: unknown_conditions(&observed.node, now),
+                conditions: build_unknown_conditions(&observed.node, now),
                 was_ready,
             });
         }
         let current = current_taints(&observed.node);
         // Give a newly registered node time to report.
-        let is_new = ready(&observed.node).is_none() && observed.since_heartbeat < grace_period;
+        let is_new = find_ready_condition(&observed.node).is_none() && observed.since_heartbeat < grace_period;
         let taints = if is_new {
             current.clone()
         } else {
-            desired_taints(
+            compute_desired_taints(
                 &observed.node,
-                effective_state(observed, grace_period),
+                compute_effective_readiness(observed, grace_period),
                 &mut limiter,
                 now,
             )
         };
         if taints != current {
-            let last_eviction =
+            let starts_eviction =
                 taints.iter().any(|taint| is_eviction_taint(taint) && !current.contains(taint));
-            plan.steps.push(Step::Taints {
+            plan.steps.push(NodeStep::Taints {
                 node,
                 taints: taints.clone(),
-                starts_eviction: last_eviction,
+                starts_eviction,
             });
         }
         // Only stored taints that remain cause evictions. New ones take effect in the next
@@ -161,22 +161,22 @@ pub fn reconcile(
         let effective: Vec<Taint> = effective
             .filter(|taint| !is_eviction_taint(taint) || observed.observed_for >= grace_period)
             .collect();
-        evict(&observed.pods, &effective, &taints, now, &mut plan);
+        plan_evictions(&observed.pods, &effective, &taints, now, &mut plan);
     }
     plan.requeue_at = plan.requeue_at.into_iter().chain(limiter.requeue_at).min();
     plan
 }
 
 /// Treats an expired heartbeat as `Unknown` even before the cached condition says so.
-fn effective_state(observed: &ObservedNode, grace_period: SignedDuration) -> State {
-    if observed.since_heartbeat >= grace_period { State::Unknown } else { state(&observed.node) }
+fn compute_effective_readiness(observed: &ObservedNode, grace_period: SignedDuration) -> Readiness {
+    if observed.since_heartbeat >= grace_period { Readiness::Unknown } else { readiness(&observed.node) }
 }
 
 /// Returns the agent-reported conditions set to `Unknown`, omitting those that already are.
-fn unknown_conditions(node: &Node, now: Timestamp) -> Vec<NodeCondition> {
+fn build_unknown_conditions(node: &Node, now: Timestamp) -> Vec<NodeCondition> {
     let existing =
         node.status.as_ref().and_then(|status| status.conditions.as_deref()).unwrap_or_default();
-    let time = Some(Time(whole_seconds(now)));
+    let time = Some(Time(truncate_to_seconds(now)));
     ["Ready", "MemoryPressure", "DiskPressure", "PIDPressure"]
         .into_iter()
         .filter_map(|type_| {
@@ -216,23 +216,23 @@ fn is_in_future(time: Timestamp, now: Timestamp) -> bool {
 }
 
 /// Returns the taints that the node should have, preserving those managed by others.
-fn desired_taints(
+fn compute_desired_taints(
     node: &Node,
-    state: State,
+    state: Readiness,
     limiter: &mut EvictionLimiter,
     now: Timestamp,
 ) -> Vec<Taint> {
     let mut taints = current_taints(node);
     let desired_key = match state {
-        State::Ready => None,
-        State::NotReady => Some(NOT_READY),
-        State::Unknown => Some(UNREACHABLE),
+        Readiness::Ready => None,
+        Readiness::NotReady => Some(NOT_READY),
+        Readiness::Unknown => Some(UNREACHABLE),
     };
     let is_readiness_taint = |taint: &Taint| {
         [NOT_READY, UNREACHABLE].contains(&taint.key.as_str())
             && [NO_SCHEDULE, NO_EXECUTE].contains(&taint.effect.as_str())
     };
-    let time = Some(Time(whole_seconds(now)));
+    let time = Some(Time(truncate_to_seconds(now)));
     for taint in taints.iter_mut().filter(|taint| {
         is_readiness_taint(taint)
             && taint.time_added.as_ref().is_some_and(|added| is_in_future(added.0, now))
@@ -245,7 +245,7 @@ fn desired_taints(
             || desired_key == Some(taint.key.as_str())
                 && !(taint.effect == NO_EXECUTE && limiter.full_outage)
     });
-    let no_schedule_keys = no_schedule_keys(node);
+    let no_schedule_keys = compute_no_schedule_keys(node);
     let is_scheduling_taint = |taint: &Taint| {
         taint.effect == NO_SCHEDULE
             && (taint.key == CORDONED
@@ -270,7 +270,7 @@ fn desired_taints(
         .filter(|taint| taint.effect == NO_EXECUTE && taint.time_added.is_none())
         .for_each(|taint| taint.time_added = time.clone());
     let Some(key) = desired_key else { return taints };
-    let has = |taints: &[Taint], effect: &str| {
+    let has_taint = |taints: &[Taint], effect: &str| {
         taints.iter().any(|taint| taint.key == key && taint.effect == effect)
     };
     let taint = |effect: &str| Taint {
@@ -279,11 +279,11 @@ fn desired_taints(
         time_added: time.clone(),
         value: None,
     };
-    if !has(&taints, NO_SCHEDULE) {
+    if !has_taint(&taints, NO_SCHEDULE) {
         taints.push(taint(NO_SCHEDULE));
     }
     // Swapping not-ready and unreachable is not rate-limited and does not restart tolerations.
-    if !has(&taints, NO_EXECUTE)
+    if !has_taint(&taints, NO_EXECUTE)
         && !limiter.full_outage
         && (previous.is_some() || limiter.try_acquire(now))
     {
@@ -314,7 +314,7 @@ impl EvictionLimiter {
     ) -> Self {
         let unhealthy = observed
             .iter()
-            .filter(|observed| effective_state(observed, grace_period) != State::Ready)
+            .filter(|observed| compute_effective_readiness(observed, grace_period) != Readiness::Ready)
             .count();
         let partial_outage = unhealthy > 2 && unhealthy * 100 >= observed.len() * OUTAGE_PERCENT;
         let interval = match (partial_outage, observed.len() >= LARGE_CLUSTER_NODES) {
@@ -345,7 +345,7 @@ impl EvictionLimiter {
 }
 
 /// Evicts active Pods whose tolerations are missing or expired.
-fn evict(
+fn plan_evictions(
     node_pods: &[Arc<Pod>],
     effective: &[Taint],
     node_taints: &[Taint],
@@ -356,9 +356,9 @@ fn evict(
         return;
     }
     for pod in node_pods.iter().filter(|pod| pods::is_active(pod)) {
-        match eviction_time(pod, effective, node_taints, now) {
+        match compute_eviction_time(pod, effective, node_taints, now) {
             Some(at) if at <= now => {
-                plan.steps.push(Step::Evict(ObjectRef::from_meta(&pod.metadata)))
+                plan.steps.push(NodeStep::Evict(ObjectRef::from_meta(&pod.metadata)))
             }
             Some(at) => {
                 plan.requeue_at = Some(plan.requeue_at.map_or(at, |requeue_at| requeue_at.min(at)))
@@ -372,7 +372,7 @@ fn evict(
 ///
 /// An untolerated taint evicts immediately. A toleration period starts once both the taint and the
 /// Pod are on the node.
-fn eviction_time(
+fn compute_eviction_time(
     pod: &Pod,
     effective: &[Taint],
     node_taints: &[Taint],
@@ -383,28 +383,28 @@ fn eviction_time(
     let covering = |taint: &Taint| {
         tolerations.iter().find(|toleration| toleration::tolerates(toleration, taint))
     };
-    let added = |taint: &Taint| taint.time_added.as_ref().map_or(Timestamp::MIN, |time| time.0);
+    let time_added = |taint: &Taint| taint.time_added.as_ref().map_or(Timestamp::MIN, |time| time.0);
     let scheduled_at = scheduled_at(pod);
     let expiry = |taint: &Taint| {
         // Pods are not scheduled to unhealthy nodes, so a future time means the clock was set back.
         let mut since = if is_eviction_taint(taint) && is_in_future(scheduled_at, now) {
-            added(taint)
+            time_added(taint)
         } else {
-            added(taint).max(scheduled_at)
+            time_added(taint).max(scheduled_at)
         };
         // A swapped taint inherits `timeAdded`. Exclude time spent under a taint that the Pod
         // tolerates indefinitely.
-        let other = Taint {
+        let counterpart = Taint {
             key: if taint.key == NOT_READY { UNREACHABLE } else { NOT_READY }.into(),
             ..taint.clone()
         };
         if is_eviction_taint(taint)
-            && covering(&other).is_some_and(|toleration| toleration.toleration_seconds.is_none())
+            && covering(&counterpart).is_some_and(|toleration| toleration.toleration_seconds.is_none())
         {
             since = node_taints
                 .iter()
                 .filter(|sibling| sibling.key == taint.key)
-                .map(added)
+                .map(time_added)
                 .fold(since, Timestamp::max);
         }
         let Some(covering) = covering(taint) else { return Some(Timestamp::MIN) };

@@ -66,15 +66,15 @@ fn describe(plan: &Plan) -> Vec<String> {
     plan.steps
         .iter()
         .map(|step| match step {
-            Step::Conditions { node, conditions, was_ready } => {
-                let all: Vec<String> = conditions
+            NodeStep::Conditions { node, conditions, was_ready } => {
+                let summaries: Vec<String> = conditions
                     .iter()
                     .map(|c| format!("{}={}/{}", c.type_, c.status, c.reason.clone().unwrap()))
                     .collect();
-                format!("{} {}{}", node.name, all.join(" "), if *was_ready { " lost" } else { "" })
+                format!("{} {}{}", node.name, summaries.join(" "), if *was_ready { " lost" } else { "" })
             }
-            Step::Taints { node, taints, starts_eviction } => {
-                let all: Vec<String> = taints
+            NodeStep::Taints { node, taints, starts_eviction } => {
+                let summaries: Vec<String> = taints
                     .iter()
                     .map(|taint| {
                         format!("{}:{}", taint.key.rsplit('/').next().unwrap(), taint.effect)
@@ -83,11 +83,11 @@ fn describe(plan: &Plan) -> Vec<String> {
                 format!(
                     "{} [{}]{}",
                     node.name,
-                    all.join(" "),
+                    summaries.join(" "),
                     if *starts_eviction { " evicting" } else { "" }
                 )
             }
-            Step::Evict(pod) => format!("evict {}", pod.name),
+            NodeStep::Evict(pod) => format!("evict {}", pod.name),
         })
         .collect()
 }
@@ -166,7 +166,7 @@ fn swapping_taints_keeps_time_added() {
         None,
         at(200),
     );
-    let [Step::Taints { taints, .. }] = &plan.steps[..] else { panic!("{plan:?}") };
+    let [NodeStep::Taints { taints, .. }] = &plan.steps[..] else { panic!("{plan:?}") };
     assert_eq!(
         json!(taints),
         json!([taint("not-ready", "NoSchedule", 200), taint("not-ready", "NoExecute", 7)])
@@ -188,7 +188,7 @@ fn clock_step_back_does_not_block_eviction() {
             at(now),
         )
     };
-    let [Step::Taints { taints, .. }] = &plan(9500, 0).steps[..] else {
+    let [NodeStep::Taints { taints, .. }] = &plan(9500, 0).steps[..] else {
         panic!("timeAdded should have been reset")
     };
     assert_eq!(json!(taints), lost(0));
@@ -335,7 +335,7 @@ fn tolerations_determine_eviction_time() {
     assert_eq!(describe(&undated), ["n [a:NoExecute]"]);
     assert!(matches!(
         &undated.steps[0],
-        Step::Taints {
+        NodeStep::Taints {
             taints,
             starts_eviction: false,
             ..
@@ -365,11 +365,11 @@ fn rate_limits_mass_failures() {
         (40, 20, None, 1, Some(100)),
     ];
     for (lost_count, healthy_count, since, expected, requeue_at) in rows {
-        let mut all: Vec<ObservedNode> =
+        let mut nodes: Vec<ObservedNode> =
             names[..lost_count].iter().map(|name| lost(name)).collect();
-        all.extend(names[lost_count..lost_count + healthy_count].iter().map(|name| healthy(name)));
+        nodes.extend(names[lost_count..lost_count + healthy_count].iter().map(|name| healthy(name)));
         let plan = reconcile(
-            &all,
+            &nodes,
             DEFAULT_GRACE_PERIOD,
             since.map(|seconds: i64| at(1000 - seconds)),
             at(1000),
@@ -377,7 +377,7 @@ fn rate_limits_mass_failures() {
         assert_eq!(
             plan.steps
                 .iter()
-                .filter(|step| matches!(step, Step::Taints { starts_eviction: true, .. }))
+                .filter(|step| matches!(step, NodeStep::Taints { starts_eviction: true, .. }))
                 .count(),
             expected,
             "{lost_count} {healthy_count} {since:?}"
@@ -454,7 +454,7 @@ proptest! {
             let plan = reconcile(&all, DEFAULT_GRACE_PERIOD, last, now);
             for step in plan.steps {
                 match step {
-                    Step::Conditions { node, conditions, .. } => {
+                    NodeStep::Conditions { node, conditions, .. } => {
                         let observed = all.iter_mut().find(
                             |observed| observed.node.metadata.name.as_deref() == Some(&node.name)
                         ).unwrap();
@@ -465,7 +465,7 @@ proptest! {
                         list.retain(|old| conditions.iter().all(|new| new.type_ != old.type_));
                         list.extend(conditions);
                     }
-                    Step::Taints { node, taints, starts_eviction } => {
+                    NodeStep::Taints { node, taints, starts_eviction } => {
                         let observed = all.iter_mut().find(
                             |observed| observed.node.metadata.name.as_deref() == Some(&node.name)
                         ).unwrap();
@@ -476,14 +476,14 @@ proptest! {
                             last = Some(now);
                         }
                     }
-                    Step::Evict(_) => {}
+                    NodeStep::Evict(_) => {}
                 }
             }
             for observed in &mut all {
                 let taints: Vec<Taint> = current_taints(&observed.node).into_iter().filter(
                     |taint| taint.effect == NO_EXECUTE
                 ).collect();
-                let is_evicted = !taints.is_empty() && eviction_time(
+                let is_evicted = !taints.is_empty() && compute_eviction_time(
                     &observed.pods[0],
                     &taints,
                     &taints,

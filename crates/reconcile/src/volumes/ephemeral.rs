@@ -10,7 +10,7 @@ use piecework_api::{pod::has_terminated, volume_binding::claim_name};
 use crate::ownership;
 
 /// Returns the claims that should exist. A terminated or terminating Pod needs none.
-pub fn claims(pod: &Pod) -> Vec<PersistentVolumeClaim> {
+pub fn build_claims(pod: &Pod) -> Vec<PersistentVolumeClaim> {
     let is_active = pod.metadata.deletion_timestamp.is_none() && !has_terminated(pod);
     let volumes =
         pod.spec.iter().filter(|_| is_active).flat_map(|spec| spec.volumes.iter().flatten());
@@ -25,7 +25,7 @@ pub fn claims(pod: &Pod) -> Vec<PersistentVolumeClaim> {
             // A claim stays until its Pod is gone, so the Pod must not wait for the claim.
             owner_references: Some(vec![OwnerReference {
                 block_owner_deletion: None,
-                ..ownership::controlled_by(pod)
+                ..ownership::build_controller_reference(pod)
             }]),
             ..ObjectMeta::default()
         };
@@ -37,7 +37,7 @@ pub fn claims(pod: &Pod) -> Vec<PersistentVolumeClaim> {
 #[cfg(test)]
 #[allow(clippy::unwrap_used)]
 mod tests {
-    use piecework_api::volume_binding::ownership_error;
+    use piecework_api::volume_binding::check_ownership;
     use serde_json::json;
 
     use super::*;
@@ -59,7 +59,7 @@ mod tests {
             }))
             .unwrap()
         };
-        let [claim] = &claims(&pod("1", "Pending"))[..] else {
+        let [claim] = &build_claims(&pod("1", "Pending"))[..] else {
             panic!("expected exactly one claim")
         };
         let value = serde_json::to_value(claim).unwrap();
@@ -68,11 +68,11 @@ mod tests {
             (&json!("p-scratch"), &json!({"a": "b"}))
         );
         assert_eq!(value["spec"], json!({"storageClassName": "fast"}));
-        assert_eq!(ownership_error(claim, &pod("1", "Running")), None);
+        assert_eq!(check_ownership(claim, &pod("1", "Running")), None);
         assert!(
-            ownership_error(claim, &pod("2", "Pending")).is_some(),
+            check_ownership(claim, &pod("2", "Pending")).is_some(),
             "a recreated Pod must not reuse the claim"
         );
-        assert!(claims(&pod("1", "Succeeded")).is_empty());
+        assert!(build_claims(&pod("1", "Succeeded")).is_empty());
     }
 }

@@ -18,7 +18,7 @@ use k8s_openapi::api::{
 };
 pub use piecework_api::volume_binding::PROVISIONER;
 use serde_json::Value;
-pub use steps::reservation;
+pub use steps::build_reservation_patch;
 
 use crate::ownership::ObjectRef;
 
@@ -36,7 +36,7 @@ const BIND_COMPLETED: &str = "pv.kubernetes.io/bind-completed";
 
 /// How Pods use a claim.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Usage {
+pub struct ClaimUsage {
     /// A scheduled Pod references it. This blocks deletion even after the Pod terminates, as
     /// upstream does.
     pub has_scheduled_pod: bool,
@@ -45,7 +45,7 @@ pub struct Usage {
     /// The node of such a Pod.
     pub node: Option<String>,
     /// Names of such Pods that could not be scheduled.
-    pub waiting: Vec<String>,
+    pub unschedulable_pods: Vec<String>,
 }
 
 /// The cached objects that reconciliation reads.
@@ -57,17 +57,18 @@ pub struct StorageSnapshot<'a> {
     /// The node on which `PROVISIONER` currently creates directories, if any.
     pub host: Option<&'a str>,
     /// By namespace and name of the claim; a claim without an entry is not used.
-    pub usage: &'a BTreeMap<(String, String), Usage>,
+    pub usage: &'a BTreeMap<(String, String), ClaimUsage>,
 }
 
 /// An action on a claim or volume.
 #[derive(Debug, Clone, PartialEq)]
-pub enum Step {
+pub enum VolumeStep {
     /// Applies a merge patch, conditional on the observed version.
     PatchVolume {
         volume: ObjectRef,
         patch: Value,
     },
+    /// Like `PatchVolume`, for a claim.
     PatchClaim {
         claim: ObjectRef,
         patch: Value,
@@ -77,11 +78,12 @@ pub enum Step {
         claim: ObjectRef,
         patch: Value,
     },
-    /// Merge patch of `/status`.
+    /// Applies a merge patch to the volume's `/status`.
     VolumeStatus {
         volume: ObjectRef,
         status: Value,
     },
+    /// Applies a merge patch to the claim's `/status`.
     ClaimStatus {
         claim: ObjectRef,
         status: Value,
@@ -114,10 +116,10 @@ pub enum Step {
 }
 
 /// Returns the next step for each claim and volume that needs one.
-pub fn reconcile(snapshot: &StorageSnapshot<'_>) -> Vec<Step> {
-    let index = Index::new(snapshot);
+pub fn reconcile(snapshot: &StorageSnapshot<'_>) -> Vec<VolumeStep> {
+    let index = StorageIndex::new(snapshot);
     let mut reserved = std::collections::BTreeSet::new();
-    let mut steps: Vec<Step> = Vec::new();
+    let mut steps: Vec<VolumeStep> = Vec::new();
     // The oldest claim chooses first.
     let mut claims: Vec<&PersistentVolumeClaim> =
         snapshot.claims.iter().map(AsRef::as_ref).collect();
@@ -141,12 +143,12 @@ pub fn reconcile(snapshot: &StorageSnapshot<'_>) -> Vec<Step> {
 }
 
 /// Objects by name.
-struct Index<'a> {
+struct StorageIndex<'a> {
     claims: BTreeMap<(&'a str, &'a str), &'a PersistentVolumeClaim>,
     volumes: BTreeMap<&'a str, &'a PersistentVolume>,
 }
 
-impl<'a> Index<'a> {
+impl<'a> StorageIndex<'a> {
     fn new(snapshot: &StorageSnapshot<'a>) -> Self {
         let id = |claim: &'a PersistentVolumeClaim| {
             (
@@ -154,7 +156,7 @@ impl<'a> Index<'a> {
                 claim.metadata.name.as_deref().unwrap_or_default(),
             )
         };
-        Index {
+        StorageIndex {
             claims: snapshot.claims.iter().map(|claim| (id(claim), &**claim)).collect(),
             volumes: snapshot
                 .volumes

@@ -22,8 +22,8 @@ use piecework_api::{
 use serde_json::{Value, json};
 
 use super::{
-    BIND_COMPLETED, BOUND_BY_CONTROLLER, CLAIM_PROTECTION, Index, PROVISIONED_BY, PROVISIONER,
-    Step, StorageSnapshot, Usage, VOLUME_PROTECTION,
+    BIND_COMPLETED, BOUND_BY_CONTROLLER, CLAIM_PROTECTION, StorageIndex, PROVISIONED_BY, PROVISIONER,
+    VolumeStep, StorageSnapshot, ClaimUsage, VOLUME_PROTECTION,
 };
 use crate::ownership::{self, ObjectRef};
 
@@ -32,9 +32,9 @@ use crate::ownership::{self, ObjectRef};
 pub fn reconcile_claim<'a>(
     claim: &PersistentVolumeClaim,
     snapshot: &StorageSnapshot<'a>,
-    index: &Index<'a>,
+    index: &StorageIndex<'a>,
     reserved: &mut BTreeSet<String>,
-) -> Option<Step> {
+) -> Option<VolumeStep> {
     let object = ObjectRef::from_meta(&claim.metadata);
     let usage = snapshot
         .usage
@@ -43,9 +43,9 @@ pub fn reconcile_claim<'a>(
         .unwrap_or_default();
     if claim.metadata.deletion_timestamp.is_some() {
         let is_protected = ownership::has_finalizer(&claim.metadata, CLAIM_PROTECTION);
-        let patch = without_finalizer(&claim.metadata, CLAIM_PROTECTION);
+        let patch = build_finalizer_removal_patch(&claim.metadata, CLAIM_PROTECTION);
         return (is_protected && !usage.has_scheduled_pod)
-            .then_some(Step::Unprotect { claim: object, patch });
+            .then_some(VolumeStep::Unprotect { claim: object, patch });
     }
     match volume_binding::volume_name(claim) {
         Some(name) => reconcile_bound(claim, object, index.volumes.get(name).copied(), reserved),
@@ -59,14 +59,14 @@ fn reconcile_bound(
     object: ObjectRef,
     volume: Option<&PersistentVolume>,
     reserved: &mut BTreeSet<String>,
-) -> Option<Step> {
+) -> Option<VolumeStep> {
     let phase =
         claim.status.as_ref().and_then(|status| status.phase.as_deref()).unwrap_or("Pending");
     let Some(volume) = volume else {
         let lost = phase == "Bound" || has_annotation(&claim.metadata, BIND_COMPLETED);
         let desired_phase = if lost { "Lost" } else { "Pending" };
         return (phase != desired_phase)
-            .then(|| Step::ClaimStatus { claim: object, status: json!({"phase": desired_phase}) });
+            .then(|| VolumeStep::ClaimStatus { claim: object, status: json!({"phase": desired_phase}) });
     };
     let claim_ref = volume.spec.as_ref().and_then(|spec| spec.claim_ref.as_ref());
     if is_reserved_for(volume, claim) {
@@ -80,7 +80,7 @@ fn reconcile_bound(
                     "annotations": {BIND_COMPLETED: "yes"},
                 },
             });
-            return Some(Step::PatchClaim { claim: object, patch });
+            return Some(VolumeStep::PatchClaim { claim: object, patch });
         }
         let spec = volume.spec.as_ref();
         let status = json!({
@@ -92,25 +92,25 @@ fn reconcile_bound(
         let is_current = ["phase", "accessModes", "capacity"]
             .iter()
             .all(|field| current[*field] == status[*field]);
-        return (!is_current).then_some(Step::ClaimStatus { claim: object, status });
+        return (!is_current).then_some(VolumeStep::ClaimStatus { claim: object, status });
     }
     if claim_ref.is_some() {
         let message = format!(
             "volume {:?} already bound to a different claim.",
             volume.metadata.name.as_deref().unwrap_or_default()
         );
-        return Some(Step::EmitEvent {
+        return Some(VolumeStep::EmitEvent {
             claim: object,
             warning: true,
             reason: "FailedBinding",
             message,
         });
     }
-    match volume_binding::mismatch(claim, volume) {
+    match volume_binding::find_mismatch(claim, volume) {
         Some(reason) => {
             let name = volume.metadata.name.as_deref().unwrap_or_default();
             let message = format!("Cannot bind to requested volume {name:?}: {reason}");
-            Some(Step::EmitEvent {
+            Some(VolumeStep::EmitEvent {
                 claim: object,
                 warning: true,
                 reason: "VolumeMismatch",
@@ -127,10 +127,10 @@ fn reconcile_bound(
 fn reconcile_unbound(
     claim: &PersistentVolumeClaim,
     object: ObjectRef,
-    usage: &Usage,
+    usage: &ClaimUsage,
     snapshot: &StorageSnapshot<'_>,
     reserved: &mut BTreeSet<String>,
-) -> Option<Step> {
+) -> Option<VolumeStep> {
     let name = |volume: &PersistentVolume| volume.metadata.name.clone().unwrap_or_default();
     // Prefer a volume reserved by an administrator or an earlier reconciliation.
     let has_uid = |volume: &PersistentVolume| {
@@ -157,7 +157,7 @@ fn reconcile_unbound(
             },
             "spec": {"volumeName": name(volume)},
         });
-        return Some(Step::PatchClaim { claim: object, patch });
+        return Some(VolumeStep::PatchClaim { claim: object, patch });
     }
     let class_name = volume_binding::class(claim);
     let class = snapshot
@@ -186,17 +186,17 @@ fn reconcile_unbound(
     }
     if class_name.is_empty() {
         if volume_binding::explicit_class(claim).is_none()
-            && let Some(default) = default_class(snapshot)
+            && let Some(default) = find_default_class(snapshot)
         {
             let patch = json!({
                 "metadata": {"resourceVersion": object.resource_version},
                 "spec": {"storageClassName": default},
             });
-            return Some(Step::PatchClaim { claim: object, patch });
+            return Some(VolumeStep::PatchClaim { claim: object, patch });
         }
         let message =
             "no persistent volumes available for this claim and no storage class is set".to_owned();
-        return Some(Step::EmitEvent {
+        return Some(VolumeStep::EmitEvent {
             claim: object,
             warning: false,
             reason: "FailedBinding",
@@ -205,7 +205,7 @@ fn reconcile_unbound(
     }
     let Some(class) = class else {
         let message = format!("storageclass.storage.k8s.io {class_name:?} not found");
-        return Some(Step::EmitEvent {
+        return Some(VolumeStep::EmitEvent {
             claim: object,
             warning: true,
             reason: "ProvisioningFailed",
@@ -221,20 +221,20 @@ fn reconcile_unbound(
         }
         PROVISIONER if claim.spec.as_ref().is_some_and(|spec| spec.selector.is_some()) => {
             let message = "claim Selector is not supported".to_owned();
-            Some(Step::EmitEvent {
+            Some(VolumeStep::EmitEvent {
                 claim: object,
                 warning: true,
                 reason: "ProvisioningFailed",
                 message,
             })
         }
-        PROVISIONER => Some(Step::Provision {
+        PROVISIONER => Some(VolumeStep::Provision {
             claim: object,
             volume: Box::new(build_local_volume(claim, class)),
         }),
         NO_PROVISIONER => {
             let message = format!("no volume plugin matched name: {NO_PROVISIONER}");
-            Some(Step::EmitEvent {
+            Some(VolumeStep::EmitEvent {
                 claim: object,
                 warning: true,
                 reason: "ProvisioningFailed",
@@ -247,7 +247,7 @@ fn reconcile_unbound(
                  or manually by the system administrator. If volume creation is delayed, please \
                  verify that the provisioner is running and correctly registered."
             );
-            Some(Step::EmitEvent {
+            Some(VolumeStep::EmitEvent {
                 claim: object,
                 warning: false,
                 reason: "ExternalProvisioning",
@@ -258,7 +258,7 @@ fn reconcile_unbound(
 }
 
 /// Returns the default class for retroactive assignment, as upstream does since 1.28.
-fn default_class(snapshot: &StorageSnapshot<'_>) -> Option<String> {
+fn find_default_class(snapshot: &StorageSnapshot<'_>) -> Option<String> {
     let classes: Vec<_> = snapshot
         .classes
         .iter()
@@ -273,8 +273,8 @@ fn default_class(snapshot: &StorageSnapshot<'_>) -> Option<String> {
 fn await_node_selection(
     claim: &PersistentVolumeClaim,
     object: ObjectRef,
-    usage: &Usage,
-) -> Option<Step> {
+    usage: &ClaimUsage,
+) -> Option<VolumeStep> {
     if selected_node(claim).is_some() {
         let patch = json!({
             "metadata": {
@@ -282,13 +282,13 @@ fn await_node_selection(
                 "annotations": {SELECTED_NODE: null},
             },
         });
-        return Some(Step::PatchClaim { claim: object, patch });
+        return Some(VolumeStep::PatchClaim { claim: object, patch });
     }
-    let (reason, message) = if !usage.waiting.is_empty() {
-        let plural = if usage.waiting.len() == 1 { "" } else { "s" };
+    let (reason, message) = if !usage.unschedulable_pods.is_empty() {
+        let plural = if usage.unschedulable_pods.len() == 1 { "" } else { "s" };
         (
             "WaitForPodScheduled",
-            format!("waiting for pod{plural} {} to be scheduled", usage.waiting.join(",")),
+            format!("waiting for pod{plural} {} to be scheduled", usage.unschedulable_pods.join(",")),
         )
     } else if usage.has_active_pod && usage.node.is_none() {
         // The scheduler has not processed the Pod yet.
@@ -299,27 +299,27 @@ fn await_node_selection(
             "waiting for first consumer to be created before binding".to_owned(),
         )
     };
-    Some(Step::EmitEvent { claim: object, warning: false, reason, message })
+    Some(VolumeStep::EmitEvent { claim: object, warning: false, reason, message })
 }
 
 /// Reserves a volume for a claim.
-fn reserve(claim: &PersistentVolumeClaim, volume: &PersistentVolume, by_controller: bool) -> Step {
-    Step::PatchVolume {
+fn reserve(claim: &PersistentVolumeClaim, volume: &PersistentVolume, by_controller: bool) -> VolumeStep {
+    VolumeStep::PatchVolume {
         volume: ObjectRef::from_meta(&volume.metadata),
-        patch: reservation(claim, volume, by_controller),
+        patch: build_reservation_patch(claim, volume, by_controller),
     }
 }
 
 /// Returns the merge patch that reserves the observed version of `volume` for `claim`.
 /// `by_controller` marks a binding that no user requested, which may be undone.
-pub fn reservation(
+pub fn build_reservation_patch(
     claim: &PersistentVolumeClaim,
     volume: &PersistentVolume,
     by_controller: bool,
 ) -> Value {
     let mut patch = json!({
         "metadata": {"resourceVersion": volume.metadata.resource_version},
-        "spec": {"claimRef": reference(claim)},
+        "spec": {"claimRef": build_claim_ref(claim)},
     });
     if by_controller {
         patch["metadata"]["annotations"] = json!({BOUND_BY_CONTROLLER: "yes"});
@@ -327,7 +327,7 @@ pub fn reservation(
     patch
 }
 
-fn reference(claim: &PersistentVolumeClaim) -> ObjectReference {
+fn build_claim_ref(claim: &PersistentVolumeClaim) -> ObjectReference {
     ObjectReference {
         api_version: Some("v1".into()),
         kind: Some("PersistentVolumeClaim".into()),
@@ -355,7 +355,7 @@ fn build_local_volume(claim: &PersistentVolumeClaim, class: &StorageClass) -> Pe
         spec: Some(PersistentVolumeSpec {
             access_modes: claim_spec.access_modes,
             capacity: storage.map(|storage| [("storage".to_owned(), storage)].into()),
-            claim_ref: Some(reference(claim)),
+            claim_ref: Some(build_claim_ref(claim)),
             // Not `DirectoryOrCreate`: if the directory is lost (restored store, moved data
             // directory), an empty one would hide the data loss.
             host_path: Some(HostPathVolumeSource {
@@ -378,8 +378,8 @@ fn build_local_volume(claim: &PersistentVolumeClaim, class: &StorageClass) -> Pe
 pub fn reconcile_volume(
     volume: &PersistentVolume,
     snapshot: &StorageSnapshot<'_>,
-    index: &Index<'_>,
-) -> Option<Step> {
+    index: &StorageIndex<'_>,
+) -> Option<VolumeStep> {
     let object = ObjectRef::from_meta(&volume.metadata);
     let spec = volume.spec.as_ref()?;
     let phase =
@@ -397,7 +397,7 @@ pub fn reconcile_volume(
     });
     let set_phase = |new_phase: &str| {
         let patch = json!({"phase": new_phase, "reason": null, "message": null});
-        (phase != new_phase).then(|| Step::VolumeStatus { volume: object.clone(), status: patch })
+        (phase != new_phase).then(|| VolumeStep::VolumeStatus { volume: object.clone(), status: patch })
     };
     let is_local = volume
         .metadata
@@ -413,7 +413,7 @@ pub fn reconcile_volume(
         && spec.persistent_volume_reclaim_policy.as_deref() == Some("Delete");
     // Erase the directory even if the volume is deleted before its claim, unless its node no longer
     // exists.
-    let to_erase = || {
+    let needs_erasing = || {
         erasable
             && claim_ref.is_some()
             && snapshot.nodes.iter().any(|node| is_accessible_from(volume, node))
@@ -422,11 +422,11 @@ pub fn reconcile_volume(
     if deleted
         && claim.is_none()
         && ownership::has_finalizer(&volume.metadata, VOLUME_PROTECTION)
-        && !to_erase()
+        && !needs_erasing()
     {
-        return Some(Step::PatchVolume {
+        return Some(VolumeStep::PatchVolume {
             volume: object,
-            patch: without_finalizer(&volume.metadata, VOLUME_PROTECTION),
+            patch: build_finalizer_removal_patch(&volume.metadata, VOLUME_PROTECTION),
         });
     }
     let Some(claim_ref) = claim_ref else { return set_phase("Available") };
@@ -441,20 +441,20 @@ pub fn reconcile_volume(
                     "spec": {"claimRef": null},
                 });
                 has_annotation(&volume.metadata, BOUND_BY_CONTROLLER)
-                    .then_some(Step::PatchVolume { volume: object, patch })
+                    .then_some(VolumeStep::PatchVolume { volume: object, patch })
             }
             "" => None,
             _ => set_phase("Bound"),
         };
     }
-    let release = |status: Value| Step::Release {
+    let release = |status: Value| VolumeStep::Release {
         volume: object.clone(),
         status,
         claim_ref: claim_ref.clone(),
     };
     match spec.persistent_volume_reclaim_policy.as_deref() {
         Some("Delete") if erasable => {
-            Some(Step::Erase { volume: object, path, claim_ref: claim_ref.clone() })
+            Some(VolumeStep::Erase { volume: object, path, claim_ref: claim_ref.clone() })
         }
         Some("Delete") if phase != "Failed" => Some(release(json!({
             "phase": "Failed", "reason": "VolumeFailedDelete",
@@ -472,7 +472,7 @@ fn has_annotation(meta: &ObjectMeta, name: &str) -> bool {
     meta.annotations.as_ref().is_some_and(|annotations| annotations.contains_key(name))
 }
 
-fn without_finalizer(meta: &ObjectMeta, finalizer: &str) -> Value {
+fn build_finalizer_removal_patch(meta: &ObjectMeta, finalizer: &str) -> Value {
     let others: Vec<&String> =
         meta.finalizers.iter().flatten().filter(|name| *name != finalizer).collect();
     json!({"metadata": {"resourceVersion": meta.resource_version, "finalizers": others}})

@@ -12,7 +12,7 @@ struct Cluster {
     claims: Vec<Value>,
     volumes: Vec<Value>,
     classes: Vec<Value>,
-    usage: BTreeMap<(String, String), Usage>,
+    usage: BTreeMap<(String, String), ClaimUsage>,
     events: Vec<String>,
     erased: Vec<String>,
 }
@@ -76,16 +76,16 @@ fn merge(target: &mut Value, patch: &Value) {
 impl Cluster {
     fn settle(&mut self) {
         for _ in 0..20 {
-            let typed = |list: &[Value]| list.to_vec();
-            let claims: Vec<Arc<PersistentVolumeClaim>> = typed(&self.claims)
+            let clone_list = |list: &[Value]| list.to_vec();
+            let claims: Vec<Arc<PersistentVolumeClaim>> = clone_list(&self.claims)
                 .into_iter()
                 .map(|value| Arc::new(piecework_codec::from_value(value).unwrap()))
                 .collect();
-            let volumes: Vec<Arc<PersistentVolume>> = typed(&self.volumes)
+            let volumes: Vec<Arc<PersistentVolume>> = clone_list(&self.volumes)
                 .into_iter()
                 .map(|value| Arc::new(piecework_codec::from_value(value).unwrap()))
                 .collect();
-            let classes: Vec<Arc<StorageClass>> = typed(&self.classes)
+            let classes: Vec<Arc<StorageClass>> = clone_list(&self.classes)
                 .into_iter()
                 .map(|value| Arc::new(piecework_codec::from_value(value).unwrap()))
                 .collect();
@@ -116,35 +116,35 @@ impl Cluster {
         panic!("reconciliation did not converge");
     }
 
-    fn apply(&mut self, step: Step) -> bool {
+    fn apply(&mut self, step: VolumeStep) -> bool {
         fn find<'a>(list: &'a mut [Value], name: &str) -> &'a mut Value {
             list.iter_mut().find(|object| object["metadata"]["name"] == name).unwrap()
         }
         match step {
-            Step::PatchVolume { volume, patch } => {
+            VolumeStep::PatchVolume { volume, patch } => {
                 merge(find(&mut self.volumes, &volume.name), &patch)
             }
-            Step::PatchClaim { claim, patch } | Step::Unprotect { claim, patch } => {
+            VolumeStep::PatchClaim { claim, patch } | VolumeStep::Unprotect { claim, patch } => {
                 merge(find(&mut self.claims, &claim.name), &patch)
             }
-            Step::VolumeStatus { volume, status } | Step::Release { volume, status, .. } => {
+            VolumeStep::VolumeStatus { volume, status } | VolumeStep::Release { volume, status, .. } => {
                 merge(find(&mut self.volumes, &volume.name), &json!({"status": status}));
             }
-            Step::ClaimStatus { claim, status } => {
+            VolumeStep::ClaimStatus { claim, status } => {
                 merge(find(&mut self.claims, &claim.name), &json!({"status": status}))
             }
-            Step::Provision { volume, .. } => {
+            VolumeStep::Provision { volume, .. } => {
                 let mut created = serde_json::to_value(*volume).unwrap();
                 created["spec"]["hostPath"]["path"] =
                     json!(format!("/data/{}", created["metadata"]["name"].as_str().unwrap()));
                 self.volumes.push(created);
             }
-            Step::Erase { volume, path, .. } => {
+            VolumeStep::Erase { volume, path, .. } => {
                 self.erased.push(path);
                 self.volumes
                     .retain(|existing| existing["metadata"]["name"] != volume.name.as_str());
             }
-            Step::EmitEvent { claim, reason, message, .. } => {
+            VolumeStep::EmitEvent { claim, reason, message, .. } => {
                 let text = format!("{} {reason}: {message}", claim.name);
                 if self.events.contains(&text) {
                     return false;
@@ -158,7 +158,7 @@ impl Cluster {
     fn drop_deleted(&mut self) {
         let exists = |object: &Value| {
             object["metadata"]["deletionTimestamp"].is_null()
-                || object["metadata"]["finalizers"].as_array().is_some_and(|all| !all.is_empty())
+                || object["metadata"]["finalizers"].as_array().is_some_and(|finalizers| !finalizers.is_empty())
         };
         self.claims.retain(exists);
         self.volumes.retain(exists);
@@ -166,10 +166,10 @@ impl Cluster {
 
     fn use_claim(&mut self, name: &str, mounted: bool) {
         let node = mounted.then(|| "a".to_owned());
-        let waiting = if mounted { vec![] } else { vec!["p".into()] };
+        let unschedulable_pods = if mounted { vec![] } else { vec!["p".into()] };
         self.usage.insert(
             ("n".into(), name.into()),
-            Usage { has_scheduled_pod: mounted, has_active_pod: true, node, waiting },
+            ClaimUsage { has_scheduled_pod: mounted, has_active_pod: true, node, unschedulable_pods },
         );
     }
 
@@ -179,8 +179,8 @@ impl Cluster {
         claim["metadata"]["annotations"][SELECTED_NODE] = json!(node);
     }
 
-    /// `claim=volume:phase …; volume:phase …`
-    fn summary(&self) -> String {
+    /// Formats the bindings as `claim=volume:phase …; volume:phase …`.
+    fn summarize(&self) -> String {
         let text = |value: &Value| value.as_str().unwrap_or("-").to_owned();
         let claims = self.claims.iter().map(|claim| {
             format!(
@@ -224,7 +224,7 @@ fn the_smallest_volume_that_fits_is_bound() {
     };
     cluster.settle();
     assert_eq!(
-        cluster.summary(),
+        cluster.summarize(),
         "a=right:Bound b=-:- c=classed:Bound d=-:-; huge:Available tiny:Available right:Bound \
          classed:Bound"
     );
@@ -238,7 +238,7 @@ fn the_smallest_volume_that_fits_is_bound() {
     assert_eq!(cluster.claims[0]["status"]["capacity"]["storage"], "2Gi");
     cluster.volumes[0]["metadata"]["labels"] = json!({"kind": "fast"});
     cluster.settle();
-    assert!(cluster.summary().contains("b=huge:Bound"), "{}", cluster.summary());
+    assert!(cluster.summarize().contains("b=huge:Bound"), "{}", cluster.summarize());
 }
 
 #[test]
@@ -260,7 +260,7 @@ fn honors_explicit_bindings() {
     };
     cluster.settle();
     assert_eq!(
-        cluster.summary(),
+        cluster.summarize(),
         "wrong=small:- right=own:Bound z=own:- none=absent:-; \
          small:Available own:Bound kept:Available"
     );
@@ -277,7 +277,7 @@ fn honors_explicit_bindings() {
     );
     cluster.claims.push(claim("later", json!({})));
     cluster.settle();
-    assert!(cluster.summary().contains("later=kept:Bound"), "{}", cluster.summary());
+    assert!(cluster.summarize().contains("later=kept:Bound"), "{}", cluster.summarize());
 }
 
 #[test]
@@ -290,22 +290,22 @@ fn provisions_and_erases_directories() {
         };
         cluster.settle();
         assert_eq!(
-            cluster.summary().contains("a=pvc-uid-a:Bound"),
+            cluster.summarize().contains("a=pvc-uid-a:Bound"),
             binds_immediately,
             "{mode}: {}",
-            cluster.summary()
+            cluster.summarize()
         );
         cluster.use_claim("a", false);
         cluster.settle();
         assert_eq!(
-            cluster.summary().contains("a=pvc-uid-a:Bound"),
+            cluster.summarize().contains("a=pvc-uid-a:Bound"),
             binds_immediately,
             "{mode}: {}",
-            cluster.summary()
+            cluster.summarize()
         );
         cluster.select_node("a", "b");
         cluster.settle();
-        assert_eq!(cluster.summary(), "a=pvc-uid-a:Bound; pvc-uid-a:Bound");
+        assert_eq!(cluster.summarize(), "a=pvc-uid-a:Bound; pvc-uid-a:Bound");
         assert_eq!(
             cluster.volumes[0]["spec"]["hostPath"]["type"], "Directory",
             "recreating it would hide data loss"
@@ -313,21 +313,21 @@ fn provisions_and_erases_directories() {
         cluster.use_claim("a", true);
         delete(&mut cluster.claims[0]);
         cluster.settle();
-        assert_eq!(cluster.summary(), "a=pvc-uid-a:Bound; pvc-uid-a:Bound", "a Pod uses it");
+        assert_eq!(cluster.summarize(), "a=pvc-uid-a:Bound; pvc-uid-a:Bound", "a Pod uses it");
         cluster.usage.insert(
             ("n".into(), "a".into()),
-            Usage { has_scheduled_pod: true, ..Usage::default() },
+            ClaimUsage { has_scheduled_pod: true, ..ClaimUsage::default() },
         );
         cluster.settle();
         assert_eq!(
-            cluster.summary(),
+            cluster.summarize(),
             "a=pvc-uid-a:Bound; pvc-uid-a:Bound",
             "a terminated Pod still references it"
         );
         cluster.usage.clear();
         cluster.settle();
         assert_eq!(
-            (cluster.summary().as_str(), cluster.erased.as_slice()),
+            (cluster.summarize().as_str(), cluster.erased.as_slice()),
             ("; ", &["/data/pvc-uid-a".to_owned()][..])
         );
     }
@@ -337,7 +337,7 @@ fn provisions_and_erases_directories() {
 fn erases_directory_when_volume_is_deleted_first() {
     // (node of the directory, whether it is removed)
     for (node, erased) in [("b", true), ("gone", false)] {
-        let mut cluster = provisioned();
+        let mut cluster = provisioned_cluster();
         let terms = json!([{
             "matchExpressions": [{
                 "key": "kubernetes.io/hostname",
@@ -354,11 +354,11 @@ fn erases_directory_when_volume_is_deleted_first() {
         );
         delete(&mut cluster.volumes[0]);
         cluster.settle();
-        assert_eq!(cluster.summary(), "a=pvc-uid-a:Bound; pvc-uid-a:Bound");
+        assert_eq!(cluster.summarize(), "a=pvc-uid-a:Bound; pvc-uid-a:Bound");
         delete(&mut cluster.claims[0]);
         cluster.settle();
         assert_eq!(
-            (cluster.summary().as_str(), !cluster.erased.is_empty()),
+            (cluster.summarize().as_str(), !cluster.erased.is_empty()),
             ("; ", erased),
             "{node}"
         );
@@ -366,7 +366,7 @@ fn erases_directory_when_volume_is_deleted_first() {
 }
 
 /// Returns a cluster with a claim `a` bound to a provisioned volume.
-fn provisioned() -> Cluster {
+fn provisioned_cluster() -> Cluster {
     let (claims, classes) = (
         vec![claim("a", json!({"storageClassName": "local"}))],
         vec![class("local", PROVISIONER, "Immediate")],
@@ -378,17 +378,17 @@ fn provisioned() -> Cluster {
 
 #[test]
 fn binds_reserved_terminating_volume() {
-    let mut cluster = provisioned();
+    let mut cluster = provisioned_cluster();
     cluster.claims[0] = claim("a", json!({"storageClassName": "local"}));
     cluster.volumes[0]["metadata"]["finalizers"] = json!([VOLUME_PROTECTION]);
     delete(&mut cluster.volumes[0]);
     cluster.settle();
-    assert_eq!(cluster.summary(), "a=pvc-uid-a:Bound; pvc-uid-a:Bound");
+    assert_eq!(cluster.summarize(), "a=pvc-uid-a:Bound; pvc-uid-a:Bound");
 }
 
 #[test]
 fn reclaiming_copy_keeps_shared_directory() {
-    let mut cluster = provisioned();
+    let mut cluster = provisioned_cluster();
     let mut copy = cluster.volumes[0].clone();
     merge(
         &mut copy,
@@ -400,7 +400,7 @@ fn reclaiming_copy_keeps_shared_directory() {
     cluster.volumes.push(copy);
     cluster.settle();
     assert_eq!(
-        (cluster.summary().as_str(), cluster.erased.len()),
+        (cluster.summarize().as_str(), cluster.erased.len()),
         ("a=pvc-uid-a:Bound; pvc-uid-a:Bound copy:Failed", 0)
     );
 }
@@ -415,7 +415,7 @@ fn provisions_only_on_provisioner_node() {
     cluster.use_claim("a", false);
     cluster.select_node("a", "a");
     cluster.settle();
-    assert_eq!(cluster.summary(), "a=-:-; ");
+    assert_eq!(cluster.summarize(), "a=-:-; ");
     assert!(
         cluster.claims[0]["metadata"]["annotations"][SELECTED_NODE].is_null(),
         "the scheduler picks again"
@@ -429,13 +429,13 @@ fn assigns_default_class_retroactively() {
         ..Cluster::default()
     };
     cluster.settle();
-    assert_eq!(cluster.summary(), "a=-:- b=-:-; ");
+    assert_eq!(cluster.summarize(), "a=-:- b=-:-; ");
     let mut default = class("late", PROVISIONER, "Immediate");
     default["metadata"]["annotations"] =
         json!({"storageclass.kubernetes.io/is-default-class": "true"});
     cluster.classes.push(default);
     cluster.settle();
-    assert_eq!(cluster.summary(), "a=pvc-uid-a:Bound b=-:-; pvc-uid-a:Bound");
+    assert_eq!(cluster.summarize(), "a=pvc-uid-a:Bound b=-:-; pvc-uid-a:Bound");
     assert_eq!(cluster.claims[0]["spec"]["storageClassName"], "late");
 }
 
@@ -458,7 +458,7 @@ fn binds_volumes_reserved_by_scheduler() {
     for (claim, volume) in [(0, 1), (1, 0)] {
         let (claim_json, volume_json) =
             (cluster.claims[claim].clone(), cluster.volumes[volume].clone());
-        let patch = reservation(
+        let patch = build_reservation_patch(
             &piecework_codec::from_value(claim_json).unwrap(),
             &piecework_codec::from_value(volume_json).unwrap(),
             true,
@@ -467,12 +467,12 @@ fn binds_volumes_reserved_by_scheduler() {
     }
     // The scheduler has not set the selected node yet.
     cluster.settle();
-    assert_eq!(cluster.summary(), "a=y:Bound b=x:Bound; x:Bound y:Bound");
+    assert_eq!(cluster.summarize(), "a=y:Bound b=x:Bound; x:Bound y:Bound");
 }
 
 #[test]
 fn binds_volume_on_selected_node() {
-    let on = |node: &str| {
+    let spec_on_node = |node: &str| {
         let terms = json!([{
             "matchExpressions": [{
                 "key": "kubernetes.io/hostname",
@@ -490,20 +490,20 @@ fn binds_volume_on_selected_node() {
             claim("first", json!({"storageClassName": "disks"})),
             claim("second", json!({"storageClassName": "disks"})),
         ],
-        volumes: vec![volume("on-a", "1Gi", on("a")), volume("on-b", "2Gi", on("b"))],
+        volumes: vec![volume("on-a", "1Gi", spec_on_node("a")), volume("on-b", "2Gi", spec_on_node("b"))],
         classes: vec![class("disks", NO_PROVISIONER, "WaitForFirstConsumer")],
         ..Cluster::default()
     };
     cluster.use_claim("first", false);
     cluster.settle();
     assert_eq!(
-        cluster.summary(),
+        cluster.summarize(),
         "first=-:- second=-:-; on-a:Available on-b:Available",
         "no node is selected yet"
     );
     cluster.select_node("first", "b");
     cluster.settle();
-    assert_eq!(cluster.summary(), "first=on-b:Bound second=-:-; on-a:Available on-b:Bound");
+    assert_eq!(cluster.summarize(), "first=on-b:Bound second=-:-; on-a:Available on-b:Bound");
     // The only volume on this node is taken, so the scheduler must select again.
     cluster.select_node("second", "b");
     cluster.settle();
@@ -514,7 +514,7 @@ fn binds_volume_on_selected_node() {
     assert!(cluster.claims[1]["metadata"]["annotations"][SELECTED_NODE].is_null());
     cluster.use_claim("second", true);
     cluster.settle();
-    assert_eq!(cluster.summary(), "first=on-b:Bound second=on-a:Bound; on-a:Bound on-b:Bound");
+    assert_eq!(cluster.summarize(), "first=on-b:Bound second=on-a:Bound; on-a:Bound on-b:Bound");
 }
 
 #[test]
@@ -542,9 +542,9 @@ fn reports_provisioning_and_reclaim_failures() {
     cluster.use_claim("f", false);
     cluster.settle();
     assert!(
-        cluster.summary().starts_with("a=v:Bound b=-:- c=-:- d=-:- f=-:- e=w:Bound"),
+        cluster.summarize().starts_with("a=v:Bound b=-:- c=-:- d=-:- f=-:- e=w:Bound"),
         "{}",
-        cluster.summary()
+        cluster.summarize()
     );
     for part in [
         "b ProvisioningFailed: no volume plugin matched name: kubernetes.io/no-provisioner",
@@ -563,7 +563,7 @@ fn reports_provisioning_and_reclaim_failures() {
     assert_eq!(cluster.volumes.len(), 2, "a bound volume is protected");
     cluster.claims.clear();
     cluster.settle();
-    assert_eq!(cluster.summary(), "; w:Failed", "a static volume must not be deleted");
+    assert_eq!(cluster.summarize(), "; w:Failed", "a static volume must not be deleted");
     assert!(cluster.erased.is_empty());
 }
 
@@ -577,5 +577,5 @@ fn claim_is_lost_when_volume_disappears() {
     cluster.settle();
     cluster.volumes.clear();
     cluster.settle();
-    assert_eq!(cluster.summary(), "a=v:Lost; ");
+    assert_eq!(cluster.summarize(), "a=v:Lost; ");
 }

@@ -7,7 +7,7 @@ use crate::mounts;
 /// Removes the Pod's cgroup and its per-data-directory parent from every hierarchy where they are
 /// empty. Blocks briefly.
 pub fn remove_empty(cgroup: &str) {
-    let hierarchies = mounts::current()
+    let hierarchies = mounts::list()
         .unwrap_or_default()
         .into_iter()
         .filter(|mount| matches!(&*mount.kind, "cgroup" | "cgroup2"));

@@ -57,7 +57,7 @@ impl Client {
     ///
     /// Returns [`Error::NotFound`] for that gRPC status, and [`Error::Failed`] for any other
     /// failure or a timeout.
-    pub async fn runtime<Q, A>(&self, call: &'static str, request: Q) -> Result<A, Error>
+    pub async fn call_runtime<Q, A>(&self, call: &'static str, request: Q) -> Result<A, Error>
     where
         Q: Message + 'static,
         A: Message + Default + 'static,
@@ -74,7 +74,7 @@ impl Client {
     pub async fn container_status(&self, id: &str) -> Result<proto::ContainerStatus, Error> {
         let request = proto::ContainerStatusRequest { container_id: id.to_owned(), verbose: false };
         let response: proto::ContainerStatusResponse =
-            self.runtime("ContainerStatus", request).await?;
+            self.call_runtime("ContainerStatus", request).await?;
         response.status.ok_or_else(|| Error::NotFound(id.to_owned()))
     }
 
@@ -82,8 +82,8 @@ impl Client {
     ///
     /// # Errors
     ///
-    /// Fails like [`Self::runtime`].
-    pub async fn images<Q, A>(&self, call: &'static str, request: Q) -> Result<A, Error>
+    /// Fails like [`Self::call_runtime`].
+    pub async fn call_images<Q, A>(&self, call: &'static str, request: Q) -> Result<A, Error>
     where
         Q: Message + 'static,
         A: Message + Default + 'static,
@@ -135,12 +135,12 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let _listener = tokio::net::UnixListener::bind(directory.path().join("socket")).unwrap();
         let client = Client::new(&directory.path().join("socket"));
-        let error = client.runtime::<_, Empty>("Status", Empty {}).await.unwrap_err();
+        let error = client.call_runtime::<_, Empty>("Status", Empty {}).await.unwrap_err();
         assert!(error.to_string().contains("Status timed out"), "{error}");
         assert!(
             tokio::time::timeout(
                 2 * CALL_TIMEOUT,
-                client.without_timeout().images::<_, Empty>("PullImage", Empty {})
+                client.without_timeout().call_images::<_, Empty>("PullImage", Empty {})
             )
             .await
             .is_err()

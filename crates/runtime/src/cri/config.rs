@@ -10,25 +10,25 @@ use crate::{
 };
 
 /// The label that identifies the owning data directory.
-pub const ROOT: &str = "piecework.dev/root";
+pub const ROOT_LABEL: &str = "piecework.dev/root";
 /// The label with the node agent's container ID.
-pub const ID: &str = "piecework.dev/id";
+pub const ID_LABEL: &str = "piecework.dev/id";
 /// The annotation with the image name from the Pod spec.
-pub const IMAGE: &str = "piecework.dev/image";
+pub const IMAGE_ANNOTATION: &str = "piecework.dev/image";
 /// The annotation that marks a container with a TTY. Attach requests must match it.
-pub const TERMINAL: &str = "piecework.dev/terminal";
+pub const TERMINAL_ANNOTATION: &str = "piecework.dev/terminal";
 /// The annotation with the serialized `SandboxSpec`, used after an agent restart.
-pub const SPECIFICATION: &str = "piecework.dev/sandbox";
+pub const SPEC_ANNOTATION: &str = "piecework.dev/sandbox";
 /// The labels expected by tools such as crictl.
-const POD_LABELS: [&str; 3] = ["io.kubernetes.pod.name", "io.kubernetes.pod.namespace", POD_UID];
+const POD_LABELS: [&str; 3] = ["io.kubernetes.pod.name", "io.kubernetes.pod.namespace", POD_UID_LABEL];
 /// The label with the node agent's sandbox ID.
-pub const POD_UID: &str = "io.kubernetes.pod.uid";
+pub const POD_UID_LABEL: &str = "io.kubernetes.pod.uid";
 const CONTAINER_LABEL: &str = "io.kubernetes.container.name";
 
-fn labels(root: &str, sandbox: &SandboxSpec) -> StringMap {
+fn build_labels(root: &str, sandbox: &SandboxSpec) -> StringMap {
     let [name, namespace, uid] = POD_LABELS.map(str::to_owned);
     [
-        (ROOT.to_owned(), root.to_owned()),
+        (ROOT_LABEL.to_owned(), root.to_owned()),
         (name, sandbox.name.clone()),
         (namespace, sandbox.namespace.clone()),
         (uid, sandbox.id.clone()),
@@ -36,8 +36,8 @@ fn labels(root: &str, sandbox: &SandboxSpec) -> StringMap {
     .into()
 }
 
-fn namespaces(spec: &SandboxSpec) -> proto::NamespaceOption {
-    let pick = |host: bool| {
+fn build_namespace_options(spec: &SandboxSpec) -> proto::NamespaceOption {
+    let select_mode = |host: bool| {
         if host { proto::NamespaceMode::Node as i32 } else { proto::NamespaceMode::Pod as i32 }
     };
     let pid = match (spec.host_pid, spec.share_processes) {
@@ -46,9 +46,9 @@ fn namespaces(spec: &SandboxSpec) -> proto::NamespaceOption {
         (false, false) => proto::NamespaceMode::Container as i32,
     };
     proto::NamespaceOption {
-        network: pick(!spec.own_network),
+        network: select_mode(!spec.own_network),
         pid,
-        ipc: pick(spec.host_ipc),
+        ipc: select_mode(spec.host_ipc),
         target_id: String::new(),
     }
 }
@@ -63,11 +63,11 @@ pub fn join_pid_namespace(config: &mut proto::ContainerConfig, target: String) {
 
 /// Returns whether `container` is an exited attempt of `spec` older than the previous attempt.
 pub fn is_stale_attempt(container: &proto::Container, spec: &ContainerSpec) -> bool {
-    let earlier = |run: &proto::ContainerMetadata| {
-        run.name == spec.name && run.attempt.saturating_add(1) < spec.attempt
+    let is_older = |metadata: &proto::ContainerMetadata| {
+        metadata.name == spec.name && metadata.attempt.saturating_add(1) < spec.attempt
     };
-    container.labels.get(POD_UID) == Some(&spec.sandbox)
-        && container.metadata.as_ref().is_some_and(earlier)
+    container.labels.get(POD_UID_LABEL) == Some(&spec.sandbox)
+        && container.metadata.as_ref().is_some_and(is_older)
         && ![proto::CONTAINER_CREATED, proto::CONTAINER_RUNNING].contains(&container.state)
 }
 
@@ -76,7 +76,7 @@ pub fn is_stale_attempt(container: &proto::Container, spec: &ContainerSpec) -> b
 /// # Errors
 ///
 /// Fails if `spec` cannot be serialized.
-pub fn sandbox(
+pub fn build_sandbox_config(
     root: &str,
     spec: &SandboxSpec,
     cgroup: &str,
@@ -93,12 +93,12 @@ pub fn sandbox(
         hostname: if spec.own_network { spec.hostname.clone() } else { String::new() },
         // Container log paths are given relative to the root.
         log_directory: "/".into(),
-        labels: labels(root, spec),
-        annotations: [(SPECIFICATION.to_owned(), specification)].into(),
+        labels: build_labels(root, spec),
+        annotations: [(SPEC_ANNOTATION.to_owned(), specification)].into(),
         linux: Some(proto::LinuxPodSandboxConfig {
             cgroup_parent: cgroup.to_owned(),
             security_context: Some(proto::LinuxSandboxSecurityContext {
-                namespace_options: Some(namespaces(spec)),
+                namespace_options: Some(build_namespace_options(spec)),
                 privileged: spec.privileged,
                 seccomp: Some(proto::SecurityProfile::default()),
             }),
@@ -114,7 +114,7 @@ pub fn sandbox(
 ///
 /// Returns [`Error::Unsupported`] for non-UTF-8 paths, rlimits and
 /// `supplementalGroupsPolicy: Strict`.
-pub fn container(
+pub fn build_container_config(
     root: &str,
     sandbox: &SandboxSpec,
     spec: &ContainerSpec,
@@ -148,10 +148,10 @@ pub fn container(
             limit.kind
         )));
     }
-    let mut labels = labels(root, sandbox);
+    let mut labels = build_labels(root, sandbox);
     labels.insert(CONTAINER_LABEL.into(), spec.name.clone());
-    labels.insert(ID.into(), spec.id.clone());
-    let terminal = spec.tty.then(|| (TERMINAL.to_owned(), String::new()));
+    labels.insert(ID_LABEL.into(), spec.id.clone());
+    let terminal = spec.tty.then(|| (TERMINAL_ANNOTATION.to_owned(), String::new()));
     Ok(proto::ContainerConfig {
         metadata: Some(proto::ContainerMetadata { name: spec.name.clone(), attempt: spec.attempt }),
         image: Some(proto::ImageSpec { image: spec.image_id.clone() }),
@@ -164,19 +164,19 @@ pub fn container(
             .collect(),
         mounts,
         labels,
-        annotations: [(IMAGE.to_owned(), spec.image.clone())].into_iter().chain(terminal).collect(),
+        annotations: [(IMAGE_ANNOTATION.to_owned(), spec.image.clone())].into_iter().chain(terminal).collect(),
         log_path: path(&spec.log_path)?.trim_start_matches('/').to_owned(),
         stdin: spec.stdin,
         stdin_once: spec.stdin_once,
         tty: spec.tty,
         linux: Some(proto::LinuxContainerConfig {
-            resources: Some(resources(spec)),
-            security_context: Some(security(sandbox, spec)?),
+            resources: Some(build_resources(spec)),
+            security_context: Some(build_security_context(sandbox, spec)?),
         }),
     })
 }
 
-fn resources(spec: &ContainerSpec) -> proto::LinuxContainerResources {
+fn build_resources(spec: &ContainerSpec) -> proto::LinuxContainerResources {
     let requested = &spec.resources;
     let quota = requested.cpu_quota_micros.unwrap_or(0);
     proto::LinuxContainerResources {
@@ -188,7 +188,7 @@ fn resources(spec: &ContainerSpec) -> proto::LinuxContainerResources {
     }
 }
 
-fn security(
+fn build_security_context(
     sandbox: &SandboxSpec,
     spec: &ContainerSpec,
 ) -> Result<proto::LinuxContainerSecurityContext, Error> {
@@ -196,7 +196,7 @@ fn security(
     let normalize = |names: &[String]| {
         names.iter().map(|name| name.to_uppercase().trim_start_matches("CAP_").to_owned()).collect()
     };
-    let paths = |list: &[&str]| {
+    let restricted_paths = |list: &[&str]| {
         if security.privileged || security.unmasked_proc {
             Vec::new()
         } else {
@@ -227,15 +227,15 @@ fn security(
             drop_capabilities: normalize(&security.drop_capabilities),
         }),
         privileged: security.privileged,
-        namespace_options: Some(namespaces(sandbox)),
+        namespace_options: Some(build_namespace_options(sandbox)),
         run_as_user: value(uid),
         run_as_username: if uid.is_none() { user.to_owned() } else { String::new() },
         readonly_rootfs: security.read_only_root,
         supplemental_groups: spec.supplemental_groups.iter().copied().map(i64::from).collect(),
         no_new_privs: !security.allow_privilege_escalation,
         run_as_group: value(group),
-        masked_paths: paths(confinement::MASKED_PATHS),
-        readonly_paths: paths(confinement::READ_ONLY_PATHS),
+        masked_paths: restricted_paths(confinement::MASKED_PATHS),
+        readonly_paths: restricted_paths(confinement::READ_ONLY_PATHS),
         apparmor: security.without_app_armor.then(unconfined),
         seccomp: Some(match &security.seccomp {
             Seccomp::RuntimeDefault => proto::SecurityProfile::default(),
@@ -276,7 +276,7 @@ mod tests {
             let container = proto::Container {
                 metadata: Some(proto::ContainerMetadata { name: name.into(), attempt }),
                 state,
-                labels: [(POD_UID.to_owned(), pod.to_owned())].into(),
+                labels: [(POD_UID_LABEL.to_owned(), pod.to_owned())].into(),
                 ..proto::Container::default()
             };
             assert_eq!(is_stale_attempt(&container, &spec), stale, "{container:?}");
@@ -317,9 +317,9 @@ mod tests {
             },
             ..ContainerSpec::default()
         };
-        let config = container("r", &sandbox_spec, &spec, &["/v".into()], Vec::new()).unwrap();
+        let config = build_container_config("r", &sandbox_spec, &spec, &["/v".into()], Vec::new()).unwrap();
         assert_eq!(
-            (config.log_path.as_str(), config.labels[ID].as_str(), config.labels[ROOT].as_str()),
+            (config.log_path.as_str(), config.labels[ID_LABEL].as_str(), config.labels[ROOT_LABEL].as_str()),
             ("l/c/2.log", "u_c_2", "r")
         );
         assert_eq!((config.mounts[0].host_path.as_str(), config.mounts[0].readonly), ("/v", true));
@@ -340,11 +340,11 @@ mod tests {
         assert_eq!(security.capabilities.unwrap().add_capabilities, ["NET_ADMIN"]);
         assert!(security.masked_paths.contains(&"/proc/kcore".to_owned()));
         let named_group = ContainerSpec { user: "app:audio".into(), ..spec };
-        let named_group = super::security(&sandbox_spec, &named_group).unwrap();
+        let named_group = super::build_security_context(&sandbox_spec, &named_group).unwrap();
         assert!(named_group.run_as_username == "app" && named_group.run_as_group.is_none());
-        let config = sandbox("r", &sandbox_spec, "/piecework/r/u").unwrap();
+        let config = build_sandbox_config("r", &sandbox_spec, "/piecework/r/u").unwrap();
         let decoded: SandboxSpec =
-            serde_json::from_str(&config.annotations[SPECIFICATION]).unwrap();
+            serde_json::from_str(&config.annotations[SPEC_ANNOTATION]).unwrap();
         assert_eq!(decoded.name, "p");
     }
 }

@@ -12,6 +12,7 @@ use crate::Error;
 pub struct RuntimeImage {
     /// `sha256:…` of the image's configuration.
     pub id: String,
+    /// The image's tags and repository digests.
     pub references: Vec<String>,
     pub size_bytes: u64,
     pub entrypoint: Vec<String>,
@@ -33,7 +34,7 @@ pub trait RuntimeImages: Send + Sync {
     /// # Errors
     ///
     /// Fails if the runtime call fails or the image configuration is malformed.
-    async fn image(&self, reference: &str) -> Result<Option<RuntimeImage>, Error>;
+    async fn find_image(&self, reference: &str) -> Result<Option<RuntimeImage>, Error>;
     /// Pulls an image, trying each `(user, password)` in order and then anonymous access.
     ///
     /// # Errors
@@ -61,19 +62,19 @@ pub trait RuntimeImages: Send + Sync {
 /// The relevant part of a verbose `ImageStatus` response.
 #[derive(Default, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
-struct Info {
-    image_spec: Specification,
+struct ImageInfo {
+    image_spec: OciImageSpec,
 }
 
 #[derive(Default, Deserialize)]
 #[serde(default)]
-struct Specification {
-    config: Configuration,
+struct OciImageSpec {
+    config: OciImageConfig,
 }
 
 #[derive(Default, Deserialize)]
 #[serde(default, rename_all = "PascalCase")]
-struct Configuration {
+struct OciImageConfig {
     entrypoint: Option<Vec<String>>,
     cmd: Option<Vec<String>>,
     env: Option<Vec<String>>,
@@ -89,7 +90,7 @@ fn parse_image(
     let unreadable = |error: serde_json::Error| {
         Error::Failed(format!("the configuration of image {} cannot be read: {error}", image.id))
     };
-    let info: Info = info
+    let info: ImageInfo = info
         .get("info")
         .map(|text| serde_json::from_str(text))
         .transpose()
@@ -110,16 +111,16 @@ fn parse_image(
     })
 }
 
-fn image_spec(image: &str) -> Option<proto::ImageSpec> {
+fn build_image_spec(image: &str) -> Option<proto::ImageSpec> {
     Some(proto::ImageSpec { image: image.to_owned() })
 }
 
 #[async_trait::async_trait]
 impl RuntimeImages for CriRuntime {
-    async fn image(&self, reference: &str) -> Result<Option<RuntimeImage>, Error> {
-        let request = proto::ImageStatusRequest { image: image_spec(reference), verbose: true };
+    async fn find_image(&self, reference: &str) -> Result<Option<RuntimeImage>, Error> {
+        let request = proto::ImageStatusRequest { image: build_image_spec(reference), verbose: true };
         let response: proto::ImageStatusResponse =
-            self.client.images("ImageStatus", request).await?;
+            self.client.call_images("ImageStatus", request).await?;
         response.image.map(|image| parse_image(image, &response.info)).transpose()
     }
 
@@ -138,16 +139,16 @@ impl RuntimeImages for CriRuntime {
             });
         let mut first_error = None;
         for auth in attempts.chain([None]) {
-            let request = proto::PullImageRequest { image: image_spec(reference), auth };
+            let request = proto::PullImageRequest { image: build_image_spec(reference), auth };
             match self
                 .client
                 .without_timeout()
-                .images::<_, proto::PullImageResponse>("PullImage", request)
+                .call_images::<_, proto::PullImageResponse>("PullImage", request)
                 .await
             {
                 Ok(pulled) => {
                     let id = pulled.image_ref;
-                    return self.image(&id).await?.ok_or_else(|| {
+                    return self.find_image(&id).await?.ok_or_else(|| {
                         Error::Failed(format!("image {id} disappeared after it was pulled"))
                     });
                 }
@@ -165,15 +166,15 @@ impl RuntimeImages for CriRuntime {
 
     async fn list_images(&self) -> Result<Vec<RuntimeImage>, Error> {
         let response: proto::ListImagesResponse =
-            self.client.images("ListImages", proto::Empty {}).await?;
+            self.client.call_images("ListImages", proto::Empty {}).await?;
         response.images.into_iter().map(|image| parse_image(image, &BTreeMap::new())).collect()
     }
 
     async fn remove_image(&self, id: &str) -> Result<(), Error> {
         self.client
-            .images::<_, proto::Empty>(
+            .call_images::<_, proto::Empty>(
                 "RemoveImage",
-                proto::RemoveImageRequest { image: image_spec(id) },
+                proto::RemoveImageRequest { image: build_image_spec(id) },
             )
             .await
             .map(drop)
@@ -194,15 +195,15 @@ mod tests {
             size: 7,
             ..proto::Image::default()
         };
-        let found =
+        let parsed =
             parse_image(image.clone(), &BTreeMap::from([("info".to_owned(), text.to_owned())]))
                 .unwrap();
         assert_eq!(
-            (found.id.as_str(), found.cmd, found.env, found.user.as_str()),
+            (parsed.id.as_str(), parsed.cmd, parsed.env, parsed.user.as_str()),
             ("sha256:1", vec!["sh".to_owned()], vec!["PATH=/bin".to_owned()], "app")
         );
         assert_eq!(
-            (found.stop_signal.as_deref(), found.entrypoint.len(), found.references.len()),
+            (parsed.stop_signal.as_deref(), parsed.entrypoint.len(), parsed.references.len()),
             (Some("SIGINT"), 0, 1)
         );
         assert_eq!(parse_image(image.clone(), &BTreeMap::new()).unwrap().cmd.len(), 0);

@@ -12,10 +12,10 @@ use std::{
 
 use tokio::sync::watch;
 
-use super::{client::Client, proto, relist::States};
-use crate::{Error, error::Context as _, linux::blocking, log_rotation};
+use super::{client::Client, proto, relist::ContainerStates};
+use crate::{Error, error::Context as _, linux::run_blocking, log_rotation};
 
-struct Log {
+struct ContainerLog {
     path: PathBuf,
     /// Whether the runtime is known to write to `path`. A previous agent may have exited
     /// mid-rotation.
@@ -23,10 +23,10 @@ struct Log {
 }
 
 /// Rotates full logs after each relist, until the channel closes.
-pub async fn rotate_all(client: Client, mut listed: watch::Receiver<Arc<States>>) {
+pub async fn rotate_all(client: Client, mut relists: watch::Receiver<Arc<ContainerStates>>) {
     let mut logs = BTreeMap::new();
-    while listed.changed().await.is_ok() {
-        let states = Arc::clone(&listed.borrow_and_update());
+    while relists.changed().await.is_ok() {
+        let states = Arc::clone(&relists.borrow_and_update());
         logs.retain(|id, _| states.contains_key(id));
         for (id, _) in states.iter().filter(|(_, state)| **state == proto::CONTAINER_RUNNING) {
             // Errors usually mean that the container just exited.
@@ -37,22 +37,22 @@ pub async fn rotate_all(client: Client, mut listed: watch::Receiver<Arc<States>>
     }
 }
 
-async fn rotate(client: &Client, id: &str, logs: &mut BTreeMap<String, Log>) -> Result<(), Error> {
+async fn rotate(client: &Client, id: &str, logs: &mut BTreeMap<String, ContainerLog>) -> Result<(), Error> {
     let log = match logs.entry(id.to_owned()) {
         Entry::Occupied(entry) => entry.into_mut(),
-        Entry::Vacant(new) => new.insert(Log {
+        Entry::Vacant(entry) => entry.insert(ContainerLog {
             path: client.container_status(id).await?.log_path.into(),
             is_reopened: false,
         }),
     };
     let (path, was_reopened) = (log.path.clone(), std::mem::take(&mut log.is_reopened));
-    if blocking(move || {
+    if run_blocking(move || {
         rotate_if_full(&path, was_reopened).context(|| format!("rotate {}", path.display()))
     })
     .await?
     {
         client
-            .runtime::<_, proto::Empty>(
+            .call_runtime::<_, proto::Empty>(
                 "ReopenContainerLog",
                 proto::ContainerId { container_id: id.to_owned() },
             )
@@ -62,7 +62,7 @@ async fn rotate(client: &Client, id: &str, logs: &mut BTreeMap<String, Log>) -> 
     Ok(())
 }
 
-/// Returns whether the runtime must reopen the log.
+/// Rotates the log if it has reached the size limit. Returns whether the runtime must reopen it.
 fn rotate_if_full(path: &Path, is_reopened: bool) -> io::Result<bool> {
     match fs::metadata(path)?.len() {
         log_rotation::MAX_FILE_BYTES.. => log_rotation::rotate(path).map(|_| true),

@@ -32,15 +32,15 @@ use jiff::Timestamp;
 use piecework_streaming::StreamOptions;
 use tokio::sync::watch;
 
-use self::{client::Client, pod_files::PodFiles, relist::States};
+use self::{client::Client, pod_files::PodFiles, relist::ContainerStates};
 use crate::{
     ContainerSpec, ContainerState, ContainerStatus, Duplex, Error, ExecSpec, Exit, Process,
     Runtime, SandboxSpec, SandboxStatus, SandboxUsage, clock,
     error::Context as _,
     forwarding::{AddressRange, Forwarding, PodNetwork},
     linux::{
-        blocking,
-        cgroup::{Layout, hierarchy, usage},
+        run_blocking,
+        cgroup::{CgroupLayout, hierarchy, usage},
         containers::list_names,
         network::Network,
         sandbox::dial,
@@ -59,7 +59,7 @@ const START_OUTCOME_TIMEOUT: Duration = Duration::from_secs(30);
 pub struct CriRuntime {
     client: Client,
     directories: Directories,
-    layout: Layout,
+    layout: CgroupLayout,
     /// The secondary network through which Pods reach Services.
     network: Arc<Network>,
     /// Addresses on `network` by Pod UID. Sandbox annotations alone are not enough: the runtime may
@@ -68,7 +68,7 @@ pub struct CriRuntime {
     /// The label value that identifies this data directory's sandboxes and containers.
     root: String,
     version: String,
-    states: watch::Receiver<Option<Arc<States>>>,
+    states: watch::Receiver<Option<Arc<ContainerStates>>>,
 }
 
 impl CriRuntime {
@@ -81,9 +81,9 @@ impl CriRuntime {
     /// cannot be initialized.
     pub async fn open(socket: &Path, root: &Path) -> Result<Arc<Self>, Error> {
         let client = Client::new(socket);
-        let version: proto::VersionResponse = client.runtime("Version", proto::Empty {}).await?;
+        let version: proto::VersionResponse = client.call_runtime("Version", proto::Empty {}).await?;
         if let Some(reason) = readiness::not_ready_reason(
-            &client.runtime("Status", proto::StatusRequest { verbose: true }).await?,
+            &client.call_runtime("Status", proto::StatusRequest { verbose: true }).await?,
         ) {
             return Err(Error::Unsupported(format!(
                 "the container runtime at {} {reason}",
@@ -97,11 +97,11 @@ impl CriRuntime {
         let root = directories.cgroup_root().rsplit('/').next().unwrap_or_default().to_owned();
         let states = relist::start(client.clone(), root.clone());
         let version = format!("{}://{}", version.runtime_name, version.runtime_version);
-        let existing = sandboxes(&client, &root, None).await?;
-        let addresses = service_network::addresses(&existing);
+        let existing = list_sandboxes(&client, &root, None).await?;
+        let addresses = service_network::collect_addresses(&existing);
         let (used, network_directories) =
             (addresses.values().copied().collect(), directories.clone());
-        let network = blocking(move || {
+        let network = run_blocking(move || {
             let network = Network::new(network_directories, used)?;
             network.remove_leaked_veths([])?;
             Ok(network)
@@ -136,10 +136,10 @@ impl CriRuntime {
     /// # Errors
     /// If the runtime is unreachable or fails to stop a sandbox.
     pub async fn stop_sandboxes(&self) -> Result<(), Error> {
-        for sandbox in self.sandboxes(None).await? {
+        for sandbox in self.list_sandboxes(None).await? {
             ignore_not_found(
                 self.client
-                    .runtime::<_, proto::Empty>(
+                    .call_runtime::<_, proto::Empty>(
                         "StopPodSandbox",
                         proto::PodSandboxId { pod_sandbox_id: sandbox.id },
                     )
@@ -156,7 +156,7 @@ impl CriRuntime {
     /// Fails if the network cannot be torn down.
     pub async fn close_empty(&self) -> Result<(), Error> {
         let network = Arc::clone(&self.network);
-        blocking(move || network.remove()).await
+        run_blocking(move || network.remove()).await
     }
 
     /// Returns the directory that has an entry for every Pod that may hold host resources.
@@ -175,7 +175,7 @@ impl CriRuntime {
         self.release_address(uid).await;
         let (files, layout, cgroup) =
             (self.files(uid)?, self.layout.clone(), self.directories.cgroup_sandbox(uid));
-        blocking(move || {
+        run_blocking(move || {
             hierarchy::kill(&layout, &cgroup)?;
             hierarchy::remove(&layout, &cgroup)?;
             cgroups::remove_empty(&cgroup);
@@ -184,21 +184,21 @@ impl CriRuntime {
         .await
     }
 
-    async fn sandboxes(&self, uid: Option<&str>) -> Result<Vec<proto::PodSandbox>, Error> {
-        sandboxes(&self.client, &self.root, uid).await
+    async fn list_sandboxes(&self, uid: Option<&str>) -> Result<Vec<proto::PodSandbox>, Error> {
+        list_sandboxes(&self.client, &self.root, uid).await
     }
 
-    async fn sandbox_status(&self, id: &str) -> Result<proto::PodSandboxStatus, Error> {
+    async fn fetch_sandbox_status(&self, id: &str) -> Result<proto::PodSandboxStatus, Error> {
         let request = proto::PodSandboxId { pod_sandbox_id: id.to_owned() };
         let response: proto::PodSandboxStatusResponse =
-            self.client.runtime("PodSandboxStatus", request).await?;
+            self.client.call_runtime("PodSandboxStatus", request).await?;
         response.status.ok_or_else(|| Error::NotFound(id.to_owned()))
     }
 
     async fn stop_and_remove(&self, sandbox: &proto::PodSandbox) -> Result<(), Error> {
         let request = || proto::PodSandboxId { pod_sandbox_id: sandbox.id.clone() };
         for call in ["StopPodSandbox", "RemovePodSandbox"] {
-            match self.client.runtime::<_, proto::Empty>(call, request()).await {
+            match self.client.call_runtime::<_, proto::Empty>(call, request()).await {
                 Ok(_) | Err(Error::NotFound(_)) => {}
                 Err(error) => return Err(error),
             }
@@ -208,9 +208,9 @@ impl CriRuntime {
 
     /// Finds the CRI container labeled with `id`.
     async fn find(&self, id: &str) -> Result<proto::Container, Error> {
-        let all = relist::list(&self.client, &self.root).await?;
-        all.into_iter()
-            .find(|container| container.labels.get(config::ID).is_some_and(|label| label == id))
+        let containers = relist::list(&self.client, &self.root).await?;
+        containers.into_iter()
+            .find(|container| container.labels.get(config::ID_LABEL).is_some_and(|label| label == id))
             .ok_or_else(|| Error::NotFound(id.to_owned()))
     }
 
@@ -224,13 +224,13 @@ impl CriRuntime {
         }
     }
 
-    async fn container_status(
+    async fn fetch_container_status(
         &self,
         cri_id: &str,
         sandbox: &str,
     ) -> Result<ContainerStatus, Error> {
         let status = self.client.container_status(cri_id).await?;
-        let id = status.labels.get(config::ID).cloned().unwrap_or_default();
+        let id = status.labels.get(config::ID_LABEL).cloned().unwrap_or_default();
         let metadata = status.metadata.clone().unwrap_or_default();
         let state = match status.state {
             // A container in the unknown state may still be running. `wait_container` kills it.
@@ -241,14 +241,14 @@ impl CriRuntime {
             }
             _ => {
                 let files = self.files(sandbox)?;
-                ContainerState::Exited(exit_from_status(&status, files.termination_message(&id)))
+                ContainerState::Exited(build_exit(&status, files.read_termination_message(&id)))
             }
         };
         Ok(ContainerStatus {
             id,
             name: metadata.name,
             attempt: metadata.attempt,
-            image: status.annotations.get(config::IMAGE).cloned().unwrap_or_default(),
+            image: status.annotations.get(config::IMAGE_ANNOTATION).cloned().unwrap_or_default(),
             image_id: status.image_ref,
             state,
         })
@@ -256,7 +256,7 @@ impl CriRuntime {
 
     /// Returns the status after `StartContainer`, or `None` if the container is still in the
     /// created state.
-    async fn status_after_start(
+    async fn fetch_status_after_start(
         &self,
         spec: &ContainerSpec,
         cri_id: &str,
@@ -265,7 +265,7 @@ impl CriRuntime {
         if start_failure.is_some() && self.find(&spec.id).await?.state == proto::CONTAINER_CREATED {
             return Ok(None);
         }
-        let mut status = self.container_status(cri_id, &spec.sandbox).await?;
+        let mut status = self.fetch_container_status(cri_id, &spec.sandbox).await?;
         if let (ContainerState::Exited(Exit { start_error: Some(reason), .. }), Some(error)) =
             (&mut status.state, start_failure)
         {
@@ -276,7 +276,7 @@ impl CriRuntime {
 
     /// Returns the sandbox's status, identified by Pod UID and without containers.
     async fn describe_sandbox(&self, sandbox: &proto::PodSandbox) -> Result<SandboxStatus, Error> {
-        let status = self.sandbox_status(&sandbox.id).await?;
+        let status = self.fetch_sandbox_status(&sandbox.id).await?;
         let ip = status.network.map(|network| network.ip).filter(|ip| !ip.is_empty());
         let id = pod_uid(sandbox).to_owned();
         Ok(SandboxStatus {
@@ -294,7 +294,7 @@ impl CriRuntime {
             spec.resources.clone(),
         );
         let (cgroup_path, PodFiles(directory)) = (cgroup.clone(), self.files(&spec.id)?);
-        blocking(move || {
+        run_blocking(move || {
             // Create the directory first: after a crash, it is how the agent finds the other
             // resources.
             std::fs::create_dir_all(&directory)
@@ -303,15 +303,15 @@ impl CriRuntime {
             hierarchy::apply_sandbox_limits(&layout, &cgroup_path, &resources)
         })
         .await?;
-        let mut config = config::sandbox(&self.root, spec, &cgroup)?;
+        let mut config = config::build_sandbox_config(&self.root, spec, &cgroup)?;
         let address = self.reserve_address(spec).await?;
         config.annotations.extend(
-            address.map(|address| (service_network::ADDRESS.to_owned(), address.to_string())),
+            address.map(|address| (service_network::ADDRESS_ANNOTATION.to_owned(), address.to_string())),
         );
         let (metadata, annotations) = (config.metadata.clone(), config.annotations.clone());
         let started: proto::PodSandboxId = self
             .client
-            .runtime("RunPodSandbox", proto::RunPodSandboxRequest { config: Some(config) })
+            .call_runtime("RunPodSandbox", proto::RunPodSandboxRequest { config: Some(config) })
             .await?;
         Ok(proto::PodSandbox {
             id: started.pod_sandbox_id,
@@ -324,24 +324,24 @@ impl CriRuntime {
     /// Removes all but the last exited attempt, like the kubelet, so that a restart loop cannot
     /// fill the disk.
     async fn prune_earlier_attempts(&self, spec: &ContainerSpec) -> Result<(), Error> {
-        let mut all = relist::list(&self.client, &self.root).await?;
-        all.retain(|container| config::is_stale_attempt(container, spec));
-        for container in all {
+        let mut containers = relist::list(&self.client, &self.root).await?;
+        containers.retain(|container| config::is_stale_attempt(container, spec));
+        for container in containers {
             self.client
-                .runtime::<_, proto::Empty>(
+                .call_runtime::<_, proto::Empty>(
                     "RemoveContainer",
                     proto::ContainerId { container_id: container.id },
                 )
                 .await?;
-            if let Some(id) = container.labels.get(config::ID).cloned() {
+            if let Some(id) = container.labels.get(config::ID_LABEL).cloned() {
                 let files = self.files(&spec.sandbox)?;
-                blocking(move || files.remove_container(&id)).await?;
+                run_blocking(move || files.remove_container(&id)).await?;
             }
         }
         Ok(())
     }
 
-    async fn create(&self, spec: &ContainerSpec) -> Result<String, Error> {
+    async fn create_container(&self, spec: &ContainerSpec) -> Result<String, Error> {
         if spec.attempt > 1
             && let Err(error) = self.prune_earlier_attempts(spec).await
         {
@@ -351,14 +351,14 @@ impl CriRuntime {
                 "failed to remove earlier container attempts; will retry at the next start"
             );
         }
-        let sandboxes = self.sandboxes(Some(&spec.sandbox)).await?;
+        let sandboxes = self.list_sandboxes(Some(&spec.sandbox)).await?;
         let sandbox = sandboxes
             .iter()
             .find(|sandbox| sandbox.state == proto::SANDBOX_READY)
             .ok_or_else(|| Error::NotFound(spec.sandbox.clone()))?;
-        let status = self.sandbox_status(&sandbox.id).await?;
+        let status = self.fetch_sandbox_status(&sandbox.id).await?;
         let text =
-            status.annotations.get(config::SPECIFICATION).map(String::as_str).unwrap_or_default();
+            status.annotations.get(config::SPEC_ANNOTATION).map(String::as_str).unwrap_or_default();
         let sandbox_spec: SandboxSpec = serde_json::from_str(text)
             .map_err(|error| Error::Failed(format!("sandbox {}: {error}", spec.sandbox)))?;
         let files = self.files(&spec.sandbox)?;
@@ -367,12 +367,12 @@ impl CriRuntime {
             owned_spec.create_log_directory()?;
             Ok((files.resolve_sources(&owned_spec)?, files.prepare(&owned_spec)?))
         };
-        let (sources, extra) = blocking(prepare).await?;
-        let mut config = config::container(&self.root, &sandbox_spec, spec, &sources, extra)?;
-        if let Some(other) =
+        let (sources, extra) = run_blocking(prepare).await?;
+        let mut config = config::build_container_config(&self.root, &sandbox_spec, spec, &sources, extra)?;
+        if let Some(target) =
             spec.target_container.as_deref().filter(|_| !sandbox_spec.share_processes)
         {
-            config::join_pid_namespace(&mut config, self.find_running(other).await?.id);
+            config::join_pid_namespace(&mut config, self.find_running(target).await?.id);
         }
         // A privileged container may be added to an unprivileged Pod. The runtime checks the flag
         // in this request.
@@ -383,30 +383,30 @@ impl CriRuntime {
         let request = proto::CreateContainerRequest {
             pod_sandbox_id: sandbox.id.clone(),
             config: Some(config),
-            sandbox_config: Some(config::sandbox(
+            sandbox_config: Some(config::build_sandbox_config(
                 &self.root,
                 &sandbox_spec,
                 &self.directories.cgroup_sandbox(&spec.sandbox),
             )?),
         };
-        let created: proto::ContainerId = self.client.runtime("CreateContainer", request).await?;
+        let created: proto::ContainerId = self.client.call_runtime("CreateContainer", request).await?;
         Ok(created.container_id)
     }
 }
 
 /// Lists the sandboxes of the Pod `uid`, or of all Pods.
-async fn sandboxes(
+async fn list_sandboxes(
     client: &Client,
     root: &str,
     uid: Option<&str>,
 ) -> Result<Vec<proto::PodSandbox>, Error> {
-    let label_selector = [(config::ROOT.to_owned(), root.to_owned())].into();
+    let label_selector = [(config::ROOT_LABEL.to_owned(), root.to_owned())].into();
     let request =
         proto::ListPodSandboxRequest { filter: Some(proto::PodSandboxFilter { label_selector }) };
-    let mut all: Vec<proto::PodSandbox> =
-        client.runtime::<_, proto::ListPodSandboxResponse>("ListPodSandbox", request).await?.items;
-    all.retain(|sandbox| uid.is_none_or(|uid| pod_uid(sandbox) == uid));
-    Ok(all)
+    let mut sandboxes: Vec<proto::PodSandbox> =
+        client.call_runtime::<_, proto::ListPodSandboxResponse>("ListPodSandbox", request).await?.items;
+    sandboxes.retain(|sandbox| uid.is_none_or(|uid| pod_uid(sandbox) == uid));
+    Ok(sandboxes)
 }
 
 fn pod_uid(sandbox: &proto::PodSandbox) -> &str {
@@ -431,7 +431,7 @@ fn to_timestamp(nanoseconds: i64) -> Option<Timestamp> {
     Timestamp::from_nanosecond(nanoseconds.into()).ok().filter(|_| nanoseconds > 0)
 }
 
-fn exit_from_status(status: &proto::ContainerStatus, message: String) -> Exit {
+fn build_exit(status: &proto::ContainerStatus, message: String) -> Exit {
     let finished_at = to_timestamp(status.finished_at).unwrap_or_else(clock::now);
     // `StartError` is containerd's reason for a failed exec.
     if status.reason == "StartError" || status.started_at == 0 {
@@ -456,7 +456,7 @@ impl Runtime for CriRuntime {
     }
 
     async fn not_ready_reason(&self) -> Option<String> {
-        match self.client.runtime("Status", proto::StatusRequest { verbose: false }).await {
+        match self.client.call_runtime("Status", proto::StatusRequest { verbose: false }).await {
             Ok(response) => readiness::not_ready_reason(&response)
                 .map(|reason| format!("the container runtime {reason}")),
             Err(error) => Some(error.to_string()),
@@ -465,7 +465,7 @@ impl Runtime for CriRuntime {
 
     async fn create_sandbox(&self, spec: &SandboxSpec) -> Result<SandboxStatus, Error> {
         let mut ready = None;
-        for sandbox in self.sandboxes(Some(&spec.id)).await? {
+        for sandbox in self.list_sandboxes(Some(&spec.id)).await? {
             if sandbox.state == proto::SANDBOX_READY && ready.is_none() {
                 ready = Some(sandbox);
             } else {
@@ -485,12 +485,12 @@ impl Runtime for CriRuntime {
         }
         let address = status.ip.as_deref().and_then(|ip| ip.parse::<Ipv4Addr>().ok());
         let (files, spec) = (self.files(&spec.id)?, spec.clone());
-        blocking(move || files.write_etc(&spec, address)).await?;
+        run_blocking(move || files.write_etc(&spec, address)).await?;
         Ok(status)
     }
 
     async fn remove_sandbox(&self, id: &str) -> Result<(), Error> {
-        for sandbox in self.sandboxes(Some(id)).await? {
+        for sandbox in self.list_sandboxes(Some(id)).await? {
             self.stop_and_remove(&sandbox).await?;
         }
         self.remove_host_resources(id).await
@@ -499,14 +499,14 @@ impl Runtime for CriRuntime {
     async fn start_container(&self, spec: &ContainerSpec) -> Result<ContainerStatus, Error> {
         let (cri_id, state) = match self.find(&spec.id).await {
             Ok(existing) => (existing.id, existing.state),
-            Err(Error::NotFound(_)) => (self.create(spec).await?, proto::CONTAINER_CREATED),
+            Err(Error::NotFound(_)) => (self.create_container(spec).await?, proto::CONTAINER_CREATED),
             Err(error) => return Err(error),
         };
         let mut start_failure = None;
         if state == proto::CONTAINER_CREATED {
             start_failure = self
                 .client
-                .runtime::<_, proto::Empty>(
+                .call_runtime::<_, proto::Empty>(
                     "StartContainer",
                     proto::ContainerId { container_id: cri_id.clone() },
                 )
@@ -517,7 +517,7 @@ impl Runtime for CriRuntime {
         // running.
         let outcome = async {
             loop {
-                match self.status_after_start(spec, &cri_id, start_failure.as_ref()).await {
+                match self.fetch_status_after_start(spec, &cri_id, start_failure.as_ref()).await {
                     Err(Error::Failed(_)) => tokio::time::sleep(relist::RELIST_PERIOD).await,
                     result => return result,
                 }
@@ -545,7 +545,7 @@ impl Runtime for CriRuntime {
             if listed_state == Some(proto::CONTAINER_UNKNOWN) {
                 self.signal_container(id, libc::SIGKILL).await?;
             }
-            let status = self.container_status(&container.id, &sandbox).await?;
+            let status = self.fetch_container_status(&container.id, &sandbox).await?;
             if let ContainerState::Exited(exit) = status.state {
                 return Ok(exit);
             }
@@ -555,12 +555,12 @@ impl Runtime for CriRuntime {
                     .changed()
                     .await
                     .map_err(|_| Error::Failed("the container relist task has stopped".into()))?;
-                let now = states
+                let latest_state = states
                     .borrow_and_update()
                     .as_ref()
                     .map(|states| states.get(&container.id).copied());
-                if let Some(other) = now.filter(|state| *state != Some(proto::CONTAINER_RUNNING)) {
-                    listed_state = other;
+                if let Some(new_state) = latest_state.filter(|state| *state != Some(proto::CONTAINER_RUNNING)) {
+                    listed_state = new_state;
                     break;
                 }
             }
@@ -574,7 +574,7 @@ impl Runtime for CriRuntime {
         if signal == libc::SIGKILL {
             return self
                 .client
-                .runtime::<_, proto::Empty>("StopContainer", request(0))
+                .call_runtime::<_, proto::Empty>("StopContainer", request(0))
                 .await
                 .map(drop);
         }
@@ -584,7 +584,7 @@ impl Runtime for CriRuntime {
         // The runtime sends the image's stop signal and responds only after the container exits.
         let (client, request) = (self.client.without_timeout(), request(STOP_TIMEOUT_SECONDS));
         tokio::spawn(async move {
-            if let Err(error) = client.runtime::<_, proto::Empty>("StopContainer", request).await {
+            if let Err(error) = client.call_runtime::<_, proto::Empty>("StopContainer", request).await {
                 tracing::debug!(%error, "failed to stop the container gracefully");
             }
         });
@@ -604,7 +604,7 @@ impl Runtime for CriRuntime {
             stdout: true,
             stderr: !spec.tty,
         };
-        let response: proto::StreamingResponse = self.client.runtime("Exec", request).await?;
+        let response: proto::StreamingResponse = self.client.call_runtime("Exec", request).await?;
         streams::connect(
             &response.url,
             StreamOptions { stdin: spec.stdin, stdout: true, stderr: !spec.tty, tty: spec.tty },
@@ -618,7 +618,7 @@ impl Runtime for CriRuntime {
 
     async fn attach(&self, id: &str, stdin: bool) -> Result<Process, Error> {
         let container = self.find_running(id).await?;
-        let tty = container.annotations.contains_key(config::TERMINAL);
+        let tty = container.annotations.contains_key(config::TERMINAL_ANNOTATION);
         let request = proto::AttachRequest {
             container_id: container.id,
             stdin,
@@ -626,18 +626,18 @@ impl Runtime for CriRuntime {
             stdout: true,
             stderr: !tty,
         };
-        let response: proto::StreamingResponse = self.client.runtime("Attach", request).await?;
+        let response: proto::StreamingResponse = self.client.call_runtime("Attach", request).await?;
         streams::connect(&response.url, StreamOptions { stdin, stdout: true, stderr: !tty, tty })
             .await
     }
 
     async fn dial(&self, sandbox: &str, port: u16) -> Result<Box<dyn Duplex>, Error> {
-        let found = self.sandboxes(Some(sandbox)).await?;
-        let found = found.first().ok_or_else(|| Error::NotFound(sandbox.to_owned()))?;
-        let address = self.describe_sandbox(found).await?.ip.and_then(|ip| ip.parse().ok());
-        let namespace = self.network_namespace(&found.id).await?;
+        let cri_sandbox = self.list_sandboxes(Some(sandbox)).await?;
+        let cri_sandbox = cri_sandbox.first().ok_or_else(|| Error::NotFound(sandbox.to_owned()))?;
+        let address = self.describe_sandbox(cri_sandbox).await?.ip.and_then(|ip| ip.parse().ok());
+        let namespace = self.find_network_namespace(&cri_sandbox.id).await?;
         if namespace.is_none()
-            && found.annotations.get(config::SPECIFICATION).is_none_or(|text| has_own_network(text))
+            && cri_sandbox.annotations.get(config::SPEC_ANNOTATION).is_none_or(|text| has_own_network(text))
         {
             // The Pod's loopback is unreachable without its namespace, so connect to the Pod IP.
             let address = address.unwrap_or(Ipv4Addr::UNSPECIFIED);
@@ -649,38 +649,38 @@ impl Runtime for CriRuntime {
         dial::connect_in(namespace, address, port).await
     }
 
-    async fn pod_network(&self, reserved: AddressRange) -> Result<Option<PodNetwork>, Error> {
+    async fn ensure_pod_network(&self, reserved: AddressRange) -> Result<Option<PodNetwork>, Error> {
         let network = Arc::clone(&self.network);
-        blocking(move || network.prepare(reserved)).await.map(Some)
+        run_blocking(move || network.prepare(reserved)).await.map(Some)
     }
 
-    async fn forward(&self, forwarding: &Forwarding) -> Result<(), Error> {
+    async fn set_forwarding(&self, forwarding: &Forwarding) -> Result<(), Error> {
         // Other nodes have no route to this bridge, so all outgoing traffic is masqueraded
         // (ADR 0025).
         let forwarding = Forwarding { pod_networks: Default::default(), ..forwarding.clone() };
         let network = Arc::clone(&self.network);
-        blocking(move || network.forward(&forwarding)).await
+        run_blocking(move || network.set_forwarding(&forwarding)).await
     }
 
     async fn restore_forwarding(&self) -> Result<(), Error> {
         let network = Arc::clone(&self.network);
-        blocking(move || network.restore()).await
+        run_blocking(move || network.restore()).await
     }
 
     async fn usage(&self, sandbox: &str) -> Result<Option<SandboxUsage>, Error> {
         let (layout, cgroup) = (self.layout.clone(), self.directories.cgroup_sandbox(sandbox));
-        blocking(move || usage::read_cgroup(&layout, &cgroup)).await
+        run_blocking(move || usage::read_cgroup(&layout, &cgroup)).await
     }
 
     async fn list(&self) -> Result<Vec<SandboxStatus>, Error> {
-        let mut all: BTreeMap<String, SandboxStatus> = BTreeMap::new();
+        let mut statuses: BTreeMap<String, SandboxStatus> = BTreeMap::new();
         let mut uids = BTreeMap::new();
-        for sandbox in self.sandboxes(None).await? {
+        for sandbox in self.list_sandboxes(None).await? {
             let Some(status) = ignore_not_found(self.describe_sandbox(&sandbox).await)? else {
                 continue;
             };
             uids.insert(sandbox.id, status.id.clone());
-            all.entry(status.id.clone()).or_insert(status);
+            statuses.entry(status.id.clone()).or_insert(status);
         }
         for container in relist::list(&self.client, &self.root).await? {
             let Some(uid) = uids.get(&container.pod_sandbox_id) else { continue };
@@ -688,22 +688,22 @@ impl Runtime for CriRuntime {
             if container.state == proto::CONTAINER_CREATED {
                 continue;
             }
-            let Some(status) = ignore_not_found(self.container_status(&container.id, uid).await)?
+            let Some(status) = ignore_not_found(self.fetch_container_status(&container.id, uid).await)?
             else {
                 continue;
             };
-            if let Some(sandbox) = all.get_mut(uid) {
+            if let Some(sandbox) = statuses.get_mut(uid) {
                 sandbox.containers.insert(status.id.clone(), status);
             }
         }
-        Ok(all.into_values().collect())
+        Ok(statuses.into_values().collect())
     }
 }
 
 impl CriRuntime {
     /// Returns the UID of the container's Pod.
     fn sandbox_uid(&self, container: &proto::Container) -> String {
-        container.labels.get(config::POD_UID).cloned().unwrap_or_default()
+        container.labels.get(config::POD_UID_LABEL).cloned().unwrap_or_default()
     }
 }
 

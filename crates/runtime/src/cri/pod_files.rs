@@ -41,7 +41,7 @@ fn check_recursive_read_only(volume: &crate::Mount) -> Result<(), Error> {
     let step = || format!("list the mounts below {}", volume.source.display());
     let source = fs::canonicalize(&volume.source).context(step)?;
     let mut mount_points =
-        crate::mounts::current().context(step)?.into_iter().map(|mount| mount.mount_point);
+        crate::mounts::list().context(step)?.into_iter().map(|mount| mount.mount_point);
     match mount_points.find(|point| point.starts_with(&source) && *point != source) {
         Some(point) => Err(Error::Unsupported(format!(
             "recursiveReadOnly: a CRI runtime would leave {} writable",
@@ -68,7 +68,7 @@ impl PodFiles {
         let directory = self.0.join(ETC);
         let step = || format!("write {}", directory.display());
         fs::create_dir_all(&directory).context(step)?;
-        for file in linux::sandbox::etc_files(spec, address) {
+        for file in linux::sandbox::build_etc_files(spec, address) {
             fs::write(directory.join(file.target.trim_start_matches("/etc/")), file.content)
                 .context(step)?;
         }
@@ -76,7 +76,7 @@ impl PodFiles {
     }
 
     /// Returns the `/etc` mounts shared by all containers in the sandbox.
-    fn etc_mounts(&self) -> Vec<proto::Mount> {
+    fn build_etc_mounts(&self) -> Vec<proto::Mount> {
         let name = |name: &str| proto::Mount {
             container_path: format!("/etc/{name}"),
             host_path: self.0.join(ETC).join(name).display().to_string(),
@@ -96,7 +96,7 @@ impl PodFiles {
     ///
     /// Fails if the file cannot be created.
     pub fn prepare(&self, spec: &ContainerSpec) -> Result<Vec<proto::Mount>, Error> {
-        let mut mounts = self.etc_mounts();
+        let mut mounts = self.build_etc_mounts();
         if let Some(target) = &spec.termination_message_path {
             let path = self.message_path(&spec.id);
             let step = || format!("create {}", path.display());
@@ -145,7 +145,7 @@ impl PodFiles {
     }
 
     /// Returns the container's termination message, or an empty string if there is none.
-    pub fn termination_message(&self, id: &str) -> String {
+    pub fn read_termination_message(&self, id: &str) -> String {
         String::from_utf8_lossy(&read_tail(&self.message_path(id)).unwrap_or_default()).into_owned()
     }
 
@@ -201,12 +201,12 @@ mod tests {
     fn reads_only_the_tail_of_a_large_message() {
         let directory = tempfile::tempdir().unwrap();
         let files = PodFiles(directory.path().to_owned());
-        assert_eq!(files.termination_message("c"), "");
+        assert_eq!(files.read_termination_message("c"), "");
         let mut file = fs::File::create(files.message_path("c")).unwrap();
         // A sparse file larger than memory.
         file.seek(SeekFrom::Start(1 << 40)).unwrap();
         io::Write::write_all(&mut file, b"last words").unwrap();
-        let text = files.termination_message("c");
+        let text = files.read_termination_message("c");
         assert!(text.len() == 4096 && text.ends_with("last words"));
     }
 

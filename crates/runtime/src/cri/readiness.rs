@@ -6,13 +6,13 @@ use super::proto::StatusResponse;
 
 /// The conditions that the CRI defines. Others, such as `ContainerdHasNoDeprecationWarnings`, are
 /// informational.
-const REQUIRED: [&str; 2] = ["RuntimeReady", "NetworkReady"];
+const REQUIRED_CONDITIONS: [&str; 2] = ["RuntimeReady", "NetworkReady"];
 
 /// Returns why the runtime is unusable, phrased to follow "the container runtime".
 pub fn not_ready_reason(response: &StatusResponse) -> Option<String> {
     let mut conditions = response.status.iter().flat_map(|status| &status.conditions);
     if let Some(missing) = conditions
-        .find(|condition| !condition.status && REQUIRED.contains(&condition.r#type.as_str()))
+        .find(|condition| !condition.status && REQUIRED_CONDITIONS.contains(&condition.r#type.as_str()))
     {
         return Some(format!("is not ready: {}: {}", missing.r#type, missing.message));
     }

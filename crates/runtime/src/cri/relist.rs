@@ -13,10 +13,10 @@ use super::{client::Client, config, log_rotation, proto};
 pub const RELIST_PERIOD: Duration = Duration::from_secs(1);
 
 /// Container states by CRI container ID.
-pub type States = BTreeMap<String, i32>;
+pub type ContainerStates = BTreeMap<String, i32>;
 
 /// Spawns the polling task, which exits when all receivers are dropped.
-pub fn start(client: Client, root: String) -> watch::Receiver<Option<Arc<States>>> {
+pub fn start(client: Client, root: String) -> watch::Receiver<Option<Arc<ContainerStates>>> {
     let (sender, receiver) = watch::channel(None);
     let log_sender = watch::Sender::default();
     tokio::spawn(log_rotation::rotate_all(client.clone(), log_sender.subscribe()));
@@ -53,9 +53,9 @@ pub fn start(client: Client, root: String) -> watch::Receiver<Option<Arc<States>
 ///
 /// Fails if the RPC fails.
 pub async fn list(client: &Client, root: &str) -> Result<Vec<proto::Container>, crate::Error> {
-    let label_selector = [(config::ROOT.to_owned(), root.to_owned())].into();
+    let label_selector = [(config::ROOT_LABEL.to_owned(), root.to_owned())].into();
     let request =
         proto::ListContainersRequest { filter: Some(proto::ContainerFilter { label_selector }) };
-    let response: proto::ListContainersResponse = client.runtime("ListContainers", request).await?;
+    let response: proto::ListContainersResponse = client.call_runtime("ListContainers", request).await?;
     Ok(response.containers)
 }

@@ -15,27 +15,27 @@ use std::{
 use nix::sched::{CloneFlags, setns};
 use serde_json::Value;
 
-use super::{CriRuntime, blocking, pod_uid, proto};
+use super::{CriRuntime, run_blocking, pod_uid, proto};
 use crate::{
     Error, SandboxSpec,
     error::Context as _,
-    linux::network::{HostNetlink, Link},
+    linux::network::{HostNetlink, LinkRole},
 };
 
 /// The annotation that holds the address of a sandbox's second interface.
-pub const ADDRESS: &str = "piecework.dev/services-address";
+pub const ADDRESS_ANNOTATION: &str = "piecework.dev/services-address";
 
 /// Returns the addresses in use, by Pod UID.
-pub fn addresses(sandboxes: &[proto::PodSandbox]) -> BTreeMap<String, Ipv4Addr> {
+pub fn collect_addresses(sandboxes: &[proto::PodSandbox]) -> BTreeMap<String, Ipv4Addr> {
     sandboxes
         .iter()
-        .filter_map(|sandbox| Some((pod_uid(sandbox).to_owned(), address(&sandbox.annotations)?)))
+        .filter_map(|sandbox| Some((pod_uid(sandbox).to_owned(), parse_address(&sandbox.annotations)?)))
         .collect()
 }
 
 /// Returns the address assigned to a sandbox, if any.
-fn address(annotations: &proto::StringMap) -> Option<Ipv4Addr> {
-    annotations.get(ADDRESS)?.parse().ok()
+fn parse_address(annotations: &proto::StringMap) -> Option<Ipv4Addr> {
+    annotations.get(ADDRESS_ANNOTATION)?.parse().ok()
 }
 
 impl CriRuntime {
@@ -51,7 +51,7 @@ impl CriRuntime {
         self.release_address(&spec.id).await;
         let network = Arc::clone(&self.network);
         let address =
-            blocking(move || network.has_services().then(|| network.reserve(None)).transpose())
+            run_blocking(move || network.has_services().then(|| network.reserve(None)).transpose())
                 .await?;
         self.addresses
             .lock()
@@ -60,27 +60,27 @@ impl CriRuntime {
         Ok(address)
     }
 
-    async fn verbose_sandbox_status(
+    async fn fetch_verbose_sandbox_status(
         &self,
         sandbox: &str,
     ) -> Result<proto::PodSandboxStatusResponse, Error> {
         let request =
             proto::PodSandboxStatusRequest { pod_sandbox_id: sandbox.to_owned(), verbose: true };
-        self.client.runtime("PodSandboxStatus", request).await
+        self.client.call_runtime("PodSandboxStatus", request).await
     }
 
     /// Returns the path of a sandbox's network namespace, or `None` for the host network.
-    pub(super) async fn network_namespace(&self, sandbox: &str) -> Result<Option<PathBuf>, Error> {
-        Ok(network_namespace(&self.verbose_sandbox_status(sandbox).await?.info))
+    pub(super) async fn find_network_namespace(&self, sandbox: &str) -> Result<Option<PathBuf>, Error> {
+        Ok(parse_network_namespace(&self.fetch_verbose_sandbox_status(sandbox).await?.info))
     }
 
     /// Adds the second interface to a sandbox, using the annotated address. Idempotent.
     pub(super) async fn attach_service_network(&self, sandbox: &str) -> Result<(), Error> {
-        let response = self.verbose_sandbox_status(sandbox).await?;
-        let Some(address) = response.status.and_then(|status| address(&status.annotations)) else {
+        let response = self.fetch_verbose_sandbox_status(sandbox).await?;
+        let Some(address) = response.status.and_then(|status| parse_address(&status.annotations)) else {
             return Ok(());
         };
-        let Some(namespace) = network_namespace(&response.info) else {
+        let Some(namespace) = parse_network_namespace(&response.info) else {
             tracing::warn!(
                 "Pod cannot reach Services: {} did not report its network namespace",
                 self.version
@@ -88,7 +88,7 @@ impl CriRuntime {
             return Ok(());
         };
         let network = Arc::clone(&self.network);
-        blocking(move || {
+        run_blocking(move || {
             // The address may have been assigned before an agent restart.
             network.reserve(Some(address))?;
             let mut host = HostNetlink::open()?;
@@ -96,7 +96,7 @@ impl CriRuntime {
             let attach = || {
                 setns(File::open(&namespace).context(step)?.as_fd(), CloneFlags::CLONE_NEWNET)
                     .context(step)?;
-                network.attach(Link::Services, address, &mut host)
+                network.attach(LinkRole::Services, address, &mut host)
             };
             crate::namespace_scope::run_in_thread(attach).context(step)?
         })
@@ -108,7 +108,7 @@ impl CriRuntime {
         let address = self.addresses.lock().unwrap_or_else(PoisonError::into_inner).remove(uid);
         let (Some(address), network) = (address, Arc::clone(&self.network)) else { return };
         // Fails only on a panic, which at worst leaks the address.
-        let _ = blocking(move || {
+        let _ = run_blocking(move || {
             network.release(address);
             Ok(())
         })
@@ -117,7 +117,7 @@ impl CriRuntime {
 }
 
 /// Extracts the network namespace path from a verbose containerd or CRI-O status.
-fn network_namespace(info: &proto::StringMap) -> Option<PathBuf> {
+fn parse_network_namespace(info: &proto::StringMap) -> Option<PathBuf> {
     let info: Value = serde_json::from_str(info.get("info")?).ok()?;
     let namespaces = info["runtimeSpec"]["linux"]["namespaces"].as_array()?;
     let network = namespaces.iter().find(|namespace| namespace["type"] == "network")?;
@@ -132,11 +132,11 @@ mod tests {
     fn parses_network_namespace_from_verbose_status() {
         let text = r#"{"pid": 7, "runtimeSpec": {"linux": {"namespaces": [{"type": "pid"}, {"type": "network", "path": "/var/run/netns/cni-1"}]}}}"#;
         let info = |text: &str| [("info".to_owned(), text.to_owned())].into();
-        assert_eq!(network_namespace(&info(text)), Some("/var/run/netns/cni-1".into()));
+        assert_eq!(parse_network_namespace(&info(text)), Some("/var/run/netns/cni-1".into()));
         for other in
             ["", "{}", r#"{"runtimeSpec": {"linux": {"namespaces": [{"type": "network"}]}}}"#]
         {
-            assert_eq!(network_namespace(&info(other)), None, "{other}");
+            assert_eq!(parse_network_namespace(&info(other)), None, "{other}");
         }
     }
 }

@@ -18,22 +18,22 @@ impl CriRuntime {
             proto::ContainerStatusRequest { container_id: container.to_owned(), verbose: true };
         let response = self
             .client
-            .runtime::<_, proto::ContainerStatusResponse>("ContainerStatus", request)
+            .call_runtime::<_, proto::ContainerStatusResponse>("ContainerStatus", request)
             .await;
         response
             .ok()
-            .and_then(|response| init_pid(&response.info))
-            .is_some_and(|pid| send(pid, container, signal).unwrap_or(false))
+            .and_then(|response| parse_init_pid(&response.info))
+            .is_some_and(|pid| signal_if_in_container(pid, container, signal).unwrap_or(false))
     }
 }
 
 /// Extracts the PID from a verbose containerd or CRI-O status, where 0 means not running.
-fn init_pid(info: &proto::StringMap) -> Option<i32> {
+fn parse_init_pid(info: &proto::StringMap) -> Option<i32> {
     let info: Value = serde_json::from_str(info.get("info")?).ok()?;
     i32::try_from(info["pid"].as_i64()?).ok().filter(|pid| *pid > 0)
 }
 
-fn send(pid: i32, container: &str, signal: i32) -> io::Result<bool> {
+fn signal_if_in_container(pid: i32, container: &str, signal: i32) -> io::Result<bool> {
     // Open the pidfd before checking the cgroup, so that PID reuse cannot redirect the signal.
     let pidfd = process::pidfd_open(pid)?;
     Ok(fs::read_to_string(format!("/proc/{pid}/cgroup"))?.contains(container)
@@ -50,12 +50,12 @@ mod tests {
             [(r#"{"pid": 7}"#, Some(7)), (r#"{"pid": 0}"#, None), ("{}", None), ("", None)]
         {
             assert_eq!(
-                init_pid(&[("info".to_owned(), text.to_owned())].into()),
+                parse_init_pid(&[("info".to_owned(), text.to_owned())].into()),
                 expected,
                 "{text}"
             );
         }
         let own_pid = i32::try_from(std::process::id()).unwrap();
-        assert!(!send(own_pid, "5c1e0f7a9b3d", libc::SIGKILL).unwrap());
+        assert!(!signal_if_in_container(own_pid, "5c1e0f7a9b3d", libc::SIGKILL).unwrap());
     }
 }

@@ -29,15 +29,15 @@ const PIPE_BYTES: usize = 64 << 10;
 /// Fails if the URL is invalid or the connection cannot be upgraded.
 pub async fn connect(url: &str, streams: StreamOptions) -> Result<Process, Error> {
     let socket = upgrade(url).await?;
-    let mut call = CommandClient::open(socket, streams).await;
-    let mut end = call.exit;
+    let mut session = CommandClient::open(socket, streams).await;
+    let mut exit_receiver = session.exit;
     Ok(Process {
-        stdin: call.stdin.take().map(forward_input),
-        stdout: call.stdout.take().map(forward_output),
-        stderr: call.stderr.take().map(forward_output),
-        terminal: call.resize.take().map(forward_resizes),
+        stdin: session.stdin.take().map(forward_input),
+        stdout: session.stdout.take().map(forward_output),
+        stderr: session.stderr.take().map(forward_output),
+        terminal: session.resize.take().map(forward_resizes),
         exit: Box::pin(async move {
-            end.exit_code().await.map_err(|error| Error::Failed(error.to_string()))
+            exit_receiver.wait().await.map_err(|error| Error::Failed(error.to_string()))
         }),
     })
 }
@@ -47,20 +47,20 @@ pub async fn connect(url: &str, streams: StreamOptions) -> Result<Process, Error
 pub fn exec_sync(client: &Client, container_id: String, cmd: Vec<String>) -> Process {
     let (client, request) =
         (client.without_timeout(), proto::ExecSyncRequest { container_id, cmd });
-    let (mut out, stdout) = duplex(PIPE_BYTES);
-    let (mut err, stderr) = duplex(PIPE_BYTES);
+    let (mut stdout_writer, stdout) = duplex(PIPE_BYTES);
+    let (mut stderr_writer, stderr) = duplex(PIPE_BYTES);
     let (mut exit_sender, exit) = oneshot::channel();
     tokio::spawn(async move {
         let result: Result<proto::ExecSyncResponse, Error> = tokio::select! {
             biased;
             // The caller is gone. Canceling the RPC makes the runtime kill the process.
             () = exit_sender.closed() => return,
-            result = client.runtime("ExecSync", request) => result,
+            result = client.call_runtime("ExecSync", request) => result,
         };
         let response = result.map(|response| {
             let proto::ExecSyncResponse { stdout, stderr, exit_code } = response;
-            tokio::spawn(async move { out.write_all(&stdout).await });
-            tokio::spawn(async move { err.write_all(&stderr).await });
+            tokio::spawn(async move { stdout_writer.write_all(&stdout).await });
+            tokio::spawn(async move { stderr_writer.write_all(&stderr).await });
             exit_code
         });
         // The receiver may have been dropped.

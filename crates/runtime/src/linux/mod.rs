@@ -1,5 +1,8 @@
 //! The built-in Linux runtime, based on shims, namespaces, cgroups and a bridge.
 //!
+//! The agent creates each sandbox's namespaces, cgroup and network itself. A spawner process forks
+//! the shims, each of which starts and supervises one container at a time.
+//!
 //! All state is recorded in files, so containers and their exit statuses survive agent restarts.
 //! Locks are held only during individual operations.
 
@@ -26,7 +29,7 @@ use std::{
 pub use privileges::check_privileges;
 
 use self::{
-    cgroup::{Layout, shared::SharedCgroup},
+    cgroup::{CgroupLayout, shared::SharedCgroup},
     containers::rootfs_pool::RootfsPool,
     network::Network,
     sandbox::{HostContext, trash::Trash},
@@ -58,13 +61,14 @@ pub struct LinuxOptions {
 
 /// The built-in container runtime.
 pub struct LinuxRuntime {
-    shared: Arc<Shared>,
+    shared: Arc<RuntimeState>,
 }
 
-struct Shared {
+/// The state that `LinuxRuntime` shares with its blocking and background tasks.
+struct RuntimeState {
     directories: Directories,
     intents: IntentFiles,
-    layout: Layout,
+    layout: CgroupLayout,
     shared_cgroup: SharedCgroup,
     network: Network,
     spawner: Spawner,
@@ -76,7 +80,7 @@ struct Shared {
     /// A cache of sandbox IDs by container ID. The directories are authoritative.
     index: Mutex<BTreeMap<String, String>>,
     /// Report channels of the shims started by this process, by container ID.
-    reports: Mutex<BTreeMap<String, containers::handle::Reports>>,
+    reports: Mutex<BTreeMap<String, containers::handle::ShimReports>>,
     /// The waiter count per container, and its exit if its directory has been removed.
     waiters: Mutex<BTreeMap<String, (usize, Option<Exit>)>>,
 }
@@ -108,7 +112,7 @@ impl LinuxRuntime {
         spawner.start()?;
         let roots = Arc::<RootfsPool>::default();
         let network = state::recovery::recover(&directories, &intents, &layout, &spawner, &roots)?;
-        let shared = Shared {
+        let shared = RuntimeState {
             directories,
             intents,
             layout,
@@ -134,7 +138,7 @@ impl LinuxRuntime {
     /// If a process cannot be killed.
     pub async fn stop_sandboxes(&self) -> Result<(), Error> {
         let shared = self.shared.clone();
-        blocking(move || cgroup::hierarchy::kill(&shared.layout, &shared.directories.cgroup_root()))
+        run_blocking(move || cgroup::hierarchy::kill(&shared.layout, &shared.directories.cgroup_root()))
             .await
     }
 
@@ -146,7 +150,7 @@ impl LinuxRuntime {
     /// Fails if a resource cannot be removed.
     pub async fn close_empty(&self) -> Result<(), Error> {
         let shared = self.shared.clone();
-        blocking(move || {
+        run_blocking(move || {
             shared.wait_for_cleanup();
             shared.roots.discard_idle();
             shared.network.netns_pool.discard_idle();
@@ -159,7 +163,7 @@ impl LinuxRuntime {
     }
 }
 
-impl Shared {
+impl RuntimeState {
     fn host(&self) -> HostContext<'_> {
         HostContext {
             directories: &self.directories,
@@ -190,7 +194,7 @@ fn create_base_layer(base: &Path) -> Result<(), Error> {
 }
 
 /// Runs blocking work, such as mounts, kills and syncs, on the blocking thread pool.
-pub(crate) async fn blocking<T: Send + 'static>(
+pub(crate) async fn run_blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, Error> + Send + 'static,
 ) -> Result<T, Error> {
     tokio::task::spawn_blocking(work).await.map_err(|error| Error::Failed(error.to_string()))?
@@ -203,40 +207,40 @@ impl Runtime for LinuxRuntime {
     }
 
     async fn create_sandbox(&self, spec: &SandboxSpec) -> Result<SandboxStatus, Error> {
-        let sandbox = self.shared.locks.sandbox(&spec.id);
-        let _guard = sandbox.write().await;
+        let lock = self.shared.locks.sandbox(&spec.id);
+        let _guard = lock.write().await;
         let (shared, spec) = (self.shared.clone(), spec.clone());
-        let record = blocking(move || {
+        let record = run_blocking(move || {
             shared.trash.wait_for_id(&spec.id);
             sandbox::create(shared.host(), &spec)
         })
         .await?;
-        self.shared.status(&record, tokio::time::Instant::now()).await
+        self.shared.read_sandbox_status(&record, tokio::time::Instant::now()).await
     }
 
     async fn remove_sandbox(&self, id: &str) -> Result<(), Error> {
-        let sandbox = self.shared.locks.sandbox(id);
-        let _guard = sandbox.write().await;
-        self.shared.remove(id).await
+        let lock = self.shared.locks.sandbox(id);
+        let _guard = lock.write().await;
+        self.shared.remove_sandbox(id).await
     }
 
     async fn start_container(&self, spec: &ContainerSpec) -> Result<ContainerStatus, Error> {
-        self.shared.start(spec).await
+        self.shared.start_container(spec).await
     }
 
     async fn wait_container(&self, id: &str) -> Result<Exit, Error> {
-        self.shared.wait(id).await
+        self.shared.wait_container(id).await
     }
 
     async fn signal_container(&self, id: &str, signal: i32) -> Result<(), Error> {
         let shared = self.shared.clone();
         let id = id.to_owned();
-        blocking(move || shared.find_container(&id)?.signal(signal)).await
+        run_blocking(move || shared.find_container(&id)?.signal(signal)).await
     }
 
     async fn writable_layer(&self, id: &str) -> Result<Option<PathBuf>, Error> {
         let (shared, id) = (self.shared.clone(), id.to_owned());
-        blocking(move || match shared.find_container(&id) {
+        run_blocking(move || match shared.find_container(&id) {
             Ok(container) => Ok(Some(container.intent.root.join(containers::rootfs_pool::UPPER))),
             Err(Error::NotFound(_)) => Ok(None),
             Err(error) => Err(error),
@@ -246,7 +250,7 @@ impl Runtime for LinuxRuntime {
 
     async fn usage(&self, sandbox: &str) -> Result<Option<SandboxUsage>, Error> {
         let (shared, sandbox) = (self.shared.clone(), sandbox.to_owned());
-        blocking(move || cgroup::usage::read_sandbox(&shared, &sandbox)).await
+        run_blocking(move || cgroup::usage::read_sandbox(&shared, &sandbox)).await
     }
 
     async fn exec(&self, id: &str, spec: &ExecSpec) -> Result<Process, Error> {
@@ -273,30 +277,30 @@ impl Runtime for LinuxRuntime {
         taken: &[AddressRange],
     ) -> Result<Option<AddressRange>, Error> {
         let (shared, taken) = (self.shared.clone(), taken.to_vec());
-        blocking(move || shared.network.choose(requested, salt, reserved, &taken)).await.map(Some)
+        run_blocking(move || shared.network.choose(requested, salt, reserved, &taken)).await.map(Some)
     }
 
-    async fn route(&self, routes: &[PodRoute]) -> Result<Vec<(PodRoute, String)>, Error> {
+    async fn set_routes(&self, routes: &[PodRoute]) -> Result<Vec<(PodRoute, String)>, Error> {
         let (shared, routes) = (self.shared.clone(), routes.to_vec());
-        blocking(move || shared.network.route(&routes)).await
+        run_blocking(move || shared.network.set_routes(&routes)).await
     }
 
-    async fn pod_network(&self, reserved: AddressRange) -> Result<Option<PodNetwork>, Error> {
+    async fn ensure_pod_network(&self, reserved: AddressRange) -> Result<Option<PodNetwork>, Error> {
         let shared = self.shared.clone();
-        blocking(move || shared.network.prepare(reserved)).await.map(Some)
+        run_blocking(move || shared.network.prepare(reserved)).await.map(Some)
     }
 
-    async fn forward(&self, forwarding: &Forwarding) -> Result<(), Error> {
+    async fn set_forwarding(&self, forwarding: &Forwarding) -> Result<(), Error> {
         let (shared, forwarding) = (self.shared.clone(), forwarding.clone());
-        blocking(move || shared.network.forward(&forwarding)).await
+        run_blocking(move || shared.network.set_forwarding(&forwarding)).await
     }
 
     async fn restore_forwarding(&self) -> Result<(), Error> {
         let shared = self.shared.clone();
-        blocking(move || shared.network.restore()).await
+        run_blocking(move || shared.network.restore()).await
     }
 
     async fn list(&self) -> Result<Vec<SandboxStatus>, Error> {
-        self.shared.list().await
+        self.shared.list_sandboxes().await
     }
 }

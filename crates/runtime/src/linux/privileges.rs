@@ -23,7 +23,7 @@ pub fn check_privileges() -> Result<(), Error> {
         );
     }
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
-    let effective = effective_capabilities(&status).unwrap_or(0);
+    let effective = parse_effective_capabilities(&status).unwrap_or(0);
     if let Some((_, name)) =
         REQUIRED_CAPABILITIES.iter().find(|(bit, _)| effective & (1 << bit) == 0)
     {
@@ -41,7 +41,7 @@ pub fn check_privileges() -> Result<(), Error> {
         ));
     }
     // Opening a context also loads the module, which may not have happened yet on this host.
-    if let Err(error) = mount::filesystem_context("overlay") {
+    if let Err(error) = mount::open_filesystem_context("overlay") {
         return unsupported(format!(
             "the kernel has no overlay filesystem ({error}): run `modprobe overlay` to see why"
         ));
@@ -49,7 +49,7 @@ pub fn check_privileges() -> Result<(), Error> {
     hierarchy::detect().map(|_| ())
 }
 
-fn effective_capabilities(status: &str) -> Option<u64> {
+fn parse_effective_capabilities(status: &str) -> Option<u64> {
     let line = status.lines().find_map(|line| line.strip_prefix("CapEff:"))?;
     u64::from_str_radix(line.trim(), 16).ok()
 }
@@ -61,9 +61,9 @@ mod tests {
     #[test]
     fn parses_effective_capabilities() {
         assert_eq!(
-            effective_capabilities("Name:\tx\nCapEff:\t000001ffffffffff\n"),
+            parse_effective_capabilities("Name:\tx\nCapEff:\t000001ffffffffff\n"),
             Some(0x1ff_ffff_ffff)
         );
-        assert_eq!(effective_capabilities("Name:\tx\n"), None);
+        assert_eq!(parse_effective_capabilities("Name:\tx\n"), None);
     }
 }

@@ -31,7 +31,7 @@ impl ProcessIdentity {
     ///
     /// Fails if `/proc/PID/stat` cannot be read.
     pub fn from_pid(pid: i32) -> io::Result<Self> {
-        Ok(ProcessIdentity { pid, start_time: start_time(pid)?, boot: boot_id().to_owned() })
+        Ok(ProcessIdentity { pid, start_time: read_start_time(pid)?, boot: boot_id().to_owned() })
     }
 
     /// Opens a pidfd, or returns `None` if the process has been reaped.
@@ -50,7 +50,7 @@ impl ProcessIdentity {
         };
         // Compare after opening the pidfd, so that a match proves it refers to the recorded
         // process.
-        match start_time(self.pid) {
+        match read_start_time(self.pid) {
             Ok(time) => Ok((time == self.start_time).then_some(fd)),
             // The process is gone, or the PID now belongs to another user.
             Err(error)
@@ -147,7 +147,7 @@ pub fn read_proc_file(pid: i32, file: &str) -> io::Result<String> {
     Ok(String::from_utf8_lossy(&fs::read(format!("/proc/{pid}/{file}"))?).into_owned())
 }
 
-fn start_time(pid: i32) -> io::Result<u64> {
+fn read_start_time(pid: i32) -> io::Result<u64> {
     let stat = read_proc_file(pid, "stat")?;
     parse_start_time(&stat)
         .ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, "unexpected /proc/PID/stat"))
@@ -184,14 +184,14 @@ mod tests {
 
     #[test]
     fn detects_pid_reuse() {
-        let me = ProcessIdentity::from_pid(std::process::id() as i32).unwrap();
-        assert!(me.open().unwrap().is_some());
+        let current = ProcessIdentity::from_pid(std::process::id() as i32).unwrap();
+        assert!(current.open().unwrap().is_some());
         assert!(
-            ProcessIdentity { start_time: me.start_time + 1, ..me.clone() }
+            ProcessIdentity { start_time: current.start_time + 1, ..current.clone() }
                 .open()
                 .unwrap()
                 .is_none()
         );
-        assert!(ProcessIdentity { boot: "another boot".into(), ..me }.open().unwrap().is_none());
+        assert!(ProcessIdentity { boot: "another boot".into(), ..current }.open().unwrap().is_none());
     }
 }

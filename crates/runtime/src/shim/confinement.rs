@@ -77,7 +77,7 @@ impl fmt::Display for DeviceRule {
 }
 
 /// Returns the allowlist: `mknod` for any device, and full access to PTYs and `DEVICES`.
-pub fn device_rules() -> Vec<DeviceRule> {
+pub fn build_device_rules() -> Vec<DeviceRule> {
     let wildcard = |kind, major, access| DeviceRule { kind, major, minor: None, access };
     let exact = |(major, minor): &(u32, u32)| DeviceRule {
         kind: 'c',
@@ -96,7 +96,7 @@ mod tests {
 
     #[test]
     fn formats_rules_in_kernel_syntax() {
-        let lines: Vec<String> = device_rules().iter().map(ToString::to_string).collect();
+        let lines: Vec<String> = build_device_rules().iter().map(ToString::to_string).collect();
         assert_eq!(lines[..4], ["c *:* m", "b *:* m", "c 136:* rwm", "c 1:3 rwm"]);
     }
 }

@@ -28,7 +28,7 @@ const MAX_DESCRIPTORS: usize = 3;
 
 /// The status of an exec.
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Reply {
+pub enum ExecReply {
     /// The process is running.
     Started,
     /// The container is not running.
@@ -70,7 +70,7 @@ pub fn read_request(mut socket: &UnixStream) -> io::Result<ExecSpec> {
 /// # Errors
 ///
 /// Fails if the write fails.
-pub fn write_reply(mut socket: &UnixStream, reply: &Reply) -> io::Result<()> {
+pub fn write_reply(mut socket: &UnixStream, reply: &ExecReply) -> io::Result<()> {
     let mut line = serde_json::to_vec(reply).map_err(io::Error::other)?;
     line.push(b'\n');
     socket.write_all(&line)
@@ -82,8 +82,8 @@ pub fn write_reply(mut socket: &UnixStream, reply: &Reply) -> io::Result<()> {
 ///
 /// Fails if `sendmsg` fails.
 pub fn send_descriptors(socket: RawFd, descriptors: &[RawFd]) -> io::Result<()> {
-    let all = [ControlMessage::ScmRights(descriptors)];
-    let rights = if descriptors.is_empty() { &[] } else { &all[..] };
+    let messages = [ControlMessage::ScmRights(descriptors)];
+    let rights = if descriptors.is_empty() { &[] } else { &messages[..] };
     let sent = sendmsg::<()>(socket, &[IoSlice::new(b"\n")], rights, MsgFlags::MSG_NOSIGNAL, None)?;
     if sent == 1 { Ok(()) } else { Err(io::ErrorKind::WriteZero.into()) }
 }

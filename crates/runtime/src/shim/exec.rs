@@ -21,28 +21,29 @@ use nix::{
 };
 
 use super::{
-    control::{self, Reply},
+    control::{self, ExecReply},
     process::{
         child::{Child, reap},
         init,
         program::Program,
-        user::User,
+        user::ResolvedUser,
     },
     run,
-    seccomp::listener::Listener,
+    seccomp::listener::SeccompListener,
     stdio::{InstalledStdio, terminal},
 };
 use crate::{
     Error, ExecSpec,
     error::Context as _,
     linux::{
-        cgroup::{self, Layout, hierarchy},
-        state::records::{self, Intent, Running},
+        cgroup::{self, CgroupLayout, hierarchy},
+        state::records::{self, StartIntent, RunningRecord},
     },
 };
 
-/// Shims of one container that stay after an exec to serve the 32-bit sockets of its background
-/// processes. On older kernels a zombie keeps a shim too, and every probe can leave one.
+/// Maximum exec shims per container that stay alive to serve the seccomp listener of background
+/// processes, which 32-bit programs need to create sockets. On older kernels a zombie also keeps a
+/// shim alive, so every probe could leave one behind.
 const MAX_LINGERING_SHIMS: i64 = 32;
 
 /// Runs one exec in the container at `directory` and returns the shim's exit code.
@@ -51,20 +52,20 @@ pub fn run(directory: &Path, control: UnixStream) -> u8 {
     let final_reply = match start(directory, &control) {
         Ok(RunningExec { mut child, kill_on_drop }) => {
             // Keep the process running even if the agent is gone.
-            let _ = control::write_reply(&control, &Reply::Started);
+            let _ = control::write_reply(&control, &ExecReply::Started);
             supervise(&mut child, kill_on_drop.then_some(&control));
             listener = child.listener;
-            Reply::Exited(reap(child.pid).map_or(crate::status::LOST_EXIT_CODE, |(code, _)| code))
+            ExecReply::Exited(reap(child.pid).map_or(crate::status::LOST_EXIT_CODE, |(code, _)| code))
         }
-        Err(Error::NotFound(_)) => Reply::NoContainer,
-        Err(error) => Reply::Refused(error.to_string()),
+        Err(Error::NotFound(_)) => ExecReply::NoContainer,
+        Err(error) => ExecReply::Refused(error.to_string()),
     };
     let _ = control::write_reply(&control, &final_reply);
     drop(control);
     // Processes that the program left in the background still use its filter.
     let Some(_slot) = claim_lingering_slot(&directory.join(records::RUNNING)) else { return 0 };
     while let Some(active) = listener {
-        listener = wait_for([Some(active.poll_fd())])
+        listener = wait_for_events([Some(active.poll_fd())])
             .ok()
             .and_then(|[events]| active.handle(events, None));
     }
@@ -93,23 +94,23 @@ struct RunningExec {
 }
 
 /// The child's inputs, prepared in the parent, where errors are easier to report.
-struct Plan {
-    intent: Intent,
-    layout: &'static Layout,
+struct ExecPlan {
+    intent: StartIntent,
+    layout: &'static CgroupLayout,
     /// A pidfd for the container's init process.
     container: OwnedFd,
     /// The init process's v2 cgroup. Nested Docker and systemd move to a child cgroup, after which
     /// the container's own cannot be joined.
     unified: Option<String>,
     program: Program,
-    user: Option<User>,
+    user: Option<ResolvedUser>,
     tty: bool,
 }
 
-impl Plan {
+impl ExecPlan {
     /// Returns the container's cgroup for a controller, if it exists. Earlier versions used fewer
     /// hierarchies.
-    fn cgroup(&self, controller: &str) -> Option<&str> {
+    fn find_cgroup(&self, controller: &str) -> Option<&str> {
         if self.unified.is_some() {
             return self.unified.as_deref();
         }
@@ -131,7 +132,7 @@ fn start(directory: &Path, control: &UnixStream) -> Result<RunningExec, Error> {
     // This affects only future children.
     setns(plan.container.as_fd(), CloneFlags::CLONE_NEWPID)
         .context(|| "join the container's PID namespace".into())?;
-    let cgroup = hierarchy::open_clone_target(plan.layout, |controller| plan.cgroup(controller))?;
+    let cgroup = hierarchy::open_clone_target(plan.layout, |controller| plan.find_cgroup(controller))?;
     let work = |report: BorrowedFd<'_>| child_main(&plan, &streams, control, report);
     let child = Child::start(0, cgroup.as_ref().map(|file| file.as_fd()), work)?;
     // Only the child may keep its ends of the pipes open.
@@ -139,7 +140,7 @@ fn start(directory: &Path, control: &UnixStream) -> Result<RunningExec, Error> {
     Ok(RunningExec { child, kill_on_drop: request.kill_on_drop })
 }
 
-fn build_plan(directory: &Path, request: &ExecSpec) -> Result<Plan, Error> {
+fn build_plan(directory: &Path, request: &ExecSpec) -> Result<ExecPlan, Error> {
     fn read_record<T: serde::de::DeserializeOwned>(
         directory: &Path,
         name: &str,
@@ -147,18 +148,18 @@ fn build_plan(directory: &Path, request: &ExecSpec) -> Result<Plan, Error> {
         let value = records::read(&directory.join(name)).context(|| format!("read {name}"))?;
         value.ok_or_else(|| Error::NotFound(directory.display().to_string()))
     }
-    let intent: Intent = read_record(directory, records::CONTAINER)?;
-    let running: Running = read_record(directory, records::RUNNING)?;
+    let intent: StartIntent = read_record(directory, records::CONTAINER)?;
+    let running: RunningRecord = read_record(directory, records::RUNNING)?;
     let container = running.init.open().context(|| "open the container's init process".into())?;
     let container = container.ok_or_else(|| Error::NotFound(directory.display().to_string()))?;
-    let layout = run::layout()?;
+    let layout = run::detect_layout()?;
     let unified = match layout {
-        Layout::V2 { .. } => {
+        CgroupLayout::V2 { .. } => {
             fs::read_to_string(format!("/proc/{}/cgroup", running.init.pid)).unwrap_or_default()
         }
         _ => String::new(),
     };
-    let unified = cgroup::v2_path_within(&unified, &intent.cgroup).map(str::to_owned);
+    let unified = cgroup::find_v2_path_within(&unified, &intent.cgroup).map(str::to_owned);
     let mut spec = intent.spec.clone();
     spec.args = request.args.clone();
     if request.tty {
@@ -167,19 +168,19 @@ fn build_plan(directory: &Path, request: &ExecSpec) -> Result<Plan, Error> {
     let restricts_devices = running.restricts_devices || layout.restricts_devices();
     let program = Program::new(&spec, &intent.sandbox.spec.hostname, restricts_devices)?;
     let user = records::read(&directory.join(records::USER)).context(|| "read user.json".into())?;
-    Ok(Plan { intent, layout, container, unified, program, user, tty: request.tty })
+    Ok(ExecPlan { intent, layout, container, unified, program, user, tty: request.tty })
 }
 
 /// Enters the container and executes the program. Returns only on failure, with the reason.
 fn child_main(
-    plan: &Plan,
+    plan: &ExecPlan,
     streams: &[OwnedFd],
     control: &UnixStream,
     report: BorrowedFd<'_>,
 ) -> String {
     let installed = enter(plan).and_then(|()| match streams {
-        _ if plan.tty => InstalledStdio::terminal(control),
-        [rest @ .., stdout, stderr] => InstalledStdio::pipes(rest.first(), stdout, stderr),
+        _ if plan.tty => InstalledStdio::install_terminal(control),
+        [rest @ .., stdout, stderr] => InstalledStdio::install_pipes(rest.first(), stdout, stderr),
         _ => Err(Error::Failed("the agent sent too few stdio descriptors".into())),
     });
     installed.map_or_else(
@@ -188,9 +189,9 @@ fn child_main(
     )
 }
 
-fn enter(plan: &Plan) -> Result<(), Error> {
+fn enter(plan: &ExecPlan) -> Result<(), Error> {
     init::set_oom_score(plan.intent.spec.resources.oom_score_adj)?;
-    hierarchy::move_self(plan.layout, |controller| plan.cgroup(controller))?;
+    hierarchy::move_self(plan.layout, |controller| plan.find_cgroup(controller))?;
     let namespaces = CloneFlags::CLONE_NEWNS
         | CloneFlags::CLONE_NEWIPC
         | CloneFlags::CLONE_NEWUTS
@@ -210,9 +211,9 @@ fn supervise(child: &mut Child, caller: Option<&UnixStream>) {
         let fds = [
             Some(readable(child.pidfd.as_fd())),
             caller.map(|caller| readable(caller.as_fd())),
-            child.listener.as_ref().map(Listener::poll_fd),
+            child.listener.as_ref().map(SeccompListener::poll_fd),
         ];
-        let Ok([exited, hung_up, notified]) = wait_for(fds) else { return };
+        let Ok([exited, hung_up, notified]) = wait_for_events(fds) else { return };
         if !exited.is_empty() {
             return;
         }
@@ -232,7 +233,7 @@ fn supervise(child: &mut Child, caller: Option<&UnixStream>) {
 }
 
 /// Waits for an event on any of `fds`, and returns the events of each.
-fn wait_for<const N: usize>(fds: [Option<PollFd<'_>>; N]) -> nix::Result<[PollFlags; N]> {
+fn wait_for_events<const N: usize>(fds: [Option<PollFd<'_>>; N]) -> nix::Result<[PollFlags; N]> {
     let mut present: Vec<PollFd<'_>> = fds.iter().flatten().copied().collect();
     while let Err(error) = poll(&mut present, PollTimeout::NONE) {
         if error != nix::Error::EINTR {

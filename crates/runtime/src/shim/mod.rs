@@ -49,7 +49,7 @@ pub fn dispatch(arguments: &[OsString]) -> Option<u8> {
     match (kind.and_then(|kind| kind.to_str()), directory, arguments.next()) {
         (Some("spawner"), option, None) => Some(spawner::serve(option.map(OsString::as_os_str))),
         // For debugging a container start manually.
-        (Some("container"), Some(directory), None) => Some(match run::stdout_report() {
+        (Some("container"), Some(directory), None) => Some(match run::open_stdout_report() {
             Ok(report) => {
                 process::signals::init_dispositions();
                 process::signals::restore_sigchld();

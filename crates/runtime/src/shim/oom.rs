@@ -16,7 +16,7 @@ use nix::{
     sys::eventfd::{EfdFlags, EventFd},
 };
 
-use crate::linux::cgroup::{Layout, hierarchy};
+use crate::linux::cgroup::{CgroupLayout, hierarchy};
 
 /// Milliseconds between two reads of the OOM kill counter after a notification.
 const OOM_RECHECK_MS: u16 = 2;
@@ -26,7 +26,7 @@ const OOM_RECHECKS: u32 = 2_500;
 
 /// Watches one container's v1 memory cgroup.
 pub struct OomGroup {
-    layout: &'static Layout,
+    layout: &'static CgroupLayout,
     cgroup: String,
     directory: PathBuf,
     /// Notifications for the container, its Pod and the parent of all Pods. `None` if the kernel
@@ -40,8 +40,8 @@ pub struct OomGroup {
 
 impl OomGroup {
     /// Starts watching. Returns `None` unless the memory controller is on cgroup v1.
-    pub fn watch(layout: &'static Layout, cgroup: &str) -> Option<Self> {
-        let Layout::V1 { .. } = layout else { return None };
+    pub fn watch(layout: &'static CgroupLayout, cgroup: &str) -> Option<Self> {
+        let CgroupLayout::V1 { .. } = layout else { return None };
         let directory = layout.directory("memory", cgroup)?;
         let pod = directory.parent()?;
         let all_pods = pod.parent()?;
@@ -70,7 +70,7 @@ impl OomGroup {
 
     /// Returns the eventfd to poll for OOM notifications.
     pub fn poll_fd(&self) -> Option<PollFd<'_>> {
-        self.events.as_ref().map(|[own, ..]| PollFd::new(own.as_fd(), PollFlags::POLLIN))
+        self.events.as_ref().map(|[container, ..]| PollFd::new(container.as_fd(), PollFlags::POLLIN))
     }
 
     /// How soon [`Self::should_kill`] must be called again, even without a notification.
@@ -78,8 +78,8 @@ impl OomGroup {
         (self.rechecks > 0).then(|| OOM_RECHECK_MS.into())
     }
 
-    /// Returns whether the container must be killed now. `notified`: `poll_fd` is readable.
-    /// `timed_out`: the wait ended without any event.
+    /// Returns whether the container must be killed now. `notified` means that `poll_fd` is
+    /// readable, and `timed_out` that the wait ended without any event.
     pub fn should_kill(&mut self, notified: bool, timed_out: bool) -> bool {
         if notified {
             self.rechecks = OOM_RECHECKS;
@@ -94,7 +94,7 @@ impl OomGroup {
 
     /// Whether the kernel or the shim has killed a process of the container for lack of memory.
     pub fn is_out_of_memory(&self) -> bool {
-        self.killed || hierarchy::oom_kills(self.layout, &self.cgroup) > 0
+        self.killed || hierarchy::read_oom_kills(self.layout, &self.cgroup) > 0
     }
 
     fn caused_event(&mut self) -> bool {
@@ -103,10 +103,10 @@ impl OomGroup {
         for (total, event) in self.totals.iter_mut().zip(events) {
             *total += event.read().unwrap_or(0);
         }
-        let [own, pod, all_pods] = self.totals;
+        let [container, pod, all_pods] = self.totals;
         // The limit of a Pod with one container equals that container's, and is often reached
         // first.
-        own > pod || (pod > all_pods && self.fills_pod())
+        container > pod || (pod > all_pods && self.fills_pod())
     }
 
     /// Whether the container holds nine tenths of the Pod's limit, which makes it the cause.

@@ -45,13 +45,13 @@ pub fn start(directory: &Path, cgroup: &str, mut report: File) -> u8 {
 }
 
 fn spawn(directory: &Path, cgroup: &str) -> Result<(), Error> {
-    let layout = run::layout()?;
+    let layout = run::detect_layout()?;
     hierarchy::create(layout, cgroup)?;
     // Shared hierarchies are not needed to limit or find it.
     let cgroup_for = |controller: &str| (!layout.is_shared(controller)).then_some(cgroup);
     let clone_target = hierarchy::open_clone_target(layout, cgroup_for)?;
     let flags = (libc::CLONE_NEWPID | libc::CLONE_NEWNS) as u64;
-    let hold = |_: BorrowedFd<'_>| {
+    let pause_main = |_: BorrowedFd<'_>| {
         if let Err(message) = hierarchy::move_self(layout, cgroup_for)
             .map_err(|error| error.to_string())
             .and_then(|()| drop_privileges())
@@ -61,10 +61,10 @@ fn spawn(directory: &Path, cgroup: &str) -> Result<(), Error> {
         // This reports a successful start, so it must follow the privilege drop.
         sys::process::park_forever(None)
     };
-    let holder = Child::start(flags, clone_target.as_ref().map(AsFd::as_fd), hold)?;
-    let holder = ProcessIdentity::from_pid(holder.pid)
+    let pause = Child::start(flags, clone_target.as_ref().map(AsFd::as_fd), pause_main)?;
+    let pause = ProcessIdentity::from_pid(pause.pid)
         .context(|| "read the identity of the pause process".into())?;
-    records::write(&directory.join(records::PROCESSES), &holder, false)
+    records::write(&directory.join(records::PROCESSES), &pause, false)
         .context(|| "write processes.json".into())
 }
 
@@ -76,7 +76,7 @@ fn drop_privileges() -> Result<(), String> {
     empty_namespace::pivot_to_empty_root(&[]).map_err(failed("change the root"))?;
     nix::sys::stat::umask(Mode::from_bits_truncate(0o777));
     let _ = nix::sys::prctl::set_name(c"pause");
-    sys::process::new_session_keyring().map_err(failed("create a session keyring"))?;
+    sys::process::join_new_session_keyring().map_err(failed("create a session keyring"))?;
     capabilities::limit_bounding_set(0)?;
     nix::unistd::setgroups(&[]).map_err(step("set groups"))?;
     let (uid, gid) = (Uid::from_raw(PAUSE_UID), Gid::from_raw(PAUSE_UID));

@@ -19,7 +19,7 @@ use super::{
     oom::OomGroup,
     process::{
         child::Child,
-        init::{self, Init},
+        init::{self, InitProcess},
         program::Program,
     },
     rootfs::{Rootfs, bind_mounts, devices::Devices, image_volumes::ImageVolume, scratch::Scratch},
@@ -30,12 +30,12 @@ use crate::{
     ContainerSpec, Error, Exit, clock,
     error::Context as _,
     linux::{
-        cgroup::{Layout, hierarchy},
+        cgroup::{CgroupLayout, hierarchy},
         containers::rootfs_pool,
         process::ProcessIdentity,
         rootless,
         shims::{liveness::LivenessGuard, pool},
-        state::records::{self, Claim, Intent, Running},
+        state::records::{self, ShimClaim, StartIntent, RunningRecord},
     },
     sys::mount,
 };
@@ -51,7 +51,7 @@ const START_REPORT_DELAY: SignedDuration = SignedDuration::from_millis(3);
 /// `linux::shims::pool`). Returns the shim's exit code.
 pub fn run_containers(mut directory: PathBuf, report: &File) -> u8 {
     for count in 1.. {
-        let Some(Completion { liveness, reusable }) = run_and_log(&directory, report) else {
+        let Some(ContainerCompletion { liveness, reusable }) = run_and_log(&directory, report) else {
             return 1;
         };
         let mut writer = report;
@@ -61,7 +61,7 @@ pub fn run_containers(mut directory: PathBuf, report: &File) -> u8 {
             break;
         }
         drop(liveness);
-        let Some(next) = pool::next_container(report) else { break };
+        let Some(next) = pool::read_next_container(report) else { break };
         directory = next;
     }
     0
@@ -73,13 +73,13 @@ pub fn run_container(directory: &Path, report: &File) -> u8 {
 }
 
 /// The shim's state after recording an exit.
-struct Completion {
+struct ContainerCompletion {
     liveness: LivenessGuard,
     /// The shim was never exposed to a container and is still in its original namespaces.
     reusable: bool,
 }
 
-fn run_and_log(directory: &Path, report: &File) -> Option<Completion> {
+fn run_and_log(directory: &Path, report: &File) -> Option<ContainerCompletion> {
     let log_error = |error: &Error| {
         append_to_log(directory, error);
         super::log_line(format_args!("shim: {error}"));
@@ -100,8 +100,8 @@ fn append_to_log(directory: &Path, error: &dyn std::fmt::Display) {
 /// # Errors
 ///
 /// Fails if detection fails.
-pub fn layout() -> Result<&'static Layout, Error> {
-    static LAYOUT: OnceLock<Layout> = OnceLock::new();
+pub fn detect_layout() -> Result<&'static CgroupLayout, Error> {
+    static LAYOUT: OnceLock<CgroupLayout> = OnceLock::new();
     if LAYOUT.get().is_none() {
         let _ = LAYOUT.set(hierarchy::detect()?);
     }
@@ -109,7 +109,7 @@ pub fn layout() -> Result<&'static Layout, Error> {
 }
 
 /// Returns this shim's identity. Caching is safe because shims do not fork other shims.
-fn identity() -> io::Result<ProcessIdentity> {
+fn read_own_identity() -> io::Result<ProcessIdentity> {
     static IDENTITY: OnceLock<ProcessIdentity> = OnceLock::new();
     match IDENTITY.get() {
         Some(cached) => Ok(cached.clone()),
@@ -118,13 +118,13 @@ fn identity() -> io::Result<ProcessIdentity> {
     }
 }
 
-fn claim_and_run(directory: &Path, report: &File) -> Result<Completion, Error> {
-    let intent: Intent = records::read(&directory.join(records::CONTAINER))
+fn claim_and_run(directory: &Path, report: &File) -> Result<ContainerCompletion, Error> {
+    let intent: StartIntent = records::read(&directory.join(records::CONTAINER))
         .context(|| format!("read {}", directory.join(records::CONTAINER).display()))?
         .ok_or_else(|| Error::NotFound(directory.display().to_string()))?;
-    let shim = identity().context(|| "read own identity".into())?;
+    let shim = read_own_identity().context(|| "read own identity".into())?;
     let liveness = LivenessGuard::acquire(directory).context(|| "open the liveness FIFO".into())?;
-    if !records::claim(&directory.join(records::SHIM), &Claim::Shim(shim))
+    if !records::claim(&directory.join(records::SHIM), &ShimClaim::Shim(shim))
         .context(|| "claim the container".into())?
     {
         return Err(Error::Failed(format!(
@@ -132,15 +132,15 @@ fn claim_and_run(directory: &Path, report: &File) -> Result<Completion, Error> {
             intent.spec.id
         )));
     }
-    let layout = layout()?;
-    let mut attachment = None;
+    let layout = detect_layout()?;
+    let mut attach_server = None;
     let exit = match start(directory, &intent, layout) {
         Ok(mut started) => {
             let record_start = || -> Result<(), Error> {
                 // The child is not reaped yet, so its PID is still valid.
                 let init = ProcessIdentity::from_pid(started.pid)
                     .context(|| "read the container's identity".into())?;
-                let running = Running {
+                let running = RunningRecord {
                     init,
                     started_at: started.started_at,
                     restricts_devices: started.restricts_devices,
@@ -155,20 +155,20 @@ fn claim_and_run(directory: &Path, report: &File) -> Result<Completion, Error> {
             } else {
                 START_REPORT_DELAY
             };
-            let (status, attached) =
+            let (status, server) =
                 supervise::run_until_exit(started.container, report_delay, record_start, || {
                     kill_remaining_processes(&intent, layout)
                 })?;
-            attachment = Some(attached);
+            attach_server = Some(server);
             Exit {
                 exit_code: status.exit_code,
                 signal: status.signal,
-                oom_killed: status.oom_killed || hierarchy::oom_kills(layout, &intent.cgroup) > 0,
+                oom_killed: status.oom_killed || hierarchy::read_oom_kills(layout, &intent.cgroup) > 0,
                 start_error: None,
                 lost: false,
                 started_at: Some(started.started_at),
                 finished_at: status.finished_at,
-                termination_message: started.scratch.termination_message(),
+                termination_message: started.scratch.read_termination_message(),
             }
         }
         Err(error) => Exit::start_error(error.to_string(), clock::now()),
@@ -178,8 +178,8 @@ fn claim_and_run(directory: &Path, report: &File) -> Result<Completion, Error> {
     let recorded = records::write(&directory.join(records::EXIT), &exit, false)
         .context(|| "write exit.json".into());
     notify(report);
-    if let Some(attachment) = attachment {
-        attachment.linger();
+    if let Some(attach_server) = attach_server {
+        attach_server.linger();
     }
     if let Err(error) = hierarchy::discard_for(layout, &intent.cgroup, |controller| {
         intent.cgroup_for(layout, controller) == intent.cgroup
@@ -192,7 +192,7 @@ fn claim_and_run(directory: &Path, report: &File) -> Result<Completion, Error> {
     // As a precaution, a shim is reused only after an ordinary exit.
     let reusable =
         intent.has_private_pid_namespace() && exit.start_error.is_none() && exit.signal.is_none();
-    recorded.map(|()| Completion { liveness, reusable })
+    recorded.map(|()| ContainerCompletion { liveness, reusable })
 }
 
 /// Notifies the agent of a new record. If the agent is down, it reads the records after restarting.
@@ -202,7 +202,7 @@ fn notify(mut report: &File) {
 
 /// Kills any processes that outlived init, so that the pipes hold all remaining output. With a
 /// private PID namespace, the kernel has already done so.
-fn kill_remaining_processes(intent: &Intent, layout: &Layout) {
+fn kill_remaining_processes(intent: &StartIntent, layout: &CgroupLayout) {
     if !intent.has_private_pid_namespace()
         && let Err(error) = hierarchy::kill(layout, &intent.cgroup)
     {
@@ -221,8 +221,8 @@ struct RunningContainer {
 
 fn start(
     directory: &Path,
-    intent: &Intent,
-    layout: &'static Layout,
+    intent: &StartIntent,
+    layout: &'static CgroupLayout,
 ) -> Result<RunningContainer, Error> {
     let (spec, sandbox) = (&intent.spec, &intent.sandbox.spec);
     let privileged = spec.security.privileged;
@@ -242,7 +242,7 @@ fn start(
     hierarchy::apply_limits(layout, &intent.cgroup, &spec.resources, true)?;
     let oom = OomGroup::watch(layout, &intent.cgroup);
     let prepared = intent.root.join(rootfs_pool::MOUNTED);
-    let prepared = match mount::private_tree(&prepared) {
+    let prepared = match mount::open_private_tree(&prepared) {
         Ok(tree) => Some(tree),
         Err(error) if error.kind() == io::ErrorKind::NotFound => None,
         Err(error) => return Err(error).context(|| format!("open {}", prepared.display())),
@@ -252,24 +252,24 @@ fn start(
     }
     let (upper, work) = (intent.root.join(rootfs_pool::UPPER), intent.root.join(rootfs_pool::WORK));
     let overlay_dirs = prepared.is_none().then_some([upper.as_path(), work.as_path()]);
-    let (etc, private_etc) = bind_mounts::etc_files(intent)?;
+    let (etc, private_etc) = bind_mounts::open_etc_files(intent)?;
     let root = Rootfs {
         prepared,
         scratch: Scratch::new(intent, &private_etc, overlay_dirs)?,
-        volumes: bind_mounts::volumes(&spec.mounts)?,
+        volumes: bind_mounts::open_volumes(&spec.mounts)?,
         image_volumes: ImageVolume::create_all(intent)?,
         etc,
-        cgroups: bind_mounts::cgroups(intent, layout)?,
+        cgroups: bind_mounts::open_cgroups(intent, layout)?,
         devices: Devices::find(privileged).context(|| "find the nodes of /dev".into())?,
-        shared: shared_mounts(intent)?,
+        shared: open_shared_mounts(intent)?,
     };
     let log = LogFile::open(&spec.log_path)
         .context(|| format!("open log {}", spec.log_path.display()))?;
-    let attachment = AttachServer::open(directory)?;
-    let (shim_ends, child_ends) = stdio::pair(spec)?;
+    let attach_server = AttachServer::open(directory)?;
+    let (shim_ends, child_ends) = stdio::create_pair(spec)?;
     let user_record =
         File::create(directory.join(records::USER)).context(|| "create user.json".into())?;
-    let init = Init {
+    let init = InitProcess {
         intent,
         layout,
         root,
@@ -281,7 +281,7 @@ fn start(
     let cgroup = hierarchy::open_clone_target(layout, |controller| {
         Some(intent.cgroup_for(layout, controller))
     })?;
-    let flags = init::clone_flags(intent, &init.root)?;
+    let flags = init::prepare_clone(intent, &init.root)?;
     // In a shared PID namespace, other containers must not ptrace the child while it is still
     // privileged. The exec resets the flag.
     nix::sys::prctl::set_dumpable(false).context(|| "make the shim non-dumpable".into())?;
@@ -293,19 +293,19 @@ fn start(
     let streams = shim_ends.connect().inspect_err(|_| child.kill())?;
     let pid = child.pid;
     let container =
-        supervise::SupervisedContainer::new(child, oom, streams, spec.stdin_once, log, attachment);
+        supervise::SupervisedContainer::new(child, oom, streams, spec.stdin_once, log, attach_server);
     Ok(RunningContainer { container, pid, started_at, restricts_devices, scratch })
 }
 
 /// Opens the mounts that belong to namespaces shared with the Pod or the host.
-fn shared_mounts(intent: &Intent) -> Result<Vec<(&'static str, OwnedFd)>, Error> {
+fn open_shared_mounts(intent: &StartIntent) -> Result<Vec<(&'static str, OwnedFd)>, Error> {
     let sandbox = &intent.sandbox.spec;
     let mut shared = Vec::new();
     let (target, ..) = confinement::SHARED_MEMORY;
     let memory =
         if sandbox.host_ipc { Some(Path::new(target)) } else { intent.shared_memory.as_deref() };
     if let Some(memory) = memory {
-        shared.push((target, mount::private_tree(memory).context(|| format!("share {target}"))?));
+        shared.push((target, mount::open_private_tree(memory).context(|| format!("share {target}"))?));
     }
     // In rootless mode, mounting a new sysfs requires owning the network namespace.
     if rootless::is_active() && !sandbox.own_network {
@@ -341,7 +341,7 @@ fn build_program(
 /// # Errors
 ///
 /// Fails if the fd cannot be duplicated.
-pub fn stdout_report() -> io::Result<File> {
+pub fn open_stdout_report() -> io::Result<File> {
     Ok(File::from(io::stdout().as_fd().try_clone_to_owned()?))
 }
 

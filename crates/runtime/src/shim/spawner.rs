@@ -26,7 +26,7 @@ use super::{
 };
 use crate::{
     linux::{
-        cgroup::{Layout, device_filter},
+        cgroup::{CgroupLayout, device_filter},
         process::ProcessIdentity,
         rootless,
         shims::spawner::{CONTAINER, EXEC, MAX_REQUEST_BYTES, PAUSE},
@@ -76,7 +76,7 @@ fn prepare(option: Option<&OsStr>) -> io::Result<OwnedFd> {
     signals::init_dispositions();
     // Fill the caches that shims inherit.
     seccomp::precompile();
-    if let Layout::V2 { .. } = run::layout().map_err(io::Error::other)? {
+    if let CgroupLayout::V2 { .. } = run::detect_layout().map_err(io::Error::other)? {
         device_filter::load();
     }
     ProcessIdentity::from_pid(std::process::id() as i32)?;
@@ -95,12 +95,12 @@ fn prepare(option: Option<&OsStr>) -> io::Result<OwnedFd> {
 /// Re-executes the binary from a read-only mount, so that containers cannot overwrite it through
 /// the `/proc/self/exe` of a starting process. Returns only on failure.
 fn seal() -> io::Error {
-    let sealed = || {
+    let mount_read_only = || {
         let copy = mount::open_tree(None, Path::new("/proc/self/exe"), false)?;
         mount::set_attributes(MountRef::Tree(copy.as_fd()), libc::MOUNT_ATTR_RDONLY, 0, false)?;
         io::Result::Ok(copy)
     };
-    let copy = match sealed() {
+    let copy = match mount_read_only() {
         Ok(copy) => copy,
         Err(error) => {
             return io::Error::other(format!(

@@ -20,14 +20,14 @@ use nix::{
 use super::{
     oom::OomGroup,
     process::child::{Child, reap},
-    seccomp::listener::Listener,
+    seccomp::listener::SeccompListener,
     stdio::{
         ConnectedStdio,
-        attach::{self, AttachServer, Source},
-        log::{LogFile, Stream},
+        attach::{self, AttachServer, PollSource},
+        log::{LogFile, LogStream},
     },
 };
-use crate::{Error, attach_frames::Kind, clock, error::Context as _, linux::process};
+use crate::{Error, attach_frames::FrameKind, clock, error::Context as _, linux::process};
 
 /// Bytes read from a pipe at once (the kernel's default pipe size).
 const READ_BYTES: usize = 64 * 1024;
@@ -38,18 +38,18 @@ const MAX_TERMINAL_DRAIN_BYTES: usize = 1 << 20;
 pub struct SupervisedContainer {
     child: Child,
     oom: Option<OomGroup>,
-    outputs: Vec<Output>,
+    outputs: Vec<OutputStream>,
     log: LogFile,
     log_failed: bool,
-    attachment: AttachServer,
+    attach_server: AttachServer,
 }
 
 /// One output stream: where it is read from, and how it is written to the log and to attached
 /// clients.
-struct Output {
+struct OutputStream {
     reader: File,
-    records: Stream,
-    kind: Kind,
+    records: LogStream,
+    kind: FrameKind,
 }
 
 /// How the init process exited.
@@ -69,12 +69,12 @@ impl SupervisedContainer {
         streams: ConnectedStdio,
         stdin_once: bool,
         log: LogFile,
-        mut attachment: AttachServer,
+        mut attach_server: AttachServer,
     ) -> Self {
-        attachment.connect(streams.input, streams.terminal, stdin_once);
-        let output = |(reader, kind)| Output {
+        attach_server.connect(streams.input, streams.terminal, stdin_once);
+        let output = |(reader, kind)| OutputStream {
             reader,
-            records: Stream::new(if kind == Kind::Stderr { "stderr" } else { "stdout" }),
+            records: LogStream::new(if kind == FrameKind::Stderr { "stderr" } else { "stdout" }),
             kind,
         };
         SupervisedContainer {
@@ -83,7 +83,7 @@ impl SupervisedContainer {
             outputs: streams.outputs.into_iter().map(output).collect(),
             log,
             log_failed: false,
-            attachment,
+            attach_server,
         }
     }
 
@@ -95,8 +95,8 @@ impl SupervisedContainer {
                 Ok(0) => return CopyResult::Eof,
                 Ok(count) => {
                     output.records.push(&mut self.log, clock::now(), &buffer[..count]);
-                    self.attachment.broadcast(output.kind, &buffer[..count]);
-                    return CopyResult::Some(count);
+                    self.attach_server.broadcast(output.kind, &buffer[..count]);
+                    return CopyResult::Copied(count);
                 }
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
@@ -139,7 +139,7 @@ pub fn run_until_exit(
     loop {
         let remaining = on_running
             .as_ref()
-            .and_then(|_| remaining_delay(report_delay, clock::now().duration_since(started_at)));
+            .and_then(|_| compute_remaining_delay(report_delay, clock::now().duration_since(started_at)));
         if remaining.is_none()
             && let Some(on_running) = on_running.take()
         {
@@ -147,7 +147,7 @@ pub fn run_until_exit(
         }
         let ready = wait(
             &container,
-            remaining.map(|remaining| attach::poll_timeout(remaining.unsigned_abs())),
+            remaining.map(|remaining| attach::to_poll_timeout(remaining.unsigned_abs())),
         )?;
         if container.oom.as_mut().is_some_and(|oom| oom.should_kill(ready.oom, ready.timed_out)) {
             // The other processes die with init.
@@ -165,7 +165,7 @@ pub fn run_until_exit(
             container.outputs.remove(index).records.finish(&mut container.log, clock::now());
         }
         container.flush();
-        container.attachment.serve(&ready.attachment);
+        container.attach_server.serve(&ready.attach_sources);
         if ready.exited {
             break;
         }
@@ -184,7 +184,7 @@ pub fn run_until_exit(
             .and_then(|bytes| usize::try_from(bytes).ok());
         let mut remaining = capacity.unwrap_or(MAX_TERMINAL_DRAIN_BYTES);
         while remaining > 0
-            && let CopyResult::Some(count) = container.copy(index, &mut buffer)
+            && let CopyResult::Copied(count) = container.copy(index, &mut buffer)
         {
             remaining = remaining.saturating_sub(count);
             container.flush();
@@ -192,13 +192,13 @@ pub fn run_until_exit(
         container.outputs[index].records.finish(&mut container.log, clock::now());
     }
     container.flush();
-    container.attachment.broadcast_exit();
-    Ok((ExitStatus { exit_code, signal, oom_killed, finished_at }, container.attachment))
+    container.attach_server.broadcast_exit();
+    Ok((ExitStatus { exit_code, signal, oom_killed, finished_at }, container.attach_server))
 }
 
 /// Returns the time until the start must be reported, or `None` if that is due or the clock went
 /// backward.
-fn remaining_delay(
+fn compute_remaining_delay(
     report_delay: SignedDuration,
     elapsed: SignedDuration,
 ) -> Option<SignedDuration> {
@@ -212,7 +212,7 @@ struct PollEvents {
     oom: bool,
     listener: PollFlags,
     outputs: Vec<usize>,
-    attachment: Vec<Source>,
+    attach_sources: Vec<PollSource>,
 }
 
 /// Polls all fds. `timeout`, if set, must be shorter than the other timeouts.
@@ -222,14 +222,14 @@ fn wait(
 ) -> Result<PollEvents, Error> {
     let mut fds = vec![PollFd::new(container.child.pidfd.as_fd(), PollFlags::POLLIN)];
     // Apply backpressure while a client's queue is full.
-    let outputs = if container.attachment.is_full() { &[] } else { container.outputs.as_slice() };
+    let outputs = if container.attach_server.is_full() { &[] } else { container.outputs.as_slice() };
     fds.extend(outputs.iter().map(|output| PollFd::new(output.reader.as_fd(), PollFlags::POLLIN)));
     let (sources, attach_fds): (Vec<_>, Vec<_>) =
-        container.attachment.sources().into_iter().unzip();
+        container.attach_server.collect_poll_fds().into_iter().unzip();
     fds.extend(attach_fds);
     let optional = [
         container.oom.as_ref().and_then(OomGroup::poll_fd),
-        container.child.listener.as_ref().map(Listener::poll_fd),
+        container.child.listener.as_ref().map(SeccompListener::poll_fd),
     ];
     let indexes = optional.map(|fd| {
         fds.push(fd?);
@@ -237,7 +237,7 @@ fn wait(
     });
     let timeout = timeout.or_else(|| container.oom.as_ref()?.timeout());
     let count = loop {
-        match poll(&mut fds, timeout.unwrap_or_else(|| container.attachment.timeout())) {
+        match poll(&mut fds, timeout.unwrap_or_else(|| container.attach_server.timeout())) {
             Ok(count) => break count,
             Err(Errno::EINTR) => continue,
             Err(error) => return Err(error).context(|| "wait for the container".into()),
@@ -252,14 +252,14 @@ fn wait(
         listener,
         exited: ready.next().unwrap_or(false),
         outputs: (0..outputs.len()).filter(|_| ready.next() == Some(true)).collect(),
-        attachment: sources.into_iter().filter(|_| ready.next() == Some(true)).collect(),
+        attach_sources: sources.into_iter().filter(|_| ready.next() == Some(true)).collect(),
     })
 }
 
 #[derive(PartialEq)]
 enum CopyResult {
     /// The number of bytes copied.
-    Some(usize),
+    Copied(usize),
     WouldBlock,
     Eof,
 }
@@ -281,7 +281,7 @@ mod tests {
         ];
         for (report_delay, elapsed, remaining) in rows {
             assert_eq!(
-                remaining_delay(ms(report_delay), ms(elapsed)),
+                compute_remaining_delay(ms(report_delay), ms(elapsed)),
                 remaining.map(ms),
                 "{report_delay} {elapsed}"
             );

@@ -20,7 +20,7 @@ use rustix::{
 };
 
 /// A set of `MOUNT_ATTR_*` bits.
-pub type Attributes = u64;
+pub type MountAttributes = u64;
 
 /// Returns a detached copy of the mount at `path`, including its submounts if `recursive`.
 ///
@@ -37,24 +37,24 @@ pub fn open_tree(
 }
 
 /// Returns a detached copy of a single mount, with private propagation.
-pub fn private_tree(path: &Path) -> io::Result<OwnedFd> {
+pub fn open_private_tree(path: &Path) -> io::Result<OwnedFd> {
     let tree = open_tree(None, path, false)?;
     set_attributes(MountRef::Tree(tree.as_fd()), 0, libc::MS_PRIVATE, false)?;
     Ok(tree)
 }
 
 /// Calls fsopen(2), which loads the filesystem's module or fails with ENODEV.
-pub fn filesystem_context(kind: &str) -> io::Result<OwnedFd> {
+pub fn open_filesystem_context(kind: &str) -> io::Result<OwnedFd> {
     Ok(mount::fsopen(kind, FsOpenFlags::FSOPEN_CLOEXEC)?)
 }
 
 /// Creates a detached filesystem that needs no block device.
-pub fn new_filesystem(
+pub fn create_filesystem(
     kind: &str,
     options: &[(&str, &str)],
-    attributes: Attributes,
+    attributes: MountAttributes,
 ) -> io::Result<OwnedFd> {
-    let context = filesystem_context(kind)?;
+    let context = open_filesystem_context(kind)?;
     for (key, value) in options {
         mount::fsconfig_set_string(&context, *key, *value)?;
     }
@@ -87,7 +87,7 @@ pub enum MountRef<'a> {
 /// Calls mount_setattr(2). `propagation` is `MS_PRIVATE`, `MS_SLAVE`, `MS_SHARED`, or 0 to keep it.
 pub fn set_attributes(
     mount: MountRef<'_>,
-    set: Attributes,
+    set: MountAttributes,
     propagation: u64,
     recursive: bool,
 ) -> io::Result<()> {

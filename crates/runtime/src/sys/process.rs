@@ -161,7 +161,7 @@ pub fn set_disposition(signal: i32, disposition: Disposition) {
 }
 
 /// Joins a new, empty session keyring, which hides the keys of the parent process.
-pub fn new_session_keyring() -> io::Result<()> {
+pub fn join_new_session_keyring() -> io::Result<()> {
     const KEYCTL_JOIN_SESSION_KEYRING: i32 = 1;
     // SAFETY: the name may be null.
     Errno::result(unsafe {

@@ -6,7 +6,7 @@ use libc::user_regs_struct;
 use nix::errno::Errno;
 
 /// A request that changes the run state of a tracee.
-pub enum Control {
+pub enum TraceRequest {
     Seize,
     Interrupt,
     RunToSyscall,
@@ -22,14 +22,15 @@ pub struct Tracee {
 }
 
 impl Tracee {
-    /// If `is_child`, the thread's exit status is left for the caller to collect.
+    /// Creates a handle without attaching. If `is_child`, the thread's exit status is left for the
+    /// caller to collect.
     pub fn new(thread: i32, is_child: bool) -> Self {
         Tracee { thread, is_child, signal: 0 }
     }
 
     /// Resumes until the next system call entry or exit and returns the stop code.
     pub fn run_to_syscall(&mut self) -> nix::Result<i32> {
-        self.control(Control::RunToSyscall)?;
+        self.control(TraceRequest::RunToSyscall)?;
         self.wait()
     }
 
@@ -56,12 +57,12 @@ impl Tracee {
     }
 
     /// Sends a run state request.
-    pub fn control(&self, control: Control) -> nix::Result<()> {
+    pub fn control(&self, control: TraceRequest) -> nix::Result<()> {
         let (request, data) = match control {
-            Control::Seize => (libc::PTRACE_SEIZE, libc::PTRACE_O_TRACESYSGOOD),
-            Control::Interrupt => (libc::PTRACE_INTERRUPT, 0),
-            Control::RunToSyscall => (libc::PTRACE_SYSCALL, 0),
-            Control::Detach => (libc::PTRACE_DETACH, self.signal),
+            TraceRequest::Seize => (libc::PTRACE_SEIZE, libc::PTRACE_O_TRACESYSGOOD),
+            TraceRequest::Interrupt => (libc::PTRACE_INTERRUPT, 0),
+            TraceRequest::RunToSyscall => (libc::PTRACE_SYSCALL, 0),
+            TraceRequest::Detach => (libc::PTRACE_DETACH, self.signal),
         };
         // SAFETY: these requests take no pointers.
         Errno::result(unsafe { libc::ptrace(request, self.thread, 0_usize, data as usize) })
@@ -69,7 +70,7 @@ impl Tracee {
     }
 
     /// Reads the general-purpose registers.
-    pub fn registers(&self) -> nix::Result<user_regs_struct> {
+    pub fn read_registers(&self) -> nix::Result<user_regs_struct> {
         // SAFETY: the structure consists of integers.
         let mut registers: user_regs_struct = unsafe { zeroed() };
         // SAFETY: the kernel writes one structure in the tracer's layout, even for a 32-bit tracee.

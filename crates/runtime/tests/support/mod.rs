@@ -15,7 +15,7 @@ use piecework_runtime::{
         LinuxOptions, LinuxRuntime,
         cni::CniPaths,
         process::{pidfd_open, wait_exit_blocking},
-        state::{checksum, records::Intent},
+        state::{checksum, records::StartIntent},
     },
 };
 
@@ -37,9 +37,9 @@ pub fn busybox() -> PathBuf {
                     String::from_utf8_lossy(&installed.stderr)
                 );
             }
-            let finished = PathBuf::from(format!("{BASE}/busybox"));
-            if finished.exists() {
-                return finished;
+            let final_path = PathBuf::from(format!("{BASE}/busybox"));
+            if final_path.exists() {
+                return final_path;
             }
             let layer = PathBuf::from(format!("{BASE}/busybox-{}", std::process::id()));
             for directory in ["bin", "etc", "tmp", "home/app"] {
@@ -62,10 +62,10 @@ pub fn busybox() -> PathBuf {
             fs::write(layer.join("etc/group"), "root:x:0:\napp:x:1001:\naudio:x:29:app\n").unwrap();
             fs::write(layer.join("etc/not-executable"), "text\n").unwrap();
             // Another test binary may have been faster.
-            if fs::rename(&layer, &finished).is_err() {
+            if fs::rename(&layer, &final_path).is_err() {
                 fs::remove_dir_all(&layer).unwrap();
             }
-            finished
+            final_path
         })
         .clone()
 }
@@ -76,6 +76,7 @@ pub struct TestNode {
     pub runtime: Arc<LinuxRuntime>,
 }
 
+/// Returns the options of a runtime that keeps its state under `root`.
 pub fn options(root: &Path) -> LinuxOptions {
     LinuxOptions {
         root: root.join("runtime"),
@@ -87,6 +88,7 @@ pub fn options(root: &Path) -> LinuxOptions {
 }
 
 impl TestNode {
+    /// Creates a node that uses the built-in Pod network.
     pub fn new(name: &str) -> Self {
         Self::with_network(name, None)
     }
@@ -99,10 +101,12 @@ impl TestNode {
         TestNode { root, runtime }
     }
 
-    pub async fn sandbox(&self, id: &str, own_network: bool) {
+    /// Creates a sandbox with default options.
+    pub async fn create_sandbox(&self, id: &str, own_network: bool) {
         self.runtime.create_sandbox(&sandbox(id, own_network)).await.unwrap();
     }
 
+    /// Returns the spec of a busybox container that logs under this node's root.
     pub fn container(&self, sandbox: &str, name: &str, args: &[&str]) -> ContainerSpec {
         container(&self.root, sandbox, name, args)
     }
@@ -111,21 +115,22 @@ impl TestNode {
     pub async fn run(&self, spec: &ContainerSpec) -> (Exit, String) {
         self.runtime.start_container(spec).await.unwrap();
         let exit = self.runtime.wait_container(&spec.id).await.unwrap();
-        (exit, self.log(spec))
+        (exit, self.read_log(spec))
     }
 
     /// Runs a shell script to completion.
-    pub async fn shell(&self, sandbox: &str, name: &str, script: &str) -> (Exit, String) {
+    pub async fn run_script(&self, sandbox: &str, name: &str, script: &str) -> (Exit, String) {
         self.run(&self.container(sandbox, name, &["sh", "-c", script])).await
     }
 
-    pub fn log(&self, spec: &ContainerSpec) -> String {
+    /// Reads a container's log, without the timestamp, stream and tag of each line.
+    pub fn read_log(&self, spec: &ContainerSpec) -> String {
         let text = fs::read_to_string(&spec.log_path).unwrap_or_default();
         text.lines().map(|line| format!("{}\n", line.splitn(4, ' ').nth(3).unwrap_or(""))).collect()
     }
 
     /// Returns the container ID and JSON of each durable intent, sorted.
-    pub fn intents(&self) -> Vec<(String, String)> {
+    pub fn read_intents(&self) -> Vec<(String, String)> {
         let contents = fs::read_dir(self.root.join("runtime/intents"))
             .unwrap()
             .map(|file| fs::read(file.unwrap().path()).unwrap());
@@ -133,7 +138,7 @@ impl TestNode {
             Some(String::from_utf8(checksum::verify(&content)?.to_vec()).unwrap())
         });
         let mut intents = Vec::from_iter(
-            texts.map(|text| (serde_json::from_str::<Intent>(&text).unwrap().spec.id, text)),
+            texts.map(|text| (serde_json::from_str::<StartIntent>(&text).unwrap().spec.id, text)),
         );
         intents.sort();
         intents
@@ -147,7 +152,7 @@ impl TestNode {
         }
         assert_eq!(self.runtime.list().await.unwrap(), []);
         self.runtime.close_empty().await.unwrap();
-        let leftovers = leftovers(&self.root);
+        let leftovers = list_leftovers(&self.root);
         fs::remove_dir_all(&self.root).unwrap();
         assert_eq!(leftovers, Vec::<String>::new());
     }
@@ -160,7 +165,7 @@ impl Drop for TestNode {
             return;
         }
         let (runtime, root) = (self.runtime.clone(), self.root.clone());
-        let work = std::thread::spawn(move || {
+        let cleanup = std::thread::spawn(move || {
             tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(
                 async {
                     for sandbox in runtime.list().await.unwrap() {
@@ -171,7 +176,7 @@ impl Drop for TestNode {
             );
             fs::remove_dir_all(root).unwrap();
         });
-        if work.join().is_err() {
+        if cleanup.join().is_err() {
             eprintln!("{} was not cleaned up", self.root.display());
         }
     }
@@ -179,7 +184,7 @@ impl Drop for TestNode {
 
 /// Lists a root's leaked mounts, cgroups, interfaces and processes. Ignores the spawners and idle
 /// shims of runtimes that are still open in this process.
-pub fn leftovers(root: &Path) -> Vec<String> {
+pub fn list_leftovers(root: &Path) -> Vec<String> {
     let directories =
         piecework_runtime::linux::state::directories::Directories::new(root.join("runtime"));
     let parent = |process: &str| {
@@ -210,6 +215,7 @@ pub fn leftovers(root: &Path) -> Vec<String> {
         .collect()
 }
 
+/// Returns the spec of a sandbox in the `default` namespace.
 pub fn sandbox(id: &str, own_network: bool) -> SandboxSpec {
     SandboxSpec {
         id: id.into(),
@@ -221,6 +227,7 @@ pub fn sandbox(id: &str, own_network: bool) -> SandboxSpec {
     }
 }
 
+/// Returns the spec of a busybox container's first attempt.
 pub fn container(root: &Path, sandbox: &str, name: &str, args: &[&str]) -> ContainerSpec {
     ContainerSpec {
         id: format!("{sandbox}-{name}-0"),
@@ -236,6 +243,7 @@ pub fn container(root: &Path, sandbox: &str, name: &str, args: &[&str]) -> Conta
     }
 }
 
+/// Returns the container's exit, or panics if it has not exited.
 pub fn expect_exit(status: &ContainerStatus) -> &Exit {
     match &status.state {
         ContainerState::Exited(exit) => exit,

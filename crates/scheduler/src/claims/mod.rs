@@ -14,7 +14,7 @@ use k8s_openapi::api::{
 };
 use piecework_api::volume_binding::{
     NO_PROVISIONER, PROVISIONER, claim_name, class, find_best_match, is_accessible_from,
-    is_reserved_for, ownership_error, requested_storage, selected_node, volume_name,
+    is_reserved_for, check_ownership, requested_storage, selected_node, volume_name,
     waits_for_consumer,
 };
 
@@ -24,7 +24,7 @@ use crate::filter::{self, NodeInfo};
 pub const READ_WRITE_ONCE_POD_CONFLICT: &str =
     "node has pod using PersistentVolumeClaim with the same name and ReadWriteOncePod access mode";
 
-const NOT_FOUND: &str = "node(s) didn't find available persistent volumes to bind";
+const NO_MATCHING_VOLUME: &str = "node(s) didn't find available persistent volumes to bind";
 
 /// An unbound claim and its chosen volume, or `None` if one must be provisioned.
 pub type VolumeChoice = (Arc<PersistentVolumeClaim>, Option<Arc<PersistentVolume>>);
@@ -36,23 +36,25 @@ pub struct Claims {
     claims: BTreeMap<(String, String), Arc<PersistentVolumeClaim>>,
     volumes: BTreeMap<String, Arc<PersistentVolume>>,
     /// The provisioner of each `WaitForFirstConsumer` class, by class name.
-    delayed: BTreeMap<String, String>,
+    delayed_provisioners: BTreeMap<String, String>,
     /// The node on which `PROVISIONER` creates volumes.
-    host: Option<String>,
+    provisioner_node: Option<String>,
 }
 
 /// Whether a Pod's claims allow it to be scheduled.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Readiness {
+pub enum ClaimReadiness {
+    /// Every claim is bound or is waiting for the scheduler to select a node.
     Ready,
     /// A volume is being bound or provisioned.
     Waiting,
+    /// A claim is unusable on every node, for the given reason.
     Unschedulable(String),
 }
 
 /// Returns the names of a Pod's claims.
 pub fn names(pod: &Pod) -> impl Iterator<Item = String> {
-    with_volumes(pod).map(|(name, _)| name)
+    list_claim_volumes(pod).map(|(name, _)| name)
 }
 
 /// Returns a Pod's claims as `namespace/name`.
@@ -61,19 +63,19 @@ pub fn keys(pod: &Pod) -> impl Iterator<Item = String> {
         .map(|name| format!("{}/{name}", pod.metadata.namespace.as_deref().unwrap_or_default()))
 }
 
-fn with_volumes(pod: &Pod) -> impl Iterator<Item = (String, &Volume)> {
+fn list_claim_volumes(pod: &Pod) -> impl Iterator<Item = (String, &Volume)> {
     let volumes = pod.spec.as_ref().and_then(|spec| spec.volumes.as_deref()).unwrap_or_default();
     volumes.iter().filter_map(move |volume| Some((claim_name(pod, volume)?, volume)))
 }
 
 impl Claims {
-    /// Creates a snapshot. `host` is the node on which `PROVISIONER` creates volumes, if it is
-    /// active.
+    /// Creates a snapshot. `provisioner_node` is the node on which `PROVISIONER` creates volumes,
+    /// if it is active.
     pub fn new(
         claims: Vec<Arc<PersistentVolumeClaim>>,
         volumes: Vec<Arc<PersistentVolume>>,
         classes: &[Arc<StorageClass>],
-        host: Option<&str>,
+        provisioner_node: Option<&str>,
     ) -> Self {
         let id = |claim: &PersistentVolumeClaim| {
             (
@@ -88,10 +90,10 @@ impl Claims {
                 .into_iter()
                 .map(|volume| (volume.metadata.name.clone().unwrap_or_default(), volume))
                 .collect(),
-            delayed: delayed
+            delayed_provisioners: delayed
                 .filter_map(|class| Some((class.metadata.name.clone()?, class.provisioner.clone())))
                 .collect(),
-            host: host.map(str::to_owned),
+            provisioner_node: provisioner_node.map(str::to_owned),
         }
     }
 
@@ -103,7 +105,7 @@ impl Claims {
         };
         volume_name(claim).is_none()
             && selected_node(claim).is_none()
-            && self.delayed.contains_key(class(claim))
+            && self.delayed_provisioners.contains_key(class(claim))
             && !self.volumes.values().any(is_prebound)
     }
 
@@ -120,29 +122,29 @@ impl Claims {
     }
 
     /// Checks the Pod's claims, independently of any node.
-    pub fn readiness(&self, pod: &Pod) -> Readiness {
-        let mut readiness = Readiness::Ready;
-        for (name, volume) in with_volumes(pod) {
+    pub fn check_readiness(&self, pod: &Pod) -> ClaimReadiness {
+        let mut readiness = ClaimReadiness::Ready;
+        for (name, volume) in list_claim_volumes(pod) {
             let is_ephemeral = volume.ephemeral.is_some();
             let claim = match self.get(pod, &name) {
                 Some(claim) => claim,
                 None if is_ephemeral => {
-                    return Readiness::Unschedulable(format!(
+                    return ClaimReadiness::Unschedulable(format!(
                         "waiting for ephemeral volume controller to create the \
                          persistentvolumeclaim {name:?}"
                     ));
                 }
                 None => {
-                    return Readiness::Unschedulable(format!(
+                    return ClaimReadiness::Unschedulable(format!(
                         "persistentvolumeclaim {name:?} not found"
                     ));
                 }
             };
-            if is_ephemeral && let Some(reason) = ownership_error(claim, pod) {
-                return Readiness::Unschedulable(reason);
+            if is_ephemeral && let Some(reason) = check_ownership(claim, pod) {
+                return ClaimReadiness::Unschedulable(reason);
             }
             if claim.metadata.deletion_timestamp.is_some() && phase(claim) != Some("Lost") {
-                return Readiness::Unschedulable(format!(
+                return ClaimReadiness::Unschedulable(format!(
                     "persistentvolumeclaim {name:?} is being deleted"
                 ));
             }
@@ -150,23 +152,23 @@ impl Claims {
                 Some("Bound") => {}
                 Some("Lost") => {
                     let volume = volume_name(claim).unwrap_or_default();
-                    return Readiness::Unschedulable(format!(
+                    return ClaimReadiness::Unschedulable(format!(
                         "persistentvolumeclaim {name:?} bound to non-existent persistentvolume \
                          {volume:?}"
                     ));
                 }
                 // A claim that names a specific volume counts as immediate, since it may never get
                 // it.
-                _ if !self.delayed.contains_key(class(claim))
+                _ if !self.delayed_provisioners.contains_key(class(claim))
                     || (volume_name(claim).is_some() && selected_node(claim).is_none()) =>
                 {
-                    return Readiness::Unschedulable(
+                    return ClaimReadiness::Unschedulable(
                         "pod has unbound immediate PersistentVolumeClaims".into(),
                     );
                 }
                 // Checked per node in `find_volumes`.
                 _ if self.awaits_node_selection(claim) => {}
-                _ => readiness = Readiness::Waiting,
+                _ => readiness = ClaimReadiness::Waiting,
             }
         }
         readiness
@@ -182,12 +184,12 @@ impl Claims {
         let exclusive: Vec<String> = names(pod)
             .filter(|name| modes(name).iter().any(|mode| mode == "ReadWriteOncePod"))
             .collect();
-        let uses = |other: &Pod| {
+        let uses_exclusive_claim = |other: &Pod| {
             other.metadata.namespace == pod.metadata.namespace
                 && names(other).any(|used| exclusive.contains(&used))
         };
         !exclusive.is_empty()
-            && nodes.values().flat_map(NodeInfo::placed_and_nominated).any(|other| uses(other))
+            && nodes.values().flat_map(NodeInfo::placed_and_nominated).any(|other| uses_exclusive_claim(other))
     }
 
     /// Chooses volumes on `node` for the Pod's unbound claims, excluding those `reserved` for other
@@ -211,7 +213,7 @@ impl Claims {
             } else if !self.awaits_node_selection(claim) {
                 // Its volume is being provisioned or bound for the selected node.
                 if selected_node(claim).is_some_and(|selected| selected != filter::name(node)) {
-                    return Err(NOT_FOUND);
+                    return Err(NO_MATCHING_VOLUME);
                 }
             } else if !unbound.iter().any(|other| Arc::ptr_eq(other, claim)) {
                 unbound.push(claim);
@@ -220,14 +222,14 @@ impl Claims {
         // Match the smallest request first, like kube-scheduler.
         unbound.sort_by_key(|claim| requested_storage(claim));
         for _ in 0..=unbound.len() {
-            match self.choose(&unbound, node, reserved) {
+            match self.assign_volumes(&unbound, node, reserved) {
                 Ok(choices) => return Ok(choices),
                 Err(0) => break,
                 // An earlier claim may have taken the only match, so retry with this one first.
                 Err(index) => unbound[..=index].rotate_right(1),
             }
         }
-        Err(NOT_FOUND)
+        Err(NO_MATCHING_VOLUME)
     }
 
     /// Assigns each claim, in order, the smallest matching volume.
@@ -235,7 +237,7 @@ impl Claims {
     /// # Errors
     ///
     /// Returns the index of a claim that has no match and cannot be provisioned.
-    fn choose(
+    fn assign_volumes(
         &self,
         claims: &[&Arc<PersistentVolumeClaim>],
         node: &Node,
@@ -265,7 +267,7 @@ impl Claims {
     }
 
     fn can_provision(&self, claim: &PersistentVolumeClaim, node: &Node) -> bool {
-        match self.delayed.get(class(claim)).map(String::as_str) {
+        match self.delayed_provisioners.get(class(claim)).map(String::as_str) {
             None | Some(NO_PROVISIONER) => false,
             // The built-in provisioner rejects selectors, so the Pod would hold its node's capacity
             // forever.
@@ -274,7 +276,7 @@ impl Claims {
             {
                 false
             }
-            Some(PROVISIONER) => self.host.as_deref() == Some(filter::name(node)),
+            Some(PROVISIONER) => self.provisioner_node.as_deref() == Some(filter::name(node)),
             Some(_) => true,
         }
     }

@@ -5,7 +5,7 @@ use piecework_api::volume_binding::SELECTED_NODE;
 use serde_json::{Value, json};
 
 use super::*;
-use crate::{Decision, schedule};
+use crate::{SchedulingDecision, schedule};
 
 fn storage_with_claim(claim: Value) -> Claims {
     let mut object = json!({
@@ -139,10 +139,10 @@ fn pods_wait_for_their_storage() {
             &[],
         );
         let actual = match decisions.first() {
-            Some(Decision::Bind { node, .. }) => node.clone(),
-            Some(Decision::Select { node, .. }) => format!("{node} selected"),
-            Some(Decision::Unschedulable { message, .. }) => {
-                crate::tests::without_preemption(message)
+            Some(SchedulingDecision::Bind { node, .. }) => node.clone(),
+            Some(SchedulingDecision::Select { node, .. }) => format!("{node} selected"),
+            Some(SchedulingDecision::Unschedulable { message, .. }) => {
+                crate::tests::strip_preemption(message)
             }
             Some(other) => format!("{other:?}"),
             None => "waits".into(),
@@ -174,7 +174,7 @@ fn reserves_capacity_during_provisioning() {
     let decisions = schedule(&[node], &[], &pending, &[], &claims, &[]);
     // The node has capacity for only one of them.
     assert!(
-        decisions.iter().all(|decision| matches!(decision, Decision::Unschedulable { .. })),
+        decisions.iter().all(|decision| matches!(decision, SchedulingDecision::Unschedulable { .. })),
         "{decisions:?}"
     );
     assert_eq!(
@@ -264,12 +264,12 @@ fn selects_node_with_matching_volume() {
         let actual = match schedule(&[node("a"), node("b")], &[], &[pod], &[], &storage, &[])
             .remove(0)
         {
-            Decision::Select { node, claims, .. } => {
+            SchedulingDecision::Select { node, claims, .. } => {
                 let names: Vec<String> =
                     claims.iter().filter_map(|(claim, _)| claim.metadata.name.clone()).collect();
                 format!("{node} for {}", names.join(","))
             }
-            Decision::Unschedulable { message, .. } => crate::tests::without_preemption(&message),
+            SchedulingDecision::Unschedulable { message, .. } => crate::tests::strip_preemption(&message),
             other => format!("{other:?}"),
         };
         assert_eq!(actual, expected, "{size} {names} {selector}");
@@ -355,9 +355,9 @@ fn pod_with_claims(name: &str, claims: &[&str], overrides: Value) -> Arc<Pod> {
 
 /// Formats each decision as `pod on node: claim=volume …`, with `+` for provisioning, or as its
 /// failure message.
-fn summarize(decisions: &[Decision]) -> Vec<String> {
-    let describe = |decision: &Decision| match decision {
-        Decision::Select { pod, node, claims } => {
+fn summarize(decisions: &[SchedulingDecision]) -> Vec<String> {
+    let describe = |decision: &SchedulingDecision| match decision {
+        SchedulingDecision::Select { pod, node, claims } => {
             let name = |name: &Option<String>| name.clone().unwrap();
             let volume_label = |volume: &Option<Arc<PersistentVolume>>| {
                 volume.as_ref().map_or("+".to_owned(), |volume| name(&volume.metadata.name))
@@ -370,19 +370,19 @@ fn summarize(decisions: &[Decision]) -> Vec<String> {
                 .collect();
             format!("{} on {node}: {}", name(&pod.metadata.name), choices.join(" "))
         }
-        Decision::Unschedulable { message, .. } => crate::tests::without_preemption(message),
+        SchedulingDecision::Unschedulable { message, .. } => crate::tests::strip_preemption(message),
         other => format!("{other:?}"),
     };
     decisions.iter().map(describe).collect()
 }
 
-const DISK: &str = "1Gi";
+const DISK_SIZE: &str = "1Gi";
 
 fn disk(modes: &[&str]) -> Value {
     json!({
         "storageClassName": "disks",
         "accessModes": modes,
-        "resources": {"requests": {"storage": DISK}},
+        "resources": {"requests": {"storage": DISK_SIZE}},
     })
 }
 
@@ -412,7 +412,7 @@ fn assigns_distinct_volumes_to_claims() {
 
 #[test]
 fn assigns_distinct_volumes_within_a_round() {
-    let volume_on = |name: &str, node: &str| volume(name, DISK, &["ReadWriteOnce"], node);
+    let volume_on = |name: &str, node: &str| volume(name, DISK_SIZE, &["ReadWriteOnce"], node);
     let volumes = vec![
         volume_on("1", "one"),
         volume_on("2", "one"),
@@ -432,7 +432,7 @@ fn assigns_distinct_volumes_within_a_round() {
     assert_eq!(decisions(&["one", "two"]), ["p on one: a=1 b=2", "q on two: c=4 d=5"]);
     assert_eq!(
         decisions(&["one"]),
-        ["p on one: a=1 b=2".to_owned(), format!("0/1 nodes are available: 1 {NOT_FOUND}.")]
+        ["p on one: a=1 b=2".to_owned(), format!("0/1 nodes are available: 1 {NO_MATCHING_VOLUME}.")]
     );
 }
 
@@ -440,7 +440,7 @@ fn assigns_distinct_volumes_within_a_round() {
 /// unschedulable.
 #[test]
 fn pods_that_share_a_claim_wait_for_one_choice() {
-    let volumes = ["1", "2"].map(|name| volume(name, DISK, &["ReadWriteOnce"], "one")).to_vec();
+    let volumes = ["1", "2"].map(|name| volume(name, DISK_SIZE, &["ReadWriteOnce"], "one")).to_vec();
     let storage = Claims::new(
         vec![claim("a", disk(&["ReadWriteOnce"]), json!({}))],
         volumes,
@@ -457,8 +457,8 @@ fn pods_that_share_a_claim_wait_for_one_choice() {
 #[test]
 fn local_provisioner_requires_the_server_node() {
     let volumes = vec![
-        volume("on-one", DISK, &["ReadWriteOnce"], "one"),
-        volume("on-srv", DISK, &["ReadWriteOnce"], "srv"),
+        volume("on-one", DISK_SIZE, &["ReadWriteOnce"], "one"),
+        volume("on-srv", DISK_SIZE, &["ReadWriteOnce"], "srv"),
     ];
     let claims = vec![
         claim("l", json!({"storageClassName": "local"}), json!({})),
@@ -467,8 +467,8 @@ fn local_provisioner_requires_the_server_node() {
     // (provisioner's node, decision)
     let rows = [
         (Some("srv"), "p on srv: l=+ s=on-srv".to_owned()),
-        (Some("gone"), format!("0/2 nodes are available: 2 {NOT_FOUND}.")),
-        (None, format!("0/2 nodes are available: 2 {NOT_FOUND}.")),
+        (Some("gone"), format!("0/2 nodes are available: 2 {NO_MATCHING_VOLUME}.")),
+        (None, format!("0/2 nodes are available: 2 {NO_MATCHING_VOLUME}.")),
     ];
     for (host, expected) in rows {
         let storage = Claims::new(claims.clone(), volumes.clone(), &classes(), host);
@@ -496,7 +496,7 @@ fn local_provisioner_requires_the_server_node() {
         &storage,
         &[],
     );
-    assert!(matches!(&decisions[..], [Decision::Unschedulable { .. }]), "{decisions:?}");
+    assert!(matches!(&decisions[..], [SchedulingDecision::Unschedulable { .. }]), "{decisions:?}");
 }
 
 #[test]
@@ -509,7 +509,7 @@ fn reports_claims_that_cannot_be_satisfied() {
         (
             claim("c", json!({"storageClassName": "cloud"}), selected),
             "two",
-            vec![format!("0/2 nodes are available: 1 {NOT_FOUND}, 1 {SELECTOR_MISMATCH}.")],
+            vec![format!("0/2 nodes are available: 1 {NO_MATCHING_VOLUME}, 1 {SELECTOR_MISMATCH}.")],
         ),
         (
             claim("c", json!({"storageClassName": "cloud", "volumeName": "another"}), json!({})),
@@ -545,7 +545,7 @@ fn does_not_provision_claims_with_a_selector() {
             &nodes(&["one"])[0],
             &BTreeSet::new()
         ),
-        Err(NOT_FOUND)
+        Err(NO_MATCHING_VOLUME)
     );
 }
 

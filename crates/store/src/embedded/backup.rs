@@ -134,7 +134,7 @@ pub fn restore(
     };
     std::fs::copy(from, &partial).map_err(io_error)?;
     std::fs::set_permissions(&partial, std::fs::Permissions::from_mode(0o600)).map_err(io_error)?;
-    let prepared = prepare(&partial, min_revision, sqlite_error)
+    let prepared = prepare_restored_database(&partial, min_revision, sqlite_error)
         .and_then(|(revision, attachments)| save_attachments(&attachments).map(|()| revision));
     let revision = prepared.inspect_err(|_| remove_partial())?;
     std::fs::File::open(&partial).and_then(|file| file.sync_all()).map_err(io_error)?;
@@ -161,23 +161,23 @@ fn file_exists(directory: &Path, name: &str) -> Result<bool, Error> {
 }
 
 /// Validates the backup, extracts its attachments and bumps the revision.
-fn prepare(
+fn prepare_restored_database(
     file: &Path,
     min_revision: Revision,
     sqlite_error: impl Fn(rusqlite::Error) -> Error,
 ) -> Result<(Revision, Vec<Attachment>), Error> {
     let connection = Connection::open_with_flags(file, OpenFlags::SQLITE_OPEN_READ_WRITE)
         .map_err(&sqlite_error)?;
-    let tables =
+    let count_tables_sql =
         "SELECT count(*) FROM sqlite_schema WHERE name IN ('attachments', 'changes', 'counters')";
-    if connection.query_row(tables, [], |row| row.get::<_, i64>(0)).map_err(&sqlite_error)? != 3 {
+    if connection.query_row(count_tables_sql, [], |row| row.get::<_, i64>(0)).map_err(&sqlite_error)? != 3 {
         return Err(Error::Backup(BackupError::NotABackup));
     }
-    let state: String = connection
+    let integrity: String = connection
         .query_row("PRAGMA integrity_check", [], |row| row.get(0))
         .map_err(&sqlite_error)?;
-    if state != "ok" {
-        return Err(Error::Backup(BackupError::Corrupt(state)));
+    if integrity != "ok" {
+        return Err(Error::Backup(BackupError::Corrupt(integrity)));
     }
     let extract = || -> rusqlite::Result<Vec<Attachment>> {
         let attachments = connection
@@ -216,42 +216,42 @@ mod tests {
     use super::*;
     use crate::{
         EmbeddedOptions, EmbeddedStore, Store,
-        tests::conformance::{expect_compacted, keys, set},
+        tests::conformance::{expect_compacted, list_keys, set},
     };
 
     #[tokio::test]
     async fn restores_online_backup_above_issued_revisions() {
         let directory = tempfile::tempdir().unwrap();
-        let (store_dir, file, other) = (
+        let (store_dir, file, restore_dir) = (
             directory.path().join("a"),
             directory.path().join("backup"),
             directory.path().join("b"),
         );
         let store = EmbeddedStore::open(&store_dir, EmbeddedOptions::default()).unwrap();
-        let kept = set(&*store, "/k", "kept").await;
+        let backed_up = set(&*store, "/k", "kept").await;
         let attachments = vec![("ca.crt".to_owned(), "text".to_owned())];
         backup(&store_dir, &file, &attachments).unwrap();
         assert_eq!(std::fs::metadata(&file).unwrap().permissions().mode() & 0o777, 0o600);
         let lost = set(&*store, "/k", "lost").await;
         assert!(backup(&store_dir, &file, &[]).unwrap_err().to_string().contains("exists"));
 
-        assert!(matches!(restore(&file, &other, 0, |_| Err(Error::Closed)), Err(Error::Closed)));
-        std::fs::write(other.join(PARTIAL_RESTORE_FILE), "interrupted restore").unwrap();
+        assert!(matches!(restore(&file, &restore_dir, 0, |_| Err(Error::Closed)), Err(Error::Closed)));
+        std::fs::write(restore_dir.join(PARTIAL_RESTORE_FILE), "interrupted restore").unwrap();
         assert!(
-            EmbeddedStore::open(&other, EmbeddedOptions::default())
+            EmbeddedStore::open(&restore_dir, EmbeddedOptions::default())
                 .is_err_and(|error| error.to_string().contains("restore again"))
         );
         let save_attachments = |actual: &[Attachment]| {
             assert_eq!(actual, attachments);
             Ok(())
         };
-        let revision = restore(&file, &other, 0, save_attachments).unwrap();
-        let restored = EmbeddedStore::open(&other, EmbeddedOptions::default()).unwrap();
+        let revision = restore(&file, &restore_dir, 0, save_attachments).unwrap();
+        let restored = EmbeddedStore::open(&restore_dir, EmbeddedOptions::default()).unwrap();
         assert_eq!(restored.get("/k").await.unwrap().0.unwrap().value, "kept");
         assert!(revision > lost && restored.revision().await.unwrap() >= revision);
         // Clients at a lost revision must relist. Revisions in the backup remain readable.
         assert_eq!(expect_compacted(restored.watch("/", lost).await).0, lost);
-        assert_eq!(keys(&*restored, "/", Some(kept)).await.unwrap(), ["/k"]);
+        assert_eq!(list_keys(&*restored, "/", Some(backed_up)).await.unwrap(), ["/k"]);
         let newest = set(&*restored, "/k", "new").await;
         assert!(
             newest > lost
@@ -261,15 +261,15 @@ mod tests {
         );
         drop(restored);
         assert!(
-            restore(&file, &other, 0, save_attachments)
+            restore(&file, &restore_dir, 0, save_attachments)
                 .unwrap_err()
                 .to_string()
                 .contains("already contains a store")
         );
-        std::fs::rename(other.join(DATABASE_FILE), other.join(format!("{DATABASE_FILE}-wal")))
+        std::fs::rename(restore_dir.join(DATABASE_FILE), restore_dir.join(format!("{DATABASE_FILE}-wal")))
             .unwrap();
         assert!(
-            restore(&file, &other, 0, save_attachments)
+            restore(&file, &restore_dir, 0, save_attachments)
                 .unwrap_err()
                 .to_string()
                 .contains("already contains a store")

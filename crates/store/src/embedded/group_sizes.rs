@@ -5,20 +5,20 @@ use prometheus_client::{metrics::histogram::Histogram, registry::Registry};
 
 /// Upper bounds of the histogram, in transactions.
 const BUCKETS: [u32; 8] = [1, 2, 4, 8, 16, 64, 256, 1024];
-const NAME: &str = "piecework_store_group_transactions";
+const METRIC_NAME: &str = "piecework_store_group_transactions";
 
 #[derive(Debug)]
-pub(super) struct GroupSizes {
+pub(super) struct GroupSizeHistogram {
     registry: Registry,
     histogram: Histogram,
 }
 
-impl Default for GroupSizes {
+impl Default for GroupSizeHistogram {
     fn default() -> Self {
         let mut registry = Registry::default();
         let histogram = register(
             &mut registry,
-            NAME,
+            METRIC_NAME,
             "Transactions per group commit",
             Histogram::new(BUCKETS.map(f64::from)),
         );
@@ -26,7 +26,7 @@ impl Default for GroupSizes {
     }
 }
 
-impl GroupSizes {
+impl GroupSizeHistogram {
     pub(super) fn observe(&self, transactions: usize) {
         self.histogram.observe(transactions as f64);
     }
@@ -42,7 +42,7 @@ mod tests {
 
     #[test]
     fn groups_are_counted_by_size() {
-        let sizes = GroupSizes::default();
+        let sizes = GroupSizeHistogram::default();
         [1, 3, 2000].into_iter().for_each(|size| sizes.observe(size));
         let text = sizes.encode_metrics();
         for line in [
@@ -53,7 +53,7 @@ mod tests {
             "_count 3",
         ] {
             assert!(
-                text.lines().any(|actual| actual == format!("{NAME}{line}")),
+                text.lines().any(|actual| actual == format!("{METRIC_NAME}{line}")),
                 "{line} in\n{text}"
             );
         }

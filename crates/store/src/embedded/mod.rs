@@ -22,7 +22,7 @@ use std::{
 pub use backup::{Attachment, backup, restore};
 use commit::{CommitPath, Committer};
 use directory_lock::DirectoryLock;
-use group_sizes::GroupSizes;
+use group_sizes::GroupSizeHistogram;
 pub(crate) use options::monotonic_clock;
 pub use options::{
     CHECKPOINT_BYTES, CommitMode, EmbeddedOptions, HISTORY_AGE, HISTORY_BYTES, HISTORY_CHANGES,
@@ -41,7 +41,7 @@ use sqlite::{
 use crate::{
     cache::SharedCache,
     error::Error,
-    model::{Committed, Entry, Page, Revision, Transaction, Usage},
+    model::{Committed, Entry, Page, Revision, Transaction, StoreUsage},
     store::Store,
     watch::{HistorySource, Watch},
 };
@@ -51,10 +51,10 @@ pub const DATABASE_FILE: &str = "store.db";
 
 /// A store in a local directory, owned by one process at a time.
 pub struct EmbeddedStore {
-    memory: SharedCache,
+    cache: SharedCache,
     /// Dropped (and so closed) before the lock is released.
     commits: CommitPath,
-    group_sizes: Arc<GroupSizes>,
+    group_sizes: Arc<GroupSizeHistogram>,
     failure_flag: FailureFlag,
     directory: PathBuf,
     _lock: DirectoryLock,
@@ -77,7 +77,7 @@ impl EmbeddedStore {
         let (database, loaded) =
             Database::open(&file, options.first_revision, (options.clock)(), options.synced)?;
         let (reserved, next_row) = (loaded.reserved, loaded.next_row);
-        let memory = SharedCache::new(loaded.into_memory());
+        let cache = SharedCache::new(loaded.into_cache());
         let mode = options.commit_mode;
         // Do not reserve space for simulations, which keep many stores in memory, or for unsynced
         // stores, which serve a single Job.
@@ -88,9 +88,9 @@ impl EmbeddedStore {
         };
         let checkpoints = checkpoint::start(&file, options.synced, reservation)?;
         let committer =
-            Committer::new(database, memory.clone(), checkpoints, options, reserved, next_row);
+            Committer::new(database, cache.clone(), checkpoints, options, reserved, next_row);
         Ok(Arc::new(EmbeddedStore {
-            memory,
+            cache,
             group_sizes: committer.group_sizes(),
             failure_flag: committer.failure_flag(),
             commits: CommitPath::start(committer, mode)?,
@@ -99,7 +99,7 @@ impl EmbeddedStore {
         }))
     }
 
-    /// The directory this store owns.
+    /// Returns the directory that this store owns.
     pub fn directory(&self) -> &Path {
         &self.directory
     }
@@ -107,7 +107,7 @@ impl EmbeddedStore {
     /// Returns a reader for the on-disk changes in `(after, through]`.
     fn history_reader(&self, prefix: &str, after: Revision, through: Revision) -> HistoryReader {
         HistoryReader::new(
-            &self.memory,
+            &self.cache,
             &self.directory.join(DATABASE_FILE),
             prefix,
             after,
@@ -129,13 +129,13 @@ impl EmbeddedStore {
 #[async_trait::async_trait]
 impl Store for EmbeddedStore {
     async fn revision(&self) -> Result<Revision, Error> {
-        self.memory.read().revision()
+        self.cache.read().revision()
     }
 
     async fn get(&self, key: &str) -> Result<(Option<Entry>, Revision), Error> {
-        let memory = self.memory.read();
-        let revision = memory.revision()?;
-        Ok((memory.entry(key).cloned(), revision))
+        let cache = self.cache.read();
+        let revision = cache.revision()?;
+        Ok((cache.entry(key).cloned(), revision))
     }
 
     async fn list(
@@ -149,10 +149,10 @@ impl Store for EmbeddedStore {
             (PageSnapshot::new(start, limit), revision.unwrap_or(Revision::MAX));
         loop {
             let through = {
-                let memory = self.memory.read();
-                let through = memory.spilled_through();
+                let cache = self.cache.read();
+                let through = cache.spilled_through();
                 if through <= read_through {
-                    return memory.list(prefix, start, limit, revision, &snapshot.states);
+                    return cache.list(prefix, start, limit, revision, &snapshot.states);
                 }
                 through
             };
@@ -174,9 +174,9 @@ impl Store for EmbeddedStore {
     }
 
     async fn watch(&self, prefix: &str, after: Revision) -> Result<Watch, Error> {
-        let mut memory = self.memory.write();
-        let live = memory.watch(prefix, after)?;
-        let through = memory.spilled_through();
+        let mut cache = self.cache.write();
+        let live = cache.watch(prefix, after)?;
+        let through = cache.spilled_through();
         Ok(if after < through {
             live.with_history(self.history_reader(prefix, after, through))
         } else {
@@ -188,12 +188,12 @@ impl Store for EmbeddedStore {
         self.commits.compact(revision).await
     }
 
-    fn usage(&self, directory: &str) -> Usage {
-        self.memory.read().usage(directory)
+    fn usage(&self, directory: &str) -> StoreUsage {
+        self.cache.read().usage(directory)
     }
 
     fn size(&self, key: &str) -> usize {
-        self.memory.read().size(key)
+        self.cache.read().size(key)
     }
 
     fn metrics(&self) -> String {

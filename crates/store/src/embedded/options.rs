@@ -118,6 +118,7 @@ pub struct EmbeddedOptions {
     /// Whether acknowledged writes survive a power loss. Temporary stores can disable this.
     pub synced: bool,
     pub commit_mode: CommitMode,
+    /// The time source for history expiry and sync deadlines.
     pub clock: MonotonicClock,
 }
 

@@ -11,7 +11,7 @@ use piecework_telemetry::metrics::encode_gauge;
 
 use crate::error::Error;
 
-const NAME: &str = "piecework_store_writes_failing";
+const METRIC_NAME: &str = "piecework_store_writes_failing";
 
 /// Whether the last write failed, shared between threads.
 #[derive(Debug, Default, Clone)]
@@ -21,7 +21,7 @@ impl FailureFlag {
     /// Encodes the flag as a gauge in the Prometheus text format.
     pub(super) fn encode_metrics(&self) -> String {
         let value = u64::from(self.0.load(Ordering::Relaxed));
-        encode_gauge(NAME, "1 if the latest write to disk failed, otherwise 0", value)
+        encode_gauge(METRIC_NAME, "1 if the latest write to disk failed, otherwise 0", value)
     }
 }
 

@@ -16,12 +16,12 @@ use super::*;
 use crate::{
     model::{Expect, Op},
     tests::{
-        conformance::{self, delete, expect_compacted, next_batch, put, write},
+        conformance::{self, delete, expect_compacted, next_batch, put, strict_transaction},
         model,
     },
 };
 
-fn relaxed(ops: Vec<Op>) -> Transaction {
+fn relaxed_transaction(ops: Vec<Op>) -> Transaction {
     Transaction { ops, relaxed: true }
 }
 
@@ -33,12 +33,12 @@ async fn set(store: &EmbeddedStore, key: &str, value: &str) -> Revision {
     conformance::set(store, key, value).await
 }
 
-async fn keys(
+async fn list_keys(
     store: &EmbeddedStore,
     prefix: &str,
     revision: Option<Revision>,
 ) -> Result<Vec<String>, Error> {
-    conformance::keys(store, prefix, revision).await
+    conformance::list_keys(store, prefix, revision).await
 }
 
 /// Creates a directory on tmpfs if available, for write-heavy tests.
@@ -54,7 +54,7 @@ impl conformance::TestBackend for DiskBackend {
         open(self.0.path())
     }
 
-    fn fresh(&self) -> Self {
+    fn create_empty(&self) -> Self {
         DiskBackend(tempfile::tempdir().unwrap())
     }
 }
@@ -90,7 +90,7 @@ async fn compaction_deletes_rows() {
         set(&store, "a", value).await;
     }
     set(&store, "b", "1").await;
-    store.commit(write(vec![delete("b", Expect::Anything)])).await.unwrap();
+    store.commit(strict_transaction(vec![delete("b", Expect::Anything)])).await.unwrap();
     store.compact(1000).await.unwrap();
     drop(store);
     let connection = rusqlite::Connection::open(directory.path().join(DATABASE_FILE)).unwrap();
@@ -151,7 +151,7 @@ async fn prunes_expired_history_in_batches() {
     seconds.store(2 * HISTORY_AGE.as_secs(), Ordering::Relaxed);
     for oldest in [1 + step, last] {
         set(&store, "b", &oldest.to_string()).await;
-        assert_eq!(store.memory.read().compacted(), oldest);
+        assert_eq!(store.cache.read().compacted(), oldest);
     }
 }
 
@@ -168,7 +168,7 @@ async fn watch_reads_old_history_from_disk() {
     for number in 0..500 {
         set(&store, if number % 2 == 0 { "/even" } else { "/odd" }, &number.to_string()).await;
     }
-    assert!(store.memory.read().spilled_through() > 490);
+    assert!(store.cache.read().spilled_through() > 490);
     let (mut active, mut idle) =
         (store.watch("/even", 1).await.unwrap(), store.watch("", 1).await.unwrap());
     let mut seen = Vec::new();
@@ -232,7 +232,7 @@ async fn skips_cancelled_writes() {
         }
     });
     set(&store, "last", "x").await;
-    assert_eq!(keys(&store, "", None).await.unwrap(), ["first", "last"]);
+    assert_eq!(list_keys(&store, "", None).await.unwrap(), ["first", "last"]);
 }
 
 #[tokio::test]
@@ -241,16 +241,16 @@ async fn relaxed_writes_sync_after_delay() {
     let store = open(directory.path());
     // The first one waits for the reservation's sync, the second one does not.
     for key in ["a", "b"] {
-        store.commit(relaxed(vec![put(key, Expect::Absent, "x")])).await.unwrap();
+        store.commit(relaxed_transaction(vec![put(key, Expect::Absent, "x")])).await.unwrap();
         assert!(store.get(key).await.unwrap().0.is_some());
     }
     let connection = rusqlite::Connection::open(directory.path().join(DATABASE_FILE)).unwrap();
-    let synced = || -> i64 {
+    let count_synced_rows = || -> i64 {
         connection.query_row("SELECT count(*) FROM changes", [], |row| row.get(0)).unwrap()
     };
     let mut ticks = tokio::time::interval(Duration::from_millis(5));
     tokio::time::timeout(Duration::from_secs(30), async {
-        while synced() < 2 {
+        while count_synced_rows() < 2 {
             ticks.tick().await;
         }
     })
@@ -264,7 +264,7 @@ async fn strict_write_syncs_earlier_relaxed_writes() {
     let store = open(directory.path());
     for number in 0..50 {
         let ops = vec![put(&format!("event/{number}"), Expect::Absent, "x")];
-        store.commit(relaxed(ops)).await.unwrap();
+        store.commit(relaxed_transaction(ops)).await.unwrap();
     }
     set(&store, "strict", "x").await;
     let connection = rusqlite::Connection::open(directory.path().join(DATABASE_FILE)).unwrap();
@@ -285,7 +285,7 @@ async fn closed_store_rejects_operations() {
     assert!(matches!(store.get("a").await, Err(Error::Closed)));
     assert!(matches!(store.watch("", 2).await, Err(Error::Closed)));
     let ops = vec![put("b", Expect::Absent, "x")];
-    assert!(matches!(store.commit(write(ops)).await, Err(Error::Closed)));
+    assert!(matches!(store.commit(strict_transaction(ops)).await, Err(Error::Closed)));
 }
 
 #[test]
@@ -355,7 +355,7 @@ async fn lost_revisions_are_not_reused_or_served() {
         for (revision, available) in
             [(2, true), (3, true), (4, false), (50, false), (100, false), (101, true)]
         {
-            let listed = keys(&store, "", Some(revision)).await;
+            let listed = list_keys(&store, "", Some(revision)).await;
             let watched = store.watch("", revision).await;
             if available {
                 assert_eq!(listed.unwrap(), ["a"], "{revision}");
@@ -383,26 +383,26 @@ async fn failed_write_publishes_nothing_and_loses_nothing() {
     let store = open(directory.path());
     set(&store, "a", "1").await;
     // Reserve revisions, so that the next relaxed write is published before its sync.
-    let relaxed_put = |key: &str| relaxed(vec![put(key, Expect::Absent, "x")]);
+    let relaxed_put = |key: &str| relaxed_transaction(vec![put(key, Expect::Absent, "x")]);
     store.commit(relaxed_put("event/1")).await.unwrap();
-    let other = rusqlite::Connection::open(directory.path().join(DATABASE_FILE)).unwrap();
-    other.execute_batch("ALTER TABLE changes RENAME TO hidden").unwrap();
+    let external = rusqlite::Connection::open(directory.path().join(DATABASE_FILE)).unwrap();
+    external.execute_batch("ALTER TABLE changes RENAME TO hidden").unwrap();
     let mut watch = store.watch("", 3).await.unwrap();
     assert_eq!(store.commit(relaxed_put("event/2")).await.unwrap().revision, 4);
     for _ in 0..2 {
-        let failed = store.commit(write(vec![put("a", Expect::Revision(2), "2")])).await;
+        let failed = store.commit(strict_transaction(vec![put("a", Expect::Revision(2), "2")])).await;
         assert!(matches!(failed, Err(Error::Backend(_))), "{failed:?}");
     }
     assert_eq!(store.revision().await.unwrap(), 4);
     assert_eq!(store.get("a").await.unwrap().0.unwrap().value, "1");
-    other.execute_batch("ALTER TABLE hidden RENAME TO changes").unwrap();
+    external.execute_batch("ALTER TABLE hidden RENAME TO changes").unwrap();
     let ops = vec![put("a", Expect::Revision(2), "3")];
-    assert_eq!(store.commit(write(ops)).await.unwrap().revision, 5);
+    assert_eq!(store.commit(strict_transaction(ops)).await.unwrap().revision, 5);
     assert_eq!(next_batch(&mut watch).await, [("event/2".to_owned(), 4, true)]);
     assert_eq!(next_batch(&mut watch).await, [("a".to_owned(), 5, true)]);
     drop(store);
     let store = open(directory.path());
-    assert_eq!(keys(&store, "", None).await.unwrap(), ["a", "event/1", "event/2"]);
+    assert_eq!(list_keys(&store, "", None).await.unwrap(), ["a", "event/1", "event/2"]);
     assert_eq!(store.get("a").await.unwrap().0.unwrap().value, "3");
 }
 
@@ -438,7 +438,7 @@ async fn discards_torn_last_write() {
     let committed_len = read(&log_name).len();
     let large = "x".repeat(20_000);
     store
-        .commit(write(vec![
+        .commit(strict_transaction(vec![
             put("left", Expect::Absent, &large),
             put("right", Expect::Absent, &large),
         ]))
@@ -460,7 +460,7 @@ async fn discards_torn_last_write() {
                 "torn at {offset}"
             );
             assert_eq!(
-                keys(&open(after.path()), "", None).await.unwrap(),
+                list_keys(&open(after.path()), "", None).await.unwrap(),
                 ["acknowledged", "next"],
                 "torn at {offset}"
             );
@@ -469,10 +469,10 @@ async fn discards_torn_last_write() {
 }
 
 /// Returns the keys in the database file, ignoring the WAL.
-async fn checkpointed_keys(directory: &Path) -> Vec<String> {
+async fn read_checkpointed_keys(directory: &Path) -> Vec<String> {
     let copy = tmpfs_dir();
     std::fs::copy(directory.join(DATABASE_FILE), copy.path().join(DATABASE_FILE)).unwrap();
-    keys(&open(copy.path()), "", None).await.unwrap()
+    list_keys(&open(copy.path()), "", None).await.unwrap()
 }
 
 #[tokio::test]
@@ -480,21 +480,21 @@ async fn restarts_wal_after_crash_and_failed_write() {
     let (directory, crashed) = (tmpfs_dir(), tmpfs_dir());
     let store = open(directory.path());
     set(&store, "a", "1").await;
-    let other = rusqlite::Connection::open(directory.path().join(DATABASE_FILE)).unwrap();
+    let external = rusqlite::Connection::open(directory.path().join(DATABASE_FILE)).unwrap();
     for name in [DATABASE_FILE.to_owned(), format!("{DATABASE_FILE}-wal")] {
         std::fs::copy(directory.path().join(&name), crashed.path().join(&name)).unwrap();
     }
     let _reopened = open(crashed.path());
-    assert_eq!(checkpointed_keys(crashed.path()).await, ["a"]);
+    assert_eq!(read_checkpointed_keys(crashed.path()).await, ["a"]);
 
-    other
+    external
         .execute_batch(
             "CREATE TRIGGER full BEFORE INSERT ON changes BEGIN SELECT raise(ABORT, 'full'); END",
         )
         .unwrap();
-    assert!(checkpointed_keys(directory.path()).await.is_empty());
-    store.commit(write(vec![put("b", Expect::Absent, "1")])).await.unwrap_err();
-    assert_eq!(checkpointed_keys(directory.path()).await, ["a"]);
+    assert!(read_checkpointed_keys(directory.path()).await.is_empty());
+    store.commit(strict_transaction(vec![put("b", Expect::Absent, "1")])).await.unwrap_err();
+    assert_eq!(read_checkpointed_keys(directory.path()).await, ["a"]);
 }
 
 /// With a paused clock, no timer may fire during a commit, however long its sync takes.
@@ -514,7 +514,7 @@ async fn caller_mode_does_not_advance_paused_clock() {
     store.compact(21).await.unwrap();
     store.close().await.unwrap();
     let ops = vec![put("a", Expect::Anything, "x")];
-    assert!(matches!(store.commit(write(ops)).await, Err(Error::Closed)));
+    assert!(matches!(store.commit(strict_transaction(ops)).await, Err(Error::Closed)));
     assert!(matches!(store.compact(1).await, Err(Error::Closed)));
     drop(store);
     assert_eq!(open(directory.path()).revision().await.unwrap(), 21);
@@ -534,7 +534,7 @@ impl conformance::TestBackend for TmpfsBackend {
         EmbeddedStore::open(self.2.path(), options).unwrap()
     }
 
-    fn fresh(&self) -> Self {
+    fn create_empty(&self) -> Self {
         TmpfsBackend(self.0, self.1, tmpfs_dir())
     }
 }
@@ -552,7 +552,7 @@ proptest! {
         steps in model::steps()
     ) {
         let mode = if in_caller { CommitMode::Caller } else { CommitMode::Thread };
-        let backend = conformance::TestBackend::fresh(
+        let backend = conformance::TestBackend::create_empty(
             &TmpfsBackend(mode, resident, tempfile::tempdir().unwrap())
         );
         tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(

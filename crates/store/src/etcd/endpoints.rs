@@ -51,10 +51,11 @@ pub(super) enum CallError {
     Rejected(Error),
 }
 
+/// One lazily connected channel per etcd member. Requests go to the current member until it fails.
 pub(super) struct Endpoints {
     channels: Vec<Channel>,
-    names: String,
-    current: AtomicUsize,
+    joined_urls: String,
+    current_index: AtomicUsize,
     has_certificate: bool,
     /// The maximum size of a watch response.
     max_watch_bytes: usize,
@@ -176,13 +177,13 @@ impl Endpoints {
             .iter()
             .map(|url| Ok(parse_endpoint(url, options)?.connect_lazy()))
             .collect::<Result<Vec<_>, Error>>()?;
-        let (names, has_certificate) = (options.endpoints.join(","), options.tls.client.is_some());
+        let (joined_urls, has_certificate) = (options.endpoints.join(","), options.tls.client.is_some());
         let max_watch_bytes = options.history_bytes.clamp(PAGE_BYTES, MAX_MESSAGE_BYTES);
         Ok(Endpoints {
             channels,
             max_watch_bytes,
-            names,
-            current: AtomicUsize::new(0),
+            joined_urls,
+            current_index: AtomicUsize::new(0),
             has_certificate,
             disabled_reason: OnceLock::new(),
         })
@@ -195,7 +196,7 @@ impl Endpoints {
 
     /// Returns the comma-separated endpoint URLs for error messages.
     pub(super) fn names(&self) -> &str {
-        &self.names
+        &self.joined_urls
     }
 
     pub(super) fn len(&self) -> usize {
@@ -203,7 +204,7 @@ impl Endpoints {
     }
 
     fn current_member(&self) -> (usize, Grpc<Channel>) {
-        let index = self.current.load(Ordering::Relaxed) % self.channels.len();
+        let index = self.current_index.load(Ordering::Relaxed) % self.channels.len();
         let grpc =
             Grpc::new(self.channels[index].clone()).max_decoding_message_size(MAX_MESSAGE_BYTES);
         (index, grpc)
@@ -212,7 +213,7 @@ impl Endpoints {
     /// Switches from member `index` to the next one, unless another task already has.
     pub(super) fn fail_over(&self, index: usize) {
         let next = (index + 1) % self.channels.len();
-        let _ = self.current.compare_exchange(index, next, Ordering::Relaxed, Ordering::Relaxed);
+        let _ = self.current_index.compare_exchange(index, next, Ordering::Relaxed, Ordering::Relaxed);
     }
 
     /// Sends one request to the current member, and fails over on a transient error.
@@ -279,7 +280,7 @@ impl Endpoints {
                     };
                     return Err(Error::Unavailable(format!(
                         "etcd at {}: {reason}{hint}",
-                        self.names
+                        self.joined_urls
                     )));
                 }
                 Err(_) => {

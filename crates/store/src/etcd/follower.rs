@@ -16,7 +16,7 @@ use super::{
         MIN_PAGE_ENTRIES, OPEN_DEADLINE, PAGE_BYTES, READ_DEADLINE, STALL_TIMEOUT,
     },
     proto::{self, Event, EventType, RangeRequest, RangeResponse, WatchCreateRequest},
-    shared::SharedState,
+    shared::EtcdState,
 };
 use crate::{
     error::Error,
@@ -39,65 +39,65 @@ enum WatchEnd {
 
 /// The cache's position in etcd's history.
 #[derive(Debug)]
-pub(super) struct Position {
+pub(super) struct FollowerPosition {
     /// The first etcd revision that is not in the cache.
-    next: i64,
-    /// The ID of the last transaction before `next`. It detects a restored etcd that has reused the
-    /// same revisions.
+    next_revision: i64,
+    /// The ID of the last transaction before `next_revision`. It detects a restored etcd that has
+    /// reused the same revisions.
     transaction_id: Bytes,
     /// Value bytes received since the last compaction request.
-    growth: usize,
+    bytes_since_compaction: usize,
 }
 
 /// Loads a snapshot at the oldest replayable revision, so that clients of a previous server process
 /// can resume their watches.
-pub(super) async fn load(shared: &SharedState) -> Result<Position, Error> {
-    load_from(shared, replay_start_revision(shared).await?).await
+pub(super) async fn load(shared: &EtcdState) -> Result<FollowerPosition, Error> {
+    load_from(shared, find_replay_start(shared).await?).await
 }
 
-async fn load_from(shared: &SharedState, mut base: i64) -> Result<Position, Error> {
+async fn load_from(shared: &EtcdState, mut base: i64) -> Result<FollowerPosition, Error> {
     loop {
         if let Some((entries, transaction_id)) = read_snapshot(shared, base).await? {
-            let revision = shared.layout.revision(base);
-            shared.memory.write().reset(entries.into_iter(), revision);
+            let revision = shared.layout.to_store_revision(base);
+            shared.cache.write().reset(entries.into_iter(), revision);
             shared.tracker.mark_all_unknown();
-            shared.newest.send_replace(revision);
-            return Ok(Position { next: base + 1, transaction_id, growth: 0 });
+            shared.cached_revision.send_replace(revision);
+            return Ok(FollowerPosition { next_revision: base + 1, transaction_id, bytes_since_compaction: 0 });
         }
         // Another server compacted `base` during the load. Retry at the current revision, without
         // history.
-        base = current_revision(shared).await?;
+        base = fetch_current_revision(shared).await?;
     }
 }
 
 /// Returns the oldest available revision within the replay limit.
-async fn replay_start_revision(shared: &SharedState) -> Result<i64, Error> {
+async fn find_replay_start(shared: &EtcdState) -> Result<i64, Error> {
     let request =
-        RangeRequest { revision: shared.format.create_revision, ..get(shared.layout.newest()) };
+        RangeRequest { revision: shared.format.create_revision, ..get(shared.layout.newest_key()) };
     let response: Option<RangeResponse> =
         shared.endpoints.read(proto::RANGE, request, OPEN_DEADLINE).await?;
     let base = match response {
         Some(_) => shared.format.create_revision,
-        None => compacted_revision(shared).await?,
+        None => fetch_compacted_revision(shared).await?,
     };
     Ok(base
         .max(
-            current_revision(shared).await?
+            fetch_current_revision(shared).await?
                 - i64::try_from(MAX_REPLAY_REVISIONS).unwrap_or(i64::MAX),
         )
         .max(shared.format.create_revision))
 }
 
-async fn current_revision(shared: &SharedState) -> Result<i64, Error> {
+async fn fetch_current_revision(shared: &EtcdState) -> Result<i64, Error> {
     let response: Option<RangeResponse> =
-        shared.endpoints.read(proto::RANGE, get(shared.layout.newest()), OPEN_DEADLINE).await?;
+        shared.endpoints.read(proto::RANGE, get(shared.layout.newest_key()), OPEN_DEADLINE).await?;
     Ok(proto::revision(response.unwrap_or_default().header.as_ref()))
 }
 
 /// Returns etcd's compacted revision, which etcd reports to a watch that starts before it.
-async fn compacted_revision(shared: &SharedState) -> Result<i64, Error> {
+async fn fetch_compacted_revision(shared: &EtcdState) -> Result<i64, Error> {
     let create = WatchCreateRequest {
-        key: shared.layout.newest(),
+        key: shared.layout.newest_key(),
         start_revision: shared.format.create_revision,
         ..WatchCreateRequest::default()
     };
@@ -126,10 +126,10 @@ async fn compacted_revision(shared: &SharedState) -> Result<i64, Error> {
 /// Returns all entries at `revision` and the last transaction ID, or `None` if the revision is not
 /// available.
 async fn read_snapshot(
-    shared: &SharedState,
+    shared: &EtcdState,
     revision: i64,
 ) -> Result<Option<(Vec<Entry>, Bytes)>, Error> {
-    let (mut key, range_end) = shared.layout.range();
+    let (mut key, range_end) = shared.layout.key_range();
     let (mut entries, mut transaction_id, mut limit) = (Vec::new(), Bytes::new(), MAX_PAGE_ENTRIES);
     loop {
         let request =
@@ -145,8 +145,8 @@ async fn read_snapshot(
             shared.endpoints.read(proto::RANGE, request, OPEN_DEADLINE).await?
         };
         let Some(page) = page else { return Ok(None) };
-        entries.extend(page.kvs.iter().filter_map(|pair| shared.layout.entry(pair)));
-        if let Some(pair) = page.kvs.iter().find(|pair| shared.layout.is_newest(&pair.key)) {
+        entries.extend(page.kvs.iter().filter_map(|pair| shared.layout.to_entry(pair)));
+        if let Some(pair) = page.kvs.iter().find(|pair| shared.layout.is_newest_key(&pair.key)) {
             transaction_id = Bytes::copy_from_slice(&pair.value);
         }
         limit =
@@ -166,17 +166,17 @@ fn next_page_entries(entries: usize, bytes: usize) -> i64 {
 }
 
 /// Watches etcd until cancelled, or until the store in etcd is replaced.
-pub(super) async fn follow(shared: Arc<SharedState>, mut position: Position) {
+pub(super) async fn follow(shared: Arc<EtcdState>, mut position: FollowerPosition) {
     let (mut backoff, mut stall_timeout) = (Backoff::new(), STALL_TIMEOUT);
     loop {
-        let before = position.next;
+        let before = position.next_revision;
         let end = watch(&shared, &mut position, stall_timeout).await;
-        stall_timeout = next_stall_timeout(&end, position.next != before, stall_timeout);
+        stall_timeout = next_stall_timeout(&end, position.next_revision != before, stall_timeout);
         match end {
             WatchEnd::Stalled => tracing::info!("etcd watch stalled; switching to another member"),
             WatchEnd::Disconnected(reason) => {
                 tracing::debug!(reason, "etcd watch ended; reconnecting");
-                if position.next != before {
+                if position.next_revision != before {
                     backoff = Backoff::new();
                 }
                 backoff.wait().await;
@@ -185,11 +185,11 @@ pub(super) async fn follow(shared: Arc<SharedState>, mut position: Position) {
                 Ok(None) => return disable_store(&shared),
                 Ok(Some(loaded)) => {
                     tracing::warn!(
-                        revision = loaded.next - 1,
+                        revision = loaded.next_revision - 1,
                         "missed changes in etcd; reloaded the store"
                     );
                     position = loaded;
-                    if position.next == before {
+                    if position.next_revision == before {
                         backoff.wait().await;
                     }
                 }
@@ -203,14 +203,14 @@ pub(super) async fn follow(shared: Arc<SharedState>, mut position: Position) {
 }
 
 /// Reloads the cache. Returns `None` if etcd now contains a different store.
-async fn reload(shared: &SharedState, end: &WatchEnd) -> Result<Option<Position>, Error> {
+async fn reload(shared: &EtcdState, end: &WatchEnd) -> Result<Option<FollowerPosition>, Error> {
     let response: Option<RangeResponse> =
         shared.endpoints.read(proto::RANGE, get(shared.format.key.to_vec()), READ_DEADLINE).await?;
     match response.unwrap_or_default().kvs.first() {
         None => Err(shared.store_missing_error()),
         Some(format) if *format != shared.format => Ok(None),
         Some(_) if matches!(end, WatchEnd::TooLarge) => {
-            load_from(shared, current_revision(shared).await?).await.map(Some)
+            load_from(shared, fetch_current_revision(shared).await?).await.map(Some)
         }
         Some(_) => load(shared).await.map(Some),
     }
@@ -218,14 +218,14 @@ async fn reload(shared: &SharedState, end: &WatchEnd) -> Result<Option<Position>
 
 /// Stops serving. The new store has different revisions and a different CA, and may be an
 /// incomplete copy.
-fn disable_store(shared: &SharedState) {
+fn disable_store(shared: &EtcdState) {
     let reason = format!(
         "the piecework store in etcd at {} was replaced; restart this server",
         shared.endpoints.names()
     );
     tracing::error!("{reason}");
     shared.endpoints.disable(reason);
-    shared.memory.write().close();
+    shared.cache.write().close();
 }
 
 /// Returns the stall timeout for the next watch. It backs off because a watch from an old revision
@@ -238,15 +238,15 @@ fn next_stall_timeout(end: &WatchEnd, made_progress: bool, stall_timeout: Durati
     }
 }
 
-async fn watch(shared: &SharedState, position: &mut Position, stall_timeout: Duration) -> WatchEnd {
+async fn watch(shared: &EtcdState, position: &mut FollowerPosition, stall_timeout: Duration) -> WatchEnd {
     match can_resume(shared, position).await {
         Ok(true) => {}
         Ok(false) => return WatchEnd::Gap,
         Err(error) => return WatchEnd::Disconnected(error.to_string()),
     }
-    let (key, range_end) = shared.layout.range();
+    let (key, range_end) = shared.layout.key_range();
     let create =
-        WatchCreateRequest { key, range_end, start_revision: position.next, progress_notify: true };
+        WatchCreateRequest { key, range_end, start_revision: position.next_revision, progress_notify: true };
     let (member, mut responses) = match shared.endpoints.watch(create).await {
         Ok(opened) => opened,
         Err(CallError::Compacted) => return WatchEnd::Gap,
@@ -289,7 +289,7 @@ async fn watch(shared: &SharedState, position: &mut Position, stall_timeout: Dur
         if response.compact_revision > 0 {
             return WatchEnd::Gap;
         }
-        if response.created && current + 1 < position.next {
+        if response.created && current + 1 < position.next_revision {
             shared.endpoints.fail_over(member);
             return WatchEnd::Disconnected("this member lags behind the others".into());
         }
@@ -310,7 +310,7 @@ async fn watch(shared: &SharedState, position: &mut Position, stall_timeout: Dur
             publish(shared, &response.events, position);
         } else if !response.created {
             // A progress notification: there are no relevant changes up to this revision.
-            position.next = position.next.max(current + 1);
+            position.next_revision = position.next_revision.max(current + 1);
         }
     }
 }
@@ -318,9 +318,9 @@ async fn watch(shared: &SharedState, position: &mut Position, stall_timeout: Dur
 /// Returns whether etcd still has the cached state. It does not after a restore from backup, or
 /// after a compaction up to the next revision, at which older etcd versions would skip a deletion
 /// (etcd issue 18089).
-async fn can_resume(shared: &SharedState, position: &Position) -> Result<bool, Error> {
+async fn can_resume(shared: &EtcdState, position: &FollowerPosition) -> Result<bool, Error> {
     // This is a quorum read.
-    let request = RangeRequest { revision: position.next - 1, ..get(shared.layout.newest()) };
+    let request = RangeRequest { revision: position.next_revision - 1, ..get(shared.layout.newest_key()) };
     let response: Option<RangeResponse> =
         shared.endpoints.read(proto::RANGE, request, READ_DEADLINE).await?;
     Ok(response.is_some_and(|response| {
@@ -330,10 +330,10 @@ async fn can_resume(shared: &SharedState, position: &Position) -> Result<bool, E
 }
 
 /// Publishes the events of one watch response.
-fn publish(shared: &SharedState, events: &[Event], position: &mut Position) {
+fn publish(shared: &EtcdState, events: &[Event], position: &mut FollowerPosition) {
     let layout = &shared.layout;
     let mut last = 0;
-    let mut memory = shared.memory.write();
+    let mut cache = shared.cache.write();
     let mut staged = Vec::new();
     // A key may change more than once in a response.
     let mut touched: std::collections::BTreeMap<Arc<str>, Option<Entry>> =
@@ -342,20 +342,20 @@ fn publish(shared: &SharedState, events: &[Event], position: &mut Position) {
     for event in events {
         let Some(pair) = &event.kv else { continue };
         last = pair.mod_revision;
-        position.growth += pair.value.len();
-        let revision = layout.revision(pair.mod_revision);
-        if layout.is_newest(&pair.key) {
+        position.bytes_since_compaction += pair.value.len();
+        let revision = layout.to_store_revision(pair.mod_revision);
+        if layout.is_newest_key(&pair.key) {
             transaction_ids.push((pair.value.clone(), revision));
             continue;
         }
-        let Some(name) = layout.key(&pair.key) else { continue };
+        let Some(name) = layout.to_store_key(&pair.key) else { continue };
         let previous = match touched.get(name) {
             Some(entry) => entry.clone(),
-            None => memory.stored(name).map(|stored| stored.entry.clone()),
+            None => cache.stored_entry(name).map(|stored| stored.entry.clone()),
         };
         let key = previous.as_ref().map_or_else(|| Arc::from(name), |entry| entry.key.clone());
         let entry = (event.r#type == EventType::Put as i32)
-            .then(|| layout.entry_with_key(key.clone(), pair));
+            .then(|| layout.to_entry_with_key(key.clone(), pair));
         if entry.is_none() && previous.is_none() {
             continue;
         }
@@ -366,26 +366,26 @@ fn publish(shared: &SharedState, events: &[Event], position: &mut Position) {
             previous_row: None,
         });
     }
-    let (now, newest) = (shared.now(), layout.revision(last));
-    memory.publish(staged, newest, now);
-    memory.evict(&shared.history, now, 0);
-    drop(memory);
+    let (now, newest) = (shared.now(), layout.to_store_revision(last));
+    cache.publish(staged, newest, now);
+    cache.evict(&shared.history_limits, now, 0);
+    drop(cache);
     for (transaction_id, revision) in &transaction_ids {
         shared.tracker.mark_applied(transaction_id, *revision);
     }
-    shared.newest.send_replace(newest);
-    if position.growth >= COMPACT_BYTES {
-        position.growth = 0;
+    shared.cached_revision.send_replace(newest);
+    if position.bytes_since_compaction >= COMPACT_BYTES {
+        position.bytes_since_compaction = 0;
         shared.compaction_due.notify_one();
     }
-    position.next = last + 1;
+    position.next_revision = last + 1;
     if let Some((transaction_id, _)) = transaction_ids.last() {
         position.transaction_id = Bytes::copy_from_slice(transaction_id);
     }
 }
 
 /// Compacts etcd up to its revision `oldest`.
-pub(super) async fn compact(shared: &SharedState, oldest: i64) -> Result<(), Error> {
+pub(super) async fn compact(shared: &EtcdState, oldest: i64) -> Result<(), Error> {
     let request = proto::CompactionRequest { revision: oldest };
     // An already compacted revision counts as success.
     let _: Option<proto::CompactionResponse> =
@@ -412,15 +412,15 @@ mod tests {
 
     #[test]
     fn stall_timeout_backs_off_without_progress() {
-        let lost = WatchEnd::Disconnected("gone".into());
+        let disconnected = WatchEnd::Disconnected("gone".into());
         // (end of the watch, made progress, previous timeout, next timeout), in seconds
         let rows = [
             (&WatchEnd::Stalled, false, 1, 2),
             (&WatchEnd::Stalled, false, 8, 16),
             (&WatchEnd::Stalled, false, 16, 30),
             (&WatchEnd::Stalled, true, 16, 1),
-            (&lost, false, 8, 8),
-            (&lost, true, 8, 1),
+            (&disconnected, false, 8, 8),
+            (&disconnected, true, 8, 1),
             (&WatchEnd::Gap, false, 4, 4),
         ];
         for (end, made_progress, previous, next) in rows {

@@ -12,36 +12,36 @@ use crate::{
 
 /// Reads the changes under a key prefix within a range of revisions.
 #[derive(Debug)]
-pub(super) struct HistoryReader {
-    memory: SharedCache,
+pub(super) struct CachedHistoryReader {
+    cache: SharedCache,
     prefix: String,
     after: Revision,
     through: Revision,
 }
 
-impl HistoryReader {
+impl CachedHistoryReader {
     pub(super) fn new(
-        memory: &SharedCache,
+        cache: &SharedCache,
         prefix: &str,
         after: Revision,
         through: Revision,
     ) -> Self {
-        HistoryReader { memory: memory.clone(), prefix: prefix.to_owned(), after, through }
+        CachedHistoryReader { cache: cache.clone(), prefix: prefix.to_owned(), after, through }
     }
 }
 
-impl HistorySource for HistoryReader {
+impl HistorySource for CachedHistoryReader {
     fn read(&mut self) -> Option<Result<Vec<Change>, Error>> {
         if self.after >= self.through {
             return None;
         }
-        let read = self.memory.read().changes_after(
+        let result = self.cache.read().changes_after(
             &self.prefix,
             self.after,
             self.through,
             CHANGES_PER_READ,
         );
-        self.after = read.as_ref().map_or(self.through, |(_, last)| *last);
-        Some(read.map(|(changes, _)| changes))
+        self.after = result.as_ref().map_or(self.through, |(_, last)| *last);
+        Some(result.map(|(changes, _)| changes))
     }
 }

@@ -24,12 +24,12 @@ use crate::{
 const LAYOUT_VERSION: u64 = 1;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Layout {
+pub(super) struct KeyLayout {
     prefix: String,
-    objects: Vec<u8>,
-    newest: Vec<u8>,
+    objects_prefix: Vec<u8>,
+    newest_key: Vec<u8>,
     /// Added to etcd's revisions, so that a copied store continues above its source.
-    offset: u64,
+    revision_offset: u64,
 }
 
 /// Returns the value of the format key. `creator` makes it unique to this store.
@@ -47,8 +47,8 @@ pub(super) fn get(key: Vec<u8>) -> RangeRequest {
     RangeRequest { key, ..RangeRequest::default() }
 }
 
-/// The condition that a key was last changed at `revision` (0: does not exist).
-pub(super) fn unchanged(key: Vec<u8>, revision: i64) -> Compare {
+/// Builds the condition that a key was last changed at `revision` (0: does not exist).
+pub(super) fn require_mod_revision(key: Vec<u8>, revision: i64) -> Compare {
     Compare {
         result: CompareResult::Equal as i32,
         target: CompareTarget::Mod as i32,
@@ -57,9 +57,9 @@ pub(super) fn unchanged(key: Vec<u8>, revision: i64) -> Compare {
     }
 }
 
-/// The condition that a key was not written after `revision`.
-pub(super) fn not_after(key: Vec<u8>, revision: i64) -> Compare {
-    Compare { result: CompareResult::Less as i32, ..unchanged(key, revision.saturating_add(1)) }
+/// Builds the condition that a key was not written after `revision`.
+pub(super) fn require_unchanged_since(key: Vec<u8>, revision: i64) -> Compare {
+    Compare { result: CompareResult::Less as i32, ..require_mod_revision(key, revision.saturating_add(1)) }
 }
 
 pub(super) fn put(key: Vec<u8>, value: Bytes) -> RequestOp {
@@ -70,62 +70,62 @@ pub(super) fn delete(key: Vec<u8>) -> RequestOp {
     Request::DeleteRange(DeleteRangeRequest { key }).into()
 }
 
-impl Layout {
+impl KeyLayout {
     pub(super) fn parse(prefix: &str, text: &[u8]) -> Result<Self, Error> {
-        let foreign = || {
+        let foreign_format_error = || {
             Error::InvalidFormat(format!(
                 "{prefix}format in etcd was not written by piecework: choose another --etcd-prefix"
             ))
         };
-        let text = std::str::from_utf8(text).map_err(|_| foreign())?;
-        let number = |name: &str| {
+        let text = std::str::from_utf8(text).map_err(|_| foreign_format_error())?;
+        let parse_number = |name: &str| {
             text.lines().find_map(|line| line.strip_prefix(name)?.trim().parse::<u64>().ok())
         };
         if !text.starts_with("piecework store\n") {
-            return Err(foreign());
+            return Err(foreign_format_error());
         }
-        let version = number("version ").ok_or_else(foreign)?;
+        let version = parse_number("version ").ok_or_else(foreign_format_error)?;
         if version > LAYOUT_VERSION {
             return Err(Error::InvalidFormat(format!(
                 "the store in etcd has layout version {version} and was written by a newer \
                  piecework; this one supports versions up to {LAYOUT_VERSION}"
             )));
         }
-        Ok(Layout::new(prefix, number("offset ").ok_or_else(foreign)?))
+        Ok(KeyLayout::new(prefix, parse_number("offset ").ok_or_else(foreign_format_error)?))
     }
 
-    pub(super) fn new(prefix: &str, offset: u64) -> Self {
-        Layout {
+    pub(super) fn new(prefix: &str, revision_offset: u64) -> Self {
+        KeyLayout {
             prefix: prefix.to_owned(),
-            objects: format!("{prefix}objects").into_bytes(),
-            newest: format!("{prefix}newest").into_bytes(),
-            offset,
+            objects_prefix: format!("{prefix}objects").into_bytes(),
+            newest_key: format!("{prefix}newest").into_bytes(),
+            revision_offset,
         }
     }
 
-    pub(super) fn object(&self, key: &str) -> Vec<u8> {
-        [&self.objects, key.as_bytes()].concat()
+    pub(super) fn object_key(&self, key: &str) -> Vec<u8> {
+        [&self.objects_prefix, key.as_bytes()].concat()
     }
 
-    pub(super) fn newest(&self) -> Vec<u8> {
-        self.newest.clone()
+    pub(super) fn newest_key(&self) -> Vec<u8> {
+        self.newest_key.clone()
     }
 
-    pub(super) fn fence(&self) -> Vec<u8> {
+    pub(super) fn fence_key(&self) -> Vec<u8> {
         format!("{}fence", self.prefix).into_bytes()
     }
 
-    pub(super) fn is_newest(&self, key: &[u8]) -> bool {
-        key == self.newest
+    pub(super) fn is_newest_key(&self, key: &[u8]) -> bool {
+        key == self.newest_key
     }
 
     /// Converts an etcd key to a store key. Returns `None` for metadata keys.
-    pub(super) fn key<'a>(&self, key: &'a [u8]) -> Option<&'a str> {
-        std::str::from_utf8(key.strip_prefix(&self.objects[..])?).ok()
+    pub(super) fn to_store_key<'a>(&self, key: &'a [u8]) -> Option<&'a str> {
+        std::str::from_utf8(key.strip_prefix(&self.objects_prefix[..])?).ok()
     }
 
     /// Returns the half-open key range that covers the store.
-    pub(super) fn range(&self) -> (Vec<u8>, Vec<u8>) {
+    pub(super) fn key_range(&self) -> (Vec<u8>, Vec<u8>) {
         let mut end = self.prefix.clone().into_bytes();
         if let Some(last) = end.last_mut() {
             *last += 1;
@@ -133,29 +133,29 @@ impl Layout {
         (self.prefix.clone().into_bytes(), end)
     }
 
-    pub(super) fn revision(&self, etcd: i64) -> Revision {
-        u64::try_from(etcd).unwrap_or(0) + self.offset
+    pub(super) fn to_store_revision(&self, etcd: i64) -> Revision {
+        u64::try_from(etcd).unwrap_or(0) + self.revision_offset
     }
 
-    pub(super) fn etcd_revision(&self, revision: Revision) -> i64 {
-        i64::try_from(revision.saturating_sub(self.offset)).unwrap_or(i64::MAX)
+    pub(super) fn to_etcd_revision(&self, revision: Revision) -> i64 {
+        i64::try_from(revision.saturating_sub(self.revision_offset)).unwrap_or(i64::MAX)
     }
 
     /// Converts a key-value pair to an entry. Returns `None` for metadata keys.
-    pub(super) fn entry(&self, pair: &KeyValue) -> Option<Entry> {
-        let key: Arc<str> = self.key(&pair.key)?.into();
-        Some(self.entry_with_key(key, pair))
+    pub(super) fn to_entry(&self, pair: &KeyValue) -> Option<Entry> {
+        let key: Arc<str> = self.to_store_key(&pair.key)?.into();
+        Some(self.to_entry_with_key(key, pair))
     }
 
-    /// Like `entry`, but reuses an allocated key.
-    pub(super) fn entry_with_key(&self, key: Arc<str>, pair: &KeyValue) -> Entry {
+    /// Like `to_entry`, but reuses an allocated key.
+    pub(super) fn to_entry_with_key(&self, key: Arc<str>, pair: &KeyValue) -> Entry {
         Entry {
             key,
             // Copy the value. A slice would keep the entire response alive, which can hold a
             // thousand transactions.
             value: Bytes::copy_from_slice(&pair.value),
-            create_revision: self.revision(pair.create_revision),
-            mod_revision: self.revision(pair.mod_revision),
+            create_revision: self.to_store_revision(pair.create_revision),
+            mod_revision: self.to_store_revision(pair.mod_revision),
         }
     }
 }
@@ -167,16 +167,16 @@ mod tests {
 
     #[test]
     fn keys_and_revisions_round_trip() {
-        let layout = Layout::parse("/piecework/", format_value(1000, "me").as_bytes()).unwrap();
-        assert_eq!(layout, Layout::new("/piecework/", 1000));
-        assert_eq!(layout.object("/core/pods/a/b"), b"/piecework/objects/core/pods/a/b");
-        assert_eq!(layout.key(b"/piecework/objects/core/pods/a/b"), Some("/core/pods/a/b"));
+        let layout = KeyLayout::parse("/piecework/", format_value(1000, "me").as_bytes()).unwrap();
+        assert_eq!(layout, KeyLayout::new("/piecework/", 1000));
+        assert_eq!(layout.object_key("/core/pods/a/b"), b"/piecework/objects/core/pods/a/b");
+        assert_eq!(layout.to_store_key(b"/piecework/objects/core/pods/a/b"), Some("/core/pods/a/b"));
         for other in ["/piecework/newest", "/piecework/format", "/other/objects/a"] {
-            assert_eq!(layout.key(other.as_bytes()), None);
+            assert_eq!(layout.to_store_key(other.as_bytes()), None);
         }
-        assert_eq!(layout.range(), (b"/piecework/".to_vec(), b"/piecework0".to_vec()));
+        assert_eq!(layout.key_range(), (b"/piecework/".to_vec(), b"/piecework0".to_vec()));
         assert_eq!(
-            (layout.revision(5), layout.etcd_revision(1005), layout.etcd_revision(3)),
+            (layout.to_store_revision(5), layout.to_etcd_revision(1005), layout.to_etcd_revision(3)),
             (1005, 5, 0)
         );
     }
@@ -190,7 +190,7 @@ mod tests {
             create_revision: 1,
             mod_revision: 1,
         };
-        let entry = Layout::new("/p/", 0).entry(&pair).unwrap();
+        let entry = KeyLayout::new("/p/", 0).to_entry(&pair).unwrap();
         drop(pair);
         assert_eq!(entry.value, "xxx");
         assert!(message.is_unique());
@@ -203,7 +203,7 @@ mod tests {
             ("piecework store\noffset 3\n", "was not written by piecework"),
             ("piecework store\nversion 2\noffset 3\n", "written by a newer piecework"),
         ] {
-            let error = Layout::parse("/p/", text.as_bytes()).unwrap_err();
+            let error = KeyLayout::parse("/p/", text.as_bytes()).unwrap_err();
             assert!(error.to_string().contains(expected), "{error}");
         }
     }

@@ -29,33 +29,33 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use endpoints::Endpoints;
-use history_reader::HistoryReader;
-use layout::Layout;
+use history_reader::CachedHistoryReader;
+use layout::KeyLayout;
 pub use options::{COMPACT_INTERVAL, DEFAULT_PREFIX, EtcdOptions, EtcdTls};
 use options::{MAX_CONCURRENT_WRITES, OPEN_DEADLINE, READ_DEADLINE, REPLAY_DEADLINE};
 use proto::{KeyValue, RangeResponse, TxnRequest, TxnResponse};
 use read_index::ReadIndex;
-use shared::{SharedState, TransactionTracker};
+use shared::{EtcdState, TransactionTracker};
 use tokio::{
     sync::{Notify, Semaphore, oneshot, watch},
     task::JoinSet,
     time::{MissedTickBehavior, interval},
 };
-use writer::Writer;
+use writer::TransactionWriter;
 
 use crate::{
     cache::{Cache, PreviousStates, SharedCache},
     error::Error,
-    model::{Committed, Entry, Page, Revision, Transaction, Usage},
+    model::{Committed, Entry, Page, Revision, Transaction, StoreUsage},
     store::Store,
     watch::Watch,
 };
 
 /// A store in an etcd cluster. Any number of processes may have it open.
 pub struct EtcdStore {
-    shared: Arc<SharedState>,
+    shared: Arc<EtcdState>,
     read_index: ReadIndex,
-    writer: Arc<Writer>,
+    writer: Arc<TransactionWriter>,
     /// Limits concurrent writes.
     write_permits: Arc<Semaphore>,
     /// Aborted on drop.
@@ -79,16 +79,16 @@ impl EtcdStore {
         }
         let endpoints = Endpoints::new(&options)?;
         let format = get_or_create_format(&endpoints, &options).await?;
-        let layout = Layout::parse(&options.prefix, &format.value)?;
-        let memory = SharedCache::new(Cache::new(0, 0, Vec::new()));
-        let shared = Arc::new(SharedState {
+        let layout = KeyLayout::parse(&options.prefix, &format.value)?;
+        let cache = SharedCache::new(Cache::new(0, 0, Vec::new()));
+        let shared = Arc::new(EtcdState {
             endpoints,
             layout,
             format,
-            memory,
-            history: options.history_limits(),
+            cache,
+            history_limits: options.history_limits(),
             clock: options.clock,
-            newest: watch::Sender::new(0),
+            cached_revision: watch::Sender::new(0),
             stalled: Notify::new(),
             tracker: TransactionTracker::default(),
             compaction_due: Notify::new(),
@@ -102,11 +102,11 @@ impl EtcdStore {
         let store = EtcdStore {
             shared,
             read_index,
-            writer: Arc::new(Writer::new(options.instance)),
+            writer: Arc::new(TransactionWriter::new(options.instance)),
             write_permits: Arc::new(Semaphore::new(MAX_CONCURRENT_WRITES)),
             _tasks: tasks,
         };
-        let newest = store.read_index.newest().await?;
+        let newest = store.read_index.fetch().await?;
         store.shared.wait_for_revision(newest, REPLAY_DEADLINE).await?;
         Ok(Arc::new(store))
     }
@@ -114,19 +114,19 @@ impl EtcdStore {
     /// Waits until every write acknowledged before this call, by any server, is in the cache and
     /// published to watchers.
     async fn catch_up(&self) -> Result<(), Error> {
-        let newest = self.read_index.newest().await?;
+        let newest = self.read_index.fetch().await?;
         self.shared.wait_for_revision(newest, READ_DEADLINE).await
     }
 
     /// Catches up if the cache is behind `revision`, which another server may have issued.
     async fn catch_up_to(&self, revision: Revision) -> Result<(), Error> {
-        if self.shared.memory.read().newest() >= revision { Ok(()) } else { self.catch_up().await }
+        if self.shared.cache.read().latest_revision() >= revision { Ok(()) } else { self.catch_up().await }
     }
 }
 
 impl Drop for EtcdStore {
     fn drop(&mut self) {
-        self.shared.memory.write().close();
+        self.shared.cache.write().close();
     }
 }
 
@@ -151,9 +151,9 @@ async fn get_or_create_format(
         }
         let current = u64::try_from(proto::revision(response.header.as_ref())).unwrap_or(0);
         let offset = options.first_revision.saturating_sub(current);
-        let newest = Layout::new(&options.prefix, offset).newest();
+        let newest = KeyLayout::new(&options.prefix, offset).newest_key();
         let request = TxnRequest {
-            compare: vec![layout::unchanged(key.clone(), 0)],
+            compare: vec![layout::require_mod_revision(key.clone(), 0)],
             success: vec![
                 layout::put(key.clone(), layout::format_value(offset, &options.instance).into()),
                 layout::put(newest, Bytes::new()),
@@ -165,7 +165,7 @@ async fn get_or_create_format(
     }
 }
 
-async fn compact_periodically(shared: Arc<SharedState>) {
+async fn compact_periodically(shared: Arc<EtcdState>) {
     let mut ticks = interval(COMPACT_INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     // Skip the immediate tick. A new store has no history and would compact that of other stores in
@@ -178,11 +178,11 @@ async fn compact_periodically(shared: Arc<SharedState>) {
             () = shared.compaction_due.notified() => {}
         }
         let oldest = {
-            let mut memory = shared.memory.write();
-            memory.evict(&shared.history, shared.now(), 0);
-            memory.compacted()
+            let mut cache = shared.cache.write();
+            cache.evict(&shared.history_limits, shared.now(), 0);
+            cache.compacted()
         };
-        match follower::compact(&shared, shared.layout.etcd_revision(oldest)).await {
+        match follower::compact(&shared, shared.layout.to_etcd_revision(oldest)).await {
             Ok(()) => {}
             Err(error @ Error::Unavailable(_)) => tracing::debug!(%error, "failed to compact etcd"),
             Err(error) => {
@@ -199,14 +199,14 @@ async fn compact_periodically(shared: Arc<SharedState>) {
 impl Store for EtcdStore {
     async fn revision(&self) -> Result<Revision, Error> {
         self.catch_up().await?;
-        self.shared.memory.read().revision()
+        self.shared.cache.read().revision()
     }
 
     async fn get(&self, key: &str) -> Result<(Option<Entry>, Revision), Error> {
         self.catch_up().await?;
-        let memory = self.shared.memory.read();
-        let revision = memory.revision()?;
-        Ok((memory.entry(key).cloned(), revision))
+        let cache = self.shared.cache.read();
+        let revision = cache.revision()?;
+        Ok((cache.entry(key).cloned(), revision))
     }
 
     async fn list(
@@ -214,13 +214,13 @@ impl Store for EtcdStore {
         prefix: &str,
         start: Option<&str>,
         limit: usize,
-        at: Option<Revision>,
+        at_revision: Option<Revision>,
     ) -> Result<Page, Error> {
-        match at {
+        match at_revision {
             Some(revision) => self.catch_up_to(revision).await?,
             None => self.catch_up().await?,
         }
-        self.shared.memory.read().list(prefix, start, limit, at, &PreviousStates::new())
+        self.shared.cache.read().list(prefix, start, limit, at_revision, &PreviousStates::new())
     }
 
     async fn commit(&self, transaction: Transaction) -> Result<Committed, Error> {
@@ -238,12 +238,12 @@ impl Store for EtcdStore {
 
     async fn watch(&self, prefix: &str, after: Revision) -> Result<Watch, Error> {
         self.catch_up_to(after).await?;
-        let mut memory = self.shared.memory.write();
-        memory.check_available(after)?;
-        let through = memory.newest();
-        let live = memory.watch(prefix, through)?;
+        let mut cache = self.shared.cache.write();
+        cache.check_available(after)?;
+        let through = cache.latest_revision();
+        let live = cache.watch(prefix, through)?;
         Ok(if after < through {
-            live.with_history(HistoryReader::new(&self.shared.memory, prefix, after, through))
+            live.with_history(CachedHistoryReader::new(&self.shared.cache, prefix, after, through))
         } else {
             live
         })
@@ -252,18 +252,18 @@ impl Store for EtcdStore {
     async fn compact(&self, revision: Revision) -> Result<(), Error> {
         self.catch_up().await?;
         let oldest = {
-            let mut memory = self.shared.memory.write();
-            memory.compact(revision);
-            memory.compacted()
+            let mut cache = self.shared.cache.write();
+            cache.compact(revision);
+            cache.compacted()
         };
-        follower::compact(&self.shared, self.shared.layout.etcd_revision(oldest)).await
+        follower::compact(&self.shared, self.shared.layout.to_etcd_revision(oldest)).await
     }
 
-    fn usage(&self, directory: &str) -> Usage {
-        self.shared.memory.read().usage(directory)
+    fn usage(&self, directory: &str) -> StoreUsage {
+        self.shared.cache.read().usage(directory)
     }
 
     fn size(&self, key: &str) -> usize {
-        self.shared.memory.read().size(key)
+        self.shared.cache.read().size(key)
     }
 }

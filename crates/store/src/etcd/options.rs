@@ -78,6 +78,7 @@ pub struct EtcdOptions {
     pub create_if_missing: bool,
     /// The maximum size of the history, which is kept entirely in memory.
     pub history_bytes: usize,
+    /// The time source for history expiry.
     pub clock: MonotonicClock,
 }
 

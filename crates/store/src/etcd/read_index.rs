@@ -11,22 +11,22 @@ use super::{
     layout::get,
     options::{MAX_QUEUED_READERS, READ_DEADLINE},
     proto::{self, RangeResponse},
-    shared::SharedState,
+    shared::EtcdState,
 };
 use crate::{error::Error, model::Revision};
 
-type Reader = oneshot::Sender<Result<Revision, Error>>;
+type RevisionSender = oneshot::Sender<Result<Revision, Error>>;
 
-pub(super) struct ReadIndex(mpsc::Sender<Reader>);
+pub(super) struct ReadIndex(mpsc::Sender<RevisionSender>);
 
 impl ReadIndex {
     /// Returns the handle and a future that serves it until the handle is dropped.
-    pub(super) fn new(shared: Arc<SharedState>) -> (Self, impl Future<Output = ()> + Send) {
+    pub(super) fn new(shared: Arc<EtcdState>) -> (Self, impl Future<Output = ()> + Send) {
         let (sender, readers) = mpsc::channel(MAX_QUEUED_READERS);
         (ReadIndex(sender), serve(shared, readers))
     }
 
-    pub(super) async fn newest(&self) -> Result<Revision, Error> {
+    pub(super) async fn fetch(&self) -> Result<Revision, Error> {
         let (reader, response) = oneshot::channel();
         self.0.send(reader).await.map_err(|_| Error::Closed)?;
         response.await.map_err(|_| Error::Closed)?
@@ -34,7 +34,7 @@ impl ReadIndex {
 }
 
 /// Serves all queued readers with one request. Later arrivals wait for the next one.
-async fn serve(shared: Arc<SharedState>, mut readers: mpsc::Receiver<Reader>) {
+async fn serve(shared: Arc<EtcdState>, mut readers: mpsc::Receiver<RevisionSender>) {
     while let Some(first) = readers.recv().await {
         let mut waiting = vec![first];
         while let Ok(reader) = readers.try_recv() {
@@ -54,11 +54,11 @@ async fn serve(shared: Arc<SharedState>, mut readers: mpsc::Receiver<Reader>) {
     }
 }
 
-pub(super) async fn fetch_latest_revision(shared: &SharedState) -> Result<Revision, Error> {
+pub(super) async fn fetch_latest_revision(shared: &EtcdState) -> Result<Revision, Error> {
     // Read this first, because the cache may advance during the request.
-    let cached = shared.layout.etcd_revision(shared.memory.read().newest());
+    let cached = shared.layout.to_etcd_revision(shared.cache.read().latest_revision());
     let response: Option<RangeResponse> =
-        shared.endpoints.read(proto::RANGE, get(shared.layout.newest()), READ_DEADLINE).await?;
+        shared.endpoints.read(proto::RANGE, get(shared.layout.newest_key()), READ_DEADLINE).await?;
     let response = response.unwrap_or_default();
     if proto::revision(response.header.as_ref()) < cached {
         shared.stalled.notify_one();
@@ -67,7 +67,7 @@ pub(super) async fn fetch_latest_revision(shared: &SharedState) -> Result<Revisi
         ));
     }
     match response.kvs.first() {
-        Some(pair) => Ok(shared.layout.revision(pair.mod_revision)),
+        Some(pair) => Ok(shared.layout.to_store_revision(pair.mod_revision)),
         None => Err(shared.store_missing_error()),
     }
 }

@@ -12,22 +12,22 @@ use tokio::{
     time::{Instant, timeout},
 };
 
-use super::{endpoints::Endpoints, layout::Layout, options::STALL_TIMEOUT, proto::KeyValue};
+use super::{endpoints::Endpoints, layout::KeyLayout, options::STALL_TIMEOUT, proto::KeyValue};
 use crate::{
     cache::SharedCache, embedded::MonotonicClock, error::Error, history::HistoryLimits,
     model::Revision,
 };
 
-pub(super) struct SharedState {
+pub(super) struct EtcdState {
     pub endpoints: Endpoints,
-    pub layout: Layout,
+    pub layout: KeyLayout,
     /// The format key as read on open. Its create revision is the start of this store's history.
     pub format: KeyValue,
-    pub memory: SharedCache,
-    pub history: HistoryLimits,
+    pub cache: SharedCache,
+    pub history_limits: HistoryLimits,
     pub clock: MonotonicClock,
     /// The latest revision in the cache.
-    pub newest: watch::Sender<Revision>,
+    pub cached_revision: watch::Sender<Revision>,
     /// Notified when readers are waiting and no events arrive, to reopen the watch.
     pub stalled: Notify,
     pub tracker: TransactionTracker,
@@ -35,7 +35,7 @@ pub(super) struct SharedState {
     pub compaction_due: Notify,
 }
 
-impl SharedState {
+impl EtcdState {
     /// Waits until the cache has reached `revision`.
     pub(super) async fn wait_for_revision(
         &self,
@@ -43,7 +43,7 @@ impl SharedState {
         deadline: Duration,
     ) -> Result<(), Error> {
         let start = Instant::now();
-        let mut newest = self.newest.subscribe();
+        let mut newest = self.cached_revision.subscribe();
         while *newest.borrow_and_update() < revision {
             match timeout(STALL_TIMEOUT, newest.changed()).await {
                 Ok(Ok(())) => {}
@@ -75,10 +75,10 @@ impl SharedState {
 
 /// Tracks which in-flight transactions have appeared in the watch.
 #[derive(Debug, Default)]
-pub(super) struct TransactionTracker(Mutex<BTreeMap<Bytes, Outcome>>);
+pub(super) struct TransactionTracker(Mutex<BTreeMap<Bytes, TransactionOutcome>>);
 
 #[derive(Debug, Clone, Copy)]
-enum Outcome {
+enum TransactionOutcome {
     Pending,
     Applied(Revision),
     /// The transaction may be among changes that a reload skipped.
@@ -86,20 +86,20 @@ enum Outcome {
 }
 
 impl TransactionTracker {
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<Bytes, Outcome>> {
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<Bytes, TransactionOutcome>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Tracks a transaction until the returned guard is dropped.
     pub(super) fn track(&self, id: Bytes) -> TrackedTransaction<'_> {
-        self.lock().insert(id.clone(), Outcome::Pending);
+        self.lock().insert(id.clone(), TransactionOutcome::Pending);
         TrackedTransaction { tracker: self, id }
     }
 
     /// Records that a transaction was applied at `revision`.
     pub(super) fn mark_applied(&self, id: &Bytes, revision: Revision) {
         if let Some(outcome) = self.lock().get_mut(id) {
-            *outcome = Outcome::Applied(revision);
+            *outcome = TransactionOutcome::Applied(revision);
         }
     }
 
@@ -107,8 +107,8 @@ impl TransactionTracker {
     pub(super) fn mark_all_unknown(&self) {
         self.lock()
             .values_mut()
-            .filter(|outcome| matches!(outcome, Outcome::Pending))
-            .for_each(|outcome| *outcome = Outcome::Unknown);
+            .filter(|outcome| matches!(outcome, TransactionOutcome::Pending))
+            .for_each(|outcome| *outcome = TransactionOutcome::Unknown);
     }
 }
 
@@ -122,13 +122,13 @@ impl TrackedTransaction<'_> {
     /// outcome is unknown, because a retry could apply it twice.
     pub(super) fn revision(&self) -> Result<Option<Revision>, Error> {
         match self.tracker.lock().get(&self.id) {
-            Some(Outcome::Applied(revision)) => Ok(Some(*revision)),
-            Some(Outcome::Unknown) => Err(Error::TimedOut(
+            Some(TransactionOutcome::Applied(revision)) => Ok(Some(*revision)),
+            Some(TransactionOutcome::Unknown) => Err(Error::TimedOut(
                 "the outcome of the write is unknown: etcd's response and watch events were both \
                  lost"
                     .into(),
             )),
-            Some(Outcome::Pending) | None => Ok(None),
+            Some(TransactionOutcome::Pending) | None => Ok(None),
         }
     }
 }

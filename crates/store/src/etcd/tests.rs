@@ -25,7 +25,7 @@ use super::{cluster_fixture::Etcd, *};
 use crate::{
     model::{Expect, Op},
     tests::{
-        conformance::{self, TestBackend, delete, put, set, write},
+        conformance::{self, TestBackend, delete, put, set, strict_transaction},
         model,
     },
     watch::CHANGES_PER_READ,
@@ -55,7 +55,7 @@ impl TestBackend for EtcdBackend {
         EtcdStore::open(options(&self.urls, &self.prefix)).await.unwrap()
     }
 
-    fn fresh(&self) -> Self {
+    fn create_empty(&self) -> Self {
         let number = self.next_prefix.fetch_add(1, Ordering::Relaxed);
         EtcdBackend {
             urls: self.urls.clone(),
@@ -77,7 +77,7 @@ async fn passes_conformance_suite() {
     let mut runner = TestRunner::deterministic();
     for _ in 0..MODEL_CASES {
         let steps = model::steps().new_tree(&mut runner).unwrap().current();
-        model::run(&backend.fresh(), steps).await;
+        model::run(&backend.create_empty(), steps).await;
     }
 }
 
@@ -102,7 +102,7 @@ async fn reads_are_never_stale() {
     }
     // Preconditions also account for the other store's writes.
     let ops = vec![put("/k", Expect::Absent, "x")];
-    assert!(matches!(left.commit(write(ops)).await, Err(Error::Conflict { .. })));
+    assert!(matches!(left.commit(strict_transaction(ops)).await, Err(Error::Conflict { .. })));
     right.revision().await.unwrap();
     let mut seen = Vec::new();
     while let Ok(batch) = watch.try_recv() {
@@ -159,7 +159,7 @@ async fn increment(store: Arc<EtcdStore>, times: usize) {
                 Expect::Revision(entry.mod_revision),
                 &(number + 1).to_string(),
             )];
-            match store.commit(write(ops)).await {
+            match store.commit(strict_transaction(ops)).await {
                 Ok(_) => break,
                 Err(Error::Conflict { .. }) => {}
                 Err(other) => panic!("{other}"),
@@ -280,14 +280,14 @@ async fn member_failure_loses_no_writes() {
 }
 
 /// A withheld request with its client and upstream connections.
-struct Intercepted {
+struct InterceptedRequest {
     request: Vec<u8>,
     client: TcpStream,
     member: TcpStream,
 }
 
 /// Opens a store through a proxy that withholds the first request containing `/lost`.
-async fn open_intercepted(etcd: &Etcd) -> (Arc<EtcdStore>, oneshot::Receiver<Intercepted>) {
+async fn open_intercepted(etcd: &Etcd) -> (Arc<EtcdStore>, oneshot::Receiver<InterceptedRequest>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let url = format!("http://{}", listener.local_addr().unwrap());
     let (sender, intercepted) = oneshot::channel();
@@ -306,7 +306,7 @@ fn contains(bytes: &[u8], text: &str) -> bool {
 async fn intercept(
     listener: TcpListener,
     member: String,
-    mut sender: Option<oneshot::Sender<Intercepted>>,
+    mut sender: Option<oneshot::Sender<InterceptedRequest>>,
 ) {
     let (mut requests, mut responses) = (vec![0; 1 << 16], vec![0; 1 << 16]);
     while let Ok((mut client, _)) = listener.accept().await {
@@ -323,7 +323,7 @@ async fn intercept(
             // The next read detects a closed connection.
             let _ = client.write_all(&responses[..response_len]).await;
             if let Some(sender) = sender.take_if(|_| contains(&requests[..request_len], "/lost")) {
-                let _ = sender.send(Intercepted {
+                let _ = sender.send(InterceptedRequest {
                     request: requests[..request_len].to_vec(),
                     client,
                     member,
@@ -345,12 +345,12 @@ async fn retried_create_does_not_resurrect_deleted_key() {
     let mut watch = other.watch("/lost", other.revision().await.unwrap()).await.unwrap();
     let creation =
         tokio::spawn(
-            async move { store.commit(write(vec![put("/lost", Expect::Absent, "x")])).await },
+            async move { store.commit(strict_transaction(vec![put("/lost", Expect::Absent, "x")])).await },
         );
-    let Intercepted { request, client, mut member } = intercepted.await.unwrap();
+    let InterceptedRequest { request, client, mut member } = intercepted.await.unwrap();
     member.write_all(&request).await.unwrap();
     let created = watch.recv().await.unwrap().unwrap()[0].revision;
-    other.commit(write(vec![delete("/lost", Expect::Revision(created))])).await.unwrap();
+    other.commit(strict_transaction(vec![delete("/lost", Expect::Revision(created))])).await.unwrap();
     drop(client);
     assert_eq!(creation.await.unwrap().unwrap().revision, created);
     assert_eq!(other.get("/lost").await.unwrap().0, None);
@@ -364,12 +364,12 @@ async fn delayed_create_does_not_resurrect_deleted_key() {
     let other = open(&etcd, "/p/").await;
     let (store, intercepted) = open_intercepted(&etcd).await;
     let hang_up = async {
-        intercepted.await.map(|Intercepted { request, member, .. }| (request, member)).unwrap()
+        intercepted.await.map(|InterceptedRequest { request, member, .. }| (request, member)).unwrap()
     };
     let (created, (request, mut member)) =
-        tokio::join!(store.commit(write(vec![put("/lost", Expect::Absent, "x")])), hang_up);
+        tokio::join!(store.commit(strict_transaction(vec![put("/lost", Expect::Absent, "x")])), hang_up);
     let deleted = other
-        .commit(write(vec![delete("/lost", Expect::Revision(created.unwrap().revision))]))
+        .commit(strict_transaction(vec![delete("/lost", Expect::Revision(created.unwrap().revision))]))
         .await
         .unwrap();
     let mut watch = other.watch("/", deleted.revision).await.unwrap();
@@ -393,10 +393,10 @@ async fn delayed_create_does_not_resurrect_deleted_key() {
 async fn reload_makes_pending_outcomes_unknown() {
     let etcd = Etcd::start(1, None);
     let store = open(&etcd, "/p/").await;
-    let expected = store.shared.tracker.track("in-flight".into());
-    assert!(matches!(expected.revision(), Ok(None)));
+    let tracked = store.shared.tracker.track("in-flight".into());
+    assert!(matches!(tracked.revision(), Ok(None)));
     follower::load(&store.shared).await.unwrap();
-    assert!(matches!(expected.revision(), Err(Error::TimedOut(_))));
+    assert!(matches!(tracked.revision(), Err(Error::TimedOut(_))));
 }
 
 #[tokio::test]
@@ -415,7 +415,7 @@ async fn large_updates_and_deletions_trigger_early_compaction() {
         set(&*store, key, &"x".repeat(1 << 20)).await;
     }
     let old_read = proto::RangeRequest {
-        revision: store.shared.layout.etcd_revision(start),
+        revision: store.shared.layout.to_etcd_revision(start),
         ..layout::get(vec![0])
     };
     while store
@@ -427,7 +427,7 @@ async fn large_updates_and_deletions_trigger_early_compaction() {
     {}
     let full = store.revision().await.unwrap();
     for key in &keys {
-        store.commit(write(vec![delete(key, Expect::Anything)])).await.unwrap();
+        store.commit(strict_transaction(vec![delete(key, Expect::Anything)])).await.unwrap();
     }
     store.revision().await.unwrap();
     assert!(
@@ -445,7 +445,7 @@ async fn reports_outage_and_recovers() {
     let mut watch = store.watch("/k", revision).await.unwrap();
     etcd.kill(0);
     let (read, write) =
-        tokio::join!(store.get("/k"), store.commit(write(vec![put("/k", Expect::Anything, "2")])));
+        tokio::join!(store.get("/k"), store.commit(strict_transaction(vec![put("/k", Expect::Anything, "2")])));
     assert!(matches!(read, Err(Error::Unavailable(_))), "{read:?}");
     assert!(matches!(write, Err(Error::Unavailable(_) | Error::TimedOut(_))), "{write:?}");
     etcd.restart(0);
@@ -507,7 +507,7 @@ async fn reloads_after_restore_with_reused_revisions() {
     .join()
     .unwrap();
     assert!(matches!(watch.recv().await, Some(Err(Error::Compacted { .. }))));
-    assert_eq!(conformance::keys(&*store, "/", None).await.unwrap(), ["/a", "/b"]);
+    assert_eq!(conformance::list_keys(&*store, "/", None).await.unwrap(), ["/a", "/b"]);
 }
 
 #[tokio::test]
@@ -518,14 +518,14 @@ async fn stops_serving_when_store_is_replaced() {
         let store = open(&etcd, "/p/").await;
         let mut watch = store.watch("/", set(&*store, "/lost", "x").await).await.unwrap();
         let create =
-            async || store.commit(write(vec![put("/a", Expect::Absent, "x")])).await.unwrap_err();
+            async || store.commit(strict_transaction(vec![put("/a", Expect::Absent, "x")])).await.unwrap_err();
         if is_wiped {
             restart_with_script(&mut etcd, "rm -r m0");
         } else {
             let keys = [
                 store.shared.format.key.to_vec(),
-                store.shared.layout.newest(),
-                store.shared.layout.object("/lost"),
+                store.shared.layout.newest_key(),
+                store.shared.layout.object_key("/lost"),
             ];
             let request =
                 TxnRequest { success: keys.map(layout::delete).into(), ..TxnRequest::default() };
@@ -539,7 +539,7 @@ async fn stops_serving_when_store_is_replaced() {
             errors.iter().all(|error| error.to_string().contains("restart this server")),
             "{errors:?}"
         );
-        assert_eq!(conformance::keys(&*new, "/", None).await.unwrap(), [""; 0]);
+        assert_eq!(conformance::list_keys(&*new, "/", None).await.unwrap(), [""; 0]);
     }
 }
 
@@ -552,7 +552,7 @@ async fn does_not_retry_cancelled_write() {
     tokio::select! {
         biased;
         outcome = store.commit(
-            write(vec![put("/late", Expect::Absent, "x")])
+            strict_transaction(vec![put("/late", Expect::Absent, "x")])
         ) => panic!("{outcome:?}"),
         () = std::future::ready(()) => {}
     }
@@ -567,7 +567,7 @@ async fn does_not_retry_cancelled_write() {
     );
     tokio::task::yield_now().await;
     etcd.restart(0);
-    let _all = store
+    let _all_permits = store
         .write_permits
         .acquire_many(u32::try_from(MAX_CONCURRENT_WRITES).unwrap())
         .await
@@ -604,7 +604,7 @@ async fn reports_open_and_size_errors() {
         expect: Expect::Absent,
         value: Bytes::from(vec![b'x'; 2 << 20]),
     }];
-    assert!(matches!(store.commit(write(ops)).await, Err(Error::TooLarge(_))));
+    assert!(matches!(store.commit(strict_transaction(ops)).await, Err(Error::TooLarge(_))));
 }
 
 /// The revision offset also applies after reopening.

@@ -17,11 +17,11 @@ use tokio::{sync::oneshot, time::Instant};
 
 use super::{
     endpoints::{Backoff, CallError},
-    layout::{delete, get, not_after, put, unchanged},
+    layout::{delete, get, require_unchanged_since, put, require_mod_revision},
     options::{READ_DEADLINE, WRITE_DEADLINE},
     proto::{self, Request, RequestOp, ResponseOp, TxnRequest, TxnResponse},
     read_index::fetch_latest_revision,
-    shared::{SharedState, TrackedTransaction},
+    shared::{EtcdState, TrackedTransaction},
 };
 use crate::{
     error::Error,
@@ -33,17 +33,17 @@ type KeyStates = BTreeMap<Arc<str>, Option<Entry>>;
 
 /// The result of evaluating a transaction against the state of its keys.
 #[derive(Debug, PartialEq, Eq)]
-enum Decision {
+enum WriteDecision {
     Write,
     /// Nothing changes. Holds the latest revision of the keys.
     NoOp(Option<Revision>),
     Conflict(Arc<str>),
 }
 
-fn decide(ops: &[Op], states: &KeyStates) -> Decision {
+fn evaluate_ops(ops: &[Op], states: &KeyStates) -> WriteDecision {
     let state = |op: &Op| states.get(op.key()).and_then(Option::as_ref);
     if let Some(op) = ops.iter().find(|op| !op.expect().is_met_by(state(op))) {
-        return Decision::Conflict(op.key().clone());
+        return WriteDecision::Conflict(op.key().clone());
     }
     let has_effect = |op: &Op| match op {
         Op::Put { value, .. } => state(op).is_none_or(|entry| entry.value != *value),
@@ -51,32 +51,32 @@ fn decide(ops: &[Op], states: &KeyStates) -> Decision {
         Op::Check { .. } => false,
     };
     if ops.iter().any(has_effect) {
-        return Decision::Write;
+        return WriteDecision::Write;
     }
-    Decision::NoOp(ops.iter().filter_map(state).map(|entry| entry.mod_revision).max())
+    WriteDecision::NoOp(ops.iter().filter_map(state).map(|entry| entry.mod_revision).max())
 }
 
 /// Key states with the store revision at which they were read.
-struct Snapshot {
+struct KeySnapshot {
     states: KeyStates,
     newest: Revision,
 }
 
-pub(super) struct Writer {
+pub(super) struct TransactionWriter {
     instance: String,
     /// The sequence number of the next transaction.
-    next: AtomicU64,
+    next_sequence: AtomicU64,
 }
 
-impl Writer {
+impl TransactionWriter {
     pub(super) fn new(instance: String) -> Self {
-        Writer { instance, next: AtomicU64::new(0) }
+        TransactionWriter { instance, next_sequence: AtomicU64::new(0) }
     }
 
     /// Commits a transaction. Retries stop once `caller` is closed.
     pub(super) async fn commit(
         &self,
-        shared: &SharedState,
+        shared: &EtcdState,
         transaction: &Transaction,
         caller: &oneshot::Sender<()>,
     ) -> Result<Committed, Error> {
@@ -84,21 +84,21 @@ impl Writer {
         reject_duplicate_keys(ops)?;
         let start = Instant::now();
         let mut snapshot = {
-            let memory = shared.memory.read();
-            Snapshot {
+            let cache = shared.cache.read();
+            KeySnapshot {
                 states: ops
                     .iter()
-                    .map(|op| (op.key().clone(), memory.entry(op.key()).cloned()))
+                    .map(|op| (op.key().clone(), cache.entry(op.key()).cloned()))
                     .collect(),
-                newest: memory.newest(),
+                newest: cache.latest_revision(),
             }
         };
         // The cache may be stale, so confirm a conflict or no-op with etcd.
         let mut is_fresh = false;
         loop {
-            match (decide(ops, &snapshot.states), is_fresh) {
-                (Decision::Write, _) => {
-                    let number = self.next.fetch_add(1, Ordering::Relaxed);
+            match (evaluate_ops(ops, &snapshot.states), is_fresh) {
+                (WriteDecision::Write, _) => {
+                    let number = self.next_sequence.fetch_add(1, Ordering::Relaxed);
                     let tracked =
                         shared.tracker.track(Bytes::from(format!("{} {number}", self.instance)));
                     match write(shared, ops, &snapshot, &tracked, start, caller).await? {
@@ -113,16 +113,16 @@ impl Writer {
                         ));
                     }
                 }
-                (Decision::Conflict(key), true) => {
+                (WriteDecision::Conflict(key), true) => {
                     let actual = snapshot.states.remove(&key).flatten();
                     return Err(Error::Conflict { key, actual });
                 }
-                (Decision::NoOp(key_revision), true) => {
+                (WriteDecision::NoOp(key_revision), true) => {
                     return Ok(Committed { revision: key_revision.unwrap_or(snapshot.newest) });
                 }
                 (_, false) => {
                     let request = TxnRequest {
-                        success: snapshot_reads(shared, ops),
+                        success: build_snapshot_reads(shared, ops),
                         ..TxnRequest::default()
                     };
                     let response: Option<TxnResponse> =
@@ -138,19 +138,19 @@ impl Writer {
 }
 
 /// Builds reads for every key, followed by the `newest` and format keys.
-fn snapshot_reads(shared: &SharedState, ops: &[Op]) -> Vec<RequestOp> {
+fn build_snapshot_reads(shared: &EtcdState, ops: &[Op]) -> Vec<RequestOp> {
     let keys = ops
         .iter()
-        .map(|op| shared.layout.object(op.key()))
-        .chain([shared.layout.newest(), shared.format.key.to_vec()]);
+        .map(|op| shared.layout.object_key(op.key()))
+        .chain([shared.layout.newest_key(), shared.format.key.to_vec()]);
     keys.map(|key| Request::Range(get(key)).into()).collect()
 }
 
 fn parse_snapshot(
-    shared: &SharedState,
+    shared: &EtcdState,
     ops: &[Op],
     responses: &[ResponseOp],
-) -> Result<Snapshot, Error> {
+) -> Result<KeySnapshot, Error> {
     let pair = |response: &ResponseOp| {
         response.range.as_ref().and_then(|range| range.kvs.first().cloned())
     };
@@ -168,33 +168,33 @@ fn parse_snapshot(
         .map(|(op, response)| {
             (
                 op.key().clone(),
-                pair(response).map(|pair| shared.layout.entry_with_key(op.key().clone(), &pair)),
+                pair(response).map(|pair| shared.layout.to_entry_with_key(op.key().clone(), &pair)),
             )
         })
         .collect();
-    Ok(Snapshot { states, newest: shared.layout.revision(newest.mod_revision) })
+    Ok(KeySnapshot { states, newest: shared.layout.to_store_revision(newest.mod_revision) })
 }
 
 /// Returns the revision at which an attempt with an unknown outcome was applied, if it was.
-async fn applied_revision(
-    shared: &SharedState,
+async fn find_applied_revision(
+    shared: &EtcdState,
     tracked: &TrackedTransaction<'_>,
 ) -> Result<Option<Revision>, Error> {
-    let current = async {
+    let catch_up = async {
         shared.wait_for_revision(fetch_latest_revision(shared).await?, WRITE_DEADLINE).await
     };
-    current.await.map_err(|error| Error::TimedOut(error.to_string()))?;
+    catch_up.await.map_err(|error| Error::TimedOut(error.to_string()))?;
     tracked.revision()
 }
 
 /// Writes the fence key, which invalidates all creates sent earlier. Returns its etcd revision.
-async fn raise_fence(shared: &SharedState, tracked: &TrackedTransaction<'_>) -> Result<i64, Error> {
+async fn raise_fence(shared: &EtcdState, tracked: &TrackedTransaction<'_>) -> Result<i64, Error> {
     let layout = &shared.layout;
     let success = vec![
-        put(layout.fence(), Bytes::new()),
-        put(layout.newest(), [&tracked.id[..], b" fence"].concat().into()),
+        put(layout.fence_key(), Bytes::new()),
+        put(layout.newest_key(), [&tracked.id[..], b" fence"].concat().into()),
     ];
-    let request = TxnRequest { compare: vec![store_exists(shared)], success, failure: Vec::new() };
+    let request = TxnRequest { compare: vec![require_store_exists(shared)], success, failure: Vec::new() };
     let response: Result<Option<TxnResponse>, Error> =
         shared.endpoints.read(proto::TXN, request, WRITE_DEADLINE).await;
     let raised = response.and_then(|response| {
@@ -205,49 +205,49 @@ async fn raise_fence(shared: &SharedState, tracked: &TrackedTransaction<'_>) -> 
         .map_err(|error| Error::TimedOut(error.to_string()))
 }
 
-/// The condition that the store still exists. Without it, a create would succeed in a wiped etcd
-/// and leave a partial store.
-fn store_exists(shared: &SharedState) -> proto::Compare {
-    unchanged(shared.format.key.to_vec(), shared.format.mod_revision)
+/// Builds the condition that the store still exists. Without it, a create would succeed in a wiped
+/// etcd and leave a partial store.
+fn require_store_exists(shared: &EtcdState) -> proto::Compare {
+    require_mod_revision(shared.format.key.to_vec(), shared.format.mod_revision)
 }
 
 /// Sends the transaction. Returns its revision, or a fresh snapshot if the keys have changed and
 /// nothing was written.
 async fn write(
-    shared: &SharedState,
+    shared: &EtcdState,
     ops: &[Op],
-    Snapshot { states, newest }: &Snapshot,
+    KeySnapshot { states, newest }: &KeySnapshot,
     tracked: &TrackedTransaction<'_>,
     start: Instant,
     caller: &oneshot::Sender<()>,
-) -> Result<Result<Revision, Snapshot>, Error> {
+) -> Result<Result<Revision, KeySnapshot>, Error> {
     let layout = &shared.layout;
     let expected_revision = |op: &Op| {
         states
             .get(op.key())
             .and_then(Option::as_ref)
-            .map_or(0, |entry| layout.etcd_revision(entry.mod_revision))
+            .map_or(0, |entry| layout.to_etcd_revision(entry.mod_revision))
     };
     let mut success: Vec<RequestOp> = ops
         .iter()
         .filter_map(|op| match op {
-            Op::Put { key, value, .. } => Some(put(layout.object(key), value.clone())),
-            Op::Delete { key, .. } => Some(delete(layout.object(key))),
+            Op::Put { key, value, .. } => Some(put(layout.object_key(key), value.clone())),
+            Op::Delete { key, .. } => Some(delete(layout.object_key(key))),
             Op::Check { .. } => None,
         })
         .collect();
-    success.push(put(layout.newest(), tracked.id.clone()));
+    success.push(put(layout.newest_key(), tracked.id.clone()));
     let compare = ops
         .iter()
-        .map(|op| unchanged(layout.object(op.key()), expected_revision(op)))
-        .chain([store_exists(shared)])
+        .map(|op| require_mod_revision(layout.object_key(op.key()), expected_revision(op)))
+        .chain([require_store_exists(shared)])
         .collect();
-    let request = TxnRequest { compare, success, failure: snapshot_reads(shared, ops) };
+    let request = TxnRequest { compare, success, failure: build_snapshot_reads(shared, ops) };
     let only_creates =
         ops.iter().all(|op| expected_revision(op) == 0 || matches!(op, Op::Check { .. }));
-    let mut sent_after = layout.etcd_revision(*newest);
+    let mut sent_after = layout.to_etcd_revision(*newest);
     let mut backoff = Backoff::new();
-    let (mut attempts, mut unknown) = (0, false);
+    let (mut attempts, mut maybe_applied) = (0, false);
     loop {
         // The caller may be a controller of a former leader, whose successor has already done the
         // same work.
@@ -255,15 +255,15 @@ async fn write(
             return Err(Error::Closed);
         }
         let mut request = request.clone();
-        request.compare.extend(only_creates.then(|| not_after(layout.fence(), sent_after)));
+        request.compare.extend(only_creates.then(|| require_unchanged_since(layout.fence_key(), sent_after)));
         let reason = match shared.endpoints.call::<_, TxnResponse>(proto::TXN, request).await {
             Ok(response) if response.succeeded => {
-                return Ok(Ok(layout.revision(proto::revision(response.header.as_ref()))));
+                return Ok(Ok(layout.to_store_revision(proto::revision(response.header.as_ref()))));
             }
             Ok(response) => {
                 let fresh = parse_snapshot(shared, ops, &response.responses)?;
                 // An earlier attempt of this transaction may have changed the keys.
-                if unknown && let Some(revision) = applied_revision(shared, tracked).await? {
+                if maybe_applied && let Some(revision) = find_applied_revision(shared, tracked).await? {
                     return Ok(Ok(revision));
                 }
                 return Ok(Err(fresh));
@@ -276,24 +276,24 @@ async fn write(
             }
             Err(CallError::NotSent(reason)) => reason,
             Err(CallError::Unknown(reason)) => {
-                unknown = true;
+                maybe_applied = true;
                 reason
             }
         };
         if start.elapsed() >= WRITE_DEADLINE {
             let reason = format!("etcd at {}: {reason}", shared.endpoints.names());
-            return Err(if unknown { Error::TimedOut(reason) } else { Error::Unavailable(reason) });
+            return Err(if maybe_applied { Error::TimedOut(reason) } else { Error::Unavailable(reason) });
         }
         attempts += 1;
         if attempts % shared.endpoints.len() == 0 {
             backoff.wait().await;
         }
-        if unknown && only_creates {
+        if maybe_applied && only_creates {
             sent_after = raise_fence(shared, tracked).await?;
-            if let Some(revision) = applied_revision(shared, tracked).await? {
+            if let Some(revision) = find_applied_revision(shared, tracked).await? {
                 return Ok(Ok(revision));
             }
-            unknown = false;
+            maybe_applied = false;
         }
     }
 }

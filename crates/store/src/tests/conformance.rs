@@ -18,7 +18,7 @@ pub(crate) trait TestBackend: Send + Sync + Sized {
     /// Opens or creates the store. The previous handle must have been dropped.
     async fn open(&self) -> Arc<dyn Store>;
     /// Returns a new, empty location on the same kind of backend.
-    fn fresh(&self) -> Self;
+    fn create_empty(&self) -> Self;
 }
 
 pub(crate) fn put(key: &str, expect: Expect, value: &str) -> Op {
@@ -29,16 +29,16 @@ pub(crate) fn delete(key: &str, expect: Expect) -> Op {
     Op::Delete { key: key.into(), expect }
 }
 
-pub(crate) fn write(ops: Vec<Op>) -> Transaction {
+pub(crate) fn strict_transaction(ops: Vec<Op>) -> Transaction {
     Transaction { ops, relaxed: false }
 }
 
 pub(crate) async fn set(store: &dyn Store, key: &str, value: &str) -> Revision {
     let ops = vec![put(key, Expect::Anything, value)];
-    store.commit(write(ops)).await.unwrap().revision
+    store.commit(strict_transaction(ops)).await.unwrap().revision
 }
 
-pub(crate) async fn keys(
+pub(crate) async fn list_keys(
     store: &dyn Store,
     prefix: &str,
     revision: Option<Revision>,
@@ -47,12 +47,14 @@ pub(crate) async fn keys(
     Ok(page.entries.iter().map(|e| e.key.to_string()).collect())
 }
 
+/// Receives a batch and returns each change's key, revision, and whether the key still exists.
 pub(crate) async fn next_batch(watch: &mut Watch) -> Vec<(String, Revision, bool)> {
     let batch = watch.recv().await.unwrap().unwrap();
     let row = |change: &Change| (change.key.to_string(), change.revision, change.entry.is_some());
     batch.iter().map(row).collect()
 }
 
+/// Returns the requested and oldest revisions of a `Compacted` error, or panics.
 pub(crate) fn expect_compacted<T: std::fmt::Debug>(
     outcome: Result<T, Error>,
 ) -> (Revision, Revision) {
@@ -68,7 +70,7 @@ pub(crate) async fn run_all(backend: &impl TestBackend) {
     check_op_writes_nothing(backend).await;
     paginates_at_one_revision(backend).await;
     watch_replays_then_streams(backend).await;
-    replays_large_history_in_batches(&*backend.fresh().open().await).await;
+    replays_large_history_in_batches(&*backend.create_empty().open().await).await;
     compaction_discards_older_revisions(backend).await;
     reopening_preserves_state(backend).await;
     concurrent_writes_are_all_applied(backend).await;
@@ -76,7 +78,7 @@ pub(crate) async fn run_all(backend: &impl TestBackend) {
 }
 
 async fn usage_tracks_current_entries(backend: &impl TestBackend) {
-    let backend = backend.fresh();
+    let backend = backend.create_empty();
     let store = backend.open().await;
     let usage = async |store: &dyn Store| {
         // Usage is only as recent as the last read.
@@ -85,23 +87,23 @@ async fn usage_tracks_current_entries(backend: &impl TestBackend) {
     };
     assert_eq!(usage(&*store).await, (0, [0, 0]));
     set(&*store, "a/1", "x").await;
-    let one = usage(&*store).await.0;
-    assert!(one >= 4, "{one}");
+    let entry_bytes = usage(&*store).await.0;
+    assert!(entry_bytes >= 4, "{entry_bytes}");
     for (key, value) in [("a/1", "xxxx"), ("a/2", "x"), ("b/1", "x")] {
         set(&*store, key, value).await;
     }
-    assert_eq!(usage(&*store).await, (3 * one + 3, [2 * one + 3, one]));
+    assert_eq!(usage(&*store).await, (3 * entry_bytes + 3, [2 * entry_bytes + 3, entry_bytes]));
     assert_eq!(["a/1", "a/2", "a/3"].map(|key| store.size(key)), [4, 1, 0]);
     store
-        .commit(write(vec![delete("a/1", Expect::Anything), delete("b/1", Expect::Anything)]))
+        .commit(strict_transaction(vec![delete("a/1", Expect::Anything), delete("b/1", Expect::Anything)]))
         .await
         .unwrap();
-    assert_eq!(usage(&*store).await, (one, [one, 0]));
+    assert_eq!(usage(&*store).await, (entry_bytes, [entry_bytes, 0]));
     drop(store);
     let store = backend.open().await;
-    assert_eq!(usage(&*store).await, (one, [one, 0]));
+    assert_eq!(usage(&*store).await, (entry_bytes, [entry_bytes, 0]));
     set(&*store, "a/below/1", "x").await;
-    assert_eq!(usage(&*store).await, (2 * one + 6, [2 * one + 6, 0]));
+    assert_eq!(usage(&*store).await, (2 * entry_bytes + 6, [2 * entry_bytes + 6, 0]));
 }
 
 async fn checks_preconditions(backend: &impl TestBackend) {
@@ -147,11 +149,11 @@ async fn checks_preconditions(backend: &impl TestBackend) {
     ];
     for (name, ops, expected, revision) in rows {
         for is_relaxed in [false, true] {
-            let store = backend.fresh().open().await;
+            let store = backend.create_empty().open().await;
             let before = store.revision().await.unwrap() - 1;
             set(&*store, "a", "1").await;
             set(&*store, "gone", "1").await;
-            store.commit(write(vec![delete("gone", Expect::Revision(before + 3))])).await.unwrap();
+            store.commit(strict_transaction(vec![delete("gone", Expect::Revision(before + 3))])).await.unwrap();
             let ops = ops(Expect::Revision(before + 2), Expect::Revision(before + 3));
             let transaction = Transaction { ops: ops.clone(), relaxed: is_relaxed };
             let outcome = match store.commit(transaction).await {
@@ -164,7 +166,7 @@ async fn checks_preconditions(backend: &impl TestBackend) {
             };
             assert_eq!(outcome, expected.map_err(str::to_owned), "{name}");
             assert_eq!(store.revision().await.unwrap() - before, revision, "{name}");
-            let b_exists = keys(&*store, "b", None).await.unwrap() == ["b"];
+            let b_exists = list_keys(&*store, "b", None).await.unwrap() == ["b"];
             let b_written = expected.is_ok()
                 && ops.iter().any(|op| matches!(op, Op::Put { key, .. } if &**key == "b"));
             assert_eq!(b_exists, b_written, "{name}");
@@ -173,10 +175,10 @@ async fn checks_preconditions(backend: &impl TestBackend) {
 }
 
 async fn check_op_writes_nothing(backend: &impl TestBackend) {
-    let store = backend.fresh().open().await;
+    let store = backend.create_empty().open().await;
     let seen = set(&*store, "a", "1").await;
     let guarded = |key| {
-        write(vec![
+        strict_transaction(vec![
             put(key, Expect::Absent, "1"),
             Op::Check { key: "a".into(), expect: Expect::Revision(seen) },
         ])
@@ -188,20 +190,20 @@ async fn check_op_writes_nothing(backend: &impl TestBackend) {
     assert!(
         matches!(store.commit(guarded("c")).await, Err(Error::Conflict { key, .. }) if &*key == "a")
     );
-    assert_eq!(keys(&*store, "", None).await.unwrap(), ["a", "b"]);
+    assert_eq!(list_keys(&*store, "", None).await.unwrap(), ["a", "b"]);
 }
 
 async fn rejects_duplicate_keys(backend: &impl TestBackend) {
-    let store = backend.fresh().open().await;
+    let store = backend.create_empty().open().await;
     let before = store.revision().await.unwrap();
     let ops = vec![put("a", Expect::Anything, "1"), delete("a", Expect::Anything)];
-    let error = store.commit(write(ops)).await.unwrap_err();
+    let error = store.commit(strict_transaction(ops)).await.unwrap_err();
     assert!(error.to_string().contains("duplicate key a"), "{error}");
     assert_eq!(store.revision().await.unwrap(), before);
 }
 
 async fn paginates_at_one_revision(backend: &impl TestBackend) {
-    let store = backend.fresh().open().await;
+    let store = backend.create_empty().open().await;
     let initial = store.revision().await.unwrap();
     for key in ["p/1", "p/2", "p/3", "p/4", "q/1", "o/9"] {
         set(&*store, key, "x").await;
@@ -211,7 +213,7 @@ async fn paginates_at_one_revision(backend: &impl TestBackend) {
     assert_eq!(first.next.as_deref(), Some("p/3"));
     // Between the pages, delete the next key, add one and update one.
     store
-        .commit(write(vec![
+        .commit(strict_transaction(vec![
             delete("p/3", Expect::Anything),
             put("p/35", Expect::Absent, "new"),
             put("p/4", Expect::Anything, "changed"),
@@ -223,22 +225,22 @@ async fn paginates_at_one_revision(backend: &impl TestBackend) {
     assert_eq!(names, ["p/3", "p/4"]);
     assert_eq!(second.entries[1].value, "x");
     assert_eq!((second.remaining, second.next), (0, None));
-    assert_eq!(keys(&*store, "p/", None).await.unwrap(), ["p/1", "p/2", "p/35", "p/4"]);
+    assert_eq!(list_keys(&*store, "p/", None).await.unwrap(), ["p/1", "p/2", "p/35", "p/4"]);
     // A start key before the prefix returns everything, and one after it returns nothing.
-    let from = async |start| store.list("p/", Some(start), 0, None).await.unwrap().entries.len();
-    assert_eq!((from("a").await, from("z").await), (4, 0));
+    let count_from = async |start| store.list("p/", Some(start), 0, None).await.unwrap().entries.len();
+    assert_eq!((count_from("a").await, count_from("z").await), (4, 0));
     assert_eq!(
-        expect_compacted(keys(&*store, "", Some(initial - 1)).await),
+        expect_compacted(list_keys(&*store, "", Some(initial - 1)).await),
         (initial - 1, initial)
     );
     assert_eq!(
-        expect_compacted(keys(&*store, "", Some(initial + 8)).await),
+        expect_compacted(list_keys(&*store, "", Some(initial + 8)).await),
         (initial + 8, initial)
     );
 }
 
 async fn watch_replays_then_streams(backend: &impl TestBackend) {
-    let store = backend.fresh().open().await;
+    let store = backend.create_empty().open().await;
     let before = store.revision().await.unwrap() - 1;
     set(&*store, "a/1", "x").await;
     set(&*store, "b/1", "x").await;
@@ -247,7 +249,7 @@ async fn watch_replays_then_streams(backend: &impl TestBackend) {
     assert_eq!(next_batch(&mut watch).await, [("a/1".to_owned(), before + 4, true)]);
     set(&*store, "b/1", "y").await;
     store
-        .commit(write(vec![delete("a/1", Expect::Anything), put("a/2", Expect::Absent, "x")]))
+        .commit(strict_transaction(vec![delete("a/1", Expect::Anything), put("a/2", Expect::Absent, "x")]))
         .await
         .unwrap();
     let batch = watch.recv().await.unwrap().unwrap();
@@ -266,7 +268,7 @@ pub(crate) async fn replays_large_history_in_batches(store: &dyn Store) {
     for name in ["a", "b", "c"] {
         let ops =
             (0..2).map(|half| put(&format!("{name}{half}"), Expect::Absent, &large)).collect();
-        store.commit(write(ops)).await.unwrap();
+        store.commit(strict_transaction(ops)).await.unwrap();
     }
     // With etcd, a read ensures that the writes have reached the cached history.
     store.revision().await.unwrap();
@@ -280,14 +282,14 @@ pub(crate) async fn replays_large_history_in_batches(store: &dyn Store) {
 }
 
 async fn compaction_discards_older_revisions(backend: &impl TestBackend) {
-    let backend = backend.fresh();
+    let backend = backend.create_empty();
     let mut store = backend.open().await;
     let before = store.revision().await.unwrap() - 1;
     for value in ["1", "2", "3"] {
         set(&*store, "a", value).await;
     }
     set(&*store, "b", "1").await;
-    store.commit(write(vec![delete("b", Expect::Anything)])).await.unwrap();
+    store.commit(strict_transaction(vec![delete("b", Expect::Anything)])).await.unwrap();
     store.compact(before + 4).await.unwrap();
     for reopened in [false, true] {
         if reopened {
@@ -296,11 +298,11 @@ async fn compaction_discards_older_revisions(backend: &impl TestBackend) {
         }
         assert_eq!(store.revision().await.unwrap(), before + 6);
         assert_eq!(
-            expect_compacted(keys(&*store, "", Some(before + 3)).await),
+            expect_compacted(list_keys(&*store, "", Some(before + 3)).await),
             (before + 3, before + 4)
         );
         assert_eq!(expect_compacted(store.watch("", before + 3).await), (before + 3, before + 4));
-        assert_eq!(keys(&*store, "", Some(before + 5)).await.unwrap(), ["a", "b"]);
+        assert_eq!(list_keys(&*store, "", Some(before + 5)).await.unwrap(), ["a", "b"]);
         let mut watch = store.watch("", before + 4).await.unwrap();
         assert_eq!(
             next_batch(&mut watch).await,
@@ -317,7 +319,7 @@ async fn compaction_discards_older_revisions(backend: &impl TestBackend) {
 }
 
 async fn reopening_preserves_state(backend: &impl TestBackend) {
-    let backend = backend.fresh();
+    let backend = backend.create_empty();
     let store = backend.open().await;
     let created = set(&*store, "a", "1").await;
     set(&*store, "a", "2").await;
@@ -335,7 +337,7 @@ async fn reopening_preserves_state(backend: &impl TestBackend) {
 }
 
 async fn concurrent_writes_are_all_applied(backend: &impl TestBackend) {
-    let store = backend.fresh().open().await;
+    let store = backend.create_empty().open().await;
     let initial = store.revision().await.unwrap();
     let mut watch = store.watch("", initial).await.unwrap();
     let writers: Vec<_> = (0..64)

@@ -18,7 +18,7 @@ const KEYS: [&str; 6] = ["a", "a/1", "a/2", "b/1", "b/2", "c"];
 const PREFIXES: [&str; 4] = ["", "a", "a/", "b/"];
 
 #[derive(Debug, Clone)]
-pub(crate) enum Step {
+pub(crate) enum ModelStep {
     Commit {
         ops: Vec<Op>,
         relaxed: bool,
@@ -44,24 +44,24 @@ fn op() -> impl Strategy<Value = Op> {
     })
 }
 
-fn step() -> impl Strategy<Value = Step> {
+fn step() -> impl Strategy<Value = ModelStep> {
     let ops = prop::collection::vec(op(), 0..4).prop_map(|mut ops| {
         let mut keys = std::collections::BTreeSet::new();
         ops.retain(|op| keys.insert(op.key().clone()));
         ops
     });
     prop_oneof![
-        20 => (ops, any::<bool>()).prop_map(|(ops, relaxed)| Step::Commit { ops, relaxed }),
-        1 => (0u64..120).prop_map(Step::Compact),
-        1 => Just(Step::Reopen),
+        20 => (ops, any::<bool>()).prop_map(|(ops, relaxed)| ModelStep::Commit { ops, relaxed }),
+        1 => (0u64..120).prop_map(ModelStep::Compact),
+        1 => Just(ModelStep::Reopen),
     ]
 }
 
-type State = BTreeMap<Arc<str>, Entry>;
+type ModelState = BTreeMap<Arc<str>, Entry>;
 
 /// The state at every revision, and every change.
 struct Model {
-    states: BTreeMap<Revision, State>,
+    states: BTreeMap<Revision, ModelState>,
     changes: Vec<Change>,
     compacted: Revision,
     /// The store's initial revision.
@@ -73,7 +73,7 @@ impl Model {
         *self.states.last_key_value().unwrap().0
     }
 
-    fn current(&self) -> &State {
+    fn current(&self) -> &ModelState {
         self.states.last_key_value().unwrap().1
     }
 
@@ -82,7 +82,7 @@ impl Model {
         let before = self.current().clone();
         let mut after = before.clone();
         let mut changes = Vec::new();
-        let mut equal = true;
+        let mut is_no_op = true;
         for op in ops {
             let previous = before.get(op.key());
             let met = match op.expect() {
@@ -104,7 +104,7 @@ impl Model {
                 Op::Delete { .. } => None,
                 Op::Check { .. } => continue,
             };
-            equal &= previous.map(|e| &e.value) == entry.as_ref().map(|e| &e.value);
+            is_no_op &= previous.map(|e| &e.value) == entry.as_ref().map(|e| &e.value);
             match &entry {
                 Some(entry) => after.insert(op.key().clone(), entry.clone()),
                 None => after.remove(op.key()),
@@ -114,7 +114,7 @@ impl Model {
                 changes.push(Change { key, revision, entry, previous });
             }
         }
-        if equal {
+        if is_no_op {
             let newest = ops.iter().filter_map(|op| before.get(op.key()));
             return Ok(newest.map(|e| e.mod_revision).max().unwrap_or(revision - 1));
         }
@@ -128,7 +128,7 @@ fn is_compacted<T>(outcome: &Result<T, Error>) -> bool {
     matches!(outcome, Err(Error::Compacted { .. }))
 }
 
-async fn compare(store: &dyn Store, model: &Model) {
+async fn assert_matches_model(store: &dyn Store, model: &Model) {
     assert_eq!(store.revision().await.unwrap(), model.revision());
     for key in KEYS {
         let (entry, revision) = store.get(key).await.unwrap();
@@ -192,22 +192,22 @@ fn drain(watch: &mut Watch, seen: &mut Vec<Change>) {
 
 /// Rebases an operation's expected revision, which assumes that the store starts at 1.
 fn shift_revisions(first: Revision, op: Op) -> Op {
-    let shifted = |expect| match expect {
+    let shift = |expect| match expect {
         Expect::Revision(revision) => Expect::Revision(first - 1 + revision),
         other => other,
     };
     match op {
-        Op::Put { key, expect, value } => Op::Put { key, expect: shifted(expect), value },
-        Op::Delete { key, expect } => Op::Delete { key, expect: shifted(expect) },
-        Op::Check { key, expect } => Op::Check { key, expect: shifted(expect) },
+        Op::Put { key, expect, value } => Op::Put { key, expect: shift(expect), value },
+        Op::Delete { key, expect } => Op::Delete { key, expect: shift(expect) },
+        Op::Check { key, expect } => Op::Check { key, expect: shift(expect) },
     }
 }
 
-pub(crate) async fn run(backend: &impl TestBackend, steps: Vec<Step>) {
+pub(crate) async fn run(backend: &impl TestBackend, steps: Vec<ModelStep>) {
     let mut store = backend.open().await;
     let first = store.revision().await.unwrap();
     let mut model = Model {
-        states: BTreeMap::from([(first, State::new())]),
+        states: BTreeMap::from([(first, ModelState::new())]),
         changes: Vec::new(),
         compacted: first,
         first,
@@ -216,7 +216,7 @@ pub(crate) async fn run(backend: &impl TestBackend, steps: Vec<Step>) {
     let mut seen = Vec::new();
     for step in steps {
         match step {
-            Step::Commit { ops, relaxed } => {
+            ModelStep::Commit { ops, relaxed } => {
                 let ops: Vec<Op> = ops.into_iter().map(|op| shift_revisions(first, op)).collect();
                 let outcome = store.commit(Transaction { ops: ops.clone(), relaxed }).await;
                 let outcome = match outcome {
@@ -229,12 +229,12 @@ pub(crate) async fn run(backend: &impl TestBackend, steps: Vec<Step>) {
                 };
                 assert_eq!(outcome, model.commit(&ops), "{ops:?}");
             }
-            Step::Compact(percent) => {
+            ModelStep::Compact(percent) => {
                 let revision = first - 1 + (model.revision() + 1 - first) * percent / 100;
                 store.compact(revision).await.unwrap();
                 model.compacted = model.compacted.max(revision.min(model.revision()));
             }
-            Step::Reopen => {
+            ModelStep::Reopen => {
                 assert_eq!(store.revision().await.unwrap(), model.revision());
                 drain(&mut watch, &mut seen);
                 drop(store);
@@ -244,11 +244,11 @@ pub(crate) async fn run(backend: &impl TestBackend, steps: Vec<Step>) {
         }
         drain(&mut watch, &mut seen);
     }
-    compare(&*store, &model).await;
+    assert_matches_model(&*store, &model).await;
     drain(&mut watch, &mut seen);
     assert_eq!(seen, model.changes);
 }
 
-pub(crate) fn steps() -> impl Strategy<Value = Vec<Step>> {
+pub(crate) fn steps() -> impl Strategy<Value = Vec<ModelStep>> {
     prop::collection::vec(step(), 1..40)
 }

@@ -43,15 +43,15 @@ pub struct SpdyStream {
 
 /// Serves a connection. The receiver yields each stream that the client opens.
 pub fn serve(socket: impl Socket) -> (Connection, mpsc::Receiver<SpdyStream>) {
-    let (wire, writes) = stream::write_channel();
+    let (write_queue, writes) = stream::write_channel();
     let (opened, streams) = mpsc::channel(STREAM_QUEUE_CAPACITY);
-    let peer = Peer {
-        wire: wire.clone(),
+    let frame_reader = FrameReader {
+        write_queue: write_queue.clone(),
         opened: Some(opened),
         last_stream_id: 0,
         streams: BTreeMap::new(),
     };
-    (start(socket, peer, wire, writes), streams)
+    (start(socket, frame_reader, write_queue, writes), streams)
 }
 
 /// Starts a client connection and opens one stream per header block, in order.
@@ -59,46 +59,46 @@ pub async fn connect(
     socket: impl Socket,
     stream_headers: Vec<Headers>,
 ) -> (Connection, Vec<SpdyStream>) {
-    let (wire, writes) = stream::write_channel();
-    let mut peer =
-        Peer { wire: wire.clone(), opened: None, last_stream_id: 0, streams: BTreeMap::new() };
+    let (write_queue, writes) = stream::write_channel();
+    let mut frame_reader =
+        FrameReader { write_queue: write_queue.clone(), opened: None, last_stream_id: 0, streams: BTreeMap::new() };
     let (ids, streams): (Vec<u32>, Vec<SpdyStream>) = (1..)
         .step_by(2)
         .zip(stream_headers)
-        .map(|(id, headers)| (id, peer.add(id, headers, false)))
+        .map(|(id, headers)| (id, frame_reader.add(id, headers, false)))
         .unzip();
-    let connection = start(socket, peer, wire.clone(), writes);
+    let connection = start(socket, frame_reader, write_queue.clone(), writes);
     for (id, stream) in ids.into_iter().zip(&streams) {
         // The reader detects a closed connection.
-        let _ = wire.send(WriteCommand::Open(id, stream.headers.clone())).await;
+        let _ = write_queue.send(WriteCommand::Open(id, stream.headers.clone())).await;
     }
     (connection, streams)
 }
 
 fn start(
     socket: impl Socket,
-    peer: Peer,
-    wire: mpsc::Sender<WriteCommand>,
+    frame_reader: FrameReader,
+    write_queue: mpsc::Sender<WriteCommand>,
     writes: mpsc::Receiver<WriteCommand>,
 ) -> Connection {
     let (read, write) = tokio::io::split(socket);
     let (closed_by_reader, closed) = watch::channel(false);
     let closed_by_writer = closed_by_reader.clone();
     let reader = tokio::spawn(async move {
-        peer.read(read).await;
+        frame_reader.read(read).await;
         closed_by_reader.send_replace(true);
     });
     let writer = tokio::spawn(async move {
-        if let Err(error) = write_all(write, writes).await {
+        if let Err(error) = write_frames(write, writes).await {
             tracing::debug!(%error, "failed to write to the SPDY peer");
             closed_by_writer.send_replace(true);
         }
     });
-    Connection::new(wire, reader, writer, closed)
+    Connection::new(write_queue, reader, writer, closed)
 }
 
-struct Peer {
-    wire: mpsc::Sender<WriteCommand>,
+struct FrameReader {
+    write_queue: mpsc::Sender<WriteCommand>,
     /// Delivers the streams that the peer opens. `None` on the client side.
     opened: Option<mpsc::Sender<SpdyStream>>,
     /// The highest stream ID accepted so far.
@@ -120,7 +120,7 @@ impl StreamState {
     }
 }
 
-impl Peer {
+impl FrameReader {
     async fn read(mut self, mut socket: impl AsyncRead + Unpin) {
         let mut decoder = Decoder::default();
         loop {
@@ -157,7 +157,7 @@ impl Peer {
                         // needed. Use an empty data frame, because this side would echo the reply
                         // to a ping.
                         if self.opened.is_some() {
-                            let _ = self.wire.try_send(WriteCommand::Data(stream, Bytes::new()));
+                            let _ = self.write_queue.try_send(WriteCommand::Data(stream, Bytes::new()));
                         }
                     }
                 }
@@ -177,7 +177,7 @@ impl Peer {
             }
             // This side never starts a ping, so every ping is a request.
             Frame::Ping(id) => {
-                let _ = self.wire.send(WriteCommand::PingReply(id)).await;
+                let _ = self.write_queue.send(WriteCommand::PingReply(id)).await;
             }
             Frame::SynReply { .. }
             | Frame::Headers { .. }
@@ -195,12 +195,12 @@ impl Peer {
             .clone()
             .filter(|_| !stream.is_multiple_of(2) && stream > self.last_stream_id && !full)
         else {
-            let _ = self.wire.send(WriteCommand::Reject(stream)).await;
+            let _ = self.write_queue.send(WriteCommand::Reject(stream)).await;
             return;
         };
         self.last_stream_id = stream;
         let added = self.add(stream, headers, last);
-        let _ = self.wire.send(WriteCommand::Accept(stream)).await;
+        let _ = self.write_queue.send(WriteCommand::Accept(stream)).await;
         let _ = opened.send(added).await;
     }
 
@@ -212,13 +212,13 @@ impl Peer {
         SpdyStream {
             headers,
             incoming,
-            outgoing: Outgoing::new(id, self.wire.clone()),
+            outgoing: Outgoing::new(id, self.write_queue.clone()),
             reset: was_reset,
         }
     }
 }
 
-async fn write_all(
+async fn write_frames(
     mut socket: impl AsyncWrite + Unpin,
     mut writes: mpsc::Receiver<WriteCommand>,
 ) -> std::io::Result<()> {

@@ -22,7 +22,8 @@ const GOAWAY: u16 = 7;
 const HEADERS: u16 = 8;
 const WINDOW_UPDATE: u16 = 9;
 
-/// A frame, or a part of a data frame.
+/// A frame, or a part of a data frame. `last` is the FIN flag: the sender has closed its side of
+/// the stream.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Frame {
     SynStream {
@@ -151,12 +152,12 @@ impl Decoder {
         last: bool,
         mut body: Bytes,
     ) -> Result<Option<Frame>, FrameError> {
-        let mut word =
+        let mut read_word =
             || if body.len() < 4 { Err(FrameError::Truncated(kind)) } else { Ok(body.get_u32()) };
         Ok(Some(match kind {
             SYN_STREAM => {
-                let stream = word()? & !CONTROL;
-                let _associated = word()?;
+                let stream = read_word()? & !CONTROL;
+                let _associated = read_word()?;
                 // Priority and credential slot.
                 if body.len() < 2 {
                     return Err(FrameError::Truncated(kind));
@@ -165,25 +166,25 @@ impl Decoder {
                 Frame::SynStream { stream, headers: self.inflater.decompress(&body)?, last }
             }
             SYN_REPLY => Frame::SynReply {
-                stream: word()? & !CONTROL,
+                stream: read_word()? & !CONTROL,
                 headers: self.inflater.decompress(&body)?,
                 last,
             },
             HEADERS => Frame::Headers {
-                stream: word()? & !CONTROL,
+                stream: read_word()? & !CONTROL,
                 headers: self.inflater.decompress(&body)?,
                 last,
             },
-            RST_STREAM => Frame::RstStream { stream: word()? & !CONTROL, status: word()? },
-            PING => Frame::Ping(word()?),
-            GOAWAY => Frame::GoAway { last_stream: word()? & !CONTROL, status: word()? },
+            RST_STREAM => Frame::RstStream { stream: read_word()? & !CONTROL, status: read_word()? },
+            PING => Frame::Ping(read_word()?),
+            GOAWAY => Frame::GoAway { last_stream: read_word()? & !CONTROL, status: read_word()? },
             WINDOW_UPDATE => {
-                Frame::WindowUpdate { stream: word()? & !CONTROL, delta: word()? & !CONTROL }
+                Frame::WindowUpdate { stream: read_word()? & !CONTROL, delta: read_word()? & !CONTROL }
             }
             SETTINGS => {
-                let count = word()?;
+                let count = read_word()?;
                 let entries: Result<Vec<_>, _> =
-                    (0..count).map(|_| Ok((word()? & 0x00ff_ffff, word()?))).collect();
+                    (0..count).map(|_| Ok((read_word()? & 0x00ff_ffff, read_word()?))).collect();
                 Frame::Settings(entries?)
             }
             _ => return Ok(None),
@@ -214,13 +215,13 @@ impl Encoder {
                 return;
             }
             Frame::SynStream { stream, headers, last } => {
-                (SYN_STREAM, *last, self.with_headers(&[*stream, 0], &[0, 0], headers))
+                (SYN_STREAM, *last, self.encode_body_with_headers(&[*stream, 0], &[0, 0], headers))
             }
             Frame::SynReply { stream, headers, last } => {
-                (SYN_REPLY, *last, self.with_headers(&[*stream], &[], headers))
+                (SYN_REPLY, *last, self.encode_body_with_headers(&[*stream], &[], headers))
             }
             Frame::Headers { stream, headers, last } => {
-                (HEADERS, *last, self.with_headers(&[*stream], &[], headers))
+                (HEADERS, *last, self.encode_body_with_headers(&[*stream], &[], headers))
             }
             Frame::RstStream { stream, status } => {
                 (RST_STREAM, false, encode_words(&[*stream, *status]))
@@ -245,7 +246,7 @@ impl Encoder {
         out.put_slice(&body);
     }
 
-    fn with_headers(&mut self, head: &[u32], extra: &[u8], headers: &Headers) -> Vec<u8> {
+    fn encode_body_with_headers(&mut self, head: &[u32], extra: &[u8], headers: &Headers) -> Vec<u8> {
         let mut body = encode_words(head);
         body.extend_from_slice(extra);
         body.extend(self.deflater.compress(headers));

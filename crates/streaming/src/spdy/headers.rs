@@ -14,7 +14,7 @@ const STEP_BYTES: usize = 1024;
 pub struct Headers(pub Vec<(String, String)>);
 
 impl Headers {
-    /// The value of a header, by its name in lower case.
+    /// Returns the value of a header. `name` must be in lower case.
     pub fn get(&self, name: &str) -> Option<&str> {
         self.0.iter().find(|(key, _)| key == name).map(|(_, value)| value.as_str())
     }

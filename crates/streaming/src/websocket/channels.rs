@@ -58,7 +58,7 @@ fn parse_message(message: Bytes, format: MessageFormat) -> ChannelMessage {
 /// A connection and its readable channels.
 pub(crate) struct Channels {
     pub(crate) connection: Connection,
-    pub(crate) wire: mpsc::Sender<WriteCommand>,
+    pub(crate) write_queue: mpsc::Sender<WriteCommand>,
     /// Receivers by channel number.
     pub(crate) incoming: BTreeMap<u8, Incoming>,
 }
@@ -71,7 +71,7 @@ pub(crate) fn serve(
     format: MessageFormat,
     status_channel: Option<u8>,
 ) -> Channels {
-    let (wire, writes) = stream::write_channel();
+    let (write_queue, writes) = stream::write_channel();
     let (closed_by_reader, closed) = watch::channel(false);
     let closed_by_writer = closed_by_reader.clone();
     let mut senders = BTreeMap::new();
@@ -82,7 +82,7 @@ pub(crate) fn serve(
         incoming.insert(*channel, receiver);
     }
     let (sink_sender, sink_receiver) = tokio::sync::oneshot::channel();
-    let pongs = wire.clone();
+    let pongs = write_queue.clone();
     let reader = tokio::spawn(async move {
         let (sink, mut messages) = super::open(socket).await.split();
         let _ = sink_sender.send(sink);
@@ -119,13 +119,13 @@ pub(crate) fn serve(
     let writer = tokio::spawn(async move {
         let Ok(mut sink) = sink_receiver.await else { return };
         if let Err(error) =
-            write_all(&mut sink, writes, format.base64, status_channel.map(u32::from)).await
+            write_messages(&mut sink, writes, format.base64, status_channel.map(u32::from)).await
         {
             tracing::debug!(%error, "failed to write to the WebSocket client");
             closed_by_writer.send_replace(true);
         }
     });
-    Channels { connection: Connection::new(wire.clone(), reader, writer, closed), wire, incoming }
+    Channels { connection: Connection::new(write_queue.clone(), reader, writer, closed), write_queue, incoming }
 }
 
 /// Forwards a message in chunks, so that the queue cannot hold several large messages. Sends pongs
@@ -159,7 +159,7 @@ async fn forward_input(
     }
 }
 
-async fn write_all<K>(
+async fn write_messages<K>(
     sink: &mut K,
     mut writes: mpsc::Receiver<WriteCommand>,
     base64: bool,

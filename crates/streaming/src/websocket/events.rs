@@ -28,12 +28,12 @@ pub async fn send_bytes(
     chunks: impl Stream<Item = Option<Bytes>> + Send,
     base64: bool,
 ) {
-    let message = move |chunk: Bytes| {
+    let to_message = move |chunk: Bytes| {
         if base64 { Message::text(STANDARD.encode(chunk)) } else { Message::Binary(chunk) }
     };
     send(
         socket,
-        stream::iter([Some(Bytes::new())]).chain(chunks).map(move |chunk| chunk.map(message)),
+        stream::iter([Some(Bytes::new())]).chain(chunks).map(move |chunk| chunk.map(to_message)),
     )
     .await;
 }

@@ -58,9 +58,9 @@ mod tests {
 
     /// Records each write separately.
     #[derive(Default)]
-    struct Writes(Vec<Vec<u8>>);
+    struct RecordingWriter(Vec<Vec<u8>>);
 
-    impl AsyncWrite for Writes {
+    impl AsyncWrite for RecordingWriter {
         fn poll_write(
             mut self: Pin<&mut Self>,
             _: &mut Context<'_>,
@@ -83,15 +83,15 @@ mod tests {
     async fn writes_each_frame_separately() {
         let long = [&[0x82, 126, 1, 0][..], &[7; 256]].concat();
         let frames: [&[u8]; 4] = [&[0x82, 2, 1, b'a'], &[0x82, 0], &long, &[0x88, 2, 3, 232]];
-        let all = frames.concat();
-        let mut writes = Writes::default();
-        copy_frames(&all[..], &mut writes).await.unwrap();
+        let input = frames.concat();
+        let mut writes = RecordingWriter::default();
+        copy_frames(&input[..], &mut writes).await.unwrap();
         assert_eq!(writes.0, frames);
         // Frames are neither lost nor merged, wherever the input is split.
-        for cut in 1..all.len() {
-            let mut writes = Writes::default();
-            copy_frames(all[..cut].chain(&all[cut..]), &mut writes).await.unwrap();
-            assert_eq!(writes.0.concat(), all, "cut at {cut}");
+        for cut in 1..input.len() {
+            let mut writes = RecordingWriter::default();
+            copy_frames(input[..cut].chain(&input[cut..]), &mut writes).await.unwrap();
+            assert_eq!(writes.0.concat(), input, "cut at {cut}");
             assert!(writes.0.len() >= frames.len());
         }
     }

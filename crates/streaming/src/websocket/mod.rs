@@ -14,7 +14,7 @@ use tokio_tungstenite::{
     WebSocketStream,
     tungstenite::protocol::{Role, WebSocketConfig},
 };
-pub(crate) use tunnel::tunnel;
+pub(crate) use tunnel::start_tunnel;
 
 use crate::{Socket, limits::MAX_MESSAGE_BYTES};
 

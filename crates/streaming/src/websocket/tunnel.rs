@@ -14,7 +14,7 @@ use crate::{
 };
 
 /// Starts a tunnel that closes when either side does.
-pub(crate) fn tunnel(socket: impl Socket) -> DuplexStream {
+pub(crate) fn start_tunnel(socket: impl Socket) -> DuplexStream {
     let (local, remote) = tokio::io::duplex(TUNNEL_BYTES);
     tokio::spawn(async move {
         let (mut sink, mut messages) = super::open(socket).await.split();

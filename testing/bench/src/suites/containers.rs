@@ -14,14 +14,15 @@ use std::{
 
 use serde_json::{Value, json};
 
-use crate::{fixture, report::Row, usage};
+use crate::{fixture, report::ReportRow, usage};
 
 /// The number of concurrent containers or processes for every system.
 const CONCURRENCY: usize = 8;
 
-pub fn run() -> Vec<Row> {
+/// Measures the start rate of each system and returns the rates and their ratios.
+pub fn run() -> Vec<ReportRow> {
     let (rounds, containers) =
-        (super::env_setting("BENCH_ROUNDS", 5), super::env_setting("BENCH_CONTAINERS", 1000));
+        (super::read_env_setting("BENCH_ROUNDS", 5), super::read_env_setting("BENCH_CONTAINERS", 1000));
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     let data_dir = super::create_data_dir();
     let server = super::start_server(data_dir.path(), &[]);
@@ -29,7 +30,7 @@ pub fn run() -> Vec<Row> {
     let directory = tempfile::tempdir().unwrap();
     let bundle = create_bundle(directory.path());
     let containerd = Containerd::start(directory.path());
-    let row = |name: &str| Row::new(name, "/s", Vec::new());
+    let row = |name: &str| ReportRow::new(name, "/s", Vec::new());
     let mut piecework = row("containers of one Job");
     let mut runc = row("`runc run`");
     let mut ctr = row("`ctr run`");
@@ -43,10 +44,10 @@ pub fn run() -> Vec<Row> {
     if fixture::has_kubernetes() {
         scripts.push((row("Kubernetes with containerd"), "kubernetes", 48));
     }
-    let mut load = Row::load_average();
+    let mut load = ReportRow::load_average();
     for round in 0..rounds {
-        load.values.push(usage::load_average());
-        let manifest = super::manifest(&format!("many-{round}"), containers, CONCURRENCY, "true");
+        load.values.push(usage::read_load_average());
+        let manifest = super::build_job_manifest(&format!("many-{round}"), containers, CONCURRENCY, "true");
         piecework
             .values
             .push(containers as f64 / runtime.block_on(super::time_job(&jobs, manifest, async {})));
@@ -55,7 +56,7 @@ pub fn run() -> Vec<Row> {
         ctr.values.push(
             100.0
                 / time_commands(100, |number| {
-                    containerd.command(&bundle.join("rootfs"), round, number)
+                    containerd.build_run_command(&bundle.join("rootfs"), round, number)
                 }),
         );
         for (row, script, count) in &mut scripts {
@@ -66,8 +67,8 @@ pub fn run() -> Vec<Row> {
             piecework.values[round], runc.values[round]
         );
     }
-    let scripted: Vec<Row> = scripts.into_iter().map(|(row, ..)| row).collect();
-    let mut rows: Vec<Row> = [&runc, &ctr]
+    let scripted: Vec<ReportRow> = scripts.into_iter().map(|(row, ..)| row).collect();
+    let mut rows: Vec<ReportRow> = [&runc, &ctr]
         .into_iter()
         .chain(&scripted)
         .map(|baseline| piecework.ratio_to(baseline))
@@ -119,7 +120,7 @@ fn time_commands(count: usize, command: impl Fn(usize) -> Command + Sync) -> f64
     start.elapsed().as_secs_f64()
 }
 
-/// An OCI bundle of the same busybox, with runc's default spec but no terminal.
+/// Creates an OCI bundle for busybox, with runc's default spec but no terminal.
 fn create_bundle(directory: &Path) -> PathBuf {
     let bundle = directory.join("bundle");
     let root = bundle.join("rootfs");
@@ -179,7 +180,7 @@ impl Containerd {
         Containerd { process, address }
     }
 
-    fn command(&self, root: &Path, round: usize, number: usize) -> Command {
+    fn build_run_command(&self, root: &Path, round: usize, number: usize) -> Command {
         let mut command = Command::new("ctr");
         let id = format!("piecework-bench-{}-{round}-{number}", std::process::id());
         command

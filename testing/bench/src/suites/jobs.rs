@@ -2,10 +2,10 @@
 //!
 //! Each workload gets its own process, so that its peak RSS is independent of the others.
 
-use crate::{report::Row, usage};
+use crate::{report::ReportRow, usage};
 
 /// One round of these takes about three minutes.
-const SHORT: [&[&str]; 6] = [
+const SHORT_WORKLOADS: [&[&str]; 6] = [
     &["job", "--completions=10000"],
     &["job", "--completions=100000"],
     &["job", "--completions=10000", "--quota"],
@@ -14,7 +14,7 @@ const SHORT: [&[&str]; 6] = [
     &["job", "--completions=1000", "--parallelism=8", "--behind=5000"],
 ];
 /// One round of these takes about 45 minutes, so `BENCH_LONG_ROUNDS` sets their count separately.
-const LONG: [&[&str]; 11] = [
+const LONG_WORKLOADS: [&[&str]; 11] = [
     &["job", "--completions=1000000"],
     &["footprint", "--jobs=100000", "--nodes=1"],
     &["overload"],
@@ -37,14 +37,15 @@ const LONG: [&[&str]; 11] = [
     ],
 ];
 
-pub fn run() -> Vec<Row> {
-    let rounds = super::env_setting("BENCH_ROUNDS", 5);
-    let short = (0..rounds).flat_map(|_| SHORT);
-    let long = (0..super::env_setting("BENCH_LONG_ROUNDS", rounds)).flat_map(|_| LONG);
-    let (mut rows, mut load) = (Vec::<Row>::new(), Row::load_average());
+/// Runs every workload and returns the results, with the ratios of large to small Jobs.
+pub fn run() -> Vec<ReportRow> {
+    let rounds = super::read_env_setting("BENCH_ROUNDS", 5);
+    let short = (0..rounds).flat_map(|_| SHORT_WORKLOADS);
+    let long = (0..super::read_env_setting("BENCH_LONG_ROUNDS", rounds)).flat_map(|_| LONG_WORKLOADS);
+    let (mut rows, mut load) = (Vec::<ReportRow>::new(), ReportRow::load_average());
     for arguments in short.chain(long) {
-        load.values.push(usage::load_average());
-        println!("piecework-bench {}, at load {}", arguments.join(" "), usage::load_average());
+        load.values.push(usage::read_load_average());
+        println!("piecework-bench {}, at load {}", arguments.join(" "), usage::read_load_average());
         for row in super::run_workload(arguments) {
             // Print immediately, so that a later failure does not lose an hour of results.
             println!("    {}: {:.2?} {}", row.name, row.values, row.unit);

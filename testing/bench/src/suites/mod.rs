@@ -29,10 +29,11 @@ use tempfile::TempDir;
 use crate::{
     cli::BenchOptions,
     fixture,
-    report::{Report, Row},
-    server::{Server, find_binary},
+    report::{BenchReport, ReportRow},
+    server::{ServerProcess, find_binary},
 };
 
+/// A fixed set of benchmarks.
 #[derive(Debug, Clone, Copy, ValueEnum)]
 pub enum Suite {
     /// Startup time, Job latency and idle usage of one server (needs root).
@@ -72,7 +73,7 @@ pub fn run(suite: Suite, options: &BenchOptions) -> anyhow::Result<()> {
         Suite::Kubernetes => ("kubernetes", kubernetes::run()),
         Suite::Jobs => ("jobs", jobs::run()),
     };
-    let report = Report { rows };
+    let report = BenchReport { rows };
     report.print();
     let directory = fixture::repository().join("target/bench");
     fs::create_dir_all(&directory)?;
@@ -96,16 +97,16 @@ fn create_data_dir() -> TempDir {
     data_dir
 }
 
-fn start_server(data_dir: &Path, flags: &[&str]) -> Server {
-    Server::start(&find_binary().unwrap(), data_dir, flags).unwrap()
+fn start_server(data_dir: &Path, flags: &[&str]) -> ServerProcess {
+    ServerProcess::start(&find_binary().unwrap(), data_dir, flags).unwrap()
 }
 
-async fn connect(server: &Server) -> Api<Job> {
-    Api::default_namespaced(server.client().await.unwrap())
+async fn connect(server: &ServerProcess) -> Api<Job> {
+    Api::default_namespaced(server.connect().await.unwrap())
 }
 
-/// A Job of busybox containers.
-fn manifest(name: &str, completions: usize, parallelism: usize, program: &str) -> Value {
+/// Builds a Job whose busybox containers run `program`.
+fn build_job_manifest(name: &str, completions: usize, parallelism: usize, program: &str) -> Value {
     json!({
         "apiVersion": "batch/v1",
         "kind": "Job",
@@ -156,17 +157,17 @@ async fn time_job(jobs: &Api<Job>, manifest: Value, inspect: impl Future<Output 
 }
 
 /// Reads a number from the environment.
-fn env_setting(name: &str, default: usize) -> usize {
+fn read_env_setting(name: &str, default: usize) -> usize {
     std::env::var(name).map_or(default, |text| text.parse().unwrap())
 }
 
 /// Runs `piecework-bench` in a child process and returns its results.
-fn run_workload(arguments: &[&str]) -> Vec<Row> {
+fn run_workload(arguments: &[&str]) -> Vec<ReportRow> {
     let results_file = tempfile::NamedTempFile::new().unwrap();
     let mut command = Command::new(std::env::current_exe().unwrap());
     command.args(arguments).arg("--json").arg(results_file.path()).stdout(Stdio::null());
     // Capture stderr, which is noisy under load, for example about dropped Events.
     let output = command.output().unwrap();
     assert!(output.status.success(), "{command:?}: {}", fixture::text(&output));
-    serde_json::from_slice::<Report>(&fs::read(results_file).unwrap()).unwrap().rows
+    serde_json::from_slice::<BenchReport>(&fs::read(results_file).unwrap()).unwrap().rows
 }

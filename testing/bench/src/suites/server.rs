@@ -16,7 +16,7 @@ use k8s_openapi::api::{
 };
 use kube::{Api, api::LogParams};
 
-use crate::{fixture, report::Row, server::find_binary, usage};
+use crate::{fixture, report::ReportRow, server::find_binary, usage};
 
 const STARTS: usize = 10;
 /// The number of servers, each one round of latency and idle measurements.
@@ -28,14 +28,15 @@ const IDLE_WINDOW: Duration = Duration::from_secs(60);
 /// The number of stored objects in the restart benchmark.
 const OBJECTS: usize = 100_000;
 
-pub fn run() -> Vec<Row> {
+/// Runs the single-server benchmarks and returns their results.
+pub fn run() -> Vec<ReportRow> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-    let mut rows = vec![Row::new("server start to ready", "ms", time_server_starts())];
+    let mut rows = vec![ReportRow::new("server start to ready", "ms", time_server_starts())];
     // Idle servers do not disturb a busy one, so their measurement windows can overlap.
     let data_dirs = [(); SERVERS].map(|()| super::create_data_dir());
     let servers = data_dirs.each_ref().map(|data_dir| super::start_server(data_dir.path(), &[]));
     let processes = servers.each_ref().map(|server| server.pid());
-    let mut load = Row::load_average();
+    let mut load = ReportRow::load_average();
     let before = processes
         .map(|process| thread::spawn(move || measure_idle(process, "idle server, just started")));
     before
@@ -44,10 +45,10 @@ pub fn run() -> Vec<Row> {
         .for_each(|row| row.add_to(&mut rows));
     let mut after = Vec::new();
     for (server, process) in servers.iter().zip(processes) {
-        load.values.push(usage::load_average());
+        load.values.push(usage::read_load_average());
         let jobs = runtime.block_on(super::connect(server));
         let to_complete = |name: &str| {
-            runtime.block_on(super::time_job(&jobs, super::manifest(name, 1, 1, "true"), async {}))
+            runtime.block_on(super::time_job(&jobs, super::build_job_manifest(name, 1, 1, "true"), async {}))
         };
         let to_output = |name: &str| runtime.block_on(time_to_first_output(&jobs, name));
         let times = [
@@ -68,8 +69,8 @@ pub fn run() -> Vec<Row> {
         .flatten()
         .for_each(|row| row.add_to(&mut rows));
     drop(servers);
-    rows.push(Row::new("`piecework run` of a `true` Job, exec to exit", "ms", time_runs()));
-    rows.push(Row::new(
+    rows.push(ReportRow::new("`piecework run` of a `true` Job, exec to exit", "ms", time_runs()));
+    rows.push(ReportRow::new(
         format!("restart with {OBJECTS} objects of 2 KiB, to ready"),
         "ms",
         runtime.block_on(time_restarts()),
@@ -79,13 +80,13 @@ pub fn run() -> Vec<Row> {
 }
 
 /// Returns the median and p99 latency. `seconds` runs and times one Job with the given name.
-fn measure_latencies(label: &str, seconds: impl Fn(&str) -> f64) -> [Row; 2] {
+fn measure_latencies(label: &str, seconds: impl Fn(&str) -> f64) -> [ReportRow; 2] {
     let mut times: Vec<f64> =
         (0..JOBS + WARMUP_JOBS).map(|number| seconds(&format!("one-{number}")) * 1000.0).collect();
     times.drain(..WARMUP_JOBS);
     times.sort_by(f64::total_cmp);
     let (median, p99) = (times[times.len() / 2], times[times.len() * 99 / 100]);
-    [Row::new(label, "ms", vec![median]), Row::new(format!("{label}: p99"), "ms", vec![p99])]
+    [ReportRow::new(label, "ms", vec![median]), ReportRow::new(format!("{label}: p99"), "ms", vec![p99])]
 }
 
 /// Returns the seconds until a container's first log line, an upper bound on its start latency.
@@ -105,14 +106,14 @@ async fn time_to_first_output(jobs: &Api<Job>, name: &str) -> f64 {
         log =
             pods.logs(&pod, &LogParams { timestamps: true, ..LogParams::default() }).await.unwrap();
     };
-    super::time_job(jobs, super::manifest(name, 1, 1, "echo"), read).await;
+    super::time_job(jobs, super::build_job_manifest(name, 1, 1, "echo"), read).await;
     log.trim().parse::<Timestamp>().unwrap().duration_since(start).as_secs_f64()
 }
 
 fn time_runs() -> Vec<f64> {
     let (binary, data_dir) = (find_binary().unwrap(), super::create_data_dir());
     let file = data_dir.path().join("true.yaml");
-    fs::write(&file, super::manifest("one", 1, 1, "true").to_string()).unwrap();
+    fs::write(&file, super::build_job_manifest("one", 1, 1, "true").to_string()).unwrap();
     let run = |_| {
         let start = Instant::now();
         let output = Command::new(&binary)
@@ -140,10 +141,11 @@ async fn time_restarts() -> Vec<f64> {
     };
     stream::iter(0..OBJECTS).for_each_concurrent(64, &create).await;
     drop(server);
-    (0..STARTS).map(|_| start_to_ready(data_dir.path())).collect()
+    (0..STARTS).map(|_| time_server_start(data_dir.path())).collect()
 }
 
-fn start_to_ready(data: &Path) -> f64 {
+/// Returns the milliseconds from starting a server until it is ready.
+fn time_server_start(data: &Path) -> f64 {
     let start = Instant::now();
     let server = super::start_server(data, &[]);
     let time = start.elapsed().as_secs_f64() * 1000.0;
@@ -153,21 +155,21 @@ fn start_to_ready(data: &Path) -> f64 {
 
 fn time_server_starts() -> Vec<f64> {
     let directory = tempfile::tempdir().unwrap();
-    (0..STARTS).map(|round| start_to_ready(&directory.path().join(round.to_string()))).collect()
+    (0..STARTS).map(|round| time_server_start(&directory.path().join(round.to_string()))).collect()
 }
 
 /// Measures the memory and CPU usage of an idle server.
-fn measure_idle(process: u32, name: &str) -> [Row; 3] {
-    let before = usage::cpu_seconds(process);
+fn measure_idle(process: u32, name: &str) -> [ReportRow; 3] {
+    let before = usage::read_cpu_seconds(process);
     thread::sleep(IDLE_WINDOW);
-    let cpu = (usage::cpu_seconds(process) - before) / IDLE_WINDOW.as_secs_f64() * 100.0;
+    let cpu = (usage::read_cpu_seconds(process) - before) / IDLE_WINDOW.as_secs_f64() * 100.0;
     [
-        Row::new(format!("{name}: RSS"), "MiB", vec![usage::memory_mib(process, "VmRSS")]),
-        Row::new(
+        ReportRow::new(format!("{name}: RSS"), "MiB", vec![usage::read_memory_mib(process, "VmRSS")]),
+        ReportRow::new(
             format!("{name}: anonymous memory"),
             "MiB",
-            vec![usage::memory_mib(process, "RssAnon")],
+            vec![usage::read_memory_mib(process, "RssAnon")],
         ),
-        Row::new(format!("{name}: CPU"), "% of a core", vec![cpu]),
+        ReportRow::new(format!("{name}: CPU"), "% of a core", vec![cpu]),
     ]
 }

@@ -20,7 +20,7 @@ use piecework_store::{
 };
 use tonic::transport::{Certificate, Channel, ClientTlsConfig, Endpoint, Identity};
 
-use crate::{etcd_certificates, etcd_fixture, report::Row, usage};
+use crate::{etcd_certificates, etcd_fixture, report::ReportRow, usage};
 
 const ROUNDS: usize = 5;
 const WRITES: usize = 20_000;
@@ -28,16 +28,17 @@ const WRITERS: usize = 64;
 /// Bytes of each object's data.
 const BYTES: usize = 2048;
 
-pub fn run() -> Vec<Row> {
+/// Measures the write rate of each target and returns the rates and their ratios.
+pub fn run() -> Vec<ReportRow> {
     let runtime = tokio::runtime::Runtime::new().unwrap();
-    let row = |name: &str| Row::new(name, "writes/s", Vec::new());
+    let row = |name: &str| ReportRow::new(name, "writes/s", Vec::new());
     let mut api_server = row("through our API server, over TLS");
     let mut store = row("into our store alone");
     let mut etcd = row("into etcd, over gRPC without TLS");
     let mut etcd_with_tls = row("into etcd, over gRPC with TLS");
-    let mut load = Row::load_average();
+    let mut load = ReportRow::load_average();
     for _ in 0..ROUNDS {
-        load.values.push(usage::load_average());
+        load.values.push(usage::read_load_average());
         api_server.values.push(measure_api_server());
         store.values.push(runtime.block_on(measure_store()));
         etcd.values.push(runtime.block_on(measure_etcd(false)));
@@ -58,7 +59,7 @@ pub fn run() -> Vec<Row> {
 
 /// Returns a ConfigMap as the API server stores it. It is formatted directly, as in
 /// `piecework-bench writes`, because clients share the CPU with the system under test.
-fn object(number: usize) -> Vec<u8> {
+fn format_config_map(number: usize) -> Vec<u8> {
     const SERVER_FIELDS: &str = r#""namespace":"default","uid":"00000000-0000-4000-8000-000000000000","creationTimestamp":"2026-01-01T00:00:00Z""#;
     let data = "x".repeat(BYTES);
     format!(
@@ -87,7 +88,7 @@ async fn measure_store() -> f64 {
             let put = Op::Put {
                 key: format!("/core/configmaps/default/write-{number}").into(),
                 expect: Expect::Absent,
-                value: object(number).into(),
+                value: format_config_map(number).into(),
             };
             store.commit(Transaction { ops: vec![put], relaxed: false }).await.unwrap();
         }
@@ -111,7 +112,7 @@ async fn measure_etcd(tls: bool) -> f64 {
             let key = format!("/registry/configmaps/default/write-{number}").into_bytes();
             put(
                 channels[number % WRITERS].clone(),
-                PutRequest { key, value: object(number).into() },
+                PutRequest { key, value: format_config_map(number).into() },
             )
             .await
             .unwrap();

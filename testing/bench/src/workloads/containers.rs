@@ -31,6 +31,12 @@ use crate::{
 /// The time after which a single-container Job is considered unable to start.
 const START_DEADLINE_SECONDS: i64 = 60;
 
+/// Runs one round on a temporary control plane with a real node agent.
+///
+/// # Errors
+///
+/// Fails if the image cannot be pulled, the control plane or a Job fails, or the run is
+/// interrupted.
 pub async fn run(
     options: &ContainersOptions,
     work_dir: Option<&Path>,
@@ -39,13 +45,13 @@ pub async fn run(
     // Also handle SIGHUP, or containers would outlive this process when its terminal closes.
     let mut interrupts = pin!(stream::select(
         stream::once(signals::wait_for_shutdown(&mut interrupted)),
-        signals::interrupts()?
+        signals::listen_for_interrupts()?
     ));
     let data = data_dir::prepare(options.data_dir.clone())?;
-    let (images, host_image) = (data.join("images"), host::is_host_image(&options.image));
+    let (image_dir, host_image) = (data.join("images"), host::is_host_image(&options.image));
     let base = work_dir.unwrap_or(&data);
     ephemeral::collect_abandoned(base).await;
-    let store = ImageStore::open(&images)?;
+    let store = ImageStore::open(&image_dir)?;
     if !host_image && store.get(&options.image).await?.is_none() {
         tokio::select! {
             biased;
@@ -60,7 +66,7 @@ pub async fn run(
         piecework_controllers::Options::default(),
     );
     let mut control_plane =
-        ControlPlane::start(ControlPlaneConfig { images, agent: true, host_image, ..config })
+        ControlPlane::start(ControlPlaneConfig { image_dir, run_agent: true, host_image, ..config })
             .await?;
     let kubeconfig = control_plane.kubeconfig.clone();
     let measurements = tokio::select! {
@@ -79,8 +85,8 @@ async fn measure(
     options: &ContainersOptions,
 ) -> anyhow::Result<Vec<Measurement>> {
     let jobs: Api<Job> = Api::default_namespaced(load_client(kubeconfig).await?);
-    let single = |name: String| {
-        job(
+    let build_single_job = |name: String| {
+        build_job(
             &name,
             &options.image,
             &["true"],
@@ -89,16 +95,16 @@ async fn measure(
     };
     // Warm up: the first container also creates the bridge and the nftables rules.
     let hint = || format!("--image: does {} contain the `true` command?", options.image);
-    seconds_to_complete(&jobs, &single("first".into())?).await.with_context(hint)?;
+    time_job(&jobs, &build_single_job("first".into())?).await.with_context(hint)?;
     let mut latencies = Vec::new();
     for number in 0..options.single_jobs {
         latencies
-            .push(1000.0 * seconds_to_complete(&jobs, &single(format!("single-{number}"))?).await?);
+            .push(1000.0 * time_job(&jobs, &build_single_job(format!("single-{number}"))?).await?);
     }
     let mut label =
         format!("{} containers of one Job, {} at a time", options.containers, options.parallelism);
     if options.beside > 0 {
-        let sleepers = job(
+        let sleepers = build_job(
             "sleepers",
             &options.image,
             &["sleep", "1000000"],
@@ -107,13 +113,13 @@ async fn measure(
         wait_ready(&jobs, &sleepers, options.beside.into()).await.context("--beside")?;
         label += &format!(", with {} idle containers", options.beside);
     }
-    let many = job(
+    let many = build_job(
         "many",
         &options.image,
         &["true"],
         json!({"completions": options.containers, "parallelism": options.parallelism}),
     )?;
-    let rate = f64::from(options.containers) / seconds_to_complete(&jobs, &many).await?;
+    let rate = f64::from(options.containers) / time_job(&jobs, &many).await?;
     Ok(vec![
         Measurement::new(
             "single-container Job, create to Complete: median",
@@ -131,7 +137,7 @@ async fn measure(
 
 /// Builds a Job by adding a template to `spec`. It has no retries, so any Pod failure aborts the
 /// benchmark.
-fn job(
+fn build_job(
     name: &str,
     image: &str,
     command: &[&str],
@@ -148,7 +154,7 @@ fn job(
     Ok(serde_json::from_value(json!({"metadata": {"name": name}, "spec": spec}))?)
 }
 
-async fn seconds_to_complete(jobs: &Api<Job>, job: &Job) -> anyhow::Result<f64> {
+async fn time_job(jobs: &Api<Job>, job: &Job) -> anyhow::Result<f64> {
     let start = Instant::now();
     let created = jobs.create(&PostParams::default(), job).await?;
     wait_complete(jobs, created).await?;

@@ -16,7 +16,7 @@ use crate::{
     cli::JobsOptions,
     cluster::BenchCluster,
     report::Measurement,
-    usage::{own_cpu_time, own_memory_mib},
+    usage::{read_self_cpu_time, read_self_memory_mib},
 };
 
 /// The length of one idle measurement.
@@ -35,6 +35,11 @@ const PHASES: [(Duration, &str); 4] = [
 /// The number of Jobs deleted per request.
 const DELETE_BATCH_SIZE: u32 = 2000;
 
+/// Measures idle usage, runs and deletes the Jobs, and measures again in each of the `PHASES`.
+///
+/// # Errors
+///
+/// Fails if an API request or a Job fails.
 pub async fn run(
     cluster: &BenchCluster,
     options: &JobsOptions,
@@ -44,17 +49,17 @@ pub async fn run(
     let settled = IdleUsage::measure(WARMUP).await;
     let mut measurements = jobs::run_many_jobs(cluster, options).await?;
     let start = Instant::now();
-    delete_all(cluster.client().await?).await?;
+    delete_all(cluster.connect().await?).await?;
     measurements.push(Measurement::new(
         format!("{label}: until their Pods are gone"),
         start.elapsed().as_secs_f64(),
         "s",
     ));
-    measurements.extend(before.measurements(&label, "before the Jobs, server and simulated nodes"));
-    measurements.extend(settled.measurements(&label, "before the Jobs, warmed up"));
+    measurements.extend(before.to_measurements(&label, "before the Jobs, server and simulated nodes"));
+    measurements.extend(settled.to_measurements(&label, "before the Jobs, warmed up"));
     for (pause, phase) in PHASES {
         let after = IdleUsage::measure(pause).await;
-        measurements.extend(after.measurements(&label, phase));
+        measurements.extend(after.to_measurements(&label, phase));
         for (idle, baseline) in
             [(&before, "before the Jobs"), (&settled, "before the Jobs, warmed up")]
         {
@@ -70,7 +75,7 @@ pub async fn run(
             ));
         }
         measurements.extend(
-            cluster.store_mebibytes().map(|size| {
+            cluster.read_store_mib().map(|size| {
                 Measurement::new(format!("{label}: database size {phase}"), size, "MiB")
             }),
         );
@@ -90,17 +95,17 @@ struct IdleUsage {
 
 impl IdleUsage {
     async fn measure(pause: Duration) -> Self {
-        let before = own_cpu_time();
+        let before = read_self_cpu_time();
         sleep(pause).await;
-        let cpu_percent = own_cpu_time().saturating_sub(before).div_duration_f64(pause) * 100.0;
+        let cpu_percent = read_self_cpu_time().saturating_sub(before).div_duration_f64(pause) * 100.0;
         IdleUsage {
             cpu_percent,
-            memory: own_memory_mib("VmRSS"),
-            anonymous_memory: own_memory_mib("RssAnon"),
+            memory: read_self_memory_mib("VmRSS"),
+            anonymous_memory: read_self_memory_mib("RssAnon"),
         }
     }
 
-    fn measurements(&self, label: &str, phase: &str) -> [Measurement; 3] {
+    fn to_measurements(&self, label: &str, phase: &str) -> [Measurement; 3] {
         [
             Measurement::new(format!("{label}: RSS {phase}"), self.memory, "MiB"),
             Measurement::new(

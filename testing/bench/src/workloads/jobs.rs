@@ -22,14 +22,18 @@ use crate::{
     cli::{JobOptions, JobsOptions},
     cluster::{BenchCluster, IMAGE},
     report::Measurement,
-    usage::{own_cpu_time, own_memory_mib},
+    usage::{read_self_cpu_time, read_self_memory_mib},
 };
 
 /// The name prefix of the Jobs in `run_many_jobs`.
 const JOB_NAME_PREFIX: &str = "many-";
 
-/// Builds a Job for the simulated nodes.
-pub fn job(name: &str, completions: i32, parallelism: i32, mode: &str) -> anyhow::Result<Job> {
+/// Builds a Job for the simulated nodes. `mode` is its `completionMode`.
+///
+/// # Errors
+///
+/// Fails if the manifest does not deserialize as a Job.
+pub fn build_job(name: &str, completions: i32, parallelism: i32, mode: &str) -> anyhow::Result<Job> {
     Ok(serde_json::from_value(json!({
         "apiVersion": "batch/v1",
         "kind": "Job",
@@ -122,12 +126,12 @@ async fn watch_until_done(
 /// Creates a Job that matches no node, and waits until all its Pods are marked unschedulable.
 async fn create_unschedulable_pods(jobs: &Api<Job>, pods: u32) -> anyhow::Result<()> {
     let size = i32::try_from(pods).context("--behind: too many Pods")?;
-    let mut job = job("backlog", size, size, "NonIndexed")?;
+    let mut job = build_job("backlog", size, size, "NonIndexed")?;
     let template = job
         .spec
         .as_mut()
         .and_then(|spec| spec.template.spec.as_mut())
-        .expect("`job` sets a Pod template");
+        .expect("`build_job` sets a Pod template");
     template.node_selector = Some([("bench.piecework.dev/nowhere".into(), "true".into())].into());
     let mut version = jobs
         .create(&PostParams::default(), &job)
@@ -157,18 +161,22 @@ async fn create_unschedulable_pods(jobs: &Api<Job>, pods: u32) -> anyhow::Result
 }
 
 /// Measures one Indexed Job.
+///
+/// # Errors
+///
+/// Fails if a request or the Job fails, or if the Job reports the wrong number of succeeded Pods.
 pub async fn run_indexed_job(
     cluster: &BenchCluster,
     options: &JobOptions,
 ) -> anyhow::Result<Vec<Measurement>> {
-    let jobs: Api<Job> = Api::default_namespaced(cluster.client().await?);
-    let job = job("one", options.completions, options.parallelism, "Indexed")?;
+    let jobs: Api<Job> = Api::default_namespaced(cluster.connect().await?);
+    let job = build_job("one", options.completions, options.parallelism, "Indexed")?;
     if options.quota {
         let quota = json!({
             "metadata": {"name": "all"},
             "spec": {"hard": {"pods": options.completions.to_string()}},
         });
-        let quotas: Api<ResourceQuota> = Api::default_namespaced(cluster.client().await?);
+        let quotas: Api<ResourceQuota> = Api::default_namespaced(cluster.connect().await?);
         quotas.create(&PostParams::default(), &serde_json::from_value(quota)?).await?;
     }
     if let Some(pods) = options.behind.filter(|pods| *pods > 0) {
@@ -180,14 +188,14 @@ pub async fn run_indexed_job(
             largest_status.max(serde_json::to_vec(&job.status).map_or(0, |text| text.len()));
         if job.status.as_ref().and_then(|status| status.succeeded) >= Some(options.completions / 2)
         {
-            peak_halfway.get_or_insert_with(|| own_memory_mib("VmHWM"));
+            peak_halfway.get_or_insert_with(|| read_self_memory_mib("VmHWM"));
         }
         is_complete(job)
     };
-    let (start, used_before) = (Instant::now(), own_cpu_time());
+    let (start, cpu_time_before) = (Instant::now(), read_self_cpu_time());
     let created = jobs.create(&PostParams::default(), &job).await?;
     watch_job(&jobs, created, &mut observe).await?;
-    let (time, used) = (start.elapsed(), own_cpu_time().saturating_sub(used_before));
+    let (elapsed, cpu_time) = (start.elapsed(), read_self_cpu_time().saturating_sub(cpu_time_before));
     let status = jobs.get_status("one").await?.status.unwrap_or_default();
     if status.succeeded != Some(options.completions) {
         bail!(
@@ -206,10 +214,10 @@ pub async fn run_indexed_job(
         options.completions, options.parallelism
     );
     let mut measurements = vec![
-        Measurement::new(format!("{label}: create to Complete"), time.as_secs_f64(), "s"),
+        Measurement::new(format!("{label}: create to Complete"), elapsed.as_secs_f64(), "s"),
         Measurement::new(
             format!("{label}: rate"),
-            rate(f64::from(options.completions), time),
+            compute_rate(f64::from(options.completions), elapsed),
             "Pods/s",
         ),
         Measurement::new(format!("{label}: largest status"), largest_status as f64, "bytes"),
@@ -218,7 +226,7 @@ pub async fn run_indexed_job(
         measurements.extend([
             Measurement::new(
                 format!("{label}: CPU time per Pod"),
-                1000.0 / rate(f64::from(options.completions), used),
+                1000.0 / compute_rate(f64::from(options.completions), cpu_time),
                 "ms",
             ),
             Measurement::new(
@@ -228,12 +236,12 @@ pub async fn run_indexed_job(
             ),
             Measurement::new(
                 format!("{label}: peak RSS, server and simulated nodes"),
-                own_memory_mib("VmHWM"),
+                read_self_memory_mib("VmHWM"),
                 "MiB",
             ),
             Measurement::new(
                 format!("{label}: anonymous memory at the end"),
-                own_memory_mib("RssAnon"),
+                read_self_memory_mib("RssAnon"),
                 "MiB",
             ),
         ]);
@@ -242,11 +250,15 @@ pub async fn run_indexed_job(
 }
 
 /// Measures many single-Pod Jobs submitted by concurrent clients.
+///
+/// # Errors
+///
+/// Fails if a request, the watch or any Job fails.
 pub async fn run_many_jobs(
     cluster: &BenchCluster,
     options: &JobsOptions,
 ) -> anyhow::Result<Vec<Measurement>> {
-    let watch_api: Api<Job> = Api::default_namespaced(cluster.client().await?);
+    let watch_api: Api<Job> = Api::default_namespaced(cluster.connect().await?);
     let version =
         watch_api.list(&Default::default()).await?.metadata.resource_version.unwrap_or_default();
     let count = usize::try_from(options.jobs).context("too many Jobs")?;
@@ -255,20 +267,20 @@ pub async fn run_many_jobs(
         Ok(job.metadata.name.as_ref().is_some_and(|name| name.starts_with(JOB_NAME_PREFIX))
             && is_complete(job)?)
     };
-    let done =
+    let watch_task =
         tokio::spawn(
             async move { watch_until_done(&watch_api, version, count, &mut is_done).await },
         );
     let mut clients = JoinSet::new();
     for client in 0..options.clients {
-        let jobs: Api<Job> = Api::default_namespaced(cluster.client().await?);
+        let jobs: Api<Job> = Api::default_namespaced(cluster.connect().await?);
         let (total, step) =
             (options.jobs, usize::try_from(options.clients.max(1)).context("too many clients")?);
         clients.spawn(async move {
             for number in (client..total).step_by(step) {
                 jobs.create(
                     &PostParams::default(),
-                    &job(&format!("{JOB_NAME_PREFIX}{number}"), 1, 1, "NonIndexed")?,
+                    &build_job(&format!("{JOB_NAME_PREFIX}{number}"), 1, 1, "NonIndexed")?,
                 )
                 .await?;
             }
@@ -279,29 +291,29 @@ pub async fn run_many_jobs(
         client.context("a client task panicked")??;
     }
     let submitted = start.elapsed();
-    done.await.context("the watch task panicked")??;
-    let time = start.elapsed();
+    watch_task.await.context("the watch task panicked")??;
+    let elapsed = start.elapsed();
     let label = format!("{} Jobs of one Pod by {} clients", options.jobs, options.clients);
     let mut measurements = vec![
         Measurement::new(format!("{label}: all submitted"), submitted.as_secs_f64(), "s"),
-        Measurement::new(format!("{label}: all Complete"), time.as_secs_f64(), "s"),
-        Measurement::new(format!("{label}: rate"), rate(f64::from(options.jobs), time), "Jobs/s"),
+        Measurement::new(format!("{label}: all Complete"), elapsed.as_secs_f64(), "s"),
+        Measurement::new(format!("{label}: rate"), compute_rate(f64::from(options.jobs), elapsed), "Jobs/s"),
     ];
     if cluster.is_in_this_process() {
         measurements.push(Measurement::new(
             format!("{label}: peak RSS, server and simulated nodes"),
-            own_memory_mib("VmHWM"),
+            read_self_memory_mib("VmHWM"),
             "MiB",
         ));
         measurements.push(Measurement::new(
             format!("{label}: anonymous memory at the end"),
-            own_memory_mib("RssAnon"),
+            read_self_memory_mib("RssAnon"),
             "MiB",
         ));
     }
     Ok(measurements)
 }
 
-fn rate(count: f64, time: Duration) -> f64 {
+fn compute_rate(count: f64, time: Duration) -> f64 {
     count / time.as_secs_f64().max(f64::EPSILON)
 }

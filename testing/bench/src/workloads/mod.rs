@@ -16,7 +16,7 @@ use tokio::sync::watch;
 use crate::{
     cli::{BenchOptions, Workload},
     cluster::BenchCluster,
-    report::{Measurement, Report},
+    report::{Measurement, BenchReport},
 };
 
 /// Runs `workload` for the requested number of rounds and reports the results.
@@ -26,8 +26,8 @@ use crate::{
 /// Fails if a round fails or is interrupted, or if the results cannot be written.
 pub async fn run(workload: &Workload, options: &BenchOptions) -> anyhow::Result<()> {
     // Share one flag between rounds, so that a signal between them is not lost.
-    let interrupted = signals::shutdown()?;
-    let mut report = Report::default();
+    let interrupted = signals::listen_for_shutdown()?;
+    let mut report = BenchReport::default();
     for _ in 0..options.rounds.max(1) {
         report.add(run_round(workload, options, interrupted.clone()).await?);
     }

@@ -29,18 +29,18 @@ use serde::{Serialize, de::DeserializeOwned};
 use tokio::{task::JoinSet, time::Instant};
 use tower::ServiceBuilder;
 
-use super::jobs::{job, wait_complete};
+use super::jobs::{build_job, wait_complete};
 use crate::{
     cli::OverloadOptions,
     cluster::BenchCluster,
     report::{Measurement, quantile},
-    usage::own_memory_mib,
+    usage::read_self_memory_mib,
 };
 
 /// The namespace of the flood. The bystander uses a different one.
 const NAMESPACE: &str = "flood";
 /// Bytes of each ConfigMap's data.
-const BYTES: usize = 1024;
+const CONFIG_MAP_BYTES: usize = 1024;
 /// The number of ConfigMaps in a large list.
 const LIST_SIZE: usize = 10_000;
 /// The number of concurrent creates while populating that list.
@@ -48,10 +48,11 @@ const SETUP_CONCURRENCY: usize = 32;
 /// The interval between the bystander's reads.
 const READ_INTERVAL: Duration = Duration::from_millis(20);
 /// The number of environment variables in a large Job.
-const VARIABLES: usize = 10_000;
+const LARGE_JOB_VARIABLES: usize = 10_000;
 /// The number of volumes in a large Pod.
-const VOLUMES: usize = 1000;
+const LARGE_POD_VOLUMES: usize = 1000;
 
+/// The kind of request that the flooding clients send.
 #[derive(Debug, Clone, Copy, clap::ValueEnum)]
 pub enum Flood {
     /// Create ConfigMaps.
@@ -100,13 +101,19 @@ impl ResponseCounts {
     }
 }
 
+/// Runs the flood and the bystander for the configured time.
+///
+/// # Errors
+///
+/// Fails if a request fails other than by throttling, a node becomes unready, or an acknowledged
+/// object is missing.
 pub async fn run(
     bench_cluster: &BenchCluster,
     options: &OverloadOptions,
 ) -> anyhow::Result<Vec<Measurement>> {
     let bystander = build_client(bench_cluster, "bystander", options.http2).await?;
     prepare(bystander.clone(), options.flood).await?;
-    let before = own_memory_mib("VmRSS");
+    let baseline_rss = read_self_memory_mib("VmRSS");
     let deadline = Instant::now() + Duration::from_secs(options.seconds.into());
     let mut flood = JoinSet::new();
     for number in 0..options.clients {
@@ -114,35 +121,35 @@ pub async fn run(
         for stream in 0..options.requests {
             let (client, name) = (client.clone(), format!("flood-{number}-{stream}"));
             match options.flood {
-                Flood::ConfigMaps => flood.spawn(create(
+                Flood::ConfigMaps => flood.spawn(create_repeatedly(
                     Api::namespaced(client, NAMESPACE),
                     config_map(""),
                     name,
                     deadline,
                 )),
-                Flood::Jobs => flood.spawn(create(
+                Flood::Jobs => flood.spawn(create_repeatedly(
                     Api::namespaced(client, NAMESPACE),
-                    job("", 1, 1, "NonIndexed")?,
+                    build_job("", 1, 1, "NonIndexed")?,
                     name,
                     deadline,
                 )),
-                Flood::LargeJobs => flood.spawn(create(
+                Flood::LargeJobs => flood.spawn(create_repeatedly(
                     Api::namespaced(client, NAMESPACE),
                     large_job()?,
                     name,
                     deadline,
                 )),
                 Flood::Lists => {
-                    flood.spawn(read(client, ConfigMap::url_path(&(), Some(NAMESPACE)), deadline))
+                    flood.spawn(read_repeatedly(client, ConfigMap::url_path(&(), Some(NAMESPACE)), deadline))
                 }
                 Flood::UnreadLists => flood.spawn(list_without_reading(client, deadline)),
-                Flood::Reads => flood.spawn(read(
+                Flood::Reads => flood.spawn(read_repeatedly(
                     client,
                     format!("{}/{NAMESPACE}", Namespace::url_path(&(), None)),
                     deadline,
                 )),
                 Flood::Watches => flood.spawn(watch(client, deadline)),
-                Flood::LargePods => flood.spawn(create(
+                Flood::LargePods => flood.spawn(create_repeatedly(
                     Api::namespaced(client, NAMESPACE),
                     job_of_large_pods()?,
                     name,
@@ -154,15 +161,15 @@ pub async fn run(
     let (read_latencies, job_latencies, heartbeat_age) = tokio::join!(
         measure_reads(Api::all(bystander.clone()), deadline),
         measure_jobs(Api::default_namespaced(bystander.clone()), deadline),
-        max_heartbeat_age(Api::namespaced(bystander.clone(), "kube-node-lease"), deadline)
+        measure_max_heartbeat_age(Api::namespaced(bystander.clone(), "kube-node-lease"), deadline)
     );
     let (mut succeeded, mut throttled) = (0, 0);
     while let Some(task) = flood.join_next().await {
         let counts = task.context("a client task panicked")??;
         (succeeded, throttled) = (succeeded + counts.succeeded, throttled + counts.throttled);
     }
-    let peak = own_memory_mib("VmHWM");
-    let anonymous = own_memory_mib("RssAnon");
+    let peak_rss = read_self_memory_mib("VmHWM");
+    let anonymous = read_self_memory_mib("RssAnon");
     let (stored, kind) = match options.flood {
         Flood::ConfigMaps => (
             count_created(Api::<ConfigMap>::namespaced(bystander, NAMESPACE)).await?,
@@ -219,7 +226,7 @@ pub async fn run(
             heartbeat_age?,
             "s",
         ),
-        Measurement::new(format!("{label}: peak RSS growth"), peak - before, "MiB"),
+        Measurement::new(format!("{label}: peak RSS growth"), peak_rss - baseline_rss, "MiB"),
         Measurement::new(format!("{label}: anonymous memory at the end"), anonymous, "MiB"),
     ])
 }
@@ -255,7 +262,7 @@ async fn build_client(
 
 fn config_map(name: &str) -> ConfigMap {
     let mut map = ConfigMap {
-        data: Some(BTreeMap::from([("data".to_owned(), "x".repeat(BYTES))])),
+        data: Some(BTreeMap::from([("data".to_owned(), "x".repeat(CONFIG_MAP_BYTES))])),
         ..ConfigMap::default()
     };
     map.metadata.name = Some(name.to_owned());
@@ -263,12 +270,12 @@ fn config_map(name: &str) -> ConfigMap {
 }
 
 fn large_job() -> anyhow::Result<Job> {
-    let mut large = job("", 1, 1, "NonIndexed")?;
+    let mut large = build_job("", 1, 1, "NonIndexed")?;
     let spec = large.spec.as_mut().context("the Job has no spec")?;
     spec.suspend = Some(true);
     for container in spec.template.spec.iter_mut().flat_map(|pod| &mut pod.containers) {
         container.env = Some(
-            (0..VARIABLES)
+            (0..LARGE_JOB_VARIABLES)
                 .map(|number| EnvVar { name: format!("V{number}"), ..EnvVar::default() })
                 .collect(),
         );
@@ -277,7 +284,7 @@ fn large_job() -> anyhow::Result<Job> {
 }
 
 fn job_of_large_pods() -> anyhow::Result<Job> {
-    let mut large = job("", 500, 500, "NonIndexed")?;
+    let mut large = build_job("", 500, 500, "NonIndexed")?;
     let pod = large
         .spec
         .as_mut()
@@ -285,7 +292,7 @@ fn job_of_large_pods() -> anyhow::Result<Job> {
         .context("the Job has no Pod template")?;
     pod.node_selector = Some(BTreeMap::from([("nowhere".to_owned(), String::new())]));
     pod.volumes = Some(
-        (0..VOLUMES)
+        (0..LARGE_POD_VOLUMES)
             .map(|number| Volume { name: format!("v{number}"), ..Volume::default() })
             .collect(),
     );
@@ -305,7 +312,7 @@ async fn prepare(client: kube::Client, flood: Flood) -> kube::Result<()> {
     stream::iter(0..listed).map(Ok).try_for_each_concurrent(SETUP_CONCURRENCY, add).await
 }
 
-async fn create<K>(
+async fn create_repeatedly<K>(
     objects: Api<K>,
     mut object: K,
     name: String,
@@ -326,8 +333,8 @@ where
 async fn count_created<K: Resource + Clone + Debug + DeserializeOwned>(
     objects: Api<K>,
 ) -> kube::Result<usize> {
-    let all = objects.list_metadata(&ListParams::default()).await?;
-    Ok(all
+    let list = objects.list_metadata(&ListParams::default()).await?;
+    Ok(list
         .items
         .iter()
         .filter_map(|object| object.metadata.name.as_deref())
@@ -337,7 +344,7 @@ async fn count_created<K: Resource + Clone + Debug + DeserializeOwned>(
 
 /// Reads `path` repeatedly, discarding the bodies so that they do not inflate the memory
 /// measurement.
-async fn read(
+async fn read_repeatedly(
     client: kube::Client,
     path: String,
     deadline: Instant,
@@ -398,16 +405,16 @@ async fn watch(client: kube::Client, deadline: Instant) -> anyhow::Result<Respon
 /// To avoid coordinated omission, a slow read is also counted for the reads that were due
 /// meanwhile. Otherwise the quiet period after a limit stops the flood would dominate.
 async fn measure_reads(nodes: Api<Node>, deadline: Instant) -> anyhow::Result<Vec<f64>> {
-    let mut times = Vec::new();
+    let mut latencies = Vec::new();
     while Instant::now() < deadline {
         let start = Instant::now();
-        let all = nodes.list(&ListParams::default()).await?;
+        let node_list = nodes.list(&ListParams::default()).await?;
         let elapsed = start.elapsed();
-        times.extend(std::iter::repeat_n(
+        latencies.extend(std::iter::repeat_n(
             elapsed.as_secs_f64() * 1000.0,
             1 + elapsed.div_duration_f64(READ_INTERVAL) as usize,
         ));
-        for node in all.items {
+        for node in node_list.items {
             let conditions = node.status.and_then(|status| status.conditions).unwrap_or_default();
             if conditions
                 .iter()
@@ -418,11 +425,11 @@ async fn measure_reads(nodes: Api<Node>, deadline: Instant) -> anyhow::Result<Ve
         }
         tokio::time::sleep(READ_INTERVAL).await;
     }
-    Ok(times)
+    Ok(latencies)
 }
 
 /// Returns the maximum age of any node Lease in seconds, sampled once per second.
-async fn max_heartbeat_age(leases: Api<Lease>, deadline: Instant) -> anyhow::Result<f64> {
+async fn measure_max_heartbeat_age(leases: Api<Lease>, deadline: Instant) -> anyhow::Result<f64> {
     let mut longest = 0.0_f64;
     while Instant::now() < deadline {
         let now = SystemClock.now();
@@ -441,13 +448,13 @@ async fn max_heartbeat_age(leases: Api<Lease>, deadline: Instant) -> anyhow::Res
 
 /// Runs single-Pod Jobs sequentially and returns their latencies.
 async fn measure_jobs(jobs: Api<Job>, deadline: Instant) -> anyhow::Result<Vec<f64>> {
-    let mut times = Vec::new();
+    let mut latencies = Vec::new();
     while Instant::now() < deadline {
         let start = Instant::now();
         let created = match jobs
             .create(
                 &PostParams::default(),
-                &job(&format!("other-{}", times.len()), 1, 1, "NonIndexed")?,
+                &build_job(&format!("other-{}", latencies.len()), 1, 1, "NonIndexed")?,
             )
             .await
         {
@@ -460,7 +467,7 @@ async fn measure_jobs(jobs: Api<Job>, deadline: Instant) -> anyhow::Result<Vec<f
             created => created?,
         };
         wait_complete(&jobs, created).await?;
-        times.push(start.elapsed().as_secs_f64() * 1000.0);
+        latencies.push(start.elapsed().as_secs_f64() * 1000.0);
     }
-    Ok(times)
+    Ok(latencies)
 }

@@ -21,7 +21,7 @@ use tokio::{
 use crate::{
     cli::WatchesOptions,
     report::Measurement,
-    server::{Server, find_binary},
+    server::{ServerProcess, find_binary},
 };
 
 /// The number of clients that update Pods.
@@ -33,6 +33,12 @@ const EVENT_TIMEOUT: Duration = Duration::from_secs(60);
 /// The Pod whose creation ends a watch.
 const SENTINEL_POD: &str = "last";
 
+/// Starts a server, opens the watches and updates Pods at the configured rate.
+///
+/// # Errors
+///
+/// Fails if the server does not start, a request fails, or a watch times out or misses, repeats or
+/// reorders an event.
 pub async fn run(
     options: &WatchesOptions,
     work_dir: Option<&Path>,
@@ -50,12 +56,12 @@ pub async fn run(
     let directory = tempfile::TempDir::with_prefix_in("piecework-bench-", work_dir)
         .context("failed to create the work directory")?;
     // Without controllers and an agent, every write comes from this workload.
-    let server = Server::start(
+    let server = ServerProcess::start(
         &binary,
         &directory.path().join("state"),
         &["--no-agent", "--no-controllers"],
     )?;
-    let pods: Api<Pod> = Api::default_namespaced(server.client().await?);
+    let pods: Api<Pod> = Api::default_namespaced(server.connect().await?);
     for number in 0..options.pods {
         pods.create(&PostParams::default(), &pod(&format!("pod-{number}"))?).await?;
     }
@@ -65,27 +71,27 @@ pub async fn run(
         .metadata
         .resource_version
         .context("the list has no resourceVersion")?;
-    let baseline_rss = server.memory_mib("VmRSS");
-    let anonymous_before = server.memory_mib("RssAnon");
+    let baseline_rss = server.read_memory_mib("VmRSS");
+    let anonymous_before = server.read_memory_mib("RssAnon");
     let connected = Arc::new(Barrier::new(options.watches + 1));
     let mut watches = JoinSet::new();
     for number in 0..options.watches {
         if number % CONNECT_BATCH_SIZE == 0 {
             tokio::task::yield_now().await;
         }
-        watches.spawn(watch(server.client().await?, start_version.clone(), connected.clone()));
+        watches.spawn(watch(server.connect().await?, start_version.clone(), connected.clone()));
     }
     timeout(EVENT_TIMEOUT * 2, connected.wait())
         .await
         .context("timed out waiting for all watches to connect")?;
-    let anonymous_growth = server.memory_mib("RssAnon") - anonymous_before;
-    let idle_rss = server.memory_mib("VmRSS");
+    let anonymous_growth = server.read_memory_mib("RssAnon") - anonymous_before;
+    let idle_rss = server.read_memory_mib("VmRSS");
 
     let start = Instant::now();
     let mut writers = JoinSet::new();
     for writer in 0..WRITERS {
         writers.spawn(write(
-            Api::default_namespaced(server.client().await?),
+            Api::default_namespaced(server.connect().await?),
             options.clone(),
             writer,
         ));
@@ -142,7 +148,7 @@ pub async fn run(
         ),
         Measurement::new(
             format!("{label}: server RSS per watch at its peak"),
-            per_watch(server.memory_mib("VmHWM") - baseline_rss),
+            per_watch(server.read_memory_mib("VmHWM") - baseline_rss),
             "KiB",
         ),
     ])
@@ -181,8 +187,8 @@ async fn watch(
     }
 }
 
-/// Uses a substring search instead of parsing JSON, because the watches share the CPU with the
-/// server.
+/// Extracts the resource version of an event. Uses a substring search instead of parsing JSON,
+/// because the watches share the CPU with the server.
 fn extract_version(line: &str) -> Option<u64> {
     let (_, rest) = line.split_once("\"resourceVersion\":\"")?;
     rest.split_once('"')?.0.parse().ok()

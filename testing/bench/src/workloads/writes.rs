@@ -18,6 +18,11 @@ use crate::{
     report::{Measurement, quantile},
 };
 
+/// Creates ConfigMaps from concurrent clients and measures the rate and latency.
+///
+/// # Errors
+///
+/// Fails if a client cannot be built or a write fails.
 pub async fn run(
     bench_cluster: &BenchCluster,
     options: &WritesOptions,

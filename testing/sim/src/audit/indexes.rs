@@ -8,7 +8,7 @@ use serde_json::Value;
 use super::{
     Audit, Violation,
     object::{as_i64, as_str, is_indexed, parse_indexes},
-    violated,
+    fail_invariant,
 };
 
 impl Audit {
@@ -19,46 +19,46 @@ impl Audit {
         after: &Value,
     ) -> Result<(), Violation> {
         let name = as_str(&after["metadata"]["name"]);
-        let lists = |object: &Value| {
+        let parse_lists = |object: &Value| {
             (
                 parse_indexes(&object["status"]["completedIndexes"]),
                 parse_indexes(&object["status"]["failedIndexes"]),
             )
         };
-        let ((was_completed, was_failed), (completed, failed)) = (lists(before), lists(after));
+        let ((was_completed, was_failed), (completed, failed)) = (parse_lists(before), parse_lists(after));
         if !is_indexed(after) {
             return if completed.is_empty() && failed.is_empty() {
                 Ok(())
             } else {
-                violated("only Indexed Jobs have indexes", name)
+                fail_invariant("only Indexed Jobs have indexes", name)
             };
         }
         if before["status"] == after["status"] {
             return Ok(());
         }
-        let limit = as_i64(&after["spec"]["completions"]);
+        let completions = as_i64(&after["spec"]["completions"]);
         if !completed.is_disjoint(&failed) {
-            return violated(
+            return fail_invariant(
                 "no index is both completed and failed",
                 format!("Job {name}: {completed:?} and {failed:?}"),
             );
         }
         let succeeded = as_i64(&after["status"]["succeeded"]);
         if succeeded != completed.len() as i64 {
-            return violated(
+            return fail_invariant(
                 "one counted success per index",
                 format!("Job {name}: succeeded {succeeded}, completed {completed:?}"),
             );
         }
         // The controller may act on a stale spec, so any past `completions` value can justify
         // dropping an index.
-        let smallest = self.jobs.get(job).map_or(limit, |record| record.min_completions);
+        let min_completions = self.jobs.get(job).map_or(completions, |record| record.min_completions);
         if let Some(lost) = was_completed
             .difference(&completed)
             .chain(was_failed.difference(&failed))
-            .find(|index| **index < smallest)
+            .find(|index| **index < min_completions)
         {
-            return violated(
+            return fail_invariant(
                 "finished indexes stay finished",
                 format!("Job {name} lost index {lost}"),
             );
@@ -69,7 +69,7 @@ impl Audit {
                 .values()
                 .filter(|pod| pod.job.as_deref() == Some(job) && pod.index == Some(*index));
             if !owned.into_iter().any(|pod| pod.phase == "Succeeded") {
-                return violated(
+                return fail_invariant(
                     "an index is completed by a Pod that succeeded",
                     format!("Job {name}: index {index}"),
                 );
@@ -84,7 +84,7 @@ impl Audit {
                 .into_iter()
                 .any(|pod| pod.phase == "Failed" || pod.was_deleting || !pod.present)
             {
-                return violated(
+                return fail_invariant(
                     "a failed index has a failed Pod",
                     format!("Job {name}: index {index}"),
                 );

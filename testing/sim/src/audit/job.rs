@@ -9,15 +9,16 @@ use serde_json::Value;
 use super::{
     Audit, Violation,
     object::{
-        as_i64, as_str, condition, controller, is_deleting, is_finished, is_indexed, string_set,
+        as_i64, as_str, find_true_condition, controller_uid, is_deleting, is_finished, is_indexed, to_string_set,
     },
-    policy, violated,
+    policy, fail_invariant,
 };
 
 /// The audited history of one Job.
 #[derive(Debug, Clone, Default)]
 pub struct JobRecord {
     pub name: String,
+    /// The largest `spec.parallelism` ever observed.
     pub max_parallelism: i64,
     /// The smallest `spec.completions` ever observed.
     pub min_completions: i64,
@@ -25,14 +26,19 @@ pub struct JobRecord {
     pub recorded: BTreeMap<String, bool>,
     /// UIDs that have been removed from `uncountedTerminatedPods`.
     pub counted: BTreeSet<String>,
+    /// Whether the Job still exists in the store.
     pub present: bool,
+    /// Whether the Job has ever had a deletion timestamp.
     pub was_deleting: bool,
     pub finished: bool,
+    /// The latest `status.succeeded`.
     pub succeeded: i64,
+    /// The latest `status.failed`.
     pub failed: i64,
 }
 
-const LISTS: [(&str, bool); 2] = [("succeeded", true), ("failed", false)];
+/// The lists in `uncountedTerminatedPods`, with `true` for the one that holds succeeded Pods.
+const UNCOUNTED_LISTS: [(&str, bool); 2] = [("succeeded", true), ("failed", false)];
 
 impl Audit {
     pub(super) fn check_job(
@@ -66,7 +72,7 @@ impl Audit {
         if is_externally_managed(after)
             && after["status"].as_object().is_some_and(|status| !status.is_empty())
         {
-            return violated(
+            return fail_invariant(
                 "externally managed Jobs are not reconciled",
                 format!("{}: {}", after["metadata"]["name"], after["status"]),
             );
@@ -84,30 +90,30 @@ impl Audit {
         if !is_deleting(after)
             || is_deleting(before)
             || self.is_deletion_expected(name)
-            || controller(after, "CronJob").is_some()
+            || controller_uid(after, "CronJob").is_some()
         {
             return Ok(());
         }
         let ttl = after["spec"]["ttlSecondsAfterFinished"].as_i64();
-        let finished_at = condition(after, "Complete")
-            .or_else(|| condition(after, "Failed"))
+        let finished_at = find_true_condition(after, "Complete")
+            .or_else(|| find_true_condition(after, "Failed"))
             .map(|finished_at| as_str(&finished_at["lastTransitionTime"]));
-        let time = |text: &str| text.parse::<Timestamp>().map(Timestamp::as_second).ok();
+        let parse_seconds = |text: &str| text.parse::<Timestamp>().map(Timestamp::as_second).ok();
         // A Job stays visible for two seconds after creation, plus one because the timestamp is
         // truncated (spec/jobs.md 6).
         let visible_until = |finished_at: i64| {
-            time(as_str(&after["metadata"]["creationTimestamp"]))
+            parse_seconds(as_str(&after["metadata"]["creationTimestamp"]))
                 .map_or(0, |created| created.min(finished_at) + 3)
         };
-        let due = finished_at
-            .and_then(time)
+        let expires_at = finished_at
+            .and_then(parse_seconds)
             .zip(ttl)
             .map(|(finished_at, ttl)| (finished_at + ttl).max(visible_until(finished_at)));
-        match (due, time(as_str(&after["metadata"]["deletionTimestamp"]))) {
-            (Some(due), Some(deleted)) if deleted >= due => Ok(()),
-            _ => violated(
+        match (expires_at, parse_seconds(as_str(&after["metadata"]["deletionTimestamp"]))) {
+            (Some(expires_at), Some(deleted)) if deleted >= expires_at => Ok(()),
+            _ => fail_invariant(
                 "a Job is deleted only by its user or its TTL",
-                format!("Job {name}: due at {due:?}"),
+                format!("Job {name}: due at {expires_at:?}"),
             ),
         }
     }
@@ -121,16 +127,16 @@ impl Audit {
         after: &Value,
     ) -> Result<(), Violation> {
         let name = as_str(&after["metadata"]["name"]).to_owned();
-        let failing = condition(after, "FailureTarget").is_some();
+        let failing = find_true_condition(after, "FailureTarget").is_some();
         let only_terminal = policy::counts_only_terminal_pods(after);
-        for (list, succeeded) in LISTS {
+        for (list, succeeded) in UNCOUNTED_LISTS {
             let uncounted =
-                |object: &Value| string_set(&object["status"]["uncountedTerminatedPods"][list]);
+                |object: &Value| to_string_set(&object["status"]["uncountedTerminatedPods"][list]);
             let (old, new) = (uncounted(before), uncounted(after));
             let listed =
                 after["status"]["uncountedTerminatedPods"][list].as_array().map_or(0, Vec::len);
             if listed != new.len() {
-                return violated(
+                return fail_invariant(
                     "a Pod is counted once",
                     format!("Job {name}: duplicate UID in uncounted {list}"),
                 );
@@ -138,7 +144,7 @@ impl Audit {
             for uid in new.difference(&old) {
                 let record = self.jobs.entry(job.to_owned()).or_default();
                 if let Some(as_succeeded) = record.recorded.insert(uid.clone(), succeeded) {
-                    return violated(
+                    return fail_invariant(
                         "a Pod is counted once",
                         format!(
                             "Job {name}: Pod {uid} is recorded as {list} but was already recorded \
@@ -149,7 +155,7 @@ impl Audit {
                 let Some(pod) =
                     self.pods.get_mut(uid).filter(|pod| pod.job.as_deref() == Some(job))
                 else {
-                    return violated(
+                    return fail_invariant(
                         "only owned Pods are counted",
                         format!("Job {name}: {uid} in {list}"),
                     );
@@ -167,7 +173,7 @@ impl Audit {
                     }
                 };
                 if !is_valid {
-                    return violated(
+                    return fail_invariant(
                         "a Pod is counted according to its phase",
                         format!(
                             "Job {name}: Pod {} ({}) is recorded as {list}",
@@ -186,7 +192,7 @@ impl Audit {
                     .get(uid)
                     .is_some_and(|pod| pod.present && pod.tracked && pod.controlled)
                 {
-                    return violated(
+                    return fail_invariant(
                         "counters increase after finalizer removal",
                         format!("Job {name}: Pod {uid} is still tracked"),
                     );
@@ -199,7 +205,7 @@ impl Audit {
                 continue;
             }
             if increase != removed {
-                return violated(
+                return fail_invariant(
                     "counters increase by the UIDs removed",
                     format!(
                         "Job {name}: {list} increased by {increase}, {removed} UIDs were removed"
@@ -214,32 +220,32 @@ impl Audit {
 /// Checks conditions, timestamps and the fields that are frozen once a Job has finished.
 fn check_conditions(before: &Value, after: &Value) -> Result<(), Violation> {
     let name = as_str(&after["metadata"]["name"]);
-    let has = |object: &Value, kind: &str| condition(object, kind).is_some();
-    let (complete, failed) = (has(after, "Complete"), has(after, "Failed"));
+    let has_condition = |object: &Value, kind: &str| find_true_condition(object, kind).is_some();
+    let (complete, failed) = (has_condition(after, "Complete"), has_condition(after, "Failed"));
     if complete && failed {
-        return violated(
+        return fail_invariant(
             "a Job has one terminal condition",
             format!("Job {name} is Complete and Failed"),
         );
     }
     for kind in ["Complete", "Failed", "SuccessCriteriaMet", "FailureTarget"] {
-        if has(before, kind) && !has(after, kind) {
-            return violated(
+        if has_condition(before, kind) && !has_condition(after, kind) {
+            return fail_invariant(
                 "terminal conditions are permanent",
                 format!("Job {name} lost {kind}"),
             );
         }
     }
     for (terminal, interim) in [("Complete", "SuccessCriteriaMet"), ("Failed", "FailureTarget")] {
-        if has(after, terminal) && !has(after, interim) {
-            return violated(
+        if has_condition(after, terminal) && !has_condition(after, interim) {
+            return fail_invariant(
                 "the interim condition comes first",
                 format!("Job {name} is {terminal} without {interim}"),
             );
         }
     }
     if complete != after["status"]["completionTime"].is_string() {
-        return violated("completionTime exactly when Complete", format!("Job {name}"));
+        return fail_invariant("completionTime exactly when Complete", format!("Job {name}"));
     }
     for time in ["startTime", "completionTime"] {
         let (old, new) = (&before["status"][time], &after["status"][time]);
@@ -247,7 +253,7 @@ fn check_conditions(before: &Value, after: &Value) -> Result<(), Violation> {
             && old != new
             && !(time == "startTime" && after["spec"]["suspend"] == true)
         {
-            return violated(
+            return fail_invariant(
                 "Job timestamps do not change",
                 format!("Job {name}: {time} went from {old} to {new}"),
             );
@@ -260,31 +266,31 @@ fn check_conditions(before: &Value, after: &Value) -> Result<(), Violation> {
     let status = &after["status"];
     for field in ["active", "terminating"] {
         if as_i64(&status[field]) != 0 {
-            return violated(
+            return fail_invariant(
                 "a finished Job has no unfinished Pods",
                 format!("Job {name}: {field} is {}", status[field]),
             );
         }
     }
-    if LISTS
+    if UNCOUNTED_LISTS
         .iter()
-        .any(|(list, _)| !string_set(&status["uncountedTerminatedPods"][list]).is_empty())
+        .any(|(list, _)| !to_string_set(&status["uncountedTerminatedPods"][list]).is_empty())
     {
-        return violated("a finished Job has counted everything", format!("Job {name}"));
+        return fail_invariant("a finished Job has counted everything", format!("Job {name}"));
     }
     if is_finished(before) {
         for counter in ["succeeded", "failed"] {
             if before["status"][counter] != status[counter] {
-                return violated(
+                return fail_invariant(
                     "counters of a finished Job do not change",
                     format!("Job {name}: {counter}"),
                 );
             }
         }
     }
-    let reason = condition(after, "Failed").map_or("", |failed| as_str(&failed["reason"]));
+    let reason = find_true_condition(after, "Failed").map_or("", |failed| as_str(&failed["reason"]));
     if failed && !FAILURE_REASONS.contains(&reason) {
-        return violated("Failed has a reason", format!("Job {name}: {reason:?}"));
+        return fail_invariant("Failed has a reason", format!("Job {name}: {reason:?}"));
     }
     Ok(())
 }
@@ -293,22 +299,22 @@ fn check_conditions(before: &Value, after: &Value) -> Result<(), Violation> {
 /// condition remains even if an elastic Job grows afterwards.
 fn check_success_count(before: &Value, after: &Value) -> Result<(), Violation> {
     let (name, status) = (as_str(&after["metadata"]["name"]), &after["status"]);
-    let new = |kind: &str| condition(after, kind).filter(|_| condition(before, kind).is_none());
+    let find_new_condition = |kind: &str| find_true_condition(after, kind).filter(|_| find_true_condition(before, kind).is_none());
     let is_count_based = |condition: &Value| as_str(&condition["reason"]) != "SuccessPolicy";
     let completions = after["spec"]["completions"].as_i64().unwrap_or(1);
     let succeeded = as_i64(&status["succeeded"]);
-    if new("SuccessCriteriaMet").is_some_and(is_count_based) {
-        let recorded = string_set(&status["uncountedTerminatedPods"]["succeeded"]).len() as i64;
+    if find_new_condition("SuccessCriteriaMet").is_some_and(is_count_based) {
+        let recorded = to_string_set(&status["uncountedTerminatedPods"]["succeeded"]).len() as i64;
         if succeeded + recorded < completions {
-            return violated(
+            return fail_invariant(
                 "SuccessCriteriaMet requires enough successes",
                 format!("Job {name}: {succeeded} and {recorded} of {completions}"),
             );
         }
     }
-    if new("Complete").is_some_and(is_count_based) && !is_indexed(after) && succeeded < completions
+    if find_new_condition("Complete").is_some_and(is_count_based) && !is_indexed(after) && succeeded < completions
     {
-        return violated(
+        return fail_invariant(
             "Complete requires enough successes",
             format!("Job {name}: {succeeded} of {completions}"),
         );

@@ -1,7 +1,9 @@
 //! The auditors check invariants after every store revision, after a crash and at quiescence.
 //!
 //! They only read the store's change stream, and share no logic with the controllers that they
-//! check.
+//! check. [`Audit`] mirrors the store, so it can compare each object before and after a change. It
+//! also keeps a record of every Job and Pod ever seen, from which the final check derives the
+//! counters that each Job must report.
 
 mod indexes;
 mod job;
@@ -19,21 +21,22 @@ use std::{
 };
 
 use job::JobRecord;
-use object::{as_str, is_true, owner};
+use object::{as_str, is_true, owner_job_uid};
 use piecework_store::{Change, Entry, Revision};
 use pod::PodRecord;
 use serde_json::Value;
 
-use crate::random::fnv;
+use crate::random::hash_fnv1a;
 
 /// A violated invariant.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Violation {
+    /// The invariant's name. Shrinking uses it to recognize the same failure.
     pub invariant: &'static str,
     pub details: String,
 }
 
-pub(crate) fn violated<T>(
+pub(crate) fn fail_invariant<T>(
     invariant: &'static str,
     details: impl Into<String>,
 ) -> Result<T, Violation> {
@@ -48,15 +51,16 @@ pub const CRON_JOBS: &str = "/batch/cronjobs/";
 pub const PODS: &str = "/core/pods/";
 /// Kinds with relaxed durability. They may lose acknowledged writes in a crash, and may be written
 /// during quiescence.
-const RELAXED: [&str; 2] = ["/core/events/", "/coordination.k8s.io/leases/"];
+const RELAXED_PREFIXES: [&str; 2] = ["/core/events/", "/coordination.k8s.io/leases/"];
 
 fn is_relaxed(key: &str) -> bool {
-    RELAXED.iter().any(|prefix| key.starts_with(prefix)) || key.contains("/events/")
+    RELAXED_PREFIXES.iter().any(|prefix| key.starts_with(prefix)) || key.contains("/events/")
 }
 
 /// The auditors' accumulated state.
 #[derive(Default)]
 pub struct Audit {
+    /// The last audited store revision.
     pub revision: Revision,
     /// A mirror of the store: revision and value by key.
     objects: BTreeMap<String, (Revision, Arc<Value>)>,
@@ -86,7 +90,7 @@ impl Audit {
     ) -> Result<(), Violation> {
         for change in changes {
             if change.revision < self.revision {
-                return violated(
+                return fail_invariant(
                     "revisions increase",
                     format!("{} after {} at {}", change.revision, self.revision, change.key),
                 );
@@ -96,7 +100,7 @@ impl Audit {
             let value = bytes.map(parse_value);
             let before = self.objects.get(&*change.key).cloned();
             if before.as_ref().is_some_and(|(revision, _)| *revision >= change.revision) {
-                return violated(
+                return fail_invariant(
                     "resourceVersions increase",
                     format!("{} at {}", change.key, change.revision),
                 );
@@ -129,13 +133,13 @@ impl Audit {
                 .is_some_and(|finalizers| finalizers.len() > 1)
         {
             // The write that removes the last finalizer also deletes the object, so one may remain.
-            return violated(
+            return fail_invariant(
                 "finalizers block deletion",
                 format!("{key} was deleted with {}", before["metadata"]["finalizers"]),
             );
         }
         if key.starts_with(PODS) {
-            self.write_count += u64::from(after.or(before).is_some_and(|pod| owner(pod).is_some()));
+            self.write_count += u64::from(after.or(before).is_some_and(|pod| owner_job_uid(pod).is_some()));
             self.check_pod(before, after)
         } else if key.starts_with(JOBS) {
             self.write_count += 1;
@@ -168,7 +172,7 @@ impl Audit {
         revision: Revision,
     ) -> Result<(), Violation> {
         if revision < self.revision {
-            return violated(
+            return fail_invariant(
                 "revisions are never reused",
                 format!(
                     "the store recovered at revision {revision} after reaching {}",
@@ -184,7 +188,7 @@ impl Audit {
                     *known_revision == entry.mod_revision && **before == value
                 });
             if !is_unchanged && !is_relaxed(&entry.key) {
-                return violated(
+                return fail_invariant(
                     "acknowledged writes survive a crash",
                     format!("{} differs at revision {}", entry.key, entry.mod_revision),
                 );
@@ -194,7 +198,7 @@ impl Audit {
         if let Some(lost) =
             self.objects.keys().find(|key| !recovered.contains_key(*key) && !is_relaxed(key))
         {
-            return violated("acknowledged writes survive a crash", format!("{lost} is lost"));
+            return fail_invariant("acknowledged writes survive a crash", format!("{lost} is lost"));
         }
         self.objects = recovered;
         self.revision = revision;
@@ -220,7 +224,7 @@ impl Audit {
     }
 
     /// Returns the numbers of Jobs and Pods ever seen.
-    pub fn counts(&self) -> (usize, usize) {
+    pub fn count_jobs_and_pods(&self) -> (usize, usize) {
         (self.jobs.len(), self.pods.len())
     }
 }
@@ -236,9 +240,9 @@ fn format_change(key: &str, revision: Revision, value: Option<(&[u8], &Value)>) 
         let mut normalized = value.clone();
         // Only the conditions are deterministic; the rest of a Node's status depends on the host.
         normalized["status"] = normalized["status"]["conditions"].take();
-        fnv(normalized.to_string().as_bytes())
+        hash_fnv1a(normalized.to_string().as_bytes())
     } else {
-        fnv(bytes)
+        hash_fnv1a(bytes)
     };
     let status = &value["status"];
     let summary = if key.starts_with(PODS) {

@@ -5,17 +5,21 @@ use std::collections::BTreeSet;
 
 use serde_json::Value;
 
+/// The finalizer on Pods that their Job has not counted yet.
 pub const TRACKING_FINALIZER: &str = "batch.kubernetes.io/job-tracking";
 
+/// Returns the string, or `""` for any other value.
 pub fn as_str(value: &Value) -> &str {
     value.as_str().unwrap_or_default()
 }
 
+/// Returns the integer, or 0 for any other value.
 pub fn as_i64(value: &Value) -> i64 {
     value.as_i64().unwrap_or(0)
 }
 
-pub fn string_set(value: &Value) -> BTreeSet<String> {
+/// Collects an array of strings into a set.
+pub fn to_string_set(value: &Value) -> BTreeSet<String> {
     value.as_array().into_iter().flatten().map(|item| as_str(item).to_owned()).collect()
 }
 
@@ -25,40 +29,45 @@ pub fn is_true(condition: &Value) -> bool {
 }
 
 /// Returns the condition of the given type if its status is `True`.
-pub fn condition<'a>(object: &'a Value, name: &str) -> Option<&'a Value> {
+pub fn find_true_condition<'a>(object: &'a Value, name: &str) -> Option<&'a Value> {
     object["status"]["conditions"]
         .as_array()?
         .iter()
         .find(|condition| as_str(&condition["type"]) == name && is_true(condition))
 }
 
+/// Returns whether the Pod has the tracking finalizer.
 pub fn is_tracked(pod: &Value) -> bool {
-    string_set(&pod["metadata"]["finalizers"]).contains(TRACKING_FINALIZER)
+    to_string_set(&pod["metadata"]["finalizers"]).contains(TRACKING_FINALIZER)
 }
 
+/// Returns whether the object has a deletion timestamp.
 pub fn is_deleting(object: &Value) -> bool {
     object["metadata"]["deletionTimestamp"].is_string()
 }
 
+/// Returns the Pod's `status.phase`.
 pub fn phase(pod: &Value) -> &str {
     as_str(&pod["status"]["phase"])
 }
 
+/// Returns whether the Pod has succeeded or failed.
 pub fn is_terminal(pod: &Value) -> bool {
     matches!(phase(pod), "Succeeded" | "Failed")
 }
 
+/// Returns whether the Job is Complete or Failed.
 pub fn is_finished(job: &Value) -> bool {
-    condition(job, "Complete").or_else(|| condition(job, "Failed")).is_some()
+    find_true_condition(job, "Complete").or_else(|| find_true_condition(job, "Failed")).is_some()
 }
 
 /// Returns the UID of the Job that controls a Pod.
-pub fn owner(pod: &Value) -> Option<&str> {
-    controller(pod, "Job")
+pub fn owner_job_uid(pod: &Value) -> Option<&str> {
+    controller_uid(pod, "Job")
 }
 
 /// Returns the UID of the object's controller if it has the given kind.
-pub fn controller<'a>(object: &'a Value, kind: &str) -> Option<&'a str> {
+pub fn controller_uid<'a>(object: &'a Value, kind: &str) -> Option<&'a str> {
     let references = object["metadata"]["ownerReferences"].as_array()?;
     let controller = references
         .iter()
@@ -67,7 +76,7 @@ pub fn controller<'a>(object: &'a Value, kind: &str) -> Option<&'a str> {
 }
 
 /// Returns a Pod's completion index.
-pub fn index(pod: &Value) -> Option<i64> {
+pub fn completion_index(pod: &Value) -> Option<i64> {
     as_str(&pod["metadata"]["annotations"]["batch.kubernetes.io/job-completion-index"]).parse().ok()
 }
 
@@ -80,6 +89,7 @@ pub fn parse_indexes(list: &Value) -> BTreeSet<i64> {
     as_str(list).split(',').filter_map(parse_range).flat_map(|(first, last)| first..=last).collect()
 }
 
+/// Returns whether the Job's completion mode is `Indexed`.
 pub fn is_indexed(job: &Value) -> bool {
     job["spec"]["completionMode"] == "Indexed"
 }

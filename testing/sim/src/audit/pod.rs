@@ -7,10 +7,10 @@ use super::{
     Audit, Violation,
     job::is_externally_managed,
     object::{
-        as_str, condition, index, is_deleting, is_finished, is_indexed, is_terminal, is_tracked,
-        owner, parse_indexes, phase,
+        as_str, find_true_condition, completion_index, is_deleting, is_finished, is_indexed, is_terminal, is_tracked,
+        owner_job_uid, parse_indexes, phase,
     },
-    policy, violated,
+    policy, fail_invariant,
 };
 
 /// How a Pod must be counted, decided when its tracking finalizer is removed (spec/jobs.md 4.10).
@@ -26,6 +26,7 @@ pub enum CountAs {
     /// Detached from its Job while active. Its own outcome never counts, but a sync that fails the
     /// Job and all its active Pods may still record it.
     IfJobFails,
+    /// Must not be counted.
     Ignored,
 }
 
@@ -37,10 +38,14 @@ pub struct PodRecord {
     pub job: Option<String>,
     /// Whether a Job currently controls the Pod.
     pub controlled: bool,
+    /// The completion index, for a Pod of an Indexed Job.
     pub index: Option<i64>,
     pub phase: String,
+    /// Whether the Pod has the tracking finalizer.
     pub tracked: bool,
+    /// Whether the Pod has ever had a deletion timestamp.
     pub was_deleting: bool,
+    /// Whether the Pod still exists in the store.
     pub present: bool,
     /// One entry per Job that removed its finalizer, since another Job may adopt an orphan.
     pub count_as: Vec<(String, CountAs)>,
@@ -74,13 +79,13 @@ impl Audit {
         if let (Some(before), Some(after)) = (before, after)
             && before["metadata"]["uid"] != after["metadata"]["uid"]
         {
-            return violated("a Pod's UID never changes", uid);
+            return fail_invariant("a Pod's UID never changes", uid);
         }
         if let Some(before) = before
             && let Some(after) = after
         {
             if is_terminal(before) && phase(before) != phase(after) {
-                return violated(
+                return fail_invariant(
                     "terminal phases are final",
                     format!(
                         "Pod {} went from {} to {}",
@@ -91,15 +96,15 @@ impl Audit {
                 );
             }
             if is_deleting(before) && !is_deleting(after) {
-                return violated("deletion is irreversible", as_str(&after["metadata"]["name"]));
+                return fail_invariant("deletion is irreversible", as_str(&after["metadata"]["name"]));
             }
         }
         if after.is_some() && before.is_none() && self.pods.contains_key(&uid) {
-            return violated("uids are unique", uid);
+            return fail_invariant("uids are unique", uid);
         }
         let finalizer_removed = before.is_some_and(is_tracked) && !after.is_some_and(is_tracked);
-        let released = before.is_some_and(|before| owner(before).is_some())
-            && after.is_some_and(|after| owner(after).is_none());
+        let released = before.is_some_and(|before| owner_job_uid(before).is_some())
+            && after.is_some_and(|after| owner_job_uid(after).is_none());
         let count_as = if finalizer_removed {
             self.classify_pod(&uid, after.unwrap_or(newest), released)?
         } else {
@@ -110,9 +115,9 @@ impl Audit {
         }
         let record = self.pods.entry(uid).or_default();
         record.name = as_str(&newest["metadata"]["name"]).to_owned();
-        record.job = owner(newest).map(str::to_owned).or_else(|| record.job.take());
-        record.controlled = owner(newest).is_some();
-        record.index = index(newest);
+        record.job = owner_job_uid(newest).map(str::to_owned).or_else(|| record.job.take());
+        record.controlled = owner_job_uid(newest).is_some();
+        record.index = completion_index(newest);
         record.phase = phase(newest).to_owned();
         record.was_deleting |= is_deleting(newest);
         record.tracked = after.is_some_and(is_tracked);
@@ -131,14 +136,14 @@ impl Audit {
     /// cannot know that it already counted the Pod, so it counts again (spec/jobs.md 4.4). A Pod
     /// that is still in an uncounted list counts only once.
     fn handle_readoption(&mut self, uid: &str, pod: &Value) {
-        let Some((name, job)) = owner(pod).and_then(|name| Some((name, self.jobs.get_mut(name)?)))
+        let Some((job_uid, job)) = owner_job_uid(pod).and_then(|job_uid| Some((job_uid, self.jobs.get_mut(job_uid)?)))
         else {
             return;
         };
         if job.counted.remove(uid) {
             job.recorded.remove(uid);
         } else if let Some(record) = self.pods.get_mut(uid) {
-            record.count_as.retain(|(owner_uid, _)| owner_uid != name);
+            record.count_as.retain(|(owner_uid, _)| owner_uid != job_uid);
         }
     }
 
@@ -151,7 +156,7 @@ impl Audit {
         released: bool,
     ) -> Result<Option<(String, CountAs)>, Violation> {
         let job =
-            owner(pod).or_else(|| self.pods.get(uid).and_then(|record| record.job.as_deref()));
+            owner_job_uid(pod).or_else(|| self.pods.get(uid).and_then(|record| record.job.as_deref()));
         let Some((job_uid, job)) = job.and_then(|uid| Some((uid, self.find_job(uid)?))) else {
             return Ok(None);
         };
@@ -175,15 +180,15 @@ impl Audit {
         if is_deleting(job) {
             return Ok(Some((job_uid.to_owned(), CountAs::Optional)));
         }
-        let failing = condition(job, "FailureTarget").is_some();
-        let criteria_met = condition(job, "SuccessCriteriaMet").is_some();
+        let failing = find_true_condition(job, "FailureTarget").is_some();
+        let criteria_met = find_true_condition(job, "SuccessCriteriaMet").is_some();
         // The index is, or once was, outside the Job's completions.
         let out_of_range = is_indexed(job)
-            && index(pod)
+            && completion_index(pod)
                 .is_none_or(|index| record.is_none_or(|record| index >= record.min_completions));
         let exempt = out_of_range || policy::is_failure_ignored(job, pod);
-        let by_index = |list: &str| {
-            index(pod).is_some_and(|index| parse_indexes(&job["status"][list]).contains(&index))
+        let is_index_listed = |list: &str| {
+            completion_index(pod).is_some_and(|index| parse_indexes(&job["status"][list]).contains(&index))
         };
         // `None` means that the Pod should have been recorded but was not.
         let count_as = match phase(pod) {
@@ -197,7 +202,7 @@ impl Audit {
             // afterwards.
             "Succeeded" if failing && is_deleting(pod) && exempt => Some(CountAs::Optional),
             "Succeeded" if is_indexed(job) => {
-                (out_of_range || by_index("completedIndexes") || by_index("failedIndexes"))
+                (out_of_range || is_index_listed("completedIndexes") || is_index_listed("failedIndexes"))
                     .then_some(CountAs::Optional)
             }
             "Succeeded" => recorded.map(|_| CountAs::Succeeded),
@@ -209,12 +214,12 @@ impl Audit {
             _ => Some(CountAs::Ignored),
         };
         // The owner reference was removed, and no Job adopts a terminating Pod (4.12).
-        let is_unadoptable = owner(pod).is_none() && is_deleting(pod);
+        let is_unadoptable = owner_job_uid(pod).is_none() && is_deleting(pod);
         match count_as.or(is_unadoptable.then_some(CountAs::IfRecordedLater)) {
             Some(count_as) => Ok(Some((job_uid.to_owned(), count_as))),
             None => {
                 let name = as_str(&pod["metadata"]["name"]);
-                violated(
+                fail_invariant(
                     "a Pod is recorded before finalizer removal",
                     format!("Pod {name} {uid} ({}) lost its finalizer", phase(pod)),
                 )
@@ -228,7 +233,7 @@ impl Audit {
             return Ok(());
         };
         if is_externally_managed(stored) {
-            return violated(
+            return fail_invariant(
                 "externally managed Jobs are not reconciled",
                 format!("Job {} got a Pod", record.name),
             );
@@ -251,7 +256,7 @@ impl Audit {
             .count();
         let allowed = record.max_parallelism + self.allowed_extra_pods;
         if active as i64 > allowed {
-            return violated(
+            return fail_invariant(
                 "active Pods are at most parallelism",
                 format!(
                     "Job {} has {active} active Pods, parallelism was at most {allowed}",
@@ -267,7 +272,7 @@ impl Audit {
         let uid = as_str(&job["metadata"]["uid"]);
         let pods = self
             .list(super::PODS)
-            .filter(|pod| owner(pod) == Some(uid) && !is_terminal(pod) && !is_deleting(pod));
+            .filter(|pod| owner_job_uid(pod) == Some(uid) && !is_terminal(pod) && !is_deleting(pod));
         i64::try_from(pods.count()).unwrap_or(i64::MAX)
     }
 }

@@ -19,22 +19,22 @@ pub fn is_failure_ignored(job: &Value, pod: &Value) -> bool {
         .into_iter()
         .flatten()
         .filter(is_applicable)
-        .find(|rule| matches(rule, pod))
+        .find(|rule| rule_matches(rule, pod))
         .is_some_and(|rule| rule["action"] == "Ignore")
 }
 
-fn matches(rule: &Value, pod: &Value) -> bool {
+fn rule_matches(rule: &Value, pod: &Value) -> bool {
     let conditions = pod["status"]["conditions"].as_array();
-    let disrupted = |pattern: &Value| {
+    let has_condition = |pattern: &Value| {
         conditions.into_iter().flatten().any(|condition| {
             as_str(&condition["type"]) == as_str(&pattern["type"]) && is_true(condition)
         })
     };
-    if rule["onPodConditions"].as_array().is_some_and(|patterns| patterns.iter().any(disrupted)) {
+    if rule["onPodConditions"].as_array().is_some_and(|patterns| patterns.iter().any(has_condition)) {
         return true;
     }
     let exit_codes = rule["onExitCodes"]["values"].as_array();
-    let listed = |code: i64| {
+    let is_listed = |code: i64| {
         exit_codes.is_some_and(|values| values.iter().any(|value| value.as_i64() == Some(code)))
     };
     let statuses = pod["status"]["containerStatuses"].as_array();
@@ -44,8 +44,8 @@ fn matches(rule: &Value, pod: &Value) -> bool {
         .filter_map(|status| status["state"]["terminated"]["exitCode"].as_i64())
         .filter(|code| *code != 0);
     match as_str(&rule["onExitCodes"]["operator"]) {
-        "In" => codes.into_iter().any(listed),
-        "NotIn" => codes.into_iter().any(|code| !listed(code)),
+        "In" => codes.into_iter().any(is_listed),
+        "NotIn" => codes.into_iter().any(|code| !is_listed(code)),
         _ => false,
     }
 }

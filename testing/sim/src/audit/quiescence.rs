@@ -9,15 +9,15 @@ use super::{
     Audit, JOBS, PODS, Violation,
     job::is_externally_managed,
     object::{
-        as_i64, as_str, is_deleting, is_finished, is_indexed, is_terminal, is_tracked, owner,
+        as_i64, as_str, is_deleting, is_finished, is_indexed, is_terminal, is_tracked, owner_job_uid,
     },
     pod::CountAs,
-    violated,
+    fail_invariant,
 };
 
 impl Audit {
     /// Describes some outstanding work, or returns `None` at quiescence.
-    pub fn pending_work(&self) -> Option<String> {
+    pub fn describe_pending_work(&self) -> Option<String> {
         for job in self.list(JOBS) {
             let name = as_str(&job["metadata"]["name"]);
             if is_deleting(job) {
@@ -53,14 +53,14 @@ impl Audit {
                 return Some(format!("Pod {name} is being deleted"));
             }
             // An ownerless Pod need not finish: with OnFailure it may restart forever.
-            if !is_terminal(pod) && owner(pod).is_some() {
+            if !is_terminal(pod) && owner_job_uid(pod).is_some() {
                 return Some(format!("Pod {name} has not finished"));
             }
-            if owner(pod).is_some_and(|job| !jobs.contains(job)) {
+            if owner_job_uid(pod).is_some_and(|job| !jobs.contains(job)) {
                 return Some(format!("Pod {name} has outlived its Job"));
             }
         }
-        self.pending_cron_job_cleanup()
+        self.describe_pending_cron_job_cleanup()
     }
 
     /// Checks Job counters against Pod outcomes, and the runtime's container IDs against the stored
@@ -79,10 +79,10 @@ impl Audit {
                 continue;
             }
             let (mut succeeded, mut failed, mut optional) = (0, 0, 0);
-            for (_, counts) in
+            for (_, count_as) in
                 self.pods.values().flat_map(|pod| &pod.count_as).filter(|(job, _)| job == uid)
             {
-                match counts {
+                match count_as {
                     CountAs::Succeeded => succeeded += 1,
                     CountAs::Failed => failed += 1,
                     CountAs::Optional => optional += 1,
@@ -96,7 +96,7 @@ impl Audit {
             if !(by_index || is_in_range(job.succeeded, succeeded))
                 || !is_in_range(job.failed, failed)
             {
-                return violated(
+                return fail_invariant(
                     "counters match Pod outcomes",
                     format!(
                         "Job {}: succeeded {} failed {}, expected {succeeded} and {failed} (plus \
@@ -109,7 +109,7 @@ impl Audit {
         let mut seen = BTreeMap::new();
         for id in starts {
             if seen.insert(id, ()).is_some() {
-                return violated("no attempt starts twice", id.clone());
+                return fail_invariant("no attempt starts twice", id.clone());
             }
         }
         let alive: BTreeSet<&str> = self
@@ -119,13 +119,13 @@ impl Audit {
             .collect();
         for id in running {
             if !alive.iter().any(|uid| !uid.is_empty() && id.starts_with(uid)) {
-                return violated("nothing runs without a Pod", id.clone());
+                return fail_invariant("nothing runs without a Pod", id.clone());
             }
         }
         for job in self.list(JOBS) {
             let live = self.count_active_pods(job);
             if live != as_i64(&job["status"]["active"]) {
-                return violated(
+                return fail_invariant(
                     "status.active is accurate at quiescence",
                     format!("Job {}", as_str(&job["metadata"]["name"])),
                 );
@@ -135,7 +135,7 @@ impl Audit {
     }
 
     /// Returns one line per Job for a failure report.
-    pub fn summary(&self) -> Vec<String> {
+    pub fn summarize_jobs(&self) -> Vec<String> {
         self.list(JOBS)
             .map(|job: &Value| format!("{} {}", as_str(&job["metadata"]["name"]), job["status"]))
             .collect()

@@ -7,8 +7,8 @@ use serde_json::Value;
 
 use super::{
     Audit, CRON_JOBS, JOBS, Violation,
-    object::{as_i64, as_str, controller, is_deleting, is_finished},
-    violated,
+    object::{as_i64, as_str, controller_uid, is_deleting, is_finished},
+    fail_invariant,
 };
 
 const SCHEDULED_TIME_ANNOTATION: &str = "batch.kubernetes.io/cronjob-scheduled-timestamp";
@@ -16,13 +16,13 @@ const SCHEDULED_TIME_ANNOTATION: &str = "batch.kubernetes.io/cronjob-scheduled-t
 impl Audit {
     /// Checks a new Job if a CronJob owns it.
     pub(super) fn check_scheduled_job(&mut self, job: &Value) -> Result<(), Violation> {
-        let Some(cron_job) = controller(job, "CronJob") else { return Ok(()) };
+        let Some(cron_job) = controller_uid(job, "CronJob") else { return Ok(()) };
         let (name, scheduled_time) = (
             as_str(&job["metadata"]["name"]),
             as_str(&job["metadata"]["annotations"][SCHEDULED_TIME_ANNOTATION]),
         );
         if !self.scheduled_runs.insert((cron_job.to_owned(), scheduled_time.to_owned())) {
-            return violated(
+            return fail_invariant(
                 "a scheduled time runs once",
                 format!("Job {name} is a duplicate for {scheduled_time}"),
             );
@@ -33,13 +33,13 @@ impl Audit {
             return Ok(());
         };
         let policy = as_str(&owner["spec"]["concurrencyPolicy"]);
-        let running = |other: &&Value| {
-            controller(other, "CronJob") == Some(cron_job)
+        let is_active_sibling = |other: &&Value| {
+            controller_uid(other, "CronJob") == Some(cron_job)
                 && !is_finished(other)
                 && !is_deleting(other)
         };
-        if let Some(other) = self.list(JOBS).find(running).filter(|_| policy != "Allow") {
-            return violated(
+        if let Some(other) = self.list(JOBS).find(is_active_sibling).filter(|_| policy != "Allow") {
+            return fail_invariant(
                 "concurrencyPolicy is respected",
                 format!(
                     "Job {name} overlaps {} under {policy}",
@@ -56,22 +56,22 @@ impl Audit {
         after: Option<&Value>,
     ) -> Result<(), Violation> {
         let (Some(before), Some(after)) = (before, after) else { return Ok(()) };
-        let last = |object: &Value| as_str(&object["status"]["lastScheduleTime"]).to_owned();
-        if last(after) < last(before) {
-            return violated(
+        let last_schedule_time = |object: &Value| as_str(&object["status"]["lastScheduleTime"]).to_owned();
+        if last_schedule_time(after) < last_schedule_time(before) {
+            return fail_invariant(
                 "lastScheduleTime never decreases",
-                format!("from {} to {}", last(before), last(after)),
+                format!("from {} to {}", last_schedule_time(before), last_schedule_time(after)),
             );
         }
         Ok(())
     }
 
     /// Describes any cleanup that a CronJob has yet to do.
-    pub(super) fn pending_cron_job_cleanup(&self) -> Option<String> {
+    pub(super) fn describe_pending_cron_job_cleanup(&self) -> Option<String> {
         let mut kept: BTreeMap<(&str, bool), i64> = BTreeMap::new();
         for job in self.list(JOBS).filter(|job| is_finished(job)) {
-            if let Some(owner) = controller(job, "CronJob") {
-                let succeeded = super::object::condition(job, "Complete").is_some();
+            if let Some(owner) = controller_uid(job, "CronJob") {
+                let succeeded = super::object::find_true_condition(job, "Complete").is_some();
                 *kept.entry((owner, succeeded)).or_default() += 1;
             }
         }

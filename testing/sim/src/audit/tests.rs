@@ -71,7 +71,7 @@ impl History {
     }
 
     /// Returns the invariant that the last step violates, if any.
-    fn violated_invariant(steps: &[(&str, Option<Value>)]) -> Option<&'static str> {
+    fn find_violated_invariant(steps: &[(&str, Option<Value>)]) -> Option<&'static str> {
         let mut history = History::default();
         let (last, first) = steps.split_last().unwrap();
         for (key, value) in first {
@@ -86,7 +86,7 @@ fn detects_job_and_pod_violations() {
     let running = || (POD, Some(pod("Running", true, false)));
     let succeeded = || (POD, Some(pod("Succeeded", true, false)));
     let untracked = || (POD, Some(pod("Succeeded", false, false)));
-    let new = || (JOB, Some(job(json!({}))));
+    let new_job = || (JOB, Some(job(json!({}))));
     let recorded = || (JOB, Some(job(json!({"uncountedTerminatedPods": {"succeeded": ["pod"]}}))));
     let counted = || (JOB, Some(job(json!({"succeeded": 1}))));
     let done = |extra: Value| {
@@ -99,8 +99,8 @@ fn detects_job_and_pod_violations() {
         (JOB, Some(job(status)))
     };
     let valid_steps =
-        || vec![new(), running(), succeeded(), recorded(), untracked(), counted(), done(json!({}))];
-    let with =
+        || vec![new_job(), running(), succeeded(), recorded(), untracked(), counted(), done(json!({}))];
+    let after_valid_steps =
         |steps: usize, extra: &[(&'static str, Option<Value>)]| -> Vec<(&str, Option<Value>)> {
             valid_steps().into_iter().take(steps).chain(extra.iter().cloned()).collect()
         };
@@ -112,17 +112,17 @@ fn detects_job_and_pod_violations() {
     };
     let cases = [
         (valid_steps(), None),
-        (with(3, &[(POD, Some(pod("Failed", true, false)))]), Some("terminal phases are final")),
-        (with(3, &[untracked()]), Some("a Pod is recorded before finalizer removal")),
-        (with(4, &[counted()]), Some("counters increase after finalizer removal")),
-        (with(6, &[recorded()]), Some("a Pod is counted once")),
+        (after_valid_steps(3, &[(POD, Some(pod("Failed", true, false)))]), Some("terminal phases are final")),
+        (after_valid_steps(3, &[untracked()]), Some("a Pod is recorded before finalizer removal")),
+        (after_valid_steps(4, &[counted()]), Some("counters increase after finalizer removal")),
+        (after_valid_steps(6, &[recorded()]), Some("a Pod is counted once")),
         (
-            with(6, &[status(json!({"succeeded": 2}))]),
+            after_valid_steps(6, &[status(json!({"succeeded": 2}))]),
             Some("counters increase by the UIDs removed"),
         ),
-        (with(6, &[status(json!({}))]), Some("counters increase by the UIDs removed")),
+        (after_valid_steps(6, &[status(json!({}))]), Some("counters increase by the UIDs removed")),
         (
-            with(
+            after_valid_steps(
                 4,
                 &[status(
                     json!({"uncountedTerminatedPods": {"succeeded": ["pod"], "failed": ["pod"]}}),
@@ -130,15 +130,15 @@ fn detects_job_and_pod_violations() {
             ),
             Some("a Pod is counted once"),
         ),
-        (with(1, &[recorded()]), Some("only owned Pods are counted")),
-        (with(2, &[recorded()]), Some("a Pod is counted according to its phase")),
-        (with(7, &[counted()]), Some("terminal conditions are permanent")),
+        (after_valid_steps(1, &[recorded()]), Some("only owned Pods are counted")),
+        (after_valid_steps(2, &[recorded()]), Some("a Pod is counted according to its phase")),
+        (after_valid_steps(7, &[counted()]), Some("terminal conditions are permanent")),
         (
-            with(6, &[status(json!({"succeeded": 1, "conditions": conditions(&["Complete"])}))]),
+            after_valid_steps(6, &[status(json!({"succeeded": 1, "conditions": conditions(&["Complete"])}))]),
             Some("the interim condition comes first"),
         ),
         (
-            with(
+            after_valid_steps(
                 6,
                 &[status(json!({
                     "succeeded": 1,
@@ -148,7 +148,7 @@ fn detects_job_and_pod_violations() {
             Some("completionTime exactly when Complete"),
         ),
         (
-            with(
+            after_valid_steps(
                 6,
                 &[done(json!({
                     "conditions": conditions(
@@ -158,17 +158,17 @@ fn detects_job_and_pod_violations() {
             ),
             Some("a Job has one terminal condition"),
         ),
-        (with(6, &[done(json!({"active": 1}))]), Some("a finished Job has no unfinished Pods")),
+        (after_valid_steps(6, &[done(json!({"active": 1}))]), Some("a finished Job has no unfinished Pods")),
         (
-            with(7, &[done(json!({"completionTime": "later"}))]),
+            after_valid_steps(7, &[done(json!({"completionTime": "later"}))]),
             Some("Job timestamps do not change"),
         ),
         (
-            with(1, &[done(json!({"succeeded": 0}))]),
+            after_valid_steps(1, &[done(json!({"succeeded": 0}))]),
             Some("SuccessCriteriaMet requires enough successes"),
         ),
         (
-            with(
+            after_valid_steps(
                 6,
                 &[
                     status(
@@ -180,7 +180,7 @@ fn detects_job_and_pod_violations() {
             Some("Complete requires enough successes"),
         ),
         (
-            with(
+            after_valid_steps(
                 2,
                 &[(
                     "/core/pods/default/q",
@@ -195,7 +195,7 @@ fn detects_job_and_pod_violations() {
         ),
     ];
     for (number, (steps, invariant)) in cases.into_iter().enumerate() {
-        assert_eq!(History::violated_invariant(&steps), invariant, "case {number}");
+        assert_eq!(History::find_violated_invariant(&steps), invariant, "case {number}");
     }
 }
 
@@ -226,7 +226,7 @@ fn checks_final_state() {
     let mut history = History::default();
     history.write(JOB, Some(job(json!({})))).unwrap();
     history.write(POD, Some(pod("Running", true, false))).unwrap();
-    assert!(history.audit.pending_work().unwrap().contains("Job j has not finished"));
+    assert!(history.audit.describe_pending_work().unwrap().contains("Job j has not finished"));
     history.write(POD, Some(pod("Succeeded", true, false))).unwrap();
     history
         .write(JOB, Some(job(json!({"uncountedTerminatedPods": {"succeeded": ["pod"]}}))))
@@ -238,7 +238,7 @@ fn checks_final_state() {
         "conditions": conditions(&["SuccessCriteriaMet", "Complete"]),
     });
     history.write(JOB, Some(job(done))).unwrap();
-    assert_eq!(history.audit.pending_work(), None);
+    assert_eq!(history.audit.describe_pending_work(), None);
     assert_eq!(history.audit.check_final_state(&["pod_c_0".into()], &[]), Ok(()));
     let twice =
         history.audit.check_final_state(&["pod_c_0".into(), "pod_c_0".into()], &[]).unwrap_err();
@@ -405,35 +405,35 @@ fn detects_index_violations() {
     };
     let initial_steps =
         || vec![indexed(3, json!({})), indexed_pod("Running", 0), indexed_pod("Succeeded", 0)];
-    let with = |extra: Vec<(&'static str, Option<Value>)>| {
+    let after_initial_steps = |extra: Vec<(&'static str, Option<Value>)>| {
         initial_steps().into_iter().chain(extra).collect::<Vec<_>>()
     };
     let cases = [
-        (with(vec![indexed(3, status(1, "0", ""))]), None),
-        (with(vec![indexed(3, status(2, "0", ""))]), Some("one counted success per index")),
+        (after_initial_steps(vec![indexed(3, status(1, "0", ""))]), None),
+        (after_initial_steps(vec![indexed(3, status(2, "0", ""))]), Some("one counted success per index")),
         (
-            with(vec![indexed(3, status(1, "1", ""))]),
+            after_initial_steps(vec![indexed(3, status(1, "1", ""))]),
             Some("an index is completed by a Pod that succeeded"),
         ),
-        (with(vec![indexed(3, status(0, "", "1"))]), Some("a failed index has a failed Pod")),
+        (after_initial_steps(vec![indexed(3, status(0, "", "1"))]), Some("a failed index has a failed Pod")),
         (
-            with(vec![indexed(3, status(1, "0", "0"))]),
+            after_initial_steps(vec![indexed(3, status(1, "0", "0"))]),
             Some("no index is both completed and failed"),
         ),
         (
-            with(vec![indexed(3, status(1, "0", "")), indexed(3, status(0, "", ""))]),
+            after_initial_steps(vec![indexed(3, status(1, "0", "")), indexed(3, status(0, "", ""))]),
             Some("finished indexes stay finished"),
         ),
         // The Job is scaled down.
         (
-            with(vec![
+            after_initial_steps(vec![
                 indexed(3, status(1, "0", "")),
                 indexed(0, status(1, "0", "")),
                 indexed(0, status(0, "", "")),
             ]),
             None,
         ),
-        (with(vec![(POD, Some(pod("Succeeded", false, false)))]), None),
+        (after_initial_steps(vec![(POD, Some(pod("Succeeded", false, false)))]), None),
         (
             vec![
                 indexed(3, json!({})),
@@ -452,7 +452,7 @@ fn detects_index_violations() {
         ),
     ];
     for (number, (steps, invariant)) in cases.into_iter().enumerate() {
-        assert_eq!(History::violated_invariant(&steps), invariant, "case {number}");
+        assert_eq!(History::find_violated_invariant(&steps), invariant, "case {number}");
     }
 }
 
@@ -573,7 +573,7 @@ fn detects_schedule_ttl_and_managed_by_violations() {
         ),
     ];
     for (number, (steps, invariant)) in cases.into_iter().enumerate() {
-        assert_eq!(History::violated_invariant(&steps), invariant, "case {number}");
+        assert_eq!(History::find_violated_invariant(&steps), invariant, "case {number}");
     }
 }
 
@@ -605,7 +605,7 @@ fn ignored_failures_need_not_be_recorded() {
         ("Count", 4, Some("a Pod is recorded before finalizer removal")),
     ] {
         assert_eq!(
-            History::violated_invariant(&[
+            History::find_violated_invariant(&[
                 with_rule(action),
                 failed(true, code),
                 failed(false, code)

@@ -4,10 +4,10 @@
 use serde_json::{Value, json};
 
 use super::{PlannedCronJob, PlannedJob};
-use crate::{fixture::IMAGE, host::Script, random::Random};
+use crate::{fixture::IMAGE, host::ContainerScript, random::Random};
 
-/// Actions and exit codes for failure policy rules. Scripted containers exit with 0, 2, 4 to 10,
-/// 137 or 139.
+/// Actions and exit codes for failure policy rules. Scripted containers fail with codes such as 2,
+/// 4 to 10, 137 and 139.
 const RULES: [(&str, i64); 6] = [
     ("Ignore", 4),
     ("Ignore", 137),
@@ -17,10 +17,11 @@ const RULES: [(&str, i64); 6] = [
     ("Count", 139),
 ];
 
-pub fn job(seed: u64, number: u64) -> PlannedJob {
+/// Generates the Job with the given number for `seed`.
+pub fn generate_job(seed: u64, number: u64) -> PlannedJob {
     let mut random = Random::new(seed, "job", number);
     let (name, container) = (format!("job-{number}"), format!("work-{number}"));
-    let mut spec = json!({"template": template(&mut random, &container)});
+    let mut spec = json!({"template": generate_pod_template(&mut random, &container)});
     let mut annotations = json!({});
     match random.between(0, 4) {
         // One Pod.
@@ -65,21 +66,22 @@ pub fn job(seed: u64, number: u64) -> PlannedJob {
         spec["selector"] = json!({"matchLabels": {"queue": name}});
         spec["template"]["metadata"] = json!({"labels": {"queue": name}});
     }
-    let script = script(&mut random, &spec);
+    let script = generate_script(&mut random, &spec);
     let metadata = json!({"name": name, "annotations": annotations});
     let manifest =
         json!({"apiVersion": "batch/v1", "kind": "Job", "metadata": metadata, "spec": spec});
     PlannedJob { name, manifest, container, script }
 }
 
-pub fn cron_job(seed: u64, number: u64) -> PlannedCronJob {
+/// Generates the CronJob with the given number for `seed`.
+pub fn generate_cron_job(seed: u64, number: u64) -> PlannedCronJob {
     let mut random = Random::new(seed, "cron job", number);
     let (name, container) = (format!("cron-{number}"), format!("tick-{number}"));
     let job = json!({
-        "template": template(&mut random, &container),
+        "template": generate_pod_template(&mut random, &container),
         "backoffLimit": random.pick(&[0, 1]),
     });
-    let script = script(&mut random, &job);
+    let script = generate_script(&mut random, &job);
     let mut spec = json!({
         "schedule": random.pick(&["@every 5s", "@every 20s", "* * * * *", "*/2 * * * *"]),
         "concurrencyPolicy": random.pick(&["Allow", "Forbid", "Replace"]),
@@ -102,7 +104,7 @@ pub fn cron_job(seed: u64, number: u64) -> PlannedCronJob {
     PlannedCronJob { name, manifest, container, script }
 }
 
-fn template(random: &mut Random, container: &str) -> Value {
+fn generate_pod_template(random: &mut Random, container: &str) -> Value {
     let mut spec = json!({
         "restartPolicy": random.pick(&["Never", "Never", "OnFailure"]),
         "terminationGracePeriodSeconds": random.pick(&[0, 1, 5, 30]),
@@ -114,7 +116,7 @@ fn template(random: &mut Random, container: &str) -> Value {
     if random.chance(500) {
         // Evict from a lost node sooner than the default of five minutes.
         let seconds = random.pick(&[0, 5, 40]);
-        let tolerates = |key: &str| {
+        let build_toleration = |key: &str| {
             json!({
                 "key": format!("node.kubernetes.io/{key}"),
                 "operator": "Exists",
@@ -122,7 +124,7 @@ fn template(random: &mut Random, container: &str) -> Value {
                 "tolerationSeconds": seconds,
             })
         };
-        spec["tolerations"] = json!([tolerates("not-ready"), tolerates("unreachable")]);
+        spec["tolerations"] = json!([build_toleration("not-ready"), build_toleration("unreachable")]);
     }
     json!({ "spec": spec })
 }
@@ -144,14 +146,14 @@ fn make_indexed(random: &mut Random, spec: &mut Value) {
     if random.chance(300) {
         let count = random.between(1, completions);
         let last = random.between(0, completions - 1);
-        let all = if last == 0 { "0".to_owned() } else { format!("0-{last}") };
+        let index_range = if last == 0 { "0".to_owned() } else { format!("0-{last}") };
         spec["successPolicy"] = random.pick(&[
             json!({"rules": [{"succeededCount": count}]}),
-            json!({"rules": [{"succeededIndexes": all}]}),
+            json!({"rules": [{"succeededIndexes": index_range}]}),
             json!({
                 "rules": [
                     {"succeededIndexes": last.to_string()},
-                    {"succeededIndexes": all, "succeededCount": 1}
+                    {"succeededIndexes": index_range, "succeededCount": 1}
                 ],
             }),
         ]);
@@ -181,10 +183,10 @@ fn add_failure_policy(random: &mut Random, spec: &mut Value) {
     }
 }
 
-fn script(random: &mut Random, spec: &Value) -> Script {
+fn generate_script(random: &mut Random, spec: &Value) -> ContainerScript {
     let endless = spec["template"]["spec"]["restartPolicy"] == "OnFailure"
         && !spec["backoffLimitPerIndex"].is_null();
-    Script {
+    ContainerScript {
         failures_per_thousand: random.pick(if endless {
             &[0, 200][..]
         } else {

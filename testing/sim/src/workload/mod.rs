@@ -5,16 +5,17 @@ mod generators;
 
 use serde_json::{Value, json};
 
-use crate::{cluster::Component, host::Script, random::Random};
+use crate::{cluster::Component, host::ContainerScript, random::Random};
 
 /// The range of the chaos phase's duration, in milliseconds.
 const CHAOS_MILLISECONDS: (u64, u64) = (15_000, 90_000);
 /// The longer range for runs with node loss, which takes time to detect.
 const CHAOS_WITH_LOSS_MILLISECONDS: (u64, u64) = (100_000, 420_000);
 
-/// A user action or a cluster-level fault.
+/// A user action or a cluster-level fault. Jobs and CronJobs are identified by their index in the
+/// [`Workload`].
 #[derive(Debug, Clone, PartialEq)]
-pub enum Action {
+pub enum TimelineAction {
     CreateJob(usize),
     CreateCronJob(usize),
     /// Deletes a Job with the given propagation policy.
@@ -56,8 +57,9 @@ pub enum PodChange {
 pub struct PlannedJob {
     pub name: String,
     pub manifest: Value,
+    /// The container name, which selects the script on each host.
     pub container: String,
-    pub script: Script,
+    pub script: ContainerScript,
 }
 
 impl PlannedJob {
@@ -88,8 +90,9 @@ impl PlannedJob {
 pub struct PlannedCronJob {
     pub name: String,
     pub manifest: Value,
+    /// The container name, which selects the script on each host.
     pub container: String,
-    pub script: Script,
+    pub script: ContainerScript,
 }
 
 /// The objects and actions generated from one seed.
@@ -97,27 +100,29 @@ pub struct Workload {
     pub jobs: Vec<PlannedJob>,
     pub cron_jobs: Vec<PlannedCronJob>,
     /// Actions sorted by their time in milliseconds since the start.
-    pub timeline: Vec<(u64, Action)>,
+    pub timeline: Vec<(u64, TimelineAction)>,
+    /// The duration of the phase in which faults are injected.
     pub chaos_ms: u64,
 }
 
 impl Workload {
+    /// Generates the workload of `seed` for the given numbers of nodes and controller instances.
     pub fn new(seed: u64, nodes: usize, controllers: usize) -> Self {
         let mut random = Random::new(seed, "workload", 0);
         let (shortest, longest) =
             if nodes > 1 { CHAOS_WITH_LOSS_MILLISECONDS } else { CHAOS_MILLISECONDS };
         let chaos_ms = random.between(shortest, longest);
         let jobs: Vec<PlannedJob> =
-            (0..random.between(1, 4)).map(|number| generators::job(seed, number)).collect();
+            (0..random.between(1, 4)).map(|number| generators::generate_job(seed, number)).collect();
         let cron_jobs: Vec<PlannedCronJob> = (0..random.pick(&[0, 0, 0, 1]))
-            .map(|number| generators::cron_job(seed, number))
+            .map(|number| generators::generate_cron_job(seed, number))
             .collect();
         let mut timeline = Vec::new();
         for (index, job) in jobs.iter().enumerate() {
             plan_job_actions(&mut random, index, job, chaos_ms, &mut timeline);
         }
         for index in 0..cron_jobs.len() {
-            timeline.push((random.between(0, chaos_ms / 2), Action::CreateCronJob(index)));
+            timeline.push((random.between(0, chaos_ms / 2), TimelineAction::CreateCronJob(index)));
         }
         plan_faults(seed, chaos_ms, nodes, controllers, &mut timeline);
         timeline.sort_by_key(|(time, _)| *time);
@@ -131,28 +136,28 @@ fn plan_job_actions(
     index: usize,
     job: &PlannedJob,
     chaos_ms: u64,
-    timeline: &mut Vec<(u64, Action)>,
+    timeline: &mut Vec<(u64, TimelineAction)>,
 ) {
     let created = random.between(0, chaos_ms / 2);
-    timeline.push((created, Action::CreateJob(index)));
-    let later = |random: &mut Random| random.between(created, chaos_ms);
+    timeline.push((created, TimelineAction::CreateJob(index)));
+    let pick_later_time = |random: &mut Random| random.between(created, chaos_ms);
     if random.chance(250) {
-        let time = later(random);
+        let time = pick_later_time(random);
         // Orphans that restart forever would never free their node capacity.
         let policy = random.pick(if job.restarts_forever() {
             &["Background", "Foreground"][..]
         } else {
             &["Background", "Foreground", "Orphan"]
         });
-        timeline.push((time, Action::DeleteJob(index, policy)));
+        timeline.push((time, TimelineAction::DeleteJob(index, policy)));
         if random.chance(500) {
             // Reuse the name while the old Job may still be terminating. A manual selector adopts
             // the orphans.
-            timeline.push((random.between(time, chaos_ms), Action::CreateJob(index)));
+            timeline.push((random.between(time, chaos_ms), TimelineAction::CreateJob(index)));
         }
     }
     let mut change = |random: &mut Random, spec: Value| {
-        timeline.push((later(random), Action::PatchJob(index, spec)))
+        timeline.push((pick_later_time(random), TimelineAction::PatchJob(index, spec)))
     };
     for _ in 0..random.pick(&[0, 0, 1, 3]) {
         let number = random.between(0, 5);
@@ -178,7 +183,7 @@ fn plan_job_actions(
         change(random, json!({"activeDeadlineSeconds": deadline, "backoffLimit": limit}));
     }
     let mut change_pod = |random: &mut Random, change: PodChange| {
-        timeline.push((later(random), Action::Pod { job: index, choice: random.next(), change }))
+        timeline.push((pick_later_time(random), TimelineAction::Pod { job: index, choice: random.next(), change }))
     };
     for _ in 0..random.pick(&[0, 0, 1, 3]) {
         let grace = random.pick(&[None, Some(0), Some(1)]);
@@ -203,7 +208,7 @@ fn plan_faults(
     chaos_ms: u64,
     nodes: usize,
     controllers: usize,
-    timeline: &mut Vec<(u64, Action)>,
+    timeline: &mut Vec<(u64, TimelineAction)>,
 ) {
     let mut random = Random::new(seed, "crashes", 0);
     let mut components = vec![Component::Server];
@@ -212,16 +217,16 @@ fn plan_faults(
     for component in components {
         for _ in 0..random.pick(&[0, 0, 1, 2, 4]) {
             let time = random.between(0, chaos_ms);
-            timeline.push((time, Action::Crash(component)));
+            timeline.push((time, TimelineAction::Crash(component)));
             timeline
-                .push((time + random.pick(&[10, 500, 3000, 30_000]), Action::Restart(component)));
+                .push((time + random.pick(&[10, 500, 3000, 30_000]), TimelineAction::Restart(component)));
         }
         if component != Component::Server && random.chance(150) {
             let time = random.between(0, chaos_ms);
-            timeline.push((time, Action::Partition(component)));
+            timeline.push((time, TimelineAction::Partition(component)));
             timeline.push((
                 time + random.pick(&[100, 4000, 12_000, 60_000]),
-                Action::Reconnect(component),
+                TimelineAction::Reconnect(component),
             ));
         }
     }
@@ -233,24 +238,24 @@ fn plan_faults(
             let recovery_time = time + random.between(40_000, 400_000);
             let agent = Component::Agent(node);
             let (failure, recovery) = random.pick(&[
-                (Action::Crash(agent), Action::Restart(agent)),
-                (Action::Partition(agent), Action::Reconnect(agent)),
+                (TimelineAction::Crash(agent), TimelineAction::Restart(agent)),
+                (TimelineAction::Partition(agent), TimelineAction::Reconnect(agent)),
             ]);
             timeline.push((time, failure));
             timeline.push((recovery_time, recovery));
             if random.chance(400) {
-                timeline.push((random.between(time, recovery_time), Action::ResetHost(node)));
+                timeline.push((random.between(time, recovery_time), TimelineAction::ResetHost(node)));
             }
         }
         if random.chance(100) {
-            timeline.push((random.between(0, chaos_ms), Action::ResetHost(node)));
+            timeline.push((random.between(0, chaos_ms), TimelineAction::ResetHost(node)));
         }
     }
     for _ in 0..random.pick(&[0, 0, 0, 1, 2]) {
         let seconds = i64::try_from(random.between(1, 120)).unwrap_or(1);
         timeline.push((
             random.between(0, chaos_ms),
-            Action::ClockJump(if random.chance(250) { -seconds } else { seconds }),
+            TimelineAction::ClockJump(if random.chance(250) { -seconds } else { seconds }),
         ));
     }
 }

@@ -5,7 +5,7 @@
 use piecework_json::{Text, Value, json};
 
 use super::{
-    pod_resources::{Amounts, amounts, effective},
+    pod_resources::{Amounts, parse_amounts, compute_effective},
     quota::format_amount,
 };
 use crate::{kind::Kind, quantity::Quantity};
@@ -13,7 +13,7 @@ use crate::{kind::Kind, quantity::Quantity};
 /// Annotation that records which defaults were applied.
 const ANNOTATION: &str = "kubernetes.io/limit-ranger";
 
-fn items<'a>(ranges: &'a [&Value], limit_type: &'a str) -> impl Iterator<Item = &'a Value> {
+fn iter_limits<'a>(ranges: &'a [&Value], limit_type: &'a str) -> impl Iterator<Item = &'a Value> {
     ranges
         .iter()
         .flat_map(|range| range["spec"]["limits"].as_array().into_iter().flatten())
@@ -23,7 +23,7 @@ fn items<'a>(ranges: &'a [&Value], limit_type: &'a str) -> impl Iterator<Item = 
 /// Fills in the default requests and limits of the Pod's containers.
 pub fn apply_defaults(ranges: &[&Value], pod: &mut Value) {
     let (mut limits, mut requests) = (Vec::new(), Vec::new());
-    for item in items(ranges, "Container") {
+    for item in iter_limits(ranges, "Container") {
         for (list, field) in [(&mut limits, "default"), (&mut requests, "defaultRequest")] {
             list.extend(
                 item[field]
@@ -50,9 +50,9 @@ pub fn apply_defaults(ranges: &[&Value], pod: &mut Value) {
         {
             let name = container["name"].as_str().unwrap_or_default().to_owned();
             for (list, defaults) in [("request", &requests), ("limit", &limits)] {
-                let set = fill_missing(container, &format!("{list}s"), defaults);
-                if !set.is_empty() {
-                    notes.push(format!("{} {list} for {container_type} {name}", set.join(", ")));
+                let filled = fill_missing(container, &format!("{list}s"), defaults);
+                if !filled.is_empty() {
+                    notes.push(format!("{} {list} for {container_type} {name}", filled.join(", ")));
                 }
             }
         }
@@ -65,29 +65,29 @@ pub fn apply_defaults(ranges: &[&Value], pod: &mut Value) {
 
 /// Sets missing resources to their defaults and returns their names, sorted.
 fn fill_missing(container: &mut Value, list: &str, defaults: &[(Text, Value)]) -> Vec<Text> {
-    let mut set = Vec::new();
+    let mut filled = Vec::new();
     for (name, amount) in defaults {
         if container["resources"][list][name].is_null() {
             container["resources"][list][name] = amount.clone();
-            set.push(name.clone());
+            filled.push(name.clone());
         }
     }
-    set.sort();
-    set
+    filled.sort();
+    filled
 }
 
 /// Returns the object's LimitRange violations, or an empty list if it is admitted.
 ///
 /// As upstream, only the first violated range is reported and duplicate messages are dropped.
-pub fn violations(ranges: &[&Value], kind: &Kind, object: &Value) -> Vec<String> {
+pub fn find_violations(ranges: &[&Value], kind: &Kind, object: &Value) -> Vec<String> {
     ranges
         .iter()
-        .map(|range| range_violations(range, kind, object))
+        .map(|range| find_range_violations(range, kind, object))
         .find(|violations| !violations.is_empty())
         .unwrap_or_default()
 }
 
-fn range_violations(range: &Value, kind: &Kind, object: &Value) -> Vec<String> {
+fn find_range_violations(range: &Value, kind: &Kind, object: &Value) -> Vec<String> {
     let mut violations = Vec::new();
     for item in range["spec"]["limits"].as_array().into_iter().flatten() {
         (kind.strategy.check_limit_range)(item, object, &mut violations);
@@ -109,20 +109,20 @@ pub(crate) fn check_pod(item: &Value, object: &Value, violations: &mut Vec<Strin
             .flat_map(|field| object["spec"][field].as_array().into_iter().flatten())
         {
             let resources = &container["resources"];
-            check(
+            check_constraints(
                 item,
                 "Container",
-                &amounts(&resources["requests"]),
-                &amounts(&resources["limits"]),
+                &parse_amounts(&resources["requests"]),
+                &parse_amounts(&resources["limits"]),
                 violations,
             );
         }
     } else if item["type"] == "Pod" {
-        check(
+        check_constraints(
             item,
             "Pod",
-            &effective(&object["spec"], "requests"),
-            &effective(&object["spec"], "limits"),
+            &compute_effective(&object["spec"], "requests"),
+            &compute_effective(&object["spec"], "limits"),
             violations,
         );
     }
@@ -133,8 +133,8 @@ pub(crate) fn check_claim(item: &Value, object: &Value, violations: &mut Vec<Str
     if item["type"] != "PersistentVolumeClaim" {
         return;
     }
-    let requests = amounts(&object["spec"]["resources"]["requests"]);
-    check(
+    let requests = parse_amounts(&object["spec"]["resources"]["requests"]);
+    check_constraints(
         &json!({"min": item["min"]}),
         "PersistentVolumeClaim",
         &requests,
@@ -142,7 +142,7 @@ pub(crate) fn check_claim(item: &Value, object: &Value, violations: &mut Vec<Str
         violations,
     );
     // Limits on a claim have no effect, so the maximum applies to the request.
-    let max_violations = amounts(&item["max"]).into_iter().filter_map(|(name, maximum)| {
+    let max_violations = parse_amounts(&item["max"]).into_iter().filter_map(|(name, maximum)| {
         let constraint = Constraint {
             label: "maximum",
             limit_type: "PersistentVolumeClaim",
@@ -150,9 +150,9 @@ pub(crate) fn check_claim(item: &Value, object: &Value, violations: &mut Vec<Str
             text: quantity_str(item, "max", &name),
         };
         let Some(request) = requests.get(&name) else {
-            return Some(constraint.missing_message("request"));
+            return Some(constraint.format_missing("request"));
         };
-        (*request > maximum).then(|| constraint.violation_message("request", *request))
+        (*request > maximum).then(|| constraint.format_violation("request", *request))
     });
     violations.extend(max_violations);
 }
@@ -170,12 +170,12 @@ struct Constraint<'a> {
 }
 
 impl Constraint<'_> {
-    fn missing_message(&self, amount: &str) -> String {
+    fn format_missing(&self, amount: &str) -> String {
         let Constraint { label, limit_type, name, text } = self;
         format!("{label} {name} usage per {limit_type} is {text}.  No {amount} is specified")
     }
 
-    fn violation_message(&self, amount: &str, actual: Quantity) -> String {
+    fn format_violation(&self, amount: &str, actual: Quantity) -> String {
         let Constraint { label, limit_type, name, text } = self;
         format!(
             "{label} {name} usage per {limit_type} is {text}, but {amount} is {}",
@@ -192,19 +192,19 @@ fn check_min(
     requests: &Amounts,
     limits: &Amounts,
 ) -> Option<String> {
-    let minimum = amounts(&item["min"]).get(name).copied()?;
+    let minimum = parse_amounts(&item["min"]).get(name).copied()?;
     let constraint =
         Constraint { label: "minimum", limit_type, name, text: quantity_str(item, "min", name) };
     let Some(request) = requests.get(name) else {
-        return Some(constraint.missing_message("request"));
+        return Some(constraint.format_missing("request"));
     };
     if *request < minimum {
-        return Some(constraint.violation_message("request", *request));
+        return Some(constraint.format_violation("request", *request));
     }
     limits
         .get(name)
         .filter(|limit| **limit < minimum)
-        .map(|limit| constraint.violation_message("limit", *limit))
+        .map(|limit| constraint.format_violation("limit", *limit))
 }
 
 /// Returns the first violation of the maximum for resource `name`.
@@ -215,20 +215,20 @@ fn check_max(
     requests: &Amounts,
     limits: &Amounts,
 ) -> Option<String> {
-    let maximum = amounts(&item["max"]).get(name).copied()?;
+    let maximum = parse_amounts(&item["max"]).get(name).copied()?;
     let constraint =
         Constraint { label: "maximum", limit_type, name, text: quantity_str(item, "max", name) };
-    let Some(limit) = limits.get(name) else { return Some(constraint.missing_message("limit")) };
+    let Some(limit) = limits.get(name) else { return Some(constraint.format_missing("limit")) };
     if *limit > maximum {
-        return Some(constraint.violation_message("limit", *limit));
+        return Some(constraint.format_violation("limit", *limit));
     }
     requests
         .get(name)
         .filter(|request| **request > maximum)
-        .map(|request| constraint.violation_message("request", *request))
+        .map(|request| constraint.format_violation("request", *request))
 }
 
-fn check(
+fn check_constraints(
     item: &Value,
     limit_type: &str,
     requests: &Amounts,
@@ -236,22 +236,22 @@ fn check(
     violations: &mut Vec<String>,
 ) {
     violations.extend(
-        amounts(&item["min"])
+        parse_amounts(&item["min"])
             .keys()
             .filter_map(|name| check_min(item, limit_type, name, requests, limits)),
     );
     violations.extend(
-        amounts(&item["max"])
+        parse_amounts(&item["max"])
             .keys()
             .filter_map(|name| check_max(item, limit_type, name, requests, limits)),
     );
-    for (name, ratio) in amounts(&item["maxLimitRequestRatio"]) {
+    for (name, ratio) in parse_amounts(&item["maxLimitRequestRatio"]) {
         let text = quantity_str(item, "maxLimitRequestRatio", &name);
         let positive_amount =
             |amounts: &Amounts| amounts.get(&name).copied().filter(|amount| amount.nano > 0);
         match (positive_amount(requests), positive_amount(limits)) {
             (Some(request), Some(limit)) => {
-                if exceeds(limit, request, ratio) {
+                if exceeds_ratio(limit, request, ratio) {
                     let millionths =
                         limit.nano.saturating_mul(1_000_000).saturating_add(request.nano / 2)
                             / request.nano.max(1);
@@ -276,7 +276,7 @@ fn check(
 }
 
 /// Evaluates `limit > request * ratio` in integer arithmetic.
-fn exceeds(limit: Quantity, request: Quantity, ratio: Quantity) -> bool {
+fn exceeds_ratio(limit: Quantity, request: Quantity, ratio: Quantity) -> bool {
     const NANO: i128 = 1_000_000_000;
     let (whole, rest) = (ratio.nano / NANO, ratio.nano % NANO);
     let allowed =

@@ -94,20 +94,20 @@ fn rejects_amounts_outside_range() {
         ),
     ];
     for (item, object, expected) in rows {
-        assert_eq!(violations(&[&range(item.clone())], kind, &object), expected, "{item}");
+        assert_eq!(find_violations(&[&range(item.clone())], kind, &object), expected, "{item}");
     }
     let mut two = cpu("1", "1");
     let second = two["spec"]["containers"][0].clone();
     two["spec"]["containers"].as_array_mut().unwrap().push(second);
     let total = range(json!({"type": "Pod", "max": {"cpu": "1500m"}}));
     assert_eq!(
-        violations(&[&total], kind, &two),
+        find_violations(&[&total], kind, &two),
         ["maximum cpu usage per Pod is 1500m, but limit is 2"]
     );
     // Identical violations are reported once, and only for the first violated range.
     let each = range(json!({"type": "Container", "max": {"cpu": "500m"}}));
     assert_eq!(
-        violations(&[&each, &total], kind, &two),
+        find_violations(&[&each, &total], kind, &two),
         ["maximum cpu usage per Container is 500m, but limit is 1"]
     );
     let claim = json!({"spec": {"resources": {"requests": {"storage": "2Gi"}}}});
@@ -118,7 +118,7 @@ fn rejects_amounts_outside_range() {
     }));
     let expected = ["maximum storage usage per PersistentVolumeClaim is 1Gi, but request is 2Gi"];
     assert_eq!(
-        violations(&[&small], by_kind("v1", "PersistentVolumeClaim").unwrap(), &claim),
+        find_violations(&[&small], by_kind("v1", "PersistentVolumeClaim").unwrap(), &claim),
         expected
     );
 }

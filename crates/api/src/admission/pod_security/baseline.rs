@@ -6,7 +6,7 @@
 use piecework_json::Value;
 
 use super::{
-    Level, Violation, containers, format_names, format_offenders, matching_containers, violation,
+    Level, Violation, containers, format_names, format_offenders, find_containers, violation,
 };
 use crate::supported::SAFE_SYSCTLS;
 
@@ -29,7 +29,7 @@ const CAPABILITIES: &[&str] = &[
 const SELINUX_TYPES: &[&str] =
     &["", "container_t", "container_init_t", "container_kvm_t", "container_engine_t"];
 
-pub(super) fn violations(metadata: &Value, spec: &Value, level: Level) -> Vec<Violation> {
+pub(super) fn find_violations(metadata: &Value, spec: &Value, level: Level) -> Vec<Violation> {
     // The restricted level has stricter capability, volume and seccomp checks.
     let superseded = level == Level::Restricted;
     [
@@ -55,7 +55,7 @@ pub(super) fn violations(metadata: &Value, spec: &Value, level: Level) -> Vec<Vi
 /// Forbids the host image, which exposes the host's root filesystem like a hostPath volume.
 fn check_host_image(spec: &Value) -> Option<Violation> {
     const NAME: &str = "piecework.dev/host";
-    let names = matching_containers(spec, |container| {
+    let names = find_containers(spec, |container| {
         let image = container["image"].as_str().and_then(|image| image.strip_prefix(NAME));
         image.is_some_and(|rest| rest.is_empty() || rest.starts_with([':', '@']))
     });
@@ -75,7 +75,7 @@ fn check_app_armor(metadata: &Value, spec: &Value) -> Option<Violation> {
     };
     let pod = forbidden(&spec["securityContext"]);
     let names =
-        matching_containers(spec, |container| forbidden(&container["securityContext"]).is_some());
+        find_containers(spec, |container| forbidden(&container["securityContext"]).is_some());
     let mut kinds: Vec<String> = containers(spec)
         .filter_map(|(_, container)| forbidden(&container["securityContext"]))
         .collect();
@@ -110,7 +110,7 @@ fn check_app_armor(metadata: &Value, spec: &Value) -> Option<Violation> {
 
 /// Returns the containers that add capabilities outside `allowed`, and those capabilities,
 /// deduplicated.
-pub(super) fn forbidden_capabilities<'a>(
+pub(super) fn find_forbidden_capabilities<'a>(
     spec: &'a Value,
     allowed: &[&str],
 ) -> (Vec<&'a str>, Vec<&'a str>) {
@@ -133,7 +133,7 @@ pub(super) fn forbidden_capabilities<'a>(
     (names, capabilities)
 }
 
-pub(super) fn forbidden_capabilities_message(names: &[&str], capabilities: &[&str]) -> String {
+pub(super) fn format_forbidden_capabilities(names: &[&str], capabilities: &[&str]) -> String {
     let list: Vec<String> =
         capabilities.iter().map(|capability| format!("{capability:?}")).collect();
     format!(
@@ -144,9 +144,9 @@ pub(super) fn forbidden_capabilities_message(names: &[&str], capabilities: &[&st
 }
 
 fn check_capabilities(spec: &Value) -> Option<Violation> {
-    let (names, capabilities) = forbidden_capabilities(spec, CAPABILITIES);
+    let (names, capabilities) = find_forbidden_capabilities(spec, CAPABILITIES);
     (!names.is_empty()).then(|| {
-        violation("non-default capabilities", forbidden_capabilities_message(&names, &capabilities))
+        violation("non-default capabilities", format_forbidden_capabilities(&names, &capabilities))
     })
 }
 
@@ -168,13 +168,13 @@ fn check_host_paths(spec: &Value) -> Option<Violation> {
 }
 
 fn check_host_ports(spec: &Value) -> Option<Violation> {
-    let ports_of = |container: &Value| -> Vec<i64> {
+    let host_ports = |container: &Value| -> Vec<i64> {
         let ports = container["ports"].as_array().into_iter().flatten();
         ports.filter_map(|port| port["hostPort"].as_i64()).filter(|port| *port != 0).collect()
     };
-    let names = matching_containers(spec, |container| !ports_of(container).is_empty());
+    let names = find_containers(spec, |container| !host_ports(container).is_empty());
     let mut ports: Vec<String> = containers(spec)
-        .flat_map(|(_, container)| ports_of(container))
+        .flat_map(|(_, container)| host_ports(container))
         .map(|port| port.to_string())
         .collect();
     // Sorted as strings, so 443 comes before 80.
@@ -211,7 +211,7 @@ fn check_probe_hosts(spec: &Value) -> Option<Violation> {
             .filter(|host| !host.is_empty())
             .collect()
     };
-    let names = matching_containers(spec, |container| !target_hosts(container).is_empty());
+    let names = find_containers(spec, |container| !target_hosts(container).is_empty());
     let mut hosts: Vec<String> = containers(spec)
         .flat_map(|(_, container)| target_hosts(container))
         .map(|host| format!("{host:?}"))
@@ -231,7 +231,7 @@ fn check_probe_hosts(spec: &Value) -> Option<Violation> {
 
 fn check_privileged(spec: &Value) -> Option<Violation> {
     let names =
-        matching_containers(spec, |container| container["securityContext"]["privileged"] == true);
+        find_containers(spec, |container| container["securityContext"]["privileged"] == true);
     (!names.is_empty()).then(|| {
         violation(
             "privileged",
@@ -250,7 +250,7 @@ fn check_proc_mount(spec: &Value) -> Option<Violation> {
             .filter(|mount| *mount != "Default")
             .map(str::to_owned)
     };
-    let names = matching_containers(spec, |container| forbidden(container).is_some());
+    let names = find_containers(spec, |container| forbidden(container).is_some());
     let mut mounts: Vec<String> = containers(spec)
         .filter_map(|(_, container)| forbidden(container))
         .map(|mount| format!("{mount:?}"))
@@ -283,17 +283,17 @@ fn check_selinux(spec: &Value) -> Option<Violation> {
         forbidden_type(options).is_some() || is_set(options, "user") || is_set(options, "role")
     };
     let pod = options(&spec["securityContext"]);
-    let names = matching_containers(spec, |container| {
+    let names = find_containers(spec, |container| {
         is_forbidden(&options(&container["securityContext"]))
     });
-    let mut all: Vec<Value> =
+    let mut all_options: Vec<Value> =
         containers(spec).map(|(_, container)| options(&container["securityContext"])).collect();
     let offenders = format_offenders(is_forbidden(&pod), &names);
     if offenders.is_empty() {
         return None;
     }
-    all.push(pod);
-    let mut types: Vec<String> = all.iter().filter_map(forbidden_type).collect();
+    all_options.push(pod);
+    let mut types: Vec<String> = all_options.iter().filter_map(forbidden_type).collect();
     types.sort();
     types.dedup();
     let mut details = Vec::new();
@@ -302,7 +302,7 @@ fn check_selinux(spec: &Value) -> Option<Violation> {
         details.push(format!("type{plural} {}", types.join(", ")));
     }
     for field in ["user", "role"] {
-        if all.iter().any(|options| is_set(options, field)) {
+        if all_options.iter().any(|options| is_set(options, field)) {
             details.push(format!("{field} may not be set"));
         }
     }
@@ -322,7 +322,7 @@ fn is_unconfined(context: &Value) -> bool {
 }
 
 fn check_seccomp(spec: &Value) -> Option<Violation> {
-    let names = matching_containers(spec, |container| is_unconfined(&container["securityContext"]));
+    let names = find_containers(spec, |container| is_unconfined(&container["securityContext"]));
     let offenders = format_offenders(is_unconfined(&spec["securityContext"]), &names);
     let detail = format!(
         "{} must not set securityContext.seccompProfile.type to \"Unconfined\"",
@@ -344,7 +344,7 @@ fn check_sysctls(spec: &Value) -> Option<Violation> {
 fn check_host_process(spec: &Value) -> Option<Violation> {
     let is_host_process = |context: &Value| context["windowsOptions"]["hostProcess"] == true;
     let names =
-        matching_containers(spec, |container| is_host_process(&container["securityContext"]));
+        find_containers(spec, |container| is_host_process(&container["securityContext"]));
     let offenders = format_offenders(is_host_process(&spec["securityContext"]), &names);
     (!offenders.is_empty()).then(|| {
         violation(

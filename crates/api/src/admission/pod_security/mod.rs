@@ -93,7 +93,7 @@ impl fmt::Display for Policy {
 /// An unknown level is treated as `restricted` for enforcement and as `privileged` for warnings.
 /// The warn level defaults to the enforced level, so that authors of Pod templates also see
 /// violations.
-pub fn policy(namespace: &Value, mode: Mode) -> Policy {
+pub fn resolve_policy(namespace: &Value, mode: Mode) -> Policy {
     let label = |name: &str| namespace["metadata"]["labels"][name].as_str();
     let version = |mode: Mode| {
         label(&format!("{}-version", mode.label()))
@@ -124,14 +124,14 @@ const LATEST: &str = "latest";
 
 fn is_version(text: &str) -> bool {
     let minor = text.strip_prefix("v1.").unwrap_or_default();
-    let number = !minor.is_empty()
+    let is_number = !minor.is_empty()
         && minor.bytes().all(|byte| byte.is_ascii_digit())
         && (minor == "0" || !minor.starts_with('0'));
-    text == LATEST || number
+    text == LATEST || is_number
 }
 
 /// Validates the levels and versions in a namespace's Pod security labels.
-pub fn label_errors(namespace: &Value) -> Vec<FieldError> {
+pub fn validate_labels(namespace: &Value) -> Vec<FieldError> {
     let labels = meta::labels(namespace);
     let mut errors = Vec::new();
     for mode in ["enforce", "audit", "warn"] {
@@ -161,13 +161,13 @@ pub fn label_errors(namespace: &Value) -> Vec<FieldError> {
 }
 
 /// Returns the Pod's violations of `level`, or an empty list if it complies.
-pub fn violations(level: Level, metadata: &Value, spec: &Value) -> Vec<Violation> {
+pub fn find_violations(level: Level, metadata: &Value, spec: &Value) -> Vec<Violation> {
     let mut violations = Vec::new();
     if level >= Level::Baseline {
-        violations.extend(baseline::violations(metadata, spec, level));
+        violations.extend(baseline::find_violations(metadata, spec, level));
     }
     if level == Level::Restricted {
-        violations.extend(restricted::violations(spec));
+        violations.extend(restricted::find_violations(spec));
     }
     violations
 }
@@ -181,7 +181,7 @@ pub fn format_violations(violations: &[Violation]) -> Option<String> {
 
 /// Builds the warnings returned when existing Pods violate a namespace's new enforce level. `pods`
 /// holds each Pod's name and violations.
-pub fn existing_pod_warnings(
+pub fn build_existing_pod_warnings(
     namespace: &str,
     policy: &Policy,
     pods: &[(&str, Vec<Violation>)],
@@ -244,7 +244,7 @@ fn violation(reason: &str, detail: impl fmt::Display) -> Violation {
 }
 
 /// Returns the names of the containers that satisfy `predicate`.
-fn matching_containers(spec: &Value, predicate: impl Fn(&Value) -> bool) -> Vec<&str> {
+fn find_containers(spec: &Value, predicate: impl Fn(&Value) -> bool) -> Vec<&str> {
     containers(spec).filter(|(_, container)| predicate(container)).map(|(name, _)| name).collect()
 }
 
@@ -255,17 +255,17 @@ mod tests {
     use super::*;
 
     fn evaluate(level: Level, spec: Value) -> String {
-        format_violations(&violations(level, &json!({}), &spec)).unwrap_or_default()
+        format_violations(&find_violations(level, &json!({}), &spec)).unwrap_or_default()
     }
 
     #[test]
     fn baseline() {
-        let one =
+        let spec_with_context =
             |context: Value| json!({"containers": [{"name": "a", "securityContext": context}]});
         let rows = [
-            (one(json!({})), ""),
+            (spec_with_context(json!({})), ""),
             (
-                one(json!({"privileged": true})),
+                spec_with_context(json!({"privileged": true})),
                 r#"privileged (container "a" must not set securityContext.privileged=true)"#,
             ),
             (
@@ -302,11 +302,11 @@ mod tests {
                 r#"probe or lifecycle host (container "a" uses probe or lifecycle hosts "127.0.0.1", "db")"#,
             ),
             (
-                one(json!({"capabilities": {"add": ["NET_ADMIN", "CHOWN"]}})),
+                spec_with_context(json!({"capabilities": {"add": ["NET_ADMIN", "CHOWN"]}})),
                 r#"non-default capabilities (container "a" must not include "NET_ADMIN" in securityContext.capabilities.add)"#,
             ),
             (
-                one(json!({"procMount": "Unmasked"})),
+                spec_with_context(json!({"procMount": "Unmasked"})),
                 r#"procMount (container "a" must not set securityContext.procMount to "Unmasked")"#,
             ),
             (
@@ -331,7 +331,7 @@ mod tests {
                 "",
             ),
             (
-                one(json!({"seLinuxOptions": {"user": "u", "type": "spc_t"}})),
+                spec_with_context(json!({"seLinuxOptions": {"user": "u", "type": "spc_t"}})),
                 r#"seLinuxOptions (container "a" set forbidden securityContext.seLinuxOptions: type "spc_t"; user may not be set)"#,
             ),
         ];
@@ -449,15 +449,15 @@ mod tests {
         ];
         for (labels, enforced, warned, errors) in rows {
             let namespace = namespace(labels);
-            let policy_for = |mode| policy(&namespace, mode).to_string();
+            let policy_for = |mode| resolve_policy(&namespace, mode).to_string();
             assert_eq!(
                 (policy_for(Mode::Enforce).as_str(), policy_for(Mode::Warn).as_str()),
                 (enforced, warned),
                 "{labels:?}"
             );
-            assert_eq!(label_errors(&namespace).len(), errors, "{labels:?}");
+            assert_eq!(validate_labels(&namespace).len(), errors, "{labels:?}");
         }
-        let error = label_errors(&namespace(&[("enforce", "odd")])).remove(0).to_string();
+        let error = validate_labels(&namespace(&[("enforce", "odd")])).remove(0).to_string();
         let expected = "metadata.labels[pod-security.kubernetes.io/enforce]: Invalid value: \
              \"odd\": must be one of privileged, baseline, restricted";
         assert_eq!(error, expected);
@@ -465,7 +465,7 @@ mod tests {
 
     #[test]
     fn groups_existing_pods_by_violation() {
-        let check = |spec: Value| violations(Level::Baseline, &json!({}), &spec);
+        let check = |spec: Value| find_violations(Level::Baseline, &json!({}), &spec);
         let host = || check(json!({"hostPID": true, "containers": []}));
         let pods = [
             ("b", host()),
@@ -474,14 +474,14 @@ mod tests {
             ("fine", vec![]),
             ("d", check(json!({"containers": [{"securityContext": {"privileged": true}}]}))),
         ];
-        let policy = policy(&namespace(&[("enforce", "baseline")]), Mode::Enforce);
+        let policy = resolve_policy(&namespace(&[("enforce", "baseline")]), Mode::Enforce);
         let expected = [
             "existing pods in namespace \"n\" violate the new PodSecurity enforce level \
              \"baseline:latest\"",
             "a (and 2 other pods): host namespaces",
             "d: privileged",
         ];
-        assert_eq!(existing_pod_warnings("n", &policy, &pods), expected);
-        assert!(existing_pod_warnings("n", &policy, &[("fine", vec![])]).is_empty());
+        assert_eq!(build_existing_pod_warnings("n", &policy, &pods), expected);
+        assert!(build_existing_pod_warnings("n", &policy, &[("fine", vec![])]).is_empty());
     }
 }

@@ -6,11 +6,11 @@ use piecework_json::Value;
 
 use super::{
     Violation,
-    baseline::{forbidden_capabilities, forbidden_capabilities_message},
-    containers, format_names, format_offenders, matching_containers, violation,
+    baseline::{find_forbidden_capabilities, format_forbidden_capabilities},
+    containers, format_names, format_offenders, find_containers, violation,
 };
 
-const VOLUMES: &[&str] = &[
+const ALLOWED_VOLUME_TYPES: &[&str] = &[
     "configMap",
     "csi",
     "downwardAPI",
@@ -22,7 +22,7 @@ const VOLUMES: &[&str] = &[
     "secret",
 ];
 
-pub(super) fn violations(spec: &Value) -> Vec<Violation> {
+pub(super) fn find_violations(spec: &Value) -> Vec<Violation> {
     [
         check_privilege_escalation(spec),
         check_capabilities(spec),
@@ -37,7 +37,7 @@ pub(super) fn violations(spec: &Value) -> Vec<Violation> {
 }
 
 fn check_privilege_escalation(spec: &Value) -> Option<Violation> {
-    let names = matching_containers(spec, |container| {
+    let names = find_containers(spec, |container| {
         container["securityContext"]["allowPrivilegeEscalation"] != false
     });
     (!names.is_empty()).then(|| {
@@ -50,12 +50,12 @@ fn check_privilege_escalation(spec: &Value) -> Option<Violation> {
 }
 
 fn check_capabilities(spec: &Value) -> Option<Violation> {
-    let drops = |container: &Value| {
+    let drops_all = |container: &Value| {
         let list = container["securityContext"]["capabilities"]["drop"].as_array();
         list.is_some_and(|list| list.iter().any(|capability| capability == "ALL"))
     };
-    let missing_drop = matching_containers(spec, |container| !drops(container));
-    let (adding, capabilities) = forbidden_capabilities(spec, &["NET_BIND_SERVICE"]);
+    let missing_drop = find_containers(spec, |container| !drops_all(container));
+    let (adding, capabilities) = find_forbidden_capabilities(spec, &["NET_BIND_SERVICE"]);
     let mut details = Vec::new();
     if !missing_drop.is_empty() {
         details.push(format!(
@@ -64,7 +64,7 @@ fn check_capabilities(spec: &Value) -> Option<Violation> {
         ));
     }
     if !adding.is_empty() {
-        details.push(forbidden_capabilities_message(&adding, &capabilities));
+        details.push(format_forbidden_capabilities(&adding, &capabilities));
     }
     (!details.is_empty()).then(|| violation("unrestricted capabilities", details.join("; ")))
 }
@@ -77,7 +77,7 @@ fn check_volumes(spec: &Value) -> Option<Violation> {
             .into_iter()
             .flatten()
             .filter(|(field, source)| *field != "name" && !source.is_null());
-        for (field, _) in kinds.filter(|(field, _)| !VOLUMES.contains(&field.as_str())) {
+        for (field, _) in kinds.filter(|(field, _)| !ALLOWED_VOLUME_TYPES.contains(&field.as_str())) {
             restricted.push((volume["name"].as_str().unwrap_or_default(), field));
         }
     }
@@ -105,11 +105,11 @@ fn check_run_as_non_root(spec: &Value) -> Option<Violation> {
     let pod = run_as_non_root(&spec["securityContext"]);
     let offenders = format_offenders(
         pod == Some(false),
-        &matching_containers(spec, |container| {
+        &find_containers(spec, |container| {
             run_as_non_root(&container["securityContext"]) == Some(false)
         }),
     );
-    let unset = matching_containers(spec, |container| {
+    let unset = find_containers(spec, |container| {
         run_as_non_root(&container["securityContext"]).is_none()
     });
     let detail = if !offenders.is_empty() {
@@ -126,10 +126,10 @@ fn check_run_as_non_root(spec: &Value) -> Option<Violation> {
 }
 
 fn check_run_as_user(spec: &Value) -> Option<Violation> {
-    let root = |context: &Value| context["runAsUser"] == 0;
+    let is_root = |context: &Value| context["runAsUser"] == 0;
     let offenders = format_offenders(
-        root(&spec["securityContext"]),
-        &matching_containers(spec, |container| root(&container["securityContext"])),
+        is_root(&spec["securityContext"]),
+        &find_containers(spec, |container| is_root(&container["securityContext"])),
     );
     (!offenders.is_empty()).then(|| {
         violation("runAsUser=0", format!("{} must not set runAsUser=0", offenders.join(" and ")))
@@ -146,9 +146,9 @@ fn check_seccomp(spec: &Value) -> Option<Violation> {
     let pod = forbidden(&spec["securityContext"]);
     let offenders = format_offenders(
         pod.is_some(),
-        &matching_containers(spec, |container| forbidden(&container["securityContext"]).is_some()),
+        &find_containers(spec, |container| forbidden(&container["securityContext"]).is_some()),
     );
-    let unset = matching_containers(spec, |container| {
+    let unset = find_containers(spec, |container| {
         profile_type(&container["securityContext"]).is_none()
     });
     let detail = if !offenders.is_empty() {

@@ -1,7 +1,7 @@
 //! ResourceQuota accounting: object usage, scope matching and hard limit checks.
 //!
 //! Each write updates `status.used` by the difference between the old and new object. For a quota
-//! without recorded usage, the caller first sums `usage` over existing objects.
+//! without recorded usage, the caller first sums `compute_usage` over existing objects.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -26,7 +26,7 @@ const UNPREFIXED_COUNTS: &[&str] = &[
     "services",
 ];
 /// Resources that every container must specify when a quota limits them.
-const REQUIRED: &[&str] =
+const REQUIRED_RESOURCES: &[&str] =
     &["cpu", "memory", "requests.cpu", "requests.memory", "limits.cpu", "limits.memory"];
 /// Quota annotation with the comma-separated UIDs of Pods that still exist but whose usage has been
 /// released.
@@ -64,16 +64,16 @@ pub enum QuotaError {
 }
 
 /// Returns the object's usage, keyed by quota resource name.
-pub fn usage(kind: &Kind, object: &Value) -> Amounts {
-    let mut used = Amounts::from([(format!("count/{}", kind.qualified_resource()), one())]);
+pub fn compute_usage(kind: &Kind, object: &Value) -> Amounts {
+    let mut used = Amounts::from([(format!("count/{}", kind.qualified_resource()), unit_quantity())]);
     if kind.group.is_empty() && UNPREFIXED_COUNTS.contains(&kind.plural) {
-        used.insert(kind.plural.to_owned(), one());
+        used.insert(kind.plural.to_owned(), unit_quantity());
     }
     (kind.strategy.quota.add_usage)(object, &mut used);
     used
 }
 
-fn one() -> Quantity {
+fn unit_quantity() -> Quantity {
     Quantity::from_value(1)
 }
 
@@ -82,8 +82,8 @@ fn add_pod_usage(pod: &Value, used: &mut Amounts) {
     if crate::pod::is_terminal_json(pod) {
         return;
     }
-    used.insert("pods".to_owned(), one());
-    for (name, amount) in pod_resources::effective(&pod["spec"], "requests") {
+    used.insert("pods".to_owned(), unit_quantity());
+    for (name, amount) in pod_resources::compute_effective(&pod["spec"], "requests") {
         if matches!(name.as_str(), "cpu" | "memory" | "ephemeral-storage")
             || name.starts_with("hugepages-")
         {
@@ -91,7 +91,7 @@ fn add_pod_usage(pod: &Value, used: &mut Amounts) {
         }
         used.insert(format!("requests.{name}"), amount);
     }
-    for (name, amount) in pod_resources::effective(&pod["spec"], "limits") {
+    for (name, amount) in pod_resources::compute_effective(&pod["spec"], "limits") {
         used.insert(format!("limits.{name}"), amount);
     }
 }
@@ -112,12 +112,12 @@ fn add_service_usage(service: &Value, used: &mut Amounts) {
         Quantity::from_value(i64::try_from(node_ports).unwrap_or(i64::MAX)),
     );
     if spec["type"] == "LoadBalancer" {
-        used.insert("services.loadbalancers".to_owned(), one());
+        used.insert("services.loadbalancers".to_owned(), unit_quantity());
     }
 }
 
 fn add_claim_usage(claim: &Value, used: &mut Amounts) {
-    let storage = pod_resources::amounts(&claim["spec"]["resources"]["requests"])
+    let storage = pod_resources::parse_amounts(&claim["spec"]["resources"]["requests"])
         .get("storage")
         .copied()
         .unwrap_or_default();
@@ -126,7 +126,7 @@ fn add_claim_usage(claim: &Value, used: &mut Amounts) {
     used.insert("requests.storage".to_owned(), storage);
     if let Some(class) = super::storage_class::class_name(claim).filter(|class| !class.is_empty()) {
         used.insert(format!("{class}.storageclass.storage.k8s.io/requests.storage"), storage);
-        used.insert(format!("{class}.storageclass.storage.k8s.io/persistentvolumeclaims"), one());
+        used.insert(format!("{class}.storageclass.storage.k8s.io/persistentvolumeclaims"), unit_quantity());
     }
 }
 
@@ -149,11 +149,11 @@ pub fn matches_scopes(quota: &Value, kind: &Kind, object: &Value) -> bool {
     });
     let is_pod = kind.strategy.quota.has_pod_scopes;
     scopes.chain(selected).all(|(scope, operator, values)| {
-        is_pod && in_scope(&object["spec"], scope, operator, values)
+        is_pod && is_in_scope(&object["spec"], scope, operator, values)
     })
 }
 
-fn in_scope(spec: &Value, scope: &str, operator: &str, values: &Value) -> bool {
+fn is_in_scope(spec: &Value, scope: &str, operator: &str, values: &Value) -> bool {
     let matches = match scope {
         "Terminating" => !spec["activeDeadlineSeconds"].is_null(),
         "NotTerminating" => spec["activeDeadlineSeconds"].is_null(),
@@ -194,39 +194,39 @@ fn crosses_namespaces(spec: &Value) -> bool {
 
 /// Returns true if objects of this kind can count toward the quota.
 pub fn may_count(quota: &Value, kind: &Kind) -> bool {
-    let counted = usage(kind, &Value::Null);
-    kind.namespaced()
-        && hard(quota)
+    let counted = compute_usage(kind, &Value::Null);
+    kind.is_namespaced()
+        && parse_hard_limits(quota)
             .keys()
             .any(|name| counted.contains_key(name) || (kind.strategy.quota.is_measured)(name))
 }
 
 /// Returns true if terminal Pods count toward the quota.
 pub fn counts_terminal_pods(quota: &Value) -> bool {
-    hard(quota).contains_key("count/pods")
+    parse_hard_limits(quota).contains_key("count/pods")
 }
 
 /// Returns the quota's hard limits.
-pub fn hard(quota: &Value) -> Amounts {
-    pod_resources::amounts(&quota["spec"]["hard"])
+pub fn parse_hard_limits(quota: &Value) -> Amounts {
+    pod_resources::parse_amounts(&quota["spec"]["hard"])
 }
 
 /// Returns true if `status.used` has an entry for every hard limit.
 pub fn has_recorded_usage(quota: &Value) -> bool {
     let used = &quota["status"]["used"];
-    hard(quota).keys().all(|name| !used[name.as_str()].is_null())
+    parse_hard_limits(quota).keys().all(|name| !used[name.as_str()].is_null())
 }
 
 /// Returns the object's usage of the resources the quota limits. The result is empty if the object
 /// is out of scope.
-pub fn charged_usage(quota: &Value, kind: &Kind, object: Option<&Value>) -> Amounts {
+pub fn compute_charged_usage(quota: &Value, kind: &Kind, object: Option<&Value>) -> Amounts {
     let Some(object) = object.filter(|object| matches_scopes(quota, kind, object)) else {
         return Amounts::new();
     };
-    let hard = hard(quota);
+    let hard = parse_hard_limits(quota);
     // Like a terminal Pod, a released Pod still counts toward `count/pods`.
     let released = is_released(quota, object);
-    usage(kind, object)
+    compute_usage(kind, object)
         .into_iter()
         .filter(|(name, _)| hard.contains_key(name) && (!released || name == "count/pods"))
         .collect()
@@ -269,8 +269,8 @@ fn is_released(quota: &Value, object: &Value) -> bool {
 }
 
 /// Builds the quota's `status` for the given usage.
-pub fn status(quota: &Value, used: &Amounts) -> Value {
-    let used = hard(quota).into_keys().map(|name| {
+pub fn build_status(quota: &Value, used: &Amounts) -> Value {
+    let used = parse_hard_limits(quota).into_keys().map(|name| {
         let amount = used.get(&name).copied().unwrap_or_default();
         let text = format_amount(&name, amount);
         (name, json!(text))
@@ -290,9 +290,9 @@ pub fn charge(
     old: Option<&Value>,
     new: Option<&Value>,
 ) -> Result<Option<Amounts>, QuotaError> {
-    let (before, after) = (charged_usage(quota, kind, old), charged_usage(quota, kind, new));
-    let mut used = pod_resources::amounts(&quota["status"]["used"]);
-    let hard = hard(quota);
+    let (before, after) = (compute_charged_usage(quota, kind, old), compute_charged_usage(quota, kind, new));
+    let mut used = pod_resources::parse_amounts(&quota["status"]["used"]);
+    let hard = parse_hard_limits(quota);
     let (mut changed, mut exceeded) = (false, Vec::new());
     for name in hard.keys() {
         let amount = |amounts: &Amounts| amounts.get(name).copied().unwrap_or_default();
@@ -302,14 +302,14 @@ pub fn charge(
         }
         changed = true;
         let in_use = amount(&used);
-        let sum = Quantity { nano: in_use.plus(delta).nano.max(0) };
+        let sum = Quantity { nano: in_use.saturating_add(delta).nano.max(0) };
         if delta.nano > 0 && sum > amount(&hard) {
             exceeded.push((name.as_str(), delta, in_use, amount(&hard)));
         }
         used.insert(name.clone(), sum);
     }
     if !exceeded.is_empty() {
-        let list = |column: fn(&(&str, Quantity, Quantity, Quantity)) -> Quantity| {
+        let format_column = |column: fn(&(&str, Quantity, Quantity, Quantity)) -> Quantity| {
             exceeded
                 .iter()
                 .map(|row| format!("{}={}", row.0, format_amount(row.0, column(row))))
@@ -317,7 +317,7 @@ pub fn charge(
                 .join(",")
         };
         let (requested, in_use, limited) =
-            (list(|row| row.1), list(|row| row.2), list(|row| row.3));
+            (format_column(|row| row.1), format_column(|row| row.2), format_column(|row| row.3));
         return Err(QuotaError::Exceeded {
             quota: meta::name(quota).to_owned(),
             requested,
@@ -340,10 +340,10 @@ pub fn check_required_resources(quota: &Value, kind: &Kind, pod: &Value) -> Resu
     }
     let spec = &pod["spec"];
     let mut missing: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
-    let hard = hard(quota);
-    for name in REQUIRED.iter().filter(|name| hard.contains_key(**name)) {
+    let hard = parse_hard_limits(quota);
+    for name in REQUIRED_RESOURCES.iter().filter(|name| hard.contains_key(**name)) {
         let (list, resource) = name.split_once('.').unwrap_or(("requests", name));
-        if pod_resources::amounts(&spec["resources"][list]).contains_key(resource) {
+        if pod_resources::parse_amounts(&spec["resources"][list]).contains_key(resource) {
             continue;
         }
         for field in ["containers", "initContainers"] {
@@ -380,10 +380,10 @@ pub fn has_more_capacity(before: &Value, after: Option<&Value>) -> bool {
     }
     let remaining = |quota: &Value, name: &str| {
         let used =
-            pod_resources::amounts(&quota["status"]["used"]).get(name).copied().unwrap_or_default();
-        hard(quota).get(name).map(|hard| hard.nano - used.nano)
+            pod_resources::parse_amounts(&quota["status"]["used"]).get(name).copied().unwrap_or_default();
+        parse_hard_limits(quota).get(name).map(|hard| hard.nano - used.nano)
     };
-    hard(before).keys().any(|name| match (remaining(before, name), remaining(after, name)) {
+    parse_hard_limits(before).keys().any(|name| match (remaining(before, name), remaining(after, name)) {
         (Some(before), Some(after)) => after > before,
         (Some(_), None) => true,
         (None, _) => false,
@@ -396,16 +396,16 @@ pub fn has_more_capacity(before: &Value, after: Option<&Value>) -> bool {
 /// longer than the decimal form. Everything else is decimal.
 pub(crate) fn format_amount(name: &str, amount: Quantity) -> String {
     let decimal = amount.to_string();
-    let bytes = ["memory", "storage", "hugepages-"].iter().any(|part| name.contains(part))
+    let is_bytes = ["memory", "storage", "hugepages-"].iter().any(|part| name.contains(part))
         && !name.contains("claims");
     let value = amount.value();
-    if !bytes || !amount.is_integer() || value == 0 || value % 1024 != 0 {
+    if !is_bytes || !amount.is_integer() || value == 0 || value % 1024 != 0 {
         return decimal;
     }
     let binary =
-        quantity::canonical(&format!("{}Ki", value / 1024)).unwrap_or_else(|_| decimal.clone());
-    let digits = |text: &str| text.bytes().filter(u8::is_ascii_digit).count();
-    if digits(&binary) <= digits(&decimal) { binary } else { decimal }
+        quantity::canonicalize(&format!("{}Ki", value / 1024)).unwrap_or_else(|_| decimal.clone());
+    let count_digits = |text: &str| text.bytes().filter(u8::is_ascii_digit).count();
+    if count_digits(&binary) <= count_digits(&decimal) { binary } else { decimal }
 }
 
 #[cfg(test)]

@@ -37,7 +37,7 @@ fn terminal_pod_only_counts_as_object() {
     object["spec"]["initContainers"] =
         json!([{"name": "i", "resources": {"requests": {"cpu": "2"}}}]);
     assert_eq!(
-        format_amounts(&usage(kind, &object)),
+        format_amounts(&compute_usage(kind, &object)),
         [
             "count/pods=1",
             "cpu=2",
@@ -51,11 +51,11 @@ fn terminal_pod_only_counts_as_object() {
         ]
     );
     object["status"] = json!({"phase": "Failed"});
-    assert_eq!(format_amounts(&usage(kind, &object)), ["count/pods=1"]);
+    assert_eq!(format_amounts(&compute_usage(kind, &object)), ["count/pods=1"]);
     let job = by_kind("batch/v1", "Job").unwrap();
-    assert_eq!(format_amounts(&usage(job, &json!({}))), ["count/jobs.batch=1"]);
+    assert_eq!(format_amounts(&compute_usage(job, &json!({}))), ["count/jobs.batch=1"]);
     let secret = by_kind("v1", "Secret").unwrap();
-    assert_eq!(format_amounts(&usage(secret, &json!({}))), ["count/secrets=1", "secrets=1"]);
+    assert_eq!(format_amounts(&compute_usage(secret, &json!({}))), ["count/secrets=1", "secrets=1"]);
 }
 
 #[test]
@@ -151,9 +151,9 @@ fn releases_overdue_pod_once() {
         release_overdue_pods(&mut quota, &pods, format!("2026-01-01T{now}Z").parse().unwrap());
         assert_eq!(quota["metadata"]["annotations"][RELEASED_PODS_ANNOTATION], expected, "{now}");
     }
-    assert_eq!(format_amounts(&charged_usage(&quota, kind, Some(&pods[0]))), ["count/pods=1"]);
+    assert_eq!(format_amounts(&compute_charged_usage(&quota, kind, Some(&pods[0]))), ["count/pods=1"]);
     assert_eq!(
-        format_amounts(&charged_usage(&quota, kind, Some(&pods[2]))),
+        format_amounts(&compute_charged_usage(&quota, kind, Some(&pods[2]))),
         ["count/pods=1", "pods=1", "requests.cpu=1"]
     );
     // When a released Pod finishes or is removed, even with a different grace period, only
@@ -241,9 +241,9 @@ fn recorded_usage_requires_every_limit() {
     assert!(!has_recorded_usage(&object));
     let used = Amounts::from([
         ("requests.memory".to_owned(), Quantity::parse("512Mi").unwrap()),
-        ("other".to_owned(), one()),
+        ("other".to_owned(), unit_quantity()),
     ]);
-    let status = status(&object, &used);
+    let status = build_status(&object, &used);
     assert_eq!(
         status,
         json!({

@@ -35,7 +35,7 @@ pub(crate) fn check_service(service: &Value) -> Vec<String> {
 
 pub(crate) fn check_claim(claim: &Value) -> Vec<String> {
     let mut warnings = vec![];
-    if meta::annotations(claim).is_some_and(|all| all.contains_key(LEGACY_CLASS_ANNOTATION)) {
+    if meta::annotations(claim).is_some_and(|annotations| annotations.contains_key(LEGACY_CLASS_ANNOTATION)) {
         warnings.push(format!(
             "metadata.annotations[{LEGACY_CLASS_ANNOTATION}]: deprecated since \
              v1.8; use \"storageClassName\" attribute instead"
@@ -56,34 +56,34 @@ pub(crate) fn check_claim(claim: &Value) -> Vec<String> {
 /// Checks that a certificate and a key are present, without verifying that they match.
 fn check_key_pair(data: &Value) -> Option<String> {
     let types = |key: &str| {
-        pem_block_types(&BASE64.decode(data[key].as_str().unwrap_or_default()).unwrap_or_default())
+        parse_pem_block_types(&BASE64.decode(data[key].as_str().unwrap_or_default()).unwrap_or_default())
     };
     let (certificate, key) = (types("tls.crt"), types("tls.key"));
     let is_key = |name: &String| name.ends_with("PRIVATE KEY");
     let message = if !certificate.iter().any(|name| name == "CERTIFICATE") {
         match certificate.as_slice() {
             [] => "failed to find any PEM data in certificate input".to_owned(),
-            [one] if is_key(one) => {
+            [block_type] if is_key(block_type) => {
                 "failed to find certificate PEM data in certificate input, but did find a private \
                  key; PEM inputs may have been switched"
                     .to_owned()
             }
-            all => format!(
+            block_types => format!(
                 "failed to find \"CERTIFICATE\" PEM block in certificate input after skipping PEM \
                  blocks of the following types: [{}]",
-                all.join(" ")
+                block_types.join(" ")
             ),
         }
     } else if !key.iter().any(is_key) {
         match key.as_slice() {
             [] => "failed to find any PEM data in key input".to_owned(),
-            [one] if one == "CERTIFICATE" => {
+            [block_type] if block_type == "CERTIFICATE" => {
                 "found a certificate rather than a key in the PEM for the private key".to_owned()
             }
-            all => format!(
+            block_types => format!(
                 "failed to find PEM block with type ending in \"PRIVATE KEY\" in key input after \
                  skipping PEM blocks of the following types: [{}]",
-                all.join(" ")
+                block_types.join(" ")
             ),
         }
     } else {
@@ -93,7 +93,7 @@ fn check_key_pair(data: &Value) -> Option<String> {
 }
 
 /// Returns the types of the PEM blocks in `text`.
-fn pem_block_types(text: &[u8]) -> Vec<String> {
+fn parse_pem_block_types(text: &[u8]) -> Vec<String> {
     let text = String::from_utf8_lossy(text);
     text.lines()
         .filter_map(|line| {

@@ -17,7 +17,7 @@ pub const TRACKABLE_COMPLETIONS: i64 = 100_000;
 pub const TRACKABLE_PARALLELISM: i64 = 10_000;
 
 /// Builds the warning for duplicate owner references with the given UIDs.
-pub fn duplicate_owners(uids: &[String]) -> Option<String> {
+pub fn format_duplicate_owners(uids: &[String]) -> Option<String> {
     let list = uids.join(", ");
     (!uids.is_empty()).then(|| {
         format!(
@@ -73,7 +73,7 @@ pub fn check_schedule_zone(cron_job: &Value) -> Option<String> {
 }
 
 fn check_name(object: &Value) -> Option<String> {
-    let errors = names::dns_label(meta::name(object));
+    let errors = names::validate_dns_label(meta::name(object));
     (!errors.is_empty()).then(|| {
         let detail = errors.join(" ");
         format!(
@@ -85,9 +85,9 @@ fn check_name(object: &Value) -> Option<String> {
 
 /// Returns the warnings for the Job spec at `path`, including its Pod template.
 pub fn check_job_spec(spec: &Value, path: &str) -> Vec<String> {
-    let above = |field: &str, limit: i64| spec[field].as_i64().is_some_and(|n| n > limit);
+    let is_above = |field: &str, limit: i64| spec[field].as_i64().is_some_and(|n| n > limit);
     let exceeds_limits =
-        above("completions", TRACKABLE_COMPLETIONS) && above("parallelism", TRACKABLE_PARALLELISM);
+        is_above("completions", TRACKABLE_COMPLETIONS) && is_above("parallelism", TRACKABLE_PARALLELISM);
     let untrackable = (exceeds_limits && spec["completionMode"] == "Indexed").then(|| {
         format!(
             "{path}: In Indexed Jobs with a number of completions higher than 10^5 and a \

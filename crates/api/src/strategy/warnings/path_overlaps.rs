@@ -12,22 +12,22 @@ const MAX_COMPARED_FILES: usize = 100;
 /// every new Pod.
 type Origin<'a> = (&'static str, Option<&'a str>);
 
-struct File<'a> {
+struct VolumeFile<'a> {
     path: &'a str,
     /// The file's source in a projected volume, or `None` in other volumes.
-    from: Option<Origin<'a>>,
+    origin: Option<Origin<'a>>,
 }
 
-impl<'a> File<'a> {
-    fn new(item: &'a Value, from: Option<Origin<'a>>) -> Self {
-        File { path: item["path"].as_str().unwrap_or_default().trim_end_matches('/'), from }
+impl<'a> VolumeFile<'a> {
+    fn new(item: &'a Value, origin: Option<Origin<'a>>) -> Self {
+        VolumeFile { path: item["path"].as_str().unwrap_or_default().trim_end_matches('/'), origin }
     }
 
     fn describe(&self) -> String {
         let path = abbreviate(self.path);
-        self.from.map_or_else(
+        self.origin.map_or_else(
             || format!("{path:?}"),
-            |from| format!("{path:?} ({})", format_origin(from)),
+            |origin| format!("{path:?} ({})", format_origin(origin)),
         )
     }
 }
@@ -36,28 +36,28 @@ fn format_origin((kind, name): Origin) -> String {
     name.map_or_else(|| kind.to_owned(), |name| format!("{kind} {:?}", abbreviate(name)))
 }
 
-fn items<'a>(source: &'a Value, from: Option<Origin<'a>>) -> Vec<File<'a>> {
-    source["items"].as_array().into_iter().flatten().map(|item| File::new(item, from)).collect()
+fn collect_files<'a>(source: &'a Value, origin: Option<Origin<'a>>) -> Vec<VolumeFile<'a>> {
+    source["items"].as_array().into_iter().flatten().map(|item| VolumeFile::new(item, origin)).collect()
 }
 
 fn named_origin<'a>(kind: &'static str, source: &'a Value, field: &str) -> Origin<'a> {
     (kind, Some(source[field].as_str().unwrap_or_default()))
 }
 
-fn projected_files(source: &Value) -> Vec<File<'_>> {
+fn collect_projected_files(source: &Value) -> Vec<VolumeFile<'_>> {
     let (config, secret, token) =
         (&source["configMap"], &source["secret"], &source["serviceAccountToken"]);
-    let mut files = items(config, Some(named_origin("ConfigMap", config, "name")));
-    files.extend(items(secret, Some(named_origin("Secret", secret, "name"))));
-    files.extend(items(&source["downwardAPI"], Some(("DownwardAPI", None))));
+    let mut files = collect_files(config, Some(named_origin("ConfigMap", config, "name")));
+    files.extend(collect_files(secret, Some(named_origin("Secret", secret, "name"))));
+    files.extend(collect_files(&source["downwardAPI"], Some(("DownwardAPI", None))));
     files.extend(
-        token["path"].is_string().then(|| File::new(token, Some(("ServiceAccountToken", None)))),
+        token["path"].is_string().then(|| VolumeFile::new(token, Some(("ServiceAccountToken", None)))),
     );
     files
 }
 
 /// Describes each pair of files whose paths are equal or nested.
-fn find_overlaps(files: &[File]) -> Vec<String> {
+fn find_overlaps(files: &[VolumeFile]) -> Vec<String> {
     let is_within = |inner: &str, outer: &str| {
         inner.strip_prefix(outer).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
     };
@@ -65,11 +65,11 @@ fn find_overlaps(files: &[File]) -> Vec<String> {
     for (index, file) in
         files.iter().enumerate().take(MAX_COMPARED_FILES).filter(|(_, file)| !file.path.is_empty())
     {
-        let overlap = |other: &&File| {
+        let overlaps = |other: &&VolumeFile| {
             !other.path.is_empty()
                 && (is_within(other.path, file.path) || is_within(file.path, other.path))
         };
-        for other in files[..index].iter().filter(overlap) {
+        for other in files[..index].iter().filter(overlaps) {
             warnings.push(format!("{} with {}", file.describe(), other.describe()));
         }
     }
@@ -94,12 +94,12 @@ pub fn check_volumes(spec: &Value) -> Vec<String> {
             warnings.push(format!("volume {name:?} (Projected) has no sources provided"));
         }
         for (origin, files) in [
-            (named_origin("ConfigMap", config, "name"), items(config, None)),
-            (named_origin("Secret", secret, "secretName"), items(secret, None)),
-            (("DownwardAPI", None), items(&volume["downwardAPI"], None)),
+            (named_origin("ConfigMap", config, "name"), collect_files(config, None)),
+            (named_origin("Secret", secret, "secretName"), collect_files(secret, None)),
+            (("DownwardAPI", None), collect_files(&volume["downwardAPI"], None)),
             (
                 ("Projected", None),
-                sources.into_iter().flatten().flat_map(projected_files).collect(),
+                sources.into_iter().flatten().flat_map(collect_projected_files).collect(),
             ),
         ] {
             let to_warning = |pair| {

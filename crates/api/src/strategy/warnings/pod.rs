@@ -52,7 +52,7 @@ const NO_SELECTOR: &str = "a null labelSelector results in matching no pod";
 
 /// Returns the warnings for a new Pod.
 pub fn check_pod(pod: &Value) -> Vec<String> {
-    let errors = names::dns_label(meta::name(pod));
+    let errors = names::validate_dns_label(meta::name(pod));
     let mut warnings = vec![];
     if !errors.is_empty() {
         let message = errors.join(" ");
@@ -80,21 +80,21 @@ pub fn check_template(template: &Value, prefix: &str) -> Vec<String> {
     }
     warnings.extend(path_overlaps::check_volumes(spec));
     check_duplicates(spec, &path, &mut warnings);
-    let seccomp = |context: &Value, key: &str, warnings: &mut Vec<String>| {
+    let check_seccomp = |context: &Value, key: &str, warnings: &mut Vec<String>| {
         if context["seccompProfile"].is_null() && !annotations[key].is_null() {
             warnings.push(format!("{annotations_path}[{key}]: {SECCOMP_DEPRECATION}"));
         }
     };
-    seccomp(&spec["securityContext"], "seccomp.security.alpha.kubernetes.io/pod", &mut warnings);
-    let all = containers(spec, &path);
-    for (container, path) in &all {
+    check_seccomp(&spec["securityContext"], "seccomp.security.alpha.kubernetes.io/pod", &mut warnings);
+    let all_containers = collect_containers(spec, &path);
+    for (container, path) in &all_containers {
         let key =
             format!("container.seccomp.security.alpha.kubernetes.io/{}", text(container, "name"));
-        seccomp(&container["securityContext"], &key, &mut warnings);
+        check_seccomp(&container["securityContext"], &key, &mut warnings);
         check_fractional_bytes(container, path, &mut warnings);
         check_env(container, path, &mut warnings);
     }
-    ports::check_ports(&all, &mut warnings);
+    ports::check_ports(&all_containers, &mut warnings);
     if spec["terminationGracePeriodSeconds"].as_i64().is_some_and(|seconds| seconds < 0) {
         warnings.push(format!(
             "{path}.terminationGracePeriodSeconds: must be >= 0; \
@@ -115,27 +115,27 @@ pub(super) fn list<'a>(object: &'a Value, field: &str) -> &'a [Value] {
 }
 
 /// Returns every container with its field path.
-pub(super) fn containers<'a>(spec: &'a Value, path: &str) -> Vec<(&'a Value, String)> {
-    let mut all = vec![];
+pub(super) fn collect_containers<'a>(spec: &'a Value, path: &str) -> Vec<(&'a Value, String)> {
+    let mut all_containers = vec![];
     for field in ["initContainers", "containers", "ephemeralContainers"] {
-        all.extend(
+        all_containers.extend(
             list(spec, field)
                 .iter()
                 .enumerate()
                 .map(|(index, container)| (container, format!("{path}.{field}[{index}]"))),
         );
     }
-    all
+    all_containers
 }
 
-fn label_deprecation(key: &str) -> Option<&'static str> {
+fn find_label_deprecation(key: &str) -> Option<&'static str> {
     DEPRECATED_NODE_LABELS.iter().find(|(old, _)| *old == key).map(|(_, message)| *message)
 }
 
 fn check_node_selection(spec: &Value, path: &str, warnings: &mut Vec<String>) {
     for key in spec["nodeSelector"].as_object().into_iter().flat_map(|map| map.keys()) {
         warnings.extend(
-            label_deprecation(key).map(|message| format!("{path}.nodeSelector[{key}]: {message}")),
+            find_label_deprecation(key).map(|message| format!("{path}.nodeSelector[{key}]: {message}")),
         );
     }
     // In required terms, validation already rejects invalid label values.
@@ -144,11 +144,11 @@ fn check_node_selection(spec: &Value, path: &str, warnings: &mut Vec<String>) {
             let (key, path) =
                 (text(expression, "key"), format!("{path}.matchExpressions[{index}]"));
             warnings.extend(
-                label_deprecation(key).map(|message| format!("{path}.key: {key} is {message}")),
+                find_label_deprecation(key).map(|message| format!("{path}.key: {key} is {message}")),
             );
             let values = list(expression, "values").iter().filter_map(Value::as_str).enumerate();
             for (value_index, value) in values.filter(|_| !is_required) {
-                warnings.extend(names::label_value(value).into_iter().map(|message| {
+                warnings.extend(names::validate_label_value(value).into_iter().map(|message| {
                     format!("{path}.values[{value_index}]: {value} is invalid, {message}")
                 }));
             }
@@ -184,7 +184,7 @@ fn check_node_selection(spec: &Value, path: &str, warnings: &mut Vec<String>) {
         let (key, path) =
             (text(constraint, "topologyKey"), format!("{path}.topologySpreadConstraints[{index}]"));
         warnings.extend(
-            label_deprecation(key).map(|message| format!("{path}.topologyKey: {key} is {message}")),
+            find_label_deprecation(key).map(|message| format!("{path}.topologyKey: {key} is {message}")),
         );
         if constraint["labelSelector"].is_null() {
             warnings.push(format!("{path}.labelSelector: {NO_SELECTOR}"));

@@ -30,11 +30,11 @@ pub(super) fn check_ports(containers: &[(&Value, String)], warnings: &mut Vec<St
                 );
                 warnings.push(format!("{path}: hostIP set without hostPort: {formatted}"));
             }
-            let same = |other: &Value| {
+            let is_same_port = |other: &Value| {
                 other["containerPort"] == port["containerPort"]
                     && other["protocol"] == port["protocol"]
             };
-            for (earlier, other) in seen.iter().filter(|(_, other)| same(other)) {
+            for (earlier, other) in seen.iter().filter(|(_, other)| is_same_port(other)) {
                 let problem =
                     if text(other, "hostIP") == address && host_port(other) == host_port(port) {
                         "duplicate"

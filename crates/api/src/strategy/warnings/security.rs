@@ -2,7 +2,7 @@
 
 use piecework_json::Value;
 
-use super::pod::{containers, list, text};
+use super::pod::{collect_containers, list, text};
 use crate::pod::APP_ARMOR_ANNOTATION_PREFIX;
 
 /// `ALL` and the names in capabilities(7), without `CAP_`.
@@ -16,14 +16,14 @@ const CAPABILITIES: &str = "\
 /// Returns the warnings for a Pod or a template. `prefix` is empty, or its path and a dot.
 pub(crate) fn collect(template: &Value, prefix: &str) -> Vec<String> {
     let (spec, path) = (&template["spec"], format!("{prefix}spec"));
-    let all = containers(spec, &path);
-    let contexts: Vec<&Value> = all
+    let all_containers = collect_containers(spec, &path);
+    let contexts: Vec<&Value> = all_containers
         .iter()
         .map(|(container, _)| *container)
         .chain([spec])
         .map(|owner| &owner["securityContext"])
         .collect();
-    let is_annotated = all.iter().any(|(container, _)| {
+    let is_annotated = all_containers.iter().any(|(container, _)| {
         let key = format!("{APP_ARMOR_ANNOTATION_PREFIX}{}", text(container, "name"));
         text(&template["metadata"]["annotations"], &key) == "runtime/default"
     });
@@ -43,7 +43,7 @@ pub(crate) fn collect(template: &Value, prefix: &str) -> Vec<String> {
             "{path}: seLinuxOptions has no effect: piecework does not set SELinux labels"
         ));
     }
-    for (container, path) in &all {
+    for (container, path) in &all_containers {
         for field in ["add", "drop"] {
             // Only the first of each list, and shortened, to bound the size of the headers.
             let mut names = list(&container["securityContext"]["capabilities"], field)

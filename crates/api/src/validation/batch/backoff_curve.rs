@@ -31,11 +31,11 @@ mod tests {
 
     use crate::{
         kinds,
-        validation::{create, fixtures, update},
+        validation::{validate_create, fixtures, validate_update},
     };
 
     fn messages(errors: Vec<crate::status::FieldError>) -> Vec<String> {
-        errors.into_iter().map(|error| format!("{}: {}", error.path, error.body())).collect()
+        errors.into_iter().map(|error| format!("{}: {}", error.path, error.format_body())).collect()
     }
 
     #[test]
@@ -75,12 +75,12 @@ mod tests {
         ];
         for (annotations, expected) in rows {
             assert_eq!(
-                messages(create(kind, &job(annotations.clone()))),
+                messages(validate_create(kind, &job(annotations.clone()))),
                 expected,
                 "create {annotations}"
             );
             assert_eq!(
-                messages(update(kind, &job(annotations.clone()), &job(json!({})))),
+                messages(validate_update(kind, &job(annotations.clone()), &job(json!({})))),
                 expected,
                 "update {annotations}"
             );
@@ -98,9 +98,9 @@ mod tests {
             "{path}: Invalid value: \"6\": must be a duration above zero, such as 500ms, 10s, 6m \
              or 1h30m"
         );
-        assert_eq!(messages(create(kind, &cron_job)), [expected]);
+        assert_eq!(messages(validate_create(kind, &cron_job)), [expected]);
         cron_job["spec"]["jobTemplate"]["metadata"]["annotations"] =
             json!({"piecework.dev/backoff-cap": "6m"});
-        assert_eq!(messages(create(kind, &cron_job)), [""; 0]);
+        assert_eq!(messages(validate_create(kind, &cron_job)), [""; 0]);
     }
 }

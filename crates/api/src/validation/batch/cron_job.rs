@@ -11,7 +11,7 @@ use crate::{
     },
     meta, names,
     status::FieldError,
-    validation::meta::fields::{is_present, non_negative, one_of, text},
+    validation::meta::fields::{is_present, check_non_negative, check_one_of, text},
 };
 
 /// Maximum name length. Job names are up to 11 bytes longer and must fit in a label.
@@ -22,7 +22,7 @@ const POLICIES: &[&str] = &["Allow", "Forbid", "Replace"];
 pub fn validate_spec(cron_job: &Value, old: Option<&Value>, errors: &mut Vec<FieldError>) {
     let (spec, old_spec) = (&cron_job["spec"], old.map(|old| &old["spec"]));
     validate_schedule(spec, old_spec, errors);
-    non_negative(spec, "spec", "startingDeadlineSeconds", errors);
+    check_non_negative(spec, "spec", "startingDeadlineSeconds", errors);
     if is_present(spec, "timeZone")
         && old_spec.is_none_or(|old_spec| old_spec["timeZone"] != spec["timeZone"])
     {
@@ -36,10 +36,10 @@ pub fn validate_spec(cron_job: &Value, old: Option<&Value>, errors: &mut Vec<Fie
     if text(spec, "concurrencyPolicy").is_empty() {
         errors.push(FieldError::required("spec.concurrencyPolicy", ""));
     }
-    one_of(spec, "spec", "concurrencyPolicy", POLICIES, errors);
+    check_one_of(spec, "spec", "concurrencyPolicy", POLICIES, errors);
     validate_job_template(&spec["jobTemplate"], errors);
-    non_negative(spec, "spec", "successfulJobsHistoryLimit", errors);
-    non_negative(spec, "spec", "failedJobsHistoryLimit", errors);
+    check_non_negative(spec, "spec", "successfulJobsHistoryLimit", errors);
+    check_non_negative(spec, "spec", "failedJobsHistoryLimit", errors);
     let name = meta::name(cron_job);
     if old.is_none() && name.len() > MAX_NAME_BYTES {
         errors.push(FieldError::invalid(
@@ -47,8 +47,8 @@ pub fn validate_spec(cron_job: &Value, old: Option<&Value>, errors: &mut Vec<Fie
             name,
             format!("must be no more than {MAX_NAME_BYTES} characters"),
         ));
-    } else if old.is_none_or(|old| invalid_hostname(old).is_none())
-        && let Some(hostname) = invalid_hostname(cron_job)
+    } else if old.is_none_or(|old| find_invalid_hostname(old).is_none())
+        && let Some(hostname) = find_invalid_hostname(cron_job)
     {
         let detail = format!(
             "the Pods of its Indexed Jobs would have hostnames like {hostname}, which is not a \
@@ -74,7 +74,7 @@ pub fn validate_daylight_saving(cron_job: &Value, errors: &mut Vec<FieldError>) 
 }
 
 /// Returns an example Pod hostname if every Job of the CronJob would be rejected because of it.
-fn invalid_hostname(cron_job: &Value) -> Option<String> {
+fn find_invalid_hostname(cron_job: &Value) -> Option<String> {
     let job = &cron_job["spec"]["jobTemplate"]["spec"];
     let completions = job["completions"].as_i64().unwrap_or(1);
     if job["completionMode"] != "Indexed" || completions < 1 {
@@ -82,7 +82,7 @@ fn invalid_hostname(cron_job: &Value) -> Option<String> {
     }
     // The shortest suffix of a Job name has eight characters (spec/jobs.md 7.6).
     let hostname = format!("{}-12345678-{}", meta::name(cron_job), completions - 1);
-    (!names::dns_label(&hostname).is_empty()).then_some(hostname)
+    (!names::validate_dns_label(&hostname).is_empty()).then_some(hostname)
 }
 
 fn validate_schedule(spec: &Value, old_spec: Option<&Value>, errors: &mut Vec<FieldError>) {
@@ -91,16 +91,16 @@ fn validate_schedule(spec: &Value, old_spec: Option<&Value>, errors: &mut Vec<Fi
         errors.push(FieldError::required("spec.schedule", ""));
         return;
     }
-    let mut invalid =
+    let mut report_invalid =
         |message: &str| errors.push(FieldError::invalid("spec.schedule", schedule, message));
     if let Err(error) = cron::parse(schedule) {
-        invalid(&error.to_string());
+        report_invalid(&error.to_string());
     }
     if cron::mentions_zone(schedule) {
         if !old_spec.is_some_and(|old_spec| cron::mentions_zone(text(old_spec, "schedule"))) {
-            invalid("cannot use TZ or CRON_TZ in schedule, use timeZone field instead");
+            report_invalid("cannot use TZ or CRON_TZ in schedule, use timeZone field instead");
         } else if is_present(spec, "timeZone") {
-            invalid("cannot use both timeZone field and TZ or CRON_TZ in schedule");
+            report_invalid("cannot use both timeZone field and TZ or CRON_TZ in schedule");
         }
     }
 }

@@ -7,9 +7,9 @@ use crate::{
     kinds::{Kind, by_kind},
     strategy,
     validation::{
-        check_api_rules, create,
-        fixtures::{cron_job, error_strings, with},
-        status_update, update,
+        check_api_rules, validate_create,
+        fixtures::{cron_job, error_strings, with_changes},
+        validate_status_update, validate_update,
     },
 };
 
@@ -18,12 +18,12 @@ fn kind() -> &'static Kind {
 }
 
 fn create_errors(changes: &[(&str, Value)]) -> Vec<String> {
-    error_strings(check_api_rules(kind(), &with(cron_job(), changes), None))
+    error_strings(check_api_rules(kind(), &with_changes(cron_job(), changes), None))
 }
 
 #[test]
 fn a_plain_cron_job_is_valid_and_has_defaults() {
-    assert_eq!(error_strings(create(kind(), &cron_job())), Vec::<String>::new());
+    assert_eq!(error_strings(validate_create(kind(), &cron_job())), Vec::<String>::new());
     let spec = &cron_job()["spec"];
     assert_eq!(spec["concurrencyPolicy"], "Allow");
     assert_eq!(
@@ -153,8 +153,8 @@ fn limits_name_length_on_create() {
         let actual = create_errors(&[("/metadata/name", json!("a".repeat(length)))]);
         assert_eq!(actual.len(), errors, "{actual:?}");
         // Names are immutable, so updates skip the length check.
-        let long = with(cron_job(), &[("/metadata/name", json!("a".repeat(length)))]);
-        assert_eq!(error_strings(update(kind(), &long, &long)), Vec::<String>::new());
+        let long = with_changes(cron_job(), &[("/metadata/name", json!("a".repeat(length)))]);
+        assert_eq!(error_strings(validate_update(kind(), &long, &long)), Vec::<String>::new());
     }
 }
 
@@ -181,9 +181,9 @@ fn accepts_edge_cases() {
 
 #[test]
 fn allows_existing_zone_prefix() {
-    let stored = with(cron_job(), &[("/spec/schedule", json!("TZ=UTC 0 0 * * *"))]);
+    let stored = with_changes(cron_job(), &[("/spec/schedule", json!("TZ=UTC 0 0 * * *"))]);
     let update_errors = |changes: &[(&str, Value)]| {
-        error_strings(update(kind(), &with(stored.clone(), changes), &stored))
+        error_strings(validate_update(kind(), &with_changes(stored.clone(), changes), &stored))
     };
     assert_eq!(
         update_errors(&[("/spec/schedule", json!("CRON_TZ=Europe/Paris 0 0 * * *"))]),
@@ -196,23 +196,23 @@ fn allows_existing_zone_prefix() {
              and TZ or CRON_TZ in schedule"]
     );
     let plain = cron_job();
-    let zoned = with(plain.clone(), &[("/spec/schedule", json!("TZ=UTC 0 0 * * *"))]);
-    assert_eq!(update(kind(), &zoned, &plain).len(), 1);
+    let zoned = with_changes(plain.clone(), &[("/spec/schedule", json!("TZ=UTC 0 0 * * *"))]);
+    assert_eq!(validate_update(kind(), &zoned, &plain).len(), 1);
 }
 
 #[test]
 fn unknown_stored_zone_does_not_block_updates() {
-    let stored = with(cron_job(), &[("/spec/timeZone", json!("Mars/Base"))]);
+    let stored = with_changes(cron_job(), &[("/spec/timeZone", json!("Mars/Base"))]);
     assert_eq!(
-        error_strings(update(
+        error_strings(validate_update(
             kind(),
-            &with(stored.clone(), &[("/spec/suspend", json!(true))]),
+            &with_changes(stored.clone(), &[("/spec/suspend", json!(true))]),
             &stored
         )),
         Vec::<String>::new()
     );
     assert_eq!(
-        update(kind(), &with(stored.clone(), &[("/spec/timeZone", json!("Mars/Other"))]), &stored)
+        validate_update(kind(), &with_changes(stored.clone(), &[("/spec/timeZone", json!("Mars/Other"))]), &stored)
             .len(),
         1
     );
@@ -221,19 +221,19 @@ fn unknown_stored_zone_does_not_block_updates() {
 #[test]
 fn updates_spec_and_status_separately() {
     let stored =
-        with(cron_job(), &[("/status", json!({"lastScheduleTime": "2026-11-23T17:00:00Z"}))]);
+        with_changes(cron_job(), &[("/status", json!({"lastScheduleTime": "2026-11-23T17:00:00Z"}))]);
     let mut new =
-        with(stored.clone(), &[("/spec/schedule", json!("@hourly")), ("/status", json!({}))]);
+        with_changes(stored.clone(), &[("/spec/schedule", json!("@hourly")), ("/status", json!({}))]);
     assert_eq!(strategy::prepare_update(kind(), &mut new, &stored), Vec::<String>::new());
     assert_eq!((&new["metadata"]["generation"], &new["status"]), (&json!(2), &stored["status"]));
-    assert_eq!(error_strings(update(kind(), &new, &stored)), Vec::<String>::new());
-    let mut status = with(
+    assert_eq!(error_strings(validate_update(kind(), &new, &stored)), Vec::<String>::new());
+    let mut status = with_changes(
         stored.clone(),
         &[("/spec/schedule", json!("@hourly")), ("/status", json!({"active": []}))],
     );
     strategy::prepare_status_update(kind(), &mut status, &stored);
     assert_eq!((&status["spec"], &status["status"]), (&stored["spec"], &json!({"active": []})));
-    assert_eq!(error_strings(status_update(kind(), &status, &stored)), Vec::<String>::new());
+    assert_eq!(error_strings(validate_status_update(kind(), &status, &stored)), Vec::<String>::new());
 }
 
 #[test]
@@ -241,7 +241,7 @@ fn warnings() {
     let create_warnings = |changes: &[(&str, Value)]| {
         strategy::prepare_create(
             kind(),
-            &mut with(cron_job(), changes),
+            &mut with_changes(cron_job(), changes),
             "2026-11-23T17:00:00Z".parse().unwrap(),
         )
     };
@@ -262,7 +262,7 @@ fn warnings() {
         let actual = create_warnings(&[(pointer, value)]);
         assert!(actual.len() == 1 && actual[0].starts_with(start), "{actual:?}");
     }
-    let stored = with(
+    let stored = with_changes(
         cron_job(),
         &[("/spec/schedule", json!("TZ=UTC 0 0 * * *")), ("/metadata/name", json!("a.b"))],
     );
@@ -282,14 +282,14 @@ fn indexed_template_requires_valid_hostnames() {
             ("/spec/jobTemplate/spec/completionMode", json!("Indexed")),
             ("/spec/jobTemplate/spec/completions", json!(completions)),
         ];
-        with(cron_job(), &changes)
+        with_changes(cron_job(), &changes)
     };
     let long = "n".repeat(52);
-    assert_eq!(error_strings(create(kind(), &indexed(&long, 10))), [""; 0]);
+    assert_eq!(error_strings(validate_create(kind(), &indexed(&long, 10))), [""; 0]);
     for errors in [
-        create(kind(), &indexed(&long, 11)),
-        create(kind(), &indexed("a.b", 1)),
-        update(kind(), &indexed(&long, 11), &indexed(&long, 10)),
+        validate_create(kind(), &indexed(&long, 11)),
+        validate_create(kind(), &indexed("a.b", 1)),
+        validate_update(kind(), &indexed(&long, 11), &indexed(&long, 10)),
     ] {
         let errors = error_strings(errors);
         assert!(
@@ -301,7 +301,7 @@ fn indexed_template_requires_valid_hostnames() {
         );
     }
     assert_eq!(
-        error_strings(update(kind(), &indexed(&long, 12), &indexed(&long, 11))),
+        error_strings(validate_update(kind(), &indexed(&long, 12), &indexed(&long, 11))),
         [""; 0],
         "a stored CronJob stays editable"
     );
@@ -310,14 +310,14 @@ fn indexed_template_requires_valid_hostnames() {
 #[test]
 fn the_daylight_saving_annotation_is_validated() {
     for (value, errors) in [("once-a-day", 0), ("wall-clock", 0), ("true", 1), ("", 1)] {
-        let new = with(
+        let new = with_changes(
             cron_job(),
             &[("/metadata/annotations", json!({"piecework.dev/daylight-saving": value}))],
         );
         let actual = [
-            create(kind(), &new),
-            update(kind(), &new, &cron_job()),
-            status_update(kind(), &new, &cron_job()),
+            validate_create(kind(), &new),
+            validate_update(kind(), &new, &cron_job()),
+            validate_status_update(kind(), &new, &cron_job()),
         ];
         assert_eq!(actual.map(|actual| actual.len()), [errors; 3], "{value}");
     }
@@ -328,7 +328,7 @@ fn only_schedule_edits_update_change_time() {
     use crate::cron::annotations::{DAYLIGHT_SAVING, SCHEDULE_CHANGED_AT};
     let (earlier, now) = ("2026-01-01T00:00:00Z", "2026-02-01T00:00:00Z");
     let mut stored =
-        with(cron_job(), &[("/metadata/annotations", json!({SCHEDULE_CHANGED_AT: earlier}))]);
+        with_changes(cron_job(), &[("/metadata/annotations", json!({SCHEDULE_CHANGED_AT: earlier}))]);
     for (path, value, expected) in [
         ("/spec/schedule", json!("@daily"), now),
         ("/spec/timeZone", json!("Asia/Tokyo"), now),
@@ -338,8 +338,8 @@ fn only_schedule_edits_update_change_time() {
         ("/metadata/annotations", json!({}), earlier),
         ("/spec/suspend", json!(true), earlier),
     ] {
-        let mut new = with(stored.clone(), &[(path, value.clone())]);
-        strategy::record_schedule_change(kind(), &mut new, &stored, now.parse().unwrap());
+        let mut new = with_changes(stored.clone(), &[(path, value.clone())]);
+        strategy::record_change_time(kind(), &mut new, &stored, now.parse().unwrap());
         assert_eq!(
             new["metadata"]["annotations"][SCHEDULE_CHANGED_AT], expected,
             "{path} = {value}"

@@ -48,7 +48,7 @@ pub fn parse_lenient(text: &str, completions: i64) -> Vec<(i64, i64)> {
 
 fn parse_range(item: &str, completions: i64) -> Result<(i64, i64), IndexError> {
     match item.split('-').collect::<Vec<_>>()[..] {
-        [one] => parse_index(one, completions).map(|index| (index, index)),
+        [single] => parse_index(single, completions).map(|index| (index, index)),
         [low, high] => {
             let (low, high) = (parse_index(low, completions)?, parse_index(high, completions)?);
             if low >= high {
@@ -79,8 +79,8 @@ pub fn count(ranges: &[(i64, i64)]) -> i64 {
 }
 
 /// Returns the first index that two ascending range lists share.
-pub fn overlap(one: &[(i64, i64)], other: &[(i64, i64)]) -> Option<i64> {
-    let (mut left, mut right) = (one.iter().peekable(), other.iter().peekable());
+pub fn find_overlap(first: &[(i64, i64)], second: &[(i64, i64)]) -> Option<i64> {
+    let (mut left, mut right) = (first.iter().peekable(), second.iter().peekable());
     while let (Some(a), Some(b)) = (left.peek(), right.peek()) {
         if a.1 < b.0 {
             left.next();
@@ -133,7 +133,7 @@ mod tests {
 
     #[test]
     fn overlaps() {
-        for (one, other, expected) in [
+        for (first, second, expected) in [
             ("1,3-5", "2,6", None),
             ("1,3-5", "4", Some(4)),
             ("", "1", None),
@@ -141,9 +141,9 @@ mod tests {
             ("7", "1,7", Some(7)),
         ] {
             assert_eq!(
-                overlap(&parse(one, 10).unwrap(), &parse(other, 10).unwrap()),
+                find_overlap(&parse(first, 10).unwrap(), &parse(second, 10).unwrap()),
                 expected,
-                "{one} {other}"
+                "{first} {second}"
             );
         }
     }

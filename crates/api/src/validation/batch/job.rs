@@ -10,7 +10,7 @@ use crate::{
     strategy::{CONTROLLER_UID_LABELS, JOB_NAME_LABELS},
     validation::{
         meta::{
-            fields::{int, is_present, non_negative, one_of_strict, text},
+            fields::{int, is_present, check_non_negative, check_one_of_strict, text},
             metadata,
         },
         pod,
@@ -56,7 +56,7 @@ fn validate_common(spec: &Value, errors: &mut Vec<FieldError>) {
     } else {
         &["Failed", "TerminatingOrFailed"]
     };
-    one_of_strict(spec, "spec", "podReplacementPolicy", replacements, errors);
+    check_one_of_strict(spec, "spec", "podReplacementPolicy", replacements, errors);
     validate_template(spec, errors);
 }
 
@@ -66,7 +66,7 @@ pub fn validate_indexed_name(job: &Value, errors: &mut Vec<FieldError>) {
     if job["spec"]["completionMode"] == "Indexed" && completions > 0 {
         let name = meta::name(job);
         let longest = format!("{name}-{}", completions - 1);
-        if !names::dns_label(&longest).is_empty() {
+        if !names::validate_dns_label(&longest).is_empty() {
             let detail = format!("will not able to create pod with invalid DNS label: {longest}");
             errors.push(FieldError::invalid("metadata.name", name, detail));
         }
@@ -84,16 +84,16 @@ fn validate_generated_selector(job: &Value, old: Option<&Value>, errors: &mut Ve
         errors.push(FieldError::required("metadata.uid", ""));
     }
     let labels = &job["spec"]["template"]["metadata"]["labels"];
-    let pair = |index: usize| [(CONTROLLER_UID_LABELS[index], uid), (JOB_NAME_LABELS[index], name)];
-    let mut required = pair(0).to_vec();
+    let label_pair = |index: usize| [(CONTROLLER_UID_LABELS[index], uid), (JOB_NAME_LABELS[index], name)];
+    let mut required = label_pair(0).to_vec();
     // Jobs that predate the prefixed labels stay valid (spec/jobs.md 2.5).
-    let prefixed = |old: &Value| {
-        pair(1)
+    let has_prefixed_labels = |old: &Value| {
+        label_pair(1)
             .iter()
             .all(|(key, _)| is_present(&old["spec"]["template"]["metadata"]["labels"], key))
     };
-    if old.is_none_or(prefixed) {
-        required.extend(pair(1));
+    if old.is_none_or(has_prefixed_labels) {
+        required.extend(label_pair(1));
     }
     for (key, value) in &required {
         let (path, detail) =
@@ -128,7 +128,7 @@ fn validate_numbers(spec: &Value, errors: &mut Vec<FieldError>) {
         "backoffLimitPerIndex",
         "maxFailedIndexes",
     ] {
-        non_negative(spec, "spec", field, errors);
+        check_non_negative(spec, "spec", field, errors);
     }
     if is_present(spec, "maxFailedIndexes") && !is_present(spec, "backoffLimitPerIndex") {
         errors.push(FieldError::required(
@@ -139,7 +139,7 @@ fn validate_numbers(spec: &Value, errors: &mut Vec<FieldError>) {
 }
 
 fn validate_completion_mode(spec: &Value, errors: &mut Vec<FieldError>) {
-    one_of_strict(spec, "spec", "completionMode", &["NonIndexed", "Indexed"], errors);
+    check_one_of_strict(spec, "spec", "completionMode", &["NonIndexed", "Indexed"], errors);
     match spec["completionMode"].as_str() {
         Some("Indexed") => validate_indexed(spec, errors),
         None | Some("NonIndexed") => {
@@ -162,7 +162,7 @@ fn validate_indexed(spec: &Value, errors: &mut Vec<FieldError>) {
     if completions.is_none() {
         errors.push(FieldError::required("spec.completions", "when completion mode is Indexed"));
     }
-    let mut at_most = |field: &str, limit: i64, detail: String| {
+    let mut check_at_most = |field: &str, limit: i64, detail: String| {
         if let Some(number) = int(spec, field).filter(|n| *n > limit) {
             errors.push(FieldError::invalid(
                 format!("spec.{field}"),
@@ -171,13 +171,13 @@ fn validate_indexed(spec: &Value, errors: &mut Vec<FieldError>) {
             ));
         }
     };
-    at_most(
+    check_at_most(
         "parallelism",
         MAX_INDEXED_PARALLELISM,
         format!("{MAX_INDEXED_PARALLELISM} when completion mode is Indexed"),
     );
-    at_most("maxFailedIndexes", completions.unwrap_or(i64::MAX), "completions".into());
-    at_most("maxFailedIndexes", MAX_INDEXED_PARALLELISM, MAX_INDEXED_PARALLELISM.to_string());
+    check_at_most("maxFailedIndexes", completions.unwrap_or(i64::MAX), "completions".into());
+    check_at_most("maxFailedIndexes", MAX_INDEXED_PARALLELISM, MAX_INDEXED_PARALLELISM.to_string());
     if completions.is_some_and(|n| n > MANY_COMPLETIONS) && is_present(spec, "backoffLimitPerIndex")
     {
         let limit_detail = format!(
@@ -205,24 +205,24 @@ fn validate_managed_by(spec: &Value, errors: &mut Vec<FieldError>) {
         return;
     }
     let value = text(spec, "managedBy");
-    let mut invalid = |part: &str, message: String| {
+    let mut report_invalid = |part: &str, message: String| {
         errors.push(FieldError::invalid("spec.managedBy", part, message))
     };
     match value.split_once('/') {
         Some((domain, path)) if !domain.is_empty() && !path.is_empty() => {
-            names::dns_subdomain(domain).into_iter().for_each(|message| invalid(domain, message));
+            names::validate_dns_subdomain(domain).into_iter().for_each(|message| report_invalid(domain, message));
             if !path
                 .bytes()
                 .all(|b| b.is_ascii_alphanumeric() || b"/-._~%!$&'()*+,;=:".contains(&b))
             {
-                invalid(
+                report_invalid(
                     path,
                     r"Invalid path (regex used for validation is '[A-Za-z0-9/\-._~%!$&'()*+,;=:]+')".into()
                 );
             }
         }
         _ if value.is_empty() => errors.push(FieldError::required("spec.managedBy", "")),
-        _ => invalid(value, "must be a domain-prefixed path (such as \"acme.io/foo\")".into()),
+        _ => report_invalid(value, "must be a domain-prefixed path (such as \"acme.io/foo\")".into()),
     }
     if value.len() > MAX_MANAGED_BY_BYTES {
         errors.push(FieldError::too_long("spec.managedBy", MAX_MANAGED_BY_BYTES));
@@ -236,7 +236,7 @@ fn validate_selector(spec: &Value, errors: &mut Vec<FieldError>) {
     } else {
         errors.push(FieldError::required("spec.selector", ""));
     }
-    let labels = metadata::labels_of(&spec["template"]["metadata"]);
+    let labels = metadata::get_labels(&spec["template"]["metadata"]);
     if let Ok(selector) = LabelSelector::from_object(&spec["selector"])
         && !selector.matches(labels)
     {

@@ -9,7 +9,7 @@ use crate::{
     names,
     status::FieldError,
     validation::meta::fields::{
-        int, invalid_without_value, is_present, list, non_negative, one_of, text,
+        int, invalid_without_value, is_present, list, check_non_negative, check_one_of, text,
     },
 };
 
@@ -46,7 +46,7 @@ pub fn validate_failure_policy(spec: &Value, errors: &mut Vec<FieldError>) {
                 r#"valid values: ["Count" "FailIndex" "FailJob" "Ignore"]"#,
             ));
         }
-        one_of(rule, &path, "action", &["Count", "FailIndex", "FailJob", "Ignore"], errors);
+        check_one_of(rule, &path, "action", &["Count", "FailIndex", "FailJob", "Ignore"], errors);
         if rule["action"] == "FailIndex" && !is_present(spec, "backoffLimitPerIndex") {
             errors.push(FieldError::invalid(
                 format!("{path}.action"),
@@ -91,7 +91,7 @@ fn validate_exit_codes(
             r#"valid values: ["In" "NotIn"]"#,
         ));
     }
-    one_of(codes, path, "operator", &["In", "NotIn"], errors);
+    check_one_of(codes, path, "operator", &["In", "NotIn"], errors);
     if let Some(name) = codes["containerName"].as_str().filter(|name| !containers.contains(name)) {
         errors.push(FieldError::invalid(
             format!("{path}.containerName"),
@@ -137,7 +137,7 @@ fn validate_pod_conditions(conditions: &[Value], path: &str, errors: &mut Vec<Fi
         let path = format!("{path}[{index}]");
         let kind = text(pattern, "type");
         errors.extend(
-            names::qualified_name(kind)
+            names::validate_qualified_name(kind)
                 .into_iter()
                 .map(|error| FieldError::invalid(format!("{path}.type"), kind, error)),
         );
@@ -147,7 +147,7 @@ fn validate_pod_conditions(conditions: &[Value], path: &str, errors: &mut Vec<Fi
                 r#"valid values: ["False" "True" "Unknown"]"#,
             ));
         }
-        one_of(pattern, &path, "status", &["False", "True", "Unknown"], errors);
+        check_one_of(pattern, &path, "status", &["False", "True", "Unknown"], errors);
     }
 }
 
@@ -204,7 +204,7 @@ fn validate_success_rule(rule: &Value, path: &str, completions: i64, errors: &mu
         });
         total = Some(indexes::count(&ranges));
     }
-    non_negative(rule, path, "succeededCount", errors);
+    check_non_negative(rule, path, "succeededCount", errors);
     if let Some(count) = int(rule, "succeededCount") {
         let path = format!("{path}.succeededCount");
         if count > completions {

@@ -10,7 +10,7 @@ use piecework_json::Value;
 use super::indexes;
 use crate::{
     status::FieldError,
-    validation::meta::fields::{int, invalid_without_value, is_present, list, non_negative, text},
+    validation::meta::fields::{int, invalid_without_value, is_present, list, check_non_negative, text},
 };
 
 fn condition_is(status: &Value, kind: &str, value: &str) -> bool {
@@ -28,7 +28,7 @@ fn number(status: &Value, field: &str) -> i64 {
 fn parse_time(status: &Value, field: &str) -> Option<Timestamp> {
     text(status, field).parse().ok()
 }
-fn uncounted_pods(status: &Value) -> usize {
+fn count_uncounted_pods(status: &Value) -> usize {
     ["succeeded", "failed"]
         .iter()
         .map(|outcome| list(&status["uncountedTerminatedPods"], outcome).len())
@@ -43,11 +43,11 @@ struct StatusUpdate<'a> {
 }
 
 impl StatusUpdate<'_> {
-    fn changed(&self, field: &str) -> bool {
+    fn has_changed(&self, field: &str) -> bool {
         self.status[field] != self.old_status[field]
     }
     /// Returns true if the condition changed to or from `True`.
-    fn condition_changed(&self, kind: &str) -> bool {
+    fn has_condition_changed(&self, kind: &str) -> bool {
         is_true(self.status, kind) != is_true(self.old_status, kind)
     }
     fn has_condition(&self, kind: &str) -> bool {
@@ -69,7 +69,7 @@ pub fn validate(new: &Value, old: &Value, errors: &mut Vec<FieldError>) {
     let (status, finishes) =
         (change.status, is_finished(change.status) != is_finished(change.old_status));
     if is_finished(status)
-        && (finishes || change.changed("terminating"))
+        && (finishes || change.has_changed("terminating"))
         && number(status, "terminating") > 0
     {
         errors.push(FieldError::invalid(
@@ -78,7 +78,7 @@ pub fn validate(new: &Value, old: &Value, errors: &mut Vec<FieldError>) {
             "terminating>0 is invalid for finished job",
         ));
     }
-    if (change.changed("ready") || change.changed("active"))
+    if (change.has_changed("ready") || change.has_changed("active"))
         && number(status, "ready") > number(status, "active")
     {
         errors.push(FieldError::invalid(
@@ -89,7 +89,7 @@ pub fn validate(new: &Value, old: &Value, errors: &mut Vec<FieldError>) {
     }
     for other in ["Failed", "FailureTarget"] {
         let touched =
-            change.condition_changed("SuccessCriteriaMet") || change.condition_changed(other);
+            change.has_condition_changed("SuccessCriteriaMet") || change.has_condition_changed(other);
         if touched && change.has_condition("SuccessCriteriaMet") && change.has_condition(other) {
             errors.push(invalid_without_value(
                 "status.conditions",
@@ -97,7 +97,7 @@ pub fn validate(new: &Value, old: &Value, errors: &mut Vec<FieldError>) {
             ));
         }
     }
-    if change.condition_changed("Complete")
+    if change.has_condition_changed("Complete")
         && is_present(change.spec, "successPolicy")
         && change.has_condition("Complete")
         && !change.has_condition("SuccessCriteriaMet")
@@ -112,7 +112,7 @@ pub fn validate(new: &Value, old: &Value, errors: &mut Vec<FieldError>) {
 /// Validates the counters and uncounted Pod UIDs.
 fn validate_counters(status: &Value, errors: &mut Vec<FieldError>) {
     for field in ["active", "succeeded", "failed", "ready", "terminating"] {
-        non_negative(status, "status", field, errors);
+        check_non_negative(status, "status", field, errors);
     }
     let mut seen = BTreeSet::new();
     for outcome in ["succeeded", "failed"] {
@@ -132,7 +132,7 @@ fn validate_counters(status: &Value, errors: &mut Vec<FieldError>) {
 fn validate_completion(change: &StatusUpdate, errors: &mut Vec<FieldError>) {
     let (status, complete) = (change.status, change.has_condition("Complete"));
     for other in ["Failed", "FailureTarget"] {
-        if (change.condition_changed("Complete") || change.condition_changed(other))
+        if (change.has_condition_changed("Complete") || change.has_condition_changed(other))
             && complete
             && change.has_condition(other)
         {
@@ -145,7 +145,7 @@ fn validate_completion(change: &StatusUpdate, errors: &mut Vec<FieldError>) {
     let invalid_time = |detail: &str| {
         FieldError::invalid("status.completionTime", status["completionTime"].clone(), detail)
     };
-    if change.condition_changed("Complete") || change.changed("completionTime") {
+    if change.has_condition_changed("Complete") || change.has_changed("completionTime") {
         match (complete, is_present(status, "completionTime")) {
             (false, true) => errors.push(invalid_time(
                 "cannot set completionTime when there is no Complete=True condition",
@@ -157,7 +157,7 @@ fn validate_completion(change: &StatusUpdate, errors: &mut Vec<FieldError>) {
             _ => {}
         }
     }
-    if (change.changed("startTime") || change.changed("completionTime"))
+    if (change.has_changed("startTime") || change.has_changed("completionTime"))
         && let (Some(start), Some(end)) =
             (parse_time(status, "startTime"), parse_time(status, "completionTime"))
         && end < start
@@ -165,7 +165,7 @@ fn validate_completion(change: &StatusUpdate, errors: &mut Vec<FieldError>) {
         errors.push(invalid_time("must be equal to or after `startTime`"));
     }
     for (terminal, interim) in [("Failed", "FailureTarget"), ("Complete", "SuccessCriteriaMet")] {
-        if (change.condition_changed(terminal) || change.condition_changed(interim))
+        if (change.has_condition_changed(terminal) || change.has_condition_changed(interim))
             && change.has_condition(terminal)
             && !change.has_condition(interim)
         {
@@ -183,7 +183,7 @@ fn validate_finished(change: &StatusUpdate, errors: &mut Vec<FieldError>) {
         return;
     }
     let finishes = !is_finished(change.old_status);
-    if (finishes || change.changed("active")) && number(status, "active") > 0 {
+    if (finishes || change.has_changed("active")) && number(status, "active") > 0 {
         errors.push(FieldError::invalid(
             "status.active",
             number(status, "active"),
@@ -193,7 +193,7 @@ fn validate_finished(change: &StatusUpdate, errors: &mut Vec<FieldError>) {
     // A suspended Job with zero completions finishes without starting.
     let needs_no_start =
         change.spec["suspend"] == true && int(change.spec, "completions") == Some(0);
-    if (finishes || change.changed("startTime"))
+    if (finishes || change.has_changed("startTime"))
         && !is_present(status, "startTime")
         && !needs_no_start
     {
@@ -202,7 +202,7 @@ fn validate_finished(change: &StatusUpdate, errors: &mut Vec<FieldError>) {
             "startTime is required for finished job",
         ));
     }
-    if (finishes || change.changed("uncountedTerminatedPods")) && uncounted_pods(status) > 0 {
+    if (finishes || change.has_changed("uncountedTerminatedPods")) && count_uncounted_pods(status) > 0 {
         let value = status["uncountedTerminatedPods"].clone();
         errors.push(FieldError::invalid(
             "status.uncountedTerminatedPods",
@@ -220,7 +220,7 @@ fn validate_indexes(change: &StatusUpdate, errors: &mut Vec<FieldError>) {
     for (field, text, applies) in
         [("completedIndexes", completed, true), ("failedIndexes", failed, per_index)]
     {
-        if let Some(completions) = completions.filter(|_| applies && change.changed(field))
+        if let Some(completions) = completions.filter(|_| applies && change.has_changed(field))
             && let Err(error) = indexes::parse(text, completions)
         {
             errors.push(FieldError::invalid(
@@ -230,21 +230,21 @@ fn validate_indexes(change: &StatusUpdate, errors: &mut Vec<FieldError>) {
             ));
         }
     }
-    if change.changed("completedIndexes")
+    if change.has_changed("completedIndexes")
         && !completed.is_empty()
         && spec["completionMode"] != "Indexed"
     {
         let detail = "cannot set non-empty completedIndexes when non-indexed completion mode";
         errors.push(FieldError::invalid("status.completedIndexes", completed, detail));
     }
-    if change.changed("failedIndexes") && is_present(status, "failedIndexes") && !per_index {
+    if change.has_changed("failedIndexes") && is_present(status, "failedIndexes") && !per_index {
         let detail = "cannot set non-null failedIndexes when backoffLimitPerIndex is null";
         errors.push(FieldError::invalid("status.failedIndexes", failed, detail));
     }
     // Parse errors were reported above.
     let valid_ranges = |text: &str| indexes::parse_lenient(text, completions.unwrap_or(0));
-    if (change.changed("completedIndexes") || change.changed("failedIndexes"))
-        && let Some(index) = indexes::overlap(&valid_ranges(completed), &valid_ranges(failed))
+    if (change.has_changed("completedIndexes") || change.has_changed("failedIndexes"))
+        && let Some(index) = indexes::find_overlap(&valid_ranges(completed), &valid_ranges(failed))
     {
         let detail = format!("failedIndexes and completedIndexes overlap at index: {index}");
         errors.push(FieldError::invalid("status.failedIndexes", failed, detail));
@@ -254,7 +254,7 @@ fn validate_indexes(change: &StatusUpdate, errors: &mut Vec<FieldError>) {
 /// Rejects changes that undo terminal conditions, counters or timestamps.
 fn validate_transitions(change: &StatusUpdate, errors: &mut Vec<FieldError>) {
     let (spec, status, old_status) = (change.spec, change.status, change.old_status);
-    let disabled = |kind: &str, qualifier: &str| {
+    let check_not_disabled = |kind: &str, qualifier: &str| {
         let cleared = change.had_condition(kind) && !change.has_condition(kind);
         cleared.then(|| {
             invalid_without_value(
@@ -266,7 +266,7 @@ fn validate_transitions(change: &StatusUpdate, errors: &mut Vec<FieldError>) {
     errors.extend(
         ["Failed", "Complete", "FailureTarget"]
             .into_iter()
-            .filter_map(|kind| disabled(kind, "terminal ")),
+            .filter_map(|kind| check_not_disabled(kind, "terminal ")),
     );
     let shrinks = |field: &str| number(status, field) < number(old_status, field);
     if shrinks("failed") {
@@ -296,7 +296,7 @@ fn validate_transitions(change: &StatusUpdate, errors: &mut Vec<FieldError>) {
     }
     if is_present(old_status, "completionTime")
         && is_present(status, "completionTime")
-        && change.changed("completionTime")
+        && change.has_changed("completionTime")
     {
         errors.push(FieldError::invalid(
             "status.completionTime",
@@ -308,14 +308,14 @@ fn validate_transitions(change: &StatusUpdate, errors: &mut Vec<FieldError>) {
     // at once.
     let resumed = change.had_condition("Suspended") && condition_is(status, "Suspended", "False");
     if is_present(old_status, "startTime")
-        && change.changed("startTime")
+        && change.has_changed("startTime")
         && spec["suspend"] != true
         && !resumed
     {
         let detail = "field is immutable for unsuspended job once set";
         errors.push(FieldError::invalid("status.startTime", status["startTime"].clone(), detail));
     }
-    errors.extend(disabled("SuccessCriteriaMet", ""));
+    errors.extend(check_not_disabled("SuccessCriteriaMet", ""));
     if change.had_condition("Complete")
         && !change.had_condition("SuccessCriteriaMet")
         && change.has_condition("SuccessCriteriaMet")

@@ -4,8 +4,8 @@ use piecework_json::{Value, json};
 
 use super::job_tests::kind;
 use crate::validation::{
-    fixtures::{assert_errors, error_strings, job, with},
-    status_update,
+    fixtures::{assert_errors, error_strings, job, with_changes},
+    validate_status_update,
 };
 
 #[test]
@@ -16,9 +16,9 @@ fn status_update_rejects_invalid_backoff_annotation() {
         "status": {},
     });
     let new =
-        with(old.clone(), &[("/metadata/annotations", json!({"piecework.dev/backoff-base": "x"}))]);
+        with_changes(old.clone(), &[("/metadata/annotations", json!({"piecework.dev/backoff-base": "x"}))]);
     let is_rejected = |new: &Value, old: &Value| {
-        error_strings(status_update(kind(), new, old))
+        error_strings(validate_status_update(kind(), new, old))
             .iter()
             .any(|text| text.contains("backoff-base"))
     };
@@ -234,8 +234,8 @@ fn status_writes() {
         ),
     ];
     for (case, before, after, expected) in rows {
-        let (old, new) = (with(job(), &[("/status", before)]), with(job(), &[("/status", after)]));
-        assert_errors(error_strings(status_update(kind(), &new, &old)), &expected, case);
+        let (old, new) = (with_changes(job(), &[("/status", before)]), with_changes(job(), &[("/status", after)]));
+        assert_errors(error_strings(validate_status_update(kind(), &new, &old)), &expected, case);
     }
     /// (case, completions, parallelism, old status, new status, expected error prefixes)
     type Row = (&'static str, i32, i32, Value, Value, Vec<&'static str>);
@@ -300,17 +300,17 @@ fn status_writes() {
             ("/spec/parallelism", json!(parallelism)),
             ("/spec/backoffLimitPerIndex", json!(1)),
         ];
-        let indexed = with(job(), &spec);
+        let indexed = with_changes(job(), &spec);
         let (old, new) =
-            (with(indexed.clone(), &[("/status", before)]), with(indexed, &[("/status", after)]));
-        assert_errors(error_strings(status_update(kind(), &new, &old)), &expected, case);
+            (with_changes(indexed.clone(), &[("/status", before)]), with_changes(indexed, &[("/status", after)]));
+        assert_errors(error_strings(validate_status_update(kind(), &new, &old)), &expected, case);
     }
     let suspended =
-        with(job(), &[("/spec/suspend", json!(true)), ("/status", json!({"startTime": start}))]);
+        with_changes(job(), &[("/spec/suspend", json!(true)), ("/status", json!({"startTime": start}))]);
     assert_errors(
-        error_strings(status_update(
+        error_strings(validate_status_update(
             kind(),
-            &with(suspended.clone(), &[("/status", json!({}))]),
+            &with_changes(suspended.clone(), &[("/status", json!({}))]),
             &suspended,
         )),
         &[],

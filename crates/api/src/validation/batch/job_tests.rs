@@ -7,8 +7,8 @@ use crate::{
     kinds::{Kind, by_kind},
     validation::{
         check_api_rules,
-        fixtures::{assert_errors, error_strings, job, with},
-        update,
+        fixtures::{assert_errors, error_strings, job, with_changes},
+        validate_update,
     },
 };
 
@@ -18,12 +18,12 @@ pub(super) fn kind() -> &'static Kind {
 
 /// Returns the create errors for the example Job with `changes` applied.
 fn create_errors(changes: &[(&str, Value)]) -> Vec<String> {
-    error_strings(check_api_rules(kind(), &with(job(), changes), None))
+    error_strings(check_api_rules(kind(), &with_changes(job(), changes), None))
 }
 
 #[test]
 fn example_job_is_valid() {
-    assert_eq!(error_strings(crate::validation::create(kind(), &job())), Vec::<String>::new());
+    assert_eq!(error_strings(crate::validation::validate_create(kind(), &job())), Vec::<String>::new());
 }
 
 #[test]
@@ -439,9 +439,9 @@ fn failure_policies() {
 
 #[test]
 fn reports_unsupported_fields_with_validation_errors() {
-    let actual = error_strings(crate::validation::create(
+    let actual = error_strings(crate::validation::validate_create(
         kind(),
-        &with(job(), &[("/spec/parallelism", json!(-1)), ("/spec/scheduling", json!({}))]),
+        &with_changes(job(), &[("/spec/parallelism", json!(-1)), ("/spec/scheduling", json!({}))]),
     ));
     assert_errors(
         actual,
@@ -453,7 +453,7 @@ fn reports_unsupported_fields_with_validation_errors() {
 #[test]
 fn updates() {
     let suspended =
-        |changes: &[(&str, Value)]| with(with(job(), &[("/spec/suspend", json!(true))]), changes);
+        |changes: &[(&str, Value)]| with_changes(with_changes(job(), &[("/spec/suspend", json!(true))]), changes);
     /// (case, stored Job, changes, expected error prefixes)
     type Row = (&'static str, Value, Vec<(&'static str, Value)>, Vec<&'static str>);
     let rows: Vec<Row> = vec![
@@ -497,13 +497,13 @@ fn updates() {
         ),
         (
             "scale an Indexed Job",
-            with(job(), &[("/spec/completionMode", json!("Indexed"))]),
+            with_changes(job(), &[("/spec/completionMode", json!("Indexed"))]),
             vec![("/spec/completions", json!(3)), ("/spec/parallelism", json!(3))],
             vec![],
         ),
         (
             "scale completions without parallelism",
-            with(job(), &[("/spec/completionMode", json!("Indexed"))]),
+            with_changes(job(), &[("/spec/completionMode", json!("Indexed"))]),
             vec![("/spec/completions", json!(3))],
             vec![
                 "spec.completions: Invalid value: 3: can only be modified in tandem with \
@@ -539,7 +539,7 @@ fn updates() {
         ),
         (
             "policies",
-            with(job(), &[("/spec/completionMode", json!("Indexed"))]),
+            with_changes(job(), &[("/spec/completionMode", json!("Indexed"))]),
             vec![
                 ("/spec/podFailurePolicy", json!({"rules": []})),
                 ("/spec/podReplacementPolicy", json!("Failed")),
@@ -560,7 +560,7 @@ fn updates() {
         ),
         (
             "maxFailedIndexes",
-            with(
+            with_changes(
                 job(),
                 &[
                     ("/spec/completionMode", json!("Indexed")),
@@ -635,23 +635,23 @@ fn updates() {
         ),
     ];
     for (case, old, changes, expected) in rows {
-        let new = with(old.clone(), &changes);
+        let new = with_changes(old.clone(), &changes);
         let errors = check_api_rules(kind(), &new, Some(&old));
         assert_errors(error_strings(errors), &expected, case);
     }
-    assert_eq!(update(kind(), &job(), &job()), vec![]);
+    assert_eq!(validate_update(kind(), &job(), &job()), vec![]);
 }
 
 #[test]
 fn an_old_job_without_prefixed_labels_stays_valid() {
-    let old = with(
+    let old = with_changes(
         job(),
         &[
             ("/spec/template/metadata/labels", json!({"job-name": "pi", "controller-uid": "U"})),
             ("/spec/selector", json!({"matchLabels": {"controller-uid": "U"}})),
         ],
     );
-    let new = with(old.clone(), &[("/spec/parallelism", json!(3))]);
+    let new = with_changes(old.clone(), &[("/spec/parallelism", json!(3))]);
     assert_errors(error_strings(check_api_rules(kind(), &new, Some(&old))), &[], "update");
     assert_eq!(check_api_rules(kind(), &new, None).len(), 2, "a new Job needs the prefixed labels");
 }

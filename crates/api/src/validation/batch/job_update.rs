@@ -27,7 +27,7 @@ pub fn validate(new: &Value, old: &Value, errors: &mut Vec<FieldError>) {
     }
     metadata::check_immutable(spec, old_spec, "spec", "selector", errors);
     if is_safely_suspended(old) {
-        let comparable = with_suspended_changes(&spec["template"], &old_spec["template"]);
+        let comparable = apply_suspended_changes(&spec["template"], &old_spec["template"]);
         metadata::check_immutable(
             spec,
             &json!({"template": comparable}),
@@ -74,7 +74,7 @@ fn is_safely_suspended(old: &Value) -> bool {
 }
 
 /// Returns the old template with the changes that a suspended Job allows.
-fn with_suspended_changes(new: &Value, old: &Value) -> Value {
+fn apply_suspended_changes(new: &Value, old: &Value) -> Value {
     let mut result = old.clone();
     if !result["metadata"].is_object() && new["metadata"].is_object() {
         result["metadata"] = json!({});

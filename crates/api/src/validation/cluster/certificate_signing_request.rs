@@ -109,7 +109,7 @@ fn validate_signer_name(name: &str, errors: &mut Vec<FieldError>) {
         ));
     };
     errors.extend(
-        names::dns_subdomain(domain)
+        names::validate_dns_subdomain(domain)
             .into_iter()
             .map(|detail| FieldError::invalid(PATH, domain, detail)),
     );
@@ -122,7 +122,7 @@ fn validate_signer_name(name: &str, errors: &mut Vec<FieldError>) {
     }
     for part in path.split('.') {
         errors.extend(
-            names::dns_subdomain(part)
+            names::validate_dns_subdomain(part)
                 .into_iter()
                 .map(|detail| FieldError::invalid(PATH, path, detail)),
         );
@@ -283,7 +283,7 @@ mod tests {
 
     #[test]
     fn decisions_are_immutable() {
-        let with = |kinds: &[&str], certificate: &str| {
+        let request_with = |kinds: &[&str], certificate: &str| {
             let conditions: Vec<Value> =
                 kinds.iter().map(|kind| json!({"type": kind, "status": "True"})).collect();
             json!({
@@ -304,7 +304,7 @@ mod tests {
             (vec!["Approved"], vec!["Approved"], "", "x", 0, 1),
         ];
         for (before, after, old, new, approval, status) in rows {
-            let (old, new) = (with(&before, old), with(&after, new));
+            let (old, new) = (request_with(&before, old), request_with(&after, new));
             let (mut by_approver, mut by_signer) = (vec![], vec![]);
             validate_approval(&new, &old, &mut by_approver);
             validate_status(&new, &old, &mut by_signer);

@@ -60,7 +60,7 @@ pub fn validate_core(event: &Value, errors: &mut Vec<FieldError>) {
         errors.push(FieldError::required("reportingController", ""));
     }
     errors.extend(
-        names::qualified_name(reporter)
+        names::validate_qualified_name(reporter)
             .into_iter()
             .map(|message| FieldError::invalid("reportingController", reporter, message)),
     );
@@ -86,12 +86,12 @@ pub fn validate_events_v1(event: &Value, old: Option<&Value>, errors: &mut Vec<F
         validate_series(event, errors);
     }
     // Typed clients omit empty values.
-    let unset = |value: &Value| {
+    let is_unset = |value: &Value| {
         value.is_null() || *value == json!("") || *value == json!(0) || *value == json!({})
     };
     for field in IMMUTABLE_FIELDS {
         let stored = if *field == "reportingController" { "reportingComponent" } else { field };
-        if event[stored] != old[stored] && !(unset(&event[stored]) && unset(&old[stored])) {
+        if event[stored] != old[stored] && !(is_unset(&event[stored]) && is_unset(&old[stored])) {
             errors.push(FieldError::invalid(*field, event[stored].clone(), IMMUTABLE));
         }
     }

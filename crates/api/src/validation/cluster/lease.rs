@@ -27,7 +27,7 @@ pub fn validate(lease: &Value, _old: Option<&Value>, errors: &mut Vec<FieldError
     let strategy = text(spec, "strategy");
     if strategy.contains('/') {
         errors.extend(
-            names::qualified_name(strategy)
+            names::validate_qualified_name(strategy)
                 .into_iter()
                 .map(|message| FieldError::invalid(LEASE_STRATEGY, strategy, message)),
         );

@@ -8,7 +8,7 @@ use crate::{
     names,
     status::FieldError,
     validation::meta::{
-        fields::{entries, find_duplicates, list, one_of, text},
+        fields::{entries, find_duplicates, list, check_one_of, text},
         resource_names,
     },
 };
@@ -69,18 +69,18 @@ fn validate_taints(node: &Value, errors: &mut Vec<FieldError>) {
         let (key, value, effect) =
             (text(taint, "key"), text(taint, "value"), text(taint, "effect"));
         errors.extend(
-            names::qualified_name(key)
+            names::validate_qualified_name(key)
                 .into_iter()
                 .map(|message| FieldError::invalid(format!("{path}.key"), key, message)),
         );
-        let messages = names::label_value(value);
+        let messages = names::validate_label_value(value);
         if !messages.is_empty() {
             errors.push(FieldError::invalid(format!("{path}.value"), value, messages.join(";")));
         }
         if effect.is_empty() {
             errors.push(FieldError::required(format!("{path}.effect"), ""));
         }
-        one_of(taint, &path, "effect", &["NoSchedule", "PreferNoSchedule", "NoExecute"], errors);
+        check_one_of(taint, &path, "effect", &["NoSchedule", "PreferNoSchedule", "NoExecute"], errors);
         if !seen.insert((key, effect)) {
             let json = |text: &str| json!(text).to_string();
             let fields = [

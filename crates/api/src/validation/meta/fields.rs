@@ -36,7 +36,7 @@ pub fn find_duplicates(items: &[Value]) -> impl Iterator<Item = (usize, &Value)>
 pub const NON_NEGATIVE: &str = "must be greater than or equal to 0";
 
 /// Reports a negative number.
-pub fn non_negative(object: &Value, path: &str, field: &str, errors: &mut Vec<FieldError>) {
+pub fn check_non_negative(object: &Value, path: &str, field: &str, errors: &mut Vec<FieldError>) {
     if let Some(number) = int(object, field).filter(|n| *n < 0) {
         errors.push(FieldError::invalid(format!("{path}.{field}"), number, NON_NEGATIVE));
     }
@@ -53,7 +53,7 @@ pub fn invalid_without_value(path: impl Into<String>, detail: impl Into<String>)
 }
 
 /// Reports a number outside `low..=high`.
-pub fn in_range(
+pub fn check_in_range(
     object: &Value,
     path: &str,
     field: &str,
@@ -71,7 +71,7 @@ pub fn in_range(
 }
 
 /// Reports a non-empty string that is not in `allowed`.
-pub fn one_of(
+pub fn check_one_of(
     object: &Value,
     path: &str,
     field: &str,
@@ -85,8 +85,8 @@ pub fn one_of(
     }
 }
 
-/// Like `one_of`, but also rejects the empty string.
-pub fn one_of_strict(
+/// Like `check_one_of`, but also rejects the empty string.
+pub fn check_one_of_strict(
     object: &Value,
     path: &str,
     field: &str,
@@ -96,7 +96,7 @@ pub fn one_of_strict(
     if object[field] == "" {
         errors.push(FieldError::not_supported(format!("{path}.{field}"), "", allowed));
     }
-    one_of(object, path, field, allowed, errors);
+    check_one_of(object, path, field, allowed, errors);
 }
 
 /// Reports each message that `rule` returns for a non-empty string field.

@@ -6,16 +6,16 @@ use crate::names::MAX_SUBDOMAIN_BYTES;
 /// Maximum length of a port name (RFC 6335).
 const MAX_PORT_NAME_BYTES: usize = 15;
 
-fn too_long(limit: usize) -> String {
+fn format_too_long(limit: usize) -> String {
     format!("must be no more than {limit} characters")
 }
 
 /// Validates a port name (RFC 6335, section 5.1).
-pub fn port_name(text: &str) -> Vec<String> {
+pub fn validate_port_name(text: &str) -> Vec<String> {
     let is_allowed = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'-';
     let mut errors = vec![];
     if text.len() > MAX_PORT_NAME_BYTES {
-        errors.push(too_long(MAX_PORT_NAME_BYTES));
+        errors.push(format_too_long(MAX_PORT_NAME_BYTES));
     }
     if text.is_empty() || !text.bytes().all(is_allowed) {
         errors
@@ -34,7 +34,7 @@ pub fn port_name(text: &str) -> Vec<String> {
 }
 
 /// Validates an HTTP header name in a probe or hook.
-pub fn header_name(text: &str) -> Vec<String> {
+pub fn validate_header_name(text: &str) -> Vec<String> {
     if !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-') {
         return vec![];
     }
@@ -46,7 +46,7 @@ pub fn header_name(text: &str) -> Vec<String> {
 }
 
 /// Validates a DNS search domain, which may contain underscores.
-pub fn search_domain(text: &str) -> Vec<String> {
+pub fn validate_search_domain(text: &str) -> Vec<String> {
     let is_alphanumeric = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit();
     let is_valid_label = |part: &str| {
         let bytes = part.strip_prefix('_').unwrap_or(part).as_bytes();
@@ -57,7 +57,7 @@ pub fn search_domain(text: &str) -> Vec<String> {
     };
     let mut errors = vec![];
     if text.len() > MAX_SUBDOMAIN_BYTES {
-        errors.push(too_long(MAX_SUBDOMAIN_BYTES));
+        errors.push(format_too_long(MAX_SUBDOMAIN_BYTES));
     }
     if !text.split('.').all(is_valid_label) {
         errors.push(
@@ -80,7 +80,7 @@ mod tests {
         type Rule = fn(&str) -> Vec<String>;
         let rows: &[(Rule, &[(&str, usize)])] = &[
             (
-                port_name,
+                validate_port_name,
                 &[
                     ("web", 0),
                     ("h2-c", 0),
@@ -91,9 +91,9 @@ mod tests {
                     ("sixteen-letters-", 2),
                 ],
             ),
-            (header_name, &[("X-Custom", 0), ("", 1), ("a b", 1), ("a_b", 1)]),
+            (validate_header_name, &[("X-Custom", 0), ("", 1), ("a b", 1), ("a_b", 1)]),
             (
-                search_domain,
+                validate_search_domain,
                 &[("a.b", 0), ("_tcp.b", 0), ("a_b", 0), ("", 1), ("a..b", 1), ("-a", 1), ("A", 1)],
             ),
         ];

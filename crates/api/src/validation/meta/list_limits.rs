@@ -50,7 +50,7 @@ pub fn check_list_limits(kind: &Kind, new: &Value, old: Option<&Value>) -> Optio
         let mut definitions = Vec::new();
         schema::definition(kind.definition)
             .into_iter()
-            .for_each(|definition| collect(definition, object, &mut definitions));
+            .for_each(|definition| collect_definitions(definition, object, &mut definitions));
         definitions
     };
     let count = |types: &[&Definition], name: &str| {
@@ -73,7 +73,7 @@ fn count_objects(value: &Value) -> usize {
     }
 }
 
-fn collect(
+fn collect_definitions(
     definition: &'static Definition,
     object: &Value,
     definitions: &mut Vec<&'static Definition>,
@@ -86,10 +86,10 @@ fn collect(
         .filter(|(_, value)| value.is_object() || value.is_array())
     {
         match (definition.field(name).map(|field| &field.field_type), value) {
-            (Some(Type::Object(id)), _) => collect(id.get(), value, definitions),
+            (Some(Type::Object(id)), _) => collect_definitions(id.get(), value, definitions),
             (Some(Type::List(element)), Value::Array(items)) => {
                 let Type::Object(id) = &**element else { continue };
-                items.iter().for_each(|item| collect(id.get(), item, definitions));
+                items.iter().for_each(|item| collect_definitions(id.get(), item, definitions));
             }
             _ => {}
         }

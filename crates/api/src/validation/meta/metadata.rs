@@ -67,11 +67,11 @@ fn validate_identity(kind: &Kind, object: &Value, errors: &mut Vec<FieldError>) 
         );
     }
     let namespace = meta::namespace(object);
-    match (kind.namespaced(), namespace) {
+    match (kind.is_namespaced(), namespace) {
         (true, "") => errors.push(FieldError::required("metadata.namespace", "")),
         (true, _) => {
             errors.extend(
-                names::dns_label(namespace)
+                names::validate_dns_label(namespace)
                     .into_iter()
                     .map(|message| FieldError::invalid("metadata.namespace", namespace, message)),
             );
@@ -94,7 +94,7 @@ pub fn validate_labels_and_annotations(metadata: &Value, path: &str, errors: &mu
     for (key, value) in entries(annotations) {
         // Annotation keys may be upper case anywhere, also in the prefix.
         errors.extend(
-            names::qualified_name(&key.to_lowercase())
+            names::validate_qualified_name(&key.to_lowercase())
                 .into_iter()
                 .map(|message| FieldError::invalid(&path, key.as_str(), message)),
         );
@@ -109,13 +109,13 @@ pub fn validate_labels_and_annotations(metadata: &Value, path: &str, errors: &mu
 pub fn validate_labels(labels: &Value, path: &str, errors: &mut Vec<FieldError>) {
     for (key, value) in entries(labels) {
         errors.extend(
-            names::qualified_name(key)
+            names::validate_qualified_name(key)
                 .into_iter()
                 .map(|message| FieldError::invalid(path, key.as_str(), message)),
         );
         let value = value.as_str().unwrap_or_default();
         errors.extend(
-            names::label_value(value)
+            names::validate_label_value(value)
                 .into_iter()
                 .map(|message| FieldError::invalid(path, value, message)),
         );
@@ -171,24 +171,24 @@ fn validate_owner_references(metadata: &Value, errors: &mut Vec<FieldError>) {
 }
 
 fn validate_finalizers(metadata: &Value, errors: &mut Vec<FieldError>) {
-    let all: Vec<&str> = list(metadata, "finalizers").iter().filter_map(Value::as_str).collect();
+    let finalizers: Vec<&str> = list(metadata, "finalizers").iter().filter_map(Value::as_str).collect();
     // Upstream checks twice, under two paths: the form of all names first, then which of them need
     // a domain.
-    for name in &all {
+    for name in &finalizers {
         errors.extend(
-            names::qualified_name(name)
+            names::validate_qualified_name(name)
                 .into_iter()
                 .map(|message| FieldError::invalid("metadata.finalizers", *name, message)),
         );
     }
-    if all.contains(&"orphan") && all.contains(&"foregroundDeletion") {
+    if finalizers.contains(&"orphan") && finalizers.contains(&"foregroundDeletion") {
         errors.push(FieldError::invalid(
             "metadata.finalizers",
-            json!(all),
+            json!(finalizers),
             "finalizer orphan and foregroundDeletion cannot be both set",
         ));
     }
-    for (index, name) in all.iter().enumerate().filter(|(_, name)| needs_domain(name)) {
+    for (index, name) in finalizers.iter().enumerate().filter(|(_, name)| needs_domain(name)) {
         errors.push(FieldError::invalid(
             format!("metadata.finalizers[{index}]"),
             *name,
@@ -199,7 +199,7 @@ fn validate_finalizers(metadata: &Value, errors: &mut Vec<FieldError>) {
 
 /// Checks that a finalizer is a qualified name and has a domain unless it is a standard one.
 pub fn validate_finalizer_name(name: &str, path: &str) -> Vec<FieldError> {
-    let mut messages = names::qualified_name(name);
+    let mut messages = names::validate_qualified_name(name);
     if needs_domain(name) {
         messages.push(NEEDS_DOMAIN.into());
     }
@@ -293,13 +293,13 @@ pub fn validate_selector(selector: &Value, path: &str, errors: &mut Vec<FieldErr
         }
         let key = text(expression, "key");
         errors.extend(
-            names::qualified_name(key)
+            names::validate_qualified_name(key)
                 .into_iter()
                 .map(|message| FieldError::invalid(format!("{path}.key"), key, message)),
         );
         for (value_index, value) in list(expression, "values").iter().enumerate() {
             let value = value.as_str().unwrap_or_default();
-            errors.extend(names::label_value(value).into_iter().map(|message| {
+            errors.extend(names::validate_label_value(value).into_iter().map(|message| {
                 FieldError::invalid(format!("{path}.values[{value_index}]"), value, message)
             }));
         }
@@ -307,6 +307,6 @@ pub fn validate_selector(selector: &Value, path: &str, errors: &mut Vec<FieldErr
 }
 
 /// Returns the label map, if any.
-pub fn labels_of(metadata: &Value) -> Option<&Map> {
+pub fn get_labels(metadata: &Value) -> Option<&Map> {
     metadata["labels"].as_object()
 }

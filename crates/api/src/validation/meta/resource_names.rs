@@ -3,7 +3,7 @@
 use piecework_json::Value;
 
 use super::fields::NON_NEGATIVE;
-use crate::{names, status::FieldError, validation::pod::resources::parse};
+use crate::{names, status::FieldError, validation::pod::resources::parse_quantity};
 
 /// Standard container resources.
 const CONTAINER: &[&str] = &["cpu", "memory", "ephemeral-storage"];
@@ -42,7 +42,7 @@ pub fn is_standard_for_quota(name: &str) -> bool {
 pub fn validate_name(name: &str, path: &str, errors: &mut Vec<FieldError>) -> bool {
     let before = errors.len();
     errors.extend(
-        names::qualified_name(name).into_iter().map(|error| FieldError::invalid(path, name, error)),
+        names::validate_qualified_name(name).into_iter().map(|error| FieldError::invalid(path, name, error)),
     );
     if errors.len() == before
         && !name.contains('/')
@@ -88,7 +88,7 @@ pub fn validate_container_name(name: &str, path: &str, errors: &mut Vec<FieldErr
 
 /// Checks that an amount is non-negative, and an integer for counts and extended resources.
 pub fn validate_amount(name: &str, value: &Value, path: &str, errors: &mut Vec<FieldError>) {
-    match parse(value) {
+    match parse_quantity(value) {
         Err(error) => errors.push(FieldError::invalid(path, value.clone(), error.to_string())),
         Ok(amount) => {
             if amount.is_negative() {
@@ -115,5 +115,5 @@ fn is_native(name: &str) -> bool {
 fn is_extended(name: &str) -> bool {
     !is_native(name)
         && !name.starts_with(REQUESTS)
-        && names::qualified_name(&format!("{REQUESTS}{name}")).is_empty()
+        && names::validate_qualified_name(&format!("{REQUESTS}{name}")).is_empty()
 }

@@ -9,7 +9,7 @@ use crate::{
     names,
     status::FieldError,
     validation::meta::{
-        fields::{check_format, list, one_of, text},
+        fields::{check_format, list, check_one_of, text},
         metadata::IMMUTABLE,
     },
 };
@@ -71,9 +71,9 @@ pub fn validate_endpoints(endpoints: &Value, errors: &mut Vec<FieldError>) {
             if ports.len() > 1 && text(port, "name").is_empty() {
                 errors.push(FieldError::required(format!("{path}.name"), ""));
             }
-            check_format(port, &path, "name", names::dns_label, errors);
+            check_format(port, &path, "name", names::validate_dns_label, errors);
             validate_port_number(port, "port", &path, errors);
-            one_of(port, &path, "protocol", PROTOCOLS, errors);
+            check_one_of(port, &path, "protocol", PROTOCOLS, errors);
             validate_app_protocol(port, &path, errors);
         }
     }
@@ -84,18 +84,18 @@ fn validate_address(address: &Value, path: &str, errors: &mut Vec<FieldError>) {
     if ip.parse::<IpAddr>().is_err() {
         errors.push(FieldError::invalid(&ip_path, ip, VALID_IP));
     }
-    check_format(address, path, "hostname", names::dns_label, errors);
-    check_format(address, path, "nodeName", names::dns_subdomain, errors);
+    check_format(address, path, "hostname", names::validate_dns_label, errors);
+    check_format(address, path, "nodeName", names::validate_dns_subdomain, errors);
     validate_routable_ip(ip, &ip_path, errors);
 }
 
 /// Validates an EndpointSlice.
 pub fn validate_slice(slice: &Value, old: Option<&Value>, errors: &mut Vec<FieldError>) {
-    let kind = text(slice, "addressType");
-    if kind.is_empty() {
+    let address_type = text(slice, "addressType");
+    if address_type.is_empty() {
         errors.push(FieldError::required("addressType", ""));
-    } else if !matches!(kind, "IPv4" | "IPv6" | "FQDN") {
-        errors.push(FieldError::not_supported("addressType", kind, &["FQDN", "IPv4", "IPv6"]));
+    } else if !matches!(address_type, "IPv4" | "IPv6" | "FQDN") {
+        errors.push(FieldError::not_supported("addressType", address_type, &["FQDN", "IPv4", "IPv6"]));
     }
     let mut endpoints = list(slice, "endpoints");
     if endpoints.len() > MAX_SLICE_ENDPOINTS {
@@ -120,20 +120,20 @@ pub fn validate_slice(slice: &Value, old: Option<&Value>, errors: &mut Vec<Field
         for (index, address) in addresses.iter().enumerate() {
             let (address, path) =
                 (address.as_str().unwrap_or_default(), format!("{path}.addresses[{index}]"));
-            match kind {
+            match address_type {
                 "IPv4" | "IPv6" => {
-                    if !address.parse::<IpAddr>().is_ok_and(|ip| ip.is_ipv4() == (kind == "IPv4")) {
+                    if !address.parse::<IpAddr>().is_ok_and(|ip| ip.is_ipv4() == (address_type == "IPv4")) {
                         errors.push(FieldError::invalid(
                             &path,
                             address,
-                            format!("must be a valid {kind} address"),
+                            format!("must be a valid {address_type} address"),
                         ));
                     }
                     validate_routable_ip(address, &path, errors);
                 }
                 "FQDN" => {
                     let name = address.strip_suffix('.').unwrap_or(address);
-                    let messages = names::dns_subdomain(name);
+                    let messages = names::validate_dns_subdomain(name);
                     if address.is_empty() {
                         errors.push(FieldError::required(&path, ""));
                     } else if !messages.is_empty() {
@@ -149,8 +149,8 @@ pub fn validate_slice(slice: &Value, old: Option<&Value>, errors: &mut Vec<Field
                 _ => {}
             }
         }
-        check_format(endpoint, &path, "nodeName", names::dns_subdomain, errors);
-        check_format(endpoint, &path, "hostname", names::dns_label, errors);
+        check_format(endpoint, &path, "nodeName", names::validate_dns_subdomain, errors);
+        check_format(endpoint, &path, "hostname", names::validate_dns_label, errors);
     }
     let mut ports = list(slice, "ports");
     if ports.len() > MAX_SLICE_PORTS {
@@ -160,14 +160,14 @@ pub fn validate_slice(slice: &Value, old: Option<&Value>, errors: &mut Vec<Field
     let mut seen = BTreeSet::new();
     for (index, port) in ports.iter().enumerate() {
         let path = format!("ports[{index}]");
-        check_format(port, &path, "name", names::dns_label, errors);
+        check_format(port, &path, "name", names::validate_dns_label, errors);
         if !seen.insert(text(port, "name")) {
             errors.push(FieldError::duplicate(format!("{path}.name"), text(port, "name")));
         }
-        one_of(port, &path, "protocol", PROTOCOLS, errors);
+        check_one_of(port, &path, "protocol", PROTOCOLS, errors);
         validate_app_protocol(port, &path, errors);
     }
     if old.is_some_and(|old| old["addressType"] != slice["addressType"]) {
-        errors.push(FieldError::invalid("addressType", kind, IMMUTABLE));
+        errors.push(FieldError::invalid("addressType", address_type, IMMUTABLE));
     }
 }

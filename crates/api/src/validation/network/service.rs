@@ -8,7 +8,7 @@ use crate::{
     cluster_ip, names, node_port,
     status::FieldError,
     validation::meta::{
-        fields::{check_format, int, is_present, list, one_of, text},
+        fields::{check_format, int, is_present, list, check_one_of, text},
         formats, metadata,
     },
 };
@@ -74,7 +74,7 @@ pub fn validate(service: &Value, old: Option<&Value>, errors: &mut Vec<FieldErro
     }
     validate_ports(spec, errors);
     metadata::validate_labels(&spec["selector"], "spec.selector", errors);
-    one_of(spec, "spec", "sessionAffinity", &["ClientIP", "None"], errors);
+    check_one_of(spec, "spec", "sessionAffinity", &["ClientIP", "None"], errors);
     let timeout = int(&spec["sessionAffinityConfig"]["clientIP"], "timeoutSeconds");
     if let Some(seconds) = timeout.filter(|seconds| !(1..=MAX_AFFINITY_SECONDS).contains(seconds)) {
         let message = format!("must be greater than 0 and less than {MAX_AFFINITY_SECONDS}");
@@ -89,7 +89,7 @@ pub fn validate(service: &Value, old: Option<&Value>, errors: &mut Vec<FieldErro
     } else {
         validate_cluster_ips(spec, errors);
     }
-    one_of(
+    check_one_of(
         spec,
         "spec",
         "type",
@@ -122,11 +122,11 @@ pub fn validate(service: &Value, old: Option<&Value>, errors: &mut Vec<FieldErro
                 "may not change once set",
             ));
         }
-        check_format(spec, "spec", "loadBalancerClass", names::qualified_name, errors);
+        check_format(spec, "spec", "loadBalancerClass", names::validate_qualified_name, errors);
     }
     validate_external_traffic(service, errors);
-    one_of(spec, "spec", "internalTrafficPolicy", &["Cluster", "Local"], errors);
-    one_of(
+    check_one_of(spec, "spec", "internalTrafficPolicy", &["Cluster", "Local"], errors);
+    check_one_of(
         spec,
         "spec",
         "trafficDistribution",
@@ -169,7 +169,7 @@ fn validate_external_name(spec: &Value, errors: &mut Vec<FieldError>) {
     match name.strip_suffix('.').unwrap_or(name) {
         "" => errors.push(FieldError::required("spec.externalName", "")),
         name => errors.extend(
-            names::dns_subdomain(name)
+            names::validate_dns_subdomain(name)
                 .into_iter()
                 .map(|message| FieldError::invalid("spec.externalName", name, message)),
         ),
@@ -200,7 +200,7 @@ fn validate_external_traffic(service: &Value, errors: &mut Vec<FieldError>) {
     let spec = &service["spec"];
     let policy = text(spec, "externalTrafficPolicy");
     if node_port::is_supported(service) {
-        one_of(spec, "spec", "externalTrafficPolicy", &["Cluster", "Local"], errors);
+        check_one_of(spec, "spec", "externalTrafficPolicy", &["Cluster", "Local"], errors);
     } else if !policy.is_empty() {
         errors.push(FieldError::invalid(
             "spec.externalTrafficPolicy",
@@ -259,7 +259,7 @@ fn validate_cluster_ips(spec: &Value, errors: &mut Vec<FieldError>) {
             errors.push(FieldError::duplicate(path, family.clone()));
         }
     }
-    one_of(
+    check_one_of(
         spec,
         "spec",
         "ipFamilyPolicy",
@@ -285,9 +285,9 @@ fn validate_cluster_ips(spec: &Value, errors: &mut Vec<FieldError>) {
                 "expected an IPv4 value as indicated by `ipFamilies[0]`",
             ));
         }
-        Ok(IpAddr::V4(address)) if cluster_ip::in_range(address) => {}
+        Ok(IpAddr::V4(address)) if cluster_ip::is_in_range(address) => {}
         Ok(_) => {
-            let range = cluster_ip::range();
+            let range = cluster_ip::format_range();
             let message = format!(
                 "failed to allocate IP {ip}: the provided IP ({ip}) is not in the valid range. \
                  The range of valid IPs is {range}"
@@ -309,7 +309,7 @@ fn validate_ports(spec: &Value, errors: &mut Vec<FieldError>) {
             }
         } else {
             errors.extend(
-                names::dns_label(name)
+                names::validate_dns_label(name)
                     .into_iter()
                     .map(|message| FieldError::invalid(format!("{path}.name"), name, message)),
             );
@@ -318,11 +318,11 @@ fn validate_ports(spec: &Value, errors: &mut Vec<FieldError>) {
             }
         }
         validate_port_number(port, "port", &path, errors);
-        one_of(port, &path, "protocol", PROTOCOLS, errors);
+        check_one_of(port, &path, "protocol", PROTOCOLS, errors);
         match &port["targetPort"] {
             Value::Number(_) => validate_port_number(port, "targetPort", &path, errors),
             Value::String(target) => {
-                errors.extend(formats::port_name(target).into_iter().map(|message| {
+                errors.extend(formats::validate_port_name(target).into_iter().map(|message| {
                     FieldError::invalid(format!("{path}.targetPort"), target.as_str(), message)
                 }))
             }
@@ -358,7 +358,7 @@ fn validate_unique_ports(spec: &Value, errors: &mut Vec<FieldError>) {
 pub fn validate_app_protocol(port: &Value, path: &str, errors: &mut Vec<FieldError>) {
     if let Some(name) = port["appProtocol"].as_str() {
         errors.extend(
-            names::qualified_name(name)
+            names::validate_qualified_name(name)
                 .into_iter()
                 .map(|message| FieldError::invalid(format!("{path}.appProtocol"), name, message)),
         );

@@ -9,7 +9,7 @@ use crate::{
     names,
     status::FieldError,
     validation::meta::{
-        fields::{check_format, in_range, int, is_present, list, one_of, one_of_strict, text},
+        fields::{check_format, check_in_range, int, is_present, list, check_one_of, check_one_of_strict, text},
         formats,
     },
 };
@@ -29,14 +29,14 @@ pub fn validate(
             errors.push(FieldError::required(format!("{path}.{field}"), ""));
         }
         if field == "name" {
-            check_format(container, path, field, names::dns_label, errors);
+            check_format(container, path, field, names::validate_dns_label, errors);
         }
     }
-    one_of(container, path, "terminationMessagePolicy", &["File", "FallbackToLogsOnError"], errors);
+    check_one_of(container, path, "terminationMessagePolicy", &["File", "FallbackToLogsOnError"], errors);
     validate_ports(container, path, errors);
     environment::validate(container, path, errors);
     validate_mounts(container, &format!("{path}.volumeMounts"), volumes, errors);
-    one_of(container, path, "imagePullPolicy", &["Always", "IfNotPresent", "Never"], errors);
+    check_one_of(container, path, "imagePullPolicy", &["Always", "IfNotPresent", "Never"], errors);
     resources::validate(&container["resources"], &format!("{path}.resources"), errors);
     security::validate_container(
         &container["securityContext"],
@@ -51,7 +51,7 @@ fn validate_ports(container: &Value, path: &str, errors: &mut Vec<FieldError>) {
         let path = format!("{path}.ports[{index}]");
         let name = text(port, "name");
         if !name.is_empty() {
-            let messages = formats::port_name(name);
+            let messages = formats::validate_port_name(name);
             if messages.is_empty() && !seen.insert(name) {
                 errors.push(FieldError::duplicate(format!("{path}.name"), name));
             }
@@ -64,10 +64,10 @@ fn validate_ports(container: &Value, path: &str, errors: &mut Vec<FieldError>) {
         if int(port, "containerPort").unwrap_or(0) == 0 {
             errors.push(FieldError::required(format!("{path}.containerPort"), ""));
         } else {
-            in_range(port, &path, "containerPort", 1, MAX_PORT, errors);
+            check_in_range(port, &path, "containerPort", 1, MAX_PORT, errors);
         }
         if int(port, "hostPort") != Some(0) {
-            in_range(port, &path, "hostPort", 1, MAX_PORT, errors);
+            check_in_range(port, &path, "hostPort", 1, MAX_PORT, errors);
         }
         // Upstream accepts any string here, but piecework nodes only have IPv4 addresses.
         let host_address = text(port, "hostIP");
@@ -81,7 +81,7 @@ fn validate_ports(container: &Value, path: &str, errors: &mut Vec<FieldError>) {
                 "must be an IPv4 address",
             ));
         }
-        one_of(port, &path, "protocol", &["SCTP", "TCP", "UDP"], errors);
+        check_one_of(port, &path, "protocol", &["SCTP", "TCP", "UDP"], errors);
     }
 }
 
@@ -145,7 +145,7 @@ fn validate_mounts(
                 &format!("{list_path}.subPathExpr"),
             ));
         }
-        one_of_strict(
+        check_one_of_strict(
             mount,
             list_path,
             "mountPropagation",
@@ -164,7 +164,7 @@ fn validate_mounts(
 }
 
 fn validate_recursive_read_only(mount: &Value, list_path: &str, errors: &mut Vec<FieldError>) {
-    one_of_strict(
+    check_one_of_strict(
         mount,
         list_path,
         "recursiveReadOnly",

@@ -27,7 +27,7 @@ pub fn validate_host_aliases(spec: &Value, path: &str, errors: &mut Vec<FieldErr
         validate_ip(&alias["ip"], &format!("{path}.ip"), errors);
         for (name_index, name) in list(alias, "hostnames").iter().enumerate() {
             let name = name.as_str().unwrap_or("");
-            errors.extend(names::dns_subdomain(name).into_iter().map(|message| {
+            errors.extend(names::validate_dns_subdomain(name).into_iter().map(|message| {
                 FieldError::invalid(format!("{path}.hostnames[{name_index}]"), name, message)
             }));
         }
@@ -52,7 +52,7 @@ pub fn validate_hostname_override(spec: &Value, path: &str, errors: &mut Vec<Fie
         errors.push(FieldError::too_long(&path, MAX_HOSTNAME_BYTES));
     }
     errors.extend(
-        names::dns_subdomain(name)
+        names::validate_dns_subdomain(name)
             .into_iter()
             .map(|message| FieldError::invalid(&path, name, message)),
     );
@@ -110,7 +110,7 @@ pub fn validate_dns_config(spec: &Value, path: &str, errors: &mut Vec<FieldError
         let domain = domain.strip_suffix('.').unwrap_or(domain);
         let path = format!("{config_path}.searches[{index}]");
         errors.extend(
-            formats::search_domain(domain)
+            formats::validate_search_domain(domain)
                 .into_iter()
                 .map(|message| FieldError::invalid(&path, domain, message)),
         );
@@ -219,7 +219,7 @@ mod tests {
             validate_hostname_override(&spec, "s", &mut errors);
             validate_host_aliases(&spec, "s", &mut errors);
             let actual: Vec<String> =
-                errors.iter().map(|error| format!("{}: {}", error.path, error.body())).collect();
+                errors.iter().map(|error| format!("{}: {}", error.path, error.format_body())).collect();
             let matches = actual.len() == expected.len()
                 && actual
                     .iter()

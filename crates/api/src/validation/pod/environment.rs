@@ -53,7 +53,7 @@ pub fn validate(container: &Value, path: &str, errors: &mut Vec<FieldError>) {
             errors.push(FieldError::required(format!("{path}.name"), ""));
         } else {
             errors.extend(
-                names::environment_name(name)
+                names::validate_env_var_name(name)
                     .into_iter()
                     .map(|message| FieldError::invalid(format!("{path}.name"), name, message)),
             );
@@ -68,7 +68,7 @@ pub fn validate(container: &Value, path: &str, errors: &mut Vec<FieldError>) {
         let prefix = text(from, "prefix");
         if !prefix.is_empty() {
             errors.extend(
-                names::environment_name(prefix)
+                names::validate_env_var_name(prefix)
                     .into_iter()
                     .map(|message| FieldError::invalid(format!("{path}.prefix"), prefix, message)),
             );
@@ -83,7 +83,7 @@ pub fn validate(container: &Value, path: &str, errors: &mut Vec<FieldError>) {
                 errors.push(FieldError::required(path, ""));
             } else {
                 errors.extend(
-                    names::dns_subdomain(name)
+                    names::validate_dns_subdomain(name)
                         .into_iter()
                         .map(|message| FieldError::invalid(&path, name, message)),
                 );
@@ -172,7 +172,7 @@ fn validate_file_reference(
     {
         errors.push(FieldError::required(format!("{path}.{field}"), ""));
     }
-    check_format(reference, path, "key", names::environment_name, errors);
+    check_format(reference, path, "key", names::validate_env_var_name, errors);
     errors.extend(crate::validation::pod::volume::validate_relative_path(
         text(reference, "path"),
         &format!("{path}.path"),
@@ -194,7 +194,7 @@ fn validate_file_reference(
 fn validate_key_ref(reference: &Value, path: &str, errors: &mut Vec<FieldError>) {
     let (name, key) = (text(reference, "name"), text(reference, "key"));
     errors.extend(
-        names::dns_subdomain(name)
+        names::validate_dns_subdomain(name)
             .into_iter()
             .map(|message| FieldError::invalid(format!("{path}.name"), name, message)),
     );
@@ -202,7 +202,7 @@ fn validate_key_ref(reference: &Value, path: &str, errors: &mut Vec<FieldError>)
         errors.push(FieldError::required(format!("{path}.key"), ""));
     } else {
         errors.extend(
-            names::config_key(key)
+            names::validate_config_key(key)
                 .into_iter()
                 .map(|message| FieldError::invalid(format!("{path}.key"), key, message)),
         );
@@ -243,7 +243,7 @@ pub(super) fn validate_field_ref(
         // Annotation keys may be upper case anywhere, also in the prefix.
         let key = if map == "metadata.annotations" { key.to_lowercase() } else { key.to_owned() };
         errors.extend(
-            names::qualified_name(&key)
+            names::validate_qualified_name(&key)
                 .into_iter()
                 .map(|message| FieldError::invalid(path, key.as_str(), message)),
         );
@@ -269,7 +269,7 @@ pub(super) fn validate_resource_ref(
     } else if !RESOURCES.contains(&name) && !is_huge_pages {
         errors.push(FieldError::not_supported(format!("{path}.resource"), name, RESOURCES));
     }
-    let divisor = quantity::canonical(text(reference, "divisor")).unwrap_or_default();
+    let divisor = quantity::canonicalize(text(reference, "divisor")).unwrap_or_default();
     let (allowed, resource_label): (&[&str], _) =
         match name.split_once('.').map(|(_, resource)| resource) {
             Some("cpu") => (&["1m", "1"], "cpu"),

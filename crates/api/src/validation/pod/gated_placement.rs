@@ -21,7 +21,7 @@ pub fn validate_update(new: &Value, old: &Value, errors: &mut Vec<FieldError>) {
         let message = "only additions to spec.nodeSelector are allowed (no mutations or deletions)";
         errors.push(FieldError::invalid("spec.nodeSelector", new["nodeSelector"].clone(), message));
     }
-    let (after, before) = (terms(new), terms(old));
+    let (after, before) = (required_terms(new), required_terms(old));
     if before.is_empty() {
         return;
     }
@@ -41,7 +41,7 @@ pub fn validate_update(new: &Value, old: &Value, errors: &mut Vec<FieldError>) {
     }
 }
 
-fn terms(spec: &Value) -> &[Value] {
+fn required_terms(spec: &Value) -> &[Value] {
     list(
         &spec["affinity"]["nodeAffinity"]["requiredDuringSchedulingIgnoredDuringExecution"],
         "nodeSelectorTerms",
@@ -64,7 +64,7 @@ mod tests {
     use super::*;
     use crate::validation::{
         check_api_rules,
-        fixtures::{assert_errors, error_strings, pod, with},
+        fixtures::{assert_errors, error_strings, pod, with_changes},
     };
 
     #[test]
@@ -76,7 +76,7 @@ mod tests {
             });
             ("/spec/affinity", json!({"nodeAffinity": required}))
         };
-        let one = |requirements: Value| required(json!([{"matchExpressions": requirements}]));
+        let single_term = |requirements: Value| required(json!([{"matchExpressions": requirements}]));
         let selector = |labels: Value| ("/spec/nodeSelector", labels);
         let first = format!("{TERMS}[0]: Invalid");
         // (before, after, expected error)
@@ -88,12 +88,12 @@ mod tests {
                 Some("spec.nodeSelector: Invalid"),
             ),
             (selector(json!({"a": "1"})), selector(json!({})), Some("spec.nodeSelector: Invalid")),
-            (selector(json!({})), one(json!([has("a")])), None),
-            (one(json!([has("a")])), one(json!([has("a"), has("b")])), None),
-            (one(json!([has("a")])), one(json!([has("b"), has("a")])), Some(&first)),
-            (one(json!([])), one(json!([has("a")])), Some(&first)),
+            (selector(json!({})), single_term(json!([has("a")])), None),
+            (single_term(json!([has("a")])), single_term(json!([has("a"), has("b")])), None),
+            (single_term(json!([has("a")])), single_term(json!([has("b"), has("a")])), Some(&first)),
+            (single_term(json!([])), single_term(json!([has("a")])), Some(&first)),
             (
-                one(json!([has("a")])),
+                single_term(json!([has("a")])),
                 required(
                     json!([{"matchExpressions": [has("a")]}, {"matchExpressions": [has("b")]}]),
                 ),
@@ -108,11 +108,11 @@ mod tests {
         let kind = crate::kinds::by_kind("v1", "Pod").expect("Pods are served");
         for (before, after, expected) in rows {
             let case = format!("{} -> {}", before.1, after.1);
-            let ungated = with(pod(), &[before]);
+            let ungated = with_changes(pod(), &[before]);
             let old =
-                with(ungated.clone(), &[("/spec/schedulingGates", json!([{"name": "queue"}]))]);
+                with_changes(ungated.clone(), &[("/spec/schedulingGates", json!([{"name": "queue"}]))]);
             // The same update removes the gate.
-            let new = with(ungated.clone(), &[after]);
+            let new = with_changes(ungated.clone(), &[after]);
             assert_errors(
                 error_strings(check_api_rules(kind, &new, Some(&old))),
                 expected.as_slice(),

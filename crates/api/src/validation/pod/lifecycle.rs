@@ -8,7 +8,7 @@ use crate::{
     defaults::TERMINATION_GRACE_PERIOD_SECONDS,
     status::FieldError,
     validation::meta::{
-        fields::{int, is_present, list, non_negative, one_of, text},
+        fields::{int, is_present, list, check_non_negative, check_one_of, text},
         formats,
     },
 };
@@ -96,7 +96,7 @@ fn validate_probe(
         "successThreshold",
         "failureThreshold",
     ] {
-        non_negative(probe, path, number, errors);
+        check_non_negative(probe, path, number, errors);
     }
     let grace = int(probe, "terminationGracePeriodSeconds");
     let grace_path = format!("{path}.terminationGracePeriodSeconds");
@@ -154,11 +154,11 @@ fn validate_http_get(action: &Value, path: &str, errors: &mut Vec<FieldError>) {
         errors.push(FieldError::required(format!("{path}.path"), ""));
     }
     validate_port(&action["port"], &format!("{path}.port"), errors);
-    one_of(action, path, "scheme", &["HTTP", "HTTPS"], errors);
+    check_one_of(action, path, "scheme", &["HTTP", "HTTPS"], errors);
     for header in list(action, "httpHeaders") {
         let name = text(header, "name");
         errors.extend(
-            formats::header_name(name)
+            formats::validate_header_name(name)
                 .into_iter()
                 .map(|message| FieldError::invalid(format!("{path}.httpHeaders"), name, message)),
         );
@@ -169,7 +169,7 @@ fn validate_port(port: &Value, path: &str, errors: &mut Vec<FieldError>) {
     match port {
         Value::String(name) => {
             errors.extend(
-                formats::port_name(name)
+                formats::validate_port_name(name)
                     .into_iter()
                     .map(|message| FieldError::invalid(path, name.as_str(), message)),
             );
@@ -203,7 +203,7 @@ fn validate_stop_signal(spec: &Value, lifecycle: &Value, path: &str, errors: &mu
     if signal.is_empty() {
         return;
     }
-    let allowed = signals();
+    let allowed = list_signal_names();
     if text(&spec["os"], "name").is_empty() {
         errors.push(FieldError::forbidden(
             path,
@@ -216,7 +216,7 @@ fn validate_stop_signal(spec: &Value, lifecycle: &Value, path: &str, errors: &mu
 }
 
 /// Returns all allowed signal names, sorted.
-fn signals() -> BTreeSet<String> {
+fn list_signal_names() -> BTreeSet<String> {
     let real_time = REAL_TIME.iter().flat_map(|(name, sign, max_offset)| {
         std::iter::once((*name).to_owned())
             .chain((1..=*max_offset).map(move |offset| format!("{name}{sign}{offset}")))
@@ -233,7 +233,7 @@ pub fn validate_restart_policy(container: &Value, path: &str, errors: &mut Vec<F
             "must specify restartPolicy when restart rules are used",
         ));
     }
-    one_of(container, path, "restartPolicy", &["Always", "Never", "OnFailure"], errors);
+    check_one_of(container, path, "restartPolicy", &["Always", "Never", "OnFailure"], errors);
     let path = format!("{path}.restartPolicyRules");
     if rules.len() > MAX_RESTART_RULES {
         errors.push(FieldError::too_many(&path, rules.len(), MAX_RESTART_RULES));
@@ -280,12 +280,12 @@ mod tests {
 
     use super::*;
 
-    fn messages(container: Value) -> Vec<String> {
+    fn collect_errors(container: Value) -> Vec<String> {
         let mut errors = vec![];
         let spec = json!({"terminationGracePeriodSeconds": 10, "os": {"name": "linux"}});
         validate(&spec, &container, "c", &mut errors);
         validate_restart_policy(&container, "c", &mut errors);
-        errors.iter().map(|error| format!("{}: {}", error.path, error.body())).collect()
+        errors.iter().map(|error| format!("{}: {}", error.path, error.format_body())).collect()
     }
 
     #[test]
@@ -427,7 +427,7 @@ mod tests {
             ),
         ];
         for (container, expected) in rows {
-            let actual = messages(container.clone());
+            let actual = collect_errors(container.clone());
             let matches = actual.len() == expected.len()
                 && actual
                     .iter()
@@ -441,6 +441,6 @@ mod tests {
     fn a_stop_signal_needs_an_operating_system() {
         let mut errors = vec![];
         validate(&json!({}), &json!({"lifecycle": {"stopSignal": "SIGINT"}}), "c", &mut errors);
-        assert!(errors[0].body().starts_with("Forbidden"), "{errors:?}");
+        assert!(errors[0].format_body().starts_with("Forbidden"), "{errors:?}");
     }
 }

@@ -23,7 +23,7 @@ use crate::{
     names,
     status::FieldError,
     validation::meta::{
-        fields::{check_format, in_range, int, is_present, list, one_of, text},
+        fields::{check_format, check_in_range, int, is_present, list, check_one_of, text},
         metadata,
     },
 };
@@ -116,8 +116,8 @@ pub fn validate_spec(spec: &Value, path: &str, errors: &mut Vec<FieldError>) {
     environment::validate_file_references(spec, path, errors);
     resources::validate_pod_level(spec, path, errors);
     validate_host_network_ports(spec, path, errors);
-    one_of(spec, path, "restartPolicy", &["Always", "OnFailure", "Never"], errors);
-    one_of(
+    check_one_of(spec, path, "restartPolicy", &["Always", "OnFailure", "Never"], errors);
+    check_one_of(
         spec,
         path,
         "dnsPolicy",
@@ -132,7 +132,7 @@ pub fn validate_spec(spec: &Value, path: &str, errors: &mut Vec<FieldError>) {
         let (kind, path) =
             (text(gate, "conditionType"), format!("{path}.readinessGates[{index}].conditionType"));
         errors.extend(
-            names::qualified_name(kind)
+            names::validate_qualified_name(kind)
                 .into_iter()
                 .map(|message| FieldError::invalid(&path, kind, message)),
         );
@@ -144,16 +144,16 @@ pub fn validate_spec(spec: &Value, path: &str, errors: &mut Vec<FieldError>) {
         errors,
     );
     dns::validate_hostname_override(spec, path, errors);
-    check_format(spec, path, "serviceAccountName", names::dns_subdomain, errors);
-    check_format(spec, path, "nodeName", names::dns_subdomain, errors);
-    in_range(spec, path, "activeDeadlineSeconds", 1, i64::from(i32::MAX), errors);
-    check_format(spec, path, "hostname", names::dns_label, errors);
-    check_format(spec, path, "subdomain", names::dns_label, errors);
+    check_format(spec, path, "serviceAccountName", names::validate_dns_subdomain, errors);
+    check_format(spec, path, "nodeName", names::validate_dns_subdomain, errors);
+    check_in_range(spec, path, "activeDeadlineSeconds", 1, i64::from(i32::MAX), errors);
+    check_format(spec, path, "hostname", names::validate_dns_label, errors);
+    check_format(spec, path, "subdomain", names::validate_dns_label, errors);
     placement::validate_tolerations(spec, path, errors);
     dns::validate_host_aliases(spec, path, errors);
-    check_format(spec, path, "priorityClassName", names::dns_subdomain, errors);
-    check_format(spec, path, "runtimeClassName", names::dns_subdomain, errors);
-    one_of(spec, path, "preemptionPolicy", &["PreemptLowerPriority", "Never"], errors);
+    check_format(spec, path, "priorityClassName", names::validate_dns_subdomain, errors);
+    check_format(spec, path, "runtimeClassName", names::validate_dns_subdomain, errors);
+    check_one_of(spec, path, "preemptionPolicy", &["PreemptLowerPriority", "Never"], errors);
     let os_name = text(&spec["os"], "name");
     if is_present(spec, "os") && os_name.is_empty() {
         errors.push(FieldError::required(format!("{path}.os.name"), "cannot be empty"));

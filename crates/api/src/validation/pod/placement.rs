@@ -6,7 +6,7 @@ use super::pod_affinity;
 use crate::{
     names,
     status::FieldError,
-    validation::meta::fields::{is_present, list, one_of, text},
+    validation::meta::fields::{is_present, list, check_one_of, text},
 };
 
 /// Validates node affinity and Pod affinity.
@@ -33,7 +33,7 @@ fn validate_toleration(toleration: &Value, path: &str, errors: &mut Vec<FieldErr
     let operator_path = format!("{path}.operator");
     if !key.is_empty() {
         errors.extend(
-            names::qualified_name(key)
+            names::validate_qualified_name(key)
                 .into_iter()
                 .map(|message| FieldError::invalid(format!("{path}.key"), key, message)),
         );
@@ -52,7 +52,7 @@ fn validate_toleration(toleration: &Value, path: &str, errors: &mut Vec<FieldErr
     }
     match operator {
         "" | "Equal" => {
-            let messages = names::label_value(value);
+            let messages = names::validate_label_value(value);
             if !messages.is_empty() {
                 errors.push(FieldError::invalid(operator_path, value, messages.join(";")));
             }
@@ -62,9 +62,9 @@ fn validate_toleration(toleration: &Value, path: &str, errors: &mut Vec<FieldErr
             value,
             "value must be empty when `operator` is 'Exists'",
         )),
-        _ => one_of(toleration, path, "operator", &["Equal", "Exists"], errors),
+        _ => check_one_of(toleration, path, "operator", &["Equal", "Exists"], errors),
     }
-    one_of(toleration, path, "effect", &["NoSchedule", "PreferNoSchedule", "NoExecute"], errors);
+    check_one_of(toleration, path, "effect", &["NoSchedule", "PreferNoSchedule", "NoExecute"], errors);
 }
 
 fn validate_node_affinity(affinity: &Value, path: &str, errors: &mut Vec<FieldError>) {
@@ -137,12 +137,12 @@ pub fn validate_node_term(
             )),
         }
         errors.extend(
-            names::qualified_name(key)
+            names::validate_qualified_name(key)
                 .into_iter()
                 .map(|message| FieldError::invalid(format!("{path}.key"), key, message)),
         );
         if is_required {
-            validate_values(values, names::label_value, &path, errors);
+            validate_values(values, names::validate_label_value, &path, errors);
         }
     }
     for (index, field) in list(term, "matchFields").iter().enumerate() {
@@ -162,7 +162,7 @@ pub fn validate_node_term(
             )),
         }
         if key == "metadata.name" {
-            validate_values(values, names::dns_subdomain, &path, errors);
+            validate_values(values, names::validate_dns_subdomain, &path, errors);
         } else {
             errors.push(FieldError::invalid(
                 format!("{path}.key"),

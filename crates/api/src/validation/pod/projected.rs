@@ -96,7 +96,7 @@ pub fn validate(projected: &Value, path: &str, errors: &mut Vec<FieldError>) {
 }
 
 /// Validates a token source. As upstream, path errors use the volume's path.
-fn validate_token(token: &Value, path: &str, volume: &str, errors: &mut Vec<FieldError>) {
+fn validate_token(token: &Value, path: &str, volume_path: &str, errors: &mut Vec<FieldError>) {
     let seconds = token["expirationSeconds"].as_i64();
     let field = format!("{path}.expirationSeconds");
     if let Some(seconds) = seconds.filter(|seconds| *seconds < TOKEN_SECONDS.0) {
@@ -112,7 +112,7 @@ fn validate_token(token: &Value, path: &str, volume: &str, errors: &mut Vec<Fiel
             "may not specify a duration larger than 2^32 seconds",
         ));
     }
-    validate_file_path(token, volume, errors);
+    validate_file_path(token, volume_path, errors);
 }
 
 fn validate_downward_file(item: &Value, path: &str, errors: &mut Vec<FieldError>) {

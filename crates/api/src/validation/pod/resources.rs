@@ -24,7 +24,7 @@ pub fn validate(resources: &Value, path: &str, errors: &mut Vec<FieldError>) {
         let limit = &resources["limits"][name];
         let overcommits = !resource_names::is_exclusive(name);
         let limit_text = || limit.as_str().map_or_else(|| limit.to_string(), str::to_owned);
-        match (quantity(request), quantity(limit)) {
+        match (parse_optional_quantity(request), parse_optional_quantity(limit)) {
             (Some(requested), Some(max)) if requested != max && !overcommits => {
                 errors.push(FieldError::invalid(
                     format!("{path}.requests"),
@@ -79,9 +79,9 @@ pub fn validate_pod_level(spec: &Value, path: &str, errors: &mut Vec<FieldError>
         return;
     }
     validate(resources, &path, errors);
-    for (name, total) in pod_resources::container_totals(spec, "requests") {
+    for (name, total) in pod_resources::sum_containers(spec, "requests") {
         let request = &resources["requests"][name.as_str()];
-        if quantity(request).is_some_and(|request| request < total) {
+        if parse_optional_quantity(request).is_some_and(|request| request < total) {
             let message = format!(
                 "must be greater than or equal to aggregate container requests of {}",
                 crate::admission::quota::format_amount(&name, total)
@@ -96,7 +96,7 @@ pub fn validate_pod_level(spec: &Value, path: &str, errors: &mut Vec<FieldError>
     for (index, container) in list(spec, "containers").iter().enumerate() {
         for (name, container_limit) in entries(&container["resources"]["limits"]) {
             let max = &resources["limits"][name];
-            if quantity(max).is_some_and(|max| quantity(container_limit) > Some(max)) {
+            if parse_optional_quantity(max).is_some_and(|max| parse_optional_quantity(container_limit) > Some(max)) {
                 let message = format!(
                     "must be less than or equal to pod limits of {}",
                     max.as_str().unwrap_or_default()
@@ -159,15 +159,15 @@ fn validate_resource(name: &str, value: &Value, path: &str, errors: &mut Vec<Fie
 /// # Errors
 ///
 /// Fails if the value is not a valid quantity.
-pub fn parse(value: &Value) -> Result<Quantity, QuantityError> {
+pub fn parse_quantity(value: &Value) -> Result<Quantity, QuantityError> {
     match value {
         Value::String(text) => Quantity::parse(text),
         other => Quantity::parse(&other.to_string()),
     }
 }
 
-fn quantity(value: &Value) -> Option<Quantity> {
-    if value.is_null() { None } else { parse(value).ok() }
+fn parse_optional_quantity(value: &Value) -> Option<Quantity> {
+    if value.is_null() { None } else { parse_quantity(value).ok() }
 }
 
 fn is_huge_pages(name: &str) -> bool {

@@ -8,7 +8,7 @@ use piecework_json::{Value, json};
 use super::volume;
 use crate::{
     status::{FieldError, format_struct},
-    validation::meta::fields::{in_range, is_present, list, one_of, one_of_strict, text},
+    validation::meta::fields::{check_in_range, is_present, list, check_one_of, check_one_of_strict, text},
 };
 
 /// Maximum user or group ID.
@@ -20,7 +20,7 @@ const MAX_SYSCTL_BYTES: usize = 253;
 pub fn validate_pod(spec: &Value, path: &str, errors: &mut Vec<FieldError>) {
     let (context, context_path) = (&spec["securityContext"], format!("{path}.securityContext"));
     for field in ["fsGroup", "runAsUser", "runAsGroup"] {
-        in_range(context, &context_path, field, 0, MAX_ID, errors);
+        check_in_range(context, &context_path, field, 0, MAX_ID, errors);
     }
     for (index, group) in list(context, "supplementalGroups").iter().enumerate() {
         if let Some(id) = group.as_i64().filter(|id| !(0..=MAX_ID).contains(id)) {
@@ -42,7 +42,7 @@ pub fn validate_pod(spec: &Value, path: &str, errors: &mut Vec<FieldError>) {
         ));
     }
     validate_sysctls(spec, &format!("{context_path}.sysctls"), errors);
-    one_of_strict(
+    check_one_of_strict(
         context,
         &context_path,
         "fsGroupChangePolicy",
@@ -55,8 +55,8 @@ pub fn validate_pod(spec: &Value, path: &str, errors: &mut Vec<FieldError>) {
         &format!("{context_path}.appArmorProfile"),
         errors,
     );
-    one_of_strict(context, &context_path, "supplementalGroupsPolicy", &["Merge", "Strict"], errors);
-    one_of_strict(
+    check_one_of_strict(context, &context_path, "supplementalGroupsPolicy", &["Merge", "Strict"], errors);
+    check_one_of_strict(
         context,
         &context_path,
         "seLinuxChangePolicy",
@@ -68,9 +68,9 @@ pub fn validate_pod(spec: &Value, path: &str, errors: &mut Vec<FieldError>) {
 /// Validates a container's security context.
 pub fn validate_container(context: &Value, path: &str, errors: &mut Vec<FieldError>) {
     for field in ["runAsUser", "runAsGroup"] {
-        in_range(context, path, field, 0, MAX_ID, errors);
+        check_in_range(context, path, field, 0, MAX_ID, errors);
     }
-    one_of_strict(context, path, "procMount", &["Default", "Unmasked"], errors);
+    check_one_of_strict(context, path, "procMount", &["Default", "Unmasked"], errors);
     validate_seccomp(&context["seccompProfile"], &format!("{path}.seccompProfile"), errors);
     validate_app_armor(&context["appArmorProfile"], &format!("{path}.appArmorProfile"), errors);
     if context["allowPrivilegeEscalation"] != false {
@@ -83,7 +83,7 @@ pub fn validate_container(context: &Value, path: &str, errors: &mut Vec<FieldErr
                 "",
                 format!("cannot set `allowPrivilegeEscalation` to false and {setting}"),
             )
-            .with_struct_value(&context_fields(context)),
+            .with_struct_value(&format_context_fields(context)),
         );
     };
     if context["privileged"] == true {
@@ -96,7 +96,7 @@ pub fn validate_container(context: &Value, path: &str, errors: &mut Vec<FieldErr
 }
 
 /// Formats a context like upstream's internal struct, with null for unset fields.
-fn context_fields(context: &Value) -> Vec<(&'static str, String)> {
+fn format_context_fields(context: &Value) -> Vec<(&'static str, String)> {
     let fields = [
         ("Capabilities", "capabilities"),
         ("Privileged", "privileged"),
@@ -111,20 +111,20 @@ fn context_fields(context: &Value) -> Vec<(&'static str, String)> {
         ("SeccompProfile", "seccompProfile"),
         ("AppArmorProfile", "appArmorProfile"),
     ];
-    let value = |field: &str| match &context[field] {
+    let format_field = |field: &str| match &context[field] {
         capabilities @ Value::Object(_) if field == "capabilities" => format_struct(&[
             ("Add", capabilities["add"].to_string()),
             ("Drop", capabilities["drop"].to_string()),
         ]),
         profile @ Value::Object(_) if field == "seccompProfile" => {
-            format_struct(&profile_fields(profile))
+            format_struct(&format_profile_fields(profile))
         }
         other => other.to_string(),
     };
-    fields.iter().map(|(name, field)| (*name, value(field))).collect()
+    fields.iter().map(|(name, field)| (*name, format_field(field))).collect()
 }
 
-fn profile_fields(profile: &Value) -> [(&'static str, String); 2] {
+fn format_profile_fields(profile: &Value) -> [(&'static str, String); 2] {
     [
         ("Type", json!(text(profile, "type")).to_string()),
         ("LocalhostProfile", profile["localhostProfile"].to_string()),
@@ -141,7 +141,7 @@ fn validate_seccomp(profile: &Value, path: &str, errors: &mut Vec<FieldError>) {
             "type is required when seccompProfile is set",
         ));
     }
-    one_of(profile, path, "type", &["Localhost", "RuntimeDefault", "Unconfined"], errors);
+    check_one_of(profile, path, "type", &["Localhost", "RuntimeDefault", "Unconfined"], errors);
     let profile_path = format!("{path}.localhostProfile");
     match (profile["type"] == "Localhost", is_present(profile, "localhostProfile")) {
         (true, false) => errors
@@ -152,7 +152,7 @@ fn validate_seccomp(profile: &Value, path: &str, errors: &mut Vec<FieldError>) {
         )),
         (false, true) => errors.push(
             FieldError::invalid(profile_path, "", "can only be set when seccomp type is Localhost")
-                .with_struct_value(&profile_fields(profile)),
+                .with_struct_value(&format_profile_fields(profile)),
         ),
         (false, false) => {}
     }
@@ -166,7 +166,7 @@ fn validate_app_armor(profile: &Value, path: &str, errors: &mut Vec<FieldError>)
             "type is required when appArmorProfile is set",
         ));
     }
-    one_of(profile, path, "type", &["Localhost", "RuntimeDefault", "Unconfined"], errors);
+    check_one_of(profile, path, "type", &["Localhost", "RuntimeDefault", "Unconfined"], errors);
     if profile["type"] != "Localhost" && is_present(profile, "localhostProfile") {
         let message = "can only be set when AppArmor type is Localhost";
         errors.push(FieldError::invalid(
@@ -219,14 +219,14 @@ fn validate_sysctls(spec: &Value, path: &str, errors: &mut Vec<FieldError>) {
 
 fn is_valid_sysctl(name: &str) -> bool {
     let is_alphanumeric = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit();
-    let segment = |part: &str| {
+    let is_valid_segment = |part: &str| {
         let bytes = part.as_bytes();
         matches!(
             (bytes.first(), bytes.last()),
             (Some(first), Some(last)) if is_alphanumeric(*first) && is_alphanumeric(*last)
         ) && bytes.iter().all(|byte| is_alphanumeric(*byte) || matches!(byte, b'-' | b'_'))
     };
-    name.len() <= MAX_SYSCTL_BYTES && name.split(['.', '/']).all(segment)
+    name.len() <= MAX_SYSCTL_BYTES && name.split(['.', '/']).all(is_valid_segment)
 }
 
 #[cfg(test)]

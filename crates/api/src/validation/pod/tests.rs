@@ -6,9 +6,9 @@ use piecework_json::{Value, json};
 use crate::{
     kinds::{Kind, by_kind},
     validation::{
-        check_api_rules, create,
-        fixtures::{assert_errors, error_strings, pod, with},
-        status_update,
+        check_api_rules, validate_create,
+        fixtures::{assert_errors, error_strings, pod, with_changes},
+        validate_status_update,
     },
 };
 
@@ -20,7 +20,7 @@ fn kind() -> &'static Kind {
 fn validates_empty_dir_mode() {
     for (mode, is_rejected) in [(0o1777, false), (1777, true), (-1, true)] {
         let pod =
-            with(pod(), &[("/spec/volumes", json!([{"name": "v", "emptyDir": {"mode": mode}}]))]);
+            with_changes(pod(), &[("/spec/volumes", json!([{"name": "v", "emptyDir": {"mode": mode}}]))]);
         assert_eq!(
             error_strings(check_api_rules(kind(), &pod, None))
                 .iter()
@@ -308,12 +308,12 @@ fn reports_invalid_fields() {
     for (pointer, value, expected) in rows {
         let case = format!("{pointer} {value}");
         assert_errors(
-            error_strings(check_api_rules(kind(), &with(pod(), &[(&pointer, value)]), None)),
+            error_strings(check_api_rules(kind(), &with_changes(pod(), &[(&pointer, value)]), None)),
             &expected,
             &case,
         );
     }
-    assert_eq!(error_strings(create(kind(), &pod())), Vec::<String>::new());
+    assert_eq!(error_strings(validate_create(kind(), &pod())), Vec::<String>::new());
 }
 
 /// A Pod created from the example Job's template is valid and fully supported.
@@ -343,10 +343,10 @@ fn example_job_pod_is_valid() {
         },
     });
     let created = crate::validation::fixtures::prepare("v1", "Pod", object);
-    assert_errors(error_strings(create(kind(), &created)), &[], "pi-5rwd7");
-    let tracked = with(created.clone(), &[("/metadata/finalizers", json!([]))]);
+    assert_errors(error_strings(validate_create(kind(), &created)), &[], "pi-5rwd7");
+    let untracked = with_changes(created.clone(), &[("/metadata/finalizers", json!([]))]);
     assert_errors(
-        error_strings(crate::validation::update(kind(), &tracked, &created)),
+        error_strings(crate::validation::validate_update(kind(), &untracked, &created)),
         &[],
         "finalizer removed",
     );
@@ -364,7 +364,7 @@ fn names_and_mounts_are_unique() {
     ]);
     let actual = check_api_rules(
         kind(),
-        &with(
+        &with_changes(
             pod(),
             &[
                 ("/spec/volumes", json!([{"name": "v", "emptyDir": {}}])),
@@ -419,13 +419,13 @@ fn updates() {
         ),
         ("/spec/tolerations", json!([]), vec!["spec.tolerations: Forbidden"]),
     ];
-    let old = with(pod(), &[("/spec/activeDeadlineSeconds", json!(10))]);
+    let old = with_changes(pod(), &[("/spec/activeDeadlineSeconds", json!(10))]);
     for (pointer, value, expected) in rows {
         let case = format!("{pointer} {value}");
         assert_errors(
             error_strings(check_api_rules(
                 kind(),
-                &with(old.clone(), &[(pointer, value)]),
+                &with_changes(old.clone(), &[(pointer, value)]),
                 Some(&old),
             )),
             &expected,
@@ -461,10 +461,10 @@ fn terminated_container_restarts_only_if_policy_allows() {
         ("Always", terminated(0), status(json!({"running": {}})), false),
         ("Never", status(json!({"running": {}})), terminated(1), false),
     ] {
-        let base = with(pod(), &[("/spec/restartPolicy", json!(policy))]);
+        let base = with_changes(pod(), &[("/spec/restartPolicy", json!(policy))]);
         let (old, new) =
-            (with(base.clone(), &[("/status", before)]), with(base, &[("/status", after)]));
-        assert_eq!(!status_update(kind(), &new, &old).is_empty(), rejected, "{policy}");
+            (with_changes(base.clone(), &[("/status", before)]), with_changes(base, &[("/status", after)]));
+        assert_eq!(!validate_status_update(kind(), &new, &old).is_empty(), rejected, "{policy}");
     }
     // A container's own rules and policy take precedence.
     let rules = json!([{"action": "Restart", "exitCodes": {"operator": "In", "values": [42]}}]);
@@ -473,7 +473,7 @@ fn terminated_container_restarts_only_if_policy_allows() {
         (json!({"restartPolicy": "Never", "restartPolicyRules": rules}), 42, false),
         (json!({"restartPolicy": "Never", "restartPolicyRules": rules}), 41, true),
     ] {
-        let mut base = with(pod(), &[("/spec/restartPolicy", json!("Never"))]);
+        let mut base = with_changes(pod(), &[("/spec/restartPolicy", json!("Never"))]);
         let container = base["spec"]["containers"][0].as_object_mut().unwrap();
         container.extend(overrides.as_object().unwrap().clone());
         let name = container["name"].clone();
@@ -485,10 +485,10 @@ fn terminated_container_restarts_only_if_policy_allows() {
         };
         let terminated = status(json!({"terminated": {"exitCode": code}}));
         let (old, new) = (
-            with(base.clone(), &[("/status", terminated)]),
-            with(base, &[("/status", status(json!({"running": {}})))]),
+            with_changes(base.clone(), &[("/status", terminated)]),
+            with_changes(base, &[("/status", status(json!({"running": {}})))]),
         );
-        assert_eq!(!status_update(kind(), &new, &old).is_empty(), rejected, "{overrides} {code}");
+        assert_eq!(!validate_status_update(kind(), &new, &old).is_empty(), rejected, "{overrides} {code}");
     }
 }
 
@@ -515,11 +515,11 @@ fn validates_status_fields() {
             ],
         ),
     ];
-    let old = with(pod(), &[("/status", json!({}))]);
+    let old = with_changes(pod(), &[("/status", json!({}))]);
     for (status, expected) in rows {
-        let actual = error_strings(status_update(
+        let actual = error_strings(validate_status_update(
             kind(),
-            &with(old.clone(), &[("/status", status.clone())]),
+            &with_changes(old.clone(), &[("/status", status.clone())]),
             &old,
         ));
         assert_errors(actual, &expected, &status.to_string());

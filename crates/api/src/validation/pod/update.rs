@@ -86,9 +86,9 @@ fn copy_field(target: &mut Value, source: &Value, field: &str) {
 
 /// Writes a `-` line for each old value and a `+` line for each new one. Null equals an empty list.
 fn write_diff(new: &Value, old: &Value, path: &str, lines: &mut String) {
-    let empty = |value: &Value| value.is_null() || value.as_array().is_some_and(Vec::is_empty);
+    let is_empty = |value: &Value| value.is_null() || value.as_array().is_some_and(Vec::is_empty);
     match (new, old) {
-        _ if new == old || (empty(new) && empty(old)) => {}
+        _ if new == old || (is_empty(new) && is_empty(old)) => {}
         (Value::Object(after), Value::Object(before)) => {
             let fields: BTreeSet<&Text> = after.keys().chain(before.keys()).collect();
             for field in fields {
@@ -207,7 +207,7 @@ pub fn validate_status(new: &Value, old: &Value, errors: &mut Vec<FieldError>) {
         if !SYSTEM_CONDITIONS.contains(&kind) {
             let path = format!("status.conditions[{index}].Type");
             errors.extend(
-                names::qualified_name(kind)
+                names::validate_qualified_name(kind)
                     .into_iter()
                     .map(|message| FieldError::invalid(&path, kind, message)),
             );
@@ -217,7 +217,7 @@ pub fn validate_status(new: &Value, old: &Value, errors: &mut Vec<FieldError>) {
     if !nominated.is_empty() && nominated != text(before, "nominatedNodeName") {
         let path = "status.nominatedNodeName";
         errors.extend(
-            names::dns_subdomain(nominated)
+            names::validate_dns_subdomain(nominated)
                 .into_iter()
                 .map(|message| FieldError::invalid(path, nominated, message)),
         );

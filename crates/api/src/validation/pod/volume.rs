@@ -10,7 +10,7 @@ use crate::{
     names,
     quantity::Quantity,
     status::FieldError,
-    validation::meta::fields::{int, is_present, list, one_of, text},
+    validation::meta::fields::{int, is_present, list, check_one_of, text},
 };
 
 /// Valid values of `hostPath.type`.
@@ -76,7 +76,7 @@ pub fn validate(spec: &Value, path: &str, errors: &mut Vec<FieldError>) -> BTree
             volume_errors.push(FieldError::required(&path, ""));
         } else {
             volume_errors.extend(
-                names::dns_label(name)
+                names::validate_dns_label(name)
                     .into_iter()
                     .map(|message| FieldError::invalid(&path, name, message)),
             );
@@ -186,7 +186,7 @@ pub fn validate_ephemeral_claim_names(pod: &Value, errors: &mut Vec<FieldError>)
                 format!("PVC name {claim:?}: {message}"),
             )
         };
-        errors.extend(names::dns_subdomain(&claim).into_iter().map(invalid));
+        errors.extend(names::validate_dns_subdomain(&claim).into_iter().map(invalid));
         generated.insert(claim);
     }
     for (index, volume) in volumes() {
@@ -209,13 +209,13 @@ fn validate_host_path(host: &Value, path: &str, errors: &mut Vec<FieldError>) {
         return;
     }
     errors.extend(reject_parent_components(target, &format!("{path}.path")));
-    one_of(host, path, "type", HOST_PATH_TYPES, errors);
+    check_one_of(host, path, "type", HOST_PATH_TYPES, errors);
 }
 
-/// Validates a Secret or ConfigMap volume. `name` is the field that names the object.
-fn validate_object_source(source: &Value, name: &str, path: &str, errors: &mut Vec<FieldError>) {
-    if text(source, name).is_empty() {
-        errors.push(FieldError::required(format!("{path}.{name}"), ""));
+/// Validates a Secret or ConfigMap volume. `name_field` is the field that names the object.
+fn validate_object_source(source: &Value, name_field: &str, path: &str, errors: &mut Vec<FieldError>) {
+    if text(source, name_field).is_empty() {
+        errors.push(FieldError::required(format!("{path}.{name_field}"), ""));
     }
     validate_mode(source, path, "defaultMode", errors);
     for (index, item) in list(source, "items").iter().enumerate() {

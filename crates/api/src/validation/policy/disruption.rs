@@ -5,7 +5,7 @@ use piecework_json::Value;
 use crate::{
     status::FieldError,
     validation::meta::{
-        fields::{NON_NEGATIVE, is_present, non_negative, one_of_strict},
+        fields::{NON_NEGATIVE, is_present, check_non_negative, check_one_of_strict},
         metadata,
     },
 };
@@ -29,7 +29,7 @@ pub fn validate(budget: &Value, errors: &mut Vec<FieldError>) {
     if is_present(spec, "selector") {
         metadata::validate_selector(&spec["selector"], "spec.selector", errors);
     }
-    one_of_strict(
+    check_one_of_strict(
         spec,
         "spec",
         "unhealthyPodEvictionPolicy",
@@ -41,7 +41,7 @@ pub fn validate(budget: &Value, errors: &mut Vec<FieldError>) {
 /// Checks that the status counters are non-negative.
 pub fn validate_status(budget: &Value, errors: &mut Vec<FieldError>) {
     for field in ["disruptionsAllowed", "currentHealthy", "desiredHealthy", "expectedPods"] {
-        non_negative(&budget["status"], "status", field, errors);
+        check_non_negative(&budget["status"], "status", field, errors);
     }
 }
 
@@ -103,7 +103,7 @@ mod tests {
             validate(&json!({"spec": spec}), &mut errors);
             let text = errors
                 .iter()
-                .map(|error| format!("{}: {}", error.path, error.body()))
+                .map(|error| format!("{}: {}", error.path, error.format_body()))
                 .collect::<Vec<_>>()
                 .join("; ");
             assert!(

@@ -7,13 +7,14 @@ use piecework_json::Value;
 use super::{
     ISSUER,
     claims::{Claims, ObjectRef, PrivateClaims},
-    jwt, user_name,
+    jwt, format_user_name,
 };
 use crate::{authn::Authenticator, error::ApiResult};
 
 /// Maximum token lifetime in seconds.
 pub(crate) const MAX_EXPIRATION_SECONDS: i64 = 1 << 32;
 
+/// Signs a token for the audiences `aud` that expires `seconds` after `now`.
 pub(crate) fn issue(
     authenticator: &Authenticator,
     kubernetes: PrivateClaims,
@@ -26,9 +27,9 @@ pub(crate) fn issue(
         exp: now.as_second() + seconds,
         iat: now.as_second(),
         iss: ISSUER.to_owned(),
-        jti: authenticator.identifiers.uid(),
+        jti: authenticator.identifiers.generate_uid(),
         nbf: now.as_second(),
-        sub: user_name(&kubernetes.namespace, &kubernetes.serviceaccount.name),
+        sub: format_user_name(&kubernetes.namespace, &kubernetes.serviceaccount.name),
         kubernetes,
     };
     Ok(jwt::encode(&authenticator.token_key, &claims).map_err(Status::internal)?)

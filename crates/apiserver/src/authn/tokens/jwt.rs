@@ -67,8 +67,8 @@ mod tests {
     #[test]
     fn rejects_forged_tokens() {
         let (dir, other_dir) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
-        let key = Pki::open(dir.path()).unwrap().token_key().unwrap();
-        let other = Pki::open(other_dir.path()).unwrap().token_key().unwrap();
+        let key = Pki::open(dir.path()).unwrap().load_token_key().unwrap();
+        let other = Pki::open(other_dir.path()).unwrap().load_token_key().unwrap();
         let claims = Claims {
             aud: vec![ISSUER.into()],
             exp: 2,
@@ -89,7 +89,7 @@ mod tests {
         assert_eq!(decode(&key, &token).as_ref(), Ok(&claims));
         // The token still verifies after the key is reloaded from disk.
         assert_eq!(
-            decode(&Pki::open(dir.path()).unwrap().token_key().unwrap(), &token).as_ref(),
+            decode(&Pki::open(dir.path()).unwrap().load_token_key().unwrap(), &token).as_ref(),
             Ok(&claims)
         );
         let parts: Vec<&str> = token.split('.').collect();
@@ -100,7 +100,7 @@ mod tests {
         );
         // Algorithm confusion: an HMAC whose secret is the published key.
         let coordinate =
-            |name: &str| URL_SAFE_NO_PAD.decode(key.jwk()[name].as_str().unwrap()).unwrap();
+            |name: &str| URL_SAFE_NO_PAD.decode(key.to_jwk()[name].as_str().unwrap()).unwrap();
         let public_key =
             EncodingKey::from_secret(&[vec![4], coordinate("x"), coordinate("y")].concat());
         let hmac = Header { kid: Some(key.id().into()), ..Header::new(Algorithm::HS256) };

@@ -18,7 +18,7 @@ pub(crate) const ISSUER: &str = "https://kubernetes.default.svc.cluster.local";
 pub(crate) const INVALID: &str = "invalid bearer token";
 
 /// Returns the user name of a ServiceAccount.
-pub(crate) fn user_name(namespace: &str, name: &str) -> String {
+pub(crate) fn format_user_name(namespace: &str, name: &str) -> String {
     format!("{USER_PREFIX}{namespace}:{name}")
 }
 
@@ -32,6 +32,6 @@ pub(crate) fn parse_user_name(user: &str) -> Option<(&str, &str)> {
 }
 
 /// Returns the groups of the ServiceAccounts in `namespace`.
-pub(crate) fn groups(namespace: &str) -> Vec<String> {
+pub(crate) fn build_groups(namespace: &str) -> Vec<String> {
     vec!["system:serviceaccounts".to_owned(), format!("system:serviceaccounts:{namespace}")]
 }

@@ -10,7 +10,7 @@ use piecework_json::Value;
 
 use super::{
     claims::{Claims, ObjectRef},
-    groups, jwt, user_name,
+    build_groups, jwt, format_user_name,
 };
 use crate::{authn::Authenticator, error::ApiResult, identity::Identity, storage::lookup};
 
@@ -53,7 +53,7 @@ pub(crate) async fn authenticate(
             return Ok(Err(reason));
         }
     }
-    Ok(Ok((identity(&claims), audiences)))
+    Ok(Ok((build_identity(&claims), audiences)))
 }
 
 /// Returns the reason for rejecting a token bound to `object`, if there is one.
@@ -72,19 +72,19 @@ async fn check_bound_object(
         }
     };
     let Some(resource) = kinds::by_kind("v1", kind) else { return Ok(Some(not_found())) };
-    let scope = Some(namespace).filter(|_| resource.namespaced());
-    let Some(found) = lookup::find(&authenticator.storage, resource, scope, &object.name).await?
+    let scope = Some(namespace).filter(|_| resource.is_namespaced());
+    let Some(stored) = lookup::find(&authenticator.storage, resource, scope, &object.name).await?
     else {
         return Ok(Some(not_found()));
     };
-    let uid = meta::uid(&found.object);
+    let uid = meta::uid(&stored.object);
     Ok(if uid != object.uid {
         let (label, claim) = match kind.to_lowercase() {
             _ if is_account => ("service account".to_owned(), "claim".to_owned()),
             kind => (kind.clone(), format!("service account {kind} ref claim")),
         };
         Some(format!("{label} UID ({uid}) does not match {claim} ({})", object.uid))
-    } else if !is_past_deletion_leeway(&found.object, authenticator.storage.now()) {
+    } else if !is_past_deletion_leeway(&stored.object, authenticator.storage.now()) {
         None
     } else if is_account {
         Some(format!("service account {namespace}/{} has been deleted", object.name))
@@ -100,7 +100,7 @@ fn is_past_deletion_leeway(object: &Value, now: Timestamp) -> bool {
     deleted.is_some_and(|deleted| deleted.duration_until(now) > DELETION_LEEWAY)
 }
 
-fn identity(claims: &Claims) -> Identity {
+fn build_identity(claims: &Claims) -> Identity {
     let private = &claims.kubernetes;
     let mut extra = BTreeMap::new();
     let mut add = |key: &str, value: &str| {
@@ -116,8 +116,8 @@ fn identity(claims: &Claims) -> Identity {
         }
     }
     Identity {
-        user: user_name(&private.namespace, &private.serviceaccount.name),
-        groups: groups(&private.namespace),
+        user: format_user_name(&private.namespace, &private.serviceaccount.name),
+        groups: build_groups(&private.namespace),
         uid: private.serviceaccount.uid.clone(),
         extra,
     }

@@ -52,7 +52,7 @@ pub(crate) struct Document {
 
 /// All discovery documents of one server.
 #[derive(Debug)]
-pub(crate) struct Documents {
+pub(crate) struct DiscoveryDocuments {
     core: DocumentVariants,
     groups: DocumentVariants,
 }
@@ -73,20 +73,20 @@ impl Document {
         Document { content_type, body: Bytes::from(body), etag }
     }
 
-    fn json(content_type: &'static str, value: &Value) -> Self {
+    fn from_json(content_type: &'static str, value: &Value) -> Self {
         // End with a newline like all responses, because some clients read line by line.
         Document::new(content_type, format!("{value}\n").into_bytes())
     }
 
     /// Responds with the document, or with 304 if the client's ETag matches.
-    pub(crate) fn response(&self, headers: &HeaderMap) -> Response<Body> {
+    pub(crate) fn respond(&self, headers: &HeaderMap) -> Response<Body> {
         let etag_matches = headers.get(header::IF_NONE_MATCH).is_some_and(|sent| sent == self.etag);
         let (code, body) = if etag_matches {
             (StatusCode::NOT_MODIFIED, Bytes::new())
         } else {
             (StatusCode::OK, self.body.clone())
         };
-        let mut response = response::with_type(code, self.content_type, body);
+        let mut response = response::from_bytes(code, self.content_type, body);
         response.headers_mut().insert(header::ETAG, self.etag.clone());
         response.headers_mut().insert(header::VARY, HeaderValue::from_static("Accept"));
         response.headers_mut().insert(header::CACHE_CONTROL, HeaderValue::from_static("public"));
@@ -94,28 +94,28 @@ impl Document {
     }
 }
 
-impl Documents {
+impl DiscoveryDocuments {
     pub(crate) fn new(advertise: &str) -> Self {
         let versions = json!({
             "kind": "APIVersions", "versions": ["v1"],
             "serverAddressByClientCIDRs": [{"clientCIDR": "0.0.0.0/0", "serverAddress": advertise}],
         });
         let groups: Vec<Value> =
-            group_names().into_iter().map(|group| group_value(group, false)).collect();
+            list_groups().into_iter().map(|group| build_group(group, false)).collect();
         let groups = json!({"kind": "APIGroupList", "apiVersion": "v1", "groups": groups});
-        Documents {
+        DiscoveryDocuments {
             core: DocumentVariants::new(&versions, &[""]),
-            groups: DocumentVariants::new(&groups, &group_names()),
+            groups: DocumentVariants::new(&groups, &list_groups()),
         }
     }
 
-    /// `/api`
-    pub(crate) fn core(&self, headers: &HeaderMap) -> ApiResult<Response<Body>> {
+    /// Serves `/api`.
+    pub(crate) fn serve_core(&self, headers: &HeaderMap) -> ApiResult<Response<Body>> {
         self.core.negotiate(headers)
     }
 
-    /// `/apis`
-    pub(crate) fn groups(&self, headers: &HeaderMap) -> ApiResult<Response<Body>> {
+    /// Serves `/apis`.
+    pub(crate) fn serve_groups(&self, headers: &HeaderMap) -> ApiResult<Response<Body>> {
         self.groups.negotiate(headers)
     }
 }
@@ -123,7 +123,7 @@ impl Documents {
 impl DocumentVariants {
     fn new(legacy: &Value, groups: &[&str]) -> Self {
         let aggregated = |version: &str| {
-            let items: Vec<Value> = groups.iter().map(|group| aggregated_group(group)).collect();
+            let items: Vec<Value> = groups.iter().map(|group| build_aggregated_group(group)).collect();
             json!({
                 "kind": "APIGroupDiscoveryList",
                 "apiVersion": format!("apidiscovery.k8s.io/{version}"),
@@ -132,14 +132,14 @@ impl DocumentVariants {
             })
         };
         DocumentVariants {
-            legacy: Document::json("application/json", legacy),
-            v2: Document::json(AGGREGATED_V2, &aggregated("v2")),
-            v2beta1: Document::json(AGGREGATED_V2BETA1, &aggregated("v2beta1")),
+            legacy: Document::from_json("application/json", legacy),
+            v2: Document::from_json(AGGREGATED_V2, &aggregated("v2")),
+            v2beta1: Document::from_json(AGGREGATED_V2BETA1, &aggregated("v2beta1")),
         }
     }
 
     fn negotiate(&self, headers: &HeaderMap) -> ApiResult<Response<Body>> {
-        for clause in negotiation::clauses(headers).iter().filter(|clause| clause.is_json()) {
+        for clause in negotiation::parse_clauses(headers).iter().filter(|clause| clause.is_json()) {
             let aggregated = clause.parameter("as") == Some("APIGroupDiscoveryList")
                 && clause.parameter("g") == Some("apidiscovery.k8s.io");
             let document = match (clause.parameter("as"), clause.parameter("v")) {
@@ -151,19 +151,19 @@ impl DocumentVariants {
                 (Some(_), Some("v2beta1")) if aggregated => &self.v2beta1,
                 _ => continue,
             };
-            return Ok(document.response(headers));
+            return Ok(document.respond(headers));
         }
         Err(Status::not_acceptable(&["application/json"]).into())
     }
 }
 
 /// Returns the list of paths served at `/`.
-pub(crate) fn paths() -> Value {
+pub(crate) fn list_paths() -> Value {
     let mut paths: Vec<String> =
         ["/.well-known/openid-configuration", "/api", "/api/v1", "/apis"].map(str::to_owned).into();
-    for group in group_names() {
+    for group in list_groups() {
         paths.push(format!("/apis/{group}"));
-        paths.extend(versions(group).into_iter().map(|version| format!("/apis/{group}/{version}")));
+        paths.extend(list_versions(group).into_iter().map(|version| format!("/apis/{group}/{version}")));
     }
     let others = [
         "/healthz",
@@ -179,12 +179,12 @@ pub(crate) fn paths() -> Value {
     json!({"paths": paths})
 }
 
-/// `/apis/GROUP`
-pub(crate) fn group(name: &str) -> ApiResult<Response<Body>> {
-    if !group_names().contains(&name) {
+/// Serves `/apis/GROUP`.
+pub(crate) fn serve_group(name: &str) -> ApiResult<Response<Body>> {
+    if !list_groups().contains(&name) {
         return Err(ApiError::PageNotFound);
     }
-    Ok(response::json(StatusCode::OK, &group_value(name, true)))
+    Ok(response::build_json(StatusCode::OK, &build_group(name, true)))
 }
 
 /// Returns the 404 error for an unknown path.
@@ -198,50 +198,50 @@ pub(crate) fn path_not_found(path: &str) -> ApiError {
 
 /// As upstream, an unknown path inside a served group gets a Status instead of plain text.
 fn not_found_in_group(group: &str) -> ApiError {
-    if versions(group).is_empty() {
+    if list_versions(group).is_empty() {
         return ApiError::PageNotFound;
     }
     Status::failure(404, "NotFound", "the server could not find the requested resource").into()
 }
 
-/// `/api/v1`, `/apis/GROUP/VERSION`
-pub(crate) fn resources(group: &str, version: &str) -> ApiResult<Response<Body>> {
-    if !versions(group).contains(&version) {
+/// Serves `/api/v1` and `/apis/GROUP/VERSION`.
+pub(crate) fn serve_resources(group: &str, version: &str) -> ApiResult<Response<Body>> {
+    if !list_versions(group).contains(&version) {
         return Err(not_found_in_group(group));
     }
     let mut resources = Vec::new();
-    for kind in kinds::served().filter(|kind| kind.group == group && kind.version == version) {
-        resources.extend(legacy_resources(kind));
+    for kind in kinds::served_kinds().filter(|kind| kind.group == group && kind.version == version) {
+        resources.extend(build_legacy_resources(kind));
     }
-    for resource in create_only(group, version) {
+    for resource in list_create_only_kinds(group, version) {
         resources.push(json!({
             "name": resource.plural,
             "singularName": resource.singular,
-            "namespaced": resource.namespaced(),
+            "namespaced": resource.is_namespaced(),
             "kind": resource.kind,
             "verbs": resource.verbs,
         }));
     }
-    sort_by(&mut resources, "name");
+    sort_by_field(&mut resources, "name");
     let list = json!({
         "kind": "APIResourceList",
         "apiVersion": "v1",
-        "groupVersion": group_version(group, version),
+        "groupVersion": format_group_version(group, version),
         "resources": resources,
     });
-    Ok(response::json(StatusCode::OK, &list))
+    Ok(response::build_json(StatusCode::OK, &list))
 }
 
 /// Sorts resources by the given name field. `kubectl get all` prints them in this order.
-fn sort_by(resources: &mut [Value], name: &str) {
-    resources.sort_by(|a, b| a[name].as_str().cmp(&b[name].as_str()));
+fn sort_by_field(resources: &mut [Value], field: &str) {
+    resources.sort_by(|a, b| a[field].as_str().cmp(&b[field].as_str()));
 }
 
-fn legacy_resources(kind: &Kind) -> Vec<Value> {
+fn build_legacy_resources(kind: &Kind) -> Vec<Value> {
     let mut main = json!({
         "name": kind.plural,
         "singularName": kind.singular,
-        "namespaced": kind.namespaced(),
+        "namespaced": kind.is_namespaced(),
         "kind": kind.kind,
         "verbs": kind.verbs,
     });
@@ -251,13 +251,13 @@ fn legacy_resources(kind: &Kind) -> Vec<Value> {
     if !kind.categories.is_empty() {
         main["categories"] = json!(kind.categories);
     }
-    main["storageVersionHash"] = json!(storage_version_hash(kind));
+    main["storageVersionHash"] = json!(hash_storage_version(kind));
     let mut resources = vec![main];
     for subresource in kind.subresources {
         let mut entry = json!({
             "name": format!("{}/{}", kind.plural, subresource.name),
             "singularName": "",
-            "namespaced": kind.namespaced(),
+            "namespaced": kind.is_namespaced(),
         });
         let (group, version, response_kind) =
             subresource.response_kind.unwrap_or((kind.group, kind.version, kind.kind));
@@ -273,21 +273,21 @@ fn legacy_resources(kind: &Kind) -> Vec<Value> {
 }
 
 /// Returns a hash that changes only when the storage version does.
-fn storage_version_hash(kind: &Kind) -> String {
+fn hash_storage_version(kind: &Kind) -> String {
     use base64::Engine;
     let digest = Sha256::digest(format!("{}/{}/{}", kind.group, kind.version, kind.kind));
     base64::engine::general_purpose::STANDARD.encode(&digest[..8])
 }
 
-fn aggregated_group(group: &str) -> Value {
-    let versions: Vec<Value> = versions(group)
+fn build_aggregated_group(group: &str) -> Value {
+    let versions: Vec<Value> = list_versions(group)
         .into_iter()
         .map(|version| {
-            let mut resources: Vec<Value> = kinds::served()
+            let mut resources: Vec<Value> = kinds::served_kinds()
                 .filter(|kind| kind.group == group && kind.version == version)
-                .map(aggregated_resource)
+                .map(build_aggregated_resource)
                 .collect();
-            resources.extend(create_only(group, version).map(|resource| {
+            resources.extend(list_create_only_kinds(group, version).map(|resource| {
                 json!({
                     "resource": resource.plural,
                     "responseKind": {
@@ -295,12 +295,12 @@ fn aggregated_group(group: &str) -> Value {
                         "version": resource.version,
                         "kind": resource.kind,
                     },
-                    "scope": scope(resource.namespaced()),
+                    "scope": format_scope(resource.is_namespaced()),
                     "singularResource": resource.singular,
                     "verbs": resource.verbs,
                 })
             }));
-            sort_by(&mut resources, "resource");
+            sort_by_field(&mut resources, "resource");
             json!({"version": version, "resources": resources, "freshness": "Current"})
         })
         .collect();
@@ -312,11 +312,11 @@ fn aggregated_group(group: &str) -> Value {
     json!({"metadata": metadata, "versions": versions})
 }
 
-fn aggregated_resource(kind: &Kind) -> Value {
+fn build_aggregated_resource(kind: &Kind) -> Value {
     let mut resource = json!({
         "resource": kind.plural,
         "responseKind": {"group": kind.group, "version": kind.version, "kind": kind.kind},
-        "scope": scope(kind.namespaced()),
+        "scope": format_scope(kind.is_namespaced()),
         "singularResource": kind.singular,
         "verbs": kind.verbs,
     });
@@ -336,29 +336,29 @@ fn aggregated_resource(kind: &Kind) -> Value {
             json!({"subresource": sub.name, "responseKind": response_kind, "verbs": sub.verbs})
         })
         .collect();
-    sort_by(&mut subresources, "subresource");
+    sort_by_field(&mut subresources, "subresource");
     if !subresources.is_empty() {
         resource["subresources"] = Value::Array(subresources);
     }
     resource
 }
 
-fn scope(namespaced: bool) -> &'static str {
+fn format_scope(namespaced: bool) -> &'static str {
     if namespaced { "Namespaced" } else { "Cluster" }
 }
 
-fn create_only<'a>(group: &'a str, version: &'a str) -> impl Iterator<Item = &'static Kind> + 'a {
-    kinds::create_only()
+fn list_create_only_kinds<'a>(group: &'a str, version: &'a str) -> impl Iterator<Item = &'static Kind> + 'a {
+    kinds::create_only_kinds()
         .iter()
         .filter(move |resource| resource.group == group && resource.version == version)
 }
 
 /// Returns all groups except the core group, in priority order.
-fn group_names() -> Vec<&'static str> {
+fn list_groups() -> Vec<&'static str> {
     let mut names = Vec::new();
-    for name in kinds::served()
+    for name in kinds::served_kinds()
         .map(|kind| kind.group)
-        .chain(kinds::create_only().iter().map(|resource| resource.group))
+        .chain(kinds::create_only_kinds().iter().map(|resource| resource.group))
     {
         if !name.is_empty() && !names.contains(&name) {
             names.push(name);
@@ -370,10 +370,10 @@ fn group_names() -> Vec<&'static str> {
     names
 }
 
-/// Versions of a group, preferred first.
-fn versions(group: &str) -> Vec<&'static str> {
-    let stored = kinds::served().filter(|kind| kind.group == group).map(|kind| kind.version);
-    let unstored = kinds::create_only()
+/// Returns the versions of a group, preferred first.
+fn list_versions(group: &str) -> Vec<&'static str> {
+    let stored = kinds::served_kinds().filter(|kind| kind.group == group).map(|kind| kind.version);
+    let unstored = kinds::create_only_kinds()
         .iter()
         .filter(|resource| resource.group == group)
         .map(|resource| resource.version);
@@ -386,14 +386,14 @@ fn versions(group: &str) -> Vec<&'static str> {
     versions
 }
 
-fn group_version(group: &str, version: &str) -> String {
+fn format_group_version(group: &str, version: &str) -> String {
     if group.is_empty() { version.to_owned() } else { format!("{group}/{version}") }
 }
 
-fn group_value(group: &str, standalone: bool) -> Value {
-    let versions: Vec<Value> = versions(group)
+fn build_group(group: &str, standalone: bool) -> Value {
+    let versions: Vec<Value> = list_versions(group)
         .into_iter()
-        .map(|version| json!({"groupVersion": group_version(group, version), "version": version}))
+        .map(|version| json!({"groupVersion": format_group_version(group, version), "version": version}))
         .collect();
     let preferred = versions.first().cloned().unwrap_or(Value::Null);
     if standalone {

@@ -38,15 +38,15 @@ pub(crate) async fn handle(
     if let Some(name) = single_check {
         let check = CHECKS.iter().find(|check| **check == name).ok_or(ApiError::PageNotFound)?;
         return Ok(if run_check(check, store).await {
-            response::text(StatusCode::OK, "ok")
+            response::build_text(StatusCode::OK, "ok")
         } else {
-            response::text(
+            response::build_text(
                 StatusCode::INTERNAL_SERVER_ERROR,
                 "internal server error: reason withheld\n",
             )
         });
     }
-    let mut excluded: Vec<&str> = query.all("exclude").collect();
+    let mut excluded: Vec<&str> = query.get_all("exclude").collect();
     excluded.sort_unstable();
     excluded.dedup();
     let mut lines = String::new();
@@ -70,14 +70,14 @@ pub(crate) async fn handle(
         ));
     }
     if !healthy {
-        return Ok(response::text(
+        return Ok(response::build_text(
             StatusCode::INTERNAL_SERVER_ERROR,
             &format!("{lines}{endpoint} check failed\n"),
         ));
     }
     let verbose = query.get("verbose").is_some();
     let body = if verbose { format!("{lines}{endpoint} check passed\n") } else { "ok".to_owned() };
-    let mut response = response::text(StatusCode::OK, &body);
+    let mut response = response::build_text(StatusCode::OK, &body);
     response
         .headers_mut()
         .insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));

@@ -23,7 +23,7 @@ const V2_TYPE: &str = "application/com.github.proto-openapi.spec.v2.v1.0+protobu
 const V2_TYPE_AT: &str = "application/com.github.proto-openapi.spec.v2@v1.0+protobuf";
 
 /// Serves `/openapi/v2` as JSON, or as protobuf if requested explicitly, as kubectl does.
-pub(crate) fn v2(headers: &HeaderMap) -> ApiResult<Response<Body>> {
+pub(crate) fn serve_v2(headers: &HeaderMap) -> ApiResult<Response<Body>> {
     static PROTOBUF: OnceLock<Document> = OnceLock::new();
     static JSON: OnceLock<Document> = OnceLock::new();
     let protobuf =
@@ -33,25 +33,25 @@ pub(crate) fn v2(headers: &HeaderMap) -> ApiResult<Response<Body>> {
             Document::new("application/json", openapi::v2_text().as_bytes().to_vec())
         })
     };
-    for clause in negotiation::clauses(headers) {
+    for clause in negotiation::parse_clauses(headers) {
         let document = match &*clause.media {
             V2_TYPE | V2_TYPE_AT => protobuf(),
             _ if clause.is_json() => json(),
             _ => continue,
         };
-        return Ok(document.response(headers));
+        return Ok(document.respond(headers));
     }
     Err(Status::not_acceptable(&["application/json", V2_TYPE, V2_TYPE_AT]).into())
 }
 
-/// `/openapi/v3`
-pub(crate) fn v3_index(headers: &HeaderMap) -> Response<Body> {
-    Document::new("application/json", openapi::v3_index().to_string().into_bytes())
-        .response(headers)
+/// Serves `/openapi/v3`.
+pub(crate) fn serve_v3_index(headers: &HeaderMap) -> Response<Body> {
+    Document::new("application/json", openapi::build_v3_index().to_string().into_bytes())
+        .respond(headers)
 }
 
 /// Serves `/openapi/v3/PATH`. The response is marked immutable if the request has the current hash.
-pub(crate) fn v3(path: &str, headers: &HeaderMap, query: &Query) -> ApiResult<Response<Body>> {
+pub(crate) fn serve_v3(path: &str, headers: &HeaderMap, query: &Query) -> ApiResult<Response<Body>> {
     let Some((document, hash)) = openapi::v3_text(path) else { return Err(ApiError::PageNotFound) };
     let etag =
         HeaderValue::from_str(&format!("\"{hash}\"")).unwrap_or(HeaderValue::from_static("\"0\""));
@@ -61,7 +61,7 @@ pub(crate) fn v3(path: &str, headers: &HeaderMap, query: &Query) -> ApiResult<Re
         *response.status_mut() = StatusCode::NOT_MODIFIED;
         response
     } else {
-        response::with_type(
+        response::from_bytes(
             StatusCode::OK,
             "application/json",
             Bytes::from_static(document.as_bytes()),

@@ -15,9 +15,9 @@ use crate::{
 /// The `Cache-Control` value for these documents, as upstream.
 const MAX_AGE: &str = "public, max-age=3600";
 
-/// `/.well-known/openid-configuration`
-pub(crate) fn configuration(advertise: &str) -> Response<Body> {
-    document(
+/// Serves `/.well-known/openid-configuration`.
+pub(crate) fn serve_configuration(advertise: &str) -> Response<Body> {
+    build_response(
         "application/json",
         &json!({
             "issuer": ISSUER,
@@ -29,14 +29,14 @@ pub(crate) fn configuration(advertise: &str) -> Response<Body> {
     )
 }
 
-/// `/openid/v1/jwks`
-pub(crate) fn keys(key: &TokenKey) -> Response<Body> {
-    document("application/jwk-set+json", &json!({"keys": [key.jwk()]}))
+/// Serves `/openid/v1/jwks`.
+pub(crate) fn serve_keys(key: &TokenKey) -> Response<Body> {
+    build_response("application/jwk-set+json", &json!({"keys": [key.to_jwk()]}))
 }
 
-fn document(content_type: &'static str, value: &Value) -> Response<Body> {
+fn build_response(content_type: &'static str, value: &Value) -> Response<Body> {
     let mut response =
-        response::with_type(StatusCode::OK, content_type, Bytes::from(value.to_string()));
+        response::from_bytes(StatusCode::OK, content_type, Bytes::from(value.to_string()));
     response.headers_mut().insert(header::CACHE_CONTROL, HeaderValue::from_static(MAX_AGE));
     response
 }

@@ -3,7 +3,7 @@
 use piecework_api::version::{GIT_VERSION, release};
 use piecework_json::{Value, json};
 
-pub(crate) fn document() -> Value {
+pub(crate) fn build_document() -> Value {
     let (major, minor) = release();
     json!({
         "major": major.to_string(),
@@ -18,12 +18,12 @@ pub(crate) fn document() -> Value {
         "buildDate": "1970-01-01T00:00:00Z",
         "goVersion": "",
         "compiler": "rustc",
-        "platform": format!("linux/{}", platform()),
+        "platform": format!("linux/{}", go_architecture()),
     })
 }
 
 /// Returns the Go name of the CPU architecture.
-fn platform() -> &'static str {
+fn go_architecture() -> &'static str {
     match std::env::consts::ARCH {
         "x86_64" => "amd64",
         "aarch64" => "arm64",

@@ -27,7 +27,7 @@ pub(super) async fn review_subject(
     review: &Value,
 ) -> ApiResult<Value> {
     let spec = &review["spec"];
-    let list = |value: &Value| {
+    let to_strings = |value: &Value| {
         value
             .as_array()
             .into_iter()
@@ -40,11 +40,11 @@ pub(super) async fn review_subject(
         .as_object()
         .into_iter()
         .flatten()
-        .map(|(key, values)| (key.to_string(), list(values)))
+        .map(|(key, values)| (key.to_string(), to_strings(values)))
         .collect();
     let subject = Identity {
         user: spec["user"].as_str().unwrap_or("").to_owned(),
-        groups: list(&spec["groups"]),
+        groups: to_strings(&spec["groups"]),
         uid: spec["uid"].as_str().unwrap_or("").to_owned(),
         extra,
     };
@@ -94,11 +94,11 @@ fn validate_empty_metadata(review: &Value, detail: &str, errors: &mut Vec<FieldE
         "uid",
     ];
     // Protobuf clients send zero values for unset fields.
-    let empty = |value: &Value| {
+    let is_empty = |value: &Value| {
         [json!(null), json!(""), json!(0), json!(false), json!([]), json!({})].contains(value)
     };
     let mut fields = review["metadata"].as_object().into_iter().flatten();
-    if fields.any(|(field, value)| !SERVER_FIELDS.contains(&field.as_str()) && !empty(value)) {
+    if fields.any(|(field, value)| !SERVER_FIELDS.contains(&field.as_str()) && !is_empty(value)) {
         errors.push(FieldError::invalid("metadata", review["metadata"].clone(), detail));
     }
 }
@@ -111,7 +111,7 @@ async fn evaluate(
     errors: Vec<FieldError>,
 ) -> ApiResult<Value> {
     let Some(attributes) = attributes.filter(|_| errors.is_empty()) else {
-        return Err(invalid(kind, errors));
+        return Err(invalid_review_error(kind, errors));
     };
     Ok(match authz::check_access(&exchange.state.authorizer, identity, &attributes).await? {
         Some(reason) if reason.is_empty() => json!({"allowed": true}),
@@ -150,6 +150,6 @@ fn parse_attributes(spec: &Value, errors: &mut Vec<FieldError>) -> Option<Attrib
     }
 }
 
-fn invalid(kind: &str, errors: Vec<FieldError>) -> ApiError {
+fn invalid_review_error(kind: &str, errors: Vec<FieldError>) -> ApiError {
     Status::invalid_for_kind("authorization.k8s.io", kind, "", errors).into()
 }

@@ -41,7 +41,7 @@ pub(crate) async fn create(
             return Ok(build_response(
                 resource,
                 None,
-                json!({"userInfo": exchange.request.caller.user_info()}),
+                json!({"userInfo": exchange.request.caller.to_user_info()}),
             ));
         }
         CreateAction::ReviewToken => {
@@ -67,7 +67,7 @@ pub(crate) async fn create(
 async fn read_review(exchange: &Exchange<'_>, resource: &Kind, content: Body) -> ApiResult<Value> {
     let bytes = exchange.throttle.read_body(content).await?;
     let (value, _) = body::parse(&exchange.request.headers, &bytes)?;
-    Ok(decode::by_definition(resource.definition, value, FieldValidation::Ignore)?)
+    Ok(decode::decode_by_definition(resource.definition, value, FieldValidation::Ignore)?)
 }
 
 fn build_response(resource: &Kind, spec: Option<Value>, status: Value) -> ApiResponse {

@@ -18,7 +18,7 @@ pub(super) async fn review_rules(exchange: &Exchange<'_>, review: &Value) -> Api
         return Err(Status::bad_request("no namespace on request").into());
     }
     let rules =
-        authz::rules_for(&exchange.state.authorizer, &exchange.request.caller, namespace).await?;
+        authz::list_rules(&exchange.state.authorizer, &exchange.request.caller, namespace).await?;
     let (paths, resources): (Vec<Rule>, Vec<Rule>) =
         rules.into_iter().partition(|rule| !rule.non_resource_urls.is_empty());
     let mut status =

@@ -29,7 +29,7 @@ pub(super) async fn review_token(exchange: &Exchange<'_>, review: &Value) -> Api
     }
     Ok(match authn::authenticate_token(&exchange.state.authenticator, token, &audiences).await? {
         Ok((identity, audiences)) => {
-            json!({"authenticated": true, "user": identity.user_info(), "audiences": audiences})
+            json!({"authenticated": true, "user": identity.to_user_info(), "audiences": audiences})
         }
         Err(reason) => json!({"user": {}, "error": reason}),
     })

@@ -33,7 +33,7 @@ pub(crate) async fn bind(
     let bytes = exchange.throttle.read_body(content).await?;
     let (binding, _) = body::parse(&exchange.request.headers, &bytes)?;
     let binding =
-        decode::by_definition("io.k8s.api.core.v1.Binding", binding, FieldValidation::Ignore)?;
+        decode::decode_by_definition("io.k8s.api.core.v1.Binding", binding, FieldValidation::Ignore)?;
     let Some(kind) = kinds::by_kind("v1", "Pod") else {
         return Err(crate::error::ApiError::PageNotFound);
     };
@@ -83,26 +83,26 @@ async fn assign(
     binding: &Value,
     dry_run: bool,
 ) -> ApiResult<()> {
-    let key = keys::object(kind, Some(namespace), name);
+    let key = keys::build_key(kind, Some(namespace), name);
     // Run both reads concurrently, since each is a round trip with etcd.
-    let (found, labels) = tokio::join!(
+    let (read_result, labels) = tokio::join!(
         state.storage.store.get(&key),
-        topology_labels::for_node(&state.storage, node)
+        topology_labels::read_from_node(&state.storage, node)
     );
-    let (mut entry, labels) = (found?.0, labels?);
+    let (mut entry, labels) = (read_result?.0, labels?);
     for _ in 0..=MAX_WRITE_RETRIES {
         let Some(current) = entry else { return Err(Status::not_found(kind, name).into()) };
-        let stored = state.storage.decoded.get(kind, &current)?;
+        let stored = state.storage.cache.get(kind, &current)?;
         let mut pod = stored.object.clone();
         update::check_uid(kind, name, meta::uid(binding), meta::uid(&pod))?;
-        if let Some(reason) = binding_conflict(&pod) {
+        if let Some(reason) = find_binding_conflict(&pod) {
             return Err(Status::conflict(kind, name, &reason).into());
         }
-        set_node(&mut pod, node, binding, &state.storage.time());
+        set_node(&mut pod, node, binding, &state.storage.format_now());
         let adds_metadata =
             ["labels", "annotations"].iter().any(|field| binding["metadata"][*field].is_object());
         let errors = if adds_metadata {
-            validation::binding_update(&pod, &stored.object)
+            validation::validate_binding_update(&pod, &stored.object)
         } else {
             Vec::new()
         };
@@ -121,7 +121,7 @@ async fn assign(
             expect: Expect::Revision(current.mod_revision),
             value: value.clone(),
         };
-        let pending = state.storage.decoded.begin_write(kind, &value, pod);
+        let pending = state.storage.cache.begin_write(kind, &value, pod);
         match state.storage.store.commit(Transaction { ops: vec![op], relaxed: false }).await {
             Ok(committed) => {
                 pending.confirm(&key, committed.revision);
@@ -135,7 +135,7 @@ async fn assign(
 }
 
 /// Returns the reason the Pod cannot be bound, if any.
-fn binding_conflict(pod: &Value) -> Option<String> {
+fn find_binding_conflict(pod: &Value) -> Option<String> {
     let name = meta::name(pod);
     let assigned = pod["spec"]["nodeName"].as_str().unwrap_or("");
     if meta::is_deleting(pod) {

@@ -77,14 +77,14 @@ impl Eviction<'_> {
     /// Evicts the Pod, retrying if it or its budget changes concurrently.
     async fn run(&self, options: &DeleteOptions) -> ApiResult<()> {
         for _ in 0..=MAX_WRITE_RETRIES {
-            let found = lookup::get_object(
+            let stored = lookup::get_object(
                 &self.state().storage,
                 self.kind,
                 Some(self.namespace),
                 self.name,
             )
             .await?;
-            let pod = &found.object;
+            let pod = &stored.object;
             nodes::check_pod_ownership(&self.exchange.request.caller, self.kind, pod)?;
             // Check first, so that a rejected eviction does not consume the budget.
             delete::check_preconditions(self.kind, self.name, options, pod)?;
@@ -112,7 +112,7 @@ impl Eviction<'_> {
             if options.dry_run {
                 return self.delete(&pinned_uid).await;
             }
-            let mark = put(self.kind, self.namespace, pod, &self.with_disruption_condition(pod))?;
+            let mark = build_put(self.kind, self.namespace, pod, &self.with_disruption_condition(pod))?;
             if self.mark_and_delete(charge.into_iter().chain([mark]).collect(), pinned_uid).await? {
                 return Ok(());
             }
@@ -187,8 +187,8 @@ impl Eviction<'_> {
         if can_bypass_budget(&budget.object, pod) {
             return Ok(None);
         }
-        let granted = grant(&budget.object, self.name, &self.state().storage.time())?;
-        put(kind, self.namespace, &budget.object, &granted).map(Some)
+        let granted = grant(&budget.object, self.name, &self.state().storage.format_now())?;
+        build_put(kind, self.namespace, &budget.object, &granted).map(Some)
     }
 
     /// Adds the `DisruptionTarget` condition, so that a Job's failure policy can tell a disruption
@@ -203,7 +203,7 @@ impl Eviction<'_> {
             "reason": "EvictionByEvictionAPI",
             "message": "Eviction API: evicting",
             "lastProbeTime": null,
-            "lastTransitionTime": self.state().storage.time(),
+            "lastTransitionTime": self.state().storage.format_now(),
         }));
         pod["status"]["conditions"] = Value::Array(conditions);
         pod
@@ -211,11 +211,11 @@ impl Eviction<'_> {
 }
 
 /// Builds a write that is conditional on the revision of `current`.
-fn put(kind: &Kind, namespace: &str, current: &Value, updated: &Value) -> ApiResult<Op> {
+fn build_put(kind: &Kind, namespace: &str, current: &Value, updated: &Value) -> ApiResult<Op> {
     let version = meta::resource_version(current)
         .parse()
         .map_err(|_| Status::internal("stored object has no resourceVersion"))?;
-    let key = keys::object(kind, Some(namespace), meta::name(current));
+    let key = keys::build_key(kind, Some(namespace), meta::name(current));
     Ok(Op::Put {
         key: key.as_str().into(),
         expect: Expect::Revision(version),
@@ -259,7 +259,7 @@ fn is_observed(budget: &Value) -> bool {
 }
 
 /// Explains why the budget allows no disruptions.
-fn blocked_reason(budget: &Value) -> String {
+fn explain_blocked_eviction(budget: &Value) -> String {
     let name = meta::name(budget);
     let number = |field: &str| budget["status"][field].as_i64().unwrap_or(0);
     let (desired, healthy) = (number("desiredHealthy"), number("currentHealthy"));
@@ -323,7 +323,7 @@ fn grant(budget: &Value, pod: &str, now: &str) -> ApiResult<Value> {
         .into());
     }
     if number("disruptionsAllowed") <= 0 {
-        return Err(blocked(blocked_reason(budget)).into());
+        return Err(blocked(explain_blocked_eviction(budget)).into());
     }
     let mut granted = budget.clone();
     granted["status"]["disruptionsAllowed"] = json!(number("disruptionsAllowed") - 1);

@@ -32,7 +32,7 @@ struct LogOptions {
     previous: bool,
 }
 
-pub(crate) async fn log(
+pub(crate) async fn serve_log(
     exchange: &Exchange<'_>,
     kind: &Kind,
     namespace: &str,
@@ -41,7 +41,7 @@ pub(crate) async fn log(
     let stream = exchange.throttle.open_stream()?;
     let websocket_upgrade = match negotiate_log(&exchange.request.headers) {
         Ok(negotiated) => negotiated.zip(exchange.request.upgrade.clone()),
-        Err(rejection) => return Ok(streams::rejection_response(rejection)),
+        Err(rejection) => return Ok(streams::build_rejection_response(rejection)),
     };
     let response = long_running::hold_during_response(
         stream,
@@ -61,10 +61,10 @@ async fn fetch_from_agent(
     let options = parse_options(&exchange.request.query, name)?;
     let stored = lookup::get_object(&exchange.state.storage, kind, Some(namespace), name).await?;
     let pod = &stored.object;
-    let container = resolve_container(pod, name, exchange.request.query.non_empty("container"))?;
+    let container = resolve_container(pod, name, exchange.request.query.get_non_empty("container"))?;
     // An unscheduled Pod has no log yet, which is not an error.
     let Some(node) = find_pod_node(&exchange.state.storage, pod).await? else {
-        let mut response = text_response(Body::empty());
+        let mut response = build_text_response(Body::empty());
         *response.status_mut() = StatusCode::NO_CONTENT;
         return Ok(response);
     };
@@ -84,15 +84,15 @@ async fn fetch_from_agent(
         path = format!("{path}?{}", pairs.join("&"));
     }
     let response = exchange.state.node_agents.fetch(&node.object, &path).await?;
-    Ok(text_response(exchange.request.until_stopped(response.into_body())))
+    Ok(build_text_response(exchange.request.abort_on_shutdown(response.into_body())))
 }
 
 pub(crate) fn percent_encode(text: &str) -> String {
     utf8_percent_encode(text, ENCODE_SET).to_string()
 }
 
-fn text_response(body: Body) -> Response<Body> {
-    let mut response = response::with_type(StatusCode::OK, "text/plain", bytes::Bytes::new());
+fn build_text_response(body: Body) -> Response<Body> {
+    let mut response = response::from_bytes(StatusCode::OK, "text/plain", bytes::Bytes::new());
     *response.body_mut() = body;
     response.headers_mut().remove(header::CONTENT_LENGTH);
     response
@@ -102,18 +102,18 @@ fn text_response(body: Body) -> Response<Body> {
 }
 
 fn parse_options(query: &Query, pod: &str) -> ApiResult<LogOptions> {
-    let mut options = LogOptions { previous: query.flag("previous"), ..LogOptions::default() };
+    let mut options = LogOptions { previous: query.is_enabled("previous"), ..LogOptions::default() };
     let mut errors = Vec::new();
     for flag in ["follow", "previous", "timestamps"] {
-        if query.flag(flag) {
+        if query.is_enabled(flag) {
             options.query.push((flag, "true".to_owned()));
         }
     }
-    let since_seconds = query.integer("sinceSeconds")?;
-    let since_time = query.non_empty("sinceTime");
+    let since_seconds = query.parse_integer("sinceSeconds")?;
+    let since_time = query.get_non_empty("sinceTime");
     for (field, value, minimum) in [
-        ("tailLines", query.integer("tailLines")?, 0),
-        ("limitBytes", query.integer("limitBytes")?, 1),
+        ("tailLines", query.parse_integer("tailLines")?, 0),
+        ("limitBytes", query.parse_integer("limitBytes")?, 1),
         ("sinceSeconds", since_seconds, 1),
     ] {
         let Some(value) = value else { continue };
@@ -148,12 +148,12 @@ fn parse_options(query: &Query, pod: &str) -> ApiResult<LogOptions> {
     options.query.extend(
         ["attempt", "whole"]
             .into_iter()
-            .filter_map(|name| Some((name, query.non_empty(name)?.to_owned()))),
+            .filter_map(|name| Some((name, query.get_non_empty(name)?.to_owned()))),
     );
-    match query.non_empty("stream") {
+    match query.get_non_empty("stream") {
         None | Some("All") => {}
         Some(stream @ ("Stdout" | "Stderr")) => {
-            if query.non_empty("tailLines").is_some() {
+            if query.get_non_empty("tailLines").is_some() {
                 errors.push(FieldError::forbidden(
                     "tailLines",
                     "`tailLines` and specific `stream` are mutually exclusive for now",
@@ -179,7 +179,7 @@ const CONTAINER_LISTS: [(&str, &str); 3] = [
     ("ephemeralContainers", "ephemeralContainerStatuses"),
 ];
 
-fn container_names(pod: &Value, list: &str) -> Vec<String> {
+fn list_container_names(pod: &Value, list: &str) -> Vec<String> {
     pod["spec"][list]
         .as_array()
         .into_iter()
@@ -195,13 +195,13 @@ pub(crate) fn resolve_container(
     pod_name: &str,
     requested: Option<&str>,
 ) -> ApiResult<String> {
-    let main = container_names(pod, "containers");
+    let main = list_container_names(pod, "containers");
     let Some(requested) = requested else {
         return match main.as_slice() {
             [name] => Ok(name.clone()),
             _ => {
                 let candidates = ["initContainers", "containers", "ephemeralContainers"]
-                    .map(|list| container_names(pod, list))
+                    .map(|list| list_container_names(pod, list))
                     .concat()
                     .join(" ");
                 Err(Status::bad_request(format!(
@@ -214,7 +214,7 @@ pub(crate) fn resolve_container(
     };
     if CONTAINER_LISTS
         .iter()
-        .any(|(list, _)| container_names(pod, list).iter().any(|name| name == requested))
+        .any(|(list, _)| list_container_names(pod, list).iter().any(|name| name == requested))
     {
         return Ok(requested.to_owned());
     }

@@ -107,7 +107,7 @@ impl NodeAgents {
         path: &str,
         headers: HeaderMap,
     ) -> ApiResult<Response<Incoming>> {
-        let Some(authority) = authority(node) else {
+        let Some(authority) = resolve_agent_address(node) else {
             return Err(Status::internal(format!(
                 "node {:?} has no address",
                 node["metadata"]["name"].as_str().unwrap_or("")
@@ -161,7 +161,7 @@ async fn read_error(response: Response<Incoming>) -> (StatusCode, String) {
 }
 
 /// Returns the `address:port` of a node's agent.
-fn authority(node: &Value) -> Option<String> {
+fn resolve_agent_address(node: &Value) -> Option<String> {
     let addresses = node["status"]["addresses"].as_array()?;
     let address = ADDRESS_ORDER
         .iter()
@@ -177,7 +177,7 @@ fn authority(node: &Value) -> Option<String> {
         Ok(address) => {
             Some(std::net::SocketAddr::new(address, u16::try_from(port).ok()?).to_string())
         }
-        Err(_) => piecework_api::names::dns_subdomain(&address.to_ascii_lowercase())
+        Err(_) => piecework_api::names::validate_dns_subdomain(&address.to_ascii_lowercase())
             .is_empty()
             .then(|| format!("{address}:{port}")),
     }
@@ -227,7 +227,7 @@ mod tests {
             (json!({}), None),
         ];
         for (node, expected) in cases {
-            assert_eq!(authority(&node).as_deref(), expected, "{node}");
+            assert_eq!(resolve_agent_address(&node).as_deref(), expected, "{node}");
         }
     }
 }

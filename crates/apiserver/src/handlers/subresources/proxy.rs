@@ -19,7 +19,7 @@ use piecework_api::{
     status::Status,
 };
 use piecework_json::Value;
-use piecework_streaming::{Incoming, connect_port, negotiation::port_forward_request_headers};
+use piecework_streaming::{Incoming, connect_port, negotiation::build_port_forward_headers};
 use piecework_telemetry::format_error_chain;
 
 use super::{log::percent_encode, node_client::find_pod_node, streams};
@@ -29,7 +29,7 @@ use crate::{
     handlers::{Exchange, HandlerState},
     request::{
         path::{self, ResourcePath},
-        shutdown::stopped,
+        shutdown::wait_for_shutdown,
     },
     storage::{cache::DecodedObject, lookup},
     strategy::{KindStrategy, ProxyTarget},
@@ -147,7 +147,7 @@ pub(crate) async fn proxy(
     let mut stop = exchange.request.stop.clone();
     let response = tokio::select! {
         biased;
-        () = stopped(&mut stop) => return Err(Status::unavailable("the server is stopping").into()),
+        () = wait_for_shutdown(&mut stop) => return Err(Status::unavailable("the server is stopping").into()),
         response = sender.send_request(request) => response,
     };
     match response {
@@ -219,11 +219,11 @@ async fn pick_endpoint(
     )
     .await
     .map_err(|_| no_endpoints())?;
-    let mut candidates = ready_pods(&endpoints.object, port_name);
+    let mut candidates = list_ready_pods(&endpoints.object, port_name);
     if candidates.is_empty() {
         return Err(no_endpoints());
     }
-    let index = state.identifiers.between(0, candidates.len() as u64 - 1) as usize;
+    let index = state.identifiers.pick_between(0, candidates.len() as u64 - 1) as usize;
     let (name, port) = candidates.swap_remove(index);
     Ok((lookup::get_object(&state.storage, core_kind("Pod")?, Some(namespace), name).await?, port))
 }
@@ -253,9 +253,9 @@ fn resolve_port_name<'a>(service: &'a Value, destination: &Destination<'a>) -> A
 }
 
 /// Returns the name and port number of each ready Pod that serves the named port.
-fn ready_pods<'a>(endpoints: &'a Value, port: &str) -> Vec<(&'a str, u16)> {
+fn list_ready_pods<'a>(endpoints: &'a Value, port: &str) -> Vec<(&'a str, u16)> {
     let list = |value: &'a Value| value.as_array().into_iter().flatten();
-    let mut found = Vec::new();
+    let mut backends = Vec::new();
     for subset in list(&endpoints["subsets"]) {
         let has_name = |candidate: &&Value| candidate["name"].as_str().unwrap_or_default() == port;
         let Some(number) = list(&subset["ports"])
@@ -266,11 +266,11 @@ fn ready_pods<'a>(endpoints: &'a Value, port: &str) -> Vec<(&'a str, u16)> {
         };
         let pods =
             list(&subset["addresses"]).filter(|address| address["targetRef"]["kind"] == "Pod");
-        found.extend(
+        backends.extend(
             pods.filter_map(|address| Some((address["targetRef"]["name"].as_str()?, number))),
         );
     }
-    found
+    backends
 }
 
 /// Connects to a Pod's port through its node agent. Returns the connection and the agent's error
@@ -293,7 +293,7 @@ async fn connect(
     );
     let response = state
         .node_agents
-        .upgrade(&node.object, Method::POST, &path, port_forward_request_headers())
+        .upgrade(&node.object, Method::POST, &path, build_port_forward_headers())
         .await?;
     let socket = hyper::upgrade::on(response).await.map_err(|error| {
         Status::internal(format!(
@@ -359,7 +359,7 @@ fn relay_response(
     scope_cookies(&mut parts.headers, prefix);
     hold_during_response(
         stream,
-        Response::from_parts(parts, exchange.request.until_stopped(Body::new(body))),
+        Response::from_parts(parts, exchange.request.abort_on_shutdown(Body::new(body))),
     )
 }
 
@@ -422,7 +422,7 @@ async fn proxy_to_agent(
         .node_agents
         .call(&node.object, Method::GET, path_and_query, HeaderMap::new())
         .await?;
-    Ok(response.map(|body| exchange.request.until_stopped(Body::new(body))))
+    Ok(response.map(|body| exchange.request.abort_on_shutdown(Body::new(body))))
 }
 
 #[cfg(test)]
@@ -445,10 +445,10 @@ mod tests {
             ("a:b:c:d", None),
         ];
         for (text, expected) in cases {
-            let found = Destination::parse(kind, text)
+            let actual = Destination::parse(kind, text)
                 .ok()
                 .map(|destination| (destination.name, destination.port));
-            assert_eq!(found, expected, "{text}");
+            assert_eq!(actual, expected, "{text}");
         }
         let destination = |port| Destination { name: "p", port };
         let pod = json!({"spec": {"containers": [{}, {"ports": [{"containerPort": 8000}]}]}});
@@ -487,8 +487,8 @@ mod tests {
                 },
             ],
         });
-        assert_eq!(ready_pods(&endpoints, "a"), [("x", 8080), ("y", 8081)]);
-        assert!(ready_pods(&endpoints, "").is_empty() && ready_pods(&json!({}), "a").is_empty());
+        assert_eq!(list_ready_pods(&endpoints, "a"), [("x", 8080), ("y", 8081)]);
+        assert!(list_ready_pods(&endpoints, "").is_empty() && list_ready_pods(&json!({}), "a").is_empty());
     }
 
     #[test]

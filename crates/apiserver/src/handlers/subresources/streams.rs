@@ -13,7 +13,7 @@ use hyper_util::rt::TokioIo;
 use piecework_api::{kinds::Kind, status::Status};
 use piecework_json::Value;
 use piecework_streaming::{
-    NegotiationError, Purpose, copy_frames, negotiate,
+    NegotiationError, SessionKind, copy_frames, negotiate,
     negotiation::{ACCEPTED_STREAM_PROTOCOL_VERSIONS, STREAM_PROTOCOL_VERSION},
 };
 use tokio::{
@@ -32,7 +32,7 @@ use crate::{
     handlers::Exchange,
     request::{
         query::Query,
-        shutdown::{ShutdownSignal, stopped},
+        shutdown::{ShutdownSignal, wait_for_shutdown},
     },
     storage::lookup,
 };
@@ -66,9 +66,9 @@ pub(crate) async fn connect(
     let pod = &stored.object;
     let path = build_agent_path(pod, namespace, name, subresource, &exchange.request.query)?;
     let purpose =
-        if subresource == "portforward" { Purpose::PortForward } else { Purpose::Command };
+        if subresource == "portforward" { SessionKind::PortForward } else { SessionKind::Command };
     if let Err(rejection) = negotiate(purpose, &exchange.request.headers) {
-        return Ok(rejection_response(rejection));
+        return Ok(build_rejection_response(rejection));
     }
     let Some(client) = exchange.request.upgrade.clone() else {
         return Err(Status::bad_request("this connection cannot be upgraded: use HTTP/1.1").into());
@@ -87,11 +87,11 @@ pub(crate) async fn connect(
     let mut agent_response = exchange
         .state
         .node_agents
-        .upgrade(node, method, &path, upgrade_headers(&exchange.request.headers))
+        .upgrade(node, method, &path, copy_upgrade_headers(&exchange.request.headers))
         .await?;
     let mut response = Response::new(Body::empty());
     *response.status_mut() = StatusCode::SWITCHING_PROTOCOLS;
-    *response.headers_mut() = upgrade_headers(agent_response.headers());
+    *response.headers_mut() = copy_upgrade_headers(agent_response.headers());
     let agent = hyper::upgrade::on(&mut agent_response);
     let is_websocket = exchange.request.headers.contains_key(header::SEC_WEBSOCKET_KEY);
     tokio::spawn(bridge(client, agent, is_websocket, exchange.request.stop.clone(), stream));
@@ -126,7 +126,7 @@ pub(crate) async fn bridge(
     };
     tokio::select! {
         biased;
-        () = stopped(&mut stop) => {}
+        () = wait_for_shutdown(&mut stop) => {}
         result = copied => if let Err(error) = result {
             tracing::debug!(%error, "stream closed with an error");
         },
@@ -141,12 +141,12 @@ async fn bridge_websocket(
 ) -> io::Result<()> {
     let ((mut from_client, to_client), (mut from_agent, mut to_agent)) =
         (split(client), split(agent));
-    let up = async {
+    let forward_input = async {
         // Treat a broken client connection as EOF.
         let _ = copy(&mut from_client, &mut to_agent).await;
         to_agent.shutdown().await
     };
-    let down = async {
+    let forward_output = async {
         let copied = copy_frames(&mut from_agent, to_client).await;
         if copied.is_err() {
             // The client is gone, but the process may still be reading its input.
@@ -154,10 +154,10 @@ async fn bridge_websocket(
         }
         copied
     };
-    try_join(up, down).await.map(drop)
+    try_join(forward_input, forward_output).await.map(drop)
 }
 
-fn upgrade_headers(headers: &HeaderMap) -> HeaderMap {
+fn copy_upgrade_headers(headers: &HeaderMap) -> HeaderMap {
     let mut forwarded = HeaderMap::new();
     for name in &UPGRADE_HEADERS {
         for value in headers.get_all(name) {
@@ -167,11 +167,11 @@ fn upgrade_headers(headers: &HeaderMap) -> HeaderMap {
     forwarded
 }
 
-pub(crate) fn rejection_response(rejection: NegotiationError) -> Response<Body> {
+pub(crate) fn build_rejection_response(rejection: NegotiationError) -> Response<Body> {
     let reason = if rejection.code == 403 { "Forbidden" } else { "BadRequest" };
     let code = StatusCode::from_u16(rejection.code).unwrap_or(StatusCode::BAD_REQUEST);
     let mut response =
-        response::json(code, &Status::failure(rejection.code, reason, rejection.message));
+        response::build_json(code, &Status::failure(rejection.code, reason, rejection.message));
     response
         .headers_mut()
         .insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
@@ -196,18 +196,18 @@ fn build_agent_path(
         format!("{}/{}/{}", percent_encode(namespace), percent_encode(name), percent_encode(uid));
     let mut pairs: Vec<String> = Vec::new();
     if subresource == "portforward" {
-        for port in query.all("ports").flat_map(|ports| ports.split(',')) {
+        for port in query.get_all("ports").flat_map(|ports| ports.split(',')) {
             let number: u16 = port.parse().map_err(|_| {
                 Status::bad_request(format!("query parameter ports: {port:?} is not a port"))
             })?;
             pairs.push(format!("port={number}"));
         }
-        return Ok(with_query(format!("/portForward/{pod_path}"), &pairs));
+        return Ok(append_query(format!("/portForward/{pod_path}"), &pairs));
     }
-    let container = resolve_container(pod, name, query.non_empty("container"))?;
+    let container = resolve_container(pod, name, query.get_non_empty("container"))?;
     if subresource == "exec" {
         pairs.extend(
-            query.all("command").map(|argument| format!("command={}", percent_encode(argument))),
+            query.get_all("command").map(|argument| format!("command={}", percent_encode(argument))),
         );
         if pairs.is_empty() {
             return Err(Status::bad_request(
@@ -221,14 +221,14 @@ fn build_agent_path(
     for (api_flag, agent_flag) in
         [("stdin", "input"), ("stdout", "output"), ("stderr", "error"), ("tty", "tty")]
     {
-        if query.flag(api_flag) {
+        if query.is_enabled(api_flag) {
             pairs.push(format!("{agent_flag}=1"));
         }
     }
-    Ok(with_query(format!("/{subresource}/{pod_path}/{}", percent_encode(&container)), &pairs))
+    Ok(append_query(format!("/{subresource}/{pod_path}/{}", percent_encode(&container)), &pairs))
 }
 
-fn with_query(path: String, pairs: &[String]) -> String {
+fn append_query(path: String, pairs: &[String]) -> String {
     if pairs.is_empty() { path } else { format!("{path}?{}", pairs.join("&")) }
 }
 

@@ -47,11 +47,11 @@ pub(crate) async fn create(
     write_options::parse(&exchange.request.query, "CreateOptions")?;
     let bytes = exchange.throttle.read_body(content).await?;
     let (value, _) = body::parse(&exchange.request.headers, &bytes)?;
-    let request = decode::by_definition(DEFINITION, value, FieldValidation::Ignore)?;
+    let request = decode::decode_by_definition(DEFINITION, value, FieldValidation::Ignore)?;
     create::check_namespace(accounts, Some(namespace), &request)?;
     let body_name = meta::name(&request);
     if !matches!(body_name, "" | "-") && body_name != name {
-        return Err(invalid(
+        return Err(invalid_request_error(
             name,
             FieldError::invalid(
                 "metadata.name",
@@ -131,10 +131,10 @@ fn check_expiration(seconds: i64) -> ApiResult<()> {
     } else {
         return Ok(());
     };
-    Err(invalid("", FieldError::invalid("spec.expirationSeconds", seconds, message)))
+    Err(invalid_request_error("", FieldError::invalid("spec.expirationSeconds", seconds, message)))
 }
 
-fn invalid(name: &str, error: FieldError) -> ApiError {
+fn invalid_request_error(name: &str, error: FieldError) -> ApiError {
     Status::invalid_for_kind("authentication.k8s.io", "TokenRequest", name, vec![error]).into()
 }
 
@@ -173,14 +173,14 @@ async fn bind(
     let Some(kind) = kinds::by_kind("v1", kind) else {
         return Err(Status::internal(format!("{kind} is not served")).into());
     };
-    let found = lookup::get_object(
+    let stored = lookup::get_object(
         &state.storage,
         kind,
-        kind.namespaced().then_some(namespace.as_str()),
+        kind.is_namespaced().then_some(namespace.as_str()),
         name,
     )
     .await?;
-    let object = &found.object;
+    let object = &stored.object;
     if bound_kind == BoundKind::Pod
         && object["spec"]["serviceAccountName"].as_str().unwrap_or("") != account
     {
@@ -208,7 +208,7 @@ async fn bind(
                 object,
                 &spec["audiences"],
             )?;
-            claims.node = node_reference(&state.storage, object).await?;
+            claims.node = find_node_reference(&state.storage, object).await?;
             claims.pod = Some(bound);
         }
         BoundKind::Node => claims.node = Some(bound),
@@ -218,7 +218,7 @@ async fn bind(
 }
 
 /// Returns a reference to the Pod's node. The UID is empty if the Node does not exist.
-async fn node_reference(storage: &Storage, pod: &Value) -> ApiResult<Option<ObjectRef>> {
+async fn find_node_reference(storage: &Storage, pod: &Value) -> ApiResult<Option<ObjectRef>> {
     let name = pod["spec"]["nodeName"].as_str().unwrap_or("");
     let Some(kind) = kinds::by_kind("v1", "Node").filter(|_| !name.is_empty()) else {
         return Ok(None);

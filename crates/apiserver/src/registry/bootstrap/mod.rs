@@ -28,7 +28,7 @@ use crate::{
     },
     error::{ApiError, ApiResult},
     identity::Identity,
-    request::subresource::Part,
+    request::subresource::ObjectPart,
     storage::{keys, list_options::ListOptions, scan},
 };
 
@@ -59,7 +59,7 @@ async fn ensure_namespaces(registry: &Registry) -> ApiResult<()> {
             "kind": "Namespace",
             "metadata": {"name": name, "labels": {"kubernetes.io/metadata.name": name}},
         });
-        ensure(registry, kind, None, object).await?;
+        ensure_object(registry, kind, None, object).await?;
     }
     Ok(())
 }
@@ -74,7 +74,7 @@ async fn ensure_priority_classes(registry: &Registry) -> ApiResult<()> {
             "value": value,
             "description": description,
         });
-        ensure(registry, kind, None, object).await?;
+        ensure_object(registry, kind, None, object).await?;
     }
     Ok(())
 }
@@ -107,7 +107,7 @@ pub(crate) async fn ensure_api_service(registry: &Registry) -> ApiResult<()> {
             "ports": [{"name": "https", "port": 443, "protocol": "TCP", "targetPort": port}],
         },
     });
-    ensure(registry, kind, Some("default"), object).await
+    ensure_object(registry, kind, Some("default"), object).await
 }
 
 /// Recreates the default objects that must always exist.
@@ -139,7 +139,7 @@ pub(crate) async fn add_default_objects(registry: &Registry, namespace: &str) ->
             "kind": "ServiceAccount",
             "metadata": {"name": DEFAULT_ACCOUNT, "namespace": namespace},
         });
-        ensure(registry, kind, Some(namespace), object).await?;
+        ensure_object(registry, kind, Some(namespace), object).await?;
     }
     if let (Some(kind), Some(pem)) =
         (kinds::by_kind("v1", "ConfigMap"), registry.cluster.root_ca.get())
@@ -165,7 +165,7 @@ pub(crate) async fn publish_cluster_info(registry: &Registry, ca_pem: &str) -> A
         "apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": name, "namespace": namespace},
         "data": {(bootstrap_token::KUBECONFIG): kubeconfig},
     });
-    ensure(registry, kind, Some(namespace), object).await?;
+    ensure_object(registry, kind, Some(namespace), object).await?;
     repair(registry, kind, namespace, name, |config| {
         // With several servers, any of their addresses is acceptable.
         if !config["data"][bootstrap_token::KUBECONFIG]
@@ -200,7 +200,7 @@ async fn ensure_root_ca(
         }},
         "data": {"ca.crt": pem},
     });
-    ensure(registry, kind, Some(namespace), object).await?;
+    ensure_object(registry, kind, Some(namespace), object).await?;
     repair(registry, kind, namespace, ROOT_CA, |config| {
         if !is_root_ca(config, pem) {
             config["data"] = json!({"ca.crt": pem});
@@ -223,7 +223,7 @@ async fn repair(
         kind,
         namespace: Some(namespace),
         name,
-        part: Part::Main,
+        part: ObjectPart::Main,
         dry_run: false,
         caller: &caller,
     };
@@ -236,7 +236,7 @@ async fn repair(
     ignore_rejection(result.map(drop), &format!("{namespace}/{name}"))
 }
 
-async fn ensure(
+async fn ensure_object(
     registry: &Registry,
     kind: &'static Kind,
     namespace: Option<&str>,
@@ -244,7 +244,7 @@ async fn ensure(
 ) -> ApiResult<()> {
     let name = meta::name(&object).to_owned();
     // Check first, or quota admission would count the existing object twice.
-    if registry.storage.store.get(&keys::object(kind, namespace, &name)).await?.0.is_some() {
+    if registry.storage.store.get(&keys::build_key(kind, namespace, &name)).await?.0.is_some() {
         return Ok(());
     }
     match create::insert(registry, &Identity::server(), kind, namespace, object, false).await {

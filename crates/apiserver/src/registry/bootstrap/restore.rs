@@ -100,7 +100,7 @@ async fn follow(
 
 async fn start_watch(registry: &Registry, kind: &Kind) -> Result<Watch, StoreError> {
     let revision = registry.storage.store.revision().await?;
-    registry.storage.store.watch(&keys::collection(kind, None), revision).await
+    registry.storage.store.watch(&keys::build_prefix(kind, None), revision).await
 }
 
 async fn restore(
@@ -110,14 +110,14 @@ async fn restore(
     name: &str,
     change: &Change,
 ) -> ApiResult<()> {
-    let prefix = keys::collection(kind, None);
+    let prefix = keys::build_prefix(kind, None);
     let relative_key = change.key.strip_prefix(prefix.as_str());
     if target == DefaultObject::NodeLeaseNamespace {
         let is_deleted = change.entry.is_none() && relative_key == Some(name);
         return if is_deleted { bootstrap::restore_defaults(registry).await } else { Ok(()) };
     }
     let relative_key = relative_key.and_then(|relative_key| relative_key.split_once('/'));
-    let Some((namespace, _)) = relative_key.filter(|(_, found)| *found == name) else {
+    let Some((namespace, _)) = relative_key.filter(|(_, object_name)| *object_name == name) else {
         return Ok(());
     };
     if target == DefaultObject::ApiService {

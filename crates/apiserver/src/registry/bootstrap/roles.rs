@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use piecework_api::{kinds, meta, rbac::aggregated_rules, status::Status};
+use piecework_api::{kinds, meta, rbac::aggregate_rules, status::Status};
 use piecework_json::{Value, json};
 use piecework_store::{Error as StoreError, Expect, Op, Revision, Transaction};
 
@@ -17,12 +17,12 @@ use crate::{
 };
 
 pub(crate) async fn seed(registry: &Registry) -> ApiResult<()> {
-    let mut desired = default_roles::cluster_roles();
+    let mut desired = default_roles::build_cluster_roles();
     aggregate(&mut desired);
-    desired.extend(default_roles::cluster_role_bindings());
-    desired.extend(default_roles::namespaced_objects());
-    desired.extend(control_plane_roles::namespaced_roles());
-    desired.extend(control_plane_roles::bindings());
+    desired.extend(default_roles::build_cluster_role_bindings());
+    desired.extend(default_roles::build_namespaced_objects());
+    desired.extend(control_plane_roles::build_namespaced_roles());
+    desired.extend(control_plane_roles::build_bindings());
     for _ in 0..=MAX_WRITE_RETRIES {
         let mut stored: BTreeMap<String, (Revision, Value)> = BTreeMap::new();
         for entry in &registry.storage.store.list(PREFIX, None, 0, None).await?.entries {
@@ -32,7 +32,7 @@ pub(crate) async fn seed(registry: &Registry) -> ApiResult<()> {
         }
         let mut ops = Vec::new();
         for object in &desired {
-            ops.extend(reconcile_op(registry, object.clone(), &stored)?);
+            ops.extend(plan_reconcile_op(registry, object.clone(), &stored)?);
         }
         if ops.is_empty() {
             return Ok(());
@@ -53,7 +53,7 @@ fn aggregate(roles: &mut [Value]) {
     loop {
         let before = roles.to_vec();
         for role in roles.iter_mut() {
-            if let Some(rules) = aggregated_rules(role, &before.iter().collect::<Vec<_>>()) {
+            if let Some(rules) = aggregate_rules(role, &before.iter().collect::<Vec<_>>()) {
                 role["rules"] = json!(rules);
             }
         }
@@ -63,7 +63,7 @@ fn aggregate(roles: &mut [Value]) {
     }
 }
 
-fn reconcile_op(
+fn plan_reconcile_op(
     registry: &Registry,
     mut desired: Value,
     stored: &BTreeMap<String, (Revision, Value)>,
@@ -72,8 +72,8 @@ fn reconcile_op(
     let Some(kind) = kinds::by_kind("rbac.authorization.k8s.io/v1", kind) else {
         return Err(ApiError::PageNotFound);
     };
-    let namespace = kind.namespaced().then(|| meta::namespace(&desired).to_owned());
-    let key = keys::object(kind, namespace.as_deref(), meta::name(&desired));
+    let namespace = kind.is_namespaced().then(|| meta::namespace(&desired).to_owned());
+    let key = keys::build_key(kind, namespace.as_deref(), meta::name(&desired));
     let Some((revision, current)) = stored.get(&key) else {
         create::prepare_internal(registry, kind, namespace.as_deref(), &mut desired)?;
         return Ok(Some(Op::Put {

@@ -36,7 +36,7 @@ pub const MAX_GRACE_SECONDS: i64 = 100 * 365 * 24 * 3600;
 
 /// Outcome of a DELETE for one object.
 #[derive(Debug, Clone, PartialEq)]
-pub(crate) enum Plan {
+pub(crate) enum DeletionPlan {
     /// Remove the object immediately.
     Remove,
     /// Store the object marked for deletion. A controller or node agent completes it.
@@ -51,7 +51,7 @@ pub(crate) fn plan(
     object: &Value,
     options: &DeleteOptions,
     now: Timestamp,
-) -> (Plan, Vec<String>) {
+) -> (DeletionPlan, Vec<String>) {
     let deleting = meta::is_deleting(object);
     let grace =
         if kind.graceful { options.grace_period_seconds.map(clamp_grace_period) } else { None };
@@ -63,7 +63,7 @@ pub(crate) fn plan(
         && current_grace > 0
         && grace.is_none_or(|requested| requested >= current_grace)
     {
-        return (Plan::Keep, Vec::new());
+        return (DeletionPlan::Keep, Vec::new());
     }
     let mut marked = object.clone();
     let warnings = set_policy_finalizer(kind, &mut marked, options);
@@ -74,11 +74,11 @@ pub(crate) fn plan(
         shorten_grace_period(&mut marked, grace, now);
     }
     let plan = if is_removable(kind, &marked) {
-        Plan::Remove
+        DeletionPlan::Remove
     } else if marked == *object {
-        Plan::Keep
+        DeletionPlan::Keep
     } else {
-        Plan::Store(marked)
+        DeletionPlan::Store(marked)
     };
     (plan, warnings)
 }

@@ -33,9 +33,9 @@ fn pod(node: &str, phase: &str, finalizers: &[&str], deleting: Option<(&str, i64
 fn describe_plan(kind: &str, object: &Value, options: &DeleteOptions) -> String {
     let kind = kinds::kinds().iter().find(|k| k.kind == kind).unwrap();
     match plan(kind, object, options, now()).0 {
-        Plan::Remove => "remove".into(),
-        Plan::Keep => "keep".into(),
-        Plan::Store(stored) => {
+        DeletionPlan::Remove => "remove".into(),
+        DeletionPlan::Keep => "keep".into(),
+        DeletionPlan::Store(stored) => {
             let metadata = &stored["metadata"];
             format!(
                 "{} {}",
@@ -102,26 +102,26 @@ type PolicyCase = (&'static [&'static str], DeleteOptions, Option<&'static [&'st
 
 #[test]
 fn policies_set_finalizers() {
-    let with =
+    let with_policy =
         |propagation| DeleteOptions { propagation: Some(propagation), ..DeleteOptions::default() };
     let orphan_dependents =
         |value| DeleteOptions { orphan_dependents: Some(value), ..DeleteOptions::default() };
     let cases: &[PolicyCase] = &[
         (&[], DeleteOptions::default(), Some(&["orphan"]), true),
-        (&[], with(Propagation::Orphan), Some(&["orphan"]), false),
-        (&[], with(Propagation::Foreground), Some(&["foregroundDeletion"]), false),
-        (&[], with(Propagation::Background), None, false),
+        (&[], with_policy(Propagation::Orphan), Some(&["orphan"]), false),
+        (&[], with_policy(Propagation::Foreground), Some(&["foregroundDeletion"]), false),
+        (&[], with_policy(Propagation::Background), None, false),
         (&[], orphan_dependents(true), Some(&["orphan"]), false),
         (&[], orphan_dependents(false), None, false),
-        (&["orphan"], with(Propagation::Background), None, false),
+        (&["orphan"], with_policy(Propagation::Background), None, false),
         (
             &["orphan", "a/b"],
-            with(Propagation::Foreground),
+            with_policy(Propagation::Foreground),
             Some(&["a/b", "foregroundDeletion"]),
             false,
         ),
         (&["foregroundDeletion"], DeleteOptions::default(), Some(&["foregroundDeletion"]), false),
-        (&["a/b"], with(Propagation::Background), Some(&["a/b"]), false),
+        (&["a/b"], with_policy(Propagation::Background), Some(&["a/b"]), false),
     ];
     let job = kinds::by_kind("batch/v1", "Job").unwrap();
     for (before, options, expected, warned) in cases {
@@ -132,8 +132,8 @@ fn policies_set_finalizers() {
         let (plan, warnings) = plan(job, &object, options, now());
         assert_eq!(!warnings.is_empty(), *warned, "{before:?} {options:?}");
         match (plan, expected) {
-            (Plan::Remove, None) => {}
-            (Plan::Store(stored), Some(expected)) => {
+            (DeletionPlan::Remove, None) => {}
+            (DeletionPlan::Store(stored), Some(expected)) => {
                 assert_eq!(meta::finalizers(&stored), *expected, "{before:?} {options:?}");
                 assert_eq!(stored["metadata"]["generation"], 2);
                 assert_eq!(stored["metadata"]["deletionGracePeriodSeconds"], 0);
@@ -151,14 +151,14 @@ fn a_namespace_waits_for_its_finalizer() {
         "spec": {"finalizers": ["kubernetes"]},
         "status": {"phase": "Active"},
     });
-    let (Plan::Store(stored), _) = plan(namespace, &object, &DeleteOptions::default(), now())
+    let (DeletionPlan::Store(stored), _) = plan(namespace, &object, &DeleteOptions::default(), now())
     else {
         panic!("not stored")
     };
     assert_eq!(stored["status"]["phase"], "Terminating");
     assert!(!is_removable(namespace, &stored));
     let (second_plan, _) = plan(namespace, &stored, &DeleteOptions::default(), now());
-    assert_eq!(second_plan, Plan::Keep);
+    assert_eq!(second_plan, DeletionPlan::Keep);
     let mut emptied = stored;
     emptied["spec"] = json!({});
     assert!(is_removable(namespace, &emptied));

@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 
 use super::{
     generic::write_heading,
-    text::{Description, pairs, scalar},
+    text::{Description, to_sorted_pairs, format_scalar},
 };
 use crate::three_way_merge::LAST_APPLIED;
 
@@ -12,17 +12,17 @@ use crate::three_way_merge::LAST_APPLIED;
 pub fn describe_config_map(object: &Value, out: &mut Description) {
     write_heading(object, out);
     write_section("Data", out);
-    for (key, value) in pairs(&object["data"]) {
-        out.raw(0, &format!("{key}:"));
-        out.raw(0, "----");
-        value.split('\n').for_each(|line| out.raw(0, line));
-        out.raw(0, "");
+    for (key, value) in to_sorted_pairs(&object["data"]) {
+        out.write_line(0, &format!("{key}:"));
+        out.write_line(0, "----");
+        value.split('\n').for_each(|line| out.write_line(0, line));
+        out.write_line(0, "");
     }
     write_section("BinaryData", out);
-    for (key, value) in pairs(&object["binaryData"]) {
-        out.raw(0, &format!("{key}: {}", format_decoded_size(&value)));
+    for (key, value) in to_sorted_pairs(&object["binaryData"]) {
+        out.write_line(0, &format!("{key}: {}", format_decoded_size(&value)));
     }
-    out.raw(0, "");
+    out.write_line(0, "");
 }
 
 /// Writes a Secret, showing only the size of each value.
@@ -34,18 +34,18 @@ pub fn describe_secret(object: &Value, out: &mut Description) {
         .and_then(Value::as_object_mut)
         .map(|annotations| annotations.remove(LAST_APPLIED));
     write_heading(&json!({"metadata": metadata}), out);
-    out.raw(0, "");
-    out.line(0, "Type", scalar(&object["type"]));
+    out.write_line(0, "");
+    out.write_field(0, "Type", format_scalar(&object["type"]));
     write_section("Data", out);
-    for (key, value) in pairs(&object["data"]) {
-        out.line(0, &key, format_decoded_size(&value));
+    for (key, value) in to_sorted_pairs(&object["data"]) {
+        out.write_field(0, &key, format_decoded_size(&value));
     }
 }
 
 fn write_section(title: &str, out: &mut Description) {
-    out.raw(0, "");
-    out.raw(0, title);
-    out.raw(0, "====");
+    out.write_line(0, "");
+    out.write_line(0, title);
+    out.write_line(0, "====");
 }
 
 /// Formats the decoded size of a Base64 string.

@@ -5,19 +5,19 @@
 use piecework_api::quantity::Quantity;
 use serde_json::Value;
 
-use super::text::{Description, scalar};
+use super::text::{Description, format_scalar};
 
 /// Writes `envFrom` and `env`. `pod` is the Pod's metadata, or `None` for a template.
 pub fn describe_environment(container: &Value, pod: Option<&Value>, out: &mut Description) {
     let list = |field: &str| container[field].as_array().into_iter().flatten();
     let sources: Vec<String> = list("envFrom").map(format_source).collect();
     if !sources.is_empty() {
-        out.section("Environment Variables from", sources);
+        out.write_section("Environment Variables from", sources);
     }
     let variables = list("env").map(|variable| {
-        format!("{}:\t{}", scalar(&variable["name"]), format_value(variable, container, pod))
+        format!("{}:\t{}", format_scalar(&variable["name"]), format_value(variable, container, pod))
     });
-    out.section("Environment", variables.collect());
+    out.write_section("Environment", variables.collect());
 }
 
 /// Formats one `envFrom` entry.
@@ -33,50 +33,50 @@ fn format_source(source: &Value) -> String {
     };
     format!(
         "{}\t{kind}{prefix}\tOptional: {}",
-        scalar(&reference["name"]),
+        format_scalar(&reference["name"]),
         reference["optional"] == true
     )
 }
 
 fn format_value(variable: &Value, container: &Value, pod: Option<&Value>) -> String {
     let source = &variable["valueFrom"];
-    let (field, resource) = (&source["fieldRef"], &source["resourceFieldRef"]);
+    let (field_ref, resource_ref) = (&source["fieldRef"], &source["resourceFieldRef"]);
     let key = |reference: &Value, origin: &str| {
-        let (key, name) = (scalar(&reference["key"]), scalar(&reference["name"]));
+        let (key, name) = (format_scalar(&reference["key"]), format_scalar(&reference["name"]));
         format!(
             "<set to the key '{key}' {origin} '{name}'>\tOptional: {}",
             reference["optional"] == true
         )
     };
-    if let Some(path) = field["fieldPath"].as_str() {
+    if let Some(path) = field_ref["fieldPath"].as_str() {
         // kubectl resolves only these two fields.
         let resolved = match path {
-            "metadata.name" => pod.map(|metadata| scalar(&metadata["name"])),
-            "metadata.namespace" => pod.map(|metadata| scalar(&metadata["namespace"])),
+            "metadata.name" => pod.map(|metadata| format_scalar(&metadata["name"])),
+            "metadata.namespace" => pod.map(|metadata| format_scalar(&metadata["namespace"])),
             _ => None,
         };
         format!(
             "{} ({}:{path})",
             resolved.unwrap_or_default(),
-            field["apiVersion"].as_str().unwrap_or("v1")
+            field_ref["apiVersion"].as_str().unwrap_or("v1")
         )
-    } else if let Some(name) = resource["resource"].as_str() {
-        format!("{} ({name})", resource_amount(container, name, &scalar(&resource["divisor"])))
+    } else if let Some(name) = resource_ref["resource"].as_str() {
+        format!("{} ({name})", compute_resource_amount(container, name, &format_scalar(&resource_ref["divisor"])))
     } else if source["secretKeyRef"].is_object() {
         key(&source["secretKeyRef"], "in secret")
     } else if source["configMapKeyRef"].is_object() {
         key(&source["configMapKeyRef"], "of config map")
     } else {
-        scalar(&variable["value"]).replace('\n', "\\n")
+        format_scalar(&variable["value"]).replace('\n', "\\n")
     }
 }
 
 /// Returns a resource such as `limits.cpu` in units of `divisor`, rounded up. As in kubectl, the
 /// value always comes from this container and defaults to 0.
-fn resource_amount(container: &Value, resource: &str, divisor: &str) -> i128 {
-    let nano = |text: &str| Quantity::parse(text).unwrap_or_default().nano;
+fn compute_resource_amount(container: &Value, resource: &str, divisor: &str) -> i128 {
+    let parse_nano = |text: &str| Quantity::parse(text).unwrap_or_default().nano;
     let (list, name) = resource.split_once('.').unwrap_or_default();
     // The default divisor, 0, means 1.
-    let unit = if nano(divisor) > 0 { nano(divisor) } else { nano("1") };
-    (nano(&scalar(&container["resources"][list][name])) + unit - 1) / unit
+    let unit = if parse_nano(divisor) > 0 { parse_nano(divisor) } else { parse_nano("1") };
+    (parse_nano(&format_scalar(&container["resources"][list][name])) + unit - 1) / unit
 }

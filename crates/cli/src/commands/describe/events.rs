@@ -4,11 +4,11 @@ use jiff::Timestamp;
 use piecework_client::path::escape;
 use serde_json::Value;
 
-use super::text::{Description, scalar};
+use super::text::{Description, format_scalar};
 use crate::{
-    client::{Server, with_query},
+    client::{ApiClient, append_query},
     error::Failure,
-    output::{align::align, table::age},
+    output::{align::align, table::format_age},
     watcher::list,
 };
 
@@ -18,23 +18,23 @@ use crate::{
 /// # Errors
 ///
 /// Fails if the list request fails.
-pub async fn list_for_object(server: &Server, object: &Value) -> Result<Vec<Value>, Failure> {
+pub async fn list_for_object(client: &ApiClient, object: &Value) -> Result<Vec<Value>, Failure> {
     let metadata = &object["metadata"];
     let namespace = metadata["namespace"].as_str().unwrap_or("default");
     let mut terms = vec![
-        format!("involvedObject.kind={}", scalar(&object["kind"])),
-        format!("involvedObject.name={}", scalar(&metadata["name"])),
-        format!("involvedObject.uid={}", scalar(&metadata["uid"])),
+        format!("involvedObject.kind={}", format_scalar(&object["kind"])),
+        format!("involvedObject.name={}", format_scalar(&metadata["name"])),
+        format!("involvedObject.uid={}", format_scalar(&metadata["uid"])),
     ];
     if metadata["namespace"].is_string() {
         terms.push(format!("involvedObject.namespace={namespace}"));
     }
-    let path = with_query(
+    let path = append_query(
         &format!("/api/v1/namespaces/{}/events", escape(namespace)),
         &[("fieldSelector", &terms.join(","))],
     );
-    let (mut events, _) = list(server, &path).await?;
-    events.sort_by_key(|event| (last_seen(event).to_string(), scalar(&event["metadata"]["name"])));
+    let (mut events, _) = list(client, &path).await?;
+    events.sort_by_key(|event| (last_seen(event).to_string(), format_scalar(&event["metadata"]["name"])));
     Ok(events)
 }
 
@@ -46,15 +46,15 @@ fn last_seen(event: &Value) -> &str {
 }
 
 /// Writes the Events as a table.
-pub fn print(events: &[Value], now: Timestamp, out: &mut Description) {
+pub fn describe_events(events: &[Value], now: Timestamp, out: &mut Description) {
     if events.is_empty() {
-        return out.line(0, "Events", "<none>");
+        return out.write_field(0, "Events", "<none>");
     }
-    out.raw(0, "Events:");
+    out.write_line(0, "Events:");
     let mut table =
         String::from("Type\tReason\tAge\tFrom\tMessage\n----\t------\t----\t----\t-------\n");
     for event in events {
-        let since = |field: &Value| age(field, now);
+        let since = |field: &Value| format_age(field, now);
         let seen = match event["count"].as_i64() {
             Some(count) if count > 1 => format!(
                 "{} (x{count} over {})",
@@ -63,17 +63,17 @@ pub fn print(events: &[Value], now: Timestamp, out: &mut Description) {
             ),
             _ => since(&last_seen(event).into()),
         };
-        let source = Some(scalar(&event["source"]["component"]))
+        let source = Some(format_scalar(&event["source"]["component"]))
             .filter(|s| !s.is_empty())
-            .unwrap_or_else(|| scalar(&event["reportingComponent"]));
-        let message = scalar(&event["message"]).trim().replace(['\n', '\t'], " ");
+            .unwrap_or_else(|| format_scalar(&event["reportingComponent"]));
+        let message = format_scalar(&event["message"]).trim().replace(['\n', '\t'], " ");
         table.push_str(&format!(
             "{}\t{}\t{seen}\t{source}\t{message}\n",
-            scalar(&event["type"]),
-            scalar(&event["reason"])
+            format_scalar(&event["type"]),
+            format_scalar(&event["reason"])
         ));
     }
     for line in align(&table).lines() {
-        out.raw(1, line);
+        out.write_line(1, line);
     }
 }

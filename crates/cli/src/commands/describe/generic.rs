@@ -2,10 +2,10 @@
 
 use serde_json::Value;
 
-use super::text::{Description, scalar};
+use super::text::{Description, format_scalar};
 
 /// Metadata fields that are already in the heading or are not useful to readers.
-const SKIPPED: [&str; 8] = [
+const SKIPPED_METADATA_FIELDS: [&str; 8] = [
     "name",
     "namespace",
     "labels",
@@ -20,17 +20,17 @@ const SKIPPED: [&str; 8] = [
 /// prints every value.
 pub fn describe_object(object: &Value, out: &mut Description) {
     write_heading(object, out);
-    out.line(0, "API Version", scalar(&object["apiVersion"]));
-    out.line(0, "Kind", scalar(&object["kind"]));
+    out.write_field(0, "API Version", format_scalar(&object["apiVersion"]));
+    out.write_field(0, "Kind", format_scalar(&object["kind"]));
     let mut rest: Vec<_> = object["metadata"]
         .as_object()
         .into_iter()
         .flatten()
-        .filter(|(key, _)| !SKIPPED.contains(&key.as_str()))
+        .filter(|(key, _)| !SKIPPED_METADATA_FIELDS.contains(&key.as_str()))
         .collect();
     rest.sort_by(|a, b| a.0.cmp(b.0));
     if !rest.is_empty() {
-        out.raw(0, "Metadata:");
+        out.write_line(0, "Metadata:");
         for (key, value) in rest {
             write_field(1, key, value, out);
         }
@@ -50,12 +50,12 @@ pub fn describe_object(object: &Value, out: &mut Description) {
 /// Writes the name, namespace, labels and annotations.
 pub fn write_heading(object: &Value, out: &mut Description) {
     let metadata = &object["metadata"];
-    out.line(0, "Name", scalar(&metadata["name"]));
+    out.write_field(0, "Name", format_scalar(&metadata["name"]));
     if !metadata["namespace"].is_null() {
-        out.line(0, "Namespace", scalar(&metadata["namespace"]));
+        out.write_field(0, "Namespace", format_scalar(&metadata["namespace"]));
     }
-    out.map(0, "Labels", &metadata["labels"]);
-    out.annotations(0, &metadata["annotations"]);
+    out.write_map(0, "Labels", &metadata["labels"]);
+    out.write_annotations(0, &metadata["annotations"]);
 }
 
 /// Converts `creationTimestamp` to `Creation Timestamp`.
@@ -77,13 +77,13 @@ fn to_title_case(key: &str) -> String {
 fn write_field(depth: usize, key: &str, value: &Value, out: &mut Description) {
     match value {
         Value::Object(map) => {
-            out.raw(depth, &format!("{}:", to_title_case(key)));
+            out.write_line(depth, &format!("{}:", to_title_case(key)));
             for (key, value) in map {
                 write_field(depth + 1, key, value, out);
             }
         }
         Value::Array(items) => {
-            out.raw(depth, &format!("{}:", to_title_case(key)));
+            out.write_line(depth, &format!("{}:", to_title_case(key)));
             for item in items {
                 match item {
                     Value::Object(map) => {
@@ -91,19 +91,19 @@ fn write_field(depth: usize, key: &str, value: &Value, out: &mut Description) {
                             write_field(depth + 1, key, value, out);
                         }
                     }
-                    other => out.raw(depth + 1, &scalar(other)),
+                    other => out.write_line(depth + 1, &format_scalar(other)),
                 }
             }
         }
         other => {
-            let text = scalar(other);
+            let text = format_scalar(other);
             if text.contains('\n') {
-                out.raw(depth, &format!("{}:", to_title_case(key)));
+                out.write_line(depth, &format!("{}:", to_title_case(key)));
                 for line in text.lines() {
-                    out.raw(depth + 1, line);
+                    out.write_line(depth + 1, line);
                 }
             } else {
-                out.line(depth, &to_title_case(key), text);
+                out.write_field(depth, &to_title_case(key), text);
             }
         }
     }

@@ -4,7 +4,7 @@ use serde_json::Value;
 
 use super::{
     template,
-    text::{Description, controlled_by, format_elapsed, format_time, scalar},
+    text::{Description, format_controller, format_elapsed, format_time, format_scalar},
 };
 use crate::{commands::logs::format_selector, output::table::format_labels};
 
@@ -14,42 +14,42 @@ const MAX_INDEXES_LENGTH: usize = 50;
 /// Writes a Job and its Pod template.
 pub fn describe_job(job: &Value, out: &mut Description) {
     let (metadata, spec, status) = (&job["metadata"], &job["spec"], &job["status"]);
-    out.line(0, "Name", scalar(&metadata["name"]));
-    out.line(0, "Namespace", scalar(&metadata["namespace"]));
+    out.write_field(0, "Name", format_scalar(&metadata["name"]));
+    out.write_field(0, "Namespace", format_scalar(&metadata["namespace"]));
     if !spec["selector"].is_null() {
-        out.line(
+        out.write_field(
             0,
             "Selector",
             format_selector(&spec["selector"]).unwrap_or_else(|| "<none>".into()),
         );
     }
-    out.map(0, "Labels", &metadata["labels"]);
-    out.annotations(0, &metadata["annotations"]);
-    if let Some(owner) = controlled_by(job) {
-        out.line(0, "Controlled By", owner);
+    out.write_map(0, "Labels", &metadata["labels"]);
+    out.write_annotations(0, &metadata["annotations"]);
+    if let Some(owner) = format_controller(job) {
+        out.write_field(0, "Controlled By", owner);
     }
     write_if_set(out, "Parallelism", &spec["parallelism"]);
-    out.line(0, "Completions", or_unset(&spec["completions"]));
+    out.write_field(0, "Completions", format_or_unset(&spec["completions"]));
     write_if_set(out, "Completion Mode", &spec["completionMode"]);
     write_if_set(out, "Suspend", &spec["suspend"]);
     write_if_set(out, "Backoff Limit", &spec["backoffLimit"]);
     write_if_set(out, "TTL Seconds After Finished", &spec["ttlSecondsAfterFinished"]);
     if !status["startTime"].is_null() {
-        out.line(0, "Start Time", format_time(&status["startTime"]));
+        out.write_field(0, "Start Time", format_time(&status["startTime"]));
     }
     if !status["completionTime"].is_null() {
-        out.line(0, "Completed At", format_time(&status["completionTime"]));
+        out.write_field(0, "Completed At", format_time(&status["completionTime"]));
     }
     if let Some(duration) = format_elapsed(&status["startTime"], &status["completionTime"]) {
-        out.line(0, "Duration", duration);
+        out.write_field(0, "Duration", duration);
     }
     if let Some(seconds) = spec["activeDeadlineSeconds"].as_i64() {
-        out.line(0, "Active Deadline Seconds", format!("{seconds}s"));
+        out.write_field(0, "Active Deadline Seconds", format!("{seconds}s"));
     }
     let count = |field: &str| status[field].as_i64().unwrap_or(0);
     let ready =
         status["ready"].as_i64().map(|ready| format!(" ({ready} Ready)")).unwrap_or_default();
-    out.line(
+    out.write_field(
         0,
         "Pods Statuses",
         format!(
@@ -60,37 +60,37 @@ pub fn describe_job(job: &Value, out: &mut Description) {
         ),
     );
     if spec["completionMode"] == "Indexed" {
-        out.line(0, "Completed Indexes", truncate_indexes(&scalar(&status["completedIndexes"])));
+        out.write_field(0, "Completed Indexes", truncate_indexes(&format_scalar(&status["completedIndexes"])));
     }
     template::describe_template(&spec["template"], out);
 }
 
 /// Writes a CronJob and its Pod template.
-pub fn describe_cron_job(job: &Value, out: &mut Description) {
-    let (metadata, spec, status) = (&job["metadata"], &job["spec"], &job["status"]);
+pub fn describe_cron_job(cron_job: &Value, out: &mut Description) {
+    let (metadata, spec, status) = (&cron_job["metadata"], &cron_job["spec"], &cron_job["status"]);
     let job_spec = &spec["jobTemplate"]["spec"];
-    out.line(0, "Name", scalar(&metadata["name"]));
-    out.line(0, "Namespace", scalar(&metadata["namespace"]));
-    out.map(0, "Labels", &metadata["labels"]);
-    out.annotations(0, &metadata["annotations"]);
-    out.line(0, "Schedule", scalar(&spec["schedule"]));
-    out.line(0, "Concurrency Policy", scalar(&spec["concurrencyPolicy"]));
-    out.line(0, "Suspend", if spec["suspend"] == true { "True" } else { "False" });
-    out.line(0, "Time Zone", or_unset(&spec["timeZone"]));
-    out.line(0, "Successful Job History Limit", or_unset(&spec["successfulJobsHistoryLimit"]));
-    out.line(0, "Failed Job History Limit", or_unset(&spec["failedJobsHistoryLimit"]));
+    out.write_field(0, "Name", format_scalar(&metadata["name"]));
+    out.write_field(0, "Namespace", format_scalar(&metadata["namespace"]));
+    out.write_map(0, "Labels", &metadata["labels"]);
+    out.write_annotations(0, &metadata["annotations"]);
+    out.write_field(0, "Schedule", format_scalar(&spec["schedule"]));
+    out.write_field(0, "Concurrency Policy", format_scalar(&spec["concurrencyPolicy"]));
+    out.write_field(0, "Suspend", if spec["suspend"] == true { "True" } else { "False" });
+    out.write_field(0, "Time Zone", format_or_unset(&spec["timeZone"]));
+    out.write_field(0, "Successful Job History Limit", format_or_unset(&spec["successfulJobsHistoryLimit"]));
+    out.write_field(0, "Failed Job History Limit", format_or_unset(&spec["failedJobsHistoryLimit"]));
     let deadline =
         spec["startingDeadlineSeconds"].as_i64().map_or("<unset>".to_string(), |s| format!("{s}s"));
-    out.line(0, "Starting Deadline Seconds", deadline);
-    out.line(
+    out.write_field(0, "Starting Deadline Seconds", deadline);
+    out.write_field(
         0,
         "Selector",
         format_selector(&job_spec["selector"]).unwrap_or_else(|| "<unset>".into()),
     );
-    out.line(0, "Parallelism", or_unset(&job_spec["parallelism"]));
-    out.line(0, "Completions", or_unset(&job_spec["completions"]));
+    out.write_field(0, "Parallelism", format_or_unset(&job_spec["parallelism"]));
+    out.write_field(0, "Completions", format_or_unset(&job_spec["completions"]));
     if let Some(seconds) = job_spec["activeDeadlineSeconds"].as_i64() {
-        out.line(0, "Active Deadline Seconds", format!("{seconds}s"));
+        out.write_field(0, "Active Deadline Seconds", format!("{seconds}s"));
     }
     template::describe_template(&job_spec["template"], out);
     let last = if status["lastScheduleTime"].is_null() {
@@ -98,20 +98,20 @@ pub fn describe_cron_job(job: &Value, out: &mut Description) {
     } else {
         format_time(&status["lastScheduleTime"])
     };
-    out.line(0, "Last Schedule Time", last);
+    out.write_field(0, "Last Schedule Time", last);
     let active: Vec<String> =
-        status["active"].as_array().into_iter().flatten().map(|job| scalar(&job["name"])).collect();
-    out.line(0, "Active Jobs", if active.is_empty() { "<none>".into() } else { active.join(", ") });
+        status["active"].as_array().into_iter().flatten().map(|reference| format_scalar(&reference["name"])).collect();
+    out.write_field(0, "Active Jobs", if active.is_empty() { "<none>".into() } else { active.join(", ") });
 }
 
 fn write_if_set(out: &mut Description, name: &str, value: &Value) {
     if !value.is_null() {
-        out.line(0, name, scalar(value));
+        out.write_field(0, name, format_scalar(value));
     }
 }
 
-fn or_unset(value: &Value) -> String {
-    if value.is_null() { "<unset>".into() } else { scalar(value) }
+fn format_or_unset(value: &Value) -> String {
+    if value.is_null() { "<unset>".into() } else { format_scalar(value) }
 }
 
 fn truncate_indexes(indexes: &str) -> String {

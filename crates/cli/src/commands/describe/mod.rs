@@ -28,7 +28,7 @@ use crate::{
 ///
 /// Fails if the selection is invalid, an object is not found or a request fails.
 pub async fn describe(context: &Context, options: DescribeOptions) -> Result<(), Failure> {
-    let resources = Resources::discover(&context.server).await?;
+    let resources = Resources::discover(&context.client).await?;
     let selection = Selection {
         targets: &options.targets,
         selector: options.selector.as_deref(),
@@ -40,7 +40,7 @@ pub async fn describe(context: &Context, options: DescribeOptions) -> Result<(),
     };
     let selected = select(context, &resources, &options.scope, selection).await?;
     if selected.is_empty() {
-        context.terminal.error("No resources found");
+        context.terminal.write_stderr_line("No resources found");
         return Ok(());
     }
     let mut failures = Vec::new();
@@ -49,7 +49,7 @@ pub async fn describe(context: &Context, options: DescribeOptions) -> Result<(),
         match find_by_name_or_prefix(context, &object).await {
             Ok(found) => {
                 for found in found {
-                    let events = match events::list_for_object(&context.server, &found).await {
+                    let events = match events::list_for_object(&context.client, &found).await {
                         // Omit Events if the user is not allowed to list them.
                         Err(failure) if failure.code() == 403 => Vec::new(),
                         events => events?,
@@ -70,16 +70,16 @@ async fn find_by_name_or_prefix(
     context: &Context,
     object: &SelectedObject,
 ) -> Result<Vec<Value>, Failure> {
-    match context.server.get(&object.path()).await {
+    match context.client.get(&object.path()).await {
         Ok(found) => Ok(vec![found]),
         Err(failure) if failure.is_not_found() => {
-            let (all, _) =
-                list(&context.server, &object.resource.collection_path(Some(&object.namespace)))
+            let (items, _) =
+                list(&context.client, &object.resource.collection_path(Some(&object.namespace)))
                     .await?;
             let has_prefix = |item: &Value| {
                 item["metadata"]["name"].as_str().is_some_and(|name| name.starts_with(&object.name))
             };
-            let found: Vec<Value> = all.into_iter().filter(has_prefix).collect();
+            let found: Vec<Value> = items.into_iter().filter(has_prefix).collect();
             if found.is_empty() { Err(failure) } else { Ok(found) }
         }
         Err(failure) => Err(failure),
@@ -104,6 +104,6 @@ fn describe_one(context: &Context, object: &Value, events: &[Value]) -> String {
         }
         _ => generic::describe_object(object, &mut out),
     }
-    events::print(events, now, &mut out);
+    events::describe_events(events, now, &mut out);
     align(&out.finish())
 }

@@ -5,55 +5,55 @@ use serde_json::Value;
 use super::{
     job::join_labels,
     template::{LivePod, describe_containers, describe_resources, format_tolerations},
-    text::{Description, controlled_by, format_time, scalar},
+    text::{Description, format_controller, format_time, format_scalar},
     volumes::describe_volumes,
 };
 
 /// Writes a Pod's fields in kubectl's order.
 pub fn describe_pod(pod: &Value, out: &mut Description) {
     let (metadata, spec, status) = (&pod["metadata"], &pod["spec"], &pod["status"]);
-    out.line(0, "Name", scalar(&metadata["name"]));
-    out.line(0, "Namespace", scalar(&metadata["namespace"]));
+    out.write_field(0, "Name", format_scalar(&metadata["name"]));
+    out.write_field(0, "Namespace", format_scalar(&metadata["namespace"]));
     if let Some(priority) = spec["priority"].as_i64() {
-        out.line(0, "Priority", priority.to_string());
+        out.write_field(0, "Priority", priority.to_string());
     }
-    out.line(0, "Service Account", or_none(scalar(&spec["serviceAccountName"])));
-    let node = match (scalar(&spec["nodeName"]), scalar(&status["hostIP"])) {
+    out.write_field(0, "Service Account", or_none(format_scalar(&spec["serviceAccountName"])));
+    let node = match (format_scalar(&spec["nodeName"]), format_scalar(&status["hostIP"])) {
         (node, _) if node.is_empty() => "<none>".into(),
         (node, ip) => format!("{node}/{ip}"),
     };
-    out.line(0, "Node", node);
+    out.write_field(0, "Node", node);
     if !status["startTime"].is_null() {
-        out.line(0, "Start Time", format_time(&status["startTime"]));
+        out.write_field(0, "Start Time", format_time(&status["startTime"]));
     }
-    out.map(0, "Labels", &metadata["labels"]);
-    out.annotations(0, &metadata["annotations"]);
+    out.write_map(0, "Labels", &metadata["labels"]);
+    out.write_annotations(0, &metadata["annotations"]);
     if metadata["deletionTimestamp"].is_string()
         && !status["phase"].as_str().is_some_and(piecework_api::pod::is_terminal_phase)
     {
-        out.line(
+        out.write_field(
             0,
             "Status",
             format!("Terminating (since {})", format_time(&metadata["deletionTimestamp"])),
         );
         if let Some(seconds) = metadata["deletionGracePeriodSeconds"].as_i64() {
-            out.line(0, "Termination Grace Period", format!("{seconds}s"));
+            out.write_field(0, "Termination Grace Period", format!("{seconds}s"));
         }
     } else {
-        out.line(0, "Status", scalar(&status["phase"]));
+        out.write_field(0, "Status", format_scalar(&status["phase"]));
     }
     for (title, field) in [("Reason", "reason"), ("Message", "message")] {
-        if !scalar(&status[field]).is_empty() {
-            out.line(0, title, scalar(&status[field]));
+        if !format_scalar(&status[field]).is_empty() {
+            out.write_field(0, title, format_scalar(&status[field]));
         }
     }
-    out.line(0, "IP", scalar(&status["podIP"]));
+    out.write_field(0, "IP", format_scalar(&status["podIP"]));
     describe_addresses(status, out);
-    if let Some(owner) = controlled_by(pod) {
-        out.line(0, "Controlled By", owner);
+    if let Some(owner) = format_controller(pod) {
+        out.write_field(0, "Controlled By", owner);
     }
     if spec["resources"].is_object() {
-        out.raw(0, "Resources:");
+        out.write_line(0, "Resources:");
         describe_resources(1, &spec["resources"], out);
     }
     for (title, field, statuses) in [
@@ -73,20 +73,20 @@ pub fn describe_pod(pod: &Value, out: &mut Description) {
     }
     describe_conditions(status, out);
     describe_volumes(0, &spec["volumes"], out);
-    out.line(0, "QoS Class", scalar(&status["qosClass"]));
-    out.line(0, "Node-Selectors", join_labels(&spec["nodeSelector"]));
-    out.entries(0, "Tolerations", format_tolerations(&spec["tolerations"]));
+    out.write_field(0, "QoS Class", format_scalar(&status["qosClass"]));
+    out.write_field(0, "Node-Selectors", join_labels(&spec["nodeSelector"]));
+    out.write_list(0, "Tolerations", format_tolerations(&spec["tolerations"]));
 }
 
 fn describe_addresses(status: &Value, out: &mut Description) {
     let addresses: Vec<String> =
-        status["podIPs"].as_array().into_iter().flatten().map(|ip| scalar(&ip["ip"])).collect();
+        status["podIPs"].as_array().into_iter().flatten().map(|ip| format_scalar(&ip["ip"])).collect();
     if addresses.is_empty() {
-        out.line(0, "IPs", "<none>");
+        out.write_field(0, "IPs", "<none>");
     } else {
-        out.raw(0, "IPs:");
+        out.write_line(0, "IPs:");
         for address in addresses {
-            out.line(1, "IP", address);
+            out.write_field(1, "IP", address);
         }
     }
 }
@@ -94,13 +94,13 @@ fn describe_addresses(status: &Value, out: &mut Description) {
 fn describe_conditions(status: &Value, out: &mut Description) {
     let conditions: Vec<&Value> = status["conditions"].as_array().into_iter().flatten().collect();
     if !conditions.is_empty() {
-        out.raw(0, "Conditions:");
-        out.raw(1, "Type\tStatus");
+        out.write_line(0, "Conditions:");
+        out.write_line(1, "Type\tStatus");
         for condition in conditions {
             // kubectl also prints a space before the tab.
-            out.raw(
+            out.write_line(
                 1,
-                &format!("{} \t{}", scalar(&condition["type"]), scalar(&condition["status"])),
+                &format!("{} \t{}", format_scalar(&condition["type"]), format_scalar(&condition["status"])),
             );
         }
     }

@@ -3,7 +3,7 @@
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::Value;
 
-use super::text::{Description, scalar};
+use super::text::{Description, format_scalar};
 
 /// Characters that must be percent-encoded in a URL path.
 const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC
@@ -35,7 +35,7 @@ pub fn describe_probes(container: &Value, out: &mut Description) {
                 (number("initialDelaySeconds"), number("timeoutSeconds"), number("periodSeconds"));
             let (success, failure) = (number("successThreshold"), number("failureThreshold"));
             let handler = format_action(probe);
-            out.line(
+            out.write_field(
                 0,
                 title,
                 format!(
@@ -51,19 +51,19 @@ fn format_action(probe: &Value) -> String {
     let (exec, http, tcp, grpc) =
         (&probe["exec"], &probe["httpGet"], &probe["tcpSocket"], &probe["grpc"]);
     let host_port =
-        |action: &Value| format!("{}:{}", scalar(&action["host"]), scalar(&action["port"]));
+        |action: &Value| format!("{}:{}", format_scalar(&action["host"]), format_scalar(&action["port"]));
     if exec.is_object() {
         let command: Vec<String> =
-            exec["command"].as_array().into_iter().flatten().map(scalar).collect();
+            exec["command"].as_array().into_iter().flatten().map(format_scalar).collect();
         format!("exec [{}]", command.join(" ").replace('\n', "\\n"))
     } else if http.is_object() {
-        let path = scalar(&http["path"]);
+        let path = format_scalar(&http["path"]);
         let path = utf8_percent_encode(path.strip_prefix('/').unwrap_or(&path), ESCAPED);
-        format!("http-get {}://{}/{path}", scalar(&http["scheme"]).to_lowercase(), host_port(http))
+        format!("http-get {}://{}/{path}", format_scalar(&http["scheme"]).to_lowercase(), host_port(http))
     } else if tcp.is_object() {
         format!("tcp-socket {}", host_port(tcp))
     } else if grpc.is_object() {
-        format!("grpc <pod>:{} {}", scalar(&grpc["port"]), scalar(&grpc["service"]))
+        format!("grpc <pod>:{} {}", format_scalar(&grpc["port"]), format_scalar(&grpc["service"]))
     } else {
         "unknown".into()
     }

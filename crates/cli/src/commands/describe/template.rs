@@ -6,20 +6,20 @@ use super::{
     environment::describe_environment,
     job::join_labels,
     probes::describe_probes,
-    text::{Description, format_time, pairs, scalar},
+    text::{Description, format_time, to_sorted_pairs, format_scalar},
     volumes::describe_volumes,
 };
 
 /// Writes the `Pod Template` section.
 pub fn describe_template(template: &Value, out: &mut Description) {
     let spec = &template["spec"];
-    out.raw(0, "Pod Template:");
-    out.map(1, "Labels", &template["metadata"]["labels"]);
+    out.write_line(0, "Pod Template:");
+    out.write_map(1, "Labels", &template["metadata"]["labels"]);
     if template["metadata"]["annotations"].as_object().is_some_and(|a| !a.is_empty()) {
-        out.annotations(1, &template["metadata"]["annotations"]);
+        out.write_annotations(1, &template["metadata"]["annotations"]);
     }
     if let Some(account) = spec["serviceAccountName"].as_str().filter(|name| !name.is_empty()) {
-        out.line(1, "Service Account", account);
+        out.write_field(1, "Service Account", account);
     }
     if spec["initContainers"].as_array().is_some_and(|c| !c.is_empty()) {
         describe_containers(1, "Init Containers", &spec["initContainers"], None, out);
@@ -27,10 +27,10 @@ pub fn describe_template(template: &Value, out: &mut Description) {
     describe_containers(1, "Containers", &spec["containers"], None, out);
     describe_volumes(1, &spec["volumes"], out);
     if let Some(class) = spec["priorityClassName"].as_str().filter(|name| !name.is_empty()) {
-        out.line(1, "Priority Class Name", class);
+        out.write_field(1, "Priority Class Name", class);
     }
-    out.line(1, "Node-Selectors", join_labels(&spec["nodeSelector"]));
-    out.entries(1, "Tolerations", format_tolerations(&spec["tolerations"]));
+    out.write_field(1, "Node-Selectors", join_labels(&spec["nodeSelector"]));
+    out.write_list(1, "Tolerations", format_tolerations(&spec["tolerations"]));
 }
 
 /// Returns the indent of a container or volume name. kubectl uses two or three spaces for names and
@@ -55,9 +55,9 @@ pub fn describe_containers(
     live: Option<LivePod<'_>>,
     out: &mut Description,
 ) {
-    out.raw(depth, &format!("{title}:"));
+    out.write_line(depth, &format!("{title}:"));
     for container in containers.as_array().into_iter().flatten() {
-        out.raw(0, &format!("{}{}:", name_indent(depth), scalar(&container["name"])));
+        out.write_line(0, &format!("{}{}:", name_indent(depth), format_scalar(&container["name"])));
         let mut fields = Description::default();
         // A container has no status until a node picks up the Pod.
         let status = live.and_then(|pod| {
@@ -65,7 +65,7 @@ pub fn describe_containers(
         });
         describe_container(container, status, live.map(|pod| pod.metadata), &mut fields);
         for line in fields.finish().lines() {
-            out.raw(2, line);
+            out.write_line(2, line);
         }
     }
 }
@@ -77,20 +77,20 @@ fn describe_container(
     out: &mut Description,
 ) {
     if let Some(status) = status {
-        out.line(0, "Container ID", scalar(&status["containerID"]));
+        out.write_field(0, "Container ID", format_scalar(&status["containerID"]));
     }
-    out.line(0, "Image", scalar(&container["image"]));
+    out.write_field(0, "Image", format_scalar(&container["image"]));
     if let Some(status) = status {
-        out.line(0, "Image ID", scalar(&status["imageID"]));
+        out.write_field(0, "Image ID", format_scalar(&status["imageID"]));
     }
     describe_ports(container, out);
     for (title, field) in [("Command", "command"), ("Args", "args")] {
         let arguments: Vec<&Value> = container[field].as_array().into_iter().flatten().collect();
         if !arguments.is_empty() {
-            out.raw(0, &format!("{title}:"));
+            out.write_line(0, &format!("{title}:"));
             for argument in arguments {
-                for line in scalar(argument).lines() {
-                    out.raw(1, line);
+                for line in format_scalar(argument).lines() {
+                    out.write_line(1, line);
                 }
             }
         }
@@ -100,8 +100,8 @@ fn describe_container(
         if status["lastState"].as_object().is_some_and(|s| !s.is_empty()) {
             describe_state("Last State", &status["lastState"], out);
         }
-        out.line(0, "Ready", if status["ready"] == true { "True" } else { "False" });
-        out.line(0, "Restart Count", status["restartCount"].as_i64().unwrap_or(0).to_string());
+        out.write_field(0, "Ready", if status["ready"] == true { "True" } else { "False" });
+        out.write_field(0, "Restart Count", status["restartCount"].as_i64().unwrap_or(0).to_string());
     }
     describe_resources(0, &container["resources"], out);
     describe_probes(container, out);
@@ -112,11 +112,11 @@ fn describe_container(
 /// Writes the limits and requests of a container or Pod.
 pub fn describe_resources(depth: usize, resources: &Value, out: &mut Description) {
     for (title, field) in [("Limits", "limits"), ("Requests", "requests")] {
-        let amounts = pairs(&resources[field]);
+        let amounts = to_sorted_pairs(&resources[field]);
         if !amounts.is_empty() {
-            out.raw(depth, &format!("{title}:"));
+            out.write_line(depth, &format!("{title}:"));
             for (name, amount) in amounts {
-                out.line(depth + 1, &name, amount);
+                out.write_field(depth + 1, &name, amount);
             }
         }
     }
@@ -124,7 +124,7 @@ pub fn describe_resources(depth: usize, resources: &Value, out: &mut Description
 
 fn describe_ports(container: &Value, out: &mut Description) {
     let ports = container["ports"].as_array().filter(|p| !p.is_empty());
-    let port = |field: &str| -> Vec<String> {
+    let format_ports = |field: &str| -> Vec<String> {
         let protocol = |p: &Value| p["protocol"].as_str().unwrap_or("TCP").to_string();
         ports
             .into_iter()
@@ -134,13 +134,13 @@ fn describe_ports(container: &Value, out: &mut Description) {
     };
     match ports {
         None => {
-            out.line(0, "Port", "<none>");
-            out.line(0, "Host Port", "<none>");
+            out.write_field(0, "Port", "<none>");
+            out.write_field(0, "Host Port", "<none>");
         }
         Some(list) => {
             let plural = if list.len() > 1 { "s" } else { "" };
-            out.line(0, &format!("Port{plural}"), port("containerPort").join(", "));
-            out.line(0, &format!("Host Port{plural}"), port("hostPort").join(", "));
+            out.write_field(0, &format!("Port{plural}"), format_ports("containerPort").join(", "));
+            out.write_field(0, &format!("Host Port{plural}"), format_ports("hostPort").join(", "));
         }
     }
 }
@@ -148,7 +148,7 @@ fn describe_ports(container: &Value, out: &mut Description) {
 fn describe_mounts(container: &Value, out: &mut Description) {
     let mut mounts: Vec<&Value> =
         container["volumeMounts"].as_array().into_iter().flatten().collect();
-    mounts.sort_by_key(|mount| scalar(&mount["mountPath"]));
+    mounts.sort_by_key(|mount| format_scalar(&mount["mountPath"]));
     let lines: Vec<String> = mounts
         .into_iter()
         .map(|mount| {
@@ -157,37 +157,37 @@ fn describe_mounts(container: &Value, out: &mut Description) {
                 mount["subPath"].as_str().map(|p| format!(",path=\"{p}\"")).unwrap_or_default();
             format!(
                 "{} from {} ({mode}{path})",
-                scalar(&mount["mountPath"]),
-                scalar(&mount["name"])
+                format_scalar(&mount["mountPath"]),
+                format_scalar(&mount["name"])
             )
         })
         .collect();
-    out.section("Mounts", lines);
+    out.write_section("Mounts", lines);
 }
 
 fn describe_state(title: &str, state: &Value, out: &mut Description) {
     if state["running"].is_object() {
-        out.line(0, title, "Running");
-        out.line(1, "Started", format_time(&state["running"]["startedAt"]));
+        out.write_field(0, title, "Running");
+        out.write_field(1, "Started", format_time(&state["running"]["startedAt"]));
     } else if state["terminated"].is_object() {
         let terminated = &state["terminated"];
-        out.line(0, title, "Terminated");
-        if !scalar(&terminated["reason"]).is_empty() {
-            out.line(1, "Reason", scalar(&terminated["reason"]));
+        out.write_field(0, title, "Terminated");
+        if !format_scalar(&terminated["reason"]).is_empty() {
+            out.write_field(1, "Reason", format_scalar(&terminated["reason"]));
         }
-        if !scalar(&terminated["message"]).is_empty() {
-            out.line(1, "Message", scalar(&terminated["message"]).trim_end().replace('\n', " "));
+        if !format_scalar(&terminated["message"]).is_empty() {
+            out.write_field(1, "Message", format_scalar(&terminated["message"]).trim_end().replace('\n', " "));
         }
-        out.line(1, "Exit Code", terminated["exitCode"].as_i64().unwrap_or(0).to_string());
+        out.write_field(1, "Exit Code", terminated["exitCode"].as_i64().unwrap_or(0).to_string());
         if let Some(signal) = terminated["signal"].as_i64().filter(|s| *s > 0) {
-            out.line(1, "Signal", signal.to_string());
+            out.write_field(1, "Signal", signal.to_string());
         }
-        out.line(1, "Started", format_time(&terminated["startedAt"]));
-        out.line(1, "Finished", format_time(&terminated["finishedAt"]));
+        out.write_field(1, "Started", format_time(&terminated["startedAt"]));
+        out.write_field(1, "Finished", format_time(&terminated["finishedAt"]));
     } else {
-        out.line(0, title, "Waiting");
-        if !scalar(&state["waiting"]["reason"]).is_empty() {
-            out.line(1, "Reason", scalar(&state["waiting"]["reason"]));
+        out.write_field(0, title, "Waiting");
+        if !format_scalar(&state["waiting"]["reason"]).is_empty() {
+            out.write_field(1, "Reason", format_scalar(&state["waiting"]["reason"]));
         }
     }
 }
@@ -199,9 +199,9 @@ pub fn format_tolerations(list: &Value) -> Vec<String> {
         .into_iter()
         .flatten()
         .map(|toleration| {
-            let mut line = scalar(&toleration["key"]);
+            let mut line = format_scalar(&toleration["key"]);
             for (separator, field) in [("=", "value"), (":", "effect")] {
-                let text = scalar(&toleration[field]);
+                let text = format_scalar(&toleration[field]);
                 if !text.is_empty() {
                     line = format!("{line}{separator}{text}");
                 }

@@ -64,7 +64,7 @@ fn describes_pi_job() {
         "count": 1,
     });
     let now: jiff::Timestamp = "2019-12-02T15:34:30Z".parse().expect("valid timestamp");
-    events::print(&[event], now, &mut out);
+    events::describe_events(&[event], now, &mut out);
     let expected = r#"Name:             pi
 Namespace:        default
 Selector:         controller-uid=c9948307-e56d-4b5d-8302-ae2d7b7da67c
@@ -236,7 +236,7 @@ fn describes_cron_jobs_and_pods() {
 #[test]
 fn prints_multiline_annotations_below_key() {
     let mut out = Description::default();
-    out.annotations(
+    out.write_annotations(
         0,
         &json!({
             "a": "v\n",
@@ -245,7 +245,7 @@ fn prints_multiline_annotations_below_key() {
             "d": "",
         }),
     );
-    out.line(0, "Status", "Pending");
+    out.write_field(0, "Status", "Pending");
     let expected = format!(
         "Annotations:  a: v
               b:

@@ -11,9 +11,9 @@ pub struct Description(String);
 
 impl Description {
     /// Writes `Name:<tab>value`, indented by two spaces per level of `depth`.
-    pub fn line(&mut self, depth: usize, name: &str, value: impl AsRef<str>) {
+    pub fn write_field(&mut self, depth: usize, name: &str, value: impl AsRef<str>) {
         let value = value.as_ref();
-        self.raw(
+        self.write_line(
             depth,
             &if value.is_empty() && !name.is_empty() {
                 format!("{name}:")
@@ -24,25 +24,25 @@ impl Description {
     }
 
     /// Writes an indented line verbatim.
-    pub fn raw(&mut self, depth: usize, text: &str) {
+    pub fn write_line(&mut self, depth: usize, text: &str) {
         self.0.push_str(&"  ".repeat(depth));
         self.0.push_str(text);
         self.0.push('\n');
     }
 
     /// Writes a map as one `key=value` per line.
-    pub fn map(&mut self, depth: usize, name: &str, map: &Value) {
-        self.entries(
+    pub fn write_map(&mut self, depth: usize, name: &str, map: &Value) {
+        self.write_list(
             depth,
             name,
-            pairs(map).into_iter().map(|(k, v)| format!("{k}={v}")).collect(),
+            to_sorted_pairs(map).into_iter().map(|(k, v)| format!("{k}={v}")).collect(),
         );
     }
 
     /// Writes annotations as `key: value`. Long or multi-line values go below their key, with each
     /// line truncated.
-    pub fn annotations(&mut self, depth: usize, map: &Value) {
-        let entries = pairs(map).into_iter().map(|(key, value)| {
+    pub fn write_annotations(&mut self, depth: usize, map: &Value) {
+        let entries = to_sorted_pairs(map).into_iter().map(|(key, value)| {
             let value = value.trim_end();
             if value.chars().count() + key.len() <= MAX_ANNOTATION_LENGTH && !value.contains('\n') {
                 return format!("{key}: {value}");
@@ -53,31 +53,31 @@ impl Description {
                 .collect();
             format!("{key}:{body}")
         });
-        self.entries(depth, "Annotations", entries.collect());
+        self.write_list(depth, "Annotations", entries.collect());
     }
 
     /// Writes a name and one value per line, or `<none>` if there are no values.
-    pub fn entries(&mut self, depth: usize, name: &str, values: Vec<String>) {
+    pub fn write_list(&mut self, depth: usize, name: &str, values: Vec<String>) {
         if values.is_empty() {
-            return self.line(depth, name, "<none>");
+            return self.write_field(depth, name, "<none>");
         }
         for (index, value) in values.iter().enumerate() {
             if index == 0 {
-                self.line(depth, name, value);
+                self.write_field(depth, name, value);
             } else {
-                self.raw(depth, &format!("\t{value}"));
+                self.write_line(depth, &format!("\t{value}"));
             }
         }
     }
 
     /// Writes a title with indented lines below it, or `<none>` if there are no lines.
-    pub fn section(&mut self, title: &str, lines: Vec<String>) {
+    pub fn write_section(&mut self, title: &str, lines: Vec<String>) {
         if lines.is_empty() {
-            return self.line(0, title, "<none>");
+            return self.write_field(0, title, "<none>");
         }
-        self.raw(0, &format!("{title}:"));
+        self.write_line(0, &format!("{title}:"));
         for line in lines {
-            self.raw(1, &line);
+            self.write_line(1, &line);
         }
     }
 
@@ -93,7 +93,7 @@ fn truncate(line: &str) -> String {
 }
 
 /// Returns the entries of a JSON object, sorted by key.
-pub fn pairs(map: &Value) -> Vec<(String, String)> {
+pub fn to_sorted_pairs(map: &Value) -> Vec<(String, String)> {
     let mut pairs: Vec<(String, String)> = map
         .as_object()
         .into_iter()
@@ -107,7 +107,7 @@ pub fn pairs(map: &Value) -> Vec<(String, String)> {
 }
 
 /// Formats a scalar without quotes. Null becomes an empty string.
-pub fn scalar(value: &Value) -> String {
+pub fn format_scalar(value: &Value) -> String {
     match value {
         Value::Null => String::new(),
         Value::String(text) => text.clone(),
@@ -118,7 +118,7 @@ pub fn scalar(value: &Value) -> String {
 /// Converts RFC 3339 to RFC 1123 with a numeric zone (`Mon, 02 Dec 2019 15:20:11 +0000`). Invalid
 /// input is returned unchanged.
 pub fn format_time(value: &Value) -> String {
-    let text = scalar(value);
+    let text = format_scalar(value);
     match text.parse::<jiff::Timestamp>() {
         Ok(time) => time.strftime("%a, %d %b %Y %H:%M:%S +0000").to_string(),
         Err(_) => text,
@@ -132,8 +132,8 @@ pub fn format_elapsed(from: &Value, to: &Value) -> Option<String> {
 }
 
 /// Returns the controlling owner as `Kind/name`.
-pub fn controlled_by(object: &Value) -> Option<String> {
+pub fn format_controller(object: &Value) -> Option<String> {
     let owners = object["metadata"]["ownerReferences"].as_array()?;
     let owner = owners.iter().find(|owner| owner["controller"] == true)?;
-    Some(format!("{}/{}", scalar(&owner["kind"]), scalar(&owner["name"])))
+    Some(format!("{}/{}", format_scalar(&owner["kind"]), format_scalar(&owner["name"])))
 }

@@ -4,18 +4,18 @@ use serde_json::Value;
 
 use super::{
     template::name_indent,
-    text::{Description, pairs, scalar},
+    text::{Description, to_sorted_pairs, format_scalar},
 };
 
 /// Writes each entry of `spec.volumes` with its source.
 pub fn describe_volumes(depth: usize, volumes: &Value, out: &mut Description) {
     let volumes: Vec<&Value> = volumes.as_array().into_iter().flatten().collect();
     if volumes.is_empty() {
-        return out.line(depth, "Volumes", "<none>");
+        return out.write_field(depth, "Volumes", "<none>");
     }
-    out.raw(depth, "Volumes:");
+    out.write_line(depth, "Volumes:");
     for volume in volumes {
-        out.raw(0, &format!("{}{}:", name_indent(depth), scalar(&volume["name"])));
+        out.write_line(0, &format!("{}{}:", name_indent(depth), format_scalar(&volume["name"])));
         for (kind, source) in
             volume.as_object().into_iter().flatten().filter(|(key, _)| *key != "name")
         {
@@ -25,91 +25,91 @@ pub fn describe_volumes(depth: usize, volumes: &Value, out: &mut Description) {
 }
 
 fn describe_source(kind: &str, source: &Value, out: &mut Description) {
-    let mut field = |name: &str, value: String| out.line(2, name, value);
+    let mut write_field = |name: &str, value: String| out.write_field(2, name, value);
     let optional = |source: &Value| (source["optional"] == true).to_string();
     match kind {
         "emptyDir" => {
-            field("Type", "EmptyDir (a temporary directory that shares a pod's lifetime)".into());
-            field("Medium", scalar(&source["medium"]));
-            field(
+            write_field("Type", "EmptyDir (a temporary directory that shares a pod's lifetime)".into());
+            write_field("Medium", format_scalar(&source["medium"]));
+            write_field(
                 "SizeLimit",
                 if source["sizeLimit"].is_null() {
                     "<unset>".into()
                 } else {
-                    scalar(&source["sizeLimit"])
+                    format_scalar(&source["sizeLimit"])
                 },
             );
         }
         "hostPath" => {
-            field("Type", "HostPath (bare host directory volume)".into());
-            field("Path", scalar(&source["path"]));
-            field("HostPathType", scalar(&source["type"]));
+            write_field("Type", "HostPath (bare host directory volume)".into());
+            write_field("Path", format_scalar(&source["path"]));
+            write_field("HostPathType", format_scalar(&source["type"]));
         }
         "configMap" => {
-            field("Type", "ConfigMap (a volume populated by a ConfigMap)".into());
-            field("Name", scalar(&source["name"]));
-            field("Optional", optional(source));
+            write_field("Type", "ConfigMap (a volume populated by a ConfigMap)".into());
+            write_field("Name", format_scalar(&source["name"]));
+            write_field("Optional", optional(source));
         }
         "secret" => {
-            field("Type", "Secret (a volume populated by a Secret)".into());
-            field("SecretName", scalar(&source["secretName"]));
-            field("Optional", optional(source));
+            write_field("Type", "Secret (a volume populated by a Secret)".into());
+            write_field("SecretName", format_scalar(&source["secretName"]));
+            write_field("Optional", optional(source));
         }
         "persistentVolumeClaim" => {
-            field(
+            write_field(
                 "Type",
                 "PersistentVolumeClaim (a reference to a PersistentVolumeClaim in the \
                  same namespace)"
                     .into(),
             );
-            field("ClaimName", scalar(&source["claimName"]));
-            field("ReadOnly", (source["readOnly"] == true).to_string());
+            write_field("ClaimName", format_scalar(&source["claimName"]));
+            write_field("ReadOnly", (source["readOnly"] == true).to_string());
         }
         "ephemeral" => {
-            field(
+            write_field(
                 "Type",
                 "EphemeralVolume (an inline specification for a volume that gets \
                  created and deleted with the pod)"
                     .into(),
             );
-            field(
+            write_field(
                 "StorageClass",
-                scalar(&source["volumeClaimTemplate"]["spec"]["storageClassName"]),
+                format_scalar(&source["volumeClaimTemplate"]["spec"]["storageClassName"]),
             );
         }
         "downwardAPI" => {
-            field("Type", "DownwardAPI (a volume populated by information about the pod)".into());
-            out.raw(2, "Items:");
+            write_field("Type", "DownwardAPI (a volume populated by information about the pod)".into());
+            out.write_line(2, "Items:");
             for item in source["items"].as_array().into_iter().flatten() {
                 let from = [&item["fieldRef"]["fieldPath"], &item["resourceFieldRef"]["resource"]]
-                    .map(scalar)
+                    .map(format_scalar)
                     .concat();
-                out.raw(3, &format!("{from} -> {}", scalar(&item["path"])));
+                out.write_line(3, &format!("{from} -> {}", format_scalar(&item["path"])));
             }
         }
         "projected" => {
-            field(
+            write_field(
                 "Type",
                 "Projected (a volume that contains injected data from multiple sources)".into(),
             );
             for source in source["sources"].as_array().into_iter().flatten() {
                 if let Some(secret) = source.get("secret") {
-                    field("SecretName", scalar(&secret["name"]));
-                    field("Optional", optional(secret));
+                    write_field("SecretName", format_scalar(&secret["name"]));
+                    write_field("Optional", optional(secret));
                 } else if let Some(config_map) = source.get("configMap") {
-                    field("ConfigMapName", scalar(&config_map["name"]));
-                    field("Optional", optional(config_map));
+                    write_field("ConfigMapName", format_scalar(&config_map["name"]));
+                    write_field("Optional", optional(config_map));
                 } else if source.get("downwardAPI").is_some() {
-                    field("DownwardAPI", "true".into());
+                    write_field("DownwardAPI", "true".into());
                 } else if let Some(token) = source.get("serviceAccountToken") {
-                    field("TokenExpirationSeconds", scalar(&token["expirationSeconds"]));
+                    write_field("TokenExpirationSeconds", format_scalar(&token["expirationSeconds"]));
                 }
             }
         }
         _ => {
-            field("Type", kind.into());
-            for (name, value) in pairs(source) {
-                field(&name, value);
+            write_field("Type", kind.into());
+            for (name, value) in to_sorted_pairs(source) {
+                write_field(&name, value);
             }
         }
     }

@@ -16,14 +16,14 @@ use serde_json::Value;
 
 use super::{
     COMPLETE, FAILED,
-    logs::{LogItem, Logs},
-    outcome::{Outcome, containers, is_parallel, outcome, startup_problems, summary},
+    logs::{LogItem, LogReaders},
+    outcome::{JobOutcome, summarize_containers, is_parallel, determine_outcome, find_startup_problems, format_summary},
     progress::Progress,
     submit::CreatedJob,
 };
 use crate::{
     Context,
-    client::Server,
+    client::ApiClient,
     error::Failure,
     limits::{LOG_BATCH_LINES, LOG_DRAIN_TIMEOUT, MAX_LOG_LINE_BYTES},
     watcher::{Change, follow, list},
@@ -35,7 +35,7 @@ const IMAGE_HINT: &str = "waiting for an image: check its name and registry, or 
 const SUSPENDED_HINT: &str =
     "is suspended: waiting until spec.suspend is false; resume the Job, or press Ctrl-C to cancel";
 
-enum Update {
+enum WatchUpdate {
     Job(Change),
     Pod(Change),
     /// An Event about a failed Pod creation.
@@ -44,7 +44,7 @@ enum Update {
     Warning(Change),
 }
 
-type ChangeStream = Pin<Box<dyn Stream<Item = (usize, Result<Update, Failure>)> + Send>>;
+type ChangeStream = Pin<Box<dyn Stream<Item = (usize, Result<WatchUpdate, Failure>)> + Send>>;
 type Changes = SelectAll<ChangeStream>;
 
 struct FollowedJob {
@@ -52,13 +52,13 @@ struct FollowedJob {
     job: Value,
     /// The last status line printed for this Job.
     last_status_line: String,
-    outcome: Option<Outcome>,
+    outcome: Option<JobOutcome>,
 }
 
 /// A failed container attempt, kept for the final report.
 #[derive(Debug, Clone)]
-struct FailedRun {
-    job: usize,
+struct FailedAttempt {
+    job_index: usize,
     pod: String,
     container: String,
     exit_code: i64,
@@ -67,51 +67,53 @@ struct FailedRun {
 }
 
 /// Tracks the Jobs of a run, their Pods and their logs.
-pub struct Follower {
-    server: Server,
+pub struct JobFollower {
+    client: ApiClient,
     jobs: Vec<FollowedJob>,
     changes: Changes,
-    logs: Logs,
-    pods: BTreeSet<String>,
-    prefix: bool,
+    logs: LogReaders,
+    pod_uids: BTreeSet<String>,
+    prefix_lines: bool,
     /// The Pod and container whose last printed line is incomplete.
     partial_line_owner: Option<(String, String)>,
+    /// The notices that were already printed, as pairs of object UID and deduplication key.
     reported: BTreeSet<(String, String)>,
-    failed: BTreeMap<(String, String), FailedRun>,
+    /// The last failed attempt, by Pod UID and container name.
+    failed: BTreeMap<(String, String), FailedAttempt>,
     latest_failed: Option<(String, String)>,
     started: tokio::time::Instant,
 }
 
-impl Follower {
+impl JobFollower {
     /// Sets up watches for `jobs`, their Pods and related Events.
     pub fn new(context: &Context, jobs: &[CreatedJob]) -> Self {
         let mut streams: Vec<ChangeStream> = Vec::new();
         let mut warnings = BTreeSet::new();
         for (index, job) in jobs.iter().enumerate() {
             streams.push(Box::pin(
-                follow(&context.server, &job.object.watch_path())
-                    .map(move |change| (index, change.map(Update::Job))),
+                follow(&context.client, &job.object.watch_path())
+                    .map(move |change| (index, change.map(WatchUpdate::Job))),
             ));
             streams.push(Box::pin(
-                follow(&context.server, &job.pods_path)
-                    .map(move |change| (index, change.map(Update::Pod))),
+                follow(&context.client, &job.pods_path)
+                    .map(move |change| (index, change.map(WatchUpdate::Pod))),
             ));
             // Events are optional, because the user may not be allowed to read them.
             let events =
-                |path| follow(&context.server, path).filter_map(|change| ready(change.ok()));
+                |path| follow(&context.client, path).filter_map(|change| ready(change.ok()));
             streams.push(Box::pin(
                 events(&job.failed_create_events_path)
-                    .map(move |change| (index, Ok(Update::FailedCreate(change)))),
+                    .map(move |change| (index, Ok(WatchUpdate::FailedCreate(change)))),
             ));
             if warnings.insert(&job.pod_warnings_path) {
                 streams.push(Box::pin(
                     events(&job.pod_warnings_path)
-                        .map(move |change| (index, Ok(Update::Warning(change)))),
+                        .map(move |change| (index, Ok(WatchUpdate::Warning(change)))),
                 ));
             }
         }
         Self {
-            prefix: jobs.len() > 1 || jobs.iter().any(|job| is_parallel(&job.job)),
+            prefix_lines: jobs.len() > 1 || jobs.iter().any(|job| is_parallel(&job.job)),
             jobs: jobs
                 .iter()
                 .map(|created| FollowedJob {
@@ -122,14 +124,14 @@ impl Follower {
                 })
                 .collect(),
             changes: select_all(streams),
-            logs: Logs::new(&context.server),
-            pods: BTreeSet::new(),
+            logs: LogReaders::new(&context.client),
+            pod_uids: BTreeSet::new(),
             partial_line_owner: None,
             reported: BTreeSet::new(),
             failed: BTreeMap::new(),
             latest_failed: None,
             started: tokio::time::Instant::now(),
-            server: context.server.clone(),
+            client: context.client.clone(),
         }
     }
 
@@ -138,7 +140,7 @@ impl Follower {
     /// # Errors
     ///
     /// Fails if a watch fails or stdout cannot be written.
-    pub async fn until_finished(&mut self, progress: &mut Progress) -> Result<(), Failure> {
+    pub async fn follow_until_finished(&mut self, progress: &mut Progress) -> Result<(), Failure> {
         let mut lines = 0;
         while self.jobs.iter().any(|job| job.outcome.is_none()) {
             progress.wait_for_capacity().await?;
@@ -167,7 +169,7 @@ impl Follower {
 
     fn handle_change(
         &mut self,
-        change: Option<(usize, Result<Update, Failure>)>,
+        change: Option<(usize, Result<WatchUpdate, Failure>)>,
         progress: &mut Progress,
     ) -> Result<(), Failure> {
         match change {
@@ -184,10 +186,10 @@ impl Follower {
         match item {
             LogItem::Line { pod, container, text } => {
                 let prefix =
-                    if self.prefix { format!("[{pod}/{container}] ") } else { String::new() };
+                    if self.prefix_lines { format!("[{pod}/{container}] ") } else { String::new() };
                 // Do not split long lines in piped output, which may be parsed as a document.
                 let is_partial = text.len() == MAX_LOG_LINE_BYTES
-                    && !self.prefix
+                    && !self.prefix_lines
                     && !progress.stdout_is_terminal();
                 let end: &[u8] = if is_partial { b"" } else { b"\n" };
                 let source = (pod, container);
@@ -198,9 +200,9 @@ impl Follower {
                         b""
                     };
                 self.partial_line_owner = is_partial.then_some(source);
-                progress.output([line_break, prefix.as_bytes(), &text, end].concat());
+                progress.write_output([line_break, prefix.as_bytes(), &text, end].concat());
             }
-            LogItem::Incomplete(message) => progress.note(&message),
+            LogItem::Incomplete(message) => progress.print_note(&message),
             LogItem::Ended => {}
         }
     }
@@ -222,9 +224,9 @@ impl Follower {
         self.logs.is_idle()
     }
 
-    fn apply_update(&mut self, index: usize, update: Update, progress: &mut Progress) {
+    fn apply_update(&mut self, index: usize, update: WatchUpdate, progress: &mut Progress) {
         match update {
-            Update::Job(change) => {
+            WatchUpdate::Job(change) => {
                 let is_same_job =
                     |job: &Value| job["metadata"]["uid"] == *self.jobs[index].created.uid;
                 let (current, is_deleted) = match change {
@@ -238,51 +240,51 @@ impl Follower {
                 };
                 let job = &mut self.jobs[index];
                 if let Some(current) = current {
-                    job.outcome = outcome(&current);
+                    job.outcome = determine_outcome(&current);
                     job.job = current;
                 } else if is_deleted && job.outcome.is_none() {
-                    job.outcome = Some(Outcome::Deleted);
+                    job.outcome = Some(JobOutcome::Deleted);
                 }
-                self.show_state(index, progress);
+                self.print_status(index, progress);
             }
-            Update::FailedCreate(Change::Listed(events)) => {
+            WatchUpdate::FailedCreate(Change::Listed(events)) => {
                 events.iter().for_each(|event| self.report_failed_create(index, event, progress))
             }
-            Update::FailedCreate(Change::Changed(event)) => {
+            WatchUpdate::FailedCreate(Change::Changed(event)) => {
                 self.report_failed_create(index, &event, progress)
             }
-            Update::Warning(Change::Listed(events)) => {
+            WatchUpdate::Warning(Change::Listed(events)) => {
                 events.iter().for_each(|event| self.report_warning(event, progress))
             }
-            Update::Warning(Change::Changed(event)) => self.report_warning(&event, progress),
-            Update::FailedCreate(Change::Deleted(_)) | Update::Warning(Change::Deleted(_)) => {}
-            Update::Pod(Change::Listed(pods)) => {
+            WatchUpdate::Warning(Change::Changed(event)) => self.report_warning(&event, progress),
+            WatchUpdate::FailedCreate(Change::Deleted(_)) | WatchUpdate::Warning(Change::Deleted(_)) => {}
+            WatchUpdate::Pod(Change::Listed(pods)) => {
                 pods.iter().for_each(|pod| self.observe_pod(index, pod, progress))
             }
-            Update::Pod(Change::Changed(pod) | Change::Deleted(pod)) => {
+            WatchUpdate::Pod(Change::Changed(pod) | Change::Deleted(pod)) => {
                 self.observe_pod(index, &pod, progress)
             }
         }
     }
 
     /// Prints the Job's status line if it changed.
-    fn show_state(&mut self, index: usize, progress: &mut Progress) {
+    fn print_status(&mut self, index: usize, progress: &mut Progress) {
         let job = &mut self.jobs[index];
-        let state = format!("{}: {}", job.created.object.qualified_name(), summary(&job.job));
-        if job.last_status_line != state {
-            job.last_status_line.clone_from(&state);
-            progress.set_status(state);
+        let status_line = format!("{}: {}", job.created.object.qualified_name(), format_summary(&job.job));
+        if job.last_status_line != status_line {
+            job.last_status_line.clone_from(&status_line);
+            progress.set_status(status_line);
         }
         let is_suspended = job.outcome.is_none() && job.job["spec"]["suspend"] == true;
         if is_suspended && self.reported.insert((job.created.uid.clone(), "suspended".to_owned())) {
-            progress.note(&format!("{} {SUSPENDED_HINT}", job.created.object.qualified_name()));
+            progress.print_note(&format!("{} {SUSPENDED_HINT}", job.created.object.qualified_name()));
         }
     }
 
     fn report_failed_create(&mut self, index: usize, event: &Value, progress: &Progress) {
         let (job, message) = (&self.jobs[index], event["message"].as_str().unwrap_or_default());
         if self.reported.insert((job.created.uid.clone(), message.to_owned())) {
-            progress.note(&format!(
+            progress.print_note(&format!(
                 "{} cannot create a Pod yet: {message}",
                 job.created.object.qualified_name()
             ));
@@ -298,10 +300,10 @@ impl Follower {
                 .map(|text| text.as_str().unwrap_or_default());
         let blocks_startup = matches!(reason, "FailedMount" | "FailedCreatePodSandBox");
         if blocks_startup
-            && self.pods.contains(uid)
+            && self.pod_uids.contains(uid)
             && self.reported.insert((uid.to_owned(), reason.to_owned()))
         {
-            progress.note(&format!("pod/{name} cannot start yet: {message}"));
+            progress.print_note(&format!("pod/{name} cannot start yet: {message}"));
         }
     }
 
@@ -311,33 +313,33 @@ impl Follower {
         }
         let text = |field: &str| pod["metadata"][field].as_str().unwrap_or_default().to_string();
         let (uid, name) = (text("uid"), text("name"));
-        self.pods.insert(uid.clone());
+        self.pod_uids.insert(uid.clone());
         // Prefix lines so that a retry can be distinguished from the previous Pod.
-        self.prefix |= self.pods.len() > 1;
+        self.prefix_lines |= self.pod_uids.len() > 1;
         self.logs.observe(pod);
-        for (kind, message) in startup_problems(pod) {
+        for (kind, message) in find_startup_problems(pod) {
             let is_image = kind.ends_with("/image");
             if self.reported.insert((uid.clone(), kind)) {
-                progress.note(&message);
+                progress.print_note(&message);
             }
             // Print the hint once per Job, not once per Pod.
             if is_image
                 && self.reported.insert((self.jobs[index].created.uid.clone(), "image".to_owned()))
             {
-                progress.note(IMAGE_HINT);
+                progress.print_note(IMAGE_HINT);
             }
         }
-        for container in containers(pod) {
+        for container in summarize_containers(pod) {
             if let Some((exit_code, reason)) = container.failed {
                 let key = (uid.clone(), container.name.clone());
-                let run = FailedRun {
-                    job: index,
+                let attempt = FailedAttempt {
+                    job_index: index,
                     pod: name.clone(),
                     container: container.name,
                     exit_code,
                     reason,
                 };
-                if self.failed.insert(key.clone(), run).is_none() {
+                if self.failed.insert(key.clone(), attempt).is_none() {
                     self.latest_failed = Some(key);
                 }
             }
@@ -352,13 +354,13 @@ impl Follower {
     pub async fn drain(&mut self, progress: &mut Progress) -> Result<(), Failure> {
         for index in 0..self.jobs.len() {
             // Best effort: the Pods may already be deleted.
-            if let Ok((pods, _)) = list(&self.server, &self.jobs[index].created.pods_path).await {
+            if let Ok((pods, _)) = list(&self.client, &self.jobs[index].created.pods_path).await {
                 pods.iter().for_each(|pod| self.observe_pod(index, pod, progress));
             }
         }
         // Use an idle timeout, so that slow readers still get all output. For a deleted Job use a
         // fixed deadline, because orphaned Pods may keep running.
-        let deleted = self.jobs.iter().any(|job| matches!(job.outcome, Some(Outcome::Deleted)));
+        let deleted = self.jobs.iter().any(|job| matches!(job.outcome, Some(JobOutcome::Deleted)));
         let start = tokio::time::Instant::now();
         while !self.logs.is_idle() {
             progress.wait_for_capacity().await?;
@@ -366,7 +368,7 @@ impl Follower {
             match tokio::time::timeout_at(since + LOG_DRAIN_TIMEOUT, self.logs.next()).await {
                 Ok(item) => self.print_item(item, progress),
                 Err(_) => {
-                    progress.note(&format!(
+                    progress.print_note(&format!(
                         "timed out after {}s waiting for the remaining logs; \
                          the output may be incomplete",
                         LOG_DRAIN_TIMEOUT.as_secs()
@@ -385,23 +387,23 @@ impl Follower {
         for (index, job) in self.jobs.iter().enumerate() {
             let title = job.created.object.qualified_name();
             match &job.outcome {
-                Some(Outcome::Complete) => {
+                Some(JobOutcome::Complete) => {
                     let seconds = self.started.elapsed().as_secs();
-                    progress.note(&format!(
+                    progress.print_note(&format!(
                         "{title} complete after {}",
                         piecework_api::duration::format_human(
                             i64::try_from(seconds).unwrap_or(i64::MAX)
                         )
                     ));
                 }
-                Some(Outcome::Failed(reason, message)) => {
+                Some(JobOutcome::Failed(reason, message)) => {
                     code = FAILED;
-                    progress.note(&format!("{title} failed: {reason}: {message}"));
+                    progress.print_note(&format!("{title} failed: {reason}: {message}"));
                     self.report_pod(index, progress);
                 }
-                Some(Outcome::Deleted) | None => {
+                Some(JobOutcome::Deleted) | None => {
                     code = FAILED;
-                    progress.note(&format!("{title} was deleted before it finished"));
+                    progress.print_note(&format!("{title} was deleted before it finished"));
                 }
             }
         }
@@ -413,27 +415,27 @@ impl Follower {
             .latest_failed
             .as_ref()
             .and_then(|key| self.failed.get(key))
-            .filter(|run| run.job == index);
-        let Some(run) = latest.or_else(|| self.failed.values().rfind(|run| run.job == index))
+            .filter(|attempt| attempt.job_index == index);
+        let Some(attempt) = latest.or_else(|| self.failed.values().rfind(|attempt| attempt.job_index == index))
         else {
             return;
         };
         let reason =
-            if run.reason.is_empty() { String::new() } else { format!(" ({})", run.reason) };
-        let lines: Vec<&[u8]> = self.logs.last_lines(&run.pod, &run.container).collect();
+            if attempt.reason.is_empty() { String::new() } else { format!(" ({})", attempt.reason) };
+        let lines: Vec<&[u8]> = self.logs.last_lines(&attempt.pod, &attempt.container).collect();
         let heading = format!(
             "pod/{}, container {}: exit code {}{reason}",
-            run.pod, run.container, run.exit_code
+            attempt.pod, attempt.container, attempt.exit_code
         );
-        if lines.is_empty() && run.reason.contains(": ") {
-            return progress.note(&heading);
+        if lines.is_empty() && attempt.reason.contains(": ") {
+            return progress.print_note(&heading);
         }
         if lines.is_empty() {
-            return progress.note(&format!("{heading}; no log output"));
+            return progress.print_note(&format!("{heading}; no log output"));
         }
-        progress.note(&format!("{heading}; last log lines:"));
+        progress.print_note(&format!("{heading}; last log lines:"));
         for line in lines {
-            progress.note(&format!("  {}", String::from_utf8_lossy(line)));
+            progress.print_note(&format!("  {}", String::from_utf8_lossy(line)));
         }
     }
 }

@@ -16,7 +16,7 @@ use tokio::time::{sleep, timeout};
 
 use super::{
     INTERRUPTED,
-    follow::Follower,
+    follow::JobFollower,
     progress::Progress,
     submit::{CreatedJob, delete},
 };
@@ -34,7 +34,7 @@ use crate::{
 pub async fn stop(
     context: &Context,
     jobs: &[CreatedJob],
-    mut follower: Option<Follower>,
+    mut follower: Option<JobFollower>,
     mut interrupts: Pin<&mut impl Stream<Item = ()>>,
     progress: &mut Progress,
 ) -> u8 {
@@ -60,7 +60,7 @@ pub async fn stop(
         let removal = async {
             tokio::select! {
                 biased;
-                result = remove(context, jobs) => Some(result),
+                result = delete_jobs_and_wait(context, jobs) => Some(result),
                 () = sleep(INTERRUPT_TIMEOUT) => None,
                 () = force_stop => None,
             }
@@ -75,21 +75,21 @@ pub async fn stop(
                 .await
                 .is_err()
         {
-            progress.note("not all logs were printed");
+            progress.print_note("not all logs were printed");
         }
         match removed {
             Some(Ok(())) => {}
-            Some(Err(failure)) => progress.note(&format!("failed to delete the Job: {failure}")),
-            None => progress.note("timed out waiting for the Job and its Pods to be deleted"),
+            Some(Err(failure)) => progress.print_note(&format!("failed to delete the Job: {failure}")),
+            None => progress.print_note("timed out waiting for the Job and its Pods to be deleted"),
         }
     }
     progress.finish();
-    progress.note("interrupted");
+    progress.print_note("interrupted");
     INTERRUPTED
 }
 
 /// Prints the logs that containers write during shutdown.
-async fn keep_printing(follower: Option<&mut Follower>, progress: &mut Progress) -> Infallible {
+async fn keep_printing(follower: Option<&mut JobFollower>, progress: &mut Progress) -> Infallible {
     if let Some(follower) = follower {
         // A closed stdout must not stop the deletion.
         while follower.print_next(progress).await.is_ok() {}
@@ -97,11 +97,11 @@ async fn keep_printing(follower: Option<&mut Follower>, progress: &mut Progress)
     pending().await
 }
 
-async fn print_remaining(follower: &mut Follower, progress: &mut Progress) {
+async fn print_remaining(follower: &mut JobFollower, progress: &mut Progress) {
     while !follower.has_printed_all() && follower.print_next(progress).await.is_ok() {}
 }
 
-async fn remove(context: &Context, jobs: &[CreatedJob]) -> Result<(), Failure> {
+async fn delete_jobs_and_wait(context: &Context, jobs: &[CreatedJob]) -> Result<(), Failure> {
     for job in jobs {
         match delete(context, job).await {
             Ok(()) => {}
@@ -120,7 +120,7 @@ async fn remove(context: &Context, jobs: &[CreatedJob]) -> Result<(), Failure> {
 /// already under way.
 async fn force_delete_pods(context: &Context, jobs: &[CreatedJob]) {
     for job in jobs {
-        let Ok((pods, _)) = list(&context.server, &job.pods_path).await else { continue };
+        let Ok((pods, _)) = list(&context.client, &job.pods_path).await else { continue };
         let force_delete = async |pod: &serde_json::Value| {
             let path = format!(
                 "/api/v1/namespaces/{}/pods/{}",
@@ -128,7 +128,7 @@ async fn force_delete_pods(context: &Context, jobs: &[CreatedJob]) {
                 pod["metadata"]["name"].as_str().unwrap_or_default()
             );
             let _ = context
-                .server
+                .client
                 .delete(
                     &path,
                     &json!({"apiVersion": "v1", "kind": "DeleteOptions", "gracePeriodSeconds": 0}),
@@ -142,7 +142,7 @@ async fn force_delete_pods(context: &Context, jobs: &[CreatedJob]) {
 }
 
 async fn wait_for_pod_deletion(context: &Context, job: &CreatedJob) -> Result<(), Failure> {
-    let mut changes = pin!(follow(&context.server, &job.pods_path));
+    let mut changes = pin!(follow(&context.client, &job.pods_path));
     let mut remaining: BTreeSet<String> = BTreeSet::new();
     while let Some(change) = changes.next().await {
         let uid = |pod: &serde_json::Value| {

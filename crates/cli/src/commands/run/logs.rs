@@ -14,10 +14,10 @@ use tokio::{
     task::JoinSet,
 };
 
-use super::outcome::containers;
+use super::outcome::summarize_containers;
 use crate::{
-    client::{Server, with_query},
-    commands::logs::{Lines, log_path},
+    client::{ApiClient, append_query},
+    commands::logs::{LineReader, build_log_path},
     error::Failure,
     limits::{
         FAILED_POD_LINES, LOG_ATTEMPTS, LOG_QUEUE_LINES, LOG_RETRY_DELAY, MAX_LOG_STREAMS,
@@ -29,6 +29,7 @@ use crate::{
 /// A message from a log reader task.
 #[derive(Debug)]
 pub enum LogItem {
+    /// One log line without its newline, or one chunk of an overlong line.
     Line {
         pod: String,
         container: String,
@@ -36,12 +37,14 @@ pub enum LogItem {
     },
     /// A notice that a log is incomplete.
     Incomplete(String),
+    /// The reader has finished.
     Ended,
 }
 
 /// The log readers of a run.
-pub struct Logs {
-    server: Server,
+pub struct LogReaders {
+    client: ApiClient,
+    /// The Pod UID, container name and attempt number of every log that was opened.
     opened: BTreeSet<(String, String, i64)>,
     readers: JoinSet<()>,
     running: usize,
@@ -53,12 +56,12 @@ pub struct Logs {
     never_failed: BTreeSet<(String, String)>,
 }
 
-impl Logs {
+impl LogReaders {
     /// Creates an empty set of readers.
-    pub fn new(server: &Server) -> Self {
+    pub fn new(client: &ApiClient) -> Self {
         let (sender, receiver) = mpsc::channel(LOG_QUEUE_LINES);
         Self {
-            server: server.clone(),
+            client: client.clone(),
             opened: BTreeSet::new(),
             readers: JoinSet::new(),
             running: 0,
@@ -74,7 +77,7 @@ impl Logs {
     pub fn observe(&mut self, pod: &Value) {
         let text = |field: &str| pod["metadata"][field].as_str().unwrap_or_default().to_string();
         let (uid, name, namespace) = (text("uid"), text("name"), text("namespace"));
-        for container in containers(pod) {
+        for container in summarize_containers(pod) {
             if container.has_previous && container.attempt > 0 {
                 // The previous attempt may have exited before it was observed running.
                 self.spawn_reader(
@@ -120,16 +123,16 @@ impl Logs {
         let options = LogsOptions { follow: !previous, previous, ..LogsOptions::default() };
         // Request a specific attempt, because the first restart is immediate and can race with this
         // request.
-        let path = with_query(
-            &log_path(namespace, pod, container, &options),
+        let path = append_query(
+            &build_log_path(namespace, pod, container, &options),
             &[("attempt", &attempt.to_string()), ("whole", "true")],
         );
-        let (server, sender, permits) =
-            (self.server.clone(), self.sender.clone(), self.permits.clone());
+        let (client, sender, permits) =
+            (self.client.clone(), self.sender.clone(), self.permits.clone());
         let (pod, container) = (pod.to_string(), container.to_string());
         self.readers.spawn(async move {
             let _permit = permits.acquire_owned().await;
-            if let Err(failure) = read(&server, &path, &pod, &container, &sender).await {
+            if let Err(failure) = read(&client, &path, &pod, &container, &sender).await {
                 let _ = sender
                     .send(LogItem::Incomplete(format!(
                         "failed to read the log of pod/{pod}, container {container}: {failure}"
@@ -180,7 +183,7 @@ impl Logs {
 
 /// Reads a log to its end, reconnecting on errors and skipping lines that were already sent.
 async fn read(
-    server: &Server,
+    client: &ApiClient,
     path: &str,
     pod: &str,
     container: &str,
@@ -190,7 +193,7 @@ async fn read(
     let mut attempt = 1;
     loop {
         let sent_before = sent;
-        let failure = match read_once(server, path, pod, container, sender, &mut sent).await {
+        let failure = match read_once(client, path, pod, container, sender, &mut sent).await {
             Ok(()) => return Ok(()),
             Err(failure) => failure,
         };
@@ -210,14 +213,14 @@ async fn read(
 }
 
 async fn read_once(
-    server: &Server,
+    client: &ApiClient,
     path: &str,
     pod: &str,
     container: &str,
     sender: &mpsc::Sender<LogItem>,
     sent: &mut u64,
 ) -> Result<(), Failure> {
-    let mut lines = Lines::open(server, path).await?;
+    let mut lines = LineReader::open(client, path).await?;
     let mut line_number = 0;
     while let Some(text) = lines.next().await? {
         if text == LOG_GAP.as_bytes() {

@@ -30,7 +30,7 @@ pub const INTERRUPTED: u8 = 130;
 
 /// The parameters of a run.
 #[derive(Debug, Clone)]
-pub struct Request {
+pub struct RunRequest {
     /// A manifest's path, or `-` for standard input.
     pub file: String,
     /// The namespace for objects that do not specify one.
@@ -43,7 +43,7 @@ pub struct Request {
 /// Runs the manifest to completion and returns the exit code.
 ///
 /// The first item of `interrupts` stops the run gracefully, and the second forces it.
-pub async fn run(client: kube::Client, request: Request, interrupts: impl Stream<Item = ()>) -> u8 {
+pub async fn run(client: kube::Client, request: RunRequest, interrupts: impl Stream<Item = ()>) -> u8 {
     run_boxed(client, request, Box::pin(interrupts)).await
 }
 
@@ -51,7 +51,7 @@ pub async fn run(client: kube::Client, request: Request, interrupts: impl Stream
 #[inline(never)]
 fn run_boxed(
     client: kube::Client,
-    request: Request,
+    request: RunRequest,
     interrupts: futures::stream::LocalBoxStream<'_, ()>,
 ) -> futures::future::LocalBoxFuture<'_, u8> {
     Box::pin(async move { run_with_context(&Context::new(client), request, interrupts).await })
@@ -60,13 +60,13 @@ fn run_boxed(
 /// Like [`run`], with an explicit context.
 pub(crate) async fn run_with_context(
     context: &Context,
-    request: Request,
+    request: RunRequest,
     interrupts: impl Stream<Item = ()>,
 ) -> u8 {
     // The end of the stream must not count as an interrupt.
     let mut interrupts = pin!(interrupts.chain(stream::pending()));
     let Ok(mut progress) = Progress::start(&context.terminal)
-        .inspect_err(|failure| context.terminal.error(&failure.to_string()))
+        .inspect_err(|failure| context.terminal.write_stderr_line(&failure.to_string()))
     else {
         return FAILED;
     };
@@ -83,7 +83,7 @@ pub(crate) async fn run_with_context(
 
 async fn submit_and_follow(
     context: &Context,
-    request: &Request,
+    request: &RunRequest,
     mut interrupts: Pin<&mut impl Stream<Item = ()>>,
     progress: &mut Progress,
 ) -> u8 {
@@ -94,15 +94,15 @@ async fn submit_and_follow(
         Some(Ok(())) => {}
         Some(Err(error)) => {
             submit::roll_back(context, &jobs).await;
-            progress.note(&error.message);
+            progress.print_note(&error.message);
             return error.exit_code;
         }
     }
-    let mut follower = follow::Follower::new(context, &jobs);
+    let mut follower = follow::JobFollower::new(context, &jobs);
     let followed = tokio::select! {
         biased;
         _ = interrupts.next() => None,
-        result = follower.until_finished(progress) => Some(result),
+        result = follower.follow_until_finished(progress) => Some(result),
     };
     match followed {
         None => interrupt::stop(context, &jobs, Some(follower), interrupts, progress).await,
@@ -116,7 +116,7 @@ async fn submit_and_follow(
             match drained {
                 None => {
                     follower.report(progress);
-                    progress.note("interrupted before all logs were printed");
+                    progress.print_note("interrupted before all logs were printed");
                     INTERRUPTED
                 }
                 Some(Err(failure)) if !matches!(failure, Failure::ClosedPipe) => {
@@ -139,6 +139,6 @@ async fn submit_and_follow(
 
 fn report_failure(progress: &Progress, failure: &Failure) -> u8 {
     progress.finish();
-    progress.note(&failure.to_string());
+    progress.print_note(&failure.to_string());
     FAILED
 }

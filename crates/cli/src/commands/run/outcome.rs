@@ -4,7 +4,7 @@ use serde_json::Value;
 
 /// The final result of a Job.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Outcome {
+pub enum JobOutcome {
     Complete,
     /// The reason and message of the `Failed` condition.
     Failed(String, String),
@@ -13,13 +13,13 @@ pub enum Outcome {
 }
 
 /// Returns the Job's outcome, or `None` if it has not finished.
-pub fn outcome(job: &Value) -> Option<Outcome> {
+pub fn determine_outcome(job: &Value) -> Option<JobOutcome> {
     let text = |value: &Value| value.as_str().unwrap_or_default().to_string();
     job["status"]["conditions"].as_array()?.iter().filter(|c| c["status"] == "True").find_map(
         |condition| match condition["type"].as_str()? {
-            "Complete" => Some(Outcome::Complete),
+            "Complete" => Some(JobOutcome::Complete),
             "Failed" => {
-                Some(Outcome::Failed(text(&condition["reason"]), text(&condition["message"])))
+                Some(JobOutcome::Failed(text(&condition["reason"]), text(&condition["message"])))
             }
             _ => None,
         },
@@ -27,7 +27,7 @@ pub fn outcome(job: &Value) -> Option<Outcome> {
 }
 
 /// Formats the Job's counters, such as `1 active, 0/1 succeeded, 0 failed`.
-pub fn summary(job: &Value) -> String {
+pub fn format_summary(job: &Value) -> String {
     let status = |field: &str| job["status"][field].as_i64().unwrap_or(0);
     let succeeded = match job["spec"]["completions"].as_i64() {
         Some(completions) => format!("{}/{completions} succeeded", status("succeeded")),
@@ -45,7 +45,7 @@ pub fn is_parallel(job: &Value) -> bool {
 
 /// A summary of one container status.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct ContainerView {
+pub struct ContainerSummary {
     pub name: String,
     /// The zero-based attempt number.
     pub attempt: i64,
@@ -62,7 +62,7 @@ pub struct ContainerView {
 }
 
 /// Summarizes the Pod's container statuses, init containers first.
-pub fn containers(pod: &Value) -> Vec<ContainerView> {
+pub fn summarize_containers(pod: &Value) -> Vec<ContainerSummary> {
     let text = |value: &Value| value.as_str().unwrap_or_default().to_string();
     let lists = ["initContainerStatuses", "containerStatuses"]
         .into_iter()
@@ -89,7 +89,7 @@ pub fn containers(pod: &Value) -> Vec<ContainerView> {
             let between_runs = waiting.is_object()
                 && last.is_object()
                 && last["containerID"] == status["containerID"];
-            ContainerView {
+            ContainerSummary {
                 name: text(&status["name"]),
                 attempt: attempt + i64::from(between_runs),
                 started: state["running"].is_object() || state["terminated"].is_object(),
@@ -120,10 +120,10 @@ const BLOCKING_REASONS: [&str; 9] = [
 ];
 
 /// Returns the problems that keep a Pod from running, as pairs of deduplication key and message.
-pub fn startup_problems(pod: &Value) -> Vec<(String, String)> {
+pub fn find_startup_problems(pod: &Value) -> Vec<(String, String)> {
     let name = pod["metadata"]["name"].as_str().unwrap_or_default();
     let mut problems = Vec::new();
-    for container in containers(pod) {
+    for container in summarize_containers(pod) {
         // Report this immediately: there is no log, and the Job may retry for minutes.
         if let Some((_, cause)) =
             container.failed.as_ref().filter(|(_, cause)| cause.starts_with("StartError"))
@@ -179,15 +179,15 @@ mod tests {
             })
         };
         for (job, expected) in [
-            (with_condition("Complete", "True"), Some(Outcome::Complete)),
-            (with_condition("Failed", "True"), Some(Outcome::Failed("R".into(), "m".into()))),
+            (with_condition("Complete", "True"), Some(JobOutcome::Complete)),
+            (with_condition("Failed", "True"), Some(JobOutcome::Failed("R".into(), "m".into()))),
             (with_condition("Failed", "False"), None),
             // Interim conditions are not terminal.
             (with_condition("FailureTarget", "True"), None),
             (with_condition("SuccessCriteriaMet", "True"), None),
             (json!({}), None),
         ] {
-            assert_eq!(outcome(&job), expected, "{job}");
+            assert_eq!(determine_outcome(&job), expected, "{job}");
         }
     }
 
@@ -203,7 +203,7 @@ mod tests {
                 "suspended, 0 active, 0 succeeded, 1 failed",
             ),
         ] {
-            assert_eq!(summary(&job), expected);
+            assert_eq!(format_summary(&job), expected);
         }
     }
 
@@ -246,13 +246,13 @@ mod tests {
                 None,
             ),
         ] {
-            let view = &containers(&object)[0];
+            let container = &summarize_containers(&object)[0];
             assert_eq!(
-                (view.attempt, view.started, view.has_previous, view.failed.as_ref().map(|f| f.0)),
+                (container.attempt, container.started, container.has_previous, container.failed.as_ref().map(|f| f.0)),
                 (attempt, started, previous, failed),
                 "{name}"
             );
-            assert!(startup_problems(&object).is_empty(), "{name}");
+            assert!(find_startup_problems(&object).is_empty(), "{name}");
         }
     }
 
@@ -266,7 +266,7 @@ mod tests {
             "status": {"containerStatuses": [{"name": "c", "state": terminated}]},
         });
         assert_eq!(
-            startup_problems(&pod)[0].1,
+            find_startup_problems(&pod)[0].1,
             "pod/p: container c did not start: StartError: no such file"
         );
     }
@@ -285,7 +285,7 @@ mod tests {
             })
         };
         let (first, second) =
-            (startup_problems(&pod("ErrImagePull")), startup_problems(&pod("ImagePullBackOff")));
+            (find_startup_problems(&pod("ErrImagePull")), find_startup_problems(&pod("ImagePullBackOff")));
         assert_eq!(first[0].0, second[0].0);
         assert_eq!(first[0].1, "pod/p: container c cannot start yet: ErrImagePull: no");
         let pending = json!({
@@ -299,6 +299,6 @@ mod tests {
                 }],
             },
         });
-        assert_eq!(startup_problems(&pending)[0].1, "pod/p cannot be scheduled yet: 0/1");
+        assert_eq!(find_startup_problems(&pending)[0].1, "pod/p cannot be scheduled yet: 0/1");
     }
 }

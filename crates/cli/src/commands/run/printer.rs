@@ -14,24 +14,24 @@ use crate::{error::Failure, terminal::Terminal};
 const TICK: Duration = Duration::from_millis(120);
 
 /// A unit of output for the printer thread.
-pub enum Message {
+pub enum PrinterMessage {
     /// Bytes for stdout.
     Output(Vec<u8>),
     /// A permanent line on stderr.
     Note(String),
     /// The spinner's message. Printed as a note if there is no spinner.
-    State(String),
+    Status(String),
     /// Clears the spinner.
     Finish,
 }
 
-impl Message {
+impl PrinterMessage {
     /// Returns the memory that the message occupies in the queue.
-    fn bytes(&self) -> usize {
+    fn size_bytes(&self) -> usize {
         let content = match self {
-            Message::Output(bytes) => bytes.len(),
-            Message::Note(text) | Message::State(text) => text.len(),
-            Message::Finish => 0,
+            PrinterMessage::Output(bytes) => bytes.len(),
+            PrinterMessage::Note(text) | PrinterMessage::Status(text) => text.len(),
+            PrinterMessage::Finish => 0,
         };
         size_of::<Self>() + content
     }
@@ -47,7 +47,7 @@ struct Backlog {
 /// A handle to the printer thread. When it is dropped, the thread drains the queue and exits.
 pub struct Printer {
     /// Callers apply backpressure with `drain_to`.
-    queue: mpsc::UnboundedSender<Message>,
+    queue: mpsc::UnboundedSender<PrinterMessage>,
     backlog: watch::Sender<Backlog>,
 }
 
@@ -59,7 +59,7 @@ impl Printer {
     /// Fails if the thread cannot be spawned.
     pub fn start(terminal: Terminal) -> io::Result<Self> {
         let ((queue, messages), backlog) = (mpsc::unbounded_channel(), watch::Sender::default());
-        let writer = Writer {
+        let writer = PrinterThread {
             bar: terminal.interactive.then(new_spinner),
             terminal,
             backlog: backlog.clone(),
@@ -70,10 +70,10 @@ impl Printer {
     }
 
     /// Queues a message without blocking.
-    pub fn send(&self, message: Message) {
+    pub fn send(&self, message: PrinterMessage) {
         // Do not notify: waiters only care about a shrinking backlog.
         self.backlog.send_if_modified(|backlog| {
-            backlog.bytes += message.bytes();
+            backlog.bytes += message.size_bytes();
             false
         });
         // The thread runs until the sender is dropped.
@@ -119,21 +119,21 @@ fn new_spinner() -> ProgressBar {
 }
 
 /// The state of the printer thread.
-struct Writer {
+struct PrinterThread {
     terminal: Terminal,
     bar: Option<ProgressBar>,
     backlog: watch::Sender<Backlog>,
     has_failed: bool,
 }
 
-impl Writer {
-    fn run(mut self, mut queue: mpsc::UnboundedReceiver<Message>) {
+impl PrinterThread {
+    fn run(mut self, mut queue: mpsc::UnboundedReceiver<PrinterMessage>) {
         let mut messages = Vec::new();
         while queue.blocking_recv_many(&mut messages, usize::MAX) > 0 {
-            let bytes: usize = messages.iter().map(Message::bytes).sum();
+            let bytes: usize = messages.iter().map(PrinterMessage::size_bytes).sum();
             // Coalesce consecutive output into one write.
             messages.dedup_by(|next, previous| {
-                let (Message::Output(previous), Message::Output(next)) = (previous, next) else {
+                let (PrinterMessage::Output(previous), PrinterMessage::Output(next)) = (previous, next) else {
                     return false;
                 };
                 previous.append(next);
@@ -144,10 +144,10 @@ impl Writer {
         }
     }
 
-    fn write(&mut self, message: Message) {
+    fn write(&mut self, message: PrinterMessage) {
         match (message, &self.bar) {
-            (Message::Output(_), _) if self.has_failed => {}
-            (Message::Output(bytes), _) => match self.above_bar(|| self.terminal.write(&bytes)) {
+            (PrinterMessage::Output(_), _) if self.has_failed => {}
+            (PrinterMessage::Output(bytes), _) => match self.write_above_spinner(|| self.terminal.write(&bytes)) {
                 // Discard output to a closed terminal. The following SIGHUP stops the run
                 // gracefully, unless the signal is ignored.
                 Ok(()) | Err(Failure::ClosedTerminal) => {}
@@ -156,15 +156,15 @@ impl Writer {
                     self.backlog.send_modify(|backlog| backlog.failure = Some(failure));
                 }
             },
-            (Message::State(text), Some(bar)) => bar.set_message(text),
-            (Message::State(text) | Message::Note(text), _) => {
-                self.above_bar(|| self.terminal.error(&text))
+            (PrinterMessage::Status(text), Some(bar)) => bar.set_message(text),
+            (PrinterMessage::Status(text) | PrinterMessage::Note(text), _) => {
+                self.write_above_spinner(|| self.terminal.write_stderr_line(&text))
             }
-            (Message::Finish, _) => self.bar.take().iter().for_each(ProgressBar::finish_and_clear),
+            (PrinterMessage::Finish, _) => self.bar.take().iter().for_each(ProgressBar::finish_and_clear),
         }
     }
 
-    fn above_bar<T>(&self, write: impl FnOnce() -> T) -> T {
+    fn write_above_spinner<T>(&self, write: impl FnOnce() -> T) -> T {
         match &self.bar {
             Some(bar) => bar.suspend(write),
             None => write(),

@@ -1,6 +1,6 @@
 //! Progress reporting for a run: a spinner on a terminal, plain stderr lines otherwise.
 
-use super::printer::{Message, Printer};
+use super::printer::{PrinterMessage, Printer};
 use crate::{error::Failure, limits::MAX_BUFFERED_OUTPUT_BYTES, terminal::Terminal};
 
 /// Prints progress and logs without blocking. Call [`Self::wait_for_capacity`] before writing bulk
@@ -32,13 +32,13 @@ impl Progress {
     pub fn set_status(&mut self, text: String) {
         if text != self.last_status {
             self.last_status.clone_from(&text);
-            self.printer.send(Message::State(text));
+            self.printer.send(PrinterMessage::Status(text));
         }
     }
 
     /// Prints a permanent line to stderr.
-    pub fn note(&self, text: &str) {
-        self.printer.send(Message::Note(text.to_owned()));
+    pub fn print_note(&self, text: &str) {
+        self.printer.send(PrinterMessage::Note(text.to_owned()));
     }
 
     /// Returns `true` if logs are written to a terminal, above the spinner.
@@ -47,13 +47,13 @@ impl Progress {
     }
 
     /// Writes log output to stdout.
-    pub fn output(&self, bytes: Vec<u8>) {
-        self.printer.send(Message::Output(bytes));
+    pub fn write_output(&self, bytes: Vec<u8>) {
+        self.printer.send(PrinterMessage::Output(bytes));
     }
 
     /// Clears the spinner.
     pub fn finish(&self) {
-        self.printer.send(Message::Finish);
+        self.printer.send(PrinterMessage::Finish);
     }
 
     /// Waits until the queue can take more output.
@@ -111,7 +111,7 @@ mod tests {
             let mut terminal = Terminal::new(FailingWriter(error), io::sink());
             terminal.stdout_is_terminal = stdout_is_terminal;
             let progress = Progress::start(&terminal).expect("printer thread starts");
-            progress.output(b"x\n".into());
+            progress.write_output(b"x\n".into());
             assert_eq!(progress.flush().await.is_ok(), is_ignored, "{stdout_is_terminal} {error}");
         }
     }

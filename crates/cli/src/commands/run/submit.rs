@@ -7,10 +7,10 @@ use std::{collections::BTreeSet, pin::pin};
 use serde_json::{Value, json};
 use tokio::sync::oneshot;
 
-use super::{FAILED, REJECTED, Request, progress::Progress, ttl};
+use super::{FAILED, REJECTED, RunRequest, progress::Progress, ttl};
 use crate::{
     Context,
-    client::with_query,
+    client::append_query,
     commands::{
         apply::{apply_one, remove_resource_version},
         logs::format_selector,
@@ -90,7 +90,7 @@ impl From<Failure> for SubmitError {
 /// Fails if the manifest is unreadable or contains no Job, or if a request fails.
 pub async fn submit(
     context: &Context,
-    request: &Request,
+    request: &RunRequest,
     jobs: &mut Vec<CreatedJob>,
     progress: &Progress,
     interrupt: impl Future,
@@ -105,7 +105,7 @@ pub async fn submit(
     for object in job_manifests {
         let resource = resources.find_for_object(&object)?.clone();
         let mut creating =
-            pin!(create(context, &resource, &pods, object, &request.namespace, jobs, progress));
+            pin!(create_job(context, &resource, &pods, object, &request.namespace, jobs, progress));
         tokio::select! {
             biased;
             created = &mut creating => created?,
@@ -122,7 +122,7 @@ pub async fn submit(
 /// Applies everything except the Jobs, and returns the Job manifests.
 async fn prepare(
     context: &Context,
-    request: &Request,
+    request: &RunRequest,
     progress: &Progress,
 ) -> Result<(Resources, Vec<Value>), SubmitError> {
     let objects = read_manifest(&request.file).await?;
@@ -144,7 +144,7 @@ async fn prepare(
         ))
         .into());
     }
-    let resources = Resources::discover(&context.server).await?;
+    let resources = Resources::discover(&context.client).await?;
     if request.is_ephemeral_server {
         create_namespaces(context, request, &objects).await?;
     }
@@ -155,7 +155,7 @@ async fn prepare(
         let (resource, outcome, stored) =
             apply_one(context, &resources, &scope, object, "Strict", "").await?;
         let name = stored["metadata"]["name"].as_str().unwrap_or_default();
-        progress.note(&format!(
+        progress.print_note(&format!(
             "{}/{name} {}",
             resource.full_singular(),
             format!("{outcome:?}").to_lowercase()
@@ -181,14 +181,14 @@ async fn read_manifest(file: &str) -> Result<Vec<Value>, Failure> {
 /// Creates the namespaces that the manifest uses, which an ephemeral server does not have yet.
 async fn create_namespaces(
     context: &Context,
-    request: &Request,
+    request: &RunRequest,
     objects: &[Value],
 ) -> Result<(), Failure> {
     let named = objects.iter().filter_map(|object| object["metadata"]["namespace"].as_str());
     for name in named.chain([request.namespace.as_str()]).collect::<BTreeSet<&str>>() {
         let namespace =
             json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": name}});
-        match context.server.post("/api/v1/namespaces", &namespace).await {
+        match context.client.post("/api/v1/namespaces", &namespace).await {
             Err(failure) if failure.code() != 409 => return Err(failure),
             _ => {}
         }
@@ -196,7 +196,7 @@ async fn create_namespaces(
     Ok(())
 }
 
-async fn create(
+async fn create_job(
     context: &Context,
     resource: &Resource,
     pods: &Resource,
@@ -213,11 +213,11 @@ async fn create(
     job["metadata"]["namespace"] = json!(namespace);
     remove_resource_version(&mut job);
     let original_ttl = ttl::extend(&mut job);
-    let path = with_query(
+    let path = append_query(
         &resource.collection_path(Some(&namespace)),
         &[("fieldManager", "piecework-run"), ("fieldValidation", "Strict")],
     );
-    let stored = context.server.post(&path, &job).await.map_err(|failure| {
+    let stored = context.client.post(&path, &job).await.map_err(|failure| {
         let exists = failure.code() == 409;
         let mut error = SubmitError::from(failure);
         if exists {
@@ -233,19 +233,19 @@ async fn create(
     };
     let selector = format_selector(&stored["spec"]["selector"])
         .unwrap_or_else(|| format!("batch.kubernetes.io/job-name={}", object.name));
-    progress.note(&format!("{} created", object.qualified_name()));
+    progress.print_note(&format!("{} created", object.qualified_name()));
     let uid = text(&stored["metadata"]["uid"]);
-    let events = |selector: &str| {
-        with_query(
+    let events_path = |selector: &str| {
+        append_query(
             &format!("/api/v1/namespaces/{namespace}/events"),
             &[("fieldSelector", selector)],
         )
     };
     jobs.push(CreatedJob {
-        failed_create_events_path: events(&format!("involvedObject.uid={uid},reason=FailedCreate")),
-        pod_warnings_path: events("involvedObject.kind=Pod,type=Warning"),
+        failed_create_events_path: events_path(&format!("involvedObject.uid={uid},reason=FailedCreate")),
+        pod_warnings_path: events_path("involvedObject.kind=Pod,type=Warning"),
         uid,
-        pods_path: with_query(
+        pods_path: append_query(
             &pods.collection_path(Some(&namespace)),
             &[("labelSelector", &selector)],
         ),
@@ -262,7 +262,7 @@ pub async fn roll_back(context: &Context, jobs: &[CreatedJob]) {
         let report = |reason: &str| {
             context
                 .terminal
-                .error(&format!("failed to delete {}: {reason}", created.object.qualified_name()))
+                .write_stderr_line(&format!("failed to delete {}: {reason}", created.object.qualified_name()))
         };
         match tokio::time::timeout(CLEANUP_TIMEOUT, delete(context, created)).await {
             Ok(Err(failure)) if !failure.is_not_found() => report(&failure.to_string()),
@@ -284,5 +284,5 @@ pub async fn delete(context: &Context, created: &CreatedJob) -> Result<(), Failu
         "propagationPolicy": "Foreground",
         "preconditions": {"uid": created.uid},
     });
-    context.server.delete(&created.object.path(), &options).await.map(drop)
+    context.client.delete(&created.object.path(), &options).await.map(drop)
 }

@@ -4,7 +4,7 @@ use std::cmp::Ordering;
 
 use serde_json::Value;
 
-use super::{Comparison, Node, Operand, Step};
+use super::{Comparison, TemplateNode, Operand, PathStep};
 
 /// Limits the output, which nested ranges can multiply.
 const MAX_OUTPUT_BYTES: usize = 256 << 20;
@@ -14,22 +14,22 @@ const MAX_OUTPUT_BYTES: usize = 256 << 20;
 /// # Errors
 ///
 /// Fails if a path cannot be evaluated or the output exceeds `MAX_OUTPUT_BYTES`.
-pub fn print(nodes: &[Node], value: &Value) -> Result<String, String> {
+pub fn render(nodes: &[TemplateNode], value: &Value) -> Result<String, String> {
     let mut out = String::new();
-    print_into(nodes, value, value, &mut out)?;
+    render_into(nodes, value, value, &mut out)?;
     Ok(out)
 }
 
-fn print_into(
-    nodes: &[Node],
+fn render_into(
+    nodes: &[TemplateNode],
     root: &Value,
     current: &Value,
     out: &mut String,
 ) -> Result<(), String> {
     for node in nodes {
         match node {
-            Node::Text(text) => out.push_str(text),
-            Node::Path(steps) => {
+            TemplateNode::Text(text) => out.push_str(text),
+            TemplateNode::Path(steps) => {
                 for (position, found) in find(steps, root, current)?.into_iter().enumerate() {
                     if position > 0 {
                         out.push(' ');
@@ -41,16 +41,16 @@ fn print_into(
                     }
                 }
             }
-            Node::Range(steps, body) => {
+            TemplateNode::Range(steps, body) => {
                 for found in find(steps, root, current)? {
                     // `{range .items}` iterates over the elements even without `[*]`.
                     match found {
                         Value::Array(items) => {
                             for item in items {
-                                print_into(body, root, item, out)?;
+                                render_into(body, root, item, out)?;
                             }
                         }
-                        other => print_into(body, root, other, out)?,
+                        other => render_into(body, root, other, out)?,
                     }
                 }
             }
@@ -70,7 +70,7 @@ fn print_into(
 ///
 /// Fails if an index is out of bounds or a slice step is not positive.
 pub fn find<'a>(
-    steps: &[Step],
+    steps: &[PathStep],
     root: &'a Value,
     current: &'a Value,
 ) -> Result<Vec<&'a Value>, String> {
@@ -79,26 +79,26 @@ pub fn find<'a>(
     for step in steps {
         let mut next = Vec::new();
         for value in found {
-            apply(step, root, value, descended, &mut next)?;
+            apply_step(step, root, value, descended, &mut next)?;
         }
         found = next;
-        descended = matches!(step, Step::Descend);
+        descended = matches!(step, PathStep::Descend);
     }
     Ok(found)
 }
 
 /// Applies one step. `lenient` is set after `..` and ignores out-of-bounds indexes.
-fn apply<'a>(
-    step: &Step,
+fn apply_step<'a>(
+    step: &PathStep,
     root: &'a Value,
     value: &'a Value,
     lenient: bool,
     out: &mut Vec<&'a Value>,
 ) -> Result<(), String> {
     match step {
-        Step::Root => out.push(root),
-        Step::Field(name) => out.extend(value.get(name.as_str())),
-        Step::Index(index) => {
+        PathStep::Root => out.push(root),
+        PathStep::Field(name) => out.extend(value.get(name.as_str())),
+        PathStep::Index(index) => {
             let Some(items) = value.as_array() else { return Ok(()) };
             let position = if *index < 0 { items.len() as i64 + index } else { *index };
             match usize::try_from(position).ok().and_then(|position| items.get(position)) {
@@ -112,7 +112,7 @@ fn apply<'a>(
                 }
             }
         }
-        Step::Slice(from, to, stride) => {
+        PathStep::Slice(from, to, stride) => {
             let Some(items) = value.as_array() else { return Ok(()) };
             let length = items.len() as i64;
             let clamp =
@@ -128,24 +128,24 @@ fn apply<'a>(
                 position = position.saturating_add(stride);
             }
         }
-        Step::All => match value {
+        PathStep::All => match value {
             Value::Array(items) => out.extend(items),
             Value::Object(map) => out.extend(map.values()),
             _ => {}
         },
-        Step::Descend => descend(value, out),
-        Step::Union(steps) => {
+        PathStep::Descend => descend(value, out),
+        PathStep::Union(steps) => {
             for step in steps {
-                apply(step, root, value, lenient, out)?;
+                apply_step(step, root, value, lenient, out)?;
             }
         }
-        Step::Filter(left, comparison) => {
+        PathStep::Filter(left, comparison) => {
             let items: Vec<&Value> = match value {
                 Value::Array(items) => items.iter().collect(),
                 _ => vec![],
             };
             for item in items {
-                if matches(left, comparison.as_ref(), root, item)? {
+                if matches_filter(left, comparison.as_ref(), root, item)? {
                     out.push(item);
                 }
             }
@@ -163,7 +163,7 @@ fn descend<'a>(value: &'a Value, out: &mut Vec<&'a Value>) {
     }
 }
 
-fn matches(
+fn matches_filter(
     left: &Operand,
     comparison: Option<&(Comparison, Operand)>,
     root: &Value,

@@ -16,19 +16,19 @@ pub const MAX_STEPS: usize = 64;
 /// A parsed template.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Template {
-    nodes: Vec<Node>,
+    nodes: Vec<TemplateNode>,
 }
 
 #[derive(Debug, Clone, PartialEq)]
-enum Node {
+enum TemplateNode {
     Text(String),
-    Path(Vec<Step>),
+    Path(Vec<PathStep>),
     /// `{range PATH} … {end}`.
-    Range(Vec<Step>, Vec<Node>),
+    Range(Vec<PathStep>, Vec<TemplateNode>),
 }
 
 #[derive(Debug, Clone, PartialEq)]
-enum Step {
+enum PathStep {
     /// `$`: the whole value.
     Root,
     /// `.name` or `['name']`.
@@ -42,7 +42,7 @@ enum Step {
     /// `..`: this value and all its descendants.
     Descend,
     /// `[0,2]` or `['a','b']`.
-    Union(Vec<Step>),
+    Union(Vec<PathStep>),
     /// `[?(@.a=="b")]`. Tests for existence if there is no comparison.
     Filter(Operand, Option<(Comparison, Operand)>),
 }
@@ -50,7 +50,7 @@ enum Step {
 #[derive(Debug, Clone, PartialEq)]
 enum Operand {
     /// A path relative to the current element (`@`), unless it starts with `Root`.
-    Path(Vec<Step>),
+    Path(Vec<PathStep>),
     Literal(Value),
 }
 
@@ -71,7 +71,7 @@ impl Template {
     ///
     /// Returns a message with the position of the syntax error.
     pub fn parse(text: &str) -> Result<Self, String> {
-        parse::template(text).map(|nodes| Self { nodes })
+        parse::parse_template(text).map(|nodes| Self { nodes })
     }
 
     /// Like [`Self::parse`], but the braces and leading dot are optional, as in `kubectl wait`.
@@ -94,8 +94,8 @@ impl Template {
     /// # Errors
     ///
     /// Fails on an out-of-bounds index, an invalid slice step or oversized output.
-    pub fn print(&self, value: &Value) -> Result<String, String> {
-        evaluate::print(&self.nodes, value)
+    pub fn render(&self, value: &Value) -> Result<String, String> {
+        evaluate::render(&self.nodes, value)
     }
 
     /// Returns the values selected by the template's first path.
@@ -103,11 +103,11 @@ impl Template {
     /// # Errors
     ///
     /// Fails on an out-of-bounds index or an invalid slice step.
-    pub fn values(&self, value: &Value) -> Result<Vec<Value>, String> {
+    pub fn select_values(&self, value: &Value) -> Result<Vec<Value>, String> {
         match self
             .nodes
             .iter()
-            .find_map(|node| if let Node::Path(steps) = node { Some(steps) } else { None })
+            .find_map(|node| if let TemplateNode::Path(steps) = node { Some(steps) } else { None })
         {
             Some(steps) => Ok(evaluate::find(steps, value, value)?.into_iter().cloned().collect()),
             None => Ok(vec![]),

@@ -2,7 +2,7 @@
 
 use serde_json::Value;
 
-use super::{Comparison, MAX_STEPS, Node, Operand, Step};
+use super::{Comparison, MAX_STEPS, TemplateNode, Operand, PathStep};
 
 struct Parser<'a> {
     text: &'a str,
@@ -14,17 +14,17 @@ struct Parser<'a> {
 /// # Errors
 ///
 /// Returns a message with the position of the syntax error.
-pub fn template(text: &str) -> Result<Vec<Node>, String> {
+pub fn parse_template(text: &str) -> Result<Vec<TemplateNode>, String> {
     let mut parser = Parser { text, position: 0 };
-    let nodes = parser.nodes(0)?;
+    let nodes = parser.parse_nodes(0)?;
     if parser.position < text.len() {
-        return Err(parser.error("{end} without {range}"));
+        return Err(parser.format_error("{end} without {range}"));
     }
     Ok(nodes)
 }
 
 impl<'a> Parser<'a> {
-    fn error(&self, message: &str) -> String {
+    fn format_error(&self, message: &str) -> String {
         format!(
             "jsonpath {:?}: {message} at character {}",
             self.text,
@@ -57,42 +57,42 @@ impl<'a> Parser<'a> {
         if self.take(expected) {
             Ok(())
         } else {
-            Err(self.error(&format!("expected {expected:?}")))
+            Err(self.format_error(&format!("expected {expected:?}")))
         }
     }
 
     /// Parses up to the end of the input or the `{end}` of the enclosing range.
-    fn nodes(&mut self, depth: usize) -> Result<Vec<Node>, String> {
+    fn parse_nodes(&mut self, depth: usize) -> Result<Vec<TemplateNode>, String> {
         if depth > MAX_STEPS {
-            return Err(self.error("ranges are nested too deeply"));
+            return Err(self.format_error("ranges are nested too deeply"));
         }
         let mut nodes = Vec::new();
         while let Some(open) = self.rest().find('{') {
             if open > 0 {
-                nodes.push(Node::Text(self.rest()[..open].to_string()));
+                nodes.push(TemplateNode::Text(self.rest()[..open].to_string()));
                 self.position += open;
             }
             let action_start = self.position;
             self.position += 1;
             self.skip_spaces();
-            if self.keyword("end") {
+            if self.take_keyword("end") {
                 self.position = action_start;
                 return Ok(nodes);
             }
-            if self.keyword("range") {
+            if self.take_keyword("range") {
                 self.skip_spaces();
-                let path = self.path(false)?;
+                let path = self.parse_path(false)?;
                 self.skip_spaces();
                 self.expect("}")?;
-                let body = self.nodes(depth + 1)?;
-                self.expect("{").map_err(|_| self.error("{range} without {end}"))?;
+                let body = self.parse_nodes(depth + 1)?;
+                self.expect("{").map_err(|_| self.format_error("{range} without {end}"))?;
                 self.skip_spaces();
-                if !self.keyword("end") {
-                    return Err(self.error("expected {end}"));
+                if !self.take_keyword("end") {
+                    return Err(self.format_error("expected {end}"));
                 }
                 self.skip_spaces();
                 self.expect("}")?;
-                nodes.push(Node::Range(path, body));
+                nodes.push(TemplateNode::Range(path, body));
                 continue;
             }
             loop {
@@ -102,20 +102,20 @@ impl<'a> Parser<'a> {
                         self.position += 1;
                         break;
                     }
-                    Some('"' | '\'') => nodes.push(Node::Text(self.string()?)),
-                    Some(_) => nodes.push(Node::Path(self.path(false)?)),
-                    None => return Err(self.error("an action is not closed")),
+                    Some('"' | '\'') => nodes.push(TemplateNode::Text(self.parse_string()?)),
+                    Some(_) => nodes.push(TemplateNode::Path(self.parse_path(false)?)),
+                    None => return Err(self.format_error("an action is not closed")),
                 }
             }
         }
         if !self.rest().is_empty() {
-            nodes.push(Node::Text(self.rest().to_string()));
+            nodes.push(TemplateNode::Text(self.rest().to_string()));
             self.position = self.text.len();
         }
         Ok(nodes)
     }
 
-    fn keyword(&mut self, word: &str) -> bool {
+    fn take_keyword(&mut self, word: &str) -> bool {
         let matched =
             self.rest().strip_prefix(word).is_some_and(|rest| rest.starts_with([' ', '}', '\t']));
         if matched {
@@ -125,31 +125,31 @@ impl<'a> Parser<'a> {
     }
 
     /// Parses a path. If `in_filter` is set, an operator or closing parenthesis also terminates it.
-    fn path(&mut self, in_filter: bool) -> Result<Vec<Step>, String> {
+    fn parse_path(&mut self, in_filter: bool) -> Result<Vec<PathStep>, String> {
         let mut steps = Vec::new();
         let start = self.position;
         if self.take("$") {
-            steps.push(Step::Root);
+            steps.push(PathStep::Root);
         } else {
             self.take("@");
         }
         loop {
             if steps.len() > MAX_STEPS {
-                return Err(self.error("the path is too long"));
+                return Err(self.format_error("the path is too long"));
             }
             if self.take("..") {
-                steps.push(Step::Descend);
+                steps.push(PathStep::Descend);
                 if self.peek() != Some('[') {
-                    steps.push(self.field()?);
+                    steps.push(self.parse_field()?);
                 }
             } else if self.take(".") {
                 // `{.}` is the value itself.
                 let ends = matches!(self.peek(), None | Some('}' | ' ' | ')'));
                 if !ends && self.peek() != Some('[') {
-                    steps.push(self.field()?);
+                    steps.push(self.parse_field()?);
                 }
             } else if self.peek() == Some('[') {
-                steps.push(self.bracket()?);
+                steps.push(self.parse_bracket()?);
             } else {
                 break;
             }
@@ -162,14 +162,14 @@ impl<'a> Parser<'a> {
             Some(_) => false,
         };
         if !ended || self.position == start {
-            return Err(self.error("expected a path like .metadata.name"));
+            return Err(self.format_error("expected a path like .metadata.name"));
         }
         Ok(steps)
     }
 
-    fn field(&mut self) -> Result<Step, String> {
+    fn parse_field(&mut self) -> Result<PathStep, String> {
         if self.take("*") {
-            return Ok(Step::All);
+            return Ok(PathStep::All);
         }
         let mut name = String::new();
         while let Some(c) = self.peek() {
@@ -188,17 +188,17 @@ impl<'a> Parser<'a> {
             self.position += c.len_utf8();
         }
         if name.is_empty() {
-            Err(self.error("expected a field name"))
+            Err(self.format_error("expected a field name"))
         } else {
-            Ok(Step::Field(name))
+            Ok(PathStep::Field(name))
         }
     }
 
-    fn bracket(&mut self) -> Result<Step, String> {
+    fn parse_bracket(&mut self) -> Result<PathStep, String> {
         self.expect("[")?;
         self.skip_spaces();
         if self.take("?(") {
-            let filter = self.filter()?;
+            let filter = self.parse_filter()?;
             self.expect(")")?;
             self.skip_spaces();
             self.expect("]")?;
@@ -207,41 +207,41 @@ impl<'a> Parser<'a> {
         let mut steps = Vec::new();
         loop {
             self.skip_spaces();
-            steps.push(self.selector()?);
+            steps.push(self.parse_selector()?);
             self.skip_spaces();
             if self.take("]") {
                 break;
             }
             self.expect(",")?;
             if steps.len() > MAX_STEPS {
-                return Err(self.error("the union is too long"));
+                return Err(self.format_error("the union is too long"));
             }
         }
-        Ok(if steps.len() == 1 { steps.remove(0) } else { Step::Union(steps) })
+        Ok(if steps.len() == 1 { steps.remove(0) } else { PathStep::Union(steps) })
     }
 
-    fn selector(&mut self) -> Result<Step, String> {
+    fn parse_selector(&mut self) -> Result<PathStep, String> {
         match self.peek() {
             Some('*') => {
                 self.position += 1;
-                Ok(Step::All)
+                Ok(PathStep::All)
             }
-            Some('"' | '\'') => self.string().map(Step::Field),
+            Some('"' | '\'') => self.parse_string().map(PathStep::Field),
             _ => {
-                let first = self.integer()?;
+                let start = self.parse_integer()?;
                 if !self.take(":") {
-                    return first.map(Step::Index).ok_or_else(|| {
-                        self.error("expected an index, a name in quotes, * or ?()")
+                    return start.map(PathStep::Index).ok_or_else(|| {
+                        self.format_error("expected an index, a name in quotes, * or ?()")
                     });
                 }
-                let second = self.integer()?;
-                let third = if self.take(":") { self.integer()? } else { None };
-                Ok(Step::Slice(first, second, third))
+                let end = self.parse_integer()?;
+                let stride = if self.take(":") { self.parse_integer()? } else { None };
+                Ok(PathStep::Slice(start, end, stride))
             }
         }
     }
 
-    fn integer(&mut self) -> Result<Option<i64>, String> {
+    fn parse_integer(&mut self) -> Result<Option<i64>, String> {
         let rest = self.rest();
         let length = rest
             .char_indices()
@@ -250,14 +250,14 @@ impl<'a> Parser<'a> {
         if length == 0 {
             return Ok(None);
         }
-        let number = rest[..length].parse().map_err(|_| self.error("not a number"))?;
+        let number = rest[..length].parse().map_err(|_| self.format_error("not a number"))?;
         self.position += length;
         Ok(Some(number))
     }
 
-    fn filter(&mut self) -> Result<Step, String> {
+    fn parse_filter(&mut self) -> Result<PathStep, String> {
         self.skip_spaces();
-        let left = self.operand()?;
+        let left = self.parse_operand()?;
         self.skip_spaces();
         let comparison = [
             ("==", Comparison::Equal),
@@ -268,22 +268,22 @@ impl<'a> Parser<'a> {
             (">", Comparison::Greater),
         ];
         let found = comparison.into_iter().find(|(text, _)| self.take(text));
-        let Some((_, comparison)) = found else { return Ok(Step::Filter(left, None)) };
+        let Some((_, comparison)) = found else { return Ok(PathStep::Filter(left, None)) };
         self.skip_spaces();
-        let right = self.operand()?;
+        let right = self.parse_operand()?;
         self.skip_spaces();
-        Ok(Step::Filter(left, Some((comparison, right))))
+        Ok(PathStep::Filter(left, Some((comparison, right))))
     }
 
-    fn operand(&mut self) -> Result<Operand, String> {
+    fn parse_operand(&mut self) -> Result<Operand, String> {
         match self.peek() {
-            Some('@' | '$' | '.') => self.path(true).map(Operand::Path),
-            Some('"' | '\'') => self.string().map(|text| Operand::Literal(Value::String(text))),
+            Some('@' | '$' | '.') => self.parse_path(true).map(Operand::Path),
+            Some('"' | '\'') => self.parse_string().map(|text| Operand::Literal(Value::String(text))),
             _ => {
                 let rest = self.rest();
                 let length = rest.find([')', ' ', '=', '!', '<', '>']).unwrap_or(rest.len());
                 let literal = serde_json::from_str(&rest[..length]).map_err(|_| {
-                    self.error("expected @.field, text in quotes, a number, true or false")
+                    self.format_error("expected @.field, text in quotes, a number, true or false")
                 })?;
                 self.position += length;
                 Ok(Operand::Literal(literal))
@@ -291,8 +291,8 @@ impl<'a> Parser<'a> {
         }
     }
 
-    fn string(&mut self) -> Result<String, String> {
-        let quote = self.peek().ok_or_else(|| self.error("expected a quote"))?;
+    fn parse_string(&mut self) -> Result<String, String> {
+        let quote = self.peek().ok_or_else(|| self.format_error("expected a quote"))?;
         self.position += 1;
         let mut out = String::new();
         let mut characters = self.rest().char_indices();
@@ -312,6 +312,6 @@ impl<'a> Parser<'a> {
                 other => out.push(other),
             }
         }
-        Err(self.error("a quote is not closed"))
+        Err(self.format_error("a quote is not closed"))
     }
 }

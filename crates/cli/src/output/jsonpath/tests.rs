@@ -83,11 +83,11 @@ fn renders_templates() {
         ("no braces", "no braces"),
         ("", ""),
     ] {
-        let printed = Template::parse(template).and_then(|t| t.print(&list()));
+        let printed = Template::parse(template).and_then(|t| t.render(&list()));
         assert_eq!(printed.as_deref(), Ok(expected), "{template}");
     }
     assert_eq!(
-        Template::parse("{.}").and_then(|t| t.print(&json!({"a": 1}))).as_deref(),
+        Template::parse("{.}").and_then(|t| t.render(&json!({"a": 1}))).as_deref(),
         Ok("{\"a\":1}")
     );
 }
@@ -112,7 +112,7 @@ fn rejects_invalid_templates() {
             "{template}: {result:?}"
         );
     }
-    let printed = Template::parse("{.items[9].x}").and_then(|t| t.print(&list()));
+    let printed = Template::parse("{.items[9].x}").and_then(|t| t.render(&list()));
     assert!(printed.is_err_and(|message| message.contains("out of bounds")));
 }
 
@@ -120,7 +120,7 @@ fn rejects_invalid_templates() {
 fn accepts_relaxed_syntax() {
     for text in ["{.status.n}", ".status.n", "status.n", "{status.n}"] {
         let values =
-            Template::parse_relaxed(text).and_then(|t| t.values(&json!({"status": {"n": 3}})));
+            Template::parse_relaxed(text).and_then(|t| t.select_values(&json!({"status": {"n": 3}})));
         assert_eq!(values, Ok(vec![json!(3)]), "{text}");
     }
 }
@@ -129,7 +129,7 @@ proptest! {
     #[test]
     fn arbitrary_input_never_panics(text in "[{}.\\[\\]*?@$()='\"a-c0-9:, \\\\end range-]{0,40}") {
         if let Ok(template) = Template::parse(&text) {
-            let _ = template.print(&list());
+            let _ = template.render(&list());
         }
     }
 }

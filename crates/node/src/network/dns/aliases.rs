@@ -14,37 +14,37 @@ use crate::{limits::MAX_DNS_ALIASES, network::services::Services};
 pub struct AliasChain {
     pub aliases: Vec<Record>,
     /// The last name in the chain, to which `answer` applies.
-    pub end: Name,
+    pub canonical_name: Name,
     pub answer: Answer,
 }
 
 impl AliasChain {
     /// Follows aliases within the zone. A cycle yields an empty answer.
     pub fn follow(zone: &Zone, services: &Services, name: &Name, kind: RecordType) -> Self {
-        let (mut aliases, mut end) = (Vec::new(), name.clone());
+        let (mut aliases, mut canonical_name) = (Vec::new(), name.clone());
         while aliases.len() < MAX_DNS_ALIASES {
-            let answer = lookup(zone, services, &end, kind);
+            let answer = lookup(zone, services, &canonical_name, kind);
             let first = if let Answer::Records(records) = &answer { records.first() } else { None };
             match first.filter(|_| kind != RecordType::CNAME) {
                 Some(alias @ Record { data: RData::CNAME(target), .. }) => {
-                    end = target.0.clone();
+                    canonical_name = target.0.clone();
                     aliases.push(alias.clone());
                 }
-                _ => return AliasChain { aliases, end, answer },
+                _ => return AliasChain { aliases, canonical_name, answer },
             }
         }
-        AliasChain { aliases, end, answer: Answer::Records(Vec::new()) }
+        AliasChain { aliases, canonical_name, answer: Answer::Records(Vec::new()) }
     }
 
     /// Encodes a copy of `request` that queries the last name in the chain.
-    pub fn upstream_query(&self, request: &Message) -> Option<Vec<u8>> {
+    pub fn encode_upstream_query(&self, request: &Message) -> Option<Vec<u8>> {
         let mut query = request.clone();
-        query.queries = vec![Query::query(self.end.clone(), request.queries.first()?.query_type())];
+        query.queries = vec![Query::query(self.canonical_name.clone(), request.queries.first()?.query_type())];
         query.to_vec().ok()
     }
 
-    /// Completes the chain with the response to `upstream_query`. Returns `None` if the response is
-    /// malformed or an error other than NXDOMAIN.
+    /// Completes the chain with the response to the query from `encode_upstream_query`. Returns
+    /// `None` if the response is malformed or an error other than NXDOMAIN.
     pub fn with_response(mut self, response: &[u8]) -> Option<Self> {
         let response = Message::from_vec(response).ok()?;
         let (aliases, records): (Vec<_>, _) = response
@@ -82,7 +82,7 @@ mod tests {
                 .unwrap(),
             )
         };
-        let all = [
+        let aliases = [
             alias("api", "kubernetes.default.svc.cluster.local"),
             alias("self", "self.n.svc.cluster.local"),
             alias("db", "db.example.com."),
@@ -96,7 +96,7 @@ mod tests {
         };
         AliasChain::follow(
             &zone,
-            &join(&all, &[], "node"),
+            &join(&aliases, &[], "node"),
             &Name::from_ascii(format!("{name}.n.svc.cluster.local.")).unwrap(),
             kind,
         )
@@ -122,7 +122,7 @@ mod tests {
         assert_eq!(outside.answer, Answer::OutOfZone);
         let mut response = Message::response(1, OpCode::Query);
         response.add_answer(Record::from_rdata(
-            outside.end.clone(),
+            outside.canonical_name.clone(),
             60,
             RData::A(A::new(192, 0, 2, 7)),
         ));

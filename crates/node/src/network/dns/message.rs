@@ -18,7 +18,7 @@ const MAX_EDNS_BYTES: u16 = 1232;
 const MIN_RECORD_BYTES: usize = 16;
 
 /// A parsed DNS request.
-pub enum Request {
+pub enum DnsRequest {
     Query(Box<Message>, Query),
     /// An unsupported request, with the error response to send.
     Unsupported(Vec<u8>),
@@ -27,19 +27,19 @@ pub enum Request {
 }
 
 /// Parses and classifies a DNS request.
-pub fn parse(bytes: &[u8]) -> Request {
-    let Ok(message) = Message::from_vec(bytes) else { return Request::Invalid };
+pub fn parse(bytes: &[u8]) -> DnsRequest {
+    let Ok(message) = Message::from_vec(bytes) else { return DnsRequest::Invalid };
     if message.metadata.message_type != MessageType::Query {
-        return Request::Invalid;
+        return DnsRequest::Invalid;
     }
     match message.queries.as_slice() {
         [query]
             if message.metadata.op_code == OpCode::Query && query.query_class() == DNSClass::IN =>
         {
             let query = query.clone();
-            Request::Query(Box::new(message), query)
+            DnsRequest::Query(Box::new(message), query)
         }
-        _ => Request::Unsupported(encode_error(&message, ResponseCode::NotImp)),
+        _ => DnsRequest::Unsupported(encode_error(&message, ResponseCode::NotImp)),
     }
 }
 
@@ -76,7 +76,7 @@ pub fn encode_response(
     response.metadata.response_code = code;
     response.add_queries(request.queries.iter().cloned());
     if records.is_empty() {
-        response.add_authorities(zone.soa());
+        response.add_authorities(zone.build_soa());
     } else {
         // Many clients use the first address. Rotating by the random query ID spreads them across
         // the Pods of a headless Service.
@@ -90,8 +90,8 @@ pub fn encode_response(
         response.set_edns(edns);
     }
     let bytes = response.to_vec().ok()?;
-    if udp && bytes.len() > udp_limit(request) {
-        truncate(response, udp_limit(request))
+    if udp && bytes.len() > compute_udp_limit(request) {
+        truncate(response, compute_udp_limit(request))
     } else {
         Some(bytes)
     }
@@ -110,7 +110,7 @@ fn truncate(mut response: Message, max_bytes: usize) -> Option<Vec<u8>> {
     }
 }
 
-fn udp_limit(request: &Message) -> usize {
+fn compute_udp_limit(request: &Message) -> usize {
     let offered = request
         .edns
         .as_ref()
@@ -225,12 +225,12 @@ mod tests {
 
     #[test]
     fn classifies_requests() {
-        assert!(matches!(parse(b"nonsense"), Request::Invalid));
+        assert!(matches!(parse(b"nonsense"), DnsRequest::Invalid));
         assert!(matches!(
             parse(&Message::response(7, OpCode::Query).to_vec().unwrap()),
-            Request::Invalid
+            DnsRequest::Invalid
         ));
-        assert!(matches!(parse(&Message::query().to_vec().unwrap()), Request::Unsupported(_)));
-        assert!(matches!(parse(&query(None).to_vec().unwrap()), Request::Query(..)));
+        assert!(matches!(parse(&Message::query().to_vec().unwrap()), DnsRequest::Unsupported(_)));
+        assert!(matches!(parse(&query(None).to_vec().unwrap()), DnsRequest::Query(..)));
     }
 }

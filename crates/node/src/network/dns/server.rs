@@ -24,7 +24,7 @@ use tokio::{
 
 use super::{
     aliases::AliasChain,
-    message::{self, Request},
+    message::{self, DnsRequest},
     upstream,
     zone::{Answer, Zone},
 };
@@ -90,7 +90,7 @@ pub struct Server {
     pub services: watch::Receiver<Arc<Services>>,
 }
 
-enum Outcome {
+enum RequestAction {
     Respond(Vec<u8>),
     /// Forward the last name in the chain to an upstream resolver.
     Forward(Box<Message>, Box<AliasChain>),
@@ -98,6 +98,7 @@ enum Outcome {
 }
 
 impl Server {
+    /// Creates a server that resolves names in `zone` from the latest `services`.
     pub fn new(zone: Zone, services: watch::Receiver<Arc<Services>>) -> Arc<Self> {
         Arc::new(Server { zone, services })
     }
@@ -129,8 +130,8 @@ impl Server {
                 continue;
             }
             match self.handle(&buffer[..length], true) {
-                Outcome::Respond(bytes) => respond(&socket, &bytes, peer).await,
-                Outcome::Forward(request, chain) => match limiter.try_acquire(peer.ip()) {
+                RequestAction::Respond(bytes) => respond(&socket, &bytes, peer).await,
+                RequestAction::Forward(request, chain) => match limiter.try_acquire(peer.ip()) {
                     Some(permit) => {
                         let (socket, bytes, zone) =
                             (Arc::clone(&socket), buffer[..length].to_vec(), self.zone.clone());
@@ -153,7 +154,7 @@ impl Server {
                         .await
                     }
                 },
-                Outcome::Ignore => {}
+                RequestAction::Ignore => {}
             }
         }
     }
@@ -163,7 +164,7 @@ impl Server {
         let mut limiter =
             PeerLimiter::new(MAX_DNS_CONNECTIONS, MAX_DNS_CONNECTIONS_PER_POD, self.zone.pods);
         loop {
-            let (stream, peer) = accept::next(&listener, "a DNS connection").await;
+            let (stream, peer) = accept::next_connection(&listener, "a DNS connection").await;
             if self.is_allowed(peer.ip())
                 && let Some(permit) = limiter.try_acquire(peer.ip())
             {
@@ -185,11 +186,11 @@ impl Server {
                 vec![0; usize::from(timeout(DNS_CONNECTION_IDLE, stream.read_u16()).await??)];
             timeout(DNS_CONNECTION_IDLE, stream.read_exact(&mut request)).await??;
             let response = match self.handle(&request, false) {
-                Outcome::Respond(bytes) => bytes,
-                Outcome::Forward(message, chain) => {
+                RequestAction::Respond(bytes) => bytes,
+                RequestAction::Forward(message, chain) => {
                     forward(&self.zone, &message, &request, *chain, false).await
                 }
-                Outcome::Ignore => return Ok(()),
+                RequestAction::Ignore => return Ok(()),
             };
             let length = u16::try_from(response.len()).map_err(io::Error::other)?;
             timeout(
@@ -204,20 +205,20 @@ impl Server {
         is_local(peer, self.zone.pods)
     }
 
-    fn handle(&self, bytes: &[u8], udp: bool) -> Outcome {
+    fn handle(&self, bytes: &[u8], udp: bool) -> RequestAction {
         match message::parse(bytes) {
-            Request::Query(request, query) => {
+            DnsRequest::Query(request, query) => {
                 let services = Arc::clone(&self.services.borrow());
                 let mut chain =
                     AliasChain::follow(&self.zone, &services, query.name(), query.query_type());
                 let answer = std::mem::replace(&mut chain.answer, Answer::OutOfZone);
                 match message::encode_response(&request, &self.zone, &chain.aliases, answer, udp) {
-                    Some(response) => Outcome::Respond(response),
-                    None => Outcome::Forward(request, Box::new(chain)),
+                    Some(response) => RequestAction::Respond(response),
+                    None => RequestAction::Forward(request, Box::new(chain)),
                 }
             }
-            Request::Unsupported(bytes) => Outcome::Respond(bytes),
-            Request::Invalid => Outcome::Ignore,
+            DnsRequest::Unsupported(bytes) => RequestAction::Respond(bytes),
+            DnsRequest::Invalid => RequestAction::Ignore,
         }
     }
 }
@@ -237,7 +238,7 @@ async fn forward(
         if chain.aliases.is_empty() {
             return upstream::query(&servers, bytes, udp).await;
         }
-        let query = chain.upstream_query(request)?;
+        let query = chain.encode_upstream_query(request)?;
         let mut upstream_response = upstream::query(&servers, &query, udp).await?;
         if Message::from_vec(&upstream_response).is_ok_and(|parsed| parsed.metadata.truncation) {
             upstream_response = upstream::query(&servers, &query, false).await?;

@@ -26,24 +26,24 @@ const RETRYABLE_RCODES: [u8; 3] = [2, 4, 5];
 
 /// Parses the first `MAX_DNS_UPSTREAMS` name servers from a `resolv.conf`.
 pub fn parse_servers(text: &str) -> Vec<SocketAddr> {
-    let server = |name: &str| match name.split_once('%') {
+    let parse_server = |name: &str| match name.split_once('%') {
         // A link-local address with a zone.
         Some((address, link)) => {
-            let index = || {
+            let read_interface_index = || {
                 std::fs::read_to_string(format!("/sys/class/net/{link}/ifindex"))
                     .ok()?
                     .trim()
                     .parse()
                     .ok()
             };
-            let scope = link.parse().ok().or_else(index)?;
+            let scope = link.parse().ok().or_else(read_interface_index)?;
             Some(SocketAddrV6::new(address.parse().ok()?, PORT, 0, scope).into())
         }
         None => Some(SocketAddr::new(name.parse().ok()?, PORT)),
     };
     text.lines()
         .filter_map(resolver::parse_nameserver)
-        .filter_map(server)
+        .filter_map(parse_server)
         .take(MAX_DNS_UPSTREAMS)
         .collect()
 }
@@ -140,7 +140,7 @@ mod tests {
     }
 
     /// Starts a server that responds once, with `flags` as the second flags byte.
-    async fn server(flags: u8) -> SocketAddr {
+    async fn spawn_server(flags: u8) -> SocketAddr {
         let socket = UdpSocket::bind("127.0.0.1:0").await.unwrap();
         let address = socket.local_addr().unwrap();
         tokio::spawn(async move {
@@ -158,7 +158,7 @@ mod tests {
         // available.
         let rows = [(0x85, 0x80, 0x80), (0x82, 0x80, 0x80), (4, 3, 3), (3, 0x80, 3), (5, 2, 5)];
         for (first, second, expected) in rows {
-            let servers = [server(first).await, server(second).await];
+            let servers = [spawn_server(first).await, spawn_server(second).await];
             let response = query(&servers, b"id\0\0question", true).await.unwrap();
             assert_eq!(response[RCODE_OFFSET], expected, "{first:x} {second:x}");
         }

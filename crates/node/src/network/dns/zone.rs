@@ -24,7 +24,9 @@ const SOA_EXPIRE: i32 = 86_400;
 pub struct Zone {
     /// The cluster domain, such as `cluster.local`.
     pub domain: String,
+    /// The Service CIDR.
     pub services: AddressRange,
+    /// This node's Pod CIDR.
     pub pods: AddressRange,
     /// Address of the `kubernetes` Service, which resolves even if the Service object is missing.
     pub api: Ipv4Addr,
@@ -55,7 +57,7 @@ pub fn lookup(zone: &Zone, services: &Services, name: &Name, kind: RecordType) -
     let text = text.trim_end_matches('.');
     let query = Lookup { zone, services, name, kind };
     if let Some(reversed) = text.strip_suffix(".in-addr.arpa") {
-        return query.reverse(reversed);
+        return query.resolve_reverse(reversed);
     }
     let relative = if text == zone.domain {
         Some("")
@@ -65,28 +67,28 @@ pub fn lookup(zone: &Zone, services: &Services, name: &Name, kind: RecordType) -
     let Some(relative) = relative else { return Answer::OutOfZone };
     let labels: Vec<&str> = relative.split('.').filter(|label| !label.is_empty()).collect();
     match labels.as_slice() {
-        [] if kind == RecordType::SOA => Answer::Records(zone.soa().into_iter().collect()),
+        [] if kind == RecordType::SOA => Answer::Records(zone.build_soa().into_iter().collect()),
         [] | ["svc" | "pod"] => Answer::Records(vec![]),
-        [namespace, "svc" | "pod"] => query.namespace(namespace),
-        [address, _, "pod"] => query.pod(address),
-        [service, namespace, "svc"] => query.service(namespace, service),
+        [namespace, "svc" | "pod"] => query.resolve_namespace(namespace),
+        [address, _, "pod"] => query.resolve_pod(address),
+        [service, namespace, "svc"] => query.resolve_service(namespace, service),
         [port, protocol, service, namespace, "svc"]
             if port.starts_with('_') && protocol.starts_with('_') =>
         {
-            query.port(namespace, service, &port[1..], &protocol[1..])
+            query.resolve_port(namespace, service, &port[1..], &protocol[1..])
         }
-        [endpoint, service, namespace, "svc"] => query.endpoint(namespace, service, endpoint),
+        [endpoint, service, namespace, "svc"] => query.resolve_endpoint(namespace, service, endpoint),
         _ => Answer::NxDomain,
     }
 }
 
 impl Zone {
     /// Returns the zone's SOA record, which sets the negative caching TTL.
-    pub fn soa(&self) -> Option<Record> {
-        let zone = fqdn(&self.domain)?;
+    pub fn build_soa(&self) -> Option<Record> {
+        let zone = parse_fqdn(&self.domain)?;
         let (server, mailbox) = (
-            fqdn(&format!("ns.dns.{}", self.domain))?,
-            fqdn(&format!("hostmaster.{}", self.domain))?,
+            parse_fqdn(&format!("ns.dns.{}", self.domain))?,
+            parse_fqdn(&format!("hostmaster.{}", self.domain))?,
         );
         let soa = SOA::new(server, mailbox, 1, SOA_REFRESH, SOA_RETRY, SOA_EXPIRE, TTL_SECONDS);
         Some(Record::from_rdata(zone, TTL_SECONDS, RData::SOA(soa)))
@@ -94,68 +96,68 @@ impl Zone {
 }
 
 impl Lookup<'_> {
-    fn record(&self, data: RData) -> Record {
+    fn build_record(&self, data: RData) -> Record {
         Record::from_rdata(self.name.clone(), TTL_SECONDS, data)
     }
 
-    fn addresses(&self, addresses: impl IntoIterator<Item = Ipv4Addr>) -> Answer {
+    fn build_address_answer(&self, addresses: impl IntoIterator<Item = Ipv4Addr>) -> Answer {
         if self.kind != RecordType::A {
             return Answer::Records(vec![]);
         }
         Answer::Records(
-            addresses.into_iter().map(|address| self.record(RData::A(A(address)))).collect(),
+            addresses.into_iter().map(|address| self.build_record(RData::A(A(address)))).collect(),
         )
     }
 
-    fn namespace(&self, namespace: &str) -> Answer {
+    fn resolve_namespace(&self, namespace: &str) -> Answer {
         let exists = namespace == "default"
             || self.services.keys().any(|(candidate, _)| candidate == namespace);
         if exists { Answer::Records(vec![]) } else { Answer::NxDomain }
     }
 
     /// Resolves `10-4-0-2.namespace.pod` to the address encoded in the name.
-    fn pod(&self, label: &str) -> Answer {
+    fn resolve_pod(&self, label: &str) -> Answer {
         match label.replace('-', ".").parse::<Ipv4Addr>() {
-            Ok(address) => self.addresses([address]),
+            Ok(address) => self.build_address_answer([address]),
             Err(_) => Answer::NxDomain,
         }
     }
 
-    fn find(&self, namespace: &str, service: &str) -> Option<&Service> {
+    fn find_service(&self, namespace: &str, service: &str) -> Option<&Service> {
         self.services.get(&(namespace.to_owned(), service.to_owned()))
     }
 
-    fn service(&self, namespace: &str, name: &str) -> Answer {
-        let Some(service) = self.find(namespace, name) else {
+    fn resolve_service(&self, namespace: &str, name: &str) -> Answer {
+        let Some(service) = self.find_service(namespace, name) else {
             return if (namespace, name) == ("default", "kubernetes") {
-                self.addresses([self.zone.api])
+                self.build_address_answer([self.zone.api])
             } else {
                 Answer::NxDomain
             };
         };
         match &service.kind {
             ServiceKind::ClusterIp(address) if self.kind != RecordType::SRV => {
-                self.addresses([*address])
+                self.build_address_answer([*address])
             }
             ServiceKind::Headless if self.kind != RecordType::SRV => {
                 let mut addresses: Vec<Ipv4Addr> =
                     published_endpoints(service).map(|endpoint| endpoint.address).collect();
                 addresses.dedup();
-                if addresses.is_empty() { Answer::NxDomain } else { self.addresses(addresses) }
+                if addresses.is_empty() { Answer::NxDomain } else { self.build_address_answer(addresses) }
             }
             ServiceKind::ExternalName(target) => Answer::Records(
-                fqdn(target)
-                    .map(|target| self.record(RData::CNAME(CNAME(target))))
+                parse_fqdn(target)
+                    .map(|target| self.build_record(RData::CNAME(CNAME(target))))
                     .into_iter()
                     .collect(),
             ),
-            _ => self.ports(namespace, name, service, |_| true),
+            _ => self.build_srv_answer(namespace, name, service, |_| true),
         }
     }
 
     /// Resolves `_http._tcp.service.namespace.svc`.
-    fn port(&self, namespace: &str, name: &str, port: &str, protocol: &str) -> Answer {
-        let Some(service) = self.find(namespace, name) else { return Answer::NxDomain };
+    fn resolve_port(&self, namespace: &str, name: &str, port: &str, protocol: &str) -> Answer {
+        let Some(service) = self.find_service(namespace, name) else { return Answer::NxDomain };
         let selects =
             |candidate: &Port| candidate.name == port && candidate.protocol.name() == protocol;
         let endpoint_ports = service.endpoints.iter().flat_map(|endpoint| &endpoint.ports);
@@ -163,13 +165,13 @@ impl Lookup<'_> {
             return Answer::NxDomain;
         }
         if self.kind == RecordType::SRV {
-            self.ports(namespace, name, service, selects)
+            self.build_srv_answer(namespace, name, service, selects)
         } else {
             Answer::Records(vec![])
         }
     }
 
-    fn ports(
+    fn build_srv_answer(
         &self,
         namespace: &str,
         name: &str,
@@ -180,7 +182,7 @@ impl Lookup<'_> {
         let mut targets: Vec<(u16, String)> = match service.kind {
             ServiceKind::Headless => published_endpoints(service)
                 .flat_map(|endpoint| {
-                    let target = format!("{}.{service_name}", label(endpoint));
+                    let target = format!("{}.{service_name}", format_label(endpoint));
                     endpoint
                         .ports
                         .iter()
@@ -200,26 +202,26 @@ impl Lookup<'_> {
         // All targets have equal weight.
         let weight = (100 / targets.len().max(1)).max(1) as u16;
         let records = targets.into_iter().filter_map(|(port, target)| {
-            Some(self.record(RData::SRV(SRV::new(0, weight, port, fqdn(&target)?))))
+            Some(self.build_record(RData::SRV(SRV::new(0, weight, port, parse_fqdn(&target)?))))
         });
         Answer::Records(records.collect())
     }
 
     /// Resolves an endpoint name such as `job-0.service.namespace.svc`. As in CoreDNS, the Service
     /// need not be headless.
-    fn endpoint(&self, namespace: &str, name: &str, hostname: &str) -> Answer {
-        let Some(service) = self.find(namespace, name) else { return Answer::NxDomain };
+    fn resolve_endpoint(&self, namespace: &str, name: &str, hostname: &str) -> Answer {
+        let Some(service) = self.find_service(namespace, name) else { return Answer::NxDomain };
         let mut addresses: Vec<Ipv4Addr> = published_endpoints(service)
-            .filter(|endpoint| label(endpoint) == hostname)
+            .filter(|endpoint| format_label(endpoint) == hostname)
             .map(|endpoint| endpoint.address)
             .collect();
         addresses.dedup();
-        if addresses.is_empty() { Answer::NxDomain } else { self.addresses(addresses) }
+        if addresses.is_empty() { Answer::NxDomain } else { self.build_address_answer(addresses) }
     }
 
     /// Resolves a reverse lookup. `reversed` is the part before `.in-addr.arpa`, such as
     /// `9.0.96.10`.
-    fn reverse(&self, reversed: &str) -> Answer {
+    fn resolve_reverse(&self, reversed: &str) -> Answer {
         let forward: Vec<&str> = reversed.rsplit('.').collect();
         let Ok(address) = forward.join(".").parse::<Ipv4Addr>() else { return Answer::OutOfZone };
         let mut names: Vec<String> = Vec::new();
@@ -233,7 +235,7 @@ impl Lookup<'_> {
                     let matching =
                         published_endpoints(service).filter(|endpoint| endpoint.address == address);
                     names.extend(
-                        matching.map(|endpoint| format!("{}.{service_name}", label(endpoint))),
+                        matching.map(|endpoint| format!("{}.{service_name}", format_label(endpoint))),
                     );
                 }
                 _ => {}
@@ -257,7 +259,7 @@ impl Lookup<'_> {
         Answer::Records(
             names
                 .iter()
-                .filter_map(|name| Some(self.record(RData::PTR(PTR(fqdn(name)?)))))
+                .filter_map(|name| Some(self.build_record(RData::PTR(PTR(parse_fqdn(name)?)))))
                 .collect(),
         )
     }
@@ -269,7 +271,7 @@ fn published_endpoints(service: &Service) -> impl Iterator<Item = &Endpoint> {
 }
 
 /// Returns the endpoint's DNS label: its hostname or dashed address.
-fn label(endpoint: &Endpoint) -> String {
+fn format_label(endpoint: &Endpoint) -> String {
     endpoint
         .hostname
         .clone()
@@ -277,7 +279,7 @@ fn label(endpoint: &Endpoint) -> String {
         .unwrap_or_else(|| endpoint.address.to_string().replace('.', "-"))
 }
 
-fn fqdn(text: &str) -> Option<Name> {
+fn parse_fqdn(text: &str) -> Option<Name> {
     let mut name = Name::from_ascii(text).ok()?;
     name.set_fqdn(true);
     Some(name)

@@ -6,4 +6,4 @@ mod query;
 mod relay;
 mod routes;
 
-pub use routes::router;
+pub use routes::build_router;

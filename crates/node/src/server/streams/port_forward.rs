@@ -22,7 +22,7 @@ use crate::limits::{MAX_FORWARDED_CONNECTIONS, PORT_LINGER, STREAM_READ_BYTES};
 static CONNECTION_PERMITS: Semaphore = Semaphore::const_new(MAX_FORWARDED_CONNECTIONS);
 
 /// The Pod to forward connections to.
-pub struct Target {
+pub struct ForwardTarget {
     pub runtime: Arc<dyn Runtime>,
     pub sandbox: String,
     /// `NAME_NAMESPACE`, for messages.
@@ -31,7 +31,7 @@ pub struct Target {
     pub address: Option<String>,
 }
 
-impl Target {
+impl ForwardTarget {
     async fn dial(&self, port: u16) -> Result<Box<dyn Duplex>, Error> {
         let Some(address) = &self.address else {
             return self.runtime.dial(&self.sandbox, port).await;
@@ -58,8 +58,8 @@ fn parse_routable_ip(text: &str) -> Option<IpAddr> {
 }
 
 /// Forwards connections until the client disconnects or no more connections are possible.
-pub async fn forward(target: Target, client: PortForward) {
-    let PortForward { connection, mut connections, fixed } = client;
+pub async fn forward(target: ForwardTarget, client: PortForward) {
+    let PortForward { connection, mut connections, has_fixed_connections } = client;
     let target = Arc::new(target);
     let disconnected = connection.closed();
     tokio::pin!(disconnected);
@@ -81,7 +81,7 @@ pub async fn forward(target: Target, client: PortForward) {
                 None => accepting = false,
             },
         }
-        if fixed && !accepting && running.is_empty() {
+        if has_fixed_connections && !accepting && running.is_empty() {
             break;
         }
     }
@@ -94,7 +94,7 @@ pub async fn forward(target: Target, client: PortForward) {
 struct SandboxGone;
 
 async fn forward_connection(
-    target: Arc<Target>,
+    target: Arc<ForwardTarget>,
     request: PortConnection,
 ) -> Result<(), SandboxGone> {
     let PortConnection { port, incoming, outgoing, error, reset } = request;
@@ -115,8 +115,8 @@ async fn forward_connection(
                 // on their own.
                 Ok(()) = reset => {}
                 () = run_both_directions(
-                    from_client(incoming, write),
-                    to_client(read, &outgoing)
+                    copy_from_client(incoming, write),
+                    copy_to_client(read, &outgoing)
                 ) => {}
             }
         }
@@ -148,7 +148,7 @@ async fn run_both_directions(up: impl Future<Output = ()>, down: impl Future<Out
     }
 }
 
-async fn from_client(mut incoming: Incoming, mut socket: WriteHalf<Box<dyn Duplex>>) {
+async fn copy_from_client(mut incoming: Incoming, mut socket: WriteHalf<Box<dyn Duplex>>) {
     while let Some(bytes) = incoming.recv().await {
         if socket.write_all(&bytes).await.is_err() {
             return;
@@ -157,7 +157,7 @@ async fn from_client(mut incoming: Incoming, mut socket: WriteHalf<Box<dyn Duple
     let _ = socket.shutdown().await;
 }
 
-async fn to_client(mut socket: ReadHalf<Box<dyn Duplex>>, outgoing: &Outgoing) {
+async fn copy_to_client(mut socket: ReadHalf<Box<dyn Duplex>>, outgoing: &Outgoing) {
     let mut buffer = BytesMut::new();
     loop {
         buffer.reserve(STREAM_READ_BYTES);

@@ -51,7 +51,7 @@ impl StreamQuery {
     /// # Errors
     ///
     /// Fails if none of stdin, stdout and stderr is requested.
-    pub fn streams(&self) -> Result<StreamOptions, String> {
+    pub fn to_stream_options(&self) -> Result<StreamOptions, String> {
         if !(self.stdin || self.stdout || self.stderr) {
             return Err("you must specify at least 1 of stdin, stdout, stderr".into());
         }
@@ -86,20 +86,20 @@ mod tests {
         .unwrap();
         assert_eq!(parsed.command, ["sh", "-c", "echo \"a&b\""]);
         assert_eq!(
-            parsed.streams().unwrap(),
+            parsed.to_stream_options().unwrap(),
             StreamOptions { stdin: true, stdout: true, stderr: true, tty: false }
         );
         let terminal =
             StreamQuery::parse(Some("command=sh&output=true&error=true&tty=true")).unwrap();
         assert_eq!(
-            terminal.streams().unwrap(),
+            terminal.to_stream_options().unwrap(),
             StreamOptions { stdin: false, stdout: true, stderr: false, tty: true }
         );
         assert_eq!(StreamQuery::parse(Some("port=80&port=443")).unwrap().ports, [80, 443]);
         for invalid in ["port=x", "port=70000", "port=", "command=%FF"] {
             assert!(StreamQuery::parse(Some(invalid)).is_err(), "{invalid}");
         }
-        assert!(StreamQuery::parse(Some("command=sh&output=false")).unwrap().streams().is_err());
+        assert!(StreamQuery::parse(Some("command=sh&output=false")).unwrap().to_stream_options().is_err());
         assert_eq!(StreamQuery::parse(None).unwrap(), StreamQuery::default());
     }
 }

@@ -9,7 +9,7 @@ use bytes::BytesMut;
 use futures::future::OptionFuture;
 use piecework_runtime::{Input, Output, Process, Terminal};
 use piecework_streaming::{
-    Incoming, Outcome, Outgoing, RemoteCommand, ResizeReceiver, StatusSender,
+    Incoming, CommandOutcome, Outgoing, RemoteCommand, ResizeReceiver, StatusSender,
 };
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
@@ -102,8 +102,8 @@ pub async fn relay(
     }
     drop((input, sizes));
     let outcome = match code {
-        Ok(code) => Outcome::Exited { code, command },
-        Err(error) => Outcome::Failed(error.to_string()),
+        Ok(code) => CommandOutcome::Exited { code, command },
+        Err(error) => CommandOutcome::Failed(error.to_string()),
     };
     if let Some(status_stream) = status_stream {
         status_stream.finish(&outcome).await;

@@ -15,25 +15,25 @@ use hyper_util::rt::TokioIo;
 use k8s_openapi::api::core::v1::Pod;
 use piecework_runtime::ExecSpec;
 use piecework_streaming::{
-    Negotiated, NegotiationError, Outcome, PortForward, Protocol, Purpose, RemoteCommand,
+    NegotiatedUpgrade, NegotiationError, CommandOutcome, PortForward, Protocol, SessionKind, RemoteCommand,
     StreamOptions, negotiate, negotiation::ACCEPTED_STREAM_PROTOCOL_VERSIONS,
     port_forward::check_ports,
 };
 use serde::Deserialize;
 
 use super::{
-    port_forward::{self, Target},
+    port_forward::{self, ForwardTarget},
     query::StreamQuery,
     relay::{OnDisconnect, relay},
 };
 use crate::{
     pod::spec,
-    resolve::container::container_id,
+    resolve::container::build_container_id,
     server::state::{ServerState, is_reported_terminated, list_attempts},
 };
 
 /// Builds the routes at the kubelet's paths. The Pod UID segment is optional.
-pub fn router(state: ServerState) -> Router {
+pub fn build_router(state: ServerState) -> Router {
     Router::new()
         .route("/exec/{namespace}/{pod}/{container}", get(exec).post(exec))
         .route("/exec/{namespace}/{pod}/{uid}/{container}", get(exec).post(exec))
@@ -57,7 +57,7 @@ fn reject(code: u16, message: impl Into<String>) -> NegotiationError {
     NegotiationError { code, message: message.into(), accepted: Vec::new() }
 }
 
-fn rejection_response(rejection: NegotiationError) -> Response {
+fn build_rejection_response(rejection: NegotiationError) -> Response {
     let code = StatusCode::from_u16(rejection.code).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
     let mut headers = HeaderMap::new();
     for name in rejection.accepted {
@@ -70,7 +70,7 @@ async fn find_pod(state: &ServerState, params: &PathParams) -> Result<Arc<Pod>, 
     let missing = || {
         reject(404, format!("pod {:?} not found", format!("{}/{}", params.namespace, params.pod)))
     };
-    let pod = state.pod(&params.namespace, &params.pod).await.ok_or_else(missing)?;
+    let pod = state.get_pod(&params.namespace, &params.pod).await.ok_or_else(missing)?;
     match &params.uid {
         Some(uid) if pod.metadata.uid.as_ref() != Some(uid) => Err(missing()),
         _ => Ok(pod),
@@ -90,16 +90,16 @@ async fn find_running_container(
     }
     let attempts = list_attempts(&state.context.paths.container_logs(pod, container)).await;
     let newest = attempts.last().map(|newest| {
-        container_id(pod.metadata.uid.as_deref().unwrap_or_default(), container, *newest)
+        build_container_id(pod.metadata.uid.as_deref().unwrap_or_default(), container, *newest)
     });
     newest.filter(|id| !is_reported_terminated(pod, id)).ok_or_else(|| reject(404, missing))
 }
 
 /// Negotiates the stream protocol and takes the request's upgrade handle.
 fn negotiate_upgrade(
-    purpose: Purpose,
+    purpose: SessionKind,
     request: &mut Request,
-) -> Result<(Negotiated, OnUpgrade), NegotiationError> {
+) -> Result<(NegotiatedUpgrade, OnUpgrade), NegotiationError> {
     let negotiated = negotiate(purpose, request.headers())?;
     let upgrade = request
         .extensions_mut()
@@ -122,12 +122,12 @@ async fn exec(
             tokio::spawn(session.run(negotiated.protocol, state));
             switch_protocols(negotiated.headers)
         }
-        Err(rejection) => rejection_response(rejection),
+        Err(rejection) => build_rejection_response(rejection),
     }
 }
 
 /// An exec session that starts once the connection is upgraded.
-struct Exec {
+struct ExecSession {
     upgrade: OnUpgrade,
     container: String,
     query: StreamQuery,
@@ -137,14 +137,14 @@ async fn prepare_exec(
     state: &ServerState,
     params: &PathParams,
     request: &mut Request,
-) -> Result<(Negotiated, Exec), NegotiationError> {
+) -> Result<(NegotiatedUpgrade, ExecSession), NegotiationError> {
     let pod = find_pod(state, params).await?;
     let query =
         StreamQuery::parse(request.uri().query()).map_err(|message| reject(400, message))?;
     if query.command.is_empty() {
         return Err(reject(400, "you must specify at least 1 command"));
     }
-    query.streams().map_err(|message| reject(400, message))?;
+    query.to_stream_options().map_err(|message| reject(400, message))?;
     let container = find_running_container(
         state,
         &pod,
@@ -152,13 +152,13 @@ async fn prepare_exec(
         format!("container not found ({:?})", params.container),
     )
     .await?;
-    let (negotiated, upgrade) = negotiate_upgrade(Purpose::Command, request)?;
-    Ok((negotiated, Exec { upgrade, container, query }))
+    let (negotiated, upgrade) = negotiate_upgrade(SessionKind::Command, request)?;
+    Ok((negotiated, ExecSession { upgrade, container, query }))
 }
 
-impl Exec {
+impl ExecSession {
     async fn run(self, protocol: Protocol, state: ServerState) {
-        let Ok(streams) = self.query.streams() else { return };
+        let Ok(streams) = self.query.to_stream_options() else { return };
         let Some(client) = open(self.upgrade, protocol, streams).await else { return };
         let spec = ExecSpec {
             args: self.query.command.clone(),
@@ -173,7 +173,7 @@ impl Exec {
             Err(error) => {
                 let RemoteCommand { status, .. } = client;
                 status
-                    .finish(&Outcome::Failed(format!(
+                    .finish(&CommandOutcome::Failed(format!(
                         "error executing command in container: {error}"
                     )))
                     .await;
@@ -192,12 +192,12 @@ async fn attach(
             tokio::spawn(session.run(negotiated.protocol, state));
             switch_protocols(negotiated.headers)
         }
-        Err(rejection) => rejection_response(rejection),
+        Err(rejection) => build_rejection_response(rejection),
     }
 }
 
 /// An attach session that starts once the connection is upgraded.
-struct Attach {
+struct AttachSession {
     upgrade: OnUpgrade,
     container: String,
     streams: StreamOptions,
@@ -208,17 +208,17 @@ async fn prepare_attach(
     state: &ServerState,
     params: &PathParams,
     request: &mut Request,
-) -> Result<(Negotiated, Attach), NegotiationError> {
+) -> Result<(NegotiatedUpgrade, AttachSession), NegotiationError> {
     let pod = find_pod(state, params).await?;
     let query =
         StreamQuery::parse(request.uri().query()).map_err(|message| reject(400, message))?;
-    let streams = query.streams().map_err(|message| reject(400, message))?;
+    let streams = query.to_stream_options().map_err(|message| reject(400, message))?;
     let missing = format!(
         "container {} not found in pod {}_{}",
         params.container, params.pod, params.namespace
     );
     let container = find_running_container(state, &pod, &params.container, missing).await?;
-    let (negotiated, upgrade) = negotiate_upgrade(Purpose::Command, request)?;
+    let (negotiated, upgrade) = negotiate_upgrade(SessionKind::Command, request)?;
     // Without a TTY this matches both containerd and CRI-O. With one they differ, and a client that
     // reads output stays attached.
     let container_spec = spec::find_container(&pod, &params.container);
@@ -231,7 +231,7 @@ async fn prepare_attach(
         || state.context.runtime.detaches_after_input();
     Ok((
         negotiated,
-        Attach {
+        AttachSession {
             upgrade,
             container,
             streams,
@@ -244,7 +244,7 @@ async fn prepare_attach(
     ))
 }
 
-impl Attach {
+impl AttachSession {
     async fn run(self, protocol: Protocol, state: ServerState) {
         let Some(client) = open(self.upgrade, protocol, self.streams).await else { return };
         match state.context.runtime.attach(&self.container, self.streams.stdin).await {
@@ -252,7 +252,7 @@ impl Attach {
             Err(error) => {
                 let RemoteCommand { status, .. } = client;
                 status
-                    .finish(&Outcome::Failed(format!("error attaching to container: {error}")))
+                    .finish(&CommandOutcome::Failed(format!("error attaching to container: {error}")))
                     .await;
             }
         }
@@ -290,14 +290,14 @@ async fn port_forward(
             tokio::spawn(session.run(negotiated.protocol));
             switch_protocols(negotiated.headers)
         }
-        Err(rejection) => rejection_response(rejection),
+        Err(rejection) => build_rejection_response(rejection),
     }
 }
 
 /// A port-forward session that starts once the connection is upgraded.
-struct Forward {
+struct ForwardSession {
     upgrade: OnUpgrade,
-    target: Target,
+    target: ForwardTarget,
     ports: Vec<u16>,
 }
 
@@ -305,15 +305,15 @@ async fn prepare_forward(
     state: &ServerState,
     params: &PathParams,
     request: &mut Request,
-) -> Result<(Negotiated, Forward), NegotiationError> {
+) -> Result<(NegotiatedUpgrade, ForwardSession), NegotiationError> {
     let pod = find_pod(state, params).await?;
     let query =
         StreamQuery::parse(request.uri().query()).map_err(|message| reject(400, message))?;
-    let (negotiated, upgrade) = negotiate_upgrade(Purpose::PortForward, request)?;
+    let (negotiated, upgrade) = negotiate_upgrade(SessionKind::PortForward, request)?;
     if matches!(negotiated.protocol, Protocol::WebSocketPorts(_)) {
         check_ports(&query.ports).map_err(|error| reject(400, error.to_string()))?;
     }
-    let target = Target {
+    let target = ForwardTarget {
         runtime: Arc::clone(&state.context.runtime),
         sandbox: pod.metadata.uid.clone().unwrap_or_default(),
         pod: format!("{}_{}", params.pod, params.namespace),
@@ -321,10 +321,10 @@ async fn prepare_forward(
             pod.status.as_ref().and_then(|status| status.pod_ip.clone()).unwrap_or_default()
         }),
     };
-    Ok((negotiated, Forward { upgrade, target, ports: query.ports }))
+    Ok((negotiated, ForwardSession { upgrade, target, ports: query.ports }))
 }
 
-impl Forward {
+impl ForwardSession {
     async fn run(self, protocol: Protocol) {
         match self.upgrade.await {
             Ok(socket) => {

@@ -21,7 +21,7 @@ use crate::{
 pub fn load() -> Option<&'static OwnedFd> {
     static LOADED: OnceLock<Option<OwnedFd>> = OnceLock::new();
     LOADED
-        .get_or_init(|| bpf::load_device_program(&compile(&confinement::device_rules())).ok())
+        .get_or_init(|| bpf::load_device_program(&compile(&confinement::build_device_rules())).ok())
         .as_ref()
 }
 
@@ -61,7 +61,7 @@ fn encode(code: u8, dst: u8, src: u8, offset: u16, value: u32) -> u64 {
 /// Builds a program that returns 1 if a single rule allows all of the requested access, otherwise
 /// 0.
 fn compile(rules: &[DeviceRule]) -> Vec<u64> {
-    let verdict = |allowed| [encode(MOV_IMM, VERDICT, 0, 0, allowed), encode(EXIT, 0, 0, 0, 0)];
+    let encode_verdict = |allowed| [encode(MOV_IMM, VERDICT, 0, 0, allowed), encode(EXIT, 0, 0, 0, 0)];
     let mut program = vec![
         encode(LOAD_WORD, ACCESS, CONTEXT, 0, 0),
         encode(LOAD_WORD, MAJOR, CONTEXT, 4, 0),
@@ -87,9 +87,9 @@ fn compile(rules: &[DeviceRule]) -> Vec<u64> {
             let skipped = conditions.len() - index - 1 + 2;
             program.push(encode(JNE_IMM, *register, 0, skipped as u16, *value));
         }
-        program.extend(verdict(1));
+        program.extend(encode_verdict(1));
     }
-    program.extend(verdict(0));
+    program.extend(encode_verdict(0));
     program
 }
 
@@ -121,7 +121,7 @@ mod tests {
 
     #[test]
     fn program_matches_cgroup_v1_rules() {
-        let program = compile(&confinement::device_rules());
+        let program = compile(&confinement::build_device_rules());
         // Types: 1 block, 2 character. Access: 1 mknod, 2 read, 4 write.
         let rows = [
             ("mknod a disk", 1, 8, 0, 1, true),

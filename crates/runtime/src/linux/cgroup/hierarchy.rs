@@ -12,7 +12,7 @@ use std::{
     sync::LazyLock,
 };
 
-use super::{Layout, device_filter, v2};
+use super::{CgroupLayout, device_filter, v2};
 use crate::{
     Error, Resources,
     error::Context as _,
@@ -37,10 +37,10 @@ pub(crate) const CGROUP_PROCS: &str = "cgroup.procs";
 ///
 /// Fails if the mount table cannot be read or, when running as root, no cgroup filesystem is
 /// mounted.
-pub fn detect() -> Result<Layout, Error> {
+pub fn detect() -> Result<CgroupLayout, Error> {
     let mounts = crate::mounts::read_mountinfo().context(|| "read /proc/self/mountinfo".into())?;
     match cgroup::parse_layout(&mounts) {
-        layout if rootless::is_active() => Ok(layout.map_or(Layout::Absent, restrict_to_delegated)),
+        layout if rootless::is_active() => Ok(layout.map_or(CgroupLayout::Absent, restrict_to_delegated)),
         Some(layout) => Ok(drop_read_only_hierarchies(layout)),
         None => Err(Error::Unsupported(
             "no cgroup filesystem is mounted: mount cgroup2 at /sys/fs/cgroup so that container \
@@ -52,15 +52,15 @@ pub fn detect() -> Result<Layout, Error> {
 
 /// Drops optional v1 hierarchies that are read-only, as they may be when the host is itself a
 /// container.
-fn drop_read_only_hierarchies(layout: Layout) -> Layout {
+fn drop_read_only_hierarchies(layout: CgroupLayout) -> CgroupLayout {
     match layout {
-        Layout::V1 { mut controllers } => {
+        CgroupLayout::V1 { mut controllers } => {
             let writable =
                 |path: &Path| nix::unistd::access(path, nix::unistd::AccessFlags::W_OK).is_ok();
             controllers.retain(|name, root| {
                 cgroup::is_per_container(name) || name == "devices" || writable(root)
             });
-            Layout::V1 { controllers }
+            CgroupLayout::V1 { controllers }
         }
         layout => layout,
     }
@@ -68,30 +68,30 @@ fn drop_read_only_hierarchies(layout: Layout) -> Layout {
 
 /// Restricts the layout to the subtree delegated to this process or its user, if any, for rootless
 /// mode.
-fn restrict_to_delegated(layout: Layout) -> Layout {
+fn restrict_to_delegated(layout: CgroupLayout) -> CgroupLayout {
     let is_writable =
         |path: &Path| nix::unistd::access(path, nix::unistd::AccessFlags::W_OK).is_ok();
     match layout {
-        Layout::V2 { root } => {
+        CgroupLayout::V2 { root } => {
             let memberships = fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
             let directory =
-                v2::delegation_root(&root, cgroup::original_v2_path(&memberships), |directory| {
+                v2::find_delegation_root(&root, cgroup::parse_original_v2_path(&memberships), |directory| {
                     is_writable(directory) && is_writable(&directory.join(CGROUP_PROCS))
                 });
-            directory.map_or(Layout::Absent, |root| Layout::V2 { root })
+            directory.map_or(CgroupLayout::Absent, |root| CgroupLayout::V2 { root })
         }
-        Layout::V1 { mut controllers } => {
+        CgroupLayout::V1 { mut controllers } => {
             let total = controllers.keys().filter(|name| cgroup::is_per_container(name)).count();
             controllers.retain(|_, root| is_writable(root));
             let remaining =
                 controllers.keys().filter(|name| cgroup::is_per_container(name)).count();
             if total > 0 && remaining == total {
-                Layout::V1 { controllers }
+                CgroupLayout::V1 { controllers }
             } else {
-                Layout::Absent
+                CgroupLayout::Absent
             }
         }
-        Layout::Absent => Layout::Absent,
+        CgroupLayout::Absent => CgroupLayout::Absent,
     }
 }
 
@@ -101,8 +101,8 @@ fn restrict_to_delegated(layout: Layout) -> Layout {
 /// # Errors
 ///
 /// Fails if a cgroup cannot be created or processes cannot be moved out of the root.
-pub fn prepare(layout: &Layout, top: &str) -> Result<(), Error> {
-    let Layout::V2 { root } = layout else { return Ok(()) };
+pub fn prepare(layout: &CgroupLayout, top: &str) -> Result<(), Error> {
+    let CgroupLayout::V2 { root } = layout else { return Ok(()) };
     v2::prepare(root, &root.join(top.trim_start_matches('/')))
 }
 
@@ -111,7 +111,7 @@ pub fn prepare(layout: &Layout, top: &str) -> Result<(), Error> {
 /// # Errors
 ///
 /// Fails if a cgroup cannot be created.
-pub fn create(layout: &Layout, path: &str) -> Result<(), Error> {
+pub fn create(layout: &CgroupLayout, path: &str) -> Result<(), Error> {
     create_for(layout, path, |controller| !layout.is_shared(controller))
 }
 
@@ -120,9 +120,9 @@ pub fn create(layout: &Layout, path: &str) -> Result<(), Error> {
 /// # Errors
 ///
 /// Fails if a cgroup cannot be created.
-pub fn create_parent(layout: &Layout, path: &str) -> Result<(), Error> {
+pub fn create_parent(layout: &CgroupLayout, path: &str) -> Result<(), Error> {
     create(layout, path)?;
-    if let Layout::V2 { root } = layout {
+    if let CgroupLayout::V2 { root } = layout {
         // Do this even if the cgroup existed: its creator may have been killed before this step.
         v2::enable_controllers(root, &root.join(path.trim_start_matches('/')))?;
     }
@@ -131,8 +131,8 @@ pub fn create_parent(layout: &Layout, path: &str) -> Result<(), Error> {
 
 /// Gives the v2 cgroup `path` the controllers that only nested container engines and kubelets
 /// need. Controllers that the host lacks or has not delegated are skipped.
-pub fn enable_optional_controllers(layout: &Layout, path: &str) {
-    let Layout::V2 { root } = layout else { return };
+pub fn enable_optional_controllers(layout: &CgroupLayout, path: &str) {
+    let CgroupLayout::V2 { root } = layout else { return };
     let mut parent = root.clone();
     for name in Path::new(path.trim_start_matches('/')) {
         for controller in ["+cpuset", "+io", "+hugetlb"] {
@@ -144,8 +144,8 @@ pub fn enable_optional_controllers(layout: &Layout, path: &str) {
 
 /// Clears `notify_on_release` on v1. Otherwise the kernel spawns the service manager's release
 /// agent each time the cgroup becomes empty.
-pub fn disable_release_agent(layout: &Layout, path: &str) {
-    let Layout::V1 { .. } = layout else { return };
+pub fn disable_release_agent(layout: &CgroupLayout, path: &str) {
+    let CgroupLayout::V1 { .. } = layout else { return };
     for directory in layout.directories(path) {
         let _ = fs::write(directory.join("notify_on_release"), "0");
     }
@@ -157,14 +157,14 @@ pub fn disable_release_agent(layout: &Layout, path: &str) {
 ///
 /// Fails if a cgroup cannot be created or its cpuset cannot be initialized.
 pub fn create_for(
-    layout: &Layout,
+    layout: &CgroupLayout,
     path: &str,
     include: impl Fn(&str) -> bool,
 ) -> Result<(), Error> {
     match layout {
-        Layout::Absent => {}
-        Layout::V2 { root } => v2::create(root, &root.join(path.trim_start_matches('/')))?,
-        Layout::V1 { controllers } => {
+        CgroupLayout::Absent => {}
+        CgroupLayout::V2 { root } => v2::create(root, &root.join(path.trim_start_matches('/')))?,
+        CgroupLayout::V1 { controllers } => {
             for (name, root) in controllers.iter().filter(|(name, _)| include(name)) {
                 create_with_parents(
                     root,
@@ -234,7 +234,7 @@ fn inherit_cpuset(root: &Path, directory: &Path) -> Result<(), Error> {
 ///
 /// Fails if the cgroup cannot be opened.
 pub fn open_clone_target<'a>(
-    layout: &Layout,
+    layout: &CgroupLayout,
     path: impl Fn(&str) -> Option<&'a str>,
 ) -> Result<Option<File>, Error> {
     let (Some(root), Some(path)) = (layout.unified_root(), path(cgroup::UNIFIED)) else {
@@ -253,12 +253,12 @@ pub fn open_clone_target<'a>(
 /// # Errors
 ///
 /// Fails if a `tasks` file cannot be written.
-pub fn move_self<'a>(layout: &Layout, path: impl Fn(&str) -> Option<&'a str>) -> Result<(), Error> {
-    let Layout::V1 { controllers } = layout else { return Ok(()) };
-    let mut done = BTreeSet::new();
+pub fn move_self<'a>(layout: &CgroupLayout, path: impl Fn(&str) -> Option<&'a str>) -> Result<(), Error> {
+    let CgroupLayout::V1 { controllers } = layout else { return Ok(()) };
+    let mut joined_roots = BTreeSet::new();
     for (name, root) in controllers.iter().filter(|(name, _)| *name != cgroup::UNIFIED) {
         let Some(path) = path(name) else { continue };
-        if done.insert(root) {
+        if joined_roots.insert(root) {
             let tasks = root.join(path.trim_start_matches('/')).join("tasks");
             fs::write(&tasks, "0").context(|| format!("write 0 to {}", tasks.display()))?;
         }
@@ -266,22 +266,23 @@ pub fn move_self<'a>(layout: &Layout, path: impl Fn(&str) -> Option<&'a str>) ->
     Ok(())
 }
 
-/// Restricts the cgroup to `confinement::device_rules`. Returns `false` if the host cannot do that.
+/// Restricts the cgroup to `confinement::build_device_rules`. Returns `false` if the host cannot do
+/// that.
 ///
 /// On v1, processes in the cgroup keep uninterrupted access to devices that remain allowed.
 ///
 /// # Errors
 ///
 /// Fails if the v1 device files cannot be read or written.
-pub fn restrict_devices(layout: &Layout, path: &str) -> Result<bool, Error> {
-    if let Layout::V2 { root } = layout {
+pub fn restrict_devices(layout: &CgroupLayout, path: &str) -> Result<bool, Error> {
+    if let CgroupLayout::V2 { root } = layout {
         return Ok(device_filter::attach(&root.join(path.trim_start_matches('/'))));
     }
     let Some(directory) = layout.directory("devices", path) else { return Ok(false) };
-    let rules: Vec<String> = confinement::device_rules().iter().map(ToString::to_string).collect();
+    let rules: Vec<String> = confinement::build_device_rules().iter().map(ToString::to_string).collect();
     let list = directory.join("devices.list");
     let list = fs::read_to_string(&list).context(|| format!("read {}", list.display()))?;
-    for (file, rule) in device_changes(&list, &rules) {
+    for (file, rule) in diff_device_rules(&list, &rules) {
         let file = directory.join(file);
         fs::write(&file, rule).context(|| format!("write {rule} to {}", file.display()))?;
     }
@@ -289,7 +290,7 @@ pub fn restrict_devices(layout: &Layout, path: &str) -> Result<bool, Error> {
 }
 
 /// Returns the `(file, rule)` writes that turn the allowlist `list` into `rules`.
-fn device_changes<'a>(list: &'a str, rules: &'a [String]) -> Vec<(&'static str, &'a str)> {
+fn diff_device_rules<'a>(list: &'a str, rules: &'a [String]) -> Vec<(&'static str, &'a str)> {
     let denied = list
         .lines()
         .filter(|line| !rules.iter().any(|rule| rule == line))
@@ -305,12 +306,12 @@ fn device_changes<'a>(list: &'a str, rules: &'a [String]) -> Vec<(&'static str, 
 ///
 /// Fails if a write fails or, when running as root, a required controller is missing.
 pub fn apply_limits(
-    layout: &Layout,
+    layout: &CgroupLayout,
     path: &str,
     resources: &Resources,
     leaf: bool,
 ) -> Result<(), Error> {
-    for limit in layout.limit_files(resources, leaf) {
+    for limit in layout.build_limit_files(resources, leaf) {
         if let Some(directory) = layout.directory(limit.controller, path) {
             let file = directory.join(limit.file);
             match fs::write(&file, &limit.value) {
@@ -322,7 +323,7 @@ pub fn apply_limits(
                 }
             }
         }
-        // In rootless mode, `missing_controller` reports controllers that are not delegated.
+        // In rootless mode, `find_missing_controller` reports controllers that are not delegated.
         if !limit.optional && !rootless::is_active() {
             return Err(Error::Unsupported(format!(
                 "no {} cgroup controller is available to Pods, but {} requires it: enable it or \
@@ -340,11 +341,11 @@ pub fn apply_limits(
 ///
 /// See [`apply_limits`].
 pub fn apply_sandbox_limits(
-    layout: &Layout,
+    layout: &CgroupLayout,
     path: &str,
     resources: &Resources,
 ) -> Result<(), Error> {
-    static POD_PIDS_LIMIT: LazyLock<Option<i64>> = LazyLock::new(pids::pod_limit);
+    static POD_PIDS_LIMIT: LazyLock<Option<i64>> = LazyLock::new(pids::compute_pod_limit);
     if let Some((top, _)) = path.rsplit_once('/') {
         // Best effort, since the Pod did not request this limit.
         let _ = apply_limits(
@@ -358,10 +359,10 @@ pub fn apply_sandbox_limits(
 }
 
 /// Returns a controller that `resources` needs but that is not delegated in rootless mode.
-pub fn missing_controller(layout: &Layout, resources: &Resources) -> Option<&'static str> {
+pub fn find_missing_controller(layout: &CgroupLayout, resources: &Resources) -> Option<&'static str> {
     let available = match layout {
-        Layout::Absent => String::new(),
-        Layout::V2 { root } if rootless::is_active() => {
+        CgroupLayout::Absent => String::new(),
+        CgroupLayout::V2 { root } if rootless::is_active() => {
             fs::read_to_string(root.join(v2::SUBTREE_CONTROL)).unwrap_or_default()
         }
         _ => return None,
@@ -379,7 +380,7 @@ pub fn missing_controller(layout: &Layout, resources: &Resources) -> Option<&'st
 }
 
 /// Returns the cgroup's OOM kill count.
-pub fn oom_kills(layout: &Layout, path: &str) -> u64 {
+pub fn read_oom_kills(layout: &CgroupLayout, path: &str) -> u64 {
     layout
         .oom_file(path)
         .and_then(|file| fs::read_to_string(file).ok())
@@ -391,7 +392,7 @@ pub fn oom_kills(layout: &Layout, path: &str) -> u64 {
 /// # Errors
 ///
 /// Fails if a process cannot be signaled or survives all kill rounds.
-pub fn kill(layout: &Layout, path: &str) -> Result<(), Error> {
+pub fn kill(layout: &CgroupLayout, path: &str) -> Result<(), Error> {
     for _ in 0..MAX_KILL_ROUNDS {
         let Some(pidfds) = send_sigkill(layout, path)? else { return Ok(()) };
         for pidfd in &pidfds {
@@ -408,7 +409,7 @@ pub fn kill(layout: &Layout, path: &str) -> Result<(), Error> {
 /// # Errors
 ///
 /// Fails if a process cannot be signaled.
-pub fn send_sigkill(layout: &Layout, path: &str) -> Result<Option<VecDeque<OwnedFd>>, Error> {
+pub fn send_sigkill(layout: &CgroupLayout, path: &str) -> Result<Option<VecDeque<OwnedFd>>, Error> {
     let mut pids = BTreeSet::new();
     for directory in layout.directories(path) {
         collect_processes(&directory, &mut pids);
@@ -435,7 +436,7 @@ fn collect_processes(directory: &Path, pids: &mut BTreeSet<i32>) {
             content.lines().filter_map(|line| line.parse::<i32>().ok()).filter(|pid| *pid > 0),
         );
     }
-    for child in children(directory) {
+    for child in list_children(directory) {
         collect_processes(&child, pids);
     }
 }
@@ -445,7 +446,7 @@ fn collect_processes(directory: &Path, pids: &mut BTreeSet<i32>) {
 /// # Errors
 ///
 /// Fails if a cgroup cannot be removed, for example because it has processes.
-pub fn remove(layout: &Layout, path: &str) -> Result<(), Error> {
+pub fn remove(layout: &CgroupLayout, path: &str) -> Result<(), Error> {
     for directory in layout.directories(path) {
         remove_directory(&directory)
             .context(|| format!("remove cgroup {}", directory.display()))?;
@@ -459,7 +460,7 @@ pub fn remove(layout: &Layout, path: &str) -> Result<(), Error> {
 /// # Errors
 ///
 /// See [`kill`] and [`remove`].
-pub fn discard(layout: &Layout, path: &str) -> Result<(), Error> {
+pub fn discard(layout: &CgroupLayout, path: &str) -> Result<(), Error> {
     discard_for(layout, path, |_| true)
 }
 
@@ -469,12 +470,12 @@ pub fn discard(layout: &Layout, path: &str) -> Result<(), Error> {
 ///
 /// See [`kill`] and [`remove`].
 pub fn discard_for(
-    layout: &Layout,
+    layout: &CgroupLayout,
     path: &str,
     include: impl Fn(&str) -> bool,
 ) -> Result<(), Error> {
     let directories = match layout {
-        Layout::V1 { controllers } => controllers
+        CgroupLayout::V1 { controllers } => controllers
             .keys()
             .filter(|name| include(name))
             .filter_map(|name| layout.directory(name, path))
@@ -495,7 +496,7 @@ pub fn discard_for(
 fn remove_directory(directory: &Path) -> io::Result<()> {
     match fs::remove_dir(directory) {
         Err(error) if error.raw_os_error() == Some(libc::EBUSY) => {
-            for child in children(directory) {
+            for child in list_children(directory) {
                 remove_directory(&child)?;
             }
             fs::remove_dir(directory)
@@ -506,7 +507,7 @@ fn remove_directory(directory: &Path) -> io::Result<()> {
 }
 
 /// Returns the directories of the child cgroups.
-pub fn children(directory: &Path) -> Vec<PathBuf> {
+pub fn list_children(directory: &Path) -> Vec<PathBuf> {
     let Ok(entries) = fs::read_dir(directory) else { return Vec::new() };
     entries
         .flatten()
@@ -523,7 +524,7 @@ mod tests {
     #[test]
     fn error_names_the_missing_controller() {
         // Like cgroupfs, sysfs does not allow creating files.
-        let layout = Layout::V2 { root: "/sys".into() };
+        let layout = CgroupLayout::V2 { root: "/sys".into() };
         let resources = Resources { memory_limit_bytes: Some(1 << 20), ..Resources::default() };
         let error = apply_limits(&layout, "/kernel", &resources, false).unwrap_err().to_string();
         assert!(
@@ -553,7 +554,7 @@ mod tests {
             ("c 1:5 rwm\nc *:* m\nc 1:3 rwm\n", &[("devices.deny", "c 1:5 rwm")]),
         ];
         for (list, expected) in rows {
-            assert_eq!(device_changes(list, &rules), expected, "{list}");
+            assert_eq!(diff_device_rules(list, &rules), expected, "{list}");
         }
     }
 }

@@ -15,7 +15,7 @@ use std::{
 
 use crate::{
     Resources,
-    mounts::{self, Mount},
+    mounts::{self, MountEntry},
 };
 
 /// The CFS quota period, the default of both the kernel and Kubernetes.
@@ -23,7 +23,7 @@ pub const CPU_PERIOD_MICROS: u64 = 100_000;
 
 /// How cgroups are mounted on the host.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Layout {
+pub enum CgroupLayout {
     /// The unified hierarchy.
     V2 { root: PathBuf },
     /// Mount points by controller or hierarchy name (`name=systemd`). In the hybrid layout,
@@ -45,10 +45,10 @@ pub struct LimitFile {
 }
 
 /// Parses `/proc/self/mountinfo`. Returns `None` if there is no usable cgroup mount.
-pub fn parse_layout(mountinfo: &str) -> Option<Layout> {
+pub fn parse_layout(mountinfo: &str) -> Option<CgroupLayout> {
     let mut controllers = BTreeMap::new();
     let mut unified = None;
-    for Mount { mount_point, kind, options, .. } in mounts::parse(mountinfo) {
+    for MountEntry { mount_point, kind, options, .. } in mounts::parse(mountinfo) {
         match &*kind {
             "cgroup2" => unified = unified.or(Some(mount_point)),
             "cgroup" => {
@@ -66,20 +66,20 @@ pub fn parse_layout(mountinfo: &str) -> Option<Layout> {
     // `net_cls`.
     match unified {
         Some(root) if !controllers.keys().any(|name| is_per_container(name)) => {
-            Some(Layout::V2 { root })
+            Some(CgroupLayout::V2 { root })
         }
         Some(root) => {
             controllers.insert(UNIFIED.to_owned(), root);
-            Some(Layout::V1 { controllers })
+            Some(CgroupLayout::V1 { controllers })
         }
         None if controllers.keys().any(|name| V1_CONTROLLERS.contains(&name.as_str())) => {
-            Some(Layout::V1 { controllers })
+            Some(CgroupLayout::V1 { controllers })
         }
         None => None,
     }
 }
 
-/// The key of the v2 hierarchy in [`Layout::V1`].
+/// The key of the v2 hierarchy in [`CgroupLayout::V1`].
 pub const UNIFIED: &str = "unified";
 
 /// Controllers that may appear as options of a v1 cgroup mount.
@@ -116,7 +116,7 @@ pub fn is_per_container(controller: &str) -> bool {
     V1_PER_CONTAINER.contains(&controller)
 }
 
-impl Layout {
+impl CgroupLayout {
     /// Returns the directories of the cgroup `path` in the shared hierarchies.
     pub fn shared_directories(&self, path: &str) -> impl Iterator<Item = PathBuf> {
         V1_CONTROLLERS
@@ -129,14 +129,14 @@ impl Layout {
     pub fn directories(&self, path: &str) -> Vec<PathBuf> {
         let relative = path.trim_start_matches('/');
         match self {
-            Layout::Absent => Vec::new(),
-            Layout::V2 { root } => vec![root.join(relative)],
-            Layout::V1 { controllers } => {
-                let mut all: Vec<PathBuf> =
+            CgroupLayout::Absent => Vec::new(),
+            CgroupLayout::V2 { root } => vec![root.join(relative)],
+            CgroupLayout::V1 { controllers } => {
+                let mut directories: Vec<PathBuf> =
                     controllers.values().map(|root| root.join(relative)).collect();
-                all.sort();
-                all.dedup();
-                all
+                directories.sort();
+                directories.dedup();
+                directories
             }
         }
     }
@@ -145,9 +145,9 @@ impl Layout {
     pub fn directory(&self, controller: &str, path: &str) -> Option<PathBuf> {
         let relative = path.trim_start_matches('/');
         match self {
-            Layout::Absent => None,
-            Layout::V2 { root } => Some(root.join(relative)),
-            Layout::V1 { controllers } => {
+            CgroupLayout::Absent => None,
+            CgroupLayout::V2 { root } => Some(root.join(relative)),
+            CgroupLayout::V1 { controllers } => {
                 controllers.get(controller).map(|root| root.join(relative))
             }
         }
@@ -158,14 +158,14 @@ impl Layout {
     /// They do not if it is co-mounted with a per-container controller, or if there is no
     /// per-container hierarchy in which to find a container's processes.
     pub fn is_shared(&self, controller: &str) -> bool {
-        let Layout::V1 { controllers } = self else { return false };
-        let mut owned = controllers
+        let CgroupLayout::V1 { controllers } = self else { return false };
+        let mut per_container_roots = controllers
             .iter()
             .filter(|(name, _)| is_per_container(name))
             .map(|(_, root)| root)
             .peekable();
         match controllers.get(controller) {
-            Some(root) => owned.peek().is_some() && owned.all(|other| other != root),
+            Some(root) => per_container_roots.peek().is_some() && per_container_roots.all(|other| other != root),
             None => false,
         }
     }
@@ -174,7 +174,7 @@ impl Layout {
     pub fn has_shared(&self) -> bool {
         matches!(
             self,
-            Layout::V1 { controllers } if controllers.keys().any(
+            CgroupLayout::V1 { controllers } if controllers.keys().any(
                 |controller| self.is_shared(controller)
             )
         )
@@ -183,29 +183,29 @@ impl Layout {
     /// Returns the mount point of the v2 hierarchy, including in the hybrid layout.
     pub fn unified_root(&self) -> Option<&Path> {
         match self {
-            Layout::V2 { root } => Some(root),
-            Layout::V1 { controllers } => controllers.get(UNIFIED).map(PathBuf::as_path),
-            Layout::Absent => None,
+            CgroupLayout::V2 { root } => Some(root),
+            CgroupLayout::V1 { controllers } => controllers.get(UNIFIED).map(PathBuf::as_path),
+            CgroupLayout::Absent => None,
         }
     }
 
-    /// Returns whether the v1 devices controller is available. On v2, `records::Running` tracks
-    /// this per container.
+    /// Returns whether the v1 devices controller is available. On v2, `records::RunningRecord`
+    /// tracks this per container.
     pub fn restricts_devices(&self) -> bool {
-        matches!(self, Layout::V1 { controllers } if controllers.contains_key("devices"))
+        matches!(self, CgroupLayout::V1 { controllers } if controllers.contains_key("devices"))
     }
 
     /// Returns the writes that enforce `resources`, in order. `leaf` is true for a container and
     /// false for a Pod.
-    pub fn limit_files(&self, resources: &Resources, leaf: bool) -> Vec<LimitFile> {
+    pub fn build_limit_files(&self, resources: &Resources, leaf: bool) -> Vec<LimitFile> {
         let mut files = Vec::new();
-        if *self == Layout::Absent {
+        if *self == CgroupLayout::Absent {
             return files;
         }
         let mut put = |controller, file, value: String, optional| {
             files.push(LimitFile { controller, file, value, optional })
         };
-        let v2 = matches!(self, Layout::V2 { .. });
+        let v2 = matches!(self, CgroupLayout::V2 { .. });
         if let Some(shares) = resources.cpu_shares {
             if v2 {
                 put("cpu", "cpu.weight", shares_to_weight(shares).to_string(), false);
@@ -243,8 +243,8 @@ impl Layout {
     /// Returns the file that holds the `oom_kill` counter.
     pub fn oom_file(&self, path: &str) -> Option<PathBuf> {
         let file = match self {
-            Layout::V2 { .. } => "memory.events",
-            Layout::V1 { .. } | Layout::Absent => "memory.oom_control",
+            CgroupLayout::V2 { .. } => "memory.events",
+            CgroupLayout::V1 { .. } | CgroupLayout::Absent => "memory.oom_control",
         };
         Some(self.directory("memory", path)?.join(file))
     }
@@ -252,11 +252,11 @@ impl Layout {
 
 /// Parses `/proc/PID/cgroup` into cgroup paths by v1 controller.
 pub fn parse_memberships(content: &str) -> BTreeMap<String, String> {
-    let mut all = BTreeMap::new();
+    let mut memberships = BTreeMap::new();
     for line in content.lines() {
         let mut fields = line.splitn(3, ':').skip(1);
         if let (Some(controllers), Some(path)) = (fields.next(), fields.next()) {
-            all.extend(
+            memberships.extend(
                 controllers
                     .split(',')
                     .filter(|name| !name.is_empty())
@@ -264,21 +264,21 @@ pub fn parse_memberships(content: &str) -> BTreeMap<String, String> {
             );
         }
     }
-    all
+    memberships
 }
 
 /// The leaf under a delegated cgroup that holds the server's own processes.
 pub const V2_SERVER_LEAF: &str = "piecework-server";
 
 /// Returns the v2 cgroup that this process was started in, given its `/proc/PID/cgroup`.
-pub fn original_v2_path(content: &str) -> &str {
+pub fn parse_original_v2_path(content: &str) -> &str {
     let path = content.lines().find_map(|line| line.strip_prefix("0::")).unwrap_or("/");
     path.strip_suffix(V2_SERVER_LEAF).map_or(path, |parent| parent.trim_end_matches('/'))
 }
 
 /// Returns the v2 path in `/proc/PID/cgroup` starting at `ancestor`, or `None` if the process is
 /// outside that cgroup.
-pub fn v2_path_within<'a>(content: &'a str, ancestor: &str) -> Option<&'a str> {
+pub fn find_v2_path_within<'a>(content: &'a str, ancestor: &str) -> Option<&'a str> {
     let path = content.lines().find_map(|line| line.strip_prefix("0::"))?;
     path.find(ancestor).map(|start| &path[start..])
 }
@@ -314,7 +314,7 @@ mod tests {
         "30 23 0:26 / /sys/fs/cgroup rw,nosuid shared:4 - cgroup2 cgroup2 rw,nsdelegate";
 
     #[test]
-    fn layouts() {
+    fn parses_layouts() {
         let hybrid = parse_layout(HYBRID).unwrap();
         assert_eq!(
             hybrid.directories("/piecework/r/p"),
@@ -327,7 +327,7 @@ mod tests {
             Some("/sys/fs/cgroup/memory/a/memory.oom_control".into())
         );
         let v2 = parse_layout(V2).unwrap();
-        assert_eq!(v2, Layout::V2 { root: "/sys/fs/cgroup".into() });
+        assert_eq!(v2, CgroupLayout::V2 { root: "/sys/fs/cgroup".into() });
         let with_classes =
             format!("{V2}\n31 30 0:27 / /sys/fs/cgroup/net_cls rw - cgroup cgroup rw,net_cls");
         assert_eq!(
@@ -346,7 +346,7 @@ mod tests {
         assert!(with_devices.restricts_devices());
         assert_eq!(parse_layout("1 2 0:3 / / rw - ext4 /dev/vda rw"), None);
         assert!(
-            Layout::Absent.directories("/a").is_empty() && Layout::Absent.oom_file("/a").is_none()
+            CgroupLayout::Absent.directories("/a").is_empty() && CgroupLayout::Absent.oom_file("/a").is_none()
         );
     }
 
@@ -364,13 +364,13 @@ mod tests {
             let mount = |controllers: &str| {
                 format!("1 2 0:3 / /c/{controllers} rw - cgroup cgroup rw,{controllers}\n")
             };
-            let found = parse_layout(&mounts.split(' ').map(mount).collect::<String>()).unwrap();
+            let layout = parse_layout(&mounts.split(' ').map(mount).collect::<String>()).unwrap();
             let shared: Vec<&str> =
-                V1_CONTROLLERS.iter().copied().filter(|name| found.is_shared(name)).collect();
+                V1_CONTROLLERS.iter().copied().filter(|name| layout.is_shared(name)).collect();
             assert_eq!(shared.join(" "), expected, "{mounts}");
         }
         assert!(
-            !parse_layout(V2).unwrap().is_shared("cpuset") && !Layout::Absent.is_shared("devices")
+            !parse_layout(V2).unwrap().is_shared("cpuset") && !CgroupLayout::Absent.is_shared("devices")
         );
         let hybrid = parse_layout(HYBRID).unwrap();
         assert!(
@@ -382,49 +382,49 @@ mod tests {
 
     #[test]
     fn maps_limits_to_files() {
-        let all = Resources {
+        let all_limits = Resources {
             cpu_shares: Some(512),
             cpu_quota_micros: Some(50_000),
             memory_limit_bytes: Some(1 << 20),
             pids_limit: Some(7),
             oom_score_adj: Some(5),
         };
-        let none = Resources::default();
+        let no_limits = Resources::default();
         let invalid = Resources {
             cpu_quota_micros: Some(-1),
             memory_limit_bytes: Some(0),
             pids_limit: Some(0),
-            ..none.clone()
+            ..no_limits.clone()
         };
         let rows: &[(&str, &Resources, bool, &str)] = &[
             (
                 HYBRID,
-                &all,
+                &all_limits,
                 true,
                 "cpu.shares=512 cpu.cfs_period_us=100000 cpu.cfs_quota_us=50000 \
                  memory.limit_in_bytes=1048576 memory.memsw.limit_in_bytes=1048576? pids.max=7",
             ),
             (
                 V2,
-                &all,
+                &all_limits,
                 false,
                 "cpu.weight=20 cpu.max=50000 100000 memory.max=1048576 memory.swap.max=0? \
                  pids.max=7",
             ),
             (
                 V2,
-                &all,
+                &all_limits,
                 true,
                 "cpu.weight=20 cpu.max=50000 100000 memory.max=1048576 memory.swap.max=0? \
                  memory.oom.group=1? pids.max=7",
             ),
-            (V2, &none, true, "memory.oom.group=1?"),
-            (HYBRID, &none, true, ""),
+            (V2, &no_limits, true, "memory.oom.group=1?"),
+            (HYBRID, &no_limits, true, ""),
             (HYBRID, &invalid, false, ""),
         ];
         for (mounts, resources, leaf, expected) in rows {
-            assert!(Layout::Absent.limit_files(resources, *leaf).is_empty());
-            let files = parse_layout(mounts).unwrap().limit_files(resources, *leaf);
+            assert!(CgroupLayout::Absent.build_limit_files(resources, *leaf).is_empty());
+            let files = parse_layout(mounts).unwrap().build_limit_files(resources, *leaf);
             let text: Vec<String> = files
                 .iter()
                 .map(|f| format!("{}={}{}", f.file, f.value, if f.optional { "?" } else { "" }))
@@ -435,10 +435,10 @@ mod tests {
 
     #[test]
     fn parses_v1_memberships() {
-        let all = parse_memberships(
+        let memberships = parse_memberships(
             "3:memory:/a/b:c\n2:cpu,cpuacct:/\n1:name=systemd:/init.scope\n0::/unified\nnonsense\n",
         );
-        let text: Vec<String> = all.iter().map(|(name, path)| format!("{name} {path}")).collect();
+        let text: Vec<String> = memberships.iter().map(|(name, path)| format!("{name} {path}")).collect();
         assert_eq!(text, ["cpu /", "cpuacct /", "memory /a/b:c", "name=systemd /init.scope"]);
     }
 
@@ -453,7 +453,7 @@ mod tests {
             ("0::/\n", "/"),
             ("", "/"),
         ] {
-            assert_eq!(original_v2_path(content), expected, "{content}");
+            assert_eq!(parse_original_v2_path(content), expected, "{content}");
         }
     }
 
@@ -470,7 +470,7 @@ mod tests {
             ("0::/system.slice/other.service\n", None),
             ("", None),
         ] {
-            assert_eq!(v2_path_within(content, "/piecework/r/p/c"), expected, "{content}");
+            assert_eq!(find_v2_path_within(content, "/piecework/r/p/c"), expected, "{content}");
         }
     }
 

@@ -6,7 +6,7 @@
 
 use std::sync::{Mutex, PoisonError};
 
-use super::{Layout, hierarchy};
+use super::{CgroupLayout, hierarchy};
 use crate::{Error, Security, linux::state::directories::Directories};
 
 /// Tracks whether the shared cgroup is initialized.
@@ -23,10 +23,10 @@ impl SharedCgroup {
     /// # Errors
     ///
     /// Fails if the cgroup cannot be set up.
-    pub fn path(
+    pub fn ensure(
         &self,
         directories: &Directories,
-        layout: &Layout,
+        layout: &CgroupLayout,
         security: &Security,
         shares_processes: bool,
     ) -> Result<Option<String>, Error> {

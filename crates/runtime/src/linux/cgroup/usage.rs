@@ -4,16 +4,16 @@
 
 use std::{collections::BTreeMap, fs, path::Path};
 
-use super::Layout;
+use super::CgroupLayout;
 use crate::{
     Error, SandboxUsage,
     error::Context as _,
-    linux::{Shared, containers},
+    linux::{RuntimeState, containers},
 };
 
 /// Returns a sandbox's usage, or `None` if it does not exist or has no memory accounting.
 pub(in crate::linux) fn read_sandbox(
-    shared: &Shared,
+    shared: &RuntimeState,
     sandbox: &str,
 ) -> Result<Option<SandboxUsage>, Error> {
     let directories = &shared.directories;
@@ -23,7 +23,7 @@ pub(in crate::linux) fn read_sandbox(
     let mut per_container = BTreeMap::new();
     for id in containers::list_names(&directories.containers(sandbox)?)? {
         if let Some(bytes) =
-            working_set(&shared.layout, &directories.cgroup_container(sandbox, &id))?
+            read_working_set(&shared.layout, &directories.cgroup_container(sandbox, &id))?
             && let Ok(container) = shared.find_container(&id)
         {
             // At most one attempt of a container is running.
@@ -40,8 +40,8 @@ pub(in crate::linux) fn read_sandbox(
 /// # Errors
 ///
 /// Fails if a cgroup file cannot be read.
-pub fn read_cgroup(layout: &Layout, path: &str) -> Result<Option<SandboxUsage>, Error> {
-    let Some(memory_bytes) = working_set(layout, path)? else { return Ok(None) };
+pub fn read_cgroup(layout: &CgroupLayout, path: &str) -> Result<Option<SandboxUsage>, Error> {
+    let Some(memory_bytes) = read_working_set(layout, path)? else { return Ok(None) };
     let processes = match layout.directory("pids", path) {
         Some(directory) => read_number(&directory.join("pids.current"))?.unwrap_or(0),
         None => 0,
@@ -50,18 +50,18 @@ pub fn read_cgroup(layout: &Layout, path: &str) -> Result<Option<SandboxUsage>, 
 }
 
 /// Returns the charged memory minus inactive file pages, in bytes.
-fn working_set(layout: &Layout, path: &str) -> Result<Option<i64>, Error> {
+fn read_working_set(layout: &CgroupLayout, path: &str) -> Result<Option<i64>, Error> {
     let Some(directory) = layout.directory("memory", path) else { return Ok(None) };
     let (total, inactive) = match layout {
-        Layout::V2 { .. } => ("memory.current", "inactive_file"),
-        Layout::V1 { .. } | Layout::Absent => ("memory.usage_in_bytes", "total_inactive_file"),
+        CgroupLayout::V2 { .. } => ("memory.current", "inactive_file"),
+        CgroupLayout::V1 { .. } | CgroupLayout::Absent => ("memory.usage_in_bytes", "total_inactive_file"),
     };
     let Some(used) = read_number(&directory.join(total))? else { return Ok(None) };
     let statistics = read_optional(&directory.join("memory.stat"))?.unwrap_or_default();
-    Ok(Some(used.saturating_sub(stat_field(&statistics, inactive)).max(0)))
+    Ok(Some(used.saturating_sub(parse_stat_field(&statistics, inactive)).max(0)))
 }
 
-fn stat_field(statistics: &str, name: &str) -> i64 {
+fn parse_stat_field(statistics: &str, name: &str) -> i64 {
     let line = statistics.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
     line.and_then(|number| number.trim().parse().ok()).unwrap_or(0)
 }
@@ -81,16 +81,16 @@ fn read_optional(path: &Path) -> Result<Option<String>, Error> {
 
 #[cfg(test)]
 mod tests {
-    use super::stat_field;
+    use super::parse_stat_field;
 
     #[test]
     fn parses_memory_stat_fields() {
         let statistics = "inactive_file 7\ntotal_inactive_file 4096\ntotal_active_file 1\n";
         assert_eq!(
             (
-                stat_field(statistics, "total_inactive_file"),
-                stat_field(statistics, "inactive_file"),
-                stat_field(statistics, "absent")
+                parse_stat_field(statistics, "total_inactive_file"),
+                parse_stat_field(statistics, "inactive_file"),
+                parse_stat_field(statistics, "absent")
             ),
             (4096, 7, 0)
         );

@@ -9,7 +9,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use super::hierarchy::{CGROUP_PROCS, children, create_directory};
+use super::hierarchy::{CGROUP_PROCS, list_children, create_directory};
 use crate::{Error, error::Context as _, linux::cgroup};
 
 /// The file that lists the controllers enabled for a cgroup's children.
@@ -23,7 +23,7 @@ const MAX_MOVE_ROUNDS: usize = 8;
 ///
 /// For a user service this is `user@.service`. With containers under the service's own cgroup,
 /// systemd could not add a process to it and a restart would fail.
-pub fn delegation_root(
+pub fn find_delegation_root(
     root: &Path,
     current: &str,
     is_writable: impl Fn(&Path) -> bool,
@@ -47,7 +47,7 @@ pub fn prepare(root: &Path, top: &Path) -> Result<(), Error> {
     move_processes_to_leaf(root)?;
     if top.exists() {
         create_parent(root, top)?;
-        children(top).iter().for_each(|sandbox| write_subtree_control(sandbox));
+        list_children(top).iter().for_each(|sandbox| write_subtree_control(sandbox));
     }
     Ok(())
 }
@@ -136,8 +136,8 @@ mod tests {
     /// Returns the directories of a fake hierarchy that had controllers enabled since the last
     /// call.
     fn take_enabled(root: &Path) -> Vec<&'static str> {
-        let all = ["", "top", "top/pod", "top/pod/container"];
-        all.into_iter()
+        let directories = ["", "top", "top/pod", "top/pod/container"];
+        directories.into_iter()
             .filter(|directory| fs::remove_file(root.join(directory).join(SUBTREE_CONTROL)).is_ok())
             .collect()
     }
@@ -215,7 +215,7 @@ mod tests {
         let directory = |path: &str| root.join(path.trim_start_matches('/'));
         for (current, delegated, expected) in rows {
             assert_eq!(
-                delegation_root(root, current, |dir| dir.starts_with(directory(delegated))),
+                find_delegation_root(root, current, |dir| dir.starts_with(directory(delegated))),
                 expected.map(directory),
                 "{current}"
             );

@@ -14,7 +14,7 @@ use crate::{Error, error::Context as _};
 /// A CNI network configuration list.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct Configuration {
+pub struct NetworkConfigList {
     #[serde(default = "first_version")]
     pub cni_version: String,
     pub name: String,
@@ -32,7 +32,7 @@ fn first_version() -> String {
 /// # Errors
 ///
 /// Fails if there is none, or if it is unreadable or invalid.
-pub fn load_first(directory: &Path) -> Result<Configuration, Error> {
+pub fn load_first(directory: &Path) -> Result<NetworkConfigList, Error> {
     let mut files = Vec::new();
     for entry in fs::read_dir(directory)
         .context(|| format!("read the CNI configurations in {}", directory.display()))?
@@ -54,7 +54,7 @@ pub fn load_first(directory: &Path) -> Result<Configuration, Error> {
     })
 }
 
-fn parse(text: &[u8]) -> Result<Configuration, String> {
+fn parse(text: &[u8]) -> Result<NetworkConfigList, String> {
     let mut document: Value = serde_json::from_slice(text).map_err(|error| error.to_string())?;
     if document.get("plugins").is_none() {
         let (version, name) = (document.get("cniVersion").cloned(), document["name"].clone());
@@ -63,7 +63,7 @@ fn parse(text: &[u8]) -> Result<Configuration, String> {
             document["cniVersion"] = version;
         }
     }
-    let configuration: Configuration =
+    let configuration: NetworkConfigList =
         serde_json::from_value(document).map_err(|error| error.to_string())?;
     match configuration.plugins.iter().find(|plugin| !plugin["type"].is_string()) {
         Some(plugin) => Err(format!("a plugin without a type: {plugin}")),

@@ -16,8 +16,8 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use self::{
-    configuration::Configuration,
-    plugin::{Command, Invocation},
+    configuration::NetworkConfigList,
+    plugin::{CniCommand, Invocation},
 };
 use super::{
     containers::list_names,
@@ -37,22 +37,22 @@ pub struct CniPaths {
 /// The persistent record of a Pod's network attachment.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 struct Attachment {
-    configuration: Configuration,
+    configuration: NetworkConfigList,
     plugins: Vec<PathBuf>,
-    pod: Pod,
+    pod: PodIdentity,
     /// The last plugin's result, set once all plugins have succeeded.
     result: Option<Value>,
 }
 
 /// The Pod identity passed to plugins.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-struct Pod {
+struct PodIdentity {
     id: String,
     namespace: String,
     name: String,
 }
 
-/// Runs `ADD` for the network namespace at `network` and returns the Pod IP. Blocking.
+/// Runs `ADD` for the network namespace at `netns_path` and returns the Pod IP. Blocking.
 ///
 /// # Errors
 ///
@@ -62,11 +62,11 @@ pub fn add(
     paths: &CniPaths,
     directories: &Directories,
     spec: &SandboxSpec,
-    network: &Path,
+    netns_path: &Path,
 ) -> Result<Ipv4Addr, Error> {
     let configuration = configuration::load_first(&paths.configurations)?;
     let pod =
-        Pod { id: spec.id.clone(), namespace: spec.namespace.clone(), name: spec.name.clone() };
+        PodIdentity { id: spec.id.clone(), namespace: spec.namespace.clone(), name: spec.name.clone() };
     let mut attachment =
         Attachment { configuration, plugins: paths.plugins.clone(), pod, result: None };
     let record = directories.cni(&spec.id);
@@ -78,9 +78,9 @@ pub fn add(
     write(&attachment)?;
     let mut result = None;
     for plugin in &attachment.configuration.plugins {
-        result = attachment.invocation(network).run(Command::Add, plugin, result.as_ref())?;
+        result = attachment.build_invocation(netns_path).run(CniCommand::Add, plugin, result.as_ref())?;
     }
-    let address = result.as_ref().and_then(plugin::address).ok_or_else(|| {
+    let address = result.as_ref().and_then(plugin::parse_address).ok_or_else(|| {
         Error::Failed(format!(
             "the CNI plugins of network {:?} assigned no IPv4 address",
             attachment.configuration.name
@@ -96,19 +96,19 @@ pub fn add(
 /// # Errors
 ///
 /// Fails if a plugin fails or the record cannot be read or deleted.
-pub fn delete(directories: &Directories, id: &str, network: &Path) -> Result<(), Error> {
+pub fn delete(directories: &Directories, id: &str, netns_path: &Path) -> Result<(), Error> {
     let record = directories.cni(id);
     let attachment: Option<Attachment> =
         records::read(&record).context(|| format!("read {}", record.display()))?;
     let Some(attachment) = attachment else { return Ok(()) };
-    let invocation = attachment.invocation(network);
+    let invocation = attachment.build_invocation(netns_path);
     for plugin in attachment.configuration.plugins.iter().rev() {
         // A missing plugin allocated nothing. Failing here would block the Pod's removal even after
         // the configuration is fixed.
-        if attachment.result.is_none() && invocation.find(plugin).is_err() {
+        if attachment.result.is_none() && invocation.find_binary(plugin).is_err() {
             continue;
         }
-        invocation.run(Command::Delete, plugin, attachment.result.as_ref())?;
+        invocation.run(CniCommand::Delete, plugin, attachment.result.as_ref())?;
     }
     match fs::remove_file(&record) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => {
@@ -138,12 +138,12 @@ pub fn recover(directories: &Directories, is_live: impl Fn(&str) -> bool) -> Res
 }
 
 impl Attachment {
-    fn invocation<'a>(&'a self, network: &'a Path) -> Invocation<'a> {
+    fn build_invocation<'a>(&'a self, netns_path: &'a Path) -> Invocation<'a> {
         Invocation {
             configuration: &self.configuration,
             plugins: &self.plugins,
             pod: &self.pod,
-            network,
+            netns_path,
         }
     }
 }

@@ -18,7 +18,7 @@ use nix::{
 };
 use serde_json::Value;
 
-use super::{Pod, configuration::Configuration};
+use super::{PodIdentity, configuration::NetworkConfigList};
 use crate::{Error, error::Context as _, linux::network::search_path};
 
 /// The interface name inside the Pod.
@@ -26,19 +26,21 @@ const INTERFACE: &str = "eth0";
 /// The plugin's process group is killed after this time.
 const PLUGIN_TIMEOUT: Duration = Duration::from_secs(60);
 
+/// The operation passed to a plugin in `CNI_COMMAND`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Command {
+pub enum CniCommand {
     Add,
     Delete,
 }
 
 /// Parameters shared by all plugin calls for one Pod.
 pub struct Invocation<'a> {
-    pub configuration: &'a Configuration,
+    pub configuration: &'a NetworkConfigList,
+    /// Plugin directories in search order.
     pub plugins: &'a [PathBuf],
-    pub pod: &'a Pod,
+    pub pod: &'a PodIdentity,
     /// The network namespace path. It may no longer exist at `DEL`.
-    pub network: &'a Path,
+    pub netns_path: &'a Path,
 }
 
 impl Invocation<'_> {
@@ -50,22 +52,22 @@ impl Invocation<'_> {
     /// Fails if the plugin is missing, times out or exits unsuccessfully.
     pub fn run(
         &self,
-        command: Command,
+        command: CniCommand,
         plugin: &Value,
         previous_result: Option<&Value>,
     ) -> Result<Option<Value>, Error> {
         let name = plugin["type"].as_str().unwrap_or_default();
-        let program = self.find(plugin)?;
+        let program = self.find_binary(plugin)?;
         let step = || format!("run the CNI plugin {}", program.display());
         let pod = self.pod;
         let config = self.build_config(plugin, previous_result).to_string();
         let mut child = process::Command::new(&program)
             .env("PATH", search_path())
-            .env("CNI_COMMAND", if command == Command::Add { "ADD" } else { "DEL" })
+            .env("CNI_COMMAND", if command == CniCommand::Add { "ADD" } else { "DEL" })
             .env("CNI_CONTAINERID", &pod.id)
             .env(
                 "CNI_NETNS",
-                if self.network.exists() { self.network.as_os_str() } else { "".as_ref() }
+                if self.netns_path.exists() { self.netns_path.as_os_str() } else { "".as_ref() }
             )
             .env("CNI_IFNAME", INTERFACE)
             .env("CNI_PATH", std::env::join_paths(self.plugins).unwrap_or_default())
@@ -126,7 +128,7 @@ impl Invocation<'_> {
     /// # Errors
     ///
     /// Fails if it is in none of the plugin directories.
-    pub fn find(&self, plugin: &Value) -> Result<PathBuf, Error> {
+    pub fn find_binary(&self, plugin: &Value) -> Result<PathBuf, Error> {
         let name = plugin["type"].as_str().unwrap_or_default();
         let is_valid_name = !name.is_empty() && !name.contains('/');
         let mut paths = self.plugins.iter().map(|directory| directory.join(name));
@@ -149,7 +151,7 @@ impl Invocation<'_> {
 }
 
 /// Returns a result's first IPv4 address, from `ips` (spec 0.3 and later) or `ip4`.
-pub fn address(result: &Value) -> Option<Ipv4Addr> {
+pub fn parse_address(result: &Value) -> Option<Ipv4Addr> {
     let listed = result["ips"]
         .as_array()
         .map(Vec::as_slice)
@@ -169,7 +171,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn addresses() {
+    fn parses_result_addresses() {
         let rows = [
             (
                 json!({"ips": [{"address": "fd00::7/64"}, {"address": "10.1.2.3/24"}]}),
@@ -180,7 +182,7 @@ mod tests {
             (json!({}), None),
         ];
         for (result, expected) in rows {
-            assert_eq!(address(&result), expected.map(|text| text.parse().unwrap()), "{result}");
+            assert_eq!(parse_address(&result), expected.map(|text| text.parse().unwrap()), "{result}");
         }
     }
 }

@@ -24,26 +24,26 @@ use tokio::{
 
 use crate::{
     Error, Input, Output, Process, Terminal,
-    attach_frames::{self, Kind},
+    attach_frames::{self, FrameKind},
     error::Context as _,
-    linux::{Shared, state::records},
+    linux::{RuntimeState, state::records},
 };
 
 /// Buffer size per stream.
 const STREAM_BYTES: usize = 64 * 1024;
 
 /// Connects to the shim.
-pub(crate) async fn start(shared: Arc<Shared>, id: &str, stdin: bool) -> Result<Process, Error> {
+pub(crate) async fn start(shared: Arc<RuntimeState>, id: &str, stdin: bool) -> Result<Process, Error> {
     let step = || "attach to a container".into();
     let container_id = id.to_owned();
-    let (socket, tty) = crate::linux::blocking(move || {
+    let (socket, tty) = crate::linux::run_blocking(move || {
         let container = shared.find_container(&container_id)?;
         let directory = File::options()
             .read(true)
             .custom_flags(libc::O_PATH | libc::O_DIRECTORY)
             .open(&container.directory)
             .context(step)?;
-        match StdUnixStream::connect(records::attach_socket(directory.as_fd())) {
+        match StdUnixStream::connect(records::attach_socket_path(directory.as_fd())) {
             // The shim is not listening yet or has exited.
             Err(error)
                 if matches!(
@@ -119,9 +119,9 @@ async fn receive(
             attach_frames::decode(&mut pending).map_err(io::Error::other)?
         {
             let writer = match kind {
-                Kind::Stdout => &mut stdout,
-                Kind::Stderr => &mut stderr,
-                Kind::Exited => return Ok(()),
+                FrameKind::Stdout => &mut stdout,
+                FrameKind::Stderr => &mut stderr,
+                FrameKind::Exited => return Ok(()),
                 _ => continue,
             };
             if let Some(stream) = writer
@@ -150,7 +150,7 @@ async fn send(
     let mut buffer = vec![0; STREAM_BYTES];
     let mut input = input;
     if input.is_some() {
-        attach_frames::encode(&mut frames, Kind::Input, &[]);
+        attach_frames::encode(&mut frames, FrameKind::Input, &[]);
     }
     let mut resizable = true;
     loop {
@@ -172,7 +172,7 @@ async fn send(
                     let (columns, rows) = *sizes.borrow_and_update();
                     attach_frames::encode(
                         &mut frames,
-                        Kind::Size,
+                        FrameKind::Size,
                         &attach_frames::encode_size(columns, rows)
                     );
                 }
@@ -181,12 +181,12 @@ async fn send(
             count = read => match count {
                 Ok(count @ 1..) => attach_frames::encode(
                     &mut frames,
-                    Kind::Stdin,
+                    FrameKind::Stdin,
                     &buffer[..count]
                 ),
                 Ok(0) | Err(_) => {
                     input = None;
-                    attach_frames::encode(&mut frames, Kind::StdinEnd, &[]);
+                    attach_frames::encode(&mut frames, FrameKind::StdinEnd, &[]);
                 }
             },
         }

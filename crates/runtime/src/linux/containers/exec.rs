@@ -22,8 +22,8 @@ use super::pty::PseudoTerminal;
 use crate::{
     Error, ExecSpec, Input, Output, Process,
     error::Context as _,
-    linux::Shared,
-    shim::control::{self, Reply},
+    linux::RuntimeState,
+    shim::control::{self, ExecReply},
 };
 
 /// Bytes read from a shim at once.
@@ -33,7 +33,7 @@ const SHIM_GONE: &str =
 
 /// Starts a process in the container through a shim and returns once it is running.
 pub(crate) async fn start(
-    shared: Arc<Shared>,
+    shared: Arc<RuntimeState>,
     id: &str,
     spec: &ExecSpec,
 ) -> Result<Process, Error> {
@@ -41,12 +41,12 @@ pub(crate) async fn start(
     let request = control::encode(spec).context(step)?;
     let (agent_end, shim_end) = StdUnixStream::pair().context(step)?;
     agent_end.set_nonblocking(true).context(step)?;
-    let streams = Streams::new(spec).context(step)?;
+    let streams = StdioPipes::new(spec).context(step)?;
     // Writing one byte to an empty socket cannot block.
     control::send_descriptors(agent_end.as_raw_fd(), &streams.child_fds())
         .context(|| "send stdio to the exec shim".into())?;
     let container_id = id.to_owned();
-    crate::linux::blocking(move || {
+    crate::linux::run_blocking(move || {
         let container = shared.find_container(&container_id)?;
         shared.spawner.exec(&container.directory, &OwnedFd::from(shim_end))
     })
@@ -56,10 +56,10 @@ pub(crate) async fn start(
     shim.write(&request).await.context(|| "send the exec request".into())?;
     let agent_pipes = streams.agent_pipes;
     match shim.read_reply().await? {
-        Reply::Started => {}
-        Reply::NoContainer => return Err(Error::NotFound(id.to_owned())),
-        Reply::Refused(reason) => return Err(Error::Failed(reason)),
-        Reply::Exited(_) => return Err(Error::Failed(SHIM_GONE.into())),
+        ExecReply::Started => {}
+        ExecReply::NoContainer => return Err(Error::NotFound(id.to_owned())),
+        ExecReply::Refused(reason) => return Err(Error::Failed(reason)),
+        ExecReply::Exited(_) => return Err(Error::Failed(SHIM_GONE.into())),
     }
     let terminal = match shim.descriptors.pop() {
         Some(fd) => Some(PseudoTerminal::new(fd).context(step)?),
@@ -86,7 +86,7 @@ pub(crate) async fn start(
 }
 
 /// The stdio pipes of a process without a TTY.
-struct Streams {
+struct StdioPipes {
     agent_pipes: AgentPipes,
     child_fds: Vec<OwnedFd>,
 }
@@ -98,10 +98,10 @@ struct AgentPipes {
     stderr: Option<Output>,
 }
 
-impl Streams {
+impl StdioPipes {
     /// Creates the pipes. With a TTY there are none, because the shim allocates a PTY.
     fn new(spec: &ExecSpec) -> io::Result<Self> {
-        let mut streams = Streams { agent_pipes: AgentPipes::default(), child_fds: Vec::new() };
+        let mut streams = StdioPipes { agent_pipes: AgentPipes::default(), child_fds: Vec::new() };
         if spec.tty {
             return Ok(streams);
         }
@@ -153,7 +153,7 @@ impl ShimConnection {
     }
 
     /// Reads the next reply, skipping empty lines.
-    async fn read_reply(&mut self) -> Result<Reply, Error> {
+    async fn read_reply(&mut self) -> Result<ExecReply, Error> {
         let mut buffer = [0; READ_BYTES];
         loop {
             if let Some(end) = self.pending.iter().position(|byte| *byte == b'\n') {
@@ -184,7 +184,7 @@ impl ShimConnection {
 
     async fn wait(mut self) -> Result<i32, Error> {
         match self.read_reply().await? {
-            Reply::Exited(code) => Ok(code),
+            ExecReply::Exited(code) => Ok(code),
             other => {
                 Err(Error::Failed(format!("unexpected shim reply {other:?} for a running process")))
             }

@@ -20,13 +20,13 @@ use crate::{
     ContainerState, Error, Exit, clock,
     error::Context as _,
     linux::{
-        cgroup::{Layout, hierarchy},
+        cgroup::{CgroupLayout, hierarchy},
         process::{self, ProcessIdentity},
         shims::{
             liveness::{self, ShimStatus},
             pool::{self, IdleShims},
         },
-        state::records::{self, Claim, Intent, Running},
+        state::records::{self, ShimClaim, StartIntent, RunningRecord},
         watch::DirectoryWatch,
     },
 };
@@ -39,14 +39,14 @@ const FALLBACK_POLL_INTERVAL: Duration = Duration::from_millis(100);
 const KILLED_CONTAINER_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Notified when a shim started by this process writes a record. Closed when the shim is done.
-pub type Reports = tokio::sync::watch::Receiver<()>;
+pub type ShimReports = tokio::sync::watch::Receiver<()>;
 
 /// Forwards a shim's notifications. The first arrives when the container starts or fails to start.
 ///
 /// # Errors
 ///
 /// Fails if the socket cannot be registered with the reactor.
-pub fn watch_reports(shim: UnixStream, idle: Weak<IdleShims>) -> Result<Reports, Error> {
+pub fn watch_reports(shim: UnixStream, idle: Weak<IdleShims>) -> Result<ShimReports, Error> {
     let mut shim = shim
         .set_nonblocking(true)
         .and_then(|()| tokio::net::UnixStream::from_std(shim))
@@ -70,7 +70,7 @@ pub fn watch_reports(shim: UnixStream, idle: Weak<IdleShims>) -> Result<Reports,
 
 /// A container's state according to its records.
 #[derive(Debug)]
-enum Observation {
+enum ObservedState {
     Settled(ContainerState),
     /// A live shim has not reported yet.
     Starting(ProcessIdentity),
@@ -84,7 +84,7 @@ enum Observation {
 #[derive(Clone)]
 pub struct ContainerHandle {
     pub directory: PathBuf,
-    pub intent: Intent,
+    pub intent: StartIntent,
 }
 
 impl ContainerHandle {
@@ -94,41 +94,41 @@ impl ContainerHandle {
     ///
     /// Fails if the intent cannot be read.
     pub fn open(directory: PathBuf) -> Result<Option<Self>, Error> {
-        let intent = read(&directory, records::CONTAINER)?;
+        let intent = read_record(&directory, records::CONTAINER)?;
         Ok(intent.map(|intent| ContainerHandle { directory, intent }))
     }
 
-    fn observe(&self) -> Result<Observation, Error> {
-        if let Some(exit) = self.exit()? {
-            return Ok(Observation::Settled(ContainerState::Exited(exit)));
+    fn observe(&self) -> Result<ObservedState, Error> {
+        if let Some(exit) = self.read_exit()? {
+            return Ok(ObservedState::Settled(ContainerState::Exited(exit)));
         }
-        let shim = match read(&self.directory, records::SHIM)? {
+        let shim = match read_record(&self.directory, records::SHIM)? {
             // A host crash preserved the claim file but not its content.
             None if std::fs::metadata(self.directory.join(records::SHIM))
                 .is_ok_and(|file| file.len() == 0) =>
             {
-                return Ok(Observation::Orphaned);
+                return Ok(ObservedState::Orphaned);
             }
             // Claims are not synced, so after a reboot a missing claim proves nothing.
-            None if self.intent.boot != process::boot_id() => return Ok(Observation::Orphaned),
-            None => return Ok(Observation::Unclaimed),
-            Some(Claim::Abandoned) => return Ok(Observation::Orphaned),
-            Some(Claim::Shim(shim)) => shim,
+            None if self.intent.boot != process::boot_id() => return Ok(ObservedState::Orphaned),
+            None => return Ok(ObservedState::Unclaimed),
+            Some(ShimClaim::Abandoned) => return Ok(ObservedState::Orphaned),
+            Some(ShimClaim::Shim(shim)) => shim,
         };
         let alive = shim.open().context(|| "check the shim".into())?;
         // Check again, in case the shim recorded an exit just before terminating.
-        if let Some(exit) = self.exit()? {
-            return Ok(Observation::Settled(ContainerState::Exited(exit)));
+        if let Some(exit) = self.read_exit()? {
+            return Ok(ObservedState::Settled(ContainerState::Exited(exit)));
         }
-        let running: Option<Running> = read(&self.directory, records::RUNNING)?;
+        let running: Option<RunningRecord> = read_record(&self.directory, records::RUNNING)?;
         Ok(match (alive, running) {
             (Some(_), Some(running)) if is_shim_alive(&shim)? => {
-                Observation::Settled(ContainerState::Running { started_at: running.started_at })
+                ObservedState::Settled(ContainerState::Running { started_at: running.started_at })
             }
-            (Some(_), None) if is_shim_alive(&shim)? => Observation::Starting(shim),
-            _ => match self.exit()? {
-                Some(exit) => Observation::Settled(ContainerState::Exited(exit)),
-                None => Observation::Orphaned,
+            (Some(_), None) if is_shim_alive(&shim)? => ObservedState::Starting(shim),
+            _ => match self.read_exit()? {
+                Some(exit) => ObservedState::Settled(ContainerState::Exited(exit)),
+                None => ObservedState::Orphaned,
             },
         })
     }
@@ -143,8 +143,8 @@ impl ContainerHandle {
     /// # Errors
     ///
     /// Fails if the record cannot be read.
-    pub fn exit(&self) -> Result<Option<Exit>, Error> {
-        recorded_exit(&self.directory)
+    pub fn read_exit(&self) -> Result<Option<Exit>, Error> {
+        read_exit_record(&self.directory)
     }
 
     /// Waits until no shim is starting the container, without side effects. This can hang if the
@@ -154,7 +154,7 @@ impl ContainerHandle {
     ///
     /// Fails if the records cannot be read.
     pub async fn wait_for_start(&self) -> Result<(), Error> {
-        while let Observation::Starting(shim) = self.observe()? {
+        while let ObservedState::Starting(shim) = self.observe()? {
             self.wait_for_change(&shim).await?;
         }
         Ok(())
@@ -168,17 +168,17 @@ impl ContainerHandle {
     /// # Errors
     ///
     /// Fails if the records are inaccessible or an orphaned container cannot be killed.
-    pub async fn resolve_state(&self, layout: &Layout) -> Result<Option<ContainerState>, Error> {
+    pub async fn resolve_state(&self, layout: &CgroupLayout) -> Result<Option<ContainerState>, Error> {
         loop {
             match self.observe()? {
-                Observation::Settled(state) => return Ok(Some(state)),
-                Observation::Starting(shim) => self.wait_for_change(&shim).await?,
-                Observation::Unclaimed => return Ok(None),
-                Observation::Orphaned => {
+                ObservedState::Settled(state) => return Ok(Some(state)),
+                ObservedState::Starting(shim) => self.wait_for_change(&shim).await?,
+                ObservedState::Unclaimed => return Ok(None),
+                ObservedState::Orphaned => {
                     self.kill_all(layout).await?;
                     let (layout, intent, directory) =
                         (layout.clone(), self.intent.clone(), self.directory.clone());
-                    return crate::linux::blocking(move || mark_lost(&directory, &intent, &layout))
+                    return crate::linux::run_blocking(move || mark_lost(&directory, &intent, &layout))
                         .await
                         .map(ContainerState::Exited)
                         .map(Some);
@@ -189,10 +189,10 @@ impl ContainerHandle {
 
     /// Kills the cgroup and waits asynchronously. Hundreds of processes may be stuck on an
     /// unresponsive filesystem, so they must not tie up threads.
-    async fn kill_all(&self, layout: &Layout) -> Result<(), Error> {
+    async fn kill_all(&self, layout: &CgroupLayout) -> Result<(), Error> {
         let (layout, cgroup) = (layout.clone(), self.intent.cgroup.clone());
         let dying =
-            crate::linux::blocking(move || hierarchy::send_sigkill(&layout, &cgroup)).await?;
+            crate::linux::run_blocking(move || hierarchy::send_sigkill(&layout, &cgroup)).await?;
         for process in dying.into_iter().flatten() {
             wait_killed(&self.intent.spec.id, process).await?;
         }
@@ -204,8 +204,8 @@ impl ContainerHandle {
     /// # Errors
     ///
     /// Fails if the record cannot be read.
-    pub fn last_running_state(&self) -> Result<Option<ContainerState>, Error> {
-        Ok(read::<Running>(&self.directory, records::RUNNING)?
+    pub fn read_running_state(&self) -> Result<Option<ContainerState>, Error> {
+        Ok(read_record::<RunningRecord>(&self.directory, records::RUNNING)?
             .map(|running| ContainerState::Running { started_at: running.started_at }))
     }
 
@@ -217,7 +217,7 @@ impl ContainerHandle {
     /// # Errors
     ///
     /// Fails if the container is unclaimed or its state cannot be resolved.
-    pub async fn wait(&self, layout: &Layout, mut reports: Option<Reports>) -> Result<Exit, Error> {
+    pub async fn wait(&self, layout: &CgroupLayout, mut reports: Option<ShimReports>) -> Result<Exit, Error> {
         loop {
             if let Some(reports) = &mut reports {
                 // Reset before reading the records, so that no later report is missed.
@@ -228,11 +228,11 @@ impl ContainerHandle {
                 Some(ContainerState::Running { .. }) => {}
                 None => return Err(Error::NotFound(self.intent.spec.id.clone())),
             }
-            let Some(handle) = shim_done_fd(&self.directory)? else { continue };
+            let Some(done_fd) = open_shim_done_fd(&self.directory)? else { continue };
             tokio::select! {
                 biased;
                 open = next_report(&mut reports) => if !open { reports = None },
-                result = process::wait_exit(handle) => result.context(
+                result = process::wait_exit(done_fd) => result.context(
                     || "wait for a container".into()
                 )?,
             }
@@ -248,14 +248,14 @@ impl ContainerHandle {
             tokio::time::sleep(FALLBACK_POLL_INTERVAL).await;
             return Ok(());
         };
-        if !matches!(self.observe()?, Observation::Starting(_)) {
+        if !matches!(self.observe()?, ObservedState::Starting(_)) {
             return Ok(());
         }
-        let Some(handle) = shim.open().context(|| "check the shim".into())? else { return Ok(()) };
+        let Some(pidfd) = shim.open().context(|| "check the shim".into())? else { return Ok(()) };
         tokio::select! {
             biased;
             changed = watch.changed() => changed,
-            result = process::wait_exit(handle) => result,
+            result = process::wait_exit(pidfd) => result,
         }
         .context(|| "wait for a container".into())
     }
@@ -266,21 +266,21 @@ impl ContainerHandle {
     ///
     /// Fails if the records are inaccessible or the shim cannot be signaled.
     pub fn abort_start(&self) -> Result<(), Error> {
-        match read(&self.directory, records::SHIM)? {
-            Some(Claim::Shim(shim)) => {
+        match read_record(&self.directory, records::SHIM)? {
+            Some(ShimClaim::Shim(shim)) => {
                 // A shim that has recorded an exit may already be running another container.
-                if self.exit()?.is_none()
-                    && let Some(handle) = shim.open().context(|| "check the shim".into())?
+                if self.read_exit()?.is_none()
+                    && let Some(pidfd) = shim.open().context(|| "check the shim".into())?
                 {
-                    process::send_signal(handle.as_fd(), libc::SIGKILL)
+                    process::send_signal(pidfd.as_fd(), libc::SIGKILL)
                         .context(|| "kill a stuck shim".into())?;
-                    process::wait_exit_blocking(handle.as_fd(), SHIM_EXIT_TIMEOUT_MS)
+                    process::wait_exit_blocking(pidfd.as_fd(), SHIM_EXIT_TIMEOUT_MS)
                         .context(|| "wait for a stuck shim".into())?;
                 }
                 Ok(())
             }
             // Prevent any later claim.
-            _ => records::claim(&self.directory.join(records::SHIM), &Claim::Abandoned)
+            _ => records::claim(&self.directory.join(records::SHIM), &ShimClaim::Abandoned)
                 .map(|_| ())
                 .context(|| "abandon a container".into()),
         }
@@ -293,7 +293,7 @@ impl ContainerHandle {
     /// Fails if the records cannot be written.
     pub fn record_start_error(&self, reason: String) -> Result<(), Error> {
         let step = || "abandon a container".into();
-        if records::claim(&self.directory.join(records::SHIM), &Claim::Abandoned).context(step)? {
+        if records::claim(&self.directory.join(records::SHIM), &ShimClaim::Abandoned).context(step)? {
             records::write(
                 &self.directory.join(records::EXIT),
                 &Exit::start_error(reason, clock::now()),
@@ -309,14 +309,14 @@ impl ContainerHandle {
     /// # Errors
     ///
     /// Fails if the records are inaccessible or cleanup fails.
-    pub fn finalize(&self, layout: &Layout) -> Result<Exit, Error> {
+    pub fn finalize(&self, layout: &CgroupLayout) -> Result<Exit, Error> {
         // Skip the write in the common case that a claim exists.
-        if read::<Claim>(&self.directory, records::SHIM)?.is_none() {
-            records::claim(&self.directory.join(records::SHIM), &Claim::Abandoned)
+        if read_record::<ShimClaim>(&self.directory, records::SHIM)?.is_none() {
+            records::claim(&self.directory.join(records::SHIM), &ShimClaim::Abandoned)
                 .context(|| "abandon a container".into())?;
         }
         wait_for_shim(&self.directory)?;
-        match self.exit()? {
+        match self.read_exit()? {
             Some(exit) => Ok(exit),
             None => mark_lost(&self.directory, &self.intent, layout),
         }
@@ -327,8 +327,8 @@ impl ContainerHandle {
     /// # Errors
     ///
     /// Fails if the record cannot be read.
-    pub fn init_process(&self) -> Result<Option<ProcessIdentity>, Error> {
-        Ok(read::<Running>(&self.directory, records::RUNNING)?.map(|running| running.init))
+    pub fn read_init_process(&self) -> Result<Option<ProcessIdentity>, Error> {
+        Ok(read_record::<RunningRecord>(&self.directory, records::RUNNING)?.map(|running| running.init))
     }
 
     /// Kills the init process, if there is one, and returns its pidfd.
@@ -338,13 +338,13 @@ impl ContainerHandle {
     /// Fails if the record cannot be read or the signal cannot be sent.
     pub fn kill(&self) -> Result<Option<OwnedFd>, Error> {
         let step = || format!("kill container {}", self.intent.spec.id);
-        let Some(handle) =
-            self.init_process()?.map(|init| init.open()).transpose().context(step)?.flatten()
+        let Some(pidfd) =
+            self.read_init_process()?.map(|init| init.open()).transpose().context(step)?.flatten()
         else {
             return Ok(None);
         };
-        process::send_signal(handle.as_fd(), libc::SIGKILL).context(step)?;
-        Ok(Some(handle))
+        process::send_signal(pidfd.as_fd(), libc::SIGKILL).context(step)?;
+        Ok(Some(pidfd))
     }
 
     /// Signals the init process, unless it has exited.
@@ -353,7 +353,7 @@ impl ContainerHandle {
     ///
     /// Fails if the record cannot be read or the signal cannot be sent.
     pub fn signal(&self, signal: i32) -> Result<(), Error> {
-        if let Some(running) = read::<Running>(&self.directory, records::RUNNING)? {
+        if let Some(running) = read_record::<RunningRecord>(&self.directory, records::RUNNING)? {
             running
                 .init
                 .signal(signal)
@@ -385,8 +385,8 @@ pub async fn wait_killed(container: &str, process: OwnedFd) -> Result<(), Error>
 /// # Errors
 ///
 /// Fails if the record cannot be read.
-pub fn recorded_exit(directory: &Path) -> Result<Option<Exit>, Error> {
-    read(directory, records::EXIT)
+pub fn read_exit_record(directory: &Path) -> Result<Option<Exit>, Error> {
+    read_record(directory, records::EXIT)
 }
 
 /// Waits for the shim to release an exited container, killing the shim on timeout. Blocking.
@@ -396,10 +396,10 @@ pub fn recorded_exit(directory: &Path) -> Result<Option<Exit>, Error> {
 /// Fails if the shim cannot be checked or signaled.
 pub fn wait_for_shim(directory: &Path) -> Result<(), Error> {
     let step = || format!("wait for the shim of {}", directory.display());
-    let Some(handle) = shim_done_fd(directory)? else { return Ok(()) };
-    if !process::wait_exit_blocking(handle.as_fd(), SHIM_EXIT_TIMEOUT_MS).context(step)?
-        && let Some(shim) = shim_pidfd(directory)?
-        && !process::wait_exit_blocking(handle.as_fd(), 0).context(step)?
+    let Some(done_fd) = open_shim_done_fd(directory)? else { return Ok(()) };
+    if !process::wait_exit_blocking(done_fd.as_fd(), SHIM_EXIT_TIMEOUT_MS).context(step)?
+        && let Some(shim) = open_shim_pidfd(directory)?
+        && !process::wait_exit_blocking(done_fd.as_fd(), 0).context(step)?
     {
         process::send_signal(shim.as_fd(), libc::SIGKILL).context(step)?;
         process::wait_exit_blocking(shim.as_fd(), SHIM_EXIT_TIMEOUT_MS).context(step)?;
@@ -409,26 +409,26 @@ pub fn wait_for_shim(directory: &Path) -> Result<(), Error> {
 
 /// Returns an fd that becomes readable when the shim exits or moves to another container, or `None`
 /// if no shim is attached. The container must be claimed or abandoned.
-fn shim_done_fd(directory: &Path) -> Result<Option<OwnedFd>, Error> {
+fn open_shim_done_fd(directory: &Path) -> Result<Option<OwnedFd>, Error> {
     Ok(match liveness::check(directory).context(|| "check the shim".into())? {
-        ShimStatus::Attached(handle) => Some(handle),
+        ShimStatus::Attached(done_fd) => Some(done_fd),
         ShimStatus::Detached if directory.join(records::EXIT).exists() => None,
         // A shim that is dying without an exit record lingers briefly. The container is lost only
         // once it is gone.
-        ShimStatus::Detached | ShimStatus::Unknown => shim_pidfd(directory)?,
+        ShimStatus::Detached | ShimStatus::Unknown => open_shim_pidfd(directory)?,
     })
 }
 
 /// Returns a pidfd for the shim that claimed the container, if it is alive.
-fn shim_pidfd(directory: &Path) -> Result<Option<OwnedFd>, Error> {
-    match read(directory, records::SHIM)? {
-        Some(Claim::Shim(shim)) => shim.open().context(|| "check the shim".into()),
+fn open_shim_pidfd(directory: &Path) -> Result<Option<OwnedFd>, Error> {
+    match read_record(directory, records::SHIM)? {
+        Some(ShimClaim::Shim(shim)) => shim.open().context(|| "check the shim".into()),
         _ => Ok(None),
     }
 }
 
-fn mark_lost(directory: &Path, intent: &Intent, layout: &Layout) -> Result<Exit, Error> {
-    let running: Option<Running> = read(directory, records::RUNNING)?;
+fn mark_lost(directory: &Path, intent: &StartIntent, layout: &CgroupLayout) -> Result<Exit, Error> {
+    let running: Option<RunningRecord> = read_record(directory, records::RUNNING)?;
     if let Some(running) = &running {
         // Signal it directly in case the cgroup no longer exists.
         running.init.signal(libc::SIGKILL).context(|| "kill an orphaned container".into())?;
@@ -444,7 +444,7 @@ fn mark_lost(directory: &Path, intent: &Intent, layout: &Layout) -> Result<Exit,
 
 /// Waits for the next report. Returns `false` if the channel is closed, and stays pending for
 /// `None`.
-async fn next_report(reports: &mut Option<Reports>) -> bool {
+async fn next_report(reports: &mut Option<ShimReports>) -> bool {
     match reports {
         Some(reports) => reports.changed().await.is_ok(),
         None => std::future::pending().await,
@@ -456,7 +456,7 @@ fn is_shim_alive(shim: &ProcessIdentity) -> Result<bool, Error> {
     shim.is_alive().context(|| "check the shim".into())
 }
 
-fn read<T: serde::de::DeserializeOwned>(directory: &Path, name: &str) -> Result<Option<T>, Error> {
+fn read_record<T: serde::de::DeserializeOwned>(directory: &Path, name: &str) -> Result<Option<T>, Error> {
     records::read(&directory.join(name))
         .context(|| format!("read {name} of {}", directory.display()))
 }

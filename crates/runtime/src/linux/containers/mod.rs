@@ -1,7 +1,9 @@
 //! The agent side of the container lifecycle: start, wait, list and remove.
 //!
-//! State comes from the records that shims write. A container ID starts at most once, even across
-//! crashes.
+//! To start a container, the agent durably writes an intent record and hands its directory to a
+//! shim. The shim atomically claims the directory, runs the container and records its start and
+//! exit. The agent derives all state from these records, so a container ID starts at most once,
+//! even across crashes.
 
 pub(super) mod attach;
 pub(super) mod exec;
@@ -24,15 +26,15 @@ use std::{
 use piecework_fs::remove_tree;
 use tokio::time::{Instant, timeout, timeout_at};
 
-use self::handle::{ContainerHandle, Reports};
+use self::handle::{ContainerHandle, ShimReports};
 use super::{
-    Shared,
-    cgroup::{Layout, hierarchy},
+    RuntimeState,
+    cgroup::{CgroupLayout, hierarchy},
     cni, process,
     sandbox::{self, HostContext, namespaces::PinnedNamespaces, shared_etc, shared_memory},
     state::{
         directories,
-        records::{self, Intent, SandboxRecord},
+        records::{self, StartIntent, SandboxRecord},
         tmpfs,
     },
 };
@@ -59,9 +61,9 @@ const MAX_LAUNCH_ATTEMPTS: usize = 3;
 /// Exited attempts kept per container. A restarted agent needs them to compute the restart backoff.
 const MAX_RETAINED_ATTEMPTS: usize = 16;
 
-impl Shared {
+impl RuntimeState {
     /// Starts the container unless its id was started before.
-    pub(super) async fn start(
+    pub(super) async fn start_container(
         self: &Arc<Self>,
         spec: &ContainerSpec,
     ) -> Result<ContainerStatus, Error> {
@@ -82,13 +84,13 @@ impl Shared {
             }
             None => {
                 let (shared, spec) = (self.clone(), spec.clone());
-                let pending_launch = super::blocking(move || {
+                let pending_launch = super::run_blocking(move || {
                     let handle = shared.write_intent(&spec)?;
-                    let report = shared.spawn_shim(&handle);
-                    Ok((handle, report))
+                    let report_socket = shared.spawn_shim(&handle);
+                    Ok((handle, report_socket))
                 });
-                let (handle, report) = pending_launch.await?;
-                (handle, None, Some(report))
+                let (handle, report_socket) = pending_launch.await?;
+                (handle, None, Some(report_socket))
             }
         };
         if state.is_none() {
@@ -151,14 +153,14 @@ impl Shared {
         mut pending_launch: Option<Result<UnixStream, Error>>,
     ) -> Result<(), Error> {
         for _ in 0..MAX_LAUNCH_ATTEMPTS {
-            let report = match pending_launch.take() {
-                Some(report) => report?,
+            let report_socket = match pending_launch.take() {
+                Some(report_socket) => report_socket?,
                 None => {
                     let (shared, handle) = (self.clone(), handle.clone());
-                    super::blocking(move || shared.spawn_shim(&handle)).await?
+                    super::run_blocking(move || shared.spawn_shim(&handle)).await?
                 }
             };
-            let mut reports = handle::watch_reports(report, self.spawner.idle())?;
+            let mut reports = handle::watch_reports(report_socket, self.spawner.idle())?;
             match timeout(START_TIMEOUT, reports.changed()).await {
                 Ok(Ok(())) => {
                     self.reports().insert(handle.intent.spec.id.clone(), reports);
@@ -182,14 +184,14 @@ impl Shared {
         let sandbox = sandbox::read_record(&sandbox_directory)?
             .ok_or_else(|| Error::NotFound(spec.sandbox.clone()))?;
         let directory = self.directories.container(&spec.sandbox, &spec.id)?;
-        if let Some(controller) = hierarchy::missing_controller(&self.layout, &spec.resources) {
+        if let Some(controller) = hierarchy::find_missing_controller(&self.layout, &spec.resources) {
             tracing::warn!(
                 container = spec.id,
                 "the {controller} limit is not enforced: run as root, or as a user service with \
                  the controller listed in Delegate= of user@.service"
             );
         }
-        if spec.target_container.is_some() && self.layout == Layout::Absent {
+        if spec.target_container.is_some() && self.layout == CgroupLayout::Absent {
             // Cgroups are the only way to tell its processes from the target's when it exits.
             return Err(Error::Unsupported(
                 "targetContainerName needs cgroups; run piecework as root".into(),
@@ -199,21 +201,21 @@ impl Shared {
         self.network.netns_pool.check_container(&sandbox.spec, spec);
         let processes = match &spec.target_container {
             _ if sandbox.spec.share_processes => {
-                let holder = sandbox::pause_process(&sandbox_directory)?;
-                if holder.is_none() && !sandbox.spec.host_pid {
+                let pause = sandbox::find_pause_process(&sandbox_directory)?;
+                if pause.is_none() && !sandbox.spec.host_pid {
                     // This makes the caller repair the sandbox without using up an attempt.
                     return Err(Error::NotFound(spec.sandbox.clone()));
                 }
-                holder
+                pause
             }
-            Some(other) => Some(
-                self.find_container(other)?
-                    .init_process()?
-                    .ok_or_else(|| Error::NotFound(other.clone()))?,
+            Some(target) => Some(
+                self.find_container(target)?
+                    .read_init_process()?
+                    .ok_or_else(|| Error::NotFound(target.clone()))?,
             ),
             None => None,
         };
-        let shared_cgroup = self.shared_cgroup.path(
+        let shared_cgroup = self.shared_cgroup.ensure(
             &self.directories,
             &self.layout,
             &spec.security,
@@ -230,19 +232,19 @@ impl Shared {
         log::append_to(&spec.log_path).context(|| format!("create {}", spec.log_path.display()))?;
         fs::create_dir_all(&directory).context(|| format!("create {}", directory.display()))?;
         // Do this last, because any later failure must release the rootfs.
-        let prepared = self.roots.take(&self.directories, spec)?;
-        let root = prepared.clone().unwrap_or_else(|| self.directories.roots().join(&spec.id));
-        if prepared.is_none() {
+        let pooled_root = self.roots.take(&self.directories, spec)?;
+        let root = pooled_root.clone().unwrap_or_else(|| self.directories.roots().join(&spec.id));
+        if pooled_root.is_none() {
             rootfs_pool::create_unpooled(&root).inspect_err(|_| rootfs_pool::discard(&root))?;
         }
-        let intent = Intent {
+        let intent = StartIntent {
             spec: ContainerSpec {
                 rlimits: [self.rlimits.as_slice(), &spec.rlimits].concat(),
                 ..spec.clone()
             },
             namespaces: PinnedNamespaces::from_spec(&sandbox_directory, &sandbox.spec).paths(),
             shared_memory: shared_memory::mount_point(&sandbox_directory, &sandbox.spec),
-            shared_etc: shared_etc::directory(&sandbox_directory),
+            shared_etc: shared_etc::find_directory(&sandbox_directory),
             cgroup: self.directories.cgroup_container(&spec.sandbox, &spec.id),
             shared_cgroup,
             processes,
@@ -270,13 +272,13 @@ impl Shared {
         });
         earlier.sort_by_key(|handle| Reverse(handle.intent.spec.attempt));
         for (index, ContainerHandle { directory, intent }) in earlier.into_iter().enumerate() {
-            if handle::recorded_exit(&directory)?.is_none() {
+            if handle::read_exit_record(&directory)?.is_none() {
                 continue;
             }
             // Not reusable, because this attempt's record still refers to it.
             self.roots.release(&intent.root, false);
             let lock = self.locks.container(&intent.spec.id);
-            // `status` skips locked containers.
+            // `read_sandbox_status` skips locked containers.
             if index >= MAX_RETAINED_ATTEMPTS
                 && let Ok(_container_guard) = lock.try_write()
             {
@@ -292,7 +294,7 @@ impl Shared {
         self.index.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn reports(&self) -> MutexGuard<'_, BTreeMap<String, Reports>> {
+    fn reports(&self) -> MutexGuard<'_, BTreeMap<String, ShimReports>> {
         self.reports.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -319,7 +321,7 @@ impl Shared {
     }
 
     /// Waits for the container's exit, even if its sandbox is removed in the meantime.
-    pub(super) async fn wait(&self, id: &str) -> Result<Exit, Error> {
+    pub(super) async fn wait_container(&self, id: &str) -> Result<Exit, Error> {
         let handle = self.find_container(id)?;
         let _registered = WaiterGuard::register(self, id);
         let reports = self.reports().get(id).cloned();
@@ -331,23 +333,23 @@ impl Shared {
     }
 
     /// Lists all sandboxes and their containers.
-    pub(super) async fn list(&self) -> Result<Vec<SandboxStatus>, Error> {
-        let (mut all, started_at) = (Vec::new(), Instant::now());
+    pub(super) async fn list_sandboxes(&self) -> Result<Vec<SandboxStatus>, Error> {
+        let (mut sandboxes, started_at) = (Vec::new(), Instant::now());
         for id in list_names(&self.directories.sandboxes())? {
             let lock = self.locks.sandbox(&id);
             let _guard = lock.read().await;
             if let Some(record) = sandbox::read_record(&self.directories.sandbox(&id)?)? {
-                all.push(self.status(&record, started_at).await?);
+                sandboxes.push(self.read_sandbox_status(&record, started_at).await?);
             }
         }
-        Ok(all)
+        Ok(sandboxes)
     }
 
     /// Returns the status of a sandbox and its containers.
     ///
     /// Omits containers that this process is starting, and those still starting
-    /// `STATUS_START_TIMEOUT` after `started_at`. `start` finds both.
-    pub(super) async fn status(
+    /// `STATUS_START_TIMEOUT` after `started_at`. `start_container` finds both.
+    pub(super) async fn read_sandbox_status(
         &self,
         record: &SandboxRecord,
         started_at: Instant,
@@ -373,7 +375,7 @@ impl Shared {
                 handle.resolve_state(&self.layout),
             )
             .await;
-            if let Some(state) = settled.unwrap_or_else(|_| handle.last_running_state())? {
+            if let Some(state) = settled.unwrap_or_else(|_| handle.read_running_state())? {
                 containers.insert(id, build_status(&handle, state));
             }
         }
@@ -389,12 +391,12 @@ impl Shared {
     ///
     /// On return, its processes are gone and its ID is reusable. Its directory, namespaces, cgroups
     /// and address are released in the background.
-    pub(super) async fn remove(self: &Arc<Self>, id: &str) -> Result<(), Error> {
-        let step = |kill_first| {
+    pub(super) async fn remove_sandbox(self: &Arc<Self>, id: &str) -> Result<(), Error> {
+        let remove_or_kill = |kill_first| {
             let (shared, id) = (Arc::clone(self), id.to_owned());
-            super::blocking(move || shared.remove_or_kill(&id, kill_first))
+            super::run_blocking(move || shared.remove_or_kill(&id, kill_first))
         };
-        let dying = step(true).await?;
+        let dying = remove_or_kill(true).await?;
         if dying.is_empty() {
             return Ok(());
         }
@@ -402,7 +404,7 @@ impl Shared {
         for (container, pidfd) in dying {
             handle::wait_killed(&container, pidfd).await?;
         }
-        step(false).await.map(drop)
+        remove_or_kill(false).await.map(drop)
     }
 
     /// Removes the sandbox. If `kill_first` is set and containers are running, only kills them and
@@ -437,7 +439,7 @@ impl Shared {
         }
         // Do this while the sandbox is still listed, so that the caller retries if a plugin fails,
         // as the kubelet does.
-        cni::delete(&self.directories, id, &PinnedNamespaces::all(&directory).network())?;
+        cni::delete(&self.directories, id, &PinnedNamespaces::all(&directory).network_path())?;
         self.move_to_trash(id, &directory, record.and_then(|record| record.bridge_address()))?;
         self.index().retain(|_, sandbox| sandbox != id);
         // A closed channel belongs to a shim that is gone.
@@ -464,7 +466,7 @@ fn partition_exited(sandbox: &Path) -> Result<(Exits, Vec<ContainerHandle>), Err
     let (mut exited, mut live) = (Vec::new(), Vec::new());
     for id in list_names(&directory)? {
         let container = directory.join(&id);
-        match handle::recorded_exit(&container)? {
+        match handle::read_exit_record(&container)? {
             Some(exit) => exited.push((id, exit)),
             None => live.extend(ContainerHandle::open(container)?),
         }
@@ -499,12 +501,12 @@ pub(super) fn terminate_all(
 
 /// Registers a waiter, so that the container's exit is saved if its sandbox is removed.
 struct WaiterGuard<'a> {
-    shared: &'a Shared,
+    shared: &'a RuntimeState,
     id: String,
 }
 
 impl<'a> WaiterGuard<'a> {
-    fn register(shared: &'a Shared, id: &str) -> Self {
+    fn register(shared: &'a RuntimeState, id: &str) -> Self {
         shared.waiters().entry(id.to_owned()).or_insert((0, None)).0 += 1;
         WaiterGuard { shared, id: id.to_owned() }
     }

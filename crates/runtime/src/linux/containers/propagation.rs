@@ -20,7 +20,7 @@ pub fn check(volumes: &[Mount]) -> Result<(), Error> {
         let source = sub_path.as_ref().unwrap_or(&mount.source);
         let host_mount = mounts::find_containing(source)
             .context(|| format!("find the mount of {}", source.display()))?;
-        if let Some(reason) = rejection_reason(mount, &host_mount, rootless::is_active()) {
+        if let Some(reason) = explain_rejection(mount, &host_mount, rootless::is_active()) {
             return Err(Error::Unsupported(reason));
         }
     }
@@ -28,7 +28,7 @@ pub fn check(volumes: &[Mount]) -> Result<(), Error> {
 }
 
 /// Returns why `host_mount`, which contains the volume, cannot propagate mounts.
-fn rejection_reason(mount: &Mount, host_mount: &mounts::Mount, rootless: bool) -> Option<String> {
+fn explain_rejection(mount: &Mount, host_mount: &mounts::MountEntry, rootless: bool) -> Option<String> {
     if host_mount.shared {
         return None;
     }
@@ -53,8 +53,8 @@ mod tests {
         let mount = Mount { source: "/data/x".into(), ..Mount::default() };
         let advice = |shared: bool, rootless: bool| {
             let host_mount =
-                mounts::Mount { mount_point: "/data".into(), shared, ..mounts::Mount::default() };
-            rejection_reason(&mount, &host_mount, rootless)
+                mounts::MountEntry { mount_point: "/data".into(), shared, ..mounts::MountEntry::default() };
+            explain_rejection(&mount, &host_mount, rootless)
                 .and_then(|reason| reason.rsplit(": ").next().map(str::to_owned))
         };
         assert_eq!((advice(true, false), advice(true, true)), (None, None));

@@ -39,7 +39,7 @@ impl FromStr for Rlimit {
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         let (name, values) = text.split_once('=').ok_or(ParseRlimitError::Syntax)?;
         let kind = name.to_ascii_uppercase();
-        resource(&kind).ok_or_else(|| ParseRlimitError::UnknownResource(name.into()))?;
+        parse_resource(&kind).ok_or_else(|| ParseRlimitError::UnknownResource(name.into()))?;
         let parse = |value: &str| match value {
             "unlimited" | "-1" => Ok(RLIM_INFINITY),
             _ => value.parse().map_err(|_| ParseRlimitError::InvalidValue(value.into())),
@@ -62,7 +62,7 @@ impl FromStr for Rlimit {
 pub fn reserve(limits: &[Rlimit]) -> Result<(), Error> {
     for limit in limits {
         let name = limit.kind.to_ascii_lowercase();
-        let resource = resource(&limit.kind)
+        let resource = parse_resource(&limit.kind)
             .ok_or_else(|| Error::Failed(format!("unknown limit {name:?}")))?;
         let (soft, hard) = getrlimit(resource)
             .map_err(|error| Error::Failed(format!("read the limit {name}: {error}")))?;
@@ -92,14 +92,14 @@ pub fn apply(limits: &[Rlimit]) -> Result<(), String> {
         result.map_err(|error| format!("set the limit NOFILE: {error}"))?;
     }
     for (kind, limit) in limits {
-        let resource = resource(kind).ok_or_else(|| format!("unknown resource limit {kind:?}"))?;
+        let resource = parse_resource(kind).ok_or_else(|| format!("unknown resource limit {kind:?}"))?;
         setrlimit(resource, limit.soft, limit.hard)
             .map_err(|error| format!("set the limit {kind}: {error}"))?;
     }
     Ok(())
 }
 
-fn resource(name: &str) -> Option<Resource> {
+fn parse_resource(name: &str) -> Option<Resource> {
     use Resource as R;
     Some(match name {
         "AS" => R::RLIMIT_AS,

@@ -74,18 +74,18 @@ struct PooledRootfs {
 /// The overlays of one runtime.
 #[derive(Default)]
 pub struct RootfsPool {
-    state: Mutex<State>,
+    state: Mutex<RootfsPoolState>,
 }
 
 #[derive(Default)]
-struct State {
+struct RootfsPoolState {
     idle: Vec<PooledRootfs>,
     /// Overlays in use, by directory.
     used: BTreeMap<PathBuf, PooledRootfs>,
 }
 
 impl RootfsPool {
-    fn state(&self) -> MutexGuard<'_, State> {
+    fn state(&self) -> MutexGuard<'_, RootfsPoolState> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -105,7 +105,7 @@ impl RootfsPool {
         if !uses_host_root && spec.security.may_mount() {
             return Ok(None);
         }
-        let mount_points = required_mount_points(spec);
+        let mount_points = list_required_mount_points(spec);
         if !uses_host_root {
             let mut state = self.state();
             if let Some(index) = state
@@ -209,7 +209,7 @@ impl RootfsPool {
             // The shim reports conflicts with files in the image.
             let _ = safe_path::create_dir_all(&mounted, Path::new(mount_point));
         }
-        let baseline = if uses_host_root { None } else { change_times(&directory).ok() };
+        let baseline = if uses_host_root { None } else { read_change_times(&directory).ok() };
         Ok(Some(PooledRootfs {
             layers: layers.to_vec(),
             mount_points,
@@ -227,7 +227,7 @@ impl RootfsPool {
         let clean = pooled.filter(|root| {
             root.baseline
                 .as_ref()
-                .is_some_and(|before| change_times(directory).is_ok_and(|now| now == *before))
+                .is_some_and(|baseline| read_change_times(directory).is_ok_and(|current| current == *baseline))
         });
         if let Some(mut root) = clean {
             root.idle_id = next_id();
@@ -246,10 +246,10 @@ impl RootfsPool {
     /// Discards the overlay if it is still idle after `IDLE_TIMEOUT`.
     fn discard_later(self: &Arc<Self>, idle_id: u64) {
         let Ok(runtime) = tokio::runtime::Handle::try_current() else { return };
-        let roots = self.clone();
+        let pool = self.clone();
         runtime.spawn(async move {
             tokio::time::sleep(IDLE_TIMEOUT).await;
-            if let Some(root) = roots.take_idle(idle_id) {
+            if let Some(root) = pool.take_idle(idle_id) {
                 let _ = tokio::task::spawn_blocking(move || discard(&root.directory)).await;
             }
         });
@@ -357,7 +357,7 @@ pub fn may_be_reusable(directory: &Path) -> bool {
     let only_directories = |entries: ChangeTimes| {
         entries.iter().all(|(_, _, (mode, _, _))| mode & libc::S_IFMT == libc::S_IFDIR)
     };
-    directory.join(MOUNTED).exists() && change_times(directory).is_ok_and(only_directories)
+    directory.join(MOUNTED).exists() && read_change_times(directory).is_ok_and(only_directories)
 }
 
 /// Unmounts and deletes a rootfs. If it is still busy, for example in a dying mount namespace, it
@@ -396,7 +396,7 @@ pub fn is_isolated(sandbox: &SandboxSpec, spec: &ContainerSpec) -> bool {
 }
 
 /// Returns the sorted directories that the container's mounts need.
-fn required_mount_points(spec: &ContainerSpec) -> Vec<String> {
+fn list_required_mount_points(spec: &ContainerSpec) -> Vec<String> {
     let is_directory = |mount: &&Mount| mount.sub_path.is_none() && mount.source.is_dir();
     let mounts = spec.mounts.iter().filter(is_directory).map(|mount| &mount.target);
     let is_safe = |mount_point: &&String| {
@@ -412,7 +412,7 @@ fn required_mount_points(spec: &ContainerSpec) -> Vec<String> {
 ///
 /// Entries are listed every time, because before Linux 6.13 directory ctimes have a granularity of
 /// several milliseconds.
-fn change_times(directory: &Path) -> io::Result<ChangeTimes> {
+fn read_change_times(directory: &Path) -> io::Result<ChangeTimes> {
     if directory.join(VOLUMES).exists() {
         return Err(io::Error::other("a root with image volumes is never reused"));
     }

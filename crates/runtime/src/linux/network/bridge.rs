@@ -14,10 +14,10 @@ impl Network {
         let name = self.directories.bridge();
         let step = || format!("create bridge {name}");
         let mut netlink = Netlink::open().context(step)?;
-        let existed = netlink.index(&name).context(step)?.is_some();
+        let existed = netlink.find_link_index(&name).context(step)?.is_some();
         netlink.add_bridge(&name, self.directories.bridge_address()).context(step)?;
         let index = netlink
-            .index(&name)
+            .find_link_index(&name)
             .context(step)?
             .ok_or_else(|| Error::Failed(format!("bridge {name} vanished")))?;
         netlink.add_address(index, subnet.gateway(), subnet.prefix).context(step)?;
@@ -28,12 +28,12 @@ impl Network {
         .context(step)?;
         netlink.set_up(index).context(step)?;
         let table = self.directories.nft_table();
-        // Keep the previous run's rules until `forward` replaces them atomically, so that Services
-        // work during a restart.
+        // Keep the previous run's rules until `set_forwarding` replaces them atomically, so that
+        // Services work during a restart.
         let has_rules = if existed { nft::has_chain(&table, rules::LAST_CHAIN) } else { Ok(false) };
         let target = rules::RuleTarget { table: &table, bridge: &name, subnet };
         let installed = has_rules.and_then(|present| {
-            if present { Ok(()) } else { nft::run(&rules::install(target, &Forwarding::default())) }
+            if present { Ok(()) } else { nft::run(&rules::build_install_script(target, &Forwarding::default())) }
         });
         match installed {
             Err(Error::Unsupported(text)) => tracing::warn!("{text}"),
@@ -58,7 +58,7 @@ impl Network {
         let name = self.directories.bridge();
         let step = || format!("restore bridge {name}");
         let mut netlink = Netlink::open().context(step)?;
-        if netlink.index(&name).context(step)? == Some(index) {
+        if netlink.find_link_index(&name).context(step)? == Some(index) {
             netlink.add_address(index, subnet.gateway(), subnet.prefix).context(step)?;
             return netlink.set_up(index).context(step);
         }

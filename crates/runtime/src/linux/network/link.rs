@@ -28,7 +28,7 @@ const HOST_PREFIX: u8 = 32;
 
 /// The role of a Pod's veth pair.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Link {
+pub enum LinkRole {
     /// The Pod's only network interface.
     Primary,
     /// A second interface for Services, DNS and the API server. CNI plugins provide the primary
@@ -36,12 +36,12 @@ pub enum Link {
     Services,
 }
 
-impl Link {
+impl LinkRole {
     /// Returns the interface name inside the Pod.
     fn interface(self) -> &'static str {
         match self {
-            Link::Primary => "eth0",
-            Link::Services => "services0",
+            LinkRole::Primary => "eth0",
+            LinkRole::Services => "services0",
         }
     }
 }
@@ -61,7 +61,7 @@ impl HostNetlink {
 }
 
 /// Derives the Pod's MAC address from its IP, so that ARP caches stay valid when the IP is reused.
-fn hardware_address(address: Ipv4Addr) -> HardwareAddress {
+fn derive_hardware_address(address: Ipv4Addr) -> HardwareAddress {
     let [a, b, c, d] = address.octets();
     [0x0a, 0x58, a, b, c, d]
 }
@@ -78,7 +78,7 @@ impl Network {
     /// Fails if the bridge is missing or full, or a netlink request fails.
     pub fn attach(
         &self,
-        link: Link,
+        link: LinkRole,
         address: Ipv4Addr,
         host_netlink: &mut HostNetlink,
     ) -> Result<(), Error> {
@@ -89,13 +89,13 @@ impl Network {
         // The primary link is created once, with the namespace, so skip the lookup, which takes the
         // RTNL lock.
         let existing =
-            if link == Link::Services { netlink.index(name).context(step)? } else { None };
-        let inner = match existing {
+            if link == LinkRole::Services { netlink.find_link_index(name).context(step)? } else { None };
+        let pod_index = match existing {
             Some(existing) => existing,
             None => {
                 self.create_veth_pair(link, address, host_netlink)?;
                 let index = netlink
-                    .index(name)
+                    .find_link_index(name)
                     .context(step)?
                     .ok_or_else(|| Error::Failed(format!("interface {name} vanished")))?;
                 // Without IPv6 announcements, an idle Pod sends nothing and its namespace stays
@@ -105,56 +105,56 @@ impl Network {
                 index
             }
         };
-        netlink.set_up(inner).context(step)?;
-        self.configure_address(link, address, inner, &mut netlink)
+        netlink.set_up(pod_index).context(step)?;
+        self.configure_address(link, address, pod_index, &mut netlink)
     }
 
     fn configure_address(
         &self,
-        link: Link,
+        link: LinkRole,
         address: Ipv4Addr,
-        inner: u32,
+        pod_index: u32,
         netlink: &mut Netlink,
     ) -> Result<(), Error> {
         let (subnet, services) = {
             let state = self.state();
-            (state.subnet.ok_or_else(not_set_up)?, state.service_range)
+            (state.subnet.ok_or_else(not_set_up_error)?, state.service_range)
         };
         let step = error_context(address);
-        netlink.add_address(inner, address, HOST_PREFIX).context(step)?;
+        netlink.add_address(pod_index, address, HOST_PREFIX).context(step)?;
         let gateway = subnet.gateway();
         let only_gateway = AddressRange::new(gateway, HOST_PREFIX);
         let destinations = match link {
-            Link::Primary => vec![AddressRange::ALL],
-            Link::Services => only_gateway.into_iter().chain(services).collect(),
+            LinkRole::Primary => vec![AddressRange::ALL],
+            LinkRole::Services => only_gateway.into_iter().chain(services).collect(),
         };
         destinations
             .into_iter()
-            .try_for_each(|destination| netlink.add_onlink_route(inner, destination, gateway))
+            .try_for_each(|destination| netlink.add_onlink_route(pod_index, destination, gateway))
             .context(step)
     }
 
     /// Creates a veth pair between the bridge and the calling thread's namespace.
     fn create_veth_pair(
         &self,
-        link: Link,
+        link: LinkRole,
         address: Ipv4Addr,
         host_netlink: &mut HostNetlink,
     ) -> Result<(), Error> {
-        let bridge = self.state().bridge.ok_or_else(not_set_up)?;
+        let bridge = self.state().bridge.ok_or_else(not_set_up_error)?;
         let step = error_context(address);
         let netns = File::open("/proc/thread-self/ns/net").context(step)?;
-        let outer = match link {
+        let host_veth = match link {
             // Named after the namespace because successive Pods may reuse it.
-            Link::Primary => self.directories.namespace_veth(netns.metadata().context(step)?.ino()),
-            Link::Services => self.directories.veth(address),
+            LinkRole::Primary => self.directories.namespace_veth(netns.metadata().context(step)?.ino()),
+            LinkRole::Services => self.directories.veth(address),
         };
         let add = |netlink: &mut Netlink| {
-            netlink.add_pair(
-                &outer,
+            netlink.add_veth_pair(
+                &host_veth,
                 bridge,
                 link.interface(),
-                hardware_address(address),
+                derive_hardware_address(address),
                 netns.as_raw_fd(),
             )
         };
@@ -164,7 +164,7 @@ impl Network {
             .is_err_and(|error: &io::Error| error.raw_os_error() == Some(libc::EEXIST))
         {
             // A crash left an interface with the same address or inode number in its name.
-            host_netlink.0.delete(&outer).context(step)?;
+            host_netlink.0.delete(&host_veth).context(step)?;
             result = add(&mut host_netlink.0);
         }
         match result {
@@ -177,7 +177,7 @@ impl Network {
             }
             result => result.context(step)?,
         }
-        enable_hairpin_if_needed(&outer, &mut host_netlink.0).context(step)
+        enable_hairpin_if_needed(&host_veth, &mut host_netlink.0).context(step)
     }
 
     /// Takes an idle network namespace from the pool, if there is one.
@@ -217,9 +217,9 @@ impl Network {
         let step = error_context(address);
         setns(pooled.namespace.as_fd(), CloneFlags::CLONE_NEWNET).context(step)?;
         let mut netlink = Netlink::open_here().context(step)?;
-        let inner = pod_interface(&mut netlink).context(step)?;
-        netlink.set_hardware_address(inner, hardware_address(address)).context(step)?;
-        self.configure_address(Link::Primary, address, inner, &mut netlink)
+        let pod_index = find_pod_interface(&mut netlink).context(step)?;
+        netlink.set_hardware_address(pod_index, derive_hardware_address(address)).context(step)?;
+        self.configure_address(LinkRole::Primary, address, pod_index, &mut netlink)
     }
 
     /// Returns a finished Pod's namespace to the pool if it was never used. Call this before
@@ -232,9 +232,9 @@ impl Network {
             if !netns_pool::has_sent_nothing(&read("dev")?) {
                 return Ok(false);
             }
-            let inner = pod_interface(&mut netlink)?;
+            let pod_index = find_pod_interface(&mut netlink)?;
             // Without an address it sends no replies, so the transmit counters are now stable.
-            netlink.delete_address(inner, address, HOST_PREFIX)?;
+            netlink.delete_address(pod_index, address, HOST_PREFIX)?;
             Ok(netns_pool::is_untouched(&read("dev")?, &read("protocols")?))
         });
         let untouched = untouched.inspect_err(
@@ -252,18 +252,18 @@ impl Network {
     ///
     /// Call this while the namespace is pinned, because inode numbers are reused.
     pub fn track_lingering(&self, address: Ipv4Addr, namespace: u64) {
-        let outer = self.directories.namespace_veth(namespace);
-        if let Ok(Some(index)) = Netlink::open().and_then(|mut netlink| netlink.index(&outer)) {
-            self.state().lingering.insert(address, (outer, index));
+        let host_veth = self.directories.namespace_veth(namespace);
+        if let Ok(Some(index)) = Netlink::open().and_then(|mut netlink| netlink.find_link_index(&host_veth)) {
+            self.state().lingering.insert(address, (host_veth, index));
         }
     }
 
     /// Deletes any lingering interface with `address`, so that two namespaces never respond to it.
     pub(super) fn delete_lingering(&self, address: Ipv4Addr) {
-        let Some((outer, index)) = self.state().lingering.remove(&address) else { return };
+        let Some((host_veth, index)) = self.state().lingering.remove(&address) else { return };
         // It is usually gone already, and its name or index may have been reused.
         let delete = |mut netlink: Netlink| {
-            if netlink.index(&outer)? == Some(index) {
+            if netlink.find_link_index(&host_veth)? == Some(index) {
                 netlink.delete_by_index(index)
             } else {
                 Ok(())
@@ -276,22 +276,22 @@ impl Network {
     }
 }
 
-fn not_set_up() -> Error {
+fn not_set_up_error() -> Error {
     Error::Failed("the Pod network is not set up".into())
 }
 
 /// Returns the index of the Pod's end of the veth pair.
-fn pod_interface(netlink: &mut Netlink) -> io::Result<u32> {
-    netlink.index(Link::Primary.interface())?.ok_or_else(|| io::ErrorKind::NotFound.into())
+fn find_pod_interface(netlink: &mut Netlink) -> io::Result<u32> {
+    netlink.find_link_index(LinkRole::Primary.interface())?.ok_or_else(|| io::ErrorKind::NotFound.into())
 }
 
 /// Enables hairpin mode if `br_netfilter` is active. The bridge then performs DNAT itself, and must
 /// return packets to their source port when a Pod reaches itself through a Service.
-pub(super) fn enable_hairpin_if_needed(outer: &str, host_netlink: &mut Netlink) -> io::Result<()> {
+pub(super) fn enable_hairpin_if_needed(host_veth: &str, host_netlink: &mut Netlink) -> io::Result<()> {
     if !bridge_netns::is_separate()
         && fs::read(BRIDGE_NF_SYSCTL).is_ok_and(|value| value.starts_with(b"1"))
     {
-        host_netlink.enable_hairpin(outer)?;
+        host_netlink.enable_hairpin(host_veth)?;
     }
     Ok(())
 }

@@ -25,7 +25,7 @@ use std::{
 
 use self::netlink::Netlink;
 pub use self::{
-    link::{HostNetlink, Link},
+    link::{HostNetlink, LinkRole},
     netns_pool::{NetnsPool, PooledNetns},
     nft::search_path,
     subnet::Subnet,
@@ -50,19 +50,19 @@ const LOOPBACK_INDEX: u32 = 1;
 /// State of the Pod network.
 pub struct Network {
     directories: Directories,
-    state: Mutex<State>,
+    state: Mutex<NetworkState>,
     /// A separate lock, so that sandboxes do not wait for `nft`. Acquire it before `state`.
     applied: Mutex<AppliedRules>,
     pub netns_pool: Arc<NetnsPool>,
 }
 
 #[derive(Default)]
-struct State {
+struct NetworkState {
     subnet: Option<Subnet>,
     /// The bridge's interface index, once the bridge and masquerading are set up.
     bridge: Option<u32>,
     used: BTreeSet<Ipv4Addr>,
-    last: Option<Ipv4Addr>,
+    last_allocated: Option<Ipv4Addr>,
     /// Released addresses that the previous Pod's namespace may still hold, with the name and index
     /// of its host-side veth.
     lingering: BTreeMap<Ipv4Addr, (String, u32)>,
@@ -88,11 +88,11 @@ impl Network {
     pub fn new(directories: Directories, used: BTreeSet<Ipv4Addr>) -> Result<Self, Error> {
         let record = directories.root().join(RECORD);
         let subnet = records::read(&record).context(|| format!("read {}", record.display()))?;
-        let state = Mutex::new(State { subnet, used, ..State::default() });
+        let state = Mutex::new(NetworkState { subnet, used, ..NetworkState::default() });
         Ok(Network { directories, state, applied: Mutex::default(), netns_pool: Arc::default() })
     }
 
-    fn state(&self) -> std::sync::MutexGuard<'_, State> {
+    fn state(&self) -> std::sync::MutexGuard<'_, NetworkState> {
         // Poisoning at worst leaks an address.
         self.state.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
     }
@@ -107,7 +107,7 @@ impl Network {
         let subnet = self.ensure_bridge(&mut state)?;
         let address = match desired {
             Some(address) => address,
-            None => subnet.allocate(&state.used, state.last).ok_or_else(|| {
+            None => subnet.allocate(&state.used, state.last_allocated).ok_or_else(|| {
                 Error::Failed(format!(
                     "all {} addresses of the Pod network {}/{} are in use: wait for Pods to \
                      finish, or use hostNetwork",
@@ -118,7 +118,7 @@ impl Network {
             })?,
         };
         state.used.insert(address);
-        state.last = Some(address);
+        state.last_allocated = Some(address);
         drop(state);
         self.delete_lingering(address);
         Ok(address)
@@ -141,7 +141,7 @@ impl Network {
             && subnet.overlaps_range(service_range)
         {
             if state.used.is_empty() {
-                self.remove_shared(&mut state)?;
+                self.tear_down(&mut state)?;
                 state.subnet = None;
             } else {
                 tracing::warn!(
@@ -190,7 +190,7 @@ impl Network {
             Some(subnet) if fits(&subnet) || !state.used.is_empty() => subnet,
             previous => {
                 if previous.is_some() {
-                    self.remove_shared(&mut state)?;
+                    self.tear_down(&mut state)?;
                 }
                 let subnet = match desired {
                     Some(desired) => Subnet::from_range(desired),
@@ -198,7 +198,7 @@ impl Network {
                         let routes = read_routes()?;
                         let excluded = [&[service_range][..], taken].concat();
                         Subnet::choose((self.directories.hash() >> 24) ^ salt, &routes, &excluded)
-                            .ok_or_else(no_free_subnet)?
+                            .ok_or_else(no_free_subnet_error)?
                     }
                 };
                 self.save_subnet(&mut state, subnet)?;
@@ -214,22 +214,22 @@ impl Network {
     }
 
     /// Sets and persists the subnet.
-    fn save_subnet(&self, state: &mut State, subnet: Subnet) -> Result<(), Error> {
+    fn save_subnet(&self, state: &mut NetworkState, subnet: Subnet) -> Result<(), Error> {
         let record = self.directories.root().join(RECORD);
         records::write(&record, &subnet, true).context(|| format!("write {}", record.display()))?;
         state.subnet = Some(subnet);
         Ok(())
     }
 
-    /// Syncs the routes to other nodes' Pods. See `Runtime::route`.
+    /// Syncs the routes to other nodes' Pods. See `Runtime::set_routes`.
     ///
     /// # Errors
     ///
     /// Fails if routes cannot be listed or deleted.
-    pub fn route(&self, desired: &[PodRoute]) -> Result<Vec<(PodRoute, String)>, Error> {
+    pub fn set_routes(&self, desired: &[PodRoute]) -> Result<Vec<(PodRoute, String)>, Error> {
         let step = || "set the routes to other nodes' Pods".to_owned();
         let mut netlink = Netlink::open().context(step)?;
-        let existing = netlink.routes().context(step)?;
+        let existing = netlink.list_routes().context(step)?;
         for stale in existing.iter().filter(|existing| !desired.contains(existing)) {
             netlink.delete_route(*stale).context(step)?;
         }
@@ -247,7 +247,7 @@ impl Network {
     /// # Errors
     ///
     /// Fails if `prepare` has not been called, or if `nft` is missing or fails.
-    pub fn forward(&self, desired: &Forwarding) -> Result<(), Error> {
+    pub fn set_forwarding(&self, desired: &Forwarding) -> Result<(), Error> {
         // Poisoning at worst leaves mismatched rules, which are reinstalled below.
         let mut applied = self.applied.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
         let (subnet, bridge) = {
@@ -263,8 +263,8 @@ impl Network {
         let (table, name) = (self.directories.nft_table(), self.directories.bridge());
         let target = rules::RuleTarget { table: &table, bridge: &name, subnet };
         let changes = match &previous {
-            Some(previous) => rules::update(target, previous, desired),
-            None => rules::install(target, desired),
+            Some(previous) => rules::build_update_script(target, previous, desired),
+            None => rules::build_install_script(target, desired),
         };
         if !changes.is_empty() {
             match nft::run(&changes) {
@@ -275,7 +275,7 @@ impl Network {
                         "incremental nftables update failed; reinstalling all Pod network rules: \
                          {reason}"
                     );
-                    nft::run(&rules::install(target, desired))?;
+                    nft::run(&rules::build_install_script(target, desired))?;
                 }
                 result => result?,
             }
@@ -327,7 +327,7 @@ impl Network {
                 "the Pod network's nftables rules are missing, possibly after a firewall restart; \
                  reinstalling them"
             );
-            nft::run(&rules::install(
+            nft::run(&rules::build_install_script(
                 rules::RuleTarget { table: &table, bridge: &name, subnet },
                 &applied.forwarding,
             ))?;
@@ -336,14 +336,14 @@ impl Network {
         Ok(())
     }
 
-    fn ensure_bridge(&self, state: &mut State) -> Result<Subnet, Error> {
+    fn ensure_bridge(&self, state: &mut NetworkState) -> Result<Subnet, Error> {
         let subnet = match state.subnet {
             Some(subnet) => subnet,
             None => {
                 let routes = read_routes()?;
                 let service_range: Vec<AddressRange> = state.service_range.into_iter().collect();
                 let subnet = Subnet::choose(self.directories.hash() >> 24, &routes, &service_range)
-                    .ok_or_else(no_free_subnet)?;
+                    .ok_or_else(no_free_subnet_error)?;
                 self.save_subnet(state, subnet)?;
                 subnet
             }
@@ -399,14 +399,14 @@ impl Network {
     /// Fails if an interface or the nftables table cannot be deleted.
     pub fn remove(&self) -> Result<(), Error> {
         let mut state = self.state();
-        if state.used.is_empty() { self.remove_shared(&mut state) } else { Ok(()) }
+        if state.used.is_empty() { self.tear_down(&mut state) } else { Ok(()) }
     }
 
-    fn remove_shared(&self, state: &mut State) -> Result<(), Error> {
+    fn tear_down(&self, state: &mut NetworkState) -> Result<(), Error> {
         self.netns_pool.discard_idle();
         let name = self.directories.bridge();
         let mut netlink = Netlink::open().context(|| format!("remove bridge {name}"))?;
-        if netlink.index(&name).context(|| format!("look up bridge {name}"))?.is_some() {
+        if netlink.find_link_index(&name).context(|| format!("look up bridge {name}"))?.is_some() {
             nft::remove(&self.directories.nft_table())?;
             docker_firewall::remove(&name);
             netlink.delete(&name).context(|| format!("remove bridge {name}"))?;
@@ -455,7 +455,7 @@ pub fn set_up_loopback() -> std::io::Result<()> {
     Netlink::open_here()?.set_up(LOOPBACK_INDEX)
 }
 
-fn no_free_subnet() -> Error {
+fn no_free_subnet_error() -> Error {
     Error::Unsupported(
         "no free /22 network within 10.0.0.0/8 for Pods: check the host's routes".into(),
     )

@@ -37,11 +37,11 @@ pub struct PooledNetns {
 /// A runtime's reusable network namespaces.
 #[derive(Default)]
 pub struct NetnsPool {
-    state: Mutex<State>,
+    state: Mutex<NetnsPoolState>,
 }
 
 #[derive(Default)]
-struct State {
+struct NetnsPoolState {
     /// Creation times of the namespaces in use that are still eligible for reuse, by sandbox ID.
     used: BTreeMap<String, Instant>,
     /// Idle namespaces and when they became idle.
@@ -49,7 +49,7 @@ struct State {
 }
 
 impl NetnsPool {
-    fn state(&self) -> MutexGuard<'_, State> {
+    fn state(&self) -> MutexGuard<'_, NetnsPoolState> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 

@@ -86,10 +86,10 @@ fn run_with(program: &str, script: &str) -> Result<(), Error> {
         let text = String::from_utf8_lossy(&output.stderr);
         // Include the second line, the failing rule. "No such file or directory" alone does not
         // reveal which kernel feature is missing.
-        let first: Vec<&str> = text.lines().take(2).map(str::trim).collect();
+        let first_lines: Vec<&str> = text.lines().take(2).map(str::trim).collect();
         Err(Error::Failed(format!(
             "nft: {}",
-            if first.is_empty() { "failed without a message".into() } else { first.join(": ") }
+            if first_lines.is_empty() { "failed without a message".into() } else { first_lines.join(": ") }
         )))
     }
 }

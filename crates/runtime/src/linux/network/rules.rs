@@ -24,11 +24,11 @@ pub struct RuleTarget<'a> {
 /// kernel memory from Pods that spoof addresses.
 const MAX_AFFINITY_CLIENTS: usize = 4096;
 
-/// The last chain that `install` creates.
+/// The last chain that `build_install_script` creates. If it exists, the table is complete.
 pub const LAST_CHAIN: &str = "redirects";
 
 /// Returns a script that creates or replaces the table.
-pub fn install(target: RuleTarget<'_>, forwarding: &Forwarding) -> String {
+pub fn build_install_script(target: RuleTarget<'_>, forwarding: &Forwarding) -> String {
     let RuleTarget { table, bridge, subnet } = target;
     let (network, gateway) = (format!("{}/{}", subnet.network, subnet.prefix), subnet.gateway());
     // Notes on the rules:
@@ -90,27 +90,27 @@ pub fn install(target: RuleTarget<'_>, forwarding: &Forwarding) -> String {
          output priority 0; policy accept; }}\nadd rule ip {table} {LAST_CHAIN} oifname \
          \"{bridge}\" icmp type redirect drop\n"
     );
-    base + &update(target, &Forwarding::default(), forwarding)
+    base + &build_update_script(target, &Forwarding::default(), forwarding)
 }
 
 /// Returns a script that changes the table from `old` to `new`. It is empty if nothing differs.
-pub fn update(target: RuleTarget<'_>, old: &Forwarding, new: &Forwarding) -> String {
-    let mut script = Script { table: target.table, text: String::new() };
+pub fn build_update_script(target: RuleTarget<'_>, old: &Forwarding, new: &Forwarding) -> String {
+    let mut script = NftScript { table: target.table, text: String::new() };
     if old.service_range != new.service_range {
-        script.line(format_args!("flush chain ip {} refused", target.table));
+        script.push_line(format_args!("flush chain ip {} refused", target.table));
         if let Some(range) = new.service_range {
             let prefix = format!(
                 "add rule ip {} refused iifname \"{}\" ip daddr {range}",
                 target.table, target.bridge
             );
-            script.line(format_args!("{prefix} meta l4proto tcp reject with tcp reset"));
-            script.line(format_args!("{prefix} reject with icmp type port-unreachable"));
+            script.push_line(format_args!("{prefix} meta l4proto tcp reject with tcp reset"));
+            script.push_line(format_args!("{prefix} reject with icmp type port-unreachable"));
         }
     }
     // Delete verdicts before their target chains, and add them after.
-    let (old_verdicts, new_verdicts) = (verdicts(old), verdicts(new));
+    let (old_verdicts, new_verdicts) = (build_verdicts(old), build_verdicts(new));
     script.change_verdicts("delete", &old_verdicts, &new_verdicts);
-    let (before, after) = (endpoint_chains(old), endpoint_chains(new));
+    let (before, after) = (build_endpoint_chains(old), build_endpoint_chains(new));
     for (chain, spec) in before.iter().filter(|(chain, _)| !after.contains_key(*chain)) {
         script.remove_chain(chain, spec);
     }
@@ -123,20 +123,20 @@ pub fn update(target: RuleTarget<'_>, old: &Forwarding, new: &Forwarding) -> Str
     script.change_verdicts("add", &new_verdicts, &old_verdicts);
     script.replace_elements(
         "unanswered",
-        &dropped_node_ports(old),
-        &dropped_node_ports(new),
+        &collect_dropped_node_ports(old),
+        &collect_dropped_node_ports(new),
         |(protocol, port)| format!("{} . {port}", protocol.name()),
     );
     script.replace_elements(
         "behind_node_ports",
-        &masqueraded_endpoints(old),
-        &masqueraded_endpoints(new),
+        &collect_masqueraded_endpoints(old),
+        &collect_masqueraded_endpoints(new),
         ToString::to_string,
     );
     script.replace_elements(
         "itself",
-        &hairpin_addresses(old),
-        &hairpin_addresses(new),
+        &collect_hairpin_addresses(old),
+        &collect_hairpin_addresses(new),
         |address| format!("{address} . {address}"),
     );
     script.replace_elements("from_host", &old.from_host, &new.from_host, |service| {
@@ -154,7 +154,7 @@ pub fn update(target: RuleTarget<'_>, old: &Forwarding, new: &Forwarding) -> Str
 
 /// Returns the Pods that can reach themselves through a Service or host port. Such connections are
 /// masqueraded.
-fn hairpin_addresses(forwarding: &Forwarding) -> BTreeSet<Ipv4Addr> {
+fn collect_hairpin_addresses(forwarding: &Forwarding) -> BTreeSet<Ipv4Addr> {
     let behind_services = forwarding.services.values().flat_map(|backends| &backends.endpoints);
     behind_services.chain(forwarding.host_ports.values()).map(|endpoint| *endpoint.ip()).collect()
 }
@@ -163,23 +163,23 @@ fn hairpin_addresses(forwarding: &Forwarding) -> BTreeSet<Ipv4Addr> {
 ///
 /// A local traffic policy preserves the client address, unless the Pod uses CNI networking and is
 /// also behind another node port.
-fn masqueraded_endpoints(forwarding: &Forwarding) -> BTreeSet<Ipv4Addr> {
-    let mut all = BTreeSet::new();
+fn collect_masqueraded_endpoints(forwarding: &Forwarding) -> BTreeSet<Ipv4Addr> {
+    let mut addresses = BTreeSet::new();
     for service in forwarding.node_ports.values() {
-        let local = external_local_policy(forwarding, service)
+        let local = find_external_local_policy(forwarding, service)
             .map(|policy| policy.endpoints.as_slice())
             .unwrap_or_default();
         let endpoints =
             forwarding.services.get(service).into_iter().flat_map(|backends| &backends.endpoints);
-        all.extend(
+        addresses.extend(
             endpoints.filter(|endpoint| !local.contains(endpoint)).map(|endpoint| *endpoint.ip()),
         );
     }
-    all
+    addresses
 }
 
 /// Returns the Service's local traffic policy if it applies to external clients.
-fn external_local_policy<'a>(
+fn find_external_local_policy<'a>(
     forwarding: &'a Forwarding,
     service: &ServiceAddress,
 ) -> Option<&'a LocalTraffic> {
@@ -187,9 +187,9 @@ fn external_local_policy<'a>(
 }
 
 /// Returns the node ports that drop external traffic because they have no local endpoint.
-fn dropped_node_ports(forwarding: &Forwarding) -> BTreeSet<(Protocol, u16)> {
+fn collect_dropped_node_ports(forwarding: &Forwarding) -> BTreeSet<(Protocol, u16)> {
     let has_no_local_endpoint = |service: &ServiceAddress| {
-        external_local_policy(forwarding, service).is_some_and(|policy| policy.endpoints.is_empty())
+        find_external_local_policy(forwarding, service).is_some_and(|policy| policy.endpoints.is_empty())
     };
     forwarding
         .node_ports
@@ -209,8 +209,8 @@ struct EndpointChain<'a> {
 }
 
 /// Returns the endpoint selection chains by name.
-fn endpoint_chains(forwarding: &Forwarding) -> BTreeMap<String, EndpointChain<'_>> {
-    let mut all = BTreeMap::new();
+fn build_endpoint_chains(forwarding: &Forwarding) -> BTreeMap<String, EndpointChain<'_>> {
+    let mut chains = BTreeMap::new();
     for (service, backends) in &forwarding.services {
         let local = forwarding
             .local_traffic
@@ -220,7 +220,7 @@ fn endpoint_chains(forwarding: &Forwarding) -> BTreeMap<String, EndpointChain<'_
             local.into_iter().chain([(chain_name(service), backends.endpoints.as_slice())])
         {
             if !endpoints.is_empty() {
-                all.insert(
+                chains.insert(
                     chain,
                     EndpointChain {
                         protocol: service.protocol,
@@ -231,12 +231,12 @@ fn endpoint_chains(forwarding: &Forwarding) -> BTreeMap<String, EndpointChain<'_
             }
         }
     }
-    all
+    chains
 }
 
 /// Returns the verdict map elements, each prefixed with its map's name.
-fn verdicts(forwarding: &Forwarding) -> BTreeSet<String> {
-    let mut all = BTreeSet::new();
+fn build_verdicts(forwarding: &Forwarding) -> BTreeSet<String> {
+    let mut elements = BTreeSet::new();
     // Services without endpoints fall through to the reject rule.
     for (service, _) in
         forwarding.services.iter().filter(|(_, backends)| !backends.endpoints.is_empty())
@@ -247,7 +247,7 @@ fn verdicts(forwarding: &Forwarding) -> BTreeSet<String> {
             Some(_) => format!("goto {}", local_chain_name(service)),
             None => format!("goto {}", chain_name(service)),
         };
-        all.insert(format!(
+        elements.insert(format!(
             "services {{ {} . {} . {} : {verdict} }}",
             service.address,
             service.protocol.name(),
@@ -256,26 +256,26 @@ fn verdicts(forwarding: &Forwarding) -> BTreeSet<String> {
     }
     for ((protocol, port), service) in &forwarding.node_ports {
         let port = format!("{} . {port}", protocol.name());
-        all.insert(format!("node_ports {{ {port} : goto {} }}", chain_name(service)));
-        if let Some(policy) = external_local_policy(forwarding, service) {
+        elements.insert(format!("node_ports {{ {port} : goto {} }}", chain_name(service)));
+        if let Some(policy) = find_external_local_policy(forwarding, service) {
             let verdict = if policy.endpoints.is_empty() {
                 "return".to_owned()
             } else {
                 format!("goto {}", local_chain_name(service))
             };
-            all.insert(format!("from_outside {{ {port} : {verdict} }}"));
+            elements.insert(format!("from_outside {{ {port} : {verdict} }}"));
         }
     }
-    all
+    elements
 }
 
-struct Script<'a> {
+struct NftScript<'a> {
     table: &'a str,
     text: String,
 }
 
-impl Script<'_> {
-    fn line(&mut self, line: std::fmt::Arguments<'_>) {
+impl NftScript<'_> {
+    fn push_line(&mut self, line: std::fmt::Arguments<'_>) {
         // Writing into a String cannot fail.
         let _ = writeln!(self.text, "{line}");
     }
@@ -287,8 +287,8 @@ impl Script<'_> {
         spec: &EndpointChain<'_>,
     ) {
         let (table, protocol) = (self.table, spec.protocol.name());
-        self.line(format_args!("add chain ip {table} {chain}"));
-        self.line(format_args!("flush chain ip {table} {chain}"));
+        self.push_line(format_args!("add chain ip {table} {chain}"));
+        self.push_line(format_args!("flush chain ip {table} {chain}"));
         let kept = if spec.affinity_seconds.is_some() { spec.endpoints } else { &[] };
         if let Some(before) = before {
             self.remove_affinity(chain, before, kept);
@@ -297,45 +297,45 @@ impl Script<'_> {
             (Some(seconds), endpoints) => {
                 for endpoint in endpoints {
                     let affinity = affinity_name(chain, *endpoint);
-                    self.line(format_args!(
+                    self.push_line(format_args!(
                         "add set ip {table} {affinity} {{ type ipv4_addr; \
                          size {MAX_AFFINITY_CLIENTS}; flags dynamic, timeout; }}"
                     ));
-                    self.line(format_args!("add chain ip {table} {affinity}"));
-                    self.line(format_args!("flush chain ip {table} {affinity}"));
+                    self.push_line(format_args!("add chain ip {table} {affinity}"));
+                    self.push_line(format_args!("flush chain ip {table} {affinity}"));
                     // Use separate rules, so that new clients are still forwarded when the set is
                     // full.
-                    self.line(format_args!(
+                    self.push_line(format_args!(
                         "add rule ip {table} {affinity} update @{affinity} {{ \
                          ip saddr timeout {seconds}s }}"
                     ));
-                    self.line(format_args!(
+                    self.push_line(format_args!(
                         "add rule ip {table} {affinity} meta l4proto {protocol} dnat to {endpoint}"
                     ));
-                    self.line(format_args!(
+                    self.push_line(format_args!(
                         "add rule ip {table} {chain} ip saddr @{affinity} goto {affinity}"
                     ));
                 }
-                let targets = indexed_map(
+                let targets = format_indexed_map(
                     endpoints
                         .iter()
                         .map(|endpoint| format!("goto {}", affinity_name(chain, *endpoint))),
                 );
-                self.line(format_args!(
+                self.push_line(format_args!(
                     "add rule ip {table} {chain} numgen random mod {} vmap {{ {targets} }}",
                     endpoints.len()
                 ));
             }
-            (None, [endpoint]) => self.line(format_args!(
+            (None, [endpoint]) => self.push_line(format_args!(
                 "add rule ip {table} {chain} meta l4proto {protocol} dnat to {endpoint}"
             )),
             (None, endpoints) => {
-                let targets = indexed_map(
+                let targets = format_indexed_map(
                     endpoints
                         .iter()
                         .map(|endpoint| format!("{} . {}", endpoint.ip(), endpoint.port())),
                 );
-                self.line(format_args!(
+                self.push_line(format_args!(
                     "add rule ip {table} {chain} meta l4proto {protocol} dnat ip addr . port to \
                      numgen random mod {} map {{ {targets} }}",
                     endpoints.len()
@@ -346,8 +346,8 @@ impl Script<'_> {
 
     fn remove_chain(&mut self, chain: &str, spec: &EndpointChain<'_>) {
         let table = self.table;
-        self.line(format_args!("flush chain ip {table} {chain}"));
-        self.line(format_args!("delete chain ip {table} {chain}"));
+        self.push_line(format_args!("flush chain ip {table} {chain}"));
+        self.push_line(format_args!("delete chain ip {table} {chain}"));
         self.remove_affinity(chain, spec, &[]);
     }
 
@@ -358,9 +358,9 @@ impl Script<'_> {
         }
         for endpoint in spec.endpoints.iter().filter(|endpoint| !kept.contains(endpoint)) {
             let (table, affinity) = (self.table, affinity_name(chain, *endpoint));
-            self.line(format_args!("flush chain ip {table} {affinity}"));
-            self.line(format_args!("delete chain ip {table} {affinity}"));
-            self.line(format_args!("delete set ip {table} {affinity}"));
+            self.push_line(format_args!("flush chain ip {table} {affinity}"));
+            self.push_line(format_args!("delete chain ip {table} {affinity}"));
+            self.push_line(format_args!("delete set ip {table} {affinity}"));
         }
     }
 
@@ -369,13 +369,13 @@ impl Script<'_> {
         set: &str,
         old: &BTreeSet<T>,
         new: &BTreeSet<T>,
-        write: impl Fn(&T) -> String,
+        format_element: impl Fn(&T) -> String,
     ) {
-        for (verb, one, other) in [("delete", old, new), ("add", new, old)] {
-            let elements: Vec<String> = one.difference(other).map(&write).collect();
+        for (verb, source, except) in [("delete", old, new), ("add", new, old)] {
+            let elements: Vec<String> = source.difference(except).map(&format_element).collect();
             if !elements.is_empty() {
                 let table = self.table;
-                self.line(format_args!(
+                self.push_line(format_args!(
                     "{verb} element ip {table} {set} {{ {} }}",
                     elements.join(", ")
                 ));
@@ -383,10 +383,10 @@ impl Script<'_> {
         }
     }
 
-    fn change_verdicts(&mut self, verb: &str, all: &BTreeSet<String>, except: &BTreeSet<String>) {
+    fn change_verdicts(&mut self, verb: &str, elements: &BTreeSet<String>, except: &BTreeSet<String>) {
         let table = self.table;
-        all.difference(except)
-            .for_each(|element| self.line(format_args!("{verb} element ip {table} {element}")));
+        elements.difference(except)
+            .for_each(|element| self.push_line(format_args!("{verb} element ip {table} {element}")));
     }
 
     fn replace_host_ports(
@@ -394,9 +394,9 @@ impl Script<'_> {
         old: &BTreeMap<HostPort, SocketAddrV4>,
         new: &BTreeMap<HostPort, SocketAddrV4>,
     ) {
-        for (verb, one, other) in [("delete", old, new), ("add", new, old)] {
+        for (verb, source, except) in [("delete", old, new), ("add", new, old)] {
             for (port, target) in
-                one.iter().filter(|(port, target)| other.get(port) != Some(target))
+                source.iter().filter(|(port, target)| except.get(port) != Some(target))
             {
                 let key = format!(
                     "{} . {} : {} . {}",
@@ -408,9 +408,9 @@ impl Script<'_> {
                 let table = self.table;
                 match port.address {
                     None => {
-                        self.line(format_args!("{verb} element ip {table} host_ports {{ {key} }}"))
+                        self.push_line(format_args!("{verb} element ip {table} host_ports {{ {key} }}"))
                     }
-                    Some(address) => self.line(format_args!(
+                    Some(address) => self.push_line(format_args!(
                         "{verb} element ip {table} host_ports_at {{ {address} . {key} }}"
                     )),
                 }
@@ -434,7 +434,7 @@ fn affinity_name(chain: &str, endpoint: SocketAddrV4) -> String {
     format!("{chain}_{}_{}", endpoint.ip(), endpoint.port())
 }
 
-fn indexed_map(targets: impl Iterator<Item = String>) -> String {
+fn format_indexed_map(targets: impl Iterator<Item = String>) -> String {
     targets
         .enumerate()
         .map(|(index, target)| format!("{index} : {target}"))
@@ -454,10 +454,11 @@ mod tests {
         subnet: Subnet { network: Ipv4Addr::new(10, 4, 8, 0), prefix: 22 },
     };
 
-    /// `services`: "proto address port [sticky] : endpoint ...".
+    /// Builds a fixture. A Service is `protocol address port [affinity_seconds] : endpoint ...` and
+    /// a host port is `protocol address port target`.
     fn forwarding(services: &[&str], host_ports: &[&str]) -> Forwarding {
         let protocol = |text: &str| if text == "udp" { Protocol::Udp } else { Protocol::Tcp };
-        let mut all = Forwarding::default();
+        let mut config = Forwarding::default();
         for line in services {
             let (key, endpoints) = line.split_once(':').unwrap();
             let key: Vec<&str> = key.split_whitespace().collect();
@@ -469,7 +470,7 @@ mod tests {
             let affinity_seconds = key.get(3).map(|text| text.parse().unwrap());
             let endpoints =
                 endpoints.split_whitespace().map(|text| text.parse().unwrap()).collect();
-            all.services.insert(service, ServiceBackends { endpoints, affinity_seconds });
+            config.services.insert(service, ServiceBackends { endpoints, affinity_seconds });
         }
         for line in host_ports {
             let fields: Vec<&str> = line.split_whitespace().collect();
@@ -479,14 +480,14 @@ mod tests {
                 address,
                 port: fields[2].parse().unwrap(),
             };
-            all.host_ports.insert(port, fields[3].parse().unwrap());
+            config.host_ports.insert(port, fields[3].parse().unwrap());
         }
-        all
+        config
     }
 
     #[test]
     fn uses_own_table_and_masquerades_only_egress() {
-        let text = install(TARGET, &Forwarding::default());
+        let text = build_install_script(TARGET, &Forwarding::default());
         assert!(text.contains("ip saddr 10.4.8.0/22 oifname != \"pwab\" masquerade"));
         assert!(
             text.lines().all(|line| line.contains(" ip piecework_a")),
@@ -502,7 +503,7 @@ mod tests {
 
     #[test]
     fn clamps_mss_to_route_mtu() {
-        let text = install(TARGET, &Forwarding::default());
+        let text = build_install_script(TARGET, &Forwarding::default());
         let rule = "add rule ip piecework_a segments iifname \"pwab\" tcp flags syn tcp option \
              maxseg size set rt mtu";
         assert!(text.lines().any(|line| line == rule), "{text}");
@@ -637,7 +638,7 @@ mod tests {
             (&moved, &moved, &[]),
         ];
         for (index, (old, new, expected)) in rows.into_iter().enumerate() {
-            let text = update(TARGET, old, new);
+            let text = build_update_script(TARGET, old, new);
             let lines: Vec<String> =
                 text.lines().map(|line| line.replace(" ip piecework_a", "")).collect();
             assert_eq!(lines, expected, "row {index}");
@@ -646,13 +647,13 @@ mod tests {
 
     #[test]
     fn node_ports_never_reference_missing_chains() {
-        let mut all = forwarding(&["tcp 10.96.0.5 80 : 10.4.8.2:8080"], &[]);
-        all.node_ports =
-            all.services.keys().map(|service| ((Protocol::Tcp, 30_080), *service)).collect();
+        let mut config = forwarding(&["tcp 10.96.0.5 80 : 10.4.8.2:8080"], &[]);
+        config.node_ports =
+            config.services.keys().map(|service| ((Protocol::Tcp, 30_080), *service)).collect();
         let element = "element ip piecework_a node_ports { tcp . 30080 : goto tcp_10.96.0.5_80 }";
         let line_index =
-            |text: &str, line: &str| text.lines().position(|found| found.starts_with(line));
-        let added = update(TARGET, &Forwarding::default(), &all);
+            |text: &str, line: &str| text.lines().position(|candidate| candidate.starts_with(line));
+        let added = build_update_script(TARGET, &Forwarding::default(), &config);
         assert!(
             line_index(&added, "add chain").unwrap()
                 < line_index(&added, &format!("add {element}")).unwrap(),
@@ -662,13 +663,13 @@ mod tests {
             added.contains("add element ip piecework_a behind_node_ports { 10.4.8.2 }"),
             "{added}"
         );
-        let removed = update(TARGET, &all, &Forwarding::default());
+        let removed = build_update_script(TARGET, &config, &Forwarding::default());
         assert!(
             line_index(&removed, &format!("delete {element}")).unwrap()
                 < line_index(&removed, "delete chain").unwrap(),
             "{removed}"
         );
-        assert_eq!(update(TARGET, &all, &all), "");
+        assert_eq!(build_update_script(TARGET, &config, &config), "");
     }
 
     #[test]
@@ -679,11 +680,11 @@ mod tests {
             port: 80,
         };
         let policy = |local: &[&str], from_pods: bool, from_outside: bool| {
-            let mut all = forwarding(&["tcp 10.96.0.5 80 : 10.4.8.2:8080 10.4.12.2:8080"], &[]);
-            all.node_ports.insert((Protocol::Tcp, 30_080), service);
+            let mut config = forwarding(&["tcp 10.96.0.5 80 : 10.4.8.2:8080 10.4.12.2:8080"], &[]);
+            config.node_ports.insert((Protocol::Tcp, 30_080), service);
             let endpoints = local.iter().map(|endpoint| endpoint.parse().unwrap()).collect();
-            all.local_traffic.insert(service, LocalTraffic { endpoints, from_pods, from_outside });
-            all
+            config.local_traffic.insert(service, LocalTraffic { endpoints, from_pods, from_outside });
+            config
         };
         let local = "add rule tcp_10.96.0.5_80_here meta l4proto tcp dnat to 10.4.8.2:8080";
         let all_endpoints = "add element node_ports { tcp . 30080 : goto tcp_10.96.0.5_80 }";
@@ -726,8 +727,8 @@ mod tests {
                 ],
             ),
         ];
-        for (index, (all, expected)) in rows.iter().enumerate() {
-            let text = update(TARGET, &Forwarding::default(), all).replace(" ip piecework_a", "");
+        for (index, (config, expected)) in rows.iter().enumerate() {
+            let text = build_update_script(TARGET, &Forwarding::default(), config).replace(" ip piecework_a", "");
             let is_relevant = |line: &&str| {
                 line.starts_with("add element")
                     || line.starts_with("add rule tcp_10.96.0.5_80_here")
@@ -739,7 +740,7 @@ mod tests {
                 .collect();
             assert_eq!(lines, *expected, "row {index}");
             // Everything that was added is removed again.
-            let removed = update(TARGET, all, &Forwarding::default());
+            let removed = build_update_script(TARGET, config, &Forwarding::default());
             assert_eq!(
                 text.matches("add chain").count(),
                 removed.matches("delete chain").count(),
@@ -753,7 +754,7 @@ mod tests {
         }
         // Losing the last local endpoint switches to dropping in one transaction.
         let (one, none) = (&rows[1].0, &rows[3].0);
-        let text = update(TARGET, one, none).replace(" ip piecework_a", "");
+        let text = build_update_script(TARGET, one, none).replace(" ip piecework_a", "");
         let lines: Vec<&str> = text.lines().collect();
         assert_eq!(
             lines,
@@ -772,7 +773,7 @@ mod tests {
     fn rejects_unmatched_service_addresses() {
         let forwarding =
             Forwarding { service_range: "10.96.0.0/12".parse().ok(), ..Forwarding::default() };
-        let text = update(TARGET, &Forwarding::default(), &forwarding);
+        let text = build_update_script(TARGET, &Forwarding::default(), &forwarding);
         assert!(
             text.contains(
                 "refused iifname \"pwab\" ip daddr 10.96.0.0/12 meta l4proto tcp \
@@ -781,7 +782,7 @@ mod tests {
             "{text}"
         );
         assert_eq!(
-            update(TARGET, &forwarding, &Forwarding::default()),
+            build_update_script(TARGET, &forwarding, &Forwarding::default()),
             "flush chain ip piecework_a refused\n"
         );
     }

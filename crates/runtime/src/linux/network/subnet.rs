@@ -40,7 +40,7 @@ impl Subnet {
         (0..=MIN_RESPECTED_PREFIX).find_map(|min_prefix| {
             let respected =
                 routes.iter().copied().filter(|(_, mask)| mask.count_ones() >= min_prefix);
-            Self::first_free(
+            Self::find_first_free(
                 hash,
                 &respected.chain(reserved.iter().map(|range| range.bits())).collect::<Vec<_>>(),
             )
@@ -48,7 +48,7 @@ impl Subnet {
     }
 
     /// Returns the first subnet that overlaps none of the `(network, mask)` pairs.
-    fn first_free(hash: u64, taken: &[(u32, u32)]) -> Option<Self> {
+    fn find_first_free(hash: u64, taken: &[(u32, u32)]) -> Option<Self> {
         (0..CANDIDATES)
             .map(|step| {
                 let number = (hash.wrapping_add(step) % CANDIDATES) as u32;

@@ -45,7 +45,7 @@ fn find_range(content: &str, name: &str, id: u32) -> Option<SubIdRange> {
 }
 
 /// Returns the highest in-namespace ID in a `/proc/PID/gid_map`.
-pub fn max_mapped_id(map: &str) -> u32 {
+pub fn parse_max_mapped_id(map: &str) -> u32 {
     let ends = map.lines().filter_map(|line| {
         let mut numbers = line.split_whitespace().map(|number| number.parse::<u32>().ok());
         let (inside, count) = (numbers.next()??, numbers.nth(1)??);
@@ -78,14 +78,14 @@ impl IdMapper {
             return Ok(IdMapper { helper: None, uid, gid });
         };
         let step = || "start the ID mapping helper".into();
-        let (wait, go) = pipe2(nix::fcntl::OFlag::O_CLOEXEC).context(step)?;
+        let (start_receiver, start_sender) = pipe2(nix::fcntl::OFlag::O_CLOEXEC).context(step)?;
         let target = std::process::id().to_string();
         match sys::process::fork().context(step)? {
-            ForkResult::Parent { child } => Ok(IdMapper { helper: Some((child, go)), uid, gid }),
+            ForkResult::Parent { child } => Ok(IdMapper { helper: Some((child, start_sender)), uid, gid }),
             ForkResult::Child => {
-                drop(go);
+                drop(start_sender);
                 let mut byte = [0];
-                let proceed = matches!(fs::File::from(wait).read(&mut byte), Ok(1));
+                let proceed = matches!(fs::File::from(start_receiver).read(&mut byte), Ok(1));
                 let mapped = proceed
                     && run_map_helper("newuidmap", &target, uid.as_raw(), uids)
                     && run_map_helper("newgidmap", &target, gid.as_raw(), gids);
@@ -101,8 +101,8 @@ impl IdMapper {
     /// Fails if `newgidmap` fails or the host forbids the mapping.
     pub fn map(self) -> Result<(), Error> {
         let step = || "map users into the user namespace".into();
-        if let Some((child, go)) = self.helper {
-            fs::File::from(go).write_all(b"\n").context(step)?;
+        if let Some((child, start_sender)) = self.helper {
+            fs::File::from(start_sender).write_all(b"\n").context(step)?;
             if matches!(waitpid(child, None).context(step)?, WaitStatus::Exited(_, 0)) {
                 return Ok(());
             }
@@ -123,7 +123,7 @@ impl IdMapper {
         files
             .iter()
             .try_for_each(|(file, text)| fs::write(format!("/proc/self/{file}"), text))
-            .map_err(super::userns_denied)
+            .map_err(super::userns_denied_error)
     }
 }
 
@@ -148,7 +148,7 @@ mod tests {
             ("0 1000 1\n", 0),
             ("", 0),
         ] {
-            assert_eq!(max_mapped_id(map), expected, "{map}");
+            assert_eq!(parse_max_mapped_id(map), expected, "{map}");
         }
     }
 

@@ -53,7 +53,7 @@ pub fn is_active() -> bool {
 
 /// Checks that a container's UID and GID are mapped. The error says how to map more.
 pub(crate) fn check_ids(uid: u32, gid: u32) -> Result<(), String> {
-    let max_id = max_gid();
+    let max_id = read_max_gid();
     if uid.max(gid) <= max_id {
         return Ok(());
     }
@@ -64,8 +64,8 @@ pub(crate) fn check_ids(uid: u32, gid: u32) -> Result<(), String> {
 }
 
 /// Returns the highest GID mapped in this user namespace.
-pub fn max_gid() -> u32 {
-    ids::max_mapped_id(&fs::read_to_string("/proc/self/gid_map").unwrap_or_default())
+pub fn read_max_gid() -> u32 {
+    ids::parse_max_mapped_id(&fs::read_to_string("/proc/self/gid_map").unwrap_or_default())
 }
 
 /// Returns the suffix for overlayfs mount options. Rootless overlays store their metadata in
@@ -178,7 +178,7 @@ impl RootlessSession {
     /// Checks for sandbox or rootfs mounts strictly below the data directory, which may itself be a
     /// mount point.
     fn is_used(&self) -> io::Result<bool> {
-        Ok(mounts::current()?.iter().any(|mount| {
+        Ok(mounts::list()?.iter().any(|mount| {
             mount.mount_point.parent().is_some_and(|parent| parent.starts_with(&self.directory))
         }))
     }
@@ -203,16 +203,16 @@ fn create_namespaces(
 ) -> Result<(ProcessIdentity, Option<Child>), Error> {
     let mapper = ids::IdMapper::start()?;
     unshare(CloneFlags::CLONE_NEWUSER | CloneFlags::CLONE_NEWNS)
-        .map_err(|error| userns_denied(error.into()))?;
+        .map_err(|error| userns_denied_error(error.into()))?;
     mapper.map()?;
     // Propagate mounts from the host, but not to it.
     mount(None::<&str>, "/", None::<&str>, MsFlags::MS_REC | MsFlags::MS_SLAVE, None::<&str>)
-        .map_err(|error| userns_denied(error.into()))?;
+        .map_err(|error| userns_denied_error(error.into()))?;
     holder::start(record)
 }
 
 /// User namespaces can be disabled in several ways that the error does not distinguish.
-fn userns_denied(source: io::Error) -> Error {
+fn userns_denied_error(source: io::Error) -> Error {
     Error::Unsupported(format!(
         "containers need root or user namespaces, which this host denies ({source}): run \
          piecework with sudo, enable user namespaces (sysctl user.max_user_namespaces, \

@@ -28,18 +28,18 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// Fails if the sandbox does not exist or no address accepts the connection.
 pub async fn connect(directory: &Path, id: &str, port: u16) -> Result<Box<dyn Duplex>, Error> {
     let (directory, id) = (directory.to_owned(), id.to_owned());
-    let lookup = crate::linux::blocking(move || {
+    let lookup = crate::linux::run_blocking(move || {
         let record = sandbox::read_record(&directory)?.ok_or(Error::NotFound(id))?;
         Ok((
             record
                 .spec
                 .own_network
-                .then(|| PinnedNamespaces::from_spec(&directory, &record.spec).network()),
+                .then(|| PinnedNamespaces::from_spec(&directory, &record.spec).network_path()),
             record.address,
         ))
     });
-    let (network, address) = lookup.await?;
-    connect_in(network, address, port).await
+    let (netns_path, address) = lookup.await?;
+    connect_in(netns_path, address, port).await
 }
 
 /// Like [`connect`], given the network namespace's path, or `None` for the host network.
@@ -48,7 +48,7 @@ pub async fn connect(directory: &Path, id: &str, port: u16) -> Result<Box<dyn Du
 ///
 /// Fails if the namespace cannot be entered or no address accepts the connection.
 pub async fn connect_in(
-    network: Option<PathBuf>,
+    netns_path: Option<PathBuf>,
     pod_ip: Option<Ipv4Addr>,
     port: u16,
 ) -> Result<Box<dyn Duplex>, Error> {
@@ -57,13 +57,13 @@ pub async fn connect_in(
         .chain(pod_ip.map(IpAddr::V4));
     let mut first_error = None;
     for address in addresses {
-        let network = network.clone();
+        let netns_path = netns_path.clone();
         // Use a dedicated thread, because a pool thread would stay in the namespace.
         let create = move || {
-            crate::namespace_scope::run_in_thread(|| create_socket(network, address))
+            crate::namespace_scope::run_in_thread(|| create_socket(netns_path, address))
                 .context(|| "enter the Pod's network".into())?
         };
-        let connected = match crate::linux::blocking(create).await? {
+        let connected = match crate::linux::run_blocking(create).await? {
             Ok(socket) => timeout(CONNECT_TIMEOUT, socket.connect((address, port).into()))
                 .await
                 .unwrap_or_else(|elapsed| Err(elapsed.into())),
@@ -85,10 +85,10 @@ pub async fn connect_in(
 /// Enters the namespace and creates a socket, which stays bound to it. The inner error means that
 /// the address family is unsupported.
 fn create_socket(
-    network: Option<PathBuf>,
+    netns_path: Option<PathBuf>,
     address: IpAddr,
 ) -> Result<io::Result<TcpSocket>, Error> {
-    if let Some(path) = network {
+    if let Some(path) = netns_path {
         let namespace = File::open(&path).context(|| format!("open {}", path.display()))?;
         setns(namespace.as_fd(), CloneFlags::CLONE_NEWNET)
             .context(|| "join the Pod's network".into())?;

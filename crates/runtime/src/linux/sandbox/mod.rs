@@ -23,10 +23,10 @@ use tokio::time::Instant;
 
 use self::namespaces::PinnedNamespaces;
 use super::{
-    cgroup::{Layout, hierarchy},
+    cgroup::{CgroupLayout, hierarchy},
     cni,
     containers::rootfs_pool::RootfsPool,
-    network::{HostNetlink, Link, Network, PooledNetns},
+    network::{HostNetlink, LinkRole, Network, PooledNetns},
     process::ProcessIdentity,
     rootless,
     shims::spawner::Spawner,
@@ -53,7 +53,7 @@ const HOST_NETWORK_HOSTS: &str = "# Kubernetes-managed hosts file (host network)
 pub struct HostContext<'a> {
     pub directories: &'a Directories,
     pub intents: &'a IntentFiles,
-    pub layout: &'a Layout,
+    pub layout: &'a CgroupLayout,
     pub network: &'a Network,
     pub spawner: &'a Spawner,
     pub cni: Option<&'a cni::CniPaths>,
@@ -75,12 +75,12 @@ pub fn read_record(directory: &Path) -> Result<Option<SandboxRecord>, Error> {
 /// # Errors
 ///
 /// Fails if its record or liveness cannot be read.
-pub fn pause_process(directory: &Path) -> Result<Option<ProcessIdentity>, Error> {
+pub fn find_pause_process(directory: &Path) -> Result<Option<ProcessIdentity>, Error> {
     let step = || format!("check the pause process of {}", directory.display());
-    let holder: Option<ProcessIdentity> =
+    let pause: Option<ProcessIdentity> =
         records::read(&directory.join(records::PROCESSES)).context(step)?;
-    let Some(holder) = holder else { return Ok(None) };
-    Ok(holder.is_alive().context(step)?.then_some(holder))
+    let Some(pause) = pause else { return Ok(None) };
+    Ok(pause.is_alive().context(step)?.then_some(pause))
 }
 
 /// Returns whether all of the sandbox's namespaces exist, which is not the case after a reboot.
@@ -95,7 +95,7 @@ fn is_complete(
     if !spec.share_processes || spec.host_pid {
         return Ok(true);
     }
-    Ok(pause_process(directory)?.is_some())
+    Ok(find_pause_process(directory)?.is_some())
 }
 
 /// Creates the sandbox, or repairs it if its namespaces are gone. Idempotent.
@@ -105,7 +105,7 @@ fn is_complete(
 /// Fails if the spec needs root in rootless mode or a setup step fails.
 pub fn create(host: HostContext<'_>, spec: &SandboxSpec) -> Result<SandboxRecord, Error> {
     if let Some((field, requirement)) =
-        unsupported_rootless_field(host.layout, spec).filter(|_| rootless::is_active())
+        find_unsupported_rootless_field(host.layout, spec).filter(|_| rootless::is_active())
     {
         return Err(Error::Unsupported(format!(
             "{field} needs {requirement}; run piecework as root"
@@ -123,7 +123,7 @@ pub fn create(host: HostContext<'_>, spec: &SandboxSpec) -> Result<SandboxRecord
     let is_retry = directory.exists();
     tmpfs::create_sandbox_directory(host.directories, &containers)?;
     // Clean up after any earlier partial attempt.
-    cni::delete(host.directories, &spec.id, &pins.network())?;
+    cni::delete(host.directories, &spec.id, &pins.network_path())?;
     host.network.netns_pool.disqualify(&spec.id);
     if is_retry {
         if let Some(inode) = pins.network_inode() {
@@ -174,15 +174,15 @@ fn tear_down_unrecorded(
 }
 
 /// Returns a Pod field that rootless mode cannot support, and what it requires.
-fn unsupported_rootless_field(
-    layout: &Layout,
+fn find_unsupported_rootless_field(
+    layout: &CgroupLayout,
     spec: &SandboxSpec,
 ) -> Option<(&'static str, &'static str)> {
     let host = "the host's namespaces";
     [
         (spec.host_pid, "hostPID", host),
         (spec.host_ipc, "hostIPC", host),
-        (spec.share_processes && *layout == Layout::Absent, "shareProcessNamespace", "cgroups"),
+        (spec.share_processes && *layout == CgroupLayout::Absent, "shareProcessNamespace", "cgroups"),
     ]
     .into_iter()
     .find_map(|(requested, field, requirement)| requested.then_some((field, requirement)))
@@ -198,10 +198,10 @@ fn set_up(
     let hostname: String = spec.hostname.chars().take(MAX_HOSTNAME_BYTES).collect();
     let mut host_netlink = HostNetlink::open()?;
     let cni = host.cni.filter(|_| spec.own_network);
-    let link = if cni.is_some() { Link::Services } else { Link::Primary };
+    let link = if cni.is_some() { LinkRole::Services } else { LinkRole::Primary };
     // Do this before pinning the namespaces, which marks the sandbox as complete.
     shared_memory::create(directory, spec)?;
-    let pooled = if spec.own_network && link == Link::Primary {
+    let pooled = if spec.own_network && link == LinkRole::Primary {
         host.network.take_pooled(&mut host_netlink)
     } else {
         None
@@ -217,18 +217,18 @@ fn set_up(
         sysctls::set(spec)
     };
     let netns_created_at = pins.create(&hostname, enter, configure)?.unwrap_or_else(Instant::now);
-    if link == Link::Primary {
+    if link == LinkRole::Primary {
         host.network.netns_pool.register(spec, netns_created_at);
     }
     let cni_address =
-        cni.map(|paths| cni::add(paths, host.directories, spec, &pins.network())).transpose()?;
+        cni.map(|paths| cni::add(paths, host.directories, spec, &pins.network_path())).transpose()?;
     let (address, services_address) =
         if cni_address.is_some() { (cni_address, address) } else { (address, None) };
     let record = SandboxRecord {
         spec: spec.clone(),
         address,
         created_at: clock::now(),
-        etc: etc_files(spec, address),
+        etc: build_etc_files(spec, address),
         services_address,
     };
     shared_etc::create(directory, &record)?;
@@ -241,13 +241,13 @@ fn set_up(
 }
 
 /// Returns the `/etc` files that are mounted into each of the Pod's containers.
-pub(crate) fn etc_files(spec: &SandboxSpec, address: Option<Ipv4Addr>) -> Vec<EtcFile> {
+pub(crate) fn build_etc_files(spec: &SandboxSpec, address: Option<Ipv4Addr>) -> Vec<EtcFile> {
     let hostname: String = spec.hostname.chars().take(MAX_HOSTNAME_BYTES).collect();
     let resolver =
-        spec.resolv_conf.clone().unwrap_or_else(|| resolver::host_resolv_conf(spec.own_network));
+        spec.resolv_conf.clone().unwrap_or_else(|| resolver::read_host_resolv_conf(spec.own_network));
     let files = [
         ("hostname", format!("{hostname}\n")),
-        ("hosts", hosts_file(spec, &hostname, address)),
+        ("hosts", build_hosts_file(spec, &hostname, address)),
         ("resolv.conf", resolver),
     ];
     files.map(|(name, content)| EtcFile { target: format!("/etc/{name}"), content }).into()
@@ -276,7 +276,7 @@ pub fn tear_down(
 ) -> Result<(), Error> {
     hierarchy::discard(host.layout, &host.directories.cgroup_sandbox(id))?;
     // Continue if this fails: the CNI record outlives the sandbox, so it is retried later.
-    let network = PinnedNamespaces::all(directory).network();
+    let network = PinnedNamespaces::all(directory).network_path();
     let cni_result = cni::delete(host.directories, id, &network);
     discard(host, directory, address, host.network.netns_pool.reclaim(id, &network))?;
     cni_result
@@ -329,7 +329,7 @@ pub fn discard(
     }
 }
 
-fn hosts_file(spec: &SandboxSpec, hostname: &str, address: Option<Ipv4Addr>) -> String {
+fn build_hosts_file(spec: &SandboxSpec, hostname: &str, address: Option<Ipv4Addr>) -> String {
     let mut text = String::from(MANAGED_HOSTS);
     match (address, &spec.domain) {
         (Some(address), Some(domain)) => {
@@ -363,17 +363,17 @@ mod tests {
     fn hosts_file_contains_the_pod() {
         let address = Some(Ipv4Addr::new(10, 1, 2, 3));
         let mut spec = SandboxSpec::default();
-        let plain = hosts_file(&spec, "web-0", address);
+        let plain = build_hosts_file(&spec, "web-0", address);
         assert!(
             plain.starts_with("# Kubernetes-managed hosts file.\n127.0.0.1\tlocalhost\n"),
             "{plain}"
         );
         assert!(plain.ends_with("fe00::2\tip6-allrouters\n10.1.2.3\tweb-0\n"), "{plain}");
-        assert!(hosts_file(&spec, "web-0", None).starts_with("# Kubernetes-managed hosts file"));
+        assert!(build_hosts_file(&spec, "web-0", None).starts_with("# Kubernetes-managed hosts file"));
         spec.domain = Some("web.default.svc.cluster.local".into());
         spec.hosts = vec!["10.9.9.9\tother".into()];
         for hostname in ["web-0", "web-0.web.default.svc.cluster.local"] {
-            let text = hosts_file(&spec, hostname, address);
+            let text = build_hosts_file(&spec, hostname, address);
             assert!(
                 text.ends_with(
                     "10.1.2.3\tweb-0.web.default.svc.cluster.local\tweb-0\n10.9.9.9\tother\n"

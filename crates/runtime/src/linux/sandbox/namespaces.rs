@@ -54,17 +54,17 @@ impl PinnedNamespaces {
     }
 
     /// Returns the path of the network namespace's pin.
-    pub fn network(&self) -> PathBuf {
-        self.pin(NETWORK)
+    pub fn network_path(&self) -> PathBuf {
+        self.pin_path(NETWORK)
     }
 
-    fn pin(&self, kind: &str) -> PathBuf {
+    fn pin_path(&self, kind: &str) -> PathBuf {
         self.directory.join(format!("{PREFIX}{kind}"))
     }
 
     /// Returns the kind and path of each pin.
     pub fn paths(&self) -> Vec<(String, PathBuf)> {
-        self.kinds.iter().map(|kind| ((*kind).to_owned(), self.pin(kind))).collect()
+        self.kinds.iter().map(|kind| ((*kind).to_owned(), self.pin_path(kind))).collect()
     }
 
     /// Returns whether every namespace is mounted, which is not the case after a reboot.
@@ -74,7 +74,7 @@ impl PinnedNamespaces {
 
     /// Returns the network namespace's inode number, or `None` if it is not pinned.
     pub fn network_inode(&self) -> Option<u64> {
-        let pin = self.network();
+        let pin = self.network_path();
         if is_namespace(&pin) { fs::metadata(pin).ok().map(|file| file.ino()) } else { None }
     }
 
@@ -124,7 +124,7 @@ impl PinnedNamespaces {
     /// Fails if a pin cannot be unmounted or deleted.
     pub fn release(&self) -> Result<(), Error> {
         for kind in KINDS {
-            let path = self.pin(kind);
+            let path = self.pin_path(kind);
             match umount2(&path, MntFlags::MNT_DETACH) {
                 // `EINVAL` means not mounted, as after a reboot or a partial setup.
                 Ok(()) | Err(nix::errno::Errno::EINVAL | nix::errno::Errno::ENOENT) => {}

@@ -26,12 +26,12 @@ const NAME: &str = "etc";
 /// The one file that a kubelet manages itself; the container runtime manages the others.
 pub const HOSTS: &str = "/etc/hosts";
 
-/// The directory of the shared files, if the sandbox has one.
-pub fn directory(sandbox: &Path) -> Option<PathBuf> {
+/// Returns the directory of the shared files, if the sandbox has one.
+pub fn find_directory(sandbox: &Path) -> Option<PathBuf> {
     Some(sandbox.join(NAME)).filter(|directory| directory.exists())
 }
 
-/// The path of `file` in `directory`.
+/// Returns the path of `file` in `directory`.
 pub fn path(directory: &Path, file: &EtcFile) -> PathBuf {
     directory.join(file.target.trim_start_matches("/etc/"))
 }

@@ -11,7 +11,7 @@ const MAX_PING_GID: u32 = i32::MAX as u32;
 
 /// Allows unprivileged low ports and ping in a new network namespace, like containerd.
 pub fn set_defaults() {
-    let ping_range = format!("0 {}", rootless::max_gid().min(MAX_PING_GID));
+    let ping_range = format!("0 {}", rootless::read_max_gid().min(MAX_PING_GID));
     for (path, value) in [
         ("/proc/sys/net/ipv4/ip_unprivileged_port_start", "0"),
         ("/proc/sys/net/ipv4/ping_group_range", ping_range.as_str()),
@@ -30,14 +30,14 @@ pub fn set_defaults() {
 /// Fails if a sysctl is not private to the Pod or the kernel rejects it.
 pub fn set(spec: &SandboxSpec) -> Result<(), Error> {
     for (name, value) in &spec.sysctls {
-        let path = sysctl_path(name, spec).map_err(Error::Failed)?;
+        let path = resolve_sysctl_path(name, spec).map_err(Error::Failed)?;
         fs::write(&path, value).context(|| format!("set {name} to {value:?}"))?;
     }
     Ok(())
 }
 
 /// Returns a sysctl's `/proc/sys` path if it is private to the sandbox.
-fn sysctl_path(name: &str, spec: &SandboxSpec) -> Result<PathBuf, String> {
+fn resolve_sysctl_path(name: &str, spec: &SandboxSpec) -> Result<PathBuf, String> {
     // Either separator is allowed. With slashes, dots are literal.
     let parts: Vec<&str> =
         if name.contains('/') { name.split('/').collect() } else { name.split('.').collect() };
@@ -76,27 +76,27 @@ mod tests {
 
     #[test]
     fn accepts_only_sysctls_of_private_namespaces() {
-        let own = SandboxSpec { own_network: true, ..SandboxSpec::default() };
+        let isolated = SandboxSpec { own_network: true, ..SandboxSpec::default() };
         let host = SandboxSpec { host_ipc: true, ..SandboxSpec::default() };
         let rows = [
-            ("net.ipv4.ip_forward", &own, Some("/proc/sys/net/ipv4/ip_forward")),
+            ("net.ipv4.ip_forward", &isolated, Some("/proc/sys/net/ipv4/ip_forward")),
             (
                 "net/ipv4/conf/eth0.1/forwarding",
-                &own,
+                &isolated,
                 Some("/proc/sys/net/ipv4/conf/eth0.1/forwarding"),
             ),
             ("net.ipv4.ip_forward", &host, None),
-            ("kernel.shmmax", &own, Some("/proc/sys/kernel/shmmax")),
+            ("kernel.shmmax", &isolated, Some("/proc/sys/kernel/shmmax")),
             ("kernel.shmmax", &host, None),
-            ("fs.mqueue.msg_max", &own, Some("/proc/sys/fs/mqueue/msg_max")),
+            ("fs.mqueue.msg_max", &isolated, Some("/proc/sys/fs/mqueue/msg_max")),
             ("kernel.domainname", &host, Some("/proc/sys/kernel/domainname")),
-            ("kernel.core_pattern", &own, None),
-            ("vm.swappiness", &own, None),
-            ("net/../kernel/core_pattern", &own, None),
-            ("net", &own, None),
+            ("kernel.core_pattern", &isolated, None),
+            ("vm.swappiness", &isolated, None),
+            ("net/../kernel/core_pattern", &isolated, None),
+            ("net", &isolated, None),
         ];
         for (name, spec, expected) in rows {
-            assert_eq!(sysctl_path(name, spec).ok(), expected.map(PathBuf::from), "{name}");
+            assert_eq!(resolve_sysctl_path(name, spec).ok(), expected.map(PathBuf::from), "{name}");
         }
     }
 }

@@ -19,7 +19,7 @@ use crate::{
     Error,
     error::Context as _,
     linux::{
-        Shared,
+        RuntimeState,
         containers::{self, list_names},
         sandbox,
         state::{directories::CONTAINERS, records, tmpfs},
@@ -46,13 +46,13 @@ struct TrashEntry {
 /// The cleanup queue. A single worker runs while it is not empty.
 #[derive(Default)]
 pub struct Trash {
-    state: Mutex<State>,
+    state: Mutex<TrashState>,
     /// Notified after each entry.
     cleared: Condvar,
 }
 
 #[derive(Default)]
-struct State {
+struct TrashState {
     queue: VecDeque<TrashEntry>,
     /// Entries that wait for a retry.
     deferred: Vec<TrashEntry>,
@@ -63,11 +63,11 @@ struct State {
 }
 
 impl Trash {
-    fn state(&self) -> MutexGuard<'_, State> {
+    fn state(&self) -> MutexGuard<'_, TrashState> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn wait_while(&self, condition: impl FnMut(&mut State) -> bool) -> MutexGuard<'_, State> {
+    fn wait_while(&self, condition: impl FnMut(&mut TrashState) -> bool) -> MutexGuard<'_, TrashState> {
         self.cleared.wait_while(self.state(), condition).unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -85,7 +85,7 @@ impl Trash {
     }
 }
 
-impl Shared {
+impl RuntimeState {
     /// Queues a sandbox without processes for cleanup. Blocks only if the queue is full.
     pub(crate) fn move_to_trash(
         self: &Arc<Self>,
@@ -112,7 +112,7 @@ impl Shared {
         Ok(())
     }
 
-    fn enqueue(self: &Arc<Self>, mut state: MutexGuard<'_, State>, entry: TrashEntry) {
+    fn enqueue(self: &Arc<Self>, mut state: MutexGuard<'_, TrashState>, entry: TrashEntry) {
         state.queue.push_back(entry);
         let idle = !std::mem::replace(&mut state.has_worker, true);
         drop(state);
@@ -131,9 +131,9 @@ impl Shared {
             (Arc::downgrade(self), entry.directory.clone(), RETRY_DELAY * (1 << entry.retries));
         entry.retries += 1;
         self.trash.state().deferred.push(entry);
-        let due = tokio::time::Instant::now() + delay;
+        let retry_at = tokio::time::Instant::now() + delay;
         tokio::spawn(async move {
-            tokio::time::sleep_until(due).await;
+            tokio::time::sleep_until(retry_at).await;
             let Some(shared) = shared.upgrade() else { return };
             let mut state = shared.trash.state();
             if let Some(index) =

@@ -41,10 +41,10 @@ const SHUTDOWN_TIMEOUT_MS: u16 = 1000;
 
 /// A runtime's idle shims.
 #[derive(Default)]
-pub struct IdleShims(Mutex<State>);
+pub struct IdleShims(Mutex<IdleShimsState>);
 
 #[derive(Default)]
-struct State {
+struct IdleShimsState {
     /// Idle shims and when they became idle.
     idle: Vec<(Instant, UnixStream)>,
     /// Set from `drain` until the next container, so that shims that report late are not kept.
@@ -52,7 +52,7 @@ struct State {
 }
 
 impl IdleShims {
-    fn state(&self) -> MutexGuard<'_, State> {
+    fn state(&self) -> MutexGuard<'_, IdleShimsState> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -84,7 +84,7 @@ impl IdleShims {
     /// Shuts down all idle shims and blocks until they exit.
     pub fn drain(&self) {
         let shims =
-            std::mem::replace(&mut *self.state(), State { idle: Vec::new(), drained: true }).idle;
+            std::mem::replace(&mut *self.state(), IdleShimsState { idle: Vec::new(), drained: true }).idle;
         for (_, shim) in &shims {
             let _ = shim.shutdown(Shutdown::Write);
         }
@@ -95,7 +95,7 @@ impl IdleShims {
 }
 
 /// Reads a shim's next container directory after `FREE`. `None` means that the shim should exit.
-pub fn next_container(agent: impl Read) -> Option<PathBuf> {
+pub fn read_next_container(agent: impl Read) -> Option<PathBuf> {
     let mut request = Vec::new();
     BufReader::new(agent).read_until(0, &mut request).ok()?;
     (request.pop()? == 0).then(|| OsString::from_vec(request).into())
@@ -116,10 +116,10 @@ mod tests {
         });
         killed.shutdown(Shutdown::Both).unwrap();
         assert!(shims.assign(Path::new("/a/b")).is_some());
-        assert_eq!(next_container(&needed), Some("/a/b".into()));
+        assert_eq!(read_next_container(&needed), Some("/a/b".into()));
         tokio::time::sleep(IDLE_TIMEOUT * 2).await;
-        assert_eq!(next_container(&unneeded), None);
+        assert_eq!(read_next_container(&unneeded), None);
         assert!(shims.assign(Path::new("/a/c")).is_none());
-        assert_eq!(next_container(&b"/cut/of"[..]), None);
+        assert_eq!(read_next_container(&b"/cut/of"[..]), None);
     }
 }

@@ -54,7 +54,7 @@ struct SpawnerProcess {
 }
 
 impl Spawner {
-    /// `root` is the runtime's root directory.
+    /// Creates a client without starting the spawner. `root` is the runtime's root directory.
     pub fn new(options: &LinuxOptions, root: &Path) -> Self {
         Spawner {
             program: options.shim.clone(),
@@ -109,13 +109,13 @@ impl Spawner {
     ///
     /// Fails if the request cannot be sent to the spawner.
     pub fn start_pause(&self, directory: &Path, cgroup: &str) -> Result<OwnedFd, Error> {
-        let (reports, report) =
+        let (reader, writer) =
             nix::unistd::pipe2(nix::fcntl::OFlag::O_CLOEXEC).context(|| "create a pipe".into())?;
         self.send_request(
             &[&[PAUSE], directory.as_os_str().as_bytes(), &[0], cgroup.as_bytes()].concat(),
-            &report,
+            &writer,
         )?;
-        Ok(reports)
+        Ok(reader)
     }
 
     /// Starts an exec shim for a container, controlled through `socket`. Blocking.
@@ -197,8 +197,8 @@ impl SpawnerProcess {
     }
 }
 
-fn send(socket: &OwnedFd, request: &[u8], report: &OwnedFd) -> io::Result<()> {
-    let descriptors = [report.as_fd().as_raw_fd()];
+fn send(socket: &OwnedFd, request: &[u8], descriptor: &OwnedFd) -> io::Result<()> {
+    let descriptors = [descriptor.as_fd().as_raw_fd()];
     let control = [ControlMessage::ScmRights(&descriptors)];
     loop {
         match sendmsg::<()>(

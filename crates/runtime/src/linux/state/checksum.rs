@@ -5,17 +5,17 @@
 /// Appends the checksum to `line`, which must not contain a newline. Padding may follow in the
 /// file.
 pub fn wrap(mut line: Vec<u8>) -> Vec<u8> {
-    line.extend_from_slice(trailer(&line).as_bytes());
+    line.extend_from_slice(format_trailer(&line).as_bytes());
     line
 }
 
 /// Returns the first line of `content` if its checksum matches.
 pub fn verify(content: &[u8]) -> Option<&[u8]> {
     let (line, rest) = content.split_at(content.iter().position(|byte| *byte == b'\n')?);
-    rest.starts_with(trailer(line).as_bytes()).then_some(line)
+    rest.starts_with(format_trailer(line).as_bytes()).then_some(line)
 }
 
-fn trailer(line: &[u8]) -> String {
+fn format_trailer(line: &[u8]) -> String {
     format!("\n{:08x}\n", crc32fast::hash(line))
 }
 

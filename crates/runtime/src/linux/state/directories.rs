@@ -27,7 +27,7 @@ pub struct Directories {
 impl Directories {
     /// Creates the names for `root`, which must exist and be canonical.
     pub fn new(root: PathBuf) -> Self {
-        let hash = fnv(root.as_os_str().as_encoded_bytes());
+        let hash = hash_fnv1a(root.as_os_str().as_encoded_bytes());
         Directories { root, hash }
     }
 
@@ -200,7 +200,7 @@ pub fn validate_id(id: &str) -> Result<&str, Error> {
 }
 
 /// FNV-1a, 64 bits: names need a stable hash, not a strong one.
-fn fnv(bytes: &[u8]) -> u64 {
+fn hash_fnv1a(bytes: &[u8]) -> u64 {
     bytes.iter().fold(0xcbf2_9ce4_8422_2325, |hash, byte| {
         (hash ^ u64::from(*byte)).wrapping_mul(0x0100_0000_01b3)
     })

@@ -13,7 +13,7 @@ use std::{
 
 use super::{
     checksum,
-    records::{self, Intent},
+    records::{self, StartIntent},
 };
 use crate::{
     Error,
@@ -32,11 +32,11 @@ const MAX_POOLED_BYTES: usize = 4 * BLOCK_BYTES;
 #[derive(Debug)]
 pub struct IntentFiles {
     directory: PathBuf,
-    files: Mutex<Files>,
+    files: Mutex<IntentFileTable>,
 }
 
 #[derive(Debug, Default)]
-struct Files {
+struct IntentFileTable {
     /// Files in use, by container ID.
     used: BTreeMap<String, IntentFile>,
     pool: Vec<IntentFile>,
@@ -56,7 +56,7 @@ impl IntentFiles {
         IntentFiles { directory, files: Mutex::default() }
     }
 
-    fn files(&self) -> MutexGuard<'_, Files> {
+    fn files(&self) -> MutexGuard<'_, IntentFileTable> {
         self.files.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -68,7 +68,7 @@ impl IntentFiles {
     /// # Errors
     ///
     /// Fails if a file cannot be read, parsed or deleted.
-    pub fn adopt(&self) -> Result<Vec<Intent>, Error> {
+    pub fn adopt(&self) -> Result<Vec<StartIntent>, Error> {
         let (mut lost, mut files) = (Vec::new(), self.files());
         for name in list_names(&self.directory)? {
             let path = self.directory.join(&name);
@@ -94,7 +94,7 @@ impl IntentFiles {
     /// # Errors
     ///
     /// Fails if the file cannot be created, written or synced.
-    pub fn make_durable(&self, intent: &Intent) -> Result<(), Error> {
+    pub fn make_durable(&self, intent: &StartIntent) -> Result<(), Error> {
         let step = || format!("write to {}", self.directory.display());
         let content =
             checksum::wrap(serde_json::to_vec(intent).map_err(io::Error::other).context(step)?);
@@ -184,12 +184,12 @@ impl IntentFile {
 }
 
 /// Returns `None` if the file is blank or torn.
-fn parse_intent(name: &str, content: &[u8]) -> io::Result<Option<Intent>> {
+fn parse_intent(name: &str, content: &[u8]) -> io::Result<Option<StartIntent>> {
     if let Some(text) = checksum::verify(content) {
         return Ok(Some(serde_json::from_slice(text)?));
     }
     // Earlier versions wrote no checksum, and named the file after the container.
-    Ok(serde_json::from_slice::<Intent>(content)
+    Ok(serde_json::from_slice::<StartIntent>(content)
         .ok()
         .filter(|intent| name.strip_suffix(".json") == Some(&intent.spec.id)))
 }

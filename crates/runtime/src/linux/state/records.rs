@@ -15,7 +15,7 @@ use jiff::Timestamp;
 use piecework_fs::{Durability, write_atomic};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
-use crate::linux::{cgroup::Layout, process::ProcessIdentity};
+use crate::linux::{cgroup::CgroupLayout, process::ProcessIdentity};
 
 /// The container's specification; written by the agent and durable before the shim is started.
 pub const CONTAINER: &str = "container.json";
@@ -39,13 +39,13 @@ pub const PROCESSES: &str = "processes.json";
 
 /// Returns the attach socket's path through an open container directory, because the full path may
 /// not fit in `sun_path`.
-pub fn attach_socket(directory: BorrowedFd<'_>) -> PathBuf {
+pub fn attach_socket_path(directory: BorrowedFd<'_>) -> PathBuf {
     PathBuf::from(format!("/proc/self/fd/{}/{ATTACH}", directory.as_raw_fd()))
 }
 
 /// Everything a shim needs to start a container.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub struct Intent {
+pub struct StartIntent {
     pub spec: crate::ContainerSpec,
     /// A copy of the sandbox record, since only the intent is durable.
     pub sandbox: SandboxRecord,
@@ -76,7 +76,7 @@ pub struct Intent {
     pub root: PathBuf,
 }
 
-impl Intent {
+impl StartIntent {
     /// Returns whether the container starts in a new PID namespace, invisible to other containers.
     pub fn has_private_pid_namespace(&self) -> bool {
         !self.sandbox.spec.host_pid && !self.shares_processes()
@@ -88,9 +88,9 @@ impl Intent {
     }
 }
 
-impl Intent {
+impl StartIntent {
     /// Returns the container's cgroup for a v1 controller.
-    pub fn cgroup_for(&self, layout: &Layout, controller: &str) -> &str {
+    pub fn cgroup_for(&self, layout: &CgroupLayout, controller: &str) -> &str {
         self.shared_cgroup
             .as_deref()
             .filter(|_| layout.is_shared(controller))
@@ -113,7 +113,8 @@ pub struct EtcFile {
 
 /// Content of `shim.json`.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub enum Claim {
+pub enum ShimClaim {
+    /// This shim owns the container.
     Shim(ProcessIdentity),
     /// An agent abandoned the unclaimed intent, so a late shim must not run it.
     Abandoned,
@@ -121,7 +122,7 @@ pub enum Claim {
 
 /// Content of `running.json`.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct Running {
+pub struct RunningRecord {
     pub init: ProcessIdentity,
     pub started_at: Timestamp,
     /// Whether its cgroup restricts device access. Absent in records from earlier versions, which
@@ -221,10 +222,10 @@ mod tests {
     fn only_first_claim_succeeds() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join(SHIM);
-        assert!(claim(&path, &Claim::Abandoned).unwrap());
-        let late = Claim::Shim(ProcessIdentity { pid: 7, start_time: 1, boot: "b".into() });
+        assert!(claim(&path, &ShimClaim::Abandoned).unwrap());
+        let late = ShimClaim::Shim(ProcessIdentity { pid: 7, start_time: 1, boot: "b".into() });
         assert!(!claim(&path, &late).unwrap());
-        assert_eq!(read::<Claim>(&path).unwrap(), Some(Claim::Abandoned));
+        assert_eq!(read::<ShimClaim>(&path).unwrap(), Some(ShimClaim::Abandoned));
         assert_eq!(
             fs::read_dir(directory.path()).unwrap().count(),
             1,
@@ -236,7 +237,7 @@ mod tests {
     fn distinguishes_missing_from_corrupt_records() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join(RUNNING);
-        assert_eq!(read::<Running>(&path).unwrap(), None);
+        assert_eq!(read::<RunningRecord>(&path).unwrap(), None);
         for (content, broken) in [
             ("", false),
             ("\0\0", false),
@@ -247,7 +248,7 @@ mod tests {
             ("{}", true),
         ] {
             fs::write(&path, content).unwrap();
-            assert_eq!(read::<Running>(&path).is_err(), broken, "{content}");
+            assert_eq!(read::<RunningRecord>(&path).is_err(), broken, "{content}");
         }
     }
 }

@@ -13,7 +13,7 @@ use super::{
 use crate::{
     Error,
     linux::{
-        cgroup::{Layout, hierarchy},
+        cgroup::{CgroupLayout, hierarchy},
         cni,
         containers::{self, list_names, rootfs_pool::RootfsPool},
         network::Network,
@@ -35,7 +35,7 @@ const LEGACY_SHARED_CGROUP: &str = ".shared";
 pub fn recover(
     directories: &Directories,
     intents: &IntentFiles,
-    layout: &Layout,
+    layout: &CgroupLayout,
     spawner: &Spawner,
     roots: &Arc<RootfsPool>,
 ) -> Result<Network, Error> {
@@ -55,7 +55,7 @@ pub fn recover(
         }
     }
     for directory in layout.directories(&directories.cgroup_root()) {
-        for child in hierarchy::children(&directory) {
+        for child in hierarchy::list_children(&directory) {
             let name = child
                 .file_name()
                 .map(|name| name.to_string_lossy().into_owned())
@@ -121,7 +121,7 @@ pub fn close_empty(host: HostContext<'_>) -> Result<(), Error> {
 /// Fails if one of them cannot be removed.
 pub fn remove_common(
     directories: &Directories,
-    layout: &Layout,
+    layout: &CgroupLayout,
     network: &Network,
 ) -> Result<(), Error> {
     network.remove()?;

@@ -9,7 +9,7 @@ use super::{directories::Directories, records, recovery};
 use crate::{
     Error,
     error::Context as _,
-    linux::{cgroup::Layout, containers::list_names, network::Network},
+    linux::{cgroup::CgroupLayout, containers::list_names, network::Network},
 };
 
 /// Stores the root's last path. It is not synced, since no Pods survive a host crash.
@@ -20,7 +20,7 @@ const RECORD: &str = "path.json";
 /// # Errors
 ///
 /// Fails if the root was moved while it had Pods, or the record is inaccessible.
-pub fn check(directories: &Directories, layout: &Layout) -> Result<(), Error> {
+pub fn check(directories: &Directories, layout: &CgroupLayout) -> Result<(), Error> {
     let (root, record) = (directories.root(), directories.root().join(RECORD));
     let previous: Option<PathBuf> =
         records::read(&record).context(|| format!("read {}", record.display()))?;
@@ -69,7 +69,7 @@ mod tests {
         let (original, moved) =
             (Directories::new(base.join("here")), Directories::new(base.join("there")));
         let run_check = |directories: &Directories| {
-            check(directories, &Layout::Absent).map_err(|error| error.to_string())
+            check(directories, &CgroupLayout::Absent).map_err(|error| error.to_string())
         };
         let recorded = |directories: &Directories| {
             records::read::<PathBuf>(&directories.root().join(RECORD)).unwrap().unwrap()

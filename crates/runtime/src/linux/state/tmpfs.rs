@@ -16,7 +16,7 @@ use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use super::{
     directories::{CONTAINERS, Directories},
     intent_files::IntentFiles,
-    records::{self, Intent},
+    records::{self, StartIntent},
 };
 use crate::{
     Error,
@@ -71,13 +71,13 @@ pub fn close_empty(directories: &Directories, intents: &IntentFiles) -> Result<(
     let _guard = MOUNT_LOCK.lock().unwrap_or_else(PoisonError::into_inner);
     let live = directories.live();
     let step = || format!("unmount {}", live.display());
-    let used = || {
+    let is_in_use = || {
         Ok::<_, Error>(
             !list_names(&directories.sandboxes())?.is_empty()
                 || !list_names(&directories.trash())?.is_empty(),
         )
     };
-    if !live.exists() || !is_mounted(&live).context(step)? || used()? {
+    if !live.exists() || !is_mounted(&live).context(step)? || is_in_use()? {
         return Ok(());
     }
     intents.discard_pooled();
@@ -106,7 +106,7 @@ fn is_mounted(live: &Path) -> io::Result<bool> {
     Ok(fs::metadata(live)?.dev() != fs::metadata(parent)?.dev())
 }
 
-fn restore(directories: &Directories, intent: &Intent) -> Result<(), Error> {
+fn restore(directories: &Directories, intent: &StartIntent) -> Result<(), Error> {
     let sandbox = directories.sandbox(&intent.spec.sandbox)?;
     let container = directories.container(&intent.spec.sandbox, &intent.spec.id)?;
     if container.join(records::CONTAINER).exists() {
@@ -132,7 +132,7 @@ pub fn remove_containers(
 ) -> Result<(), Error> {
     let containers = sandbox.join(CONTAINERS);
     let ids = list_names(&containers)?;
-    let mut intents: Vec<Intent> = Vec::new();
+    let mut intents: Vec<StartIntent> = Vec::new();
     for id in &ids {
         let record = containers.join(id).join(records::CONTAINER);
         intents.extend(records::read(&record).context(|| format!("read {}", record.display()))?);
@@ -186,15 +186,15 @@ pub fn sweep_roots(directories: &Directories) -> Result<(), Error> {
                     continue;
                 }
                 let record = container.join(records::CONTAINER);
-                let intent: Option<Intent> =
+                let intent: Option<StartIntent> =
                     records::read(&record).context(|| format!("read {}", record.display()))?;
                 in_use.extend(intent.map(|intent| intent.root));
             }
         }
     }
-    let all =
+    let roots =
         list_names(&directories.roots())?.into_iter().map(|name| directories.roots().join(name));
-    all.filter(|root| !in_use.contains(root)).for_each(|root| rootfs_pool::discard(&root));
+    roots.filter(|root| !in_use.contains(root)).for_each(|root| rootfs_pool::discard(&root));
     Ok(())
 }
 

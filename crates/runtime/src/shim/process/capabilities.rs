@@ -95,7 +95,7 @@ pub struct Capabilities {
 ///
 /// Fails if `MKNOD` was explicitly requested but must be dropped.
 pub fn resolve(security: &Security, restricts_devices: bool) -> Result<Capabilities, Error> {
-    let mut names = requested(security);
+    let mut names = compute_requested(security);
     if !restricts_devices && !security.privileged && names.contains("MKNOD") {
         let is_mknod =
             |name: &String| ["MKNOD", "CAP_MKNOD"].contains(&name.to_uppercase().as_str());
@@ -108,12 +108,12 @@ pub fn resolve(security: &Security, restricts_devices: bool) -> Result<Capabilit
         }
         names.remove("MKNOD");
     }
-    let mask = mask(&names);
+    let mask = to_mask(&names);
     Ok(Capabilities { names, mask })
 }
 
 /// The bit mask of a set, as in `/proc/PID/status`.
-fn mask(set: &BTreeSet<&'static str>) -> u64 {
+fn to_mask(set: &BTreeSet<&'static str>) -> u64 {
     ALL.iter().enumerate().filter(|(_, name)| set.contains(*name)).map(|(bit, _)| 1 << bit).sum()
 }
 
@@ -167,7 +167,7 @@ pub fn set(mask: u64, permitted_only: u64) -> Result<(), String> {
 
 /// Applies a security context to the default set in containerd's order: add `ALL`, drop `ALL`, add
 /// names, drop names.
-pub fn requested(security: &Security) -> BTreeSet<&'static str> {
+pub fn compute_requested(security: &Security) -> BTreeSet<&'static str> {
     if security.privileged {
         return ALL.iter().copied().collect();
     }
@@ -213,7 +213,7 @@ mod tests {
                 drop_capabilities: split(drop),
                 ..Security::default()
             };
-            assert_eq!(mask(&requested(&security)), expected, "+{add} -{drop}");
+            assert_eq!(to_mask(&compute_requested(&security)), expected, "+{add} -{drop}");
         }
     }
 }

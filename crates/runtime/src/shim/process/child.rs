@@ -16,8 +16,8 @@ use rustix::{
     process::{Pid, WaitOptions, waitpid},
 };
 
-use super::command::{self, Report};
-use crate::{Error, error::Context as _, linux::process, shim::seccomp::listener::Listener, sys};
+use super::command::{self, ReportSocket};
+use crate::{Error, error::Context as _, linux::process, shim::seccomp::listener::SeccompListener, sys};
 
 /// The exit code of a child that failed before exec.
 const START_FAILURE_EXIT_CODE: i32 = 127;
@@ -27,7 +27,7 @@ pub struct Child {
     pub pid: i32,
     pub pidfd: OwnedFd,
     /// Must be served for as long as the child or its descendants run.
-    pub listener: Option<Listener>,
+    pub listener: Option<SeccompListener>,
 }
 
 impl Child {
@@ -50,11 +50,11 @@ impl Child {
         cgroup: Option<BorrowedFd<'_>>,
         work: impl Fn(BorrowedFd<'_>) -> String,
     ) -> Result<Self, Error> {
-        let (report, report_end) = Report::pair().context(|| "create the report socket".into())?;
+        let (report, report_end) = ReportSocket::pair().context(|| "create the report socket".into())?;
         let report_end = File::from(report_end);
         let in_child = || {
             let reason = std::panic::catch_unwind(AssertUnwindSafe(|| work(report_end.as_fd())));
-            command::report(
+            command::report_error(
                 &report_end,
                 &reason.unwrap_or_else(|_| "the shim's child panicked".into()),
             );

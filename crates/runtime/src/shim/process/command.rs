@@ -11,7 +11,7 @@ use std::{
 
 use crate::{
     Error,
-    shim::{control, seccomp::listener::Listener},
+    shim::{control, seccomp::listener::SeccompListener},
 };
 
 /// `PATH` of a container whose image and Pod set none (the usual default of container runtimes).
@@ -20,17 +20,17 @@ pub const DEFAULT_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bi
 const MAX_REPORT_BYTES: usize = 4096;
 
 /// The shim's end of the socket on which the child reports start errors.
-pub struct Report(UnixStream);
+pub struct ReportSocket(UnixStream);
 
-impl Report {
+impl ReportSocket {
     /// Returns the shim's end and the child's close-on-exec end.
     ///
     /// # Errors
     ///
     /// Fails if the socket pair cannot be created.
-    pub fn pair() -> io::Result<(Report, OwnedFd)> {
+    pub fn pair() -> io::Result<(ReportSocket, OwnedFd)> {
         let (read, write) = UnixStream::pair()?;
-        Ok((Report(read), write.into()))
+        Ok((ReportSocket(read), write.into()))
     }
 
     /// Blocks until the child execs. Returns its seccomp listener, if it sent one.
@@ -38,14 +38,14 @@ impl Report {
     /// # Errors
     ///
     /// Returns the child's start error, or fails if the socket cannot be read.
-    pub fn wait(self) -> Result<Option<Listener>, Error> {
+    pub fn wait(self) -> Result<Option<SeccompListener>, Error> {
         let mut text = [0; MAX_REPORT_BYTES];
         let mut listener = None;
         loop {
             let (count, mut descriptors) = control::receive(&self.0, &mut text)
                 .map_err(|error| Error::Failed(format!("read the start report: {error}")))?;
             match descriptors.pop() {
-                Some(descriptor) => listener = Some(Listener(descriptor)),
+                Some(descriptor) => listener = Some(SeccompListener(descriptor)),
                 None if count == 0 => return Ok(listener),
                 None => {
                     return Err(Error::Failed(
@@ -58,7 +58,7 @@ impl Report {
 }
 
 /// Sends a start error from the child.
-pub fn report(mut socket: &File, text: &str) {
+pub fn report_error(mut socket: &File, text: &str) {
     let _ = socket.write_all(&text.as_bytes()[..text.len().min(MAX_REPORT_BYTES)]);
 }
 
@@ -67,7 +67,7 @@ pub fn report(mut socket: &File, text: &str) {
 /// # Errors
 ///
 /// Fails if it is empty, missing or not executable.
-pub fn find(program: &str, path: &str) -> Result<PathBuf, String> {
+pub fn find_executable(program: &str, path: &str) -> Result<PathBuf, String> {
     if program.is_empty() {
         return Err("exec: no command: neither the Pod nor the image names a program".into());
     }
@@ -77,7 +77,7 @@ pub fn find(program: &str, path: &str) -> Result<PathBuf, String> {
                 if error.kind() == io::ErrorKind::NotFound {
                     format!("exec: {program:?}: stat {program}: no such file or directory")
                 } else {
-                    format!("exec: {program:?}: {}", errno_message(&error))
+                    format!("exec: {program:?}: {}", format_errno(&error))
                 }
             },
         );
@@ -92,7 +92,7 @@ pub fn find(program: &str, path: &str) -> Result<PathBuf, String> {
         }
     }
     Err(match denied {
-        Some(error) => format!("exec: {program:?}: {}", errno_message(&error)),
+        Some(error) => format!("exec: {program:?}: {}", format_errno(&error)),
         None => format!("exec: {program:?}: executable file not found in $PATH"),
     })
 }
@@ -111,7 +111,7 @@ fn check_executable(path: &Path) -> io::Result<()> {
 }
 
 /// Formats an OS error in lower case, without the `(os error N)` suffix.
-pub fn errno_message(error: &io::Error) -> String {
+pub fn format_errno(error: &io::Error) -> String {
     let text = error.to_string();
     text.split(" (os error").next().unwrap_or(&text).to_lowercase()
 }
@@ -149,7 +149,7 @@ mod tests {
         ];
         for (program, expected) in rows {
             assert_eq!(
-                find(program, &path).map(|found| found.display().to_string()),
+                find_executable(program, &path).map(|found| found.display().to_string()),
                 expected,
                 "{program}"
             );

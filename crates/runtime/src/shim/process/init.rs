@@ -15,13 +15,13 @@ use nix::{
     sys::stat::Mode,
 };
 
-use super::{program::Program, user::User};
+use super::{program::Program, user::ResolvedUser};
 use crate::{
     Error,
     error::Context as _,
     linux::{
-        cgroup::{Layout, hierarchy},
-        state::records::Intent,
+        cgroup::{CgroupLayout, hierarchy},
+        state::records::StartIntent,
     },
     shim::{
         rootfs::Rootfs,
@@ -30,9 +30,9 @@ use crate::{
 };
 
 /// The inputs that the shim prepares for the init process.
-pub struct Init<'a> {
-    pub intent: &'a Intent,
-    pub layout: &'a Layout,
+pub struct InitProcess<'a> {
+    pub intent: &'a StartIntent,
+    pub layout: &'a CgroupLayout,
     pub root: Rootfs,
     pub program: Program,
     /// The namespaces to join.
@@ -47,7 +47,7 @@ pub struct Init<'a> {
 /// # Errors
 ///
 /// Fails if a pin cannot be opened.
-pub fn open_namespaces(intent: &Intent) -> Result<Vec<OwnedFd>, Error> {
+pub fn open_namespaces(intent: &StartIntent) -> Result<Vec<OwnedFd>, Error> {
     let open = |(_, path): &(String, std::path::PathBuf)| {
         File::open(path).map(OwnedFd::from).context(|| format!("open namespace {}", path.display()))
     };
@@ -60,7 +60,7 @@ pub fn open_namespaces(intent: &Intent) -> Result<Vec<OwnedFd>, Error> {
 /// # Errors
 ///
 /// Fails if the namespace's owner has exited or `setns` fails.
-pub fn clone_flags(intent: &Intent, root: &Rootfs) -> Result<u64, Error> {
+pub fn prepare_clone(intent: &StartIntent, root: &Rootfs) -> Result<u64, Error> {
     let flags = root.clone_flags();
     if intent.sandbox.spec.host_pid {
         return Ok(flags);
@@ -70,8 +70,8 @@ pub fn clone_flags(intent: &Intent, root: &Rootfs) -> Result<u64, Error> {
     }
     let exited_error = || {
         Error::Failed(match &intent.spec.target_container {
-            Some(other) if !intent.sandbox.spec.share_processes => {
-                format!("target container {other} has exited")
+            Some(target) if !intent.sandbox.spec.share_processes => {
+                format!("target container {target} has exited")
             }
             _ => "the Pod's pause process has exited: the Pod must be created again".into(),
         })
@@ -87,11 +87,11 @@ pub fn clone_flags(intent: &Intent, root: &Rootfs) -> Result<u64, Error> {
     Ok(flags)
 }
 
-impl Init<'_> {
+impl InitProcess<'_> {
     /// Runs in the child and returns only on failure. See `Child::start`.
     pub fn run(&self, report: BorrowedFd<'_>) -> String {
-        let Init { intent, layout, root, program, namespaces, streams, user_record } = self;
-        let enter = || -> Result<(InstalledStdio, Option<User>), Error> {
+        let InitProcess { intent, layout, root, program, namespaces, streams, user_record } = self;
+        let enter = || -> Result<(InstalledStdio, Option<ResolvedUser>), Error> {
             let _ = nix::unistd::setsid();
             nix::sys::stat::umask(Mode::from_bits_truncate(0o022));
             set_oom_score(intent.spec.resources.oom_score_adj)?;

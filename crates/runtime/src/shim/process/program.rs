@@ -26,7 +26,7 @@ use seccompiler::BpfProgram;
 use super::{
     capabilities::{self, Capabilities},
     command, init, signals,
-    user::{self, User},
+    user::{self, ResolvedUser},
 };
 use crate::{
     ContainerSpec, Error, Rlimit,
@@ -68,11 +68,11 @@ impl Program {
     ) -> Result<Self, Error> {
         let capabilities = capabilities::resolve(&container.security, restricts_devices)?;
         // Do not quote the argument, which may come from a Secret.
-        let has_nul =
+        let nul_error =
             |index: usize| Error::Failed(format!("exec: argument {index} contains a NUL byte"));
         let arguments =
             container.args.iter().enumerate().map(|(index, argument)| {
-                CString::new(argument.as_str()).map_err(|_| has_nul(index))
+                CString::new(argument.as_str()).map_err(|_| nul_error(index))
             });
         Ok(Program {
             arguments: arguments.collect::<Result<_, _>>()?,
@@ -87,7 +87,7 @@ impl Program {
             merges_groups: !container.security.strict_groups,
             no_new_privileges: !container.security.privileged
                 && !container.security.allow_privilege_escalation,
-            filters: seccomp::filters(&container.security, &capabilities.names)?,
+            filters: seccomp::build_filters(&container.security, &capabilities.names)?,
             rlimits: container.rlimits.clone(),
             capabilities,
         })
@@ -98,7 +98,7 @@ impl Program {
     /// # Errors
     ///
     /// Fails if the files are unreadable or the user or group is unknown.
-    pub fn resolve_user(&self) -> Result<User, Error> {
+    pub fn resolve_user(&self) -> Result<ResolvedUser, Error> {
         user::resolve(Path::new("/"), &self.user, &self.groups, self.merges_groups)
     }
 
@@ -109,7 +109,7 @@ impl Program {
     /// since a volume may define it.
     pub fn execute(
         &self,
-        image_user: Option<User>,
+        image_user: Option<ResolvedUser>,
         streams: InstalledStdio,
         report: BorrowedFd<'_>,
     ) -> String {
@@ -119,7 +119,7 @@ impl Program {
 
     fn try_execute(
         &self,
-        image_user: Option<User>,
+        image_user: Option<ResolvedUser>,
         streams: InstalledStdio,
         report: BorrowedFd<'_>,
     ) -> Result<std::convert::Infallible, String> {
@@ -130,20 +130,20 @@ impl Program {
         let user = match (image_user, self.resolve_user()) {
             // As with containerd and runc: the IDs are the image's, `HOME` can come from a volume.
             (Some(user), Ok(visible)) if visible.uid == user.uid => {
-                User { home: visible.home, ..user }
+                ResolvedUser { home: visible.home, ..user }
             }
             (Some(user), _) => user,
             (None, visible) => visible.map_err(|error| error.to_string())?,
         };
         rootless::check_ids(user.uid, user.gid)?;
-        let home = variable("HOME", &user.home)?;
+        let home = format_variable("HOME", &user.home)?;
         let environment = self.environment.with_home(&home);
         streams
             .chown(user.uid)
             .map_err(|error| format!("chown stdio to the container's user: {error}"))?;
         let entered = enter_directory(&self.working_directory);
         rlimits::apply(&self.rlimits)?;
-        sys::process::new_session_keyring().map_err(|error| {
+        sys::process::join_new_session_keyring().map_err(|error| {
             format!("create a session keyring (see sysctl kernel.keys.maxkeys): {error}")
         })?;
         nix::sys::stat::umask(Mode::from_bits_truncate(UMASK));
@@ -151,7 +151,7 @@ impl Program {
         // Retry as the user, because NFS `root_squash` may deny root.
         entered.or_else(|reason| enter_directory(&self.working_directory).map_err(|_| reason))?;
         let program = self.arguments.first().map_or("", |first| first.to_str().unwrap_or_default());
-        let program = command::find(program, &self.environment.path)?;
+        let program = command::find_executable(program, &self.environment.path)?;
         let program = CString::new(program.as_os_str().as_bytes())
             .map_err(|_| "exec: the program's name contains a NUL byte".to_owned())?;
         signals::restore_defaults();
@@ -170,12 +170,12 @@ impl Program {
             Ok(never) => match never {},
             Err(errno) => io::Error::from(errno),
         };
-        Err(format!("exec {program:?}: {}", command::errno_message(&error)))
+        Err(format!("exec {program:?}: {}", command::format_errno(&error)))
     }
 
     /// Drops to the user's privileges, keeping those needed to install seccomp filters until the
     /// exec.
-    fn switch_user(&self, user: &User) -> Result<(), String> {
+    fn switch_user(&self, user: &ResolvedUser) -> Result<(), String> {
         let step = |operation: &'static str| {
             move |error: nix::errno::Errno| format!("{operation}: {error}")
         };
@@ -226,10 +226,10 @@ impl Environment {
         let mut defaults = vec![("PATH", command::DEFAULT_PATH), ("HOSTNAME", hostname)];
         defaults.retain(|(name, _)| find(name).is_none());
         let home_index = find("HOME").is_none().then_some(defaults.len());
-        let all = defaults
+        let pairs = defaults
             .into_iter()
             .chain(env.iter().map(|(name, value)| (name.as_str(), value.as_str())));
-        let variables = all.map(|(name, value)| variable(name, value)).collect::<Result<_, _>>()?;
+        let variables = pairs.map(|(name, value)| format_variable(name, value)).collect::<Result<_, _>>()?;
         Ok(Environment {
             variables,
             home_index,
@@ -238,15 +238,15 @@ impl Environment {
     }
 
     fn with_home<'a>(&'a self, home: &'a CString) -> Vec<&'a CString> {
-        let mut all = Vec::from_iter(&self.variables);
+        let mut variables = Vec::from_iter(&self.variables);
         if let Some(index) = self.home_index {
-            all.insert(index, home);
+            variables.insert(index, home);
         }
-        all
+        variables
     }
 }
 
-fn variable(name: &str, value: &str) -> Result<CString, String> {
+fn format_variable(name: &str, value: &str) -> Result<CString, String> {
     CString::new(format!("{name}={value}"))
         .map_err(|_| format!("exec: variable {name:?} contains a NUL byte"))
 }
@@ -264,5 +264,5 @@ fn enter_directory(path: &str) -> Result<(), String> {
         result => result,
     };
     entered
-        .map_err(|error| format!("working directory {path:?}: {}", command::errno_message(&error)))
+        .map_err(|error| format!("working directory {path:?}: {}", command::format_errno(&error)))
 }

@@ -17,9 +17,10 @@ const MAX_ID: i64 = i32::MAX as i64;
 
 /// The resolved user.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct User {
+pub struct ResolvedUser {
     pub uid: u32,
     pub gid: u32,
+    /// The supplementary GIDs, sorted and including `gid`.
     pub groups: Vec<u32>,
     pub home: String,
 }
@@ -35,7 +36,7 @@ pub fn resolve(
     user: &str,
     supplemental: &[u32],
     merge_groups: bool,
-) -> Result<User, Error> {
+) -> Result<ResolvedUser, Error> {
     let read = |path: &str| {
         safe_path::read_text(root, path, MAX_DATABASE_BYTES)
             .map(Option::unwrap_or_default)
@@ -52,7 +53,7 @@ struct PasswdEntry<'a> {
     home: &'a str,
 }
 
-fn entries(passwd: &str) -> impl Iterator<Item = PasswdEntry<'_>> {
+fn parse_passwd(passwd: &str) -> impl Iterator<Item = PasswdEntry<'_>> {
     passwd.lines().filter_map(|line| {
         let fields: Vec<&str> = line.split(':').collect();
         Some(PasswdEntry {
@@ -84,26 +85,26 @@ fn resolve_in(
     user: &str,
     supplemental: &[u32],
     merge_groups: bool,
-) -> Result<User, String> {
+) -> Result<ResolvedUser, String> {
     let (user, requested_group) = match user.split_once(':') {
         Some((user, group)) => (user, Some(group).filter(|group| !group.is_empty())),
         None => (user, None),
     };
     let user = if user.is_empty() { "0" } else { user };
     let numeric_uid = parse_numeric_id(user)?;
-    let entry = entries(passwd)
+    let entry = parse_passwd(passwd)
         .find(|entry| numeric_uid.map_or(entry.name == user, |uid| entry.uid == uid));
     let uid = numeric_uid
         .or(entry.as_ref().map(|entry| entry.uid))
         .ok_or_else(|| format!("unable to find user {user}: no matching entries in passwd file"))?;
-    let named_gid = |name: &str| {
+    let find_gid = |name: &str| {
         group.lines().find_map(|line| {
             let mut fields = line.split(':');
             (fields.next() == Some(name)).then(|| parse_id_field(fields.nth(1)?))?
         })
     };
     let gid = match requested_group {
-        Some(name) => parse_numeric_id(name)?.or_else(|| named_gid(name)).ok_or_else(|| {
+        Some(name) => parse_numeric_id(name)?.or_else(|| find_gid(name)).ok_or_else(|| {
             format!("unable to find group {name}: no matching entries in group file")
         })?,
         None => entry.as_ref().map_or(0, |entry| entry.gid),
@@ -112,7 +113,7 @@ fn resolve_in(
     let mut groups: Vec<u32> = entry
         .as_ref()
         .filter(|_| merge_groups)
-        .map(|entry| memberships(group, entry.name).collect())
+        .map(|entry| list_memberships(group, entry.name).collect())
         .unwrap_or_default();
     groups.extend(supplemental);
     if !groups.contains(&gid) {
@@ -123,10 +124,10 @@ fn resolve_in(
     groups.dedup();
     let home =
         entry.map(|entry| entry.home).filter(|home| !home.is_empty()).unwrap_or("/").to_owned();
-    Ok(User { uid, gid, groups, home })
+    Ok(ResolvedUser { uid, gid, groups, home })
 }
 
-fn memberships<'a>(group: &'a str, user: &'a str) -> impl Iterator<Item = u32> + 'a {
+fn list_memberships<'a>(group: &'a str, user: &'a str) -> impl Iterator<Item = u32> + 'a {
     group.lines().filter_map(move |line| {
         let fields: Vec<&str> = line.split(':').collect();
         let member = fields.get(3)?.split(',').any(|member| member == user);
@@ -175,7 +176,7 @@ mod tests {
         for (user, supplemental, expected) in rows {
             let expected = match expected {
                 Ok((uid, gid, groups, home)) => {
-                    Ok(User { uid: *uid, gid: *gid, groups: groups.to_vec(), home: (*home).into() })
+                    Ok(ResolvedUser { uid: *uid, gid: *gid, groups: groups.to_vec(), home: (*home).into() })
                 }
                 Err(text) => Err((*text).to_owned()),
             };

@@ -12,9 +12,9 @@ use crate::{
     Error, Mount, Propagation,
     error::Context as _,
     linux::{
-        cgroup::{Layout, V1_CONTROLLERS, V1_VISIBLE},
+        cgroup::{CgroupLayout, V1_CONTROLLERS, V1_VISIBLE},
         sandbox::shared_etc,
-        state::records::{EtcFile, Intent},
+        state::records::{EtcFile, StartIntent},
     },
     sys::mount::{self, MountRef},
 };
@@ -23,7 +23,7 @@ use crate::{
 pub struct BindMount {
     pub tree: OwnedFd,
     pub target: String,
-    pub directory: bool,
+    pub is_directory: bool,
 }
 
 /// Opens the volumes, shallowest target first so that nested ones are not hidden.
@@ -31,7 +31,7 @@ pub struct BindMount {
 /// # Errors
 ///
 /// Fails if a source cannot be cloned or a target is inside `/proc`.
-pub fn volumes(mounts: &[Mount]) -> Result<Vec<BindMount>, Error> {
+pub fn open_volumes(mounts: &[Mount]) -> Result<Vec<BindMount>, Error> {
     let mut sorted: Vec<&Mount> = mounts.iter().collect();
     sorted.sort_by_key(|mount| Path::new(&mount.target).components().count());
     sorted.into_iter().map(open_volume).collect()
@@ -80,7 +80,7 @@ fn open_volume(mount: &Mount) -> Result<BindMount, Error> {
         mount::set_attributes(MountRef::Tree(tree.as_fd()), libc::MOUNT_ATTR_RDONLY, 0, false)
             .context(step)?;
     }
-    Ok(BindMount { tree, target: mount.target.clone(), directory: metadata.is_dir() })
+    Ok(BindMount { tree, target: mount.target.clone(), is_directory: metadata.is_dir() })
 }
 
 /// Opens the `/etc` files that the Pod shares. Also returns those of which the container needs a
@@ -89,7 +89,7 @@ fn open_volume(mount: &Mount) -> Result<BindMount, Error> {
 /// # Errors
 ///
 /// Fails if a shared file cannot be mounted.
-pub fn etc_files(intent: &Intent) -> Result<(Vec<BindMount>, Vec<&EtcFile>), Error> {
+pub fn open_etc_files(intent: &StartIntent) -> Result<(Vec<BindMount>, Vec<&EtcFile>), Error> {
     let (mut shared, mut private) = (Vec::new(), Vec::new());
     for file in intent.etc() {
         let Some(path) = intent
@@ -102,7 +102,7 @@ pub fn etc_files(intent: &Intent) -> Result<(Vec<BindMount>, Vec<&EtcFile>), Err
             continue;
         };
         let step = || format!("mount the Pod's {}", file.target);
-        let tree = mount::private_tree(&path).context(step)?;
+        let tree = mount::open_private_tree(&path).context(step)?;
         if file.target == shared_etc::HOSTS {
             // A kubelet rewrites it for every container. Only the Pod itself can make this fail.
             let _ = shared_etc::restore(&path, &file.content);
@@ -111,7 +111,7 @@ pub fn etc_files(intent: &Intent) -> Result<(Vec<BindMount>, Vec<&EtcFile>), Err
             mount::set_attributes(MountRef::Tree(tree.as_fd()), libc::MOUNT_ATTR_RDONLY, 0, false)
                 .context(step)?;
         }
-        shared.push(BindMount { tree, target: file.target.clone(), directory: false });
+        shared.push(BindMount { tree, target: file.target.clone(), is_directory: false });
     }
     Ok((shared, private))
 }
@@ -150,20 +150,20 @@ pub fn check_proc_mount(target: &str) -> Result<(), Error> {
 /// # Errors
 ///
 /// Fails if a cgroup directory cannot be cloned.
-pub fn cgroups(intent: &Intent, layout: &Layout) -> Result<Vec<BindMount>, Error> {
+pub fn open_cgroups(intent: &StartIntent, layout: &CgroupLayout) -> Result<Vec<BindMount>, Error> {
     let open = |directory: PathBuf, target: String| {
-        let tree = mount::private_tree(&directory)
+        let tree = mount::open_private_tree(&directory)
             .context(|| format!("mount cgroup {}", directory.display()))?;
-        Ok(BindMount { tree, target, directory: true })
+        Ok(BindMount { tree, target, is_directory: true })
     };
     // Nested container engines do not start without `devices`, `freezer` and `blkio`.
     let visible = if intent.spec.security.privileged { V1_CONTROLLERS } else { V1_VISIBLE };
     match layout {
-        Layout::Absent => Ok(Vec::new()),
-        Layout::V2 { root } => {
+        CgroupLayout::Absent => Ok(Vec::new()),
+        CgroupLayout::V2 { root } => {
             Ok(vec![open(root.join(intent.cgroup.trim_start_matches('/')), String::new())?])
         }
-        Layout::V1 { .. } => visible
+        CgroupLayout::V1 { .. } => visible
             .iter()
             .filter_map(|controller| {
                 Some(open(

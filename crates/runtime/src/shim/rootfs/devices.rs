@@ -129,11 +129,11 @@ fn create_default_nodes() -> io::Result<()> {
 /// Lists the host's device nodes, relative to `/dev`.
 fn list_host_nodes() -> Vec<DeviceNode> {
     let mut nodes = Vec::new();
-    collect(Path::new(DEV), Path::new(""), 0, &mut nodes);
+    collect_nodes(Path::new(DEV), Path::new(""), 0, &mut nodes);
     nodes
 }
 
-fn collect(root: &Path, relative: &Path, depth: usize, nodes: &mut Vec<DeviceNode>) {
+fn collect_nodes(root: &Path, relative: &Path, depth: usize, nodes: &mut Vec<DeviceNode>) {
     let Ok(entries) = fs::read_dir(root.join(relative)) else { return };
     for entry in entries.flatten() {
         let path = relative.join(entry.file_name());
@@ -143,7 +143,7 @@ fn collect(root: &Path, relative: &Path, depth: usize, nodes: &mut Vec<DeviceNod
             continue;
         }
         if kind.is_dir() && depth < MAX_DEPTH {
-            collect(root, &path, depth + 1, nodes);
+            collect_nodes(root, &path, depth + 1, nodes);
         } else if kind.is_char_device() || kind.is_block_device() {
             let flag = if kind.is_char_device() { SFlag::S_IFCHR } else { SFlag::S_IFBLK };
             let mode = metadata.mode() & 0o7777;

@@ -105,7 +105,7 @@ fn create_template() -> io::Result<()> {
 /// Fails if a mount operation fails.
 pub fn pivot_to_empty_root(directories: &[&str]) -> io::Result<()> {
     mount(None::<&str>, "/", None::<&str>, MsFlags::MS_REC | MsFlags::MS_PRIVATE, None::<&str>)?;
-    let root = mount::new_filesystem(
+    let root = mount::create_filesystem(
         "tmpfs",
         &[("size", "4096"), ("mode", "0555")],
         libc::MOUNT_ATTR_NOSUID,

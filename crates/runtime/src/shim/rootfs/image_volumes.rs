@@ -29,7 +29,7 @@ use super::safe_path;
 use crate::{
     Error,
     error::Context as _,
-    linux::{containers::rootfs_pool, state::records::Intent},
+    linux::{containers::rootfs_pool, state::records::StartIntent},
     sys::mount,
 };
 
@@ -45,7 +45,7 @@ impl ImageVolume {
     /// # Errors
     ///
     /// Fails if a target is not below the root or a directory cannot be created.
-    pub fn create_all(intent: &Intent) -> Result<Vec<Self>, Error> {
+    pub fn create_all(intent: &StartIntent) -> Result<Vec<Self>, Error> {
         let create = |(index, target): (usize, &String)| {
             let step = || format!("create image volume {target}");
             if !target.starts_with('/') || target.trim_matches('/').is_empty() {
@@ -54,7 +54,7 @@ impl ImageVolume {
             let directory = intent.root.join(rootfs_pool::VOLUMES).join(index.to_string());
             fs::create_dir_all(&directory).context(step)?;
             Ok(ImageVolume {
-                tree: mount::private_tree(&directory).context(step)?,
+                tree: mount::open_private_tree(&directory).context(step)?,
                 target: target.clone(),
             })
         };

@@ -28,7 +28,7 @@ use super::confinement;
 use crate::{
     Error,
     error::Context as _,
-    linux::{rootless, state::records::Intent},
+    linux::{rootless, state::records::StartIntent},
     sys::mount::{self, MountRef},
 };
 
@@ -69,7 +69,7 @@ impl Rootfs {
     /// # Errors
     ///
     /// Fails if a mount fails or a mount point is invalid.
-    pub fn enter<T>(&self, intent: &Intent, inspect_image: impl FnOnce() -> T) -> Result<T, Error> {
+    pub fn enter<T>(&self, intent: &StartIntent, inspect_image: impl FnOnce() -> T) -> Result<T, Error> {
         let security = &intent.spec.security;
         let mount_point = match self.template() {
             Some(empty) => empty
@@ -96,7 +96,7 @@ impl Rootfs {
         std::env::set_current_dir(mount_point).context(overlay_step)?;
         // The upper directory is discarded with the container, so skip syncing it. `volatile`
         // (Linux 5.10) saves about 10 ms per container on ext4.
-        let overlay = &self.scratch.overlay;
+        let overlay = &self.scratch.overlay_options;
         match &self.prepared {
             Some(tree) => {
                 mount::attach(tree.as_fd(), Path::new(scratch::ROOT)).context(overlay_step)?
@@ -122,7 +122,7 @@ impl Rootfs {
             match self.shared.iter().chain(&kernel_mounts).find(|(shared, _)| shared == target) {
                 Some((_, tree)) => mount::attach(tree.as_fd(), Path::new(target)).context(step)?,
                 None => {
-                    base_mount(target, kind, *flags, options, security.privileged).context(step)?
+                    mount_base(target, kind, *flags, options, security.privileged).context(step)?
                 }
             }
         }
@@ -141,18 +141,18 @@ impl Rootfs {
         let volumes = self
             .volumes
             .iter()
-            .map(|volume| (volume.tree.as_fd(), volume.target.as_str(), volume.directory, false));
+            .map(|volume| (volume.tree.as_fd(), volume.target.as_str(), volume.is_directory, false));
         let etc =
             self.etc.iter().map(|file| (file.tree.as_fd(), file.target.as_str(), false, true));
         let image_volumes = image_volumes
             .iter()
             .map(|volume| (volume.tree.as_fd(), volume.target.as_str(), true, true));
-        let mut all: Vec<_> = image_volumes.chain(etc).chain(files).chain(volumes).collect();
+        let mut mounts: Vec<_> = image_volumes.chain(etc).chain(files).chain(volumes).collect();
         // Mount parents before children. The sort is stable, so a volume wins over other mounts at
         // the same target.
-        all.sort_by_key(|(_, target, _, _)| Path::new(target).components().count());
-        for (tree, target, directory, optional) in all {
-            attach_at(tree, target, directory, optional)?;
+        mounts.sort_by_key(|(_, target, _, _)| Path::new(target).components().count());
+        for (tree, target, is_directory, optional) in mounts {
+            attach_at(tree, target, is_directory, optional)?;
         }
         if security.read_only_root {
             // Create the working directory while the root is writable. A failure is reported when
@@ -181,7 +181,7 @@ impl Rootfs {
             [("/proc", "proc", data), ("/sys", "sysfs", data | read_only)]
         {
             if !self.shared.iter().any(|(shared, _)| *shared == target) {
-                let tree = mount::new_filesystem(kind, &[], attributes)
+                let tree = mount::create_filesystem(kind, &[], attributes)
                     .context(|| format!("mount {target} in rootless mode"))?;
                 mounts.push((target, tree));
             }
@@ -208,7 +208,7 @@ fn ensure_mount_point(target: &str) -> Result<(), Error> {
     }
 }
 
-fn base_mount(
+fn mount_base(
     target: &str,
     kind: &str,
     flags: MsFlags,
@@ -325,7 +325,7 @@ fn resolve_symlink(path: &Path) -> io::Result<PathBuf> {
 fn attach_at(
     tree: BorrowedFd<'_>,
     target: &str,
-    directory: bool,
+    is_directory: bool,
     optional: bool,
 ) -> Result<(), Error> {
     let step = || format!("mount {target}");
@@ -333,7 +333,7 @@ fn attach_at(
     if !path.is_absolute() {
         return Err(Error::Failed(format!("mount {target}: not an absolute path")));
     }
-    let mount_point = match open_or_create(path, directory) {
+    let mount_point = match open_or_create(path, is_directory) {
         Err(error) if optional && error.kind() == io::ErrorKind::ReadOnlyFilesystem => {
             return Ok(());
         }
@@ -350,7 +350,7 @@ fn attach_at(
     mount::attach_to(tree, mount_point.as_fd()).context(step)
 }
 
-fn open_or_create(path: &Path, directory: bool) -> io::Result<OwnedFd> {
+fn open_or_create(path: &Path, is_directory: bool) -> io::Result<OwnedFd> {
     let root = Path::new("/");
     match safe_path::open_path(root, path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => {}
@@ -358,7 +358,7 @@ fn open_or_create(path: &Path, directory: bool) -> io::Result<OwnedFd> {
     }
     // The image may have a dangling symlink here, as is common for `/etc/resolv.conf`.
     let path = &resolve_symlink(path)?;
-    if directory {
+    if is_directory {
         return create_directory(path);
     }
     if let Some(parent) = path.parent() {

@@ -261,8 +261,8 @@ mod tests {
             ("/proc/self/root/etc".to_owned(), false),
             ("/proc/self/cwd".to_owned(), false),
         ];
-        for (path, found) in rows {
-            assert_eq!(open_path(Path::new("/"), Path::new(&path)).is_ok(), found, "{path}");
+        for (path, resolves) in rows {
+            assert_eq!(open_path(Path::new("/"), Path::new(&path)).is_ok(), resolves, "{path}");
         }
         for path in [format!("{magic}/made"), format!("{}/made", link.display())] {
             assert!(create_dir_all(Path::new("/"), Path::new(&path)).is_err(), "{path}");

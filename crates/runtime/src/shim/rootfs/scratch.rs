@@ -20,7 +20,7 @@ use crate::{
     linux::{
         containers::rootfs_pool,
         rootless,
-        state::records::{EtcFile, Intent},
+        state::records::{EtcFile, StartIntent},
     },
     sys::mount,
 };
@@ -47,7 +47,7 @@ pub struct Scratch {
     pub tree: OwnedFd,
     message: Option<File>,
     /// Options of the overlay, relative to the scratch, if one is to be mounted.
-    pub overlay: String,
+    pub overlay_options: String,
     /// Each file's name in the scratch and its target in the container.
     pub files: Vec<(PathBuf, String)>,
     /// Shared locks that stop the image store from deleting the layers.
@@ -64,14 +64,14 @@ impl Scratch {
     /// Fails if the tmpfs cannot be set up, a layer cannot be locked or the message path is inside
     /// `/proc`.
     pub fn new(
-        intent: &Intent,
+        intent: &StartIntent,
         etc: &[&EtcFile],
         overlay_dirs: Option<[&Path; 2]>,
     ) -> Result<Self, Error> {
         let step = || "create the container's scratch tmpfs".into();
         let size = SCRATCH_BYTES.to_string();
         let attributes = libc::MOUNT_ATTR_NOSUID | libc::MOUNT_ATTR_NODEV | libc::MOUNT_ATTR_NOEXEC;
-        let tree = mount::new_filesystem("tmpfs", &[("size", &size), ("mode", "0700")], attributes)
+        let tree = mount::create_filesystem("tmpfs", &[("size", &size), ("mode", "0700")], attributes)
             .context(step)?;
         for (name, mode) in [(ROOT, 0o755), (EMPTY, 0o555), (CGROUPS, 0o755)] {
             rustix::fs::mkdirat(&tree, name, Mode::from_bits_truncate(mode)).context(step)?;
@@ -79,7 +79,7 @@ impl Scratch {
         let mut files = Vec::new();
         for (index, EtcFile { target, content }) in etc.iter().enumerate() {
             let name = format!("e{index}");
-            create(&tree, &name, 0o644)
+            create_file(&tree, &name, 0o644)
                 .and_then(|mut file| file.write_all(content.as_bytes()))
                 .context(step)?;
             files.push((PathBuf::from(name), target.clone()));
@@ -87,23 +87,23 @@ impl Scratch {
         let mut message = None;
         if let Some(target) = &intent.spec.termination_message_path {
             bind_mounts::check_proc_mount(target)?;
-            let file = create(&tree, TERMINATION_MESSAGE, 0o666).context(step)?;
+            let file = create_file(&tree, TERMINATION_MESSAGE, 0o666).context(step)?;
             // Any user of the container may write it, whatever the umask is.
             rustix::fs::fchmod(&file, Mode::from_bits_truncate(0o666)).context(step)?;
             message = Some(file);
             files.push((PathBuf::from(TERMINATION_MESSAGE), target.clone()));
         }
         let layers = lock_layers(&intent.spec.layers)?;
-        let overlay = overlay_dirs
+        let overlay_options = overlay_dirs
             .map(|overlay_dirs| link_layers(&tree, intent, overlay_dirs))
             .transpose()?
             .unwrap_or_default();
-        Ok(Scratch { tree, message, overlay, files, _layers: layers })
+        Ok(Scratch { tree, message, overlay_options, files, _layers: layers })
     }
 
     /// Reads the termination message through the shim's own fd, so symlinks created by the
     /// container have no effect.
-    pub fn termination_message(&mut self) -> String {
+    pub fn read_termination_message(&mut self) -> String {
         let Some(file) = &mut self.message else { return String::new() };
         let mut bytes = Vec::new();
         // Keep the tail, like the kubelet.
@@ -129,7 +129,7 @@ impl Scratch {
 /// options must fit in a page, and paths must not contain separators.
 fn link_layers(
     tree: &OwnedFd,
-    intent: &Intent,
+    intent: &StartIntent,
     [upper, work]: [&Path; 2],
 ) -> Result<String, Error> {
     let link = |target: &Path, name: &str| {
@@ -153,7 +153,7 @@ fn link_layers(
     ))
 }
 
-fn create(tree: &OwnedFd, name: &str, mode: u32) -> io::Result<File> {
+fn create_file(tree: &OwnedFd, name: &str, mode: u32) -> io::Result<File> {
     let flags = OFlags::CREATE | OFlags::EXCL | OFlags::RDWR | OFlags::CLOEXEC;
     Ok(rustix::fs::openat(tree, name, flags, Mode::from_bits_truncate(mode))?.into())
 }

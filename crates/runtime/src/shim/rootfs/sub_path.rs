@@ -54,7 +54,7 @@ pub fn open(volume: &Path, path: &str) -> io::Result<OwnedFd> {
     while let Some(name) = names.pop_front() {
         current.push(&name);
         handle = match open_beneath(&root, &current, OFlag::O_PATH) {
-            Ok(found) => found,
+            Ok(opened) => opened,
             Err(Errno::ENOENT) => {
                 match mkdirat(Some(handle.as_raw_fd()), name.as_os_str(), mode) {
                     Ok(()) => {
@@ -73,7 +73,7 @@ pub fn open(volume: &Path, path: &str) -> io::Result<OwnedFd> {
                     .next()
                     .and_then(|_| readlinkat(Some(handle.as_raw_fd()), name.as_os_str()).ok());
                 let Some(relative) =
-                    target.and_then(|target| relative_to(volume, Path::new(&target)))
+                    target.and_then(|target| strip_volume_prefix(volume, Path::new(&target)))
                 else {
                     return Err(io::Error::new(
                         io::ErrorKind::PermissionDenied,
@@ -91,7 +91,7 @@ pub fn open(volume: &Path, path: &str) -> io::Result<OwnedFd> {
 }
 
 /// Strips the volume's prefix lexically, without accessing `target`.
-fn relative_to(volume: &Path, target: &Path) -> Option<PathBuf> {
+fn strip_volume_prefix(volume: &Path, target: &Path) -> Option<PathBuf> {
     target
         .strip_prefix(volume)
         .ok()

@@ -35,7 +35,7 @@ impl Abi {
         }
     }
 
-    /// Its names in OCI and Docker profiles.
+    /// Returns the ABI's names in OCI and Docker profiles.
     pub fn profile_names(self) -> [&'static str; 2] {
         match self {
             Abi::Native if cfg!(target_arch = "x86_64") => ["SCMP_ARCH_X86_64", "amd64"],
@@ -46,7 +46,7 @@ impl Abi {
     }
 
     /// The number of a system call, or `None` if this ABI has no such call.
-    pub fn number(self, name: &str) -> Option<u32> {
+    pub fn syscall_number(self, name: &str) -> Option<u32> {
         let number = match (self, name) {
             // The `syscalls` crate has another name for it on AArch64.
             (Abi::Native, "newfstatat") => libc::SYS_newfstatat as i32,
@@ -61,15 +61,16 @@ impl Abi {
         u32::try_from(number).ok()
     }
 
-    /// The multiplexer that also offers the call `name`, and the operation that selects it there.
-    pub fn multiplexer(self, name: &str) -> Option<(u32, u64)> {
+    /// Returns the number of the multiplexer (`socketcall` or `ipc`) that also offers the call
+    /// `name`, and the operation that selects it there.
+    pub fn find_multiplexer(self, name: &str) -> Option<(u32, u64)> {
         let groups = IPC_OPERATIONS
             .into_iter()
             .map(|group| ("ipc", group))
             .chain([("socketcall", (1, SOCKETCALL_OPERATIONS))]);
         groups.into_iter().find_map(|(multiplexer, (first, operations))| {
             let index = operations.split_whitespace().position(|operation| operation == name)?;
-            Some((self.number(multiplexer)?, first + index as u64))
+            Some((self.syscall_number(multiplexer)?, first + index as u64))
         })
     }
 }

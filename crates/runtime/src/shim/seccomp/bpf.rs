@@ -73,7 +73,7 @@ impl CallSet {
             }
         }
         let mut section = vec![encode(LOAD, 0, 0, NUMBER_OFFSET)];
-        section.extend(search(&ranges, matched.clone().into(), 0));
+        section.extend(compile_search(&ranges, matched.clone().into(), 0));
         section.extend([encode(IF_ABOVE, 0, 1, newest), encode(RETURN, 0, 0, RETURN_ENOSYS)]);
         let comparisons: BpfProgram =
             SeccompFilter::new(self.conditional, otherwise, matched, TargetArch::x86_64)?
@@ -86,7 +86,7 @@ impl CallSet {
     }
 }
 
-/// A prefix for a section that returns `action` for one call, optionally only for one value of the
+/// Builds a section prefix that returns `action` for one call, optionally only for one value of the
 /// low 32 bits of its first argument.
 pub fn intercept(number: u32, first_argument: Option<u32>, action: u32) -> BpfProgram {
     let argument = first_argument.map_or_else(Vec::new, |value| {
@@ -122,10 +122,10 @@ fn encode(code: u16, jt: u8, jf: u8, k: u32) -> sock_filter {
     sock_filter { code, jt, jf, k }
 }
 
-/// A binary search that returns `action` for a number in the ascending `ranges`, and otherwise
-/// continues `skip` instructions past its own end. Short paths matter: installing a filter runs it
-/// once for every system call.
-fn search(ranges: &[(u32, u32)], action: u32, skip: usize) -> BpfProgram {
+/// Compiles a binary search that returns `action` for a number in the ascending `ranges`, and
+/// otherwise continues `skip` instructions past its own end. Short paths matter: installing a
+/// filter runs it once for every system call.
+fn compile_search(ranges: &[(u32, u32)], action: u32, skip: usize) -> BpfProgram {
     match ranges {
         [] => vec![encode(JUMP, 0, 0, skip as u32)],
         [(first, last)] => {
@@ -138,8 +138,8 @@ fn search(ranges: &[(u32, u32)], action: u32, skip: usize) -> BpfProgram {
         }
         _ => {
             let (lower, upper) = ranges.split_at(ranges.len() / 2);
-            let above = search(upper, action, skip);
-            let below = search(lower, action, above.len() + skip);
+            let above = compile_search(upper, action, skip);
+            let below = compile_search(lower, action, above.len() + skip);
             // A conditional jump alone reaches only 255 instructions.
             [
                 vec![encode(IF_AT_LEAST, 0, 1, upper[0].0), encode(JUMP, 0, 0, below.len() as u32)],

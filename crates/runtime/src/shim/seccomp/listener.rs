@@ -10,9 +10,9 @@ use crate::sys;
 
 /// The notification descriptor of one installed filter. Once it is closed, the call fails with
 /// ENOSYS.
-pub struct Listener(pub OwnedFd);
+pub struct SeccompListener(pub OwnedFd);
 
-impl Listener {
+impl SeccompListener {
     /// Returns the fd to poll for notifications.
     pub fn poll_fd(&self) -> PollFd<'_> {
         PollFd::new(self.0.as_fd(), PollFlags::POLLIN)

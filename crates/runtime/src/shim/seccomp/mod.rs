@@ -33,7 +33,7 @@ const UNSHARE_FLAGS: u64 = (libc::CLONE_FS | libc::CLONE_FILES | libc::CLONE_SYS
 // sanitizers need.
 const PERSONALITY_FLAGS: u64 = 0x8 | 0x2_0000 | 0x4_0000;
 const PERSONALITY_QUERY: u64 = 0xffff_ffff;
-// The operation of socketcall(2) that creates a socket.
+/// The operation of socketcall(2) that creates a socket.
 pub const SOCKETCALL_SOCKET: u32 = 1;
 /// Socket families that reach outside the container: `AF_ALG`, whose bugs have allowed page cache
 /// writes (CVE-2026-31431), and `AF_VSOCK`.
@@ -44,14 +44,14 @@ const DENIED_FAMILIES: [u64; 2] = [38, 40];
 /// # Errors
 ///
 /// Fails if the profile cannot be read or compiled.
-pub fn filters(
+pub fn build_filters(
     security: &Security,
     capabilities: &BTreeSet<&'static str>,
 ) -> Result<Arc<Vec<BpfProgram>>, Error> {
     match &security.seccomp {
         _ if security.privileged => Ok(Arc::default()),
         Seccomp::Unconfined => Ok(Arc::default()),
-        Seccomp::RuntimeDefault => cached_default_filters(capabilities),
+        Seccomp::RuntimeDefault => get_or_compile_default(capabilities),
         Seccomp::Localhost(path) => profile::load(path, capabilities).map(Arc::new),
     }
 }
@@ -59,7 +59,7 @@ pub fn filters(
 type FilterCache = Vec<(BTreeSet<&'static str>, Arc<Vec<BpfProgram>>)>;
 
 /// Returns the default filters, cached for this process and its forks.
-fn cached_default_filters(
+fn get_or_compile_default(
     capabilities: &BTreeSet<&'static str>,
 ) -> Result<Arc<Vec<BpfProgram>>, Error> {
     static COMPILED: Mutex<FilterCache> = Mutex::new(Vec::new());
@@ -73,7 +73,7 @@ fn cached_default_filters(
     if let Some((_, filters)) = compiled.iter().find(|(key, _)| *key == relevant) {
         return Ok(filters.clone());
     }
-    let filters = Arc::new(vec![default_filter(capabilities)?]);
+    let filters = Arc::new(vec![compile_default_filter(capabilities)?]);
     // The cache stays small: a shim runs few containers, and the spawner only precompiles.
     compiled.push((relevant, filters.clone()));
     Ok(filters)
@@ -82,13 +82,13 @@ fn cached_default_filters(
 /// Precompiles the filter for the default capabilities.
 pub fn precompile() {
     if let Ok(granted) = super::process::capabilities::resolve(&Security::default(), true) {
-        let _ = cached_default_filters(&granted.names);
+        let _ = get_or_compile_default(&granted.names);
     }
 }
 
 /// Installs a filter for this process. It needs `no_new_privs` or CAP_SYS_ADMIN.
 ///
-/// Returns the descriptor for a `Listener` if the filter needs one.
+/// Returns the descriptor for a `SeccompListener` if the filter needs one.
 ///
 /// # Errors
 ///
@@ -105,7 +105,7 @@ pub fn install(program: &BpfProgram) -> io::Result<Option<OwnedFd>> {
     sys::seccomp::install_filter(program).map(|()| None)
 }
 
-fn default_filter(capabilities: &BTreeSet<&'static str>) -> Result<BpfProgram, Error> {
+fn compile_default_filter(capabilities: &BTreeSet<&'static str>) -> Result<BpfProgram, Error> {
     let sections = [Abi::Native, Abi::COMPAT]
         .into_iter()
         .map(|abi| Ok((abi, compile_section(abi, capabilities)?)));
@@ -121,7 +121,7 @@ fn compile_section(
 ) -> Result<BpfProgram, BackendError> {
     let mut calls = CallSet::default();
     let mut allow = |name: &str, conditions| {
-        abi.number(name).map_or(Ok(()), |number| calls.add(number, conditions))
+        abi.syscall_number(name).map_or(Ok(()), |number| calls.add(number, conditions))
     };
     let granted = allowlist::BY_CAPABILITY
         .iter()
@@ -131,19 +131,19 @@ fn compile_section(
         allow(name, Vec::new())?;
     }
     // These calls use only the low half of the register, so the high half must not affect a match.
-    let first =
+    let compare_first_arg =
         |operator, value| SeccompCondition::new(0, SeccompCmpArgLen::Dword, operator, value);
-    let without = |bits| first(SeccompCmpOp::MaskedEq(bits), 0);
-    allow("personality", vec![without(!PERSONALITY_FLAGS)?])?;
-    allow("personality", vec![first(SeccompCmpOp::Eq, PERSONALITY_QUERY)?])?;
+    let forbid_bits = |bits| compare_first_arg(SeccompCmpOp::MaskedEq(bits), 0);
+    allow("personality", vec![forbid_bits(!PERSONALITY_FLAGS)?])?;
+    allow("personality", vec![compare_first_arg(SeccompCmpOp::Eq, PERSONALITY_QUERY)?])?;
     allow(
         "socket",
         DENIED_FAMILIES
             .into_iter()
-            .map(|family| first(SeccompCmpOp::Ne, family))
+            .map(|family| compare_first_arg(SeccompCmpOp::Ne, family))
             .collect::<Result<_, _>>()?,
     )?;
-    allow("clone", vec![without(CLONE_NAMESPACES)?])?;
+    allow("clone", vec![forbid_bits(CLONE_NAMESPACES)?])?;
     allow(
         "unshare",
         vec![SeccompCondition::new(
@@ -156,10 +156,10 @@ fn compile_section(
 
     // Two calls keep their arguments in memory, which a filter cannot read.
     let mut section = Vec::new();
-    if let Some(clone3) = abi.number("clone3").filter(|_| !capabilities.contains("SYS_ADMIN")) {
+    if let Some(clone3) = abi.syscall_number("clone3").filter(|_| !capabilities.contains("SYS_ADMIN")) {
         section.extend(bpf::intercept(clone3, None, bpf::RETURN_ENOSYS));
     }
-    if let Some(socketcall) = abi.number("socketcall") {
+    if let Some(socketcall) = abi.syscall_number("socketcall") {
         section.extend(bpf::intercept(
             socketcall,
             Some(SOCKETCALL_SOCKET),
@@ -220,14 +220,14 @@ mod tests {
             for (names, argument, expected) in rows {
                 for name in names.split(' ') {
                     assert_eq!(
-                        run(abi.number(name).unwrap(), argument),
+                        run(abi.syscall_number(name).unwrap(), argument),
                         expected,
                         "{abi:?} {name}({argument:#x})"
                     );
                 }
             }
             assert_eq!(run(allowlist::NEWEST + 1, 0), [RETURN_ENOSYS; 2]);
-            if let Some(socketcall) = abi.number("socketcall") {
+            if let Some(socketcall) = abi.syscall_number("socketcall") {
                 assert_eq!(run(socketcall, (1 << 32) | 1), [libc::SECCOMP_RET_USER_NOTIF; 2]);
                 assert_eq!(run(socketcall, 2), [ALLOW; 2]);
             }
@@ -240,17 +240,17 @@ mod tests {
         let lists =
             allowlist::ALWAYS.iter().chain(allowlist::BY_CAPABILITY.iter().map(|(_, names)| names));
         for name in lists.flat_map(|names| names.split_whitespace()) {
-            assert!(ABIS.iter().any(|abi| abi.number(name).is_some()), "{name}");
+            assert!(ABIS.iter().any(|abi| abi.syscall_number(name).is_some()), "{name}");
         }
     }
 
     #[test]
     fn caches_filters_by_relevant_capabilities() {
-        let plain = cached_default_filters(&BTreeSet::from(["CHOWN"])).unwrap();
-        assert!(Arc::ptr_eq(&plain, &cached_default_filters(&BTreeSet::from(["KILL"])).unwrap()));
+        let plain = get_or_compile_default(&BTreeSet::from(["CHOWN"])).unwrap();
+        assert!(Arc::ptr_eq(&plain, &get_or_compile_default(&BTreeSet::from(["KILL"])).unwrap()));
         assert!(!Arc::ptr_eq(
             &plain,
-            &cached_default_filters(&BTreeSet::from(["SYS_ADMIN", "SYS_PTRACE"])).unwrap()
+            &get_or_compile_default(&BTreeSet::from(["SYS_ADMIN", "SYS_PTRACE"])).unwrap()
         ));
     }
 }

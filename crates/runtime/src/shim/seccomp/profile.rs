@@ -34,7 +34,7 @@ struct Profile {
     #[serde(default)]
     arch_map: Vec<ArchitectureMap>,
     #[serde(default)]
-    syscalls: Vec<Rule>,
+    syscalls: Vec<SyscallRule>,
 }
 
 #[derive(Deserialize)]
@@ -46,15 +46,15 @@ struct ArchitectureMap {
 
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
-struct Rule {
+struct SyscallRule {
     names: Vec<String>,
     action: String,
     errno_ret: Option<u32>,
     args: Option<Vec<Argument>>,
     #[serde(default)]
-    includes: Condition,
+    includes: RuleCondition,
     #[serde(default)]
-    excludes: Condition,
+    excludes: RuleCondition,
 }
 
 #[derive(Deserialize)]
@@ -70,7 +70,7 @@ struct Argument {
 /// Docker's extension: rules for some containers only.
 #[derive(Default, Deserialize)]
 #[serde(rename_all = "camelCase")]
-struct Condition {
+struct RuleCondition {
     #[serde(default)]
     caps: Vec<String>,
     #[serde(default)]
@@ -100,7 +100,7 @@ fn compile(
     kernel: (u32, u32),
 ) -> Result<Vec<BpfProgram>, String> {
     let profile: Profile = serde_json::from_slice(text).map_err(|error| error.to_string())?;
-    let abis = abis(&profile)?;
+    let abis = select_abis(&profile)?;
     let default = parse_action(&profile.default_action, profile.default_errno_ret)?;
     let mut rules = Vec::new();
     for rule in &profile.syscalls {
@@ -108,7 +108,7 @@ fn compile(
             rules.push((rule, parse_action(&rule.action, rule.errno_ret)?));
         }
     }
-    let program = |selects: &dyn Fn(&SeccompAction) -> bool,
+    let build_program = |selects: &dyn Fn(&SeccompAction) -> bool,
                    matched: &SeccompAction,
                    otherwise: &SeccompAction| {
         let mut sections = Vec::new();
@@ -119,7 +119,7 @@ fn compile(
             }
             // As with runc, an allowlist returns ENOSYS for calls newer than any it names.
             let named =
-                rules.iter().flat_map(|(rule, _)| &rule.names).filter_map(|name| abi.number(name));
+                rules.iter().flat_map(|(rule, _)| &rule.names).filter_map(|name| abi.syscall_number(name));
             let newest = named.max().filter(|_| denies(otherwise)).unwrap_or(LAST_BEFORE_X32);
             sections.push((
                 abi,
@@ -138,25 +138,25 @@ fn compile(
     // Emit one program per action; the kernel applies the strictest result. The default action goes
     // last, because it may forbid installing more filters.
     for action in actions.into_values().filter(|action| **action != allow && **action != default) {
-        programs.push(program(&|other| other == action, action, &allow)?);
+        programs.push(build_program(&|other| other == action, action, &allow)?);
     }
     if default != allow {
-        programs.push(program(&|other| *other != default, &allow, &default)?);
+        programs.push(build_program(&|other| *other != default, &allow, &default)?);
     }
     Ok(programs)
 }
 
-/// The native ABI, and the 32-bit one if the profile lists it.
-fn abis(profile: &Profile) -> Result<Vec<Abi>, String> {
+/// Returns the native ABI, and the 32-bit one if the profile lists it.
+fn select_abis(profile: &Profile) -> Result<Vec<Abi>, String> {
     let mapped = profile
         .arch_map
         .iter()
         .flat_map(|map| map.sub_architectures.iter().flatten().chain([&map.architecture]));
     let names: Vec<&String> = profile.architectures.iter().chain(mapped).collect();
-    let lists = |abi: Abi| names.iter().any(|name| abi.profile_names().contains(&name.as_str()));
-    if lists(Abi::COMPAT) {
+    let is_listed = |abi: Abi| names.iter().any(|name| abi.profile_names().contains(&name.as_str()));
+    if is_listed(Abi::COMPAT) {
         Ok(vec![Abi::Native, Abi::COMPAT])
-    } else if names.is_empty() || lists(Abi::Native) {
+    } else if names.is_empty() || is_listed(Abi::Native) {
         Ok(vec![Abi::Native])
     } else {
         Err(format!("the profile does not support {}", Abi::Native.profile_names()[0]))
@@ -166,7 +166,7 @@ fn abis(profile: &Profile) -> Result<Vec<Abi>, String> {
 fn add_rule(
     calls: &mut CallSet,
     abi: Abi,
-    rule: &Rule,
+    rule: &SyscallRule,
     action: &SeccompAction,
 ) -> Result<(), String> {
     let describe = |error: BackendError| error.to_string();
@@ -176,12 +176,12 @@ fn add_rule(
         .map(|argument| parse_condition(abi, argument))
         .collect::<Result<Vec<_>, _>>()?;
     for name in &rule.names {
-        if let Some(number) = abi.number(name) {
+        if let Some(number) = abi.syscall_number(name) {
             calls.add(number, conditions.clone()).map_err(describe)?;
         }
         // A multiplexer hides the arguments, so a conditional rule is applied in the stricter way.
         if let Some((number, operation)) =
-            abi.multiplexer(name).filter(|_| conditions.is_empty() || denies(action))
+            abi.find_multiplexer(name).filter(|_| conditions.is_empty() || denies(action))
         {
             // ipc(2) has a version in the upper bits.
             let selected = SeccompCondition::new(
@@ -230,13 +230,13 @@ fn parse_condition(abi: Abi, argument: &Argument) -> Result<SeccompCondition, St
 }
 
 fn applies(
-    rule: &Rule,
+    rule: &SyscallRule,
     capabilities: &BTreeSet<&'static str>,
     kernel: (u32, u32),
 ) -> Result<bool, String> {
-    let has = |name: &String| capabilities.contains(name.strip_prefix("CAP_").unwrap_or(name));
+    let has_capability = |name: &String| capabilities.contains(name.strip_prefix("CAP_").unwrap_or(name));
     let is_native = |name: &String| Abi::Native.profile_names().contains(&name.as_str());
-    let new_enough = |condition: &Condition| {
+    let new_enough = |condition: &RuleCondition| {
         condition
             .min_kernel
             .as_deref()
@@ -246,10 +246,10 @@ fn applies(
     if excludes.min_kernel.is_some() {
         return Err("excludes.minKernel is not supported".into());
     }
-    Ok(includes.caps.iter().all(has)
+    Ok(includes.caps.iter().all(has_capability)
         && (includes.arches.is_empty() || includes.arches.iter().any(is_native))
         && new_enough(includes).unwrap_or(true)
-        && !excludes.caps.iter().any(has)
+        && !excludes.caps.iter().any(has_capability)
         && !excludes.arches.iter().any(is_native))
 }
 
@@ -272,7 +272,7 @@ mod tests {
         else {
             panic!("{profile}")
         };
-        bpf::evaluate(program, abi, abi.number(name).unwrap(), argument)
+        bpf::evaluate(program, abi, abi.syscall_number(name).unwrap(), argument)
     }
 
     #[test]
@@ -335,7 +335,7 @@ mod tests {
     }
 
     #[test]
-    fn profiles() {
+    fn compiles_or_rejects_profiles() {
         let rule = |names: &[&str], action: &str| json!({"names": names, "action": action});
         let rows = [
             (json!({"defaultAction": "SCMP_ACT_ALLOW"}), Ok(0)),

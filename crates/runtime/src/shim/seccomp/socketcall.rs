@@ -9,7 +9,7 @@
 use libc::user_regs_struct;
 use syscalls::x86::Sysno;
 
-use crate::sys::ptrace::{Control, Tracee};
+use crate::sys::ptrace::{TraceRequest, Tracee};
 
 // The result that a tracer sees for an interrupted call that the kernel will restart.
 const ERESTARTSYS: i32 = -512;
@@ -21,19 +21,19 @@ const INTERRUPT_STOP: i32 = libc::SIGTRAP | (libc::PTRACE_EVENT_STOP << 8);
 /// for example under a debugger. `child` is never reaped.
 pub fn redirect(thread: i32, child: Option<i32>) {
     let mut tracee = Tracee::new(thread, child == Some(thread));
-    if tracee.control(Control::Seize).is_err() {
+    if tracee.control(TraceRequest::Seize).is_err() {
         return;
     }
     // Only the death of the thread makes this fail.
     let _ = run_socket(&mut tracee);
     // A killed tracee cannot be detached; its parent sees it only after the tracer has waited.
-    while tracee.control(Control::Detach).is_err() && tracee.wait().is_ok() {}
+    while tracee.control(TraceRequest::Detach).is_err() && tracee.wait().is_ok() {}
 }
 
 fn run_socket(tracee: &mut Tracee) -> nix::Result<()> {
-    tracee.control(Control::Interrupt)?;
+    tracee.control(TraceRequest::Interrupt)?;
     let stop = tracee.wait()?;
-    let mut original = tracee.registers()?;
+    let mut original = tracee.read_registers()?;
     let call = (original.orig_rax, original.rbx as u32, original.rax as i32);
     if stop != INTERRUPT_STOP
         || call != (Sysno::socketcall as u64, super::SOCKETCALL_SOCKET, ERESTARTSYS)
@@ -59,7 +59,7 @@ fn run_socket(tracee: &mut Tracee) -> nix::Result<()> {
     // SIGSTOP can still intervene before entry; the original call is then restarted.
     if tracee.run_to_syscall()? == SYSCALL_STOP {
         tracee.run_to_syscall()?;
-        original.rax = tracee.registers()?.rax;
+        original.rax = tracee.read_registers()?.rax;
     }
     tracee.set_registers(original)?;
     tracee.replace_signal_mask(mask).map(drop)

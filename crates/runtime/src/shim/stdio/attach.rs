@@ -20,7 +20,7 @@ use rustix::fs::{Mode, OFlags, open};
 
 use crate::{
     Error,
-    attach_frames::{self, Kind},
+    attach_frames::{self, FrameKind},
     clock,
     error::Context as _,
     linux::state::records,
@@ -42,7 +42,7 @@ const READ_BYTES: usize = 64 * 1024;
 
 /// Identifies a polled fd.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Source {
+pub enum PollSource {
     Listener,
     Client(usize),
     Input,
@@ -51,13 +51,13 @@ pub enum Source {
 /// The listening socket and its clients.
 pub struct AttachServer {
     listener: UnixListener,
-    clients: Vec<Client>,
-    input: Input,
+    clients: Vec<AttachClient>,
+    input: ContainerStdin,
     /// The PTY master, for resizing.
     terminal: Option<File>,
 }
 
-struct Client {
+struct AttachClient {
     socket: UnixStream,
     incoming: Vec<u8>,
     outgoing: Vec<u8>,
@@ -69,7 +69,7 @@ struct Client {
 }
 
 /// The container's stdin.
-struct Input {
+struct ContainerStdin {
     /// `None` if stdin is disabled or closed.
     writer: Option<File>,
     pending: Vec<u8>,
@@ -90,9 +90,9 @@ impl AttachServer {
         let flags = OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC;
         let directory = open(directory, flags, Mode::empty()).context(step)?;
         let listener =
-            UnixListener::bind(records::attach_socket(directory.as_fd())).context(step)?;
+            UnixListener::bind(records::attach_socket_path(directory.as_fd())).context(step)?;
         listener.set_nonblocking(true).context(step)?;
-        let input = Input { writer: None, pending: Vec::new(), once: false, closing: false };
+        let input = ContainerStdin { writer: None, pending: Vec::new(), once: false, closing: false };
         Ok(AttachServer { listener, clients: Vec::new(), input, terminal: None })
     }
 
@@ -105,11 +105,11 @@ impl AttachServer {
     }
 
     /// Returns the fds to poll. Pass the ready ones to [`Self::serve`] in this order.
-    pub fn sources(&self) -> Vec<(Source, PollFd<'_>)> {
+    pub fn collect_poll_fds(&self) -> Vec<(PollSource, PollFd<'_>)> {
         let mut sources =
-            vec![(Source::Listener, PollFd::new(self.listener.as_fd(), PollFlags::POLLIN))];
+            vec![(PollSource::Listener, PollFd::new(self.listener.as_fd(), PollFlags::POLLIN))];
         if let Some(input) = self.input.writer.as_ref().filter(|_| !self.input.pending.is_empty()) {
-            sources.push((Source::Input, PollFd::new(input.as_fd(), PollFlags::POLLOUT)));
+            sources.push((PollSource::Input, PollFd::new(input.as_fd(), PollFlags::POLLOUT)));
         }
         for (index, client) in self.clients.iter().enumerate() {
             let mut flags = PollFlags::empty();
@@ -118,7 +118,7 @@ impl AttachServer {
             // Omit clients with nothing to poll for, since `POLLHUP` is always reported and would
             // cause a busy loop.
             if !flags.is_empty() {
-                sources.push((Source::Client(index), PollFd::new(client.socket.as_fd(), flags)));
+                sources.push((PollSource::Client(index), PollFd::new(client.socket.as_fd(), flags)));
             }
         }
         sources
@@ -126,7 +126,7 @@ impl AttachServer {
 
     /// Returns whether a client's queue is full, so that output must pause.
     pub fn is_full(&self) -> bool {
-        self.clients.iter().any(Client::is_full)
+        self.clients.iter().any(AttachClient::is_full)
     }
 
     /// Returns the time until the next stalled client must be disconnected.
@@ -142,16 +142,16 @@ impl AttachServer {
                 Duration::from_secs(STALL_SECONDS).saturating_sub(now.duration_since(since))
             })
             .min();
-        remaining.map_or(PollTimeout::NONE, poll_timeout)
+        remaining.map_or(PollTimeout::NONE, to_poll_timeout)
     }
 
     /// Handles the ready fds, flushes the queues and drops stalled clients.
-    pub fn serve(&mut self, ready: &[Source]) {
+    pub fn serve(&mut self, ready: &[PollSource]) {
         for source in ready {
             match source {
-                Source::Listener => self.accept(),
-                Source::Input => {}
-                Source::Client(index) => self.read(*index),
+                PollSource::Listener => self.accept(),
+                PollSource::Input => {}
+                PollSource::Client(index) => self.read(*index),
             }
         }
         self.input.write();
@@ -174,7 +174,7 @@ impl AttachServer {
     fn accept(&mut self) {
         while let Ok((socket, _)) = self.listener.accept() {
             if self.clients.len() < MAX_ATTACHED && socket.set_nonblocking(true).is_ok() {
-                self.clients.push(Client {
+                self.clients.push(AttachClient {
                     socket,
                     incoming: Vec::new(),
                     outgoing: Vec::new(),
@@ -207,13 +207,13 @@ impl AttachServer {
             match attach_frames::decode(&mut client.incoming) {
                 Ok(None) => return,
                 Err(_) => return client.disconnected = true,
-                Ok(Some((Kind::Input, _))) => client.sends_input = true,
-                Ok(Some((Kind::Stdin, bytes))) if client.sends_input => self.input.push(&bytes),
-                Ok(Some((Kind::StdinEnd, _))) => {
+                Ok(Some((FrameKind::Input, _))) => client.sends_input = true,
+                Ok(Some((FrameKind::Stdin, bytes))) if client.sends_input => self.input.push(&bytes),
+                Ok(Some((FrameKind::StdinEnd, _))) => {
                     self.input.closing |= self.input.once && client.sends_input;
                     client.sends_input = false;
                 }
-                Ok(Some((Kind::Size, content))) => {
+                Ok(Some((FrameKind::Size, content))) => {
                     if let (Some(terminal), Some((columns, rows))) =
                         (&self.terminal, attach_frames::parse_size(&content))
                     {
@@ -227,7 +227,7 @@ impl AttachServer {
 
     /// Queues output for all clients. The limit is not enforced here, so that the pipes can be
     /// drained after the exit.
-    pub fn broadcast(&mut self, kind: Kind, bytes: &[u8]) {
+    pub fn broadcast(&mut self, kind: FrameKind, bytes: &[u8]) {
         let now = clock::instant();
         for client in &mut self.clients {
             attach_frames::encode(&mut client.outgoing, kind, bytes);
@@ -237,7 +237,7 @@ impl AttachServer {
 
     /// Notifies clients of the exit. Call this after the last output.
     pub fn broadcast_exit(&mut self) {
-        self.broadcast(Kind::Exited, &[]);
+        self.broadcast(FrameKind::Exited, &[]);
     }
 
     /// Gives clients up to `LINGER_SECONDS` to read their queued output.
@@ -257,7 +257,7 @@ impl AttachServer {
             let remaining = deadline.duration_since(now);
             if fds.is_empty()
                 || remaining.is_zero()
-                || poll(&mut fds, poll_timeout(remaining)).is_err()
+                || poll(&mut fds, to_poll_timeout(remaining)).is_err()
             {
                 return;
             }
@@ -265,7 +265,7 @@ impl AttachServer {
     }
 }
 
-impl Client {
+impl AttachClient {
     fn is_full(&self) -> bool {
         self.outgoing.len() >= QUEUED_OUTPUT_BYTES
     }
@@ -289,7 +289,7 @@ impl Client {
     }
 }
 
-impl Input {
+impl ContainerStdin {
     fn has_capacity(&self) -> bool {
         self.pending.len() < QUEUED_INPUT_BYTES
     }
@@ -321,7 +321,7 @@ impl Input {
 }
 
 /// Converts a duration to a poll timeout.
-pub fn poll_timeout(duration: Duration) -> PollTimeout {
+pub fn to_poll_timeout(duration: Duration) -> PollTimeout {
     // Round up to avoid waking early and polling again.
     let millis = duration.as_millis().min(u128::from(u16::MAX) - 1) as u16 + 1;
     PollTimeout::from(millis)

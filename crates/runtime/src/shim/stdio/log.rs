@@ -122,7 +122,7 @@ impl LogFile {
 
     /// Buffers a record. Timestamps are made unique, because some readers merge records that have
     /// the same one.
-    fn record(&mut self, now: Timestamp, stream: &str, complete: bool, line: &[u8]) {
+    fn push_record(&mut self, now: Timestamp, stream: &str, complete: bool, line: &[u8]) {
         let next = self.last_timestamp.checked_add(SignedDuration::from_nanos(1)).unwrap_or(now);
         self.last_timestamp =
             if now < next && next.duration_since(now) < CLOCK_STEP_THRESHOLD { next } else { now };
@@ -137,15 +137,15 @@ impl LogFile {
 }
 
 /// One of the container's output streams.
-pub struct Stream {
+pub struct LogStream {
     name: &'static str,
     pending: Vec<u8>,
 }
 
-impl Stream {
+impl LogStream {
     /// Creates a stream named `stdout` or `stderr`.
     pub fn new(name: &'static str) -> Self {
-        Stream { name, pending: Vec::new() }
+        LogStream { name, pending: Vec::new() }
     }
 
     /// Splits bytes read at `now` into records.
@@ -154,14 +154,14 @@ impl Stream {
             // Wait for the next byte before splitting, so that a line of exactly the limit stays
             // whole.
             if self.pending.len() == MAX_RECORD_BYTES && *first != b'\n' {
-                log.record(now, self.name, false, &self.pending);
+                log.push_record(now, self.name, false, &self.pending);
                 self.pending.clear();
             }
             let window = &bytes[..bytes.len().min(MAX_RECORD_BYTES + 1 - self.pending.len())];
             match window.iter().position(|byte| *byte == b'\n') {
                 Some(end) => {
                     self.pending.extend_from_slice(&window[..end]);
-                    log.record(now, self.name, true, &self.pending);
+                    log.push_record(now, self.name, true, &self.pending);
                     self.pending.clear();
                     bytes = &bytes[end + 1..];
                 }
@@ -177,7 +177,7 @@ impl Stream {
     /// Writes an unterminated last line as a partial record, so that readers add no newline.
     pub fn finish(&mut self, log: &mut LogFile, now: Timestamp) {
         if !self.pending.is_empty() {
-            log.record(now, self.name, false, &self.pending);
+            log.push_record(now, self.name, false, &self.pending);
             self.pending.clear();
         }
     }
@@ -194,7 +194,7 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("0.log");
         let mut log = LogFile::open(&path).unwrap();
-        let mut stream = Stream::new("stdout");
+        let mut stream = LogStream::new("stdout");
         let now = Timestamp::UNIX_EPOCH;
         for chunk in chunks {
             stream.push(&mut log, now, chunk);
@@ -215,7 +215,7 @@ mod tests {
     fn rotates_and_deletes_oldest_files() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("0.log");
-        let mut stream = Stream::new("stdout");
+        let mut stream = LogStream::new("stdout");
         let mut log = LogFile::open_with(&path, 200).unwrap();
         let line = |number: usize| format!("line {number:03}\n");
         for number in 0..60 {
@@ -257,12 +257,12 @@ mod tests {
         let (line, mut text) = ("x".repeat(1000), Vec::new());
         for _ in 0..2 {
             (0..4000)
-                .for_each(|_| log.record(Timestamp::UNIX_EPOCH, "stdout", true, line.as_bytes()));
+                .for_each(|_| log.push_record(Timestamp::UNIX_EPOCH, "stdout", true, line.as_bytes()));
             assert!(log.flush().is_err());
         }
         let _ = content.read_to_end(&mut text);
         assert!(!text.ends_with(b"\n"));
-        log.record(Timestamp::UNIX_EPOCH, "stdout", true, line.as_bytes());
+        log.push_record(Timestamp::UNIX_EPOCH, "stdout", true, line.as_bytes());
         log.flush().unwrap();
         let _ = content.read_to_end(&mut text);
         assert_eq!(log.size, text.len() as u64);
@@ -281,7 +281,7 @@ mod tests {
         let timestamp = |nanoseconds| Timestamp::from_nanosecond(nanoseconds).unwrap();
         let mut timestamps = Vec::new();
         for now in [10_000_000_000, 10_000_000_000, 9_999_999_999, 10_000_000_007, 5_000_000_000] {
-            log.record(timestamp(now), "stdout", true, b"");
+            log.push_record(timestamp(now), "stdout", true, b"");
             timestamps.push(log.last_timestamp.as_nanosecond());
         }
         assert_eq!(

@@ -16,7 +16,7 @@ use std::{
 use nix::fcntl::{FcntlArg, OFlag, fcntl};
 
 use super::{control, rootfs::safe_path, run};
-use crate::{ContainerSpec, Error, attach_frames::Kind, error::Context as _};
+use crate::{ContainerSpec, Error, attach_frames::FrameKind, error::Context as _};
 
 /// Device number of /dev/null.
 const NULL: (u64, u64) = (1, 3);
@@ -39,7 +39,7 @@ pub enum ShimStdio {
 pub struct ConnectedStdio {
     pub input: Option<File>,
     /// Each output and its frame kind for attached clients.
-    pub outputs: Vec<(File, Kind)>,
+    pub outputs: Vec<(File, FrameKind)>,
     pub terminal: Option<File>,
 }
 
@@ -48,7 +48,7 @@ pub struct ConnectedStdio {
 /// # Errors
 ///
 /// Fails if a pipe or socket cannot be created.
-pub fn pair(spec: &ContainerSpec) -> Result<(ShimStdio, ChildStdio), Error> {
+pub fn create_pair(spec: &ContainerSpec) -> Result<(ShimStdio, ChildStdio), Error> {
     let step = || "create a pipe".into();
     if spec.tty {
         let (shim_end, child_end) = UnixStream::pair().context(step)?;
@@ -80,9 +80,9 @@ impl ChildStdio {
     pub fn install(&self) -> Result<InstalledStdio, Error> {
         match self {
             ChildStdio::Pipes { stdin, stdout, stderr } => {
-                InstalledStdio::pipes(stdin.as_ref(), stdout, stderr)
+                InstalledStdio::install_pipes(stdin.as_ref(), stdout, stderr)
             }
-            ChildStdio::Terminal(shim) => InstalledStdio::terminal(shim),
+            ChildStdio::Terminal(shim) => InstalledStdio::install_terminal(shim),
         }
     }
 }
@@ -99,7 +99,7 @@ impl InstalledStdio {
     /// # Errors
     ///
     /// Fails if an fd cannot be opened or duplicated.
-    pub fn pipes(
+    pub fn install_pipes(
         stdin: Option<&OwnedFd>,
         stdout: &OwnedFd,
         stderr: &OwnedFd,
@@ -107,7 +107,7 @@ impl InstalledStdio {
         let step = || "set standard input and output".into();
         match stdin {
             Some(stdin) => run::redirect_fd(stdin, 0).context(step)?,
-            None => run::redirect_fd(&null_stdin().context(step)?, 0).context(step)?,
+            None => run::redirect_fd(&open_null_stdin().context(step)?, 0).context(step)?,
         }
         run::redirect_fd(stdout, 1).context(step)?;
         run::redirect_fd(stderr, 2).context(step)?;
@@ -119,7 +119,7 @@ impl InstalledStdio {
     /// # Errors
     ///
     /// Fails if the PTY cannot be allocated or sent.
-    pub fn terminal(socket: &UnixStream) -> Result<Self, Error> {
+    pub fn install_terminal(socket: &UnixStream) -> Result<Self, Error> {
         let (master, slave) = terminal::open_controlling()?;
         control::send_descriptors(socket.as_raw_fd(), &[master.as_raw_fd()])
             .context(|| "send the PTY master".into())?;
@@ -155,7 +155,7 @@ impl ShimStdio {
                     set_nonblocking(end.as_fd())?;
                 }
                 let outputs =
-                    vec![(File::from(stdout), Kind::Stdout), (File::from(stderr), Kind::Stderr)];
+                    vec![(File::from(stdout), FrameKind::Stdout), (File::from(stderr), FrameKind::Stderr)];
                 Ok(ConnectedStdio { input: stdin.map(File::from), outputs, terminal: None })
             }
             ShimStdio::Terminal { reads_input, socket } => {
@@ -170,7 +170,7 @@ impl ShimStdio {
                 Ok(ConnectedStdio {
                     input: if reads_input { Some(master.try_clone().context(step)?) } else { None },
                     terminal: Some(master.try_clone().context(step)?),
-                    outputs: vec![(master, Kind::Stdout)],
+                    outputs: vec![(master, FrameKind::Stdout)],
                 })
             }
         }
@@ -179,7 +179,7 @@ impl ShimStdio {
 
 /// Opens the container's `/dev/null`. If the container has replaced it, returns a pipe at EOF
 /// instead, because this process is still privileged and must not open arbitrary files.
-fn null_stdin() -> io::Result<OwnedFd> {
+fn open_null_stdin() -> io::Result<OwnedFd> {
     match safe_path::open_device("/dev/null", NULL, OFlag::O_RDONLY) {
         Ok(null) => {
             // Programs expect a standard input that blocks.

@@ -16,12 +16,12 @@ use tokio::sync::{OwnedSemaphorePermit, oneshot};
 
 use super::{
     group_commit::GroupCommit,
-    staging::{StagedGroup, Staging},
+    staging::{StagedGroup, GroupStager},
 };
 use crate::{
     cache::SharedCache,
     embedded::{
-        group_sizes::GroupSizes,
+        group_sizes::GroupSizeHistogram,
         options::{
             CHECKPOINT_BYTES, EmbeddedOptions, MAX_GROUP_BYTES, MAX_GROUP_TRANSACTIONS,
             MAX_UNSYNCED_CHANGES, RELAXED_SYNC_DELAY, RESERVED_REVISIONS,
@@ -54,7 +54,7 @@ const MAINTENANCE_IDLE_DELAY: Duration = Duration::from_millis(20);
 pub(super) type Reply<T> = oneshot::Sender<Result<T, Error>>;
 
 #[derive(Debug)]
-pub(super) enum Request {
+pub(super) enum CommitterRequest {
     Commit {
         transaction: Transaction,
         reply: Reply<Committed>,
@@ -78,15 +78,15 @@ struct PendingCommit {
 }
 
 /// Outcomes that wait for the group's sync.
-type Outcomes = Vec<(Reply<Committed>, Result<Committed, Error>)>;
+type PendingReplies = Vec<(Reply<Committed>, Result<Committed, Error>)>;
 
 pub(crate) struct Committer {
     database: Database,
-    memory: SharedCache,
+    cache: SharedCache,
     /// Dropped after the database.
     checkpoints: CheckpointHandle,
     options: EmbeddedOptions,
-    group_sizes: Arc<GroupSizes>,
+    group_sizes: Arc<GroupSizeHistogram>,
     outage: OutageReporter,
     /// Revisions up to this one are durably reserved and are not reused after a crash.
     reserved: Revision,
@@ -105,16 +105,16 @@ pub(crate) struct Committer {
 impl Committer {
     pub(in crate::embedded) fn new(
         database: Database,
-        memory: SharedCache,
+        cache: SharedCache,
         checkpoints: CheckpointHandle,
         options: EmbeddedOptions,
         reserved: Revision,
         next_row: i64,
     ) -> Self {
-        memory.write().set_watch_buffer(options.watch_buffer_batches, options.watch_buffer_bytes);
+        cache.write().set_watch_buffer(options.watch_buffer_batches, options.watch_buffer_bytes);
         Committer {
             database,
-            memory,
+            cache,
             checkpoints,
             options,
             group_sizes: Arc::default(),
@@ -130,7 +130,7 @@ impl Committer {
         }
     }
 
-    pub(in crate::embedded) fn group_sizes(&self) -> Arc<GroupSizes> {
+    pub(in crate::embedded) fn group_sizes(&self) -> Arc<GroupSizeHistogram> {
         Arc::clone(&self.group_sizes)
     }
 
@@ -139,32 +139,32 @@ impl Committer {
     }
 
     /// Processes requests until the store is closed or all handles are dropped.
-    pub(super) fn run(mut self, queue: &Receiver<Request>, mut group_commit: GroupCommit) {
+    pub(super) fn run(mut self, queue: &Receiver<CommitterRequest>, mut group_commit: GroupCommit) {
         loop {
             let Ok(request) = self.next_request(queue) else {
                 // There is no caller left to receive the error.
                 let _ = self.close();
                 return;
             };
-            if matches!(request, Some(Request::Commit { .. })) {
+            if matches!(request, Some(CommitterRequest::Commit { .. })) {
                 group_commit.wait();
             }
             let mut commits = Vec::new();
-            let last = self.collect_group(request, queue, &mut commits);
+            let control_request = self.collect_group(request, queue, &mut commits);
             if !commits.is_empty() {
                 self.commit(commits);
             }
-            match last {
-                Some(Request::Close { reply }) => {
+            match control_request {
+                Some(CommitterRequest::Close { reply }) => {
                     let outcome = self.close();
                     let _ = reply.send(outcome);
                     return;
                 }
-                Some(Request::Compact { revision, reply, .. }) => {
+                Some(CommitterRequest::Compact { revision, reply, .. }) => {
                     let outcome = self.compact(revision);
                     let _ = reply.send(outcome);
                 }
-                Some(Request::Commit { .. }) | None => {}
+                Some(CommitterRequest::Commit { .. }) | None => {}
             }
             self.sync_overdue();
             self.maintain_wal();
@@ -183,7 +183,7 @@ impl Committer {
 
     /// Waits for a request, running maintenance while idle. Returns `None` when relaxed writes are
     /// due to be synced.
-    fn next_request(&mut self, queue: &Receiver<Request>) -> Result<Option<Request>, ()> {
+    fn next_request(&mut self, queue: &Receiver<CommitterRequest>) -> Result<Option<CommitterRequest>, ()> {
         while let Some(task) = self.next_maintenance_task() {
             match queue.recv_timeout(MAINTENANCE_IDLE_DELAY) {
                 Ok(request) => return Ok(Some(request)),
@@ -211,7 +211,7 @@ impl Committer {
         // Obsolete rows are deleted with the next write. A full batch here means that the last
         // write failed.
         if self.obsolete_rows.len() < DELETE_BATCH_ROWS
-            && self.memory.read().needs_pruning(&self.options.history_limits(), now)
+            && self.cache.read().needs_pruning(&self.options.history_limits(), now)
         {
             return Some(Self::prune_history);
         }
@@ -227,10 +227,10 @@ impl Committer {
     /// Collects queued commits up to the group limits. Stops at any other request and returns it.
     fn collect_group(
         &mut self,
-        first: Option<Request>,
-        queue: &Receiver<Request>,
+        first: Option<CommitterRequest>,
+        queue: &Receiver<CommitterRequest>,
         commits: &mut Vec<PendingCommit>,
-    ) -> Option<Request> {
+    ) -> Option<CommitterRequest> {
         if first.is_none() {
             self.sync_unsynced();
         }
@@ -240,8 +240,8 @@ impl Committer {
             match next? {
                 // Skip cancelled requests. After a disk stall, all of a controller's retries would
                 // otherwise be applied and create duplicate Pods.
-                Request::Commit { reply, .. } if reply.is_closed() => {}
-                Request::Commit { transaction, reply, .. } => {
+                CommitterRequest::Commit { reply, .. } if reply.is_closed() => {}
+                CommitterRequest::Commit { transaction, reply, .. } => {
                     bytes += transaction_bytes(&transaction);
                     commits.push(PendingCommit { transaction, reply });
                 }
@@ -273,13 +273,13 @@ impl Committer {
 
     fn can_publish_unsynced(&self, relaxed: &[PendingCommit]) -> bool {
         let changes: usize = relaxed.iter().map(|commit| commit.transaction.ops.len()).sum();
-        let last = self.memory.read().newest() + relaxed.len() as Revision;
+        let last = self.cache.read().latest_revision() + relaxed.len() as Revision;
         last <= self.reserved && self.unsynced.len() + changes <= MAX_UNSYNCED_CHANGES
     }
 
-    fn stage(&self, commits: Vec<PendingCommit>) -> (StagedGroup, Outcomes) {
-        let memory = self.memory.read();
-        let mut staging = Staging::new(&memory, self.next_row);
+    fn stage(&self, commits: Vec<PendingCommit>) -> (StagedGroup, PendingReplies) {
+        let cache = self.cache.read();
+        let mut staging = GroupStager::new(&cache, self.next_row);
         let outcomes = commits
             .into_iter()
             .map(|commit| {
@@ -326,18 +326,19 @@ impl Committer {
             return;
         }
         let now = self.now();
-        self.memory.write().publish(staged.changes, staged.revision, now);
+        self.cache.write().publish(staged.changes, staged.revision, now);
         self.evict();
     }
 
     fn evict(&mut self) {
         let (now, synced) =
             (self.now(), self.unsynced.first().map_or(self.next_row, |recorded| recorded.row));
-        let obsolete = self.memory.write().evict(&self.options.history_limits(), now, synced);
+        let obsolete = self.cache.write().evict(&self.options.history_limits(), now, synced);
         self.obsolete_rows.extend(obsolete);
     }
 
-    /// Makes `changes` durable, together with all relaxed changes published so far.
+    /// Makes `changes` durable, together with all relaxed changes published so far. With `reserve`,
+    /// also extends the reserved revisions if fewer than half of them remain.
     fn write(
         &mut self,
         changes: &[RecordedChange],
@@ -360,17 +361,17 @@ impl Committer {
             // Sort to touch each page once, because the pages do not all fit in SQLite's cache.
             self.obsolete_rows.sort_unstable();
         }
-        let all = || self.unsynced.iter().chain(changes);
+        let all_changes = || self.unsynced.iter().chain(changes);
         let group = WriteGroup {
-            changes: all().collect(),
+            changes: all_changes().collect(),
             obsolete_rows: if delete { &self.obsolete_rows } else { &[] },
-            compacted: delete.then(|| self.memory.read().compacted()),
+            compacted: delete.then(|| self.cache.read().compacted()),
             reserved,
         };
         if group.is_empty() {
             return Ok(());
         }
-        let bytes = all().map(recorded_bytes).sum::<usize>()
+        let bytes = all_changes().map(recorded_bytes).sum::<usize>()
             + group.obsolete_rows.len() * DELETED_ROW_BYTES;
         let result = self.database.write(&group);
         self.outage.record(&result);
@@ -403,7 +404,7 @@ impl Committer {
     }
 
     fn sync_unsynced(&mut self) {
-        let newest = self.memory.read().newest();
+        let newest = self.cache.read().latest_revision();
         // On failure, retry after another full delay.
         if self.write(&[], newest, true).is_err() {
             self.unsynced_since = Some(self.now());
@@ -411,16 +412,16 @@ impl Committer {
     }
 
     pub(super) fn compact(&mut self, revision: Revision) -> Result<(), Error> {
-        let obsolete = self.memory.write().compact(revision);
+        let obsolete = self.cache.write().compact(revision);
         self.obsolete_rows.extend(obsolete);
         self.write_group(&[], true, None)
     }
 
     pub(super) fn close(&mut self) -> Result<(), Error> {
         let newest = {
-            let mut memory = self.memory.write();
-            memory.close();
-            memory.newest()
+            let mut cache = self.cache.write();
+            cache.close();
+            cache.latest_revision()
         };
         // Nothing after `newest` was published, so release the remaining reservation.
         let outcome = self.write_group(&[], true, Some(newest));
@@ -432,7 +433,7 @@ impl Committer {
 
     /// Runs one vacuum step. After an error, the next row deletion triggers a retry.
     fn vacuum(&mut self) {
-        let retained_bytes = self.memory.read().projected_bytes(&self.options.history_limits());
+        let retained_bytes = self.cache.read().projected_bytes(&self.options.history_limits());
         self.may_vacuum = self
             .database
             .vacuum(retained_bytes as u64)
@@ -476,7 +477,7 @@ impl Committer {
     }
 }
 
-fn acknowledge(outcomes: Outcomes) {
+fn acknowledge(outcomes: PendingReplies) {
     for (reply, outcome) in outcomes {
         // The caller may have been cancelled; its write stays committed.
         let _ = reply.send(outcome);

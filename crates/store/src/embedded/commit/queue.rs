@@ -10,7 +10,7 @@ use std::{
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 
 use super::{
-    committer::{Committer, Reply, Request, transaction_bytes},
+    committer::{Committer, Reply, CommitterRequest, transaction_bytes},
     group_commit::{GroupCommit, WakeThreshold},
 };
 use crate::{
@@ -19,6 +19,7 @@ use crate::{
     model::{Committed, Revision, Transaction},
 };
 
+/// The route to the committer, as selected by `CommitMode`.
 pub(crate) enum CommitPath {
     Thread(CommitterThread),
     /// `None` after closing.
@@ -26,7 +27,7 @@ pub(crate) enum CommitPath {
 }
 
 pub(crate) struct CommitterThread {
-    requests: mpsc::Sender<Request>,
+    requests: mpsc::Sender<CommitterRequest>,
     /// Bounds the queue: a request holds a slot until the committer takes it.
     slots: Arc<Semaphore>,
     threshold: Arc<WakeThreshold>,
@@ -57,7 +58,7 @@ impl CommitterThread {
     async fn submit<T>(
         &self,
         bytes: usize,
-        request: impl FnOnce(Reply<T>, OwnedSemaphorePermit) -> Request,
+        request: impl FnOnce(Reply<T>, OwnedSemaphorePermit) -> CommitterRequest,
     ) -> Result<T, Error> {
         let slots = (1 + bytes / SLOT_BYTES).min(MAX_QUEUED_REQUESTS) as u32;
         let slot =
@@ -74,7 +75,7 @@ impl CommitterThread {
 
     async fn close(&self) -> Result<(), Error> {
         let (reply, response) = oneshot::channel();
-        if self.requests.send(Request::Close { reply }).is_err() {
+        if self.requests.send(CommitterRequest::Close { reply }).is_err() {
             return Ok(());
         }
         // If the committer exited without replying, it was already closed.
@@ -90,7 +91,7 @@ impl Drop for CommitterThread {
     fn drop(&mut self) {
         let (reply, _response) = oneshot::channel();
         // If the send fails, the committer has exited and there is nothing to sync.
-        let _ = self.requests.send(Request::Close { reply });
+        let _ = self.requests.send(CommitterRequest::Close { reply });
         if let Some(thread) = self.thread.take()
             && thread.join().is_err()
         {
@@ -115,7 +116,7 @@ impl CommitPath {
         match self {
             CommitPath::Thread(thread) => {
                 thread
-                    .submit(transaction_bytes(&transaction), |reply, slot| Request::Commit {
+                    .submit(transaction_bytes(&transaction), |reply, slot| CommitterRequest::Commit {
                         transaction,
                         reply,
                         _slot: slot,
@@ -132,7 +133,7 @@ impl CommitPath {
         match self {
             CommitPath::Thread(thread) => {
                 thread
-                    .submit(0, |reply, slot| Request::Compact { revision, reply, _slot: slot })
+                    .submit(0, |reply, slot| CommitterRequest::Compact { revision, reply, _slot: slot })
                     .await
             }
             CommitPath::Caller(committer) => {

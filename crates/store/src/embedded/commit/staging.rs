@@ -21,19 +21,19 @@ pub(super) struct StagedGroup {
 }
 
 #[derive(Debug)]
-pub(super) struct Staging<'a> {
-    memory: &'a Cache,
+pub(super) struct GroupStager<'a> {
+    cache: &'a Cache,
     /// Keys already modified by this group. `None` means deleted.
     touched: BTreeMap<Arc<str>, Option<StoredEntry>>,
     staged: StagedGroup,
 }
 
-impl<'a> Staging<'a> {
-    pub(super) fn new(memory: &'a Cache, next_row: i64) -> Self {
-        Staging {
-            memory,
+impl<'a> GroupStager<'a> {
+    pub(super) fn new(cache: &'a Cache, next_row: i64) -> Self {
+        GroupStager {
+            cache,
             touched: BTreeMap::new(),
-            staged: StagedGroup { changes: Vec::new(), revision: memory.newest(), next_row },
+            staged: StagedGroup { changes: Vec::new(), revision: cache.latest_revision(), next_row },
         }
     }
 
@@ -44,7 +44,7 @@ impl<'a> Staging<'a> {
     fn current(&self, key: &str) -> Option<&StoredEntry> {
         match self.touched.get(key) {
             Some(staged) => staged.as_ref(),
-            None => self.memory.stored(key),
+            None => self.cache.stored_entry(key),
         }
     }
 

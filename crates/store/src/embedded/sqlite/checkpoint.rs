@@ -33,6 +33,7 @@ pub(crate) struct CheckpointHandle {
     thread: Option<JoinHandle<()>>,
 }
 
+/// Starts the checkpoint thread for the database in `file`.
 pub(crate) fn start(
     file: &Path,
     synced: bool,

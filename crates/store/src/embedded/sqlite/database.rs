@@ -23,7 +23,7 @@ use crate::{
     embedded::options::{MAX_REBUILD_BYTES, MAX_UNUSED_BYTES, VACUUM_STEP_BYTES, WAL_LIMIT_BYTES},
     error::Error,
     model::Revision,
-    record::{ChangeLocation, Gap, RecordedChange, StoredEntry},
+    record::{ChangeLocation, RevisionGap, RecordedChange, StoredEntry},
 };
 
 /// The schema version. Files with a higher version are rejected.
@@ -62,18 +62,20 @@ const SCHEMA: &str = "
 pub(crate) struct LoadedState {
     pub current: BTreeMap<Arc<str>, StoredEntry>,
     pub history: Vec<ChangeLocation>,
+    /// The oldest revision that can still be read.
     pub compacted: Revision,
     pub revision: Revision,
+    /// The highest revision that is durably reserved for relaxed writes.
     pub reserved: Revision,
-    pub gaps: Vec<Gap>,
+    pub gaps: Vec<RevisionGap>,
     pub next_row: i64,
 }
 
 impl LoadedState {
-    pub(crate) fn into_memory(self) -> Cache {
-        let mut memory = Cache::new(self.revision, self.compacted, self.gaps);
-        memory.load(self.current, self.history.into_iter());
-        memory
+    pub(crate) fn into_cache(self) -> Cache {
+        let mut cache = Cache::new(self.revision, self.compacted, self.gaps);
+        cache.load(self.current, self.history.into_iter());
+        cache
     }
 }
 
@@ -149,7 +151,7 @@ impl Database {
         }
         let context = || format!("read {}", file.display());
         let mut loaded = database.load(now).map_err(|cause| Error::backend(&context(), cause))?;
-        database.resume(&mut loaded).map_err(|cause| Error::backend(&context(), cause))?;
+        database.skip_reserved_revisions(&mut loaded).map_err(|cause| Error::backend(&context(), cause))?;
         Ok((database, loaded))
     }
 
@@ -194,7 +196,7 @@ impl Database {
     fn load(&self, now: Duration) -> rusqlite::Result<LoadedState> {
         // Use one transaction, or each of thousands of reads would lock and stat the file.
         let _transaction = self.connection.unchecked_transaction()?;
-        let counter = |name: &str| -> rusqlite::Result<Revision> {
+        let read_counter = |name: &str| -> rusqlite::Result<Revision> {
             let value = self
                 .connection
                 .query_row("SELECT value FROM counters WHERE name = ?1", [name], |row| {
@@ -203,10 +205,10 @@ impl Database {
                 .optional()?;
             Ok(value.map_or(FIRST_REVISION, i64::cast_unsigned))
         };
-        let (compacted, reserved) = (counter("compacted")?, counter("reserved")?);
+        let (compacted, reserved) = (read_counter("compacted")?, read_counter("reserved")?);
         let ReplayState { current, history, newest, last_row } =
             replay::replay_changes(&self.connection, compacted, now)?;
-        let gaps = self.gaps()?;
+        let gaps = self.read_gaps()?;
         let resumed = gaps.last().map_or(0, |gap| gap.resumed);
         Ok(LoadedState {
             current,
@@ -219,25 +221,25 @@ impl Database {
         })
     }
 
-    fn gaps(&self) -> rusqlite::Result<Vec<Gap>> {
-        let gap = |row: &Row<'_>| -> rusqlite::Result<Gap> {
-            Ok(Gap {
+    fn read_gaps(&self) -> rusqlite::Result<Vec<RevisionGap>> {
+        let parse_gap = |row: &Row<'_>| -> rusqlite::Result<RevisionGap> {
+            Ok(RevisionGap {
                 last_known: row.get::<_, i64>(0)?.cast_unsigned(),
                 resumed: row.get::<_, i64>(1)?.cast_unsigned(),
             })
         };
         self.connection
             .prepare("SELECT last_known, resumed FROM gaps ORDER BY last_known")?
-            .query_map([], gap)?
+            .query_map([], parse_gap)?
             .collect()
     }
 
     /// After a crash, skips the remaining reserved revisions and records them as lost.
-    fn resume(&mut self, loaded: &mut LoadedState) -> rusqlite::Result<()> {
+    fn skip_reserved_revisions(&mut self, loaded: &mut LoadedState) -> rusqlite::Result<()> {
         if loaded.reserved <= loaded.revision {
             return Ok(());
         }
-        let gap = Gap { last_known: loaded.revision, resumed: loaded.reserved + 1 };
+        let gap = RevisionGap { last_known: loaded.revision, resumed: loaded.reserved + 1 };
         let transaction = self.connection.transaction()?;
         transaction.execute(
             "INSERT INTO gaps (last_known, resumed) VALUES (?1, ?2)",

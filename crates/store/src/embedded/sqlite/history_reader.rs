@@ -26,7 +26,7 @@ const SELECT_ROW: &str = "SELECT key, revision, create_revision, value FROM chan
 /// Reads the changes under a key prefix within a range of revisions.
 #[derive(Debug)]
 pub(crate) struct HistoryReader {
-    memory: SharedCache,
+    cache: SharedCache,
     file: PathBuf,
     /// Opened on first use.
     connection: Option<Connection>,
@@ -37,14 +37,14 @@ pub(crate) struct HistoryReader {
 
 impl HistoryReader {
     pub(crate) fn new(
-        memory: &SharedCache,
+        cache: &SharedCache,
         file: &Path,
         prefix: &str,
         after: Revision,
         through: Revision,
     ) -> Self {
         HistoryReader {
-            memory: memory.clone(),
+            cache: cache.clone(),
             file: file.to_owned(),
             connection: None,
             prefix: prefix.to_owned(),
@@ -54,7 +54,7 @@ impl HistoryReader {
     }
 
     fn next_batch(&mut self) -> Result<Vec<Change>, Error> {
-        let locations = self.memory.read().locations_after(self.after, CHANGES_PER_READ)?;
+        let locations = self.cache.read().locations_after(self.after, CHANGES_PER_READ)?;
         let connection = match self.connection.take() {
             Some(connection) => connection,
             None => connect(&self.file, true)?,
@@ -68,7 +68,7 @@ impl HistoryReader {
             }
             // Rows are deleted only after the in-memory history has been compacted.
             Err(rusqlite::Error::QueryReturnedNoRows) => {
-                let oldest = self.memory.read().compacted();
+                let oldest = self.cache.read().compacted();
                 Err(Error::Compacted { requested: self.after, oldest })
             }
             Err(cause) => Err(Error::backend("read history", cause)),
@@ -103,7 +103,7 @@ pub(crate) struct PageSnapshot<'a> {
     start: &'a str,
     /// 0 means unlimited.
     limit: usize,
-    with_values: BTreeSet<Arc<str>>,
+    keys_with_values: BTreeSet<Arc<str>>,
 }
 
 impl<'a> PageSnapshot<'a> {
@@ -112,7 +112,7 @@ impl<'a> PageSnapshot<'a> {
             states: PreviousStates::new(),
             start: start.unwrap_or_default(),
             limit,
-            with_values: BTreeSet::new(),
+            keys_with_values: BTreeSet::new(),
         }
     }
 
@@ -123,13 +123,13 @@ impl<'a> PageSnapshot<'a> {
             return;
         }
         if self.limit > 0 && change.previous.is_some() {
-            self.with_values.insert(change.key.clone());
+            self.keys_with_values.insert(change.key.clone());
         }
         self.states.insert(change.key, change.previous);
         // Entries past the limit are only counted, so drop their values.
-        if self.with_values.len() > self.limit
+        if self.keys_with_values.len() > self.limit
             && let Some(Some(overflow)) =
-                self.with_values.pop_last().and_then(|key| self.states.get_mut(&key))
+                self.keys_with_values.pop_last().and_then(|key| self.states.get_mut(&key))
         {
             overflow.value = Bytes::new();
         }
@@ -156,7 +156,7 @@ fn read_change(
     location: &ChangeLocation,
 ) -> rusqlite::Result<Option<Change>> {
     let mut statement = connection.prepare_cached(SELECT_ROW)?;
-    let found = statement
+    let parsed = statement
         .query_row([location.row], |row| {
             if row.get_ref(0)?.as_str()?.starts_with(prefix) {
                 parse_row(row).map(Some)
@@ -166,7 +166,7 @@ fn read_change(
         })
         .optional()?
         .ok_or(rusqlite::Error::QueryReturnedNoRows)?;
-    let Some((key, entry)) = found else { return Ok(None) };
+    let Some((key, entry)) = parsed else { return Ok(None) };
     let previous =
         location.previous_row().map(|row| read_previous(&mut statement, row)).transpose()?;
     // Share the key's allocation between revisions.

@@ -38,18 +38,18 @@ pub(super) struct ReplayState {
     pub last_row: i64,
 }
 
-struct Row {
+struct ChangeRow {
     row: i64,
     revision: Revision,
     key: Arc<str>,
     create_revision: Revision,
-    /// A range in `Batch::values`, or `None` for a deletion.
+    /// A range in `RowBatch::values`, or `None` for a deletion.
     value: Option<Range<usize>>,
 }
 
 #[derive(Default)]
-struct Batch {
-    rows: Vec<Row>,
+struct RowBatch {
+    rows: Vec<ChangeRow>,
     /// The concatenated values of the rows.
     values: Vec<u8>,
     /// The size as computed by `change_bytes`.
@@ -62,7 +62,7 @@ pub(super) fn replay_changes(
     compacted: Revision,
     now: Duration,
 ) -> rusqlite::Result<ReplayState> {
-    let add = move |state: &mut ReplayState, Batch { rows, values, .. }| {
+    let add = move |state: &mut ReplayState, RowBatch { rows, values, .. }| {
         rows.into_iter().for_each(|row| state.add(row, &values, compacted, now))
     };
     let (sender, batches) = mpsc::sync_channel(REPLAY_BATCHES);
@@ -82,13 +82,13 @@ pub(super) fn replay_changes(
 }
 
 /// Reads every row. Scanning superseded values is cheaper than looking up each live one.
-fn read_batches(connection: &Connection, mut emit: impl FnMut(Batch)) -> rusqlite::Result<()> {
+fn read_batches(connection: &Connection, mut emit: impl FnMut(RowBatch)) -> rusqlite::Result<()> {
     let mut statement = connection
         .prepare("SELECT row, revision, key, create_revision, value FROM changes ORDER BY row")?;
     let mut changes = statement.query([])?;
-    let mut batch = Batch::default();
+    let mut batch = RowBatch::default();
     while let Some(change) = changes.next()? {
-        let row = Row {
+        let row = ChangeRow {
             row: change.get(0)?,
             revision: change.get::<_, i64>(1)?.cast_unsigned(),
             key: change.get_ref(2)?.as_str()?.into(),
@@ -99,30 +99,30 @@ fn read_batches(connection: &Connection, mut emit: impl FnMut(Batch)) -> rusqlit
         batch.rows.push(row);
         if batch.bytes >= REPLAY_BATCH_BYTES {
             let values = Vec::with_capacity(REPLAY_BATCH_BYTES);
-            emit(mem::replace(&mut batch, Batch { values, ..Batch::default() }));
+            emit(mem::replace(&mut batch, RowBatch { values, ..RowBatch::default() }));
         }
     }
     emit(batch);
     Ok(())
 }
 
-impl Batch {
+impl RowBatch {
     fn push_value(&mut self, value: &[u8]) -> Range<usize> {
         self.values.extend_from_slice(value);
         self.values.len() - value.len()..self.values.len()
     }
 }
 
-impl Row {
+impl ChangeRow {
     fn bytes(&self) -> usize {
         change_bytes(self.key.len(), self.value.as_ref().map_or(0, Range::len))
     }
 }
 
 impl ReplayState {
-    fn add(&mut self, change: Row, values: &[u8], compacted: Revision, now: Duration) {
+    fn add(&mut self, change: ChangeRow, values: &[u8], compacted: Revision, now: Duration) {
         let (bytes, is_delete) = (change.bytes(), change.value.is_none());
-        let Row { row, revision, key, create_revision, value } = change;
+        let ChangeRow { row, revision, key, create_revision, value } = change;
         let value = value.map(|range| Bytes::copy_from_slice(&values[range]));
         let slot = self.current.entry(key);
         let entry = value.map(|value| Entry {

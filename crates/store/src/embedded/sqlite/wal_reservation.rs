@@ -67,7 +67,7 @@ mod tests {
     };
 
     /// Creates a temporary directory, and checks that its filesystem can preallocate a log.
-    fn directory() -> tempfile::TempDir {
+    fn create_checked_tempdir() -> tempfile::TempDir {
         let directory = tempfile::tempdir().unwrap();
         let probe = File::create(directory.path().join("probe")).unwrap();
         let disk = fstatvfs(&probe).unwrap();
@@ -98,7 +98,7 @@ mod tests {
             (true, CommitMode::Caller, false),
         ];
         for (synced, commit_mode, reserved) in rows {
-            let directory = directory();
+            let directory = create_checked_tempdir();
             for opened in ["new", "again"] {
                 let options = EmbeddedOptions { synced, commit_mode, ..EmbeddedOptions::default() };
                 let store = EmbeddedStore::open(directory.path(), options).unwrap();
@@ -116,7 +116,7 @@ mod tests {
     #[test]
     #[ignore = "requires fallocate and free disk space"]
     fn reservation_follows_wal_growth() {
-        let directory = directory();
+        let directory = create_checked_tempdir();
         let file = directory.path().join(DATABASE_FILE);
         let writer = connect(&file, false).unwrap();
         writer.execute_batch("CREATE TABLE filling (bytes BLOB)").unwrap();

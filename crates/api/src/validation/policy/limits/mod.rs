@@ -14,7 +14,7 @@ use crate::{
             metadata::IMMUTABLE,
             resource_names,
         },
-        pod::resources::parse,
+        pod::resources::parse_quantity,
     },
 };
 
@@ -51,14 +51,14 @@ pub fn validate_resource_quota(quota: &Value, old: Option<&Value>, errors: &mut 
     for field in ["hard", "used"] {
         validate_amounts(&quota["status"][field], &format!("status.{field}"), errors);
     }
-    let set = |quota: &Value| {
+    let scope_set = |quota: &Value| {
         list(&quota["spec"], "scopes")
             .iter()
             .filter_map(Value::as_str)
             .map(str::to_owned)
             .collect::<BTreeSet<_>>()
     };
-    if old.is_some_and(|old| set(old) != set(quota)) {
+    if old.is_some_and(|old| scope_set(old) != scope_set(quota)) {
         errors.push(FieldError::invalid("spec.scopes", spec["scopes"].clone(), IMMUTABLE));
     }
 }
@@ -129,8 +129,8 @@ fn validate_scope_conflicts(
     path: &str,
     errors: &mut Vec<FieldError>,
 ) {
-    for (one, other) in [("BestEffort", "NotBestEffort"), ("Terminating", "NotTerminating")] {
-        if scopes.contains(&one) && scopes.contains(&other) {
+    for (scope, opposite) in [("BestEffort", "NotBestEffort"), ("Terminating", "NotTerminating")] {
+        if scopes.contains(&scope) && scopes.contains(&opposite) {
             errors.push(FieldError::invalid(path, spec["scopes"].clone(), "conflicting scopes"));
         }
     }
@@ -197,7 +197,7 @@ pub fn validate_limit_range(range: &Value, errors: &mut Vec<FieldError>) {
 }
 
 fn validate_limit_type(name: &str, path: &str, errors: &mut Vec<FieldError>) {
-    let messages = names::qualified_name(name);
+    let messages = names::validate_qualified_name(name);
     if messages.is_empty()
         && !name.contains('/')
         && !matches!(name, "Container" | "Pod" | "PersistentVolumeClaim")
@@ -220,22 +220,22 @@ fn validate_resources(item: &Value, fields: &[&str], path: &str, errors: &mut Ve
             } else {
                 resource_names::validate_name(name, &path, errors);
             }
-            if let Err(message) = parse(value) {
+            if let Err(message) = parse_quantity(value) {
                 errors.push(FieldError::invalid(path, value.clone(), message.to_string()));
             }
         }
     }
 }
 
-fn amount(item: &Value, field: &str, name: &str) -> Option<Quantity> {
-    Some(&item[field][name]).filter(|value| !value.is_null()).and_then(|value| parse(value).ok())
+fn parse_amount(item: &Value, field: &str, name: &str) -> Option<Quantity> {
+    Some(&item[field][name]).filter(|value| !value.is_null()).and_then(|value| parse_quantity(value).ok())
 }
 
 /// Checks that `min <= defaultRequest <= default <= max`.
 fn validate_order(
     item: &Value,
     name: &str,
-    defaults: bool,
+    check_defaults: bool,
     path: &str,
     errors: &mut Vec<FieldError>,
 ) {
@@ -269,15 +269,15 @@ fn validate_order(
         ["min", "default", "default", "min", "min value", "default value"],
         ["default", "max", "default", "max", "default value", "max value"],
     ];
-    for [small, large, error_field, value_field, low_name, high_name] in
-        ORDER.into_iter().take(if defaults { ORDER.len() } else { 1 })
+    for [low_field, high_field, error_field, value_field, low_name, high_name] in
+        ORDER.into_iter().take(if check_defaults { ORDER.len() } else { 1 })
     {
-        if let (Some(low), Some(high)) = (amount(item, small, name), amount(item, large, name))
+        if let (Some(low), Some(high)) = (parse_amount(item, low_field, name), parse_amount(item, high_field, name))
             && low > high
         {
             let text = |field: &str| item[field][name].as_str().unwrap_or_default();
             let message =
-                format!("{low_name} {} is greater than {high_name} {}", text(small), text(large));
+                format!("{low_name} {} is greater than {high_name} {}", text(low_field), text(high_field));
             errors.push(FieldError::invalid(
                 format!("{path}.{error_field}[{name}]"),
                 item[value_field][name].clone(),
@@ -289,7 +289,7 @@ fn validate_order(
 
 /// Checks that `maxLimitRequestRatio` is between 1 and `max / min`.
 fn validate_ratio(item: &Value, name: &str, path: &str, errors: &mut Vec<FieldError>) {
-    let Some(ratio) = amount(item, "maxLimitRequestRatio", name) else { return };
+    let Some(ratio) = parse_amount(item, "maxLimitRequestRatio", name) else { return };
     let value = &item["maxLimitRequestRatio"][name];
     let (path, formatted) =
         (format!("{path}.maxLimitRequestRatio[{name}]"), value.as_str().unwrap_or_default());
@@ -300,7 +300,7 @@ fn validate_ratio(item: &Value, name: &str, path: &str, errors: &mut Vec<FieldEr
             format!("ratio {formatted} is less than 1"),
         ));
     }
-    if let (Some(min), Some(max)) = (amount(item, "min", name), amount(item, "max", name)) {
+    if let (Some(min), Some(max)) = (parse_amount(item, "min", name), parse_amount(item, "max", name)) {
         #[allow(clippy::cast_precision_loss)]
         let number = |quantity: Quantity| quantity.nano as f64;
         let max_ratio = number(max) / number(min);
@@ -318,7 +318,7 @@ fn validate_ratio(item: &Value, name: &str, path: &str, errors: &mut Vec<FieldEr
 /// overcommitted.
 fn validate_no_overcommit(item: &Value, name: &str, path: &str, errors: &mut Vec<FieldError>) {
     if let (Some(limit), Some(request)) =
-        (amount(item, "default", name), amount(item, "defaultRequest", name))
+        (parse_amount(item, "default", name), parse_amount(item, "defaultRequest", name))
         && resource_names::is_exclusive(name)
         && text(item, "type") != "Pod"
         && limit != request

@@ -12,7 +12,7 @@ use std::{
 use netlink_packet_core::{DefaultNla, Emitable, NLA_F_NESTED, NLM_F_DUMP, NetlinkSerializable};
 use rustix::net::netlink::NETFILTER;
 
-use super::socket::{Socket, find_attribute};
+use super::socket::{NetlinkSocket, find_attribute};
 use crate::{
     bridge_netns,
     forwarding::{Forwarding, Protocol},
@@ -33,12 +33,12 @@ const CTA_PROTO_DST_PORT: u16 = 3;
 const NFGENMSG: [u8; 4] = [libc::AF_INET as u8, 0, 0, 0];
 
 /// A ctnetlink request about IPv4 flows.
-struct Request {
+struct ConntrackRequest {
     message_type: u16,
     attributes: Vec<DefaultNla>,
 }
 
-impl NetlinkSerializable for Request {
+impl NetlinkSerializable for ConntrackRequest {
     fn message_type(&self) -> u16 {
         self.message_type
     }
@@ -60,27 +60,27 @@ impl NetlinkSerializable for Request {
 /// The kernel has no conntrack netlink interface, or rejects a request.
 pub fn delete_stale_flows(old: &Forwarding, new: &Forwarding) -> io::Result<()> {
     let mut removed = BTreeSet::new();
-    for (service, delivery) in
+    for (service, backends) in
         old.services.iter().filter(|(service, _)| service.protocol == Protocol::Udp)
     {
-        let kept = new
+        let remaining = new
             .services
             .get(service)
-            .map(|delivery| delivery.endpoints.as_slice())
+            .map(|backends| backends.endpoints.as_slice())
             .unwrap_or_default();
         removed
-            .extend(delivery.endpoints.iter().copied().filter(|endpoint| !kept.contains(endpoint)));
+            .extend(backends.endpoints.iter().copied().filter(|endpoint| !remaining.contains(endpoint)));
     }
     if removed.is_empty() {
         return Ok(());
     }
-    let mut socket = bridge_netns::run(|| Socket::open(Some(NETFILTER)))?;
+    let mut socket = bridge_netns::run(|| NetlinkSocket::open(Some(NETFILTER)))?;
     for entry in socket
-        .request(Request { message_type: IPCTNL_MSG_CT_GET, attributes: Vec::new() }, NLM_F_DUMP)?
+        .request(ConntrackRequest { message_type: IPCTNL_MSG_CT_GET, attributes: Vec::new() }, NLM_F_DUMP)?
     {
         let Some(tuple) = find_stale_tuple(&entry, &removed) else { continue };
         let attributes = vec![DefaultNla::new(CTA_TUPLE_ORIG | NLA_F_NESTED, tuple.to_vec())];
-        match socket.request(Request { message_type: IPCTNL_MSG_CT_DELETE, attributes }, 0) {
+        match socket.request(ConntrackRequest { message_type: IPCTNL_MSG_CT_DELETE, attributes }, 0) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
             _ => {}
         }

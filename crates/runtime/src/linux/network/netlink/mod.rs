@@ -21,7 +21,7 @@ use netlink_packet_route::{
     route::{RouteAttribute, RouteFlags, RouteHeader, RouteMessage, RouteProtocol, RouteType},
 };
 
-use self::socket::{Socket, find_attribute, to_io_error};
+use self::socket::{NetlinkSocket, find_attribute, to_io_error};
 use crate::{
     bridge_netns,
     forwarding::{AddressRange, PodRoute},
@@ -36,7 +36,7 @@ pub type HardwareAddress = [u8; 6];
 /// An rtnetlink connection to one network namespace, usable from any thread.
 ///
 /// All methods return the kernel's errno if the socket fails or the request is rejected.
-pub struct Netlink(Socket);
+pub struct Netlink(NetlinkSocket);
 
 impl Netlink {
     /// Connects to the network namespace of the Pod bridge.
@@ -46,14 +46,14 @@ impl Netlink {
 
     /// Connects to the calling thread's network namespace.
     pub fn open_here() -> io::Result<Self> {
-        Socket::open(None).map(Netlink)
+        NetlinkSocket::open(None).map(Netlink)
     }
 
     /// Returns the index of a link, or `None` if it does not exist.
-    pub fn index(&mut self, name: &str) -> io::Result<Option<u32>> {
+    pub fn find_link_index(&mut self, name: &str) -> io::Result<Option<u32>> {
         let responses = ignore_errno(
             libc::ENODEV,
-            self.0.request(Request::GetLink(link_by_name(name, [])), 0),
+            self.0.request(Request::GetLink(build_link_by_name(name, [])), 0),
         )?;
         responses
             .last()
@@ -64,7 +64,7 @@ impl Netlink {
     /// Creates a bridge unless it exists.
     pub fn add_bridge(&mut self, name: &str, address: HardwareAddress) -> io::Result<()> {
         let info = LinkAttribute::LinkInfo(vec![LinkInfo::Kind(InfoKind::Bridge)]);
-        let bridge = link_by_name(name, [LinkAttribute::Address(address.into()), info]);
+        let bridge = build_link_by_name(name, [LinkAttribute::Address(address.into()), info]);
         ignore_errno(libc::EEXIST, self.create(Request::NewLink(bridge)))
     }
 
@@ -72,7 +72,7 @@ impl Netlink {
     /// `inner_namespace`.
     ///
     /// This is a single request because each one takes the host-wide RTNL lock.
-    pub fn add_pair(
+    pub fn add_veth_pair(
         &mut self,
         outer: &str,
         bridge: u32,
@@ -80,7 +80,7 @@ impl Netlink {
         address: HardwareAddress,
         inner_namespace: RawFd,
     ) -> io::Result<()> {
-        let peer = link_by_name(
+        let peer = build_link_by_name(
             inner,
             [LinkAttribute::Address(address.into()), LinkAttribute::NetNsFd(inner_namespace)],
         );
@@ -89,7 +89,7 @@ impl Netlink {
             LinkInfo::Data(InfoData::Veth(InfoVeth::Peer(peer))),
         ];
         let link =
-            link_by_name(outer, [LinkAttribute::Controller(bridge), LinkAttribute::LinkInfo(info)]);
+            build_link_by_name(outer, [LinkAttribute::Controller(bridge), LinkAttribute::LinkInfo(info)]);
         self.create(Request::NewLink(with_up_flag(link)))
     }
 
@@ -102,12 +102,12 @@ impl Netlink {
             LinkInfo::PortKind(InfoPortKind::Bridge),
             LinkInfo::PortData(port),
         ]);
-        self.execute(Request::NewLink(with_up_flag(link_by_name(name, [info]))))
+        self.execute(Request::NewLink(with_up_flag(build_link_by_name(name, [info]))))
     }
 
     /// Adds a link to a bridge and brings it up.
     pub fn attach_to_bridge(&mut self, name: &str, bridge: u32) -> io::Result<()> {
-        self.execute(Request::NewLink(with_up_flag(link_by_name(
+        self.execute(Request::NewLink(with_up_flag(build_link_by_name(
             name,
             [LinkAttribute::Controller(bridge)],
         ))))
@@ -115,14 +115,14 @@ impl Netlink {
 
     /// Brings a link up.
     pub fn set_up(&mut self, index: u32) -> io::Result<()> {
-        self.execute(Request::NewLink(with_up_flag(link_by_index(index, []))))
+        self.execute(Request::NewLink(with_up_flag(build_link_by_index(index, []))))
     }
 
     /// Stops the kernel from generating and announcing an IPv6 address. The link must still be
     /// down.
     pub fn disable_ipv6_link_local(&mut self, index: u32) -> io::Result<()> {
         let ipv6 = AfSpecUnspec::Inet6(vec![AfSpecInet6::AddrGenMode(In6AddrGenMode::None)]);
-        self.execute(Request::NewLink(link_by_index(
+        self.execute(Request::NewLink(build_link_by_index(
             index,
             [LinkAttribute::AfSpecUnspec(vec![ipv6])],
         )))
@@ -130,7 +130,7 @@ impl Netlink {
 
     /// Sets the MAC address of a link.
     pub fn set_hardware_address(&mut self, index: u32, address: HardwareAddress) -> io::Result<()> {
-        self.execute(Request::NewLink(link_by_index(
+        self.execute(Request::NewLink(build_link_by_index(
             index,
             [LinkAttribute::Address(address.into())],
         )))
@@ -138,12 +138,12 @@ impl Netlink {
 
     /// Deletes the named link and its veth peer, if it exists.
     pub fn delete(&mut self, name: &str) -> io::Result<()> {
-        ignore_errno(libc::ENODEV, self.execute(Request::DelLink(link_by_name(name, []))))
+        ignore_errno(libc::ENODEV, self.execute(Request::DelLink(build_link_by_name(name, []))))
     }
 
     /// Deletes the link with this index and its veth peer, if it exists.
     pub fn delete_by_index(&mut self, index: u32) -> io::Result<()> {
-        ignore_errno(libc::ENODEV, self.execute(Request::DelLink(link_by_index(index, []))))
+        ignore_errno(libc::ENODEV, self.execute(Request::DelLink(build_link_by_index(index, []))))
     }
 
     /// Adds an address to a link unless it is already assigned.
@@ -202,7 +202,7 @@ impl Netlink {
     }
 
     /// Lists the routes created by [`Self::add_route`], including those of earlier processes.
-    pub fn routes(&mut self) -> io::Result<Vec<PodRoute>> {
+    pub fn list_routes(&mut self) -> io::Result<Vec<PodRoute>> {
         let mut filter = RouteMessage::default();
         filter.header.address_family = AddressFamily::Inet;
         let responses = self.0.request(Request::GetRoute(filter), NLM_F_DUMP)?;
@@ -225,15 +225,15 @@ fn ignore_errno<T: Default>(errno: i32, result: io::Result<T>) -> io::Result<T> 
     }
 }
 
-fn link_by_index(index: u32, attributes: impl IntoIterator<Item = LinkAttribute>) -> LinkMessage {
+fn build_link_by_index(index: u32, attributes: impl IntoIterator<Item = LinkAttribute>) -> LinkMessage {
     let mut message = LinkMessage::default();
     message.header.index = index;
     message.attributes.extend(attributes);
     message
 }
 
-fn link_by_name(name: &str, attributes: impl IntoIterator<Item = LinkAttribute>) -> LinkMessage {
-    link_by_index(0, [LinkAttribute::IfName(name.into())].into_iter().chain(attributes))
+fn build_link_by_name(name: &str, attributes: impl IntoIterator<Item = LinkAttribute>) -> LinkMessage {
+    build_link_by_index(0, [LinkAttribute::IfName(name.into())].into_iter().chain(attributes))
 }
 
 fn with_up_flag(mut message: LinkMessage) -> LinkMessage {

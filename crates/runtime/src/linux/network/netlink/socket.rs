@@ -19,15 +19,15 @@ use rustix::{
 const MAX_DATAGRAM_BYTES: usize = 32 * 1024;
 
 /// A socket that stays in the network namespace in which it was opened.
-pub struct Socket {
+pub struct NetlinkSocket {
     fd: OwnedFd,
     sequence: u32,
 }
 
-impl Socket {
+impl NetlinkSocket {
     /// Opens a socket in the calling thread's network namespace. `None` selects `NETLINK_ROUTE`.
     pub fn open(protocol: Option<Protocol>) -> io::Result<Self> {
-        Ok(Socket {
+        Ok(NetlinkSocket {
             fd: socket_with(
                 AddressFamily::NETLINK,
                 SocketType::RAW,

@@ -24,7 +24,7 @@ const INDEX_REGION_BYTES: c_int = 32 << 10;
 /// The offset of `nBackfill`, the number of checkpointed frames, in the first region.
 const BACKFILL_OFFSET: isize = 96;
 
-pub(super) fn methods(base: sqlite3_io_methods) -> sqlite3_io_methods {
+pub(super) fn override_methods(base: sqlite3_io_methods) -> sqlite3_io_methods {
     sqlite3_io_methods {
         xFileControl: Some(control),
         xSync: Some(sync),

@@ -100,7 +100,7 @@ unsafe extern "C" fn open(
         let unix = (*file).pMethods;
         let base = sqlite3_io_methods { xClose: Some(close), ..*unix };
         let (methods, peer) = if flags & ffi::SQLITE_OPEN_WAL == 0 {
-            (database_file::methods(base), null_mut())
+            (database_file::override_methods(base), null_mut())
         } else {
             let database = ffi::sqlite3_database_file_object(name);
             // Without this capability (on by default), SQLite pads commits with extra frames,
@@ -110,7 +110,7 @@ unsafe extern "C" fn open(
                 return SQLITE_OK;
             }
             (*state(database)).peer = file;
-            (wal_file::methods(base), database)
+            (wal_file::override_methods(base), database)
         };
         (*file).pMethods = Box::into_raw(Box::new(FileState {
             methods,

@@ -16,7 +16,7 @@ fn open_connections(directory: &tempfile::TempDir) -> [Connection; 2] {
     [wrapped, Connection::open(&file).unwrap()]
 }
 
-fn rows(connection: &Connection) -> BTreeMap<u8, Vec<u8>> {
+fn read_rows(connection: &Connection) -> BTreeMap<u8, Vec<u8>> {
     let mut statement = connection.prepare("SELECT key, value FROM rows").unwrap();
     statement
         .query_map([], |row| Ok((row.get(0)?, row.get(1)?)))
@@ -37,15 +37,15 @@ fn rollback_does_not_overwrite_next_commit() {
     wrapped.cache_flush().unwrap();
     wrapped.execute_batch("ROLLBACK").unwrap();
     external.execute("INSERT INTO rows VALUES (2, ?1)", [vec![2; 100_000]]).unwrap();
-    assert!(rows(&wrapped) == BTreeMap::from([(2, vec![2; 100_000])]));
+    assert!(read_rows(&wrapped) == BTreeMap::from([(2, vec![2; 100_000])]));
 }
 
-/// Runs `work` with the `unix` methods of one file patched by `disk`. `file_control` selects the
-/// database or the WAL.
+/// Runs `work` with the `unix` methods of one file patched by `inject_fault`. `file_control`
+/// selects the database or the WAL.
 fn with_disk_fault(
     connection: &Connection,
     file_control: c_int,
-    disk: impl FnOnce(&mut sqlite3_io_methods),
+    inject_fault: impl FnOnce(&mut sqlite3_io_methods),
     work: impl FnOnce(),
 ) {
     let mut file: *mut sqlite3_file = null_mut();
@@ -60,16 +60,16 @@ fn with_disk_fault(
             ),
             SQLITE_OK
         );
-        let (good, mut bad) = (((*state(file)).unix, (*state(file)).methods), *(*state(file)).unix);
-        disk(&mut bad);
-        let layer = if file_control == ffi::SQLITE_FCNTL_FILE_POINTER {
-            database_file::methods
+        let (original, mut faulty) = (((*state(file)).unix, (*state(file)).methods), *(*state(file)).unix);
+        inject_fault(&mut faulty);
+        let override_methods = if file_control == ffi::SQLITE_FCNTL_FILE_POINTER {
+            database_file::override_methods
         } else {
-            wal_file::methods
+            wal_file::override_methods
         };
-        ((*state(file)).unix, (*state(file)).methods) = (Box::leak(Box::new(bad)), layer(bad));
+        ((*state(file)).unix, (*state(file)).methods) = (Box::leak(Box::new(faulty)), override_methods(faulty));
         work();
-        ((*state(file)).unix, (*state(file)).methods) = good;
+        ((*state(file)).unix, (*state(file)).methods) = original;
     }
 }
 
@@ -114,7 +114,7 @@ fn partially_written_transaction_is_not_committed() {
     assert!(
         [wrapped, external]
             .iter()
-            .all(|connection| rows(connection) == BTreeMap::from([(4, vec![4])]))
+            .all(|connection| read_rows(connection) == BTreeMap::from([(4, vec![4])]))
     );
 }
 
@@ -140,7 +140,7 @@ fn recover_rows(directory: &tempfile::TempDir) -> BTreeMap<u8, Vec<u8>> {
     for name in ["store.db", "store.db-wal"] {
         std::fs::copy(directory.path().join(name), copy.path().join(name)).unwrap();
     }
-    rows(&Connection::open(copy.path().join("store.db")).unwrap())
+    read_rows(&Connection::open(copy.path().join("store.db")).unwrap())
 }
 
 #[test]
@@ -199,7 +199,7 @@ fn failed_vacuum_loses_no_data() {
         });
         wrapped.execute_batch("INSERT INTO rows VALUES (3, x'03'); VACUUM").unwrap();
         assert!(
-            [wrapped, external].iter().all(|connection| rows(connection)
+            [wrapped, external].iter().all(|connection| read_rows(connection)
                 == BTreeMap::from([(2, vec![2; 1 << 20]), (3, vec![3])]))
         );
     }
@@ -221,17 +221,17 @@ fn checkpoint_is_repeated_after_failed_sync() {
     });
     drop((reader, wrapped));
     let reopened = Connection::open(directory.path().join("store.db")).unwrap();
-    assert!(rows(&reopened) == BTreeMap::from([(1, vec![1; 100_000]), (2, vec![2])]));
+    assert!(read_rows(&reopened) == BTreeMap::from([(1, vec![1; 100_000]), (2, vec![2])]));
 }
 
 #[derive(Debug, Clone)]
-enum Step {
+enum SqlStep {
     /// Keys with their value sizes, and whether to commit.
     Write(Vec<(u8, usize)>, bool),
     Other(&'static str),
 }
 
-fn step() -> impl Strategy<Value = Step> {
+fn step() -> impl Strategy<Value = SqlStep> {
     let others = [
         "PRAGMA wal_checkpoint(PASSIVE)",
         "PRAGMA wal_checkpoint(TRUNCATE)",
@@ -241,9 +241,9 @@ fn step() -> impl Strategy<Value = Step> {
     let writes = prop::collection::vec((0u8..6, prop_oneof![0usize..3000, 0usize..200_000]), 1..5);
     prop_oneof![
         2 => (writes, prop::bool::weighted(0.7)).prop_map(
-            |(writes, commits)| Step::Write(writes, commits)
+            |(writes, commits)| SqlStep::Write(writes, commits)
         ),
-        1 => prop::sample::select(others.to_vec()).prop_map(Step::Other),
+        1 => prop::sample::select(others.to_vec()).prop_map(SqlStep::Other),
     ]
 }
 
@@ -259,7 +259,7 @@ proptest! {
         connections[0].pragma_update(None, "cache_size", 4).unwrap();
         for (number, (connection_index, step)) in (1u8..).zip(steps) {
             match step {
-                Step::Write(writes, commits) => {
+                SqlStep::Write(writes, commits) => {
                     let (transaction, mut pending) = (
                         connections[connection_index].transaction().unwrap(),
                         expected.clone()
@@ -276,12 +276,12 @@ proptest! {
                         expected = pending;
                     }
                 }
-                Step::Other(statement) => connections[
+                SqlStep::Other(statement) => connections[
                     connection_index
                 ].execute_batch(statement).unwrap(),
             }
             prop_assert!(
-                connections.iter().all(|connection| rows(connection) == expected),
+                connections.iter().all(|connection| read_rows(connection) == expected),
                 "step {number}"
             );
         }
@@ -295,6 +295,6 @@ proptest! {
             ).unwrap(),
             "ok"
         );
-        prop_assert!(rows(&reopened) == expected);
+        prop_assert!(read_rows(&reopened) == expected);
     }
 }

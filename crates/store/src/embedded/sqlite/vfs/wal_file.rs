@@ -14,7 +14,7 @@ use super::state;
 /// SQLite writes each frame header separately, and no other WAL write has this length.
 pub(super) const FRAME_HEADER_BYTES: c_int = 24;
 
-pub(super) fn methods(base: sqlite3_io_methods) -> sqlite3_io_methods {
+pub(super) fn override_methods(base: sqlite3_io_methods) -> sqlite3_io_methods {
     sqlite3_io_methods { xWrite: Some(write), xSync: Some(sync), ..base }
 }
 
