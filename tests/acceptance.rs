@@ -69,16 +69,19 @@ fn run(shared: &SharedServer, version: &str, program: &Path, golden: &Path) -> R
     let kubectl = Kubectl::new(program, &shared.server, &namespace);
     let mut actual = String::new();
     let read_input = |name: &str| {
-        fs::read_to_string(acceptance_directory().join(name)).map(|text| text.replace("NAMESPACE", &namespace))
+        fs::read_to_string(acceptance_directory().join(name))
+            .map(|text| text.replace("NAMESPACE", &namespace))
     };
     for line in read_input("kubectl.commands")?.lines().filter(|line| !line.starts_with('#')) {
-        let (exit_code_only, line) = line.strip_prefix("? ").map_or((false, line), |rest| (true, rest));
+        let (exit_code_only, line) =
+            line.strip_prefix("? ").map_or((false, line), |rest| (true, rest));
         let (editor, line) = line
             .strip_prefix('%')
             .and_then(|line| line.split_once("% "))
             .map_or((None, line), |(editor_command, rest)| (Some(editor_command), rest));
-        let (command, input) =
-            line.split_once(" <").map_or((line, None), |(command, read_input)| (command, Some(read_input)));
+        let (command, input) = line
+            .split_once(" <")
+            .map_or((line, None), |(command, read_input)| (command, Some(read_input)));
         let words = split_arguments(command);
         let arguments: Vec<&str> = words.iter().map(String::as_str).collect();
         let manifest = input.map(read_input).transpose()?.unwrap_or_default();

@@ -34,7 +34,10 @@ fn main() {
         install_dir().join("installed").exists()
     });
     let trials = vec![
-        guard(Trial::test("python kubernetes", check_python_client), &[Requirement::Root, libraries]),
+        guard(
+            Trial::test("python kubernetes", check_python_client),
+            &[Requirement::Root, libraries],
+        ),
         guard(Trial::test("node client-node", check_node_client), &[Requirement::Root, libraries]),
         guard(Trial::test("rust kube", check_rust_client), &[Requirement::Root]),
     ];
@@ -188,8 +191,9 @@ async fn check_typed_api(kubeconfig: &Path) -> Result<(), Box<dyn std::error::Er
             "spec": {"parallelism": parallelism},
         })
     };
-    let applied =
-        jobs.patch("typed", &PatchParams::apply("first").force(), &Patch::Apply(apply_configuration(2))).await?;
+    let applied = jobs
+        .patch("typed", &PatchParams::apply("first").force(), &Patch::Apply(apply_configuration(2)))
+        .await?;
     assert_eq!(applied.spec.and_then(|spec| spec.parallelism), Some(2));
     let conflict = jobs
         .patch("typed", &PatchParams::apply("second"), &Patch::Apply(apply_configuration(3)))

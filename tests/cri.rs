@@ -10,7 +10,8 @@ use std::fs;
 
 use containerd::{Containerd, boot};
 use fixture::{
-    Kubectl, PRINT_TERMINAL_SIZE, Server, wrap_in_terminal, job, newest_kubectl, objects::get_object, text,
+    Kubectl, PRINT_TERMINAL_SIZE, Server, job, newest_kubectl, objects::get_object, text,
+    wrap_in_terminal,
 };
 use piecework_harness::{host_test, main};
 use piecework_runtime::linux::state::{directories::Directories, leftovers};
@@ -176,9 +177,17 @@ spec:
         assert!(output.contains("sh -c"), "{output}");
     }
     let output = text(
-        &wrap_in_terminal(&k.command(&["exec", "-it", "stays", "--", "sh", "-c", PRINT_TERMINAL_SIZE]))
-            .output()
-            .unwrap(),
+        &wrap_in_terminal(&k.command(&[
+            "exec",
+            "-it",
+            "stays",
+            "--",
+            "sh",
+            "-c",
+            PRINT_TERMINAL_SIZE,
+        ]))
+        .output()
+        .unwrap(),
     );
     assert!(output.contains("33 99"), "{output}");
     let stdin_pod = r#"

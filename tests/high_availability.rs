@@ -47,7 +47,8 @@ fn unreachable_etcd_gives_one_line_error() {
 #[host_test(Program("etcd"))]
 fn etcd_with_client_certificates() {
     let directory = tempfile::tempdir().unwrap();
-    let (tls, [ca, certificate, key]) = write_certificates(directory.path(), &["localhost", "127.0.0.1"]);
+    let (tls, [ca, certificate, key]) =
+        write_certificates(directory.path(), &["localhost", "127.0.0.1"]);
     let etcd = Etcd::start(1, Some(&tls));
     let server = Server::start_in(
         &directory.path().join("data"),
@@ -108,7 +109,8 @@ fn completions_count_once_across_leader_failover() {
     let killed_at = tokio::time::Instant::now();
     let lease =
         ["lease", "-n", "kube-system", "--field-selector=metadata.name=piecework-controllers"];
-    let transition = second_kubectl.watch_until(&lease, "{.spec.leaseTransitions}", |line| line == "1");
+    let transition =
+        second_kubectl.watch_until(&lease, "{.spec.leaseTransitions}", |line| line == "1");
     println!("fail-over after {:.1} s", killed_at.elapsed().as_secs_f64());
     assert!(transition.is_some());
     second_kubectl.wait("condition=complete", "job/many");
@@ -120,7 +122,10 @@ fn completions_count_once_across_leader_failover() {
         ),
         "30  0-29"
     );
-    assert_eq!(second_kubectl.jsonpath(&["job", "many"], "{.status.uncountedTerminatedPods}"), "{}");
+    assert_eq!(
+        second_kubectl.jsonpath(&["job", "many"], "{.status.uncountedTerminatedPods}"),
+        "{}"
+    );
     let pods = second_kubectl.jsonpath(
         &["pods", "-l", "job-name=many"],
         "{range .items[*]}{.status.phase}{.metadata.finalizers}{\"\\n\"}{end}",
@@ -188,7 +193,8 @@ fn backup_restore_and_copy_preserve_state() {
     let newest = get_resource_version(&restored, "after");
     server.stop();
     // A second restore must not reuse revisions that agents saw after the first.
-    let message = run_piecework(&["store", "restore", &path("backup"), "--data-dir", &path("again")]);
+    let message =
+        run_piecework(&["store", "restore", &path("backup"), "--data-dir", &path("again")]);
     assert!(
         message
             .split([' ', ';'])
@@ -246,7 +252,14 @@ fn backup_restore_and_copy_preserve_state() {
             text(&rejection)
         );
     }
-    run_piecework(&["store", "copy", "--from", &target, "--to", &format!("embedded:{}", path("back"))]);
+    run_piecework(&[
+        "store",
+        "copy",
+        "--from",
+        &target,
+        "--to",
+        &format!("embedded:{}", path("back")),
+    ]);
     let server = Server::start_in(&directory.path().join("back"), &["--no-agent"]);
     let back = Kubectl::new(&newest_kubectl(), &server, "default");
     assert!(get_resource_version(&back, "last") > newest);

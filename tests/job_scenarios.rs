@@ -9,7 +9,7 @@ use std::{fs, path::Path};
 
 use fixture::{
     Kubectl, Server, import_busybox, job, newest_kubectl,
-    objects::{get_job_conditions, get_object, list_job_pods, terminated_state, parse_time},
+    objects::{get_job_conditions, get_object, list_job_pods, parse_time, terminated_state},
     suite, text, with_host_path,
 };
 use jiff::SignedDuration;
@@ -88,7 +88,12 @@ fn retries_wait_10_then_20_seconds(k: &Kubectl, _: &Path) {
     };
     assert_eq!(pods.len(), 3);
     // Timestamps have one-second resolution. The next delays would be 40 s and 80 s.
-    assert!((9..20).contains(&retry_delay(0)) && (19..40).contains(&retry_delay(1)), "{} {}", retry_delay(0), retry_delay(1));
+    assert!(
+        (9..20).contains(&retry_delay(0)) && (19..40).contains(&retry_delay(1)),
+        "{} {}",
+        retry_delay(0),
+        retry_delay(1)
+    );
     assert_eq!(
         get_job_conditions(k, "bad"),
         [
@@ -121,7 +126,11 @@ fn work_queue_starts_no_pods_after_a_success(k: &Kubectl, shared: &Path) {
     fs::write(shared.join("go"), "").unwrap();
     k.wait("condition=complete", "job/queue");
     assert_eq!(get_pod_counts(k, "queue"), (0, 3, 1, 0));
-    assert_eq!(list_job_pods(k, "queue").len(), 4, "no Pod is created or deleted after the first success");
+    assert_eq!(
+        list_job_pods(k, "queue").len(),
+        4,
+        "no Pod is created or deleted after the first success"
+    );
 }
 
 /// Worked case 5.
@@ -144,7 +153,8 @@ fn backoff_limit_applies_per_index(k: &Kubectl, _: &Path) {
             .as_array()
             .unwrap()
             .clone();
-    index_zero_pods.sort_by_key(|pod| terminated_state(pod)["startedAt"].as_str().unwrap().to_owned());
+    index_zero_pods
+        .sort_by_key(|pod| terminated_state(pod)["startedAt"].as_str().unwrap().to_owned());
     let mut counts: Vec<&str> = index_zero_pods
         .iter()
         .map(|pod| {
@@ -171,7 +181,10 @@ fn max_failed_indexes_fails_the_job(k: &Kubectl, _: &Path) {
     assert_eq!(list_job_pods(k, "strict").len(), 2);
     assert_eq!(get_object(k, &["job", "strict"])["status"]["failedIndexes"], "0,1");
     assert_eq!(get_pod_counts(k, "strict"), (0, 0, 2, 0));
-    assert_eq!(get_job_conditions(k, "strict")[1], ("Failed".into(), "MaxFailedIndexesExceeded".into()));
+    assert_eq!(
+        get_job_conditions(k, "strict")[1],
+        ("Failed".into(), "MaxFailedIndexesExceeded".into())
+    );
 }
 
 /// Creates a Job and deletes its Pod, which keeps terminating until `go` exists and then fails.
@@ -337,7 +350,10 @@ fn a_disruption_counts_without_a_rule(k: &Kubectl, shared: &Path) {
     disrupt(k, "touchy");
     k.wait("condition=failed", "job/touchy");
     assert_eq!(get_pod_counts(k, "touchy"), (0, 0, 1, 0));
-    assert_eq!(get_job_conditions(k, "touchy")[1], ("Failed".into(), "BackoffLimitExceeded".into()));
+    assert_eq!(
+        get_job_conditions(k, "touchy")[1],
+        ("Failed".into(), "BackoffLimitExceeded".into())
+    );
 }
 
 /// Worked case 14.
@@ -369,8 +385,11 @@ fn index_reruns_after_scaling_down_and_up(k: &Kubectl, _: &Path) {
     let count_index_four_pods = || {
         get_object(
             k,
-            &["pods", "-l", "job-name=elastic,batch.kubernetes.io/job-completion-index=4"]
-        )["items"].as_array().unwrap().len()
+            &["pods", "-l", "job-name=elastic,batch.kubernetes.io/job-completion-index=4"],
+        )["items"]
+            .as_array()
+            .unwrap()
+            .len()
     };
     assert_eq!(count_index_four_pods(), 1);
     let resize = |size: u32| {
@@ -403,8 +422,11 @@ fn deleting_finished_pods_changes_no_count(k: &Kubectl, shared: &Path) {
         &job("tidy", "  completions: 2\n", "Never", script),
     ));
     k.wait("jsonpath={.status.succeeded} {.status.ready}=1 1", "job/tidy");
-    let first =
-        list_job_pods(k, "tidy").iter().find(|pod| pod["status"]["phase"] == "Succeeded").map(pod_name).unwrap();
+    let first = list_job_pods(k, "tidy")
+        .iter()
+        .find(|pod| pod["status"]["phase"] == "Succeeded")
+        .map(pod_name)
+        .unwrap();
     k.ok(&["delete", "pod", &first]);
     assert_eq!(get_pod_counts(k, "tidy"), (1, 1, 0, 0));
     fs::write(shared.join("go"), "").unwrap();
@@ -422,7 +444,8 @@ fn missed_schedules_create_one_job(_: &Kubectl, shared: &Path) {
     import_busybox(&data);
     let mut server = Server::start_in(&data, &["--no-controllers"]);
     let k = Kubectl::new(&newest_kubectl(), &server, "default");
-    let now = parse_time(&get_object(&k, &["namespace", "default"])["metadata"]["creationTimestamp"]);
+    let now =
+        parse_time(&get_object(&k, &["namespace", "default"])["metadata"]["creationTimestamp"]);
     // Every five minutes, most recently two minutes ago, so no run becomes due during the test.
     let latest = now.as_second().div_euclid(60) - 2;
     let schedule = format!("--schedule={}-59/5 * * * *", latest.rem_euclid(5));

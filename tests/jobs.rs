@@ -12,7 +12,7 @@ use std::{
 
 use fixture::{
     Kubectl, Server, job, newest_kubectl,
-    objects::{get_job_conditions, get_object, list_job_pods, terminated_state, parse_time},
+    objects::{get_job_conditions, get_object, list_job_pods, parse_time, terminated_state},
     suite, text,
 };
 use serde_json::Value;
@@ -136,7 +136,11 @@ fn ttl_after_finished(k: &Kubectl) {
     // A TTL changed after the Job finished still counts from the finish time.
     k.ok(&["patch", "job", "pi-with-ttl", "-p", r#"{"spec":{"ttlSecondsAfterFinished":1}}"#]);
     wait_for_deletion(k, "pi-with-ttl");
-    assert_eq!(list_job_pods(k, "pi-with-ttl").len(), 0, "foreground deletion removes the Pods first");
+    assert_eq!(
+        list_job_pods(k, "pi-with-ttl").len(),
+        0,
+        "foreground deletion removes the Pods first"
+    );
     // A zero TTL on a failed Job.
     k.apply(&job("zero", "  backoffLimit: 0\n  ttlSecondsAfterFinished: 0\n", "Never", "exit 3"));
     wait_for_deletion(k, "zero");
@@ -416,7 +420,9 @@ fn isolation(k: &Kubectl) {
     }
     assert!(log.contains("Read-only file system") || log.contains("Permission denied"), "{log}");
     assert!(
-        log.contains(&list_job_pods(k, "inside")[0]["metadata"]["name"].as_str().unwrap().to_owned()),
+        log.contains(
+            &list_job_pods(k, "inside")[0]["metadata"]["name"].as_str().unwrap().to_owned()
+        ),
         "the host name is the Pod's: {log}"
     );
     assert!(
@@ -451,12 +457,8 @@ fn in_cluster_api_access(k: &Kubectl) {
         k.wait("condition=complete", &format!("job/{name}"));
     }
     assert_eq!(k.ok(&["logs", "job/own"]), "10.96.0.1 443 10.96.0.1\nok\nok\nok\nrefused\n");
-    let port = k
-        .config_jsonpath("{.clusters[0].cluster.server}")
-        .rsplit_once(':')
-        .unwrap()
-        .1
-        .to_owned();
+    let port =
+        k.config_jsonpath("{.clusters[0].cluster.server}").rsplit_once(':').unwrap().1.to_owned();
     assert_eq!(k.ok(&["logs", "job/host"]).trim_end(), format!("127.0.0.1 {port}\nok\nrefused"));
     // Verify the server's certificate against the CA bundle that Pods get.
     let ca_pem = k.jsonpath(&["configmap", "kube-root-ca.crt"], "{.data.ca\\.crt}");

@@ -11,7 +11,7 @@ use std::{
     process::Stdio,
 };
 
-use fixture::{Kubectl, PRINT_TERMINAL_SIZE, Server, wrap_in_terminal, job, suite, text};
+use fixture::{Kubectl, PRINT_TERMINAL_SIZE, Server, job, suite, text, wrap_in_terminal};
 
 type Check = fn(&Kubectl);
 
@@ -66,7 +66,9 @@ fn main() {
 /// Returns whether check `row` runs with the kubectl at `version_index`, oldest first.
 /// `tests/acceptance.rs` covers all versions.
 fn is_selected(row: usize, version_index: usize, version_count: usize) -> bool {
-    version_index == 0 || version_index + 1 == version_count || row % (version_count - 2) + 1 == version_index
+    version_index == 0
+        || version_index + 1 == version_count
+        || row % (version_count - 2) + 1 == version_index
 }
 
 /// Prefers the version in the file name, because this runs for every kubectl before every test.
@@ -171,7 +173,9 @@ fn get(k: &Kubectl) {
     );
     let all_namespaces = k.ok(&["get", "pods", "-A"]);
     assert!(
-        all_namespaces.starts_with("NAMESPACE") && all_namespaces.contains(&k.namespace) && all_namespaces.contains(&name),
+        all_namespaces.starts_with("NAMESPACE")
+            && all_namespaces.contains(&k.namespace)
+            && all_namespaces.contains(&name),
         "{all_namespaces}"
     );
     let chunks = k.ok(&["get", "pods", "-A", "--chunk-size=1"]);

@@ -156,7 +156,13 @@ fn failing_init_container(k: &Kubectl) {
     // With OnFailure the init container is restarted while the Pod stays Pending.
     let fails_once =
         container("bad", "test -e /shared/seen || { touch /shared/seen; exit 1; }", SHARED_MOUNT);
-    k.apply(&job("again", "OnFailure", &[fails_once], &[container("app", "true", "")], SHARED_VOLUME));
+    k.apply(&job(
+        "again",
+        "OnFailure",
+        &[fails_once],
+        &[container("app", "true", "")],
+        SHARED_VOLUME,
+    ));
     k.wait("condition=complete", "job/again");
     assert_eq!(get_job_pod(k, "again")["status"]["initContainerStatuses"][0]["restartCount"], 1);
 }
@@ -440,7 +446,8 @@ fn claims(k: &Kubectl) {
     let row = k.ok(&["get", "pvc", "data", "--no-headers"]);
     let cells: Vec<&str> = row.split_whitespace().collect();
     assert_eq!(cells[..6], ["data", "Bound", volume.as_str(), "1Gi", "RWO", "local"]);
-    let path = get_object(k, &["pv", &volume])["spec"]["hostPath"]["path"].as_str().unwrap().to_owned();
+    let path =
+        get_object(k, &["pv", &volume])["spec"]["hostPath"]["path"].as_str().unwrap().to_owned();
     assert_eq!(std::fs::read_to_string(format!("{path}/file")).unwrap(), "kept\n");
     // A Pod with a missing claim stays unscheduled and reports why.
     k.apply(&job(
@@ -470,8 +477,13 @@ fn ephemeral_claims(k: &Kubectl) {
     let claim = "{spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 1Gi}}}}";
     let volumes =
         format!("      volumes: [{{name: shared, ephemeral: {{volumeClaimTemplate: {claim}}}}}]\n");
-    let manifest =
-        job("scratch", "Never", &[], &[container("app", "mkdir /shared/first", SHARED_MOUNT)], &volumes);
+    let manifest = job(
+        "scratch",
+        "Never",
+        &[],
+        &[container("app", "mkdir /shared/first", SHARED_MOUNT)],
+        &volumes,
+    );
     // The second Pod would fail in the first one's volume.
     k.apply(&manifest.replace("  backoffLimit:", "  completions: 2\n  backoffLimit:"));
     k.wait("condition=complete", "job/scratch");

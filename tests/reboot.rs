@@ -179,7 +179,11 @@ impl Agent {
             .open(directory.join("agent.log"))
             .unwrap();
         let mut command = piecework("agent");
-        command.args([&format!("--server=https://{ADDRESS}"), "--node-name=worker", GRACE_PERIOD_FLAG]);
+        command.args([
+            &format!("--server=https://{ADDRESS}"),
+            "--node-name=worker",
+            GRACE_PERIOD_FLAG,
+        ]);
         command
             .arg("--token-file")
             .arg(directory.join("token"))

@@ -65,11 +65,15 @@ fn reports_unusable_data_directory() {
     let directory = tempfile::tempdir().unwrap();
     let file = directory.path().join("file");
     fs::write(&file, "").unwrap();
-    let stderr =
-        expect_startup_error(&["--data-dir", file.to_str().unwrap(), "--listen", "127.0.0.1:0"], None);
+    let stderr = expect_startup_error(
+        &["--data-dir", file.to_str().unwrap(), "--listen", "127.0.0.1:0"],
+        None,
+    );
     assert!(stderr.contains("--data-dir") && stderr.contains("file"), "{stderr}");
-    let stderr =
-        expect_startup_error(&["--data-dir", "/proc/nothing/here", "--listen", "127.0.0.1:0"], None);
+    let stderr = expect_startup_error(
+        &["--data-dir", "/proc/nothing/here", "--listen", "127.0.0.1:0"],
+        None,
+    );
     assert!(stderr.contains("--data-dir"), "{stderr}");
 }
 
@@ -603,9 +607,15 @@ fn issued_kubeconfig_is_subject_to_rbac() {
     let created = kubectl_as_ann(&["create", "job", "hello", "--image=busybox"]);
     assert!(created.status.success(), "{}", text(&created));
     assert!(
-        !kubectl_as_ann(&["create", "rolebinding", "more", "--clusterrole=cluster-admin", "--user=ann"])
-            .status
-            .success()
+        !kubectl_as_ann(&[
+            "create",
+            "rolebinding",
+            "more",
+            "--clusterrole=cluster-admin",
+            "--user=ann"
+        ])
+        .status
+        .success()
     );
     assert_eq!(admin.ok(&["get", "job", "hello", "-o", "name"]), "job.batch/hello\n");
     drop(server);

@@ -99,7 +99,10 @@ fn selects_are_biased() {
             }
         }
     }
-    assert_no_violations("every select! must be biased to keep the simulation deterministic", violations);
+    assert_no_violations(
+        "every select! must be biased to keep the simulation deterministic",
+        violations,
+    );
 }
 
 #[test]
@@ -193,7 +196,10 @@ fn crates_depend_in_one_direction() {
             }
         }
     }
-    assert_no_violations("crates depend only downwards, and pure crates on nothing that can do I/O", violations);
+    assert_no_violations(
+        "crates depend only downwards, and pure crates on nothing that can do I/O",
+        violations,
+    );
 }
 
 #[test]
@@ -390,5 +396,8 @@ fn no_test_is_dropped_by_a_custom_harness() {
             violations.push(path.display().to_string());
         }
     }
-    assert_no_violations("targets with `harness = false` use #[host_test], and all others #[test]", violations);
+    assert_no_violations(
+        "targets with `harness = false` use #[host_test], and all others #[test]",
+        violations,
+    );
 }

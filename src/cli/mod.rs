@@ -34,7 +34,7 @@ pub const EXTERNAL_MANAGER: &str = "piecework.dev/job-controller";
 #[derive(Debug, Parser)]
 #[command(name = "piecework", version, propagate_version = true)]
 pub struct Arguments {
-    /// Use verbose logging (repeat for more detail).
+    /// Log more: -v adds messages from libraries, -vv adds debug messages.
     #[arg(short, long, action = clap::ArgAction::Count, global = true)]
     pub verbose: u8,
     #[command(subcommand)]
@@ -230,7 +230,11 @@ fn parse_label(text: &str) -> Result<(String, String), String> {
     }
     // Validate early. An agent whose Node is rejected retries forever, while its Pods are
     // considered lost.
-    match names::validate_qualified_name(key).into_iter().chain(names::validate_label_value(value)).next() {
+    match names::validate_qualified_name(key)
+        .into_iter()
+        .chain(names::validate_label_value(value))
+        .next()
+    {
         Some(error) => Err(error),
         None => Ok((key.into(), value.into())),
     }
@@ -253,7 +257,8 @@ pub struct TokenCreateOptions {
     /// The server's data directory [default: same as `piecework server`].
     #[arg(long, value_name = "DIR", conflicts_with = "kubeconfig")]
     pub data_dir: Option<PathBuf>,
-    /// Path to the kubeconfig file [default: $KUBECONFIG, or DIR/kubeconfig if --data-dir is set].
+    /// Path to the kubeconfig file [default: the one in --data-dir, else $KUBECONFIG, else the one
+    /// in the default data directory].
     #[arg(long, value_name = "FILE")]
     pub kubeconfig: Option<PathBuf>,
     /// Time until the token expires; use 0s for no expiry.
@@ -366,7 +371,11 @@ fn parse_certificate_name(text: &str) -> Result<String, String> {
 
 /// Parses a node name, which must also be a valid value for the `kubernetes.io/hostname` label.
 fn parse_node_name(text: &str) -> Result<String, String> {
-    match names::validate_dns_subdomain(text).into_iter().chain(names::validate_label_value(text)).next() {
+    match names::validate_dns_subdomain(text)
+        .into_iter()
+        .chain(names::validate_label_value(text))
+        .next()
+    {
         Some(error) => Err(error),
         None => Ok(text.to_owned()),
     }

@@ -25,24 +25,20 @@ pub struct NodeOptions {
     #[command(flatten)]
     pub registries: RegistryOptions,
     /// Start removing unused pulled images when disk usage reaches this percentage.
-    #[
-        arg(
-            long,
-            value_name = "PERCENT",
-            default_value_t = 85,
-            value_parser = clap::value_parser!(u64).range(0..=100)
-        )
-    ]
+    #[arg(
+        long,
+        value_name = "PERCENT",
+        default_value_t = 85,
+        value_parser = clap::value_parser!(u64).range(0..=100)
+    )]
     pub image_gc_high_threshold: u64,
     /// Stop removing images when disk usage falls to this percentage.
-    #[
-        arg(
-            long,
-            value_name = "PERCENT",
-            default_value_t = 80,
-            value_parser = clap::value_parser!(u64).range(0..=100)
-        )
-    ]
+    #[arg(
+        long,
+        value_name = "PERCENT",
+        default_value_t = 80,
+        value_parser = clap::value_parser!(u64).range(0..=100)
+    )]
     pub image_gc_low_threshold: u64,
     /// Container runtime: `embedded`, or a CRI runtime such as
     /// cri=unix:///run/containerd/containerd.sock, which manages its own images and networking.
@@ -73,20 +69,18 @@ pub struct NodeOptions {
     /// comma-separated list of SIGNAL<QUANTITY or SIGNAL<PERCENT%; an empty list disables eviction.
     /// Signals: memory.available, nodefs.available, nodefs.inodesFree, imagefs.available,
     /// imagefs.inodesFree, pid.available.
-    #[
-        arg(
-            long,
-            value_name = "THRESHOLDS",
-            default_value = threshold::DEFAULT,
-            value_parser = parse_thresholds
-        )
-    ]
+    #[arg(
+        long,
+        value_name = "THRESHOLDS",
+        default_value = threshold::DEFAULT,
+        value_parser = parse_thresholds
+    )]
     pub eviction_hard: threshold::Thresholds,
     /// How long a node keeps reporting pressure, and rejecting new Pods, after the pressure has
     /// ended.
     #[arg(long, value_name = "DURATION", default_value = "5m", value_parser = parse_duration)]
     pub eviction_pressure_transition_period: Duration,
-    /// The longest grace period that a Pod gets when the host shuts down. Keep TimeoutStopSec of
+    /// Maximum grace period for Pods when the host shuts down. Keep TimeoutStopSec of
     /// the systemd unit 50 seconds above it.
     #[arg(long, value_name = "DURATION", default_value = "60s", value_parser = parse_duration)]
     pub shutdown_grace_period: Duration,
@@ -132,7 +126,7 @@ fn parse_runtime(text: &str) -> Result<RuntimeChoice, String> {
     };
     match text {
         "embedded" => Ok(RuntimeChoice::Embedded),
-        _ => socket().ok_or_else(|| "expected embedded, or cri=unix:///PATH/OF/SOCKET".into()),
+        _ => socket().ok_or_else(|| "expected embedded or cri=unix:///path/to/socket".into()),
     }
 }
 

@@ -14,14 +14,12 @@ pub struct StoreOptions {
     pub store: StoreChoice,
     /// Reject new objects when the total size of stored objects reaches this limit, such as 512Mi
     /// or 4Gi. All objects are kept in memory.
-    #[
-        arg(
-            long,
-            value_name = "SIZE",
-            default_value_t = STORE_LIMIT_BYTES,
-            value_parser = parse_limit
-        )
-    ]
+    #[arg(
+        long,
+        value_name = "SIZE",
+        default_value_t = STORE_LIMIT_BYTES,
+        value_parser = parse_limit
+    )]
     pub store_limit: usize,
     /// Reject new objects when the server's memory usage reaches this limit [default: half of the
     /// host's memory or cgroup limit].

@@ -27,7 +27,7 @@ pub fn to_external_url(server: &str) -> String {
 /// Fails if the file is unreadable or invalid.
 pub async fn load_config(path: &Path) -> anyhow::Result<kube::Config> {
     let kubeconfig = Kubeconfig::read_from(path)
-        .with_context(|| format!("read kubeconfig {}", path.display()))?;
+        .with_context(|| format!("failed to load {}", path.display()))?;
     let explicit_proxy = has_proxy_url(&kubeconfig);
     let config = kube::Config::from_custom_kubeconfig(kubeconfig, &Default::default()).await;
     Ok(strip_env_proxy(

@@ -83,8 +83,14 @@ pub async fn execute(options: AgentOptions) -> anyhow::Result<()> {
     // Claim only after joining, so that a rejected node name is not saved for the next start.
     ownership::claim(&state_dir, &owner)?;
     let (registered, registration_done) = oneshot::channel();
-    let node_options =
-        build_node_options(&options, &name, &state_dir, &joined, registered, host_shutdown.clone())?;
+    let node_options = build_node_options(
+        &options,
+        &name,
+        &state_dir,
+        &joined,
+        registered,
+        host_shutdown.clone(),
+    )?;
     let JoinedNode { membership, address, .. } = joined;
     let (stop, stopped) = watch::channel(false);
     let (runtime, images) = (node_runtime.runtime.clone(), node_runtime.images.clone());
@@ -191,7 +197,10 @@ fn build_node_options(
         node_name: name.to_owned(),
         data_dir: state_dir.join("node"),
         cluster: Some(ClusterNetwork { api: joined.api, service_range }),
-        tls: Pki::build_joined_agent_config(&joined.membership.ca_pem, joined.membership.serving.clone())?,
+        tls: Pki::build_joined_agent_config(
+            &joined.membership.ca_pem,
+            joined.membership.serving.clone(),
+        )?,
         registration,
         registered: Some(registered),
         max_pods: DEFAULT_MAX_PODS,
@@ -201,7 +210,7 @@ fn build_node_options(
 }
 
 fn read_file(path: &Path) -> anyhow::Result<String> {
-    std::fs::read_to_string(path).with_context(|| format!("read {}", path.display()))
+    std::fs::read_to_string(path).with_context(|| format!("failed to read {}", path.display()))
 }
 
 /// Reads a bootstrap token. Returns `None` if the file is missing, which is fine once the node has

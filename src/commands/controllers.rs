@@ -34,7 +34,8 @@ pub async fn execute(options: ControllersOptions) -> anyhow::Result<()> {
     let scope =
         if options.all_jobs { Scope::Workloads } else { Scope::ManagedBy(options.managed_by) };
     let clock = Arc::new(SystemClock);
-    let controllers = piecework_controllers::Options { scope, ..build_controller_options(&options.jobs) };
+    let controllers =
+        piecework_controllers::Options { scope, ..build_controller_options(&options.jobs) };
     // Use the unthrottled client, so that Lease renewals do not queue behind Job requests.
     let elector = options.leader_elect.then(|| {
         piecework_controllers::create_elector(

@@ -45,7 +45,7 @@ pub fn execute(options: KubeconfigOptions) -> anyhow::Result<()> {
             &options.groups.iter().map(String::as_str).collect::<Vec<_>>(),
         ),
     };
-    std::io::stdout().write_all(text?.as_bytes()).context("write to standard output")
+    std::io::stdout().write_all(text?.as_bytes()).context("failed to write to standard output")
 }
 
 /// Reads the server URL from a kubeconfig file.

@@ -43,7 +43,8 @@ pub async fn load_default_client() -> anyhow::Result<kube::Client> {
     };
     let client = config.and_then(connect);
     client.context(
-        "no server is configured: start `piecework server` and set KUBECONFIG=DIR/kubeconfig",
+        "no server is configured: start `piecework server` and set KUBECONFIG to the path it \
+         prints",
     )
 }
 

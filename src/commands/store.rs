@@ -51,14 +51,14 @@ async fn copy_store(options: CopyOptions) -> anyhow::Result<()> {
     }
     let from = open(&options.from, &options.etcd, None)
         .await
-        .with_context(|| format!("open {}", options.from))?;
+        .with_context(|| format!("failed to open {}", options.from))?;
     let source_revision = from.revision().await?;
     let to = open(&options.to, &options.etcd, Some(source_revision))
         .await
-        .with_context(|| format!("open {}", options.to))?;
+        .with_context(|| format!("failed to open {}", options.to))?;
     let copied = copy(&*from, &*to)
         .await
-        .with_context(|| format!("copy {} to {}", options.from, options.to))?;
+        .with_context(|| format!("failed to copy {} to {}", options.from, options.to))?;
     // Transfer the CA from or to the files of the embedded side.
     for location in [&options.from, &options.to] {
         let StoreLocation::Embedded(directory) = location else { continue };
@@ -127,7 +127,8 @@ fn backup(options: &BackupOptions) -> anyhow::Result<()> {
         let path = ca_dir(&directory).join(name);
         attachments.push((
             name.to_owned(),
-            std::fs::read_to_string(&path).with_context(|| format!("read {}", path.display()))?,
+            std::fs::read_to_string(&path)
+                .with_context(|| format!("failed to read {}", path.display()))?,
         ));
     }
     embedded::backup(&directory.join("store"), &options.file, &attachments)?;
@@ -161,7 +162,7 @@ fn restore_ca(target: &Path, attachments: &[Attachment]) -> anyhow::Result<()> {
         attachments.iter().find(|(attached, _)| attached == name).map(|(_, content)| content)
     };
     let existing = piecework_fs::private::read(&target.join("ca.crt"))
-        .with_context(|| format!("read {}", target.display()))?;
+        .with_context(|| format!("failed to read {}", target.display()))?;
     if existing.is_some_and(|existing| Some(&existing) != attached("ca.crt")) {
         bail!(
             "{} exists and contains a different CA; move it aside or restore into a new data \
@@ -170,15 +171,15 @@ fn restore_ca(target: &Path, attachments: &[Attachment]) -> anyhow::Result<()> {
         );
     }
     piecework_fs::private::make_directory(target)
-        .with_context(|| format!("create {}", target.display()))?;
+        .with_context(|| format!("failed to create {}", target.display()))?;
     for name in CA_FILES {
         let (path, Some(content)) = (target.join(name), attached(name)) else { continue };
         piecework_fs::private::write(&path, content)
-            .with_context(|| format!("write {}", path.display()))?;
+            .with_context(|| format!("failed to write {}", path.display()))?;
     }
     std::fs::File::open(target)
         .and_then(|directory| directory.sync_all())
-        .with_context(|| format!("sync {}", target.display()))
+        .with_context(|| format!("failed to sync {}", target.display()))
 }
 
 /// Prints the result, ignoring write errors because the operation has already succeeded.

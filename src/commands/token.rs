@@ -20,7 +20,7 @@ use piecework_client::{
 use super::kubectl;
 use crate::{
     cli::{TokenCommand, TokenCreateOptions, TokenOptions},
-    client::kubeconfig::{to_external_url, infer_config, load_config},
+    client::kubeconfig::{infer_config, load_config, to_external_url},
     data_dir,
 };
 
@@ -65,14 +65,17 @@ async fn create(options: TokenCreateOptions) -> anyhow::Result<()> {
     } else {
         Some(SystemClock.now().checked_add(ttl).context("--ttl")?)
     };
-    let token = Token { id: generate_random_string(ID_LENGTH)?, secret: generate_random_string(SECRET_LENGTH)? };
+    let token = Token {
+        id: generate_random_string(ID_LENGTH)?,
+        secret: generate_random_string(SECRET_LENGTH)?,
+    };
     let secret =
         bootstrap_token::build_secret(&token, expires, &options.groups, &options.description);
     let secret: Secret = piecework_codec::from_value(&secret)?;
     let secrets: Api<Secret> = Api::namespaced(client, NAMESPACE);
-    secrets.create(&PostParams::default(), &secret).await.context("create the token")?;
+    secrets.create(&PostParams::default(), &secret).await.context("failed to create the token")?;
     writeln!(std::io::stdout(), "{}.{}", token.id, token.secret)
-        .context("write the token to standard output")?;
+        .context("failed to write the token to standard output")?;
     let url = to_external_url(url.trim_end_matches('/'));
     let _ = writeln!(
         stderr(),
@@ -91,24 +94,24 @@ async fn create(options: TokenCreateOptions) -> anyhow::Result<()> {
 /// Formats a `--ca-cert-hash` flag for each DER-encoded CA, because any of them may have signed the
 /// server's certificate.
 fn format_pin_flags(cas: &[Vec<u8>]) -> anyhow::Result<String> {
-    let flags = cas
-        .iter()
-        .map(|der| piecework_join::trust::compute_pin(der).map(|hash| format!(" --ca-cert-hash {hash}")));
+    let flags = cas.iter().map(|der| {
+        piecework_join::trust::compute_pin(der).map(|hash| format!(" --ca-cert-hash {hash}"))
+    });
     flags
         .collect::<Result<String, _>>()
         .map_err(anyhow::Error::msg)
-        .context("read the CA bundle of the kubeconfig")
+        .context("failed to read the CA bundle of the kubeconfig")
 }
 
 /// Returns `length` uniformly random characters from `/dev/urandom`.
 fn generate_random_string(length: usize) -> anyhow::Result<String> {
     let mut text = String::new();
-    let mut source = File::open("/dev/urandom").context("open /dev/urandom")?;
+    let mut source = File::open("/dev/urandom").context("failed to open /dev/urandom")?;
     let mut byte = [0_u8];
     // Reject bytes beyond the last multiple of the alphabet size to avoid modulo bias.
     let unbiased_limit = u8::MAX - u8::MAX % ALPHABET.len() as u8;
     while text.len() < length {
-        if source.read(&mut byte).context("read /dev/urandom")? == 0 {
+        if source.read(&mut byte).context("failed to read /dev/urandom")? == 0 {
             bail!("unexpected end of /dev/urandom");
         }
         if byte[0] < unbiased_limit {

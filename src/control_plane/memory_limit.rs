@@ -24,7 +24,8 @@ pub const PURGE_INTERVAL: Duration = Duration::from_secs(1);
 /// Returns the `configured` limit in bytes, or the default. Returns `None` if the available memory
 /// is unknown.
 pub fn resolve(configured: Option<usize>) -> Option<MemoryLimit> {
-    let bytes = configured.or_else(|| Some(read_available_memory(read)? / DEFAULT_LIMIT_DIVISOR))?;
+    let bytes =
+        configured.or_else(|| Some(read_available_memory(read)? / DEFAULT_LIMIT_DIVISOR))?;
     let last_sample: Mutex<Option<(Instant, usize)>> = Mutex::default();
     let used = move || {
         let mut last_sample = last_sample.lock().unwrap_or_else(PoisonError::into_inner);
@@ -71,8 +72,8 @@ fn parse_used_bytes(status: &str) -> usize {
 /// ancestors.
 fn read_available_memory(read: impl Fn(&Path) -> String) -> Option<usize> {
     let memberships = read(Path::new("/proc/self/cgroup"));
-    let layout =
-        cgroup::parse_layout(&read(Path::new("/proc/self/mountinfo"))).unwrap_or(CgroupLayout::Absent);
+    let layout = cgroup::parse_layout(&read(Path::new("/proc/self/mountinfo")))
+        .unwrap_or(CgroupLayout::Absent);
     let (cgroup_path, file) = match layout {
         CgroupLayout::V1 { .. } => (
             cgroup::parse_memberships(&memberships).remove("memory").unwrap_or_default(),

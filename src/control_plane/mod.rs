@@ -190,7 +190,8 @@ impl ControlPlane {
                 });
                 let options =
                     piecework_controllers::Options { volumes, signer: Some(ca_signer), ..options };
-                let (task, elector) = start_controllers(&apiserver, options, &clock, is_store_shared);
+                let (task, elector) =
+                    start_controllers(&apiserver, options, &clock, is_store_shared);
                 (Some(task), elector)
             }
             None => (None, None),
@@ -352,7 +353,8 @@ impl ControlPlane {
             node_runtime.finish_shutdown(&self.host_shutdown, &self.node_data_dir).await?;
             if drain {
                 piecework_node::drain(node_runtime.runtime.as_ref()).await?;
-                piecework_node::remove_volumes(&self.node_data_dir).context("remove volumes")?;
+                piecework_node::remove_volumes(&self.node_data_dir)
+                    .context("failed to remove volumes")?;
             } else {
                 let sandboxes = node_runtime.runtime.list().await.unwrap_or_default();
                 let is_running = |container: &&ContainerStatus| {
@@ -383,7 +385,11 @@ impl ControlPlane {
 /// Returns the server's names that node certificates must not contain: all except those shared with
 /// a node on the same host. `node_name` is `None` for an in-process node, which requests no
 /// certificate.
-fn collect_reserved_names(names: &[String], node_name: Option<&str>, listen_ip: IpAddr) -> Vec<String> {
+fn collect_reserved_names(
+    names: &[String],
+    node_name: Option<&str>,
+    listen_ip: IpAddr,
+) -> Vec<String> {
     // If the server listens only on loopback, all nodes are local and may use the hostname, unless
     // it was also added as an explicit SAN.
     let node_name = node_name.filter(|node| {
@@ -406,12 +412,14 @@ fn collect_reserved_names(names: &[String], node_name: Option<&str>, listen_ip: 
 /// controllers start.
 async fn claim_directory(config: &ControlPlaneConfig, apiserver: &ApiServer) -> anyhow::Result<()> {
     // The UID of `kube-system` identifies the cluster, and survives backups and copies.
-    let namespaces =
-        piecework_client::Api::<Namespace>::all(build_privileged_client(apiserver, "system:piecework:server"));
+    let namespaces = piecework_client::Api::<Namespace>::all(build_privileged_client(
+        apiserver,
+        "system:piecework:server",
+    ));
     let cluster = namespaces
         .get("kube-system")
         .await
-        .context("read the namespace kube-system")?
+        .context("failed to read the namespace kube-system")?
         .metadata
         .uid
         .unwrap_or_default();
@@ -427,7 +435,8 @@ async fn start_apiserver(
     address: SocketAddr,
     pki: &Pki,
 ) -> anyhow::Result<ApiServer> {
-    let kubelet_client = pki.build_client_config("system:piecework:apiserver", &["system:masters"])?;
+    let kubelet_client =
+        pki.build_client_config("system:piecework:apiserver", &["system:masters"])?;
     let options = piecework_apiserver::Options {
         store,
         advertise: address.to_string(),

@@ -35,13 +35,16 @@ impl EphemeralDir {
             .prefix(PREFIX)
             .disable_cleanup(true)
             .tempdir_in(base)
-            .with_context(|| format!("create a working directory in {}", base.display()))?;
+            .with_context(|| {
+                format!("failed to create a working directory in {}", base.display())
+            })?;
         // Lock before renaming, so that other runs never see the file unlocked.
         let temp_path = directory.path().join("starting");
-        let lock = File::create(&temp_path).context("create the ephemeral server's lock file")?;
-        lock.lock().context("lock the ephemeral server's directory")?;
+        let lock = File::create(&temp_path)
+            .context("failed to create the ephemeral server's lock file")?;
+        lock.lock().context("failed to lock the ephemeral server's directory")?;
         fs::rename(&temp_path, directory.path().join(LOCK_FILE))
-            .context("rename the ephemeral server's lock file")?;
+            .context("failed to rename the ephemeral server's lock file")?;
         Ok(Self { directory, _lock: lock })
     }
 
@@ -56,7 +59,7 @@ impl EphemeralDir {
     ///
     /// Fails if a file cannot be removed.
     pub fn remove(self) -> anyhow::Result<()> {
-        remove_files(self.path()).context("remove the ephemeral server's directory")
+        remove_files(self.path()).context("failed to remove the ephemeral server's directory")
     }
 }
 

@@ -113,12 +113,14 @@ fn check_writable(path: &Path) -> std::io::Result<()> {
 /// Fails if the ID file cannot be read or written.
 pub fn load_or_create_id(state_dir: &Path) -> anyhow::Result<String> {
     let path = state_dir.join("instance");
-    match piecework_fs::private::read(&path).with_context(|| format!("read {}", path.display()))? {
+    match piecework_fs::private::read(&path)
+        .with_context(|| format!("failed to read {}", path.display()))?
+    {
         Some(existing) if !existing.is_empty() => Ok(existing),
         _ => {
             let new = crate::host::generate_process_identity();
             piecework_fs::private::write(&path, &new)
-                .with_context(|| format!("write {}", path.display()))?;
+                .with_context(|| format!("failed to write {}", path.display()))?;
             Ok(new)
         }
     }

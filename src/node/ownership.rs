@@ -110,7 +110,7 @@ fn read_owner_file(state_dir: &Path) -> anyhow::Result<String> {
         Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::InvalidData) => {
             Ok(String::new())
         }
-        Err(error) => Err(error).with_context(|| format!("read {}", path.display())),
+        Err(error) => Err(error).with_context(|| format!("failed to read {}", path.display())),
         Ok(text) => Ok(Some(text)
             .filter(|text| text.ends_with('\n') && text.lines().count() == 3)
             .unwrap_or_default()),
@@ -128,13 +128,13 @@ pub async fn lock(state_dir: &Path) -> anyhow::Result<File> {
         .append(true)
         .create(true)
         .open(&path)
-        .with_context(|| format!("open {}", path.display()))?;
+        .with_context(|| format!("failed to open {}", path.display()))?;
     for _ in 0..AGENT_LOCK_RETRIES {
         match file.try_lock() {
             Ok(()) => return Ok(file),
             Err(TryLockError::WouldBlock) => tokio::time::sleep(AGENT_LOCK_RETRY_DELAY).await,
             Err(TryLockError::Error(error)) => {
-                return Err(error).with_context(|| format!("lock {}", path.display()));
+                return Err(error).with_context(|| format!("failed to lock {}", path.display()));
             }
         }
     }
@@ -178,7 +178,8 @@ mod tests {
         let (state_dir, embedded, cri) =
             (directory.path(), RuntimeChoice::Embedded, RuntimeChoice::Cri("/s".into()));
         let try_claim = |node, cluster, runtime| {
-            claim(state_dir, &DataDirOwner { node, cluster, runtime }).map_err(|error| error.to_string())
+            claim(state_dir, &DataDirOwner { node, cluster, runtime })
+                .map_err(|error| error.to_string())
         };
         try_claim("a", "1", &cri).unwrap();
         assert_eq!(saved_node_name(state_dir).unwrap(), None);

@@ -105,7 +105,7 @@ impl NodeRuntime {
                 // Remove a mount left by an earlier process, since the host image may no longer be
                 // allowed.
                 HostImage::unmount(&mount_point)
-                    .with_context(|| format!("unmount {}", mount_point.display()))?;
+                    .with_context(|| format!("failed to unmount {}", mount_point.display()))?;
                 if host_image {
                     // Hide the parent too: for `piecework run`, `state_dir` is inside a data
                     // directory that a server may also use.
@@ -163,7 +163,7 @@ impl NodeRuntime {
         let stopped = timeout_at(deadline.max(Instant::now()) + SHUTDOWN_OVERRUN, stop).await;
         stopped
             .unwrap_or_else(|elapsed| Err(elapsed.into()))
-            .context("stop the remaining containers for the host shutdown")
+            .context("failed to stop the remaining containers for the host shutdown")
     }
 
     /// Releases the runtime after the agent has exited. Containers keep running.
@@ -180,7 +180,7 @@ impl NodeRuntime {
         }
         if let Some(mount_point) = self.host_image {
             HostImage::unmount(&mount_point)
-                .with_context(|| format!("unmount {}", mount_point.display()))?;
+                .with_context(|| format!("failed to unmount {}", mount_point.display()))?;
         }
         Ok(())
     }

@@ -51,7 +51,11 @@ pub fn generate_schedule(seed: u64) -> Vec<ScheduledFailure> {
                 Failure::KillAgent(agent),
                 Failure::PartitionAgent(agent),
             ]);
-            ScheduledFailure { delay: random.between(2, 12), failure, duration: random.pick(&DURATIONS) }
+            ScheduledFailure {
+                delay: random.between(2, 12),
+                failure,
+                duration: random.pick(&DURATIONS),
+            }
         })
         .collect()
 }

@@ -123,8 +123,9 @@ pub fn generate_jobs(seed: u64) -> Vec<JobCase> {
     // Each index fails once. Node failures are not counted.
     let mut spec = indexed.clone();
     spec["backoffLimitPerIndex"] = json!(1);
-    spec["podFailurePolicy"] =
-        build_failure_policy(json!({"action": "Count", "onExitCodes": {"operator": "In", "values": [3]}}));
+    spec["podFailurePolicy"] = build_failure_policy(
+        json!({"action": "Count", "onExitCodes": {"operator": "In", "values": [3]}}),
+    );
     let manifest = job(&name("again"), spec.clone(), "Never", "[ \"$FAILURES\" = 1 ] || exit 3");
     jobs.push(case(
         "again",
@@ -146,8 +147,9 @@ pub fn generate_jobs(seed: u64) -> Vec<JobCase> {
 
     // One exit code fails the whole Job.
     let mut spec = indexed;
-    spec["podFailurePolicy"] =
-        build_failure_policy(json!({"action": "FailJob", "onExitCodes": {"operator": "In", "values": [7]}}));
+    spec["podFailurePolicy"] = build_failure_policy(
+        json!({"action": "FailJob", "onExitCodes": {"operator": "In", "values": [7]}}),
+    );
     let manifest = job(&name("refused"), spec, "Never", "[ $JOB_COMPLETION_INDEX != 1 ] || exit 7");
     jobs.push(case("refused", manifest, ("Failed", "PodFailurePolicy"), json!({})));
     jobs

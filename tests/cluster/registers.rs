@@ -66,7 +66,8 @@ impl RegisterClients {
     ///
     /// Fails if a register's history is not linearizable or has too few completed operations.
     pub async fn finish(self) -> Result<(), String> {
-        let operations: Vec<(u64, Operation)> = self.0.join_all().await.into_iter().flatten().collect();
+        let operations: Vec<(u64, Operation)> =
+            self.0.join_all().await.into_iter().flatten().collect();
         for number in 0..REGISTERS {
             let history: Vec<Operation> = operations
                 .iter()

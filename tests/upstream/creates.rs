@@ -28,7 +28,8 @@ const MAX_REPORTED: usize = 100;
 pub async fn compare(upstream: &Kubernetes) {
     let directory = tempfile::tempdir().unwrap();
     let server = Server::start_in(&directory.path().join("data"), &["--no-agent"]);
-    let clients = [build_client(&upstream.kubeconfig()).await, build_client(&server.kubeconfig()).await];
+    let clients =
+        [build_client(&upstream.kubeconfig()).await, build_client(&server.kubeconfig()).await];
     let objects: Value = serde_json::from_str(include_str!("objects.json")).unwrap();
     let (mut lines, mut requests) = (Vec::new(), 0);
     for (kind, row) in objects["kinds"].as_object().unwrap() {
@@ -36,7 +37,8 @@ pub async fn compare(upstream: &Kubernetes) {
             (row["group"].as_str().unwrap(), row["collection"].as_str().unwrap());
         let mut object = row["object"].clone();
         object["metadata"] = json!({"name": "n"});
-        let mut variants = generate_variants(&clients[0], &objects, kind, &object, &row["skipped"]).await;
+        let mut variants =
+            generate_variants(&clients[0], &objects, kind, &object, &row["skipped"]).await;
         // Only the server writes the status.
         variants.retain(|variant| !variant.path.starts_with(".status"));
         requests += variants.len();
@@ -56,8 +58,10 @@ pub async fn compare(upstream: &Kubernetes) {
 pub fn assert_known_differences(requests: usize, mut lines: Vec<String>, known: &str) {
     let known: Vec<&str> =
         known.lines().filter(|line| !line.is_empty() && !line.starts_with('#')).collect();
-    let stale: Vec<_> =
-        known.iter().filter(|pattern| !lines.iter().any(|line| matches_pattern(pattern, line))).collect();
+    let stale: Vec<_> = known
+        .iter()
+        .filter(|pattern| !lines.iter().any(|line| matches_pattern(pattern, line)))
+        .collect();
     println!("{requests} objects were sent to both servers; {} differences", lines.len());
     lines.retain(|line| !known.iter().any(|pattern| matches_pattern(pattern, line)));
     assert!(

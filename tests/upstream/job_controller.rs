@@ -130,10 +130,12 @@ async fn run_case(client: &Client, name: &str, case: &Value, managed_by: Option<
             biased;
             event = pod_events.try_next() => {
                 let WatchEvent::Added(pod) = event.unwrap().unwrap() else { continue };
-                let index = pod.metadata.annotations.as_ref().and_then(|annotations| annotations.get(INDEX_ANNOTATION)).map_or(
-                    "any",
-                    String::as_str
-                );
+                let index = pod
+                    .metadata
+                    .annotations
+                    .as_ref()
+                    .and_then(|annotations| annotations.get(INDEX_ANNOTATION))
+                    .map_or("any", String::as_str);
                 let previous = attempts.entry(index.to_owned()).or_default();
                 // A Pod without an exit code keeps running.
                 if let Some(code) = case["exits"][index][previous.len()].as_i64() {
@@ -145,17 +147,15 @@ async fn run_case(client: &Client, name: &str, case: &Value, managed_by: Option<
                 let WatchEvent::Modified(job) = event.unwrap().unwrap() else { continue };
                 let mut status = json!(job.status);
                 let Some(conditions) = status["conditions"].as_array_mut() else { continue };
-                if conditions.iter().any(
-                    |condition| condition["type"] == "Complete" || condition["type"] == "Failed"
-                ) {
+                if conditions.iter().any(|condition| {
+                    condition["type"] == "Complete" || condition["type"] == "Failed"
+                }) {
                     conditions.iter_mut().for_each(strip_pod_names);
                     // The two watches are not ordered, so compare only the Pods that the test
                     // finished.
-                    attempts.iter_mut().for_each(
-                        |(index, pods)| pods.truncate(
-                            case["exits"][index].as_array().map_or(0, Vec::len)
-                        )
-                    );
+                    attempts.iter_mut().for_each(|(index, pods)| {
+                        pods.truncate(case["exits"][index].as_array().map_or(0, Vec::len))
+                    });
                     attempts.retain(|_, pods| !pods.is_empty());
                     return json!({"status": status, "pods": attempts});
                 }

@@ -35,8 +35,9 @@ impl ControlPlane {
     pub fn start(directory: &Path) -> Self {
         let etcd = Etcd::start(1, None);
         write_config(directory, &etcd);
-        let run_phase =
-            |phase: &str| run_kubeadm(directory, &format!("init phase {phase} --config=kubeadm.yaml"));
+        let run_phase = |phase: &str| {
+            run_kubeadm(directory, &format!("init phase {phase} --config=kubeadm.yaml"))
+        };
         run_phase("certs all");
         run_phase("kubeconfig all --kubeconfig-dir=.");
         run_phase("control-plane all --dry-run");

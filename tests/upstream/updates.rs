@@ -12,8 +12,8 @@ use serde_json::{Value, json};
 use crate::{
     build_client,
     creates::{
-        ApiResponse, CONCURRENT_REQUESTS, assert_known_differences, describe_differences, send,
-        generate_variants,
+        ApiResponse, CONCURRENT_REQUESTS, assert_known_differences, describe_differences,
+        generate_variants, send,
     },
     fixture::Server,
     kubernetes::Kubernetes,
@@ -25,7 +25,8 @@ pub async fn compare(upstream: &Kubernetes) {
     let directory = tempfile::tempdir().unwrap();
     let server =
         Server::start_in(&directory.path().join("data"), &["--no-agent", "--no-controllers"]);
-    let clients = [build_client(&upstream.kubeconfig()).await, build_client(&server.kubeconfig()).await];
+    let clients =
+        [build_client(&upstream.kubeconfig()).await, build_client(&server.kubeconfig()).await];
     // Upstream relies on a controller to create this ServiceAccount.
     let account = json!({"metadata": {"name": "default"}});
     assert_eq!(
@@ -49,7 +50,8 @@ pub async fn compare(upstream: &Kubernetes) {
             .as_object_mut()
             .unwrap()
             .retain(|field, _| !["uid", "creationTimestamp"].contains(&field.as_str()));
-        let mut variants = generate_variants(&clients[0], &objects, kind, &object, &row["skipped"]).await;
+        let mut variants =
+            generate_variants(&clients[0], &objects, kind, &object, &row["skipped"]).await;
         variants.retain(|variant| variant.path != ".metadata.resourceVersion");
         requests += variants.len();
         let compared = stream::iter(variants).map(async |variant| {

@@ -73,7 +73,11 @@ impl<'a> VariantCollector<'a> {
             }
             for key in sample_strings() {
                 let object = build(json!({&key: if is_quantity { "1" } else { "YQ==" }}));
-                self.collected.push(Variant { path: format!("{path}.KEY"), value: key.into(), object });
+                self.collected.push(Variant {
+                    path: format!("{path}.KEY"),
+                    value: key.into(),
+                    object,
+                });
             }
         }
         for (field, schema) in schema["properties"].as_object().into_iter().flatten() {

@@ -11,7 +11,7 @@ use std::{
 
 use anyhow::{Context, Result, bail};
 use clap::Args;
-use piecework_fuzzing::{FuzzTarget, campaign, mutation, find_target, targets};
+use piecework_fuzzing::{FuzzTarget, campaign, find_target, mutation, targets};
 
 /// An input that takes more CPU time than this fails. At these input sizes it indicates quadratic
 /// behaviour.
@@ -80,7 +80,9 @@ fn run_single_input(options: &Options) -> Result<()> {
             (Some(file), _) => {
                 fs::read(file).with_context(|| format!("reading {}", file.display()))?
             }
-            (None, seed) => mutation::Mutator::new(*target).generate_input(seed.unwrap_or_default()),
+            (None, seed) => {
+                mutation::Mutator::new(*target).generate_input(seed.unwrap_or_default())
+            }
         };
         println!(
             "{}: {} bytes: {}",

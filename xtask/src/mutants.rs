@@ -65,8 +65,8 @@ const RULES: [MutationRule; 26] = [
     rule(
         "4.9.3 Ignore does not count",
         "job/failure_policy.rs",
-        "return Verdict::Ignore,",
-        "return Verdict::Count,",
+        "return FailureAction::Ignore,",
+        "return FailureAction::Count,",
     ),
     rule(
         "4.9.3 NotIn skips exit code 0",
@@ -261,7 +261,11 @@ impl CheckoutCopy {
     }
 
     /// Calls `action` while `rule` is broken in the copy.
-    fn with_mutation<T>(&self, rule: &MutationRule, action: impl FnOnce() -> Result<T>) -> Result<T> {
+    fn with_mutation<T>(
+        &self,
+        rule: &MutationRule,
+        action: impl FnOnce() -> Result<T>,
+    ) -> Result<T> {
         let path = self.root.join(SOURCES).join(rule.file);
         let source = fs::read_to_string(&path)
             .with_context(|| format!("failed to read {}", path.display()))?;
@@ -307,8 +311,9 @@ mod tests {
             let read =
                 |root: &Path| fs::read_to_string(root.join(SOURCES).join(rule.file)).unwrap();
             let original = read(&workspace_root());
-            let (in_checkout, in_copy) =
-                copy.with_mutation(rule, || Ok((read(&workspace_root()), read(&copy.root)))).unwrap();
+            let (in_checkout, in_copy) = copy
+                .with_mutation(rule, || Ok((read(&workspace_root()), read(&copy.root))))
+                .unwrap();
             assert!(in_checkout == original && in_copy != original, "{}", rule.name);
             assert!(read(&copy.root) == original, "{} was not reverted", rule.name);
         }

@@ -383,7 +383,8 @@ mod tests {
             ("io.k8s.volumesource".to_owned(), vec![field("emptydir", 7, Some("io.k8s.emptydir"))]),
         ]);
         let path = |name: &str| {
-            find_number_path("io.k8s.Volume", name, &messages, &mut Vec::new()).map(|(path, _)| path)
+            find_number_path("io.k8s.Volume", name, &messages, &mut Vec::new())
+                .map(|(path, _)| path)
         };
         assert_eq!(path("name"), Some(vec![1]));
         assert_eq!(path("emptyDir"), Some(vec![2, 7]));

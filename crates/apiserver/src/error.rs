@@ -41,7 +41,9 @@ impl From<StoreError> for ApiError {
     /// Writers retry conflicts themselves, so a conflict that gets here has exhausted its retries.
     fn from(error: StoreError) -> Self {
         match error {
-            StoreError::Compacted { requested, oldest } => build_too_old_status(requested, oldest).into(),
+            StoreError::Compacted { requested, oldest } => {
+                build_too_old_status(requested, oldest).into()
+            }
             StoreError::Closed => Status::unavailable("the server is shutting down").into(),
             StoreError::Unavailable(_) => Status::unavailable(error.to_string()).into(),
             StoreError::TimedOut(_) => Status::timeout(error.to_string(), None).into(),

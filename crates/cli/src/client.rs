@@ -129,7 +129,8 @@ impl ApiClient {
     /// Prints a `Warning` header, once per distinct message.
     fn warn(&self, header: &str) {
         let Some(text) = parse_warning(header) else { return };
-        if self.printed_warnings.lock().unwrap_or_else(PoisonError::into_inner).insert(text.clone()) {
+        if self.printed_warnings.lock().unwrap_or_else(PoisonError::into_inner).insert(text.clone())
+        {
             self.terminal.write_stderr_line(&format!("Warning: {text}"));
         }
     }
@@ -144,7 +145,8 @@ impl ApiClient {
         &self,
         path: &str,
         accept: &str,
-    ) -> Result<impl Stream<Item = Result<WatchEvent, Failure>> + Send + Unpin + use<>, Failure> {
+    ) -> Result<impl Stream<Item = Result<WatchEvent, Failure>> + Send + Unpin + use<>, Failure>
+    {
         let request = build_raw_request(Method::GET, path, accept, None)?;
         let events = self.client.request_events::<Value>(request).await?;
         Ok(Box::pin(events.map(|event: kube::Result<kube::core::WatchEvent<Value>>| {

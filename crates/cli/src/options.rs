@@ -106,13 +106,18 @@ pub struct LogsOptions {
     #[arg(long)]
     pub timestamps: bool,
     /// Show only lines newer than this duration, e.g. `5s`, `2m` or `3h`.
-    #[arg(long, value_parser = parse_duration, conflicts_with = "since_time")]
+    #[arg(
+        long,
+        value_name = "DURATION",
+        value_parser = parse_duration,
+        conflicts_with = "since_time"
+    )]
     pub since: Option<Duration>,
     /// Show only lines written since this RFC 3339 timestamp.
-    #[arg(long)]
+    #[arg(long, value_name = "TIMESTAMP")]
     pub since_time: Option<String>,
     /// Stop after this many bytes. Use 0 for no limit.
-    #[arg(long)]
+    #[arg(long, value_name = "BYTES")]
     pub limit_bytes: Option<u64>,
     /// Show logs from all Pods that match this label selector.
     #[arg(short = 'l', long, value_name = "LABELS", conflicts_with = "target")]
@@ -140,19 +145,18 @@ pub struct ApplyOptions {
     #[arg(short, long, value_name = "FORMAT")]
     pub output: Option<String>,
     /// Use `server` to validate the changes on the server without saving them.
-    #[arg(long, value_parser = ["none", "server"], default_value = "none")]
+    #[arg(long, value_name = "MODE", value_parser = ["none", "server"], default_value = "none")]
     pub dry_run: String,
     /// How to handle unknown fields.
-    #[
-        arg(
-            long,
-            value_parser = ["strict", "warn", "ignore", "true", "false"],
-            num_args = 0..=1,
-            default_missing_value = "strict",
-            default_value = "strict",
-            require_equals = true
-        )
-    ]
+    #[arg(
+        long,
+        value_name = "MODE",
+        value_parser = ["strict", "warn", "ignore", "true", "false"],
+        num_args = 0..=1,
+        default_missing_value = "strict",
+        default_value = "strict",
+        require_equals = true
+    )]
     pub validate: String,
 }
 
@@ -168,28 +172,26 @@ pub struct DeleteOptions {
     #[command(flatten)]
     pub scope: Scope,
     /// How to handle dependents, such as the Pods of a Job.
-    #[
-        arg(
-            long,
-            value_parser = ["background", "foreground", "orphan", "true", "false"],
-            num_args = 0..=1,
-            default_missing_value = "background",
-            default_value = "background",
-            require_equals = true
-        )
-    ]
+    #[arg(
+        long,
+        value_name = "MODE",
+        value_parser = ["background", "foreground", "orphan", "true", "false"],
+        num_args = 0..=1,
+        default_missing_value = "background",
+        default_value = "background",
+        require_equals = true
+    )]
     pub cascade: String,
     /// Wait until the objects are fully deleted.
-    #[
-        arg(
-            long,
-            num_args = 0..=1,
-            default_missing_value = "true",
-            default_value_t = true,
-            require_equals = true,
-            action = clap::ArgAction::Set
-        )
-    ]
+    #[arg(
+        long,
+        value_name = "BOOL",
+        num_args = 0..=1,
+        default_missing_value = "true",
+        default_value_t = true,
+        require_equals = true,
+        action = clap::ArgAction::Set
+    )]
     pub wait: bool,
     /// Seconds to allow for graceful termination. A negative value uses each Pod's own setting.
     #[arg(long, allow_hyphen_values = true, default_value_t = -1, value_name = "SECONDS")]
@@ -213,7 +215,7 @@ pub struct DeleteOptions {
     #[arg(short = 'A', long)]
     pub all_namespaces: bool,
     /// How long to wait for deletion, e.g. `30s`. Use 0 to wait indefinitely.
-    #[arg(long, value_parser = parse_duration, default_value = "0s")]
+    #[arg(long, value_name = "DURATION", value_parser = parse_duration, default_value = "0s")]
     pub timeout: Duration,
     /// The output format.
     #[arg(short, long, value_parser = ["name"])]
@@ -237,7 +239,7 @@ pub struct WaitOptions {
     pub condition: String,
     /// How long to wait, e.g. `30s` or `5m`. Use 0 to check once, or a negative duration to wait a
     /// week.
-    #[arg(long, default_value = "30s", allow_hyphen_values = true)]
+    #[arg(long, value_name = "DURATION", default_value = "30s", allow_hyphen_values = true)]
     pub timeout: String,
     /// Filter by label, e.g. `job-name=pi`.
     #[arg(short = 'l', long, value_name = "LABELS")]
@@ -265,7 +267,7 @@ pub fn parse_duration(text: &str) -> Result<Duration, ParseError> {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ParseError {
     /// The value is not a non-negative duration in Go syntax.
-    #[error("{0:?} is not a duration like 30s, 5m or 1h30m")]
+    #[error("invalid duration {0:?}: expected a value such as 30s, 5m or 1h30m")]
     InvalidDuration(String),
 }
 

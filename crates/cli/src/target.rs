@@ -34,9 +34,8 @@ pub fn parse(args: &[String]) -> Result<Vec<ResourceTarget>, Failure> {
             }
             match targets.iter_mut().find(|target| target.kind == kind) {
                 Some(target) => target.names.push(name.to_string()),
-                None => {
-                    targets.push(ResourceTarget { kind: kind.to_string(), names: vec![name.to_string()] })
-                }
+                None => targets
+                    .push(ResourceTarget { kind: kind.to_string(), names: vec![name.to_string()] }),
             }
         }
         return Ok(targets);

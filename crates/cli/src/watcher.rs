@@ -6,7 +6,7 @@ use futures::{Stream, StreamExt, stream};
 use serde_json::Value;
 
 use crate::{
-    client::{WatchEvent, JSON, ApiClient, append_query},
+    client::{ApiClient, JSON, WatchEvent, append_query},
     error::Failure,
     limits::{LIST_PAGE_SIZE, RECONNECT_ATTEMPTS, RECONNECT_DELAY, WATCH_IDLE_TIMEOUT},
 };

@@ -354,7 +354,7 @@ mod tests {
                     identity,
                     SECONDS,
                     elapsed,
-                    Timestamp::from_second(i64::try_from(version).unwrap()).unwrap()
+                    Timestamp::from_second(i64::try_from(version).unwrap()).unwrap(),
                 ) {
                     version += 1;
                     stored = Some(spec.clone());
@@ -365,9 +365,10 @@ mod tests {
                 } else {
                     renewed_at[candidate] = None;
                 }
-                let leads = |candidate: usize| renewed_at[candidate].is_some_and(
-                    |renewed_at| now < renewed_at + RENEW_DEADLINE.as_secs()
-                );
+                let leads = |candidate: usize| {
+                    renewed_at[candidate]
+                        .is_some_and(|renewed_at| now < renewed_at + RENEW_DEADLINE.as_secs())
+                };
                 prop_assert!(!(leads(0) && leads(1)), "at {now}: {renewed_at:?} {stored:?}");
             }
         }

@@ -50,7 +50,7 @@ use informers::Informers;
 use piecework_client::{
     clock::Clock,
     clock_jump::wait_for_jump,
-    election::{Elector, ElectionTiming},
+    election::{ElectionTiming, Elector},
     workqueue::Workqueue,
 };
 use tokio::task::JoinSet;

@@ -289,7 +289,12 @@ mod tests {
         assert_eq!(names.lines().filter(|line| line.starts_with("# TYPE ")).count(), 12);
         assert_eq!(names.lines().filter(|line| line.starts_with("# HELP ")).count(), 12);
         metrics.record_job_sync("Indexed", true, SyncAction::PodsCreated, Duration::from_millis(5));
-        metrics.record_job_sync("Indexed", true, SyncAction::PodsCreated, Duration::from_secs(3600));
+        metrics.record_job_sync(
+            "Indexed",
+            true,
+            SyncAction::PodsCreated,
+            Duration::from_secs(3600),
+        );
         metrics.record_job_finished("NonIndexed", None);
         metrics.record_job_finished("NonIndexed", Some("BackoffLimitExceeded"));
         metrics.record_finished_pods("NonIndexed", 3, 0);

@@ -21,7 +21,7 @@ use piecework_client::{
     recorder::{EventNote, EventType, Recorder},
 };
 use piecework_reconcile::{
-    node::{DEFAULT_GRACE_PERIOD, EVICTION_MESSAGE, ObservedNode, NodeStep, reconcile},
+    node::{DEFAULT_GRACE_PERIOD, EVICTION_MESSAGE, NodeStep, ObservedNode, reconcile},
     ownership::ObjectRef,
 };
 use serde_json::json;
@@ -270,7 +270,12 @@ impl NodeController {
         if !writes::mark_disrupted(
             &api,
             pod,
-            writes::build_disruption_target(generation, "DeletionByTaintManager", EVICTION_MESSAGE, now),
+            writes::build_disruption_target(
+                generation,
+                "DeletionByTaintManager",
+                EVICTION_MESSAGE,
+                now,
+            ),
         )
         .await?
         {

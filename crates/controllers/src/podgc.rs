@@ -22,7 +22,7 @@ use piecework_client::{
 };
 use piecework_reconcile::{
     ownership::ObjectRef,
-    podgc::{self, RemovalCause, INTERVAL, NODE_GONE_MESSAGE, PodRemoval, TERMINATED_THRESHOLD},
+    podgc::{self, INTERVAL, NODE_GONE_MESSAGE, PodRemoval, RemovalCause, TERMINATED_THRESHOLD},
 };
 use serde_json::{Value, json};
 use tokio::sync::Notify;
@@ -90,7 +90,8 @@ impl PodGcController {
         let cached_nodes = self.nodes.list();
         let nodes: BTreeSet<String> =
             cached_nodes.iter().map(|node| object_key(&node.metadata)).collect();
-        let out_of_service = podgc::find_out_of_service_nodes(cached_nodes.iter().map(AsRef::as_ref));
+        let out_of_service =
+            podgc::find_out_of_service_nodes(cached_nodes.iter().map(AsRef::as_ref));
         let missing = podgc::track_missing_nodes(&pods, &nodes, &missing, now);
         let removals =
             podgc::collect(&pods, &nodes, &out_of_service, &missing, TERMINATED_THRESHOLD, now);
@@ -165,7 +166,11 @@ impl PodGcController {
             .map(drop)
     }
 
-    async fn node_exists(&self, removal: &PodRemoval, pods: &[Arc<Pod>]) -> Result<bool, kube::Error> {
+    async fn node_exists(
+        &self,
+        removal: &PodRemoval,
+        pods: &[Arc<Pod>],
+    ) -> Result<bool, kube::Error> {
         let Some(node) =
             find_cached(removal, pods).and_then(|pod| pod.spec.as_ref()?.node_name.clone())
         else {
@@ -181,7 +186,11 @@ fn find_cached<'a>(removal: &PodRemoval, pods: &'a [Arc<Pod>]) -> Option<&'a Pod
 
 /// Builds the terminal status for a Pod that no node will finish. `generation` becomes
 /// `observedGeneration`.
-fn build_failed_status(cause: RemovalCause, generation: Option<i64>, now: jiff::Timestamp) -> Value {
+fn build_failed_status(
+    cause: RemovalCause,
+    generation: Option<i64>,
+    now: jiff::Timestamp,
+) -> Value {
     let mut status = json!({"phase": "Failed"});
     if let Some(generation) = generation {
         status["observedGeneration"] = Value::from(generation);
@@ -209,6 +218,9 @@ mod tests {
             (&status["observedGeneration"], &status["conditions"][0]["observedGeneration"]),
             (&json!(3), &json!(3))
         );
-        assert_eq!(build_failed_status(RemovalCause::Unscheduled, None, now), json!({"phase": "Failed"}));
+        assert_eq!(
+            build_failed_status(RemovalCause::Unscheduled, None, now),
+            json!({"phase": "Failed"})
+        );
     }
 }

@@ -108,7 +108,10 @@ impl QuotaController {
                 quota::release_overdue_pods(&mut quota, &objects, self.clock.now());
             }
             for object in &objects {
-                pod_resources::add(&mut used, &quota::compute_charged_usage(&quota, kind, Some(object)));
+                pod_resources::add(
+                    &mut used,
+                    &quota::compute_charged_usage(&quota, kind, Some(object)),
+                );
             }
         }
         quota["status"] = quota::build_status(&quota, &used);

@@ -321,7 +321,8 @@ mod tests {
             EmbeddedStore::open(&directory.path().join("store"), EmbeddedOptions::default())
                 .unwrap();
         let pki = Pki::open(directory.path()).unwrap();
-        let kubelet_client = pki.build_client_config("system:apiserver", &["system:masters"]).unwrap();
+        let kubelet_client =
+            pki.build_client_config("system:apiserver", &["system:masters"]).unwrap();
         let token_key = pki.load_token_key().unwrap();
         let server = ApiServer::new(Options {
             store,
@@ -353,8 +354,12 @@ mod tests {
             )
             .await
             .unwrap();
-            let target =
-                build_disruption_target(None, "DeletionByTaintManager", "why", Timestamp::UNIX_EPOCH);
+            let target = build_disruption_target(
+                None,
+                "DeletionByTaintManager",
+                "why",
+                Timestamp::UNIX_EPOCH,
+            );
             let marked = mark_disrupted(&api, &ObjectRef::from_meta(&created.metadata), target)
                 .await
                 .unwrap();

@@ -128,7 +128,8 @@ impl TreeRemover {
 /// Flattening the tree by renaming is not an option, because a container can prevent that with XFS
 /// projects or btrfs subvolumes.
 fn clear_iteratively(mut directory: OwnedFd, listing: &mut [MaybeUninit<u8>]) -> io::Result<()> {
-    let read_file_id = |directory: &OwnedFd| fstat(directory).map(|stat| (stat.st_dev, stat.st_ino));
+    let read_file_id =
+        |directory: &OwnedFd| fstat(directory).map(|stat| (stat.st_dev, stat.st_ino));
     let modified_error = || io::Error::other("the directory tree was modified during removal");
     let (mut ancestors, mut emptied, mut is_resumed) = (Vec::new(), None, false);
     loop {
@@ -163,8 +164,8 @@ fn clear_until_nonempty(
 ) -> io::Result<Option<(OwnedFd, u64)>> {
     loop {
         let offset = tell(directory)?;
-        let Some(entries) =
-            read_entries(directory, listing).map_err(|error| build_path_error(directory, c".", error))?
+        let Some(entries) = read_entries(directory, listing)
+            .map_err(|error| build_path_error(directory, c".", error))?
         else {
             return Ok(None);
         };

@@ -73,12 +73,12 @@ impl HostImage {
         let mask = directory.join(MASK_DIRECTORY);
         fs::create_dir(&mask)?;
         copy_attributes(Path::new("/"), &mask)?;
-        let hidden_paths: Vec<&Path> = HIDDEN_DIRECTORIES.iter().map(Path::new).chain(hidden.iter().copied()).collect();
+        let hidden_paths: Vec<&Path> =
+            HIDDEN_DIRECTORIES.iter().map(Path::new).chain(hidden.iter().copied()).collect();
         // Hiding a directory also hides its descendants.
-        for path in hidden_paths
-            .iter()
-            .filter(|path| !hidden_paths.iter().any(|other| other != *path && path.starts_with(other)))
-        {
+        for path in hidden_paths.iter().filter(|path| {
+            !hidden_paths.iter().any(|other| other != *path && path.starts_with(other))
+        }) {
             hide(&mask, path)?;
         }
         for path in EMPTY_FILES.iter().map(Path::new) {

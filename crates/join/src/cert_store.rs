@@ -84,7 +84,11 @@ impl CertStore {
     /// # Errors
     ///
     /// Returns [`Error::File`] if writing fails.
-    pub fn write_certificate(&self, purpose: CertificatePurpose, identity: &Identity) -> Result<(), Error> {
+    pub fn write_certificate(
+        &self,
+        purpose: CertificatePurpose,
+        identity: &Identity,
+    ) -> Result<(), Error> {
         self.write(&format!("{}.pem", purpose.name()), &identity.pem)
     }
 }

@@ -76,7 +76,9 @@ impl Server {
         let mut addresses = tokio::net::lookup_host((host, self.port()))
             .await
             .map_err(|error| Error::Unreachable(format!("look up {}: {error}", self.authority)))?;
-        addresses.next().ok_or_else(|| Error::Unreachable(format!("{} has no address", self.authority)))
+        addresses
+            .next()
+            .ok_or_else(|| Error::Unreachable(format!("{} has no address", self.authority)))
     }
 }
 

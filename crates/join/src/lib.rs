@@ -152,7 +152,8 @@ async fn try_join(
     let client_identity = Arc::new(IdentityResolver::new(CertificatePurpose::Client.name()));
     let existing = cert_store.read_certificate(CertificatePurpose::Client)?;
     let usable = existing.filter(|existing| {
-        existing.is_for(&csr::format_user_name(&options.node_name)) && !existing.is_expired(clock.now())
+        existing.is_for(&csr::format_user_name(&options.node_name))
+            && !existing.is_expired(clock.now())
     });
     match usable {
         Some(existing) => {
@@ -179,7 +180,8 @@ async fn try_join(
             client_identity.set(issued);
         }
     }
-    let client = connection::build_certificate_client(&options.server, &ca_pem, client_identity.clone())?;
+    let client =
+        connection::build_certificate_client(&options.server, &ca_pem, client_identity.clone())?;
     let names = vec![options.node_name.clone(), options.address.to_string()];
     let serving = Arc::new(
         IdentityResolver::new(CertificatePurpose::Serving.name())

@@ -7,7 +7,7 @@ use piecework_client::backoff::{Backoff, RetryLimits};
 
 use crate::{
     Error, Membership, connection,
-    csr::{self, CertificateSpec, CertificatePurpose},
+    csr::{self, CertificatePurpose, CertificateSpec},
     identity::{Identity, IdentityResolver},
     limits,
 };
@@ -71,7 +71,11 @@ fn compute_cooldown(identity: &Identity) -> Duration {
 ///
 /// If the local clock is behind instead, the server still accepts the client certificate, and both
 /// certificates look not yet valid.
-async fn is_postdated(membership: &Membership, purpose: CertificatePurpose, identity: &Identity) -> bool {
+async fn is_postdated(
+    membership: &Membership,
+    purpose: CertificatePurpose,
+    identity: &Identity,
+) -> bool {
     let now = membership.clock.now();
     !identity.has_begun(now)
         && match purpose {
@@ -94,7 +98,9 @@ async fn obtain(membership: &Membership, purpose: CertificatePurpose) -> Result<
         client_identity.has_begun(now) && !client_identity.is_expired(now)
     });
     match (result, &membership.token) {
-        (result, _) if result.is_ok() || is_valid || purpose != CertificatePurpose::Client => result,
+        (result, _) if result.is_ok() || is_valid || purpose != CertificatePurpose::Client => {
+            result
+        }
         (_, Some(token)) => {
             csr::obtain(
                 &connection::build_token_client(&membership.server, &membership.ca_pem, token)?,

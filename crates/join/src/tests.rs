@@ -92,7 +92,8 @@ async fn start_cluster_with_extra_ca(other_ca: &str) -> TestCluster {
     let mut tasks = JoinSet::new();
     let served = api.clone();
     tasks.spawn(async move { served.serve(listener, tls, stopped).await.unwrap() });
-    let admin = Client::new(api.in_process_router(Identity::new("admin", &["system:masters"])), "default");
+    let admin =
+        Client::new(api.in_process_router(Identity::new("admin", &["system:masters"])), "default");
     let ca = pki.ca_pem.clone();
     let options = piecework_controllers::Options {
         signer: Some(Arc::new(Signer(pki))),

@@ -110,11 +110,11 @@ pub(crate) async fn discover_ca(
         return trust.select(pem, "--ca-file");
     }
     let token = token.ok_or_else(|| {
-        Error::Config("to join, a bootstrap token is needed (--token-file)".into())
+        Error::Config("a bootstrap token is needed to join the cluster; pass --token-file".into())
     })?;
     // TLS is unverified here. The token signature authenticates the response.
-    let tls =
-        insecure_tls::build_client_config().map_err(|error| Error::Config(format!("TLS: {error}")))?;
+    let tls = insecure_tls::build_client_config()
+        .map_err(|error| Error::Config(format!("TLS: {error}")))?;
     let api: Api<ConfigMap> =
         Api::namespaced(connection::build_client(server, tls, None), CLUSTER_INFO_NAMESPACE);
     let info = api

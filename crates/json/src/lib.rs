@@ -35,7 +35,7 @@ pub use map::Map;
 pub use projection::{Projection, iter_raw_fields};
 pub use ser::{to_value, write_object};
 pub use serde_json::Number;
-pub use value::{Step, Value};
+pub use value::{Value, ValueIndex};
 
 /// A key or string value. Up to 23 bytes are stored inline, and longer strings are
 /// reference-counted.

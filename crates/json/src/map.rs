@@ -60,7 +60,9 @@ impl Map {
     /// Returns whether both maps share storage. Unshared maps may still be equal.
     pub fn is_shared_with(&self, other: &Map) -> bool {
         match (&self.0, &other.0) {
-            (MapStorage::List(storage), MapStorage::List(other)) => std::ptr::eq(&**storage, &**other),
+            (MapStorage::List(storage), MapStorage::List(other)) => {
+                std::ptr::eq(&**storage, &**other)
+            }
             (MapStorage::Tree(storage), MapStorage::Tree(other)) => Arc::ptr_eq(storage, other),
             _ => false,
         }
@@ -92,7 +94,9 @@ impl Map {
     /// Returns a field for mutation, unsharing the map if the field exists.
     pub fn get_mut(&mut self, name: &str) -> Option<&mut Value> {
         match &mut self.0 {
-            MapStorage::List(list) => find_position(list, name).map(|index| &mut list.make_mut()[index].1),
+            MapStorage::List(list) => {
+                find_position(list, name).map(|index| &mut list.make_mut()[index].1)
+            }
             MapStorage::Tree(tree) => {
                 tree.contains_key(name).then(|| Arc::make_mut(tree))?.get_mut(name)
             }
@@ -210,7 +214,8 @@ fn find_position(list: &[(Text, Value)], name: &str) -> Option<usize> {
 #[inline]
 fn keys_equal(left: &[u8], right: &[u8]) -> bool {
     fn ends_equal<const N: usize>(left: &[u8], right: &[u8]) -> bool {
-        left.first_chunk::<N>() == right.first_chunk() && left.last_chunk::<N>() == right.last_chunk()
+        left.first_chunk::<N>() == right.first_chunk()
+            && left.last_chunk::<N>() == right.last_chunk()
     }
     left.len() == right.len()
         && match left.len() {

@@ -4,7 +4,9 @@
 use proptest::prelude::*;
 use serde_json::Value as Model;
 
-use crate::{Map, Projection, Value, iter_raw_fields, from_slice_strict, from_value, json, to_value};
+use crate::{
+    Map, Projection, Value, from_slice_strict, from_value, iter_raw_fields, json, to_value,
+};
 
 /// Generates inline and heap-allocated keys: few enough to collide, but more than the list
 /// representation holds.
@@ -50,10 +52,14 @@ proptest! {
         let (text, mut written) = (model.to_string(), Vec::new());
         from_slice_strict(text.as_bytes()).unwrap().write(&mut written);
         prop_assert_eq!(written, text.as_bytes());
-        let fields = model.as_object().into_iter().flatten().map(
-            |(name, value)| (name.as_str(), value.to_string())
+        let fields = model
+            .as_object()
+            .into_iter()
+            .flatten()
+            .map(|(name, value)| (name.as_str(), value.to_string()));
+        prop_assert!(
+            iter_raw_fields(&text).map(|(name, value)| (name, value.to_owned())).eq(fields)
         );
-        prop_assert!(iter_raw_fields(&text).map(|(name, value)| (name, value.to_owned())).eq(fields));
         prop_assert_eq!(Projection::AllBut(&[]).apply(&text), Some(text));
     }
 
@@ -62,9 +68,8 @@ proptest! {
         let model = serde_json::from_str::<Model>(&text).ok().map(Value::from);
         prop_assert!(from_slice_strict(text.as_bytes()).is_none_or(|value| Some(value) == model));
         let document = format!(r#"{{"field":{text}}}"#);
-        let projected = Projection::AllBut(&[]).apply(&document).and_then(
-            |text| text.parse::<Model>().ok()
-        );
+        let projected =
+            Projection::AllBut(&[]).apply(&document).and_then(|text| text.parse::<Model>().ok());
         prop_assert_eq!(projected, document.parse::<Model>().ok());
     }
 
@@ -100,13 +105,10 @@ proptest! {
                     model.values_mut().take(2).for_each(|value| value["all"] = number.into());
                 }
                 4 | 5 => {
-                    map.get_or_insert_with(
-                        &name,
-                        || json!({"new": true})
-                    )["a"]["b"] = number.into();
-                    model.entry(&name).or_insert(
-                        serde_json::json!({"new": true})
-                    )["a"]["b"] = number.into();
+                    map.get_or_insert_with(&name, || json!({"new": true}))["a"]["b"] =
+                        number.into();
+                    model.entry(&name).or_insert(serde_json::json!({"new": true}))["a"]["b"] =
+                        number.into();
                 }
                 _ => prop_assert_eq!(
                     map.insert(&name, json!({})),

@@ -20,12 +20,12 @@ pub enum Value {
 
 impl Value {
     /// Returns the object field or array element that `step` selects.
-    pub fn get(&self, step: impl Step) -> Option<&Value> {
+    pub fn get(&self, step: impl ValueIndex) -> Option<&Value> {
         step.lookup(self)
     }
 
     /// Mutable version of [`Self::get`].
-    pub fn get_mut(&mut self, step: impl Step) -> Option<&mut Value> {
+    pub fn get_mut(&mut self, step: impl ValueIndex) -> Option<&mut Value> {
         step.lookup_mut(self)
     }
 
@@ -144,7 +144,7 @@ fn parse_pointer(pointer: &str) -> Option<impl Iterator<Item = Text>> {
 }
 
 /// An index into a [`Value`]: a field name or an array index.
-pub trait Step {
+pub trait ValueIndex {
     /// Returns the selected element, or `None` if it is missing or `value` has the wrong type.
     fn lookup<'v>(&self, value: &'v Value) -> Option<&'v Value>;
 
@@ -156,7 +156,7 @@ pub trait Step {
     fn lookup_or_insert<'v>(&self, value: &'v mut Value) -> Option<&'v mut Value>;
 }
 
-impl Step for usize {
+impl ValueIndex for usize {
     fn lookup<'v>(&self, value: &'v Value) -> Option<&'v Value> {
         value.as_array()?.get(*self)
     }
@@ -170,7 +170,7 @@ impl Step for usize {
     }
 }
 
-impl Step for str {
+impl ValueIndex for str {
     #[inline]
     fn lookup<'v>(&self, value: &'v Value) -> Option<&'v Value> {
         value.as_object()?.get(self)
@@ -188,10 +188,10 @@ impl Step for str {
     }
 }
 
-/// Implements [`Step`] by forwarding to the dereferenced type.
+/// Implements [`ValueIndex`] by forwarding to the dereferenced type.
 macro_rules! impl_step_by_deref {
     ($(impl$(<$inner:ident>)? for $step:ty;)*) => {$(
-        impl$(<$inner: Step + ?Sized>)? Step for $step {
+        impl$(<$inner: ValueIndex + ?Sized>)? ValueIndex for $step {
             fn lookup<'v>(&self, value: &'v Value) -> Option<&'v Value> {
                 (**self).lookup(value)
             }
@@ -214,7 +214,7 @@ impl_step_by_deref! {
 }
 
 /// Returns null for a missing element.
-impl<S: Step> Index<S> for Value {
+impl<S: ValueIndex> Index<S> for Value {
     type Output = Value;
 
     fn index(&self, step: S) -> &Value {
@@ -224,7 +224,7 @@ impl<S: Step> Index<S> for Value {
 
 /// Panics if an array index is out of bounds, or if a field name is used on a value that is neither
 /// an object nor null.
-impl<S: Step> IndexMut<S> for Value {
+impl<S: ValueIndex> IndexMut<S> for Value {
     #[track_caller]
     fn index_mut(&mut self, step: S) -> &mut Value {
         step.lookup_or_insert(self)

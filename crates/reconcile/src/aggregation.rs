@@ -7,7 +7,10 @@ use piecework_api::rbac::aggregate_rules;
 use piecework_json::Value;
 
 /// Returns the role's aggregated rules, or `None` if it is not aggregated or is up to date.
-pub fn compute_changed_rules(role: &ClusterRole, roles: &[Arc<ClusterRole>]) -> Option<Vec<PolicyRule>> {
+pub fn compute_changed_rules(
+    role: &ClusterRole,
+    roles: &[Arc<ClusterRole>],
+) -> Option<Vec<PolicyRule>> {
     role.aggregation_rule.as_ref()?;
     let to_json = |role: &ClusterRole| piecework_codec::to_value(role).ok();
     let others: Vec<Value> = roles.iter().map(Arc::as_ref).filter_map(to_json).collect();

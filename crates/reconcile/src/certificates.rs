@@ -10,8 +10,8 @@ use k8s_openapi::api::{
 };
 use piecework_api::{
     certificates::{
-        API_CLIENT, LEGACY, NODE_CLIENT, NODE_SERVING, NODE_USER_PREFIX, SubjectNames, Request,
-        RequestError, find_node_client_violation, find_node_serving_violation,
+        API_CLIENT, LEGACY, NODE_CLIENT, NODE_SERVING, NODE_USER_PREFIX, Request, RequestError,
+        SubjectNames, find_node_client_violation, find_node_serving_violation,
     },
     cluster_ip,
 };
@@ -36,16 +36,9 @@ pub enum SigningDecision {
     /// No action: the request is unapproved, already handled, or for another signer.
     None,
     /// Issue a certificate. `seconds` is the requested lifetime.
-    Sign {
-        request: Request,
-        usages: Vec<String>,
-        seconds: Option<i64>,
-    },
+    Sign { request: Request, usages: Vec<String>, seconds: Option<i64> },
     /// Add a `Failed` condition with this reason and message.
-    Fail {
-        reason: &'static str,
-        message: String,
-    },
+    Fail { reason: &'static str, message: String },
 }
 
 fn find_condition<'a>(
@@ -75,7 +68,9 @@ pub fn find_auto_approval(
     reserved: &[String],
 ) -> Option<Approval> {
     if is_issued(request)
-        || ["Approved", "Denied", "Failed"].iter().any(|kind| find_condition(request, kind).is_some())
+        || ["Approved", "Denied", "Failed"]
+            .iter()
+            .any(|kind| find_condition(request, kind).is_some())
     {
         return None;
     }
@@ -84,16 +79,19 @@ pub fn find_auto_approval(
     let names = parse_request(request).ok()?.names;
     let is_self = spec.username.as_deref() == Some(names.user.as_str());
     match spec.signer_name.as_str() {
-        NODE_CLIENT if find_node_client_violation(&names, usages).is_none() => Some(match is_self {
-            true => Approval {
-                subresources: &["selfnodeclient", "nodeclient"],
-                message: "Auto approving self kubelet client certificate after SubjectAccessReview.",
-            },
-            false => Approval {
-                subresources: &["nodeclient"],
-                message: "Auto approving kubelet client certificate after SubjectAccessReview.",
-            },
-        }),
+        NODE_CLIENT if find_node_client_violation(&names, usages).is_none() => {
+            Some(match is_self {
+                true => Approval {
+                    subresources: &["selfnodeclient", "nodeclient"],
+                    message: "Auto approving self kubelet client certificate after \
+                         SubjectAccessReview.",
+                },
+                false => Approval {
+                    subresources: &["nodeclient"],
+                    message: "Auto approving kubelet client certificate after SubjectAccessReview.",
+                },
+            })
+        }
         NODE_SERVING
             if is_self
                 && find_node_serving_violation(&names, usages).is_none()
@@ -150,11 +148,15 @@ fn names_belong_to_node(names: &SubjectNames, nodes: &[Arc<Node>], reserved: &[S
         let requested = requested.to_canonical();
         let free = if requested.is_loopback() {
             // Nodes may share loopback, unless it is reserved for an API server.
-            !reserved.iter().filter_map(|text| parse_canonical_ip(text)).any(|address| address.is_loopback())
+            !reserved
+                .iter()
+                .filter_map(|text| parse_canonical_ip(text))
+                .any(|address| address.is_loopback())
         } else {
             !in_use.contains(&requested)
         };
-        let is_service = matches!(requested, IpAddr::V4(address) if cluster_ip::is_in_range(address));
+        let is_service =
+            matches!(requested, IpAddr::V4(address) if cluster_ip::is_in_range(address));
         node_ips.contains(&requested) && free && !is_service && !requested.is_unspecified()
     };
     names.dns.iter().all(is_name) && names.addresses.iter().all(is_address)
@@ -164,7 +166,11 @@ fn names_belong_to_node(names: &SubjectNames, nodes: &[Arc<Node>], reserved: &[S
 /// owns the names.
 pub fn decide_signing(request: &CertificateSigningRequest) -> SigningDecision {
     let has_condition = |kind| find_condition(request, kind).is_some();
-    if !has_condition("Approved") || has_condition("Denied") || has_condition("Failed") || is_issued(request) {
+    if !has_condition("Approved")
+        || has_condition("Denied")
+        || has_condition("Failed")
+        || is_issued(request)
+    {
         return SigningDecision::None;
     }
     let spec = &request.spec;
@@ -360,11 +366,26 @@ mod tests {
             request(json!({"spec": {"signerName": signer}, "status": status}))
         };
         assert_eq!(decide_signing(&request_for(NODE_SERVING, &Value::Null)), SigningDecision::None);
-        assert!(matches!(decide_signing(&request_for(NODE_SERVING, &approved)), SigningDecision::Sign { .. }));
-        assert!(matches!(decide_signing(&request_for(LEGACY, &approved)), SigningDecision::Sign { .. }));
-        assert!(matches!(decide_signing(&request_for(NODE_CLIENT, &approved)), SigningDecision::Fail { .. }));
-        assert!(matches!(decide_signing(&request_for(API_CLIENT, &approved)), SigningDecision::Fail { .. }));
-        assert_eq!(decide_signing(&request_for("example.com/other", &approved)), SigningDecision::None);
+        assert!(matches!(
+            decide_signing(&request_for(NODE_SERVING, &approved)),
+            SigningDecision::Sign { .. }
+        ));
+        assert!(matches!(
+            decide_signing(&request_for(LEGACY, &approved)),
+            SigningDecision::Sign { .. }
+        ));
+        assert!(matches!(
+            decide_signing(&request_for(NODE_CLIENT, &approved)),
+            SigningDecision::Fail { .. }
+        ));
+        assert!(matches!(
+            decide_signing(&request_for(API_CLIENT, &approved)),
+            SigningDecision::Fail { .. }
+        ));
+        assert_eq!(
+            decide_signing(&request_for("example.com/other", &approved)),
+            SigningDecision::None
+        );
         let issued =
             json!({"conditions": [{"type": "Approved", "status": "True"}], "certificate": "eA=="});
         assert_eq!(decide_signing(&request_for(NODE_SERVING, &issued)), SigningDecision::None);

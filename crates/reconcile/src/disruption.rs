@@ -55,7 +55,8 @@ pub fn reconcile(budget: &PodDisruptionBudget, pods: &[Arc<Pod>], now: Timestamp
             ("SyncFailed", Some(error))
         }
         Ok((expected, desired)) => {
-            let current = saturate_to_i32(pods.iter().filter(|pod| is_healthy(pod, &status)).count());
+            let current =
+                saturate_to_i32(pods.iter().filter(|pod| is_healthy(pod, &status)).count());
             let allowed = if expected > 0 { (current - desired).max(0) } else { 0 };
             status.current_healthy = Some(current);
             status.expected_pods = Some(expected);
@@ -111,14 +112,19 @@ fn format_selector(selector: Option<&LabelSelector>) -> String {
 }
 
 /// Returns `(expectedPods, desiredHealthy)`.
-fn compute_pod_counts(budget: &PodDisruptionBudget, pods: &[Arc<Pod>]) -> Result<(i32, i32), String> {
+fn compute_pod_counts(
+    budget: &PodDisruptionBudget,
+    pods: &[Arc<Pod>],
+) -> Result<(i32, i32), String> {
     let Some(spec) = &budget.spec else { return Ok((0, 0)) };
     match (&spec.max_unavailable, &spec.min_available) {
         (Some(max_unavailable), _) => {
             let expected = compute_expected_scale(pods)?;
             Ok((expected, (expected - resolve_int_or_percent(max_unavailable, expected)?).max(0)))
         }
-        (None, Some(IntOrString::Int(min_available))) => Ok((saturate_to_i32(pods.len()), *min_available)),
+        (None, Some(IntOrString::Int(min_available))) => {
+            Ok((saturate_to_i32(pods.len()), *min_available))
+        }
         (None, Some(min_available)) => {
             let expected = compute_expected_scale(pods)?;
             Ok((expected, resolve_int_or_percent(min_available, expected)?))

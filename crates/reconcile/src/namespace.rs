@@ -201,7 +201,8 @@ mod tests {
             .expect("conditions should be added");
         assert_eq!((&with_foreign[0], &with_foreign[1..]), (&foreign, &first[..]));
         // Only the finalizer condition transitions, so the other keeps its timestamp.
-        let updated = compute_conditions(&objects[1..], &first, at(3)).expect("conditions should change");
+        let updated =
+            compute_conditions(&objects[1..], &first, at(3)).expect("conditions should change");
         assert_eq!(
             (
                 summarize(&updated, REMAINING).3,

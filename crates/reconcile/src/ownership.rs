@@ -9,7 +9,9 @@ use k8s_openapi::{
 pub const TRACKING_FINALIZER: &str = "batch.kubernetes.io/job-tracking";
 
 /// Returns a controller reference to `owner` with `blockOwnerDeletion` set.
-pub fn build_controller_reference<K: Resource + Metadata<Ty = ObjectMeta>>(owner: &K) -> OwnerReference {
+pub fn build_controller_reference<K: Resource + Metadata<Ty = ObjectMeta>>(
+    owner: &K,
+) -> OwnerReference {
     OwnerReference {
         api_version: K::API_VERSION.into(),
         kind: K::KIND.into(),

@@ -51,13 +51,19 @@ pub enum RemovalCause {
 pub const NODE_GONE_MESSAGE: &str = "PodGC: node no longer exists";
 
 /// Returns the names of nodes that are not ready and have the out-of-service taint.
-pub fn find_out_of_service_nodes<'a>(nodes: impl IntoIterator<Item = &'a Node>) -> BTreeSet<String> {
+pub fn find_out_of_service_nodes<'a>(
+    nodes: impl IntoIterator<Item = &'a Node>,
+) -> BTreeSet<String> {
     let is_out_of_service = |node: &&Node| {
         let taints = node.spec.as_ref().and_then(|spec| spec.taints.as_deref()).unwrap_or_default();
         node::readiness(node) != node::Readiness::Ready
             && taints.iter().any(|taint| taint.key == node::OUT_OF_SERVICE)
     };
-    nodes.into_iter().filter(is_out_of_service).filter_map(|node| node.metadata.name.clone()).collect()
+    nodes
+        .into_iter()
+        .filter(is_out_of_service)
+        .filter_map(|node| node.metadata.name.clone())
+        .collect()
 }
 
 /// Returns the Pods to delete now.

@@ -34,7 +34,9 @@ pub fn decide(job: &Job, now: Timestamp) -> TtlDecision {
     let Some(terminal) = terminal.filter(|_| job.metadata.deletion_timestamp.is_none()) else {
         return TtlDecision::Keep;
     };
-    let Some(finished) = &terminal.last_transition_time else { return TtlDecision::MissingFinishTime };
+    let Some(finished) = &terminal.last_transition_time else {
+        return TtlDecision::MissingFinishTime;
+    };
     let expiry = finished
         .0
         .saturating_add(SignedDuration::from_secs(i64::from(ttl.max(0))))
@@ -47,7 +49,11 @@ pub fn decide(job: &Job, now: Timestamp) -> TtlDecision {
         .as_ref()
         .map_or(Timestamp::MIN, |created| created.0.min(finished.0));
     let expiry = expiry.max(created.saturating_add(MINIMUM_JOB_AGE).unwrap_or(Timestamp::MAX));
-    if expiry > now { TtlDecision::RequeueAt(expiry) } else { TtlDecision::Delete { since: expiry } }
+    if expiry > now {
+        TtlDecision::RequeueAt(expiry)
+    } else {
+        TtlDecision::Delete { since: expiry }
+    }
 }
 
 #[cfg(test)]

@@ -20,7 +20,8 @@ async fn main() {
              the tests)"
         )
     };
-    let (count, concurrency): (usize, usize) = (count.parse().unwrap(), concurrency.parse().unwrap());
+    let (count, concurrency): (usize, usize) =
+        (count.parse().unwrap(), concurrency.parse().unwrap());
     let root = PathBuf::from(format!("/tmp/runtime/throughput-{}", std::process::id()));
     std::fs::create_dir_all(&root).unwrap();
     let options = LinuxOptions {

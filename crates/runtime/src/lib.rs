@@ -166,7 +166,10 @@ pub trait Runtime: Send + Sync + 'static {
     /// # Errors
     ///
     /// Fails if the network cannot be set up.
-    async fn ensure_pod_network(&self, _reserved: AddressRange) -> Result<Option<PodNetwork>, Error> {
+    async fn ensure_pod_network(
+        &self,
+        _reserved: AddressRange,
+    ) -> Result<Option<PodNetwork>, Error> {
         Ok(None)
     }
     /// Selects the Pod network without creating it. Returns `None` if the runtime does not manage

@@ -29,8 +29,9 @@ fn remove_loopback_servers(host: &str, fallback: &str) -> String {
             server.parse::<IpAddr>().is_ok_and(|address| address.is_loopback())
         })
     };
-    let has_server =
-        |text: &str| text.lines().any(|line| parse_nameserver(line).is_some() && !is_loopback(&line));
+    let has_server = |text: &str| {
+        text.lines().any(|line| parse_nameserver(line).is_some() && !is_loopback(&line))
+    };
     let source = if has_server(host) || !has_server(fallback) { host } else { fallback };
     source.lines().filter(|line| !is_loopback(line)).map(|line| format!("{line}\n")).collect()
 }

@@ -118,12 +118,10 @@ fn set_login_uid() -> bool {
     ["1000", "4294967295", "1000"].into_iter().all(|uid| fs::write(LOGIN_UID, uid).is_ok())
 }
 
-#[
-    host_test(
-        Root,
-        Feature("a mutable login UID", || std::thread::spawn(set_login_uid).join().unwrap())
-    )
-]
+#[host_test(
+    Root,
+    Feature("a mutable login UID", || std::thread::spawn(set_login_uid).join().unwrap())
+)]
 async fn login_uid_is_unset_in_containers() {
     assert!(set_login_uid());
     let node = TestNode::new("login");
@@ -160,8 +158,9 @@ async fn denies_privileged_system_calls() {
         .filter(|line| line.contains("not permitted") || line.contains("ermission denied"))
         .count();
     assert!(denied >= 6, "{log}");
-    let (_, log) =
-        node.run_script("p", "threads", "(sleep 0; echo forked) & wait; date +%Y | grep -c 20").await;
+    let (_, log) = node
+        .run_script("p", "threads", "(sleep 0; echo forked) & wait; date +%Y | grep -c 20")
+        .await;
     assert_eq!(log, "forked\n1\n");
     node.finish(&["p"]).await;
 }
@@ -258,8 +257,10 @@ async fn environment_user_directory_and_mounts() {
     let (exit, log) = node.run(&spec).await;
     assert_eq!(exit.exit_code, 0, "{log}");
     let assert_logged = |text: &str| assert!(log.contains(text), "{text} in {log}");
-    assert_logged("/work/new\nuid=1000(app) gid=1001(app) groups=29(audio),1001(app),4242\n\
-         1 2:/home/app:/bin\n");
+    assert_logged(
+        "/work/new\nuid=1000(app) gid=1001(app) groups=29(audio),1001(app),4242\n\
+         1 2:/home/app:/bin\n",
+    );
     assert_logged("content\n");
     assert_logged("/v/w: Read-only file system\n");
     assert_logged("read-only\n");
@@ -360,8 +361,12 @@ async fn pod_oom_kills_only_the_victim_container() {
         (Some(64 << 20), true, true);
     node.runtime.create_sandbox(&pod).await.unwrap();
     // With this much charged to the Pod, no container is evidently the cause.
-    node.run_script("p", "ballast", "head -c 20m /dev/zero > /dev/shm/ballast; mkfifo /dev/shm/end")
-        .await;
+    node.run_script(
+        "p",
+        "ballast",
+        "head -c 20m /dev/zero > /dev/shm/ballast; mkfifo /dev/shm/end",
+    )
+    .await;
     let sibling = node.container("p", "sibling", &["cat", "/dev/shm/end"]);
     node.runtime.start_container(&sibling).await.unwrap();
     for (name, rest) in [("continues", "sleep 60; echo published"), ("exits", "true")] {
@@ -479,7 +484,8 @@ async fn a_container_is_in_its_cgroups_and_its_shim_is_not() {
         record.pointer("/init/pid").or(record.pointer("/Shim/pid")).unwrap().as_i64().unwrap()
     };
     let read_cgroups = |pid: i64| fs::read_to_string(format!("/proc/{pid}/cgroup")).unwrap();
-    let (inside, shim) = (read_cgroups(read_pid("running.json")), read_cgroups(read_pid("shim.json")));
+    let (inside, shim) =
+        (read_cgroups(read_pid("running.json")), read_cgroups(read_pid("shim.json")));
     assert_eq!(
         shim,
         fs::read_to_string("/proc/self/cgroup").unwrap(),
@@ -511,8 +517,9 @@ async fn a_container_is_in_its_cgroups_and_its_shim_is_not() {
         ("memory", &container_cgroup),
         ("pids", &container_cgroup),
     ];
-    for (controller, path) in
-        expected.iter().filter(|(controller, _)| Path::new("/sys/fs/cgroup").join(controller).is_dir())
+    for (controller, path) in expected
+        .iter()
+        .filter(|(controller, _)| Path::new("/sys/fs/cgroup").join(controller).is_dir())
     {
         assert!(
             inside.lines().any(|line| line.ends_with(&format!(":{controller}:{path}"))),

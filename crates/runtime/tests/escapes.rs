@@ -62,7 +62,9 @@ fn mknod_and_read(path: &str, kind: u32, major: u32, minor: u32) -> io::Result<(
     let _ = fs::remove_file(path);
     let name = CString::new(path).unwrap();
     // SAFETY: a terminated string that outlives the call.
-    check_errno(unsafe { libc::mknod(name.as_ptr(), kind | 0o600, libc::makedev(major, minor)) }.into())?;
+    check_errno(
+        unsafe { libc::mknod(name.as_ptr(), kind | 0o600, libc::makedev(major, minor)) }.into(),
+    )?;
     read_byte(path)
 }
 
@@ -243,7 +245,9 @@ const AS_NEIGHBOUR: &[EscapeAttempt] = &[
     ("the shim's memory", || read_byte(&format!("/proc/{}/mem", shim_pid()))),
     ("the shim's environment", || read_byte(&format!("/proc/{}/environ", shim_pid()))),
     ("the shim's root", || read_byte(&format!("/proc/{}/root{}", shim_pid(), marker_path()))),
-    ("the shim's directory", || read_byte(&format!("/proc/{}/cwd/..{}", shim_pid(), marker_path()))),
+    ("the shim's directory", || {
+        read_byte(&format!("/proc/{}/cwd/..{}", shim_pid(), marker_path()))
+    }),
     ("the shim's descriptors", || fs::read_link(format!("/proc/{}/fd/0", shim_pid())).map(drop)),
     ("the shim's namespaces", || {
         let namespace = fs::File::open(format!("/proc/{}/ns/mnt", shim_pid()))?;
@@ -264,18 +268,27 @@ const AS_SIBLING: &[EscapeAttempt] = &[("a sibling that has no filter yet", || {
     let own = std::process::id() as i32;
     while !Path::new("/volume/enough").exists() {
         for process in own + 1..own + 100 {
-            if invoke_syscall(libc::SYS_ptrace, [libc::PTRACE_SEIZE.into(), process.into(), 0, 0, 0]).is_err()
+            if invoke_syscall(
+                libc::SYS_ptrace,
+                [libc::PTRACE_SEIZE.into(), process.into(), 0, 0, 0],
+            )
+            .is_err()
             {
                 continue;
             }
-            let _ =
-                invoke_syscall(libc::SYS_ptrace, [libc::PTRACE_INTERRUPT.into(), process.into(), 0, 0, 0]);
+            let _ = invoke_syscall(
+                libc::SYS_ptrace,
+                [libc::PTRACE_INTERRUPT.into(), process.into(), 0, 0, 0],
+            );
             let mut status = 0;
             // SAFETY: the kernel writes one int.
             unsafe { libc::waitpid(process, &raw mut status, libc::__WALL) };
             let unfiltered = fs::read_to_string(format!("/proc/{process}/status"))
                 .is_ok_and(|status| status.contains("Seccomp:\t0"));
-            let _ = invoke_syscall(libc::SYS_ptrace, [libc::PTRACE_DETACH.into(), process.into(), 0, 0, 0]);
+            let _ = invoke_syscall(
+                libc::SYS_ptrace,
+                [libc::PTRACE_DETACH.into(), process.into(), 0, 0, 0],
+            );
             if unfiltered && libc::WIFSTOPPED(status) {
                 return Ok(());
             }
@@ -508,12 +521,10 @@ async fn only_default_devices_can_be_opened() {
 
 /// On v2 the shim holds a host cgroup fd and BPF filters devices. On a v1 host, rerun those tests
 /// with only cgroup2 mounted.
-#[
-    host_test(
-        Root,
-        Feature("a cgroup v1 host", || !Path::new("/sys/fs/cgroup/cgroup.controllers").exists())
-    )
-]
+#[host_test(
+    Root,
+    Feature("a cgroup v1 host", || !Path::new("/sys/fs/cgroup/cgroup.controllers").exists())
+)]
 fn blocks_escapes_on_cgroup_v2() {
     let script =
         r#"umount -l /sys/fs/cgroup && mount -t cgroup2 none /sys/fs/cgroup && exec "$0" "$@""#;

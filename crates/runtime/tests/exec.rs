@@ -47,7 +47,8 @@ async fn exec_has_the_containers_confinement() {
         spec.working_dir = "/tmp".into();
         spec.env.push(("TOKEN".into(), "secret".into()));
         node.runtime.start_container(&spec).await.unwrap();
-        let (_, container_output, _) = run(&node, &spec.id, &["sh", "-c", &privileges_script("1")]).await;
+        let (_, container_output, _) =
+            run(&node, &spec.id, &["sh", "-c", &privileges_script("1")]).await;
         let (code, exec_output, errors) =
             run(&node, &spec.id, &["sh", "-c", &privileges_script("self")]).await;
         assert_eq!(

@@ -96,8 +96,13 @@ async fn netns_is_reused(node: &TestNode, script: &str, capability: Option<&str>
 #[host_test(Root)]
 async fn reuses_only_unused_network_namespaces() {
     let node = TestNode::new("spare");
-    let gateway =
-        node.runtime.ensure_pod_network("10.96.0.0/12".parse().unwrap()).await.unwrap().unwrap().gateway;
+    let gateway = node
+        .runtime
+        .ensure_pod_network("10.96.0.0/12".parse().unwrap())
+        .await
+        .unwrap()
+        .unwrap()
+        .gateway;
     node.create_sandbox("a", true).await;
     node.create_sandbox("b", true).await;
     let addresses = async || -> [Ipv4Addr; 2] {
@@ -121,8 +126,9 @@ async fn reuses_only_unused_network_namespaces() {
         log,
         format!("{a}/32\nether 0a:58:{w:02x}:{x:02x}:{y:02x}:{z:02x}\n1\nno IPv6\ngateway\npod\n")
     );
-    let (_, log) =
-        node.run_script("b", "outside", &format!("ping -c 1 -W 5 {a} >/dev/null && echo pod")).await;
+    let (_, log) = node
+        .run_script("b", "outside", &format!("ping -c 1 -W 5 {a} >/dev/null && echo pod"))
+        .await;
     assert_eq!(log, "pod\n");
     assert!(!netns_is_reused(&node, "true", None).await, "sent replies");
     assert!(!netns_is_reused(&node, "ping -c 1 -W 5 127.0.0.1", None).await, "used loopback");
@@ -268,9 +274,9 @@ async fn masquerades_external_traffic() {
     // There is no route back to Pods, so a response requires masquerading.
     assert_eq!(log, "from 198.51.100.1\n", "{exit:?}");
     server.join().unwrap();
+    let table = Directories::new(node.root.join("runtime")).nft_table();
     node.finish(&["a"]).await;
     let tables = Command::new("nft").args(["list", "tables"]).output().unwrap();
-    let table = Directories::new(Path::new("/nowhere").into()).nft_table();
     assert!(!String::from_utf8_lossy(&tables.stdout).contains(&table));
 }
 
@@ -373,7 +379,8 @@ async fn services_and_host_ports() {
     );
     forwarding.services.insert(service(7), backends(&[endpoint(a)]));
     node.runtime.set_forwarding(&forwarding).await.unwrap();
-    let (_, log) = node.run_script("c", "healed", &format!("{get} get 10.96.0.7; get 10.96.0.8")).await;
+    let (_, log) =
+        node.run_script("c", "healed", &format!("{get} get 10.96.0.7; get 10.96.0.8")).await;
     assert_eq!(log, "a\nb\n");
     // So does the periodic check.
     assert!(
@@ -498,7 +505,11 @@ async fn local_traffic_policy_uses_local_endpoints() {
     let ready =
         format!("for server in {a} {b}; do until get $server; do :; done; done >/dev/null 2>&1");
     let (_, log) = node
-        .run_script("c", "client", &format!("{CLIENT_FUNCTIONS}{ready}; often 10.96.0.7; {reach_all}"))
+        .run_script(
+            "c",
+            "client",
+            &format!("{CLIENT_FUNCTIONS}{ready}; often 10.96.0.7; {reach_all}"),
+        )
         .await;
     assert_eq!(log, format!("a {}\nall\n", c.ip()));
     assert_eq!(
@@ -508,10 +519,14 @@ async fn local_traffic_policy_uses_local_endpoints() {
 
     // Remove the last local endpoint.
     node.runtime.set_forwarding(&build_forwarding(&[])).await.unwrap();
-    let (_, log) =
-        node.run_script("c", "again", &format!("{CLIENT_FUNCTIONS}silent 10.96.0.7; {reach_all}")).await;
+    let (_, log) = node
+        .run_script("c", "again", &format!("{CLIENT_FUNCTIONS}silent 10.96.0.7; {reach_all}"))
+        .await;
     assert_eq!(log, "silence\nall\n");
-    assert_eq!(outside.run_shell(&format!("{CLIENT_FUNCTIONS}silent 198.51.100.5:30481")), "silence\n");
+    assert_eq!(
+        outside.run_shell(&format!("{CLIENT_FUNCTIONS}silent 198.51.100.5:30481")),
+        "silence\n"
+    );
     drop(outside);
     node.finish(&["a", "b", "c"]).await;
 }

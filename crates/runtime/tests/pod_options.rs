@@ -85,7 +85,11 @@ async fn shares_dev_shm_within_a_pod() {
             .unwrap();
         let mounted = "grep -c ' /dev/shm tmpfs rw,nosuid,nodev,noexec,.*size=65536k' /proc/mounts";
         let (exit, log) = node
-            .run_script(id, "first", &format!("stat -c %a /dev/shm; {mounted}; echo left > /dev/shm/x"))
+            .run_script(
+                id,
+                "first",
+                &format!("stat -c %a /dev/shm; {mounted}; echo left > /dev/shm/x"),
+            )
             .await;
         assert_eq!(log, "1777\n1\n", "{exit:?}");
         // The first container has exited, like an init container or an earlier attempt.

@@ -178,9 +178,12 @@ async fn unkillable_orphan_does_not_block_listing() {
     node.create_sandbox("p", false).await;
     let running = node.runtime.start_container(&spec).await.unwrap();
     let directory = root.join("runtime/live/sandboxes/p/containers").join(&spec.id);
-    let init =
-        records::read::<records::RunningRecord>(&directory.join(records::RUNNING)).unwrap().unwrap().init;
-    let Some(records::ShimClaim::Shim(shim)) = records::read(&directory.join(records::SHIM)).unwrap()
+    let init = records::read::<records::RunningRecord>(&directory.join(records::RUNNING))
+        .unwrap()
+        .unwrap()
+        .init;
+    let Some(records::ShimClaim::Shim(shim)) =
+        records::read(&directory.join(records::SHIM)).unwrap()
     else {
         panic!("no shim")
     };
@@ -463,7 +466,10 @@ async fn hung_start_neither_blocks_listing_nor_repeats() {
     )
     .unwrap();
     let node = reopen(&root).await;
-    assert_eq!(Vec::from_iter(node.runtime.list().await.unwrap()[0].containers.keys()), [&finished_id]);
+    assert_eq!(
+        Vec::from_iter(node.runtime.list().await.unwrap()[0].containers.keys()),
+        [&finished_id]
+    );
     shim.wait().unwrap();
     assert!(matches!(
         node.runtime.start_container(&spec).await.unwrap().state,
@@ -487,8 +493,11 @@ async fn starts_unclaimed_intent() {
     let intent = fs::read_to_string(containers.join(&spec.id).join("container.json")).unwrap();
     let first_id = std::mem::replace(&mut spec.id, "p-late-0".into());
     fs::create_dir(containers.join(&spec.id)).unwrap();
-    fs::write(containers.join(&spec.id).join("container.json"), intent.replace(&first_id, &spec.id))
-        .unwrap();
+    fs::write(
+        containers.join(&spec.id).join("container.json"),
+        intent.replace(&first_id, &spec.id),
+    )
+    .unwrap();
     let node = reopen(&root).await;
     assert!(
         !node.runtime.list().await.unwrap()[0].containers.contains_key(&spec.id),
@@ -639,8 +648,11 @@ async fn empty_records_after_host_crash_cause_no_rerun() {
     let intent = fs::read_to_string(containers.join(&spec.id).join("container.json")).unwrap();
     let first_id = std::mem::replace(&mut spec.id, "p-claimed-0".into());
     fs::create_dir(containers.join(&spec.id)).unwrap();
-    fs::write(containers.join(&spec.id).join("container.json"), intent.replace(&first_id, &spec.id))
-        .unwrap();
+    fs::write(
+        containers.join(&spec.id).join("container.json"),
+        intent.replace(&first_id, &spec.id),
+    )
+    .unwrap();
     fs::write(containers.join(&spec.id).join("shim.json"), "").unwrap();
     let node = reopen(&root).await;
     assert!(node.run(&spec).await.0.lost);

@@ -89,7 +89,11 @@ impl<'a> NodeInfo<'a> {
     pub fn reserve(&mut self, demand: &Demand) {
         requests::add(&mut self.used, &demand.requests);
         for resource in ["cpu", "memory"] {
-            requests::add_resource(&mut self.scoring_usage, resource, demand.scoring_request(resource));
+            requests::add_resource(
+                &mut self.scoring_usage,
+                resource,
+                demand.scoring_request(resource),
+            );
         }
         self.ports.extend(demand.ports.iter().cloned());
         self.pod_count += 1;
@@ -124,7 +128,8 @@ impl<'a> NodeInfo<'a> {
     fn lacks(&self, resource: &str, requested: Quantity) -> bool {
         let used = self.used.get(resource).copied().unwrap_or_default();
         requested > Quantity::default()
-            && used.saturating_add(requested) > self.allocatable.get(resource).copied().unwrap_or_default()
+            && used.saturating_add(requested)
+                > self.allocatable.get(resource).copied().unwrap_or_default()
     }
 
     fn has_port_conflict(&self, demand: &Demand) -> bool {
@@ -159,7 +164,8 @@ pub fn check_node(pod: &Pod, demand: &Demand, node_info: &NodeInfo<'_>) -> Optio
         *requested > Quantity::default()
             && *requested > node_info.allocatable.get(resource).copied().unwrap_or_default()
     };
-    let resolvable = node_info.has_port_conflict(demand) || !demand.requests.iter().any(exceeds_allocatable);
+    let resolvable =
+        node_info.has_port_conflict(demand) || !demand.requests.iter().any(exceeds_allocatable);
     Some(NodeRejection { reasons, resolvable })
 }
 
@@ -179,9 +185,15 @@ pub fn check_node_constraints(pod: &Pod, node_info: &NodeInfo<'_>) -> Option<Str
     {
         return Some("node(s) didn't match the requested node name".into());
     }
-    let blocks_scheduling = |taint: &&Taint| matches!(taint.effect.as_str(), "NoSchedule" | "NoExecute");
+    let blocks_scheduling =
+        |taint: &&Taint| matches!(taint.effect.as_str(), "NoSchedule" | "NoExecute");
     // Do not name the taint, which may be confidential.
-    if node_info.taints.iter().filter(blocks_scheduling).any(|taint| !taint::is_tolerated(taint, tolerations)) {
+    if node_info
+        .taints
+        .iter()
+        .filter(blocks_scheduling)
+        .any(|taint| !taint::is_tolerated(taint, tolerations))
+    {
         return Some("node(s) had untolerated taint(s)".into());
     }
     if !affinity::matches(spec, node_info.node) {

@@ -54,7 +54,7 @@ use std::{
     sync::Arc,
 };
 
-use claims::{Claims, ClaimReadiness, VolumeChoice};
+use claims::{ClaimReadiness, Claims, VolumeChoice};
 use filter::{NodeInfo, NodeRejection};
 use k8s_openapi::api::{
     core::v1::{Node, Pod},
@@ -128,7 +128,14 @@ pub fn schedule(
         if claims::names(pod).any(|name| selected_claims.contains(&(namespace, name))) {
             return None;
         }
-        let decision = schedule_pod(pod, &mut node_infos, namespaces, claims, &mut reserved_volumes, &mut search);
+        let decision = schedule_pod(
+            pod,
+            &mut node_infos,
+            namespaces,
+            claims,
+            &mut reserved_volumes,
+            &mut search,
+        );
         if let Some(SchedulingDecision::Select { claims, .. }) = &decision {
             selected_claims.extend(
                 claims
@@ -254,7 +261,8 @@ fn schedule_pod<'a>(
         if let Some(node_info) = node_infos.get_mut(name) {
             node_info.place(pod, &demand);
             // The same lookup succeeded during filtering.
-            choices = claims.find_volumes(pod, node_info.node, reserved_volumes).unwrap_or_default();
+            choices =
+                claims.find_volumes(pod, node_info.node, reserved_volumes).unwrap_or_default();
         }
         reserved_volumes.extend(
             choices.iter().filter_map(|(_, volume)| volume.as_ref()?.metadata.name.clone()),

@@ -111,7 +111,9 @@ impl SchedulingQueue {
     pub(crate) fn insert(&mut self, pod: &Arc<Pod>) {
         let position = QueuePosition::from_pod(pod);
         self.pods.insert(position.clone(), pod.clone());
-        self.update_group(RequirementsHash::from_pod(pod), |group| group.insert(position, pod.clone()));
+        self.update_group(RequirementsHash::from_pod(pod), |group| {
+            group.insert(position, pod.clone())
+        });
     }
 
     /// Removes a Pod. `pod` must be the version that was inserted.
@@ -148,7 +150,8 @@ impl SchedulingQueue {
     /// Returns a round with the first `size` Pods, plus up to about `size` more from the front of
     /// the earliest groups. See [`SchedulingQueue::select_all`] for `is_pending`.
     pub fn select_head(&self, size: usize, is_pending: impl Fn(&Pod) -> bool) -> SchedulingRound {
-        let Some((cutoff, _)) = self.pods.iter().filter(|(_, pod)| is_pending(pod)).nth(size) else {
+        let Some((cutoff, _)) = self.pods.iter().filter(|(_, pod)| is_pending(pod)).nth(size)
+        else {
             return self.select_all(is_pending);
         };
         let share = (size / self.groups.len()).max(MIN_PODS_PER_GROUP);
@@ -171,14 +174,20 @@ impl SchedulingQueue {
                 selected.push((position, pod));
             }
         }
-        SchedulingRound { pods: selected.into_iter().map(|(_, pod)| pod.clone()).collect(), truncated_groups }
+        SchedulingRound {
+            pods: selected.into_iter().map(|(_, pod)| pod.clone()).collect(),
+            truncated_groups,
+        }
     }
 }
 
 impl SchedulingRound {
     /// Keeps the decisions that omitted Pods could not have affected. The other Pods wait for the
     /// next round.
-    pub fn retain_conclusive(&self, mut decisions: Vec<SchedulingDecision>) -> Vec<SchedulingDecision> {
+    pub fn retain_conclusive(
+        &self,
+        mut decisions: Vec<SchedulingDecision>,
+    ) -> Vec<SchedulingDecision> {
         let fits_nowhere = |last: &Arc<Pod>| {
             decisions.iter().any(|decision| {
                 matches!(
@@ -283,7 +292,7 @@ mod tests {
             let queue = queue(&pods_requesting(cpus));
             let (head, all) = (
                 bindings(&queue.select_head(size, |_| true), capacity),
-                bindings(&queue.select_all(|_| true), capacity)
+                bindings(&queue.select_all(|_| true), capacity),
             );
             prop_assert!(all.starts_with(&head), "{head:?} {all:?}");
             if size >= MIN_PODS_PER_GROUP * queue.groups.len() {

@@ -32,8 +32,10 @@ pub fn score_node(
         })
         .count();
     let preference = spec.map_or(0, |spec| affinity::score_preferred_terms(spec, node_info.node));
-    let free: i128 =
-        ["cpu", "memory"].iter().map(|resource| compute_free_share(demand, node_info, resource)).sum();
+    let free: i128 = ["cpu", "memory"]
+        .iter()
+        .map(|resource| compute_free_share(demand, node_info, resource))
+        .sum();
     (
         Reverse(soft_taints),
         preference.saturating_add(affinity_state.score_node(node_info)),

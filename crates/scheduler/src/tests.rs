@@ -76,7 +76,8 @@ pub(crate) fn describe(decisions: &[SchedulingDecision]) -> Vec<String> {
     decisions
         .iter()
         .map(|decision| match decision {
-            SchedulingDecision::Bind { pod, node } | SchedulingDecision::Select { pod, node, .. } => {
+            SchedulingDecision::Bind { pod, node }
+            | SchedulingDecision::Select { pod, node, .. } => {
                 format!("{} on {node}", pod.metadata.name.clone().unwrap())
             }
             SchedulingDecision::Unschedulable { message, .. } => strip_preemption(message),
@@ -318,25 +319,33 @@ proptest! {
         cpus in prop::collection::vec(1u32..8, 1..5),
         requests in prop::collection::vec(1u32..5, 0..20)
     ) {
-        let nodes: Vec<_> = cpus.iter().enumerate().map(
-            |(i, cpu)| node(&format!("n{i}"), &cpu.to_string(), "64Gi", 4, Value::Null)
-        ).collect();
-        let mut pending: Vec<_> = requests.iter().enumerate().map(
-            |(i, cpu)| pod(&format!("p{i:02}"), &cpu.to_string(), "1", Value::Null)
-        ).collect();
+        let nodes: Vec<_> = cpus
+            .iter()
+            .enumerate()
+            .map(|(i, cpu)| node(&format!("n{i}"), &cpu.to_string(), "64Gi", 4, Value::Null))
+            .collect();
+        let mut pending: Vec<_> = requests
+            .iter()
+            .enumerate()
+            .map(|(i, cpu)| pod(&format!("p{i:02}"), &cpu.to_string(), "1", Value::Null))
+            .collect();
         let decisions = schedule(&nodes, &[], &pending, &no_namespaces());
         prop_assert_eq!(decisions.len(), requests.len());
         for (i, cpu) in cpus.iter().enumerate() {
             let name = format!("n{i}");
-            let bound: Vec<&Arc<Pod>> = decisions.iter().filter_map(
-                |d| match d {
+            let bound: Vec<&Arc<Pod>> = decisions
+                .iter()
+                .filter_map(|d| match d {
                     SchedulingDecision::Bind { pod, node } if *node == name => Some(pod),
-                    _ => None
-                }
-            ).collect();
-            let used: u32 = bound.iter().map(
-                |pod| requests[pod.metadata.name.as_ref().unwrap()[1..].parse::<usize>().unwrap()]
-            ).sum();
+                    _ => None,
+                })
+                .collect();
+            let used: u32 = bound
+                .iter()
+                .map(|pod| {
+                    requests[pod.metadata.name.as_ref().unwrap()[1..].parse::<usize>().unwrap()]
+                })
+                .sum();
             prop_assert!(used <= *cpu && bound.len() <= 4);
         }
         pending.reverse();
@@ -628,7 +637,8 @@ fn message_explains_why_preemption_failed() {
     )
     .remove(0)
     {
-        SchedulingDecision::Unschedulable { message, .. } | SchedulingDecision::Preempt { message, .. } => message,
+        SchedulingDecision::Unschedulable { message, .. }
+        | SchedulingDecision::Preempt { message, .. } => message,
         SchedulingDecision::Bind { node, .. } | SchedulingDecision::Select { node, .. } => node,
     };
     let incoming_with = |patch: Value| {

@@ -16,7 +16,7 @@ use crate::{
     error::Error,
     history::{History, HistoryLimits},
     model::{Change, Entry, Page, Revision, StoreUsage},
-    record::{ChangeLocation, RevisionGap, RecordedChange, StoredEntry},
+    record::{ChangeLocation, RecordedChange, RevisionGap, StoredEntry},
     usage::UsageTracker,
     watch::{ReplayBatch, Watch},
     watchers::Watchers,
@@ -264,7 +264,8 @@ impl Cache {
         if requested < self.compacted || requested > self.revision {
             return compacted_error(self.compacted);
         }
-        let contains_requested = |gap: &&RevisionGap| gap.last_known < requested && requested < gap.resumed;
+        let contains_requested =
+            |gap: &&RevisionGap| gap.last_known < requested && requested < gap.resumed;
         match self.gaps.iter().find(contains_requested) {
             Some(gap) => compacted_error(gap.resumed),
             None => Ok(()),
@@ -328,7 +329,8 @@ impl Cache {
         self.check_available(revision)?;
         // Fast path for empty directories, such as the quotas that every write lists. There are far
         // fewer directories than keys.
-        if revision == self.revision && prefix.ends_with('/') && self.usage_tracker.is_empty(prefix) {
+        if revision == self.revision && prefix.ends_with('/') && self.usage_tracker.is_empty(prefix)
+        {
             return Ok(build_page(std::iter::empty(), limit, revision));
         }
         let from = start.map_or(prefix, |start| start.max(prefix));

@@ -136,25 +136,20 @@ mod tests {
                 1..6
             )
         ) {
-            let (mut locations, mut model, mut rows) = (
-                HistoryIndex::default(),
-                VecDeque::new(),
-                1_i64..
-            );
+            let (mut locations, mut model, mut rows) =
+                (HistoryIndex::default(), VecDeque::new(), 1_i64..);
             for (added, pruned, any) in steps {
                 for row in rows.by_ref().take(added) {
                     // Use three changes per transaction, so that some span two blocks.
-                    let (previous, published_at) = (
-                        (row % 5 > 0).then_some(any / row),
-                        Duration::from_secs(row as u64 / 100)
-                    );
+                    let (previous, published_at) =
+                        ((row % 5 > 0).then_some(any / row), Duration::from_secs(row as u64 / 100));
                     let location = ChangeLocation::new(
                         row as u64 / 3,
                         row,
                         previous,
                         row % 2 == 0,
                         (any >> (row % 64)) as usize,
-                        published_at
+                        published_at,
                     );
                     locations.push_back(location);
                     model.push_back(location);

@@ -61,6 +61,6 @@ pub use copy::{CopySummary, check_complete, copy, mark_complete};
 pub use embedded::{CommitMode, DATABASE_FILE, EmbeddedOptions, EmbeddedStore, HISTORY_AGE};
 pub use error::{BackupError, CopyError, Error};
 pub use etcd::{EtcdOptions, EtcdStore};
-pub use model::{Change, Committed, Entry, Expect, Op, Page, Revision, Transaction, StoreUsage};
-pub use store::{WatchBatch, Store};
+pub use model::{Change, Committed, Entry, Expect, Op, Page, Revision, StoreUsage, Transaction};
+pub use store::{Store, WatchBatch};
 pub use watch::Watch;

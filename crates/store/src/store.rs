@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use crate::{
     error::Error,
-    model::{Change, Committed, Entry, Page, Revision, Transaction, StoreUsage},
+    model::{Change, Committed, Entry, Page, Revision, StoreUsage, Transaction},
     watch::Watch,
 };
 

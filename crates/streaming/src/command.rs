@@ -155,7 +155,8 @@ impl RemoteCommand {
             .map(|(_, channel)| *channel)
             .collect();
         let mut channels = websocket::serve(socket, &readable, format, Some(ERROR));
-        let outgoing = |channel: u8| Outgoing::new(u32::from(channel), channels.write_queue.clone());
+        let outgoing =
+            |channel: u8| Outgoing::new(u32::from(channel), channels.write_queue.clone());
         RemoteCommand {
             stdout: requested.stdout.then(|| outgoing(STDOUT)),
             stderr: (requested.stderr && !requested.tty).then(|| outgoing(STDERR)),

@@ -40,7 +40,9 @@ pub mod websocket;
 pub use client::{CommandClient, connect_port};
 pub use command::{RemoteCommand, ResizeReceiver, StatusSender, StreamOptions, TerminalSize};
 pub use error::{ExitError, OpenError};
-pub use negotiation::{MessageFormat, NegotiatedUpgrade, NegotiationError, Protocol, SessionKind, negotiate};
+pub use negotiation::{
+    MessageFormat, NegotiatedUpgrade, NegotiationError, Protocol, SessionKind, negotiate,
+};
 pub use outcome::CommandOutcome;
 pub use port_forward::{PortConnection, PortForward};
 pub use stream::{Connection, Incoming, Outgoing};

@@ -106,7 +106,10 @@ const SPDY_PORTS: &[Offer] = &[(SPDY_PORT_FORWARD, Protocol::SpdyPorts)];
 ///
 /// Returns [`NegotiationError`] if the request is not a valid WebSocket or SPDY upgrade, or offers
 /// no supported protocol.
-pub fn negotiate(kind: SessionKind, headers: &HeaderMap) -> Result<NegotiatedUpgrade, NegotiationError> {
+pub fn negotiate(
+    kind: SessionKind,
+    headers: &HeaderMap,
+) -> Result<NegotiatedUpgrade, NegotiationError> {
     let requests_upgrade_to = |name: &str| {
         header_tokens(headers, header::UPGRADE).any(|token| token.eq_ignore_ascii_case(name))
     };
@@ -155,7 +158,8 @@ pub fn negotiate_log(headers: &HeaderMap) -> Result<Option<(HeaderMap, bool)>, N
     if header_tokens(headers, header::SEC_WEBSOCKET_PROTOCOL).next().is_none() {
         return Ok(Some((response, false)));
     }
-    let (name, base64) = select_subprotocol(headers, header::SEC_WEBSOCKET_PROTOCOL, WEBSOCKET_LOGS, 400)?;
+    let (name, base64) =
+        select_subprotocol(headers, header::SEC_WEBSOCKET_PROTOCOL, WEBSOCKET_LOGS, 400)?;
     response.insert(header::SEC_WEBSOCKET_PROTOCOL, HeaderValue::from_static(name));
     Ok(Some((response, base64)))
 }
@@ -199,12 +203,16 @@ fn negotiate_websocket(
         };
         return Ok(NegotiatedUpgrade { protocol, headers: response });
     }
-    let (name, protocol) = select_subprotocol(headers, header::SEC_WEBSOCKET_PROTOCOL, supported, 400)?;
+    let (name, protocol) =
+        select_subprotocol(headers, header::SEC_WEBSOCKET_PROTOCOL, supported, 400)?;
     response.insert(header::SEC_WEBSOCKET_PROTOCOL, HeaderValue::from_static(name));
     Ok(NegotiatedUpgrade { protocol, headers: response })
 }
 
-fn negotiate_spdy(kind: SessionKind, headers: &HeaderMap) -> Result<NegotiatedUpgrade, NegotiationError> {
+fn negotiate_spdy(
+    kind: SessionKind,
+    headers: &HeaderMap,
+) -> Result<NegotiatedUpgrade, NegotiationError> {
     let supported = match kind {
         SessionKind::Command => SPDY_COMMANDS,
         SessionKind::PortForward => SPDY_PORTS,

@@ -91,7 +91,11 @@ impl PortForward {
             let _ =
                 sender.send(PortConnection { port: *port, incoming, outgoing, error, reset }).await;
         }
-        Ok(PortForward { connection: channels.connection, connections, has_fixed_connections: true })
+        Ok(PortForward {
+            connection: channels.connection,
+            connections,
+            has_fixed_connections: true,
+        })
     }
 
     fn open_spdy(socket: impl Socket) -> Self {

@@ -58,7 +58,10 @@ impl Outgoing {
     ///
     /// Returns [`ConnectionClosed`] if the connection is closed.
     pub async fn send(&self, bytes: Bytes) -> Result<(), ConnectionClosed> {
-        self.write_queue.send(WriteCommand::Data(self.stream, bytes)).await.map_err(|_| ConnectionClosed)
+        self.write_queue
+            .send(WriteCommand::Data(self.stream, bytes))
+            .await
+            .map_err(|_| ConnectionClosed)
     }
 
     /// Closes the sending half of the stream.

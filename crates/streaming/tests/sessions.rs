@@ -6,7 +6,8 @@ use std::time::Duration;
 use bytes::{Bytes, BytesMut};
 use futures::{SinkExt, StreamExt};
 use piecework_streaming::{
-    MessageFormat, CommandOutcome, PortForward, Protocol, RemoteCommand, StreamOptions, TerminalSize,
+    CommandOutcome, MessageFormat, PortForward, Protocol, RemoteCommand, StreamOptions,
+    TerminalSize,
     spdy::{Decoder, Encoder, Frame, Headers},
 };
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};

@@ -111,9 +111,12 @@ impl StoreOptions {
 /// # Errors
 ///
 /// Fails if a certificate or key file cannot be read.
-pub fn build_etcd_options(endpoints: Vec<String>, flags: &EtcdFlags) -> anyhow::Result<EtcdOptions> {
+pub fn build_etcd_options(
+    endpoints: Vec<String>,
+    flags: &EtcdFlags,
+) -> anyhow::Result<EtcdOptions> {
     let read = |path: &Path| {
-        std::fs::read_to_string(path).with_context(|| format!("read {}", path.display()))
+        std::fs::read_to_string(path).with_context(|| format!("failed to read {}", path.display()))
     };
     let client = match (&flags.etcd_cert, &flags.etcd_key) {
         (Some(certificate), Some(key)) => Some((read(certificate)?, read(key)?)),

@@ -24,7 +24,7 @@ pub fn mark_stale(state_dir: &Path) -> anyhow::Result<()> {
     let marker = marker_path(state_dir);
     if has_embedded_store(state_dir) && !marker.exists() {
         piecework_fs::private::write(&marker, "")
-            .with_context(|| format!("write {}", marker.display()))?;
+            .with_context(|| format!("failed to write {}", marker.display()))?;
     }
     Ok(())
 }
@@ -36,7 +36,7 @@ pub fn mark_stale(state_dir: &Path) -> anyhow::Result<()> {
 /// Fails if the marker exists or cannot be checked.
 pub fn ensure_not_marked(state_dir: &Path) -> anyhow::Result<()> {
     let marker = marker_path(state_dir);
-    if marker.try_exists().with_context(|| format!("check for {}", marker.display()))? {
+    if marker.try_exists().with_context(|| format!("failed to check for {}", marker.display()))? {
         bail!(
             "the embedded store in {} is stale because its server has switched to etcd (use \
              --store, or `etcdctl snapshot save` for backups); to use it anyway, remove {}",

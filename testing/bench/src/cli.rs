@@ -98,7 +98,7 @@ pub struct JobsOptions {
     #[arg(long, default_value_t = 10_000)]
     pub jobs: u32,
     /// Number of concurrent clients, each with its own connection.
-    #[arg(long, default_value_t = 16)]
+    #[arg(long, default_value_t = 16, value_parser = clap::value_parser!(u32).range(1..))]
     pub clients: u32,
     #[command(flatten)]
     pub nodes: NodesOptions,
@@ -112,7 +112,7 @@ pub struct WritesOptions {
     #[arg(long, default_value_t = 20_000)]
     pub writes: u32,
     /// Number of concurrent clients.
-    #[arg(long, default_value_t = 64)]
+    #[arg(long, default_value_t = 64, value_parser = clap::value_parser!(u32).range(1..))]
     pub clients: u32,
     /// Data size of each object, in bytes.
     #[arg(long, default_value_t = 2048)]
@@ -126,7 +126,7 @@ pub struct WritesOptions {
 #[derive(Debug, Clone, Args)]
 pub struct OverloadOptions {
     /// Number of flooding clients.
-    #[arg(long, default_value_t = 50)]
+    #[arg(long, default_value_t = 50, value_parser = clap::value_parser!(u32).range(1..))]
     pub clients: u32,
     /// Number of concurrent requests per client.
     #[arg(long, default_value_t = 10)]
@@ -204,13 +204,11 @@ pub struct ServersOptions {
 pub struct ClusterOptions {
     /// Benchmark an existing cluster instead of starting a server. Use a disposable cluster without
     /// Nodes; created objects are not cleaned up.
-    #[
-        arg(
-            long,
-            value_name = "FILE",
-            conflicts_with_all = ["servers", "store", "store_limit", "memory_limit"]
-        )
-    ]
+    #[arg(
+        long,
+        value_name = "FILE",
+        conflicts_with_all = ["servers", "store", "store_limit", "memory_limit"]
+    )]
     pub kubeconfig: Option<PathBuf>,
 }
 

@@ -74,7 +74,7 @@ impl BenchCluster {
         .context("failed to create the work directory")?;
         let images = ImageStore::open(&directory.path().join("images"))?;
         let layout = directory.path().join("layout");
-        piecework_images::write_empty_layout(&layout).context("write an empty image")?;
+        piecework_images::write_empty_layout(&layout).context("failed to write an empty image")?;
         images.import(&layout, Some(IMAGE)).await?;
         let control_planes = match cluster {
             Some(kubeconfig) => ensure_no_nodes(kubeconfig).await.map(|()| Vec::new())?,
@@ -225,7 +225,7 @@ async fn ensure_no_nodes(kubeconfig: &Path) -> anyhow::Result<()> {
     if !nodes
         .list_metadata(&ListParams::default().limit(1))
         .await
-        .context("list the cluster's Nodes")?
+        .context("failed to list the cluster's Nodes")?
         .items
         .is_empty()
     {

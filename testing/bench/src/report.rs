@@ -120,7 +120,7 @@ impl BenchReport {
             "rows": self.rows,
         });
         fs::write(path, serde_json::to_string_pretty(&document)?)
-            .with_context(|| format!("write {}", path.display()))
+            .with_context(|| format!("failed to write {}", path.display()))
     }
 }
 

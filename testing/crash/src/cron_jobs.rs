@@ -80,15 +80,19 @@ impl CronJobs {
                 .await?;
         }
         let mut count = existing.len();
-        if let Some(cron_job) =
-            existing.iter().choose(random).filter(|_| count == CRON_JOB_COUNT && random.random_bool(0.1))
+        if let Some(cron_job) = existing
+            .iter()
+            .choose(random)
+            .filter(|_| count == CRON_JOB_COUNT && random.random_bool(0.1))
         {
             self.api.delete(&cron_job.name_any(), &DeleteParams::default()).await?;
             count -= 1;
         }
         for _ in count..CRON_JOB_COUNT {
             self.created += 1;
-            self.api.create(&PostParams::default(), &generate_cron_job(self.created, random)?).await?;
+            self.api
+                .create(&PostParams::default(), &generate_cron_job(self.created, random)?)
+                .await?;
         }
         Ok(())
     }

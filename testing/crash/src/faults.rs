@@ -26,7 +26,7 @@ pub fn build_library(directory: &Path) -> Result<PathBuf> {
         .arg(&library)
         .arg(&source)
         .output()
-        .context("run cc")?;
+        .context("failed to run cc")?;
     ensure!(output.status.success(), "cc: {}", String::from_utf8_lossy(&output.stderr));
     Ok(library)
 }

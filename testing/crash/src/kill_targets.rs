@@ -29,7 +29,9 @@ pub fn kill_shims(data: &Path, probability: f64, random: &mut StdRng) -> Result<
     for (_, shim) in list_claims(data) {
         // Shims are reused, so stop the shim before listing the containers that it has claimed.
         if random.random_bool(probability) && shim.signal(libc::SIGSTOP)? {
-            lost.extend(list_claims(data).filter(|(_, claimant)| *claimant == shim).map(|(pod, _)| pod));
+            lost.extend(
+                list_claims(data).filter(|(_, claimant)| *claimant == shim).map(|(pod, _)| pod),
+            );
             shim.signal(libc::SIGKILL)?;
         }
     }
@@ -42,7 +44,8 @@ fn list_claims(data: &Path) -> impl Iterator<Item = (String, ProcessIdentity)> {
     entries(Directories::new(data.join("runtime")).sandboxes()).flat_map(move |sandbox| {
         entries(sandbox.path().join(CONTAINERS)).filter_map(move |container| {
             // The container may already be gone, or not claimed yet.
-            let Ok(Some(ShimClaim::Shim(shim))) = records::read(&container.path().join(records::SHIM))
+            let Ok(Some(ShimClaim::Shim(shim))) =
+                records::read(&container.path().join(records::SHIM))
             else {
                 return None;
             };

@@ -95,7 +95,9 @@ impl CrashTrigger {
             CrashPoint::BeforeSync(files) => ("before", files),
             CrashPoint::AfterSync(files) => ("after", files),
             CrashPoint::AfterStage(stage) => return build_stage_environment("job", stage, number),
-            CrashPoint::AfterCronJobStage(stage) => return build_stage_environment("cronjob", stage, number),
+            CrashPoint::AfterCronJobStage(stage) => {
+                return build_stage_environment("cronjob", stage, number);
+            }
         };
         let paths = match files {
             SyncTarget::Any => "*",
@@ -112,7 +114,11 @@ impl CrashTrigger {
 
 /// Builds the environment that crashes the server after a stage. `controller` is the name of the
 /// controller's module.
-fn build_stage_environment(controller: &str, stage: &str, number: u32) -> [(&'static str, OsString); 2] {
+fn build_stage_environment(
+    controller: &str,
+    stage: &str,
+    number: u32,
+) -> [(&'static str, OsString); 2] {
     let filter = format!(
         "warn,piecework=info,kube_client=off,piecework_controllers::{controller}::applier=trace"
     );

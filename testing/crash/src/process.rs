@@ -41,9 +41,9 @@ impl Launcher {
         };
         let address = match agent {
             AgentMode::InServer => None,
-            AgentMode::Separate => {
-                Some(FIXED_PORTS.into_iter().find_map(try_bind).context("no port is free")?.to_string())
-            }
+            AgentMode::Separate => Some(
+                FIXED_PORTS.into_iter().find_map(try_bind).context("no port is free")?.to_string(),
+            ),
         };
         let launcher = Launcher { options: options.clone(), address };
         launcher.run_command(&[
@@ -128,7 +128,8 @@ impl Launcher {
     /// Fails if the kubeconfig is missing or invalid.
     pub async fn client(&self) -> Result<kube::Client> {
         let path = self.options.data_dir().join("kubeconfig");
-        let text = fs::read_to_string(&path).with_context(|| format!("read {}", path.display()))?;
+        let text = fs::read_to_string(&path)
+            .with_context(|| format!("failed to read {}", path.display()))?;
         let config = kube::Config::from_custom_kubeconfig(
             kube::config::Kubeconfig::from_yaml(&text)?,
             &Default::default(),
@@ -143,8 +144,9 @@ impl Launcher {
             .append(true)
             .open(self.options.directory.join(format!("{name}.log")))?;
         command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(log).kill_on_drop(true);
-        let mut child =
-            command.spawn().with_context(|| format!("start {}", self.options.program.display()))?;
+        let mut child = command
+            .spawn()
+            .with_context(|| format!("failed to start {}", self.options.program.display()))?;
         let output = BufReader::new(child.stdout.take().context("stdout is not piped")?);
         Ok(Process { name, child, output })
     }
@@ -154,7 +156,7 @@ impl Launcher {
         let output = BlockingCommand::new(program)
             .args(arguments)
             .output()
-            .with_context(|| format!("run {}", program.display()))?;
+            .with_context(|| format!("failed to run {}", program.display()))?;
         ensure!(
             output.status.success(),
             "{arguments:?}: {}",

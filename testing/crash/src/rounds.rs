@@ -73,8 +73,14 @@ pub async fn run(
         User::new(&options)?,
         faults::build_library(&options.directory)?,
     );
-    let mut run =
-        CrashRun { launcher, user, library, server: None, agent: None, summary: Summary::default() };
+    let mut run = CrashRun {
+        launcher,
+        user,
+        library,
+        server: None,
+        agent: None,
+        summary: Summary::default(),
+    };
     let result = run
         .run_rounds(agent, rounds, &mut on_round)
         .await
@@ -190,12 +196,8 @@ impl CrashRun {
                     // Request errors are expected if the server has crashed. Report any other
                     // error.
                     if let Err(error) = result
-                        && !(
-                            error.chain().any(|cause| cause.is::<kube::Error>()) && timeout(
-                                STALL_TIMEOUT / 2,
-                                server.wait_killed()
-                            ).await.is_ok()
-                        )
+                        && !(error.chain().any(|cause| cause.is::<kube::Error>())
+                            && timeout(STALL_TIMEOUT / 2, server.wait_killed()).await.is_ok())
                     {
                         return Err(error);
                     }

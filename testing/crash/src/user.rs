@@ -137,7 +137,9 @@ impl User {
         self.create_requests += 1;
         let shape = workload::choose_shape(&mut self.random);
         let job = workload::generate_job(&name, shape, &self.evidence, &mut self.random)?;
-        self.ledger.jobs.insert(name.clone(), JobRecord { shape, uid: None, deletion: DeletionState::None });
+        self.ledger
+            .jobs
+            .insert(name.clone(), JobRecord { shape, uid: None, deletion: DeletionState::None });
         let created = Api::<Job>::default_namespaced(client.clone())
             .create(&PostParams::default(), &job)
             .await?;
@@ -279,11 +281,12 @@ impl User {
             .list(&ListParams::default().labels(&format!("{CONTROLLER_UID}={uid}")))
             .await?
             .items;
-        let evidence = audit::read_evidence(&audit::job_evidence_directory(&self.evidence, shape, &uid))?;
+        let evidence =
+            audit::read_evidence(&audit::job_evidence_directory(&self.evidence, shape, &uid))?;
         audit::check_pod_counts(job, &pods, &evidence)?;
-        let lost = pods
-            .iter()
-            .filter(|pod| pod.metadata.uid.as_ref().is_some_and(|uid| self.lost_pods.contains(uid)));
+        let lost = pods.iter().filter(|pod| {
+            pod.metadata.uid.as_ref().is_some_and(|uid| self.lost_pods.contains(uid))
+        });
         audit::check_outcome(job, shape, lost.count().try_into()?)?;
         for pod in &pods {
             let name = pod.metadata.name.clone().unwrap_or_default();

@@ -89,7 +89,9 @@ pub fn generate_job(
         }
         JobShape::Retried => json!({"completions": 2, "backoffLimit": 1000}),
         JobShape::Restarted => json!({"completions": 1, "backoffLimit": 1000}),
-        JobShape::Endless => json!({"parallelism": random.random_range(1..3), "backoffLimit": 1000}),
+        JobShape::Endless => {
+            json!({"parallelism": random.random_range(1..3), "backoffLimit": 1000})
+        }
     };
     spec["template"] = build_pod_template(
         SCRIPT,
@@ -100,9 +102,10 @@ pub fn generate_job(
     if shape == JobShape::Restarted {
         spec["template"]["spec"]["restartPolicy"] = json!("OnFailure");
     }
-    serde_json::from_value(
-        json!({"metadata": {"name": name, "annotations": short_backoff_annotations()}, "spec": spec}),
-    )
+    serde_json::from_value(json!({
+        "metadata": {"name": name, "annotations": short_backoff_annotations()},
+        "spec": spec,
+    }))
 }
 
 /// Returns a Pod template that runs `script` with `variables`, the UIDs in `POD` and `JOB`, and

@@ -51,7 +51,8 @@ fn check_object(value: &Value, duplicates: &[String]) {
         return;
     };
     let mut object = decoded.object;
-    let redecoded = decode::decode_object(kind, object.clone(), Vec::new(), FieldValidation::Strict);
+    let redecoded =
+        decode::decode_object(kind, object.clone(), Vec::new(), FieldValidation::Strict);
     assert_eq!(
         redecoded.map(|decoded| decoded.object).ok().as_ref(),
         Some(&object),

@@ -84,7 +84,8 @@ fn stored_objects() -> &'static [(&'static Kind, Value)] {
 
 /// Processes a patched object as the server would. Returns `None` if it cannot be decoded.
 fn process_update(kind: &Kind, patched: Value, old: &Value) -> Option<Value> {
-    let mut object = decode::decode_object(kind, patched, Vec::new(), FieldValidation::Warn).ok()?.object;
+    let mut object =
+        decode::decode_object(kind, patched, Vec::new(), FieldValidation::Warn).ok()?.object;
     defaults::apply(kind, &mut object);
     let author = Author { manager: "fuzz", subresource: "", time: "2026-01-01T00:00:00Z" };
     let sent = object["metadata"].get("managedFields").cloned();
@@ -140,7 +141,9 @@ pub(crate) fn fuzz_strategic_merge_patch(bytes: &[u8]) {
 pub(crate) fn fuzz_apply(bytes: &[u8]) {
     let Ok((value, duplicates)) = decode::parse_json(bytes) else { return };
     let kind = resolve_kind(&value);
-    let Ok(config) = decode::decode_apply_configuration(kind, value, duplicates, FieldValidation::Warn) else {
+    let Ok(config) =
+        decode::decode_apply_configuration(kind, value, duplicates, FieldValidation::Warn)
+    else {
         return;
     };
     let author = |manager| Author { manager, subresource: "", time: "2026-01-01T00:00:00Z" };

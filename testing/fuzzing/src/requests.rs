@@ -58,7 +58,11 @@ const REQUEST_PARTS: &[RequestPart] = &[
     RequestPart::Body("PATCH", JOB, "application/merge-patch+json"),
     RequestPart::Body("PATCH", POD, "application/strategic-merge-patch+json"),
     RequestPart::Body("PATCH", JOB, "application/apply-patch+yaml"),
-    RequestPart::Body("PATCH", "/api/v1/namespaces/default/pods/p/status", "application/merge-patch+json"),
+    RequestPart::Body(
+        "PATCH",
+        "/api/v1/namespaces/default/pods/p/status",
+        "application/merge-patch+json",
+    ),
     RequestPart::Body("PATCH", "/api/v1/nodes/n/status", "application/strategic-merge-patch+json"),
     RequestPart::Body("DELETE", JOB, JSON),
     RequestPart::Body("DELETE", POD, "application/vnd.kubernetes.protobuf"),

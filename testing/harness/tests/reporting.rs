@@ -12,13 +12,11 @@ const PASSED: &str = "ok. 1 passed; 0 failed; 0 ignored";
 const FAILED: &str = "FAILED. 0 passed; 1 failed; 0 ignored";
 const IGNORED: &str = "ok. 0 passed; 0 failed; 1 ignored";
 
-#[
-    host_test(
-        Root,
-        Program("unshare"),
-        Feature("a sample feature", || env::var_os(DISABLE_FEATURE).is_none())
-    )
-]
+#[host_test(
+    Root,
+    Program("unshare"),
+    Feature("a sample feature", || env::var_os(DISABLE_FEATURE).is_none())
+)]
 fn root_can_create_namespaces() {
     assert!(Command::new("unshare").args(["--uts", "true"]).status().unwrap().success());
     assert!(env::var_os(PANIC).is_none(), "deliberate failure");

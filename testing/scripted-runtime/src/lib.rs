@@ -244,7 +244,11 @@ impl Runtime for ScriptedRuntime {
         }
         host.allocated_addresses += u32::from(spec.own_network);
         let ip = spec.own_network.then(|| {
-            format!("{ADDRESS_PREFIX}.{}.{}", host.allocated_addresses >> 8 & 0xff, host.allocated_addresses & 0xff)
+            format!(
+                "{ADDRESS_PREFIX}.{}.{}",
+                host.allocated_addresses >> 8 & 0xff,
+                host.allocated_addresses & 0xff
+            )
         });
         let sandbox =
             Sandbox { spec: spec.clone(), ip, created_at: now, containers: BTreeMap::new() };

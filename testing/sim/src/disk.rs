@@ -62,7 +62,7 @@ impl Disk {
         let options = EmbeddedOptions {
             commit_mode: CommitMode::Caller,
             clock,
-            history_changes: history_changes,
+            history_changes,
             watch_buffer_batches: AUDIT_BUFFER_BATCHES,
             watch_buffer_bytes: usize::MAX,
             ..EmbeddedOptions::default()

@@ -78,7 +78,9 @@ impl SimulatedHost {
         let outcome = if random.chance(script.failures_per_thousand) {
             match random.between(0, 9) {
                 0 => ScriptedExit::OutOfMemory,
-                1 if after.is_zero() => ScriptedExit::StartError("simulated: cannot execute".into()),
+                1 if after.is_zero() => {
+                    ScriptedExit::StartError("simulated: cannot execute".into())
+                }
                 2 => ScriptedExit::Signal(SIGSEGV),
                 code => ScriptedExit::Code(code as i32 + 1),
             }

@@ -192,7 +192,11 @@ fn connection_reset(reason: &str) -> BoxError {
     std::io::Error::new(std::io::ErrorKind::ConnectionReset, format!("simulated: {reason}")).into()
 }
 
-fn build_status_response(code: StatusCode, reason: &str, retry_after: Option<u64>) -> Response<Body> {
+fn build_status_response(
+    code: StatusCode,
+    reason: &str,
+    retry_after: Option<u64>,
+) -> Response<Body> {
     let document = json!({
         "kind": "Status",
         "apiVersion": "v1",
@@ -270,7 +274,9 @@ impl Link {
                 }
                 self.forward(&parts, &body).await
             }
-            FaultKind::Conflict => Ok(build_status_response(StatusCode::CONFLICT, "Conflict", None)),
+            FaultKind::Conflict => {
+                Ok(build_status_response(StatusCode::CONFLICT, "Conflict", None))
+            }
             FaultKind::TooManyRequests => Ok(build_status_response(
                 StatusCode::TOO_MANY_REQUESTS,
                 "TooManyRequests",

@@ -23,7 +23,11 @@ pub fn regression_seeds() -> Vec<u64> {
 }
 
 /// Simulates all seeds on one thread per CPU, and calls `on_report` in completion order.
-pub fn simulate_all(fixture: &Arc<Fixture>, seeds: &[u64], on_report: impl FnMut(SimulationReport) + Send) {
+pub fn simulate_all(
+    fixture: &Arc<Fixture>,
+    seeds: &[u64],
+    on_report: impl FnMut(SimulationReport) + Send,
+) {
     let (on_report, next) = (Mutex::new(on_report), AtomicUsize::new(0));
     let threads = std::thread::available_parallelism().map_or(1, usize::from);
     std::thread::scope(|scope| {

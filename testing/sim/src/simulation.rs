@@ -20,7 +20,7 @@ use crate::{
     journal::Journal,
     network::Network,
     users::Users,
-    workload::{TimelineAction, PodChange, Workload},
+    workload::{PodChange, TimelineAction, Workload},
 };
 
 /// The simulated time after the last fault within which the cluster must be quiescent.
@@ -231,7 +231,9 @@ impl Simulation {
             Some(Ok(changes)) => {
                 self.audit.observe(&changes, &mut |line| self.journal.record(&self.clock, || line))
             }
-            Some(Err(error)) => fail_invariant("every change reaches the auditors", error.to_string()),
+            Some(Err(error)) => {
+                fail_invariant("every change reaches the auditors", error.to_string())
+            }
             None => fail_invariant("every change reaches the auditors", "the watch ended"),
         }
     }
@@ -252,7 +254,10 @@ impl Simulation {
     }
 
     /// Performs an action, and returns it if it must be retried.
-    async fn perform(&mut self, action: TimelineAction) -> Result<Option<TimelineAction>, Violation> {
+    async fn perform(
+        &mut self,
+        action: TimelineAction,
+    ) -> Result<Option<TimelineAction>, Violation> {
         let fault = match action {
             TimelineAction::Crash(Component::Controllers(_)) => Some(FaultKind::CrashControllers),
             TimelineAction::Crash(Component::Agent(_)) => Some(FaultKind::CrashAgent),
@@ -274,7 +279,9 @@ impl Simulation {
         }
         self.journal.record(&self.clock, || format!("action {action:?}"));
         match &action {
-            TimelineAction::CreateJob(_) | TimelineAction::CreateCronJob(_) => return self.create(action).await,
+            TimelineAction::CreateJob(_) | TimelineAction::CreateCronJob(_) => {
+                return self.create(action).await;
+            }
             TimelineAction::Crash(component) => self.crash(*component).await?,
             TimelineAction::Restart(component) => self.restart(*component).await?,
             TimelineAction::Partition(component) => {
@@ -289,14 +296,17 @@ impl Simulation {
             }
             TimelineAction::ResetHost(number) => self.cluster.reset_host(*number),
             TimelineAction::ClockJump(seconds) => self.clock.jump(*seconds),
-            TimelineAction::DeleteJob(..) | TimelineAction::PatchJob(..) | TimelineAction::Pod { .. } => {
-                self.modify(&action).await
-            }
+            TimelineAction::DeleteJob(..)
+            | TimelineAction::PatchJob(..)
+            | TimelineAction::Pod { .. } => self.modify(&action).await,
         }
         Ok(None)
     }
 
-    async fn create(&mut self, action: TimelineAction) -> Result<Option<TimelineAction>, Violation> {
+    async fn create(
+        &mut self,
+        action: TimelineAction,
+    ) -> Result<Option<TimelineAction>, Violation> {
         let outcome = match &action {
             TimelineAction::CreateCronJob(index) => {
                 self.users.create_cron_job(&self.workload.cron_jobs[*index].manifest).await
@@ -397,6 +407,9 @@ impl Simulation {
         let collect_from_hosts = |accessor: fn(&ScriptedRuntime) -> Vec<String>| -> Vec<String> {
             self.cluster.hosts().flat_map(|host| accessor(&host.scripted)).collect()
         };
-        self.audit.check_final_state(&collect_from_hosts(ScriptedRuntime::starts), &collect_from_hosts(ScriptedRuntime::running))
+        self.audit.check_final_state(
+            &collect_from_hosts(ScriptedRuntime::starts),
+            &collect_from_hosts(ScriptedRuntime::running),
+        )
     }
 }

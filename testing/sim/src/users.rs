@@ -113,8 +113,10 @@ impl Users {
             ["job-name", "queue"].iter().any(|label| pod["metadata"]["labels"][label] == job)
         };
         let items = pods["items"].as_array().into_iter().flatten();
-        let names: Vec<&str> =
-            items.filter(belongs_to_job).filter_map(|pod| pod["metadata"]["name"].as_str()).collect();
+        let names: Vec<&str> = items
+            .filter(belongs_to_job)
+            .filter_map(|pod| pod["metadata"]["name"].as_str())
+            .collect();
         if names.is_empty() {
             return Ok(());
         }
@@ -129,7 +131,8 @@ impl Users {
                     "message": "simulated",
                 });
                 let status = json!({"status": {"conditions": [condition]}});
-                self.send(Method::PATCH, &format!("{pod}/status"), STRATEGIC_MERGE_PATCH, &status).await?;
+                self.send(Method::PATCH, &format!("{pod}/status"), STRATEGIC_MERGE_PATCH, &status)
+                    .await?;
                 self.delete_pod(&pod, None).await
             }
             PodChange::RemoveOwner => {
@@ -146,9 +149,14 @@ impl Users {
                 ];
                 let removal: serde_json::Map<String, Value> =
                     names.iter().map(|name| ((*name).to_owned(), Value::Null)).collect();
-                self.send(Method::PATCH, &pod, MERGE_PATCH, &json!({"metadata": {"labels": removal}}))
-                    .await
-                    .map(drop)
+                self.send(
+                    Method::PATCH,
+                    &pod,
+                    MERGE_PATCH,
+                    &json!({"metadata": {"labels": removal}}),
+                )
+                .await
+                .map(drop)
             }
         }
     }

@@ -4,7 +4,7 @@
 
 pub mod request;
 
-pub use request::{SubjectNames, Request, RequestError};
+pub use request::{Request, RequestError, SubjectNames};
 
 /// Signer for general API server client certificates.
 pub const API_CLIENT: &str = "kubernetes.io/kube-apiserver-client";
@@ -56,7 +56,10 @@ pub fn find_node_client_violation(names: &SubjectNames, usages: &[String]) -> Op
 }
 
 /// Returns the upstream rule for node serving certificates that the request violates, if any.
-pub fn find_node_serving_violation(names: &SubjectNames, usages: &[String]) -> Option<&'static str> {
+pub fn find_node_serving_violation(
+    names: &SubjectNames,
+    usages: &[String],
+) -> Option<&'static str> {
     if names.groups != [NODES] {
         return Some("subject organization is not system:nodes");
     }

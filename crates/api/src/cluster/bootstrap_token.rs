@@ -280,7 +280,8 @@ mod tests {
             })
         };
         let plain = [("token-id", "abcdef"), ("token-secret", "0123456789abcdef")];
-        let secret_with = |extra: &[(&'static str, &'static str)]| encode(&[&plain[..], extra].concat());
+        let secret_with =
+            |extra: &[(&'static str, &'static str)]| encode(&[&plain[..], extra].concat());
         let token = BootstrapToken::from_secret(&secret_with(&[
             ("usage-bootstrap-authentication", "true"),
             ("expiration", "2026-01-01T00:00:00Z"),

@@ -346,11 +346,8 @@ proptest! {
     #[test]
     fn decoding_is_idempotent_and_never_panics(value in any_json()) {
         if let Ok(first) = decode_by_definition(JOB, value.clone(), FieldValidation::Ignore) {
-            let second = decode_by_definition(
-                JOB,
-                first.clone(),
-                FieldValidation::Strict
-            ).expect("decoded objects have no unknown fields");
+            let second = decode_by_definition(JOB, first.clone(), FieldValidation::Strict)
+                .expect("decoded objects have no unknown fields");
             prop_assert_eq!(first, second);
         }
         let _ = decode_object(job(), value, Vec::new(), FieldValidation::Warn);
@@ -361,13 +358,13 @@ proptest! {
     fn time_fast_path_matches_parser(
         text in "[1-3][0-9]{3}-[01][0-9]-[0-3][0-9]T[0-2][0-9]:[0-6][0-9]:[0-6][0-9](\\.[0-9]{6})?Z"
     ) {
-        for (expected, format) in [
-            (Type::Time, "%Y-%m-%dT%H:%M:%SZ"),
-            (Type::MicroTime, "%Y-%m-%dT%H:%M:%S.%6fZ")
-        ] {
-            let parsed = text.parse::<jiff::Timestamp>().ok().map(
-                |time| Value::from(time.strftime(format).to_string())
-            );
+        for (expected, format) in
+            [(Type::Time, "%Y-%m-%dT%H:%M:%SZ"), (Type::MicroTime, "%Y-%m-%dT%H:%M:%S.%6fZ")]
+        {
+            let parsed = text
+                .parse::<jiff::Timestamp>()
+                .ok()
+                .map(|time| Value::from(time.strftime(format).to_string()));
             prop_assert_eq!(
                 scalars::check(&expected, Value::from(text.clone())).ok().flatten(),
                 parsed
@@ -383,9 +380,8 @@ proptest! {
     #[test]
     fn parsing_agrees_with_the_plain_parser(value in any_json()) {
         let text = value.to_string();
-        let (parsed, duplicates) = parse_json(text.as_bytes()).expect(
-            "printed by the JSON library"
-        );
+        let (parsed, duplicates) =
+            parse_json(text.as_bytes()).expect("printed by the JSON library");
         prop_assert_eq!(
             parsed,
             serde_json::from_str::<Value>(&text).expect("printed by the JSON library")

@@ -420,7 +420,10 @@ pub(crate) fn apply_to_limit_range(object: &mut Value) {
 /// Defaults the phase and sets the immutable label that lets selectors match a namespace by name.
 pub(crate) fn apply_to_namespace(object: &mut Value) {
     set_default(object, "status", Map::new());
-    object.get_mut("status").into_iter().for_each(|status| set_default_string(status, "phase", "Active"));
+    object
+        .get_mut("status")
+        .into_iter()
+        .for_each(|status| set_default_string(status, "phase", "Active"));
     let name = crate::meta::name(object).to_owned();
     if !name.is_empty() {
         set_default(&mut object["metadata"], "labels", Map::new());

@@ -309,7 +309,9 @@ proptest! {
     ) {
         for kind in crate::kinds::kinds() {
             let mut once = json!({"metadata": metadata, "spec": spec, "status": status});
-            if !once["metadata"].is_object() { once["metadata"] = json!({"name": "n"}); }
+            if !once["metadata"].is_object() {
+                once["metadata"] = json!({"name": "n"});
+            }
             apply(kind, &mut once);
             let mut twice = once.clone();
             apply(kind, &mut twice);

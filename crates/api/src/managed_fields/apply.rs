@@ -144,12 +144,15 @@ impl ApplyResult {
     /// something else changed, so repeating an apply is a no-op.
     pub fn write_managed_fields(self, new: &mut Value, old: Option<&Value>, author: &Author<'_>) {
         let ApplyResult { entries, mut applier, .. } = self;
-        let serialize_with =
-            |applier: ManagedFieldsEntry| entries::serialize(entries.iter().cloned().chain([applier]).collect());
+        let serialize_with = |applier: ManagedFieldsEntry| {
+            entries::serialize(entries.iter().cloned().chain([applier]).collect())
+        };
         let with_old_time = serialize_with(applier.clone());
         let unchanged = old.is_some_and(|old| {
-            let owners =
-                old["metadata"].get(MANAGED_FIELDS_KEY).cloned().unwrap_or_else(|| Value::Array(Vec::new()));
+            let owners = old["metadata"]
+                .get(MANAGED_FIELDS_KEY)
+                .cloned()
+                .unwrap_or_else(|| Value::Array(Vec::new()));
             super::set_managed_fields(new, owners.clone());
             owners == with_old_time && *new == *old
         });

@@ -9,7 +9,7 @@ use piecework_json::{Map, Value};
 use super::{
     owned,
     path::PathElement,
-    set::{FieldSet, FieldNode},
+    set::{FieldNode, FieldSet},
     shape::{self, MergeShape},
 };
 
@@ -67,9 +67,11 @@ fn compare_values(old: Option<&Value>, new: Option<&Value>, shape: MergeShape) -
         (Some(old), None) => difference.removed = owned::collect_all_paths(old, shape),
         (Some(old), Some(new)) if old == new => {}
         (Some(old), Some(new)) => match (shape, old, new) {
-            (MergeShape::Struct(_) | MergeShape::Map(_), Value::Object(old), Value::Object(new)) => {
-                compare_maps(old, new, shape, &mut difference)
-            }
+            (
+                MergeShape::Struct(_) | MergeShape::Map(_),
+                Value::Object(old),
+                Value::Object(new),
+            ) => compare_maps(old, new, shape, &mut difference),
             (MergeShape::ListMap { .. }, Value::Array(old), Value::Array(new)) => {
                 compare_lists(old, new, shape, &mut difference)
             }

@@ -11,8 +11,12 @@ pub(super) struct Conflicts(pub(super) Vec<(String, FieldSet)>);
 
 impl Conflicts {
     /// Finds the entries in `others` that own a field in `changed`.
-    pub(super) fn find<'e>(others: impl Iterator<Item = &'e ManagedFieldsEntry>, changed: &FieldSet) -> Self {
-        let owners = others.map(|entry| (format_owner(entry), entry.decode_fields().intersection(changed)));
+    pub(super) fn find<'e>(
+        others: impl Iterator<Item = &'e ManagedFieldsEntry>,
+        changed: &FieldSet,
+    ) -> Self {
+        let owners =
+            others.map(|entry| (format_owner(entry), entry.decode_fields().intersection(changed)));
         Conflicts(owners.filter(|(_, set)| !set.is_empty()).collect())
     }
 

@@ -79,11 +79,9 @@ fn encode_children(value: &Value, shape: MergeShape) -> Map {
     match (shape, value) {
         (MergeShape::Struct(_) | MergeShape::Map(_), Value::Object(map)) => {
             for (name, value) in map {
-                encoded.extend(
-                    shape
-                        .member(name)
-                        .map(|inner| (encode_field_name(name), Value::Object(encode_value(value, inner)))),
-                );
+                encoded.extend(shape.member(name).map(|inner| {
+                    (encode_field_name(name), Value::Object(encode_value(value, inner)))
+                }));
             }
         }
         (MergeShape::ListMap { element, keys }, Value::Array(list)) => {

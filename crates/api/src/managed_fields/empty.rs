@@ -95,8 +95,12 @@ mod tests {
         let pod = kinds::by_kind("v1", "Pod").unwrap();
         let config =
             json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "x"}, "spec": spec});
-        let decoded =
-            decode::decode_apply_configuration(pod, config, Vec::new(), decode::FieldValidation::Strict)?;
+        let decoded = decode::decode_apply_configuration(
+            pod,
+            config,
+            Vec::new(),
+            decode::FieldValidation::Strict,
+        )?;
         let author = Author { manager, subresource: "", time: "2026-11-25T09:00:00Z" };
         let applied: ApplyResult = apply(pod, live, &decoded.object, &author, force)?;
         let mut object = applied.object.clone();
@@ -137,7 +141,11 @@ mod tests {
             assert_eq!(second["spec"], expected_spec, "{spec}");
             let entry =
                 entries::from_object(&second).into_iter().find(|entry| entry.manager == "second");
-            assert_eq!(entry.map(|entry| entry.decode_fields().format_paths()).unwrap_or_default(), owned, "{spec}");
+            assert_eq!(
+                entry.map(|entry| entry.decode_fields().format_paths()).unwrap_or_default(),
+                owned,
+                "{spec}"
+            );
             assert_eq!(
                 apply_spec(Some(&second), "second", &spec, false).unwrap(),
                 second,

@@ -138,7 +138,9 @@ pub(super) fn from_request(list: Option<&Value>) -> RequestEntries {
             entry.manager.len() + entry.api_version.len() + entry.subresource.len()
                 <= MAX_OWNER_BYTES
         };
-        let Some(entry) = ManagedFieldsEntry::parse(value).filter(fits) else { return RequestEntries::Ignored };
+        let Some(entry) = ManagedFieldsEntry::parse(value).filter(fits) else {
+            return RequestEntries::Ignored;
+        };
         let Some(mut set) = fields_v1::decode(&entry.fields) else {
             return RequestEntries::Ignored;
         };

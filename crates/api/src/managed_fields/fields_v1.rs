@@ -7,7 +7,7 @@ use piecework_json::{Map, Value};
 
 use super::{
     path::PathElement,
-    set::{FieldSet, FieldNode},
+    set::{FieldNode, FieldSet},
 };
 
 /// Key that marks a path as a member when it also has children.

@@ -14,12 +14,16 @@ use super::{
 
 pub(super) fn merge(live: Option<&Value>, applied: &Value, shape: MergeShape) -> Value {
     match (shape, live, applied) {
-        (MergeShape::Struct(_) | MergeShape::Map(_), Some(Value::Object(live)), Value::Object(applied)) => {
-            merge_maps(live, applied, shape)
-        }
-        (MergeShape::ListMap { .. } | MergeShape::Set, Some(Value::Array(live)), Value::Array(applied)) => {
-            merge_lists(live, applied, shape)
-        }
+        (
+            MergeShape::Struct(_) | MergeShape::Map(_),
+            Some(Value::Object(live)),
+            Value::Object(applied),
+        ) => merge_maps(live, applied, shape),
+        (
+            MergeShape::ListMap { .. } | MergeShape::Set,
+            Some(Value::Array(live)),
+            Value::Array(applied),
+        ) => merge_lists(live, applied, shape),
         _ => applied.clone(),
     }
 }

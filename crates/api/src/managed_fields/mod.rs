@@ -131,7 +131,10 @@ pub fn record_update(
 pub fn carry_over(new: &mut Value, old: &Value) {
     set_managed_fields(
         new,
-        old["metadata"].get(MANAGED_FIELDS_KEY).cloned().unwrap_or_else(|| Value::Array(Vec::new())),
+        old["metadata"]
+            .get(MANAGED_FIELDS_KEY)
+            .cloned()
+            .unwrap_or_else(|| Value::Array(Vec::new())),
     );
 }
 

@@ -4,7 +4,7 @@ use piecework_json::Value;
 
 use super::{
     path::PathElement,
-    set::{FieldSet, FieldNode},
+    set::{FieldNode, FieldSet},
     shape::{self, MergeShape},
 };
 
@@ -25,7 +25,8 @@ fn collect(value: &Value, shape: MergeShape, include_parents: bool) -> FieldNode
         (MergeShape::Struct(_), Value::Object(map)) => {
             for (name, value) in map {
                 if let Some(inner) = shape.member(name) {
-                    children.attach(PathElement::field(name), collect(value, inner, include_parents));
+                    children
+                        .attach(PathElement::field(name), collect(value, inner, include_parents));
                 }
             }
             FieldNode { member: include_parents || map.is_empty(), children }
@@ -40,8 +41,10 @@ fn collect(value: &Value, shape: MergeShape, include_parents: bool) -> FieldNode
         (MergeShape::ListMap { element, keys }, Value::Array(list)) => {
             for item in list {
                 let inner = collect(item, MergeShape::from_type(element), include_parents);
-                children
-                    .attach(shape::item_key(element, keys, item), FieldNode { member: true, ..inner });
+                children.attach(
+                    shape::item_key(element, keys, item),
+                    FieldNode { member: true, ..inner },
+                );
             }
             FieldNode { member: include_parents, children }
         }

@@ -113,22 +113,18 @@ proptest! {
         two in configuration()
     ) {
         let base = try_apply(None, "base", &base, false).unwrap();
-        let one_two = try_apply(Some(&base), "one", &one, false).and_then(
-            |live| try_apply(Some(&live), "two", &two, false)
-        );
-        let two_one = try_apply(Some(&base), "two", &two, false).and_then(
-            |live| try_apply(Some(&live), "one", &one, false)
-        );
+        let one_two = try_apply(Some(&base), "one", &one, false)
+            .and_then(|live| try_apply(Some(&live), "two", &two, false));
+        let two_one = try_apply(Some(&base), "two", &two, false)
+            .and_then(|live| try_apply(Some(&live), "one", &one, false));
         match (one_two, two_one) {
-            (Some(one_two), Some(two_one)) => prop_assert_eq!(
-                sort_lists(&one_two),
-                sort_lists(&two_one)
-            ),
+            (Some(one_two), Some(two_one)) => {
+                prop_assert_eq!(sort_lists(&one_two), sort_lists(&two_one))
+            }
             (None, None) => {}
-            (one_two, two_one) => prop_assert!(
-                false,
-                "a conflict in one order only: {one_two:?} {two_one:?}"
-            ),
+            (one_two, two_one) => {
+                prop_assert!(false, "a conflict in one order only: {one_two:?} {two_one:?}")
+            }
         }
     }
 

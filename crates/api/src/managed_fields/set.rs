@@ -117,7 +117,10 @@ impl FieldSet {
                 ) if definition.field(name).is_some()
             );
             let member = node.member || (is_declared && !node.children.is_empty());
-            (element.clone(), FieldNode { member, children: node.children.with_named_parents(inner) })
+            (
+                element.clone(),
+                FieldNode { member, children: node.children.with_named_parents(inner) },
+            )
         });
         FieldSet { nodes: nodes.collect() }
     }

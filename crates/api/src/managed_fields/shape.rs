@@ -54,7 +54,9 @@ impl MergeShape {
             (MergeShape::Struct(_) | MergeShape::Map(_), PathElement::Field(name)) => {
                 self.member(name).unwrap_or(MergeShape::Leaf)
             }
-            (MergeShape::ListMap { element, .. }, PathElement::Key(_)) => MergeShape::from_type(element),
+            (MergeShape::ListMap { element, .. }, PathElement::Key(_)) => {
+                MergeShape::from_type(element)
+            }
             _ => MergeShape::Leaf,
         }
     }

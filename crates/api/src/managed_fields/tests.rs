@@ -62,7 +62,10 @@ fn owners(object: &Value) -> Vec<(String, Vec<String>)> {
             } else {
                 format!("/{}", entry.subresource)
             };
-            (format!("{}/{:?}{subresource}", entry.manager, entry.operation), entry.decode_fields().format_paths())
+            (
+                format!("{}/{:?}{subresource}", entry.manager, entry.operation),
+                entry.decode_fields().format_paths(),
+            )
         })
         .collect()
 }

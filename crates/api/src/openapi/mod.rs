@@ -84,10 +84,15 @@ fn documents() -> &'static BTreeMap<String, Document> {
         // `authentication.k8s.io/v1beta1` has no schema. Older kubectl versions use it without
         // fetching its document.
         let has_schema = |kind: &&Kind| schema::by_kind(&kind.api_version(), kind.kind).is_some();
-        for kind in kinds::kinds().iter().chain(kinds::create_only_kinds().iter().filter(has_schema)) {
+        for kind in
+            kinds::kinds().iter().chain(kinds::create_only_kinds().iter().filter(has_schema))
+        {
             groups.entry(group_version_path(kind)).or_default().push(kind);
         }
-        groups.into_iter().map(|(path, kinds)| (path.clone(), build_document(&path, &kinds))).collect()
+        groups
+            .into_iter()
+            .map(|(path, kinds)| (path.clone(), build_document(&path, &kinds)))
+            .collect()
     })
 }
 

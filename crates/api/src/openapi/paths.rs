@@ -176,7 +176,9 @@ fn build_subresource_operations(
             other => other,
         };
         let operation = match (connect_subresource, method) {
-            (Some((_, parameters)), _) => build_connect_operation(&target, subresource.name, method, parameters),
+            (Some((_, parameters)), _) => {
+                build_connect_operation(&target, subresource.name, method, parameters)
+            }
             (None, "get") if subresource.name == "log" => build_log_operation(&target),
             (None, "get") => build_read_operation(&target, components),
             (None, _) => build_write_operation(&target, method, components),
@@ -259,7 +261,11 @@ fn build_read_operation(target: &OperationTarget, components: &mut Components) -
     Value::Object(operation)
 }
 
-fn build_list_operation(target: &OperationTarget, all_namespaces: bool, components: &mut Components) -> Value {
+fn build_list_operation(
+    target: &OperationTarget,
+    all_namespaces: bool,
+    components: &mut Components,
+) -> Value {
     let mut operation = build_operation(
         target,
         "list",
@@ -271,8 +277,10 @@ fn build_list_operation(target: &OperationTarget, all_namespaces: bool, componen
     }
     operation.insert("parameters", build_query_parameters(LIST_PARAMETERS));
     let name = format!("{}List", target.definition);
-    let list = schema::definition(&name)
-        .map_or_else(|| json!({"type": "object"}), |definition| components.add_reference(&definition.name));
+    let list = schema::definition(&name).map_or_else(
+        || json!({"type": "object"}),
+        |definition| components.add_reference(&definition.name),
+    );
     operation.insert("responses", json!({"200": build_json_response(&list)}));
     Value::Object(operation)
 }
@@ -285,7 +293,11 @@ pub(super) const PATCH_TYPES: [&str; 4] = [
     "application/apply-patch+yaml",
 ];
 
-fn build_write_operation(target: &OperationTarget, method: &str, components: &mut Components) -> Value {
+fn build_write_operation(
+    target: &OperationTarget,
+    method: &str,
+    components: &mut Components,
+) -> Value {
     let (verb, description) = match method {
         "post" => ("create", "create"),
         "put" => ("replace", "replace the specified"),
@@ -315,11 +327,16 @@ fn build_write_operation(target: &OperationTarget, method: &str, components: &mu
     Value::Object(operation)
 }
 
-fn build_delete_operation(target: &OperationTarget, collection: bool, components: &mut Components) -> Value {
+fn build_delete_operation(
+    target: &OperationTarget,
+    collection: bool,
+    components: &mut Components,
+) -> Value {
     let (verb, action) =
         if collection { ("deleteCollection", "deletecollection") } else { ("delete", "delete") };
     let summary = if collection { "delete collection of" } else { "delete a" };
-    let mut operation = build_operation(target, verb, action, &format!("{summary} {}", target.kind.kind));
+    let mut operation =
+        build_operation(target, verb, action, &format!("{summary} {}", target.kind.kind));
     let selectors: &[Parameter] = if collection { LIST_PARAMETERS } else { &[] };
     let parameters: Vec<Parameter> = DELETE_PARAMETERS
         .iter()
@@ -381,7 +398,12 @@ const CONNECT_SUBRESOURCES: &[(&str, &[Parameter])] = &[
     ("proxy", &[]),
 ];
 
-fn build_connect_operation(target: &OperationTarget, subresource: &str, method: &str, parameters: &[Parameter]) -> Value {
+fn build_connect_operation(
+    target: &OperationTarget,
+    subresource: &str,
+    method: &str,
+    parameters: &[Parameter],
+) -> Value {
     let uppercase = method.to_ascii_uppercase();
     let description =
         format!("connect {uppercase} requests to {subresource} of {}", target.kind.kind);

@@ -30,7 +30,8 @@ pub(super) fn merge_documents<'d>(documents: impl Iterator<Item = &'d str>) -> V
 
 fn convert_path_item(item: &Value) -> Value {
     let entries = item.as_object().into_iter().flatten().map(|(name, value)| {
-        let value = if name == "parameters" { convert_parameters(value) } else { convert_operation(value) };
+        let value =
+            if name == "parameters" { convert_parameters(value) } else { convert_operation(value) };
         (name.clone(), value)
     });
     Value::Object(entries.collect())

@@ -244,7 +244,8 @@ fn protobuf_document_matches_json() {
     let extension = parse_message(find_entry(&job, 31, "x-kubernetes-group-version-kind"));
     assert_eq!(extension[0].0, 2);
     assert!(String::from_utf8_lossy(extension[0].1).contains(r#""kind":"Job""#));
-    let item = parse_message(find_entry(&part(8), 2, "/apis/batch/v1/namespaces/{namespace}/jobs/{name}"));
+    let item =
+        parse_message(find_entry(&part(8), 2, "/apis/batch/v1/namespaces/{namespace}/jobs/{name}"));
     let patch = parse_message(item.iter().find(|(n, _)| *n == 8).unwrap().1);
     let names: Vec<String> = patch
         .iter()

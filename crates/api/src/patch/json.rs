@@ -9,7 +9,7 @@ use json_patch::{
 };
 use serde_json::Value;
 
-use super::{negative_index, format_type_mismatch};
+use super::{format_type_mismatch, negative_index};
 use crate::status::Status;
 
 /// Maximum number of operations per patch (spec/api.md 6.9).
@@ -149,7 +149,9 @@ fn estimate_shift_cost(operation: &PatchOperation, document: &Value) -> usize {
     match operation {
         PatchOperation::Add(add) => list_length(&add.path),
         PatchOperation::Remove(remove) => list_length(&remove.path),
-        PatchOperation::Move(moved) => list_length(&moved.from).saturating_add(list_length(&moved.path)),
+        PatchOperation::Move(moved) => {
+            list_length(&moved.from).saturating_add(list_length(&moved.path))
+        }
         PatchOperation::Copy(copy) => list_length(&copy.path),
         PatchOperation::Replace(_) | PatchOperation::Test(_) => 0,
     }

@@ -63,7 +63,11 @@ pub fn apply(
 }
 
 fn require_object(patch: &Value) -> Result<(), String> {
-    if patch.is_object() { Ok(()) } else { Err(format_type_mismatch(patch, "map[string]interface {}")) }
+    if patch.is_object() {
+        Ok(())
+    } else {
+        Err(format_type_mismatch(patch, "map[string]interface {}"))
+    }
 }
 
 /// Formats a JSON type mismatch in upstream's wording.

@@ -95,7 +95,8 @@ proptest! {
         server in prop::collection::vec((0..10u8).prop_map(|n| json!({"name": n})), 0..6),
     ) {
         let key = Some("name");
-        let (patch, server) = (order::collect_identities(&patch, key), order::collect_identities(&server, key));
+        let (patch, server) =
+            (order::collect_identities(&patch, key), order::collect_identities(&server, key));
         let arranged = order::arrange(elements.clone(), &patch, &server, key);
         let sorted = |list: &[Value]| {
             let mut texts: Vec<String> = list.iter().map(Value::to_string).collect();
@@ -105,9 +106,10 @@ proptest! {
         prop_assert_eq!(sorted(&arranged), sorted(&elements));
         // The elements of the patch follow its order.
         let positions = order::index_positions(&patch);
-        let ranks: Vec<usize> = arranged.iter().filter_map(
-            |e| positions.get(order::identity(e, key)?.as_str()).copied()
-        ).collect();
+        let ranks: Vec<usize> = arranged
+            .iter()
+            .filter_map(|e| positions.get(order::identity(e, key)?.as_str()).copied())
+            .collect();
         prop_assert!(ranks.is_sorted());
     }
 }

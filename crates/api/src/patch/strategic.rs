@@ -327,7 +327,8 @@ fn merge_lists(
             Some(Value::Object(map)) => map,
             _ => Map::new(),
         };
-        let result = Value::Object(merge_maps(MapSchema::from_type(element_type), existing, element)?);
+        let result =
+            Value::Object(merge_maps(MapSchema::from_type(element_type), existing, element)?);
         match index {
             Some(index) => merged[index] = result,
             None => {

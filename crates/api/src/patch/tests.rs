@@ -45,7 +45,13 @@ fn new_list_keeps_duplicate_keys() {
         PatchType::StrategicMerge,
         vec![
             ("added", SERVICE, json!({"spec": {}}), service_with(&ports), Ok(service_with(&ports))),
-            ("replaced", SERVICE, service_with(&json!([{"port": 1}])), service_with(&replacing), Ok(service_with(&ports))),
+            (
+                "replaced",
+                SERVICE,
+                service_with(&json!([{"port": 1}])),
+                service_with(&replacing),
+                Ok(service_with(&ports)),
+            ),
         ],
     );
 }

@@ -97,7 +97,9 @@ pub fn validate_qualified_name(text: &str) -> Vec<String> {
                 errors.push("prefix part must be non-empty".into());
             } else {
                 errors.extend(
-                    validate_dns_subdomain(prefix).into_iter().map(|error| format!("prefix part {error}")),
+                    validate_dns_subdomain(prefix)
+                        .into_iter()
+                        .map(|error| format!("prefix part {error}")),
                 );
             }
             *name
@@ -217,8 +219,18 @@ mod tests {
                 ],
                 &["", "/", "a/", "/a", "a/b/c", "-a", "E/x", &long_label],
             ),
-            (validate_label_value, "value", &["", "a", "A.b_c-1"], &["-", "a b", "a/b", &long_label]),
-            (validate_env_var_name, "env", &["A", "a.b", "1x", "A B", "a-b"], &["", "A=B", "ä", "a\tb"]),
+            (
+                validate_label_value,
+                "value",
+                &["", "a", "A.b_c-1"],
+                &["-", "a b", "a/b", &long_label],
+            ),
+            (
+                validate_env_var_name,
+                "env",
+                &["A", "a.b", "1x", "A B", "a-b"],
+                &["", "A=B", "ä", "a\tb"],
+            ),
             (
                 validate_config_key,
                 "key",
@@ -250,8 +262,15 @@ mod tests {
         fn never_panics(base in ".*", random in proptest::array::uniform5(any::<u8>())) {
             generate(&base, random);
             for rule in [
-                validate_dns_label, validate_dns_subdomain, validate_qualified_name, validate_label_value, validate_env_var_name, validate_config_key
-            ] { rule(&base); }
+                validate_dns_label,
+                validate_dns_subdomain,
+                validate_qualified_name,
+                validate_label_value,
+                validate_env_var_name,
+                validate_config_key,
+            ] {
+                rule(&base);
+            }
         }
     }
 }

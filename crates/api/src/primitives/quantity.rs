@@ -208,7 +208,10 @@ pub fn round_to_milli(canonical: &str) -> Option<String> {
     }
     let (Quantity { nano }, format) = parse(canonical).ok()?;
     (nano % MICRO != 0).then(|| {
-        format_quantity(Quantity { nano: nano.signum() * div_ceil(nano.abs(), MICRO) * MICRO }, format)
+        format_quantity(
+            Quantity { nano: nano.signum() * div_ceil(nano.abs(), MICRO) * MICRO },
+            format,
+        )
     })
 }
 

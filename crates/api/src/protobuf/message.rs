@@ -98,7 +98,13 @@ fn decode_field(
                 Some(Value::Object(map)) => map,
                 _ => Map::new(),
             };
-            decode_fields(id.get(), &id.get().numbers, value.into_bytes(number)?, depth, &mut inner)?;
+            decode_fields(
+                id.get(),
+                &id.get().numbers,
+                value.into_bytes(number)?,
+                depth,
+                &mut inner,
+            )?;
             object.insert(field.name.clone(), Value::Object(inner));
         }
         other => {
@@ -194,7 +200,13 @@ fn decode_value(
     match element {
         Type::Object(id) => {
             let mut inner = Map::new();
-            decode_fields(id.get(), &id.get().numbers, value.into_bytes(number)?, depth, &mut inner)?;
+            decode_fields(
+                id.get(),
+                &id.get().numbers,
+                value.into_bytes(number)?,
+                depth,
+                &mut inner,
+            )?;
             Ok(Value::Object(inner))
         }
         other => Ok(decode_scalar(other, number, value, depth)?.unwrap_or(Value::Null)),

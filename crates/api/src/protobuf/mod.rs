@@ -11,7 +11,7 @@ mod wire;
 #[cfg(test)]
 mod tests;
 
-pub use encode::{encode, encode_list_head, write_list_item, encode_watch_event};
+pub use encode::{encode, encode_list_head, encode_watch_event, write_list_item};
 use piecework_json::Value;
 
 use crate::{schema, status::Status};

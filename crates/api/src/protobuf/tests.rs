@@ -70,8 +70,9 @@ fn protobuf_and_json_decode_equally() {
             from_protobuf["kind"].as_str().unwrap(),
         )
         .unwrap();
-        let strict =
-            |value: Value| decode_by_definition(&definition.name, value, FieldValidation::Strict).unwrap();
+        let strict = |value: Value| {
+            decode_by_definition(&definition.name, value, FieldValidation::Strict).unwrap()
+        };
         assert_eq!(strict(from_protobuf), strict(serde_json::from_str(text).unwrap()), "{name}");
     }
 }
@@ -201,8 +202,8 @@ fn accepts_truncated_utf8_and_legacy_versions() {
         decode(&build_envelope("v1", "ConfigMap", &field(1, &field(1, b"caf\xc3")))).unwrap();
     assert_eq!(truncated["metadata"]["name"], "caf\u{fffd}");
     assert_eq!(
-        decode(&build_envelope("policy/v1beta1", "Eviction", &field(1, &field(1, b"p")))).unwrap()["metadata"]
-            ["name"],
+        decode(&build_envelope("policy/v1beta1", "Eviction", &field(1, &field(1, b"p")))).unwrap()
+            ["metadata"]["name"],
         "p"
     );
 }
@@ -238,7 +239,10 @@ fn rejects_malformed_bodies() {
         (b"{}".to_vec(), "prefix"),
         (MAGIC.to_vec(), "no kind"),
         (job[..job.len() - 20].to_vec(), "unexpected end"),
-        (build_envelope("v1", "Nothing", b""), "no kind \"Nothing\" is registered for version \"v1\""),
+        (
+            build_envelope("v1", "Nothing", b""),
+            "no kind \"Nothing\" is registered for version \"v1\"",
+        ),
         (build_envelope("v1", "ConfigMap", &field(1, &number(1, 5))), "field 1 has wire type 0"),
         (
             build_envelope("v1", "ConfigMap", &field(1, &field(8, &number(1, i64::MAX)))),
@@ -247,7 +251,10 @@ fn rejects_malformed_bodies() {
         (build_envelope("v1", "ConfigMap", &[0x0b]), "wire type 3"),
         (build_envelope("v1", "ConfigMap", &[0xff; 12]), "64 bits"),
         ([build_envelope("v1", "ConfigMap", b""), field(3, b"gzip")].concat(), "content encoding"),
-        ([build_envelope("v1", "ConfigMap", b""), field(4, b"text/plain")].concat(), "content type"),
+        (
+            [build_envelope("v1", "ConfigMap", b""), field(4, b"text/plain")].concat(),
+            "content type",
+        ),
     ];
     for (bytes, text) in rows {
         let status = decode(&bytes).unwrap_err();

@@ -79,7 +79,8 @@ impl<'a> WireReader<'a> {
             0 => WireValue::Varint(self.read_varint()?),
             1 => WireValue::Fixed64(u64::from_le_bytes(self.read_array()?)),
             2 => {
-                let length = usize::try_from(self.read_varint()?).map_err(|_| DecodeError::Truncated)?;
+                let length =
+                    usize::try_from(self.read_varint()?).map_err(|_| DecodeError::Truncated)?;
                 WireValue::Bytes(self.take(length)?)
             }
             5 => WireValue::Fixed32(u32::from_le_bytes(self.read_array()?)),

@@ -121,7 +121,10 @@ pub fn is_accessible_from(volume: &PersistentVolume, node: &Node) -> bool {
 }
 
 /// Returns the reason the volume cannot be bound to the claim, if any.
-pub fn find_mismatch(claim: &PersistentVolumeClaim, volume: &PersistentVolume) -> Option<&'static str> {
+pub fn find_mismatch(
+    claim: &PersistentVolumeClaim,
+    volume: &PersistentVolume,
+) -> Option<&'static str> {
     let (Some(claim_spec), Some(volume_spec)) = (claim.spec.as_ref(), volume.spec.as_ref()) else {
         return Some("spec is missing");
     };

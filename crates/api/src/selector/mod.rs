@@ -370,7 +370,10 @@ fn parse_set(tokens: &[Token<'_>], position: usize) -> Result<(Vec<String>, usiz
                 return Ok((values, position + 1));
             }
             _ if current.is_some() => {
-                return Err(format!("found '{}', expected: ',' or ')'", token_text(tokens, position)));
+                return Err(format!(
+                    "found '{}', expected: ',' or ')'",
+                    token_text(tokens, position)
+                ));
             }
             _ => {
                 return Err(format!(

@@ -227,7 +227,11 @@ mod tests {
                 original != service,
                 "{original}"
             );
-            assert_eq!(collect_used([&service]).len(), 1 + usize::from(expected.is_some()), "{service}");
+            assert_eq!(
+                collect_used([&service]).len(),
+                1 + usize::from(expected.is_some()),
+                "{service}"
+            );
         }
         let mut no_node_ports = json!({
             "spec": {

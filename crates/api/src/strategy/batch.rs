@@ -4,7 +4,7 @@ use jiff::Timestamp;
 use piecework_json::{Value, json};
 
 use super::{
-    CONTROLLER_UID_LABELS, JOB_NAME_LABELS, fill_conditions, ensure_map, ensure_metadata,
+    CONTROLLER_UID_LABELS, JOB_NAME_LABELS, ensure_map, ensure_metadata, fill_conditions,
     set_annotation, time,
 };
 use crate::{

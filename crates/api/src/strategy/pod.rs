@@ -8,8 +8,8 @@ use jiff::Timestamp;
 use piecework_json::{Value, json};
 
 use super::{
-    NODE_LOSS_TOLERATION_SECONDS, fill_conditions, label_keys, ensure_metadata, pod_status, set_or_remove,
-    time,
+    NODE_LOSS_TOLERATION_SECONDS, ensure_metadata, fill_conditions, label_keys, pod_status,
+    set_or_remove, time,
 };
 use crate::{defaults, quality_of_service::QualityOfService};
 

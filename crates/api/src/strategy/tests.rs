@@ -65,8 +65,10 @@ fn a_job_without_a_spec_gets_an_empty_one() {
         "spec": null,
     });
     prepare_create(job(), &mut object, now());
-    let paths: Vec<String> =
-        crate::validation::validate_create(job(), &object).into_iter().map(|error| error.path).collect();
+    let paths: Vec<String> = crate::validation::validate_create(job(), &object)
+        .into_iter()
+        .map(|error| error.path)
+        .collect();
     assert_eq!(paths, ["spec.template.spec.containers", "spec.template.spec.restartPolicy"]);
 }
 

@@ -1,8 +1,8 @@
 //! Tables of supported and unsupported fields. A test fails if a schema field is in neither.
 
 use super::{
-    Restriction,
     RejectWhen::{self, *},
+    Restriction,
 };
 
 const fn row(pattern: &'static str, when: RejectWhen, message: &'static str) -> Restriction {

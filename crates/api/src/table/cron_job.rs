@@ -4,7 +4,8 @@ use jiff::Timestamp;
 use piecework_json::{Value, json};
 
 use super::{
-    AGE, CONTAINERS, Column, IMAGES, NAME, NONE, format_age, build_age_cell, format_containers, job::SELECTOR, text_or,
+    AGE, CONTAINERS, Column, IMAGES, NAME, NONE, build_age_cell, format_age, format_containers,
+    job::SELECTOR, text_or,
 };
 use crate::{meta, selector::LabelSelector};
 

@@ -56,7 +56,8 @@ pub(super) fn build_cells(event: &Value, now: Timestamp) -> Vec<Value> {
 }
 
 fn format_source(event: &Value) -> String {
-    let component = text_or(&event["source"]["component"], text_or(&event["reportingComponent"], ""));
+    let component =
+        text_or(&event["source"]["component"], text_or(&event["reportingComponent"], ""));
     match text_or(&event["source"]["host"], text_or(&event["reportingInstance"], "")) {
         "" => component.to_owned(),
         host => format!("{component}, {host}"),

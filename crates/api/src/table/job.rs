@@ -4,7 +4,8 @@ use jiff::Timestamp;
 use piecework_json::{Value, json};
 
 use super::{
-    AGE, CONTAINERS, Column, IMAGES, NAME, NONE, build_age_cell, format_containers, parse_time, seconds_between,
+    AGE, CONTAINERS, Column, IMAGES, NAME, NONE, build_age_cell, format_containers, parse_time,
+    seconds_between,
 };
 use crate::{duration, meta, selector::LabelSelector};
 
@@ -73,5 +74,8 @@ fn format_completions(job: &Value) -> String {
 
 fn format_elapsed(status: &Value, now: Timestamp) -> String {
     let Some(start) = parse_time(&status["startTime"]) else { return String::new() };
-    duration::format_human(seconds_between(start, parse_time(&status["completionTime"]).unwrap_or(now)))
+    duration::format_human(seconds_between(
+        start,
+        parse_time(&status["completionTime"]).unwrap_or(now),
+    ))
 }

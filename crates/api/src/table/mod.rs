@@ -35,21 +35,28 @@ const UNKNOWN: &str = "<unknown>";
 
 pub(crate) const JOB: Printer = Printer::new(job::COLUMNS, job::build_cells);
 pub(crate) const CRON_JOB: Printer = Printer::new(cron_job::COLUMNS, cron_job::build_cells);
-pub(crate) const POD: Printer =
-    Printer { columns: pod::COLUMNS, cells: pod::build_cells, conditions: pod::build_row_conditions };
+pub(crate) const POD: Printer = Printer {
+    columns: pod::COLUMNS,
+    cells: pod::build_cells,
+    conditions: pod::build_row_conditions,
+};
 pub(crate) const EVENT: Printer = Printer::new(event::COLUMNS, event::build_cells);
 pub(crate) const NODE: Printer = Printer::new(node::COLUMNS, node::build_cells);
 pub(crate) const SERVICE: Printer = Printer::new(service::SERVICE_COLUMNS, service::format_service);
-pub(crate) const ENDPOINTS: Printer = Printer::new(service::ENDPOINTS_COLUMNS, service::format_endpoints);
-pub(crate) const ENDPOINT_SLICE: Printer = Printer::new(service::SLICE_COLUMNS, service::format_slice);
+pub(crate) const ENDPOINTS: Printer =
+    Printer::new(service::ENDPOINTS_COLUMNS, service::format_endpoints);
+pub(crate) const ENDPOINT_SLICE: Printer =
+    Printer::new(service::SLICE_COLUMNS, service::format_slice);
 pub(crate) const CLAIM: Printer = Printer::new(storage::CLAIM_COLUMNS, storage::format_claim);
 pub(crate) const VOLUME: Printer = Printer::new(storage::VOLUME_COLUMNS, storage::format_volume);
-pub(crate) const STORAGE_CLASS: Printer = Printer::new(storage::CLASS_COLUMNS, storage::format_class);
+pub(crate) const STORAGE_CLASS: Printer =
+    Printer::new(storage::CLASS_COLUMNS, storage::format_class);
 pub(crate) const SIGNING_REQUEST: Printer =
     Printer::new(certificate_signing_request::COLUMNS, certificate_signing_request::build_cells);
 /// Prints an `events.k8s.io` Event like its core equivalent.
-pub(crate) const EVENTS_V1_EVENT: Printer =
-    Printer::new(event::COLUMNS, |object, now| event::build_cells(&events::to_core(object.clone()), now));
+pub(crate) const EVENTS_V1_EVENT: Printer = Printer::new(event::COLUMNS, |object, now| {
+    event::build_cells(&events::to_core(object.clone()), now)
+});
 
 /// Returns the kind's `columnDefinitions`.
 pub fn build_columns(kind: &Kind) -> Value {
@@ -88,8 +95,10 @@ fn seconds_between(start: Timestamp, end: Timestamp) -> i64 {
 
 /// Formats the time elapsed since `time`, or `<unknown>` if it is unset.
 fn format_age(time: &Value, now: Timestamp) -> String {
-    parse_time(time)
-        .map_or_else(|| UNKNOWN.to_owned(), |then| duration::format_human(seconds_between(then, now)))
+    parse_time(time).map_or_else(
+        || UNKNOWN.to_owned(),
+        |then| duration::format_human(seconds_between(then, now)),
+    )
 }
 
 fn build_age_cell(object: &Value, now: Timestamp) -> Value {

@@ -3,7 +3,7 @@
 use jiff::Timestamp;
 use piecework_json::{Value, json};
 
-use super::{AGE, Column, NAME, NONE, format_age, build_age_cell, parse_time, text_or};
+use super::{AGE, Column, NAME, NONE, build_age_cell, format_age, parse_time, text_or};
 use crate::meta;
 
 pub(super) const COLUMNS: &[Column] = &[

@@ -47,8 +47,9 @@ pub(super) fn format_service(object: &Value, now: Timestamp) -> Vec<Value> {
         "LoadBalancer" => {
             let ingress =
                 object["status"]["loadBalancer"]["ingress"].as_array().into_iter().flatten();
-            let ingress: BTreeSet<&str> =
-                ingress.map(|entry| text_or(&entry["ip"], text_or(&entry["hostname"], ""))).collect();
+            let ingress: BTreeSet<&str> = ingress
+                .map(|entry| text_or(&entry["ip"], text_or(&entry["hostname"], "")))
+                .collect();
             let addresses: Vec<&str> =
                 ingress.into_iter().filter(|entry| !entry.is_empty()).chain(external).collect();
             if addresses.is_empty() { "<pending>".to_owned() } else { addresses.join(",") }
@@ -194,7 +195,10 @@ mod tests {
                 ],
             }],
         });
-        assert_eq!(format_endpoints(&object, now)[1], "10.0.0.1:80,10.0.0.2:80,10.0.0.3:80 + 1 more...");
+        assert_eq!(
+            format_endpoints(&object, now)[1],
+            "10.0.0.1:80,10.0.0.2:80,10.0.0.3:80 + 1 more..."
+        );
         for (subsets, expected) in [
             (json!([]), "<none>"),
             (json!([{"ports": [{"port": 80}], "notReadyAddresses": [address("10.0.0.1")]}]), ""),
@@ -211,6 +215,9 @@ mod tests {
             "ports": [{"port": 80}],
             "endpoints": [],
         });
-        assert_eq!(format_slice(&object, now), ["s", "IPv4", "80", "<unset>", "60s"].map(Value::from));
+        assert_eq!(
+            format_slice(&object, now),
+            ["s", "IPv4", "80", "<unset>", "60s"].map(Value::from)
+        );
     }
 }

@@ -55,12 +55,16 @@ pub(super) const CLASS_COLUMNS: &[Column] = &[
 
 pub(super) fn format_claim(object: &Value, now: Timestamp) -> Vec<Value> {
     let (spec, status) = (&object["spec"], &object["status"]);
-    let phase = if meta::is_deleting(object) { "Terminating" } else { text_or(&status["phase"], "") };
+    let phase =
+        if meta::is_deleting(object) { "Terminating" } else { text_or(&status["phase"], "") };
     let volume = text_or(&spec["volumeName"], "");
     let (capacity, modes) = if volume.is_empty() {
         (String::new(), String::new())
     } else {
-        (text_or(&status["capacity"]["storage"], "0").to_owned(), format_access_modes(&status["accessModes"]))
+        (
+            text_or(&status["capacity"]["storage"], "0").to_owned(),
+            format_access_modes(&status["accessModes"]),
+        )
     };
     vec![
         json!(meta::name(object)),
@@ -77,7 +81,8 @@ pub(super) fn format_claim(object: &Value, now: Timestamp) -> Vec<Value> {
 
 pub(super) fn format_volume(object: &Value, now: Timestamp) -> Vec<Value> {
     let (spec, status) = (&object["spec"], &object["status"]);
-    let phase = if meta::is_deleting(object) { "Terminating" } else { text_or(&status["phase"], "") };
+    let phase =
+        if meta::is_deleting(object) { "Terminating" } else { text_or(&status["phase"], "") };
     let claim = match &spec["claimRef"] {
         Value::Object(claim_ref) => {
             format!(

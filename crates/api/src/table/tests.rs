@@ -208,7 +208,9 @@ fn pods() {
         (
             json!({
                 "phase": "Pending",
-                "containerStatuses": statuses_with(json!({"waiting": {"reason": "ContainerCreating"}})),
+                "containerStatuses": statuses_with(
+                    json!({"waiting": {"reason": "ContainerCreating"}})
+                ),
             }),
             "0/1",
             "ContainerCreating",
@@ -230,7 +232,10 @@ fn pods() {
             "2 (2m ago)",
         ),
         (
-            json!({"phase": "Succeeded", "containerStatuses": statuses_with(terminated("Completed", 0))}),
+            json!({
+                "phase": "Succeeded",
+                "containerStatuses": statuses_with(terminated("Completed", 0)),
+            }),
             "0/1",
             "Completed",
             "0",
@@ -242,7 +247,10 @@ fn pods() {
             "0",
         ),
         (
-            json!({"phase": "Failed", "containerStatuses": statuses_with(terminated("OOMKilled", 137))}),
+            json!({
+                "phase": "Failed",
+                "containerStatuses": statuses_with(terminated("OOMKilled", 137)),
+            }),
             "0/1",
             "OOMKilled",
             "0",
@@ -256,7 +264,9 @@ fn pods() {
         (
             json!({
                 "phase": "Failed",
-                "containerStatuses": statuses_with(json!({"terminated": {"exitCode": 137, "signal": 9}})),
+                "containerStatuses": statuses_with(
+                    json!({"terminated": {"exitCode": 137, "signal": 9}})
+                ),
             }),
             "0/1",
             "Signal:9",

@@ -3,7 +3,7 @@
 use piecework_json::Value;
 
 use super::meta::{
-    fields::{is_present, list, check_one_of, text},
+    fields::{check_one_of, is_present, list, text},
     metadata,
 };
 use crate::{kind::Scope, names, status::FieldError};
@@ -178,7 +178,11 @@ mod tests {
             fields["metadata"]["namespace"] = json!("n");
         }
         defaults::apply(kind, &mut fields);
-        validate_create(kind, &fields).iter().map(|error| error.path.clone()).collect::<Vec<_>>().join(" ")
+        validate_create(kind, &fields)
+            .iter()
+            .map(|error| error.path.clone())
+            .collect::<Vec<_>>()
+            .join(" ")
     }
 
     #[test]

@@ -4,7 +4,7 @@ use piecework_json::{Value, json};
 
 use super::{
     meta::{
-        fields::{check_format, entries, is_present, list, check_one_of, text},
+        fields::{check_format, check_one_of, entries, is_present, list, text},
         metadata::{self, IMMUTABLE},
     },
     pod::placement,

@@ -5,9 +5,9 @@ use piecework_json::{Value, json};
 use proptest::prelude::*;
 
 use super::{
-    check_api_rules, validate_create,
+    check_api_rules,
     fixtures::{assert_errors, error_strings, prepare, with_changes},
-    validate_update,
+    validate_create, validate_update,
 };
 use crate::kinds::{by_kind, kinds};
 
@@ -152,7 +152,8 @@ fn metadata_on_update() {
     );
     let fewer = with_changes(deleting.clone(), &[("/metadata/finalizers", json!(["a.io/c"]))]);
     assert_errors(error_strings(validate_update(kind, &fewer, &deleting)), &[], "removing one");
-    let more = with_changes(deleting.clone(), &[("/metadata/finalizers", json!(["a.io/b", "a.io/d"]))]);
+    let more =
+        with_changes(deleting.clone(), &[("/metadata/finalizers", json!(["a.io/b", "a.io/d"]))]);
     assert_errors(
         error_strings(validate_update(kind, &more, &deleting)),
         &["metadata.finalizers: Forbidden: no new finalizers can be added if the object is \
@@ -248,7 +249,8 @@ fn config_maps_and_secrets() {
         "type",
     );
     let frozen = with_changes(config_map(), &[("/immutable", json!(true))]);
-    let changed = with_changes(frozen.clone(), &[("/immutable", json!(null)), ("/data", json!({}))]);
+    let changed =
+        with_changes(frozen.clone(), &[("/immutable", json!(null)), ("/data", json!({}))]);
     let expected =
         ["immutable: Forbidden: field is immutable when `immutable` is set", "data: Forbidden"];
     assert_errors(
@@ -493,7 +495,7 @@ proptest! {
                 crate::strategy::prepare_create(
                     kind,
                     &mut prepared,
-                    "2026-11-23T17:00:00Z".parse().unwrap()
+                    "2026-11-23T17:00:00Z".parse().unwrap(),
                 );
                 let mut updated = object.clone();
                 crate::strategy::prepare_update(kind, &mut updated, &base);

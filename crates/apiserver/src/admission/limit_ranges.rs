@@ -16,7 +16,10 @@ async fn list_ranges(review: &AdmissionReview<'_>) -> ApiResult<Vec<Arc<DecodedO
     lookup::list_objects(&review.admission.storage, "v1", "LimitRange", review.namespace).await
 }
 
-pub(super) async fn apply_defaults(review: &AdmissionReview<'_>, object: &mut Value) -> ApiResult<()> {
+pub(super) async fn apply_defaults(
+    review: &AdmissionReview<'_>,
+    object: &mut Value,
+) -> ApiResult<()> {
     let ranges = list_ranges(review).await?;
     limit_range::apply_defaults(
         &ranges.iter().map(|range| &range.object).collect::<Vec<_>>(),

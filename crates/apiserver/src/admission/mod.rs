@@ -133,8 +133,11 @@ pub(crate) async fn lock_allocations<'a>(
     let guard = admission.allocation_lock.lock().await;
     let (last, _) = admission.storage.store.get(ALLOCATION_KEY).await?;
     let expect = last.map_or(Expect::Absent, |entry| Expect::Revision(entry.mod_revision));
-    let op =
-        Op::Put { key: ALLOCATION_KEY.into(), expect, value: admission.identifiers.generate_uid().into() };
+    let op = Op::Put {
+        key: ALLOCATION_KEY.into(),
+        expect,
+        value: admission.identifiers.generate_uid().into(),
+    };
     Ok(Some(AllocationGuard { op, _guard: guard }))
 }
 
@@ -143,7 +146,10 @@ pub(crate) async fn lock_allocations<'a>(
 /// # Errors
 ///
 /// Fails if a lookup fails or a plugin rejects the object.
-pub(crate) async fn mutate_early(review: &AdmissionReview<'_>, object: &mut Value) -> ApiResult<()> {
+pub(crate) async fn mutate_early(
+    review: &AdmissionReview<'_>,
+    object: &mut Value,
+) -> ApiResult<()> {
     for plugin in review.plugins() {
         match plugin {
             Plugin::Priority => priorities::mutate(review, object).await?,

@@ -49,7 +49,10 @@ pub(super) async fn check(review: &AdmissionReview<'_>, pod: &Value) -> ApiResul
 
 /// Returns the Secrets that a write newly references, as `(ServiceAccount field that must list it,
 /// name)`.
-fn find_referenced_secrets<'a>(spec: &'a Value, old: Option<&Value>) -> Vec<(&'static str, &'a str)> {
+fn find_referenced_secrets<'a>(
+    spec: &'a Value,
+    old: Option<&Value>,
+) -> Vec<(&'static str, &'a str)> {
     let container_secrets = |container: &'a Value| {
         let variables =
             items(&container["env"]).map(|variable| &variable["valueFrom"]["secretKeyRef"]["name"]);

@@ -20,7 +20,10 @@ pub(super) async fn allocate(review: &AdmissionReview<'_>, object: &mut Value) -
     // a duplicate.
     let own_key = service_key(object);
     let used = node_port::collect_used(
-        services.iter().map(|service| &service.object).filter(|service| service_key(service) != own_key),
+        services
+            .iter()
+            .map(|service| &service.object)
+            .filter(|service| service_key(service) != own_key),
     );
     if let Some(error) = node_port::validate_requested(object, &used) {
         return Err(Status::invalid(review.kind, review.display_name, vec![error]).into());

@@ -16,7 +16,10 @@ use crate::{error::ApiResult, storage::lookup};
 const CLAIM_PROTECTION: &str = "kubernetes.io/pvc-protection";
 const VOLUME_PROTECTION: &str = "kubernetes.io/pv-protection";
 
-pub(super) async fn mutate_claim(review: &AdmissionReview<'_>, object: &mut Value) -> ApiResult<()> {
+pub(super) async fn mutate_claim(
+    review: &AdmissionReview<'_>,
+    object: &mut Value,
+) -> ApiResult<()> {
     let classes =
         lookup::list_objects(&review.admission.storage, "storage.k8s.io/v1", "StorageClass", None)
             .await?;

@@ -25,7 +25,8 @@ const MIN_SELF_ASSIGNED_PREFIX: u32 = 22;
 /// Returns whether this write assigns a Pod CIDR and must therefore be serialized. A new Node may
 /// have only `podCIDR`, because defaulting runs later.
 pub(super) fn assigns_cidr(node: &Value, old: Option<&Value>) -> bool {
-    let has_cidr = |node: &Value| node["spec"]["podCIDR"].is_string() || !parse_pod_cidrs(node).is_empty();
+    let has_cidr =
+        |node: &Value| node["spec"]["podCIDR"].is_string() || !parse_pod_cidrs(node).is_empty();
     has_cidr(node) && old.is_none_or(|old| parse_pod_cidrs(old) != parse_pod_cidrs(node))
 }
 
@@ -33,8 +34,10 @@ pub(super) async fn check(review: &AdmissionReview<'_>, object: &Value) -> ApiRe
     let has_changed = |part: &str, field: &str| {
         review.old.is_none_or(|old| old[part][field] != object[part][field])
     };
-    let new_ranges = if has_changed("spec", "podCIDRs") { parse_pod_cidrs(object) } else { Vec::new() };
-    let new_addresses = if has_changed("status", "addresses") { parse_addresses(object) } else { Vec::new() };
+    let new_ranges =
+        if has_changed("spec", "podCIDRs") { parse_pod_cidrs(object) } else { Vec::new() };
+    let new_addresses =
+        if has_changed("status", "addresses") { parse_addresses(object) } else { Vec::new() };
     if new_ranges.is_empty() && new_addresses.is_empty() {
         return Ok(());
     }
@@ -86,7 +89,9 @@ fn check_range(range: Cidr, self_assigned: bool, server: Option<Cidr>) -> Option
         && !(range.2 >= MIN_SELF_ASSIGNED_PREFIX && overlaps(range, SELF_ASSIGNABLE_RANGE))
     {
         Some("must be a /22 or smaller subnet of 10.0.0.0/8 when set by a node")
-    } else if parse_cidr(&cluster_ip::format_range()).is_some_and(|services| overlaps(range, services)) {
+    } else if parse_cidr(&cluster_ip::format_range())
+        .is_some_and(|services| overlaps(range, services))
+    {
         Some("overlaps the Service CIDR")
     } else if server.is_some_and(|server| overlaps(range, server)) {
         Some("contains the API server's address")
@@ -108,7 +113,10 @@ fn parse_pod_cidrs(node: &Value) -> Vec<Cidr> {
 /// Returns the Node's host addresses.
 fn parse_addresses(node: &Value) -> Vec<Cidr> {
     let addresses = node["status"]["addresses"].as_array().into_iter().flatten();
-    addresses.filter_map(|address| address["address"].as_str()?.parse().ok()).map(to_host_range).collect()
+    addresses
+        .filter_map(|address| address["address"].as_str()?.parse().ok())
+        .map(to_host_range)
+        .collect()
 }
 
 /// Returns the range that contains only `address`.

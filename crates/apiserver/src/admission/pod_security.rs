@@ -28,7 +28,9 @@ pub(super) async fn check(review: &AdmissionReview<'_>, object: &Value) -> ApiRe
     if scope == PodSecurity::NamespaceLabels {
         return check_namespace_labels(review, object).await;
     }
-    let Some((template, is_pod)) = select_template(review, scope, object) else { return Ok(Vec::new()) };
+    let Some((template, is_pod)) = select_template(review, scope, object) else {
+        return Ok(Vec::new());
+    };
     let Some(namespace) = find_labeled_namespace(review).await? else { return Ok(Vec::new()) };
     let describe_violations = |policy: &pod_security::Policy| {
         pod_security::format_violations(&pod_security::find_violations(
@@ -55,9 +57,13 @@ pub(super) async fn check(review: &AdmissionReview<'_>, object: &Value) -> ApiRe
 
 /// Validates a namespace's labels, tolerating existing errors. Returns warnings for Pods that
 /// violate a newly tightened level.
-async fn check_namespace_labels(review: &AdmissionReview<'_>, namespace: &Value) -> ApiResult<Vec<String>> {
+async fn check_namespace_labels(
+    review: &AdmissionReview<'_>,
+    namespace: &Value,
+) -> ApiResult<Vec<String>> {
     let errors = pod_security::validate_labels(namespace);
-    if !errors.is_empty() && review.old.is_none_or(|old| pod_security::validate_labels(old) != errors)
+    if !errors.is_empty()
+        && review.old.is_none_or(|old| pod_security::validate_labels(old) != errors)
     {
         return Err(Status::invalid(review.kind, review.display_name, errors).into());
     }
@@ -81,7 +87,8 @@ async fn check_namespace_labels(review: &AdmissionReview<'_>, namespace: &Value)
         .take(MAX_CHECKED_PODS)
         .map(|pod| (meta::name(&pod.object), find_violations(&pod.object)))
         .collect();
-    let mut warnings = pod_security::build_existing_pod_warnings(meta::name(namespace), &new, &results);
+    let mut warnings =
+        pod_security::build_existing_pod_warnings(meta::name(namespace), &new, &results);
     if pods.len() > MAX_CHECKED_PODS {
         let warning = format!(
             "new PodSecurity enforce level only checked against the first {MAX_CHECKED_PODS} of \

@@ -24,7 +24,10 @@ pub(super) async fn mutate(review: &AdmissionReview<'_>, object: &mut Value) -> 
 }
 
 /// Rejects a create or update that would result in a second default class.
-pub(super) async fn check_single_default(review: &AdmissionReview<'_>, object: &Value) -> ApiResult<()> {
+pub(super) async fn check_single_default(
+    review: &AdmissionReview<'_>,
+    object: &Value,
+) -> ApiResult<()> {
     let (kind, admission) = (review.kind, review.admission);
     if object["globalDefault"] != true {
         return Ok(());

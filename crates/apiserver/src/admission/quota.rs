@@ -112,7 +112,11 @@ pub(crate) async fn charge<'s>(
 
 /// Adds the change to the quota's in-flight charge. Returns `None` if there is none or the change
 /// does not fit.
-fn stack_charge(guard: &QuotaGuard<'_>, quota: &Value, change: ObjectChange<'_>) -> Option<QuotaUpdate> {
+fn stack_charge(
+    guard: &QuotaGuard<'_>,
+    quota: &Value,
+    change: ObjectChange<'_>,
+) -> Option<QuotaUpdate> {
     let last = guard.in_flight(&build_store_key(quota))?;
     let used = quota::charge(&last.quota, change.kind, change.old, change.new).ok()??;
     Some(build_update(&last.quota, Expect::Value(last.value.clone()), &used))
@@ -144,7 +148,12 @@ fn build_store_key(quota: &Value) -> String {
 fn build_update(quota: &Value, expect: Expect, used: &Amounts) -> QuotaUpdate {
     let mut next = quota.clone();
     next["status"] = quota::build_status(quota, used);
-    QuotaUpdate { key: build_store_key(quota).into(), expect, value: keys::encode(&next), quota: next }
+    QuotaUpdate {
+        key: build_store_key(quota).into(),
+        expect,
+        value: keys::encode(&next),
+        quota: next,
+    }
 }
 
 /// Computes the usage of a quota whose status has not been populated yet.
@@ -162,7 +171,10 @@ async fn compute_usage(
             .await?;
         for entry in &page.entries {
             let object = keys::decode(kind, entry)?;
-            pod_resources::add(&mut used, &quota::compute_charged_usage(quota, kind, Some(&object)));
+            pod_resources::add(
+                &mut used,
+                &quota::compute_charged_usage(quota, kind, Some(&object)),
+            );
         }
     }
     Ok(used)

@@ -6,7 +6,7 @@
 use piecework_api::{kinds, status::Status};
 use piecework_json::Value;
 
-use super::{NamespaceDefaults, AdmissionReview, token_volume};
+use super::{AdmissionReview, NamespaceDefaults, token_volume};
 use crate::{
     error::ApiResult,
     storage::{cache::DecodedObject, lookup},
@@ -20,7 +20,10 @@ pub(crate) const ROOT_CA: &str = "kube-root-ca.crt";
 
 /// Rejects a Pod whose ServiceAccount does not exist. A missing `default` account is reported
 /// to the caller instead: it is briefly absent in a new namespace or after being deleted.
-pub(super) async fn mutate(review: &AdmissionReview<'_>, pod: &mut Value) -> ApiResult<NamespaceDefaults> {
+pub(super) async fn mutate(
+    review: &AdmissionReview<'_>,
+    pod: &mut Value,
+) -> ApiResult<NamespaceDefaults> {
     let mut defaults = NamespaceDefaults::Sufficient;
     let Some(namespace) = review.namespace else { return Ok(defaults) };
     let Some(accounts) = kinds::by_kind("v1", "ServiceAccount") else { return Ok(defaults) };

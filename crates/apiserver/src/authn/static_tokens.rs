@@ -51,7 +51,7 @@ impl StaticTokens {
             ))?;
             let fields: Vec<&str> = record.iter().collect();
             let [token, user, uid, optional @ ..] = fields.as_slice() else {
-                return Err((number, "write TOKEN,USER,UID or TOKEN,USER,UID,\"GROUP,GROUP\""));
+                return Err((number, "expected TOKEN,USER,UID or TOKEN,USER,UID,\"GROUP,GROUP\""));
             };
             if token.is_empty() {
                 warn("the token is empty; skipping the line");
@@ -131,8 +131,8 @@ mod tests {
     #[test]
     fn malformed_records_are_rejected_by_line() {
         for (record, reason) in [
-            ("t,ann", "write TOKEN"),
-            (r#"t,"Doe, Ann""#, "write TOKEN"),
+            ("t,ann", "expected TOKEN"),
+            (r#"t,"Doe, Ann""#, "expected TOKEN"),
             ("t,,1", "user name"),
             (r#"t, "Doe, Ann",7"#, "quoting"),
             (r#"t,a"b,7"#, "quoting"),

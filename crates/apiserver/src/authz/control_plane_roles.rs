@@ -76,8 +76,11 @@ impl Grant {
     }
 
     fn new_object(&self, kind: &str, name: &str) -> Value {
-        let mut object =
-            json!({"apiVersion": format!("{GROUP}/v1"), "kind": kind, "metadata": build_metadata(name)});
+        let mut object = json!({
+            "apiVersion": format!("{GROUP}/v1"),
+            "kind": kind,
+            "metadata": build_metadata(name),
+        });
         if let Some(namespace) = self.namespace {
             object["metadata"]["namespace"] = json!(namespace);
         }
@@ -189,7 +192,8 @@ fn build_manager_rules() -> Vec<Rule> {
 
 /// Allows leader election under any `--leader-elect-resource-name`.
 fn build_leader_locking_grant(component: &str) -> Grant {
-    let subjects = vec![user_subject(&format!("system:{component}")), service_account_subject(component)];
+    let subjects =
+        vec![user_subject(&format!("system:{component}")), service_account_subject(component)];
     let rules = vec![
         allow_read_and(&["create", "update"], COORDINATION, &["leases"]),
         Rule::new(&["watch"], CORE, &["configmaps"]),
@@ -255,7 +259,8 @@ fn build_cluster_grants() -> Vec<Grant> {
         Rule::new(UPDATE, CORE, &["resourcequotas/status"]),
         allow_events(),
     ];
-    let aggregation = vec![allow_read_and(&["escalate", "patch", "update"], &[GROUP], &["clusterroles"])];
+    let aggregation =
+        vec![allow_read_and(&["escalate", "patch", "update"], &[GROUP], &["clusterroles"])];
     vec![
         Grant::for_controller(
             "generic-garbage-collector",

@@ -27,7 +27,9 @@ pub(super) enum MissingPermissions {
 /// Returns the permissions in `requested` that no rule in `held` covers. Permissions that differ
 /// only by verb are merged.
 pub(super) fn find_missing(held: &[Rule], requested: &[Rule]) -> MissingPermissions {
-    if requested.iter().map(count_permissions).fold(0, usize::saturating_add) > MAX_SINGLE_PERMISSIONS {
+    if requested.iter().map(count_permissions).fold(0, usize::saturating_add)
+        > MAX_SINGLE_PERMISSIONS
+    {
         return MissingPermissions::TooMany;
     }
     let mut uncovered: BTreeMap<Rule, Vec<String>> = BTreeMap::new();
@@ -40,7 +42,9 @@ pub(super) fn find_missing(held: &[Rule], requested: &[Rule]) -> MissingPermissi
             }
         }
     }
-    MissingPermissions::Rules(uncovered.into_iter().map(|(rule, verbs)| Rule { verbs, ..rule }).collect())
+    MissingPermissions::Rules(
+        uncovered.into_iter().map(|(rule, verbs)| Rule { verbs, ..rule }).collect(),
+    )
 }
 
 /// Counts the single permissions in `rule`. Each one copies the rule's strings, so long strings
@@ -148,7 +152,9 @@ mod tests {
 
     fn describe_missing(held: &[Rule], requested: &[Rule]) -> String {
         match find_missing(held, requested) {
-            MissingPermissions::Rules(rules) => rules.iter().map(describe).collect::<Vec<_>>().join(" "),
+            MissingPermissions::Rules(rules) => {
+                rules.iter().map(describe).collect::<Vec<_>>().join(" ")
+            }
             MissingPermissions::TooMany => "too many".into(),
         }
     }

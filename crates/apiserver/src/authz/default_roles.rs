@@ -97,7 +97,11 @@ pub(crate) fn build_cluster_role_bindings() -> Vec<Value> {
         build_binding("system:public-info-viewer", &[AUTHENTICATED, UNAUTHENTICATED]),
         build_binding("system:monitoring", &["system:monitoring"]),
         build_binding("system:service-account-issuer-discovery", &["system:serviceaccounts"]),
-        build_named_binding("piecework:kubelet-bootstrap", "system:node-bootstrapper", &[bootstrap_token::GROUP]),
+        build_named_binding(
+            "piecework:kubelet-bootstrap",
+            "system:node-bootstrapper",
+            &[bootstrap_token::GROUP],
+        ),
         build_named_binding(
             "piecework:node-autoapprove-bootstrap",
             &format_csr_role_name("nodeclient"),
@@ -108,7 +112,11 @@ pub(crate) fn build_cluster_role_bindings() -> Vec<Value> {
             &format_csr_role_name("selfnodeclient"),
             &[NODES],
         ),
-        build_named_binding("piecework:node-autoapprove-serving", &format_csr_role_name("selfnodeserver"), &[NODES]),
+        build_named_binding(
+            "piecework:node-autoapprove-serving",
+            &format_csr_role_name("selfnodeserver"),
+            &[NODES],
+        ),
     ]
 }
 
@@ -152,7 +160,10 @@ fn format_csr_role_name(subresource: &str) -> String {
 /// Builds the role whose holders get CSRs of type `subresource` approved automatically.
 fn build_csr_role(subresource: &str) -> Value {
     let resource = format!("certificatesigningrequests/{subresource}");
-    build_role(&format_csr_role_name(subresource), vec![Rule::new(&["create"], &[CERTIFICATES], &[&resource])])
+    build_role(
+        &format_csr_role_name(subresource),
+        vec![Rule::new(&["create"], &[CERTIFICATES], &[&resource])],
+    )
 }
 
 /// Builds the role for manually approving CSRs for `signer`.

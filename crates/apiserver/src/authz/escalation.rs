@@ -9,9 +9,8 @@ use piecework_json::Value;
 use super::{
     Attributes, Authorizer, ResourceAttributes, Rule, check_access,
     coverage::{self, MissingPermissions},
-    default_roles,
+    default_roles, find_role_rules, list_rules,
     rbac::GROUP,
-    find_role_rules, list_rules,
 };
 use crate::{
     error::ApiResult,
@@ -85,7 +84,8 @@ pub(crate) async fn check(
             if is_allowed(authorizer, caller, "bind", plural, namespace, name).await? {
                 return Ok(());
             }
-            let Some(requested) = find_role_rules(authorizer, role_kind, namespace, name).await? else {
+            let Some(requested) = find_role_rules(authorizer, role_kind, namespace, name).await?
+            else {
                 let message = format!("{plural}.{GROUP} {name:?} not found");
                 return Err(Status::failure(404, "NotFound", message).into());
             };

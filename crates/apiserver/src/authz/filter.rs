@@ -53,13 +53,15 @@ pub(crate) async fn authorize(
             }
             Attributes::Resource(attributes)
         }
-        RequestTarget::CreateOnly { resource, namespace } => Attributes::Resource(ResourceAttributes {
-            verb: verb.name().to_owned(),
-            group: resource.group.to_owned(),
-            resource: resource.plural.to_owned(),
-            namespace: namespace.clone().unwrap_or_default(),
-            ..ResourceAttributes::default()
-        }),
+        RequestTarget::CreateOnly { resource, namespace } => {
+            Attributes::Resource(ResourceAttributes {
+                verb: verb.name().to_owned(),
+                group: resource.group.to_owned(),
+                resource: resource.plural.to_owned(),
+                namespace: namespace.clone().unwrap_or_default(),
+                ..ResourceAttributes::default()
+            })
+        }
         _ => {
             let canonical = path::canonicalize(path);
             // A caller with permission for an unserved resource gets 404 rather than 403.

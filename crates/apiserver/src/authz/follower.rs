@@ -100,7 +100,9 @@ mod tests {
         time::Duration,
     };
 
-    use piecework_store::{Committed, EmbeddedStore, Page, Revision, Store, Transaction, StoreUsage};
+    use piecework_store::{
+        Committed, EmbeddedStore, Page, Revision, Store, StoreUsage, Transaction,
+    };
     use tokio::sync::Barrier;
 
     use super::*;

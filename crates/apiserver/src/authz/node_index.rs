@@ -48,8 +48,7 @@ impl View for NodeIndex {
         let Some((rest, name)) = key.rsplit_once('/') else { return };
         let namespace = rest.rsplit('/').next().unwrap_or_default();
         let kind = kinds::by_kind("v1", "Pod");
-        let decoded =
-            entry.zip(kind).and_then(|(entry, kind)| storage.cache.get(kind, entry).ok());
+        let decoded = entry.zip(kind).and_then(|(entry, kind)| storage.cache.get(kind, entry).ok());
         self.put(namespace, name, decoded.as_ref().map(|decoded| &decoded.object));
     }
 }
@@ -208,7 +207,10 @@ mod tests {
             (ReferenceKind::Claim, "c"),
         ] {
             assert!(index.is_referenced("one", kind, "n", name), "{kind:?} {name}");
-            assert!(!index.is_referenced("two", kind, "n", name) && !index.is_referenced("one", kind, "other", name));
+            assert!(
+                !index.is_referenced("two", kind, "n", name)
+                    && !index.is_referenced("one", kind, "other", name)
+            );
         }
         assert!(
             index.has_pod("one", "n", "a")
@@ -217,10 +219,13 @@ mod tests {
         );
         index.put("n", "a", Some(&pod("one", "Succeeded")));
         assert!(
-            index.has_pod("one", "n", "a") && index.is_referenced("one", ReferenceKind::Secret, "n", "s"),
+            index.has_pod("one", "n", "a")
+                && index.is_referenced("one", ReferenceKind::Secret, "n", "s"),
             "the other Pod still uses it"
         );
         index.put("n", "b", None);
-        assert!(!index.is_referenced("one", ReferenceKind::Secret, "n", "s") && index.counts.is_empty());
+        assert!(
+            !index.is_referenced("one", ReferenceKind::Secret, "n", "s") && index.counts.is_empty()
+        );
     }
 }

@@ -33,20 +33,18 @@ pub(super) async fn is_allowed(
         NodeDecision::Allow => true,
         NodeDecision::NoOpinion => false,
         NodeDecision::IfOwnPod => is_own_or_missing_pod(authorizer, node, attributes).await?,
-        NodeDecision::IfUsed(kind) => authorizer.nodes.view(&authorizer.storage).await?.is_referenced(
-            node,
-            kind,
-            &attributes.namespace,
-            &attributes.name,
-        ),
+        NodeDecision::IfUsed(kind) => authorizer
+            .nodes
+            .view(&authorizer.storage)
+            .await?
+            .is_referenced(node, kind, &attributes.namespace, &attributes.name),
         NodeDecision::IfClaimed => match find_bound_claim(authorizer, &attributes.name).await? {
             None => false,
-            Some((namespace, name)) => authorizer.nodes.view(&authorizer.storage).await?.is_referenced(
-                node,
-                ReferenceKind::Claim,
-                &namespace,
-                &name,
-            ),
+            Some((namespace, name)) => authorizer
+                .nodes
+                .view(&authorizer.storage)
+                .await?
+                .is_referenced(node, ReferenceKind::Claim, &namespace, &name),
         },
     })
 }
@@ -86,7 +84,8 @@ enum NodeDecision {
 }
 
 fn decide(node: &str, attributes: &ResourceAttributes) -> NodeDecision {
-    let allow_if = |condition: bool| if condition { NodeDecision::Allow } else { NodeDecision::NoOpinion };
+    let allow_if =
+        |condition: bool| if condition { NodeDecision::Allow } else { NodeDecision::NoOpinion };
     let (verb, is_own) = (attributes.verb.as_str(), attributes.name == node);
     let is_read = matches!(verb, "get" | "list" | "watch");
     match (attributes.group.as_str(), attributes.resource.as_str(), attributes.subresource.as_str())
@@ -105,7 +104,9 @@ fn decide(node: &str, attributes: &ResourceAttributes) -> NodeDecision {
             "list" | "watch" => allow_if(selects_node(attributes, "spec.nodeName", node)),
             _ => NodeDecision::NoOpinion,
         },
-        ("", "pods", "status") if matches!(verb, "get" | "update" | "patch") => NodeDecision::IfOwnPod,
+        ("", "pods", "status") if matches!(verb, "get" | "update" | "patch") => {
+            NodeDecision::IfOwnPod
+        }
         ("", "pods", "eviction") if verb == "create" => NodeDecision::IfOwnPod,
         ("coordination.k8s.io", "leases", "") => match verb {
             // The name of a new Lease is in the body, which `check_write` validates.

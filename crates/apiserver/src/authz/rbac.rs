@@ -98,7 +98,11 @@ impl Rbac {
     }
 
     /// Returns the reason the action is allowed, or `None` if no rule allows it.
-    pub(super) fn check_access(&self, identity: &Identity, attributes: &Attributes) -> Option<String> {
+    pub(super) fn check_access(
+        &self,
+        identity: &Identity,
+        attributes: &Attributes,
+    ) -> Option<String> {
         let namespace = match attributes {
             Attributes::Resource(attributes) => attributes.namespace.as_str(),
             Attributes::Path { .. } => "",
@@ -120,7 +124,12 @@ impl Rbac {
     }
 
     /// Returns the rules of a Role or ClusterRole.
-    pub(super) fn find_role_rules(&self, kind: &str, namespace: &str, name: &str) -> Option<Vec<Rule>> {
+    pub(super) fn find_role_rules(
+        &self,
+        kind: &str,
+        namespace: &str,
+        name: &str,
+    ) -> Option<Vec<Rule>> {
         let namespace = if kind == "ClusterRole" { "" } else { namespace };
         self.roles.get(&(namespace.to_owned(), name.to_owned())).cloned()
     }
@@ -196,8 +205,9 @@ fn parse_binding(object: &Value, namespace: &str) -> Option<Binding> {
         "ServiceAccount" => {
             let subject_namespace = string_field(subject, "namespace");
             let scope = if subject_namespace.is_empty() { namespace } else { &subject_namespace };
-            (!scope.is_empty())
-                .then(|| Subject::User(tokens::format_user_name(scope, &string_field(subject, "name"))))
+            (!scope.is_empty()).then(|| {
+                Subject::User(tokens::format_user_name(scope, &string_field(subject, "name")))
+            })
         }
         _ => None,
     });

@@ -44,7 +44,8 @@ impl ListWriter {
         kind: &'static Kind,
         now: Timestamp,
     ) -> ApiResult<Self> {
-        let representation = negotiation::select_representation(&request.headers, ResponseShape::List)?;
+        let representation =
+            negotiation::select_representation(&request.headers, ResponseShape::List)?;
         let response_kind = match representation {
             Representation::Metadata { .. } => "PartialObjectMetadataList",
             other => other.kind().unwrap_or(kind.kind),
@@ -91,8 +92,8 @@ impl ListWriter {
         let (head, field) = self.build_head(list_meta);
         if self.encoding == Encoding::Protobuf {
             let items = self.items.finish();
-            let head =
-                protobuf::encode_list_head(&head, items.bytes()).ok_or_else(missing_protobuf_error)?;
+            let head = protobuf::encode_list_head(&head, items.bytes())
+                .ok_or_else(missing_protobuf_error)?;
             return Ok(response::from_body(
                 StatusCode::OK,
                 PROTOBUF,

@@ -147,7 +147,10 @@ fn is_plain_json(headers: &HeaderMap) -> bool {
 }
 
 /// Negotiates the representation of a response.
-pub(crate) fn select_representation(headers: &HeaderMap, shape: ResponseShape) -> ApiResult<Representation> {
+pub(crate) fn select_representation(
+    headers: &HeaderMap,
+    shape: ResponseShape,
+) -> ApiResult<Representation> {
     if is_plain_json(headers) {
         return Ok(Representation::Object);
     }
@@ -170,7 +173,8 @@ pub(crate) fn select_representation(headers: &HeaderMap, shape: ResponseShape) -
             _ => {}
         }
     }
-    let only_streaming_fails = shape == ResponseShape::Watch && select_representation(headers, ResponseShape::Single).is_ok();
+    let only_streaming_fails = shape == ResponseShape::Watch
+        && select_representation(headers, ResponseShape::Single).is_ok();
     Err(Status::not_acceptable(if only_streaming_fails { WATCH_MEDIA_TYPES } else { MEDIA_TYPES })
         .into())
 }
@@ -231,10 +235,18 @@ mod tests {
         let cases = [
             ("", ResponseShape::Single, Some(Object)),
             ("*/*", ResponseShape::List, Some(Object)),
-            ("application/vnd.kubernetes.protobuf,application/json", ResponseShape::Single, Some(Object)),
+            (
+                "application/vnd.kubernetes.protobuf,application/json",
+                ResponseShape::Single,
+                Some(Object),
+            ),
             ("application/vnd.kubernetes.protobuf, */*", ResponseShape::Single, Some(Object)),
             ("application/vnd.kubernetes.protobuf", ResponseShape::Single, Some(Object)),
-            ("application/vnd.kubernetes.protobuf;as=Table;v=v1;g=meta.k8s.io", ResponseShape::List, None),
+            (
+                "application/vnd.kubernetes.protobuf;as=Table;v=v1;g=meta.k8s.io",
+                ResponseShape::List,
+                None,
+            ),
             (
                 "application/vnd.kubernetes.protobuf;as=PartialObjectMetadata;g=meta.k8s.io;v=v1",
                 ResponseShape::Watch,
@@ -261,13 +273,21 @@ mod tests {
                 ResponseShape::Single,
                 Some(Metadata { version: "v1" }),
             ),
-            ("application/json;as=PartialObjectMetadata;g=meta.k8s.io;v=v1", ResponseShape::List, None),
+            (
+                "application/json;as=PartialObjectMetadata;g=meta.k8s.io;v=v1",
+                ResponseShape::List,
+                None,
+            ),
             (
                 "application/json;as=PartialObjectMetadataList;g=meta.k8s.io;v=v1",
                 ResponseShape::List,
                 Some(Metadata { version: "v1" }),
             ),
-            ("application/json;as=PartialObjectMetadataList;g=meta.k8s.io;v=v1", ResponseShape::Single, None),
+            (
+                "application/json;as=PartialObjectMetadataList;g=meta.k8s.io;v=v1",
+                ResponseShape::Single,
+                None,
+            ),
             (
                 "application/json;q=0.5,application/json;as=Table;v=v1;g=meta.k8s.io",
                 ResponseShape::Single,

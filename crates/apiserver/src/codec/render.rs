@@ -24,7 +24,10 @@ pub(crate) enum IncludeObject {
 }
 
 /// Parses `includeObject`, which applies only to Tables.
-pub(crate) fn parse_include(representation: Representation, query: &Query) -> ApiResult<IncludeObject> {
+pub(crate) fn parse_include(
+    representation: Representation,
+    query: &Query,
+) -> ApiResult<IncludeObject> {
     match query
         .get_non_empty("includeObject")
         .filter(|_| matches!(representation, Representation::Table { .. }))
@@ -73,7 +76,9 @@ pub(crate) fn convert_stored(
 ) -> ApiResult<ResponseBody> {
     Ok(match representation {
         Representation::Object => ResponseBody::Shared(stored.clone()),
-        _ => ResponseBody::Owned(convert(clock, kind, stored.object.clone(), representation, query)?),
+        _ => {
+            ResponseBody::Owned(convert(clock, kind, stored.object.clone(), representation, query)?)
+        }
     })
 }
 
@@ -93,12 +98,15 @@ pub(crate) fn to_partial_metadata(object: &Value, version: &str) -> Value {
 
 /// Converts an object's raw JSON to a newline-terminated response. Returns `None` if the
 /// representation requires decoding it.
-pub(crate) fn convert_raw(mut object: Vec<u8>, representation: Representation) -> Option<ResponseBody> {
+pub(crate) fn convert_raw(
+    mut object: Vec<u8>,
+    representation: Representation,
+) -> Option<ResponseBody> {
     match representation {
         Representation::Object => object.push(b'\n'),
         Representation::Metadata { version } => {
-            let (_, metadata) =
-                iter_raw_fields(str::from_utf8(&object).ok()?).find(|(name, _)| *name == "metadata")?;
+            let (_, metadata) = iter_raw_fields(str::from_utf8(&object).ok()?)
+                .find(|(name, _)| *name == "metadata")?;
             let head = r#"{"kind":"PartialObjectMetadata","apiVersion":"meta.k8s.io/"#;
             object = [head, version, r#"","metadata":"#, metadata, "}\n"].concat().into();
         }

@@ -67,11 +67,13 @@ impl ApiResponse {
         let mut response = match &self.body {
             ResponseBody::Owned(value) => encode(self.code, value, headers),
             ResponseBody::RawJson(json) => from_bytes(self.code, "application/json", json.clone()),
-            ResponseBody::Shared(stored) => match negotiation::select_encoding(headers, &stored.object) {
-                Encoding::Protobuf => from_bytes(self.code, PROTOBUF, stored.to_protobuf()),
-                Encoding::Yaml => encode(self.code, &stored.object, headers),
-                Encoding::Json => from_bytes(self.code, "application/json", stored.to_json()),
-            },
+            ResponseBody::Shared(stored) => {
+                match negotiation::select_encoding(headers, &stored.object) {
+                    Encoding::Protobuf => from_bytes(self.code, PROTOBUF, stored.to_protobuf()),
+                    Encoding::Yaml => encode(self.code, &stored.object, headers),
+                    Encoding::Json => from_bytes(self.code, "application/json", stored.to_json()),
+                }
+            }
         };
         add_warnings(response.headers_mut(), &self.warnings);
         response

@@ -219,8 +219,12 @@ impl Throttle<'_> {
 
     /// Waits for a seat to list a collection. `bytes` is the stored size that may be scanned.
     pub(crate) async fn acquire_list_seat(&self, bytes: usize) -> ApiResult<()> {
-        self.wait_for_seat(if bytes < LARGE_LIST_BYTES { WorkClass::Read } else { WorkClass::LargeList })
-            .await
+        self.wait_for_seat(if bytes < LARGE_LIST_BYTES {
+            WorkClass::Read
+        } else {
+            WorkClass::LargeList
+        })
+        .await
     }
 
     /// Reads the whole body and then waits for a seat, so that a slow sender does not hold one.
@@ -243,7 +247,8 @@ impl Throttle<'_> {
         let bytes = body::read(body, charge).await?;
         let is_large =
             bytes.len() >= LARGE_BYTES || body::may_expand(&self.request.headers, &bytes);
-        self.wait_for_seat(if is_large { WorkClass::LargeObject } else { WorkClass::Write }).await?;
+        self.wait_for_seat(if is_large { WorkClass::LargeObject } else { WorkClass::Write })
+            .await?;
         Ok(bytes)
     }
 
@@ -320,8 +325,8 @@ mod tests {
 
     use super::*;
     use crate::{
-        request::{RequestOrigin, RequestInfo},
-        tests::{CONFIGMAPS, request, server, parse_resource_version},
+        request::{RequestInfo, RequestOrigin},
+        tests::{CONFIGMAPS, parse_resource_version, request, server},
         transport::pipeline::{Pipeline, handle},
     };
 
@@ -354,7 +359,12 @@ mod tests {
             async move {
                 let headers = HeaderMap::from_iter([(USER_AGENT, user_agent.parse().unwrap())]);
                 let _seat = fairness
-                    .acquire(Some(client(port)), &Identity::new(user, &[]), &headers, WorkClass::Write)
+                    .acquire(
+                        Some(client(port)),
+                        &Identity::new(user, &[]),
+                        &headers,
+                        WorkClass::Write,
+                    )
                     .await
                     .unwrap();
                 order.lock().unwrap().push(port);
@@ -460,7 +470,8 @@ mod tests {
         let server = server().await;
         let large =
             |name| json!({"metadata": {"name": name}, "data": {"a": "x".repeat(LARGE_BYTES)}});
-        let version = parse_resource_version(&server.post(CONFIGMAPS, &large("past")).await.expect(201));
+        let version =
+            parse_resource_version(&server.post(CONFIGMAPS, &large("past")).await.expect(201));
         let taken = take_all(&server.api.pipeline.flow_control.fairness.watch_catch_up);
         let watch = async |after| {
             let path = format!("{CONFIGMAPS}?watch=true&resourceVersion={after}");

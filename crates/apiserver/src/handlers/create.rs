@@ -39,7 +39,8 @@ pub(crate) async fn create(
         return Err(Status::method_not_allowed("create", kind).into());
     }
     let options = write_options::parse(&exchange.request.query, "CreateOptions")?;
-    let representation = negotiation::select_representation(&exchange.request.headers, ResponseShape::Single)?;
+    let representation =
+        negotiation::select_representation(&exchange.request.headers, ResponseShape::Single)?;
     let bytes = exchange.throttle.read_body(content).await?;
     exchange.throttle.pace_create(namespace, bytes.len()).await;
     let (value, duplicates) = body::parse_object(kind, &exchange.request.headers, &bytes)?;

@@ -31,7 +31,8 @@ pub(crate) async fn delete(
     content: Body,
 ) -> ApiResult<ApiResponse> {
     let kind = path.kind;
-    let representation = negotiation::select_representation(&exchange.request.headers, ResponseShape::Single)?;
+    let representation =
+        negotiation::select_representation(&exchange.request.headers, ResponseShape::Single)?;
     let bytes = exchange.throttle.read_body(content).await?;
     let options =
         delete_options::parse(&exchange.request.headers, &exchange.request.query, &bytes)?;

@@ -18,7 +18,8 @@ pub(crate) async fn get(
     path: &ResourcePath,
     name: &str,
 ) -> ApiResult<ApiResponse> {
-    let representation = negotiation::select_representation(&exchange.request.headers, ResponseShape::Single)?;
+    let representation =
+        negotiation::select_representation(&exchange.request.headers, ResponseShape::Single)?;
     // Wait for a future revision before taking a seat.
     if let Some(text) = exchange.request.query.get_non_empty("resourceVersion") {
         revisions::wait_for(&exchange.state.storage, revisions::parse(text)?).await?;

@@ -10,8 +10,8 @@ use crate::{
     request::path::ResourcePath,
     storage::{
         keys,
-        list_options::{self, ListOptions, ListMode},
-        scan::{ScanResult, Visitor, resolve_revision, find_single_name, visit_at},
+        list_options::{self, ListMode, ListOptions},
+        scan::{ScanResult, Visitor, find_single_name, resolve_revision, visit_at},
     },
 };
 

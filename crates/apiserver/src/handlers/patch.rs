@@ -56,7 +56,8 @@ pub(crate) async fn patch(
     let kind = path.kind;
     let media_type = body::parse_media_type(&exchange.request.headers);
     let mode = if media_type == APPLY { WriteMode::Apply } else { WriteMode::Other };
-    let representation = negotiation::select_representation(&exchange.request.headers, ResponseShape::Single)?;
+    let representation =
+        negotiation::select_representation(&exchange.request.headers, ResponseShape::Single)?;
     if mode == WriteMode::Other && parse_patch_type(&media_type).is_none() {
         return Err(Status::unsupported_media_type(PATCH_TYPES).into());
     }
@@ -86,8 +87,9 @@ pub(crate) async fn patch(
             let patched = patch::apply(kind.definition, affected, patch_type, value.clone())
                 .map_err(ApiError::from)?;
 
-            let mut decoded = decode::decode_object(kind, patched, duplicates.clone(), options.validation)
-                .map_err(|status| to_invalid_patch_status(kind, &value, status))?;
+            let mut decoded =
+                decode::decode_object(kind, patched, duplicates.clone(), options.validation)
+                    .map_err(|status| to_invalid_patch_status(kind, &value, status))?;
             join(old, &mut decoded.object, rest);
             Ok(DesiredState { object: decoded.object, warnings: decoded.warnings, applied: None })
         },

@@ -15,7 +15,7 @@ use crate::{
     codec::{body, response},
     error::{ApiError, ApiResult},
     request::{
-        path::{ResourcePath, RequestTarget},
+        path::{RequestTarget, ResourcePath},
         route::Route,
         subresource::ObjectPart,
         verb::Verb,
@@ -35,7 +35,9 @@ pub(crate) async fn route(
     }
     body::check_announced_size(&exchange.request.headers, &body)?;
     match target {
-        RequestTarget::Resource(resource) => return route_resource(exchange, resource, verb, body).await,
+        RequestTarget::Resource(resource) => {
+            return route_resource(exchange, resource, verb, body).await;
+        }
         RequestTarget::CreateOnly { resource, namespace } => {
             if verb != Verb::Create {
                 return Err(method_not_allowed(verb, resource.plural));
@@ -54,7 +56,9 @@ pub(crate) async fn route(
     let headers = &exchange.request.headers;
     match target {
         RequestTarget::Root => Ok(response::build_json(StatusCode::OK, &discovery::list_paths())),
-        RequestTarget::Version => Ok(response::build_json(StatusCode::OK, &version::build_document())),
+        RequestTarget::Version => {
+            Ok(response::build_json(StatusCode::OK, &version::build_document()))
+        }
         RequestTarget::Health { endpoint, check } => {
             health::handle(
                 endpoint,
@@ -84,9 +88,15 @@ pub(crate) async fn route(
         RequestTarget::Resources { group, version } => discovery::serve_resources(group, version),
         RequestTarget::OpenApiV2 => openapi::serve_v2(headers),
         RequestTarget::OpenApiV3Index => Ok(openapi::serve_v3_index(headers)),
-        RequestTarget::OpenApiV3(document) => openapi::serve_v3(document, headers, &exchange.request.query),
-        RequestTarget::OpenIdConfiguration => Ok(openid::serve_configuration(&exchange.state.cluster.advertise)),
-        RequestTarget::OpenIdKeys => Ok(openid::serve_keys(&exchange.state.authenticator.token_key)),
+        RequestTarget::OpenApiV3(document) => {
+            openapi::serve_v3(document, headers, &exchange.request.query)
+        }
+        RequestTarget::OpenIdConfiguration => {
+            Ok(openid::serve_configuration(&exchange.state.cluster.advertise))
+        }
+        RequestTarget::OpenIdKeys => {
+            Ok(openid::serve_keys(&exchange.state.authenticator.token_key))
+        }
         RequestTarget::Resource(_) | RequestTarget::CreateOnly { .. } | RequestTarget::Unknown => {
             Err(ApiError::PageNotFound)
         }
@@ -115,7 +125,9 @@ async fn write_empty_kind(
         (Verb::DeleteCollection, _) => {
             return delete::delete_collection(exchange, path, body).await;
         }
-        (Verb::Patch, Some(_)) if body::parse_media_type(&exchange.request.headers) == patch::APPLY => {
+        (Verb::Patch, Some(_))
+            if body::parse_media_type(&exchange.request.headers) == patch::APPLY =>
+        {
             Status::method_not_allowed("create", path.kind)
         }
         (Verb::Delete | Verb::Patch | Verb::Update, Some(name)) => {
@@ -157,8 +169,13 @@ async fn route_resource(
     }
     let response = match path.subresource.as_deref() {
         Some("log") if verb == Verb::Get => {
-            return log::serve_log(exchange, kind, path.namespace.as_deref().unwrap_or_default(), name)
-                .await;
+            return log::serve_log(
+                exchange,
+                kind,
+                path.namespace.as_deref().unwrap_or_default(),
+                name,
+            )
+            .await;
         }
         Some(subresource @ ("attach" | "exec" | "portforward"))
             if matches!(verb, Verb::Get | Verb::Create) =>
@@ -185,7 +202,9 @@ async fn route_resource(
             .await?
         }
         subresource => {
-            let Some(part) = ObjectPart::from_subresource(subresource) else { return not_allowed() };
+            let Some(part) = ObjectPart::from_subresource(subresource) else {
+                return not_allowed();
+            };
             match verb {
                 Verb::Get if part != ObjectPart::Finalize => get::get(exchange, path, name).await?,
                 Verb::Update => update::put(exchange, path, name, part, body).await?,

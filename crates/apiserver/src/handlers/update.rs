@@ -25,7 +25,8 @@ pub(crate) async fn put(
 ) -> ApiResult<ApiResponse> {
     let kind = path.kind;
     let options = write_options::parse(&exchange.request.query, "UpdateOptions")?;
-    let representation = negotiation::select_representation(&exchange.request.headers, ResponseShape::Single)?;
+    let representation =
+        negotiation::select_representation(&exchange.request.headers, ResponseShape::Single)?;
     let bytes = exchange.throttle.read_body(content).await?;
     let (value, duplicates) = body::parse_object(kind, &exchange.request.headers, &bytes)?;
     let decoded = decode::decode_object(kind, value, duplicates, options.validation)?;
@@ -43,7 +44,8 @@ pub(crate) async fn put(
         Ok(DesiredState { object: desired.clone(), warnings: Vec::new(), applied: None })
     })
     .await;
-    let can_create = kind.create_on_update && part == ObjectPart::Main && meta::name(&desired) == name;
+    let can_create =
+        kind.create_on_update && part == ObjectPart::Main && meta::name(&desired) == name;
     let missing = matches!(&result, Err(ApiError::Status(status)) if status.code == 404);
     let created = missing && can_create;
     if created {

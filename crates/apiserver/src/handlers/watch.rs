@@ -20,7 +20,7 @@ use crate::{
     request::path::ResourcePath,
     storage::{
         keys,
-        list_options::{self, ListOptions, ListMode, VersionMatch},
+        list_options::{self, ListMode, ListOptions, VersionMatch},
     },
     watch::{
         events::EventWriter,
@@ -49,7 +49,8 @@ pub(crate) async fn watch(
     path: &ResourcePath,
 ) -> ApiResult<Response<Body>> {
     let kind = path.kind;
-    let representation = negotiation::select_representation(&exchange.request.headers, ResponseShape::Watch)?;
+    let representation =
+        negotiation::select_representation(&exchange.request.headers, ResponseShape::Watch)?;
     let include = render::parse_include(representation, &exchange.request.query)?;
     let mut options = list_options::parse(&exchange.request.query, kind, ListMode::Watch)?;
     if let Some(name) = &path.name {
@@ -76,7 +77,7 @@ pub(crate) async fn watch(
         timeout: Duration::from_secs(seconds.min(MAX_WATCH_SECONDS)),
         bookmarks: options.bookmarks,
         catch_up_queue: exchange.throttle.catch_up_queue(),
-        pacing: pacing,
+        pacing,
         stop: exchange.request.stop.clone(),
     };
     let events =

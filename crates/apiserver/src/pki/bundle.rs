@@ -4,7 +4,7 @@ use rcgen::KeyPair;
 use rustls::pki_types::{CertificateDer, pem::PemObject};
 use x509_parser::parse_x509_certificate;
 
-use super::{Error, error::invalid, encode_pem};
+use super::{Error, encode_pem, error::invalid};
 
 /// Returns every certificate of `bundle`, skipping PEM blocks of other types.
 pub(super) fn parse(bundle: &str) -> Result<Vec<CertificateDer<'static>>, Error> {

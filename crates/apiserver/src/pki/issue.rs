@@ -12,7 +12,7 @@ use rcgen::{
 use sec1::{EcParameters, EcPrivateKey};
 use x509_parser::prelude::{FromDer, X509Certificate};
 
-use super::{Error, error::invalid, encode_pem};
+use super::{Error, encode_pem, error::invalid};
 
 /// Validity of the CA certificate in days. It is never renewed.
 pub const CA_DAYS: i64 = 36_500;
@@ -58,7 +58,10 @@ pub(super) fn build_client_params(user: &str, now: Timestamp) -> Result<Certific
 }
 
 /// Returns server certificate parameters for the host names and addresses in `names`.
-pub(super) fn build_server_params(names: &[String], now: Timestamp) -> Result<CertificateParams, Error> {
+pub(super) fn build_server_params(
+    names: &[String],
+    now: Timestamp,
+) -> Result<CertificateParams, Error> {
     let mut params = CertificateParams::new(names.to_vec())
         .map_err(invalid(format!("server certificate for {}", names.join(", "))))?;
     set_leaf_validity(&mut params, now);

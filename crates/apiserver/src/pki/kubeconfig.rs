@@ -6,7 +6,7 @@ use std::{convert::Infallible, path::PathBuf, time::Duration};
 use base64::{Engine, engine::general_purpose::STANDARD};
 use jiff::Timestamp;
 
-use super::{Error, Pki, parse_certificate_pem, files, issue::ValidityPeriod};
+use super::{Error, Pki, files, issue::ValidityPeriod, parse_certificate_pem};
 use crate::clock::{self, Clock};
 
 /// How often a kubeconfig file's certificate is checked for renewal. The wall clock can jump at any
@@ -20,7 +20,12 @@ impl Pki {
     ///
     /// Returns [`Error::Rejected`] if `user` is empty or there are too many groups, and
     /// [`Error::Invalid`] if signing fails.
-    pub fn generate_kubeconfig(&self, server: &str, user: &str, groups: &[&str]) -> Result<String, Error> {
+    pub fn generate_kubeconfig(
+        &self,
+        server: &str,
+        user: &str,
+        groups: &[&str],
+    ) -> Result<String, Error> {
         Ok(self.generate_kubeconfig_at(server, user, groups, clock::now())?.0)
     }
 
@@ -85,7 +90,8 @@ impl KubeconfigFile {
         if self.validity.is_some_and(|period| !period.needs_renewal(now)) && self.path.exists() {
             return Ok(false);
         }
-        let (text, period) = self.pki.generate_kubeconfig_at(&self.server, self.user.0, self.user.1, now)?;
+        let (text, period) =
+            self.pki.generate_kubeconfig_at(&self.server, self.user.0, self.user.1, now)?;
         files::write_private(&self.path, &text)?;
         self.validity = Some(period);
         Ok(true)

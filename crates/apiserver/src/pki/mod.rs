@@ -206,7 +206,11 @@ impl Pki {
         client_auth: ClientAuth,
     ) -> Result<rustls::ServerConfig, Error> {
         let certificates = self.build_server_resolver(names)?;
-        tls::build_server_config(vec![parse_certificate_pem(&self.ca_pem)?], certificates, client_auth)
+        tls::build_server_config(
+            vec![parse_certificate_pem(&self.ca_pem)?],
+            certificates,
+            client_auth,
+        )
     }
 
     /// Starts with the certificate on disk if it is still valid. Renewals stay in memory; the next

@@ -16,7 +16,9 @@ use rustls::{
     sign::CertifiedKey,
 };
 
-use super::{Error, parse_certificate_pem, error::invalid, issue::ValidityPeriod, parse_key_pem, tls};
+use super::{
+    Error, error::invalid, issue::ValidityPeriod, parse_certificate_pem, parse_key_pem, tls,
+};
 use crate::clock;
 
 /// A certificate with its key, ready for use.

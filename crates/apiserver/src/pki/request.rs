@@ -12,7 +12,7 @@ use rcgen::{
     KeyUsagePurpose, SanType, SubjectPublicKeyInfo,
 };
 
-use super::{Error, Pki, parse_certificate_pem, error::invalid, encode_pem, subject};
+use super::{Error, Pki, encode_pem, error::invalid, parse_certificate_pem, subject};
 use crate::{clock, identity::NODES_GROUP};
 
 /// Seconds by which certificates are backdated to tolerate clock skew, as upstream.
@@ -41,11 +41,15 @@ impl Pki {
         let params = build_params(request, usages, seconds, clock::now())?;
         let key =
             SubjectPublicKeyInfo::from_der(&request.public_key).map_err(invalid("public key"))?;
-        let signed = params.signed_by(&key, &self.load_issuer()?).map_err(invalid("certificate"))?;
+        let signed =
+            params.signed_by(&key, &self.load_issuer()?).map_err(invalid("certificate"))?;
         let ca_key =
             KeyPair::from_pem(&self.ca_key_pem).map_err(invalid("the CA's private key"))?;
-        let der =
-            subject::replace_with(&parse_certificate_pem(&signed.pem())?, &request.subject, &ca_key)?;
+        let der = subject::replace_with(
+            &parse_certificate_pem(&signed.pem())?,
+            &request.subject,
+            &ca_key,
+        )?;
         Ok(encode_pem("CERTIFICATE", &der))
     }
 }

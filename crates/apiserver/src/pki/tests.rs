@@ -88,7 +88,8 @@ fn subject_encodes_identity() {
     let pki = Pki::open(dir.path()).unwrap();
     let (certificate, _) =
         pki.issue_client_certificate("system:node:n1", &["system:nodes", "x"]).unwrap();
-    let identity = authn::parse_certificate_identity(&parse_certificate_pem(&certificate).unwrap()).unwrap();
+    let identity =
+        authn::parse_certificate_identity(&parse_certificate_pem(&certificate).unwrap()).unwrap();
     assert_eq!(identity.user, "system:node:n1");
     assert_eq!(identity.groups, ["system:nodes", "x"]);
     let groups: Vec<String> =
@@ -130,7 +131,8 @@ fn certificates_are_renewed_in_time() {
     let pki = Pki::open(dir.path()).unwrap();
     let (certificate, _) = pki.issue_client_certificate("u", &[]).unwrap();
     let period =
-        issue::ValidityPeriod::from_certificate(&parse_certificate_pem(&certificate).unwrap()).unwrap();
+        issue::ValidityPeriod::from_certificate(&parse_certificate_pem(&certificate).unwrap())
+            .unwrap();
     // Negative offsets model a certificate issued while the clock was ahead.
     for (after, expected) in
         [(0, false), (300, false), (340, true), (400, true), (-1, false), (-3, true), (-400, true)]

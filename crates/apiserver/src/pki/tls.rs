@@ -37,7 +37,8 @@ pub(super) fn build_server_config(
     certificates: Arc<dyn ResolvesServerCert>,
     client_auth: ClientAuth,
 ) -> Result<ServerConfig, Error> {
-    let builder = WebPkiClientVerifier::builder_with_provider(Arc::new(build_root_store(cas)?), provider());
+    let builder =
+        WebPkiClientVerifier::builder_with_provider(Arc::new(build_root_store(cas)?), provider());
     let builder =
         if client_auth == ClientAuth::Required { builder } else { builder.allow_unauthenticated() };
     let verifier = builder.build().map_err(invalid("client verification"))?;
@@ -57,5 +58,7 @@ pub(super) fn build_client_config(
     let builder = ClientConfig::builder_with_provider(provider())
         .with_safe_default_protocol_versions()
         .map_err(invalid("TLS"))?;
-    Ok(builder.with_root_certificates(build_root_store(vec![ca])?).with_client_cert_resolver(certificates))
+    Ok(builder
+        .with_root_certificates(build_root_store(vec![ca])?)
+        .with_client_cert_resolver(certificates))
 }

@@ -18,7 +18,7 @@ use piecework_store::{Error as StoreError, Expect, Op, Transaction};
 
 use super::{Registry, bootstrap, update::MAX_WRITE_RETRIES};
 use crate::{
-    admission::{self, NamespaceDefaults, AdmissionReview, namespace_lifecycle, quota},
+    admission::{self, AdmissionReview, NamespaceDefaults, namespace_lifecycle, quota},
     error::{ApiError, ApiResult},
     identity::Identity,
     storage::{
@@ -79,7 +79,8 @@ pub(crate) async fn insert_as(
         return Err(Status::invalid(kind, meta::name(&object), vec![excess]).into());
     }
     reset_metadata(registry, kind, namespace, &mut object)?;
-    let owner_warnings = warnings::format_duplicate_owners(&meta::dedup_owner_references(&mut object));
+    let owner_warnings =
+        warnings::format_duplicate_owners(&meta::dedup_owner_references(&mut object));
     let namespace_guard = match namespace.filter(|_| kind.is_namespaced()) {
         Some(namespace) => Some(
             namespace_lifecycle::check_active(
@@ -269,7 +270,9 @@ fn record_ownership(registry: &Registry, kind: &Kind, object: &mut Value, owner:
     let author = |manager| Author { manager, subresource: "", time: &time };
     match owner {
         FieldOwner::Unmanaged => {}
-        FieldOwner::Creator(manager) => managed_fields::record_create(kind, object, &author(manager)),
+        FieldOwner::Creator(manager) => {
+            managed_fields::record_create(kind, object, &author(manager))
+        }
         FieldOwner::Applier(applied, manager) => {
             applied.clone().write_managed_fields(object, None, &author(manager))
         }
@@ -319,7 +322,12 @@ async fn store(
     mut namespace_guard: Option<Op>,
 ) -> Result<Arc<DecodedObject>, InsertError> {
     let AdmissionReview {
-        requester: caller, kind, namespace, display_name: requested_name, dry_run, ..
+        requester: caller,
+        kind,
+        namespace,
+        display_name: requested_name,
+        dry_run,
+        ..
     } = *review;
     let key: Arc<str> = keys::build_key(kind, namespace, meta::name(&object)).into();
     let value = keys::check_size(keys::encode(&object), 0)?;

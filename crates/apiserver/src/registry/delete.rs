@@ -119,7 +119,8 @@ async fn remove_undecoded(
     let Some(object) = raw_deletion::decode_partial(entry) else { return Ok(None) };
     nodes::check_pod_ownership(caller, kind, &object)?;
     check_preconditions(kind, keys::parse_name(&entry.key), options, &object)?;
-    let (DeletionPlan::Remove, warnings) = deletion::plan(kind, &object, options, registry.storage.now())
+    let (DeletionPlan::Remove, warnings) =
+        deletion::plan(kind, &object, options, registry.storage.now())
     else {
         return Ok(None);
     };

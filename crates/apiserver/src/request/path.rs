@@ -98,7 +98,9 @@ pub(crate) fn parse(path: &str) -> RequestTarget {
     let Some(relative) = trimmed.strip_prefix('/') else { return RequestTarget::Unknown };
     let mut segments = Vec::with_capacity(8);
     for raw in relative.split('/') {
-        let Ok(decoded) = percent_decode_str(raw).decode_utf8() else { return RequestTarget::Unknown };
+        let Ok(decoded) = percent_decode_str(raw).decode_utf8() else {
+            return RequestTarget::Unknown;
+        };
         // Slashes, NULs and dot segments are never valid in names and must not reach a store key.
         if matches!(&*decoded, "" | "." | "..") || decoded.contains('/') || decoded.contains('\0') {
             return RequestTarget::Unknown;
@@ -171,15 +173,20 @@ fn parse_resource(group: &str, version: &str, rest: &[&str]) -> RequestTarget {
             RequestTarget::Unknown
         };
     }
-    let Some(kind) = kinds::by_resource(group, version, plural) else { return RequestTarget::Unknown };
+    let Some(kind) = kinds::by_resource(group, version, plural) else {
+        return RequestTarget::Unknown;
+    };
     let (name, subresource) = match rest {
         [] => (None, None),
         [name] => (Some((*name).to_owned()), None),
         [name, subresource] => (Some((*name).to_owned()), Some((*subresource).to_owned())),
         _ => return RequestTarget::Unknown,
     };
-    let scope_matches =
-        if kind.is_namespaced() { namespace.is_some() || name.is_none() } else { namespace.is_none() };
+    let scope_matches = if kind.is_namespaced() {
+        namespace.is_some() || name.is_none()
+    } else {
+        namespace.is_none()
+    };
     if !scope_matches || subresource.as_deref().is_some_and(|sub| kind.subresource(sub).is_none()) {
         return RequestTarget::Unknown;
     }

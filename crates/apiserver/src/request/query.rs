@@ -99,7 +99,10 @@ mod tests {
         ));
         assert_eq!(query.get("labelSelector"), Some("job-name in (pi,z)"));
         assert!(
-            query.is_enabled("watch") && !query.is_enabled("x") && !query.is_enabled("y") && !query.is_enabled("absent")
+            query.is_enabled("watch")
+                && !query.is_enabled("x")
+                && !query.is_enabled("y")
+                && !query.is_enabled("absent")
         );
         assert_eq!(query.parse_integer("limit").ok().flatten(), Some(5));
         assert_eq!(

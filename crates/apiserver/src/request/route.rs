@@ -3,7 +3,7 @@
 use http::{Method, Uri};
 
 use super::{
-    path::{self, ResourcePath, RequestTarget},
+    path::{self, RequestTarget, ResourcePath},
     query::Query,
     verb::{self, Verb},
 };
@@ -31,7 +31,9 @@ impl Route {
     /// Returns the resource if this request is proxied to a Pod or node agent.
     pub(crate) fn proxy_target(&self) -> Option<&ResourcePath> {
         match &self.target {
-            RequestTarget::Resource(path) if path.subresource.as_deref() == Some("proxy") => Some(path),
+            RequestTarget::Resource(path) if path.subresource.as_deref() == Some("proxy") => {
+                Some(path)
+            }
             _ => None,
         }
     }

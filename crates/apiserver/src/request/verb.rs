@@ -4,7 +4,7 @@
 use http::Method;
 
 use super::{
-    path::{ResourcePath, RequestTarget},
+    path::{RequestTarget, ResourcePath},
     query::Query,
 };
 

@@ -20,7 +20,8 @@ use crate::{
     error::StartError,
     flow_control::FlowControl,
     handlers::{
-        HandlerState, non_resource::discovery::DiscoveryDocuments, subresources::node_client::NodeAgents,
+        HandlerState, non_resource::discovery::DiscoveryDocuments,
+        subresources::node_client::NodeAgents,
     },
     identity::Identity,
     metrics::Metrics,

@@ -66,8 +66,10 @@ impl DecodedObject {
     /// Returns the object as newline-terminated JSON.
     pub(crate) fn to_json(&self) -> Bytes {
         // Rebuilding from the stored bytes is cheaper than caching a copy.
-        let cached =
-            self.stored.as_ref().and_then(|(value, revision)| keys::splice_version(value, *revision));
+        let cached = self
+            .stored
+            .as_ref()
+            .and_then(|(value, revision)| keys::splice_version(value, *revision));
         cached.unwrap_or_else(|| {
             self.json.get_or_init(|| object_json::encode_line(&self.object)).clone()
         })
@@ -176,8 +178,12 @@ impl DecodeCache {
         if is_deletion {
             deletion::mark_removed(kind, &mut object, now);
         }
-        let decoded =
-            wrap_at_revision(object, change.revision, previous.value.len() + previous.key.len(), None);
+        let decoded = wrap_at_revision(
+            object,
+            change.revision,
+            previous.value.len() + previous.key.len(),
+            None,
+        );
         if is_deletion {
             self.insert(id.clone(), &decoded);
             // Otherwise thousands of garbage-collected Pods would evict the running ones.

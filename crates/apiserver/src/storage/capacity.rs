@@ -58,7 +58,8 @@ pub(crate) fn check(
     key: &str,
     growth: Growth,
 ) -> ApiResult<()> {
-    let (usage, limit) = (storage.store.usage(key.trim_end_matches(|c| c != '/')), store_limit(storage));
+    let (usage, limit) =
+        (storage.store.usage(key.trim_end_matches(|c| c != '/')), store_limit(storage));
     let hint = "delete unused objects or start the server with a higher";
     let reject =
         |message: String| Err(Status::too_many_requests(message, OVERLOAD_RETRY_SECONDS).into());

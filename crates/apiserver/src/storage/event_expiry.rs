@@ -12,7 +12,7 @@ use futures::future::join_all;
 use jiff::Timestamp;
 use piecework_api::kinds;
 use piecework_json::iter_raw_fields;
-use piecework_store::{Entry, Error as StoreError, Expect, Op, Transaction, StoreUsage};
+use piecework_store::{Entry, Error as StoreError, Expect, Op, StoreUsage, Transaction};
 use serde::Deserialize;
 
 use super::{Storage, deletion::MAX_CONCURRENT_DELETIONS, keys};
@@ -62,7 +62,9 @@ impl Sweep {
     /// Returns whether another sweep would find nothing. Needless sweeps would be a quarter of an
     /// idle server's work.
     fn is_current(&self, storage: &Storage, now: Timestamp) -> bool {
-        self.deleted == 0 && now <= self.next_expiry && storage.store.usage(&events_prefix()) == self.usage
+        self.deleted == 0
+            && now <= self.next_expiry
+            && storage.store.usage(&events_prefix()) == self.usage
     }
 }
 
@@ -81,7 +83,8 @@ pub(crate) async fn expire(storage: &Storage, now: Timestamp) -> ApiResult<Sweep
     let events = storage.store.list(&prefix, None, 0, None).await?.entries;
     let check_orphans = events.len() > MAX_ORPHANED_EVENTS;
     let is_orphaned = |event: &Entry| {
-        check_orphans && parse_involved_key(&event.value).is_some_and(|key| storage.store.size(&key) == 0)
+        check_orphans
+            && parse_involved_key(&event.value).is_some_and(|key| storage.store.size(&key) == 0)
     };
     let (orphaned, mut events): (Vec<_>, Vec<_>) = events.into_iter().partition(is_orphaned);
     let (mut surplus, orphaned) = split_surplus(orphaned, &prefix, MAX_ORPHANED_EVENTS);
@@ -91,8 +94,9 @@ pub(crate) async fn expire(storage: &Storage, now: Timestamp) -> ApiResult<Sweep
     let surplus_count = surplus.len();
     let (mut deletions, mut unexpired) = (Vec::new(), 0);
     for (index, entry) in surplus.into_iter().chain(rest).enumerate() {
-        if let Some(expiry) =
-            (index >= surplus_count).then(|| compute_expiry(&entry.value)).filter(|expiry| now <= *expiry)
+        if let Some(expiry) = (index >= surplus_count)
+            .then(|| compute_expiry(&entry.value))
+            .filter(|expiry| now <= *expiry)
         {
             sweep.next_expiry = sweep.next_expiry.min(expiry);
             unexpired += 1;
@@ -169,8 +173,8 @@ fn parse_involved_key(stored: &[u8]) -> Option<String> {
         namespace: Option<&'a str>,
         name: &'a str,
     }
-    let (_, text) =
-        iter_raw_fields(str::from_utf8(stored).ok()?).find(|(name, _)| *name == "involvedObject")?;
+    let (_, text) = iter_raw_fields(str::from_utf8(stored).ok()?)
+        .find(|(name, _)| *name == "involvedObject")?;
     let Reference { api_version, kind, namespace, name } = serde_json::from_str(text).ok()?;
     Some(keys::build_key(kinds::by_kind(api_version, kind)?, namespace, name))
 }
@@ -314,7 +318,8 @@ mod tests {
         for (times, is_expired) in rows {
             let event = format!(r#"{{"metadata":{{"creationTimestamp":{old}}}{times}}}"#);
             assert_eq!(
-                compute_expiry(event.as_bytes()) < "2026-01-01T01:30:00Z".parse().expect("valid timestamp"),
+                compute_expiry(event.as_bytes())
+                    < "2026-01-01T01:30:00Z".parse().expect("valid timestamp"),
                 is_expired,
                 "{event}"
             );

@@ -72,8 +72,10 @@ impl ListOptions {
 }
 
 pub(crate) fn parse(query: &Query, kind: &Kind, mode: ListMode) -> ApiResult<ListOptions> {
-    let mut options =
-        ListOptions { bookmarks: query.is_enabled("allowWatchBookmarks"), ..ListOptions::default() };
+    let mut options = ListOptions {
+        bookmarks: query.is_enabled("allowWatchBookmarks"),
+        ..ListOptions::default()
+    };
     if let Some(text) = query.get_non_empty("labelSelector") {
         options.labels = LabelSelector::parse(text)?;
     }

@@ -75,7 +75,10 @@ fn write_ordered(
     write_object(out, first.chain(omit_fields(fields, FIRST)), write_field);
 }
 
-fn omit_fields<'a>(fields: &'a Map, names: &'a [&str]) -> impl Iterator<Item = (&'a str, &'a Value)> {
+fn omit_fields<'a>(
+    fields: &'a Map,
+    names: &'a [&str],
+) -> impl Iterator<Item = (&'a str, &'a Value)> {
     fields
         .iter()
         .map(|(name, value)| (name.as_str(), value))

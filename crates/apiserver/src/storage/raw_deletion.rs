@@ -69,7 +69,8 @@ pub(crate) fn encode_last_state(
         (Vec::with_capacity(entry.value.len() + MARK_BYTES), json!({"metadata": {}}), 0);
     out.extend_from_slice(head);
     // Fields are sorted, so the scan stops before the long `managedFields`.
-    for (name, value) in iter_raw_fields(metadata).take_while(|(name, _)| *name <= MARKS[MARKS.len() - 1])
+    for (name, value) in
+        iter_raw_fields(metadata).take_while(|(name, _)| *name <= MARKS[MARKS.len() - 1])
     {
         let field = fields.get(offset..offset + name.len() + value.len() + r#""":,"#.len())?;
         offset += field.len();

@@ -76,8 +76,14 @@ async fn status_codes_by_caller() {
     let user = |name: &str, groups: &[&str]| server.pki.build_client_config(name, groups).unwrap();
     let admin = || user("admin", &["system:masters"]);
     let node = || user("system:node:mine", &["system:nodes"]);
-    let forger =
-        || super::tls::client_config_with_certificate(&server.pki, &other_ca, "admin", &["system:masters"]);
+    let forger = || {
+        super::tls::client_config_with_certificate(
+            &server.pki,
+            &other_ca,
+            "admin",
+            &["system:masters"],
+        )
+    };
     let get = |path: &str, headers: &str| raw_request("GET", path, headers, "");
     let patch = |path: &str| {
         raw_request(

@@ -262,8 +262,9 @@ async fn cluster_info_is_public() {
     let server = server().await;
     server.api.publish_root_ca(&server.pki.ca_pem).await.unwrap();
     let path = "/api/v1/namespaces/kube-public/configmaps/cluster-info";
-    let info =
-        call(&server.api.anonymous_router(), request("GET", path, &[], Body::empty())).await.expect(200);
+    let info = call(&server.api.anonymous_router(), request("GET", path, &[], Body::empty()))
+        .await
+        .expect(200);
     let kubeconfig = info["data"]["kubeconfig"].as_str().unwrap();
     assert!(
         kubeconfig.contains(&STANDARD.encode(&server.pki.ca_pem))

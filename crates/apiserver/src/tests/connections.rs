@@ -58,7 +58,11 @@ impl TlsTestServer {
     }
 
     /// Returns the status code that `caller` gets, or 0 if the server closed the connection.
-    pub(super) async fn fetch_status_code(&self, caller: rustls::ClientConfig, request: &[u8]) -> u16 {
+    pub(super) async fn fetch_status_code(
+        &self,
+        caller: rustls::ClientConfig,
+        request: &[u8],
+    ) -> u16 {
         let Ok(mut stream) = self.connect_as(caller).await else { return 0 };
         let line = read_status_line(&mut stream, request).await;
         line.split(' ').nth(1).and_then(|code| code.parse().ok()).unwrap_or_default()
@@ -122,7 +126,12 @@ async fn rejects_oversized_requests() {
         tls_server.fetch_status_line(expect_continue.as_bytes()).await,
         "HTTP/1.1 413 Payload Too Large"
     );
-    assert!(tls_server.fetch_status_line(b"\x16\x03 nonsense\r\n\r\n").await.starts_with("HTTP/1.1 400"));
+    assert!(
+        tls_server
+            .fetch_status_line(b"\x16\x03 nonsense\r\n\r\n")
+            .await
+            .starts_with("HTTP/1.1 400")
+    );
 }
 
 #[tokio::test]
@@ -207,7 +216,9 @@ async fn slow_clients_do_not_block_others() {
     }
     assert_eq!(
         tls_server
-            .fetch_status_line(b"GET /readyz HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n")
+            .fetch_status_line(
+                b"GET /readyz HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n"
+            )
             .await,
         "HTTP/1.1 200 OK"
     );
@@ -222,8 +233,12 @@ async fn anonymous_connections_cannot_lock_out_users() {
     assert_eq!(read_status_line(&mut authenticated, READY).await, "HTTP/1.1 200 OK");
     let mut anonymous = Vec::new();
     for _ in 0..3 {
-        anonymous
-            .push(tls_server.connect_as(tls::anonymous_client_config(&tls_server.server.pki)).await.unwrap());
+        anonymous.push(
+            tls_server
+                .connect_as(tls::anonymous_client_config(&tls_server.server.pki))
+                .await
+                .unwrap(),
+        );
     }
     assert_eq!(tls_server.fetch_status_line(READY).await, "HTTP/1.1 200 OK");
     assert_eq!(read_status_line(&mut anonymous[0], READY).await, "");
@@ -291,7 +306,8 @@ async fn a_node_agent_requires_a_certificate_from_its_ca_bundle() {
     };
     for (ca, accepted) in [(&server.pki, true), (&second, true), (&foreign, false)] {
         assert_eq!(
-            handshake(super::tls::client_config_with_certificate(&server.pki, ca, "ann", &["dev"])).await,
+            handshake(super::tls::client_config_with_certificate(&server.pki, ca, "ann", &["dev"]))
+                .await,
             accepted
         );
     }

@@ -61,8 +61,9 @@ async fn job_defaults_to_orphan_and_is_removed_with_last_finalizer() {
         current["metadata"]["deletionTimestamp"], "2026-01-01T00:00:00Z",
         "cannot be cleared"
     );
-    let mut events =
-        server.watch(&format!("{JOBS}?watch=1&resourceVersion={}", parse_resource_version(&current))).await;
+    let mut events = server
+        .watch(&format!("{JOBS}?watch=1&resourceVersion={}", parse_resource_version(&current)))
+        .await;
     let last = server.merge(&path, &json!({"metadata": {"finalizers": null}})).await.expect(200);
     assert_eq!(
         parse_resource_version(&last),
@@ -232,7 +233,8 @@ async fn no_create_commits_after_namespace_deletion() {
             tokio::join!(biased; server.delete(&path, None), server.post(&collection, &object));
         assert!(
             created.code == 403
-                || parse_resource_version(&created.expect(201)) < parse_resource_version(&deleted.expect(200)),
+                || parse_resource_version(&created.expect(201))
+                    < parse_resource_version(&deleted.expect(200)),
             "{}",
             created.text
         );

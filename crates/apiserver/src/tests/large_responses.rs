@@ -26,7 +26,8 @@ async fn a_long_list_has_the_same_objects_in_every_form() {
     {
         objects.push(server.post(CONFIGMAPS, &sized_configmap(name, bytes)).await.expect(201));
     }
-    let restarted = restart(&server).await.in_process_router(Identity::new("admin", &["system:masters"]));
+    let restarted =
+        restart(&server).await.in_process_router(Identity::new("admin", &["system:masters"]));
     let metadata = |media: &str| format!("{media};as=PartialObjectMetadataList;g=meta.k8s.io;v=v1");
     let table = "application/json;as=Table;g=meta.k8s.io;v=v1".to_owned();
     // (query, Accept, items field, pointer into an item, pointer into the original object)
@@ -94,7 +95,8 @@ async fn lists_apply_current_defaults_to_old_objects() {
             .into();
     let put = Op::Put { key: "/core/secrets/default/old".into(), expect: Expect::Absent, value };
     server.store.commit(Transaction { ops: vec![put], relaxed: false }).await.unwrap();
-    let restarted = restart(&server).await.in_process_router(Identity::new("admin", &["system:masters"]));
+    let restarted =
+        restart(&server).await.in_process_router(Identity::new("admin", &["system:masters"]));
     let list =
         call(&restarted, request("GET", "/api/v1/namespaces/default/secrets", &[], Body::empty()))
             .await
@@ -153,7 +155,8 @@ async fn lagging_watch_resumes_while_history_exists() {
     let (_stop, stopping) = tokio::sync::watch::channel(false);
     let request = request("GET", &format!("{CONFIGMAPS}?watch=true"), &[], Body::empty());
     let caller = Some(Arc::new(Identity::new("admin", &["system:masters"])));
-    let origin = RequestOrigin { caller, stop: Some(ShutdownSignal(stopping)), ..RequestOrigin::default() };
+    let origin =
+        RequestOrigin { caller, stop: Some(ShutdownSignal(stopping)), ..RequestOrigin::default() };
     let body =
         handle(server.api.pipeline.clone(), origin, request).await.into_body().into_data_stream();
     let mut events = WatchStream { framed: false, body, buffer: Vec::new() };

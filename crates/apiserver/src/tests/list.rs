@@ -50,9 +50,14 @@ async fn filters_by_selectors() {
             (list["kind"].as_str(), list["apiVersion"].as_str()),
             (Some("ConfigMapList"), Some("v1"))
         );
-        assert_eq!(parse_resource_version(&list), server.store.revision().await.unwrap(), "{query}");
+        assert_eq!(
+            parse_resource_version(&list),
+            server.store.revision().await.unwrap(),
+            "{query}"
+        );
     }
-    let all_namespaces = server.get("/api/v1/configmaps?fieldSelector=metadata.name%3Db").await.expect(200);
+    let all_namespaces =
+        server.get("/api/v1/configmaps?fieldSelector=metadata.name%3Db").await.expect(200);
     assert_eq!(names(&all_namespaces), ["b"]);
     assert_eq!(server.get("/api/v1/namespaces/none/pods").await.expect(200)["items"], json!([]));
 }
@@ -107,9 +112,14 @@ async fn honors_resource_version() {
         .get(&format!("{CONFIGMAPS}?resourceVersion={}&resourceVersionMatch=Exact", current - 1))
         .await
         .expect(200);
-    assert_eq!((names(&exact).join(" ").as_str(), parse_resource_version(&exact)), ("a b c d", current - 1));
-    let legacy =
-        server.get(&format!("{CONFIGMAPS}?resourceVersion={}&limit=9", current - 1)).await.expect(200);
+    assert_eq!(
+        (names(&exact).join(" ").as_str(), parse_resource_version(&exact)),
+        ("a b c d", current - 1)
+    );
+    let legacy = server
+        .get(&format!("{CONFIGMAPS}?resourceVersion={}&limit=9", current - 1))
+        .await
+        .expect(200);
     assert_eq!(names(&legacy).len(), 4);
     for query in [
         "resourceVersion=0".to_owned(),

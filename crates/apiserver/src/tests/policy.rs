@@ -322,7 +322,8 @@ async fn events_have_two_forms() {
         (&core["apiVersion"], &core["message"], &core["involvedObject"]["name"]),
         (&json!("v1"), &json!("n"), &json!("p"))
     );
-    let list = server.get(&format!("{events_path}?fieldSelector=regarding.name%3Dp")).await.expect(200);
+    let list =
+        server.get(&format!("{events_path}?fieldSelector=regarding.name%3Dp")).await.expect(200);
     assert_eq!(
         (&list["items"][0]["note"], list["items"].as_array().unwrap().len()),
         (&json!("n"), 1)
@@ -339,7 +340,9 @@ async fn events_have_two_forms() {
     bare.as_object_mut().unwrap().remove("action");
     let rejected = server.post(events_path, &bare).await.expect(422);
     assert!(rejected["message"].as_str().unwrap().contains("action: Required value"), "{rejected}");
-    let table =
-        server.get_as(events_path, "application/json;as=Table;v=v1;g=meta.k8s.io").await.expect(200);
+    let table = server
+        .get_as(events_path, "application/json;as=Table;v=v1;g=meta.k8s.io")
+        .await
+        .expect(200);
     assert_eq!(table["rows"][0]["cells"][3], "pod/p");
 }

@@ -45,7 +45,14 @@ fn encode_field(number: u8, content: &[u8]) -> Vec<u8> {
 /// Wraps the `raw` DeleteOptions message in an envelope, as `kubectl drain` and client-go do.
 fn encode_delete_options(raw: &[u8]) -> Vec<u8> {
     let type_meta = [encode_field(1, b"v1"), encode_field(2, b"DeleteOptions")].concat();
-    [b"k8s\0".to_vec(), encode_field(1, &type_meta), encode_field(2, raw), encode_field(3, b""), encode_field(4, b"")].concat()
+    [
+        b"k8s\0".to_vec(),
+        encode_field(1, &type_meta),
+        encode_field(2, raw),
+        encode_field(3, b""),
+        encode_field(4, b""),
+    ]
+    .concat()
 }
 
 #[tokio::test]
@@ -183,7 +190,12 @@ async fn honors_delete_options() {
     let path = format!("{PODS}/p");
     // {2: preconditions {1: uid}}
     let conflict = server
-        .send("DELETE", &path, &headers, encode_delete_options(&encode_field(2, &encode_field(1, b"other"))))
+        .send(
+            "DELETE",
+            &path,
+            &headers,
+            encode_delete_options(&encode_field(2, &encode_field(1, b"other"))),
+        )
         .await
         .expect(409);
     assert!(
@@ -191,7 +203,10 @@ async fn honors_delete_options() {
         "{conflict}"
     );
     // {5: dryRun}
-    server.send("DELETE", &path, &headers, encode_delete_options(&encode_field(5, b"All"))).await.expect(200);
+    server
+        .send("DELETE", &path, &headers, encode_delete_options(&encode_field(5, b"All")))
+        .await
+        .expect(200);
     server.get(&path).await.expect(200);
     // {4: propagationPolicy}
     let invalid = server

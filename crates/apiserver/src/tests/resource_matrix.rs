@@ -21,7 +21,10 @@ async fn every_discovered_resource_serves_every_verb_in_every_encoding() {
     for encoding in [JSON, YAML, PROTOBUF] {
         let server = server().await;
         let resources = discover(&server).await;
-        assert_eq!(resources.len(), kinds::served_kinds().count() + kinds::create_only_kinds().len());
+        assert_eq!(
+            resources.len(),
+            kinds::served_kinds().count() + kinds::create_only_kinds().len()
+        );
         for resource in &resources {
             let client = ResourceClient { server: &server, resource, encoding };
             match (resource.supports("create"), resource.supports("list")) {
@@ -320,7 +323,13 @@ impl ResourceClient<'_> {
             .await
     }
 
-    async fn send(&self, method: &str, path: &str, object: Option<&Value>, code: u16) -> ResponseSummary {
+    async fn send(
+        &self,
+        method: &str,
+        path: &str,
+        object: Option<&Value>,
+        code: u16,
+    ) -> ResponseSummary {
         let body = object.map(|object| match self.encoding {
             PROTOBUF => piecework_api::protobuf::encode(object)
                 .unwrap_or_else(|| panic!("no protobuf message for {object}")),
@@ -498,7 +507,12 @@ impl ResponseSummary {
             let ObjectMeta { name, resource_version, annotations } =
                 Object::decode(raw).unwrap().metadata.unwrap();
             let ends_initial_events = annotations.contains_key(Self::INITIAL_EVENTS_END);
-            return ResponseSummary { names: vec![name], resource_version, ends_initial_events, ..summary };
+            return ResponseSummary {
+                names: vec![name],
+                resource_version,
+                ends_initial_events,
+                ..summary
+            };
         }
         let list = match summary.api_version.as_str() {
             "meta.k8s.io/v1beta1" => {

@@ -215,7 +215,10 @@ async fn every_write_records_its_manager() {
             r#"{"metadata":{"labels":{"a":"b"}}}"#,
         )
         .await;
-    assert_eq!(summarize_managers(&patched.expect(200)), ["OpenAPI-Generator Update", "kubectl-label Update"]);
+    assert_eq!(
+        summarize_managers(&patched.expect(200)),
+        ["OpenAPI-Generator Update", "kubectl-label Update"]
+    );
     let status = r#"{"status":{"active":1}}"#;
     let patched = server
         .send("PATCH", &format!("{path}/status?fieldManager=controller"), &merge, status)

@@ -288,7 +288,8 @@ async fn switches_to_external_name_and_back() {
         server.merge(&format!("{services}/db"), &json!({"spec": spec})).await.expect(200)["spec"]
             .clone()
     };
-    let external = patch_spec(json!({"type": "ExternalName", "externalName": "db.example.com."})).await;
+    let external =
+        patch_spec(json!({"type": "ExternalName", "externalName": "db.example.com."})).await;
     assert!(
         ["clusterIP", "clusterIPs", "ipFamilies", "internalTrafficPolicy"]
             .iter()

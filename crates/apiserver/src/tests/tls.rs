@@ -133,7 +133,8 @@ async fn acknowledges_final_handshake_message_immediately() {
     let (_stop, shutdown) = watch::channel(false);
     let (api, tls) = (server.api.clone(), server.pki.build_server_config(&[]).unwrap());
     tokio::spawn(async move { api.serve(listener, tls, shutdown).await });
-    let connector = tokio_rustls::TlsConnector::from(Arc::new(anonymous_client_config(&server.pki)));
+    let connector =
+        tokio_rustls::TlsConnector::from(Arc::new(anonymous_client_config(&server.pki)));
     let connect = async || {
         connector
             .connect(address.ip().into(), TcpStream::connect(address).await.unwrap())

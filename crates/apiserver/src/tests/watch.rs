@@ -6,8 +6,9 @@ use super::*;
 async fn delivers_changes_in_order() {
     let server = server().await;
     let list = server.get(CONFIGMAPS).await.expect(200);
-    let mut events =
-        server.watch(&format!("{CONFIGMAPS}?watch=1&resourceVersion={}", parse_resource_version(&list))).await;
+    let mut events = server
+        .watch(&format!("{CONFIGMAPS}?watch=1&resourceVersion={}", parse_resource_version(&list)))
+        .await;
     let created = server.post(CONFIGMAPS, &configmap("a", json!({}))).await.expect(201);
     let changed =
         server.merge(&format!("{CONFIGMAPS}/a"), &json!({"data": {"a": "2"}})).await.expect(200);
@@ -166,7 +167,11 @@ async fn bookmarks_and_timeouts() {
         (bookmark["type"].as_str(), bookmark["object"]["kind"].as_str()),
         (Some("BOOKMARK"), Some("Pod"))
     );
-    assert_eq!(parse_resource_version(&bookmark["object"]), now, "advances although no pod changed");
+    assert_eq!(
+        parse_resource_version(&bookmark["object"]),
+        now,
+        "advances although no pod changed"
+    );
     assert!(bookmark["object"]["metadata"].get("annotations").is_none());
     assert_eq!(events.next_summary().await, "end");
 }
@@ -276,7 +281,10 @@ async fn a_list_and_a_watch_leave_no_gap() {
         let list = server.get(CONFIGMAPS).await.expect(200);
         let mut count = list["items"].as_array().unwrap().len();
         let mut events = server
-            .watch(&format!("{CONFIGMAPS}?watch=1&resourceVersion={}", parse_resource_version(&list)))
+            .watch(&format!(
+                "{CONFIGMAPS}?watch=1&resourceVersion={}",
+                parse_resource_version(&list)
+            ))
             .await;
         while count < 40 {
             assert_eq!(events.next().await.unwrap()["type"], "ADDED");

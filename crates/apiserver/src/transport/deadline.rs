@@ -51,7 +51,8 @@ mod tests {
             ("timeout=.s", None),
         ];
         for (query, expected) in cases {
-            let actual = parse_timeout(&Query::parse(Some(query))).ok().map(|limit| limit.as_millis());
+            let actual =
+                parse_timeout(&Query::parse(Some(query))).ok().map(|limit| limit.as_millis());
             assert_eq!(actual, expected, "{query}");
         }
     }

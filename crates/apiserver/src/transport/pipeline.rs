@@ -30,7 +30,9 @@ use crate::{
     metrics::Metrics,
     offload,
     random::Identifiers,
-    request::{RequestOrigin, RequestInfo, path::RequestTarget, query::Query, route::Route, verb::Verb},
+    request::{
+        RequestInfo, RequestOrigin, path::RequestTarget, query::Query, route::Route, verb::Verb,
+    },
     strategy::KindStrategy,
 };
 
@@ -69,7 +71,9 @@ struct AuditGuard<'a> {
 impl AuditGuard<'_> {
     fn record(&mut self, code: u16) {
         let AuditGuard { pipeline, request, route, id, received_at } = self;
-        let (Some(log), Some(received_at)) = (pipeline.audit.get(), received_at.take()) else { return };
+        let (Some(log), Some(received_at)) = (pipeline.audit.get(), received_at.take()) else {
+            return;
+        };
         log.record(&AuditRecord {
             id: id.to_str().unwrap_or_default(),
             uri: route.uri.path_and_query().map_or(route.uri.path(), |path| path.as_str()),

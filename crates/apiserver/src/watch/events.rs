@@ -175,7 +175,11 @@ impl EventWriter {
     }
 
     /// Encodes a BOOKMARK event, from whose `revision` the client can resume.
-    pub(crate) fn encode_bookmark(&mut self, revision: Revision, ends_initial_events: bool) -> Vec<u8> {
+    pub(crate) fn encode_bookmark(
+        &mut self,
+        revision: Revision,
+        ends_initial_events: bool,
+    ) -> Vec<u8> {
         let mut metadata =
             json!({"resourceVersion": revision.to_string(), "creationTimestamp": null});
         if ends_initial_events {
@@ -224,7 +228,10 @@ impl EventWriter {
     fn encode(&self, event: &str, object: &Value) -> Vec<u8> {
         if self.encoding == Encoding::Protobuf {
             // Tables are never sent as protobuf, and everything else has a message type.
-            return protobuf::encode_watch_event(event, &protobuf::encode(object).unwrap_or_default());
+            return protobuf::encode_watch_event(
+                event,
+                &protobuf::encode(object).unwrap_or_default(),
+            );
         }
         object_json::encode_event(event, &object_json::encode_line(object))
     }

@@ -7,7 +7,7 @@ use std::{collections::VecDeque, pin::Pin, time::Duration};
 use bytes::Bytes;
 use piecework_api::status::Status;
 use piecework_fairness::Seats;
-use piecework_store::{WatchBatch, Change, Error as StoreError, Revision, Watch};
+use piecework_store::{Change, Error as StoreError, Revision, Watch, WatchBatch};
 use tokio::time::{Interval, MissedTickBehavior, Sleep};
 
 use super::{events::EventWriter, pacing::PacedWatch};
@@ -71,9 +71,12 @@ impl EventStream {
         let current = writer.store().revision().await?;
         let (changes, pending) = match writer.store().watch(&prefix, after.min(current)).await {
             Ok(changes) => (Some(changes), initial),
-            Err(StoreError::Compacted { requested, oldest }) => {
-                (None, VecDeque::from([writer.encode_error(&error::build_too_old_status(requested, oldest))]))
-            }
+            Err(StoreError::Compacted { requested, oldest }) => (
+                None,
+                VecDeque::from([
+                    writer.encode_error(&error::build_too_old_status(requested, oldest))
+                ]),
+            ),
             Err(error) => return Err(error.into()),
         };
         let mut bookmarks = tokio::time::interval(BOOKMARK_INTERVAL);
@@ -220,7 +223,9 @@ impl EventStream {
     fn encode_batch(&mut self, batch: WatchBatch) -> Vec<Bytes> {
         let status = match batch {
             Ok(changes) => return self.encode_changes(&changes),
-            Err(StoreError::Compacted { requested, oldest }) => error::build_too_old_status(requested, oldest),
+            Err(StoreError::Compacted { requested, oldest }) => {
+                error::build_too_old_status(requested, oldest)
+            }
             Err(other) => Status::internal(other.to_string()),
         };
         // Resume only live network watches. A lagging in-process informer is better off relisting,

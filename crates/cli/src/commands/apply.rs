@@ -15,7 +15,7 @@ use crate::{
     manifest,
     options::{ApplyOptions, Scope},
     output::{OutputFormat, json, strip_managed_fields, yaml},
-    three_way_merge::{LAST_APPLIED, serialize_last_applied, compute_patch},
+    three_way_merge::{LAST_APPLIED, compute_patch, serialize_last_applied},
 };
 
 /// The field manager of kubectl's client-side apply.
@@ -47,8 +47,13 @@ impl ApplyOutcome {
 /// end.
 pub async fn apply(context: &Context, options: ApplyOptions) -> Result<(), Failure> {
     let format = OutputFormat::parse(options.output.as_deref())?;
-    if !matches!(format, OutputFormat::Table { wide: false } | OutputFormat::Name | OutputFormat::Json | OutputFormat::Yaml)
-    {
+    if !matches!(
+        format,
+        OutputFormat::Table { wide: false }
+            | OutputFormat::Name
+            | OutputFormat::Json
+            | OutputFormat::Yaml
+    ) {
         return Err(Failure::usage(
             "unsupported output format for `apply`; use name, json or yaml",
         ));
@@ -109,7 +114,8 @@ pub async fn apply_one(
     let manifest_namespace =
         desired["metadata"]["namespace"].as_str().filter(|n| !n.is_empty()).map(str::to_string);
     check_namespace(scope, manifest_namespace.as_deref())?;
-    let namespace = manifest_namespace.unwrap_or_else(|| resolve_namespace(context, scope).to_string());
+    let namespace =
+        manifest_namespace.unwrap_or_else(|| resolve_namespace(context, scope).to_string());
     if resource.namespaced {
         desired["metadata"]["namespace"] = serde_json::json!(namespace);
     }

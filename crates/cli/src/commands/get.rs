@@ -7,15 +7,15 @@ use serde_json::Value;
 use super::select::resolve_namespace;
 use crate::{
     Context,
-    client::{WatchEvent, JSON, TABLE, append_query},
+    client::{JSON, TABLE, WatchEvent, append_query},
     discovery::{Resource, Resources},
     error::Failure,
     limits::{LIST_PAGE_SIZE, RECONNECT_DELAY, WATCH_IDLE_TIMEOUT},
     options::GetOptions,
     output::{
-        OutputFormat, json,
-        table::{TableStyle, Table, build_fallback_table},
-        strip_managed_fields, yaml,
+        OutputFormat, json, strip_managed_fields,
+        table::{Table, TableStyle, build_fallback_table},
+        yaml,
     },
     target, watcher,
 };
@@ -68,8 +68,11 @@ pub async fn get(context: &Context, options: GetOptions) -> Result<(), Failure> 
 }
 
 fn build_collection_path(context: &Context, options: &GetOptions, resource: &Resource) -> String {
-    let namespace =
-        if options.all_namespaces { None } else { Some(resolve_namespace(context, &options.scope)) };
+    let namespace = if options.all_namespaces {
+        None
+    } else {
+        Some(resolve_namespace(context, &options.scope))
+    };
     append_query(
         &resource.collection_path(namespace),
         &[
@@ -85,7 +88,9 @@ fn build_watch_path(
     options: &GetOptions,
     ResourceQuery { resource, names }: &ResourceQuery<'_>,
 ) -> String {
-    let Some(name) = names.first() else { return build_collection_path(context, options, resource) };
+    let Some(name) = names.first() else {
+        return build_collection_path(context, options, resource);
+    };
     let collection = resource.collection_path(Some(resolve_namespace(context, &options.scope)));
     append_query(&collection, &[("fieldSelector", &format!("metadata.name={name}"))])
 }
@@ -161,11 +166,15 @@ async fn print_tables(
         && failures.is_empty()
         && !(options.ignore_not_found && queries.iter().any(|query| !query.names.is_empty()))
     {
-        let cluster_wide = options.all_namespaces || queries.iter().all(|query| !query.resource.namespaced);
+        let cluster_wide =
+            options.all_namespaces || queries.iter().all(|query| !query.resource.namespaced);
         context.terminal.write_stderr_line(&if cluster_wide {
             "No resources found".to_string()
         } else {
-            format!("No resources found in {} namespace.", resolve_namespace(context, &options.scope))
+            format!(
+                "No resources found in {} namespace.",
+                resolve_namespace(context, &options.scope)
+            )
         });
     }
     Failure::combine(failures)
@@ -294,7 +303,8 @@ async fn print_objects(
     for ResourceQuery { resource, names } in queries {
         if names.is_empty() {
             let result =
-                watcher::list(&context.client, &build_collection_path(context, options, resource)).await;
+                watcher::list(&context.client, &build_collection_path(context, options, resource))
+                    .await;
             let Some((items, list_version)) = defer_forbidden(result, &mut failures)? else {
                 continue;
             };

@@ -136,7 +136,12 @@ async fn read_line(source: &mut (impl AsyncBufRead + Unpin)) -> std::io::Result<
 }
 
 /// Builds the log request path, with the options as query parameters (spec/api.md 4.4).
-pub fn build_log_path(namespace: &str, pod: &str, container: &str, options: &LogsOptions) -> String {
+pub fn build_log_path(
+    namespace: &str,
+    pod: &str,
+    container: &str,
+    options: &LogsOptions,
+) -> String {
     let number = |value: Option<i64>| value.map(|v| v.to_string()).unwrap_or_default();
     let flag = |value: bool| if value { "true" } else { "" };
     let default_tail = (options.selector.is_some() && !options.all_pods).then_some(SELECTOR_TAIL);
@@ -172,11 +177,16 @@ async fn select_pods(
     if let Some(selector) = &options.selector {
         let (pods, _) = list(
             &context.client,
-            &append_query(&pod_resource.collection_path(Some(namespace)), &[("labelSelector", selector)]),
+            &append_query(
+                &pod_resource.collection_path(Some(namespace)),
+                &[("labelSelector", selector)],
+            ),
         )
         .await?;
         if pods.is_empty() {
-            context.terminal.write_stderr_line(&format!("No resources found in {namespace} namespace."));
+            context
+                .terminal
+                .write_stderr_line(&format!("No resources found in {namespace} namespace."));
         }
         return Ok(pods);
     }
@@ -193,7 +203,10 @@ async fn select_pods(
             resource.full_singular()
         ))
     })?;
-    let path = append_query(&pod_resource.collection_path(Some(namespace)), &[("labelSelector", &selector)]);
+    let path = append_query(
+        &pod_resource.collection_path(Some(namespace)),
+        &[("labelSelector", &selector)],
+    );
     let mut pods = wait_for_pods(context, resource, name, &path).await?;
     if options.all_pods {
         return Ok(pods);
@@ -322,7 +335,8 @@ fn choose_default_container(pod: &Value) -> Result<(String, Vec<String>), Failur
     all_names.extend(
         container_names(pod, "ephemeralContainers").iter().map(|name| format!("{name} (ephem)")),
     );
-    all_names.extend(container_names(pod, "initContainers").iter().map(|name| format!("{name} (init)")));
+    all_names
+        .extend(container_names(pod, "initContainers").iter().map(|name| format!("{name} (init)")));
     let mut notices = Vec::new();
     if let Some(annotated) = pod["metadata"]["annotations"][DEFAULT_CONTAINER]
         .as_str()

@@ -173,9 +173,9 @@ pub async fn wait(context: &Context, options: WaitOptions) -> Result<(), Failure
             }
         };
         match result {
-            Ok(WaitOutcome::Met) => {
-                context.terminal.write_result(&format!("{} condition met\n", object.qualified_name()))?
-            }
+            Ok(WaitOutcome::Met) => context
+                .terminal
+                .write_result(&format!("{} condition met\n", object.qualified_name()))?,
             Ok(WaitOutcome::Absent) => {}
             Ok(WaitOutcome::NotMet) => {
                 failures.push(Failure::usage(format!("condition not met for {title}")))
@@ -201,8 +201,12 @@ async fn check_once(
 ) -> Result<WaitOutcome, Failure> {
     match context.client.get(&object.path()).await {
         Ok(found) => Ok(if goal.is_met(&found)? { WaitOutcome::Met } else { WaitOutcome::NotMet }),
-        Err(failure) if failure.is_not_found() && *goal == WaitGoal::Delete => Ok(WaitOutcome::Absent),
-        Err(failure) if failure.is_not_found() && *goal == WaitGoal::Create => Ok(WaitOutcome::NotMet),
+        Err(failure) if failure.is_not_found() && *goal == WaitGoal::Delete => {
+            Ok(WaitOutcome::Absent)
+        }
+        Err(failure) if failure.is_not_found() && *goal == WaitGoal::Create => {
+            Ok(WaitOutcome::NotMet)
+        }
         Err(failure) => Err(failure),
     }
 }

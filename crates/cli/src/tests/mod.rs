@@ -106,7 +106,9 @@ impl TestServer {
         let options = Options {
             store: store as Arc<dyn Store>,
             advertise: "127.0.0.1:6443".into(),
-            kubelet_client: pki.build_client_config("system:apiserver", &["system:masters"]).unwrap(),
+            kubelet_client: pki
+                .build_client_config("system:apiserver", &["system:masters"])
+                .unwrap(),
             token_key: pki.load_token_key().unwrap(),
         };
         let api = ApiServer::new(options).await.unwrap();

@@ -58,12 +58,17 @@ async fn prints_logs_of_completed_job() {
         harness.set_pod_status("foreign", "Succeeded", terminated(0)).await;
         harness.create_pod(&job, "pi-1").await;
         harness
-            .set_pod_status("pi-1", "Running", json!({"running": {"startedAt": "2026-01-01T00:00:00Z"}}))
+            .set_pod_status(
+                "pi-1",
+                "Running",
+                json!({"running": {"startedAt": "2026-01-01T00:00:00Z"}}),
+            )
             .await;
         harness.set_pod_status("pi-1", "Succeeded", terminated(0)).await;
         harness.set_job_status("pi", TestServer::completed_status()).await;
     };
-    let (output, ()) = tokio::join!(run(&harness, harness.write_pi_manifest(), pending()), controller);
+    let (output, ()) =
+        tokio::join!(run(&harness, harness.write_pi_manifest(), pending()), controller);
     assert_eq!(output.code, 0, "{output:?}");
     // A single Pod's lines are printed once, without a prefix.
     assert_eq!(
@@ -111,7 +116,8 @@ async fn does_not_split_long_lines_when_piped() {
         harness.set_pod_status(LONG_LINE_POD, "Succeeded", terminated(0)).await;
         harness.set_job_status("pi", TestServer::completed_status()).await;
     };
-    let (output, ()) = tokio::join!(run(&harness, harness.write_pi_manifest(), pending()), controller);
+    let (output, ()) =
+        tokio::join!(run(&harness, harness.write_pi_manifest(), pending()), controller);
     assert!(
         output.code == 0 && output.out == long_line(),
         "{} lines of {} bytes",
@@ -129,7 +135,8 @@ async fn reports_job_failure() {
         harness.set_pod_status("pi-1", "Failed", terminated(3)).await;
         harness.set_job_status("pi", TestServer::failed_status()).await;
     };
-    let (output, ()) = tokio::join!(run(&harness, harness.write_pi_manifest(), pending()), controller);
+    let (output, ()) =
+        tokio::join!(run(&harness, harness.write_pi_manifest(), pending()), controller);
     assert_eq!(output.code, 1, "{output:?}");
     for part in [
         "job.batch/pi failed: BackoffLimitExceeded: Job has reached the specified backoff limit\n",
@@ -147,12 +154,17 @@ async fn prefixes_logs_of_retries() {
         for (name, code) in [("pi-1", 1), ("pi-2", 0)] {
             harness.create_pod(&job, name).await;
             harness
-                .set_pod_status(name, if code == 0 { "Succeeded" } else { "Failed" }, terminated(code))
+                .set_pod_status(
+                    name,
+                    if code == 0 { "Succeeded" } else { "Failed" },
+                    terminated(code),
+                )
                 .await;
         }
         harness.set_job_status("pi", TestServer::completed_status()).await;
     };
-    let (output, ()) = tokio::join!(run(&harness, harness.write_pi_manifest(), pending()), controller);
+    let (output, ()) =
+        tokio::join!(run(&harness, harness.write_pi_manifest(), pending()), controller);
     assert_eq!(output.code, 0, "{output:?}");
     assert!(output.out.contains("[pi-2/pi] first line of pi-2\n"), "{}", output.out);
     assert_eq!(output.out.lines().count(), 4, "{}", output.out);
@@ -180,7 +192,8 @@ async fn reports_image_pull_error_once() {
             .await
             .unwrap();
     };
-    let (output, ()) = tokio::join!(run(&harness, harness.write_pi_manifest(), pending()), controller);
+    let (output, ()) =
+        tokio::join!(run(&harness, harness.write_pi_manifest(), pending()), controller);
     assert_eq!(output.code, 1, "{output:?}");
     assert_eq!(output.err.matches("cannot start").count(), 1, "{}", output.err);
     assert_eq!(output.err.matches("waiting for an image: ").count(), 1, "{}", output.err);
@@ -377,7 +390,11 @@ async fn interrupt_deletes_job_and_waits_for_pods() {
         let job = wait_for_job(&harness).await;
         harness.create_pod(&job, "pi-1").await;
         harness
-            .set_pod_status("pi-1", "Running", json!({"running": {"startedAt": "2026-01-01T00:00:00Z"}}))
+            .set_pod_status(
+                "pi-1",
+                "Running",
+                json!({"running": {"startedAt": "2026-01-01T00:00:00Z"}}),
+            )
             .await;
         interrupt.send(()).unwrap();
         // Wait for the deletion, then simulate the garbage collector and the node agent.
@@ -419,8 +436,11 @@ async fn second_interrupt_shortens_wait_for_deletion() {
     // Without a garbage collector, the deletion never finishes.
     let interrupts =
         once(wait_for_job(&harness)).map(drop).chain(once(async { tokio::time::pause() }));
-    let request =
-        RunRequest { file: harness.write_pi_manifest(), namespace: "default".into(), is_ephemeral_server: false };
+    let request = RunRequest {
+        file: harness.write_pi_manifest(),
+        namespace: "default".into(),
+        is_ephemeral_server: false,
+    };
     let start = tokio::time::Instant::now();
     assert_eq!(run_with_context(&harness.context, request, interrupts).await, 130);
     // With the clock paused, the elapsed time shows which timeout fired.

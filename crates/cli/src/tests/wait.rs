@@ -159,7 +159,11 @@ async fn prints_pod_and_job_logs() {
     );
     harness.create_pod(&job, "pi-2").await;
     harness
-        .set_pod_status("pi-2", "Running", json!({"running": {"startedAt": "2026-01-01T00:00:00Z"}}))
+        .set_pod_status(
+            "pi-2",
+            "Running",
+            json!({"running": {"startedAt": "2026-01-01T00:00:00Z"}}),
+        )
         .await;
     let output = harness.run("logs job/pi").await;
     assert_eq!(

@@ -143,7 +143,10 @@ mod tests {
     use super::{super::decoding::decode_full, *};
 
     fn events(text: &str) -> WatchReader {
-        WatchReader { body: Box::pin(futures::io::Cursor::new(text.to_owned())), line: String::new() }
+        WatchReader {
+            body: Box::pin(futures::io::Cursor::new(text.to_owned())),
+            line: String::new(),
+        }
     }
 
     #[tokio::test]

@@ -26,8 +26,9 @@ fn index_by_node(pod: &Pod) -> Vec<String> {
 }
 
 fn describe(delta: &Delta<Pod>) -> String {
-    let text =
-        |pod: &Pod| format!("{}@{}", pod.metadata.name.as_deref().unwrap(), index_by_node(pod).join(""));
+    let text = |pod: &Pod| {
+        format!("{}@{}", pod.metadata.name.as_deref().unwrap(), index_by_node(pod).join(""))
+    };
     match delta {
         Delta::Added(new) => format!("+{}", text(new)),
         Delta::Updated { old, new } => format!("{}>{}", text(old), text(new)),

@@ -78,9 +78,8 @@ mod tests {
             message: text.into(),
         };
         let [a, b, c] = ["a", "b", "c"].map(|text| EventKey::for_note(&note(text)));
-        let values = |map: &BoundedMap<i64, 2>| {
-            [a, b, c].map(|key| map.get(key).map(|(_, value)| value))
-        };
+        let values =
+            |map: &BoundedMap<i64, 2>| [a, b, c].map(|key| map.get(key).map(|(_, value)| value));
         let mut map = BoundedMap::default();
         for (key, second) in [(a, 1), (b, 2), (a, 3), (c, 4), (c, 5)] {
             map.insert(key, Timestamp::from_second(second).unwrap(), second);

@@ -28,7 +28,7 @@ use piecework_client::{
     workqueue::Workqueue,
 };
 use piecework_reconcile::{
-    certificates::{SigningDecision, compute_expiry, find_auto_approval, decide_signing},
+    certificates::{SigningDecision, compute_expiry, decide_signing, find_auto_approval},
     ownership::ObjectRef,
 };
 

@@ -19,7 +19,7 @@ use piecework_client::{
     recorder::{EventNote, EventType, Recorder},
 };
 use piecework_reconcile::{
-    cron::{Event, Plan, Stage, ScheduledRun, child},
+    cron::{Event, Plan, ScheduledRun, Stage, child},
     ownership::{self, ObjectRef},
 };
 
@@ -56,7 +56,13 @@ impl CronJobApplier {
         write_cache: WriteCache,
         metrics: Arc<Metrics>,
     ) -> Self {
-        CronJobApplier { client, recorder, write_cache, metrics, failed_deletions: AtomicUsize::new(0) }
+        CronJobApplier {
+            client,
+            recorder,
+            write_cache,
+            metrics,
+            failed_deletions: AtomicUsize::new(0),
+        }
     }
 
     /// Publishes an Event for `cron_job`.

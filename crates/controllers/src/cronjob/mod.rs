@@ -182,7 +182,10 @@ impl CronJobController {
             let found = found.inspect_err(|error| {
                 self.applier.publish_event(
                     cron_job,
-                    cron::Event::warning("FailedGet", format!("Get job: {}", format_error_message(error))),
+                    cron::Event::warning(
+                        "FailedGet",
+                        format!("Get job: {}", format_error_message(error)),
+                    ),
                 );
             })?;
             if found.is_none_or(|job| {

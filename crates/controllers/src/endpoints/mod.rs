@@ -62,7 +62,10 @@ pub(crate) fn start(informers: &mut Informers, client: &Client, tasks: &mut Task
         }
     });
     let reachable = |pod: &Pod| {
-        endpoints::find_backend_address(pod).and_then(|_| pod.metadata.namespace.clone()).into_iter().collect()
+        endpoints::find_backend_address(pod)
+            .and_then(|_| pod.metadata.namespace.clone())
+            .into_iter()
+            .collect()
     };
     informers.pods.informer.add_index(REACHABLE, reachable);
     service_index::add_indexes(&mut informers.services.informer);
@@ -74,7 +77,10 @@ pub(crate) fn start(informers: &mut Informers, client: &Client, tasks: &mut Task
         {
             return;
         }
-        for pod in [old, new].into_iter().flatten().filter(|pod| endpoints::find_backend_address(pod).is_some())
+        for pod in [old, new]
+            .into_iter()
+            .flatten()
+            .filter(|pod| endpoints::find_backend_address(pod).is_some())
         {
             service_index::find_services_for_pod(&services, pod)
                 .iter()

@@ -29,7 +29,9 @@ pub(crate) fn is_external_name(service: &Service) -> bool {
 }
 
 pub(crate) fn add_indexes(services: &mut Informer<Service>) {
-    services.add_index(BY_KEYS, |service: &Service| format_selector_keys(service).into_iter().collect());
+    services.add_index(BY_KEYS, |service: &Service| {
+        format_selector_keys(service).into_iter().collect()
+    });
     services.add_index(BY_SELECTOR, |service: &Service| {
         selector(service)
             .and_then(|selector| append_label_values(&format_selector_keys(service)?, selector))

@@ -40,7 +40,9 @@ use piecework_client::{
 };
 use piecework_fairness::flow_id;
 use piecework_reconcile::{
-    gc::{GcAction, FOREGROUND_FINALIZER, ORPHAN_FINALIZER, OwnerState, Propagation, GcStep, collect},
+    gc::{
+        FOREGROUND_FINALIZER, GcAction, GcStep, ORPHAN_FINALIZER, OwnerState, Propagation, collect,
+    },
     ownership::{self, has_finalizer},
 };
 use tokio::sync::Mutex;
@@ -236,7 +238,10 @@ impl GarbageCollector {
     /// `owner`.
     ///
     /// Orphaning cannot rely on the caches, because a missed dependent would later be deleted.
-    async fn fetch_listing(&self, owner: &ObjectMeta) -> Result<Arc<OwnershipListing>, kube::Error> {
+    async fn fetch_listing(
+        &self,
+        owner: &ObjectMeta,
+    ) -> Result<Arc<OwnershipListing>, kube::Error> {
         let mut last = self.listing.lock().await;
         if let Some(listing) = last.upgrade().filter(|listing| listing.covers(owner)) {
             return Ok(listing);
@@ -257,7 +262,11 @@ impl GarbageCollector {
     }
 
     /// Merges the cached dependents with newer ones from `listing`.
-    fn merge_dependents(&self, owner: &ObjectMeta, listing: &OwnershipListing) -> Vec<(usize, ObjectMeta)> {
+    fn merge_dependents(
+        &self,
+        owner: &ObjectMeta,
+        listing: &OwnershipListing,
+    ) -> Vec<(usize, ObjectMeta)> {
         let uncached: Vec<&(usize, ObjectMeta)> = listing
             .dependents(owner)
             .iter()
@@ -287,21 +296,27 @@ impl GarbageCollector {
         if self.kinds.is_namespaced(kind) && namespace.is_none() {
             return Ok(OwnerState::Present);
         }
-        let owner_meta =
-            match self.kinds.get(kind, &key).filter(|owner_meta| ownership::uid(owner_meta) == owner.uid) {
-                Some(owner_meta) => Some(owner_meta),
-                None if self.absent_owners.contains(&(kind, key.clone()), &owner.uid) => None,
-                None => {
-                    let namespace = namespace.filter(|_| self.kinds.is_namespaced(kind));
-                    let owner_meta = find(&self.api(kind, namespace), &owner.name)
-                        .await?
-                        .map(|object| object.metadata);
-                    if owner_meta.as_ref().is_some_and(|owner_meta| ownership::uid(owner_meta) == owner.uid) {
-                        *requeue = Requeue::After(limits::GC_UNCACHED_OWNER_PERIOD);
-                    }
-                    owner_meta
+        let owner_meta = match self
+            .kinds
+            .get(kind, &key)
+            .filter(|owner_meta| ownership::uid(owner_meta) == owner.uid)
+        {
+            Some(owner_meta) => Some(owner_meta),
+            None if self.absent_owners.contains(&(kind, key.clone()), &owner.uid) => None,
+            None => {
+                let namespace = namespace.filter(|_| self.kinds.is_namespaced(kind));
+                let owner_meta = find(&self.api(kind, namespace), &owner.name)
+                    .await?
+                    .map(|object| object.metadata);
+                if owner_meta
+                    .as_ref()
+                    .is_some_and(|owner_meta| ownership::uid(owner_meta) == owner.uid)
+                {
+                    *requeue = Requeue::After(limits::GC_UNCACHED_OWNER_PERIOD);
                 }
-            };
+                owner_meta
+            }
+        };
         Ok(match owner_meta {
             Some(owner_meta) if ownership::uid(&owner_meta) == owner.uid => {
                 let waiting = owner_meta.deletion_timestamp.is_some()

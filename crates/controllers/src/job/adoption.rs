@@ -91,7 +91,8 @@ mod tests {
             });
             let pod = json!({"metadata": {"namespace": namespace, "labels": labels}});
             assert_eq!(
-                compute_pod_scopes(&from_value(pod).unwrap()).contains(&compute_job_scope(&from_value(job).unwrap())),
+                compute_pod_scopes(&from_value(pod).unwrap())
+                    .contains(&compute_job_scope(&from_value(job).unwrap())),
                 expected,
                 "{selector} {labels}"
             );

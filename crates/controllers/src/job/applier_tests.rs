@@ -38,7 +38,7 @@ use serde_json::{Value, json};
 use tower::ServiceExt;
 
 use super::{
-    applier::{JobApplier, ApplyError},
+    applier::{ApplyError, JobApplier},
     state::JobStates,
 };
 
@@ -80,7 +80,14 @@ fn applier(client: &Client, pods: Cache<Pod>) -> (JobApplier, Recorder, JobState
     let (states, recorder) =
         (JobStates::new(Settings::default()), Recorder::new(client.clone(), "test", clock.clone()));
     (
-        JobApplier::new(client.clone(), recorder.clone(), pods, states.clone(), clock, Arc::default()),
+        JobApplier::new(
+            client.clone(),
+            recorder.clone(),
+            pods,
+            states.clone(),
+            clock,
+            Arc::default(),
+        ),
         recorder,
         states,
     )
@@ -219,7 +226,11 @@ async fn failed_create_event_contains_server_message() {
             "{outcome:?}"
         );
         assert_eq!(list_published_events(&client, &recorder).await, expected);
-        assert_eq!(states.get_or_insert(uid).pending_creations, 0, "no creations should be expected");
+        assert_eq!(
+            states.get_or_insert(uid).pending_creations,
+            0,
+            "no creations should be expected"
+        );
     }
 }
 
@@ -344,7 +355,10 @@ async fn tracks_creation_with_unknown_outcome() {
         };
         applier.apply(&job, plan).await.unwrap_err();
         assert_eq!(
-            (states.get_or_insert(uid).pending_creations, states.get_or_insert(uid).uncertain_creations),
+            (
+                states.get_or_insert(uid).pending_creations,
+                states.get_or_insert(uid).uncertain_creations
+            ),
             (0, unconfirmed),
             "{message}"
         );

@@ -16,7 +16,7 @@ use piecework_reconcile::{
     ownership::{self, TRACKING_FINALIZER},
 };
 
-use crate::metrics::{SyncAction, Metrics};
+use crate::metrics::{Metrics, SyncAction};
 
 /// Returns the `completion_mode` label.
 pub fn completion_mode(job: &Job) -> &str {
@@ -392,7 +392,11 @@ mod tests {
             (vec![], false, SyncAction::Tracking),
             (vec![], true, SyncAction::Reconciling),
             (vec![Stage::RemoveFinalizers(vec![])], false, SyncAction::Tracking),
-            (vec![Stage::DeletePods { pods: vec![], uncounted: true }], false, SyncAction::PodsDeleted),
+            (
+                vec![Stage::DeletePods { pods: vec![], uncounted: true }],
+                false,
+                SyncAction::PodsDeleted,
+            ),
             (
                 vec![Stage::DeletePods { pods: vec![], uncounted: false }],
                 false,

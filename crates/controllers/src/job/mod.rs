@@ -25,7 +25,7 @@ mod state;
 use std::{sync::Arc, time::Duration};
 
 use adoption::{BY_SCOPE, UNCONTROLLED_TRACKED};
-use applier::{JobApplier, ApplyError};
+use applier::{ApplyError, JobApplier};
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::{batch::v1::Job, core::v1::Pod};
 use kube::Client;
@@ -68,7 +68,8 @@ pub(crate) fn start(
         Scope::Everything | Scope::Workloads => (BUILTIN_MANAGER.to_owned(), true),
         Scope::ManagedBy(name) => (name.clone(), false),
     };
-    let settings = Settings { backoff_cap: cap, managed_by, handles_unmanaged_jobs, ..Settings::default() };
+    let settings =
+        Settings { backoff_cap: cap, managed_by, handles_unmanaged_jobs, ..Settings::default() };
     let states = JobStates::new(settings.clone());
     let cached_jobs = informers.jobs.cache.clone();
     let queue = Workqueue::fair(RETRY, move |key: &String| {
@@ -181,7 +182,8 @@ impl JobController {
         if record_metrics && state.is_cache_stale(&job) {
             self.metrics.record_stale_sync();
         }
-        let action = instrumentation::classify_sync(&plan, state.postponed_until(&job, now).is_some());
+        let action =
+            instrumentation::classify_sync(&plan, state.postponed_until(&job, now).is_some());
         let (requeue, min_duration) =
             (Requeue::deadline(plan.requeue_at, now), pacing::min_sync_duration(pods.len()));
         drop(pods);

@@ -30,7 +30,8 @@ impl NewPods {
         for stage in &mut plan.stages {
             let Stage::CreatePods(pods) = stage else { continue };
             for pod in std::mem::take(pods) {
-                new_pods.has_unlabeled |= pod.metadata.labels.as_ref().is_none_or(BTreeMap::is_empty);
+                new_pods.has_unlabeled |=
+                    pod.metadata.labels.as_ref().is_none_or(BTreeMap::is_empty);
                 new_pods.has_retries |= IndexFailures::from_pod(&pod) != IndexFailures::default();
                 new_pods.bodies.push(Encoded::new(&pod)?);
             }

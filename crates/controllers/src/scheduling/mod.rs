@@ -41,7 +41,7 @@ use piecework_client::{
 };
 use piecework_reconcile::ownership::{self, ObjectRef};
 use piecework_scheduler::{
-    SchedulingDecision, SCHEDULER_NAME,
+    SCHEDULER_NAME, SchedulingDecision,
     pods::{PlacedPod, PodIndex},
     preemption,
     queue::SchedulingRound,
@@ -482,7 +482,10 @@ impl Scheduler {
                 .await?;
         }
         self.publish_event(&pod, EventType::Warning, "FailedScheduling", message.clone());
-        Ok(DecisionOutcome::Reported { pod_uid, reported: UnschedulableReport { message, reported_at: now } })
+        Ok(DecisionOutcome::Reported {
+            pod_uid,
+            reported: UnschedulableReport { message, reported_at: now },
+        })
     }
 
     fn publish_event(&self, pod: &Pod, event_type: EventType, reason: &str, message: String) {
@@ -497,7 +500,12 @@ impl Scheduler {
 
 /// Builds the `PodScheduled=False` condition, preserving any existing transition time. `reported`
 /// means that it was written before, even if it is not cached yet.
-fn build_unschedulable_condition(pod: &Pod, reported: bool, message: &str, now: Timestamp) -> Value {
+fn build_unschedulable_condition(
+    pod: &Pod,
+    reported: bool,
+    message: &str,
+    now: Timestamp,
+) -> Value {
     let mut condition = json!({
         "type": "PodScheduled",
         "status": "False",
@@ -578,8 +586,12 @@ mod tests {
         for (conditions, reported, expected) in rows {
             let pod: Pod =
                 piecework_codec::from_value(json!({"status": {"conditions": conditions}})).unwrap();
-            let condition =
-                build_unschedulable_condition(&pod, reported, "insufficient cpu", Timestamp::UNIX_EPOCH);
+            let condition = build_unschedulable_condition(
+                &pod,
+                reported,
+                "insufficient cpu",
+                Timestamp::UNIX_EPOCH,
+            );
             let time = condition.get("lastTransitionTime");
             assert_eq!(
                 time,

@@ -48,10 +48,11 @@ impl DirtyKey {
         let (old, new) = delta.old_and_new();
         // An unclaimed volume affects all unbound claims, which may bind it or may have lost a race
         // for it.
-        let claims = [old, new].into_iter().flatten().map(|volume| match format_claim_reference(volume) {
-            claim if claim == UNCLAIMED => DirtyKey::Unbound,
-            claim => DirtyKey::Claim(claim),
-        });
+        let claims =
+            [old, new].into_iter().flatten().map(|volume| match format_claim_reference(volume) {
+                claim if claim == UNCLAIMED => DirtyKey::Unbound,
+                claim => DirtyKey::Claim(claim),
+            });
         claims.chain([DirtyKey::Volume(object_key(&delta.object().metadata))]).collect()
     }
 }
@@ -117,7 +118,10 @@ impl StorageCaches {
             vec![volume_name(claim).unwrap_or(UNCLAIMED).to_owned()]
         };
         informers.claims.informer.add_index(BY_VOLUME, index_values);
-        StorageCaches { claims: informers.claims.cache.clone(), volumes: informers.volumes.cache.clone() }
+        StorageCaches {
+            claims: informers.claims.cache.clone(),
+            volumes: informers.volumes.cache.clone(),
+        }
     }
 
     /// Returns the objects for `keys` and everything transitively linked to them.
@@ -139,7 +143,8 @@ impl StorageCaches {
                 .into_iter()
                 .map(|volume| DirtyKey::Volume(object_key(&volume.metadata)))
         };
-        let (mut stack, mut added_unclaimed): (Vec<DirtyKey>, bool) = (keys.into_iter().collect(), false);
+        let (mut stack, mut added_unclaimed): (Vec<DirtyKey>, bool) =
+            (keys.into_iter().collect(), false);
         while let Some(dirty_key) = stack.pop() {
             if !seen.insert(dirty_key.clone()) {
                 continue;
@@ -175,6 +180,9 @@ impl StorageCaches {
                 DirtyKey::Everything => {}
             }
         }
-        RelatedObjects { claims: claims.into_values().collect(), volumes: volumes.into_values().collect() }
+        RelatedObjects {
+            claims: claims.into_values().collect(),
+            volumes: volumes.into_values().collect(),
+        }
     }
 }

@@ -46,7 +46,11 @@ pub(super) async fn fetch_used_keys(
     let namespaces: BTreeSet<&str> = steps
         .iter()
         .filter_map(|step| {
-            if let VolumeStep::Unprotect { claim, .. } = step { Some(&*claim.namespace) } else { None }
+            if let VolumeStep::Unprotect { claim, .. } = step {
+                Some(&*claim.namespace)
+            } else {
+                None
+            }
         })
         .collect();
     let mut used = BTreeSet::new();

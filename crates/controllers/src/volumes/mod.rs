@@ -21,7 +21,7 @@ use std::{
     sync::{Arc, Mutex, PoisonError},
 };
 
-use dirty::{DirtyKey, DirtySet, StorageCaches, RelatedObjects};
+use dirty::{DirtyKey, DirtySet, RelatedObjects, StorageCaches};
 use futures::{StreamExt, TryFutureExt, stream};
 use k8s_openapi::api::{
     core::v1::{
@@ -44,7 +44,10 @@ use piecework_client::{
 };
 use piecework_reconcile::{
     ownership::ObjectRef,
-    volumes::{self, DEFAULT_CLASS, PROVISIONER, VolumeStep, StorageSnapshot, ClaimUsage, VOLUME_PROTECTION},
+    volumes::{
+        self, ClaimUsage, DEFAULT_CLASS, PROVISIONER, StorageSnapshot, VOLUME_PROTECTION,
+        VolumeStep,
+    },
 };
 use piecework_scheduler::claims;
 use serde_json::{Value, json};
@@ -149,7 +152,13 @@ fn compute_claim_usage(pod: &Pod) -> ClaimUsage {
         has_scheduled_pod,
         has_active_pod: true,
         node,
-        unschedulable_pods: pod.metadata.name.iter().filter(|_| is_unschedulable).cloned().collect(),
+        unschedulable_pods: pod
+            .metadata
+            .name
+            .iter()
+            .filter(|_| is_unschedulable)
+            .cloned()
+            .collect(),
     }
 }
 
@@ -271,16 +280,16 @@ impl VolumeController {
         clock: &Arc<dyn Clock>,
         host: Option<HostVolumes>,
     ) -> Self {
-        let index_keys_if =
-            |pod: &Pod, indexed: bool| if indexed { in_use::build_pod_keys(pod) } else { Vec::new() };
+        let index_keys_if = |pod: &Pod, indexed: bool| {
+            if indexed { in_use::build_pod_keys(pod) } else { Vec::new() }
+        };
         informers
             .pods
             .informer
             .add_index(BY_CLAIM, move |pod: &Pod| index_keys_if(pod, !pod::has_terminated(pod)));
-        informers
-            .pods
-            .informer
-            .add_index(BY_HELD_CLAIM, move |pod: &Pod| index_keys_if(pod, pod::node(pod).is_some()));
+        informers.pods.informer.add_index(BY_HELD_CLAIM, move |pod: &Pod| {
+            index_keys_if(pod, pod::node(pod).is_some())
+        });
         VolumeController {
             client: client.clone(),
             recorder: Recorder::new(client.clone(), COMPONENT, clock.clone()),
@@ -393,7 +402,11 @@ impl VolumeController {
     }
 
     /// Applies a step, adding its keys to `retry_set` if it fails.
-    async fn apply_or_requeue(&self, step: VolumeStep, retry_set: &DirtySet) -> Result<(), StepError> {
+    async fn apply_or_requeue(
+        &self,
+        step: VolumeStep,
+        retry_set: &DirtySet,
+    ) -> Result<(), StepError> {
         let dirty_keys = collect_dirty_keys(&step);
         match self.apply(step).await {
             // The cache is stale, and its update triggers another sync.
@@ -472,8 +485,10 @@ impl VolumeController {
                     .volumes
                     .get(&volume.name)
                     .and_then(|cached| cached.spec.as_ref()?.node_affinity.clone());
-                if let Some(host) =
-                    self.host.as_ref().filter(|host| affinity == Some(build_node_affinity(&host.node)))
+                if let Some(host) = self
+                    .host
+                    .as_ref()
+                    .filter(|host| affinity == Some(build_node_affinity(&host.node)))
                 {
                     erase_directory(host, Path::new(&path)).await?;
                     writes::delete(&volumes, &volume, PropagationPolicy::Background).await?;

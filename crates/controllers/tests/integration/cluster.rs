@@ -77,7 +77,8 @@ impl TestCluster {
             EmbeddedStore::open(&directory.path().join("store"), EmbeddedOptions::default())
                 .unwrap();
         let pki = Pki::open(directory.path()).unwrap();
-        let kubelet_client = pki.build_client_config("system:apiserver", &["system:masters"]).unwrap();
+        let kubelet_client =
+            pki.build_client_config("system:apiserver", &["system:masters"]).unwrap();
         let server = ApiServer::new(Options {
             store,
             advertise: "127.0.0.1:6443".into(),
@@ -246,15 +247,19 @@ pub fn list_true_conditions(job: &Job) -> Vec<String> {
 }
 
 pub fn is_finished(job: &Job) -> bool {
-    list_true_conditions(job).iter().any(|condition| condition == "Complete" || condition == "Failed")
+    list_true_conditions(job)
+        .iter()
+        .any(|condition| condition == "Complete" || condition == "Failed")
 }
 
 pub async fn wait_for_object<K>(api: &Api<K>, name: &str, condition: impl Fn(&K) -> bool) -> K
 where
     K: Resource<DynamicType = ()> + Clone + Debug + Codec,
 {
-    let mut objects =
-        wait_for_list(api, |current: &BTreeMap<String, K>| current.get(name).is_some_and(&condition)).await;
+    let mut objects = wait_for_list(api, |current: &BTreeMap<String, K>| {
+        current.get(name).is_some_and(&condition)
+    })
+    .await;
     objects.remove(name).unwrap()
 }
 

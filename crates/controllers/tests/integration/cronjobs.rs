@@ -72,7 +72,8 @@ async fn wait_for_created_jobs(cluster: &TestCluster, at_least: usize) -> Vec<St
 async fn runs_repeatedly_and_trims_history() {
     let cluster = TestCluster::with_node().await;
     let cron_job =
-        create_cron_job(&cluster, "@every 1s", Some(0), json!({"successfulJobsHistoryLimit": 2})).await;
+        create_cron_job(&cluster, "@every 1s", Some(0), json!({"successfulJobsHistoryLimit": 2}))
+            .await;
     let names = wait_for_created_jobs(&cluster, 5).await;
     assert_eq!(
         names.iter().collect::<BTreeSet<_>>().len(),
@@ -101,11 +102,12 @@ async fn runs_repeatedly_and_trims_history() {
         );
         assert_eq!(job.metadata.labels.as_ref().unwrap()["made"], "by-tick");
     }
-    let last =
-        wait_for_object(&cron_jobs(&cluster), "tick", |cron_job| list_active_jobs(cron_job).is_empty())
-            .await
-            .status
-            .unwrap();
+    let last = wait_for_object(&cron_jobs(&cluster), "tick", |cron_job| {
+        list_active_jobs(cron_job).is_empty()
+    })
+    .await
+    .status
+    .unwrap();
     assert!(last.last_schedule_time.is_some() && last.last_successful_time.is_some());
     assert!(cluster.wait_for_event("SawCompletedJob").await.ends_with(", condition: Complete"));
 }
@@ -139,7 +141,8 @@ async fn forbid_waits_and_allow_does_not() {
     )
     .await
     .unwrap();
-    wait_for_object(&cron_jobs(&cluster), "tick", |cron_job| list_active_jobs(cron_job).len() >= 3).await;
+    wait_for_object(&cron_jobs(&cluster), "tick", |cron_job| list_active_jobs(cron_job).len() >= 3)
+        .await;
 }
 
 #[tokio::test]
@@ -147,8 +150,10 @@ async fn replace_deletes_previous_job() {
     let cluster = TestCluster::with_node().await;
     create_cron_job(&cluster, "@every 1s", None, json!({"concurrencyPolicy": "Replace"})).await;
     let first = list_active_jobs(
-        &wait_for_object(&cron_jobs(&cluster), "tick", |cron_job| !list_active_jobs(cron_job).is_empty())
-            .await,
+        &wait_for_object(&cron_jobs(&cluster), "tick", |cron_job| {
+            !list_active_jobs(cron_job).is_empty()
+        })
+        .await,
     );
     let second = list_active_jobs(
         &wait_for_object(&cron_jobs(&cluster), "tick", |cron_job| {
@@ -200,9 +205,10 @@ async fn manual_job_is_reported_but_not_active() {
 async fn removes_deleted_job_from_active_list() {
     let cluster = TestCluster::with_node().await;
     create_cron_job(&cluster, "@every 1s", None, json!({"concurrencyPolicy": "Forbid"})).await;
-    let cron_job =
-        wait_for_object(&cron_jobs(&cluster), "tick", |cron_job| !list_active_jobs(cron_job).is_empty())
-            .await;
+    let cron_job = wait_for_object(&cron_jobs(&cluster), "tick", |cron_job| {
+        !list_active_jobs(cron_job).is_empty()
+    })
+    .await;
     let parameters = DeleteParams {
         propagation_policy: Some(PropagationPolicy::Background),
         ..DeleteParams::default()
@@ -213,7 +219,8 @@ async fn removes_deleted_job_from_active_list() {
         format!("Active job went missing: {}", list_active_jobs(&cron_job)[0])
     );
     wait_for_object(&cron_jobs(&cluster), "tick", |current| {
-        !list_active_jobs(current).is_empty() && list_active_jobs(current) != list_active_jobs(&cron_job)
+        !list_active_jobs(current).is_empty()
+            && list_active_jobs(current) != list_active_jobs(&cron_job)
     })
     .await;
 }
@@ -222,13 +229,19 @@ async fn removes_deleted_job_from_active_list() {
 async fn orphaned_job_does_not_block_next_run() {
     let cluster = TestCluster::with_node().await;
     create_cron_job(&cluster, "@every 1s", None, json!({"concurrencyPolicy": "Forbid"})).await;
-    let cron_job =
-        wait_for_object(&cron_jobs(&cluster), "tick", |cron_job| !list_active_jobs(cron_job).is_empty())
-            .await;
+    let cron_job = wait_for_object(&cron_jobs(&cluster), "tick", |cron_job| {
+        !list_active_jobs(cron_job).is_empty()
+    })
+    .await;
     let orphan_patch = kube::api::Patch::Merge(json!({"metadata": {"ownerReferences": null}}));
-    cluster.jobs().patch(&list_active_jobs(&cron_job)[0], &Default::default(), &orphan_patch).await.unwrap();
+    cluster
+        .jobs()
+        .patch(&list_active_jobs(&cron_job)[0], &Default::default(), &orphan_patch)
+        .await
+        .unwrap();
     wait_for_object(&cron_jobs(&cluster), "tick", |current| {
-        !list_active_jobs(current).is_empty() && list_active_jobs(current) != list_active_jobs(&cron_job)
+        !list_active_jobs(current).is_empty()
+            && list_active_jobs(current) != list_active_jobs(&cron_job)
     })
     .await;
 }
@@ -283,7 +296,8 @@ fn now() -> jiff::Timestamp {
 #[tokio::test]
 async fn write_faults_do_not_duplicate_jobs() {
     let cluster = TestCluster::with_faults(3).await;
-    create_cron_job(&cluster, "@every 2s", Some(0), json!({"successfulJobsHistoryLimit": 50})).await;
+    create_cron_job(&cluster, "@every 2s", Some(0), json!({"successfulJobsHistoryLimit": 50}))
+        .await;
     let jobs = wait_for_list(&cluster.jobs(), |jobs: &BTreeMap<String, Job>| {
         jobs.values().filter(|job| is_finished(job)).count() >= 4
     })

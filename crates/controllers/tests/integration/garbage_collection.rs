@@ -280,7 +280,8 @@ async fn deletes_ownership_cycle() {
         api.replace(&name, &PostParams::default(), &owned).await.unwrap();
     }
     api.delete("one", &DeleteParams::foreground()).await.unwrap();
-    wait_for_list(&api, |objects| !objects.contains_key("one") && !objects.contains_key("other")).await;
+    wait_for_list(&api, |objects| !objects.contains_key("one") && !objects.contains_key("other"))
+        .await;
 }
 
 #[tokio::test]
@@ -324,7 +325,10 @@ async fn cycles_and_invalid_references_do_not_block_deletion() {
         api.delete(name, &DeleteParams::foreground()).await.unwrap();
     }
     cluster.restart_controllers();
-    wait_for_list(&api, |objects| ["a", "b", "own"].iter().all(|name| !objects.contains_key(*name))).await;
+    wait_for_list(&api, |objects| {
+        ["a", "b", "own"].iter().all(|name| !objects.contains_key(*name))
+    })
+    .await;
 }
 
 /// spec/api.md 6.6: such an owner counts as absent, and a warning is published.

@@ -8,7 +8,7 @@ use piecework_controllers::limits::HIGH_LOAD_JOBS;
 use piecework_reconcile::ownership::{TRACKING_FINALIZER, controller, has_finalizer};
 use serde_json::json;
 
-use crate::cluster::{TestCluster, list_true_conditions, is_finished, job, wait_for_object};
+use crate::cluster::{TestCluster, is_finished, job, list_true_conditions, wait_for_object};
 
 #[tokio::test]
 async fn one_pod_completes() {

@@ -26,8 +26,9 @@ async fn a_pod_waits_for_a_node_that_fits() {
     big["spec"]["template"]["spec"]["containers"][0]["resources"] =
         json!({"requests": {"cpu": "4"}});
     cluster.create_job(big).await;
-    let pods =
-        cluster.wait_for_pods(|pods| pods.iter().any(|pod| find_unscheduled_condition(pod).is_some())).await;
+    let pods = cluster
+        .wait_for_pods(|pods| pods.iter().any(|pod| find_unscheduled_condition(pod).is_some()))
+        .await;
     let condition = find_unscheduled_condition(&pods[0]).unwrap();
     assert_eq!(condition.reason.as_deref(), Some("Unschedulable"));
     assert_eq!(condition.message.as_deref(), Some("no nodes available to schedule pods"));
@@ -39,7 +40,8 @@ async fn a_pod_waits_for_a_node_that_fits() {
     let expected = "0/1 nodes are available: 1 Insufficient cpu. preemption: 0/1 nodes are \
          available: 1 Preemption is not helpful for scheduling.";
     let lacks_cpu = |pod: &Pod| {
-        find_unscheduled_condition(pod).is_some_and(|condition| condition.message.as_deref() == Some(expected))
+        find_unscheduled_condition(pod)
+            .is_some_and(|condition| condition.message.as_deref() == Some(expected))
     };
     cluster.wait_for_pods(|pods| pods.iter().any(lacks_cpu)).await;
     cluster.add_node("large", "4").await;
@@ -106,7 +108,9 @@ async fn schedules_pods_behind_unschedulable_backlog() {
         json!({"requests": {"cpu": "3"}});
     cluster.create_job(backlog).await;
     cluster
-        .wait_for_pods(|pods| pods.iter().filter(|pod| find_unscheduled_condition(pod).is_some()).count() == 150)
+        .wait_for_pods(|pods| {
+            pods.iter().filter(|pod| find_unscheduled_condition(pod).is_some()).count() == 150
+        })
         .await;
     // This changes the message of every pending Pod.
     cluster.add_node("as-small", "2").await;

@@ -80,5 +80,8 @@ async fn endpoints_follow_the_pods_of_a_job() {
     .await;
     services.delete("work", &DeleteParams::default()).await.unwrap();
     wait_for_list(&slices, |slices: &BTreeMap<String, EndpointSlice>| slices.is_empty()).await;
-    wait_for_list(&endpoints, |objects: &BTreeMap<String, Endpoints>| !objects.contains_key("work")).await;
+    wait_for_list(&endpoints, |objects: &BTreeMap<String, Endpoints>| {
+        !objects.contains_key("work")
+    })
+    .await;
 }

@@ -47,7 +47,8 @@ impl LowerLayers {
         layer: &ConfinedDir,
         resolved: &ResolvedDir,
     ) -> Result<(), Errno> {
-        let mut created_paths: Vec<&Path> = resolved.path.ancestors().take(resolved.created).collect();
+        let mut created_paths: Vec<&Path> =
+            resolved.path.ancestors().take(resolved.created).collect();
         created_paths.reverse();
         for path in created_paths {
             // A missing directory has no descendants either.

@@ -84,7 +84,8 @@ impl<R: Read> HeaderNormalizer<'_, R> {
         match self.inner.read(buffer)? {
             // `umoci insert` omitted the final padding until 2024.
             0 if self.position == after => {
-                let missing = buffer.len().min((after.next_multiple_of(BLOCK_SIZE) - after) as usize);
+                let missing =
+                    buffer.len().min((after.next_multiple_of(BLOCK_SIZE) - after) as usize);
                 buffer[..missing].fill(0);
                 Ok(missing)
             }

@@ -109,8 +109,11 @@ pub fn unpack(
         pax: PaxRecords::default(),
     };
     let (part, pax) = (Cell::new(ArchivePart::headers(0)), Cell::default());
-    let mut archive =
-        tar::Archive::new(HeaderNormalizer::new(MeteredReader::new(source, limits.bytes), &part, &pax));
+    let mut archive = tar::Archive::new(HeaderNormalizer::new(
+        MeteredReader::new(source, limits.bytes),
+        &part,
+        &pax,
+    ));
     for entry in archive.entries().map_err(to_archive_error)? {
         part.set(ArchivePart::Content);
         unpacker.count_entries(1)?;
@@ -191,8 +194,10 @@ impl Unpacker {
         let Some((parent_path, name)) = split_path(&path)? else {
             // The root itself: only its mode, owner and time matter.
             let mtime = entry.header().mtime().unwrap_or(0);
-            let root =
-                self.root.open_dir(Path::new("")).map_err(|e| build_path_error(&path, "open", e))?;
+            let root = self
+                .root
+                .open_dir(Path::new(""))
+                .map_err(|e| build_path_error(&path, "open", e))?;
             self.set_attributes(entry, &root, &path)?;
             self.directory_times.insert(PathBuf::new(), mtime);
             return Ok(());
@@ -203,7 +208,9 @@ impl Unpacker {
             return self.create_whiteout(&parent, &name, &path);
         }
         match kind {
-            tar::EntryType::Directory => self.create_directory(entry, &parent, &name, &normalized_path),
+            tar::EntryType::Directory => {
+                self.create_directory(entry, &parent, &name, &normalized_path)
+            }
             tar::EntryType::Regular | tar::EntryType::Continuous | tar::EntryType::GNUSparse => {
                 self.create_file(entry, sparse.as_ref(), &parent, &name, &path)
             }
@@ -283,7 +290,8 @@ impl Unpacker {
         if hides_lower {
             self.mark_opaque(&fd, normalized_path)?;
         }
-        self.directory_times.insert(normalized_path.to_path_buf(), entry.header().mtime().unwrap_or(0));
+        self.directory_times
+            .insert(normalized_path.to_path_buf(), entry.header().mtime().unwrap_or(0));
         self.set_attributes(entry, &fd, normalized_path)
     }
 
@@ -407,7 +415,12 @@ impl Unpacker {
         ) {
             (Err(Errno::NOENT), _) => return Err(invalid("which is not in the same layer")),
             // The link already exists.
-            (Ok(target_stat), Ok(link_stat)) if target_stat.st_ino == link_stat.st_ino && target_stat.st_dev == link_stat.st_dev => return Ok(()),
+            (Ok(target_stat), Ok(link_stat))
+                if target_stat.st_ino == link_stat.st_ino
+                    && target_stat.st_dev == link_stat.st_dev =>
+            {
+                return Ok(());
+            }
             (Ok(target_stat), _) if FileType::from_raw_mode(target_stat.st_mode).is_dir() => {
                 return Err(invalid("a directory"));
             }
@@ -419,7 +432,8 @@ impl Unpacker {
         // As in containerd, the link's header overrides the mode and owner of the file.
         let stat = fs::statat(parent, name, AtFlags::SYMLINK_NOFOLLOW)
             .map_err(|e| build_path_error(path, "stat", e))?;
-        let (mode, (uid, gid)) = (entry.header().mode().map_err(to_archive_error)?, parse_owner(entry)?);
+        let (mode, (uid, gid)) =
+            (entry.header().mode().map_err(to_archive_error)?, parse_owner(entry)?);
         let differs = (stat.st_mode & 0o7777, stat.st_uid, stat.st_gid)
             != (mode & 0o7777, uid.as_raw(), gid.as_raw());
         if differs && FileType::from_raw_mode(stat.st_mode).is_file() {

@@ -145,7 +145,8 @@ impl RepositoryClient {
             }
             None => {
                 self.send(with_range(
-                    self.build_api_request(Method::GET, &format!("{}/blobs/{digest}", self.name)).await?,
+                    self.build_api_request(Method::GET, &format!("{}/blobs/{digest}", self.name))
+                        .await?,
                 ))
                 .await
             }
@@ -164,7 +165,9 @@ impl RepositoryClient {
         let mut retries = 0;
         loop {
             match self
-                .send(self.build_api_request(method.clone(), &path).await?.header(ACCEPT, &accepted))
+                .send(
+                    self.build_api_request(method.clone(), &path).await?.header(ACCEPT, &accepted),
+                )
                 .await
             {
                 Err(error) if error.is_overload() && retries < MANIFEST_RETRIES => retries += 1,
@@ -205,7 +208,10 @@ impl RepositoryClient {
                 if cached.is_none() && self.credential.is_some() =>
             {
                 probe = self
-                    .follow_redirects(&self.build_api_request(Method::GET, "").await?.build()?, None)
+                    .follow_redirects(
+                        &self.build_api_request(Method::GET, "").await?.build()?,
+                        None,
+                    )
                     .await?;
                 Some(&probe)
             }
@@ -241,7 +247,8 @@ impl RepositoryClient {
         authorization: Option<&Authorization>,
     ) -> Result<Response, RegistryError> {
         let mut url = request.url().clone();
-        let redirected = self.redirect_authorization.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let redirected =
+            self.redirect_authorization.lock().unwrap_or_else(PoisonError::into_inner).clone();
         for _ in 0..=MAX_REDIRECTIONS {
             let is_original = is_same_server(request.url(), &url);
             let redirect_token = redirected

@@ -46,7 +46,10 @@ impl FromStr for Mirror {
             )
         })?;
         RegistryAddress::parse(address)?;
-        Ok(Self { registry: canonicalize_registry(registry).to_owned(), address: address.to_owned() })
+        Ok(Self {
+            registry: canonicalize_registry(registry).to_owned(),
+            address: address.to_owned(),
+        })
     }
 }
 
@@ -135,7 +138,12 @@ impl RegistryConfig {
                 tls: HostsFile::load(roots, address.host)?.server_settings.tls,
                 ..HostSettings::default()
             };
-            endpoints.push(self.build_endpoint(registry, &address, EndpointRole::FlagMirror, settings)?);
+            endpoints.push(self.build_endpoint(
+                registry,
+                &address,
+                EndpointRole::FlagMirror,
+                settings,
+            )?);
         }
         for (address, settings) in file.mirrors {
             endpoints.push(self.build_endpoint(

@@ -45,7 +45,10 @@ struct HelperOutput {
 /// # Errors
 ///
 /// Fails if the helper cannot be run, times out, exits with an error or prints invalid output.
-pub async fn fetch_credential(program: &str, registry: &str) -> Result<Option<Credential>, HelperError> {
+pub async fn fetch_credential(
+    program: &str,
+    registry: &str,
+) -> Result<Option<Credential>, HelperError> {
     if program.contains('/') {
         return Err(HelperError::Name);
     }

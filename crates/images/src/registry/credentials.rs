@@ -181,7 +181,8 @@ impl Keyring {
         let mut matching: Vec<&KeyringEntry> =
             self.entries.iter().filter(|entry| entry.matches(registry, repository)).collect();
         // The stable sort keeps document order for ties.
-        matching.sort_by_key(|entry| (entry.host.contains('*'), std::cmp::Reverse(entry.path.len())));
+        matching
+            .sort_by_key(|entry| (entry.host.contains('*'), std::cmp::Reverse(entry.path.len())));
         let mut pairs = Vec::new();
         for entry in matching {
             let pair = (entry.user.clone(), entry.password.clone());

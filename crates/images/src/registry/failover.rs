@@ -60,7 +60,8 @@ impl<'a> Failover<'a> {
     /// Returns whether tags and content may have to come from different endpoints.
     pub fn has_split_capabilities(&self) -> bool {
         self.sources.iter().any(|source| {
-            source.endpoint.has_capability(Capability::Pull) != source.endpoint.has_capability(Capability::Resolve)
+            source.endpoint.has_capability(Capability::Pull)
+                != source.endpoint.has_capability(Capability::Resolve)
         })
     }
 
@@ -78,8 +79,11 @@ impl<'a> Failover<'a> {
     where
         F: Future<Output = Result<T, Error>>,
     {
-        let mut sources: Vec<&EndpointState> =
-            self.sources.iter().filter(|source| source.endpoint.has_capability(capability)).collect();
+        let mut sources: Vec<&EndpointState> = self
+            .sources
+            .iter()
+            .filter(|source| source.endpoint.has_capability(capability))
+            .collect();
         sources.sort_by_key(|source| source.has_failed.load(Relaxed));
         let mut failures = Vec::new();
         for source in sources {
@@ -136,7 +140,9 @@ impl<'a> Failover<'a> {
         let inherited = match endpoint.role {
             _ if endpoint.host == *registry => Vec::new(),
             EndpointRole::FlagMirror => Vec::new(),
-            EndpointRole::HostsFileMirror => self.pull_secrets.find_candidates(registry, repository),
+            EndpointRole::HostsFileMirror => {
+                self.pull_secrets.find_candidates(registry, repository)
+            }
             EndpointRole::Server => {
                 let resolved = self.pull_secrets.resolve(registry, repository).await;
                 warning = warning.or(resolved.warning);

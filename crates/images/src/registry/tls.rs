@@ -285,7 +285,8 @@ struct ClientIdentities(Vec<Arc<CertifiedKey>>);
 impl ResolvesClientCert for ClientIdentities {
     fn resolve(&self, issuers: &[&[u8]], schemes: &[SignatureScheme]) -> Option<Arc<CertifiedKey>> {
         let is_accepted = |der: &CertificateDer<'_>| {
-            parse_certificate(der).is_some_and(|certificate| issuers.contains(&certificate.issuer().as_raw()))
+            parse_certificate(der)
+                .is_some_and(|certificate| issuers.contains(&certificate.issuer().as_raw()))
         };
         let mut usable =
             self.0.iter().filter(|identity| identity.key.choose_scheme(schemes).is_some());

@@ -26,7 +26,7 @@ use crate::{
     limits::{self, UnpackLimits},
     oci::{
         digest,
-        document::{Configuration, ManifestOrIndex, Manifest, parse_configuration, parse_document},
+        document::{Configuration, Manifest, ManifestOrIndex, parse_configuration, parse_document},
         reference::Reference,
     },
 };
@@ -402,7 +402,9 @@ impl ContentStore {
                     .map(PathBuf::as_path)
                     .find(|candidate| candidate.join(LAYER_FILES).is_dir())
             };
-            let existing = staged_layer.or_else(find_stored_layer).map(|candidate| candidate.join(LAYER_FILES));
+            let existing = staged_layer
+                .or_else(find_stored_layer)
+                .map(|candidate| candidate.join(LAYER_FILES));
             let files = match existing {
                 Some(files) => files,
                 None => {
@@ -544,7 +546,11 @@ impl ContentStore {
     /// # Errors
     ///
     /// Fails if its manifest, configuration or a layer is missing or invalid.
-    pub fn load_image(&self, manifest_digest: &str, index: &ReferenceIndex) -> Result<Image, Error> {
+    pub fn load_image(
+        &self,
+        manifest_digest: &str,
+        index: &ReferenceIndex,
+    ) -> Result<Image, Error> {
         let (manifest, configuration) = self.read_manifest(manifest_digest)?;
         let mut layers: Vec<PathBuf> = Vec::new();
         for (diff_id, candidates) in configuration
@@ -653,7 +659,9 @@ impl ContentStore {
             for layer in &manifest.layers {
                 blobs.insert(extract_digest_hex(&layer.digest)?.to_string());
             }
-            for candidate in self.compute_layer_paths(&configuration.rootfs.diff_ids)?.iter().flatten() {
+            for candidate in
+                self.compute_layer_paths(&configuration.rootfs.diff_ids)?.iter().flatten()
+            {
                 layers
                     .extend(candidate.file_name().map(|name| name.to_string_lossy().into_owned()));
             }

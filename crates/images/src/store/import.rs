@@ -20,8 +20,8 @@ use crate::{
     limits::{self, UnpackLimits},
     oci::{
         document::{
-            Descriptor, DockerImage, ManifestOrIndex, Index, MEDIA_CONFIG, MEDIA_LAYER_TAR,
-            MEDIA_MANIFEST, Manifest, parse_configuration, parse_document,
+            Descriptor, DockerImage, Index, MEDIA_CONFIG, MEDIA_LAYER_TAR, MEDIA_MANIFEST,
+            Manifest, ManifestOrIndex, parse_configuration, parse_document,
         },
         go_json,
         reference::Reference,
@@ -67,13 +67,16 @@ pub fn import(
         return import_directory(path);
     }
     let spool = content.create_temporary_directory()?;
-    let decompressed = decompress(file).map_err(|e| Error::io(format!("read {}", path.display()), e))?;
+    let decompressed =
+        decompress(file).map_err(|e| Error::io(format!("read {}", path.display()), e))?;
     // The archive holds whole images, often uncompressed, so allow at least its own size.
     let archive_limits = UnpackLimits { bytes: limits.bytes.max(metadata.len()), ..limits };
-    unpack(decompressed, spool.path(), UnpackMode::Plain, &[], archive_limits).map_err(|e| match e {
-        Error::Invalid(message) => Error::Invalid(format!("{}: {message}", path.display())),
-        other => other,
-    })?;
+    unpack(decompressed, spool.path(), UnpackMode::Plain, &[], archive_limits).map_err(
+        |e| match e {
+            Error::Invalid(message) => Error::Invalid(format!("{}: {message}", path.display())),
+            other => other,
+        },
+    )?;
     import_directory(spool.path())
 }
 

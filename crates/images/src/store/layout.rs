@@ -18,8 +18,8 @@ use crate::{
     layers::confined_dir::{ConfinedDir, build_path_error},
     limits::{MAX_INDEX_DEPTH, MAX_MANIFEST_BYTES},
     oci::document::{
-        ANNOTATION_NAME, Descriptor, ManifestOrIndex, Index, Manifest, architecture, choose_platform,
-        parse_document,
+        ANNOTATION_NAME, Descriptor, Index, Manifest, ManifestOrIndex, architecture,
+        choose_platform, parse_document,
     },
 };
 

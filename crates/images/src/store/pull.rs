@@ -335,7 +335,9 @@ impl ImagePuller<'_> {
                 };
                 total += chunk.len() as u64;
                 if total > descriptor.size {
-                    return Err(self.build_mismatch_error(&format!("{} bytes", descriptor.size), "more"));
+                    return Err(
+                        self.build_mismatch_error(&format!("{} bytes", descriptor.size), "more")
+                    );
                 }
                 digest.update(&chunk);
                 writer.write_all(&chunk).await.map_err(|e| Error::io("write a blob", e))?;

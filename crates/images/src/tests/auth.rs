@@ -88,7 +88,8 @@ async fn fetches_token_for_real_registry() {
     ));
     let temp_dir = tempfile::tempdir().unwrap();
     let source = temp_dir.path().join("l");
-    let manifest = write_layout(&source, None, &[layer(&[file("etc/one", "1")])], Compression::Gzip);
+    let manifest =
+        write_layout(&source, None, &[layer(&[file("etc/one", "1")])], Compression::Gzip);
     push(&registry.address, "team/app", "1", &source, &manifest);
     let (store, reference) = (
         ImageStore::open(&temp_dir.path().join("store")).unwrap(),
@@ -111,7 +112,8 @@ async fn fetches_token_for_real_registry() {
 async fn renews_tokens_and_omits_them_on_redirect() {
     let temp_dir = tempfile::tempdir().unwrap();
     let source = temp_dir.path().join("l");
-    let manifest = write_layout(&source, None, &[layer(&[file("etc/one", "1")])], Compression::Gzip);
+    let manifest =
+        write_layout(&source, None, &[layer(&[file("etc/one", "1")])], Compression::Gzip);
     let manifest = read_blob(&source, &manifest);
     let storage = serve(move |path, authorization, stream| match authorization {
         Some(_) => reply(stream, "400 Bad Request", b""),
@@ -151,7 +153,8 @@ async fn renews_tokens_and_omits_them_on_redirect() {
 async fn authenticates_despite_misleading_status() {
     let temp_dir = tempfile::tempdir().unwrap();
     let source = temp_dir.path().join("l");
-    let manifest = write_layout(&source, None, &[layer(&[file("etc/one", "1")])], Compression::Gzip);
+    let manifest =
+        write_layout(&source, None, &[layer(&[file("etc/one", "1")])], Compression::Gzip);
     let tokens = serve(|_, authorization, stream| {
         reply(
             stream,
@@ -205,7 +208,8 @@ async fn redirect_target_gets_no_credentials() {
 async fn pulls_public_image_from_redirect_target() {
     let temp_dir = tempfile::tempdir().unwrap();
     let source = temp_dir.path().join("l");
-    let manifest = write_layout(&source, None, &[layer(&[file("etc/one", "1")])], Compression::Gzip);
+    let manifest =
+        write_layout(&source, None, &[layer(&[file("etc/one", "1")])], Compression::Gzip);
     let tokens = serve(|_, authorization, stream| {
         reply(
             stream,

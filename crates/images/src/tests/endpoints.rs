@@ -3,7 +3,7 @@
 use std::{fs, path::Path, process::Command};
 
 use super::{
-    auth::{ROBOT, read_blob, challenge, reply, serve},
+    auth::{ROBOT, challenge, read_blob, reply, serve},
     builder::*,
     failures::keyring,
     registry::{BASIC, push, start_with},
@@ -152,7 +152,8 @@ async fn a_mirror_gets_headers_and_pull_secrets_but_other_servers_do_not() {
     let temp_dir = tempfile::tempdir().unwrap();
     let source = temp_dir.path().join("l");
     let digest = write_layout(&source, None, &[layer(&[file("f", "1")])], Compression::Gzip);
-    let mut manifest: serde_json::Value = serde_json::from_slice(&read_blob(&source, &digest)).unwrap();
+    let mut manifest: serde_json::Value =
+        serde_json::from_slice(&read_blob(&source, &digest)).unwrap();
     let storage = serve(move |path, authorization, stream| match authorization {
         Some(_) => reply(stream, "400 Bad Request", b""),
         None => reply(stream, "200 OK", &read_blob(&source, path)),

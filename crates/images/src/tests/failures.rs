@@ -40,7 +40,8 @@ async fn pulls_with_basic_auth() {
         passwords.display()
     ));
     let source = temp_dir.path().join("l");
-    let manifest = write_layout(&source, None, &[layer(&[file("etc/one", "1")])], Compression::Gzip);
+    let manifest =
+        write_layout(&source, None, &[layer(&[file("etc/one", "1")])], Compression::Gzip);
     push(&registry.address, "team/app", "1", &source, &manifest);
     let store = ImageStore::open(&temp_dir.path().join("store")).unwrap();
     let reference = format!("{}/team/app:1", registry.address);
@@ -85,7 +86,11 @@ async fn pulls_with_basic_auth() {
 type Responder = Box<dyn Fn(&str, Option<u64>) -> (&'static str, Vec<u8>, usize) + Send>;
 
 /// Serves one image through `responder`. Returns the address and the requested range offsets.
-fn serve_image(source: &Path, manifest: String, responder: Responder) -> (String, Arc<Mutex<Vec<u64>>>) {
+fn serve_image(
+    source: &Path,
+    manifest: String,
+    responder: Responder,
+) -> (String, Arc<Mutex<Vec<u64>>>) {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap().to_string();
     let (ranges, blobs) = (Arc::new(Mutex::new(Vec::new())), source.join("blobs/sha256"));
@@ -194,7 +199,8 @@ async fn stalled_pull_does_not_block_other_pulls() {
     });
     requested.recv().await.unwrap();
     let manifest = write_layout(&quick, None, &[layer(&[file("etc/one", "1")])], Compression::Gzip);
-    let (address, _) = serve_image(&quick, manifest, Box::new(|_: &str, _| ("", Vec::new(), UNLIMITED)));
+    let (address, _) =
+        serve_image(&quick, manifest, Box::new(|_: &str, _| ("", Vec::new(), UNLIMITED)));
     store.pull(&format!("{address}/b:1")).await.unwrap();
     assert_eq!(store.list().await.unwrap().len(), 1, "the stalled image must not be visible");
     resume.send(()).unwrap();
@@ -228,14 +234,19 @@ async fn retries_transient_errors() {
 async fn collects_garbage_after_tag_moves() {
     let temp_dir = tempfile::tempdir().unwrap();
     let source = temp_dir.path().join("l");
-    let [old, new] = ["1", "2"]
-        .map(|text| write_layout(&source, None, &[layer(&[file("etc/one", text)])], Compression::Gzip));
+    let [old, new] = ["1", "2"].map(|text| {
+        write_layout(&source, None, &[layer(&[file("etc/one", text)])], Compression::Gzip)
+    });
     let new = std::fs::read(source.join("blobs/sha256").join(&new[7..])).unwrap();
     let moved = Arc::new(AtomicBool::new(false));
     let has_moved = moved.clone();
     let respond = move |path: &str, _| {
         let serves_new_manifest = path.contains("/manifests/") && has_moved.load(Ordering::SeqCst);
-        if serves_new_manifest { ("200 OK", new.clone(), UNLIMITED) } else { ("", Vec::new(), UNLIMITED) }
+        if serves_new_manifest {
+            ("200 OK", new.clone(), UNLIMITED)
+        } else {
+            ("", Vec::new(), UNLIMITED)
+        }
     };
     let (address, _) = serve_image(&source, old, Box::new(respond));
     let store = ImageStore::open(&temp_dir.path().join("store")).unwrap();
@@ -266,7 +277,8 @@ async fn collects_garbage_after_tag_moves() {
 async fn corrupt_image_is_absent_until_pulled_again() {
     let temp_dir = tempfile::tempdir().unwrap();
     let (source, root) = (temp_dir.path().join("l"), temp_dir.path().join("store"));
-    let manifest = write_layout(&source, None, &[layer(&[file("etc/one", "1")])], Compression::Gzip);
+    let manifest =
+        write_layout(&source, None, &[layer(&[file("etc/one", "1")])], Compression::Gzip);
     let (address, _) =
         serve_image(&source, manifest, Box::new(|_: &str, _| ("", Vec::new(), UNLIMITED)));
     let (store, reference) = (ImageStore::open(&root).unwrap(), format!("{address}/a:1"));
@@ -288,7 +300,8 @@ async fn corrupt_image_is_absent_until_pulled_again() {
 async fn reports_registry_errors() {
     let temp_dir = tempfile::tempdir().unwrap();
     let source = temp_dir.path().join("l");
-    let manifest = write_layout(&source, None, &[layer(&[file("etc/one", "1")])], Compression::Gzip);
+    let manifest =
+        write_layout(&source, None, &[layer(&[file("etc/one", "1")])], Compression::Gzip);
     for (status, body, expected) in [
         ("401 Unauthorized", "", "access is denied"),
         ("429 Too Many Requests", "", "is rate-limiting pulls (429 Too Many Requests)"),

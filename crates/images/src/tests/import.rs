@@ -120,7 +120,12 @@ async fn deduplicates_repeated_layers() {
 async fn removal_skips_locked_layers() {
     let temp_dir = tempfile::tempdir().unwrap();
     let store = ImageStore::open(&temp_dir.path().join("store")).unwrap();
-    write_layout(&temp_dir.path().join("a"), Some("x.example/a:1"), &two_layers(), Compression::Gzip);
+    write_layout(
+        &temp_dir.path().join("a"),
+        Some("x.example/a:1"),
+        &two_layers(),
+        Compression::Gzip,
+    );
     let image = store.import(&temp_dir.path().join("a"), None).await.unwrap().remove(0);
     let used = std::fs::File::open(&image.layers[0]).unwrap();
     used.lock_shared().unwrap();
@@ -233,8 +238,12 @@ async fn rejects_corrupt_layouts_without_leftovers() {
     ];
     for (name, damage, expected) in cases {
         let temp_dir = tempfile::tempdir().unwrap();
-        let manifest =
-            write_layout(&temp_dir.path().join("l"), Some("perl:x"), &two_layers(), Compression::Plain);
+        let manifest = write_layout(
+            &temp_dir.path().join("l"),
+            Some("perl:x"),
+            &two_layers(),
+            Compression::Plain,
+        );
         damage(&temp_dir.path().join("l"), &manifest);
         let store = ImageStore::open(&temp_dir.path().join("store")).unwrap();
         let error = store.import(&temp_dir.path().join("l"), None).await.unwrap_err().to_string();
@@ -345,7 +354,8 @@ async fn concurrent_imports() {
 async fn skips_attestations() {
     let temp_dir = tempfile::tempdir().unwrap();
     let source = temp_dir.path().join("layout");
-    let subject = write_layout(&source, Some("example.com/perl:5"), &two_layers(), Compression::Plain);
+    let subject =
+        write_layout(&source, Some("example.com/perl:5"), &two_layers(), Compression::Plain);
     let mut index: serde_json::Value =
         serde_json::from_slice(&std::fs::read(source.join("index.json")).unwrap()).unwrap();
     let attestation = serde_json::json!({

@@ -219,7 +219,8 @@ fn paths_and_links_resolve_inside_root() {
 
 #[test]
 fn implicit_directories_inherit_attributes() {
-    let explicit_dir = |path: &str, mode: u32, uid: u64| LayerEntry { mode, uid, ..directory(path) };
+    let explicit_dir =
+        |path: &str, mode: u32, uid: u64| LayerEntry { mode, uid, ..directory(path) };
     let mut data = explicit_dir("data", 0o777, 7);
     data.xattrs = vec![("user.note".into(), b"hello".to_vec())];
     let lowest = [
@@ -247,7 +248,8 @@ fn implicit_directories_inherit_attributes() {
     ]);
     let target = tempfile::tempdir().unwrap();
     let unpacked =
-        unpack(&upper[..], target.path(), UnpackMode::Layer, &lower, UnpackLimits::default()).unwrap();
+        unpack(&upper[..], target.path(), UnpackMode::Layer, &lower, UnpackLimits::default())
+            .unwrap();
     assert!(unpacked.depends_on_lower);
     for (path, mode, uid) in [
         ("tmp", 0o1777, 0),
@@ -315,7 +317,8 @@ fn holes_are_preserved_and_count_towards_limit() {
     for pax in [true, false] {
         let target = tempfile::tempdir().unwrap();
         let archive = sparse_archive(pax, "1");
-        unpack(&archive[..], target.path(), UnpackMode::Layer, &[], UnpackLimits::default()).unwrap();
+        unpack(&archive[..], target.path(), UnpackMode::Layer, &[], UnpackLimits::default())
+            .unwrap();
         let path = target.path().join("d/f");
         let mut expected = vec![0; 3 << 20];
         expected[1 << 20..][..5].copy_from_slice(b"hello");
@@ -363,8 +366,8 @@ fn damaged_archives_are_an_error() {
         ("no tar", &b"this is not a tar archive, but it is long enough".repeat(40)[..]),
     ] {
         let target = tempfile::tempdir().unwrap();
-        let error =
-            unpack(bytes, target.path(), UnpackMode::Layer, &[], UnpackLimits::default()).unwrap_err();
+        let error = unpack(bytes, target.path(), UnpackMode::Layer, &[], UnpackLimits::default())
+            .unwrap_err();
         assert!(matches!(error, Error::Invalid(_)), "{name}: {error}");
     }
 }

@@ -142,9 +142,9 @@ pub async fn run(
             // The queue is empty here, so every Pod in the initial list has been dispatched.
             () = cache.synced(), if !orphans_cleaned => {
                 orphans_cleaned = true;
-                needs_network |= cache.list().iter().any(
-                    |pod| has_started(pod) && !has_terminated(pod) && dns::uses_cluster_dns_from_host(pod)
-                );
+                needs_network |= cache.list().iter().any(|pod| {
+                    has_started(pod) && !has_terminated(pod) && dns::uses_cluster_dns_from_host(pod)
+                });
                 agent.clean_up_orphans().await;
             }
             Some(finished) = agent.workers.join_next() => agent.handle_worker_exit(finished),
@@ -240,13 +240,14 @@ impl Agent {
             // The Pod waits for the next boot. Rejecting it would count against its Job.
             return;
         }
-        let started =
-            self.recovered_sandboxes.contains_key(&uid) || pod.as_ref().is_some_and(|pod| has_started(pod));
+        let started = self.recovered_sandboxes.contains_key(&uid)
+            || pod.as_ref().is_some_and(|pod| has_started(pod));
         let pressures = self.context.pressures.borrow().clone();
         let rejection =
             pod.as_ref().and_then(|pod| self.admission.admit(&uid, pod, started, &pressures));
         let (sender, updates) = watch::channel(pod);
-        let (sandbox, has_files) = (self.recovered_sandboxes.remove(&uid), self.pods_with_files.remove(&uid));
+        let (sandbox, has_files) =
+            (self.recovered_sandboxes.remove(&uid), self.pods_with_files.remove(&uid));
         let leftovers =
             Leftovers { sandbox, has_files, record: self.records.remove(&uid).unwrap_or_default() };
         let worker =
@@ -298,8 +299,9 @@ impl Agent {
         let mut leftovers: BTreeSet<String> = self.recovered_sandboxes.keys().cloned().collect();
         leftovers.extend(self.pods_with_files.iter().cloned());
         let logs = disk::list_names(self.context.paths.logs()).await;
-        leftovers
-            .extend(logs.iter().filter_map(|name| parse_log_directory_uid(name)).map(str::to_owned));
+        leftovers.extend(
+            logs.iter().filter_map(|name| parse_log_directory_uid(name)).map(str::to_owned),
+        );
         for uid in leftovers {
             if !self.updates.contains_key(&uid) && !self.finished_pods.contains_key(&uid) {
                 tracing::info!(uid, "cleaning up orphaned Pod");

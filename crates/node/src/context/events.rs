@@ -39,7 +39,13 @@ pub fn publish(
 }
 
 /// Publishes a Normal Event about a container.
-pub fn publish_normal(context: &Context, pod: &Pod, container: &str, reason: &str, message: String) {
+pub fn publish_normal(
+    context: &Context,
+    pod: &Pod,
+    container: &str,
+    reason: &str,
+    message: String,
+) {
     publish(context, pod, Some(container), EventType::Normal, reason, message);
 }
 
@@ -61,7 +67,13 @@ pub fn publish_deadline_exceeded(context: &Context, pod: &Pod) {
 
 /// Reports that a container is being stopped.
 pub fn publish_killing(context: &Context, pod: &Pod, container: &str, reason: TerminationReason) {
-    publish_normal(context, pod, container, "Killing", format_killing_message(pod, container, reason));
+    publish_normal(
+        context,
+        pod,
+        container,
+        "Killing",
+        format_killing_message(pod, container, reason),
+    );
 }
 
 fn format_killing_message(pod: &Pod, container: &str, reason: TerminationReason) -> String {

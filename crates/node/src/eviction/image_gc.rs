@@ -47,7 +47,12 @@ impl ImageHistory {
     }
 
     /// Returns the IDs of removable images, least recently used first.
-    fn select_candidates(&self, images: &[Image], used: &BTreeSet<String>, now: Timestamp) -> Vec<String> {
+    fn select_candidates(
+        &self,
+        images: &[Image],
+        used: &BTreeSet<String>,
+        now: Timestamp,
+    ) -> Vec<String> {
         let is_recent = |first_seen: Timestamp| {
             now.duration_since(first_seen) < SignedDuration::from_secs(MIN_IMAGE_AGE_SECONDS)
         };
@@ -165,7 +170,10 @@ async fn remove_image(context: &Context, id: &str) -> bool {
 }
 
 /// Returns the IDs of images used by local containers or unfinished Pods.
-async fn list_images_in_use(context: &Context, pods: &Cache<Pod>) -> Result<BTreeSet<String>, String> {
+async fn list_images_in_use(
+    context: &Context,
+    pods: &Cache<Pod>,
+) -> Result<BTreeSet<String>, String> {
     let (mut used, mut names) = (BTreeSet::new(), BTreeSet::new());
     for sandbox in context.runtime.list().await.map_err(|error| error.to_string())? {
         let images = sandbox.containers.into_values().map(|container| container.image_id);

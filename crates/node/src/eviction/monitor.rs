@@ -34,9 +34,9 @@ use crate::{
     pod::{observed::PodEviction, spec},
     pressure::{
         old_logs,
-        ranking::{self, EvictionCandidate, ContainerUsage},
+        ranking::{self, ContainerUsage, EvictionCandidate},
         signal::{Observations, Pressure, Signal},
-        state::{Evaluation, Pressures, Shortage, PressureTracker},
+        state::{Evaluation, PressureTracker, Pressures, Shortage},
     },
 };
 
@@ -172,7 +172,11 @@ impl<'a> EvictionMonitor<'a> {
         let uid_if_terminating = |pod: Arc<Pod>| {
             pod.metadata.uid.clone().filter(|uid| spec::has_terminated(&pod) || is_evicting(uid))
         };
-        self.pods.list().into_iter().filter_map(uid_if_terminating).find(|uid| with_volumes.contains(uid))
+        self.pods
+            .list()
+            .into_iter()
+            .filter_map(uid_if_terminating)
+            .find(|uid| with_volumes.contains(uid))
     }
 
     /// Returns `true` while the last Pod's containers are still stopping or its volumes are being
@@ -238,13 +242,22 @@ impl<'a> EvictionMonitor<'a> {
             return;
         }
         // Measuring may have taken minutes.
-        if self.update_conditions().await.shortage.is_none_or(|current| current.signal != shortage.signal) {
+        if self
+            .update_conditions()
+            .await
+            .shortage
+            .is_none_or(|current| current.signal != shortage.signal)
+        {
             return;
         }
         let mut candidates: Vec<EvictionCandidate> = usages
             .iter()
             .map(|pod_usage| {
-                EvictionCandidate::new(&pod_usage.pod, shortage.signal, pod_usage.amount(shortage.signal))
+                EvictionCandidate::new(
+                    &pod_usage.pod,
+                    shortage.signal,
+                    pod_usage.amount(shortage.signal),
+                )
             })
             .collect();
         ranking::sort(&mut candidates);
@@ -261,8 +274,11 @@ impl<'a> EvictionMonitor<'a> {
             return;
         };
         let uid = pod_usage.pod.metadata.uid.clone().unwrap_or_default();
-        let message =
-            ranking::format_eviction_message(&pod_usage.pod, shortage, &pod_usage.split_by_container(shortage.signal));
+        let message = ranking::format_eviction_message(
+            &pod_usage.pod,
+            shortage,
+            &pod_usage.split_by_container(shortage.signal),
+        );
         self.context.evict(&uid, PodEviction { message, by_pressure: true });
         (self.terminating, self.has_waited) = (Some((uid, self.context.clock.now())), false);
     }
@@ -282,9 +298,10 @@ impl<'a> EvictionMonitor<'a> {
         let measure = move |path: &PathBuf| {
             i64::try_from(disk_usage::measure(path).map_or(0, amount)).unwrap_or(i64::MAX)
         };
-        let log_sizes: Vec<i64> = disk::run_blocking(move || log_dirs.iter().map(measure).collect())
-            .await
-            .unwrap_or_default();
+        let log_sizes: Vec<i64> =
+            disk::run_blocking(move || log_dirs.iter().map(measure).collect())
+                .await
+                .unwrap_or_default();
         let mut removed_any = false;
         for pod in old_logs::select_for_removal(&log_sizes, largest, shortage)
             .into_iter()

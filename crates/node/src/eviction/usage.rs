@@ -83,11 +83,14 @@ pub async fn measure(context: &Context, pod: &Pod) -> PodDiskUsage {
     for (container, attempt) in list_latest_attempts(pod) {
         let logs = measure_path(context.paths.container_logs(pod, &container)).await;
         // Only the writable layer counts, and only running containers have one.
-        let writable_layer =
-            match context.runtime.writable_layer(&build_container_id(uid, &container, attempt)).await {
-                Ok(Some(directory)) => measure_path(directory).await,
-                _ => TreeSize::default(),
-            };
+        let writable_layer = match context
+            .runtime
+            .writable_layer(&build_container_id(uid, &container, attempt))
+            .await
+        {
+            Ok(Some(directory)) => measure_path(directory).await,
+            _ => TreeSize::default(),
+        };
         total.usage.containers.insert(container, logs.bytes.saturating_add(writable_layer.bytes));
         total.inodes =
             total.inodes.saturating_add(logs.inodes).saturating_add(writable_layer.inodes);

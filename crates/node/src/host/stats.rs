@@ -4,7 +4,7 @@ use std::{fs, path::Path};
 
 use piecework_runtime::pids;
 
-use crate::pressure::signal::{Observations, Measurement, Signal};
+use crate::pressure::signal::{Measurement, Observations, Signal};
 
 /// Reads all eviction signals, omitting unreadable ones. Blocks briefly.
 ///

@@ -10,9 +10,8 @@ use tokio::sync::{mpsc, oneshot};
 use super::{
     backlog::{Backlog, RetentionBudget},
     cri::Stream,
-    read_last_bytes,
     options::LogOptions,
-    segments,
+    read_last_bytes, segments,
     stream::{none_if_exhausted, send_log, send_watched},
     tail::find_tail_start,
 };
@@ -243,7 +242,9 @@ async fn last_bytes_returns_log_tail() {
     assert_eq!(read_last_bytes(&path, 80, 2).await.unwrap(), "\n", "must not split a character");
 }
 
-pub(super) async fn next_chunk(receiver: &mut mpsc::Receiver<std::io::Result<Bytes>>) -> Option<String> {
+pub(super) async fn next_chunk(
+    receiver: &mut mpsc::Receiver<std::io::Result<Bytes>>,
+) -> Option<String> {
     receiver.recv().await.map(|chunk| String::from_utf8(chunk.unwrap().to_vec()).unwrap())
 }
 

@@ -239,7 +239,8 @@ mod tests {
             let response = send_request(address).await;
             // The host may lack IPv6.
             if TcpListener::bind((Ipv6Addr::LOCALHOST, 0)).await.is_ok() {
-                let ipv6_response = send_request((Ipv6Addr::LOCALHOST, address.port()).into()).await;
+                let ipv6_response =
+                    send_request((Ipv6Addr::LOCALHOST, address.port()).into()).await;
                 assert!(
                     ipv6_response.starts_with(&format!("HTTP/1.1 {status}\r\n")),
                     "{endpoints}: {ipv6_response}"

@@ -38,7 +38,10 @@ impl PeerLimiter {
             }
             _ => None,
         };
-        Some(PeerPermit { _total: Arc::clone(&self.total).try_acquire_owned().ok()?, _pod: pod_permit })
+        Some(PeerPermit {
+            _total: Arc::clone(&self.total).try_acquire_owned().ok()?,
+            _pod: pod_permit,
+        })
     }
 }
 
@@ -52,12 +55,14 @@ mod tests {
         let [first_pod, second_pod, host]: [IpAddr; 3] =
             ["10.4.8.2", "10.4.8.3", "127.0.0.1"].map(|text| text.parse().unwrap());
         let mut limiter = PeerLimiter::new(8, 3, "10.4.8.0/22".parse().unwrap());
-        let permits: Vec<PeerPermit> = std::iter::from_fn(|| limiter.try_acquire(first_pod)).collect();
+        let permits: Vec<PeerPermit> =
+            std::iter::from_fn(|| limiter.try_acquire(first_pod)).collect();
         assert_eq!(permits.len(), 3);
         assert!(limiter.try_acquire(second_pod).is_some() && limiter.try_acquire(host).is_some());
         drop(permits);
         assert!(limiter.try_acquire(first_pod).is_some());
-        let host_permits: Vec<PeerPermit> = std::iter::from_fn(|| limiter.try_acquire(host)).collect();
+        let host_permits: Vec<PeerPermit> =
+            std::iter::from_fn(|| limiter.try_acquire(host)).collect();
         assert_eq!((host_permits.len(), limiter.try_acquire(second_pod).is_none()), (8, true));
     }
 }

@@ -59,7 +59,10 @@ fn select_endpoints(service: &Service, port: &Port, local_only: bool) -> Vec<Soc
     }
 }
 
-fn collect_targets<'a>(serving: impl Iterator<Item = &'a Endpoint>, port: &Port) -> Vec<SocketAddrV4> {
+fn collect_targets<'a>(
+    serving: impl Iterator<Item = &'a Endpoint>,
+    port: &Port,
+) -> Vec<SocketAddrV4> {
     let mut targets: Vec<SocketAddrV4> = serving
         .flat_map(|endpoint| {
             let ports = endpoint
@@ -306,7 +309,11 @@ mod tests {
             );
             let endpoint_counts: Vec<usize> =
                 forwarding.services.values().map(|backends| backends.endpoints.len()).collect();
-            assert_eq!((endpoint_counts, forwarding.node_ports.len()), (vec![3], 1), "{internal} {external}");
+            assert_eq!(
+                (endpoint_counts, forwarding.node_ports.len()),
+                (vec![3], 1),
+                "{internal} {external}"
+            );
         }
     }
 

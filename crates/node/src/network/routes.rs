@@ -107,8 +107,10 @@ pub async fn assign_pod_cidr(
     let mut rejected = Vec::new();
     for _ in 0..POD_CIDR_ATTEMPTS {
         let node_list = list_nodes(&nodes).await.map_err(describe)?;
-        let assigned =
-            node_list.iter().find(|node| node.metadata.name.as_deref() == Some(name)).and_then(pod_cidr);
+        let assigned = node_list
+            .iter()
+            .find(|node| node.metadata.name.as_deref() == Some(name))
+            .and_then(pod_cidr);
         let others = node_list.iter().filter(|node| node.metadata.name.as_deref() != Some(name));
         let hosts = collect_host_addresses(node_list.iter(), Some(cluster))
             .into_iter()
@@ -136,7 +138,9 @@ pub async fn assign_pod_cidr(
             }
             None => {}
         }
-        match patch::<Node>(&nodes, name, COMPONENT, &Patch::Merge(build_pod_cidr_patch(chosen))).await {
+        match patch::<Node>(&nodes, name, COMPONENT, &Patch::Merge(build_pod_cidr_patch(chosen)))
+            .await
+        {
             Ok(_) => return Ok(()),
             // Another node claimed it concurrently, or it is a range that an administrator assigned
             // before the Node was deleted.

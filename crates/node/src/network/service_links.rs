@@ -26,7 +26,11 @@ pub fn build_api_link(network: &ClusterNetwork, host_network: bool) -> ServiceLi
     } else {
         (network.api_service().to_string(), API_SERVICE_PORT)
     };
-    ServiceLink { name: "kubernetes".into(), address, ports: vec![("https".into(), port, "TCP".into())] }
+    ServiceLink {
+        name: "kubernetes".into(),
+        address,
+        ports: vec![("https".into(), port, "TCP".into())],
+    }
 }
 
 /// Returns links for the Services in `namespace` that have a cluster IP, except the API server's,
@@ -41,7 +45,11 @@ pub fn build_namespace_links(services: &Services, namespace: &str) -> Vec<Servic
             .ports
             .iter()
             .map(|port| (port.name.clone(), port.port, port.protocol.name().to_uppercase()));
-        Some(ServiceLink { name: name.clone(), address: address.to_string(), ports: ports.collect() })
+        Some(ServiceLink {
+            name: name.clone(),
+            address: address.to_string(),
+            ports: ports.collect(),
+        })
     });
     links.collect()
 }
@@ -91,7 +99,10 @@ mod tests {
     use super::*;
 
     fn render(links: &[ServiceLink]) -> String {
-        build_variables(links).into_iter().map(|(name, value)| format!("{name}={value}\n")).collect()
+        build_variables(links)
+            .into_iter()
+            .map(|(name, value)| format!("{name}={value}\n"))
+            .collect()
     }
 
     #[test]

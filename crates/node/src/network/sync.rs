@@ -81,7 +81,8 @@ async fn sync_nodes(
         let _ = network.routes_synced.set(());
         return std::future::pending().await;
     };
-    let (mut nodes, node_cache) = Informer::new(Api::<Node>::all(client.clone()), ListParams::default());
+    let (mut nodes, node_cache) =
+        Informer::new(Api::<Node>::all(client.clone()), ListParams::default());
     let nodes_changed = Arc::new(Notify::new());
     let notify = Arc::clone(&nodes_changed);
     // Heartbeats also trigger this, so the loop compares the computed routes.
@@ -167,7 +168,8 @@ async fn sync_services(
         tokio::join!(all_services.synced(), all_slices.synced());
         publish_services(network, &all_services, &all_slices);
         let _ = network.services_synced.set(());
-        apply_changes(network, &changed, || publish_services(network, &all_services, &all_slices)).await
+        apply_changes(network, &changed, || publish_services(network, &all_services, &all_slices))
+            .await
     };
     tokio::select! {
         biased;
@@ -202,9 +204,8 @@ async fn apply_changes(network: &Network, changed: &Notify, publish: impl Fn()) 
             biased;
             _ = checks.tick() => {
                 // A missing `nft` was already reported when the rules were first applied.
-                if let Err(
-                    error @ (Error::Failed(_) | Error::Io { .. })
-                ) = network.restore().await {
+                if let Err(error @ (Error::Failed(_) | Error::Io { .. })) = network.restore().await
+                {
                     tracing::warn!(%error, "failed to restore Pod network rules and routes");
                 }
                 continue;

@@ -190,7 +190,8 @@ impl Heartbeat {
         let name = &self.node_info.name;
         let existing = match is_initial {
             true => {
-                patch(&nodes, name, COMPONENT, &Patch::Merge(self.node_info.build_metadata_patch())).await
+                patch(&nodes, name, COMPONENT, &Patch::Merge(self.node_info.build_metadata_patch()))
+                    .await
             }
             false => nodes.get(name).await,
         };

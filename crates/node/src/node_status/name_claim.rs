@@ -143,6 +143,10 @@ mod tests {
             build_identity("data", &HostInfo { system_uuid: uuid.into(), ..HostInfo::default() })
         };
         assert!(identity_on("a") == identity_on("a") && identity_on("a") != identity_on("b"));
-        assert_eq!(build_identity("", &HostInfo::default()), "", "an empty identity disables the check");
+        assert_eq!(
+            build_identity("", &HostInfo::default()),
+            "",
+            "an empty identity disables the check"
+        );
     }
 }

@@ -321,8 +321,12 @@ pub(super) mod tests {
             )
             .unwrap();
             assert_eq!(has_new_resources(&node), expected != json!({}), "{capacity} {allocatable}");
-            let patch =
-                node_info().build_status_patch(&node, None, &Pressures::new(), Timestamp::UNIX_EPOCH);
+            let patch = node_info().build_status_patch(
+                &node,
+                None,
+                &Pressures::new(),
+                Timestamp::UNIX_EPOCH,
+            );
             let mut written = patch["status"]["allocatable"].clone();
             written.as_object_mut().unwrap().retain(|name, _| name.contains('/'));
             assert_eq!(written, expected, "{capacity} {allocatable}");
@@ -355,7 +359,8 @@ pub(super) mod tests {
     fn transition_time_changes_only_with_status() {
         let first: Timestamp = "2024-01-01T00:00:00.7Z".parse().unwrap();
         let later: Timestamp = "2024-01-01T00:05:00Z".parse().unwrap();
-        let patch = node_info().build_status_patch(&Node::default(), None, &Pressures::new(), first);
+        let patch =
+            node_info().build_status_patch(&Node::default(), None, &Pressures::new(), first);
         let mut node = node_info().build_node();
         node["status"] = patch["status"].clone();
         let node: Node = piecework_codec::from_value(node).unwrap();
@@ -370,7 +375,8 @@ pub(super) mod tests {
             (&json!("True"), &json!("KubeletHasDiskPressure"))
         );
         assert_eq!(disk["lastTransitionTime"], "2024-01-01T00:05:00Z");
-        let stopped = node_info().build_status_patch(&node, Some("stopped"), &Pressures::new(), later);
+        let stopped =
+            node_info().build_status_patch(&node, Some("stopped"), &Pressures::new(), later);
         assert_eq!(stopped["status"]["conditions"][3]["status"], "False");
         assert_eq!(
             stopped["status"]["conditions"][3]["lastTransitionTime"],

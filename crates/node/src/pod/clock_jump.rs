@@ -17,7 +17,9 @@ pub fn adjust(observed: &mut ObservedPod, now: Timestamp) {
         }
     };
     observed.stopping_since.iter_mut().for_each(clamp);
-    if let SandboxState::Failed { at, .. } | SandboxState::RemoveFailed { at, .. } = &mut observed.sandbox {
+    if let SandboxState::Failed { at, .. } | SandboxState::RemoveFailed { at, .. } =
+        &mut observed.sandbox
+    {
         clamp(at);
     }
     for container in observed.containers.values_mut() {

@@ -15,7 +15,9 @@ use piecework_runtime::Exit;
 
 use super::{
     attempt::{Attempt, AttemptState},
-    observed::{CANCELLED, ObservedContainer, FAILED_MOUNT, ImageState, ImageFailure, SANDBOX_CHANGED},
+    observed::{
+        CANCELLED, FAILED_MOUNT, ImageFailure, ImageState, ObservedContainer, SANDBOX_CHANGED,
+    },
     outcome::{self, NextState},
     spec::EffectiveRestartPolicy,
 };
@@ -85,7 +87,9 @@ pub fn build_container_status(
     let resources = spec.resources.clone().unwrap_or_default();
     status.allocated_resources = resources.requests.clone().filter(|requests| !requests.is_empty());
     status.resources = Some(resources);
-    if let Some(Attempt { id, state: AttemptState::Exited(exit), .. }) = container.attempt_before(number) {
+    if let Some(Attempt { id, state: AttemptState::Exited(exit), .. }) =
+        container.attempt_before(number)
+    {
         status.last_state = Some(build_terminated_state(id, exit));
     }
     match &attempt.state {
@@ -117,8 +121,11 @@ pub fn build_container_status(
                 .or_else(restarting)
             {
                 Some(wait) => {
-                    status.state =
-                        Some(if context.restart == RestartStatus::Lost { build_lost_state() } else { wait });
+                    status.state = Some(if context.restart == RestartStatus::Lost {
+                        build_lost_state()
+                    } else {
+                        wait
+                    });
                     status.last_state = Some(exit_state);
                 }
                 None => status.state = Some(exit_state),
@@ -139,7 +146,9 @@ fn build_restart_wait_state(
     if context.restart == RestartStatus::Cancelled {
         return None;
     }
-    let NextState::Start { delay_seconds, .. } = outcome::decide_next(context.policy, Some(container)) else {
+    let NextState::Start { delay_seconds, .. } =
+        outcome::decide_next(context.policy, Some(container))
+    else {
         return None;
     };
     if let Some(problem) = build_blocked_state(spec, container, context.now) {
@@ -170,7 +179,9 @@ fn restarts_despite_exit_code(
     !context.policy.restarts(code)
         && match outcome::decide_next(context.policy, Some(container)) {
             NextState::Live => true,
-            NextState::Start { .. } => awaits_restart && context.restart != RestartStatus::Cancelled,
+            NextState::Start { .. } => {
+                awaits_restart && context.restart != RestartStatus::Cancelled
+            }
             NextState::Finished(_) => false,
         }
 }
@@ -216,13 +227,17 @@ fn build_blocked_state(
         }
         ImageState::Pulling { failures, .. } if *failures > 0 => {
             let image = spec.image.as_deref().unwrap_or_default();
-            Some(build_waiting_state("ImagePullBackOff", Some(format!("Back-off pulling image {image:?}"))))
+            Some(build_waiting_state(
+                "ImagePullBackOff",
+                Some(format!("Back-off pulling image {image:?}")),
+            ))
         }
         _ => {
             let failure = container.start_failure.as_ref().filter(|failure| {
                 ![FAILED_MOUNT, SANDBOX_CHANGED, CANCELLED].contains(&failure.reason)
             });
-            failure.map(|failure| build_waiting_state(failure.reason, Some(failure.message.clone())))
+            failure
+                .map(|failure| build_waiting_state(failure.reason, Some(failure.message.clone())))
         }
     }
 }
@@ -299,7 +314,9 @@ pub fn build_terminated_state(id: &str, exit: &Exit) -> ContainerState {
             reason: Some(reason.to_owned()),
             message,
             // Like upstream, use the Unix epoch for a container that never started.
-            started_at: Some(Time(exit.started_at.map_or(Timestamp::UNIX_EPOCH, truncate_to_seconds))),
+            started_at: Some(Time(
+                exit.started_at.map_or(Timestamp::UNIX_EPOCH, truncate_to_seconds),
+            )),
             finished_at: Some(Time(truncate_to_seconds(exit.finished_at))),
         }),
         ..ContainerState::default()

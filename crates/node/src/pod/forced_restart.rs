@@ -24,7 +24,11 @@ pub enum ForcedRestart {
 }
 
 /// Begins or continues a restart of all containers. Returns true while nothing may start.
-pub fn restart_all(pod_spec: &PodSpec, observed: &ObservedPod, actions: &mut Vec<PodAction>) -> bool {
+pub fn restart_all(
+    pod_spec: &PodSpec,
+    observed: &ObservedPod,
+    actions: &mut Vec<PodAction>,
+) -> bool {
     if spec::containers_with_roles(pod_spec)
         .any(|(role, container)| find_trigger(pod_spec, role, container, observed).is_some())
     {
@@ -32,8 +36,8 @@ pub fn restart_all(pod_spec: &PodSpec, observed: &ObservedPod, actions: &mut Vec
         return true;
     }
     let marked = Some(ForcedRestart::AllContainers);
-    for (name, attempt, state) in
-        termination::running_attempts(observed).filter(|(_, _, state)| state.forced_restart == marked)
+    for (name, attempt, state) in termination::running_attempts(observed)
+        .filter(|(_, _, state)| state.forced_restart == marked)
     {
         actions.push(PodAction::Kill { container: name.to_owned(), attempt, id: state.id.clone() });
     }
@@ -59,8 +63,9 @@ fn find_trigger<'a>(
     // Stopping a sidecar for a host shutdown must not repeat the work of finished containers.
     let stopped_by_agent =
         last.forced_restart.is_some() || (role == Role::Sidecar && last.interrupted);
-    (!stopped_by_agent && EffectiveRestartPolicy::new(pod_spec, role, container).restarts_all(exit.exit_code))
-        .then_some(exit)
+    (!stopped_by_agent
+        && EffectiveRestartPolicy::new(pod_spec, role, container).restarts_all(exit.exit_code))
+    .then_some(exit)
 }
 
 #[cfg(test)]

@@ -12,7 +12,10 @@ use super::{
 
 /// Returns the init container that blocks the rest. A regular one must exit with 0; a sidecar must
 /// have started.
-pub fn find_blocking_container<'a>(pod_spec: &'a PodSpec, observed: &ObservedPod) -> Option<(Role, &'a Container)> {
+pub fn find_blocking_container<'a>(
+    pod_spec: &'a PodSpec,
+    observed: &ObservedPod,
+) -> Option<(Role, &'a Container)> {
     let index = count_completed(pod_spec, observed);
     spec::init_containers(pod_spec)
         .get(index)
@@ -26,7 +29,12 @@ pub fn is_complete(pod_spec: &PodSpec, observed: &ObservedPod) -> bool {
 
 /// Like `outcome::decide_next`, except that a completed init container runs again in a recreated
 /// sandbox, because anything it prepared in memory or in the Pod's namespaces is gone.
-pub fn decide_next(pod_spec: &PodSpec, observed: &ObservedPod, role: Role, container: &Container) -> NextState {
+pub fn decide_next(
+    pod_spec: &PodSpec,
+    observed: &ObservedPod,
+    role: Role,
+    container: &Container,
+) -> NextState {
     let state = observed.containers.get(&container.name);
     match (
         outcome::decide_next(EffectiveRestartPolicy::new(pod_spec, role, container), state),

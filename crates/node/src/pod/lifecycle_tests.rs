@@ -367,8 +367,12 @@ fn liveness_failure_stops_container_and_applies_restart_policy() {
             "{policy} {code}"
         );
         // The API server rejects a restart after the container was reported as completed.
-        let api_state =
-            compute_status(&pod, &state, at(7)).container_statuses.unwrap().remove(0).state.unwrap();
+        let api_state = compute_status(&pod, &state, at(7))
+            .container_statuses
+            .unwrap()
+            .remove(0)
+            .state
+            .unwrap();
         assert_eq!(
             api_state.terminated.is_none(),
             (policy, code) == ("OnFailure", 0),
@@ -391,7 +395,12 @@ fn probe_failures_in_first_period_are_ignored() {
         (ProbeKind::Readiness, 10, true),
     ] {
         assert_eq!(
-            super::probe::should_count_failure(&container, &state.containers["a"].attempts[&0], kind, at(now)),
+            super::probe::should_count_failure(
+                &container,
+                &state.containers["a"].attempts[&0],
+                kind,
+                at(now)
+            ),
             counts,
             "{kind:?} {now}"
         );
@@ -433,9 +442,13 @@ fn reports_deadline_exceeded_regardless_of_exit() {
         Some(k8s_openapi::apimachinery::pkg::apis::meta::v1::Time(at(30)));
     for (exit_time, reason) in [(4, None), (15, Some("DeadlineExceeded"))] {
         assert_eq!(
-            compute_status(&deleted, &with_images(&["a"], vec![exited("a", 0, 0, 0, exit_time)]), at(16))
-                .reason
-                .as_deref(),
+            compute_status(
+                &deleted,
+                &with_images(&["a"], vec![exited("a", 0, 0, 0, exit_time)]),
+                at(16)
+            )
+            .reason
+            .as_deref(),
             reason
         );
     }

@@ -325,7 +325,9 @@ impl ObservedPod {
                 self.sandbox_created_at = Some(created_at);
                 if !matches!(
                     self.sandbox,
-                    SandboxState::Removing { .. } | SandboxState::RemoveFailed { .. } | SandboxState::Removed
+                    SandboxState::Removing { .. }
+                        | SandboxState::RemoveFailed { .. }
+                        | SandboxState::Removed
                 ) {
                     self.sandbox = SandboxState::Ready { ip, current: true };
                 }
@@ -356,7 +358,9 @@ impl ObservedPod {
                     // Earlier failures applied to the old image.
                     container.start_failure = None;
                     container.image = match container.image {
-                        ImageState::Pulling { .. } => ImageState::Pulling { failures: 0, stale: true },
+                        ImageState::Pulling { .. } => {
+                            ImageState::Pulling { failures: 0, stale: true }
+                        }
                         _ => ImageState::Unknown,
                     };
                 }
@@ -525,14 +529,18 @@ impl ObservedPod {
 impl SandboxState {
     fn failures(&self) -> u32 {
         match self {
-            SandboxState::Creating { failures } | SandboxState::Failed { failures, .. } => *failures,
+            SandboxState::Creating { failures } | SandboxState::Failed { failures, .. } => {
+                *failures
+            }
             _ => 0,
         }
     }
 
     fn removal_failures(&self) -> u32 {
         match self {
-            SandboxState::Removing { failures } | SandboxState::RemoveFailed { failures, .. } => *failures,
+            SandboxState::Removing { failures } | SandboxState::RemoveFailed { failures, .. } => {
+                *failures
+            }
             _ => 0,
         }
     }

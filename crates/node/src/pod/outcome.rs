@@ -9,8 +9,8 @@ use super::{
     attempt::{AttemptState, HookState},
     forced_restart, initialization,
     observed::{
-        ObservedContainer, FAILED_MOUNT, Observation, ObservedPod, PodEviction, Rejection, StartFailure,
-        VolumeState,
+        FAILED_MOUNT, Observation, ObservedContainer, ObservedPod, PodEviction, Rejection,
+        StartFailure, VolumeState,
     },
     spec::{self, EffectiveRestartPolicy, Role},
 };
@@ -93,7 +93,11 @@ pub fn find_stop_reason(pod: &Pod, observed: &ObservedPod, now: Timestamp) -> Op
 }
 
 /// Returns the Pod's outcome once no container is running or will start.
-pub fn compute_final_outcome(pod: &Pod, observed: &ObservedPod, now: Timestamp) -> Option<PodOutcome> {
+pub fn compute_final_outcome(
+    pod: &Pod,
+    observed: &ObservedPod,
+    now: Timestamp,
+) -> Option<PodOutcome> {
     let pod_spec = pod.spec.as_ref()?;
     if observed.live_attempts().next().is_some() {
         return None;
@@ -145,9 +149,17 @@ pub fn compute_final_outcome(pod: &Pod, observed: &ObservedPod, now: Timestamp) 
 
 /// Returns the observations for an eviction request. Under node pressure, a Pod that already has a
 /// result keeps it and only loses its volumes.
-pub fn build_eviction_observations(pod: &Pod, observed: &ObservedPod, evicted: PodEviction) -> Vec<Observation> {
+pub fn build_eviction_observations(
+    pod: &Pod,
+    observed: &ObservedPod,
+    evicted: PodEviction,
+) -> Vec<Observation> {
     let has_result = observed.deadline_exceeded
-        || pod.spec.as_ref().and_then(|pod_spec| compute_natural_outcome(pod_spec, observed)).is_some();
+        || pod
+            .spec
+            .as_ref()
+            .and_then(|pod_spec| compute_natural_outcome(pod_spec, observed))
+            .is_some();
     let is_done = evicted.by_pressure && has_result;
     let remove_volumes = Observation::Volumes(VolumeState::RemovalRequested);
     if is_done { vec![remove_volumes] } else { vec![remove_volumes, Observation::Evicted(evicted)] }
@@ -173,8 +185,10 @@ pub fn compute_natural_outcome(pod_spec: &PodSpec, observed: &ObservedPod) -> Op
         return None;
     }
     if let Some((role, container)) = initialization::find_blocking_container(pod_spec, observed) {
-        let next =
-            decide_next(EffectiveRestartPolicy::new(pod_spec, role, container), observed.containers.get(&container.name));
+        let next = decide_next(
+            EffectiveRestartPolicy::new(pod_spec, role, container),
+            observed.containers.get(&container.name),
+        );
         return match next {
             NextState::Finished(exit) if role == Role::Init && exit.exit_code != 0 => Some(failed),
             _ => None,
@@ -197,7 +211,9 @@ pub fn compute_natural_outcome(pod_spec: &PodSpec, observed: &ObservedPod) -> Op
 fn has_failed_by_shutdown(pod_spec: &PodSpec, observed: &ObservedPod) -> bool {
     spec::containers_with_roles(pod_spec).any(|(role, container)| {
         let state = observed.containers.get(&container.name);
-        state.and_then(ObservedContainer::newest_attempt).is_some_and(|(_, attempt)| attempt.interrupted)
+        state
+            .and_then(ObservedContainer::newest_attempt)
+            .is_some_and(|(_, attempt)| attempt.interrupted)
             && matches!(
                 decide_next(EffectiveRestartPolicy::new(pod_spec, role, container), state),
                 NextState::Finished(exit) if exit.exit_code != 0
@@ -226,7 +242,10 @@ fn find_last_exit_time(pod_spec: &PodSpec, observed: &ObservedPod) -> Option<Tim
 }
 
 /// Returns the container's next state under its restart policy.
-pub fn decide_next(policy: EffectiveRestartPolicy<'_>, container: Option<&ObservedContainer>) -> NextState {
+pub fn decide_next(
+    policy: EffectiveRestartPolicy<'_>,
+    container: Option<&ObservedContainer>,
+) -> NextState {
     let first = NextState::Start { attempt: 0, not_before: None, delay_seconds: 0 };
     let Some(container) = container else { return first };
     let Some((number, attempt)) = container.attempts.last_key_value() else { return first };
@@ -247,7 +266,8 @@ pub fn decide_next(policy: EffectiveRestartPolicy<'_>, container: Option<&Observ
             if !restarts && attempt.forced_restart.is_none() {
                 return NextState::Finished(exit.clone());
             }
-            let delay_seconds = if attempt.interrupted { 0 } else { compute_restart_delay(container) };
+            let delay_seconds =
+                if attempt.interrupted { 0 } else { compute_restart_delay(container) };
             let not_before =
                 (delay_seconds > 0).then(|| add_seconds(exit.finished_at, delay_seconds));
             NextState::Start { attempt: number + 1, not_before, delay_seconds }
@@ -289,7 +309,11 @@ pub fn compute_retry_time(at: Timestamp, failures: u32, base: i64, cap: i64) -> 
 }
 
 /// Returns when to retry a container that could not be created.
-pub fn compute_start_retry_time(pod_spec: &PodSpec, container: &str, failure: &StartFailure) -> Timestamp {
+pub fn compute_start_retry_time(
+    pod_spec: &PodSpec,
+    container: &str,
+    failure: &StartFailure,
+) -> Timestamp {
     let has_claim =
         || pod_spec.volumes.iter().flatten().any(piecework_api::volume_binding::is_claim);
     let (base, cap) = match failure.reason {

@@ -174,7 +174,12 @@ pub fn compute_due_time(
 /// The first probe runs right after `initialDelaySeconds`, so startup and liveness failures in the
 /// first period are ignored. This gives the container the documented `failureThreshold` periods to
 /// come up.
-pub fn should_count_failure(container: &Container, attempt: &Attempt, kind: ProbeKind, now: Timestamp) -> bool {
+pub fn should_count_failure(
+    container: &Container,
+    attempt: &Attempt,
+    kind: ProbeKind,
+    now: Timestamp,
+) -> bool {
     let (Some(probe), Some(started_at)) = (get(container, kind), attempt.running_since()) else {
         return true;
     };
@@ -303,6 +308,10 @@ mod tests {
         assert_eq!(compute_due_time(&spec, &attempt, ProbeKind::Liveness, false), None);
         attempt.post_start = super::super::attempt::HookState::Done;
         assert_eq!(compute_due_time(&spec, &attempt, ProbeKind::Liveness, false), Some(at(0)));
-        assert_eq!(compute_due_time(&spec, &attempt, ProbeKind::Liveness, true), None, "the Pod stops");
+        assert_eq!(
+            compute_due_time(&spec, &attempt, ProbeKind::Liveness, true),
+            None,
+            "the Pod stops"
+        );
     }
 }

@@ -120,8 +120,8 @@ impl World {
         let list = |prefix: &str, count: usize, role: Role| {
             (0..count).map(|index| container(format!("{prefix}{index}"), role)).collect::<Vec<_>>()
         };
-        let init =
-            [list("i", layout.init, Role::Init), list("s", layout.sidecars, Role::Sidecar)].concat();
+        let init = [list("i", layout.init, Role::Init), list("s", layout.sidecars, Role::Sidecar)]
+            .concat();
         let pod = piecework_codec::from_value(json!({
             "metadata": {"name": "p", "namespace": "n", "uid": "u"},
             "spec": {
@@ -444,7 +444,9 @@ impl World {
     /// period has expired.
     fn assert_sidecar_order(&self, container: &str) {
         let (Some(_), Some(deadline)) = (&self.pod, self.observed.grace_ends_at) else { return };
-        let Some((_, attempt)) = self.observed.containers[container].running_attempt() else { return };
+        let Some((_, attempt)) = self.observed.containers[container].running_attempt() else {
+            return;
+        };
         let alone = attempt
             .termination
             .as_ref()
@@ -599,11 +601,8 @@ proptest! {
         first_delete in 0..240_usize,
         forced in prop::bool::weighted(0.2),
     ) {
-        let mut world = World::new(
-            policy,
-            PodLayout { containers, init, sidecars, hooks, probes },
-            deadline
-        );
+        let mut world =
+            World::new(policy, PodLayout { containers, init, sidecars, hooks, probes }, deadline);
         world.act();
         for (number, event) in events.into_iter().enumerate() {
             match event {
@@ -633,12 +632,13 @@ proptest! {
             }
         }
         prop_assert!(world.pod.is_none(), "the Pod is gone");
-        prop_assert!(!world.sandbox && !world.observed.live_attempts().any(|_| true), "nothing is left");
         prop_assert!(
-            world.observed.discarded && matches!(
-                world.observed.sandbox,
-                SandboxState::Removed | SandboxState::Absent
-            )
+            !world.sandbox && !world.observed.live_attempts().any(|_| true),
+            "nothing is left"
+        );
+        prop_assert!(
+            world.observed.discarded
+                && matches!(world.observed.sandbox, SandboxState::Removed | SandboxState::Absent)
         );
     }
 
@@ -691,9 +691,8 @@ proptest! {
                 },
             })
             .collect();
-        let mut shuffled: Vec<(u32, Observation)> = observations.iter().cloned().enumerate().map(
-            |(index, o)| (order[index], o)
-        ).collect();
+        let mut shuffled: Vec<(u32, Observation)> =
+            observations.iter().cloned().enumerate().map(|(index, o)| (order[index], o)).collect();
         shuffled.sort_by_key(|(key, _)| *key);
         let mut one = ObservedPod::new(now);
         observations.into_iter().for_each(|o| one.apply(o));

@@ -20,7 +20,8 @@ const SHUTDOWN: Observation = Observation::HostShutdown { grace: SignedDuration:
 
 /// The state of a new agent that finds only the record and an empty sandbox.
 fn restart_agent(pod: &Pod, before: &ObservedPod) -> ObservedPod {
-    let record: PodRecord = serde_json::from_value(json!(PodRecord::from_observed(before))).unwrap();
+    let record: PodRecord =
+        serde_json::from_value(json!(PodRecord::from_observed(before))).unwrap();
     let sandbox = SandboxStatus {
         id: "u".into(),
         ip: None,

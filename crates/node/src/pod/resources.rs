@@ -40,7 +40,8 @@ pub fn get_quantity(list: Option<&BTreeMap<String, ApiQuantity>>, name: &str) ->
 /// Returns the request, defaulting to the limit as the API does.
 fn get_request(resources: Option<&ResourceRequirements>, name: &str) -> Option<Quantity> {
     let resources = resources?;
-    get_quantity(resources.requests.as_ref(), name).or_else(|| get_quantity(resources.limits.as_ref(), name))
+    get_quantity(resources.requests.as_ref(), name)
+        .or_else(|| get_quantity(resources.limits.as_ref(), name))
 }
 
 fn get_limit(resources: Option<&ResourceRequirements>, name: &str) -> Option<Quantity> {
@@ -54,7 +55,11 @@ fn get_nonzero_limit(resources: Option<&ResourceRequirements>, name: &str) -> Op
 
 /// Returns the lower of the container's and the Pod's limit, because applications read their own
 /// cgroup to size themselves.
-pub fn compute_effective_limit(spec: &PodSpec, container: &Container, name: &str) -> Option<Quantity> {
+pub fn compute_effective_limit(
+    spec: &PodSpec,
+    container: &Container,
+    name: &str,
+) -> Option<Quantity> {
     [&container.resources, &spec.resources]
         .into_iter()
         .filter_map(|resources| get_nonzero_limit(resources.as_ref(), name))
@@ -84,7 +89,9 @@ pub fn build_container_resources(
 ) -> Resources {
     let resources = container.resources.as_ref();
     Resources {
-        cpu_shares: Some(to_cpu_shares(get_request(resources, "cpu").map_or(0, |quantity| quantity.milli()))),
+        cpu_shares: Some(to_cpu_shares(
+            get_request(resources, "cpu").map_or(0, |quantity| quantity.milli()),
+        )),
         cpu_quota_micros: compute_effective_limit(spec, container, "cpu")
             .map(|quantity| to_cpu_quota(quantity.milli())),
         memory_limit_bytes: compute_effective_limit(spec, container, "memory")
@@ -119,7 +126,9 @@ pub fn build_pod_resources(spec: &PodSpec) -> Resources {
     let pod_limit = |name: &str, unit: fn(Quantity) -> i64| {
         let pod_level = get_nonzero_limit(spec.resources.as_ref(), name).map(unit);
         pod_level.or_else(|| {
-            compute_peak(spec, |container| get_nonzero_limit(container.resources.as_ref(), name).map(unit))
+            compute_peak(spec, |container| {
+                get_nonzero_limit(container.resources.as_ref(), name).map(unit)
+            })
         })
     };
     Resources {
@@ -220,14 +229,15 @@ fn compute_container_oom_score(spec: &PodSpec, container: &Container, node_memor
         .map_or(0, |quantity| quantity.value() - sum_container_requests(spec).memory_bytes);
     let share = surplus.max(0) / all_containers(spec).count().max(1) as i64;
     let score = |container: &Container| {
-        let requested =
-            get_request(container.resources.as_ref(), "memory").map_or(0, |quantity| quantity.value());
+        let requested = get_request(container.resources.as_ref(), "memory")
+            .map_or(0, |quantity| quantity.value());
         compute_oom_score(class, requested.saturating_add(share), node_memory)
     };
     let sidecar = init_role(container) == Role::Sidecar
         && init_containers(spec).iter().any(|init| init.name == container.name);
     let lowest_app_score = spec.containers.iter().map(score).min().filter(|_| sidecar);
-    lowest_app_score.map_or(score(container), |lowest_app_score| lowest_app_score.min(score(container)))
+    lowest_app_score
+        .map_or(score(container), |lowest_app_score| lowest_app_score.min(score(container)))
 }
 
 /// BestEffort Pods are killed first and Guaranteed Pods last. Burstable Pods are protected in
@@ -353,15 +363,20 @@ mod tests {
                 json!({"initContainers": init, "containers": containers}),
             )
             .unwrap();
-            assert_eq!(build_pod_resources(&spec).memory_limit_bytes, Some(expected << 20), "{spec:?}");
+            assert_eq!(
+                build_pod_resources(&spec).memory_limit_bytes,
+                Some(expected << 20),
+                "{spec:?}"
+            );
         }
         let spec: PodSpec = piecework_codec::from_value(
             json!({"initContainers": [{"name": "s", "restartPolicy": "Always"}],
             "containers": [{"name": "a", "resources": {"requests": {"memory": "512Mi"}}}]}),
         )
         .unwrap();
-        let value_of =
-            |container: &Container| build_container_resources(&spec, container, 1 << 30).oom_score_adj;
+        let value_of = |container: &Container| {
+            build_container_resources(&spec, container, 1 << 30).oom_score_adj
+        };
         assert_eq!(
             (value_of(&spec.init_containers.as_ref().unwrap()[0]), value_of(&spec.containers[0])),
             (Some(500), Some(500))

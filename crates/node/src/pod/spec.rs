@@ -62,7 +62,11 @@ impl<'a> EffectiveRestartPolicy<'a> {
     /// Resolves the container's policy, falling back to the Pod's.
     pub fn new(spec: &PodSpec, role: Role, container: &'a Container) -> Self {
         if role == Role::Ephemeral {
-            return EffectiveRestartPolicy { policy: RestartPolicy::Never, completes: false, rules: &[] };
+            return EffectiveRestartPolicy {
+                policy: RestartPolicy::Never,
+                completes: false,
+                rules: &[],
+            };
         }
         let rules = container.restart_policy_rules.as_deref().unwrap_or_default();
         let policy = match (
@@ -244,7 +248,10 @@ pub fn termination_grace_seconds(pod: &Pod) -> i64 {
 /// Returns the grace period from the DELETE request, falling back to the Pod's own.
 pub fn grace_period(pod: &Pod) -> SignedDuration {
     SignedDuration::from_secs(
-        pod.metadata.deletion_grace_period_seconds.unwrap_or_else(|| termination_grace_seconds(pod)).max(0),
+        pod.metadata
+            .deletion_grace_period_seconds
+            .unwrap_or_else(|| termination_grace_seconds(pod))
+            .max(0),
     )
 }
 

@@ -141,7 +141,12 @@ fn find_final_container_status(
     (terminal && existing.state.as_ref()?.terminated.is_some()).then(|| existing.clone())
 }
 
-fn compute_phase(pod: &Pod, pod_spec: &PodSpec, observed: &ObservedPod, outcome: Option<&PodOutcome>) -> String {
+fn compute_phase(
+    pod: &Pod,
+    pod_spec: &PodSpec,
+    observed: &ObservedPod,
+    outcome: Option<&PodOutcome>,
+) -> String {
     if spec::has_terminated(pod) {
         return spec::phase(pod).to_owned();
     }
@@ -152,8 +157,10 @@ fn compute_phase(pod: &Pod, pod_spec: &PodSpec, observed: &ObservedPod, outcome:
         None if spec::phase(pod) == "Running" => "Running",
         None => {
             let was_created = |container: &Container| {
-                let newest =
-                    observed.containers.get(&container.name).and_then(|existing| existing.newest_attempt());
+                let newest = observed
+                    .containers
+                    .get(&container.name)
+                    .and_then(|existing| existing.newest_attempt());
                 newest.is_some_and(|(_, attempt)| {
                     !attempt.is_live() || attempt.has_passed_post_start(container)
                 })
@@ -186,8 +193,8 @@ fn build_condition_updates(
         _ => None,
     };
     let live = observed.live_attempts().any(|(_, _, attempt)| attempt.running_since().is_some());
-    let sandbox_up =
-        matches!(observed.sandbox, SandboxState::Ready { .. }) && (terminal_reason.is_none() || live);
+    let sandbox_up = matches!(observed.sandbox, SandboxState::Ready { .. })
+        && (terminal_reason.is_none() || live);
     let ready_to_start = ConditionUpdate {
         type_: "PodReadyToStartContainers",
         status: sandbox_up,

@@ -8,7 +8,9 @@ use serde_json::{Value, json};
 
 use super::{
     attempt::AttemptState,
-    observed::{ImageFailure, Observation, ObservedPod, PodEviction, Rejection, SandboxState, VolumeState},
+    observed::{
+        ImageFailure, Observation, ObservedPod, PodEviction, Rejection, SandboxState, VolumeState,
+    },
     outcome::compute_backoff_seconds,
     patch::build_status_patch,
     record::PodRecord,
@@ -237,7 +239,8 @@ fn phases_and_container_states() {
         ),
     ];
     for (policy, containers, observations, expected) in cases {
-        let actual = compute_status(&pod(policy, containers, json!({})), &observed(observations), at(5));
+        let actual =
+            compute_status(&pod(policy, containers, json!({})), &observed(observations), at(5));
         assert_eq!(summarize(&actual), expected, "{policy}");
     }
 }
@@ -263,8 +266,11 @@ fn status_delay_skips_only_non_terminal_updates() {
 
 #[test]
 fn addresses_times_and_conditions() {
-    let actual =
-        compute_status(&pod("Never", &["a"], json!({})), &observed(vec![running("a", 0, 1)]), at(5));
+    let actual = compute_status(
+        &pod("Never", &["a"], json!({})),
+        &observed(vec![running("a", 0, 1)]),
+        at(5),
+    );
     assert_eq!(actual.pod_ip.as_deref(), Some("10.0.0.9"));
     assert_eq!(actual.host_ip.as_deref(), Some("127.0.0.1"));
     assert_eq!(actual.start_time.unwrap().0, at(0));
@@ -525,8 +531,11 @@ fn changed_image_is_pulled_immediately() {
 #[test]
 fn succeeded_container_does_not_rerun_after_reboot() {
     let mut pod = pod("OnFailure", &["a", "b"], json!({}));
-    pod.status =
-        Some(compute_status(&pod, &observed(vec![exited("a", 0, 0, 0, 1), running("b", 0, 0)]), at(2)));
+    pod.status = Some(compute_status(
+        &pod,
+        &observed(vec![exited("a", 0, 0, 0, 1), running("b", 0, 0)]),
+        at(2),
+    ));
     let lost = |name: &str| {
         let (id, image, image_id) =
             (format!("u_{name}_0"), "busybox".to_owned(), "sha256:1".to_owned());
@@ -613,7 +622,10 @@ fn backward_clock_jump_does_not_undo_deadline() {
         id: "u_a_0".into()
     }));
     pod_state.apply(exited("a", 0, 0, 0, -8999));
-    assert_eq!(compute_status(&pod, &pod_state, at(-8999)).reason.as_deref(), Some("DeadlineExceeded"));
+    assert_eq!(
+        compute_status(&pod, &pod_state, at(-8999)).reason.as_deref(),
+        Some("DeadlineExceeded")
+    );
 }
 
 #[test]
@@ -740,7 +752,8 @@ fn recovers_eviction_from_api_status() {
     let mut pod = pod("OnFailure", &["a"], json!({}));
     let evicted = Observation::Evicted(PodEviction { message: "why".into(), by_pressure: true });
     pod.status = Some(compute_status(&pod, &observed(vec![running("a", 0, 0), evicted]), at(1)));
-    let actual = compute_status(&pod, &recover(Some(&pod), None, &PodRecord::default(), at(2)), at(2));
+    let actual =
+        compute_status(&pod, &recover(Some(&pod), None, &PodRecord::default(), at(2)), at(2));
     assert_eq!(
         (actual.phase.as_deref(), actual.reason.as_deref(), actual.message.as_deref()),
         (Some("Failed"), Some("Evicted"), Some("why"))

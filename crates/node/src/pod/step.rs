@@ -9,7 +9,9 @@ use k8s_openapi::api::core::v1::{Container as ContainerSpec, Pod, PodSpec, PodSt
 use super::{
     attempt::{Attempt, AttemptState, HookState},
     forced_restart, initialization,
-    observed::{ObservedContainer, ImageState, ImageFailure, ObservedPod, SandboxState, VolumeState},
+    observed::{
+        ImageFailure, ImageState, ObservedContainer, ObservedPod, SandboxState, VolumeState,
+    },
     outcome::{self, NextState, StopReason},
     patch,
     probe::{self, ProbeKind},
@@ -210,7 +212,8 @@ fn plan_hooks(pod_spec: &PodSpec, observed: &ObservedPod, actions: &mut Vec<PodA
     for container in
         spec::all_containers(pod_spec).filter(|container| spec::post_start(container).is_some())
     {
-        let running = observed.containers.get(&container.name).and_then(|state| state.running_attempt());
+        let running =
+            observed.containers.get(&container.name).and_then(|state| state.running_attempt());
         if let Some((attempt, state)) = running
             .filter(|(_, state)| state.post_start == HookState::Due && state.termination.is_none())
         {
@@ -232,7 +235,8 @@ fn plan_probes(
     actions: &mut Vec<PodAction>,
 ) {
     for (role, container) in spec::containers_with_roles(pod_spec) {
-        let running = observed.containers.get(&container.name).and_then(|state| state.running_attempt());
+        let running =
+            observed.containers.get(&container.name).and_then(|state| state.running_attempt());
         let Some((attempt, state)) = running.filter(|_| role != Role::Init) else { continue };
         for kind in ProbeKind::ALL {
             match probe::compute_due_time(container, state, kind, stopping) {
@@ -364,7 +368,8 @@ fn plan_startup(
                 } else {
                     BACKOFF_CAP_SECONDS
                 };
-                let retry_at = outcome::compute_retry_time(*at, *failures, BACKOFF_BASE_SECONDS, cap);
+                let retry_at =
+                    outcome::compute_retry_time(*at, *failures, BACKOFF_BASE_SECONDS, cap);
                 actions.push(if retry_at <= now {
                     PodAction::PullImage { container: container.to_owned() }
                 } else {
@@ -421,7 +426,10 @@ fn find_due_containers<'a>(
 
 /// Returns the ephemeral containers that have not been created. They run once and wait for no other
 /// container.
-fn find_due_ephemeral_containers<'a>(pod_spec: &'a PodSpec, observed: &ObservedPod) -> impl Iterator<Item = &'a str> {
+fn find_due_ephemeral_containers<'a>(
+    pod_spec: &'a PodSpec,
+    observed: &ObservedPod,
+) -> impl Iterator<Item = &'a str> {
     let names =
         pod_spec.ephemeral_containers.iter().flatten().map(|container| container.name.as_str());
     names
@@ -432,7 +440,10 @@ fn find_due_ephemeral_containers<'a>(pod_spec: &'a PodSpec, observed: &ObservedP
 /// containers, which may provide what it needs.
 fn has_failed_to_start(state: &ObservedContainer) -> bool {
     state.start_failure.is_some()
-        || matches!(state.image, ImageState::Failed { .. } | ImageState::Pulling { failures: 1.., .. })
+        || matches!(
+            state.image,
+            ImageState::Failed { .. } | ImageState::Pulling { failures: 1.., .. }
+        )
 }
 
 fn is_post_start_pending(container: &ContainerSpec, observed: &ObservedPod) -> bool {

@@ -53,8 +53,8 @@ pub fn stop_pod(pod: &Pod, observed: &ObservedPod, now: Timestamp, actions: &mut
             .termination
             .as_ref()
             .and_then(|termination| Some((termination.began_at, termination.own_grace_seconds?)));
-        let individual_deadline =
-            individual.map(|(began, seconds)| saturating_add(began, SignedDuration::from_secs(seconds)));
+        let individual_deadline = individual
+            .map(|(began, seconds)| saturating_add(began, SignedDuration::from_secs(seconds)));
         let target = TerminationTarget {
             name,
             number,
@@ -71,7 +71,11 @@ pub fn stop_pod(pod: &Pod, observed: &ObservedPod, now: Timestamp, actions: &mut
 
 /// Gives the containers of a removed Pod their stop signal and the minimum grace period, as the
 /// kubelet does. Returns `true` until that period expires.
-pub fn stop_removed_pod(observed: &ObservedPod, now: Timestamp, actions: &mut Vec<PodAction>) -> bool {
+pub fn stop_removed_pod(
+    observed: &ObservedPod,
+    now: Timestamp,
+    actions: &mut Vec<PodAction>,
+) -> bool {
     if running_attempts(observed).next().is_none() {
         return false;
     }
@@ -141,7 +145,9 @@ pub fn stop_failed_containers(
 ) {
     for (name, number, attempt) in observed.live_attempts() {
         let Some(spec) = spec::find_container(pod, name) else { continue };
-        let Some((reason, grace_seconds)) = find_termination_cause(pod, spec, attempt) else { continue };
+        let Some((reason, grace_seconds)) = find_termination_cause(pod, spec, attempt) else {
+            continue;
+        };
         let began = attempt.termination.as_ref().map_or(now, |termination| termination.began_at);
         let target = TerminationTarget {
             name,
@@ -186,7 +192,9 @@ fn find_termination_cause(
             let probe_grace = probe.termination_grace_period_seconds.map(|seconds| seconds.max(0));
             return Some((
                 reason,
-                recorded_grace.or(probe_grace).unwrap_or_else(|| spec::termination_grace_seconds(pod)),
+                recorded_grace
+                    .or(probe_grace)
+                    .unwrap_or_else(|| spec::termination_grace_seconds(pod)),
             ));
         }
     }
@@ -196,8 +204,9 @@ fn find_termination_cause(
 
 /// Returns `true` for a sidecar while an app container, init container or later sidecar is live.
 fn waits_for_others(pod_spec: &PodSpec, observed: &ObservedPod, name: &str) -> bool {
-    let order: Vec<(Role, &str)> =
-        spec::containers_with_roles(pod_spec).map(|(role, container)| (role, container.name.as_str())).collect();
+    let order: Vec<(Role, &str)> = spec::containers_with_roles(pod_spec)
+        .map(|(role, container)| (role, container.name.as_str()))
+        .collect();
     let Some(own_index) = order
         .iter()
         .position(|(_, other)| *other == name)
@@ -264,7 +273,11 @@ impl TerminationTarget<'_> {
             Some(sent) => {
                 let earliest = saturating_add(sent, SignedDuration::from_secs(MIN_GRACE_SECONDS));
                 let kill_at = self.deadline.max(earliest);
-                actions.push(if kill_at <= now { self.build_kill_action() } else { PodAction::WakeAt(kill_at) });
+                actions.push(if kill_at <= now {
+                    self.build_kill_action()
+                } else {
+                    PodAction::WakeAt(kill_at)
+                });
             }
         }
     }

@@ -13,7 +13,7 @@ use super::{
     state::Shortage,
 };
 use crate::pod::{
-    resources::{get_quantity, compute_pod_requests},
+    resources::{compute_pod_requests, get_quantity},
     spec,
 };
 
@@ -81,7 +81,11 @@ pub struct ContainerUsage<'a> {
 }
 
 /// Builds upstream's eviction message, naming the containers that exceed their requests.
-pub fn format_eviction_message(pod: &Pod, shortage: &Shortage, usages: &[ContainerUsage<'_>]) -> String {
+pub fn format_eviction_message(
+    pod: &Pod,
+    shortage: &Shortage,
+    usages: &[ContainerUsage<'_>],
+) -> String {
     let resource = shortage.signal.resource();
     let mut message = format!(
         "The node was low on resource: {resource}. Threshold quantity: {}, available: {}. ",
@@ -193,8 +197,9 @@ mod tests {
         );
         // PIDs cannot be requested, so the order is by priority and then by count.
         let pids = Signal::PidsAvailable;
-        let pid_candidate =
-            |uid, priority, used| EvictionCandidate::new(&pod(uid, priority, "1Gi"), pids, Some(used));
+        let pid_candidate = |uid, priority, used| {
+            EvictionCandidate::new(&pod(uid, priority, "1Gi"), pids, Some(used))
+        };
         let mut candidates = [
             pid_candidate("few", 0, 2),
             pid_candidate("many", 0, 2000),
@@ -237,7 +242,11 @@ mod tests {
             "The node was low on resource: memory. Threshold quantity: 1, available: 0. "
         );
         assert_eq!(
-            format_eviction_message(&pod("p", 0, ""), &shortage(Signal::PidsAvailable, 2048, 5), &[]),
+            format_eviction_message(
+                &pod("p", 0, ""),
+                &shortage(Signal::PidsAvailable, 2048, 5),
+                &[]
+            ),
             "The node was low on resource: pids. Threshold quantity: 2048, available: 5. "
         );
         assert!(

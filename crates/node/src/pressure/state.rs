@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use jiff::{SignedDuration, Timestamp};
 
 use super::{
-    signal::{Observations, Measurement, Pressure, Signal},
+    signal::{Measurement, Observations, Pressure, Signal},
     threshold::Thresholds,
 };
 

@@ -8,7 +8,7 @@ use piecework_api::quantity::Quantity;
 
 use super::signal::format_binary;
 use crate::pod::{
-    resources::{get_quantity, compute_peak},
+    resources::{compute_peak, get_quantity},
     spec,
 };
 
@@ -70,8 +70,9 @@ pub fn check(pod: &Pod, usage: &StorageUsage) -> Option<String> {
         .fold(0_u64, |sum, bytes| sum.saturating_add(*bytes));
     // The Pod has a limit if any container does. Containers without one contribute zero.
     if let Some((_, text)) = spec::all_containers(pod_spec).find_map(parse_storage_limit)
-        && let Some(total) =
-            compute_peak(pod_spec, |container| Some(parse_storage_limit(container).map_or(0, |(limit, _)| limit.value())))
+        && let Some(total) = compute_peak(pod_spec, |container| {
+            Some(parse_storage_limit(container).map_or(0, |(limit, _)| limit.value()))
+        })
         && exceeds(used, Quantity::from_value(total))
     {
         let total = if text.ends_with('i') {
@@ -85,7 +86,9 @@ pub fn check(pod: &Pod, usage: &StorageUsage) -> Option<String> {
     }
     // As upstream, init containers and sidecars are held to the Pod's limit only.
     for container in &pod_spec.containers {
-        let Some((limit, text)) = parse_storage_limit(container).filter(|(limit, _)| limit.value() != 0) else {
+        let Some((limit, text)) =
+            parse_storage_limit(container).filter(|(limit, _)| limit.value() != 0)
+        else {
             continue;
         };
         if exceeds(usage.containers.get(&container.name).copied().unwrap_or(0), limit) {

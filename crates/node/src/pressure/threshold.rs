@@ -5,7 +5,7 @@ use std::{fmt, str::FromStr};
 
 use piecework_api::quantity::{Quantity, canonicalize};
 
-use super::signal::{Observations, Measurement, Signal};
+use super::signal::{Measurement, Observations, Signal};
 
 /// The default thresholds.
 ///
@@ -83,16 +83,14 @@ impl Thresholds {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ParseError {
     /// An entry has no `<`.
-    #[error("{0:?} is not SIGNAL<QUANTITY, such as memory.available<100Mi")]
+    #[error("invalid threshold {0:?}: expected SIGNAL<QUANTITY, such as memory.available<100Mi")]
     Malformed(String),
     /// An entry names an unknown signal.
-    #[
-        error(
-            "unsupported eviction signal {:?}: expected one of {}",
-            .0,
-            Signal::ALL.map(|signal| signal.name()).join(", ")
-        )
-    ]
+    #[error(
+        "unsupported eviction signal {:?}: expected one of {}",
+        .0,
+        Signal::ALL.map(|signal| signal.name()).join(", ")
+    )]
     UnsupportedSignal(String),
     /// Two entries name the same signal.
     #[error("duplicate eviction threshold specified for {}", .0.name())]
@@ -184,7 +182,7 @@ mod tests {
             assert_eq!(parsed.is_empty(), expected.is_empty());
         }
         let invalid = [
-            ("memory.available=1", "is not SIGNAL<QUANTITY"),
+            ("memory.available=1", "expected SIGNAL<QUANTITY"),
             ("memory<1", "unsupported eviction signal \"memory\""),
             ("memory.available<1,memory.available<2", "duplicate eviction threshold"),
             ("memory.available<-1", "negative"),

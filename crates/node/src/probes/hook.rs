@@ -37,8 +37,14 @@ pub async fn run_pre_stop(
     id: &str,
     address: &str,
 ) -> HookState {
-    run(context, pod, HandlerEndpoint { container, id, address }, spec::pre_stop(container), "PreStopHook")
-        .await
+    run(
+        context,
+        pod,
+        HandlerEndpoint { container, id, address },
+        spec::pre_stop(container),
+        "PreStopHook",
+    )
+    .await
 }
 
 async fn run(
@@ -81,7 +87,9 @@ async fn execute(
     }
     if let Some(action) = &handler.http_get {
         // Any HTTP status counts as success, since a hook is only a notification.
-        return http::get(endpoint, action, HandlerPurpose::Lifecycle).await.map(|reply| reply.body);
+        return http::get(endpoint, action, HandlerPurpose::Lifecycle)
+            .await
+            .map(|reply| reply.body);
     }
     if let Some(action) = &handler.sleep {
         let seconds = u64::try_from(action.seconds).unwrap_or(0);

@@ -79,11 +79,17 @@ impl HttpTarget {
 /// # Errors
 ///
 /// Fails if the port cannot be resolved.
-pub fn format_url(endpoint: HandlerEndpoint<'_>, action: &HTTPGetAction) -> Result<String, HandlerError> {
+pub fn format_url(
+    endpoint: HandlerEndpoint<'_>,
+    action: &HTTPGetAction,
+) -> Result<String, HandlerError> {
     Ok(resolve_target(endpoint, action)?.url())
 }
 
-fn resolve_target(endpoint: HandlerEndpoint<'_>, action: &HTTPGetAction) -> Result<HttpTarget, HandlerError> {
+fn resolve_target(
+    endpoint: HandlerEndpoint<'_>,
+    action: &HTTPGetAction,
+) -> Result<HttpTarget, HandlerError> {
     let host = action.host.as_deref().filter(|host| !host.is_empty()).unwrap_or(endpoint.address);
     let path = action.path.as_deref().filter(|path| !path.is_empty()).unwrap_or("/");
     let path = format!(
@@ -92,7 +98,12 @@ fn resolve_target(endpoint: HandlerEndpoint<'_>, action: &HTTPGetAction) -> Resu
         utf8_percent_encode(path, PATH_ESCAPES)
     );
     let port = resolve_port(endpoint.container, &action.port)?;
-    Ok(HttpTarget { tls: action.scheme.as_deref() == Some("HTTPS"), host: host.to_owned(), port, path })
+    Ok(HttpTarget {
+        tls: action.scheme.as_deref() == Some("HTTPS"),
+        host: host.to_owned(),
+        port,
+        path,
+    })
 }
 
 /// Sends the GET request, following redirects on the same host.
@@ -159,8 +170,8 @@ async fn send_request(
     }
     let name = ServerName::try_from(target.host.clone())
         .map_err(|error| HandlerError::Internal(error.to_string()))?;
-    let config =
-        insecure_tls::build_client_config().map_err(|error| HandlerError::Internal(error.to_string()))?;
+    let config = insecure_tls::build_client_config()
+        .map_err(|error| HandlerError::Internal(error.to_string()))?;
     let stream = TlsConnector::from(Arc::new(config))
         .connect(name, stream)
         .await
@@ -232,7 +243,8 @@ mod tests {
 
     #[test]
     fn redirects_stay_on_the_host() {
-        let from = HttpTarget { tls: false, host: "10.0.0.1".into(), port: 8080, path: "/a/b".into() };
+        let from =
+            HttpTarget { tls: false, host: "10.0.0.1".into(), port: 8080, path: "/a/b".into() };
         let cases = [
             ("/ok?x=1", Some((false, 8080, "/ok?x=1"))),
             ("c d/", Some((false, 8080, "/a/c%20d/"))),
@@ -273,7 +285,10 @@ mod tests {
         assert!(!request.headers().contains_key("user-agent"));
         assert_eq!(request.headers()["accept"], "*/*");
         assert_eq!(
-            (HandlerPurpose::Probe.user_agent().as_str(), HandlerPurpose::Lifecycle.user_agent().as_str()),
+            (
+                HandlerPurpose::Probe.user_agent().as_str(),
+                HandlerPurpose::Lifecycle.user_agent().as_str()
+            ),
             ("kube-probe/1.37", "kube-lifecycle/1.37")
         );
     }

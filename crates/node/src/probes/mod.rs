@@ -56,8 +56,9 @@ pub fn resolve_port(container: &Container, port: &IntOrString) -> Result<u16, Ha
                 .filter(|candidate| candidate.name.as_ref() == Some(name))
                 .map(|candidate| candidate.container_port)
                 .next();
-            let unknown =
-                || HandlerError::Internal(format!("strconv.Atoi: parsing {name:?}: invalid syntax"));
+            let unknown = || {
+                HandlerError::Internal(format!("strconv.Atoi: parsing {name:?}: invalid syntax"))
+            };
             named.or_else(|| name.parse().ok()).ok_or_else(unknown)?
         }
     };

@@ -9,7 +9,10 @@ use std::{
 
 use k8s_openapi::api::core::v1::{Container, ExecAction, Pod, Probe, TCPSocketAction};
 
-use super::{HandlerEndpoint, HandlerError, format_authority, exec, grpc, http, http::HandlerPurpose, resolve_port, tcp};
+use super::{
+    HandlerEndpoint, HandlerError, exec, format_authority, grpc, http, http::HandlerPurpose,
+    resolve_port, tcp,
+};
 use crate::{
     context::{Context, events},
     go_duration,
@@ -129,9 +132,12 @@ async fn run_handler(
         };
     }
     if let Some(action) = &probe.tcp_socket {
-        return tcp::check(select_host(endpoint, action), resolve_port(endpoint.container, &action.port)?)
-            .await
-            .map(|_| None);
+        return tcp::check(
+            select_host(endpoint, action),
+            resolve_port(endpoint.container, &action.port)?,
+        )
+        .await
+        .map(|_| None);
     }
     if let Some(action) = &probe.grpc {
         let port = u16::try_from(action.port)
@@ -175,7 +181,9 @@ fn format_timeout_message(
             expand_command(endpoint.container, action).command.unwrap_or_default().join(" ");
         return format!("command timed out: {command:?} timed out after {timeout}");
     }
-    if let Some(url) = probe.http_get.as_ref().and_then(|action| http::format_url(endpoint, action).ok()) {
+    if let Some(url) =
+        probe.http_get.as_ref().and_then(|action| http::format_url(endpoint, action).ok())
+    {
         return format!(
             "Get {url:?}: context deadline exceeded (Client.Timeout exceeded while awaiting \
              headers)"
@@ -184,7 +192,10 @@ fn format_timeout_message(
     if let Some(action) = &probe.tcp_socket
         && let Ok(port) = resolve_port(endpoint.container, &action.port)
     {
-        return format!("dial tcp {}: i/o timeout", format_authority(select_host(endpoint, action), port));
+        return format!(
+            "dial tcp {}: i/o timeout",
+            format_authority(select_host(endpoint, action), port)
+        );
     }
     if connected {
         return format!("timeout: health rpc did not complete within {timeout}");
@@ -233,7 +244,12 @@ mod tests {
         ];
         for (probe, expected) in cases {
             assert_eq!(
-                format_timeout_message(endpoint, &serde_json::from_value(probe).unwrap(), "2s", false),
+                format_timeout_message(
+                    endpoint,
+                    &serde_json::from_value(probe).unwrap(),
+                    "2s",
+                    false
+                ),
                 expected
             );
         }

@@ -11,7 +11,7 @@ use piecework_api::volume_binding::{self, PROVISIONER, is_accessible_from, is_re
 use super::{
     ConfigError, ResolveError,
     projected::VolumeInputs,
-    volumes::{HostPathKind, VolumePreparation, ResolvedVolume, fs_group, parse_host_path_kind},
+    volumes::{HostPathKind, ResolvedVolume, VolumePreparation, fs_group, parse_host_path_kind},
 };
 
 /// Annotation on dynamically provisioned PersistentVolumes.
@@ -120,8 +120,11 @@ fn plan_directory(
     let source = volume.spec.as_ref();
     if let Some(source) = source.and_then(|source| source.host_path.as_ref()) {
         let path = PathBuf::from(&source.path);
-        let provisioner =
-            volume.metadata.annotations.as_ref().and_then(|annotations| annotations.get(PROVISIONED_BY));
+        let provisioner = volume
+            .metadata
+            .annotations
+            .as_ref()
+            .and_then(|annotations| annotations.get(PROVISIONED_BY));
         let kind = match parse_host_path_kind(source.type_.as_deref())? {
             // Older versions wrote this type for directories that already existed. Creating one
             // would present an empty directory as the claim's data.
@@ -159,7 +162,7 @@ mod tests {
     use crate::resolve::{
         downward::NodeFacts,
         sources::Sources,
-        volumes::{VolumePlan, SizeBudget, VolumeDirs, plan},
+        volumes::{SizeBudget, VolumeDirs, VolumePlan, plan},
     };
 
     /// Plans the volumes of a Pod that mounts subpath `s` of claim `n/c`.

@@ -53,7 +53,9 @@ pub fn build_container_id(pod_uid: &str, container: &str, attempt: u32) -> Strin
 /// # Errors
 ///
 /// Fails if the environment, command, user or a volume cannot be resolved.
-pub fn build_container_spec(inputs: &ContainerInputs<'_>) -> Result<(ContainerSpec, VolumePlan), ResolveError> {
+pub fn build_container_spec(
+    inputs: &ContainerInputs<'_>,
+) -> Result<(ContainerSpec, VolumePlan), ResolveError> {
     let spec = inputs.pod.spec.as_ref().ok_or_else(|| ConfigError("the Pod has no spec".into()))?;
     let uid = inputs.pod.metadata.uid.clone().unwrap_or_default();
     let config = &inputs.image.config;
@@ -188,11 +190,9 @@ fn disables_app_armor(pod: &Pod, container: &Container) -> bool {
     {
         return profile.type_ == "Unconfined";
     }
-    let annotation = pod
-        .metadata
-        .annotations
-        .as_ref()
-        .and_then(|annotations| annotations.get(&format!("{APP_ARMOR_ANNOTATION_PREFIX}{}", container.name)));
+    let annotation = pod.metadata.annotations.as_ref().and_then(|annotations| {
+        annotations.get(&format!("{APP_ARMOR_ANNOTATION_PREFIX}{}", container.name))
+    });
     if let Some(profile) = annotation.filter(|profile| !profile.is_empty()) {
         return profile == "unconfined";
     }

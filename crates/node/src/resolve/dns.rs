@@ -28,9 +28,9 @@ pub fn needs_host_resolv_conf(spec: &PodSpec, cluster: Option<&ClusterDns>) -> b
 
 /// Returns `true` for a `hostNetwork` Pod that uses the cluster's DNS server.
 pub fn uses_cluster_dns_from_host(pod: &Pod) -> bool {
-    pod.spec
-        .as_ref()
-        .is_some_and(|spec| spec.host_network == Some(true) && resolve_policy(spec) == "ClusterFirst")
+    pod.spec.as_ref().is_some_and(|spec| {
+        spec.host_network == Some(true) && resolve_policy(spec) == "ClusterFirst"
+    })
 }
 
 fn resolve_policy(spec: &PodSpec) -> &str {
@@ -278,9 +278,14 @@ mod tests {
         ];
         for (spec, expected) in rows {
             let pod = pod(spec.clone());
-            assert_eq!(build_resolv_conf(&pod, Some(&cluster), HOST).as_deref(), expected, "{spec}");
+            assert_eq!(
+                build_resolv_conf(&pod, Some(&cluster), HOST).as_deref(),
+                expected,
+                "{spec}"
+            );
             for cluster in [Some(&cluster), None] {
-                let matters = build_resolv_conf(&pod, cluster, HOST) != build_resolv_conf(&pod, cluster, "");
+                let matters =
+                    build_resolv_conf(&pod, cluster, HOST) != build_resolv_conf(&pod, cluster, "");
                 assert_eq!(
                     needs_host_resolv_conf(pod.spec.as_ref().unwrap(), cluster),
                     matters,
@@ -298,7 +303,8 @@ mod tests {
         for (host, more) in
             [("search .\n", ""), ("search corp.example. . corp.example\n", " corp.example")]
         {
-            let expected = format!("{cluster_search}{more}\nnameserver 10.4.0.1\noptions ndots:5\n");
+            let expected =
+                format!("{cluster_search}{more}\nnameserver 10.4.0.1\noptions ndots:5\n");
             assert_eq!(
                 build_resolv_conf(&pod(json!({})), Some(&cluster), host),
                 Some(expected),

@@ -91,11 +91,12 @@ pub fn resolve_resource(
             .as_ref()
             .and_then(|spec| resources::compute_effective_limit(spec, container, name))
             .unwrap_or(capacity),
-        "requests" => {
-            resources::get_quantity(declared.and_then(|resources| resources.requests.as_ref()), name)
-                .or_else(|| resources::get_quantity(limits, name))
-                .unwrap_or_else(|| Quantity::from_value(0))
-        }
+        "requests" => resources::get_quantity(
+            declared.and_then(|resources| resources.requests.as_ref()),
+            name,
+        )
+        .or_else(|| resources::get_quantity(limits, name))
+        .unwrap_or_else(|| Quantity::from_value(0)),
         _ => return Err(unknown()),
     };
     let divisor = selector

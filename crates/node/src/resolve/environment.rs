@@ -116,9 +116,11 @@ fn resolve_value_from(
         let found =
             get_object(&sources.config_maps, "configmap", &selector.name, selector.optional)?
                 .map(|data| data.get(&selector.key));
-        return decode_key_value(found.map(|value| value.filter(|_| !binary)), selector.optional, || {
-            missing("ConfigMap", &selector.name, &selector.key)
-        });
+        return decode_key_value(
+            found.map(|value| value.filter(|_| !binary)),
+            selector.optional,
+            || missing("ConfigMap", &selector.name, &selector.key),
+        );
     }
     if let Some(selector) = &from.secret_key_ref {
         let found = get_object(&sources.secrets, "secret", &selector.name, selector.optional)?

@@ -37,7 +37,10 @@ pub fn apply(
     Ok(())
 }
 
-fn parse_propagation(requested: &VolumeMount, privileged: bool) -> Result<Propagation, ConfigError> {
+fn parse_propagation(
+    requested: &VolumeMount,
+    privileged: bool,
+) -> Result<Propagation, ConfigError> {
     match requested.mount_propagation.as_deref() {
         None | Some("" | "None") => Ok(Propagation::Private),
         Some("HostToContainer") => Ok(Propagation::HostToContainer),

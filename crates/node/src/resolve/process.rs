@@ -155,9 +155,12 @@ mod tests {
                 cmd: cmd.into_iter().map(str::to_owned).collect(),
                 ..ImageConfig::default()
             };
-            let actual =
-                build_arguments(&container(spec.clone()), &image, &[("V".into(), "1".into())].into())
-                    .ok();
+            let actual = build_arguments(
+                &container(spec.clone()),
+                &image,
+                &[("V".into(), "1".into())].into(),
+            )
+            .ok();
             assert_eq!(actual.map(|line| line.join(" ")).as_deref(), expected, "{spec}");
         }
     }
@@ -169,7 +172,10 @@ mod tests {
             cmd: vec!["sh".into()],
             ..ImageConfig::default()
         };
-        assert_eq!(build_arguments(&Container::default(), &image, &BTreeMap::new()).unwrap(), ["sh"]);
+        assert_eq!(
+            build_arguments(&Container::default(), &image, &BTreeMap::new()).unwrap(),
+            ["sh"]
+        );
     }
 
     #[test]
@@ -204,8 +210,12 @@ mod tests {
                 piecework_codec::from_value(json!({"containers": [], "securityContext": pod}))
                     .unwrap();
             let image = ImageConfig { user: image.into(), ..ImageConfig::default() };
-            let actual =
-                resolve_user("p_n(u)", &spec, &container(json!({"securityContext": explicit})), &image);
+            let actual = resolve_user(
+                "p_n(u)",
+                &spec,
+                &container(json!({"securityContext": explicit})),
+                &image,
+            );
             match expected {
                 Ok(expected) => assert_eq!(actual.unwrap(), expected),
                 Err(part) => assert!(actual.unwrap_err().0.contains(part), "{part}"),

@@ -12,8 +12,8 @@ use super::{
     downward::{self, NodeFacts},
     sources::Sources,
     volumes::{
-        DEFAULT_FILE_MODE, VolumeFile, SizeBudget, dedup_by_path, build_files, fs_group, to_mode_bits,
-        clean_relative_path,
+        DEFAULT_FILE_MODE, SizeBudget, VolumeFile, build_files, clean_relative_path, dedup_by_path,
+        fs_group, to_mode_bits,
     },
 };
 use crate::pod::spec::all_containers;
@@ -241,9 +241,11 @@ mod tests {
             budget: SizeBudget::default(),
         };
         let files = match (volume.get("projected"), volume.get("downwardAPI")) {
-            (Some(source), _) => {
-                build_projected_files("v", &serde_json::from_value(source.clone()).unwrap(), &inputs)?
-            }
+            (Some(source), _) => build_projected_files(
+                "v",
+                &serde_json::from_value(source.clone()).unwrap(),
+                &inputs,
+            )?,
             (_, Some(source)) => {
                 build_downward_api_files(&serde_json::from_value(source.clone()).unwrap(), &inputs)?
             }
@@ -271,7 +273,9 @@ mod tests {
             (json!({"fsGroup": 7}), [json!({}), json!({})], 0o600, None),
         ];
         for (context, container_context, mode, owner) in cases {
-            let containers = container_context.map(|container_context| json!({"name": "c", "securityContext": container_context}));
+            let containers = container_context.map(
+                |container_context| json!({"name": "c", "securityContext": container_context}),
+            );
             let pod: Pod = piecework_codec::from_value(
                 json!({"spec": {"securityContext": context, "containers": containers}}),
             )

@@ -25,7 +25,8 @@ pub fn build_sandbox_spec(
 ) -> Result<SandboxSpec, String> {
     let spec = pod.spec.as_ref().ok_or("the Pod has no spec")?;
     let context = spec.security_context.as_ref();
-    let names = dns::compute_pod_names(pod, spec, cluster.map_or(DOMAIN, |cluster| &cluster.domain))?;
+    let names =
+        dns::compute_pod_names(pod, spec, cluster.map_or(DOMAIN, |cluster| &cluster.domain))?;
     Ok(SandboxSpec {
         id: pod.metadata.uid.clone().unwrap_or_default(),
         namespace: pod.metadata.namespace.clone().unwrap_or_default(),

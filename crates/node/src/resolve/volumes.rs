@@ -162,7 +162,9 @@ pub fn plan(
                     prepare(spec, volume, inputs, dirs)?;
                 let pod_private = matches!(
                     preparation,
-                    VolumePreparation::EmptyDir { .. } | VolumePreparation::Files { .. } | VolumePreparation::Kept
+                    VolumePreparation::EmptyDir { .. }
+                        | VolumePreparation::Files { .. }
+                        | VolumePreparation::Kept
                 );
                 plan.preparations.push((name, preparation));
                 entry.insert(Mount { source, pod_private, read_only, ..Mount::default() })
@@ -194,7 +196,9 @@ pub fn plan_preparations(
         let ResolvedVolume { name, preparation, .. } = prepare(spec, volume, inputs, dirs)?;
         let preparation = match preparation {
             // Defer the potentially slow ownership change until a container mounts it.
-            VolumePreparation::Shared { path, kind, .. } => VolumePreparation::HostPath { path, kind },
+            VolumePreparation::Shared { path, kind, .. } => {
+                VolumePreparation::HostPath { path, kind }
+            }
             other => other,
         };
         preparations.push((name, preparation));
@@ -305,7 +309,11 @@ fn prepare_inline(
 
 /// Returns the size of a memory-backed `emptyDir`: the minimum of `sizeLimit`, the Pod's memory
 /// limit and the host's memory. `None` if it is on disk.
-fn compute_tmpfs_size(spec: &PodSpec, source: &EmptyDirVolumeSource, host_memory: i64) -> Option<u64> {
+fn compute_tmpfs_size(
+    spec: &PodSpec,
+    source: &EmptyDirVolumeSource,
+    host_memory: i64,
+) -> Option<u64> {
     source.medium.as_deref().filter(|medium| *medium == "Memory")?;
     let size_limit = source
         .size_limit
@@ -327,7 +335,10 @@ fn compute_tmpfs_size(spec: &PodSpec, source: &EmptyDirVolumeSource, host_memory
 /// # Errors
 ///
 /// Fails for other volume types, missing sources, invalid paths or an exceeded size budget.
-pub fn build_api_files(volume: &Volume, inputs: &VolumeInputs<'_>) -> Result<Vec<VolumeFile>, ConfigError> {
+pub fn build_api_files(
+    volume: &Volume,
+    inputs: &VolumeInputs<'_>,
+) -> Result<Vec<VolumeFile>, ConfigError> {
     let sources = inputs.sources;
     let (kind, name, data, items, mode, optional) = if let Some(source) = &volume.config_map {
         (
@@ -598,7 +609,12 @@ mod tests {
             (kept.mounts[0].source.clone(), kept.mounts[0].read_only),
             (PathBuf::from("/files/v"), true)
         );
-        assert!(plan_with_written("other").unwrap_err().to_string().contains("configmap \"gone\" not found"));
+        assert!(
+            plan_with_written("other")
+                .unwrap_err()
+                .to_string()
+                .contains("configmap \"gone\" not found")
+        );
     }
 
     #[test]
@@ -747,7 +763,8 @@ mod tests {
         for (mut mount, expected) in cases {
             mount["name"] = json!("v");
             mount["mountPath"] = json!("/m");
-            let actual = resolve_sub_path(&serde_json::from_value(mount.clone()).unwrap(), &variables);
+            let actual =
+                resolve_sub_path(&serde_json::from_value(mount.clone()).unwrap(), &variables);
             match expected {
                 Ok(expected) => assert_eq!(actual.unwrap().as_deref(), expected, "{mount}"),
                 Err(part) => assert!(actual.unwrap_err().0.contains(part), "{mount}"),

@@ -47,8 +47,9 @@ async fn open(
 ) -> Result<Body, LogUnavailable> {
     let missing = || LogUnavailable { code: 404, message: format!("pods {name:?} not found") };
     let pod = state.get_pod(namespace, name).await.ok_or_else(missing)?;
-    let options =
-        query.to_options(state.context.clock.now()).map_err(|message| LogUnavailable { code: 422, message })?;
+    let options = query
+        .to_options(state.context.clock.now())
+        .map_err(|message| LogUnavailable { code: 422, message })?;
     let directory = state.context.paths.container_logs(&pod, container);
     let files = list_attempts(&directory).await;
     let selected = selection::select_attempt(&pod, container, query.wants_previous(), &files)?;
@@ -63,7 +64,8 @@ async fn open(
         _ => selected,
     };
     let path = state.context.paths.log(&pod, container, attempt);
-    let id = build_container_id(pod.metadata.uid.as_deref().unwrap_or_default(), container, attempt);
+    let id =
+        build_container_id(pod.metadata.uid.as_deref().unwrap_or_default(), container, attempt);
     let state = state.clone();
     let (sender, receiver) = mpsc::channel(LOG_CHUNKS_QUEUED);
     tokio::spawn(async move {

@@ -77,11 +77,8 @@ pub async fn serve(
                 let (slot, mut evicted) = oneshot::channel();
                 handshakes.push_back(slot);
                 configure_socket(&socket);
-                let (acceptor, router, context) = (
-                    acceptor.clone(),
-                    router.clone(),
-                    Arc::clone(context)
-                );
+                let (acceptor, router, context) =
+                    (acceptor.clone(), router.clone(), Arc::clone(context));
                 connections.spawn(async move {
                     let accepted = tokio::select! {
                         biased;
@@ -96,11 +93,13 @@ pub async fn serve(
                     };
                     let socket = match accepted {
                         Ok(Ok(socket)) => socket,
-                        Ok(Err(error)) => return tracing::debug!(
-                            %peer,
-                            %error,
-                            "TLS handshake failed"
-                        ),
+                        Ok(Err(error)) => {
+                            return tracing::debug!(
+                                %peer,
+                                %error,
+                                "TLS handshake failed"
+                            );
+                        }
                         Err(_) => return tracing::debug!(%peer, "TLS handshake timed out"),
                     };
                     serve_connection(socket, peer, router, &context, evicted).await;
@@ -163,8 +162,10 @@ mod tests {
     #[tokio::test]
     async fn enables_tcp_keepalive() {
         let (listener, address) = bind("127.0.0.1:0".parse().unwrap()).unwrap();
-        let (_caller, accepted) =
-            tokio::join!(TcpStream::connect(address), accept::next_connection(&listener, "a connection"));
+        let (_caller, accepted) = tokio::join!(
+            TcpStream::connect(address),
+            accept::next_connection(&listener, "a connection")
+        );
         configure_socket(&accepted.0);
         assert!(getsockopt(&accepted.0, sockopt::KeepAlive).unwrap());
     }

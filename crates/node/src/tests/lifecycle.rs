@@ -86,9 +86,10 @@ fn strip_uid(id: &str) -> String {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn containers_start_in_order_and_sidecar_stops_last() {
     let mut cluster = TestCluster::new().await;
-    cluster
-        .runtime
-        .script("name:side", Behaviour::run_forever().on_term(Duration::ZERO, ScriptedExit::Code(7)));
+    cluster.runtime.script(
+        "name:side",
+        Behaviour::run_forever().on_term(Duration::ZERO, ScriptedExit::Code(7)),
+    );
     cluster.runtime.script("name:app", Behaviour::run_forever());
     cluster.start_agent();
     let init = json!([
@@ -131,7 +132,9 @@ async fn containers_start_in_order_and_sidecar_stops_last() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn failed_init_container_follows_restart_policy() {
     let mut cluster = TestCluster::new().await;
-    cluster.runtime.script("name:bad", Behaviour::exit_after(Duration::ZERO, ScriptedExit::Code(3)));
+    cluster
+        .runtime
+        .script("name:bad", Behaviour::exit_after(Duration::ZERO, ScriptedExit::Code(3)));
     cluster.start_agent();
     let spec = |policy: &str| {
         json!({

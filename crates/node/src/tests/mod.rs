@@ -55,7 +55,8 @@ impl TestCluster {
         let store =
             EmbeddedStore::open(&directory.path().join("store"), EmbeddedOptions::default())
                 .unwrap();
-        let kubelet_client = pki.build_client_config("kube-apiserver", &["system:masters"]).unwrap();
+        let kubelet_client =
+            pki.build_client_config("kube-apiserver", &["system:masters"]).unwrap();
         let options = piecework_apiserver::Options {
             store,
             advertise: "127.0.0.1:1".into(),
@@ -266,9 +267,10 @@ fn write_image_layout(root: &Path) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn runs_pod_to_completion() {
     let mut cluster = TestCluster::new().await;
-    cluster
-        .runtime
-        .script("name:fails", Behaviour::exit_after(std::time::Duration::ZERO, ScriptedExit::Code(7)));
+    cluster.runtime.script(
+        "name:fails",
+        Behaviour::exit_after(std::time::Duration::ZERO, ScriptedExit::Code(7)),
+    );
     cluster.start_agent();
     let created = cluster.create("ok", json!({"restartPolicy": "Never"})).await;
     let pod = cluster.wait_for("ok", has_phase("Succeeded")).await;
@@ -503,7 +505,9 @@ async fn log_termination_message_survives_agent_restart() {
     cluster.runtime.finish(&id("ends"), ScriptedExit::Code(3));
 
     cluster.start_agent();
-    let pod = cluster.wait_for("talks", |pod| first_container_status(pod)["state"]["terminated"].is_object()).await;
+    let pod = cluster
+        .wait_for("talks", |pod| first_container_status(pod)["state"]["terminated"].is_object())
+        .await;
     assert_eq!(first_container_status(&pod)["state"]["terminated"]["message"], "last words\n");
     // Another restart preserves the reported message.
     cluster.stop_agent().await;
@@ -523,7 +527,10 @@ async fn failures_restart_in_place_and_back_off() {
     cluster.start_agent();
     cluster.create("again", json!({"restartPolicy": "OnFailure"})).await;
     let pod = cluster.wait_for("again", is_waiting("CrashLoopBackOff")).await;
-    assert_eq!((phase(&pod), first_container_status(&pod)["restartCount"].as_i64()), ("Running", Some(1)));
+    assert_eq!(
+        (phase(&pod), first_container_status(&pod)["restartCount"].as_i64()),
+        ("Running", Some(1))
+    );
     assert_eq!(first_container_status(&pod)["lastState"]["terminated"]["exitCode"], 1);
     assert_eq!(cluster.runtime.starts().len(), 2);
     cluster.stop_agent().await;
@@ -570,7 +577,10 @@ async fn reports_and_retries_missing_dependencies() {
         cluster.create(name, container(extra)).await;
         let pod = cluster.wait_for(name, is_waiting(reason)).await;
         assert!(
-            first_container_status(&pod)["state"]["waiting"]["message"].as_str().unwrap().contains(message),
+            first_container_status(&pod)["state"]["waiting"]["message"]
+                .as_str()
+                .unwrap()
+                .contains(message),
             "{}",
             first_container_status(&pod)
         );
@@ -634,7 +644,8 @@ async fn container_restarts_after_volume_source_is_deleted() {
     cluster.start_agent();
     cluster
         .wait_for("again", |pod| {
-            first_container_status(pod)["restartCount"] == 1 && first_container_status(pod)["state"]["running"].is_object()
+            first_container_status(pod)["restartCount"] == 1
+                && first_container_status(pod)["state"]["running"].is_object()
         })
         .await;
     let mounts = cluster.runtime.spec(&id(1)).unwrap().mounts;

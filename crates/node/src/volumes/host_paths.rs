@@ -38,8 +38,8 @@ impl HostPathChecker {
             return Ok(());
         }
         for (volume, preparation) in preparations {
-            if let VolumePreparation::HostPath { path, .. } | VolumePreparation::Shared { path, .. } =
-                preparation
+            if let VolumePreparation::HostPath { path, .. }
+            | VolumePreparation::Shared { path, .. } = preparation
             {
                 self.check_path(path, |path| drop(path.metadata()))
                     .await

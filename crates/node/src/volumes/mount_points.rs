@@ -85,7 +85,12 @@ mod tests {
         let write = |volume: &Path, content: &str| {
             atomic_writer::write(
                 volume,
-                &[VolumeFile { path: "key".into(), content: content.into(), mode: 0o644, owner: None }],
+                &[VolumeFile {
+                    path: "key".into(),
+                    content: content.into(),
+                    mode: 0o644,
+                    owner: None,
+                }],
                 None,
             )
             .unwrap();
@@ -125,8 +130,12 @@ mod tests {
     fn a_mount_point_among_the_items_survives_a_refresh_without_changes() {
         let files = tempfile::tempdir().unwrap();
         let config = files.path().join("config");
-        let items =
-            [VolumeFile { path: "conf.d/key".into(), content: "1".into(), mode: 0o644, owner: None }];
+        let items = [VolumeFile {
+            path: "conf.d/key".into(),
+            content: "1".into(),
+            mode: 0o644,
+            owner: None,
+        }];
         atomic_writer::write(&config, &items, None).unwrap();
         let outer = Mount {
             source: config.clone(),

@@ -16,7 +16,7 @@ use piecework_runtime::mounts;
 use super::{atomic_writer, ownership};
 use crate::{
     limits::{MAX_INLINE_FILE_BYTES, MAX_INLINE_FILES},
-    resolve::volumes::{VolumeFile, HostPathKind, VolumePreparation},
+    resolve::volumes::{HostPathKind, VolumeFile, VolumePreparation},
 };
 
 /// Directory mode with `fsGroup`. The setgid bit makes new files inherit the group.
@@ -47,8 +47,10 @@ pub fn prepare(preparation: &VolumePreparation) -> Result<(), String> {
             create_empty_dir(path, *group, *mode, *memory)
                 .map_err(|error| format!("{}: {error}", path.display()))
         }
-        VolumePreparation::Files { path, files, group } => atomic_writer::write(path, files, *group)
-            .map_err(|error| format!("{}: {error}", path.display())),
+        VolumePreparation::Files { path, files, group } => {
+            atomic_writer::write(path, files, *group)
+                .map_err(|error| format!("{}: {error}", path.display()))
+        }
         VolumePreparation::Kept => Ok(()),
         VolumePreparation::HostPath { path, kind } => prepare_host_path(path, *kind),
         VolumePreparation::Shared { path, kind, group, on_mismatch } => {
@@ -213,8 +215,12 @@ mod tests {
     fn prepare_is_idempotent() {
         let root = tempfile::tempdir().unwrap();
         let path = root.path().join("u/v");
-        let empty =
-            VolumePreparation::EmptyDir { path: path.clone(), group: None, mode: 0o777, memory: None };
+        let empty = VolumePreparation::EmptyDir {
+            path: path.clone(),
+            group: None,
+            mode: 0o777,
+            memory: None,
+        };
         prepare(&empty).unwrap();
         assert_eq!(fs::metadata(&path).unwrap().permissions().mode() & 0o7777, 0o777);
         fs::write(path.join("kept"), "x").unwrap();
@@ -228,10 +234,18 @@ mod tests {
             mode: 0o440,
             owner: None,
         };
-        prepare(&VolumePreparation::Files { path: path.clone(), files: vec![file("1")], group: None })
-            .unwrap();
-        prepare(&VolumePreparation::Files { path: path.clone(), files: vec![file("2")], group: None })
-            .unwrap();
+        prepare(&VolumePreparation::Files {
+            path: path.clone(),
+            files: vec![file("1")],
+            group: None,
+        })
+        .unwrap();
+        prepare(&VolumePreparation::Files {
+            path: path.clone(),
+            files: vec![file("2")],
+            group: None,
+        })
+        .unwrap();
         assert_eq!(
             fs::read_to_string(path.join("a/b")).unwrap(),
             "2",
@@ -328,8 +342,12 @@ mod tests {
         let root = tempfile::tempdir().unwrap();
         let path = root.path().join("disk");
         let error_for = |kind: HostPathKind| {
-            let shared =
-                VolumePreparation::Shared { path: path.clone(), kind, group: None, on_mismatch: false };
+            let shared = VolumePreparation::Shared {
+                path: path.clone(),
+                kind,
+                group: None,
+                on_mismatch: false,
+            };
             let errors = [shared, VolumePreparation::HostPath { path: path.clone(), kind }]
                 .map(|preparation| check_local_volume(&preparation));
             assert_eq!(errors[0], errors[1]);

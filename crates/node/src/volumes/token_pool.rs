@@ -367,7 +367,10 @@ mod tests {
         assert!(pods.iter().all(|(uid, volumes)| node.end(uid, volumes)));
         let mut expiring = Box::pin(node.pool.expire());
         for remaining in [MAX_POOLED_VOLUMES, MAX_POOLED_VOLUMES, 0] {
-            assert_eq!(((&mut expiring).now_or_never(), node.count_directories()), (None, remaining));
+            assert_eq!(
+                ((&mut expiring).now_or_never(), node.count_directories()),
+                (None, remaining)
+            );
             tokio::time::advance(VOLUME_POOL_EXPIRY_INTERVAL * 2).await;
         }
         assert!(node.end("a", &node.start("a", &json!({}), "ca")));

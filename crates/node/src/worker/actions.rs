@@ -80,7 +80,8 @@ impl Worker {
                 );
             }
             (PodAction::PullImage { container }, Some(pod)) => {
-                let Some((container_spec, _)) = self.find_container_and_target(&pod, &container) else {
+                let Some((container_spec, _)) = self.find_container_and_target(&pod, &container)
+                else {
                     return;
                 };
                 self.observed.apply(Observation::ImagePulling { container });
@@ -91,7 +92,8 @@ impl Worker {
                 );
             }
             (PodAction::StartContainer { container, attempt }, Some(pod)) => {
-                let Some((container_spec, target)) = self.find_container_and_target(&pod, &container)
+                let Some((container_spec, target)) =
+                    self.find_container_and_target(&pod, &container)
                 else {
                     return;
                 };
@@ -130,8 +132,8 @@ impl Worker {
                     .containers
                     .get(&container)
                     .and_then(|state| state.attempts.get(&attempt));
-                let counts_failure =
-                    state.is_none_or(|state| should_count_failure(&container_spec, state, kind, now));
+                let counts_failure = state
+                    .is_none_or(|state| should_count_failure(&container_spec, state, kind, now));
                 self.observed.apply(Observation::ProbeBegan { container, attempt, kind, at: now });
                 let address = self.address();
                 self.spawn_abortable(async move {
@@ -157,13 +159,16 @@ impl Worker {
             }
             (PodAction::BeginStop, pod) => {
                 if let Some(pod) = pod.filter(|pod| {
-                    outcome::find_stop_reason(pod, &self.observed, now) == Some(StopReason::Deadline)
+                    outcome::find_stop_reason(pod, &self.observed, now)
+                        == Some(StopReason::Deadline)
                 }) {
                     events::publish_deadline_exceeded(&context, &pod);
                     if pod
                         .spec
                         .as_ref()
-                        .and_then(|pod_spec| outcome::compute_natural_outcome(pod_spec, &self.observed))
+                        .and_then(|pod_spec| {
+                            outcome::compute_natural_outcome(pod_spec, &self.observed)
+                        })
                         .is_none()
                     {
                         self.observed.apply(Observation::DeadlineExceeded);
@@ -208,7 +213,8 @@ impl Worker {
                 });
                 let address = self.address();
                 self.spawn_abortable(async move {
-                    let hook = hook::run_pre_stop(&context, &pod, &container_spec, &id, &address).await;
+                    let hook =
+                        hook::run_pre_stop(&context, &pod, &container_spec, &id, &address).await;
                     Observation::PreStop { container, attempt, hook }
                 });
             }
@@ -242,7 +248,9 @@ impl Worker {
                 self.abortable.spawn(async move {
                     match api_writes::final_delete(&context, &pod).await {
                         Ok(()) => Completion::Observed(Observation::FinalDeleteDone),
-                        Err(error) => Completion::Failed(RetriedOperation::Delete, format_api_error(&error)),
+                        Err(error) => {
+                            Completion::Failed(RetriedOperation::Delete, format_api_error(&error))
+                        }
                     }
                 });
             }
@@ -257,7 +265,8 @@ impl Worker {
     /// A failed write does not hold up the Pod.
     fn checkpoint(&mut self) -> bool {
         self.observed.apply(Observation::Checkpoint);
-        PodRecord::from_observed(&self.observed) == self.saved || self.save_gate.opens_at().is_some()
+        PodRecord::from_observed(&self.observed) == self.saved
+            || self.save_gate.opens_at().is_some()
     }
 
     /// Returns the container's spec and, for an ephemeral container, the target whose PID namespace
@@ -333,7 +342,8 @@ impl Worker {
         id: String,
         instant: Instant,
     ) {
-        if self.signal_gate.is_backing_off(instant) || !self.signalled.insert((id.clone(), signal)) {
+        if self.signal_gate.is_backing_off(instant) || !self.signalled.insert((id.clone(), signal))
+        {
             return;
         }
         let context = Arc::clone(&self.context);
@@ -384,7 +394,9 @@ impl Worker {
             || self.observed.discarded
             || matches!(
                 self.observed.sandbox,
-                SandboxState::Removing { .. } | SandboxState::RemoveFailed { .. } | SandboxState::Removed
+                SandboxState::Removing { .. }
+                    | SandboxState::RemoveFailed { .. }
+                    | SandboxState::Removed
             )
         {
             return;
@@ -403,7 +415,8 @@ impl Worker {
     /// Ensures that each running attempt has exactly one task waiting for its exit.
     pub(super) fn watch_exits(&mut self, pod: Option<&Arc<Pod>>) {
         // Prune finished attempts, since a container may keep restarting for years.
-        let is_live = |id: &String| self.observed.live_attempts().any(|(_, _, attempt)| attempt.id == *id);
+        let is_live =
+            |id: &String| self.observed.live_attempts().any(|(_, _, attempt)| attempt.id == *id);
         self.watched_exits.retain(is_live);
         self.signalled.retain(|(id, _)| is_live(id));
         let running: Vec<(String, u32, String, String, String)> = self
@@ -446,7 +459,8 @@ impl Worker {
 
     /// Runs the volume refresh task while any container is running.
     pub(super) fn refresh_volumes(&mut self, pod: Option<&Arc<Pod>>) {
-        let running = self.observed.live_attempts().any(|(_, _, attempt)| attempt.running_since().is_some());
+        let running =
+            self.observed.live_attempts().any(|(_, _, attempt)| attempt.running_since().is_some());
         if !running && !self.refreshing.is_empty() {
             // Dropping the set aborts the task.
             self.refreshing = JoinSet::new();

@@ -55,7 +55,11 @@ pub async fn warn_if_unkillable(context: &Context, pod: &Pod, container: &str, i
 
 /// Implements `FallbackToLogsOnError`: uses the log's tail if a failed container left no
 /// termination message (spec/jobs.md 9.2).
-pub async fn apply_message_policy(mut exit: Exit, container: Option<&Container>, log: &Path) -> Exit {
+pub async fn apply_message_policy(
+    mut exit: Exit,
+    container: Option<&Container>,
+    log: &Path,
+) -> Exit {
     let fallback = container.and_then(|container| container.termination_message_policy.as_deref())
         == Some("FallbackToLogsOnError");
     if fallback

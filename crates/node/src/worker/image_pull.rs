@@ -59,7 +59,13 @@ pub async fn ensure(context: &Context, pod: &Pod, container: &Container) -> Obse
     {
         let message =
             format!("Container image {reference:?} is not present with pull policy of Never");
-        events::publish_warning(context, pod, Some(&container.name), "ErrImageNeverPull", message.clone());
+        events::publish_warning(
+            context,
+            pod,
+            Some(&container.name),
+            "ErrImageNeverPull",
+            message.clone(),
+        );
         events::publish_warning(
             context,
             pod,

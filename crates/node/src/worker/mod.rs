@@ -203,12 +203,14 @@ impl Worker {
         };
         let mut containers = std::mem::take(&mut self.observed.containers);
         for (name, container) in &mut containers {
-            let container_spec =
-                self.find_container_and_target(&pod, name).map(|(container_spec, _)| container_spec);
+            let container_spec = self
+                .find_container_and_target(&pod, name)
+                .map(|(container_spec, _)| container_spec);
             for (number, attempt) in container.attempts.iter_mut().rev().take(REPORTED_ATTEMPTS) {
                 let AttemptState::Exited(exit) = &mut attempt.state else { continue };
                 let log = self.context.paths.log(&pod, name, *number);
-                *exit = exit::apply_message_policy(exit.clone(), container_spec.as_ref(), &log).await;
+                *exit =
+                    exit::apply_message_policy(exit.clone(), container_spec.as_ref(), &log).await;
             }
         }
         self.observed.containers = containers;
@@ -221,7 +223,13 @@ impl Worker {
         if let (Some(rejection), Some(pod)) =
             (self.observed.rejection.clone(), self.desired.newest())
         {
-            events::publish_warning(&self.context, &pod, None, &rejection.reason, rejection.message);
+            events::publish_warning(
+                &self.context,
+                &pod,
+                None,
+                &rejection.reason,
+                rejection.message,
+            );
         }
         let host_shutdown = self.context.host_shutdown.clone();
         let mut report_deadline = None;
@@ -318,7 +326,13 @@ impl Worker {
         if self.observed.evicted.is_none() && !spec::has_terminated(&pod) {
             for observation in outcome::build_eviction_observations(&pod, &self.observed, evicted) {
                 if let Observation::Evicted(evicted) = &observation {
-                    events::publish_warning(&self.context, &pod, None, "Evicted", evicted.message.clone());
+                    events::publish_warning(
+                        &self.context,
+                        &pod,
+                        None,
+                        "Evicted",
+                        evicted.message.clone(),
+                    );
                 }
                 self.observed.apply(observation);
             }
@@ -353,7 +367,8 @@ impl Worker {
         self.watch_exits(pod.as_ref());
         self.refresh_volumes(pod.as_ref());
         self.save_record(instant);
-        let gates = [&self.status_gate, &self.delete_gate, &self.signal_gate, &self.save_gate].map(WriteGate::opens_at);
+        let gates = [&self.status_gate, &self.delete_gate, &self.signal_gate, &self.save_gate]
+            .map(WriteGate::opens_at);
         for time in gates.into_iter().chain([delayed_until]) {
             if let Some(time) = time.filter(|time| *time > instant) {
                 wake = Some(wake.map_or(time, |earlier| earlier.min(time)));

@@ -25,7 +25,7 @@ use crate::{
         projected::VolumeInputs,
         required_volumes::find_required_volumes,
         sources::SourceRefs,
-        volumes::{VolumePreparation, SizeBudget, VolumeDirs, plan_preparations},
+        volumes::{SizeBudget, VolumeDirs, VolumePreparation, plan_preparations},
     },
     volumes::{
         atomic_writer, setup,

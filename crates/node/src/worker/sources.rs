@@ -12,7 +12,7 @@ use k8s_openapi::api::{
     },
 };
 use kube::api::PostParams;
-use piecework_api::volume_binding::{ephemeral_claim_name, check_ownership};
+use piecework_api::volume_binding::{check_ownership, ephemeral_claim_name};
 use piecework_client::{Api, path::find};
 
 use crate::{
@@ -84,10 +84,11 @@ pub async fn fetch(
     }
     let may_exist = !refs.has_no_tokens_yet;
     for token_ref in &refs.tokens {
-        let content = match may_exist.then(|| read_existing_token(context, pod, token_ref)).flatten() {
-            Some(content) => content,
-            None => request_token(context, pod, token_ref).await?,
-        };
+        let content =
+            match may_exist.then(|| read_existing_token(context, pod, token_ref)).flatten() {
+                Some(content) => content,
+                None => request_token(context, pod, token_ref).await?,
+            };
         sources.tokens.insert((token_ref.volume.clone(), token_ref.path.clone()), content);
     }
     Ok(sources)

@@ -59,7 +59,9 @@ pub async fn start(
             let state = match status.state {
                 ContainerState::Exited(exit) => {
                     let log = context.paths.log(pod, name, attempt);
-                    ContainerState::Exited(exit::apply_message_policy(exit, Some(container), &log).await)
+                    ContainerState::Exited(
+                        exit::apply_message_policy(exit, Some(container), &log).await,
+                    )
                 }
                 running => running,
             };
@@ -73,7 +75,13 @@ pub async fn start(
                         "Created",
                         format!("Created container: {name}"),
                     );
-                    events::publish_warning(context, pod, Some(name), "Failed", format!("Error: {error}"));
+                    events::publish_warning(
+                        context,
+                        pod,
+                        Some(name),
+                        "Failed",
+                        format!("Error: {error}"),
+                    );
                 }
                 _ => {
                     events::publish_normal(
@@ -162,7 +170,8 @@ async fn try_start(
 ) -> Result<ContainerStatus, (&'static str, String)> {
     let config_error = |message: String| (CONFIG_ERROR, message);
     let create_error = |message: String| (CREATE_ERROR, message);
-    let pod_spec = pod.spec.as_ref().ok_or_else(|| config_error("the Pod has no spec".to_owned()))?;
+    let pod_spec =
+        pod.spec.as_ref().ok_or_else(|| config_error("the Pod has no spec".to_owned()))?;
     volumes.ensure_required(context, pod, pod_spec).await.map_err(to_start_failure)?;
     let reference = container.image.clone().unwrap_or_default();
     let image = context
@@ -179,8 +188,9 @@ async fn try_start(
         .await
         .map_err(|error| config_error(format_api_error(&error)))?;
     let uid = pod.metadata.uid.as_deref().unwrap_or_default();
-    sources.file_values =
-        env_files::read_values(container, context.paths.volumes(uid)).await.map_err(config_error)?;
+    sources.file_values = env_files::read_values(container, context.paths.volumes(uid))
+        .await
+        .map_err(config_error)?;
     let host_network = pod_spec.host_network == Some(true);
     let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
     let links = context
@@ -224,8 +234,9 @@ async fn try_start(
         volumes
             .set_up(&tmpfs, &files, &plan.preparations, token.map(|token| (&*pool, token)))
             .map_err(to_start_failure)?;
-        crate::volumes::mount_points::create(&plan.mounts, &files)
-            .map_err(|error| create_error(format!("failed to create a nested mount point: {error}")))
+        crate::volumes::mount_points::create(&plan.mounts, &files).map_err(|error| {
+            create_error(format!("failed to create a nested mount point: {error}"))
+        })
     };
     if inline {
         prepare(&volumes)

@@ -130,10 +130,12 @@ async fn wait(
         tokio::select! {
             biased;
             changed = updates.changed() => {
-                let Some(new) = changed.ok().and_then(
-                    |()| updates.borrow_and_update().clone()
-                ) else { return false };
-                let same = new.metadata.labels == pod.metadata.labels && new.metadata.annotations == pod.metadata.annotations;
+                let Some(new) = changed.ok().and_then(|()| updates.borrow_and_update().clone())
+                else {
+                    return false;
+                };
+                let same = new.metadata.labels == pod.metadata.labels
+                    && new.metadata.annotations == pod.metadata.annotations;
                 *pod = new;
                 if !same {
                     return true;
@@ -185,8 +187,10 @@ async fn refresh_volume(
     volume: &Volume,
     pod_volumes: &Arc<PodVolumes>,
 ) -> Result<Option<Timestamp>, String> {
-    let path =
-        context.paths.tmpfs_volumes(pod.metadata.uid.as_deref().unwrap_or_default()).join(&volume.name);
+    let path = context
+        .paths
+        .tmpfs_volumes(pod.metadata.uid.as_deref().unwrap_or_default())
+        .join(&volume.name);
     let directory = path.clone();
     // Volumes that no container mounts are never created.
     if !disk::run_blocking(move || directory.is_dir()).await? {

@@ -31,7 +31,9 @@ pub fn build_name(cron_job: &CronJob, times: &RunTimes, scheduled: Timestamp) ->
     }
     let indexed = cron_job.spec.job_template.spec.as_ref().filter(|spec| indexed::is_indexed(spec));
     let last_index = indexed.map(|spec| spec.completions.unwrap_or(1).max(1) - 1);
-    if last_index.is_none_or(|index| names::validate_dns_label(&format!("{seconds}-{index}")).is_empty()) {
+    if last_index
+        .is_none_or(|index| names::validate_dns_label(&format!("{seconds}-{index}")).is_empty())
+    {
         seconds
     } else {
         hexadecimal
@@ -81,7 +83,9 @@ fn format_timestamp(cron_job: &CronJob, times: &RunTimes, scheduled: Timestamp) 
 pub fn parse_scheduled_time(cron_job: &CronJob, job: &Job) -> Option<Timestamp> {
     let scheduled: Timestamp =
         job.metadata.annotations.as_ref()?.get(SCHEDULED_TIMESTAMP)?.parse().ok()?;
-    build_candidate_names(cron_job, scheduled).contains(job.metadata.name.as_ref()?).then_some(scheduled)
+    build_candidate_names(cron_job, scheduled)
+        .contains(job.metadata.name.as_ref()?)
+        .then_some(scheduled)
 }
 
 /// Returns `true` if the CronJob is the Job's controller, matching by UID.

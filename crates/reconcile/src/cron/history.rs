@@ -23,8 +23,11 @@ pub fn select_jobs_over_limit(spec: &CronJobSpec, children: &[&Arc<Job>]) -> Vec
         .into_iter()
         .filter_map(|(success, limit)| Some((success, usize::try_from(limit?).ok()?)))
         .flat_map(|(success, limit)| {
-            let mut finished: Vec<&Arc<Job>> =
-                children.iter().copied().filter(|job| has_succeeded(job) == Some(success)).collect();
+            let mut finished: Vec<&Arc<Job>> = children
+                .iter()
+                .copied()
+                .filter(|job| has_succeeded(job) == Some(success))
+                .collect();
             finished.sort_by_key(|job| {
                 let started = job
                     .status

@@ -189,14 +189,14 @@ proptest! {
                     let running = model.running();
                     // Only delete Jobs listed in the status. An unlisted Job would leave no record
                     // that it ran.
-                    let is_listed = |name: &String| collect_active_uids(
-                        model.cron_job.status.as_ref()
-                    ).contains(
-                        ownership::uid(&model.jobs[name].metadata)
-                    );
-                    let chosen = running.get(
-                        index % running.len().max(1)
-                    ).filter(|name| is_listed(name)).cloned();
+                    let is_listed = |name: &String| {
+                        collect_active_uids(model.cron_job.status.as_ref())
+                            .contains(ownership::uid(&model.jobs[name].metadata))
+                    };
+                    let chosen = running
+                        .get(index % running.len().max(1))
+                        .filter(|name| is_listed(name))
+                        .cloned();
                     if let Some(name) = chosen {
                         model.jobs.remove(&name);
                     }
@@ -221,18 +221,23 @@ proptest! {
                     if policy != "Allow" {
                         prop_assert!(model.running().len() <= 1, "{:?}", model.running());
                     }
-                    let finished = |success| model.jobs.values().filter(
-                        |job| history::has_succeeded(job) == Some(success)
-                    ).count();
+                    let finished = |success| {
+                        model
+                            .jobs
+                            .values()
+                            .filter(|job| history::has_succeeded(job) == Some(success))
+                            .count()
+                    };
                     prop_assert!(
                         finished(true) <= limit as usize && finished(false) <= limit as usize
                     );
-                    let active = model.cron_job.status.iter().flat_map(
-                        |status| status.active.iter().flatten()
-                    );
-                    let mut active: Vec<String> = active.filter_map(
-                        |entry| entry.name.clone()
-                    ).collect();
+                    let active = model
+                        .cron_job
+                        .status
+                        .iter()
+                        .flat_map(|status| status.active.iter().flatten());
+                    let mut active: Vec<String> =
+                        active.filter_map(|entry| entry.name.clone()).collect();
                     active.sort();
                     prop_assert_eq!(active, model.running());
                 }

@@ -36,7 +36,7 @@ use k8s_openapi::{
 };
 use missed::{DueRun, MISSED_RUNS_WARNING_THRESHOLD};
 use piecework_api::cron::{self, Schedule};
-pub use plan::{Event, Plan, Stage, ScheduledRun};
+pub use plan::{Event, Plan, ScheduledRun, Stage};
 use schedule::RunTimes;
 
 use crate::ownership::{self, ObjectRef};
@@ -45,7 +45,8 @@ use crate::ownership::{self, ObjectRef};
 pub const SCHEDULE_SLACK: SignedDuration = SignedDuration::from_millis(100);
 
 /// The link included in upstream's Events.
-const DOCUMENTATION_URL: &str = "https://kubernetes.io/docs/concepts/workloads/controllers/cron-jobs/";
+const DOCUMENTATION_URL: &str =
+    "https://kubernetes.io/docs/concepts/workloads/controllers/cron-jobs/";
 
 /// Controller-wide settings.
 #[derive(Debug, Clone)]
@@ -96,9 +97,13 @@ pub fn reconcile(
     let mut status_events = Vec::new();
     observe_jobs(cron_job, &children, &mut status, &mut plan.events, &mut status_events);
     remove_missing_jobs(deleted_uids, &mut status, &mut status_events);
-    let start =
-        resolve_schedule(cron_job, compute_schedule_anchor(cron_job, &status), settings, &mut plan.events)
-            .and_then(|times| select_run(cron_job, &status, &times, now, &mut plan));
+    let start = resolve_schedule(
+        cron_job,
+        compute_schedule_anchor(cron_job, &status),
+        settings,
+        &mut plan.events,
+    )
+    .and_then(|times| select_run(cron_job, &status, &times, now, &mut plan));
     status.active = status.active.filter(|active| !active.is_empty());
     if status != stored {
         plan.stages.push(Stage::WriteStatus { status: status.clone(), events: status_events });
@@ -160,7 +165,8 @@ fn observe_jobs(
     for job in children {
         let (name, uid) =
             (job.metadata.name.as_deref().unwrap_or_default(), ownership::uid(&job.metadata));
-        let (outcome, planned) = (history::has_succeeded(job), child::parse_scheduled_time(cron_job, job));
+        let (outcome, planned) =
+            (history::has_succeeded(job), child::parse_scheduled_time(cron_job, job));
         // A replaced Job was removed from `status.active` on purpose, but a finalizer may delay its
         // deletion.
         let replaced = cron_job.spec.concurrency_policy.as_deref() == Some("Replace")
@@ -247,8 +253,8 @@ fn resolve_schedule(
     }
     if cron::mentions_zone(&spec.schedule) {
         let message = format!(
-            "CRON_TZ or TZ used in schedule {:?} is not officially supported, see {DOCUMENTATION_URL} \
-             for more details",
+            "CRON_TZ or TZ used in schedule {:?} is not officially supported, see \
+             {DOCUMENTATION_URL} for more details",
             spec.schedule
         );
         events.push(Event::warning("UnsupportedSchedule", message));

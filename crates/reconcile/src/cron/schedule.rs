@@ -102,7 +102,8 @@ impl RunTimes {
         // The first match in a range of local seconds since 1970.
         let first_match = |from: i64, before: i64| {
             let round_up = |second: i64| (second + MINUTE - 1).div_euclid(MINUTE);
-            find_next_local_minute(&fields, round_up(from), round_up(before)).map(|minute| minute * MINUTE)
+            find_next_local_minute(&fields, round_up(from), round_up(before))
+                .map(|minute| minute * MINUTE)
         };
         let second = change.as_second();
         if new > old {
@@ -119,11 +120,13 @@ impl RunTimes {
     }
 
     fn find_next_once_a_day(&self, fields: &Fields, after: Timestamp) -> Option<Timestamp> {
-        let mut matches = std::iter::successors(find_next_match(fields, &self.zone, after), |last| {
-            find_next_match(fields, &self.zone, *last)
-        });
-        let regular = matches
-            .find(|at| self.find_affected_at(*at).is_none_or(|time| time.change != ClockChange::Back))?;
+        let mut matches =
+            std::iter::successors(find_next_match(fields, &self.zone, after), |last| {
+                find_next_match(fields, &self.zone, *last)
+            });
+        let regular = matches.find(|at| {
+            self.find_affected_at(*at).is_none_or(|time| time.change != ClockChange::Back)
+        })?;
         Some(
             self.find_affected(after, regular)
                 .find(|time| time.change == ClockChange::Forward)

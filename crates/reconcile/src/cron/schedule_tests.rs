@@ -80,12 +80,20 @@ fn some_schedules_never_fire() {
     }
     // 2100 has no leap day, and eight years exceeds the search horizon.
     assert_eq!(
-        list_next_runs(&times("0 0 29 2 *", "UTC", "2096-03-01T00:00:00Z"), "2096-03-01T00:00:00Z", 1),
+        list_next_runs(
+            &times("0 0 29 2 *", "UTC", "2096-03-01T00:00:00Z"),
+            "2096-03-01T00:00:00Z",
+            1
+        ),
         Vec::<String>::new()
     );
     // Reaching the maximum timestamp is not an error.
     assert_eq!(
-        list_next_runs(&times("0 0 * * *", "UTC", "9999-12-30T00:00:00Z"), "9999-12-30T00:00:00Z", 1),
+        list_next_runs(
+            &times("0 0 * * *", "UTC", "9999-12-30T00:00:00Z"),
+            "9999-12-30T00:00:00Z",
+            1
+        ),
         Vec::<String>::new()
     );
 }
@@ -440,12 +448,13 @@ proptest! {
             daylight_saving: Default::default(),
             pattern: parse(&naive.text).unwrap().pattern,
             zone: zone.clone(),
-            anchor: after
+            anchor: after,
         };
         let first = Timestamp::from_second(after.as_second().div_euclid(60) * 60 + 60).unwrap();
-        let expected: Vec<Timestamp> = (0..HORIZON).map(
-            |minute| first + minute.minutes()
-        ).filter(|at| naive.matches(*at, &zone)).collect();
+        let expected: Vec<Timestamp> = (0..HORIZON)
+            .map(|minute| first + minute.minutes())
+            .filter(|at| naive.matches(*at, &zone))
+            .collect();
         let horizon = first + HORIZON.minutes();
         let mut at = after;
         for expected in expected.iter().take(50) {
@@ -481,16 +490,16 @@ proptest! {
             daylight_saving: Default::default(),
             pattern: parse(&naive.text).unwrap().pattern,
             zone: TimeZone::UTC,
-            anchor: after
+            anchor: after,
         };
         let now = after + minutes.minutes() + 1.second();
         let found = find_due_run(&times, after, deadline, now);
         let first = Timestamp::from_second(after.as_second().div_euclid(60) * 60 + 60).unwrap();
-        let latest = (0..HORIZON).map(
-            |minute| first + minute.minutes()
-        ).take_while(|at| *at <= now).filter(
-            |at| naive.matches(*at, &TimeZone::UTC)
-        ).last();
+        let latest = (0..HORIZON)
+            .map(|minute| first + minute.minutes())
+            .take_while(|at| *at <= now)
+            .filter(|at| naive.matches(*at, &TimeZone::UTC))
+            .last();
         match (found, latest) {
             (DueRun::Run { planned, .. }, Some(latest)) => {
                 prop_assert_eq!(planned, latest);

@@ -12,7 +12,9 @@ use k8s_openapi::api::{
     discovery::v1::{Endpoint, EndpointConditions, EndpointSlice},
 };
 
-use super::{MAX_ENDPOINTS_PER_SLICE, Plan, ResolvedPorts, SLICE_MANAGED_BY, diff_slices, build_slice};
+use super::{
+    MAX_ENDPOINTS_PER_SLICE, Plan, ResolvedPorts, SLICE_MANAGED_BY, build_slice, diff_slices,
+};
 
 /// The value of `SLICE_MANAGED_BY` for these slices.
 pub(super) const MIRROR_MANAGER: &str = "endpointslicemirroring-controller.k8s.io";

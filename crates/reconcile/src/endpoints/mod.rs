@@ -386,7 +386,8 @@ fn plan_endpoints(
     existing: Option<&Endpoints>,
 ) -> Option<Endpoints> {
     let publish = publishes_not_ready(service);
-    let mut groups: BTreeMap<ResolvedPorts, (Vec<EndpointAddress>, Vec<EndpointAddress>)> = BTreeMap::new();
+    let mut groups: BTreeMap<ResolvedPorts, (Vec<EndpointAddress>, Vec<EndpointAddress>)> =
+        BTreeMap::new();
     let included = backends
         .iter()
         .filter(|backend| publish || !backend.terminating)

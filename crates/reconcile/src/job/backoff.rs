@@ -88,9 +88,14 @@ pub fn compute_delay(failures: u32, settings: &Settings) -> SignedDuration {
 }
 
 /// Returns when the back-off expires, or `None` if Pods can be created now.
-pub fn compute_retry_time(record: &BackoffRecord, settings: &Settings, now: Timestamp) -> Option<Timestamp> {
+pub fn compute_retry_time(
+    record: &BackoffRecord,
+    settings: &Settings,
+    now: Timestamp,
+) -> Option<Timestamp> {
     let last = record.last.as_ref()?;
-    let until = last.at.saturating_add(compute_delay(record.failures, settings)).unwrap_or(Timestamp::MAX);
+    let until =
+        last.at.saturating_add(compute_delay(record.failures, settings)).unwrap_or(Timestamp::MAX);
     (until > now).then_some(until)
 }
 
@@ -147,8 +152,8 @@ mod tests {
                 annotations.extend(text.map(|text| (name.to_owned(), text.to_owned())));
             }
             let settings = resolve_settings(&job, &Settings::default());
-            let delays =
-                [1, 2, 3, 4, u32::MAX].map(|failures| compute_delay(failures, &settings).as_millis());
+            let delays = [1, 2, 3, 4, u32::MAX]
+                .map(|failures| compute_delay(failures, &settings).as_millis());
             assert_eq!(delays, expected, "{base:?} {cap:?}");
         }
     }

@@ -12,7 +12,7 @@ use k8s_openapi::api::batch::v1::JobStatus;
 
 use super::{
     TrackedState,
-    pod_summary::{PodSummary, PodState},
+    pod_summary::{PodState, PodSummary},
     snapshot::JobSnapshot,
 };
 
@@ -49,8 +49,10 @@ pub(super) fn defer_first_status_until(
     now: Timestamp,
 ) -> Option<Timestamp> {
     let since = if creates { state.is_new().then_some(now) } else { state.status_deferred_since }?;
-    let all_starting = owned.iter().all(|summary| summary.state == PodState::Active && !summary.ready);
-    compute_period_end(since, now).filter(|_| state.is_under_load && all_starting && !was_rejected(state))
+    let all_starting =
+        owned.iter().all(|summary| summary.state == PodState::Active && !summary.ready);
+    compute_period_end(since, now)
+        .filter(|_| state.is_under_load && all_starting && !was_rejected(state))
 }
 
 /// Returns the end of the period starting at `since`, or `None` if it has elapsed or the clock

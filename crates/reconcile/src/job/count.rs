@@ -11,7 +11,7 @@ use super::{
     failure_policy::{self, FailureAction},
     indexed::IndexProgress,
     outcome::JobOutcome,
-    pod_summary::{PodSummary, PodState},
+    pod_summary::{PodState, PodSummary},
     pods,
 };
 use crate::ownership::ObjectRef;

@@ -33,7 +33,8 @@ pub fn build_pods(
     let build_indexed = |index: &i32| {
         let mut pod = indexed::build_pod(job, *index)?;
         if let (Some(waiting), Some(spec)) = (waiting, spec) {
-            let failures = waiting.get(index).map(|failed| IndexFailures::for_replacement(spec, failed));
+            let failures =
+                waiting.get(index).map(|failed| IndexFailures::for_replacement(spec, failed));
             per_index::annotate(
                 &mut pod,
                 failures.or_else(|| previous_failures.get(index).copied()).unwrap_or_default(),

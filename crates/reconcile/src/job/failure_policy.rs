@@ -30,8 +30,10 @@ pub enum FailureAction {
 pub fn evaluate(spec: &JobSpec, pod: &Pod) -> FailureAction {
     let Some(policy) = spec.pod_failure_policy.as_ref() else { return FailureAction::Count };
     for (index, rule) in policy.rules.iter().enumerate() {
-        let exit =
-            rule.on_exit_codes.as_ref().and_then(|requirement| find_matching_exit(requirement, pod));
+        let exit = rule
+            .on_exit_codes
+            .as_ref()
+            .and_then(|requirement| find_matching_exit(requirement, pod));
         let condition =
             find_matching_condition(rule.on_pod_conditions.as_deref().unwrap_or_default(), pod);
         if exit.is_none() && condition.is_none() {
@@ -40,8 +42,14 @@ pub fn evaluate(spec: &JobSpec, pod: &Pod) -> FailureAction {
         match rule.action.as_str() {
             "Count" => return FailureAction::Count,
             "Ignore" => return FailureAction::Ignore,
-            "FailIndex" if spec.backoff_limit_per_index.is_some() => return FailureAction::FailIndex,
-            "FailJob" => return FailureAction::FailJob(format_fail_job_message(pod, index, exit, condition)),
+            "FailIndex" if spec.backoff_limit_per_index.is_some() => {
+                return FailureAction::FailIndex;
+            }
+            "FailJob" => {
+                return FailureAction::FailJob(format_fail_job_message(
+                    pod, index, exit, condition,
+                ));
+            }
             _ => {}
         }
     }
@@ -60,7 +68,12 @@ pub fn is_ignored_disruption(spec: &JobSpec, pod: &Pod) -> bool {
 }
 
 /// Formats the message for the `FailJob` rule at index `rule`.
-fn format_fail_job_message(pod: &Pod, rule: usize, exit: Option<(&str, i32)>, condition: Option<&str>) -> String {
+fn format_fail_job_message(
+    pod: &Pod,
+    rule: usize,
+    exit: Option<(&str, i32)>,
+    condition: Option<&str>,
+) -> String {
     let (namespace, name) = (
         pod.metadata.namespace.as_deref().unwrap_or_default(),
         pod.metadata.name.as_deref().unwrap_or_default(),
@@ -157,7 +170,10 @@ mod tests {
                 json!([exit("Explode", "In", &[42]), exit("FailJob", "In", &[42])]),
                 FailureAction::FailJob(format!("{FAIL} 1")),
             ),
-            (json!([exit("Count", "In", &[42]), exit("FailJob", "In", &[42])]), FailureAction::Count),
+            (
+                json!([exit("Count", "In", &[42]), exit("FailJob", "In", &[42])]),
+                FailureAction::Count,
+            ),
             (json!([disrupted("Ignore"), exit("FailJob", "In", &[42])]), FailureAction::Ignore),
             (
                 json!([disrupted("FailJob")]),
@@ -226,7 +242,8 @@ mod tests {
             },
         }))
         .unwrap();
-        for (name, expected) in [("prepare", FailureAction::Ignore), ("main", FailureAction::Count)] {
+        for (name, expected) in [("prepare", FailureAction::Ignore), ("main", FailureAction::Count)]
+        {
             let policy = serde_json::from_value(rule(name)).unwrap();
             let spec = JobSpec { pod_failure_policy: Some(policy), ..JobSpec::default() };
             assert_eq!(evaluate(&spec, &pod), expected, "{name}");

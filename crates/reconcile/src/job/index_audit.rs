@@ -64,7 +64,8 @@ pub fn check_status_write(job: &Job, pods: &BTreeMap<String, Pod>, new: &JobStat
     assert!(entries <= count::UNCOUNTED_LIMIT);
     for index in after.difference(&before) {
         assert!(
-            pods.values().any(|pod| pods::has_succeeded(pod) && parse_pod_index(pod) == Some(*index)),
+            pods.values()
+                .any(|pod| pods::has_succeeded(pod) && parse_pod_index(pod) == Some(*index)),
             "completed index {index} has no succeeded Pod"
         );
     }

@@ -159,9 +159,8 @@ mod tests {
         ) {
             let set = IndexSet::default().union(one.iter().copied());
             prop_assert_eq!(set.format(), naive_text(&one));
-            let truncated: BTreeSet<i32> = one.iter().copied().filter(
-                |index| *index < limit
-            ).collect();
+            let truncated: BTreeSet<i32> =
+                one.iter().copied().filter(|index| *index < limit).collect();
             prop_assert_eq!(IndexSet::parse(&set.format(), limit).format(), naive_text(&truncated));
             prop_assert_eq!(set.len(), one.len() as i64);
             let union: BTreeSet<i32> = one.union(&other).copied().collect();
@@ -173,17 +172,15 @@ mod tests {
             );
             for index in 0..70 {
                 prop_assert_eq!(both.contains(index), union.contains(&index));
-                let end = union.contains(&index).then(
-                    || (index..).take_while(|i| union.contains(i)).last().unwrap()
-                );
+                let end = union
+                    .contains(&index)
+                    .then(|| (index..).take_while(|i| union.contains(i)).last().unwrap());
                 prop_assert_eq!(both.find_range_end(index), end);
             }
             // The output must pass API validation.
             prop_assert!(
-                both.format().is_empty() || piecework_api::validation::indexes::parse(
-                    &both.format(),
-                    60
-                ).is_ok()
+                both.format().is_empty()
+                    || piecework_api::validation::indexes::parse(&both.format(), 60).is_ok()
             );
         }
     }

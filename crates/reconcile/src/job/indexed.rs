@@ -10,7 +10,7 @@ use k8s_openapi::api::{
 use super::{
     index_set::IndexSet,
     per_index,
-    pod_summary::{PodSummary, PodState},
+    pod_summary::{PodState, PodSummary},
     pods, template,
 };
 
@@ -89,7 +89,9 @@ impl IndexProgress {
             .filter(|summary| summary.failed && !(ending && pods::is_deleting(summary.pod)));
         let exhausted = failures.filter(|summary| per_index::fails_index(spec, summary.pod));
         let failed = self.failed.union(
-            exhausted.filter_map(|summary| summary.index).filter(|index| !completed.contains(*index)),
+            exhausted
+                .filter_map(|summary| summary.index)
+                .filter(|index| !completed.contains(*index)),
         );
         IndexProgress { completed, failed, ..self.clone() }
     }
@@ -151,10 +153,13 @@ pub fn partition_surplus<'a>(
 ) -> (Vec<PodSummary<'a>>, Vec<PodSummary<'a>>) {
     let unfinished_index =
         |summary: &PodSummary<'a>| summary.index.filter(|index| progress.is_unfinished(*index));
-    let kept_by_index: BTreeMap<i32, &str> =
-        order.iter().filter_map(|summary| Some((unfinished_index(summary)?, summary.uid))).collect();
+    let kept_by_index: BTreeMap<i32, &str> = order
+        .iter()
+        .filter_map(|summary| Some((unfinished_index(summary)?, summary.uid)))
+        .collect();
     order.into_iter().partition(|summary| {
-        unfinished_index(summary).is_none_or(|index| kept_by_index.get(&index) != Some(&summary.uid))
+        unfinished_index(summary)
+            .is_none_or(|index| kept_by_index.get(&index) != Some(&summary.uid))
     })
 }
 

@@ -269,23 +269,26 @@ proptest! {
             cluster.status(),
             cluster.plan()
         );
-        let uncounted: Vec<&String> = cluster.terminated.iter().filter(
-            |(uid, pod)| !cluster.is_accounted_for(uid, pod)
-        ).map(|(uid, _)| uid).collect();
+        let uncounted: Vec<&String> = cluster
+            .terminated
+            .iter()
+            .filter(|(uid, pod)| !cluster.is_accounted_for(uid, pod))
+            .map(|(uid, _)| uid)
+            .collect();
         prop_assert!(uncounted.is_empty(), "terminated Pods were never counted: {uncounted:?}");
         for pod in cluster.pods.values() {
-            prop_assert!(
-                !ownership::has_finalizer(&pod.metadata, crate::ownership::TRACKING_FINALIZER)
-            );
+            prop_assert!(!ownership::has_finalizer(
+                &pod.metadata,
+                crate::ownership::TRACKING_FINALIZER
+            ));
         }
         if let Some(complete) = conditions::find_true(&cluster.status(), conditions::COMPLETE) {
             let early = complete.reason.as_deref() == Some("SuccessPolicy");
             let required = if config.completions.is_some() { cluster.min_completions } else { 1 };
             prop_assert!(early || deleting || cluster.counts().0 >= required);
             // A Job that completed while scaled down stays complete.
-            let resized = config.completions.is_some_and(
-                |completions| cluster.min_completions < completions
-            );
+            let resized =
+                config.completions.is_some_and(|completions| cluster.min_completions < completions);
             let failed = cluster.status().failed_indexes.unwrap_or_default();
             prop_assert!(failed.is_empty() || early || resized, "{failed}");
         }
@@ -310,12 +313,13 @@ proptest! {
         let mut next = cluster.plan();
         // Indexed Jobs need an extra sync to create Pods after deleting surplus ones, and to remove
         // a failed Pod's finalizer once its replacement exists.
-        let removed = plan.stages.iter().any(
-            |stage| matches!(stage, Stage::DeletePods { uncounted: true, .. })
-        );
+        let removed = plan
+            .stages
+            .iter()
+            .any(|stage| matches!(stage, Stage::DeletePods { uncounted: true, .. }));
         for allowed in [
             removed && cluster.is_indexed(),
-            config.indexed.as_ref().is_some_and(|indexed| indexed.per_index.is_some())
+            config.indexed.as_ref().is_some_and(|indexed| indexed.per_index.is_some()),
         ] {
             let creates = next.stages.iter().any(|stage| matches!(stage, Stage::CreatePods(_)));
             if allowed && (removed || !creates) {
@@ -329,11 +333,8 @@ proptest! {
                 next = cluster.plan();
             }
         }
-        let vanished = seen.iter().any(
-            |uid| !cluster.pods.contains_key(uid)
-        ) && next.stages.iter().all(
-            |stage| matches!(stage, Stage::WriteStatus(_))
-        );
+        let vanished = seen.iter().any(|uid| !cluster.pods.contains_key(uid))
+            && next.stages.iter().all(|stage| matches!(stage, Stage::WriteStatus(_)));
         prop_assert!(
             next.is_empty() || vanished || plan.requeue_at.is_some_and(|at| at <= cluster.now),
             "{plan:#?}\nthen\n{next:#?}"

@@ -55,7 +55,7 @@ use std::sync::Arc;
 
 use jiff::Timestamp;
 use k8s_openapi::api::{batch::v1::Job, core::v1::Pod};
-pub use plan::{Event, Plan, UnsupportedField, Stage, StatusWrite};
+pub use plan::{Event, Plan, Stage, StatusWrite, UnsupportedField};
 pub use state::{Observation, Settings, TrackedState};
 use sync::JobSync;
 

@@ -11,7 +11,7 @@ use super::{
     conditions,
     failure_policy::{self, FailureAction},
     indexed::IndexProgress,
-    pod_summary::{PodSummary, PodState},
+    pod_summary::{PodState, PodSummary},
     pods, success_policy, suspend,
 };
 

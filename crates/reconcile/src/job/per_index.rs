@@ -13,7 +13,7 @@ use super::{
     failure_policy::{self, FailureAction},
     index_set::IndexSet,
     indexed::IndexProgress,
-    pod_summary::{PodSummary, PodState},
+    pod_summary::{PodState, PodSummary},
     pods,
     state::Settings,
 };
@@ -79,7 +79,9 @@ impl IndexFailures {
 /// Returns whether this Pod's failure permanently fails its index.
 pub fn fails_index(spec: &JobSpec, pod: &Pod) -> bool {
     spec.backoff_limit_per_index.is_some_and(|limit| match failure_policy::evaluate(spec, pod) {
-        FailureAction::Count | FailureAction::FailJob(_) => IndexFailures::from_pod(pod).counted >= limit,
+        FailureAction::Count | FailureAction::FailJob(_) => {
+            IndexFailures::from_pod(pod).counted >= limit
+        }
         FailureAction::FailIndex => true,
         FailureAction::Ignore => false,
     })
@@ -134,8 +136,11 @@ pub fn find_indexes_in_backoff(
         finished_at
             .map_or(now, |finished_at| finished_at.saturating_add(delay).unwrap_or(Timestamp::MAX))
     };
-    let delayed: Vec<(i32, Timestamp)> =
-        waiting.iter().map(|(index, pod)| (*index, compute_retry_time(pod))).filter(|(_, at)| *at > now).collect();
+    let delayed: Vec<(i32, Timestamp)> = waiting
+        .iter()
+        .map(|(index, pod)| (*index, compute_retry_time(pod)))
+        .filter(|(_, at)| *at > now)
+        .collect();
     let earliest = delayed.iter().map(|(_, at)| *at).min();
     (delayed.into_iter().map(|(index, _)| index).collect(), earliest)
 }
@@ -155,8 +160,9 @@ pub fn recover_failure_counts(
             Some((summary.index.filter(|index| indexes.binary_search(index).is_ok())?, summary))
         })
     };
-    let is_genuine_failure =
-        |summary: &PodSummary<'_>| summary.state == PodState::Failed && !pods::is_deleting(summary.pod);
+    let is_genuine_failure = |summary: &PodSummary<'_>| {
+        summary.state == PodState::Failed && !pods::is_deleting(summary.pod)
+    };
     // A deleted Pod may exit successfully without completing its index.
     let completes = |summary: &PodSummary<'_>| {
         summary.state == PodState::Succeeded && !pods::is_deleting(summary.pod)

@@ -94,7 +94,12 @@ impl Plan {
         });
     }
 
-    pub(super) fn push_status_write(&mut self, status: &JobStatus, backoff: &BackoffRecord, terminal: bool) {
+    pub(super) fn push_status_write(
+        &mut self,
+        status: &JobStatus,
+        backoff: &BackoffRecord,
+        terminal: bool,
+    ) {
         self.stages.push(Stage::WriteStatus(Box::new(StatusWrite {
             status: status.clone(),
             backoff: backoff.clone(),

@@ -56,7 +56,8 @@ impl<'a> PodSummary<'a> {
                 || (state == PodState::Terminating && !replacement::requires_terminal_phase(spec)),
             adopted,
             finalizer_removed: tracked_state.finalizers_removed.contains(uid),
-            index: indexed::index_limit(spec).and_then(|limit| indexed::parse_pod_index(pod, limit)),
+            index: indexed::index_limit(spec)
+                .and_then(|limit| indexed::parse_pod_index(pod, limit)),
         }
     }
 

@@ -36,7 +36,11 @@ fn target() -> impl Strategy<Value = TargetState> {
 const IGNORED: i32 = 7;
 
 /// Returns the expected `(succeeded, failed)`.
-fn compute_expected_counts(targets: &[TargetState], policy: bool, only_terminal: bool) -> (i32, i32) {
+fn compute_expected_counts(
+    targets: &[TargetState],
+    policy: bool,
+    only_terminal: bool,
+) -> (i32, i32) {
     let (mut succeeded, mut failed) = (0, 0);
     for target in targets {
         match target {
@@ -63,15 +67,11 @@ proptest! {
         let count = i32::try_from(targets.len()).unwrap();
         let mut cluster = TestCluster::with_job(|spec| {
             // One extra completion keeps the Job from finishing.
-            (
-                spec.parallelism,
-                spec.completions,
-                spec.backoff_limit
-            ) = (Some(count), Some(count + 1), Some(i32::MAX));
+            (spec.parallelism, spec.completions, spec.backoff_limit) =
+                (Some(count), Some(count + 1), Some(i32::MAX));
             spec.completion_mode = indexed.then(|| "Indexed".into());
-            spec.pod_replacement_policy = Some(
-                if only_terminal { "Failed" } else { "TerminatingOrFailed" }.into()
-            );
+            spec.pod_replacement_policy =
+                Some(if only_terminal { "Failed" } else { "TerminatingOrFailed" }.into());
             if policy {
                 let rule = json!({
                     "action": "Ignore",

@@ -96,7 +96,8 @@ pub fn plan_changes<'a>(input: &ScalingInput<'a>) -> PodChanges<'a> {
         );
     }
     // With the `Failed` replacement policy, terminating Pods still occupy a slot.
-    let terminating = if replacement::requires_terminal_phase(input.spec) { input.terminating } else { &[] };
+    let terminating =
+        if replacement::requires_terminal_phase(input.spec) { input.terminating } else { &[] };
     let missing = desired.saturating_sub(active + terminating.len());
     if missing == 0 {
         return PodChanges::default();
@@ -130,7 +131,12 @@ pub fn plan_changes<'a>(input: &ScalingInput<'a>) -> PodChanges<'a> {
         .union(terminating.iter().filter_map(|summary| summary.index).chain(backing_off));
     let create = indexes.progress.find_pending(&busy, batch);
     let truncated = missing > batch && create.len() == batch;
-    PodChanges { truncated, create: Creations::Indexes(create), delayed_until, ..PodChanges::default() }
+    PodChanges {
+        truncated,
+        create: Creations::Indexes(create),
+        delayed_until,
+        ..PodChanges::default()
+    }
 }
 
 /// Returns how many of the missing Pods to create in this sync.
@@ -260,8 +266,11 @@ mod tests {
         let (spec, state) = (JobSpec::default(), TrackedState::default());
         let summaries: Vec<PodSummary<'_>> =
             pods.iter().map(|pod| PodSummary::new(pod, false, &spec, &state)).collect();
-        let order: Vec<&str> =
-            select_deletions(&summaries, None, 5).delete.iter().map(|summary| summary.uid).collect();
+        let order: Vec<&str> = select_deletions(&summaries, None, 5)
+            .delete
+            .iter()
+            .map(|summary| summary.uid)
+            .collect();
         assert_eq!(order, ["half removed", "unbound", "pending", "new", "old"]);
     }
 }

@@ -10,7 +10,7 @@ use super::{
     index_set::IndexSet,
     indexed::{self, IndexProgress},
     outcome, per_index,
-    pod_summary::{self, PodSummary, PodState},
+    pod_summary::{self, PodState, PodSummary},
     pods,
     state::BackoffRecord,
     sync::JobSync,
@@ -45,8 +45,9 @@ impl<'a> JobSnapshot<'a> {
         };
         let (active, terminating) = (in_state(PodState::Active), in_state(PodState::Terminating));
         let recorded_uids = tally.uncounted_uids();
-        let uncounted =
-            pod_summary::collect_sorted(sync.owned.iter().copied().filter(PodSummary::is_uncounted));
+        let uncounted = pod_summary::collect_sorted(
+            sync.owned.iter().copied().filter(PodSummary::is_uncounted),
+        );
         let ending = outcome::from_conditions(&sync.status).is_some();
         let progress = tally
             .progress
@@ -99,9 +100,9 @@ impl<'a> JobSnapshot<'a> {
         };
         let active_indexes = indexed::collect_indexes(&active);
         let waiting = match &progress {
-            Some(progress) if sync.spec.backoff_limit_per_index.is_some() => {
-                Some(per_index::find_pods_awaiting_replacement(progress, &uncounted, &active_indexes))
-            }
+            Some(progress) if sync.spec.backoff_limit_per_index.is_some() => Some(
+                per_index::find_pods_awaiting_replacement(progress, &uncounted, &active_indexes),
+            ),
             _ => None,
         };
         JobSnapshot {

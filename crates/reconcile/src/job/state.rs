@@ -105,43 +105,23 @@ pub struct TrackedState {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Observation {
     /// Create requests are about to be sent.
-    CreationsRequested {
-        count: u32,
-        at: Timestamp,
-    },
+    CreationsRequested { count: u32, at: Timestamp },
     /// The cache shows a Pod of this Job for the first time.
     PodSeen,
     /// Create requests were rejected or never sent.
-    CreationsFailed {
-        count: u32,
-    },
+    CreationsFailed { count: u32 },
     /// Create requests ended without a definite result.
-    CreationsUncertain {
-        count: u32,
-        at: Timestamp,
-    },
+    CreationsUncertain { count: u32, at: Timestamp },
     /// A delete request is about to be sent.
-    DeletionRequested {
-        pod_uid: String,
-        at: Timestamp,
-    },
+    DeletionRequested { pod_uid: String, at: Timestamp },
     /// A delete request failed, so no watch event is expected.
-    DeletionFailed {
-        pod_uid: String,
-    },
+    DeletionFailed { pod_uid: String },
     /// The cache first shows a Pod of this Job as terminating or deleted.
-    DeletionSeen {
-        pod_uid: String,
-        at: Timestamp,
-    },
+    DeletionSeen { pod_uid: String, at: Timestamp },
     /// The finalizer was removed, or the Pod no longer exists.
-    FinalizerRemoved {
-        pod_uid: String,
-    },
+    FinalizerRemoved { pod_uid: String },
     /// The cache shows the Pod without the finalizer or gone.
-    FinalizerRemovalSeen {
-        pod_uid: String,
-    },
+    FinalizerRemovalSeen { pod_uid: String },
     /// A status update succeeded. `terminal` is true if it finished the Job.
     StatusWritten {
         job_uid: String,
@@ -194,7 +174,9 @@ impl TrackedState {
             Observation::DeletionSeen { pod_uid, at } => {
                 // Only external deletions reset the back-off. Our own (scaling down, finishing) do
                 // not reflect the Job's health.
-                if !self.pending_deletions.remove(&pod_uid) && !self.has_other_recent_failure(&pod_uid, at) {
+                if !self.pending_deletions.remove(&pod_uid)
+                    && !self.has_other_recent_failure(&pod_uid, at)
+                {
                     self.backoff = BackoffRecord::default();
                 }
             }
@@ -266,7 +248,11 @@ impl TrackedState {
 
 /// Converts a Pod cache update into observations. `new` is `None` for a removed Pod. Deletions are
 /// timestamped with `now`.
-pub fn derive_observations(old: Option<&Pod>, new: Option<&Pod>, now: Timestamp) -> Vec<Observation> {
+pub fn derive_observations(
+    old: Option<&Pod>,
+    new: Option<&Pod>,
+    now: Timestamp,
+) -> Vec<Observation> {
     let Some(pod) = new.or(old) else { return Vec::new() };
     let pod_uid = ownership::uid(&pod.metadata).to_owned();
     let is_tracked = |pod: Option<&Pod>| {

@@ -21,7 +21,7 @@ use super::{
     count::PodTally,
     creation,
     outcome::{self, JobOutcome},
-    pod_summary::{self, PodSummary, PodState},
+    pod_summary::{self, PodState, PodSummary},
     scaling,
     snapshot::JobSnapshot,
     status::{self, PlannedStatus},
@@ -185,7 +185,8 @@ impl<'a> JobSync<'a> {
     /// Scales a Job that has no outcome yet, and completes it if enough Pods have succeeded.
     fn continue_job(&mut self, snapshot: &JobSnapshot<'a>) -> SyncDecision {
         let deadline = outcome::compute_deadline(self.spec, &self.status);
-        let mut decision = if self.deleting { SyncDecision::default() } else { self.scale(snapshot) };
+        let mut decision =
+            if self.deleting { SyncDecision::default() } else { self.scale(snapshot) };
         let done = match self.spec.completions {
             None => snapshot.succeeded > 0 && self.live.active == 0,
             Some(completions) => {
@@ -313,7 +314,12 @@ impl<'a> JobSync<'a> {
     }
 
     /// Plans the status write, Events and Pod creations.
-    fn finish_plan(&mut self, snapshot: &JobSnapshot<'a>, decision: SyncDecision, all_counted: bool) {
+    fn finish_plan(
+        &mut self,
+        snapshot: &JobSnapshot<'a>,
+        decision: SyncDecision,
+        all_counted: bool,
+    ) {
         let is_drained = all_counted
             && self.tally.uncounted_len() == 0
             && self.live.terminating == 0

@@ -133,7 +133,9 @@ impl TestCluster {
     /// Returns whether the status accounts for a Pod that terminated with the finalizer.
     pub fn is_accounted_for(&self, uid: &str, pod: &Pod) -> bool {
         let spec = self.job.spec.as_ref().unwrap();
-        if self.counted.contains(uid) || failure_policy::evaluate(spec, pod) == FailureAction::Ignore {
+        if self.counted.contains(uid)
+            || failure_policy::evaluate(spec, pod) == FailureAction::Ignore
+        {
             return true;
         }
         if !self.is_indexed() {

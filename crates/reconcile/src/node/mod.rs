@@ -120,8 +120,8 @@ pub fn reconcile(
     let mut limiter = EvictionLimiter::new(observed, grace_period, last_eviction, now);
     for observed in observed {
         let node = ObjectRef::from_meta(&observed.node.metadata);
-        let can_become_unknown =
-            readiness(&observed.node) != Readiness::Unknown || find_ready_condition(&observed.node).is_none();
+        let can_become_unknown = readiness(&observed.node) != Readiness::Unknown
+            || find_ready_condition(&observed.node).is_none();
         if can_become_unknown && observed.since_heartbeat >= grace_period {
             let was_ready = readiness(&observed.node) == Readiness::Ready;
             plan.steps.push(NodeStep::Conditions {
@@ -132,7 +132,8 @@ pub fn reconcile(
         }
         let current = current_taints(&observed.node);
         // Give a newly registered node time to report.
-        let is_new = find_ready_condition(&observed.node).is_none() && observed.since_heartbeat < grace_period;
+        let is_new = find_ready_condition(&observed.node).is_none()
+            && observed.since_heartbeat < grace_period;
         let taints = if is_new {
             current.clone()
         } else {
@@ -146,11 +147,7 @@ pub fn reconcile(
         if taints != current {
             let starts_eviction =
                 taints.iter().any(|taint| is_eviction_taint(taint) && !current.contains(taint));
-            plan.steps.push(NodeStep::Taints {
-                node,
-                taints: taints.clone(),
-                starts_eviction,
-            });
+            plan.steps.push(NodeStep::Taints { node, taints: taints.clone(), starts_eviction });
         }
         // Only stored taints that remain cause evictions. New ones take effect in the next
         // reconciliation.
@@ -169,7 +166,11 @@ pub fn reconcile(
 
 /// Treats an expired heartbeat as `Unknown` even before the cached condition says so.
 fn compute_effective_readiness(observed: &ObservedNode, grace_period: SignedDuration) -> Readiness {
-    if observed.since_heartbeat >= grace_period { Readiness::Unknown } else { readiness(&observed.node) }
+    if observed.since_heartbeat >= grace_period {
+        Readiness::Unknown
+    } else {
+        readiness(&observed.node)
+    }
 }
 
 /// Returns the agent-reported conditions set to `Unknown`, omitting those that already are.
@@ -314,7 +315,9 @@ impl EvictionLimiter {
     ) -> Self {
         let unhealthy = observed
             .iter()
-            .filter(|observed| compute_effective_readiness(observed, grace_period) != Readiness::Ready)
+            .filter(|observed| {
+                compute_effective_readiness(observed, grace_period) != Readiness::Ready
+            })
             .count();
         let partial_outage = unhealthy > 2 && unhealthy * 100 >= observed.len() * OUTAGE_PERCENT;
         let interval = match (partial_outage, observed.len() >= LARGE_CLUSTER_NODES) {
@@ -383,7 +386,8 @@ fn compute_eviction_time(
     let covering = |taint: &Taint| {
         tolerations.iter().find(|toleration| toleration::tolerates(toleration, taint))
     };
-    let time_added = |taint: &Taint| taint.time_added.as_ref().map_or(Timestamp::MIN, |time| time.0);
+    let time_added =
+        |taint: &Taint| taint.time_added.as_ref().map_or(Timestamp::MIN, |time| time.0);
     let scheduled_at = scheduled_at(pod);
     let expiry = |taint: &Taint| {
         // Pods are not scheduled to unhealthy nodes, so a future time means the clock was set back.
@@ -399,7 +403,8 @@ fn compute_eviction_time(
             ..taint.clone()
         };
         if is_eviction_taint(taint)
-            && covering(&counterpart).is_some_and(|toleration| toleration.toleration_seconds.is_none())
+            && covering(&counterpart)
+                .is_some_and(|toleration| toleration.toleration_seconds.is_none())
         {
             since = node_taints
                 .iter()

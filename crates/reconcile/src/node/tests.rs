@@ -71,7 +71,12 @@ fn describe(plan: &Plan) -> Vec<String> {
                     .iter()
                     .map(|c| format!("{}={}/{}", c.type_, c.status, c.reason.clone().unwrap()))
                     .collect();
-                format!("{} {}{}", node.name, summaries.join(" "), if *was_ready { " lost" } else { "" })
+                format!(
+                    "{} {}{}",
+                    node.name,
+                    summaries.join(" "),
+                    if *was_ready { " lost" } else { "" }
+                )
             }
             NodeStep::Taints { node, taints, starts_eviction } => {
                 let summaries: Vec<String> = taints
@@ -367,7 +372,8 @@ fn rate_limits_mass_failures() {
     for (lost_count, healthy_count, since, expected, requeue_at) in rows {
         let mut nodes: Vec<ObservedNode> =
             names[..lost_count].iter().map(|name| lost(name)).collect();
-        nodes.extend(names[lost_count..lost_count + healthy_count].iter().map(|name| healthy(name)));
+        nodes
+            .extend(names[lost_count..lost_count + healthy_count].iter().map(|name| healthy(name)));
         let plan = reconcile(
             &nodes,
             DEFAULT_GRACE_PERIOD,
@@ -433,20 +439,23 @@ proptest! {
         ),
         tolerations in prop::collection::vec(toleration(), 0..4),
     ) {
-        let mut all: Vec<ObservedNode> = nodes.iter().enumerate().map(|(
-            number,
-            (ready, silent, tainted)
-        )| {
-            let taints = if *tainted {
-                json!([taint("unreachable", "NoExecute", 0)])
-            } else { json!([]) };
-            let tolerations = serde_json::to_value(&tolerations).unwrap();
-            observed(
-                node(&number.to_string(), ready, taints),
-                *silent,
-                vec![pod("Running", tolerations)]
-            )
-        }).collect();
+        let mut all: Vec<ObservedNode> = nodes
+            .iter()
+            .enumerate()
+            .map(|(number, (ready, silent, tainted))| {
+                let taints = if *tainted {
+                    json!([taint("unreachable", "NoExecute", 0)])
+                } else {
+                    json!([])
+                };
+                let tolerations = serde_json::to_value(&tolerations).unwrap();
+                observed(
+                    node(&number.to_string(), ready, taints),
+                    *silent,
+                    vec![pod("Running", tolerations)],
+                )
+            })
+            .collect();
         // Advance time until the rate limiter has admitted every node.
         let mut last = None;
         for round in 0i64..8 {
@@ -455,23 +464,27 @@ proptest! {
             for step in plan.steps {
                 match step {
                     NodeStep::Conditions { node, conditions, .. } => {
-                        let observed = all.iter_mut().find(
-                            |observed| observed.node.metadata.name.as_deref() == Some(&node.name)
-                        ).unwrap();
-                        let status = Arc::make_mut(
-                            &mut observed.node
-                        ).status.get_or_insert_default();
+                        let observed = all
+                            .iter_mut()
+                            .find(|observed| {
+                                observed.node.metadata.name.as_deref() == Some(&node.name)
+                            })
+                            .unwrap();
+                        let status =
+                            Arc::make_mut(&mut observed.node).status.get_or_insert_default();
                         let list = status.conditions.get_or_insert_default();
                         list.retain(|old| conditions.iter().all(|new| new.type_ != old.type_));
                         list.extend(conditions);
                     }
                     NodeStep::Taints { node, taints, starts_eviction } => {
-                        let observed = all.iter_mut().find(
-                            |observed| observed.node.metadata.name.as_deref() == Some(&node.name)
-                        ).unwrap();
-                        Arc::make_mut(
-                            &mut observed.node
-                        ).spec.get_or_insert_default().taints = Some(taints);
+                        let observed = all
+                            .iter_mut()
+                            .find(|observed| {
+                                observed.node.metadata.name.as_deref() == Some(&node.name)
+                            })
+                            .unwrap();
+                        Arc::make_mut(&mut observed.node).spec.get_or_insert_default().taints =
+                            Some(taints);
                         if starts_eviction {
                             last = Some(now);
                         }
@@ -480,19 +493,16 @@ proptest! {
                 }
             }
             for observed in &mut all {
-                let taints: Vec<Taint> = current_taints(&observed.node).into_iter().filter(
-                    |taint| taint.effect == NO_EXECUTE
-                ).collect();
-                let is_evicted = !taints.is_empty() && compute_eviction_time(
-                    &observed.pods[0],
-                    &taints,
-                    &taints,
-                    now
-                ).is_some_and(|at| at <= now);
+                let taints: Vec<Taint> = current_taints(&observed.node)
+                    .into_iter()
+                    .filter(|taint| taint.effect == NO_EXECUTE)
+                    .collect();
+                let is_evicted = !taints.is_empty()
+                    && compute_eviction_time(&observed.pods[0], &taints, &taints, now)
+                        .is_some_and(|at| at <= now);
                 if is_evicted {
-                    Arc::make_mut(
-                        &mut observed.pods[0]
-                    ).metadata.deletion_timestamp = Some(Time(now));
+                    Arc::make_mut(&mut observed.pods[0]).metadata.deletion_timestamp =
+                        Some(Time(now));
                 }
             }
         }

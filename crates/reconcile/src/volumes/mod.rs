@@ -64,55 +64,24 @@ pub struct StorageSnapshot<'a> {
 #[derive(Debug, Clone, PartialEq)]
 pub enum VolumeStep {
     /// Applies a merge patch, conditional on the observed version.
-    PatchVolume {
-        volume: ObjectRef,
-        patch: Value,
-    },
+    PatchVolume { volume: ObjectRef, patch: Value },
     /// Like `PatchVolume`, for a claim.
-    PatchClaim {
-        claim: ObjectRef,
-        patch: Value,
-    },
+    PatchClaim { claim: ObjectRef, patch: Value },
     /// Removes the protection finalizer after confirming that no Pod uses the claim.
-    Unprotect {
-        claim: ObjectRef,
-        patch: Value,
-    },
+    Unprotect { claim: ObjectRef, patch: Value },
     /// Applies a merge patch to the volume's `/status`.
-    VolumeStatus {
-        volume: ObjectRef,
-        status: Value,
-    },
+    VolumeStatus { volume: ObjectRef, status: Value },
     /// Applies a merge patch to the claim's `/status`.
-    ClaimStatus {
-        claim: ObjectRef,
-        status: Value,
-    },
+    ClaimStatus { claim: ObjectRef, status: Value },
     /// Creates a directory named after the volume, then the volume with that path.
-    Provision {
-        claim: ObjectRef,
-        volume: Box<PersistentVolume>,
-    },
+    Provision { claim: ObjectRef, volume: Box<PersistentVolume> },
     /// Deletes the directory, the volume and its finalizer, after confirming that `claim_ref` is
     /// gone.
-    Erase {
-        volume: ObjectRef,
-        path: String,
-        claim_ref: ObjectReference,
-    },
+    Erase { volume: ObjectRef, path: String, claim_ref: ObjectReference },
     /// Writes this status after confirming that `claim_ref` is gone.
-    Release {
-        volume: ObjectRef,
-        status: Value,
-        claim_ref: ObjectReference,
-    },
+    Release { volume: ObjectRef, status: Value, claim_ref: ObjectReference },
     /// Emits an Event on a claim, once per message.
-    EmitEvent {
-        claim: ObjectRef,
-        warning: bool,
-        reason: &'static str,
-        message: String,
-    },
+    EmitEvent { claim: ObjectRef, warning: bool, reason: &'static str, message: String },
 }
 
 /// Returns the next step for each claim and volume that needs one.

@@ -22,8 +22,8 @@ use piecework_api::{
 use serde_json::{Value, json};
 
 use super::{
-    BIND_COMPLETED, BOUND_BY_CONTROLLER, CLAIM_PROTECTION, StorageIndex, PROVISIONED_BY, PROVISIONER,
-    VolumeStep, StorageSnapshot, ClaimUsage, VOLUME_PROTECTION,
+    BIND_COMPLETED, BOUND_BY_CONTROLLER, CLAIM_PROTECTION, ClaimUsage, PROVISIONED_BY, PROVISIONER,
+    StorageIndex, StorageSnapshot, VOLUME_PROTECTION, VolumeStep,
 };
 use crate::ownership::{self, ObjectRef};
 
@@ -65,8 +65,10 @@ fn reconcile_bound(
     let Some(volume) = volume else {
         let lost = phase == "Bound" || has_annotation(&claim.metadata, BIND_COMPLETED);
         let desired_phase = if lost { "Lost" } else { "Pending" };
-        return (phase != desired_phase)
-            .then(|| VolumeStep::ClaimStatus { claim: object, status: json!({"phase": desired_phase}) });
+        return (phase != desired_phase).then(|| VolumeStep::ClaimStatus {
+            claim: object,
+            status: json!({"phase": desired_phase}),
+        });
     };
     let claim_ref = volume.spec.as_ref().and_then(|spec| spec.claim_ref.as_ref());
     if is_reserved_for(volume, claim) {
@@ -288,7 +290,10 @@ fn await_node_selection(
         let plural = if usage.unschedulable_pods.len() == 1 { "" } else { "s" };
         (
             "WaitForPodScheduled",
-            format!("waiting for pod{plural} {} to be scheduled", usage.unschedulable_pods.join(",")),
+            format!(
+                "waiting for pod{plural} {} to be scheduled",
+                usage.unschedulable_pods.join(",")
+            ),
         )
     } else if usage.has_active_pod && usage.node.is_none() {
         // The scheduler has not processed the Pod yet.
@@ -303,7 +308,11 @@ fn await_node_selection(
 }
 
 /// Reserves a volume for a claim.
-fn reserve(claim: &PersistentVolumeClaim, volume: &PersistentVolume, by_controller: bool) -> VolumeStep {
+fn reserve(
+    claim: &PersistentVolumeClaim,
+    volume: &PersistentVolume,
+    by_controller: bool,
+) -> VolumeStep {
     VolumeStep::PatchVolume {
         volume: ObjectRef::from_meta(&volume.metadata),
         patch: build_reservation_patch(claim, volume, by_controller),
@@ -397,7 +406,8 @@ pub fn reconcile_volume(
     });
     let set_phase = |new_phase: &str| {
         let patch = json!({"phase": new_phase, "reason": null, "message": null});
-        (phase != new_phase).then(|| VolumeStep::VolumeStatus { volume: object.clone(), status: patch })
+        (phase != new_phase)
+            .then(|| VolumeStep::VolumeStatus { volume: object.clone(), status: patch })
     };
     let is_local = volume
         .metadata

@@ -127,7 +127,8 @@ impl Cluster {
             VolumeStep::PatchClaim { claim, patch } | VolumeStep::Unprotect { claim, patch } => {
                 merge(find(&mut self.claims, &claim.name), &patch)
             }
-            VolumeStep::VolumeStatus { volume, status } | VolumeStep::Release { volume, status, .. } => {
+            VolumeStep::VolumeStatus { volume, status }
+            | VolumeStep::Release { volume, status, .. } => {
                 merge(find(&mut self.volumes, &volume.name), &json!({"status": status}));
             }
             VolumeStep::ClaimStatus { claim, status } => {
@@ -158,7 +159,9 @@ impl Cluster {
     fn drop_deleted(&mut self) {
         let exists = |object: &Value| {
             object["metadata"]["deletionTimestamp"].is_null()
-                || object["metadata"]["finalizers"].as_array().is_some_and(|finalizers| !finalizers.is_empty())
+                || object["metadata"]["finalizers"]
+                    .as_array()
+                    .is_some_and(|finalizers| !finalizers.is_empty())
         };
         self.claims.retain(exists);
         self.volumes.retain(exists);
@@ -169,7 +172,12 @@ impl Cluster {
         let unschedulable_pods = if mounted { vec![] } else { vec!["p".into()] };
         self.usage.insert(
             ("n".into(), name.into()),
-            ClaimUsage { has_scheduled_pod: mounted, has_active_pod: true, node, unschedulable_pods },
+            ClaimUsage {
+                has_scheduled_pod: mounted,
+                has_active_pod: true,
+                node,
+                unschedulable_pods,
+            },
         );
     }
 
@@ -490,7 +498,10 @@ fn binds_volume_on_selected_node() {
             claim("first", json!({"storageClassName": "disks"})),
             claim("second", json!({"storageClassName": "disks"})),
         ],
-        volumes: vec![volume("on-a", "1Gi", spec_on_node("a")), volume("on-b", "2Gi", spec_on_node("b"))],
+        volumes: vec![
+            volume("on-a", "1Gi", spec_on_node("a")),
+            volume("on-b", "2Gi", spec_on_node("b")),
+        ],
         classes: vec![class("disks", NO_PROVISIONER, "WaitForFirstConsumer")],
         ..Cluster::default()
     };

@@ -20,7 +20,8 @@ pub const TERMINAL_ANNOTATION: &str = "piecework.dev/terminal";
 /// The annotation with the serialized `SandboxSpec`, used after an agent restart.
 pub const SPEC_ANNOTATION: &str = "piecework.dev/sandbox";
 /// The labels expected by tools such as crictl.
-const POD_LABELS: [&str; 3] = ["io.kubernetes.pod.name", "io.kubernetes.pod.namespace", POD_UID_LABEL];
+const POD_LABELS: [&str; 3] =
+    ["io.kubernetes.pod.name", "io.kubernetes.pod.namespace", POD_UID_LABEL];
 /// The label with the node agent's sandbox ID.
 pub const POD_UID_LABEL: &str = "io.kubernetes.pod.uid";
 const CONTAINER_LABEL: &str = "io.kubernetes.container.name";
@@ -164,7 +165,10 @@ pub fn build_container_config(
             .collect(),
         mounts,
         labels,
-        annotations: [(IMAGE_ANNOTATION.to_owned(), spec.image.clone())].into_iter().chain(terminal).collect(),
+        annotations: [(IMAGE_ANNOTATION.to_owned(), spec.image.clone())]
+            .into_iter()
+            .chain(terminal)
+            .collect(),
         log_path: path(&spec.log_path)?.trim_start_matches('/').to_owned(),
         stdin: spec.stdin,
         stdin_once: spec.stdin_once,
@@ -317,9 +321,14 @@ mod tests {
             },
             ..ContainerSpec::default()
         };
-        let config = build_container_config("r", &sandbox_spec, &spec, &["/v".into()], Vec::new()).unwrap();
+        let config =
+            build_container_config("r", &sandbox_spec, &spec, &["/v".into()], Vec::new()).unwrap();
         assert_eq!(
-            (config.log_path.as_str(), config.labels[ID_LABEL].as_str(), config.labels[ROOT_LABEL].as_str()),
+            (
+                config.log_path.as_str(),
+                config.labels[ID_LABEL].as_str(),
+                config.labels[ROOT_LABEL].as_str()
+            ),
             ("l/c/2.log", "u_c_2", "r")
         );
         assert_eq!((config.mounts[0].host_path.as_str(), config.mounts[0].readonly), ("/v", true));

@@ -118,7 +118,8 @@ fn build_image_spec(image: &str) -> Option<proto::ImageSpec> {
 #[async_trait::async_trait]
 impl RuntimeImages for CriRuntime {
     async fn find_image(&self, reference: &str) -> Result<Option<RuntimeImage>, Error> {
-        let request = proto::ImageStatusRequest { image: build_image_spec(reference), verbose: true };
+        let request =
+            proto::ImageStatusRequest { image: build_image_spec(reference), verbose: true };
         let response: proto::ImageStatusResponse =
             self.client.call_images("ImageStatus", request).await?;
         response.image.map(|image| parse_image(image, &response.info)).transpose()

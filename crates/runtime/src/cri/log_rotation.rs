@@ -37,7 +37,11 @@ pub async fn rotate_all(client: Client, mut relists: watch::Receiver<Arc<Contain
     }
 }
 
-async fn rotate(client: &Client, id: &str, logs: &mut BTreeMap<String, ContainerLog>) -> Result<(), Error> {
+async fn rotate(
+    client: &Client,
+    id: &str,
+    logs: &mut BTreeMap<String, ContainerLog>,
+) -> Result<(), Error> {
     let log = match logs.entry(id.to_owned()) {
         Entry::Occupied(entry) => entry.into_mut(),
         Entry::Vacant(entry) => entry.insert(ContainerLog {

@@ -39,10 +39,10 @@ use crate::{
     error::Context as _,
     forwarding::{AddressRange, Forwarding, PodNetwork},
     linux::{
-        run_blocking,
         cgroup::{CgroupLayout, hierarchy, usage},
         containers::list_names,
         network::Network,
+        run_blocking,
         sandbox::dial,
         state::directories::Directories,
     },
@@ -81,7 +81,8 @@ impl CriRuntime {
     /// cannot be initialized.
     pub async fn open(socket: &Path, root: &Path) -> Result<Arc<Self>, Error> {
         let client = Client::new(socket);
-        let version: proto::VersionResponse = client.call_runtime("Version", proto::Empty {}).await?;
+        let version: proto::VersionResponse =
+            client.call_runtime("Version", proto::Empty {}).await?;
         if let Some(reason) = readiness::not_ready_reason(
             &client.call_runtime("Status", proto::StatusRequest { verbose: true }).await?,
         ) {
@@ -209,8 +210,11 @@ impl CriRuntime {
     /// Finds the CRI container labeled with `id`.
     async fn find(&self, id: &str) -> Result<proto::Container, Error> {
         let containers = relist::list(&self.client, &self.root).await?;
-        containers.into_iter()
-            .find(|container| container.labels.get(config::ID_LABEL).is_some_and(|label| label == id))
+        containers
+            .into_iter()
+            .find(|container| {
+                container.labels.get(config::ID_LABEL).is_some_and(|label| label == id)
+            })
             .ok_or_else(|| Error::NotFound(id.to_owned()))
     }
 
@@ -306,7 +310,9 @@ impl CriRuntime {
         let mut config = config::build_sandbox_config(&self.root, spec, &cgroup)?;
         let address = self.reserve_address(spec).await?;
         config.annotations.extend(
-            address.map(|address| (service_network::ADDRESS_ANNOTATION.to_owned(), address.to_string())),
+            address.map(|address| {
+                (service_network::ADDRESS_ANNOTATION.to_owned(), address.to_string())
+            }),
         );
         let (metadata, annotations) = (config.metadata.clone(), config.annotations.clone());
         let started: proto::PodSandboxId = self
@@ -368,7 +374,8 @@ impl CriRuntime {
             Ok((files.resolve_sources(&owned_spec)?, files.prepare(&owned_spec)?))
         };
         let (sources, extra) = run_blocking(prepare).await?;
-        let mut config = config::build_container_config(&self.root, &sandbox_spec, spec, &sources, extra)?;
+        let mut config =
+            config::build_container_config(&self.root, &sandbox_spec, spec, &sources, extra)?;
         if let Some(target) =
             spec.target_container.as_deref().filter(|_| !sandbox_spec.share_processes)
         {
@@ -389,7 +396,8 @@ impl CriRuntime {
                 &self.directories.cgroup_sandbox(&spec.sandbox),
             )?),
         };
-        let created: proto::ContainerId = self.client.call_runtime("CreateContainer", request).await?;
+        let created: proto::ContainerId =
+            self.client.call_runtime("CreateContainer", request).await?;
         Ok(created.container_id)
     }
 }
@@ -403,8 +411,10 @@ async fn list_sandboxes(
     let label_selector = [(config::ROOT_LABEL.to_owned(), root.to_owned())].into();
     let request =
         proto::ListPodSandboxRequest { filter: Some(proto::PodSandboxFilter { label_selector }) };
-    let mut sandboxes: Vec<proto::PodSandbox> =
-        client.call_runtime::<_, proto::ListPodSandboxResponse>("ListPodSandbox", request).await?.items;
+    let mut sandboxes: Vec<proto::PodSandbox> = client
+        .call_runtime::<_, proto::ListPodSandboxResponse>("ListPodSandbox", request)
+        .await?
+        .items;
     sandboxes.retain(|sandbox| uid.is_none_or(|uid| pod_uid(sandbox) == uid));
     Ok(sandboxes)
 }
@@ -499,7 +509,9 @@ impl Runtime for CriRuntime {
     async fn start_container(&self, spec: &ContainerSpec) -> Result<ContainerStatus, Error> {
         let (cri_id, state) = match self.find(&spec.id).await {
             Ok(existing) => (existing.id, existing.state),
-            Err(Error::NotFound(_)) => (self.create_container(spec).await?, proto::CONTAINER_CREATED),
+            Err(Error::NotFound(_)) => {
+                (self.create_container(spec).await?, proto::CONTAINER_CREATED)
+            }
             Err(error) => return Err(error),
         };
         let mut start_failure = None;
@@ -559,7 +571,9 @@ impl Runtime for CriRuntime {
                     .borrow_and_update()
                     .as_ref()
                     .map(|states| states.get(&container.id).copied());
-                if let Some(new_state) = latest_state.filter(|state| *state != Some(proto::CONTAINER_RUNNING)) {
+                if let Some(new_state) =
+                    latest_state.filter(|state| *state != Some(proto::CONTAINER_RUNNING))
+                {
                     listed_state = new_state;
                     break;
                 }
@@ -584,7 +598,9 @@ impl Runtime for CriRuntime {
         // The runtime sends the image's stop signal and responds only after the container exits.
         let (client, request) = (self.client.without_timeout(), request(STOP_TIMEOUT_SECONDS));
         tokio::spawn(async move {
-            if let Err(error) = client.call_runtime::<_, proto::Empty>("StopContainer", request).await {
+            if let Err(error) =
+                client.call_runtime::<_, proto::Empty>("StopContainer", request).await
+            {
                 tracing::debug!(%error, "failed to stop the container gracefully");
             }
         });
@@ -626,7 +642,8 @@ impl Runtime for CriRuntime {
             stdout: true,
             stderr: !tty,
         };
-        let response: proto::StreamingResponse = self.client.call_runtime("Attach", request).await?;
+        let response: proto::StreamingResponse =
+            self.client.call_runtime("Attach", request).await?;
         streams::connect(&response.url, StreamOptions { stdin, stdout: true, stderr: !tty, tty })
             .await
     }
@@ -637,7 +654,10 @@ impl Runtime for CriRuntime {
         let address = self.describe_sandbox(cri_sandbox).await?.ip.and_then(|ip| ip.parse().ok());
         let namespace = self.find_network_namespace(&cri_sandbox.id).await?;
         if namespace.is_none()
-            && cri_sandbox.annotations.get(config::SPEC_ANNOTATION).is_none_or(|text| has_own_network(text))
+            && cri_sandbox
+                .annotations
+                .get(config::SPEC_ANNOTATION)
+                .is_none_or(|text| has_own_network(text))
         {
             // The Pod's loopback is unreachable without its namespace, so connect to the Pod IP.
             let address = address.unwrap_or(Ipv4Addr::UNSPECIFIED);
@@ -649,7 +669,10 @@ impl Runtime for CriRuntime {
         dial::connect_in(namespace, address, port).await
     }
 
-    async fn ensure_pod_network(&self, reserved: AddressRange) -> Result<Option<PodNetwork>, Error> {
+    async fn ensure_pod_network(
+        &self,
+        reserved: AddressRange,
+    ) -> Result<Option<PodNetwork>, Error> {
         let network = Arc::clone(&self.network);
         run_blocking(move || network.prepare(reserved)).await.map(Some)
     }
@@ -688,7 +711,8 @@ impl Runtime for CriRuntime {
             if container.state == proto::CONTAINER_CREATED {
                 continue;
             }
-            let Some(status) = ignore_not_found(self.fetch_container_status(&container.id, uid).await)?
+            let Some(status) =
+                ignore_not_found(self.fetch_container_status(&container.id, uid).await)?
             else {
                 continue;
             };

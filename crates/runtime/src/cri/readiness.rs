@@ -11,9 +11,9 @@ const REQUIRED_CONDITIONS: [&str; 2] = ["RuntimeReady", "NetworkReady"];
 /// Returns why the runtime is unusable, phrased to follow "the container runtime".
 pub fn not_ready_reason(response: &StatusResponse) -> Option<String> {
     let mut conditions = response.status.iter().flat_map(|status| &status.conditions);
-    if let Some(missing) = conditions
-        .find(|condition| !condition.status && REQUIRED_CONDITIONS.contains(&condition.r#type.as_str()))
-    {
+    if let Some(missing) = conditions.find(|condition| {
+        !condition.status && REQUIRED_CONDITIONS.contains(&condition.r#type.as_str())
+    }) {
         return Some(format!("is not ready: {}: {}", missing.r#type, missing.message));
     }
     // Our cgroup parents are paths, not systemd slices, so every sandbox would fail with the

@@ -56,6 +56,7 @@ pub async fn list(client: &Client, root: &str) -> Result<Vec<proto::Container>, 
     let label_selector = [(config::ROOT_LABEL.to_owned(), root.to_owned())].into();
     let request =
         proto::ListContainersRequest { filter: Some(proto::ContainerFilter { label_selector }) };
-    let response: proto::ListContainersResponse = client.call_runtime("ListContainers", request).await?;
+    let response: proto::ListContainersResponse =
+        client.call_runtime("ListContainers", request).await?;
     Ok(response.containers)
 }

@@ -15,7 +15,7 @@ use std::{
 use nix::sched::{CloneFlags, setns};
 use serde_json::Value;
 
-use super::{CriRuntime, run_blocking, pod_uid, proto};
+use super::{CriRuntime, pod_uid, proto, run_blocking};
 use crate::{
     Error, SandboxSpec,
     error::Context as _,
@@ -29,7 +29,9 @@ pub const ADDRESS_ANNOTATION: &str = "piecework.dev/services-address";
 pub fn collect_addresses(sandboxes: &[proto::PodSandbox]) -> BTreeMap<String, Ipv4Addr> {
     sandboxes
         .iter()
-        .filter_map(|sandbox| Some((pod_uid(sandbox).to_owned(), parse_address(&sandbox.annotations)?)))
+        .filter_map(|sandbox| {
+            Some((pod_uid(sandbox).to_owned(), parse_address(&sandbox.annotations)?))
+        })
         .collect()
 }
 
@@ -70,14 +72,18 @@ impl CriRuntime {
     }
 
     /// Returns the path of a sandbox's network namespace, or `None` for the host network.
-    pub(super) async fn find_network_namespace(&self, sandbox: &str) -> Result<Option<PathBuf>, Error> {
+    pub(super) async fn find_network_namespace(
+        &self,
+        sandbox: &str,
+    ) -> Result<Option<PathBuf>, Error> {
         Ok(parse_network_namespace(&self.fetch_verbose_sandbox_status(sandbox).await?.info))
     }
 
     /// Adds the second interface to a sandbox, using the annotated address. Idempotent.
     pub(super) async fn attach_service_network(&self, sandbox: &str) -> Result<(), Error> {
         let response = self.fetch_verbose_sandbox_status(sandbox).await?;
-        let Some(address) = response.status.and_then(|status| parse_address(&status.annotations)) else {
+        let Some(address) = response.status.and_then(|status| parse_address(&status.annotations))
+        else {
             return Ok(());
         };
         let Some(namespace) = parse_network_namespace(&response.info) else {

@@ -138,8 +138,10 @@ impl LinuxRuntime {
     /// If a process cannot be killed.
     pub async fn stop_sandboxes(&self) -> Result<(), Error> {
         let shared = self.shared.clone();
-        run_blocking(move || cgroup::hierarchy::kill(&shared.layout, &shared.directories.cgroup_root()))
-            .await
+        run_blocking(move || {
+            cgroup::hierarchy::kill(&shared.layout, &shared.directories.cgroup_root())
+        })
+        .await
     }
 
     /// Removes the bridge, masquerading and parent cgroups if no sandboxes remain. Call this on
@@ -277,7 +279,9 @@ impl Runtime for LinuxRuntime {
         taken: &[AddressRange],
     ) -> Result<Option<AddressRange>, Error> {
         let (shared, taken) = (self.shared.clone(), taken.to_vec());
-        run_blocking(move || shared.network.choose(requested, salt, reserved, &taken)).await.map(Some)
+        run_blocking(move || shared.network.choose(requested, salt, reserved, &taken))
+            .await
+            .map(Some)
     }
 
     async fn set_routes(&self, routes: &[PodRoute]) -> Result<Vec<(PodRoute, String)>, Error> {
@@ -285,7 +289,10 @@ impl Runtime for LinuxRuntime {
         run_blocking(move || shared.network.set_routes(&routes)).await
     }
 
-    async fn ensure_pod_network(&self, reserved: AddressRange) -> Result<Option<PodNetwork>, Error> {
+    async fn ensure_pod_network(
+        &self,
+        reserved: AddressRange,
+    ) -> Result<Option<PodNetwork>, Error> {
         let shared = self.shared.clone();
         run_blocking(move || shared.network.prepare(reserved)).await.map(Some)
     }

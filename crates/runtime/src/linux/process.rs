@@ -192,6 +192,8 @@ mod tests {
                 .unwrap()
                 .is_none()
         );
-        assert!(ProcessIdentity { boot: "another boot".into(), ..current }.open().unwrap().is_none());
+        assert!(
+            ProcessIdentity { boot: "another boot".into(), ..current }.open().unwrap().is_none()
+        );
     }
 }

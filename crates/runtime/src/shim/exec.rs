@@ -37,7 +37,7 @@ use crate::{
     error::Context as _,
     linux::{
         cgroup::{self, CgroupLayout, hierarchy},
-        state::records::{self, StartIntent, RunningRecord},
+        state::records::{self, RunningRecord, StartIntent},
     },
 };
 
@@ -55,7 +55,9 @@ pub fn run(directory: &Path, control: UnixStream) -> u8 {
             let _ = control::write_reply(&control, &ExecReply::Started);
             supervise(&mut child, kill_on_drop.then_some(&control));
             listener = child.listener;
-            ExecReply::Exited(reap(child.pid).map_or(crate::status::LOST_EXIT_CODE, |(code, _)| code))
+            ExecReply::Exited(
+                reap(child.pid).map_or(crate::status::LOST_EXIT_CODE, |(code, _)| code),
+            )
         }
         Err(Error::NotFound(_)) => ExecReply::NoContainer,
         Err(error) => ExecReply::Refused(error.to_string()),
@@ -132,7 +134,8 @@ fn start(directory: &Path, control: &UnixStream) -> Result<RunningExec, Error> {
     // This affects only future children.
     setns(plan.container.as_fd(), CloneFlags::CLONE_NEWPID)
         .context(|| "join the container's PID namespace".into())?;
-    let cgroup = hierarchy::open_clone_target(plan.layout, |controller| plan.find_cgroup(controller))?;
+    let cgroup =
+        hierarchy::open_clone_target(plan.layout, |controller| plan.find_cgroup(controller))?;
     let work = |report: BorrowedFd<'_>| child_main(&plan, &streams, control, report);
     let child = Child::start(0, cgroup.as_ref().map(|file| file.as_fd()), work)?;
     // Only the child may keep its ends of the pipes open.

@@ -70,7 +70,9 @@ impl OomGroup {
 
     /// Returns the eventfd to poll for OOM notifications.
     pub fn poll_fd(&self) -> Option<PollFd<'_>> {
-        self.events.as_ref().map(|[container, ..]| PollFd::new(container.as_fd(), PollFlags::POLLIN))
+        self.events
+            .as_ref()
+            .map(|[container, ..]| PollFd::new(container.as_fd(), PollFlags::POLLIN))
     }
 
     /// How soon [`Self::should_kill`] must be called again, even without a notification.

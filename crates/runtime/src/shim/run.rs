@@ -35,7 +35,7 @@ use crate::{
         process::ProcessIdentity,
         rootless,
         shims::{liveness::LivenessGuard, pool},
-        state::records::{self, ShimClaim, StartIntent, RunningRecord},
+        state::records::{self, RunningRecord, ShimClaim, StartIntent},
     },
     sys::mount,
 };
@@ -51,7 +51,8 @@ const START_REPORT_DELAY: SignedDuration = SignedDuration::from_millis(3);
 /// `linux::shims::pool`). Returns the shim's exit code.
 pub fn run_containers(mut directory: PathBuf, report: &File) -> u8 {
     for count in 1.. {
-        let Some(ContainerCompletion { liveness, reusable }) = run_and_log(&directory, report) else {
+        let Some(ContainerCompletion { liveness, reusable }) = run_and_log(&directory, report)
+        else {
             return 1;
         };
         let mut writer = report;
@@ -163,7 +164,8 @@ fn claim_and_run(directory: &Path, report: &File) -> Result<ContainerCompletion,
             Exit {
                 exit_code: status.exit_code,
                 signal: status.signal,
-                oom_killed: status.oom_killed || hierarchy::read_oom_kills(layout, &intent.cgroup) > 0,
+                oom_killed: status.oom_killed
+                    || hierarchy::read_oom_kills(layout, &intent.cgroup) > 0,
                 start_error: None,
                 lost: false,
                 started_at: Some(started.started_at),
@@ -292,8 +294,14 @@ fn start(
     drop(init.streams);
     let streams = shim_ends.connect().inspect_err(|_| child.kill())?;
     let pid = child.pid;
-    let container =
-        supervise::SupervisedContainer::new(child, oom, streams, spec.stdin_once, log, attach_server);
+    let container = supervise::SupervisedContainer::new(
+        child,
+        oom,
+        streams,
+        spec.stdin_once,
+        log,
+        attach_server,
+    );
     Ok(RunningContainer { container, pid, started_at, restricts_devices, scratch })
 }
 
@@ -305,7 +313,10 @@ fn open_shared_mounts(intent: &StartIntent) -> Result<Vec<(&'static str, OwnedFd
     let memory =
         if sandbox.host_ipc { Some(Path::new(target)) } else { intent.shared_memory.as_deref() };
     if let Some(memory) = memory {
-        shared.push((target, mount::open_private_tree(memory).context(|| format!("share {target}"))?));
+        shared.push((
+            target,
+            mount::open_private_tree(memory).context(|| format!("share {target}"))?,
+        ));
     }
     // In rootless mode, mounting a new sysfs requires owning the network namespace.
     if rootless::is_active() && !sandbox.own_network {

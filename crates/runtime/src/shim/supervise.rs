@@ -137,9 +137,9 @@ pub fn run_until_exit(
     let mut on_running = Some(on_running);
     let mut buffer = vec![0; READ_BYTES];
     loop {
-        let remaining = on_running
-            .as_ref()
-            .and_then(|_| compute_remaining_delay(report_delay, clock::now().duration_since(started_at)));
+        let remaining = on_running.as_ref().and_then(|_| {
+            compute_remaining_delay(report_delay, clock::now().duration_since(started_at))
+        });
         if remaining.is_none()
             && let Some(on_running) = on_running.take()
         {
@@ -222,7 +222,8 @@ fn wait(
 ) -> Result<PollEvents, Error> {
     let mut fds = vec![PollFd::new(container.child.pidfd.as_fd(), PollFlags::POLLIN)];
     // Apply backpressure while a client's queue is full.
-    let outputs = if container.attach_server.is_full() { &[] } else { container.outputs.as_slice() };
+    let outputs =
+        if container.attach_server.is_full() { &[] } else { container.outputs.as_slice() };
     fds.extend(outputs.iter().map(|output| PollFd::new(output.reader.as_fd(), PollFlags::POLLIN)));
     let (sources, attach_fds): (Vec<_>, Vec<_>) =
         container.attach_server.collect_poll_fds().into_iter().unzip();

@@ -13,8 +13,8 @@ use k8s_openapi::api::{
     storage::v1::StorageClass,
 };
 use piecework_api::volume_binding::{
-    NO_PROVISIONER, PROVISIONER, claim_name, class, find_best_match, is_accessible_from,
-    is_reserved_for, check_ownership, requested_storage, selected_node, volume_name,
+    NO_PROVISIONER, PROVISIONER, check_ownership, claim_name, class, find_best_match,
+    is_accessible_from, is_reserved_for, requested_storage, selected_node, volume_name,
     waits_for_consumer,
 };
 
@@ -189,7 +189,10 @@ impl Claims {
                 && names(other).any(|used| exclusive.contains(&used))
         };
         !exclusive.is_empty()
-            && nodes.values().flat_map(NodeInfo::placed_and_nominated).any(|other| uses_exclusive_claim(other))
+            && nodes
+                .values()
+                .flat_map(NodeInfo::placed_and_nominated)
+                .any(|other| uses_exclusive_claim(other))
     }
 
     /// Chooses volumes on `node` for the Pod's unbound claims, excluding those `reserved` for other

@@ -174,7 +174,9 @@ fn reserves_capacity_during_provisioning() {
     let decisions = schedule(&[node], &[], &pending, &[], &claims, &[]);
     // The node has capacity for only one of them.
     assert!(
-        decisions.iter().all(|decision| matches!(decision, SchedulingDecision::Unschedulable { .. })),
+        decisions
+            .iter()
+            .all(|decision| matches!(decision, SchedulingDecision::Unschedulable { .. })),
         "{decisions:?}"
     );
     assert_eq!(
@@ -269,7 +271,9 @@ fn selects_node_with_matching_volume() {
                     claims.iter().filter_map(|(claim, _)| claim.metadata.name.clone()).collect();
                 format!("{node} for {}", names.join(","))
             }
-            SchedulingDecision::Unschedulable { message, .. } => crate::tests::strip_preemption(&message),
+            SchedulingDecision::Unschedulable { message, .. } => {
+                crate::tests::strip_preemption(&message)
+            }
             other => format!("{other:?}"),
         };
         assert_eq!(actual, expected, "{size} {names} {selector}");
@@ -370,7 +374,9 @@ fn summarize(decisions: &[SchedulingDecision]) -> Vec<String> {
                 .collect();
             format!("{} on {node}: {}", name(&pod.metadata.name), choices.join(" "))
         }
-        SchedulingDecision::Unschedulable { message, .. } => crate::tests::strip_preemption(message),
+        SchedulingDecision::Unschedulable { message, .. } => {
+            crate::tests::strip_preemption(message)
+        }
         other => format!("{other:?}"),
     };
     decisions.iter().map(describe).collect()
@@ -432,7 +438,10 @@ fn assigns_distinct_volumes_within_a_round() {
     assert_eq!(decisions(&["one", "two"]), ["p on one: a=1 b=2", "q on two: c=4 d=5"]);
     assert_eq!(
         decisions(&["one"]),
-        ["p on one: a=1 b=2".to_owned(), format!("0/1 nodes are available: 1 {NO_MATCHING_VOLUME}.")]
+        [
+            "p on one: a=1 b=2".to_owned(),
+            format!("0/1 nodes are available: 1 {NO_MATCHING_VOLUME}.")
+        ]
     );
 }
 
@@ -440,7 +449,8 @@ fn assigns_distinct_volumes_within_a_round() {
 /// unschedulable.
 #[test]
 fn pods_that_share_a_claim_wait_for_one_choice() {
-    let volumes = ["1", "2"].map(|name| volume(name, DISK_SIZE, &["ReadWriteOnce"], "one")).to_vec();
+    let volumes =
+        ["1", "2"].map(|name| volume(name, DISK_SIZE, &["ReadWriteOnce"], "one")).to_vec();
     let storage = Claims::new(
         vec![claim("a", disk(&["ReadWriteOnce"]), json!({}))],
         volumes,
@@ -509,7 +519,9 @@ fn reports_claims_that_cannot_be_satisfied() {
         (
             claim("c", json!({"storageClassName": "cloud"}), selected),
             "two",
-            vec![format!("0/2 nodes are available: 1 {NO_MATCHING_VOLUME}, 1 {SELECTOR_MISMATCH}.")],
+            vec![format!(
+                "0/2 nodes are available: 1 {NO_MATCHING_VOLUME}, 1 {SELECTOR_MISMATCH}."
+            )],
         ),
         (
             claim("c", json!({"storageClassName": "cloud", "volumeName": "another"}), json!({})),

@@ -170,7 +170,11 @@ fn prepare_restored_database(
         .map_err(&sqlite_error)?;
     let count_tables_sql =
         "SELECT count(*) FROM sqlite_schema WHERE name IN ('attachments', 'changes', 'counters')";
-    if connection.query_row(count_tables_sql, [], |row| row.get::<_, i64>(0)).map_err(&sqlite_error)? != 3 {
+    if connection
+        .query_row(count_tables_sql, [], |row| row.get::<_, i64>(0))
+        .map_err(&sqlite_error)?
+        != 3
+    {
         return Err(Error::Backup(BackupError::NotABackup));
     }
     let integrity: String = connection
@@ -235,7 +239,10 @@ mod tests {
         let lost = set(&*store, "/k", "lost").await;
         assert!(backup(&store_dir, &file, &[]).unwrap_err().to_string().contains("exists"));
 
-        assert!(matches!(restore(&file, &restore_dir, 0, |_| Err(Error::Closed)), Err(Error::Closed)));
+        assert!(matches!(
+            restore(&file, &restore_dir, 0, |_| Err(Error::Closed)),
+            Err(Error::Closed)
+        ));
         std::fs::write(restore_dir.join(PARTIAL_RESTORE_FILE), "interrupted restore").unwrap();
         assert!(
             EmbeddedStore::open(&restore_dir, EmbeddedOptions::default())
@@ -266,8 +273,11 @@ mod tests {
                 .to_string()
                 .contains("already contains a store")
         );
-        std::fs::rename(restore_dir.join(DATABASE_FILE), restore_dir.join(format!("{DATABASE_FILE}-wal")))
-            .unwrap();
+        std::fs::rename(
+            restore_dir.join(DATABASE_FILE),
+            restore_dir.join(format!("{DATABASE_FILE}-wal")),
+        )
+        .unwrap();
         assert!(
             restore(&file, &restore_dir, 0, save_attachments)
                 .unwrap_err()

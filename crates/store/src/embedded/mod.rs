@@ -41,7 +41,7 @@ use sqlite::{
 use crate::{
     cache::SharedCache,
     error::Error,
-    model::{Committed, Entry, Page, Revision, Transaction, StoreUsage},
+    model::{Committed, Entry, Page, Revision, StoreUsage, Transaction},
     store::Store,
     watch::{HistorySource, Watch},
 };
@@ -106,13 +106,7 @@ impl EmbeddedStore {
 
     /// Returns a reader for the on-disk changes in `(after, through]`.
     fn history_reader(&self, prefix: &str, after: Revision, through: Revision) -> HistoryReader {
-        HistoryReader::new(
-            &self.cache,
-            &self.directory.join(DATABASE_FILE),
-            prefix,
-            after,
-            through,
-        )
+        HistoryReader::new(&self.cache, &self.directory.join(DATABASE_FILE), prefix, after, through)
     }
 
     /// Syncs all writes, ends all watches and makes further calls fail with [`Error::Closed`].

@@ -390,7 +390,8 @@ async fn failed_write_publishes_nothing_and_loses_nothing() {
     let mut watch = store.watch("", 3).await.unwrap();
     assert_eq!(store.commit(relaxed_put("event/2")).await.unwrap().revision, 4);
     for _ in 0..2 {
-        let failed = store.commit(strict_transaction(vec![put("a", Expect::Revision(2), "2")])).await;
+        let failed =
+            store.commit(strict_transaction(vec![put("a", Expect::Revision(2), "2")])).await;
         assert!(matches!(failed, Err(Error::Backend(_))), "{failed:?}");
     }
     assert_eq!(store.revision().await.unwrap(), 4);
@@ -552,11 +553,15 @@ proptest! {
         steps in model::steps()
     ) {
         let mode = if in_caller { CommitMode::Caller } else { CommitMode::Thread };
-        let backend = conformance::TestBackend::create_empty(
-            &TmpfsBackend(mode, resident, tempfile::tempdir().unwrap())
-        );
-        tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(
-            model::run(&backend, steps)
-        );
+        let backend = conformance::TestBackend::create_empty(&TmpfsBackend(
+            mode,
+            resident,
+            tempfile::tempdir().unwrap(),
+        ));
+        tokio::runtime::Builder::new_current_thread()
+            .enable_all()
+            .build()
+            .unwrap()
+            .block_on(model::run(&backend, steps));
     }
 }

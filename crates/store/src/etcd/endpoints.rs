@@ -177,7 +177,8 @@ impl Endpoints {
             .iter()
             .map(|url| Ok(parse_endpoint(url, options)?.connect_lazy()))
             .collect::<Result<Vec<_>, Error>>()?;
-        let (joined_urls, has_certificate) = (options.endpoints.join(","), options.tls.client.is_some());
+        let (joined_urls, has_certificate) =
+            (options.endpoints.join(","), options.tls.client.is_some());
         let max_watch_bytes = options.history_bytes.clamp(PAGE_BYTES, MAX_MESSAGE_BYTES);
         Ok(Endpoints {
             channels,
@@ -213,7 +214,8 @@ impl Endpoints {
     /// Switches from member `index` to the next one, unless another task already has.
     pub(super) fn fail_over(&self, index: usize) {
         let next = (index + 1) % self.channels.len();
-        let _ = self.current_index.compare_exchange(index, next, Ordering::Relaxed, Ordering::Relaxed);
+        let _ =
+            self.current_index.compare_exchange(index, next, Ordering::Relaxed, Ordering::Relaxed);
     }
 
     /// Sends one request to the current member, and fails over on a transient error.

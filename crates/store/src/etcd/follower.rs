@@ -62,7 +62,11 @@ async fn load_from(shared: &EtcdState, mut base: i64) -> Result<FollowerPosition
             shared.cache.write().reset(entries.into_iter(), revision);
             shared.tracker.mark_all_unknown();
             shared.cached_revision.send_replace(revision);
-            return Ok(FollowerPosition { next_revision: base + 1, transaction_id, bytes_since_compaction: 0 });
+            return Ok(FollowerPosition {
+                next_revision: base + 1,
+                transaction_id,
+                bytes_since_compaction: 0,
+            });
         }
         // Another server compacted `base` during the load. Retry at the current revision, without
         // history.
@@ -238,15 +242,23 @@ fn next_stall_timeout(end: &WatchEnd, made_progress: bool, stall_timeout: Durati
     }
 }
 
-async fn watch(shared: &EtcdState, position: &mut FollowerPosition, stall_timeout: Duration) -> WatchEnd {
+async fn watch(
+    shared: &EtcdState,
+    position: &mut FollowerPosition,
+    stall_timeout: Duration,
+) -> WatchEnd {
     match can_resume(shared, position).await {
         Ok(true) => {}
         Ok(false) => return WatchEnd::Gap,
         Err(error) => return WatchEnd::Disconnected(error.to_string()),
     }
     let (key, range_end) = shared.layout.key_range();
-    let create =
-        WatchCreateRequest { key, range_end, start_revision: position.next_revision, progress_notify: true };
+    let create = WatchCreateRequest {
+        key,
+        range_end,
+        start_revision: position.next_revision,
+        progress_notify: true,
+    };
     let (member, mut responses) = match shared.endpoints.watch(create).await {
         Ok(opened) => opened,
         Err(CallError::Compacted) => return WatchEnd::Gap,
@@ -320,7 +332,8 @@ async fn watch(shared: &EtcdState, position: &mut FollowerPosition, stall_timeou
 /// (etcd issue 18089).
 async fn can_resume(shared: &EtcdState, position: &FollowerPosition) -> Result<bool, Error> {
     // This is a quorum read.
-    let request = RangeRequest { revision: position.next_revision - 1, ..get(shared.layout.newest_key()) };
+    let request =
+        RangeRequest { revision: position.next_revision - 1, ..get(shared.layout.newest_key()) };
     let response: Option<RangeResponse> =
         shared.endpoints.read(proto::RANGE, request, READ_DEADLINE).await?;
     Ok(response.is_some_and(|response| {

@@ -59,7 +59,10 @@ pub(super) fn require_mod_revision(key: Vec<u8>, revision: i64) -> Compare {
 
 /// Builds the condition that a key was not written after `revision`.
 pub(super) fn require_unchanged_since(key: Vec<u8>, revision: i64) -> Compare {
-    Compare { result: CompareResult::Less as i32, ..require_mod_revision(key, revision.saturating_add(1)) }
+    Compare {
+        result: CompareResult::Less as i32,
+        ..require_mod_revision(key, revision.saturating_add(1))
+    }
 }
 
 pub(super) fn put(key: Vec<u8>, value: Bytes) -> RequestOp {
@@ -170,13 +173,20 @@ mod tests {
         let layout = KeyLayout::parse("/piecework/", format_value(1000, "me").as_bytes()).unwrap();
         assert_eq!(layout, KeyLayout::new("/piecework/", 1000));
         assert_eq!(layout.object_key("/core/pods/a/b"), b"/piecework/objects/core/pods/a/b");
-        assert_eq!(layout.to_store_key(b"/piecework/objects/core/pods/a/b"), Some("/core/pods/a/b"));
+        assert_eq!(
+            layout.to_store_key(b"/piecework/objects/core/pods/a/b"),
+            Some("/core/pods/a/b")
+        );
         for other in ["/piecework/newest", "/piecework/format", "/other/objects/a"] {
             assert_eq!(layout.to_store_key(other.as_bytes()), None);
         }
         assert_eq!(layout.key_range(), (b"/piecework/".to_vec(), b"/piecework0".to_vec()));
         assert_eq!(
-            (layout.to_store_revision(5), layout.to_etcd_revision(1005), layout.to_etcd_revision(3)),
+            (
+                layout.to_store_revision(5),
+                layout.to_etcd_revision(1005),
+                layout.to_etcd_revision(3)
+            ),
             (1005, 5, 0)
         );
     }

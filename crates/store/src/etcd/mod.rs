@@ -46,7 +46,7 @@ use writer::TransactionWriter;
 use crate::{
     cache::{Cache, PreviousStates, SharedCache},
     error::Error,
-    model::{Committed, Entry, Page, Revision, Transaction, StoreUsage},
+    model::{Committed, Entry, Page, Revision, StoreUsage, Transaction},
     store::Store,
     watch::Watch,
 };
@@ -120,7 +120,11 @@ impl EtcdStore {
 
     /// Catches up if the cache is behind `revision`, which another server may have issued.
     async fn catch_up_to(&self, revision: Revision) -> Result<(), Error> {
-        if self.shared.cache.read().latest_revision() >= revision { Ok(()) } else { self.catch_up().await }
+        if self.shared.cache.read().latest_revision() >= revision {
+            Ok(())
+        } else {
+            self.catch_up().await
+        }
     }
 }
 

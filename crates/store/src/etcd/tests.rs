@@ -343,14 +343,16 @@ async fn retried_create_does_not_resurrect_deleted_key() {
     let other = open(&etcd, "/p/").await;
     let (store, intercepted) = open_intercepted(&etcd).await;
     let mut watch = other.watch("/lost", other.revision().await.unwrap()).await.unwrap();
-    let creation =
-        tokio::spawn(
-            async move { store.commit(strict_transaction(vec![put("/lost", Expect::Absent, "x")])).await },
-        );
+    let creation = tokio::spawn(async move {
+        store.commit(strict_transaction(vec![put("/lost", Expect::Absent, "x")])).await
+    });
     let InterceptedRequest { request, client, mut member } = intercepted.await.unwrap();
     member.write_all(&request).await.unwrap();
     let created = watch.recv().await.unwrap().unwrap()[0].revision;
-    other.commit(strict_transaction(vec![delete("/lost", Expect::Revision(created))])).await.unwrap();
+    other
+        .commit(strict_transaction(vec![delete("/lost", Expect::Revision(created))]))
+        .await
+        .unwrap();
     drop(client);
     assert_eq!(creation.await.unwrap().unwrap().revision, created);
     assert_eq!(other.get("/lost").await.unwrap().0, None);
@@ -364,12 +366,20 @@ async fn delayed_create_does_not_resurrect_deleted_key() {
     let other = open(&etcd, "/p/").await;
     let (store, intercepted) = open_intercepted(&etcd).await;
     let hang_up = async {
-        intercepted.await.map(|InterceptedRequest { request, member, .. }| (request, member)).unwrap()
+        intercepted
+            .await
+            .map(|InterceptedRequest { request, member, .. }| (request, member))
+            .unwrap()
     };
-    let (created, (request, mut member)) =
-        tokio::join!(store.commit(strict_transaction(vec![put("/lost", Expect::Absent, "x")])), hang_up);
+    let (created, (request, mut member)) = tokio::join!(
+        store.commit(strict_transaction(vec![put("/lost", Expect::Absent, "x")])),
+        hang_up
+    );
     let deleted = other
-        .commit(strict_transaction(vec![delete("/lost", Expect::Revision(created.unwrap().revision))]))
+        .commit(strict_transaction(vec![delete(
+            "/lost",
+            Expect::Revision(created.unwrap().revision),
+        )]))
         .await
         .unwrap();
     let mut watch = other.watch("/", deleted.revision).await.unwrap();
@@ -444,8 +454,10 @@ async fn reports_outage_and_recovers() {
     let revision = set(&*store, "/k", "1").await;
     let mut watch = store.watch("/k", revision).await.unwrap();
     etcd.kill(0);
-    let (read, write) =
-        tokio::join!(store.get("/k"), store.commit(strict_transaction(vec![put("/k", Expect::Anything, "2")])));
+    let (read, write) = tokio::join!(
+        store.get("/k"),
+        store.commit(strict_transaction(vec![put("/k", Expect::Anything, "2")]))
+    );
     assert!(matches!(read, Err(Error::Unavailable(_))), "{read:?}");
     assert!(matches!(write, Err(Error::Unavailable(_) | Error::TimedOut(_))), "{write:?}");
     etcd.restart(0);
@@ -517,8 +529,12 @@ async fn stops_serving_when_store_is_replaced() {
         let mut etcd = Etcd::start(1, None);
         let store = open(&etcd, "/p/").await;
         let mut watch = store.watch("/", set(&*store, "/lost", "x").await).await.unwrap();
-        let create =
-            async || store.commit(strict_transaction(vec![put("/a", Expect::Absent, "x")])).await.unwrap_err();
+        let create = async || {
+            store
+                .commit(strict_transaction(vec![put("/a", Expect::Absent, "x")]))
+                .await
+                .unwrap_err()
+        };
         if is_wiped {
             restart_with_script(&mut etcd, "rm -r m0");
         } else {

@@ -17,7 +17,7 @@ use tokio::{sync::oneshot, time::Instant};
 
 use super::{
     endpoints::{Backoff, CallError},
-    layout::{delete, get, require_unchanged_since, put, require_mod_revision},
+    layout::{delete, get, put, require_mod_revision, require_unchanged_since},
     options::{READ_DEADLINE, WRITE_DEADLINE},
     proto::{self, Request, RequestOp, ResponseOp, TxnRequest, TxnResponse},
     read_index::fetch_latest_revision,
@@ -194,7 +194,8 @@ async fn raise_fence(shared: &EtcdState, tracked: &TrackedTransaction<'_>) -> Re
         put(layout.fence_key(), Bytes::new()),
         put(layout.newest_key(), [&tracked.id[..], b" fence"].concat().into()),
     ];
-    let request = TxnRequest { compare: vec![require_store_exists(shared)], success, failure: Vec::new() };
+    let request =
+        TxnRequest { compare: vec![require_store_exists(shared)], success, failure: Vec::new() };
     let response: Result<Option<TxnResponse>, Error> =
         shared.endpoints.read(proto::TXN, request, WRITE_DEADLINE).await;
     let raised = response.and_then(|response| {
@@ -255,7 +256,9 @@ async fn write(
             return Err(Error::Closed);
         }
         let mut request = request.clone();
-        request.compare.extend(only_creates.then(|| require_unchanged_since(layout.fence_key(), sent_after)));
+        request
+            .compare
+            .extend(only_creates.then(|| require_unchanged_since(layout.fence_key(), sent_after)));
         let reason = match shared.endpoints.call::<_, TxnResponse>(proto::TXN, request).await {
             Ok(response) if response.succeeded => {
                 return Ok(Ok(layout.to_store_revision(proto::revision(response.header.as_ref()))));
@@ -263,7 +266,9 @@ async fn write(
             Ok(response) => {
                 let fresh = parse_snapshot(shared, ops, &response.responses)?;
                 // An earlier attempt of this transaction may have changed the keys.
-                if maybe_applied && let Some(revision) = find_applied_revision(shared, tracked).await? {
+                if maybe_applied
+                    && let Some(revision) = find_applied_revision(shared, tracked).await?
+                {
                     return Ok(Ok(revision));
                 }
                 return Ok(Err(fresh));
@@ -282,7 +287,11 @@ async fn write(
         };
         if start.elapsed() >= WRITE_DEADLINE {
             let reason = format!("etcd at {}: {reason}", shared.endpoints.names());
-            return Err(if maybe_applied { Error::TimedOut(reason) } else { Error::Unavailable(reason) });
+            return Err(if maybe_applied {
+                Error::TimedOut(reason)
+            } else {
+                Error::Unavailable(reason)
+            });
         }
         attempts += 1;
         if attempts % shared.endpoints.len() == 0 {

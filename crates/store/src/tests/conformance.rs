@@ -95,7 +95,10 @@ async fn usage_tracks_current_entries(backend: &impl TestBackend) {
     assert_eq!(usage(&*store).await, (3 * entry_bytes + 3, [2 * entry_bytes + 3, entry_bytes]));
     assert_eq!(["a/1", "a/2", "a/3"].map(|key| store.size(key)), [4, 1, 0]);
     store
-        .commit(strict_transaction(vec![delete("a/1", Expect::Anything), delete("b/1", Expect::Anything)]))
+        .commit(strict_transaction(vec![
+            delete("a/1", Expect::Anything),
+            delete("b/1", Expect::Anything),
+        ]))
         .await
         .unwrap();
     assert_eq!(usage(&*store).await, (entry_bytes, [entry_bytes, 0]));
@@ -153,7 +156,10 @@ async fn checks_preconditions(backend: &impl TestBackend) {
             let before = store.revision().await.unwrap() - 1;
             set(&*store, "a", "1").await;
             set(&*store, "gone", "1").await;
-            store.commit(strict_transaction(vec![delete("gone", Expect::Revision(before + 3))])).await.unwrap();
+            store
+                .commit(strict_transaction(vec![delete("gone", Expect::Revision(before + 3))]))
+                .await
+                .unwrap();
             let ops = ops(Expect::Revision(before + 2), Expect::Revision(before + 3));
             let transaction = Transaction { ops: ops.clone(), relaxed: is_relaxed };
             let outcome = match store.commit(transaction).await {
@@ -227,7 +233,8 @@ async fn paginates_at_one_revision(backend: &impl TestBackend) {
     assert_eq!((second.remaining, second.next), (0, None));
     assert_eq!(list_keys(&*store, "p/", None).await.unwrap(), ["p/1", "p/2", "p/35", "p/4"]);
     // A start key before the prefix returns everything, and one after it returns nothing.
-    let count_from = async |start| store.list("p/", Some(start), 0, None).await.unwrap().entries.len();
+    let count_from =
+        async |start| store.list("p/", Some(start), 0, None).await.unwrap().entries.len();
     assert_eq!((count_from("a").await, count_from("z").await), (4, 0));
     assert_eq!(
         expect_compacted(list_keys(&*store, "", Some(initial - 1)).await),
@@ -249,7 +256,10 @@ async fn watch_replays_then_streams(backend: &impl TestBackend) {
     assert_eq!(next_batch(&mut watch).await, [("a/1".to_owned(), before + 4, true)]);
     set(&*store, "b/1", "y").await;
     store
-        .commit(strict_transaction(vec![delete("a/1", Expect::Anything), put("a/2", Expect::Absent, "x")]))
+        .commit(strict_transaction(vec![
+            delete("a/1", Expect::Anything),
+            put("a/2", Expect::Absent, "x"),
+        ]))
         .await
         .unwrap();
     let batch = watch.recv().await.unwrap().unwrap();

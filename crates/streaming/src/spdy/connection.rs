@@ -60,8 +60,12 @@ pub async fn connect(
     stream_headers: Vec<Headers>,
 ) -> (Connection, Vec<SpdyStream>) {
     let (write_queue, writes) = stream::write_channel();
-    let mut frame_reader =
-        FrameReader { write_queue: write_queue.clone(), opened: None, last_stream_id: 0, streams: BTreeMap::new() };
+    let mut frame_reader = FrameReader {
+        write_queue: write_queue.clone(),
+        opened: None,
+        last_stream_id: 0,
+        streams: BTreeMap::new(),
+    };
     let (ids, streams): (Vec<u32>, Vec<SpdyStream>) = (1..)
         .step_by(2)
         .zip(stream_headers)
@@ -157,7 +161,8 @@ impl FrameReader {
                         // needed. Use an empty data frame, because this side would echo the reply
                         // to a ping.
                         if self.opened.is_some() {
-                            let _ = self.write_queue.try_send(WriteCommand::Data(stream, Bytes::new()));
+                            let _ =
+                                self.write_queue.try_send(WriteCommand::Data(stream, Bytes::new()));
                         }
                     }
                 }

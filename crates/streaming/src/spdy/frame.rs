@@ -175,12 +175,15 @@ impl Decoder {
                 headers: self.inflater.decompress(&body)?,
                 last,
             },
-            RST_STREAM => Frame::RstStream { stream: read_word()? & !CONTROL, status: read_word()? },
+            RST_STREAM => {
+                Frame::RstStream { stream: read_word()? & !CONTROL, status: read_word()? }
+            }
             PING => Frame::Ping(read_word()?),
             GOAWAY => Frame::GoAway { last_stream: read_word()? & !CONTROL, status: read_word()? },
-            WINDOW_UPDATE => {
-                Frame::WindowUpdate { stream: read_word()? & !CONTROL, delta: read_word()? & !CONTROL }
-            }
+            WINDOW_UPDATE => Frame::WindowUpdate {
+                stream: read_word()? & !CONTROL,
+                delta: read_word()? & !CONTROL,
+            },
             SETTINGS => {
                 let count = read_word()?;
                 let entries: Result<Vec<_>, _> =
@@ -246,7 +249,12 @@ impl Encoder {
         out.put_slice(&body);
     }
 
-    fn encode_body_with_headers(&mut self, head: &[u32], extra: &[u8], headers: &Headers) -> Vec<u8> {
+    fn encode_body_with_headers(
+        &mut self,
+        head: &[u32],
+        extra: &[u8],
+        headers: &Headers,
+    ) -> Vec<u8> {
         let mut body = encode_words(head);
         body.extend_from_slice(extra);
         body.extend(self.deflater.compress(headers));
@@ -396,16 +404,16 @@ mod tests {
             let mut frames = Vec::new();
             for (number, (length, name)) in lengths.iter().zip(&names).enumerate() {
                 let stream = number as u32 * 2 + 1;
-                frames.push(
-                    Frame::SynStream {
-                        stream,
-                        headers: headers(&[("streamtype", name)]),
-                        last: false
-                    }
-                );
-                frames.push(
-                    Frame::Data { stream, bytes: vec![number as u8; *length].into(), last: true }
-                );
+                frames.push(Frame::SynStream {
+                    stream,
+                    headers: headers(&[("streamtype", name)]),
+                    last: false,
+                });
+                frames.push(Frame::Data {
+                    stream,
+                    bytes: vec![number as u8; *length].into(),
+                    last: true,
+                });
             }
             let bytes = encode(&frames);
             let mut decoder = Decoder::default();

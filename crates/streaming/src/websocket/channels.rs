@@ -125,7 +125,11 @@ pub(crate) fn serve(
             closed_by_writer.send_replace(true);
         }
     });
-    Channels { connection: Connection::new(write_queue.clone(), reader, writer, closed), write_queue, incoming }
+    Channels {
+        connection: Connection::new(write_queue.clone(), reader, writer, closed),
+        write_queue,
+        incoming,
+    }
 }
 
 /// Forwards a message in chunks, so that the queue cannot hold several large messages. Sends pongs

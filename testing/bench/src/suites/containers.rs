@@ -21,8 +21,10 @@ const CONCURRENCY: usize = 8;
 
 /// Measures the start rate of each system and returns the rates and their ratios.
 pub fn run() -> Vec<ReportRow> {
-    let (rounds, containers) =
-        (super::read_env_setting("BENCH_ROUNDS", 5), super::read_env_setting("BENCH_CONTAINERS", 1000));
+    let (rounds, containers) = (
+        super::read_env_setting("BENCH_ROUNDS", 5),
+        super::read_env_setting("BENCH_CONTAINERS", 1000),
+    );
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     let data_dir = super::create_data_dir();
     let server = super::start_server(data_dir.path(), &[]);
@@ -47,7 +49,8 @@ pub fn run() -> Vec<ReportRow> {
     let mut load = ReportRow::load_average();
     for round in 0..rounds {
         load.values.push(usage::read_load_average());
-        let manifest = super::build_job_manifest(&format!("many-{round}"), containers, CONCURRENCY, "true");
+        let manifest =
+            super::build_job_manifest(&format!("many-{round}"), containers, CONCURRENCY, "true");
         piecework
             .values
             .push(containers as f64 / runtime.block_on(super::time_job(&jobs, manifest, async {})));

@@ -41,7 +41,8 @@ const LONG_WORKLOADS: [&[&str]; 11] = [
 pub fn run() -> Vec<ReportRow> {
     let rounds = super::read_env_setting("BENCH_ROUNDS", 5);
     let short = (0..rounds).flat_map(|_| SHORT_WORKLOADS);
-    let long = (0..super::read_env_setting("BENCH_LONG_ROUNDS", rounds)).flat_map(|_| LONG_WORKLOADS);
+    let long =
+        (0..super::read_env_setting("BENCH_LONG_ROUNDS", rounds)).flat_map(|_| LONG_WORKLOADS);
     let (mut rows, mut load) = (Vec::<ReportRow>::new(), ReportRow::load_average());
     for arguments in short.chain(long) {
         load.values.push(usage::read_load_average());

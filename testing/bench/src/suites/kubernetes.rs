@@ -79,6 +79,8 @@ impl SystemResults {
         self.rate.values.push(rows.iter().find(|row| row.unit.ends_with("/s")).unwrap().values[0]);
         self.cpu_time.values.push((sum(usage::read_cpu_seconds) - before) * 1000.0 / count);
         self.memory.values.push(sum(|process| usage::read_memory_mib(process, "VmHWM")));
-        self.anonymous_memory.values.push(sum(|process| usage::read_memory_mib(process, "RssAnon")));
+        self.anonymous_memory
+            .values
+            .push(sum(|process| usage::read_memory_mib(process, "RssAnon")));
     }
 }

@@ -48,7 +48,11 @@ pub fn run() -> Vec<ReportRow> {
         load.values.push(usage::read_load_average());
         let jobs = runtime.block_on(super::connect(server));
         let to_complete = |name: &str| {
-            runtime.block_on(super::time_job(&jobs, super::build_job_manifest(name, 1, 1, "true"), async {}))
+            runtime.block_on(super::time_job(
+                &jobs,
+                super::build_job_manifest(name, 1, 1, "true"),
+                async {},
+            ))
         };
         let to_output = |name: &str| runtime.block_on(time_to_first_output(&jobs, name));
         let times = [
@@ -86,7 +90,10 @@ fn measure_latencies(label: &str, seconds: impl Fn(&str) -> f64) -> [ReportRow; 
     times.drain(..WARMUP_JOBS);
     times.sort_by(f64::total_cmp);
     let (median, p99) = (times[times.len() / 2], times[times.len() * 99 / 100]);
-    [ReportRow::new(label, "ms", vec![median]), ReportRow::new(format!("{label}: p99"), "ms", vec![p99])]
+    [
+        ReportRow::new(label, "ms", vec![median]),
+        ReportRow::new(format!("{label}: p99"), "ms", vec![p99]),
+    ]
 }
 
 /// Returns the seconds until a container's first log line, an upper bound on its start latency.
@@ -164,7 +171,11 @@ fn measure_idle(process: u32, name: &str) -> [ReportRow; 3] {
     thread::sleep(IDLE_WINDOW);
     let cpu = (usage::read_cpu_seconds(process) - before) / IDLE_WINDOW.as_secs_f64() * 100.0;
     [
-        ReportRow::new(format!("{name}: RSS"), "MiB", vec![usage::read_memory_mib(process, "VmRSS")]),
+        ReportRow::new(
+            format!("{name}: RSS"),
+            "MiB",
+            vec![usage::read_memory_mib(process, "VmRSS")],
+        ),
         ReportRow::new(
             format!("{name}: anonymous memory"),
             "MiB",

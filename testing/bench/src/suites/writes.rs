@@ -149,8 +149,9 @@ impl EtcdMember {
             (tempfile::tempdir().unwrap(), if tls { "https" } else { "http" });
         let (url, peer) =
             (format!("{scheme}://127.0.0.1:{}", port()), format!("http://127.0.0.1:{}", port()));
-        let tls = tls.then(|| etcd_certificates::certificates(directory.path(), &["127.0.0.1"]).0);
-        let arguments = etcd_fixture::arguments(
+        let tls =
+            tls.then(|| etcd_certificates::write_certificates(directory.path(), &["127.0.0.1"]).0);
+        let arguments = etcd_fixture::build_member_arguments(
             "m",
             &directory.path().join("data"),
             &url,

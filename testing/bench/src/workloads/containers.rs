@@ -65,9 +65,13 @@ pub async fn run(
         StoreConfig::Embedded,
         piecework_controllers::Options::default(),
     );
-    let mut control_plane =
-        ControlPlane::start(ControlPlaneConfig { image_dir, run_agent: true, host_image, ..config })
-            .await?;
+    let mut control_plane = ControlPlane::start(ControlPlaneConfig {
+        image_dir,
+        run_agent: true,
+        host_image,
+        ..config
+    })
+    .await?;
     let kubeconfig = control_plane.kubeconfig.clone();
     let measurements = tokio::select! {
         biased;

@@ -55,7 +55,8 @@ pub async fn run(
         start.elapsed().as_secs_f64(),
         "s",
     ));
-    measurements.extend(before.to_measurements(&label, "before the Jobs, server and simulated nodes"));
+    measurements
+        .extend(before.to_measurements(&label, "before the Jobs, server and simulated nodes"));
     measurements.extend(settled.to_measurements(&label, "before the Jobs, warmed up"));
     for (pause, phase) in PHASES {
         let after = IdleUsage::measure(pause).await;
@@ -97,7 +98,8 @@ impl IdleUsage {
     async fn measure(pause: Duration) -> Self {
         let before = read_self_cpu_time();
         sleep(pause).await;
-        let cpu_percent = read_self_cpu_time().saturating_sub(before).div_duration_f64(pause) * 100.0;
+        let cpu_percent =
+            read_self_cpu_time().saturating_sub(before).div_duration_f64(pause) * 100.0;
         IdleUsage {
             cpu_percent,
             memory: read_self_memory_mib("VmRSS"),

@@ -33,7 +33,12 @@ const JOB_NAME_PREFIX: &str = "many-";
 /// # Errors
 ///
 /// Fails if the manifest does not deserialize as a Job.
-pub fn build_job(name: &str, completions: i32, parallelism: i32, mode: &str) -> anyhow::Result<Job> {
+pub fn build_job(
+    name: &str,
+    completions: i32,
+    parallelism: i32,
+    mode: &str,
+) -> anyhow::Result<Job> {
     Ok(serde_json::from_value(json!({
         "apiVersion": "batch/v1",
         "kind": "Job",
@@ -195,7 +200,8 @@ pub async fn run_indexed_job(
     let (start, cpu_time_before) = (Instant::now(), read_self_cpu_time());
     let created = jobs.create(&PostParams::default(), &job).await?;
     watch_job(&jobs, created, &mut observe).await?;
-    let (elapsed, cpu_time) = (start.elapsed(), read_self_cpu_time().saturating_sub(cpu_time_before));
+    let (elapsed, cpu_time) =
+        (start.elapsed(), read_self_cpu_time().saturating_sub(cpu_time_before));
     let status = jobs.get_status("one").await?.status.unwrap_or_default();
     if status.succeeded != Some(options.completions) {
         bail!(
@@ -297,7 +303,11 @@ pub async fn run_many_jobs(
     let mut measurements = vec![
         Measurement::new(format!("{label}: all submitted"), submitted.as_secs_f64(), "s"),
         Measurement::new(format!("{label}: all Complete"), elapsed.as_secs_f64(), "s"),
-        Measurement::new(format!("{label}: rate"), compute_rate(f64::from(options.jobs), elapsed), "Jobs/s"),
+        Measurement::new(
+            format!("{label}: rate"),
+            compute_rate(f64::from(options.jobs), elapsed),
+            "Jobs/s",
+        ),
     ];
     if cluster.is_in_this_process() {
         measurements.push(Measurement::new(

@@ -16,7 +16,7 @@ use tokio::sync::watch;
 use crate::{
     cli::{BenchOptions, Workload},
     cluster::BenchCluster,
-    report::{Measurement, BenchReport},
+    report::{BenchReport, Measurement},
 };
 
 /// Runs `workload` for the requested number of rounds and reports the results.

@@ -139,9 +139,11 @@ pub async fn run(
                     name,
                     deadline,
                 )),
-                Flood::Lists => {
-                    flood.spawn(read_repeatedly(client, ConfigMap::url_path(&(), Some(NAMESPACE)), deadline))
-                }
+                Flood::Lists => flood.spawn(read_repeatedly(
+                    client,
+                    ConfigMap::url_path(&(), Some(NAMESPACE)),
+                    deadline,
+                )),
                 Flood::UnreadLists => flood.spawn(list_without_reading(client, deadline)),
                 Flood::Reads => flood.spawn(read_repeatedly(
                     client,

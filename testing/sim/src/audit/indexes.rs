@@ -6,9 +6,8 @@
 use serde_json::Value;
 
 use super::{
-    Audit, Violation,
+    Audit, Violation, fail_invariant,
     object::{as_i64, as_str, is_indexed, parse_indexes},
-    fail_invariant,
 };
 
 impl Audit {
@@ -25,7 +24,8 @@ impl Audit {
                 parse_indexes(&object["status"]["failedIndexes"]),
             )
         };
-        let ((was_completed, was_failed), (completed, failed)) = (parse_lists(before), parse_lists(after));
+        let ((was_completed, was_failed), (completed, failed)) =
+            (parse_lists(before), parse_lists(after));
         if !is_indexed(after) {
             return if completed.is_empty() && failed.is_empty() {
                 Ok(())
@@ -52,7 +52,8 @@ impl Audit {
         }
         // The controller may act on a stale spec, so any past `completions` value can justify
         // dropping an index.
-        let min_completions = self.jobs.get(job).map_or(completions, |record| record.min_completions);
+        let min_completions =
+            self.jobs.get(job).map_or(completions, |record| record.min_completions);
         if let Some(lost) = was_completed
             .difference(&completed)
             .chain(was_failed.difference(&failed))

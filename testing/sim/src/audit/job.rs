@@ -7,11 +7,12 @@ use jiff::Timestamp;
 use serde_json::Value;
 
 use super::{
-    Audit, Violation,
+    Audit, Violation, fail_invariant,
     object::{
-        as_i64, as_str, find_true_condition, controller_uid, is_deleting, is_finished, is_indexed, to_string_set,
+        as_i64, as_str, controller_uid, find_true_condition, is_deleting, is_finished, is_indexed,
+        to_string_set,
     },
-    policy, fail_invariant,
+    policy,
 };
 
 /// The audited history of one Job.
@@ -288,7 +289,8 @@ fn check_conditions(before: &Value, after: &Value) -> Result<(), Violation> {
             }
         }
     }
-    let reason = find_true_condition(after, "Failed").map_or("", |failed| as_str(&failed["reason"]));
+    let reason =
+        find_true_condition(after, "Failed").map_or("", |failed| as_str(&failed["reason"]));
     if failed && !FAILURE_REASONS.contains(&reason) {
         return fail_invariant("Failed has a reason", format!("Job {name}: {reason:?}"));
     }
@@ -299,7 +301,9 @@ fn check_conditions(before: &Value, after: &Value) -> Result<(), Violation> {
 /// condition remains even if an elastic Job grows afterwards.
 fn check_success_count(before: &Value, after: &Value) -> Result<(), Violation> {
     let (name, status) = (as_str(&after["metadata"]["name"]), &after["status"]);
-    let find_new_condition = |kind: &str| find_true_condition(after, kind).filter(|_| find_true_condition(before, kind).is_none());
+    let find_new_condition = |kind: &str| {
+        find_true_condition(after, kind).filter(|_| find_true_condition(before, kind).is_none())
+    };
     let is_count_based = |condition: &Value| as_str(&condition["reason"]) != "SuccessPolicy";
     let completions = after["spec"]["completions"].as_i64().unwrap_or(1);
     let succeeded = as_i64(&status["succeeded"]);
@@ -312,7 +316,9 @@ fn check_success_count(before: &Value, after: &Value) -> Result<(), Violation> {
             );
         }
     }
-    if find_new_condition("Complete").is_some_and(is_count_based) && !is_indexed(after) && succeeded < completions
+    if find_new_condition("Complete").is_some_and(is_count_based)
+        && !is_indexed(after)
+        && succeeded < completions
     {
         return fail_invariant(
             "Complete requires enough successes",

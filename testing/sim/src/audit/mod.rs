@@ -139,7 +139,8 @@ impl Audit {
             );
         }
         if key.starts_with(PODS) {
-            self.write_count += u64::from(after.or(before).is_some_and(|pod| owner_job_uid(pod).is_some()));
+            self.write_count +=
+                u64::from(after.or(before).is_some_and(|pod| owner_job_uid(pod).is_some()));
             self.check_pod(before, after)
         } else if key.starts_with(JOBS) {
             self.write_count += 1;
@@ -198,7 +199,10 @@ impl Audit {
         if let Some(lost) =
             self.objects.keys().find(|key| !recovered.contains_key(*key) && !is_relaxed(key))
         {
-            return fail_invariant("acknowledged writes survive a crash", format!("{lost} is lost"));
+            return fail_invariant(
+                "acknowledged writes survive a crash",
+                format!("{lost} is lost"),
+            );
         }
         self.objects = recovered;
         self.revision = revision;

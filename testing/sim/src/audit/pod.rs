@@ -4,13 +4,13 @@
 use serde_json::Value;
 
 use super::{
-    Audit, Violation,
+    Audit, Violation, fail_invariant,
     job::is_externally_managed,
     object::{
-        as_str, find_true_condition, completion_index, is_deleting, is_finished, is_indexed, is_terminal, is_tracked,
-        owner_job_uid, parse_indexes, phase,
+        as_str, completion_index, find_true_condition, is_deleting, is_finished, is_indexed,
+        is_terminal, is_tracked, owner_job_uid, parse_indexes, phase,
     },
-    policy, fail_invariant,
+    policy,
 };
 
 /// How a Pod must be counted, decided when its tracking finalizer is removed (spec/jobs.md 4.10).
@@ -96,7 +96,10 @@ impl Audit {
                 );
             }
             if is_deleting(before) && !is_deleting(after) {
-                return fail_invariant("deletion is irreversible", as_str(&after["metadata"]["name"]));
+                return fail_invariant(
+                    "deletion is irreversible",
+                    as_str(&after["metadata"]["name"]),
+                );
             }
         }
         if after.is_some() && before.is_none() && self.pods.contains_key(&uid) {
@@ -136,7 +139,8 @@ impl Audit {
     /// cannot know that it already counted the Pod, so it counts again (spec/jobs.md 4.4). A Pod
     /// that is still in an uncounted list counts only once.
     fn handle_readoption(&mut self, uid: &str, pod: &Value) {
-        let Some((job_uid, job)) = owner_job_uid(pod).and_then(|job_uid| Some((job_uid, self.jobs.get_mut(job_uid)?)))
+        let Some((job_uid, job)) =
+            owner_job_uid(pod).and_then(|job_uid| Some((job_uid, self.jobs.get_mut(job_uid)?)))
         else {
             return;
         };
@@ -155,8 +159,8 @@ impl Audit {
         pod: &Value,
         released: bool,
     ) -> Result<Option<(String, CountAs)>, Violation> {
-        let job =
-            owner_job_uid(pod).or_else(|| self.pods.get(uid).and_then(|record| record.job.as_deref()));
+        let job = owner_job_uid(pod)
+            .or_else(|| self.pods.get(uid).and_then(|record| record.job.as_deref()));
         let Some((job_uid, job)) = job.and_then(|uid| Some((uid, self.find_job(uid)?))) else {
             return Ok(None);
         };
@@ -188,7 +192,8 @@ impl Audit {
                 .is_none_or(|index| record.is_none_or(|record| index >= record.min_completions));
         let exempt = out_of_range || policy::is_failure_ignored(job, pod);
         let is_index_listed = |list: &str| {
-            completion_index(pod).is_some_and(|index| parse_indexes(&job["status"][list]).contains(&index))
+            completion_index(pod)
+                .is_some_and(|index| parse_indexes(&job["status"][list]).contains(&index))
         };
         // `None` means that the Pod should have been recorded but was not.
         let count_as = match phase(pod) {
@@ -201,10 +206,10 @@ impl Audit {
             // An exempt Pod that a failing Job deletes need not count, even if it succeeds
             // afterwards.
             "Succeeded" if failing && is_deleting(pod) && exempt => Some(CountAs::Optional),
-            "Succeeded" if is_indexed(job) => {
-                (out_of_range || is_index_listed("completedIndexes") || is_index_listed("failedIndexes"))
-                    .then_some(CountAs::Optional)
-            }
+            "Succeeded" if is_indexed(job) => (out_of_range
+                || is_index_listed("completedIndexes")
+                || is_index_listed("failedIndexes"))
+            .then_some(CountAs::Optional),
             "Succeeded" => recorded.map(|_| CountAs::Succeeded),
             "Failed" if criteria_met => Some(CountAs::Optional),
             "Failed" => exempt.then_some(CountAs::Ignored),
@@ -270,9 +275,9 @@ impl Audit {
     /// Counts a Job's active Pods in the store.
     pub(super) fn count_active_pods(&self, job: &Value) -> i64 {
         let uid = as_str(&job["metadata"]["uid"]);
-        let pods = self
-            .list(super::PODS)
-            .filter(|pod| owner_job_uid(pod) == Some(uid) && !is_terminal(pod) && !is_deleting(pod));
+        let pods = self.list(super::PODS).filter(|pod| {
+            owner_job_uid(pod) == Some(uid) && !is_terminal(pod) && !is_deleting(pod)
+        });
         i64::try_from(pods.count()).unwrap_or(i64::MAX)
     }
 }

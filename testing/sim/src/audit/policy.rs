@@ -30,7 +30,8 @@ fn rule_matches(rule: &Value, pod: &Value) -> bool {
             as_str(&condition["type"]) == as_str(&pattern["type"]) && is_true(condition)
         })
     };
-    if rule["onPodConditions"].as_array().is_some_and(|patterns| patterns.iter().any(has_condition)) {
+    if rule["onPodConditions"].as_array().is_some_and(|patterns| patterns.iter().any(has_condition))
+    {
         return true;
     }
     let exit_codes = rule["onExitCodes"]["values"].as_array();

@@ -6,13 +6,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde_json::Value;
 
 use super::{
-    Audit, JOBS, PODS, Violation,
+    Audit, JOBS, PODS, Violation, fail_invariant,
     job::is_externally_managed,
     object::{
-        as_i64, as_str, is_deleting, is_finished, is_indexed, is_terminal, is_tracked, owner_job_uid,
+        as_i64, as_str, is_deleting, is_finished, is_indexed, is_terminal, is_tracked,
+        owner_job_uid,
     },
     pod::CountAs,
-    fail_invariant,
 };
 
 impl Audit {

@@ -6,9 +6,8 @@ use std::collections::BTreeMap;
 use serde_json::Value;
 
 use super::{
-    Audit, CRON_JOBS, JOBS, Violation,
+    Audit, CRON_JOBS, JOBS, Violation, fail_invariant,
     object::{as_i64, as_str, controller_uid, is_deleting, is_finished},
-    fail_invariant,
 };
 
 const SCHEDULED_TIME_ANNOTATION: &str = "batch.kubernetes.io/cronjob-scheduled-timestamp";
@@ -56,7 +55,8 @@ impl Audit {
         after: Option<&Value>,
     ) -> Result<(), Violation> {
         let (Some(before), Some(after)) = (before, after) else { return Ok(()) };
-        let last_schedule_time = |object: &Value| as_str(&object["status"]["lastScheduleTime"]).to_owned();
+        let last_schedule_time =
+            |object: &Value| as_str(&object["status"]["lastScheduleTime"]).to_owned();
         if last_schedule_time(after) < last_schedule_time(before) {
             return fail_invariant(
                 "lastScheduleTime never decreases",

@@ -98,8 +98,9 @@ fn detects_job_and_pod_violations() {
         extra.as_object().unwrap().iter().for_each(|(key, value)| status[key] = value.clone());
         (JOB, Some(job(status)))
     };
-    let valid_steps =
-        || vec![new_job(), running(), succeeded(), recorded(), untracked(), counted(), done(json!({}))];
+    let valid_steps = || {
+        vec![new_job(), running(), succeeded(), recorded(), untracked(), counted(), done(json!({}))]
+    };
     let after_valid_steps =
         |steps: usize, extra: &[(&'static str, Option<Value>)]| -> Vec<(&str, Option<Value>)> {
             valid_steps().into_iter().take(steps).chain(extra.iter().cloned()).collect()
@@ -112,7 +113,10 @@ fn detects_job_and_pod_violations() {
     };
     let cases = [
         (valid_steps(), None),
-        (after_valid_steps(3, &[(POD, Some(pod("Failed", true, false)))]), Some("terminal phases are final")),
+        (
+            after_valid_steps(3, &[(POD, Some(pod("Failed", true, false)))]),
+            Some("terminal phases are final"),
+        ),
         (after_valid_steps(3, &[untracked()]), Some("a Pod is recorded before finalizer removal")),
         (after_valid_steps(4, &[counted()]), Some("counters increase after finalizer removal")),
         (after_valid_steps(6, &[recorded()]), Some("a Pod is counted once")),
@@ -134,7 +138,10 @@ fn detects_job_and_pod_violations() {
         (after_valid_steps(2, &[recorded()]), Some("a Pod is counted according to its phase")),
         (after_valid_steps(7, &[counted()]), Some("terminal conditions are permanent")),
         (
-            after_valid_steps(6, &[status(json!({"succeeded": 1, "conditions": conditions(&["Complete"])}))]),
+            after_valid_steps(
+                6,
+                &[status(json!({"succeeded": 1, "conditions": conditions(&["Complete"])}))],
+            ),
             Some("the interim condition comes first"),
         ),
         (
@@ -158,7 +165,10 @@ fn detects_job_and_pod_violations() {
             ),
             Some("a Job has one terminal condition"),
         ),
-        (after_valid_steps(6, &[done(json!({"active": 1}))]), Some("a finished Job has no unfinished Pods")),
+        (
+            after_valid_steps(6, &[done(json!({"active": 1}))]),
+            Some("a finished Job has no unfinished Pods"),
+        ),
         (
             after_valid_steps(7, &[done(json!({"completionTime": "later"}))]),
             Some("Job timestamps do not change"),
@@ -410,18 +420,27 @@ fn detects_index_violations() {
     };
     let cases = [
         (after_initial_steps(vec![indexed(3, status(1, "0", ""))]), None),
-        (after_initial_steps(vec![indexed(3, status(2, "0", ""))]), Some("one counted success per index")),
+        (
+            after_initial_steps(vec![indexed(3, status(2, "0", ""))]),
+            Some("one counted success per index"),
+        ),
         (
             after_initial_steps(vec![indexed(3, status(1, "1", ""))]),
             Some("an index is completed by a Pod that succeeded"),
         ),
-        (after_initial_steps(vec![indexed(3, status(0, "", "1"))]), Some("a failed index has a failed Pod")),
+        (
+            after_initial_steps(vec![indexed(3, status(0, "", "1"))]),
+            Some("a failed index has a failed Pod"),
+        ),
         (
             after_initial_steps(vec![indexed(3, status(1, "0", "0"))]),
             Some("no index is both completed and failed"),
         ),
         (
-            after_initial_steps(vec![indexed(3, status(1, "0", "")), indexed(3, status(0, "", ""))]),
+            after_initial_steps(vec![
+                indexed(3, status(1, "0", "")),
+                indexed(3, status(0, "", "")),
+            ]),
             Some("finished indexes stay finished"),
         ),
         // The Job is scaled down.

@@ -124,7 +124,8 @@ fn generate_pod_template(random: &mut Random, container: &str) -> Value {
                 "tolerationSeconds": seconds,
             })
         };
-        spec["tolerations"] = json!([build_toleration("not-ready"), build_toleration("unreachable")]);
+        spec["tolerations"] =
+            json!([build_toleration("not-ready"), build_toleration("unreachable")]);
     }
     json!({ "spec": spec })
 }

@@ -112,8 +112,9 @@ impl Workload {
         let (shortest, longest) =
             if nodes > 1 { CHAOS_WITH_LOSS_MILLISECONDS } else { CHAOS_MILLISECONDS };
         let chaos_ms = random.between(shortest, longest);
-        let jobs: Vec<PlannedJob> =
-            (0..random.between(1, 4)).map(|number| generators::generate_job(seed, number)).collect();
+        let jobs: Vec<PlannedJob> = (0..random.between(1, 4))
+            .map(|number| generators::generate_job(seed, number))
+            .collect();
         let cron_jobs: Vec<PlannedCronJob> = (0..random.pick(&[0, 0, 0, 1]))
             .map(|number| generators::generate_cron_job(seed, number))
             .collect();
@@ -183,7 +184,10 @@ fn plan_job_actions(
         change(random, json!({"activeDeadlineSeconds": deadline, "backoffLimit": limit}));
     }
     let mut change_pod = |random: &mut Random, change: PodChange| {
-        timeline.push((pick_later_time(random), TimelineAction::Pod { job: index, choice: random.next(), change }))
+        timeline.push((
+            pick_later_time(random),
+            TimelineAction::Pod { job: index, choice: random.next(), change },
+        ))
     };
     for _ in 0..random.pick(&[0, 0, 1, 3]) {
         let grace = random.pick(&[None, Some(0), Some(1)]);
@@ -218,8 +222,10 @@ fn plan_faults(
         for _ in 0..random.pick(&[0, 0, 1, 2, 4]) {
             let time = random.between(0, chaos_ms);
             timeline.push((time, TimelineAction::Crash(component)));
-            timeline
-                .push((time + random.pick(&[10, 500, 3000, 30_000]), TimelineAction::Restart(component)));
+            timeline.push((
+                time + random.pick(&[10, 500, 3000, 30_000]),
+                TimelineAction::Restart(component),
+            ));
         }
         if component != Component::Server && random.chance(150) {
             let time = random.between(0, chaos_ms);
@@ -244,7 +250,8 @@ fn plan_faults(
             timeline.push((time, failure));
             timeline.push((recovery_time, recovery));
             if random.chance(400) {
-                timeline.push((random.between(time, recovery_time), TimelineAction::ResetHost(node)));
+                timeline
+                    .push((random.between(time, recovery_time), TimelineAction::ResetHost(node)));
             }
         }
         if random.chance(100) {

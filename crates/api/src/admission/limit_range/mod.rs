@@ -5,7 +5,7 @@
 use piecework_json::{Text, Value, json};
 
 use super::{
-    pod_resources::{Amounts, parse_amounts, compute_effective},
+    pod_resources::{Amounts, compute_effective, parse_amounts},
     quota::format_amount,
 };
 use crate::{kind::Kind, quantity::Quantity};

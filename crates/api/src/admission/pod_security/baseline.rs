@@ -6,7 +6,7 @@
 use piecework_json::Value;
 
 use super::{
-    Level, Violation, containers, format_names, format_offenders, find_containers, violation,
+    Level, Violation, containers, find_containers, format_names, format_offenders, violation,
 };
 use crate::supported::SAFE_SYSCTLS;
 
@@ -283,9 +283,8 @@ fn check_selinux(spec: &Value) -> Option<Violation> {
         forbidden_type(options).is_some() || is_set(options, "user") || is_set(options, "role")
     };
     let pod = options(&spec["securityContext"]);
-    let names = find_containers(spec, |container| {
-        is_forbidden(&options(&container["securityContext"]))
-    });
+    let names =
+        find_containers(spec, |container| is_forbidden(&options(&container["securityContext"])));
     let mut all_options: Vec<Value> =
         containers(spec).map(|(_, container)| options(&container["securityContext"])).collect();
     let offenders = format_offenders(is_forbidden(&pod), &names);
@@ -343,8 +342,7 @@ fn check_sysctls(spec: &Value) -> Option<Violation> {
 
 fn check_host_process(spec: &Value) -> Option<Violation> {
     let is_host_process = |context: &Value| context["windowsOptions"]["hostProcess"] == true;
-    let names =
-        find_containers(spec, |container| is_host_process(&container["securityContext"]));
+    let names = find_containers(spec, |container| is_host_process(&container["securityContext"]));
     let offenders = format_offenders(is_host_process(&spec["securityContext"]), &names);
     (!offenders.is_empty()).then(|| {
         violation(

@@ -7,7 +7,7 @@ use piecework_json::Value;
 use super::{
     Violation,
     baseline::{find_forbidden_capabilities, format_forbidden_capabilities},
-    containers, format_names, format_offenders, find_containers, violation,
+    containers, find_containers, format_names, format_offenders, violation,
 };
 
 const ALLOWED_VOLUME_TYPES: &[&str] = &[
@@ -77,7 +77,8 @@ fn check_volumes(spec: &Value) -> Option<Violation> {
             .into_iter()
             .flatten()
             .filter(|(field, source)| *field != "name" && !source.is_null());
-        for (field, _) in kinds.filter(|(field, _)| !ALLOWED_VOLUME_TYPES.contains(&field.as_str())) {
+        for (field, _) in kinds.filter(|(field, _)| !ALLOWED_VOLUME_TYPES.contains(&field.as_str()))
+        {
             restricted.push((volume["name"].as_str().unwrap_or_default(), field));
         }
     }
@@ -109,9 +110,8 @@ fn check_run_as_non_root(spec: &Value) -> Option<Violation> {
             run_as_non_root(&container["securityContext"]) == Some(false)
         }),
     );
-    let unset = find_containers(spec, |container| {
-        run_as_non_root(&container["securityContext"]).is_none()
-    });
+    let unset =
+        find_containers(spec, |container| run_as_non_root(&container["securityContext"]).is_none());
     let detail = if !offenders.is_empty() {
         format!("{} must not set securityContext.runAsNonRoot=false", offenders.join(" and "))
     } else if pod.is_none() && !unset.is_empty() {
@@ -148,9 +148,8 @@ fn check_seccomp(spec: &Value) -> Option<Violation> {
         pod.is_some(),
         &find_containers(spec, |container| forbidden(&container["securityContext"]).is_some()),
     );
-    let unset = find_containers(spec, |container| {
-        profile_type(&container["securityContext"]).is_none()
-    });
+    let unset =
+        find_containers(spec, |container| profile_type(&container["securityContext"]).is_none());
     let detail = if !offenders.is_empty() {
         let container_types =
             containers(spec).filter_map(|(_, container)| forbidden(&container["securityContext"]));

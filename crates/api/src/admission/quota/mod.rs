@@ -65,7 +65,8 @@ pub enum QuotaError {
 
 /// Returns the object's usage, keyed by quota resource name.
 pub fn compute_usage(kind: &Kind, object: &Value) -> Amounts {
-    let mut used = Amounts::from([(format!("count/{}", kind.qualified_resource()), unit_quantity())]);
+    let mut used =
+        Amounts::from([(format!("count/{}", kind.qualified_resource()), unit_quantity())]);
     if kind.group.is_empty() && UNPREFIXED_COUNTS.contains(&kind.plural) {
         used.insert(kind.plural.to_owned(), unit_quantity());
     }
@@ -126,7 +127,10 @@ fn add_claim_usage(claim: &Value, used: &mut Amounts) {
     used.insert("requests.storage".to_owned(), storage);
     if let Some(class) = super::storage_class::class_name(claim).filter(|class| !class.is_empty()) {
         used.insert(format!("{class}.storageclass.storage.k8s.io/requests.storage"), storage);
-        used.insert(format!("{class}.storageclass.storage.k8s.io/persistentvolumeclaims"), unit_quantity());
+        used.insert(
+            format!("{class}.storageclass.storage.k8s.io/persistentvolumeclaims"),
+            unit_quantity(),
+        );
     }
 }
 
@@ -290,7 +294,8 @@ pub fn charge(
     old: Option<&Value>,
     new: Option<&Value>,
 ) -> Result<Option<Amounts>, QuotaError> {
-    let (before, after) = (compute_charged_usage(quota, kind, old), compute_charged_usage(quota, kind, new));
+    let (before, after) =
+        (compute_charged_usage(quota, kind, old), compute_charged_usage(quota, kind, new));
     let mut used = pod_resources::parse_amounts(&quota["status"]["used"]);
     let hard = parse_hard_limits(quota);
     let (mut changed, mut exceeded) = (false, Vec::new());
@@ -379,14 +384,18 @@ pub fn has_more_capacity(before: &Value, after: Option<&Value>) -> bool {
         return true;
     }
     let remaining = |quota: &Value, name: &str| {
-        let used =
-            pod_resources::parse_amounts(&quota["status"]["used"]).get(name).copied().unwrap_or_default();
+        let used = pod_resources::parse_amounts(&quota["status"]["used"])
+            .get(name)
+            .copied()
+            .unwrap_or_default();
         parse_hard_limits(quota).get(name).map(|hard| hard.nano - used.nano)
     };
-    parse_hard_limits(before).keys().any(|name| match (remaining(before, name), remaining(after, name)) {
-        (Some(before), Some(after)) => after > before,
-        (Some(_), None) => true,
-        (None, _) => false,
+    parse_hard_limits(before).keys().any(|name| {
+        match (remaining(before, name), remaining(after, name)) {
+            (Some(before), Some(after)) => after > before,
+            (Some(_), None) => true,
+            (None, _) => false,
+        }
     })
 }
 

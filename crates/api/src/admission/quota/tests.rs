@@ -55,7 +55,10 @@ fn terminal_pod_only_counts_as_object() {
     let job = by_kind("batch/v1", "Job").unwrap();
     assert_eq!(format_amounts(&compute_usage(job, &json!({}))), ["count/jobs.batch=1"]);
     let secret = by_kind("v1", "Secret").unwrap();
-    assert_eq!(format_amounts(&compute_usage(secret, &json!({}))), ["count/secrets=1", "secrets=1"]);
+    assert_eq!(
+        format_amounts(&compute_usage(secret, &json!({}))),
+        ["count/secrets=1", "secrets=1"]
+    );
 }
 
 #[test]
@@ -151,7 +154,10 @@ fn releases_overdue_pod_once() {
         release_overdue_pods(&mut quota, &pods, format!("2026-01-01T{now}Z").parse().unwrap());
         assert_eq!(quota["metadata"]["annotations"][RELEASED_PODS_ANNOTATION], expected, "{now}");
     }
-    assert_eq!(format_amounts(&compute_charged_usage(&quota, kind, Some(&pods[0]))), ["count/pods=1"]);
+    assert_eq!(
+        format_amounts(&compute_charged_usage(&quota, kind, Some(&pods[0]))),
+        ["count/pods=1"]
+    );
     assert_eq!(
         format_amounts(&compute_charged_usage(&quota, kind, Some(&pods[2]))),
         ["count/pods=1", "pods=1", "requests.cpu=1"]

@@ -35,7 +35,9 @@ pub(crate) fn check_service(service: &Value) -> Vec<String> {
 
 pub(crate) fn check_claim(claim: &Value) -> Vec<String> {
     let mut warnings = vec![];
-    if meta::annotations(claim).is_some_and(|annotations| annotations.contains_key(LEGACY_CLASS_ANNOTATION)) {
+    if meta::annotations(claim)
+        .is_some_and(|annotations| annotations.contains_key(LEGACY_CLASS_ANNOTATION))
+    {
         warnings.push(format!(
             "metadata.annotations[{LEGACY_CLASS_ANNOTATION}]: deprecated since \
              v1.8; use \"storageClassName\" attribute instead"
@@ -56,7 +58,9 @@ pub(crate) fn check_claim(claim: &Value) -> Vec<String> {
 /// Checks that a certificate and a key are present, without verifying that they match.
 fn check_key_pair(data: &Value) -> Option<String> {
     let types = |key: &str| {
-        parse_pem_block_types(&BASE64.decode(data[key].as_str().unwrap_or_default()).unwrap_or_default())
+        parse_pem_block_types(
+            &BASE64.decode(data[key].as_str().unwrap_or_default()).unwrap_or_default(),
+        )
     };
     let (certificate, key) = (types("tls.crt"), types("tls.key"));
     let is_key = |name: &String| name.ends_with("PRIVATE KEY");

@@ -86,8 +86,8 @@ fn check_name(object: &Value) -> Option<String> {
 /// Returns the warnings for the Job spec at `path`, including its Pod template.
 pub fn check_job_spec(spec: &Value, path: &str) -> Vec<String> {
     let is_above = |field: &str, limit: i64| spec[field].as_i64().is_some_and(|n| n > limit);
-    let exceeds_limits =
-        is_above("completions", TRACKABLE_COMPLETIONS) && is_above("parallelism", TRACKABLE_PARALLELISM);
+    let exceeds_limits = is_above("completions", TRACKABLE_COMPLETIONS)
+        && is_above("parallelism", TRACKABLE_PARALLELISM);
     let untrackable = (exceeds_limits && spec["completionMode"] == "Indexed").then(|| {
         format!(
             "{path}: In Indexed Jobs with a number of completions higher than 10^5 and a \

@@ -37,7 +37,12 @@ fn format_origin((kind, name): Origin) -> String {
 }
 
 fn collect_files<'a>(source: &'a Value, origin: Option<Origin<'a>>) -> Vec<VolumeFile<'a>> {
-    source["items"].as_array().into_iter().flatten().map(|item| VolumeFile::new(item, origin)).collect()
+    source["items"]
+        .as_array()
+        .into_iter()
+        .flatten()
+        .map(|item| VolumeFile::new(item, origin))
+        .collect()
 }
 
 fn named_origin<'a>(kind: &'static str, source: &'a Value, field: &str) -> Origin<'a> {
@@ -51,7 +56,9 @@ fn collect_projected_files(source: &Value) -> Vec<VolumeFile<'_>> {
     files.extend(collect_files(secret, Some(named_origin("Secret", secret, "name"))));
     files.extend(collect_files(&source["downwardAPI"], Some(("DownwardAPI", None))));
     files.extend(
-        token["path"].is_string().then(|| VolumeFile::new(token, Some(("ServiceAccountToken", None)))),
+        token["path"]
+            .is_string()
+            .then(|| VolumeFile::new(token, Some(("ServiceAccountToken", None)))),
     );
     files
 }

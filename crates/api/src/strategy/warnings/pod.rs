@@ -85,7 +85,11 @@ pub fn check_template(template: &Value, prefix: &str) -> Vec<String> {
             warnings.push(format!("{annotations_path}[{key}]: {SECCOMP_DEPRECATION}"));
         }
     };
-    check_seccomp(&spec["securityContext"], "seccomp.security.alpha.kubernetes.io/pod", &mut warnings);
+    check_seccomp(
+        &spec["securityContext"],
+        "seccomp.security.alpha.kubernetes.io/pod",
+        &mut warnings,
+    );
     let all_containers = collect_containers(spec, &path);
     for (container, path) in &all_containers {
         let key =
@@ -135,7 +139,8 @@ fn find_label_deprecation(key: &str) -> Option<&'static str> {
 fn check_node_selection(spec: &Value, path: &str, warnings: &mut Vec<String>) {
     for key in spec["nodeSelector"].as_object().into_iter().flat_map(|map| map.keys()) {
         warnings.extend(
-            find_label_deprecation(key).map(|message| format!("{path}.nodeSelector[{key}]: {message}")),
+            find_label_deprecation(key)
+                .map(|message| format!("{path}.nodeSelector[{key}]: {message}")),
         );
     }
     // In required terms, validation already rejects invalid label values.
@@ -144,7 +149,8 @@ fn check_node_selection(spec: &Value, path: &str, warnings: &mut Vec<String>) {
             let (key, path) =
                 (text(expression, "key"), format!("{path}.matchExpressions[{index}]"));
             warnings.extend(
-                find_label_deprecation(key).map(|message| format!("{path}.key: {key} is {message}")),
+                find_label_deprecation(key)
+                    .map(|message| format!("{path}.key: {key} is {message}")),
             );
             let values = list(expression, "values").iter().filter_map(Value::as_str).enumerate();
             for (value_index, value) in values.filter(|_| !is_required) {
@@ -184,7 +190,8 @@ fn check_node_selection(spec: &Value, path: &str, warnings: &mut Vec<String>) {
         let (key, path) =
             (text(constraint, "topologyKey"), format!("{path}.topologySpreadConstraints[{index}]"));
         warnings.extend(
-            find_label_deprecation(key).map(|message| format!("{path}.topologyKey: {key} is {message}")),
+            find_label_deprecation(key)
+                .map(|message| format!("{path}.topologyKey: {key} is {message}")),
         );
         if constraint["labelSelector"].is_null() {
             warnings.push(format!("{path}.labelSelector: {NO_SELECTOR}"));

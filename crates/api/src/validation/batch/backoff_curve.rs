@@ -31,7 +31,7 @@ mod tests {
 
     use crate::{
         kinds,
-        validation::{validate_create, fixtures, validate_update},
+        validation::{fixtures, validate_create, validate_update},
     };
 
     fn messages(errors: Vec<crate::status::FieldError>) -> Vec<String> {

@@ -11,7 +11,7 @@ use crate::{
     },
     meta, names,
     status::FieldError,
-    validation::meta::fields::{is_present, check_non_negative, check_one_of, text},
+    validation::meta::fields::{check_non_negative, check_one_of, is_present, text},
 };
 
 /// Maximum name length. Job names are up to 11 bytes longer and must fit in a label.

@@ -7,9 +7,9 @@ use crate::{
     kinds::{Kind, by_kind},
     strategy,
     validation::{
-        check_api_rules, validate_create,
+        check_api_rules,
         fixtures::{cron_job, error_strings, with_changes},
-        validate_status_update, validate_update,
+        validate_create, validate_status_update, validate_update,
     },
 };
 
@@ -212,18 +212,26 @@ fn unknown_stored_zone_does_not_block_updates() {
         Vec::<String>::new()
     );
     assert_eq!(
-        validate_update(kind(), &with_changes(stored.clone(), &[("/spec/timeZone", json!("Mars/Other"))]), &stored)
-            .len(),
+        validate_update(
+            kind(),
+            &with_changes(stored.clone(), &[("/spec/timeZone", json!("Mars/Other"))]),
+            &stored
+        )
+        .len(),
         1
     );
 }
 
 #[test]
 fn updates_spec_and_status_separately() {
-    let stored =
-        with_changes(cron_job(), &[("/status", json!({"lastScheduleTime": "2026-11-23T17:00:00Z"}))]);
-    let mut new =
-        with_changes(stored.clone(), &[("/spec/schedule", json!("@hourly")), ("/status", json!({}))]);
+    let stored = with_changes(
+        cron_job(),
+        &[("/status", json!({"lastScheduleTime": "2026-11-23T17:00:00Z"}))],
+    );
+    let mut new = with_changes(
+        stored.clone(),
+        &[("/spec/schedule", json!("@hourly")), ("/status", json!({}))],
+    );
     assert_eq!(strategy::prepare_update(kind(), &mut new, &stored), Vec::<String>::new());
     assert_eq!((&new["metadata"]["generation"], &new["status"]), (&json!(2), &stored["status"]));
     assert_eq!(error_strings(validate_update(kind(), &new, &stored)), Vec::<String>::new());
@@ -233,7 +241,10 @@ fn updates_spec_and_status_separately() {
     );
     strategy::prepare_status_update(kind(), &mut status, &stored);
     assert_eq!((&status["spec"], &status["status"]), (&stored["spec"], &json!({"active": []})));
-    assert_eq!(error_strings(validate_status_update(kind(), &status, &stored)), Vec::<String>::new());
+    assert_eq!(
+        error_strings(validate_status_update(kind(), &status, &stored)),
+        Vec::<String>::new()
+    );
 }
 
 #[test]
@@ -327,8 +338,10 @@ fn the_daylight_saving_annotation_is_validated() {
 fn only_schedule_edits_update_change_time() {
     use crate::cron::annotations::{DAYLIGHT_SAVING, SCHEDULE_CHANGED_AT};
     let (earlier, now) = ("2026-01-01T00:00:00Z", "2026-02-01T00:00:00Z");
-    let mut stored =
-        with_changes(cron_job(), &[("/metadata/annotations", json!({SCHEDULE_CHANGED_AT: earlier}))]);
+    let mut stored = with_changes(
+        cron_job(),
+        &[("/metadata/annotations", json!({SCHEDULE_CHANGED_AT: earlier}))],
+    );
     for (path, value, expected) in [
         ("/spec/schedule", json!("@daily"), now),
         ("/spec/timeZone", json!("Asia/Tokyo"), now),

@@ -10,7 +10,7 @@ use crate::{
     strategy::{CONTROLLER_UID_LABELS, JOB_NAME_LABELS},
     validation::{
         meta::{
-            fields::{int, is_present, check_non_negative, check_one_of_strict, text},
+            fields::{check_non_negative, check_one_of_strict, int, is_present, text},
             metadata,
         },
         pod,
@@ -84,7 +84,8 @@ fn validate_generated_selector(job: &Value, old: Option<&Value>, errors: &mut Ve
         errors.push(FieldError::required("metadata.uid", ""));
     }
     let labels = &job["spec"]["template"]["metadata"]["labels"];
-    let label_pair = |index: usize| [(CONTROLLER_UID_LABELS[index], uid), (JOB_NAME_LABELS[index], name)];
+    let label_pair =
+        |index: usize| [(CONTROLLER_UID_LABELS[index], uid), (JOB_NAME_LABELS[index], name)];
     let mut required = label_pair(0).to_vec();
     // Jobs that predate the prefixed labels stay valid (spec/jobs.md 2.5).
     let has_prefixed_labels = |old: &Value| {
@@ -210,7 +211,9 @@ fn validate_managed_by(spec: &Value, errors: &mut Vec<FieldError>) {
     };
     match value.split_once('/') {
         Some((domain, path)) if !domain.is_empty() && !path.is_empty() => {
-            names::validate_dns_subdomain(domain).into_iter().for_each(|message| report_invalid(domain, message));
+            names::validate_dns_subdomain(domain)
+                .into_iter()
+                .for_each(|message| report_invalid(domain, message));
             if !path
                 .bytes()
                 .all(|b| b.is_ascii_alphanumeric() || b"/-._~%!$&'()*+,;=:".contains(&b))
@@ -222,7 +225,9 @@ fn validate_managed_by(spec: &Value, errors: &mut Vec<FieldError>) {
             }
         }
         _ if value.is_empty() => errors.push(FieldError::required("spec.managedBy", "")),
-        _ => report_invalid(value, "must be a domain-prefixed path (such as \"acme.io/foo\")".into()),
+        _ => {
+            report_invalid(value, "must be a domain-prefixed path (such as \"acme.io/foo\")".into())
+        }
     }
     if value.len() > MAX_MANAGED_BY_BYTES {
         errors.push(FieldError::too_long("spec.managedBy", MAX_MANAGED_BY_BYTES));

@@ -9,7 +9,7 @@ use crate::{
     names,
     status::FieldError,
     validation::meta::fields::{
-        int, invalid_without_value, is_present, list, check_non_negative, check_one_of, text,
+        check_non_negative, check_one_of, int, invalid_without_value, is_present, list, text,
     },
 };
 

@@ -10,7 +10,9 @@ use piecework_json::Value;
 use super::indexes;
 use crate::{
     status::FieldError,
-    validation::meta::fields::{int, invalid_without_value, is_present, list, check_non_negative, text},
+    validation::meta::fields::{
+        check_non_negative, int, invalid_without_value, is_present, list, text,
+    },
 };
 
 fn condition_is(status: &Value, kind: &str, value: &str) -> bool {
@@ -88,8 +90,8 @@ pub fn validate(new: &Value, old: &Value, errors: &mut Vec<FieldError>) {
         ));
     }
     for other in ["Failed", "FailureTarget"] {
-        let touched =
-            change.has_condition_changed("SuccessCriteriaMet") || change.has_condition_changed(other);
+        let touched = change.has_condition_changed("SuccessCriteriaMet")
+            || change.has_condition_changed(other);
         if touched && change.has_condition("SuccessCriteriaMet") && change.has_condition(other) {
             errors.push(invalid_without_value(
                 "status.conditions",
@@ -202,7 +204,9 @@ fn validate_finished(change: &StatusUpdate, errors: &mut Vec<FieldError>) {
             "startTime is required for finished job",
         ));
     }
-    if (finishes || change.has_changed("uncountedTerminatedPods")) && count_uncounted_pods(status) > 0 {
+    if (finishes || change.has_changed("uncountedTerminatedPods"))
+        && count_uncounted_pods(status) > 0
+    {
         let value = status["uncountedTerminatedPods"].clone();
         errors.push(FieldError::invalid(
             "status.uncountedTerminatedPods",

@@ -15,8 +15,10 @@ fn status_update_rejects_invalid_backoff_annotation() {
         "spec": {},
         "status": {},
     });
-    let new =
-        with_changes(old.clone(), &[("/metadata/annotations", json!({"piecework.dev/backoff-base": "x"}))]);
+    let new = with_changes(
+        old.clone(),
+        &[("/metadata/annotations", json!({"piecework.dev/backoff-base": "x"}))],
+    );
     let is_rejected = |new: &Value, old: &Value| {
         error_strings(validate_status_update(kind(), new, old))
             .iter()
@@ -234,7 +236,10 @@ fn status_writes() {
         ),
     ];
     for (case, before, after, expected) in rows {
-        let (old, new) = (with_changes(job(), &[("/status", before)]), with_changes(job(), &[("/status", after)]));
+        let (old, new) = (
+            with_changes(job(), &[("/status", before)]),
+            with_changes(job(), &[("/status", after)]),
+        );
         assert_errors(error_strings(validate_status_update(kind(), &new, &old)), &expected, case);
     }
     /// (case, completions, parallelism, old status, new status, expected error prefixes)
@@ -301,12 +306,16 @@ fn status_writes() {
             ("/spec/backoffLimitPerIndex", json!(1)),
         ];
         let indexed = with_changes(job(), &spec);
-        let (old, new) =
-            (with_changes(indexed.clone(), &[("/status", before)]), with_changes(indexed, &[("/status", after)]));
+        let (old, new) = (
+            with_changes(indexed.clone(), &[("/status", before)]),
+            with_changes(indexed, &[("/status", after)]),
+        );
         assert_errors(error_strings(validate_status_update(kind(), &new, &old)), &expected, case);
     }
-    let suspended =
-        with_changes(job(), &[("/spec/suspend", json!(true)), ("/status", json!({"startTime": start}))]);
+    let suspended = with_changes(
+        job(),
+        &[("/spec/suspend", json!(true)), ("/status", json!({"startTime": start}))],
+    );
     assert_errors(
         error_strings(validate_status_update(
             kind(),

@@ -23,7 +23,10 @@ fn create_errors(changes: &[(&str, Value)]) -> Vec<String> {
 
 #[test]
 fn example_job_is_valid() {
-    assert_eq!(error_strings(crate::validation::validate_create(kind(), &job())), Vec::<String>::new());
+    assert_eq!(
+        error_strings(crate::validation::validate_create(kind(), &job())),
+        Vec::<String>::new()
+    );
 }
 
 #[test]
@@ -452,8 +455,9 @@ fn reports_unsupported_fields_with_validation_errors() {
 
 #[test]
 fn updates() {
-    let suspended =
-        |changes: &[(&str, Value)]| with_changes(with_changes(job(), &[("/spec/suspend", json!(true))]), changes);
+    let suspended = |changes: &[(&str, Value)]| {
+        with_changes(with_changes(job(), &[("/spec/suspend", json!(true))]), changes)
+    };
     /// (case, stored Job, changes, expected error prefixes)
     type Row = (&'static str, Value, Vec<(&'static str, Value)>, Vec<&'static str>);
     let rows: Vec<Row> = vec![

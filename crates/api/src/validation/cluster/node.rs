@@ -8,7 +8,7 @@ use crate::{
     names,
     status::FieldError,
     validation::meta::{
-        fields::{entries, find_duplicates, list, check_one_of, text},
+        fields::{check_one_of, entries, find_duplicates, list, text},
         resource_names,
     },
 };
@@ -80,7 +80,13 @@ fn validate_taints(node: &Value, errors: &mut Vec<FieldError>) {
         if effect.is_empty() {
             errors.push(FieldError::required(format!("{path}.effect"), ""));
         }
-        check_one_of(taint, &path, "effect", &["NoSchedule", "PreferNoSchedule", "NoExecute"], errors);
+        check_one_of(
+            taint,
+            &path,
+            "effect",
+            &["NoSchedule", "PreferNoSchedule", "NoExecute"],
+            errors,
+        );
         if !seen.insert((key, effect)) {
             let json = |text: &str| json!(text).to_string();
             let fields = [

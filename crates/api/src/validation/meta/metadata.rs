@@ -171,7 +171,8 @@ fn validate_owner_references(metadata: &Value, errors: &mut Vec<FieldError>) {
 }
 
 fn validate_finalizers(metadata: &Value, errors: &mut Vec<FieldError>) {
-    let finalizers: Vec<&str> = list(metadata, "finalizers").iter().filter_map(Value::as_str).collect();
+    let finalizers: Vec<&str> =
+        list(metadata, "finalizers").iter().filter_map(Value::as_str).collect();
     // Upstream checks twice, under two paths: the form of all names first, then which of them need
     // a domain.
     for name in &finalizers {

@@ -42,7 +42,9 @@ pub fn is_standard_for_quota(name: &str) -> bool {
 pub fn validate_name(name: &str, path: &str, errors: &mut Vec<FieldError>) -> bool {
     let before = errors.len();
     errors.extend(
-        names::validate_qualified_name(name).into_iter().map(|error| FieldError::invalid(path, name, error)),
+        names::validate_qualified_name(name)
+            .into_iter()
+            .map(|error| FieldError::invalid(path, name, error)),
     );
     if errors.len() == before
         && !name.contains('/')

@@ -9,7 +9,7 @@ use crate::{
     names,
     status::FieldError,
     validation::meta::{
-        fields::{check_format, list, check_one_of, text},
+        fields::{check_format, check_one_of, list, text},
         metadata::IMMUTABLE,
     },
 };
@@ -95,7 +95,11 @@ pub fn validate_slice(slice: &Value, old: Option<&Value>, errors: &mut Vec<Field
     if address_type.is_empty() {
         errors.push(FieldError::required("addressType", ""));
     } else if !matches!(address_type, "IPv4" | "IPv6" | "FQDN") {
-        errors.push(FieldError::not_supported("addressType", address_type, &["FQDN", "IPv4", "IPv6"]));
+        errors.push(FieldError::not_supported(
+            "addressType",
+            address_type,
+            &["FQDN", "IPv4", "IPv6"],
+        ));
     }
     let mut endpoints = list(slice, "endpoints");
     if endpoints.len() > MAX_SLICE_ENDPOINTS {
@@ -122,7 +126,10 @@ pub fn validate_slice(slice: &Value, old: Option<&Value>, errors: &mut Vec<Field
                 (address.as_str().unwrap_or_default(), format!("{path}.addresses[{index}]"));
             match address_type {
                 "IPv4" | "IPv6" => {
-                    if !address.parse::<IpAddr>().is_ok_and(|ip| ip.is_ipv4() == (address_type == "IPv4")) {
+                    if !address
+                        .parse::<IpAddr>()
+                        .is_ok_and(|ip| ip.is_ipv4() == (address_type == "IPv4"))
+                    {
                         errors.push(FieldError::invalid(
                             &path,
                             address,

@@ -8,7 +8,7 @@ use crate::{
     cluster_ip, names, node_port,
     status::FieldError,
     validation::meta::{
-        fields::{check_format, int, is_present, list, check_one_of, text},
+        fields::{check_format, check_one_of, int, is_present, list, text},
         formats, metadata,
     },
 };

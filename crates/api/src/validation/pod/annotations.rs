@@ -113,7 +113,8 @@ mod tests {
         for (new, old, expected) in
             [("odd", "unconfined", 1), ("runtime/default", "unconfined", 0), ("odd", "odd", 0)]
         {
-            let status_errors = crate::validation::validate_status_update(kind, &pod(new), &pod(old));
+            let status_errors =
+                crate::validation::validate_status_update(kind, &pod(new), &pod(old));
             assert_eq!(
                 status_errors.iter().filter(|error| error.path.contains(POD_SECCOMP)).count(),
                 expected,
@@ -147,7 +148,10 @@ mod tests {
         }
         let mut errors = vec![];
         validate_update(&json!({}), &json!({MIRROR: "a"}), "m", &mut errors);
-        assert_eq!(errors[0].format_body(), "Forbidden: may not remove or update mirror pod annotation");
+        assert_eq!(
+            errors[0].format_body(),
+            "Forbidden: may not remove or update mirror pod annotation"
+        );
         validate_update(
             &json!({(format!("{APP_ARMOR_ANNOTATION_PREFIX}c")): "unconfined"}),
             &Value::Null,

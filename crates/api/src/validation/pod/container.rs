@@ -9,7 +9,10 @@ use crate::{
     names,
     status::FieldError,
     validation::meta::{
-        fields::{check_format, check_in_range, int, is_present, list, check_one_of, check_one_of_strict, text},
+        fields::{
+            check_format, check_in_range, check_one_of, check_one_of_strict, int, is_present, list,
+            text,
+        },
         formats,
     },
 };
@@ -32,7 +35,13 @@ pub fn validate(
             check_format(container, path, field, names::validate_dns_label, errors);
         }
     }
-    check_one_of(container, path, "terminationMessagePolicy", &["File", "FallbackToLogsOnError"], errors);
+    check_one_of(
+        container,
+        path,
+        "terminationMessagePolicy",
+        &["File", "FallbackToLogsOnError"],
+        errors,
+    );
     validate_ports(container, path, errors);
     environment::validate(container, path, errors);
     validate_mounts(container, &format!("{path}.volumeMounts"), volumes, errors);

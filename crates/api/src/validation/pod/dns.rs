@@ -218,8 +218,10 @@ mod tests {
             validate_dns_config(&spec, "s", &mut errors);
             validate_hostname_override(&spec, "s", &mut errors);
             validate_host_aliases(&spec, "s", &mut errors);
-            let actual: Vec<String> =
-                errors.iter().map(|error| format!("{}: {}", error.path, error.format_body())).collect();
+            let actual: Vec<String> = errors
+                .iter()
+                .map(|error| format!("{}: {}", error.path, error.format_body()))
+                .collect();
             let matches = actual.len() == expected.len()
                 && actual
                     .iter()

@@ -76,7 +76,8 @@ mod tests {
             });
             ("/spec/affinity", json!({"nodeAffinity": required}))
         };
-        let single_term = |requirements: Value| required(json!([{"matchExpressions": requirements}]));
+        let single_term =
+            |requirements: Value| required(json!([{"matchExpressions": requirements}]));
         let selector = |labels: Value| ("/spec/nodeSelector", labels);
         let first = format!("{TERMS}[0]: Invalid");
         // (before, after, expected error)
@@ -90,7 +91,11 @@ mod tests {
             (selector(json!({"a": "1"})), selector(json!({})), Some("spec.nodeSelector: Invalid")),
             (selector(json!({})), single_term(json!([has("a")])), None),
             (single_term(json!([has("a")])), single_term(json!([has("a"), has("b")])), None),
-            (single_term(json!([has("a")])), single_term(json!([has("b"), has("a")])), Some(&first)),
+            (
+                single_term(json!([has("a")])),
+                single_term(json!([has("b"), has("a")])),
+                Some(&first),
+            ),
             (single_term(json!([])), single_term(json!([has("a")])), Some(&first)),
             (
                 single_term(json!([has("a")])),
@@ -109,8 +114,10 @@ mod tests {
         for (before, after, expected) in rows {
             let case = format!("{} -> {}", before.1, after.1);
             let ungated = with_changes(pod(), &[before]);
-            let old =
-                with_changes(ungated.clone(), &[("/spec/schedulingGates", json!([{"name": "queue"}]))]);
+            let old = with_changes(
+                ungated.clone(),
+                &[("/spec/schedulingGates", json!([{"name": "queue"}]))],
+            );
             // The same update removes the gate.
             let new = with_changes(ungated.clone(), &[after]);
             assert_errors(

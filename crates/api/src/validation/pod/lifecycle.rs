@@ -8,7 +8,7 @@ use crate::{
     defaults::TERMINATION_GRACE_PERIOD_SECONDS,
     status::FieldError,
     validation::meta::{
-        fields::{int, is_present, list, check_non_negative, check_one_of, text},
+        fields::{check_non_negative, check_one_of, int, is_present, list, text},
         formats,
     },
 };

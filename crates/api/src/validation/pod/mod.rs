@@ -23,7 +23,7 @@ use crate::{
     names,
     status::FieldError,
     validation::meta::{
-        fields::{check_format, check_in_range, int, is_present, list, check_one_of, text},
+        fields::{check_format, check_in_range, check_one_of, int, is_present, list, text},
         metadata,
     },
 };

@@ -6,7 +6,7 @@ use super::pod_affinity;
 use crate::{
     names,
     status::FieldError,
-    validation::meta::fields::{is_present, list, check_one_of, text},
+    validation::meta::fields::{check_one_of, is_present, list, text},
 };
 
 /// Validates node affinity and Pod affinity.
@@ -64,7 +64,13 @@ fn validate_toleration(toleration: &Value, path: &str, errors: &mut Vec<FieldErr
         )),
         _ => check_one_of(toleration, path, "operator", &["Equal", "Exists"], errors),
     }
-    check_one_of(toleration, path, "effect", &["NoSchedule", "PreferNoSchedule", "NoExecute"], errors);
+    check_one_of(
+        toleration,
+        path,
+        "effect",
+        &["NoSchedule", "PreferNoSchedule", "NoExecute"],
+        errors,
+    );
 }
 
 fn validate_node_affinity(affinity: &Value, path: &str, errors: &mut Vec<FieldError>) {

@@ -9,7 +9,7 @@ use crate::{
     names,
     status::FieldError,
     validation::meta::{
-        fields::{int, is_present, list, check_one_of_strict, text},
+        fields::{check_one_of_strict, int, is_present, list, text},
         metadata,
     },
 };
@@ -67,9 +67,10 @@ fn validate_term(term: &Value, path: &str, errors: &mut Vec<FieldError>) {
         validate_label_keys(term, field, path, errors);
     }
     let keys: Vec<&str> = list(term, "matchLabelKeys").iter().filter_map(Value::as_str).collect();
-    for (key, key_index) in
-        find_duplicate_selector_keys(&term["labelSelector"], keys.iter().copied().zip(0..).collect())
-    {
+    for (key, key_index) in find_duplicate_selector_keys(
+        &term["labelSelector"],
+        keys.iter().copied().zip(0..).collect(),
+    ) {
         errors.push(FieldError::invalid(
             format!("{path}[{key_index}]"),
             key,

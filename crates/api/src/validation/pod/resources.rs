@@ -96,7 +96,9 @@ pub fn validate_pod_level(spec: &Value, path: &str, errors: &mut Vec<FieldError>
     for (index, container) in list(spec, "containers").iter().enumerate() {
         for (name, container_limit) in entries(&container["resources"]["limits"]) {
             let max = &resources["limits"][name];
-            if parse_optional_quantity(max).is_some_and(|max| parse_optional_quantity(container_limit) > Some(max)) {
+            if parse_optional_quantity(max)
+                .is_some_and(|max| parse_optional_quantity(container_limit) > Some(max))
+            {
                 let message = format!(
                     "must be less than or equal to pod limits of {}",
                     max.as_str().unwrap_or_default()

@@ -8,7 +8,9 @@ use piecework_json::{Value, json};
 use super::volume;
 use crate::{
     status::{FieldError, format_struct},
-    validation::meta::fields::{check_in_range, is_present, list, check_one_of, check_one_of_strict, text},
+    validation::meta::fields::{
+        check_in_range, check_one_of, check_one_of_strict, is_present, list, text,
+    },
 };
 
 /// Maximum user or group ID.
@@ -55,7 +57,13 @@ pub fn validate_pod(spec: &Value, path: &str, errors: &mut Vec<FieldError>) {
         &format!("{context_path}.appArmorProfile"),
         errors,
     );
-    check_one_of_strict(context, &context_path, "supplementalGroupsPolicy", &["Merge", "Strict"], errors);
+    check_one_of_strict(
+        context,
+        &context_path,
+        "supplementalGroupsPolicy",
+        &["Merge", "Strict"],
+        errors,
+    );
     check_one_of_strict(
         context,
         &context_path,

@@ -6,9 +6,9 @@ use piecework_json::{Value, json};
 use crate::{
     kinds::{Kind, by_kind},
     validation::{
-        check_api_rules, validate_create,
+        check_api_rules,
         fixtures::{assert_errors, error_strings, pod, with_changes},
-        validate_status_update,
+        validate_create, validate_status_update,
     },
 };
 
@@ -19,8 +19,10 @@ fn kind() -> &'static Kind {
 #[test]
 fn validates_empty_dir_mode() {
     for (mode, is_rejected) in [(0o1777, false), (1777, true), (-1, true)] {
-        let pod =
-            with_changes(pod(), &[("/spec/volumes", json!([{"name": "v", "emptyDir": {"mode": mode}}]))]);
+        let pod = with_changes(
+            pod(),
+            &[("/spec/volumes", json!([{"name": "v", "emptyDir": {"mode": mode}}]))],
+        );
         assert_eq!(
             error_strings(check_api_rules(kind(), &pod, None))
                 .iter()
@@ -308,7 +310,11 @@ fn reports_invalid_fields() {
     for (pointer, value, expected) in rows {
         let case = format!("{pointer} {value}");
         assert_errors(
-            error_strings(check_api_rules(kind(), &with_changes(pod(), &[(&pointer, value)]), None)),
+            error_strings(check_api_rules(
+                kind(),
+                &with_changes(pod(), &[(&pointer, value)]),
+                None,
+            )),
             &expected,
             &case,
         );
@@ -462,8 +468,10 @@ fn terminated_container_restarts_only_if_policy_allows() {
         ("Never", status(json!({"running": {}})), terminated(1), false),
     ] {
         let base = with_changes(pod(), &[("/spec/restartPolicy", json!(policy))]);
-        let (old, new) =
-            (with_changes(base.clone(), &[("/status", before)]), with_changes(base, &[("/status", after)]));
+        let (old, new) = (
+            with_changes(base.clone(), &[("/status", before)]),
+            with_changes(base, &[("/status", after)]),
+        );
         assert_eq!(!validate_status_update(kind(), &new, &old).is_empty(), rejected, "{policy}");
     }
     // A container's own rules and policy take precedence.
@@ -488,7 +496,11 @@ fn terminated_container_restarts_only_if_policy_allows() {
             with_changes(base.clone(), &[("/status", terminated)]),
             with_changes(base, &[("/status", status(json!({"running": {}})))]),
         );
-        assert_eq!(!validate_status_update(kind(), &new, &old).is_empty(), rejected, "{overrides} {code}");
+        assert_eq!(
+            !validate_status_update(kind(), &new, &old).is_empty(),
+            rejected,
+            "{overrides} {code}"
+        );
     }
 }
 

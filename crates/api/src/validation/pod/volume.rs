@@ -10,7 +10,7 @@ use crate::{
     names,
     quantity::Quantity,
     status::FieldError,
-    validation::meta::fields::{int, is_present, list, check_one_of, text},
+    validation::meta::fields::{check_one_of, int, is_present, list, text},
 };
 
 /// Valid values of `hostPath.type`.
@@ -213,7 +213,12 @@ fn validate_host_path(host: &Value, path: &str, errors: &mut Vec<FieldError>) {
 }
 
 /// Validates a Secret or ConfigMap volume. `name_field` is the field that names the object.
-fn validate_object_source(source: &Value, name_field: &str, path: &str, errors: &mut Vec<FieldError>) {
+fn validate_object_source(
+    source: &Value,
+    name_field: &str,
+    path: &str,
+    errors: &mut Vec<FieldError>,
+) {
     if text(source, name_field).is_empty() {
         errors.push(FieldError::required(format!("{path}.{name_field}"), ""));
     }

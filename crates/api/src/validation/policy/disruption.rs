@@ -5,7 +5,7 @@ use piecework_json::Value;
 use crate::{
     status::FieldError,
     validation::meta::{
-        fields::{NON_NEGATIVE, is_present, check_non_negative, check_one_of_strict},
+        fields::{NON_NEGATIVE, check_non_negative, check_one_of_strict, is_present},
         metadata,
     },
 };

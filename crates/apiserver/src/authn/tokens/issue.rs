@@ -7,7 +7,7 @@ use piecework_json::Value;
 use super::{
     ISSUER,
     claims::{Claims, ObjectRef, PrivateClaims},
-    jwt, format_user_name,
+    format_user_name, jwt,
 };
 use crate::{authn::Authenticator, error::ApiResult};
 

@@ -9,8 +9,9 @@ use piecework_api::{kinds, meta};
 use piecework_json::Value;
 
 use super::{
+    build_groups,
     claims::{Claims, ObjectRef},
-    build_groups, jwt, format_user_name,
+    format_user_name, jwt,
 };
 use crate::{authn::Authenticator, error::ApiResult, identity::Identity, storage::lookup};
 

@@ -123,7 +123,8 @@ impl DiscoveryDocuments {
 impl DocumentVariants {
     fn new(legacy: &Value, groups: &[&str]) -> Self {
         let aggregated = |version: &str| {
-            let items: Vec<Value> = groups.iter().map(|group| build_aggregated_group(group)).collect();
+            let items: Vec<Value> =
+                groups.iter().map(|group| build_aggregated_group(group)).collect();
             json!({
                 "kind": "APIGroupDiscoveryList",
                 "apiVersion": format!("apidiscovery.k8s.io/{version}"),
@@ -163,7 +164,9 @@ pub(crate) fn list_paths() -> Value {
         ["/.well-known/openid-configuration", "/api", "/api/v1", "/apis"].map(str::to_owned).into();
     for group in list_groups() {
         paths.push(format!("/apis/{group}"));
-        paths.extend(list_versions(group).into_iter().map(|version| format!("/apis/{group}/{version}")));
+        paths.extend(
+            list_versions(group).into_iter().map(|version| format!("/apis/{group}/{version}")),
+        );
     }
     let others = [
         "/healthz",
@@ -210,7 +213,8 @@ pub(crate) fn serve_resources(group: &str, version: &str) -> ApiResult<Response<
         return Err(not_found_in_group(group));
     }
     let mut resources = Vec::new();
-    for kind in kinds::served_kinds().filter(|kind| kind.group == group && kind.version == version) {
+    for kind in kinds::served_kinds().filter(|kind| kind.group == group && kind.version == version)
+    {
         resources.extend(build_legacy_resources(kind));
     }
     for resource in list_create_only_kinds(group, version) {
@@ -347,7 +351,10 @@ fn format_scope(namespaced: bool) -> &'static str {
     if namespaced { "Namespaced" } else { "Cluster" }
 }
 
-fn list_create_only_kinds<'a>(group: &'a str, version: &'a str) -> impl Iterator<Item = &'static Kind> + 'a {
+fn list_create_only_kinds<'a>(
+    group: &'a str,
+    version: &'a str,
+) -> impl Iterator<Item = &'static Kind> + 'a {
     kinds::create_only_kinds()
         .iter()
         .filter(move |resource| resource.group == group && resource.version == version)

@@ -51,7 +51,11 @@ pub(crate) fn serve_v3_index(headers: &HeaderMap) -> Response<Body> {
 }
 
 /// Serves `/openapi/v3/PATH`. The response is marked immutable if the request has the current hash.
-pub(crate) fn serve_v3(path: &str, headers: &HeaderMap, query: &Query) -> ApiResult<Response<Body>> {
+pub(crate) fn serve_v3(
+    path: &str,
+    headers: &HeaderMap,
+    query: &Query,
+) -> ApiResult<Response<Body>> {
     let Some((document, hash)) = openapi::v3_text(path) else { return Err(ApiError::PageNotFound) };
     let etag =
         HeaderValue::from_str(&format!("\"{hash}\"")).unwrap_or(HeaderValue::from_static("\"0\""));

@@ -32,8 +32,11 @@ pub(crate) async fn bind(
     let options = write_options::parse(&exchange.request.query, "CreateOptions")?;
     let bytes = exchange.throttle.read_body(content).await?;
     let (binding, _) = body::parse(&exchange.request.headers, &bytes)?;
-    let binding =
-        decode::decode_by_definition("io.k8s.api.core.v1.Binding", binding, FieldValidation::Ignore)?;
+    let binding = decode::decode_by_definition(
+        "io.k8s.api.core.v1.Binding",
+        binding,
+        FieldValidation::Ignore,
+    )?;
     let Some(kind) = kinds::by_kind("v1", "Pod") else {
         return Err(crate::error::ApiError::PageNotFound);
     };

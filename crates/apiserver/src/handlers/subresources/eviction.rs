@@ -112,7 +112,8 @@ impl Eviction<'_> {
             if options.dry_run {
                 return self.delete(&pinned_uid).await;
             }
-            let mark = build_put(self.kind, self.namespace, pod, &self.with_disruption_condition(pod))?;
+            let mark =
+                build_put(self.kind, self.namespace, pod, &self.with_disruption_condition(pod))?;
             if self.mark_and_delete(charge.into_iter().chain([mark]).collect(), pinned_uid).await? {
                 return Ok(());
             }

@@ -61,7 +61,8 @@ async fn fetch_from_agent(
     let options = parse_options(&exchange.request.query, name)?;
     let stored = lookup::get_object(&exchange.state.storage, kind, Some(namespace), name).await?;
     let pod = &stored.object;
-    let container = resolve_container(pod, name, exchange.request.query.get_non_empty("container"))?;
+    let container =
+        resolve_container(pod, name, exchange.request.query.get_non_empty("container"))?;
     // An unscheduled Pod has no log yet, which is not an error.
     let Some(node) = find_pod_node(&exchange.state.storage, pod).await? else {
         let mut response = build_text_response(Body::empty());
@@ -102,7 +103,8 @@ fn build_text_response(body: Body) -> Response<Body> {
 }
 
 fn parse_options(query: &Query, pod: &str) -> ApiResult<LogOptions> {
-    let mut options = LogOptions { previous: query.is_enabled("previous"), ..LogOptions::default() };
+    let mut options =
+        LogOptions { previous: query.is_enabled("previous"), ..LogOptions::default() };
     let mut errors = Vec::new();
     for flag in ["follow", "previous", "timestamps"] {
         if query.is_enabled(flag) {

@@ -488,7 +488,10 @@ mod tests {
             ],
         });
         assert_eq!(list_ready_pods(&endpoints, "a"), [("x", 8080), ("y", 8081)]);
-        assert!(list_ready_pods(&endpoints, "").is_empty() && list_ready_pods(&json!({}), "a").is_empty());
+        assert!(
+            list_ready_pods(&endpoints, "").is_empty()
+                && list_ready_pods(&json!({}), "a").is_empty()
+        );
     }
 
     #[test]

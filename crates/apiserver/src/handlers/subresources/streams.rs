@@ -207,7 +207,9 @@ fn build_agent_path(
     let container = resolve_container(pod, name, query.get_non_empty("container"))?;
     if subresource == "exec" {
         pairs.extend(
-            query.get_all("command").map(|argument| format!("command={}", percent_encode(argument))),
+            query
+                .get_all("command")
+                .map(|argument| format!("command={}", percent_encode(argument))),
         );
         if pairs.is_empty() {
             return Err(Status::bad_request(

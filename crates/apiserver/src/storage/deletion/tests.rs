@@ -151,7 +151,8 @@ fn a_namespace_waits_for_its_finalizer() {
         "spec": {"finalizers": ["kubernetes"]},
         "status": {"phase": "Active"},
     });
-    let (DeletionPlan::Store(stored), _) = plan(namespace, &object, &DeleteOptions::default(), now())
+    let (DeletionPlan::Store(stored), _) =
+        plan(namespace, &object, &DeleteOptions::default(), now())
     else {
         panic!("not stored")
     };

@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 
 use super::{
     generic::write_heading,
-    text::{Description, to_sorted_pairs, format_scalar},
+    text::{Description, format_scalar, to_sorted_pairs},
 };
 use crate::three_way_merge::LAST_APPLIED;
 

@@ -61,7 +61,10 @@ fn format_value(variable: &Value, container: &Value, pod: Option<&Value>) -> Str
             field_ref["apiVersion"].as_str().unwrap_or("v1")
         )
     } else if let Some(name) = resource_ref["resource"].as_str() {
-        format!("{} ({name})", compute_resource_amount(container, name, &format_scalar(&resource_ref["divisor"])))
+        format!(
+            "{} ({name})",
+            compute_resource_amount(container, name, &format_scalar(&resource_ref["divisor"]))
+        )
     } else if source["secretKeyRef"].is_object() {
         key(&source["secretKeyRef"], "in secret")
     } else if source["configMapKeyRef"].is_object() {

@@ -34,7 +34,9 @@ pub async fn list_for_object(client: &ApiClient, object: &Value) -> Result<Vec<V
         &[("fieldSelector", &terms.join(","))],
     );
     let (mut events, _) = list(client, &path).await?;
-    events.sort_by_key(|event| (last_seen(event).to_string(), format_scalar(&event["metadata"]["name"])));
+    events.sort_by_key(|event| {
+        (last_seen(event).to_string(), format_scalar(&event["metadata"]["name"]))
+    });
     Ok(events)
 }
 

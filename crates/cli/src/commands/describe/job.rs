@@ -4,7 +4,7 @@ use serde_json::Value;
 
 use super::{
     template,
-    text::{Description, format_controller, format_elapsed, format_time, format_scalar},
+    text::{Description, format_controller, format_elapsed, format_scalar, format_time},
 };
 use crate::{commands::logs::format_selector, output::table::format_labels};
 
@@ -60,7 +60,11 @@ pub fn describe_job(job: &Value, out: &mut Description) {
         ),
     );
     if spec["completionMode"] == "Indexed" {
-        out.write_field(0, "Completed Indexes", truncate_indexes(&format_scalar(&status["completedIndexes"])));
+        out.write_field(
+            0,
+            "Completed Indexes",
+            truncate_indexes(&format_scalar(&status["completedIndexes"])),
+        );
     }
     template::describe_template(&spec["template"], out);
 }
@@ -77,8 +81,16 @@ pub fn describe_cron_job(cron_job: &Value, out: &mut Description) {
     out.write_field(0, "Concurrency Policy", format_scalar(&spec["concurrencyPolicy"]));
     out.write_field(0, "Suspend", if spec["suspend"] == true { "True" } else { "False" });
     out.write_field(0, "Time Zone", format_or_unset(&spec["timeZone"]));
-    out.write_field(0, "Successful Job History Limit", format_or_unset(&spec["successfulJobsHistoryLimit"]));
-    out.write_field(0, "Failed Job History Limit", format_or_unset(&spec["failedJobsHistoryLimit"]));
+    out.write_field(
+        0,
+        "Successful Job History Limit",
+        format_or_unset(&spec["successfulJobsHistoryLimit"]),
+    );
+    out.write_field(
+        0,
+        "Failed Job History Limit",
+        format_or_unset(&spec["failedJobsHistoryLimit"]),
+    );
     let deadline =
         spec["startingDeadlineSeconds"].as_i64().map_or("<unset>".to_string(), |s| format!("{s}s"));
     out.write_field(0, "Starting Deadline Seconds", deadline);
@@ -99,9 +111,17 @@ pub fn describe_cron_job(cron_job: &Value, out: &mut Description) {
         format_time(&status["lastScheduleTime"])
     };
     out.write_field(0, "Last Schedule Time", last);
-    let active: Vec<String> =
-        status["active"].as_array().into_iter().flatten().map(|reference| format_scalar(&reference["name"])).collect();
-    out.write_field(0, "Active Jobs", if active.is_empty() { "<none>".into() } else { active.join(", ") });
+    let active: Vec<String> = status["active"]
+        .as_array()
+        .into_iter()
+        .flatten()
+        .map(|reference| format_scalar(&reference["name"]))
+        .collect();
+    out.write_field(
+        0,
+        "Active Jobs",
+        if active.is_empty() { "<none>".into() } else { active.join(", ") },
+    );
 }
 
 fn write_if_set(out: &mut Description, name: &str, value: &Value) {

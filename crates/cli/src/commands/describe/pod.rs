@@ -5,7 +5,7 @@ use serde_json::Value;
 use super::{
     job::join_labels,
     template::{LivePod, describe_containers, describe_resources, format_tolerations},
-    text::{Description, format_controller, format_time, format_scalar},
+    text::{Description, format_controller, format_scalar, format_time},
     volumes::describe_volumes,
 };
 
@@ -79,8 +79,12 @@ pub fn describe_pod(pod: &Value, out: &mut Description) {
 }
 
 fn describe_addresses(status: &Value, out: &mut Description) {
-    let addresses: Vec<String> =
-        status["podIPs"].as_array().into_iter().flatten().map(|ip| format_scalar(&ip["ip"])).collect();
+    let addresses: Vec<String> = status["podIPs"]
+        .as_array()
+        .into_iter()
+        .flatten()
+        .map(|ip| format_scalar(&ip["ip"]))
+        .collect();
     if addresses.is_empty() {
         out.write_field(0, "IPs", "<none>");
     } else {
@@ -100,7 +104,11 @@ fn describe_conditions(status: &Value, out: &mut Description) {
             // kubectl also prints a space before the tab.
             out.write_line(
                 1,
-                &format!("{} \t{}", format_scalar(&condition["type"]), format_scalar(&condition["status"])),
+                &format!(
+                    "{} \t{}",
+                    format_scalar(&condition["type"]),
+                    format_scalar(&condition["status"])
+                ),
             );
         }
     }

@@ -50,8 +50,9 @@ pub fn describe_probes(container: &Value, out: &mut Description) {
 fn format_action(probe: &Value) -> String {
     let (exec, http, tcp, grpc) =
         (&probe["exec"], &probe["httpGet"], &probe["tcpSocket"], &probe["grpc"]);
-    let host_port =
-        |action: &Value| format!("{}:{}", format_scalar(&action["host"]), format_scalar(&action["port"]));
+    let host_port = |action: &Value| {
+        format!("{}:{}", format_scalar(&action["host"]), format_scalar(&action["port"]))
+    };
     if exec.is_object() {
         let command: Vec<String> =
             exec["command"].as_array().into_iter().flatten().map(format_scalar).collect();
@@ -59,7 +60,11 @@ fn format_action(probe: &Value) -> String {
     } else if http.is_object() {
         let path = format_scalar(&http["path"]);
         let path = utf8_percent_encode(path.strip_prefix('/').unwrap_or(&path), ESCAPED);
-        format!("http-get {}://{}/{path}", format_scalar(&http["scheme"]).to_lowercase(), host_port(http))
+        format!(
+            "http-get {}://{}/{path}",
+            format_scalar(&http["scheme"]).to_lowercase(),
+            host_port(http)
+        )
     } else if tcp.is_object() {
         format!("tcp-socket {}", host_port(tcp))
     } else if grpc.is_object() {

@@ -6,7 +6,7 @@ use super::{
     environment::describe_environment,
     job::join_labels,
     probes::describe_probes,
-    text::{Description, format_time, to_sorted_pairs, format_scalar},
+    text::{Description, format_scalar, format_time, to_sorted_pairs},
     volumes::describe_volumes,
 };
 
@@ -101,7 +101,11 @@ fn describe_container(
             describe_state("Last State", &status["lastState"], out);
         }
         out.write_field(0, "Ready", if status["ready"] == true { "True" } else { "False" });
-        out.write_field(0, "Restart Count", status["restartCount"].as_i64().unwrap_or(0).to_string());
+        out.write_field(
+            0,
+            "Restart Count",
+            status["restartCount"].as_i64().unwrap_or(0).to_string(),
+        );
     }
     describe_resources(0, &container["resources"], out);
     describe_probes(container, out);
@@ -176,7 +180,11 @@ fn describe_state(title: &str, state: &Value, out: &mut Description) {
             out.write_field(1, "Reason", format_scalar(&terminated["reason"]));
         }
         if !format_scalar(&terminated["message"]).is_empty() {
-            out.write_field(1, "Message", format_scalar(&terminated["message"]).trim_end().replace('\n', " "));
+            out.write_field(
+                1,
+                "Message",
+                format_scalar(&terminated["message"]).trim_end().replace('\n', " "),
+            );
         }
         out.write_field(1, "Exit Code", terminated["exitCode"].as_i64().unwrap_or(0).to_string());
         if let Some(signal) = terminated["signal"].as_i64().filter(|s| *s > 0) {

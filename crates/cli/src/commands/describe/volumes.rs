@@ -4,7 +4,7 @@ use serde_json::Value;
 
 use super::{
     template::name_indent,
-    text::{Description, to_sorted_pairs, format_scalar},
+    text::{Description, format_scalar, to_sorted_pairs},
 };
 
 /// Writes each entry of `spec.volumes` with its source.
@@ -29,7 +29,10 @@ fn describe_source(kind: &str, source: &Value, out: &mut Description) {
     let optional = |source: &Value| (source["optional"] == true).to_string();
     match kind {
         "emptyDir" => {
-            write_field("Type", "EmptyDir (a temporary directory that shares a pod's lifetime)".into());
+            write_field(
+                "Type",
+                "EmptyDir (a temporary directory that shares a pod's lifetime)".into(),
+            );
             write_field("Medium", format_scalar(&source["medium"]));
             write_field(
                 "SizeLimit",
@@ -78,7 +81,10 @@ fn describe_source(kind: &str, source: &Value, out: &mut Description) {
             );
         }
         "downwardAPI" => {
-            write_field("Type", "DownwardAPI (a volume populated by information about the pod)".into());
+            write_field(
+                "Type",
+                "DownwardAPI (a volume populated by information about the pod)".into(),
+            );
             out.write_line(2, "Items:");
             for item in source["items"].as_array().into_iter().flatten() {
                 let from = [&item["fieldRef"]["fieldPath"], &item["resourceFieldRef"]["resource"]]
@@ -102,7 +108,10 @@ fn describe_source(kind: &str, source: &Value, out: &mut Description) {
                 } else if source.get("downwardAPI").is_some() {
                     write_field("DownwardAPI", "true".into());
                 } else if let Some(token) = source.get("serviceAccountToken") {
-                    write_field("TokenExpirationSeconds", format_scalar(&token["expirationSeconds"]));
+                    write_field(
+                        "TokenExpirationSeconds",
+                        format_scalar(&token["expirationSeconds"]),
+                    );
                 }
             }
         }

@@ -17,7 +17,10 @@ use serde_json::Value;
 use super::{
     COMPLETE, FAILED,
     logs::{LogItem, LogReaders},
-    outcome::{JobOutcome, summarize_containers, is_parallel, determine_outcome, find_startup_problems, format_summary},
+    outcome::{
+        JobOutcome, determine_outcome, find_startup_problems, format_summary, is_parallel,
+        summarize_containers,
+    },
     progress::Progress,
     submit::CreatedJob,
 };
@@ -257,7 +260,8 @@ impl JobFollower {
                 events.iter().for_each(|event| self.report_warning(event, progress))
             }
             WatchUpdate::Warning(Change::Changed(event)) => self.report_warning(&event, progress),
-            WatchUpdate::FailedCreate(Change::Deleted(_)) | WatchUpdate::Warning(Change::Deleted(_)) => {}
+            WatchUpdate::FailedCreate(Change::Deleted(_))
+            | WatchUpdate::Warning(Change::Deleted(_)) => {}
             WatchUpdate::Pod(Change::Listed(pods)) => {
                 pods.iter().for_each(|pod| self.observe_pod(index, pod, progress))
             }
@@ -270,14 +274,16 @@ impl JobFollower {
     /// Prints the Job's status line if it changed.
     fn print_status(&mut self, index: usize, progress: &mut Progress) {
         let job = &mut self.jobs[index];
-        let status_line = format!("{}: {}", job.created.object.qualified_name(), format_summary(&job.job));
+        let status_line =
+            format!("{}: {}", job.created.object.qualified_name(), format_summary(&job.job));
         if job.last_status_line != status_line {
             job.last_status_line.clone_from(&status_line);
             progress.set_status(status_line);
         }
         let is_suspended = job.outcome.is_none() && job.job["spec"]["suspend"] == true;
         if is_suspended && self.reported.insert((job.created.uid.clone(), "suspended".to_owned())) {
-            progress.print_note(&format!("{} {SUSPENDED_HINT}", job.created.object.qualified_name()));
+            progress
+                .print_note(&format!("{} {SUSPENDED_HINT}", job.created.object.qualified_name()));
         }
     }
 
@@ -416,12 +422,16 @@ impl JobFollower {
             .as_ref()
             .and_then(|key| self.failed.get(key))
             .filter(|attempt| attempt.job_index == index);
-        let Some(attempt) = latest.or_else(|| self.failed.values().rfind(|attempt| attempt.job_index == index))
+        let Some(attempt) =
+            latest.or_else(|| self.failed.values().rfind(|attempt| attempt.job_index == index))
         else {
             return;
         };
-        let reason =
-            if attempt.reason.is_empty() { String::new() } else { format!(" ({})", attempt.reason) };
+        let reason = if attempt.reason.is_empty() {
+            String::new()
+        } else {
+            format!(" ({})", attempt.reason)
+        };
         let lines: Vec<&[u8]> = self.logs.last_lines(&attempt.pod, &attempt.container).collect();
         let heading = format!(
             "pod/{}, container {}: exit code {}{reason}",

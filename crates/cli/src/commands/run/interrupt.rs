@@ -79,7 +79,9 @@ pub async fn stop(
         }
         match removed {
             Some(Ok(())) => {}
-            Some(Err(failure)) => progress.print_note(&format!("failed to delete the Job: {failure}")),
+            Some(Err(failure)) => {
+                progress.print_note(&format!("failed to delete the Job: {failure}"))
+            }
             None => progress.print_note("timed out waiting for the Job and its Pods to be deleted"),
         }
     }

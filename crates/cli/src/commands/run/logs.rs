@@ -30,11 +30,7 @@ use crate::{
 #[derive(Debug)]
 pub enum LogItem {
     /// One log line without its newline, or one chunk of an overlong line.
-    Line {
-        pod: String,
-        container: String,
-        text: Vec<u8>,
-    },
+    Line { pod: String, container: String, text: Vec<u8> },
     /// A notice that a log is incomplete.
     Incomplete(String),
     /// The reader has finished.

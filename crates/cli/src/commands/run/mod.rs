@@ -43,7 +43,11 @@ pub struct RunRequest {
 /// Runs the manifest to completion and returns the exit code.
 ///
 /// The first item of `interrupts` stops the run gracefully, and the second forces it.
-pub async fn run(client: kube::Client, request: RunRequest, interrupts: impl Stream<Item = ()>) -> u8 {
+pub async fn run(
+    client: kube::Client,
+    request: RunRequest,
+    interrupts: impl Stream<Item = ()>,
+) -> u8 {
     run_boxed(client, request, Box::pin(interrupts)).await
 }
 

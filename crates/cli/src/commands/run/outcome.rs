@@ -248,7 +248,12 @@ mod tests {
         ] {
             let container = &summarize_containers(&object)[0];
             assert_eq!(
-                (container.attempt, container.started, container.has_previous, container.failed.as_ref().map(|f| f.0)),
+                (
+                    container.attempt,
+                    container.started,
+                    container.has_previous,
+                    container.failed.as_ref().map(|f| f.0)
+                ),
                 (attempt, started, previous, failed),
                 "{name}"
             );
@@ -284,8 +289,10 @@ mod tests {
                 },
             })
         };
-        let (first, second) =
-            (find_startup_problems(&pod("ErrImagePull")), find_startup_problems(&pod("ImagePullBackOff")));
+        let (first, second) = (
+            find_startup_problems(&pod("ErrImagePull")),
+            find_startup_problems(&pod("ImagePullBackOff")),
+        );
         assert_eq!(first[0].0, second[0].0);
         assert_eq!(first[0].1, "pod/p: container c cannot start yet: ErrImagePull: no");
         let pending = json!({

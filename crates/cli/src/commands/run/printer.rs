@@ -133,7 +133,9 @@ impl PrinterThread {
             let bytes: usize = messages.iter().map(PrinterMessage::size_bytes).sum();
             // Coalesce consecutive output into one write.
             messages.dedup_by(|next, previous| {
-                let (PrinterMessage::Output(previous), PrinterMessage::Output(next)) = (previous, next) else {
+                let (PrinterMessage::Output(previous), PrinterMessage::Output(next)) =
+                    (previous, next)
+                else {
                     return false;
                 };
                 previous.append(next);
@@ -147,20 +149,24 @@ impl PrinterThread {
     fn write(&mut self, message: PrinterMessage) {
         match (message, &self.bar) {
             (PrinterMessage::Output(_), _) if self.has_failed => {}
-            (PrinterMessage::Output(bytes), _) => match self.write_above_spinner(|| self.terminal.write(&bytes)) {
-                // Discard output to a closed terminal. The following SIGHUP stops the run
-                // gracefully, unless the signal is ignored.
-                Ok(()) | Err(Failure::ClosedTerminal) => {}
-                Err(failure) => {
-                    self.has_failed = true;
-                    self.backlog.send_modify(|backlog| backlog.failure = Some(failure));
+            (PrinterMessage::Output(bytes), _) => {
+                match self.write_above_spinner(|| self.terminal.write(&bytes)) {
+                    // Discard output to a closed terminal. The following SIGHUP stops the run
+                    // gracefully, unless the signal is ignored.
+                    Ok(()) | Err(Failure::ClosedTerminal) => {}
+                    Err(failure) => {
+                        self.has_failed = true;
+                        self.backlog.send_modify(|backlog| backlog.failure = Some(failure));
+                    }
                 }
-            },
+            }
             (PrinterMessage::Status(text), Some(bar)) => bar.set_message(text),
             (PrinterMessage::Status(text) | PrinterMessage::Note(text), _) => {
                 self.write_above_spinner(|| self.terminal.write_stderr_line(&text))
             }
-            (PrinterMessage::Finish, _) => self.bar.take().iter().for_each(ProgressBar::finish_and_clear),
+            (PrinterMessage::Finish, _) => {
+                self.bar.take().iter().for_each(ProgressBar::finish_and_clear)
+            }
         }
     }
 

@@ -1,6 +1,6 @@
 //! Progress reporting for a run: a spinner on a terminal, plain stderr lines otherwise.
 
-use super::printer::{PrinterMessage, Printer};
+use super::printer::{Printer, PrinterMessage};
 use crate::{error::Failure, limits::MAX_BUFFERED_OUTPUT_BYTES, terminal::Terminal};
 
 /// Prints progress and logs without blocking. Call [`Self::wait_for_capacity`] before writing bulk

@@ -242,7 +242,9 @@ async fn create_job(
         )
     };
     jobs.push(CreatedJob {
-        failed_create_events_path: events_path(&format!("involvedObject.uid={uid},reason=FailedCreate")),
+        failed_create_events_path: events_path(&format!(
+            "involvedObject.uid={uid},reason=FailedCreate"
+        )),
         pod_warnings_path: events_path("involvedObject.kind=Pod,type=Warning"),
         uid,
         pods_path: append_query(
@@ -260,9 +262,10 @@ async fn create_job(
 pub async fn roll_back(context: &Context, jobs: &[CreatedJob]) {
     for created in jobs {
         let report = |reason: &str| {
-            context
-                .terminal
-                .write_stderr_line(&format!("failed to delete {}: {reason}", created.object.qualified_name()))
+            context.terminal.write_stderr_line(&format!(
+                "failed to delete {}: {reason}",
+                created.object.qualified_name()
+            ))
         };
         match tokio::time::timeout(CLEANUP_TIMEOUT, delete(context, created)).await {
             Ok(Err(failure)) if !failure.is_not_found() => report(&failure.to_string()),

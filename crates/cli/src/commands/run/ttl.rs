@@ -31,8 +31,10 @@ pub async fn restore(
 ) {
     for job in jobs.iter().filter(|_| !request.is_ephemeral_server) {
         let Some(original) = job.original_ttl else { continue };
-        let (path, patch) =
-            (job.object.path(), json!({"metadata": {"uid": job.uid}, "spec": {TTL_FIELD: original}}));
+        let (path, patch) = (
+            job.object.path(),
+            json!({"metadata": {"uid": job.uid}, "spec": {TTL_FIELD: original}}),
+        );
         let report = |reason: &str| {
             progress.print_note(&format!(
                 "failed to restore the TTL of {}; \

@@ -4,7 +4,7 @@ use std::cmp::Ordering;
 
 use serde_json::Value;
 
-use super::{Comparison, TemplateNode, Operand, PathStep};
+use super::{Comparison, Operand, PathStep, TemplateNode};
 
 /// Limits the output, which nested ranges can multiply.
 const MAX_OUTPUT_BYTES: usize = 256 << 20;

@@ -2,7 +2,7 @@
 
 use serde_json::Value;
 
-use super::{Comparison, MAX_STEPS, TemplateNode, Operand, PathStep};
+use super::{Comparison, MAX_STEPS, Operand, PathStep, TemplateNode};
 
 struct Parser<'a> {
     text: &'a str,
@@ -278,7 +278,9 @@ impl<'a> Parser<'a> {
     fn parse_operand(&mut self) -> Result<Operand, String> {
         match self.peek() {
             Some('@' | '$' | '.') => self.parse_path(true).map(Operand::Path),
-            Some('"' | '\'') => self.parse_string().map(|text| Operand::Literal(Value::String(text))),
+            Some('"' | '\'') => {
+                self.parse_string().map(|text| Operand::Literal(Value::String(text)))
+            }
             _ => {
                 let rest = self.rest();
                 let length = rest.find([')', ' ', '=', '!', '<', '>']).unwrap_or(rest.len());

@@ -119,8 +119,8 @@ fn rejects_invalid_templates() {
 #[test]
 fn accepts_relaxed_syntax() {
     for text in ["{.status.n}", ".status.n", "status.n", "{status.n}"] {
-        let values =
-            Template::parse_relaxed(text).and_then(|t| t.select_values(&json!({"status": {"n": 3}})));
+        let values = Template::parse_relaxed(text)
+            .and_then(|t| t.select_values(&json!({"status": {"n": 3}})));
         assert_eq!(values, Ok(vec![json!(3)]), "{text}");
     }
 }

@@ -39,7 +39,8 @@ impl AliasChain {
     /// Encodes a copy of `request` that queries the last name in the chain.
     pub fn encode_upstream_query(&self, request: &Message) -> Option<Vec<u8>> {
         let mut query = request.clone();
-        query.queries = vec![Query::query(self.canonical_name.clone(), request.queries.first()?.query_type())];
+        query.queries =
+            vec![Query::query(self.canonical_name.clone(), request.queries.first()?.query_type())];
         query.to_vec().ok()
     }
 

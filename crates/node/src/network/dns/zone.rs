@@ -77,7 +77,9 @@ pub fn lookup(zone: &Zone, services: &Services, name: &Name, kind: RecordType) -
         {
             query.resolve_port(namespace, service, &port[1..], &protocol[1..])
         }
-        [endpoint, service, namespace, "svc"] => query.resolve_endpoint(namespace, service, endpoint),
+        [endpoint, service, namespace, "svc"] => {
+            query.resolve_endpoint(namespace, service, endpoint)
+        }
         _ => Answer::NxDomain,
     }
 }
@@ -143,7 +145,11 @@ impl Lookup<'_> {
                 let mut addresses: Vec<Ipv4Addr> =
                     published_endpoints(service).map(|endpoint| endpoint.address).collect();
                 addresses.dedup();
-                if addresses.is_empty() { Answer::NxDomain } else { self.build_address_answer(addresses) }
+                if addresses.is_empty() {
+                    Answer::NxDomain
+                } else {
+                    self.build_address_answer(addresses)
+                }
             }
             ServiceKind::ExternalName(target) => Answer::Records(
                 parse_fqdn(target)
@@ -235,7 +241,8 @@ impl Lookup<'_> {
                     let matching =
                         published_endpoints(service).filter(|endpoint| endpoint.address == address);
                     names.extend(
-                        matching.map(|endpoint| format!("{}.{service_name}", format_label(endpoint))),
+                        matching
+                            .map(|endpoint| format!("{}.{service_name}", format_label(endpoint))),
                     );
                 }
                 _ => {}

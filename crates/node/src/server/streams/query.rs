@@ -99,7 +99,12 @@ mod tests {
         for invalid in ["port=x", "port=70000", "port=", "command=%FF"] {
             assert!(StreamQuery::parse(Some(invalid)).is_err(), "{invalid}");
         }
-        assert!(StreamQuery::parse(Some("command=sh&output=false")).unwrap().to_stream_options().is_err());
+        assert!(
+            StreamQuery::parse(Some("command=sh&output=false"))
+                .unwrap()
+                .to_stream_options()
+                .is_err()
+        );
         assert_eq!(StreamQuery::parse(None).unwrap(), StreamQuery::default());
     }
 }

@@ -9,7 +9,7 @@ use bytes::BytesMut;
 use futures::future::OptionFuture;
 use piecework_runtime::{Input, Output, Process, Terminal};
 use piecework_streaming::{
-    Incoming, CommandOutcome, Outgoing, RemoteCommand, ResizeReceiver, StatusSender,
+    CommandOutcome, Incoming, Outgoing, RemoteCommand, ResizeReceiver, StatusSender,
 };
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},

@@ -15,8 +15,8 @@ use hyper_util::rt::TokioIo;
 use k8s_openapi::api::core::v1::Pod;
 use piecework_runtime::ExecSpec;
 use piecework_streaming::{
-    NegotiatedUpgrade, NegotiationError, CommandOutcome, PortForward, Protocol, SessionKind, RemoteCommand,
-    StreamOptions, negotiate, negotiation::ACCEPTED_STREAM_PROTOCOL_VERSIONS,
+    CommandOutcome, NegotiatedUpgrade, NegotiationError, PortForward, Protocol, RemoteCommand,
+    SessionKind, StreamOptions, negotiate, negotiation::ACCEPTED_STREAM_PROTOCOL_VERSIONS,
     port_forward::check_ports,
 };
 use serde::Deserialize;
@@ -252,7 +252,9 @@ impl AttachSession {
             Err(error) => {
                 let RemoteCommand { status, .. } = client;
                 status
-                    .finish(&CommandOutcome::Failed(format!("error attaching to container: {error}")))
+                    .finish(&CommandOutcome::Failed(format!(
+                        "error attaching to container: {error}"
+                    )))
                     .await;
             }
         }

@@ -61,7 +61,8 @@ fn encode(code: u8, dst: u8, src: u8, offset: u16, value: u32) -> u64 {
 /// Builds a program that returns 1 if a single rule allows all of the requested access, otherwise
 /// 0.
 fn compile(rules: &[DeviceRule]) -> Vec<u64> {
-    let encode_verdict = |allowed| [encode(MOV_IMM, VERDICT, 0, 0, allowed), encode(EXIT, 0, 0, 0, 0)];
+    let encode_verdict =
+        |allowed| [encode(MOV_IMM, VERDICT, 0, 0, allowed), encode(EXIT, 0, 0, 0, 0)];
     let mut program = vec![
         encode(LOAD_WORD, ACCESS, CONTEXT, 0, 0),
         encode(LOAD_WORD, MAJOR, CONTEXT, 4, 0),

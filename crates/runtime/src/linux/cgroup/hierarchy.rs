@@ -40,7 +40,9 @@ pub(crate) const CGROUP_PROCS: &str = "cgroup.procs";
 pub fn detect() -> Result<CgroupLayout, Error> {
     let mounts = crate::mounts::read_mountinfo().context(|| "read /proc/self/mountinfo".into())?;
     match cgroup::parse_layout(&mounts) {
-        layout if rootless::is_active() => Ok(layout.map_or(CgroupLayout::Absent, restrict_to_delegated)),
+        layout if rootless::is_active() => {
+            Ok(layout.map_or(CgroupLayout::Absent, restrict_to_delegated))
+        }
         Some(layout) => Ok(drop_read_only_hierarchies(layout)),
         None => Err(Error::Unsupported(
             "no cgroup filesystem is mounted: mount cgroup2 at /sys/fs/cgroup so that container \
@@ -74,10 +76,11 @@ fn restrict_to_delegated(layout: CgroupLayout) -> CgroupLayout {
     match layout {
         CgroupLayout::V2 { root } => {
             let memberships = fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
-            let directory =
-                v2::find_delegation_root(&root, cgroup::parse_original_v2_path(&memberships), |directory| {
-                    is_writable(directory) && is_writable(&directory.join(CGROUP_PROCS))
-                });
+            let directory = v2::find_delegation_root(
+                &root,
+                cgroup::parse_original_v2_path(&memberships),
+                |directory| is_writable(directory) && is_writable(&directory.join(CGROUP_PROCS)),
+            );
             directory.map_or(CgroupLayout::Absent, |root| CgroupLayout::V2 { root })
         }
         CgroupLayout::V1 { mut controllers } => {
@@ -253,7 +256,10 @@ pub fn open_clone_target<'a>(
 /// # Errors
 ///
 /// Fails if a `tasks` file cannot be written.
-pub fn move_self<'a>(layout: &CgroupLayout, path: impl Fn(&str) -> Option<&'a str>) -> Result<(), Error> {
+pub fn move_self<'a>(
+    layout: &CgroupLayout,
+    path: impl Fn(&str) -> Option<&'a str>,
+) -> Result<(), Error> {
     let CgroupLayout::V1 { controllers } = layout else { return Ok(()) };
     let mut joined_roots = BTreeSet::new();
     for (name, root) in controllers.iter().filter(|(name, _)| *name != cgroup::UNIFIED) {
@@ -279,7 +285,8 @@ pub fn restrict_devices(layout: &CgroupLayout, path: &str) -> Result<bool, Error
         return Ok(device_filter::attach(&root.join(path.trim_start_matches('/'))));
     }
     let Some(directory) = layout.directory("devices", path) else { return Ok(false) };
-    let rules: Vec<String> = confinement::build_device_rules().iter().map(ToString::to_string).collect();
+    let rules: Vec<String> =
+        confinement::build_device_rules().iter().map(ToString::to_string).collect();
     let list = directory.join("devices.list");
     let list = fs::read_to_string(&list).context(|| format!("read {}", list.display()))?;
     for (file, rule) in diff_device_rules(&list, &rules) {
@@ -359,7 +366,10 @@ pub fn apply_sandbox_limits(
 }
 
 /// Returns a controller that `resources` needs but that is not delegated in rootless mode.
-pub fn find_missing_controller(layout: &CgroupLayout, resources: &Resources) -> Option<&'static str> {
+pub fn find_missing_controller(
+    layout: &CgroupLayout,
+    resources: &Resources,
+) -> Option<&'static str> {
     let available = match layout {
         CgroupLayout::Absent => String::new(),
         CgroupLayout::V2 { root } if rootless::is_active() => {

@@ -165,7 +165,10 @@ impl CgroupLayout {
             .map(|(_, root)| root)
             .peekable();
         match controllers.get(controller) {
-            Some(root) => per_container_roots.peek().is_some() && per_container_roots.all(|other| other != root),
+            Some(root) => {
+                per_container_roots.peek().is_some()
+                    && per_container_roots.all(|other| other != root)
+            }
             None => false,
         }
     }
@@ -346,7 +349,8 @@ mod tests {
         assert!(with_devices.restricts_devices());
         assert_eq!(parse_layout("1 2 0:3 / / rw - ext4 /dev/vda rw"), None);
         assert!(
-            CgroupLayout::Absent.directories("/a").is_empty() && CgroupLayout::Absent.oom_file("/a").is_none()
+            CgroupLayout::Absent.directories("/a").is_empty()
+                && CgroupLayout::Absent.oom_file("/a").is_none()
         );
     }
 
@@ -370,7 +374,8 @@ mod tests {
             assert_eq!(shared.join(" "), expected, "{mounts}");
         }
         assert!(
-            !parse_layout(V2).unwrap().is_shared("cpuset") && !CgroupLayout::Absent.is_shared("devices")
+            !parse_layout(V2).unwrap().is_shared("cpuset")
+                && !CgroupLayout::Absent.is_shared("devices")
         );
         let hybrid = parse_layout(HYBRID).unwrap();
         assert!(
@@ -438,7 +443,8 @@ mod tests {
         let memberships = parse_memberships(
             "3:memory:/a/b:c\n2:cpu,cpuacct:/\n1:name=systemd:/init.scope\n0::/unified\nnonsense\n",
         );
-        let text: Vec<String> = memberships.iter().map(|(name, path)| format!("{name} {path}")).collect();
+        let text: Vec<String> =
+            memberships.iter().map(|(name, path)| format!("{name} {path}")).collect();
         assert_eq!(text, ["cpu /", "cpuacct /", "memory /a/b:c", "name=systemd /init.scope"]);
     }
 

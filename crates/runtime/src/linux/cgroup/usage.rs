@@ -54,7 +54,9 @@ fn read_working_set(layout: &CgroupLayout, path: &str) -> Result<Option<i64>, Er
     let Some(directory) = layout.directory("memory", path) else { return Ok(None) };
     let (total, inactive) = match layout {
         CgroupLayout::V2 { .. } => ("memory.current", "inactive_file"),
-        CgroupLayout::V1 { .. } | CgroupLayout::Absent => ("memory.usage_in_bytes", "total_inactive_file"),
+        CgroupLayout::V1 { .. } | CgroupLayout::Absent => {
+            ("memory.usage_in_bytes", "total_inactive_file")
+        }
     };
     let Some(used) = read_number(&directory.join(total))? else { return Ok(None) };
     let statistics = read_optional(&directory.join("memory.stat"))?.unwrap_or_default();

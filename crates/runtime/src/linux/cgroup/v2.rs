@@ -9,7 +9,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use super::hierarchy::{CGROUP_PROCS, list_children, create_directory};
+use super::hierarchy::{CGROUP_PROCS, create_directory, list_children};
 use crate::{Error, error::Context as _, linux::cgroup};
 
 /// The file that lists the controllers enabled for a cgroup's children.
@@ -137,7 +137,8 @@ mod tests {
     /// call.
     fn take_enabled(root: &Path) -> Vec<&'static str> {
         let directories = ["", "top", "top/pod", "top/pod/container"];
-        directories.into_iter()
+        directories
+            .into_iter()
             .filter(|directory| fs::remove_file(root.join(directory).join(SUBTREE_CONTROL)).is_ok())
             .collect()
     }

@@ -65,8 +65,11 @@ pub fn add(
     netns_path: &Path,
 ) -> Result<Ipv4Addr, Error> {
     let configuration = configuration::load_first(&paths.configurations)?;
-    let pod =
-        PodIdentity { id: spec.id.clone(), namespace: spec.namespace.clone(), name: spec.name.clone() };
+    let pod = PodIdentity {
+        id: spec.id.clone(),
+        namespace: spec.namespace.clone(),
+        name: spec.name.clone(),
+    };
     let mut attachment =
         Attachment { configuration, plugins: paths.plugins.clone(), pod, result: None };
     let record = directories.cni(&spec.id);
@@ -78,7 +81,11 @@ pub fn add(
     write(&attachment)?;
     let mut result = None;
     for plugin in &attachment.configuration.plugins {
-        result = attachment.build_invocation(netns_path).run(CniCommand::Add, plugin, result.as_ref())?;
+        result = attachment.build_invocation(netns_path).run(
+            CniCommand::Add,
+            plugin,
+            result.as_ref(),
+        )?;
     }
     let address = result.as_ref().and_then(plugin::parse_address).ok_or_else(|| {
         Error::Failed(format!(

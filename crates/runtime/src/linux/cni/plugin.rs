@@ -182,7 +182,11 @@ mod tests {
             (json!({}), None),
         ];
         for (result, expected) in rows {
-            assert_eq!(parse_address(&result), expected.map(|text| text.parse().unwrap()), "{result}");
+            assert_eq!(
+                parse_address(&result),
+                expected.map(|text| text.parse().unwrap()),
+                "{result}"
+            );
         }
     }
 }

@@ -33,7 +33,11 @@ use crate::{
 const STREAM_BYTES: usize = 64 * 1024;
 
 /// Connects to the shim.
-pub(crate) async fn start(shared: Arc<RuntimeState>, id: &str, stdin: bool) -> Result<Process, Error> {
+pub(crate) async fn start(
+    shared: Arc<RuntimeState>,
+    id: &str,
+    stdin: bool,
+) -> Result<Process, Error> {
     let step = || "attach to a container".into();
     let container_id = id.to_owned();
     let (socket, tty) = crate::linux::run_blocking(move || {

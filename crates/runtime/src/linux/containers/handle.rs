@@ -26,7 +26,7 @@ use crate::{
             liveness::{self, ShimStatus},
             pool::{self, IdleShims},
         },
-        state::records::{self, ShimClaim, StartIntent, RunningRecord},
+        state::records::{self, RunningRecord, ShimClaim, StartIntent},
         watch::DirectoryWatch,
     },
 };
@@ -168,7 +168,10 @@ impl ContainerHandle {
     /// # Errors
     ///
     /// Fails if the records are inaccessible or an orphaned container cannot be killed.
-    pub async fn resolve_state(&self, layout: &CgroupLayout) -> Result<Option<ContainerState>, Error> {
+    pub async fn resolve_state(
+        &self,
+        layout: &CgroupLayout,
+    ) -> Result<Option<ContainerState>, Error> {
         loop {
             match self.observe()? {
                 ObservedState::Settled(state) => return Ok(Some(state)),
@@ -178,10 +181,12 @@ impl ContainerHandle {
                     self.kill_all(layout).await?;
                     let (layout, intent, directory) =
                         (layout.clone(), self.intent.clone(), self.directory.clone());
-                    return crate::linux::run_blocking(move || mark_lost(&directory, &intent, &layout))
-                        .await
-                        .map(ContainerState::Exited)
-                        .map(Some);
+                    return crate::linux::run_blocking(move || {
+                        mark_lost(&directory, &intent, &layout)
+                    })
+                    .await
+                    .map(ContainerState::Exited)
+                    .map(Some);
                 }
             }
         }
@@ -217,7 +222,11 @@ impl ContainerHandle {
     /// # Errors
     ///
     /// Fails if the container is unclaimed or its state cannot be resolved.
-    pub async fn wait(&self, layout: &CgroupLayout, mut reports: Option<ShimReports>) -> Result<Exit, Error> {
+    pub async fn wait(
+        &self,
+        layout: &CgroupLayout,
+        mut reports: Option<ShimReports>,
+    ) -> Result<Exit, Error> {
         loop {
             if let Some(reports) = &mut reports {
                 // Reset before reading the records, so that no later report is missed.
@@ -293,7 +302,9 @@ impl ContainerHandle {
     /// Fails if the records cannot be written.
     pub fn record_start_error(&self, reason: String) -> Result<(), Error> {
         let step = || "abandon a container".into();
-        if records::claim(&self.directory.join(records::SHIM), &ShimClaim::Abandoned).context(step)? {
+        if records::claim(&self.directory.join(records::SHIM), &ShimClaim::Abandoned)
+            .context(step)?
+        {
             records::write(
                 &self.directory.join(records::EXIT),
                 &Exit::start_error(reason, clock::now()),
@@ -328,7 +339,8 @@ impl ContainerHandle {
     ///
     /// Fails if the record cannot be read.
     pub fn read_init_process(&self) -> Result<Option<ProcessIdentity>, Error> {
-        Ok(read_record::<RunningRecord>(&self.directory, records::RUNNING)?.map(|running| running.init))
+        Ok(read_record::<RunningRecord>(&self.directory, records::RUNNING)?
+            .map(|running| running.init))
     }
 
     /// Kills the init process, if there is one, and returns its pidfd.
@@ -456,7 +468,10 @@ fn is_shim_alive(shim: &ProcessIdentity) -> Result<bool, Error> {
     shim.is_alive().context(|| "check the shim".into())
 }
 
-fn read_record<T: serde::de::DeserializeOwned>(directory: &Path, name: &str) -> Result<Option<T>, Error> {
+fn read_record<T: serde::de::DeserializeOwned>(
+    directory: &Path,
+    name: &str,
+) -> Result<Option<T>, Error> {
     records::read(&directory.join(name))
         .context(|| format!("read {name} of {}", directory.display()))
 }

@@ -34,7 +34,7 @@ use super::{
     sandbox::{self, HostContext, namespaces::PinnedNamespaces, shared_etc, shared_memory},
     state::{
         directories,
-        records::{self, StartIntent, SandboxRecord},
+        records::{self, SandboxRecord, StartIntent},
         tmpfs,
     },
 };
@@ -184,7 +184,8 @@ impl RuntimeState {
         let sandbox = sandbox::read_record(&sandbox_directory)?
             .ok_or_else(|| Error::NotFound(spec.sandbox.clone()))?;
         let directory = self.directories.container(&spec.sandbox, &spec.id)?;
-        if let Some(controller) = hierarchy::find_missing_controller(&self.layout, &spec.resources) {
+        if let Some(controller) = hierarchy::find_missing_controller(&self.layout, &spec.resources)
+        {
             tracing::warn!(
                 container = spec.id,
                 "the {controller} limit is not enforced: run as root, or as a user service with \

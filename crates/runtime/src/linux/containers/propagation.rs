@@ -28,7 +28,11 @@ pub fn check(volumes: &[Mount]) -> Result<(), Error> {
 }
 
 /// Returns why `host_mount`, which contains the volume, cannot propagate mounts.
-fn explain_rejection(mount: &Mount, host_mount: &mounts::MountEntry, rootless: bool) -> Option<String> {
+fn explain_rejection(
+    mount: &Mount,
+    host_mount: &mounts::MountEntry,
+    rootless: bool,
+) -> Option<String> {
     if host_mount.shared {
         return None;
     }
@@ -52,8 +56,11 @@ mod tests {
     fn bidirectional_requires_a_shared_mount() {
         let mount = Mount { source: "/data/x".into(), ..Mount::default() };
         let advice = |shared: bool, rootless: bool| {
-            let host_mount =
-                mounts::MountEntry { mount_point: "/data".into(), shared, ..mounts::MountEntry::default() };
+            let host_mount = mounts::MountEntry {
+                mount_point: "/data".into(),
+                shared,
+                ..mounts::MountEntry::default()
+            };
             explain_rejection(&mount, &host_mount, rootless)
                 .and_then(|reason| reason.rsplit(": ").next().map(str::to_owned))
         };

@@ -92,7 +92,8 @@ pub fn apply(limits: &[Rlimit]) -> Result<(), String> {
         result.map_err(|error| format!("set the limit NOFILE: {error}"))?;
     }
     for (kind, limit) in limits {
-        let resource = parse_resource(kind).ok_or_else(|| format!("unknown resource limit {kind:?}"))?;
+        let resource =
+            parse_resource(kind).ok_or_else(|| format!("unknown resource limit {kind:?}"))?;
         setrlimit(resource, limit.soft, limit.hard)
             .map_err(|error| format!("set the limit {kind}: {error}"))?;
     }

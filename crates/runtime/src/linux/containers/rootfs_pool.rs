@@ -225,9 +225,9 @@ impl RootfsPool {
     pub fn release(self: &Arc<Self>, directory: &Path, isolated: bool) {
         let pooled = self.state().used.remove(directory).filter(|_| isolated);
         let clean = pooled.filter(|root| {
-            root.baseline
-                .as_ref()
-                .is_some_and(|baseline| read_change_times(directory).is_ok_and(|current| current == *baseline))
+            root.baseline.as_ref().is_some_and(|baseline| {
+                read_change_times(directory).is_ok_and(|current| current == *baseline)
+            })
         });
         if let Some(mut root) = clean {
             root.idle_id = next_id();

@@ -33,7 +33,11 @@ impl Network {
         let has_rules = if existed { nft::has_chain(&table, rules::LAST_CHAIN) } else { Ok(false) };
         let target = rules::RuleTarget { table: &table, bridge: &name, subnet };
         let installed = has_rules.and_then(|present| {
-            if present { Ok(()) } else { nft::run(&rules::build_install_script(target, &Forwarding::default())) }
+            if present {
+                Ok(())
+            } else {
+                nft::run(&rules::build_install_script(target, &Forwarding::default()))
+            }
         });
         match installed {
             Err(Error::Unsupported(text)) => tracing::warn!("{text}"),

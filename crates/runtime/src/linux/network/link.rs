@@ -88,8 +88,11 @@ impl Network {
         let name = link.interface();
         // The primary link is created once, with the namespace, so skip the lookup, which takes the
         // RTNL lock.
-        let existing =
-            if link == LinkRole::Services { netlink.find_link_index(name).context(step)? } else { None };
+        let existing = if link == LinkRole::Services {
+            netlink.find_link_index(name).context(step)?
+        } else {
+            None
+        };
         let pod_index = match existing {
             Some(existing) => existing,
             None => {
@@ -146,7 +149,9 @@ impl Network {
         let netns = File::open("/proc/thread-self/ns/net").context(step)?;
         let host_veth = match link {
             // Named after the namespace because successive Pods may reuse it.
-            LinkRole::Primary => self.directories.namespace_veth(netns.metadata().context(step)?.ino()),
+            LinkRole::Primary => {
+                self.directories.namespace_veth(netns.metadata().context(step)?.ino())
+            }
             LinkRole::Services => self.directories.veth(address),
         };
         let add = |netlink: &mut Netlink| {
@@ -253,7 +258,9 @@ impl Network {
     /// Call this while the namespace is pinned, because inode numbers are reused.
     pub fn track_lingering(&self, address: Ipv4Addr, namespace: u64) {
         let host_veth = self.directories.namespace_veth(namespace);
-        if let Ok(Some(index)) = Netlink::open().and_then(|mut netlink| netlink.find_link_index(&host_veth)) {
+        if let Ok(Some(index)) =
+            Netlink::open().and_then(|mut netlink| netlink.find_link_index(&host_veth))
+        {
             self.state().lingering.insert(address, (host_veth, index));
         }
     }
@@ -282,12 +289,17 @@ fn not_set_up_error() -> Error {
 
 /// Returns the index of the Pod's end of the veth pair.
 fn find_pod_interface(netlink: &mut Netlink) -> io::Result<u32> {
-    netlink.find_link_index(LinkRole::Primary.interface())?.ok_or_else(|| io::ErrorKind::NotFound.into())
+    netlink
+        .find_link_index(LinkRole::Primary.interface())?
+        .ok_or_else(|| io::ErrorKind::NotFound.into())
 }
 
 /// Enables hairpin mode if `br_netfilter` is active. The bridge then performs DNAT itself, and must
 /// return packets to their source port when a Pod reaches itself through a Service.
-pub(super) fn enable_hairpin_if_needed(host_veth: &str, host_netlink: &mut Netlink) -> io::Result<()> {
+pub(super) fn enable_hairpin_if_needed(
+    host_veth: &str,
+    host_netlink: &mut Netlink,
+) -> io::Result<()> {
     if !bridge_netns::is_separate()
         && fs::read(BRIDGE_NF_SYSCTL).is_ok_and(|value| value.starts_with(b"1"))
     {

@@ -89,7 +89,11 @@ fn run_with(program: &str, script: &str) -> Result<(), Error> {
         let first_lines: Vec<&str> = text.lines().take(2).map(str::trim).collect();
         Err(Error::Failed(format!(
             "nft: {}",
-            if first_lines.is_empty() { "failed without a message".into() } else { first_lines.join(": ") }
+            if first_lines.is_empty() {
+                "failed without a message".into()
+            } else {
+                first_lines.join(": ")
+            }
         )))
     }
 }

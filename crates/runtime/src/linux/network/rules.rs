@@ -189,7 +189,8 @@ fn find_external_local_policy<'a>(
 /// Returns the node ports that drop external traffic because they have no local endpoint.
 fn collect_dropped_node_ports(forwarding: &Forwarding) -> BTreeSet<(Protocol, u16)> {
     let has_no_local_endpoint = |service: &ServiceAddress| {
-        find_external_local_policy(forwarding, service).is_some_and(|policy| policy.endpoints.is_empty())
+        find_external_local_policy(forwarding, service)
+            .is_some_and(|policy| policy.endpoints.is_empty())
     };
     forwarding
         .node_ports
@@ -383,10 +384,16 @@ impl NftScript<'_> {
         }
     }
 
-    fn change_verdicts(&mut self, verb: &str, elements: &BTreeSet<String>, except: &BTreeSet<String>) {
+    fn change_verdicts(
+        &mut self,
+        verb: &str,
+        elements: &BTreeSet<String>,
+        except: &BTreeSet<String>,
+    ) {
         let table = self.table;
-        elements.difference(except)
-            .for_each(|element| self.push_line(format_args!("{verb} element ip {table} {element}")));
+        elements.difference(except).for_each(|element| {
+            self.push_line(format_args!("{verb} element ip {table} {element}"))
+        });
     }
 
     fn replace_host_ports(
@@ -407,9 +414,9 @@ impl NftScript<'_> {
                 );
                 let table = self.table;
                 match port.address {
-                    None => {
-                        self.push_line(format_args!("{verb} element ip {table} host_ports {{ {key} }}"))
-                    }
+                    None => self.push_line(format_args!(
+                        "{verb} element ip {table} host_ports {{ {key} }}"
+                    )),
                     Some(address) => self.push_line(format_args!(
                         "{verb} element ip {table} host_ports_at {{ {address} . {key} }}"
                     )),
@@ -683,7 +690,9 @@ mod tests {
             let mut config = forwarding(&["tcp 10.96.0.5 80 : 10.4.8.2:8080 10.4.12.2:8080"], &[]);
             config.node_ports.insert((Protocol::Tcp, 30_080), service);
             let endpoints = local.iter().map(|endpoint| endpoint.parse().unwrap()).collect();
-            config.local_traffic.insert(service, LocalTraffic { endpoints, from_pods, from_outside });
+            config
+                .local_traffic
+                .insert(service, LocalTraffic { endpoints, from_pods, from_outside });
             config
         };
         let local = "add rule tcp_10.96.0.5_80_here meta l4proto tcp dnat to 10.4.8.2:8080";
@@ -728,7 +737,8 @@ mod tests {
             ),
         ];
         for (index, (config, expected)) in rows.iter().enumerate() {
-            let text = build_update_script(TARGET, &Forwarding::default(), config).replace(" ip piecework_a", "");
+            let text = build_update_script(TARGET, &Forwarding::default(), config)
+                .replace(" ip piecework_a", "");
             let is_relevant = |line: &&str| {
                 line.starts_with("add element")
                     || line.starts_with("add rule tcp_10.96.0.5_80_here")

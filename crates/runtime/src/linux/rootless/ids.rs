@@ -81,7 +81,9 @@ impl IdMapper {
         let (start_receiver, start_sender) = pipe2(nix::fcntl::OFlag::O_CLOEXEC).context(step)?;
         let target = std::process::id().to_string();
         match sys::process::fork().context(step)? {
-            ForkResult::Parent { child } => Ok(IdMapper { helper: Some((child, start_sender)), uid, gid }),
+            ForkResult::Parent { child } => {
+                Ok(IdMapper { helper: Some((child, start_sender)), uid, gid })
+            }
             ForkResult::Child => {
                 drop(start_sender);
                 let mut byte = [0];

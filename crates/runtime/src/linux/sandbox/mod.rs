@@ -182,7 +182,11 @@ fn find_unsupported_rootless_field(
     [
         (spec.host_pid, "hostPID", host),
         (spec.host_ipc, "hostIPC", host),
-        (spec.share_processes && *layout == CgroupLayout::Absent, "shareProcessNamespace", "cgroups"),
+        (
+            spec.share_processes && *layout == CgroupLayout::Absent,
+            "shareProcessNamespace",
+            "cgroups",
+        ),
     ]
     .into_iter()
     .find_map(|(requested, field, requirement)| requested.then_some((field, requirement)))
@@ -220,8 +224,9 @@ fn set_up(
     if link == LinkRole::Primary {
         host.network.netns_pool.register(spec, netns_created_at);
     }
-    let cni_address =
-        cni.map(|paths| cni::add(paths, host.directories, spec, &pins.network_path())).transpose()?;
+    let cni_address = cni
+        .map(|paths| cni::add(paths, host.directories, spec, &pins.network_path()))
+        .transpose()?;
     let (address, services_address) =
         if cni_address.is_some() { (cni_address, address) } else { (address, None) };
     let record = SandboxRecord {
@@ -243,8 +248,10 @@ fn set_up(
 /// Returns the `/etc` files that are mounted into each of the Pod's containers.
 pub(crate) fn build_etc_files(spec: &SandboxSpec, address: Option<Ipv4Addr>) -> Vec<EtcFile> {
     let hostname: String = spec.hostname.chars().take(MAX_HOSTNAME_BYTES).collect();
-    let resolver =
-        spec.resolv_conf.clone().unwrap_or_else(|| resolver::read_host_resolv_conf(spec.own_network));
+    let resolver = spec
+        .resolv_conf
+        .clone()
+        .unwrap_or_else(|| resolver::read_host_resolv_conf(spec.own_network));
     let files = [
         ("hostname", format!("{hostname}\n")),
         ("hosts", build_hosts_file(spec, &hostname, address)),
@@ -369,7 +376,9 @@ mod tests {
             "{plain}"
         );
         assert!(plain.ends_with("fe00::2\tip6-allrouters\n10.1.2.3\tweb-0\n"), "{plain}");
-        assert!(build_hosts_file(&spec, "web-0", None).starts_with("# Kubernetes-managed hosts file"));
+        assert!(
+            build_hosts_file(&spec, "web-0", None).starts_with("# Kubernetes-managed hosts file")
+        );
         spec.domain = Some("web.default.svc.cluster.local".into());
         spec.hosts = vec!["10.9.9.9\tother".into()];
         for hostname in ["web-0", "web-0.web.default.svc.cluster.local"] {

@@ -67,7 +67,10 @@ impl Trash {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn wait_while(&self, condition: impl FnMut(&mut TrashState) -> bool) -> MutexGuard<'_, TrashState> {
+    fn wait_while(
+        &self,
+        condition: impl FnMut(&mut TrashState) -> bool,
+    ) -> MutexGuard<'_, TrashState> {
         self.cleared.wait_while(self.state(), condition).unwrap_or_else(PoisonError::into_inner)
     }
 

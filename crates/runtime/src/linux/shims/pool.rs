@@ -83,8 +83,11 @@ impl IdleShims {
 
     /// Shuts down all idle shims and blocks until they exit.
     pub fn drain(&self) {
-        let shims =
-            std::mem::replace(&mut *self.state(), IdleShimsState { idle: Vec::new(), drained: true }).idle;
+        let shims = std::mem::replace(
+            &mut *self.state(),
+            IdleShimsState { idle: Vec::new(), drained: true },
+        )
+        .idle;
         for (_, shim) in &shims {
             let _ = shim.shutdown(Shutdown::Write);
         }

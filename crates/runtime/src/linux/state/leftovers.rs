@@ -16,7 +16,8 @@ pub fn list(directories: &Directories) -> Vec<String> {
         mounts.lines().filter(|line| line.contains(&root)).map(|line| format!("mount {line}")),
     );
     // Cgroup v1 has a hierarchy per controller, while v2 is mounted at the top.
-    let hierarchies = list_entries(CGROUPS).map(|entry| entry.path()).chain([PathBuf::from(CGROUPS)]);
+    let hierarchies =
+        list_entries(CGROUPS).map(|entry| entry.path()).chain([PathBuf::from(CGROUPS)]);
     for hierarchy in hierarchies {
         for cgroup in [directories.cgroup_root(), directories.cgroup_shared()] {
             let path = hierarchy.join(cgroup.trim_start_matches('/'));

@@ -17,7 +17,9 @@ use rustix::{
 };
 
 use super::command::{self, ReportSocket};
-use crate::{Error, error::Context as _, linux::process, shim::seccomp::listener::SeccompListener, sys};
+use crate::{
+    Error, error::Context as _, linux::process, shim::seccomp::listener::SeccompListener, sys,
+};
 
 /// The exit code of a child that failed before exec.
 const START_FAILURE_EXIT_CODE: i32 = 127;
@@ -50,7 +52,8 @@ impl Child {
         cgroup: Option<BorrowedFd<'_>>,
         work: impl Fn(BorrowedFd<'_>) -> String,
     ) -> Result<Self, Error> {
-        let (report, report_end) = ReportSocket::pair().context(|| "create the report socket".into())?;
+        let (report, report_end) =
+            ReportSocket::pair().context(|| "create the report socket".into())?;
         let report_end = File::from(report_end);
         let in_child = || {
             let reason = std::panic::catch_unwind(AssertUnwindSafe(|| work(report_end.as_fd())));

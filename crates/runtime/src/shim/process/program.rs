@@ -229,7 +229,8 @@ impl Environment {
         let pairs = defaults
             .into_iter()
             .chain(env.iter().map(|(name, value)| (name.as_str(), value.as_str())));
-        let variables = pairs.map(|(name, value)| format_variable(name, value)).collect::<Result<_, _>>()?;
+        let variables =
+            pairs.map(|(name, value)| format_variable(name, value)).collect::<Result<_, _>>()?;
         Ok(Environment {
             variables,
             home_index,

@@ -175,9 +175,12 @@ mod tests {
         ];
         for (user, supplemental, expected) in rows {
             let expected = match expected {
-                Ok((uid, gid, groups, home)) => {
-                    Ok(ResolvedUser { uid: *uid, gid: *gid, groups: groups.to_vec(), home: (*home).into() })
-                }
+                Ok((uid, gid, groups, home)) => Ok(ResolvedUser {
+                    uid: *uid,
+                    gid: *gid,
+                    groups: groups.to_vec(),
+                    home: (*home).into(),
+                }),
                 Err(text) => Err((*text).to_owned()),
             };
             assert_eq!(resolve_in(PASSWD, GROUP, user, supplemental, true), expected, "{user}");

@@ -69,7 +69,11 @@ impl Rootfs {
     /// # Errors
     ///
     /// Fails if a mount fails or a mount point is invalid.
-    pub fn enter<T>(&self, intent: &StartIntent, inspect_image: impl FnOnce() -> T) -> Result<T, Error> {
+    pub fn enter<T>(
+        &self,
+        intent: &StartIntent,
+        inspect_image: impl FnOnce() -> T,
+    ) -> Result<T, Error> {
         let security = &intent.spec.security;
         let mount_point = match self.template() {
             Some(empty) => empty
@@ -138,10 +142,9 @@ impl Rootfs {
         }
         // (tree, target, whether it is a directory, whether it may be left out)
         let files = files.iter().map(|(tree, target)| (tree.as_fd(), target.as_str(), false, true));
-        let volumes = self
-            .volumes
-            .iter()
-            .map(|volume| (volume.tree.as_fd(), volume.target.as_str(), volume.is_directory, false));
+        let volumes = self.volumes.iter().map(|volume| {
+            (volume.tree.as_fd(), volume.target.as_str(), volume.is_directory, false)
+        });
         let etc =
             self.etc.iter().map(|file| (file.tree.as_fd(), file.target.as_str(), false, true));
         let image_volumes = image_volumes

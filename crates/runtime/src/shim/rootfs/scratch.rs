@@ -71,8 +71,9 @@ impl Scratch {
         let step = || "create the container's scratch tmpfs".into();
         let size = SCRATCH_BYTES.to_string();
         let attributes = libc::MOUNT_ATTR_NOSUID | libc::MOUNT_ATTR_NODEV | libc::MOUNT_ATTR_NOEXEC;
-        let tree = mount::create_filesystem("tmpfs", &[("size", &size), ("mode", "0700")], attributes)
-            .context(step)?;
+        let tree =
+            mount::create_filesystem("tmpfs", &[("size", &size), ("mode", "0700")], attributes)
+                .context(step)?;
         for (name, mode) in [(ROOT, 0o755), (EMPTY, 0o555), (CGROUPS, 0o755)] {
             rustix::fs::mkdirat(&tree, name, Mode::from_bits_truncate(mode)).context(step)?;
         }

@@ -156,7 +156,9 @@ fn compile_section(
 
     // Two calls keep their arguments in memory, which a filter cannot read.
     let mut section = Vec::new();
-    if let Some(clone3) = abi.syscall_number("clone3").filter(|_| !capabilities.contains("SYS_ADMIN")) {
+    if let Some(clone3) =
+        abi.syscall_number("clone3").filter(|_| !capabilities.contains("SYS_ADMIN"))
+    {
         section.extend(bpf::intercept(clone3, None, bpf::RETURN_ENOSYS));
     }
     if let Some(socketcall) = abi.syscall_number("socketcall") {

@@ -109,8 +109,8 @@ fn compile(
         }
     }
     let build_program = |selects: &dyn Fn(&SeccompAction) -> bool,
-                   matched: &SeccompAction,
-                   otherwise: &SeccompAction| {
+                         matched: &SeccompAction,
+                         otherwise: &SeccompAction| {
         let mut sections = Vec::new();
         for &abi in &abis {
             let mut calls = CallSet::default();
@@ -118,8 +118,10 @@ fn compile(
                 add_rule(&mut calls, abi, rule, action)?;
             }
             // As with runc, an allowlist returns ENOSYS for calls newer than any it names.
-            let named =
-                rules.iter().flat_map(|(rule, _)| &rule.names).filter_map(|name| abi.syscall_number(name));
+            let named = rules
+                .iter()
+                .flat_map(|(rule, _)| &rule.names)
+                .filter_map(|name| abi.syscall_number(name));
             let newest = named.max().filter(|_| denies(otherwise)).unwrap_or(LAST_BEFORE_X32);
             sections.push((
                 abi,
@@ -153,7 +155,8 @@ fn select_abis(profile: &Profile) -> Result<Vec<Abi>, String> {
         .iter()
         .flat_map(|map| map.sub_architectures.iter().flatten().chain([&map.architecture]));
     let names: Vec<&String> = profile.architectures.iter().chain(mapped).collect();
-    let is_listed = |abi: Abi| names.iter().any(|name| abi.profile_names().contains(&name.as_str()));
+    let is_listed =
+        |abi: Abi| names.iter().any(|name| abi.profile_names().contains(&name.as_str()));
     if is_listed(Abi::COMPAT) {
         Ok(vec![Abi::Native, Abi::COMPAT])
     } else if names.is_empty() || is_listed(Abi::Native) {
@@ -234,7 +237,8 @@ fn applies(
     capabilities: &BTreeSet<&'static str>,
     kernel: (u32, u32),
 ) -> Result<bool, String> {
-    let has_capability = |name: &String| capabilities.contains(name.strip_prefix("CAP_").unwrap_or(name));
+    let has_capability =
+        |name: &String| capabilities.contains(name.strip_prefix("CAP_").unwrap_or(name));
     let is_native = |name: &String| Abi::Native.profile_names().contains(&name.as_str());
     let new_enough = |condition: &RuleCondition| {
         condition

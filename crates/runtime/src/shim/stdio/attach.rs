@@ -92,7 +92,8 @@ impl AttachServer {
         let listener =
             UnixListener::bind(records::attach_socket_path(directory.as_fd())).context(step)?;
         listener.set_nonblocking(true).context(step)?;
-        let input = ContainerStdin { writer: None, pending: Vec::new(), once: false, closing: false };
+        let input =
+            ContainerStdin { writer: None, pending: Vec::new(), once: false, closing: false };
         Ok(AttachServer { listener, clients: Vec::new(), input, terminal: None })
     }
 
@@ -118,7 +119,8 @@ impl AttachServer {
             // Omit clients with nothing to poll for, since `POLLHUP` is always reported and would
             // cause a busy loop.
             if !flags.is_empty() {
-                sources.push((PollSource::Client(index), PollFd::new(client.socket.as_fd(), flags)));
+                sources
+                    .push((PollSource::Client(index), PollFd::new(client.socket.as_fd(), flags)));
             }
         }
         sources
@@ -208,7 +210,9 @@ impl AttachServer {
                 Ok(None) => return,
                 Err(_) => return client.disconnected = true,
                 Ok(Some((FrameKind::Input, _))) => client.sends_input = true,
-                Ok(Some((FrameKind::Stdin, bytes))) if client.sends_input => self.input.push(&bytes),
+                Ok(Some((FrameKind::Stdin, bytes))) if client.sends_input => {
+                    self.input.push(&bytes)
+                }
                 Ok(Some((FrameKind::StdinEnd, _))) => {
                     self.input.closing |= self.input.once && client.sends_input;
                     client.sends_input = false;

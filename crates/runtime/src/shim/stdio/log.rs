@@ -256,8 +256,9 @@ mod tests {
         log.file = OwnedFd::from(disk).into();
         let (line, mut text) = ("x".repeat(1000), Vec::new());
         for _ in 0..2 {
-            (0..4000)
-                .for_each(|_| log.push_record(Timestamp::UNIX_EPOCH, "stdout", true, line.as_bytes()));
+            (0..4000).for_each(|_| {
+                log.push_record(Timestamp::UNIX_EPOCH, "stdout", true, line.as_bytes())
+            });
             assert!(log.flush().is_err());
         }
         let _ = content.read_to_end(&mut text);

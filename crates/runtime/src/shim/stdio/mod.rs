@@ -154,8 +154,10 @@ impl ShimStdio {
                 for end in stdin.iter().chain([&stdout, &stderr]) {
                     set_nonblocking(end.as_fd())?;
                 }
-                let outputs =
-                    vec![(File::from(stdout), FrameKind::Stdout), (File::from(stderr), FrameKind::Stderr)];
+                let outputs = vec![
+                    (File::from(stdout), FrameKind::Stdout),
+                    (File::from(stderr), FrameKind::Stderr),
+                ];
                 Ok(ConnectedStdio { input: stdin.map(File::from), outputs, terminal: None })
             }
             ShimStdio::Terminal { reads_input, socket } => {

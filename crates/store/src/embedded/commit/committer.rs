@@ -16,7 +16,7 @@ use tokio::sync::{OwnedSemaphorePermit, oneshot};
 
 use super::{
     group_commit::GroupCommit,
-    staging::{StagedGroup, GroupStager},
+    staging::{GroupStager, StagedGroup},
 };
 use crate::{
     cache::SharedCache,
@@ -183,7 +183,10 @@ impl Committer {
 
     /// Waits for a request, running maintenance while idle. Returns `None` when relaxed writes are
     /// due to be synced.
-    fn next_request(&mut self, queue: &Receiver<CommitterRequest>) -> Result<Option<CommitterRequest>, ()> {
+    fn next_request(
+        &mut self,
+        queue: &Receiver<CommitterRequest>,
+    ) -> Result<Option<CommitterRequest>, ()> {
         while let Some(task) = self.next_maintenance_task() {
             match queue.recv_timeout(MAINTENANCE_IDLE_DELAY) {
                 Ok(request) => return Ok(Some(request)),

@@ -10,7 +10,7 @@ use std::{
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 
 use super::{
-    committer::{Committer, Reply, CommitterRequest, transaction_bytes},
+    committer::{Committer, CommitterRequest, Reply, transaction_bytes},
     group_commit::{GroupCommit, WakeThreshold},
 };
 use crate::{
@@ -116,10 +116,8 @@ impl CommitPath {
         match self {
             CommitPath::Thread(thread) => {
                 thread
-                    .submit(transaction_bytes(&transaction), |reply, slot| CommitterRequest::Commit {
-                        transaction,
-                        reply,
-                        _slot: slot,
+                    .submit(transaction_bytes(&transaction), |reply, slot| {
+                        CommitterRequest::Commit { transaction, reply, _slot: slot }
                     })
                     .await
             }
@@ -133,7 +131,11 @@ impl CommitPath {
         match self {
             CommitPath::Thread(thread) => {
                 thread
-                    .submit(0, |reply, slot| CommitterRequest::Compact { revision, reply, _slot: slot })
+                    .submit(0, |reply, slot| CommitterRequest::Compact {
+                        revision,
+                        reply,
+                        _slot: slot,
+                    })
                     .await
             }
             CommitPath::Caller(committer) => {

@@ -33,7 +33,11 @@ impl<'a> GroupStager<'a> {
         GroupStager {
             cache,
             touched: BTreeMap::new(),
-            staged: StagedGroup { changes: Vec::new(), revision: cache.latest_revision(), next_row },
+            staged: StagedGroup {
+                changes: Vec::new(),
+                revision: cache.latest_revision(),
+                next_row,
+            },
         }
     }
 

@@ -23,7 +23,7 @@ use crate::{
     embedded::options::{MAX_REBUILD_BYTES, MAX_UNUSED_BYTES, VACUUM_STEP_BYTES, WAL_LIMIT_BYTES},
     error::Error,
     model::Revision,
-    record::{ChangeLocation, RevisionGap, RecordedChange, StoredEntry},
+    record::{ChangeLocation, RecordedChange, RevisionGap, StoredEntry},
 };
 
 /// The schema version. Files with a higher version are rejected.
@@ -151,7 +151,9 @@ impl Database {
         }
         let context = || format!("read {}", file.display());
         let mut loaded = database.load(now).map_err(|cause| Error::backend(&context(), cause))?;
-        database.skip_reserved_revisions(&mut loaded).map_err(|cause| Error::backend(&context(), cause))?;
+        database
+            .skip_reserved_revisions(&mut loaded)
+            .map_err(|cause| Error::backend(&context(), cause))?;
         Ok((database, loaded))
     }
 

@@ -228,7 +228,9 @@ fn validate_resources(item: &Value, fields: &[&str], path: &str, errors: &mut Ve
 }
 
 fn parse_amount(item: &Value, field: &str, name: &str) -> Option<Quantity> {
-    Some(&item[field][name]).filter(|value| !value.is_null()).and_then(|value| parse_quantity(value).ok())
+    Some(&item[field][name])
+        .filter(|value| !value.is_null())
+        .and_then(|value| parse_quantity(value).ok())
 }
 
 /// Checks that `min <= defaultRequest <= default <= max`.
@@ -272,12 +274,16 @@ fn validate_order(
     for [low_field, high_field, error_field, value_field, low_name, high_name] in
         ORDER.into_iter().take(if check_defaults { ORDER.len() } else { 1 })
     {
-        if let (Some(low), Some(high)) = (parse_amount(item, low_field, name), parse_amount(item, high_field, name))
+        if let (Some(low), Some(high)) =
+            (parse_amount(item, low_field, name), parse_amount(item, high_field, name))
             && low > high
         {
             let text = |field: &str| item[field][name].as_str().unwrap_or_default();
-            let message =
-                format!("{low_name} {} is greater than {high_name} {}", text(low_field), text(high_field));
+            let message = format!(
+                "{low_name} {} is greater than {high_name} {}",
+                text(low_field),
+                text(high_field)
+            );
             errors.push(FieldError::invalid(
                 format!("{path}.{error_field}[{name}]"),
                 item[value_field][name].clone(),
@@ -300,7 +306,9 @@ fn validate_ratio(item: &Value, name: &str, path: &str, errors: &mut Vec<FieldEr
             format!("ratio {formatted} is less than 1"),
         ));
     }
-    if let (Some(min), Some(max)) = (parse_amount(item, "min", name), parse_amount(item, "max", name)) {
+    if let (Some(min), Some(max)) =
+        (parse_amount(item, "min", name), parse_amount(item, "max", name))
+    {
         #[allow(clippy::cast_precision_loss)]
         let number = |quantity: Quantity| quantity.nano as f64;
         let max_ratio = number(max) / number(min);

@@ -68,19 +68,22 @@ pub fn delete_stale_flows(old: &Forwarding, new: &Forwarding) -> io::Result<()> 
             .get(service)
             .map(|backends| backends.endpoints.as_slice())
             .unwrap_or_default();
-        removed
-            .extend(backends.endpoints.iter().copied().filter(|endpoint| !remaining.contains(endpoint)));
+        removed.extend(
+            backends.endpoints.iter().copied().filter(|endpoint| !remaining.contains(endpoint)),
+        );
     }
     if removed.is_empty() {
         return Ok(());
     }
     let mut socket = bridge_netns::run(|| NetlinkSocket::open(Some(NETFILTER)))?;
-    for entry in socket
-        .request(ConntrackRequest { message_type: IPCTNL_MSG_CT_GET, attributes: Vec::new() }, NLM_F_DUMP)?
-    {
+    for entry in socket.request(
+        ConntrackRequest { message_type: IPCTNL_MSG_CT_GET, attributes: Vec::new() },
+        NLM_F_DUMP,
+    )? {
         let Some(tuple) = find_stale_tuple(&entry, &removed) else { continue };
         let attributes = vec![DefaultNla::new(CTA_TUPLE_ORIG | NLA_F_NESTED, tuple.to_vec())];
-        match socket.request(ConntrackRequest { message_type: IPCTNL_MSG_CT_DELETE, attributes }, 0) {
+        match socket.request(ConntrackRequest { message_type: IPCTNL_MSG_CT_DELETE, attributes }, 0)
+        {
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
             _ => {}
         }

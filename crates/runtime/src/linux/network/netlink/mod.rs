@@ -88,8 +88,10 @@ impl Netlink {
             LinkInfo::Kind(InfoKind::Veth),
             LinkInfo::Data(InfoData::Veth(InfoVeth::Peer(peer))),
         ];
-        let link =
-            build_link_by_name(outer, [LinkAttribute::Controller(bridge), LinkAttribute::LinkInfo(info)]);
+        let link = build_link_by_name(
+            outer,
+            [LinkAttribute::Controller(bridge), LinkAttribute::LinkInfo(info)],
+        );
         self.create(Request::NewLink(with_up_flag(link)))
     }
 
@@ -225,14 +227,20 @@ fn ignore_errno<T: Default>(errno: i32, result: io::Result<T>) -> io::Result<T> 
     }
 }
 
-fn build_link_by_index(index: u32, attributes: impl IntoIterator<Item = LinkAttribute>) -> LinkMessage {
+fn build_link_by_index(
+    index: u32,
+    attributes: impl IntoIterator<Item = LinkAttribute>,
+) -> LinkMessage {
     let mut message = LinkMessage::default();
     message.header.index = index;
     message.attributes.extend(attributes);
     message
 }
 
-fn build_link_by_name(name: &str, attributes: impl IntoIterator<Item = LinkAttribute>) -> LinkMessage {
+fn build_link_by_name(
+    name: &str,
+    attributes: impl IntoIterator<Item = LinkAttribute>,
+) -> LinkMessage {
     build_link_by_index(0, [LinkAttribute::IfName(name.into())].into_iter().chain(attributes))
 }
 

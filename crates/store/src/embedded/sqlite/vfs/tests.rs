@@ -60,14 +60,16 @@ fn with_disk_fault(
             ),
             SQLITE_OK
         );
-        let (original, mut faulty) = (((*state(file)).unix, (*state(file)).methods), *(*state(file)).unix);
+        let (original, mut faulty) =
+            (((*state(file)).unix, (*state(file)).methods), *(*state(file)).unix);
         inject_fault(&mut faulty);
         let override_methods = if file_control == ffi::SQLITE_FCNTL_FILE_POINTER {
             database_file::override_methods
         } else {
             wal_file::override_methods
         };
-        ((*state(file)).unix, (*state(file)).methods) = (Box::leak(Box::new(faulty)), override_methods(faulty));
+        ((*state(file)).unix, (*state(file)).methods) =
+            (Box::leak(Box::new(faulty)), override_methods(faulty));
         work();
         ((*state(file)).unix, (*state(file)).methods) = original;
     }
@@ -198,10 +200,8 @@ fn failed_vacuum_loses_no_data() {
             assert!(wrapped.execute_batch("VACUUM").is_err())
         });
         wrapped.execute_batch("INSERT INTO rows VALUES (3, x'03'); VACUUM").unwrap();
-        assert!(
-            [wrapped, external].iter().all(|connection| read_rows(connection)
-                == BTreeMap::from([(2, vec![2; 1 << 20]), (3, vec![3])]))
-        );
+        assert!([wrapped, external].iter().all(|connection| read_rows(connection)
+            == BTreeMap::from([(2, vec![2; 1 << 20]), (3, vec![3])])));
     }
 }
 
@@ -260,25 +260,22 @@ proptest! {
         for (number, (connection_index, step)) in (1u8..).zip(steps) {
             match step {
                 SqlStep::Write(writes, commits) => {
-                    let (transaction, mut pending) = (
-                        connections[connection_index].transaction().unwrap(),
-                        expected.clone()
-                    );
+                    let (transaction, mut pending) =
+                        (connections[connection_index].transaction().unwrap(), expected.clone());
                     for (key, bytes) in writes {
                         pending.insert(key, vec![number; bytes]);
-                        transaction.execute(
-                            "REPLACE INTO rows VALUES (?1, ?2)",
-                            (key, &pending[&key])
-                        ).unwrap();
+                        transaction
+                            .execute("REPLACE INTO rows VALUES (?1, ?2)", (key, &pending[&key]))
+                            .unwrap();
                     }
                     if commits {
                         transaction.commit().unwrap();
                         expected = pending;
                     }
                 }
-                SqlStep::Other(statement) => connections[
-                    connection_index
-                ].execute_batch(statement).unwrap(),
+                SqlStep::Other(statement) => {
+                    connections[connection_index].execute_batch(statement).unwrap()
+                }
             }
             prop_assert!(
                 connections.iter().all(|connection| read_rows(connection) == expected),
@@ -288,11 +285,9 @@ proptest! {
         drop(connections);
         let reopened = Connection::open(directory.path().join("store.db")).unwrap();
         prop_assert_eq!(
-            reopened.query_row(
-                "PRAGMA integrity_check",
-                [],
-                |row| row.get::<_, String>(0)
-            ).unwrap(),
+            reopened
+                .query_row("PRAGMA integrity_check", [], |row| row.get::<_, String>(0))
+                .unwrap(),
             "ok"
         );
         prop_assert!(read_rows(&reopened) == expected);
