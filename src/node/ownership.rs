@@ -195,6 +195,6 @@ mod tests {
         try_claim("a", "1", &cri).unwrap();
         fs::remove_file(state_dir.join(OWNER_FILE)).unwrap();
         fs::create_dir(state_dir.join(OWNER_FILE)).unwrap();
-        assert!(try_claim("b", "", &embedded).unwrap_err().starts_with("read "));
+        assert!(try_claim("b", "", &embedded).unwrap_err().starts_with("failed to read "));
     }
 }

@@ -1,5 +1,4 @@
-//! Runs a fixed set of seeds and checks determinism. These are integration tests because unit tests
-//! would compile the simulation without optimisation.
+//! Runs a fixed set of seeds and checks determinism.
 #![allow(clippy::unwrap_used)]
 
 use std::sync::Arc;
