@@ -2,8 +2,11 @@
 
 use std::process::ExitCode;
 
-use clap::Parser;
-use piecework::{cli::Arguments, commands, process};
+use clap::FromArgMatches;
+use piecework::{
+    cli::{Arguments, help},
+    commands, process,
+};
 
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
@@ -12,5 +15,6 @@ fn main() -> ExitCode {
     if let Some(code) = process::bootstrap() {
         return code;
     }
-    commands::execute(Arguments::parse())
+    let matches = help::build_command().get_matches();
+    commands::execute(Arguments::from_arg_matches(&matches).unwrap_or_else(|error| error.exit()))
 }

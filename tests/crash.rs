@@ -40,6 +40,7 @@ fn run_crash_rounds(agent: AgentMode, rounds: u32) -> piecework_crash::Summary {
     let summary =
         summary.unwrap_or_else(|error| panic!("{error:?}\nsee {}", directory.keep().display()));
     println!("{summary}");
+    assert!(summary.archived_attempts > 0, "{summary:?}");
     summary
 }
 

@@ -10,8 +10,9 @@ use std::fs;
 
 use containerd::{Containerd, boot};
 use fixture::{
-    Kubectl, PRINT_TERMINAL_SIZE, Server, job, newest_kubectl, objects::get_object, text,
-    wrap_in_terminal,
+    Kubectl, PRINT_TERMINAL_SIZE, Server, job, newest_kubectl,
+    objects::{get_object, list_attempts},
+    text, wrap_in_terminal,
 };
 use piecework_harness::{host_test, main};
 use piecework_runtime::linux::state::{directories::Directories, leftovers};
@@ -63,8 +64,8 @@ spec:
     // A rotated log is read as one stream. The container waits until its output is in the log
     // files, because Debian's containerd drops buffered output when a container exits
     // (docs/compat.md).
-    let verbose_script = "seq 300000; until [ -e /logs/*much*/*/0.log.1 ] && \
-         grep -q more /logs/*much*/*/0.log; do echo more; usleep 100000; done";
+    let verbose_script = "seq 300000; until [ -e /logs/*much*/*/0.log.1.zst ] && \
+         grep -q more /logs/*much*/*/0.log; do yes more | head -n 30000; usleep 100000; done";
     k.apply(
         &fixture::with_host_path(
             &data.join("node/logs"),
@@ -84,6 +85,11 @@ spec:
         "next lines: {:?}",
         &lines[in_order..lines.len().min(in_order + 3)]
     );
+
+    // The history has the same output, but the CRI reports no usage.
+    let attempts = list_attempts(&k, "cri", "much");
+    assert!(attempts.len() == 1 && attempts[0]["log"] == log, "the archived output differs");
+    assert!(attempts[0]["cpuMicroseconds"].is_null());
 
     // Exit codes, termination messages, missing executables and retries.
     k.apply(

@@ -16,7 +16,10 @@ use std::{
     process::Stdio,
 };
 
-use fixture::{Kubectl, Server, newest_kubectl, objects::get_object};
+use fixture::{
+    Kubectl, Server, newest_kubectl,
+    objects::{get_object, list_attempts, wait_for_attempts},
+};
 use libtest_mimic::{Arguments, Trial};
 use network::{SWITCH, TestHost, create_token, find_processes_by_argument, wait_for_exit};
 use piecework_harness::{Requirement, guard};
@@ -116,6 +119,7 @@ fn two_agents() {
     }
     check_registration(&k);
     check_topology_spread(&k);
+    check_history(&k);
     check_networking(&k, &node_one);
     check_drain(&k);
     check_agent_crash(&k, &mut node_two);
@@ -218,6 +222,18 @@ fn check_topology_spread(k: &Kubectl) {
     assert_eq!(nodes, BTreeSet::from(["one".to_owned(), "two".to_owned()]));
     let logs = k.ok(&["logs", "-l", "job-name=spread"]);
     assert_eq!(logs.lines().filter(|line| *line == "here").count(), 6, "{logs}");
+}
+
+/// Remote agents archive small outputs inline and upload large ones.
+fn check_history(k: &Kubectl) {
+    let attempts = list_attempts(k, "default", "spread");
+    let nodes: BTreeSet<_> = attempts.iter().filter_map(|run| run["node"].as_str()).collect();
+    assert_eq!((attempts.len(), nodes), (6, BTreeSet::from(["one", "two"])));
+    assert!(attempts.iter().all(|attempt| attempt["log"] == "here\n"), "{attempts:?}");
+    k.apply(&fixture::job("large", "", "Never", "head -c 5700000 /dev/urandom | base64"));
+    k.wait("condition=Complete", "job/large");
+    let attempts = list_attempts(k, "default", "large");
+    assert_eq!(attempts[0]["log"].as_str().map(|log| log.lines().count()), Some(100_000));
 }
 
 /// Reaches a Pod through the API server, by node port, and across nodes by Pod IP and Service.
@@ -386,6 +402,7 @@ fn check_agent_crash(k: &Kubectl, node_two: &mut TestHost) {
     wait_for_exit(container_pid, "the container whose Pod was replaced while the agent was down");
     wait_until_ready(k, "two");
     check_lost_pod_counted_once(k, "killed", &pod);
+    assert!(wait_for_attempts(k, "default", "killed").iter().any(|run| run["pod"] == pod));
 }
 
 /// Like `check_agent_crash`, but the node's link goes down instead.
@@ -405,6 +422,7 @@ fn check_partition(k: &Kubectl, node_one: &TestHost) {
     );
     wait_until_ready(k, "one");
     check_lost_pod_counted_once(k, "cut", &pod);
+    assert!(wait_for_attempts(k, "default", "cut").iter().any(|run| run["pod"] == pod));
 }
 
 /// A Node deleted while its agent runs is recreated with the same Pod CIDR, so that its Pods stay

@@ -7,7 +7,7 @@ mod fixture;
 use std::{
     fs,
     io::{BufRead, BufReader, Read, Write},
-    os::unix::fs::{PermissionsExt, chown},
+    os::unix::fs::{MetadataExt, PermissionsExt, chown},
     path::Path,
     process::{Command, Output, Stdio},
 };
@@ -287,5 +287,21 @@ fn rootless_containers_pass_the_container_cases() {
         let output = env.run(&fs::read_to_string(cases.join(format!("{name}.yaml"))).unwrap());
         assert!(output.status.success(), "{name}: {}", text(&output));
     }
+    env.assert_no_leaks();
+}
+
+#[host_test(Root)]
+fn host_programs_write_files_as_the_caller() {
+    let env = RootlessEnv::new("");
+    let home = env.path().join("home");
+    let output = env
+        .piecework(&["run", "--host", "--here", "--data-dir"])
+        .arg(env.data_dir())
+        .args(["--", "cp", "/etc/os-release", "copy"])
+        .current_dir(&home)
+        .output()
+        .unwrap();
+    assert!(output.status.success(), "{}", text(&output));
+    assert_eq!(fs::metadata(home.join("copy")).unwrap().uid(), USER);
     env.assert_no_leaks();
 }

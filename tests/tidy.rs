@@ -14,13 +14,19 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("codec", &["json"]),
     ("fairness", &[]),
     ("fs", &[]),
+    ("logs", &[]),
     ("telemetry", &[]),
     ("streaming", &[]),
     ("api", &["json"]),
     ("reconcile", &["api", "codec", "json"]),
     ("scheduler", &["api", "codec"]),
+    ("explain", &["api", "reconcile", "scheduler"]),
     ("store", &["telemetry"]),
-    ("apiserver", &["api", "fairness", "fs", "json", "store", "streaming", "telemetry"]),
+    ("history", &["api", "fs", "logs"]),
+    (
+        "apiserver",
+        &["api", "fairness", "fs", "history", "json", "logs", "store", "streaming", "telemetry"],
+    ),
     ("client", &["codec", "fairness", "json"]),
     (
         "controllers",
@@ -40,13 +46,27 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("runtime", &["fs", "streaming"]),
     (
         "node",
-        &["api", "client", "codec", "fairness", "fs", "images", "json", "runtime", "streaming"],
+        &[
+            "api",
+            "client",
+            "codec",
+            "fairness",
+            "fs",
+            "images",
+            "json",
+            "logs",
+            "runtime",
+            "streaming",
+        ],
     ),
     ("join", &["api", "client", "fs", "telemetry"]),
-    ("cli", &["api", "client", "images", "json", "telemetry"]),
+    (
+        "cli",
+        &["api", "client", "codec", "explain", "images", "json", "logs", "reconcile", "telemetry"],
+    ),
 ];
 /// Crates that must not depend on anything that performs I/O.
-const PURE_CRATES: &[&str] = &["api", "codec", "json", "reconcile", "scheduler"];
+const PURE_CRATES: &[&str] = &["api", "codec", "explain", "json", "reconcile", "scheduler"];
 const IO_CRATES: &[&str] = &[
     "tokio", "hyper", "axum", "kube", "nix", "rusqlite", "rand", "uuid", "tracing", "reqwest",
     "tempfile", "libc",

@@ -28,6 +28,23 @@ rules:
 - apiGroups: [""]
   resources: [events]
   verbs: [create, patch]
+# Only for Jobs with piecework.dev/inputs.
+- apiGroups: [""]
+  resources: [configmaps]
+  verbs: [get]
+# Only for dependencies on Jobs that do not exist.
+- apiGroups: [piecework.dev]
+  resources: [jobrecords]
+  verbs: [get]
+# The finalizer and delivery condition of webhooks. For piecework.dev/webhook-secret, also grant
+# `get` on that Secret with a Role in its namespace.
+- apiGroups: [batch]
+  resources: [jobs, jobs/status]
+  verbs: [patch]
+# The bounds for retries with more memory.
+- apiGroups: [""]
+  resources: [limitranges, nodes, resourcequotas]
+  verbs: [list]
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRoleBinding

@@ -5,9 +5,13 @@
 // Doc comments here are `--help` text, which is not Markdown.
 #![allow(rustdoc::bare_urls, rustdoc::broken_intra_doc_links, rustdoc::invalid_html_tags)]
 
+pub mod help;
+pub mod history;
 pub mod node;
 pub mod registry;
+pub mod run;
 pub mod store;
+pub mod webhook;
 
 use std::{
     ffi::OsString,
@@ -44,15 +48,19 @@ pub struct Arguments {
 #[derive(Debug, Subcommand)]
 pub enum Command {
     /// Run the control plane and a node agent.
-    Server(ServerOptions),
+    Server(Box<ServerOptions>),
     /// Join a server as a node and run its Pods on this host.
-    Agent(AgentOptions),
+    Agent(Box<AgentOptions>),
     /// Manage bootstrap tokens for joining nodes.
     Token(TokenOptions),
     /// Run only the controllers, against any Kubernetes API server.
     Controllers(ControllersOptions),
-    /// Run a Job without a server, stream its logs and exit with its result.
-    Run(RunOptions),
+    /// Run a command or a manifest without a server, and exit with its result.
+    Run(Box<run::RunOptions>),
+    /// Send a command or a manifest to a server, and print the Job's name.
+    Submit(Box<run::SubmitOptions>),
+    /// Run a finished Job again, or only its failed items.
+    Rerun(Box<run::RerunOptions>),
     /// Manage local container images.
     Image(ImageOptions),
     /// Copy, back up or restore a server's data.
@@ -118,6 +126,8 @@ pub struct ServerOptions {
     /// per line.
     #[arg(long, value_name = "FILE")]
     pub token_auth_file: Option<PathBuf>,
+    #[command(flatten)]
+    pub history: history::HistoryFlags,
 }
 
 /// Returns a warning for each flag that configures a disabled component.
@@ -135,8 +145,9 @@ pub fn build_ignored_flag_warnings(args: impl IntoIterator<Item = OsString>) -> 
         .map(|flag| flag.get_id().as_str())
         .chain(["agent_port"])
         .map(|flag| (flag, "no_agent"));
-    let controller_flags = ["job_backoff_cap", "node_monitor_grace_period", "node_monitor_period"]
-        .map(|flag| (flag, "no_controllers"));
+    let controller_flags =
+        ["job_backoff_cap", "webhook_allow", "node_monitor_grace_period", "node_monitor_period"]
+            .map(|flag| (flag, "no_controllers"));
     let ignored = agent_flags
         .chain(controller_flags)
         .filter(|(flag, switch)| is_explicit(switch) && is_explicit(flag));
@@ -296,6 +307,8 @@ pub struct JobOptions {
     /// uses 10m).
     #[arg(long, value_name = "DURATION", default_value = "6m", value_parser = parse_duration)]
     pub job_backoff_cap: Duration,
+    #[command(flatten)]
+    pub webhooks: webhook::WebhookFlags,
 }
 
 #[derive(Debug, Clone, Args)]
@@ -314,35 +327,6 @@ pub struct ControllersOptions {
     /// Use a Lease in kube-system to elect one active instance.
     #[arg(long, value_name = "BOOL", default_value_t = true, action = clap::ArgAction::Set)]
     pub leader_elect: bool,
-    #[command(flatten)]
-    pub jobs: JobOptions,
-}
-
-#[derive(Debug, Clone, Args)]
-pub struct RunOptions {
-    /// Manifest file, or - for standard input.
-    #[arg(value_name = "FILE")]
-    pub file: String,
-    /// Run the Job on the server in $KUBECONFIG instead of a temporary one.
-    #[arg(long, conflicts_with_all = ["hosts_dir", "insecure_registry", "registry_mirror"])]
-    pub attach: bool,
-    /// Namespace for objects that do not specify one [default: `default`, or the current context's
-    /// namespace with --attach].
-    #[arg(short, long)]
-    pub namespace: Option<String>,
-    /// Allow Pods to use the image piecework.dev/host, a copy-on-write view of the host's root
-    /// filesystem.
-    #[arg(long, conflicts_with = "attach")]
-    pub allow_host_image: bool,
-    /// Resource limit for every container, such as nofile=200000 or memlock=unlimited; may be
-    /// repeated [default: nofile=65536:1048576, or as much as the host allows].
-    #[arg(long, value_name = "NAME=SOFT[:HARD]", conflicts_with = "attach")]
-    pub default_ulimit: Vec<piecework_runtime::Rlimit>,
-    /// Directory for images and temporary server data [default: same as `piecework server`].
-    #[arg(long, value_name = "DIR")]
-    pub data_dir: Option<PathBuf>,
-    #[command(flatten)]
-    pub registries: RegistryOptions,
     #[command(flatten)]
     pub jobs: JobOptions,
 }

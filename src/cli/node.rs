@@ -8,7 +8,7 @@ use piecework_cli::options::parse_duration;
 use piecework_node::{EvictionOptions, Housekeeping, pressure::threshold};
 use piecework_runtime::{Rlimit, linux::cni::CniPaths};
 
-use super::registry::RegistryOptions;
+use super::{registry::RegistryOptions, store::parse_limit};
 
 /// The container runtime to use.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -40,6 +40,10 @@ pub struct NodeOptions {
         value_parser = clap::value_parser!(u64).range(0..=100)
     )]
     pub image_gc_low_threshold: u64,
+    /// Compressed output to keep for each attempt of a container; beyond it, the oldest output is
+    /// deleted [default: 1Gi].
+    #[arg(long, value_name = "SIZE", value_parser = parse_limit)]
+    pub container_log_max_size: Option<usize>,
     /// Container runtime: `embedded`, or a CRI runtime such as
     /// cri=unix:///run/containerd/containerd.sock, which manages its own images and networking.
     #[arg(long, value_name = "RUNTIME", default_value = "embedded", value_parser = parse_runtime)]
@@ -103,6 +107,7 @@ impl NodeOptions {
         Ok(Housekeeping {
             image_high_percent: high,
             image_low_percent: low,
+            max_log_bytes: self.container_log_max_size.map(|bytes| bytes as u64),
             eviction: EvictionOptions {
                 thresholds: self.eviction_hard.clone(),
                 transition: self.eviction_pressure_transition_period,

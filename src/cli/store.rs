@@ -137,7 +137,7 @@ fn parse_store(text: &str) -> Result<StoreChoice, String> {
     }
 }
 
-fn parse_limit(text: &str) -> Result<usize, String> {
+pub(super) fn parse_limit(text: &str) -> Result<usize, String> {
     let bytes =
         Quantity::parse(text).ok().and_then(|quantity| usize::try_from(quantity.value()).ok());
     bytes

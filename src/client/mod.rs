@@ -1,4 +1,7 @@
-//! Builds clients for an API server in another process.
+//! Chooses an API server and builds clients for it.
 
+pub(crate) mod interactive;
 pub mod kubeconfig;
+pub(crate) mod offline;
 pub(crate) mod retry;
+pub(crate) mod selection;

@@ -83,7 +83,7 @@ pub async fn execute(options: AgentOptions) -> anyhow::Result<()> {
     // Claim only after joining, so that a rejected node name is not saved for the next start.
     ownership::claim(&state_dir, &owner)?;
     let (registered, registration_done) = oneshot::channel();
-    let node_options = build_node_options(
+    let mut node_options = build_node_options(
         &options,
         &name,
         &state_dir,
@@ -91,6 +91,7 @@ pub async fn execute(options: AgentOptions) -> anyhow::Result<()> {
         registered,
         host_shutdown.clone(),
     )?;
+    node_options.registration.labels.extend(node_runtime.build_labels());
     let JoinedNode { membership, address, .. } = joined;
     let (stop, stopped) = watch::channel(false);
     let (runtime, images) = (node_runtime.runtime.clone(), node_runtime.images.clone());

@@ -1,60 +1,47 @@
-//! Connects the kubectl-style subcommands to a server.
+//! Connects the client subcommands to a server or to the local history.
 
-use std::{process::ExitCode, time::Duration};
+use std::{io::Write, process::ExitCode};
 
 use anyhow::Context;
-use kube::client::retry::RetryPolicy;
+use piecework_cli::{Verb, run_verb};
+use piecework_telemetry::format_error_chain;
 
 use crate::{
-    client::{
-        kubeconfig::{infer_config, load_config},
-        retry,
-    },
-    data_dir,
+    client::selection::{Connection, connect_to_history, connect_to_server, reject_override},
+    data_dir::{self, ephemeral},
 };
 
-/// The number of retries while the server is busy, as in kubectl.
-const BUSY_RETRIES: u32 = 10;
-/// The initial and maximum retry delay if the server sends no `Retry-After`.
-const BUSY_BACKOFF: [Duration; 2] = [Duration::from_millis(50), Duration::from_secs(1)];
-
-/// Runs a kubectl-style subcommand and returns its exit code.
-///
-/// # Errors
-///
-/// Fails if no server is configured.
-pub async fn execute(verb: piecework_cli::Verb) -> anyhow::Result<ExitCode> {
-    Ok(ExitCode::from(piecework_cli::run_verb(load_default_client().await?, verb).await))
+/// Runs a client subcommand and returns its exit code.
+pub async fn execute(verb: Verb) -> ExitCode {
+    ExitCode::from(match connect(&verb).await {
+        Ok(Connection { client, not_found_hint, .. }) => {
+            run_verb(client, verb, not_found_hint).await
+        }
+        Err(error) => {
+            let _ = writeln!(std::io::stderr(), "piecework: {}", format_error_chain(&*error));
+            verb.error_code()
+        }
+    })
 }
 
-/// Builds a client from `$KUBECONFIG`, the default data directory's kubeconfig, or the standard
-/// locations, in that order.
-///
-/// # Errors
-///
-/// Fails if no valid configuration is found.
-pub async fn load_default_client() -> anyhow::Result<kube::Client> {
-    let has_kubeconfig_env = std::env::var_os("KUBECONFIG").is_some_and(|value| !value.is_empty());
-    // There is no default directory without a home directory.
-    let default = data_dir::default_path().ok().map(|directory| directory.join("kubeconfig"));
-    let config = match default.filter(|file| !has_kubeconfig_env && file.exists()) {
-        Some(file) => load_config(&file).await,
-        None => infer_config().await,
-    };
-    let client = config.and_then(connect);
-    client.context(
-        "no server is configured: start `piecework server` and set KUBECONFIG to the path it \
-         prints",
-    )
-}
-
-/// Builds a client for interactive use. kube's default policy suits controllers and retries
-/// silently for minutes.
-///
-/// # Errors
-///
-/// Fails if the configuration is invalid.
-pub fn connect(config: kube::Config) -> anyhow::Result<kube::Client> {
-    let [initial, max] = BUSY_BACKOFF;
-    Ok(retry::build_client(config, RetryPolicy::new(initial, max, BUSY_RETRIES, true)?)?)
+async fn connect(verb: &Verb) -> anyhow::Result<Connection> {
+    let flags = verb.server();
+    if verb.is_destructive() {
+        reject_override(flags)?;
+    }
+    if verb.works_offline() {
+        return connect_to_history(flags).await;
+    }
+    let connection = connect_to_server(flags).await;
+    if connection.is_err()
+        && matches!(verb, Verb::Cancel(_) | Verb::Delete(_) | Verb::Suspend(_))
+        && let Some(directory) = flags.data_dir.clone().or_else(|| data_dir::default_path().ok())
+        && ephemeral::has_live_run(&directory)
+    {
+        return connection.context(
+            "a `piecework run` is in progress; to stop its Job, interrupt that run with Ctrl-C or \
+             SIGINT\nFor other Jobs",
+        );
+    }
+    connection
 }

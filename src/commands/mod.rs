@@ -15,7 +15,8 @@ use std::{path::PathBuf, process::ExitCode};
 use anyhow::ensure;
 
 use crate::{
-    cli::{AgentOptions, Arguments, Command, JobOptions, ServerOptions, node::RuntimeChoice},
+    cli::{Arguments, Command, JobOptions, node::RuntimeChoice},
+    client::selection::find_offline_directory,
     data_dir,
     process::{self, Process},
 };
@@ -32,12 +33,23 @@ pub fn execute(mut arguments: Arguments) -> ExitCode {
 }
 
 fn prepare_process(process: &mut Process, command: &mut Command) -> anyhow::Result<()> {
-    if let Command::Server(ServerOptions { node, .. }) | Command::Agent(AgentOptions { node, .. }) =
-        command
-    {
-        ensure!(node.cni_conf_dir.is_none() || data_dir::is_root(), "--cni-conf-dir needs root");
+    let uses_cni = match command {
+        Command::Server(options) => options.node.cni_conf_dir.is_some(),
+        Command::Agent(options) => options.node.cni_conf_dir.is_some(),
+        _ => false,
+    };
+    ensure!(!uses_cni || data_dir::is_root(), "--cni-conf-dir needs root");
+    match command {
+        Command::Run(options) => options.temporary.directory.clone_from(&options.server.data_dir),
+        Command::Rerun(options) => {
+            options.temporary.directory = find_offline_directory(&options.server);
+        }
+        _ => {}
     }
-    if matches!(command, Command::Server(_) | Command::Agent(_) | Command::Run(_)) {
+    if matches!(
+        command,
+        Command::Server(_) | Command::Agent(_) | Command::Run(_) | Command::Rerun(_)
+    ) {
         process::reset_umask();
     }
     if let Some(directory) = container_data_dir(command) {
@@ -60,11 +72,14 @@ fn container_data_dir(command: &mut Command) -> Option<&mut Option<PathBuf>> {
         Command::Agent(options) if options.node.runtime == RuntimeChoice::Embedded => {
             Some(&mut options.data_dir)
         }
-        Command::Run(options) if !options.attach => Some(&mut options.data_dir),
+        Command::Run(options) if !options.attach && !options.target.dry_run => {
+            Some(&mut options.temporary.directory)
+        }
+        Command::Rerun(options) if !options.target.dry_run => {
+            Some(&mut options.temporary.directory).filter(|directory| directory.is_some())
+        }
         // The command reports a mistyped directory, so it must not be created here.
-        Command::Image(options)
-            if options.data_dir.as_ref().is_none_or(|directory| directory.exists()) =>
-        {
+        Command::Image(options) if image::find_missing_directory(options).is_none() => {
             Some(&mut options.data_dir)
         }
         _ => None,
@@ -73,15 +88,17 @@ fn container_data_dir(command: &mut Command) -> Option<&mut Option<PathBuf>> {
 
 async fn dispatch(command: Command) -> anyhow::Result<ExitCode> {
     match command {
-        Command::Server(options) => server::execute(options).await?,
-        Command::Agent(options) => agent::execute(options).await?,
+        Command::Server(options) => server::execute(*options).await?,
+        Command::Agent(options) => agent::execute(*options).await?,
         Command::Token(options) => token::execute(options).await?,
         Command::Controllers(options) => controllers::execute(options).await?,
         Command::Kubeconfig(options) => kubeconfig::execute(options)?,
         Command::Store(options) => store::execute(options.command).await?,
         Command::Image(options) => image::execute(options).await?,
-        Command::Run(options) => return run::execute(options).await,
-        Command::Verb(verb) => return kubectl::execute(verb).await,
+        Command::Run(options) => return run::report(run::run(*options).await),
+        Command::Submit(options) => return run::report(run::submit(*options).await),
+        Command::Rerun(options) => return run::report(run::rerun(*options).await),
+        Command::Verb(verb) => return Ok(kubectl::execute(verb).await),
     }
     Ok(ExitCode::SUCCESS)
 }
@@ -89,6 +106,7 @@ async fn dispatch(command: Command) -> anyhow::Result<ExitCode> {
 fn build_controller_options(options: &JobOptions) -> piecework_controllers::Options {
     piecework_controllers::Options {
         job_backoff_cap: options.job_backoff_cap,
+        webhooks: options.webhooks.to_options(),
         ..Default::default()
     }
 }

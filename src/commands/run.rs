@@ -1,45 +1,162 @@
-//! `piecework run`: runs a Job to completion on a temporary control plane, which is then removed
-//! with its containers.
+//! `piecework run`, `submit` and `rerun`: create a Job on a running server, or on a temporary
+//! control plane that is then removed with its containers.
 //!
-//! Logs go to stdout and progress to stderr. The exit code is 0 if the Job completed, 1 if it
-//! failed, 2 if it was rejected, and 130 if interrupted.
+//! The exit code is 0 if the Job completed or was submitted, 1 if it failed or output is missing,
+//! 2 if it was rejected, and 130 if interrupted.
 
-use std::process::ExitCode;
+use std::{
+    io::Write,
+    path::{Path, PathBuf},
+    process::ExitCode,
+};
 
-use piecework_cli::run::{RunRequest, run};
+use futures::{StreamExt, stream::LocalBoxStream};
+use piecework_apiserver::HistoryMode;
+use piecework_cli::{
+    ServerFlags,
+    job::Caller,
+    run::{self, COMPLETE, INTERRUPTED, RunError, RunRequest, Workload},
+};
+use piecework_telemetry::format_error_chain;
 
-use super::{build_controller_options, kubectl};
+use super::build_controller_options;
 use crate::{
-    cli::RunOptions,
-    control_plane::{ControlPlane, config::ControlPlaneConfig, store::StoreConfig},
+    cli::run::{RerunOptions, RunOptions, SubmitOptions, TargetOptions, TemporaryServerOptions},
+    client::{
+        offline,
+        selection::{self, Connection},
+    },
+    control_plane::{
+        ControlPlane, config::ControlPlaneConfig, history::HistoryConfig, store::StoreConfig,
+    },
     data_dir::{
         self,
+        claims::{self, ClaimOwners},
         ephemeral::{self, EphemeralDir},
     },
+    host::default_node_name,
     process::signals,
 };
 
-/// Runs the Job and returns the exit code for its result.
+type Interrupts = LocalBoxStream<'static, ()>;
+
+/// Converts the result of one of these commands to an exit code, printing a [`RunError`].
 ///
 /// # Errors
 ///
-/// Fails if the temporary control plane cannot be started, run or removed, or if `--attach` finds
-/// no configured server.
-pub async fn execute(options: RunOptions) -> anyhow::Result<ExitCode> {
-    let interrupts = signals::listen_for_interrupts()?;
-    if options.attach {
-        let client = kubectl::load_default_client().await?;
-        let namespace = options.namespace.unwrap_or_else(|| client.default_namespace().to_owned());
-        let request = RunRequest { file: options.file, namespace, is_ephemeral_server: false };
-        return Ok(ExitCode::from(run(client, request, interrupts).await));
+/// Returns any other error.
+pub fn report(result: anyhow::Result<u8>) -> anyhow::Result<ExitCode> {
+    result.map(ExitCode::from).or_else(|error| {
+        let error = error.downcast::<RunError>()?;
+        print_note(&error.message);
+        Ok(error.exit_code.into())
+    })
+}
+
+/// Runs a Job to its end and returns the exit code for its result.
+///
+/// # Errors
+///
+/// Fails if the input is invalid, or if no server can be started or found.
+pub async fn run(options: RunOptions) -> anyhow::Result<u8> {
+    let RunOptions { files, attach, prefix, target, job, server, mut temporary } = options;
+    let kubeconfig = server.kubeconfig.as_ref().map(|_| "--kubeconfig");
+    if attach {
+        reject_temporary_server_flags()?;
+    } else if let Some(flag) = job.policies.find_server_only_flag().or(kubeconfig)
+        && !target.dry_run
+    {
+        let fix = "add --attach, or use `piecework submit`";
+        return Err(RunError::rejected(format!("{flag} needs a running server; {fix}")).into());
     }
-    let namespace = options.namespace.unwrap_or_else(|| "default".to_owned());
-    let request = RunRequest { file: options.file, namespace, is_ephemeral_server: true };
-    let base = data_dir::prepare(options.data_dir)?;
-    ephemeral::collect_abandoned(&base).await;
+    temporary.allow_host_image |= job.host;
+    let mut interrupts = signals::listen_for_interrupts()?.boxed_local();
+    let loading = Workload::load(files, job, detect_caller());
+    let workload = unless_interrupted(loading, &mut interrupts).await?;
+    if target.dry_run {
+        return print_manifest(workload, &target);
+    }
+    if !attach {
+        let request = build_request(&target, &server, None, prefix);
+        return run_on_temporary_server(workload, request, temporary, interrupts).await;
+    }
+    let connection = connect(&server).await?;
+    let request = build_request(&target, &server, Some(&connection), prefix);
+    Ok(run::run(connection.client, workload, request, interrupts).await)
+}
+
+/// Creates a Job on a running server and prints its name.
+///
+/// # Errors
+///
+/// Fails if the input is invalid or there is no server.
+pub async fn submit(options: SubmitOptions) -> anyhow::Result<u8> {
+    let SubmitOptions { files, target, job, server } = options;
+    let mut interrupts = signals::listen_for_interrupts()?.boxed_local();
+    let loading = Workload::load(files, job, detect_caller());
+    let workload = unless_interrupted(loading, &mut interrupts).await?;
+    if target.dry_run {
+        return print_manifest(workload, &target);
+    }
+    let connection = connect(&server).await?;
+    let request =
+        RunRequest { detach: true, ..build_request(&target, &server, Some(&connection), false) };
+    Ok(run::run(connection.client, workload, request, interrupts).await)
+}
+
+/// Runs a Job again, on a temporary server if `options.temporary.directory` is set.
+///
+/// # Errors
+///
+/// Fails if the Job cannot be rerun, or if no server can be started or found.
+pub async fn rerun(options: RerunOptions) -> anyhow::Result<u8> {
+    let RerunOptions { attach, prefix, target, selection, server, mut temporary } = options;
+    let (client, connection) = match &temporary.directory {
+        Some(directory) => {
+            // Items of a killed run may have succeeded since.
+            if !target.dry_run {
+                prepare_data_dir(&temporary).await?;
+            }
+            (offline::serve_history(directory).await?, None)
+        }
+        None => {
+            let connection = connect(&server).await?;
+            reject_temporary_server_flags()?;
+            (connection.client.clone(), Some(connection))
+        }
+    };
+    let mut request = build_request(&target, &server, connection.as_ref(), prefix);
+    request.detach = connection.is_some() && !attach;
+    if request.detach && prefix {
+        return Err(RunError::rejected("--prefix needs the Job's output; add --attach").into());
+    }
+    let mut interrupts = signals::listen_for_interrupts()?.boxed_local();
+    let preparing = run::prepare_rerun(client, &selection, &request);
+    let Some(workload) = unless_interrupted(preparing, &mut interrupts).await? else {
+        return Ok(COMPLETE);
+    };
+    match connection {
+        _ if target.dry_run => print_manifest(workload, &target),
+        Some(connection) => Ok(run::run(connection.client, workload, request, interrupts).await),
+        None => {
+            temporary.allow_host_image |= workload.uses_host_image();
+            run_on_temporary_server(workload, request, temporary, interrupts).await
+        }
+    }
+}
+
+async fn run_on_temporary_server(
+    workload: Workload,
+    request: RunRequest,
+    options: TemporaryServerOptions,
+    interrupts: Interrupts,
+) -> anyhow::Result<u8> {
+    let base = prepare_data_dir(&options).await?;
+    warn_about_empty_claims(&workload, &base);
     let ephemeral = EphemeralDir::new(&base)?;
     let config = ControlPlaneConfig {
         image_dir: base.join("images"),
+        history: options.history.to_config(&base, HistoryMode::Temporary),
         run_agent: true,
         registries: options.registries.to_config(),
         host_image: options.allow_host_image,
@@ -50,15 +167,107 @@ pub async fn execute(options: RunOptions) -> anyhow::Result<ExitCode> {
             build_controller_options(&options.jobs),
         )
     };
+    if config.history.is_some() {
+        ephemeral.enable_recovery()?;
+    }
+    let jobs = request.original_uids.clone();
     let mut control_plane = ControlPlane::start(config).await?;
     let client = control_plane.admin_client();
     let code = tokio::select! {
         biased;
-        code = run(client, request, interrupts) => code,
+        code = run::run(client.clone(), workload, request, interrupts) => code,
         // A clean shutdown is no longer possible. The next run removes the leftovers.
         error = control_plane.wait_for_failure() => return Err(error),
     };
+    let owners = ClaimOwners::read(client, jobs.get().cloned().unwrap_or_default()).await;
     control_plane.stop(true).await?;
+    claims::keep(ephemeral.path(), &owners)?.iter().for_each(|note| print_note(note));
     ephemeral.remove()?;
-    Ok(ExitCode::from(code))
+    Ok(code)
+}
+
+/// Cleans up after killed runs, and returns the data directory.
+async fn prepare_data_dir(options: &TemporaryServerOptions) -> anyhow::Result<PathBuf> {
+    let base = data_dir::prepare(options.directory.clone())?;
+    // `--no-history` does not apply to the Jobs of other runs.
+    let history = options.history.to_config(&base, HistoryMode::Temporary);
+    let history = history.unwrap_or_else(|| HistoryConfig::new(&base, HistoryMode::Temporary));
+    ephemeral::collect_abandoned(&base, &history).await;
+    Ok(base)
+}
+
+fn warn_about_empty_claims(workload: &Workload, base: &Path) {
+    let Some(original_uid) = workload.find_rerun_with_claims() else { return };
+    print_note("Warning: this rerun provisions new, empty volumes for its claims");
+    for directory in claims::find_kept(base, original_uid) {
+        print_note(&format!("their earlier contents are in {}", directory.display()));
+    }
+}
+
+fn build_request(
+    target: &TargetOptions,
+    server: &ServerFlags,
+    connection: Option<&Connection>,
+    prefix: bool,
+) -> RunRequest {
+    let default = connection.map_or("default", |connection| connection.client.default_namespace());
+    RunRequest {
+        namespace: target.namespace.clone().unwrap_or_else(|| default.to_owned()),
+        is_ephemeral_server: connection.is_none(),
+        server_url: connection.and_then(|connection| connection.url.clone()),
+        server_flags: server.clone(),
+        not_found_hint: connection.and_then(|connection| connection.not_found_hint.clone()),
+        detach: false,
+        original_uids: Default::default(),
+        prefix,
+    }
+}
+
+async fn connect(server: &ServerFlags) -> Result<Connection, RunError> {
+    let connection = selection::connect_to_server(server).await;
+    connection.map_err(|error| RunError::rejected(format_error_chain(&*error)))
+}
+
+fn reject_temporary_server_flags() -> Result<(), RunError> {
+    TemporaryServerOptions::find_explicit_flag(std::env::args_os()).map_or(Ok(()), |flag| {
+        Err(RunError::rejected(format!(
+            "{flag} cannot be used with a running server; pass it to `piecework server` instead"
+        )))
+    })
+}
+
+async fn unless_interrupted<T>(
+    work: impl Future<Output = Result<T, RunError>>,
+    interrupts: &mut Interrupts,
+) -> Result<T, RunError> {
+    tokio::select! {
+        biased;
+        _ = interrupts.next() => {
+            Err(RunError { message: "interrupted".into(), exit_code: INTERRUPTED })
+        }
+        result = work => result,
+    }
+}
+
+fn detect_caller() -> Caller {
+    let boot_id = std::fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap_or_default();
+    Caller {
+        uid: nix::unistd::geteuid().as_raw(),
+        gid: nix::unistd::getegid().as_raw(),
+        directory: std::env::current_dir().ok(),
+        search_path: std::env::var("PATH").ok(),
+        hostname: default_node_name(),
+        boot_id: boot_id.trim().to_owned(),
+        cpus: std::thread::available_parallelism().map_or(1, |count| count.get() as u32),
+    }
+}
+
+fn print_manifest(workload: Workload, target: &TargetOptions) -> anyhow::Result<u8> {
+    workload.print(target.output.unwrap_or_default(), target.namespace.as_deref())?;
+    Ok(COMPLETE)
+}
+
+/// Unlike `eprintln!`, does not panic if the terminal has been closed.
+fn print_note(text: &str) {
+    let _ = writeln!(std::io::stderr(), "{text}");
 }

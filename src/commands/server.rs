@@ -4,7 +4,7 @@
 
 use std::io::Write;
 
-use piecework_apiserver::NodeLossTolerations;
+use piecework_apiserver::{HistoryMode, NodeLossTolerations};
 
 use super::build_controller_options;
 use crate::{
@@ -35,6 +35,7 @@ pub async fn execute(options: ServerOptions) -> anyhow::Result<()> {
     let name = options.node_name.or(saved_name).unwrap_or_else(default_node_name);
     let config = ControlPlaneConfig {
         image_dir: state_dir.join("images"),
+        history: options.history.to_config(&state_dir, HistoryMode::Server),
         state_dir,
         store,
         store_limit: options.store.store_limit,

@@ -17,10 +17,12 @@ use piecework_client::{
     clock::{Clock, SystemClock},
 };
 
-use super::kubectl;
 use crate::{
     cli::{TokenCommand, TokenCreateOptions, TokenOptions},
-    client::kubeconfig::{infer_config, load_config, to_external_url},
+    client::{
+        interactive,
+        kubeconfig::{infer_config, load_config, to_external_url},
+    },
     data_dir,
 };
 
@@ -57,7 +59,7 @@ async fn create(options: TokenCreateOptions) -> anyhow::Result<()> {
     let config = config.context("failed to load a kubeconfig; pass --data-dir or --kubeconfig")?;
     let url = config.cluster_url.to_string();
     let pin = format_pin_flags(config.root_cert.as_deref().unwrap_or_default())?;
-    let client = kubectl::connect(config)?;
+    let client = interactive::connect(config)?;
 
     let ttl = SignedDuration::try_from(options.ttl).context("--ttl")?;
     let expires = if ttl.is_zero() {

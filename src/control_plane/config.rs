@@ -10,7 +10,7 @@ use piecework_images::registry::RegistryConfig;
 use piecework_node::Housekeeping;
 use piecework_runtime::{Rlimit, linux::cni::CniPaths};
 
-use super::store::StoreConfig;
+use super::{history::HistoryConfig, store::StoreConfig};
 use crate::{cli::node::RuntimeChoice, host::default_node_name};
 
 /// Selects and configures the components to start.
@@ -24,6 +24,8 @@ pub struct ControlPlaneConfig {
     pub store_limit: usize,
     /// The memory limit in bytes. Defaults to half of the available memory.
     pub memory_limit: Option<usize>,
+    /// The history archive, or `None` to record nothing.
+    pub history: Option<HistoryConfig>,
     /// The directory of the image store.
     pub image_dir: PathBuf,
     /// The API server's listen address.
@@ -71,6 +73,7 @@ impl ControlPlaneConfig {
             store,
             store_limit: STORE_LIMIT_BYTES,
             memory_limit: None,
+            history: None,
             listen: (Ipv4Addr::LOCALHOST, 0).into(),
             run_agent: false,
             controllers: Some(controllers),

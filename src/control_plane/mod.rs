@@ -4,6 +4,7 @@
 //! with its own identity.
 
 pub mod config;
+pub mod history;
 mod memory_limit;
 mod signer;
 pub mod store;
@@ -120,6 +121,9 @@ impl ControlPlane {
         if config.run_agent {
             claim_directory(&config, &apiserver).await?;
         }
+        if let Some(history) = &config.history {
+            history.attach(&apiserver).await;
+        }
         if is_store_shared {
             store::superseded::mark_stale(&config.state_dir)?;
         }
@@ -131,6 +135,15 @@ impl ControlPlane {
                 "no default route found, so the server certificate has no externally reachable \
                  address; set one with --node-ip"
             );
+        }
+        if is_store_shared {
+            let ip = if address.ip().is_unspecified() { node_ip } else { address.ip() };
+            let options = piecework_apiserver::ReplicationOptions {
+                server_id: data_dir::load_or_create_id(&config.state_dir)?,
+                address: SocketAddr::new(ip, address.port()),
+                tls: pki.build_client_config("system:piecework:history", &["system:masters"])?,
+            };
+            apiserver.replicate_history(options).await;
         }
         let mut names: Vec<String> =
             API_SERVICE_NAMES.iter().map(|name| (*name).to_owned()).collect();
@@ -252,6 +265,7 @@ impl ControlPlane {
                 identity: data_dir::load_or_create_id(&config.state_dir)?,
                 address,
                 port: config.agent_port,
+                labels: node_runtime.build_labels(),
                 ..Registration::default()
             },
             registered: Some(registered),
@@ -352,7 +366,10 @@ impl ControlPlane {
         if let Some(node_runtime) = &node_runtime {
             node_runtime.finish_shutdown(&self.host_shutdown, &self.node_data_dir).await?;
             if drain {
-                piecework_node::drain(node_runtime.runtime.as_ref()).await?;
+                let runtime = node_runtime.runtime.as_ref();
+                piecework_node::report_remaining(runtime, self.admin_client(), &self.node_data_dir)
+                    .await?;
+                piecework_node::drain(runtime).await?;
                 piecework_node::remove_volumes(&self.node_data_dir)
                     .context("failed to remove volumes")?;
             } else {
@@ -367,6 +384,7 @@ impl ControlPlane {
                     .count();
             }
         }
+        self.apiserver.hand_over_history().await;
         let _ = self.stop_api.send(true);
         // These are independent and mostly wait for the kernel, so run them concurrently.
         let close = async {
@@ -375,7 +393,7 @@ impl ControlPlane {
                 None => Ok(()),
             }
         };
-        let (closed, served) = tokio::join!(close, self.api);
+        let (closed, served, ()) = tokio::join!(close, self.api, self.apiserver.close_history());
         closed?;
         served.context("API server")??;
         Ok(still_running)
@@ -458,6 +476,10 @@ async fn start_apiserver(
     }
     if let Some(path) = &config.token_file {
         apiserver.accept_tokens(StaticTokens::read(path)?);
+    }
+    if let Some(controllers) = &config.controllers {
+        let policy = controllers.webhooks.to_policy();
+        apiserver.restrict_webhooks(move |webhook| policy.check(webhook).err());
     }
     if let Some(tolerations) = config.tolerations {
         apiserver.tolerate_lost_nodes(tolerations);

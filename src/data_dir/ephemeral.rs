@@ -1,7 +1,8 @@
 //! Working directories of temporary servers.
 //!
 //! Each directory is locked while its process runs. If the process is killed, a later run finds the
-//! unlocked directory and removes its containers, network and files.
+//! unlocked directory, archives its remaining attempts, and removes its containers, network and
+//! files, except for non-empty claims.
 
 use std::{
     fs::{self, File},
@@ -12,10 +13,18 @@ use anyhow::Context;
 use piecework_runtime::linux::{LinuxOptions, LinuxRuntime};
 use tempfile::TempDir;
 
+use super::{
+    claims::{self, ClaimOwners},
+    recovery,
+};
+use crate::control_plane::history::HistoryConfig;
+
 /// The name prefix of ephemeral directories.
 const PREFIX: &str = "run-";
 /// Locked while the directory is in use. The kernel releases the lock when the process exits.
 const LOCK_FILE: &str = "alive";
+/// Exists if the run records history.
+const HISTORY_MARKER: &str = "records-history";
 
 /// The locked working directory of a temporary server.
 pub struct EphemeralDir {
@@ -48,6 +57,16 @@ impl EphemeralDir {
         Ok(Self { directory, _lock: lock })
     }
 
+    /// Lets a later run archive the remaining attempts if this one is killed.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the directory is not writable.
+    pub fn enable_recovery(&self) -> anyhow::Result<()> {
+        let path = self.path().join(HISTORY_MARKER);
+        fs::write(&path, "").with_context(|| format!("failed to create {}", path.display()))
+    }
+
     /// Returns the directory's path.
     pub fn path(&self) -> &Path {
         self.directory.path()
@@ -64,9 +83,9 @@ impl EphemeralDir {
 }
 
 /// Cleans up after killed runs. Failures are logged and left for the next run.
-pub async fn collect_abandoned(base: &Path) {
+pub async fn collect_abandoned(base: &Path, history: &HistoryConfig) {
     for (directory, _lock) in find_abandoned(base) {
-        if let Err(error) = remove(&directory).await {
+        if let Err(error) = remove(&directory, history).await {
             tracing::warn!(
                 "failed to clean up the abandoned run in {}: {error:#}",
                 directory.display()
@@ -77,20 +96,29 @@ pub async fn collect_abandoned(base: &Path) {
 
 /// Returns the abandoned directories, locked so that no other run cleans them up concurrently.
 fn find_abandoned(base: &Path) -> Vec<(PathBuf, File)> {
-    let entries = fs::read_dir(base).into_iter().flatten().flatten();
-    entries
-        .filter(|entry| entry.file_name().to_string_lossy().starts_with(PREFIX))
-        .filter_map(|entry| {
-            // A directory without a lock file belongs to a run that is still starting.
-            let lock = File::open(entry.path().join(LOCK_FILE)).ok()?;
-            lock.try_lock().ok()?;
-            Some((entry.path(), lock))
-        })
-        .collect()
+    open_locks(base).filter(|(_, lock)| lock.try_lock().is_ok()).collect()
 }
 
-async fn remove(directory: &Path) -> anyhow::Result<()> {
+/// Returns whether a temporary server is running in `base`.
+pub fn has_live_run(base: &Path) -> bool {
+    open_locks(base).any(|(_, lock)| lock.try_lock_shared().is_err())
+}
+
+/// Returns each working directory with its lock file.
+fn open_locks(base: &Path) -> impl Iterator<Item = (PathBuf, File)> {
+    let entries = fs::read_dir(base).into_iter().flatten().flatten();
+    entries.filter(|entry| entry.file_name().to_string_lossy().starts_with(PREFIX)).filter_map(
+        |entry| {
+            // A directory without a lock file belongs to a run that is still starting.
+            let lock = File::open(entry.path().join(LOCK_FILE)).ok()?;
+            Some((entry.path(), lock))
+        },
+    )
+}
+
+async fn remove(directory: &Path, history: &HistoryConfig) -> anyhow::Result<()> {
     let root = directory.join("runtime");
+    let mut owners = ClaimOwners::default();
     if root.exists() {
         let runtime = LinuxRuntime::open(LinuxOptions {
             root,
@@ -99,11 +127,22 @@ async fn remove(directory: &Path) -> anyhow::Result<()> {
             cni: None,
             rlimits: Vec::new(),
         })?;
+        if directory.join(HISTORY_MARKER).exists() {
+            match Box::pin(recovery::archive_run(directory, runtime.as_ref(), history)).await {
+                Ok(found) => owners = found,
+                Err(error) => {
+                    tracing::warn!("the history of a killed run is incomplete: {error:#}")
+                }
+            }
+        }
         piecework_node::drain(runtime.as_ref()).await?;
         runtime.close_empty().await?;
     }
     piecework_images::host::HostImage::unmount(&crate::data_dir::host_image_path(directory))?;
     piecework_node::remove_volumes(&directory.join("node"))?;
+    for message in claims::keep(directory, &owners)? {
+        tracing::warn!("an earlier run was killed: {message}");
+    }
     Ok(remove_files(directory)?)
 }
 
@@ -126,6 +165,7 @@ mod tests {
     #[tokio::test]
     async fn only_abandoned_directories_are_collected() {
         let base = tempfile::tempdir().unwrap();
+        let history = HistoryConfig::new(base.path(), piecework_apiserver::HistoryMode::Temporary);
         let alive = EphemeralDir::new(base.path()).unwrap();
         let abandoned = base.path().join("run-killed");
         let starting = base.path().join("run-beginning");
@@ -134,7 +174,7 @@ mod tests {
             fs::create_dir(directory).unwrap();
         }
         fs::write(abandoned.join(LOCK_FILE), "").unwrap();
-        collect_abandoned(base.path()).await;
+        collect_abandoned(base.path(), &history).await;
         assert!(
             !abandoned.exists() && alive.path().exists() && starting.exists() && other.exists()
         );
@@ -142,7 +182,7 @@ mod tests {
         let failed = alive.path().to_owned();
         drop(alive);
         assert!(failed.exists());
-        collect_abandoned(base.path()).await;
+        collect_abandoned(base.path(), &history).await;
         assert!(!failed.exists());
     }
 }

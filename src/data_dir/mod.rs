@@ -2,7 +2,9 @@
 //!
 //! The directory gets mode 0700, so shared locations such as `/tmp` are rejected.
 
+pub mod claims;
 pub mod ephemeral;
+mod recovery;
 
 use std::{
     fs,

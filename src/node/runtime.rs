@@ -1,12 +1,14 @@
 //! Opens the container runtime and image store for the node agent.
 
 use std::{
+    collections::BTreeMap,
     path::{Path, PathBuf},
     sync::Arc,
     time::Duration,
 };
 
 use anyhow::{Context, bail};
+use piecework_api::node_labels::{HOST_IMAGE_LABEL, ROOT_UID_LABEL};
 use piecework_client::clock::{Clock, SystemClock};
 use piecework_images::{ImageStore, host::HostImage, registry::RegistryConfig};
 use piecework_node::{
@@ -114,10 +116,12 @@ impl NodeRuntime {
                         std::fs::canonicalize(image_dir)?,
                         std::fs::canonicalize(image_dir.parent().unwrap_or(image_dir))?,
                     ];
-                    images = images.with_host(HostImage::mount(
-                        &mount_point,
-                        &private.each_ref().map(PathBuf::as_path),
-                    )?);
+                    let mount = match rootless::is_active() {
+                        true => HostImage::mount_rootless,
+                        false => HostImage::mount,
+                    };
+                    images = images
+                        .with_host(mount(&mount_point, &private.each_ref().map(PathBuf::as_path))?);
                 }
                 let host_image = host_image.then_some(mount_point);
                 Ok(NodeRuntime {
@@ -129,6 +133,17 @@ impl NodeRuntime {
                 })
             }
         }
+    }
+
+    /// Returns the Node labels from which `submit` learns whether `--host` and `--here` can work.
+    pub fn build_labels(&self) -> BTreeMap<String, String> {
+        // The first line maps root: `0 HOST_UID 1`.
+        let map = std::fs::read_to_string("/proc/self/uid_map").unwrap_or_default();
+        let root_uid = map.split_whitespace().nth(1).filter(|_| rootless::is_active());
+        BTreeMap::from([
+            (HOST_IMAGE_LABEL.to_owned(), self.host_image.is_some().to_string()),
+            (ROOT_UID_LABEL.to_owned(), root_uid.unwrap_or("0").to_owned()),
+        ])
     }
 
     /// Completes a host shutdown, if one has begun, after the agent has stopped. `node_data` is the

@@ -58,7 +58,7 @@ const RULES: [MutationRule; 26] = [
     ),
     rule(
         "3.3 the terminal condition waits for terminating Pods",
-        "job/sync.rs",
+        "job/sync/recording.rs",
         "&& self.live.terminating == 0",
         "",
     ),
@@ -88,7 +88,7 @@ const RULES: [MutationRule; 26] = [
     ),
     rule(
         "4.3 a Job's outcome is recorded before its Pods are stopped",
-        "job/sync.rs",
+        "job/sync/mod.rs",
         "!snapshot.active.is_empty()",
         "snapshot.active.is_empty()",
     ),

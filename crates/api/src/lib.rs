@@ -12,6 +12,7 @@
 //! | Reads | [`selector`], [`table`] |
 //! | Value formats | [`quantity`], [`duration`], [`names`], [`cron`], [`certificates`] |
 //! | Placement | [`affinity`], [`toleration`], [`host_port`], [`volume_binding`] |
+//! | Additions to the Job API | [`extensions`], [`items`], [`history`] |
 //!
 //! # Examples
 //!
@@ -44,6 +45,9 @@ pub mod cron;
 pub mod decode;
 pub mod defaults;
 pub mod events;
+pub mod extensions;
+pub mod history;
+pub mod items;
 mod kind;
 pub mod kinds;
 pub mod label_selector;

@@ -46,6 +46,7 @@
 //! | `flow_control` | `FlowControl` | Fair queuing and memory budgets |
 //! | `handlers` | `HandlerState` | Routing; one handler per verb and endpoint |
 //! | `registry` | `Registry` | Create, update and delete; initial objects |
+//! | `history` | `History` | Records Jobs and Pods in the history archive |
 //! | `admission` | `Admission` | Rules that depend on other objects or on the caller |
 //! | `storage` | `Storage` | Keys, decode cache, scans and capacity limits |
 //! | `watch` | per stream | Event streams from store changes |
@@ -63,6 +64,7 @@ mod codec;
 mod error;
 mod flow_control;
 mod handlers;
+mod history;
 mod identity;
 mod keepalive;
 mod metrics;
@@ -82,6 +84,7 @@ pub use authn::static_tokens::StaticTokens;
 pub use clock::{Clock, system_clock};
 pub use codec::body::parse_yaml;
 pub use error::StartError;
+pub use history::{HistoryMode, replication::ReplicationOptions};
 pub use identity::Identity;
 pub use server::{ApiServer, options::Options};
 pub use storage::capacity::{MemoryLimit, STORE_LIMIT_BYTES};

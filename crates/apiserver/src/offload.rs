@@ -54,7 +54,7 @@ pub(crate) fn compute<T>(bytes: usize, work: impl FnOnce() -> T) -> T {
     }
 }
 
-fn is_multi_threaded() -> bool {
+pub(crate) fn is_multi_threaded() -> bool {
     Handle::try_current().is_ok_and(|handle| handle.runtime_flavor() == RuntimeFlavor::MultiThread)
 }
 

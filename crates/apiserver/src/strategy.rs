@@ -35,6 +35,10 @@ pub(crate) struct KindStrategy {
     pub(crate) proxy_target: Option<ProxyTarget>,
     /// Required for kinds that are created but never stored.
     pub(crate) create_action: Option<CreateAction>,
+    /// The effect of writes and removals on the history archive.
+    pub(crate) history: Option<HistoryRole>,
+    /// Requests are served from the history archive instead of the store.
+    pub(crate) served_from_archive: bool,
 }
 
 impl KindStrategy {
@@ -60,6 +64,8 @@ const DEFAULT: KindStrategy = KindStrategy {
     deprecation_warning: None,
     proxy_target: None,
     create_action: None,
+    history: None,
+    served_from_archive: false,
 };
 
 const WORKLOAD: KindStrategy =
@@ -75,6 +81,7 @@ const EVENT: KindStrategy = KindStrategy {
 
 /// Rows of API group, kind and strategy.
 static STRATEGIES: &[(&str, &str, KindStrategy)] = &[
+    ("", "ConfigMap", KindStrategy { history: Some(HistoryRole::Input), ..DEFAULT }),
     ("", "Endpoints", KindStrategy { deprecation_warning: Some(ENDPOINTS_WARNING), ..DEFAULT }),
     ("", "Event", EVENT),
     (
@@ -82,6 +89,7 @@ static STRATEGIES: &[(&str, &str, KindStrategy)] = &[
         "Namespace",
         KindStrategy {
             is_namespace: true,
+            history: Some(HistoryRole::Namespace),
             pod_security: Some(PodSecurity::NamespaceLabels),
             deny_deletion: protect_system_namespaces,
             ..DEFAULT
@@ -119,6 +127,7 @@ static STRATEGIES: &[(&str, &str, KindStrategy)] = &[
             pod_security: Some(PodSecurity::Pod),
             node_restriction: Some(NodeRestriction::Pod),
             proxy_target: Some(ProxyTarget::Pod),
+            history: Some(HistoryRole::Pod),
             ..DEFAULT
         },
     ),
@@ -137,11 +146,21 @@ static STRATEGIES: &[(&str, &str, KindStrategy)] = &[
         "batch",
         "CronJob",
         KindStrategy {
+            admission: &[Plugin::JobWebhook("/spec/jobTemplate")],
             pod_security: Some(PodSecurity::Template("/spec/jobTemplate/spec/template")),
             ..DEFAULT
         },
     ),
-    ("batch", "Job", KindStrategy { default_orphan_warning: Some(JOB_ORPHAN_WARNING), ..WORKLOAD }),
+    (
+        "batch",
+        "Job",
+        KindStrategy {
+            admission: &[Plugin::JobWebhook("")],
+            default_orphan_warning: Some(JOB_ORPHAN_WARNING),
+            history: Some(HistoryRole::Job),
+            ..WORKLOAD
+        },
+    ),
     (
         "certificates.k8s.io",
         "CertificateSigningRequest",
@@ -157,6 +176,7 @@ static STRATEGIES: &[(&str, &str, KindStrategy)] = &[
         },
     ),
     ("events.k8s.io", "Event", EVENT),
+    ("piecework.dev", "JobRecord", KindStrategy { served_from_archive: true, ..DEFAULT }),
     (
         "rbac.authorization.k8s.io",
         "ClusterRole",
@@ -243,6 +263,8 @@ pub(crate) enum Plugin {
     CertificateRequest,
     /// Allocates a cluster IP.
     ClusterIp,
+    /// Checks the webhook of the Job or Job template at this JSON pointer.
+    JobWebhook(&'static str),
     /// Adds tolerations for nodes that are not ready or unreachable.
     DefaultTolerations,
     /// Applies default container requests and limits.
@@ -316,6 +338,19 @@ pub(crate) enum ProxyTarget {
     ServiceEndpoint,
 }
 
+/// What the history archive does with objects of a kind.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum HistoryRole {
+    /// Each object has a record.
+    Job,
+    /// The status supplies the attempts that no node has reported.
+    Pod,
+    /// Labelled objects are copied as the inputs of their Jobs.
+    Input,
+    /// Removal erases the records in it.
+    Namespace,
+}
+
 /// The effect of a POST to a kind that is never stored.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum CreateAction {
@@ -336,7 +371,8 @@ mod tests {
     #[test]
     fn each_row_names_a_distinct_served_kind() {
         for (group, name, strategy) in STRATEGIES {
-            let mut served = kinds::served_kinds().chain(kinds::create_only_kinds());
+            let mut served =
+                kinds::served_kinds().chain(kinds::create_only_kinds()).chain([&kinds::JOB_RECORD]);
             let kind = served.find(|kind| kind.group == *group && kind.kind == *name).expect(name);
             assert!(
                 std::ptr::eq(KindStrategy::for_kind(kind), strategy),

@@ -3,6 +3,11 @@
 use piecework_telemetry::format_error_chain;
 use serde_json::Value;
 
+/// The exit code for a failed Job or a failed kubectl-style command.
+pub const EXIT_FAILED: u8 = 1;
+/// The exit code for bad input, or for a command that cannot run.
+pub const EXIT_REJECTED: u8 = 2;
+
 /// A failed command.
 #[derive(Debug, thiserror::Error)]
 pub enum Failure {
@@ -15,6 +20,9 @@ pub enum Failure {
     /// Invalid input or another client-side error.
     #[error("error: {0}")]
     Usage(String),
+    /// Bad input that exits with [`EXIT_REJECTED`] even from a kubectl-style command.
+    #[error("error: {0}")]
+    Rejected(String),
     /// Multiple failures, printed one per line.
     #[error("{}", .0.iter().map(ToString::to_string).collect::<Vec<_>>().join("\n"))]
     Multiple(Vec<Failure>),

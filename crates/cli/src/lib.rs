@@ -1,12 +1,13 @@
 //! The client commands: a subset of kubectl, `piecework run` and `piecework image`.
 //!
-//! [`run_verb`] executes `get`, `describe`, `logs`, `apply`, `delete` or `wait` against any
-//! [`kube::Client`]. Options, output and error messages follow kubectl.
+//! [`run_verb`] executes a [`Verb`] against any [`kube::Client`]. Where kubectl has the same
+//! command, options, output and error messages follow it.
 //!
 //! # Modules
 //!
 //! - [`options`]: command-line definitions.
 //! - `commands`: one module per subcommand, including [`run`] and [`image`].
+//! - [`job`]: builds Jobs from command-line options and from earlier Jobs.
 //! - `client`, `discovery`, `watcher`: access to the API server.
 //! - `manifest`, `target`, `three_way_merge`: input parsing and client-side apply.
 //! - `output`, `terminal`: tables, JSON, YAML and JSONPath, and the streams they go to.
@@ -24,24 +25,29 @@
 //!
 //! # async fn example(client: kube::Client) {
 //! let args = Args::parse_from(["piecework", "get", "jobs", "-o", "wide"]);
-//! let exit_code = piecework_cli::run_verb(client, args.command).await;
+//! let exit_code = piecework_cli::run_verb(client, args.command, None).await;
 //! assert_eq!(exit_code, 0);
 //! # }
 //! ```
 
+mod batch;
 mod client;
 mod commands;
 mod discovery;
 mod error;
+mod history;
+pub mod job;
 pub mod limits;
 mod manifest;
 pub mod options;
 mod output;
+mod server_flags;
 mod target;
 mod terminal;
 #[cfg(test)]
 mod tests;
 mod three_way_merge;
+mod verb;
 mod watcher;
 
 use std::sync::Arc;
@@ -49,9 +55,10 @@ use std::sync::Arc;
 use client::ApiClient;
 pub use commands::{image, run};
 use error::Failure;
-pub use options::Verb;
 use piecework_client::clock::{Clock, SystemClock};
+pub use server_flags::{ServerFlags, WithServer};
 use terminal::Terminal;
+pub use verb::Verb;
 
 /// The dependencies shared by all commands.
 pub(crate) struct Context {
@@ -72,30 +79,34 @@ impl Context {
     }
 }
 
-/// Runs a command and returns its exit code: 0 on success, 1 on failure. Errors are printed to
-/// stderr.
-pub fn run_verb(client: kube::Client, verb: Verb) -> futures::future::LocalBoxFuture<'static, u8> {
+/// Runs a command and returns its exit code. Errors are printed to stderr, followed by
+/// `not_found_hint` if a command that reads the history does not find its object.
+pub fn run_verb(
+    client: kube::Client,
+    verb: Verb,
+    not_found_hint: Option<String>,
+) -> futures::future::LocalBoxFuture<'static, u8> {
     // Boxed so that the future is compiled in this crate instead of in each caller.
-    Box::pin(async move { run_with_context(&Context::new(client), verb).await })
+    Box::pin(async move { run_with_context(&Context::new(client), verb, not_found_hint).await })
 }
 
 /// Like [`run_verb`], with an explicit context.
-pub(crate) async fn run_with_context(context: &Context, verb: Verb) -> u8 {
-    let result = match verb {
-        Verb::Get(options) => commands::get::get(context, options).await,
-        Verb::Describe(options) => commands::describe::describe(context, options).await,
-        Verb::Logs(options) => commands::logs::logs(context, options).await,
-        Verb::Apply(options) => commands::apply::apply(context, options).await,
-        Verb::Delete(options) => commands::delete::delete(context, options).await,
-        Verb::Wait(options) => commands::wait::wait(context, options).await,
-    };
-    match result {
-        Ok(()) => 0,
+pub(crate) async fn run_with_context(
+    context: &Context,
+    verb: Verb,
+    not_found_hint: Option<String>,
+) -> u8 {
+    let (error_code, reads_history) = (verb.error_code(), verb.works_offline());
+    match verb.execute(context).await {
+        Ok(code) => code,
         // Exit quietly on a broken pipe.
         Err(Failure::ClosedPipe) => 0,
         Err(failure) => {
             context.terminal.write_stderr_line(&failure.to_string());
-            1
+            if let Some(hint) = not_found_hint.filter(|_| reads_history && failure.is_not_found()) {
+                context.terminal.write_stderr_line(&hint);
+            }
+            if matches!(failure, Failure::Rejected(_)) { error::EXIT_REJECTED } else { error_code }
         }
     }
 }

@@ -17,13 +17,19 @@ pub const APPLY_ATTEMPTS: u32 = 5;
 /// Maximum size of a manifest.
 pub const MAX_MANIFEST_BYTES: u64 = 32 << 20;
 /// Capacity of the log queue of `run`. A full queue blocks the readers.
-pub const LOG_QUEUE_LINES: usize = 1024;
-/// Log lines that `run` prints between checks for Job and Pod updates.
-pub const LOG_BATCH_LINES: usize = 64;
+pub const LOG_QUEUE_CHUNKS: usize = 128;
+/// Chunks of output that `run` prints between checks for Job and Pod updates.
+pub const LOG_BATCH_CHUNKS: usize = 64;
 /// Log lines longer than this are read in chunks.
 pub const MAX_LOG_LINE_BYTES: usize = 64 << 10;
-/// Trailing log lines of a failed Pod that `run` repeats on stderr.
-pub const FAILED_POD_LINES: usize = 20;
+/// Open and waiting log readers above which `run` stops observing new Pods.
+pub const MAX_PENDING_LOGS: usize = 4096;
+/// Distinct startup problems that `run` remembers in order not to repeat them.
+pub const MAX_STARTUP_NOTICES: usize = 1024;
+/// Maximum size of the input of `--each-line`.
+pub const MAX_INPUT_BYTES: usize = 256 << 20;
+/// The smallest `--memory`. Anything less is a missing unit, or `m` (milli) instead of `Mi`.
+pub const MIN_MEMORY_BYTES: i64 = 1 << 20;
 /// How long `run` waits for the next log line after its Jobs have finished.
 pub const LOG_DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum attempts of `run` to open a log that is not available yet.
@@ -42,7 +48,27 @@ pub const INTERRUPTED_CREATION_TIMEOUT: Duration = Duration::from_secs(5);
 pub const CLEANUP_TIMEOUT: Duration = Duration::from_secs(10);
 /// Minimum `ttlSecondsAfterFinished` of a Job while `run` follows it.
 pub const MIN_RUN_TTL_SECONDS: u64 = 3600;
+/// How long `run` keeps its temporary server for webhooks. Enough for five quick attempts.
+pub const WEBHOOK_WAIT_TIMEOUT: Duration = Duration::from_secs(40);
+/// How often `run` checks whether a webhook was delivered.
+pub const WEBHOOK_POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Buffered output above which `run` stops reading logs.
 pub const MAX_BUFFERED_OUTPUT_BYTES: usize = 256 << 10;
 /// How long an interrupted `run` waits for its output to be flushed.
 pub const INTERRUPTED_OUTPUT_TIMEOUT: Duration = Duration::from_secs(2);
+/// Maximum attempts of `trigger` when simultaneous triggers take the Job's name.
+pub const TRIGGER_ATTEMPTS: u32 = 32;
+/// Maximum Jobs that `wait` watches at once.
+pub const MAX_CONCURRENT_WAITS: usize = 64;
+/// The time that `wait` has to look up its Jobs, even if `--timeout` is shorter.
+pub const WAIT_LOOKUP_TIMEOUT: Duration = Duration::from_secs(10);
+/// How often `wait` reads the record of a Job that it cannot watch.
+pub const RECORD_POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// Pods of each phase that `why` reads.
+pub const WHY_MAX_PODS: usize = 500;
+/// Maximum length of the other lists that `why` reads.
+pub const WHY_MAX_OBJECTS: usize = 2000;
+/// Pods or failure groups whose Events, inputs or logs `why` reads.
+pub const WHY_MAX_EXAMPLES: usize = 5;
+/// How long `why` waits for the log of a Pod.
+pub const WHY_LOG_TIMEOUT: Duration = Duration::from_secs(5);

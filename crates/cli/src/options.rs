@@ -2,24 +2,7 @@
 
 use std::time::Duration;
 
-use clap::{Args, Subcommand};
-
-/// The kubectl-compatible subcommands.
-#[derive(Debug, Clone, Subcommand)]
-pub enum Verb {
-    /// List objects or show them by name.
-    Get(GetOptions),
-    /// Show details and events for objects.
-    Describe(DescribeOptions),
-    /// Print the logs of a Pod or Job.
-    Logs(LogsOptions),
-    /// Create or update objects from manifests.
-    Apply(ApplyOptions),
-    /// Delete objects by name, label or manifest.
-    Delete(DeleteOptions),
-    /// Wait until objects meet a condition.
-    Wait(WaitOptions),
-}
+use clap::Args;
 
 /// The namespace option shared by all subcommands.
 #[derive(Debug, Clone, Default, Args)]
@@ -131,6 +114,18 @@ pub struct LogsOptions {
     /// Prefix each line with its Pod and container name.
     #[arg(long)]
     pub prefix: bool,
+    #[command(flatten)]
+    pub job: crate::commands::job_logs::JobLogsOptions,
+}
+
+impl LogsOptions {
+    /// Returns the container given by flag or position. An empty name counts as unset.
+    pub fn named_container(&self) -> Option<&String> {
+        [&self.container, &self.positional_container]
+            .into_iter()
+            .flatten()
+            .find(|name| !name.is_empty())
+    }
 }
 
 /// Options for `apply`.
@@ -158,6 +153,9 @@ pub struct ApplyOptions {
         require_equals = true
     )]
     pub validate: String,
+    /// Delete and recreate a Job whose immutable fields, such as its Pod template, changed.
+    #[arg(long)]
+    pub force: bool,
 }
 
 /// Options for `delete`.
@@ -224,8 +222,16 @@ pub struct DeleteOptions {
 
 /// Options for `wait`.
 #[derive(Debug, Clone, Args)]
+#[command(after_help = "Without --for, waits until the Jobs end. Exits with 0 if all completed,
+1 if any did not, and 2 if an outcome is unknown or the timeout expires.
+
+Examples:
+  piecework wait job/sweep || piecework why sweep
+  piecework wait sweep report --timeout 1h -o json
+  piecework wait pod/web --for condition=Ready")]
 pub struct WaitOptions {
-    /// The objects to wait for, as `TYPE NAME...` or `TYPE/NAME...`.
+    /// The objects to wait for, as `TYPE NAME...` or `TYPE/NAME...`. Without `--for`, Job names
+    /// are enough.
     #[arg(value_name = "TYPE[/NAME]", required_unless_present = "filenames")]
     pub targets: Vec<String>,
     /// Wait for the objects in this manifest file or directory.
@@ -235,12 +241,15 @@ pub struct WaitOptions {
     pub scope: Scope,
     /// The condition to wait for: `condition=NAME[=VALUE]`, `delete`, `create` or
     /// `jsonpath={PATH}[=VALUE]`.
-    #[arg(long = "for", value_name = "CONDITION", required = true)]
-    pub condition: String,
+    #[arg(long = "for", value_name = "CONDITION")]
+    pub condition: Option<String>,
+    /// Print the outcome of each Job in this format.
+    #[arg(short, long, value_parser = ["json"], conflicts_with = "condition")]
+    pub output: Option<String>,
     /// How long to wait, e.g. `30s` or `5m`. Use 0 to check once, or a negative duration to wait a
-    /// week.
-    #[arg(long, value_name = "DURATION", default_value = "30s", allow_hyphen_values = true)]
-    pub timeout: String,
+    /// week. Defaults to 30s with `--for`, and otherwise to no limit.
+    #[arg(long, value_name = "DURATION", allow_hyphen_values = true)]
+    pub timeout: Option<String>,
     /// Filter by label, e.g. `job-name=pi`.
     #[arg(short = 'l', long, value_name = "LABELS")]
     pub selector: Option<String>,
@@ -276,6 +285,7 @@ mod tests {
     use clap::{CommandFactory, Parser};
 
     use super::*;
+    use crate::Verb;
 
     #[derive(Debug, Parser)]
     struct Command {
@@ -350,7 +360,7 @@ mod tests {
             "logs",
             "apply",
             "delete",
-            "wait job/pi",
+            "wait job/pi --for=delete -o json",
             "delete job pi --cascade=maybe",
             "apply -f x --dry-run=client",
         ] {

@@ -84,6 +84,12 @@ impl Terminal {
         }
     }
 
+    /// Writes raw bytes to stderr, ignoring errors.
+    pub fn write_stderr(&self, bytes: &[u8]) {
+        let mut err = self.err.lock().unwrap_or_else(PoisonError::into_inner);
+        let _ = err.write_all(bytes).and_then(|()| err.flush());
+    }
+
     /// Writes a line to stderr, ignoring errors.
     pub fn write_stderr_line(&self, text: &str) {
         let mut err = self.err.lock().unwrap_or_else(PoisonError::into_inner);

@@ -4,7 +4,7 @@
 //! `piecework-scheduler`, and applies it through the Kubernetes API. At most one worker handles a
 //! given key at a time. [`run`] starts the controllers; [`run_elected`] adds leader election.
 //!
-//! - Workloads: [`job`], [`cronjob`], `ttl`.
+//! - Workloads: [`job`], [`cronjob`], `ttl`, [`webhook`].
 //! - Placement: [`scheduling`], [`nodes`], `disruption`, `quota`.
 //! - Cleanup: [`gc`], [`podgc`], [`namespaces`].
 //! - Networking, storage and credentials: `endpoints`, `volumes`, `auth`.
@@ -39,6 +39,7 @@ mod registry;
 pub mod scheduling;
 mod ttl;
 mod volumes;
+pub mod webhook;
 mod worker;
 mod writes;
 
@@ -90,6 +91,8 @@ pub struct Options {
     /// The CA for certificate requests. `None` disables the certificate and bootstrap token
     /// controllers.
     pub signer: Option<Arc<dyn certificates::CertificateSigner>>,
+    /// The destinations, default key and transport of Job webhooks.
+    pub webhooks: webhook::WebhookOptions,
 }
 
 impl Default for Options {
@@ -104,6 +107,7 @@ impl Default for Options {
             metrics: Arc::default(),
             volumes: None,
             signer: None,
+            webhooks: webhook::WebhookOptions::default(),
         }
     }
 }

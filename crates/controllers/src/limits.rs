@@ -19,12 +19,28 @@ pub const SYNC_PACING_THRESHOLD: usize = 1000;
 pub const SYNC_INTERVAL_PER_POD: Duration = Duration::from_micros(20);
 /// Cap on the interval between paced syncs. Equal to upstream's delay for Pod events.
 pub const MAX_SYNC_INTERVAL: Duration = Duration::from_secs(1);
+/// How long after a Job's creation its dependencies and inputs may be missing.
+pub const REFERENCE_GRACE_PERIOD: Duration = Duration::from_secs(5);
+/// How often an input chunk, or the record of a deleted dependency, is read while unavailable.
+pub const REFERENCE_RETRY_PERIOD: Duration = Duration::from_secs(2);
+/// Total size of the cached input chunks.
+pub const INPUT_CACHE_BYTES: usize = 32 << 20;
+/// Cached input chunks of all Jobs.
+pub const INPUT_CACHE_CHUNKS: usize = 1024;
+/// Cached input chunks of one Job. Items start in order, so only retries need earlier chunks.
+pub const INPUT_CACHE_CHUNKS_PER_JOB: usize = 4;
 /// Concurrent finalizer removals for Pods of deleted or finished Jobs.
 pub const ORPHAN_WORKERS: usize = 16;
 /// Concurrent CronJob syncs (spec/jobs.md, appendix B).
 pub const CRON_JOB_WORKERS: usize = 5;
 /// Concurrent TTL checks of finished Jobs.
 pub const TTL_WORKERS: usize = 16;
+/// Concurrent webhook requests per allowed URL prefix, and concurrent webhook finalizer updates.
+pub const WEBHOOK_WORKERS: usize = 8;
+/// How long a webhook destination may take to respond, including the connection setup.
+pub const WEBHOOK_TIMEOUT: Duration = Duration::from_secs(15);
+/// How long a Job with OOM retries reuses its copy of the LimitRanges, quotas and node sizes.
+pub const SIZE_LIMITS_MAX_AGE: Duration = Duration::from_secs(30);
 /// Concurrent garbage collector syncs.
 pub const GC_WORKERS: usize = 32;
 /// Deleted owners that the garbage collector caches, as upstream.

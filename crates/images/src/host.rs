@@ -4,10 +4,13 @@
 //! Its layers are `/` and a mask that hides the data directory and host-specific paths. Other
 //! mounts, such as a separate `/home`, are not visible. The runtime mounts the layers afresh for
 //! each container, since host files change.
+//!
+//! In a user namespace, the kernel refuses `/` as a layer. The rootless variant is therefore an
+//! almost empty layer with read-only mounts of the system directories.
 
 use std::{
     fs, io,
-    os::unix::fs::{MetadataExt, PermissionsExt},
+    os::unix::fs::{MetadataExt, PermissionsExt, symlink},
     path::{Component, Path, PathBuf},
 };
 
@@ -25,6 +28,10 @@ const HIDDEN_DIRECTORIES: &[&str] = &["/proc", "/sys", "/dev", "/run", "/tmp", "
 /// Files that each Pod overrides. On the host they may be symlinks into hidden directories.
 const EMPTY_FILES: &[&str] = &["/etc/resolv.conf", "/etc/hosts", "/etc/hostname"];
 const PATH_VARIABLE: &str = "PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
+/// What the rootless variant takes from `/`, besides `/etc`.
+const SYSTEM_DIRECTORIES: &[&str] = &["bin", "lib", "lib32", "lib64", "nix", "opt", "sbin", "usr"];
+/// Where the rootless variant mounts `/etc`. The same depth keeps relative symlinks valid.
+const HOST_ETC: &str = "/.etc";
 /// The subdirectory that holds the mask layer.
 const MASK_DIRECTORY: &str = "cover";
 
@@ -43,6 +50,7 @@ pub fn is_host_image(reference: &str) -> bool {
 #[derive(Debug)]
 pub struct HostImage {
     layers: Vec<PathBuf>,
+    mounts: Vec<(PathBuf, String)>,
 }
 
 impl HostImage {
@@ -59,7 +67,25 @@ impl HostImage {
         Self::mount_in(directory, hidden).map_err(to_error)
     }
 
-    fn mount_in(directory: &Path, hidden: &[&Path]) -> io::Result<Self> {
+    /// Like [`Self::mount`], for a user namespace. A system directory that contains one of `hidden`
+    /// is left out.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`Error::Io`] if the tmpfs cannot be mounted or populated.
+    pub fn mount_rootless(directory: &Path, hidden: &[&Path]) -> Result<Self, Error> {
+        let build = || {
+            let layer = Self::create_layer(directory)?;
+            let mut mounts = link_system_directories(&layer)?;
+            mounts.retain(|(source, _)| !hidden.iter().any(|path| path.starts_with(source)));
+            Ok(HostImage { layers: vec![layer], mounts })
+        };
+        build().map_err(|source: io::Error| {
+            Error::io(format!("prepare the image {NAME} in {}", directory.display()), source)
+        })
+    }
+
+    fn create_layer(directory: &Path) -> io::Result<PathBuf> {
         Self::unmount(directory)?;
         fs::create_dir_all(directory)?;
         // Use a tmpfs, because the mask must not be on the filesystem that it masks.
@@ -72,6 +98,11 @@ impl HostImage {
         )?;
         let mask = directory.join(MASK_DIRECTORY);
         fs::create_dir(&mask)?;
+        Ok(mask)
+    }
+
+    fn mount_in(directory: &Path, hidden: &[&Path]) -> io::Result<Self> {
+        let mask = Self::create_layer(directory)?;
         copy_attributes(Path::new("/"), &mask)?;
         let hidden_paths: Vec<&Path> =
             HIDDEN_DIRECTORIES.iter().map(Path::new).chain(hidden.iter().copied()).collect();
@@ -86,7 +117,7 @@ impl HostImage {
                 fs::write(create_mask_directory(&mask, parent)?.join(name), b"")?;
             }
         }
-        Ok(HostImage { layers: vec![PathBuf::from("/"), mask] })
+        Ok(HostImage { layers: vec![PathBuf::from("/"), mask], mounts: Vec::new() })
     }
 
     /// Removes the mount if it exists. Running containers are unaffected.
@@ -111,11 +142,41 @@ impl HostImage {
             config: ImageConfig {
                 cmd: vec!["/bin/sh".to_owned()],
                 env: vec![PATH_VARIABLE.to_owned()],
+                host_mounts: self.mounts.clone(),
                 ..ImageConfig::default()
             },
             pulled: false,
         }
     }
+}
+
+/// Populates the rootless variant's layer and returns the mounts that complete it.
+fn link_system_directories(layer: &Path) -> io::Result<Vec<(PathBuf, String)>> {
+    let mut mounts = vec![(PathBuf::from("/etc"), HOST_ETC.to_owned())];
+    for name in SYSTEM_DIRECTORIES {
+        let path = Path::new("/").join(name);
+        if let Ok(target) = fs::read_link(&path) {
+            symlink(target, layer.join(name))?;
+        } else if path.is_dir() {
+            mounts.push((path, format!("/{name}")));
+        }
+    }
+    for (name, mode) in [("etc", 0o755), ("root", 0o700), ("tmp", 0o1777), ("var/tmp", 0o1777)] {
+        fs::create_dir_all(layer.join(name))?;
+        fs::set_permissions(layer.join(name), fs::Permissions::from_mode(mode))?;
+    }
+    for entry in fs::read_dir("/etc")? {
+        let entry = entry?;
+        let name = entry.file_name();
+        let copy = layer.join("etc").join(&name);
+        if name == "passwd" || name == "group" {
+            // The runtime resolves users before it mounts anything.
+            fs::copy(entry.path(), copy)?;
+        } else if !EMPTY_FILES.iter().any(|file| entry.path() == Path::new(file)) {
+            symlink(Path::new(HOST_ETC).join(name), copy)?;
+        }
+    }
+    Ok(mounts)
 }
 
 /// Masks `path` with an opaque, empty directory if it is a directory on the host.

@@ -42,4 +42,7 @@ pub struct ImageConfig {
     pub stop_signal: Option<String>,
     /// Dockerfile `VOLUME` directories, which stay writable with a read-only root.
     pub volumes: Vec<String>,
+    /// Host directories to mount read-only, each with its path in the container. Only the rootless
+    /// host image has any.
+    pub host_mounts: Vec<(PathBuf, String)>,
 }

@@ -13,6 +13,7 @@
 //! | `worker` | One task per Pod, which executes the actions of the state machine |
 //! | `probes`, `eviction`, `node_status` | Probes and hooks; reclaiming resources; heartbeats |
 //! | `context`, [`host_shutdown`] | State shared by all workers; graceful node shutdown |
+//! | `history` | Reports of finished attempts to the Job history |
 //! | `volumes`, `images`, `logs`, `records` | Pod data on disk |
 //! | `resolve` | Translation of Pod specs into runtime specs |
 //! | `host`, [`network`] | Host statistics and paths; Services, DNS and routes |
@@ -49,6 +50,7 @@ mod context;
 mod error;
 mod eviction;
 mod go_duration;
+mod history;
 mod host;
 pub mod host_shutdown;
 mod images;
@@ -76,6 +78,7 @@ use std::{
 
 use context::Context;
 pub use error::Error;
+pub use history::remaining::report_remaining;
 use host::{info::HostInfo, paths::Paths};
 pub use images::Images;
 use k8s_openapi::api::core::v1::{Node, Pod};
@@ -238,6 +241,7 @@ async fn run_agent(
     let result = tokio::select! {
         biased;
         result = agent => result,
+        never = context.history.retry_spooled() => match never {},
         never = networking => match never {},
         never = storage_limits, if housekeeping_enabled => match never {},
         never = image_gc, if housekeeping_enabled => match never {},
@@ -255,7 +259,7 @@ async fn run_agent(
         }
         never = server::serve(listener, options.tls, router, &context) => match never {},
     };
-    heartbeat.mark_not_ready(&node).await;
+    futures::future::join(heartbeat.mark_not_ready(&node), context.history.flush()).await;
     result
 }
 

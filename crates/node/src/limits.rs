@@ -35,6 +35,27 @@ pub const SANDBOX_BACKOFF_CAP_SECONDS: i64 = 60;
 /// exactly.
 pub const MAX_ATTEMPT_HISTORY: usize = 16;
 
+/// History reports that are compressed and sent at once.
+pub const CONCURRENT_HISTORY_REPORTS: usize = 32;
+/// How long a history report waits for its turn, and then for a response, before it is spooled.
+pub const HISTORY_REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long the upload of large outputs may delay a Pod's status or the agent's shutdown.
+pub const HISTORY_UPLOAD_TIMEOUT: Duration = Duration::from_secs(30);
+/// Timeout for the upload of a spooled output, which delays no Pod.
+pub const SPOOLED_UPLOAD_TIMEOUT: Duration = Duration::from_secs(900);
+/// Failed deliveries of spooled history reports after which the agent backs off.
+pub const MAX_HISTORY_FAILURES_PER_PASS: usize = 32;
+/// Maximum backoff for spooled history reports.
+pub const HISTORY_RETRY_CAP: Duration = Duration::from_secs(5);
+/// How long a server without history is assumed to stay that way.
+pub const HISTORY_DISCOVERY_PERIOD: Duration = Duration::from_secs(30);
+/// Compressed output in the history spool. Further attempts are reported without theirs.
+pub const MAX_SPOOLED_OUTPUT_BYTES: u64 = 1 << 30;
+/// Reports in the history spool. The server records further attempts from the Pod status.
+pub const MAX_SPOOLED_REPORTS: usize = 50_000;
+/// How long the sandbox of a force-deleted Pod is kept for the exits of its killed containers.
+pub const REMOVED_POD_EXIT_TIMEOUT: Duration = Duration::from_secs(5);
+
 /// Initial backoff after a status write, final DELETE or signal fails.
 pub const WRITE_RETRY_BASE: Duration = Duration::from_millis(200);
 /// Maximum backoff for API writes and signals.
@@ -230,8 +251,13 @@ pub const LOG_STALL_TIMEOUT: Duration = Duration::from_secs(30);
 /// Minimum interval between scans for rotated files to retain. A shim cannot fill all files of a
 /// log this quickly.
 pub const LOG_RETAIN_PERIOD: Duration = Duration::from_millis(5);
-/// Length in bytes above which a reassembled log line is sent in pieces.
-pub const LOG_LINE_BYTES: usize = 1024 * 1024;
+/// Files of a log that a reader opens ahead. They stay readable if the log is deleted.
+pub const MAX_OPEN_LOG_FILES: usize = 32;
+/// The most that a container's logs count against its ephemeral storage limit: four rotated files,
+/// as a kubelet would keep. The node keeps more only while it has the space.
+pub const MAX_CHARGED_LOG_BYTES: u64 = 40 << 20;
+/// Compressed bytes of each log that are kept under disk pressure.
+pub const TRIMMED_LOG_BYTES: u64 = 30 << 20;
 /// A client must finish its TLS handshake with the logs server within this time.
 pub const TLS_HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum connections to the agent's server that have not sent an authorized request. The oldest

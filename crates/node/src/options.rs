@@ -36,6 +36,8 @@ pub struct Housekeeping {
     pub image_low_percent: u64,
     /// Keep Secret, ConfigMap and token volumes on tmpfs. Requires permission to mount.
     pub files_in_memory: bool,
+    /// Compressed bytes of output to keep for each container attempt. `None` selects the default.
+    pub max_log_bytes: Option<u64>,
     pub eviction: EvictionOptions,
 }
 
@@ -64,6 +66,7 @@ impl Default for Housekeeping {
             image_high_percent,
             image_low_percent,
             files_in_memory: true,
+            max_log_bytes: None,
             eviction: EvictionOptions::default(),
         }
     }

@@ -5,7 +5,7 @@
 //!
 //! | Area | Modules |
 //! |---|---|
-//! | Workloads | [`job`], [`cron`], [`ttl`], [`disruption`] |
+//! | Workloads | [`job`], [`cron`], [`ttl`], [`webhook`], [`disruption`] |
 //! | Garbage collection | [`gc`], [`podgc`], [`namespace`], [`ownership`] |
 //! | Nodes, Services and storage | [`node`], [`endpoints`], [`volumes`] |
 //! | Credentials and RBAC | [`certificates`], [`bootstrap_tokens`], [`aggregation`] |
@@ -50,5 +50,6 @@ pub mod ownership;
 pub mod podgc;
 pub mod ttl;
 pub mod volumes;
+pub mod webhook;
 
 pub use piecework_api::label_selector;

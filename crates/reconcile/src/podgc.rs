@@ -4,6 +4,7 @@
 //! `DisruptionTarget` conditions.
 
 use std::{
+    cmp::Reverse,
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
 };
@@ -11,7 +12,11 @@ use std::{
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::{Node, Pod};
 
-use crate::{job::pods, node, ownership::ObjectRef};
+use crate::{
+    job::pods,
+    node,
+    ownership::{self, ObjectRef},
+};
 
 /// The collection interval (spec/jobs.md appendix B).
 pub const INTERVAL: SignedDuration = SignedDuration::from_secs(20);
@@ -35,7 +40,7 @@ pub struct PodRemoval {
 /// Why a Pod is collected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum RemovalCause {
-    /// It is among the oldest terminated Pods above the threshold.
+    /// It is among the terminated Pods above the threshold.
     Threshold,
     /// Its node does not exist. The applier confirms this with a live read and sets
     /// `DisruptionTarget` (`DeletionByPodGC`) along with the phase.
@@ -68,8 +73,7 @@ pub fn find_out_of_service_nodes<'a>(
 
 /// Returns the Pods to delete now.
 ///
-/// Excess terminated Pods are chosen evicted first, then oldest first. Ties keep input order, since
-/// Pods created together are cheapest to delete together. `missing_since` comes from
+/// Excess terminated Pods are taken from the largest Jobs first. `missing_since` comes from
 /// [`track_missing_nodes`].
 pub fn collect(
     all_pods: &[Arc<Pod>],
@@ -105,21 +109,44 @@ pub fn collect(
             _ => {}
         }
     }
+    for index in select_surplus(all_pods, threshold) {
+        add(&all_pods[index], RemovalCause::Threshold);
+    }
+    removals
+}
+
+/// Returns the positions of the terminated Pods above `threshold`.
+///
+/// Each comes from the controller that has the most left, so that a large Job cannot displace the
+/// Pods of a small one. A namespace's Pods without a controller count as one group. Within a group,
+/// and between groups of equal size, succeeded Pods go first, then evicted ones, then other
+/// failures, each oldest first.
+fn select_surplus(all_pods: &[Arc<Pod>], threshold: usize) -> Vec<usize> {
     let terminated = all_pods
         .iter()
         .enumerate()
         .filter(|(_, pod)| pods::has_terminated(pod) && !pods::is_deleting(pod));
-    let mut terminated: Vec<_> = terminated
-        .map(|(index, pod)| (!is_evicted(pod), pods::creation_time(pod), index))
-        .collect();
-    let surplus = terminated.len().saturating_sub(threshold);
-    if surplus > 0 {
-        terminated.sort_unstable();
+    let surplus = terminated.clone().count().saturating_sub(threshold);
+    if surplus == 0 {
+        return Vec::new();
     }
-    for (_, _, index) in &terminated[..surplus] {
-        add(&all_pods[*index], RemovalCause::Threshold);
+    let mut groups: BTreeMap<_, Vec<_>> = BTreeMap::new();
+    for (index, pod) in terminated {
+        let owner = ownership::controller(&pod.metadata).map(|owner| &owner.uid);
+        let has_failed = piecework_api::pod::phase(pod) == "Failed";
+        let order = (has_failed, !is_evicted(pod), pods::creation_time(pod), index);
+        groups.entry((&pod.metadata.namespace, owner)).or_default().push(order);
     }
-    removals
+    let mut ranked = Vec::new();
+    for mut group in groups.into_values() {
+        group.sort_unstable();
+        ranked.extend(group.into_iter().rev().enumerate());
+    }
+    ranked.sort_unstable_by_key(|(remaining, order)| (Reverse(*remaining), *order));
+    ranked.truncate(surplus);
+    // Pods created together are cheapest to delete together.
+    ranked.sort_unstable_by_key(|(_, order)| *order);
+    ranked.into_iter().map(|(_, (.., index))| index).collect()
 }
 
 /// Maps each nonexistent node referenced by a Pod to when it was first noticed missing. Future
@@ -175,7 +202,7 @@ mod tests {
     #![allow(clippy::unwrap_used)]
     use k8s_openapi::{
         api::core::v1::{PodCondition, PodSpec, PodStatus},
-        apimachinery::pkg::apis::meta::v1::Time,
+        apimachinery::pkg::apis::meta::v1::{OwnerReference, Time},
     };
 
     use super::*;
@@ -258,7 +285,7 @@ mod tests {
         since.insert("just-gone".into(), at(1));
         let since = track_missing_nodes(&all_pods, &nodes, &since, at(40));
         let removed: Vec<(String, RemovalCause, bool)> =
-            collect(&all_pods, &nodes, &off, &since, 2, at(40))
+            collect(&all_pods, &nodes, &off, &since, 1, at(40))
                 .into_iter()
                 .map(|r| (r.pod.uid, r.cause, r.fail_first))
                 .collect();
@@ -267,10 +294,33 @@ mod tests {
             ("lost-ended", RemovalCause::NodeGone, false),
             ("unbound", RemovalCause::Unscheduled, true),
             ("off", RemovalCause::OutOfService, true),
+            ("old", RemovalCause::Threshold, false),
             ("evicted", RemovalCause::Threshold, false),
-            ("older", RemovalCause::Threshold, false),
         ];
         assert_eq!(removed, expected.map(|(uid, cause, fail)| (uid.to_owned(), cause, fail)));
+    }
+
+    #[test]
+    fn takes_from_the_largest_job_first() {
+        let all_pods = [
+            ("small", "Succeeded", 0),
+            ("medium", "Succeeded", 1),
+            ("medium", "Succeeded", 2),
+            ("large", "Failed", 3),
+            ("large", "Succeeded", 4),
+            ("large", "Succeeded", 5),
+            ("large", "Succeeded", 6),
+        ]
+        .map(|(job, phase, created)| {
+            let mut pod = pod("p", "n", phase, false, created, "");
+            let owner =
+                OwnerReference { uid: job.into(), controller: Some(true), ..Default::default() };
+            Arc::make_mut(&mut pod).metadata.owner_references = Some(vec![owner]);
+            pod
+        });
+        assert!(select_surplus(&all_pods, 7).is_empty());
+        assert_eq!(select_surplus(&all_pods, 5), [4, 5]);
+        assert_eq!(select_surplus(&all_pods, 3), [1, 4, 5, 6]);
     }
 
     #[test]

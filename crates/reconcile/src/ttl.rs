@@ -3,6 +3,7 @@
 
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::batch::v1::Job;
+use piecework_api::extensions::JobExtensions;
 
 use crate::job::conditions::{self, COMPLETE, FAILED};
 
@@ -23,24 +24,28 @@ pub enum TtlDecision {
     MissingFinishTime,
 }
 
+/// Returns the annotated TTL for this outcome (spec/extensions.md), or else the one in the spec.
+fn select_ttl(job: &Job, succeeded: bool) -> Option<SignedDuration> {
+    let extensions = JobExtensions::from_job(job);
+    let annotated =
+        if succeeded { extensions.ttl_after_success } else { extensions.ttl_after_failure };
+    let seconds = job.spec.as_ref().and_then(|spec| spec.ttl_seconds_after_finished);
+    annotated.or(seconds.map(|seconds| SignedDuration::from_secs(seconds.max(0).into())))
+}
+
 /// Checks whether the Job's TTL has expired at `now`.
 pub fn decide(job: &Job, now: Timestamp) -> TtlDecision {
-    let Some(ttl) = job.spec.as_ref().and_then(|spec| spec.ttl_seconds_after_finished) else {
-        return TtlDecision::Keep;
-    };
     let terminal = job.status.as_ref().and_then(|status| {
         conditions::find_true(status, COMPLETE).or_else(|| conditions::find_true(status, FAILED))
     });
     let Some(terminal) = terminal.filter(|_| job.metadata.deletion_timestamp.is_none()) else {
         return TtlDecision::Keep;
     };
+    let Some(ttl) = select_ttl(job, terminal.type_ == COMPLETE) else { return TtlDecision::Keep };
     let Some(finished) = &terminal.last_transition_time else {
         return TtlDecision::MissingFinishTime;
     };
-    let expiry = finished
-        .0
-        .saturating_add(SignedDuration::from_secs(i64::from(ttl.max(0))))
-        .unwrap_or(Timestamp::MAX);
+    let expiry = finished.0.saturating_add(ttl).unwrap_or(Timestamp::MAX);
     // A creation after the end means that a clock was set back, which must not keep the Job for
     // long.
     let created = job

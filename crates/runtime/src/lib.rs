@@ -60,7 +60,7 @@ pub use session::{Duplex, ExecSpec, Input, Output, Process, Terminal};
 pub use spec::{
     ContainerSpec, Mount, Propagation, Resources, Rlimit, SandboxSpec, Seccomp, Security,
 };
-pub use status::{ContainerState, ContainerStatus, Exit, SandboxStatus, SandboxUsage};
+pub use status::{ContainerState, ContainerStatus, Exit, ExitUsage, SandboxStatus, SandboxUsage};
 
 /// Makes [`Runtime::signal_container`] send the image's stop signal. Only for runtimes that manage
 /// their own images.

@@ -97,6 +97,9 @@ pub struct ContainerSpec {
     pub tty: bool,
     /// The CRI-format log file. The runtime creates its directory.
     pub log_path: PathBuf,
+    /// The limit for the log's compressed files, in bytes. `None` selects the default.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub max_log_bytes: Option<u64>,
     /// The path of the termination message file in the container, if any.
     pub termination_message_path: Option<String>,
     /// Reports the start even if the container exits immediately, as a `postStart` hook requires.

@@ -62,6 +62,19 @@ pub struct Exit {
     pub finished_at: Timestamp,
     /// At most 4096 bytes.
     pub termination_message: String,
+    /// Absent in records from earlier versions.
+    #[serde(default)]
+    pub usage: ExitUsage,
+}
+
+/// The resources that a container used over its lifetime. Unknown values are `None`.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ExitUsage {
+    /// User plus system time.
+    pub cpu_microseconds: Option<u64>,
+    /// The most memory charged to the container's cgroup, including page cache. Without a cgroup,
+    /// the largest resident set of any one process.
+    pub peak_memory_bytes: Option<u64>,
 }
 
 impl Exit {
@@ -76,6 +89,7 @@ impl Exit {
             started_at: None,
             finished_at,
             termination_message: String::new(),
+            usage: ExitUsage::default(),
         }
     }
 
@@ -90,6 +104,7 @@ impl Exit {
             started_at,
             finished_at,
             termination_message: String::new(),
+            usage: ExitUsage::default(),
         }
     }
 }
@@ -99,3 +114,16 @@ impl Exit {
 pub const START_ERROR_EXIT_CODE: i32 = 128;
 /// Exit code of a lost container, as the kubelet reports it (`ContainerStatusUnknown`).
 pub const LOST_EXIT_CODE: i32 = 137;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn decodes_exit_records_without_usage() {
+        let exit = Exit::lost(None, Timestamp::UNIX_EPOCH);
+        let mut record = serde_json::to_value(&exit).unwrap();
+        record.as_object_mut().unwrap().remove("usage").unwrap();
+        assert_eq!(serde_json::from_value::<Exit>(record).unwrap(), exit);
+    }
+}

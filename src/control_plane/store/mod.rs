@@ -22,7 +22,7 @@ pub const HISTORY_LIMIT_DIVISOR: usize = 4;
 pub enum StoreConfig {
     /// An embedded store in the data directory.
     Embedded,
-    /// An embedded store that is never reopened, and so is not synced.
+    /// An embedded store that need not survive a power loss, and so is not synced.
     Temporary,
     /// An etcd store, which other servers may share.
     Etcd(EtcdOptions),

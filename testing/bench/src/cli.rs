@@ -185,6 +185,9 @@ pub struct ContainersOptions {
     #[arg(long, value_name = "CONTAINERS", default_value_t = 0)]
     #[arg(value_parser = clap::value_parser!(u16).range(..i64::from(DEFAULT_MAX_PODS)))]
     pub beside: u16,
+    /// Do not archive attempts. Compare with the default to measure the cost of the history.
+    #[arg(long)]
+    pub no_history: bool,
     /// Directory for images, and for server data unless --work-dir is set [default: same as
     /// `piecework server`].
     #[arg(long, value_name = "DIR")]

@@ -5,8 +5,9 @@
 //! deleted. Then either a process is killed at a random time (`kill_targets`) or the server crashes
 //! at a named point (`points`). After the restart (`process`), every acknowledged write must be
 //! present (`ledger`). The workload also runs a CronJob (`scheduled_runs`) and detaches Pods from
-//! their Jobs (`orphans`). Finally everything is deleted and the host is checked for leaks
-//! (`leaks`). Only processes that belong to the run's data directory are killed.
+//! their Jobs (`orphans`). Finally everything is deleted, every container run must be in the
+//! archive (`history`), and the host is checked for leaks (`leaks`). Only processes that belong to
+//! the run's data directory are killed.
 //!
 //! A soak test (`soak`) runs the same workload and audit for a long time, without crashes and with
 //! additional CronJobs (`cron_jobs`). The server's resource usage must not grow (`resource_usage`).
@@ -14,6 +15,7 @@
 mod audit;
 mod cron_jobs;
 pub mod faults;
+mod history;
 mod kill_targets;
 mod leaks;
 mod ledger;
@@ -75,6 +77,8 @@ pub struct Summary {
     pub agents_killed: usize,
     pub spawners_killed: usize,
     pub shims_killed: usize,
+    /// Attempts found in the history after their Jobs were deleted.
+    pub archived_attempts: usize,
 }
 
 impl std::fmt::Display for Summary {
@@ -87,6 +91,7 @@ impl std::fmt::Display for Summary {
             spawners_killed,
             shims_killed,
             crashes_by_point,
+            archived_attempts,
         } = self;
         let (named, min_per_point) = (
             crashes_by_point.values().sum::<usize>(),
@@ -101,7 +106,7 @@ impl std::fmt::Display for Summary {
         write!(
             formatter,
             "{agents_killed} agents, {spawners_killed} spawners, {shims_killed} shims killed; \
-             {work}"
+             {work}, {archived_attempts} archived attempts"
         )
     }
 }

@@ -3,6 +3,8 @@
 //! The Job controller must adopt a Pod that lost its owner reference and release one that lost its
 //! label. Detached Pods are tracked only by a label, so the server may crash at any time.
 
+use std::collections::BTreeSet;
+
 use anyhow::{Context, Result, ensure};
 use k8s_openapi::api::core::v1::Pod;
 use kube::{
@@ -20,12 +22,18 @@ use crate::{
 /// The label on a detached Pod. Its value is the Job's UID.
 pub const DETACHED_LABEL: &str = "crash.piecework.dev/taken-from";
 
-/// Detaches a running Pod from the Job with UID `job`, and returns whether there was one.
+/// Detaches a running Pod from the Job with UID `job`, and returns whether there was one. Adds its
+/// UID to `released` if the Job will not adopt it again.
 ///
 /// # Errors
 ///
 /// Fails if a request fails.
-pub async fn detach_pod(pods: &Api<Pod>, job: &str, random: &mut StdRng) -> Result<bool> {
+pub async fn detach_pod(
+    pods: &Api<Pod>,
+    job: &str,
+    random: &mut StdRng,
+    released: &mut BTreeSet<String>,
+) -> Result<bool> {
     let running = ListParams::default()
         .labels(&format!("{CONTROLLER_UID}={job}"))
         .fields("status.phase=Running");
@@ -38,6 +46,7 @@ pub async fn detach_pod(pods: &Api<Pod>, job: &str, random: &mut StdRng) -> Resu
         metadata["ownerReferences"] = json!(null);
     } else {
         metadata["labels"][CONTROLLER_UID] = json!("nobody");
+        released.extend(pod.uid());
     }
     match pods
         .patch(

@@ -9,7 +9,7 @@ use rand::Rng;
 use tokio::time::{Instant, timeout};
 
 use crate::{
-    AgentMode, Options, Summary, audit, faults, kill_targets, leaks,
+    AgentMode, Options, Summary, audit, faults, history, kill_targets, leaks,
     points::{self, CrashPoint, CrashTrigger},
     process::{Launcher, Process},
     user::{self, User},
@@ -117,7 +117,11 @@ impl CrashRun {
             on_round(&self.summary);
         }
         let client = self.start_and_connect().await?;
-        self.user.finish(&client).await
+        self.user.finish(&client).await?;
+        user::delete_all(client.clone()).await?;
+        self.summary.archived_attempts =
+            history::check(&client, &self.launcher.node_data_dir(), &self.user).await?;
+        Ok(())
     }
 
     async fn kill(&mut self, victim: Victim) -> Result<()> {

@@ -41,6 +41,8 @@ pub struct User {
     ledger: Ledger,
     /// UIDs of the Pods whose shim was killed.
     pub lost_pods: BTreeSet<String>,
+    /// UIDs of the Pods that may have left their Job.
+    pub released_pods: BTreeSet<String>,
     /// Number of Job and CronJob create requests so far.
     create_requests: usize,
     pub stats: WorkloadStats,
@@ -89,6 +91,7 @@ impl User {
             random,
             ledger: Ledger::default(),
             lost_pods: BTreeSet::new(),
+            released_pods: BTreeSet::new(),
             create_requests: 0,
             stats: WorkloadStats::default(),
         })
@@ -248,8 +251,10 @@ impl User {
                 self.stats.writes += 1;
             }
             _ => {
-                self.stats.detached_pods +=
-                    usize::from(orphans::detach_pod(&pods, &uid, &mut self.random).await?)
+                self.stats.detached_pods += usize::from(
+                    orphans::detach_pod(&pods, &uid, &mut self.random, &mut self.released_pods)
+                        .await?,
+                )
             }
         }
         Ok(true)

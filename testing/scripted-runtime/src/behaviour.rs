@@ -34,6 +34,7 @@ impl ScriptedExit {
             started_at,
             finished_at,
             termination_message: String::new(),
+            usage: Default::default(),
         };
         match self {
             ScriptedExit::Code(code) => exit.exit_code = *code,

@@ -6,9 +6,10 @@
 
 use std::{fmt::Display, sync::Arc};
 
-use piecework_apiserver::{ApiServer, Options as ServerOptions};
+use piecework_apiserver::{ApiServer, HistoryMode, Options as ServerOptions};
 use piecework_client::clock::Clock;
 use piecework_controllers::Options as ControllerOptions;
+use piecework_history::Archive;
 use piecework_node::Options as NodeOptions;
 use piecework_store::EmbeddedStore;
 use tokio::{
@@ -23,6 +24,8 @@ use crate::{
     host::SimulatedHost,
     network::{Link, Network},
     random::Random,
+    webhooks::WebhookReceiver,
+    workload::uses_extensions,
 };
 
 /// Choices for a node's Pod capacity. The small ones leave Pods pending.
@@ -95,7 +98,10 @@ pub struct SimulatedCluster {
     pub network: Arc<Network>,
     pub clock: SimulatedClock,
     pub disk: Disk,
+    pub webhooks: Arc<WebhookReceiver>,
     store: Option<Arc<EmbeddedStore>>,
+    /// The Job history, if the seed uses it. It survives server crashes.
+    archive: Option<Arc<Archive>>,
     controllers: Vec<Option<RunningComponent<()>>>,
     nodes: Vec<SimulatedNode>,
     history_changes: usize,
@@ -147,7 +153,9 @@ impl SimulatedCluster {
             network,
             clock,
             disk: Disk::new().map_err(error_message)?,
+            webhooks: Arc::default(),
             store: None,
+            archive: uses_extensions(seed).then(|| Arc::new(Archive::in_memory())),
             controllers,
             nodes,
             history_changes,
@@ -213,6 +221,9 @@ impl SimulatedCluster {
             .await
             .map_err(error_message)?;
         server.publish_root_ca(&self.fixture.ca_pem).await.map_err(error_message)?;
+        if let Some(archive) = &self.archive {
+            server.set_history(Arc::clone(archive), HistoryMode::Server).await;
+        }
         self.network.serve(server);
         Ok(())
     }
@@ -252,6 +263,7 @@ impl SimulatedCluster {
         let identity = format!("{}-{}", CONTROLLERS[index], self.controller_starts);
         let options = ControllerOptions {
             local_zone: jiff::tz::TimeZone::UTC,
+            webhooks: self.webhooks.to_options(),
             ..ControllerOptions::default()
         };
         let task = tokio::spawn(async move {

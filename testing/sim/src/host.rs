@@ -28,6 +28,9 @@ pub struct ContainerScript {
     pub ignores_sigterm: bool,
 }
 
+/// Containers with this name prefix fail only by running out of memory.
+pub const MEMORY_HUNGRY_PREFIX: &str = "memory-hungry-";
+
 /// The signal number on Linux.
 const SIGSEGV: i32 = 11;
 
@@ -77,6 +80,7 @@ impl SimulatedHost {
         let after = Duration::from_millis(random.pick(&script.run_times_ms));
         let outcome = if random.chance(script.failures_per_thousand) {
             match random.between(0, 9) {
+                _ if container.starts_with(MEMORY_HUNGRY_PREFIX) => ScriptedExit::OutOfMemory,
                 0 => ScriptedExit::OutOfMemory,
                 1 if after.is_zero() => {
                     ScriptedExit::StartError("simulated: cannot execute".into())

@@ -22,6 +22,7 @@ pub mod random;
 pub mod search;
 mod simulation;
 mod users;
+mod webhooks;
 mod workload;
 
 #[cfg(test)]

@@ -87,7 +87,7 @@ impl Simulation {
         let (nodes, controllers) = cluster.size();
         Ok(Simulation {
             cluster,
-            workload: Workload::new(seed, nodes, controllers),
+            workload: Workload::new(seed, nodes, controllers).with_policies(seed),
             users: Users::new(client),
             audit: Audit::default(),
             journal,
@@ -279,7 +279,9 @@ impl Simulation {
         }
         self.journal.record(&self.clock, || format!("action {action:?}"));
         match &action {
-            TimelineAction::CreateJob(_) | TimelineAction::CreateCronJob(_) => {
+            TimelineAction::CreateJob(_)
+            | TimelineAction::CreateCronJob(_)
+            | TimelineAction::CreateConfigMap(_) => {
                 return self.create(action).await;
             }
             TimelineAction::Crash(component) => self.crash(*component).await?,
@@ -297,6 +299,7 @@ impl Simulation {
             TimelineAction::ResetHost(number) => self.cluster.reset_host(*number),
             TimelineAction::ClockJump(seconds) => self.clock.jump(*seconds),
             TimelineAction::DeleteJob(..)
+            | TimelineAction::CancelJob(_)
             | TimelineAction::PatchJob(..)
             | TimelineAction::Pod { .. } => self.modify(&action).await,
         }
@@ -313,6 +316,9 @@ impl Simulation {
             }
             TimelineAction::CreateJob(index) => {
                 self.users.create_job(&self.workload.jobs[*index].manifest).await
+            }
+            TimelineAction::CreateConfigMap(manifest) => {
+                self.users.create_config_map(manifest).await
             }
             _ => return Ok(None),
         };
@@ -334,6 +340,9 @@ impl Simulation {
                 let name = &self.workload.jobs[*index].name;
                 self.audit.expect_deletion(name);
                 self.users.delete_job(name, policy).await
+            }
+            TimelineAction::CancelJob(index) => {
+                self.users.cancel_job(&self.workload.jobs[*index].name).await
             }
             TimelineAction::PatchJob(index, spec) => {
                 self.users.patch_job(&self.workload.jobs[*index].name, spec).await
@@ -407,6 +416,7 @@ impl Simulation {
         let collect_from_hosts = |accessor: fn(&ScriptedRuntime) -> Vec<String>| -> Vec<String> {
             self.cluster.hosts().flat_map(|host| accessor(&host.scripted)).collect()
         };
+        self.audit.check_webhooks(&self.cluster.webhooks.requests())?;
         self.audit.check_final_state(
             &collect_from_hosts(ScriptedRuntime::starts),
             &collect_from_hosts(ScriptedRuntime::running),

@@ -8,6 +8,7 @@ use crate::workload::PodChange;
 
 const JOBS: &str = "/apis/batch/v1/namespaces/default/jobs";
 const CRON_JOBS: &str = "/apis/batch/v1/namespaces/default/cronjobs";
+const CONFIG_MAPS: &str = "/api/v1/namespaces/default/configmaps";
 const PODS: &str = "/api/v1/namespaces/default/pods";
 const JSON: &str = "application/json";
 const MERGE_PATCH: &str = "application/merge-patch+json";
@@ -56,6 +57,25 @@ impl Users {
     /// Fails if the server is down or rejects the request.
     pub async fn create_cron_job(&self, manifest: &Value) -> Result<(), kube::Error> {
         self.send(Method::POST, CRON_JOBS, JSON, manifest).await.map(drop)
+    }
+
+    /// Creates a ConfigMap.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the server is down or rejects the request.
+    pub async fn create_config_map(&self, manifest: &Value) -> Result<(), kube::Error> {
+        self.send(Method::POST, CONFIG_MAPS, JSON, manifest).await.map(drop)
+    }
+
+    /// Cancels a Job.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the server is down or rejects the request.
+    pub async fn cancel_job(&self, name: &str) -> Result<(), kube::Error> {
+        let patch = json!({"metadata": {"annotations": {"piecework.dev/cancel": "true"}}});
+        self.send(Method::PATCH, &format!("{JOBS}/{name}"), MERGE_PATCH, &patch).await.map(drop)
     }
 
     /// Sets `spec.suspend` on a CronJob.

@@ -55,13 +55,19 @@ fn regression_seeds_uphold_all_invariants() {
     );
 }
 
+/// Every seventh seed has a Job history, items, dependencies and cancellation.
+#[test]
+fn extension_seeds_uphold_all_invariants() {
+    check_invariants((SEEDS + 1..).filter(|seed| seed % 7 == 4).take(20));
+}
+
 /// Two runs of a seed produce the same journal, including every revision, value, fault and
 /// timestamp.
 #[test]
 fn simulation_is_deterministic() {
     let fixture = fixture();
     let mut compared = 0;
-    for seed in [1, 2, 3, 5, 8] {
+    for seed in [1, 2, 3, 4, 5, 8, 11] {
         let (first, second) = (simulate(&fixture, seed, None), simulate(&fixture, seed, None));
         for (number, (left, right)) in first.journal.iter().zip(&second.journal).enumerate() {
             assert_eq!(left, right, "seed {seed}, line {number}");

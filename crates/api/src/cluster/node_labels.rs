@@ -2,6 +2,11 @@
 //!
 //! Other labels in the reserved domains could let a node attract Pods meant for other nodes.
 
+/// Set by the agent: `true` if Pods may use the host image, otherwise `false`.
+pub const HOST_IMAGE_LABEL: &str = "piecework.dev/host-image";
+/// Set by the agent: the host user that root in a container acts as. 0 unless it is rootless.
+pub const ROOT_UID_LABEL: &str = "piecework.dev/root-uid";
+
 /// Label domains reserved for administrators, with the exceptions below.
 const RESERVED_DOMAINS: [&str; 2] = ["kubernetes.io", "k8s.io"];
 /// Domains in which nodes may set any label.

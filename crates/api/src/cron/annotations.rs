@@ -3,6 +3,9 @@
 /// When the schedule was last edited, in RFC 3339. No run starts for this time or an earlier one.
 pub const SCHEDULE_CHANGED_AT: &str = "piecework.dev/schedule-changed-at";
 
+/// The schedule that the controller last saw, for API servers that do not record edits.
+pub const OBSERVED_SCHEDULE: &str = "piecework.dev/observed-schedule";
+
 /// Selects the [`DaylightSaving`] policy of a CronJob.
 pub const DAYLIGHT_SAVING: &str = "piecework.dev/daylight-saving";
 

@@ -6,10 +6,12 @@
 
 mod create_only;
 mod empty;
+mod job_record;
 mod stored;
 
 use create_only::CREATE_ONLY;
 use empty::EMPTY_KINDS;
+pub use job_record::JOB_RECORD;
 use stored::KINDS;
 
 use crate::kind::DEFAULT_STRATEGY;

@@ -15,7 +15,10 @@ pub(crate) mod storage;
 
 use std::collections::BTreeSet;
 
-pub use batch::indexes;
+pub use batch::{
+    indexes,
+    job::{MANY_COMPLETIONS, MANY_COMPLETIONS_LIMIT},
+};
 use cluster::certificate_signing_request;
 use meta::metadata;
 pub use meta::{list_limits::check_list_limits, metadata::MAX_ANNOTATIONS_BYTES};

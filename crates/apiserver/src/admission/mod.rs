@@ -7,6 +7,7 @@
 
 pub(crate) mod certificates;
 mod cluster_ips;
+mod job_webhooks;
 mod limit_ranges;
 mod mountable_secrets;
 pub(crate) mod namespace_lifecycle;
@@ -52,6 +53,8 @@ pub(crate) struct Admission {
     cluster: Arc<ClusterInfo>,
     /// Overrides the default tolerations of new Pods.
     pub(crate) tolerations: OnceLock<NodeLossTolerations>,
+    /// Unset if this server runs no controllers.
+    pub(crate) webhook_check: OnceLock<job_webhooks::WebhookCheck>,
     quota_locks: QuotaLocks,
     /// Serializes allocations of cluster IPs, node ports and Pod CIDRs.
     allocation_lock: tokio::sync::Mutex<()>,
@@ -72,6 +75,7 @@ impl Admission {
             identifiers,
             cluster,
             tolerations: OnceLock::new(),
+            webhook_check: OnceLock::new(),
             quota_locks: QuotaLocks::default(),
             allocation_lock: tokio::sync::Mutex::default(),
         }
@@ -231,6 +235,7 @@ pub(crate) async fn check(review: &AdmissionReview<'_>, object: &Value) -> ApiRe
             Plugin::LimitRanger if review.old.is_none() => {
                 limit_ranges::check(review, object).await?
             }
+            Plugin::JobWebhook(path) => job_webhooks::check(review, object, path)?,
             Plugin::MountableSecrets => mountable_secrets::check(review, object).await?,
             Plugin::VolumeClaim => persistent_volumes::check(review, object)?,
             Plugin::SingleDefaultPriority => {

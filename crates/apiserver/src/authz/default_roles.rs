@@ -3,7 +3,7 @@
 //!
 //! Unauthenticated users get only `system:public-info-viewer` and the `cluster-info` ConfigMap.
 
-use piecework_api::{bootstrap_token, certificates::NODES};
+use piecework_api::{bootstrap_token, certificates::NODES, history};
 use piecework_json::{Value, json};
 
 use super::{Rule, control_plane_roles, rbac::GROUP};
@@ -222,6 +222,8 @@ fn build_node_rules() -> Vec<Rule> {
         Rule::new(&["create", "patch", "update"], &["", "events.k8s.io"], &["events"]),
         Rule::new(READ, &[""], &["pods"]),
         Rule::new(&["delete"], &[""], &["pods"]),
+        Rule::new(&["create"], &[history::GROUP], &["jobrecords/attempts"]),
+        Rule::new(&["update"], &[history::GROUP], &["jobrecords/log"]),
         Rule::new(&["patch", "update"], &[""], &["pods/status"]),
         Rule::new(&["create"], &[""], &["pods/eviction", "serviceaccounts/token"]),
         Rule::new(
@@ -265,6 +267,7 @@ fn build_edit_rules() -> Vec<Rule> {
             ],
         ),
         Rule::new(WRITE, &["batch"], &["cronjobs", "jobs"]),
+        Rule::new(&["delete", "deletecollection"], &[history::GROUP], &["jobrecords"]),
         Rule::new(WRITE, &["policy"], &["poddisruptionbudgets"]),
         Rule::new(ALL_VERBS, &["coordination.k8s.io"], &["leases"]),
         // These kinds have no objects, but `helm uninstall` needs a 404 for them rather than a 403.
@@ -308,6 +311,12 @@ fn build_view_rules() -> Vec<Rule> {
         Rule::new(READ, &[""], &["namespaces"]),
         Rule::new(READ, &["discovery.k8s.io"], &["endpointslices"]),
         Rule::new(READ, &["batch"], &["cronjobs", "cronjobs/status", "jobs", "jobs/status"]),
+        Rule::new(&["get", "list"], &[history::GROUP], &["jobrecords"]),
+        Rule::new(
+            &["get"],
+            &[history::GROUP],
+            &["jobrecords/attempts", "jobrecords/failures", "jobrecords/inputs", "jobrecords/log"],
+        ),
         Rule::new(READ, &["policy"], &["poddisruptionbudgets", "poddisruptionbudgets/status"]),
         // These kinds have no objects, but viewers should get an empty list rather than a 403.
         Rule::new(READ, &[""], &["replicationcontrollers"]),

@@ -4,6 +4,7 @@
 //! reference. Requests that are not allowed here fall through to RBAC.
 
 use piecework_api::{
+    history,
     kinds::{self, Kind},
     meta, node_labels,
     pod::is_terminal_json,
@@ -132,6 +133,9 @@ fn decide(node: &str, attributes: &ResourceAttributes) -> NodeDecision {
         ("certificates.k8s.io", "certificatesigningrequests", "") => {
             allow_if(is_read || verb == "create")
         }
+        // The handlers check that the node ran the attempt.
+        (history::GROUP, history::RESOURCE, "attempts") => allow_if(verb == "create"),
+        (history::GROUP, history::RESOURCE, "log") => allow_if(verb == "update"),
         // Agents also perform the role of kube-proxy.
         ("", "services", "") | ("discovery.k8s.io", "endpointslices", "") => allow_if(is_read),
         ("authentication.k8s.io", "tokenreviews", "") => allow_if(verb == "create"),

@@ -7,7 +7,7 @@
 //!
 //! There are separate pools for nodes, which must not appear lost under load; for reads, which
 //! never wait for the disk or a quota lock; and for large lists, objects and collection deletes,
-//! which are CPU-bound.
+//! which are CPU-bound. History requests have their own, so that a hung archive blocks no others.
 //!
 //! Health checks, streams and watches that have caught up need no seat. In-process components need
 //! one only for large objects.
@@ -41,9 +41,10 @@ use crate::{
     offload::{self, LARGE_BYTES, MAX_OFFLOADED_TASKS},
     request::{connection::ClientId, path::RequestTarget, verb::Verb},
     storage::keys,
+    strategy::KindStrategy,
 };
 
-/// Size of each of the write, read and node pools. Large enough for effective group commit.
+/// Size of each of the write, read, node and history pools. Large enough for group commit.
 pub const SEATS: usize = 64;
 /// Stored size in bytes from which a list counts as large: roughly ten milliseconds of work.
 pub const LARGE_LIST_BYTES: usize = 256 << 10;
@@ -66,6 +67,7 @@ pub(crate) struct Fairness {
     watch_catch_up: Seats,
     writes: Seats,
     nodes: Seats,
+    history: Seats,
     body_budget: BodyBudget,
     node_body_budget: BodyBudget,
     /// Separate from other responses, because a single list can exhaust a budget.
@@ -92,6 +94,7 @@ impl Default for Fairness {
             watch_catch_up: Seats::new(lists),
             writes: Seats::new(SEATS),
             nodes: Seats::new(SEATS),
+            history: Seats::new(SEATS),
             body_budget: BodyBudget::default(),
             node_body_budget: BodyBudget::default(),
             list_budget: ResponseBudget::default(),
@@ -110,6 +113,8 @@ pub(crate) enum WorkClass {
     LargeObject,
     /// A collection delete. It can take a minute and must not block lists or objects.
     LargeDeletion,
+    /// Waits for the history archive.
+    History,
 }
 
 /// A fair-queuing key: user, client, connection.
@@ -150,6 +155,7 @@ impl Fairness {
             }));
         };
         let seats = match work {
+            WorkClass::History => &self.history,
             _ if node_name(caller).is_some() => &self.nodes,
             WorkClass::Read => &self.reads,
             WorkClass::LargeList => &self.large_lists,
@@ -202,6 +208,7 @@ impl Throttle<'_> {
         let RequestTarget::Resource(path) = target else { return };
         let key = |name| keys::build_key(path.kind, path.namespace.as_deref(), name);
         self.work_override = match path.name.as_deref() {
+            _ if KindStrategy::for_kind(path.kind).served_from_archive => Some(WorkClass::History),
             Some(name) if store.size(&key(name)) >= LARGE_BYTES => Some(WorkClass::LargeObject),
             None if verb == Verb::DeleteCollection
                 && store.usage(&key("")).in_directory >= LARGE_LIST_BYTES =>

@@ -7,6 +7,7 @@ mod create;
 mod delete;
 mod delete_options;
 mod get;
+mod history;
 mod list;
 pub(crate) mod non_resource;
 mod patch;

@@ -5,7 +5,7 @@ use http::{Response, StatusCode};
 use piecework_api::status::Status;
 
 use super::{
-    Exchange, create, delete, get, list,
+    Exchange, create, delete, get, history, list,
     non_resource::{discovery, health, openapi, openid, version},
     patch, reviews,
     subresources::{binding, eviction, log, proxy, streams, token_request},
@@ -33,6 +33,9 @@ pub(crate) async fn route(
     if let Some(resource) = route.proxy_target() {
         return proxy::proxy(exchange, resource, (method, uri), body).await;
     }
+    if let Some(resource) = route.archive_target() {
+        return Box::pin(history::route(exchange, resource, verb, body)).await;
+    }
     body::check_announced_size(&exchange.request.headers, &body)?;
     match target {
         RequestTarget::Resource(resource) => {
@@ -53,9 +56,11 @@ pub(crate) async fn route(
     if matches!(target, RequestTarget::OpenApiV2 | RequestTarget::OpenApiV3(_)) {
         exchange.throttle.acquire_read_seat().await?;
     }
-    let headers = &exchange.request.headers;
+    let (headers, groups) = (&exchange.request.headers, exchange.state.documents.list_groups());
     match target {
-        RequestTarget::Root => Ok(response::build_json(StatusCode::OK, &discovery::list_paths())),
+        RequestTarget::Root => {
+            Ok(response::build_json(StatusCode::OK, &discovery::list_paths(&groups)))
+        }
         RequestTarget::Version => {
             Ok(response::build_json(StatusCode::OK, &version::build_document()))
         }
@@ -73,6 +78,9 @@ pub(crate) async fn route(
             let mut text = exchange.state.metrics.render(revision)
                 + &exchange.state.storage.store.metrics()
                 + &capacity::encode_metrics(&exchange.state.storage);
+            if let Some(history) = exchange.state.registry.history.get() {
+                text.push_str(&history.executor.encode_metrics());
+            }
             if let Some(render_extra) = exchange.state.extra_metrics.get() {
                 text.push_str(&render_extra());
             }
@@ -84,8 +92,10 @@ pub(crate) async fn route(
         }
         RequestTarget::CoreVersions => exchange.state.documents.serve_core(headers),
         RequestTarget::Groups => exchange.state.documents.serve_groups(headers),
-        RequestTarget::Group(group) => discovery::serve_group(group),
-        RequestTarget::Resources { group, version } => discovery::serve_resources(group, version),
+        RequestTarget::Group(group) => discovery::serve_group(&groups, group),
+        RequestTarget::Resources { group, version } => {
+            discovery::serve_resources(&groups, group, version)
+        }
         RequestTarget::OpenApiV2 => openapi::serve_v2(headers),
         RequestTarget::OpenApiV3Index => Ok(openapi::serve_v3_index(headers)),
         RequestTarget::OpenApiV3(document) => {
@@ -93,6 +103,9 @@ pub(crate) async fn route(
         }
         RequestTarget::OpenIdConfiguration => {
             Ok(openid::serve_configuration(&exchange.state.cluster.advertise))
+        }
+        RequestTarget::Replication(endpoint) => {
+            Box::pin(history::replication::serve(exchange, endpoint)).await
         }
         RequestTarget::OpenIdKeys => {
             Ok(openid::serve_keys(&exchange.state.authenticator.token_key))

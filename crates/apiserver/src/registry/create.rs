@@ -147,7 +147,12 @@ pub(crate) async fn insert_as(
         )
         .await
         {
-            Ok(stored) => return Ok((stored, warnings)),
+            Ok(stored) => {
+                if let Some(history) = registry.history.get().filter(|_| !dry_run) {
+                    history.observe_write(kind, None, &stored.object).await;
+                }
+                return Ok((stored, warnings));
+            }
             Err(InsertError::Failed(failure)) => return Err(failure),
             Err(InsertError::NameConflict) => name_conflicts += 1,
             Err(InsertError::AllocationConflict) if allocation_conflicts < MAX_WRITE_RETRIES => {

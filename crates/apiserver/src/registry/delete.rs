@@ -64,11 +64,14 @@ pub(crate) async fn remove(
         let (plan, warnings) = deletion::plan(kind, &object, options, registry.storage.now());
         let (mut after, removed) = match plan {
             DeletionPlan::Keep => return Ok(DeleteResult::new(object, None, warnings)),
-            DeletionPlan::Remove => (object, true),
+            DeletionPlan::Remove => (object.clone(), true),
             DeletionPlan::Store(marked) => (marked, false),
         };
         if options.dry_run {
             return Ok(DeleteResult::new(after, removed.then(|| registry.storage.now()), warnings));
+        }
+        if let Some(history) = registry.history.get().filter(|_| removed) {
+            history.prepare_removal(kind, &current).await;
         }
         let expect = Expect::Revision(current.mod_revision);
         let op = if removed {
@@ -93,6 +96,13 @@ pub(crate) async fn remove(
         {
             Ok(committed) => {
                 keys::set_revision(&mut after, committed.revision);
+                match registry.history.get() {
+                    Some(history) if removed => {
+                        history.observe_removal(kind, &current, committed.revision).await
+                    }
+                    Some(history) => history.observe_write(kind, Some(&object), &after).await,
+                    None => {}
+                }
                 return Ok(DeleteResult::new(
                     after,
                     removed.then(|| registry.storage.removed_at(committed.revision)),
@@ -124,6 +134,9 @@ async fn remove_undecoded(
     else {
         return Ok(None);
     };
+    if let Some(history) = registry.history.get() {
+        history.prepare_removal(kind, entry).await;
+    }
     let op = Op::Delete { key: entry.key.clone(), expect: Expect::Revision(entry.mod_revision) };
     match registry
         .storage
@@ -132,6 +145,9 @@ async fn remove_undecoded(
         .await
     {
         Ok(committed) => {
+            if let Some(history) = registry.history.get() {
+                history.observe_removal(kind, entry, committed.revision).await;
+            }
             let undecoded = Some(Entry { mod_revision: committed.revision, ..entry.clone() });
             Ok(Some(DeleteResult {
                 object,

@@ -8,16 +8,18 @@ pub(crate) mod create;
 pub(crate) mod delete;
 pub(crate) mod update;
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use crate::{
-    admission::Admission, cluster_info::ClusterInfo, random::Identifiers, storage::Storage,
+    admission::Admission, cluster_info::ClusterInfo, history::History, random::Identifiers,
+    storage::Storage,
 };
 
 /// The state that writes need.
 pub(crate) struct Registry {
     pub(crate) storage: Arc<Storage>,
     pub(crate) admission: Admission,
+    pub(crate) history: OnceLock<Arc<History>>,
     pub(crate) identifiers: Arc<Identifiers>,
     pub(crate) cluster: Arc<ClusterInfo>,
 }

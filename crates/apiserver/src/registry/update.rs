@@ -159,6 +159,10 @@ pub(crate) async fn write(
             None => Op::Delete { key: key.as_str().into(), expect },
             Some(value) => Op::Put { key: key.as_str().into(), expect, value: value.clone() },
         };
+        let history = registry.history.get().filter(|_| !write.dry_run);
+        if let Some(history) = history.filter(|_| is_removed) {
+            history.prepare_removal(write.kind, &current).await;
+        }
         let after = Some(&new).filter(|_| !is_removed);
         let change = quota::ObjectChange {
             kind: write.kind,
@@ -192,7 +196,19 @@ pub(crate) async fn write(
             )
             .await
         {
-            Ok(committed) => return Ok((pending.finish(&key, committed.revision), warnings)),
+            Ok(committed) => {
+                let stored = pending.finish(&key, committed.revision);
+                match history {
+                    Some(history) if is_removed => {
+                        history.observe_removal(write.kind, &current, committed.revision).await
+                    }
+                    Some(history) => {
+                        history.observe_write(write.kind, Some(old), &stored.object).await
+                    }
+                    None => {}
+                }
+                return Ok((stored, warnings));
+            }
             Err(StoreError::Conflict { key: other, actual }) if *other == *key => entry = actual,
             Err(StoreError::Conflict { .. }) => entry = registry.storage.store.get(&key).await?.0,
             Err(error) => return Err(error.into()),

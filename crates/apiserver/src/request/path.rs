@@ -35,6 +35,8 @@ pub(crate) enum RequestTarget {
     OpenIdConfiguration,
     /// `/openid/v1/jwks`
     OpenIdKeys,
+    /// `/replication/ENDPOINT`
+    Replication(String),
     Resource(ResourcePath),
     /// One of `kinds::create_only()`, with its namespace.
     CreateOnly {
@@ -119,6 +121,7 @@ pub(crate) fn parse(path: &str) -> RequestTarget {
         ["openapi", "v3", rest @ ..] => RequestTarget::OpenApiV3(rest.join("/")),
         [".well-known", "openid-configuration"] => RequestTarget::OpenIdConfiguration,
         ["openid", "v1", "jwks"] => RequestTarget::OpenIdKeys,
+        ["replication", endpoint] => RequestTarget::Replication((*endpoint).to_owned()),
         ["api"] => RequestTarget::CoreVersions,
         ["apis"] => RequestTarget::Groups,
         ["apis", group] => RequestTarget::Group((*group).to_owned()),
@@ -173,7 +176,9 @@ fn parse_resource(group: &str, version: &str, rest: &[&str]) -> RequestTarget {
             RequestTarget::Unknown
         };
     }
-    let Some(kind) = kinds::by_resource(group, version, plural) else {
+    let archived = Some(&kinds::JOB_RECORD)
+        .filter(|kind| (kind.group, kind.version, kind.plural) == (group, version, *plural));
+    let Some(kind) = archived.or_else(|| kinds::by_resource(group, version, plural)) else {
         return RequestTarget::Unknown;
     };
     let (name, subresource) = match rest {

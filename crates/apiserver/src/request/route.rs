@@ -7,6 +7,7 @@ use super::{
     query::Query,
     verb::{self, Verb},
 };
+use crate::strategy::KindStrategy;
 
 /// A parsed request line.
 pub(crate) struct Route {
@@ -26,6 +27,17 @@ impl Route {
         let target = path::parse(legacy_watch.as_deref().unwrap_or(uri.path()));
         let verb = verb::from_request(&method, &target, query, legacy_watch.is_some());
         Route { method, uri, target, verb }
+    }
+
+    /// Returns the resource if it is served from the history archive.
+    pub(crate) fn archive_target(&self) -> Option<&ResourcePath> {
+        let RequestTarget::Resource(path) = &self.target else { return None };
+        KindStrategy::for_kind(path.kind).served_from_archive.then_some(path)
+    }
+
+    /// Returns whether the body is the output of an attempt, which can have any size.
+    pub(crate) fn is_upload(&self) -> bool {
+        self.verb == Verb::Update && self.archive_target().is_some()
     }
 
     /// Returns the resource if this request is proxied to a Pod or node agent.

@@ -8,6 +8,7 @@ use std::{
 };
 
 use axum::{Router, extract::Request};
+use piecework_history::Archive;
 use tokio::{net::TcpListener, sync::watch};
 
 use self::options::Options;
@@ -23,6 +24,7 @@ use crate::{
         HandlerState, non_resource::discovery::DiscoveryDocuments,
         subresources::node_client::NodeAgents,
     },
+    history::{History, HistoryMode, replication::ReplicationOptions},
     identity::Identity,
     metrics::Metrics,
     random::Identifiers,
@@ -96,6 +98,7 @@ impl ApiServer {
         let registry = Arc::new(Registry {
             storage: storage.clone(),
             admission,
+            history: OnceLock::new(),
             identifiers: identifiers.clone(),
             cluster: cluster.clone(),
         });
@@ -151,6 +154,15 @@ impl ApiServer {
         let _ = self.pipeline.handlers.extra_metrics.set(Arc::new(render));
     }
 
+    /// Rejects the Job webhooks for which `check` returns a reason. Only the first call has an
+    /// effect.
+    pub fn restrict_webhooks(
+        &self,
+        check: impl Fn(&piecework_api::extensions::Webhook) -> Option<String> + Send + Sync + 'static,
+    ) {
+        let _ = self.registry.admission.webhook_check.set(Box::new(check));
+    }
+
     /// Sets how long new Pods tolerate a failed node by default. Only the first call has an effect.
     pub fn tolerate_lost_nodes(&self, tolerations: NodeLossTolerations) {
         let _ = self.registry.admission.tolerations.set(tolerations);
@@ -182,6 +194,42 @@ impl ApiServer {
     /// Records subsequent requests in an audit log. Only the first call has an effect.
     pub fn set_audit_log(&self, log: AuditLog) {
         let _ = self.pipeline.audit.set(log);
+    }
+
+    /// Records Jobs in `archive`, starting with those that exist, and serves it as `jobrecords`
+    /// (spec/history.md). Only the first call has an effect.
+    pub async fn set_history(&self, archive: Arc<Archive>, mode: HistoryMode) {
+        // A server that reopens the store of a killed run must be able to add to its records.
+        let store_id = crate::history::find_store_id(&self.storage).await;
+        let run_id = store_id.unwrap_or_else(|| self.registry.identifiers.generate_uid());
+        let history = Arc::new(History::new(archive, mode, self.storage.clone(), run_id));
+        if self.registry.history.set(history.clone()).is_ok() {
+            self.pipeline.handlers.documents.publish_history();
+            history.start().await;
+        }
+    }
+
+    /// Exchanges history with the other servers on the same store. Only the first call after
+    /// [`ApiServer::set_history`] has an effect.
+    pub async fn replicate_history(&self, options: ReplicationOptions) {
+        if let Some(history) = self.registry.history.get() {
+            history.start_replication(options).await;
+        }
+    }
+
+    /// Lets the other servers copy the latest history. Call it before serving stops.
+    pub async fn hand_over_history(&self) {
+        if let Some(history) = self.registry.history.get() {
+            history.flush_to_peers().await;
+        }
+    }
+
+    /// Finishes recording and syncs the archive. A temporary server also ends its active records
+    /// and applies retention. Call it before exiting.
+    pub async fn close_history(&self) {
+        if let Some(history) = self.registry.history.get() {
+            history.close().await;
+        }
     }
 
     /// Returns a service for in-process clients. Its requests are authenticated as `identity`.

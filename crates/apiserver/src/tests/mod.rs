@@ -12,6 +12,7 @@ mod connections;
 mod delete;
 mod discovery;
 mod errors;
+mod history;
 mod hostile_input;
 mod large_responses;
 mod list;

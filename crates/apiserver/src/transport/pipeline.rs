@@ -193,12 +193,14 @@ async fn dispatch_with_timeout(
     ))))
     .catch_unwind();
     // Watches send their headers immediately, and proxied requests may take as long as the target
-    // needs. Log requests are also bounded by the node client's timeout.
-    let finished = if route.verb == Verb::Watch || route.proxy_target().is_some() {
-        Ok(work.await)
-    } else {
-        tokio::time::timeout(limit?, work).await
-    };
+    // needs. Log requests are also bounded by the node client's timeout, and uploads time out when
+    // they make no progress.
+    let finished =
+        if route.verb == Verb::Watch || route.proxy_target().is_some() || route.is_upload() {
+            Ok(work.await)
+        } else {
+            tokio::time::timeout(limit?, work).await
+        };
     match finished {
         Ok(Ok(result)) => result,
         Ok(Err(_)) => {

@@ -3,9 +3,13 @@
 //! The last-applied annotation records which fields the manifest owns. Fields set by other clients
 //! are preserved.
 
+use piecework_api::extensions;
 use serde_json::Value;
 
-use super::select::{check_namespace, resolve_namespace};
+use super::{
+    recreate::{is_immutable_job_change, recreate},
+    select::{SelectedObject, check_namespace, resolve_namespace},
+};
 use crate::{
     Context,
     client::append_query,
@@ -27,6 +31,7 @@ pub enum ApplyOutcome {
     Created,
     Configured,
     Unchanged,
+    Recreated,
 }
 
 impl ApplyOutcome {
@@ -35,6 +40,7 @@ impl ApplyOutcome {
             Self::Created => "created",
             Self::Configured => "configured",
             Self::Unchanged => "unchanged",
+            Self::Recreated => "recreated",
         }
     }
 }
@@ -59,6 +65,7 @@ pub async fn apply(context: &Context, options: ApplyOptions) -> Result<(), Failu
         ));
     }
     let objects = manifest::read_all(&options.filenames)?;
+    objects.iter().try_for_each(check_extensions)?;
     let resources = Resources::discover(&context.client).await?;
     let validation = match options.validate.as_str() {
         "warn" => "Warn",
@@ -68,7 +75,8 @@ pub async fn apply(context: &Context, options: ApplyOptions) -> Result<(), Failu
     let dry_run = if options.dry_run == "server" { "All" } else { "" };
     let mut failures = Vec::new();
     for object in objects {
-        match apply_one(context, &resources, &options.scope, object, validation, dry_run).await {
+        let (scope, force) = (&options.scope, options.force);
+        match apply_object(context, &resources, scope, object, validation, dry_run, force).await {
             Ok((resource, outcome, stored)) => {
                 let title = format!(
                     "{}/{}",
@@ -85,10 +93,31 @@ pub async fn apply(context: &Context, options: ApplyOptions) -> Result<(), Failu
                     _ => format!("{title} {}{suffix}\n", outcome.as_str()),
                 })?;
             }
+            Err(failure) if !force && is_immutable_job_change(&failure) => {
+                let hint = "this change needs a new Job; add --force to delete and recreate it";
+                failures.extend([failure, Failure::usage(hint)]);
+            }
             Err(failure) => failures.push(failure),
         }
     }
     Failure::combine(failures)
+}
+
+/// Rejects invalid `piecework.dev/` annotations before any object is applied.
+fn check_extensions(object: &Value) -> Result<(), Failure> {
+    let kind = object["kind"].as_str().filter(|_| object["apiVersion"] == "batch/v1");
+    let (kind, errors) = match kind {
+        Some(kind @ "Job") => (kind, extensions::validate_job(&object.clone().into(), None)),
+        Some(kind @ "CronJob") => {
+            (kind, extensions::validate_cron_job(&object.clone().into(), None))
+        }
+        _ => return Ok(()),
+    };
+    if errors.is_empty() {
+        return Ok(());
+    }
+    let errors = errors.iter().map(ToString::to_string).collect::<Vec<_>>().join("; ");
+    Err(Failure::Rejected(format!("{kind} {} is invalid: {errors}", object["metadata"]["name"])))
 }
 
 /// Creates or patches one object and returns the stored version. `run` uses this for everything
@@ -102,9 +131,21 @@ pub async fn apply_one(
     context: &Context,
     resources: &Resources,
     scope: &Scope,
+    desired: Value,
+    validation: &str,
+    dry_run: &str,
+) -> Result<(Resource, ApplyOutcome, Value), Failure> {
+    apply_object(context, resources, scope, desired, validation, dry_run, false).await
+}
+
+async fn apply_object(
+    context: &Context,
+    resources: &Resources,
+    scope: &Scope,
     mut desired: Value,
     validation: &str,
     dry_run: &str,
+    force: bool,
 ) -> Result<(Resource, ApplyOutcome, Value), Failure> {
     let resource = resources.find_for_object(&desired)?.clone();
     let Some(name) = desired["metadata"]["name"].as_str().map(str::to_string) else {
@@ -180,6 +221,15 @@ pub async fn apply_one(
                 if failure.code() == 409
                     && attempt < APPLY_ATTEMPTS
                     && manifest_version.is_none() => {}
+            Err(failure) if force && is_immutable_job_change(&failure) => {
+                remove_resource_version(&mut desired);
+                let path = append_query(&resource.collection_path(Some(&namespace)), &query);
+                let object = SelectedObject { resource, namespace, name };
+                let uid = live["metadata"]["uid"].as_str().unwrap_or_default();
+                let stored =
+                    recreate(context, &object, uid, &desired, &path, !dry_run.is_empty()).await?;
+                return Ok((object.resource, ApplyOutcome::Recreated, stored));
+            }
             Err(failure) => return Err(failure),
         }
     }
@@ -234,7 +284,7 @@ pub fn remove_resource_version(object: &mut Value) {
     }
 }
 
-fn has_reason(failure: &Failure, reason: &str) -> bool {
+pub(super) fn has_reason(failure: &Failure, reason: &str) -> bool {
     matches!(failure, Failure::Status(status) if status["reason"] == reason)
 }
 

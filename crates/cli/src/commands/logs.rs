@@ -6,7 +6,7 @@ use futures::{AsyncBufRead, AsyncBufReadExt, AsyncReadExt, StreamExt, TryStreamE
 use piecework_client::path::escape;
 use serde_json::Value;
 
-use super::select::resolve_namespace;
+use super::{job_logs, select::resolve_namespace};
 use crate::{
     Context,
     client::{ApiClient, append_query},
@@ -30,6 +30,12 @@ const SELECTOR_TAIL: i64 = 10;
 pub async fn logs(context: &Context, options: LogsOptions) -> Result<(), Failure> {
     if options.tail.is_some_and(|tail| tail < -1) {
         return Err(Failure::usage("--tail must be greater than or equal to -1"));
+    }
+    if options.job.is_set() {
+        return job_logs::print_selected(context, &options).await;
+    }
+    if job_logs::print_if_archived(context, &options).await? {
+        return Ok(());
     }
     let namespace = resolve_namespace(context, &options.scope).to_string();
     let resources = Resources::discover(&context.client).await?;
@@ -293,17 +299,17 @@ pub fn format_selector(selector: &Value) -> Option<String> {
     (!terms.is_empty()).then(|| terms.join(","))
 }
 
-fn select_containers(
+/// Returns the containers of a Pod or Pod template that `options` select.
+///
+/// # Errors
+///
+/// Fails if it has no containers.
+pub fn select_containers(
     context: &Context,
     options: &LogsOptions,
     pod: &Value,
 ) -> Result<Vec<String>, Failure> {
-    // Treat an empty name as unset.
-    let named = [&options.container, &options.positional_container]
-        .into_iter()
-        .flatten()
-        .find(|name| !name.is_empty());
-    if let Some(container) = named {
+    if let Some(container) = options.named_container() {
         return Ok(vec![container.clone()]);
     }
     if options.all_containers {
@@ -318,7 +324,8 @@ fn select_containers(
     Ok(vec![chosen])
 }
 
-fn container_names(pod: &Value, field: &str) -> Vec<String> {
+/// Returns the names in the container list `field` of a Pod or Pod template.
+pub fn container_names(pod: &Value, field: &str) -> Vec<String> {
     pod["spec"][field]
         .as_array()
         .into_iter()

@@ -1,11 +1,19 @@
 //! One module per subcommand, plus the object selection that several of them share.
 
 pub mod apply;
+pub mod cancel;
 pub mod delete;
 pub mod describe;
 pub mod get;
+pub mod history;
 pub mod image;
+pub mod job_logs;
 pub mod logs;
+mod recreate;
 pub mod run;
 pub mod select;
+pub mod suspend;
+pub mod trigger;
 pub mod wait;
+pub mod wait_outcome;
+pub mod why;

@@ -18,6 +18,8 @@ use crate::{
     watcher::{Change, follow},
 };
 
+/// The default timeout with `--for`, as in kubectl.
+const DEFAULT_TIMEOUT: Duration = Duration::from_secs(30);
 /// A negative timeout means a week, as in kubectl.
 const WEEK: Duration = Duration::from_secs(7 * 24 * 3600);
 
@@ -125,19 +127,31 @@ impl WaitGoal {
     }
 }
 
+/// Parses the value of `--timeout`.
+///
+/// # Errors
+///
+/// Fails if it is not a duration.
+pub fn parse_timeout(text: &str) -> Result<Duration, Failure> {
+    let timeout = match text.strip_prefix('-') {
+        Some(magnitude) => parse_duration(magnitude).map(|_| WEEK),
+        None => parse_duration(text),
+    };
+    timeout.map_err(|error| Failure::Usage(error.to_string()))
+}
+
 /// Waits until all selected objects meet the goal.
 ///
 /// # Errors
 ///
 /// Fails if the options are invalid, nothing matches, a request fails or the timeout expires.
-pub async fn wait(context: &Context, options: WaitOptions) -> Result<(), Failure> {
-    let goal = WaitGoal::parse(&options.condition)?;
-    let timeout = if options.timeout.starts_with('-') {
-        parse_duration(&options.timeout[1..]).map_err(|error| Failure::Usage(error.to_string()))?;
-        WEEK
-    } else {
-        parse_duration(&options.timeout).map_err(|error| Failure::Usage(error.to_string()))?
-    };
+pub async fn wait(
+    context: &Context,
+    condition: &str,
+    options: &WaitOptions,
+) -> Result<(), Failure> {
+    let goal = WaitGoal::parse(condition)?;
+    let timeout = options.timeout.as_deref().map_or(Ok(DEFAULT_TIMEOUT), parse_timeout)?;
     let resources = Resources::discover(&context.client).await?;
     let selection = Selection {
         targets: &options.targets,

@@ -3,6 +3,7 @@
 //! No containers run. The tests simulate the controllers and the node agent.
 #![allow(clippy::unwrap_used)]
 
+mod job_commands;
 mod objects;
 mod run;
 mod wait;
@@ -54,6 +55,9 @@ impl Write for Buffer {
 /// The name of a Pod whose log is a single line longer than `MAX_LOG_LINE_BYTES`.
 pub const LONG_LINE_POD: &str = "long";
 
+/// The name of a Pod whose log has lost lines.
+pub const GAP_POD: &str = "gap";
+
 /// Returns the log of `LONG_LINE_POD`.
 pub fn long_line() -> String {
     "0123456789".repeat(MAX_LOG_LINE_BYTES / 4) + "\n"
@@ -90,6 +94,9 @@ async fn serve_log(
     Path((_, pod)): Path<(String, String)>,
     axum::extract::RawQuery(query): axum::extract::RawQuery,
 ) -> String {
+    if pod == GAP_POD {
+        return format!("{}\n", piecework_api::pod::LOG_GAP);
+    }
     if pod == LONG_LINE_POD {
         return long_line();
     }
@@ -145,7 +152,7 @@ impl TestServer {
     pub async fn run(&self, line: &str) -> CommandOutput {
         let command =
             Command::try_parse_from(std::iter::once("piecework").chain(line.split(' '))).unwrap();
-        let code = crate::run_with_context(&self.context, command.verb).await;
+        let code = crate::run_with_context(&self.context, command.verb, None).await;
         CommandOutput { code, out: self.out.take(), err: self.err.take() }
     }
 

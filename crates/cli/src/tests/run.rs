@@ -5,20 +5,34 @@ use std::{future::pending, pin::pin};
 use futures::{StreamExt, stream::once};
 use serde_json::{Value, json};
 
-use super::{CommandOutput, LONG_LINE_POD, TestServer, long_line};
+use super::{CommandOutput, GAP_POD, LONG_LINE_POD, TestServer, long_line};
 use crate::{
-    commands::run::{RunRequest, run_with_context},
+    commands::run::{RunError, RunRequest, Workload, run_with_context},
     limits::{CLEANUP_TIMEOUT, INTERRUPT_TIMEOUT},
     watcher::{Change, follow},
 };
+
+async fn load(file: String) -> Result<Workload, RunError> {
+    Workload::load(vec![file], Default::default(), Default::default()).await
+}
+
+fn build_request() -> RunRequest {
+    RunRequest { namespace: "default".into(), ..RunRequest::default() }
+}
 
 async fn run(
     harness: &TestServer,
     file: String,
     interrupted: impl Future<Output = ()>,
 ) -> CommandOutput {
-    let request = RunRequest { file, namespace: "default".into(), is_ephemeral_server: false };
-    let code = run_with_context(&harness.context, request, once(interrupted)).await;
+    let workload = match load(file).await {
+        Ok(workload) => workload,
+        Err(RunError { message, exit_code }) => {
+            return CommandOutput { code: exit_code, out: String::new(), err: message };
+        }
+    };
+    let code =
+        run_with_context(&harness.context, workload, build_request(), once(interrupted)).await;
     CommandOutput { code, out: harness.out.take(), err: harness.err.take() }
 }
 
@@ -73,7 +87,7 @@ async fn prints_logs_of_completed_job() {
     // A single Pod's lines are printed once, without a prefix.
     assert_eq!(
         output.out,
-        "first line of pi-1\nquery container=pi&follow=true&attempt=0&whole=true\n"
+        "first line of pi-1\nquery container=pi&follow=true&attempt=0&whole=true&format=cri\n"
     );
     assert!(
         output.err.contains("job.batch/pi created\n")
@@ -127,6 +141,19 @@ async fn does_not_split_long_lines_when_piped() {
 }
 
 #[tokio::test]
+async fn fails_if_output_is_missing() {
+    let harness = TestServer::new().await;
+    let controller = async {
+        harness.create_pod(&wait_for_job(&harness).await, GAP_POD).await;
+        harness.set_pod_status(GAP_POD, "Succeeded", terminated(0)).await;
+        harness.set_job_status("pi", TestServer::completed_status()).await;
+    };
+    let (output, ()) =
+        tokio::join!(run(&harness, harness.write_pi_manifest(), pending()), controller);
+    assert!(output.code == 1 && output.err.contains("output is incomplete"), "{output:?}");
+}
+
+#[tokio::test]
 async fn reports_job_failure() {
     let harness = TestServer::new().await;
     let controller = async {
@@ -138,10 +165,9 @@ async fn reports_job_failure() {
     let (output, ()) =
         tokio::join!(run(&harness, harness.write_pi_manifest(), pending()), controller);
     assert_eq!(output.code, 1, "{output:?}");
-    for part in [
-        "job.batch/pi failed: BackoffLimitExceeded: Job has reached the specified backoff limit\n",
-        "pod/pi-1, container pi: exit code 3 (Error); last log lines:\n  first line of pi-1\n",
-    ] {
+    for part in
+        ["job.batch/pi failed", "BackoffLimitExceeded", "exit code 3", "| first line of pi-1\n"]
+    {
         assert!(output.err.contains(part), "{part}\n{}", output.err);
     }
 }
@@ -282,13 +308,10 @@ async fn reports_pod_creation_error_once() {
         "name: pi\n  namespace: etl\n",
         1,
     );
-    let request = RunRequest {
-        file: harness.write_manifest("etl.yaml", &manifest),
-        namespace: "default".into(),
-        is_ephemeral_server: true,
-    };
+    let workload = load(harness.write_manifest("etl.yaml", &manifest)).await.unwrap();
+    let request = RunRequest { is_ephemeral_server: true, ..build_request() };
     let (code, stderr) = tokio::join!(
-        run_with_context(&harness.context, request, futures::stream::pending()),
+        run_with_context(&harness.context, workload, request, futures::stream::pending()),
         controller
     );
     let stderr = stderr + &harness.err.take();
@@ -321,10 +344,11 @@ async fn rejected_manifest_exits_with_2_and_rolls_back() {
                 "\n  spec.template.spec.restartPolicy",
             ],
         ),
+        ("the second is invalid", format!("{good}\n---\n{bad}"), vec!["spec.parallelism"]),
         (
-            "the second is invalid",
-            format!("{good}\n---\n{bad}"),
-            vec!["job.batch/pi created", "spec.parallelism"],
+            "the same Job twice",
+            format!("{good}\n---\n{good}"),
+            vec!["job.batch/pi created", "already exists"],
         ),
         ("unknown field", good.replace("backoffLimit", "backOffLimit"), vec!["backOffLimit"]),
         (
@@ -436,30 +460,16 @@ async fn second_interrupt_shortens_wait_for_deletion() {
     // Without a garbage collector, the deletion never finishes.
     let interrupts =
         once(wait_for_job(&harness)).map(drop).chain(once(async { tokio::time::pause() }));
-    let request = RunRequest {
-        file: harness.write_pi_manifest(),
-        namespace: "default".into(),
-        is_ephemeral_server: false,
-    };
+    let workload = load(harness.write_pi_manifest()).await.unwrap();
     let start = tokio::time::Instant::now();
-    assert_eq!(run_with_context(&harness.context, request, interrupts).await, 130);
+    assert_eq!(
+        run_with_context(&harness.context, workload, build_request(), interrupts).await,
+        130
+    );
     // With the clock paused, the elapsed time shows which timeout fired.
     assert!(
         (CLEANUP_TIMEOUT..INTERRUPT_TIMEOUT).contains(&start.elapsed()),
         "{:?}",
         start.elapsed()
     );
-}
-
-#[tokio::test]
-async fn interrupt_does_not_wait_for_manifest() {
-    let harness = TestServer::new().await;
-    let pipe = harness.directory.path().join("pipe");
-    assert!(std::process::Command::new("mkfifo").arg(&pipe).status().unwrap().success());
-    let file = pipe.display().to_string();
-    // Keep the pipe open without writing, so that the reader never sees EOF.
-    let writer = std::thread::spawn(move || std::fs::OpenOptions::new().write(true).open(pipe));
-    let output = run(&harness, file, tokio::task::yield_now()).await;
-    assert_eq!((output.code, output.err.as_str()), (130, "interrupted\n"), "{output:?}");
-    writer.join().unwrap().unwrap();
 }

@@ -11,6 +11,7 @@ use k8s_openapi::api::{
     core::v1::Pod,
 };
 use kube::{Client, api::PropagationPolicy};
+use piecework_api::extensions::JobExtensions;
 use piecework_client::{
     Api,
     clock::Clock,
@@ -21,13 +22,17 @@ use piecework_client::{
     recorder::{EventNote, EventType, Recorder},
 };
 use piecework_reconcile::{
-    job::{Observation, Plan, Stage, StatusWrite, claim, conditions::SUCCESS_CRITERIA_MET},
+    job::{
+        Observation, Plan, Stage, StatusWrite, TrackedState, claim,
+        conditions::SUCCESS_CRITERIA_MET, pods::is_active,
+    },
     ownership::{self, ObjectRef, TRACKING_FINALIZER},
 };
 use serde_json::json;
 
-use super::{instrumentation, new_pods::NewPods, quota_waiters, state::JobStates};
+use super::{instrumentation, new_pods::NewPods, quota_waiters, size_limits, state::JobStates};
 use crate::{
+    informers::BY_JOB,
     metrics::Metrics,
     writes::{
         self, FIELD_MANAGER, WriteOutcome, format_error_message, has_unknown_outcome,
@@ -100,6 +105,28 @@ impl JobApplier {
         metrics: Arc<Metrics>,
     ) -> Self {
         JobApplier { client, recorder, pods, states, clock, metrics }
+    }
+
+    /// Updates the bounds for OOM retries in `state`, if the Job needs them.
+    ///
+    /// # Errors
+    ///
+    /// Fails if they cannot be listed.
+    pub async fn refresh_size_limits(
+        &self,
+        job: &Job,
+        state: &mut TrackedState,
+    ) -> Result<(), ApplyError> {
+        let now = self.clock.now();
+        if size_limits::needs_refresh(job, state, now) {
+            let limits = size_limits::read(&self.client, job, now)
+                .await
+                .map_err(request_error("list LimitRanges, ResourceQuotas and Nodes"))?;
+            let observation = Observation::SizeLimitsRead(Arc::new(limits));
+            self.states.record(ownership::uid(&job.metadata), observation.clone());
+            state.record(observation);
+        }
+        Ok(())
     }
 
     /// Applies the stages of `plan` in order.
@@ -386,6 +413,17 @@ impl PlanRun<'_> {
         Ok(())
     }
 
+    /// Records a rejection for the start deadline, unless the Job has other Pods to run meanwhile.
+    fn record_blocker(&self, error: &kube::Error) {
+        if JobExtensions::from_job(self.job).start_deadline.is_none() {
+            return;
+        }
+        let has_active_pods =
+            || self.applier.pods.by_index(BY_JOB, &self.uid).iter().any(|pod| is_active(pod));
+        let observation = Observation::CreationBlocked(format_error_message(error));
+        self.applier.states.record_unless(&self.uid, observation, has_active_pods);
+    }
+
     async fn create_pods(&mut self) -> Result<(), ApplyError> {
         let NewPods { bodies, has_unlabeled, has_retries } = std::mem::take(&mut self.new_pods);
         if has_unlabeled {
@@ -455,6 +493,9 @@ impl PlanRun<'_> {
                         count: to_u32(unconfirmed),
                         at: self.applier.clock.now(),
                     });
+                }
+                if created + unconfirmed == 0 {
+                    self.record_blocker(&error);
                 }
                 if is_namespace_terminating(&error) {
                     return Err(ApplyError::NamespaceTerminating);

@@ -11,7 +11,9 @@ use piecework_reconcile::{
         conditions::{self, FAILED},
         failure_policy::{FailureAction, evaluate},
         index_set::IndexSet,
-        is_managed, pods,
+        is_managed,
+        oom::is_retried,
+        pods,
     },
     ownership::{self, TRACKING_FINALIZER},
 };
@@ -130,7 +132,7 @@ pub fn record_policy_match(metrics: &Metrics, job: &Job, old: Option<&Pod>, new:
 }
 
 fn find_rule_action(spec: &JobSpec, pod: &Pod) -> Option<&'static str> {
-    let mut policy = spec.pod_failure_policy.clone()?;
+    let mut policy = spec.pod_failure_policy.clone().filter(|_| !is_retried(spec, pod))?;
     match evaluate(spec, pod) {
         FailureAction::FailJob(_) => Some("FailJob"),
         FailureAction::FailIndex => Some("FailIndex"),

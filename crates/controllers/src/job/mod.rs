@@ -14,18 +14,24 @@ mod adoption;
 mod applier;
 #[cfg(test)]
 pub(crate) mod applier_tests;
+mod dependencies;
+mod grace_period;
+mod inputs;
 mod instrumentation;
 mod new_pods;
 mod orphans;
 mod pacing;
 mod quota_waiters;
 mod service_accounts;
+mod size_limits;
 mod state;
 
 use std::{sync::Arc, time::Duration};
 
 use adoption::{BY_SCOPE, UNCONTROLLED_TRACKED};
 use applier::{ApplyError, JobApplier};
+use dependencies::DependencyResolver;
+use inputs::InputLoader;
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::{batch::v1::Job, core::v1::Pod};
 use kube::Client;
@@ -37,7 +43,9 @@ use piecework_client::{
 };
 use piecework_fairness::flow_id;
 use piecework_reconcile::{
-    job::{BUILTIN_MANAGER, Settings, conditions, reconcile, state::derive_observations},
+    job::{
+        BUILTIN_MANAGER, Settings, conditions, is_managed, reconcile, state::derive_observations,
+    },
     label_selector,
     ownership::{self, TRACKING_FINALIZER},
 };
@@ -70,6 +78,7 @@ pub(crate) fn start(
     };
     let settings =
         Settings { backoff_cap: cap, managed_by, handles_unmanaged_jobs, ..Settings::default() };
+    crate::webhook::start(informers, client, clock, options, &settings, tasks);
     let states = JobStates::new(settings.clone());
     let cached_jobs = informers.jobs.cache.clone();
     let queue = Workqueue::fair(RETRY, move |key: &String| {
@@ -96,6 +105,8 @@ pub(crate) fn start(
         pods: pods.clone(),
         states: states.clone(),
         clock: clock.clone(),
+        dependencies: DependencyResolver::new(informers, client, &queue),
+        inputs: InputLoader::new(informers, client),
         applier: JobApplier::new(
             client.clone(),
             recorder,
@@ -141,6 +152,8 @@ struct JobController {
     pods: Cache<Pod>,
     states: JobStates,
     clock: Arc<dyn Clock>,
+    dependencies: DependencyResolver,
+    inputs: InputLoader,
     applier: JobApplier,
     metrics: Arc<Metrics>,
     quota_waiters: QuotaWaiters,
@@ -168,6 +181,7 @@ impl JobController {
             self.states.forget(ownership::uid(&job.metadata));
             return Ok(Requeue::No);
         }
+        self.applier.refresh_size_limits(&job, &mut state).await?;
         let pods = self.pods.by_indexes([
             (BY_JOB, ownership::uid(&job.metadata)),
             (BY_SCOPE, &adoption::compute_job_scope(&job)),
@@ -177,7 +191,11 @@ impl JobController {
         state.quota_blocked_until =
             quota_delay.map(|remaining| now.saturating_add(remaining).unwrap_or(Timestamp::MAX));
         state.is_under_load = self.queue.in_progress() >= limits::HIGH_LOAD_JOBS;
-        let plan = reconcile(&job, &pods, &state, now);
+        if is_managed(&job, &state.settings) {
+            state.dependencies = self.dependencies.observe(&job, now).await;
+        }
+        let compute_plan = |state: &_| reconcile(&job, &pods, state, now);
+        let plan = self.inputs.plan_with_inputs(&job, &mut state, now, compute_plan).await;
         let record_metrics = instrumentation::should_record_sync(&job, &state.settings);
         if record_metrics && state.is_cache_stale(&job) {
             self.metrics.record_stale_sync();

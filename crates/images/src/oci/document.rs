@@ -249,6 +249,7 @@ impl Configuration {
             user: config.user().clone().unwrap_or_default(),
             stop_signal: config.stop_signal().clone().filter(|signal| !signal.is_empty()),
             volumes,
+            host_mounts: Vec::new(),
         }
     }
 }

@@ -255,7 +255,7 @@ impl Agent {
         let shutdown = self.shutdown.clone();
         self.workers.spawn(async move {
             let worker = if started {
-                worker.restore_log_messages().await
+                worker.restore_log_messages().await.restore_job().await
             } else {
                 worker.check_placement().await
             };

@@ -20,8 +20,10 @@ use tokio::sync::watch;
 use super::images::Images;
 use crate::{
     Options,
+    history::reporter::Reporter,
     host::{info::HostInfo, paths::Paths},
     host_shutdown::HostShutdown,
+    limits::MAX_SPOOLED_OUTPUT_BYTES,
     network::state::Network,
     pod::observed::PodEviction,
     pressure::state::Pressures,
@@ -37,6 +39,7 @@ pub struct Context {
     pub images: Images,
     pub clock: Arc<dyn Clock>,
     pub recorder: Recorder,
+    pub history: Reporter,
     pub paths: Paths,
     /// Backing storage for volumes populated from API objects.
     pub tmpfs: Tmpfs,
@@ -56,6 +59,8 @@ pub struct Context {
     pub pressures: watch::Sender<Pressures>,
     /// Maximum number of Pods on the node.
     pub max_pods: u32,
+    /// See [`crate::Housekeeping::max_log_bytes`].
+    pub max_log_bytes: Option<u64>,
     pub host_shutdown: HostShutdown,
 }
 
@@ -86,6 +91,7 @@ impl Context {
             ephemeral_storage_bytes: host_info.storage_bytes,
         };
         Context {
+            history: Reporter::open(client.clone(), paths.spool(), MAX_SPOOLED_OUTPUT_BYTES),
             client,
             runtime,
             images,
@@ -104,6 +110,7 @@ impl Context {
             new_pods: NewPods::default(),
             pressures: watch::Sender::default(),
             max_pods: options.max_pods,
+            max_log_bytes: options.housekeeping.as_ref().and_then(|limits| limits.max_log_bytes),
             host_shutdown: options.host_shutdown.clone(),
         }
     }

@@ -3,5 +3,6 @@
 //! These modules measure and act. The eviction policy is in [`crate::pressure`].
 
 pub mod image_gc;
+mod long_logs;
 pub mod monitor;
 pub mod usage;

@@ -19,11 +19,13 @@ use piecework_runtime::SandboxUsage;
 
 use super::{
     image_gc::ImageGc,
+    long_logs,
     usage::{self, PodDiskUsage},
 };
 use crate::{
     EvictionOptions,
     context::{Context, events},
+    history::attempt::is_fully_reported,
     host::{
         disk,
         disk_usage::{self, TreeSize},
@@ -131,6 +133,7 @@ impl<'a> EvictionMonitor<'a> {
             return;
         }
         let Some(shortage) = self.reclaim_images(shortage).await else { return };
+        let Some(shortage) = self.trim_logs(shortage).await else { return };
         self.evict(&shortage).await;
     }
 
@@ -215,6 +218,20 @@ impl<'a> EvictionMonitor<'a> {
         self.update_conditions().await.shortage
     }
 
+    /// Shortens long logs if that can help. Returns the remaining shortage, if any.
+    async fn trim_logs(&mut self, shortage: Shortage) -> Option<Shortage> {
+        let (node, images) = (self.context.paths.data(), self.image_directory());
+        let helps = match shortage.signal {
+            Signal::ImageDiskAvailable => stats::share_filesystem(node, images),
+            signal => signal == Signal::NodeDiskAvailable,
+        };
+        let needed = shortage.threshold.abs_diff(shortage.observed.available);
+        if helps && long_logs::trim(&self.context, self.pods.list(), needed).await {
+            return self.update_conditions().await.shortage;
+        }
+        Some(shortage)
+    }
+
     /// Evicts the highest-ranked Pod, unless removing the logs of finished Pods frees more.
     async fn evict(&mut self, shortage: &Shortage) {
         let active = self.pods.list().into_iter().filter(|pod| {
@@ -292,7 +309,7 @@ impl<'a> EvictionMonitor<'a> {
             _ => return false,
         };
         let finished_pods: Vec<Arc<Pod>> =
-            self.pods.list().into_iter().filter(|pod| spec::has_terminated(pod)).collect();
+            self.pods.list().into_iter().filter(|pod| is_fully_reported(pod)).collect();
         let log_dirs: Vec<PathBuf> =
             finished_pods.iter().map(|pod| self.context.paths.pod_logs(pod)).collect();
         let measure = move |path: &PathBuf| {
@@ -325,7 +342,7 @@ impl<'a> EvictionMonitor<'a> {
     async fn measure(&self, pod: Arc<Pod>, signal: Signal) -> PodUsage {
         let uid = pod.metadata.uid.as_deref().unwrap_or_default();
         if signal.is_disk() {
-            let disk = usage::measure(&self.context, &pod).await;
+            let disk = usage::measure(&self.context, &pod, u64::MAX).await;
             return PodUsage { pod, processes: None, disk };
         }
         let processes = self.context.runtime.usage(uid).await.ok().flatten();

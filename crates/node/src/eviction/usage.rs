@@ -15,7 +15,7 @@ use crate::{
         disk,
         disk_usage::{self, TreeSize},
     },
-    limits::{DISK_USAGE_PAUSE_FACTOR, DISK_USAGE_PERIOD},
+    limits::{DISK_USAGE_PAUSE_FACTOR, DISK_USAGE_PERIOD, MAX_CHARGED_LOG_BYTES},
     pod::{observed::PodEviction, spec},
     pressure::storage_limits::{self, StorageUsage},
     resolve::container::build_container_id,
@@ -31,8 +31,8 @@ pub async fn enforce_limits(context: Arc<Context>, pods: Cache<Pod>) -> Infallib
             if spec::has_terminated(&pod) || !storage_limits::is_limited(&pod) {
                 continue;
             }
-            if let Some(message) = storage_limits::check(&pod, &measure(&context, &pod).await.usage)
-            {
+            let usage = measure(&context, &pod, MAX_CHARGED_LOG_BYTES).await.usage;
+            if let Some(message) = storage_limits::check(&pod, &usage) {
                 context.evict(
                     pod.metadata.uid.as_deref().unwrap_or_default(),
                     PodEviction { message, by_pressure: false },
@@ -68,8 +68,9 @@ impl PodDiskUsage {
     }
 }
 
-/// Measures a Pod's volumes, logs and writable layers.
-pub async fn measure(context: &Context, pod: &Pod) -> PodDiskUsage {
+/// Measures a Pod's volumes, logs and writable layers. Each container's logs count for at most
+/// `max_log_bytes`.
+pub async fn measure(context: &Context, pod: &Pod, max_log_bytes: u64) -> PodDiskUsage {
     let mut total = PodDiskUsage::default();
     let uid = pod.metadata.uid.as_deref().unwrap_or_default();
     let volumes: Vec<String> =
@@ -91,7 +92,8 @@ pub async fn measure(context: &Context, pod: &Pod) -> PodDiskUsage {
             Ok(Some(directory)) => measure_path(directory).await,
             _ => TreeSize::default(),
         };
-        total.usage.containers.insert(container, logs.bytes.saturating_add(writable_layer.bytes));
+        let log_bytes = logs.bytes.min(max_log_bytes);
+        total.usage.containers.insert(container, log_bytes.saturating_add(writable_layer.bytes));
         total.inodes =
             total.inodes.saturating_add(logs.inodes).saturating_add(writable_layer.inodes);
     }
@@ -99,7 +101,7 @@ pub async fn measure(context: &Context, pod: &Pod) -> PodDiskUsage {
 }
 
 /// Returns each container's name and latest attempt number.
-fn list_latest_attempts(pod: &Pod) -> Vec<(String, u32)> {
+pub(super) fn list_latest_attempts(pod: &Pod) -> Vec<(String, u32)> {
     let Some(status) = pod.status.as_ref() else { return Vec::new() };
     spec::container_statuses(status)
         .map(|status| (status.name.clone(), u32::try_from(status.restart_count).unwrap_or(0)))

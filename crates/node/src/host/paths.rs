@@ -10,6 +10,7 @@ use k8s_openapi::api::core::v1::Pod;
 /// - `volumes/<uid>/<volume>`
 /// - `memory/<uid>/<volume>`
 /// - `pods/<uid>.json`
+/// - `spool/`
 #[derive(Debug, Clone)]
 pub struct Paths {
     data: PathBuf,
@@ -51,6 +52,11 @@ impl Paths {
         self.data.join("pods")
     }
 
+    /// Directory of the history reports that the server has not accepted yet.
+    pub fn spool(&self) -> PathBuf {
+        self.data.join("spool")
+    }
+
     /// Record file of one Pod.
     pub fn record(&self, uid: &str) -> PathBuf {
         self.records().join(format!("{}.json", sanitize(uid)))
@@ -80,13 +86,18 @@ impl Paths {
 
     /// Active log file of one container attempt.
     pub fn log(&self, pod: &Pod, container: &str, attempt: u32) -> PathBuf {
-        self.container_logs(pod, container).join(format!("{attempt}.log"))
+        build_log_path(&self.pod_logs(pod), container, attempt)
     }
 
     /// Directory of one Pod's writable volumes.
     pub fn volumes(&self, uid: &str) -> PathBuf {
         self.all_volumes().join(sanitize(uid))
     }
+}
+
+/// Returns the active log file of an attempt, given its Pod's log directory.
+pub fn build_log_path(pod_logs: &Path, container: &str, attempt: u32) -> PathBuf {
+    pod_logs.join(sanitize(container)).join(format!("{attempt}.log"))
 }
 
 /// Makes `name` safe as a path component. Valid API names already are, but the server is not

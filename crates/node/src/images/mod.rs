@@ -151,7 +151,7 @@ fn convert_image(runtime_image: RuntimeImage) -> Image {
         ..
     } = runtime_image;
     let config =
-        ImageConfig { entrypoint, cmd, env, working_dir, user, stop_signal, volumes: Vec::new() };
+        ImageConfig { entrypoint, cmd, env, working_dir, user, stop_signal, ..Default::default() };
     // As upstream, pull policy `Always` contacts the registry for every image.
     Image {
         id,

@@ -7,7 +7,7 @@ use std::{collections::VecDeque, io, path::Path, sync::Arc};
 
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 
-use super::segments::{self, Segment};
+use super::segments::{self, Segment, SegmentId};
 
 /// Node-wide budget of files retained for lagging readers.
 pub struct RetentionBudget {
@@ -31,28 +31,22 @@ impl RetentionBudget {
 pub struct Backlog<'a> {
     path: &'a Path,
     segments: VecDeque<(Segment, Option<OwnedSemaphorePermit>)>,
-    /// Inode of the segment being read.
-    current: u64,
-    /// Inode of the last queued segment, or `current` if the queue is empty.
-    newest: u64,
+    /// The segment being read.
+    current: SegmentId,
+    /// The last queued segment, or `current` if the queue is empty.
+    newest: SegmentId,
 }
 
 impl<'a> Backlog<'a> {
-    /// Creates a backlog of the segments `following` the segment `first`, which is being read.
-    pub fn new(path: &'a Path, first: &Segment, following: VecDeque<Segment>) -> Self {
-        let newest = following.back().unwrap_or(first).inode;
-        Backlog {
-            path,
-            segments: following.into_iter().map(|segment| (segment, None)).collect(),
-            current: first.inode,
-            newest,
-        }
+    /// Creates an empty backlog for a reader of the segment `current`.
+    pub fn new(path: &'a Path, current: SegmentId) -> Self {
+        Backlog { path, segments: VecDeque::new(), current, newest: current }
     }
 
     /// Dequeues the oldest segment and makes it the current one.
     pub fn next(&mut self) -> Option<Segment> {
         let (segment, _) = self.segments.pop_front()?;
-        self.current = segment.inode;
+        self.current = segment.id;
         Some(segment)
     }
 
@@ -88,11 +82,11 @@ impl<'a> Backlog<'a> {
     /// exist.
     pub fn release_retained(&mut self) {
         self.segments.retain(|(_, permit)| permit.is_none());
-        self.newest = self.segments.back().map_or(self.current, |(segment, _)| segment.inode);
+        self.newest = self.segments.back().map_or(self.current, |(segment, _)| segment.id);
     }
 
     fn push(&mut self, segment: Segment, permit: Option<OwnedSemaphorePermit>) {
-        self.newest = segment.inode;
+        self.newest = segment.id;
         self.segments.push_back((segment, permit));
     }
 }

@@ -2,10 +2,10 @@
 //!
 //! For each request, `selection` picks the container attempt, `segments` opens its rotated files,
 //! `tail` finds the start offset, and `stream` decodes and sends the output. `backlog` keeps files
-//! open for followers that lag behind rotation.
+//! open for followers that lag behind rotation. `export` packages a log for the Job history.
 
 mod backlog;
-mod cri;
+pub mod export;
 pub mod options;
 mod segments;
 pub mod selection;

@@ -1,9 +1,8 @@
 //! Parses the options of a log request (`PodLogOptions` in the API reference).
 
 use jiff::{SignedDuration, Timestamp};
+use piecework_logs::{Stream, TextOptions};
 use serde::Deserialize;
-
-use super::cri::Stream;
 
 /// Raw query parameters of a log request.
 #[derive(Debug, Default, Deserialize)]
@@ -22,6 +21,8 @@ pub struct LogQuery {
     pub attempt: Option<u32>,
     /// piecework extension: see [`LogOptions::whole`].
     pub whole: Option<String>,
+    /// piecework extension: `text`, or `cri` for [`LogOptions::raw`].
+    pub format: Option<String>,
 }
 
 /// Validated options for reading a log.
@@ -34,9 +35,18 @@ pub struct LogOptions {
     pub limit_bytes: Option<u64>,
     /// `None` selects both streams.
     pub stream: Option<Stream>,
-    /// Retain rotated files while the follower lags, and insert a marker line wherever output was
-    /// lost anyway.
+    /// Retain rotated files while the follower lags.
     pub whole: bool,
+    /// Send CRI records instead of text. A gap is a stderr record whose content is `LOG_GAP`.
+    pub raw: bool,
+}
+
+impl LogOptions {
+    /// Returns the options that apply to individual records.
+    pub fn to_text_options(&self) -> TextOptions {
+        let LogOptions { since, stream, timestamps, raw, limit_bytes, .. } = *self;
+        TextOptions { since, stream, timestamps, raw, limit_bytes }
+    }
 }
 
 impl LogQuery {
@@ -78,6 +88,11 @@ impl LogQuery {
             "Stderr" => Some(Stream::Stderr),
             other => return Err(format!("stream {other:?} is not one of All, Stdout, Stderr")),
         };
+        let raw = match self.format.as_deref().unwrap_or_default() {
+            "" | "text" => false,
+            "cri" => true,
+            other => return Err(format!("format {other:?} is not one of text, cri")),
+        };
         Ok(LogOptions {
             follow: is_true(self.follow.as_deref()),
             tail_lines: self.tail_lines,
@@ -86,6 +101,7 @@ impl LogQuery {
             limit_bytes: self.limit_bytes,
             stream,
             whole: is_true(self.whole.as_deref()),
+            raw,
         })
     }
 }

@@ -3,36 +3,28 @@
 //! Chunks go through a bounded channel, which applies the client's backpressure. Following uses
 //! inotify and falls back to polling when no watch is available.
 
-use std::{
-    collections::{BTreeMap, VecDeque},
-    future::Future,
-    io::SeekFrom,
-    path::Path,
-};
+use std::{future::Future, io, path::Path};
 
 use bytes::Bytes;
 use piecework_api::pod::LOG_GAP;
+use piecework_logs::TextDecoder;
 use piecework_runtime::linux::watch::DirectoryWatch;
 use tokio::{
-    io::{self, AsyncReadExt, AsyncSeekExt},
     sync::mpsc,
     time::{Instant, sleep_until},
 };
 
 use super::{
     backlog::{Backlog, RetentionBudget},
-    cri::{self, Stream},
     options::LogOptions,
-    segments::{self, Segment},
-    tail::find_tail_start,
+    segments::SegmentReader,
+    tail::find_start,
 };
-use crate::limits::{
-    LOG_LINE_BYTES, LOG_POLL_PERIOD, LOG_READ_BYTES, LOG_RETAIN_PERIOD, LOG_STALL_TIMEOUT,
-};
+use crate::limits::{LOG_POLL_PERIOD, LOG_RETAIN_PERIOD, LOG_STALL_TIMEOUT};
 
 /// Sends the log to `output`. When following, continues until `exited` resolves and everything has
 /// been read. Stops early if the receiver is dropped. `budget` limits the files retained for
-/// [`LogOptions::whole`].
+/// [`LogOptions::whole`]. The line [`LOG_GAP`] stands for requested output that was deleted.
 ///
 /// # Errors
 ///
@@ -74,40 +66,48 @@ pub(super) async fn send_watched(
     exited: impl Future<Output = ()> + Send,
     output: &mpsc::Sender<io::Result<Bytes>>,
 ) -> io::Result<()> {
-    let (mut segment, following) = open_at_start(path, options.tail_lines, options.stream).await?;
+    let (owned_path, owned_options) = (path.to_owned(), options.clone());
+    let start =
+        tokio::task::spawn_blocking(move || find_start(&owned_path, &owned_options)).await??;
+    let mut segment = SegmentReader::new(start.segment, start.offset).await?;
     let budget = (options.whole && options.follow).then_some(budget);
     let mut reader = LogReader {
         output,
-        backlog: Backlog::new(path, &segment, following),
+        backlog: Backlog::new(path, segment.id),
         budget,
         watch: watch.as_ref(),
         next_scan: Instant::now(),
     };
-    let mut decoder = LogDecoder::new(options);
-    let mut buffer = vec![0; LOG_READ_BYTES];
-    let mut has_exited = false;
-    // Number of the most recently started segment.
-    let mut last_number = if options.tail_lines.is_some() { segment.number } else { 0 };
+    let mut decoder = TextDecoder::new(options.to_text_options());
+    let (mut has_gap, mut has_exited) = (start.is_truncated, false);
+    if segment.id.number < start.last_number {
+        reader.backlog.refill().await?;
+    }
     tokio::pin!(exited);
     loop {
-        let has_gap =
-            segment.number.saturating_sub(std::mem::replace(&mut last_number, segment.number)) > 1;
-        if has_gap && options.whole && !reader.send(decoder.mark_gap()).await? {
+        if std::mem::take(&mut has_gap) && !reader.send(decoder.mark_gap(LOG_GAP)).await? {
             return Ok(());
         }
-        while let count @ 1.. = segment.file.read(&mut buffer).await? {
-            if !reader.send(decoder.decode(&buffer[..count])).await? || decoder.is_at_limit() {
+        while let Some(chunk) = segment.read().await? {
+            if !reader.send(decoder.decode(&chunk)).await? || decoder.is_at_limit() {
                 return Ok(());
             }
         }
         if let Some(next) = reader.backlog.next() {
-            segment = next;
+            has_gap = next.id.number > segment.id.number + 1;
+            segment = SegmentReader::new(next, 0).await?;
             continue;
         }
         // A newer segment means that this one is complete. Read it to the end once more before
         // moving on.
-        if options.follow && reader.backlog.refill().await? {
+        let expects_more =
+            segment.id.number < start.last_number || (options.follow && segment.is_compressed);
+        if (options.follow || expects_more) && reader.backlog.refill().await? {
             continue;
+        }
+        if expects_more {
+            // The log was deleted while it was being read.
+            return reader.send(decoder.mark_gap(LOG_GAP)).await.map(drop);
         }
         // Flush partial lines even when following, as upstream does: a progress bar is one line
         // that may take hours.
@@ -142,11 +142,11 @@ struct LogReader<'a> {
 impl LogReader<'_> {
     /// Sends a chunk and returns `false` if the client is gone. Waiting consumes watch events, so
     /// the caller must read the file again afterwards.
-    async fn send(&mut self, chunk: Bytes) -> io::Result<bool> {
+    async fn send(&mut self, chunk: Vec<u8>) -> io::Result<bool> {
         if chunk.is_empty() {
             return Ok(true);
         }
-        let mut sending = std::pin::pin!(self.output.send(Ok(chunk)));
+        let mut sending = std::pin::pin!(self.output.send(Ok(chunk.into())));
         let Some(budget) = self.budget else { return Ok(sending.await.is_ok()) };
         let stall_deadline = Instant::now() + LOG_STALL_TIMEOUT;
         loop {
@@ -184,26 +184,6 @@ async fn wait_for_change(watch: Option<&DirectoryWatch>) -> io::Result<()> {
     }
 }
 
-/// Returns the first segment to read, positioned at the start offset, and the segments after it.
-async fn open_at_start(
-    path: &Path,
-    lines: Option<u64>,
-    stream: Option<Stream>,
-) -> io::Result<(Segment, VecDeque<Segment>)> {
-    let mut segments = segments::open_all(path).await?;
-    let (index, offset) = match lines {
-        Some(lines) => find_tail_start(&mut segments, lines, stream).await?,
-        None => (0, 0),
-    };
-    let mut segments: VecDeque<Segment> = segments.into_iter().skip(index).collect();
-    for segment in &mut segments {
-        segment.file.seek(SeekFrom::Start(0)).await?;
-    }
-    let mut first = segments.pop_front().ok_or_else(|| io::Error::from(io::ErrorKind::NotFound))?;
-    first.file.seek(SeekFrom::Start(offset)).await?;
-    Ok((first, segments))
-}
-
 /// Returns the last `lines` lines of a log for a termination message, truncated to `limit` bytes at
 /// a character boundary.
 ///
@@ -211,128 +191,19 @@ async fn open_at_start(
 ///
 /// Fails if the log cannot be opened or read.
 pub async fn read_last_bytes(path: &Path, lines: u64, limit: usize) -> io::Result<String> {
-    let (mut segment, mut segments) = open_at_start(path, Some(lines), None).await?;
-    let mut decoder = LogDecoder::new(&LogOptions::default());
-    let mut buffer = vec![0; LOG_READ_BYTES];
+    let options = LogOptions { tail_lines: Some(lines), ..LogOptions::default() };
+    let (sender, mut receiver) = mpsc::channel(1);
+    let sending =
+        async move { send_log(path, &options, &RetentionBudget::new(0), async {}, &sender).await };
     let mut last: Vec<u8> = Vec::new();
-    loop {
-        let count = segment.file.read(&mut buffer).await?;
-        if count == 0
-            && let Some(next) = segments.pop_front()
-        {
-            segment = next;
-            continue;
+    let receiving = async {
+        while let Some(chunk) = receiver.recv().await {
+            last.extend_from_slice(&chunk?);
+            last.drain(..last.len().saturating_sub(limit));
         }
-        let chunk = if count == 0 { decoder.flush() } else { decoder.decode(&buffer[..count]) };
-        last.extend_from_slice(&chunk);
-        last.drain(..last.len().saturating_sub(limit));
-        if count == 0 {
-            break;
-        }
-    }
+        Ok(())
+    };
+    futures::future::try_join(sending, receiving).await?;
     let start = last.iter().position(|byte| byte & 0xC0 != 0x80).unwrap_or(last.len());
     Ok(String::from_utf8_lossy(&last[start..]).into_owned())
-}
-
-/// Decodes CRI log records into the container's output.
-pub struct LogDecoder {
-    options: LogOptions,
-    /// Bytes remaining under `limitBytes`.
-    remaining: Option<u64>,
-    /// The start of a record whose newline has not been read yet.
-    partial_record: Vec<u8>,
-    /// Buffered output of each stream that is mid-line. Only the first piece of a line gets a
-    /// timestamp.
-    partial_lines: BTreeMap<Stream, Vec<u8>>,
-}
-
-impl LogDecoder {
-    /// Creates a decoder that applies the filters and byte limit in `options`.
-    pub fn new(options: &LogOptions) -> Self {
-        LogDecoder {
-            options: options.clone(),
-            remaining: options.limit_bytes,
-            partial_record: Vec::new(),
-            partial_lines: BTreeMap::new(),
-        }
-    }
-
-    /// Returns `true` once `limitBytes` is reached.
-    pub fn is_at_limit(&self) -> bool {
-        self.remaining == Some(0)
-    }
-
-    /// Consumes file contents and returns the lines that they complete.
-    pub fn decode(&mut self, bytes: &[u8]) -> Bytes {
-        let mut text = Vec::with_capacity(bytes.len());
-        let mut rest = bytes;
-        while let Some(end) = rest.iter().position(|byte| *byte == b'\n') {
-            let (line, tail) = rest.split_at(end);
-            rest = &tail[1..];
-            if self.partial_record.is_empty() {
-                self.decode_record(line, &mut text);
-            } else {
-                let mut record = std::mem::take(&mut self.partial_record);
-                record.extend_from_slice(line);
-                self.decode_record(&record, &mut text);
-            }
-        }
-        self.partial_record.extend_from_slice(rest);
-        self.apply_limit(text)
-    }
-
-    /// Returns buffered output that does not end in a newline yet.
-    pub fn flush(&mut self) -> Bytes {
-        let mut text = Vec::new();
-        self.partial_lines.values_mut().for_each(|piece| text.append(piece));
-        self.apply_limit(text)
-    }
-
-    /// Terminates partial lines and appends the gap marker.
-    fn mark_gap(&mut self) -> Bytes {
-        self.partial_record.clear();
-        let lines = std::mem::take(&mut self.partial_lines).into_values().chain([LOG_GAP.into()]);
-        self.apply_limit(lines.flat_map(|line| line.into_iter().chain(*b"\n")).collect())
-    }
-
-    fn decode_record(&mut self, line: &[u8], text: &mut Vec<u8>) {
-        let Some(parsed) = cri::parse(line) else { return };
-        if self.options.stream.is_some_and(|stream| stream != parsed.stream) {
-            return;
-        }
-        if self
-            .options
-            .since
-            .is_some_and(|since| parsed.timestamp().is_some_and(|time| time < since))
-        {
-            return;
-        }
-        let timestamp = || {
-            if self.options.timestamps {
-                [parsed.time.as_bytes(), b" "].concat()
-            } else {
-                Vec::new()
-            }
-        };
-        let mut piece = self.partial_lines.remove(&parsed.stream).unwrap_or_else(timestamp);
-        if !parsed.partial {
-            for slice in [piece.as_slice(), parsed.content, b"\n"] {
-                text.extend_from_slice(slice);
-            }
-            return;
-        }
-        piece.extend_from_slice(parsed.content);
-        if piece.len() > LOG_LINE_BYTES {
-            text.append(&mut piece);
-        }
-        self.partial_lines.insert(parsed.stream, piece);
-    }
-
-    fn apply_limit(&mut self, mut text: Vec<u8>) -> Bytes {
-        if let Some(remaining) = &mut self.remaining {
-            text.truncate(usize::try_from(*remaining).unwrap_or(usize::MAX));
-            *remaining -= text.len() as u64;
-        }
-        Bytes::from(text)
-    }
 }

@@ -1,59 +1,133 @@
-//! Finds the start of the last N lines of a log by reading backwards, at most one buffer beyond
-//! those lines.
+//! Finds where to start reading a log for `tailLines` and `sinceTime`, from the newest segment
+//! backwards. All functions block.
 
-use std::io::SeekFrom;
-
-use tokio::{
+use std::{
     fs::File,
-    io::{self, AsyncReadExt, AsyncSeekExt},
+    io::{self, BufRead, BufReader, Read, Seek, SeekFrom},
+    path::Path,
 };
 
+use jiff::Timestamp;
+use piecework_logs::{Stream, cri};
+
 use super::{
-    cri::{self, Stream},
-    segments::Segment,
+    options::LogOptions,
+    segments::{self, Segment},
 };
 use crate::limits::LOG_READ_BYTES;
 
-/// Returns the segment index and offset at which the last `lines` lines begin, optionally counting
-/// only one stream.
+/// Enough bytes for the timestamp, stream and tag of a record.
+const HEADER_BYTES: u64 = 128;
+
+/// The position of the first requested record.
+pub struct LogStart {
+    pub segment: Segment,
+    /// Uncompressed bytes to skip in `segment`.
+    pub offset: u64,
+    /// Whether the request reaches back into deleted segments.
+    pub is_truncated: bool,
+    /// The number of the newest segment.
+    pub last_number: u64,
+}
+
+/// Finds the first record that `options` can select.
 ///
 /// Consecutive partial records belong to the line that they precede, and an unfinished last line
-/// counts as one. `segments` must be non-empty and ordered oldest first.
+/// counts as one.
 ///
 /// # Errors
 ///
 /// Fails if a segment cannot be read.
-pub async fn find_tail_start(
-    segments: &mut [Segment],
-    lines: u64,
-    stream: Option<Stream>,
-) -> io::Result<(usize, u64)> {
-    let newest = segments.len().saturating_sub(1);
-    let end = match segments.last_mut() {
-        Some(segment) => segment.file.seek(SeekFrom::End(0)).await?,
-        None => 0,
-    };
-    let mut start = (newest, end);
-    if lines == 0 {
-        return Ok(start);
+pub fn find_start(path: &Path, options: &LogOptions) -> io::Result<LogStart> {
+    let mut segment = segments::open_newest(path)?;
+    let last_number = segment.id.number;
+    if last_number > 1 && options.tail_lines.is_none() && options.since.is_none() {
+        segment = segments::open_range(path, 0, 1)?.pop().unwrap_or(segment);
     }
-    let mut counter =
-        LineCounter { target: lines, stream, found: 0, current_stream: None, offset: None };
-    for (index, segment) in segments.iter_mut().enumerate().rev() {
-        let enough = scan_backwards(&mut segment.file, &mut counter).await?;
-        if let Some(offset) = counter.offset.take() {
-            start = (index, offset);
+    let mut counter = options.tail_lines.map(|target| LineCounter {
+        target,
+        stream: options.stream,
+        found: 0,
+        current_stream: None,
+    });
+    loop {
+        let mut offset = match &mut counter {
+            Some(counter) if segment.is_compressed => scan_forwards(&segment, counter)?,
+            Some(counter) => scan_backwards(&mut segment.file, counter)?,
+            None => None,
+        };
+        if let (None, Some(since)) = (offset, options.since) {
+            offset = starts_before(&segment, since)?.then_some(0);
         }
-        if enough {
-            break;
+        let wants_more = offset.is_none() && segment.id.number > 1;
+        if wants_more && let Some(older) = Segment::open_rotated(path, segment.id.number - 1)? {
+            segment = older;
+            continue;
         }
+        let offset = offset.unwrap_or(0);
+        return Ok(LogStart { segment, offset, is_truncated: wants_more, last_number });
     }
-    Ok(start)
 }
 
-/// Scans one file backwards. Returns `true` once enough lines are found.
-async fn scan_backwards(file: &mut File, counter: &mut LineCounter) -> io::Result<bool> {
-    let mut position = file.seek(SeekFrom::End(0)).await?;
+fn starts_before(segment: &Segment, time: Timestamp) -> io::Result<bool> {
+    let mut header = Vec::new();
+    segment.read_from(0)?.take(HEADER_BYTES).read_to_end(&mut header)?;
+    Ok(cri::parse(&header).and_then(|record| record.timestamp()).is_some_and(|first| first < time))
+}
+
+/// Like [`scan_backwards`], for a segment that can only be read from its beginning.
+fn scan_forwards(segment: &Segment, counter: &mut LineCounter) -> io::Result<Option<u64>> {
+    let mut lines = 0;
+    let first_stream = visit_line_ends(segment, counter, |_| lines += 1)?;
+    counter.found += lines;
+    if counter.found <= counter.target {
+        counter.current_stream = first_stream.or(counter.current_stream);
+        return Ok(None);
+    }
+    let (mut surplus, mut start) = (counter.found - counter.target, 0);
+    visit_line_ends(segment, counter, |end| {
+        if surplus > 0 {
+            (surplus, start) = (surplus - 1, end);
+        }
+    })?;
+    Ok(Some(start))
+}
+
+/// Calls `visit` with the offset after each line that ends in `segment`. Returns the stream of the
+/// first record.
+fn visit_line_ends(
+    segment: &Segment,
+    counter: &LineCounter,
+    mut visit: impl FnMut(u64),
+) -> io::Result<Option<Stream>> {
+    let mut source = BufReader::with_capacity(LOG_READ_BYTES, segment.read_from(0)?);
+    let (mut line, mut offset, mut first_stream) = (Vec::new(), 0, None);
+    // The stream and end offset of the previous record, if that was partial.
+    let mut unfinished: Option<(Stream, u64)> = None;
+    while source.read_until(b'\n', &mut line)? > 0 {
+        offset += line.len() as u64;
+        if let Some(record) = counter.select(&line) {
+            first_stream.get_or_insert(record.stream);
+            if let Some((_, end)) = unfinished.filter(|(stream, _)| *stream != record.stream) {
+                visit(end);
+            }
+            unfinished = record.partial.then_some((record.stream, offset));
+            if !record.partial {
+                visit(offset);
+            }
+        }
+        line.clear();
+    }
+    if let Some((_, end)) = unfinished.filter(|(stream, _)| Some(*stream) != counter.current_stream)
+    {
+        visit(end);
+    }
+    Ok(first_stream)
+}
+
+/// Scans one file backwards. Returns the start offset once enough lines are found.
+fn scan_backwards(file: &mut File, counter: &mut LineCounter) -> io::Result<Option<u64>> {
+    let mut position = file.seek(SeekFrom::End(0))?;
     // The part of the current line that was read from later chunks.
     let mut carry: Vec<u8> = Vec::new();
     let mut first = true;
@@ -61,8 +135,8 @@ async fn scan_backwards(file: &mut File, counter: &mut LineCounter) -> io::Resul
         let size = usize::try_from(position).unwrap_or(usize::MAX).min(LOG_READ_BYTES);
         position -= size as u64;
         let mut chunk = vec![0; size];
-        file.seek(SeekFrom::Start(position)).await?;
-        file.read_exact(&mut chunk).await?;
+        file.seek(SeekFrom::Start(position))?;
+        file.read_exact(&mut chunk)?;
         let mut line_end = chunk.len();
         for index in (0..chunk.len()).rev() {
             if chunk[index] != b'\n' {
@@ -71,17 +145,19 @@ async fn scan_backwards(file: &mut File, counter: &mut LineCounter) -> io::Resul
             let mut line = chunk[index + 1..line_end].to_vec();
             line.append(&mut carry);
             line_end = index;
+            // Anything after the last newline is still being written.
             let ends_in_line_feed = !first;
             first = false;
-            if counter.push(&line, position + index as u64 + 1, ends_in_line_feed) {
-                return Ok(true);
+            if ends_in_line_feed && counter.push(&line) {
+                let start = position + index as u64 + 1;
+                return Ok(Some(start + line.len() as u64 + 1));
             }
         }
         let mut rest = chunk[..line_end].to_vec();
         rest.append(&mut carry);
         carry = rest;
     }
-    Ok(counter.push(&carry, 0, !first))
+    Ok((!first && counter.push(&carry)).then_some(carry.len() as u64 + 1))
 }
 
 struct LineCounter {
@@ -90,31 +166,21 @@ struct LineCounter {
     found: u64,
     /// Stream of the line whose earlier partial records are being collected.
     current_stream: Option<Stream>,
-    /// Offset of the earliest counted line in the current file.
-    offset: Option<u64>,
 }
 
 impl LineCounter {
-    /// Counts the record at `offset`; records arrive in reverse order. Returns `true` once enough
-    /// lines are found.
-    fn push(&mut self, line: &[u8], offset: u64, complete: bool) -> bool {
-        // Anything after the last newline is still being written.
-        if !complete {
-            return false;
-        }
-        let Some(parsed) = cri::parse(line) else { return false };
-        if self.stream.is_some_and(|stream| stream != parsed.stream) {
-            return false;
-        }
-        let continues = parsed.partial && self.current_stream == Some(parsed.stream);
-        if !continues {
-            if self.found == self.target {
-                return true;
-            }
-            self.found += 1;
-        }
-        self.current_stream = Some(parsed.stream);
-        self.offset = Some(offset);
-        false
+    /// Parses a record, unless it belongs to a stream that was not requested.
+    fn select<'a>(&self, line: &'a [u8]) -> Option<cri::LogLine<'a>> {
+        cri::parse(line).filter(|record| self.stream.is_none_or(|stream| stream == record.stream))
+    }
+
+    /// Counts a record; records arrive in reverse order. Returns `true` if it precedes the
+    /// requested lines.
+    fn push(&mut self, line: &[u8]) -> bool {
+        let Some(record) = self.select(line) else { return false };
+        let continues = record.partial && self.current_stream == Some(record.stream);
+        self.found += u64::from(!continues);
+        self.current_stream = Some(record.stream);
+        self.found > self.target
     }
 }

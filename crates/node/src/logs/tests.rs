@@ -5,15 +5,17 @@ use std::{fs::OpenOptions, io::Write, path::Path};
 
 use bytes::Bytes;
 use piecework_api::pod::LOG_GAP;
+use piecework_logs::Stream;
+use piecework_runtime::log_rotation;
 use tokio::sync::{mpsc, oneshot};
 
 use super::{
     backlog::{Backlog, RetentionBudget},
-    cri::Stream,
+    export::LogExport,
     options::LogOptions,
     read_last_bytes, segments,
     stream::{none_if_exhausted, send_log, send_watched},
-    tail::find_tail_start,
+    tail::find_start,
 };
 
 pub(super) const LOG: &str = "2024-01-01T00:00:01Z stdout F one\n\
@@ -86,16 +88,32 @@ async fn applies_log_options() {
     }
 }
 
-#[test]
-fn split_line_has_one_timestamp() {
-    let mut decoder =
-        super::stream::LogDecoder::new(&LogOptions { timestamps: true, ..LogOptions::default() });
-    let pieces = [
-        decoder.decode(b"T1 stdout P a\n"),
-        decoder.flush(),
-        decoder.decode(b"T2 stdout F b\nT3 stdout F c\n"),
-    ];
-    assert_eq!(pieces.concat(), b"T1 ab\nT3 c\n");
+#[tokio::test]
+async fn compression_does_not_change_results() {
+    let log = format!("{LOG}T stdout P a\nT stderr P b\nT stdout F c\n").repeat(5);
+    let records: Vec<&str> = log.split_inclusive('\n').collect();
+    for records_per_file in [1, 4] {
+        let directory = tempfile::tempdir().unwrap();
+        let [plain, rotated] = ["0.log", "1.log"].map(|name| directory.path().join(name));
+        write(&plain, &log);
+        for file in records.chunks(records_per_file) {
+            write(&rotated, &file.concat());
+            log_rotation::rotate(&rotated).unwrap();
+        }
+        log_rotation::compact(&rotated, 1 << 20).unwrap();
+        for tail_lines in (0..12).map(Some).chain([Some(99), None]) {
+            for stream in [None, Some(Stream::Stdout)] {
+                let options = LogOptions { tail_lines, stream, ..LogOptions::default() };
+                let expected = read(&plain, &options).await;
+                assert_eq!(read(&rotated, &options).await, expected, "{options:?}");
+            }
+        }
+        assert_eq!(read(&rotated, &LogOptions { raw: true, ..LogOptions::default() }).await, log);
+        let export = LogExport::open(&rotated).unwrap();
+        log_rotation::trim(&rotated, 0).unwrap();
+        assert!(!export.truncated && LogExport::open(&rotated).unwrap().truncated);
+        assert_eq!(zstd::decode_all(export).unwrap(), log.as_bytes());
+    }
 }
 
 #[tokio::test]
@@ -123,11 +141,11 @@ async fn tail_spans_multiple_buffers() {
     };
     let lines: Vec<String> = (0..2000).map(line).collect();
     write(&path, &lines.concat());
-    let mut pieces = segments::open_all(&path).await.unwrap();
     for expected in [1_usize, 2, 500, 1500, 1999, 2000] {
-        let start = find_tail_start(&mut pieces, expected as u64, None).await.unwrap();
+        let options = LogOptions { tail_lines: Some(expected as u64), ..LogOptions::default() };
+        let start = find_start(&path, &options).unwrap();
         let before: usize = lines[..2000 - expected].iter().map(String::len).sum();
-        assert_eq!(start, (0, before as u64), "{expected}");
+        assert_eq!(start.offset, before as u64, "{expected}");
     }
 }
 
@@ -143,12 +161,12 @@ async fn rotated_files_are_read_as_one() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("0.log");
     write(&path, "2024-01-01T00:00:01Z stdout F one\n2024-01-01T00:00:02Z stdout P tw\n");
-    rotate(&path, 9);
+    rotate(&path, 1);
     write(&path, "2024-01-01T00:00:02Z stdout F o\n");
-    rotate(&path, 10);
+    rotate(&path, 2);
     // Half-way through a rotation the file has two names.
     write(&path, "2024-01-01T00:00:03Z stdout F three\n");
-    std::fs::hard_link(&path, directory.path().join("0.log.11")).unwrap();
+    std::fs::hard_link(&path, directory.path().join("0.log.3")).unwrap();
     std::fs::write(directory.path().join("1.log"), "another run").unwrap();
     let tail = |lines| LogOptions { tail_lines: Some(lines), ..LogOptions::default() };
     let since = LogOptions {
@@ -293,7 +311,7 @@ async fn follow_stops_when_client_disconnects() {
 }
 
 #[tokio::test]
-async fn whole_option_marks_missing_segments() {
+async fn marks_missing_segments() {
     let whole = LogOptions { whole: true, ..LogOptions::default() };
     let tail = LogOptions { tail_lines: Some(1), ..whole.clone() };
     for (numbers, options, expected) in [
@@ -301,7 +319,7 @@ async fn whole_option_marks_missing_segments() {
         ([2, 3], &whole, "GAP\nab\nc\n"),
         ([1, 3], &whole, "a\nGAP\nb\nc\n"),
         ([2, 3], &tail, "c\n"),
-        ([2, 4], &LogOptions::default(), "ab\nc\n"),
+        ([9, 10], &LogOptions::default(), "GAP\nab\nc\n"),
     ] {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("0.log");
@@ -320,8 +338,8 @@ async fn retains_deleted_segments_within_budget() {
         let directory = tempfile::tempdir().unwrap();
         let (path, budget) = (directory.path().join("0.log"), RetentionBudget::new(files));
         write(&path, LOG);
-        let mut read = segments::open_all(&path).await.unwrap();
-        let mut backlog = Backlog::new(&path, &read[0], [].into());
+        let mut read = vec![segments::open_newest(&path).unwrap()];
+        let mut backlog = Backlog::new(&path, read[0].id);
         for number in 1..=5 {
             rotate(&path, number);
             write(&path, LOG);
@@ -332,7 +350,7 @@ async fn retains_deleted_segments_within_budget() {
             read.extend(backlog.next());
         }
         assert_eq!(
-            (read[1..].iter().map(|segment| segment.number).collect(), budget.available()),
+            (read[1..].iter().map(|segment| segment.id.number).collect(), budget.available()),
             (expected, files)
         );
     }
@@ -343,9 +361,9 @@ async fn advances_only_when_next_segment_has_data() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("0.log");
     write(&path, LOG);
-    let first = segments::open_all(&path).await.unwrap().remove(0);
+    let first = segments::open_newest(&path).unwrap();
     rotate(&path, 1);
-    assert!(segments::open_after(&path, first.inode).await.unwrap().is_empty());
+    assert!(segments::open_after(&path, first.id).await.unwrap().is_empty());
     write(&path, LOG);
-    assert_eq!(segments::open_after(&path, first.inode).await.unwrap().len(), 1);
+    assert_eq!(segments::open_after(&path, first.id).await.unwrap().len(), 1);
 }

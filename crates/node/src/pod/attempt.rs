@@ -91,6 +91,15 @@ impl Termination {
 }
 
 impl AttemptState {
+    /// Returns when the process started, or failed to.
+    pub fn start_time(&self) -> Option<Timestamp> {
+        match self {
+            Self::Starting => None,
+            Self::Running { started_at } => Some(*started_at),
+            Self::Exited(exit) => Some(exit.started_at.unwrap_or(exit.finished_at)),
+        }
+    }
+
     pub(super) fn rank(&self) -> u8 {
         match self {
             AttemptState::Starting => 0,
@@ -110,6 +119,22 @@ impl From<ContainerState> for AttemptState {
 }
 
 impl Attempt {
+    /// Returns the exit code, once the attempt has exited.
+    pub fn exit_code(&self) -> Option<i32> {
+        match &self.state {
+            AttemptState::Exited(exit) => Some(exit.exit_code),
+            _ => None,
+        }
+    }
+
+    /// Returns whether the attempt exited after the agent began to stop it along with its Pod.
+    pub fn was_stopped(&self) -> bool {
+        let (AttemptState::Exited(exit), Some(stop)) = (&self.state, &self.termination) else {
+            return false;
+        };
+        stop.own_grace_seconds.is_none() && exit.finished_at >= stop.began_at
+    }
+
     /// Creates an attempt whose start is in progress.
     pub fn starting(id: String) -> Self {
         Attempt {

@@ -288,9 +288,9 @@ fn format_container_id(id: &str) -> String {
     format!("piecework://{id}")
 }
 
-/// Converts an exit to a terminated container state.
-pub fn build_terminated_state(id: &str, exit: &Exit) -> ContainerState {
-    let (reason, message) = match &exit.start_error {
+/// Returns the reason and message of an exit.
+pub fn describe_exit(exit: &Exit) -> (&'static str, Option<String>) {
+    match &exit.start_error {
         Some(error) => ("StartError", Some(error.clone())),
         None if exit.lost => ("ContainerStatusUnknown", Some(LOST_MESSAGE.to_owned())),
         None => {
@@ -304,7 +304,12 @@ pub fn build_terminated_state(id: &str, exit: &Exit) -> ContainerState {
                 (!exit.termination_message.is_empty()).then(|| exit.termination_message.clone()),
             )
         }
-    };
+    }
+}
+
+/// Converts an exit to a terminated container state.
+pub fn build_terminated_state(id: &str, exit: &Exit) -> ContainerState {
+    let (reason, message) = describe_exit(exit);
     ContainerState {
         terminated: Some(ContainerStateTerminated {
             container_id: Some(format_container_id(id)),

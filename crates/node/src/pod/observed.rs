@@ -22,6 +22,8 @@ use crate::limits::MAX_ATTEMPT_HISTORY;
 pub struct ObservedPod {
     /// When this agent first saw the Pod; becomes `status.startTime` when the Pod has none.
     pub accepted_at: Timestamp,
+    /// The earliest known start of any container. It outlives pruned attempts.
+    pub first_started_at: Option<Timestamp>,
     pub sandbox: SandboxState,
     /// Distinguishes a recreated sandbox from its predecessor. Only compared for equality, because
     /// the clock may go backwards across a reboot.
@@ -297,6 +299,7 @@ impl ObservedPod {
     pub fn new(accepted_at: Timestamp) -> Self {
         ObservedPod {
             accepted_at,
+            first_started_at: None,
             sandbox: SandboxState::Absent,
             sandbox_created_at: None,
             shutdown_grace: None,
@@ -417,6 +420,8 @@ impl ObservedPod {
                 }
             }
             Observation::State { container, attempt, id, image, image_id, state } => {
+                self.first_started_at =
+                    self.first_started_at.into_iter().chain(state.start_time()).min();
                 self.container_mut(container).update_state(attempt, id, image, image_id, state);
             }
             Observation::PostStart { container, attempt, hook } => {

@@ -3,6 +3,9 @@
 
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::{Pod, PodSpec};
+use piecework_api::extensions::{
+    FAIL_STOPPED_PODS_ANNOTATION, TIMEOUT_EXCLUDES_STARTUP_ANNOTATION,
+};
 use piecework_runtime::Exit;
 
 use super::{
@@ -65,6 +68,19 @@ pub enum NextState {
     Start { attempt: u32, not_before: Option<Timestamp>, delay_seconds: i64 },
 }
 
+/// Returns when `activeDeadlineSeconds` expires, if its timer is running (spec/jobs.md 9.5).
+pub fn compute_deadline(pod: &Pod, observed: &ObservedPod) -> Option<Timestamp> {
+    let seconds = pod.spec.as_ref()?.active_deadline_seconds?;
+    let start = if spec::has_flag(pod, TIMEOUT_EXCLUDES_STARTUP_ANNOTATION) {
+        observed.first_started_at?
+    } else {
+        // `startTime` is rounded down. A restarted agent has lost the fraction, and rounds up.
+        let rounded = spec::start_time(pod, observed.accepted_at);
+        observed.accepted_at.clamp(rounded, add_seconds(rounded, 1))
+    };
+    start.checked_add(SignedDuration::from_secs(seconds)).ok()
+}
+
 /// Returns the reason that the Pod is stopping, if any.
 pub fn find_stop_reason(pod: &Pod, observed: &ObservedPod, now: Timestamp) -> Option<StopReason> {
     if spec::has_terminated(pod) {
@@ -80,7 +96,7 @@ pub fn find_stop_reason(pod: &Pod, observed: &ObservedPod, now: Timestamp) -> Op
         return Some(StopReason::Deleted);
     }
     if observed.deadline_exceeded
-        || spec::deadline(pod, observed.accepted_at).is_some_and(|deadline| deadline <= now)
+        || compute_deadline(pod, observed).is_some_and(|deadline| deadline <= now)
     {
         return Some(StopReason::Deadline);
     }
@@ -112,7 +128,7 @@ pub fn compute_final_outcome(
     }
     let natural = compute_natural_outcome(pod_spec, observed);
     // Exit times are unreliable if the clock moved backwards.
-    let overran = spec::deadline(pod, observed.accepted_at).is_some_and(|deadline| {
+    let overran = compute_deadline(pod, observed).is_some_and(|deadline| {
         (observed.deadline_exceeded && now < deadline)
             || find_last_exit_time(pod_spec, observed).is_some_and(|last| last > deadline)
     });
@@ -138,10 +154,13 @@ pub fn compute_final_outcome(
         }
         Some(StopReason::Finished | StopReason::HostShutdown) | None => natural,
         Some(_) => {
-            let succeeded = pod_spec
-                .containers
-                .iter()
-                .all(|container| find_last_exit_code(observed, &container.name) == Some(0));
+            let fails_if_stopped = spec::has_flag(pod, FAIL_STOPPED_PODS_ANNOTATION);
+            let succeeded = pod_spec.containers.iter().all(|container| {
+                let state = observed.containers.get(&container.name);
+                state.and_then(ObservedContainer::newest_attempt).is_some_and(|(_, attempt)| {
+                    attempt.exit_code() == Some(0) && !(fails_if_stopped && attempt.was_stopped())
+                })
+            });
             Some(PodOutcome { succeeded, reason: None, message: None })
         }
     }
@@ -219,13 +238,6 @@ fn has_failed_by_shutdown(pod_spec: &PodSpec, observed: &ObservedPod) -> bool {
                 NextState::Finished(exit) if exit.exit_code != 0
             )
     })
-}
-
-fn find_last_exit_code(observed: &ObservedPod, name: &str) -> Option<i32> {
-    match &observed.containers.get(name)?.newest_attempt()?.1.state {
-        AttemptState::Exited(exit) => Some(exit.exit_code),
-        _ => None,
-    }
 }
 
 /// Returns the latest exit time among non-sidecar containers.

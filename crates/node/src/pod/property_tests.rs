@@ -37,6 +37,7 @@ fn exit(code: i32, started_at: Option<Timestamp>, finished_at: Timestamp) -> Exi
         started_at,
         finished_at,
         termination_message: String::new(),
+        usage: Default::default(),
     }
 }
 

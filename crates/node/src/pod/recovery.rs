@@ -159,6 +159,7 @@ fn find_reported_attempt(container: &ContainerStatus, now: Timestamp) -> Option<
                 .map(|time| time.0),
             finished_at: now,
             termination_message: String::new(),
+            usage: Default::default(),
         },
     };
     Some((attempt, exit))
@@ -176,6 +177,7 @@ fn to_exit(terminated: &ContainerStateTerminated, now: Timestamp) -> Exit {
         started_at: terminated.started_at.as_ref().map(|time| time.0),
         finished_at: terminated.finished_at.as_ref().map_or(now, |time| time.0),
         termination_message: terminated.message.clone().unwrap_or_default(),
+        usage: Default::default(),
     }
 }
 

@@ -255,10 +255,10 @@ pub fn grace_period(pod: &Pod) -> SignedDuration {
     )
 }
 
-/// Returns the start time plus `activeDeadlineSeconds` (spec/jobs.md 9.5).
-pub fn deadline(pod: &Pod, accepted_at: Timestamp) -> Option<Timestamp> {
-    let seconds = pod.spec.as_ref()?.active_deadline_seconds?;
-    start_time(pod, accepted_at).checked_add(SignedDuration::from_secs(seconds)).ok()
+/// Returns whether an annotation of the Pod is `true`.
+pub fn has_flag(pod: &Pod, annotation: &str) -> bool {
+    let value = pod.metadata.annotations.as_ref().and_then(|all| all.get(annotation));
+    value.is_some_and(|value| value == "true")
 }
 
 /// `status.startTime`, or the time the agent accepted the Pod, in whole seconds as the API keeps

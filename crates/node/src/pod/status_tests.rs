@@ -11,7 +11,7 @@ use super::{
     observed::{
         ImageFailure, Observation, ObservedPod, PodEviction, Rejection, SandboxState, VolumeState,
     },
-    outcome::compute_backoff_seconds,
+    outcome::{compute_backoff_seconds, compute_deadline},
     patch::build_status_patch,
     record::PodRecord,
     recovery::recover,
@@ -53,6 +53,7 @@ pub(super) fn exit(code: i32, started: i64, finished: i64) -> Exit {
         started_at: Some(at(started)),
         finished_at: at(finished),
         termination_message: String::new(),
+        usage: Default::default(),
     }
 }
 
@@ -589,6 +590,27 @@ fn enforces_active_deadline() {
     // A Pod that finished in time succeeds even if the agent notices late.
     let early = compute_status(&pod, &observed(vec![exited("a", 0, 0, 0, 9)]), at(50));
     assert_eq!((early.phase.as_deref(), early.reason), (Some("Succeeded"), None));
+}
+
+#[test]
+fn deadline_never_expires_early() {
+    let mut pod = pod("Never", &["a"], json!({"activeDeadlineSeconds": 10}));
+    let fraction = jiff::SignedDuration::from_millis(900);
+    let accepted = ObservedPod::new(at(0) + fraction);
+    pod.status = Some(compute_status(&pod, &accepted, at(1)));
+    assert_eq!(compute_deadline(&pod, &accepted), Some(at(10) + fraction));
+    let restarted = ObservedPod::new(at(5));
+    assert_eq!(compute_deadline(&pod, &restarted), Some(at(11)));
+}
+
+#[test]
+fn deadline_can_exclude_startup() {
+    let mut pod = pod("OnFailure", &["a"], json!({"activeDeadlineSeconds": 10}));
+    pod.metadata.annotations =
+        Some([("piecework.dev/timeout-excludes-startup".into(), "true".into())].into());
+    assert_eq!(compute_deadline(&pod, &observed(vec![])), None);
+    let restarted = observed(vec![exited("a", 0, 1, 60, 61), running("a", 1, 62)]);
+    assert_eq!(compute_deadline(&pod, &restarted), Some(at(70)));
 }
 
 /// This holds across agent restarts. Exiting with 0 on the stop signal does not count as success.

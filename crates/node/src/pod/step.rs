@@ -163,7 +163,7 @@ fn plan(
             plan_hooks(pod_spec, observed, &mut actions);
             termination::stop_failed_containers(pod, observed, now, &mut actions);
             plan_probes(pod_spec, observed, now, false, &mut actions);
-            if let Some(deadline) = spec::deadline(pod, observed.accepted_at) {
+            if let Some(deadline) = outcome::compute_deadline(pod, observed) {
                 actions.push(PodAction::WakeAt(deadline));
             }
         }

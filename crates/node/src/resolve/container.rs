@@ -77,6 +77,17 @@ pub fn build_container_spec(
         volumes::plan(spec, inputs.container, &volume_inputs, &inputs.volumes, &env.expandable)?;
     let mut mounts = volumes.mounts.clone();
     mount_options::apply(&mut mounts, spec, inputs.container)?;
+    for (source, target) in &config.host_mounts {
+        if mounts.iter().all(|mount| mount.target != *target) {
+            mounts.push(Mount {
+                source: source.clone(),
+                target: target.clone(),
+                read_only: true,
+                recursive_read_only: true,
+                ..Mount::default()
+            });
+        }
+    }
     let runtime_spec = ContainerSpec {
         id: build_container_id(&uid, &inputs.container.name, inputs.attempt),
         sandbox: uid,
@@ -101,6 +112,7 @@ pub fn build_container_spec(
         stdin_once: inputs.container.stdin_once == Some(true),
         tty: inputs.container.tty == Some(true),
         log_path: inputs.log_path.clone(),
+        max_log_bytes: None,
         termination_message_path: Some(
             inputs
                 .container

@@ -26,6 +26,8 @@ pub(super) enum Completion {
     /// The Pod before the write, the new status, and the resulting resource version.
     StatusWritten(Arc<Pod>, Box<(PodStatus, Result<Option<String>, kube::Error>)>),
     Nothing,
+    /// The history reports in flight were delivered or spooled.
+    Reported,
     Failed(RetriedOperation, String),
     /// `None` if the record could not be written.
     Saved(Option<PodRecord>),
@@ -58,6 +60,7 @@ impl Worker {
     pub(super) fn handle_update(&mut self) {
         let newest = self.updates.borrow_and_update().clone();
         if let (Some(previous), Some(newest)) = (self.desired.last_seen(), &newest) {
+            self.reports.update_owner(newest, &self.context.paths);
             for container in spec::find_changed_images(previous, newest) {
                 // A kubelet lets a running init container finish.
                 if newest
@@ -131,6 +134,7 @@ impl Worker {
                     }
                 }
             }
+            Ok(Completion::Reported) => self.reports.is_in_flight = false,
             Ok(Completion::Nothing) => {}
             // Propagate panics, or the worker would wait for the result forever (see
             // `Agent::handle_worker_exit`).

@@ -91,5 +91,6 @@ fn build_lost_exit(context: &Context) -> Exit {
         started_at: None,
         finished_at: context.clock.now(),
         termination_message: String::new(),
+        usage: Default::default(),
     }
 }

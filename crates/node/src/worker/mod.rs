@@ -13,6 +13,7 @@ pub mod exit;
 mod image_pull;
 mod placement;
 pub mod pod_volumes;
+mod reports;
 mod sandbox;
 mod sources;
 mod start;
@@ -29,6 +30,7 @@ use desired::DesiredPod;
 use k8s_openapi::api::core::v1::Pod;
 use piecework_runtime::SandboxStatus;
 use pod_volumes::PodVolumes;
+use reports::PodReports;
 use tokio::{sync::watch, task::JoinSet, time::Instant};
 use write_gate::WriteGate;
 
@@ -91,6 +93,7 @@ pub struct Worker {
     /// The record that was last written to disk.
     saved: PodRecord,
     save_gate: WriteGate,
+    reports: PodReports,
 }
 
 /// The reason that a worker exited.
@@ -154,6 +157,7 @@ impl Worker {
                 message: format!("this node does not support the field {field}"),
             });
         observed.rejection = unsupported.or(rejection);
+        let reports = PodReports::new(first.as_deref(), &context.paths);
         let mut desired = DesiredPod::default();
         desired.record_watch(first);
         let evictions = context.evictions.subscribe();
@@ -184,6 +188,7 @@ impl Worker {
             refreshing: JoinSet::new(),
             saved: leftovers.record,
             save_gate: WriteGate::new(),
+            reports,
         }
     }
 
@@ -286,12 +291,16 @@ impl Worker {
             }
         }
         self.cancellation.set(true);
+        self.catch_up();
+        self.save_record(Instant::now());
+        self.start_reports(self.context.clock.now(), true);
         self.abortable.abort_all();
         self.pulling.abort_all();
         self.refreshing.abort_all();
         while let Some(done) = self.critical.join_next().await {
             self.handle_completion(done);
             self.save_record(Instant::now());
+            self.start_reports(self.context.clock.now(), true);
         }
         WorkerExit::Gone { uid: self.uid }
     }
@@ -356,11 +365,13 @@ impl Worker {
         let mut wake: Option<Instant> = None;
         // Read this once, so that a delayed status always has a matching wake-up.
         let delayed_until = self.status_delay.deadline().filter(|time| *time > instant);
-        let actions = match delayed_until {
+        let mut actions = match delayed_until {
             Some(_) => step_with_status_delayed(pod.as_deref(), &self.observed, now),
             None => step(pod.as_deref(), &self.observed, now),
         };
         let pending = !actions.is_empty();
+        self.start_reports(now, delayed_until.is_none());
+        let deferred_until = self.defer_until_reported(&mut actions, instant);
         for action in actions {
             self.start_action(action, pod.as_ref(), now, instant, &mut wake);
         }
@@ -369,7 +380,7 @@ impl Worker {
         self.save_record(instant);
         let gates = [&self.status_gate, &self.delete_gate, &self.signal_gate, &self.save_gate]
             .map(WriteGate::opens_at);
-        for time in gates.into_iter().chain([delayed_until]) {
+        for time in gates.into_iter().chain([delayed_until, deferred_until]) {
             if let Some(time) = time.filter(|time| *time > instant) {
                 wake = Some(wake.map_or(time, |earlier| earlier.min(time)));
             }

@@ -128,16 +128,19 @@ pub async fn discard(context: &Context, uid: &str, logs: Option<PathBuf>) -> Obs
     }
     let leftovers = match logs {
         Some(logs) => vec![logs],
-        None => {
-            let logs = context.paths.logs();
-            let names = disk::list_names(logs.clone()).await;
-            names
-                .iter()
-                .filter(|name| parse_log_directory_uid(name) == Some(uid))
-                .map(|name| logs.join(name))
-                .collect()
-        }
+        None => find_log_directories(context, uid).await,
     };
     disk::remove_directories(leftovers).await;
     Observation::Discarded
+}
+
+/// Finds the log directories of a Pod whose name is unknown.
+pub async fn find_log_directories(context: &Context, uid: &str) -> Vec<PathBuf> {
+    let logs = context.paths.logs();
+    let names = disk::list_names(logs.clone()).await;
+    names
+        .iter()
+        .filter(|name| parse_log_directory_uid(name) == Some(uid))
+        .map(|name| logs.join(name))
+        .collect()
 }

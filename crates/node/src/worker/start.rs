@@ -243,7 +243,8 @@ async fn try_start(
     } else {
         volumes.run_blocking(prepare).await.map_err(create_error)?
     }?;
-    let runtime_spec = ContainerSpec { target_container, ..runtime_spec };
+    let runtime_spec =
+        ContainerSpec { target_container, max_log_bytes: context.max_log_bytes, ..runtime_spec };
     let started = context.permits.run_start(
         pod,
         StartKind::Container,

@@ -52,13 +52,19 @@ fn build_candidate_names(cron_job: &CronJob, scheduled: Timestamp) -> [String; 3
 
 /// Builds the Job for the `scheduled` time from the CronJob's template.
 pub fn build_job(cron_job: &CronJob, times: &RunTimes, scheduled: Timestamp) -> Job {
+    let annotation = (SCHEDULED_TIMESTAMP, format_timestamp(cron_job, times, scheduled));
+    instantiate(cron_job, build_name(cron_job, times, scheduled), annotation)
+}
+
+/// Builds a Job from the CronJob's template, with one more annotation.
+pub(super) fn instantiate(cron_job: &CronJob, name: String, (key, value): (&str, String)) -> Job {
     let template = &cron_job.spec.job_template;
     let meta = template.metadata.clone().unwrap_or_default();
     let mut annotations = meta.annotations.unwrap_or_default();
-    annotations.insert(SCHEDULED_TIMESTAMP.into(), format_timestamp(cron_job, times, scheduled));
+    annotations.insert(key.into(), value);
     let metadata = ObjectMeta {
         namespace: cron_job.metadata.namespace.clone(),
-        name: Some(build_name(cron_job, times, scheduled)),
+        name: Some(name),
         labels: meta.labels,
         annotations: Some(annotations),
         owner_references: Some(vec![ownership::build_controller_reference(cron_job)]),

@@ -8,16 +8,13 @@ use k8s_openapi::api::batch::v1::CronJob;
 use piecework_api::{
     cron::{
         self,
-        annotations::{DaylightSaving, SCHEDULE_CHANGED_AT},
+        annotations::{DaylightSaving, OBSERVED_SCHEDULE, SCHEDULE_CHANGED_AT},
     },
     strategy,
 };
 use serde_json::{Value, json};
 
 use super::{Event, annotation, daylight_saving};
-
-/// Annotation with the schedule that a standalone controller saw last, as JSON.
-pub const OBSERVED_SCHEDULE: &str = "piecework.dev/observed-schedule";
 
 /// Returns when the schedule was last edited, or `None` if it never was.
 pub fn changed_at(cron_job: &CronJob) -> Option<Timestamp> {

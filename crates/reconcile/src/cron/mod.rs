@@ -14,6 +14,7 @@ pub mod history;
 pub mod missed;
 pub mod plan;
 pub mod schedule;
+pub mod trigger;
 
 #[cfg(test)]
 mod daylight_saving_tests;
@@ -176,7 +177,7 @@ fn observe_jobs(
         }
         match (outcome, listed.contains(uid)) {
             (None, false) if replaced => {}
-            (None, false) if planned.is_some() => {
+            (None, false) if planned.is_some() || trigger::is_triggered(job) => {
                 status.active.get_or_insert_default().push(child::build_active_entry(job))
             }
             (None, false) => {

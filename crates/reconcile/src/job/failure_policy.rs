@@ -11,7 +11,7 @@ use k8s_openapi::api::{
 };
 use piecework_api::pod::condition;
 
-use super::pods;
+use super::{oom, pods};
 
 /// The action to take for a failed Pod.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -26,8 +26,11 @@ pub enum FailureAction {
     FailJob(String),
 }
 
-/// Returns the action of the first rule that matches `pod`.
+/// Returns the action of the first rule that matches `pod`. An OOM retry precedes all rules.
 pub fn evaluate(spec: &JobSpec, pod: &Pod) -> FailureAction {
+    if oom::is_retried(spec, pod) {
+        return FailureAction::Ignore;
+    }
     let Some(policy) = spec.pod_failure_policy.as_ref() else { return FailureAction::Count };
     for (index, rule) in policy.rules.iter().enumerate() {
         let exit = rule
@@ -60,9 +63,10 @@ pub fn evaluate(spec: &JobSpec, pod: &Pod) -> FailureAction {
 ///
 /// Such a Pod is replaced without back-off. Other ignored failures keep theirs: no limit applies to
 /// them, so a program that always fails, or a node that rejects every Pod, would cause a tight
-/// loop.
+/// loop. An OOM retry counts as a disruption, since the memory cap limits it.
 pub fn is_ignored_disruption(spec: &JobSpec, pod: &Pod) -> bool {
     let disrupted = pods::is_deleting(pod)
+        || oom::is_retried(spec, pod)
         || condition(pod, "DisruptionTarget").is_some_and(|target| target.status == "True");
     disrupted && evaluate(spec, pod) == FailureAction::Ignore && !pods::was_rejected(pod)
 }

@@ -10,8 +10,9 @@ use k8s_openapi::api::{
     batch::v1::{Job, JobStatus},
     core::v1::Pod,
 };
+use piecework_api::items::COMPLETION_INDEX_ANNOTATION;
 
-use super::{count, indexed::COMPLETION_INDEX, pods};
+use super::{count, pods};
 
 /// Naively expands an index list.
 pub fn parse_indexes(text: Option<&str>) -> BTreeSet<i32> {
@@ -27,7 +28,7 @@ pub fn parse_indexes(text: Option<&str>) -> BTreeSet<i32> {
 
 /// Parses the Pod's completion index annotation.
 pub fn parse_pod_index(pod: &Pod) -> Option<i32> {
-    pod.metadata.annotations.as_ref()?.get(COMPLETION_INDEX)?.parse().ok()
+    pod.metadata.annotations.as_ref()?.get(COMPLETION_INDEX_ANNOTATION)?.parse().ok()
 }
 
 /// Asserts that `new` keeps all recorded indexes and adds only those that `pods` justify.

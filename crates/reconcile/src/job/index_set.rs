@@ -20,6 +20,11 @@ impl IndexSet {
             .collect()
     }
 
+    /// Iterates over the indexes in ascending order.
+    pub fn iter(&self) -> impl Iterator<Item = i32> {
+        self.ranges.iter().flat_map(|(low, high)| *low..=*high)
+    }
+
     /// Formats the set, using a hyphen for runs of three or more.
     pub fn format(&self) -> String {
         let items: Vec<String> = self

@@ -6,6 +6,7 @@ use k8s_openapi::api::{
     batch::v1::{Job, JobSpec, JobStatus},
     core::v1::{Container, EnvVar, EnvVarSource, ObjectFieldSelector, Pod},
 };
+use piecework_api::items::COMPLETION_INDEX_ANNOTATION;
 
 use super::{
     index_set::IndexSet,
@@ -14,8 +15,6 @@ use super::{
     pods, template,
 };
 
-/// Annotation and label that carry a Pod's index.
-pub const COMPLETION_INDEX: &str = "batch.kubernetes.io/job-completion-index";
 /// The environment variable that exposes the index to containers.
 pub const INDEX_VARIABLE: &str = "JOB_COMPLETION_INDEX";
 
@@ -31,7 +30,7 @@ pub fn index_limit(spec: &JobSpec) -> Option<i32> {
 
 /// Returns the Pod's completion index if it is valid and below `limit`.
 pub fn parse_pod_index(pod: &Pod, limit: i32) -> Option<i32> {
-    let text = pod.metadata.annotations.as_ref()?.get(COMPLETION_INDEX)?;
+    let text = pod.metadata.annotations.as_ref()?.get(COMPLETION_INDEX_ANNOTATION)?;
     let digits = !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit());
     digits.then(|| text.parse().ok())?.filter(|index| *index < limit)
 }
@@ -169,8 +168,11 @@ pub fn build_pod(job: &Job, index: i32) -> Option<Pod> {
     let name = job.metadata.name.as_deref().unwrap_or_default();
     let text = index.to_string();
     pod.metadata.generate_name = Some(template::format_name_prefix(name, &format!("-{index}-")));
-    pod.metadata.annotations.get_or_insert_default().insert(COMPLETION_INDEX.into(), text.clone());
-    pod.metadata.labels.get_or_insert_default().insert(COMPLETION_INDEX.into(), text);
+    pod.metadata
+        .annotations
+        .get_or_insert_default()
+        .insert(COMPLETION_INDEX_ANNOTATION.into(), text.clone());
+    pod.metadata.labels.get_or_insert_default().insert(COMPLETION_INDEX_ANNOTATION.into(), text);
     let spec = pod.spec.as_mut()?;
     spec.hostname = Some(format!("{name}-{index}"));
     spec.containers
@@ -186,7 +188,7 @@ fn add_index_env_var(container: &mut Container) {
         return;
     }
     let label = ObjectFieldSelector {
-        field_path: format!("metadata.labels['{COMPLETION_INDEX}']"),
+        field_path: format!("metadata.labels['{COMPLETION_INDEX_ANNOTATION}']"),
         ..ObjectFieldSelector::default()
     };
     let source = EnvVarSource { field_ref: Some(label), ..EnvVarSource::default() };
@@ -215,7 +217,8 @@ mod tests {
     fn with_index(uid: usize, text: &str) -> Pod {
         let mut pod = Pod::default();
         pod.metadata.uid = Some(uid.to_string());
-        pod.metadata.annotations = Some([(COMPLETION_INDEX.to_owned(), text.to_owned())].into());
+        pod.metadata.annotations =
+            Some([(COMPLETION_INDEX_ANNOTATION.to_owned(), text.to_owned())].into());
         pod
     }
 
@@ -256,7 +259,8 @@ mod tests {
             summaries
                 .iter()
                 .map(|summary| {
-                    summary.pod.metadata.annotations.as_ref().unwrap()[COMPLETION_INDEX].clone()
+                    summary.pod.metadata.annotations.as_ref().unwrap()[COMPLETION_INDEX_ANNOTATION]
+                        .clone()
                 })
                 .collect()
         };
@@ -293,8 +297,8 @@ mod tests {
         });
         let pod = build_pod(&cluster.job, 7).unwrap();
         assert_eq!(pod.metadata.generate_name.as_deref(), Some("pi-7-"));
-        assert_eq!(pod.metadata.annotations.as_ref().unwrap()[COMPLETION_INDEX], "7");
-        assert_eq!(pod.metadata.labels.as_ref().unwrap()[COMPLETION_INDEX], "7");
+        assert_eq!(pod.metadata.annotations.as_ref().unwrap()[COMPLETION_INDEX_ANNOTATION], "7");
+        assert_eq!(pod.metadata.labels.as_ref().unwrap()[COMPLETION_INDEX_ANNOTATION], "7");
         let spec = pod.spec.unwrap();
         assert_eq!(spec.hostname.as_deref(), Some("pi-7"));
         assert_eq!(spec.containers[1].env.as_deref(), Some([user_variable].as_slice()));

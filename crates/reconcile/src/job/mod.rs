@@ -8,18 +8,24 @@
 //! deleted to match the parallelism (`scaling`). Finished Pods are counted exactly once (`count`).
 //! Each Job policy has its own submodule. Bare section numbers in comments refer to spec/jobs.md.
 
+mod abort;
 pub mod backoff;
 pub mod claim;
 pub mod coalescing;
 pub mod conditions;
 pub mod count;
 pub mod creation;
+pub mod deadlines;
+pub mod dependencies;
 pub mod failure_policy;
 pub mod index_set;
 pub mod indexed;
+pub mod items;
+pub mod oom;
 pub mod orphan;
 pub mod outcome;
 pub mod per_index;
+pub mod placement;
 pub mod plan;
 pub mod pod_summary;
 pub mod pods;
@@ -37,6 +43,8 @@ pub mod template;
 #[cfg(test)]
 mod disruption_tests;
 #[cfg(test)]
+mod extension_tests;
+#[cfg(test)]
 mod index_audit;
 #[cfg(test)]
 mod indexed_scenario_tests;
@@ -46,6 +54,8 @@ mod invariant_tests;
 mod parallelism_tests;
 #[cfg(test)]
 mod pod_termination_tests;
+#[cfg(test)]
+mod policy_tests;
 #[cfg(test)]
 mod scenario_tests;
 #[cfg(test)]
@@ -92,6 +102,10 @@ pub fn reconcile(job: &Job, pods: &[Arc<Pod>], state: &TrackedState, now: Timest
     }
     plan.problems = supported::find_unsupported_fields(spec);
     if !plan.problems.is_empty() {
+        return plan;
+    }
+    // Otherwise the Job could finish and be removed before its webhook is sent.
+    if crate::webhook::needs_finalizer(job) {
         return plan;
     }
     if let Some(until) = state.postponed_until(job, now) {

@@ -21,6 +21,8 @@ pub struct Plan {
     pub events: Vec<Event>,
     /// Reasons why the Job cannot be reconciled at all.
     pub problems: Vec<UnsupportedField>,
+    /// The input chunk that must be loaded before more Pods can be created.
+    pub needed_chunk: Option<usize>,
 }
 
 /// One step of a [`Plan`].
@@ -107,7 +109,8 @@ impl Plan {
         })));
     }
 
-    pub(super) fn requeue(&mut self, at: Timestamp) {
+    /// Asks for another reconciliation no later than `at`.
+    pub fn requeue(&mut self, at: Timestamp) {
         self.requeue_at = Some(self.requeue_at.map_or(at, |earlier| earlier.min(at)));
     }
 }

@@ -4,12 +4,12 @@
 //! The applier and the informers update it with [`Observation`]s. It is not persisted, since losing
 //! it only shortens a back-off delay.
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, sync::Arc};
 
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::{batch::v1::Job, core::v1::Pod};
 
-use super::pods;
+use super::{dependencies::ObservedDependencies, items::LoadedInputs, oom::SizeLimits, pods};
 use crate::ownership::{self, TRACKING_FINALIZER};
 
 /// How long until an unmet expectation expires (spec/jobs.md appendix B).
@@ -79,6 +79,10 @@ pub struct TrackedState {
     pub uncertain_creations: u32,
     /// Whether the API server rejected any of the latest creations.
     pub creation_rejected: bool,
+    /// The server's message if it rejected the latest creations while the Job had no active Pod.
+    pub creation_blocker: Option<String>,
+    /// The bounds for OOM retries. Read only for Jobs with that policy.
+    pub size_limits: Option<Arc<SizeLimits>>,
     /// No Pods are created until this time because a quota was exceeded. Maintained by the
     /// controller, which watches quotas.
     pub quota_blocked_until: Option<Timestamp>,
@@ -96,6 +100,10 @@ pub struct TrackedState {
     pub status_deferred_since: Option<Timestamp>,
     /// Whether many other Jobs are being reconciled. Maintained by the controller.
     pub is_under_load: bool,
+    /// The state of the pending dependencies. Set by the controller for each sync.
+    pub dependencies: ObservedDependencies,
+    /// The available input lines. Set by the controller for each sync.
+    pub inputs: LoadedInputs,
     /// UID of the Job this controller finished, until the cache shows it.
     pub finished_job_uid: Option<String>,
 }
@@ -110,6 +118,10 @@ pub enum Observation {
     PodSeen,
     /// Create requests were rejected or never sent.
     CreationsFailed { count: u32 },
+    /// A rejection with this message left the Job without an active Pod.
+    CreationBlocked(String),
+    /// The LimitRanges, ResourceQuotas and Nodes were listed.
+    SizeLimitsRead(Arc<SizeLimits>),
     /// Create requests ended without a definite result.
     CreationsUncertain { count: u32, at: Timestamp },
     /// A delete request is about to be sent.
@@ -140,6 +152,9 @@ impl TrackedState {
 
     /// Updates the state with an observation.
     pub fn record(&mut self, observation: Observation) {
+        if matches!(observation, Observation::PodSeen) {
+            self.creation_blocker = None;
+        }
         match observation {
             Observation::CreationsRequested { count, at } => {
                 if self.is_new() {
@@ -148,7 +163,10 @@ impl TrackedState {
                 self.restart_expectations(at);
                 self.pending_creations += count;
                 self.creation_rejected = false;
+                self.creation_blocker = None;
             }
+            Observation::CreationBlocked(message) => self.creation_blocker = Some(message),
+            Observation::SizeLimitsRead(limits) => self.size_limits = Some(limits),
             Observation::PodSeen if self.pending_creations > 0 => self.pending_creations -= 1,
             Observation::PodSeen => {
                 self.uncertain_creations = self.uncertain_creations.saturating_sub(1)

@@ -4,6 +4,7 @@ use k8s_openapi::{
     api::{batch::v1::Job, core::v1::Pod},
     apimachinery::pkg::apis::meta::v1::ObjectMeta,
 };
+use piecework_api::extensions::AGENT_ANNOTATIONS;
 
 use super::claim::build_owner_reference;
 use crate::ownership::{self, TRACKING_FINALIZER};
@@ -28,7 +29,12 @@ pub fn build_pod(job: &Job) -> Option<Pod> {
         "the owner reference needs the Job's UID"
     );
     let template = &job.spec.as_ref()?.template;
-    let meta = template.metadata.clone().unwrap_or_default();
+    let mut meta = template.metadata.clone().unwrap_or_default();
+    for name in AGENT_ANNOTATIONS {
+        if let Some(value) = job.metadata.annotations.as_ref().and_then(|all| all.get(name)) {
+            meta.annotations.get_or_insert_default().insert(name.into(), value.clone());
+        }
+    }
     let mut finalizers = meta.finalizers.unwrap_or_default();
     if !finalizers.iter().any(|finalizer| finalizer == TRACKING_FINALIZER) {
         finalizers.push(TRACKING_FINALIZER.into());

@@ -17,6 +17,8 @@ pub const ID_LABEL: &str = "piecework.dev/id";
 pub const IMAGE_ANNOTATION: &str = "piecework.dev/image";
 /// The annotation that marks a container with a TTY. Attach requests must match it.
 pub const TERMINAL_ANNOTATION: &str = "piecework.dev/terminal";
+/// Holds [`ContainerSpec::max_log_bytes`].
+pub const MAX_LOG_BYTES_ANNOTATION: &str = "piecework.dev/max-log-bytes";
 /// The annotation with the serialized `SandboxSpec`, used after an agent restart.
 pub const SPEC_ANNOTATION: &str = "piecework.dev/sandbox";
 /// The labels expected by tools such as crictl.
@@ -153,6 +155,8 @@ pub fn build_container_config(
     labels.insert(CONTAINER_LABEL.into(), spec.name.clone());
     labels.insert(ID_LABEL.into(), spec.id.clone());
     let terminal = spec.tty.then(|| (TERMINAL_ANNOTATION.to_owned(), String::new()));
+    let max_log_bytes =
+        spec.max_log_bytes.map(|bytes| (MAX_LOG_BYTES_ANNOTATION.to_owned(), bytes.to_string()));
     Ok(proto::ContainerConfig {
         metadata: Some(proto::ContainerMetadata { name: spec.name.clone(), attempt: spec.attempt }),
         image: Some(proto::ImageSpec { image: spec.image_id.clone() }),
@@ -168,6 +172,7 @@ pub fn build_container_config(
         annotations: [(IMAGE_ANNOTATION.to_owned(), spec.image.clone())]
             .into_iter()
             .chain(terminal)
+            .chain(max_log_bytes)
             .collect(),
         log_path: path(&spec.log_path)?.trim_start_matches('/').to_owned(),
         stdin: spec.stdin,

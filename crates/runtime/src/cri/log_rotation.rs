@@ -12,11 +12,13 @@ use std::{
 
 use tokio::sync::watch;
 
-use super::{client::Client, proto, relist::ContainerStates};
+use super::{client::Client, config::MAX_LOG_BYTES_ANNOTATION, proto, relist::ContainerStates};
 use crate::{Error, error::Context as _, linux::run_blocking, log_rotation};
 
 struct ContainerLog {
     path: PathBuf,
+    /// The limit for the compressed files.
+    max_bytes: u64,
     /// Whether the runtime is known to write to `path`. A previous agent may have exited
     /// mid-rotation.
     is_reopened: bool,
@@ -44,10 +46,19 @@ async fn rotate(
 ) -> Result<(), Error> {
     let log = match logs.entry(id.to_owned()) {
         Entry::Occupied(entry) => entry.into_mut(),
-        Entry::Vacant(entry) => entry.insert(ContainerLog {
-            path: client.container_status(id).await?.log_path.into(),
-            is_reopened: false,
-        }),
+        Entry::Vacant(entry) => {
+            let status = client.container_status(id).await?;
+            let max_bytes = status
+                .annotations
+                .get(MAX_LOG_BYTES_ANNOTATION)
+                .and_then(|text| text.parse().ok())
+                .unwrap_or(log_rotation::DEFAULT_MAX_LOG_BYTES);
+            entry.insert(ContainerLog {
+                path: status.log_path.into(),
+                max_bytes,
+                is_reopened: false,
+            })
+        }
     };
     let (path, was_reopened) = (log.path.clone(), std::mem::take(&mut log.is_reopened));
     if run_blocking(move || {
@@ -61,6 +72,12 @@ async fn rotate(
                 proto::ContainerId { container_id: id.to_owned() },
             )
             .await?;
+        let (path, max_bytes) = (log.path.clone(), log.max_bytes);
+        run_blocking(move || {
+            log_rotation::compact(&path, max_bytes)
+                .context(|| format!("compress {}", path.display()))
+        })
+        .await?;
     }
     log.is_reopened = true;
     Ok(())

@@ -456,6 +456,8 @@ fn build_exit(status: &proto::ContainerStatus, message: String) -> Exit {
         started_at: to_timestamp(status.started_at),
         finished_at,
         termination_message: message,
+        // The CRI has no statistics for exited containers, and their cgroups are already gone.
+        usage: crate::ExitUsage::default(),
     }
 }
 

@@ -56,7 +56,7 @@ pub fn run(directory: &Path, control: UnixStream) -> u8 {
             supervise(&mut child, kill_on_drop.then_some(&control));
             listener = child.listener;
             ExecReply::Exited(
-                reap(child.pid).map_or(crate::status::LOST_EXIT_CODE, |(code, _)| code),
+                reap(child.pid).map_or(crate::status::LOST_EXIT_CODE, |(code, ..)| code),
             )
         }
         Err(Error::NotFound(_)) => ExecReply::NoContainer,

@@ -30,7 +30,7 @@ use crate::{
     ContainerSpec, Error, Exit, clock,
     error::Context as _,
     linux::{
-        cgroup::{CgroupLayout, hierarchy},
+        cgroup::{CgroupLayout, hierarchy, usage},
         containers::rootfs_pool,
         process::ProcessIdentity,
         rootless,
@@ -171,6 +171,7 @@ fn claim_and_run(directory: &Path, report: &File) -> Result<ContainerCompletion,
                 started_at: Some(started.started_at),
                 finished_at: status.finished_at,
                 termination_message: started.scratch.read_termination_message(),
+                usage: usage::read_at_exit(layout, &intent.cgroup, status.usage),
             }
         }
         Err(error) => Exit::start_error(error.to_string(), clock::now()),
@@ -265,7 +266,7 @@ fn start(
         devices: Devices::find(privileged).context(|| "find the nodes of /dev".into())?,
         shared: open_shared_mounts(intent)?,
     };
-    let log = LogFile::open(&spec.log_path)
+    let log = LogFile::open(&spec.log_path, spec.max_log_bytes)
         .context(|| format!("open log {}", spec.log_path.display()))?;
     let attach_server = AttachServer::open(directory)?;
     let (shim_ends, child_ends) = stdio::create_pair(spec)?;

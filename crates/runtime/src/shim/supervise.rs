@@ -27,7 +27,9 @@ use super::{
         log::{LogFile, LogStream},
     },
 };
-use crate::{Error, attach_frames::FrameKind, clock, error::Context as _, linux::process};
+use crate::{
+    Error, ExitUsage, attach_frames::FrameKind, clock, error::Context as _, linux::process,
+};
 
 /// Bytes read from a pipe at once (the kernel's default pipe size).
 const READ_BYTES: usize = 64 * 1024;
@@ -59,6 +61,8 @@ pub struct ExitStatus {
     /// The container ran out of memory on cgroup v1, and counts as killed.
     pub oom_killed: bool,
     pub finished_at: Timestamp,
+    /// As reported by wait4(2).
+    pub usage: ExitUsage,
 }
 
 impl SupervisedContainer {
@@ -170,7 +174,8 @@ pub fn run_until_exit(
             break;
         }
     }
-    let (exit_code, signal) = reap(container.child.pid).context(|| "reap the container".into())?;
+    let (exit_code, signal, usage) =
+        reap(container.child.pid).context(|| "reap the container".into())?;
     // Init may have exited by itself before the shim could kill it.
     let oom_killed = container.oom.as_ref().is_some_and(OomGroup::is_out_of_memory);
     let (exit_code, signal) =
@@ -193,7 +198,7 @@ pub fn run_until_exit(
     }
     container.flush();
     container.attach_server.broadcast_exit();
-    Ok((ExitStatus { exit_code, signal, oom_killed, finished_at }, container.attach_server))
+    Ok((ExitStatus { exit_code, signal, oom_killed, finished_at, usage }, container.attach_server))
 }
 
 /// Returns the time until the start must be reported, or `None` if that is due or the clock went

@@ -78,6 +78,21 @@ pub fn clone(
     }
 }
 
+/// Waits for the child `pid` with wait4(2), and returns its raw status and resource usage.
+pub fn wait_with_usage(pid: i32) -> io::Result<(i32, libc::rusage)> {
+    let mut status = 0;
+    // SAFETY: the structure consists of integers.
+    let mut usage: libc::rusage = unsafe { std::mem::zeroed() };
+    loop {
+        // SAFETY: both pointers are valid for writes.
+        match Errno::result(unsafe { libc::wait4(pid, &raw mut status, 0, &raw mut usage) }) {
+            Ok(_) => return Ok((status, usage)),
+            Err(Errno::EINTR) => {}
+            Err(error) => return Err(error.into()),
+        }
+    }
+}
+
 /// Exits without running the exit handlers inherited from the parent.
 pub fn exit(code: i32) -> ! {
     // SAFETY: _exit(2) has no preconditions.

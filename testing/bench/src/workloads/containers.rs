@@ -11,13 +11,16 @@ use k8s_openapi::api::batch::v1::Job;
 use kube::{Api, api::PostParams};
 use piecework::{
     client::kubeconfig::load_client,
-    control_plane::{ControlPlane, config::ControlPlaneConfig, store::StoreConfig},
+    control_plane::{
+        ControlPlane, config::ControlPlaneConfig, history::HistoryConfig, store::StoreConfig,
+    },
     data_dir::{
         self,
         ephemeral::{self, EphemeralDir},
     },
     process::signals,
 };
+use piecework_apiserver::HistoryMode;
 use piecework_images::{ImageStore, host};
 use serde_json::json;
 use tokio::{sync::watch, time::Instant};
@@ -50,7 +53,7 @@ pub async fn run(
     let data = data_dir::prepare(options.data_dir.clone())?;
     let (image_dir, host_image) = (data.join("images"), host::is_host_image(&options.image));
     let base = work_dir.unwrap_or(&data);
-    ephemeral::collect_abandoned(base).await;
+    ephemeral::collect_abandoned(base, &HistoryConfig::new(base, HistoryMode::Temporary)).await;
     let store = ImageStore::open(&image_dir)?;
     if !host_image && store.get(&options.image).await?.is_none() {
         tokio::select! {
@@ -68,6 +71,8 @@ pub async fn run(
     let mut control_plane = ControlPlane::start(ControlPlaneConfig {
         image_dir,
         run_agent: true,
+        history: (!options.no_history)
+            .then(|| HistoryConfig::new(ephemeral.path(), HistoryMode::Server)),
         host_image,
         ..config
     })

@@ -8,6 +8,7 @@ use serde_json::Value;
 
 use super::{
     Audit, Violation, fail_invariant,
+    job_policies::{PolicyRecord, select_ttl},
     object::{
         as_i64, as_str, controller_uid, find_true_condition, is_deleting, is_finished, is_indexed,
         to_string_set,
@@ -32,10 +33,15 @@ pub struct JobRecord {
     /// Whether the Job has ever had a deletion timestamp.
     pub was_deleting: bool,
     pub finished: bool,
+    /// Whether the Job has the `Complete` condition.
+    pub complete: bool,
+    /// The store revision at which the Job was created.
+    pub created: u64,
     /// The latest `status.succeeded`.
     pub succeeded: i64,
     /// The latest `status.failed`.
     pub failed: i64,
+    pub policies: PolicyRecord,
 }
 
 /// The lists in `uncountedTerminatedPods`, with `true` for the one that holds succeeded Pods.
@@ -52,6 +58,9 @@ impl Audit {
         let name = as_str(&newest["metadata"]["name"]).to_owned();
         let record = self.jobs.entry(uid.clone()).or_default();
         record.name = name;
+        if before.is_none() {
+            record.created = self.revision;
+        }
         record.present = after.is_some();
         let Some(after) = after else { return Ok(()) };
         let (parallelism, completions) = (
@@ -63,6 +72,7 @@ impl Audit {
             if before.is_none() { completions } else { record.min_completions.min(completions) };
         record.was_deleting |= is_deleting(after);
         record.finished |= is_finished(after);
+        record.complete |= find_true_condition(after, "Complete").is_some();
         record.succeeded = as_i64(&after["status"]["succeeded"]);
         record.failed = as_i64(&after["status"]["failed"]);
         if before.is_none() {
@@ -79,8 +89,10 @@ impl Audit {
             );
         }
         self.check_deletion(before, after)?;
+        self.check_job_policies(before, after)?;
         self.check_counters(&uid, before, after)?;
         self.check_index_lists(&uid, before, after)?;
+        self.check_job_extensions(before, after)?;
         check_conditions(before, after)
     }
 
@@ -95,7 +107,7 @@ impl Audit {
         {
             return Ok(());
         }
-        let ttl = after["spec"]["ttlSecondsAfterFinished"].as_i64();
+        let ttl = select_ttl(after);
         let finished_at = find_true_condition(after, "Complete")
             .or_else(|| find_true_condition(after, "Failed"))
             .map(|finished_at| as_str(&finished_at["lastTransitionTime"]));
@@ -329,12 +341,19 @@ fn check_success_count(before: &Value, after: &Value) -> Result<(), Violation> {
 }
 
 /// Valid reasons of the `Failed` condition (spec/jobs.md 3.2).
-const FAILURE_REASONS: [&str; 5] = [
+const FAILURE_REASONS: &[&str] = &[
     "BackoffLimitExceeded",
     "DeadlineExceeded",
+    "StartDeadlineExceeded",
+    "RunDeadlineExceeded",
     "PodFailurePolicy",
     "FailedIndexes",
     "MaxFailedIndexesExceeded",
+    "Cancelled",
+    "DependencyCycle",
+    "DependencyFailed",
+    "DependencyMissing",
+    "InputsUnavailable",
 ];
 
 /// Returns whether another controller manages the Job.

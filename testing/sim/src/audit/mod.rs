@@ -5,8 +5,10 @@
 //! also keeps a record of every Job and Pod ever seen, from which the final check derives the
 //! counters that each Job must report.
 
+mod extensions;
 mod indexes;
 mod job;
+mod job_policies;
 mod object;
 mod pod;
 mod policy;

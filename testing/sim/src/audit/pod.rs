@@ -6,6 +6,7 @@ use serde_json::Value;
 use super::{
     Audit, Violation, fail_invariant,
     job::is_externally_managed,
+    job_policies::is_oom_retry,
     object::{
         as_str, completion_index, find_true_condition, is_deleting, is_finished, is_indexed,
         is_terminal, is_tracked, owner_job_uid, parse_indexes, phase,
@@ -105,6 +106,7 @@ impl Audit {
         if after.is_some() && before.is_none() && self.pods.contains_key(&uid) {
             return fail_invariant("uids are unique", uid);
         }
+        self.check_pod_policies(newest, before.is_none())?;
         let finalizer_removed = before.is_some_and(is_tracked) && !after.is_some_and(is_tracked);
         let released = before.is_some_and(|before| owner_job_uid(before).is_some())
             && after.is_some_and(|after| owner_job_uid(after).is_none());
@@ -131,6 +133,7 @@ impl Audit {
             && let Some(job) = job
         {
             self.check_parallelism(&job)?;
+            self.check_pod_extensions(&job, newest)?;
         }
         Ok(())
     }
@@ -190,7 +193,7 @@ impl Audit {
         let out_of_range = is_indexed(job)
             && completion_index(pod)
                 .is_none_or(|index| record.is_none_or(|record| index >= record.min_completions));
-        let exempt = out_of_range || policy::is_failure_ignored(job, pod);
+        let exempt = out_of_range || policy::is_failure_ignored(job, pod) || is_oom_retry(job, pod);
         let is_index_listed = |list: &str| {
             completion_index(pod)
                 .is_some_and(|index| parse_indexes(&job["status"][list]).contains(&index))

@@ -8,6 +8,7 @@ use serde_json::Value;
 use super::{
     Audit, JOBS, PODS, Violation, fail_invariant,
     job::is_externally_managed,
+    job_policies::{awaits_webhook, select_ttl},
     object::{
         as_i64, as_str, is_deleting, is_finished, is_indexed, is_terminal, is_tracked,
         owner_job_uid,
@@ -29,7 +30,10 @@ impl Audit {
             if is_externally_managed(job) {
                 continue;
             }
-            if is_finished(job) && !job["spec"]["ttlSecondsAfterFinished"].is_null() {
+            if is_finished(job) && awaits_webhook(job) {
+                return Some(format!("Job {name} is waiting for its webhook"));
+            }
+            if is_finished(job) && select_ttl(job).is_some() {
                 return Some(format!("Job {name} is waiting for its TTL to expire"));
             }
             if !is_finished(job) {

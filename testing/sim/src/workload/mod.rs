@@ -1,8 +1,11 @@
 //! Generates a seed's Jobs, CronJobs and timeline of user actions and faults. Every Job can finish
 //! once the simulation has healed the cluster.
 
+mod extensions;
 mod generators;
+mod policies;
 
+pub use extensions::uses_extensions;
 use serde_json::{Value, json};
 
 use crate::{cluster::Component, host::ContainerScript, random::Random};
@@ -18,6 +21,9 @@ const CHAOS_WITH_LOSS_MILLISECONDS: (u64, u64) = (100_000, 420_000);
 pub enum TimelineAction {
     CreateJob(usize),
     CreateCronJob(usize),
+    /// Creates an input ConfigMap.
+    CreateConfigMap(Value),
+    CancelJob(usize),
     /// Deletes a Job with the given propagation policy.
     DeleteJob(usize, &'static str),
     /// A merge patch of the Job's spec.
@@ -112,13 +118,16 @@ impl Workload {
         let (shortest, longest) =
             if nodes > 1 { CHAOS_WITH_LOSS_MILLISECONDS } else { CHAOS_MILLISECONDS };
         let chaos_ms = random.between(shortest, longest);
-        let jobs: Vec<PlannedJob> = (0..random.between(1, 4))
+        let mut jobs: Vec<PlannedJob> = (0..random.between(1, 4))
             .map(|number| generators::generate_job(seed, number))
             .collect();
         let cron_jobs: Vec<PlannedCronJob> = (0..random.pick(&[0, 0, 0, 1]))
             .map(|number| generators::generate_cron_job(seed, number))
             .collect();
         let mut timeline = Vec::new();
+        if uses_extensions(seed) {
+            extensions::extend_jobs(seed, &mut jobs, chaos_ms, &mut timeline);
+        }
         for (index, job) in jobs.iter().enumerate() {
             plan_job_actions(&mut random, index, job, chaos_ms, &mut timeline);
         }

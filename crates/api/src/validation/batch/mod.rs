@@ -3,18 +3,19 @@
 mod backoff_curve;
 mod cron_job;
 pub mod indexes;
-mod job;
+pub(super) mod job;
 mod job_policies;
 mod job_status;
 mod job_update;
 
 use piecework_json::Value;
 
-use crate::status::FieldError;
+use crate::{extensions, status::FieldError};
 
 /// Validates a new or updated Job (spec/jobs.md 2.5, 2.6).
 pub fn validate_job(new: &Value, old: Option<&Value>, errors: &mut Vec<FieldError>) {
     backoff_curve::validate_annotations(&new["metadata"], "metadata", errors);
+    errors.extend(extensions::validate_job(new, old));
     job::validate_spec(new, old, errors);
     if let Some(old) = old {
         job_update::validate(new, old, errors);
@@ -27,6 +28,7 @@ pub fn validate_job_status(new: &Value, old: &Value, errors: &mut Vec<FieldError
     // An invalid annotation accepted here would make every later update fail.
     if new["metadata"]["annotations"] != old["metadata"]["annotations"] {
         backoff_curve::validate_annotations(&new["metadata"], "metadata", errors);
+        errors.extend(extensions::validate_job(new, Some(old)));
     }
     job_status::validate(new, old, errors);
 }
@@ -34,6 +36,7 @@ pub fn validate_job_status(new: &Value, old: &Value, errors: &mut Vec<FieldError
 /// Validates a new or updated CronJob (spec/jobs.md 7.1).
 pub fn validate_cron_job(new: &Value, old: Option<&Value>, errors: &mut Vec<FieldError>) {
     cron_job::validate_spec(new, old, errors);
+    errors.extend(extensions::validate_cron_job(new, old));
     backoff_curve::validate_annotations(
         &new["spec"]["jobTemplate"]["metadata"],
         "spec.jobTemplate.metadata",

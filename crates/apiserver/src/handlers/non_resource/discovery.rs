@@ -3,6 +3,8 @@
 //! The documents are derived from the kind registry. Those for `/api` and `/apis` are built once at
 //! startup, in legacy and aggregated form.
 
+use std::sync::OnceLock;
+
 use axum::body::Body;
 use bytes::Bytes;
 use http::{HeaderMap, HeaderValue, Response, StatusCode, header};
@@ -55,6 +57,8 @@ pub(crate) struct Document {
 pub(crate) struct DiscoveryDocuments {
     core: DocumentVariants,
     groups: DocumentVariants,
+    /// Replaces `groups` on a server that keeps history.
+    groups_with_history: OnceLock<DocumentVariants>,
 }
 
 /// The three formats of one discovery endpoint.
@@ -100,13 +104,21 @@ impl DiscoveryDocuments {
             "kind": "APIVersions", "versions": ["v1"],
             "serverAddressByClientCIDRs": [{"clientCIDR": "0.0.0.0/0", "serverAddress": advertise}],
         });
-        let groups: Vec<Value> =
-            list_groups().into_iter().map(|group| build_group(group, false)).collect();
-        let groups = json!({"kind": "APIGroupList", "apiVersion": "v1", "groups": groups});
         DiscoveryDocuments {
             core: DocumentVariants::new(&versions, &[""]),
-            groups: DocumentVariants::new(&groups, &list_groups()),
+            groups: DocumentVariants::for_groups(&list_groups(false)),
+            groups_with_history: OnceLock::new(),
         }
+    }
+
+    /// Adds the group of `jobrecords`.
+    pub(crate) fn publish_history(&self) {
+        self.groups_with_history.get_or_init(|| DocumentVariants::for_groups(&list_groups(true)));
+    }
+
+    /// Returns the published groups except the core group.
+    pub(crate) fn list_groups(&self) -> Vec<&'static str> {
+        list_groups(self.groups_with_history.get().is_some())
     }
 
     /// Serves `/api`.
@@ -116,11 +128,16 @@ impl DiscoveryDocuments {
 
     /// Serves `/apis`.
     pub(crate) fn serve_groups(&self, headers: &HeaderMap) -> ApiResult<Response<Body>> {
-        self.groups.negotiate(headers)
+        self.groups_with_history.get().unwrap_or(&self.groups).negotiate(headers)
     }
 }
 
 impl DocumentVariants {
+    fn for_groups(names: &[&str]) -> Self {
+        let groups: Vec<Value> = names.iter().map(|group| build_group(group, false)).collect();
+        Self::new(&json!({"kind": "APIGroupList", "apiVersion": "v1", "groups": groups}), names)
+    }
+
     fn new(legacy: &Value, groups: &[&str]) -> Self {
         let aggregated = |version: &str| {
             let items: Vec<Value> =
@@ -159,10 +176,10 @@ impl DocumentVariants {
 }
 
 /// Returns the list of paths served at `/`.
-pub(crate) fn list_paths() -> Value {
+pub(crate) fn list_paths(groups: &[&str]) -> Value {
     let mut paths: Vec<String> =
         ["/.well-known/openid-configuration", "/api", "/api/v1", "/apis"].map(str::to_owned).into();
-    for group in list_groups() {
+    for group in groups {
         paths.push(format!("/apis/{group}"));
         paths.extend(
             list_versions(group).into_iter().map(|version| format!("/apis/{group}/{version}")),
@@ -183,8 +200,8 @@ pub(crate) fn list_paths() -> Value {
 }
 
 /// Serves `/apis/GROUP`.
-pub(crate) fn serve_group(name: &str) -> ApiResult<Response<Body>> {
-    if !list_groups().contains(&name) {
+pub(crate) fn serve_group(groups: &[&str], name: &str) -> ApiResult<Response<Body>> {
+    if !groups.contains(&name) {
         return Err(ApiError::PageNotFound);
     }
     Ok(response::build_json(StatusCode::OK, &build_group(name, true)))
@@ -208,13 +225,17 @@ fn not_found_in_group(group: &str) -> ApiError {
 }
 
 /// Serves `/api/v1` and `/apis/GROUP/VERSION`.
-pub(crate) fn serve_resources(group: &str, version: &str) -> ApiResult<Response<Body>> {
-    if !list_versions(group).contains(&version) {
+pub(crate) fn serve_resources(
+    groups: &[&str],
+    group: &str,
+    version: &str,
+) -> ApiResult<Response<Body>> {
+    let is_published = group.is_empty() || groups.contains(&group);
+    if !is_published || !list_versions(group).contains(&version) {
         return Err(not_found_in_group(group));
     }
     let mut resources = Vec::new();
-    for kind in kinds::served_kinds().filter(|kind| kind.group == group && kind.version == version)
-    {
+    for kind in list_kinds().filter(|kind| kind.group == group && kind.version == version) {
         resources.extend(build_legacy_resources(kind));
     }
     for resource in list_create_only_kinds(group, version) {
@@ -287,7 +308,7 @@ fn build_aggregated_group(group: &str) -> Value {
     let versions: Vec<Value> = list_versions(group)
         .into_iter()
         .map(|version| {
-            let mut resources: Vec<Value> = kinds::served_kinds()
+            let mut resources: Vec<Value> = list_kinds()
                 .filter(|kind| kind.group == group && kind.version == version)
                 .map(build_aggregated_resource)
                 .collect();
@@ -351,6 +372,10 @@ fn format_scope(namespaced: bool) -> &'static str {
     if namespaced { "Namespaced" } else { "Cluster" }
 }
 
+fn list_kinds() -> impl Iterator<Item = &'static Kind> {
+    kinds::served_kinds().chain([&kinds::JOB_RECORD])
+}
+
 fn list_create_only_kinds<'a>(
     group: &'a str,
     version: &'a str,
@@ -361,9 +386,10 @@ fn list_create_only_kinds<'a>(
 }
 
 /// Returns all groups except the core group, in priority order.
-fn list_groups() -> Vec<&'static str> {
+fn list_groups(with_history: bool) -> Vec<&'static str> {
     let mut names = Vec::new();
     for name in kinds::served_kinds()
+        .chain(with_history.then_some(&kinds::JOB_RECORD))
         .map(|kind| kind.group)
         .chain(kinds::create_only_kinds().iter().map(|resource| resource.group))
     {
@@ -379,7 +405,7 @@ fn list_groups() -> Vec<&'static str> {
 
 /// Returns the versions of a group, preferred first.
 fn list_versions(group: &str) -> Vec<&'static str> {
-    let stored = kinds::served_kinds().filter(|kind| kind.group == group).map(|kind| kind.version);
+    let stored = list_kinds().filter(|kind| kind.group == group).map(|kind| kind.version);
     let unstored = kinds::create_only_kinds()
         .iter()
         .filter(|resource| resource.group == group)

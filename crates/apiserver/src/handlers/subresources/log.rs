@@ -148,7 +148,7 @@ fn parse_options(query: &Query, pod: &str) -> ApiResult<LogOptions> {
     }
     // piecework extensions (docs/compat.md).
     options.query.extend(
-        ["attempt", "whole"]
+        ["attempt", "whole", "format"]
             .into_iter()
             .filter_map(|name| Some((name, query.get_non_empty(name)?.to_owned()))),
     );

@@ -2,33 +2,32 @@
 //!
 //! Success and failure come from the Job's conditions, not from the state of its Pods.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    pin::Pin,
-};
+use std::{collections::BTreeSet, pin::Pin};
 
 use futures::{
     FutureExt, Stream, StreamExt,
     future::ready,
     stream::{SelectAll, select_all},
 };
+use piecework_api::{duration::format_human, extensions::DEPENDENCIES_MET_CONDITION};
+use piecework_logs::Stream as OutputStream;
 use serde_json::Value;
 
 use super::{
-    COMPLETE, FAILED,
-    logs::{LogItem, LogReaders},
-    outcome::{
-        JobOutcome, determine_outcome, find_startup_problems, format_summary, is_parallel,
-        summarize_containers,
-    },
+    COMPLETE, FAILED, RunRequest,
+    line_writer::LogItem,
+    logs::LogReaders,
+    outcome::{JobOutcome, count_items, determine_outcome, find_startup_problems, format_summary},
     progress::Progress,
     submit::CreatedJob,
 };
 use crate::{
     Context,
     client::ApiClient,
+    commands::why::explain_job,
     error::Failure,
-    limits::{LOG_BATCH_LINES, LOG_DRAIN_TIMEOUT, MAX_LOG_LINE_BYTES},
+    job::is_command_job,
+    limits::{CLEANUP_TIMEOUT, LOG_BATCH_CHUNKS, LOG_DRAIN_TIMEOUT, MAX_STARTUP_NOTICES},
     watcher::{Change, follow, list},
 };
 
@@ -58,38 +57,23 @@ struct FollowedJob {
     outcome: Option<JobOutcome>,
 }
 
-/// A failed container attempt, kept for the final report.
-#[derive(Debug, Clone)]
-struct FailedAttempt {
-    job_index: usize,
-    pod: String,
-    container: String,
-    exit_code: i64,
-    /// The termination reason, followed by the message if there is one.
-    reason: String,
-}
-
 /// Tracks the Jobs of a run, their Pods and their logs.
 pub struct JobFollower {
     client: ApiClient,
     jobs: Vec<FollowedJob>,
     changes: Changes,
     logs: LogReaders,
-    pod_uids: BTreeSet<String>,
-    prefix_lines: bool,
-    /// The Pod and container whose last printed line is incomplete.
-    partial_line_owner: Option<(String, String)>,
-    /// The notices that were already printed, as pairs of object UID and deduplication key.
-    reported: BTreeSet<(String, String)>,
-    /// The last failed attempt, by Pod UID and container name.
-    failed: BTreeMap<(String, String), FailedAttempt>,
-    latest_failed: Option<(String, String)>,
+    request: RunRequest,
+    is_interactive: bool,
+    is_output_incomplete: bool,
+    /// The notices that were already printed, as pairs of Job position and deduplication key.
+    reported: BTreeSet<(usize, String)>,
     started: tokio::time::Instant,
 }
 
 impl JobFollower {
     /// Sets up watches for `jobs`, their Pods and related Events.
-    pub fn new(context: &Context, jobs: &[CreatedJob]) -> Self {
+    pub fn new(context: &Context, request: &RunRequest, jobs: &[CreatedJob]) -> Self {
         let mut streams: Vec<ChangeStream> = Vec::new();
         let mut warnings = BTreeSet::new();
         for (index, job) in jobs.iter().enumerate() {
@@ -116,7 +100,6 @@ impl JobFollower {
             }
         }
         Self {
-            prefix_lines: jobs.len() > 1 || jobs.iter().any(|job| is_parallel(&job.job)),
             jobs: jobs
                 .iter()
                 .map(|created| FollowedJob {
@@ -127,12 +110,11 @@ impl JobFollower {
                 })
                 .collect(),
             changes: select_all(streams),
-            logs: LogReaders::new(&context.client),
-            pod_uids: BTreeSet::new(),
-            partial_line_owner: None,
+            logs: LogReaders::new(context, jobs, request.prefix),
+            request: request.clone(),
+            is_interactive: context.terminal.interactive,
+            is_output_incomplete: false,
             reported: BTreeSet::new(),
-            failed: BTreeMap::new(),
-            latest_failed: None,
             started: tokio::time::Instant::now(),
             client: context.client.clone(),
         }
@@ -144,13 +126,14 @@ impl JobFollower {
     ///
     /// Fails if a watch fails or stdout cannot be written.
     pub async fn follow_until_finished(&mut self, progress: &mut Progress) -> Result<(), Failure> {
-        let mut lines = 0;
+        let mut chunks = 0;
         while self.jobs.iter().any(|job| job.outcome.is_none()) {
             progress.wait_for_capacity().await?;
             // Keep a noisy container from starving status updates.
-            let changes_due = lines >= LOG_BATCH_LINES;
+            let has_capacity = self.logs.has_capacity();
+            let changes_due = has_capacity && chunks >= LOG_BATCH_CHUNKS;
             if changes_due {
-                lines = 0;
+                chunks = 0;
             }
             if changes_due && let Some(change) = self.changes.next().now_or_never() {
                 self.handle_change(change, progress)?;
@@ -160,10 +143,12 @@ impl JobFollower {
                 biased;
                 // Prefer log lines, because they precede the update that finishes the Job.
                 item = self.logs.next() => {
-                    lines += 1;
+                    chunks += 1;
                     self.print_item(item, progress);
                 }
-                change = self.changes.next() => self.handle_change(change, progress)?,
+                change = self.changes.next(), if has_capacity => {
+                    self.handle_change(change, progress)?
+                }
                 () = progress.wait_for_failure() => {}
             }
         }
@@ -187,44 +172,38 @@ impl JobFollower {
 
     fn print_item(&mut self, item: LogItem, progress: &Progress) {
         match item {
-            LogItem::Line { pod, container, text } => {
-                let prefix =
-                    if self.prefix_lines { format!("[{pod}/{container}] ") } else { String::new() };
-                // Do not split long lines in piped output, which may be parsed as a document.
-                let is_partial = text.len() == MAX_LOG_LINE_BYTES
-                    && !self.prefix_lines
-                    && !progress.stdout_is_terminal();
-                let end: &[u8] = if is_partial { b"" } else { b"\n" };
-                let source = (pod, container);
-                let line_break: &[u8] =
-                    if self.partial_line_owner.take().is_some_and(|owner| owner != source) {
-                        b"\n"
-                    } else {
-                        b""
-                    };
-                self.partial_line_owner = is_partial.then_some(source);
-                progress.write_output([line_break, prefix.as_bytes(), &text, end].concat());
+            LogItem::Output(OutputStream::Stdout, bytes) => progress.write_output(bytes),
+            LogItem::Output(OutputStream::Stderr, bytes) => progress.write_error_output(bytes),
+            LogItem::Incomplete(message) => {
+                self.is_output_incomplete = true;
+                progress.print_note(&message);
             }
-            LogItem::Incomplete(message) => progress.print_note(&message),
             LogItem::Ended => {}
         }
     }
 
-    /// Waits for the next log item and prints it.
+    /// Handles the next log item or Pod update, while the Jobs are being deleted.
     ///
     /// # Errors
     ///
     /// Fails if stdout cannot be written.
     pub async fn print_next(&mut self, progress: &mut Progress) -> Result<(), Failure> {
         progress.wait_for_capacity().await?;
-        let item = self.logs.next().await;
-        self.print_item(item, progress);
+        tokio::select! {
+            biased;
+            item = self.logs.next() => self.print_item(item, progress),
+            Some((index, update)) = self.changes.next() => {
+                if let Ok(update @ WatchUpdate::Pod(_)) = update {
+                    self.apply_update(index, update, progress);
+                }
+            }
+        }
         Ok(())
     }
 
-    /// Returns `true` if all opened log streams have ended.
+    /// Returns `true` if all Pods are gone and their logs have ended.
     pub fn has_printed_all(&self) -> bool {
-        self.logs.is_idle()
+        self.logs.is_idle() && !self.logs.has_pods()
     }
 
     fn apply_update(&mut self, index: usize, update: WatchUpdate, progress: &mut Progress) {
@@ -263,38 +242,64 @@ impl JobFollower {
             WatchUpdate::FailedCreate(Change::Deleted(_))
             | WatchUpdate::Warning(Change::Deleted(_)) => {}
             WatchUpdate::Pod(Change::Listed(pods)) => {
-                pods.iter().for_each(|pod| self.observe_pod(index, pod, progress))
+                self.observe_pods(index, pods, None, progress)
             }
-            WatchUpdate::Pod(Change::Changed(pod) | Change::Deleted(pod)) => {
-                self.observe_pod(index, &pod, progress)
+            WatchUpdate::Pod(Change::Changed(pod)) => self.observe_pod(index, &pod, progress),
+            WatchUpdate::Pod(Change::Deleted(pod)) => {
+                self.observe_pod(index, &pod, progress);
+                self.logs.forget(index, &pod);
             }
         }
     }
 
-    /// Prints the Job's status line if it changed.
+    /// Updates the bar or spinner. Without a terminal, only manifests get status lines.
     fn print_status(&mut self, index: usize, progress: &mut Progress) {
+        let counts = count_items(self.jobs.iter().map(|job| &job.job));
         let job = &mut self.jobs[index];
-        let status_line =
-            format!("{}: {}", job.created.object.qualified_name(), format_summary(&job.job));
-        if job.last_status_line != status_line {
+        let name = job.created.object.qualified_name();
+        let status_line = format!("{name}: {}", format_summary(&job.job));
+        if let Some(counts) = counts.filter(|counts| self.is_interactive && counts.total > 1) {
+            progress.set_counts(counts);
+        } else if job.last_status_line != status_line
+            && (self.is_interactive || !is_command_job(&job.job))
+        {
             job.last_status_line.clone_from(&status_line);
             progress.set_status(status_line);
         }
-        let is_suspended = job.outcome.is_none() && job.job["spec"]["suspend"] == true;
-        if is_suspended && self.reported.insert((job.created.uid.clone(), "suspended".to_owned())) {
-            progress
-                .print_note(&format!("{} {SUSPENDED_HINT}", job.created.object.qualified_name()));
+        let dependencies =
+            job.job["status"]["conditions"].as_array().into_iter().flatten().find(|found| {
+                found["type"] == DEPENDENCIES_MET_CONDITION && found["status"] == "False"
+            });
+        let note = match dependencies.and_then(|condition| condition["message"].as_str()) {
+            _ if job.outcome.is_some() => return,
+            Some(message) => format!("{name}: {message}"),
+            None if job.job["spec"]["suspend"] == true => format!("{name} {SUSPENDED_HINT}"),
+            None => return,
+        };
+        self.report_once(index, &note, &note, progress);
+    }
+
+    /// Prints `note` unless this Job already had one with the same key.
+    fn report_once(&mut self, index: usize, key: &str, note: &str, progress: &Progress) {
+        if self.reported.len() >= MAX_STARTUP_NOTICES {
+            self.reported.clear();
+        }
+        if self.reported.insert((index, key.to_owned())) {
+            progress.print_note(note);
         }
     }
 
     fn report_failed_create(&mut self, index: usize, event: &Value, progress: &Progress) {
-        let (job, message) = (&self.jobs[index], event["message"].as_str().unwrap_or_default());
-        if self.reported.insert((job.created.uid.clone(), message.to_owned())) {
-            progress.print_note(&format!(
-                "{} cannot create a Pod yet: {message}",
-                job.created.object.qualified_name()
-            ));
-        }
+        let name = self.jobs[index].created.object.qualified_name();
+        let message = event["message"].as_str().unwrap_or_default();
+        // Quoted parts include the Pod's generated name.
+        let key: String = message.split('"').step_by(2).collect();
+        self.report_once(
+            index,
+            &key,
+            &format!("{name} cannot create a Pod yet: {message}"),
+            progress,
+        );
     }
 
     /// Reports startup problems that do not appear in the Pod's status. An Event for a Pod that is
@@ -305,49 +310,40 @@ impl JobFollower {
             [&pod["uid"], &pod["name"], &event["reason"], &event["message"]]
                 .map(|text| text.as_str().unwrap_or_default());
         let blocks_startup = matches!(reason, "FailedMount" | "FailedCreatePodSandBox");
-        if blocks_startup
-            && self.pod_uids.contains(uid)
-            && self.reported.insert((uid.to_owned(), reason.to_owned()))
-        {
-            progress.print_note(&format!("pod/{name} cannot start yet: {message}"));
+        if blocks_startup && let Some(index) = self.logs.find_job(uid) {
+            self.report_once(
+                index,
+                reason,
+                &format!("pod/{name} cannot start yet: {message}"),
+                progress,
+            );
         }
     }
 
+    fn observe_pods(
+        &mut self,
+        index: usize,
+        mut pods: Vec<Value>,
+        final_count: Option<u64>,
+        progress: &Progress,
+    ) {
+        pods.retain(|pod| self.jobs[index].created.owns(pod));
+        self.logs.observe_all(index, &pods, final_count);
+        pods.iter().for_each(|pod| self.report_startup_problems(index, pod, progress));
+    }
+
     fn observe_pod(&mut self, index: usize, pod: &Value, progress: &Progress) {
-        if !self.jobs[index].created.owns(pod) {
-            return;
+        if self.jobs[index].created.owns(pod) {
+            self.logs.observe(index, pod);
+            self.report_startup_problems(index, pod, progress);
         }
-        let text = |field: &str| pod["metadata"][field].as_str().unwrap_or_default().to_string();
-        let (uid, name) = (text("uid"), text("name"));
-        self.pod_uids.insert(uid.clone());
-        // Prefix lines so that a retry can be distinguished from the previous Pod.
-        self.prefix_lines |= self.pod_uids.len() > 1;
-        self.logs.observe(pod);
+    }
+
+    fn report_startup_problems(&mut self, index: usize, pod: &Value, progress: &Progress) {
         for (kind, message) in find_startup_problems(pod) {
-            let is_image = kind.ends_with("/image");
-            if self.reported.insert((uid.clone(), kind)) {
-                progress.print_note(&message);
-            }
-            // Print the hint once per Job, not once per Pod.
-            if is_image
-                && self.reported.insert((self.jobs[index].created.uid.clone(), "image".to_owned()))
-            {
-                progress.print_note(IMAGE_HINT);
-            }
-        }
-        for container in summarize_containers(pod) {
-            if let Some((exit_code, reason)) = container.failed {
-                let key = (uid.clone(), container.name.clone());
-                let attempt = FailedAttempt {
-                    job_index: index,
-                    pod: name.clone(),
-                    container: container.name,
-                    exit_code,
-                    reason,
-                };
-                if self.failed.insert(key.clone(), attempt).is_none() {
-                    self.latest_failed = Some(key);
-                }
+            self.report_once(index, &kind, &message, progress);
+            if kind.ends_with("/image") {
+                self.report_once(index, "image", IMAGE_HINT, progress);
             }
         }
     }
@@ -361,7 +357,14 @@ impl JobFollower {
         for index in 0..self.jobs.len() {
             // Best effort: the Pods may already be deleted.
             if let Ok((pods, _)) = list(&self.client, &self.jobs[index].created.pods_path).await {
-                pods.iter().for_each(|pod| self.observe_pod(index, pod, progress));
+                let job = &self.jobs[index];
+                let count = |field: &str| job.job["status"][field].as_u64().unwrap_or(0);
+                let counted = match job.outcome {
+                    // Its last status may not have been observed.
+                    Some(JobOutcome::Deleted) => u64::MAX,
+                    _ => count("succeeded") + count("failed"),
+                };
+                self.observe_pods(index, pods, Some(counted), progress);
             }
         }
         // Use an idle timeout, so that slow readers still get all output. For a deleted Job use a
@@ -374,6 +377,7 @@ impl JobFollower {
             match tokio::time::timeout_at(since + LOG_DRAIN_TIMEOUT, self.logs.next()).await {
                 Ok(item) => self.print_item(item, progress),
                 Err(_) => {
+                    self.is_output_incomplete = true;
                     progress.print_note(&format!(
                         "timed out after {}s waiting for the remaining logs; \
                          the output may be incomplete",
@@ -387,65 +391,42 @@ impl JobFollower {
     }
 
     /// Prints the outcome of each Job and returns the exit code.
-    pub fn report(&self, progress: &Progress) -> u8 {
+    pub async fn report(&self, context: &Context, progress: &Progress) -> u8 {
         progress.finish();
-        let mut code = COMPLETE;
-        for (index, job) in self.jobs.iter().enumerate() {
-            let title = job.created.object.qualified_name();
-            match &job.outcome {
-                Some(JobOutcome::Complete) => {
-                    let seconds = self.started.elapsed().as_secs();
-                    progress.print_note(&format!(
-                        "{title} complete after {}",
-                        piecework_api::duration::format_human(
-                            i64::try_from(seconds).unwrap_or(i64::MAX)
-                        )
-                    ));
-                }
-                Some(JobOutcome::Failed(reason, message)) => {
-                    code = FAILED;
-                    progress.print_note(&format!("{title} failed: {reason}: {message}"));
-                    self.report_pod(index, progress);
-                }
-                Some(JobOutcome::Deleted) | None => {
-                    code = FAILED;
-                    progress.print_note(&format!("{title} was deleted before it finished"));
-                }
-            }
+        for job in &self.jobs {
+            progress.print_note(self.summarize(context, job).await.trim_end());
         }
-        code
+        if self.is_output_incomplete {
+            progress
+                .print_note("error: the output is incomplete; try `piecework logs job/NAME --all`");
+            return FAILED;
+        }
+        let is_complete = |job: &FollowedJob| job.outcome == Some(JobOutcome::Complete);
+        if self.jobs.iter().all(is_complete) { COMPLETE } else { FAILED }
     }
 
-    fn report_pod(&self, index: usize, progress: &Progress) {
-        let latest = self
-            .latest_failed
-            .as_ref()
-            .and_then(|key| self.failed.get(key))
-            .filter(|attempt| attempt.job_index == index);
-        let Some(attempt) =
-            latest.or_else(|| self.failed.values().rfind(|attempt| attempt.job_index == index))
-        else {
-            return;
-        };
-        let reason = if attempt.reason.is_empty() {
-            String::new()
-        } else {
-            format!(" ({})", attempt.reason)
-        };
-        let lines: Vec<&[u8]> = self.logs.last_lines(&attempt.pod, &attempt.container).collect();
-        let heading = format!(
-            "pod/{}, container {}: exit code {}{reason}",
-            attempt.pod, attempt.container, attempt.exit_code
-        );
-        if lines.is_empty() && attempt.reason.contains(": ") {
-            return progress.print_note(&heading);
-        }
-        if lines.is_empty() {
-            return progress.print_note(&format!("{heading}; no log output"));
-        }
-        progress.print_note(&format!("{heading}; last log lines:"));
-        for line in lines {
-            progress.print_note(&format!("  {}", String::from_utf8_lossy(line)));
+    async fn summarize(&self, context: &Context, job: &FollowedJob) -> String {
+        let object = &job.created.object;
+        let title = object.qualified_name();
+        match &job.outcome {
+            Some(JobOutcome::Complete) => {
+                let elapsed = format_human(self.started.elapsed().as_secs().cast_signed());
+                let items = count_items([&job.job].into_iter())
+                    .filter(|counts| counts.total > 1)
+                    .map(|counts| format!(": {} of {} succeeded", counts.succeeded, counts.total));
+                format!("{title} complete after {elapsed}{}", items.unwrap_or_default())
+            }
+            Some(JobOutcome::Failed(reason, message)) => {
+                let namespace = object.namespace.as_str();
+                let flag = (namespace != context.client.default_namespace()).then_some(namespace);
+                let arguments = self.request.server_flags.to_arguments(flag);
+                let explaining = explain_job(context, namespace, &object.name, &arguments);
+                match tokio::time::timeout(CLEANUP_TIMEOUT, explaining).await {
+                    Ok(Ok(explanation)) => explanation.to_string(),
+                    _ => format!("{title} failed: {reason}: {message}"),
+                }
+            }
+            Some(JobOutcome::Deleted) | None => format!("{title} was deleted before it finished"),
         }
     }
 }

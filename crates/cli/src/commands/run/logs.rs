@@ -1,141 +1,255 @@
 //! Merges the logs of all container attempts of a run into one queue.
 //!
-//! Each attempt is streamed once. The last lines of each container are kept for the failure report.
+//! Each attempt is printed once. State is kept only for Pods that still exist.
 
 use std::{
-    collections::{BTreeMap, BTreeSet, VecDeque},
+    collections::{BTreeMap, BTreeSet},
     sync::Arc,
 };
 
-use piecework_api::pod::LOG_GAP;
+use futures::TryStreamExt;
+use jiff::Timestamp;
+use piecework_api::{
+    history::{Attempt, JobRecord},
+    items::{COMPLETION_INDEX_ANNOTATION, INDEX_ANNOTATION, INPUT_ANNOTATION},
+};
+use piecework_client::path::escape;
 use serde_json::Value;
 use tokio::{
     sync::{Semaphore, mpsc},
     task::JoinSet,
 };
 
-use super::outcome::summarize_containers;
+use super::{
+    line_writer::{LogItem, OutputQueue},
+    log_reader::{LogReader, LogSource},
+    outcome::{is_parallel, summarize_containers},
+    submit::CreatedJob,
+};
 use crate::{
-    client::{ApiClient, append_query},
-    commands::logs::{LineReader, build_log_path},
+    Context,
+    client::ApiClient,
     error::Failure,
-    limits::{
-        FAILED_POD_LINES, LOG_ATTEMPTS, LOG_QUEUE_LINES, LOG_RETRY_DELAY, MAX_LOG_STREAMS,
-        RECONNECT_ATTEMPTS, RECONNECT_DELAY,
-    },
-    options::LogsOptions,
+    history::{AttemptFilter, HistoryClient, identify_record},
+    job::is_command_job,
+    limits::{LOG_QUEUE_CHUNKS, MAX_LOG_STREAMS, MAX_PENDING_LOGS},
 };
 
-/// A message from a log reader task.
-#[derive(Debug)]
-pub enum LogItem {
-    /// One log line without its newline, or one chunk of an overlong line.
-    Line { pod: String, container: String, text: Vec<u8> },
-    /// A notice that a log is incomplete.
-    Incomplete(String),
-    /// The reader has finished.
-    Ended,
+#[derive(Clone, Default)]
+struct ObservedPod {
+    created_at: Timestamp,
+    /// The container name and attempt number of every log that was opened.
+    opened: Vec<(String, i64)>,
+    is_finished: bool,
 }
 
-/// The log readers of a run.
+/// What has been seen of one Job's Pods.
+#[derive(Clone, Default)]
+struct JobLogs {
+    record: JobRecord,
+    is_command: bool,
+    has_prefix: bool,
+    /// By UID.
+    pods: BTreeMap<String, ObservedPod>,
+    pod_count: u64,
+    /// The latest creation time of any Pod. All earlier Pods have been observed.
+    newest: Timestamp,
+    /// The UIDs of the Pods created at `newest`, which may no longer exist.
+    newest_pods: BTreeSet<String>,
+}
+
+impl JobLogs {
+    /// `item` is the input line or else the index.
+    fn create_reader(
+        &self,
+        source: LogSource,
+        item: Option<&str>,
+        queue: &OutputQueue,
+    ) -> LogReader {
+        let prefix = match item {
+            _ if !self.has_prefix => String::new(),
+            Some(item) if self.is_command => format!("[{item}] "),
+            _ => format!("[{}/{}] ", source.pod, source.container),
+        };
+        LogReader::new(source, queue.clone(), prefix)
+    }
+
+    fn has_opened(&self, attempt: &Attempt) -> bool {
+        match self.pods.get(&attempt.pod_uid) {
+            Some(pod) => pod.opened.contains(&(attempt.container.clone(), attempt.restart.into())),
+            None => attempt.created_at < self.newest || self.newest_pods.contains(&attempt.pod_uid),
+        }
+    }
+
+    /// Prints the unopened attempts of Pods that were removed before `listed` was read.
+    async fn replay_missed(
+        &self,
+        client: &ApiClient,
+        queue: &OutputQueue,
+        listed: &BTreeSet<String>,
+        created_until: Timestamp,
+    ) -> Result<(), Failure> {
+        let Some(history) = HistoryClient::discover(client).await? else { return Ok(()) };
+        let mut entries = history.list_outputs(&self.record, &AttemptFilter::default());
+        while let Some(entry) = entries.try_next().await? {
+            let attempt = &entry.attempt;
+            if attempt.started_at.is_none()
+                || attempt.created_at > created_until
+                || listed.contains(&attempt.pod_uid)
+                || self.has_opened(attempt)
+            {
+                continue;
+            }
+            // Creation times are whole seconds, so this Pod could be newer than the list.
+            let namespace = escape(&self.record.metadata.namespace);
+            let path = format!("/api/v1/namespaces/{namespace}/pods/{}", escape(&attempt.pod));
+            if attempt.created_at == created_until && client.get(&path).await.is_ok() {
+                continue;
+            }
+            let source = LogSource {
+                record: self.record.clone(),
+                pod: attempt.pod.clone(),
+                container: attempt.container.clone(),
+                attempt: attempt.restart.into(),
+            };
+            let item = attempt.input.clone().or(attempt.index.map(|index| index.to_string()));
+            self.create_reader(source, item.as_deref(), queue).replay(&history, &entry).await;
+        }
+        Ok(())
+    }
+}
+
+/// The log readers of a run. Jobs are identified by their position in the run.
 pub struct LogReaders {
     client: ApiClient,
-    /// The Pod UID, container name and attempt number of every log that was opened.
-    opened: BTreeSet<(String, String, i64)>,
+    jobs: Vec<JobLogs>,
     readers: JoinSet<()>,
     running: usize,
     permits: Arc<Semaphore>,
-    sender: mpsc::Sender<LogItem>,
+    queue: OutputQueue,
     receiver: mpsc::Receiver<LogItem>,
-    last_lines: BTreeMap<(String, String), VecDeque<Vec<u8>>>,
-    /// Containers that succeeded on their first attempt, whose last lines are not needed.
-    never_failed: BTreeSet<(String, String)>,
 }
 
 impl LogReaders {
-    /// Creates an empty set of readers.
-    pub fn new(client: &ApiClient) -> Self {
-        let (sender, receiver) = mpsc::channel(LOG_QUEUE_LINES);
+    /// Creates an empty set of readers. Without `prefix`, only manifests that run several Pods get
+    /// line prefixes.
+    pub fn new(context: &Context, jobs: &[CreatedJob], prefix: bool) -> Self {
+        let (sender, receiver) = mpsc::channel(LOG_QUEUE_CHUNKS);
+        let track = |created: &CreatedJob| {
+            let is_command = is_command_job(&created.job);
+            JobLogs {
+                record: identify_record(&created.object.namespace, &created.uid),
+                is_command,
+                has_prefix: prefix || jobs.len() > 1 || (!is_command && is_parallel(&created.job)),
+                ..JobLogs::default()
+            }
+        };
         Self {
-            client: client.clone(),
-            opened: BTreeSet::new(),
+            client: context.client.clone(),
+            jobs: jobs.iter().map(track).collect(),
             readers: JoinSet::new(),
             running: 0,
             permits: Arc::new(Semaphore::new(MAX_LOG_STREAMS)),
-            sender,
+            queue: OutputQueue::new(sender, context.terminal.stdout_is_terminal),
             receiver,
-            last_lines: BTreeMap::new(),
-            never_failed: BTreeSet::new(),
         }
     }
 
     /// Spawns a reader for each newly started container attempt of `pod`.
-    pub fn observe(&mut self, pod: &Value) {
-        let text = |field: &str| pod["metadata"][field].as_str().unwrap_or_default().to_string();
-        let (uid, name, namespace) = (text("uid"), text("name"), text("namespace"));
+    pub fn observe(&mut self, job: usize, pod: &Value) {
+        let (logs, uid) = (&mut self.jobs[job], read_metadata(pod, "uid"));
+        let mut observed = logs.pods.remove(uid).unwrap_or_else(|| {
+            logs.pod_count += 1;
+            let created_at = read_metadata(pod, "creationTimestamp").parse().unwrap_or_default();
+            ObservedPod { created_at, ..ObservedPod::default() }
+        });
+        observed.is_finished =
+            matches!(pod["status"]["phase"].as_str(), Some("Succeeded" | "Failed"));
+        if observed.created_at > logs.newest {
+            logs.newest = observed.created_at;
+            logs.newest_pods.clear();
+        }
+        if observed.created_at == logs.newest {
+            logs.newest_pods.insert(uid.to_owned());
+        }
+        // Distinguish a retry from the previous Pod.
+        logs.has_prefix |= !logs.is_command && logs.pod_count > 1;
         for container in summarize_containers(pod) {
-            if container.has_previous && container.attempt > 0 {
-                // The previous attempt may have exited before it was observed running.
-                self.spawn_reader(
-                    &uid,
-                    &namespace,
-                    &name,
-                    &container.name,
-                    container.attempt - 1,
-                    true,
-                );
+            // The previous attempt may have exited before it was observed running.
+            let previous =
+                (container.has_previous && container.attempt > 0).then_some(container.attempt - 1);
+            for attempt in
+                previous.into_iter().chain(container.started.then_some(container.attempt))
+            {
+                let key = (container.name.clone(), attempt);
+                if !observed.opened.contains(&key) {
+                    observed.opened.push(key);
+                    self.open(job, pod, &container.name, attempt, attempt < container.attempt);
+                }
             }
-            if container.started {
-                self.spawn_reader(
-                    &uid,
-                    &namespace,
-                    &name,
-                    &container.name,
-                    container.attempt,
-                    false,
-                );
-            }
-            if container.never_failed {
-                let key = (name.clone(), container.name);
-                self.last_lines.remove(&key);
-                self.never_failed.insert(key);
-            }
+        }
+        self.jobs[job].pods.insert(uid.to_owned(), observed);
+    }
+
+    fn open(&mut self, job: usize, pod: &Value, container: &str, attempt: i64, is_previous: bool) {
+        let logs = &self.jobs[job];
+        let source = LogSource {
+            record: logs.record.clone(),
+            pod: read_metadata(pod, "name").to_owned(),
+            container: container.to_owned(),
+            attempt,
+        };
+        let item = [INPUT_ANNOTATION, INDEX_ANNOTATION, COMPLETION_INDEX_ANNOTATION]
+            .iter()
+            .find_map(|key| pod["metadata"]["annotations"][key].as_str());
+        let (reader, client) = (logs.create_reader(source, item, &self.queue), self.client.clone());
+        self.spawn(async move { Box::pin(reader.follow(&client, is_previous)).await });
+    }
+
+    /// Handles a list of all the Job's Pods. Pods that were removed unobserved, as happens when
+    /// stdout blocks for long, are read from history. `final_count` is the number of Pods that the
+    /// Job has counted, once it has finished.
+    pub fn observe_all(&mut self, job: usize, pods: &[Value], final_count: Option<u64>) {
+        let before = self.jobs[job].clone();
+        pods.iter().for_each(|pod| self.observe(job, pod));
+        let listed: BTreeSet<String> =
+            pods.iter().map(|pod| read_metadata(pod, "uid").to_owned()).collect();
+        let logs = &mut self.jobs[job];
+        let lost_track =
+            logs.pods.iter().any(|(uid, pod)| !pod.is_finished && !listed.contains(uid));
+        logs.pods.retain(|uid, _| listed.contains(uid));
+        let (has_missed, until) = match final_count {
+            Some(count) => (lost_track || logs.pod_count < count, Timestamp::MAX),
+            None => (before.pod_count > 0, logs.newest),
+        };
+        if has_missed {
+            let (client, queue) = (self.client.clone(), self.queue.clone());
+            self.spawn(async move {
+                if let Err(failure) = before.replay_missed(&client, &queue, &listed, until).await {
+                    let note = format!("the output of removed Pods may be missing: {failure}");
+                    queue.send(LogItem::Incomplete(note)).await;
+                }
+            });
         }
     }
 
-    fn spawn_reader(
-        &mut self,
-        uid: &str,
-        namespace: &str,
-        pod: &str,
-        container: &str,
-        attempt: i64,
-        previous: bool,
-    ) {
-        if !self.opened.insert((uid.to_string(), container.to_string(), attempt)) {
-            return;
-        }
+    /// Drops the state of a deleted Pod.
+    pub fn forget(&mut self, job: usize, pod: &Value) {
+        self.jobs[job].pods.remove(read_metadata(pod, "uid"));
+    }
+
+    /// Returns the Job that an existing Pod belongs to.
+    pub fn find_job(&self, pod_uid: &str) -> Option<usize> {
+        self.jobs.iter().position(|job| job.pods.contains_key(pod_uid))
+    }
+
+    fn spawn(&mut self, read: impl Future<Output = ()> + Send + 'static) {
         self.running += 1;
-        let options = LogsOptions { follow: !previous, previous, ..LogsOptions::default() };
-        // Request a specific attempt, because the first restart is immediate and can race with this
-        // request.
-        let path = append_query(
-            &build_log_path(namespace, pod, container, &options),
-            &[("attempt", &attempt.to_string()), ("whole", "true")],
-        );
-        let (client, sender, permits) =
-            (self.client.clone(), self.sender.clone(), self.permits.clone());
-        let (pod, container) = (pod.to_string(), container.to_string());
+        let (queue, permits) = (self.queue.clone(), self.permits.clone());
         self.readers.spawn(async move {
             let _permit = permits.acquire_owned().await;
-            if let Err(failure) = read(&client, &path, &pod, &container, &sender).await {
-                let _ = sender
-                    .send(LogItem::Incomplete(format!(
-                        "failed to read the log of pod/{pod}, container {container}: {failure}"
-                    )))
-                    .await;
-            }
-            let _ = sender.send(LogItem::Ended).await;
+            read.await;
+            queue.send(LogItem::Ended).await;
         });
     }
 
@@ -143,21 +257,9 @@ impl LogReaders {
     pub async fn next(&mut self) -> LogItem {
         // The channel never closes, because `self` holds a sender.
         let Some(item) = self.receiver.recv().await else { return std::future::pending().await };
-        match &item {
-            LogItem::Ended => {
-                self.running = self.running.saturating_sub(1);
-                while self.readers.try_join_next().is_some() {}
-            }
-            LogItem::Line { pod, container, text }
-                if !self.never_failed.contains(&(pod.clone(), container.clone())) =>
-            {
-                let lines = self.last_lines.entry((pod.clone(), container.clone())).or_default();
-                if lines.len() == FAILED_POD_LINES {
-                    lines.pop_front();
-                }
-                lines.push_back(text.clone());
-            }
-            LogItem::Line { .. } | LogItem::Incomplete(_) => {}
+        if matches!(item, LogItem::Ended) {
+            self.running = self.running.saturating_sub(1);
+            while self.readers.try_join_next().is_some() {}
         }
         item
     }
@@ -167,78 +269,17 @@ impl LogReaders {
         self.running == 0
     }
 
-    /// Returns the last lines that a container printed.
-    pub fn last_lines(&self, pod: &str, container: &str) -> impl Iterator<Item = &[u8]> {
-        self.last_lines
-            .get(&(pod.to_string(), container.to_string()))
-            .into_iter()
-            .flatten()
-            .map(Vec::as_slice)
+    /// Returns `true` until the deletion of every observed Pod has been observed too.
+    pub fn has_pods(&self) -> bool {
+        self.jobs.iter().any(|job| !job.pods.is_empty())
+    }
+
+    /// Returns `false` while too many logs are waiting to be read.
+    pub fn has_capacity(&self) -> bool {
+        self.running < MAX_PENDING_LOGS
     }
 }
 
-/// Reads a log to its end, reconnecting on errors and skipping lines that were already sent.
-async fn read(
-    client: &ApiClient,
-    path: &str,
-    pod: &str,
-    container: &str,
-    sender: &mpsc::Sender<LogItem>,
-) -> Result<(), Failure> {
-    let mut sent = 0u64;
-    let mut attempt = 1;
-    loop {
-        let sent_before = sent;
-        let failure = match read_once(client, path, pod, container, sender, &mut sent).await {
-            Ok(()) => return Ok(()),
-            Err(failure) => failure,
-        };
-        // Progress resets the attempt counter.
-        attempt = if sent > sent_before { 1 } else { attempt + 1 };
-        // Wait as long for a restarting server as the watches do.
-        let (attempts, pause) = if failure.is_retryable() {
-            (RECONNECT_ATTEMPTS, RECONNECT_DELAY)
-        } else {
-            (LOG_ATTEMPTS, LOG_RETRY_DELAY)
-        };
-        if failure.is_not_found() || attempt > attempts {
-            return Err(failure);
-        }
-        tokio::time::sleep(pause).await;
-    }
-}
-
-async fn read_once(
-    client: &ApiClient,
-    path: &str,
-    pod: &str,
-    container: &str,
-    sender: &mpsc::Sender<LogItem>,
-    sent: &mut u64,
-) -> Result<(), Failure> {
-    let mut lines = LineReader::open(client, path).await?;
-    let mut line_number = 0;
-    while let Some(text) = lines.next().await? {
-        if text == LOG_GAP.as_bytes() {
-            // After a gap, line numbers no longer identify the lines that were sent.
-            let problem = if line_number < *sent { "missing or repeated" } else { "missing" };
-            *sent = line_number;
-            let note = format!(
-                "lines of pod/{pod}, container {container}, are {problem}: its log was rotated \
-                 before they were read"
-            );
-            let _ = sender.send(LogItem::Incomplete(note)).await;
-            continue;
-        }
-        line_number += 1;
-        if line_number <= *sent {
-            continue;
-        }
-        let line = LogItem::Line { pod: pod.to_string(), container: container.to_string(), text };
-        if sender.send(line).await.is_err() {
-            return Ok(());
-        }
-        *sent = line_number;
-    }
-    Ok(())
+fn read_metadata<'a>(pod: &'a Value, field: &str) -> &'a str {
+    pod["metadata"][field].as_str().unwrap_or_default()
 }

@@ -1,27 +1,45 @@
-//! The `piecework run` command: submits a manifest and streams the logs of its Jobs.
+//! The client side of `run`, `submit` and `rerun`: creates Jobs and streams their output.
 //!
-//! Logs go to stdout and progress to stderr. The exit code is [`COMPLETE`], [`FAILED`],
+//! Only the containers' stdout goes to stdout. The exit code is [`COMPLETE`], [`FAILED`],
 //! [`REJECTED`] or [`INTERRUPTED`]. Interrupting a run deletes its Jobs.
 
+mod bar;
+mod dependencies;
 mod follow;
+mod inputs;
 mod interrupt;
+mod line_writer;
+mod log_reader;
 mod logs;
 mod outcome;
+mod preflight;
 mod printer;
 mod progress;
+mod rerun;
 mod submit;
 mod ttl;
+mod webhooks;
+mod workload;
 
-use std::pin::{Pin, pin};
+use std::{
+    pin::{Pin, pin},
+    sync::{Arc, OnceLock},
+};
 
 use futures::{Stream, StreamExt, stream};
 use progress::Progress;
+pub use rerun::{RerunSelection, prepare_rerun, recount_successes};
+pub use submit::RunError;
+pub use workload::{ManifestFormat, Workload};
 
-use crate::{Context, error::Failure, limits::INTERRUPTED_OUTPUT_TIMEOUT};
+use crate::{
+    Context, ServerFlags, error::Failure, job::rerun::find_original_uid,
+    limits::INTERRUPTED_OUTPUT_TIMEOUT,
+};
 
 /// All Jobs completed.
 pub const COMPLETE: u8 = 0;
-/// A Job failed, or the server could not be reached.
+/// A Job failed, some output is missing, or the server could not be reached.
 pub const FAILED: u8 = 1;
 /// The manifest is unreadable or was rejected.
 pub const REJECTED: u8 = 2;
@@ -29,41 +47,47 @@ pub const REJECTED: u8 = 2;
 pub const INTERRUPTED: u8 = 130;
 
 /// The parameters of a run.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Default)]
 pub struct RunRequest {
-    /// A manifest's path, or `-` for standard input.
-    pub file: String,
     /// The namespace for objects that do not specify one.
     pub namespace: String,
     /// Set if the server exists only for this run. Namespaces used by the manifest are then created
     /// automatically.
     pub is_ephemeral_server: bool,
+    /// The address of a running server, for messages.
+    pub server_url: Option<String>,
+    /// Repeated in suggested commands.
+    pub server_flags: ServerFlags,
+    /// Where else to look if the Job to rerun is not found.
+    pub not_found_hint: Option<String>,
+    /// Print the names of the Jobs instead of following them.
+    pub detach: bool,
+    /// Start each line of output with its source.
+    pub prefix: bool,
+    /// Receives the UID of each created Job, or of its original if it is a rerun.
+    pub original_uids: Arc<OnceLock<Vec<String>>>,
 }
 
-/// Runs the manifest to completion and returns the exit code.
+/// Creates the workload, follows it unless `request.detach` is set, and returns the exit code.
 ///
 /// The first item of `interrupts` stops the run gracefully, and the second forces it.
-pub async fn run(
-    client: kube::Client,
-    request: RunRequest,
-    interrupts: impl Stream<Item = ()>,
-) -> u8 {
-    run_boxed(client, request, Box::pin(interrupts)).await
-}
-
-/// Boxed so that the future is compiled in this crate instead of in each caller.
 #[inline(never)]
-fn run_boxed(
+pub fn run(
     client: kube::Client,
+    workload: Workload,
     request: RunRequest,
-    interrupts: futures::stream::LocalBoxStream<'_, ()>,
+    interrupts: stream::LocalBoxStream<'_, ()>,
 ) -> futures::future::LocalBoxFuture<'_, u8> {
-    Box::pin(async move { run_with_context(&Context::new(client), request, interrupts).await })
+    // Boxed so that the future is compiled in this crate instead of in each caller.
+    Box::pin(
+        async move { run_with_context(&Context::new(client), workload, request, interrupts).await },
+    )
 }
 
 /// Like [`run`], with an explicit context.
 pub(crate) async fn run_with_context(
     context: &Context,
+    workload: Workload,
     request: RunRequest,
     interrupts: impl Stream<Item = ()>,
 ) -> u8 {
@@ -74,7 +98,8 @@ pub(crate) async fn run_with_context(
     else {
         return FAILED;
     };
-    let code = submit_and_follow(context, &request, interrupts.as_mut(), &mut progress).await;
+    let code =
+        submit_and_follow(context, workload, &request, interrupts.as_mut(), &mut progress).await;
     progress.finish();
     tokio::select! {
         biased;
@@ -87,22 +112,38 @@ pub(crate) async fn run_with_context(
 
 async fn submit_and_follow(
     context: &Context,
+    workload: Workload,
     request: &RunRequest,
     mut interrupts: Pin<&mut impl Stream<Item = ()>>,
     progress: &mut Progress,
 ) -> u8 {
-    let mut jobs = Vec::new();
-    match submit::submit(context, request, &mut jobs, progress, interrupts.next()).await.transpose()
-    {
-        None => return interrupt::stop(context, &jobs, None, interrupts, progress).await,
+    let mut submission = submit::Submission::new(context, request, progress);
+    match submission.submit(workload, interrupts.next()).await.transpose() {
+        None => {
+            submission.delete_inputs().await;
+            let jobs = submission.jobs;
+            return interrupt::stop(context, &jobs, None, interrupts, progress).await;
+        }
         Some(Ok(())) => {}
         Some(Err(error)) => {
-            submit::roll_back(context, &jobs).await;
+            submission.roll_back().await;
             progress.print_note(&error.message);
             return error.exit_code;
         }
     }
-    let mut follower = follow::JobFollower::new(context, &jobs);
+    let jobs = submission.jobs;
+    let uids = jobs.iter().map(|created| find_original_uid(&created.job).to_owned());
+    request.original_uids.get_or_init(|| uids.collect());
+    if request.detach {
+        for job in &jobs {
+            progress.write_output(format!("{}\n", job.object.name).into_bytes());
+        }
+        return match progress.flush().await {
+            Ok(()) | Err(Failure::ClosedPipe) => COMPLETE,
+            Err(failure) => report_failure(progress, &failure),
+        };
+    }
+    let mut follower = follow::JobFollower::new(context, request, &jobs);
     let followed = tokio::select! {
         biased;
         _ = interrupts.next() => None,
@@ -116,17 +157,25 @@ async fn submit_and_follow(
                 _ = interrupts.next() => None,
                 result = follower.drain(progress) => Some(result),
             };
-            ttl::restore(context, request, &jobs, progress).await;
-            match drained {
+            let code = match drained {
                 None => {
-                    follower.report(progress);
+                    follower.report(context, progress).await;
                     progress.print_note("interrupted before all logs were printed");
                     INTERRUPTED
                 }
                 Some(Err(failure)) if !matches!(failure, Failure::ClosedPipe) => {
                     report_failure(progress, &failure)
                 }
-                Some(_) => follower.report(progress),
+                Some(_) => follower.report(context, progress).await,
+            };
+            ttl::restore(context, request, &jobs, progress).await;
+            if !request.is_ephemeral_server || code == INTERRUPTED {
+                return code;
+            }
+            tokio::select! {
+                biased;
+                _ = interrupts.next() => INTERRUPTED,
+                () = webhooks::wait_for_delivery(context, &jobs, progress) => code,
             }
         }
         // Stop on a broken pipe, like other programs in a pipeline.

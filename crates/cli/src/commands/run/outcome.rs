@@ -1,6 +1,11 @@
 //! Derives outcomes and status messages from Jobs and Pods.
 
+use piecework_api::{history, items::ItemIndexes};
 use serde_json::Value;
+
+use super::bar::ItemCounts;
+use crate::batch;
+use crate::history::never_ran;
 
 /// The final result of a Job.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -15,15 +20,10 @@ pub enum JobOutcome {
 /// Returns the Job's outcome, or `None` if it has not finished.
 pub fn determine_outcome(job: &Value) -> Option<JobOutcome> {
     let text = |value: &Value| value.as_str().unwrap_or_default().to_string();
-    job["status"]["conditions"].as_array()?.iter().filter(|c| c["status"] == "True").find_map(
-        |condition| match condition["type"].as_str()? {
-            "Complete" => Some(JobOutcome::Complete),
-            "Failed" => {
-                Some(JobOutcome::Failed(text(&condition["reason"]), text(&condition["message"])))
-            }
-            _ => None,
-        },
-    )
+    Some(match batch::find_outcome(job)? {
+        (history::JobOutcome::Complete, _) => JobOutcome::Complete,
+        (_, failure) => JobOutcome::Failed(text(&failure["reason"]), text(&failure["message"])),
+    })
 }
 
 /// Formats the Job's counters, such as `1 active, 0/1 succeeded, 0 failed`.
@@ -35,6 +35,20 @@ pub fn format_summary(job: &Value) -> String {
     };
     let suspended = if job["spec"]["suspend"] == true { "suspended, " } else { "" };
     format!("{suspended}{} active, {succeeded}, {} failed", status("active"), status("failed"))
+}
+
+/// Sums the items of `jobs`, or returns `None` if one of them has no fixed number.
+pub fn count_items<'a>(mut jobs: impl Iterator<Item = &'a Value>) -> Option<ItemCounts> {
+    jobs.try_fold(ItemCounts::default(), |sum, job| {
+        let status = &job["status"];
+        let failed = ItemIndexes::parse(status["failedIndexes"].as_str().unwrap_or_default());
+        Some(ItemCounts {
+            total: sum.total + job["spec"]["completions"].as_u64()?,
+            active: sum.active + status["active"].as_u64().unwrap_or(0),
+            succeeded: sum.succeeded + status["succeeded"].as_u64().unwrap_or(0),
+            failed: sum.failed + u64::from(failed.unwrap_or_default().len()),
+        })
+    })
 }
 
 /// Returns `true` if the Job runs several Pods, in which case log lines need a prefix.
@@ -57,8 +71,6 @@ pub struct ContainerSummary {
     pub waiting: Option<(String, String)>,
     /// The exit code and reason (with message) of the last terminated attempt, if it failed.
     pub failed: Option<(i64, String)>,
-    /// The first attempt succeeded.
-    pub never_failed: bool,
 }
 
 /// Summarizes the Pod's container statuses, init containers first.
@@ -92,14 +104,14 @@ pub fn summarize_containers(pod: &Value) -> Vec<ContainerSummary> {
             ContainerSummary {
                 name: text(&status["name"]),
                 attempt: attempt + i64::from(between_runs),
-                started: state["running"].is_object() || state["terminated"].is_object(),
-                has_previous: last.is_object(),
+                started: state["running"].is_object()
+                    || (state["terminated"].is_object() && !never_ran(&state["terminated"])),
+                has_previous: last.is_object() && !never_ran(last),
                 waiting: waiting
                     .is_object()
                     .then(|| (text(&waiting["reason"]), text(&waiting["message"])))
                     .filter(|(reason, _)| !reason.is_empty()),
                 failed,
-                never_failed: attempt == 0 && state["terminated"]["exitCode"] == 0,
             }
         })
         .collect()

@@ -3,20 +3,22 @@
 //! This keeps the run interruptible when stdout blocks. After a write error, further stdout output
 //! is discarded.
 
-use std::{io, time::Duration};
+use std::io;
 
-use indicatif::{ProgressBar, ProgressStyle};
+use indicatif::ProgressBar;
 use tokio::sync::{mpsc, watch};
 
+use super::bar::{self, ItemCounts};
 use crate::{error::Failure, terminal::Terminal};
-
-/// The spinner's redraw interval.
-const TICK: Duration = Duration::from_millis(120);
 
 /// A unit of output for the printer thread.
 pub enum PrinterMessage {
     /// Bytes for stdout.
     Output(Vec<u8>),
+    /// Bytes for stderr.
+    ErrorOutput(Vec<u8>),
+    /// The state of the progress bar. Ignored if there is none.
+    Counts(ItemCounts),
     /// A permanent line on stderr.
     Note(String),
     /// The spinner's message. Printed as a note if there is no spinner.
@@ -29,9 +31,9 @@ impl PrinterMessage {
     /// Returns the memory that the message occupies in the queue.
     fn size_bytes(&self) -> usize {
         let content = match self {
-            PrinterMessage::Output(bytes) => bytes.len(),
+            PrinterMessage::Output(bytes) | PrinterMessage::ErrorOutput(bytes) => bytes.len(),
             PrinterMessage::Note(text) | PrinterMessage::Status(text) => text.len(),
-            PrinterMessage::Finish => 0,
+            PrinterMessage::Counts(_) | PrinterMessage::Finish => 0,
         };
         size_of::<Self>() + content
     }
@@ -60,7 +62,7 @@ impl Printer {
     pub fn start(terminal: Terminal) -> io::Result<Self> {
         let ((queue, messages), backlog) = (mpsc::unbounded_channel(), watch::Sender::default());
         let writer = PrinterThread {
-            bar: terminal.interactive.then(new_spinner),
+            bar: terminal.interactive.then(bar::create),
             terminal,
             backlog: backlog.clone(),
             has_failed: false,
@@ -108,16 +110,6 @@ impl Printer {
     }
 }
 
-fn new_spinner() -> ProgressBar {
-    let bar = ProgressBar::new_spinner();
-    // The template is constant, so parsing always succeeds.
-    if let Ok(style) = ProgressStyle::with_template("{spinner} {elapsed} {msg}") {
-        bar.set_style(style);
-    }
-    bar.enable_steady_tick(TICK);
-    bar
-}
-
 /// The state of the printer thread.
 struct PrinterThread {
     terminal: Terminal,
@@ -133,7 +125,8 @@ impl PrinterThread {
             let bytes: usize = messages.iter().map(PrinterMessage::size_bytes).sum();
             // Coalesce consecutive output into one write.
             messages.dedup_by(|next, previous| {
-                let (PrinterMessage::Output(previous), PrinterMessage::Output(next)) =
+                let ((PrinterMessage::Output(previous), PrinterMessage::Output(next))
+                | (PrinterMessage::ErrorOutput(previous), PrinterMessage::ErrorOutput(next))) =
                     (previous, next)
                 else {
                     return false;
@@ -160,7 +153,12 @@ impl PrinterThread {
                     }
                 }
             }
-            (PrinterMessage::Status(text), Some(bar)) => bar.set_message(text),
+            (PrinterMessage::ErrorOutput(bytes), _) => {
+                self.write_above_spinner(|| self.terminal.write_stderr(&bytes))
+            }
+            (PrinterMessage::Counts(counts), Some(bar)) => bar::show_counts(bar, counts),
+            (PrinterMessage::Counts(_), None) => {}
+            (PrinterMessage::Status(text), Some(bar)) => bar::show_text(bar, text),
             (PrinterMessage::Status(text) | PrinterMessage::Note(text), _) => {
                 self.write_above_spinner(|| self.terminal.write_stderr_line(&text))
             }

@@ -1,13 +1,15 @@
-//! Progress reporting for a run: a spinner on a terminal, plain stderr lines otherwise.
+//! Progress reporting for a run: a bar or spinner on a terminal, plain stderr lines otherwise.
 
-use super::printer::{Printer, PrinterMessage};
+use super::{
+    bar::ItemCounts,
+    printer::{Printer, PrinterMessage},
+};
 use crate::{error::Failure, limits::MAX_BUFFERED_OUTPUT_BYTES, terminal::Terminal};
 
 /// Prints progress and logs without blocking. Call [`Self::wait_for_capacity`] before writing bulk
 /// output.
 pub struct Progress {
     printer: Printer,
-    stdout_is_terminal: bool,
     last_status: String,
 }
 
@@ -21,11 +23,7 @@ impl Progress {
         let printer = Printer::start(terminal.clone()).map_err(|error| {
             Failure::usage(format!("failed to spawn the output thread: {error}"))
         })?;
-        Ok(Self {
-            printer,
-            stdout_is_terminal: terminal.stdout_is_terminal,
-            last_status: String::new(),
-        })
+        Ok(Self { printer, last_status: String::new() })
     }
 
     /// Shows a status line if it differs from the previous one.
@@ -41,9 +39,14 @@ impl Progress {
         self.printer.send(PrinterMessage::Note(text.to_owned()));
     }
 
-    /// Returns `true` if logs are written to a terminal, above the spinner.
-    pub fn stdout_is_terminal(&self) -> bool {
-        self.stdout_is_terminal
+    /// Updates the progress bar, if there is one.
+    pub fn set_counts(&self, counts: ItemCounts) {
+        self.printer.send(PrinterMessage::Counts(counts));
+    }
+
+    /// Writes log output to stderr.
+    pub fn write_error_output(&self, bytes: Vec<u8>) {
+        self.printer.send(PrinterMessage::ErrorOutput(bytes));
     }
 
     /// Writes log output to stdout.

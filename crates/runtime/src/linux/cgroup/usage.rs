@@ -1,4 +1,4 @@
-//! Reads the memory usage and process count of sandboxes from their cgroups.
+//! Reads the resource usage of sandboxes and exited containers from their cgroups.
 //!
 //! A cgroup that disappears during a read yields `None` rather than an error.
 
@@ -6,7 +6,7 @@ use std::{collections::BTreeMap, fs, path::Path};
 
 use super::CgroupLayout;
 use crate::{
-    Error, SandboxUsage,
+    Error, ExitUsage, SandboxUsage,
     error::Context as _,
     linux::{RuntimeState, containers},
 };
@@ -49,6 +49,32 @@ pub fn read_cgroup(layout: &CgroupLayout, path: &str) -> Result<Option<SandboxUs
     Ok(Some(SandboxUsage { processes, memory_bytes, containers: BTreeMap::new() }))
 }
 
+/// Returns the lifetime usage of a container's cgroup. `fallback` supplies the counters that the
+/// host lacks, such as `memory.peak` before Linux 5.19.
+///
+/// Each attempt has a new cgroup for these controllers, so the counters start at zero.
+pub fn read_at_exit(layout: &CgroupLayout, path: &str, fallback: ExitUsage) -> ExitUsage {
+    let read = |controller: &str, file: &str| {
+        fs::read_to_string(layout.directory(controller, path)?.join(file)).ok()
+    };
+    let parse = |text: String| text.trim().parse::<u64>().ok();
+    let (cpu, peak) = match layout {
+        CgroupLayout::V2 { .. } => (
+            read("cpu", "cpu.stat")
+                .and_then(|text| u64::try_from(parse_stat_field(&text, "usage_usec")).ok()),
+            read("memory", "memory.peak").and_then(parse),
+        ),
+        CgroupLayout::V1 { .. } | CgroupLayout::Absent => (
+            read("cpuacct", "cpuacct.usage").and_then(parse).map(|nanoseconds| nanoseconds / 1000),
+            read("memory", "memory.max_usage_in_bytes").and_then(parse),
+        ),
+    };
+    ExitUsage {
+        cpu_microseconds: cpu.or(fallback.cpu_microseconds),
+        peak_memory_bytes: peak.or(fallback.peak_memory_bytes),
+    }
+}
+
 /// Returns the charged memory minus inactive file pages, in bytes.
 fn read_working_set(layout: &CgroupLayout, path: &str) -> Result<Option<i64>, Error> {
     let Some(directory) = layout.directory("memory", path) else { return Ok(None) };
@@ -83,7 +109,20 @@ fn read_optional(path: &Path) -> Result<Option<String>, Error> {
 
 #[cfg(test)]
 mod tests {
-    use super::parse_stat_field;
+    use super::*;
+
+    #[test]
+    fn exit_usage_falls_back_for_each_missing_counter() {
+        let root = tempfile::tempdir().unwrap();
+        let v2 = CgroupLayout::V2 { root: root.path().to_owned() };
+        let usage =
+            |cpu, peak| ExitUsage { cpu_microseconds: Some(cpu), peak_memory_bytes: Some(peak) };
+        assert_eq!(read_at_exit(&CgroupLayout::Absent, "/", usage(1, 2)), usage(1, 2));
+        fs::write(root.path().join("cpu.stat"), "usage_usec 30\nuser_usec 20\n").unwrap();
+        assert_eq!(read_at_exit(&v2, "/", usage(1, 2)), usage(30, 2));
+        fs::write(root.path().join("memory.peak"), "4096\n").unwrap();
+        assert_eq!(read_at_exit(&v2, "/", usage(1, 2)), usage(30, 4096));
+    }
 
     #[test]
     fn parses_memory_stat_fields() {

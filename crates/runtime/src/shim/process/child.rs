@@ -10,15 +10,18 @@ use std::{
     panic::AssertUnwindSafe,
 };
 
-use nix::poll::PollFlags;
-use rustix::{
-    io::{Errno, retry_on_intr},
-    process::{Pid, WaitOptions, waitpid},
+use nix::{
+    poll::PollFlags,
+    sys::{
+        resource::{UsageWho, getrusage},
+        time::{TimeVal, TimeValLike},
+    },
 };
 
 use super::command::{self, ReportSocket};
 use crate::{
-    Error, error::Context as _, linux::process, shim::seccomp::listener::SeccompListener, sys,
+    Error, ExitUsage, error::Context as _, linux::process,
+    shim::seccomp::listener::SeccompListener, sys,
 };
 
 /// The exit code of a child that failed before exec.
@@ -84,24 +87,41 @@ impl Child {
     }
 }
 
-/// Waits for a child. Returns its exit code (128+n for signal n) and the terminating signal.
+/// Waits for a child. Returns its exit code (128+n for signal n), the terminating signal, and the
+/// usage of the child and the descendants that it waited for.
 ///
 /// This avoids nix's `waitpid`, which consumes the status and then fails for real-time signals.
 ///
 /// # Errors
 ///
 /// Fails if `pid` is not a child of this process.
-pub fn reap(pid: i32) -> io::Result<(i32, Option<i32>)> {
-    let pid = Pid::from_raw(pid).ok_or(Errno::CHILD)?;
-    let (_, status) =
-        retry_on_intr(|| waitpid(Some(pid), WaitOptions::empty()))?.ok_or(Errno::CHILD)?;
-    let signal = status.terminating_signal();
-    Ok((signal.map_or(libc::WEXITSTATUS(status.as_raw()), |signal| 128 + signal), signal))
+pub fn reap(pid: i32) -> io::Result<(i32, Option<i32>, ExitUsage)> {
+    let (status, usage) = sys::process::wait_with_usage(pid)?;
+    let signal = libc::WIFSIGNALED(status).then(|| libc::WTERMSIG(status));
+    let cpu_time = TimeVal::from(usage.ru_utime) + TimeVal::from(usage.ru_stime);
+    let usage = ExitUsage {
+        cpu_microseconds: cpu_time.num_microseconds().try_into().ok(),
+        peak_memory_bytes: to_peak_bytes(usage.ru_maxrss),
+    };
+    Ok((signal.map_or(libc::WEXITSTATUS(status), |signal| 128 + signal), signal, usage))
+}
+
+/// Converts a child's maximum RSS. That includes the time before `execve`, when the child was a
+/// copy of the shim, so a value near the shim's own says nothing about the program.
+fn to_peak_bytes(max_rss_kib: libc::c_long) -> Option<u64> {
+    let own_kib = getrusage(UsageWho::RUSAGE_SELF).ok()?.max_rss();
+    u64::try_from(max_rss_kib * 1024).ok().filter(|_| max_rss_kib > 2 * own_kib)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn omits_a_peak_inherited_from_the_shim() {
+        assert_eq!(to_peak_bytes(getrusage(UsageWho::RUSAGE_SELF).unwrap().max_rss()), None);
+        assert_eq!(to_peak_bytes(1 << 30), Some(1 << 40));
+    }
 
     fn start_error(flags: i32) -> String {
         Child::start(flags as u64, None, |_| "the child ran".into()).err().unwrap().to_string()

@@ -12,7 +12,7 @@ use std::{
 
 use jiff::{SignedDuration, Timestamp, fmt::temporal::DateTimePrinter};
 
-use crate::log_rotation::{MAX_FILE_BYTES, rotate};
+use crate::log_rotation::{DEFAULT_MAX_LOG_BYTES, MAX_FILE_BYTES, compact, rotate};
 
 /// A line above this many bytes is cut into partial records (16 KiB, as the CRI implementations
 /// do).
@@ -28,6 +28,8 @@ pub struct LogFile {
     /// The file ends mid-record, and the buffer starts with the remainder.
     is_torn: bool,
     max_bytes: u64,
+    /// The limit for the compressed files, in bytes.
+    max_log_bytes: u64,
     /// The size at which a failed rotation is retried.
     retry_rotation_at: u64,
     /// The timestamp of the previous record.
@@ -49,16 +51,16 @@ pub fn append_to(path: &Path) -> io::Result<File> {
 }
 
 impl LogFile {
-    /// Opens a log in an existing directory.
+    /// Opens a log in an existing directory. `max_log_bytes` limits its compressed files.
     ///
     /// # Errors
     ///
     /// Fails if the file cannot be opened.
-    pub fn open(path: &Path) -> io::Result<Self> {
-        Self::open_with(path, MAX_FILE_BYTES)
+    pub fn open(path: &Path, max_log_bytes: Option<u64>) -> io::Result<Self> {
+        Self::open_with(path, MAX_FILE_BYTES, max_log_bytes.unwrap_or(DEFAULT_MAX_LOG_BYTES))
     }
 
-    fn open_with(path: &Path, max_bytes: u64) -> io::Result<Self> {
+    fn open_with(path: &Path, max_bytes: u64, max_log_bytes: u64) -> io::Result<Self> {
         let file = append_to(path)?;
         let size = file.metadata()?.len();
         let buffer = Vec::with_capacity(2 * MAX_RECORD_BYTES);
@@ -69,6 +71,7 @@ impl LogFile {
             size,
             is_torn: false,
             max_bytes,
+            max_log_bytes,
             retry_rotation_at: 0,
             last_timestamp: Timestamp::MIN,
         })
@@ -97,6 +100,9 @@ impl LogFile {
                     self.retry_rotation_at = new_size + self.max_bytes / 10;
                     crate::shim::log_line(format_args!("shim: failed to rotate the log: {error}"));
                 }
+            }
+            if let Err(error) = compact(&self.path, self.max_log_bytes) {
+                crate::shim::log_line(format_args!("shim: failed to compress the log: {error}"));
             }
         }
         while !self.buffer.is_empty() {
@@ -193,7 +199,7 @@ mod tests {
     fn write_chunks(chunks: &[&[u8]]) -> Vec<(char, usize)> {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("0.log");
-        let mut log = LogFile::open(&path).unwrap();
+        let mut log = LogFile::open(&path, None).unwrap();
         let mut stream = LogStream::new("stdout");
         let now = Timestamp::UNIX_EPOCH;
         for chunk in chunks {
@@ -216,14 +222,14 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("0.log");
         let mut stream = LogStream::new("stdout");
-        let mut log = LogFile::open_with(&path, 200).unwrap();
+        let mut log = LogFile::open_with(&path, 200, 300).unwrap();
         let line = |number: usize| format!("line {number:03}\n");
         for number in 0..60 {
             stream.push(&mut log, Timestamp::UNIX_EPOCH, line(number).as_bytes());
             log.flush().unwrap();
             if number == 30 {
                 // Reopening continues the numbering.
-                log = LogFile::open_with(&path, 200).unwrap();
+                log = LogFile::open_with(&path, 200, 300).unwrap();
             }
         }
         let mut names: Vec<String> = fs::read_dir(directory.path())
@@ -231,10 +237,12 @@ mod tests {
             .map(|entry| entry.unwrap().file_name().into_string().unwrap())
             .collect();
         names.sort();
-        assert_eq!(names, ["0.log", "0.log.11", "0.log.12", "0.log.13", "0.log.14"]);
+        assert!(names.len() < 7, "{names:?}");
+        assert_eq!(names[names.len() - 3..], ["0.log.12.zst", "0.log.13.zst", "0.log.14"]);
         let mut text = String::new();
         for name in names[1..].iter().chain(&names[..1]) {
-            let content = fs::read_to_string(directory.path().join(name)).unwrap();
+            let bytes = fs::read(directory.path().join(name)).unwrap();
+            let content = String::from_utf8(zstd::decode_all(&bytes[..]).unwrap_or(bytes)).unwrap();
             assert!(content.len() <= 200 && content.ends_with('\n'), "{name}");
             text += &content
                 .lines()
@@ -252,7 +260,7 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let (disk, mut content) = std::os::unix::net::UnixStream::pair().unwrap();
         [&disk, &content].into_iter().for_each(|end| end.set_nonblocking(true).unwrap());
-        let mut log = LogFile::open(&directory.path().join("0.log")).unwrap();
+        let mut log = LogFile::open(&directory.path().join("0.log"), None).unwrap();
         log.file = OwnedFd::from(disk).into();
         let (line, mut text) = ("x".repeat(1000), Vec::new());
         for _ in 0..2 {
@@ -278,7 +286,7 @@ mod tests {
     #[test]
     fn timestamps_increase_unless_clock_steps() {
         let directory = tempfile::tempdir().unwrap();
-        let mut log = LogFile::open(&directory.path().join("0.log")).unwrap();
+        let mut log = LogFile::open(&directory.path().join("0.log"), None).unwrap();
         let timestamp = |nanoseconds| Timestamp::from_nanosecond(nanoseconds).unwrap();
         let mut timestamps = Vec::new();
         for now in [10_000_000_000, 10_000_000_000, 9_999_999_999, 10_000_000_007, 5_000_000_000] {

@@ -4,6 +4,8 @@
 //! A Pod is always recorded in the status before it is counted, and a failure before its
 //! replacement is created.
 
+mod recording;
+
 use std::collections::BTreeSet;
 
 use jiff::Timestamp;
@@ -14,12 +16,14 @@ use k8s_openapi::{
     },
     apimachinery::pkg::apis::meta::v1::Time,
 };
-use piecework_api::time::truncate_to_seconds;
+use piecework_api::{extensions::JobExtensions, time::truncate_to_seconds};
 
 use super::{
-    Plan, Stage, TrackedState, backoff, coalescing, count,
+    Plan, Stage, TrackedState, abort, backoff,
     count::PodTally,
-    creation,
+    creation, deadlines,
+    dependencies::{self, Readiness},
+    items, oom,
     outcome::{self, JobOutcome},
     pod_summary::{self, PodState, PodSummary},
     scaling,
@@ -27,7 +31,6 @@ use super::{
     status::{self, PlannedStatus},
     suspend,
 };
-use crate::ownership;
 
 /// The working state of one sync, which accumulates a [`Plan`].
 pub(super) struct JobSync<'a> {
@@ -36,6 +39,8 @@ pub(super) struct JobSync<'a> {
     pub state: &'a TrackedState,
     pub now: Timestamp,
     pub owned: &'a [PodSummary<'a>],
+    pub extensions: JobExtensions,
+    readiness: Readiness,
     deleting: bool,
     /// Pod counts after the stages planned so far.
     live: LiveCounts,
@@ -67,6 +72,8 @@ struct SyncDecision {
     surplus_uids: BTreeSet<String>,
     /// The reason and message of a suspend or resume Event.
     event: Option<(&'static str, &'static str)>,
+    /// The Event messages for raised memory limits.
+    memory_events: Vec<String>,
 }
 
 impl<'a> JobSync<'a> {
@@ -81,7 +88,11 @@ impl<'a> JobSync<'a> {
     ) -> Self {
         let stored = status::normalize(job.status.clone().unwrap_or_default());
         let mut status = stored.clone();
-        if status.start_time.is_none() && !suspend::is_suspended(spec) {
+        let readiness = dependencies::update(job, &state.dependencies, &mut status, now);
+        if status.start_time.is_none()
+            && readiness == Readiness::Ready
+            && !suspend::is_suspended(spec)
+        {
             status.start_time = Some(Time(truncate_to_seconds(
                 state.status_deferred_since.map_or(now, |since| since.min(now)),
             )));
@@ -93,6 +104,8 @@ impl<'a> JobSync<'a> {
             state,
             now,
             owned,
+            extensions: JobExtensions::from_job(job),
+            readiness,
             deleting: job.metadata.deletion_timestamp.is_some(),
             live: LiveCounts {
                 active: count(PodState::Active),
@@ -118,8 +131,9 @@ impl<'a> JobSync<'a> {
             snapshot.progress.as_ref(),
             self.now,
         );
-        let decision = match decided {
+        let decision = match decided.or_else(|| self.decide_by_extensions(&snapshot)) {
             Some(outcome) => self.stop_pods(&snapshot, outcome),
+            None if self.readiness == Readiness::Waiting => self.wait_for_dependencies(),
             None => self.continue_job(&snapshot),
         };
         if let Some(until) = self.status_deferred_until(&snapshot, &decision) {
@@ -134,29 +148,38 @@ impl<'a> JobSync<'a> {
         self.plan
     }
 
-    /// A status write can only be deferred if the sync does nothing but create Pods.
-    fn status_deferred_until(
-        &self,
-        snapshot: &JobSnapshot<'a>,
-        decision: &SyncDecision,
-    ) -> Option<Timestamp> {
-        if decision.outcome.is_some()
-            || decision.event.is_some()
-            || self.deleting
-            || !self.plan.stages.is_empty()
-        {
-            None
-        } else if self.planned_status.0 == JobStatus::default() {
-            coalescing::defer_first_status_until(
-                self.owned,
-                !decision.creations.is_empty(),
-                self.state,
-                self.now,
-            )
-        } else {
-            coalescing::defer_counting_until(snapshot, &self.status, self.state, self.now)
-                .filter(|_| self.status == self.planned_status.0)
+    /// Returns the failure that an extension demands, unless the Job has already done its work.
+    fn decide_by_extensions(&mut self, snapshot: &JobSnapshot<'a>) -> Option<JobOutcome> {
+        match &self.readiness {
+            Readiness::Never(failure) => Some(failure.clone()),
+            Readiness::Ready if self.is_done(snapshot) => None,
+            _ => abort::decide(self.job, &self.extensions, &self.state.inputs)
+                .or_else(|| self.check_deadlines()),
         }
+    }
+
+    /// Returns the failure for an expired start or run deadline, or schedules the next check.
+    fn check_deadlines(&mut self) -> Option<JobOutcome> {
+        let deadline = deadlines::update(self)?;
+        // Store a new timer first, so that the status explains the failure.
+        if deadline.at <= self.now && self.status.conditions == self.planned_status.0.conditions {
+            return Some(deadline.outcome);
+        }
+        self.plan.requeue(deadline.at);
+        None
+    }
+
+    /// Returns whether enough Pods have succeeded and none is active.
+    fn is_done(&self, snapshot: &JobSnapshot<'a>) -> bool {
+        snapshot.succeeded >= i64::from(self.spec.completions.unwrap_or(1)) && self.live.active == 0
+    }
+
+    /// Keeps the `Suspended` condition current without starting the Job.
+    fn wait_for_dependencies(&mut self) -> SyncDecision {
+        let had_started = self.status.start_time.is_some();
+        let event = suspend::update(self.spec, &mut self.status, self.now);
+        self.status.start_time.take_if(|_| !had_started);
+        SyncDecision { event, ..SyncDecision::default() }
     }
 
     /// Records the outcome and deletes the active Pods.
@@ -187,15 +210,12 @@ impl<'a> JobSync<'a> {
         let deadline = outcome::compute_deadline(self.spec, &self.status);
         let mut decision =
             if self.deleting { SyncDecision::default() } else { self.scale(snapshot) };
-        let done = match self.spec.completions {
-            None => snapshot.succeeded > 0 && self.live.active == 0,
-            Some(completions) => {
-                snapshot.succeeded >= i64::from(completions) && self.live.active == 0
-            }
-        };
+        self.plan.needed_chunk =
+            items::assign(self.job, &self.extensions, &self.state.inputs, &mut decision.creations);
+        oom::resize_pods(self, &mut decision.creations);
         // A work queue that is paused or still has Pods to create is not done; creations are empty
         // after a success.
-        if done && decision.creations.is_empty() {
+        if self.is_done(snapshot) && decision.creations.is_empty() {
             decision.outcome = Some(JobOutcome::completions_reached());
             return decision;
         }
@@ -209,6 +229,7 @@ impl<'a> JobSync<'a> {
     }
 
     fn scale(&mut self, snapshot: &JobSnapshot<'a>) -> SyncDecision {
+        let memory_events = oom::record_kills(self, snapshot);
         let settings = backoff::resolve_settings(self.job, &self.state.settings);
         let changes = scaling::plan_changes(&scaling::ScalingInput {
             spec: self.spec,
@@ -243,121 +264,9 @@ impl<'a> JobSync<'a> {
                 snapshot.waiting.as_ref(),
                 self.owned,
             ),
+            memory_events,
             surplus_uids: surplus.iter().map(|summary| summary.uid.to_owned()).collect(),
             ..SyncDecision::default()
-        }
-    }
-
-    /// Counts recorded Pods whose finalizer is gone, then newly finished ones (4.10). Returns
-    /// `false` if the batch limit was reached.
-    fn count_finished_pods(&mut self, snapshot: &JobSnapshot<'a>, decision: &SyncDecision) -> bool {
-        let is_tracked = |summary: &PodSummary<'_>| {
-            !decision.surplus_uids.contains(summary.uid) && summary.is_tracked()
-        };
-        let recorded_pods = self
-            .owned
-            .iter()
-            .filter(|summary| snapshot.recorded_uids.contains(summary.uid) && is_tracked(summary));
-        let still_tracked: BTreeSet<&str> = recorded_pods.map(|summary| summary.uid).collect();
-        self.tally.flush(|uid| still_tracked.contains(uid));
-        if let (Some(stored), Some(progress)) = (self.tally.progress.as_mut(), &snapshot.progress) {
-            stored.failed = progress.failed.clone();
-        }
-        // A finishing Job untracks all Pods. Otherwise only finished Pods are untracked, except
-        // those whose failure count awaits a replacement (4.9.2).
-        let candidates = if self.deleting || decision.outcome.is_some() {
-            pod_summary::collect_sorted(self.owned.iter().copied().filter(is_tracked))
-        } else {
-            let waiting: BTreeSet<&str> = snapshot
-                .waiting
-                .iter()
-                .flatten()
-                .map(|(_, pod)| ownership::uid(&pod.metadata))
-                .collect();
-            snapshot
-                .uncounted
-                .iter()
-                .copied()
-                .filter(|summary| !waiting.contains(summary.uid))
-                .collect()
-        };
-        let recorded =
-            count::record_pods(&mut self.tally, &candidates, self.spec, decision.outcome.as_ref());
-        if recorded.limited {
-            self.plan.requeue(self.now);
-        }
-        self.tally.write(&mut self.status);
-        self.update_live_counts();
-        if let Some(outcome) = &decision.outcome {
-            outcome.set_interim_condition(&mut self.status, self.now);
-        }
-        if !recorded.untrack.is_empty() {
-            if self.planned_status.0 == self.status && snapshot.backoff != self.state.backoff {
-                // An ignored failure does not change the status, but the write commits the back-off
-                // record before the finalizer is removed.
-                self.plan.push_status_write(&self.status, &snapshot.backoff, false);
-            }
-            self.planned_status.write_if_changed(
-                &mut self.plan,
-                &self.status,
-                &snapshot.backoff,
-                false,
-            );
-            self.recorded = true;
-            let untracked: BTreeSet<&str> =
-                recorded.untrack.iter().map(|pod| pod.uid.as_str()).collect();
-            self.tally.flush(|uid| !untracked.contains(uid));
-            self.tally.write(&mut self.status);
-            self.plan.stages.push(Stage::RemoveFinalizers(recorded.untrack));
-        }
-        !recorded.limited
-    }
-
-    /// Plans the status write, Events and Pod creations.
-    fn finish_plan(
-        &mut self,
-        snapshot: &JobSnapshot<'a>,
-        decision: SyncDecision,
-        all_counted: bool,
-    ) {
-        let is_drained = all_counted
-            && self.tally.uncounted_len() == 0
-            && self.live.terminating == 0
-            && self.live.active == 0;
-        let terminal = decision.outcome.filter(|_| is_drained);
-        if let Some(outcome) = &terminal {
-            outcome.finish(&mut self.status, self.now);
-        }
-        // Write before creating Pods only if something could be lost, or if creation was rejected
-        // (by a quota, say) and the later write may never happen.
-        let creates = !decision.creations.is_empty();
-        let has_unsaved_changes = !self.recorded
-            && status::without_derived_fields(&self.planned_status.0)
-                != status::without_derived_fields(&self.status);
-        if !creates || self.state.creation_rejected || has_unsaved_changes {
-            self.planned_status.write_if_changed(
-                &mut self.plan,
-                &self.status,
-                &snapshot.backoff,
-                terminal.is_some(),
-            );
-        }
-        if let Some(outcome) = &terminal {
-            self.push_terminal_events(outcome);
-        }
-        if let Some((reason, message)) = decision.event {
-            self.plan.push_event(false, reason, message);
-        }
-        if creates {
-            self.live.active += decision.creations.len();
-            self.plan.stages.push(Stage::CreatePods(decision.creations));
-            self.update_live_counts();
-            self.planned_status.write_if_changed(
-                &mut self.plan,
-                &self.status,
-                &snapshot.backoff,
-                false,
-            );
         }
     }
 
@@ -371,31 +280,5 @@ impl<'a> JobSync<'a> {
         self.plan
             .stages
             .push(Stage::DeletePods { pods: pod_summary::to_references(victims), uncounted });
-    }
-
-    fn update_live_counts(&mut self) {
-        self.status.active = count::to_status_counter(self.live.active as i64);
-        self.status.ready = Some(self.live.ready as i32);
-        self.status.terminating = Some(self.live.terminating as i32);
-    }
-
-    fn push_terminal_events(&mut self, outcome: &JobOutcome) {
-        match outcome {
-            JobOutcome::Failure { reason, message } => self.plan.push_event(true, reason, message),
-            JobOutcome::Success { .. } => {
-                if self
-                    .spec
-                    .completions
-                    .is_some_and(|completions| self.status.succeeded.unwrap_or(0) > completions)
-                {
-                    self.plan.push_event(
-                        true,
-                        "TooManySucceededPods",
-                        "Too many succeeded pods running after completion count reached",
-                    );
-                }
-                self.plan.push_event(false, "Completed", "Job completed");
-            }
-        }
     }
 }

@@ -25,6 +25,16 @@ impl LogLine<'_> {
     pub fn timestamp(&self) -> Option<Timestamp> {
         self.time.parse().ok()
     }
+
+    /// Appends the record to `log` in the CRI format, with its newline.
+    pub fn write_to(&self, log: &mut Vec<u8>) {
+        let stream = if self.stream == Stream::Stdout { " stdout" } else { " stderr" };
+        for field in [self.time, stream, if self.partial { " P " } else { " F " }] {
+            log.extend_from_slice(field.as_bytes());
+        }
+        log.extend_from_slice(self.content);
+        log.push(b'\n');
+    }
 }
 
 /// Parses one line. Returns `None` if it is malformed.

@@ -1,0 +1,112 @@
+//! The `piecework.dev/` annotations that add policies to a Job (docs/spec/extensions.md).
+//!
+//! [`JobExtensions`] is their typed form. The API server and the CLI reject mistakes with
+//! [`validate_job`] and [`validate_cron_job`].
+
+mod original_ttl;
+mod parse;
+#[cfg(test)]
+mod tests;
+mod validation;
+
+pub use original_ttl::restore_original_ttls;
+pub use parse::{AnnotationError, Dependency, DependencyKind, JobExtensions, OomRetry, Webhook};
+pub use validation::{validate_cron_job, validate_job};
+
+use crate::{backoff_curve, items};
+
+/// The prefix of every extension.
+pub const PREFIX: &str = "piecework.dev/";
+
+/// Comma-separated Jobs that must complete before this one starts.
+pub const AFTER_SUCCESS_ANNOTATION: &str = "piecework.dev/after-success";
+/// Comma-separated Jobs that must fail before this one starts.
+pub const AFTER_FAILURE_ANNOTATION: &str = "piecework.dev/after-failure";
+/// Comma-separated Jobs that must finish, with either outcome, before this one starts.
+pub const AFTER_ANY_ANNOTATION: &str = "piecework.dev/after-any";
+/// How long a Pod may be pending.
+pub const START_DEADLINE_ANNOTATION: &str = "piecework.dev/start-deadline";
+/// How long the Job may run, excluding queue time.
+pub const RUN_DEADLINE_ANNOTATION: &str = "piecework.dev/run-deadline";
+/// How long the Job is kept after it completes.
+pub const TTL_AFTER_SUCCESS_ANNOTATION: &str = "piecework.dev/ttl-after-success";
+/// How long the Job is kept after it fails.
+pub const TTL_AFTER_FAILURE_ANNOTATION: &str = "piecework.dev/ttl-after-failure";
+/// A JSON merge patch with the TTLs that `piecework run` has temporarily extended.
+pub const ORIGINAL_TTL_ANNOTATION: &str = "piecework.dev/original-ttl";
+/// Enables retries with more memory after an OOM kill, up to this quantity.
+pub const OOM_MEMORY_CAP_ANNOTATION: &str = "piecework.dev/oom-memory-cap";
+/// The factor by which memory grows after each OOM kill.
+pub const OOM_MEMORY_FACTOR_ANNOTATION: &str = "piecework.dev/oom-memory-factor";
+/// The URL to notify when the Job finishes.
+pub const WEBHOOK_URL_ANNOTATION: &str = "piecework.dev/webhook-url";
+/// The name of the Secret that holds the webhook's signing key.
+pub const WEBHOOK_SECRET_ANNOTATION: &str = "piecework.dev/webhook-secret";
+/// If `true`, the Job's Pods are terminated and it fails.
+pub const CANCEL_ANNOTATION: &str = "piecework.dev/cancel";
+/// If `true`, the CronJob that controls the Job counts it as active although it was not scheduled.
+pub const TRIGGERED_ANNOTATION: &str = "piecework.dev/triggered";
+/// If `true`, a Pod's `activeDeadlineSeconds` counts from the start of its first container.
+pub const TIMEOUT_EXCLUDES_STARTUP_ANNOTATION: &str = "piecework.dev/timeout-excludes-startup";
+/// If `true`, a Pod that is stopped by its deletion fails even if its containers exit with 0.
+pub const FAIL_STOPPED_PODS_ANNOTATION: &str = "piecework.dev/fail-stopped-pods";
+
+/// The flags that agents implement. The Job controller copies them to new Pods.
+pub const AGENT_ANNOTATIONS: [&str; 2] =
+    [TIMEOUT_EXCLUDES_STARTUP_ANNOTATION, FAIL_STOPPED_PODS_ANNOTATION];
+
+/// Every annotation with [`PREFIX`] that a Job may have.
+pub const JOB_ANNOTATIONS: &[&str] = &[
+    items::INDEXES_ANNOTATION,
+    items::INPUTS_ANNOTATION,
+    items::RERUN_OF_ANNOTATION,
+    AFTER_SUCCESS_ANNOTATION,
+    AFTER_FAILURE_ANNOTATION,
+    AFTER_ANY_ANNOTATION,
+    START_DEADLINE_ANNOTATION,
+    RUN_DEADLINE_ANNOTATION,
+    TTL_AFTER_SUCCESS_ANNOTATION,
+    TTL_AFTER_FAILURE_ANNOTATION,
+    ORIGINAL_TTL_ANNOTATION,
+    OOM_MEMORY_CAP_ANNOTATION,
+    OOM_MEMORY_FACTOR_ANNOTATION,
+    WEBHOOK_URL_ANNOTATION,
+    WEBHOOK_SECRET_ANNOTATION,
+    CANCEL_ANNOTATION,
+    TRIGGERED_ANNOTATION,
+    TIMEOUT_EXCLUDES_STARTUP_ANNOTATION,
+    FAIL_STOPPED_PODS_ANNOTATION,
+    backoff_curve::BASE_ANNOTATION,
+    backoff_curve::CAP_ANNOTATION,
+];
+
+/// The Job condition that is `False` while the Job waits for its dependencies.
+pub const DEPENDENCIES_MET_CONDITION: &str = "piecework.dev/DependenciesMet";
+/// The Job condition that shows the result of the latest webhook attempt.
+pub const WEBHOOK_DELIVERED_CONDITION: &str = "piecework.dev/WebhookDelivered";
+/// The finalizer that keeps a Job until its webhook is delivered or abandoned.
+pub const WEBHOOK_FINALIZER: &str = "piecework.dev/webhook";
+/// The maximum number of Jobs in one dependency annotation.
+pub const MAX_DEPENDENCIES: usize = 256;
+/// The default of [`OOM_MEMORY_FACTOR_ANNOTATION`].
+pub const DEFAULT_OOM_MEMORY_FACTOR: f64 = 2.0;
+
+/// The reasons for which an extension fails a Job.
+pub mod reason {
+    /// A dependency finished with the wrong outcome.
+    pub const DEPENDENCY_FAILED: &str = "DependencyFailed";
+    /// A dependency does not exist and has no recorded outcome.
+    pub const DEPENDENCY_MISSING: &str = "DependencyMissing";
+    /// The Job indirectly depends on itself.
+    pub const DEPENDENCY_CYCLE: &str = "DependencyCycle";
+    /// A Pod was pending for too long.
+    pub const START_DEADLINE_EXCEEDED: &str = "StartDeadlineExceeded";
+    /// The Job ran for too long.
+    pub const RUN_DEADLINE_EXCEEDED: &str = "RunDeadlineExceeded";
+    /// The Job was cancelled.
+    pub const CANCELLED: &str = "Cancelled";
+    /// An input ConfigMap is missing or malformed.
+    pub const INPUTS_UNAVAILABLE: &str = "InputsUnavailable";
+    /// An API server that does not validate extensions accepted an invalid one.
+    pub const INVALID_ANNOTATION: &str = "InvalidAnnotation";
+}

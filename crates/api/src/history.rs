@@ -1,0 +1,235 @@
+//! Wire types of the Job history API (docs/spec/history.md).
+//!
+//! A [`JobRecord`] outlives its Job. It has one [`Attempt`] for each time that a container ran a
+//! work item.
+
+use std::collections::BTreeMap;
+
+use jiff::Timestamp;
+use serde::{Deserialize, Serialize};
+
+/// The API group of the history resources.
+pub const GROUP: &str = "piecework.dev";
+/// The served version of [`GROUP`].
+pub const VERSION: &str = "v1";
+/// The plural resource name of [`JobRecord`].
+pub const RESOURCE: &str = "jobrecords";
+/// The largest compressed output, in bytes, that is sent inside an [`AttemptEntry`].
+pub const MAX_INLINE_OUTPUT_BYTES: usize = 32 * 1024;
+/// The reason of an attempt that was stopped because its Pod was deleted.
+pub const STOPPED_REASON: &str = "Stopped";
+/// Replaces [`STOPPED_REASON`] if the Pod was deleted because its Job was suspended.
+pub const SUSPENDED_REASON: &str = "Suspended";
+
+/// The archived state of one Job.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct JobRecord {
+    pub metadata: RecordMetadata,
+    pub outcome: JobOutcome,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub finished_at: Option<Timestamp>,
+    /// When the Job object was removed.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub deleted_at: Option<Timestamp>,
+    /// The UID of the original Job, if this one is a rerun.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub rerun_of: Option<String>,
+    pub totals: JobTotals,
+    pub dropped: DroppedData,
+    /// The Job with its status, as last recorded. Omitted in lists.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub job: Option<serde_json::Value>,
+}
+
+impl JobRecord {
+    /// Returns whether the Job's `piecework run` was killed and its last attempts are not archived.
+    pub fn is_abandoned(&self) -> bool {
+        self.outcome == JobOutcome::Interrupted && self.finished_at.is_none()
+    }
+}
+
+/// The identity of a recorded Job. Several records can share a name, but not a UID.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct RecordMetadata {
+    pub name: String,
+    pub namespace: String,
+    pub uid: String,
+    pub creation_timestamp: Timestamp,
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub labels: BTreeMap<String, String>,
+}
+
+/// How a Job ended.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum JobOutcome {
+    /// The Job exists and has not finished.
+    #[default]
+    Active,
+    Complete,
+    Failed,
+    /// The Job was deleted, or its `piecework run` exited, before it finished.
+    Interrupted,
+}
+
+/// Sums over a Job's attempts. Retention does not reduce them.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct JobTotals {
+    /// `spec.completions`, if set.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub items: Option<u64>,
+    /// `status.succeeded`, as last recorded.
+    pub succeeded_items: u64,
+    pub attempts: u64,
+    pub failed_attempts: u64,
+    pub cpu_microseconds: u64,
+    /// The highest peak of any attempt.
+    pub peak_memory_bytes: u64,
+    /// The compressed size of all output.
+    pub output_bytes: u64,
+}
+
+/// What retention has removed from a record.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct DroppedData {
+    /// Attempts that were removed entirely.
+    pub attempts: u64,
+    /// Remaining attempts whose output was removed.
+    pub outputs: u64,
+}
+
+/// One execution of one work item by one container.
+///
+/// `pod_uid`, `container`, `restart` and `index` together identify it, so a Pod can report several
+/// items.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct Attempt {
+    /// The item index ([`crate::items`]). `None` unless the Job is Indexed.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub index: Option<u32>,
+    /// The item's input line, if the Job has inputs.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub input: Option<String>,
+    pub pod: String,
+    pub pod_uid: String,
+    pub container: String,
+    pub container_role: ContainerRole,
+    /// The container's restart count, starting at 0.
+    pub restart: u32,
+    /// Empty if the Pod was never scheduled.
+    pub node: String,
+    /// When the Pod was created.
+    pub created_at: Timestamp,
+    /// `None` if the process never started.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub started_at: Option<Timestamp>,
+    pub finished_at: Timestamp,
+    /// `None` if the container never ran, or if its node did not report.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub exit_code: Option<i32>,
+    /// Why the Pod was stopped (`DeadlineExceeded`, `Evicted`, `Stopped`), otherwise the
+    /// container's reason (`Completed`, `Error`, `OOMKilled`, `StartError`, `ErrImagePull`).
+    pub reason: String,
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub message: String,
+    /// Whether the attempt counts as a failure. A sidecar that is killed when its Pod finishes does
+    /// not, and a container that exits with 0 after its deadline does.
+    pub failed: bool,
+    /// User plus system time. `None` if the runtime does not report it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub cpu_microseconds: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub peak_memory_bytes: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub memory_limit_bytes: Option<u64>,
+    pub output: OutputState,
+    /// The compressed size of the output.
+    pub output_bytes: u64,
+}
+
+impl Attempt {
+    /// Returns whether the container finished its work. One that was stopped has not, even if it
+    /// exited with 0 and does not count as a failure.
+    pub fn has_succeeded(&self) -> bool {
+        !self.failed
+            && self.exit_code == Some(0)
+            && !matches!(&*self.reason, STOPPED_REASON | SUSPENDED_REASON)
+    }
+
+    /// Returns an identifier that is the same on every server.
+    pub fn id(&self) -> String {
+        let index = self.index.map(|index| format!(".{index}")).unwrap_or_default();
+        format!("{}.{}.{}{index}", self.pod_uid, self.container, self.restart)
+    }
+}
+
+/// The role of a container in its Pod.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum ContainerRole {
+    Init,
+    Sidecar,
+    #[default]
+    Main,
+}
+
+/// How much of an attempt's output the archive has.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum OutputState {
+    /// Everything that the container wrote, which may be nothing.
+    #[default]
+    Complete,
+    /// The beginning is missing, because the log exceeded the node's size limit.
+    Truncated,
+    /// The node has not delivered it. A later report can replace the attempt.
+    Unreported,
+    /// Retention removed it.
+    Dropped,
+    /// It was lost to a full disk or a damaged file.
+    Lost,
+}
+
+/// An attempt with its output, if that is small.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct AttemptEntry {
+    #[serde(flatten)]
+    pub attempt: Attempt,
+    /// Base64 of the zstd frames that hold the output in the CRI log format.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub inline_output: Option<String>,
+}
+
+/// One page of a list. Also the body in which agents report attempts.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+pub struct Page<T> {
+    #[serde(default)]
+    pub metadata: PageMetadata,
+    pub items: Vec<T>,
+}
+
+/// The position of a [`Page`] in its list.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PageMetadata {
+    /// The `continue` parameter for the next page. `None` on the last one.
+    #[serde(rename = "continue", default, skip_serializing_if = "Option::is_none")]
+    pub continue_token: Option<String>,
+}
+
+/// The failed attempts of a Job that share a reason and an exit code.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct FailureGroup {
+    pub attempts: u64,
+    /// The number of distinct indexes, or 0 unless the Job is Indexed.
+    pub items: u64,
+    /// The ten lowest indexes.
+    pub indexes: Vec<u32>,
+    /// The most recent attempt, which gives the reason and exit code.
+    pub example: Attempt,
+    /// The last lines of the example's output.
+    pub last_lines: Vec<String>,
+}

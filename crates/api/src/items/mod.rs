@@ -1,0 +1,32 @@
+//! Annotations that give each completion of an Indexed Job an item index and an input line
+//! (docs/spec/extensions.md).
+//!
+//! An item's index equals its completion index unless the Job has [`INDEXES_ANNOTATION`]. Commands
+//! and history always show item indexes.
+
+mod indexes;
+mod inputs;
+mod placeholder;
+#[cfg(test)]
+mod tests;
+
+pub use indexes::{IndexesError, ItemIndexes, MAX_INDEX};
+pub use inputs::{
+    InputChunk, Inputs, InputsError, LINES_KEY, MAX_CHUNK_BYTES, MAX_CHUNKS, MAX_LINE_BYTES,
+};
+pub use placeholder::Placeholder;
+
+/// On a Job: the item indexes, such as `3,17,100-200:5`. Completion `n` runs the `n`th lowest.
+pub const INDEXES_ANNOTATION: &str = "piecework.dev/indexes";
+/// On a Job: the ConfigMaps that hold its input lines. Item `n` gets line `n`, counted from 0.
+pub const INPUTS_ANNOTATION: &str = "piecework.dev/inputs";
+/// On a ConfigMap: marks it as a chunk of the named inputs.
+pub const INPUTS_LABEL: &str = "piecework.dev/inputs";
+/// On a Job: the UID of the Job that it reruns. Reruns of reruns name the original.
+pub const RERUN_OF_ANNOTATION: &str = "piecework.dev/rerun-of";
+/// On a Pod of an Indexed Job: its completion index. A label has the same key and value.
+pub const COMPLETION_INDEX_ANNOTATION: &str = "batch.kubernetes.io/job-completion-index";
+/// On a Pod: its item index, if the Job has indexes or inputs, or its template refers to this.
+pub const INDEX_ANNOTATION: &str = "piecework.dev/index";
+/// On a Pod: its input line.
+pub const INPUT_ANNOTATION: &str = "piecework.dev/input";

@@ -1,0 +1,27 @@
+//! The kind that is served from the history archive instead of the store (spec/history.md).
+
+use super::{DEFAULT_KIND, Kind, Subresource};
+use crate::history;
+
+/// Describes `jobrecords` for routing, authorization and discovery. It is in none of the kind
+/// lists, because garbage collection, quotas and OpenAPI do not apply to it.
+pub static JOB_RECORD: Kind = Kind {
+    group: history::GROUP,
+    version: history::VERSION,
+    kind: "JobRecord",
+    plural: history::RESOURCE,
+    singular: "jobrecord",
+    verbs: &["delete", "deletecollection", "get", "list"],
+    subresources: &[
+        Subresource { name: "attempts", verbs: &["create", "get"], response_kind: None },
+        Subresource { name: "failures", verbs: &["get"], response_kind: None },
+        Subresource {
+            name: "inputs",
+            verbs: &["get"],
+            response_kind: Some(("", "v1", "ConfigMap")),
+        },
+        Subresource { name: "log", verbs: &["get", "update"], response_kind: None },
+    ],
+    field_labels: &[("outcome", "/outcome"), ("rerunOf", "/rerunOf")],
+    ..DEFAULT_KIND
+};

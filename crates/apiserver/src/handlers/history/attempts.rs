@@ -1,0 +1,62 @@
+//! Lists the attempts and failures of a record.
+
+use axum::body::Body;
+use http::{Response, StatusCode};
+use piecework_api::{kinds::JOB_RECORD, status::Status};
+use piecework_history::{Archive, AttemptQuery};
+
+use super::HistoryRequest;
+use crate::{
+    authz::{self, Attributes, ResourceAttributes},
+    codec::response,
+    error::ApiResult,
+    history::executor::Pool,
+    request::path::ResourcePath,
+};
+
+pub(super) async fn list(
+    request: &HistoryRequest<'_>,
+    uid: String,
+    inline_output: bool,
+) -> ApiResult<Response<Body>> {
+    if request.get_parameter("format").is_some() {
+        return Err(Status::bad_request("format applies only to log?attempt=ID").into());
+    }
+    let query = AttemptQuery {
+        index: request.parse_number("index")?,
+        pod: request.get_parameter("pod"),
+        container: request.get_parameter("container"),
+        failed_only: request.exchange.request.query.is_enabled("failed"),
+        inline_output,
+        page: request.parse_page()?,
+    };
+    let list = move |archive: &Archive| archive.list_attempts(&uid, &query);
+    Ok(response::build_json(StatusCode::OK, &request.history.executor.run(Pool::Read, list).await?))
+}
+
+/// Lists failure groups. Their last lines are output, and so need access to `jobrecords/log`.
+pub(super) async fn list_failures(
+    request: &HistoryRequest<'_>,
+    uid: String,
+    reference: &str,
+) -> ApiResult<Response<Body>> {
+    let (page, exchange) = (request.parse_page()?, request.exchange);
+    let list = move |archive: &Archive| archive.list_failures(&uid, &page);
+    let mut groups = request.history.executor.run(Pool::Scan, list).await?;
+    let log = ResourcePath {
+        kind: &JOB_RECORD,
+        namespace: request.namespace.map(str::to_owned),
+        name: Some(reference.to_owned()),
+        subresource: Some("log".to_owned()),
+    };
+    let read_log = Attributes::Resource(ResourceAttributes::new("get", &log, None));
+    let (authorizer, caller) = (&exchange.state.authorizer, &exchange.request.caller);
+    let mut warnings = Vec::new();
+    if authz::check_access(authorizer, caller, &read_log).await?.is_none() {
+        groups.items.iter_mut().for_each(|group| group.last_lines.clear());
+        warnings.push("output is omitted, because you cannot get jobrecords/log".to_owned());
+    }
+    let mut response = response::build_json(StatusCode::OK, &groups);
+    response::add_warnings(response.headers_mut(), &warnings);
+    Ok(response)
+}

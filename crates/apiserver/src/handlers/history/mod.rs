@@ -1,0 +1,183 @@
+//! Serves `jobrecords` from the history archive (spec/history.md 3).
+
+mod attempts;
+mod output;
+mod purge;
+mod records;
+pub(super) mod replication;
+mod report;
+
+use std::sync::Arc;
+
+use axum::body::Body;
+use http::Response;
+use jiff::Timestamp;
+use piecework_api::{history::JobRecord, kinds::JOB_RECORD, status::Status};
+use piecework_history::{PageRequest, Scope};
+
+use super::Exchange;
+use crate::{
+    codec::response,
+    error::{ApiError, ApiResult},
+    history::{History, executor::Pool},
+    request::{path::ResourcePath, verb::Verb},
+};
+
+/// An authorized request to a server that keeps history.
+struct HistoryRequest<'a> {
+    exchange: &'a Exchange<'a>,
+    history: &'a Arc<History>,
+    namespace: Option<&'a str>,
+}
+
+pub(super) async fn route(
+    exchange: &Exchange<'_>,
+    path: &ResourcePath,
+    verb: Verb,
+    body: Body,
+) -> ApiResult<Response<Body>> {
+    let Some(history) = exchange.state.registry.history.get() else {
+        let message = "this server keeps no history; start it without --no-history";
+        return Err(Status::failure(404, "NotFound", message).into());
+    };
+    let request = &HistoryRequest { exchange, history, namespace: path.namespace.as_deref() };
+    let is_purge = matches!(verb, Verb::Delete | Verb::DeleteCollection);
+    let reads = is_purge || matches!(verb, Verb::Get | Verb::List);
+    let gaps = if reads { history.pull_from_peers().await } else { Vec::new() };
+    let mut result = dispatch(request, path, verb, body).await;
+    match &mut result {
+        Ok(response) => response::add_warnings(response.headers_mut(), &gaps),
+        // Clients act on a 404, but another server may have what this one lacks.
+        Err(ApiError::Status(status)) if status.code == 404 && !gaps.is_empty() => {
+            **status = Status::unavailable(format!("{}; {}", status.message, gaps.join("; ")));
+        }
+        Err(_) => {}
+    }
+    if is_purge && result.is_ok() {
+        history.flush_to_peers().await;
+    }
+    result
+}
+
+async fn dispatch(
+    request: &HistoryRequest<'_>,
+    path: &ResourcePath,
+    verb: Verb,
+    body: Body,
+) -> ApiResult<Response<Body>> {
+    match (verb, path.name.as_deref(), path.subresource.as_deref()) {
+        (Verb::List, ..) => records::list(request).await,
+        (Verb::Get, Some(reference), subresource) => get(request, reference, subresource).await,
+        (Verb::Delete, Some(reference), None) => purge::delete(request, reference, body).await,
+        (Verb::DeleteCollection, ..) => purge::delete_collection(request, body).await,
+        (Verb::Create, Some(uid), Some("attempts")) => report::create(request, uid, body).await,
+        (Verb::Update, Some(uid), Some("log")) => output::upload(request, uid, body).await,
+        _ => Err(Status::method_not_allowed(verb.name(), path.kind).into()),
+    }
+}
+
+async fn get(
+    request: &HistoryRequest<'_>,
+    reference: &str,
+    subresource: Option<&str>,
+) -> ApiResult<Response<Body>> {
+    request.exchange.throttle.acquire_read_seat().await?;
+    let record = request.get_record(&request.resolve_scope().await?, reference).await?;
+    let uid = record.metadata.uid.clone();
+    let mut response = match (subresource, request.get_parameter("attempt")) {
+        (None, _) => records::render_record(request, &record)?,
+        (Some("log"), Some(attempt)) => output::download(request, uid, attempt).await?,
+        (Some("failures"), _) => attempts::list_failures(request, uid, reference).await?,
+        (Some("inputs"), _) => records::get_input(request, uid).await?,
+        (Some(other), _) => attempts::list(request, uid, other == "log").await?,
+    };
+    let (executor, created) = (&request.history.executor, record.metadata.creation_timestamp);
+    let loss = executor.run(Pool::Read, move |archive| Ok(archive.loss_notice(created))).await?;
+    let warning = loss.or_else(|| executor.describe_failure(created));
+    response::add_warnings(response.headers_mut(), warning.as_slice());
+    if subresource.is_none() && record.is_abandoned() {
+        let warning = format!(
+            "the run of job/{} was killed; attempts that were in progress are missing until the \
+             next `piecework run` or `rerun` stops and archives them",
+            record.metadata.name
+        );
+        response::add_warnings(response.headers_mut(), &[warning]);
+    }
+    Ok(response)
+}
+
+impl HistoryRequest<'_> {
+    fn get_parameter(&self, name: &str) -> Option<String> {
+        self.exchange.request.query.get_non_empty(name).map(str::to_owned)
+    }
+
+    fn parse_number(&self, name: &str) -> ApiResult<Option<u32>> {
+        let number = self.get_parameter(name).map(|text| text.parse()).transpose();
+        Ok(number.map_err(|_| Status::bad_request(format!("{name} must be a whole number")))?)
+    }
+
+    fn parse_page(&self) -> ApiResult<PageRequest> {
+        let limit = self.parse_number("limit")?.unwrap_or_default() as usize;
+        Ok(PageRequest { limit, continue_token: self.get_parameter("continue") })
+    }
+
+    async fn resolve_scope(&self) -> ApiResult<Scope> {
+        self.history.resolve_scope(&self.exchange.request.caller, self.namespace).await
+    }
+
+    /// Returns a record, or fails with a 404 that says why it may be missing. Fails with 503 if it
+    /// may still be written.
+    async fn get_record(&self, scope: &Scope, reference: &str) -> ApiResult<JobRecord> {
+        // Read before the archive, because the recording can finish during the lookup.
+        let was_behind = self.history.executor.is_behind();
+        let namespace = self.namespace.unwrap_or_default();
+        // The archive could otherwise answer with an earlier Job of the same name.
+        let was_deferred = self.history.backlog.contains_job(namespace, reference);
+        let record = self.history.find_record(scope, reference).await?;
+        let is_current = |record: &JobRecord| {
+            !was_deferred
+                || record.deleted_at.is_none()
+                || self.history.backlog.affects(&record.metadata.uid)
+        };
+        if let Some(record) = record.filter(is_current) {
+            return Ok(record);
+        }
+        if was_behind || was_deferred {
+            let message =
+                format!("Job {reference} may not have reached the history yet; try again");
+            return Err(Status::unavailable(message).into());
+        }
+        let mut status = Status::not_found(&JOB_RECORD, reference);
+        for gap in self.describe_gaps(scope, Some(reference)).await? {
+            status.message = format!("{}; {gap}", status.message);
+        }
+        Err(status.into())
+    }
+
+    /// Returns the reasons why records, or those with a given name or UID, may be missing.
+    async fn describe_gaps(
+        &self,
+        scope: &Scope,
+        reference: Option<&str>,
+    ) -> ApiResult<Vec<String>> {
+        let (scope, reference) = (scope.clone(), reference.map(str::to_owned));
+        let executor = &self.history.executor;
+        let (dropped, damage, loss) = executor
+            .run(Pool::Read, move |archive| {
+                let dropped = archive.list_dropped(&scope, reference.as_deref())?;
+                Ok((dropped, archive.damage_notice(), archive.loss_notice(Timestamp::MIN)))
+            })
+            .await?;
+        let dropped = (dropped.count > 0).then(|| {
+            let plural = if dropped.count == 1 { "" } else { "s" };
+            format!(
+                "retention has dropped {} record{plural} (most recently {}); raise \
+                 --history-max-age or --history-max-size to keep more",
+                dropped.count,
+                dropped.names.join(", ")
+            )
+        });
+        let gaps = [dropped, damage, loss, executor.describe_failure(Timestamp::MIN)];
+        Ok(gaps.into_iter().flatten().collect())
+    }
+}

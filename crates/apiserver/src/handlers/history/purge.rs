@@ -1,0 +1,112 @@
+//! Erases records.
+
+use axum::body::Body;
+use http::{Response, StatusCode};
+use piecework_api::{
+    history::{JobOutcome, JobRecord, Page},
+    kinds::JOB_RECORD,
+    status::Status,
+};
+use piecework_history::{Archive, PageRequest};
+use piecework_json::json;
+
+use super::{
+    HistoryRequest,
+    records::{self, RecordSelector},
+};
+use crate::{
+    codec::response, error::ApiResult, handlers::delete_options, history::executor::Pool,
+    registry::delete::check_preconditions, storage::deletion::DeleteOptions,
+};
+
+const DAMAGED_COPY: &str = "older records may remain in history/damaged in the data directory; \
+    delete it, or purge all records of all namespaces as an administrator";
+const STILL_ACTIVE: &str = "the Job is still active; cancel or delete it first";
+
+pub(super) async fn delete(
+    request: &HistoryRequest<'_>,
+    reference: &str,
+    body: Body,
+) -> ApiResult<Response<Body>> {
+    let options = read_options(request, body).await?;
+    let record = request.get_record(&request.resolve_scope().await?, reference).await?;
+    if record.outcome == JobOutcome::Active {
+        return Err(Status::conflict(&JOB_RECORD, reference, STILL_ACTIVE).into());
+    }
+    purge(request, std::slice::from_ref(&record), &options).await?;
+    let status = Status::success(&JOB_RECORD, &record.metadata.name, &record.metadata.uid);
+    let warning = describe_damaged_copy(request).await?;
+    let mut response = response::build_json(StatusCode::OK, &status);
+    response::add_warnings(response.headers_mut(), warning.as_slice());
+    Ok(response)
+}
+
+/// Erases the matching records that are not active, and returns them.
+pub(super) async fn delete_collection(
+    request: &HistoryRequest<'_>,
+    body: Body,
+) -> ApiResult<Response<Body>> {
+    let options = read_options(request, body).await?;
+    let (selector, scope) = (RecordSelector::parse(request)?, request.resolve_scope().await?);
+    let (mut purged, mut warnings) = (Page::<JobRecord>::default(), Vec::new());
+    let mut page = request.parse_page()?;
+    loop {
+        let Page { metadata, items } = selector.list(request, &scope, page.clone()).await?;
+        let (active, ended): (Vec<_>, Vec<_>) =
+            items.into_iter().partition(|record| record.outcome == JobOutcome::Active);
+        for record in active {
+            warnings.push(format!("{} was not purged: {STILL_ACTIVE}", record.metadata.name));
+        }
+        purge(request, &ended, &options).await?;
+        purged.items.extend(ended);
+        if page.limit > 0 || metadata.continue_token.is_none() {
+            purged.metadata = metadata;
+            break;
+        }
+        page = PageRequest { limit: 0, continue_token: metadata.continue_token };
+    }
+    if selector.selects_by_name_only() && !options.dry_run {
+        // The damaged copy can hold any record, so only a purge of all of them erases it.
+        let is_everything = scope.namespace.is_none()
+            && scope.local
+            && selector.fields.name().is_none()
+            && purged.metadata.continue_token.is_none();
+        let erase = move |archive: &Archive| {
+            if is_everything {
+                archive.purge_damaged_copy()?;
+            }
+            archive.purge_dropped(&scope, selector.fields.name())
+        };
+        request.history.executor.run(Pool::Maintenance, erase).await?;
+    }
+    warnings.extend(describe_damaged_copy(request).await?);
+    records::render_list(request, &purged, warnings)
+}
+
+async fn describe_damaged_copy(request: &HistoryRequest<'_>) -> ApiResult<Option<String>> {
+    let check = |archive: &Archive| Ok(archive.has_damaged_copy().then(|| DAMAGED_COPY.to_owned()));
+    request.history.executor.run(Pool::Read, check).await
+}
+
+async fn read_options(request: &HistoryRequest<'_>, body: Body) -> ApiResult<DeleteOptions> {
+    let (bytes, head) =
+        (request.exchange.throttle.read_body(body).await?, request.exchange.request);
+    delete_options::parse(&head.headers, &head.query, &bytes)
+}
+
+async fn purge(
+    request: &HistoryRequest<'_>,
+    records: &[JobRecord],
+    options: &DeleteOptions,
+) -> ApiResult<()> {
+    let mut uids = Vec::new();
+    for JobRecord { metadata, .. } in records {
+        let object = json!({"metadata": {"uid": metadata.uid}});
+        check_preconditions(&JOB_RECORD, &metadata.name, options, &object)?;
+        uids.push(metadata.uid.clone());
+    }
+    if options.dry_run || uids.is_empty() {
+        return Ok(());
+    }
+    request.history.executor.run(Pool::Maintenance, move |archive| archive.purge(&uids)).await
+}

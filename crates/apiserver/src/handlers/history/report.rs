@@ -1,0 +1,130 @@
+//! Accepts the attempts that agents report.
+//!
+//! A node can report only on Pods of the given Job that are or were bound to it.
+
+use axum::body::Body;
+use http::{Response, StatusCode};
+use piecework_api::{
+    history::{Attempt, AttemptEntry, Page},
+    kinds::JOB_RECORD,
+    status::Status,
+};
+use piecework_history::{Archive, AttemptSource, Error};
+use piecework_json::Value;
+
+use super::HistoryRequest;
+use crate::{
+    codec::response,
+    error::{ApiError, ApiResult},
+    history::{build_gone_error, executor::Pool, pods},
+    identity::node_name,
+    offload,
+};
+
+const BUSY: &str = "the history archive has not caught up with this Job";
+
+pub(super) async fn create(
+    request: &HistoryRequest<'_>,
+    uid: &str,
+    body: Body,
+) -> ApiResult<Response<Body>> {
+    reject_dry_run(request)?;
+    let bytes = request.exchange.throttle.read_body(body).await?;
+    let page: Page<AttemptEntry> = offload::compute(bytes.len(), || serde_json::from_slice(&bytes))
+        .map_err(|error| Status::bad_request(format!("invalid list of attempts: {error}")))?;
+    let (history, namespace) = (request.history, request.namespace.unwrap_or_default());
+    let (mut entries, mut warnings, mut any_pod) = (Vec::new(), Vec::new(), None);
+    if history.backlog.contains_job(namespace, uid) {
+        return Err(Status::unavailable(BUSY).into());
+    }
+    for mut entry in page.items {
+        let attempt = &entry.attempt;
+        let pod = history.find_pod(namespace, &attempt.pod, &attempt.pod_uid).await?;
+        // Read before the archive, because the backlog can clear during the lookup.
+        let was_behind = history.executor.is_behind() || history.backlog.affects(uid);
+        if verify_reporter(request, uid, attempt, pod.as_ref()).await? {
+            if let Some(pod) = &pod {
+                history.classify_report(pod, &mut entry.attempt).await?;
+            }
+            any_pod = any_pod.or(pod);
+            entries.push(entry);
+        } else if was_behind {
+            // The removal of the Pod may not be recorded yet.
+            return Err(Status::unavailable(BUSY).into());
+        } else {
+            warnings.push(format!("Pod {} is neither stored nor in the history", attempt.pod));
+        }
+    }
+    if !entries.is_empty() {
+        let job_name = any_pod.as_ref().and_then(pods::find_owner).map(|owner| owner.name);
+        history
+            .record_attempts(namespace, uid, entries, AttemptSource::Agent, job_name)
+            .await
+            .map_err(stop_retries)?;
+    } else if let Some(message) = warnings.pop() {
+        return Err(build_gone_error(message));
+    }
+    let mut response = response::build_json(StatusCode::OK, &Status::ok(200));
+    response::add_warnings(response.headers_mut(), &warnings);
+    Ok(response)
+}
+
+/// Fails with 403 if the caller is a node that did not run `attempt` for this Job. Returns `false`
+/// if nothing is known about the Pod.
+async fn verify_reporter(
+    request: &HistoryRequest<'_>,
+    job_uid: &str,
+    attempt: &Attempt,
+    pod: Option<&Value>,
+) -> ApiResult<bool> {
+    if node_name(&request.exchange.request.caller).is_none() {
+        return Ok(true);
+    }
+    check_node(request, job_uid, &attempt.node)?;
+    let node = match pod {
+        Some(pod) if pods::find_owner(pod).is_some_and(|owner| owner.uid == job_uid) => {
+            Some(pod["spec"]["nodeName"].as_str().unwrap_or_default().to_owned())
+        }
+        _ => {
+            // Another server may have removed the Pod and recorded its node.
+            let gaps = request.history.pull_from_peers().await;
+            let (job, pod) = (job_uid.to_owned(), attempt.pod_uid.clone());
+            let find = move |archive: &Archive| match archive.find_pod_node(&job, &pod) {
+                Err(Error::NotFound(_)) => Ok(None),
+                other => other,
+            };
+            let node = request.history.executor.run(Pool::Read, find).await?;
+            if node.is_none() && !gaps.is_empty() {
+                return Err(Status::unavailable(gaps.join("; ")).into());
+            }
+            node
+        }
+    };
+    node.map_or(Ok(false), |node| check_node(request, job_uid, &node).map(|()| true))
+}
+
+/// Fails with 403 if the caller is a node other than `expected`.
+pub(super) fn check_node(request: &HistoryRequest<'_>, uid: &str, expected: &str) -> ApiResult<()> {
+    match node_name(&request.exchange.request.caller) {
+        Some(node) if node != expected => {
+            let detail = format!("node {node:?} can only report on pods that were bound to it");
+            Err(Status::forbidden(&JOB_RECORD, uid, &detail).into())
+        }
+        _ => Ok(()),
+    }
+}
+
+pub(super) fn reject_dry_run(request: &HistoryRequest<'_>) -> ApiResult<()> {
+    match request.get_parameter("dryRun") {
+        Some(_) => Err(Status::bad_request("dryRun is not supported for reports").into()),
+        None => Ok(()),
+    }
+}
+
+/// Turns 404 into 410, because 404 tells an agent that the server keeps no history.
+pub(super) fn stop_retries(error: ApiError) -> ApiError {
+    match error {
+        ApiError::Status(status) if status.code == 404 => build_gone_error(status.message),
+        error => error,
+    }
+}

@@ -1,0 +1,271 @@
+//! Records Jobs, and brings their records up to date before they are read.
+
+use std::collections::BTreeSet;
+
+use jiff::Timestamp;
+use piecework_api::{
+    extensions::restore_original_ttls,
+    history::{JobOutcome, JobRecord, JobTotals, RecordMetadata},
+    items::RERUN_OF_ANNOTATION,
+    meta,
+};
+use piecework_history::{Archive, JobSnapshot, RecordQuery, Scope};
+use piecework_json::Value;
+use piecework_store::Revision;
+
+use super::{
+    CatchUpState, History, HistoryMode, executor::Pool, find_condition, find_kind, has_code,
+    parse_time,
+};
+use crate::{error::ApiResult, storage::keys};
+
+const OUTCOME_CONDITIONS: [&str; 4] = ["Complete", "Failed", "FailureTarget", "SuccessCriteriaMet"];
+
+impl History {
+    /// Records the current state of a Job, and its inputs.
+    pub(super) async fn record_job(&self, job: &Value) -> ApiResult<()> {
+        self.store_record(self.prepare_record(job).await, parse_revision(job)).await?;
+        self.record_inputs(job).await
+    }
+
+    /// Records that a Job was removed at `revision`.
+    pub(super) async fn record_removal(
+        &self,
+        job: &Value,
+        revision: Revision,
+        time: Timestamp,
+    ) -> ApiResult<()> {
+        self.store_record(mark_deleted(self.prepare_record(job).await, time), revision).await
+    }
+
+    /// Builds a record without any outcome that the Job reached after its deletion began. The Job
+    /// controller counts the deleted Pods as failures.
+    async fn prepare_record(&self, job: &Value) -> JobRecord {
+        let Some(deleted_at) = parse_time(&job["metadata"]["deletionTimestamp"]) else {
+            return build_record(job);
+        };
+        // Times are whole seconds, so only the archive knows the order within one.
+        let recorded = self.get_summary(meta::uid(job)).await.map(|summary| summary.record.outcome);
+        let mut job = job.clone();
+        if !matches!(recorded, Ok(JobOutcome::Complete | JobOutcome::Failed))
+            && job["status"]["conditions"].is_array()
+            && let Some(conditions) = job["status"]["conditions"].as_array_mut()
+        {
+            conditions.retain(|condition| {
+                !OUTCOME_CONDITIONS.iter().any(|type_| condition["type"] == *type_)
+                    || parse_time(&condition["lastTransitionTime"]) < Some(deleted_at)
+            });
+        }
+        build_record(&job)
+    }
+
+    /// Ends the records of unfinished Jobs, which disappear with a temporary store.
+    pub(super) async fn interrupt_unfinished_jobs(&self) -> ApiResult<()> {
+        let kind = find_kind("batch/v1", "Job")?;
+        let jobs = self.storage.store.list(&keys::build_prefix(kind, None), None, 0, None).await?;
+        for entry in jobs.entries.iter() {
+            if let Ok(job) = self.storage.cache.peek(kind, entry)
+                && (meta::is_deleting(&job) || find_outcome(&job).0 == JobOutcome::Active)
+            {
+                // A purged record must not hide the others. The executor logs real failures.
+                let _ = self.record_removal(&job, jobs.revision + 1, self.storage.now()).await;
+            }
+        }
+        Ok(())
+    }
+
+    async fn store_record(&self, record: JobRecord, revision: Revision) -> ApiResult<()> {
+        let origin = self.resolve_origin(&record.metadata.namespace).await?;
+        let (snapshot, now) = (JobSnapshot { record, origin, revision }, self.storage.now());
+        self.executor.run(Pool::Write, move |archive| archive.record_job(&snapshot, now)).await
+    }
+
+    pub(crate) async fn get_summary(&self, uid: &str) -> ApiResult<JobSnapshot> {
+        let uid = uid.to_owned();
+        self.executor.run(Pool::Read, move |archive| archive.get_summary(&uid)).await
+    }
+
+    /// Records a Job unless its record is current or was purged.
+    async fn refresh_job(&self, job: &Value) -> ApiResult<()> {
+        let result = match self.get_summary(meta::uid(job)).await {
+            Ok(summary) if summary.revision >= parse_revision(job) => self.record_inputs(job).await,
+            _ => self.record_job(job).await,
+        };
+        if has_code(&result, 410) { Ok(()) } else { result }
+    }
+
+    pub(super) async fn find_stored(
+        &self,
+        scope: &Scope,
+        reference: &str,
+    ) -> ApiResult<Option<JobRecord>> {
+        let (scope, reference) = (scope.clone(), reference.to_owned());
+        self.executor.run(Pool::Read, move |archive| archive.find_record(&scope, &reference)).await
+    }
+
+    /// Returns the record for a Job UID or name, after updating it from the store. An archive that
+    /// rejects the update stays readable, and the executor warns about it.
+    pub(crate) async fn find_record(
+        &self,
+        scope: &Scope,
+        reference: &str,
+    ) -> ApiResult<Option<JobRecord>> {
+        let namespace = scope.namespace.as_deref().unwrap_or_default();
+        let stored = self.find_stored(scope, reference).await?;
+        let name = stored.as_ref().map_or(reference, |record| &record.metadata.name);
+        let job = self.find_job(namespace, name).await?;
+        // An existing Job takes precedence over other records with its name.
+        if let Some(job) = job.filter(|job| name == reference || meta::uid(job) == reference) {
+            let refreshed = self.refresh_job(&job).await;
+            return match self.find_stored(scope, meta::uid(&job)).await? {
+                None => refreshed.map(|()| stored),
+                current => Ok(current),
+            };
+        }
+        match stored {
+            Some(record) if record.deleted_at.is_none() => {
+                self.interrupt_abandoned_runs().await;
+                let _ = self.record_missed_removal(record).await;
+            }
+            None if uuid::Uuid::try_parse(reference).is_ok() => drop(self.catch_up().await),
+            stored => return Ok(stored),
+        }
+        self.find_stored(scope, reference).await
+    }
+
+    /// Marks a record as deleted if it is this server's. Its Job must not be in the store.
+    async fn record_missed_removal(&self, record: JobRecord) -> ApiResult<()> {
+        let summary = self.get_summary(&record.metadata.uid).await?;
+        if self.backlog.affects(&record.metadata.uid)
+            || summary.origin != self.resolve_origin(&record.metadata.namespace).await?
+        {
+            return Ok(());
+        }
+        // The lowest possible revision, so that it cannot hide a later state from another server.
+        self.store_record(mark_deleted(record, self.storage.now()), summary.revision + 1).await
+    }
+
+    async fn interrupt_abandoned_runs(&self) {
+        let now = self.storage.now();
+        let _ = self
+            .executor
+            .run(Pool::Read, move |archive| archive.interrupt_abandoned_runs(now))
+            .await;
+    }
+
+    /// Records the Jobs that have changed since the last call, and ends the active records of Jobs
+    /// that no longer exist.
+    pub(crate) async fn catch_up(&self) -> ApiResult<()> {
+        self.interrupt_abandoned_runs().await;
+        if self.mode == HistoryMode::Offline {
+            return Ok(());
+        }
+        // A failure leaves the backlog to the maintenance task.
+        let _ = self.retry_backlog().await;
+        let mut caught_up = self.caught_up.lock().await;
+        let failures = self.executor.failures.get();
+        // Read before the store, so that a Job that is missing there must have been removed.
+        let active = self.list_active().await?;
+        let read_notices =
+            |archive: &Archive| Ok([archive.damage_notice(), archive.loss_notice(Timestamp::MIN)]);
+        let notices = self.executor.run(Pool::Read, read_notices).await?;
+        let is_intact = caught_up.failures == failures && caught_up.notices == notices;
+        let since = if is_intact { caught_up.revision } else { 0 };
+        let kind = find_kind("batch/v1", "Job")?;
+        let jobs = self.storage.store.list(&keys::build_prefix(kind, None), None, 0, None).await?;
+        let (mut unchanged_keys, mut changed_uids) = (BTreeSet::new(), BTreeSet::new());
+        for entry in jobs.entries.iter() {
+            if entry.mod_revision <= since {
+                unchanged_keys.insert(&*entry.key);
+            } else if let Ok(job) = self.storage.cache.peek(kind, entry) {
+                self.refresh_job(&job).await?;
+                changed_uids.insert(meta::uid(&job).to_owned());
+            }
+        }
+        for RecordMetadata { name, namespace, uid, .. } in active {
+            if !changed_uids.contains(&uid)
+                && !unchanged_keys.contains(&*keys::build_key(kind, Some(&namespace), &name))
+                && let Some(record) = self.find_stored(&Scope::ALL, &uid).await?
+            {
+                self.record_missed_removal(record).await?;
+            }
+        }
+        *caught_up = CatchUpState { revision: jobs.revision, failures, notices };
+        Ok(())
+    }
+
+    /// Lists the active records in the namespaces of this store.
+    async fn list_active(&self) -> ApiResult<Vec<RecordMetadata>> {
+        let namespace_uids = Some(self.list_namespace_uids(None).await?);
+        let scope = Scope { namespace: None, namespace_uids, local: false };
+        let mut query = RecordQuery { outcome: Some(JobOutcome::Active), ..RecordQuery::default() };
+        let listed = self.executor.run(Pool::Read, move |archive| {
+            let mut active = Vec::new();
+            loop {
+                let page = archive.list_records(&scope, &query, |_| true)?;
+                active.extend(page.items.into_iter().map(|record| record.metadata));
+                query.page.continue_token = page.metadata.continue_token;
+                if query.page.continue_token.is_none() {
+                    return Ok(active);
+                }
+            }
+        });
+        listed.await
+    }
+}
+
+/// Returns how and when a Job finished.
+pub(super) fn find_outcome(job: &Value) -> (JobOutcome, Option<Timestamp>) {
+    for (type_, outcome) in [("Complete", JobOutcome::Complete), ("Failed", JobOutcome::Failed)] {
+        if let Some(condition) = find_condition(job, type_, "True") {
+            return (outcome, parse_time(&condition["lastTransitionTime"]));
+        }
+    }
+    (JobOutcome::Active, None)
+}
+
+fn parse_revision(job: &Value) -> Revision {
+    meta::resource_version(job).parse().unwrap_or_default()
+}
+
+pub(super) fn strip_managed_fields(object: &Value) -> Value {
+    let mut object = object.clone();
+    if let Some(metadata) = object["metadata"].as_object_mut() {
+        metadata.remove("managedFields");
+    }
+    object
+}
+
+fn build_record(job: &Value) -> JobRecord {
+    let (metadata, (outcome, finished_at)) = (&job["metadata"], find_outcome(job));
+    let mut manifest = (&strip_managed_fields(job)).into();
+    restore_original_ttls(&mut manifest);
+    JobRecord {
+        metadata: RecordMetadata {
+            name: meta::name(job).to_owned(),
+            namespace: meta::namespace(job).to_owned(),
+            uid: meta::uid(job).to_owned(),
+            creation_timestamp: parse_time(&metadata["creationTimestamp"]).unwrap_or_default(),
+            labels: piecework_json::from_value(&metadata["labels"]).unwrap_or_default(),
+        },
+        outcome,
+        finished_at,
+        rerun_of: metadata["annotations"][RERUN_OF_ANNOTATION].as_str().map(str::to_owned),
+        totals: JobTotals {
+            items: job["spec"]["completions"].as_u64(),
+            succeeded_items: job["status"]["succeeded"].as_u64().unwrap_or_default(),
+            ..JobTotals::default()
+        },
+        job: Some(manifest),
+        ..JobRecord::default()
+    }
+}
+
+fn mark_deleted(mut record: JobRecord, now: Timestamp) -> JobRecord {
+    record.deleted_at = Some(now);
+    record.finished_at.get_or_insert(now);
+    if record.outcome == JobOutcome::Active {
+        record.outcome = JobOutcome::Interrupted;
+    }
+    record
+}

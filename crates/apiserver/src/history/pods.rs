@@ -1,0 +1,158 @@
+//! Links Pods to the records of their Jobs.
+
+use piecework_api::{
+    history::{Attempt, AttemptEntry, STOPPED_REASON},
+    meta,
+};
+use piecework_history::{AttemptSource, Error};
+use piecework_json::{
+    Projection::{self, All, AllBut, Nothing, Only},
+    Value,
+};
+use piecework_store::Entry;
+
+use super::{
+    History,
+    backlog::Recording,
+    executor::Pool,
+    find_kind, has_code, stopped,
+    unreported::{self, PodEvent},
+};
+use crate::{
+    error::ApiResult,
+    storage::lookup,
+    strategy::{HistoryRole, KindStrategy},
+};
+
+const CONTAINER_FIELDS: Projection =
+    Only(&[("name", All), ("resources", All), ("restartPolicy", All)]);
+/// The fields from which attempts are derived.
+const POD_FIELDS: Projection = Only(&[
+    ("metadata", AllBut(&[("managedFields", Nothing)])),
+    (
+        "spec",
+        Only(&[
+            ("containers", CONTAINER_FIELDS),
+            ("initContainers", CONTAINER_FIELDS),
+            ("nodeName", All),
+        ]),
+    ),
+    ("status", All),
+]);
+
+/// The Job that a Pod belongs to.
+pub(crate) struct JobReference<'a> {
+    pub(crate) name: &'a str,
+    pub(crate) uid: &'a str,
+}
+
+/// Returns the Job that controls a Pod, or that orphaned it.
+pub(crate) fn find_owner(pod: &Value) -> Option<JobReference<'_>> {
+    let Some(owner) = meta::controller(pod) else {
+        let labels = &pod["metadata"]["labels"];
+        return Some(JobReference {
+            name: labels["batch.kubernetes.io/job-name"].as_str()?,
+            uid: labels["batch.kubernetes.io/controller-uid"].as_str()?,
+        });
+    };
+    let kind = find_kind(owner["apiVersion"].as_str()?, owner["kind"].as_str()?).ok()?;
+    (KindStrategy::for_kind(kind).history == Some(HistoryRole::Job))
+        .then_some(JobReference { name: owner["name"].as_str()?, uid: owner["uid"].as_str()? })
+}
+
+pub(super) fn decode_partial(entry: &Entry) -> Option<Value> {
+    let fields = POD_FIELDS.apply(str::from_utf8(&entry.value).ok()?)?;
+    piecework_json::from_slice(fields.as_bytes()).ok()
+}
+
+impl History {
+    /// Returns the Pod with this name and UID, if it exists.
+    pub(crate) async fn find_pod(
+        &self,
+        namespace: &str,
+        name: &str,
+        uid: &str,
+    ) -> ApiResult<Option<Value>> {
+        let pod =
+            lookup::find(&self.storage, find_kind("v1", "Pod")?, Some(namespace), name).await?;
+        Ok(pod.map(|pod| pod.object.clone()).filter(|pod| meta::uid(pod) == uid))
+    }
+
+    async fn find_job_of(&self, pod: &Value) -> ApiResult<Option<Value>> {
+        let Some(owner) = find_owner(pod) else { return Ok(None) };
+        let job = self.find_job(meta::namespace(pod), owner.name).await?;
+        Ok(job.filter(|job| meta::uid(job) == owner.uid))
+    }
+
+    /// Corrects a reported attempt that the deletion of `pod` ended. It is not a failure if the Job
+    /// no longer needed the Pod, as after suspension or early success.
+    pub(crate) async fn classify_report(
+        &self,
+        pod: &Value,
+        attempt: &mut Attempt,
+    ) -> ApiResult<()> {
+        if attempt.reason == STOPPED_REASON {
+            stopped::classify(attempt, pod, self.find_job_of(pod).await?.as_ref());
+        } else if attempt.failed
+            && stopped::was_deleting_at(pod, attempt.finished_at)
+            && let Some(job) = self.find_job_of(pod).await?
+        {
+            attempt.failed = stopped::is_needed(&job, pod);
+        }
+        Ok(())
+    }
+
+    /// Adds the attempts in a Pod's status that its node has not reported.
+    pub(super) async fn record_pod(&self, pod: &Value, event: PodEvent) -> ApiResult<()> {
+        let Some(owner) = find_owner(pod) else { return Ok(()) };
+        let has_succeeded = pod["status"]["phase"] == "Succeeded";
+        let job = if has_succeeded { None } else { self.find_job_of(pod).await? };
+        let entries: Vec<_> = unreported::derive(pod, event, job.as_ref(), self.storage.now())
+            .into_iter()
+            .map(|attempt| AttemptEntry { attempt, inline_output: None })
+            .collect();
+        if entries.is_empty() {
+            return Ok(());
+        }
+        self.record_or_defer(Recording::Attempts {
+            namespace: meta::namespace(pod).to_owned(),
+            job_name: owner.name.to_owned(),
+            job_uid: owner.uid.to_owned(),
+            entries,
+        })
+        .await
+    }
+
+    /// Adds attempts to one of this server's records in `namespace`. If the record is missing, the
+    /// Job called `job_name` is recorded first.
+    pub(crate) async fn record_attempts(
+        &self,
+        namespace: &str,
+        job_uid: &str,
+        entries: Vec<AttemptEntry>,
+        source: AttemptSource,
+        job_name: Option<&str>,
+    ) -> ApiResult<()> {
+        let origin = self.resolve_origin(namespace).await?;
+        let write = |entries: Vec<AttemptEntry>| {
+            let (origin, uid) = (origin.clone(), job_uid.to_owned());
+            self.executor.run(Pool::Write, move |archive| {
+                // The author of a Pod can name a Job of another namespace as its owner.
+                if archive.get_summary(&uid)?.origin != origin {
+                    return Err(Error::Gone(uid));
+                }
+                archive.record_attempts(&uid, &entries, source)
+            })
+        };
+        let result = write(entries.clone()).await;
+        if has_code(&result, 404)
+            && let Some(name) = job_name
+            && let Some(job) = self.find_job(namespace, name).await?
+            && meta::uid(&job) == job_uid
+        {
+            self.record_job(&job).await?;
+            return write(entries).await;
+        }
+        result
+    }
+}

@@ -1,0 +1,416 @@
+//! Tests of recording, and of access to `jobrecords`.
+
+use std::fs;
+
+use piecework_api::items::{INPUTS_ANNOTATION, Inputs};
+use piecework_history::{Archive, Retention, Scope};
+
+use super::*;
+use crate::{HistoryMode, codec::body::MAX_BODY_BYTES, history::History};
+
+const RECORDS: &str = "/apis/piecework.dev/v1/namespaces/default/jobrecords";
+
+async fn server_with_archive() -> (TestServer, Arc<Archive>) {
+    let server = server().await;
+    let archive = Arc::new(Archive::open(server._dir.path().join("history"), Retention::default()));
+    server.api.set_history(archive.clone(), HistoryMode::Server).await;
+    (server, archive)
+}
+
+fn get_uid(object: &Value) -> String {
+    piecework_api::meta::uid(object).to_owned()
+}
+
+fn build_owners(job: &Value) -> Value {
+    let (name, uid) = (&job["metadata"]["name"], get_uid(job));
+    json!([{"apiVersion": "batch/v1", "kind": "Job", "name": name, "uid": uid, "controller": true}])
+}
+
+fn build_pod(name: &str, job: &Value, node: Option<&str>) -> Value {
+    let mut pod = pod(name);
+    pod["metadata"]["ownerReferences"] = build_owners(job);
+    pod["spec"]["nodeName"] = json!(node);
+    pod
+}
+
+fn build_report(pod: &Value, node: &str) -> String {
+    let attempt = json!({
+        "pod": pod["metadata"]["name"], "podUid": get_uid(pod), "container": "c", "node": node,
+        "exitCode": 3, "reason": "Error", "failed": true, "output": "Unreported",
+        "finishedAt": "2026-01-01T00:00:01Z",
+    });
+    json!({"items": [attempt]}).to_string()
+}
+
+impl TestServer {
+    async fn send_as(&self, user: &str, method: &str, path: &str, body: impl Into<Body>) -> Reply {
+        let router = self.api.in_process_router(Identity::new(user, &["system:nodes"]));
+        call(&router, request(method, &format!("{RECORDS}{path}"), &[], body)).await
+    }
+
+    /// Binds a ClusterRole to the user with the same name.
+    async fn bind_own_role(&self, role: &str) {
+        let binding = json!({
+            "metadata": {"name": role},
+            "subjects": [{"kind": "User", "name": role}],
+            "roleRef": {"kind": "ClusterRole", "name": role},
+        });
+        let path = "/apis/rbac.authorization.k8s.io/v1/namespaces/default/rolebindings";
+        self.post(path, &binding).await.expect(201);
+    }
+
+    async fn remove_now(&self, collection: &str, name: &str) {
+        let options = json!({"propagationPolicy": "Background", "gracePeriodSeconds": 0});
+        self.delete(&format!("{collection}/{name}"), Some(options)).await.expect(200);
+    }
+
+    /// Makes every call to the archive fail, by putting a file in the place of its directory.
+    fn break_archive(&self) {
+        let path = self._dir.path().join("history");
+        fs::rename(&path, path.with_extension("saved")).unwrap();
+        fs::write(path, "").unwrap();
+    }
+
+    fn restore_archive(&self) {
+        let path = self._dir.path().join("history");
+        fs::remove_file(&path).unwrap();
+        fs::rename(path.with_extension("saved"), path).unwrap();
+    }
+
+    async fn remove_namespace(&self, name: &str) {
+        let path = format!("/api/v1/namespaces/{name}");
+        let mut terminating = self.delete(&path, None).await.expect(200);
+        terminating["spec"]["finalizers"] = json!([]);
+        self.put(&format!("{path}/finalize"), &terminating).await.expect(200);
+    }
+
+    /// Makes the next deletions use the stored JSON.
+    fn clear_cache(&self) {
+        (0..3).for_each(|_| self.api.storage.cache.evict_unused());
+    }
+}
+
+#[tokio::test]
+async fn attaching_an_archive_publishes_it_and_records_existing_jobs() {
+    let server = server().await;
+    server.post(JOBS, &job("old")).await.expect(201);
+    server.get(RECORDS).await.expect(404);
+    assert!(!server.get("/apis").await.text.contains("piecework.dev"));
+    let archive = Arc::new(Archive::in_memory());
+    server.api.set_history(archive.clone(), HistoryMode::Server).await;
+    assert!(archive.find_record(&Scope::ALL, "old").unwrap().is_some());
+    assert!(server.get("/apis").await.text.contains("piecework.dev"));
+
+    server.post(&format!("{JOBS}?dryRun=All"), &job("dry")).await.expect(201);
+    server.merge(&format!("{JOBS}/old"), &json!({"metadata": {"labels": {"a": "b"}}})).await;
+    for (query, count) in [
+        ("", 1),
+        ("labelSelector=a=b", 1),
+        ("labelSelector=a=c", 0),
+        ("fieldSelector=outcome=Active", 1),
+        ("fieldSelector=outcome!=Active", 0),
+        ("fieldSelector=metadata.name=dry", 0),
+    ] {
+        let list = server.get(&format!("{RECORDS}?{query}")).await.expect(200);
+        assert_eq!(list["items"].as_array().unwrap().len(), count, "{query}");
+    }
+    server.get(&format!("{RECORDS}?watch=1")).await.expect(405);
+}
+
+#[tokio::test]
+async fn every_removal_path_records_the_last_state() {
+    let (server, archive) = server_with_archive().await;
+    let names = ["plain", "finalized", "raw", "collection"];
+    for name in names {
+        server.post(JOBS, &job(name)).await.expect(201);
+        server.merge(&format!("{JOBS}/{name}"), &json!({"spec": {"parallelism": 7}})).await;
+    }
+    server.remove_now(JOBS, "plain").await;
+    server.delete(&format!("{JOBS}/finalized"), None).await.expect(200);
+    server.merge(&format!("{JOBS}/finalized"), &json!({"metadata": {"finalizers": null}})).await;
+    server.clear_cache();
+    server.remove_now(JOBS, "raw").await;
+    server.remove_now(JOBS, "").await;
+    for name in names {
+        let record = archive.find_record(&Scope::ALL, name).unwrap().unwrap();
+        assert!(record.deleted_at.is_some(), "{name}");
+        let job = record.job.unwrap();
+        assert_eq!(job["spec"]["parallelism"], 7, "{name}");
+        assert!(job["metadata"]["managedFields"].is_null());
+    }
+}
+
+#[tokio::test]
+async fn a_pod_that_never_ran_is_a_failure_unless_its_job_is_suspended() {
+    let (server, _) = server_with_archive().await;
+    for (name, suspend) in [("active", false), ("suspended", true)] {
+        let mut job = job(name);
+        job["spec"]["suspend"] = json!(suspend);
+        let job = server.post(JOBS, &job).await.expect(201);
+        server.post(PODS, &build_pod(name, &job, None)).await.expect(201);
+        let condition =
+            json!({"type": "PodScheduled", "status": "False", "reason": "Unschedulable"});
+        let status = json!({"status": {"conditions": [condition]}});
+        server.merge(&format!("{PODS}/{name}/status"), &status).await.expect(200);
+        server.clear_cache();
+        server.remove_now(PODS, name).await;
+        let page = server.get(&format!("{RECORDS}/{name}/attempts")).await.expect(200);
+        assert_eq!(page["items"][0]["reason"], "Unschedulable");
+        assert_eq!(page["items"][0]["failed"], !suspend);
+    }
+}
+
+#[tokio::test]
+async fn a_container_stopped_by_suspension_is_not_a_failure() {
+    let (server, _) = server_with_archive().await;
+    let job = server.post(JOBS, &job("pi")).await.expect(201);
+    let attempts = format!("/{}/attempts", get_uid(&job));
+    for (name, suspend) in [("deleted", false), ("suspended", true)] {
+        let pod = server.post(PODS, &build_pod(name, &job, Some("a"))).await.expect(201);
+        server.merge(&format!("{JOBS}/pi"), &json!({"spec": {"suspend": suspend}})).await;
+        server.delete(&format!("{PODS}/{name}"), None).await.expect(200);
+        server.send_as("system:node:a", "POST", &attempts, build_report(&pod, "a")).await;
+        let page = server.get(&format!("{RECORDS}{attempts}?pod={name}")).await.expect(200);
+        assert_eq!(page["items"][0]["failed"], !suspend);
+    }
+}
+
+#[tokio::test]
+async fn nodes_report_only_their_own_pods_and_never_read() {
+    let (server, _) = server_with_archive().await;
+    let other = get_uid(&server.post(JOBS, &job("other")).await.expect(201));
+    let job = server.post(JOBS, &job("pi")).await.expect(201);
+    let pod = server.post(PODS, &build_pod("p", &job, Some("a"))).await.expect(201);
+    let (a, b, uid) = ("system:node:a", "system:node:b", get_uid(&job));
+    let attempts = format!("/{uid}/attempts");
+    for is_removed in [false, true] {
+        if is_removed {
+            server.remove_now(PODS, "p").await;
+        }
+        for (user, node) in [(b, "a"), (b, "b"), (a, "b")] {
+            server.send_as(user, "POST", &attempts, build_report(&pod, node)).await.expect(403);
+        }
+        let foreign = format!("/{other}/attempts");
+        server.send_as(a, "POST", &foreign, build_report(&pod, "a")).await.expect(410);
+    }
+    server.send_as(a, "POST", &attempts, build_report(&pod, "a")).await.expect(200);
+    let log = format!("/{uid}/log?attempt={}.c.0", get_uid(&pod));
+    let output = vec![7; MAX_BODY_BYTES + 1];
+    server.send_as(b, "PUT", &log, "x").await.expect(403);
+    server.send_as(a, "PUT", &log, output.clone()).await.expect(200);
+    assert!(server.get(&format!("{RECORDS}{log}")).await.bytes == output);
+    for path in ["", "/pi", &attempts, &log, "/pi/failures", "/pi/inputs"] {
+        server.send_as(a, "GET", path, "").await.expect(403);
+    }
+}
+
+#[tokio::test]
+async fn viewers_read_and_editors_purge() {
+    let (server, _) = server_with_archive().await;
+    let resources = ["jobrecords", "jobrecords/failures"];
+    let rule = json!({"apiGroups": ["piecework.dev"], "resources": resources, "verbs": ["get"]});
+    let role = json!({"metadata": {"name": "no-log"}, "rules": [rule]});
+    server.post("/apis/rbac.authorization.k8s.io/v1/clusterroles", &role).await.expect(201);
+    for role in ["view", "edit", "no-log"] {
+        server.bind_own_role(role).await;
+    }
+    let job = server.post(JOBS, &job("pi")).await.expect(201);
+    let pod = server.post(PODS, &build_pod("p", &job, Some("a"))).await.expect(201);
+    let (attempts, report) = (format!("/{}/attempts", get_uid(&job)), build_report(&pod, "a"));
+    server.send_as("edit", "POST", &attempts, report.clone()).await.expect(403);
+    server.send_as("system:node:a", "POST", &attempts, report.clone()).await.expect(200);
+    let log = format!("{RECORDS}/{}/log?attempt={}.c.0", get_uid(&job), get_uid(&pod));
+    let output = zstd::encode_all(&b"2026-01-01T00:00:00Z stderr F private\n"[..], 1).unwrap();
+    server.send("PUT", &log, &[], output).await.expect(200);
+    assert_eq!(server.get(&format!("{log}&format=text")).await.text, "private\n");
+
+    for path in ["", "/pi", "/pi/attempts", "/pi/log", "/pi/failures"] {
+        server.send_as("view", "GET", path, "").await.expect(200);
+        server.send_as("nobody", "GET", path, "").await.expect(403);
+    }
+    server.send_as("no-log", "GET", "/pi/log", "").await.expect(403);
+    for user in ["view", "no-log"] {
+        let failures = server.send_as(user, "GET", "/pi/failures", "").await.expect(200);
+        assert_eq!(failures.to_string().contains("private"), user == "view");
+    }
+
+    server.send_as("edit", "DELETE", "/pi", "").await.expect(409);
+    assert!(server.send_as("edit", "DELETE", "", "").await.warnings()[0].contains("still active"));
+    server.remove_now(JOBS, "pi").await;
+    server.send_as("view", "DELETE", "/pi", "").await.expect(403);
+    server.send_as("edit", "DELETE", "/pi?dryRun=All", "").await.expect(200);
+    server.send_as("edit", "DELETE", "/pi", "").await.expect(200);
+    server.send_as("system:node:a", "POST", &attempts, report).await.expect(410);
+    server.get(&format!("{RECORDS}/pi")).await.expect(404);
+}
+
+#[tokio::test]
+async fn failure_after_deletion_began_is_an_interruption() {
+    let (server, _) = server_with_archive().await;
+    for (name, outcome) in [("deleted-first", "Interrupted"), ("failed-first", "Failed")] {
+        let (path, mut job) = (format!("{JOBS}/{name}"), job(name));
+        job["metadata"]["finalizers"] = json!(["example.com/hold"]);
+        let now =
+            server.post(JOBS, &job).await.expect(201)["metadata"]["creationTimestamp"].clone();
+        if name == "deleted-first" {
+            server.remove_now(JOBS, name).await;
+        }
+        let condition =
+            |type_: &str| json!({"type": type_, "status": "True", "lastTransitionTime": now});
+        let conditions = json!([condition("FailureTarget"), condition("Failed")]);
+        let patch = json!({"status": {"startTime": now, "conditions": conditions}});
+        server.merge(&format!("{path}/status"), &patch).await.expect(200);
+        server.remove_now(JOBS, name).await;
+        server.merge(&path, &json!({"metadata": {"finalizers": null}})).await.expect(200);
+        assert_eq!(server.get(&format!("{RECORDS}/{name}")).await.expect(200)["outcome"], outcome);
+    }
+}
+
+#[tokio::test]
+async fn records_belong_to_one_namespace_uid() {
+    let (server, archive) = server_with_archive().await;
+    let (namespaces, team) = ("/api/v1/namespaces", json!({"metadata": {"name": "team"}}));
+    let (jobs, records) = (JOBS.replace("default", "team"), RECORDS.replace("default", "team"));
+    server.post(namespaces, &team).await.expect(201);
+    let job = server.post(&jobs, &job("pi")).await.expect(201);
+    server.get(&format!("{RECORDS}/{}", get_uid(&job))).await.expect(404);
+    server.post(PODS, &build_pod("forged", &job, None)).await.expect(201);
+    server.remove_now(PODS, "forged").await;
+    assert_eq!(server.get(&format!("{records}/pi")).await.expect(200)["totals"]["attempts"], 0);
+
+    let other = super::server().await;
+    other.api.set_history(archive.clone(), HistoryMode::Server).await;
+    other.post(namespaces, &team).await.expect(201);
+    assert_eq!(other.get(&records).await.expect(200)["items"], json!([]));
+
+    server.remove_now(&jobs, "pi").await;
+    server.remove_namespace("team").await;
+    server.post(namespaces, &team).await.expect(201);
+    server.get(&format!("{records}/pi")).await.expect(404);
+    assert_eq!(archive.find_record(&Scope::ALL, "pi").unwrap(), None);
+}
+
+#[tokio::test]
+async fn only_administrators_see_local_records() {
+    let (server, archive) = server_with_archive().await;
+    server.bind_own_role("admin").await;
+    let run = super::server().await;
+    run.api.set_history(archive, HistoryMode::Temporary).await;
+    run.post(JOBS, &job("pi")).await.expect(201);
+    assert_eq!(server.get(&format!("{RECORDS}/pi")).await.expect(200)["outcome"], "Active");
+    run.api.close_history().await;
+    assert_eq!(server.get(&format!("{RECORDS}/pi")).await.expect(200)["outcome"], "Interrupted");
+    server.send_as("admin", "GET", "/pi", "").await.expect(404);
+}
+
+#[tokio::test]
+async fn copies_labelled_inputs_and_no_secrets() {
+    let (server, archive) = server_with_archive().await;
+    let inputs = Inputs::parse("in:1,1,1,1").unwrap();
+    let chunk =
+        |number| piecework_json::to_value(inputs.build_chunk(number, "a\n".into())).unwrap();
+    server.post(CONFIGMAPS, &chunk(0)).await.expect(201);
+    server.post(CONFIGMAPS, &configmap(&inputs.chunk_name(2), json!({}))).await.expect(201);
+    let mut job = job("pi");
+    job["metadata"]["annotations"] = json!({INPUTS_ANNOTATION: inputs.to_string()});
+    job["spec"]["completionMode"] = json!("Indexed");
+    job["spec"]["completions"] = json!(4);
+    let job = server.post(JOBS, &job).await.expect(201);
+    let secret = json!({"metadata": chunk(3)["metadata"], "stringData": {"lines": "a"}});
+    let secrets = "/api/v1/namespaces/default/secrets";
+    for (path, mut object) in [(CONFIGMAPS, chunk(1)), (secrets, secret)] {
+        object["metadata"]["ownerReferences"] = build_owners(&job);
+        server.post(path, &object).await.expect(201);
+    }
+    server.remove_now(CONFIGMAPS, "").await;
+    server.remove_now(JOBS, "pi").await;
+    assert_eq!(archive.list_input_chunks(&get_uid(&job)).unwrap(), [0, 1]);
+    let archived = server.get(&format!("{RECORDS}/pi/inputs?chunk=1")).await.expect(200);
+    assert_eq!(archived["data"], chunk(1)["data"]);
+}
+
+#[tokio::test]
+async fn removals_are_recorded_once_the_archive_recovers() {
+    let (server, archive) = server_with_archive().await;
+    server.break_archive();
+    let job = server.post(JOBS, &job("pi")).await.expect(201);
+    let pod = server.post(PODS, &build_pod("early", &job, Some("a"))).await.expect(201);
+    server.post(PODS, &build_pod("late", &job, Some("a"))).await.expect(201);
+    server.remove_now(PODS, "early").await;
+    server.remove_now(JOBS, "pi").await;
+    server.restore_archive();
+    server.remove_now(PODS, "late").await;
+
+    let attempts = format!("/{}/attempts", get_uid(&job));
+    let report = || server.send_as("system:node:a", "POST", &attempts, build_report(&pod, "a"));
+    // The maintenance task may already have retried the backlog. A list always does.
+    assert!(matches!(report().await.code, 200 | 503));
+    assert!(matches!(server.get(&format!("{RECORDS}/pi")).await.code, 200 | 503));
+    let list = server.get(RECORDS).await.expect(200);
+    assert_eq!(list["items"][0]["outcome"], "Interrupted");
+    assert_eq!(list["items"][0]["totals"]["attempts"], 2);
+    report().await.expect(200);
+    server.api.close_history().await;
+    assert_eq!(archive.loss_notice(Timestamp::MIN), None);
+}
+
+#[tokio::test]
+async fn a_loss_is_saved_once_the_archive_recovers() {
+    let (server, archive) = server_with_archive().await;
+    server.break_archive();
+    server.post(JOBS, &job("pi")).await.expect(201);
+    server.remove_now(JOBS, "pi").await;
+    server.api.close_history().await;
+    server.restore_archive();
+    server.api.close_history().await;
+    let next = super::server().await;
+    next.api.set_history(archive, HistoryMode::Server).await;
+    assert!(next.get(RECORDS).await.warnings()[0].contains("was lost"));
+}
+
+#[tokio::test]
+async fn the_backlog_does_not_reach_a_new_namespace_of_the_same_name() {
+    let (server, _) = server_with_archive().await;
+    let (team, jobs) = (json!({"metadata": {"name": "team"}}), JOBS.replace("default", "team"));
+    server.break_archive();
+    server.post("/api/v1/namespaces", &team).await.expect(201);
+    server.post(&jobs, &job("pi")).await.expect(201);
+    server.remove_now(&jobs, "pi").await;
+    server.remove_namespace("team").await;
+    server.post("/api/v1/namespaces", &team).await.expect(201);
+    server.restore_archive();
+    let list = server.get(&RECORDS.replace("default", "team")).await.expect(200);
+    assert_eq!(list["items"], json!([]));
+}
+
+#[tokio::test]
+async fn the_next_server_finishes_the_erasure_of_a_namespace() {
+    let (server, _) = server_with_archive().await;
+    let jobs = JOBS.replace("default", "team");
+    server.post("/api/v1/namespaces", &json!({"metadata": {"name": "team"}})).await.expect(201);
+    server.post(&jobs, &job("pi")).await.expect(201);
+    server.remove_now(&jobs, "pi").await;
+    server.break_archive();
+    server.remove_namespace("team").await;
+
+    let archive = Archive::open(server._dir.path().join("history.saved"), Retention::default());
+    let is_recorded = || archive.find_record(&Scope::ALL, "pi").unwrap().is_some();
+    assert!(is_recorded());
+    let storage = server.api.storage.clone();
+    let next = History::new(Arc::new(archive.clone()), HistoryMode::Server, storage, String::new());
+    next.erase_removed_namespaces().await.unwrap();
+    assert!(!is_recorded());
+}
+
+#[tokio::test]
+async fn only_a_purge_of_everything_erases_the_damaged_copy() {
+    let (server, _) = server_with_archive().await;
+    let damaged = server._dir.path().join("history/damaged");
+    fs::create_dir_all(damaged.join("outputs")).unwrap();
+    let all = "/apis/piecework.dev/v1/jobrecords";
+    for path in [RECORDS, &format!("{all}?dryRun=All"), &format!("{all}?labelSelector=a")] {
+        assert!(server.delete(path, None).await.warnings()[0].contains("history/damaged"));
+    }
+    server.delete(all, None).await.expect(200);
+    assert!(!damaged.exists());
+}

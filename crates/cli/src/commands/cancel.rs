@@ -1,0 +1,84 @@
+//! The `cancel` command: fails a Job without deleting it.
+
+use clap::Args;
+use piecework_api::{
+    extensions::{CANCEL_ANNOTATION, PREFIX},
+    history::JobOutcome,
+};
+use piecework_reconcile::job::{BUILTIN_MANAGER, conditions::is_finished};
+use serde_json::json;
+
+use super::select::resolve_namespace;
+use crate::{
+    Context, batch,
+    error::Failure,
+    history::{HistoryClient, parse_job},
+    options::Scope,
+};
+
+/// Options for `cancel`.
+#[derive(Debug, Clone, Args)]
+#[command(after_help = "The Job's Pods are terminated, and it fails with the reason Cancelled.
+
+Examples:
+  piecework cancel sweep
+  piecework cancel job/sweep job/report")]
+pub struct CancelOptions {
+    /// The Jobs, as `NAME` or `job/NAME`.
+    #[arg(required = true, value_name = "JOB", value_parser = parse_job)]
+    jobs: Vec<String>,
+    #[command(flatten)]
+    scope: Scope,
+}
+
+/// Asks the Job controller to cancel each Job. Finished Jobs are left as they are.
+///
+/// # Errors
+///
+/// Fails if a Job's controller would ignore the annotation, or if a request fails.
+pub async fn cancel(context: &Context, options: CancelOptions) -> Result<(), Failure> {
+    let namespace = resolve_namespace(context, &options.scope);
+    let history = HistoryClient::discover(&context.client).await?;
+    let mut failures = Vec::new();
+    for name in &options.jobs {
+        failures.extend(cancel_job(context, namespace, name, history.as_ref()).await.err());
+    }
+    Failure::combine(failures)
+}
+
+async fn cancel_job(
+    context: &Context,
+    namespace: &str,
+    name: &str,
+    history: Option<&HistoryClient>,
+) -> Result<(), Failure> {
+    let job = batch::get_job(&context.client, namespace, name).await;
+    if job.as_ref().is_err_and(Failure::is_not_found)
+        && let Some(history) = history
+        && let Ok(record) = history.get(namespace, name).await
+        && record.metadata.name == name
+        && record.outcome == JobOutcome::Active
+    {
+        return Err(Failure::usage(format!(
+            "job/{name} belongs to a `piecework run`; interrupt that run with Ctrl-C or SIGINT"
+        )));
+    }
+    let job = job?;
+    if is_finished(&job) {
+        return context.terminal.write_result(&format!("job.batch/{name} has already finished\n"));
+    }
+    let manager = job.spec.as_ref().and_then(|spec| spec.managed_by.as_deref());
+    let manager = manager.unwrap_or(BUILTIN_MANAGER);
+    let is_supported =
+        manager.starts_with(PREFIX) || (history.is_some() && manager == BUILTIN_MANAGER);
+    if !is_supported {
+        return Err(Failure::usage(format!(
+            "cannot cancel job/{name}: its controller, {manager}, would ignore \
+             {CANCEL_ANNOTATION}; suspend or delete the Job instead"
+        )));
+    }
+    let metadata = json!({"uid": job.metadata.uid, "annotations": {CANCEL_ANNOTATION: "true"}});
+    let path = batch::job_path(namespace, name);
+    context.client.merge_patch(&path, &json!({"metadata": metadata})).await?;
+    context.terminal.write_result(&format!("job.batch/{name} cancelled\n"))
+}

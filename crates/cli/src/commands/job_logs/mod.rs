@@ -1,0 +1,167 @@
+//! `logs job/NAME` across attempts: reads the history, and the Pods for whatever it lacks.
+//!
+//! Each attempt is printed once, and output that is missing is reported on stderr.
+
+mod follow;
+mod job;
+mod live;
+mod printer;
+mod reader;
+
+use clap::Args;
+use futures::TryStreamExt;
+use piecework_api::history::{Attempt, AttemptEntry, ContainerRole, JobOutcome, JobRecord};
+
+use self::{job::JobSources, reader::JobLogReader};
+use super::{logs::select_containers, select::resolve_namespace};
+use crate::{
+    Context,
+    error::Failure,
+    history::{AttemptFilter, HistoryClient, parse_job},
+    options::LogsOptions,
+};
+
+/// The options of `logs` that select attempts of a Job.
+#[derive(Debug, Clone, Default, Args)]
+#[group(multiple = true, conflicts_with_all = ["selector", "previous"])]
+pub struct JobLogsOptions {
+    /// Show every attempt of every container of the Job in index order, also after its deletion.
+    /// With --follow, continue until the Job ends.
+    #[arg(long)]
+    pub all: bool,
+    /// Like --all, for the item with this index only.
+    #[arg(long, value_name = "N")]
+    pub index: Option<u32>,
+    /// Like --all, for failed attempts only.
+    #[arg(long)]
+    pub failed: bool,
+    /// Print the Job's attempts as JSON, each with its output in `text`.
+    #[arg(short, long, value_name = "FORMAT", value_parser = ["json"])]
+    #[arg(conflicts_with_all = ["follow", "prefix"])]
+    pub output: Option<String>,
+}
+
+impl JobLogsOptions {
+    /// Returns `true` if any of the options is given.
+    pub fn is_set(&self) -> bool {
+        self.all || self.index.is_some() || self.failed || self.output.is_some()
+    }
+}
+
+/// Prints the attempts that [`JobLogsOptions`] select.
+///
+/// # Errors
+///
+/// Fails if the Job, index or container does not exist, or if output cannot be read.
+pub async fn print_selected(context: &Context, options: &LogsOptions) -> Result<(), Failure> {
+    let name =
+        parse_job(options.target.as_deref().unwrap_or_default()).map_err(Failure::Rejected)?;
+    let sources =
+        JobSources::find(context, resolve_namespace(context, &options.scope), &name).await?;
+    let reader = JobLogReader::new(context, options, &sources)?;
+    reader.print_existing(!options.follow).await?;
+    if options.follow {
+        follow::follow_job(&reader).await?;
+        // Pods can be removed before their logs are opened.
+        reader.print_existing(true).await?;
+    }
+    let result = reader.finish();
+    if let Some((history, record)) = &sources.archive {
+        if record.outcome == JobOutcome::Active && !sources.is_named_job && sources.name == name {
+            context.terminal.write_stderr_line(&format!(
+                "Warning: job/{name} is still running elsewhere; only finished attempts are shown"
+            ));
+        }
+        // Listing is a separate permission, and this is only a hint.
+        for rerun in history.list_reruns(record).await.unwrap_or_default() {
+            context.terminal.write_stderr_line(&format!(
+                "job/{name} was rerun as job/{}, which has its own logs",
+                rerun.metadata.name
+            ));
+        }
+    }
+    result
+}
+
+/// Serves a plain `logs job/NAME` from the history if the Job has no Pods left. Returns `false` if
+/// the caller should read a Pod instead.
+///
+/// # Errors
+///
+/// Fails if the Job does not exist or has no such attempt, or if the output cannot be read.
+pub async fn print_if_archived(context: &Context, options: &LogsOptions) -> Result<bool, Failure> {
+    let target = options.target.as_deref().filter(|target| target.contains('/'));
+    let Some(Ok(name)) = target.map(parse_job) else { return Ok(false) };
+    let sources =
+        JobSources::find(context, resolve_namespace(context, &options.scope), &name).await?;
+    let Some((history, record)) = &sources.archive else { return Ok(false) };
+    let awaits_pod =
+        record.outcome == JobOutcome::Active && (options.follow || record.totals.attempts == 0);
+    if sources.is_named_job && (awaits_pod || sources.has_pods(&context.client).await?) {
+        if let Some(items @ 2..) = record.totals.items.filter(|_| !options.all_pods) {
+            context.terminal.write_stderr_line(&format!(
+                "Showing one of {items} items; use --all, --index N or --failed for others"
+            ));
+        }
+        return Ok(false);
+    }
+    let reader = JobLogReader::new(context, options, &sources)?;
+    if options.all_pods && options.previous {
+        return Err(Failure::Rejected(format!(
+            "job/{name} has no Pods left: use --all instead of --all-pods --previous"
+        )));
+    } else if options.all_pods {
+        reader.print_existing(true).await?;
+        return reader.finish().map(|()| true);
+    }
+    let attempts = list_example_pod(history, record).await?;
+    let containers = select_containers(context, options, &sources.job["spec"]["template"])?;
+    let selected: Vec<&AttemptEntry> = containers
+        .iter()
+        .filter_map(|container| {
+            let restarts = attempts.iter().filter(|entry| entry.attempt.container == *container);
+            restarts.rev().nth(usize::from(options.previous))
+        })
+        .collect();
+    let total = record.totals.attempts;
+    let Some(first) = selected.first() else {
+        return Err(Failure::usage(format!(
+            "job/{name} has no Pods and no such attempt in its history ({total} recorded, {} \
+             dropped); see `piecework history {name}`",
+            record.dropped.attempts
+        )));
+    };
+    if total > selected.len() as u64 {
+        context.terminal.write_stderr_line(&format!(
+            "Found {total} attempts in the history, using pod/{}; use --all, --index N or --failed \
+             for others",
+            first.attempt.pod
+        ));
+    }
+    for entry in selected {
+        reader.print_archived(entry).await?;
+    }
+    reader.finish().map(|()| true)
+}
+
+/// Returns the attempts of one Pod: the latest of the first item, or of the first failed item if
+/// the Job failed.
+async fn list_example_pod(
+    history: &HistoryClient,
+    record: &JobRecord,
+) -> Result<Vec<AttemptEntry>, Failure> {
+    let failed = record.outcome == JobOutcome::Failed && record.totals.failed_attempts > 0;
+    let mut entries =
+        history.list_attempts(record, &AttemptFilter { failed, ..Default::default() });
+    let mut latest: Option<Attempt> = None;
+    while let Some(AttemptEntry { attempt, .. }) = entries.try_next().await? {
+        match &latest {
+            Some(latest) if latest.index != attempt.index => break,
+            Some(_) if attempt.container_role != ContainerRole::Main => {}
+            _ => latest = Some(attempt),
+        }
+    }
+    let Some(Attempt { pod, index, .. }) = latest else { return Ok(Vec::new()) };
+    let filter = AttemptFilter { pod: Some(pod), index, ..Default::default() };
+    history.list_outputs(record, &filter).try_collect().await
+}

@@ -1,0 +1,119 @@
+//! The progress bar of a run.
+
+use std::time::Duration;
+
+use indicatif::{ProgressBar, ProgressStyle};
+use piecework_api::duration::format_human;
+
+/// The redraw interval.
+const TICK: Duration = Duration::from_millis(120);
+const SPINNER_TEMPLATE: &str = "{spinner:.cyan} {elapsed} {wide_msg}";
+const BAR_TEMPLATE: &str = "{spinner:.cyan} {bar:20.green/dim} {pos}/{len} {wide_msg}";
+/// The columns of [`BAR_TEMPLATE`] without its numbers and message.
+const BAR_COLUMNS: usize = 25;
+
+/// How many items are in each state.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct ItemCounts {
+    pub total: u64,
+    pub active: u64,
+    pub succeeded: u64,
+    /// Items that will not be retried.
+    pub failed: u64,
+}
+
+/// Creates a spinner, which [`show_counts`] turns into a bar.
+pub fn create() -> ProgressBar {
+    let bar = ProgressBar::new_spinner();
+    show_text(&bar, String::new());
+    bar.enable_steady_tick(TICK);
+    bar
+}
+
+/// Shows a spinner with `text`.
+pub fn show_text(bar: &ProgressBar, text: String) {
+    set_template(bar, SPINNER_TEMPLATE);
+    bar.set_message(text);
+}
+
+/// Shows a bar with the rate and the remaining time.
+pub fn show_counts(bar: &ProgressBar, counts: ItemCounts) {
+    bar.set_length(counts.total);
+    bar.set_position(counts.succeeded + counts.failed);
+    set_template(bar, BAR_TEMPLATE);
+    let (_, columns) = console::Term::stderr().size();
+    let used = BAR_COLUMNS + 2 * counts.total.to_string().len();
+    bar.set_message(format_details(
+        counts,
+        bar.elapsed(),
+        usize::from(columns).saturating_sub(used),
+    ));
+}
+
+fn set_template(bar: &ProgressBar, template: &str) {
+    // The templates are constant, so parsing always succeeds.
+    if let Ok(style) = ProgressStyle::with_template(template) {
+        bar.set_style(style.progress_chars("━╸─"));
+    }
+}
+
+/// Drops the least important fields until the rest fit into `columns`.
+///
+/// Uses the mean rate, because indicatif's estimate forgets items that take minutes.
+fn format_details(counts: ItemCounts, elapsed: Duration, columns: usize) -> String {
+    let (mut speed, mut eta) = (None, None);
+    let finished = counts.succeeded + counts.failed;
+    if finished > 0 {
+        let rate = finished as f64 / elapsed.as_secs_f64();
+        let (unit, seconds) = [("s", 1.0), ("min", 60.0)]
+            .into_iter()
+            .find(|(_, seconds)| rate * seconds >= 1.0)
+            .unwrap_or(("h", 3600.0));
+        let remaining = counts.total.saturating_sub(finished) as f64 / rate;
+        speed = Some(format!("· {:.1}/{unit}", rate * seconds));
+        eta = Some(format!("· ETA {}", format_human(remaining.ceil() as i64)));
+    }
+    let failed = (counts.failed > 0).then(|| format!("· {} failed", counts.failed));
+    let active = Some(format!("· {} active", counts.active));
+    let layouts: [&[&Option<String>]; 4] = [
+        &[&speed, &eta, &failed, &active],
+        &[&eta, &failed, &active],
+        &[&eta, &failed],
+        &[&failed],
+    ];
+    layouts
+        .iter()
+        .map(|fields| Vec::from_iter(fields.iter().filter_map(|field| field.as_deref())).join(" "))
+        .find(|text| text.chars().count() <= columns)
+        .unwrap_or_default()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn drops_whole_fields_on_narrow_terminals() {
+        let counts = ItemCounts { total: 40, active: 2, succeeded: 17, failed: 3 };
+        for (columns, expected) in [
+            (31, "· ETA 10s · 3 failed · 2 active"),
+            (30, "· ETA 10s · 3 failed"),
+            (10, "· 3 failed"),
+            (9, ""),
+        ] {
+            assert_eq!(format_details(counts, Duration::from_secs(10), columns), expected);
+        }
+    }
+
+    #[test]
+    fn formats_rate_and_remaining_time() {
+        for (succeeded, failed, expected) in [
+            (0, 0, "· 2 active"),
+            (17, 3, "· 2.0/s · ETA 10s · 3 failed · 2 active"),
+            (5, 0, "· 30.0/min · ETA 70s · 2 active"),
+        ] {
+            let counts = ItemCounts { total: 40, active: 2, succeeded, failed };
+            assert_eq!(format_details(counts, Duration::from_secs(10), 80), expected);
+        }
+    }
+}

@@ -1,0 +1,106 @@
+//! Assembles one container's output into lines, so that containers never interleave within a line.
+
+use std::sync::Arc;
+
+use piecework_logs::Stream;
+use tokio::sync::{Mutex, OwnedMutexGuard, mpsc};
+
+use crate::limits::MAX_LOG_LINE_BYTES;
+
+/// A message from a log reader task.
+#[derive(Debug)]
+pub enum LogItem {
+    /// Bytes to print as they are.
+    Output(Stream, Vec<u8>),
+    /// A notice that a log is incomplete.
+    Incomplete(String),
+    /// The reader has finished.
+    Ended,
+}
+
+/// The queue that all writers of a run share.
+#[derive(Clone)]
+pub struct OutputQueue {
+    sender: mpsc::Sender<LogItem>,
+    /// Held while a line that is too long to buffer is partly written to stdout.
+    stdout_turn: Arc<Mutex<()>>,
+    stdout_is_terminal: bool,
+}
+
+impl OutputQueue {
+    /// Wraps `sender`. On a terminal, all output ends in a newline, because the progress bar erases
+    /// the last line.
+    pub fn new(sender: mpsc::Sender<LogItem>, stdout_is_terminal: bool) -> Self {
+        Self { sender, stdout_turn: Arc::default(), stdout_is_terminal }
+    }
+
+    /// Queues an item, waiting for room.
+    pub async fn send(&self, item: LogItem) {
+        // The receiver is dropped together with the reader tasks.
+        let _ = self.sender.send(item).await;
+    }
+}
+
+/// Writes one container attempt's output. Without a prefix, piped stdout is passed on unchanged.
+pub struct LineWriter {
+    queue: OutputQueue,
+    prefix: String,
+    /// The start of each stream's current line.
+    partial_lines: [Vec<u8>; 2],
+    ready: Vec<(Stream, Vec<u8>)>,
+    turn: Option<OwnedMutexGuard<()>>,
+}
+
+impl LineWriter {
+    /// Creates a writer that starts each line with `prefix`.
+    pub fn new(queue: OutputQueue, prefix: String) -> Self {
+        Self { queue, prefix, partial_lines: Default::default(), ready: Vec::new(), turn: None }
+    }
+
+    /// Adds part of a line, without its newline. Call [`Self::flush`] to send it.
+    pub fn push(&mut self, stream: Stream, content: &[u8], ends_line: bool) {
+        let line = &mut self.partial_lines[stream as usize];
+        line.extend_from_slice(content);
+        if ends_line || line.len() > MAX_LOG_LINE_BYTES {
+            self.release(stream, ends_line);
+        }
+    }
+
+    fn release(&mut self, stream: Stream, ends_line: bool) {
+        let is_exact =
+            stream == Stream::Stdout && self.prefix.is_empty() && !self.queue.stdout_is_terminal;
+        let last = self.ready.pop_if(|(last, _)| *last == stream);
+        let mut bytes = last.map(|(_, bytes)| bytes).unwrap_or_default();
+        bytes.extend_from_slice(self.prefix.as_bytes());
+        bytes.append(&mut self.partial_lines[stream as usize]);
+        if ends_line || !is_exact {
+            bytes.push(b'\n');
+        }
+        self.ready.push((stream, bytes));
+    }
+
+    /// Sends the complete lines.
+    pub async fn flush(&mut self) {
+        for (stream, bytes) in self.ready.drain(..) {
+            let is_stdout = stream == Stream::Stdout;
+            if is_stdout && self.turn.is_none() {
+                self.turn = Some(self.queue.stdout_turn.clone().lock_owned().await);
+            }
+            let ends_turn = is_stdout && bytes.ends_with(b"\n");
+            self.queue.send(LogItem::Output(stream, bytes)).await;
+            if ends_turn {
+                self.turn = None;
+            }
+        }
+    }
+
+    /// Sends everything, including a last line that has no newline.
+    pub async fn finish(mut self) {
+        for stream in [Stream::Stdout, Stream::Stderr] {
+            if !self.partial_lines[stream as usize].is_empty() {
+                self.release(stream, false);
+            }
+        }
+        self.flush().await;
+    }
+}

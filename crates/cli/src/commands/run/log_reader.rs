@@ -1,0 +1,208 @@
+//! Reads one container attempt's output from its node, or from history if the Pod is gone.
+
+use futures::{AsyncBufReadExt, AsyncReadExt, TryStreamExt};
+use piecework_api::{
+    history::{AttemptEntry, JobRecord, OutputState},
+    pod::LOG_GAP,
+};
+use piecework_client::path::escape;
+use piecework_logs::{LogLine, RecordSplitter, Stream};
+
+use super::line_writer::{LineWriter, LogItem, OutputQueue};
+use crate::{
+    client::{ApiClient, append_query},
+    error::Failure,
+    history::{AttemptFilter, HistoryClient},
+    limits::{
+        LOG_ATTEMPTS, LOG_RETRY_DELAY, MAX_LOG_LINE_BYTES, RECONNECT_ATTEMPTS, RECONNECT_DELAY,
+    },
+};
+
+/// Identifies a container attempt.
+pub struct LogSource {
+    /// Names the Job's namespace and UID.
+    pub record: JobRecord,
+    pub pod: String,
+    pub container: String,
+    pub attempt: i64,
+}
+
+/// Copies an attempt's output to the queue once, even if it has to be opened several times.
+pub struct LogReader {
+    source: LogSource,
+    queue: OutputQueue,
+    writer: LineWriter,
+    /// Bytes of output read since the log was last opened.
+    position: u64,
+    /// Bytes of output passed to the writer.
+    written: u64,
+    has_gap: bool,
+}
+
+impl LogReader {
+    /// Creates a reader that starts each line with `prefix`.
+    pub fn new(source: LogSource, queue: OutputQueue, prefix: String) -> Self {
+        let writer = LineWriter::new(queue.clone(), prefix);
+        Self { source, queue, writer, position: 0, written: 0, has_gap: false }
+    }
+
+    /// Follows the log to its end. `is_previous` is set if the container has since been restarted.
+    pub async fn follow(mut self, client: &ApiClient, is_previous: bool) {
+        let mut result = self.read_with_retries(client, is_previous).await;
+        if result.is_err()
+            && let Ok(Some((history, entry))) = self.find_in_history(client).await
+        {
+            result = self.read_archived(&history, &entry).await;
+        }
+        self.finish(result).await;
+    }
+
+    /// Copies archived output.
+    pub async fn replay(mut self, history: &HistoryClient, entry: &AttemptEntry) {
+        let result = self.read_archived(history, entry).await;
+        self.finish(result).await;
+    }
+
+    async fn finish(self, result: Result<(), Failure>) {
+        self.writer.finish().await;
+        let subject = format!("pod/{}, container {}", self.source.pod, self.source.container);
+        let note = match result {
+            Err(failure) => format!("failed to read the log of {subject}: {failure}"),
+            Ok(()) if self.has_gap => format!(
+                "lines of {subject}, are missing: its log was rotated or removed before they were \
+                 read"
+            ),
+            Ok(()) => return,
+        };
+        self.queue.send(LogItem::Incomplete(note)).await;
+    }
+
+    async fn read_with_retries(
+        &mut self,
+        client: &ApiClient,
+        is_previous: bool,
+    ) -> Result<(), Failure> {
+        let LogSource { record, pod, container, attempt } = &self.source;
+        let namespace = escape(&record.metadata.namespace);
+        let path = append_query(
+            &format!("/api/v1/namespaces/{namespace}/pods/{}/log", escape(pod)),
+            &[
+                ("container", container),
+                (if is_previous { "previous" } else { "follow" }, "true"),
+                // The first restart is immediate and can race with this request.
+                ("attempt", &attempt.to_string()),
+                ("whole", "true"),
+                ("format", "cri"),
+            ],
+        );
+        let mut tries = 1;
+        loop {
+            let written_before = self.written;
+            let Err(failure) = self.read_live(client, &path).await else { return Ok(()) };
+            tries = if self.written > written_before { 1 } else { tries + 1 };
+            // Wait as long for a restarting server as the watches do.
+            let (max_tries, pause) = if failure.is_retryable() {
+                (RECONNECT_ATTEMPTS, RECONNECT_DELAY)
+            } else {
+                (LOG_ATTEMPTS, LOG_RETRY_DELAY)
+            };
+            if failure.is_not_found() || tries > max_tries {
+                return Err(failure);
+            }
+            tokio::time::sleep(pause).await;
+        }
+    }
+
+    async fn read_live(&mut self, client: &ApiClient, path: &str) -> Result<(), Failure> {
+        let describe =
+            |error| Failure::Connection(format!("failed to read the log stream: {error}"));
+        let mut stream = client.open_stream(path).await?;
+        let mut first_line = Vec::new();
+        let mut head = (&mut stream).take(MAX_LOG_LINE_BYTES as u64);
+        head.read_until(b'\n', &mut first_line).await.map_err(describe)?;
+        // Kubernetes ignores `format` and sends both streams as plain text.
+        let timestamp = piecework_logs::parse(&first_line).and_then(|line| line.timestamp());
+        let mut records = timestamp.map(|_| RecordSplitter::default());
+        let mut stream = first_line.as_slice().chain(stream);
+        self.position = 0;
+        loop {
+            let chunk = stream.fill_buf().await.map_err(describe)?;
+            match &mut records {
+                _ if chunk.is_empty() => return Ok(()),
+                Some(records) => records.push(chunk, |record| self.write(record)),
+                None => self.write_plain(chunk),
+            }
+            let consumed = chunk.len();
+            stream.consume_unpin(consumed);
+            self.writer.flush().await;
+        }
+    }
+
+    async fn find_in_history(
+        &self,
+        client: &ApiClient,
+    ) -> Result<Option<(HistoryClient, AttemptEntry)>, Failure> {
+        let Some(history) = HistoryClient::discover(client).await? else { return Ok(None) };
+        let filter = AttemptFilter {
+            pod: Some(self.source.pod.clone()),
+            container: Some(self.source.container.clone()),
+            ..AttemptFilter::default()
+        };
+        let mut entries = history.list_outputs(&self.source.record, &filter);
+        while let Some(entry) = entries.try_next().await? {
+            if i64::from(entry.attempt.restart) == self.source.attempt {
+                return Ok(Some((history, entry)));
+            }
+        }
+        Ok(None)
+    }
+
+    async fn read_archived(
+        &mut self,
+        history: &HistoryClient,
+        entry: &AttemptEntry,
+    ) -> Result<(), Failure> {
+        self.position = 0;
+        if entry.attempt.output != OutputState::Complete {
+            self.mark_gap();
+        }
+        let mut output = history.open_output(&self.source.record, entry).await?;
+        let mut records = RecordSplitter::default();
+        while let Some(chunk) = output.next().await? {
+            records.push(chunk, |record| self.write(record));
+            self.writer.flush().await;
+        }
+        Ok(())
+    }
+
+    fn write_plain(&mut self, chunk: &[u8]) {
+        for piece in chunk.split_inclusive(|byte| *byte == b'\n') {
+            let line = piece.strip_suffix(b"\n");
+            let content = line.unwrap_or(piece);
+            self.write(LogLine {
+                time: "",
+                stream: Stream::Stdout,
+                partial: line.is_none(),
+                content,
+            });
+        }
+    }
+
+    fn write(&mut self, record: LogLine<'_>) {
+        if record.content == LOG_GAP.as_bytes() {
+            return self.mark_gap();
+        }
+        let repeated = self.written - self.position;
+        self.position += record.content.len() as u64 + u64::from(!record.partial);
+        if self.position > self.written {
+            self.writer.push(record.stream, &record.content[repeated as usize..], !record.partial);
+            self.written = self.position;
+        }
+    }
+
+    /// After a gap, positions no longer identify what was written, so nothing more is skipped.
+    fn mark_gap(&mut self) {
+        self.has_gap = true;
+        self.written = self.position;
+    }
+}

@@ -1,0 +1,79 @@
+//! The `suspend` and `resume` commands, which set `spec.suspend` of Jobs and CronJobs.
+
+use clap::Args;
+use piecework_reconcile::job::conditions::is_finished;
+use serde_json::json;
+
+use super::select::resolve_namespace;
+use crate::{Context, batch, error::Failure, history::parse_job, options::Scope};
+
+/// Options for `suspend` and `resume`.
+#[derive(Debug, Clone, Args)]
+#[command(
+    after_help = "Items that were running start again from the beginning when a Job is resumed.
+
+Examples:
+  piecework suspend sweep
+  piecework resume sweep
+  piecework suspend cronjob/nightly"
+)]
+pub struct SuspendOptions {
+    /// The Jobs or CronJobs, as `NAME`, `job/NAME` or `cronjob/NAME`.
+    #[arg(required = true, value_name = "JOB", value_parser = parse_workload)]
+    workloads: Vec<Workload>,
+    #[command(flatten)]
+    scope: Scope,
+}
+
+#[derive(Debug, Clone)]
+enum Workload {
+    Job(String),
+    CronJob(String),
+}
+
+fn parse_workload(argument: &str) -> Result<Workload, &'static str> {
+    parse_job(argument)
+        .map(Workload::Job)
+        .or_else(|_| batch::parse_cron_job(argument).map(Workload::CronJob))
+        .map_err(|_| "expected NAME, job/NAME or cronjob/NAME")
+}
+
+/// Suspends or resumes each workload.
+///
+/// # Errors
+///
+/// Finished Jobs and failed requests are returned together at the end.
+pub async fn set_suspended(
+    context: &Context,
+    options: SuspendOptions,
+    suspend: bool,
+) -> Result<(), Failure> {
+    let namespace = resolve_namespace(context, &options.scope);
+    let mut failures = Vec::new();
+    for workload in &options.workloads {
+        failures.extend(update(context, namespace, workload, suspend).await.err());
+    }
+    Failure::combine(failures)
+}
+
+async fn update(
+    context: &Context,
+    namespace: &str,
+    workload: &Workload,
+    suspend: bool,
+) -> Result<(), Failure> {
+    let (kind, name, path) = match workload {
+        Workload::Job(name) => {
+            if is_finished(&batch::get_job(&context.client, namespace, name).await?) {
+                return Err(Failure::usage(format!(
+                    "job/{name} has already finished; `piecework rerun` runs it again"
+                )));
+            }
+            ("job", name, batch::job_path(namespace, name))
+        }
+        Workload::CronJob(name) => ("cronjob", name, batch::cron_job_path(namespace, name)),
+    };
+    context.client.merge_patch(&path, &json!({"spec": {"suspend": suspend}})).await?;
+    let result = if suspend { "suspended" } else { "resumed" };
+    context.terminal.write_result(&format!("{kind}.batch/{name} {result}\n"))
+}

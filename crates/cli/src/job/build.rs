@@ -1,0 +1,225 @@
+//! Builds the Job for a command line, as a pure function of its options, input and caller.
+
+use std::path::PathBuf;
+
+use piecework_api::{
+    extensions,
+    items::{
+        COMPLETION_INDEX_ANNOTATION, INDEXES_ANNOTATION, INPUTS_ANNOTATION, Inputs, ItemIndexes,
+        Placeholder,
+    },
+    names,
+};
+use serde_json::{Value, json};
+
+use super::{
+    CommandOptions, ExecutionOptions, HERE_VOLUME, HOSTNAME_LABEL, MANAGED_BY_LABEL, MANAGER,
+    Mount, PolicyOptions, arguments, encode, execution, lines, push, validate::validate,
+};
+use crate::error::Failure;
+
+/// As PID 1, a program without a handler ignores SIGTERM, so the usual 30 s would delay every
+/// timeout and Ctrl-C.
+const GRACE_PERIOD_SECONDS: u32 = 3;
+/// The part of the program's name that a generated Job name keeps.
+const MAX_PROGRAM_NAME_BYTES: usize = 30;
+
+/// The user and machine that a command line comes from.
+#[derive(Debug, Clone, Default)]
+pub struct Caller {
+    pub uid: u32,
+    pub gid: u32,
+    /// The current directory, if it exists.
+    pub directory: Option<PathBuf>,
+    /// `$PATH`.
+    pub search_path: Option<String>,
+    /// The default name of a node on this machine.
+    pub hostname: String,
+    pub boot_id: String,
+    pub cpus: u32,
+}
+
+/// Returns the ConfigMaps that hold `input`, followed by the Job. `random` makes names unique.
+///
+/// # Errors
+///
+/// Fails if the options are incomplete or describe an invalid Job.
+pub fn build(
+    options: &CommandOptions,
+    input: Option<&str>,
+    caller: &Caller,
+    random: [u8; 5],
+) -> Result<Vec<Value>, Failure> {
+    let pod = build_pod_spec(options, caller)?;
+    let name = options.name.clone().unwrap_or_else(|| generate_name(options, random));
+    let mut job = json!({
+        "apiVersion": "batch/v1",
+        "kind": "Job",
+        "metadata": {"name": name, "labels": {MANAGED_BY_LABEL: MANAGER}},
+        "spec": {"completions": 1, "template": {"spec": pod}},
+    });
+    // An item must not start again while it is terminating. That policy alone would accept an exit
+    // with 0 on SIGTERM as a success.
+    job["spec"]["podReplacementPolicy"] = "Failed".into();
+    job["metadata"]["annotations"][extensions::FAIL_STOPPED_PODS_ANNOTATION] = "true".into();
+    if options.here {
+        // On the caller's own server, root in a container is the caller.
+        place_here(&mut job, &caller.hostname, (0, 0));
+    }
+    let (mut objects, mut items) = (Vec::new(), options.array.clone());
+    if let Some(input) = input {
+        let (inputs, chunks) =
+            Inputs::split(&generate_inputs_name(&name, random), lines::split(input))
+                .map_err(|error| Failure::usage(format!("--each-line: {error}")))?;
+        objects = chunks.into_iter().map(|chunk| encode(&chunk)).collect::<Result<_, _>>()?;
+        job["metadata"]["annotations"][INPUTS_ANNOTATION] = inputs.to_string().into();
+        items = Some(ItemIndexes::from_count(inputs.line_count()));
+    }
+    if let Some(items) = items {
+        job["spec"]["completionMode"] = "Indexed".into();
+        job["spec"]["backoffLimitPerIndex"] = 0.into();
+        execution::set_items(&mut job, &items);
+    }
+    let execution = ExecutionOptions {
+        parallelism: options.execution.parallelism.or(Some(caller.cpus.max(1))),
+        retries: options.execution.retries.or(Some(0)),
+        ..options.execution.clone()
+    };
+    execution::apply(&mut job, &execution)?;
+    for (_, annotation, value) in list_policies(&options.policies) {
+        if let Some(value) = value {
+            job["metadata"]["annotations"][annotation] = value.into();
+        }
+    }
+    validate(&job)?;
+    objects.push(job);
+    Ok(objects)
+}
+
+/// Runs a `--here` Job on the node with this hostname label, as the given user and group.
+pub fn place_here(job: &mut Value, hostname: &str, (uid, gid): (u32, u32)) {
+    let pod = &mut job["spec"]["template"]["spec"];
+    pod["nodeSelector"][HOSTNAME_LABEL] = hostname.into();
+    pod["securityContext"]["runAsUser"] = uid.into();
+    pod["securityContext"]["runAsGroup"] = gid.into();
+}
+
+/// Returns the option that sets an annotation.
+pub fn find_flag(annotation: &str) -> Option<&'static str> {
+    match annotation {
+        INDEXES_ANNOTATION => Some("--array other than 0-N"),
+        INPUTS_ANNOTATION => Some("--each-line"),
+        extensions::OOM_MEMORY_CAP_ANNOTATION => Some("--max-memory"),
+        _ => list_policies(&PolicyOptions::default())
+            .into_iter()
+            .find_map(|(flag, key, _)| (key == annotation).then_some(flag)),
+    }
+}
+
+/// Returns a name that differs from the inputs of an earlier Job of the same name, which the
+/// garbage collector may be about to delete.
+pub(super) fn generate_inputs_name(job: &str, random: [u8; 5]) -> String {
+    names::generate(&format!("{job}-inputs-"), random)
+}
+
+/// Returns the flag, annotation and value of each policy.
+fn list_policies(options: &PolicyOptions) -> [(&'static str, &'static str, Option<String>); 9] {
+    use extensions::*;
+    let join = |jobs: &[String]| (!jobs.is_empty()).then(|| jobs.join(","));
+    [
+        ("--after", AFTER_SUCCESS_ANNOTATION, join(&options.after)),
+        ("--after-failure", AFTER_FAILURE_ANNOTATION, join(&options.after_failure)),
+        ("--after-any", AFTER_ANY_ANNOTATION, join(&options.after_any)),
+        ("--start-deadline", START_DEADLINE_ANNOTATION, options.start_deadline.clone()),
+        ("--run-deadline", RUN_DEADLINE_ANNOTATION, options.run_deadline.clone()),
+        ("--ttl-after-success", TTL_AFTER_SUCCESS_ANNOTATION, options.ttl_after_success.clone()),
+        ("--ttl-after-failure", TTL_AFTER_FAILURE_ANNOTATION, options.ttl_after_failure.clone()),
+        ("--webhook", WEBHOOK_URL_ANNOTATION, options.webhook.clone()),
+        ("--webhook-secret", WEBHOOK_SECRET_ANNOTATION, options.webhook_secret.clone()),
+    ]
+}
+
+fn generate_name(options: &CommandOptions, random: [u8; 5]) -> String {
+    let program = options.command.first().or(options.image.as_ref());
+    let program = program.and_then(|path| path.rsplit('/').next()).unwrap_or_default();
+    let base: String = program
+        .chars()
+        .map(|c| if c.is_ascii_alphanumeric() { c.to_ascii_lowercase() } else { '-' })
+        .take(MAX_PROGRAM_NAME_BYTES)
+        .collect();
+    let base = Some(base.trim_matches('-')).filter(|base| !base.is_empty()).unwrap_or("job");
+    names::generate(&format!("{base}-"), random)
+}
+
+fn build_pod_spec(options: &CommandOptions, caller: &Caller) -> Result<Value, Failure> {
+    let mut pod = json!({
+        "restartPolicy": "Never",
+        "terminationGracePeriodSeconds": GRACE_PERIOD_SECONDS,
+        "automountServiceAccountToken": false,
+        "enableServiceLinks": false,
+        "containers": [build_container(options, caller)?],
+    });
+    if options.here {
+        let directory = caller.directory.as_ref().and_then(|path| path.to_str());
+        let path = directory.filter(|path| *path != "/").ok_or_else(|| {
+            Failure::usage(
+                "--here cannot mount the current directory; change to one that is not / and has a \
+                 UTF-8 path",
+            )
+        })?;
+        // The same path inside and outside keeps absolute file names valid.
+        let mount = Mount { source: path.into(), destination: path.into(), is_read_only: false };
+        add_mount(&mut pod, HERE_VOLUME, &mount);
+        pod["containers"][0]["workingDir"] = path.into();
+    }
+    for (number, mount) in options.mount.iter().enumerate() {
+        add_mount(&mut pod, &format!("mount-{number}"), mount);
+    }
+    Ok(pod)
+}
+
+fn add_mount(pod: &mut Value, name: &str, mount: &Mount) {
+    push(&mut pod["volumes"], json!({"name": name, "hostPath": {"path": mount.source}}));
+    let mut entry = json!({"name": name, "mountPath": mount.destination});
+    if mount.is_read_only {
+        entry["readOnly"] = true.into();
+    }
+    push(&mut pod["containers"][0]["volumeMounts"], entry);
+}
+
+fn build_container(options: &CommandOptions, caller: &Caller) -> Result<Value, Failure> {
+    let image = match &options.image {
+        Some(image) => image.as_str(),
+        None if !options.host => {
+            return Err(Failure::usage(
+                "choose where the program comes from: add --image IMAGE, or --host for this \
+                 machine's programs",
+            ));
+        }
+        None if options.command.is_empty() => {
+            return Err(Failure::usage("--host needs a command; add one after --"));
+        }
+        None => piecework_images::host::NAME,
+    };
+    let mut container = json!({"name": "main", "image": image, "imagePullPolicy": "IfNotPresent"});
+    let (words, placeholders) = arguments::translate(options)?;
+    if !words.is_empty() {
+        container[if options.command.is_empty() { "args" } else { "command" }] = json!(words);
+    }
+    for placeholder in placeholders {
+        let path = match placeholder {
+            // Works on Kubernetes too. The Job controller substitutes other item indexes.
+            Placeholder::Index => format!("metadata.annotations['{COMPLETION_INDEX_ANNOTATION}']"),
+            _ => placeholder.field_path(),
+        };
+        let source = json!({"fieldRef": {"fieldPath": path}});
+        push(&mut container["env"], json!({"name": placeholder.variable(), "valueFrom": source}));
+    }
+    if let Some(path) = caller.search_path.as_ref().filter(|_| options.host) {
+        push(&mut container["env"], json!({"name": "PATH", "value": arguments::escape(path)}));
+    }
+    if let Some(directory) = &options.workdir {
+        container["workingDir"] = json!(directory);
+    }
+    Ok(container)
+}

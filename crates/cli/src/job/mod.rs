@@ -1,0 +1,81 @@
+//! Builds Jobs from command-line options and from earlier Jobs. Nothing here contacts a server.
+
+mod arguments;
+mod build;
+mod execution;
+pub(crate) mod lines;
+mod options;
+pub(crate) mod references;
+pub(crate) mod rerun;
+#[cfg(test)]
+pub(crate) mod tests;
+mod validate;
+
+pub use build::Caller;
+pub(crate) use build::{build, find_flag, place_here};
+pub use options::{CommandOptions, ExecutionOptions, Mount, PolicyOptions};
+use piecework_api::items::{INPUTS_ANNOTATION, Inputs};
+use piecework_codec::Codec;
+use serde_json::{Value, json};
+
+use crate::error::Failure;
+
+/// The Node label by which `--here` selects its node.
+pub(crate) const HOSTNAME_LABEL: &str = "kubernetes.io/hostname";
+/// With the value [`MANAGER`], marks a Job that was built from a command line.
+const MANAGED_BY_LABEL: &str = "app.kubernetes.io/managed-by";
+const MANAGER: &str = "piecework";
+/// The name of the volume that `--here` adds.
+const HERE_VOLUME: &str = "here";
+
+/// Returns whether `object` is a batch Job.
+pub(crate) fn is_job(object: &Value) -> bool {
+    object["kind"] == "Job"
+        && object["apiVersion"].as_str().is_some_and(|v| v.starts_with("batch/"))
+}
+
+/// Returns whether the Job, or the one that it reruns, was built from a command line.
+pub(crate) fn is_command_job(job: &Value) -> bool {
+    job["metadata"]["labels"][MANAGED_BY_LABEL] == MANAGER
+}
+
+/// Returns whether a command Job was built with `--here`.
+pub(crate) fn uses_here(job: &Value) -> bool {
+    job["spec"]["template"]["spec"]["volumes"][0]["name"] == HERE_VOLUME
+}
+
+/// Returns whether any container uses the host image.
+pub(crate) fn uses_host_image(job: &Value) -> bool {
+    ["initContainers", "containers"]
+        .iter()
+        .filter_map(|field| job["spec"]["template"]["spec"][field].as_array())
+        .flatten()
+        .filter_map(|container| container["image"].as_str())
+        .any(piecework_images::host::is_host_image)
+}
+
+/// Returns the location of the Job's input lines, if it has any.
+pub(crate) fn find_inputs(job: &Value) -> Option<Inputs> {
+    Inputs::parse(job["metadata"]["annotations"][INPUTS_ANNOTATION].as_str()?).ok()
+}
+
+/// Converts a typed object to JSON.
+pub(crate) fn encode(object: &impl Codec) -> Result<Value, Failure> {
+    let value = piecework_codec::to_value(object);
+    value.map(|value| json!(value)).map_err(|error| Failure::usage(error.to_string()))
+}
+
+/// Appends to an array field, which may be absent.
+fn push(array: &mut Value, item: Value) {
+    match array.as_array_mut() {
+        Some(items) => items.push(item),
+        None => *array = json!([item]),
+    }
+}
+
+/// Removes fields from the object at a JSON pointer, if there is one.
+fn remove_fields(root: &mut Value, pointer: &str, fields: &[&str]) {
+    if let Some(object) = root.pointer_mut(pointer).and_then(Value::as_object_mut) {
+        object.retain(|key, _| !fields.contains(&key.as_str()));
+    }
+}

@@ -1,0 +1,42 @@
+//! The options that choose a server. The binary interprets them.
+
+use std::path::PathBuf;
+
+use clap::Args;
+
+/// `--kubeconfig` and `--data-dir`.
+#[derive(Debug, Clone, Default, Args)]
+pub struct ServerFlags {
+    /// Use the server in this kubeconfig file [default: $KUBECONFIG, else the server in the data
+    /// directory, else ~/.kube/config].
+    #[arg(long, value_name = "FILE", help_heading = "Server")]
+    pub kubeconfig: Option<PathBuf>,
+    /// Use the server or Job history in this directory [default: same as `piecework server`].
+    #[arg(long, value_name = "DIR", help_heading = "Server")]
+    pub data_dir: Option<PathBuf>,
+}
+
+impl ServerFlags {
+    /// Returns the arguments that make a suggested command use the same server and `namespace`.
+    pub fn to_arguments(&self, namespace: Option<&str>) -> Vec<String> {
+        let format = |path: &PathBuf| path.display().to_string();
+        [
+            ("-n", namespace.map(str::to_owned)),
+            ("--kubeconfig", self.kubeconfig.as_ref().map(format)),
+            ("--data-dir", self.data_dir.as_ref().map(format)),
+        ]
+        .into_iter()
+        .filter_map(|(flag, value)| Some([flag.to_owned(), value?]))
+        .flatten()
+        .collect()
+    }
+}
+
+/// The options of a command, followed by the [`ServerFlags`].
+#[derive(Debug, Clone, Args)]
+pub struct WithServer<T: Args> {
+    #[command(flatten)]
+    pub options: T,
+    #[command(flatten)]
+    pub server: ServerFlags,
+}

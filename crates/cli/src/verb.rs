@@ -1,0 +1,119 @@
+//! The subcommands that need only a client.
+
+use clap::Subcommand;
+
+use crate::{
+    Context, ServerFlags, WithServer,
+    commands::{
+        apply,
+        cancel::{self, CancelOptions},
+        delete, describe, get,
+        history::{self, HistoryOptions},
+        logs,
+        suspend::{self, SuspendOptions},
+        trigger::{self, TriggerOptions},
+        wait, wait_outcome,
+        why::{self, WhyOptions},
+    },
+    error::{EXIT_FAILED, EXIT_REJECTED, Failure},
+    options::{ApplyOptions, DeleteOptions, DescribeOptions, GetOptions, LogsOptions, WaitOptions},
+};
+
+/// A client subcommand with its options.
+#[derive(Debug, Clone, Subcommand)]
+pub enum Verb {
+    /// List objects or show them by name.
+    Get(WithServer<GetOptions>),
+    /// Show details and events for objects.
+    Describe(WithServer<DescribeOptions>),
+    /// Print the logs of a Pod or Job.
+    Logs(WithServer<LogsOptions>),
+    /// Create or update objects from manifests.
+    Apply(WithServer<ApplyOptions>),
+    /// Delete objects by name, label or manifest.
+    Delete(WithServer<DeleteOptions>),
+    /// Wait until Jobs finish, or until objects meet a condition.
+    Wait(WithServer<WaitOptions>),
+    /// List past Jobs, or the attempts of one Job.
+    History(WithServer<HistoryOptions>),
+    /// Explain why a Job is waiting or has failed.
+    Why(WithServer<WhyOptions>),
+    /// Stop a Job's Pods or a CronJob's schedule until it is resumed.
+    Suspend(WithServer<SuspendOptions>),
+    /// Continue a suspended Job or CronJob.
+    Resume(WithServer<SuspendOptions>),
+    /// Stop a Job permanently, keeping its results.
+    Cancel(WithServer<CancelOptions>),
+    /// Run a CronJob now.
+    Trigger(WithServer<TriggerOptions>),
+}
+
+impl Verb {
+    /// Returns the options that choose the server.
+    pub fn server(&self) -> &ServerFlags {
+        match self {
+            Self::Get(verb) => &verb.server,
+            Self::Describe(verb) => &verb.server,
+            Self::Logs(verb) => &verb.server,
+            Self::Apply(verb) => &verb.server,
+            Self::Delete(verb) => &verb.server,
+            Self::Wait(verb) => &verb.server,
+            Self::History(verb) => &verb.server,
+            Self::Why(verb) => &verb.server,
+            Self::Suspend(verb) | Self::Resume(verb) => &verb.server,
+            Self::Cancel(verb) => &verb.server,
+            Self::Trigger(verb) => &verb.server,
+        }
+    }
+
+    /// Returns whether the Job history is enough for this command.
+    pub fn works_offline(&self) -> bool {
+        match self {
+            Self::Wait(verb) => verb.options.condition.is_none(),
+            _ => matches!(self, Self::Logs(_) | Self::History(_) | Self::Why(_)),
+        }
+    }
+
+    /// Returns whether the command is asked to delete something or to stop it permanently.
+    pub fn is_destructive(&self) -> bool {
+        match self {
+            Self::Apply(verb) => verb.options.force,
+            Self::History(verb) => verb.options.purge,
+            _ => matches!(self, Self::Delete(_) | Self::Cancel(_)),
+        }
+    }
+
+    /// Returns the exit code for an error: 1 for the command lines that kubectl has, otherwise 2.
+    pub fn error_code(&self) -> u8 {
+        match self {
+            Self::Logs(verb) if verb.options.job.is_set() => EXIT_REJECTED,
+            Self::Get(_) | Self::Describe(_) | Self::Logs(_) | Self::Apply(_) | Self::Delete(_) => {
+                EXIT_FAILED
+            }
+            Self::Wait(verb) if verb.options.condition.is_some() => EXIT_FAILED,
+            _ => EXIT_REJECTED,
+        }
+    }
+
+    /// Runs the command and returns its exit code.
+    pub(crate) async fn execute(self, context: &Context) -> Result<u8, Failure> {
+        match self {
+            Self::Get(verb) => get::get(context, verb.options).await?,
+            Self::Describe(verb) => describe::describe(context, verb.options).await?,
+            Self::Logs(verb) => logs::logs(context, verb.options).await?,
+            Self::Apply(verb) => apply::apply(context, verb.options).await?,
+            Self::Delete(verb) => delete::delete(context, verb.options).await?,
+            Self::Wait(verb) => match &verb.options.condition {
+                Some(condition) => wait::wait(context, condition, &verb.options).await?,
+                None => return wait_outcome::wait(context, &verb.options).await,
+            },
+            Self::History(verb) => history::history(context, verb.options).await?,
+            Self::Why(verb) => why::why(context, verb.options, &verb.server).await?,
+            Self::Suspend(verb) => suspend::set_suspended(context, verb.options, true).await?,
+            Self::Resume(verb) => suspend::set_suspended(context, verb.options, false).await?,
+            Self::Cancel(verb) => cancel::cancel(context, verb.options).await?,
+            Self::Trigger(verb) => trigger::trigger(context, verb.options).await?,
+        }
+        Ok(0)
+    }
+}

@@ -1,0 +1,128 @@
+//! The result of [`explain`](crate::explain) and its text form.
+
+use std::fmt;
+
+use jiff::Timestamp;
+use serde::Serialize;
+
+use crate::text::{count, neutralize};
+
+/// Failure groups in the text form. The serialized form has all of them.
+const MAX_PRINTED_GROUPS: usize = 5;
+
+/// What a Job is doing or how it ended, why, and what to do next.
+///
+/// `Display` renders a few lines, each ending in a newline, that are safe to print on a terminal.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Explanation {
+    pub name: String,
+    pub namespace: String,
+    pub state: JobState,
+    /// The Job's counters, such as `197 of 200 succeeded, 3 failed`.
+    pub summary: String,
+    pub causes: Vec<Cause>,
+    /// Largest first.
+    pub failures: Vec<FailureSummary>,
+    /// When the next Pod or container is expected to start after a back-off.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub next_retry: Option<Timestamp>,
+    /// Deadlines, reruns, and information that was dropped or could not be read.
+    pub notes: Vec<String>,
+    /// Shell commands that help.
+    pub commands: Vec<String>,
+}
+
+/// The state of a Job from a user's point of view.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
+pub enum JobState {
+    Suspended,
+    /// No container is running.
+    Waiting,
+    Running,
+    Complete,
+    Failed,
+    Cancelled,
+    /// The Job was removed before it finished.
+    Interrupted,
+}
+
+/// One reason for a Job's state.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+pub struct Cause {
+    /// A CamelCase identifier, such as `Unschedulable`.
+    pub reason: String,
+    pub message: String,
+}
+
+/// Failed attempts with the same reason and exit code.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub struct FailureSummary {
+    pub reason: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub exit_code: Option<i32>,
+    /// The counts, reason and items as one sentence.
+    pub message: String,
+    pub attempts: u64,
+    /// The number of distinct items, or 0 unless the Job is Indexed.
+    pub item_count: u64,
+    /// The items with the lowest indexes.
+    pub items: Vec<FailedItem>,
+    /// The Pod that wrote `last_lines`.
+    pub pod: String,
+    pub last_lines: Vec<String>,
+}
+
+/// A work item that failed.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+pub struct FailedItem {
+    pub index: u32,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub input: Option<String>,
+}
+
+impl Explanation {
+    /// Adds a cause, unless there is already one with this reason.
+    pub(crate) fn add_cause(&mut self, reason: &str, message: impl Into<String>) {
+        if self.causes.iter().all(|cause| cause.reason != reason) {
+            self.causes.push(Cause { reason: reason.to_owned(), message: message.into() });
+        }
+    }
+
+    pub(crate) fn suggest(&mut self, command: String) {
+        if !self.commands.contains(&command) {
+            self.commands.push(command);
+        }
+    }
+}
+
+impl fmt::Display for Explanation {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let state = match self.state {
+            JobState::Suspended => "is suspended",
+            JobState::Waiting => "is waiting",
+            JobState::Running => "is running",
+            JobState::Complete => "is complete",
+            JobState::Failed => "failed",
+            JobState::Cancelled => "was cancelled",
+            JobState::Interrupted => "was interrupted",
+        };
+        let mut lines = vec![format!("job.batch/{} {state}: {}", self.name, self.summary)];
+        for Cause { reason, message } in &self.causes {
+            lines.push(format!("  {reason}: {message}"));
+        }
+        for failure in self.failures.iter().take(MAX_PRINTED_GROUPS) {
+            lines.push(format!("  {}", failure.message));
+            lines.extend(failure.last_lines.iter().map(|line| format!("    | {line}")));
+        }
+        if let omitted @ 1.. = self.failures.len().saturating_sub(MAX_PRINTED_GROUPS) {
+            lines.push(format!("  and {}", count(omitted as u64, "more failure reason")));
+        }
+        lines.extend(self.notes.iter().map(|note| format!("  {note}")));
+        for (position, command) in self.commands.iter().enumerate() {
+            lines.push(format!("{:5}{command}", if position == 0 { "Try:" } else { "" }));
+        }
+        lines.iter().try_for_each(|line| writeln!(formatter, "{}", neutralize(line)))
+    }
+}

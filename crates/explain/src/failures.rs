@@ -1,0 +1,162 @@
+//! Summarizes failed attempts and suggests how to run them again.
+
+use piecework_api::{
+    extensions::{DEPENDENCIES_MET_CONDITION, JobExtensions},
+    history::{Attempt, FailureGroup, JobOutcome, OutputState},
+};
+
+use crate::{
+    Explanation, FailedItem, FailureSummary, JobSnapshot, JobState, scheduling,
+    text::{count, format_bytes, format_list, neutralize, shorten},
+};
+
+/// Log lines shown for each group of failures.
+pub const MAX_LOG_LINES: usize = 5;
+/// Longer log lines and messages are cut.
+const MAX_LINE_BYTES: usize = 300;
+/// Longer inputs are cut in the text form.
+const MAX_INPUT_BYTES: usize = 80;
+const OOM_KILLED: &str = "OOMKilled";
+const MEBIBYTE: u64 = 1 << 20;
+
+pub fn explain(snapshot: &JobSnapshot, explanation: &mut Explanation) {
+    explanation.failures = snapshot.failures.iter().map(|g| summarize(snapshot, g)).collect();
+    let has_output = |group: &FailureGroup| group.example.exit_code.is_some();
+    if snapshot.failures.iter().any(has_output) {
+        let target = format!("job/{}", snapshot.name());
+        explanation.suggest(snapshot.format_command(&["logs", &target, "--failed"]));
+    }
+    if matches!(explanation.state, JobState::Failed | JobState::Cancelled | JobState::Interrupted) {
+        suggest_rerun(snapshot, explanation);
+    }
+    match snapshot.record.as_ref().map(|record| record.dropped) {
+        Some(dropped) if dropped != Default::default() => explanation.notes.push(format!(
+            "History retention dropped {} and the output of {} more.",
+            count(dropped.attempts, "attempt"),
+            dropped.outputs
+        )),
+        None if snapshot.has_more_pods => {
+            explanation.notes.push(format!("Only {} Pods were examined.", snapshot.pods.len()))
+        }
+        _ => {}
+    }
+}
+
+fn summarize(snapshot: &JobSnapshot, group: &FailureGroup) -> FailureSummary {
+    let example = &group.example;
+    let find_input = |index: u32| {
+        let own = example.input.as_ref().filter(|_| example.index == Some(index));
+        snapshot.inputs.get(&index).or(own).cloned()
+    };
+    let items: Vec<FailedItem> =
+        group.indexes.iter().map(|&index| FailedItem { index, input: find_input(index) }).collect();
+    let cause = describe_cause(snapshot, example);
+    let mut message = if items.is_empty() {
+        let attempts = count(group.attempts, "attempt");
+        format!("{attempts} failed with {cause}: pod/{}", example.pod)
+    } else {
+        let labels: Vec<String> = items.iter().map(format_item).collect();
+        let labels = format_list(&labels, group.items);
+        format!("{} failed with {cause}: {labels}", count(group.items, "item"))
+    };
+    let detail = example.message.trim();
+    let job_message = snapshot.find_failure().and_then(|failure| failure.message.as_deref());
+    if !detail.is_empty() && !job_message.is_some_and(|text| text.ends_with(detail)) {
+        message += &format!("; {}", shorten(detail, MAX_LINE_BYTES));
+    }
+    message += match example.output {
+        OutputState::Dropped => "; retention dropped the output",
+        OutputState::Lost => "; the output was lost",
+        OutputState::Unreported if example.started_at.is_some() => "; no output was reported",
+        _ => "",
+    };
+    let last_lines = &group.last_lines[group.last_lines.len().saturating_sub(MAX_LOG_LINES)..];
+    let clean = |line: &String| neutralize(&shorten(line.trim_end(), MAX_LINE_BYTES));
+    FailureSummary {
+        reason: example.reason.clone(),
+        exit_code: example.exit_code,
+        message,
+        attempts: group.attempts,
+        item_count: group.items,
+        items,
+        pod: example.pod.clone(),
+        last_lines: last_lines.iter().map(clean).collect(),
+    }
+}
+
+fn format_item(item: &FailedItem) -> String {
+    match &item.input {
+        Some(input) => format!("{} ({})", item.index, shorten(input, MAX_INPUT_BYTES)),
+        None => item.index.to_string(),
+    }
+}
+
+fn describe_cause(snapshot: &JobSnapshot, attempt: &Attempt) -> String {
+    let mut details = Vec::from_iter(attempt.exit_code.map(|code| format!("exit code {code}")));
+    let pod = snapshot.job.spec.as_ref().and_then(|spec| spec.template.spec.as_ref());
+    if pod.is_some_and(|pod| pod.containers.len() > 1 || pod.init_containers.is_some()) {
+        details.push(format!("container {}", attempt.container));
+    }
+    match attempt.reason.as_str() {
+        "" | "Error" if attempt.exit_code.is_some() => return details.join(" in "),
+        OOM_KILLED => {
+            let sizes =
+                [("memory limit", attempt.memory_limit_bytes), ("peak", attempt.peak_memory_bytes)];
+            for (label, bytes) in sizes {
+                details.extend(bytes.map(|bytes| format!("{label} {}", format_bytes(bytes))));
+            }
+        }
+        "DeadlineExceeded" => {
+            let limit = pod.and_then(|pod| pod.active_deadline_seconds);
+            details.extend(limit.map(|seconds| format!("timeout {seconds}s")));
+        }
+        _ => {}
+    }
+    if details.is_empty() {
+        return attempt.reason.clone();
+    }
+    format!("{} ({})", attempt.reason, details.join(", "))
+}
+
+fn suggest_rerun(snapshot: &JobSnapshot, explanation: &mut Explanation) {
+    if let Some(rerun) = snapshot.reruns.first() {
+        let name = &rerun.metadata.name;
+        explanation.notes.push(format!("It was rerun as job/{name} ({:?}).", rerun.outcome));
+        if rerun.outcome != JobOutcome::Complete {
+            explanation.suggest(snapshot.format_command(&["why", name]));
+        }
+        return;
+    }
+    let examples = |reason: &'static str| {
+        let examples = snapshot.failures.iter().map(|group| &group.example);
+        examples.filter(move |example| example.reason == reason)
+    };
+    let memory = examples(OOM_KILLED).filter_map(|example| example.memory_limit_bytes).max();
+    let memory = memory.map(|limit| match limit.div_ceil(MEBIBYTE) * 2 {
+        mebibytes if mebibytes % 1024 == 0 => format!("{}Gi", mebibytes / 1024),
+        mebibytes => format!("{mebibytes}Mi"),
+    });
+    let timeout = examples("DeadlineExceeded").next().and_then(|_| {
+        let seconds = snapshot.job.spec.as_ref()?.template.spec.as_ref()?.active_deadline_seconds?;
+        Some(format!("{}s", seconds.saturating_mul(2)))
+    });
+    let memory = scheduling::suggest_request(snapshot, "memory").or(memory);
+    let cpus = scheduling::suggest_request(snapshot, "cpu");
+    note_dropped_dependencies(snapshot, explanation);
+    let mut arguments = vec!["rerun", snapshot.name(), "--failed"];
+    for (flag, value) in [("--cpus", &cpus), ("--memory", &memory), ("--timeout", &timeout)] {
+        arguments.extend(value.iter().flat_map(|value| [flag, value]));
+    }
+    explanation.suggest(snapshot.format_command(&arguments));
+}
+
+fn note_dropped_dependencies(snapshot: &JobSnapshot, explanation: &mut Explanation) {
+    let dependencies = JobExtensions::from_job(&snapshot.job).dependencies;
+    let names: Vec<String> = dependencies.into_iter().map(|dependency| dependency.name).collect();
+    if !names.is_empty() && snapshot.find_condition(DEPENDENCIES_MET_CONDITION).is_none() {
+        let names = format_list(&names, names.len() as u64);
+        explanation
+            .notes
+            .push(format!("A rerun drops the dependency on {names} and starts at once."));
+    }
+}

@@ -1,0 +1,117 @@
+//! Determines a Job's state, and explains how it ended.
+
+use piecework_api::history::JobOutcome;
+use piecework_reconcile::job::{
+    conditions::{COMPLETE, FAILED, is_finished},
+    index_set::IndexSet,
+};
+
+use crate::{
+    Explanation, JobSnapshot, JobState, scheduling,
+    snapshot::iter_containers,
+    text::{count, format_interval},
+    waiting,
+};
+
+pub fn determine_state(snapshot: &JobSnapshot) -> JobState {
+    let is_running = snapshot.job.status.as_ref().is_some_and(|status| status.ready > Some(0))
+        || (snapshot.pods.iter().flat_map(iter_containers))
+            .any(|container| container.state.as_ref().is_some_and(|state| state.running.is_some()));
+    let outcome = snapshot.record.as_ref().map(|record| record.outcome);
+    match snapshot.find_failure() {
+        Some(failure) if failure.reason.as_deref() == Some("Cancelled") => JobState::Cancelled,
+        Some(_) => JobState::Failed,
+        None if snapshot.find_condition(COMPLETE).is_some() => JobState::Complete,
+        None if snapshot.is_archived && outcome != Some(JobOutcome::Active) => {
+            JobState::Interrupted
+        }
+        None if snapshot.job.spec.as_ref().is_some_and(|spec| spec.suspend == Some(true)) => {
+            JobState::Suspended
+        }
+        None if is_running || snapshot.is_archived => JobState::Running,
+        None => JobState::Waiting,
+    }
+}
+
+/// Formats the Job's counters and duration.
+pub fn summarize(snapshot: &JobSnapshot) -> String {
+    let status = snapshot.job.status.clone().unwrap_or_default();
+    let succeeded = status.succeeded.unwrap_or(0);
+    let mut parts = vec![match snapshot.job.spec.as_ref().and_then(|spec| spec.completions) {
+        Some(completions) => format!("{succeeded} of {completions} succeeded"),
+        None => format!("{succeeded} succeeded"),
+    }];
+    let failed_indexes = status.failed_indexes.as_deref().unwrap_or_default();
+    let mut failed_pods = u64::from(status.failed.unwrap_or(0).unsigned_abs());
+    if let (Some(record), Some(_)) = (&snapshot.record, snapshot.find_failure()) {
+        // The status also counts Pods that were only stopped, for example by a cancellation.
+        failed_pods = failed_pods.min(record.totals.failed_attempts);
+    }
+    match (IndexSet::parse(failed_indexes, i32::MAX).len(), failed_pods) {
+        (0, 0) => {}
+        (0, pods) => parts.push(count(pods, "failed Pod")),
+        (items, _) => parts.push(format!("{items} failed")),
+    }
+    if let Some(active @ 1..) = status.active.filter(|_| !snapshot.is_archived) {
+        parts.push(format!("{active} active"));
+    }
+    let failed_at =
+        snapshot.find_failure().and_then(|failure| failure.last_transition_time.clone());
+    // Resuming resets `startTime`, so count from the creation, as the history does.
+    let created = &snapshot.job.metadata.creation_timestamp;
+    if let (Some(start), Some(end)) = (created, status.completion_time.or(failed_at)) {
+        parts.push(format!("after {}", format_interval(start.0, end.0)));
+    }
+    parts.join(", ")
+}
+
+/// Explains a Job that will start no more Pods.
+pub fn explain(snapshot: &JobSnapshot, explanation: &mut Explanation) {
+    if explanation.state == JobState::Interrupted {
+        let message = "the Job was deleted, or its `piecework run` exited, before it finished";
+        explanation.add_cause("Interrupted", message);
+    }
+    let Some(failure) = snapshot.find_failure() else { return };
+    let reason = failure.reason.as_deref().unwrap_or(FAILED);
+    let missed_start = scheduling::find_missed_start(snapshot).map(scheduling::trim_message);
+    let limit = describe_limit(snapshot, reason);
+    let message = limit.as_deref().or(missed_start).or(failure.message.as_deref());
+    explanation.add_cause(reason, message.unwrap_or_default());
+    scheduling::explain_missed_start(snapshot, explanation);
+    if reason.ends_with("DeadlineExceeded") {
+        waiting::explain_failed_creation(snapshot, explanation);
+    }
+    if reason == "DependencyFailed" {
+        let message = failure.message.as_deref().unwrap_or_default();
+        let words = || message.split(|c: char| !c.is_alphanumeric() && c != '-' && c != '.');
+        let mut names = snapshot.dependencies.iter().filter_map(|job| job.metadata.name.as_deref());
+        if let Some(name) = names.find(|name| words().any(|word| word == *name)) {
+            explanation.suggest(snapshot.format_command(&["why", name]));
+        }
+    }
+    if !is_finished(&snapshot.job) && !snapshot.is_archived {
+        explanation.notes.push("Its remaining Pods are being stopped.".into());
+    }
+}
+
+/// Describes the limit behind a standard reason, whose own message has no numbers.
+fn describe_limit(snapshot: &JobSnapshot, reason: &str) -> Option<String> {
+    let spec = snapshot.job.spec.as_ref()?;
+    Some(match reason {
+        "BackoffLimitExceeded" => {
+            format!("no retries are left (backoffLimit is {})", spec.backoff_limit?)
+        }
+        "FailedIndexes" => format!(
+            "the failed items will not be retried (backoffLimitPerIndex is {})",
+            spec.backoff_limit_per_index?
+        ),
+        "MaxFailedIndexesExceeded" => {
+            format!("too many items failed (maxFailedIndexes is {})", spec.max_failed_indexes?)
+        }
+        "DeadlineExceeded" => format!(
+            "the Job did not finish within {}s (activeDeadlineSeconds)",
+            spec.active_deadline_seconds?
+        ),
+        _ => return None,
+    })
+}

@@ -1,0 +1,85 @@
+//! Derives failure groups from Pods, for servers without history.
+
+use std::{
+    cmp::Reverse,
+    collections::{BTreeMap, BTreeSet},
+};
+
+use k8s_openapi::api::{batch::v1::Job, core::v1::Pod};
+use piecework_api::{
+    history::{Attempt, FailureGroup},
+    items::{COMPLETION_INDEX_ANNOTATION, INDEX_ANNOTATION, INPUT_ANNOTATION},
+    pod::is_sidecar,
+    quantity::Quantity,
+};
+use piecework_reconcile::job::{index_set::IndexSet, indexed::parse_pod_index, pods};
+
+use crate::snapshot::iter_containers;
+
+/// The length of [`FailureGroup::indexes`].
+const MAX_INDEXES: usize = 10;
+
+/// Groups the latest failure of each Pod as the history API would, without log lines.
+pub fn group_pod_failures(job: &Job, pods: &[Pod]) -> Vec<FailureGroup> {
+    let completed = job.status.as_ref().and_then(|status| status.completed_indexes.as_deref());
+    let completed = IndexSet::parse(completed.unwrap_or_default(), i32::MAX);
+    let unresolved = pods.iter().filter(|pod| {
+        !pods::has_succeeded(pod)
+            && parse_pod_index(pod, i32::MAX).is_none_or(|index| !completed.contains(index))
+    });
+    let mut by_cause: BTreeMap<_, Vec<Attempt>> = BTreeMap::new();
+    for attempt in unresolved.filter_map(find_failure) {
+        by_cause.entry((attempt.reason.clone(), attempt.exit_code)).or_default().push(attempt);
+    }
+    let mut groups: Vec<FailureGroup> = by_cause.into_values().filter_map(build_group).collect();
+    groups.sort_by_key(|group| Reverse(group.attempts));
+    groups
+}
+
+fn build_group(attempts: Vec<Attempt>) -> Option<FailureGroup> {
+    let indexes: BTreeSet<u32> = attempts.iter().filter_map(|attempt| attempt.index).collect();
+    Some(FailureGroup {
+        attempts: attempts.len() as u64,
+        items: indexes.len() as u64,
+        indexes: indexes.into_iter().take(MAX_INDEXES).collect(),
+        example: attempts.into_iter().max_by_key(|attempt| attempt.finished_at)?,
+        last_lines: Vec::new(),
+    })
+}
+
+fn find_failure(pod: &Pod) -> Option<Attempt> {
+    let (spec, status) = (pod.spec.as_ref()?, pod.status.as_ref()?);
+    let annotation = |key: &str| pod.metadata.annotations.as_ref()?.get(key);
+    let index = annotation(INDEX_ANNOTATION).or(annotation(COMPLETION_INDEX_ANNOTATION));
+    let attempt = Attempt {
+        index: index.and_then(|index| index.parse().ok()),
+        input: annotation(INPUT_ANNOTATION).cloned(),
+        pod: pod.metadata.name.clone()?,
+        finished_at: pods::estimate_finish_time(pod),
+        reason: status.reason.clone().unwrap_or_else(|| "Error".into()),
+        message: status.message.clone().unwrap_or_default(),
+        failed: true,
+        ..Attempt::default()
+    };
+    let failure = iter_containers(pod).find_map(|status| {
+        let mut containers = spec.init_containers.iter().flatten().chain(&spec.containers);
+        let container = containers.find(|container| container.name == status.name)?;
+        let exit = status.state.iter().chain(&status.last_state).flat_map(|s| &s.terminated).next();
+        Some((container, exit.filter(|exit| exit.exit_code != 0 && !is_sidecar(container))?))
+    });
+    let Some((container, exit)) = failure else {
+        return (pods::phase(pod) == "Failed").then_some(attempt);
+    };
+    let limit = container
+        .resources
+        .as_ref()
+        .and_then(|resources| Quantity::parse(&resources.limits.as_ref()?.get("memory")?.0).ok());
+    Some(Attempt {
+        container: container.name.clone(),
+        exit_code: Some(exit.exit_code),
+        reason: status.reason.clone().or(exit.reason.clone()).unwrap_or_default(),
+        message: status.message.clone().or(exit.message.clone()).unwrap_or_default(),
+        memory_limit_bytes: limit.map(|limit| limit.value().unsigned_abs()),
+        ..attempt
+    })
+}

@@ -1,0 +1,182 @@
+//! Explains why a Pod has no node, adding names and numbers to the scheduler's message.
+
+use k8s_openapi::api::core::v1::{Pod, PodSpec};
+use piecework_api::{
+    affinity,
+    extensions::reason::START_DEADLINE_EXCEEDED,
+    pod::{condition, node},
+    quantity::Quantity,
+};
+use piecework_reconcile::job::placement::build_example_pod;
+use piecework_scheduler::{
+    SCHEDULER_NAME, claims,
+    filter::{self, NodeInfo},
+    requests::{Amounts, Demand},
+    taint,
+};
+
+use crate::{
+    Explanation, JobSnapshot,
+    text::{format_bytes, format_list},
+};
+
+pub fn explain(snapshot: &JobSnapshot, pod: &Pod, explanation: &mut Explanation) {
+    let Some(spec) = &pod.spec else { return };
+    let name = pod.metadata.name.as_deref().unwrap_or_default();
+    let gates: Vec<&str> = spec.scheduling_gates.iter().flatten().map(|gate| &*gate.name).collect();
+    if !gates.is_empty() {
+        let message = format!("pod/{name} waits for the removal of gate {}", gates.join(", "));
+        return explanation.add_cause("SchedulingGated", message);
+    }
+    let claims = claims::names(pod).collect::<Vec<_>>().join(", ");
+    let claims = if claims.is_empty() { claims } else { format!(" (it uses claim {claims})") };
+    let Some(message) = condition(pod, "PodScheduled").and_then(|c| c.message.as_deref()) else {
+        let scheduler = spec.scheduler_name.as_deref().unwrap_or(SCHEDULER_NAME);
+        let message = format!("pod/{name} waits for {scheduler} to choose a node{claims}");
+        return explanation.add_cause("NotScheduled", message);
+    };
+    let message = trim_message(message);
+    let claims = if message.to_lowercase().contains("volume") { &claims } else { "" };
+    explanation.add_cause("Unschedulable", format!("pod/{name}: {message}{claims}"));
+
+    let Some(nodes) = &snapshot.nodes else { return };
+    if nodes.is_empty() {
+        let message = "start the server without --no-agent, or join a node with `piecework agent`";
+        return explanation.add_cause("NoNodes", message);
+    }
+    compare_with_nodes(snapshot, pod, explanation);
+}
+
+/// Removes the part of the scheduler's message that is about preemption.
+pub fn trim_message(message: &str) -> &str {
+    message.split(" preemption:").next().unwrap_or(message).trim_end_matches('.')
+}
+
+/// Returns the Job's failure message if an unschedulable Pod missed the start deadline.
+pub fn find_missed_start(snapshot: &JobSnapshot) -> Option<&str> {
+    let failure = snapshot.find_failure()?;
+    failure.message.as_deref().filter(|message| {
+        failure.reason.as_deref() == Some(START_DEADLINE_EXCEEDED)
+            && message.contains(": Unschedulable")
+    })
+}
+
+/// Adds the figures behind a missed start. The Pod is gone, so the template stands in for it.
+pub fn explain_missed_start(snapshot: &JobSnapshot, explanation: &mut Explanation) {
+    if find_missed_start(snapshot).is_none() {
+        return;
+    }
+    let pod = build_example_pod(&snapshot.job);
+    compare_with_nodes(snapshot, &pod, explanation);
+    // This applies if the nodes are unknown, or have room by now.
+    let requests: Vec<String> = (find_unmet_requests(snapshot, &pod).iter())
+        .map(|(resource, amount)| format!("{} {resource}", format_amount(resource, amount.milli())))
+        .collect();
+    if !requests.is_empty() {
+        let message = format!("the Pod requested {}", requests.join(" and "));
+        explanation.add_cause("InsufficientResources", message);
+    }
+}
+
+/// Returns the requests that the scheduler blamed for a missed start.
+fn find_unmet_requests(snapshot: &JobSnapshot, pod: &Pod) -> Amounts {
+    let message = find_missed_start(snapshot).unwrap_or_default();
+    let mut requests = Demand::from_pod(pod).requests;
+    requests.retain(|resource, _| message.contains(&format!("Insufficient {resource}")));
+    requests
+}
+
+/// Returns an amount of `cpu` or `memory` per container that fits a node, if the Job missed its
+/// start by requesting more. The result is a placeholder if the nodes are unknown.
+pub fn suggest_request(snapshot: &JobSnapshot, resource: &str) -> Option<String> {
+    let pod = build_example_pod(&snapshot.job);
+    let request = find_unmet_requests(snapshot, &pod).remove(resource)?;
+    let sizes = (snapshot.nodes.iter().flatten().map(NodeInfo::new))
+        .filter(|info| filter::check_node_constraints(&pod, info).is_none())
+        .filter_map(|info| info.allocatable.get(resource).copied());
+    let Some(largest) = sizes.max() else { return Some("AMOUNT".into()) };
+    let milli = largest.milli() / pod.spec?.containers.len().max(1) as i64;
+    (request > largest).then(|| match (resource, (milli / 1000) >> 20) {
+        ("memory", mebibytes @ 1024..) => format!("{}Gi", mebibytes / 1024),
+        ("memory", mebibytes) => format!("{mebibytes}Mi"),
+        _ => format_amount(resource, milli),
+    })
+}
+
+fn compare_with_nodes(snapshot: &JobSnapshot, pod: &Pod, explanation: &mut Explanation) {
+    let (Some(spec), Some(nodes @ [_, ..])) = (&pod.spec, snapshot.nodes.as_deref()) else {
+        return;
+    };
+    let (mut eligible, excluded): (Vec<_>, Vec<_>) = nodes
+        .iter()
+        .map(NodeInfo::new)
+        .partition(|info| filter::check_node_constraints(pod, info).is_none());
+    if eligible.is_empty() {
+        explain_constraints(spec, &excluded, explanation);
+    }
+    for placed in snapshot.placed_pods.iter().flatten() {
+        let host = eligible.iter_mut().find(|info| Some(filter::name(info.node)) == node(placed));
+        if let Some(info) = host {
+            info.reserve(&Demand::from_pod(placed));
+        }
+    }
+    let shortages: Vec<String> = (Demand::from_pod(pod).requests.iter())
+        .filter_map(|(resource, amount)| describe_shortage(resource, *amount, &eligible))
+        .collect();
+    if !shortages.is_empty() {
+        explanation.add_cause("InsufficientResources", shortages.join("; "));
+    }
+    explanation.suggest(snapshot.format_command(&["describe", "nodes"]));
+}
+
+fn explain_constraints(spec: &PodSpec, nodes: &[NodeInfo<'_>], explanation: &mut Explanation) {
+    let tolerations = spec.tolerations.as_deref().unwrap_or_default();
+    let matching = nodes.iter().filter(|info| affinity::matches(spec, info.node));
+    let tainted: Vec<String> = matching
+        .filter_map(|info| {
+            let taint = info.taints.iter().find(|taint| {
+                taint.effect != "PreferNoSchedule" && !taint::is_tolerated(taint, tolerations)
+            })?;
+            let value = taint.value.as_ref().map(|value| format!("={value}")).unwrap_or_default();
+            Some(format!("{}{value}:{} on {}", taint.key, taint.effect, filter::name(info.node)))
+        })
+        .collect();
+    if !tainted.is_empty() {
+        let taints = format_list(&tainted, tainted.len() as u64);
+        return explanation.add_cause("Taints", format!("the Pod does not tolerate {taints}"));
+    }
+    let mut terms: Vec<String> =
+        spec.node_selector.iter().flatten().map(|(key, value)| format!("{key}={value}")).collect();
+    if spec.affinity.as_ref().is_some_and(|affinity| affinity.node_affinity.is_some()) {
+        terms.push("the Pod's node affinity".into());
+    }
+    explanation.add_cause("NodeSelector", format!("no node matches {}", terms.join(" and ")));
+}
+
+/// Compares a request with the largest node, and then with the one that has the most room.
+fn describe_shortage(resource: &str, request: Quantity, nodes: &[NodeInfo<'_>]) -> Option<String> {
+    let format = |milli: i64| format_amount(resource, milli);
+    let read = |amounts: &Amounts| amounts.get(resource).map_or(0, Quantity::milli);
+    let size = |info: &&NodeInfo<'_>| read(&info.allocatable);
+    let free = |info: &&NodeInfo<'_>| size(info).saturating_sub(read(&info.used)).max(0);
+    let (largest, emptiest) = (nodes.iter().max_by_key(size)?, nodes.iter().max_by_key(free)?);
+    let supply = if request.milli() <= free(&emptiest) {
+        return None;
+    } else if size(&largest) == 0 {
+        "no node has any".to_owned()
+    } else if request.milli() > size(&largest) {
+        format!("the largest node, {}, has {}", filter::name(largest.node), format(size(&largest)))
+    } else {
+        let [free, size] = [free(&emptiest), size(&emptiest)].map(format);
+        format!("the emptiest node, {}, has {free} of {size} free", filter::name(emptiest.node))
+    };
+    Some(format!("the Pod requests {} {resource}, but {supply}", format(request.milli())))
+}
+
+fn format_amount(resource: &str, milli: i64) -> String {
+    if resource == "memory" || resource.ends_with("storage") {
+        format_bytes((milli / 1000).unsigned_abs())
+    } else {
+        (milli as f64 / 1000.0).to_string()
+    }
+}

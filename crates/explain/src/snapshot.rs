@@ -1,0 +1,104 @@
+//! The input of [`explain`](crate::explain).
+
+use std::collections::BTreeMap;
+
+use jiff::Timestamp;
+use k8s_openapi::api::{
+    batch::v1::{Job, JobCondition},
+    core::v1::{ContainerStatus, Event, Node, Pod, ResourceQuota},
+};
+use piecework_api::{
+    history::{FailureGroup, JobRecord},
+    pod::{node, phase},
+};
+use piecework_reconcile::job::conditions;
+
+use crate::{scheduling, text::quote};
+
+/// What is known about a Job. Only `job` and `now` are required.
+#[derive(Debug, Clone, Default)]
+pub struct JobSnapshot {
+    /// The Job, or its last recorded version.
+    pub job: Job,
+    /// Set if `job` comes from `record`.
+    pub is_archived: bool,
+    /// The Job's Pods, or a sample of each phase.
+    pub pods: Vec<Pod>,
+    /// Set if `pods` is a sample.
+    pub has_more_pods: bool,
+    /// Events of the Job and its Pods.
+    pub events: Vec<Event>,
+    /// All nodes, if known.
+    pub nodes: Option<Vec<Node>>,
+    /// All Pods that occupy a node, if known.
+    pub placed_pods: Option<Vec<Pod>>,
+    /// The quotas of the Job's namespace.
+    pub quotas: Vec<ResourceQuota>,
+    /// The Jobs that this one depends on.
+    pub dependencies: Vec<Job>,
+    pub record: Option<JobRecord>,
+    /// From the history API or [`group_pod_failures`](crate::group_pod_failures).
+    pub failures: Vec<FailureGroup>,
+    /// The input lines of failed items, by index.
+    pub inputs: BTreeMap<u32, String>,
+    /// Later reruns of the Job, newest first.
+    pub reruns: Vec<JobRecord>,
+    /// What could not be read, such as `nodes (Forbidden)`.
+    pub unreadable: Vec<String>,
+    /// Appended to suggested commands, such as `["-n", "team"]`.
+    pub command_arguments: Vec<String>,
+    pub now: Timestamp,
+}
+
+impl JobSnapshot {
+    /// Returns whether `job` and `pods` call for `nodes` and `placed_pods`.
+    pub fn needs_nodes(&self) -> bool {
+        self.pods.iter().any(|pod| phase(pod) == "Pending" && node(pod).is_none())
+            || scheduling::find_missed_start(self).is_some()
+    }
+
+    /// Returns the condition that says why the Job failed or is about to.
+    pub(crate) fn find_failure(&self) -> Option<&JobCondition> {
+        self.find_condition(conditions::FAILED).or(self.find_condition(conditions::FAILURE_TARGET))
+    }
+
+    pub(crate) fn name(&self) -> &str {
+        self.job.metadata.name.as_deref().unwrap_or_default()
+    }
+
+    pub(crate) fn annotation(&self, key: &str) -> Option<&str> {
+        self.job.metadata.annotations.as_ref()?.get(key).map(String::as_str)
+    }
+
+    /// Returns the Job's condition of this type if it is true.
+    pub(crate) fn find_condition(&self, type_: &str) -> Option<&JobCondition> {
+        conditions::find_true(self.job.status.as_ref()?, type_)
+    }
+
+    /// Returns the Events of the object with this UID, newest first.
+    pub(crate) fn find_events(&self, uid: &Option<String>) -> Vec<&Event> {
+        let mut events: Vec<&Event> =
+            self.events.iter().filter(|event| event.involved_object.uid == *uid).collect();
+        events.sort_by_key(|event| {
+            let time = event.last_timestamp.as_ref().or(event.metadata.creation_timestamp.as_ref());
+            // Times have whole seconds. Warnings win ties.
+            (time.map(|time| time.0), event.type_.as_deref() == Some("Warning"))
+        });
+        events.reverse();
+        events
+    }
+
+    /// Formats a `piecework` command line for a shell.
+    pub(crate) fn format_command(&self, arguments: &[&str]) -> String {
+        let common = self.command_arguments.iter().map(String::as_str);
+        let words: Vec<String> = arguments.iter().copied().chain(common).map(quote).collect();
+        format!("piecework {}", words.join(" "))
+    }
+}
+
+/// Iterates over the statuses of a Pod's init containers and then its other containers.
+pub(crate) fn iter_containers(pod: &Pod) -> impl Iterator<Item = &ContainerStatus> {
+    pod.status.iter().flat_map(|status| {
+        status.init_container_statuses.iter().chain(&status.container_statuses).flatten()
+    })
+}

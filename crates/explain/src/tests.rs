@@ -1,0 +1,233 @@
+//! Table-driven tests of [`explain`].
+#![allow(clippy::unwrap_used)]
+
+use piecework_codec::{Codec, from_value};
+use serde_json::{Value, json};
+
+use super::*;
+
+/// Four seconds before the snapshot.
+const EARLIER: &str = "2026-01-01T00:00:00Z";
+
+fn decode_list<T: Codec>(list: &Value) -> Option<Vec<T>> {
+    Some(list.as_array()?.iter().map(|object| from_value(object).unwrap()).collect())
+}
+
+/// Builds a snapshot from a Job's `spec` and `status`, and lists of related objects.
+fn build_snapshot(input: &Value) -> JobSnapshot {
+    let metadata = json!({"name": "j", "uid": "j", "creationTimestamp": EARLIER});
+    let job = json!({"metadata": metadata, "spec": input["spec"], "status": input["status"]});
+    let (job, pods) = (from_value(job).unwrap(), decode_list(&input["pods"]).unwrap_or_default());
+    let failures: Option<_> = serde_json::from_value(input["failures"].clone()).unwrap();
+    JobSnapshot {
+        failures: failures.unwrap_or_else(|| group_pod_failures(&job, &pods)),
+        job,
+        pods,
+        is_archived: input["record"].is_object(),
+        record: serde_json::from_value(input["record"].clone()).unwrap(),
+        reruns: serde_json::from_value(input["reruns"].clone()).unwrap_or_default(),
+        events: decode_list(&input["events"]).unwrap_or_default(),
+        nodes: decode_list(&input["nodes"]),
+        placed_pods: decode_list(&input["placed"]),
+        quotas: decode_list(&input["quotas"]).unwrap_or_default(),
+        dependencies: decode_list(&input["dependencies"]).unwrap_or_default(),
+        now: "2026-01-01T00:00:04Z".parse().unwrap(),
+        ..JobSnapshot::default()
+    }
+}
+
+/// Checks that each text contains a phrase, or lacks it if the phrase starts with `!`.
+fn check(cases: &[(Value, &str)]) {
+    for (input, phrase) in cases {
+        let text = explain(&build_snapshot(input)).to_string();
+        let is_present = text.contains(phrase.trim_start_matches('!'));
+        assert_eq!(is_present, !phrase.starts_with('!'), "{phrase}:\n{text}");
+    }
+}
+
+fn pod(phase: &str, state: Value) -> Value {
+    let container = json!({"name": "c", "image": "sim:1", "state": state});
+    let annotations = json!({"batch.kubernetes.io/job-completion-index": "1"});
+    json!({
+        "metadata": {"name": "p", "uid": "p", "annotations": annotations},
+        "spec": {"nodeName": "n", "containers": [{"name": "c"}]},
+        "status": {"phase": phase, "containerStatuses": [container]},
+    })
+}
+
+fn exited(code: i32) -> Value {
+    json!({"terminated": {"exitCode": code, "reason": "Error", "finishedAt": EARLIER}})
+}
+
+fn waiting(reason: &str, message: &str) -> Value {
+    pod("Pending", json!({"waiting": {"reason": reason, "message": message}}))
+}
+
+fn warning(uid: &str, reason: &str, message: &str) -> Value {
+    json!({"involvedObject": {"uid": uid}, "type": "Warning", "reason": reason, "message": message})
+}
+
+fn failed(reason: &str) -> Value {
+    json!({"conditions": [{"type": "Failed", "status": "True", "reason": reason, "message": "m"}]})
+}
+
+#[test]
+fn explains_waiting_jobs() {
+    let rejected = warning("j", "FailedCreate", "x is forbidden: exceeded quota: q, used: pods=2");
+    let usage = json!({"hard": {"pods": "2"}, "used": {"pods": "2"}});
+    let quota = json!({"metadata": {"name": "q"}, "status": usage});
+    let unmet = json!({"type": "piecework.dev/DependenciesMet", "status": "False", "message": "a"});
+    let dependency = json!({"metadata": {"name": "a"}});
+    let creating = waiting("ContainerCreating", "");
+    let unmounted = warning("p", "FailedMount", "no secret s");
+    check(&[
+        (json!({}), "NotStarted"),
+        (json!({"status": {"startTime": EARLIER, "active": 1, "succeeded": 31}}), "is running"),
+        (json!({"status": {"startTime": EARLIER, "active": 1}}), "NoRunningPod"),
+        (json!({"spec": {"suspend": true}}), "Try: piecework resume j"),
+        (json!({"spec": {"managedBy": "a.example/b"}}), "controller a.example/b"),
+        (json!({"spec": {"parallelism": 0}}), "spec.parallelism is 0"),
+        (json!({"status": {"conditions": [unmet]}, "dependencies": [dependency]}), "why a"),
+        (json!({"spec": {}, "events": [rejected], "quotas": [quota]}), "q is at 2 of 2 pods"),
+        (json!({"spec": {}, "status": {"active": 1, "ready": 1}, "events": [rejected]}), "!quota"),
+        (json!({"pods": [waiting("ErrImagePull", "m")]}), "image sim:1 is not available"),
+        (json!({"pods": [waiting("CreateContainerConfigError", "m")]}), "pod/p cannot start: m"),
+        (json!({"pods": [creating]}), "pod/p is starting on node n"),
+        (json!({"pods": [creating], "events": [unmounted]}), "cannot start: no secret s"),
+        (json!({"pods": [pod("Running", json!({"running": {}}))]}), "job.batch/j is running"),
+        (
+            json!({"spec": {"activeDeadlineSeconds": 9}, "status": {"startTime": EARLIER}}),
+            "5s of 9s are left",
+        ),
+    ]);
+}
+
+#[test]
+fn explains_unschedulable_pods() {
+    let request = |requests: Value| json!({"containers": [{"resources": {"requests": requests}}]});
+    let mut placed = request(json!({"cpu": "1500m"}));
+    placed["nodeName"] = json!("n");
+    let status = json!({
+        "allocatable": {"cpu": "2", "memory": "4Gi"},
+        "conditions": [{"type": "Ready", "status": "True"}],
+    });
+    let nodes = |spec: Value| json!([{"metadata": {"name": "n"}, "spec": spec, "status": status}]);
+    let plain = nodes(json!({}));
+    let tainted = nodes(json!({"taints": [{"key": "k", "value": "v", "effect": "NoSchedule"}]}));
+    let claim = json!({"volumes": [{"persistentVolumeClaim": {"claimName": "data"}}]});
+    let condition = json!({"type": "PodScheduled", "status": "False", "message": "no volume"});
+    for (spec, nodes, phrase) in [
+        (request(json!({"memory": "1Ti"})), &plain, "1Ti memory, but the largest node, n, has 4Gi"),
+        (request(json!({"cpu": "1"})), &plain, "has 0.5 of 2 free"),
+        (request(json!({"cpu": "500m"})), &plain, "!requests"),
+        (request(json!({"a.example/gpu": "1"})), &plain, "1 a.example/gpu, but no node has any"),
+        (json!({"nodeSelector": {"disk": "ssd"}}), &plain, "no node matches disk=ssd"),
+        (json!({"schedulingGates": [{"name": "g"}]}), &plain, "gate g"),
+        (claim, &plain, "claim data"),
+        (json!({}), &tainted, "k=v:NoSchedule on n"),
+        (json!({}), &json!([]), "NoNodes"),
+        (json!({}), &Value::Null, "!NoNodes"),
+    ] {
+        let pod = json!({"spec": spec, "status": {"conditions": [condition]}});
+        check(&[(json!({"pods": [pod], "nodes": nodes, "placed": [{"spec": placed}]}), phrase)]);
+    }
+}
+
+#[test]
+fn computes_next_retry() {
+    let (failure, success) = (pod("Failed", exited(1)), pod("Succeeded", exited(0)));
+    let indexed = |limit: i32| {
+        json!({
+            "completionMode": "Indexed",
+            "completions": 2,
+            "backoffLimitPerIndex": limit,
+        })
+    };
+    let mut looping = waiting("CrashLoopBackOff", "back-off 1m20s restarting failed container");
+    looping["status"]["containerStatuses"][0]["lastState"] = exited(1);
+    let spec = json!({"backoffLimit": 6});
+    check(&[
+        (json!({"spec": spec, "pods": [failure, failure]}), "in 16s, at 2026-01-01T00:00:20Z"),
+        (json!({"spec": spec, "pods": [failure, success]}), "!next retry"),
+        (json!({"spec": indexed(1), "status": {}, "pods": [failure]}), "next retry in 6s"),
+        (json!({"spec": indexed(0), "status": {}, "pods": [failure]}), "!next retry"),
+        (json!({"pods": [looping]}), "at 2026-01-01T00:01:20Z"),
+    ]);
+}
+
+#[test]
+fn explains_finished_jobs() {
+    let spec = json!({"backoffLimit": 2, "activeDeadlineSeconds": 60});
+    let ended = |reason: &str| json!({"spec": spec, "status": failed(reason)});
+    let rerun = json!({"metadata": {"name": "again"}, "outcome": "Complete"});
+    let failure = pod("Failed", exited(3));
+    check(&[
+        (json!({"status": {"conditions": [{"type": "Complete", "status": "True"}]}}), "complete"),
+        (ended("BackoffLimitExceeded"), "backoffLimit is 2"),
+        (ended("DeadlineExceeded"), "within 60s"),
+        (ended("StartDeadlineExceeded"), "StartDeadlineExceeded: m"),
+        (ended("PodFailurePolicy"), "PodFailurePolicy: m"),
+        (ended("Cancelled"), "job.batch/j was cancelled"),
+        (json!({"record": {"outcome": "Interrupted"}}), "job.batch/j was interrupted"),
+        (json!({"record": {"outcome": "Active"}}), "last recorded state"),
+        (json!({"record": {"dropped": {"attempts": 7}}}), "dropped 7 attempts"),
+        (json!({"status": failed("X"), "reruns": [rerun]}), "!piecework rerun"),
+        (json!({"status": failed("X"), "pods": [failure]}), "1 item failed with exit code 3: 1"),
+        (json!({"status": {"completedIndexes": "1"}, "pods": [failure]}), "!exit code"),
+    ]);
+}
+
+#[test]
+fn renders_failures_safely_with_commands() {
+    let example = json!({
+        "index": 3, "input": "a\rb", "reason": "OOMKilled", "exitCode": 137,
+        "memoryLimitBytes": 512 << 20, "peakMemoryBytes": 500 << 20,
+    });
+    let group =
+        json!({"items": 4, "indexes": [3, 9], "example": example, "lastLines": ["\x1b[1m"]});
+    let mut snapshot = build_snapshot(&json!({"status": failed("X"), "failures": [group]}));
+    snapshot.command_arguments = vec!["--data-dir".into(), "my data".into()];
+    snapshot.unreadable = vec!["nodes (Forbidden)".into()];
+    let expected = [
+        "job.batch/j failed: 0 succeeded",
+        "  X: m",
+        "  4 items failed with OOMKilled (exit code 137, memory limit 512Mi, peak 500Mi): \
+         3 (a\\rb), 9 and 2 more",
+        "    | \\u{1b}[1m",
+        "  Could not read nodes (Forbidden).",
+        "Try: piecework logs job/j --failed --data-dir 'my data'",
+        "     piecework rerun j --failed --memory 1Gi --data-dir 'my data'",
+    ];
+    assert_eq!(explain(&snapshot).to_string().lines().collect::<Vec<_>>(), expected);
+}
+
+#[test]
+fn summary_agrees_with_the_history_after_a_resume() {
+    let (mut status, resumed) = (failed("Cancelled"), json!("2026-01-01T00:00:08Z"));
+    status["conditions"][0]["lastTransitionTime"] = resumed.clone();
+    (status["startTime"], status["failed"]) = (resumed, json!(1));
+    let ended = |n: u32| json!({"status": status, "record": {"totals": {"failedAttempts": n}}});
+    check(&[(ended(0), "0 succeeded, after 8s"), (ended(1), "1 failed Pod, after 8s")]);
+}
+
+#[test]
+fn missed_start_suggests_requests_that_fit() {
+    let mut status = failed("StartDeadlineExceeded");
+    status["conditions"][0]["message"] =
+        json!("p: Unschedulable: 1 Insufficient cpu, 1 Insufficient memory. preemption: no");
+    let container = json!({"resources": {"limits": {"cpu": "4", "memory": "9Gi"}}});
+    let spec = json!({"template": {"spec": {"containers": [container]}}});
+    let with_node = |cpu: &str, memory: &str| {
+        let ready = json!([{"type": "Ready", "status": "True"}]);
+        let node = json!({"allocatable": {"cpu": cpu, "memory": memory}, "conditions": ready});
+        json!({"spec": spec, "status": status, "nodes": [{"status": node}]})
+    };
+    check(&[
+        (with_node("2", "4090Mi"), "9Gi memory, but the largest node"),
+        (with_node("2", "4090Mi"), "--cpus 2 --memory 3Gi"),
+        (with_node("2", "4090Mi"), "!preemption"),
+        (with_node("8", "16Gi"), "requested 4 cpu and 9Gi memory"),
+        (with_node("8", "16Gi"), "!--memory"),
+        (json!({"spec": spec, "status": status, "nodes": []}), "--memory AMOUNT"),
+    ]);
+}

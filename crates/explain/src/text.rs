@@ -1,0 +1,63 @@
+//! Formats numbers, lists and untrusted text.
+
+use jiff::Timestamp;
+use piecework_api::duration::format_human;
+
+/// Entries of a list that are spelled out.
+const MAX_LISTED: usize = 5;
+
+/// Escapes the characters with which text could control a terminal or reorder a line.
+pub fn neutralize(text: &str) -> String {
+    let mut safe = String::with_capacity(text.len());
+    for character in text.chars() {
+        let reorders = matches!(character, '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}');
+        match character {
+            '\t' => safe.push(' '),
+            _ if character.is_control() || reorders => safe.extend(character.escape_default()),
+            _ => safe.push(character),
+        }
+    }
+    safe
+}
+
+/// Cuts `text` after `max_bytes` and marks the cut.
+pub fn shorten(text: &str, max_bytes: usize) -> String {
+    let kept = piecework_api::text::truncate(text, max_bytes);
+    if kept.len() < text.len() { format!("{kept}...") } else { text.to_owned() }
+}
+
+/// Quotes a word for a POSIX shell, if necessary.
+pub fn quote(word: &str) -> String {
+    let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-_./:=@".contains(&byte);
+    if !word.is_empty() && word.bytes().all(is_plain) {
+        return word.to_owned();
+    }
+    format!("'{}'", word.replace('\'', r"'\''"))
+}
+
+/// Formats `1 item` or `2 items`.
+pub fn count(number: u64, noun: &str) -> String {
+    format!("{number} {noun}{}", if number == 1 { "" } else { "s" })
+}
+
+/// Joins the first few of `total` entries, and counts the rest.
+pub fn format_list(entries: &[String], total: u64) -> String {
+    let listed = &entries[..entries.len().min(MAX_LISTED)];
+    match total.saturating_sub(listed.len() as u64) {
+        0 => listed.join(", "),
+        rest => format!("{} and {rest} more", listed.join(", ")),
+    }
+}
+
+/// Formats a size with at most one decimal, such as `164B`, `64Mi` or `7.8Gi`.
+pub fn format_bytes(bytes: u64) -> String {
+    let units = [(40, "Ti"), (30, "Gi"), (20, "Mi"), (10, "Ki")];
+    let (shift, unit) = units.into_iter().find(|(shift, _)| bytes >> shift > 0).unwrap_or((0, "B"));
+    let number = format!("{:.1}", bytes as f64 / (1_u64 << shift) as f64);
+    format!("{}{unit}", number.trim_end_matches(".0"))
+}
+
+/// Formats the time from `start` to `end`, such as `2m30s`.
+pub fn format_interval(start: Timestamp, end: Timestamp) -> String {
+    format_human((end.as_second() - start.as_second()).max(0))
+}

@@ -1,0 +1,174 @@
+//! Explains what holds up an unfinished Job.
+
+use k8s_openapi::api::core::v1::{Pod, ResourceQuota};
+use piecework_api::{
+    extensions::{DEPENDENCIES_MET_CONDITION, RUN_DEADLINE_ANNOTATION, START_DEADLINE_ANNOTATION},
+    pod::{node, phase},
+};
+use piecework_reconcile::job::{BUILTIN_MANAGER, conditions::is_finished, pods};
+
+use crate::{Explanation, JobSnapshot, JobState, retry, scheduling, snapshot::iter_containers};
+
+pub fn explain(snapshot: &JobSnapshot, explanation: &mut Explanation) {
+    if snapshot.is_archived {
+        explanation.notes.push(
+            "This is the last recorded state. The Job belongs to a stopped server or to a \
+             `piecework run` in progress."
+                .into(),
+        );
+        return;
+    }
+    let manager = snapshot.job.spec.as_ref().and_then(|spec| spec.managed_by.as_deref());
+    if let Some(manager) = manager.filter(|manager| *manager != BUILTIN_MANAGER) {
+        let message = format!("only the controller {manager} runs this Job (spec.managedBy)");
+        explanation.add_cause("ManagedBy", message);
+    }
+    explain_dependencies(snapshot, explanation);
+    if explanation.state == JobState::Suspended {
+        explanation.add_cause("Suspended", "no Pods run until the Job is resumed");
+        explanation.suggest(snapshot.format_command(&["resume", snapshot.name()]));
+        return;
+    }
+    explain_failed_creation(snapshot, explanation);
+    let active = || snapshot.pods.iter().filter(|pod| pods::is_active(pod));
+    if let Some(pod) = active().find(|pod| node(pod).is_none()) {
+        scheduling::explain(snapshot, pod, explanation);
+    }
+    for pod in active().filter(|pod| node(pod).is_some()) {
+        explain_startup(snapshot, pod, explanation);
+    }
+    retry::explain(snapshot, explanation);
+    if explanation.causes.is_empty() && explanation.state == JobState::Waiting {
+        explain_idle(snapshot, explanation);
+    }
+    note_deadlines(snapshot, explanation);
+}
+
+fn explain_dependencies(snapshot: &JobSnapshot, explanation: &mut Explanation) {
+    let conditions = snapshot.job.status.iter().flat_map(|status| &status.conditions);
+    let Some(unmet) = conditions.flatten().find(|condition| {
+        condition.type_ == DEPENDENCIES_MET_CONDITION && condition.status == "False"
+    }) else {
+        return;
+    };
+    explanation.add_cause("Dependencies", unmet.message.clone().unwrap_or_default());
+    let unfinished = snapshot.dependencies.iter().find(|job| !is_finished(job));
+    if let Some(name) = unfinished.and_then(|job| job.metadata.name.as_deref()) {
+        explanation.suggest(snapshot.format_command(&["why", name]));
+    }
+}
+
+/// Reports a rejected Pod, unless the Job has since got the Pods that it needs.
+pub fn explain_failed_creation(snapshot: &JobSnapshot, explanation: &mut Explanation) {
+    let latest = snapshot
+        .find_events(&snapshot.job.metadata.uid)
+        .into_iter()
+        .find(|event| matches!(event.reason.as_deref(), Some("FailedCreate" | "SuccessfulCreate")));
+    let Some(event) = latest.filter(|event| event.reason.as_deref() == Some("FailedCreate")) else {
+        return;
+    };
+    if !retry::needs_pods(&snapshot.job) {
+        return;
+    }
+    let message = event.message.as_deref().unwrap_or_default();
+    let cause = message.split_once("is forbidden: ").map_or(message, |(_, cause)| cause);
+    explanation.add_cause("FailedCreate", format!("Pods cannot be created: {cause}"));
+    for quota in &snapshot.quotas {
+        let name = quota.metadata.name.as_deref().unwrap_or_default();
+        if cause.contains(&format!("quota: {name},")) {
+            explanation.notes.push(format!("Quota {name} is at {}.", format_usage(quota)));
+            explanation.suggest(snapshot.format_command(&["describe", "quota", name]));
+        }
+    }
+}
+
+fn format_usage(quota: &ResourceQuota) -> String {
+    let status = quota.status.clone().unwrap_or_default();
+    let used = status.used.unwrap_or_default();
+    let usage = status.hard.iter().flatten().map(|(resource, hard)| {
+        format!("{} of {} {resource}", used.get(resource).map_or("0", |used| &used.0), hard.0)
+    });
+    usage.collect::<Vec<_>>().join(", ")
+}
+
+/// Explains why the containers of a scheduled Pod do not run.
+fn explain_startup(snapshot: &JobSnapshot, pod: &Pod, explanation: &mut Explanation) {
+    let name = pod.metadata.name.as_deref().unwrap_or_default();
+    let mut is_explained = false;
+    for container in iter_containers(pod) {
+        let Some(waiting) = container.state.as_ref().and_then(|state| state.waiting.as_ref())
+        else {
+            continue;
+        };
+        let reason = waiting.reason.as_deref().unwrap_or_default();
+        let message = waiting.message.as_deref().unwrap_or(reason);
+        let subject = format!("container {} of pod/{name}", container.name);
+        match reason {
+            "" | "ContainerCreating" | "PodInitializing" => continue,
+            "CrashLoopBackOff" => {
+                retry::explain_restart(snapshot, &subject, container, explanation)
+            }
+            _ if reason.contains("Image") => {
+                let image = &container.image;
+                explanation.add_cause(
+                    "ImagePull",
+                    format!(
+                        "image {image} is not available; check its name, or load it with \
+                         `piecework image import`: {message}"
+                    ),
+                );
+            }
+            _ => explanation.add_cause(reason, format!("{subject} cannot start: {message}")),
+        }
+        is_explained = true;
+    }
+    // Volume and sandbox errors appear only in Events.
+    if !is_explained
+        && phase(pod) == "Pending"
+        && let Some(event) = snapshot.find_events(&pod.metadata.uid).first()
+        && event.type_.as_deref() == Some("Warning")
+        && let (Some(reason), Some(message)) = (&event.reason, &event.message)
+        && reason != "FailedScheduling"
+    {
+        explanation.add_cause(reason, format!("pod/{name} cannot start: {message}"));
+    }
+}
+
+/// Explains a Job that shows neither a running container nor an error.
+fn explain_idle(snapshot: &JobSnapshot, explanation: &mut Explanation) {
+    let job = &snapshot.job;
+    let unfinished = snapshot.pods.iter().find(|pod| !pods::has_terminated(pod));
+    if let Some(pod) = unfinished {
+        let name = pod.metadata.name.as_deref().unwrap_or_default();
+        let reason = if pods::is_deleting(pod) { "Terminating" } else { "Starting" };
+        let (verb, node) = (reason.to_lowercase(), node(pod).unwrap_or("<none>"));
+        explanation.add_cause(reason, format!("pod/{name} is {verb} on node {node}"));
+    } else if job.spec.as_ref().is_some_and(|spec| spec.parallelism == Some(0)) {
+        explanation.add_cause("ZeroParallelism", "no Pods run while spec.parallelism is 0");
+    } else if let Some(event) = snapshot.find_events(&job.metadata.uid).first()
+        && event.type_.as_deref() == Some("Warning")
+        && let (Some(reason), Some(message)) = (&event.reason, &event.message)
+    {
+        explanation.add_cause(reason, message);
+    } else if job.status.as_ref().is_none_or(|status| status.start_time.is_none()) {
+        explanation.add_cause("NotStarted", "the Job controller has not started the Job yet");
+    } else if job.status.as_ref().is_some_and(|status| status.succeeded > Some(0)) {
+        // Short Pods come and go between the reads of a snapshot.
+        explanation.state = JobState::Running;
+    } else {
+        explanation.add_cause("NoRunningPod", "no Pod was seen running, but none reports an error");
+    }
+}
+
+fn note_deadlines(snapshot: &JobSnapshot, explanation: &mut Explanation) {
+    let limit = snapshot.job.spec.as_ref().and_then(|spec| spec.active_deadline_seconds);
+    let start = snapshot.job.status.as_ref().and_then(|status| status.start_time.as_ref());
+    if let (Some(limit), Some(start)) = (limit, start) {
+        let left = limit.saturating_sub(snapshot.now.as_second() - start.0.as_second()).max(0);
+        explanation.notes.push(format!("{left}s of {limit}s are left (activeDeadlineSeconds)."));
+    }
+    for (kind, key) in [("start", START_DEADLINE_ANNOTATION), ("run", RUN_DEADLINE_ANNOTATION)] {
+        let note = snapshot.annotation(key).map(|limit| format!("The {kind} deadline is {limit}."));
+        explanation.notes.extend(note);
+    }
+}

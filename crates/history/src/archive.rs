@@ -1,0 +1,232 @@
+//! [`Archive`], the entry point for recording and reading history.
+
+use std::{path::PathBuf, sync::Arc};
+
+use jiff::Timestamp;
+use piecework_api::history::{Attempt, AttemptEntry, FailureGroup, JobRecord, Page};
+
+use crate::{
+    AttemptQuery, AttemptSource, DroppedRecords, JobSnapshot, Origin, OutputReader, OutputWriter,
+    PageRequest, RecordQuery, Result, Retention, Scope, attempts, connection::Connection,
+    database::Database, directory, failures, inputs, outputs, records, removal, retention,
+    runs::RunLocks,
+};
+
+/// A handle to an archive. Clones are cheap and share their connections.
+///
+/// # Errors
+///
+/// Every fallible method can return [`Unavailable`](crate::Error::Unavailable),
+/// [`InvalidRow`](crate::Error::InvalidRow) or [`Damaged`](crate::Error::Damaged).
+/// Those that take a `job_uid` return
+/// [`NotFound`](crate::Error::NotFound) if the Job was never recorded, and
+/// [`Gone`](crate::Error::Gone) if its record was removed. They do not check visibility, so resolve
+/// a reader's reference with [`Archive::find_record`] first.
+#[derive(Clone)]
+pub struct Archive {
+    pub(crate) database: Arc<Database>,
+    pub(crate) retention: Retention,
+    runs: Arc<RunLocks>,
+}
+
+#[allow(clippy::missing_errors_doc, reason = "documented on the type")]
+impl Archive {
+    /// Uses the archive in `directory`. The first operation creates it if necessary.
+    pub fn open(directory: impl Into<PathBuf>, retention: Retention) -> Self {
+        let database = Arc::new(Database::new(Some(directory.into())));
+        Archive { database, retention, runs: Arc::default() }
+    }
+
+    /// Creates a deterministic archive that does no I/O.
+    pub fn in_memory() -> Self {
+        let database = Arc::new(Database::new(None));
+        Archive { database, retention: Retention::default(), runs: Arc::default() }
+    }
+
+    /// Returns the limits that [`Archive::maintain`] applies.
+    pub fn retention(&self) -> Retention {
+        self.retention
+    }
+
+    /// Returns whether calls never wait for a disk, and so need no blocking thread.
+    pub fn is_in_memory(&self) -> bool {
+        self.database.directory.is_none()
+    }
+
+    /// Creates or updates a record, unless it already has a later outcome or revision. Returns
+    /// [`Gone`](crate::Error::Gone) if the record or its namespace was removed.
+    pub fn record_job(&self, snapshot: &JobSnapshot, now: Timestamp) -> Result<()> {
+        if let Origin::Local(run) = &snapshot.origin {
+            self.runs.hold(&self.database, run)?;
+        }
+        self.database.write(|db| records::upsert(db, snapshot, now))
+    }
+
+    /// Returns the record with the UID `reference`, or else the newest with that name.
+    pub fn find_record(&self, scope: &Scope, reference: &str) -> Result<Option<JobRecord>> {
+        self.database.read(|db| records::find(db, scope, reference))
+    }
+
+    /// Returns a record without its manifest, which is cheaper than [`Archive::find_record`].
+    pub fn get_summary(&self, job_uid: &str) -> Result<JobSnapshot> {
+        self.database.read(|db| Ok(records::load(db, job_uid)?.snapshot))
+    }
+
+    /// Lists the records that match `query` and `filter`, newest first and without manifests.
+    pub fn list_records(
+        &self,
+        scope: &Scope,
+        query: &RecordQuery,
+        filter: impl Fn(&JobRecord) -> bool,
+    ) -> Result<Page<JobRecord>> {
+        self.database.read(|db| records::list(db, scope, query, &filter))
+    }
+
+    /// Returns the records that retention removed, optionally only those with a name or UID.
+    pub fn list_dropped(&self, scope: &Scope, reference: Option<&str>) -> Result<DroppedRecords> {
+        self.database.read(|db| removal::list_dropped(db, scope, reference))
+    }
+
+    /// Returns a warning for readers if this archive replaced a damaged one.
+    pub fn damage_notice(&self) -> Option<String> {
+        let time = self.database.read(|db| Ok(db.replaced_at())).ok()??;
+        Some(format!(
+            "the history archive was damaged and was replaced at {time:.0}; earlier records may \
+             be missing"
+        ))
+    }
+
+    /// Durably notes that something could not be recorded.
+    pub fn record_loss(&self) -> Result<()> {
+        self.database.read(Connection::record_loss)
+    }
+
+    /// Returns a warning for readers if a loss was noted at or after `since`.
+    pub fn loss_notice(&self, since: Timestamp) -> Option<String> {
+        let generation = self.database.read(|db| Ok(db.generation.clone())).ok()??;
+        let time = generation.last_loss_at().filter(|time| *time >= since)?;
+        Some(format!("some history from before {time:.0} was lost to a failing or damaged archive"))
+    }
+
+    /// Adds attempts atomically. One that exists is replaced only by a more complete report.
+    pub fn record_attempts(
+        &self,
+        job_uid: &str,
+        entries: &[AttemptEntry],
+        source: AttemptSource,
+    ) -> Result<()> {
+        self.database.write(|db| {
+            let mut job = records::load(db, job_uid)?;
+            for entry in entries {
+                attempts::upsert_entry(db, &mut job, entry, source)?;
+            }
+            job.save(db)
+        })
+    }
+
+    /// Lists attempts by index, then by the time they started.
+    pub fn list_attempts(&self, job_uid: &str, query: &AttemptQuery) -> Result<Page<AttemptEntry>> {
+        self.database.read(|db| attempts::list(db, records::load(db, job_uid)?.id, query))
+    }
+
+    /// Returns the attempt with the given [`Attempt::id`].
+    pub fn find_attempt(&self, job_uid: &str, attempt_id: &str) -> Result<Option<Attempt>> {
+        self.database.read(|db| {
+            let row = attempts::find(db, records::load(db, job_uid)?.id, attempt_id)?;
+            Ok(row.map(|row| row.attempt))
+        })
+    }
+
+    /// Returns the node that a Pod's attempts name, or `None` if it has no attempts.
+    pub fn find_pod_node(&self, job_uid: &str, pod_uid: &str) -> Result<Option<String>> {
+        self.database.read(|db| attempts::find_node(db, records::load(db, job_uid)?.id, pod_uid))
+    }
+
+    /// Groups failed attempts, largest group first, omitting indexes that later succeeded.
+    pub fn list_failures(&self, job_uid: &str, page: &PageRequest) -> Result<Page<FailureGroup>> {
+        failures::list(self, job_uid, page)
+    }
+
+    /// Starts to store the output of a recorded attempt. Write zstd frames to the result with
+    /// [`std::io::Write`], then call [`OutputWriter::commit`]. Dropping it stores nothing.
+    pub fn create_output(
+        &self,
+        job_uid: &str,
+        attempt_id: &str,
+        truncated: bool,
+    ) -> Result<OutputWriter> {
+        OutputWriter::create(self, job_uid, attempt_id, truncated)
+    }
+
+    /// Returns an attempt and a reader of its zstd frames. If the archive has no output, the reader
+    /// is empty and [`Attempt::output`] says why.
+    pub fn open_output(&self, job_uid: &str, attempt_id: &str) -> Result<(Attempt, OutputReader)> {
+        self.database.read(|db| outputs::open(db, job_uid, attempt_id))
+    }
+
+    /// Stores the JSON of an input ConfigMap, unless the record already has that chunk.
+    pub fn record_input(&self, job_uid: &str, chunk: u32, json: &[u8]) -> Result<()> {
+        let compressed = crate::connection::compress(json)?;
+        self.database.write(|db| inputs::insert(db, job_uid, chunk, &compressed))
+    }
+
+    /// Returns the numbers of the stored input chunks in ascending order.
+    pub fn list_input_chunks(&self, job_uid: &str) -> Result<Vec<u32>> {
+        self.database.read(|db| inputs::list(db, job_uid))
+    }
+
+    /// Returns the JSON of an input ConfigMap.
+    pub fn read_input(&self, job_uid: &str, chunk: u32) -> Result<Option<Vec<u8>>> {
+        self.database.read(|db| inputs::read(db, job_uid, chunk))
+    }
+
+    /// Durably erases records, whatever their outcome, and refuses to record these Jobs again.
+    pub fn purge(&self, job_uids: &[String]) -> Result<()> {
+        self.database.write(|db| job_uids.iter().try_for_each(|uid| removal::purge(db, uid)))?;
+        removal::erase(&self.database)
+    }
+
+    /// Like [`Archive::purge`], for all present and future records of a namespace.
+    pub fn purge_namespace(&self, namespace_uid: &str) -> Result<()> {
+        self.purge(&[namespace_uid.to_owned()])
+    }
+
+    /// Erases the names that [`Archive::list_dropped`] returns for the same arguments.
+    pub fn purge_dropped(&self, scope: &Scope, reference: Option<&str>) -> Result<()> {
+        self.purge(&self.database.read(|db| removal::list_dropped_uids(db, scope, reference))?)
+    }
+
+    /// Returns whether the damaged archive that this one replaced is still on disk.
+    pub fn has_damaged_copy(&self) -> bool {
+        self.database.directory.as_deref().is_some_and(directory::has_damaged)
+    }
+
+    /// Erases the damaged archive that this one replaced. [`Archive::damage_notice`] remains.
+    pub fn purge_damaged_copy(&self) -> Result<()> {
+        Ok(self.database.directory.as_deref().map_or(Ok(()), directory::remove_damaged)?)
+    }
+
+    /// Marks the active records of a `piecework run` as interrupted.
+    pub fn interrupt_run(&self, run_id: &str, now: Timestamp) -> Result<()> {
+        self.database.write(|db| records::interrupt(db, run_id, now))
+    }
+
+    /// Calls [`Archive::interrupt_run`] for each run that is no longer alive. This is cheap.
+    pub fn interrupt_abandoned_runs(&self, now: Timestamp) -> Result<()> {
+        let runs = RunLocks::list_abandoned(&self.database)?;
+        runs.iter().try_for_each(|run| self.interrupt_run(run, now))
+    }
+
+    /// Applies retention and cleans up after crashed processes, including abandoned runs. Call it
+    /// at startup and periodically. Other calls proceed meanwhile.
+    pub fn maintain(&self, now: Timestamp) -> Result<()> {
+        outputs::remove_orphans(&self.database)?;
+        retention::apply(&self.database, &self.retention, now)?;
+        self.interrupt_abandoned_runs(now)
+    }
+
+    /// Makes this handle's earlier writes durable. Does nothing if there are none.
+    pub fn sync(&self) -> Result<()> {
+        self.database.sync()
+    }
+}

@@ -1,0 +1,214 @@
+//! Attempts, and the totals that they contribute to their record.
+
+use base64::prelude::{BASE64_STANDARD, Engine};
+use piecework_api::history::{Attempt, AttemptEntry, OutputState, Page};
+use rusqlite::{Row, params};
+use sha2::{Digest, Sha256};
+
+use crate::{
+    AttemptQuery, AttemptSource, Result,
+    connection::{Connection, Json, decode_base64},
+    outputs::{self, Content},
+    query::build_page,
+    records::JobRow,
+};
+
+/// The approximate size of an attempt's row and index entries, without its free text.
+const ROW_BYTES: usize = 700;
+pub(crate) const SELECT: &str = "SELECT seq, from_agent, attempt, item, started FROM attempts";
+
+pub(crate) struct AttemptRow {
+    pub(crate) seq: i64,
+    pub(crate) source: AttemptSource,
+    pub(crate) attempt: Attempt,
+}
+
+impl AttemptRow {
+    pub(crate) fn decode(row: &Row) -> rusqlite::Result<Self> {
+        let source = if row.get(1)? { AttemptSource::Agent } else { AttemptSource::PodStatus };
+        let Json(attempt) = row.get(2)?;
+        Ok(AttemptRow { seq: row.get(0)?, source, attempt })
+    }
+
+    pub(crate) fn into_entry(self, db: &Connection, inline_output: bool) -> Result<AttemptEntry> {
+        let output = if inline_output { outputs::read_inline(db, self.seq)? } else { None };
+        let inline_output = output.map(|output| BASE64_STANDARD.encode(output));
+        Ok(AttemptEntry { attempt: self.attempt, inline_output })
+    }
+}
+
+fn estimate_row_bytes(attempt: &Attempt) -> usize {
+    let input = attempt.input.as_ref().map_or(0, String::len);
+    ROW_BYTES + attempt.reason.len() + attempt.message.len() + input
+}
+
+pub(crate) fn estimate_entry_bytes(entry: &AttemptEntry) -> usize {
+    estimate_row_bytes(&entry.attempt) + entry.inline_output.as_ref().map_or(0, String::len)
+}
+
+/// Returns whether the attempt claims to have output that `entry` does not contain.
+pub(crate) fn lacks_output(entry: &AttemptEntry) -> bool {
+    matches!(entry.attempt.output, OutputState::Complete | OutputState::Truncated)
+        && entry.attempt.output_bytes > 0
+        && entry.inline_output.is_none()
+}
+
+/// Orders the reports of one attempt by completeness.
+fn rank(attempt: &Attempt, source: AttemptSource) -> u8 {
+    match (source, attempt.output) {
+        (AttemptSource::PodStatus, _) => 0,
+        (_, OutputState::Unreported) => 1,
+        (_, OutputState::Lost) => 2,
+        (_, OutputState::Complete | OutputState::Truncated | OutputState::Dropped) => 3,
+    }
+}
+
+fn hash_id(id: &str) -> i64 {
+    let digest = Sha256::digest(id);
+    i64::from_le_bytes(std::array::from_fn(|position| digest[position]))
+}
+
+pub(crate) fn was_dropped(db: &Connection, job: &JobRow, id: &str) -> Result<bool> {
+    let sql = "SELECT 1 FROM dropped_attempts WHERE job = ? AND hash = ?";
+    Ok(job.snapshot.record.dropped.attempts > 0 && db.exists(sql, (job.id, hash_id(id)))?)
+}
+
+pub(crate) fn upsert_entry(
+    db: &Connection,
+    job: &mut JobRow,
+    entry: &AttemptEntry,
+    source: AttemptSource,
+) -> Result<()> {
+    let mut attempt = entry.attempt.clone();
+    if lacks_output(entry) {
+        attempt.output = OutputState::Unreported;
+    }
+    let output = decode_base64(entry.inline_output.as_deref().unwrap_or_default())?;
+    upsert(db, job, attempt, source, &Content::Inline(&output)).map(drop)
+}
+
+/// Stores an attempt and returns true, unless an equally complete one exists. The caller saves
+/// `job`.
+pub(crate) fn upsert(
+    db: &Connection,
+    job: &mut JobRow,
+    mut attempt: Attempt,
+    source: AttemptSource,
+    output: &Content,
+) -> Result<bool> {
+    let id = attempt.id();
+    match find(db, job.id, &id)? {
+        Some(old) if rank(&old.attempt, old.source) >= rank(&attempt, source) => return Ok(false),
+        Some(old) => {
+            delete(db, job, &old)?;
+            adjust_totals(job, &old.attempt, u64::saturating_sub);
+        }
+        None if was_dropped(db, job, &id)? => return Ok(false),
+        None => {}
+    }
+    if attempt.output == OutputState::Dropped {
+        job.snapshot.record.dropped.outputs += 1;
+    } else {
+        attempt.output_bytes = output.size();
+    }
+    let seq = db.next_seq()?;
+    db.execute(
+        "INSERT INTO attempts VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?)",
+        params![
+            seq,
+            job.id,
+            id,
+            attempt.index.map_or(-1, i64::from),
+            attempt.started_at.unwrap_or(attempt.finished_at).as_microsecond(),
+            attempt.finished_at.as_microsecond(),
+            attempt.pod,
+            attempt.container,
+            attempt.failed,
+            source == AttemptSource::Agent,
+            Json(&attempt),
+        ],
+    )?;
+    outputs::insert(db, job.id, seq, attempt.failed, output)?;
+    job.attempt_bytes += estimate_row_bytes(&attempt) as i64 + output.size() as i64;
+    adjust_totals(job, &attempt, u64::saturating_add);
+    Ok(true)
+}
+
+fn adjust_totals(job: &mut JobRow, attempt: &Attempt, adjust: fn(u64, u64) -> u64) {
+    let totals = &mut job.snapshot.record.totals;
+    totals.attempts = adjust(totals.attempts, 1);
+    totals.failed_attempts = adjust(totals.failed_attempts, attempt.failed.into());
+    totals.cpu_microseconds =
+        adjust(totals.cpu_microseconds, attempt.cpu_microseconds.unwrap_or(0));
+    totals.output_bytes = adjust(totals.output_bytes, attempt.output_bytes);
+    totals.peak_memory_bytes = totals.peak_memory_bytes.max(attempt.peak_memory_bytes.unwrap_or(0));
+}
+
+fn delete(db: &Connection, job: &mut JobRow, row: &AttemptRow) -> Result<()> {
+    db.execute("DELETE FROM attempts WHERE seq = ?", [row.seq])?;
+    job.attempt_bytes -= estimate_row_bytes(&row.attempt) as i64 + outputs::delete(db, row.seq)?;
+    if row.attempt.output == OutputState::Dropped {
+        let dropped = &mut job.snapshot.record.dropped;
+        dropped.outputs = dropped.outputs.saturating_sub(1);
+    }
+    Ok(())
+}
+
+/// Removes an attempt for retention.
+pub(crate) fn drop_row(db: &Connection, job: &mut JobRow, row: AttemptRow) -> Result<()> {
+    delete(db, job, &row)?;
+    job.snapshot.record.dropped.attempts += 1;
+    let sql = "INSERT OR IGNORE INTO dropped_attempts VALUES (?, ?)";
+    db.execute(sql, (job.id, hash_id(&row.attempt.id()))).map(drop)
+}
+
+/// Removes an attempt's output for retention.
+pub(crate) fn drop_output(db: &Connection, job: &mut JobRow, row: AttemptRow) -> Result<()> {
+    job.attempt_bytes -= outputs::delete(db, row.seq)?;
+    job.snapshot.record.dropped.outputs += u64::from(row.attempt.output != OutputState::Dropped);
+    let attempt = Attempt { output: OutputState::Dropped, ..row.attempt };
+    db.execute("UPDATE attempts SET attempt = ? WHERE seq = ?", (Json(attempt), row.seq)).map(drop)
+}
+
+pub(crate) fn find(db: &Connection, job: i64, id: &str) -> Result<Option<AttemptRow>> {
+    db.query_first(&format!("{SELECT} WHERE job = ? AND id = ?"), (job, id), AttemptRow::decode)
+}
+
+pub(crate) fn find_by_seq(db: &Connection, seq: i64) -> Result<Option<AttemptRow>> {
+    db.query_first(&format!("{SELECT} WHERE seq = ?"), [seq], AttemptRow::decode)
+}
+
+pub(crate) fn find_node(db: &Connection, job: i64, pod_uid: &str) -> Result<Option<String>> {
+    // IDs start with the Pod UID and a dot, and '/' follows '.' in ASCII.
+    let sql = "SELECT attempt ->> 'node' FROM attempts
+        WHERE job = ?1 AND id >= ?2 || '.' AND id < ?2 || '/' AND attempt ->> 'podUid' = ?2";
+    db.query_first(sql, (job, pod_uid), |row| row.get(0))
+}
+
+pub(crate) fn list(db: &Connection, job: i64, query: &AttemptQuery) -> Result<Page<AttemptEntry>> {
+    let (first, last) = query.index.map_or((-1, i64::MAX), |index| (index.into(), index.into()));
+    let start = query.page.parse_position()?.unwrap_or([i64::MIN; 3]);
+    let [item, started, seq] = start.max([first, i64::MIN, 0]);
+    let source = if query.failed_only {
+        "INDEXED BY failed_attempts WHERE failed = 1 AND"
+    } else {
+        "INDEXED BY attempts_in_order WHERE"
+    };
+    let mut statement = db.sqlite.prepare_cached(&format!(
+        "{SELECT} {source} job = ?1 AND (item, started, seq) >= (?2, ?3, ?4) AND item <= ?5
+         AND (?6 IS NULL OR pod = ?6) AND (?7 IS NULL OR container = ?7)
+         ORDER BY item, started, seq"
+    ))?;
+    let mut rows =
+        statement.query((job, item, started, seq, last, &query.pod, &query.container))?;
+    let (mut items, mut bytes) = (Vec::new(), 0);
+    while let Some(row) = rows.next()? {
+        if query.page.is_full(items.len(), bytes) {
+            return Ok(build_page(items, Some([row.get(3)?, row.get(4)?, row.get(0)?])));
+        }
+        let entry = AttemptRow::decode(row)?.into_entry(db, query.inline_output)?;
+        bytes += estimate_entry_bytes(&entry);
+        items.push(entry);
+    }
+    Ok(build_page(items, None))
+}

@@ -1,0 +1,120 @@
+//! Transactions over one write connection and a pool of read connections.
+
+use std::{
+    fs::File,
+    path::PathBuf,
+    sync::{
+        Mutex, MutexGuard, PoisonError,
+        atomic::{AtomicU64, Ordering},
+    },
+};
+
+use rusqlite::TransactionBehavior::{Deferred, Immediate};
+
+use crate::{
+    Error, Result,
+    connection::Connection,
+    directory::{self, Generation},
+    repair,
+};
+
+const MAX_IDLE_READERS: usize = 4;
+
+#[derive(Default)]
+pub(crate) struct Database {
+    /// `None` in memory.
+    pub(crate) directory: Option<PathBuf>,
+    /// Held while waiting for `writer`, so that a loop of transactions cannot starve other threads.
+    turnstile: Mutex<()>,
+    writer: Mutex<Option<Connection>>,
+    readers: Mutex<Vec<Connection>>,
+    /// The number of write transactions, and its value at the start of the last sync.
+    writes: AtomicU64,
+    synced_writes: AtomicU64,
+}
+
+/// Ignores poisoning, because a panic rolls back its transaction.
+pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+impl Database {
+    pub(crate) fn new(directory: Option<PathBuf>) -> Self {
+        Database { directory, ..Database::default() }
+    }
+
+    pub(crate) fn write<T>(&self, operation: impl Fn(&Connection) -> Result<T>) -> Result<T> {
+        self.with_writer(|db| {
+            self.writes.fetch_add(1, Ordering::SeqCst);
+            db.transact(Immediate, &operation)
+        })
+    }
+
+    /// Runs `operation` on a snapshot, without blocking writers.
+    pub(crate) fn read<T>(&self, operation: impl Fn(&Connection) -> Result<T>) -> Result<T> {
+        if self.directory.is_none() {
+            return self.with_writer(operation);
+        }
+        let mut reader = lock(&self.readers).pop();
+        let result = self.run(&mut reader, |db| db.transact(Deferred, &operation));
+        let mut readers = lock(&self.readers);
+        if readers.len() < MAX_IDLE_READERS {
+            readers.extend(reader);
+        }
+        result
+    }
+
+    /// Uses the write connection outside a transaction.
+    pub(crate) fn with_writer<T>(&self, operation: impl Fn(&Connection) -> Result<T>) -> Result<T> {
+        let turn = lock(&self.turnstile);
+        let mut writer = lock(&self.writer);
+        drop(turn);
+        self.run(&mut writer, operation)
+    }
+
+    /// Runs `operation`, and again after removing invalid rows or replacing a damaged database.
+    fn run<T>(
+        &self,
+        slot: &mut Option<Connection>,
+        operation: impl Fn(&Connection) -> Result<T>,
+    ) -> Result<T> {
+        let root = self.directory.as_deref();
+        let db = match slot.take().filter(Connection::is_current) {
+            Some(db) => slot.insert(db),
+            None => slot.insert(Connection::open(root)?),
+        };
+        let result = match operation(db) {
+            Err(Error::InvalidRow(_)) => {
+                repair::remove_invalid_rows(db).and_then(|()| operation(db))
+            }
+            result => result,
+        };
+        match (result, root, &db.generation) {
+            (Err(Error::Damaged(cause)), Some(root), Some(generation)) => {
+                let lock = directory::lock(root)?;
+                generation.replace(&cause)?;
+                drop(lock);
+                operation(slot.insert(Connection::open(Some(root))?))
+            }
+            (result, ..) => result,
+        }
+    }
+
+    pub(crate) fn sync(&self) -> Result<()> {
+        let writes = self.writes.load(Ordering::SeqCst);
+        if writes > self.synced_writes.load(Ordering::SeqCst) {
+            self.sync_wal()?;
+            self.synced_writes.fetch_max(writes, Ordering::SeqCst);
+        }
+        Ok(())
+    }
+
+    /// Makes the commits of all processes durable, including one in progress in this process.
+    pub(crate) fn sync_wal(&self) -> Result<()> {
+        if let Some(wal) = self.with_writer(|db| Ok(db.generation.as_ref().map(Generation::wal)))? {
+            // Closing a file releases the process's POSIX locks, but SQLite holds none on the WAL.
+            directory::ignore_missing(File::open(wal).and_then(|file| file.sync_data()))?;
+        }
+        Ok(())
+    }
+}

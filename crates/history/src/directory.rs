@@ -1,0 +1,162 @@
+//! The layout of an archive on disk.
+//!
+//! ```text
+//! N/archive.db   the database; the highest N is current
+//! N/outputs/     large outputs
+//! N/replaced     exists if this generation replaced a damaged one
+//! N/incomplete   exists if single records or attempts were lost
+//! damaged/       the most recent damaged generation
+//! runs/          one lock file per `piecework run`
+//! ```
+//!
+//! A replacement never reuses a path. SQLite finds its WAL by name, so a process that still has the
+//! damaged database open could otherwise corrupt the new one.
+
+use std::{
+    fs::{self, File},
+    io::{self, ErrorKind},
+    path::{Path, PathBuf},
+};
+
+use jiff::Timestamp;
+use piecework_fs::private::make_directory;
+
+const DAMAGED: &str = "damaged";
+const INCOMPLETE: &str = "incomplete";
+const REPLACED: &str = "replaced";
+
+/// Creates and locks the archive directory. Dropping the result unlocks it.
+pub(crate) fn lock(root: &Path) -> io::Result<File> {
+    let lock = || {
+        make_directory(root)?;
+        let directory = File::open(root)?;
+        directory.lock()?;
+        Ok(directory)
+    };
+    lock().map_err(|error: io::Error| {
+        io::Error::new(error.kind(), format!("cannot use {}: {error}", root.display()))
+    })
+}
+
+/// Treats the removal of something that does not exist as a success.
+pub(crate) fn ignore_missing(result: io::Result<()>) -> io::Result<()> {
+    match result {
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
+        other => other,
+    }
+}
+
+/// Returns whether a damaged generation is kept.
+pub(crate) fn has_damaged(root: &Path) -> bool {
+    root.join(DAMAGED).exists()
+}
+
+/// Durably removes the damaged generation, if any.
+pub(crate) fn remove_damaged(root: &Path) -> io::Result<()> {
+    let directory = lock(root)?;
+    ignore_missing(fs::remove_dir_all(root.join(DAMAGED)))?;
+    directory.sync_all()
+}
+
+/// The space on a filesystem, in bytes.
+pub(crate) struct DiskSpace {
+    pub(crate) available: u64,
+    /// What the archive tries to leave to others.
+    pub(crate) reserve: u64,
+}
+
+impl DiskSpace {
+    const MAX_RESERVE_BYTES: u64 = 1 << 30;
+    const RESERVE_PERCENT: u64 = 5;
+
+    pub(crate) fn measure(path: &Path) -> io::Result<Self> {
+        let stats = rustix::fs::statvfs(path)?;
+        let total = stats.f_blocks.saturating_mul(stats.f_frsize);
+        Ok(DiskSpace {
+            available: stats.f_bavail.saturating_mul(stats.f_frsize),
+            reserve: (total / 100 * Self::RESERVE_PERCENT).min(Self::MAX_RESERVE_BYTES),
+        })
+    }
+}
+
+/// One database and its output files.
+#[derive(Clone)]
+pub(crate) struct Generation {
+    root: PathBuf,
+    number: u64,
+}
+
+impl Generation {
+    /// Finds or creates the current generation and moves older ones aside. Requires [`lock`].
+    pub(crate) fn find_current(root: &Path) -> io::Result<Self> {
+        let mut numbers: Vec<u64> = Vec::new();
+        for entry in fs::read_dir(root)? {
+            numbers.extend(entry?.file_name().to_string_lossy().parse::<u64>());
+        }
+        numbers.sort_unstable();
+        let current = Generation { root: root.to_owned(), number: numbers.pop().unwrap_or(1) };
+        make_directory(&current.path())?;
+        for older in numbers {
+            File::create(current.path().join(REPLACED))?.sync_all()?;
+            ignore_missing(fs::remove_dir_all(root.join(DAMAGED)))?;
+            fs::rename(root.join(older.to_string()), root.join(DAMAGED))?;
+        }
+        Ok(current)
+    }
+
+    /// Starts the next generation, unless another handle already has. Requires [`lock`].
+    pub(crate) fn replace(&self, cause: &str) -> io::Result<Self> {
+        if self.path().exists() {
+            let kept = self.root.join(DAMAGED);
+            tracing::error!(cause, kept = %kept.display(), "replacing the damaged history archive");
+            make_directory(&self.root.join((self.number + 1).to_string()))?;
+        }
+        Self::find_current(&self.root)
+    }
+
+    pub(crate) fn replaced_at(&self) -> Option<Timestamp> {
+        self.read_marker(REPLACED)
+    }
+
+    pub(crate) fn last_loss_at(&self) -> Option<Timestamp> {
+        self.read_marker(INCOMPLETE)
+    }
+
+    /// Notes a loss in an empty file, which even a full disk usually accepts.
+    pub(crate) fn record_loss(&self) -> io::Result<()> {
+        File::create(self.path().join(INCOMPLETE))?.sync_all()?;
+        File::open(self.path())?.sync_all()
+    }
+
+    /// Removes the damaged generation and the notices of losses once they have expired.
+    pub(crate) fn expire_damage(&self, has_expired: impl Fn(Timestamp) -> bool) -> io::Result<()> {
+        if self.replaced_at().is_some_and(&has_expired) {
+            remove_damaged(&self.root)?;
+            ignore_missing(fs::remove_file(self.path().join(REPLACED)))?;
+        }
+        if self.last_loss_at().is_some_and(has_expired) {
+            ignore_missing(fs::remove_file(self.path().join(INCOMPLETE)))?;
+        }
+        Ok(())
+    }
+
+    fn read_marker(&self, name: &str) -> Option<Timestamp> {
+        fs::metadata(self.path().join(name)).ok()?.modified().ok()?.try_into().ok()
+    }
+
+    fn path(&self) -> PathBuf {
+        self.root.join(self.number.to_string())
+    }
+
+    pub(crate) fn database(&self) -> PathBuf {
+        self.path().join("archive.db")
+    }
+
+    pub(crate) fn wal(&self) -> PathBuf {
+        self.path().join("archive.db-wal")
+    }
+
+    pub(crate) fn outputs(&self) -> PathBuf {
+        self.path().join("outputs")
+    }
+}

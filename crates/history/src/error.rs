@@ -1,0 +1,54 @@
+//! Errors of the archive.
+
+use std::io;
+
+use rusqlite::ErrorCode;
+
+/// The result of an archive operation.
+pub type Result<T> = std::result::Result<T, Error>;
+
+/// The reason why an archive operation failed.
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    /// The described record, attempt or output does not exist.
+    #[error("{0} is not in the history")]
+    NotFound(String),
+    /// The Job with this UID was purged or dropped by retention. Do not retry.
+    #[error("the history of Job {0} was purged or has expired")]
+    Gone(String),
+    /// An argument is malformed. Do not retry.
+    #[error("{0}")]
+    Invalid(String),
+    /// The database is corrupt. The next call uses a new one.
+    #[error("the history archive is damaged: {0}")]
+    Damaged(String),
+    /// A row cannot be decoded, although the database is intact.
+    #[error("the history archive has an invalid row: {0}")]
+    InvalidRow(String),
+    /// The disk is full, failing or busy. A later call can succeed.
+    #[error("the history archive is unavailable: {0}")]
+    Unavailable(String),
+}
+
+impl From<io::Error> for Error {
+    fn from(error: io::Error) -> Self {
+        Error::Unavailable(error.to_string())
+    }
+}
+
+impl From<rusqlite::Error> for Error {
+    fn from(error: rusqlite::Error) -> Self {
+        use rusqlite::Error::{FromSqlConversionFailure, InvalidColumnType};
+
+        let message = error.to_string();
+        match (error.sqlite_error_code(), error) {
+            (Some(ErrorCode::DatabaseCorrupt | ErrorCode::NotADatabase), _) => {
+                Error::Damaged(message)
+            }
+            (_, FromSqlConversionFailure(..) | InvalidColumnType(..)) => Error::InvalidRow(message),
+            // SQLite's JSON operators have no error code of their own.
+            _ if message.contains("malformed JSON") => Error::InvalidRow(message),
+            _ => Error::Unavailable(message),
+        }
+    }
+}

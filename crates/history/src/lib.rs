@@ -1,0 +1,36 @@
+//! The archive of Jobs, their attempts and their output (docs/spec/history.md, ADR 0044).
+//!
+//! An [`Archive`] is a SQLite database plus one file per large output. Its methods block, read no
+//! clock and start no threads. Several threads and processes can use one directory at once.
+//!
+//! Writes are idempotent. A write survives the death of the process as soon as it returns, and a
+//! power failure after the next [`Archive::sync`].
+
+mod archive;
+mod attempts;
+mod changes;
+mod connection;
+mod database;
+mod directory;
+mod error;
+mod failures;
+mod inputs;
+mod outputs;
+mod query;
+mod records;
+mod removal;
+mod repair;
+mod retention;
+mod runs;
+#[cfg(test)]
+mod tests;
+
+pub use archive::Archive;
+pub use changes::{ChangeBatch, Cursor, MissingOutput};
+pub use error::{Error, Result};
+pub use outputs::{OutputReader, OutputWriter};
+pub use query::{
+    AttemptQuery, AttemptSource, DroppedRecords, JobSnapshot, MAX_PAGE_ITEMS, Origin, PageRequest,
+    RecordQuery, Scope,
+};
+pub use retention::Retention;

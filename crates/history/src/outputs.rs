@@ -1,0 +1,252 @@
+//! Compressed output: small ones in the database, large ones in files with random names.
+//!
+//! A file is locked while it is written, and synced before a row refers to it. An unlocked file
+//! without a row is therefore an orphan.
+
+use std::{
+    fs::{self, File},
+    io::{self, ErrorKind, Read, Write},
+    path::{Path, PathBuf},
+};
+
+use piecework_api::history::{Attempt, MAX_INLINE_OUTPUT_BYTES, OutputState};
+use tempfile::NamedTempFile;
+
+use crate::{
+    Archive, AttemptSource, Error, Result, attempts,
+    connection::Connection,
+    database::Database,
+    directory::{DiskSpace, ignore_missing},
+    records,
+};
+
+const FILE_NAME_LENGTH: usize = 20;
+
+/// Reads the zstd frames of an output.
+pub type OutputReader = Box<dyn Read + Send + Sync>;
+
+pub(crate) enum Content<'a> {
+    Inline(&'a [u8]),
+    File { path: &'a Path, size: u64 },
+}
+
+impl Content<'_> {
+    pub(crate) fn size(&self) -> u64 {
+        match self {
+            Content::Inline(data) => data.len() as u64,
+            Content::File { size, .. } => *size,
+        }
+    }
+}
+
+/// An output that is being stored. One that exceeds the size of the whole archive is discarded and
+/// recorded as dropped.
+pub struct OutputWriter {
+    archive: Archive,
+    job_uid: String,
+    attempt_id: String,
+    state: OutputState,
+    size: u64,
+    directory: Option<PathBuf>,
+    /// The data, until it needs a file.
+    buffer: Vec<u8>,
+    file: Option<NamedTempFile>,
+}
+
+impl OutputWriter {
+    pub(crate) fn create(
+        archive: &Archive,
+        job_uid: &str,
+        attempt_id: &str,
+        truncated: bool,
+    ) -> Result<Self> {
+        let directory = archive.database.read(|db| {
+            load_attempt(db, job_uid, attempt_id)?;
+            Ok(db.output_directory())
+        })?;
+        Ok(OutputWriter {
+            archive: archive.clone(),
+            job_uid: job_uid.to_owned(),
+            attempt_id: attempt_id.to_owned(),
+            state: if truncated { OutputState::Truncated } else { OutputState::Complete },
+            size: 0,
+            directory,
+            buffer: Vec::new(),
+            file: None,
+        })
+    }
+
+    /// Attaches the output to its attempt, unless that already has one.
+    ///
+    /// # Errors
+    ///
+    /// See [`Archive`].
+    pub fn commit(mut self) -> Result<()> {
+        let content = match self.file.as_ref().zip(self.directory.as_ref()) {
+            Some((file, directory)) => {
+                file.as_file().sync_all()?;
+                File::open(directory)?.sync_all()?;
+                Content::File { path: file.path(), size: self.size }
+            }
+            None => Content::Inline(&self.buffer),
+        };
+        let stored = self.archive.database.write(|db| {
+            let (mut job, row) = load_attempt(db, &self.job_uid, &self.attempt_id)?;
+            let attempt = Attempt { output: self.state, output_bytes: self.size, ..row.attempt };
+            let stored = attempts::upsert(db, &mut job, attempt, AttemptSource::Agent, &content)?;
+            job.save(db).map(|()| stored)
+        })?;
+        if let Some(file) = &mut self.file {
+            file.disable_cleanup(stored);
+        }
+        Ok(())
+    }
+
+    /// Records that the output cannot be obtained.
+    ///
+    /// # Errors
+    ///
+    /// See [`Archive`].
+    pub fn commit_as_lost(mut self) -> Result<()> {
+        self.discard(OutputState::Lost);
+        self.commit()
+    }
+
+    fn discard(&mut self, state: OutputState) {
+        (self.state, self.buffer, self.file) = (state, Vec::new(), None);
+    }
+}
+
+impl Write for OutputWriter {
+    fn write(&mut self, data: &[u8]) -> io::Result<usize> {
+        self.size += data.len() as u64;
+        match &self.directory {
+            _ if self.size > self.archive.retention.max_bytes => self.discard(OutputState::Dropped),
+            Some(directory) if self.size > MAX_INLINE_OUTPUT_BYTES as u64 => {
+                // Retention restores the full reserve, which makes room for a retry.
+                let space = DiskSpace::measure(directory)?;
+                if space.available < space.reserve / 4 + data.len() as u64 {
+                    return Err(io::Error::new(ErrorKind::StorageFull, "the disk is almost full"));
+                }
+                let file = match &mut self.file {
+                    Some(file) => file,
+                    none => none.insert(create_file(directory)?),
+                };
+                file.write_all(&std::mem::take(&mut self.buffer))?;
+                file.write_all(data)?;
+            }
+            _ => self.buffer.extend_from_slice(data),
+        }
+        Ok(data.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+fn create_file(directory: &Path) -> io::Result<NamedTempFile> {
+    let mut builder = tempfile::Builder::new();
+    let file =
+        builder.prefix("").suffix(".zst").rand_bytes(FILE_NAME_LENGTH).tempfile_in(directory)?;
+    file.as_file().lock()?;
+    Ok(file)
+}
+
+fn load_attempt(
+    db: &Connection,
+    job_uid: &str,
+    id: &str,
+) -> Result<(records::JobRow, attempts::AttemptRow)> {
+    let job = records::load(db, job_uid)?;
+    match attempts::find(db, job.id, id)? {
+        Some(row) => Ok((job, row)),
+        None if attempts::was_dropped(db, &job, id)? => Err(Error::Gone(job_uid.to_owned())),
+        None => Err(Error::NotFound(format!("attempt {id:?} of Job {job_uid}"))),
+    }
+}
+
+fn resolve_file(db: &Connection, name: Option<String>) -> Option<PathBuf> {
+    Some(db.output_directory()?.join(Path::new(&name?).file_name()?))
+}
+
+pub(crate) fn insert(
+    db: &Connection,
+    job: i64,
+    attempt: i64,
+    failed: bool,
+    content: &Content,
+) -> Result<()> {
+    let (file, data) = match content {
+        Content::Inline([]) => return Ok(()),
+        Content::Inline(data) => (None, Some(*data)),
+        Content::File { path, .. } => {
+            // The archive may have been replaced, or the file removed before it was locked.
+            fs::metadata(path)?;
+            (path.file_name().and_then(|name| name.to_str()), None)
+        }
+    };
+    let row = (attempt, job, failed, content.size() as i64, file, data);
+    db.execute("INSERT INTO outputs VALUES (?, ?, ?, ?, ?, ?)", row).map(drop)
+}
+
+/// Deletes an attempt's output, if any, and returns its size. The file goes first, which on a full
+/// disk makes room for the commit.
+pub(crate) fn delete(db: &Connection, attempt: i64) -> Result<i64> {
+    let sql = "SELECT size, file FROM outputs WHERE attempt = ?";
+    let row = db.query_first(sql, [attempt], |row| Ok((row.get(0)?, row.get(1)?)))?;
+    let Some((size, file)) = row else { return Ok(0) };
+    if let Some(path) = resolve_file(db, file) {
+        ignore_missing(fs::remove_file(path))?;
+    }
+    db.execute("DELETE FROM outputs WHERE attempt = ?", [attempt])?;
+    Ok(size)
+}
+
+pub(crate) fn read_inline(db: &Connection, attempt: i64) -> Result<Option<Vec<u8>>> {
+    let sql = "SELECT data FROM outputs WHERE attempt = ? AND size <= ? AND file IS NULL";
+    db.query_first(sql, (attempt, MAX_INLINE_OUTPUT_BYTES as i64), |row| row.get(0))
+}
+
+pub(crate) fn open(db: &Connection, job_uid: &str, id: &str) -> Result<(Attempt, OutputReader)> {
+    let (_, attempts::AttemptRow { seq, attempt, .. }) = load_attempt(db, job_uid, id)?;
+    let sql = "SELECT file, data FROM outputs WHERE attempt = ?";
+    let (file, data): (_, Option<Vec<u8>>) =
+        db.query_first(sql, [seq], |row| Ok((row.get(0)?, row.get(1)?)))?.unwrap_or_default();
+    let Some(path) = resolve_file(db, file) else {
+        return Ok((attempt, Box::new(io::Cursor::new(data.unwrap_or_default()))));
+    };
+    match File::open(path) {
+        Ok(file) if file.metadata()?.len() == attempt.output_bytes => Ok((attempt, Box::new(file))),
+        Err(error) if error.kind() != ErrorKind::NotFound => Err(error.into()),
+        _ => Ok((Attempt { output: OutputState::Lost, ..attempt }, Box::new(io::empty()))),
+    }
+}
+
+/// Removes the files of uploads whose process died.
+pub(crate) fn remove_orphans(database: &Database) -> Result<()> {
+    let Some(directory) = database.read(|db| Ok(db.output_directory()))? else { return Ok(()) };
+    let is_referenced =
+        |db: &Connection, name: &str| db.exists("SELECT 1 FROM outputs WHERE file = ?", [name]);
+    let candidates = database.read(|db| {
+        let mut names = Vec::new();
+        for entry in fs::read_dir(&directory)? {
+            let name = entry?.file_name().to_string_lossy().into_owned();
+            if !is_referenced(db, &name)? {
+                names.push(name);
+            }
+        }
+        Ok(names)
+    })?;
+    for name in candidates {
+        let path = directory.join(&name);
+        if let Ok(file) = File::open(&path)
+            && path.is_file()
+            && file.try_lock().is_ok()
+            && !database.read(|db| is_referenced(db, &name))?
+        {
+            ignore_missing(fs::remove_file(path))?;
+        }
+    }
+    Ok(())
+}

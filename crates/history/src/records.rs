@@ -1,0 +1,203 @@
+//! Job records.
+
+use std::io;
+
+use jiff::Timestamp;
+use piecework_api::history::{DroppedData, JobOutcome, JobRecord, JobTotals, Page};
+use rusqlite::{Row, params};
+
+use crate::{
+    Error, JobSnapshot, Origin, RecordQuery, Result, Scope,
+    connection::{Connection, Json, compress},
+    query::build_page,
+    removal,
+};
+
+const SELECT: &str = "SELECT id, attempt_bytes, snapshot, created, recorded FROM jobs";
+const NEWEST_FIRST: &str = "created DESC, recorded DESC, id DESC";
+
+/// A record without its manifest.
+pub(crate) struct JobRow {
+    pub(crate) id: i64,
+    /// The estimated size of its attempts and outputs.
+    pub(crate) attempt_bytes: i64,
+    pub(crate) snapshot: JobSnapshot,
+    /// When the Job was first recorded. Orders Jobs that were created in the same second.
+    pub(crate) recorded_at: Timestamp,
+}
+
+impl JobRow {
+    fn decode(row: &Row) -> rusqlite::Result<Self> {
+        let Json(snapshot) = row.get(2)?;
+        let recorded_at = Timestamp::from_microsecond(row.get(4)?).unwrap_or_default();
+        Ok(JobRow { id: row.get(0)?, attempt_bytes: row.get(1)?, snapshot, recorded_at })
+    }
+
+    pub(crate) fn save(&self, db: &Connection) -> Result<()> {
+        let sql = "UPDATE jobs SET attempt_bytes = ?, snapshot = ? WHERE id = ?";
+        db.execute(sql, (self.attempt_bytes, Json(&self.snapshot), self.id)).map(drop)
+    }
+}
+
+pub(crate) fn load(db: &Connection, uid: &str) -> Result<JobRow> {
+    let sql = format!("{SELECT} WHERE uid = ? AND NOT removed");
+    match db.query_first(&sql, [uid], JobRow::decode)? {
+        Some(job) => Ok(job),
+        None if removal::is_removed(db, uid)? => Err(Error::Gone(uid.to_owned())),
+        None => Err(Error::NotFound(format!("Job {uid}"))),
+    }
+}
+
+pub(crate) fn load_by_id(db: &Connection, id: i64) -> Result<Option<JobRow>> {
+    db.query_first(&format!("{SELECT} WHERE id = ? AND NOT removed"), [id], JobRow::decode)
+}
+
+/// Returns the compressed JSON of the Job.
+pub(crate) fn read_manifest(db: &Connection, id: i64) -> Result<Option<Vec<u8>>> {
+    db.query_first("SELECT data FROM manifests WHERE job = ?", [id], |row| row.get(0))
+}
+
+/// Orders the states of one Job.
+fn rank(snapshot: &JobSnapshot) -> (u8, u64) {
+    let stage = match snapshot.record.outcome {
+        JobOutcome::Active => 0,
+        JobOutcome::Interrupted => 1,
+        JobOutcome::Complete | JobOutcome::Failed => 2,
+    };
+    (stage, snapshot.revision)
+}
+
+pub(crate) fn upsert(db: &Connection, snapshot: &JobSnapshot, now: Timestamp) -> Result<()> {
+    let mut snapshot = snapshot.clone();
+    let manifest = snapshot.record.job.take().map(|job| compress(job.to_string().as_bytes()));
+    merge(db, &snapshot, manifest.transpose()?.as_deref(), now)
+}
+
+/// Combines `new`, whose manifest is passed separately, with the stored state.
+pub(crate) fn merge(
+    db: &Connection,
+    new: &JobSnapshot,
+    manifest: Option<&[u8]>,
+    now: Timestamp,
+) -> Result<()> {
+    let (mut job, inserted) = match load(db, &new.record.metadata.uid) {
+        Err(Error::NotFound(_)) => (insert(db, new, now)?, true),
+        other => (other?, false),
+    };
+    let stored = &mut job.snapshot;
+    let deleted_at = stored.record.deleted_at.or(new.record.deleted_at);
+    if inserted || rank(new) > rank(stored) {
+        let JobTotals { items, succeeded_items, .. } = new.record.totals;
+        stored.revision = new.revision;
+        stored.record = JobRecord {
+            totals: JobTotals { items, succeeded_items, ..stored.record.totals },
+            dropped: stored.record.dropped,
+            ..new.record.clone()
+        };
+        if let Some(manifest) = manifest {
+            db.execute("REPLACE INTO manifests VALUES (?, ?)", (job.id, manifest))?;
+        }
+    } else if deleted_at == stored.record.deleted_at {
+        return Ok(());
+    }
+    stored.record.deleted_at = deleted_at;
+    let ended = (stored.record.outcome != JobOutcome::Active)
+        .then(|| stored.record.finished_at.or(deleted_at).unwrap_or(now).as_microsecond());
+    db.execute("UPDATE jobs SET seq = ?, ended = ? WHERE id = ?", (db.next_seq()?, ended, job.id))?;
+    job.save(db)
+}
+
+/// Adds a row, which [`merge`] completes.
+fn insert(db: &Connection, snapshot: &JobSnapshot, now: Timestamp) -> Result<JobRow> {
+    let metadata = &snapshot.record.metadata;
+    let (namespace_uid, run) = match &snapshot.origin {
+        Origin::Namespace(uid) if removal::is_removed(db, uid)? => {
+            return Err(Error::Gone(metadata.uid.clone()));
+        }
+        Origin::Namespace(uid) => (Some(uid), None),
+        Origin::Local(run) => (None, Some(run)),
+    };
+    db.execute(
+        "INSERT INTO jobs (seq, snapshot, uid, name, namespace, namespace_uid, run, rerun_of,
+         created, recorded) VALUES (0, '', ?, ?, ?, ?, ?, ?, ?, ?)",
+        params![
+            metadata.uid,
+            metadata.name,
+            metadata.namespace,
+            namespace_uid,
+            run,
+            snapshot.record.rerun_of,
+            metadata.creation_timestamp.as_microsecond(),
+            now.as_microsecond(),
+        ],
+    )?;
+    let mut snapshot = snapshot.clone();
+    snapshot.record.totals = JobTotals::default();
+    snapshot.record.dropped = DroppedData::default();
+    Ok(JobRow { id: db.sqlite.last_insert_rowid(), attempt_bytes: 0, snapshot, recorded_at: now })
+}
+
+pub(crate) fn find(db: &Connection, scope: &Scope, reference: &str) -> Result<Option<JobRecord>> {
+    let sql = format!(
+        "{SELECT} WHERE {} AND (uid = ?4 OR name = ?4) AND NOT removed
+         ORDER BY uid = ?4 DESC, {NEWEST_FIRST} LIMIT 1",
+        Scope::SQL
+    );
+    let params = (&scope.namespace, scope.encode_uids(), scope.local, reference);
+    let Some(job) = db.query_first(&sql, params, JobRow::decode)? else { return Ok(None) };
+    let mut record = job.snapshot.record;
+    if let Some(manifest) = read_manifest(db, job.id)? {
+        let json = zstd::decode_all(manifest.as_slice())?;
+        record.job = Some(serde_json::from_slice(&json).map_err(io::Error::from)?);
+    }
+    Ok(Some(record))
+}
+
+pub(crate) fn list(
+    db: &Connection,
+    scope: &Scope,
+    query: &RecordQuery,
+    filter: &dyn Fn(&JobRecord) -> bool,
+) -> Result<Page<JobRecord>> {
+    let [created, recorded, id] = query.page.parse_position()?.unwrap_or([i64::MAX; 3]);
+    let by_name = if query.name.is_some() { "name = ?4" } else { "?4 IS NULL" };
+    let by_outcome = if query.outcome == Some(JobOutcome::Active) { "ended IS NULL" } else { "1" };
+    let mut statement = db.sqlite.prepare_cached(&format!(
+        "{SELECT} WHERE {} AND {by_name} AND {by_outcome} AND (?5 IS NULL OR rerun_of = ?5)
+         AND NOT removed AND (created, recorded, id) <= (?6, ?7, ?8) ORDER BY {NEWEST_FIRST}",
+        Scope::SQL
+    ))?;
+    let mut rows = statement.query(params![
+        scope.namespace,
+        scope.encode_uids(),
+        scope.local,
+        query.name,
+        query.rerun_of,
+        created,
+        recorded,
+        id
+    ])?;
+    let (mut items, mut bytes) = (Vec::new(), 0);
+    while let Some(row) = rows.next()? {
+        let record = JobRow::decode(row)?.snapshot.record;
+        if query.outcome.is_some_and(|outcome| outcome != record.outcome) || !filter(&record) {
+            continue;
+        }
+        if query.page.is_full(items.len(), bytes) {
+            return Ok(build_page(items, Some([row.get(3)?, row.get(4)?, row.get(0)?])));
+        }
+        bytes += row.get_ref(2)?.as_bytes().map_or(0, <[u8]>::len);
+        items.push(record);
+    }
+    Ok(build_page(items, None))
+}
+
+pub(crate) fn interrupt(db: &Connection, run: &str, now: Timestamp) -> Result<()> {
+    let sql = format!("{SELECT} WHERE run = ? AND ended IS NULL AND NOT removed");
+    for JobRow { mut snapshot, .. } in db.query_all(&sql, [run], JobRow::decode)? {
+        snapshot.record.outcome = JobOutcome::Interrupted;
+        snapshot.record.deleted_at.get_or_insert(now);
+        merge(db, &snapshot, None, now)?;
+    }
+    Ok(())
+}

@@ -1,0 +1,141 @@
+//! Removal of whole records, by purge or by retention.
+//!
+//! One transaction hides the record and leaves a tombstone. [`erase`] then deletes its rows in
+//! batches, and can resume after a crash.
+
+use std::{fs::File, time::Duration};
+
+use crate::{
+    DroppedRecords, Error, Result, Scope, connection::Connection, database::Database,
+    directory::DiskSpace, outputs,
+};
+
+/// The most rows that one transaction deletes, so that other writers do not wait long.
+pub(crate) const BATCH_ROWS: i64 = 500;
+/// The largest database, in bytes, that is rebuilt. That blocks writers and needs as much memory.
+const MAX_REBUILD_BYTES: u64 = 128 << 20;
+/// How often to try to empty the WAL. Writers proceed between the attempts.
+const TRUNCATE_ATTEMPTS: usize = 200;
+const TRUNCATE_RETRY_DELAY: Duration = Duration::from_millis(30);
+/// The number of dropped records that are remembered by name.
+const MAX_DROPPED_RECORDS: i64 = 100_000;
+
+/// Returns whether a Job or namespace UID has a tombstone.
+pub(crate) fn is_removed(db: &Connection, uid: &str) -> Result<bool> {
+    let sql =
+        "SELECT 1 FROM purges WHERE uid = ?1 UNION ALL SELECT 1 FROM dropped_jobs WHERE uid = ?1";
+    db.exists(sql, [uid])
+}
+
+/// Hides the records of a Job or namespace UID.
+pub(crate) fn purge(db: &Connection, uid: &str) -> Result<()> {
+    if !db.exists("SELECT 1 FROM purges WHERE uid = ?", [uid])? {
+        db.execute("INSERT INTO purges VALUES (?, ?)", (db.next_seq()?, uid))?;
+        let rows = db
+            .execute("UPDATE jobs SET removed = 1 WHERE uid = ?1 OR namespace_uid = ?1", [uid])?
+            + db.execute("DELETE FROM dropped_jobs WHERE uid = ?1 OR namespace_uid = ?1", [uid])?;
+        if rows > 0 {
+            db.execute("UPDATE archive SET rebuild_after = seq", [])?;
+        }
+    }
+    Ok(())
+}
+
+/// Hides a record for retention.
+pub(crate) fn drop_record(db: &Connection, job: i64) -> Result<()> {
+    db.execute(
+        "INSERT INTO dropped_jobs
+         SELECT NULL, uid, name, namespace, namespace_uid FROM jobs WHERE id = ? AND NOT removed",
+        [job],
+    )?;
+    db.execute(
+        "DELETE FROM dropped_jobs WHERE id <= (SELECT max(id) FROM dropped_jobs) - ?",
+        [MAX_DROPPED_RECORDS],
+    )?;
+    db.execute("UPDATE jobs SET removed = 1 WHERE id = ?", [job]).map(drop)
+}
+
+fn select_dropped(columns: &str) -> String {
+    format!(
+        "SELECT {columns} FROM dropped_jobs WHERE {} AND (?4 IS NULL OR ?4 IN (uid, name))",
+        Scope::SQL
+    )
+}
+
+pub(crate) fn list_dropped(
+    db: &Connection,
+    scope: &Scope,
+    reference: Option<&str>,
+) -> Result<DroppedRecords> {
+    let params = (&scope.namespace, &scope.encode_uids(), scope.local, reference);
+    let count: u32 = db.query_value(&select_dropped("count(*)"), params)?;
+    let sql = select_dropped("name") + " ORDER BY id DESC LIMIT 5";
+    Ok(DroppedRecords { count: count.into(), names: db.query_all(&sql, params, |row| row.get(0))? })
+}
+
+pub(crate) fn list_dropped_uids(
+    db: &Connection,
+    scope: &Scope,
+    reference: Option<&str>,
+) -> Result<Vec<String>> {
+    let params = (&scope.namespace, scope.encode_uids(), scope.local, reference);
+    db.query_all(&select_dropped("uid"), params, |row| row.get(0))
+}
+
+/// Deletes hidden records, shrinks the database, and empties the WAL, which holds old pages.
+pub(crate) fn erase(database: &Database) -> Result<()> {
+    while database.with_writer(find_hidden)?.is_some() {
+        database.write(delete_batch)?;
+    }
+    if let Some(directory) = database.with_writer(|db| Ok(db.output_directory()))? {
+        File::open(directory)?.sync_all()?;
+    }
+    let vacuum = format!("PRAGMA incremental_vacuum({BATCH_ROWS})");
+    // The pragma returns one row for each page that it frees.
+    while !database.with_writer(|db| db.query_all(&vacuum, [], |_| Ok(())))?.is_empty() {}
+    database.with_writer(rebuild_after_purge)?;
+    for _ in 0..TRUNCATE_ATTEMPTS {
+        if database.with_writer(Connection::truncate_wal)? {
+            return Ok(());
+        }
+        #[allow(clippy::disallowed_methods, reason = "SQLite cannot wait for another checkpoint")]
+        std::thread::sleep(TRUNCATE_RETRY_DELAY);
+    }
+    Err(Error::Unavailable("other activity delays the erasure of removed records".to_owned()))
+}
+
+/// Removes what `secure_delete` misses: the copies of rows that SQLite leaves in the unused part of
+/// a page when it rebalances a tree. Postponed while the database is large or the disk is full.
+fn rebuild_after_purge(db: &Connection) -> Result<()> {
+    let purge: Option<i64> = db.query_value("SELECT rebuild_after FROM archive", [])?;
+    let Some((purge, directory)) = purge.zip(db.output_directory()) else { return Ok(()) };
+    let sql = "SELECT page_count * page_size FROM pragma_page_count, pragma_page_size";
+    let bytes = db.query_value::<i64>(sql, [])?.unsigned_abs();
+    let limit = MAX_REBUILD_BYTES.min(DiskSpace::measure(&directory)?.available / 2);
+    if bytes <= limit && find_hidden(db)?.is_none() {
+        db.sqlite.execute_batch("VACUUM")?;
+        db.execute("UPDATE archive SET rebuild_after = NULL WHERE rebuild_after = ?", [purge])?;
+    }
+    Ok(())
+}
+
+fn find_hidden(db: &Connection) -> Result<Option<i64>> {
+    db.query_first("SELECT id FROM jobs WHERE removed = 1", [], |row| row.get(0))
+}
+
+fn delete_batch(db: &Connection) -> Result<()> {
+    let Some(job) = find_hidden(db)? else { return Ok(()) };
+    let sql = "SELECT seq FROM attempts WHERE job = ? ORDER BY item, started LIMIT ?";
+    let attempts: Vec<i64> = db.query_all(sql, [job, BATCH_ROWS], |row| row.get(0))?;
+    for &seq in &attempts {
+        outputs::delete(db, seq)?;
+        db.execute("DELETE FROM attempts WHERE seq = ?", [seq])?;
+    }
+    if (attempts.len() as i64) < BATCH_ROWS {
+        for table in ["manifests", "inputs", "dropped_attempts"] {
+            db.execute(&format!("DELETE FROM {table} WHERE job = ?"), [job])?;
+        }
+        db.execute("DELETE FROM jobs WHERE id = ?", [job])?;
+    }
+    Ok(())
+}

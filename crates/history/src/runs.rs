@@ -1,0 +1,57 @@
+//! File locks that show which `piecework run` processes are alive.
+
+use std::{
+    collections::BTreeMap,
+    fs::{self, File},
+    path::{Path, PathBuf},
+    sync::Mutex,
+};
+
+use sha2::{Digest, Sha256};
+
+use crate::{
+    Result,
+    database::{Database, lock},
+    directory,
+};
+
+const DIRECTORY: &str = "runs";
+
+/// The locks that one archive handle holds, by run ID.
+#[derive(Default)]
+pub(crate) struct RunLocks(Mutex<BTreeMap<String, File>>);
+
+fn lock_path(root: &Path, run: &str) -> PathBuf {
+    root.join(DIRECTORY).join(hex::encode(Sha256::digest(run)))
+}
+
+impl RunLocks {
+    pub(crate) fn hold(&self, database: &Database, run: &str) -> Result<()> {
+        let Some(root) = &database.directory else { return Ok(()) };
+        let mut held = lock(&self.0);
+        if !held.contains_key(run) {
+            let _lock = directory::lock(root)?;
+            piecework_fs::private::make_directory(&root.join(DIRECTORY))?;
+            let file = File::create(lock_path(root, run))?;
+            file.lock_shared()?;
+            held.insert(run.to_owned(), file);
+        }
+        Ok(())
+    }
+
+    /// Returns the dead runs that have active records, and removes unused lock files.
+    pub(crate) fn list_abandoned(database: &Database) -> Result<Vec<String>> {
+        let Some(root) = &database.directory else { return Ok(Vec::new()) };
+        let sql = "SELECT DISTINCT run FROM jobs WHERE ended IS NULL AND run IS NOT NULL";
+        let mut runs: Vec<String> = database.read(|db| db.query_all(sql, [], |row| row.get(0)))?;
+        let _lock = directory::lock(root)?;
+        for entry in fs::read_dir(root.join(DIRECTORY)).into_iter().flatten() {
+            let path = entry?.path();
+            if File::open(&path)?.try_lock().is_ok() {
+                fs::remove_file(path)?;
+            }
+        }
+        runs.retain(|run| !lock_path(root, run).exists());
+        Ok(runs)
+    }
+}

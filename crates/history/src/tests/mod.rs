@@ -1,0 +1,103 @@
+//! Tests of the public interface, and their fixtures.
+
+mod faults;
+mod recording;
+mod removal;
+mod replication;
+
+use std::{
+    fs,
+    io::{Read, Write},
+    path::Path,
+};
+
+use base64::prelude::{BASE64_STANDARD, Engine};
+use jiff::Timestamp;
+use piecework_api::history::*;
+use tempfile::TempDir;
+
+use crate::*;
+
+const NOW: Timestamp = Timestamp::UNIX_EPOCH;
+const LARGE: usize = 100_000;
+
+fn open(max_bytes: u64) -> (TempDir, Archive) {
+    let directory = tempfile::tempdir().unwrap();
+    let archive = Archive::open(directory.path(), Retention { max_bytes, ..Retention::default() });
+    (directory, archive)
+}
+
+fn job(uid: &str, outcome: JobOutcome) -> JobSnapshot {
+    let metadata = RecordMetadata {
+        name: format!("name-{uid}"),
+        namespace: "default".into(),
+        uid: uid.into(),
+        ..Default::default()
+    };
+    let job = Some(serde_json::json!({"status": outcome}));
+    let record = JobRecord { metadata, outcome, job, ..Default::default() };
+    JobSnapshot { record, origin: Origin::Namespace("ns".into()), revision: 1 }
+}
+
+fn attempt(index: u32, failed: bool, output: &[u8]) -> AttemptEntry {
+    let attempt = Attempt {
+        index: Some(index),
+        pod: format!("pod-{index}"),
+        pod_uid: format!("uid-{index}"),
+        container: "main".into(),
+        node: "node".into(),
+        failed,
+        cpu_microseconds: Some(10),
+        output_bytes: output.len() as u64,
+        ..Default::default()
+    };
+    AttemptEntry { attempt, inline_output: Some(BASE64_STANDARD.encode(output)) }
+}
+
+/// Records a complete Job with these attempts.
+fn add(archive: &Archive, uid: &str, attempts: impl IntoIterator<Item = AttemptEntry>) {
+    archive.record_job(&job(uid, JobOutcome::Complete), NOW).unwrap();
+    archive.record_attempts(uid, &Vec::from_iter(attempts), AttemptSource::Agent).unwrap();
+}
+
+fn start_upload(archive: &Archive, uid: &str, index: u32, output: &[u8]) -> OutputWriter {
+    let entry = AttemptEntry { inline_output: None, ..attempt(index, false, output) };
+    add(archive, uid, [entry.clone()]);
+    let mut writer = archive.create_output(uid, &entry.attempt.id(), false).unwrap();
+    output.chunks(10_000).for_each(|chunk| writer.write_all(chunk).unwrap());
+    writer
+}
+
+fn read_output(archive: &Archive, uid: &str, index: u32) -> (OutputState, Vec<u8>) {
+    let id = attempt(index, false, b"").attempt.id();
+    let (attempt, mut reader) = archive.open_output(uid, &id).unwrap();
+    let mut output = Vec::new();
+    reader.read_to_end(&mut output).unwrap();
+    (attempt.output, output)
+}
+
+fn record(archive: &Archive, reference: &str) -> JobRecord {
+    archive.find_record(&Scope::ALL, reference).unwrap().unwrap()
+}
+
+/// Lists records in pages of one.
+fn list_uids(archive: &Archive, scope: &Scope) -> Vec<String> {
+    let (mut query, mut uids) = (RecordQuery::default(), Vec::new());
+    query.page.limit = 1;
+    loop {
+        let page = archive.list_records(scope, &query, |_| true).unwrap();
+        uids.extend(page.items.into_iter().map(|record| record.metadata.uid));
+        query.page.continue_token = page.metadata.continue_token;
+        if query.page.continue_token.is_none() {
+            return uids;
+        }
+    }
+}
+
+/// Concatenates all files under `path`.
+fn read_tree(path: &Path) -> Vec<u8> {
+    match fs::read_dir(path) {
+        Ok(entries) => entries.flat_map(|entry| read_tree(&entry.unwrap().path())).collect(),
+        Err(_) => fs::read(path).unwrap(),
+    }
+}

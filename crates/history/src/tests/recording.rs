@@ -1,0 +1,142 @@
+//! Writing and reading records and attempts.
+
+use super::*;
+
+#[test]
+fn record_never_returns_to_an_older_state() {
+    let archive = Archive::in_memory();
+    let mut stale = job("a", JobOutcome::Active);
+    archive.record_job(&stale, NOW).unwrap();
+    add(&archive, "a", []);
+    (stale.revision, stale.record.deleted_at) = (9, Some(NOW));
+    archive.record_job(&stale, NOW).unwrap();
+    let expected = JobRecord { deleted_at: Some(NOW), ..job("a", JobOutcome::Complete).record };
+    assert_eq!(record(&archive, "name-a"), expected);
+}
+
+#[test]
+fn scope_hides_other_namespace_uids_and_local_records() {
+    let archive = Archive::in_memory();
+    let namespace = |uid: &str| Origin::Namespace(uid.into());
+    for (uid, origin) in
+        [("a", namespace("old")), ("b", namespace("new")), ("c", Origin::Local("run".into()))]
+    {
+        let mut snapshot = JobSnapshot { origin, ..job(uid, JobOutcome::Complete) };
+        snapshot.record.metadata.name = "same".into();
+        archive.record_job(&snapshot, NOW).unwrap();
+    }
+    let scope = Scope { namespace: None, namespace_uids: Some(vec!["new".into()]), local: false };
+    assert_eq!(list_uids(&archive, &Scope::ALL), ["c", "b", "a"]);
+    assert_eq!(list_uids(&archive, &scope), ["b"]);
+    assert!(
+        list_uids(&archive, &Scope { namespace: Some("other".into()), ..Scope::ALL }).is_empty()
+    );
+    assert_eq!(archive.find_record(&scope, "a").unwrap(), None);
+    assert_eq!(record(&archive, "same").metadata.uid, "c");
+}
+
+#[test]
+fn report_replaces_a_placeholder_and_is_counted_once() {
+    let archive = Archive::in_memory();
+    add(&archive, "a", []);
+    let mut placeholder = [attempt(1, true, b"")];
+    placeholder[0].attempt.output = OutputState::Unreported;
+    for _ in 0..2 {
+        archive.record_attempts("a", &placeholder, AttemptSource::PodStatus).unwrap();
+        add(&archive, "a", [attempt(1, false, b"out")]);
+    }
+    add(&archive, "a", placeholder);
+    let totals =
+        JobTotals { attempts: 1, cpu_microseconds: 10, output_bytes: 3, ..Default::default() };
+    assert_eq!(record(&archive, "a").totals, totals);
+    assert_eq!(read_output(&archive, "a", 1), (OutputState::Complete, b"out".to_vec()));
+    assert_eq!(archive.find_pod_node("a", "uid-1").unwrap().as_deref(), Some("node"));
+    assert_eq!(archive.find_pod_node("a", "uid-").unwrap(), None);
+}
+
+#[test]
+fn attempts_are_filtered_and_paged_by_index() {
+    let archive = Archive::in_memory();
+    add(&archive, "a", (0..6).rev().map(|index| attempt(index, index % 2 == 1, b"x")));
+    let list = |query: &AttemptQuery| {
+        let page = archive.list_attempts("a", query).unwrap();
+        assert!(
+            page.items.iter().all(|entry| entry.inline_output.is_some() == query.inline_output)
+        );
+        let indexes = page.items.iter().filter_map(|entry| entry.attempt.index);
+        (indexes.collect::<Vec<_>>(), page.metadata.continue_token)
+    };
+    let mut query = AttemptQuery { failed_only: true, inline_output: true, ..Default::default() };
+    query.page.limit = 2;
+    let (first, token) = list(&query);
+    query.page.continue_token = token;
+    assert_eq!((first, list(&query)), (vec![1, 3], (vec![5], None)));
+    assert_eq!(list(&AttemptQuery { index: Some(4), ..Default::default() }).0, [4]);
+    assert_eq!(list(&AttemptQuery { pod: Some("pod-2".into()), ..Default::default() }).0, [2]);
+    query.page.continue_token = Some("x".into());
+    assert!(matches!(archive.list_attempts("a", &query), Err(Error::Invalid(_))));
+}
+
+#[test]
+fn failure_groups_omit_indexes_that_later_succeeded() {
+    let archive = Archive::in_memory();
+    let output = connection::compress(b"2026-01-01T00:00:00.000000000Z stderr F bad\n").unwrap();
+    let runs = [(0, 0, 1), (0, 1, 0), (1, 0, 2), (1, 1, 2), (2, 0, 2), (3, 0, 1)];
+    let attempts = runs.map(|(index, restart, code)| {
+        let mut entry = attempt(index, code != 0, &output);
+        (entry.attempt.restart, entry.attempt.exit_code) = (restart, Some(code));
+        entry
+    });
+    add(&archive, "a", attempts);
+    let groups = archive.list_failures("a", &PageRequest::default()).unwrap().items;
+    let counts = groups.iter().map(|group| (group.attempts, group.items, group.indexes.clone()));
+    assert_eq!(Vec::from_iter(counts), [(3, 2, vec![1, 2]), (1, 1, vec![3])]);
+    assert_eq!(groups[0].last_lines, ["bad"]);
+}
+
+#[test]
+fn concurrent_handles_keep_exact_totals() {
+    let directory = tempfile::tempdir().unwrap();
+    let open = || Archive::open(directory.path(), Retention::default());
+    std::thread::scope(|scope| {
+        for start in [0, 25, 50, 75] {
+            scope.spawn(move || {
+                let archive = open();
+                (start..start + 50)
+                    .for_each(|index| add(&archive, "a", [attempt(index, false, b"x")]));
+                archive.sync().unwrap();
+            });
+        }
+    });
+    assert_eq!(record(&open(), "a").totals.attempts, 125);
+}
+
+#[test]
+fn read_in_progress_does_not_block_writes() {
+    let (_directory, archive) = open(u64::MAX);
+    add(&archive, "a", []);
+    let write = |_: &JobRecord| archive.record_job(&job("b", JobOutcome::Active), NOW).is_ok();
+    let page = archive.list_records(&Scope::ALL, &RecordQuery::default(), write).unwrap();
+    assert_eq!(page.items.len(), 1);
+}
+
+#[test]
+fn attempts_of_an_index_are_listed_by_start() {
+    let archive = Archive::in_memory();
+    let time = |second: i64| Timestamp::from_second(second).unwrap();
+    let runs = [("unstarted", None, 4), ("short", Some(2), 3), ("long", Some(1), 9)];
+    let attempts = runs.map(|(container, start, end)| {
+        let mut entry = attempt(0, false, b"");
+        entry.attempt.container = container.into();
+        (entry.attempt.started_at, entry.attempt.finished_at) = (start.map(time), time(end));
+        entry
+    });
+    add(&archive, "a", attempts);
+    let mut query = AttemptQuery::default();
+    query.page.limit = 1;
+    for expected in ["long", "short", "unstarted"] {
+        let page = archive.list_attempts("a", &query).unwrap();
+        assert_eq!(page.items[0].attempt.container, expected);
+        query.page.continue_token = page.metadata.continue_token;
+    }
+}

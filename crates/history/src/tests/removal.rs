@@ -1,0 +1,100 @@
+//! Purges and retention.
+
+use super::*;
+
+#[test]
+fn purge_erases_the_bytes_and_refuses_new_reports() {
+    let (directory, archive) = open(u64::MAX);
+    let contains = |text| String::from_utf8_lossy(&read_tree(directory.path())).contains(text);
+    for index in 0..600 {
+        add(&archive, "a", [attempt(index, false, b"classified")]);
+        add(&archive, "b", [attempt(index, false, b"public")]);
+    }
+    start_upload(&archive, "a", 999, &b"classified".repeat(LARGE)).commit().unwrap();
+    assert!(contains("classified") && contains("name-a"));
+    archive.purge(&["a".into()]).unwrap();
+    assert_eq!(["classified", "name-a", "public"].map(contains), [false, false, true]);
+    assert!(matches!(archive.record_job(&job("a", JobOutcome::Failed), NOW), Err(Error::Gone(_))));
+
+    archive.purge_namespace("ns").unwrap();
+    assert!(!contains("public"));
+    assert!(matches!(archive.record_job(&job("c", JobOutcome::Active), NOW), Err(Error::Gone(_))));
+}
+
+#[test]
+fn failures_expire_last_and_dropped_records_are_named() {
+    let archive = Archive::in_memory();
+    add(&archive, "good", []);
+    add(&archive, "flaky", [attempt(0, true, b"")]);
+    archive.record_job(&job("bad", JobOutcome::Failed), NOW).unwrap();
+    archive.record_job(&job("active", JobOutcome::Active), NOW).unwrap();
+    let after_days = |days: i64| {
+        archive.maintain(Timestamp::from_second(days * 86_400).unwrap()).unwrap();
+        list_uids(&archive, &Scope::ALL)
+    };
+    assert_eq!(after_days(30).len(), 4);
+    assert_eq!(after_days(31), ["active", "bad", "flaky"]);
+    assert_eq!(after_days(91), ["active"]);
+    assert_eq!(archive.list_dropped(&Scope::ALL, Some("good")).unwrap().names, ["name-good"]);
+    archive.purge_dropped(&Scope::ALL, Some("name-good")).unwrap();
+    assert_eq!(archive.list_dropped(&Scope::ALL, None).unwrap().count, 2);
+}
+
+#[test]
+fn noisy_job_loses_successful_output_first_and_files_shrink() {
+    let (directory, archive) = open(1 << 20);
+    add(&archive, "quiet", [attempt(0, false, b"kept")]);
+    add(&archive, "noisy", (0..200).map(|index| attempt(index, index == 0, &[7; 20_000])));
+    start_upload(&archive, "noisy", 200, &[7; LARGE]).commit().unwrap();
+    start_upload(&archive, "noisy", 201, &vec![7; 2 << 20]).commit().unwrap();
+    assert_eq!(read_output(&archive, "noisy", 201), (OutputState::Dropped, vec![]));
+    let totals = record(&archive, "noisy").totals;
+    archive.maintain(NOW).unwrap();
+    assert!(read_tree(directory.path()).len() < 1_400_000);
+    assert_eq!(read_output(&archive, "quiet", 0).1, b"kept");
+    assert_eq!(read_output(&archive, "noisy", 0).0, OutputState::Complete);
+    let dropped =
+        (0..202).filter(|&index| read_output(&archive, "noisy", index).0 == OutputState::Dropped);
+    let noisy = record(&archive, "noisy");
+    assert_eq!(noisy.dropped, DroppedData { attempts: 0, outputs: dropped.count() as u64 });
+    assert_eq!(noisy.totals, totals);
+}
+
+#[test]
+fn dropped_attempts_are_not_counted_again() {
+    let (_directory, archive) = open(50_000);
+    for _ in 0..2 {
+        add(&archive, "a", (0..700).map(|index| attempt(index, index == 0, b"x")));
+        archive.maintain(NOW).unwrap();
+    }
+    let kept = archive.list_attempts("a", &AttemptQuery::default()).unwrap().items;
+    let (count, record) = (kept.len() as u64, record(&archive, "a"));
+    assert!(count < 100 && kept[0].attempt.failed);
+    assert_eq!(record.dropped, DroppedData { attempts: 700 - count, outputs: count - 1 });
+    assert_eq!(record.totals.attempts, 700);
+}
+
+#[test]
+fn failed_output_outlives_successful_attempts_unless_it_cannot_fit() {
+    for (bytes, expected) in [(10_000, OutputState::Complete), (LARGE, OutputState::Dropped)] {
+        let (_directory, archive) = open(50_000);
+        add(&archive, "a", (1..200).map(|index| attempt(index, false, b"x")));
+        add(&archive, "a", [attempt(0, true, &vec![7; bytes])]);
+        archive.maintain(NOW).unwrap();
+        assert_eq!(read_output(&archive, "a", 0).0, expected);
+        assert!((100..199).contains(&record(&archive, "a").dropped.attempts));
+    }
+}
+
+#[test]
+fn purge_erases_stale_copies_in_pages_that_stay_in_use() {
+    let (directory, archive) = open(u64::MAX);
+    // This leaves a copy of every deleted row, which otherwise depends on the page layout.
+    let sql = "PRAGMA secure_delete = OFF";
+    archive.database.with_writer(|db| db.query_value::<i64>(sql, [])).unwrap();
+    add(&archive, "a", [attempt(0, false, b"classified")]);
+    add(&archive, "b", [attempt(0, false, b"public")]);
+    archive.purge(&["a".into()]).unwrap();
+    let contains = |text| String::from_utf8_lossy(&read_tree(directory.path())).contains(text);
+    assert_eq!(["classified", "name-a", "public"].map(contains), [false, false, true]);
+}

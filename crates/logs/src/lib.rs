@@ -1,0 +1,22 @@
+//! Decodes container output that is stored in the CRI log format, plain or as zstd frames.
+//!
+//! Memory use does not depend on the size of the input.
+//!
+//! | Input | Output | Use |
+//! |---|---|---|
+//! | One CRI line | A record | [`parse`] |
+//! | Chunks of a CRI log | Records | [`RecordSplitter`] |
+//! | Chunks of a CRI log | Plain text | [`TextDecoder`] |
+//! | Chunks of zstd frames | Chunks of a CRI log | [`Decompressor`] |
+//! | A reader of zstd frames | Plain text | [`TextReader`] |
+//! | A reader of zstd frames | The last lines | [`read_last_lines`] |
+
+mod compressed;
+pub mod cri;
+mod records;
+mod text;
+
+pub use compressed::{Decompressor, TextReader, read_last_lines};
+pub use cri::{LogLine, Stream, parse};
+pub use records::RecordSplitter;
+pub use text::{TextDecoder, TextOptions};

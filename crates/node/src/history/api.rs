@@ -1,0 +1,136 @@
+//! The requests that deliver a report.
+
+use std::{
+    io::{self, Read},
+    time::Duration,
+};
+
+use base64::{Engine, engine::general_purpose::STANDARD};
+use bytes::Bytes;
+use http_body_util::StreamBody;
+use hyper::{Request, Response, StatusCode, body::Frame, header::CONTENT_TYPE, http::request};
+use kube::{Client, client::Body};
+use piecework_api::history::{
+    AttemptEntry, GROUP, OutputState, Page, PageMetadata, RESOURCE, VERSION,
+};
+use piecework_client::{error_log::format_api_error, path::escape};
+
+use super::{Report, output::Output};
+use crate::{host::disk, limits::HISTORY_REQUEST_TIMEOUT};
+
+/// Bytes of output that an upload reads at once.
+const CHUNK_BYTES: u64 = 256 << 10;
+
+/// The failure of a history request.
+#[derive(Debug, thiserror::Error)]
+pub enum RequestError {
+    /// The record was purged, or its namespace was deleted.
+    #[error("the Job record is gone")]
+    Gone,
+    /// Repeating the request would not help.
+    #[error("{0}")]
+    Rejected(String),
+    #[error("{0}")]
+    Transient(String),
+    #[error("no response within {0:?}")]
+    TimedOut(Duration),
+}
+
+/// Asks discovery whether the server keeps a history. Returns `None` if it does not answer.
+pub async fn is_served(client: &Client) -> Option<bool> {
+    let request = Request::get(format!("/apis/{GROUP}/{VERSION}"));
+    match send(client, request, Body::empty(), HISTORY_REQUEST_TIMEOUT).await {
+        Ok(list) => Some(list.contains(&format!("\"{RESOURCE}/attempts\""))),
+        Err(RequestError::Gone | RequestError::Rejected(_)) => Some(false),
+        Err(RequestError::Transient(_) | RequestError::TimedOut(_)) => None,
+    }
+}
+
+/// Sends an attempt and its output. A large output may take up to `upload_timeout`.
+///
+/// # Errors
+///
+/// Fails unless the server has acknowledged both.
+pub async fn deliver(
+    client: &Client,
+    Report { namespace, job_uid, attempt }: &Report,
+    output: Output,
+    upload_timeout: Duration,
+) -> Result<(), RequestError> {
+    let (namespace, job) = (escape(namespace), escape(job_uid));
+    let record = format!("/apis/{GROUP}/{VERSION}/namespaces/{namespace}/{RESOURCE}/{job}");
+    let mut entry = AttemptEntry { attempt: attempt.clone(), inline_output: None };
+    (entry.attempt.output, entry.attempt.output_bytes) = match &output {
+        Output::Inline(bytes) => {
+            entry.inline_output = (!bytes.is_empty()).then(|| STANDARD.encode(bytes));
+            (attempt.output, bytes.len() as u64)
+        }
+        Output::Large(_) => (OutputState::Unreported, 0),
+    };
+    let page = serde_json::to_vec(&Page { metadata: PageMetadata::default(), items: vec![entry] })
+        .map_err(|error| RequestError::Rejected(error.to_string()))?;
+    let post = Request::post(format!("{record}/attempts")).header(CONTENT_TYPE, "application/json");
+    send(client, post, page.into(), HISTORY_REQUEST_TIMEOUT).await?;
+
+    let Output::Large(reader) = output else { return Ok(()) };
+    let truncated = if attempt.output == OutputState::Truncated { "&truncated=true" } else { "" };
+    let put = Request::put(format!("{record}/log?attempt={}{truncated}", escape(&attempt.id())))
+        .header(CONTENT_TYPE, "application/zstd");
+    let body = build_streaming_body(reader).await.map_err(to_transient)?;
+    send(client, put, body, upload_timeout).await.map(drop)
+}
+
+async fn send(
+    client: &Client,
+    request: request::Builder,
+    body: Body,
+    timeout: Duration,
+) -> Result<String, RequestError> {
+    let request = request.body(body).map_err(|error| RequestError::Rejected(error.to_string()))?;
+    let exchange = async {
+        let response = client.send(request).await?;
+        Ok((response.status(), response.into_body().collect_bytes().await?))
+    };
+    let (status, body) = tokio::time::timeout(timeout, exchange)
+        .await
+        .map_err(|_| RequestError::TimedOut(timeout))?
+        .map_err(to_transient)?;
+    let text = String::from_utf8_lossy(&body);
+    match status {
+        _ if status.is_success() => Ok(text.into_owned()),
+        StatusCode::GONE => Err(RequestError::Gone),
+        StatusCode::BAD_REQUEST
+        | StatusCode::FORBIDDEN
+        | StatusCode::NOT_FOUND
+        | StatusCode::METHOD_NOT_ALLOWED
+        | StatusCode::PAYLOAD_TOO_LARGE
+        | StatusCode::UNPROCESSABLE_ENTITY => {
+            Err(RequestError::Rejected(format!("{status}: {text}")))
+        }
+        _ => Err(RequestError::Transient(format!("{status}: {text}"))),
+    }
+}
+
+fn to_transient(error: kube::Error) -> RequestError {
+    RequestError::Transient(format_api_error(&error))
+}
+
+/// Streams `reader` as a request body.
+///
+/// kube has no public constructor for a streaming `Body`, but a `Client` wraps any response body in
+/// one.
+async fn build_streaming_body(reader: Box<dyn Read + Send>) -> kube::Result<Body> {
+    let chunks = futures::stream::try_unfold(reader, |mut reader| async move {
+        let read = move || -> io::Result<_> {
+            let mut chunk = Vec::new();
+            (&mut reader).take(CHUNK_BYTES).read_to_end(&mut chunk)?;
+            Ok((!chunk.is_empty()).then(|| (Frame::data(Bytes::from(chunk)), reader)))
+        };
+        disk::run_blocking(read).await.map_err(io::Error::other)?
+    });
+    let mut response = Some(Response::new(StreamBody::new(chunks)));
+    let service = tower::service_fn(move |_: Request<Body>| {
+        std::future::ready(response.take().ok_or("the body was already taken"))
+    });
+    Ok(Client::new(service, "").send(Request::new(Body::empty())).await?.into_body())
+}

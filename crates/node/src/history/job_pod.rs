@@ -1,0 +1,110 @@
+//! The fields of a Pod that its reports need.
+//!
+//! They are saved beside the Pod's logs, because the Pod may be force-deleted while the agent is
+//! down.
+
+use std::{
+    collections::BTreeMap,
+    fs, io,
+    path::{Path, PathBuf},
+};
+
+use jiff::Timestamp;
+use k8s_openapi::api::core::v1::Pod;
+use piecework_api::{
+    history::ContainerRole,
+    items::{COMPLETION_INDEX_ANNOTATION, INDEX_ANNOTATION, INPUT_ANNOTATION},
+};
+use piecework_fs::{Durability, write_atomic};
+use serde::{Deserialize, Serialize};
+
+use crate::{
+    host::paths::Paths,
+    pod::{
+        resources::compute_effective_limit,
+        spec::{self, Role},
+    },
+};
+
+/// The file in the Pod's log directory. Container names have no dots, so it cannot collide.
+const FILE_NAME: &str = "job.json";
+
+/// A Pod that is, or was, controlled by a Job.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct JobPod {
+    pub job_uid: String,
+    pub namespace: String,
+    pub name: String,
+    pub uid: String,
+    pub node: String,
+    pub created_at: Timestamp,
+    pub index: Option<u32>,
+    pub input: Option<String>,
+    /// By name. Ephemeral containers are not part of the Job's work, and are omitted.
+    pub containers: BTreeMap<String, JobContainer>,
+    #[serde(skip)]
+    pub log_directory: PathBuf,
+}
+
+/// A container of a [`JobPod`].
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct JobContainer {
+    pub role: ContainerRole,
+    pub memory_limit_bytes: Option<u64>,
+}
+
+/// Returns the UID of the Job that controls the Pod.
+pub fn find_job_uid(pod: &Pod) -> Option<&str> {
+    let owners = pod.metadata.owner_references.as_ref()?;
+    let owner = owners.iter().find(|owner| owner.controller == Some(true))?;
+    (owner.kind == "Job" && owner.api_version == "batch/v1").then_some(&owner.uid)
+}
+
+impl JobPod {
+    /// Returns `None` unless a Job controls the Pod.
+    pub fn from_pod(pod: &Pod, paths: &Paths) -> Option<Self> {
+        let (metadata, pod_spec) = (&pod.metadata, pod.spec.as_ref()?);
+        let annotation = |key: &str| metadata.annotations.as_ref()?.get(key);
+        let containers = spec::containers_with_roles(pod_spec).map(|(role, container)| {
+            let role = match role {
+                Role::Init => ContainerRole::Init,
+                Role::Sidecar => ContainerRole::Sidecar,
+                Role::App | Role::Ephemeral => ContainerRole::Main,
+            };
+            let memory_limit_bytes = compute_effective_limit(pod_spec, container, "memory")
+                .and_then(|limit| limit.value().try_into().ok());
+            (container.name.clone(), JobContainer { role, memory_limit_bytes })
+        });
+        Some(JobPod {
+            job_uid: find_job_uid(pod)?.to_owned(),
+            namespace: metadata.namespace.clone()?,
+            name: metadata.name.clone()?,
+            uid: metadata.uid.clone()?,
+            node: pod_spec.node_name.clone()?,
+            created_at: metadata.creation_timestamp.as_ref()?.0,
+            index: annotation(INDEX_ANNOTATION)
+                .or_else(|| annotation(COMPLETION_INDEX_ANNOTATION))
+                .and_then(|index| index.parse().ok()),
+            input: annotation(INPUT_ANNOTATION).cloned(),
+            containers: containers.collect(),
+            log_directory: paths.pod_logs(pod),
+        })
+    }
+
+    /// Reads the copy in a Pod's log directory, if it has a valid one. Blocking.
+    pub fn load(log_directory: &Path) -> Option<Self> {
+        let saved = serde_json::from_slice(&fs::read(log_directory.join(FILE_NAME)).ok()?).ok()?;
+        Some(JobPod { log_directory: log_directory.to_owned(), ..saved })
+    }
+
+    /// Writes a copy to the Pod's log directory. Blocking.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the directory or the file cannot be written.
+    pub fn save(&self) -> io::Result<()> {
+        fs::create_dir_all(&self.log_directory)?;
+        let path = self.log_directory.join(FILE_NAME);
+        write_atomic(&path, &serde_json::to_vec(self)?, 0o600, Durability::Unsynced)
+    }
+}

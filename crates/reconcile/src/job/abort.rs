@@ -1,0 +1,32 @@
+//! Fails a Job that was cancelled, or whose annotations or inputs are unusable
+//! (spec/extensions.md).
+
+use k8s_openapi::api::batch::v1::Job;
+use piecework_api::{
+    extensions::{JobExtensions, reason},
+    items::{INDEXES_ANNOTATION, INPUTS_ANNOTATION},
+};
+
+use super::{indexed, items::LoadedInputs, outcome::JobOutcome};
+
+/// Returns the failure that stops the Job, if any.
+pub(super) fn decide(
+    job: &Job,
+    extensions: &JobExtensions,
+    inputs: &LoadedInputs,
+) -> Option<JobOutcome> {
+    if extensions.cancel {
+        return Some(JobOutcome::failure(reason::CANCELLED, "Job was cancelled"));
+    }
+    if let Some(error) = &inputs.error {
+        return Some(JobOutcome::failure(reason::INPUTS_UNAVAILABLE, error));
+    }
+    // Other API servers accept invalid annotations. A mistyped edit stops a running Job only if its
+    // Pods would get the wrong items.
+    let has_started = job.status.as_ref().is_some_and(|status| status.start_time.is_some());
+    let mismatch = extensions.check_items(indexed::index_limit(job.spec.as_ref()?).map(i64::from));
+    let error = extensions.errors.iter().chain(&mismatch).find(|error| {
+        !has_started || [INDEXES_ANNOTATION, INPUTS_ANNOTATION].contains(&error.annotation)
+    })?;
+    Some(JobOutcome::failure(reason::INVALID_ANNOTATION, &error.to_string()))
+}

@@ -1,0 +1,174 @@
+//! Holds a Job until the Jobs that it depends on have finished (spec/extensions.md).
+//!
+//! The message of the `DependenciesMet` condition lists the dependencies that are still pending.
+//! One that has left the list is never examined again, so it can be deleted or recreated.
+
+use std::{
+    collections::{BTreeMap, VecDeque},
+    sync::Arc,
+};
+
+use jiff::Timestamp;
+use k8s_openapi::api::batch::v1::{Job, JobStatus};
+use piecework_api::extensions::{
+    DEPENDENCIES_MET_CONDITION, Dependency, DependencyKind, JobExtensions, reason,
+};
+
+use super::{
+    conditions,
+    outcome::{self, JobOutcome},
+};
+
+/// The most Jobs that one search for a cycle visits.
+pub const MAX_CYCLE_SEARCH_JOBS: usize = 10_000;
+const WAITING_PREFIX: &str = "Waiting for Jobs: ";
+
+/// What the controller found out about a Job's pending dependencies.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct ObservedDependencies {
+    /// By Job name. A dependency that is not listed has not finished.
+    pub states: BTreeMap<String, DependencyState>,
+    /// The result of [`find_cycle`].
+    pub cycle: Option<Vec<String>>,
+}
+
+/// The state of a Job that another one depends on.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum DependencyState {
+    Unfinished,
+    Complete,
+    Failed,
+    /// It was deleted before it finished.
+    Interrupted,
+    /// Neither the Job nor a record of it exists. The server's message says if records were lost.
+    Missing(String),
+    /// The Job is gone and its outcome cannot be read at the moment.
+    Unknown,
+}
+
+impl DependencyState {
+    /// Returns the state of a Job that exists.
+    pub fn from_job(job: &Job) -> Self {
+        let find = |type_| conditions::find_true(job.status.as_ref()?, type_);
+        match (find(conditions::COMPLETE), find(conditions::FAILED)) {
+            (Some(_), _) => Self::Complete,
+            (_, Some(_)) => Self::Failed,
+            _ => Self::Unfinished,
+        }
+    }
+}
+
+/// Whether a Job's dependencies allow it to start.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Readiness {
+    Ready,
+    Waiting,
+    Never(JobOutcome),
+}
+
+/// Returns the dependencies that the Job still waits for.
+pub fn find_pending(job: &Job) -> Vec<Dependency> {
+    let is_decided = || job.status.as_ref().and_then(outcome::from_conditions).is_some();
+    let unmet = find_unmet(job);
+    if unmet.is_empty() || is_decided() { Vec::new() } else { unmet }
+}
+
+/// Returns the dependencies that the status does not show as satisfied.
+fn find_unmet(job: &Job) -> Vec<Dependency> {
+    let mut conditions = job.status.iter().flat_map(|status| status.conditions.iter().flatten());
+    let condition = conditions.find(|condition| condition.type_ == DEPENDENCIES_MET_CONDITION);
+    let has_dependencies = job.metadata.annotations.as_ref().is_some_and(|annotations| {
+        DependencyKind::ALL.iter().any(|kind| annotations.contains_key(kind.annotation()))
+    });
+    if !has_dependencies || condition.is_some_and(|condition| condition.status == "True") {
+        return Vec::new();
+    }
+    let mut dependencies = JobExtensions::from_job(job).dependencies;
+    let message = condition.and_then(|condition| condition.message.as_deref());
+    if let Some(names) = message.and_then(|message| message.strip_prefix(WAITING_PREFIX)) {
+        let names: Vec<&str> = names.split(", ").collect();
+        dependencies.retain(|dependency| names.contains(&dependency.name.as_str()));
+    }
+    dependencies
+}
+
+/// Returns the shortest chain of waiting Jobs that starts and ends with the Job called `name`.
+pub fn find_cycle(name: &str, get_job: impl Fn(&str) -> Option<Arc<Job>>) -> Option<Vec<String>> {
+    let mut reached_from: BTreeMap<String, String> = BTreeMap::new();
+    let mut queue = VecDeque::from([name.to_owned()]);
+    while !reached_from.contains_key(name) {
+        let current = queue.pop_front().filter(|_| reached_from.len() < MAX_CYCLE_SEARCH_JOBS)?;
+        let Some(job) = get_job(&current) else { continue };
+        // A member that has already failed stays in the cycle, so that all members fail alike.
+        let dependencies = match job.status.as_ref().and_then(outcome::from_conditions) {
+            Some(JobOutcome::Failure { reason, .. }) if reason == reason::DEPENDENCY_CYCLE => {
+                find_unmet(&job)
+            }
+            _ => find_pending(&job),
+        };
+        for dependency in dependencies {
+            reached_from.entry(dependency.name).or_insert_with_key(|next| {
+                queue.push_back(next.clone());
+                current.clone()
+            });
+        }
+    }
+    let mut cycle = vec![name.to_owned()];
+    while cycle.len() == 1 || cycle.last()? != name {
+        cycle.push(reached_from.get(cycle.last()?)?.clone());
+    }
+    cycle.reverse();
+    Some(cycle)
+}
+
+/// Decides whether the Job may start, and updates its condition in `status`.
+pub(super) fn update(
+    job: &Job,
+    observed: &ObservedDependencies,
+    status: &mut JobStatus,
+    now: Timestamp,
+) -> Readiness {
+    let pending = find_pending(job);
+    if pending.is_empty() {
+        return Readiness::Ready;
+    }
+    let (mut waiting, mut failed, mut missing) = (Vec::new(), Vec::new(), Vec::new());
+    let mut waiting_reason = "WaitingForDependencies";
+    for Dependency { name, kind } in &pending {
+        let describe = |problem: &str| format!("Dependency {name} {problem}");
+        match (observed.states.get(name).unwrap_or(&DependencyState::Unfinished), kind) {
+            (DependencyState::Failed, DependencyKind::Success) => failed.push(describe("failed")),
+            (DependencyState::Complete, DependencyKind::Failure) => {
+                failed.push(describe("succeeded, but this Job runs only after its failure"));
+            }
+            (DependencyState::Complete | DependencyState::Failed, _) => continue,
+            (DependencyState::Interrupted, _) => {
+                missing.push(describe("was deleted before it finished"));
+            }
+            (DependencyState::Missing(detail), _) => {
+                missing.push(describe(&format!("does not exist (history: {detail})")));
+            }
+            (DependencyState::Unknown, _) => waiting_reason = "HistoryUnavailable",
+            (DependencyState::Unfinished, _) => {}
+        }
+        waiting.push(name.as_str());
+    }
+    let mut set_condition = |value: &str, reason: &str, message: &str| {
+        conditions::set(status, DEPENDENCIES_MET_CONDITION, value, reason, message, now);
+    };
+    let (reason, message) = if let Some(cycle) = &observed.cycle {
+        (reason::DEPENDENCY_CYCLE, format!("Jobs wait for each other: {}", cycle.join(" -> ")))
+    } else if !failed.is_empty() {
+        (reason::DEPENDENCY_FAILED, failed.join("; "))
+    } else if !missing.is_empty() {
+        (reason::DEPENDENCY_MISSING, missing.join("; "))
+    } else if waiting.is_empty() {
+        set_condition("True", "DependenciesMet", "All dependencies have finished");
+        return Readiness::Ready;
+    } else {
+        set_condition("False", waiting_reason, &format!("{WAITING_PREFIX}{}", waiting.join(", ")));
+        return Readiness::Waiting;
+    };
+    set_condition("False", reason, &message);
+    Readiness::Never(JobOutcome::failure(reason, &message))
+}

@@ -1,0 +1,71 @@
+//! The history flags of `server` and `run`.
+
+use std::{path::Path, time::Duration};
+
+use clap::Args;
+use piecework_apiserver::HistoryMode;
+use piecework_cli::options::parse_duration;
+
+use super::store::parse_limit;
+use crate::control_plane::history::HistoryConfig;
+
+const SECONDS_PER_DAY: u64 = 24 * 60 * 60;
+
+#[derive(Debug, Clone, Default, Args)]
+pub struct HistoryFlags {
+    /// Keep the history of successful Jobs for this long, such as 12h or 30d [default: 30d].
+    #[arg(long, value_name = "DURATION", value_parser = parse_age, help_heading = "History")]
+    pub history_max_age: Option<Duration>,
+    /// Keep the history of Jobs with failures for this long [default: 90d, or --history-max-age if
+    /// that is longer].
+    #[arg(long, value_name = "DURATION", value_parser = parse_age, help_heading = "History")]
+    pub history_max_failure_age: Option<Duration>,
+    /// Disk space for the history; successful attempts are dropped first [default: 10Gi].
+    #[arg(long, value_name = "SIZE", value_parser = parse_limit, help_heading = "History")]
+    pub history_max_size: Option<usize>,
+    /// Do not record or serve the history of Jobs.
+    #[arg(
+        long,
+        conflicts_with_all = ["history_max_age", "history_max_failure_age", "history_max_size"],
+        help_heading = "History"
+    )]
+    pub no_history: bool,
+}
+
+impl HistoryFlags {
+    /// Returns the configuration of the archive in `data_dir`, or `None` with `--no-history`.
+    pub fn to_config(&self, data_dir: &Path, mode: HistoryMode) -> Option<HistoryConfig> {
+        (!self.no_history).then(|| HistoryConfig {
+            max_age: self.history_max_age,
+            max_failure_age: self.history_max_failure_age,
+            max_bytes: self.history_max_size.map(|bytes| bytes as u64),
+            ..HistoryConfig::new(data_dir, mode)
+        })
+    }
+}
+
+/// Parses a positive duration in Go syntax, which may start with a number of days.
+fn parse_age(text: &str) -> Result<Duration, String> {
+    let parse = || {
+        let (days, rest) = text.split_once('d').unwrap_or(("0", text));
+        let days = Duration::from_secs(u64::from(days.parse::<u16>().ok()?) * SECONDS_PER_DAY);
+        let rest = if rest.is_empty() { Duration::ZERO } else { parse_duration(rest).ok()? };
+        Some(days + rest).filter(|age| !age.is_zero())
+    };
+    parse().ok_or_else(|| "expected a positive duration, such as 12h, 30d or 1d12h".into())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn parses_ages_with_days() {
+        for (text, hours) in [("2d", 48), ("1d12h", 36), ("120m", 2)] {
+            assert_eq!(parse_age(text), Ok(Duration::from_secs(hours * 3600)));
+        }
+        for text in ["", "0s", "0d", "d", "-1d", "7", "1w"] {
+            assert!(parse_age(text).is_err(), "{text}");
+        }
+    }
+}

@@ -1,0 +1,149 @@
+//! The options of `run`, `submit` and `rerun`.
+
+use std::{ffi::OsString, path::PathBuf};
+
+use clap::{Args, CommandFactory, parser::ValueSource};
+use piecework_cli::{
+    ServerFlags,
+    job::CommandOptions,
+    run::{ManifestFormat, RerunSelection},
+};
+
+use super::{Arguments, JobOptions, history::HistoryFlags, registry::RegistryOptions};
+
+const PLACEHOLDERS: &str = "\
+Placeholders in COMMAND, for the line data/a.csv:
+  {}   data/a.csv    {/}   a.csv    {//}  data
+  {.}  data/a        {/.}  a        {#}   the item's index, from 0
+The line is appended if there is no placeholder. With --array, {} is the index.
+In a script for `sh -c`, use \"$PIECEWORK_INPUT\" instead, or the shell runs the line as code.";
+
+const RUN_EXAMPLES: &str = "\
+Examples:
+  piecework run --image busybox -- echo hello
+  ls *.csv | piecework run --host --here --each-line - -j 8 -- gzip -k {}
+  piecework run --image sim:1 --array 0-999 --retries 2 -- sim --seed {}
+  piecework run job.yaml secrets.yaml
+
+Exit codes: 0 complete, 1 failed, 2 rejected, 130 interrupted.";
+
+const SUBMIT_EXAMPLES: &str = "\
+Examples:
+  piecework submit --name sweep --image sim:1 --array 0-999 -- sim --seed {}
+  piecework submit --name report --after sweep --image sim:1 -- summarize
+  piecework submit --dry-run -o yaml --image busybox -- echo hello > job.yaml
+  piecework wait job/$(piecework submit job.yaml)";
+
+const RERUN_EXAMPLES: &str = "\
+The new Job is named JOB-rerun-N, and its items keep their indexes and inputs. With a server, this
+behaves like `submit`. Without one, it behaves like `run`.
+
+Examples:
+  piecework rerun sweep --failed
+  piecework rerun sweep --failed --memory 8Gi --timeout 2h
+  piecework rerun train -f secrets.yaml";
+
+#[derive(Debug, Clone, Args)]
+#[command(after_help = format!("{PLACEHOLDERS}\n\n{RUN_EXAMPLES}"))]
+pub struct RunOptions {
+    /// Manifest files or directories, or - for standard input.
+    #[arg(value_name = "FILE")]
+    pub files: Vec<String>,
+    /// Run the Job on a running server instead of a temporary one.
+    #[arg(long)]
+    pub attach: bool,
+    /// Start each line of output with its item's input or index.
+    #[arg(long)]
+    pub prefix: bool,
+    #[command(flatten)]
+    pub target: TargetOptions,
+    #[command(flatten)]
+    pub job: CommandOptions,
+    #[command(flatten)]
+    pub server: ServerFlags,
+    #[command(flatten)]
+    pub temporary: TemporaryServerOptions,
+}
+
+#[derive(Debug, Clone, Args)]
+#[command(after_help = format!("{PLACEHOLDERS}\n\n{SUBMIT_EXAMPLES}"))]
+pub struct SubmitOptions {
+    /// Manifest files or directories, or - for standard input.
+    #[arg(value_name = "FILE")]
+    pub files: Vec<String>,
+    #[command(flatten)]
+    pub target: TargetOptions,
+    #[command(flatten)]
+    pub job: CommandOptions,
+    #[command(flatten)]
+    pub server: ServerFlags,
+}
+
+#[derive(Debug, Clone, Args)]
+#[command(after_help = RERUN_EXAMPLES)]
+pub struct RerunOptions {
+    /// Follow the new Job to its end even if there is a server.
+    #[arg(long)]
+    pub attach: bool,
+    /// Start each line of output with its item's input or index.
+    #[arg(long)]
+    pub prefix: bool,
+    #[command(flatten)]
+    pub target: TargetOptions,
+    #[command(flatten)]
+    pub selection: RerunSelection,
+    #[command(flatten)]
+    pub server: ServerFlags,
+    #[command(flatten)]
+    pub temporary: TemporaryServerOptions,
+}
+
+#[derive(Debug, Clone, Args)]
+pub struct TargetOptions {
+    /// Namespace for objects that do not specify one [default: the kubeconfig's, else `default`].
+    #[arg(short, long)]
+    pub namespace: Option<String>,
+    /// Print the manifest instead of creating anything.
+    #[arg(long)]
+    pub dry_run: bool,
+    /// Format of --dry-run [default: yaml].
+    #[arg(short, long, value_name = "FORMAT", requires = "dry_run")]
+    pub output: Option<ManifestFormat>,
+}
+
+#[derive(Debug, Clone, Args)]
+#[command(next_help_heading = "Temporary server")]
+pub struct TemporaryServerOptions {
+    /// Allow a manifest to use the image piecework.dev/host, a copy-on-write view of the host's
+    /// root filesystem.
+    #[arg(long)]
+    pub allow_host_image: bool,
+    /// Resource limit for every container, such as nofile=200000 or memlock=unlimited; may be
+    /// repeated [default: nofile=65536:1048576, or as much as the host allows].
+    #[arg(long, value_name = "NAME=SOFT[:HARD]")]
+    pub default_ulimit: Vec<piecework_runtime::Rlimit>,
+    #[command(flatten)]
+    pub registries: RegistryOptions,
+    #[command(flatten)]
+    pub jobs: JobOptions,
+    #[command(flatten)]
+    pub history: HistoryFlags,
+    /// The data directory, which is resolved before the process enters a user namespace.
+    #[arg(skip)]
+    pub directory: Option<PathBuf>,
+}
+
+impl TemporaryServerOptions {
+    /// Returns one of these flags if `args` contains any. The arguments are parsed again to tell
+    /// explicit flags from defaults.
+    pub fn find_explicit_flag(args: impl IntoIterator<Item = OsString>) -> Option<String> {
+        let matches = Arguments::command().try_get_matches_from(args).ok()?;
+        let (_, matches) = matches.subcommand()?;
+        Self::augment_args(clap::Command::new("temporary"))
+            .get_arguments()
+            .find(|flag| {
+                matches.value_source(flag.get_id().as_str()) == Some(ValueSource::CommandLine)
+            })
+            .and_then(|flag| Some(format!("--{}", flag.get_long()?)))
+    }
+}

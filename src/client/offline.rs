@@ -1,0 +1,32 @@
+//! Serves the history of a data directory that has no running server.
+
+use std::path::Path;
+
+use anyhow::Context;
+use piecework_apiserver::{ApiServer, HistoryMode, Identity, Options, pki::Pki};
+
+use super::kubeconfig::ADMINISTRATOR;
+use crate::control_plane::{history::HistoryConfig, store::StoreConfig};
+
+/// Returns a client of an in-process API server that has an empty store and no listener.
+///
+/// # Errors
+///
+/// Fails if no temporary directory is writable.
+pub async fn serve_history(data_dir: &Path) -> anyhow::Result<kube::Client> {
+    // In memory, so that `history --purge` works on a full disk. The store keeps its files open,
+    // and removing them on return means that a killed command leaves nothing behind.
+    let scratch = tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir());
+    let scratch = scratch.context("failed to create a temporary directory")?;
+    let pki = Pki::open(&scratch.path().join("pki"))?;
+    let (user, groups) = ADMINISTRATOR;
+    let options = Options {
+        store: StoreConfig::Temporary.open(scratch.path()).await?,
+        advertise: "127.0.0.1:6443".into(),
+        kubelet_client: pki.build_client_config(user, groups)?,
+        token_key: pki.load_token_key()?,
+    };
+    let apiserver = ApiServer::new(options).await?;
+    HistoryConfig::new(data_dir, HistoryMode::Offline).attach(&apiserver).await;
+    Ok(kube::Client::new(apiserver.service(Identity::new(user, groups)), "default"))
+}

@@ -1,0 +1,42 @@
+//! Completes the history of a killed run from its store, containers and spool.
+
+use std::path::Path;
+
+use piecework_runtime::Runtime;
+
+use super::claims::ClaimOwners;
+use crate::control_plane::{
+    ControlPlane, config::ControlPlaneConfig, history::HistoryConfig, store::StoreConfig,
+};
+
+/// Stops the containers of the run in `directory` and archives their attempts. Only its API server
+/// is restarted, so no new work begins.
+///
+/// # Errors
+///
+/// Fails if the store or the runtime's state is unreadable, as it can be after a power loss.
+pub async fn archive_run(
+    directory: &Path,
+    runtime: &dyn Runtime,
+    history: &HistoryConfig,
+) -> anyhow::Result<ClaimOwners> {
+    let config = ControlPlaneConfig {
+        history: Some(history.clone()),
+        controllers: None,
+        ..ControlPlaneConfig::ephemeral(
+            directory.into(),
+            StoreConfig::Temporary,
+            Default::default(),
+        )
+    };
+    let control_plane = ControlPlane::start(config).await?;
+    let client = control_plane.admin_client();
+    let archived = async {
+        piecework_node::report_remaining(runtime, client.clone(), &directory.join("node")).await?;
+        let jobs = piecework_cli::run::recount_successes(client.clone()).await?;
+        anyhow::Ok(ClaimOwners::read(client, jobs).await)
+    }
+    .await;
+    control_plane.stop(false).await?;
+    archived
+}

@@ -1,0 +1,19 @@
+//! End-to-end tests of history, the batch commands and the Job extensions.
+#![allow(clippy::unwrap_used)]
+
+mod attempts;
+mod control;
+#[path = "../fixture/etcd.rs"]
+#[allow(dead_code)]
+mod etcd_fixture;
+#[path = "../fixture/mod.rs"]
+mod fixture;
+mod items;
+mod logs;
+mod policies;
+mod records;
+mod replication;
+mod run;
+mod tutorial;
+
+use piecework_harness::main;
