@@ -125,6 +125,11 @@ async fn run_case(client: &Client, name: &str, case: &Value, managed_by: Option<
         .unwrap()
         .boxed();
     let mut attempts: BTreeMap<String, Vec<Value>> = BTreeMap::new();
+    // Exits are held back until the initial Pods exist. Otherwise a Job could finish before all of
+    // them were created, and its counters would depend on timing.
+    let parallelism = spec["parallelism"].as_u64().unwrap_or(1);
+    let mut missing_pods = parallelism.min(spec["completions"].as_u64().unwrap_or(parallelism));
+    let mut pending_exits = Vec::new();
     loop {
         tokio::select! {
             biased;
@@ -139,9 +144,15 @@ async fn run_case(client: &Client, name: &str, case: &Value, managed_by: Option<
                 let previous = attempts.entry(index.to_owned()).or_default();
                 // A Pod without an exit code keeps running.
                 if let Some(code) = case["exits"][index][previous.len()].as_i64() {
-                    finish_pod(&pods, &pod, code).await;
+                    pending_exits.push((pod.clone(), code));
                 }
                 previous.push(without_name(&pod));
+                missing_pods = missing_pods.saturating_sub(1);
+                if missing_pods == 0 {
+                    for (pod, code) in pending_exits.drain(..) {
+                        finish_pod(&pods, &pod, code).await;
+                    }
+                }
             }
             event = job_events.try_next() => {
                 let WatchEvent::Modified(job) = event.unwrap().unwrap() else { continue };
