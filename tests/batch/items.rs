@@ -59,7 +59,10 @@ fn containers_see_their_item_index_and_input() {
     k.apply(&manifests.join("---\n"));
     k.wait("condition=Complete", "job/zip");
     let logs = k.ok(&["logs", "-l", "job-name=zip"]);
-    assert_eq!(logs.trim(), "17 zip-17 17 $(HOME);*\n3 zip-3 3 d e");
+    // kubectl reads the Pods in no particular order.
+    let mut lines: Vec<_> = logs.lines().collect();
+    lines.sort_unstable();
+    assert_eq!(lines, ["17 zip-17 17 $(HOME);*", "3 zip-3 3 d e"]);
     assert_fails(&k, "absent", "InputsUnavailable", "none-0");
     assert_fails(&k, "malformed", "InputsUnavailable", "4 lines instead of 2");
 }
