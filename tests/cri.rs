@@ -91,6 +91,18 @@ spec:
     assert!(attempts.len() == 1 && attempts[0]["log"] == log, "the archived output differs");
     assert!(attempts[0]["cpuMicroseconds"].is_null());
 
+    // The handler reaches containerd, which has none of this name. User namespaces are refused.
+    k.apply("apiVersion: node.k8s.io/v1\nkind: RuntimeClass\nmetadata: {name: vm}\nhandler: vm\n");
+    for (name, field, message) in [
+        ("handler", "runtimeClassName: vm", "no runtime for \"vm\""),
+        ("users", "hostUsers: false", "requires the built-in runtime"),
+    ] {
+        let manifest = job(name, "", &format!("Never\n      {field}"), "true");
+        k.apply(&manifest.replace("busybox", "busybox:test"));
+        k.watch_until(&["events"], "{.message}", |line| line.contains(message)).expect(message);
+        k.ok(&["delete", "job", name, "--cascade=foreground"]);
+    }
+
     // Exit codes, termination messages, missing executables and retries.
     k.apply(
         &job("fails", "  backoffLimit: 1\n", "Never", "echo why > /dev/termination-log; exit 3")

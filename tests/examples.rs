@@ -1,5 +1,6 @@
 //! Runs every example in `examples/` as its README describes, with real kubectl and containers.
-//! Manifests are read from the repository, and each example has its own namespace.
+//! Manifests are read from the repository, and each example has its own namespace. The Helm chart
+//! is tested in `tests/manifests/helm.rs`.
 #![allow(clippy::unwrap_used)]
 
 mod fixture;

@@ -540,8 +540,9 @@ fn bad_input(k: &Kubectl) {
     );
     assert_rejected(&pi_job(1).replace("name: pi", "name: Pi_1"), &["metadata.name"]);
     assert_rejected(
-        &pi_job(1).replace("restartPolicy: Never", "restartPolicy: Never\n      hostUsers: false"),
-        &["spec.template.spec.hostUsers"],
+        &pi_job(1)
+            .replace("restartPolicy: Never", "restartPolicy: Never\n      os: {name: windows}"),
+        &["spec.template.spec.os.name"],
     );
     assert!(
         k.fails(&["get", "frobs"]).contains("the server doesn't have a resource type \"frobs\"")

@@ -282,7 +282,49 @@ fn check_networking(k: &Kubectl, node_one: &TestHost) {
         observed.contains(&ip),
         "the client Pod's source address {ip} must be preserved: {observed}"
     );
+    check_network_policy(k, &address);
     k.ok(&["delete", "--timeout=60s", "pod/web", "service/web", "job/client", "job/spread"]);
+}
+
+/// Filters connections from node one to Pods on node two. `web` is an unisolated Pod's address.
+fn check_network_policy(k: &Kubectl, web: &str) {
+    let start = |name: &str, node: &str, fields: &str| {
+        k.apply(&format!(
+            "{{apiVersion: v1, kind: Pod, metadata: {{name: {name}, labels: {{role: {name}}}}}, \
+             spec: {{nodeName: {node}, terminationGracePeriodSeconds: 1, containers: [{{name: c, \
+             image: busybox, command: [httpd, -f], {fields}}}]}}}}"
+        ));
+        k.wait("condition=Ready", &format!("pod/{name}"));
+    };
+    for (name, spec) in [
+        ("db", "ingress: [{from: [{podSelector: {matchLabels: {role: app}}}]}]"),
+        ("app", "egress: [{to: [{podSelector: {matchLabels: {role: db}}}], ports: [{port: db}]}]"),
+    ] {
+        k.apply(&format!(
+            "{{apiVersion: networking.k8s.io/v1, kind: NetworkPolicy, metadata: {{name: {name}}}, \
+             spec: {{podSelector: {{matchLabels: {{role: {name}}}}}, {spec}}}}}"
+        ));
+    }
+    start(
+        "db",
+        "two",
+        "ports: [{name: db, containerPort: 80, hostPort: 8099}], \
+         readinessProbe: {tcpSocket: {port: 80}, periodSeconds: 1}",
+    );
+    start("app", "one", "");
+    start("stranger", "one", "");
+    let db = k.jsonpath(&["pod", "db"], "{.status.podIP}");
+    k.ok(&["exec", "app", "--", "nc", "-w", "60", &db, "80"]);
+    for (pod, address, port) in [("app", web, "8080"), ("stranger", &db, "80")] {
+        let error = k.fails(&["exec", pod, "--", "nc", "-w", "1", address, port]);
+        assert!(error.contains("timed out"), "{pod} to {address}: {error}");
+    }
+    k.fails(&["exec", "stranger", "--", "nc", "-w", "1", "10.77.0.2", "8099"]);
+    k.ok(&["label", "--overwrite", "pod/stranger", "role=app"]);
+    k.ok(&["exec", "stranger", "--", "nc", "-w", "60", &db, "80"]);
+    k.ok(&["delete", "networkpolicies", "--all"]);
+    k.ok(&["exec", "stranger", "--", "nc", "-w", "60", "10.77.0.2", "8099"]);
+    k.ok(&["delete", "--timeout=60s", "pod/db", "pod/app", "pod/stranger"]);
 }
 
 /// Proxies HTTP through the API server to a Pod, a Service and a node's agent.

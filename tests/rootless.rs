@@ -240,6 +240,19 @@ fn only_uid_0_is_available_without_subordinate_ids() {
 }
 
 #[host_test(Root, Program("newuidmap"), Program("slirp4netns"))]
+fn enforces_network_policies() {
+    let env = RootlessEnv::new("nobody:200000:65536\n");
+    let policy = "apiVersion: networking.k8s.io/v1\nkind: NetworkPolicy\nmetadata: {name: dns}\n\
+                  spec: {podSelector: {}, egress: [{ports: [{port: 53, protocol: UDP}]}]}\n---\n";
+    let script = "nc -w 1 $KUBERNETES_SERVICE_HOST 443 2>&1 | grep 'timed out' && \
+                  nslookup -type=a kubernetes.default.svc.cluster.local";
+    let output =
+        env.run(&[policy, &job("isolated", "  backoffLimit: 0\n", "Never", script)].concat());
+    assert_eq!(output.status.code(), Some(0), "{}", text(&output));
+    env.assert_no_leaks();
+}
+
+#[host_test(Root, Program("newuidmap"), Program("slirp4netns"))]
 fn uses_a_delegated_cgroup() {
     let env = RootlessEnv::new("nobody:200000:65536\n");
     let delegated = DelegatedCgroup::new(&env);

@@ -117,7 +117,7 @@ fn reports_volume_setup_failure() {
         RunEnv::new().run(&(job("held", "  activeDeadlineSeconds: 5\n", "Never", "true") + volume));
     let stderr = String::from_utf8_lossy(&output.stderr);
     assert!(
-        stderr.lines().any(|line| line.contains("cannot start yet") && line.contains("absent")),
+        stderr.lines().any(|line| line.contains("job.yaml:") && line.contains("absent")),
         "{stderr}"
     );
 }

@@ -92,4 +92,5 @@ show_state() {
   piecework get pods || true
 }
 
+source scripts/lib/guest-volumes.bash
 "$@"

@@ -88,6 +88,10 @@ pub struct ServerOptions {
     /// Do not run the controllers or the scheduler.
     #[arg(long)]
     pub no_controllers: bool,
+    /// Create a StorageClass with this name that works like the built-in class `local`, for
+    /// manifests written for another cluster; may be repeated.
+    #[arg(long, value_name = "NAME", value_delimiter = ',', value_parser = parse_class_alias)]
+    pub storage_class_alias: Vec<String>,
     #[command(flatten)]
     pub jobs: JobOptions,
     /// Name of this node [default: the hostname].
@@ -143,11 +147,16 @@ pub fn build_ignored_flag_warnings(args: impl IntoIterator<Item = OsString>) -> 
     let agent_flags = node
         .get_arguments()
         .map(|flag| flag.get_id().as_str())
-        .chain(["agent_port"])
+        .chain(["agent_port", "storage_class_alias"])
         .map(|flag| (flag, "no_agent"));
-    let controller_flags =
-        ["job_backoff_cap", "webhook_allow", "node_monitor_grace_period", "node_monitor_period"]
-            .map(|flag| (flag, "no_controllers"));
+    let controller_flags = [
+        "job_backoff_cap",
+        "webhook_allow",
+        "node_monitor_grace_period",
+        "node_monitor_period",
+        "storage_class_alias",
+    ]
+    .map(|flag| (flag, "no_controllers"));
     let ignored = agent_flags
         .chain(controller_flags)
         .filter(|(flag, switch)| is_explicit(switch) && is_explicit(flag));
@@ -354,6 +363,15 @@ fn parse_certificate_name(text: &str) -> Result<String, String> {
 }
 
 /// Parses a node name, which must also be a valid value for the `kubernetes.io/hostname` label.
+/// Parses `NAME` or `NAME=local`.
+fn parse_class_alias(text: &str) -> Result<String, String> {
+    let name = text.strip_suffix("=local").unwrap_or(text);
+    if name.contains('=') {
+        return Err("only the class `local` can have aliases".to_owned());
+    }
+    names::validate_dns_subdomain(name).into_iter().next().map_or_else(|| Ok(name.to_owned()), Err)
+}
+
 fn parse_node_name(text: &str) -> Result<String, String> {
     match names::validate_dns_subdomain(text)
         .into_iter()

@@ -6,7 +6,7 @@ use clap::{Args, CommandFactory, parser::ValueSource};
 use piecework_cli::{
     ServerFlags,
     job::CommandOptions,
-    run::{ManifestFormat, RerunSelection},
+    run::{AdaptOptions, ManifestFormat, ManifestSources, RerunSelection},
 };
 
 use super::{Arguments, JobOptions, history::HistoryFlags, registry::RegistryOptions};
@@ -24,8 +24,10 @@ Examples:
   ls *.csv | piecework run --host --here --each-line - -j 8 -- gzip -k {}
   piecework run --image sim:1 --array 0-999 --retries 2 -- sim --seed {}
   piecework run job.yaml secrets.yaml
+  piecework run --check k8s/
+  piecework run --adapt --volume data=./data train.yaml
 
-Exit codes: 0 complete, 1 failed, 2 rejected, 130 interrupted.";
+Exit codes: 0 complete, 1 failed, 2 rejected or cannot run here, 130 interrupted.";
 
 const SUBMIT_EXAMPLES: &str = "\
 Examples:
@@ -46,12 +48,16 @@ Examples:
 #[derive(Debug, Clone, Args)]
 #[command(after_help = format!("{PLACEHOLDERS}\n\n{RUN_EXAMPLES}"))]
 pub struct RunOptions {
-    /// Manifest files or directories, or - for standard input.
-    #[arg(value_name = "FILE")]
-    pub files: Vec<String>,
+    #[command(flatten)]
+    pub files: ManifestSources,
     /// Run the Job on a running server instead of a temporary one.
-    #[arg(long)]
+    #[arg(long, conflicts_with_all = ["adapt", "volumes"])]
     pub attach: bool,
+    /// List what would keep the Job from running, and start nothing. Needs no privileges.
+    #[arg(long, conflicts_with = "dry_run")]
+    pub check: bool,
+    #[command(flatten)]
+    pub changes: AdaptOptions,
     /// Start each line of output with its item's input or index.
     #[arg(long)]
     pub prefix: bool,
@@ -68,9 +74,8 @@ pub struct RunOptions {
 #[derive(Debug, Clone, Args)]
 #[command(after_help = format!("{PLACEHOLDERS}\n\n{SUBMIT_EXAMPLES}"))]
 pub struct SubmitOptions {
-    /// Manifest files or directories, or - for standard input.
-    #[arg(value_name = "FILE")]
-    pub files: Vec<String>,
+    #[command(flatten)]
+    pub files: ManifestSources,
     #[command(flatten)]
     pub target: TargetOptions,
     #[command(flatten)]

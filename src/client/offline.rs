@@ -1,4 +1,4 @@
-//! Serves the history of a data directory that has no running server.
+//! In-process API servers for commands that need no running server.
 
 use std::path::Path;
 
@@ -8,12 +8,22 @@ use piecework_apiserver::{ApiServer, HistoryMode, Identity, Options, pki::Pki};
 use super::kubeconfig::ADMINISTRATOR;
 use crate::control_plane::{history::HistoryConfig, store::StoreConfig};
 
-/// Returns a client of an in-process API server that has an empty store and no listener.
+/// Returns a client for the history of a data directory that has no running server.
+///
+/// # Errors
+///
+/// See [`serve_scratch`].
+pub async fn serve_history(data_dir: &Path) -> anyhow::Result<kube::Client> {
+    serve_scratch(Some(data_dir)).await
+}
+
+/// Returns a client of an in-process API server that has an empty store and no listener. It serves
+/// the history of `data_dir`, if given.
 ///
 /// # Errors
 ///
 /// Fails if no temporary directory is writable.
-pub async fn serve_history(data_dir: &Path) -> anyhow::Result<kube::Client> {
+pub async fn serve_scratch(data_dir: Option<&Path>) -> anyhow::Result<kube::Client> {
     // In memory, so that `history --purge` works on a full disk. The store keeps its files open,
     // and removing them on return means that a killed command leaves nothing behind.
     let scratch = tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir());
@@ -27,6 +37,9 @@ pub async fn serve_history(data_dir: &Path) -> anyhow::Result<kube::Client> {
         token_key: pki.load_token_key()?,
     };
     let apiserver = ApiServer::new(options).await?;
-    HistoryConfig::new(data_dir, HistoryMode::Offline).attach(&apiserver).await;
+    apiserver.publish_root_ca(&pki.ca_pem).await?;
+    if let Some(data_dir) = data_dir {
+        HistoryConfig::new(data_dir, HistoryMode::Offline).attach(&apiserver).await;
+    }
     Ok(kube::Client::new(apiserver.service(Identity::new(user, groups)), "default"))
 }

@@ -1,6 +1,7 @@
 //! Implements the subcommands, one per module.
 
 mod agent;
+mod check_host;
 mod controllers;
 mod image;
 mod kubeconfig;
@@ -25,7 +26,12 @@ use crate::{
 ///
 /// Call it once, after [`process::bootstrap`] and before starting any thread.
 pub fn execute(mut arguments: Arguments) -> ExitCode {
-    let mut process = Process::new("piecework", arguments.verbose);
+    let log_filter = match arguments.command {
+        // These report rejected Pods themselves.
+        Command::Run(_) | Command::Rerun(_) => "piecework_controllers::worker=error",
+        _ => "",
+    };
+    let mut process = Process::with_log_filter("piecework", arguments.verbose, log_filter);
     match prepare_process(&mut process, &mut arguments.command) {
         Ok(()) => process.run(dispatch(arguments.command)),
         Err(error) => process.report_error(&error),
@@ -72,7 +78,7 @@ fn container_data_dir(command: &mut Command) -> Option<&mut Option<PathBuf>> {
         Command::Agent(options) if options.node.runtime == RuntimeChoice::Embedded => {
             Some(&mut options.data_dir)
         }
-        Command::Run(options) if !options.attach && !options.target.dry_run => {
+        Command::Run(options) if !options.attach && !options.check && !options.target.dry_run => {
             Some(&mut options.temporary.directory)
         }
         Command::Rerun(options) if !options.target.dry_run => {

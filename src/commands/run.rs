@@ -2,7 +2,7 @@
 //! control plane that is then removed with its containers.
 //!
 //! The exit code is 0 if the Job completed or was submitted, 1 if it failed or output is missing,
-//! 2 if it was rejected, and 130 if interrupted.
+//! 2 if it was rejected or cannot run here, and 130 if interrupted.
 
 use std::{
     io::Write,
@@ -15,11 +15,11 @@ use piecework_apiserver::HistoryMode;
 use piecework_cli::{
     ServerFlags,
     job::Caller,
-    run::{self, COMPLETE, INTERRUPTED, RunError, RunRequest, Workload},
+    run::{self, AdaptOptions, COMPLETE, Check, INTERRUPTED, RunError, RunRequest, Workload},
 };
 use piecework_telemetry::format_error_chain;
 
-use super::build_controller_options;
+use super::{build_controller_options, check_host::LocalHost};
 use crate::{
     cli::run::{RerunOptions, RunOptions, SubmitOptions, TargetOptions, TemporaryServerOptions},
     client::{
@@ -59,7 +59,8 @@ pub fn report(result: anyhow::Result<u8>) -> anyhow::Result<ExitCode> {
 ///
 /// Fails if the input is invalid, or if no server can be started or found.
 pub async fn run(options: RunOptions) -> anyhow::Result<u8> {
-    let RunOptions { files, attach, prefix, target, job, server, mut temporary } = options;
+    let RunOptions { files, attach, check, changes, prefix, target, job, server, mut temporary } =
+        options;
     let kubeconfig = server.kubeconfig.as_ref().map(|_| "--kubeconfig");
     if attach {
         reject_temporary_server_flags()?;
@@ -72,17 +73,33 @@ pub async fn run(options: RunOptions) -> anyhow::Result<u8> {
     temporary.allow_host_image |= job.host;
     let mut interrupts = signals::listen_for_interrupts()?.boxed_local();
     let loading = Workload::load(files, job, detect_caller());
-    let workload = unless_interrupted(loading, &mut interrupts).await?;
+    let mut workload = unless_interrupted(loading, &mut interrupts).await?;
+    let connection = if attach && !target.dry_run { Some(connect(&server).await?) } else { None };
+    let request = build_request(&target, &server, connection.as_ref(), prefix);
+    let check = Check { options: &changes, namespace: &request.namespace, is_standalone: check };
+    check.supply(&mut workload)?;
+    let checking = async {
+        match &connection {
+            Some(connection) => check.validate(&workload, connection.client.clone()).await,
+            None if target.dry_run && !changes.adapt => Ok(()),
+            None => check.rehearse(&mut workload, &LocalHost::new(&temporary)).await,
+        }
+    };
+    let verdict = unless_interrupted(async { Ok(checking.await) }, &mut interrupts).await?;
     if target.dry_run {
-        return print_manifest(workload, &target);
+        // A partly adapted manifest is still a starting point for editing.
+        print_manifest(workload, &target)?;
+        return Ok(verdict.map(|()| COMPLETE)?);
     }
-    if !attach {
-        let request = build_request(&target, &server, None, prefix);
-        return run_on_temporary_server(workload, request, temporary, interrupts).await;
+    verdict?;
+    if check.is_standalone {
+        print_note(if attach { "no invalid objects found" } else { "no blockers found" });
+        return Ok(COMPLETE);
     }
-    let connection = connect(&server).await?;
-    let request = build_request(&target, &server, Some(&connection), prefix);
-    Ok(run::run(connection.client, workload, request, interrupts).await)
+    match connection {
+        Some(connection) => Ok(run::run(connection.client, workload, request, interrupts).await),
+        None => run_on_temporary_server(workload, request, temporary, interrupts).await,
+    }
 }
 
 /// Creates a Job on a running server and prints its name.
@@ -101,6 +118,10 @@ pub async fn submit(options: SubmitOptions) -> anyhow::Result<u8> {
     let connection = connect(&server).await?;
     let request =
         RunRequest { detach: true, ..build_request(&target, &server, Some(&connection), false) };
+    let options = &AdaptOptions::default();
+    let check = Check { options, namespace: &request.namespace, is_standalone: false };
+    unless_interrupted(check.validate(&workload, connection.client.clone()), &mut interrupts)
+        .await?;
     Ok(run::run(connection.client, workload, request, interrupts).await)
 }
 

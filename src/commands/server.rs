@@ -45,6 +45,7 @@ pub async fn execute(options: ServerOptions) -> anyhow::Result<()> {
         controllers: (!options.no_controllers).then(|| piecework_controllers::Options {
             node_monitor_grace_period: options.node_monitor_grace_period,
             node_monitor_period: options.node_monitor_period,
+            storage_class_aliases: options.storage_class_alias.clone(),
             ..build_controller_options(&options.jobs)
         }),
         node_name: name,

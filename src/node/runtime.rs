@@ -137,13 +137,7 @@ impl NodeRuntime {
 
     /// Returns the Node labels from which `submit` learns whether `--host` and `--here` can work.
     pub fn build_labels(&self) -> BTreeMap<String, String> {
-        // The first line maps root: `0 HOST_UID 1`.
-        let map = std::fs::read_to_string("/proc/self/uid_map").unwrap_or_default();
-        let root_uid = map.split_whitespace().nth(1).filter(|_| rootless::is_active());
-        BTreeMap::from([
-            (HOST_IMAGE_LABEL.to_owned(), self.host_image.is_some().to_string()),
-            (ROOT_UID_LABEL.to_owned(), root_uid.unwrap_or("0").to_owned()),
-        ])
+        build_node_labels(self.host_image.is_some())
     }
 
     /// Completes a host shutdown, if one has begun, after the agent has stopped. `node_data` is the
@@ -199,6 +193,17 @@ impl NodeRuntime {
         }
         Ok(())
     }
+}
+
+/// Like [`NodeRuntime::build_labels`], without opening a runtime.
+pub fn build_node_labels(host_image: bool) -> BTreeMap<String, String> {
+    // The first line maps root: `0 HOST_UID 1`.
+    let map = std::fs::read_to_string("/proc/self/uid_map").unwrap_or_default();
+    let root_uid = map.split_whitespace().nth(1).filter(|_| rootless::is_active());
+    BTreeMap::from([
+        (HOST_IMAGE_LABEL.to_owned(), host_image.to_string()),
+        (ROOT_UID_LABEL.to_owned(), root_uid.unwrap_or("0").to_owned()),
+    ])
 }
 
 /// Protects the agent from the OOM killer, which would otherwise kill it before any Guaranteed Pod

@@ -6,12 +6,12 @@ use piecework_telemetry::LogQueue;
 use tracing_subscriber::{EnvFilter, util::SubscriberInitExt};
 
 /// Sends log events to `log`. `RUST_LOG` overrides `verbosity`, the number of `-v` flags.
-pub(super) fn init(verbosity: u8, log: LogQueue) {
+pub(super) fn init(verbosity: u8, quiet_filter: &str, log: LogQueue) {
     let default = match verbosity {
         // kube logs each failed request, which the commands already report.
-        0 => "warn,piecework=info,kube_client=off",
-        1 => "info",
-        _ => "debug",
+        0 => format!("warn,piecework=info,kube_client=off,{quiet_filter}"),
+        1 => "info".into(),
+        _ => "debug".into(),
     };
     let subscriber = tracing_subscriber::fmt()
         .with_env_filter(

@@ -71,8 +71,13 @@ impl Process {
     /// # Panics
     /// Panics if a global `tracing` subscriber is already installed.
     pub fn new(name: &'static str, verbosity: u8) -> Self {
+        Self::with_log_filter(name, verbosity, "")
+    }
+
+    /// Like [`Self::new`], with further `RUST_LOG` directives that apply unless `-v` is given.
+    pub(crate) fn with_log_filter(name: &'static str, verbosity: u8, filter: &str) -> Self {
         let log = LogQueue::default();
-        logging::init(verbosity, log.clone());
+        logging::init(verbosity, filter, log.clone());
         Self { name, log, rootless: None }
     }
 

@@ -61,7 +61,7 @@ fn uninstall_failed_release(server: &Server, kubectl: &Kubectl) {
     kubectl.ok(&["create", "rolebinding", "deployer", "--clusterrole=edit", "--user=deployer"]);
     let user = "--kube-as-user=deployer";
     for mode in ["--server-side=true", "--server-side=false"] {
-        assert_deployment_rejected(&run_helm(
+        assert_daemon_set_rejected(&run_helm(
             server,
             &["install", "demo", ".", "--set=web=true", mode, user],
         ));
@@ -73,7 +73,7 @@ fn uninstall_failed_release(server: &Server, kubectl: &Kubectl) {
 
 fn roll_back_failed_upgrade(server: &Server, kubectl: &Kubectl) {
     assert_success(&run_helm(server, &["install", "demo", "."]));
-    assert_deployment_rejected(&run_helm(server, &["upgrade", "demo", ".", "--set=web=true"]));
+    assert_daemon_set_rejected(&run_helm(server, &["upgrade", "demo", ".", "--set=web=true"]));
     assert_success(&run_helm(server, &["rollback", "demo", "1"]));
     assert_eq!(
         kubectl.jsonpath(&["secret/sh.helm.release.v1.demo.v3"], "{.metadata.labels.status}"),
@@ -96,7 +96,7 @@ fn assert_success(output: &Output) {
 }
 
 #[track_caller]
-fn assert_deployment_rejected(output: &Output) {
-    let message = "create is not supported on resources of kind \"deployments.apps\"";
+fn assert_daemon_set_rejected(output: &Output) {
+    let message = "DaemonSets are out of scope for piecework";
     assert!(!output.status.success() && text(output).contains(message), "{}", text(output));
 }

@@ -25,6 +25,7 @@ mod kubernetes;
 mod network;
 mod updates;
 mod variants;
+mod workload_controllers;
 
 use std::path::Path;
 
@@ -47,6 +48,7 @@ fn main() {
             Kubernetes::start,
             job_controller::compare,
         ),
+        trial("workload rollouts match upstream", Kubernetes::start, workload_controllers::compare),
     ];
     let mut trials = Vec::from(trials);
     trials.push(guard(agent::trial(), &[Requirement::Root]));

@@ -56,7 +56,11 @@ const ROOTS: &[(&str, &[&str])] = &[
             "SelfSubjectRulesReview",
         ],
     ),
-    ("io.k8s.api.autoscaling.v1.", &["Scale"]),
+    ("io.k8s.api.autoscaling.v1.", &["Scale", "HorizontalPodAutoscaler"]),
+    ("io.k8s.api.autoscaling.v2.", &["HorizontalPodAutoscaler"]),
+    ("io.k8s.api.apps.v1.", &["ControllerRevision", "Deployment", "ReplicaSet", "StatefulSet"]),
+    ("io.k8s.api.networking.v1.", &["Ingress", "IngressClass", "NetworkPolicy"]),
+    ("io.k8s.api.node.v1.", &["RuntimeClass"]),
     ("io.k8s.api.discovery.v1.", &["EndpointSlice"]),
     ("io.k8s.api.storage.v1.", &["StorageClass"]),
     (
@@ -339,6 +343,7 @@ const FLATTENED: &[&str] = &[
     "handler",
     "ephemeralcontainercommon",
     "localobjectreference",
+    "ingressrulevalue",
 ];
 
 #[cfg(test)]

@@ -6,13 +6,13 @@
 //! the API reference and the Go types: a zero is kept if the field is a pointer or lacks
 //! `omitempty`.
 
-/// Optional integers whose zero means "not set". [`zero_is_absent`] makes an exception for
-/// `ClientIPConfig.timeoutSeconds`.
+/// Optional integers whose zero means "not set", except for [`KEPT_INTEGERS`].
 const INTEGERS: &[&str] = &[
     "active",
     "availableReplicas",
     "code",
     "count",
+    "currentReplicas",
     "deprecatedCount",
     "failed",
     "failureThreshold",
@@ -23,16 +23,33 @@ const INTEGERS: &[&str] = &[
     "initialDelaySeconds",
     "minReadySeconds",
     "nodePort",
+    "number",
     "observedGeneration",
     "partition",
     "periodSeconds",
     "readyReplicas",
+    "replicas",
     "retryAfterSeconds",
     "signal",
     "sizeBytes",
     "succeeded",
     "successThreshold",
     "timeoutSeconds",
+    "unavailableReplicas",
+    "updatedReplicas",
+];
+
+/// Fields named in [`INTEGERS`] that keep a zero, as (definition suffix, field).
+const KEPT_INTEGERS: &[(&str, &str)] = &[
+    ("ClientIPConfig", "timeoutSeconds"),
+    ("DeploymentSpec", "replicas"),
+    ("HorizontalPodAutoscalerCondition", "observedGeneration"),
+    ("HorizontalPodAutoscalerStatus", "observedGeneration"),
+    ("ReplicaSetSpec", "replicas"),
+    ("ReplicationControllerSpec", "replicas"),
+    ("RollingUpdateStatefulSetStrategy", "partition"),
+    ("StatefulSetSpec", "replicas"),
+    ("StatefulSetStatus", "availableReplicas"),
 ];
 
 /// Optional booleans whose `false` means "not set".
@@ -45,6 +62,7 @@ const BOOLEANS: &[&str] = &[
     "hostIPC",
     "hostNetwork",
     "hostPID",
+    "paused",
     "publishNotReadyAddresses",
     "readOnly",
     "sslEnabled",
@@ -73,17 +91,23 @@ const KEPT_STRINGS: &[(&str, &str)] = &[
     ("Endpoint", "zone"),
     ("EndpointAddress", "nodeName"),
     ("EndpointPort", "appProtocol"),
-    ("EndpointPort", "name"),
-    ("EndpointPort", "protocol"),
+    ("discovery.v1.EndpointPort", "name"),
+    ("discovery.v1.EndpointPort", "protocol"),
     ("Event", "reportingComponent"),
-    ("Event", "reportingInstance"),
+    ("core.v1.Event", "reportingInstance"),
     ("GRPCAction", "mode"),
     ("GRPCAction", "service"),
     ("GlusterfsPersistentVolumeSource", "endpointsNamespace"),
+    ("HPAScalingRules", "selectPolicy"),
     ("HTTPGetAction", "protocol"),
     ("HostPathVolumeSource", "type"),
     ("ISCSIPersistentVolumeSource", "initiatorName"),
     ("ISCSIVolumeSource", "initiatorName"),
+    ("IngressClassParametersReference", "apiGroup"),
+    ("IngressClassParametersReference", "namespace"),
+    ("IngressClassParametersReference", "scope"),
+    ("IngressPortStatus", "error"),
+    ("IngressSpec", "ingressClassName"),
     ("JobSpec", "completionMode"),
     ("JobSpec", "managedBy"),
     ("JobSpec", "podReplacementPolicy"),
@@ -94,6 +118,7 @@ const KEPT_STRINGS: &[(&str, &str)] = &[
     ("Lifecycle", "stopSignal"),
     ("LoadBalancerIngress", "ipMode"),
     ("LocalVolumeSource", "fsType"),
+    ("NetworkPolicyPort", "protocol"),
     ("NodeRuntimeHandler", "name"),
     ("PersistentVolumeClaimSpec", "storageClassName"),
     ("PersistentVolumeClaimSpec", "volumeAttributesClassName"),
@@ -128,6 +153,7 @@ const KEPT_STRINGS: &[(&str, &str)] = &[
     ("ServiceSpec", "ipFamilyPolicy"),
     ("ServiceSpec", "loadBalancerClass"),
     ("ServiceSpec", "trafficDistribution"),
+    ("StatefulSetSpec", "serviceName"),
     ("StorageClass", "reclaimPolicy"),
     ("StorageClass", "volumeBindingMode"),
     ("SuccessPolicyRule", "succeededIndexes"),
@@ -152,8 +178,10 @@ const KEPT_STRINGS: &[(&str, &str)] = &[
 pub fn zero_is_absent(definition: &str, field: &str, scalar: &str) -> bool {
     let short = definition.rsplit('.').next().unwrap_or(definition);
     match scalar {
-        "string" => !KEPT_STRINGS.contains(&(short, field)),
-        "int32" | "int64" => INTEGERS.contains(&field) && short != "ClientIPConfig",
+        "string" => !KEPT_STRINGS
+            .iter()
+            .any(|(suffix, name)| *name == field && definition.ends_with(&format!(".{suffix}"))),
+        "int32" | "int64" => INTEGERS.contains(&field) && !KEPT_INTEGERS.contains(&(short, field)),
         "bool" => {
             BOOLEANS.contains(&field)
                 && !matches!(

@@ -38,6 +38,7 @@
 //! ```
 
 pub mod admission;
+pub mod autoscaler;
 pub mod backoff_curve;
 pub mod certificates;
 mod cluster;
@@ -67,8 +68,11 @@ pub mod strategy;
 pub mod supported;
 pub mod table;
 pub mod validation;
+pub mod workload;
 
 pub use cluster::{bootstrap_token, node_labels, node_lease, rbac, version};
 pub use primitives::{duration, names, quantity, text, time};
-pub use scheduling::{affinity, host_port, quality_of_service, toleration, volume_binding};
+pub use scheduling::{
+    affinity, host_port, huge_pages, quality_of_service, toleration, volume_binding,
+};
 pub use service::{cluster_ip, node_port};

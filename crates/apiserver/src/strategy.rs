@@ -18,7 +18,7 @@ pub(crate) struct KindStrategy {
     pub(crate) escalation_check: Option<EscalationCheck>,
     /// Writes may be acknowledged before they are synced to disk.
     pub(crate) relaxed_durability: bool,
-    /// The kind is served in several groups, so stored bytes cannot be sent as they are.
+    /// The kind is served in several versions, so stored bytes cannot be sent as they are.
     pub(crate) converted_on_read: bool,
     /// Objects contain other objects: they receive default objects, are their own RBAC scope,
     /// and terminate through `spec.finalizers`.
@@ -117,6 +117,7 @@ static STRATEGIES: &[(&str, &str, KindStrategy)] = &[
         KindStrategy {
             admission: &[
                 Plugin::Priority,
+                Plugin::RuntimeClass,
                 Plugin::LimitRangeDefaults,
                 Plugin::DefaultTolerations,
                 Plugin::ServiceAccount,
@@ -131,6 +132,7 @@ static STRATEGIES: &[(&str, &str, KindStrategy)] = &[
             ..DEFAULT
         },
     ),
+    ("", "ReplicationController", WORKLOAD),
     ("", "ResourceQuota", KindStrategy { quota: QuotaPolicy::ChargedToOthers, ..DEFAULT }),
     ("", "Secret", KindStrategy { admission: &[Plugin::TokenSecret], ..DEFAULT }),
     (
@@ -142,6 +144,10 @@ static STRATEGIES: &[(&str, &str, KindStrategy)] = &[
             ..DEFAULT
         },
     ),
+    ("apps", "Deployment", WORKLOAD),
+    ("apps", "ReplicaSet", WORKLOAD),
+    ("apps", "StatefulSet", WORKLOAD),
+    ("autoscaling", "HorizontalPodAutoscaler", KindStrategy { converted_on_read: true, ..DEFAULT }),
     (
         "batch",
         "CronJob",
@@ -176,6 +182,11 @@ static STRATEGIES: &[(&str, &str, KindStrategy)] = &[
         },
     ),
     ("events.k8s.io", "Event", EVENT),
+    (
+        "networking.k8s.io",
+        "NetworkPolicy",
+        KindStrategy { admission: &[Plugin::NetworkPolicy], ..DEFAULT },
+    ),
     ("piecework.dev", "JobRecord", KindStrategy { served_from_archive: true, ..DEFAULT }),
     (
         "rbac.authorization.k8s.io",
@@ -267,6 +278,8 @@ pub(crate) enum Plugin {
     JobWebhook(&'static str),
     /// Adds tolerations for nodes that are not ready or unreachable.
     DefaultTolerations,
+    /// Rejects a NetworkPolicy that a node cannot enforce.
+    NetworkPolicy,
     /// Applies default container requests and limits.
     LimitRangeDefaults,
     /// Rejects new objects that violate a LimitRange.
@@ -279,6 +292,8 @@ pub(crate) enum Plugin {
     PodCidr,
     /// Resolves `priorityClassName`.
     Priority,
+    /// Resolves `runtimeClassName`.
+    RuntimeClass,
     /// Adds the token volume and image pull secrets.
     ServiceAccount,
     /// Rejects a second default PriorityClass.
@@ -287,7 +302,7 @@ pub(crate) enum Plugin {
     TokenSecret,
     /// Copies the zone and region labels of the node.
     TopologyLabels,
-    /// Sets the default StorageClass and the protection finalizer, and rejects expansion.
+    /// Sets the default StorageClass and the protection finalizer, and checks expansion.
     VolumeClaim,
     /// Adds the protection finalizer to a PersistentVolume.
     VolumeProtection,

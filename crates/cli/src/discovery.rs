@@ -154,9 +154,10 @@ impl Resources {
             object["kind"].as_str().unwrap_or_default(),
         );
         self.0.iter().find(|r| r.api_version() == api_version && r.kind == kind).ok_or_else(|| {
+            let reason = piecework_api::kinds::explain_unsupported(api_version, kind)
+                .unwrap_or_else(|| "the server does not serve it".to_owned());
             Failure::usage(format!(
-                "no matches for kind {kind:?} in version {api_version:?}: the server does not \
-                 serve it"
+                "no matches for kind {kind:?} in version {api_version:?}: {reason}"
             ))
         })
     }

@@ -131,7 +131,7 @@ impl LogsOptions {
 /// Options for `apply`.
 #[derive(Debug, Clone, Args)]
 pub struct ApplyOptions {
-    /// The manifest file or directory to apply, or `-` for standard input.
+    /// The manifest file, directory or URL to apply, or `-` for standard input.
     #[arg(short, long = "filename", required = true, value_name = "FILE")]
     pub filenames: Vec<String>,
     #[command(flatten)]
@@ -164,7 +164,7 @@ pub struct DeleteOptions {
     /// The objects to delete, as `TYPE NAME...` or `TYPE/NAME...`.
     #[arg(value_name = "TYPE[/NAME]", required_unless_present = "filenames")]
     pub targets: Vec<String>,
-    /// Delete the objects in this manifest file or directory.
+    /// Delete the objects in this manifest file, directory or URL.
     #[arg(short, long = "filename", value_name = "FILE", conflicts_with = "targets")]
     pub filenames: Vec<String>,
     #[command(flatten)]
@@ -234,7 +234,7 @@ pub struct WaitOptions {
     /// are enough.
     #[arg(value_name = "TYPE[/NAME]", required_unless_present = "filenames")]
     pub targets: Vec<String>,
-    /// Wait for the objects in this manifest file or directory.
+    /// Wait for the objects in this manifest file, directory or URL.
     #[arg(short, long = "filename", value_name = "FILE", conflicts_with = "targets")]
     pub filenames: Vec<String>,
     #[command(flatten)]

@@ -35,7 +35,6 @@ impl Terminal {
     }
 
     /// Creates a non-interactive terminal from two writers.
-    #[cfg(test)]
     pub fn new(out: impl Write + Send + 'static, err: impl Write + Send + 'static) -> Self {
         Self {
             out: Arc::new(Mutex::new(out)),

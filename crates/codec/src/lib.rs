@@ -76,6 +76,10 @@ macro_rules! impl_codec {
 
 impl_codec! {
     // Kinds.
+    api::apps::v1::ControllerRevision,
+    api::apps::v1::Deployment,
+    api::apps::v1::ReplicaSet,
+    api::apps::v1::StatefulSet,
     api::authentication::v1::SelfSubjectReview,
     api::authentication::v1::TokenRequest,
     api::authorization::v1::SubjectAccessReview,
@@ -92,11 +96,14 @@ impl_codec! {
     api::core::v1::PersistentVolume,
     api::core::v1::PersistentVolumeClaim,
     api::core::v1::Pod,
+    api::core::v1::ReplicationController,
     api::core::v1::ResourceQuota,
     api::core::v1::Secret,
     api::core::v1::Service,
     api::core::v1::ServiceAccount,
     api::discovery::v1::EndpointSlice,
+    api::networking::v1::NetworkPolicy,
+    api::node::v1::RuntimeClass,
     api::policy::v1::PodDisruptionBudget,
     api::rbac::v1::ClusterRole,
     api::rbac::v1::Role,

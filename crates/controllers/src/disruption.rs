@@ -23,6 +23,7 @@ use crate::{
     Tasks,
     informers::{BY_NAMESPACE, Informers},
     worker::{CONFLICT_RETRY, Requeue, run_worker},
+    workloads::scales::ScaleFinder,
     writes,
 };
 
@@ -60,7 +61,14 @@ pub(crate) fn start(
             }
         }
     });
+    let (handler_queue, cache) = (queue.clone(), informers.disruption_budgets.cache.clone());
+    let scales = ScaleFinder::new(informers, move |namespace| {
+        for budget in cache.by_index(BY_NAMESPACE, namespace) {
+            handler_queue.add(object_key(&budget.metadata));
+        }
+    });
     let controller = Arc::new(DisruptionController {
+        scales,
         client: client.clone(),
         recorder: Recorder::new(client.clone(), COMPONENT, clock.clone()),
         budgets: informers.disruption_budgets.cache.clone(),
@@ -70,6 +78,7 @@ pub(crate) fn start(
     tasks.spawn(async move {
         controller.budgets.synced().await;
         controller.pods.synced().await;
+        controller.scales.synced().await;
         run_worker(queue, "disruption", |key| controller.sync(key)).await;
     });
 }
@@ -80,6 +89,7 @@ fn relevant_fields(pod: &Pod) -> impl PartialEq + '_ {
         &pod.metadata.labels,
         pod.metadata.deletion_timestamp.is_some(),
         &pod.metadata.uid,
+        &pod.metadata.owner_references,
         is_ready(pod),
     )
 }
@@ -94,6 +104,7 @@ struct DisruptionController {
     recorder: Recorder,
     budgets: Cache<PodDisruptionBudget>,
     pods: Cache<Pod>,
+    scales: ScaleFinder,
     clock: Arc<dyn Clock>,
 }
 
@@ -112,7 +123,12 @@ impl DisruptionController {
             .filter(|pod| selects(&budget, pod))
             .collect();
         let now = self.clock.now();
-        let plan = disruption::reconcile(&budget, &selected, now);
+        let plan = disruption::reconcile(
+            &budget,
+            &selected,
+            |owner| self.scales.find(namespace, owner),
+            now,
+        );
         if selected.is_empty() {
             self.publish_event(
                 &budget,

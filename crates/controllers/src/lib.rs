@@ -5,6 +5,7 @@
 //! given key at a time. [`run`] starts the controllers; [`run_elected`] adds leader election.
 //!
 //! - Workloads: [`job`], [`cronjob`], `ttl`, [`webhook`].
+//! - Deployments, ReplicaSets, ReplicationControllers and StatefulSets: `workloads`.
 //! - Placement: [`scheduling`], [`nodes`], `disruption`, `quota`.
 //! - Cleanup: [`gc`], [`podgc`], [`namespaces`].
 //! - Networking, storage and credentials: `endpoints`, `volumes`, `auth`.
@@ -41,6 +42,7 @@ mod ttl;
 mod volumes;
 pub mod webhook;
 mod worker;
+mod workloads;
 mod writes;
 
 use std::{future::Future, sync::Arc, time::Duration};
@@ -88,6 +90,8 @@ pub struct Options {
     pub metrics: Arc<metrics::Metrics>,
     /// Where to provision volumes of the `local` class. `None` leaves this to other servers.
     pub volumes: Option<HostVolumes>,
+    /// Names of further StorageClasses that work like `local`. Requires `volumes`.
+    pub storage_class_aliases: Vec<String>,
     /// The CA for certificate requests. `None` disables the certificate and bootstrap token
     /// controllers.
     pub signer: Option<Arc<dyn certificates::CertificateSigner>>,
@@ -106,6 +110,7 @@ impl Default for Options {
             node_monitor_period: limits::NODE_MONITOR_PERIOD,
             metrics: Arc::default(),
             volumes: None,
+            storage_class_aliases: Vec::new(),
             signer: None,
             webhooks: webhook::WebhookOptions::default(),
         }
@@ -147,6 +152,7 @@ async fn run_controllers(client: kube::Client, clock: Arc<dyn Clock>, options: O
     nodes::start(&mut informers, &client, &clock, &options, &mut tasks);
     namespaces::start(&mut informers, &client, &clock, &mut tasks);
     auth::role_aggregation::start(&mut informers, &client, &mut tasks);
+    workloads::start(&mut informers, &client, &clock, &mut tasks);
     disruption::start(&mut informers, &client, &clock, &mut tasks);
     endpoints::start(&mut informers, &client, &mut tasks);
     quota::start(&mut informers, &client, &clock, &mut tasks);
@@ -155,7 +161,14 @@ async fn run_controllers(client: kube::Client, clock: Arc<dyn Clock>, options: O
         auth::bootstrap_tokens::start(&mut informers, &client, &clock, &mut tasks);
     }
     volumes::ephemeral::start(&mut informers, &client, &clock, &mut tasks);
-    volumes::start(&mut informers, &client, &clock, options.volumes.clone(), &mut tasks);
+    volumes::start(
+        &mut informers,
+        &client,
+        &clock,
+        options.volumes.clone(),
+        options.storage_class_aliases.clone(),
+        &mut tasks,
+    );
     scheduling::start(
         &mut informers,
         &client,

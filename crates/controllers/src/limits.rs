@@ -106,3 +106,8 @@ pub const UNCONFIRMED_BINDING_TIMEOUT: Duration = Duration::from_secs(10);
 pub const SCHEDULING_RETRY_CAP: Duration = Duration::from_secs(10);
 /// How often to recheck a volume's claim, or a claim's Pod, that exists but is not cached.
 pub const UNCACHED_RECHECK_PERIOD: Duration = Duration::from_secs(1);
+/// Concurrent syncs of each of Deployments, ReplicaSets, ReplicationControllers and StatefulSets.
+pub const WORKLOAD_WORKERS: usize = 5;
+/// Delay before such a workload is checked again after a sync that read from the API. The cache may
+/// never see an object that the sync saw, if a relist skips its whole lifetime.
+pub const WORKLOAD_RECHECK_PERIOD: Duration = Duration::from_secs(1);

@@ -102,7 +102,7 @@ impl QuotaController {
         let current = piecework_codec::to_value(&current)?;
         let mut quota = current.clone();
         let mut used = Amounts::new();
-        for kind in kinds::kinds().iter().filter(|kind| quota::may_count(&current, kind)) {
+        for kind in kinds::preferred_kinds().filter(|kind| quota::may_count(&current, kind)) {
             let objects = self.list(&current, &namespace, kind).await?;
             if kind.kind == "Pod" {
                 quota::release_overdue_pods(&mut quota, &objects, self.clock.now());

@@ -22,7 +22,7 @@ pub fn resource(kind: &Kind) -> ApiResource {
 
 /// Returns the kinds that the garbage collector watches.
 pub fn watched_kinds() -> impl Iterator<Item = &'static Kind> {
-    kinds::kinds().iter().filter(|kind| !UNWATCHED_KINDS.contains(&(kind.group, kind.kind)))
+    kinds::preferred_kinds().filter(|kind| !UNWATCHED_KINDS.contains(&(kind.group, kind.kind)))
 }
 
 /// Returns the namespaced kinds in deletion order: Pods first because they use the others, then
@@ -38,7 +38,7 @@ pub fn namespaced_kinds() -> Vec<&'static Kind> {
         _ => 3,
     };
     let mut kinds: Vec<&Kind> =
-        kinds::kinds().iter().filter(|kind| kind.is_namespaced() && rank(kind) < 5).collect();
+        kinds::preferred_kinds().filter(|kind| kind.is_namespaced() && rank(kind) < 5).collect();
     kinds.sort_by_key(|kind| rank(kind));
     kinds
 }

@@ -21,7 +21,7 @@ pub struct Explanation {
     pub state: JobState,
     /// The Job's counters, such as `197 of 200 succeeded, 3 failed`.
     pub summary: String,
-    pub causes: Vec<Cause>,
+    pub causes: Vec<StateReason>,
     /// Largest first.
     pub failures: Vec<FailureSummary>,
     /// When the next Pod or container is expected to start after a back-off.
@@ -49,7 +49,7 @@ pub enum JobState {
 
 /// One reason for a Job's state.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
-pub struct Cause {
+pub struct StateReason {
     /// A CamelCase identifier, such as `Unschedulable`.
     pub reason: String,
     pub message: String,
@@ -86,7 +86,7 @@ impl Explanation {
     /// Adds a cause, unless there is already one with this reason.
     pub(crate) fn add_cause(&mut self, reason: &str, message: impl Into<String>) {
         if self.causes.iter().all(|cause| cause.reason != reason) {
-            self.causes.push(Cause { reason: reason.to_owned(), message: message.into() });
+            self.causes.push(StateReason { reason: reason.to_owned(), message: message.into() });
         }
     }
 
@@ -109,7 +109,7 @@ impl fmt::Display for Explanation {
             JobState::Interrupted => "was interrupted",
         };
         let mut lines = vec![format!("job.batch/{} {state}: {}", self.name, self.summary)];
-        for Cause { reason, message } in &self.causes {
+        for StateReason { reason, message } in &self.causes {
             lines.push(format!("  {reason}: {message}"));
         }
         for failure in self.failures.iter().take(MAX_PRINTED_GROUPS) {

@@ -3,6 +3,9 @@
 //! [`explain`] is a pure function from a [`JobSnapshot`] to an [`Explanation`], which can be
 //! printed or serialized.
 //!
+//! A [`Blocker`] is a reason for waiting that does not go away by itself. [`Placement`] and
+//! [`predict_bindings`] predict blockers, and [`startup`] reads them from live objects.
+//!
 //! # Examples
 //!
 //! ```
@@ -17,22 +20,30 @@
 //! assert_eq!(explanation.commands, ["piecework resume pi"]);
 //! ```
 
+mod blocker;
 mod explanation;
 mod failures;
 mod outcome;
+mod placement;
 mod pod_failures;
 mod retry;
 mod scheduling;
 mod snapshot;
+pub mod spelling;
+pub mod startup;
+mod storage;
 #[cfg(test)]
 mod tests;
 pub mod text;
 mod waiting;
 
-pub use explanation::{Cause, Explanation, FailedItem, FailureSummary, JobState};
+pub use blocker::{Blocker, Cause};
+pub use explanation::{Explanation, FailedItem, FailureSummary, JobState, StateReason};
 pub use failures::MAX_LOG_LINES;
+pub use placement::Placement;
 pub use pod_failures::group_pod_failures;
 pub use snapshot::JobSnapshot;
+pub use storage::predict_bindings;
 
 /// Explains the state of a Job.
 pub fn explain(snapshot: &JobSnapshot) -> Explanation {

@@ -173,8 +173,9 @@ fn describe_shortage(resource: &str, request: Quantity, nodes: &[NodeInfo<'_>]) 
     Some(format!("the Pod requests {} {resource}, but {supply}", format(request.milli())))
 }
 
-fn format_amount(resource: &str, milli: i64) -> String {
-    if resource == "memory" || resource.ends_with("storage") {
+/// Formats thousandths of a resource's unit.
+pub fn format_amount(resource: &str, milli: i64) -> String {
+    if resource == "memory" || resource.ends_with("storage") || resource.starts_with("hugepages-") {
         format_bytes((milli / 1000).unsigned_abs())
     } else {
         (milli as f64 / 1000.0).to_string()

@@ -5,9 +5,11 @@ use piecework_api::{
     extensions::{DEPENDENCIES_MET_CONDITION, RUN_DEADLINE_ANNOTATION, START_DEADLINE_ANNOTATION},
     pod::{node, phase},
 };
-use piecework_reconcile::job::{BUILTIN_MANAGER, conditions::is_finished, pods};
+use piecework_reconcile::job::{conditions::is_finished, pods};
 
-use crate::{Explanation, JobSnapshot, JobState, retry, scheduling, snapshot::iter_containers};
+use crate::{
+    Explanation, JobSnapshot, JobState, retry, scheduling, snapshot::iter_containers, startup,
+};
 
 pub fn explain(snapshot: &JobSnapshot, explanation: &mut Explanation) {
     if snapshot.is_archived {
@@ -18,10 +20,8 @@ pub fn explain(snapshot: &JobSnapshot, explanation: &mut Explanation) {
         );
         return;
     }
-    let manager = snapshot.job.spec.as_ref().and_then(|spec| spec.managed_by.as_deref());
-    if let Some(manager) = manager.filter(|manager| *manager != BUILTIN_MANAGER) {
-        let message = format!("only the controller {manager} runs this Job (spec.managedBy)");
-        explanation.add_cause("ManagedBy", message);
+    if let Some(blocker) = startup::find_foreign_controller(&snapshot.job) {
+        explanation.add_cause("ManagedBy", format!("{} ({})", blocker.message, blocker.field));
     }
     explain_dependencies(snapshot, explanation);
     if explanation.state == JobState::Suspended {

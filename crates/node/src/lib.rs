@@ -10,6 +10,7 @@
 //! | Modules | Role |
 //! |---|---|
 //! | `agent`, `server` | Pod admission and dispatch; HTTPS server for logs and streams |
+//! | [`preview`] | Predictions for `piecework run --check` |
 //! | `worker` | One task per Pod, which executes the actions of the state machine |
 //! | `probes`, `eviction`, `node_status` | Probes and hooks; reclaiming resources; heartbeats |
 //! | `context`, [`host_shutdown`] | State shared by all workers; graceful node shutdown |
@@ -52,6 +53,7 @@ mod eviction;
 mod go_duration;
 mod history;
 mod host;
+mod host_limitations;
 pub mod host_shutdown;
 mod images;
 pub mod limits;
@@ -61,6 +63,7 @@ mod node_status;
 mod options;
 mod pod;
 pub mod pressure;
+pub mod preview;
 mod probes;
 mod records;
 pub mod registration;
@@ -80,6 +83,7 @@ use context::Context;
 pub use error::Error;
 pub use history::remaining::report_remaining;
 use host::{info::HostInfo, paths::Paths};
+pub use host_limitations::{HostLimitation, find_host_limitations};
 pub use images::Images;
 use k8s_openapi::api::core::v1::{Node, Pod};
 use kube::api::ListParams;
@@ -89,7 +93,7 @@ pub use options::{EvictionOptions, Housekeeping, Options};
 use piecework_client::{Api, clock::Clock, informer::Informer};
 use piecework_runtime::Runtime;
 use registration::Registration;
-use tokio::sync::watch;
+use tokio::sync::{SetOnce, watch};
 use volumes::tmpfs::Tmpfs;
 
 /// Runs the node agent until `shutdown` becomes `true`. Containers keep running afterwards, unless
@@ -160,6 +164,7 @@ async fn run_agent(
         cache.clone(),
         host_ports_changed,
     );
+    network.policies.watch_labels(&mut informer);
     let context = Arc::new(Context::new(
         &options,
         &host_info,
@@ -235,6 +240,11 @@ async fn run_agent(
         }
     };
 
+    let policies = network::policy::run(
+        &context.network,
+        context.client.clone(),
+        &heartbeat.node_info.policy_unsupported,
+    );
     let storage_limits = eviction::usage::enforce_limits(Arc::clone(&context), cache.clone());
     let image_gc = image_collector.run(Arc::clone(&context), cache.clone(), housekeeping);
     let agent = agent::run(Arc::clone(&context), informer, cache, shutdown);
@@ -243,6 +253,7 @@ async fn run_agent(
         result = agent => result,
         never = context.history.retry_spooled() => match never {},
         never = networking => match never {},
+        never = policies => match never {},
         never = storage_limits, if housekeeping_enabled => match never {},
         never = image_gc, if housekeeping_enabled => match never {},
         never = eviction_monitor.run(), if housekeeping_enabled => match never {},
@@ -285,6 +296,9 @@ fn build_heartbeat(
             labels: registration.labels,
             taints: registration.taints,
             identity,
+            policy_unsupported: SetOnce::new_with(
+                context.runtime.packet_filter_unsupported_reason().map(String::from),
+            ),
         },
         lease_seconds: registration.lease_seconds,
         pressures: context.pressures.subscribe(),

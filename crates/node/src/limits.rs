@@ -155,6 +155,10 @@ pub const POD_PIDS_LIMIT: i64 = 16_384;
 /// How long a start waits for the filesystem of a `hostPath` or claim before reporting
 /// `FailedMount` and retrying.
 pub const HOST_PATH_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long one attempt to mount an NFS export may take.
+pub const NFS_MOUNT_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long cleanup waits for an NFS server before it leaves the unmount to finish by itself.
+pub const NFS_UNMOUNT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Maximum concurrent host path checks. Each occupies a thread; further Pods wait.
 pub const MAX_PENDING_HOST_PATHS: usize = 1024;
 /// Maximum images in the Node's status, largest first (as upstream).
@@ -183,6 +187,8 @@ pub const ACCEPT_RETRY: Duration = Duration::from_millis(100);
 pub const POD_CIDR_ATTEMPTS: usize = 16;
 /// How long a start waits for the initial Service list before it is retried.
 pub const SERVICES_WAIT: Duration = Duration::from_secs(10);
+/// How long a new sandbox waits for its NetworkPolicy rules before its creation is retried.
+pub const POLICY_WAIT: Duration = Duration::from_secs(30);
 /// How long the first rule sync waits for the initial Pod and Node lists.
 pub const FIRST_RULES_WAIT: Duration = Duration::from_secs(5);
 /// Minimum interval between Service rule updates. Changes in between are batched.

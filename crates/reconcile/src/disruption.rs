@@ -12,7 +12,7 @@ use k8s_openapi::{
         policy::v1::{PodDisruptionBudget, PodDisruptionBudgetSpec, PodDisruptionBudgetStatus},
     },
     apimachinery::pkg::{
-        apis::meta::v1::{Condition, LabelSelector, Time},
+        apis::meta::v1::{Condition, LabelSelector, OwnerReference, Time},
         util::intstr::IntOrString,
     },
 };
@@ -38,12 +38,26 @@ pub struct Plan {
     pub unmanaged_warning: Option<String>,
 }
 
-/// Computes the status of `budget` from the Pods that match its selector.
-pub fn reconcile(budget: &PodDisruptionBudget, pods: &[Arc<Pod>], now: Timestamp) -> Plan {
+/// The requested size of the workload that a Pod belongs to.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct WorkloadScale {
+    /// Identifies the workload, which counts once however many Pods it has.
+    pub uid: String,
+    pub replicas: i32,
+}
+
+/// Computes the status of `budget` from the Pods that match its selector. `find_scale` resolves a
+/// Pod's controller reference.
+pub fn reconcile(
+    budget: &PodDisruptionBudget,
+    pods: &[Arc<Pod>],
+    find_scale: impl Fn(&OwnerReference) -> Option<WorkloadScale>,
+    now: Timestamp,
+) -> Plan {
     let old = budget.status.clone().unwrap_or_default();
     let generation = budget.metadata.generation;
     let (disrupted, requeue_at) = find_pending_disruptions(&old, pods, now);
-    let counted = compute_pod_counts(budget, pods);
+    let counted = compute_pod_counts(budget, pods, find_scale);
     let mut status = PodDisruptionBudgetStatus {
         disrupted_pods: disrupted,
         observed_generation: generation,
@@ -66,8 +80,9 @@ pub fn reconcile(budget: &PodDisruptionBudget, pods: &[Arc<Pod>], now: Timestamp
         }
     };
     set_condition(&mut status, reason, error.as_deref().unwrap_or_default(), generation, now);
+    let has_unmanaged = pods.iter().any(|pod| ownership::controller(&pod.metadata).is_none());
     let unmanaged_warning = budget.spec.as_ref().filter(
-        |spec| error.is_none() && !pods.is_empty() && needs_scale(spec)
+        |spec| error.is_none() && has_unmanaged && needs_scale(spec)
     ).map(|spec| {
         format!(
             "Pods selected by this PodDisruptionBudget (selector: {}) were found to be unmanaged. \
@@ -115,37 +130,47 @@ fn format_selector(selector: Option<&LabelSelector>) -> String {
 fn compute_pod_counts(
     budget: &PodDisruptionBudget,
     pods: &[Arc<Pod>],
+    find_scale: impl Fn(&OwnerReference) -> Option<WorkloadScale>,
 ) -> Result<(i32, i32), String> {
     let Some(spec) = &budget.spec else { return Ok((0, 0)) };
     match (&spec.max_unavailable, &spec.min_available) {
         (Some(max_unavailable), _) => {
-            let expected = compute_expected_scale(pods)?;
+            let expected = compute_expected_scale(pods, find_scale)?;
             Ok((expected, (expected - resolve_int_or_percent(max_unavailable, expected)?).max(0)))
         }
         (None, Some(IntOrString::Int(min_available))) => {
             Ok((saturate_to_i32(pods.len()), *min_available))
         }
         (None, Some(min_available)) => {
-            let expected = compute_expected_scale(pods)?;
+            let expected = compute_expected_scale(pods, find_scale)?;
             Ok((expected, resolve_int_or_percent(min_available, expected)?))
         }
         (None, None) => Ok((0, 0)),
     }
 }
 
-/// Returns the expected replica count. No supported controller has a scale subresource, so any
-/// controlled Pod is an error. Pods without a controller contribute zero.
-fn compute_expected_scale(pods: &[Arc<Pod>]) -> Result<i32, String> {
-    match pods.iter().find_map(|pod| ownership::controller(&pod.metadata)) {
-        None => Ok(0),
-        Some(owner) => Err(match piecework_api::kinds::by_kind(&owner.api_version, &owner.kind) {
-            Some(kind) => {
-                format!("{} does not implement the scale subresource", kind.qualified_resource())
-            }
-            None => {
-                format!("no matches for kind {:?} in version {:?}", owner.kind, owner.api_version)
-            }
-        }),
+/// Sums the scales of the Pods' workloads. Pods without a controller contribute zero.
+fn compute_expected_scale(
+    pods: &[Arc<Pod>],
+    find_scale: impl Fn(&OwnerReference) -> Option<WorkloadScale>,
+) -> Result<i32, String> {
+    let mut scales = std::collections::BTreeMap::new();
+    for owner in pods.iter().filter_map(|pod| ownership::controller(&pod.metadata)) {
+        let scale = find_scale(owner).ok_or_else(|| explain_missing_scale(owner))?;
+        scales.insert(scale.uid, scale.replicas);
+    }
+    Ok(scales.into_values().fold(0, i32::saturating_add))
+}
+
+fn explain_missing_scale(owner: &OwnerReference) -> String {
+    match piecework_api::kinds::by_kind(&owner.api_version, &owner.kind) {
+        Some(kind) if kind.subresource("scale").is_some() => {
+            format!("{} {:?} or its controller no longer exists", owner.kind, owner.name)
+        }
+        Some(kind) => {
+            format!("{} does not implement the scale subresource", kind.qualified_resource())
+        }
+        None => format!("no matches for kind {:?} in version {:?}", owner.kind, owner.api_version),
     }
 }
 
@@ -235,6 +260,10 @@ mod tests {
     use serde_json::{Value, json};
 
     use super::*;
+
+    fn reconcile(budget: &PodDisruptionBudget, pods: &[Arc<Pod>], now: Timestamp) -> Plan {
+        super::reconcile(budget, pods, |_| None, now)
+    }
 
     fn pod(name: &str, ready: bool, owner: bool, deleting: bool) -> Arc<Pod> {
         let owners = if owner {
@@ -327,6 +356,17 @@ mod tests {
             settled.status = Some(status);
             assert_eq!(reconcile(&settled, &pods, at(200)).status, None);
         }
+    }
+
+    #[test]
+    fn counts_each_workload_once() {
+        let pods = [pod("a", true, true, false), pod("b", true, true, false)];
+        let budget = budget(json!({"maxUnavailable": 2}), Value::Null);
+        let scale = WorkloadScale { uid: "web".into(), replicas: 3 };
+        let plan = super::reconcile(&budget, &pods, |_| Some(scale.clone()), at(0));
+        let status = plan.status.unwrap();
+        assert_eq!((status.expected_pods, status.disruptions_allowed), (Some(3), Some(1)));
+        assert_eq!(plan.unmanaged_warning, None);
     }
 
     #[test]

@@ -6,6 +6,7 @@
 //! | Area | Modules |
 //! |---|---|
 //! | Workloads | [`job`], [`cron`], [`ttl`], [`webhook`], [`disruption`] |
+//! | Long-running workloads | [`deployment`], [`replica_set`], [`stateful_set`], [`workload`] |
 //! | Garbage collection | [`gc`], [`podgc`], [`namespace`], [`ownership`] |
 //! | Nodes, Services and storage | [`node`], [`endpoints`], [`volumes`] |
 //! | Credentials and RBAC | [`certificates`], [`bootstrap_tokens`], [`aggregation`] |
@@ -40,6 +41,7 @@ pub mod aggregation;
 pub mod bootstrap_tokens;
 pub mod certificates;
 pub mod cron;
+pub mod deployment;
 pub mod disruption;
 pub mod endpoints;
 pub mod gc;
@@ -48,8 +50,11 @@ pub mod namespace;
 pub mod node;
 pub mod ownership;
 pub mod podgc;
+pub mod replica_set;
+pub mod stateful_set;
 pub mod ttl;
 pub mod volumes;
 pub mod webhook;
+pub mod workload;
 
 pub use piecework_api::label_selector;

@@ -9,6 +9,7 @@
 //!   agent.
 //! - [`cri`]: an alternative implementation that delegates to a CRI runtime such as containerd.
 //! - [`forwarding`]: Service and host port forwarding rules.
+//! - [`packet_filter`]: the rules that enforce NetworkPolicies.
 //! - `sys`: system calls that need `unsafe`.
 //!
 //! # Examples
@@ -45,6 +46,7 @@ pub mod listener;
 pub mod log_rotation;
 pub mod mounts;
 mod namespace_scope;
+pub mod packet_filter;
 pub mod pids;
 pub mod resolver;
 mod session;
@@ -53,9 +55,12 @@ mod spec;
 mod status;
 mod sys;
 
+use std::{collections::BTreeSet, net::Ipv4Addr};
+
 pub use error::Error;
 use forwarding::{AddressRange, Forwarding, PodNetwork, PodRoute};
 pub use linux::{containers::rlimits::ParseRlimitError, privileges::check_privileges, rootless};
+use packet_filter::PacketFilter;
 pub use session::{Duplex, ExecSpec, Input, Output, Process, Terminal};
 pub use spec::{
     ContainerSpec, Mount, Propagation, Resources, Rlimit, SandboxSpec, Seccomp, Security,
@@ -207,7 +212,40 @@ pub trait Runtime: Send + Sync + 'static {
     async fn set_forwarding(&self, _forwarding: &Forwarding) -> Result<(), Error> {
         Ok(())
     }
-    /// Reinstalls the rules from `set_forwarding` if another process removed them.
+    /// Returns why this node cannot filter packets, as far as is known without testing the kernel.
+    fn packet_filter_unsupported_reason(&self) -> Option<&'static str> {
+        Some(packet_filter::NEEDS_BUILT_IN_RUNTIME)
+    }
+    /// Tests whether the kernel supports the packet filter.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`Error::Unsupported`] if it does not, and another error if the test cannot be run.
+    async fn probe_packet_filter(&self) -> Result<(), Error> {
+        Err(Error::Unsupported(packet_filter::NEEDS_BUILT_IN_RUNTIME.into()))
+    }
+    /// Replaces the packet filter atomically, then deletes the tracked connections of the
+    /// `reassigned` addresses. The filter stays in effect after this process exits.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the rules cannot be applied or the connections cannot be deleted.
+    async fn set_packet_filter(
+        &self,
+        _filter: &PacketFilter,
+        _reassigned: &BTreeSet<Ipv4Addr>,
+    ) -> Result<(), Error> {
+        Err(Error::Unsupported(packet_filter::NEEDS_BUILT_IN_RUNTIME.into()))
+    }
+    /// Removes the packet filter, if there is one.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the rules cannot be deleted.
+    async fn remove_packet_filter(&self) -> Result<(), Error> {
+        Ok(())
+    }
+    /// Reinstalls the forwarding rules and the packet filter if another process removed them.
     ///
     /// # Errors
     ///

@@ -4,7 +4,7 @@
 //! lookups outside the image. Fields have defaults, so that records from older versions stay
 //! readable.
 
-use std::path::PathBuf;
+use std::{collections::BTreeMap, path::PathBuf};
 
 use serde::{Deserialize, Serialize};
 
@@ -24,6 +24,11 @@ pub struct SandboxSpec {
     pub domain: Option<String>,
     /// Creates a network namespace instead of using the host's.
     pub own_network: bool,
+    /// Creates a user namespace, whose IDs map to an unprivileged range on the host.
+    pub own_users: bool,
+    /// The handler of the Pod's RuntimeClass.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub runtime_handler: Option<String>,
     /// Uses the host's PID namespace, so containers can see and signal all host processes.
     pub host_pid: bool,
     /// Uses the host's System V IPC and POSIX message queues.
@@ -54,6 +59,9 @@ pub struct Resources {
     /// Microseconds of CPU per 100 ms period.
     pub cpu_quota_micros: Option<i64>,
     pub memory_limit_bytes: Option<i64>,
+    /// Bytes of huge pages, by page size in bytes.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub huge_page_limits: BTreeMap<u64, u64>,
     pub pids_limit: Option<i64>,
     pub oom_score_adj: Option<i32>,
 }

@@ -30,6 +30,8 @@ use crate::{
 
 /// Choices for a node's Pod capacity. The small ones leave Pods pending.
 const MAX_PODS: [u32; 4] = [2, 4, 10, 110];
+/// The Pod capacity of nodes with long-running Pods, which must leave room for the Jobs.
+const SERVICE_MAX_PODS: u32 = 110;
 /// Node names, which are also the agents' client names.
 const NODES: [&str; 3] = ["node-1", "node-2", "node-3"];
 /// The controllers' client names. Multiple instances compete for a Lease.
@@ -143,7 +145,11 @@ impl SimulatedCluster {
         let node = |index: usize, random: &mut Random| SimulatedNode {
             host: Arc::new(SimulatedHost::new(seed, NODES[index])),
             agent: None,
-            max_pods: random.pick(&MAX_PODS),
+            max_pods: random.pick(if crate::workload::uses_services(seed) {
+                &[SERVICE_MAX_PODS][..]
+            } else {
+                &MAX_PODS
+            }),
         };
         let nodes = (0..nodes).map(|index| node(index, &mut random)).collect();
         let controllers = (0..random.pick(&[1, 1, 2])).map(|_| None).collect();

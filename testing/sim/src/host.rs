@@ -5,7 +5,10 @@
 
 use std::{
     collections::BTreeMap,
-    sync::{Mutex, PoisonError},
+    sync::{
+        Mutex, PoisonError,
+        atomic::{AtomicU64, Ordering},
+    },
     time::Duration,
 };
 
@@ -31,6 +34,11 @@ pub struct ContainerScript {
 /// Containers with this name prefix fail only by running out of memory.
 pub const MEMORY_HUNGRY_PREFIX: &str = "memory-hungry-";
 
+/// Containers with this name run until they are stopped.
+pub const SERVICE_CONTAINER: &str = "service";
+/// How long such a container takes to exit after SIGTERM.
+const SERVICE_SHUTDOWN_TIME: Duration = Duration::from_secs(2);
+
 /// The signal number on Linux.
 const SIGSEGV: i32 = 11;
 
@@ -44,6 +52,7 @@ pub struct SimulatedHost {
     failed_start_rate: u64,
     /// The script and the number of starts so far, by container name.
     scripts: Mutex<BTreeMap<String, (ContainerScript, u64)>>,
+    service_starts: AtomicU64,
 }
 
 impl SimulatedHost {
@@ -57,6 +66,7 @@ impl SimulatedHost {
             slow_start_rate: random.pick(&[0, 100, 500]),
             failed_start_rate: random.pick(&[0, 0, 50, 200]),
             scripts: Mutex::default(),
+            service_starts: AtomicU64::new(0),
         }
     }
 
@@ -71,6 +81,12 @@ impl SimulatedHost {
     /// Returns the behaviour of the next container with this name, and a generator for its start
     /// faults.
     fn next_behaviour(&self, container: &str) -> (Behaviour, Random) {
+        if container == SERVICE_CONTAINER {
+            let behaviour =
+                Behaviour::run_forever().on_term(SERVICE_SHUTDOWN_TIME, ScriptedExit::Code(0));
+            let starts = self.service_starts.fetch_add(1, Ordering::Relaxed);
+            return (behaviour, Random::new(self.seed, container, starts));
+        }
         let mut scripts = self.scripts.lock().unwrap_or_else(PoisonError::into_inner);
         let Some((script, starts)) = scripts.get_mut(container) else {
             return (Behaviour::default(), Random::new(self.seed, container, 0));

@@ -20,7 +20,7 @@ use crate::{
     journal::Journal,
     network::Network,
     users::Users,
-    workload::{PodChange, TimelineAction, Workload},
+    workload::{PodChange, ServiceAction, TimelineAction, Workload},
 };
 
 /// The simulated time after the last fault within which the cluster must be quiescent.
@@ -87,7 +87,9 @@ impl Simulation {
         let (nodes, controllers) = cluster.size();
         Ok(Simulation {
             cluster,
-            workload: Workload::new(seed, nodes, controllers).with_policies(seed),
+            workload: Workload::new(seed, nodes, controllers)
+                .with_policies(seed)
+                .with_services(seed),
             users: Users::new(client),
             audit: Audit::default(),
             journal,
@@ -281,6 +283,7 @@ impl Simulation {
         match &action {
             TimelineAction::CreateJob(_)
             | TimelineAction::CreateCronJob(_)
+            | TimelineAction::Service(ServiceAction::Create { .. })
             | TimelineAction::CreateConfigMap(_) => {
                 return self.create(action).await;
             }
@@ -301,6 +304,7 @@ impl Simulation {
             TimelineAction::DeleteJob(..)
             | TimelineAction::CancelJob(_)
             | TimelineAction::PatchJob(..)
+            | TimelineAction::Service(_)
             | TimelineAction::Pod { .. } => self.modify(&action).await,
         }
         Ok(None)
@@ -320,6 +324,7 @@ impl Simulation {
             TimelineAction::CreateConfigMap(manifest) => {
                 self.users.create_config_map(manifest).await
             }
+            TimelineAction::Service(action) => self.users.change_service(action).await,
             _ => return Ok(None),
         };
         match outcome {
@@ -354,6 +359,7 @@ impl Simulation {
                 }
                 self.users.change_pod(&self.workload.jobs[*job].name, *choice, *change).await
             }
+            TimelineAction::Service(action) => self.users.change_service(action).await,
             _ => Ok(()),
         };
         if let Err(error) = outcome {
@@ -410,7 +416,7 @@ impl Simulation {
         if self.audit.write_count > 0 {
             return fail_invariant(
                 "no writes during quiescence",
-                format!("{} writes of Jobs and Pods", self.audit.write_count),
+                format!("{} writes of workloads and Pods", self.audit.write_count),
             );
         }
         let collect_from_hosts = |accessor: fn(&ScriptedRuntime) -> Vec<String>| -> Vec<String> {

@@ -4,7 +4,7 @@
 use http::{Method, Request, header};
 use serde_json::{Value, json};
 
-use crate::workload::PodChange;
+use crate::workload::{PodChange, ServiceAction};
 
 const JOBS: &str = "/apis/batch/v1/namespaces/default/jobs";
 const CRON_JOBS: &str = "/apis/batch/v1/namespaces/default/cronjobs";
@@ -68,6 +68,25 @@ impl Users {
         self.send(Method::POST, CONFIG_MAPS, JSON, manifest).await.map(drop)
     }
 
+    /// Creates or changes a long-running workload.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the server is down or rejects the request.
+    pub async fn change_service(&self, action: &ServiceAction) -> Result<(), kube::Error> {
+        match action {
+            ServiceAction::Create { collection, manifest } => {
+                self.send(Method::POST, collection, JSON, manifest).await.map(drop)
+            }
+            ServiceAction::Patch { path, spec } => {
+                self.send(Method::PATCH, path, MERGE_PATCH, &json!({"spec": spec})).await.map(drop)
+            }
+            ServiceAction::Pod { name, choice, change } => {
+                self.change_pod(name, *choice, *change).await
+            }
+        }
+    }
+
     /// Cancels a Job.
     ///
     /// # Errors
@@ -128,9 +147,9 @@ impl Users {
         change: PodChange,
     ) -> Result<(), kube::Error> {
         let pods = self.send(Method::GET, PODS, JSON, &Value::Null).await?;
-        // Match the generated label or the manual selector's label.
+        // Match the generated label or the label of a manual selector.
         let belongs_to_job = |pod: &&Value| {
-            ["job-name", "queue"].iter().any(|label| pod["metadata"]["labels"][label] == job)
+            ["job-name", "queue", "app"].iter().any(|label| pod["metadata"]["labels"][label] == job)
         };
         let items = pods["items"].as_array().into_iter().flatten();
         let names: Vec<&str> = items
@@ -161,6 +180,7 @@ impl Users {
             }
             PodChange::Relabel => {
                 let names = [
+                    "app",
                     "queue",
                     "controller-uid",
                     "batch.kubernetes.io/controller-uid",

@@ -61,6 +61,12 @@ fn extension_seeds_uphold_all_invariants() {
     check_invariants((SEEDS + 1..).filter(|seed| seed % 7 == 4).take(20));
 }
 
+/// Every twentieth seed has Deployments, a ReplicaSet, a ReplicationController and a StatefulSet.
+#[test]
+fn service_seeds_uphold_all_invariants() {
+    check_invariants((SEEDS + 1..).filter(|seed| seed % 20 == 3).take(5));
+}
+
 /// Two runs of a seed produce the same journal, including every revision, value, fault and
 /// timestamp.
 #[test]

@@ -7,7 +7,10 @@
 //! period becomes 1 second and a Service's unused session affinity config is dropped. Some fields
 //! default to zero because Go clients always write them and Python clients require them.
 
+pub(crate) mod autoscaler;
+pub(crate) mod networking;
 mod pod;
+pub(crate) mod workloads;
 
 use base64::{Engine, engine::general_purpose::STANDARD as BASE64};
 use piecework_json::{Map, Text, Value, json};
@@ -126,6 +129,10 @@ pub(crate) fn apply_to_service(object: &mut Value) {
 pub(crate) fn apply_to_priority_class(object: &mut Value) {
     set_default_string(object, "preemptionPolicy", "PreemptLowerPriority");
     set_default(object, "value", 0);
+}
+
+pub(crate) fn apply_to_runtime_class(object: &mut Value) {
+    normalize_quantities(object.pointer_mut("/overhead/podFixed"));
 }
 
 pub(crate) fn apply_to_lease(object: &mut Value) {

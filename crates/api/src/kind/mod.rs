@@ -66,6 +66,8 @@ pub struct Kind {
     pub has_generation: bool,
     /// PUT creates a missing object, as for Leases, Services and Events.
     pub create_on_update: bool,
+    /// Another row serves the same objects in the preferred version of the group.
+    pub is_older_version: bool,
     /// Verbs of the main resource, in discovery order.
     pub verbs: &'static [&'static str],
     /// Defaulting, validation, printing and other behaviour specific to this kind.

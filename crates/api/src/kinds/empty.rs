@@ -7,6 +7,9 @@ const READ_VERBS: &[&str] = &["get", "list", "watch"];
 
 const READ_ONLY: Kind = Kind { verbs: READ_VERBS, ..DEFAULT_KIND };
 const APPS: Kind = Kind { group: "apps", ..READ_ONLY };
+const CLUSTER: Kind = Kind { scope: Scope::Cluster, ..READ_ONLY };
+const ADMISSION: Kind = Kind { group: "admissionregistration.k8s.io", ..CLUSTER };
+const FLOW_CONTROL: Kind = Kind { group: "flowcontrol.apiserver.k8s.io", ..CLUSTER };
 const STORAGE: Kind = Kind { group: "storage.k8s.io", ..READ_ONLY };
 const RESOURCE: Kind = Kind { group: "resource.k8s.io", ..READ_ONLY };
 
@@ -14,55 +17,12 @@ const RESOURCE: Kind = Kind { group: "resource.k8s.io", ..READ_ONLY };
 /// custom resource lookups. Their lists are empty and creates are rejected.
 pub(super) static EMPTY_KINDS: &[Kind] = &[
     Kind {
-        kind: "ReplicationController",
-        plural: "replicationcontrollers",
-        singular: "replicationcontroller",
-        short_names: &["rc"],
-        definition: "io.k8s.api.core.v1.ReplicationController",
-        field_labels: &[("status.replicas", "/status/replicas")],
-        ..READ_ONLY
-    },
-    Kind {
         kind: "DaemonSet",
         plural: "daemonsets",
         singular: "daemonset",
         short_names: &["ds"],
         definition: "io.k8s.api.apps.v1.DaemonSet",
         ..APPS
-    },
-    Kind {
-        kind: "Deployment",
-        plural: "deployments",
-        singular: "deployment",
-        short_names: &["deploy"],
-        definition: "io.k8s.api.apps.v1.Deployment",
-        ..APPS
-    },
-    Kind {
-        kind: "ReplicaSet",
-        plural: "replicasets",
-        singular: "replicaset",
-        short_names: &["rs"],
-        definition: "io.k8s.api.apps.v1.ReplicaSet",
-        field_labels: &[("status.replicas", "/status/replicas")],
-        ..APPS
-    },
-    Kind {
-        kind: "StatefulSet",
-        plural: "statefulsets",
-        singular: "statefulset",
-        short_names: &["sts"],
-        definition: "io.k8s.api.apps.v1.StatefulSet",
-        ..APPS
-    },
-    Kind {
-        group: "networking.k8s.io",
-        kind: "Ingress",
-        plural: "ingresses",
-        singular: "ingress",
-        short_names: &["ing"],
-        definition: "io.k8s.api.networking.v1.Ingress",
-        ..READ_ONLY
     },
     Kind {
         group: "apiextensions.k8s.io",
@@ -73,6 +33,86 @@ pub(super) static EMPTY_KINDS: &[Kind] = &[
         scope: Scope::Cluster,
         definition: "io.k8s.apiextensions-apiserver.pkg.apis.apiextensions.v1.CustomResourceDefinition",
         ..READ_ONLY
+    },
+    // For a kind that discovery omits, kubectl and Helm would advise installing its CRD.
+    Kind {
+        kind: "MutatingAdmissionPolicy",
+        plural: "mutatingadmissionpolicies",
+        singular: "mutatingadmissionpolicy",
+        definition: "io.k8s.api.admissionregistration.v1.MutatingAdmissionPolicy",
+        ..ADMISSION
+    },
+    Kind {
+        kind: "MutatingAdmissionPolicyBinding",
+        plural: "mutatingadmissionpolicybindings",
+        singular: "mutatingadmissionpolicybinding",
+        definition: "io.k8s.api.admissionregistration.v1.MutatingAdmissionPolicyBinding",
+        ..ADMISSION
+    },
+    Kind {
+        kind: "MutatingWebhookConfiguration",
+        plural: "mutatingwebhookconfigurations",
+        singular: "mutatingwebhookconfiguration",
+        definition: "io.k8s.api.admissionregistration.v1.MutatingWebhookConfiguration",
+        ..ADMISSION
+    },
+    Kind {
+        kind: "ValidatingAdmissionPolicy",
+        plural: "validatingadmissionpolicies",
+        singular: "validatingadmissionpolicy",
+        definition: "io.k8s.api.admissionregistration.v1.ValidatingAdmissionPolicy",
+        ..ADMISSION
+    },
+    Kind {
+        kind: "ValidatingAdmissionPolicyBinding",
+        plural: "validatingadmissionpolicybindings",
+        singular: "validatingadmissionpolicybinding",
+        definition: "io.k8s.api.admissionregistration.v1.ValidatingAdmissionPolicyBinding",
+        ..ADMISSION
+    },
+    Kind {
+        kind: "ValidatingWebhookConfiguration",
+        plural: "validatingwebhookconfigurations",
+        singular: "validatingwebhookconfiguration",
+        definition: "io.k8s.api.admissionregistration.v1.ValidatingWebhookConfiguration",
+        ..ADMISSION
+    },
+    Kind {
+        group: "apiregistration.k8s.io",
+        kind: "APIService",
+        plural: "apiservices",
+        singular: "apiservice",
+        definition: "io.k8s.kube-aggregator.pkg.apis.apiregistration.v1.APIService",
+        ..CLUSTER
+    },
+    Kind {
+        kind: "FlowSchema",
+        plural: "flowschemas",
+        singular: "flowschema",
+        definition: "io.k8s.api.flowcontrol.v1.FlowSchema",
+        ..FLOW_CONTROL
+    },
+    Kind {
+        kind: "PriorityLevelConfiguration",
+        plural: "prioritylevelconfigurations",
+        singular: "prioritylevelconfiguration",
+        definition: "io.k8s.api.flowcontrol.v1.PriorityLevelConfiguration",
+        ..FLOW_CONTROL
+    },
+    Kind {
+        kind: "ResourceClaimTemplate",
+        plural: "resourceclaimtemplates",
+        singular: "resourceclaimtemplate",
+        definition: "io.k8s.api.resource.v1.ResourceClaimTemplate",
+        ..RESOURCE
+    },
+    Kind {
+        group: "storage.k8s.io",
+        kind: "VolumeAttributesClass",
+        plural: "volumeattributesclasses",
+        singular: "volumeattributesclass",
+        definition: "io.k8s.api.storage.v1.VolumeAttributesClass",
+        ..CLUSTER
     },
     // kube-scheduler schedules nothing until it has listed all of the following.
     Kind {

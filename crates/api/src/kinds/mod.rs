@@ -4,15 +4,21 @@
 //! validation, table output and quota accounting follow from its [`Strategy`]. To add a kind, add a
 //! row to `stored.rs` and write the functions that it names.
 
+mod autoscaling;
 mod create_only;
 mod empty;
 mod job_record;
+mod networking;
 mod stored;
+mod unsupported;
+mod workloads;
 
 use create_only::CREATE_ONLY;
 use empty::EMPTY_KINDS;
 pub use job_record::JOB_RECORD;
 use stored::KINDS;
+pub use unsupported::explain_unsupported;
+pub use workloads::SCALE;
 
 use crate::kind::DEFAULT_STRATEGY;
 pub use crate::kind::{Kind, Propagation, Scope, Strategy, Subresource};
@@ -40,6 +46,7 @@ const DEFAULT_KIND: Kind = Kind {
     field_labels: &[],
     has_generation: false,
     create_on_update: false,
+    is_older_version: false,
     verbs: STANDARD_VERBS,
     strategy: &DEFAULT_STRATEGY,
 };
@@ -47,6 +54,10 @@ const DEFAULT_KIND: Kind = Kind {
 /// Returns all stored kinds in discovery order (core first).
 pub fn kinds() -> &'static [Kind] {
     KINDS
+}
+/// Returns the stored kinds without their older versions, which serve the same objects.
+pub fn preferred_kinds() -> impl Iterator<Item = &'static Kind> {
+    KINDS.iter().filter(|kind| !kind.is_older_version)
 }
 /// Returns the stored kinds followed by the always-empty kinds.
 pub fn served_kinds() -> impl Iterator<Item = &'static Kind> {

@@ -1,6 +1,9 @@
 //! The registry rows of stored kinds, in discovery order (core first).
 
-use super::{DEFAULT_KIND, DEFAULT_STRATEGY, Kind, Propagation, Scope, Strategy, Subresource};
+use super::{
+    DEFAULT_KIND, DEFAULT_STRATEGY, Kind, Propagation, Scope, Strategy, Subresource, autoscaling,
+    networking, workloads,
+};
 use crate::{
     admission::{limit_range, quota},
     defaults, meta, names,
@@ -12,12 +15,12 @@ use crate::{
         config,
         network::{endpoints, service},
         pod,
-        policy::{disruption, limits, priority_class},
+        policy::{disruption, limits, priority_class, runtime_class},
         rbac, storage,
     },
 };
 
-const STATUS: Subresource =
+pub(super) const STATUS: Subresource =
     Subresource { name: "status", verbs: &["get", "patch", "update"], response_kind: None };
 
 /// Verbs of the `proxy` subresources.
@@ -189,6 +192,8 @@ pub(super) static KINDS: &[Kind] = &[
             apply_defaults: defaults::apply_to_volume,
             prepare_create: strategy::storage::prepare_volume,
             record_status_time: strategy::storage::record_phase_transition,
+            warn_on_create: warnings::check_volume,
+            warn_on_update: |volume, _| warnings::check_volume(volume),
             validate: storage::validate_volume,
             check_supported: supported::check_volume,
             printer: table::VOLUME,
@@ -289,6 +294,7 @@ pub(super) static KINDS: &[Kind] = &[
         },
         ..DEFAULT_KIND
     },
+    workloads::REPLICATION_CONTROLLER,
     Kind {
         kind: "ResourceQuota",
         plural: "resourcequotas",
@@ -375,6 +381,10 @@ pub(super) static KINDS: &[Kind] = &[
         },
         ..DEFAULT_KIND
     },
+    workloads::CONTROLLER_REVISION,
+    workloads::DEPLOYMENT,
+    workloads::REPLICA_SET,
+    workloads::STATEFUL_SET,
     Kind {
         group: "batch",
         kind: "Job",
@@ -581,6 +591,26 @@ pub(super) static KINDS: &[Kind] = &[
             has_spec_changed: strategy::service::has_slice_changed,
             validate: endpoints::validate_slice,
             printer: table::ENDPOINT_SLICE,
+            ..DEFAULT_STRATEGY
+        },
+        ..DEFAULT_KIND
+    },
+    autoscaling::AUTOSCALER_V2,
+    autoscaling::AUTOSCALER_V1,
+    networking::INGRESS,
+    networking::INGRESS_CLASS,
+    networking::NETWORK_POLICY,
+    Kind {
+        group: "node.k8s.io",
+        kind: "RuntimeClass",
+        plural: "runtimeclasses",
+        singular: "runtimeclass",
+        scope: Scope::Cluster,
+        definition: "io.k8s.api.node.v1.RuntimeClass",
+        strategy: &Strategy {
+            apply_defaults: defaults::apply_to_runtime_class,
+            validate: runtime_class::validate,
+            printer: table::simple::RUNTIME_CLASS,
             ..DEFAULT_STRATEGY
         },
         ..DEFAULT_KIND

@@ -104,6 +104,11 @@ fn build_document(path: &str, kinds: &[&'static Kind]) -> Document {
             if kind.verbs == ["create"] { paths::add_create_only_kind } else { paths::add_kind };
         add(&format!("/{path}"), kind, &mut components, &mut all_paths);
     }
+    for kind in kinds::served_kinds() {
+        if kind.is_always_empty() && group_version_path(kind) == path {
+            paths::add_empty_kind(&format!("/{path}"), kind, &mut components, &mut all_paths);
+        }
+    }
     let document = json!({
         "openapi": "3.0.0",
         "info": {"title": "Kubernetes", "version": SCHEMA_VERSION},

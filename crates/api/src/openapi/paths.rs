@@ -111,6 +111,22 @@ pub(super) fn add_create_only_kind(
     paths.insert(collection_path(root, kind), operations);
 }
 
+/// Adds the PATCH of an always-empty kind, which responds with a Status. If the document of its
+/// group lacked the kind, kubectl and Helm would list CRDs, which most users may not do.
+pub(super) fn add_empty_kind(
+    root: &str,
+    kind: &Kind,
+    components: &mut Components,
+    paths: &mut Map,
+) {
+    let target = OperationTarget { definition: STATUS.to_owned(), ..main_resource(kind) };
+    let operations = json!({
+        "patch": build_write_operation(&target, "patch", components),
+        "parameters": build_path_parameters(kind, true),
+    });
+    paths.insert(format!("{}/{{name}}", collection_path(root, kind)), operations);
+}
+
 /// Adds the paths of a kind. `root` is `/api/v1` or `/apis/batch/v1`.
 pub(super) fn add_kind(root: &str, kind: &Kind, components: &mut Components, paths: &mut Map) {
     let main = main_resource(kind);

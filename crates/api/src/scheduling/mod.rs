@@ -2,6 +2,7 @@
 
 pub mod affinity;
 pub mod host_port;
+pub mod huge_pages;
 pub mod quality_of_service;
 pub mod toleration;
 pub mod volume_binding;

@@ -13,6 +13,7 @@ pub(crate) mod policy;
 pub(crate) mod service;
 pub(crate) mod storage;
 pub mod warnings;
+pub(crate) mod workloads;
 
 use std::collections::BTreeSet;
 

@@ -29,15 +29,13 @@ pub struct Restriction {
     pub message: &'static str,
 }
 
-/// The condition under which a field is rejected.
+/// The condition under which a field is rejected. In a list, a final `*` matches any suffix.
 #[derive(Debug, Clone, Copy)]
 pub enum RejectWhen {
     /// Anything but null.
     Present,
     /// Anything but null, `""`, `[]`, `{}` and `false`. Zero counts as set.
     Set,
-    /// Only `false`.
-    False,
     /// A non-empty string that is not in the list.
     NotIn(&'static [&'static str]),
     /// A sysctl name that is not in the list. As in sysctl(8), `/` is equivalent to `.`.
@@ -66,6 +64,20 @@ pub(crate) fn check_cron_job(object: &Value) -> Vec<FieldError> {
     check_job_spec(&object["spec"]["jobTemplate"]["spec"], "spec.jobTemplate.spec")
 }
 
+pub(crate) fn check_workload(object: &Value) -> Vec<FieldError> {
+    check_pod_template(&object["spec"]["template"], "spec.template")
+}
+
+pub(crate) fn check_stateful_set(object: &Value) -> Vec<FieldError> {
+    let mut errors = check_workload(object);
+    let claims = object["spec"]["volumeClaimTemplates"].as_array().into_iter().flatten();
+    for (index, claim) in claims.enumerate() {
+        let path = format!("spec.volumeClaimTemplates[{index}].spec");
+        errors.extend(CLAIM_RULES.check(&claim["spec"], &path));
+    }
+    errors
+}
+
 pub(crate) fn check_pod(object: &Value) -> Vec<FieldError> {
     check_pod_spec(&object["spec"])
         .into_iter()
@@ -78,7 +90,13 @@ pub(crate) fn check_claim(object: &Value) -> Vec<FieldError> {
 }
 
 pub(crate) fn check_volume(object: &Value) -> Vec<FieldError> {
-    VOLUME_RULES.check(&object["spec"], "spec")
+    let spec = &object["spec"];
+    let mut errors = VOLUME_RULES.check(spec, "spec");
+    if is_set(&spec["mountOptions"]) && spec["nfs"].is_null() {
+        let message = "piecework supports mount options only for nfs volumes";
+        errors.push(FieldError::forbidden("spec.mountOptions", message));
+    }
+    errors
 }
 
 pub(crate) fn check_service(object: &Value) -> Vec<FieldError> {
@@ -129,14 +147,13 @@ impl Restriction {
         let rejected = match self.when {
             RejectWhen::Present => !value.is_null(),
             RejectWhen::Set => is_set(value),
-            RejectWhen::False => *value == false,
-            RejectWhen::NotIn(allowed) => !text.is_empty() && !allowed.contains(&text),
+            RejectWhen::NotIn(allowed) => !text.is_empty() && !is_listed(allowed, text),
             RejectWhen::SysctlNotIn(allowed) => {
                 !text.is_empty() && !allowed.contains(&&*text.replace('/', "."))
             }
             RejectWhen::ResourceNotIn(allowed) => {
                 let is_allowed = |name: &str| {
-                    allowed.contains(&name)
+                    is_listed(allowed, name)
                         || (name.contains('/') && !name.contains("kubernetes.io/"))
                 };
                 for (key, _) in
@@ -151,6 +168,12 @@ impl Restriction {
             reject(path);
         }
     }
+}
+
+fn is_listed(patterns: &[&str], name: &str) -> bool {
+    patterns.iter().any(|pattern| {
+        pattern.strip_suffix('*').map_or(*pattern == name, |prefix| name.starts_with(prefix))
+    })
 }
 
 fn is_set(value: &Value) -> bool {

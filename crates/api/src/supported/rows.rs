@@ -36,12 +36,6 @@ pub const CLAIM: &[Restriction] = &[
 
 /// Unsupported fields of a PersistentVolume's `spec`.
 pub const VOLUME: &[Restriction] = &[
-    row("mountOptions", Set, "does not support mount options"),
-    row(
-        "persistentVolumeReclaimPolicy",
-        NotIn(&["Delete", "Retain"]),
-        "supports only the Delete and Retain reclaim policies",
-    ),
     row("volumeAttributesClassName", Set, "has no VolumeAttributesClasses"),
     row("volumeMode", NotIn(&["Filesystem"]), "does not attach block devices"),
     row("local.fsType", Set, "mounts host directories, not block devices"),
@@ -57,7 +51,6 @@ pub const VOLUME: &[Restriction] = &[
     row("gcePersistentDisk", Present, NO_PERSISTENT),
     row("glusterfs", Present, NO_PERSISTENT),
     row("iscsi", Present, NO_PERSISTENT),
-    row("nfs", Present, NO_PERSISTENT),
     row("photonPersistentDisk", Present, NO_PERSISTENT),
     row("portworxVolume", Present, NO_PERSISTENT),
     row("quobyte", Present, NO_PERSISTENT),
@@ -79,15 +72,15 @@ pub const POD: &[Restriction] = &[
     ),
     row(
         "containers[].resources.limits",
-        ResourceNotIn(&["cpu", "memory", "ephemeral-storage"]),
+        ResourceNotIn(&["cpu", "memory", "ephemeral-storage", "hugepages-*"]),
         "does not limit this resource yet",
     ),
     row(
         "containers[].resources.requests",
-        ResourceNotIn(&["cpu", "memory", "ephemeral-storage"]),
+        ResourceNotIn(&["cpu", "memory", "ephemeral-storage", "hugepages-*"]),
         "does not support this resource",
     ),
-    row("containers[].resources.claims", Set, "does not allocate devices"),
+    row("containers[].resources.claims", Set, "does not allocate devices by claims"),
     row("containers[].volumeMounts[].bindMountOptions", Present, "does not support mount options"),
     row(
         "containers[].securityContext.windowsOptions.hostProcess",
@@ -103,8 +96,8 @@ pub const POD: &[Restriction] = &[
     // Volumes: options of supported sources, then unsupported sources.
     row(
         "volumes[].emptyDir.medium",
-        NotIn(&["Memory"]),
-        "keeps emptyDir volumes on disk or in memory",
+        NotIn(&["Memory", "HugePages", "HugePages-*"]),
+        "keeps emptyDir volumes on disk, in memory or in huge pages",
     ),
     row("volumes[].configMap.defaultUser", Set, "does not change the owner of volumes yet"),
     row("volumes[].configMap.items[].user", Set, "does not change the owner of volumes yet"),
@@ -161,7 +154,6 @@ pub const POD: &[Restriction] = &[
     ),
     row("volumes[].image", Present, NO_VOLUME),
     row("volumes[].csi", Present, NO_VOLUME),
-    row("volumes[].nfs", Present, NO_VOLUME),
     row("volumes[].awsElasticBlockStore", Present, NO_VOLUME),
     row("volumes[].azureDisk", Present, NO_VOLUME),
     row("volumes[].azureFile", Present, NO_VOLUME),
@@ -182,13 +174,10 @@ pub const POD: &[Restriction] = &[
     row("volumes[].storageos", Present, NO_VOLUME),
     row("volumes[].vsphereVolume", Present, NO_VOLUME),
     // Pod-level settings.
-    row("hostUsers", False, "does not support per-Pod user namespaces yet"),
     row("os.name", NotIn(&["linux"]), "runs Linux containers only"),
-    row("runtimeClassName", Set, "has one container runtime"),
-    row("overhead", Set, "has one container runtime, without overhead"),
     row("resources.limits", ResourceNotIn(&["cpu", "memory"]), "does not limit this resource yet"),
     row("resources.requests", ResourceNotIn(&["cpu", "memory"]), "does not support this resource"),
-    row("resources.claims", Set, "does not allocate devices"),
+    row("resources.claims", Set, "does not allocate devices by claims"),
     row("evictionResponders", Set, "does not support eviction responders"),
     row("securityContext.windowsOptions.hostProcess", Set, "runs Linux containers only"),
     row(
@@ -200,7 +189,7 @@ pub const POD: &[Restriction] = &[
     row("securityContext.sysctls[].name", SysctlNotIn(SAFE_SYSCTLS), "supports only safe sysctls"),
     // Scheduling.
     row("schedulingGroup", Set, "does not schedule groups of Pods"),
-    row("resourceClaims", Set, "does not allocate devices"),
+    row("resourceClaims", Set, "does not allocate devices by claims"),
 ];
 
 /// Namespaced sysctls that the kubelet and the Pod Security Standards allow by default.
@@ -222,8 +211,8 @@ pub(super) const NO_APP_ARMOR: &str = "does not load AppArmor profiles";
 const HOOK_TCP: &str =
     "does not support tcpSocket lifecycle hooks, which Kubernetes does not run either";
 const NO_VOLUME: &str = "mounts emptyDir, hostPath, configMap, secret, projected, downwardAPI, \
-     ephemeral and persistentVolumeClaim volumes only";
-const NO_PERSISTENT: &str = "supports only hostPath and local PersistentVolumes";
+     nfs, ephemeral and persistentVolumeClaim volumes only";
+const NO_PERSISTENT: &str = "supports only hostPath, local and nfs PersistentVolumes";
 
 /// Supported fields of a Job's `spec`. `**` matches all nested fields.
 pub const SUPPORTED_JOB_FIELDS: &[&str] = &[
@@ -263,16 +252,19 @@ pub const SUPPORTED_POD_FIELDS: &[&str] = &[
     "hostNetwork",
     "hostIPC",
     "hostPID",
+    "hostUsers",
     "hostname",
     "imagePullSecrets.**",
     "hostnameOverride",
     "nodeName",
     "nodeSelector.**",
+    "overhead.**",
     "preemptionPolicy",
     "priority",
     "priorityClassName",
     "readinessGates.**",
     "restartPolicy",
+    "runtimeClassName",
     // Pods of another scheduler wait until it binds them.
     "schedulerName",
     "schedulingGates.**",
@@ -430,6 +422,7 @@ pub const SUPPORTED_POD_FIELDS: &[&str] = &[
     "volumes[].emptyDir.sizeLimit",
     "volumes[].hostPath.path",
     "volumes[].hostPath.type",
+    "volumes[].nfs.**",
     "volumes[].secret.defaultMode",
     "volumes[].secret.items[].key",
     "volumes[].secret.items[].mode",

@@ -53,7 +53,10 @@ fn error_names_unsupported_field() {
                 "spec": {
                     "suspend": true,
                     "jobTemplate": {
-                        "spec": {"scheduling": {}, "template": {"spec": {"hostUsers": false}}},
+                        "spec": {
+                            "scheduling": {},
+                            "template": {"spec": {"os": {"name": "windows"}}},
+                        },
                     },
                 },
             })
@@ -61,8 +64,8 @@ fn error_names_unsupported_field() {
         [
             "spec.jobTemplate.spec.scheduling: Forbidden: piecework does not schedule groups of \
              Pods",
-            "spec.jobTemplate.spec.template.spec.hostUsers: Forbidden: piecework does not support \
-             per-Pod user namespaces yet",
+            "spec.jobTemplate.spec.template.spec.os.name: Forbidden: piecework runs Linux \
+             containers only",
         ]
     );
     let profile = |name: &str| {
@@ -147,16 +150,13 @@ fn defaults_and_empty_values_pass() {
 #[test]
 fn rejects_unsupported_values() {
     for (spec, path) in [
-        (json!({"hostUsers": false}), "spec.hostUsers"),
-        (json!({"volumes": [{}, {"nfs": {}}]}), "spec.volumes[1].nfs"),
+        (json!({"os": {"name": "windows"}}), "spec.os.name"),
+        (json!({"volumes": [{}, {"rbd": {}}]}), "spec.volumes[1].rbd"),
         (
             json!({"volumes": [{"projected": {"sources": [{"podCertificate": {}}]}}]}),
             "spec.volumes[0].projected.sources[0].podCertificate",
         ),
-        (
-            json!({"volumes": [{"emptyDir": {"medium": "HugePages"}}]}),
-            "spec.volumes[0].emptyDir.medium",
-        ),
+        (json!({"volumes": [{"emptyDir": {"medium": "Tape"}}]}), "spec.volumes[0].emptyDir.medium"),
         (
             json!({
                 "securityContext": {
@@ -168,10 +168,10 @@ fn rejects_unsupported_values() {
         (
             json!({
                 "containers": [{
-                    "resources": {"limits": {"hugepages-2Mi": "2Mi", "example.com/gpu": "1"}},
+                    "resources": {"limits": {"kubernetes.io/x": "1", "example.com/gpu": "1"}},
                 }],
             }),
-            "spec.containers[0].resources.limits[hugepages-2Mi]",
+            "spec.containers[0].resources.limits[kubernetes.io/x]",
         ),
     ] {
         let errors = pod(spec);
@@ -186,7 +186,7 @@ fn rejects_unsupported_values() {
 fn metadata_of_a_stored_object_can_always_change() {
     let kind = by_kind("v1", "Pod").unwrap();
     let mut old = validation::fixtures::pod();
-    old["spec"]["hostUsers"] = json!(false);
+    old["spec"]["os"] = json!({"name": "windows"});
     let mut new = old.clone();
     new["metadata"]["finalizers"] = json!([]);
     assert_eq!(validation::validate_update(kind, &new, &old), vec![]);

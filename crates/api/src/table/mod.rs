@@ -3,15 +3,18 @@
 //! A row depends only on the object and the current time. All columns are sent, and kubectl hides
 //! the wide ones.
 
+pub(crate) mod autoscaler;
 mod certificate_signing_request;
 mod cron_job;
 mod event;
 mod job;
+pub(crate) mod networking;
 mod node;
 mod pod;
 mod service;
 pub(crate) mod simple;
 mod storage;
+pub(crate) mod workloads;
 
 use jiff::Timestamp;
 use piecework_json::{Value, json};

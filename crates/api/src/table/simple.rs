@@ -170,6 +170,16 @@ fn format_disruption_budget(object: &Value, now: Timestamp) -> Vec<Value> {
     ]
 }
 
+pub(crate) const RUNTIME_CLASS: Printer = Printer::new(
+    &[NAME, ("Handler", "string", false, "io.k8s.api.node.v1.RuntimeClass#handler"), AGE],
+    format_runtime_class,
+);
+
+fn format_runtime_class(object: &Value, now: Timestamp) -> Vec<Value> {
+    let handler = object["handler"].as_str().unwrap_or_default();
+    vec![json!(meta::name(object)), json!(handler), build_age_cell(object, now)]
+}
+
 pub(crate) const LEASE: Printer = Printer::new(
     &[
         NAME,

@@ -12,6 +12,7 @@ pub(crate) mod pod;
 pub(crate) mod policy;
 pub(crate) mod rbac;
 pub(crate) mod storage;
+pub(crate) mod workloads;
 
 use std::collections::BTreeSet;
 

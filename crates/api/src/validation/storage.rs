@@ -14,6 +14,7 @@ use crate::{
     names,
     quantity::Quantity,
     status::FieldError,
+    volume_binding::PROVISIONER,
 };
 
 const MODES: &[&str] = &["ReadOnlyMany", "ReadWriteMany", "ReadWriteOnce", "ReadWriteOncePod"];
@@ -146,6 +147,9 @@ pub fn validate_volume(volume: &Value, old: Option<&Value>, errors: &mut Vec<Fie
             validate_path(&spec[source], &format!("spec.{source}"), errors);
         }
     }
+    if is_present(spec, "nfs") {
+        crate::validation::pod::volume::validate_nfs(&spec["nfs"], "spec.nfs", errors);
+    }
     if is_present(spec, "local") && spec["nodeAffinity"].is_null() {
         errors
             .push(FieldError::required("spec.nodeAffinity", "Local volume requires node affinity"));
@@ -242,12 +246,8 @@ pub fn validate_class(class: &Value, old: Option<&Value>, errors: &mut Vec<Field
     }
     check_one_of(class, "", "reclaimPolicy", CLASS_POLICIES, errors);
     check_one_of(class, "", "volumeBindingMode", &["Immediate", "WaitForFirstConsumer"], errors);
+    // In the class of another provisioner, these fields are for that provisioner to interpret.
     let unsupported = [
-        (
-            class["allowVolumeExpansion"] == true,
-            "allowVolumeExpansion",
-            "piecework does not resize volumes",
-        ),
         (
             !list(class, "mountOptions").is_empty(),
             "mountOptions",
@@ -262,7 +262,7 @@ pub fn validate_class(class: &Value, old: Option<&Value>, errors: &mut Vec<Field
     errors.extend(
         unsupported
             .into_iter()
-            .filter(|(used, ..)| *used)
+            .filter(|(used, ..)| *used && provisioner == PROVISIONER)
             .map(|(_, field, message)| FieldError::forbidden(field, message)),
     );
     if let Some(old) = old {

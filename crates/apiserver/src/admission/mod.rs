@@ -11,6 +11,7 @@ mod job_webhooks;
 mod limit_ranges;
 mod mountable_secrets;
 pub(crate) mod namespace_lifecycle;
+mod network_policies;
 mod node_ports;
 mod persistent_volumes;
 mod pod_cidrs;
@@ -18,6 +19,7 @@ mod pod_security;
 mod priorities;
 pub(crate) mod quota;
 mod quota_queue;
+mod runtime_classes;
 pub(crate) mod service_account;
 pub(crate) mod token_secret;
 pub(crate) mod token_volume;
@@ -157,6 +159,7 @@ pub(crate) async fn mutate_early(
     for plugin in review.plugins() {
         match plugin {
             Plugin::Priority => priorities::mutate(review, object).await?,
+            Plugin::RuntimeClass => runtime_classes::mutate(review, object).await?,
             Plugin::LimitRangeDefaults => limit_ranges::apply_defaults(review, object).await?,
             Plugin::VolumeClaim => persistent_volumes::mutate_claim(review, object).await?,
             Plugin::VolumeProtection => persistent_volumes::protect_volume(object),
@@ -237,11 +240,12 @@ pub(crate) async fn check(review: &AdmissionReview<'_>, object: &Value) -> ApiRe
             }
             Plugin::JobWebhook(path) => job_webhooks::check(review, object, path)?,
             Plugin::MountableSecrets => mountable_secrets::check(review, object).await?,
-            Plugin::VolumeClaim => persistent_volumes::check(review, object)?,
+            Plugin::VolumeClaim => persistent_volumes::check(review, object).await?,
             Plugin::SingleDefaultPriority => {
                 priorities::check_single_default(review, object).await?
             }
             Plugin::CertificateRequest => certificates::check(review, object)?,
+            Plugin::NetworkPolicy => network_policies::check(review, object).await?,
             Plugin::PodCidr => pod_cidrs::check(review, object).await?,
             _ => {}
         }

@@ -1,10 +1,11 @@
 //! Admission for PersistentVolumeClaims and PersistentVolumes.
 //!
-//! Assigns the default storage class and adds the protection finalizers. Expanding a claim is
-//! denied because no class supports it.
+//! Assigns the default storage class and adds the protection finalizers. A claim can grow only if
+//! its class allows it.
 
 use piecework_api::{
     admission::storage_class::{self, requested_storage},
+    kinds,
     status::Status,
 };
 use piecework_json::Value;
@@ -33,9 +34,16 @@ pub(super) fn protect_volume(object: &mut Value) {
     storage_class::add_finalizer(object, VOLUME_PROTECTION);
 }
 
-pub(super) fn check(review: &AdmissionReview<'_>, object: &Value) -> ApiResult<()> {
+pub(super) async fn check(review: &AdmissionReview<'_>, object: &Value) -> ApiResult<()> {
     let grows = review.old.is_some_and(|old| requested_storage(object) > requested_storage(old));
     if !grows {
+        return Ok(());
+    }
+    if let Some(name) = review.old.and_then(storage_class::class_name)
+        && let Some(kind) = kinds::by_kind("storage.k8s.io/v1", "StorageClass")
+        && let Some(class) = lookup::find(&review.admission.storage, kind, None, name).await?
+        && class.object["allowVolumeExpansion"] == true
+    {
         return Ok(());
     }
     let message = "only dynamically provisioned pvc can be resized and the storageclass that \

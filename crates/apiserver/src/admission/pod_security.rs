@@ -1,7 +1,7 @@
 //! Enforces the Pod Security level selected by a namespace's labels.
 //!
 //! Pods that violate the enforced level are rejected with 403, and invalid labels with 422. As
-//! upstream, Job and CronJob templates only produce warnings. Tightening a namespace's level warns
+//! upstream, workload Pod templates only produce warnings. Tightening a namespace's level warns
 //! about existing Pods that violate it.
 
 use piecework_api::{

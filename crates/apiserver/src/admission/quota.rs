@@ -163,7 +163,7 @@ async fn compute_usage(
     namespace: &str,
 ) -> ApiResult<Amounts> {
     let mut used = Amounts::new();
-    for kind in kinds::kinds().iter().filter(|kind| quota::may_count(quota, kind)) {
+    for kind in kinds::preferred_kinds().filter(|kind| quota::may_count(quota, kind)) {
         let page = admission
             .storage
             .store

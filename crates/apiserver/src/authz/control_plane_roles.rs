@@ -104,6 +104,7 @@ pub(crate) fn build_bindings() -> impl Iterator<Item = Value> {
 fn build_grants() -> impl Iterator<Item = Grant> {
     let controllers = [
         build_workload_grants(),
+        build_replica_grants(),
         build_cluster_grants(),
         build_endpoint_grants(),
         build_volume_grants(),
@@ -239,6 +240,46 @@ fn build_workload_grants() -> Vec<Grant> {
         ),
         Grant::for_controller("disruption-controller", disruptions),
         Grant::for_controller("pod-garbage-collector", pods),
+    ]
+}
+
+fn build_replica_grants() -> Vec<Grant> {
+    const APPS: &[&str] = &["apps"];
+    let manage = |groups, resources| {
+        allow_read_and(&["create", "delete", "patch", "update"], groups, resources)
+    };
+    let deployments = vec![
+        allow_read_and(UPDATE, APPS, &["deployments"]),
+        Rule::new(UPDATE, APPS, &["deployments/status"]),
+        manage(APPS, &["replicasets"]),
+        allow_read_and(UPDATE, CORE, &["pods"]),
+        allow_events(),
+    ];
+    let replica_sets = vec![
+        allow_read_and(UPDATE, APPS, &["replicasets"]),
+        Rule::new(UPDATE, APPS, &["replicasets/status"]),
+        Rule::new(&["create", "delete", "list", "patch", "watch"], CORE, &["pods"]),
+        allow_events(),
+    ];
+    let replication_controllers = vec![
+        allow_read_and(UPDATE, CORE, &["replicationcontrollers"]),
+        Rule::new(UPDATE, CORE, &["replicationcontrollers/status"]),
+        Rule::new(&["create", "delete", "list", "patch", "watch"], CORE, &["pods"]),
+        allow_events(),
+    ];
+    let stateful_sets = vec![
+        Rule::new(READ, APPS, &["statefulsets"]),
+        Rule::new(UPDATE, APPS, &["statefulsets/status"]),
+        manage(APPS, &["controllerrevisions"]),
+        manage(CORE, &["pods"]),
+        allow_read_and(&["create", "delete", "update"], CORE, &["persistentvolumeclaims"]),
+        allow_events(),
+    ];
+    vec![
+        Grant::for_controller("deployment-controller", deployments),
+        Grant::for_controller("replicaset-controller", replica_sets),
+        Grant::for_controller("replication-controller", replication_controllers),
+        Grant::for_controller("statefulset-controller", stateful_sets),
     ]
 }
 

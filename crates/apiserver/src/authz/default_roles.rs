@@ -210,6 +210,7 @@ fn build_node_rules() -> Vec<Rule> {
             &["authorization.k8s.io"],
             &["localsubjectaccessreviews", "subjectaccessreviews"],
         ),
+        Rule::new(READ, &["node.k8s.io"], &["runtimeclasses"]),
         Rule::new(READ, &[""], &["services"]),
         Rule::new(READ, &["discovery.k8s.io"], &["endpointslices"]),
         Rule::new(&["create", "get", "list", "watch", "update", "patch"], &[""], &["nodes"]),
@@ -266,15 +267,19 @@ fn build_edit_rules() -> Vec<Rule> {
                 "services/proxy",
             ],
         ),
+        Rule::new(WRITE, &[""], &["replicationcontrollers", "replicationcontrollers/scale"]),
+        Rule::new(WRITE, &["apps"], &["deployments", "deployments/scale"]),
+        Rule::new(WRITE, &["apps"], &["replicasets", "replicasets/scale"]),
+        Rule::new(WRITE, &["apps"], &["statefulsets", "statefulsets/scale"]),
         Rule::new(WRITE, &["batch"], &["cronjobs", "jobs"]),
         Rule::new(&["delete", "deletecollection"], &[history::GROUP], &["jobrecords"]),
+        Rule::new(WRITE, &["autoscaling"], &["horizontalpodautoscalers"]),
+        Rule::new(WRITE, &["networking.k8s.io"], &["ingresses", "networkpolicies"]),
         Rule::new(WRITE, &["policy"], &["poddisruptionbudgets"]),
         Rule::new(ALL_VERBS, &["coordination.k8s.io"], &["leases"]),
         // These kinds have no objects, but `helm uninstall` needs a 404 for them rather than a 403.
-        Rule::new(WRITE, &[""], &["replicationcontrollers"]),
-        Rule::new(WRITE, &["apps"], &["daemonsets", "deployments", "replicasets", "statefulsets"]),
-        Rule::new(WRITE, &["networking.k8s.io"], &["ingresses"]),
-        Rule::new(WRITE, &["resource.k8s.io"], &["resourceclaims"]),
+        Rule::new(WRITE, &["apps"], &["daemonsets"]),
+        Rule::new(WRITE, &["resource.k8s.io"], &["resourceclaims", "resourceclaimtemplates"]),
     ]
 }
 
@@ -310,6 +315,19 @@ fn build_view_rules() -> Vec<Rule> {
         ),
         Rule::new(READ, &[""], &["namespaces"]),
         Rule::new(READ, &["discovery.k8s.io"], &["endpointslices"]),
+        Rule::new(
+            READ,
+            &[""],
+            &[
+                "replicationcontrollers",
+                "replicationcontrollers/scale",
+                "replicationcontrollers/status",
+            ],
+        ),
+        Rule::new(READ, &["apps"], &["deployments", "deployments/scale", "deployments/status"]),
+        Rule::new(READ, &["apps"], &["replicasets", "replicasets/scale", "replicasets/status"]),
+        Rule::new(READ, &["apps"], &["statefulsets", "statefulsets/scale", "statefulsets/status"]),
+        Rule::new(READ, &["apps"], &["controllerrevisions"]),
         Rule::new(READ, &["batch"], &["cronjobs", "cronjobs/status", "jobs", "jobs/status"]),
         Rule::new(&["get", "list"], &[history::GROUP], &["jobrecords"]),
         Rule::new(
@@ -317,12 +335,20 @@ fn build_view_rules() -> Vec<Rule> {
             &[history::GROUP],
             &["jobrecords/attempts", "jobrecords/failures", "jobrecords/inputs", "jobrecords/log"],
         ),
+        Rule::new(
+            READ,
+            &["autoscaling"],
+            &["horizontalpodautoscalers", "horizontalpodautoscalers/status"],
+        ),
+        Rule::new(
+            READ,
+            &["networking.k8s.io"],
+            &["ingresses", "ingresses/status", "networkpolicies"],
+        ),
         Rule::new(READ, &["policy"], &["poddisruptionbudgets", "poddisruptionbudgets/status"]),
         // These kinds have no objects, but viewers should get an empty list rather than a 403.
-        Rule::new(READ, &[""], &["replicationcontrollers"]),
-        Rule::new(READ, &["apps"], &["daemonsets", "deployments", "replicasets", "statefulsets"]),
-        Rule::new(READ, &["networking.k8s.io"], &["ingresses"]),
-        Rule::new(READ, &["resource.k8s.io"], &["resourceclaims"]),
+        Rule::new(READ, &["apps"], &["daemonsets"]),
+        Rule::new(READ, &["resource.k8s.io"], &["resourceclaims", "resourceclaimtemplates"]),
     ]
 }
 

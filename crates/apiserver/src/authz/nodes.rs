@@ -1,7 +1,8 @@
 //! Authorizes node agents, like upstream's node authorizer and NodeRestriction plugin.
 //!
 //! A node may access its own Node and Lease, the Pods bound to it and the objects those Pods
-//! reference. Requests that are not allowed here fall through to RBAC.
+//! reference. While a NetworkPolicy exists, it may also list all Pods and namespaces (ADR 0045).
+//! Requests that are not allowed here fall through to RBAC.
 
 use piecework_api::{
     history,
@@ -17,7 +18,7 @@ use super::{Attributes, Authorizer, ResourceAttributes, node_index::ReferenceKin
 use crate::{
     error::ApiResult,
     identity::{Identity, node_name},
-    storage::lookup,
+    storage::{keys, lookup},
     strategy::{KindStrategy, NodeRestriction},
 };
 
@@ -33,6 +34,7 @@ pub(super) async fn is_allowed(
     Ok(match decide(node, attributes) {
         NodeDecision::Allow => true,
         NodeDecision::NoOpinion => false,
+        NodeDecision::IfPoliciesExist => has_network_policies(authorizer).await?,
         NodeDecision::IfOwnPod => is_own_or_missing_pod(authorizer, node, attributes).await?,
         NodeDecision::IfUsed(kind) => authorizer
             .nodes
@@ -48,6 +50,15 @@ pub(super) async fn is_allowed(
                 .is_referenced(node, ReferenceKind::Claim, &namespace, &name),
         },
     })
+}
+
+async fn has_network_policies(authorizer: &Authorizer) -> ApiResult<bool> {
+    let Some(kind) = kinds::by_kind("networking.k8s.io/v1", "NetworkPolicy") else {
+        return Ok(false);
+    };
+    let page =
+        authorizer.storage.store.list(&keys::build_prefix(kind, None), None, 1, None).await?;
+    Ok(!page.entries.is_empty())
 }
 
 /// Returns whether the Pod is bound to `node` or does not exist. A node is allowed to learn that a
@@ -82,6 +93,8 @@ enum NodeDecision {
     IfUsed(ReferenceKind),
     /// Allowed if one of the node's Pods uses the PersistentVolume's claim.
     IfClaimed,
+    /// Allowed if the cluster has a NetworkPolicy, whose selectors the node must resolve.
+    IfPoliciesExist,
 }
 
 fn decide(node: &str, attributes: &ResourceAttributes) -> NodeDecision {
@@ -102,7 +115,10 @@ fn decide(node: &str, attributes: &ResourceAttributes) -> NodeDecision {
         ("", "nodes", "status") => allow_if(is_own && matches!(verb, "get" | "update" | "patch")),
         ("", "pods", "") => match verb {
             "get" | "delete" => NodeDecision::IfOwnPod,
-            "list" | "watch" => allow_if(selects_node(attributes, "spec.nodeName", node)),
+            "list" | "watch" if selects_node(attributes, "spec.nodeName", node) => {
+                NodeDecision::Allow
+            }
+            "list" | "watch" => NodeDecision::IfPoliciesExist,
             _ => NodeDecision::NoOpinion,
         },
         ("", "pods", "status") if matches!(verb, "get" | "update" | "patch") => {
@@ -138,6 +154,9 @@ fn decide(node: &str, attributes: &ResourceAttributes) -> NodeDecision {
         (history::GROUP, history::RESOURCE, "log") => allow_if(verb == "update"),
         // Agents also perform the role of kube-proxy.
         ("", "services", "") | ("discovery.k8s.io", "endpointslices", "") => allow_if(is_read),
+        ("node.k8s.io", "runtimeclasses", "") => allow_if(is_read),
+        ("networking.k8s.io", "networkpolicies", "") => allow_if(is_read),
+        ("", "namespaces", "") if matches!(verb, "list" | "watch") => NodeDecision::IfPoliciesExist,
         ("authentication.k8s.io", "tokenreviews", "") => allow_if(verb == "create"),
         ("authorization.k8s.io", "subjectaccessreviews" | "localsubjectaccessreviews", "") => {
             allow_if(verb == "create")
@@ -342,9 +361,9 @@ mod tests {
             ("watch", "", "nodes", "", "", "metadata.name=me", Allow),
             ("patch", "", "nodes/status", "", "me", "", Allow),
             ("patch", "", "nodes/status", "", "other", "", NoOpinion),
-            ("list", "", "pods", "", "", "", NoOpinion),
-            ("list", "", "pods", "", "", "spec.nodeName=other", NoOpinion),
-            ("list", "", "pods", "", "", "spec.nodeName!=me", NoOpinion),
+            ("list", "", "pods", "", "", "", NodeDecision::IfPoliciesExist),
+            ("list", "", "pods", "", "", "spec.nodeName=other", NodeDecision::IfPoliciesExist),
+            ("list", "", "pods", "", "", "spec.nodeName!=me", NodeDecision::IfPoliciesExist),
             ("list", "", "pods", "", "", "spec.nodeName=me", Allow),
             ("watch", "", "pods", "", "", "status.phase=Running,spec.nodeName=me", Allow),
             ("create", "", "pods", "n", "", "", NoOpinion),

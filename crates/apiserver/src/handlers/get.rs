@@ -1,15 +1,14 @@
 //! GET of one object (spec/api.md 6.3). The result is at least as new as the requested
 //! `resourceVersion`.
 
-use super::Exchange;
+use super::{Exchange, object_view};
 use crate::{
     codec::{
         negotiation::{self, ResponseShape},
-        render,
         response::ApiResponse,
     },
     error::ApiResult,
-    request::path::ResourcePath,
+    request::{path::ResourcePath, subresource::ObjectPart},
     storage::{lookup::get_object, revisions},
 };
 
@@ -17,6 +16,7 @@ pub(crate) async fn get(
     exchange: &Exchange<'_>,
     path: &ResourcePath,
     name: &str,
+    part: ObjectPart,
 ) -> ApiResult<ApiResponse> {
     let representation =
         negotiation::select_representation(&exchange.request.headers, ResponseShape::Single)?;
@@ -27,11 +27,5 @@ pub(crate) async fn get(
     exchange.throttle.acquire_read_seat().await?;
     let object =
         get_object(&exchange.state.storage, path.kind, path.namespace.as_deref(), name).await?;
-    Ok(ApiResponse::ok(render::convert_stored(
-        &exchange.state.storage.clock,
-        path.kind,
-        &object,
-        representation,
-        &exchange.request.query,
-    )?))
+    Ok(ApiResponse::ok(object_view::render(exchange, path.kind, part, &object, representation)?))
 }

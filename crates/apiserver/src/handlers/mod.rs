@@ -10,6 +10,7 @@ mod get;
 mod history;
 mod list;
 pub(crate) mod non_resource;
+mod object_view;
 mod patch;
 mod reviews;
 pub(crate) mod router;

@@ -13,14 +13,13 @@ use piecework_api::{
 use piecework_json::Value;
 
 use super::{
-    Exchange, create,
+    Exchange, create, object_view,
     write_options::{self, WriteMode, WriteOptions},
 };
 use crate::{
     codec::{
         body,
         negotiation::{self, Representation, ResponseShape},
-        render,
         response::ApiResponse,
     },
     error::{ApiError, ApiResult},
@@ -53,7 +52,7 @@ pub(crate) async fn patch(
     part: ObjectPart,
     content: Body,
 ) -> ApiResult<ApiResponse> {
-    let kind = path.kind;
+    let kind = part.body_kind(path.kind);
     let media_type = body::parse_media_type(&exchange.request.headers);
     let mode = if media_type == APPLY { WriteMode::Apply } else { WriteMode::Other };
     let representation =
@@ -64,7 +63,7 @@ pub(crate) async fn patch(
     let options = write_options::parse_patch(&exchange.request.query, mode)?;
     let bytes = exchange.throttle.read_body(content).await?;
     let write = WriteRequest {
-        kind,
+        kind: path.kind,
         namespace: path.namespace.as_deref(),
         name,
         part,
@@ -83,25 +82,21 @@ pub(crate) async fn patch(
         &write,
         Some(&options.resolve_manager(&exchange.request.headers)),
         |old| {
-            let (affected, rest) = split(old, patch_type, &value);
+            let view = object_view::from_object(part, old);
+            let (affected, rest) = split(&view, patch_type, &value);
             let patched = patch::apply(kind.definition, affected, patch_type, value.clone())
                 .map_err(ApiError::from)?;
 
             let mut decoded =
                 decode::decode_object(kind, patched, duplicates.clone(), options.validation)
                     .map_err(|status| to_invalid_patch_status(kind, &value, status))?;
-            join(old, &mut decoded.object, rest);
-            Ok(DesiredState { object: decoded.object, warnings: decoded.warnings, applied: None })
+            join(&view, &mut decoded.object, rest);
+            let object = object_view::to_object(&write, old, decoded.object)?;
+            Ok(DesiredState { object, warnings: decoded.warnings, applied: None })
         },
     )
     .await?;
-    let body = render::convert_stored(
-        &exchange.state.storage.clock,
-        kind,
-        &object,
-        representation,
-        &exchange.request.query,
-    )?;
+    let body = object_view::render(exchange, path.kind, part, &object, representation)?;
     Ok(ApiResponse::ok(body).with_warnings(warnings))
 }
 
@@ -178,13 +173,7 @@ async fn apply(
         let missing = matches!(&result, Err(ApiError::Status(status)) if status.code == 404);
         if !missing || write.part != ObjectPart::Main {
             let (object, warnings) = result?;
-            let body = render::convert_stored(
-                &exchange.state.storage.clock,
-                kind,
-                &object,
-                representation,
-                &exchange.request.query,
-            )?;
+            let body = object_view::render(exchange, kind, write.part, &object, representation)?;
             return Ok(ApiResponse::ok(body)
                 .with_warnings(config_warnings)
                 .with_warnings(warnings));
@@ -199,13 +188,8 @@ async fn apply(
         }
         match create::create_on_apply(exchange, write, &config, options).await {
             Ok((object, warnings)) => {
-                let body = render::convert_stored(
-                    &exchange.state.storage.clock,
-                    kind,
-                    &object,
-                    representation,
-                    &exchange.request.query,
-                )?;
+                let body =
+                    object_view::render(exchange, kind, write.part, &object, representation)?;
                 return Ok(ApiResponse::created(body)
                     .with_warnings(config_warnings)
                     .with_warnings(warnings));
@@ -225,7 +209,7 @@ fn decode_apply_config(
     options: &WriteOptions,
     bytes: &[u8],
 ) -> ApiResult<(Value, Vec<String>)> {
-    let kind: &Kind = write.kind;
+    let kind = write.part.body_kind(write.kind);
     // kubectl sends JSON with the YAML content type.
     let (mut value, duplicates) = match decode::parse_json(bytes) {
         Ok(parsed) => parsed,
@@ -261,7 +245,7 @@ fn decode_apply_config(
             .collect();
         return Err(managed_fields::typed_patch_error(kind, &decoded.object, &errors).into());
     }
-    Ok((decoded.object, decoded.warnings))
+    Ok((object_view::to_configuration(write.part, decoded.object), decoded.warnings))
 }
 
 #[cfg(test)]

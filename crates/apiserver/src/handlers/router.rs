@@ -2,7 +2,10 @@
 
 use axum::body::Body;
 use http::{Response, StatusCode};
-use piecework_api::status::Status;
+use piecework_api::{
+    kinds::{self, Kind},
+    status::Status,
+};
 
 use super::{
     Exchange, create, delete, get, history, list,
@@ -141,14 +144,23 @@ async fn write_empty_kind(
         (Verb::Patch, Some(_))
             if body::parse_media_type(&exchange.request.headers) == patch::APPLY =>
         {
-            Status::method_not_allowed("create", path.kind)
+            reject_creation(path.kind)
         }
+        (Verb::Create, _) => reject_creation(path.kind),
         (Verb::Delete | Verb::Patch | Verb::Update, Some(name)) => {
             Status::not_found(path.kind, name)
         }
         _ => Status::method_not_allowed(verb.name(), path.kind),
     };
     Err(status.into())
+}
+
+fn reject_creation(kind: &Kind) -> Status {
+    let mut status = Status::method_not_allowed("create", kind);
+    if let Some(reason) = kinds::explain_unsupported(&kind.api_version(), kind.kind) {
+        status.message = format!("{}: {reason}", status.message);
+    }
+    status
 }
 
 async fn route_resource(
@@ -219,7 +231,9 @@ async fn route_resource(
                 return not_allowed();
             };
             match verb {
-                Verb::Get if part != ObjectPart::Finalize => get::get(exchange, path, name).await?,
+                Verb::Get if part != ObjectPart::Finalize => {
+                    get::get(exchange, path, name, part).await?
+                }
                 Verb::Update => update::put(exchange, path, name, part, body).await?,
                 Verb::Patch if part != ObjectPart::Finalize => {
                     patch::patch(exchange, path, name, part, body).await?

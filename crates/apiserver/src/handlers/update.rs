@@ -3,12 +3,11 @@
 use axum::body::Body;
 use piecework_api::{decode, meta};
 
-use super::{Exchange, create, write_options};
+use super::{Exchange, create, object_view, write_options};
 use crate::{
     codec::{
         body,
         negotiation::{self, ResponseShape},
-        render,
         response::ApiResponse,
     },
     error::{ApiError, ApiResult},
@@ -28,8 +27,9 @@ pub(crate) async fn put(
     let representation =
         negotiation::select_representation(&exchange.request.headers, ResponseShape::Single)?;
     let bytes = exchange.throttle.read_body(content).await?;
-    let (value, duplicates) = body::parse_object(kind, &exchange.request.headers, &bytes)?;
-    let decoded = decode::decode_object(kind, value, duplicates, options.validation)?;
+    let body_kind = part.body_kind(kind);
+    let (value, duplicates) = body::parse_object(body_kind, &exchange.request.headers, &bytes)?;
+    let decoded = decode::decode_object(body_kind, value, duplicates, options.validation)?;
     let write = WriteRequest {
         kind,
         namespace: path.namespace.as_deref(),
@@ -40,8 +40,9 @@ pub(crate) async fn put(
     };
     let desired = decoded.object;
     let manager = options.resolve_manager(&exchange.request.headers);
-    let result = update::write(&exchange.state.registry, &write, Some(&manager), |_| {
-        Ok(DesiredState { object: desired.clone(), warnings: Vec::new(), applied: None })
+    let result = update::write(&exchange.state.registry, &write, Some(&manager), |old| {
+        let object = object_view::to_object(&write, old, desired.clone())?;
+        Ok(DesiredState { object, warnings: Vec::new(), applied: None })
     })
     .await;
     let can_create =
@@ -57,13 +58,7 @@ pub(crate) async fn put(
     } else {
         result?
     };
-    let body = render::convert_stored(
-        &exchange.state.storage.clock,
-        kind,
-        &object,
-        representation,
-        &exchange.request.query,
-    )?;
+    let body = object_view::render(exchange, kind, part, &object, representation)?;
     let response = if created { ApiResponse::created(body) } else { ApiResponse::ok(body) };
     Ok(response.with_warnings(decoded.warnings).with_warnings(warnings))
 }

@@ -55,6 +55,7 @@ impl WriteRequest<'_> {
             ObjectPart::Approval => "approval",
             ObjectPart::Finalize => "finalize",
             ObjectPart::EphemeralContainers => "ephemeralcontainers",
+            ObjectPart::Scale => "scale",
         };
         Author { manager, subresource, time }
     }
@@ -247,7 +248,7 @@ fn admit(
         metadata.remove("namespace");
     }
     let (warnings, errors) = match write.part {
-        ObjectPart::Main => {
+        ObjectPart::Main | ObjectPart::Scale => {
             defaults::apply_on_update(kind, &mut new, old);
             let warnings = strategy::prepare_update(kind, &mut new, old);
             strategy::record_change_time(kind, &mut new, old, registry.storage.now());

@@ -15,7 +15,7 @@ use piecework_json::Value;
 use piecework_store::{Change, Entry, Revision};
 
 use super::{deletion, keys, object_json};
-use crate::{error::ApiResult, offload};
+use crate::{error::ApiResult, offload, strategy::KindStrategy};
 
 /// Cache capacity in stored bytes; decoded objects take several times as much. Enough to hold the
 /// Pods of a large Job between consecutive writes.
@@ -110,7 +110,7 @@ struct CacheState {
     superseded: VecDeque<CacheKey>,
 }
 
-/// Revision, key and API group. The group matters because Events are served in two forms.
+/// Revision, key and schema definition, which tells the served versions of an object apart.
 type CacheKey = (Revision, Arc<str>, &'static str);
 
 enum PendingEntry {
@@ -132,13 +132,13 @@ impl DecodeCache {
         // Even a small request can decode a large object: every use of a token reads its Pod.
         let object = offload::compute(entry.value.len(), || keys::decode(kind, entry))?;
         let decoded = DecodedObject::new(object, entry.value.len() + entry.key.len(), None);
-        self.insert((entry.mod_revision, entry.key.clone(), kind.group), &decoded);
+        self.insert((entry.mod_revision, entry.key.clone(), kind.definition), &decoded);
         Ok(decoded)
     }
 
     /// Returns the object of `entry` only if it is cached.
     pub(crate) fn get_cached(&self, kind: &Kind, entry: &Entry) -> Option<Arc<DecodedObject>> {
-        let id = (entry.mod_revision, entry.key.clone(), kind.group);
+        let id = (entry.mod_revision, entry.key.clone(), kind.definition);
         let size = entry.value.len() + entry.key.len();
         let mut state = self.lock();
         if let Some(cached) = state.newer.get(&id) {
@@ -167,7 +167,7 @@ impl DecodeCache {
         change: &Change,
         now: Timestamp,
     ) -> ApiResult<Arc<DecodedObject>> {
-        let id = (change.revision, previous.key.clone(), kind.group);
+        let id = (change.revision, previous.key.clone(), kind.definition);
         // A real deletion is the common case and looks the same to all watchers, so it is cached.
         // For any other change, this cache key belongs to the new state.
         let is_deletion = change.entry.is_none();
@@ -187,7 +187,7 @@ impl DecodeCache {
         if is_deletion {
             self.insert(id.clone(), &decoded);
             // Otherwise thousands of garbage-collected Pods would evict the running ones.
-            let evicted = [(previous.mod_revision, previous.key.clone(), kind.group), id]
+            let evicted = [(previous.mod_revision, previous.key.clone(), kind.definition), id]
                 .map(|deleted| self.lock().mark_superseded(deleted));
             drop(evicted);
         }
@@ -197,7 +197,7 @@ impl DecodeCache {
     /// Returns the object of `entry` without caching it. Lists use this to avoid evicting objects
     /// that watchers need.
     pub(crate) fn peek(&self, kind: &Kind, entry: &Entry) -> ApiResult<Value> {
-        let id = (entry.mod_revision, entry.key.clone(), kind.group);
+        let id = (entry.mod_revision, entry.key.clone(), kind.definition);
         let cached = {
             let state = self.lock();
             state.newer.get(&id).or_else(|| state.older.get(&id)).cloned()
@@ -216,7 +216,9 @@ impl DecodeCache {
         let replaces = meta::resource_version(&object).parse().ok();
         // Skip caching for Leases and Events, which are rarely read, and for new objects without a
         // status, which no controller will update. Unfiltered watchers use the stored bytes.
+        // A pending entry is found by its buffer, so readers of another version would get it too.
         let uncached = if keys::is_relaxed(kind)
+            || KindStrategy::for_kind(kind).converted_on_read
             || (replaces.is_none() && kind.subresource("status").is_none())
         {
             Some(object)
@@ -361,10 +363,11 @@ impl PendingObject<'_> {
             None => wrap_at_revision(self.decode(key, revision), revision, size, None),
         };
         let shared_key: Arc<str> = key.into();
-        let evicted = state.insert((revision, Arc::clone(&shared_key), self.kind.group), &decoded);
-        let replaced = self
-            .replaces
-            .and_then(|revision| state.mark_superseded((revision, shared_key, self.kind.group)));
+        let evicted =
+            state.insert((revision, Arc::clone(&shared_key), self.kind.definition), &decoded);
+        let replaced = self.replaces.and_then(|revision| {
+            state.mark_superseded((revision, shared_key, self.kind.definition))
+        });
         drop(state);
         drop((evicted, replaced));
         decoded

@@ -4,7 +4,7 @@
 //! which is filled in from the entry's revision on read.
 
 use bytes::Bytes;
-use piecework_api::{defaults, events, kinds::Kind, managed_fields, status::Status};
+use piecework_api::{autoscaler, defaults, events, kinds::Kind, managed_fields, status::Status};
 use piecework_json::{Map, Value};
 use piecework_store::{Entry, Revision};
 
@@ -107,6 +107,8 @@ pub(crate) fn decode(kind: &Kind, entry: &Entry) -> ApiResult<Value> {
     })?;
     if kind.group == events::GROUP {
         object = events::to_events_v1(object);
+    } else if kind.group == autoscaler::GROUP {
+        autoscaler::convert(&mut object, kind.version);
     }
     // Older releases stored empty values, which would make an unchanged client write look like a
     // change.

@@ -27,29 +27,15 @@ async fn writers_without_a_version_all_succeed() {
 #[tokio::test]
 async fn empty_kinds_are_read_only() {
     let server = server().await;
-    let list = server
-        .get("/apis/apps/v1/namespaces/default/deployments?labelSelector=a%3Db")
-        .await
-        .expect(200);
-    assert_eq!((list["kind"].clone(), list["items"].clone()), (json!("DeploymentList"), json!([])));
-    server.get("/apis/apiextensions.k8s.io/v1/customresourcedefinitions").await.expect(200);
-    server.get("/api/v1/namespaces/default/replicationcontrollers/x").await.expect(404);
-    let deployment =
-        json!({"apiVersion": "apps/v1", "kind": "Deployment", "metadata": {"name": "d"}});
-    let rejected =
-        server.post("/apis/apps/v1/namespaces/default/deployments", &deployment).await.expect(405);
-    assert_eq!(
-        rejected["message"],
-        "create is not supported on resources of kind \"deployments.apps\""
-    );
-    let resources = server.get("/apis/apps/v1").await.expect(200);
-    assert!(
-        resources["resources"]
-            .as_array()
-            .unwrap()
-            .iter()
-            .all(|resource| resource["verbs"] == json!(["get", "list", "watch"]))
-    );
+    let path = "/apis/apps/v1/namespaces/default/daemonsets";
+    let list = server.get(&format!("{path}?labelSelector=a%3Db")).await.expect(200);
+    assert_eq!((list["kind"].clone(), list["items"].clone()), (json!("DaemonSetList"), json!([])));
+    server.get(&format!("{path}/x")).await.expect(404);
+    let object = json!({"apiVersion": "apps/v1", "kind": "DaemonSet", "metadata": {"name": "d"}});
+    let rejected = server.post(path, &object).await.expect(405);
+    assert!(rejected["message"].as_str().unwrap().contains("DaemonSets are out of scope"));
+    let resources = server.get("/apis/apiextensions.k8s.io/v1").await.expect(200);
+    assert_eq!(resources["resources"][0]["verbs"], json!(["get", "list", "watch"]));
 }
 
 #[tokio::test]

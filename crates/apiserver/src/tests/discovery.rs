@@ -20,11 +20,9 @@ async fn legacy_documents() {
         .iter()
         .filter_map(|group| group["name"].as_str())
         .collect();
-    assert_eq!(
-        order[..5],
-        ["apps", "events.k8s.io", "authentication.k8s.io", "authorization.k8s.io", "batch"]
-    );
-    assert_eq!(groups["groups"][4]["preferredVersion"]["groupVersion"], "batch/v1");
+    assert_eq!(order[..3], ["apiregistration.k8s.io", "apps", "events.k8s.io"]);
+    assert_eq!(groups["groups"][5]["preferredVersion"]["groupVersion"], "autoscaling/v2");
+    assert_eq!(groups["groups"][6]["preferredVersion"]["groupVersion"], "batch/v1");
     assert_eq!(server.get("/apis/batch").await.expect(200)["kind"], "APIGroup");
     assert!(server.get("/apis").await.text.ends_with("}\n"));
     for path in server.get("/").await.expect(200)["paths"].as_array().unwrap() {

@@ -27,6 +27,7 @@ mod services;
 mod tls;
 mod watch;
 mod watch_load;
+mod workloads;
 
 use std::sync::{Arc, Mutex};
 

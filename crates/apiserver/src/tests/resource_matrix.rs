@@ -195,6 +195,9 @@ impl ResourceClient<'_> {
         let (_, name) = full_name.split_once('/').unwrap();
         // Each subresource gets an object of its own, named after it.
         self.send("POST", "", Some(&self.sample(name)), 201).await;
+        if name == "scale" {
+            return self.check_scale().await;
+        }
         // Without the trailing slash, `proxy` redirects.
         let slash = if name == "proxy" { "/" } else { "" };
         let (present, absent) = (format!("/{name}/{name}"), format!("/absent/{name}{slash}"));
@@ -240,6 +243,25 @@ impl ResourceClient<'_> {
             };
             self.send(&method, &absent, absent_body.as_ref(), 404).await;
         }
+    }
+
+    async fn check_scale(&self) {
+        let resource = Resource {
+            api_version: "autoscaling/v1".into(),
+            kind: "Scale".into(),
+            collection: self.resource.collection.clone(),
+            verbs: Vec::new(),
+            subresources: Vec::new(),
+        };
+        let client = ResourceClient { resource: &resource, ..*self };
+        client.assert_object(&client.send("GET", "/scale/scale", None, 200).await, "scale");
+        client.send("GET", "/absent/scale", None, 404).await;
+        for (name, code) in [("scale", 200), ("absent", 404)] {
+            let path = format!("/{name}/scale");
+            client.send("PUT", &path, Some(&client.sample(name)), code).await;
+            client.check_patches(&path, code).await;
+        }
+        assert_eq!(self.fetch("scale").await["spec"]["replicas"], 2);
     }
 
     /// Lists and watches the collection as objects, as metadata and as a Table.
@@ -397,9 +419,20 @@ fn sample_fields(api_version: &str, kind: &str) -> Value {
         "ClusterRoleBinding" | "RoleBinding" => {
             json!({"roleRef": {"kind": "ClusterRole", "name": "view"}})
         }
+        "ControllerRevision" => json!({"revision": 1, "data": {"spec": {}}}),
+        "Deployment" | "ReplicaSet" | "ReplicationController" | "StatefulSet" => {
+            json!({"spec": workloads::build_spec(kind)})
+        }
+        "Scale" => json!({"spec": {"replicas": 2}}),
         "CronJob" => {
             json!({"spec": {"schedule": "@daily", "jobTemplate": {"spec": job("")["spec"]}}})
         }
+        "HorizontalPodAutoscaler" => json!({
+            "spec": {"maxReplicas": 2, "scaleTargetRef": {"kind": "Deployment", "name": "d"}},
+        }),
+        "Ingress" => json!({"spec": {"rules": [{"host": "example.com"}]}}),
+        "IngressClass" => json!({"spec": {"controller": "example.com/c"}}),
+        "RuntimeClass" => json!({"handler": "runc"}),
         "EndpointSlice" => json!({"addressType": "IPv4"}),
         "Event" if api_version == "v1" => json!({"involvedObject": reference}),
         "Event" => json!({

@@ -31,7 +31,7 @@ fn summarize_managers(object: &Value) -> Vec<String> {
 }
 
 impl TestServer {
-    async fn apply(&self, path: &str, query: &str, config: &Value) -> super::Reply {
+    pub(super) async fn apply(&self, path: &str, query: &str, config: &Value) -> super::Reply {
         self.send(
             "PATCH",
             &format!("{path}?{query}"),

@@ -1,8 +1,9 @@
-//! The `logs` command: prints container logs for a Pod, a Job or a label selector.
+//! The `logs` command: prints container logs for a Pod, a workload or a label selector.
 
 use std::{cell::Cell, pin::pin};
 
 use futures::{AsyncBufRead, AsyncBufReadExt, AsyncReadExt, StreamExt, TryStreamExt, stream};
+use piecework_api::workload;
 use piecework_client::path::escape;
 use serde_json::Value;
 
@@ -203,7 +204,7 @@ async fn select_pods(
     if resource.kind == "Pod" {
         return Ok(vec![object]);
     }
-    let selector = format_selector(&object["spec"]["selector"]).ok_or_else(|| {
+    let selector = workload::format_selector(&object.into()).ok_or_else(|| {
         Failure::usage(format!(
             "cannot get the logs from {}/{name}: it has no Pods",
             resource.full_singular()

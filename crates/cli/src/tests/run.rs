@@ -7,13 +7,14 @@ use serde_json::{Value, json};
 
 use super::{CommandOutput, GAP_POD, LONG_LINE_POD, TestServer, long_line};
 use crate::{
-    commands::run::{RunError, RunRequest, Workload, run_with_context},
+    commands::run::{ManifestSources, RunError, RunRequest, Workload, run_with_context},
     limits::{CLEANUP_TIMEOUT, INTERRUPT_TIMEOUT},
     watcher::{Change, follow},
 };
 
 async fn load(file: String) -> Result<Workload, RunError> {
-    Workload::load(vec![file], Default::default(), Default::default()).await
+    let sources = ManifestSources { files: vec![file], recursive: false };
+    Workload::load(sources, Default::default(), Default::default()).await
 }
 
 fn build_request() -> RunRequest {

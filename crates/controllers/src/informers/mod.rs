@@ -6,11 +6,12 @@ mod finished_jobs;
 
 use k8s_openapi::{
     api::{
+        apps::v1::{ControllerRevision, Deployment, ReplicaSet, StatefulSet},
         batch::v1::{CronJob, Job},
         coordination::v1::Lease,
         core::v1::{
             ConfigMap, Endpoints, Namespace, Node, PersistentVolume, PersistentVolumeClaim, Pod,
-            ResourceQuota, Secret, Service, ServiceAccount,
+            ReplicationController, ResourceQuota, Secret, Service, ServiceAccount,
         },
         discovery::v1::EndpointSlice,
         policy::v1::PodDisruptionBudget,
@@ -122,6 +123,11 @@ informers! {
     claims: PersistentVolumeClaim,
     volumes: PersistentVolume,
     storage_classes: StorageClass,
+    deployments: Deployment,
+    replica_sets: ReplicaSet,
+    replication_controllers: ReplicationController,
+    stateful_sets: StatefulSet,
+    controller_revisions: ControllerRevision,
 }
 
 /// An operation that is generic over the kind.

@@ -44,10 +44,7 @@ use piecework_client::{
 };
 use piecework_reconcile::{
     ownership::ObjectRef,
-    volumes::{
-        self, ClaimUsage, DEFAULT_CLASS, PROVISIONER, StorageSnapshot, VOLUME_PROTECTION,
-        VolumeStep,
-    },
+    volumes::{self, ClaimUsage, PROVISIONER, StorageSnapshot, VOLUME_PROTECTION, VolumeStep},
 };
 use piecework_scheduler::claims;
 use serde_json::{Value, json};
@@ -84,6 +81,7 @@ pub(crate) fn start(
     client: &Client,
     clock: &Arc<dyn Clock>,
     host: Option<HostVolumes>,
+    class_aliases: Vec<String>,
     tasks: &mut Tasks,
 ) {
     let controller = Arc::new(VolumeController::new(informers, client, clock, host));
@@ -118,14 +116,14 @@ pub(crate) fn start(
     });
     tasks.spawn(async move {
         controller.wait_for_cache_sync().await;
-        // Retry until the class is created once. A later deletion is deliberate.
+        // Retry until the classes are created once. A later deletion is deliberate.
         let default_class_queue: Workqueue<()> = Workqueue::new(CONFLICT_RETRY);
         if controller.host.is_some() {
             default_class_queue.add(());
         }
         tokio::join!(
             run_worker(default_class_queue, "default storage class", |()| controller
-                .ensure_default_class()
+                .ensure_classes(&class_aliases)
                 .map_ok(|()| Requeue::No)),
             run_worker(controller.dirty.queue.clone(), "volumes", |()| controller.sync()),
             controller.repeat_events()
@@ -597,27 +595,30 @@ impl VolumeController {
         });
     }
 
-    /// Creates the `local` class as the default StorageClass, unless it exists.
-    async fn ensure_default_class(&self) -> Result<(), kube::Error> {
-        let class = StorageClass {
-            metadata: kube::core::ObjectMeta {
-                name: Some(DEFAULT_CLASS.into()),
-                annotations: Some(
-                    [("storageclass.kubernetes.io/is-default-class".to_owned(), "true".to_owned())]
-                        .into(),
-                ),
-                ..Default::default()
-            },
-            provisioner: PROVISIONER.into(),
-            reclaim_policy: Some("Delete".into()),
-            volume_binding_mode: Some("WaitForFirstConsumer".into()),
-            ..StorageClass::default()
-        };
+    /// Creates the default StorageClass and its aliases, unless they exist.
+    async fn ensure_classes(&self, aliases: &[String]) -> Result<(), kube::Error> {
+        self.ensure_class(&volumes::build_default_class()).await?;
+        for name in aliases {
+            let metadata =
+                kube::core::ObjectMeta { name: Some(name.clone()), ..Default::default() };
+            self.ensure_class(&StorageClass { metadata, ..volumes::build_default_class() }).await?;
+        }
+        Ok(())
+    }
+
+    async fn ensure_class(&self, class: &StorageClass) -> Result<(), kube::Error> {
         let api: Api<StorageClass> = Api::all(self.client.clone());
-        if api.get_opt(DEFAULT_CLASS).await?.is_some() {
+        let name = class.metadata.name.as_deref().unwrap_or_default();
+        if let Some(StorageClass { provisioner, .. }) = api.get_opt(name).await? {
+            if provisioner != PROVISIONER {
+                tracing::warn!(
+                    "StorageClass {name} already exists with provisioner {provisioner}; delete it \
+                     and restart the server to provision its claims on this host"
+                );
+            }
             return Ok(());
         }
-        match api.create(&writes::post_params(), &class).await {
+        match api.create(&writes::post_params(), class).await {
             Err(error) if !is_already_exists(&error) => Err(error),
             _ => Ok(()),
         }

@@ -143,7 +143,25 @@ fn samples() -> Vec<(&'static str, &'static str, Value)> {
         })
     };
     let size = json!({"storage": "1Gi"});
+    let workload = |selector: Value| {
+        let template = json!({
+            "metadata": {"labels": {"a": "b"}},
+            "spec": {"containers": [{"name": "c", "image": "i"}]},
+        });
+        json!({"spec": {"replicas": 0, "selector": selector, "template": template}})
+    };
     vec![
+        (
+            "autoscaling/v2",
+            "HorizontalPodAutoscaler",
+            json!({
+                "spec": {"maxReplicas": 2, "scaleTargetRef": {"kind": "Deployment", "name": "d"}},
+            }),
+        ),
+        ("networking.k8s.io/v1", "Ingress", json!({"spec": {"rules": [{"host": "example.com"}]}})),
+        ("networking.k8s.io/v1", "IngressClass", json!({"spec": {"controller": "example.com/c"}})),
+        ("node.k8s.io/v1", "RuntimeClass", json!({"handler": "runc"})),
+        ("networking.k8s.io/v1", "NetworkPolicy", json!({})),
         ("v1", "ConfigMap", json!({})),
         ("v1", "Endpoints", json!({})),
         (
@@ -172,10 +190,15 @@ fn samples() -> Vec<(&'static str, &'static str, Value)> {
         ),
         ("v1", "Pod", template.clone()),
         ("v1", "PodTemplate", json!({"template": template})),
+        ("v1", "ReplicationController", workload(json!({"a": "b"}))),
         ("v1", "ResourceQuota", json!({"spec": {}})),
         ("v1", "Secret", json!({})),
         ("v1", "ServiceAccount", json!({})),
         ("v1", "Service", json!({"spec": {"ports": [{"port": 80}]}})),
+        ("apps/v1", "ControllerRevision", json!({"revision": 1, "data": {}})),
+        ("apps/v1", "Deployment", workload(json!({"matchLabels": {"a": "b"}}))),
+        ("apps/v1", "ReplicaSet", workload(json!({"matchLabels": {"a": "b"}}))),
+        ("apps/v1", "StatefulSet", workload(json!({"matchLabels": {"a": "b"}}))),
         ("batch/v1", "Job", json!({"spec": {"template": template}})),
         (
             "batch/v1",
@@ -226,7 +249,7 @@ async fn deletes_every_kind_with_every_policy() {
     let excluded =
         [("events.k8s.io", "Event"), ("certificates.k8s.io", "CertificateSigningRequest")];
     let samples = samples();
-    assert_eq!(samples.len() + excluded.len(), kinds::kinds().len());
+    assert_eq!(samples.len() + excluded.len(), kinds::preferred_kinds().count());
     for (policy, parameters) in
         [("foreground", DeleteParams::foreground()), ("orphan", DeleteParams::orphan())]
     {

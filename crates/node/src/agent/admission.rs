@@ -4,15 +4,18 @@
 //! The scheduler normally ensures that Pods fit, so this catches Pods that were bound directly and
 //! races between schedulers. Pods admitted by a previous agent process are always accepted.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, fmt::Display};
 
 use k8s_openapi::api::core::v1::Pod;
-use piecework_api::host_port::{self, HostPort};
+use piecework_api::{
+    host_port::{self, HostPort},
+    huge_pages,
+};
 
 use crate::{
     pod::{
         observed::Rejection,
-        resources::{Requests, compute_pod_requests},
+        resources::{Requests, compute_pod_huge_pages, compute_pod_requests},
         spec,
     },
     pressure::{ranking, state::Pressures},
@@ -23,6 +26,8 @@ use crate::{
 pub struct Admission {
     capacity: Requests,
     max_pods: i64,
+    /// Capacity in bytes, by page size.
+    huge_pages: BTreeMap<u64, u64>,
     /// Keyed by Pod UID.
     admitted: BTreeMap<String, Reservation>,
     /// Sum of the requests of all admitted Pods.
@@ -34,6 +39,7 @@ pub struct Admission {
 struct Reservation {
     requests: Requests,
     ports: Vec<HostPort>,
+    huge_pages: BTreeMap<u64, u64>,
 }
 
 impl Admission {
@@ -42,9 +48,15 @@ impl Admission {
         Admission {
             capacity,
             max_pods: i64::from(max_pods),
+            huge_pages: BTreeMap::new(),
             admitted: BTreeMap::new(),
             total: Requests::default(),
         }
+    }
+
+    /// Sets the capacity of huge pages: bytes by page size.
+    pub fn with_huge_pages(self, huge_pages: BTreeMap<u64, u64>) -> Self {
+        Admission { huge_pages, ..self }
     }
 
     /// Admits a Pod if it has already started or fits. Returns the rejection otherwise.
@@ -63,6 +75,7 @@ impl Admission {
             .as_ref()
             .map(|spec| Reservation {
                 requests: compute_pod_requests(spec),
+                huge_pages: compute_pod_huge_pages(spec),
                 ports: host_port::from_spec(spec),
             })
             .unwrap_or_default();
@@ -75,6 +88,7 @@ impl Admission {
         } else {
             check_pressure()
                 .or_else(|| self.check_resources(reservation.requests))
+                .or_else(|| self.check_huge_pages(&reservation.huge_pages))
                 .or_else(|| self.check_host_ports(&reservation.ports))
         };
         if rejection.is_none() {
@@ -108,11 +122,22 @@ impl Admission {
             rows.into_iter().find(|(_, requested, used, capacity)| {
                 *requested > 0 && used.saturating_add(*requested) > *capacity
             })?;
-        let message = format!(
-            "Node didn't have enough resource: {name}, requested: {requested}, used: {used}, \
-             capacity: {capacity}"
-        );
-        Some(Rejection { reason: format!("OutOf{name}"), message })
+        Some(build_shortage_rejection(name, requested, used, capacity))
+    }
+
+    fn check_huge_pages(&self, requests: &BTreeMap<u64, u64>) -> Option<Rejection> {
+        requests.iter().find_map(|(size, &requested)| {
+            let used: u64 = self.admitted.values().filter_map(|pod| pod.huge_pages.get(size)).sum();
+            let capacity = self.huge_pages.get(size).copied().unwrap_or(0);
+            (requested > capacity.saturating_sub(used)).then(|| {
+                build_shortage_rejection(
+                    &huge_pages::format_resource_name(*size),
+                    requested,
+                    used,
+                    capacity,
+                )
+            })
+        })
     }
 
     fn check_host_ports(&self, ports: &[HostPort]) -> Option<Rejection> {
@@ -129,6 +154,19 @@ impl Admission {
                 .into(),
         })
     }
+}
+
+fn build_shortage_rejection<T: Display>(
+    name: &str,
+    requested: T,
+    used: T,
+    capacity: T,
+) -> Rejection {
+    let message = format!(
+        "Node didn't have enough resource: {name}, requested: {requested}, used: {used}, \
+         capacity: {capacity}"
+    );
+    Rejection { reason: format!("OutOf{name}"), message }
 }
 
 #[cfg(test)]

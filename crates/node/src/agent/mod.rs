@@ -72,6 +72,7 @@ pub async fn run(
     mut shutdown: watch::Receiver<bool>,
 ) -> Result<(), Error> {
     let recovered_sandboxes = context.runtime.list().await?;
+    context.network.policies.adopt(&recovered_sandboxes);
     let recovered_sandboxes: BTreeMap<String, SandboxStatus> =
         recovered_sandboxes.into_iter().map(|sandbox| (sandbox.id.clone(), sandbox)).collect();
     // Pods started by a previous agent process are running and need Service networking now.
@@ -88,7 +89,8 @@ pub async fn run(
         memory_bytes: facts.memory_bytes,
         storage_bytes: facts.ephemeral_storage_bytes,
     };
-    let admission = Admission::new(capacity, context.max_pods);
+    let admission =
+        Admission::new(capacity, context.max_pods).with_huge_pages(context.huge_pages.clone());
     let (workers, updates, stop) = (JoinSet::new(), BTreeMap::new(), shutdown.clone());
     let (finished_pods, log_removal) = (BTreeMap::new(), LogRemovalQueue::default());
     let mut agent = Agent {

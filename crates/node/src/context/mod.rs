@@ -59,6 +59,8 @@ pub struct Context {
     pub pressures: watch::Sender<Pressures>,
     /// Maximum number of Pods on the node.
     pub max_pods: u32,
+    /// See [`HostInfo::huge_pages`].
+    pub huge_pages: BTreeMap<u64, u64>,
     /// See [`crate::Housekeeping::max_log_bytes`].
     pub max_log_bytes: Option<u64>,
     pub host_shutdown: HostShutdown,
@@ -110,6 +112,7 @@ impl Context {
             new_pods: NewPods::default(),
             pressures: watch::Sender::default(),
             max_pods: options.max_pods,
+            huge_pages: host_info.huge_pages.clone(),
             max_log_bytes: options.housekeeping.as_ref().and_then(|limits| limits.max_log_bytes),
             host_shutdown: options.host_shutdown.clone(),
         }

@@ -1,6 +1,6 @@
 //! Reads the host's capacity, OS details and identifiers. Unreadable values are empty or zero.
 
-use std::{fs, path::Path};
+use std::{collections::BTreeMap, fs, path::Path};
 
 /// Host information, read once at startup. Restart the agent to pick up changes such as added
 /// memory.
@@ -10,6 +10,8 @@ pub struct HostInfo {
     pub cpus: i64,
     pub memory_bytes: i64,
     pub storage_bytes: i64,
+    /// Bytes of preallocated huge pages, by page size in bytes. They are part of `memory_bytes`.
+    pub huge_pages: BTreeMap<u64, u64>,
     pub kernel: String,
     pub os_image: String,
     pub machine_id: String,
@@ -45,6 +47,7 @@ impl HostInfo {
                 i64::try_from(stat.blocks().saturating_mul(stat.fragment_size()))
                     .unwrap_or(i64::MAX)
             }),
+            huge_pages: piecework_runtime::linux::cgroup::huge_pages::read_pools(),
             os_image: parse_os_image(&read_trimmed("/etc/os-release")),
             machine_id: read_trimmed("/etc/machine-id"),
             system_uuid: SYSTEM_UUID_PATHS

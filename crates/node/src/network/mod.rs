@@ -8,6 +8,7 @@ mod health;
 mod host_pods;
 mod peer_limits;
 mod plan;
+pub(crate) mod policy;
 pub(crate) mod prerequisites;
 mod relay;
 pub(crate) mod routes;

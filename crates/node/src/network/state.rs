@@ -37,6 +37,7 @@ use super::{
     dns::zone::Zone,
     host_pods,
     plan::{self, LoopbackPort},
+    policy::PolicyEnforcer,
     relay,
     service_links::{self, ServiceLink},
     services::{ServiceKind, Services},
@@ -50,6 +51,7 @@ pub struct Network {
     pub(super) node: String,
     /// `None` disables cluster networking (simulations).
     pub cluster: Option<ClusterNetwork>,
+    pub policies: Arc<PolicyEnforcer>,
     pub(super) pods: Cache<Pod>,
     /// The latest Services from the API.
     pub(super) services: watch::Sender<Arc<Services>>,
@@ -96,6 +98,7 @@ impl Network {
             runtime,
             node,
             cluster,
+            policies: Arc::default(),
             pods,
             services: watch::Sender::default(),
             routes: watch::Sender::default(),

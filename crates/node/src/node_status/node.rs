@@ -7,9 +7,13 @@ use k8s_openapi::{
     api::core::v1::{Node, Taint},
     apimachinery::pkg::api::resource::Quantity,
 };
-use piecework_api::{time::truncate_to_seconds, version::GIT_VERSION};
+use piecework_api::{
+    admission::network_policy::UNSUPPORTED_ANNOTATION, huge_pages, time::truncate_to_seconds,
+    version::GIT_VERSION,
+};
 use piecework_images::Image;
 use serde_json::{Value, json};
+use tokio::sync::SetOnce;
 
 use crate::{
     host::info::HostInfo,
@@ -35,6 +39,8 @@ pub struct NodeInfo {
     pub taints: Vec<Taint>,
     /// See `name_claim::build_identity`.
     pub identity: String,
+    /// Why the node cannot enforce NetworkPolicies. May be set after registration.
+    pub policy_unsupported: SetOnce<String>,
 }
 
 /// Annotation that identifies which agent owns the Node.
@@ -104,7 +110,10 @@ impl NodeInfo {
 
     /// Builds a metadata patch for an existing Node, preserving other labels and all taints.
     pub fn build_metadata_patch(&self) -> Value {
-        json!({"metadata": self.build_metadata()})
+        let mut metadata = self.build_metadata();
+        // Null removes the reason of a previous run.
+        metadata["annotations"][UNSUPPORTED_ANNOTATION] = json!(self.policy_unsupported.get());
+        json!({"metadata": metadata})
     }
 
     /// Returns `true` if another agent has registered `node`.
@@ -121,6 +130,9 @@ impl NodeInfo {
         let mut metadata = json!({"name": self.name, "labels": self.build_labels()});
         if !self.identity.is_empty() {
             metadata["annotations"] = json!({IDENTITY_ANNOTATION: self.identity});
+        }
+        if let Some(reason) = self.policy_unsupported.get() {
+            metadata["annotations"][UNSUPPORTED_ANNOTATION] = json!(reason);
         }
         metadata
     }
@@ -148,13 +160,20 @@ impl NodeInfo {
         pressures: &Pressures,
         now: Timestamp,
     ) -> Value {
-        let resources = json!({
+        let mut resources = json!({
             "cpu": self.host.cpus.to_string(),
             "memory": format!("{}Ki", self.host.memory_bytes / 1024),
             "pods": self.max_pods.to_string(),
             "ephemeral-storage": format!("{}Ki", self.host.storage_bytes / 1024),
         });
+        let mut ordinary_memory = self.host.memory_bytes.unsigned_abs();
+        for (page_bytes, bytes) in &self.host.huge_pages {
+            resources[huge_pages::format_resource_name(*page_bytes)] =
+                json!(huge_pages::format_bytes(*bytes));
+            ordinary_memory = ordinary_memory.saturating_sub(*bytes);
+        }
         let mut allocatable = resources.clone();
+        allocatable["memory"] = json!(format!("{}Ki", ordinary_memory / 1024));
         for (name, amount) in diff_extended_resources(current) {
             allocatable[name] = amount;
         }
@@ -270,6 +289,7 @@ pub(super) mod tests {
         };
         NodeInfo {
             identity: "a".into(),
+            policy_unsupported: SetOnce::new(),
             name: "n".into(),
             host,
             max_pods: 1000,

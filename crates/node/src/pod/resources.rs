@@ -1,13 +1,14 @@
 //! Converts resource requests and limits to cgroup values and computes the QoS class (API
 //! reference, ResourceRequirements). The only implicit limit is the per-Pod PID limit.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use k8s_openapi::{
     api::core::v1::{Container, PodSpec, ResourceRequirements},
     apimachinery::pkg::api::resource::Quantity as ApiQuantity,
 };
 use piecework_api::{
+    huge_pages::parse_page_size,
     quality_of_service::{QualityOfService, RequestAndLimit},
     quantity::Quantity,
 };
@@ -96,6 +97,10 @@ pub fn build_container_resources(
             .map(|quantity| to_cpu_quota(quantity.milli())),
         memory_limit_bytes: compute_effective_limit(spec, container, "memory")
             .map(|quantity| quantity.value()),
+        huge_page_limits: compute_pod_huge_pages(spec)
+            .into_keys()
+            .map(|size| (size, get_huge_page_limit(container, size).unsigned_abs()))
+            .collect(),
         pids_limit: None,
         oom_score_adj: Some(compute_container_oom_score(spec, container, node_memory_bytes)),
     }
@@ -125,19 +130,43 @@ pub fn compute_peak(spec: &PodSpec, value_of: impl Fn(&Container) -> Option<i64>
 pub fn build_pod_resources(spec: &PodSpec) -> Resources {
     let pod_limit = |name: &str, unit: fn(Quantity) -> i64| {
         let pod_level = get_nonzero_limit(spec.resources.as_ref(), name).map(unit);
-        pod_level.or_else(|| {
+        let overhead = get_quantity(spec.overhead.as_ref(), name).map_or(0, unit);
+        let limit = pod_level.or_else(|| {
             compute_peak(spec, |container| {
                 get_nonzero_limit(container.resources.as_ref(), name).map(unit)
             })
-        })
+        });
+        limit.map(|limit| limit.saturating_add(overhead))
     };
     Resources {
         cpu_shares: Some(to_cpu_shares(compute_pod_requests(spec).cpu_millis)),
         cpu_quota_micros: pod_limit("cpu", |limit| limit.milli()).map(to_cpu_quota),
         memory_limit_bytes: pod_limit("memory", |limit| limit.value()),
+        huge_page_limits: compute_pod_huge_pages(spec),
         pids_limit: Some(POD_PIDS_LIMIT),
         oom_score_adj: None,
     }
+}
+
+/// Returns the bytes of huge pages that the Pod may use, by page size in bytes.
+pub fn compute_pod_huge_pages(spec: &PodSpec) -> BTreeMap<u64, u64> {
+    let sizes: BTreeSet<u64> =
+        all_containers(spec).flat_map(list_huge_page_limits).map(|(size, _)| size).collect();
+    let total = |size| compute_peak(spec, |container| Some(get_huge_page_limit(container, size)));
+    sizes.into_iter().map(|size| (size, total(size).unwrap_or(0).unsigned_abs())).collect()
+}
+
+fn get_huge_page_limit(container: &Container, page_bytes: u64) -> i64 {
+    list_huge_page_limits(container)
+        .find(|(size, _)| *size == page_bytes)
+        .map_or(0, |(_, bytes)| bytes)
+}
+
+fn list_huge_page_limits(container: &Container) -> impl Iterator<Item = (u64, i64)> {
+    let limits = container.resources.iter().flat_map(|resources| resources.limits.iter().flatten());
+    limits.filter_map(|(name, limit)| {
+        Some((parse_page_size(name)?, Quantity::parse(&limit.0).ok()?.value()))
+    })
 }
 
 /// The total resource requests of a Pod.
@@ -176,15 +205,21 @@ impl Requests {
     }
 }
 
-/// Returns the Pod-level requests, falling back to the total of its containers.
+/// Returns the Pod-level requests, falling back to the total of its containers, plus overhead.
 pub fn compute_pod_requests(spec: &PodSpec) -> Requests {
     let (pod_level, total) =
         (|name| get_request(spec.resources.as_ref(), name), sum_container_requests(spec));
-    Requests {
+    let overhead = |name| get_quantity(spec.overhead.as_ref(), name).unwrap_or_default();
+    let requests = Requests {
         cpu_millis: pod_level("cpu").map_or(total.cpu_millis, |quantity| quantity.milli()),
         memory_bytes: pod_level("memory").map_or(total.memory_bytes, |quantity| quantity.value()),
         ..total
-    }
+    };
+    requests.plus(Requests {
+        cpu_millis: overhead("cpu").milli(),
+        memory_bytes: overhead("memory").value(),
+        storage_bytes: overhead("ephemeral-storage").value(),
+    })
 }
 
 /// Totals the container requests in the same way as [`compute_peak`].

@@ -27,7 +27,10 @@ pub struct StorageUsage {
 pub fn disk_volumes(pod: &Pod) -> impl Iterator<Item = &Volume> {
     let volumes = pod.spec.as_ref().and_then(|spec| spec.volumes.as_deref()).unwrap_or_default();
     volumes.iter().filter(|volume| {
-        volume.empty_dir.as_ref().is_some_and(|source| source.medium.as_deref() != Some("Memory"))
+        volume
+            .empty_dir
+            .as_ref()
+            .is_some_and(|source| source.medium.as_deref().is_none_or(str::is_empty))
     })
 }
 

@@ -3,13 +3,14 @@
 //! A claim can name any volume, so a volume is used only if both are bound to each other and its
 //! node affinity matches. Error messages follow upstream.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, PodSpec, Volume};
 use piecework_api::volume_binding::{self, PROVISIONER, is_accessible_from, is_reserved_for};
 
 use super::{
     ConfigError, ResolveError,
+    nfs::{self, NfsExport},
     projected::VolumeInputs,
     volumes::{HostPathKind, ResolvedVolume, VolumePreparation, fs_group, parse_host_path_kind},
 };
@@ -73,6 +74,7 @@ pub(super) fn prepare(
     volume: &Volume,
     claim: &str,
     inputs: &VolumeInputs<'_>,
+    volumes_dir: &Path,
 ) -> Result<ResolvedVolume, ResolveError> {
     let claim_error = |reason: &str| {
         let claim =
@@ -96,6 +98,17 @@ pub(super) fn prepare(
         .persistent_volume_claim
         .as_ref()
         .is_some_and(|source| source.read_only == Some(true));
+    if let Some(pv_spec) = &pv.spec
+        && let Some(source) = &pv_spec.nfs
+    {
+        let options = pv_spec.mount_options.as_deref().unwrap_or_default();
+        let export = NfsExport::new(spec, source, options)
+            .map_err(|error| ResolveError::set_up(&name, error.to_string()))?;
+        let read_only = read_only || export.read_only;
+        let path = nfs::build_mount_point(volumes_dir, &volume.name);
+        let preparation = VolumePreparation::Nfs { path: path.clone(), export };
+        return Ok(ResolvedVolume { name, preparation, source: path, read_only });
+    }
     let (preparation, path) = plan_directory(spec, pv, read_only)
         .map_err(|error| ResolveError::set_up(&name, error.0))?;
     Ok(ResolvedVolume { name, preparation, source: path, read_only })
@@ -146,7 +159,7 @@ fn plan_directory(
         let path = PathBuf::from(&source.path);
         return Ok((shared(&path, HostPathKind::Local), path));
     }
-    Err(ConfigError("it is neither a hostPath nor a local volume".to_owned()))
+    Err(ConfigError("it is not a hostPath, local or nfs volume".to_owned()))
 }
 
 #[cfg(test)]
@@ -272,8 +285,7 @@ mod tests {
             })
         };
         assert!(plan_claim(Ok(volume_on_disk("one")), false).is_ok());
-        let nfs =
-            json!({"metadata": {"name": "pv"}, "spec": {"nfs": {"server": "s", "path": "/"}}});
+        let fibre_channel = json!({"metadata": {"name": "pv"}, "spec": {"fc": {}}});
         let cases = [
             (
                 Ok(volume_on_disk("two")),
@@ -281,9 +293,9 @@ mod tests {
                  NodeSelectorTerms",
             ),
             (
-                Ok(nfs),
-                "MountVolume.SetUp failed for volume \"pv\" : it is neither a hostPath nor a \
-                 local volume",
+                Ok(fibre_channel),
+                "MountVolume.SetUp failed for volume \"pv\" : it is not a hostPath, local or \
+                 nfs volume",
             ),
             (
                 Err(NOT_BOUND),

@@ -9,7 +9,9 @@ pub mod dns;
 pub mod downward;
 pub mod environment;
 pub mod expand;
+pub mod huge_pages;
 pub mod mount_options;
+pub mod nfs;
 pub mod process;
 pub mod projected;
 pub mod required_volumes;
@@ -19,10 +21,18 @@ pub mod supported;
 pub mod token;
 pub mod volumes;
 
+use piecework_runtime::linux::features::Unavailable;
+
 /// An invalid container configuration, reported as `CreateContainerConfigError`.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct ConfigError(pub String);
+
+impl From<Unavailable> for ConfigError {
+    fn from(error: Unavailable) -> Self {
+        ConfigError(error.to_string())
+    }
+}
 
 /// An error building a container's spec.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]

@@ -37,6 +37,8 @@ pub fn build_sandbox_spec(
         resolv_conf: dns::build_resolv_conf(pod, cluster, host_resolv_conf),
         hosts: dns::format_host_aliases(spec),
         resources: resources::build_pod_resources(spec),
+        own_users: spec.host_users == Some(false),
+        runtime_handler: None,
         host_pid: spec.host_pid == Some(true),
         host_ipc: spec.host_ipc == Some(true),
         privileged: spec::all_containers(spec).any(|container| {

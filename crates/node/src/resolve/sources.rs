@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use k8s_openapi::api::core::v1::{
-    Container, FileKeySelector, Node, PersistentVolume, PodSpec, Volume,
+    ConfigMap, Container, FileKeySelector, Node, PersistentVolume, PodSpec, Secret, Volume,
 };
 
 /// Names of the objects to fetch.
@@ -65,6 +65,26 @@ pub struct Sources {
     pub volumes: BTreeMap<String, Result<PersistentVolume, String>>,
     /// This Node. Fetched only if one of `volumes` has node affinity.
     pub node: Node,
+}
+
+impl Sources {
+    /// Adds the text and binary data of a ConfigMap.
+    pub fn add_config_map(&mut self, name: &str, config_map: &ConfigMap) {
+        let data = self.config_maps.entry(name.to_owned()).or_default();
+        for (key, value) in config_map.data.iter().flatten() {
+            data.insert(key.clone(), value.clone().into_bytes());
+        }
+        for (key, value) in config_map.binary_data.iter().flatten() {
+            data.insert(key.clone(), value.0.clone());
+            self.binary.insert((name.to_owned(), key.clone()));
+        }
+    }
+
+    /// Adds the data of a Secret.
+    pub fn add_secret(&mut self, name: &str, secret: &Secret) {
+        let data = secret.data.iter().flatten().map(|(key, value)| (key.clone(), value.0.clone()));
+        self.secrets.insert(name.to_owned(), data.collect());
+    }
 }
 
 impl SourceRefs {

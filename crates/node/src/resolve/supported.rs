@@ -29,7 +29,10 @@ mod tests {
     fn reports_unsupported_field_path() {
         let cases = [
             (json!({"containers": [{"name": "a"}], "hostPID": true}), None),
-            (json!({"containers": [{"name": "a"}], "hostUsers": false}), Some("spec.hostUsers")),
+            (
+                json!({"containers": [{"name": "a"}], "os": {"name": "windows"}}),
+                Some("spec.os.name"),
+            ),
             (
                 json!({
                     "containers": [{"name": "a"}],

@@ -14,7 +14,8 @@ use piecework_api::quantity::Quantity;
 use piecework_runtime::Mount;
 
 use super::{
-    ConfigError, ResolveError, claims, expand,
+    ConfigError, ResolveError, claims, expand, huge_pages,
+    nfs::{self, NfsExport},
     projected::{VolumeInputs, build_downward_api_files, build_projected_files},
 };
 use crate::{limits::MAX_CONTAINER_FILES_BYTES, pod::resources};
@@ -34,6 +35,10 @@ const MAX_SUB_PATH_BYTES: usize = 4095;
 pub enum VolumePreparation {
     /// An empty directory, created once. With `memory`, it is a tmpfs of that many bytes.
     EmptyDir { path: PathBuf, group: Option<u32>, mode: u32, memory: Option<u64> },
+    /// A hugetlbfs with pages of `page_bytes`, holding at most `max_bytes`.
+    HugePages { path: PathBuf, group: Option<u32>, mode: u32, page_bytes: u64, max_bytes: u64 },
+    /// An export that is mounted at `path` until the Pod ends.
+    Nfs { path: PathBuf, export: NfsExport },
     /// A directory of files, rewritten if they differ.
     Files { path: PathBuf, files: Vec<VolumeFile>, group: Option<u32> },
     /// Previously written files that are left as they are because their source is unavailable.
@@ -257,7 +262,7 @@ fn prepare(
     dirs: &VolumeDirs,
 ) -> Result<ResolvedVolume, ResolveError> {
     if let Some(claim) = piecework_api::volume_binding::claim_name(inputs.pod, volume) {
-        return claims::prepare(spec, volume, &claim, inputs);
+        return claims::prepare(spec, volume, &claim, inputs, &dirs.volumes);
     }
     let inline = prepare_inline(spec, volume, inputs, dirs);
     let (preparation, source, read_only) =
@@ -275,16 +280,30 @@ fn prepare_inline(
     let group = fs_group(spec);
     if let Some(source) = &volume.empty_dir {
         let volume_dir = dirs.volumes.join(&volume.name);
-        let preparation = VolumePreparation::EmptyDir {
-            path: volume_dir.clone(),
-            group,
-            mode: source
-                .mode
-                .and_then(|mode| u32::try_from(mode).ok())
-                .map_or(EMPTY_DIR_MODE, |mode| mode & 0o7777),
-            memory: compute_tmpfs_size(spec, source, inputs.facts.memory_bytes),
+        let path = volume_dir.clone();
+        let mode = source
+            .mode
+            .and_then(|mode| u32::try_from(mode).ok())
+            .map_or(EMPTY_DIR_MODE, |mode| mode & 0o7777);
+        let preparation = match huge_pages::select_page_size(spec, source)? {
+            Some(page_bytes) => {
+                let requested = resources::compute_pod_huge_pages(spec)[&page_bytes];
+                let max_bytes = parse_size_limit(source)
+                    .map_or(requested, |limit| requested.min(limit.unsigned_abs()));
+                VolumePreparation::HugePages { path, group, mode, page_bytes, max_bytes }
+            }
+            None => {
+                let memory = compute_tmpfs_size(spec, source, inputs.facts.memory_bytes);
+                VolumePreparation::EmptyDir { path, group, mode, memory }
+            }
         };
         return Ok((preparation, volume_dir, false));
+    }
+    if let Some(source) = &volume.nfs {
+        let export = NfsExport::new(spec, source, &[])?;
+        let (path, read_only) =
+            (nfs::build_mount_point(&dirs.volumes, &volume.name), export.read_only);
+        return Ok((VolumePreparation::Nfs { path: path.clone(), export }, path, read_only));
     }
     if let Some(source) = &volume.host_path {
         let path = PathBuf::from(&source.path);
@@ -307,6 +326,11 @@ fn prepare_inline(
     Ok((preparation, volume_dir, true))
 }
 
+/// Returns `sizeLimit` in bytes, if it is positive.
+fn parse_size_limit(source: &EmptyDirVolumeSource) -> Option<i64> {
+    Some(Quantity::parse(&source.size_limit.as_ref()?.0).ok()?.value()).filter(|bytes| *bytes > 0)
+}
+
 /// Returns the size of a memory-backed `emptyDir`: the minimum of `sizeLimit`, the Pod's memory
 /// limit and the host's memory. `None` if it is on disk.
 fn compute_tmpfs_size(
@@ -315,11 +339,7 @@ fn compute_tmpfs_size(
     host_memory: i64,
 ) -> Option<u64> {
     source.medium.as_deref().filter(|medium| *medium == "Memory")?;
-    let size_limit = source
-        .size_limit
-        .as_ref()
-        .and_then(|limit| Quantity::parse(&limit.0).ok())
-        .map(|limit| limit.value());
+    let size_limit = parse_size_limit(source);
     let pod_limit = resources::build_pod_resources(spec).memory_limit_bytes;
     // A size of 0 would mean no limit to the kernel.
     let size = [size_limit, pod_limit]
@@ -445,7 +465,7 @@ pub(super) fn clean_relative_path(path: &str) -> Result<PathBuf, ConfigError> {
     }
 }
 
-pub(super) fn parse_host_path_kind(text: Option<&str>) -> Result<HostPathKind, ConfigError> {
+pub(crate) fn parse_host_path_kind(text: Option<&str>) -> Result<HostPathKind, ConfigError> {
     Ok(match text.unwrap_or_default() {
         "" => HostPathKind::Unchecked,
         "DirectoryOrCreate" => HostPathKind::DirectoryOrCreate,
@@ -561,7 +581,7 @@ mod tests {
                 json!({"configMap": {"name": "cm", "items": [{"key": "a", "path": "/x"}]}}),
                 "outside",
             ),
-            (json!({"nfs": {"server": "x", "path": "/"}}), "unsupported type"),
+            (json!({"csi": {"driver": "x"}}), "unsupported type"),
             (json!({"hostPath": {"path": "/x", "type": "Odd"}}), "unknown hostPath.type"),
         ];
         for (volume, part) in invalid {

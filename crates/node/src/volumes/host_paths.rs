@@ -39,6 +39,7 @@ impl HostPathChecker {
         }
         for (volume, preparation) in preparations {
             if let VolumePreparation::HostPath { path, .. }
+            | VolumePreparation::Nfs { path, .. }
             | VolumePreparation::Shared { path, .. } = preparation
             {
                 self.check_path(path, |path| drop(path.metadata()))

@@ -5,7 +5,9 @@
 pub mod atomic_writer;
 pub mod env_files;
 pub mod host_paths;
+pub mod hugetlbfs;
 pub mod mount_points;
+pub mod nfs;
 mod ownership;
 pub mod setup;
 pub mod tmpfs;

@@ -13,10 +13,13 @@ use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use piecework_fs::remove_tree;
 use piecework_runtime::mounts;
 
-use super::{atomic_writer, ownership};
+use super::{atomic_writer, hugetlbfs, nfs, ownership};
 use crate::{
     limits::{MAX_INLINE_FILE_BYTES, MAX_INLINE_FILES},
-    resolve::volumes::{HostPathKind, VolumeFile, VolumePreparation},
+    resolve::{
+        nfs::MOUNT_POINT_EXTENSION,
+        volumes::{HostPathKind, VolumeFile, VolumePreparation},
+    },
 };
 
 /// Directory mode with `fsGroup`. The setgid bit makes new files inherit the group.
@@ -51,7 +54,12 @@ pub fn prepare(preparation: &VolumePreparation) -> Result<(), String> {
             atomic_writer::write(path, files, *group)
                 .map_err(|error| format!("{}: {error}", path.display()))
         }
-        VolumePreparation::Kept => Ok(()),
+        VolumePreparation::HugePages { path, group, mode, page_bytes, max_bytes } => {
+            hugetlbfs::mount(path, *group, *mode, *page_bytes, *max_bytes)
+                .map_err(|error| format!("{}: {error}", path.display()))
+        }
+        // Exports are mounted beforehand, outside the blocking pool.
+        VolumePreparation::Kept | VolumePreparation::Nfs { .. } => Ok(()),
         VolumePreparation::HostPath { path, kind } => prepare_host_path(path, *kind),
         VolumePreparation::Shared { path, kind, group, on_mismatch } => {
             prepare_host_path(path, *kind)?;
@@ -145,7 +153,12 @@ pub fn remove_all(directory: &Path) -> io::Result<()> {
         entries => entries?,
     };
     for entry in entries {
-        unmount_and_remove(&entry?.path())?;
+        let path = entry?.path();
+        if path.extension().is_some_and(|extension| extension == MOUNT_POINT_EXTENSION) {
+            nfs::remove(&path)?;
+        } else {
+            unmount_and_remove(&path)?;
+        }
     }
     fs::remove_dir(directory)
 }

@@ -28,7 +28,7 @@ use crate::{
         volumes::{SizeBudget, VolumeDirs, VolumePreparation, plan_preparations},
     },
     volumes::{
-        atomic_writer, setup,
+        atomic_writer, nfs, setup,
         tmpfs::Tmpfs,
         token_pool::{TokenVolume, TokenVolumePool},
     },
@@ -150,6 +150,28 @@ impl PodVolumes {
         disk::run_blocking(move || work(&volumes)).await
     }
 
+    /// Mounts the NFS exports among `preparations` and checks that all filesystems respond.
+    ///
+    /// # Errors
+    ///
+    /// Returns the first volume that is unreachable.
+    pub async fn ensure_reachable(
+        &self,
+        context: &Context,
+        preparations: &[(String, VolumePreparation)],
+    ) -> Result<(), ResolveError> {
+        for (volume, preparation) in preparations {
+            if let VolumePreparation::Nfs { path, export } = preparation {
+                let _guard = self.queue.lock().await;
+                // Boxed to keep the future small for the many Pods without NFS.
+                Box::pin(nfs::mount(export, path))
+                    .await
+                    .map_err(|error| ResolveError::set_up(volume, error.to_string()))?;
+            }
+        }
+        context.host_paths.check_responsive(preparations).await
+    }
+
     /// Sets up one container's volumes. `files` is the Pod's tmpfs directory. `token` is set if its
     /// only volume may come from the pool.
     ///
@@ -251,7 +273,7 @@ impl PodVolumes {
                 budget: SizeBudget::default(),
             };
             let preparations = plan_preparations(spec, &group, &inputs, &dirs)?;
-            context.host_paths.check_responsive(&preparations).await?;
+            self.ensure_reachable(context, &preparations).await?;
             let tmpfs = context.tmpfs.clone();
             let result = self.run_blocking(move |volumes| {
                 volumes.set_up(&tmpfs, &dirs.files, &preparations, None)

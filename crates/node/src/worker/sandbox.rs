@@ -3,13 +3,15 @@
 
 use std::{io, path::PathBuf};
 
-use k8s_openapi::api::core::v1::Pod;
+use k8s_openapi::api::{core::v1::Pod, node::v1::RuntimeClass};
+use piecework_client::{Api, error_log::format_api_error};
 use piecework_runtime::{Error, SandboxStatus, resolver};
 
 use super::cancellation::Cancellation;
 use crate::{
     context::{Context, events, permits::StartKind},
     host::{disk, paths::parse_log_directory_uid},
+    host_limitations::check_user_namespace_conflicts,
     pod::observed::{Observation, VolumeState},
     records,
     resolve::{dns, sandbox::build_sandbox_spec},
@@ -18,15 +20,13 @@ use crate::{
 
 /// Creates the Pod's namespaces, network and cgroup.
 pub async fn create(context: &Context, pod: &Pod, cancellation: &Cancellation) -> Observation {
-    match context
-        .permits
-        .run_start(
-            pod,
-            StartKind::Sandbox,
-            cancellation.run_unless_cancelled(try_create(context, pod)),
-        )
-        .await
-    {
+    let creation = cancellation.run_unless_cancelled(try_create(context, pod));
+    let result = match context.permits.run_start(pod, StartKind::Sandbox, creation).await {
+        // The permit is released first, so that many Pods can share one rule update.
+        Some(Ok(sandbox)) => Some(apply_policies(context, pod, &sandbox).await.map(|()| sandbox)),
+        other => other,
+    };
+    match result {
         None => Observation::SandboxFailed {
             message: "sandbox creation was cancelled".into(),
             at: context.clock.now(),
@@ -47,8 +47,22 @@ pub async fn create(context: &Context, pod: &Pod, cancellation: &Cancellation) -
     }
 }
 
+/// Applies NetworkPolicies, which do not cover Pods on the host network.
+async fn apply_policies(
+    context: &Context,
+    pod: &Pod,
+    sandbox: &SandboxStatus,
+) -> Result<(), String> {
+    let uses_host_network = pod.spec.as_ref().is_some_and(|spec| spec.host_network == Some(true));
+    if uses_host_network || context.network.cluster.is_none() {
+        return Ok(());
+    }
+    context.network.policies.protect(pod, sandbox).await
+}
+
 async fn try_create(context: &Context, pod: &Pod) -> Result<SandboxStatus, String> {
     let spec = pod.spec.as_ref().ok_or("the Pod has no spec")?;
+    check_user_namespace_conflicts(spec).map_err(|error| error.to_string())?;
     let own_network = spec.host_network != Some(true);
     let uses_cluster_dns = spec.dns_policy.as_deref() == Some("ClusterFirstWithHostNet");
     let cluster_dns =
@@ -58,6 +72,9 @@ async fn try_create(context: &Context, pod: &Pod) -> Result<SandboxStatus, Strin
         false => String::new(),
     };
     let mut runtime_spec = build_sandbox_spec(pod, cluster_dns.as_ref(), &host)?;
+    if let Some(class) = spec.runtime_class_name.as_deref().filter(|name| !name.is_empty()) {
+        runtime_spec.runtime_handler = Some(fetch_runtime_handler(context, class).await?);
+    }
     if !own_network {
         context.network.prepare_host_network().await;
         // Programs resolve their own host name, and the node's name need not resolve.
@@ -68,6 +85,15 @@ async fn try_create(context: &Context, pod: &Pod) -> Result<SandboxStatus, Strin
     context.runtime.create_sandbox(&runtime_spec).await.map_err(|error| error.to_string())
 }
 
+async fn fetch_runtime_handler(context: &Context, class: &str) -> Result<String, String> {
+    match Api::<RuntimeClass>::all(context.client.clone()).get(class).await {
+        Ok(class) => Ok(class.handler),
+        Err(error) => {
+            Err(format!("failed to read RuntimeClass {class:?}: {}", format_api_error(&error)))
+        }
+    }
+}
+
 /// Removes the sandbox, its containers and the Pod's volumes. `token` is a volume to return to the
 /// pool.
 pub(super) async fn remove(
@@ -76,7 +102,7 @@ pub(super) async fn remove(
     token: Option<TokenVolume>,
 ) -> Observation {
     match context.runtime.remove_sandbox(uid).await {
-        Ok(()) | Err(Error::NotFound(_)) => {}
+        Ok(()) | Err(Error::NotFound(_)) => context.network.policies.forget(uid),
         Err(error) => {
             tracing::warn!(uid, %error, "failed to remove sandbox; will retry");
             return Observation::SandboxRemoveFailed { at: context.clock.now() };

@@ -3,7 +3,7 @@
 //! Everything except the root CA is read fresh on each start and refresh. Missing objects are
 //! omitted, and `resolve` decides whether that is an error.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::sync::Arc;
 
 use k8s_openapi::api::{
     authentication::v1::{BoundObjectReference, TokenRequest, TokenRequestSpec},
@@ -42,28 +42,13 @@ pub async fn fetch(
     let mut sources = Sources::default();
     for name in &refs.config_maps {
         if let Some(found) = fetch_config_map(context, namespace, name).await? {
-            let mut data: BTreeMap<String, Vec<u8>> = found
-                .data
-                .iter()
-                .flatten()
-                .map(|(key, value)| (key.clone(), value.clone().into_bytes()))
-                .collect();
-            let binary = found.binary_data.iter().flatten();
-            sources.binary.extend(binary.clone().map(|(key, _)| (name.clone(), key.clone())));
-            data.extend(binary.map(|(key, value)| (key.clone(), value.0.clone())));
-            sources.config_maps.insert(name.clone(), data);
+            sources.add_config_map(name, &found);
         }
     }
     let secrets: Api<Secret> = Api::namespaced(context.client.clone(), namespace);
     for name in &refs.secrets {
         if let Some(found) = find(&secrets, name).await? {
-            let data = found
-                .data
-                .unwrap_or_default()
-                .into_iter()
-                .map(|(key, value)| (key, value.0))
-                .collect();
-            sources.secrets.insert(name.clone(), data);
+            sources.add_secret(name, &found);
         }
     }
     for name in &refs.claims {

@@ -217,7 +217,7 @@ async fn try_start(
         target => target.and_then(|target| target.id),
     };
     let (runtime_spec, plan) = build_container_spec(&inputs).map_err(to_start_failure)?;
-    context.host_paths.check_responsive(&plan.preparations).await.map_err(to_start_failure)?;
+    volumes.ensure_reachable(context, &plan.preparations).await.map_err(to_start_failure)?;
     if attempt > MAX_PREVIOUS_LOGS {
         let logs = context.paths.container_logs(pod, &container.name);
         let prune = move || {

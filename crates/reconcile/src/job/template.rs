@@ -14,7 +14,7 @@ const GENERATE_NAME_LIMIT: usize = 253;
 
 /// Returns `<job>-`, or the bare name if that is too long (4.13). Truncation is left to the API
 /// server, since cutting at a dot here would give an invalid name.
-fn format_generate_name(job: &str) -> String {
+pub(crate) fn format_generate_name(job: &str) -> String {
     if job.len() < GENERATE_NAME_LIMIT { format!("{job}-") } else { job.to_owned() }
 }
 

@@ -6,6 +6,7 @@
 //! destructive steps with a live read.
 
 pub mod ephemeral;
+mod expansion;
 mod steps;
 #[cfg(test)]
 mod tests;
@@ -33,6 +34,21 @@ pub const PROVISIONED_BY: &str = "pv.kubernetes.io/provisioned-by";
 /// The annotation for a binding that this controller chose and may therefore undo.
 pub const BOUND_BY_CONTROLLER: &str = "pv.kubernetes.io/bound-by-controller";
 const BIND_COMPLETED: &str = "pv.kubernetes.io/bind-completed";
+
+/// Builds the built-in default StorageClass.
+pub fn build_default_class() -> StorageClass {
+    let mut class = StorageClass {
+        provisioner: PROVISIONER.into(),
+        allow_volume_expansion: Some(true),
+        reclaim_policy: Some("Delete".into()),
+        volume_binding_mode: Some("WaitForFirstConsumer".into()),
+        ..StorageClass::default()
+    };
+    class.metadata.name = Some(DEFAULT_CLASS.into());
+    class.metadata.annotations =
+        Some([("storageclass.kubernetes.io/is-default-class".into(), "true".into())].into());
+    class
+}
 
 /// How Pods use a claim.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]

@@ -23,7 +23,7 @@ use serde_json::{Value, json};
 
 use super::{
     BIND_COMPLETED, BOUND_BY_CONTROLLER, CLAIM_PROTECTION, ClaimUsage, PROVISIONED_BY, PROVISIONER,
-    StorageIndex, StorageSnapshot, VOLUME_PROTECTION, VolumeStep,
+    StorageIndex, StorageSnapshot, VOLUME_PROTECTION, VolumeStep, expansion,
 };
 use crate::ownership::{self, ObjectRef};
 
@@ -94,7 +94,10 @@ fn reconcile_bound(
         let is_current = ["phase", "accessModes", "capacity"]
             .iter()
             .all(|field| current[*field] == status[*field]);
-        return (!is_current).then_some(VolumeStep::ClaimStatus { claim: object, status });
+        if is_current {
+            return expansion::plan(claim, volume);
+        }
+        return Some(VolumeStep::ClaimStatus { claim: object, status });
     }
     if claim_ref.is_some() {
         let message = format!(

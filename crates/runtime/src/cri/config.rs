@@ -5,7 +5,8 @@ use std::path::Path;
 
 use super::proto::{self, StringMap};
 use crate::{
-    ContainerSpec, Error, Propagation, SandboxSpec, Seccomp, linux::cgroup::CPU_PERIOD_MICROS,
+    ContainerSpec, Error, Propagation, SandboxSpec, Seccomp,
+    linux::cgroup::{CPU_PERIOD_MICROS, huge_pages::format_page_size},
     shim::confinement,
 };
 
@@ -191,6 +192,14 @@ fn build_resources(spec: &ContainerSpec) -> proto::LinuxContainerResources {
     proto::LinuxContainerResources {
         cpu_period: if quota > 0 { CPU_PERIOD_MICROS as i64 } else { 0 },
         cpu_quota: quota,
+        hugepage_limits: requested
+            .huge_page_limits
+            .iter()
+            .map(|(size, bytes)| proto::HugepageLimit {
+                page_size: format_page_size(*size),
+                limit: *bytes,
+            })
+            .collect(),
         cpu_shares: requested.cpu_shares.and_then(|shares| i64::try_from(shares).ok()).unwrap_or(0),
         memory_limit_in_bytes: requested.memory_limit_bytes.unwrap_or(0),
         oom_score_adj: requested.oom_score_adj.unwrap_or(0).into(),

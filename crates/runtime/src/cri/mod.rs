@@ -292,6 +292,12 @@ impl CriRuntime {
     }
 
     async fn run_sandbox(&self, spec: &SandboxSpec) -> Result<proto::PodSandbox, Error> {
+        // Older CRI runtimes would ignore the request and run the Pod as the host's root.
+        if spec.own_users {
+            return Err(Error::Unsupported(
+                "hostUsers: false requires the built-in runtime".into(),
+            ));
+        }
         let (layout, cgroup, resources) = (
             self.layout.clone(),
             self.directories.cgroup_sandbox(&spec.id),
@@ -317,7 +323,13 @@ impl CriRuntime {
         let (metadata, annotations) = (config.metadata.clone(), config.annotations.clone());
         let started: proto::PodSandboxId = self
             .client
-            .call_runtime("RunPodSandbox", proto::RunPodSandboxRequest { config: Some(config) })
+            .call_runtime(
+                "RunPodSandbox",
+                proto::RunPodSandboxRequest {
+                    config: Some(config),
+                    runtime_handler: spec.runtime_handler.clone().unwrap_or_default(),
+                },
+            )
             .await?;
         Ok(proto::PodSandbox {
             id: started.pod_sandbox_id,

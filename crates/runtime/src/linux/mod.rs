@@ -9,6 +9,7 @@
 pub mod cgroup;
 pub mod cni;
 pub(crate) mod containers;
+pub mod features;
 pub(crate) mod network;
 pub mod privileges;
 pub mod process;
@@ -19,8 +20,9 @@ pub mod state;
 pub mod watch;
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     fs,
+    net::Ipv4Addr,
     os::unix::fs::PermissionsExt,
     path::{Path, PathBuf},
     sync::{Arc, Mutex},
@@ -41,6 +43,7 @@ use crate::{
     SandboxSpec, SandboxStatus, SandboxUsage,
     error::Context as _,
     forwarding::{AddressRange, Forwarding, PodNetwork, PodRoute},
+    packet_filter::{self, PacketFilter},
 };
 
 /// Options for [`LinuxRuntime::open`].
@@ -300,6 +303,30 @@ impl Runtime for LinuxRuntime {
     async fn set_forwarding(&self, forwarding: &Forwarding) -> Result<(), Error> {
         let (shared, forwarding) = (self.shared.clone(), forwarding.clone());
         run_blocking(move || shared.network.set_forwarding(&forwarding)).await
+    }
+
+    fn packet_filter_unsupported_reason(&self) -> Option<&'static str> {
+        packet_filter::find_unsupported_reason(self.shared.cni.is_some())
+    }
+
+    async fn probe_packet_filter(&self) -> Result<(), Error> {
+        let shared = self.shared.clone();
+        run_blocking(move || shared.network.probe_filter()).await
+    }
+
+    async fn set_packet_filter(
+        &self,
+        filter: &PacketFilter,
+        reassigned: &BTreeSet<Ipv4Addr>,
+    ) -> Result<(), Error> {
+        let (shared, filter, reassigned) =
+            (self.shared.clone(), filter.clone(), reassigned.clone());
+        run_blocking(move || shared.network.set_filter(&filter, &reassigned)).await
+    }
+
+    async fn remove_packet_filter(&self) -> Result<(), Error> {
+        let shared = self.shared.clone();
+        run_blocking(move || shared.network.remove_filter()).await
     }
 
     async fn restore_forwarding(&self) -> Result<(), Error> {

@@ -31,6 +31,13 @@ const DATA_ONLY: MsFlags = MsFlags::MS_NOSUID.union(MsFlags::MS_NODEV).union(MsF
 /// The devpts option that assigns terminals to the `tty` group.
 pub const TTY_GROUP_OPTION: &str = ",gid=5";
 
+/// Translates the `tty` group in mount `options` for a user namespace that starts at
+/// `first_host_id`.
+pub fn map_tty_group(options: &str, first_host_id: Option<u32>) -> String {
+    const TTY_GID: u32 = 5;
+    options.replace(TTY_GROUP_OPTION, &format!(",gid={}", first_host_id.unwrap_or(0) + TTY_GID))
+}
+
 /// Target, type, flags, options.
 type BaseMount = (&'static str, &'static str, MsFlags, &'static str);
 

@@ -31,6 +31,7 @@ use super::{
     run,
     seccomp::listener::SeccompListener,
     stdio::{InstalledStdio, terminal},
+    user_namespace::UserNamespace,
 };
 use crate::{
     Error, ExecSpec,
@@ -106,6 +107,7 @@ struct ExecPlan {
     unified: Option<String>,
     program: Program,
     user: Option<ResolvedUser>,
+    users: Option<UserNamespace>,
     tty: bool,
 }
 
@@ -171,7 +173,8 @@ fn build_plan(directory: &Path, request: &ExecSpec) -> Result<ExecPlan, Error> {
     let restricts_devices = running.restricts_devices || layout.restricts_devices();
     let program = Program::new(&spec, &intent.sandbox.spec.hostname, restricts_devices)?;
     let user = records::read(&directory.join(records::USER)).context(|| "read user.json".into())?;
-    Ok(ExecPlan { intent, layout, container, unified, program, user, tty: request.tty })
+    let users = UserNamespace::open(&intent)?;
+    Ok(ExecPlan { intent, users, layout, container, unified, program, user, tty: request.tty })
 }
 
 /// Enters the container and executes the program. Returns only on failure, with the reason.
@@ -185,6 +188,9 @@ fn child_main(
         _ if plan.tty => InstalledStdio::install_terminal(control),
         [rest @ .., stdout, stderr] => InstalledStdio::install_pipes(rest.first(), stdout, stderr),
         _ => Err(Error::Failed("the agent sent too few stdio descriptors".into())),
+    });
+    let installed = installed.and_then(|streams| {
+        plan.users.as_ref().map_or(Ok(()), |users| users.enter(&streams)).map(|()| streams)
     });
     installed.map_or_else(
         |error| error.to_string(),

@@ -22,6 +22,7 @@ mod seccomp;
 mod spawner;
 pub(crate) mod stdio;
 mod supervise;
+pub(crate) mod user_namespace;
 
 use std::{
     ffi::OsString,

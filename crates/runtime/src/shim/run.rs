@@ -25,6 +25,7 @@ use super::{
     rootfs::{Rootfs, bind_mounts, devices::Devices, image_volumes::ImageVolume, scratch::Scratch},
     stdio::{self, attach::AttachServer, log::LogFile, terminal},
     supervise,
+    user_namespace::UserNamespace,
 };
 use crate::{
     ContainerSpec, Error, Exit, clock,
@@ -265,6 +266,7 @@ fn start(
         cgroups: bind_mounts::open_cgroups(intent, layout)?,
         devices: Devices::find(privileged).context(|| "find the nodes of /dev".into())?,
         shared: open_shared_mounts(intent)?,
+        users: UserNamespace::open(intent)?,
     };
     let log = LogFile::open(&spec.log_path, spec.max_log_bytes)
         .context(|| format!("open log {}", spec.log_path.display()))?;

@@ -29,7 +29,8 @@ use crate::{
         cgroup::{CgroupLayout, device_filter},
         process::ProcessIdentity,
         rootless,
-        shims::spawner::{CONTAINER, EXEC, MAX_REQUEST_BYTES, PAUSE},
+        sandbox::user_namespace,
+        shims::spawner::{CONTAINER, EXEC, MAX_REQUEST_BYTES, PAUSE, USER_NAMESPACE},
     },
     sys::{
         self,
@@ -155,6 +156,7 @@ fn handle_request(request: &[u8], report: File) -> u8 {
         Some((&EXEC, directory)) => {
             exec::run(&path(directory), UnixStream::from(OwnedFd::from(report)))
         }
+        Some((&USER_NAMESPACE, _)) => user_namespace::serve(&report),
         Some((&PAUSE, rest)) => match rest.iter().position(|byte| *byte == 0) {
             Some(end) => pause::start(
                 &path(&rest[..end]),

@@ -92,6 +92,29 @@ pub fn set_attributes(
     recursive: bool,
 ) -> io::Result<()> {
     let attributes = libc::mount_attr { attr_set: set, attr_clr: 0, propagation, userns_fd: 0 };
+    mount_setattr(mount, attributes, recursive)
+}
+
+/// Makes a detached tree show its files' owners as the same IDs inside `user_namespace`.
+pub fn set_id_mapping(
+    tree: BorrowedFd<'_>,
+    user_namespace: BorrowedFd<'_>,
+    recursive: bool,
+) -> io::Result<()> {
+    let attributes = libc::mount_attr {
+        attr_set: libc::MOUNT_ATTR_IDMAP,
+        attr_clr: 0,
+        propagation: 0,
+        userns_fd: user_namespace.as_raw_fd() as u64,
+    };
+    mount_setattr(MountRef::Tree(tree), attributes, recursive)
+}
+
+fn mount_setattr(
+    mount: MountRef<'_>,
+    attributes: libc::mount_attr,
+    recursive: bool,
+) -> io::Result<()> {
     let mut flags = if recursive { libc::AT_RECURSIVE } else { 0 };
     let (directory, path) = match mount {
         MountRef::Tree(tree) => {

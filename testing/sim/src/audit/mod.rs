@@ -14,6 +14,7 @@ mod pod;
 mod policy;
 mod quiescence;
 mod schedule;
+mod services;
 #[cfg(test)]
 mod tests;
 
@@ -71,11 +72,12 @@ pub struct Audit {
     pub(crate) jobs: BTreeMap<String, JobRecord>,
     /// The CronJob UID and scheduled time of every Job that a CronJob created.
     pub(crate) scheduled_runs: BTreeSet<(String, String)>,
+    services: services::ServiceHistory,
     /// Names of Jobs that users have deleted.
     requested_deletions: BTreeSet<String>,
     /// How many Pods may exceed parallelism, for example because of lost responses.
     pub allowed_extra_pods: i64,
-    /// Writes to Jobs, CronJobs and Job-owned Pods since the caller last reset this counter.
+    /// Writes to workloads and Job-owned Pods since the caller last reset this counter.
     pub write_count: u64,
 }
 
@@ -140,6 +142,7 @@ impl Audit {
                 format!("{key} was deleted with {}", before["metadata"]["finalizers"]),
             );
         }
+        self.check_service(key, before, after)?;
         if key.starts_with(PODS) {
             self.write_count +=
                 u64::from(after.or(before).is_some_and(|pod| owner_job_uid(pod).is_some()));

@@ -64,7 +64,7 @@ impl Audit {
                 return Some(format!("Pod {name} has outlived its Job"));
             }
         }
-        self.describe_pending_cron_job_cleanup()
+        self.describe_pending_cron_job_cleanup().or_else(|| self.describe_pending_rollout())
     }
 
     /// Checks Job counters against Pod outcomes, and the runtime's container IDs against the stored

@@ -104,7 +104,7 @@ pub fn generate_cron_job(seed: u64, number: u64) -> PlannedCronJob {
     PlannedCronJob { name, manifest, container, script }
 }
 
-fn generate_pod_template(random: &mut Random, container: &str) -> Value {
+pub(super) fn generate_pod_template(random: &mut Random, container: &str) -> Value {
     let mut spec = json!({
         "restartPolicy": random.pick(&["Never", "Never", "OnFailure"]),
         "terminationGracePeriodSeconds": random.pick(&[0, 1, 5, 30]),

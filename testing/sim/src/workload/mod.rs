@@ -4,9 +4,11 @@
 mod extensions;
 mod generators;
 mod policies;
+mod services;
 
 pub use extensions::uses_extensions;
 use serde_json::{Value, json};
+pub use services::{ServiceAction, uses_services};
 
 use crate::{cluster::Component, host::ContainerScript, random::Random};
 
@@ -34,6 +36,7 @@ pub enum TimelineAction {
         choice: u64,
         change: PodChange,
     },
+    Service(ServiceAction),
     Crash(Component),
     /// Starts the component if it is down.
     Restart(Component),

@@ -1,6 +1,6 @@
 {{- if .Values.web }}
 apiVersion: apps/v1
-kind: Deployment
+kind: DaemonSet
 metadata:
   name: web
 spec:

@@ -106,6 +106,14 @@ fn parse_pem_block_types(text: &[u8]) -> Vec<String> {
         .collect()
 }
 
+/// Returns the warnings for a PersistentVolume.
+pub(crate) fn check_volume(volume: &Value) -> Vec<String> {
+    let warning = "spec.persistentVolumeReclaimPolicy: piecework treats the deprecated Recycle \
+        policy as Retain: a released volume keeps its data and is not bound again";
+    let recycles = volume["spec"]["persistentVolumeReclaimPolicy"] == "Recycle";
+    Vec::from_iter(recycles.then(|| warning.to_owned()))
+}
+
 #[cfg(test)]
 #[allow(clippy::unwrap_used)]
 mod tests {

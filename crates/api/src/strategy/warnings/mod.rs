@@ -6,7 +6,7 @@ pub(crate) mod pod;
 mod ports;
 pub(super) mod security;
 
-pub(crate) use core_kinds::{check_claim, check_secret, check_service};
+pub(crate) use core_kinds::{check_claim, check_secret, check_service, check_volume};
 use piecework_json::Value;
 
 use crate::{cron, meta, names};
@@ -50,6 +50,23 @@ pub(crate) fn check_cron_job_update(cron_job: &Value, generation_changed: bool) 
     let mut warnings =
         if generation_changed { check_job_spec(spec, "spec.jobTemplate.spec") } else { vec![] };
     warnings.extend(check_schedule_zone(cron_job));
+    warnings
+}
+
+pub(crate) fn check_workload(workload: &Value) -> Vec<String> {
+    check_name(workload).into_iter().chain(check_workload_spec(&workload["spec"])).collect()
+}
+
+pub(crate) fn check_workload_update(workload: &Value, generation_changed: bool) -> Vec<String> {
+    if generation_changed { check_workload_spec(&workload["spec"]) } else { vec![] }
+}
+
+fn check_workload_spec(spec: &Value) -> Vec<String> {
+    let mut warnings = pod::check_template(&spec["template"], "spec.template.");
+    // Only StatefulSets accept a negative limit.
+    if spec["revisionHistoryLimit"].as_i64().is_some_and(|limit| limit < 0) {
+        warnings.push("spec.revisionHistoryLimit: a negative limit keeps every revision".into());
+    }
     warnings
 }
 

@@ -35,6 +35,15 @@ pub fn find_duplicates(items: &[Value]) -> impl Iterator<Item = (usize, &Value)>
 /// Error detail for a negative number.
 pub const NON_NEGATIVE: &str = "must be greater than or equal to 0";
 
+/// Reports each of `fields` that is absent or an empty string.
+pub fn check_required(object: &Value, path: &str, fields: &[&str], errors: &mut Vec<FieldError>) {
+    for &field in fields {
+        if object[field].is_null() || object[field] == "" {
+            errors.push(FieldError::required(format!("{path}.{field}"), ""));
+        }
+    }
+}
+
 /// Reports a negative number.
 pub fn check_non_negative(object: &Value, path: &str, field: &str, errors: &mut Vec<FieldError>) {
     if let Some(number) = int(object, field).filter(|n| *n < 0) {

@@ -21,11 +21,12 @@ pub const MAX_ITEMS: usize = 1024;
 pub const MAX_CONTAINER_ITEMS: usize = 8192;
 
 /// Limits as `(schema type, reported field, maximum)`.
-const LIMITS: [(&str, &str, usize); 9] = [
+const LIMITS: &[(&str, &str, usize)] = &[
     ("Container", "containers", MAX_CONTAINERS),
     ("EphemeralContainer", "ephemeralContainers", MAX_CONTAINERS),
     ("PodAffinityTerm", "affinity", MAX_CONTAINERS),
     ("Volume", "volumes", MAX_ITEMS),
+    ("PersistentVolumeClaim", "volumeClaimTemplates", MAX_ITEMS),
     ("ServicePort", "ports", MAX_ITEMS),
     ("OwnerReference", "ownerReferences", MAX_ITEMS),
     ("LabelSelectorRequirement", "matchExpressions", MAX_ITEMS),
@@ -105,7 +106,7 @@ mod tests {
 
     #[test]
     fn limits_name_existing_types() {
-        for (name, _, _) in LIMITS {
+        for &(name, _, _) in LIMITS {
             assert!(
                 schema::definitions().iter().any(|definition| definition.short_name() == name),
                 "{name}"

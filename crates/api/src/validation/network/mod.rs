@@ -1,4 +1,6 @@
-//! Validates Services, Endpoints and EndpointSlices.
+//! Validates Services, their endpoints, Ingresses and NetworkPolicies.
 
 pub mod endpoints;
+pub mod ingress;
+pub mod network_policy;
 pub mod service;

@@ -143,6 +143,7 @@ pub fn validate_spec(spec: &Value, path: &str, errors: &mut Vec<FieldError>) {
         &format!("{path}.topologySpreadConstraints"),
         errors,
     );
+    security::validate_host_users(spec, path, errors);
     dns::validate_hostname_override(spec, path, errors);
     check_format(spec, path, "serviceAccountName", names::validate_dns_subdomain, errors);
     check_format(spec, path, "nodeName", names::validate_dns_subdomain, errors);
@@ -153,6 +154,9 @@ pub fn validate_spec(spec: &Value, path: &str, errors: &mut Vec<FieldError>) {
     dns::validate_host_aliases(spec, path, errors);
     check_format(spec, path, "priorityClassName", names::validate_dns_subdomain, errors);
     check_format(spec, path, "runtimeClassName", names::validate_dns_subdomain, errors);
+    if is_present(spec, "overhead") {
+        resources::validate_amounts(&spec["overhead"], &format!("{path}.overhead.limits"), errors);
+    }
     check_one_of(spec, path, "preemptionPolicy", &["PreemptLowerPriority", "Never"], errors);
     let os_name = text(&spec["os"], "name");
     if is_present(spec, "os") && os_name.is_empty() {

@@ -6,6 +6,7 @@ use piecework_json::Value;
 
 use crate::{
     admission::pod_resources,
+    huge_pages,
     quantity::{Quantity, QuantityError},
     status::FieldError,
     validation::meta::{
@@ -54,6 +55,13 @@ pub fn validate(resources: &Value, path: &str, errors: &mut Vec<FieldError>) {
         && !names.iter().any(|name| matches!(*name, "cpu" | "memory"))
     {
         errors.push(FieldError::forbidden(path, "HugePages require cpu or memory"));
+    }
+}
+
+/// Validates a map from resource names to amounts.
+pub fn validate_amounts(amounts: &Value, path: &str, errors: &mut Vec<FieldError>) {
+    for (name, amount) in entries(amounts) {
+        validate_resource(name, amount, &format!("{path}[{name}]"), errors);
     }
 }
 
@@ -154,6 +162,15 @@ pub fn validate_resize_policy(
 fn validate_resource(name: &str, value: &Value, path: &str, errors: &mut Vec<FieldError>) {
     resource_names::validate_container_name(name, path, errors);
     resource_names::validate_amount(name, value, path, errors);
+    if is_huge_pages(name)
+        && let Some(amount) = parse_optional_quantity(value)
+        && huge_pages::parse_page_size(name)
+            .is_none_or(|size| !amount.value().unsigned_abs().is_multiple_of(size))
+    {
+        let amount = value.as_str().map_or_else(|| value.to_string(), str::to_owned);
+        let message = format!("{amount} is not positive integer multiple of {name}");
+        errors.push(FieldError::invalid(path, amount.as_str(), message));
+    }
 }
 
 /// Parses a quantity given as a string or a JSON number.
@@ -173,5 +190,5 @@ fn parse_optional_quantity(value: &Value) -> Option<Quantity> {
 }
 
 fn is_huge_pages(name: &str) -> bool {
-    name.starts_with("hugepages-")
+    name.starts_with(huge_pages::RESOURCE_PREFIX)
 }

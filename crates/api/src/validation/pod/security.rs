@@ -73,6 +73,21 @@ pub fn validate_pod(spec: &Value, path: &str, errors: &mut Vec<FieldError>) {
     );
 }
 
+/// Rejects host namespaces in a Pod with its own user namespace.
+pub fn validate_host_users(spec: &Value, path: &str, errors: &mut Vec<FieldError>) {
+    // Upstream capitalizes two of the paths.
+    for (field, reported) in
+        [("hostNetwork", "hostNetwork"), ("hostPID", "HostPID"), ("hostIPC", "HostIPC")]
+    {
+        if spec["hostUsers"] == false && spec[field] == true {
+            errors.push(FieldError::forbidden(
+                format!("{path}.{reported}"),
+                "when `hostUsers` is false",
+            ));
+        }
+    }
+}
+
 /// Validates a container's security context.
 pub fn validate_container(context: &Value, path: &str, errors: &mut Vec<FieldError>) {
     for field in ["runAsUser", "runAsGroup"] {

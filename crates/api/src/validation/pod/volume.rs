@@ -121,6 +121,7 @@ fn validate_source(volume: &Value, path: &str, errors: &mut Vec<FieldError>) {
             ));
         }
         "hostPath" => validate_host_path(source, &source_path, errors),
+        "nfs" => validate_nfs(source, &source_path, errors),
         "secret" => validate_object_source(source, "secretName", &source_path, errors),
         "configMap" => validate_object_source(source, "name", &source_path, errors),
         "persistentVolumeClaim" if text(source, "claimName").is_empty() => {
@@ -199,6 +200,23 @@ pub fn validate_ephemeral_claim_names(pod: &Value, errors: &mut Vec<FieldError>)
                 message,
             ));
         }
+    }
+}
+
+/// Validates the NFS source of a Pod's volume or a PersistentVolume.
+pub fn validate_nfs(source: &Value, path: &str, errors: &mut Vec<FieldError>) {
+    for field in ["server", "path"] {
+        if text(source, field).is_empty() {
+            errors.push(FieldError::required(format!("{path}.{field}"), ""));
+        }
+    }
+    let export = text(source, "path");
+    if !export.starts_with('/') {
+        errors.push(FieldError::invalid(
+            format!("{path}.path"),
+            export,
+            "must be an absolute path",
+        ));
     }
 }
 

@@ -5,13 +5,11 @@ use piecework_json::Value;
 use crate::{
     status::FieldError,
     validation::meta::{
-        fields::{NON_NEGATIVE, check_non_negative, check_one_of_strict, is_present},
+        counts,
+        fields::{check_non_negative, check_one_of_strict, is_present},
         metadata,
     },
 };
-
-const PERCENTAGE: &str = "a valid percent string must be a numeric string followed by an ending \
-     '%' (e.g. '1%',  or '93%', regex used for validation is '[0-9]+%')";
 
 /// Validates a budget's spec.
 pub fn validate(budget: &Value, errors: &mut Vec<FieldError>) {
@@ -24,7 +22,7 @@ pub fn validate(budget: &Value, errors: &mut Vec<FieldError>) {
         ));
     }
     for field in ["minAvailable", "maxUnavailable"] {
-        validate_count_or_percent(&spec[field], &format!("spec.{field}"), errors);
+        counts::validate_share(&spec[field], &format!("spec.{field}"), errors);
     }
     if is_present(spec, "selector") {
         metadata::validate_selector(&spec["selector"], "spec.selector", errors);
@@ -42,32 +40,6 @@ pub fn validate(budget: &Value, errors: &mut Vec<FieldError>) {
 pub fn validate_status(budget: &Value, errors: &mut Vec<FieldError>) {
     for field in ["disruptionsAllowed", "currentHealthy", "desiredHealthy", "expectedPods"] {
         check_non_negative(&budget["status"], "status", field, errors);
-    }
-}
-
-/// Validates a Pod count or a percentage of at most 100.
-fn validate_count_or_percent(value: &Value, path: &str, errors: &mut Vec<FieldError>) {
-    match value {
-        Value::Number(number) if number.as_i64().is_some_and(|number| number < 0) => {
-            errors.push(FieldError::invalid(path, value.clone(), NON_NEGATIVE));
-        }
-        Value::String(text) => {
-            match text
-                .strip_suffix('%')
-                .filter(|digits| !digits.is_empty() && digits.bytes().all(|b| b.is_ascii_digit()))
-            {
-                None => errors.push(FieldError::invalid(path, text.as_str(), PERCENTAGE)),
-                Some(digits) if digits.parse::<u32>().map_or(true, |percent| percent > 100) => {
-                    errors.push(FieldError::invalid(
-                        path,
-                        text.as_str(),
-                        "must not be greater than 100%",
-                    ));
-                }
-                Some(_) => {}
-            }
-        }
-        _ => {}
     }
 }
 

@@ -13,6 +13,7 @@ mod template;
 mod tests;
 mod text;
 mod volumes;
+mod workload;
 
 use serde_json::Value;
 
@@ -95,6 +96,8 @@ fn describe_one(context: &Context, object: &Value, events: &[Value]) -> String {
     ) {
         ("batch/v1", "Job") => job::describe_job(object, &mut out),
         ("batch/v1", "CronJob") => job::describe_cron_job(object, &mut out),
+        ("apps/v1", "Deployment" | "ReplicaSet" | "StatefulSet")
+        | ("v1", "ReplicationController") => workload::describe_workload(object, &mut out),
         ("v1", "Pod") => pod::describe_pod(object, &mut out),
         ("v1", "ConfigMap") => data::describe_config_map(object, &mut out),
         ("v1", "Secret") => {

@@ -10,6 +10,7 @@ use futures::{
     stream::{SelectAll, select_all},
 };
 use piecework_api::{duration::format_human, extensions::DEPENDENCIES_MET_CONDITION};
+use piecework_explain::startup::is_final_image_error;
 use piecework_logs::Stream as OutputStream;
 use serde_json::Value;
 
@@ -341,8 +342,15 @@ impl JobFollower {
 
     fn report_startup_problems(&mut self, index: usize, pod: &Value, progress: &Progress) {
         for (kind, message) in find_startup_problems(pod) {
+            // The `BlockerMonitor` is about to report it.
+            if self.request.is_ephemeral_server
+                && kind.ends_with("/image")
+                && is_final_image_error(&message)
+            {
+                continue;
+            }
             self.report_once(index, &kind, &message, progress);
-            if kind.ends_with("/image") {
+            if kind.ends_with("/image") && !self.request.is_ephemeral_server {
                 self.report_once(index, "image", IMAGE_HINT, progress);
             }
         }

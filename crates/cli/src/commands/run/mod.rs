@@ -3,8 +3,11 @@
 //! Only the containers' stdout goes to stdout. The exit code is [`COMPLETE`], [`FAILED`],
 //! [`REJECTED`] or [`INTERRUPTED`]. Interrupting a run deletes its Jobs.
 
+mod adapt;
 mod bar;
+mod check;
 mod dependencies;
+mod execute;
 mod follow;
 mod inputs;
 mod interrupt;
@@ -16,32 +19,35 @@ mod preflight;
 mod printer;
 mod progress;
 mod rerun;
+mod selection;
+mod services;
+mod stages;
 mod submit;
 mod ttl;
 mod webhooks;
 mod workload;
 
 use std::{
-    pin::{Pin, pin},
+    pin::pin,
     sync::{Arc, OnceLock},
 };
 
+pub use adapt::AdaptOptions;
+pub use check::{Check, CheckHost, PodReferences};
+use execute::submit_and_follow;
 use futures::{Stream, StreamExt, stream};
 use progress::Progress;
 pub use rerun::{RerunSelection, prepare_rerun, recount_successes};
 pub use submit::RunError;
-pub use workload::{ManifestFormat, Workload};
+pub use workload::{ManifestFormat, ManifestSources, Workload};
 
-use crate::{
-    Context, ServerFlags, error::Failure, job::rerun::find_original_uid,
-    limits::INTERRUPTED_OUTPUT_TIMEOUT,
-};
+use crate::{Context, ServerFlags, limits::INTERRUPTED_OUTPUT_TIMEOUT};
 
 /// All Jobs completed.
 pub const COMPLETE: u8 = 0;
 /// A Job failed, some output is missing, or the server could not be reached.
 pub const FAILED: u8 = 1;
-/// The manifest is unreadable or was rejected.
+/// The manifest is unreadable or was rejected, or cannot run here.
 pub const REJECTED: u8 = 2;
 /// The run was interrupted (128 + SIGINT).
 pub const INTERRUPTED: u8 = 130;
@@ -108,90 +114,4 @@ pub(crate) async fn run_with_context(
         _ = interrupts.next() => INTERRUPTED,
         () = tokio::time::sleep(INTERRUPTED_OUTPUT_TIMEOUT), if code == INTERRUPTED => code,
     }
-}
-
-async fn submit_and_follow(
-    context: &Context,
-    workload: Workload,
-    request: &RunRequest,
-    mut interrupts: Pin<&mut impl Stream<Item = ()>>,
-    progress: &mut Progress,
-) -> u8 {
-    let mut submission = submit::Submission::new(context, request, progress);
-    match submission.submit(workload, interrupts.next()).await.transpose() {
-        None => {
-            submission.delete_inputs().await;
-            let jobs = submission.jobs;
-            return interrupt::stop(context, &jobs, None, interrupts, progress).await;
-        }
-        Some(Ok(())) => {}
-        Some(Err(error)) => {
-            submission.roll_back().await;
-            progress.print_note(&error.message);
-            return error.exit_code;
-        }
-    }
-    let jobs = submission.jobs;
-    let uids = jobs.iter().map(|created| find_original_uid(&created.job).to_owned());
-    request.original_uids.get_or_init(|| uids.collect());
-    if request.detach {
-        for job in &jobs {
-            progress.write_output(format!("{}\n", job.object.name).into_bytes());
-        }
-        return match progress.flush().await {
-            Ok(()) | Err(Failure::ClosedPipe) => COMPLETE,
-            Err(failure) => report_failure(progress, &failure),
-        };
-    }
-    let mut follower = follow::JobFollower::new(context, request, &jobs);
-    let followed = tokio::select! {
-        biased;
-        _ = interrupts.next() => None,
-        result = follower.follow_until_finished(progress) => Some(result),
-    };
-    match followed {
-        None => interrupt::stop(context, &jobs, Some(follower), interrupts, progress).await,
-        Some(Ok(())) => {
-            let drained = tokio::select! {
-                biased;
-                _ = interrupts.next() => None,
-                result = follower.drain(progress) => Some(result),
-            };
-            let code = match drained {
-                None => {
-                    follower.report(context, progress).await;
-                    progress.print_note("interrupted before all logs were printed");
-                    INTERRUPTED
-                }
-                Some(Err(failure)) if !matches!(failure, Failure::ClosedPipe) => {
-                    report_failure(progress, &failure)
-                }
-                Some(_) => follower.report(context, progress).await,
-            };
-            ttl::restore(context, request, &jobs, progress).await;
-            if !request.is_ephemeral_server || code == INTERRUPTED {
-                return code;
-            }
-            tokio::select! {
-                biased;
-                _ = interrupts.next() => INTERRUPTED,
-                () = webhooks::wait_for_delivery(context, &jobs, progress) => code,
-            }
-        }
-        // Stop on a broken pipe, like other programs in a pipeline.
-        Some(Err(Failure::ClosedPipe)) => {
-            interrupt::stop(context, &jobs, Some(follower), interrupts, progress).await;
-            FAILED
-        }
-        Some(Err(failure)) => {
-            ttl::restore(context, request, &jobs, progress).await;
-            report_failure(progress, &failure)
-        }
-    }
-}
-
-fn report_failure(progress: &Progress, failure: &Failure) -> u8 {
-    progress.finish();
-    progress.print_note(&failure.to_string());
-    FAILED
 }

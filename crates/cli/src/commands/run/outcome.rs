@@ -1,6 +1,7 @@
 //! Derives outcomes and status messages from Jobs and Pods.
 
 use piecework_api::{history, items::ItemIndexes};
+use piecework_explain::startup::find_scheduling_holds;
 use serde_json::Value;
 
 use super::bar::ItemCounts;
@@ -167,9 +168,23 @@ pub fn find_startup_problems(pod: &Value) -> Vec<(String, String)> {
         {
             let message = condition["message"].as_str().unwrap_or("no node has enough capacity");
             problems.push((
-                "unschedulable".into(),
+                // Counts of nodes and generated names do not make a new reason.
+                message
+                    .split('"')
+                    .step_by(2)
+                    .flat_map(str::chars)
+                    .filter(|c| !c.is_numeric())
+                    .collect(),
                 format!("pod/{name} cannot be scheduled yet: {message}"),
             ));
+        }
+    }
+    let spec = &pod["spec"];
+    let is_held =
+        spec["schedulingGates"].is_array() || spec["schedulerName"] != "default-scheduler";
+    if is_held && let Ok(pod) = batch::decode(pod) {
+        for hold in find_scheduling_holds(&pod) {
+            problems.push((hold.field, format!("pod/{name}: {}", hold.message)));
         }
     }
     problems

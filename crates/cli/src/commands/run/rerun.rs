@@ -108,7 +108,7 @@ async fn prepare(
     }
     objects.extend(source.copy_inputs(&earlier.job, &job).await?);
     objects.push(job);
-    Ok(Some(Workload { objects, caller: None }))
+    Ok(Some(Workload::from_objects(objects, None)))
 }
 
 async fn read_supplied(files: Vec<String>) -> Result<Vec<Value>, Failure> {

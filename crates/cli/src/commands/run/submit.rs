@@ -1,32 +1,39 @@
-//! Submits a workload: checks its Jobs, applies all other objects, then creates the Jobs.
+//! Submits a workload: checks all its Jobs, then creates one stage at a time.
 //!
 //! Jobs are always newly created, so an existing Job with the same name is an error.
 
-use std::{collections::BTreeSet, pin::pin};
+use std::{
+    collections::BTreeSet,
+    pin::{Pin, pin},
+};
 
 use piecework_client::path::escape;
 use serde_json::{Value, json};
 
 use super::{
-    FAILED, REJECTED, RunRequest, Workload, dependencies,
+    FAILED, INTERRUPTED, REJECTED, RunRequest, Workload, dependencies,
     inputs::{self, CreatedChunk},
     preflight,
     progress::Progress,
+    services::{Services, is_service},
+    stages::Stage,
     ttl,
 };
 use crate::{
     Context,
     client::append_query,
     commands::{
-        apply::{apply_one, remove_resource_version},
+        apply::{ApplyOutcome, apply_one, remove_resource_version},
         logs::format_selector,
         select::SelectedObject,
     },
     discovery::Resources,
     error::Failure,
-    job::is_job,
+    job::{is_job, rerun::find_original_uid},
     limits::{CLEANUP_TIMEOUT, INTERRUPTED_CREATION_TIMEOUT},
+    manifest::Document,
     options::Scope,
+    three_way_merge::LAST_APPLIED,
 };
 
 /// A Job created by this run.
@@ -122,167 +129,223 @@ impl From<Failure> for RunError {
     }
 }
 
-/// Creates the objects of a workload, and remembers those that a failure must remove.
+/// Creates the objects of a workload, and remembers those that must be removed.
 pub struct Submission<'a> {
     context: &'a Context,
     request: &'a RunRequest,
-    progress: &'a Progress,
+    resources: Resources,
     chunks: Vec<CreatedChunk>,
-    /// The Jobs that have been created so far.
+    /// The Jobs of all stages so far.
+    all_jobs: Vec<CreatedJob>,
+    /// The Jobs of the current stage that have been created.
     pub jobs: Vec<CreatedJob>,
+    pub services: Services,
+}
+
+impl Drop for Submission<'_> {
+    /// Publishes the UIDs however the run ends, even if it is cancelled.
+    fn drop(&mut self) {
+        let uids = self.all_jobs.iter().map(|created| find_original_uid(&created.job).to_owned());
+        self.request.original_uids.get_or_init(|| uids.collect());
+    }
 }
 
 impl<'a> Submission<'a> {
-    /// Starts a submission that has created nothing.
-    pub fn new(context: &'a Context, request: &'a RunRequest, progress: &'a Progress) -> Self {
-        Self { context, request, progress, chunks: Vec::new(), jobs: Vec::new() }
-    }
-
-    /// Submits the workload, or returns `None` if interrupted.
+    /// Checks and completes the Jobs of all stages. On a running server, this creates nothing.
     ///
     /// # Errors
     ///
     /// Fails if the server cannot run a Job as specified, or if a request fails.
-    pub async fn submit(
-        &mut self,
-        workload: Workload,
-        interrupt: impl Future,
-    ) -> Result<Option<()>, RunError> {
-        let mut interrupt = pin!(interrupt);
-        let (resources, jobs) = tokio::select! {
-            biased;
-            _ = &mut interrupt => return Ok(None),
-            prepared = self.prepare(workload) => prepared?,
+    pub async fn prepare(
+        context: &'a Context,
+        request: &'a RunRequest,
+        workload: &mut Workload,
+        progress: &Progress,
+    ) -> Result<Self, RunError> {
+        let (client, Workload { documents, caller, .. }) = (&context.client, workload);
+        let submission = Self {
+            context,
+            request,
+            resources: Resources::discover(client).await?,
+            chunks: Vec::new(),
+            all_jobs: Vec::new(),
+            jobs: Vec::new(),
+            services: Services::default(),
         };
-        for job in jobs {
-            let mut creating = pin!(self.create_job(&resources, job));
-            tokio::select! {
-                biased;
-                created = &mut creating => created?,
-                _ = &mut interrupt => {
-                    // The server may still create the Job, and the response is needed to delete it.
-                    let _ = tokio::time::timeout(INTERRUPTED_CREATION_TIMEOUT, creating).await;
-                    return Ok(None);
-                }
-            }
-        }
-        // The inputs disappear with the server, and patching them would delay the first output.
-        if self.request.is_ephemeral_server {
-            return Ok(Some(()));
-        }
-        tokio::select! {
-            biased;
-            set = inputs::set_owners(&self.context.client, &self.chunks, &self.jobs) => {
-                Ok(Some(set?))
-            }
-            _ = interrupt => Ok(None),
-        }
-    }
-
-    /// Checks the Jobs, creates everything else, and returns the Job manifests.
-    async fn prepare(&mut self, workload: Workload) -> Result<(Resources, Vec<Value>), RunError> {
-        let Self { context, request, .. } = *self;
-        let (client, Workload { objects, caller }) = (&context.client, workload);
-        let resources = Resources::discover(client).await?;
         if request.is_ephemeral_server {
-            create_namespaces(context, request, &objects).await?;
+            create_namespaces(context, request, documents).await?;
         }
-        let needs_dry_run = objects.len() > 1;
-        let (mut jobs, others): (Vec<Value>, Vec<Value>) = objects.into_iter().partition(is_job);
-        let creates_namespace = others.iter().any(|object| object["kind"] == "Namespace");
-        for job in &mut jobs {
+        let needs_dry_run = documents.len() > 1;
+        let creates_namespace = documents.iter().any(|document| document.kind() == "Namespace");
+        let mut jobs = Vec::new();
+        for job in documents.iter_mut().map(|d| &mut d.object).filter(|object| is_job(object)) {
             job["metadata"]["namespace"] = json!(resolve_namespace(job, request));
             remove_resource_version(job);
             preflight::check(client, job, caller.as_ref(), request.is_ephemeral_server).await?;
             if needs_dry_run
-                && let Err(failure) = self.post_job(&resources, job, "All").await
+                && let Err(failure) = submission.post(job, "All").await
                 && !(creates_namespace && matches!(failure.code(), 403 | 404))
             {
                 return Err(describe_rejection(failure));
             }
+            jobs.push(job.clone());
         }
         for warning in dependencies::check(client, &jobs).await? {
-            self.progress.print_note(&warning);
+            progress.print_note(&warning);
         }
-        for object in others {
-            if inputs::is_chunk(&object) {
-                let namespace = resolve_namespace(&object, request);
-                inputs::create(client, namespace, &object, &mut self.chunks).await?;
-                continue;
-            }
-            let has_namespace = object["metadata"]["namespace"].is_string();
-            let scope = Scope { namespace: (!has_namespace).then(|| request.namespace.clone()) };
-            let (resource, outcome, stored) =
-                apply_one(context, &resources, &scope, object, "Strict", "").await?;
-            let name = stored["metadata"]["name"].as_str().unwrap_or_default();
-            let outcome = format!("{outcome:?}").to_lowercase();
-            self.progress.print_note(&format!("{}/{name} {outcome}", resource.full_singular()));
-        }
-        Ok((resources, jobs))
+        Ok(submission)
     }
 
-    async fn create_job(&mut self, resources: &Resources, mut job: Value) -> Result<(), RunError> {
+    /// Applies the objects of `stage`, waits for the services and creates the Jobs.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a request fails, or with the exit code [`INTERRUPTED`].
+    pub async fn submit(
+        &mut self,
+        documents: &[Document],
+        stage: &Stage,
+        interrupt: impl Future,
+        progress: &Progress,
+    ) -> Result<(), RunError> {
+        let mut interrupt = pin!(interrupt);
+        self.jobs.clear();
+        for &index in &stage.objects {
+            let applying = self.apply(&documents[index], progress);
+            finish_creation(applying, interrupt.as_mut()).await?;
+        }
+        let waiting = self.services.wait_until_ready(self.context, stage.is_pre_install, progress);
+        unless_interrupted(waiting, interrupt.as_mut()).await?;
+        for &index in &stage.jobs {
+            let creating = self.create_job(documents[index].object.clone(), progress);
+            finish_creation(creating, interrupt.as_mut()).await?;
+        }
+        // The inputs disappear with the server, and patching them would delay the first output.
+        if self.request.is_ephemeral_server {
+            return Ok(());
+        }
+        let setting = inputs::set_owners(&self.context.client, &self.chunks, &self.all_jobs);
+        unless_interrupted(setting, interrupt).await
+    }
+
+    async fn apply(&mut self, document: &Document, progress: &Progress) -> Result<(), RunError> {
+        let Self { context, request, .. } = *self;
+        let mut object = document.object.clone();
+        let namespace = resolve_namespace(&document.object, request);
+        if inputs::is_chunk(&object) {
+            return Ok(inputs::create(&context.client, namespace, &object, &mut self.chunks).await?);
+        }
+        let mut remark = "";
+        if request.is_ephemeral_server && document.kind() == "CronJob" && object["spec"].is_object()
+        {
+            object["spec"]["suspend"] = true.into();
+            remark = " and suspended: a temporary server runs no schedules";
+        }
+        let (resource, outcome, stored) = if object["metadata"]["name"].is_string() {
+            let scope = Scope { namespace: Some(namespace.to_owned()) };
+            apply_one(context, &self.resources, &scope, object, "Strict", "").await?
+        } else {
+            let resource = self.resources.find_for_object(&object)?.clone();
+            (resource, ApplyOutcome::Created, self.post(&object, "").await?)
+        };
+        let name = stored["metadata"]["name"].as_str().unwrap_or_default().to_owned();
+        let applied = SelectedObject { resource, namespace: namespace.to_owned(), name };
+        let verb = format!("{outcome:?}").to_lowercase();
+        progress.print_note(&format!("{} {verb}{remark}", applied.qualified_name()));
+        if is_service(&stored) {
+            self.services.add(applied, stored, outcome == ApplyOutcome::Created);
+        }
+        Ok(())
+    }
+
+    async fn create_job(&mut self, mut job: Value, progress: &Progress) -> Result<(), RunError> {
         let original_ttl = if self.request.detach { None } else { ttl::extend(&mut job) };
-        let stored = self.post_job(resources, &job, "").await.map_err(describe_rejection)?;
-        let created = CreatedJob::new(resources, stored, original_ttl)?;
+        let stored = self.post(&job, "").await.map_err(describe_rejection)?;
+        let created = CreatedJob::new(&self.resources, stored, original_ttl)?;
         let server = self.request.server_url.as_ref().map(|url| format!(" on {url}"));
         let name = created.object.qualified_name();
-        self.progress.print_note(&format!("{name} created{}", server.unwrap_or_default()));
+        progress.print_note(&format!("{name} created{}", server.unwrap_or_default()));
+        self.all_jobs.push(created.clone());
         self.jobs.push(created);
         Ok(())
     }
 
-    async fn post_job(
-        &self,
-        resources: &Resources,
-        job: &Value,
-        dry_run: &str,
-    ) -> Result<Value, Failure> {
+    async fn post(&self, object: &Value, dry_run: &str) -> Result<Value, Failure> {
+        let namespace = resolve_namespace(object, self.request);
         let path = append_query(
-            &resources.find_for_object(job)?.collection_path(job["metadata"]["namespace"].as_str()),
+            &self.resources.find_for_object(object)?.collection_path(Some(namespace)),
             &[
                 ("fieldManager", "piecework-run"),
                 ("fieldValidation", "Strict"),
                 ("dryRun", dry_run),
             ],
         );
-        self.context.client.post(&path, job).await
+        self.context.client.post(&path, object).await
     }
 
-    /// Deletes the Jobs and inputs of a partially submitted workload.
-    pub async fn roll_back(&self) {
+    /// Deletes the inputs and the Jobs of the current stage.
+    pub async fn roll_back(&self, progress: &Progress) {
         for job in &self.jobs {
-            if !self.clean_up(&job.object.qualified_name(), delete(self.context, job)).await {
+            if !clean_up(&job.object.qualified_name(), delete(self.context, job), progress).await {
                 return;
             }
         }
-        self.delete_inputs().await;
+        self.delete_inputs(progress).await;
     }
 
     /// Deletes the input ConfigMaps, which may have no owner yet.
-    pub async fn delete_inputs(&self) {
+    pub async fn delete_inputs(&self, progress: &Progress) {
         for CreatedChunk { path, .. } in &self.chunks {
-            if !self.clean_up(path, self.context.client.delete(path, &json!({}))).await {
+            if !clean_up(path, self.context.client.delete(path, &json!({})), progress).await {
                 return;
             }
         }
     }
+}
 
-    /// Reports a failed deletion. Returns `false` if the server does not respond.
-    async fn clean_up<T>(
-        &self,
-        name: &str,
-        deletion: impl Future<Output = Result<T, Failure>>,
-    ) -> bool {
-        let result = tokio::time::timeout(CLEANUP_TIMEOUT, deletion).await;
-        let reason = match &result {
-            Ok(Err(failure)) if !failure.is_not_found() => failure.to_string(),
-            Ok(_) => return true,
-            Err(_) => "the request timed out".to_owned(),
-        };
-        self.progress.print_note(&format!("failed to delete {name}: {reason}"));
-        result.is_ok()
+/// Reports a failed deletion. Returns `false` if the server does not respond.
+async fn clean_up<T>(
+    name: &str,
+    deletion: impl Future<Output = Result<T, Failure>>,
+    progress: &Progress,
+) -> bool {
+    let result = tokio::time::timeout(CLEANUP_TIMEOUT, deletion).await;
+    let reason = match &result {
+        Ok(Err(failure)) if !failure.is_not_found() => failure.to_string(),
+        Ok(_) => return true,
+        Err(_) => "the request timed out".to_owned(),
+    };
+    progress.print_note(&format!("failed to delete {name}: {reason}"));
+    result.is_ok()
+}
+
+/// Runs `work` until `interrupt` completes.
+///
+/// # Errors
+///
+/// Returns the error of `work`, or one with the exit code [`INTERRUPTED`].
+pub async fn unless_interrupted<T>(
+    work: impl Future<Output = Result<T, impl Into<RunError>>>,
+    interrupt: impl Future,
+) -> Result<T, RunError> {
+    tokio::select! {
+        biased;
+        result = work => result.map_err(Into::into),
+        _ = interrupt => Err(RunError { message: "interrupted".into(), exit_code: INTERRUPTED }),
     }
+}
+
+/// After an interrupt, the server may still create the object, and deleting it needs the response.
+async fn finish_creation(
+    creating: impl Future<Output = Result<(), RunError>>,
+    interrupt: Pin<&mut impl Future>,
+) -> Result<(), RunError> {
+    let mut creating = pin!(creating);
+    let result = unless_interrupted(&mut creating, interrupt).await;
+    if result.as_ref().is_err_and(|error| error.exit_code == INTERRUPTED) {
+        let _ = tokio::time::timeout(INTERRUPTED_CREATION_TIMEOUT, creating).await;
+    }
+    result
 }
 
 fn resolve_namespace<'a>(object: &'a Value, request: &'a RunRequest) -> &'a str {
@@ -303,12 +366,13 @@ fn describe_rejection(failure: Failure) -> RunError {
 async fn create_namespaces(
     context: &Context,
     request: &RunRequest,
-    objects: &[Value],
+    documents: &[Document],
 ) -> Result<(), Failure> {
-    let named = objects.iter().filter_map(|object| object["metadata"]["namespace"].as_str());
+    let named = documents.iter().filter_map(Document::namespace);
     for name in named.chain([request.namespace.as_str()]).collect::<BTreeSet<&str>>() {
-        let namespace =
-            json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": name}});
+        // The annotation avoids a warning when the manifest's own Namespace is applied.
+        let metadata = json!({"name": name, "annotations": {LAST_APPLIED: "{}"}});
+        let namespace = json!({"apiVersion": "v1", "kind": "Namespace", "metadata": metadata});
         match context.client.post("/api/v1/namespaces", &namespace).await {
             Err(failure) if failure.code() != 409 => return Err(failure),
             _ => {}

@@ -2,15 +2,20 @@
 
 use std::collections::BTreeSet;
 
-use piecework_api::items::RERUN_OF_ANNOTATION;
+use piecework_api::{items::RERUN_OF_ANNOTATION, kinds::explain_unsupported};
+use piecework_explain::text::neutralize;
 use serde_json::{Value, json};
 use tokio::sync::oneshot;
 
-use super::RunError;
+use super::{
+    RunError,
+    selection::{self, Selection},
+    stages,
+};
 use crate::{
     error::Failure,
     job::{self, Caller, CommandOptions, lines},
-    manifest,
+    manifest::{self, Document},
     output::{json::format_pretty, yaml},
     terminal::Terminal,
 };
@@ -18,9 +23,22 @@ use crate::{
 /// At least one Job, and the objects to create before it.
 #[derive(Debug, Clone)]
 pub struct Workload {
-    pub(super) objects: Vec<Value>,
+    pub(super) documents: Vec<Document>,
+    /// The CronJobs that were replaced by Jobs. They are validated, but not created.
+    pub(super) cron_jobs: Vec<Document>,
     /// Set if the Job was built from this process's command line.
     pub(super) caller: Option<Caller>,
+}
+
+/// The manifests that a command line names.
+#[derive(Debug, Clone, Default, clap::Args)]
+pub struct ManifestSources {
+    /// Manifest files, directories, kustomize directories or URLs, or - for standard input.
+    #[arg(value_name = "FILE")]
+    pub files: Vec<String>,
+    /// Also read the subdirectories of a directory.
+    #[arg(short = 'R', long, requires = "files")]
+    pub recursive: bool,
 }
 
 /// The format in which `--dry-run` prints a [`Workload`].
@@ -32,31 +50,40 @@ pub enum ManifestFormat {
 }
 
 impl Workload {
-    /// Returns the UID of the original Job if this is a rerun that creates claims.
-    pub fn find_rerun_with_claims(&self) -> Option<&str> {
-        self.objects.iter().find(|object| object["kind"] == "PersistentVolumeClaim")?;
-        self.objects
-            .iter()
-            .find_map(|job| job["metadata"]["annotations"][RERUN_OF_ANNOTATION].as_str())
+    /// Wraps objects that come from no file.
+    pub(super) fn from_objects(objects: Vec<Value>, caller: Option<Caller>) -> Self {
+        let documents = objects.into_iter().map(Document::from).collect();
+        Self { documents, cron_jobs: Vec::new(), caller }
     }
 
-    /// Reads `files`, or builds a Job from `options`. The future can be dropped while it waits for
-    /// a pipe or terminal.
+    fn objects(&self) -> impl Iterator<Item = &Value> {
+        self.documents.iter().map(|document| &document.object)
+    }
+
+    /// Returns the UID of the original Job if this is a rerun that creates claims.
+    pub fn find_rerun_with_claims(&self) -> Option<&str> {
+        self.objects().find(|object| object["kind"] == "PersistentVolumeClaim")?;
+        self.objects().find_map(|job| job["metadata"]["annotations"][RERUN_OF_ANNOTATION].as_str())
+    }
+
+    /// Reads `sources`, or builds a Job from `options`, and tells on stderr what is left out. The
+    /// future can be dropped while it waits for a pipe or terminal.
     ///
     /// # Errors
     ///
     /// Fails if both or neither are given, or if they are unreadable or invalid.
     pub async fn load(
-        files: Vec<String>,
+        sources: ManifestSources,
         options: CommandOptions,
         caller: Caller,
     ) -> Result<Self, RunError> {
+        let ManifestSources { files, recursive } = sources;
         Ok(read_on_thread(move || match (files.first(), options == CommandOptions::default()) {
-            (Some(_), true) => Self::read_manifests(&files),
+            (Some(_), true) => Self::read_manifests(&files, recursive),
             (None, false) => {
                 let input = options.each_line.as_deref().map(lines::read).transpose()?;
                 let objects = job::build(&options, input.as_deref(), &caller, draw_name_suffix())?;
-                Ok(Self { objects, caller: Some(caller) })
+                Ok(Self::from_objects(objects, Some(caller)))
             }
             (Some(file), false) => Err(Failure::usage(format!(
                 "Job options cannot be combined with the manifest {file:?}; set them in that \
@@ -70,23 +97,35 @@ impl Workload {
         .await?)
     }
 
-    fn read_manifests(files: &[String]) -> Result<Self, Failure> {
-        let objects = manifest::read_all(files)?;
-        if !objects.iter().any(job::is_job) {
-            let kinds: BTreeSet<&str> =
-                objects.iter().filter_map(|object| object["kind"].as_str()).collect();
+    fn read_manifests(files: &[String], recursive: bool) -> Result<Self, Failure> {
+        let Selection { documents, cron_jobs, notes } =
+            selection::select(manifest::read(files, recursive)?)?;
+        notes.iter().for_each(|note| Terminal::standard().write_stderr_line(note));
+        if !documents.iter().any(|document| job::is_job(&document.object)) {
+            // The Job may be misspelled, or be a CronJob of a removed version.
+            for document in &documents {
+                let version = document.object["apiVersion"].as_str().unwrap_or_default();
+                if let Some(reason) = explain_unsupported(version, document.kind()) {
+                    let note = document.format_message("kind", &reason);
+                    Terminal::standard().write_stderr_line(&neutralize(&note));
+                }
+            }
+            let kinds: BTreeSet<&str> = documents.iter().map(Document::kind).collect();
+            let found = Vec::from_iter(kinds).join(", ");
             return Err(Failure::usage(format!(
                 "{}: the manifest contains no Job (found {}); add one, or use `piecework apply`",
                 files.join(", "),
-                Vec::from_iter(kinds).join(", ")
+                if found.is_empty() { "only skipped objects" } else { &found }
             )));
         }
-        Ok(Self { objects, caller: None })
+        // Reports invalid ordering annotations before a server is started.
+        stages::plan(&documents)?;
+        Ok(Self { documents, cron_jobs, caller: None })
     }
 
     /// Returns whether a Job uses the host image.
     pub fn uses_host_image(&self) -> bool {
-        self.objects.iter().any(job::uses_host_image)
+        self.objects().any(job::uses_host_image)
     }
 
     /// Prints the objects to stdout as a manifest. Those without a namespace get
@@ -95,19 +134,17 @@ impl Workload {
     /// # Errors
     ///
     /// Fails if stdout cannot be written.
-    pub fn print(
-        mut self,
-        format: ManifestFormat,
-        namespace: Option<&str>,
-    ) -> Result<(), RunError> {
-        for object in &mut self.objects {
+    pub fn print(self, format: ManifestFormat, namespace: Option<&str>) -> Result<(), RunError> {
+        let mut objects =
+            Vec::from_iter(self.documents.into_iter().map(|document| document.object));
+        for object in &mut objects {
             if let Some(namespace) = namespace
                 && object["metadata"]["namespace"].is_null()
             {
                 object["metadata"]["namespace"] = namespace.into();
             }
         }
-        let text = match (format, &self.objects[..]) {
+        let text = match (format, &objects[..]) {
             (ManifestFormat::Yaml, all) => {
                 Vec::from_iter(all.iter().map(yaml::render)).join("---\n")
             }

@@ -112,6 +112,8 @@ pub struct PodSandboxConfig {
 pub struct RunPodSandboxRequest {
     #[prost(message, optional, tag = "1")]
     pub config: ::core::option::Option<PodSandboxConfig>,
+    #[prost(string, tag = "2")]
+    pub runtime_handler: ::prost::alloc::string::String,
 }
 /// Stands in for `RunPodSandboxResponse` and for requests that carry only a sandbox ID.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -199,7 +201,7 @@ pub struct Mount {
     #[prost(enumeration = "MountPropagation", tag = "5")]
     pub propagation: i32,
 }
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct LinuxContainerResources {
     #[prost(int64, tag = "1")]
     pub cpu_period: i64,
@@ -211,6 +213,15 @@ pub struct LinuxContainerResources {
     pub memory_limit_in_bytes: i64,
     #[prost(int64, tag = "5")]
     pub oom_score_adj: i64,
+    #[prost(message, repeated, tag = "8")]
+    pub hugepage_limits: ::prost::alloc::vec::Vec<HugepageLimit>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct HugepageLimit {
+    #[prost(string, tag = "1")]
+    pub page_size: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "2")]
+    pub limit: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Capability {
@@ -248,7 +259,7 @@ pub struct LinuxContainerSecurityContext {
     #[prost(message, optional, tag = "16")]
     pub apparmor: ::core::option::Option<SecurityProfile>,
 }
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct LinuxContainerConfig {
     #[prost(message, optional, tag = "1")]
     pub resources: ::core::option::Option<LinuxContainerResources>,

@@ -12,7 +12,7 @@ use std::{
     sync::LazyLock,
 };
 
-use super::{CgroupLayout, device_filter, v2};
+use super::{CgroupLayout, device_filter, huge_pages, v2};
 use crate::{
     Error, Resources,
     error::Context as _,
@@ -135,10 +135,19 @@ pub fn create_parent(layout: &CgroupLayout, path: &str) -> Result<(), Error> {
 /// Gives the v2 cgroup `path` the controllers that only nested container engines and kubelets
 /// need. Controllers that the host lacks or has not delegated are skipped.
 pub fn enable_optional_controllers(layout: &CgroupLayout, path: &str) {
+    enable_controllers_if_available(layout, path, &["+cpuset", "+io", "+hugetlb"]);
+}
+
+/// Enables v2 `controllers` in every ancestor of `path`.
+pub(super) fn enable_controllers_if_available(
+    layout: &CgroupLayout,
+    path: &str,
+    controllers: &[&str],
+) {
     let CgroupLayout::V2 { root } = layout else { return };
     let mut parent = root.clone();
     for name in Path::new(path.trim_start_matches('/')) {
-        for controller in ["+cpuset", "+io", "+hugetlb"] {
+        for controller in controllers {
             let _ = fs::write(parent.join(v2::SUBTREE_CONTROL), controller);
         }
         parent.push(name);
@@ -318,6 +327,7 @@ pub fn apply_limits(
     resources: &Resources,
     leaf: bool,
 ) -> Result<(), Error> {
+    huge_pages::apply_limits(layout, path, &resources.huge_page_limits)?;
     for limit in layout.build_limit_files(resources, leaf) {
         if let Some(directory) = layout.directory(limit.controller, path) {
             let file = directory.join(limit.file);
@@ -362,6 +372,7 @@ pub fn apply_sandbox_limits(
             false,
         );
     }
+    huge_pages::deny_unrequested(layout, path, &resources.huge_page_limits)?;
     apply_limits(layout, path, resources, false)
 }
 

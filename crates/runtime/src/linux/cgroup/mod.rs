@@ -4,6 +4,7 @@
 
 pub(crate) mod device_filter;
 pub mod hierarchy;
+pub mod huge_pages;
 pub(super) mod shared;
 pub(crate) mod usage;
 mod v2;
@@ -393,6 +394,7 @@ mod tests {
             memory_limit_bytes: Some(1 << 20),
             pids_limit: Some(7),
             oom_score_adj: Some(5),
+            ..Resources::default()
         };
         let no_limits = Resources::default();
         let invalid = Resources {

@@ -198,6 +198,13 @@ impl RuntimeState {
                 "targetContainerName needs cgroups; run piecework as root".into(),
             ));
         }
+        if sandbox.spec.own_users
+            && spec.layers.iter().any(|layer| rootfs_pool::is_host_root(layer))
+        {
+            return Err(Error::Unsupported(
+                "hostUsers: false cannot be combined with the host image".into(),
+            ));
+        }
         propagation::check(&spec.mounts)?;
         self.network.netns_pool.check_container(&sandbox.spec, spec);
         let processes = match &spec.target_container {
@@ -233,7 +240,8 @@ impl RuntimeState {
         log::append_to(&spec.log_path).context(|| format!("create {}", spec.log_path.display()))?;
         fs::create_dir_all(&directory).context(|| format!("create {}", directory.display()))?;
         // Do this last, because any later failure must release the rootfs.
-        let pooled_root = self.roots.take(&self.directories, spec)?;
+        let pooled_root =
+            if sandbox.spec.own_users { None } else { self.roots.take(&self.directories, spec)? };
         let root = pooled_root.clone().unwrap_or_else(|| self.directories.roots().join(&spec.id));
         if pooled_root.is_none() {
             rootfs_pool::create_unpooled(&root).inspect_err(|_| rootfs_pool::discard(&root))?;

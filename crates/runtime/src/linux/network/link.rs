@@ -61,7 +61,7 @@ impl HostNetlink {
 }
 
 /// Derives the Pod's MAC address from its IP, so that ARP caches stay valid when the IP is reused.
-fn derive_hardware_address(address: Ipv4Addr) -> HardwareAddress {
+pub(super) fn derive_hardware_address(address: Ipv4Addr) -> HardwareAddress {
     let [a, b, c, d] = address.octets();
     [0x0a, 0x58, a, b, c, d]
 }

@@ -9,6 +9,8 @@
 
 mod bridge;
 mod docker_firewall;
+mod filter;
+mod filter_rules;
 mod link;
 mod netlink;
 mod netns_pool;
@@ -53,6 +55,8 @@ pub struct Network {
     state: Mutex<NetworkState>,
     /// A separate lock, so that sandboxes do not wait for `nft`. Acquire it before `state`.
     applied: Mutex<AppliedRules>,
+    /// No other lock is acquired while this one is held.
+    filter: Mutex<filter::AppliedFilter>,
     pub netns_pool: Arc<NetnsPool>,
 }
 
@@ -89,7 +93,13 @@ impl Network {
         let record = directories.root().join(RECORD);
         let subnet = records::read(&record).context(|| format!("read {}", record.display()))?;
         let state = Mutex::new(NetworkState { subnet, used, ..NetworkState::default() });
-        Ok(Network { directories, state, applied: Mutex::default(), netns_pool: Arc::default() })
+        Ok(Network {
+            directories,
+            state,
+            applied: Mutex::default(),
+            filter: Mutex::default(),
+            netns_pool: Arc::default(),
+        })
     }
 
     fn state(&self) -> std::sync::MutexGuard<'_, NetworkState> {
@@ -300,6 +310,7 @@ impl Network {
     /// Fails if one of them cannot be restored.
     pub fn restore(&self) -> Result<(), Error> {
         let mut applied = self.applied.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
+        self.restore_filter()?;
         self.restore_bridge()?;
         let (subnet, bridge) = {
             let state = self.state();
@@ -404,6 +415,7 @@ impl Network {
 
     fn tear_down(&self, state: &mut NetworkState) -> Result<(), Error> {
         self.netns_pool.discard_idle();
+        self.remove_filter()?;
         let name = self.directories.bridge();
         let mut netlink = Netlink::open().context(|| format!("remove bridge {name}"))?;
         if netlink.find_link_index(&name).context(|| format!("look up bridge {name}"))?.is_some() {

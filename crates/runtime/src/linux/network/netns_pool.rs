@@ -113,6 +113,7 @@ impl NetnsPool {
 /// Returns whether the sandbox's namespace has default settings and is inaccessible to other Pods.
 fn sandbox_allows_reuse(sandbox: &SandboxSpec) -> bool {
     sandbox.own_network
+        && !sandbox.own_users
         && !sandbox.host_pid
         && !sandbox.host_ipc
         && !sandbox.privileged

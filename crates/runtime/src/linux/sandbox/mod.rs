@@ -4,11 +4,13 @@
 //! the address is released.
 
 pub(crate) mod dial;
-pub(super) mod namespaces;
+mod id_ranges;
+pub(crate) mod namespaces;
 pub(crate) mod shared_etc;
 pub(super) mod shared_memory;
 pub(super) mod sysctls;
 pub(super) mod trash;
+pub(crate) mod user_namespace;
 
 use std::{
     fs::{self, File},
@@ -26,6 +28,7 @@ use super::{
     cgroup::{CgroupLayout, hierarchy},
     cni,
     containers::rootfs_pool::RootfsPool,
+    features,
     network::{HostNetlink, LinkRole, Network, PooledNetns},
     process::ProcessIdentity,
     rootless,
@@ -110,6 +113,10 @@ pub fn create(host: HostContext<'_>, spec: &SandboxSpec) -> Result<SandboxRecord
         return Err(Error::Unsupported(format!(
             "{field} needs {requirement}; run piecework as root"
         )));
+    }
+    spec.runtime_handler.as_deref().map_or(Ok(()), features::check_handler)?;
+    if spec.own_users {
+        features::check_user_namespaces()?;
     }
     let directory = host.directories.sandbox(&spec.id)?;
     let pins = PinnedNamespaces::from_spec(&directory, spec);
@@ -205,22 +212,35 @@ fn set_up(
     let link = if cni.is_some() { LinkRole::Services } else { LinkRole::Primary };
     // Do this before pinning the namespaces, which marks the sandbox as complete.
     shared_memory::create(directory, spec)?;
-    let pooled = if spec.own_network && link == LinkRole::Primary {
+    let owned = spec
+        .own_users
+        .then(|| user_namespace::create(host.spawner, directory, spec))
+        .transpose()?;
+    let pooled = if spec.own_network && !spec.own_users && link == LinkRole::Primary {
         host.network.take_pooled(&mut host_netlink)
     } else {
         None
     };
     let enter = || host.network.enter_pooled(pooled.as_ref()?, address?);
-    let configure = |is_reused: bool| {
+    let mut configure = |is_reused: bool| {
         if let Some(address) = address.filter(|_| !is_reused) {
             host.network.attach(link, address, &mut host_netlink)?;
         }
+        if spec.own_users {
+            // The sysctls were set from inside the user namespace.
+            return Ok(());
+        }
         if spec.own_network && !is_reused {
-            sysctls::set_defaults();
+            sysctls::set_defaults(rootless::read_max_gid());
         }
         sysctls::set(spec)
     };
-    let netns_created_at = pins.create(&hostname, enter, configure)?.unwrap_or_else(Instant::now);
+    let netns_created_at = match &owned {
+        Some(owned) => {
+            pins.adopt(owned, &hostname, || configure(false)).map(|()| Instant::now())?
+        }
+        None => pins.create(&hostname, enter, configure)?.unwrap_or_else(Instant::now),
+    };
     if link == LinkRole::Primary {
         host.network.netns_pool.register(spec, netns_created_at);
     }
@@ -235,6 +255,7 @@ fn set_up(
         created_at: clock::now(),
         etc: build_etc_files(spec, address),
         services_address,
+        first_host_id: owned.map(|owned| owned.first_host_id),
     };
     shared_etc::create(directory, &record)?;
     if spec.share_processes && !spec.host_pid {

@@ -1,4 +1,4 @@
-//! A sandbox's network, IPC and UTS namespaces, pinned by bind mounts.
+//! A sandbox's network, IPC, UTS and user namespaces, pinned by bind mounts.
 //!
 //! Unlike a pause process, a pin uses no memory, cannot be killed and outlives the agent. It costs
 //! one entry in the host's mount table. Creation runs in a `namespace_scope`, which leaves the
@@ -7,21 +7,25 @@
 use std::{
     fs::{self, File},
     io,
-    os::unix::fs::MetadataExt,
+    os::{fd::AsRawFd, unix::fs::MetadataExt},
     path::{Path, PathBuf},
 };
 
 use nix::{
     mount::{MntFlags, MsFlags, mount, umount2},
-    sched::{CloneFlags, unshare},
+    sched::{CloneFlags, setns, unshare},
     sys::statfs::{FsType, statfs},
 };
 
+use super::user_namespace::OwnedNamespaces;
 use crate::{Error, SandboxSpec, error::Context as _, namespace_scope};
 
 const NETWORK: &str = "net";
 const IPC: &str = "ipc";
-const KINDS: &[&str] = &[IPC, "uts", NETWORK];
+/// The kind of a user namespace.
+pub const USER: &str = "user";
+/// Every kind that a sandbox may pin.
+pub const KINDS: &[&str] = &[IPC, "uts", NETWORK, USER];
 /// The file name prefix of a pin.
 const PREFIX: &str = "namespace-";
 /// The magic number of nsfs.
@@ -40,6 +44,7 @@ impl PinnedNamespaces {
         let is_needed = |kind: &str| match kind {
             NETWORK => spec.own_network,
             IPC => !spec.host_ipc,
+            USER => spec.own_users,
             _ => true,
         };
         PinnedNamespaces {
@@ -106,15 +111,41 @@ impl PinnedNamespaces {
             unshare(flags).context(|| "create namespaces".into())?;
             nix::unistd::sethostname(hostname).context(|| format!("set hostname {hostname:?}"))?;
             for (kind, path) in self.paths() {
-                File::create(&path).context(|| format!("create {}", path.display()))?;
-                let source = format!("/proc/thread-self/ns/{kind}");
-                mount(Some(source.as_str()), &path, None::<&str>, MsFlags::MS_BIND, None::<&str>)
-                    .context(|| format!("pin namespace {}", path.display()))?;
+                pin(&format!("/proc/thread-self/ns/{kind}"), &path)?;
             }
             configure(entered.is_some())?;
             Ok(entered)
         };
         namespace_scope::run(&self.kinds, work).context(|| "create namespaces".into())?
+    }
+
+    /// Pins existing namespaces. `configure` runs inside all of them except the user namespace.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a namespace cannot be joined or pinned, or if `configure` fails.
+    pub fn adopt(
+        &self,
+        namespaces: &OwnedNamespaces,
+        hostname: &str,
+        configure: impl FnOnce() -> Result<(), Error> + Send,
+    ) -> Result<(), Error> {
+        let step = || "join the Pod's namespaces".into();
+        for kind in &self.kinds {
+            pin(
+                &format!("/proc/self/fd/{}", namespaces.files[kind].as_raw_fd()),
+                &self.pin_path(kind),
+            )?;
+        }
+        let joined: Vec<&str> = self.kinds.iter().copied().filter(|kind| *kind != USER).collect();
+        let work = || {
+            for kind in &joined {
+                setns(&namespaces.files[kind], CloneFlags::empty()).context(step)?;
+            }
+            nix::unistd::sethostname(hostname).context(|| format!("set hostname {hostname:?}"))?;
+            configure()
+        };
+        namespace_scope::run(&joined, work).context(step)?
     }
 
     /// Unpins the namespaces. The kernel destroys them when their last process exits.
@@ -141,6 +172,12 @@ impl PinnedNamespaces {
         }
         Ok(())
     }
+}
+
+fn pin(source: &str, path: &Path) -> Result<(), Error> {
+    File::create(path).context(|| format!("create {}", path.display()))?;
+    mount(Some(source), path, None::<&str>, MsFlags::MS_BIND, None::<&str>)
+        .context(|| format!("pin namespace {}", path.display()))
 }
 
 /// Returns whether a namespace is mounted on `pin`.

@@ -4,14 +4,14 @@
 
 use std::{fs, path::PathBuf};
 
-use crate::{Error, SandboxSpec, error::Context as _, linux::rootless};
+use crate::{Error, SandboxSpec, error::Context as _};
 
 /// The highest GID that `ping_group_range` accepts.
 const MAX_PING_GID: u32 = i32::MAX as u32;
 
 /// Allows unprivileged low ports and ping in a new network namespace, like containerd.
-pub fn set_defaults() {
-    let ping_range = format!("0 {}", rootless::read_max_gid().min(MAX_PING_GID));
+pub fn set_defaults(max_gid: u32) {
+    let ping_range = format!("0 {}", max_gid.min(MAX_PING_GID));
     for (path, value) in [
         ("/proc/sys/net/ipv4/ip_unprivileged_port_start", "0"),
         ("/proc/sys/net/ipv4/ping_group_range", ping_range.as_str()),

@@ -32,6 +32,8 @@ pub const CONTAINER: u8 = b'c';
 pub const EXEC: u8 = b'x';
 /// Request tag, followed by a sandbox directory, NUL and a cgroup path.
 pub const PAUSE: u8 = b'p';
+/// Request tag without arguments. See `sandbox::user_namespace` for the attached socket.
+pub const USER_NAMESPACE: u8 = b'u';
 /// Maximum request size, enough for two paths.
 pub const MAX_REQUEST_BYTES: usize = 8192;
 /// The stderr of the spawner and its shims, in the runtime's root.
@@ -116,6 +118,17 @@ impl Spawner {
             &writer,
         )?;
         Ok(reader)
+    }
+
+    /// Starts a shim that creates a user namespace, and returns a socket to it. Blocking.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the request cannot be sent to the spawner.
+    pub fn create_user_namespace(&self) -> Result<UnixStream, Error> {
+        let (agent_end, shim_end) = UnixStream::pair().context(|| "create a socket pair".into())?;
+        self.send_request(&[USER_NAMESPACE], &shim_end.into())?;
+        Ok(agent_end)
     }
 
     /// Starts an exec shim for a container, controlled through `socket`. Blocking.

@@ -163,6 +163,11 @@ impl Directories {
         format!("pw{:06x}{kind}", self.hash & 0xff_ffff)
     }
 
+    /// Returns the common prefix of the names from [`Self::namespace_veth`].
+    pub fn namespace_veth_prefix(&self) -> String {
+        self.veth_prefix(BY_NAMESPACE)
+    }
+
     /// Names the host-side veth of a network namespace. The kernel allocates the lowest free inode
     /// number, so six hex digits are unique.
     pub fn namespace_veth(&self, inode: u64) -> String {

@@ -49,8 +49,8 @@ pub struct StartIntent {
     pub spec: crate::ContainerSpec,
     /// A copy of the sandbox record, since only the intent is durable.
     pub sandbox: SandboxRecord,
-    /// The kind (`net`, `ipc`, `uts`) and pin path of each namespace to join. Host-network Pods
-    /// have no `net`.
+    /// The kind (`net`, `ipc`, `uts`, `user`) and pin path of each namespace to join. Host-network
+    /// Pods have no `net`.
     pub namespaces: Vec<(String, PathBuf)>,
     /// The Pod's `/dev/shm`, or `None` for a private one or the host's.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -142,6 +142,9 @@ pub struct SandboxRecord {
     /// The bridge address for reaching Services, if CNI plugins assigned the Pod IP.
     #[serde(rename = "for_services", default, skip_serializing_if = "Option::is_none")]
     pub services_address: Option<Ipv4Addr>,
+    /// The host ID of root in the Pod's user namespace, if it has one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub first_host_id: Option<u32>,
 }
 
 impl SandboxRecord {

@@ -21,6 +21,7 @@ use crate::{
     error::Context as _,
     linux::{
         cgroup::{CgroupLayout, hierarchy},
+        sandbox::namespaces::USER,
         state::records::StartIntent,
     },
     shim::{
@@ -42,7 +43,7 @@ pub struct InitProcess<'a> {
     pub user_record: File,
 }
 
-/// Opens the namespaces that the Pod's containers share.
+/// Opens the namespaces that the Pod's containers share, except the user namespace.
 ///
 /// # Errors
 ///
@@ -51,7 +52,7 @@ pub fn open_namespaces(intent: &StartIntent) -> Result<Vec<OwnedFd>, Error> {
     let open = |(_, path): &(String, std::path::PathBuf)| {
         File::open(path).map(OwnedFd::from).context(|| format!("open namespace {}", path.display()))
     };
-    intent.namespaces.iter().map(open).collect()
+    intent.namespaces.iter().filter(|(kind, _)| kind != USER).map(open).collect()
 }
 
 /// Returns the clone flags for the init process. If it shares a PID namespace, also joins that for
@@ -108,7 +109,14 @@ impl InitProcess<'_> {
                 let mut file = user_record;
                 file.write_all(&serde_json::to_vec(user).context(step)?).context(step)?;
             }
-            Ok((streams.install()?, user))
+            let streams = streams.install()?;
+            if let Some(users) = &root.users {
+                users.enter(&streams)?;
+                // The Pod owns the copy, so `CAP_SYS_ADMIN` can add mounts. The kernel locks the
+                // existing ones.
+                unshare(CloneFlags::CLONE_NEWNS).context(|| "copy the mount namespace".into())?;
+            }
+            Ok((streams, user))
         };
         enter().map_or_else(
             |error| error.to_string(),

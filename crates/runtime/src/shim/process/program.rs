@@ -139,7 +139,7 @@ impl Program {
         let home = format_variable("HOME", &user.home)?;
         let environment = self.environment.with_home(&home);
         streams
-            .chown(user.uid)
+            .chown(user.uid, None)
             .map_err(|error| format!("chown stdio to the container's user: {error}"))?;
         let entered = enter_directory(&self.working_directory);
         rlimits::apply(&self.rlimits)?;

@@ -24,7 +24,7 @@ use self::{
     bind_mounts::BindMount, devices::Devices, empty_namespace::EmptyNamespace,
     image_volumes::ImageVolume, scratch::Scratch,
 };
-use super::confinement;
+use super::{confinement, user_namespace::UserNamespace};
 use crate::{
     Error,
     error::Context as _,
@@ -48,6 +48,8 @@ pub struct Rootfs {
     pub devices: Devices,
     /// Mounts shared with the Pod or the host, such as `/dev/shm`, by target.
     pub shared: Vec<(&'static str, OwnedFd)>,
+    /// The Pod's user namespace, if it has one.
+    pub users: Option<UserNamespace>,
 }
 
 impl Rootfs {
@@ -85,6 +87,9 @@ impl Rootfs {
         // Stop mounts from propagating to the host.
         mount(None::<&str>, "/", None::<&str>, MsFlags::MS_REC | MsFlags::MS_PRIVATE, None::<&str>)
             .context(|| "make mounts private".into())?;
+        if let Some(users) = &self.users {
+            users.map_rootfs(intent, self)?;
+        }
         let kernel_mounts = if rootless::is_active() {
             self.create_proc_and_sys(security.privileged)?
         } else {
@@ -120,13 +125,17 @@ impl Rootfs {
         mount::pivot_root(Path::new(scratch::ROOT)).context(|| "pivot into the rootfs".into())?;
         // From here on, all paths resolve inside the container.
         let inspected = inspect_image();
+        if let Some(users) = &self.users {
+            users.set_file_owner()?;
+        }
         for (target, kind, flags, options) in confinement::MOUNTS {
             let step = || format!("mount {target}");
             ensure_mount_point(target)?;
             match self.shared.iter().chain(&kernel_mounts).find(|(shared, _)| shared == target) {
                 Some((_, tree)) => mount::attach(tree.as_fd(), Path::new(target)).context(step)?,
                 None => {
-                    mount_base(target, kind, *flags, options, security.privileged).context(step)?
+                    let options = confinement::map_tty_group(options, intent.sandbox.first_host_id);
+                    mount_base(target, kind, *flags, &options, security.privileged).context(step)?
                 }
             }
         }

@@ -134,10 +134,10 @@ impl InstalledStdio {
     /// # Errors
     ///
     /// Fails if `fchown` fails.
-    pub fn chown(&self, uid: u32) -> nix::Result<()> {
+    pub fn chown(&self, uid: u32, gid: Option<u32>) -> nix::Result<()> {
         let first = if self.has_stdin { libc::STDIN_FILENO } else { libc::STDOUT_FILENO };
         (first..=libc::STDERR_FILENO)
-            .try_for_each(|fd| nix::unistd::fchown(fd, Some(uid.into()), None))
+            .try_for_each(|fd| nix::unistd::fchown(fd, Some(uid.into()), gid.map(Into::into)))
     }
 }
 

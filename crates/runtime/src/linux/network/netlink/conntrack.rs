@@ -1,4 +1,4 @@
-//! Deletes the connection tracking entries of UDP flows whose Service endpoint is gone.
+//! Deletes the connection tracking entries of removed Service endpoints and Pods.
 //!
 //! NAT rules apply only to the first packet of a flow, so a client that keeps sending from one
 //! port would otherwise never reach the Pod that replaced its endpoint.
@@ -75,12 +75,37 @@ pub fn delete_stale_flows(old: &Forwarding, new: &Forwarding) -> io::Result<()> 
     if removed.is_empty() {
         return Ok(());
     }
+    delete_flows(|entry| find_stale_tuple(entry, &removed))
+}
+
+/// Deletes all flows from or to `addresses`, so that their next owners inherit no connections.
+///
+/// # Errors
+/// The kernel has no conntrack netlink interface, or rejects a request.
+pub fn delete_address_flows(addresses: &BTreeSet<Ipv4Addr>) -> io::Result<()> {
+    if addresses.is_empty() {
+        return Ok(());
+    }
+    delete_flows(|entry| {
+        let attributes = entry.get(NFGENMSG.len()..)?;
+        let original = find_attribute(attributes, CTA_TUPLE_ORIG)?;
+        // The sources of the two directions are the real endpoints, regardless of NAT.
+        [original, find_attribute(attributes, CTA_TUPLE_REPLY)?]
+            .into_iter()
+            .filter_map(|tuple| parse_address(tuple, CTA_IP_V4_SRC))
+            .any(|source| addresses.contains(&source))
+            .then_some(original)
+    })
+}
+
+/// Deletes the entries for which `select` returns the original tuple.
+fn delete_flows(select: impl Fn(&[u8]) -> Option<&[u8]>) -> io::Result<()> {
     let mut socket = bridge_netns::run(|| NetlinkSocket::open(Some(NETFILTER)))?;
     for entry in socket.request(
         ConntrackRequest { message_type: IPCTNL_MSG_CT_GET, attributes: Vec::new() },
         NLM_F_DUMP,
     )? {
-        let Some(tuple) = find_stale_tuple(&entry, &removed) else { continue };
+        let Some(tuple) = select(&entry) else { continue };
         let attributes = vec![DefaultNla::new(CTA_TUPLE_ORIG | NLA_F_NESTED, tuple.to_vec())];
         match socket.request(ConntrackRequest { message_type: IPCTNL_MSG_CT_DELETE, attributes }, 0)
         {
@@ -104,11 +129,15 @@ fn find_stale_tuple<'a>(entry: &'a [u8], removed: &BTreeSet<SocketAddrV4>) -> Op
     (destination != endpoint && removed.contains(&endpoint)).then_some(original)
 }
 
+fn parse_address(tuple: &[u8], kind: u16) -> Option<Ipv4Addr> {
+    let octets = find_attribute(find_attribute(tuple, CTA_TUPLE_IP)?, kind)?;
+    <[u8; 4]>::try_from(octets).ok().map(Ipv4Addr::from)
+}
+
 fn parse_udp_address(tuple: &[u8], address_kind: u16, port_kind: u16) -> Option<SocketAddrV4> {
     let transport = find_attribute(tuple, CTA_TUPLE_PROTO)?;
-    let address: [u8; 4] =
-        find_attribute(find_attribute(tuple, CTA_TUPLE_IP)?, address_kind)?.try_into().ok()?;
+    let address = parse_address(tuple, address_kind)?;
     let port = u16::from_be_bytes(find_attribute(transport, port_kind)?.try_into().ok()?);
     (find_attribute(transport, CTA_PROTO_NUM)? == [libc::IPPROTO_UDP as u8])
-        .then(|| SocketAddrV4::new(Ipv4Addr::from(address), port))
+        .then(|| SocketAddrV4::new(address, port))
 }

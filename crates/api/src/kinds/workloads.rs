@@ -1,0 +1,142 @@
+//! The registry rows of long-running workloads, their revisions and their `scale` subresource.
+
+use super::{
+    DEFAULT_KIND, DEFAULT_STRATEGY, Kind, Propagation, Strategy, Subresource, stored::STATUS,
+};
+use crate::{
+    defaults::workloads as defaults,
+    meta, names,
+    strategy::{self, warnings},
+    supported,
+    table::workloads as table,
+    validation::workloads::{self, controller_revision, deployment, replica_set, stateful_set},
+};
+
+const WORKLOAD: Kind = Kind {
+    group: "apps",
+    categories: &["all"],
+    subresources: &[
+        Subresource {
+            name: "scale",
+            response_kind: Some(("autoscaling", "v1", "Scale")),
+            ..STATUS
+        },
+        STATUS,
+    ],
+    has_generation: true,
+    ..DEFAULT_KIND
+};
+
+static WORKLOAD_STRATEGY: Strategy = Strategy {
+    warn_on_create: warnings::check_workload,
+    warn_on_update: warnings::check_workload_update,
+    validate_status: workloads::validate_status,
+    check_supported: supported::check_workload,
+    ..DEFAULT_STRATEGY
+};
+
+pub(super) static REPLICATION_CONTROLLER: Kind = Kind {
+    group: "",
+    kind: "ReplicationController",
+    plural: "replicationcontrollers",
+    singular: "replicationcontroller",
+    short_names: &["rc"],
+    definition: "io.k8s.api.core.v1.ReplicationController",
+    default_propagation: Propagation::Orphan,
+    field_labels: &[("status.replicas", "/status/replicas")],
+    strategy: &Strategy {
+        apply_defaults: defaults::apply_to_replication_controller,
+        prepare_create: strategy::workloads::prepare_replica_set,
+        validate: |new, _, errors| replica_set::validate_replication_controller(new, errors),
+        printer: table::REPLICATION_CONTROLLER,
+        ..WORKLOAD_STRATEGY
+    },
+    ..WORKLOAD
+};
+
+pub(super) static CONTROLLER_REVISION: Kind = Kind {
+    group: "apps",
+    kind: "ControllerRevision",
+    plural: "controllerrevisions",
+    singular: "controllerrevision",
+    definition: "io.k8s.api.apps.v1.ControllerRevision",
+    strategy: &Strategy {
+        apply_defaults: defaults::apply_to_controller_revision,
+        validate: controller_revision::validate,
+        printer: table::CONTROLLER_REVISION,
+        ..DEFAULT_STRATEGY
+    },
+    ..DEFAULT_KIND
+};
+
+pub(super) static DEPLOYMENT: Kind = Kind {
+    kind: "Deployment",
+    plural: "deployments",
+    singular: "deployment",
+    short_names: &["deploy"],
+    definition: "io.k8s.api.apps.v1.Deployment",
+    strategy: &Strategy {
+        apply_defaults: defaults::apply_to_deployment,
+        prepare_create: strategy::clear_status,
+        prepare_status_update: strategy::workloads::keep_labels,
+        // Annotations are desired state, because the controller copies them to ReplicaSets.
+        has_spec_changed: |new, old| {
+            new["spec"] != old["spec"] || meta::annotations(new) != meta::annotations(old)
+        },
+        validate: deployment::validate,
+        printer: table::DEPLOYMENT,
+        ..WORKLOAD_STRATEGY
+    },
+    ..WORKLOAD
+};
+
+pub(super) static REPLICA_SET: Kind = Kind {
+    kind: "ReplicaSet",
+    plural: "replicasets",
+    singular: "replicaset",
+    short_names: &["rs"],
+    definition: "io.k8s.api.apps.v1.ReplicaSet",
+    field_labels: &[("status.replicas", "/status/replicas")],
+    strategy: &Strategy {
+        apply_defaults: defaults::apply_to_replica_set,
+        prepare_create: strategy::workloads::prepare_replica_set,
+        validate: replica_set::validate,
+        printer: table::REPLICA_SET,
+        ..WORKLOAD_STRATEGY
+    },
+    ..WORKLOAD
+};
+
+pub(super) static STATEFUL_SET: Kind = Kind {
+    kind: "StatefulSet",
+    plural: "statefulsets",
+    singular: "statefulset",
+    short_names: &["sts"],
+    definition: "io.k8s.api.apps.v1.StatefulSet",
+    strategy: &Strategy {
+        apply_defaults: defaults::apply_to_stateful_set,
+        prepare_create: strategy::workloads::prepare_stateful_set,
+        validate_name: names::validate_dns_label,
+        validate: stateful_set::validate,
+        check_supported: supported::check_stateful_set,
+        printer: table::STATEFUL_SET,
+        ..WORKLOAD_STRATEGY
+    },
+    ..WORKLOAD
+};
+
+/// The body of the `scale` subresources. It is never stored; see [`crate::workload::to_scale`].
+pub static SCALE: Kind = Kind {
+    group: "autoscaling",
+    kind: "Scale",
+    plural: "scales",
+    singular: "scale",
+    definition: "io.k8s.api.autoscaling.v1.Scale",
+    verbs: STATUS.verbs,
+    strategy: &Strategy {
+        validate: |new, _, errors| workloads::validate_replicas(&new["spec"], errors),
+        printer: table::SCALE,
+        ..DEFAULT_STRATEGY
+    },
+    ..DEFAULT_KIND
+};

@@ -1,0 +1,195 @@
+//! Runs the stages of a workload in order, and removes its services however the run ends.
+
+use std::pin::{Pin, pin};
+
+use futures::{Stream, StreamExt};
+
+use super::{
+    COMPLETE, FAILED, INTERRUPTED, REJECTED, RunError, RunRequest, Workload,
+    check::BlockerMonitor,
+    follow, interrupt,
+    progress::Progress,
+    stages::{self, Stage},
+    submit::{Submission, unless_interrupted},
+    ttl, webhooks,
+};
+use crate::{Context, error::Failure, manifest::Document};
+
+/// Runs or submits the workload and returns the exit code. A failed stage stops the later ones.
+pub async fn submit_and_follow(
+    context: &Context,
+    mut workload: Workload,
+    request: &RunRequest,
+    mut interrupts: Pin<&mut impl Stream<Item = ()>>,
+    progress: &mut Progress,
+) -> u8 {
+    let preparing = async {
+        let stages = plan_stages(&workload.documents, request)?;
+        let submission = Submission::prepare(context, request, &mut workload, progress).await?;
+        Ok::<_, RunError>((stages, submission))
+    };
+    let (stages, mut submission) = match unless_interrupted(preparing, interrupts.next()).await {
+        Ok(prepared) => prepared,
+        Err(error) => {
+            progress.print_note(&error.message);
+            return error.exit_code;
+        }
+    };
+    let documents = &workload.documents;
+    let mut monitor =
+        pin!(BlockerMonitor::new(&context.client, documents, &request.namespace).wait());
+    let (mut code, mut is_blocked) = (COMPLETE, false);
+    for (number, stage) in (1..).zip(&stages) {
+        let title = format!("stage {number} of {}", stages.len());
+        if code != COMPLETE {
+            progress.print_note(&format!("{title} did not run: {}", describe(documents, stage)));
+            continue;
+        }
+        if stages.len() > 1 {
+            progress.print_note(&format!("{title}: {}", describe(documents, stage)));
+        }
+        let running = async {
+            match submission.submit(documents, stage, interrupts.next(), progress).await {
+                Ok(()) if stage.jobs.is_empty() => COMPLETE,
+                Ok(()) => {
+                    follow_jobs(context, request, &mut submission, interrupts.as_mut(), progress)
+                        .await
+                }
+                Err(error) if error.exit_code == INTERRUPTED => {
+                    submission.delete_inputs(progress).await;
+                    interrupt::stop(context, &submission.jobs, None, interrupts.as_mut(), progress)
+                        .await
+                }
+                Err(error) => {
+                    submission.roll_back(progress).await;
+                    progress.print_note(&error.message);
+                    error.exit_code
+                }
+            }
+        };
+        let result = tokio::select! {
+            biased;
+            code = running => Ok(code),
+            report = &mut monitor, if request.is_ephemeral_server => Err(report),
+        };
+        is_blocked = result.is_err();
+        code = result.unwrap_or_else(|report| {
+            progress.print_note(&report);
+            REJECTED
+        });
+    }
+    // The caller removes the remaining containers together with the server.
+    if is_blocked {
+        return code;
+    }
+    if request.detach && code == COMPLETE {
+        for name in submission.services.list_names() {
+            progress.print_note(&format!("{name} keeps running until you delete it"));
+        }
+        return code;
+    }
+    tokio::select! {
+        biased;
+        () = submission.services.remove(context, progress) => code,
+        _ = interrupts.next() => INTERRUPTED,
+    }
+}
+
+/// Plans the stages, and rejects an order that only a process which follows the Jobs can keep.
+fn plan_stages(documents: &[Document], request: &RunRequest) -> Result<Vec<Stage>, Failure> {
+    let stages = stages::plan(documents)?;
+    if request.detach
+        && let Some([earlier, later]) = stages.windows(2).find(|pair| !pair[0].jobs.is_empty())
+    {
+        let message = format!(
+            "it must finish before {}, but `submit` does not wait for Jobs; use `piecework run \
+             --attach`, or order the Jobs with piecework.dev/after-success instead",
+            describe(documents, later)
+        );
+        let job = &documents[earlier.jobs[0]];
+        return Err(Failure::usage(job.format_message("metadata.annotations", &message)));
+    }
+    Ok(stages)
+}
+
+/// Names the Jobs of a stage, or its other objects if it has none.
+fn describe(documents: &[Document], stage: &Stage) -> String {
+    let indexes = if stage.jobs.is_empty() { &stage.objects } else { &stage.jobs };
+    Vec::from_iter(indexes.iter().map(|&index| documents[index].title())).join(", ")
+}
+
+/// Follows the Jobs of the current stage to their end, or prints their names for `submit`.
+async fn follow_jobs(
+    context: &Context,
+    request: &RunRequest,
+    submission: &mut Submission<'_>,
+    mut interrupts: Pin<&mut impl Stream<Item = ()>>,
+    progress: &mut Progress,
+) -> u8 {
+    let jobs = &submission.jobs;
+    if request.detach {
+        for job in jobs {
+            progress.write_output(format!("{}\n", job.object.name).into_bytes());
+        }
+        return match progress.flush().await {
+            Ok(()) | Err(Failure::ClosedPipe) => COMPLETE,
+            Err(failure) => report_failure(progress, &failure),
+        };
+    }
+    let mut follower = follow::JobFollower::new(context, request, jobs);
+    let followed = tokio::select! {
+        biased;
+        _ = interrupts.next() => None,
+        result = follower.follow_until_finished(progress) => Some(result),
+        failure = submission.services.monitor(context, jobs) => {
+            let code = report_failure(progress, &failure);
+            submission.roll_back(progress).await;
+            return code;
+        }
+    };
+    match followed {
+        None => interrupt::stop(context, jobs, Some(follower), interrupts, progress).await,
+        Some(Ok(())) => {
+            let drained = tokio::select! {
+                biased;
+                _ = interrupts.next() => None,
+                result = follower.drain(progress) => Some(result),
+            };
+            let code = match drained {
+                None => {
+                    follower.report(context, progress).await;
+                    progress.print_note("interrupted before all logs were printed");
+                    INTERRUPTED
+                }
+                Some(Err(failure)) if !matches!(failure, Failure::ClosedPipe) => {
+                    report_failure(progress, &failure)
+                }
+                Some(_) => follower.report(context, progress).await,
+            };
+            ttl::restore(context, request, jobs, progress).await;
+            if !request.is_ephemeral_server || code == INTERRUPTED {
+                return code;
+            }
+            tokio::select! {
+                biased;
+                _ = interrupts.next() => INTERRUPTED,
+                () = webhooks::wait_for_delivery(context, jobs, progress) => code,
+            }
+        }
+        // Stop on a broken pipe, like other programs in a pipeline.
+        Some(Err(Failure::ClosedPipe)) => {
+            interrupt::stop(context, jobs, Some(follower), interrupts, progress).await;
+            FAILED
+        }
+        Some(Err(failure)) => {
+            ttl::restore(context, request, jobs, progress).await;
+            report_failure(progress, &failure)
+        }
+    }
+}
+
+fn report_failure(progress: &Progress, failure: &Failure) -> u8 {
+    progress.finish();
+    progress.print_note(&failure.to_string());
+    FAILED
+}

@@ -1,0 +1,222 @@
+//! Conditions that keep a workload from running, with their remedies.
+
+/// Something that keeps an object from being created or its Pods from starting.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Blocker {
+    /// What is wrong.
+    pub cause: Cause,
+    /// The path of the responsible field from the root of its object, such as
+    /// `spec.template.spec.volumes[0].csi`. Empty for the object as a whole.
+    pub field: String,
+    /// Describes the cause without naming the blocked object.
+    pub message: String,
+}
+
+/// The class of a [`Blocker`], with the data needed to remove it.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Cause {
+    /// The API does not serve the object's kind.
+    UnsupportedKind,
+    /// The kind or a field is unknown and is probably misspelled.
+    Misspelled {
+        /// The most similar valid name.
+        suggestion: Option<String>,
+    },
+    /// The API rejects the field, or the Pods made from the template.
+    Rejected,
+    /// The source of a volume cannot be mounted here.
+    UnusableVolume {
+        /// The name of the Pod's volume, or of the claim for a PersistentVolume.
+        name: String,
+    },
+    /// A referenced object does not exist. If namespaced, it is in the referrer's namespace.
+    MissingObject {
+        /// Such as `Secret`, `ServiceAccount` or `PersistentVolumeClaim`.
+        kind: String,
+        /// The name of the object.
+        name: String,
+    },
+    /// A ConfigMap or Secret lacks a required key.
+    MissingKey {
+        /// `ConfigMap` or `Secret`.
+        kind: String,
+        /// The name of the object.
+        name: String,
+    },
+    /// No volume can be bound to a claim or provisioned for it. The field is the
+    /// `storageClassName` of the claim or claim template, whether or not it is set.
+    UnboundClaim {
+        /// The name of the claim, ephemeral volume or claim template.
+        claim: String,
+        /// The storage class after defaulting.
+        storage_class: Option<String>,
+    },
+    /// The node does not satisfy the field, which is `nodeName`, `nodeSelector`,
+    /// `affinity.nodeAffinity`, `affinity.podAffinity`, `affinity.podAntiAffinity` or
+    /// `topologySpreadConstraints` of a Pod spec.
+    Placement,
+    /// One Pod requests more than it can ever get. Amounts are in millicores for `cpu`, and
+    /// otherwise in bytes or devices.
+    InsufficientResource {
+        /// Such as `cpu`, `memory` or `nvidia.com/gpu`.
+        resource: String,
+        /// The effective request of the whole Pod.
+        requested: i64,
+        /// A request with which each Pod of the template fits beside the services.
+        available: i64,
+    },
+    /// `schedulerName` names a scheduler that does not run here.
+    ForeignScheduler,
+    /// Nothing removes the `schedulingGates`.
+    SchedulingGates,
+    /// `spec.managedBy` names a controller that does not run here.
+    ForeignController,
+    /// The Job is suspended.
+    Suspended,
+    /// The Job's parallelism is 0.
+    ZeroParallelism,
+    /// A ResourceQuota does not admit the Pod.
+    Quota,
+    /// The scheduler rejects the Pod for another reason, such as a host port.
+    Unschedulable,
+    /// An image cannot be pulled.
+    Image,
+    /// The node cannot set up the Pod or one of its containers.
+    CannotStart,
+}
+
+/// The text around the name of a missing object in the messages of admission, the scheduler and
+/// the node agent, by kind. The wording is that of Kubernetes.
+const MISSING_OBJECT_MESSAGES: [(&str, &str, &str); 6] = [
+    ("Secret", "secret \"", "\" not found"),
+    ("ConfigMap", "configmap \"", "\" not found"),
+    ("ServiceAccount", "serviceaccount \"", "\" not found"),
+    ("PersistentVolumeClaim", "persistentvolumeclaim \"", "\" not found"),
+    ("RuntimeClass", "RuntimeClass \"", "\" not found"),
+    ("PriorityClass", "no PriorityClass with name ", " was found"),
+];
+
+impl Blocker {
+    /// Creates a blocker from its parts.
+    pub fn new(cause: Cause, field: impl Into<String>, message: impl Into<String>) -> Self {
+        Self { cause, field: field.into(), message: message.into() }
+    }
+
+    /// Creates the blocker for a reference to an object that does not exist.
+    pub fn from_missing_object(kind: &str, name: &str, field: &str) -> Self {
+        let cause = Cause::MissingObject { kind: kind.into(), name: name.into() };
+        Self::new(cause, field, format!("{kind} {name:?} not found"))
+    }
+
+    /// Classifies a component's error message. Unrecognized messages get the cause `fallback`.
+    pub fn from_message(fallback: Cause, field: &str, message: &str) -> Self {
+        let message = message.split_once("is forbidden: ").map_or(message, |(_, cause)| cause);
+        for (kind, before, after) in MISSING_OBJECT_MESSAGES {
+            let name = message.split_once(before).and_then(|(_, rest)| rest.split_once(after));
+            if let Some((name, _)) = name {
+                return Self::from_missing_object(kind, name, field);
+            }
+        }
+        let missing_key =
+            [("Secret", "secret"), ("ConfigMap", "config")].into_iter().find_map(|(kind, word)| {
+                // The messages about volumes do not name the object.
+                let name = match message.split_once(&format!(" in {kind} ")) {
+                    Some((_, qualified)) => qualified.split_once('/')?.1,
+                    None => message.contains(&format!("non-existent {word} key")).then_some("")?,
+                };
+                Some(Cause::MissingKey { kind: kind.into(), name: name.into() })
+            });
+        let quota = message.starts_with("exceeded quota").then_some(Cause::Quota);
+        Self::new(missing_key.or(quota).unwrap_or(fallback), field, message)
+    }
+
+    /// Says how a user of `piecework run` can remove the blocker.
+    pub fn suggest_remedy(&self) -> String {
+        match &self.cause {
+            Cause::UnsupportedKind => "remove the object, or skip it with --adapt".into(),
+            Cause::Misspelled { suggestion: Some(name) } => format!("did you mean {name:?}?"),
+            Cause::Misspelled { suggestion: None } => "check its indentation, or remove it".into(),
+            Cause::Rejected => suggest_correction(&self.message).into(),
+            Cause::UnusableVolume { name } => {
+                format!("use a local directory with --volume {name}=DIR")
+            }
+            Cause::MissingObject { kind, name } => suggest_source(kind, name),
+            Cause::MissingKey { kind, .. } => {
+                format!("add the key to the {kind}, or mark the reference as optional")
+            }
+            Cause::UnboundClaim { claim, .. } => {
+                format!("use a local directory with --adapt or --volume {claim}=DIR")
+            }
+            Cause::InsufficientResource { resource, .. } => match resource.as_str() {
+                "cpu" | "memory" => "lower the request, or cap it with --adapt".into(),
+                _ => format!("lower the request, or use a machine with enough {resource}"),
+            },
+            Cause::Placement
+            | Cause::ForeignScheduler
+            | Cause::SchedulingGates
+            | Cause::ForeignController
+            | Cause::Suspended => "remove the field, or drop it with --adapt".into(),
+            Cause::ZeroParallelism => "set it to 1 or more".into(),
+            Cause::Quota => "raise the ResourceQuota, or request less".into(),
+            Cause::Unschedulable => "change the Pods so that they fit on this machine".into(),
+            Cause::Image => "check the image's name, registry and credentials, or load it with \
+                             `piecework image import`"
+                .into(),
+            Cause::CannotStart => {
+                "correct the Pod, or provide what it needs on this machine".into()
+            }
+        }
+    }
+}
+
+/// Chooses the remedy for a rejection by the API.
+fn suggest_correction(message: &str) -> &'static str {
+    let remedies = [
+        ("already exists", "the input defines it twice; rename one, or pass only one of the files"),
+        ("Forbidden: piecework ", "remove the field if the workload can run without it"),
+        ("Required value", "set the field"),
+        ("Unsupported value", "use one of the supported values"),
+        ("is immutable", "delete the existing object first, or use a different name"),
+        ("violates PodSecurity", "change the Pod to meet the security level of its namespace"),
+    ];
+    let found = remedies.into_iter().find(|(part, _)| message.contains(part));
+    found.map_or("correct the manifest", |(_, remedy)| remedy)
+}
+
+fn suggest_source(kind: &str, name: &str) -> String {
+    let alternative = match kind {
+        "Secret" => format!(", or supply it with --secret {name}=ENVFILE"),
+        "PersistentVolumeClaim" => {
+            format!(", or use a local directory with --adapt or --volume {name}=DIR")
+        }
+        "ServiceAccount" | "PriorityClass" => ", or create it with --adapt".into(),
+        _ => String::new(),
+    };
+    format!("pass a file that defines it{alternative}")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn rejections_get_specific_remedies() {
+        let suggest = |message| Blocker::new(Cause::Rejected, "", message).suggest_remedy();
+        assert!(suggest("jobs.batch \"a\" already exists").contains("rename one"));
+        assert!(suggest("spec.a: Forbidden: piecework has no a").contains("remove the field"));
+    }
+
+    #[test]
+    fn classifies_messages() {
+        let key =
+            |kind: &str, name: &str| Cause::MissingKey { kind: kind.into(), name: name.into() };
+        for (message, expected) in [
+            ("couldn't find key k in Secret default/s", key("Secret", "s")),
+            ("configmap references non-existent config key: k", key("ConfigMap", "")),
+            ("pods \"p\" is forbidden: exceeded quota: q", Cause::Quota),
+            ("secret \"s\" is too large", Cause::CannotStart),
+        ] {
+            assert_eq!(Blocker::from_message(Cause::CannotStart, "", message).cause, expected);
+        }
+    }
+}

@@ -1,0 +1,193 @@
+//! Reads blockers from Jobs, Pods and their Events.
+
+use k8s_openapi::api::{
+    batch::v1::Job,
+    core::v1::{ContainerStatus, Event, Pod},
+};
+use piecework_api::pod::{condition, node, phase};
+use piecework_reconcile::job::BUILTIN_MANAGER;
+use piecework_scheduler::SCHEDULER_NAME;
+
+use crate::{Blocker, Cause, scheduling::trim_message, snapshot::iter_containers};
+
+/// How often a sidecar may restart before the containers that wait for it count as blocked.
+const MAX_SIDECAR_STARTUP_RESTARTS: i32 = 6;
+
+/// Parts of the image errors that a retry does not change.
+const FINAL_IMAGE_ERRORS: [&str; 5] = [
+    "ErrImageNeverPull",
+    "InvalidImageName",
+    "not found in the registry",
+    "access is denied",
+    "--allow-host-image",
+];
+
+/// Returns whether the reason and message of a waiting container rule out a successful pull.
+pub fn is_final_image_error(message: &str) -> bool {
+    FINAL_IMAGE_ERRORS.iter().any(|part| message.contains(part))
+}
+
+/// Returns whether a pull is in progress after a failed one. The status then names no error.
+pub fn is_pulling_again(blocker: &Blocker) -> bool {
+    blocker.message.starts_with("ImagePullBackOff") && !blocker.message.contains("ErrImagePull")
+}
+
+/// Returns whether any container of the Pod is running.
+pub fn has_running_container(pod: &Pod) -> bool {
+    iter_containers(pod).flat_map(|status| &status.state).any(|state| state.running.is_some())
+}
+
+/// Returns the fields that keep the Job controller from creating Pods.
+pub fn find_job_blockers(job: &Job) -> Vec<Blocker> {
+    let mut blockers = Vec::from_iter(find_foreign_controller(job));
+    let Some(spec) = &job.spec else { return blockers };
+    if spec.suspend == Some(true) {
+        let message = "the Job is suspended, and no queue controller runs here to resume it";
+        blockers.push(Blocker::new(Cause::Suspended, "spec.suspend", message));
+    }
+    if spec.parallelism == Some(0) && spec.completions != Some(0) {
+        let message = "no Pods run while the parallelism is 0";
+        blockers.push(Blocker::new(Cause::ZeroParallelism, "spec.parallelism", message));
+    }
+    blockers
+}
+
+pub(crate) fn find_foreign_controller(job: &Job) -> Option<Blocker> {
+    let manager =
+        job.spec.as_ref()?.managed_by.as_deref().filter(|name| *name != BUILTIN_MANAGER)?;
+    let message = format!("only the controller {manager} runs this Job");
+    Some(Blocker::new(Cause::ForeignController, "spec.managedBy", message))
+}
+
+/// Returns the fields that make the built-in scheduler ignore an unbound Pod.
+pub fn find_scheduling_holds(pod: &Pod) -> Vec<Blocker> {
+    let mut blockers = Vec::new();
+    let Some(spec) = pod.spec.as_ref().filter(|_| node(pod).is_none()) else { return blockers };
+    if let Some(name) = spec.scheduler_name.as_deref().filter(|name| *name != SCHEDULER_NAME) {
+        let message = format!("the Pod waits for the scheduler {name}, which is not built in");
+        blockers.push(Blocker::new(Cause::ForeignScheduler, "spec.schedulerName", message));
+    }
+    let gates: Vec<&str> = spec.scheduling_gates.iter().flatten().map(|gate| &*gate.name).collect();
+    if !gates.is_empty() {
+        let message = format!("the Pod waits for the removal of gate {}", gates.join(", "));
+        blockers.push(Blocker::new(Cause::SchedulingGates, "spec.schedulingGates", message));
+    }
+    blockers
+}
+
+/// Returns what a Pod is waiting for according to its status.
+pub fn find_pod_blocker(pod: &Pod) -> Option<Blocker> {
+    if node(pod).is_some() {
+        let blocker = iter_containers(pod).find_map(|status| find_container_blocker(pod, status));
+        return blocker.or_else(|| find_sidecar_blocker(pod));
+    }
+    find_scheduling_holds(pod).pop().or_else(|| {
+        let message = condition(pod, "PodScheduled").and_then(|found| found.message.as_deref());
+        let message = message.map_or("the Pod waits for a node or for its volumes", trim_message);
+        Some(Blocker::from_message(Cause::Unschedulable, "spec", message))
+    })
+}
+
+/// Finds a sidecar that keeps failing while the later containers wait for it. With `restartPolicy:
+/// Never`, its restarts do not count toward the Job's backoff limit.
+fn find_sidecar_blocker(pod: &Pod) -> Option<Blocker> {
+    let spec = pod.spec.as_ref()?;
+    if spec.restart_policy.as_deref() != Some("Never") || phase(pod) != "Pending" {
+        return None;
+    }
+    // Initialization has reached the last container that was ever attempted.
+    let statuses = pod.status.as_ref()?.init_container_statuses.as_ref()?;
+    let status = statuses.iter().rfind(|status| {
+        let mut states = status.state.iter().chain(&status.last_state);
+        states.any(|state| state.running.is_some() || state.terminated.is_some())
+    })?;
+    let mut containers = spec.init_containers.iter().flatten();
+    let index = containers.position(|container| {
+        container.name == status.name && container.restart_policy.as_deref() == Some("Always")
+    })?;
+    let mut states = status.state.iter().chain(&status.last_state);
+    let exit = states.find_map(|state| state.terminated.as_ref())?;
+    let is_running = status.state.as_ref().is_some_and(|state| state.running.is_some());
+    let cause = if exit.reason.as_deref() == Some("StartError") && !is_running {
+        exit.message.clone().unwrap_or_default()
+    } else if status.restart_count >= MAX_SIDECAR_STARTUP_RESTARTS && status.started != Some(true) {
+        format!("it keeps exiting with code {}", exit.exit_code)
+    } else {
+        return None;
+    };
+    let message = format!("sidecar {} does not start: {cause}", status.name);
+    Some(Blocker::new(Cause::CannotStart, format!("spec.initContainers[{index}]"), message))
+}
+
+fn find_container_blocker(pod: &Pod, status: &ContainerStatus) -> Option<Blocker> {
+    let waiting = status.state.as_ref()?.waiting.as_ref()?;
+    let (reason, spec) = (waiting.reason.as_deref()?, pod.spec.as_ref()?);
+    let field = match spec.containers.iter().position(|found| found.name == status.name) {
+        Some(index) => format!("spec.containers[{index}]"),
+        None => {
+            let index =
+                spec.init_containers.as_ref()?.iter().position(|c| c.name == status.name)?;
+            format!("spec.initContainers[{index}]")
+        }
+    };
+    let message = format!("{reason}: {}", waiting.message.as_deref().unwrap_or_default());
+    if reason.contains("Image") {
+        return Some(Blocker::new(Cause::Image, format!("{field}.image"), message));
+    }
+    reason
+        .starts_with("CreateContainer")
+        .then(|| Blocker::from_message(Cause::CannotStart, &field, &message))
+}
+
+/// Interprets the latest Event of a Pod that has not started, or of a controller that lacks Pods.
+/// The field is relative to the Pod.
+pub fn find_event_blocker(event: &Event) -> Option<Blocker> {
+    let (reason, message) = (event.reason.as_deref()?, event.message.as_deref()?);
+    let (cause, field) = match reason {
+        "FailedCreate" => (Cause::Rejected, "spec"),
+        "FailedMount" => match message.split('"').nth(1) {
+            Some(name) => (Cause::UnusableVolume { name: name.into() }, "spec.volumes"),
+            None => (Cause::CannotStart, "spec.volumes"),
+        },
+        "FailedCreatePodSandBox" => (Cause::CannotStart, "spec"),
+        _ => return None,
+    };
+    Some(Blocker::from_message(cause, field, &format!("{reason}: {message}")))
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_sidecar_blocks_only_if_it_holds_up_the_pod_forever() {
+        for (policy, reason, restarts, next_state, is_blocked) in [
+            ("Never", "StartError", 0, "waiting", true),
+            ("Never", "Error", 5, "waiting", false),
+            ("Never", "Error", 6, "waiting", true),
+            ("Never", "Error", 6, "running", false),
+            ("OnFailure", "StartError", 0, "waiting", false),
+        ] {
+            let pod = json!({
+                "spec": {
+                    "nodeName": "node",
+                    "restartPolicy": policy,
+                    "initContainers": [{"name": "a", "restartPolicy": "Always"}, {"name": "b"}],
+                },
+                "status": {"phase": "Pending", "initContainerStatuses": [
+                    {
+                        "name": "a",
+                        "restartCount": restarts,
+                        "state": {"waiting": {"reason": "CrashLoopBackOff"}},
+                        "lastState": {"terminated": {"reason": reason, "exitCode": 128}},
+                    },
+                    {"name": "b", "state": {next_state: {}}},
+                ]},
+            });
+            let blocker = find_pod_blocker(&serde_json::from_value(pod.clone()).unwrap());
+            assert_eq!(blocker.is_some(), is_blocked, "{pod}");
+        }
+    }
+}

@@ -1,0 +1,160 @@
+//! Predicts what the agent would do on this host, without privileges or side effects.
+
+use std::{collections::BTreeMap, io::ErrorKind, path::Path, sync::Arc};
+
+use jiff::Timestamp;
+use k8s_openapi::api::core::v1::{
+    ConfigMap, Container, Node, Pod, ProjectedVolumeSource, Secret, Volume,
+};
+use piecework_images::reference::Reference;
+use piecework_runtime::packet_filter::find_unsupported_reason;
+use tokio::sync::SetOnce;
+
+use crate::{
+    host::info::HostInfo,
+    limits::DEFAULT_MAX_PODS,
+    node_status::node::NodeInfo,
+    pod::spec::all_containers,
+    registration::Registration,
+    resolve::{
+        downward::NodeFacts,
+        environment::build_environment,
+        projected::VolumeInputs,
+        sources::Sources,
+        volumes::{HostPathKind, VolumePreparation, build_api_files, parse_host_path_kind},
+    },
+    volumes::setup,
+};
+
+/// Builds the Node that an agent with default options would register. `data_dir` need not exist.
+pub fn build_node(name: String, labels: BTreeMap<String, String>, data_dir: &Path) -> Node {
+    let existing = data_dir.ancestors().find(|path| path.exists()).unwrap_or(Path::new("."));
+    let Registration { address, port, taints, identity, .. } = Registration::default();
+    let (host, max_pods, runtime) = (HostInfo::read(existing), DEFAULT_MAX_PODS, String::new());
+    let policy_unsupported = SetOnce::new_with(find_unsupported_reason(false).map(String::from));
+    let info = NodeInfo {
+        name,
+        host,
+        max_pods,
+        port,
+        runtime,
+        address,
+        labels,
+        taints,
+        identity,
+        policy_unsupported,
+    };
+    let mut patch =
+        info.build_status_patch(&Node::default(), None, &Default::default(), Timestamp::UNIX_EPOCH);
+    let mut node = info.build_node();
+    node["status"] = patch["status"].take();
+    piecework_codec::from_value(node).unwrap_or_default()
+}
+
+/// Returns the errors that would keep `pod` from starting, as pairs of field and message. Each
+/// reference is resolved on its own, so that one error does not hide the others.
+pub fn inspect_pod(
+    pod: &Pod,
+    config_maps: &[Arc<ConfigMap>],
+    secrets: &[Arc<Secret>],
+) -> Vec<(String, String)> {
+    let Some(spec) = &pod.spec else { return Vec::new() };
+    let mut sources = Sources::default();
+    let namespace = &pod.metadata.namespace;
+    for config_map in config_maps.iter().filter(|found| found.metadata.namespace == *namespace) {
+        sources.add_config_map(config_map.metadata.name.as_deref().unwrap_or_default(), config_map);
+    }
+    for secret in secrets.iter().filter(|found| found.metadata.namespace == *namespace) {
+        sources.add_secret(secret.metadata.name.as_deref().unwrap_or_default(), secret);
+    }
+    let mut errors = Vec::new();
+    let init_containers = spec.init_containers.as_deref().unwrap_or_default();
+    for (list, containers) in
+        [("initContainers", init_containers), ("containers", &spec.containers)]
+    {
+        for (index, container) in containers.iter().enumerate() {
+            for (field, message) in inspect_container(pod, container, &sources) {
+                errors.push((format!("spec.{list}[{index}].{field}"), message));
+            }
+        }
+    }
+    for (index, volume) in spec.volumes.iter().flatten().enumerate() {
+        let mut mounts =
+            all_containers(spec).flat_map(|container| &container.volume_mounts).flatten();
+        if mounts.any(|mount| mount.name == volume.name) {
+            for (field, message) in inspect_volume(pod, volume, &sources) {
+                errors.push((format!("spec.volumes[{index}].{field}"), message));
+            }
+        }
+    }
+    errors
+}
+
+fn inspect_container(pod: &Pod, container: &Container, sources: &Sources) -> Vec<(String, String)> {
+    let mut errors = Vec::new();
+    // The local store also finds images by their ID.
+    let name =
+        container.image.as_deref().filter(|name| !name.bytes().all(|b| b.is_ascii_hexdigit()));
+    if let Some(Err(error)) = name.map(Reference::parse) {
+        errors.push(("image".to_owned(), error.to_string()));
+    }
+    let mut resolve = |field, only: Container| {
+        let result = build_environment(pod, &only, &[], sources, &NodeFacts::default(), &[]);
+        errors.extend(result.err().map(|error| (field, error.0)));
+    };
+    for (index, source) in container.env_from.iter().flatten().enumerate() {
+        let only = Container { env_from: Some(vec![source.clone()]), ..Container::default() };
+        resolve(format!("envFrom[{index}]"), only);
+    }
+    for (index, variable) in container.env.iter().flatten().enumerate() {
+        if let Some(from) = &variable.value_from
+            && (from.config_map_key_ref.is_some() || from.secret_key_ref.is_some())
+        {
+            let only = Container { env: Some(vec![variable.clone()]), ..Container::default() };
+            resolve(format!("env[{index}].valueFrom"), only);
+        }
+    }
+    errors
+}
+
+fn inspect_volume(pod: &Pod, volume: &Volume, sources: &Sources) -> Vec<(String, String)> {
+    let mut errors =
+        Vec::from_iter(check_host_path(volume).map(|error| ("hostPath".into(), error)));
+    let mut resolve = |field: &str, only: &Volume| {
+        let inputs =
+            VolumeInputs { pod, facts: &NodeFacts::default(), sources, budget: Default::default() };
+        errors
+            .extend(build_api_files(only, &inputs).err().map(|error| (field.to_owned(), error.0)));
+    };
+    if volume.config_map.is_some() {
+        resolve("configMap", volume);
+    } else if volume.secret.is_some() {
+        resolve("secret", volume);
+    }
+    for (index, part) in volume.projected.iter().flat_map(|all| &all.sources).flatten().enumerate()
+    {
+        if part.config_map.is_some() || part.secret.is_some() {
+            let only =
+                ProjectedVolumeSource { sources: Some(vec![part.clone()]), ..Default::default() };
+            let only = Volume { projected: Some(only), ..Volume::default() };
+            resolve(&format!("projected.sources[{index}]"), &only);
+        }
+    }
+    errors
+}
+
+fn check_host_path(volume: &Volume) -> Option<String> {
+    let source = volume.host_path.as_ref()?;
+    let path = Path::new(&source.path);
+    let error = path.metadata().err().map(|error| error.kind());
+    // Only the types that create nothing may be prepared.
+    let kind = match (parse_host_path_kind(source.type_.as_deref()).ok()?, error) {
+        // The agent may see more than this process.
+        (HostPathKind::Unchecked, _) | (_, Some(ErrorKind::PermissionDenied)) => return None,
+        (HostPathKind::DirectoryOrCreate | HostPathKind::FileOrCreate, Some(_)) => return None,
+        (HostPathKind::DirectoryOrCreate, None) => HostPathKind::Directory,
+        (HostPathKind::FileOrCreate, None) => HostPathKind::File,
+        (kind, _) => kind,
+    };
+    setup::prepare(&VolumePreparation::HostPath { path: path.into(), kind }).err()
+}

@@ -1,0 +1,63 @@
+//! Connects the check of `piecework run` to an API server and to the node agent's logic.
+
+use std::{path::PathBuf, sync::Arc};
+
+use futures::future::LocalBoxFuture;
+use k8s_openapi::api::core::v1::{Node, Pod};
+use piecework_cli::run::{CheckHost, FAILED, PodReferences, RunError};
+use piecework_node::{find_host_limitations, preview};
+use piecework_telemetry::format_error_chain;
+
+use crate::{
+    cli::run::TemporaryServerOptions, client::offline, data_dir, host::default_node_name,
+    node::runtime::build_node_labels,
+};
+
+/// This machine, as a temporary server would use it.
+pub struct LocalHost {
+    node: Arc<Node>,
+    data_dir: PathBuf,
+}
+
+impl LocalHost {
+    /// Reads the machine's capacity. Nothing is written to the data directory.
+    pub fn new(options: &TemporaryServerOptions) -> Self {
+        let data_dir =
+            options.directory.clone().or_else(|| data_dir::default_path().ok()).unwrap_or_default();
+        let labels = build_node_labels(options.allow_host_image);
+        let node = Arc::new(preview::build_node(default_node_name(), labels, &data_dir));
+        Self { node, data_dir }
+    }
+}
+
+impl CheckHost for LocalHost {
+    fn start_server(
+        &self,
+        with_history: bool,
+    ) -> LocalBoxFuture<'_, Result<kube::Client, RunError>> {
+        Box::pin(async move {
+            let history =
+                Some(self.data_dir.as_path()).filter(|path| with_history && path.is_dir());
+            offline::serve_scratch(history).await.map_err(|error| RunError {
+                message: format!(
+                    "error: cannot check the manifest: {}",
+                    format_error_chain(&*error)
+                ),
+                exit_code: FAILED,
+            })
+        })
+    }
+
+    fn node(&self) -> &Arc<Node> {
+        &self.node
+    }
+
+    fn inspect_pod(&self, pod: &Pod, references: &PodReferences<'_>) -> Vec<(String, String)> {
+        let PodReferences { config_maps, secrets, volumes, runtime_handler } = *references;
+        (pod.spec.iter())
+            .flat_map(|spec| find_host_limitations(spec, runtime_handler, volumes))
+            .map(|found| (found.field, format!("{} ({})", found.message, found.remedy)))
+            .chain(preview::inspect_pod(pod, config_maps, secrets))
+            .collect()
+    }
+}
