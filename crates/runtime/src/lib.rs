@@ -237,6 +237,10 @@ pub trait Runtime: Send + Sync + 'static {
     ) -> Result<(), Error> {
         Err(Error::Unsupported(packet_filter::NEEDS_BUILT_IN_RUNTIME.into()))
     }
+    /// Returns whether this run or a previous one has installed a packet filter.
+    fn has_packet_filter(&self) -> bool {
+        false
+    }
     /// Removes the packet filter, if there is one.
     ///
     /// # Errors

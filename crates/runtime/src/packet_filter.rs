@@ -85,12 +85,14 @@ impl PortRange {
 
 /// Why other runtimes cannot filter packets.
 pub const NEEDS_BUILT_IN_RUNTIME: &str = "it does not use the built-in runtime and Pod network";
+/// Why the built-in runtime cannot filter packets with CNI plugins.
+pub const USES_CNI: &str = "it uses CNI plugins instead of the built-in Pod network";
 
 /// Returns why the built-in runtime cannot filter packets on this host. Needs no privileges and
 /// does not test the kernel.
 pub fn find_unsupported_reason(uses_cni: bool) -> Option<&'static str> {
     if uses_cni {
-        return Some("it uses CNI plugins instead of the built-in Pod network");
+        return Some(USES_CNI);
     }
     let has_nft = std::env::split_paths(&search_path()).any(|path| path.join("nft").is_file());
     (!has_nft).then_some("nft is not installed (package `nftables`)")

@@ -324,6 +324,10 @@ impl Runtime for LinuxRuntime {
         run_blocking(move || shared.network.set_filter(&filter, &reassigned)).await
     }
 
+    fn has_packet_filter(&self) -> bool {
+        self.shared.network.has_filter()
+    }
+
     async fn remove_packet_filter(&self) -> Result<(), Error> {
         let shared = self.shared.clone();
         run_blocking(move || shared.network.remove_filter()).await

@@ -26,7 +26,10 @@ use piecework_client::{
     patch::{Patch, patch},
 };
 use piecework_codec::Codec;
-use piecework_runtime::Error;
+use piecework_runtime::{
+    Error,
+    packet_filter::{NEEDS_BUILT_IN_RUNTIME, USES_CNI},
+};
 use serde_json::json;
 use tokio::{
     sync::SetOnce,
@@ -82,6 +85,7 @@ pub async fn run(
         remote: Endpoints::new(),
         reassigned: BTreeSet::new(),
         may_have_filter: true,
+        is_left_to_cni: None,
     };
     tokio::select! {
         biased;
@@ -131,6 +135,8 @@ struct PolicySyncer<'a> {
     reassigned: BTreeSet<Ipv4Addr>,
     /// Initially true, since a previous run may have left a filter.
     may_have_filter: bool,
+    /// Whether another cluster's CNI plugins are responsible for policies. `None` until needed.
+    is_left_to_cni: Option<bool>,
 }
 
 impl PolicySyncer<'_> {
@@ -178,6 +184,7 @@ impl PolicySyncer<'_> {
 
     fn check_enforceable(&self, pod: &PodIdentity) -> Result<(), String> {
         if let Some(reason) = self.unsupported.get()
+            && self.is_left_to_cni != Some(true)
             && let Some(policy) = self.policies.iter().find(|policy| compile::selects(policy, pod))
         {
             return Err(format!(
@@ -214,9 +221,12 @@ impl PolicySyncer<'_> {
 
     async fn relist(&mut self) -> Result<(), kube::Error> {
         self.policies = match list(self.client).await {
-            // Other API servers do not grant this to nodes by default.
+            // Other API servers do not grant this to nodes by default. If a previous run could
+            // list policies and left a filter, running Pods depend on it, so keep it and retry.
             Err(kube::Error::Api(status))
-                if matches!(status.code, 403 | 404) && !self.is_readable.initialized() =>
+                if matches!(status.code, 403 | 404)
+                    && !self.is_readable.initialized()
+                    && !self.network.runtime.has_packet_filter() =>
             {
                 let _ = self.unsupported.set(FORBIDDEN.into());
                 return Ok(());
@@ -224,6 +234,13 @@ impl PolicySyncer<'_> {
             result => result?,
         };
         let _ = self.is_readable.set(());
+        if self.is_left_to_cni.is_none() && !self.policies.is_empty() {
+            let reason = self.network.runtime.packet_filter_unsupported_reason();
+            self.is_left_to_cni = Some(
+                matches!(reason, Some(NEEDS_BUILT_IN_RUNTIME | USES_CNI))
+                    && !self.client.apiserver_version().await?.git_version.contains("piecework"),
+            );
+        }
         if self.needs_filter() {
             self.namespaces = list::<Namespace>(self.client)
                 .await?

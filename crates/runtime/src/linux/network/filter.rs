@@ -104,6 +104,11 @@ impl Network {
         Ok(())
     }
 
+    /// See `Runtime::has_packet_filter`.
+    pub fn has_filter(&self) -> bool {
+        self.directories.root().join(MARKER).exists()
+    }
+
     /// Removes the filter, including one from a previous run.
     ///
     /// # Errors
