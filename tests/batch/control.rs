@@ -9,7 +9,9 @@ use std::{
 use piecework_harness::host_test;
 use tempfile::TempDir;
 
-use crate::fixture::{Kubectl, PIECEWORK, Server, import_busybox, job, newest_kubectl, text};
+use crate::fixture::{
+    Kubectl, PIECEWORK, Server, import_busybox, job, newest_kubectl, objects::wait_for_record, text,
+};
 
 /// A server in `./data` of a temporary home directory.
 struct Workspace {
@@ -60,6 +62,8 @@ fn why_and_wait_work_after_deletion_and_without_a_server() {
     w.k.apply(&job("bad", spec, "Never", "echo no such table >&2; exit 3"));
     w.expect("wait good job/bad", 1, &["good completed", "bad failed: BackoffLimitExceeded"]);
     w.expect("wait job/good job/bad --for=delete", 0, &[]);
+    wait_for_record(&w.k, "good", "Complete");
+    wait_for_record(&w.k, "bad", "Failed");
     let check = |w: &Workspace| {
         w.expect("wait good -o json", 0, &[r#""outcome": "Complete""#]);
         w.expect("wait bad", 1, &[]);
@@ -207,8 +211,10 @@ fn a_missed_start_and_its_dependents_are_explained() {
 
     w.k.ok(&["annotate", "job/big", "piecework.dev/start-deadline-"]);
     w.expect("rerun big --memory 64Mi", 0, &[]);
+    w.expect("wait big-rerun-1", 0, &[]);
     // Deletion brings the record up to date.
     w.k.ok(&["delete", "job/big-rerun-1"]);
+    wait_for_record(&w.k, "big-rerun-1", "Complete");
     let warning = ["job/big has already failed", "--after big-rerun-1"];
     w.expect("submit --name next --after big --image busybox -- true", 0, &warning);
     w.expect("wait next", 1, &[]);

@@ -3,7 +3,7 @@
 use piecework_harness::host_test;
 use serde_json::json;
 
-use crate::fixture::{Kubectl, Server, job, newest_kubectl, text};
+use crate::fixture::{Kubectl, Server, job, newest_kubectl, objects::wait_for_record, text};
 
 const TWO_ITEMS: &str = "  completionMode: Indexed\n  completions: 2\n  parallelism: 2\n";
 
@@ -114,6 +114,7 @@ fn dependency_removed_by_ttl_counts_after_a_restart() {
     let k = connect(&server);
     k.apply(&job("prepare", "  ttlSecondsAfterFinished: 0\n", "Never", "true"));
     k.wait("delete", "job/prepare");
+    wait_for_record(&k, "prepare", "Complete");
     server.kill();
 
     let server = Server::start_in(&data, &[]);

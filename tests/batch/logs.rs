@@ -8,7 +8,9 @@ use std::{
 use piecework_harness::host_test;
 use serde_json::Value;
 
-use crate::fixture::{Kubectl, PIECEWORK, Server, import_busybox, job, newest_kubectl, text};
+use crate::fixture::{
+    Kubectl, PIECEWORK, Server, import_busybox, job, newest_kubectl, objects::wait_for_record, text,
+};
 
 const THREE_ITEMS: &str =
     "  completionMode: Indexed\n  completions: 3\n  parallelism: 3\n  backoffLimitPerIndex: 0\n";
@@ -59,6 +61,7 @@ fn reads_attempts_with_and_without_history() {
             check_selection(cli);
             if arguments.is_empty() {
                 k.ok(&split("delete job x --cascade=foreground"));
+                wait_for_record(k, "x", "Failed");
                 check_selection(cli);
                 check_history(cli);
             }

@@ -10,7 +10,10 @@ use piecework_harness::host_test;
 use serde_json::Value;
 use tempfile::TempDir;
 
-use crate::fixture::{Kubectl, Server, find_kubectls, import_busybox, job, newest_kubectl, text};
+use crate::fixture::{
+    Kubectl, Server, find_kubectls, import_busybox, job, newest_kubectl, objects::wait_for_record,
+    text,
+};
 
 const RECORDS: &str = "/apis/piecework.dev/v1/namespaces/default/jobrecords";
 
@@ -50,6 +53,8 @@ fn records_survive_ttl_deletion_and_sigkill() {
     run_job(&kubectl, "deleted", "seq 100000");
     kubectl.wait("delete", "job/expired");
     kubectl.ok(&["delete", "job/deleted", "--cascade=foreground"]);
+    wait_for_record(&kubectl, "expired", "Failed");
+    wait_for_record(&kubectl, "deleted", "Complete");
     server.kill();
 
     let (server, kubectl) = start(&data, &[]);

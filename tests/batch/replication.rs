@@ -9,7 +9,9 @@ use serde_json::Value;
 
 use crate::{
     etcd_fixture::Etcd,
-    fixture::{Kubectl, Server, import_busybox, job, newest_kubectl, text},
+    fixture::{
+        Kubectl, Server, import_busybox, job, newest_kubectl, objects::wait_for_record, text,
+    },
 };
 
 const RECORDS: &str = "/apis/piecework.dev/v1/namespaces/default/jobrecords";
@@ -18,6 +20,7 @@ fn run_and_delete(kubectl: &Kubectl, name: &str, script: &str) {
     kubectl.apply(&job(name, "", "Never", script));
     kubectl.wait("condition=complete", &format!("job/{name}"));
     kubectl.ok(&["delete", "job", name]);
+    wait_for_record(kubectl, name, "Complete");
 }
 
 fn read_output(kubectl: &Kubectl, name: &str) -> String {

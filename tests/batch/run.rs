@@ -11,7 +11,9 @@ use nix::{sys::signal, unistd::Pid};
 use piecework_harness::host_test;
 
 use crate::fixture::{
-    Kubectl, PIECEWORK, Server, import_busybox, job, newest_kubectl, objects::list_attempts, text,
+    Kubectl, PIECEWORK, Server, import_busybox, job, newest_kubectl,
+    objects::{list_attempts, wait_for_record},
+    text,
 };
 
 /// A working directory and a data directory.
@@ -232,6 +234,8 @@ fn submit_and_rerun_use_the_local_server() {
     let owners = kubectl.jsonpath(&["cm"], "{.items[*].metadata.ownerReferences[*].name}");
     assert_eq!(owners, "cat cat-rerun-1");
     kubectl.ok(&["delete", "jobs", "--all", "--cascade=foreground"]);
+    wait_for_record(&kubectl, "cat", "Failed");
+    wait_for_record(&kubectl, "cat-rerun-1", "Failed");
     workspace.write("b", "second\n");
     let (out, err) = workspace.expect(0, "rerun -n batch cat --failed --attach --prefix");
     assert!(out == "[b] second\n" && err.contains("cat-rerun-2"), "{out}{err}");
