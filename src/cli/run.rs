@@ -51,7 +51,7 @@ pub struct RunOptions {
     #[command(flatten)]
     pub files: ManifestSources,
     /// Run the Job on a running server instead of a temporary one.
-    #[arg(long, conflicts_with_all = ["adapt", "volumes"])]
+    #[arg(long, conflicts_with_all = ["adapt", "volumes", "secrets"])]
     pub attach: bool,
     /// List what would keep the Job from running, and start nothing. Needs no privileges.
     #[arg(long, conflicts_with = "dry_run")]

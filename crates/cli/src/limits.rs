@@ -105,6 +105,8 @@ pub const MAX_CHECKED_REPLICAS: u64 = 256;
 pub const BLOCKER_POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// The delay after a search for blockers, as a multiple of the time that the search took.
 pub const BLOCKER_POLL_IDLE_FACTOR: u32 = 30;
+/// How long a blocked run keeps printing logs, which do not end if other Pods are still running.
+pub const BLOCKER_DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long an error that may be transient, such as an unreachable registry, can hold up a run.
 pub const BLOCKER_TIMEOUT: Duration = Duration::from_secs(20);
 /// The same for a missing object or a paused Job, which are read directly from the server.

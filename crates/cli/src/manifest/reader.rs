@@ -31,7 +31,10 @@ impl ManifestReader {
         } else if source.starts_with("http://") || source.starts_with("https://") {
             match source.parse() {
                 Ok(url) => self.add(&download::redact(&url), download::download(url)),
-                Err(error) => self.errors.push(format!("{source} is not a valid URL: {error}")),
+                // Credentials cannot be located in a URL that does not parse, so omit all of it.
+                Err(error) => {
+                    self.errors.push(format!("a manifest source is not a valid URL: {error}"))
+                }
             }
         } else if path.is_dir() {
             self.read_directory(path);
@@ -172,6 +175,13 @@ mod tests {
             assert_eq!(String::from_iter(reader.documents.iter().map(Document::name)), names);
             assert_eq!((reader.notes.len(), reader.errors.len()), (notes, 0), "{reader:?}");
         }
+    }
+
+    #[test]
+    fn an_invalid_url_is_not_printed() {
+        let mut reader = ManifestReader::default();
+        reader.read_source("https://user:hunter2@bad host/job.yaml?token=hunter2");
+        assert!(!reader.errors[0].contains("hunter2"), "{reader:?}");
     }
 
     #[test]

@@ -13,7 +13,7 @@ use super::{
     submit::{Submission, unless_interrupted},
     ttl, webhooks,
 };
-use crate::{Context, error::Failure, manifest::Document};
+use crate::{Context, error::Failure, limits::BLOCKER_DRAIN_TIMEOUT, manifest::Document};
 
 /// Runs or submits the workload and returns the exit code. A failed stage stops the later ones.
 pub async fn submit_and_follow(
@@ -48,29 +48,28 @@ pub async fn submit_and_follow(
         if stages.len() > 1 {
             progress.print_note(&format!("{title}: {}", describe(documents, stage)));
         }
-        let running = async {
-            match submission.submit(documents, stage, interrupts.next(), progress).await {
-                Ok(()) if stage.jobs.is_empty() => COMPLETE,
-                Ok(()) => {
-                    follow_jobs(context, request, &mut submission, interrupts.as_mut(), progress)
-                        .await
-                }
-                Err(error) if error.exit_code == INTERRUPTED => {
-                    submission.delete_inputs(progress).await;
-                    interrupt::stop(context, &submission.jobs, None, interrupts.as_mut(), progress)
-                        .await
-                }
-                Err(error) => {
-                    submission.roll_back(progress).await;
-                    progress.print_note(&error.message);
-                    error.exit_code
-                }
-            }
-        };
-        let result = tokio::select! {
+        let submitted = tokio::select! {
             biased;
-            code = running => Ok(code),
+            result = submission.submit(documents, stage, interrupts.next(), progress) => Ok(result),
             report = &mut monitor, if request.is_ephemeral_server => Err(report),
+        };
+        let result = match submitted {
+            Err(report) => Err(report),
+            Ok(Ok(())) if stage.jobs.is_empty() => Ok(COMPLETE),
+            Ok(Ok(())) => {
+                let (interrupts, blocker) = (interrupts.as_mut(), monitor.as_mut());
+                follow_jobs(context, request, &mut submission, interrupts, blocker, progress).await
+            }
+            Ok(Err(error)) if error.exit_code == INTERRUPTED => {
+                submission.delete_inputs(progress).await;
+                Ok(interrupt::stop(context, &submission.jobs, None, interrupts.as_mut(), progress)
+                    .await)
+            }
+            Ok(Err(error)) => {
+                submission.roll_back(progress).await;
+                progress.print_note(&error.message);
+                Ok(error.exit_code)
+            }
         };
         is_blocked = result.is_err();
         code = result.unwrap_or_else(|report| {
@@ -119,22 +118,24 @@ fn describe(documents: &[Document], stage: &Stage) -> String {
 }
 
 /// Follows the Jobs of the current stage to their end, or prints their names for `submit`.
+/// Returns the exit code, or as an error the report of `blocker`.
 async fn follow_jobs(
     context: &Context,
     request: &RunRequest,
     submission: &mut Submission<'_>,
     mut interrupts: Pin<&mut impl Stream<Item = ()>>,
+    blocker: impl Future<Output = String>,
     progress: &mut Progress,
-) -> u8 {
+) -> Result<u8, String> {
     let jobs = &submission.jobs;
     if request.detach {
         for job in jobs {
             progress.write_output(format!("{}\n", job.object.name).into_bytes());
         }
-        return match progress.flush().await {
+        return Ok(match progress.flush().await {
             Ok(()) | Err(Failure::ClosedPipe) => COMPLETE,
             Err(failure) => report_failure(progress, &failure),
-        };
+        });
     }
     let mut follower = follow::JobFollower::new(context, request, jobs);
     let followed = tokio::select! {
@@ -144,10 +145,18 @@ async fn follow_jobs(
         failure = submission.services.monitor(context, jobs) => {
             let code = report_failure(progress, &failure);
             submission.roll_back(progress).await;
-            return code;
+            return Ok(code);
+        }
+        report = blocker, if request.is_ephemeral_server => {
+            tokio::select! {
+                biased;
+                _ = interrupts.next() => {}
+                _ = tokio::time::timeout(BLOCKER_DRAIN_TIMEOUT, follower.drain(progress)) => {}
+            }
+            return Err(report);
         }
     };
-    match followed {
+    Ok(match followed {
         None => interrupt::stop(context, jobs, Some(follower), interrupts, progress).await,
         Some(Ok(())) => {
             let drained = tokio::select! {
@@ -168,7 +177,7 @@ async fn follow_jobs(
             };
             ttl::restore(context, request, jobs, progress).await;
             if !request.is_ephemeral_server || code == INTERRUPTED {
-                return code;
+                return Ok(code);
             }
             tokio::select! {
                 biased;
@@ -185,7 +194,7 @@ async fn follow_jobs(
             ttl::restore(context, request, jobs, progress).await;
             report_failure(progress, &failure)
         }
-    }
+    })
 }
 
 fn report_failure(progress: &Progress, failure: &Failure) -> u8 {

@@ -8,7 +8,7 @@ mod state;
 
 use std::time::Duration;
 
-use hosts::names_host;
+use hosts::is_any_host_used;
 use serde_json::Value;
 use state::{Crash, ServiceState};
 use tokio::time::{Instant, sleep};
@@ -186,8 +186,7 @@ impl ServiceWorkload {
             return None;
         }
         let hosts = state.list_service_names(&context.client).await;
-        let is_used = jobs.iter().any(|job| hosts.iter().any(|host| names_host(&job.job, host)));
-        if !is_used {
+        if !is_any_host_used(&context.client, jobs, &hosts).await {
             if !std::mem::replace(&mut self.is_crash_loop_reported, true) {
                 context.terminal.write_stderr_line(&format!(
                     "Warning: {} keeps crashing; continuing, in case it needs a Job to finish \
