@@ -9,8 +9,8 @@ use piecework_sim::{fixture::Fixture, search, simulate};
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// The number of seeds run in addition to the regression seeds.
-const SEEDS: u64 = 200;
+/// The number of seeds run in addition to the regression seeds. `cargo xtask sim` runs more.
+const SEEDS: u64 = 40;
 
 fn fixture() -> Arc<Fixture> {
     Arc::new(Fixture::new().unwrap())
