@@ -7,7 +7,7 @@ CARGO ?= cargo
 WORKSPACE := --workspace --features piecework/crash-points --locked
 
 .PHONY: help build demo check lint unit doc test e2e test-cluster test-machine soak leaks fuzz \
-	bench deny schema
+	bench deny schema ui test-ui screenshots bench-ui
 
 help: ## List the targets
 	@grep -E '^[a-z0-9-]+:.*##' Makefile | sed -E 's/:.*## /\t/' | expand -t16
@@ -36,12 +36,27 @@ doc: ## Build the API documentation and fail on broken links
 	RUSTDOCFLAGS='-D warnings' $(CARGO) doc $(WORKSPACE) --no-deps
 
 test: ## Run all tests and the demo
-	@scripts/setup build check run test
+	@scripts/setup build check run test ui browser
 	scripts/test
 
 e2e: ## Run the tests that use real clients and containers
 	@scripts/setup build check run test
 	$(CARGO) nextest run $(WORKSPACE) -E 'package(=piecework) & kind(test)'
+
+ui: ## Rebuild the dashboard's bundle in crates/dashboard/assets
+	@scripts/setup ui
+	scripts/ui build
+
+test-ui: ## Check the dashboard's sources and bundle, and test it in Chromium
+	@scripts/setup build run ui browser
+	scripts/ui check
+	$(CARGO) build --locked
+	scripts/ui test
+
+screenshots: ui ## Regenerate the screenshots in docs/images
+	@scripts/setup build run browser
+	$(CARGO) build --locked
+	scripts/ui screenshots
 
 test-cluster: ## Run 50 failure schedules on a seven-host cluster (`make test` runs 6)
 	@scripts/setup build run test
@@ -71,6 +86,10 @@ bench: ## Run all benchmark suites and write JSON to target/bench (takes hours)
 	for suite in server containers writes kubernetes jobs; do
 		target/release/piecework-bench suite $$suite
 	done
+
+bench-ui: build ## Compare the dashboard's page for Jobs with 100 and with 100,000 indexes
+	@scripts/setup ui browser
+	PIECEWORK=target/release/piecework scripts/ui benchmark
 
 deny: ## Check dependency licences, sources and duplicates (requires cargo-deny)
 	$(CARGO) deny check licenses sources bans

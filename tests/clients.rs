@@ -102,7 +102,16 @@ fn check_python_client() -> Result<(), Failed> {
     let lines = client.lines();
     client.finish(
         lines,
-        &["typed_jobs", "errors", "watches", "logs", "streams", "attached", "manifests"],
+        &[
+            "typed_jobs",
+            "errors",
+            "watches",
+            "logs",
+            "streams",
+            "attached",
+            "manifests",
+            "pod_metrics",
+        ],
     )?;
     server.stop();
     Ok(())

@@ -86,7 +86,7 @@ spec:
         &lines[in_order..lines.len().min(in_order + 3)]
     );
 
-    // The history has the same output, but the CRI reports no usage.
+    // The history has the same output, but the CRI reports no usage after an exit.
     let attempts = list_attempts(&k, "cri", "much");
     assert!(attempts.len() == 1 && attempts[0]["log"] == log, "the archived output differs");
     assert!(attempts[0]["cpuMicroseconds"].is_null());
@@ -156,6 +156,10 @@ spec:
         k.ok(&["exec", "stays", "--", "sh", "-c", "echo inside; hostname"]),
         "inside\nstays\n"
     );
+    // The probe uses CPU time every second.
+    fixture::usage::wait_for_usage(&k, "stays", |usage| {
+        usage.cpu_nanocores > 0 && usage.memory_bytes > 0
+    });
     // Exec with stdin EOF and an exit code, then a TTY, then attach.
     let piped =
         k.run_with_stdin(&["exec", "-i", "stays", "--", "sh", "-c", "wc -c; exit 5"], "1234567");

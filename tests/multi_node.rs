@@ -19,6 +19,7 @@ use std::{
 use fixture::{
     Kubectl, Server, newest_kubectl,
     objects::{get_object, list_attempts, wait_for_attempts},
+    usage::{poll_output, wait_for_usage},
 };
 use libtest_mimic::{Arguments, Trial};
 use network::{SWITCH, TestHost, create_token, find_processes_by_argument, wait_for_exit};
@@ -451,12 +452,16 @@ fn check_agent_crash(k: &Kubectl, node_two: &mut TestHost) {
 fn check_partition(k: &Kubectl, node_one: &TestHost) {
     k.apply(&long_running_job("cut", &marker(3), &preferred_affinity("one")));
     let (pod, container_pid) = wait_for_only_pod(k, "cut", "one", &marker(3));
+    wait_for_usage(k, &pod, |usage| usage.memory_bytes > 0);
     node_one.set_connected(false);
     wait_until_running_on(k, "cut", "two");
     assert!(
         k.jsonpath(&["node", "one"], "{.status.conditions[?(@.type==\"Ready\")].status}")
             == "Unknown"
     );
+    poll_output(&mut k.command(&["get", "nodemetrics", "-o", "name"]), |names| {
+        names == "nodemetrics.metrics.k8s.io/two\n"
+    });
     node_one.set_connected(true);
     wait_for_exit(
         container_pid,

@@ -209,6 +209,9 @@ fn rootless_server_runs_containers_across_a_restart() {
     let mut server = start();
     let kubectl = Kubectl::new(&newest_kubectl(), &server, "default");
     let pod = kubectl.jsonpath(&["pods", "-l", "job-name=user"], "{.items[*].metadata.name}");
+    fixture::usage::wait_for_usage(&kubectl, &pod, |usage| {
+        usage.cpu_nanocores > 0 && usage.memory_bytes > 0
+    });
     // The container may exit and kill `touch` before it reports success.
     let touched = kubectl.output(&["exec", &pod, "--", "touch", "/v/end"]);
     assert!(matches!(touched.status.code(), Some(0 | 137)), "{}", text(&touched));

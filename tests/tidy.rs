@@ -60,6 +60,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
         ],
     ),
     ("join", &["api", "client", "fs", "telemetry"]),
+    ("dashboard", &["api", "cli", "client", "codec", "explain", "logs", "reconcile", "scheduler"]),
     (
         "cli",
         &["api", "client", "codec", "explain", "images", "json", "logs", "reconcile", "telemetry"],
@@ -345,6 +346,10 @@ fn the_dashboard_shows_metrics_that_exist() {
             "cronjob_controller_",
             "ttl_after_finished_",
             "apiserver_",
+            "scheduler_",
+            "kube_node_",
+            "node_",
+            "process_",
             "piecework_",
         ]
         .iter()

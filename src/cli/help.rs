@@ -6,7 +6,7 @@ use super::Arguments;
 
 const GROUPS: [(&str, &[&str]); 5] = [
     ("Run Jobs", &["run", "submit", "rerun", "trigger"]),
-    ("Inspect Jobs", &["wait", "why", "logs", "history"]),
+    ("Inspect Jobs", &["ui", "wait", "why", "logs", "history", "top"]),
     ("Control Jobs", &["suspend", "resume", "cancel"]),
     ("Manage objects and images", &["get", "describe", "apply", "delete", "image"]),
     ("Operate a server", &["server", "agent", "controllers", "token", "kubeconfig", "store"]),

@@ -11,6 +11,7 @@ pub mod node;
 pub mod registry;
 pub mod run;
 pub mod store;
+pub mod ui;
 pub mod webhook;
 
 use std::{
@@ -61,6 +62,8 @@ pub enum Command {
     Submit(Box<run::SubmitOptions>),
     /// Run a finished Job again, or only its failed items.
     Rerun(Box<run::RerunOptions>),
+    /// Open the dashboard in a browser.
+    Ui(ui::UiOptions),
     /// Manage local container images.
     Image(ImageOptions),
     /// Copy, back up or restore a server's data.

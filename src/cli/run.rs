@@ -9,7 +9,9 @@ use piecework_cli::{
     run::{AdaptOptions, ManifestFormat, ManifestSources, RerunSelection},
 };
 
-use super::{Arguments, JobOptions, history::HistoryFlags, registry::RegistryOptions};
+use super::{
+    Arguments, JobOptions, history::HistoryFlags, registry::RegistryOptions, ui::DashboardOptions,
+};
 
 const PLACEHOLDERS: &str = "\
 Placeholders in COMMAND, for the line data/a.csv:
@@ -47,6 +49,7 @@ Examples:
 
 #[derive(Debug, Clone, Args)]
 #[command(after_help = format!("{PLACEHOLDERS}\n\n{RUN_EXAMPLES}"))]
+#[command(mut_group("DashboardOptions", |group| group.requires("ui")))]
 pub struct RunOptions {
     #[command(flatten)]
     pub files: ManifestSources,
@@ -61,6 +64,11 @@ pub struct RunOptions {
     /// Start each line of output with its item's input or index.
     #[arg(long)]
     pub prefix: bool,
+    /// Show the run in the dashboard. On a terminal, it stays open afterwards until Ctrl-C.
+    #[arg(long, conflicts_with_all = ["check", "dry_run"])]
+    pub ui: bool,
+    #[command(flatten)]
+    pub dashboard: DashboardOptions,
     #[command(flatten)]
     pub target: TargetOptions,
     #[command(flatten)]

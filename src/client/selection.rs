@@ -28,6 +28,8 @@ pub struct Connection {
     pub client: kube::Client,
     /// The server's URL, or `None` if the client reads the local history without a server.
     pub url: Option<String>,
+    /// The data directory, if the server or the history was found through one.
+    pub data_dir: Option<PathBuf>,
     /// Where else to look. Print it if a Job is not found.
     pub not_found_hint: Option<String>,
 }
@@ -67,6 +69,7 @@ pub async fn connect_to_history(flags: &ServerFlags) -> anyhow::Result<Connectio
         Selection::Directory { path, .. } if has_history(&path) => Ok(Connection {
             client: offline::serve_history(&path).await?,
             url: None,
+            data_dir: Some(path.clone()),
             not_found_hint: Some(format!(
                 "No server is running, so only the Job history in {} was searched. Choose a server \
                  with --kubeconfig.",
@@ -177,7 +180,7 @@ async fn probe_directory(path: PathBuf) -> anyhow::Result<Selection> {
             tracing::debug!(%error, "the local server is not reachable");
             Selection::Directory { path, stopped_url: connection.url }
         }
-        _ => Selection::Server(connection),
+        _ => Selection::Server(Connection { data_dir: Some(path), ..connection }),
     })
 }
 
@@ -194,7 +197,12 @@ fn select_config(config: kube::Config) -> anyhow::Result<Selection> {
 
 fn open(config: kube::Config) -> anyhow::Result<Connection> {
     let url = config.cluster_url.to_string().trim_end_matches('/').to_owned();
-    Ok(Connection { client: connect(config)?, url: Some(url), not_found_hint: None })
+    Ok(Connection {
+        client: connect(config)?,
+        url: Some(url),
+        data_dir: None,
+        not_found_hint: None,
+    })
 }
 
 fn build_start_error(directory: &Path, stopped_url: Option<String>) -> anyhow::Error {

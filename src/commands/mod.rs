@@ -10,6 +10,7 @@ mod run;
 mod server;
 mod store;
 mod token;
+mod ui;
 
 use std::{path::PathBuf, process::ExitCode};
 
@@ -19,7 +20,7 @@ use crate::{
     cli::{Arguments, Command, JobOptions, node::RuntimeChoice},
     client::selection::find_offline_directory,
     data_dir,
-    process::{self, Process},
+    process::{self, Process, browser::BrowserLauncher},
 };
 
 /// Runs the selected subcommand and returns its exit code. Errors are printed to stderr.
@@ -32,9 +33,18 @@ pub fn execute(mut arguments: Arguments) -> ExitCode {
         _ => "",
     };
     let mut process = Process::with_log_filter("piecework", arguments.verbose, log_filter);
+    let browser = opens_browser(&arguments.command).then(BrowserLauncher::spawn).flatten();
     match prepare_process(&mut process, &mut arguments.command) {
-        Ok(()) => process.run(dispatch(arguments.command)),
+        Ok(()) => process.run(dispatch(arguments.command, browser)),
         Err(error) => process.report_error(&error),
+    }
+}
+
+fn opens_browser(command: &Command) -> bool {
+    match command {
+        Command::Ui(options) => !options.dashboard.print_url,
+        Command::Run(options) => options.ui && !options.dashboard.print_url,
+        _ => false,
     }
 }
 
@@ -92,7 +102,7 @@ fn container_data_dir(command: &mut Command) -> Option<&mut Option<PathBuf>> {
     }
 }
 
-async fn dispatch(command: Command) -> anyhow::Result<ExitCode> {
+async fn dispatch(command: Command, browser: Option<BrowserLauncher>) -> anyhow::Result<ExitCode> {
     match command {
         Command::Server(options) => server::execute(*options).await?,
         Command::Agent(options) => agent::execute(*options).await?,
@@ -101,7 +111,8 @@ async fn dispatch(command: Command) -> anyhow::Result<ExitCode> {
         Command::Kubeconfig(options) => kubeconfig::execute(options)?,
         Command::Store(options) => store::execute(options.command).await?,
         Command::Image(options) => image::execute(options).await?,
-        Command::Run(options) => return run::report(run::run(*options).await),
+        Command::Ui(options) => ui::execute(options, browser).await?,
+        Command::Run(options) => return run::report(run::run(*options, browser).await),
         Command::Submit(options) => return run::report(run::submit(*options).await),
         Command::Rerun(options) => return run::report(run::rerun(*options).await),
         Command::Verb(verb) => return Ok(kubectl::execute(verb).await),

@@ -19,7 +19,7 @@ use piecework_cli::{
 };
 use piecework_telemetry::format_error_chain;
 
-use super::{build_controller_options, check_host::LocalHost};
+use super::{build_controller_options, check_host::LocalHost, ui::RunDashboard};
 use crate::{
     cli::run::{RerunOptions, RunOptions, SubmitOptions, TargetOptions, TemporaryServerOptions},
     client::{
@@ -35,7 +35,7 @@ use crate::{
         ephemeral::{self, EphemeralDir},
     },
     host::default_node_name,
-    process::signals,
+    process::{browser::BrowserLauncher, signals},
 };
 
 type Interrupts = LocalBoxStream<'static, ()>;
@@ -58,9 +58,20 @@ pub fn report(result: anyhow::Result<u8>) -> anyhow::Result<ExitCode> {
 /// # Errors
 ///
 /// Fails if the input is invalid, or if no server can be started or found.
-pub async fn run(options: RunOptions) -> anyhow::Result<u8> {
-    let RunOptions { files, attach, check, changes, prefix, target, job, server, mut temporary } =
-        options;
+pub async fn run(options: RunOptions, browser: Option<BrowserLauncher>) -> anyhow::Result<u8> {
+    let RunOptions {
+        files,
+        attach,
+        check,
+        changes,
+        prefix,
+        ui,
+        dashboard,
+        target,
+        job,
+        server,
+        mut temporary,
+    } = options;
     let kubeconfig = server.kubeconfig.as_ref().map(|_| "--kubeconfig");
     if attach {
         reject_temporary_server_flags()?;
@@ -96,9 +107,26 @@ pub async fn run(options: RunOptions) -> anyhow::Result<u8> {
         print_note(if attach { "no invalid objects found" } else { "no blockers found" });
         return Ok(COMPLETE);
     }
+    let keeps_history = !temporary.history.no_history;
+    let dashboard = ui.then_some(RunDashboard { port: dashboard.port, browser, keeps_history });
     match connection {
-        Some(connection) => Ok(run::run(connection.client, workload, request, interrupts).await),
-        None => run_on_temporary_server(workload, request, temporary, interrupts).await,
+        Some(Connection { client, .. }) => {
+            Ok(follow(client, workload, request, dashboard, interrupts).await)
+        }
+        None => run_on_temporary_server(workload, request, temporary, dashboard, interrupts).await,
+    }
+}
+
+async fn follow(
+    client: kube::Client,
+    workload: Workload,
+    request: RunRequest,
+    dashboard: Option<RunDashboard>,
+    interrupts: Interrupts,
+) -> u8 {
+    match dashboard {
+        Some(dashboard) => dashboard.run(client, workload, request, interrupts).await,
+        None => run::run(client, workload, request, interrupts).await,
     }
 }
 
@@ -161,7 +189,7 @@ pub async fn rerun(options: RerunOptions) -> anyhow::Result<u8> {
         Some(connection) => Ok(run::run(connection.client, workload, request, interrupts).await),
         None => {
             temporary.allow_host_image |= workload.uses_host_image();
-            run_on_temporary_server(workload, request, temporary, interrupts).await
+            run_on_temporary_server(workload, request, temporary, None, interrupts).await
         }
     }
 }
@@ -170,6 +198,7 @@ async fn run_on_temporary_server(
     workload: Workload,
     request: RunRequest,
     options: TemporaryServerOptions,
+    dashboard: Option<RunDashboard>,
     interrupts: Interrupts,
 ) -> anyhow::Result<u8> {
     let base = prepare_data_dir(&options).await?;
@@ -196,7 +225,7 @@ async fn run_on_temporary_server(
     let client = control_plane.admin_client();
     let code = tokio::select! {
         biased;
-        code = run::run(client.clone(), workload, request, interrupts) => code,
+        code = follow(client.clone(), workload, request, dashboard, interrupts) => code,
         // A clean shutdown is no longer possible. The next run removes the leftovers.
         error = control_plane.wait_for_failure() => return Err(error),
     };
@@ -289,6 +318,6 @@ fn print_manifest(workload: Workload, target: &TargetOptions) -> anyhow::Result<
 }
 
 /// Unlike `eprintln!`, does not panic if the terminal has been closed.
-fn print_note(text: &str) {
+pub(super) fn print_note(text: &str) {
     let _ = writeln!(std::io::stderr(), "{text}");
 }

@@ -3,6 +3,7 @@
 //! Order matters. Only a single-threaded process may fork shims or enter a user namespace, so
 //! [`bootstrap`] and [`Process::enter_rootless`] run before the first thread starts.
 
+pub(crate) mod browser;
 #[cfg(feature = "crash-points")]
 mod crash_points;
 mod executor;

@@ -74,6 +74,21 @@ def start_pod(name, script):
     return pod.metadata.name
 
 
+def pod_metrics():
+    """Makes the request with which Toil looks for Pods that are stuck at their memory limit."""
+
+    def list_metrics(name):
+        return client.CustomObjectsApi().list_namespaced_custom_object(
+            "metrics.k8s.io", "v1beta1", NAMESPACE, "pods", field_selector=f"metadata.name={name}"
+        )["items"]
+
+    assert list_metrics("absent") == []
+    name = start_pod("measured", "sleep 600")
+    # An overloaded node is omitted from the list.
+    (metrics,) = next(filter(None, (list_metrics(name) for _ in range(20))))
+    assert int(metrics["containers"][0]["usage"]["memory"].removesuffix("Ki")) > 0, metrics
+
+
 def typed_jobs():
     created = batch.create_namespaced_job(NAMESPACE, job("typed", "true", suspend=True))
     assert (
@@ -384,6 +399,6 @@ spec:
     assert client.AuthorizationV1Api().create_self_subject_access_review(review).status.allowed
 
 
-for case in (typed_jobs, errors, watches, logs, streams, attached, manifests):
+for case in (typed_jobs, errors, watches, logs, streams, attached, manifests, pod_metrics):
     case()
     print("ok", case.__name__, flush=True)

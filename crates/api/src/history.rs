@@ -35,6 +35,15 @@ pub struct JobRecord {
     /// The UID of the original Job, if this one is a rerun.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub rerun_of: Option<String>,
+    /// The name of the CronJob that controls the Job.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub cron_job: Option<String>,
+    /// The reason of the Job's `Failed` condition.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub failure_reason: Option<String>,
+    /// The size of `status.failedIndexes`, if the Job has `backoffLimitPerIndex`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub failed_items: Option<u32>,
     pub totals: JobTotals,
     pub dropped: DroppedData,
     /// The Job with its status, as last recorded. Omitted in lists.
@@ -124,6 +133,15 @@ pub struct Attempt {
     pub node: String,
     /// When the Pod was created.
     pub created_at: Timestamp,
+    /// When the node received the Pod, if known.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub accepted_at: Option<Timestamp>,
+    /// When the node first tried to pull the image for this attempt. `None` if it was present.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub pull_started_at: Option<Timestamp>,
+    /// When the pull succeeded.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub pull_finished_at: Option<Timestamp>,
     /// `None` if the process never started.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub started_at: Option<Timestamp>,
@@ -228,6 +246,9 @@ pub struct FailureGroup {
     pub items: u64,
     /// The ten lowest indexes.
     pub indexes: Vec<u32>,
+    /// Every index, in the format of [`crate::items::ItemIndexes`].
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub all_indexes: String,
     /// The most recent attempt, which gives the reason and exit code.
     pub example: Attempt,
     /// The last lines of the example's output.

@@ -9,10 +9,10 @@
 //! | Schema and wire formats | [`schema`], [`openapi`], [`decode`], [`protobuf`], [`status`] |
 //! | Writes | [`defaults`], [`strategy`], [`validation`], [`supported`], [`admission`] |
 //! | Patches and server-side apply | [`patch`], [`managed_fields`] |
-//! | Reads | [`selector`], [`table`] |
+//! | Reads | [`selector`], [`table`], [`metrics`] |
 //! | Value formats | [`quantity`], [`duration`], [`names`], [`cron`], [`certificates`] |
 //! | Placement | [`affinity`], [`toleration`], [`host_port`], [`volume_binding`] |
-//! | Additions to the Job API | [`extensions`], [`items`], [`history`] |
+//! | Additions to the Job API | [`extensions`], [`items`], [`history`], [`statistics`] |
 //!
 //! # Examples
 //!
@@ -54,6 +54,7 @@ pub mod kinds;
 pub mod label_selector;
 pub mod managed_fields;
 pub mod meta;
+pub mod metrics;
 pub mod openapi;
 pub mod patch;
 pub mod pod;
@@ -63,6 +64,7 @@ mod scheduling;
 pub mod schema;
 pub mod selector;
 mod service;
+pub mod statistics;
 pub mod status;
 pub mod strategy;
 pub mod supported;

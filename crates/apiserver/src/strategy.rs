@@ -39,6 +39,8 @@ pub(crate) struct KindStrategy {
     pub(crate) history: Option<HistoryRole>,
     /// Requests are served from the history archive instead of the store.
     pub(crate) served_from_archive: bool,
+    /// Objects are measured by the node agents on request instead of stored.
+    pub(crate) served_from_agents: bool,
 }
 
 impl KindStrategy {
@@ -66,6 +68,7 @@ const DEFAULT: KindStrategy = KindStrategy {
     create_action: None,
     history: None,
     served_from_archive: false,
+    served_from_agents: false,
 };
 
 const WORKLOAD: KindStrategy =
@@ -182,6 +185,8 @@ static STRATEGIES: &[(&str, &str, KindStrategy)] = &[
         },
     ),
     ("events.k8s.io", "Event", EVENT),
+    ("metrics.k8s.io", "NodeMetrics", KindStrategy { served_from_agents: true, ..DEFAULT }),
+    ("metrics.k8s.io", "PodMetrics", KindStrategy { served_from_agents: true, ..DEFAULT }),
     (
         "networking.k8s.io",
         "NetworkPolicy",
@@ -386,8 +391,10 @@ mod tests {
     #[test]
     fn each_row_names_a_distinct_served_kind() {
         for (group, name, strategy) in STRATEGIES {
-            let mut served =
-                kinds::served_kinds().chain(kinds::create_only_kinds()).chain([&kinds::JOB_RECORD]);
+            let mut served = kinds::served_kinds()
+                .chain(kinds::create_only_kinds())
+                .chain([&kinds::JOB_RECORD])
+                .chain(&kinds::METRICS_KINDS);
             let kind = served.find(|kind| kind.group == *group && kind.kind == *name).expect(name);
             assert!(
                 std::ptr::eq(KindStrategy::for_kind(kind), strategy),

@@ -1,10 +1,12 @@
-//! Paths and typed reads of Jobs and CronJobs, which need no discovery.
+//! Paths and typed requests for Jobs and CronJobs, which need no discovery.
 
 use k8s_openapi::api::batch::v1::Job;
+use kube::ResourceExt;
 use piecework_api::history::JobOutcome;
 use piecework_client::path::escape;
 use piecework_codec::Codec;
-use serde_json::Value;
+use piecework_reconcile::job::conditions::is_finished;
+use serde_json::{Value, json};
 
 use crate::{client::ApiClient, error::Failure};
 
@@ -45,6 +47,35 @@ pub fn parse_cron_job(argument: &str) -> Result<String, String> {
 /// Fails if the request fails.
 pub async fn get_job(client: &ApiClient, namespace: &str, name: &str) -> Result<Job, Failure> {
     decode(&client.get(&job_path(namespace, name)).await?)
+}
+
+/// Merges `spec` into the spec of an unfinished Job.
+///
+/// # Errors
+///
+/// Fails if the Job has finished or was recreated, or if the request fails.
+pub async fn patch_job_spec(client: &ApiClient, job: &Job, spec: Value) -> Result<(), Failure> {
+    let name = job.name_any();
+    if is_finished(job) {
+        return Err(Failure::usage(format!(
+            "job/{name} has already finished; `piecework rerun` runs it again"
+        )));
+    }
+    let path = job_path(&job.namespace().unwrap_or_default(), &name);
+    let patch = json!({"metadata": {"uid": job.metadata.uid}, "spec": spec});
+    client.merge_patch(&path, &patch).await.map(drop)
+}
+
+/// Deletes a Job, and its Pods in the background.
+///
+/// # Errors
+///
+/// Fails if the Job is gone or was recreated, or if the request fails.
+pub async fn delete_job(client: &ApiClient, job: &Job) -> Result<(), Failure> {
+    let options =
+        json!({"propagationPolicy": "Background", "preconditions": {"uid": job.metadata.uid}});
+    let path = job_path(&job.namespace().unwrap_or_default(), &job.name_any());
+    client.delete(&path, &options).await.map(drop)
 }
 
 /// Converts a response to its Kubernetes type.

@@ -53,6 +53,12 @@ impl ApiClient {
         self.client.default_namespace()
     }
 
+    /// Returns the distinct warnings that the server has sent to this client and its clones.
+    pub fn warnings(&self) -> Vec<String> {
+        let warnings = self.printed_warnings.lock().unwrap_or_else(PoisonError::into_inner);
+        warnings.iter().cloned().collect()
+    }
+
     /// Sends a GET request.
     ///
     /// # Errors

@@ -9,6 +9,7 @@ use futures::{
 use piecework_api::history::{
     AttemptEntry, FailureGroup, GROUP, JobRecord, OutputState, Page, RESOURCE, VERSION,
 };
+use piecework_api::statistics::JobStatistics;
 use piecework_client::path::escape;
 use piecework_logs::Decompressor;
 use serde::de::DeserializeOwned;
@@ -64,6 +65,11 @@ pub struct HistoryClient {
 }
 
 impl HistoryClient {
+    /// Skips discovery. If the server keeps no history, requests fail with 403 or 404.
+    pub fn new(client: &ApiClient) -> Self {
+        Self { client: client.clone() }
+    }
+
     /// Returns `None` if the server keeps no history.
     ///
     /// # Errors
@@ -132,6 +138,41 @@ impl HistoryClient {
         filter: &AttemptFilter,
     ) -> BoxStream<'static, Result<AttemptEntry, Failure>> {
         self.paginate(build_attempts_path(record, "attempts", filter))
+    }
+
+    /// Returns up to `limit` attempts, the one that finished last first.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the request fails.
+    pub async fn list_newest_attempts(
+        &self,
+        record: &JobRecord,
+        filter: &AttemptFilter,
+        limit: usize,
+    ) -> Result<Page<AttemptEntry>, Failure> {
+        let path = build_attempts_path(record, "attempts", filter);
+        let path = append_query(&path, &[("order", "newest"), ("limit", &limit.to_string())]);
+        decode(self.client.get(&path).await?)
+    }
+
+    /// Returns the attempt with the given ID.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the request fails, with a 404 if the attempt is not archived.
+    pub async fn get_attempt(&self, record: &JobRecord, id: &str) -> Result<AttemptEntry, Failure> {
+        let path = build_subresource_path(record, "attempts", &[("attempt", id)]);
+        decode(self.client.get(&path).await?)
+    }
+
+    /// Returns the distributions of the attempts' duration and resource use.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the request fails.
+    pub async fn get_statistics(&self, record: &JobRecord) -> Result<JobStatistics, Failure> {
+        decode(self.client.get(&build_subresource_path(record, "statistics", &[])).await?)
     }
 
     /// Like [`Self::list_attempts`], but includes small outputs, which saves [`Self::open_output`]

@@ -30,38 +30,38 @@
 //! # }
 //! ```
 
-mod batch;
-mod client;
-mod commands;
+pub mod batch;
+pub mod client;
+pub mod commands;
 mod discovery;
 mod error;
-mod history;
+pub mod history;
 pub mod job;
 pub mod limits;
-mod manifest;
+pub mod manifest;
 pub mod options;
-mod output;
+pub mod output;
 mod server_flags;
 mod target;
-mod terminal;
+pub mod terminal;
 #[cfg(test)]
 mod tests;
 mod three_way_merge;
 mod verb;
-mod watcher;
+pub mod watcher;
 
 use std::sync::Arc;
 
-use client::ApiClient;
+pub use client::ApiClient;
 pub use commands::{image, run};
-use error::Failure;
+pub use error::Failure;
 use piecework_client::clock::{Clock, SystemClock};
 pub use server_flags::{ServerFlags, WithServer};
-use terminal::Terminal;
+use terminal::{CapturedOutput, Terminal};
 pub use verb::Verb;
 
 /// The dependencies shared by all commands.
-pub(crate) struct Context {
+pub struct Context {
     pub client: ApiClient,
     pub terminal: Terminal,
     pub clock: Arc<dyn Clock>,
@@ -70,7 +70,16 @@ pub(crate) struct Context {
 impl Context {
     /// Creates a context with the standard streams and the system clock.
     pub fn new(client: kube::Client) -> Self {
-        let terminal = Terminal::standard();
+        Self::with_terminal(client, Terminal::standard())
+    }
+
+    /// Creates a context whose stdout and stderr both go to the returned buffer.
+    pub fn captured(client: kube::Client) -> (Self, CapturedOutput) {
+        let output = CapturedOutput::default();
+        (Self::with_terminal(client, Terminal::new(output.clone(), output.clone())), output)
+    }
+
+    fn with_terminal(client: kube::Client, terminal: Terminal) -> Self {
         Self {
             client: ApiClient::new(client, terminal.clone()),
             terminal,

@@ -1,4 +1,4 @@
-//! Handles for stdout and stderr that tests can replace with buffers.
+//! Handles for stdout and stderr that tests and the dashboard replace with buffers.
 
 use std::{
     io::{self, IsTerminal, Write},
@@ -11,6 +11,27 @@ type SharedWriter = Arc<Mutex<dyn Write + Send>>;
 
 /// The errno for a write to a closed terminal. On a file it indicates a disk error instead.
 const EIO: i32 = 5;
+
+/// Output that is kept in memory. Clones share the buffer.
+#[derive(Clone, Default)]
+pub struct CapturedOutput(Arc<Mutex<Vec<u8>>>);
+
+impl CapturedOutput {
+    /// Returns everything written so far.
+    pub fn text(&self) -> String {
+        String::from_utf8_lossy(&self.0.lock().unwrap_or_else(PoisonError::into_inner)).into_owned()
+    }
+}
+
+impl Write for CapturedOutput {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).write(bytes)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
 
 /// A stdout and stderr pair. Clones share the streams.
 #[derive(Clone)]

@@ -11,6 +11,7 @@ use crate::{
         history::{self, HistoryOptions},
         logs,
         suspend::{self, SuspendOptions},
+        top::{self, TopOptions},
         trigger::{self, TriggerOptions},
         wait, wait_outcome,
         why::{self, WhyOptions},
@@ -38,6 +39,8 @@ pub enum Verb {
     History(WithServer<HistoryOptions>),
     /// Explain why a Job is waiting or has failed.
     Why(WithServer<WhyOptions>),
+    /// Show the CPU and memory that Jobs, Pods or nodes are using.
+    Top(WithServer<TopOptions>),
     /// Stop a Job's Pods or a CronJob's schedule until it is resumed.
     Suspend(WithServer<SuspendOptions>),
     /// Continue a suspended Job or CronJob.
@@ -60,6 +63,7 @@ impl Verb {
             Self::Wait(verb) => &verb.server,
             Self::History(verb) => &verb.server,
             Self::Why(verb) => &verb.server,
+            Self::Top(verb) => &verb.server,
             Self::Suspend(verb) | Self::Resume(verb) => &verb.server,
             Self::Cancel(verb) => &verb.server,
             Self::Trigger(verb) => &verb.server,
@@ -109,6 +113,7 @@ impl Verb {
             },
             Self::History(verb) => history::history(context, verb.options).await?,
             Self::Why(verb) => why::why(context, verb.options, &verb.server).await?,
+            Self::Top(verb) => top::top(context, verb.options).await?,
             Self::Suspend(verb) => suspend::set_suspended(context, verb.options, true).await?,
             Self::Resume(verb) => suspend::set_suspended(context, verb.options, false).await?,
             Self::Cancel(verb) => cancel::cancel(context, verb.options).await?,

@@ -174,6 +174,7 @@ async fn run_controllers(client: kube::Client, clock: Arc<dyn Clock>, options: O
         &client,
         &clock,
         options.volumes.map(|host| host.node),
+        &options.metrics,
         &mut tasks,
     );
     informers.run(&mut tasks);

@@ -5,7 +5,7 @@
 
 use std::{
     collections::BTreeSet,
-    sync::{Mutex, PoisonError},
+    sync::{Arc, Mutex, PoisonError, Weak},
     time::Duration,
 };
 
@@ -18,6 +18,8 @@ use prometheus_client::{
     },
     registry::Registry,
 };
+
+use crate::scheduling::metrics::SchedulerMetrics;
 
 /// Maximum `spec.managedBy` values with their own series. The rest are counted as `other`.
 pub const MAX_MANAGER_LABELS: usize = 100;
@@ -54,6 +56,8 @@ pub struct Metrics {
     cron_delay: Histograms,
     /// Values of `spec.managedBy` that have their own series.
     managers: Mutex<BTreeSet<String>>,
+    /// Weak, so that a server that loses the leader election stops reporting stale gauges.
+    scheduler: Mutex<Weak<SchedulerMetrics>>,
 }
 
 impl Default for Metrics {
@@ -120,6 +124,7 @@ impl Default for Metrics {
                 }),
             ),
             managers: Mutex::default(),
+            scheduler: Mutex::default(),
             registry,
         }
     }
@@ -253,9 +258,15 @@ impl Metrics {
         observe(&self.cron_delay, &[], delay);
     }
 
+    /// Includes a scheduler's metrics for as long as it runs.
+    pub(crate) fn attach_scheduler(&self, scheduler: &Arc<SchedulerMetrics>) {
+        *self.scheduler.lock().unwrap_or_else(PoisonError::into_inner) = Arc::downgrade(scheduler);
+    }
+
     /// Encodes all metrics in the Prometheus text format.
     pub fn encode(&self) -> String {
-        encode(&self.registry)
+        let scheduler = self.scheduler.lock().unwrap_or_else(PoisonError::into_inner).upgrade();
+        encode(&self.registry) + &scheduler.map(|metrics| metrics.encode()).unwrap_or_default()
     }
 }
 

@@ -7,7 +7,7 @@ use piecework_api::{
 
 use crate::{
     Explanation, FailedItem, FailureSummary, JobSnapshot, JobState, scheduling,
-    text::{count, format_bytes, format_list, neutralize, shorten},
+    text::{count, format_bytes, format_list, neutralize, shorten, strip_styles},
 };
 
 /// Log lines shown for each group of failures.
@@ -71,7 +71,7 @@ fn summarize(snapshot: &JobSnapshot, group: &FailureGroup) -> FailureSummary {
         _ => "",
     };
     let last_lines = &group.last_lines[group.last_lines.len().saturating_sub(MAX_LOG_LINES)..];
-    let clean = |line: &String| neutralize(&shorten(line.trim_end(), MAX_LINE_BYTES));
+    let clean = |line: &String| neutralize(&shorten(strip_styles(line).trim_end(), MAX_LINE_BYTES));
     FailureSummary {
         reason: example.reason.clone(),
         exit_code: example.exit_code,

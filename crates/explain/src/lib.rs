@@ -40,8 +40,10 @@ mod waiting;
 pub use blocker::{Blocker, Cause};
 pub use explanation::{Explanation, FailedItem, FailureSummary, JobState, StateReason};
 pub use failures::MAX_LOG_LINES;
+pub use outcome::determine_state;
 pub use placement::Placement;
 pub use pod_failures::group_pod_failures;
+pub use retry::needs_pods;
 pub use snapshot::JobSnapshot;
 pub use storage::predict_bindings;
 

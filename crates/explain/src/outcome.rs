@@ -13,6 +13,7 @@ use crate::{
     waiting,
 };
 
+/// Returns the state of a Job. Without Pods in the snapshot, only ready Pods count as running.
 pub fn determine_state(snapshot: &JobSnapshot) -> JobState {
     let is_running = snapshot.job.status.as_ref().is_some_and(|status| status.ready > Some(0))
         || (snapshot.pods.iter().flat_map(iter_containers))

@@ -1,14 +1,11 @@
 //! Derives failure groups from Pods, for servers without history.
 
-use std::{
-    cmp::Reverse,
-    collections::{BTreeMap, BTreeSet},
-};
+use std::{cmp::Reverse, collections::BTreeMap};
 
 use k8s_openapi::api::{batch::v1::Job, core::v1::Pod};
 use piecework_api::{
     history::{Attempt, FailureGroup},
-    items::{COMPLETION_INDEX_ANNOTATION, INDEX_ANNOTATION, INPUT_ANNOTATION},
+    items::{COMPLETION_INDEX_ANNOTATION, INDEX_ANNOTATION, INPUT_ANNOTATION, ItemIndexes},
     pod::is_sidecar,
     quantity::Quantity,
 };
@@ -37,11 +34,12 @@ pub fn group_pod_failures(job: &Job, pods: &[Pod]) -> Vec<FailureGroup> {
 }
 
 fn build_group(attempts: Vec<Attempt>) -> Option<FailureGroup> {
-    let indexes: BTreeSet<u32> = attempts.iter().filter_map(|attempt| attempt.index).collect();
+    let indexes: ItemIndexes = attempts.iter().filter_map(|attempt| attempt.index).collect();
     Some(FailureGroup {
         attempts: attempts.len() as u64,
-        items: indexes.len() as u64,
-        indexes: indexes.into_iter().take(MAX_INDEXES).collect(),
+        items: indexes.len().into(),
+        indexes: indexes.iter().take(MAX_INDEXES).collect(),
+        all_indexes: indexes.to_string(),
         example: attempts.into_iter().max_by_key(|attempt| attempt.finished_at)?,
         last_lines: Vec::new(),
     })

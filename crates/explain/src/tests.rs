@@ -183,8 +183,8 @@ fn renders_failures_safely_with_commands() {
         "index": 3, "input": "a\rb", "reason": "OOMKilled", "exitCode": 137,
         "memoryLimitBytes": 512 << 20, "peakMemoryBytes": 500 << 20,
     });
-    let group =
-        json!({"items": 4, "indexes": [3, 9], "example": example, "lastLines": ["\x1b[1m"]});
+    let line = "\x1b[1;38:5:9mred\x1b[m \x1b[2Jmore\x1b[3 \x1b[0m";
+    let group = json!({"items": 4, "indexes": [3, 9], "example": example, "lastLines": [line]});
     let mut snapshot = build_snapshot(&json!({"status": failed("X"), "failures": [group]}));
     snapshot.command_arguments = vec!["--data-dir".into(), "my data".into()];
     snapshot.unreadable = vec!["nodes (Forbidden)".into()];
@@ -193,7 +193,7 @@ fn renders_failures_safely_with_commands() {
         "  X: m",
         "  4 items failed with OOMKilled (exit code 137, memory limit 512Mi, peak 500Mi): \
          3 (a\\rb), 9 and 2 more",
-        "    | \\u{1b}[1m",
+        "    | red \\u{1b}[2Jmore\\u{1b}[3",
         "  Could not read nodes (Forbidden).",
         "Try: piecework logs job/j --failed --data-dir 'my data'",
         "     piecework rerun j --failed --memory 1Gi --data-dir 'my data'",

@@ -20,6 +20,23 @@ pub fn neutralize(text: &str) -> String {
     safe
 }
 
+/// Removes SGR sequences, which set colours and styles. Other escape sequences remain.
+pub(crate) fn strip_styles(mut text: &str) -> String {
+    const INTRODUCER: &str = "\x1b[";
+    let mut plain = String::with_capacity(text.len());
+    while let Some((before, sequence)) = text.split_once(INTRODUCER) {
+        plain.push_str(before);
+        let end = sequence.trim_start_matches(|next| matches!(next, '0'..='9' | ':' | ';'));
+        if let Some(after) = end.strip_prefix('m') {
+            text = after;
+        } else {
+            plain.push_str(INTRODUCER);
+            text = sequence;
+        }
+    }
+    plain + text
+}
+
 /// Cuts `text` after `max_bytes` and marks the cut.
 pub fn shorten(text: &str, max_bytes: usize) -> String {
     let kept = piecework_api::text::truncate(text, max_bytes);

@@ -3,13 +3,16 @@
 use std::{path::PathBuf, sync::Arc};
 
 use jiff::Timestamp;
-use piecework_api::history::{Attempt, AttemptEntry, FailureGroup, JobRecord, Page};
+use piecework_api::{
+    history::{Attempt, AttemptEntry, FailureGroup, JobRecord, Page},
+    statistics::JobStatistics,
+};
 
 use crate::{
     AttemptQuery, AttemptSource, DroppedRecords, JobSnapshot, Origin, OutputReader, OutputWriter,
     PageRequest, RecordQuery, Result, Retention, Scope, attempts, connection::Connection,
     database::Database, directory, failures, inputs, outputs, records, removal, retention,
-    runs::RunLocks,
+    runs::RunLocks, statistics::StatisticsCache,
 };
 
 /// A handle to an archive. Clones are cheap and share their connections.
@@ -27,6 +30,7 @@ pub struct Archive {
     pub(crate) database: Arc<Database>,
     pub(crate) retention: Retention,
     runs: Arc<RunLocks>,
+    statistics: Arc<StatisticsCache>,
 }
 
 #[allow(clippy::missing_errors_doc, reason = "documented on the type")]
@@ -34,13 +38,18 @@ impl Archive {
     /// Uses the archive in `directory`. The first operation creates it if necessary.
     pub fn open(directory: impl Into<PathBuf>, retention: Retention) -> Self {
         let database = Arc::new(Database::new(Some(directory.into())));
-        Archive { database, retention, runs: Arc::default() }
+        Archive { database, retention, runs: Arc::default(), statistics: Arc::default() }
     }
 
     /// Creates a deterministic archive that does no I/O.
     pub fn in_memory() -> Self {
         let database = Arc::new(Database::new(None));
-        Archive { database, retention: Retention::default(), runs: Arc::default() }
+        Archive {
+            database,
+            retention: Retention::default(),
+            runs: Arc::default(),
+            statistics: Arc::default(),
+        }
     }
 
     /// Returns the limits that [`Archive::maintain`] applies.
@@ -124,9 +133,15 @@ impl Archive {
         })
     }
 
-    /// Lists attempts by index, then by the time they started.
+    /// Lists attempts by index, then by the time they started, or else newest first.
     pub fn list_attempts(&self, job_uid: &str, query: &AttemptQuery) -> Result<Page<AttemptEntry>> {
-        self.database.read(|db| attempts::list(db, records::load(db, job_uid)?.id, query))
+        let list = if query.newest_first { attempts::list_newest } else { attempts::list };
+        self.database.read(|db| list(db, records::load(db, job_uid)?.id, query))
+    }
+
+    /// Summarizes the attempts that agents have reported. Repeated calls read only new attempts.
+    pub fn get_statistics(&self, job_uid: &str) -> Result<JobStatistics> {
+        self.statistics.get(&self.database, job_uid)
     }
 
     /// Returns the attempt with the given [`Attempt::id`].

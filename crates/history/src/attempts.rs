@@ -2,7 +2,7 @@
 
 use base64::prelude::{BASE64_STANDARD, Engine};
 use piecework_api::history::{Attempt, AttemptEntry, OutputState, Page};
-use rusqlite::{Row, params};
+use rusqlite::{Row, Rows, params};
 use sha2::{Digest, Sha256};
 
 use crate::{
@@ -14,6 +14,7 @@ use crate::{
 };
 
 /// The approximate size of an attempt's row and index entries, without its free text.
+/// Stored totals include it, so changing it needs a migration.
 const ROW_BYTES: usize = 700;
 pub(crate) const SELECT: &str = "SELECT seq, from_agent, attempt, item, started FROM attempts";
 
@@ -63,7 +64,7 @@ fn rank(attempt: &Attempt, source: AttemptSource) -> u8 {
     }
 }
 
-fn hash_id(id: &str) -> i64 {
+pub(crate) fn hash_id(id: &str) -> i64 {
     let digest = Sha256::digest(id);
     i64::from_le_bytes(std::array::from_fn(|position| digest[position]))
 }
@@ -199,8 +200,35 @@ pub(crate) fn list(db: &Connection, job: i64, query: &AttemptQuery) -> Result<Pa
          AND (?6 IS NULL OR pod = ?6) AND (?7 IS NULL OR container = ?7)
          ORDER BY item, started, seq"
     ))?;
-    let mut rows =
-        statement.query((job, item, started, seq, last, &query.pod, &query.container))?;
+    let rows = statement.query((job, item, started, seq, last, &query.pod, &query.container))?;
+    read_page(db, rows, query)
+}
+
+pub(crate) fn list_newest(
+    db: &Connection,
+    job: i64,
+    query: &AttemptQuery,
+) -> Result<Page<AttemptEntry>> {
+    let [_, finished, seq] = query.page.parse_position()?.unwrap_or([i64::MAX; 3]);
+    // A unary plus keeps SQLite from choosing a less selective index for that column.
+    let (selection, time) = match (&query.pod, query.index) {
+        (Some(_), _) => ("+job = ?1 AND pod = ?5", "+finished"),
+        (None, Some(_)) => ("job = ?1 AND item = ?4", "+finished"),
+        (None, None) => ("job = ?1", "finished"),
+    };
+    let failed = if query.failed_only { "AND failed = 1" } else { "" };
+    let mut statement = db.sqlite.prepare_cached(&format!(
+        "SELECT seq, from_agent, attempt, 0, finished FROM attempts
+         WHERE {selection} {failed} AND ({time}, seq) <= (?2, ?3)
+         AND (?4 IS NULL OR item = ?4) AND (?6 IS NULL OR container = ?6)
+         ORDER BY {time} DESC, seq DESC"
+    ))?;
+    let rows = statement.query((job, finished, seq, query.index, &query.pod, &query.container))?;
+    read_page(db, rows, query)
+}
+
+/// Reads rows that have the columns of an [`AttemptRow`], followed by two sort keys.
+fn read_page(db: &Connection, mut rows: Rows, query: &AttemptQuery) -> Result<Page<AttemptEntry>> {
     let (mut items, mut bytes) = (Vec::new(), 0);
     while let Some(row) = rows.next()? {
         if query.page.is_full(items.len(), bytes) {

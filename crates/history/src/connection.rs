@@ -26,6 +26,7 @@ const SCHEMA_VERSION: i64 = 1;
 const BUSY_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a checkpoint, which blocks writers, waits for readers.
 const CHECKPOINT_TIMEOUT: Duration = Duration::from_millis(20);
+const INDEXES: &str = include_str!("indexes.sql");
 const CACHED_STATEMENTS: usize = 64;
 const SETTINGS: &str = "PRAGMA journal_mode = WAL; PRAGMA synchronous = NORMAL;
     PRAGMA secure_delete = ON; PRAGMA temp_store = MEMORY; PRAGMA cache_size = -1024;
@@ -77,6 +78,10 @@ impl Connection {
             }
         }
         sqlite.execute_batch(SETTINGS)?;
+        // The archive must stay readable on a full disk.
+        if let Err(error) = sqlite.execute_batch(INDEXES) {
+            tracing::warn!(%error, "failed to index the history archive; reads may be slow");
+        }
         if !initialized {
             piecework_fs::private::make_directory(&generation.outputs())?;
         }
@@ -163,7 +168,7 @@ impl Connection {
 
 fn create_schema(sqlite: &rusqlite::Connection, id_expression: &str) -> rusqlite::Result<()> {
     sqlite.execute_batch(&format!(
-        "PRAGMA auto_vacuum = INCREMENTAL; BEGIN; {}
+        "PRAGMA auto_vacuum = INCREMENTAL; BEGIN; {} {INDEXES}
          INSERT INTO archive VALUES ({id_expression}, 0, NULL);
          PRAGMA user_version = {SCHEMA_VERSION}; COMMIT;",
         include_str!("schema.sql")

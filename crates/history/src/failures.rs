@@ -2,7 +2,10 @@
 
 use std::{cmp::Reverse, collections::BTreeMap};
 
-use piecework_api::history::{Attempt, FailureGroup, OutputState, Page};
+use piecework_api::{
+    history::{Attempt, FailureGroup, OutputState, Page},
+    items::ItemIndexes,
+};
 
 use crate::{
     Archive, PageRequest, Result,
@@ -50,8 +53,9 @@ pub(crate) fn list(
 
 /// Returns when each container of each index with failures last succeeded, in microseconds.
 fn find_last_successes(db: &Connection, job: i64) -> Result<BTreeMap<(Option<u32>, String), i64>> {
-    let sql = "SELECT item, container, max(finished) FROM attempts WHERE job = ?1
-        AND item IN (SELECT item FROM attempts WHERE job = ?1 AND failed = 1 AND item >= 0)
+    let sql = "SELECT item, container, max(finished) FROM attempts INDEXED BY attempts_in_order
+        WHERE job = ?1 AND item IN (SELECT item FROM attempts INDEXED BY failed_attempts
+            WHERE job = ?1 AND failed = 1 AND item >= 0)
         AND NOT failed AND attempt ->> 'exitCode' = 0 GROUP BY item, container";
     let rows = db.query_all(sql, [job], |row| Ok(((row.get(0)?, row.get(1)?), row.get(2)?)))?;
     Ok(rows.into_iter().collect())
@@ -63,27 +67,27 @@ fn collect_groups(db: &Connection, job: i64) -> Result<Vec<FailureGroup>> {
         "SELECT attempt FROM attempts INDEXED BY failed_attempts WHERE job = ? AND failed = 1
          ORDER BY item",
     )?;
-    // Each group with the last index that was counted in it.
-    let mut groups = BTreeMap::<_, (FailureGroup, Option<u32>)>::new();
+    let mut groups = BTreeMap::<_, FailureGroup>::new();
     for row in statement.query_map([job], |row| row.get::<_, Json<Attempt>>(0))? {
         let Json(attempt) = row?;
         let success = successes.get(&(attempt.index, attempt.container.clone()));
         if success.is_some_and(|&time| time >= attempt.finished_at.as_microsecond()) {
             continue;
         }
-        let (group, last) = groups.entry((attempt.reason.clone(), attempt.exit_code)).or_default();
+        let group = groups.entry((attempt.reason.clone(), attempt.exit_code)).or_default();
         group.attempts += 1;
-        if attempt.index != *last {
-            *last = attempt.index;
-            group.items += 1;
-            group.indexes.extend(attempt.index);
-            group.indexes.truncate(LISTED_INDEXES);
-        }
+        group.indexes.extend(attempt.index);
         if group.attempts == 1 || attempt.finished_at >= group.example.finished_at {
             group.example = attempt;
         }
     }
-    let mut groups: Vec<_> = groups.into_values().map(|(group, _)| group).collect();
+    let mut groups: Vec<_> = groups.into_values().collect();
+    for group in &mut groups {
+        let indexes: ItemIndexes = group.indexes.drain(..).collect();
+        group.items = indexes.len().into();
+        group.indexes = indexes.iter().take(LISTED_INDEXES).collect();
+        group.all_indexes = indexes.to_string();
+    }
     groups.sort_by_key(|group| Reverse(group.attempts));
     Ok(groups)
 }

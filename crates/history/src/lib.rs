@@ -22,6 +22,7 @@ mod removal;
 mod repair;
 mod retention;
 mod runs;
+mod statistics;
 #[cfg(test)]
 mod tests;
 

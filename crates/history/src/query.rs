@@ -78,6 +78,8 @@ pub struct AttemptQuery {
     pub pod: Option<String>,
     pub container: Option<String>,
     pub failed_only: bool,
+    /// Whether to sort by descending finish time instead of by index.
+    pub newest_first: bool,
     /// Whether to include small outputs.
     pub inline_output: bool,
     pub page: PageRequest,

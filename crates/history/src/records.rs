@@ -161,9 +161,10 @@ pub(crate) fn list(
 ) -> Result<Page<JobRecord>> {
     let [created, recorded, id] = query.page.parse_position()?.unwrap_or([i64::MAX; 3]);
     let by_name = if query.name.is_some() { "name = ?4" } else { "?4 IS NULL" };
+    let by_original = if query.rerun_of.is_some() { "rerun_of = ?5" } else { "?5 IS NULL" };
     let by_outcome = if query.outcome == Some(JobOutcome::Active) { "ended IS NULL" } else { "1" };
     let mut statement = db.sqlite.prepare_cached(&format!(
-        "{SELECT} WHERE {} AND {by_name} AND {by_outcome} AND (?5 IS NULL OR rerun_of = ?5)
+        "{SELECT} WHERE {} AND {by_name} AND {by_outcome} AND {by_original}
          AND NOT removed AND (created, recorded, id) <= (?6, ?7, ?8) ORDER BY {NEWEST_FIRST}",
         Scope::SQL
     ))?;

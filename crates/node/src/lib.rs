@@ -181,6 +181,7 @@ async fn run_agent(
         pods: cache.clone(),
         changes,
         retention_budget,
+        usage: Arc::default(),
     });
 
     let (housekeeping_enabled, housekeeping) =

@@ -112,6 +112,15 @@ pub const IMAGE_HIGH_PERCENT: u64 = 85;
 /// Disk usage percentage at which image garbage collection stops (the kubelet's
 /// imageGCLowThresholdPercent).
 pub const IMAGE_LOW_PERCENT: u64 = 80;
+/// Shortest window for measuring CPU usage. A multiple of the CFS period, so that throttling does
+/// not distort the result.
+pub const MIN_USAGE_WINDOW: Duration = Duration::from_millis(500);
+/// The window for measuring CPU usage when requests are frequent.
+pub const PREFERRED_USAGE_WINDOW: Duration = Duration::from_secs(2);
+/// Longest window for measuring CPU usage.
+pub const MAX_USAGE_WINDOW: Duration = Duration::from_secs(20);
+/// Minimum interval between the usage readings of successive requests.
+pub const USAGE_READ_INTERVAL: Duration = Duration::from_millis(50);
 /// Interval between disk usage scans of Pods with storage limits.
 pub const DISK_USAGE_PERIOD: Duration = Duration::from_secs(10);
 /// Minimum pause after a disk usage scan, as a multiple of its duration.

@@ -65,7 +65,9 @@ pub use session::{Duplex, ExecSpec, Input, Output, Process, Terminal};
 pub use spec::{
     ContainerSpec, Mount, Propagation, Resources, Rlimit, SandboxSpec, Seccomp, Security,
 };
-pub use status::{ContainerState, ContainerStatus, Exit, ExitUsage, SandboxStatus, SandboxUsage};
+pub use status::{
+    ContainerState, ContainerStats, ContainerStatus, Exit, ExitUsage, SandboxStatus, SandboxUsage,
+};
 
 /// Makes [`Runtime::signal_container`] send the image's stop signal. Only for runtimes that manage
 /// their own images.
@@ -164,6 +166,14 @@ pub trait Runtime: Send + Sync + 'static {
     /// Fails if the cgroup statistics cannot be read.
     async fn usage(&self, _sandbox: &str) -> Result<Option<SandboxUsage>, Error> {
         Ok(None)
+    }
+    /// Returns the CPU and memory counters of all running containers, if the runtime tracks them.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the containers or their counters cannot be read.
+    async fn list_stats(&self) -> Result<Vec<ContainerStats>, Error> {
+        Ok(Vec::new())
     }
     /// Returns the Pod network, creating it outside `reserved` if needed, or `None` if the runtime
     /// does not manage one.

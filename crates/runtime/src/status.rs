@@ -46,6 +46,18 @@ pub struct SandboxUsage {
     pub containers: BTreeMap<String, i64>,
 }
 
+/// The resource counters of a running container.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct ContainerStats {
+    pub id: String,
+    pub sandbox: String,
+    pub name: String,
+    /// User plus system time since the container started.
+    pub cpu_microseconds: u64,
+    /// The working set. Without a cgroup, the sum of the resident sets of its processes.
+    pub memory_bytes: u64,
+}
+
 /// How a container terminated.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Exit {

@@ -36,6 +36,8 @@
 mod error_chain;
 mod log_queue;
 pub mod metrics;
+mod process;
 
 pub use error_chain::{append_sources, format_error_chain};
 pub use log_queue::LogQueue;
+pub use process::encode_process_metrics;

@@ -21,6 +21,7 @@ pub static JOB_RECORD: Kind = Kind {
             response_kind: Some(("", "v1", "ConfigMap")),
         },
         Subresource { name: "log", verbs: &["get", "update"], response_kind: None },
+        Subresource { name: "statistics", verbs: &["get"], response_kind: None },
     ],
     field_labels: &[("outcome", "/outcome"), ("rerunOf", "/rerunOf")],
     ..DEFAULT_KIND

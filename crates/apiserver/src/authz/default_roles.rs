@@ -3,7 +3,7 @@
 //!
 //! Unauthenticated users get only `system:public-info-viewer` and the `cluster-info` ConfigMap.
 
-use piecework_api::{bootstrap_token, certificates::NODES, history};
+use piecework_api::{bootstrap_token, certificates::NODES, history, metrics};
 use piecework_json::{Value, json};
 
 use super::{Rule, control_plane_roles, rbac::GROUP};
@@ -329,11 +329,18 @@ fn build_view_rules() -> Vec<Rule> {
         Rule::new(READ, &["apps"], &["statefulsets", "statefulsets/scale", "statefulsets/status"]),
         Rule::new(READ, &["apps"], &["controllerrevisions"]),
         Rule::new(READ, &["batch"], &["cronjobs", "cronjobs/status", "jobs", "jobs/status"]),
+        Rule::new(READ, &[metrics::GROUP], &["nodes", "pods"]),
         Rule::new(&["get", "list"], &[history::GROUP], &["jobrecords"]),
         Rule::new(
             &["get"],
             &[history::GROUP],
-            &["jobrecords/attempts", "jobrecords/failures", "jobrecords/inputs", "jobrecords/log"],
+            &[
+                "jobrecords/attempts",
+                "jobrecords/failures",
+                "jobrecords/inputs",
+                "jobrecords/log",
+                "jobrecords/statistics",
+            ],
         ),
         Rule::new(
             READ,

@@ -16,6 +16,7 @@ mod reviews;
 pub(crate) mod router;
 pub(crate) mod subresources;
 mod update;
+mod usage;
 mod watch;
 mod websocket;
 mod write_options;

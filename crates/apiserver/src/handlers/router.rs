@@ -6,13 +6,14 @@ use piecework_api::{
     kinds::{self, Kind},
     status::Status,
 };
+use piecework_telemetry::encode_process_metrics;
 
 use super::{
     Exchange, create, delete, get, history, list,
     non_resource::{discovery, health, openapi, openid, version},
     patch, reviews,
     subresources::{binding, eviction, log, proxy, streams, token_request},
-    update, watch,
+    update, usage, watch,
 };
 use crate::{
     codec::{body, response},
@@ -24,6 +25,7 @@ use crate::{
         verb::Verb,
     },
     storage::capacity,
+    strategy::KindStrategy,
 };
 
 pub(crate) async fn route(
@@ -80,7 +82,12 @@ pub(crate) async fn route(
             let revision = exchange.state.storage.store.revision().await.ok();
             let mut text = exchange.state.metrics.render(revision)
                 + &exchange.state.storage.store.metrics()
-                + &capacity::encode_metrics(&exchange.state.storage);
+                + &capacity::encode_metrics(&exchange.state.storage)
+                + &encode_process_metrics();
+            // Without a working store, listing the nodes would only delay the response.
+            if revision.is_some() {
+                text.push_str(&Box::pin(usage::encode_node_metrics(exchange.state)).await);
+            }
             if let Some(history) = exchange.state.registry.history.get() {
                 text.push_str(&history.executor.encode_metrics());
             }
@@ -170,6 +177,9 @@ async fn route_resource(
     body: Body,
 ) -> ApiResult<Response<Body>> {
     let kind = path.kind;
+    if KindStrategy::for_kind(kind).served_from_agents {
+        return Box::pin(usage::serve(exchange, path, verb)).await;
+    }
     let not_allowed = || Err(Status::method_not_allowed(verb.name(), kind).into());
     if path.subresource.is_none() && !kind.verbs.contains(&verb.name()) {
         return if kind.is_always_empty() {

@@ -43,7 +43,7 @@ pub(crate) enum Pool {
     Transfer,
     /// Retention, syncs and purges.
     Maintenance,
-    /// Reads that decompress whole outputs. Recording depends on `Read`, so they must not fill it.
+    /// Reads of whole Jobs or outputs. Recording depends on `Read`, so they must not fill it.
     Scan,
 }
 

@@ -6,7 +6,7 @@ use jiff::Timestamp;
 use piecework_api::{
     extensions::restore_original_ttls,
     history::{JobOutcome, JobRecord, JobTotals, RecordMetadata},
-    items::RERUN_OF_ANNOTATION,
+    items::{ItemIndexes, RERUN_OF_ANNOTATION},
     meta,
 };
 use piecework_history::{Archive, JobSnapshot, RecordQuery, Scope};
@@ -251,6 +251,15 @@ fn build_record(job: &Value) -> JobRecord {
         outcome,
         finished_at,
         rerun_of: metadata["annotations"][RERUN_OF_ANNOTATION].as_str().map(str::to_owned),
+        cron_job: meta::controller(job)
+            .filter(|owner| owner["kind"] == "CronJob")
+            .and_then(|owner| owner["name"].as_str().map(str::to_owned)),
+        failure_reason: find_condition(job, "Failed", "True")
+            .and_then(|condition| condition["reason"].as_str().map(str::to_owned)),
+        failed_items: job["spec"]["backoffLimitPerIndex"].as_u64().map(|_| {
+            let failed = job["status"]["failedIndexes"].as_str().unwrap_or_default();
+            ItemIndexes::parse(failed).unwrap_or_default().len()
+        }),
         totals: JobTotals {
             items: job["spec"]["completions"].as_u64(),
             succeeded_items: job["status"]["succeeded"].as_u64().unwrap_or_default(),

@@ -133,6 +133,7 @@ fn build_base(pod: &Value, container: &Value, role: ContainerRole, now: Timestam
         container_role: if is_sidecar { ContainerRole::Sidecar } else { role },
         node: pod["spec"]["nodeName"].as_str().unwrap_or_default().to_owned(),
         created_at: parse_time(&pod["metadata"]["creationTimestamp"]).unwrap_or(now),
+        accepted_at: parse_time(&pod["status"]["startTime"]),
         finished_at: now,
         memory_limit_bytes: container["resources"]["limits"]["memory"]
             .as_str()

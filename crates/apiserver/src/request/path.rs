@@ -176,9 +176,11 @@ fn parse_resource(group: &str, version: &str, rest: &[&str]) -> RequestTarget {
             RequestTarget::Unknown
         };
     }
-    let archived = Some(&kinds::JOB_RECORD)
-        .filter(|kind| (kind.group, kind.version, kind.plural) == (group, version, *plural));
-    let Some(kind) = archived.or_else(|| kinds::by_resource(group, version, plural)) else {
+    let unstored = kinds::METRICS_KINDS
+        .iter()
+        .chain([&kinds::JOB_RECORD])
+        .find(|kind| (kind.group, kind.version, kind.plural) == (group, version, *plural));
+    let Some(kind) = unstored.or_else(|| kinds::by_resource(group, version, plural)) else {
         return RequestTarget::Unknown;
     };
     let (name, subresource) = match rest {

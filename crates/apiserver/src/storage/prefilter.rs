@@ -17,6 +17,8 @@ const STORED_FIELDS: [&str; 7] = [
     "regarding.uid",
     "reason",
 ];
+/// Values of `status.phase` that only select Pods, whose phase is always stored.
+const POD_PHASES: [&str; 4] = ["Pending", "Running", "Succeeded", "Failed"];
 /// Maximum substring searches per object and selector.
 const MAX_SEARCHES: usize = 16;
 
@@ -37,10 +39,8 @@ impl Prefilter {
             .iter()
             .filter(|requirement| requirement.operator == Operator::In)
             .map(|requirement| &requirement.values[..]);
-        let equal = fields
-            .terms
-            .iter()
-            .filter(|(field, equals, _)| *equals && STORED_FIELDS.contains(&field.as_str()));
+        let equal =
+            fields.terms.iter().filter(|(field, equals, value)| *equals && is_stored(field, value));
         let (mut lists, mut searches) = (Vec::new(), 0);
         for values in label_values.chain(equal.map(|(_, _, value)| std::slice::from_ref(value))) {
             if searches + values.len() <= MAX_SEARCHES
@@ -65,6 +65,10 @@ impl Prefilter {
                 .iter()
                 .all(|values| values.iter().any(|value| value.find(stored).is_some()))
     }
+}
+
+fn is_stored(field: &str, value: &str) -> bool {
+    STORED_FIELDS.contains(&field) || (field == "status.phase" && POD_PHASES.contains(&value))
 }
 
 /// Returns whether `value` appears verbatim in JSON. The empty string does not, since it also
@@ -97,6 +101,8 @@ mod tests {
             ("", "metadata.name=a\"b", true),
             (&many, "", true),
             ("", "metadata.name=web", false),
+            ("", "status.phase!=Running", true),
+            ("", "status.phase=Running", false),
             ("app=we", "", false),
             ("app in (db,cache)", "", false),
             ("app=web", "spec.nodeName=node-1", false),

@@ -63,8 +63,10 @@ async fn every_published_resource_lists() {
                         resource["resource"].as_str().unwrap()
                     );
                     server.get(&path).await.expect(200);
-                    server.watch(&format!("{path}?watch=1")).await;
-                    checked += 1;
+                    if resource["verbs"].as_array().unwrap().contains(&json!("watch")) {
+                        server.watch(&format!("{path}?watch=1")).await;
+                        checked += 1;
+                    }
                 }
             }
         }

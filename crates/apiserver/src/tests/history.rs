@@ -199,7 +199,7 @@ async fn nodes_report_only_their_own_pods_and_never_read() {
     server.send_as(b, "PUT", &log, "x").await.expect(403);
     server.send_as(a, "PUT", &log, output.clone()).await.expect(200);
     assert!(server.get(&format!("{RECORDS}{log}")).await.bytes == output);
-    for path in ["", "/pi", &attempts, &log, "/pi/failures", "/pi/inputs"] {
+    for path in ["", "/pi", &attempts, &log, "/pi/failures", "/pi/inputs", "/pi/statistics"] {
         server.send_as(a, "GET", path, "").await.expect(403);
     }
 }
@@ -224,7 +224,7 @@ async fn viewers_read_and_editors_purge() {
     server.send("PUT", &log, &[], output).await.expect(200);
     assert_eq!(server.get(&format!("{log}&format=text")).await.text, "private\n");
 
-    for path in ["", "/pi", "/pi/attempts", "/pi/log", "/pi/failures"] {
+    for path in ["", "/pi", "/pi/attempts", "/pi/log", "/pi/failures", "/pi/statistics"] {
         server.send_as("view", "GET", path, "").await.expect(200);
         server.send_as("nobody", "GET", path, "").await.expect(403);
     }

@@ -25,6 +25,7 @@ mod resource_matrix;
 mod server_side_apply;
 mod services;
 mod tls;
+mod usage;
 mod watch;
 mod watch_load;
 mod workloads;

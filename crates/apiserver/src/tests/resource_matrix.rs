@@ -61,7 +61,10 @@ fn elements(value: &Value) -> impl Iterator<Item = &Value> {
 
 async fn discover(server: &TestServer) -> Vec<Resource> {
     let groups = server.get("/apis").await.expect(200);
-    let versions = elements(&groups["groups"]).flat_map(|group| elements(&group["versions"]));
+    // Metrics are not objects in the store. The `usage` tests cover them.
+    let versions = elements(&groups["groups"])
+        .filter(|group| group["name"] != piecework_api::metrics::GROUP)
+        .flat_map(|group| elements(&group["versions"]));
     let mut resources = Vec::new();
     for prefix in versions
         .map(|version| format!("/apis/{}", string(&version["groupVersion"])))

@@ -13,6 +13,7 @@ mod recreate;
 pub mod run;
 pub mod select;
 pub mod suspend;
+pub mod top;
 pub mod trigger;
 pub mod wait;
 pub mod wait_outcome;

@@ -1,7 +1,8 @@
 //! The `suspend` and `resume` commands, which set `spec.suspend` of Jobs and CronJobs.
 
 use clap::Args;
-use piecework_reconcile::job::conditions::is_finished;
+use k8s_openapi::api::batch::v1::Job;
+use kube::ResourceExt;
 use serde_json::json;
 
 use super::select::resolve_namespace;
@@ -62,18 +63,42 @@ async fn update(
     workload: &Workload,
     suspend: bool,
 ) -> Result<(), Failure> {
-    let (kind, name, path) = match workload {
+    match workload {
         Workload::Job(name) => {
-            if is_finished(&batch::get_job(&context.client, namespace, name).await?) {
-                return Err(Failure::usage(format!(
-                    "job/{name} has already finished; `piecework rerun` runs it again"
-                )));
-            }
-            ("job", name, batch::job_path(namespace, name))
+            let job = batch::get_job(&context.client, namespace, name).await?;
+            update_job(context, &job, suspend).await
         }
-        Workload::CronJob(name) => ("cronjob", name, batch::cron_job_path(namespace, name)),
-    };
+        Workload::CronJob(name) => update_cron_job(context, namespace, name, suspend).await,
+    }
+}
+
+/// Suspends or resumes a Job.
+///
+/// # Errors
+///
+/// Fails if the Job has finished or was recreated, or if the request fails.
+pub async fn update_job(context: &Context, job: &Job, suspend: bool) -> Result<(), Failure> {
+    batch::patch_job_spec(&context.client, job, json!({"suspend": suspend})).await?;
+    report(context, "job", &job.name_any(), suspend)
+}
+
+/// Suspends or resumes a CronJob.
+///
+/// # Errors
+///
+/// Fails if the request fails.
+pub async fn update_cron_job(
+    context: &Context,
+    namespace: &str,
+    name: &str,
+    suspend: bool,
+) -> Result<(), Failure> {
+    let path = batch::cron_job_path(namespace, name);
     context.client.merge_patch(&path, &json!({"spec": {"suspend": suspend}})).await?;
+    report(context, "cronjob", name, suspend)
+}
+
+fn report(context: &Context, kind: &str, name: &str, suspend: bool) -> Result<(), Failure> {
     let result = if suspend { "suspended" } else { "resumed" };
     context.terminal.write_result(&format!("{kind}.batch/{name} {result}\n"))
 }

@@ -40,7 +40,22 @@ pub struct TriggerOptions {
 /// Fails if the concurrency policy forbids it, or if a request fails.
 pub async fn trigger(context: &Context, options: TriggerOptions) -> Result<(), Failure> {
     let namespace = resolve_namespace(context, &options.scope);
-    let path = batch::cron_job_path(namespace, &options.name);
+    let job = start_job(context, namespace, &options.name).await?;
+    let name = job["metadata"]["name"].as_str().unwrap_or_default();
+    context.terminal.write_result(&match options.output.as_deref() {
+        Some("json") => format_pretty(&job),
+        Some(_) => format!("job.batch/{name}\n"),
+        None => format!("{name}\n"),
+    })
+}
+
+/// Creates a Job from the CronJob `name` and returns it.
+///
+/// # Errors
+///
+/// See [`trigger`].
+pub async fn start_job(context: &Context, namespace: &str, name: &str) -> Result<Value, Failure> {
+    let path = batch::cron_job_path(namespace, name);
     let cron_job = batch::decode(&context.client.get(&path).await?)?;
     let run = ManualRun { context, namespace, cron_job };
     if run.policy() != "Allow" && HistoryClient::discover(&context.client).await?.is_none() {
@@ -49,18 +64,12 @@ pub async fn trigger(context: &Context, options: TriggerOptions) -> Result<(), F
         );
     }
     let mut attempt = 1;
-    let job = loop {
+    loop {
         match run.start().await {
             Err(failure) if failure.code() == 409 && attempt < TRIGGER_ATTEMPTS => attempt += 1,
-            result => break result?,
+            result => return result,
         }
-    };
-    let name = job["metadata"]["name"].as_str().unwrap_or_default();
-    context.terminal.write_result(&match options.output.as_deref() {
-        Some("json") => format_pretty(&job),
-        Some(_) => format!("job.batch/{name}\n"),
-        None => format!("{name}\n"),
-    })
+    }
 }
 
 struct ManualRun<'a> {
@@ -122,10 +131,7 @@ impl ManualRun<'_> {
     }
 
     async fn delete(&self, job: &Job) -> Result<(), Failure> {
-        let options =
-            json!({"propagationPolicy": "Background", "preconditions": {"uid": job.metadata.uid}});
-        let path = batch::job_path(self.namespace, name(job));
-        match self.context.client.delete(&path, &options).await {
+        match batch::delete_job(&self.context.client, job).await {
             Err(failure) if !matches!(failure.code(), 404 | 409) => Err(failure),
             _ => Ok(()),
         }

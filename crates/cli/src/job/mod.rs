@@ -13,7 +13,7 @@ mod validate;
 
 pub use build::Caller;
 pub(crate) use build::{build, find_flag, place_here};
-pub use options::{CommandOptions, ExecutionOptions, Mount, PolicyOptions};
+pub use options::{CommandOptions, ExecutionOptions, Mount, PolicyOptions, parse_memory};
 use piecework_api::items::{INPUTS_ANNOTATION, Inputs};
 use piecework_codec::Codec;
 use serde_json::{Value, json};

@@ -170,7 +170,12 @@ fn parse_cpus(text: &str) -> Result<String, String> {
     }
 }
 
-fn parse_memory(text: &str) -> Result<String, String> {
+/// Checks the value of `--memory`.
+///
+/// # Errors
+///
+/// Returns a message unless it is a quantity of at least 1Mi.
+pub fn parse_memory(text: &str) -> Result<String, String> {
     match Quantity::parse(text) {
         Ok(bytes) if bytes.value() >= MIN_MEMORY_BYTES => Ok(text.to_owned()),
         _ => Err("expected a size of at least 1Mi with its unit, such as 512Mi or 8Gi".into()),

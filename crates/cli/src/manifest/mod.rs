@@ -7,6 +7,7 @@ mod parse;
 mod reader;
 
 pub use origin::Origin;
+pub(crate) use parse::parse;
 use serde_json::Value;
 
 use crate::{error::Failure, terminal::Terminal};

@@ -5,6 +5,7 @@
 //! twice.
 
 mod deferred_reports;
+pub(crate) mod metrics;
 mod storage;
 
 use std::{
@@ -27,6 +28,7 @@ use k8s_openapi::api::{
     storage::v1::StorageClass,
 };
 use kube::{Client, api::PropagationPolicy};
+use metrics::SchedulerMetrics;
 use piecework_api::{pod, strategy::time};
 use piecework_client::{
     Api,
@@ -55,6 +57,7 @@ use crate::{
     Tasks,
     informers::Informers,
     limits,
+    metrics::Metrics,
     writes::{self, FIELD_MANAGER},
 };
 
@@ -67,15 +70,20 @@ pub(crate) fn start(
     client: &Client,
     clock: &Arc<dyn Clock>,
     host: Option<String>,
+    all_metrics: &Metrics,
     tasks: &mut Tasks,
 ) {
     let changed = Arc::new(Notify::new());
     let pods = Arc::new(Mutex::new(PodIndex::default()));
-    let (wake, handler_pods) = (changed.clone(), pods.clone());
+    let metrics =
+        Arc::new(SchedulerMetrics::new(pods.clone(), informers.nodes.cache.clone(), clock.clone()));
+    all_metrics.attach_scheduler(&metrics);
+    let (wake, handler_pods, handler_metrics) = (changed.clone(), pods.clone(), metrics.clone());
     informers.pods.informer.add_batch_handler(move |deltas: &[Delta<Pod>]| {
         let mut pods = handler_pods.lock().unwrap_or_else(PoisonError::into_inner);
         let mut is_relevant = false;
         for delta in deltas {
+            handler_metrics.observe_pod(delta);
             is_relevant |= match delta {
                 Delta::Added(pod) | Delta::Updated { new: pod, .. } => pods.update(pod),
                 Delta::Deleted(pod) => pods.remove(pod),
@@ -124,6 +132,7 @@ pub(crate) fn start(
         client: client.clone(),
         clock: clock.clone(),
         recorder: Recorder::new(client.clone(), SCHEDULER_NAME, clock.clone()),
+        metrics,
         pods,
         nodes: informers.nodes.cache.clone(),
         namespaces: informers.namespaces.cache.clone(),
@@ -184,6 +193,7 @@ struct Scheduler {
     client: Client,
     clock: Arc<dyn Clock>,
     recorder: Recorder,
+    metrics: Arc<SchedulerMetrics>,
     /// Hold this lock briefly, because it blocks the informer.
     pods: Arc<Mutex<PodIndex>>,
     nodes: Cache<Node>,
@@ -216,6 +226,7 @@ impl Scheduler {
             (self.reported, self.deferred_reports) = Default::default();
             return limits::UNSCHEDULABLE_RETRY;
         }
+        let started_at = Instant::now();
         let (namespaces, claims, budgets) =
             (self.namespaces.list(), self.storage.snapshot(&waiting.pods), self.budgets.list());
         let decisions = waiting.retain_conclusive(schedule(
@@ -246,13 +257,17 @@ impl Scheduler {
             .buffered(limits::BINDING_WORKERS)
             .collect()
             .await;
+        self.metrics.record_round(started_at.elapsed());
+        self.metrics.record_attempts("unschedulable", unschedulable_count);
         let mut failed = false;
         for outcome in outcomes {
             match outcome {
                 DecisionOutcome::Bound(placed) => {
+                    self.metrics.record_attempts("scheduled", 1);
                     self.assumed.insert(ownership::uid(&placed.pod.metadata).to_owned(), placed);
                 }
                 DecisionOutcome::Unconfirmed(placed) => {
+                    self.metrics.record_attempts("error", 1);
                     let uid = ownership::uid(&placed.pod.metadata).to_owned();
                     self.unconfirmed
                         .insert(uid.clone(), Instant::now() + limits::UNCONFIRMED_BINDING_TIMEOUT);
@@ -262,7 +277,10 @@ impl Scheduler {
                     self.reported.insert(pod_uid, reported);
                 }
                 DecisionOutcome::Unchanged => {}
-                DecisionOutcome::Failed => failed = true,
+                DecisionOutcome::Failed => {
+                    self.metrics.record_attempts("error", 1);
+                    failed = true;
+                }
             }
         }
         if unschedulable_count > limits::QUEUE_HEAD && tail_retry_at.is_none() {
@@ -346,6 +364,7 @@ impl Scheduler {
                 self.report_unschedulable(pod, message, (!keeps_nomination).then_some("")).await
             }
             SchedulingDecision::Preempt { pod, node, victims, message } => {
+                self.metrics.record_preemption();
                 self.preempt(pod, node, &victims, message).await
             }
         };

@@ -1,7 +1,8 @@
-//! Reads the host's available memory, disk space, inodes and PIDs.
+//! Reads the host's CPU time and its available memory, disk space, inodes and PIDs.
 
 use std::{fs, path::Path};
 
+use piecework_api::metrics::NodeCounters;
 use piecework_runtime::pids;
 
 use crate::pressure::signal::{Measurement, Observations, Signal};
@@ -46,6 +47,22 @@ pub fn observe(node: &Path, images: &Path) -> Observations {
         }
     }
     observations
+}
+
+/// Reads the CPU time and memory that the whole host has used.
+pub fn read_counters() -> Option<NodeCounters> {
+    let memory = parse_memory(&fs::read_to_string("/proc/meminfo").ok()?)?;
+    let ticks = parse_busy_ticks(&fs::read_to_string("/proc/stat").ok()?)?;
+    Some(NodeCounters {
+        cpu_microseconds: ticks * (1_000_000 / rustix::param::clock_ticks_per_second()),
+        memory_bytes: memory.capacity.saturating_sub(memory.available).try_into().ok()?,
+    })
+}
+
+/// Sums the user, nice, system, irq and softirq columns of `/proc/stat`.
+fn parse_busy_ticks(stat: &str) -> Option<u64> {
+    let columns: Vec<&str> = stat.lines().next()?.split_whitespace().collect();
+    [1, 2, 3, 6, 7].into_iter().map(|index: usize| columns.get(index)?.parse::<u64>().ok()).sum()
 }
 
 /// Returns `true` if both paths are on the same filesystem.

@@ -16,6 +16,7 @@ use k8s_openapi::api::authorization::v1::{
     ResourceAttributes, SubjectAccessReview, SubjectAccessReviewSpec,
 };
 use kube::api::PostParams;
+use piecework_api::metrics::{COUNTERS_PATH, REPORT_PATH};
 use piecework_client::{Api, error_log::format_api_error};
 use rustls::pki_types::CertificateDer;
 use tokio::sync::SetOnce;
@@ -77,7 +78,8 @@ impl Authorizer {
         };
         // A WebSocket exec is a GET too, so the method alone does not make a request read-only.
         let is_read = matches!(*method, Method::GET | Method::HEAD)
-            && (path == "/healthz" || path.starts_with("/containerLogs/"));
+            && (matches!(path, "/healthz" | REPORT_PATH | COUNTERS_PATH)
+                || path.starts_with("/containerLogs/"));
         let verb = if is_read { "get" } else { "create" };
         if subject.groups.iter().any(|group| group == PRIVILEGED_GROUP)
             || (path == "/healthz" && self.review(subject, verb, "healthz").await?)

@@ -1,5 +1,5 @@
 //! The agent's HTTPS server (spec/api.md 9): `GET /containerLogs/NAMESPACE/POD/CONTAINER`,
-//! `/healthz`, and the routes of `streams`.
+//! `/healthz`, and the routes of `usage` and `streams`.
 //!
 //! Clients present a certificate of the cluster's CA, and every request passes `authorization`.
 
@@ -7,6 +7,7 @@ mod authorization;
 mod logs;
 mod state;
 mod streams;
+mod usage;
 
 use std::{collections::VecDeque, convert::Infallible, net::SocketAddr, sync::Arc};
 
@@ -18,6 +19,7 @@ use hyper_util::{
     service::TowerToHyperService,
 };
 use nix::sys::socket::{setsockopt, sockopt};
+use piecework_api::metrics::{COUNTERS_PATH, REPORT_PATH};
 pub use state::ServerState;
 use tokio::{
     io,
@@ -49,6 +51,8 @@ pub fn build_router(state: ServerState) -> Router {
     Router::new()
         .route("/healthz", get(async || "ok"))
         .route("/containerLogs/{namespace}/{pod}/{container}", get(logs::serve_container_logs))
+        .route(REPORT_PATH, get(usage::serve_report))
+        .route(COUNTERS_PATH, get(usage::serve_counters))
         .with_state(state.clone())
         .merge(streams::build_router(state))
 }

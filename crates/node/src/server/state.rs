@@ -4,8 +4,9 @@ use std::{collections::BTreeSet, path::Path, sync::Arc};
 
 use k8s_openapi::api::core::v1::Pod;
 use piecework_client::informer::{Cache, object_key};
-use tokio::sync::watch;
+use tokio::sync::{Mutex, watch};
 
+use super::usage::UsageSampler;
 use crate::{context::Context, limits::LOG_END_TIMEOUT, logs::RetentionBudget, pod::spec};
 
 /// State shared by the request handlers.
@@ -16,6 +17,7 @@ pub struct ServerState {
     /// Notified after every change to `pods`.
     pub changes: watch::Receiver<()>,
     pub retention_budget: Arc<RetentionBudget>,
+    pub usage: Arc<Mutex<UsageSampler>>,
 }
 
 impl ServerState {

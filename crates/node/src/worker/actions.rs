@@ -84,9 +84,10 @@ impl Worker {
                 else {
                     return;
                 };
+                let times = self.track_pull(&container);
                 self.observed.apply(Observation::ImagePulling { container });
                 spawn_unless_ready(
-                    async move { image_pull::ensure(&context, &pod, &container_spec).await },
+                    async move { image_pull::ensure(&context, &pod, &container_spec, &times).await },
                     &mut self.pulling,
                     &mut self.ready,
                 );

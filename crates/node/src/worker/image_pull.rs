@@ -3,8 +3,9 @@
 //! Imported images (`piecework image import`) are used as they are, even with policy Always,
 //! because they have no registry and must work offline.
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, sync::OnceLock};
 
+use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Container, Pod, Secret};
 use piecework_client::{Api, path::find};
 use piecework_images::{Error, Image, registry::Keyring};
@@ -16,8 +17,21 @@ use crate::{
     pod::observed::{FAILED_MOUNT, ImageFailure, Observation},
 };
 
+/// The time spent pulling the image of one attempt, including failed tries. It is shared with the
+/// pull's task, which may be aborted.
+#[derive(Default)]
+pub struct PullTimes {
+    pub started_at: OnceLock<Timestamp>,
+    pub finished_at: OnceLock<Timestamp>,
+}
+
 /// Pulls or finds the image.
-pub async fn ensure(context: &Context, pod: &Pod, container: &Container) -> Observation {
+pub async fn ensure(
+    context: &Context,
+    pod: &Pod,
+    container: &Container,
+    times: &PullTimes,
+) -> Observation {
     let reference = container.image.clone().unwrap_or_default();
     let name = container.name.clone();
     let failed = |reason, message| Observation::ImageFailed {
@@ -29,6 +43,10 @@ pub async fn ensure(context: &Context, pod: &Pod, container: &Container) -> Obse
     let always = container.image_pull_policy.as_deref() == Some("Always");
     match context.images.get(&reference).await {
         Ok(Some(image)) if !always || !image.pulled => {
+            // The image can arrive by other means after a failed pull.
+            if times.started_at.get().is_some() {
+                times.finished_at.get_or_init(|| context.clock.now());
+            }
             events::publish_normal(
                 context,
                 pod,
@@ -76,8 +94,10 @@ pub async fn ensure(context: &Context, pod: &Pod, container: &Container) -> Obse
         return failed(ImageFailure::NeverPull, message);
     }
     let start = context.clock.now();
+    times.started_at.get_or_init(|| start);
     match pull(context, pod, container, &reference, always).await {
         Ok(image) => {
+            times.finished_at.get_or_init(|| context.clock.now());
             let elapsed = go_duration::format_millis(
                 i64::try_from(context.clock.now().duration_since(start).as_millis())
                     .unwrap_or(i64::MAX),

@@ -3,13 +3,13 @@
 //! Until a report is delivered or spooled, no status shows the exit, and nothing removes its record
 //! or its log. A restarted agent can therefore rebuild every missing report.
 
-use std::sync::Arc;
+use std::{collections::BTreeMap, sync::Arc};
 
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Pod;
 use tokio::time::Instant;
 
-use super::{Worker, completions::Completion, sandbox};
+use super::{Worker, completions::Completion, image_pull::PullTimes, sandbox};
 use crate::{
     history::{
         Report,
@@ -31,6 +31,8 @@ pub struct PodReports {
     job_pod: Option<Arc<JobPod>>,
     is_saved: bool,
     reported: ReportedCounts,
+    /// The image pulls of unreported attempts, by container name and attempt number.
+    pulls: BTreeMap<(String, u32), Arc<PullTimes>>,
     pub is_in_flight: bool,
     /// When to stop waiting for the killed containers of a removed Pod.
     exit_deadline: Option<Instant>,
@@ -73,6 +75,17 @@ impl Worker {
         self
     }
 
+    /// Returns where to record the image pull for the next attempt of `container`.
+    pub(super) fn track_pull(&mut self, container: &str) -> Arc<PullTimes> {
+        if self.reports.job_pod.is_none() {
+            return Arc::default();
+        }
+        let state = self.observed.containers.get(container);
+        let newest = state.and_then(|state| state.attempts.keys().next_back());
+        let key = (container.to_owned(), newest.map_or(0, |number| number + 1));
+        Arc::clone(self.reports.pulls.entry(key).or_default())
+    }
+
     /// Starts reporting new exits, unless a report is in flight. With `should_save`, also saves the
     /// [`JobPod`] of a running Pod. Short Pods finish before that is needed.
     pub(super) fn start_reports(&mut self, now: Timestamp, should_save: bool) {
@@ -83,8 +96,17 @@ impl Worker {
         }
         let pod = self.desired.newest();
         let (pod, observed) = (pod.as_deref(), &self.observed);
-        let attempts = attempt::build_unreported(&job_pod, pod, observed, &reports.reported, now);
-        for attempt in &attempts {
+        let mut attempts =
+            attempt::build_unreported(&job_pod, pod, observed, &reports.reported, now);
+        for attempt in &mut attempts {
+            // A restarted agent accepts the Pod again, after its containers have started.
+            let start = attempt.started_at.unwrap_or(attempt.finished_at);
+            attempt.accepted_at = Some(observed.accepted_at).filter(|time| *time <= start);
+            if let Some(pull) = reports.pulls.remove(&(attempt.container.clone(), attempt.restart))
+            {
+                attempt.pull_started_at = pull.started_at.get().copied();
+                attempt.pull_finished_at = pull.finished_at.get().copied();
+            }
             reports.reported.insert(attempt.container.clone(), attempt.restart + 1);
         }
         let should_save =

@@ -126,6 +126,18 @@ pub fn reconcile(
     plan
 }
 
+/// Returns the times at which the CronJob runs while it is not suspended.
+///
+/// # Errors
+///
+/// Returns the warnings about an invalid schedule, or none if the CronJob is being deleted.
+pub fn resolve_run_times(cron_job: &CronJob, settings: &Settings) -> Result<RunTimes, Vec<Event>> {
+    let (mut resumed, mut events) = (cron_job.clone(), Vec::new());
+    resumed.spec.suspend = None;
+    let anchor = compute_schedule_anchor(cron_job, &resumed.status.take().unwrap_or_default());
+    resolve_schedule(&resumed, anchor, settings, &mut events).ok_or(events)
+}
+
 /// Returns the Jobs controlled by the CronJob, in a deterministic order.
 fn find_children<'a>(cron_job: &CronJob, jobs: &'a [Arc<Job>]) -> Vec<&'a Arc<Job>> {
     let mut children: Vec<&Arc<Job>> = jobs

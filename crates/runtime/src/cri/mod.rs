@@ -17,6 +17,7 @@ mod proto;
 mod readiness;
 mod relist;
 mod service_network;
+mod stats;
 mod stop_signal;
 mod streams;
 
@@ -34,8 +35,8 @@ use tokio::sync::watch;
 
 use self::{client::Client, pod_files::PodFiles, relist::ContainerStates};
 use crate::{
-    ContainerSpec, ContainerState, ContainerStatus, Duplex, Error, ExecSpec, Exit, Process,
-    Runtime, SandboxSpec, SandboxStatus, SandboxUsage, clock,
+    ContainerSpec, ContainerState, ContainerStats, ContainerStatus, Duplex, Error, ExecSpec, Exit,
+    Process, Runtime, SandboxSpec, SandboxStatus, SandboxUsage, clock,
     error::Context as _,
     forwarding::{AddressRange, Forwarding, PodNetwork},
     linux::{
@@ -707,6 +708,10 @@ impl Runtime for CriRuntime {
     async fn usage(&self, sandbox: &str) -> Result<Option<SandboxUsage>, Error> {
         let (layout, cgroup) = (self.layout.clone(), self.directories.cgroup_sandbox(sandbox));
         run_blocking(move || usage::read_cgroup(&layout, &cgroup)).await
+    }
+
+    async fn list_stats(&self) -> Result<Vec<ContainerStats>, Error> {
+        stats::list(&self.client, &self.root).await
     }
 
     async fn list(&self) -> Result<Vec<SandboxStatus>, Error> {

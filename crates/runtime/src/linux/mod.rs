@@ -17,6 +17,7 @@ pub mod rootless;
 pub(crate) mod sandbox;
 pub(crate) mod shims;
 pub mod state;
+mod stats;
 pub mod watch;
 
 use std::{
@@ -39,8 +40,8 @@ use self::{
     state::{directories::Directories, intent_files::IntentFiles, locks::Locks},
 };
 use crate::{
-    ContainerSpec, ContainerStatus, Duplex, Error, ExecSpec, Exit, Process, Rlimit, Runtime,
-    SandboxSpec, SandboxStatus, SandboxUsage,
+    ContainerSpec, ContainerStats, ContainerStatus, Duplex, Error, ExecSpec, Exit, Process, Rlimit,
+    Runtime, SandboxSpec, SandboxStatus, SandboxUsage,
     error::Context as _,
     forwarding::{AddressRange, Forwarding, PodNetwork, PodRoute},
     packet_filter::{self, PacketFilter},
@@ -256,6 +257,11 @@ impl Runtime for LinuxRuntime {
     async fn usage(&self, sandbox: &str) -> Result<Option<SandboxUsage>, Error> {
         let (shared, sandbox) = (self.shared.clone(), sandbox.to_owned());
         run_blocking(move || cgroup::usage::read_sandbox(&shared, &sandbox)).await
+    }
+
+    async fn list_stats(&self) -> Result<Vec<ContainerStats>, Error> {
+        let shared = self.shared.clone();
+        run_blocking(move || stats::list(&shared)).await
     }
 
     async fn exec(&self, id: &str, spec: &ExecSpec) -> Result<Process, Error> {

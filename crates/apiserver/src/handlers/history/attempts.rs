@@ -1,4 +1,4 @@
-//! Lists the attempts and failures of a record.
+//! Serves the attempts, failures and statistics of a record.
 
 use axum::body::Body;
 use http::{Response, StatusCode};
@@ -22,16 +22,41 @@ pub(super) async fn list(
     if request.get_parameter("format").is_some() {
         return Err(Status::bad_request("format applies only to log?attempt=ID").into());
     }
+    let newest_first = match request.get_parameter("order").as_deref() {
+        None | Some("index") => false,
+        Some("newest") => true,
+        Some(_) => return Err(Status::bad_request("order must be index or newest").into()),
+    };
     let query = AttemptQuery {
         index: request.parse_number("index")?,
         pod: request.get_parameter("pod"),
         container: request.get_parameter("container"),
         failed_only: request.exchange.request.query.is_enabled("failed"),
+        newest_first,
         inline_output,
         page: request.parse_page()?,
     };
     let list = move |archive: &Archive| archive.list_attempts(&uid, &query);
     Ok(response::build_json(StatusCode::OK, &request.history.executor.run(Pool::Read, list).await?))
+}
+
+pub(super) async fn get(
+    request: &HistoryRequest<'_>,
+    uid: String,
+    id: String,
+) -> ApiResult<Response<Body>> {
+    let missing = Status::failure(404, "NotFound", format!("attempt {id:?} is not in the history"));
+    let find = move |archive: &Archive| archive.find_attempt(&uid, &id);
+    let attempt = request.history.executor.run(Pool::Read, find).await?.ok_or(missing)?;
+    Ok(response::build_json(StatusCode::OK, &attempt))
+}
+
+pub(super) async fn get_statistics(
+    request: &HistoryRequest<'_>,
+    uid: String,
+) -> ApiResult<Response<Body>> {
+    let get = move |archive: &Archive| archive.get_statistics(&uid);
+    Ok(response::build_json(StatusCode::OK, &request.history.executor.run(Pool::Scan, get).await?))
 }
 
 /// Lists failure groups. Their last lines are output, and so need access to `jobrecords/log`.

@@ -87,6 +87,8 @@ async fn get(
     let mut response = match (subresource, request.get_parameter("attempt")) {
         (None, _) => records::render_record(request, &record)?,
         (Some("log"), Some(attempt)) => output::download(request, uid, attempt).await?,
+        (Some("attempts"), Some(attempt)) => attempts::get(request, uid, attempt).await?,
+        (Some("statistics"), _) => attempts::get_statistics(request, uid).await?,
         (Some("failures"), _) => attempts::list_failures(request, uid, reference).await?,
         (Some("inputs"), _) => records::get_input(request, uid).await?,
         (Some(other), _) => attempts::list(request, uid, other == "log").await?,

@@ -378,7 +378,7 @@ fn format_scope(namespaced: bool) -> &'static str {
 }
 
 fn list_kinds() -> impl Iterator<Item = &'static Kind> {
-    kinds::served_kinds().chain([&kinds::JOB_RECORD])
+    kinds::served_kinds().chain([&kinds::JOB_RECORD]).chain(&kinds::METRICS_KINDS)
 }
 
 fn list_create_only_kinds<'a>(
@@ -395,6 +395,7 @@ fn list_groups(with_history: bool) -> Vec<&'static str> {
     let mut names = Vec::new();
     for name in kinds::served_kinds()
         .chain(with_history.then_some(&kinds::JOB_RECORD))
+        .chain(&kinds::METRICS_KINDS)
         .map(|kind| kind.group)
         .chain(kinds::create_only_kinds().iter().map(|resource| resource.group))
     {

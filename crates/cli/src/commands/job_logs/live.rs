@@ -19,15 +19,13 @@ pub struct LiveAttempt {
 /// Returns the started attempts of `pod` that match `filter`.
 pub fn list_attempts(pod: &Value, filter: &AttemptFilter) -> Vec<LiveAttempt> {
     let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
-    let annotation = |key: &str| pod["metadata"]["annotations"][key].as_str();
-    let index = annotation(INDEX_ANNOTATION).or(annotation(COMPLETION_INDEX_ANNOTATION));
     let statuses = ["initContainerStatuses", "containerStatuses"]
         .into_iter()
         .flat_map(|list| pod["status"][list].as_array().into_iter().flatten());
     let mut attempts = Vec::new();
     for status in statuses {
         let restarts = status["restartCount"].as_u64().and_then(|count| count.try_into().ok());
-        let container_role = find_role(pod, &status["name"]);
+        let identity = identify(pod, &status["name"]);
         // While a container waits to restart, `lastState` describes its latest attempt.
         let states = [&status["state"], &status["lastState"]]
             .into_iter()
@@ -37,22 +35,14 @@ pub fn list_attempts(pod: &Value, filter: &AttemptFilter) -> Vec<LiveAttempt> {
         for (age, (state, restart)) in numbered.into_iter().rev() {
             let exit_code = state["exitCode"].as_i64().and_then(|code| code.try_into().ok());
             let attempt = Attempt {
-                index: index.and_then(|index| index.parse().ok()),
-                input: annotation(INPUT_ANNOTATION).map(str::to_owned),
-                pod: text(&pod["metadata"]["name"]),
-                pod_uid: text(&pod["metadata"]["uid"]),
-                container: text(&status["name"]),
-                container_role,
                 restart,
-                node: text(&pod["spec"]["nodeName"]),
-                created_at: text(&pod["metadata"]["creationTimestamp"]).parse().unwrap_or_default(),
                 started_at: text(&state["startedAt"]).parse().ok(),
                 finished_at: text(&state["finishedAt"]).parse().unwrap_or_default(),
                 exit_code,
                 reason: text(&state["reason"]),
                 failed: exit_code.is_some_and(|code| code != 0)
-                    && container_role != ContainerRole::Sidecar,
-                ..Attempt::default()
+                    && identity.container_role != ContainerRole::Sidecar,
+                ..identity.clone()
             };
             attempts.push(LiveAttempt {
                 attempt,
@@ -67,6 +57,25 @@ pub fn list_attempts(pod: &Value, filter: &AttemptFilter) -> Vec<LiveAttempt> {
             && filter.container.as_ref().is_none_or(|name| attempt.container == *name)
     });
     attempts
+}
+
+/// Returns the fields that all attempts of the container with this `name` share.
+pub fn identify(pod: &Value, name: &Value) -> Attempt {
+    let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
+    let annotation = |key: &str| pod["metadata"]["annotations"][key].as_str();
+    let index = annotation(INDEX_ANNOTATION).or(annotation(COMPLETION_INDEX_ANNOTATION));
+    Attempt {
+        index: index.and_then(|index| index.parse().ok()),
+        input: annotation(INPUT_ANNOTATION).map(str::to_owned),
+        pod: text(&pod["metadata"]["name"]),
+        pod_uid: text(&pod["metadata"]["uid"]),
+        container: text(name),
+        container_role: find_role(pod, name),
+        node: text(&pod["spec"]["nodeName"]),
+        created_at: text(&pod["metadata"]["creationTimestamp"]).parse().unwrap_or_default(),
+        accepted_at: text(&pod["status"]["startTime"]).parse().ok(),
+        ..Attempt::default()
+    }
 }
 
 fn find_role(pod: &Value, name: &Value) -> ContainerRole {

@@ -4,7 +4,7 @@
 
 mod follow;
 mod job;
-mod live;
+pub mod live;
 mod printer;
 mod reader;
 

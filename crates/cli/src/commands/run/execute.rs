@@ -95,7 +95,10 @@ pub async fn submit_and_follow(
 }
 
 /// Plans the stages, and rejects an order that only a process which follows the Jobs can keep.
-fn plan_stages(documents: &[Document], request: &RunRequest) -> Result<Vec<Stage>, Failure> {
+pub(super) fn plan_stages(
+    documents: &[Document],
+    request: &RunRequest,
+) -> Result<Vec<Stage>, Failure> {
     let stages = stages::plan(documents)?;
     if request.detach
         && let Some([earlier, later]) = stages.windows(2).find(|pair| !pair[0].jobs.is_empty())

@@ -7,6 +7,7 @@ mod adapt;
 mod bar;
 mod check;
 mod dependencies;
+pub mod detached;
 mod execute;
 mod follow;
 mod inputs;

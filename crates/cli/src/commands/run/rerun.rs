@@ -65,7 +65,7 @@ pub fn prepare_rerun<'a>(
     })
 }
 
-async fn prepare(
+pub(super) async fn prepare(
     context: &Context,
     selection: &RerunSelection,
     request: &RunRequest,
@@ -83,8 +83,8 @@ async fn prepare(
             later.push(found.job.clone());
         }
         let Some(remaining) = rerun::find_remaining(&earlier.job, &later) else {
-            let note =
-                format!("nothing to rerun: every item of job/{} has succeeded", selection.job);
+            let name = earlier.job["metadata"]["name"].as_str().unwrap_or_default();
+            let note = format!("nothing to rerun: every item of job/{name} has succeeded");
             context.terminal.write_stderr_line(&note);
             return Ok(None);
         };

@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use tokio::sync::oneshot;
 
 use super::{
-    RunError,
+    RunError, inputs,
     selection::{self, Selection},
     stages,
 };
@@ -121,6 +121,13 @@ impl Workload {
         // Reports invalid ordering annotations before a server is started.
         stages::plan(&documents)?;
         Ok(Self { documents, cron_jobs, caller: None })
+    }
+
+    /// Returns the Job if it has a name and is the only object apart from its inputs.
+    pub fn find_only_job(&self) -> Option<&Document> {
+        let mut others = self.documents.iter().filter(|other| !inputs::is_chunk(&other.object));
+        let job = others.next().filter(|job| job.object["metadata"]["name"].is_string())?;
+        others.next().is_none().then_some(job)
     }
 
     /// Returns whether a Job uses the host image.

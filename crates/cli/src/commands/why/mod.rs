@@ -1,6 +1,6 @@
 //! The `why` command: explains a waiting or failed Job.
 
-mod snapshot;
+pub mod snapshot;
 
 use clap::Args;
 use piecework_explain::Explanation;

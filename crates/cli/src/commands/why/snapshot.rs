@@ -9,7 +9,7 @@ use piecework_api::{
 };
 use piecework_client::path::escape;
 use piecework_codec::Codec;
-use piecework_explain::{JobSnapshot, MAX_LOG_LINES, group_pod_failures};
+use piecework_explain::{JobSnapshot, MAX_LOG_LINES, group_pod_failures, needs_pods};
 use piecework_reconcile::{job::conditions::is_finished, ownership};
 
 use crate::{
@@ -36,6 +36,18 @@ pub async fn gather(
     let history = HistoryClient::discover(client).await?;
     let mut reader = SnapshotReader { client, namespace, snapshot: JobSnapshot::default() };
     reader.read_job(history.as_ref(), name).await?;
+    Ok(read_details(context, history, reader.snapshot).await)
+}
+
+/// Completes a snapshot whose `job`, `is_archived` and `record` are set. Failed requests are listed
+/// in `unreadable`.
+pub async fn read_details(
+    context: &Context,
+    history: Option<HistoryClient>,
+    snapshot: JobSnapshot,
+) -> JobSnapshot {
+    let namespace = &snapshot.job.metadata.namespace.clone().unwrap_or_default();
+    let mut reader = SnapshotReader { client: &context.client, namespace, snapshot };
     reader.read_dependencies().await;
     let has_failures = match history.zip(reader.snapshot.record.clone()) {
         Some((history, record)) => reader.read_history(&history, &record).await.is_some(),
@@ -43,7 +55,9 @@ pub async fn gather(
     };
     if !reader.snapshot.is_archived {
         if !has_failures || !is_finished(&reader.snapshot.job) {
-            reader.read_pods().await;
+            // With a history, finished Pods only serve to explain a back-off.
+            let with_finished = !has_failures || needs_pods(&reader.snapshot.job);
+            reader.read_pods(with_finished).await;
         }
         reader.read_events().await;
         if !has_failures {
@@ -51,7 +65,7 @@ pub async fn gather(
         }
     }
     reader.read_capacity().await;
-    Ok(JobSnapshot { now: context.clock.now(), ..reader.snapshot })
+    JobSnapshot { now: context.clock.now(), ..reader.snapshot }
 }
 
 struct SnapshotReader<'a> {
@@ -126,7 +140,7 @@ impl SnapshotReader<'_> {
     }
 
     /// Samples each phase separately, so that many finished Pods cannot hide a pending one.
-    async fn read_pods(&mut self) {
+    async fn read_pods(&mut self, with_finished: bool) {
         let spec = self.snapshot.job.spec.clone().unwrap_or_default();
         let labels = spec.selector.and_then(|selector| selector.match_labels).unwrap_or_default();
         let labels: Vec<_> = labels.iter().map(|(key, value)| format!("{key}={value}")).collect();
@@ -136,7 +150,7 @@ impl SnapshotReader<'_> {
             // Successes matter only because they reset the Job-wide back-off.
             let may_back_off = spec.backoff_limit_per_index.is_none()
                 && self.snapshot.pods.iter().any(|pod| phase(pod) == "Failed");
-            if wanted == "Succeeded" && !may_back_off {
+            if (wanted == "Failed" && !with_finished) || (wanted == "Succeeded" && !may_back_off) {
                 break;
             }
             let fields = format!("status.phase={wanted}");
@@ -162,8 +176,8 @@ impl SnapshotReader<'_> {
     }
 
     async fn read_capacity(&mut self) {
-        let mut messages = self.snapshot.events.iter().flat_map(|event| &event.message);
-        if messages.any(|message| message.contains("quota")) {
+        let mut events = self.snapshot.events.iter();
+        if events.any(|event| event.message.as_ref().is_some_and(|text| text.contains("quota"))) {
             let quotas = self.list_all("quotas", &self.path("resourcequotas"), "").await;
             self.snapshot.quotas = quotas.unwrap_or_default();
         }

@@ -1,4 +1,4 @@
-//! Reads the resource usage of sandboxes and exited containers from their cgroups.
+//! Reads the resource usage of sandboxes and containers from their cgroups.
 //!
 //! A cgroup that disappears during a read yields `None` rather than an error.
 
@@ -54,29 +54,39 @@ pub fn read_cgroup(layout: &CgroupLayout, path: &str) -> Result<Option<SandboxUs
 ///
 /// Each attempt has a new cgroup for these controllers, so the counters start at zero.
 pub fn read_at_exit(layout: &CgroupLayout, path: &str, fallback: ExitUsage) -> ExitUsage {
-    let read = |controller: &str, file: &str| {
-        fs::read_to_string(layout.directory(controller, path)?.join(file)).ok()
+    let file = match layout {
+        CgroupLayout::V2 { .. } => "memory.peak",
+        CgroupLayout::V1 { .. } | CgroupLayout::Absent => "memory.max_usage_in_bytes",
     };
-    let parse = |text: String| text.trim().parse::<u64>().ok();
-    let (cpu, peak) = match layout {
-        CgroupLayout::V2 { .. } => (
-            read("cpu", "cpu.stat")
-                .and_then(|text| u64::try_from(parse_stat_field(&text, "usage_usec")).ok()),
-            read("memory", "memory.peak").and_then(parse),
-        ),
-        CgroupLayout::V1 { .. } | CgroupLayout::Absent => (
-            read("cpuacct", "cpuacct.usage").and_then(parse).map(|nanoseconds| nanoseconds / 1000),
-            read("memory", "memory.max_usage_in_bytes").and_then(parse),
-        ),
-    };
+    let peak = layout
+        .directory("memory", path)
+        .and_then(|directory| read_number(&directory.join(file)).ok()??.try_into().ok());
     ExitUsage {
-        cpu_microseconds: cpu.or(fallback.cpu_microseconds),
+        cpu_microseconds: read_cpu_microseconds(layout, path).or(fallback.cpu_microseconds),
         peak_memory_bytes: peak.or(fallback.peak_memory_bytes),
     }
 }
 
+/// Returns a cgroup's user plus system time, or `None` if it cannot be read.
+pub(in crate::linux) fn read_cpu_microseconds(layout: &CgroupLayout, path: &str) -> Option<u64> {
+    let read = |controller: &str, file: &str| {
+        fs::read_to_string(layout.directory(controller, path)?.join(file)).ok()
+    };
+    match layout {
+        CgroupLayout::V2 { .. } => {
+            parse_stat_field(&read("cpu", "cpu.stat")?, "usage_usec").try_into().ok()
+        }
+        CgroupLayout::V1 { .. } | CgroupLayout::Absent => {
+            Some(read("cpuacct", "cpuacct.usage")?.trim().parse::<u64>().ok()? / 1000)
+        }
+    }
+}
+
 /// Returns the charged memory minus inactive file pages, in bytes.
-fn read_working_set(layout: &CgroupLayout, path: &str) -> Result<Option<i64>, Error> {
+pub(in crate::linux) fn read_working_set(
+    layout: &CgroupLayout,
+    path: &str,
+) -> Result<Option<i64>, Error> {
     let Some(directory) = layout.directory("memory", path) else { return Ok(None) };
     let (total, inactive) = match layout {
         CgroupLayout::V2 { .. } => ("memory.current", "inactive_file"),
@@ -122,6 +132,30 @@ mod tests {
         assert_eq!(read_at_exit(&v2, "/", usage(1, 2)), usage(30, 2));
         fs::write(root.path().join("memory.peak"), "4096\n").unwrap();
         assert_eq!(read_at_exit(&v2, "/", usage(1, 2)), usage(30, 4096));
+    }
+
+    #[test]
+    fn reads_live_counters_of_both_versions() {
+        let root = tempfile::tempdir().unwrap();
+        for (file, text) in [
+            ("cpuacct.usage", "5000\n"),
+            ("cpu.stat", "usage_usec 7\n"),
+            ("memory.usage_in_bytes", "100\n"),
+            ("memory.current", "200\n"),
+            ("memory.stat", "inactive_file 20\ntotal_inactive_file 30\n"),
+        ] {
+            fs::write(root.path().join(file), text).unwrap();
+        }
+        let controllers =
+            ["cpuacct", "memory"].map(|name| (name.to_owned(), root.path().to_owned())).into();
+        for (layout, cpu, memory) in [
+            (CgroupLayout::V1 { controllers }, Some(5), Some(70)),
+            (CgroupLayout::V2 { root: root.path().to_owned() }, Some(7), Some(180)),
+            (CgroupLayout::Absent, None, None),
+        ] {
+            assert_eq!(read_cpu_microseconds(&layout, "/"), cpu);
+            assert_eq!(read_working_set(&layout, "/").unwrap(), memory);
+        }
     }
 
     #[test]

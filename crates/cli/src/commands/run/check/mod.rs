@@ -8,7 +8,7 @@ mod late;
 mod observation;
 mod providers;
 mod rehearsal;
-mod rejection;
+pub(super) mod rejection;
 mod storage;
 mod template;
 

@@ -64,7 +64,12 @@ impl Creator<'_> {
         Ok((None, blockers))
     }
 
-    async fn send(
+    /// Creates or applies one object with the given `fieldValidation`.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the server rejects it.
+    pub async fn send(
         &self,
         document: &Document,
         validation: &str,

@@ -1,0 +1,56 @@
+//! The kinds of `metrics.k8s.io`, which are measured on request instead of stored.
+
+use super::{DEFAULT_KIND, DEFAULT_STRATEGY, Kind, Scope, Strategy};
+use crate::{
+    kind::{NAME_COLUMN, Printer},
+    meta,
+    metrics::{GROUP, Usage},
+};
+
+/// Describes the kinds for routing, authorization and discovery, preferred version first. Garbage
+/// collection, quotas and OpenAPI do not apply to them.
+pub static METRICS_KINDS: [Kind; 4] = [
+    NODE_METRICS,
+    POD_METRICS,
+    Kind { version: "v1beta1", is_older_version: true, ..NODE_METRICS },
+    Kind { version: "v1beta1", is_older_version: true, ..POD_METRICS },
+];
+
+const POD_METRICS: Kind = Kind {
+    group: GROUP,
+    kind: "PodMetrics",
+    plural: "pods",
+    singular: "podmetrics",
+    verbs: &["get", "list"],
+    strategy: &STRATEGY,
+    ..DEFAULT_KIND
+};
+
+const NODE_METRICS: Kind = Kind {
+    kind: "NodeMetrics",
+    plural: "nodes",
+    singular: "nodemetrics",
+    scope: Scope::Cluster,
+    ..POD_METRICS
+};
+
+static STRATEGY: Strategy = Strategy {
+    printer: Printer::new(
+        &[
+            NAME_COLUMN,
+            ("cpu", "string", false, "Average CPU usage during the window."),
+            ("memory", "string", false, "The working set at the end of the window."),
+            ("Window", "string", false, "The length of the measurement."),
+        ],
+        |object, _| {
+            let total = Usage::from_object(object).to_resource_list();
+            vec![
+                meta::name(object).into(),
+                total["cpu"].clone(),
+                total["memory"].clone(),
+                object["window"].clone(),
+            ]
+        },
+    ),
+    ..DEFAULT_STRATEGY
+};

@@ -1,0 +1,223 @@
+//! The `top` command: shows the CPU and memory that Jobs, Pods or nodes are using.
+
+use std::{cmp::Reverse, collections::BTreeMap};
+
+use clap::{Args, ValueEnum};
+use piecework_api::{metrics::Usage, quantity::Quantity};
+use piecework_client::path::escape;
+use serde::Serialize;
+use serde_json::{Value, json};
+
+use super::select::resolve_namespace;
+use crate::{
+    Context,
+    client::append_query,
+    error::Failure,
+    options::Scope,
+    output::{align::align, json::format_pretty},
+};
+
+/// The version that every metrics-server also has.
+const METRICS_API: &str = "/apis/metrics.k8s.io/v1beta1";
+const JOB_NAME_LABEL: &str = "batch.kubernetes.io/job-name";
+
+/// Options for `top`.
+#[derive(Debug, Clone, Args)]
+#[command(after_help = "1000m of CPU is one core. Memory is the working set.
+
+Examples:
+  piecework top
+  piecework top pods -l job-name=sweep --sort-by memory
+  piecework top nodes -o json")]
+pub struct TopOptions {
+    /// What to show: jobs, pods or nodes.
+    #[arg(value_name = "TYPE[/NAME]", default_value = "jobs", value_parser = parse_target)]
+    target: (Subject, Option<String>),
+    /// Show only the object of this name.
+    name: Option<String>,
+    #[command(flatten)]
+    scope: Scope,
+    /// Show Jobs or Pods in all namespaces.
+    #[arg(short = 'A', long)]
+    all_namespaces: bool,
+    /// Filter by the labels of Pods or nodes, e.g. `job-name=pi`.
+    #[arg(short = 'l', long, value_name = "LABELS")]
+    selector: Option<String>,
+    /// The order of rows.
+    #[arg(long, value_name = "COLUMN", default_value = "cpu")]
+    sort_by: SortKey,
+    /// Omit the header row.
+    #[arg(long)]
+    no_headers: bool,
+    /// The output format.
+    #[arg(short, long, value_name = "FORMAT", value_parser = ["json"])]
+    output: Option<String>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Subject {
+    Jobs,
+    Pods,
+    Nodes,
+}
+
+#[derive(Debug, Clone, Copy, ValueEnum)]
+enum SortKey {
+    Cpu,
+    Memory,
+    Name,
+}
+
+#[derive(Default, Serialize)]
+#[serde(rename_all = "camelCase")]
+struct UsageRow {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    namespace: Option<String>,
+    name: String,
+    /// The running Pods of a Job.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pods: Option<usize>,
+    #[serde(flatten)]
+    usage: Usage,
+    /// Relative to what a node can allocate.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    cpu_percent: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    memory_percent: Option<u64>,
+}
+
+fn parse_target(text: &str) -> Result<(Subject, Option<String>), String> {
+    let (kind, name) = text.split_once('/').map_or((text, None), |(kind, name)| (kind, Some(name)));
+    let subject = match kind {
+        "job" | "jobs" | "job.batch" => Subject::Jobs,
+        "po" | "pod" | "pods" => Subject::Pods,
+        "no" | "node" | "nodes" => Subject::Nodes,
+        _ => return Err("expected jobs, pods, nodes or one object, such as job/NAME".into()),
+    };
+    Ok((subject, name.map(str::to_owned)))
+}
+
+/// Prints the current usage.
+///
+/// # Errors
+///
+/// Fails if the server has no metrics API, a named object has no metrics or a request fails.
+pub async fn top(context: &Context, options: TopOptions) -> Result<(), Failure> {
+    let (subject, terminal) = (options.target.0, &context.terminal);
+    let name = match (&options.target.1, &options.name) {
+        (Some(_), Some(_)) => return Err(Failure::usage("give either TYPE/NAME or TYPE NAME")),
+        (first, second) => first.as_ref().or(second.as_ref()),
+    };
+    let namespace = resolve_namespace(context, &options.scope);
+    let (resource, place) = match subject {
+        Subject::Nodes => ("nodes".to_owned(), String::new()),
+        _ if options.all_namespaces => ("pods".to_owned(), String::new()),
+        _ => {
+            (format!("namespaces/{}/pods", escape(namespace)), format!(" in namespace {namespace}"))
+        }
+    };
+    let query = [("labelSelector", options.selector.as_deref().unwrap_or_default())];
+    let path = append_query(&format!("{METRICS_API}/{resource}"), &query);
+    let metrics = context.client.get(&path).await.map_err(|failure| match failure.code() {
+        404 => {
+            Failure::usage("this server has no metrics API; on Kubernetes, install metrics-server")
+        }
+        _ => failure,
+    })?;
+    let mut rows = build_rows(subject, &metrics);
+    let noun = match subject {
+        Subject::Jobs => "running Job",
+        Subject::Pods => "running Pod",
+        Subject::Nodes => "reachable node",
+    };
+    if let Some(name) = name {
+        rows.retain(|row| row.name == *name);
+        if rows.is_empty() {
+            return Err(Failure::usage(format!("no {noun} named {name:?}{place}")));
+        }
+    }
+    if subject == Subject::Nodes {
+        match context.client.get(&append_query("/api/v1/nodes", &query)).await {
+            // The `view` role can read the metrics of Nodes, but not the Nodes.
+            Err(failure) if failure.code() == 403 => {}
+            nodes => add_percentages(&mut rows, &nodes?),
+        }
+    }
+    match options.sort_by {
+        SortKey::Cpu => rows.sort_by_key(|row| Reverse(row.usage.cpu_nanocores)),
+        SortKey::Memory => rows.sort_by_key(|row| Reverse(row.usage.memory_bytes)),
+        SortKey::Name => {}
+    }
+    if options.output.is_some() {
+        return terminal.write_result(&format_pretty(&json!({"items": rows})));
+    }
+    if rows.is_empty() {
+        terminal.write_stderr_line(&format!("No {noun}s{place}."));
+        return Ok(());
+    }
+    terminal.write_result(&format_table(&rows, &options))
+}
+
+/// Returns one row for each object, ordered by name. A Job is the sum of its Pods.
+fn build_rows(subject: Subject, metrics: &Value) -> Vec<UsageRow> {
+    let mut groups: BTreeMap<_, Vec<Usage>> = BTreeMap::new();
+    for item in metrics["items"].as_array().into_iter().flatten() {
+        let metadata = &item["metadata"];
+        let name = match subject {
+            Subject::Jobs => &metadata["labels"][JOB_NAME_LABEL],
+            Subject::Pods | Subject::Nodes => &metadata["name"],
+        };
+        if let Some(name) = name.as_str() {
+            let usage = Usage::from_object(&piecework_json::to_value(item).unwrap_or_default());
+            groups.entry((metadata["namespace"].as_str(), name)).or_default().push(usage);
+        }
+    }
+    let rows = groups.into_iter().map(|((namespace, name), parts)| UsageRow {
+        namespace: namespace.map(str::to_owned),
+        name: name.to_owned(),
+        pods: (subject == Subject::Jobs).then_some(parts.len()),
+        usage: parts.into_iter().sum(),
+        ..UsageRow::default()
+    });
+    rows.collect()
+}
+
+fn add_percentages(rows: &mut [UsageRow], nodes: &Value) {
+    for node in nodes["items"].as_array().into_iter().flatten() {
+        let percent = |resource: &str, used_nano: i128| {
+            let total = Quantity::parse(node["status"]["allocatable"][resource].as_str()?).ok()?;
+            u64::try_from((used_nano * 100).checked_div(total.nano)?).ok()
+        };
+        if let Some(row) = rows.iter_mut().find(|row| node["metadata"]["name"] == row.name) {
+            row.cpu_percent = percent("cpu", row.usage.cpu_nanocores.into());
+            row.memory_percent =
+                percent("memory", i128::from(row.usage.memory_bytes) * 1_000_000_000);
+        }
+    }
+}
+
+fn format_table(rows: &[UsageRow], options: &TopOptions) -> String {
+    let mut lines = Vec::new();
+    for row in rows {
+        let percent = |value: Option<u64>| {
+            let text = value.map_or("<unknown>".to_owned(), |value| format!("{value}%"));
+            (options.target.0 == Subject::Nodes).then_some(text)
+        };
+        let columns = [
+            ("NAMESPACE", row.namespace.clone().filter(|_| options.all_namespaces)),
+            ("NAME", Some(row.name.clone())),
+            ("PODS", row.pods.map(|count| count.to_string())),
+            ("CPU", Some(format!("{}m", row.usage.cpu_nanocores.div_ceil(1_000_000)))),
+            ("CPU%", percent(row.cpu_percent)),
+            ("MEMORY", Some(format!("{}Mi", row.usage.memory_bytes >> 20))),
+            ("MEMORY%", percent(row.memory_percent)),
+        ];
+        let (headers, cells): (Vec<_>, Vec<_>) =
+            columns.into_iter().filter_map(|(header, cell)| Some((header, cell?))).unzip();
+        if lines.is_empty() && !options.no_headers {
+            lines.push(headers.join("\t"));
+        }
+        lines.push(cells.join("\t"));
+    }
+    align(&lines.join("\n"))
+}

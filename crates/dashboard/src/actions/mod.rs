@@ -1,0 +1,90 @@
+//! Changes to Jobs and CronJobs, made by the code of the corresponding commands.
+
+mod cron_job;
+mod job;
+mod submit;
+
+use axum::{Json, Router, routing::post};
+use http::StatusCode;
+use piecework_cli::Context;
+use serde::Serialize;
+use serde_json::Value;
+
+use crate::{ApiError, Gateway};
+
+/// Returns the routes of all actions.
+pub fn routes() -> Router<Gateway> {
+    let routes = [
+        ("submit", post(submit::submit)),
+        ("jobs/{job}/rerun", post(submit::rerun)),
+        ("jobs/{job}/suspend", post(job::set_suspended::<true>)),
+        ("jobs/{job}/resume", post(job::set_suspended::<false>)),
+        ("jobs/{job}/scale", post(job::scale)),
+        ("jobs/{job}/cancel", post(job::cancel)),
+        ("jobs/{job}/delete", post(job::delete)),
+        ("cronjobs/{name}/trigger", post(cron_job::trigger)),
+        ("cronjobs/{name}/suspend", post(cron_job::set_suspended::<true>)),
+        ("cronjobs/{name}/resume", post(cron_job::set_suspended::<false>)),
+    ];
+    routes.into_iter().fold(Router::new(), |router, (path, handler)| {
+        router.route(&format!("/namespaces/{{namespace}}/{path}"), handler)
+    })
+}
+
+type ActionResponse = Result<Json<ActionResult>, ApiError>;
+
+#[derive(Serialize)]
+struct ActionResult {
+    message: String,
+    created: Vec<CreatedJob>,
+    warnings: Vec<String>,
+}
+
+#[derive(Serialize)]
+struct CreatedJob {
+    namespace: String,
+    name: String,
+}
+
+impl ActionResult {
+    fn new(output: &str, jobs: &[Value]) -> Self {
+        let (mut messages, mut warnings) = (Vec::new(), Vec::new());
+        for line in output.lines() {
+            match line.strip_prefix("Warning: ") {
+                Some(warning) => warnings.push(warning.to_owned()),
+                None => messages.push(line),
+            }
+        }
+        let created = jobs.iter().map(|job| {
+            let [namespace, name] = ["namespace", "name"]
+                .map(|field| job["metadata"][field].as_str().unwrap_or_default().to_owned());
+            CreatedJob { namespace, name }
+        });
+        Self { message: messages.join("; "), created: created.collect(), warnings }
+    }
+}
+
+/// Runs `action`, which returns the Jobs that it created, and responds with what it printed.
+///
+/// It gets its own thread, because the futures of the commands are not `Send`, and because closing
+/// the page must not stop it halfway.
+async fn perform(
+    gateway: Gateway,
+    action: impl AsyncFnOnce(&Context) -> Result<Vec<Value>, ApiError> + Send + 'static,
+) -> ActionResponse {
+    gateway.mode.check_writable()?;
+    let task = tokio::task::spawn_blocking(move || {
+        let (context, output) = Context::captured(gateway.client());
+        match tokio::runtime::Handle::current().block_on(action(&context)) {
+            Ok(jobs) => Ok(Json(ActionResult::new(&output.text(), &jobs))),
+            Err(mut error) => {
+                // The output says what was changed before the failure.
+                error.message.insert_str(0, &output.text());
+                Err(error)
+            }
+        }
+    });
+    task.await.map_err(|error| {
+        ApiError::new(StatusCode::INTERNAL_SERVER_ERROR, "InternalError", error.to_string())
+    })?
+}

@@ -1,0 +1,80 @@
+//! Creates Jobs from a manifest or from an earlier Job.
+
+use axum::extract::{Path, State};
+use http::StatusCode;
+use piecework_cli::{
+    job::{ExecutionOptions, parse_memory},
+    run::detached::{self, Problem, SubmitError},
+};
+use piecework_explain::text::count;
+use serde::Deserialize;
+
+use super::{ActionResponse, perform};
+use crate::{
+    ApiError, Gateway,
+    error::{Cause, JsonBody},
+};
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields, rename_all = "camelCase")]
+pub(super) struct SubmitRequest {
+    manifest: String,
+    #[serde(default)]
+    dry_run: bool,
+}
+
+pub(super) async fn submit(
+    State(gateway): State<Gateway>,
+    Path(namespace): Path<String>,
+    body: JsonBody<SubmitRequest>,
+) -> ActionResponse {
+    gateway.mode.check_new_work()?;
+    let SubmitRequest { manifest, dry_run } = body?.0;
+    perform(gateway, async move |context| {
+        Ok(detached::submit_manifest(context, &namespace, &manifest, dry_run).await?)
+    })
+    .await
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields, rename_all = "camelCase")]
+pub(super) struct RerunRequest {
+    failed_only: bool,
+    memory: Option<String>,
+}
+
+pub(super) async fn rerun(
+    State(gateway): State<Gateway>,
+    Path((namespace, reference)): Path<(String, String)>,
+    body: JsonBody<RerunRequest>,
+) -> ActionResponse {
+    gateway.mode.check_new_work()?;
+    let RerunRequest { failed_only, memory } = body?.0;
+    let memory = memory.as_deref().map(parse_memory).transpose();
+    let memory = memory.map_err(|error| ApiError::bad_request(format!("memory: {error}")))?;
+    perform(gateway, async move |context| {
+        let changes = ExecutionOptions { memory, ..Default::default() };
+        Ok(detached::submit_rerun(context, &namespace, &reference, failed_only, changes).await?)
+    })
+    .await
+}
+
+impl From<SubmitError> for ApiError {
+    fn from(error: SubmitError) -> Self {
+        match error {
+            SubmitError::Request(failure) => failure.into(),
+            SubmitError::Submission(error) => {
+                Self::bad_request(error.message.trim_start_matches("error: "))
+            }
+            SubmitError::Invalid(problems) => {
+                let found = count(problems.len() as u64, "problem");
+                let message = format!("found {found}; nothing was created");
+                let convert = |Problem { field, line, message }| Cause { field, line, message };
+                Self {
+                    causes: problems.into_iter().map(convert).collect(),
+                    ..Self::new(StatusCode::UNPROCESSABLE_ENTITY, "Invalid", message)
+                }
+            }
+        }
+    }
+}

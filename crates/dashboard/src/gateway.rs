@@ -1,0 +1,80 @@
+//! The state that all request handlers share.
+
+use std::sync::Arc;
+
+use piecework_cli::{Context, ServerFlags};
+use serde::Serialize;
+
+use crate::views::cache::Caches;
+
+use crate::ApiError;
+
+/// What the dashboard is connected to.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Mode {
+    /// A running server.
+    Server,
+    /// The history of earlier runs, which is read-only.
+    History,
+    /// The temporary server of `piecework run`.
+    Run,
+}
+
+impl Mode {
+    /// Fails if nothing can be changed.
+    pub(crate) fn check_writable(self) -> Result<(), ApiError> {
+        match self {
+            Self::History => Err(ApiError::forbidden(
+                "the history is read-only; start `piecework server`, then restart `piecework ui`",
+            )),
+            Self::Server | Self::Run => Ok(()),
+        }
+    }
+
+    /// Fails if a new Job could not run to its end.
+    pub(crate) fn check_new_work(self) -> Result<(), ApiError> {
+        match self {
+            Self::Run => Err(ApiError::forbidden(
+                "this server ends with its run; use `piecework run` or `piecework rerun` instead",
+            )),
+            Self::Server | Self::History => self.check_writable(),
+        }
+    }
+}
+
+/// The dashboard's connection to the API. It is cheap to clone.
+#[derive(Clone)]
+pub struct Gateway {
+    client: kube::Client,
+    pub(crate) mode: Mode,
+    /// The server's URL or data directory, for display.
+    pub(crate) server: String,
+    pub(crate) default_namespace: String,
+    /// Repeated in suggested commands, so that they reach the same server.
+    pub(crate) server_flags: ServerFlags,
+    pub(crate) caches: Arc<Caches>,
+}
+
+impl Gateway {
+    /// Creates a gateway that acts with the credentials of `client`. `server` is only displayed.
+    pub fn new(
+        client: kube::Client,
+        mode: Mode,
+        server: String,
+        default_namespace: String,
+        server_flags: ServerFlags,
+    ) -> Self {
+        Self { client, mode, server, default_namespace, server_flags, caches: Arc::default() }
+    }
+
+    /// Returns the user's client.
+    pub(crate) fn client(&self) -> kube::Client {
+        self.client.clone()
+    }
+
+    /// Returns a context for the code of the commands, whose output is discarded.
+    pub(crate) fn context(&self) -> Context {
+        Context::captured(self.client()).0
+    }
+}

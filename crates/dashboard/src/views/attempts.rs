@@ -1,0 +1,275 @@
+//! The newest attempts of a Job, merged from its Pods and its history.
+
+use std::{cmp::Reverse, collections::BTreeMap};
+
+use axum::{
+    Json, Router,
+    extract::{Path, Query, State},
+    routing::get,
+};
+use piecework_api::history::{Attempt, JobOutcome};
+use piecework_cli::{ApiClient, Failure, client::append_query, history::AttemptFilter};
+use piecework_client::path::escape;
+use serde::{Deserialize, Serialize};
+
+use super::{
+    job_ref::{self, ResolvedJob},
+    live_attempts::{AttemptState, MAX_PODS, ObservedAttempt, PodSample, UNFINISHED, sample_pods},
+    phases::{Phase, build_phases, find_back_off_start},
+};
+use crate::{ApiError, Gateway};
+
+const DEFAULT_LIMIT: usize = 200;
+const MAX_LIMIT: usize = 1000;
+
+/// Returns the route of a Job's attempts.
+pub fn routes() -> Router<Gateway> {
+    Router::new().route("/namespaces/{namespace}/jobs/{job}/attempts", get(list_attempts))
+}
+
+#[derive(Deserialize)]
+struct AttemptQuery {
+    index: Option<u32>,
+    pod: Option<String>,
+    #[serde(default)]
+    failed: bool,
+    limit: Option<usize>,
+}
+
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+struct AttemptList {
+    attempts: Vec<AttemptRow>,
+    has_more: bool,
+    warnings: Vec<String>,
+}
+
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+struct AttemptRow {
+    id: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    index: Option<u32>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    input: Option<String>,
+    pod: String,
+    container: String,
+    restart: u32,
+    #[serde(skip_serializing_if = "String::is_empty")]
+    node: String,
+    state: AttemptState,
+    #[serde(skip_serializing_if = "String::is_empty")]
+    reason: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    exit_code: Option<i32>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    cpu_seconds: Option<f64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    peak_memory_bytes: Option<u64>,
+    phases: Vec<Phase>,
+}
+
+#[derive(Default)]
+struct ArchivedAttempts {
+    newest: Vec<Attempt>,
+    /// Recent failures, which may be older than `newest` but still explain a back-off.
+    failures: Vec<Attempt>,
+    has_more: bool,
+}
+
+async fn list_attempts(
+    State(gateway): State<Gateway>,
+    Path((namespace, reference)): Path<(String, String)>,
+    Query(query): Query<AttemptQuery>,
+) -> Result<Json<AttemptList>, ApiError> {
+    let client = gateway.context().client;
+    let mut job = job_ref::resolve(&gateway, &namespace, &reference).await?;
+    let limit = query.limit.unwrap_or(DEFAULT_LIMIT).clamp(1, MAX_LIMIT);
+    let pod = query.pod.filter(|name| !name.is_empty());
+    let filter = AttemptFilter { index: query.index, pod, container: None, failed: query.failed };
+    let mut warnings = Vec::from_iter(describe_dropped(&job));
+
+    // Pods come first, because an attempt is archived before its Pod shows that it has finished.
+    let mut live = read_live(&client, &job, &filter).await;
+    let archived = match read_archived(&job, &filter, limit).await {
+        Ok(archived) => archived,
+        Err(failure) if job.archived => return Err(failure.into()),
+        Err(failure) => {
+            warnings.push(format!("Cannot read the history: {}", ApiError::from(failure).message));
+            job.archive = None;
+            live = read_live(&client, &job, &filter).await;
+            ArchivedAttempts::default()
+        }
+    };
+    let mut live = match live {
+        Err(failure) if job.archive.is_some() => {
+            let cause = ApiError::from(failure).message;
+            warnings.push(format!("Only finished attempts are shown: {cause}"));
+            PodSample::default()
+        }
+        live => live?,
+    };
+    if job.archive.is_none() {
+        warnings.push("Without history, attempts come from a sample of existing Pods.".to_owned());
+    }
+    add_pull_starts(&client, &namespace, &mut live.attempts).await;
+
+    let attempts = merge(live.attempts, archived.newest);
+    let has_more = live.has_more || archived.has_more || attempts.len() > limit;
+    let mut finished = BTreeMap::<_, Vec<_>>::new();
+    let ended = attempts.iter().filter(|observed| observed.is_finished());
+    for attempt in ended.map(|observed| &observed.attempt).chain(&archived.failures) {
+        finished.entry(attempt.index).or_default().push(attempt);
+    }
+    // Without indexes, a Pod's predecessor is known only if Pods run one at a time.
+    let is_serial = !filter.failed && job.job.spec.is_some_and(|spec| spec.parallelism == Some(1));
+    let rows = select(&attempts, limit).map(|observed| {
+        let attempt = &observed.attempt;
+        let earlier = finished.get(&attempt.index).map(Vec::as_slice).unwrap_or_default();
+        let back_off = find_back_off_start(attempt, earlier, is_serial || attempt.index.is_some());
+        build_row(observed, build_phases(observed, back_off))
+    });
+    Ok(Json(AttemptList { attempts: rows.collect(), has_more, warnings }))
+}
+
+/// Returns a warning if retention has removed attempts of the Job.
+pub fn describe_dropped(job: &ResolvedJob) -> Option<String> {
+    let (_, record) = job.archive.as_ref()?;
+    let (dropped, total) = (record.dropped.attempts, record.totals.attempts);
+    (dropped > 0).then(|| format!("History retention has dropped {dropped} of {total} attempts."))
+}
+
+/// Reads the Pods that can have attempts which the history lacks.
+async fn read_live(
+    client: &ApiClient,
+    job: &ResolvedJob,
+    filter: &AttemptFilter,
+) -> Result<PodSample, Failure> {
+    let is_narrow = filter.index.is_some() || filter.pod.is_some();
+    let (fields, preferred_phase) = match &job.archive {
+        None => ("", if filter.failed { "Failed" } else { "Running" }),
+        Some((_, record)) if is_narrow && record.dropped.attempts > 0 => ("", "Running"),
+        Some((_, record)) if record.outcome == JobOutcome::Active && !filter.failed => {
+            (UNFINISHED, "Running")
+        }
+        Some(_) => return Ok(PodSample::default()),
+    };
+    let mut sample = sample_pods(client, job, filter, fields).await?;
+    if sample.has_more {
+        let fields = format!("status.phase={preferred_phase}");
+        sample.attempts.extend(sample_pods(client, job, filter, &fields).await?.attempts);
+    }
+    Ok(sample)
+}
+
+async fn read_archived(
+    job: &ResolvedJob,
+    filter: &AttemptFilter,
+    limit: usize,
+) -> Result<ArchivedAttempts, Failure> {
+    let mut archived = ArchivedAttempts::default();
+    let Some((history, record)) = &job.archive else { return Ok(archived) };
+    let page = history.list_newest_attempts(record, filter, limit).await?;
+    archived.has_more = page.metadata.continue_token.is_some();
+    archived.newest.extend(page.items.into_iter().map(|entry| entry.attempt));
+    let is_indexed = archived.newest.iter().any(|attempt| attempt.index.is_some());
+    if archived.has_more && is_indexed && !filter.failed && record.totals.failed_attempts > 0 {
+        let filter = AttemptFilter { failed: true, ..filter.clone() };
+        let page = history.list_newest_attempts(record, &filter, limit).await?;
+        archived.failures.extend(page.items.into_iter().map(|entry| entry.attempt));
+    }
+    Ok(archived)
+}
+
+/// Finds pulls in progress in Events, because a Pod's status does not show them. Without Events,
+/// the time counts as starting until the attempt is archived.
+async fn add_pull_starts(client: &ApiClient, namespace: &str, attempts: &mut [ObservedAttempt]) {
+    let may_be_pulling = |ObservedAttempt { attempt, state, .. }: &ObservedAttempt| {
+        *state == AttemptState::Waiting
+            && attempt.restart == 0
+            && attempt.accepted_at.is_some()
+            && !attempt.reason.starts_with("CreateContainer")
+    };
+    if !attempts.iter().any(may_be_pulling) {
+        return;
+    }
+    let path = append_query(
+        &format!("/api/v1/namespaces/{}/events", escape(namespace)),
+        &[("fieldSelector", "reason=Pulling"), ("limit", &MAX_PODS.to_string())],
+    );
+    let events = client.get(&path).await.unwrap_or_default();
+    for ObservedAttempt { attempt, .. } in attempts.iter_mut().filter(|one| may_be_pulling(one)) {
+        let container = format!("{{{}}}", attempt.container);
+        let event = events["items"].as_array().into_iter().flatten().find(|event| {
+            let object = &event["involvedObject"];
+            object["uid"] == attempt.pod_uid
+                && object["fieldPath"].as_str().is_some_and(|path| path.ends_with(&container))
+        });
+        attempt.pull_started_at =
+            event.and_then(|event| event["firstTimestamp"].as_str()?.parse().ok());
+    }
+}
+
+/// Sorts waiting before running before finished attempts, each newest first. The archived version
+/// of an attempt replaces the live one.
+fn merge(live: Vec<ObservedAttempt>, archived: Vec<Attempt>) -> Vec<ObservedAttempt> {
+    let mut by_id = BTreeMap::new();
+    for observed in live.into_iter().chain(archived.into_iter().map(ObservedAttempt::from_finished))
+    {
+        by_id.insert(observed.attempt.id(), observed);
+    }
+    let mut attempts: Vec<_> = by_id.into_values().collect();
+    attempts.sort_by_key(|ObservedAttempt { attempt, state, .. }| {
+        let (group, time) = match state {
+            AttemptState::Waiting => (0, Some(attempt.created_at)),
+            AttemptState::Running => (1, attempt.started_at),
+            _ => (2, Some(attempt.finished_at)),
+        };
+        (group, Reverse((time, attempt.index, attempt.restart)))
+    });
+    attempts
+}
+
+/// Takes `limit` of the merged attempts. A long queue displaces at most a quarter of the others.
+fn select(attempts: &[ObservedAttempt], limit: usize) -> impl Iterator<Item = &ObservedAttempt> {
+    let waiting = attempts.partition_point(|observed| observed.state == AttemptState::Waiting);
+    let room = limit.saturating_sub(attempts.len() - waiting).max(limit.div_ceil(4));
+    attempts.iter().skip(waiting.saturating_sub(room)).take(limit)
+}
+
+fn build_row(observed: &ObservedAttempt, phases: Vec<Phase>) -> AttemptRow {
+    let attempt = observed.attempt.clone();
+    AttemptRow {
+        id: attempt.id(),
+        index: attempt.index,
+        input: attempt.input,
+        pod: attempt.pod,
+        container: attempt.container,
+        restart: attempt.restart,
+        node: attempt.node,
+        state: observed.state,
+        reason: attempt.reason,
+        exit_code: attempt.exit_code,
+        cpu_seconds: attempt.cpu_microseconds.map(|microseconds| microseconds as f64 / 1e6),
+        peak_memory_bytes: attempt.peak_memory_bytes,
+        phases,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{AttemptState::*, *};
+
+    #[test]
+    fn archived_attempts_replace_live_ones_and_survive_a_long_queue() {
+        let build = |index| Attempt { index: Some(index), failed: true, ..Attempt::default() };
+        let live = (0..10).map(|index| ObservedAttempt {
+            attempt: build(index),
+            state: if index < 2 { Running } else { Waiting },
+            is_previous: false,
+        });
+        let attempts = merge(live.collect(), vec![build(0)]);
+        let states: Vec<_> = select(&attempts, 4).map(|observed| observed.state).collect();
+        assert_eq!(states, [Waiting, Waiting, Running, Failed]);
+    }
+}

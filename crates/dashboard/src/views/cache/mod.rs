@@ -1,0 +1,111 @@
+//! State that keeps polling cheap. Nothing is read for a view that no browser shows.
+
+mod records;
+mod throttle;
+mod watch;
+
+use std::{
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    time::Duration,
+};
+
+use http::StatusCode;
+use k8s_openapi::api::batch::v1::CronJob;
+use piecework_cli::{ApiClient, batch::decode};
+use piecework_client::path::escape;
+
+use self::{records::RecordCache, throttle::Throttle, watch::WatchCache};
+use super::{
+    job::Diagnosis,
+    job_row::JobEntry,
+    nodes::{NodeRow, PodDemand},
+    rates::RateTracker,
+    warnings::Warnings,
+};
+use crate::ApiError;
+
+/// How long cached data outlives the last request for it.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// The caches of one gateway, and therefore of one user.
+#[derive(Default)]
+pub struct Caches {
+    jobs: WatchCache<JobEntry>,
+    cron_jobs: WatchCache<CronJob>,
+    nodes: WatchCache<NodeRow>,
+    pods: WatchCache<PodDemand>,
+    pub(super) records: RecordCache,
+    pub(super) diagnoses: Throttle<Diagnosis>,
+    pub(super) rates: RateTracker,
+}
+
+impl Caches {
+    pub(super) async fn list_jobs(
+        &self,
+        client: &ApiClient,
+        namespace: Option<&str>,
+    ) -> Result<Vec<Arc<JobEntry>>, ApiError> {
+        let path = build_path("/apis/batch/v1", namespace, "jobs");
+        self.jobs.list(client, &path, "", |job| decode(job).map(JobEntry::from_job)).await
+    }
+
+    pub(super) async fn list_cron_jobs(
+        &self,
+        client: &ApiClient,
+        namespace: Option<&str>,
+    ) -> Result<Vec<Arc<CronJob>>, ApiError> {
+        let path = build_path("/apis/batch/v1", namespace, "cronjobs");
+        self.cron_jobs.list(client, &path, "", decode).await
+    }
+
+    pub(super) async fn list_nodes(
+        &self,
+        client: &ApiClient,
+    ) -> Result<Vec<Arc<NodeRow>>, ApiError> {
+        self.nodes.list(client, "/api/v1/nodes", "", |node| decode(node).map(NodeRow::new)).await
+    }
+
+    pub(super) async fn list_unfinished_pods(
+        &self,
+        client: &ApiClient,
+        namespace: Option<&str>,
+    ) -> Result<Vec<Arc<PodDemand>>, ApiError> {
+        let path = build_path("/api/v1", namespace, "pods");
+        let fields = "status.phase!=Succeeded,status.phase!=Failed";
+        self.pods.list(client, &path, fields, |pod| Ok(PodDemand::new(&decode(pod)?))).await
+    }
+}
+
+/// Calls `list` for `namespace`, where an empty one means all. If the user cannot list all
+/// namespaces, uses `default` with a warning. Also returns the namespace that was listed.
+pub(super) async fn list_permitted<'a, T, F: Future<Output = Result<T, ApiError>>>(
+    namespace: &'a str,
+    default: &'a str,
+    warnings: &mut Warnings,
+    list: impl Fn(Option<&'a str>) -> F,
+) -> Result<(T, Option<&'a str>), ApiError> {
+    let namespace = (!namespace.is_empty()).then_some(namespace);
+    match list(namespace).await {
+        Err(error) if error.status == StatusCode::FORBIDDEN && namespace.is_none() => {}
+        result => return Ok((result?, namespace)),
+    }
+    let objects = list(Some(default)).await?;
+    warnings.add(format!("You cannot list all namespaces, so only {default} is included."));
+    Ok((objects, Some(default)))
+}
+
+fn build_path(prefix: &str, namespace: Option<&str>, resource: &str) -> String {
+    match namespace {
+        Some(namespace) => format!("{prefix}/namespaces/{}/{resource}", escape(namespace)),
+        None => format!("{prefix}/{resource}"),
+    }
+}
+
+fn build_timeout_error() -> ApiError {
+    ApiError::new(StatusCode::BAD_GATEWAY, "Unreachable", "the server did not respond in time")
+}
+
+/// Ignores poisoning, because cached data is replaced over time.
+pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}

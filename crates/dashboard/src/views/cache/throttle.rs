@@ -1,0 +1,129 @@
+//! Reuses the results of reads that cannot be watched, for a time proportional to their cost.
+
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, Mutex},
+    time::Duration,
+};
+
+use futures::{
+    FutureExt,
+    future::{BoxFuture, Shared},
+};
+use tokio::time::{Instant, timeout};
+
+use super::{IDLE_TIMEOUT, build_timeout_error, lock};
+use crate::ApiError;
+
+/// A result is reused for this multiple of the time that it took to read.
+const REUSE_FACTOR: u32 = 10;
+/// The longest reuse, so that one stalled read does not freeze a view.
+const MAX_REUSE: Duration = Duration::from_secs(15);
+/// How long a request waits for a new result if it can use the previous one.
+const REFRESH_WAIT: Duration = Duration::from_millis(500);
+const READ_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// The latest read for each key.
+pub struct Throttle<T>(Mutex<BTreeMap<String, ThrottledRead<T>>>);
+
+/// A read that is running in the background or has finished.
+pub struct ThrottledRead<T> {
+    result: Shared<BoxFuture<'static, Result<Expiring<T>, ApiError>>>,
+    previous: Option<Arc<T>>,
+    used_at: Instant,
+}
+
+type Expiring<T> = (Arc<T>, Instant);
+
+impl<T> Default for Throttle<T> {
+    fn default() -> Self {
+        Self(Mutex::default())
+    }
+}
+
+impl<T: Send + Sync + 'static> Throttle<T> {
+    /// Starts `read`, unless an earlier one is running or can be reused. Failures are not reused.
+    pub fn start(
+        &self,
+        key: String,
+        read: impl Future<Output = Result<T, ApiError>> + Send + 'static,
+    ) -> ThrottledRead<T> {
+        let (mut reads, now) = (lock(&self.0), Instant::now());
+        reads.retain(|_, read| now < read.used_at + IDLE_TIMEOUT);
+        let spawn = || {
+            let result = measure(read).boxed().shared();
+            tokio::spawn(result.clone());
+            result
+        };
+        let (result, previous) = match reads.remove(&key) {
+            Some(last) => match last.result.peek() {
+                Some(Ok((value, expiry))) if *expiry <= now => (spawn(), Some(value.clone())),
+                Some(Err(_)) => (spawn(), None),
+                _ => (last.result, last.previous),
+            },
+            None => (spawn(), None),
+        };
+        let share =
+            || ThrottledRead { result: result.clone(), previous: previous.clone(), used_at: now };
+        reads.insert(key, share());
+        share()
+    }
+}
+
+impl<T> ThrottledRead<T> {
+    /// Returns whether no result exists yet, not even an earlier one.
+    pub fn is_initial(&self) -> bool {
+        self.previous.is_none() && self.result.peek().is_none()
+    }
+
+    /// Returns the result, or the previous one if the read is slow.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the read fails or times out.
+    pub async fn wait(self) -> Result<Arc<T>, ApiError> {
+        let result = async { Ok(self.result.await?.0) };
+        match self.previous {
+            Some(previous) => timeout(REFRESH_WAIT, result).await.unwrap_or(Ok(previous)),
+            None => result.await,
+        }
+    }
+}
+
+async fn measure<T>(
+    read: impl Future<Output = Result<T, ApiError>>,
+) -> Result<Expiring<T>, ApiError> {
+    let start = Instant::now();
+    let value = timeout(READ_TIMEOUT, read).await.map_err(|_| build_timeout_error())??;
+    Ok((Arc::new(value), Instant::now() + MAX_REUSE.min(start.elapsed() * REUSE_FACTOR)))
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::time::{advance, sleep};
+
+    use super::*;
+
+    async fn read(throttle: &Throttle<u32>, seconds: u64, value: Option<u32>) -> Option<u32> {
+        let read = throttle.start(String::new(), async move {
+            sleep(Duration::from_secs(seconds)).await;
+            value.ok_or_else(build_timeout_error)
+        });
+        read.wait().await.ok().map(|value| *value)
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn reuses_slow_results_and_reports_failures() {
+        let throttle = &Throttle::default();
+        assert_eq!(read(throttle, 1, Some(1)).await, Some(1));
+        advance(Duration::from_secs(9)).await;
+        assert_eq!(read(throttle, 0, Some(2)).await, Some(1));
+        advance(Duration::from_secs(2)).await;
+        assert_eq!(read(throttle, 1, Some(3)).await, Some(1));
+        advance(Duration::from_secs(1)).await;
+        assert_eq!(read(throttle, 0, Some(4)).await, Some(3));
+        advance(MAX_REUSE).await;
+        assert_eq!(read(throttle, 0, None).await, None);
+        assert_eq!(read(throttle, 0, Some(5)).await, Some(5));
+    }
+}

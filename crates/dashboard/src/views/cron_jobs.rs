@@ -1,0 +1,179 @@
+//! The list of CronJobs with their next runs and recent Jobs.
+
+use std::{collections::BTreeMap, iter::successors, net::IpAddr, sync::Arc};
+
+use axum::{
+    Json, Router,
+    extract::{Query, State},
+    routing::get,
+};
+use jiff::{Timestamp, tz::TimeZone};
+use k8s_openapi::api::batch::v1::CronJob;
+use piecework_api::cron::mentions_zone;
+use piecework_reconcile::cron::{Settings, resolve_run_times};
+use serde::{Deserialize, Serialize};
+
+use super::{
+    cache::list_permitted,
+    job_row::{JobEntry, JobRow, sort_newest_first},
+    warnings::Warnings,
+};
+use crate::{ApiError, Gateway, Mode};
+
+const NEXT_RUNS: usize = 3;
+const RECENT_JOBS: usize = 10;
+
+#[derive(Deserialize)]
+struct CronJobQuery {
+    #[serde(default)]
+    namespace: String,
+}
+
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+struct CronJobList {
+    cron_jobs: Vec<CronJobRow>,
+    warnings: Warnings,
+}
+
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+struct CronJobRow {
+    namespace: String,
+    name: String,
+    schedule: String,
+    time_zone: String,
+    suspended: bool,
+    concurrency_policy: String,
+    next_runs: Vec<Timestamp>,
+    recent_jobs: Vec<JobRow>,
+}
+
+/// Returns the route of the list.
+pub fn routes() -> Router<Gateway> {
+    Router::new().route("/cronjobs", get(list_cron_jobs))
+}
+
+async fn list_cron_jobs(
+    State(gateway): State<Gateway>,
+    Query(query): Query<CronJobQuery>,
+) -> Result<Json<CronJobList>, ApiError> {
+    let (context, caches, mut warnings) = (gateway.context(), &gateway.caches, Warnings::default());
+    if gateway.mode == Mode::History {
+        warnings.add("No server is running, and the history does not keep CronJobs.");
+        return Ok(Json(CronJobList { cron_jobs: Vec::new(), warnings }));
+    }
+    let list = |namespace| caches.list_cron_jobs(&context.client, namespace);
+    let (cron_jobs, namespace) =
+        list_permitted(&query.namespace, &gateway.default_namespace, &mut warnings, list).await?;
+    let (zone, now) = (find_server_zone(&gateway), context.clock.now());
+    let mut rows: Vec<_> = cron_jobs
+        .iter()
+        .map(|cron_job| build_row(cron_job, zone.as_ref(), now, &mut warnings))
+        .collect();
+    rows.sort_by_cached_key(|row| (row.namespace.clone(), row.name.clone()));
+    if !rows.is_empty() {
+        match caches.list_jobs(&context.client, namespace).await {
+            Ok(mut jobs) => {
+                caches.records.append_archived(&gateway, namespace, &mut jobs, &mut warnings).await;
+                add_recent_jobs(&mut rows, jobs);
+            }
+            Err(error) => warnings.add_failure("Jobs", &error),
+        }
+    }
+    Ok(Json(CronJobList { cron_jobs: rows, warnings }))
+}
+
+/// The API does not publish the server's time zone, so it is known only on the same host.
+fn find_server_zone(gateway: &Gateway) -> Option<TimeZone> {
+    let url = gateway.server.parse::<http::Uri>().unwrap_or_default();
+    let host = url.scheme().and(url.host()).unwrap_or("localhost").trim_matches(['[', ']']);
+    let is_local = host == "localhost" || host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback());
+    is_local.then(|| TimeZone::try_system().unwrap_or(TimeZone::UTC))
+}
+
+fn build_row(
+    cron_job: &CronJob,
+    server_zone: Option<&TimeZone>,
+    now: Timestamp,
+    warnings: &mut Warnings,
+) -> CronJobRow {
+    let CronJob { metadata, spec, .. } = cron_job;
+    let mut row = CronJobRow {
+        namespace: metadata.namespace.clone().unwrap_or_default(),
+        name: metadata.name.clone().unwrap_or_default(),
+        schedule: spec.schedule.clone(),
+        time_zone: "UTC".into(),
+        suspended: spec.suspend == Some(true),
+        concurrency_policy: spec.concurrency_policy.as_deref().unwrap_or("Allow").into(),
+        next_runs: Vec::new(),
+        recent_jobs: Vec::new(),
+    };
+    if server_zone.is_none() && spec.time_zone.is_none() && !mentions_zone(&spec.schedule) {
+        warnings.add("For CronJobs without a timeZone, the server is assumed to use UTC.");
+    }
+    let local_zone = server_zone.cloned().unwrap_or(TimeZone::UTC);
+    match resolve_run_times(cron_job, &Settings { local_zone }) {
+        Ok(times) => {
+            row.time_zone = times.zone.iana_name().unwrap_or("UTC").into();
+            let first = times.next(now).filter(|_| !row.suspended);
+            row.next_runs = successors(first, |time| times.next(*time)).take(NEXT_RUNS).collect();
+        }
+        Err(events) => {
+            for event in events {
+                warnings.add(format!("CronJob {}: {}", row.name, event.message));
+            }
+        }
+    }
+    row
+}
+
+fn add_recent_jobs(rows: &mut [CronJobRow], mut jobs: Vec<Arc<JobEntry>>) {
+    jobs.retain(|job| job.row.cron_job.is_some());
+    sort_newest_first(&mut jobs);
+    let mut recent: BTreeMap<_, _> = rows
+        .iter_mut()
+        .map(|row| ((&row.namespace, Some(&row.name)), &mut row.recent_jobs))
+        .collect();
+    for job in &jobs {
+        if let Some(recent) = recent.get_mut(&(&job.row.namespace, job.row.cron_job.as_ref()))
+            && recent.len() < RECENT_JOBS
+        {
+            recent.push(job.row.clone());
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn build(schedule: &str, zone: Option<&str>, suspend: bool) -> (CronJobRow, Vec<String>) {
+        let (mut cron_job, mut warnings) = (CronJob::default(), Warnings::default());
+        cron_job.spec.schedule = schedule.into();
+        cron_job.spec.time_zone = zone.map(Into::into);
+        cron_job.spec.suspend = Some(suspend);
+        let now = "2026-03-28T00:00:00Z".parse().unwrap();
+        (build_row(&cron_job, None, now, &mut warnings), warnings.0)
+    }
+
+    #[test]
+    fn follows_clock_changes_in_the_time_zone() {
+        let (row, warnings) = build("0 9 * * *", Some("Europe/Berlin"), false);
+        let runs: Vec<_> = row.next_runs.iter().map(ToString::to_string).collect();
+        assert_eq!(runs, ["2026-03-28T08:00:00Z", "2026-03-29T07:00:00Z", "2026-03-30T07:00:00Z"]);
+        assert!(warnings.is_empty());
+    }
+
+    #[test]
+    fn suspended_cron_job_keeps_its_zone_but_has_no_runs() {
+        let (row, _) = build("@daily", Some("Asia/Tokyo"), true);
+        assert_eq!((&*row.time_zone, row.next_runs.len()), ("Asia/Tokyo", 0));
+    }
+
+    #[test]
+    fn warns_about_unknown_zones_and_invalid_schedules() {
+        assert!(build("@daily", None, false).1[0].contains("assumed to use UTC"));
+        assert!(build("often", Some("UTC"), false).1[0].contains("unparseable"));
+    }
+}

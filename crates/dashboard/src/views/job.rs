@@ -1,0 +1,278 @@
+//! The page of one Job.
+//!
+//! The Job itself is read for every request. What needs Pods, Events or attempts is throttled.
+
+use std::{cmp::Reverse, sync::Arc};
+
+use axum::{
+    Json, Router,
+    extract::{Path, State},
+    routing::get,
+};
+use jiff::Timestamp;
+use k8s_openapi::api::{batch::v1::Job, core::v1::Event};
+use piecework_api::{
+    extensions::{JobExtensions, PREFIX},
+    history::JobRecord,
+    pod::phase,
+};
+use piecework_cli::{
+    commands::{cancel, why::snapshot::read_details},
+    history::HistoryClient,
+    limits::WHY_MAX_PODS,
+    output::yaml,
+};
+use piecework_explain::{Explanation, JobSnapshot, JobState, explain};
+use serde::Serialize;
+
+use super::{
+    index_sets::{IndexSets, ItemActivity},
+    job_ref::resolve_with,
+    job_row::{JobEntry, JobRow},
+    warnings::Warnings,
+};
+use crate::{ApiError, Gateway, Mode};
+
+const MAX_EVENTS: usize = 100;
+/// With more failed attempts, the first response does not wait for the server to group them.
+const MAX_AWAITED_FAILURES: u64 = 2000;
+
+#[derive(Serialize)]
+struct JobDetail {
+    job: JobRow,
+    explanation: Explanation,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    indexes: Option<IndexSets>,
+    actions: Vec<&'static str>,
+    related: Vec<RelatedJob>,
+    events: Vec<EventRow>,
+    manifest: String,
+    warnings: Warnings,
+}
+
+#[derive(Clone, Serialize)]
+struct RelatedJob {
+    relation: &'static str,
+    name: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    uid: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    state: Option<JobState>,
+}
+
+#[derive(Clone, Serialize)]
+struct EventRow {
+    r#type: String,
+    reason: String,
+    object: String,
+    message: String,
+    count: i32,
+    time: Timestamp,
+}
+
+/// The parts of the page that need more than the Job and its record.
+pub struct Diagnosis {
+    explanation: Explanation,
+    activity: ItemActivity,
+    related: Vec<RelatedJob>,
+    events: Vec<EventRow>,
+    warnings: Warnings,
+}
+
+/// Returns the route of the page.
+pub fn routes() -> Router<Gateway> {
+    Router::new().route("/namespaces/{namespace}/jobs/{job}", get(get_job))
+}
+
+async fn get_job(
+    State(gateway): State<Gateway>,
+    Path((namespace, reference)): Path<(String, String)>,
+) -> Result<Json<JobDetail>, ApiError> {
+    let context = gateway.context();
+    let resolved = resolve_with(&gateway, &context.client, &namespace, &reference).await?;
+    let mut snapshot = JobSnapshot {
+        job: resolved.job,
+        is_archived: resolved.archived,
+        record: resolved.archive.map(|(_, record)| record),
+        now: context.clock.now(),
+        ..JobSnapshot::default()
+    };
+    snapshot.job.metadata.managed_fields = None;
+    let needs_namespace = namespace != "default" || namespace != gateway.default_namespace;
+    snapshot.command_arguments =
+        gateway.server_flags.to_arguments(needs_namespace.then_some(&namespace));
+    let mut row = JobRow::from_snapshot(&snapshot);
+    let diagnosis = find_diagnosis(&gateway, &snapshot, &row).await?;
+    row.state = diagnosis.explanation.state;
+    gateway.caches.rates.update([&mut row], snapshot.now);
+
+    let mut warnings = diagnosis.warnings.clone();
+    for warning in resolved.warnings.into_iter().chain(context.client.warnings()) {
+        warnings.add(warning);
+    }
+    let can_cancel = cancel::is_supported(&snapshot.job, snapshot.record.is_some());
+    Ok(Json(JobDetail {
+        explanation: Explanation { state: row.state, ..diagnosis.explanation.clone() },
+        indexes: IndexSets::new(&snapshot.job, &diagnosis.activity, row.has_ended()),
+        actions: select_actions(&row, gateway.mode, can_cancel),
+        related: diagnosis.related.clone(),
+        events: diagnosis.events.clone(),
+        manifest: render_manifest(&snapshot.job),
+        job: row,
+        warnings,
+    }))
+}
+
+async fn find_diagnosis(
+    gateway: &Gateway,
+    snapshot: &JobSnapshot,
+    row: &JobRow,
+) -> Result<Arc<Diagnosis>, ApiError> {
+    // An edit or the end of the Job invalidates the diagnosis at once.
+    let stage = (snapshot.job.metadata.generation, row.has_ended(), row.finished_at, row.archived);
+    let key = format!("{}/{stage:?}", row.uid);
+    let read = gateway.caches.diagnoses.start(key, diagnose(gateway.clone(), snapshot.clone()));
+    let failures = snapshot.record.as_ref().map_or(0, |record| record.totals.failed_attempts);
+    if failures > MAX_AWAITED_FAILURES && read.is_initial() {
+        let mut diagnosis = Diagnosis::new(snapshot);
+        diagnosis.explanation.notes.push(format!("Grouping {failures} failed attempts…"));
+        return Ok(Arc::new(diagnosis));
+    }
+    read.wait().await
+}
+
+async fn diagnose(gateway: Gateway, snapshot: JobSnapshot) -> Result<Diagnosis, ApiError> {
+    let context = gateway.context();
+    let history = HistoryClient::new(&context.client);
+    let has_record = snapshot.record.is_some();
+    let snapshot = read_details(&context, has_record.then(|| history.clone()), snapshot).await;
+    let mut diagnosis = Diagnosis::new(&snapshot);
+    if let Some(record) = &snapshot.record
+        && let Err(error) = read_related(&history, &snapshot, record, &mut diagnosis.related).await
+    {
+        diagnosis.warnings.add_failure("related Jobs", &error);
+    }
+    diagnosis.warnings.0.extend(context.client.warnings());
+    Ok(diagnosis)
+}
+
+/// Adds deleted dependencies, the original Job and the reruns.
+async fn read_related(
+    history: &HistoryClient,
+    snapshot: &JobSnapshot,
+    record: &JobRecord,
+    related: &mut Vec<RelatedJob>,
+) -> Result<(), ApiError> {
+    let namespace = &record.metadata.namespace;
+    for dependency in related.iter_mut() {
+        if dependency.uid.is_none()
+            && let Some(found) = history.find(namespace, &dependency.name).await?
+        {
+            *dependency = RelatedJob::new(dependency.relation, JobRow::from_record(&found));
+        }
+    }
+    let (relation, records) = match &record.rerun_of {
+        Some(uid) => ("rerun-of", Vec::from_iter(history.find(namespace, uid).await?)),
+        None if snapshot.reruns.is_empty() => return Ok(()),
+        None => ("rerun", history.list_reruns(record).await?),
+    };
+    related
+        .extend(records.iter().map(|found| RelatedJob::new(relation, JobRow::from_record(found))));
+    Ok(())
+}
+
+impl Diagnosis {
+    fn new(snapshot: &JobSnapshot) -> Self {
+        let mut events: Vec<_> = snapshot.events.iter().rev().map(EventRow::new).collect();
+        events.sort_by_key(|event| Reverse(event.time));
+        events.truncate(MAX_EVENTS);
+        let mut warnings = Warnings::default();
+        if snapshot.pods.iter().filter(|pod| phase(pod) == "Running").count() >= WHY_MAX_PODS {
+            warnings.add(format!("At most {WHY_MAX_PODS} running items are marked as running."));
+        }
+        Self {
+            explanation: explain(snapshot),
+            activity: ItemActivity::new(snapshot),
+            related: list_dependencies(snapshot),
+            events,
+            warnings,
+        }
+    }
+}
+
+impl RelatedJob {
+    fn new(relation: &'static str, row: JobRow) -> Self {
+        Self { relation, name: row.name, uid: Some(row.uid), state: Some(row.state) }
+    }
+}
+
+impl EventRow {
+    fn new(event: &Event) -> Self {
+        let text = |field: &Option<String>| field.clone().unwrap_or_default();
+        let (object, series) = (&event.involved_object, event.series.as_ref());
+        let repeated_at = series.and_then(|series| Some(series.last_observed_time.as_ref()?.0));
+        let time = event.last_timestamp.as_ref().or(event.metadata.creation_timestamp.as_ref());
+        Self {
+            r#type: text(&event.type_),
+            reason: text(&event.reason),
+            object: format!("{}/{}", text(&object.kind).to_lowercase(), text(&object.name)),
+            message: text(&event.message),
+            count: series.and_then(|series| series.count).or(event.count).unwrap_or(1),
+            time: repeated_at.or(time.map(|time| time.0)).unwrap_or_default(),
+        }
+    }
+}
+
+fn list_dependencies(snapshot: &JobSnapshot) -> Vec<RelatedJob> {
+    let mut related = Vec::new();
+    for dependency in JobExtensions::from_job(&snapshot.job).dependencies {
+        let relation = dependency.kind.annotation().trim_start_matches(PREFIX);
+        let mut jobs = snapshot.dependencies.iter();
+        related.push(match jobs.find(|job| job.metadata.name.as_ref() == Some(&dependency.name)) {
+            Some(job) => RelatedJob::new(relation, JobEntry::from_job(job.clone()).row),
+            None => RelatedJob { relation, name: dependency.name, uid: None, state: None },
+        });
+    }
+    related
+}
+
+fn select_actions(row: &JobRow, mode: Mode, can_cancel: bool) -> Vec<&'static str> {
+    if mode == Mode::History {
+        return Vec::new();
+    }
+    let is_active = !row.archived && !row.has_ended();
+    let actions = [
+        (if row.state == JobState::Suspended { "resume" } else { "suspend" }, is_active),
+        ("scale", is_active),
+        ("rerun", row.has_ended() && (row.archived || row.finished_at.is_some())),
+        ("cancel", is_active && can_cancel),
+        ("delete", !row.archived),
+    ];
+    actions.into_iter().filter_map(|(action, applies)| applies.then_some(action)).collect()
+}
+
+fn render_manifest(job: &Job) -> String {
+    yaml::render(&(&piecework_codec::to_value(job).unwrap_or_default()).into())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn offers_actions_that_suit_the_state() {
+        for (state, archived, expected) in [
+            (JobState::Running, false, "suspend scale cancel delete"),
+            (JobState::Suspended, false, "resume scale cancel delete"),
+            // Its Pods are still being stopped.
+            (JobState::Failed, false, "delete"),
+            (JobState::Interrupted, true, "rerun"),
+            // It belongs to a `piecework run` in progress.
+            (JobState::Running, true, ""),
+        ] {
+            let row = JobRow { state, archived, ..JobRow::from_record(&JobRecord::default()) };
+            assert_eq!(select_actions(&row, Mode::Server, true).join(" "), expected);
+            assert!(select_actions(&row, Mode::History, true).is_empty());
+        }
+    }
+}

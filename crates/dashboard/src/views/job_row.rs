@@ -1,0 +1,181 @@
+//! The one-line summary of a Job.
+
+use std::{cmp::Reverse, collections::BTreeMap, sync::Arc};
+
+use jiff::Timestamp;
+use k8s_openapi::api::batch::v1::Job;
+use piecework_api::{
+    extensions::reason::CANCELLED,
+    history::{JobOutcome, JobRecord},
+    items::ItemIndexes,
+    strategy::{CONTROLLER_UID_LABELS, JOB_NAME_LABELS},
+};
+use piecework_explain::{JobSnapshot, JobState, determine_state};
+use piecework_reconcile::{job::conditions, ownership};
+use serde::Serialize;
+
+/// A Job's identity, state and counters.
+#[derive(Clone, Debug, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub struct JobRow {
+    pub namespace: String,
+    pub name: String,
+    pub uid: String,
+    pub state: JobState,
+    pub archived: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub cron_job: Option<String>,
+    pub created_at: Timestamp,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub started_at: Option<Timestamp>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub finished_at: Option<Timestamp>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub completions: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub parallelism: Option<i32>,
+    pub succeeded: u64,
+    /// Failed indexes if the Job tracks them, otherwise failed attempts.
+    pub failed: u64,
+    pub active: u64,
+    /// Finished items per second.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub rate: Option<f64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub eta_seconds: Option<u64>,
+    /// Items that will not run again.
+    #[serde(skip)]
+    pub finished_items: u64,
+    /// Resuming resets `started_at`, so items may have finished before it.
+    #[serde(skip)]
+    pub was_suspended: bool,
+}
+
+impl JobRow {
+    /// Summarizes a Job whose manifest is known.
+    pub fn from_snapshot(snapshot: &JobSnapshot) -> Self {
+        let Job { metadata, spec, status } = &snapshot.job;
+        let (spec, status) = (spec.as_ref(), status.clone().unwrap_or_default());
+        let count = |number: Option<i32>| u64::from(number.unwrap_or(0).unsigned_abs());
+        let failed_items = spec.and_then(|spec| spec.backoff_limit_per_index).map(|_| {
+            let indexes = status.failed_indexes.as_deref().unwrap_or_default();
+            u64::from(ItemIndexes::parse(indexes).unwrap_or_default().len())
+        });
+        let finished_at = [conditions::COMPLETE, conditions::FAILED].iter().find_map(|type_| {
+            Some(conditions::find_true(&status, type_)?.last_transition_time.as_ref()?.0)
+        });
+        let cron_job = ownership::controller(metadata).filter(|owner| owner.kind == "CronJob");
+        Self {
+            namespace: metadata.namespace.clone().unwrap_or_default(),
+            name: metadata.name.clone().unwrap_or_default(),
+            uid: ownership::uid(metadata).to_owned(),
+            state: determine_state(snapshot),
+            archived: snapshot.is_archived,
+            cron_job: cron_job.map(|owner| owner.name.clone()),
+            created_at: metadata.creation_timestamp.as_ref().map(|time| time.0).unwrap_or_default(),
+            started_at: status.start_time.as_ref().map(|time| time.0),
+            finished_at: finished_at.or_else(|| snapshot.record.as_ref()?.finished_at),
+            completions: spec.and_then(|spec| spec.completions?.try_into().ok()),
+            parallelism: spec.and_then(|spec| spec.parallelism),
+            succeeded: count(status.succeeded),
+            failed: failed_items.unwrap_or(count(status.failed)),
+            active: count(status.active.filter(|_| !snapshot.is_archived)),
+            rate: None,
+            eta_seconds: None,
+            finished_items: count(status.succeeded) + failed_items.unwrap_or(0),
+            was_suspended: status.conditions.iter().flatten().any(|c| c.type_ == "Suspended"),
+        }
+    }
+
+    /// Summarizes a record without its manifest.
+    pub fn from_record(record: &JobRecord) -> Self {
+        let JobRecord { metadata, totals, .. } = record;
+        let failed_items = record.failed_items.map(u64::from);
+        Self {
+            namespace: metadata.namespace.clone(),
+            name: metadata.name.clone(),
+            uid: metadata.uid.clone(),
+            state: match (record.outcome, record.failure_reason.as_deref()) {
+                (JobOutcome::Active, _) => JobState::Running,
+                (JobOutcome::Complete, _) => JobState::Complete,
+                (JobOutcome::Failed, Some(CANCELLED)) => JobState::Cancelled,
+                (JobOutcome::Failed, _) => JobState::Failed,
+                (JobOutcome::Interrupted, _) => JobState::Interrupted,
+            },
+            archived: true,
+            cron_job: record.cron_job.clone(),
+            created_at: metadata.creation_timestamp,
+            started_at: None,
+            finished_at: record.finished_at,
+            completions: totals.items,
+            parallelism: None,
+            succeeded: totals.succeeded_items,
+            failed: failed_items.unwrap_or(totals.failed_attempts),
+            active: 0,
+            rate: None,
+            eta_seconds: None,
+            finished_items: totals.succeeded_items + failed_items.unwrap_or(0),
+            was_suspended: false,
+        }
+    }
+
+    /// Returns whether the Job will start no more Pods.
+    pub fn has_ended(&self) -> bool {
+        !matches!(self.state, JobState::Suspended | JobState::Waiting | JobState::Running)
+    }
+}
+
+/// A row with the text that a search looks at.
+#[derive(Clone)]
+pub struct JobEntry {
+    pub row: JobRow,
+    /// No Pod is ready, but the template allows containers to run in a Pod that is not.
+    pub may_be_running: bool,
+    /// The name and the labels as `key=value`, in lower case.
+    keywords: String,
+}
+
+impl JobEntry {
+    /// Summarizes an existing Job.
+    pub fn from_job(mut job: Job) -> Self {
+        let labels = job.metadata.labels.take().unwrap_or_default();
+        let pod = job.spec.as_ref().and_then(|spec| spec.template.spec.as_ref());
+        let can_run_unready = pod.is_some_and(|pod| match &pod.containers[..] {
+            [only] if pod.init_containers.is_none() => {
+                only.readiness_probe.is_some() || only.startup_probe.is_some()
+            }
+            _ => true,
+        });
+        let row = JobRow::from_snapshot(&JobSnapshot { job, ..JobSnapshot::default() });
+        let may_be_running = can_run_unready && row.state == JobState::Waiting && row.active > 0;
+        Self { may_be_running, ..Self::new(row, &labels) }
+    }
+
+    /// Summarizes a Job that exists only in the history.
+    pub fn from_record(record: &JobRecord) -> Self {
+        Self::new(JobRow::from_record(record), &record.metadata.labels)
+    }
+
+    fn new(row: JobRow, labels: &BTreeMap<String, String>) -> Self {
+        let mut keywords = row.name.clone();
+        for (key, value) in labels {
+            // With the generated labels, words such as "batch" would match every Job.
+            if !JOB_NAME_LABELS.iter().chain(&CONTROLLER_UID_LABELS).any(|label| label == key) {
+                keywords.extend([" ", key, "=", value]);
+            }
+        }
+        Self { row, may_be_running: false, keywords: keywords.to_lowercase() }
+    }
+
+    /// Returns whether every word of a lower-case search is the UID, or is in the name or a label.
+    pub fn matches(&self, search: &str) -> bool {
+        search.split_whitespace().all(|word| self.keywords.contains(word) || self.row.uid == word)
+    }
+}
+
+/// Sorts Jobs by age. Those created in the same second are ordered by name.
+pub fn sort_newest_first(jobs: &mut [Arc<JobEntry>]) {
+    jobs.sort_by(|a, b| {
+        (Reverse(a.row.created_at), &a.row.name).cmp(&(Reverse(b.row.created_at), &b.row.name))
+    });
+}

@@ -1,0 +1,173 @@
+//! The list of existing and archived Jobs.
+
+use std::{
+    borrow::Cow,
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
+
+use axum::{
+    Json, Router,
+    extract::{Query, State, rejection::QueryRejection},
+    routing::get,
+};
+use jiff::Timestamp;
+use piecework_explain::JobState;
+use serde::{Deserialize, Serialize};
+
+use super::{
+    cache::list_permitted,
+    job_row::{JobEntry, JobRow, sort_newest_first},
+    nodes::PodDemand,
+    rates::RateTracker,
+    warnings::Warnings,
+};
+use crate::{ApiError, Gateway};
+
+const DEFAULT_LIMIT: usize = 100;
+const MAX_LIMIT: usize = 5000;
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct JobQuery {
+    namespace: String,
+    search: String,
+    state: Option<JobState>,
+    /// Whether to include archived Jobs, which is the default.
+    archived: Option<bool>,
+    limit: Option<usize>,
+}
+
+#[derive(Default, Serialize)]
+#[serde(rename_all = "camelCase")]
+struct JobList {
+    jobs: Vec<JobRow>,
+    counts: BTreeMap<JobState, usize>,
+    has_more: bool,
+    warnings: Warnings,
+}
+
+/// Returns the route of the list.
+pub fn routes() -> Router<Gateway> {
+    Router::new().route("/jobs", get(list_jobs))
+}
+
+async fn list_jobs(
+    State(gateway): State<Gateway>,
+    query: Result<Query<JobQuery>, QueryRejection>,
+) -> Result<Json<JobList>, ApiError> {
+    let Query(query) = query.map_err(|error| ApiError::bad_request(error.body_text()))?;
+    let (context, caches, mut warnings) = (gateway.context(), &gateway.caches, Warnings::default());
+    let list = |namespace| caches.list_jobs(&context.client, namespace);
+    let (mut jobs, namespace) =
+        list_permitted(&query.namespace, &gateway.default_namespace, &mut warnings, list).await?;
+    if jobs.iter().any(|job| job.may_be_running) {
+        match caches.list_unfinished_pods(&context.client, namespace).await {
+            Ok(pods) => mark_running(&mut jobs, &pods),
+            Err(error) => warnings.add_failure("Pods", &error),
+        }
+    }
+    if query.archived != Some(false) {
+        caches.records.append_archived(&gateway, namespace, &mut jobs, &mut warnings).await;
+    }
+    let list = build_list(jobs, &query, &caches.rates, context.clock.now());
+    if list.has_more && list.jobs.len() == MAX_LIMIT {
+        warnings.add(format!("At most {MAX_LIMIT} Jobs are shown. Search to find older ones."));
+    }
+    Ok(Json(JobList { warnings, ..list }))
+}
+
+/// Corrects the state of Jobs whose containers run in Pods that are not ready.
+fn mark_running(jobs: &mut [Arc<JobEntry>], pods: &[Arc<PodDemand>]) {
+    let running: BTreeSet<_> = pods.iter().filter_map(|pod| pod.running_for.as_ref()).collect();
+    for job in jobs.iter_mut().filter(|job| job.may_be_running && running.contains(&job.row.uid)) {
+        Arc::make_mut(job).row.state = JobState::Running;
+    }
+}
+
+fn build_list(
+    mut jobs: Vec<Arc<JobEntry>>,
+    query: &JobQuery,
+    rates: &RateTracker,
+    now: Timestamp,
+) -> JobList {
+    let search = query.search.to_lowercase();
+    jobs.retain(|job| job.matches(&search));
+    sort_newest_first(&mut jobs);
+    let mut rows: Vec<_> = jobs.iter().map(|job| Cow::Borrowed(&job.row)).collect();
+    let in_progress = rows.iter_mut().filter(|row| !row.has_ended() && row.finished_items > 0);
+    rates.update(in_progress.map(Cow::to_mut), now);
+
+    let mut list = JobList::default();
+    for row in &rows {
+        *list.counts.entry(row.state).or_default() += 1;
+    }
+    rows.retain(|row| query.state.is_none_or(|state| state == row.state));
+    let limit = query.limit.unwrap_or(DEFAULT_LIMIT).min(MAX_LIMIT);
+    list.has_more = rows.len() > limit;
+    list.jobs = rows.into_iter().take(limit).map(Cow::into_owned).collect();
+    list
+}
+
+#[cfg(test)]
+mod tests {
+    use piecework_api::history::{JobOutcome, JobRecord};
+    use piecework_cli::batch::decode;
+    use serde_json::json;
+
+    use super::*;
+
+    fn list(query: &JobQuery) -> JobList {
+        let jobs = [
+            (1, "old", JobOutcome::Failed, ("team", "Vision")),
+            (3, "new", JobOutcome::Complete, ("team", "vision")),
+            (2, "other", JobOutcome::Failed, ("batch.kubernetes.io/job-name", "other")),
+        ];
+        let jobs = jobs.map(|(second, name, outcome, (key, value))| {
+            let mut record = JobRecord { outcome, ..JobRecord::default() };
+            record.metadata.name = name.into();
+            record.metadata.creation_timestamp = Timestamp::from_second(second).unwrap();
+            record.metadata.labels.insert(key.into(), value.into());
+            Arc::new(JobEntry::from_record(&record))
+        });
+        build_list(jobs.into(), query, &RateTracker::default(), Timestamp::UNIX_EPOCH)
+    }
+
+    #[test]
+    fn a_running_init_container_makes_its_job_running() {
+        for (state, expected) in [("running", JobState::Running), ("waiting", JobState::Waiting)] {
+            let spec = json!({"initContainers": [{"name": "init"}], "containers": [{"name": "c"}]});
+            let job = json!({
+                "metadata": {"uid": "u"},
+                "spec": {"template": {"spec": spec}},
+                "status": {"active": 1},
+            });
+            let pod = json!({
+                "metadata": {"ownerReferences": [{"uid": "u", "controller": true}]},
+                "spec": spec,
+                "status": {"initContainerStatuses": [{"state": {state: {}}}]},
+            });
+            let mut jobs = [Arc::new(JobEntry::from_job(decode(&job).unwrap()))];
+            mark_running(&mut jobs, &[Arc::new(PodDemand::new(&decode(&pod).unwrap()))]);
+            assert_eq!(jobs[0].row.state, expected);
+        }
+    }
+
+    #[test]
+    fn searches_names_and_labels() {
+        for (search, expected) in
+            [("", "new other old"), ("team=VIS", "new old"), ("vision ol", "old"), ("batch", "")]
+        {
+            let jobs = list(&JobQuery { search: search.into(), ..JobQuery::default() }).jobs;
+            assert_eq!(Vec::from_iter(jobs.into_iter().map(|job| job.name)).join(" "), expected);
+        }
+    }
+
+    #[test]
+    fn counts_before_the_state_filter_and_limit() {
+        let state = Some(JobState::Failed);
+        let list = list(&JobQuery { state, limit: Some(1), ..JobQuery::default() });
+        assert_eq!(list.counts, BTreeMap::from([(JobState::Complete, 1), (JobState::Failed, 2)]));
+        assert_eq!((list.jobs.len(), &*list.jobs[0].name, list.has_more), (1, "other", true));
+    }
+}

@@ -1,0 +1,204 @@
+//! Reads attempts from a bounded number of a Job's Pods.
+
+use piecework_api::{
+    history::{Attempt, ContainerRole},
+    items::{COMPLETION_INDEX_ANNOTATION, ItemIndexes},
+};
+use piecework_cli::{
+    ApiClient, Failure,
+    client::append_query,
+    commands::{job_logs::live, logs::format_selector},
+    history::{AttemptFilter, never_ran},
+};
+use piecework_client::path::escape;
+use serde::Serialize;
+use serde_json::{Value, json};
+
+use super::job_ref::ResolvedJob;
+
+/// The number of Pods that one request to the API server reads.
+pub const MAX_PODS: usize = 250;
+/// A field selector for the Pods that can have attempts which are not archived yet.
+pub const UNFINISHED: &str = "status.phase!=Succeeded,status.phase!=Failed";
+
+/// The progress or result of an attempt.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+pub enum AttemptState {
+    Waiting,
+    Running,
+    Succeeded,
+    Failed,
+    Stopped,
+}
+
+/// An attempt that may still be in progress, in which case its `finished_at` has no meaning.
+#[derive(Clone, Debug)]
+pub struct ObservedAttempt {
+    pub attempt: Attempt,
+    pub state: AttemptState,
+    /// Whether its Pod shows that the container has started again.
+    pub is_previous: bool,
+}
+
+impl ObservedAttempt {
+    /// Wraps an attempt that has ended.
+    pub fn from_finished(attempt: Attempt) -> Self {
+        let state = match (attempt.failed, attempt.has_succeeded()) {
+            (true, _) => AttemptState::Failed,
+            (_, true) => AttemptState::Succeeded,
+            _ => AttemptState::Stopped,
+        };
+        Self { attempt, state, is_previous: false }
+    }
+
+    /// Returns whether the attempt has ended.
+    pub fn is_finished(&self) -> bool {
+        !matches!(self.state, AttemptState::Waiting | AttemptState::Running)
+    }
+}
+
+/// The attempts of up to [`MAX_PODS`] Pods.
+#[derive(Default)]
+pub struct PodSample {
+    pub attempts: Vec<ObservedAttempt>,
+    /// Whether more Pods match.
+    pub has_more: bool,
+}
+
+/// Returns the attempts that match `filter`. `field_selector` applies unless it names a Pod.
+///
+/// # Errors
+///
+/// Fails if the Pods cannot be listed.
+pub async fn sample_pods(
+    client: &ApiClient,
+    job: &ResolvedJob,
+    filter: &AttemptFilter,
+    field_selector: &str,
+) -> Result<PodSample, Failure> {
+    let mut selector = json!(job.job.spec.as_ref().and_then(|spec| spec.selector.as_ref()));
+    if let Some(index) = filter.index {
+        let position = ItemIndexes::from_job(&job.job).and_then(|all| all.position(index));
+        let Some(position) = position else { return Ok(PodSample::default()) };
+        selector["matchLabels"][COMPLETION_INDEX_ANNOTATION] = position.to_string().into();
+    }
+    let name = filter.pod.as_ref().map(|name| format!("metadata.name={name}"));
+    let path = append_query(
+        &format!("/api/v1/namespaces/{}/pods", escape(&job.namespace)),
+        &[
+            ("labelSelector", &format_selector(&selector).unwrap_or_default()),
+            ("fieldSelector", name.as_deref().unwrap_or(field_selector)),
+            ("limit", &MAX_PODS.to_string()),
+        ],
+    );
+    let page = client.get(&path).await?;
+    // A manual selector can match the Pods of other Jobs.
+    let pods = iter_array(&page["items"]).filter(|pod| {
+        iter_array(&pod["metadata"]["ownerReferences"]).any(|owner| owner["uid"] == job.uid)
+    });
+    let attempts = pods.flat_map(list_attempts);
+    Ok(PodSample {
+        attempts: attempts.filter(|observed| observed.attempt.failed || !filter.failed).collect(),
+        has_more: page["metadata"]["continue"].as_str().is_some_and(|token| !token.is_empty()),
+    })
+}
+
+fn iter_array(value: &Value) -> impl Iterator<Item = &Value> {
+    value.as_array().into_iter().flatten()
+}
+
+fn list_attempts(pod: &Value) -> Vec<ObservedAttempt> {
+    let started = live::list_attempts(pod, &AttemptFilter::default()).into_iter().map(|live| {
+        let finished = ObservedAttempt::from_finished(live.attempt);
+        let state = if live.is_running { AttemptState::Running } else { finished.state };
+        ObservedAttempt { state, is_previous: live.is_previous, ..finished }
+    });
+    let mut attempts: Vec<_> = started.collect();
+    let mut unstarted = list_unstarted(pod);
+    if matches!(pod["status"]["phase"].as_str(), Some("Succeeded" | "Failed")) {
+        // A Pod that ended before anything ran gets one attempt, as in the history.
+        unstarted.truncate(usize::from(attempts.is_empty()));
+        attempts.extend(unstarted.into_iter().map(|attempt| {
+            let finished_at = attempt.accepted_at.unwrap_or(attempt.created_at);
+            ObservedAttempt::from_finished(Attempt { failed: true, finished_at, ..attempt })
+        }));
+    } else {
+        let state = AttemptState::Waiting;
+        attempts.extend(unstarted.into_iter().map(|attempt| ObservedAttempt {
+            attempt,
+            state,
+            is_previous: false,
+        }));
+    }
+    attempts
+}
+
+/// Returns the next attempt of each waiting container, up to the first unfinished init container.
+fn list_unstarted(pod: &Value) -> Vec<Attempt> {
+    let (spec, status) = (&pod["spec"], &pod["status"]);
+    let scheduled = iter_array(&status["conditions"]).find(|entry| entry["type"] == "PodScheduled");
+    let mut attempts = Vec::new();
+    for container in iter_array(&spec["initContainers"]).chain(iter_array(&spec["containers"])) {
+        let current = iter_array(&status["initContainerStatuses"])
+            .chain(iter_array(&status["containerStatuses"]))
+            .find(|entry| entry["name"] == container["name"])
+            .unwrap_or(&Value::Null);
+        let (state, identity) = (&current["state"], live::identify(pod, &container["name"]));
+        let is_init = identity.container_role == ContainerRole::Init;
+        let has_exited = state["terminated"].is_object() && !never_ran(&state["terminated"]);
+        if state["running"].is_null() && !has_exited {
+            let restart = current["restartCount"].as_u64().unwrap_or(0)
+                + u64::from(current["lastState"]["terminated"].is_object());
+            let mut sources = [status, &state["waiting"]].into_iter().chain(scheduled);
+            let reason = sources.find_map(|source| source["reason"].as_str());
+            attempts.push(Attempt {
+                restart: restart.try_into().unwrap_or(u32::MAX),
+                reason: reason.unwrap_or_default().to_owned(),
+                ..identity
+            });
+        }
+        if is_init && state["terminated"]["exitCode"] != 0 {
+            break;
+        }
+    }
+    attempts
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn summarize(status: Value) -> Vec<String> {
+        let spec = json!({"initContainers": [{"name": "init"}], "containers": [{"name": "main"}]});
+        let pod = json!({"metadata": {"uid": "u"}, "spec": spec, "status": status});
+        let describe = |ObservedAttempt { attempt, state, .. }| {
+            format!("{} {state:?} {}", attempt.id(), attempt.reason)
+        };
+        list_attempts(&pod).into_iter().map(describe).collect()
+    }
+
+    #[test]
+    fn a_pod_that_never_ran_has_one_attempt() {
+        let pending = json!({"conditions": [{"type": "PodScheduled", "reason": "Unschedulable"}]});
+        assert_eq!(summarize(pending), ["u.init.0 Waiting Unschedulable"]);
+        let rejected = json!({"phase": "Failed", "reason": "OutOfcpu"});
+        assert_eq!(summarize(rejected), ["u.init.0 Failed OutOfcpu"]);
+    }
+
+    #[test]
+    fn a_waiting_restart_has_the_next_number() {
+        let status = json!({
+            "initContainerStatuses": [{"name": "init", "state": {"terminated": {"exitCode": 0}}}],
+            "containerStatuses": [{
+                "name": "main",
+                "restartCount": 1,
+                "state": {"waiting": {"reason": "CrashLoopBackOff"}},
+                "lastState": {"terminated": {"exitCode": 1, "reason": "Error"}},
+            }],
+        });
+        assert_eq!(
+            summarize(status)[1..],
+            ["u.main.1 Failed Error", "u.main.2 Waiting CrashLoopBackOff"]
+        );
+    }
+}

@@ -1,0 +1,38 @@
+//! Read-only summaries of API objects, one per page or panel.
+
+mod attempts;
+pub mod cache;
+mod cron_jobs;
+mod index_sets;
+mod job;
+pub mod job_ref;
+mod job_row;
+mod jobs;
+mod live_attempts;
+mod log;
+mod nodes;
+mod phases;
+mod rates;
+mod session;
+mod statistics;
+mod warnings;
+
+use axum::Router;
+
+use crate::Gateway;
+
+/// Returns the routes of all views.
+///
+/// Path parameters must be called `{namespace}` and `{job}`, since the router rejects routes that
+/// name the same segment differently.
+pub fn routes() -> Router<Gateway> {
+    Router::new()
+        .merge(attempts::routes())
+        .merge(cron_jobs::routes())
+        .merge(job::routes())
+        .merge(jobs::routes())
+        .merge(log::routes())
+        .merge(nodes::routes())
+        .merge(session::routes())
+        .merge(statistics::routes())
+}

@@ -1,0 +1,263 @@
+//! The nodes with their allocated and used resources, and the Pods that wait for one.
+
+use std::{cmp::Reverse, collections::BTreeMap, ops::AddAssign, sync::Arc};
+
+use axum::{Json, Router, extract::State, routing::get};
+use http::StatusCode;
+use k8s_openapi::api::core::v1::{Node, Pod};
+use piecework_api::{
+    pod::{condition, node},
+    quantity::Quantity,
+};
+use piecework_reconcile::ownership;
+use piecework_scheduler::requests::{Amounts, Demand, parse_amounts};
+use serde::Serialize;
+use serde_json::Value;
+
+use super::{cache::list_permitted, warnings::Warnings};
+use crate::{ApiError, Gateway, Mode};
+
+const METRICS_PATH: &str = "/apis/metrics.k8s.io/v1beta1/nodes";
+const MAX_WAITING_GROUPS: usize = 200;
+
+#[derive(Default, Serialize)]
+struct NodeList {
+    nodes: Vec<NodeRow>,
+    waiting: Vec<WaitingGroup>,
+    warnings: Warnings,
+}
+
+/// A node's condition and resources.
+#[derive(Clone, Default, Serialize)]
+pub struct NodeRow {
+    name: String,
+    ready: bool,
+    problems: Vec<String>,
+    pods: usize,
+    allocatable: Resources,
+    allocated: Resources,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    used: Option<Resources>,
+}
+
+#[derive(Default, Serialize)]
+struct WaitingGroup {
+    #[serde(flatten)]
+    owner: PodOwner,
+    pods: usize,
+    /// The sum over all Pods.
+    requests: Resources,
+    message: String,
+}
+
+/// A Pod's controller, or else the Pod itself.
+#[derive(Clone, Default, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+struct PodOwner {
+    namespace: String,
+    kind: String,
+    name: String,
+}
+
+/// What an unfinished Pod needs, and where it runs.
+pub struct PodDemand {
+    owner: PodOwner,
+    node: Option<String>,
+    requests: Resources,
+    /// Why the Pod is not scheduled.
+    message: Option<String>,
+    /// The UID of the Pod's controller, if a container is running.
+    pub running_for: Option<String>,
+}
+
+#[derive(Clone, Copy, Default, Serialize)]
+#[serde(rename_all = "camelCase")]
+struct Resources {
+    #[serde(rename = "cpuCores", serialize_with = "serialize_cores")]
+    millicores: i64,
+    memory_bytes: i64,
+}
+
+/// Returns the route of the list.
+pub fn routes() -> Router<Gateway> {
+    Router::new().route("/nodes", get(list_nodes))
+}
+
+async fn list_nodes(State(gateway): State<Gateway>) -> Result<Json<NodeList>, ApiError> {
+    let (context, caches, mut warnings) = (gateway.context(), &gateway.caches, Warnings::default());
+    if gateway.mode == Mode::History {
+        warnings.add("No server is running, and the history does not keep nodes.");
+        return Ok(Json(NodeList { warnings, ..NodeList::default() }));
+    }
+    let nodes = skip_forbidden("nodes", caches.list_nodes(&context.client).await, &mut warnings)?;
+    let list = |namespace| caches.list_unfinished_pods(&context.client, namespace);
+    let pods = list_permitted("", &gateway.default_namespace, &mut warnings, list).await;
+    let (pods, _) = skip_forbidden("Pods", pods, &mut warnings)?;
+    let mut metrics = Value::Null;
+    if !nodes.is_empty() {
+        match context.client.get(METRICS_PATH).await {
+            Ok(list) => metrics = list,
+            Err(failure) if failure.code() == 403 => warnings.add_failure("usage", &failure.into()),
+            // Kubernetes responds in plain text if metrics-server is missing or down.
+            Err(_) => warnings.add("Usage is not shown, because metrics.k8s.io is unavailable."),
+        }
+    }
+    let mut waiting = group_waiting(&pods);
+    if waiting.len() > MAX_WAITING_GROUPS {
+        let total = waiting.len();
+        warnings.add(format!("Only {MAX_WAITING_GROUPS} of {total} waiting workloads are shown."));
+        waiting.truncate(MAX_WAITING_GROUPS);
+    }
+    Ok(Json(NodeList { nodes: build_rows(&nodes, &pods, &metrics), waiting, warnings }))
+}
+
+fn skip_forbidden<T: Default>(
+    what: &str,
+    result: Result<T, ApiError>,
+    warnings: &mut Warnings,
+) -> Result<T, ApiError> {
+    match result {
+        Err(error) if error.status == StatusCode::FORBIDDEN => {
+            warnings.add_failure(what, &error);
+            Ok(T::default())
+        }
+        result => result,
+    }
+}
+
+fn build_rows(nodes: &[Arc<NodeRow>], pods: &[Arc<PodDemand>], metrics: &Value) -> Vec<NodeRow> {
+    let mut rows: BTreeMap<&str, NodeRow> =
+        nodes.iter().map(|node| (&*node.name, NodeRow::clone(node))).collect();
+    for pod in pods {
+        if let Some(row) = pod.node.as_deref().and_then(|name| rows.get_mut(name)) {
+            row.pods += 1;
+            row.allocated += pod.requests;
+        }
+    }
+    for item in metrics["items"].as_array().into_iter().flatten() {
+        if let Some(row) = item["metadata"]["name"].as_str().and_then(|name| rows.get_mut(name)) {
+            row.used = Resources::from_usage(&item["usage"]);
+        }
+    }
+    rows.into_values().collect()
+}
+
+/// Groups unscheduled Pods by owner, largest group first.
+fn group_waiting(pods: &[Arc<PodDemand>]) -> Vec<WaitingGroup> {
+    let mut groups = BTreeMap::new();
+    for pod in pods.iter().filter(|pod| pod.node.is_none()) {
+        let group = groups.entry(&pod.owner).or_insert_with(|| WaitingGroup {
+            owner: pod.owner.clone(),
+            message: "Not scheduled yet".into(),
+            ..WaitingGroup::default()
+        });
+        group.pods += 1;
+        group.requests += pod.requests;
+        if let Some(message) = &pod.message {
+            group.message.clone_from(message);
+        }
+    }
+    let mut groups: Vec<_> = groups.into_values().collect();
+    groups.sort_by_key(|group| Reverse(group.pods));
+    groups
+}
+
+impl NodeRow {
+    /// Summarizes a node without its Pods and usage.
+    pub fn new(node: Node) -> Self {
+        let status = node.status.unwrap_or_default();
+        let conditions = status.conditions.into_iter().flatten();
+        let mut problems: Vec<_> =
+            conditions.filter(|held| held.status == "True").map(|held| held.type_).collect();
+        let ready = problems.iter().any(|type_| type_ == "Ready");
+        // Add-ons define further conditions, for some of which true is healthy.
+        problems.retain(|type_| type_.ends_with("Pressure") || type_ == "NetworkUnavailable");
+        if node.spec.is_some_and(|spec| spec.unschedulable == Some(true)) {
+            problems.push("Cordoned".into());
+        }
+        let name = node.metadata.name.unwrap_or_default();
+        let allocatable = Resources::from_amounts(&parse_amounts(status.allocatable.as_ref()));
+        Self { name, ready, problems, allocatable, ..Self::default() }
+    }
+}
+
+impl PodDemand {
+    /// Summarizes a Pod, with its requests as the scheduler counts them.
+    pub fn new(pod: &Pod) -> Self {
+        let (kind, name) = match ownership::controller(&pod.metadata) {
+            Some(owner) => (owner.kind.clone(), owner.name.clone()),
+            None => ("Pod".into(), pod.metadata.name.clone().unwrap_or_default()),
+        };
+        let namespace = pod.metadata.namespace.clone().unwrap_or_default();
+        let is_running = (pod.status.iter())
+            .flat_map(|status| {
+                status.init_container_statuses.iter().chain(&status.container_statuses)
+            })
+            .flatten()
+            .any(|container| container.state.as_ref().is_some_and(|state| state.running.is_some()));
+        let running_for = ownership::controller(&pod.metadata).filter(|_| is_running);
+        Self {
+            running_for: running_for.map(|owner| owner.uid.clone()),
+            owner: PodOwner { namespace, kind, name },
+            node: node(pod).map(str::to_owned),
+            requests: Resources::from_amounts(&Demand::from_pod(pod).requests),
+            message: condition(pod, "PodScheduled").and_then(|condition| condition.message.clone()),
+        }
+    }
+}
+
+impl Resources {
+    fn from_amounts(amounts: &Amounts) -> Self {
+        Self {
+            millicores: amounts.get("cpu").map_or(0, Quantity::milli),
+            memory_bytes: amounts.get("memory").map_or(0, Quantity::value),
+        }
+    }
+
+    fn from_usage(usage: &Value) -> Option<Self> {
+        let parse = |name: &str| Quantity::parse(usage[name].as_str()?).ok();
+        Some(Self { millicores: parse("cpu")?.milli(), memory_bytes: parse("memory")?.value() })
+    }
+}
+
+impl AddAssign for Resources {
+    fn add_assign(&mut self, other: Self) {
+        self.millicores = self.millicores.saturating_add(other.millicores);
+        self.memory_bytes = self.memory_bytes.saturating_add(other.memory_bytes);
+    }
+}
+
+fn serialize_cores<S: serde::Serializer>(millicores: &i64, output: S) -> Result<S::Ok, S::Error> {
+    output.serialize_f64(*millicores as f64 / 1000.0)
+}
+
+#[cfg(test)]
+mod tests {
+    use piecework_cli::batch::decode;
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn sums_requests_by_node_and_waiting_owner() {
+        let pods = [Some("a"), Some("a"), Some("a"), Some("removed"), None, None].map(|node| {
+            let resources = json!({"requests": {"cpu": "100m", "memory": "1Ki"}});
+            let pod = json!({
+                "metadata": {"ownerReferences": [{"kind": "Job", "name": "j", "controller": true}]},
+                "spec": {"nodeName": node, "containers": [{"name": "c", "resources": resources}]},
+            });
+            Arc::new(PodDemand::new(&decode(&pod).unwrap()))
+        });
+        let node = json!({"metadata": {"name": "a"}, "spec": {"unschedulable": true}});
+        let nodes = [Arc::new(NodeRow::new(decode(&node).unwrap()))];
+        let usage = json!({"cpu": "250000000n", "memory": "2Ki"});
+        let metrics = json!({"items": [{"metadata": {"name": "a"}, "usage": usage}]});
+
+        let row = json!(build_rows(&nodes, &pods, &metrics)[0]);
+        assert_eq!(row["allocated"], json!({"cpuCores": 0.3, "memoryBytes": 3072}));
+        assert_eq!(row["used"], json!({"cpuCores": 0.25, "memoryBytes": 2048}));
+        assert_eq!(row["problems"], json!(["Cordoned"]));
+        assert!(build_rows(&nodes, &pods, &Value::Null)[0].used.is_none());
+        let waiting = group_waiting(&pods);
+        assert_eq!((waiting.len(), waiting[0].pods, waiting[0].requests.millicores), (1, 2, 200));
+    }
+}

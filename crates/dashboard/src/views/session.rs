@@ -1,0 +1,109 @@
+//! Who the user is and what they may do.
+
+use std::collections::BTreeSet;
+
+use axum::{
+    Json, Router,
+    extract::{Path, State},
+    routing::get,
+};
+use futures::{StreamExt, TryStreamExt};
+use piecework_cli::{ApiClient, Failure, history::HistoryClient};
+use serde_json::{Value, json};
+
+use crate::{ApiError, Gateway, Mode};
+
+/// The number of recent records whose namespaces are offered without a server.
+const MAX_SCANNED_RECORDS: usize = 500;
+
+/// Returns the routes of this view.
+pub fn routes() -> Router<Gateway> {
+    Router::new()
+        .route("/session", get(get_session))
+        .route("/namespaces/{namespace}/permissions", get(get_permissions))
+}
+
+async fn get_session(State(gateway): State<Gateway>) -> Result<Json<Value>, ApiError> {
+    let client = gateway.context().client;
+    let review = json!({"apiVersion": "authentication.k8s.io/v1", "kind": "SelfSubjectReview"});
+    let (review, list) = tokio::join!(
+        client.post("/apis/authentication.k8s.io/v1/selfsubjectreviews", &review),
+        client.get("/api/v1/namespaces"),
+    );
+    let (review, list) = (ignore_refusal(review)?, ignore_refusal(list)?);
+    let mut namespaces = BTreeSet::from([gateway.default_namespace.clone()]);
+    if gateway.mode == Mode::History {
+        namespaces.extend(list_archived_namespaces(&client).await.unwrap_or_default());
+    } else {
+        let items = list["items"].as_array().into_iter().flatten();
+        namespaces.extend(items.filter_map(|item| Some(item["metadata"]["name"].as_str()?.into())));
+    }
+    Ok(Json(json!({
+        "mode": gateway.mode,
+        "server": gateway.server,
+        "user": review["status"]["userInfo"]["username"].as_str().unwrap_or("unknown"),
+        "version": env!("CARGO_PKG_VERSION"),
+        "defaultNamespace": gateway.default_namespace,
+        "namespaces": namespaces,
+    })))
+}
+
+fn ignore_refusal(result: Result<Value, Failure>) -> Result<Value, Failure> {
+    match result {
+        Err(failure) if matches!(failure.code(), 403..=405) => Ok(Value::Null),
+        result => result,
+    }
+}
+
+/// Without a server, there are no Namespace objects.
+async fn list_archived_namespaces(client: &ApiClient) -> Result<Vec<String>, Failure> {
+    let Some(history) = HistoryClient::discover(client).await? else { return Ok(Vec::new()) };
+    let records = history.list(None, "", "").take(MAX_SCANNED_RECORDS);
+    records.map_ok(|record| record.metadata.namespace).try_collect().await
+}
+
+/// The result only decides which buttons are enabled. The API server authorizes each action.
+async fn get_permissions(
+    State(gateway): State<Gateway>,
+    Path(namespace): Path<String>,
+) -> Result<Json<Value>, ApiError> {
+    let (create, patch, delete, get_cron_job, patch_cron_job) = tokio::try_join!(
+        is_allowed(&gateway, &namespace, "create", "jobs"),
+        is_allowed(&gateway, &namespace, "patch", "jobs"),
+        is_allowed(&gateway, &namespace, "delete", "jobs"),
+        is_allowed(&gateway, &namespace, "get", "cronjobs"),
+        is_allowed(&gateway, &namespace, "patch", "cronjobs"),
+    )?;
+    let can_start = gateway.mode.check_new_work().is_ok();
+    Ok(Json(json!({
+        "suspend": patch,
+        "resume": patch,
+        "scale": patch,
+        "cancel": patch,
+        "delete": delete,
+        "rerun": can_start && create,
+        "submit": can_start && create,
+        "trigger": can_start && create && get_cron_job,
+        "suspendCronJob": can_start && patch_cron_job,
+    })))
+}
+
+async fn is_allowed(
+    gateway: &Gateway,
+    namespace: &str,
+    verb: &str,
+    resource: &str,
+) -> Result<bool, Failure> {
+    if gateway.mode.check_writable().is_err() {
+        return Ok(false);
+    }
+    let attributes =
+        json!({"namespace": namespace, "verb": verb, "group": "batch", "resource": resource});
+    let review = json!({
+        "apiVersion": "authorization.k8s.io/v1",
+        "kind": "SelfSubjectAccessReview",
+        "spec": {"resourceAttributes": attributes},
+    });
+    let path = "/apis/authorization.k8s.io/v1/selfsubjectaccessreviews";
+    Ok(gateway.context().client.post(path, &review).await?["status"]["allowed"] == true)
+}

@@ -1,0 +1,5 @@
+-- Indexes that an existing archive may lack. Queries must work without them.
+CREATE INDEX IF NOT EXISTS attempts_by_end ON attempts (job, finished);
+CREATE INDEX IF NOT EXISTS failed_attempts_by_end ON attempts (job, finished) WHERE failed = 1;
+CREATE INDEX IF NOT EXISTS attempts_by_pod ON attempts (pod);
+CREATE INDEX IF NOT EXISTS reruns ON jobs (rerun_of, created, recorded) WHERE rerun_of IS NOT NULL;

@@ -1,0 +1,70 @@
+//! Newest-first lists and statistics.
+
+use super::*;
+
+fn run_for(index: u32, seconds: i64) -> AttemptEntry {
+    let mut entry = attempt(index, index % 2 == 1, b"output");
+    entry.attempt.started_at = Some(NOW);
+    entry.attempt.finished_at = Timestamp::from_second(seconds).unwrap();
+    entry.attempt.exit_code = Some(0);
+    entry
+}
+
+/// Lists indexes in pages of one.
+fn list_newest(archive: &Archive, mut query: AttemptQuery) -> Vec<u32> {
+    (query.newest_first, query.page.limit) = (true, 1);
+    let mut indexes = Vec::new();
+    loop {
+        let page = archive.list_attempts("a", &query).unwrap();
+        indexes.extend(page.items.iter().filter_map(|entry| entry.attempt.index));
+        query.page.continue_token = page.metadata.continue_token;
+        if query.page.continue_token.is_none() {
+            return indexes;
+        }
+    }
+}
+
+#[test]
+fn pages_newest_first() {
+    let archive = Archive::in_memory();
+    add(&archive, "a", [run_for(0, 5), run_for(1, 9), run_for(2, 5), run_for(3, 1)]);
+    add(&archive, "b", [run_for(2, 7)]);
+    let list = |query| list_newest(&archive, query);
+    assert_eq!(list(AttemptQuery::default()), [1, 2, 0, 3]);
+    assert_eq!(list(AttemptQuery { failed_only: true, ..Default::default() }), [1, 3]);
+    assert_eq!(list(AttemptQuery { index: Some(0), ..Default::default() }), [0]);
+    assert_eq!(list(AttemptQuery { pod: Some("pod-2".into()), ..Default::default() }), [2]);
+    assert!(list(AttemptQuery { container: Some("x".into()), ..Default::default() }).is_empty());
+}
+
+#[test]
+fn adds_missing_indexes_to_an_existing_archive() {
+    let (directory, archive) = open(1 << 30);
+    add(&archive, "a", [run_for(0, 1), run_for(1, 2)]);
+    archive.database.write(|db| db.execute("DROP INDEX attempts_by_end", [])).unwrap();
+    let archive = Archive::open(directory.path(), Retention::default());
+    assert_eq!(list_newest(&archive, AttemptQuery::default()), [1, 0]);
+    let sql = "SELECT 1 FROM sqlite_schema WHERE name = 'attempts_by_end'";
+    assert!(archive.database.read(|db| db.exists(sql, [])).unwrap());
+}
+
+#[test]
+fn statistics_read_and_count_each_attempt_once() {
+    let archive = Archive::in_memory();
+    let summarize = || {
+        let container = archive.get_statistics("a").unwrap().containers.remove(0);
+        container.duration_seconds.map(|duration| (duration.count, duration.max)).unwrap()
+    };
+    add(&archive, "a", [run_for(0, 1), AttemptEntry { inline_output: None, ..run_for(1, 2) }]);
+    assert_eq!(summarize(), (2, 2.0));
+
+    // This row would count as another attempt if it were read again.
+    let sql = "UPDATE attempts SET attempt = json_set(attempt, '$.restart', 9) WHERE item = 0";
+    archive.database.write(|db| db.execute(sql, [])).unwrap();
+    add(&archive, "a", [run_for(1, 2), run_for(2, 3), attempt(3, true, b"never started")]);
+    add(&archive, "b", [run_for(4, 60)]);
+    assert_eq!(summarize(), (3, 3.0));
+
+    archive.purge(&["a".into()]).unwrap();
+    assert!(archive.get_statistics("a").is_err());
+}

@@ -1,0 +1,37 @@
+//! The options of `ui` and `run --ui`.
+
+use clap::Args;
+use piecework_cli::{ServerFlags, history::parse_job, options::Scope};
+
+const EXAMPLES: &str = "\
+Without a server, the dashboard shows the history of earlier runs. A link signs in one browser;
+press Enter for another.
+
+Examples:
+  piecework ui
+  piecework ui sweep
+  ssh -t -L 8080:127.0.0.1:8080 HOST piecework ui --print-url --port 8080";
+
+#[derive(Debug, Clone, Args)]
+#[command(after_help = EXAMPLES)]
+pub struct UiOptions {
+    /// The Job to show, as NAME, job/NAME or a UID [default: the list of Jobs].
+    #[arg(value_parser = parse_job)]
+    pub job: Option<String>,
+    #[command(flatten)]
+    pub scope: Scope,
+    #[command(flatten)]
+    pub dashboard: DashboardOptions,
+    #[command(flatten)]
+    pub server: ServerFlags,
+}
+
+#[derive(Debug, Clone, Args)]
+pub struct DashboardOptions {
+    /// Print a one-time link to the dashboard instead of opening a browser.
+    #[arg(long)]
+    pub print_url: bool,
+    /// Port of the dashboard on 127.0.0.1 [default: a free one].
+    #[arg(long)]
+    pub port: Option<u16>,
+}

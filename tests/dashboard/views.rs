@@ -1,0 +1,143 @@
+//! Tests of the views of Jobs, CronJobs and nodes.
+
+use std::{
+    fs,
+    process::Command,
+    time::{Duration, Instant},
+};
+
+use piecework_harness::host_test;
+use serde_json::{Value, json};
+
+use crate::{
+    fixture::{Kubectl, PIECEWORK, Server, job, newest_kubectl, text},
+    gateway::{Session, build_command, start_server},
+};
+
+const JOBS: &str = "namespaces/default/jobs";
+
+/// Returns whether `actual` has the fields of `expected`. Arrays must have the same length.
+fn includes(actual: &Value, expected: &Value) -> bool {
+    match (actual, expected) {
+        (_, Value::Object(fields)) => fields.iter().all(|(key, part)| includes(&actual[key], part)),
+        (Value::Array(all), Value::Array(parts)) => {
+            all.len() == parts.len() && all.iter().zip(parts).all(|(one, part)| includes(one, part))
+        }
+        _ => actual == expected,
+    }
+}
+
+/// Polls a view until it includes `expected`.
+#[track_caller]
+#[allow(clippy::disallowed_methods, reason = "views can only be polled")]
+fn wait_for(ui: &Session, path: &str, expected: Value) -> Value {
+    let start = Instant::now();
+    loop {
+        let view = ui.get(path).body;
+        if includes(&view, &expected) {
+            return view;
+        }
+        assert!(start.elapsed() < Duration::from_secs(60), "{path} lacks {expected}: {view}");
+    }
+}
+
+fn run(server: &Server, subcommand: &str, arguments: &[&str]) {
+    let output = build_command(subcommand, &server.data).args(arguments).output().unwrap();
+    assert!(output.status.success(), "{}", text(&output));
+}
+
+#[host_test(Root)]
+fn shows_item_indexes_of_live_rerun_and_archived_jobs() {
+    let mut server = Server::start();
+    let k = Kubectl::new(&newest_kubectl(), &server, "default");
+    let ui = Session::open(&server.data);
+    let script = "echo item $0; test $0 != 20";
+    let options = ["--name=a", "--image=busybox", "--array=10-30:10"];
+    run(&server, "submit", &[&options[..], &["--", "sh", "-c", script, "{}"]].concat());
+    k.wait("condition=Failed", "job/a");
+    run(&server, "rerun", &["a", "--failed"]);
+    let rerun = json!({
+        "indexes": {"all": "20", "failed": "20"},
+        "related": [{"relation": "rerun-of", "name": "a"}],
+    });
+    wait_for(&ui, &format!("{JOBS}/a-rerun-1"), rerun);
+    let mut expected = json!({
+        "job": {"state": "Failed", "archived": false, "succeeded": 2, "failed": 1},
+        "indexes": {"all": "10,20,30", "succeeded": "10,30", "failed": "20"},
+        "explanation": {"failures": [{"lastLines": ["item 20"]}]},
+        "related": [{"relation": "rerun", "state": "Failed"}],
+    });
+    let uid = k.jsonpath(&["job/a"], "{.metadata.uid}");
+    wait_for(&ui, &format!("{JOBS}/{uid}"), expected.clone());
+
+    // A new Job takes the name. It has no backoffLimitPerIndex.
+    k.ok(&["delete", "job/a"]);
+    let spec = "  completionMode: Indexed\n  completions: 100000\n  parallelism: 2\n";
+    k.apply(&job("a", spec, "Never", "test $JOB_COMPLETION_INDEX = 0 && sleep 600"));
+    expected["job"]["archived"] = json!(true);
+    wait_for(&ui, &format!("jobs?search={uid}"), json!({"jobs": [expected["job"]]}));
+    wait_for(&ui, &format!("{JOBS}/{uid}"), expected);
+    let indexes = json!({"all": "0-99999", "running": "0", "retrying": "1", "failed": ""});
+    wait_for(&ui, &format!("{JOBS}/a"), json!({"indexes": indexes}));
+    wait_for(&ui, "nodes", json!({"nodes": [{"ready": true, "pods": 1}], "warnings": []}));
+    run(&server, "cancel", &["a"]);
+    wait_for(&ui, &format!("{JOBS}/a"), json!({"indexes": {"running": "", "failed": "1"}}));
+    server.stop();
+}
+
+#[host_test]
+fn deleted_job_keeps_its_labels_outcome_and_cron_job() {
+    let (_directory, mut server, k) = start_server();
+    let ui = Session::open(&server.data);
+    wait_for(&ui, "jobs", json!({"jobs": [], "warnings": []}));
+    k.ok(&["create", "cronjob", "rare", "--image=busybox", "--schedule=0 0 29 2 *"]);
+    run(&server, "trigger", &["rare"]);
+    k.ok(&["label", "job/rare-run-1", "team=vision"]);
+    wait_for(&ui, "jobs?search=team=vis", json!({"counts": {"Waiting": 1}}));
+    run(&server, "cancel", &["rare-run-1"]);
+    k.wait("condition=Failed", "job/rare-run-1");
+    k.ok(&["delete", "job/rare-run-1"]);
+
+    let jobs = json!([{"state": "Cancelled", "archived": true, "cronJob": "rare"}]);
+    wait_for(&ui, "jobs?search=team=vis&state=Cancelled", json!({"jobs": jobs}));
+    wait_for(&ui, "jobs?archived=false", json!({"jobs": []}));
+    wait_for(
+        &ui,
+        "cronjobs",
+        json!({"cronJobs": [{"recentJobs": jobs, "nextRuns": [{}, {}, {}]}]}),
+    );
+
+    server.kill();
+    for path in ["jobs", "cronjobs", "nodes", &format!("{JOBS}/rare-run-1")] {
+        assert_eq!(ui.get(path).body["reason"], "Unreachable", "{path}");
+    }
+    let ui = Session::open(&server.data);
+    wait_for(&ui, "jobs", json!({"jobs": jobs}));
+    wait_for(&ui, &format!("{JOBS}/rare-run-1"), json!({"job": jobs[0], "actions": []}));
+}
+
+#[host_test]
+fn viewer_without_history_gets_warnings_until_access_is_revoked() {
+    let directory = tempfile::tempdir().unwrap();
+    let server = Server::start_in(&directory.path().join("data"), &["--no-agent", "--no-history"]);
+    let k = Kubectl::new(&newest_kubectl(), &server, "default");
+    k.apply(&job("a", "  parallelism: 2\n", "Never", "true"));
+    k.ok(&["create", "rolebinding", "viewer", "--clusterrole=view", "--user=viewer"]);
+    let issued = build_command("kubeconfig", &server.data).arg("--user=viewer").output().unwrap();
+    let file = directory.path().join("viewer");
+    fs::write(&file, issued.stdout).unwrap();
+    let ui =
+        Session::start(Command::new(PIECEWORK).args(["ui", "--print-url"]).env("KUBECONFIG", file));
+
+    let list = wait_for(&ui, "jobs", json!({"jobs": [{"name": "a"}]}));
+    let warnings = list["warnings"].to_string();
+    assert!(warnings.contains("only default") && warnings.contains("no history"), "{warnings}");
+    let path = format!("{JOBS}/{}", list["jobs"][0]["uid"].as_str().unwrap());
+    wait_for(&ui, &path, json!({"job": {"state": "Waiting"}, "warnings": [list["warnings"][1]]}));
+    assert_eq!(ui.get(&format!("{JOBS}/missing")).status, 404);
+    let nodes = wait_for(&ui, "nodes", json!({"nodes": [], "waiting": [{"name": "a", "pods": 2}]}));
+    assert_eq!(nodes["warnings"][0], "You do not have permission to read nodes.");
+
+    k.ok(&["delete", "rolebinding/viewer"]);
+    assert_eq!([ui.get("jobs").status, ui.get(&path).status], [403, 403]);
+}

@@ -1,0 +1,35 @@
+import type { Attempt, JobState } from "../api/types";
+import { Icon, type IconName } from "./Icon";
+
+type State = JobState | Attempt["state"];
+
+export interface Appearance {
+  /** Selects a `tone-*` class of theme.css. */
+  tone: "neutral" | "accent" | "success" | "danger" | "warning";
+  icon: IconName;
+}
+
+export const STATE_APPEARANCE: Record<State, Appearance> = {
+  Running: { tone: "accent", icon: "play" },
+  Waiting: { tone: "warning", icon: "clock" },
+  Suspended: { tone: "neutral", icon: "pause" },
+  Complete: { tone: "success", icon: "check" },
+  Succeeded: { tone: "success", icon: "check" },
+  Failed: { tone: "danger", icon: "cross" },
+  Cancelled: { tone: "neutral", icon: "cancel" },
+  Stopped: { tone: "neutral", icon: "cancel" },
+  Interrupted: { tone: "warning", icon: "warning" },
+};
+
+export function Badge({ tone, icon, children }: Appearance & { children: string }) {
+  return (
+    <span class={`badge tone-${tone}`}>
+      <Icon name={icon} />
+      {children}
+    </span>
+  );
+}
+
+export function StateBadge({ state }: { state: State }) {
+  return <Badge {...STATE_APPEARANCE[state]}>{state}</Badge>;
+}

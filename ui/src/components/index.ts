@@ -1,0 +1,12 @@
+export { Button } from "./Button";
+export { Card } from "./Card";
+export { CopyCommand } from "./CopyCommand";
+export { ConfirmDialog, Dialog } from "./Dialog";
+export { EmptyState, ErrorState, Loading } from "./EmptyState";
+export { Icon } from "./Icon";
+export { NamespaceFilter } from "./NamespaceFilter";
+export { Notice, Warnings } from "./Notice";
+export { Progress } from "./Progress";
+export { RelativeTime } from "./RelativeTime";
+export { Badge, STATE_APPEARANCE, StateBadge } from "./StateBadge";
+export { showError, showResult, showToast, Toasts } from "./Toasts";

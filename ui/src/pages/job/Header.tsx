@@ -1,0 +1,74 @@
+import type { ComponentChildren } from "preact";
+import type { JobAction, JobRow } from "../../api/types";
+import { Badge, Progress, RelativeTime, StateBadge } from "../../components";
+import { formatCount, formatDuration, formatRate, secondsBetween } from "../../format";
+import { withQuery } from "../../router";
+import { Actions } from "./Actions";
+import { logsUrl } from "./links";
+
+export function Header({ job, actions }: { job: JobRow; actions: JobAction[] }) {
+  const { namespace, startedAt, finishedAt } = job;
+  const elapsing = job.state === "Running" || job.state === "Waiting";
+  return (
+    <div class="stack">
+      <div class="page-header">
+        <div class="row">
+          <a class="breadcrumb" href={withQuery("/", { namespace })}>
+            {namespace}
+          </a>
+          <h1>{job.name}</h1>
+          <StateBadge state={job.state} />
+          {job.archived && (
+            <Badge tone="neutral" icon="clock">
+              Archived
+            </Badge>
+          )}
+        </div>
+        <div class="row job-actions">
+          <a class="button" href={logsUrl(job)}>
+            Logs
+          </a>
+          <Actions job={job} actions={actions} />
+        </div>
+      </div>
+      <div class="job-overview">
+        <Progress job={job} />
+        <dl class="facts">
+          {job.etaSeconds !== undefined && (
+            <Fact name="ETA">{formatDuration(Math.ceil(job.etaSeconds))}</Fact>
+          )}
+          {!!job.rate && <Fact name="Rate">{formatRate(job.rate)}</Fact>}
+          {startedAt && (finishedAt || elapsing) && (
+            <Fact name="Duration">{formatDuration(secondsBetween(startedAt, finishedAt))}</Fact>
+          )}
+          {job.parallelism !== undefined && (
+            <Fact name="Parallelism">{formatCount(job.parallelism)}</Fact>
+          )}
+          <Fact name="Created">
+            <RelativeTime time={job.createdAt} />
+          </Fact>
+          {finishedAt && (
+            <Fact name="Finished">
+              <RelativeTime time={finishedAt} />
+            </Fact>
+          )}
+          {job.cronJob && (
+            <Fact name="CronJob">
+              <a href={withQuery("/cronjobs", { namespace })}>{job.cronJob}</a>
+            </Fact>
+          )}
+        </dl>
+      </div>
+    </div>
+  );
+}
+
+/** An entry of a `<dl class="facts">`. */
+export function Fact({ name, children }: { name: string; children: ComponentChildren }) {
+  return (
+    <div>
+      <dt>{name}</dt>
+      <dd>{children}</dd>
+    </div>
+  );
+}

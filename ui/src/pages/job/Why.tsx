@@ -1,0 +1,98 @@
+// The explanation of `piecework why`, with links to the logs of the failures.
+
+import { useState } from "preact/hooks";
+import type { Explanation, FailureSummary, JobRow, JobState } from "../../api/types";
+import { Button, CopyCommand, Icon, RelativeTime, STATE_APPEARANCE } from "../../components";
+import { formatCount } from "../../format";
+import { logsUrl } from "./links";
+
+const MAX_INITIAL_GROUPS = 4;
+
+const HEADLINES: Record<JobState, string> = {
+  Suspended: "This Job is suspended",
+  Waiting: "This Job is waiting",
+  Running: "This Job is running",
+  Complete: "This Job is complete",
+  Failed: "This Job failed",
+  Cancelled: "This Job was cancelled",
+  Interrupted: "This Job was interrupted",
+};
+
+export function Why({ job, explanation }: { job: JobRow; explanation: Explanation }) {
+  const { state, summary, causes, failures, nextRetry, notes, commands } = explanation;
+  const { tone, icon } = STATE_APPEARANCE[state];
+  const [limit, setLimit] = useState(MAX_INITIAL_GROUPS);
+  return (
+    <section class={`card why tone-${tone}`} aria-label="Explanation">
+      <div class="why-summary">
+        <Icon name={icon} />
+        <div>
+          <h2>
+            {HEADLINES[state]}: {summary}
+          </h2>
+          {causes.map(({ reason, message }) => (
+            <p key={reason}>
+              <span class="why-reason">{reason}:</span> {message}
+            </p>
+          ))}
+          {nextRetry && (
+            <p>
+              Next retry: <RelativeTime time={nextRetry} />
+            </p>
+          )}
+          {notes.map((note) => (
+            <p class="muted">{note}</p>
+          ))}
+        </div>
+      </div>
+      {failures.slice(0, limit).map((failure) => (
+        <FailureGroup key={`${failure.reason}/${failure.exitCode}`} job={job} failure={failure} />
+      ))}
+      {failures.length > limit && (
+        <div>
+          <Button onClick={() => setLimit(Infinity)}>Show all {failures.length} causes</Button>
+        </div>
+      )}
+      {commands.length > 0 && (
+        <div class="row">
+          <span class="small muted">Try</span>
+          {commands.map((command) => (
+            <CopyCommand key={command} command={command} />
+          ))}
+        </div>
+      )}
+    </section>
+  );
+}
+
+function FailureGroup({ job, failure }: { job: JobRow; failure: FailureSummary }) {
+  const { message, items, itemCount, pod, lastLines } = failure;
+  const example = items[0] ? { index: items[0].index } : { pod };
+  return (
+    <div class="failure">
+      <div>
+        <h3>{message}</h3>
+        <div class="failure-links">
+          <a href={logsUrl(job, { ...example, failed: true })}>Open log</a>
+          {items.map(({ index, input }) => (
+            <a
+              key={index}
+              class="failure-item"
+              href={logsUrl(job, { index, failed: true })}
+              title={input}
+              aria-label={`Log of item ${index}`}
+            >
+              {index}
+            </a>
+          ))}
+          {itemCount > items.length && (
+            <a href={logsUrl(job, { failed: true })}>
+              {formatCount(itemCount - items.length)} more
+            </a>
+          )}
+        </div>
+      </div>
+      {lastLines.length > 0 && <pre>{lastLines.join("\n")}</pre>}
+    </div>
+  );
+}

@@ -1,0 +1,149 @@
+import { usePoll } from "../../api/poll";
+import type { NodeList, Resources } from "../../api/types";
+import { Badge, Card, EmptyState, ErrorState, Loading, Warnings } from "../../components";
+import { formatBytes, formatCores, pluralize } from "../../format";
+import { jobUrl, useTitle } from "../../router";
+import "./nodes.css";
+
+type Node = NodeList["nodes"][number];
+
+const RESOURCES = {
+  cpuCores: { name: "CPU", format: formatCores },
+  memoryBytes: { name: "Memory", format: formatBytes },
+};
+
+export function NodesPage() {
+  useTitle("Nodes");
+  const { data, error } = usePoll<NodeList>("/nodes");
+  return (
+    <>
+      <div class="page-header">
+        <h1>Nodes</h1>
+        {!!data?.nodes.length && <p class="muted">{summarize(data)}</p>}
+      </div>
+      <Warnings warnings={data?.warnings} />
+      <Card flush>
+        {!data && (error ? <ErrorState error={error} /> : <Loading />)}
+        {data?.nodes.length === 0 && (
+          <EmptyState title="No nodes to show">
+            {data.warnings.length === 0 && <p>Pods wait until a node joins this server.</p>}
+          </EmptyState>
+        )}
+        {data?.nodes.map((node) => (
+          <NodeRow key={node.name} node={node} />
+        ))}
+      </Card>
+      {data && (
+        <Card title="Waiting for a node" flush>
+          {data.waiting.length === 0 && <p class="card-body muted">No Pods are waiting.</p>}
+          {data.waiting.map((group) => (
+            <WaitingRow key={`${group.namespace}/${group.kind}/${group.name}`} group={group} />
+          ))}
+        </Card>
+      )}
+    </>
+  );
+}
+
+function summarize({ nodes, waiting }: NodeList): string {
+  const countPods = (groups: { pods: number }[]) =>
+    pluralize(
+      groups.reduce((sum, group) => sum + group.pods, 0),
+      "Pod",
+    );
+  const ready = nodes.filter((node) => node.ready).length;
+  return `${ready} of ${nodes.length} ready · ${countPods(nodes)} scheduled · ${countPods(waiting)} waiting`;
+}
+
+function NodeRow({ node }: { node: Node }) {
+  return (
+    <div class="node-row">
+      <div class="field">
+        <h2 class="object-name">{node.name}</h2>
+        <div class="row">
+          {node.ready ? (
+            <Badge tone="success" icon="check">
+              Ready
+            </Badge>
+          ) : (
+            <Badge tone="danger" icon="cross">
+              Not ready
+            </Badge>
+          )}
+          {node.problems.map((problem) => (
+            <Badge tone="warning" icon="warning">
+              {problem}
+            </Badge>
+          ))}
+          <span class="small muted">{pluralize(node.pods, "Pod")}</span>
+        </div>
+      </div>
+      <ResourceUsage node={node} resource="cpuCores" />
+      <ResourceUsage node={node} resource="memoryBytes" />
+    </div>
+  );
+}
+
+function ResourceUsage({ node, resource }: { node: Node; resource: keyof Resources }) {
+  const { name, format } = RESOURCES[resource];
+  const capacity = node.allocatable[resource];
+  const bars = [
+    { label: "Allocated", tone: "neutral", value: node.allocated[resource] },
+    { label: "Used", tone: "accent", value: node.used?.[resource] },
+  ];
+  return (
+    <div class="field">
+      <h3>
+        {name} <span class="node-capacity">{format(capacity)}</span>
+      </h3>
+      {bars.map(({ label, tone, value }) => {
+        const percent = value && capacity ? (100 * value) / capacity : 0;
+        return (
+          <div class={`node-meter small tone-${tone}`}>
+            <span class="muted">{label}</span>
+            <div class="progress-bar">
+              {percent > 0 && <span style={{ width: `${percent}%` }} />}
+            </div>
+            <span class="numeric">{value === undefined ? "No data" : format(value)}</span>
+            {value !== undefined && <span class="numeric muted">{Math.round(percent)}%</span>}
+          </div>
+        );
+      })}
+    </div>
+  );
+}
+
+function WaitingRow({ group }: { group: NodeList["waiting"][number] }) {
+  const { namespace, kind, name, requests } = group;
+  const amounts = [
+    requests.cpuCores > 0 && formatCores(requests.cpuCores),
+    requests.memoryBytes > 0 && formatBytes(requests.memoryBytes),
+  ].filter(Boolean);
+  const [reason, ...preemption] = group.message.split(/ (?=preemption:)/);
+  return (
+    <div class="node-row">
+      <div>
+        {kind === "Job" ? (
+          <a class="object-name" href={jobUrl(namespace, name)} data-row>
+            {name}
+          </a>
+        ) : (
+          <span class="object-name">{name}</span>
+        )}
+        <div class="small muted">
+          {namespace} · {kind}
+        </div>
+      </div>
+      <div>
+        {pluralize(group.pods, "Pod")}
+        <div class="small muted">
+          {amounts.length > 0 && `${amounts.join(" and ")} requested in total`}
+        </div>
+      </div>
+      <div>
+        {reason}
+        <p class="sentence small muted">{preemption.join(" ")}</p>
+      </div>
+    </div>
+  );
+}

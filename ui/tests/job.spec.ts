@@ -1,0 +1,62 @@
+import { expect } from "@playwright/test";
+
+import { test } from "./support/fixtures";
+import { NODE_NAME } from "./support/installation";
+import { button, explanation, heading, link, region, row } from "./support/locators";
+import { FAILING_LINE } from "./support/workload";
+
+test("reaches a failing log line in two clicks", async ({ page, open }) => {
+  await open("/");
+  await link(page, "sweep").click();
+  await link(page, "Open log").first().click();
+  await expect(page.getByRole("log").getByText(FAILING_LINE)).toBeInViewport();
+});
+
+test("explains a failed Job and charts its attempts", async ({ page, open }) => {
+  await open("/jobs/default/sweep");
+  await expect(page.getByRole("region").first()).toHaveAccessibleName("Explanation");
+  await expect(explanation(page).getByRole("heading", { level: 3 })).toHaveText([
+    /3 items.*exit code 3/,
+    /1 item.*OOMKilled/,
+  ]);
+  await expect(explanation(page)).toContainText(`ERROR ${FAILING_LINE}`);
+  await expect(region(page, "Items").getByRole("img")).toHaveAccessibleName(/4 failed/);
+  await expect(page.getByRole("img", { name: "Histogram of durations" })).toBeVisible();
+  await expect(region(page, "CPU")).toContainText("% of the request");
+  await expect(region(page, "Peak memory")).toContainText(/Request\s*32\sMiB/);
+  await expect(region(page, "Events")).toContainText("FailedIndexes");
+
+  await expect(region(page, "Timeline").getByRole("img")).toContainText(NODE_NAME);
+  await button(page, "Show table").click();
+  await expect(row(page, "Item 17")).toHaveText([/running/, /running/]);
+  await expect(region(page, "Timeline").getByRole("table")).toContainText("back-off");
+
+  await page.getByText("Manifest", { exact: true }).click();
+  await expect(page.getByText("completionMode: Indexed")).toBeVisible();
+});
+
+test("links to the Job that another waits for", async ({ page, open }) => {
+  await open("/jobs/default/evaluate");
+  await expect(explanation(page)).toContainText(/waiting.*train/);
+  await link(region(page, /Dependencies/), "train").click();
+  await expect(region(page, "Items").getByRole("img")).toHaveAccessibleName(/2 running/);
+});
+
+test("zooms into a grid of 100,000 indexes", async ({ page, open, server, namespace }) => {
+  await server.runScript(
+    `submit -n ${namespace} --name huge --array 0-99999 --cpus 2000 -j 1`,
+    ":",
+  );
+  await open(`/jobs/${namespace}/huge`);
+  const grid = page.getByRole("application", { name: "Item grid" });
+  await expect(grid.getByRole("img")).toHaveAccessibleName(/Items 0–99999/);
+  await grid.press("Enter");
+  await expect(button(page, "Zoom out")).toBeVisible();
+  await expect(grid.getByRole("status")).toContainText("Item 0:");
+});
+
+test("reports a Job that does not exist", async ({ page, open }) => {
+  await open("/jobs/default/missing");
+  await expect(heading(page, "Not found")).toBeVisible();
+  await expect(page.getByRole("alert")).toContainText("missing");
+});
