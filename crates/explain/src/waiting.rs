@@ -1,6 +1,6 @@
 //! Explains what holds up an unfinished Job.
 
-use k8s_openapi::api::core::v1::{Pod, ResourceQuota};
+use k8s_openapi::api::core::v1::{Event, Pod, ResourceQuota};
 use piecework_api::{
     extensions::{DEPENDENCIES_MET_CONDITION, RUN_DEADLINE_ANNOTATION, START_DEADLINE_ANNOTATION},
     pod::{node, phase},
@@ -122,10 +122,11 @@ fn explain_startup(snapshot: &JobSnapshot, pod: &Pod, explanation: &mut Explanat
         }
         is_explained = true;
     }
-    // Volume and sandbox errors appear only in Events.
+    // Volume and sandbox errors appear only in Events. The scheduler may record its own after them.
+    let is_relevant = |event: &&Event| event.reason.as_deref() != Some("Scheduled");
     if !is_explained
         && phase(pod) == "Pending"
-        && let Some(event) = snapshot.find_events(&pod.metadata.uid).first()
+        && let Some(event) = snapshot.find_events(&pod.metadata.uid).into_iter().find(is_relevant)
         && event.type_.as_deref() == Some("Warning")
         && let (Some(reason), Some(message)) = (&event.reason, &event.message)
         && reason != "FailedScheduling"
