@@ -425,7 +425,7 @@ fn claims(k: &Kubectl) {
     assert!(
         classes.contains(
             "local (default)   piecework.dev/host-directory   Delete          \
-         WaitForFirstConsumer   false"
+         WaitForFirstConsumer   true"
         ),
         "{classes}"
     );

@@ -32,6 +32,8 @@ fn failed_on_failure_job_keeps_every_attempt() {
     let shared = tempfile::tempdir().unwrap();
     let script = "echo >> /shared/runs; echo run $(wc -l < /shared/runs); exit 3";
     let manifest = job("flaky", "  backoffLimit: 2\n", "OnFailure", script);
+    // The Job can fail as soon as the last attempt starts, which must still exit by itself.
+    let manifest = manifest.replace("GracePeriodSeconds: 1", "GracePeriodSeconds: 60");
     k.apply(&fixture::with_host_path(shared.path(), "/shared", &manifest));
     k.wait("condition=failed", "job/flaky");
     k.ok(&["delete", "job/flaky", "--cascade=foreground"]);

@@ -89,7 +89,8 @@ fn why_explains_waiting_jobs() {
         ("account", "      serviceAccountName: robot\n", "FailedCreate", "robot"),
     ] {
         w.k.apply(&(job(name, "", "Never", "true") + fields));
-        w.k.watch_until(&["events"], "{.reason}", |line| line == reason).unwrap();
+        let is_cause = |line: &str| line.starts_with(&format!("{reason} {name}"));
+        w.k.watch_until(&["events"], "{.reason} {.involvedObject.name}", is_cause).unwrap();
         w.expect(&format!("why {name}"), 0, &["is waiting", phrase]);
     }
     let backoff = "annotations: {piecework.dev/backoff-base: 5m, piecework.dev/backoff-cap: 5m}";

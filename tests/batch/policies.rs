@@ -101,8 +101,10 @@ fn oom_kills_are_retried_with_more_memory_within_the_quota() {
     let mut attempts: Vec<_> = list_job_pods(&k, "grow").iter().map(format_attempt).collect();
     attempts.sort();
     assert_eq!(attempts, ["0=32Mi", "1=32Mi", "1=64Mi", "2=100Mi", "2=32Mi", "2=64Mi"]);
-    let events = k.ok(&["get", "events", "--field-selector=reason=MemoryRaised"]);
-    assert!(events.contains("from 32Mi to 64Mi for index 1"), "{events}");
+    let events = ["events", "--field-selector=reason=MemoryRaised"];
+    let is_raise = |line: &str| line.contains("from 32Mi to 64Mi for index 1");
+    let event = k.watch_until(&events, "{.message}", is_raise);
+    assert!(event.is_some(), "{}", k.ok(&["get", "events"]));
 }
 
 #[host_test(Root)]

@@ -23,6 +23,20 @@ fn run_and_delete(kubectl: &Kubectl, name: &str, script: &str) {
     wait_for_record(kubectl, name, "Complete");
 }
 
+/// Polls until the server of `kubectl` has copied the history of `peer`. A single read waits only
+/// briefly for that, and then warns.
+fn wait_for_copy(kubectl: &Kubectl, peer: &Server) {
+    // Each poll runs kubectl, which takes tens of milliseconds.
+    const MAX_POLLS: usize = 2000;
+    let warning = format!(":{} may be missing", peer.url.rsplit(':').next().unwrap());
+    let list = || kubectl.output(&["get", "jobrecords"]);
+    let is_copied = (0..MAX_POLLS).any(|_| {
+        let output = list();
+        output.status.success() && !text(&output).contains(&warning)
+    });
+    assert!(is_copied, "the history of {} was not copied: {}", peer.url, text(&list()));
+}
+
 fn read_output(kubectl: &Kubectl, name: &str) -> String {
     let get = |path: &str| kubectl.ok(&["get", "--raw", &format!("{RECORDS}/{name}/{path}")]);
     let page: Value = serde_json::from_str(&get("attempts")).unwrap();
@@ -43,8 +57,13 @@ fn history_is_readable_and_purged_through_either_server() {
     import_busybox(&directory.path().join("worker"));
     let (mut other_server, other) = start("other", "--no-agent");
     let (mut worker_server, worker) = start("worker", "--node-name=worker");
+    let wait_for_copies = || {
+        wait_for_copy(&other, &worker_server);
+        wait_for_copy(&worker, &other_server);
+    };
 
     run_and_delete(&other, "large", "head -c 300000 /dev/urandom | base64");
+    wait_for_copies();
     let large = read_output(&other, "large");
     assert!(large.len() > 400_000 && large == read_output(&worker, "large"));
 
@@ -52,6 +71,7 @@ fn history_is_readable_and_purged_through_either_server() {
     assert!(other.fails(&["get", "--as=eve", "--raw=/replication/changes"]).contains("Forbidden"));
 
     run_and_delete(&worker, "purged", "echo one");
+    wait_for_copies();
     other.ok(&["delete", "--raw", &format!("{RECORDS}/purged")]);
     // With its peer frozen, the worker can answer only from its own archive.
     let pid = Pid::from_raw(other_server.pid());
@@ -63,6 +83,8 @@ fn history_is_readable_and_purged_through_either_server() {
         "{message}"
     );
 
+    // A stopping server hands its history over only to peers that it considers reachable.
+    wait_for_copies();
     run_and_delete(&worker, "last", "echo two");
     worker_server.stop();
     assert_eq!(read_output(&other, "last").trim(), "two");
@@ -72,6 +94,7 @@ fn history_is_readable_and_purged_through_either_server() {
 
     // A new server gets the worker's history from the copy.
     let (_new_server, new) = start("new", "--no-agent");
+    wait_for_copy(&new, &other_server);
     other_server.terminate();
     assert!(read_output(&new, "large") == large);
 }

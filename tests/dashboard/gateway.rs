@@ -13,7 +13,9 @@ use piecework_harness::host_test;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use crate::fixture::{self, Kubectl, PIECEWORK, Server, job, newest_kubectl, text};
+use crate::fixture::{
+    self, Kubectl, PIECEWORK, Server, job, newest_kubectl, objects::wait_for_record, text,
+};
 
 pub struct Reply {
     pub status: u16,
@@ -234,6 +236,7 @@ fn actions_change_only_the_job_that_they_name() {
     act("cancel", json!({}), 200);
     k.wait("condition=Failed", "job/a");
     act("delete", json!({}), 200);
+    wait_for_record(&k, "a", "Failed");
 
     ui.submit(&manifest, 200);
     ui.submit(&job(&uid, "", "Never", "true"), 200);

@@ -21,8 +21,9 @@ fn build_pod(name: &str, mut spec: Value, mut container: Value) -> String {
 
 fn start_pod(k: &Kubectl, name: &str, spec: Value, container: Value) {
     k.apply(&build_pod(name, spec, container));
+    let selector = format!("--field-selector=metadata.name={name}");
     let state = k
-        .watch_until(&["pod", name], "{.status.containerStatuses}", |state| {
+        .watch_until(&["pods", &selector], "{.status.containerStatuses}", |state| {
             state.contains("running") || state.contains("terminated")
         })
         .unwrap();

@@ -31,7 +31,7 @@ spec:
     ));
 
     for workload in ["deployment/web", "rc/queue"] {
-        kubectl.watch_until(&[workload], "{.status.readyReplicas}", |ready| ready == "1").unwrap();
+        kubectl.wait("jsonpath={.status.readyReplicas}=1", workload);
         kubectl.ok(&["expose", workload, "--port=80"]);
         assert_eq!(kubectl.ok(&["exec", workload, "--", "echo", "hello"]).trim(), "hello");
         let logs = ["logs", workload, "--follow", "--limit-bytes=7"];

@@ -48,7 +48,8 @@ export const test = base.extend<TestFixtures, WorkerFixtures>({
 
   gateway: [
     async ({ server }, use) => {
-      const gateway = new Gateway("--data-dir", server.directory);
+      // A flag would be repeated in the suggested commands, and so in the screenshots.
+      const gateway = new Gateway([], { KUBECONFIG: `${server.directory}/kubeconfig` });
       await use(gateway);
       await gateway.stop();
     },
@@ -88,7 +89,7 @@ export const test = base.extend<TestFixtures, WorkerFixtures>({
   startGateway: async ({}, use) => {
     const gateways: Gateway[] = [];
     await use((...flags) => {
-      const gateway = new Gateway(...flags);
+      const gateway = new Gateway(flags);
       gateways.push(gateway);
       return gateway;
     });

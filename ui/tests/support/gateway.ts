@@ -7,8 +7,8 @@ export const LINK = /http:\/\/\S+#code=[\w-]+/;
 export class Gateway extends BackgroundProcess {
   private isFirstLink = true;
 
-  constructor(...flags: string[]) {
-    super(["ui", "--print-url", ...flags]);
+  constructor(flags: string[], env?: NodeJS.ProcessEnv) {
+    super(["ui", "--print-url", ...flags], "stdout", env);
   }
 
   /** Returns an unused sign-in link to a page. */

@@ -26,9 +26,9 @@ export class BackgroundProcess {
   private log = "";
 
   /** `stream` selects the output that `waitForLine` reads. */
-  constructor(args: string[], stream: "stdout" | "stderr" = "stdout") {
+  constructor(args: string[], stream: "stdout" | "stderr" = "stdout", env: NodeJS.ProcessEnv = {}) {
     // In its own process group, a server survives Ctrl-C and can still remove its containers.
-    this.child = spawn(BINARY, args, { env: ENVIRONMENT, detached: true });
+    this.child = spawn(BINARY, args, { env: { ...ENVIRONMENT, ...env }, detached: true });
     this.exited = new Promise((resolve) => this.child.once("exit", resolve));
     this.lines = createInterface(this.child[stream])[Symbol.asyncIterator]();
     for (const output of [this.child.stdout, this.child.stderr]) {
