@@ -20,7 +20,7 @@ pub enum Failure {
     /// Invalid input or another client-side error.
     #[error("error: {0}")]
     Usage(String),
-    /// Bad input that exits with [`EXIT_REJECTED`] even from a kubectl-style command.
+    /// Bad input that exits with code 2 even from a kubectl-style command.
     #[error("error: {0}")]
     Rejected(String),
     /// Multiple failures, printed one per line.
