@@ -4,10 +4,12 @@
 //! `piecework-bench` binaries and has no stable API.
 //!
 //! - [`cli`] defines the command line, and [`commands`] implements it.
+//! - [`config`] adds flags from variables and a configuration file.
 //! - [`control_plane`] starts the store, API server, controllers and an optional node agent.
 //! - `node` opens the container runtime and locks the data directory for one agent.
 //! - [`client`] connects to an API server in another process.
 //! - [`data_dir`] creates data directories, and [`host`] finds the host's name and address.
+//! - `doctor` checks whether the host can run containers.
 //! - [`process`] sets up logging, signals, rootless mode and the async runtime.
 //!
 //! The `crash-points` feature adds a hook that lets crash tests kill the server between two steps
@@ -26,8 +28,10 @@
 pub mod cli;
 pub mod client;
 pub mod commands;
+pub mod config;
 pub mod control_plane;
 pub mod data_dir;
+mod doctor;
 pub mod host;
 mod node;
 pub mod process;

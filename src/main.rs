@@ -2,10 +2,11 @@
 
 use std::process::ExitCode;
 
-use clap::FromArgMatches;
 use piecework::{
-    cli::{Arguments, help},
-    commands, process,
+    cli::help,
+    commands,
+    config::{self, Environment},
+    process,
 };
 
 #[global_allocator]
@@ -15,6 +16,9 @@ fn main() -> ExitCode {
     if let Some(code) = process::bootstrap() {
         return code;
     }
-    let matches = help::build_command().get_matches();
-    commands::execute(Arguments::from_arg_matches(&matches).unwrap_or_else(|error| error.exit()))
+    let args = std::env::args_os().collect();
+    match config::parse(help::build_command(), args, &Environment::capture()) {
+        Ok(arguments) => commands::execute(arguments),
+        Err(error) => error.exit(),
+    }
 }

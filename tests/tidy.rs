@@ -74,26 +74,27 @@ const IO_CRATES: &[&str] = &[
 ];
 
 /// Pure modules inside crates that otherwise perform I/O.
-const PURE_DIRECTORIES: &[&str] = &["crates/node/src/pod", "crates/node/src/pressure"];
+const PURE_DIRECTORIES: &[&str] =
+    &["crates/node/src/pod", "crates/node/src/pressure", "src/doctor/checks"];
 
 fn root() -> &'static Path {
     Path::new(env!("CARGO_MANIFEST_DIR"))
 }
 
-/// Returns the relative path and text of each Rust file that git tracks or would track.
+/// Returns the relative path and text of each Rust file. Works without a git repository.
 fn read_sources() -> Vec<(PathBuf, String)> {
-    let output = std::process::Command::new("git")
-        .args(["ls-files", "--cached", "--others", "--exclude-standard", "*.rs"])
-        .current_dir(root())
-        .output()
-        .unwrap();
-    assert!(output.status.success());
-    let names = String::from_utf8(output.stdout).unwrap();
-    let files: Vec<_> = names
-        .lines()
-        .map(PathBuf::from)
-        .filter(|path| root().join(path).exists())
-        .map(|path| (path.clone(), fs::read_to_string(root().join(&path)).unwrap()))
+    let is_generated =
+        |name: &str| name.starts_with('.') || ["target", "node_modules"].contains(&name);
+    let files: Vec<_> = walkdir::WalkDir::new(root())
+        .min_depth(1)
+        .sort_by_file_name()
+        .into_iter()
+        .filter_entry(|entry| !is_generated(&entry.file_name().to_string_lossy()))
+        .map(|entry| entry.unwrap().into_path())
+        .filter(|path| path.extension().is_some_and(|extension| extension == "rs"))
+        .map(|path| {
+            (path.strip_prefix(root()).unwrap().to_owned(), fs::read_to_string(&path).unwrap())
+        })
         .collect();
     assert!(files.len() > 50, "only {} files were found", files.len());
     files
@@ -233,6 +234,9 @@ fn docs_reference_existing_files() {
         "docs/compat.md",
         "docs/limits.md",
         "docs/operations.md",
+        "docs/how-to/existing-cluster.md",
+        "docs/how-to/several-hosts.md",
+        "docs/performance.md",
         "docs/extending.md",
         "docs/hostile-input.md",
         "docs/jobs-page.md",

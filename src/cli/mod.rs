@@ -5,6 +5,9 @@
 // Doc comments here are `--help` text, which is not Markdown.
 #![allow(rustdoc::bare_urls, rustdoc::broken_intra_doc_links, rustdoc::invalid_html_tags)]
 
+pub mod config;
+pub mod doctor;
+pub mod generate;
 pub mod help;
 pub mod history;
 pub mod node;
@@ -13,15 +16,15 @@ pub mod run;
 pub mod store;
 pub mod ui;
 pub mod webhook;
+pub mod with;
 
 use std::{
-    ffi::OsString,
     net::{IpAddr, SocketAddr},
     path::PathBuf,
     time::Duration,
 };
 
-use clap::{Args, CommandFactory, Parser, Subcommand, parser::ValueSource};
+use clap::{ArgMatches, Args, Parser, Subcommand, parser::ValueSource};
 use k8s_openapi::api::core::v1::Taint;
 use piecework_api::names;
 use piecework_cli::options::parse_duration;
@@ -40,21 +43,28 @@ pub const EXTERNAL_MANAGER: &str = "piecework.dev/job-controller";
 #[command(name = "piecework", version, propagate_version = true)]
 pub struct Arguments {
     /// Log more: -v adds messages from libraries, -vv adds debug messages.
-    #[arg(short, long, action = clap::ArgAction::Count, global = true)]
+    #[arg(short, long, action = clap::ArgAction::Count, global = true, display_order = 900)]
     pub verbose: u8,
     #[command(subcommand)]
     pub command: Command,
+    /// Settings that have no effect, to be logged at startup.
+    #[arg(skip)]
+    pub warnings: Vec<String>,
 }
 
 #[derive(Debug, Subcommand)]
 pub enum Command {
     /// Run the control plane and a node agent.
+    #[command(after_help = help::examples::SERVER)]
     Server(Box<ServerOptions>),
     /// Join a server as a node and run its Pods on this host.
+    #[command(after_help = help::examples::AGENT)]
     Agent(Box<AgentOptions>),
     /// Manage bootstrap tokens for joining nodes.
+    #[command(after_help = help::examples::TOKEN)]
     Token(TokenOptions),
     /// Run only the controllers, against any Kubernetes API server.
+    #[command(after_help = help::examples::CONTROLLERS)]
     Controllers(ControllersOptions),
     /// Run a command or a manifest without a server, and exit with its result.
     Run(Box<run::RunOptions>),
@@ -62,20 +72,35 @@ pub enum Command {
     Submit(Box<run::SubmitOptions>),
     /// Run a finished Job again, or only its failed items.
     Rerun(Box<run::RerunOptions>),
+    /// Run a program, such as a test suite, with KUBECONFIG set to a temporary server.
+    With(Box<with::WithOptions>),
     /// Open the dashboard in a browser.
     Ui(ui::UiOptions),
+    /// Check whether this host can run Jobs, and show how to fix it.
+    Doctor(doctor::DoctorOptions),
     /// Manage local container images.
+    #[command(after_help = help::examples::IMAGE)]
     Image(ImageOptions),
     /// Copy, back up or restore a server's data.
+    #[command(after_help = help::examples::STORE)]
     Store(StoreToolOptions),
     /// Issue a client certificate and print a kubeconfig for it.
+    #[command(after_help = help::examples::KUBECONFIG)]
     Kubeconfig(KubeconfigOptions),
+    /// Print a completion script for a shell.
+    Completion(generate::CompletionOptions),
+    /// Write the man pages or the reference documentation.
+    #[command(hide = true)]
+    Generate(generate::GenerateOptions),
     #[command(flatten)]
     Verb(piecework_cli::Verb),
 }
 
 #[derive(Debug, Clone, Args)]
+#[command(mut_args(config::add_variable_to_help))]
 pub struct ServerOptions {
+    #[command(flatten)]
+    pub config: config::ConfigFlags,
     /// Directory for server data [default: /var/lib/piecework as root, otherwise
     /// $XDG_DATA_HOME/piecework].
     #[arg(long, value_name = "DIR")]
@@ -139,11 +164,9 @@ pub struct ServerOptions {
 
 /// Returns a warning for each flag that configures a disabled component.
 ///
-/// These are not errors, because servers with different roles often share their flags. The
-/// arguments are parsed again to tell explicit flags from defaults. `--node-name` and `--node-ip`
-/// are exempt, because they also affect the server certificate.
-pub fn build_ignored_flag_warnings(args: impl IntoIterator<Item = OsString>) -> Vec<String> {
-    let matches = Arguments::command().try_get_matches_from(args).unwrap_or_default();
+/// These are not errors, because servers with different roles often share their flags.
+/// `--node-name` and `--node-ip` are exempt, because they also affect the server certificate.
+pub fn build_ignored_flag_warnings(matches: &ArgMatches) -> Vec<String> {
     let Some(("server", server)) = matches.subcommand() else { return Vec::new() };
     let is_explicit = |id: &str| server.value_source(id) == Some(ValueSource::CommandLine);
     let node = NodeOptions::augment_args(clap::Command::new("node"));
@@ -169,7 +192,10 @@ pub fn build_ignored_flag_warnings(args: impl IntoIterator<Item = OsString>) -> 
 }
 
 #[derive(Debug, Clone, Args)]
+#[command(mut_args(config::add_variable_to_help))]
 pub struct AgentOptions {
+    #[command(flatten)]
+    pub config: config::ConfigFlags,
     /// URL of the server, such as https://10.0.0.1:6443.
     #[arg(long, value_name = "URL")]
     pub server: String,
@@ -272,6 +298,7 @@ pub struct TokenOptions {
 #[derive(Debug, Clone, Subcommand)]
 pub enum TokenCommand {
     /// Create and print a bootstrap token.
+    #[command(after_help = help::examples::TOKEN)]
     Create(TokenCreateOptions),
 }
 
@@ -324,7 +351,10 @@ pub struct JobOptions {
 }
 
 #[derive(Debug, Clone, Args)]
+#[command(mut_args(config::add_variable_to_help))]
 pub struct ControllersOptions {
+    #[command(flatten)]
+    pub config: config::ConfigFlags,
     /// Manage only Jobs with this spec.managedBy value, leaving CronJobs and TTL cleanup to the
     /// cluster's own controllers.
     #[arg(long, value_name = "NAME", default_value = EXTERNAL_MANAGER, conflicts_with = "all_jobs")]
@@ -388,6 +418,8 @@ fn parse_node_name(text: &str) -> Result<String, String> {
 
 #[cfg(test)]
 mod tests {
+    use clap::CommandFactory;
+
     use super::*;
 
     #[test]
@@ -417,9 +449,8 @@ mod tests {
     #[test]
     fn warns_about_flags_of_disabled_components() {
         let warnings = |flags: &str| {
-            build_ignored_flag_warnings(
-                ["piecework", "server"].into_iter().chain(flags.split(' ')).map(OsString::from),
-            )
+            let args = ["piecework", "server"].into_iter().chain(flags.split(' '));
+            build_ignored_flag_warnings(&Arguments::command().get_matches_from(args))
         };
         for (switch, flag, value) in [
             ("--no-agent", "--allow-host-image", ""),

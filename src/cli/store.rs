@@ -55,10 +55,13 @@ pub struct StoreToolOptions {
 pub enum StoreCommand {
     /// Copy all data to an empty store and verify the copy. Stop all servers that use either store
     /// first.
+    #[command(after_help = super::help::examples::STORE_COPY)]
     Copy(CopyOptions),
     /// Back up an embedded store and its CA to a file. The server can keep running.
+    #[command(after_help = super::help::examples::STORE_BACKUP)]
     Backup(BackupOptions),
     /// Restore a backup into a new data directory.
+    #[command(after_help = super::help::examples::STORE_RESTORE)]
     Restore(RestoreOptions),
 }
 

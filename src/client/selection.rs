@@ -18,7 +18,7 @@ use super::{
     kubeconfig::{infer_config, load_config},
     offline,
 };
-use crate::data_dir;
+use crate::{config::Environment, data_dir};
 
 /// A local server that neither answers nor refuses within this time is assumed to be busy.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -112,9 +112,14 @@ async fn select(flags: &ServerFlags, reads_history: bool) -> anyhow::Result<Sele
         }
         return Ok(selection);
     }
+    if directory.is_none() {
+        // A broken configuration file must not redirect the command to another cluster.
+        data_dir::find_configured_path()?;
+    }
+    let is_named = flags.data_dir.is_some() || Environment::capture().get("data-dir").is_some();
     match directory {
         Some(path) if path.join("kubeconfig").exists() => probe_directory(path).await,
-        Some(path) if flags.data_dir.is_some() || (reads_history && has_history(&path)) => {
+        Some(path) if is_named || (reads_history && has_history(&path)) => {
             // Without this, a lack of permission would look like an empty directory.
             path.read_dir()
                 .with_context(|| format!("cannot read data directory {}", path.display()))?;
@@ -187,7 +192,7 @@ async fn probe_directory(path: PathBuf) -> anyhow::Result<Selection> {
 async fn select_inferred() -> anyhow::Result<Selection> {
     infer_config().await.and_then(select_config).context(
         "no server is configured: start `piecework server`, or choose one with --data-dir, \
-         --kubeconfig or KUBECONFIG",
+         --kubeconfig or KUBECONFIG (use sudo for a server that root started)",
     )
 }
 

@@ -41,7 +41,7 @@ use crate::{
 /// or the agent exits unexpectedly.
 pub async fn execute(options: AgentOptions) -> anyhow::Result<()> {
     let mut shutdown = signals::listen_for_shutdown()?;
-    piecework_runtime::check_privileges()?;
+    piecework_runtime::check_privileges().map_err(crate::doctor::suggest)?;
     let state_dir = data_dir::prepare(options.data_dir.clone())?;
     let server = Server::parse(&options.server).map_err(anyhow::Error::msg).context("--server")?;
     let name = options

@@ -21,7 +21,7 @@ use crate::{
 /// Fails if the data directory has no usable CA, the server URL is unknown, or stdout cannot be
 /// written.
 pub fn execute(options: KubeconfigOptions) -> anyhow::Result<()> {
-    let directory = match options.data_dir {
+    let directory = match options.data_dir.or_else(data_dir::ephemeral::find_enclosing_server) {
         Some(directory) => directory,
         None => data_dir::default_path()?,
     };

@@ -2,7 +2,10 @@
 
 mod agent;
 mod check_host;
+mod completion;
 mod controllers;
+mod doctor;
+mod generate;
 mod image;
 mod kubeconfig;
 mod kubectl;
@@ -11,15 +14,16 @@ mod server;
 mod store;
 mod token;
 mod ui;
+mod with;
 
 use std::{path::PathBuf, process::ExitCode};
 
 use anyhow::ensure;
 
 use crate::{
-    cli::{Arguments, Command, JobOptions, node::RuntimeChoice},
+    cli::{Arguments, Command, JobOptions, config::LogFormat, node::RuntimeChoice},
     client::selection::find_offline_directory,
-    data_dir,
+    data_dir::{self, ephemeral::find_enclosing_data_dir},
     process::{self, Process, browser::BrowserLauncher},
 };
 
@@ -30,9 +34,22 @@ pub fn execute(mut arguments: Arguments) -> ExitCode {
     let log_filter = match arguments.command {
         // These report rejected Pods themselves.
         Command::Run(_) | Command::Rerun(_) => "piecework_controllers::worker=error",
+        Command::With(_) => "piecework=warn",
         _ => "",
     };
-    let mut process = Process::with_log_filter("piecework", arguments.verbose, log_filter);
+    let log_format = match &arguments.command {
+        Command::Server(options) => options.config.log_format,
+        Command::Agent(options) => options.config.log_format,
+        Command::Controllers(options) => options.config.log_format,
+        _ => LogFormat::Text,
+    };
+    let mut process = Process::with_logging("piecework", arguments.verbose, log_filter, log_format);
+    for warning in &arguments.warnings {
+        tracing::warn!("{warning}");
+    }
+    if let Command::With(options) = arguments.command {
+        return with::execute(process, *options);
+    }
     let browser = opens_browser(&arguments.command).then(BrowserLauncher::spawn).flatten();
     match prepare_process(&mut process, &mut arguments.command) {
         Ok(()) => process.run(dispatch(arguments.command, browser)),
@@ -56,7 +73,20 @@ fn prepare_process(process: &mut Process, command: &mut Command) -> anyhow::Resu
     };
     ensure!(!uses_cni || data_dir::is_root(), "--cni-conf-dir needs root");
     match command {
-        Command::Run(options) => options.temporary.directory.clone_from(&options.server.data_dir),
+        Command::Run(options) => {
+            options.temporary.directory =
+                options.server.data_dir.clone().or_else(find_enclosing_data_dir);
+        }
+        // These have read their own configuration, and must not fall back to another file.
+        Command::Server(options) if options.data_dir.is_none() => {
+            options.data_dir = Some(data_dir::standard_path()?);
+        }
+        Command::Agent(options) if options.data_dir.is_none() => {
+            options.data_dir = Some(data_dir::standard_path()?);
+        }
+        Command::Image(options) if options.data_dir.is_none() => {
+            options.data_dir = find_enclosing_data_dir();
+        }
         Command::Rerun(options) => {
             options.temporary.directory = find_offline_directory(&options.server);
         }
@@ -109,12 +139,16 @@ async fn dispatch(command: Command, browser: Option<BrowserLauncher>) -> anyhow:
         Command::Token(options) => token::execute(options).await?,
         Command::Controllers(options) => controllers::execute(options).await?,
         Command::Kubeconfig(options) => kubeconfig::execute(options)?,
+        Command::Completion(options) => completion::execute(&options)?,
+        Command::Generate(options) => generate::execute(&options)?,
         Command::Store(options) => store::execute(options.command).await?,
         Command::Image(options) => image::execute(options).await?,
         Command::Ui(options) => ui::execute(options, browser).await?,
         Command::Run(options) => return run::report(run::run(*options, browser).await),
         Command::Submit(options) => return run::report(run::submit(*options).await),
         Command::Rerun(options) => return run::report(run::rerun(*options).await),
+        Command::With(_) => unreachable!("`with` starts its own async runtime"),
+        Command::Doctor(options) => return doctor::execute(options).await,
         Command::Verb(verb) => return Ok(kubectl::execute(verb).await),
     }
     Ok(ExitCode::SUCCESS)

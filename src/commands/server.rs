@@ -8,7 +8,7 @@ use piecework_apiserver::{HistoryMode, NodeLossTolerations};
 
 use super::build_controller_options;
 use crate::{
-    cli::{ServerOptions, build_ignored_flag_warnings},
+    cli::ServerOptions,
     control_plane::{ControlPlane, config::ControlPlaneConfig},
     data_dir,
     host::default_node_name,
@@ -23,11 +23,6 @@ use crate::{
 /// Fails if the flags are inconsistent, or if a component fails to start, exits unexpectedly or
 /// cannot be stopped.
 pub async fn execute(options: ServerOptions) -> anyhow::Result<()> {
-    if options.no_agent || options.no_controllers {
-        build_ignored_flag_warnings(std::env::args_os())
-            .iter()
-            .for_each(|warning| tracing::warn!("{warning}"));
-    }
     let mut shutdown = signals::listen_for_shutdown()?;
     let state_dir = data_dir::prepare(options.data_dir)?;
     let store = options.store.to_config("")?;
@@ -87,9 +82,7 @@ pub async fn execute(options: ServerOptions) -> anyhow::Result<()> {
     }
     let running = control_plane.stop(false).await?;
     if running > 0 {
-        // stderr may be closed.
-        let _ = writeln!(
-            std::io::stderr(),
+        tracing::warn!(
             "{running} containers are still running and will be adopted at the next start; \
              to stop them, run `kubectl delete cronjobs,jobs,pods --all -A` before stopping the \
              server"

@@ -98,7 +98,7 @@ impl ControlPlane {
     pub async fn start(mut config: ControlPlaneConfig) -> anyhow::Result<Self> {
         let mut lock = None;
         if config.run_agent {
-            piecework_runtime::check_privileges()?;
+            piecework_runtime::check_privileges().map_err(crate::doctor::suggest)?;
             lock = Some(ownership::lock(&config.state_dir).await?);
         }
         let is_store_shared = matches!(config.store, StoreConfig::Etcd(_));

@@ -25,6 +25,8 @@ const PREFIX: &str = "run-";
 const LOCK_FILE: &str = "alive";
 /// Exists if the run records history.
 const HISTORY_MARKER: &str = "records-history";
+/// Exists if the server belongs to `piecework with`, which keeps no claims.
+const DISPOSABLE_MARKER: &str = "disposable";
 
 /// The locked working directory of a temporary server.
 pub struct EphemeralDir {
@@ -63,7 +65,20 @@ impl EphemeralDir {
     ///
     /// Fails if the directory is not writable.
     pub fn enable_recovery(&self) -> anyhow::Result<()> {
-        let path = self.path().join(HISTORY_MARKER);
+        self.create_marker(HISTORY_MARKER)
+    }
+
+    /// Marks the directory as that of `piecework with`.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the directory is not writable.
+    pub fn mark_disposable(&self) -> anyhow::Result<()> {
+        self.create_marker(DISPOSABLE_MARKER)
+    }
+
+    fn create_marker(&self, name: &str) -> anyhow::Result<()> {
+        let path = self.path().join(name);
         fs::write(&path, "").with_context(|| format!("failed to create {}", path.display()))
     }
 
@@ -96,12 +111,29 @@ pub async fn collect_abandoned(base: &Path, history: &HistoryConfig) {
 
 /// Returns the abandoned directories, locked so that no other run cleans them up concurrently.
 fn find_abandoned(base: &Path) -> Vec<(PathBuf, File)> {
-    open_locks(base).filter(|(_, lock)| lock.try_lock().is_ok()).collect()
+    // A run that exits normally removes its directory and then releases the lock.
+    open_locks(base).filter(|(path, lock)| lock.try_lock().is_ok() && path.exists()).collect()
 }
 
-/// Returns whether a temporary server is running in `base`.
+/// Returns whether a `piecework run` is in progress in `base`.
 pub fn has_live_run(base: &Path) -> bool {
-    open_locks(base).any(|(_, lock)| lock.try_lock_shared().is_err())
+    open_locks(base).any(|(path, lock)| !is_disposable(&path) && lock.try_lock_shared().is_err())
+}
+
+/// Returns the working directory of the `piecework with` server that `$KUBECONFIG` selects.
+pub fn find_enclosing_server() -> Option<PathBuf> {
+    let kubeconfig = fs::canonicalize(std::env::var_os("KUBECONFIG")?).ok()?;
+    let directory = kubeconfig.parent()?;
+    (is_disposable(directory) && directory.join(LOCK_FILE).exists()).then(|| directory.into())
+}
+
+/// Returns the data directory of the `piecework with` server that `$KUBECONFIG` selects.
+pub fn find_enclosing_data_dir() -> Option<PathBuf> {
+    find_enclosing_server()?.parent().map(Path::to_owned)
+}
+
+fn is_disposable(directory: &Path) -> bool {
+    directory.join(DISPOSABLE_MARKER).exists()
 }
 
 /// Returns each working directory with its lock file.
@@ -140,8 +172,10 @@ async fn remove(directory: &Path, history: &HistoryConfig) -> anyhow::Result<()>
     }
     piecework_images::host::HostImage::unmount(&crate::data_dir::host_image_path(directory))?;
     piecework_node::remove_volumes(&directory.join("node"))?;
-    for message in claims::keep(directory, &owners)? {
-        tracing::warn!("an earlier run was killed: {message}");
+    if !is_disposable(directory) {
+        for message in claims::keep(directory, &owners)? {
+            tracing::warn!("an earlier run was killed: {message}");
+        }
     }
     Ok(remove_files(directory)?)
 }

@@ -14,6 +14,8 @@ use std::{
 
 use anyhow::{Context, bail};
 
+use crate::config::{self, Environment};
+
 /// System directories that must stay accessible to other users.
 const SHARED_DIRS: [&str; 14] = [
     "/",
@@ -32,13 +34,38 @@ const SHARED_DIRS: [&str; 14] = [
     "/var/tmp",
 ];
 
+/// Returns the directory for a command without `--data-dir`: the configured one, or else the
+/// standard one.
+///
+/// # Errors
+///
+/// See [`find_configured_path`] and [`standard_path`].
+pub fn default_path() -> anyhow::Result<PathBuf> {
+    find_configured_path()?.map_or_else(standard_path, Ok)
+}
+
+/// Returns the directory that `PIECEWORK_DATA_DIR` or the server's configuration file sets. On a
+/// host without a server, the agent's file counts too.
+///
+/// # Errors
+///
+/// Fails if a configuration file is unreadable or malformed.
+pub fn find_configured_path() -> anyhow::Result<Option<PathBuf>> {
+    let environment = Environment::capture();
+    let has_server = || standard_path().is_ok_and(|path| path.join("kubeconfig").exists());
+    match config::find_data_dir("server", &environment)? {
+        None if !has_server() => config::find_data_dir("agent", &environment),
+        directory => Ok(directory),
+    }
+}
+
 /// Returns `/var/lib/piecework` for root, and otherwise `$XDG_DATA_HOME/piecework` or
 /// `~/.local/share/piecework`.
 ///
 /// # Errors
 ///
 /// Fails for a non-root user if neither `XDG_DATA_HOME` nor `HOME` is set.
-pub fn default_path() -> anyhow::Result<PathBuf> {
+pub fn standard_path() -> anyhow::Result<PathBuf> {
     if is_root() {
         return Ok(PathBuf::from("/var/lib/piecework"));
     }
@@ -82,7 +109,7 @@ pub fn prepare(path: Option<PathBuf>) -> anyhow::Result<PathBuf> {
 }
 
 /// Returns why an existing directory must not be used, if there is a reason.
-fn find_rejection_reason(path: &Path) -> Option<String> {
+pub(crate) fn find_rejection_reason(path: &Path) -> Option<String> {
     let path = path.canonicalize().ok()?;
     if SHARED_DIRS.iter().any(|shared| path == Path::new(shared)) {
         return Some(

@@ -101,7 +101,8 @@ impl NodeRuntime {
                     shim_args: vec!["shim".into()],
                     cni,
                     rlimits,
-                })?;
+                })
+                .map_err(crate::doctor::suggest)?;
                 let mut images = ImageStore::open(image_dir)?.with_registries(registries);
                 let mount_point = data_dir::host_image_path(state_dir);
                 // Remove a mount left by an earlier process, since the host image may no longer be

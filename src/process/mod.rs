@@ -7,10 +7,10 @@ pub(crate) mod browser;
 #[cfg(feature = "crash-points")]
 mod crash_points;
 mod executor;
-mod logging;
+pub(crate) mod logging;
 pub mod signals;
 
-use std::{io::Write, path::PathBuf, process::ExitCode, time::Duration};
+use std::{io::Write, path::PathBuf, process::ExitCode, sync::OnceLock, time::Duration};
 
 use nix::sys::{
     prctl,
@@ -20,17 +20,21 @@ use nix::sys::{
 use piecework_runtime::rootless::{self, RootlessSession};
 use piecework_telemetry::{LogQueue, format_error_chain};
 
-use crate::data_dir;
+use crate::{cli::config::LogFormat, data_dir};
 
 /// How long blocking tasks may delay the exit after the command has finished.
 const BLOCKING_SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(10);
 /// The soft limit on open files is raised to this value, as in deploy/systemd.
 const MAX_OPEN_FILES: u64 = 1 << 20;
 
+/// The soft and the hard limit on open files, if [`bootstrap`] has replaced them.
+static INHERITED_OPEN_FILES: OnceLock<(u64, u64)> = OnceLock::new();
+
 /// Applies process-wide settings. Call it first in `main`.
 ///
 /// The container runtime re-executes the current binary as a shim. In that case this function runs
-/// the shim and returns the code that `main` must exit with.
+/// the shim and returns the code that `main` must exit with. The probe process of `doctor` starts
+/// the same way.
 #[must_use]
 pub fn bootstrap() -> Option<ExitCode> {
     let arguments: Vec<_> = std::env::args_os().collect();
@@ -38,10 +42,30 @@ pub fn bootstrap() -> Option<ExitCode> {
         return Some(code.into());
     }
     raise_open_file_limit();
+    if let Some(code) = crate::doctor::probes::dispatch(&arguments) {
+        return Some(code);
+    }
     // Partly used huge pages inflate an idle server. mimalloc's `no_thp` feature does not cover
     // hosts where they are set to `always`. The shim enables them again for containers.
     let _ = prctl::set_thp_disable(true);
+    // `console` lets CLICOLOR_FORCE override NO_COLOR.
+    if is_color_disabled() {
+        console::set_colors_enabled(false);
+        console::set_colors_enabled_stderr(false);
+    }
     None
+}
+
+fn is_color_disabled() -> bool {
+    std::env::var_os("NO_COLOR").is_some_and(|value| !value.is_empty())
+}
+
+/// Undoes [`bootstrap`], so that a user's command does not inherit its settings.
+pub fn restore_inherited_settings() {
+    if let Some(&(soft, hard)) = INHERITED_OPEN_FILES.get() {
+        let _ = setrlimit(RLIMIT_NOFILE, soft, hard);
+    }
+    let _ = prctl::set_thp_disable(false);
 }
 
 /// Every connection and log needs a descriptor, and shells default to a soft limit of 1,024.
@@ -49,6 +73,7 @@ fn raise_open_file_limit() {
     if let Ok((soft, hard)) = getrlimit(RLIMIT_NOFILE)
         && soft < hard.min(MAX_OPEN_FILES)
     {
+        let _ = INHERITED_OPEN_FILES.set((soft, hard));
         let _ = setrlimit(RLIMIT_NOFILE, hard.min(MAX_OPEN_FILES), hard);
     }
 }
@@ -63,6 +88,7 @@ pub fn reset_umask() {
 pub struct Process {
     name: &'static str,
     log: LogQueue,
+    log_format: LogFormat,
     rootless: Option<RootlessSession>,
 }
 
@@ -72,14 +98,19 @@ impl Process {
     /// # Panics
     /// Panics if a global `tracing` subscriber is already installed.
     pub fn new(name: &'static str, verbosity: u8) -> Self {
-        Self::with_log_filter(name, verbosity, "")
+        Self::with_logging(name, verbosity, "", LogFormat::Text)
     }
 
     /// Like [`Self::new`], with further `RUST_LOG` directives that apply unless `-v` is given.
-    pub(crate) fn with_log_filter(name: &'static str, verbosity: u8, filter: &str) -> Self {
+    pub(crate) fn with_logging(
+        name: &'static str,
+        verbosity: u8,
+        filter: &str,
+        log_format: LogFormat,
+    ) -> Self {
         let log = LogQueue::default();
-        logging::init(verbosity, filter, log.clone());
-        Self { name, log, rootless: None }
+        logging::init(verbosity, filter, log_format, log.clone());
+        Self { name, log, log_format, rootless: None }
     }
 
     /// Enters the user namespace of the data directory, unless the process runs as root.
@@ -92,7 +123,7 @@ impl Process {
     pub fn enter_rootless(&mut self, directory: &mut Option<PathBuf>) -> anyhow::Result<()> {
         if !data_dir::is_root() {
             let path = data_dir::prepare(directory.take())?;
-            self.rootless = Some(rootless::enter(&path)?);
+            self.rootless = Some(rootless::enter(&path).map_err(crate::doctor::suggest)?);
             *directory = Some(path);
         }
         Ok(())
@@ -105,7 +136,11 @@ impl Process {
 
     /// Prints `error` and its causes on one line, and returns the exit code for a failure.
     pub fn report_error(&mut self, error: &anyhow::Error) -> ExitCode {
-        let line = format!("{}: {}\n", self.name, format_error_chain(&**error));
+        let message = format_error_chain(&**error);
+        let line = match self.log_format {
+            LogFormat::Text => format!("{}: {message}\n", self.name),
+            LogFormat::Json => logging::format_json_line(tracing::Level::ERROR, &message),
+        };
         let _ = self.log.write_all(line.as_bytes());
         ExitCode::FAILURE
     }

@@ -5,6 +5,7 @@
 use std::{pin::pin, task::Poll, time::Duration};
 
 use futures::{FutureExt, Stream, StreamExt, stream};
+use nix::sys::signal::Signal;
 use tokio::{
     signal::unix::{SignalKind, signal},
     sync::watch,
@@ -25,9 +26,8 @@ const DEBOUNCE: Duration = Duration::from_secs(1);
 pub fn listen_for_interrupts() -> std::io::Result<impl Stream<Item = ()>> {
     let (mut interrupt, mut terminate) =
         (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
-    let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
     let mut hangup =
-        if ignores_hangup(&status) { None } else { Some(signal(SignalKind::hangup())?) };
+        if is_ignored(Signal::SIGHUP) { None } else { Some(signal(SignalKind::hangup())?) };
     Ok(stream::poll_fn(move |context| {
         let hung_up = hangup.as_mut().is_some_and(|hangup| hangup.poll_recv(context).is_ready());
         let received = interrupt.poll_recv(context).is_ready()
@@ -42,12 +42,16 @@ pub fn listen_for_interrupts() -> std::io::Result<impl Stream<Item = ()>> {
     }))
 }
 
-/// Returns whether a `/proc/PID/status` shows SIGHUP as ignored, as under `nohup`. Bit n - 1 of the
-/// mask is signal n.
-fn ignores_hangup(status: &str) -> bool {
+/// Returns whether this process ignores `signal`, as it does SIGHUP under `nohup`.
+pub fn is_ignored(signal: Signal) -> bool {
+    shows_ignored(&std::fs::read_to_string("/proc/self/status").unwrap_or_default(), signal)
+}
+
+/// Looks `signal` up in a `/proc/PID/status`. Bit n - 1 of the mask is signal n.
+fn shows_ignored(status: &str, signal: Signal) -> bool {
     let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
     mask.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok())
-        .is_some_and(|mask| mask & 1 == 1)
+        .is_some_and(|mask| (mask >> (signal as i32 - 1)) & 1 == 1)
 }
 
 /// Returns a flag that is set by the first SIGINT or SIGTERM.
@@ -140,7 +144,7 @@ mod tests {
             ),
             ("", false),
         ] {
-            assert_eq!(ignores_hangup(status), expected, "{status}");
+            assert_eq!(shows_ignored(status, Signal::SIGHUP), expected, "{status}");
         }
     }
 }

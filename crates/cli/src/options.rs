@@ -14,6 +14,10 @@ pub struct Scope {
 
 /// Options for `get`.
 #[derive(Debug, Clone, Args)]
+#[command(after_help = "Examples:
+  piecework get jobs
+  piecework get pods -l job-name=sweep --watch
+  piecework get job/sweep -o 'jsonpath={.status.succeeded}'")]
 pub struct GetOptions {
     /// The objects to show, as `TYPE[,TYPE] [NAME...]` or `TYPE/NAME...`.
     #[arg(required = true, value_name = "TYPE[/NAME]")]
@@ -48,6 +52,10 @@ pub struct GetOptions {
 
 /// Options for `describe`.
 #[derive(Debug, Clone, Args)]
+#[command(after_help = "Examples:
+  piecework describe job/sweep
+  piecework describe pods -l job-name=sweep
+  piecework describe nodes")]
 pub struct DescribeOptions {
     /// The objects to describe, as `TYPE [NAME...]` or `TYPE/NAME...`.
     #[arg(required = true, value_name = "TYPE[/NAME]")]
@@ -64,6 +72,11 @@ pub struct DescribeOptions {
 
 /// Options for `logs`.
 #[derive(Debug, Clone, Default, Args)]
+#[command(after_help = "Examples:
+  piecework logs job/sweep --all --follow
+  piecework logs job/sweep --index 17
+  piecework logs job/sweep --failed
+  piecework logs pod/web -c proxy --tail 20")]
 pub struct LogsOptions {
     /// The Pod or Job to read logs from, as `POD`, `pod/NAME` or `job/NAME`.
     #[arg(value_name = "POD | TYPE/NAME", required_unless_present = "selector")]
@@ -130,6 +143,10 @@ impl LogsOptions {
 
 /// Options for `apply`.
 #[derive(Debug, Clone, Args)]
+#[command(after_help = "Examples:
+  piecework apply -f cronjob.yaml
+  piecework apply -f k8s/ --dry-run server
+  helm template ./chart | piecework apply -f -")]
 pub struct ApplyOptions {
     /// The manifest file, directory or URL to apply, or `-` for standard input.
     #[arg(short, long = "filename", required = true, value_name = "FILE")]
@@ -160,6 +177,10 @@ pub struct ApplyOptions {
 
 /// Options for `delete`.
 #[derive(Debug, Clone, Args)]
+#[command(after_help = "Examples:
+  piecework delete job/sweep
+  piecework delete jobs -l team=physics
+  piecework delete -f cronjob.yaml --ignore-not-found")]
 pub struct DeleteOptions {
     /// The objects to delete, as `TYPE NAME...` or `TYPE/NAME...`.
     #[arg(value_name = "TYPE[/NAME]", required_unless_present = "filenames")]

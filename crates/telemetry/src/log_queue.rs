@@ -21,6 +21,7 @@ struct LogQueueState {
     buffer: Vec<u8>,
     dropped: u64,
     writing: bool,
+    format_notice: Option<fn(&str) -> String>,
 }
 
 /// A handle to the log queue. Each `write` must be one complete line.
@@ -30,6 +31,11 @@ pub struct LogQueue(Arc<(Mutex<LogQueueState>, Condvar)>);
 impl LogQueue {
     fn lock_state(&self) -> MutexGuard<'_, LogQueueState> {
         self.0.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Sets the function that turns the notice about dropped lines into a complete line.
+    pub fn set_notice_format(&self, format: fn(&str) -> String) {
+        self.lock_state().format_notice = Some(format);
     }
 
     /// Starts the thread that writes queued lines to `out`.
@@ -58,12 +64,10 @@ impl LogQueue {
         state.writing = true;
         let mut lines = std::mem::take(&mut state.buffer);
         if let dropped @ 1.. = std::mem::take(&mut state.dropped) {
-            lines.extend(
-                format!(
-                    "piecework: {dropped} log lines were dropped because the reader was too slow\n"
-                )
-                .bytes(),
-            );
+            let notice =
+                format!("{dropped} log lines were dropped because the reader was too slow");
+            let format = state.format_notice.unwrap_or(|notice| format!("piecework: {notice}\n"));
+            lines.extend(format(&notice).bytes());
         }
         lines
     }

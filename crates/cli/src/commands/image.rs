@@ -11,6 +11,10 @@ use crate::output::align::align;
 #[derive(Debug, Clone, Subcommand)]
 pub enum ImageCommand {
     /// Import an OCI layout (directory or tar) or a `docker save` archive.
+    #[command(after_help = "Examples:
+  docker save sim:1 | piecework image import -
+  piecework image import sim.tar.gz
+  piecework image import ./oci-layout --name sim:2")]
     Import {
         /// The directory or archive (uncompressed, gzip or zstd) to import, or `-` for standard
         /// input.
@@ -24,6 +28,9 @@ pub enum ImageCommand {
         base_name: Option<String>,
     },
     /// Pull images from a registry.
+    #[command(after_help = "Examples:
+  piecework image pull busybox python:3.13-slim
+  piecework image pull registry.lan:5000/sim:1 --insecure-registry registry.lan:5000")]
     Pull {
         /// The images to pull.
         #[arg(required = true, value_name = "REFERENCE")]
@@ -31,6 +38,9 @@ pub enum ImageCommand {
     },
     /// List local images.
     #[command(alias = "list")]
+    #[command(after_help = "Examples:
+  piecework image ls
+  piecework image ls --quiet --data-dir /srv/piecework")]
     Ls {
         /// Print only image references.
         #[arg(short, long)]
@@ -38,6 +48,8 @@ pub enum ImageCommand {
     },
     /// Remove local images.
     #[command(alias = "remove")]
+    #[command(after_help = "Examples:
+  piecework image rm sim:1 sim:2")]
     Rm {
         /// The references or IDs of the images to remove.
         #[arg(required = true, value_name = "REFERENCE|ID")]

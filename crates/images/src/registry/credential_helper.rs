@@ -8,8 +8,8 @@ use std::{
 
 use serde::Deserialize;
 use tokio::{
-    io::{AsyncReadExt, AsyncWriteExt},
-    process::Command,
+    io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader},
+    process::{Child, ChildStderr, Command},
 };
 
 use super::client::Credential;
@@ -76,8 +76,29 @@ async fn run(program: &str, server: &str) -> io::Result<(ExitStatus, Vec<u8>)> {
         .arg("get")
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
+        .stderr(Stdio::piped())
         .kill_on_drop(true)
         .spawn()?;
+    let stderr = child.stderr.take();
+    let mut response = std::pin::pin!(request_credential(child, server));
+    // A daemon that the helper starts may keep stderr open.
+    tokio::select! {
+        biased;
+        () = log_stderr(program, stderr) => response.await,
+        result = &mut response => result,
+    }
+}
+
+/// Logs the helper's messages, which would otherwise break a JSON log.
+async fn log_stderr(program: &str, stderr: Option<ChildStderr>) {
+    let Some(stderr) = stderr else { return };
+    let mut lines = BufReader::new(stderr.take(MAX_TOKEN_BYTES)).split(b'\n');
+    while let Ok(Some(line)) = lines.next_segment().await {
+        tracing::warn!("{program}: {}", String::from_utf8_lossy(&line));
+    }
+}
+
+async fn request_credential(mut child: Child, server: &str) -> io::Result<(ExitStatus, Vec<u8>)> {
     if let Some(mut stdin) = child.stdin.take() {
         // A helper may exit without reading.
         let _ = stdin.write_all(server.as_bytes()).await;

@@ -2,21 +2,18 @@
 //!
 //! Every path that an archive names is resolved beneath its root.
 
-use std::{collections::BTreeSet, fs::File, path::Path};
+use std::{collections::BTreeSet, fs::File, io::IsTerminal, path::Path};
 
 use rustix::io::Errno;
 
 use super::{
+    archive::ArchiveReader,
     content::{AddGuard, ContentStore},
     layout::{self, EntryName, LayoutImage, open_blob, open_file, read_blob, read_limited},
 };
 use crate::{
     Error, Image,
-    layers::{
-        compression::decompress,
-        confined_dir::{ConfinedDir, build_path_error},
-        unpack::{UnpackMode, unpack},
-    },
+    layers::confined_dir::{ConfinedDir, build_path_error},
     limits::{self, UnpackLimits},
     oci::{
         document::{
@@ -55,29 +52,33 @@ pub fn import(
         Naming::Reference(name) => drop(Reference::parse(name)?),
         Naming::BaseName(name) => drop(Reference::parse(&format!("{name}:TAG"))?),
     }
-    let to_open_error = |error| Error::io(format!("open {}", path.display()), error);
+    let name = describe_source(path);
+    let to_open_error = |error| Error::io(format!("open {name}"), error);
     let file = if path == Path::new("-") { duplicate_stdin() } else { File::open(path) }
         .map_err(to_open_error)?;
+    if file.is_terminal() {
+        return Err(Error::Invalid(format!(
+            "{name} is a terminal; pipe an archive, as in `docker save IMAGE | piecework image \
+             import -`"
+        )));
+    }
     let metadata = file.metadata().map_err(to_open_error)?;
+    // `docker save` may take minutes to start writing, so wait for it without the lock.
+    let archive = (!metadata.is_dir()).then(|| ArchiveReader::open(file, &name)).transpose()?;
     let guard = content.lock_for_adding()?;
     let import_directory = |directory: &Path| {
         Importer { content, guard: &guard, root: ConfinedDir::open(directory)?, path, naming }.run()
     };
-    if metadata.is_dir() {
-        return import_directory(path);
-    }
+    let Some(archive) = archive else { return import_directory(path) };
     let spool = content.create_temporary_directory()?;
-    let decompressed =
-        decompress(file).map_err(|e| Error::io(format!("read {}", path.display()), e))?;
     // The archive holds whole images, often uncompressed, so allow at least its own size.
     let archive_limits = UnpackLimits { bytes: limits.bytes.max(metadata.len()), ..limits };
-    unpack(decompressed, spool.path(), UnpackMode::Plain, &[], archive_limits).map_err(
-        |e| match e {
-            Error::Invalid(message) => Error::Invalid(format!("{}: {message}", path.display())),
-            other => other,
-        },
-    )?;
+    archive.extract(spool.path(), archive_limits)?;
     import_directory(spool.path())
+}
+
+fn describe_source(path: &Path) -> String {
+    if path == Path::new("-") { "standard input".into() } else { path.display().to_string() }
 }
 
 fn duplicate_stdin() -> std::io::Result<File> {
@@ -95,7 +96,7 @@ struct Importer<'a> {
 
 impl Importer<'_> {
     fn run(&self) -> Result<Vec<Image>, Error> {
-        let path = self.path.display();
+        let path = describe_source(self.path);
         let docker = self.read_optional("manifest.json")?.map(|bytes| {
             go_json::decode::<Vec<DockerImage>>(&bytes, &["Config", "RepoTags", "Layers"])
         });
@@ -114,7 +115,7 @@ impl Importer<'_> {
             }
             (None, None) => Err(Error::Invalid(format!(
                 "{path} is neither an OCI layout (no index.json) nor a docker archive (no \
-                 manifest.json)"
+                 manifest.json), or it is truncated"
             ))),
         }
     }
@@ -219,7 +220,7 @@ impl Importer<'_> {
 
     fn check_count(&self, count: usize) -> Result<(), Error> {
         if matches!(self.naming, Naming::Reference(_)) && count != 1 {
-            let path = self.path.display();
+            let path = describe_source(self.path);
             return Err(Error::Invalid(format!(
                 "{path} holds {count} images; --name needs exactly one, use --base-name to import \
                  all"
@@ -234,7 +235,7 @@ impl Importer<'_> {
             (Naming::Reference(name), _) => vec![name.clone()],
             (Naming::BaseName(base), []) => vec![format!("{base}@{digest}")],
             (Naming::FromArchive, []) => {
-                let path = self.path.display();
+                let path = describe_source(self.path);
                 return Err(Error::Invalid(format!(
                     "{path} contains an unnamed image; give it a name with --name"
                 )));

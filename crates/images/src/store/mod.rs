@@ -4,6 +4,7 @@
 //! index, so a visible image is complete. Garbage collection removes content that the index does
 //! not reach. File locks let several processes share the store.
 
+mod archive;
 mod cache;
 pub mod content;
 pub mod import;

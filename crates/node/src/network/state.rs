@@ -7,7 +7,7 @@ use std::{
     collections::{BTreeMap, BTreeSet, btree_map::Entry},
     net::{IpAddr, Ipv4Addr, SocketAddrV4},
     sync::{
-        Arc, Mutex, PoisonError,
+        Arc, Mutex, Once, PoisonError,
         atomic::{AtomicBool, Ordering},
     },
 };
@@ -63,6 +63,8 @@ pub struct Network {
     has_routes: AtomicBool,
     /// Routes that failed to install, kept so that each failure is logged once.
     unreachable: Mutex<Vec<(PodRoute, String)>>,
+    /// Keeps each rule update from repeating the warning that Services are unavailable.
+    services_warning: Once,
     /// Set once `services` has its initial value.
     pub(super) services_synced: SetOnce<()>,
     /// Set by the first successful initialization. Holds `None` if the runtime provides no Pod
@@ -105,6 +107,7 @@ impl Network {
             routes_synced: SetOnce::new(),
             has_routes: AtomicBool::new(false),
             unreachable: Mutex::default(),
+            services_warning: Once::new(),
             services_synced: SetOnce::new(),
             active: OnceCell::new(),
             changed,
@@ -365,7 +368,10 @@ impl Network {
         }
         match self.runtime.set_forwarding(&forwarding).await {
             // Pods that do not use Services can still run.
-            Err(Error::Unsupported(reason)) => tracing::warn!("Services are unavailable: {reason}"),
+            Err(Error::Unsupported(reason)) => {
+                self.services_warning
+                    .call_once(|| tracing::warn!("Services are unavailable: {reason}"));
+            }
             result => result.map_err(|error| error.to_string())?,
         }
         relays.retain(|port, relay| {

@@ -12,6 +12,7 @@ pub(crate) mod containers;
 pub mod features;
 pub(crate) mod network;
 pub mod privileges;
+pub mod probe;
 pub mod process;
 pub mod rootless;
 pub(crate) mod sandbox;

@@ -7,7 +7,7 @@ use crate::{Error, kernel_release, sys::mount};
 const REQUIRED_CAPABILITIES: &[(u32, &str)] = &[(21, "CAP_SYS_ADMIN"), (12, "CAP_NET_ADMIN")];
 
 /// The first kernel with all system calls used here (mount_setattr).
-const MIN_KERNEL: (u32, u32) = (5, 12);
+pub const MIN_KERNEL: (u32, u32) = (5, 12);
 
 /// Checks the user, capabilities, kernel version, overlayfs and cgroups.
 ///
@@ -22,11 +22,7 @@ pub fn check_privileges() -> Result<(), Error> {
                 .into(),
         );
     }
-    let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
-    let effective = parse_effective_capabilities(&status).unwrap_or(0);
-    if let Some((_, name)) =
-        REQUIRED_CAPABILITIES.iter().find(|(bit, _)| effective & (1 << bit) == 0)
-    {
+    if let Some(name) = find_missing_capability() {
         return unsupported(format!(
             "{name} is missing: run piecework on the host or in a privileged container, or start \
              the server with --no-agent"
@@ -47,6 +43,13 @@ pub fn check_privileges() -> Result<(), Error> {
         ));
     }
     hierarchy::detect().map(|_| ())
+}
+
+/// Returns the name of a capability that the runtime needs and this process lacks.
+pub fn find_missing_capability() -> Option<&'static str> {
+    let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
+    let effective = parse_effective_capabilities(&status).unwrap_or(0);
+    REQUIRED_CAPABILITIES.iter().find(|(bit, _)| effective & (1 << bit) == 0).map(|(_, name)| *name)
 }
 
 fn parse_effective_capabilities(status: &str) -> Option<u64> {

@@ -23,6 +23,10 @@ const ROWS_PER_BLOCK: usize = 10_000;
 
 /// Options for `history`.
 #[derive(Debug, Clone, Args)]
+#[command(after_help = "Examples:
+  piecework history
+  piecework history sweep --failed
+  piecework history --limit 10 -o json")]
 pub struct HistoryOptions {
     /// Show the attempts of this Job: NAME or job/NAME for the newest of that name, or a UID.
     #[arg(value_name = "JOB", value_parser = parse_job)]

@@ -70,7 +70,7 @@ fn drop_read_only_hierarchies(layout: CgroupLayout) -> CgroupLayout {
 
 /// Restricts the layout to the subtree delegated to this process or its user, if any, for rootless
 /// mode.
-fn restrict_to_delegated(layout: CgroupLayout) -> CgroupLayout {
+pub(crate) fn restrict_to_delegated(layout: CgroupLayout) -> CgroupLayout {
     let is_writable =
         |path: &Path| nix::unistd::access(path, nix::unistd::AccessFlags::W_OK).is_ok();
     match layout {

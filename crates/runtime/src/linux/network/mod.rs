@@ -15,6 +15,7 @@ mod link;
 mod netlink;
 mod netns_pool;
 mod nft;
+pub mod probe;
 mod rules;
 mod subnet;
 

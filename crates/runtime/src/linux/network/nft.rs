@@ -48,8 +48,13 @@ pub fn remove(table: &str) -> Result<(), Error> {
 }
 
 /// Returns the `PATH` for network tools.
+///
+/// Omits directories that this user cannot search, which would turn "not found" into "permission
+/// denied".
 pub fn search_path() -> String {
-    format!("{}:{SBIN_PATH}", std::env::var("PATH").unwrap_or_default())
+    let path = format!("{}:{SBIN_PATH}", std::env::var("PATH").unwrap_or_default());
+    let is_searchable = |directory: &&str| std::fs::metadata(format!("{directory}/.")).is_ok();
+    Vec::from_iter(path.split(':').filter(is_searchable)).join(":")
 }
 
 fn run_with(program: &str, script: &str) -> Result<(), Error> {

@@ -102,6 +102,7 @@ fn start_slirp(holder: &ProcessIdentity, exit_pipe: &OwnedFd) -> io::Result<Chil
     }
     // Keep the host's loopback unreachable, as in rootful mode.
     let mut child = Command::new(SLIRP)
+        .env("PATH", crate::linux::network::search_path())
         .args(["--configure", "--mtu=65520", "--disable-host-loopback", "--netns-type=path"])
         .arg(format!("--exit-fd={}", exit_pipe.as_raw_fd()))
         .arg(format!("--ready-fd={}", ready_end.as_raw_fd()))

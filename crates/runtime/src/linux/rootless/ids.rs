@@ -6,7 +6,7 @@
 
 use std::{
     fs,
-    io::{self, Read, Write},
+    io::{Read, Write},
     os::fd::OwnedFd,
     process::{Command, Stdio},
 };
@@ -44,6 +44,19 @@ fn find_range(content: &str, name: &str, id: u32) -> Option<SubIdRange> {
     })
 }
 
+/// Returns the user's subordinate UIDs and GIDs.
+fn read_ranges(uid: Uid) -> Option<(SubIdRange, SubIdRange)> {
+    let name = User::from_uid(uid).ok().flatten().map(|user| user.name).unwrap_or_default();
+    let read =
+        |path: &str| find_range(&fs::read_to_string(path).unwrap_or_default(), &name, uid.as_raw());
+    read("/etc/subuid").zip(read("/etc/subgid"))
+}
+
+/// Returns whether the current user has ranges in both `/etc/subuid` and `/etc/subgid`.
+pub fn has_subordinate_ids() -> bool {
+    read_ranges(nix::unistd::geteuid()).is_some()
+}
+
 /// Returns the highest in-namespace ID in a `/proc/PID/gid_map`.
 pub fn parse_max_mapped_id(map: &str) -> u32 {
     let ends = map.lines().filter_map(|line| {
@@ -70,11 +83,7 @@ impl IdMapper {
     /// Fails if the child cannot be forked.
     pub fn start() -> Result<Self, Error> {
         let (uid, gid) = (nix::unistd::geteuid(), nix::unistd::getegid());
-        let name = User::from_uid(uid).ok().flatten().map(|user| user.name).unwrap_or_default();
-        let read = |path: &str| {
-            find_range(&fs::read_to_string(path).unwrap_or_default(), &name, uid.as_raw())
-        };
-        let (Some(uids), Some(gids)) = (read("/etc/subuid"), read("/etc/subgid")) else {
+        let Some((uids, gids)) = read_ranges(uid) else {
             return Ok(IdMapper { helper: None, uid, gid });
         };
         let step = || "start the ID mapping helper".into();
@@ -133,9 +142,12 @@ impl IdMapper {
 /// range.
 fn run_map_helper(helper: &str, target: &str, host_id: u32, range: SubIdRange) -> bool {
     let numbers = [0, host_id, 1, 1, range.first, range.count].map(|number| number.to_string());
-    let status: io::Result<_> =
-        Command::new(helper).arg(target).args(numbers).stdin(Stdio::null()).status();
-    status.is_ok_and(|status| status.success())
+    let output = Command::new(helper).arg(target).args(numbers).stdin(Stdio::null()).output();
+    let Ok(output) = output else { return false };
+    for line in String::from_utf8_lossy(&output.stderr).lines() {
+        tracing::warn!("{line}");
+    }
+    output.status.success()
 }
 
 #[cfg(test)]

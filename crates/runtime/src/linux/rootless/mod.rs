@@ -28,6 +28,7 @@ use nix::{
     unistd::Pid,
 };
 
+pub use self::ids::has_subordinate_ids;
 use super::process::{self, ProcessIdentity};
 use crate::{Error, bridge_netns, error::Context as _, mounts};
 
@@ -148,6 +149,11 @@ pub fn enter(directory: &Path) -> Result<RootlessSession, Error> {
 }
 
 impl RootlessSession {
+    /// Returns whether this process created the namespaces and connected them to the network.
+    pub fn has_started_slirp(&self) -> bool {
+        self.slirp.is_some()
+    }
+
     /// Tears down the namespaces unless another process or a sandbox uses them. Call this last.
     ///
     /// # Errors

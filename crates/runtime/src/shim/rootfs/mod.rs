@@ -97,7 +97,8 @@ impl Rootfs {
         };
         let overlay_step = || {
             format!(
-                "mount an overlay in {} (--data-dir must be on ext4, xfs, btrfs or tmpfs)",
+                "mount an overlay in {} (--data-dir must be on ext4, xfs, btrfs or tmpfs; \
+                 see `piecework doctor`)",
                 intent.mount_point.display()
             )
         };

@@ -1,0 +1,31 @@
+//! Flags of `piecework doctor`.
+
+use std::path::PathBuf;
+
+use clap::{Args, ValueEnum};
+
+const EXAMPLES: &str = "\
+Run it as the user who will run Jobs, because root and other users need different things.
+
+Examples:
+  piecework doctor
+  sudo piecework doctor --data-dir /srv/piecework
+  piecework doctor -o json";
+
+#[derive(Debug, Clone, Args)]
+#[command(after_help = EXAMPLES)]
+pub struct DoctorOptions {
+    /// Data directory to check; it need not exist [default: same as `piecework server`].
+    #[arg(long, value_name = "DIR")]
+    pub data_dir: Option<PathBuf>,
+    /// Format of the report.
+    #[arg(short, long, value_name = "FORMAT", default_value = "text")]
+    pub output: ReportFormat,
+}
+
+/// How the results are printed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub enum ReportFormat {
+    Text,
+    Json,
+}

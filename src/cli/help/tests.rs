@@ -1,0 +1,81 @@
+use super::*;
+
+const MAX_OPTIONS_PER_HEADING: usize = 12;
+
+/// Returns the arguments of each call of piecework in a line of shell.
+fn find_invocations(line: &str) -> Vec<Vec<String>> {
+    if let Some((before, rest)) = line.split_once("$(").or(line.split_once("<(")) {
+        let (inner, after) = rest.split_once(')').unwrap();
+        return [find_invocations(inner), find_invocations(&format!("{before}x{after}"))].concat();
+    }
+    let words = shlex::split(line).unwrap();
+    if let [outer @ .., shell, flag, script] = &words[..]
+        && shell == "sh"
+        && flag == "-c"
+    {
+        let outer = format!("{} sh", outer.join(" "));
+        return [find_invocations(&outer), find_invocations(script)].concat();
+    }
+    let commands = words.split(|word| ["|", "||", "&&", "&", ">", "<"].contains(&word.as_str()));
+    commands
+        .flat_map(|words| (0..words.len()).map(move |start| words[start..].to_vec()))
+        .filter(|words| words[0] == "piecework")
+        .collect()
+}
+
+#[test]
+fn finds_invocations_in_pipelines_and_substitutions() {
+    assert_eq!(
+        find_invocations("ls | sudo piecework $(piecework 'a b') || piecework c > file"),
+        [["piecework", "a b"], ["piecework", "x"], ["piecework", "c"]]
+    );
+}
+
+#[test]
+fn lists_every_visible_subcommand_once() {
+    let help = build_command().render_help().to_string();
+    for subcommand in Arguments::command().get_subcommands() {
+        let (name, expected) = (subcommand.get_name(), usize::from(!subcommand.is_hide_set()));
+        assert_eq!(help.matches(&format!("\n  {name} ")).count(), expected, "{name}: {help}");
+    }
+}
+
+#[test]
+fn every_command_shows_an_example_of_itself() {
+    for command in list_commands(&build_documented_command()) {
+        let name = command.get_bin_name().unwrap();
+        let examples = HelpText::extract(command).examples;
+        let example = examples.iter().find(|line| line.contains(name));
+        let example = example.unwrap_or_else(|| panic!("`{name}` has no example"));
+        for flag in ["-h", "--help"] {
+            let help = build_command().try_get_matches_from(name.split(' ').chain([flag]));
+            assert!(help.unwrap_err().to_string().contains(example), "{name} {flag}");
+        }
+    }
+}
+
+#[test]
+fn every_example_parses() {
+    for command in list_commands(&build_documented_command()) {
+        for example in HelpText::extract(command).examples {
+            let invocations = find_invocations(&example);
+            assert!(!invocations.is_empty(), "`{example}` does not call piecework");
+            for arguments in invocations {
+                if let Err(error) = build_command().try_get_matches_from(arguments) {
+                    panic!("{example}\n{error}");
+                }
+            }
+        }
+    }
+}
+
+#[test]
+fn long_option_lists_have_headings() {
+    for command in list_commands(&build_command()) {
+        let headings: Vec<_> = command.get_arguments().map(clap::Arg::get_help_heading).collect();
+        for heading in &headings {
+            let count = headings.iter().filter(|other| *other == heading).count();
+            assert!(count <= MAX_OPTIONS_PER_HEADING, "{command}: {count} under {heading:?}");
+        }
+    }
+}

@@ -1,0 +1,237 @@
+//! Renders docs/reference/annotations.md.
+//!
+//! Names whose constants this crate cannot reach are spelled out. tests/onboarding/help.rs compares
+//! the page with the sources in both directions.
+
+use piecework_api::{
+    admission::{network_policy, quota},
+    backoff_curve, cron, extensions,
+    items::{self, Placeholder},
+    node_labels, volume_binding,
+};
+
+use super::NOTICE;
+use crate::cli::EXTERNAL_MANAGER;
+
+struct Section {
+    title: &'static str,
+    introduction: &'static str,
+    /// Names and their descriptions.
+    rows: &'static [(&'static str, &'static str)],
+}
+
+pub fn render() -> String {
+    let mut page = format!(
+        "# Annotations and labels\n\n{NOTICE}\n\n\
+         piecework extends ordinary objects with annotations, which Kubernetes ignores.\n\
+         [Job extensions](../spec/extensions.md) specifies their behaviour in full.\n"
+    );
+    page.extend([JOB, CRON_JOB].map(render_section));
+    page += &render_pod_annotations();
+    page.extend([LABELS, CONDITIONS, OTHER_NAMES, INTERNAL, CRI].map(render_section));
+    page
+}
+
+fn render_section(Section { title, introduction, rows }: Section) -> String {
+    let mut text = format!("\n## {title}\n\n{introduction}\n\n| Name | Meaning |\n|---|---|\n");
+    text.extend(rows.iter().map(|(name, meaning)| format!("| `{name}` | {meaning} |\n")));
+    text
+}
+
+fn render_pod_annotations() -> String {
+    let mut text = String::from(
+        "\n## Pod annotations\n\n\
+         The Job controller gives each Pod its item in these. Read them with the downward API.\n\n\
+         | Name | Placeholder on the command line | Example |\n|---|---|---|\n",
+    );
+    for placeholder in Placeholder::ALL {
+        let (name, token) = (placeholder.annotation(), placeholder.token());
+        let example = placeholder.evaluate(0, Some("data/a.csv")).unwrap_or_default();
+        text += &format!("| `{name}` | `{token}` | `{example}` |\n");
+    }
+    text
+}
+
+const JOB: Section = Section {
+    title: "Job annotations",
+    introduction: "Set these in the `metadata` of a Job, or in `spec.jobTemplate.metadata` of \
+                   a CronJob. The server rejects unknown and misplaced ones. Durations look \
+                   like `90s` or `1h30m`.",
+    rows: &[
+        (
+            items::INDEXES_ANNOTATION,
+            "The item indexes of an Indexed Job, such as `1,5-9,20-100:10`. Flag: `--array`.",
+        ),
+        (
+            items::INPUTS_ANNOTATION,
+            "The ConfigMaps with one input line per item. `files:2,1` means two lines in \
+             `files-0` and one in `files-1`. Flag: `--each-line`.",
+        ),
+        (
+            extensions::AFTER_SUCCESS_ANNOTATION,
+            "Comma-separated Jobs that must complete before this one starts. Flag: `--after`.",
+        ),
+        (
+            extensions::AFTER_FAILURE_ANNOTATION,
+            "Comma-separated Jobs that must fail before this one starts. Flag: `--after-failure`.",
+        ),
+        (
+            extensions::AFTER_ANY_ANNOTATION,
+            "Comma-separated Jobs that must finish before this one starts. Flag: `--after-any`.",
+        ),
+        (
+            extensions::START_DEADLINE_ANNOTATION,
+            "Fail the Job if a Pod is pending, or none can be created, for this long. Flag: \
+             `--start-deadline`.",
+        ),
+        (
+            extensions::RUN_DEADLINE_ANNOTATION,
+            "Fail the Job this long after its first container starts. Flag: `--run-deadline`.",
+        ),
+        (
+            extensions::TIMEOUT_EXCLUDES_STARTUP_ANNOTATION,
+            "If `\"true\"`, a Pod's `activeDeadlineSeconds` counts from the start of its first \
+             container.",
+        ),
+        (
+            backoff_curve::BASE_ANNOTATION,
+            "The delay after the first failure, which doubles with each further one. Default: \
+             `10s`.",
+        ),
+        (
+            backoff_curve::CAP_ANNOTATION,
+            "The longest delay after a failure. Default: the server's `--job-backoff-cap`.",
+        ),
+        (
+            extensions::OOM_MEMORY_CAP_ANNOTATION,
+            "Retry a container that runs out of memory with a higher limit, up to this quantity. \
+             Flag: `--max-memory`.",
+        ),
+        (
+            extensions::OOM_MEMORY_FACTOR_ANNOTATION,
+            "The factor by which that limit grows, from 1.1 to 16. Default: `\"2\"`.",
+        ),
+        (
+            extensions::FAIL_STOPPED_PODS_ANNOTATION,
+            "If `\"true\"`, a Pod that is stopped by its deletion fails even if it exits with 0.",
+        ),
+        (
+            extensions::CANCEL_ANNOTATION,
+            "If `\"true\"`, terminate the Pods and fail the Job. Set by `piecework cancel`.",
+        ),
+        (
+            extensions::TTL_AFTER_SUCCESS_ANNOTATION,
+            "Delete the Job this long after it completes. Flag: `--ttl-after-success`.",
+        ),
+        (
+            extensions::TTL_AFTER_FAILURE_ANNOTATION,
+            "Delete the Job this long after it fails. Flag: `--ttl-after-failure`.",
+        ),
+        (
+            extensions::WEBHOOK_URL_ANNOTATION,
+            "The URL to notify when the Job finishes. The server must allow it. Flag: \
+             `--webhook`.",
+        ),
+        (
+            extensions::WEBHOOK_SECRET_ANNOTATION,
+            "The Secret with the key that signs the webhook. Flag: `--webhook-secret`.",
+        ),
+        (
+            extensions::TRIGGERED_ANNOTATION,
+            "If `\"true\"`, the Job counts for its CronJob's `concurrencyPolicy`. Set by \
+             `piecework trigger`.",
+        ),
+        (items::RERUN_OF_ANNOTATION, "The UID of the original Job. Set by `piecework rerun`."),
+    ],
+};
+
+const CRON_JOB: Section = Section {
+    title: "CronJob annotations",
+    introduction: "Set this in the `metadata` of the CronJob itself.",
+    rows: &[(
+        cron::annotations::DAYLIGHT_SAVING,
+        "With `wall-clock`, the default, a time that a clock change skips does not run and a \
+             repeated time runs twice. With `once-a-day`, both run once.",
+    )],
+};
+
+const LABELS: Section = Section {
+    title: "Labels",
+    introduction: "Agents set the Node labels, which you can use in a `nodeSelector`.",
+    rows: &[
+        (node_labels::HOST_IMAGE_LABEL, "Node: whether Pods may use the host image."),
+        (
+            node_labels::ROOT_UID_LABEL,
+            "Node: the host user that root in a container acts as; 0 unless the agent is \
+             rootless.",
+        ),
+        (items::INPUTS_LABEL, "ConfigMap: the name of the inputs that it is a part of."),
+    ],
+};
+
+const CONDITIONS: Section = Section {
+    title: "Job conditions",
+    introduction: "These types appear in `status.conditions` of Jobs with the matching \
+                   annotations.",
+    rows: &[
+        (extensions::DEPENDENCIES_MET_CONDITION, "`False` while the Job waits for other Jobs."),
+        ("piecework.dev/PodCreationBlocked", "A Job with a start deadline cannot create any Pod."),
+        ("piecework.dev/Started", "The run deadline counts from this condition's transition time."),
+        ("piecework.dev/MemoryRaised", "The message lists the raised memory limits."),
+        (extensions::WEBHOOK_DELIVERED_CONDITION, "The result of the latest webhook attempt."),
+    ],
+};
+
+const OTHER_NAMES: Section = Section {
+    title: "Other names",
+    introduction: "These are values of fields.",
+    rows: &[
+        (
+            piecework_images::host::NAME,
+            "The image that shows the node's own root filesystem. Flag: `--host`.",
+        ),
+        (EXTERNAL_MANAGER, "The `spec.managedBy` that hands a Job to `piecework controllers`."),
+        (volume_binding::PROVISIONER, "The provisioner of the built-in StorageClass."),
+        (
+            extensions::WEBHOOK_FINALIZER,
+            "The finalizer that keeps a Job until its webhook is delivered or abandoned.",
+        ),
+    ],
+};
+
+const INTERNAL: Section = Section {
+    title: "Internal annotations",
+    introduction: "piecework keeps its own state in these. Do not edit them.",
+    rows: &[
+        (extensions::ORIGINAL_TTL_ANNOTATION, "Job: the TTLs that `piecework run` has extended."),
+        (cron::annotations::SCHEDULE_CHANGED_AT, "CronJob: when the schedule was last edited."),
+        (
+            cron::annotations::OBSERVED_SCHEDULE,
+            "CronJob: the schedule that the controller last saw.",
+        ),
+        (
+            "piecework.dev/job-index-disruption-count",
+            "Pod: how many ignored failures of its index were disruptions.",
+        ),
+        ("piecework.dev/oom-next-memory", "Pod: the memory limits of a retry after an OOM kill."),
+        ("piecework.dev/agent", "Node: the agent that owns it."),
+        (network_policy::UNSUPPORTED_ANNOTATION, "Node: why it cannot enforce NetworkPolicies."),
+        (quota::RELEASED_PODS_ANNOTATION, "ResourceQuota: existing Pods that no longer count."),
+        ("piecework.dev/has-v2-fields", "HorizontalPodAutoscaler: the `v1` view omits fields."),
+    ],
+};
+
+const CRI: Section = Section {
+    title: "CRI labels and annotations",
+    introduction: "With `--runtime cri=...`, the agent sets these on the runtime's sandboxes \
+                   and containers.",
+    rows: &[
+        ("piecework.dev/root", "Label: the data directory that owns it."),
+        ("piecework.dev/id", "Label: the agent's ID of the container."),
+        ("piecework.dev/image", "The image name from the Pod."),
+        ("piecework.dev/terminal", "Marks a container with a terminal."),
+        ("piecework.dev/max-log-bytes", "The size limit of the container's log."),
+        ("piecework.dev/sandbox", "The sandbox's specification, for use after a restart."),
+        ("piecework.dev/services-address", "The address of the sandbox's second interface."),
+    ],
+};

@@ -1,0 +1,37 @@
+//! The child process that becomes the user's command.
+
+use std::{env, ffi::OsString, io::ErrorKind, os::unix::process::CommandExt, process::Command};
+
+use anyhow::{Context, ensure};
+use nix::{
+    sys::{prctl, signal::Signal},
+    unistd::getppid,
+};
+
+use super::signals;
+use crate::commands::run::print_note;
+
+/// The variable in which the supervisor passes its PID.
+pub const SUPERVISOR_VARIABLE: &str = "_PIECEWORK_SUPERVISOR";
+
+const NOT_EXECUTABLE: u8 = 126;
+const NOT_FOUND: u8 = 127;
+
+/// Replaces this process with `command`, or returns the exit code that a shell would.
+///
+/// # Errors
+///
+/// Fails if the supervisor has already exited.
+pub fn execute(command: &[OsString]) -> anyhow::Result<u8> {
+    let (program, arguments) = command.split_first().context("no command was given")?;
+    // The supervisor cannot forward SIGKILL, so the kernel does.
+    prctl::set_pdeathsig(Signal::SIGKILL)?;
+    ensure!(
+        env::var(SUPERVISOR_VARIABLE) == Ok(getppid().to_string()),
+        "`piecework with` exited before the command started"
+    );
+    signals::unblock()?;
+    let error = Command::new(program).args(arguments).env_remove(SUPERVISOR_VARIABLE).exec();
+    print_note(&format!("piecework: cannot run {program:?}: {error}"));
+    Ok(if error.kind() == ErrorKind::NotFound { NOT_FOUND } else { NOT_EXECUTABLE })
+}

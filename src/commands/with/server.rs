@@ -1,0 +1,95 @@
+//! The child process that runs the temporary server.
+//!
+//! When it is ready, it writes the path of its kubeconfig and a NUL byte to standard output.
+
+use std::{
+    io::{self, Write},
+    os::{fd::AsFd, unix::ffi::OsStrExt},
+    path::Path,
+    process::ExitCode,
+};
+
+use futures::StreamExt;
+use piecework_apiserver::HistoryMode;
+use tokio::{io::AsyncReadExt, net::unix::pipe};
+
+use super::signals;
+use crate::{
+    cli::with::{ChildRole, WithOptions},
+    commands::build_controller_options,
+    control_plane::{
+        ControlPlane, config::ControlPlaneConfig, history::HistoryConfig, store::StoreConfig,
+    },
+    data_dir::{
+        self,
+        ephemeral::{self, EphemeralDir},
+    },
+    process::{self, Process, signals::listen_for_interrupts},
+};
+
+/// Leaves the caller's session and, if rootless, its namespaces.
+///
+/// # Errors
+///
+/// Fails if the data directory is unusable or the namespaces cannot be entered.
+pub fn prepare_process(process: &mut Process, options: &mut WithOptions) -> anyhow::Result<()> {
+    // The command may still need the server after Ctrl-C, and the cleanup must survive a SIGKILL
+    // of the process group.
+    nix::unistd::setsid()?;
+    nix::sys::prctl::set_name(c"piecework")?;
+    signals::unblock()?;
+    process::reset_umask();
+    options.data_dir = options.data_dir.take().or_else(ephemeral::find_enclosing_data_dir);
+    process.enter_rootless(&mut options.data_dir)?;
+    process.start_log_thread();
+    Ok(())
+}
+
+/// Cleans up after killed servers. For [`ChildRole::Server`], then serves until standard input is
+/// closed.
+///
+/// # Errors
+///
+/// Fails if a component cannot start, exits unexpectedly or cannot be removed.
+pub async fn run(options: WithOptions, role: ChildRole) -> anyhow::Result<ExitCode> {
+    let mut interrupts = listen_for_interrupts()?.boxed_local();
+    let base = data_dir::prepare(options.data_dir.clone())?;
+    ephemeral::collect_abandoned(&base, &HistoryConfig::new(&base, HistoryMode::Temporary)).await;
+    if role == ChildRole::Cleanup {
+        return Ok(ExitCode::SUCCESS);
+    }
+    let mut keep_alive = pipe::Receiver::from_owned_fd(io::stdin().as_fd().try_clone_to_owned()?)?;
+    let directory = EphemeralDir::new(&base)?;
+    directory.mark_disposable()?;
+    let mut control_plane =
+        ControlPlane::start(build_config(options, &base, directory.path())).await?;
+    // This fails only if the supervisor has exited, which also closes standard input.
+    let message = [control_plane.kubeconfig.as_os_str().as_bytes(), &[0]].concat();
+    let _ = io::stdout().write_all(&message).and_then(|()| io::stdout().flush());
+    let code = tokio::select! {
+        biased;
+        _ = keep_alive.read_u8() => ExitCode::SUCCESS,
+        _ = interrupts.next() => ExitCode::FAILURE,
+        error = control_plane.wait_for_failure() => return Err(error),
+    };
+    control_plane.stop(true).await?;
+    directory.remove()?;
+    Ok(code)
+}
+
+fn build_config(options: WithOptions, base: &Path, directory: &Path) -> ControlPlaneConfig {
+    let controllers = piecework_controllers::Options {
+        storage_class_aliases: options.storage_class_alias,
+        ..build_controller_options(&options.jobs)
+    };
+    ControlPlaneConfig {
+        image_dir: base.join("images"),
+        // With a shared history, a test could find another test's Job of the same name.
+        history: Some(HistoryConfig::new(directory, HistoryMode::Server)),
+        run_agent: true,
+        registries: options.registries.to_config(),
+        host_image: options.allow_host_image,
+        rlimits: options.default_ulimit,
+        ..ControlPlaneConfig::ephemeral(directory.into(), StoreConfig::Temporary, controllers)
+    }
+}

@@ -1,0 +1,102 @@
+//! Reads the flags of long-running commands from `PIECEWORK_*` variables and a TOML file.
+//!
+//! A subcommand opts in by including [`ConfigFlags`](crate::cli::config::ConfigFlags). Its settings
+//! are appended to the command line as flags, so the clap definitions remain the only schema.
+//! clap's own `env` support cannot rank a file below the variables, and it counts a switch that is
+//! set to false as present. See docs/reference/configuration.md.
+
+mod environment;
+mod file;
+mod resolver;
+mod setting;
+#[cfg(test)]
+mod tests;
+
+use std::{ffi::OsString, io::Write, path::PathBuf};
+
+use clap::{Command, FromArgMatches};
+
+pub use self::environment::{Environment, to_variable_name};
+use self::resolver::Resolver;
+use crate::{
+    cli::{Arguments, build_ignored_flag_warnings, config::LogFormat},
+    process::logging::format_json_line,
+};
+
+/// An invalid flag, variable or configuration file, or a request for the help or the version.
+#[derive(Debug)]
+pub struct UsageError {
+    error: clap::Error,
+    format: LogFormat,
+}
+
+impl UsageError {
+    /// Prints the message in the requested log format and exits.
+    pub fn exit(&self) -> ! {
+        if self.format == LogFormat::Text || !self.error.use_stderr() {
+            self.error.exit();
+        }
+        let line = format_json_line(tracing::Level::ERROR, &resolver::summarize(&self.error));
+        let _ = std::io::stderr().write_all(line.as_bytes());
+        std::process::exit(self.error.exit_code())
+    }
+}
+
+/// Parses `args`, which start with the program name, and adds the settings in `environment`.
+///
+/// # Errors
+///
+/// Fails with a message that names the flag, the variable, or the file and line at fault.
+pub fn parse(
+    command: Command,
+    args: Vec<OsString>,
+    environment: &Environment,
+) -> Result<Arguments, UsageError> {
+    let mut resolver = Resolver::new(&command, args, environment);
+    let parsed = resolver.parse(command).and_then(|matches| {
+        let mut arguments = Arguments::from_arg_matches(&matches)?;
+        arguments.warnings.append(&mut resolver.warnings);
+        arguments.warnings.extend(build_ignored_flag_warnings(&matches));
+        Ok(arguments)
+    });
+    parsed.map_err(|error| UsageError { error, format: resolver.find_log_format() })
+}
+
+/// Returns the data directory that the variables or the file configure for `subcommand`.
+///
+/// # Errors
+///
+/// Fails if the file is unreadable or not TOML, or if its `data-dir` is misspelled or not a path.
+pub fn find_data_dir(
+    subcommand: &str,
+    environment: &Environment,
+) -> anyhow::Result<Option<PathBuf>> {
+    const KEY: &str = "data-dir";
+    if let Some(directory) = environment.get(KEY) {
+        return Ok(Some(directory.into()));
+    }
+    let settings = file::load(None, subcommand, environment)?;
+    // Only the server checks the other keys, but this one would select the wrong directory.
+    let is_misspelled = |key: &str| key != KEY && strsim::damerau_levenshtein(key, KEY) <= 2;
+    if let Some(setting) = settings.iter().find(|setting| is_misspelled(&setting.key)) {
+        anyhow::bail!("{setting}: unknown key `{}`; did you mean `{KEY}`?", setting.key);
+    }
+    settings.iter().find(|setting| setting.key == KEY).map(setting::Setting::to_path).transpose()
+}
+
+/// Returns the keys that `subcommand` accepts, which are none unless it has `--config`.
+fn list_keys(subcommand: &Command) -> Vec<&str> {
+    let keys: Vec<_> = subcommand.get_arguments().filter_map(clap::Arg::get_long).collect();
+    if keys.contains(&"config") { keys } else { Vec::new() }
+}
+
+/// Returns the element of `keys` that most resembles `unknown`, if any is similar.
+fn suggest<'a>(unknown: &str, keys: &[&'a str]) -> Option<&'a str> {
+    const MIN_SIMILARITY: f64 = 0.8;
+    let unknown = unknown.to_lowercase().replace('_', "-");
+    keys.iter()
+        .map(|key| (strsim::jaro(&unknown, key), *key))
+        .filter(|(similarity, _)| *similarity >= MIN_SIMILARITY)
+        .max_by(|left, right| left.0.total_cmp(&right.0))
+        .map(|(_, key)| key)
+}

@@ -1,0 +1,104 @@
+//! Tests the checks on hosts that the end-to-end tests cannot imitate.
+
+use piecework_node::pressure::signal::{Measurement, Signal};
+use piecework_runtime::linux::probe::CgroupSupport;
+
+use super::*;
+use crate::doctor::{
+    facts::{APPARMOR_RESTRICTION, UNPRIVILEGED_CLONE},
+    packages::PackageManager,
+};
+
+/// Returns the only problem of a healthy rootless host after `change`, as `NAME STATUS: FIX`.
+fn diagnose(change: impl FnOnce(&mut HostFacts)) -> String {
+    let mut facts = HostFacts {
+        kernel_release: "5.12.0".into(),
+        package_manager: Some(PackageManager::Dnf),
+        executable: "/opt/my tools/piecework".into(),
+        uid: 1000,
+        needs_sudo: true,
+        has_subordinate_ids: true,
+        can_open_tun: true,
+        cgroups: build_cgroups(true, &[]),
+        ..Default::default()
+    };
+    facts.probes.namespaces = Some(Ok(()));
+    change(&mut facts);
+    let report = evaluate(&facts);
+    let mut problems = (report.checks.iter())
+        .filter(|check| matches!(check.finding.status, Status::Warning | Status::Failure));
+    let Some(CheckResult { name, finding }) = problems.next() else { return String::new() };
+    assert!(problems.next().is_none(), "{report}");
+    assert_eq!(report.ok, finding.status == Status::Warning);
+    format!("{name} {:?}: {}", finding.status, finding.fix.join("; "))
+}
+
+fn build_cgroups(is_writable: bool, missing: &[&'static str]) -> Option<CgroupSupport> {
+    Some(CgroupSupport { is_v2: true, is_writable, missing_controllers: missing.to_vec() })
+}
+
+#[track_caller]
+fn assert_problem(problem: &str, fix: &str, change: impl FnOnce(&mut HostFacts)) {
+    let found = diagnose(change);
+    assert!(found.starts_with(problem) && found.contains(fix), "{found}");
+}
+
+#[test]
+fn blames_a_restriction_only_if_namespaces_are_denied() {
+    assert_eq!(diagnose(|facts| facts.sysctls = [(APPARMOR_RESTRICTION, 1)].into()), "");
+    for (sysctl, fix) in [
+        ((APPARMOR_RESTRICTION, 1), "\"/opt/my tools/piecework\" flags=(unconfined) { userns, }"),
+        ((UNPRIVILEGED_CLONE, 0), "sudo sysctl -w kernel.unprivileged_userns_clone=1"),
+        ((APPARMOR_RESTRICTION, 0), "sudo '/opt/my tools/piecework' doctor"),
+    ] {
+        assert_problem("user-namespaces Failure", fix, |facts| {
+            facts.sysctls = [sysctl].into();
+            facts.probes.namespaces = Some(Err("denied".into()));
+        });
+    }
+}
+
+#[test]
+fn only_root_cannot_do_without_cgroups() {
+    for (uid, cgroups, problem, fix) in [
+        (0, None, "cgroups Failure", "mount -t cgroup2"),
+        (0, build_cgroups(false, &[]), "cgroups Failure", "remount"),
+        (0, build_cgroups(true, &["memory"]), "cgroups Warning", "cgroup_enable=memory"),
+        (1000, None, "cgroups Warning", "mount -t cgroup2"),
+        (1000, build_cgroups(false, &[]), "cgroups Warning", "systemd-run --user"),
+        (1000, build_cgroups(true, &["cpu"]), "cgroups Warning", "Delegate=cpu memory pids"),
+    ] {
+        assert_problem(problem, fix, |facts| (facts.uid, facts.cgroups) = (uid, cgroups));
+    }
+}
+
+#[test]
+fn suggests_a_range_that_no_other_user_has() {
+    for (has_ids, max_id) in [(false, 0), (true, 999)] {
+        assert_problem("subordinate-ids Warning", "1000:500010:65536", |facts| {
+            facts.subordinate_ranges = "ann:500000:10\n# note\nbob:100000:65536".into();
+            (facts.has_subordinate_ids, facts.probes.max_id) = (has_ids, Some(max_id));
+        });
+    }
+}
+
+#[test]
+fn a_large_disk_fails_at_the_eviction_threshold() {
+    assert_problem("disk Failure", "du ", |facts| {
+        let space = Measurement { available: 10 << 30, capacity: 1 << 40 };
+        facts.disk = [(Signal::NodeDiskAvailable, space)].into();
+    });
+}
+
+#[test]
+fn reports_a_failed_container_unless_another_failure_explains_it() {
+    for (release, problem, fix) in [
+        ("6.1.0", "container Failure", "dmesg"),
+        ("5.10.0", "kernel Failure", "sudo dnf upgrade kernel"),
+    ] {
+        assert_problem(problem, fix, |facts| {
+            facts.kernel_release = release.into();
+            facts.probes.container = Some(Err("denied".into()));
+        });
+    }
+}

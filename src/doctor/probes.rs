@@ -1,0 +1,172 @@
+//! Tries the runtime's privileged operations in a child process.
+//!
+//! Entering a user namespace cannot be undone, even if it fails halfway. The child also has its own
+//! mount and network namespaces, which keep the test container away from a running server.
+
+use std::{
+    ffi::OsString,
+    fs, io,
+    path::Path,
+    process::{ExitCode, Stdio},
+};
+
+use anyhow::{Context, bail, ensure};
+use nix::{
+    mount::{MsFlags, mount},
+    sched::{CloneFlags, unshare},
+};
+use piecework_runtime::{
+    linux::probe::{self, AllowedTraffic},
+    rootless::{self, RootlessSession},
+};
+use piecework_telemetry::format_error_chain;
+use serde::{Deserialize, Serialize};
+use tempfile::TempDir;
+
+use super::container;
+use crate::{data_dir, process};
+
+/// The first argument that makes the binary the probe process.
+const COMMAND: &str = "doctor-probes";
+
+/// The result of an operation, or `None` if it was not tried.
+pub type Attempt<T = ()> = Option<Result<T, String>>;
+
+/// What the probe process found.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub struct ProbeResults {
+    /// Why the data directory cannot be used.
+    pub data_dir_error: Option<String>,
+    /// Includes a user namespace unless the user is root.
+    pub namespaces: Attempt,
+    /// The highest group ID that containers can use.
+    pub max_id: Option<u32>,
+    /// Whether `slirp4netns` started.
+    pub has_slirp: Option<bool>,
+    pub has_overlayfs: Option<bool>,
+    pub overlay: Attempt,
+    pub nftables: Attempt,
+    pub firewall: Attempt<AllowedTraffic>,
+    pub container: Attempt,
+}
+
+/// Runs the probe process for the absolute path `data_dir`.
+///
+/// # Errors
+///
+/// Fails if the process cannot be started, crashes, or cannot clean up.
+pub async fn run(data_dir: &Path) -> anyhow::Result<ProbeResults> {
+    let mut command = tokio::process::Command::new(rootless::executable_path());
+    // In its own process group, so that Ctrl-C does not interrupt the cleanup.
+    command.arg(COMMAND).arg(data_dir).stdin(Stdio::null()).process_group(0);
+    let output = command.output().await.context("failed to start the probes; is /proc mounted?")?;
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    ensure!(output.status.success(), "the probes failed ({}): {}", output.status, stderr.trim());
+    serde_json::from_slice(&output.stdout).context("failed to parse the results of the probes")
+}
+
+/// Acts as the probe process and returns its exit code, or `None` if `arguments` select another
+/// command. Call it before starting any thread.
+pub fn dispatch(arguments: &[OsString]) -> Option<ExitCode> {
+    let [_, command, data_dir] = arguments else { return None };
+    (command == COMMAND).then(|| match print_results(Path::new(data_dir)) {
+        Ok(()) => ExitCode::SUCCESS,
+        Err(error) => {
+            eprintln!("{error:#}");
+            ExitCode::FAILURE
+        }
+    })
+}
+
+fn print_results(data_dir: &Path) -> anyhow::Result<()> {
+    process::reset_umask();
+    let mut results = ProbeResults::default();
+    let scratch = create_scratch_near(data_dir).or_else(|error| {
+        results.data_dir_error = Some(error.root_cause().to_string());
+        create_scratch(&std::env::temp_dir())
+    });
+    if let Ok(scratch) = scratch {
+        try_operations(scratch.path(), &mut results)?;
+        piecework_fs::remove_tree(scratch.path())
+            .with_context(|| format!("failed to remove {}", scratch.path().display()))?;
+    }
+    // The parent is gone if it was interrupted.
+    let _ = serde_json::to_writer(io::stdout(), &results);
+    Ok(())
+}
+
+fn try_operations(scratch: &Path, results: &mut ProbeResults) -> anyhow::Result<()> {
+    if data_dir::is_root() {
+        results.firewall = record(probe::try_firewall());
+    }
+    let session = match enter_namespaces(scratch) {
+        Ok(session) => session,
+        Err(error) => {
+            results.namespaces = record(Err(error));
+            return Ok(());
+        }
+    };
+    results.namespaces = Some(Ok(()));
+    results.max_id = Some(rootless::read_max_gid());
+    results.has_slirp = session.as_ref().map(RootlessSession::has_started_slirp);
+    results.has_overlayfs = Some(probe::has_overlayfs());
+    results.nftables = record(probe::try_nftables());
+    if results.data_dir_error.is_none() {
+        results.overlay = record(probe::try_overlay(&scratch.join("overlay")));
+    }
+    if results.overlay == Some(Ok(())) {
+        results.container = record(run_container(scratch));
+    }
+    // A runtime that failed to open or close leaves mounts, which would keep the session alive.
+    for entry in piecework_runtime::mounts::list()?.iter().rev() {
+        if entry.mount_point.starts_with(scratch) {
+            let _ = nix::mount::umount2(&entry.mount_point, nix::mount::MntFlags::MNT_DETACH);
+        }
+    }
+    Ok(session.map_or(Ok(()), RootlessSession::close)?)
+}
+
+fn enter_namespaces(scratch: &Path) -> anyhow::Result<Option<RootlessSession>> {
+    if !data_dir::is_root() {
+        return Ok(Some(rootless::enter(scratch)?));
+    }
+    unshare(CloneFlags::CLONE_NEWNS | CloneFlags::CLONE_NEWNET)
+        .context("cannot create namespaces")?;
+    mount(None::<&str>, "/", None::<&str>, MsFlags::MS_REC | MsFlags::MS_SLAVE, None::<&str>)
+        .context("cannot change the mount at /")?;
+    Ok(None)
+}
+
+fn run_container(scratch: &Path) -> anyhow::Result<()> {
+    let executor = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    executor.block_on(container::run(scratch))
+}
+
+/// Creates a directory where `data_dir` is or would be, without creating `data_dir`.
+fn create_scratch_near(data_dir: &Path) -> anyhow::Result<TempDir> {
+    if let Some(reason) = data_dir::find_rejection_reason(data_dir) {
+        bail!(reason);
+    }
+    create_scratch(find_existing_ancestor(data_dir))
+}
+
+fn create_scratch(parent: &Path) -> anyhow::Result<TempDir> {
+    let scratch = tempfile::Builder::new()
+        .prefix(".piecework-doctor-")
+        .tempdir_in(parent.canonicalize()?)
+        // Omits the random name from the message.
+        .map_err(|error| io::Error::from(error.kind()))?;
+    // A full disk may still have room for a directory.
+    let file = scratch.path().join("file");
+    fs::write(&file, [0]).and_then(|()| fs::remove_file(&file))?;
+    Ok(scratch)
+}
+
+/// Returns `path` or its closest ancestor that exists.
+pub fn find_existing_ancestor(path: &Path) -> &Path {
+    path.ancestors().find(|path| path.symlink_metadata().is_ok()).unwrap_or(path)
+}
+
+fn record<T>(result: Result<T, impl Into<anyhow::Error>>) -> Attempt<T> {
+    Some(result.map_err(|error| format_error_chain(&*error.into())))
+}

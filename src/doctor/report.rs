@@ -1,0 +1,88 @@
+//! The results of the checks, as text and as JSON.
+
+use std::fmt;
+
+use console::{Style, style};
+use serde::Serialize;
+
+/// The outcome of a check.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Status {
+    Ok,
+    /// Jobs run, but a feature is missing.
+    Warning,
+    /// Jobs cannot run.
+    Failure,
+    /// The check does not apply, or depends on one that failed.
+    Skipped,
+}
+
+/// What a check found.
+#[derive(Debug, Serialize)]
+pub struct Finding {
+    pub status: Status,
+    pub message: String,
+    /// Shell commands, to be run in order.
+    pub fix: Vec<String>,
+}
+
+impl Finding {
+    pub(super) fn ok(message: impl Into<String>) -> Self {
+        Self { status: Status::Ok, message: message.into(), fix: Vec::new() }
+    }
+
+    pub(super) fn skipped(message: impl Into<String>) -> Self {
+        Self { status: Status::Skipped, ..Self::ok(message) }
+    }
+
+    pub(super) fn warning(message: impl Into<String>, fix: impl Into<Vec<String>>) -> Self {
+        Self { status: Status::Warning, message: message.into(), fix: fix.into() }
+    }
+
+    pub(super) fn failure(message: impl Into<String>, fix: impl Into<Vec<String>>) -> Self {
+        Self { status: Status::Failure, message: message.into(), fix: fix.into() }
+    }
+}
+
+/// A finding with the stable name of its check.
+#[derive(Debug, Serialize)]
+pub struct CheckResult {
+    pub name: &'static str,
+    #[serde(flatten)]
+    pub finding: Finding,
+}
+
+/// The results of all checks.
+#[derive(Debug, Serialize)]
+pub struct Report {
+    /// Whether no check failed.
+    pub ok: bool,
+    pub checks: Vec<CheckResult>,
+}
+
+impl fmt::Display for Report {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let width = self.checks.iter().map(|check| check.name.len()).max().unwrap_or(0);
+        for CheckResult { name, finding } in &self.checks {
+            let (label, color) = match finding.status {
+                Status::Ok => ("ok", Style::new().green()),
+                Status::Warning => ("warning", Style::new().yellow()),
+                Status::Failure => ("failure", Style::new().red().bold()),
+                Status::Skipped => ("skipped", Style::new().dim()),
+            };
+            writeln!(out, "{:7}  {name:width$}  {}", color.apply_to(label), finding.message)?;
+        }
+        for check in self.checks.iter().filter(|check| !check.finding.fix.is_empty()) {
+            writeln!(out, "\nTo fix {}:", style(check.name).bold())?;
+            check.finding.fix.iter().try_for_each(|command| writeln!(out, "  {command}"))?;
+        }
+        let has_warnings = self.checks.iter().any(|check| check.finding.status == Status::Warning);
+        let verdict = match (self.ok, has_warnings) {
+            (false, _) => "This host cannot run Jobs until the failures are fixed.",
+            (true, true) => "This host can run Jobs, with the limitations above.",
+            (true, false) => "This host can run Jobs.",
+        };
+        writeln!(out, "\n{verdict}")
+    }
+}

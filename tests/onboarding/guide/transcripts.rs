@@ -1,0 +1,172 @@
+//! Executes the code blocks of a page in one shell session (see docs/testing.md).
+
+use std::{
+    fs,
+    os::unix::fs::{PermissionsExt, chown},
+    path::Path,
+    process::{Command, Stdio},
+};
+
+use piecework_harness::host_test;
+use tempfile::TempDir;
+
+use super::page::{CodeBlock, Page};
+use crate::fixture::{busybox_layout, copy_program, repository};
+
+/// Printed after each step, behind a line with its exit code.
+const SEPARATOR: &str = "\n--- end of step ---";
+/// The most code blocks that a page may exclude from its test.
+const MAX_SKIPPED_BLOCKS: usize = 2;
+/// The UID of `nobody`.
+const USER: u32 = 65_534;
+/// The shell for pages that need no running server.
+const SHELL: &str = "bash";
+const SHELL_WITH_SERVER: &str = "piecework with --allow-host-image -- bash";
+
+/// Shell code and the output shown for it.
+struct Step {
+    command: String,
+    expected: String,
+}
+
+fn parse_steps(block: &CodeBlock) -> Vec<Step> {
+    let text = &block.text;
+    let file_name = text.lines().next().and_then(|line| line.strip_prefix("# "));
+    let steps = match (block.language.as_str(), file_name) {
+        ("console", _) => block.split_prompts(),
+        ("sh", _) => vec![(format!("set -e\n{text}set +e"), "...".to_owned())],
+        ("yaml", Some(name)) => vec![(format!("cat > {name} <<'EOF'\n{text}EOF"), String::new())],
+        _ => Vec::new(),
+    };
+    assert!(!steps.is_empty(), "this block can neither be run nor is marked as skipped:\n{text}");
+    steps.into_iter().map(|(command, expected)| Step { command, expected }).collect()
+}
+
+/// Compares words, ignoring column widths. `...` in `expected` matches any text.
+fn matches_output(expected: &str, actual: &str) -> bool {
+    let [expected, actual] =
+        [expected, actual].map(|text| text.split_whitespace().collect::<Vec<_>>().join(" "));
+    let parts: Vec<&str> = expected.split("...").map(str::trim).collect();
+    let [first, middle @ .., last] = &parts[..] else { return expected == actual };
+    let Some(rest) = actual.strip_prefix(first) else { return false };
+    let rest = middle.iter().try_fold(rest, |rest, part| Some(rest.split_once(part)?.1));
+    rest.is_some_and(|rest| rest.ends_with(last))
+}
+
+/// Creates a world-readable directory with the binary, busybox, the examples and an empty `home`.
+fn create_workspace() -> TempDir {
+    let directory = tempfile::Builder::new().prefix("piecework-test-").tempdir().unwrap();
+    let path = directory.path();
+    fs::set_permissions(path, fs::Permissions::from_mode(0o755)).unwrap();
+    copy_program(&path.join("piecework"));
+    // kubectl may be in the build directory, which other users cannot read.
+    let link = r#"! kubectl=$(command -v kubectl) || ln -L "$kubectl" . || cp "$kubectl" ."#;
+    assert!(Command::new("sh").args(["-c", link]).current_dir(path).status().unwrap().success());
+    fs::create_dir(path.join("home")).unwrap();
+    let examples = repository().join("examples");
+    for (source, name) in [(busybox_layout(), "image"), (examples.as_path(), "examples")] {
+        let mut copy = Command::new("cp");
+        copy.args(["-r", "--no-preserve=mode"]).arg(source).arg(path.join(name));
+        assert!(copy.status().unwrap().success());
+    }
+    directory
+}
+
+/// Runs a page in a private mount namespace, with `launcher` in front of the shell.
+fn check_page(page: &str, shell: &str, workspace: &Path, launcher: &[&str]) {
+    let (skipped, blocks): (Vec<_>, Vec<_>) =
+        Page::read(page).blocks.into_iter().partition(|block| block.is_skipped);
+    assert!(skipped.len() <= MAX_SKIPPED_BLOCKS, "{page} skips {} blocks", skipped.len());
+    let steps: Vec<Step> = blocks.iter().flat_map(parse_steps).collect();
+    assert!(!steps.is_empty(), "{page} has no commands");
+
+    let mut script = format!(
+        "exec 2>&1\n\
+         set -o pipefail\n\
+         end_step() {{ status=$?; echo \"\n$status{SEPARATOR}\"; return $status; }}\n"
+    );
+    script.extend(steps.iter().map(|step| format!("{}\nend_step\n", step.command)));
+    let setup = format!(
+        "piecework image import image >&2 && mkdir ~/work && ln -s \"$PWD/examples\" ~/work && \
+         cd ~/work && exec {shell} -c \"$0\""
+    );
+    let output = Command::new("unshare")
+        .args(["--mount", "--propagation=private"])
+        .args(launcher)
+        .args(["bash", "-c", &setup, &script])
+        .current_dir(workspace)
+        .env_clear()
+        .env("HOME", workspace.join("home"))
+        .env("PIECEWORK_CONFIG", "/dev/null")
+        .env("PATH", format!("{}:/usr/bin:/bin:/usr/sbin", workspace.display()))
+        .stdin(Stdio::null())
+        .output()
+        .unwrap();
+    let transcript = String::from_utf8_lossy(&output.stdout);
+    println!("{transcript}{}", String::from_utf8_lossy(&output.stderr));
+    check_transcript(&steps, &transcript);
+}
+
+/// Checks the output of each step, and that it succeeded unless the page shows its exit code.
+fn check_transcript(steps: &[Step], transcript: &str) {
+    let outputs: Vec<&str> = transcript.split(SEPARATOR).collect();
+    for (index, Step { command, expected }) in steps.iter().enumerate() {
+        assert!(index + 1 < outputs.len(), "the shell exited in:\n{command}");
+        let (actual, code) = outputs[index].rsplit_once('\n').unwrap();
+        assert!(matches_output(expected, actual), "$ {command}\n{actual}\nexpected:\n{expected}");
+        let shows_code = steps.get(index + 1).is_some_and(|next| next.command == "echo $?");
+        assert!(code == "0" || shows_code, "`{command}` exited with {code}");
+    }
+}
+
+fn check_as_root(page: &str, shell: &str) {
+    let workspace = create_workspace();
+    // Keeps the default data directory inside the workspace.
+    let isolate = "mkdir state && mount --bind state /var/lib && exec \"$@\"";
+    check_page(page, shell, workspace.path(), &["sh", "-c", isolate, "sh"]);
+}
+
+fn check_rootless(page: &str) {
+    let workspace = create_workspace();
+    let path = workspace.path();
+    fs::write(path.join("ids"), "nobody:200000:65536\n").unwrap();
+    fs::create_dir(path.join("tun")).unwrap();
+    chown(path.join("home"), Some(USER), Some(USER)).unwrap();
+    let launcher = repository().join("tests/fixture/unprivileged-user");
+    check_page(page, SHELL, path, &[launcher.to_str().unwrap(), path.to_str().unwrap()]);
+}
+
+#[host_test(Root, Program("kubectl"))]
+fn readme_works_as_root() {
+    check_as_root("README.md", SHELL);
+}
+
+#[host_test(Root, Program("kubectl"), Program("newuidmap"), Program("slirp4netns"))]
+fn readme_works_rootless() {
+    check_rootless("README.md");
+}
+
+#[host_test(Root)]
+fn tutorial_works_as_root() {
+    check_as_root("docs/tutorial.md", SHELL);
+}
+
+#[host_test(Root, Program("newuidmap"), Program("slirp4netns"))]
+fn tutorial_works_rootless() {
+    check_rootless("docs/tutorial.md");
+}
+
+#[host_test(Root)]
+fn ci_guide_works() {
+    check_as_root("docs/how-to/ci.md", SHELL);
+}
+
+#[host_test(Root)]
+fn sweep_guide_works() {
+    check_as_root("docs/how-to/sweeps.md", SHELL_WITH_SERVER);
+}
+
+#[host_test(Root)]
+fn cron_guide_works() {
+    check_as_root("docs/how-to/cron.md", SHELL_WITH_SERVER);
+}

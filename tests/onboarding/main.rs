@@ -1,0 +1,13 @@
+//! Tests of what a new user meets first: the guide, help, configuration, `doctor` and `with`.
+#![allow(clippy::unwrap_used)]
+
+mod config;
+mod demo;
+mod doctor;
+#[path = "../fixture/mod.rs"]
+mod fixture;
+mod guide;
+mod help;
+mod with;
+
+use piecework_harness::main;
