@@ -3,11 +3,16 @@ SHELL := /bin/bash
 .ONESHELL:
 .SHELLFLAGS := -euo pipefail -c
 CARGO ?= cargo
+# scripts/setup puts a kubectl here if the host has no recent one.
+export PATH := $(CURDIR)/target/kubectl:$(PATH)
+# Keeps the settings of an installed server away from tests. See also .cargo/config.toml.
+unexport $(filter-out PIECEWORK_PROGRAM PIECEWORK_BINARY,$(filter PIECEWORK_%,$(.VARIABLES)))
 # One feature set for all test targets, so that they share build artifacts.
 WORKSPACE := --workspace --features piecework/crash-points --locked
 
 .PHONY: help build demo check lint unit doc test e2e test-cluster test-machine soak leaks fuzz \
-	bench deny schema ui test-ui screenshots bench-ui
+	bench dist test-dist deny schema ui test-ui screenshots bench-ui
+.PHONY: book chart
 
 help: ## List the targets
 	@grep -E '^[a-z0-9-]+:.*##' Makefile | sed -E 's/:.*## /\t/' | expand -t16
@@ -17,16 +22,33 @@ build: ## Build target/release/piecework
 	$(CARGO) build --release --locked
 
 demo: ## Run the pi Job from the Kubernetes documentation on a debug build
-	@scripts/setup build run
+	@scripts/setup build
 	$(CARGO) build --locked
 	scripts/demo target/debug/piecework
 
+dist: ## Build the tarball, Debian package, wheel and image in target/packages (ARCH=aarch64)
+	@scripts/setup build dist
+	scripts/dist $(ARCH)
+
+test-dist: ## Install the results of `make dist` in minimal Debian roots and run Jobs
+	@scripts/setup test-dist
+	scripts/test-dist
+
 check: lint unit ## Check formatting, lint and run the unit tests (no root needed)
 
-lint: ## Check formatting and run Clippy
+lint: $(if $(shell command -v actionlint),lint-workflows) ## Check formatting and run Clippy
 	@scripts/setup build
 	$(CARGO) fmt --all --check
 	$(CARGO) clippy $(WORKSPACE) --all-targets -- -D warnings
+
+.PHONY: lint-workflows reference
+lint-workflows: ## Check the GitHub workflows (requires actionlint and shellcheck)
+	@command -v shellcheck >/dev/null || echo "install shellcheck to also check the run steps" >&2
+	actionlint .github/workflows/*.yml
+
+reference: ## Regenerate cli.md and annotations.md in docs/reference
+	@scripts/setup build
+	$(CARGO) run --locked --bin piecework -- generate reference docs/reference
 
 unit: ## Run the unit tests
 	@scripts/setup build check
@@ -34,6 +56,13 @@ unit: ## Run the unit tests
 
 doc: ## Build the API documentation and fail on broken links
 	RUSTDOCFLAGS='-D warnings' $(CARGO) doc $(WORKSPACE) --no-deps
+
+book: ## Build the user guide in target/book and check its links
+	@scripts/setup book
+	scripts/book
+
+chart: ## Redraw the README's chart from testing/bench/results
+	scripts/chart > docs/images/latency.svg
 
 test: ## Run all tests and the demo
 	@scripts/setup build check run test ui browser
@@ -61,6 +90,12 @@ screenshots: ui ## Regenerate the screenshots in docs/images
 test-cluster: ## Run 50 failure schedules on a seven-host cluster (`make test` runs 6)
 	@scripts/setup build run test
 	CLUSTER_SCHEDULES=50 $(CARGO) test $(WORKSPACE) --test cluster -- --nocapture
+
+.PHONY: test-engines
+test-engines: ## Run Jobs through six workflow engines (select with ENGINES="airflow luigi")
+	@scripts/setup build run engines
+	$(CARGO) build --locked
+	scripts/test-engines target/debug/piecework $(ENGINES)
 
 test-machine: ## Test the runtime and a reboot in a cgroup v2 VM (select with SCENARIOS=reboot)
 	@scripts/setup build machine

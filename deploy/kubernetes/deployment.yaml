@@ -1,4 +1,4 @@
-# Requires an image with the binary at /usr/local/bin/piecework:
+# Push the image from `make dist` to a registry (see docs/install.md), then run:
 #   kustomize edit set image piecework=REGISTRY/piecework:TAG
 apiVersion: apps/v1
 kind: Deployment

@@ -83,13 +83,13 @@ store_blob() {
     echo "$hex $size"
 }
 
-# finish_layout REFERENCE CONFIG: writes the layer, config, manifest and index. CONFIG holds the
-# members of the image's `config` JSON object. The layer is reproducible: names are sorted, and
+# finish_layout REFERENCE CONFIG [ARCH]: writes the layer, config, manifest and index. CONFIG holds
+# the members of the image's `config` JSON object. The layer is reproducible: names are sorted, and
 # timestamps and owners are fixed.
 finish_layout() {
     local reference=$1 run_config=$2 media=application/vnd.oci.image
     local diff layer layer_size config config_size manifest manifest_size architecture
-    architecture=$(dpkg --print-architecture)
+    architecture=${3:-$(dpkg --print-architecture)}
     mkdir -p "$out/blobs/sha256"
     tar -C "$root" --sort=name --mtime=@0 --owner=0 --group=0 --numeric-owner --format=gnu \
         -cf "$work/layer.tar" .
