@@ -1,4 +1,4 @@
-//! Tests the multi-node behaviour of docs/operations.md with a server and two agents, each in a
+//! Tests the steps of docs/how-to/several-hosts.md with a server and two agents, each in a
 //! private network namespace.
 //!
 //! Covers joining, scheduling, networking, draining, agent crashes and partitions.

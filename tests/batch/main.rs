@@ -14,6 +14,5 @@ mod policies;
 mod records;
 mod replication;
 mod run;
-mod tutorial;
 
 use piecework_harness::main;

@@ -1,5 +1,5 @@
 //! `piecework agent` with real containers on a kubeadm control plane, which has Node and RBAC
-//! authorization and NodeRestriction. Follows "An agent on Kubernetes" in docs/operations.md.
+//! authorization and NodeRestriction. Follows docs/how-to/existing-cluster.md.
 
 use std::time::Duration;
 

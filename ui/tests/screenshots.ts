@@ -26,6 +26,8 @@ test("screenshots", async ({ page, open }) => {
   await link(page, "sweep").click();
   await expect(button(page, "Show table")).toBeVisible();
   await expect(button(page, "Delete")).toBeEnabled();
+  const items = (await region(page, "Items").boundingBox())!;
+  await save("overview", Math.ceil(items.y + items.height) + 12);
   const lastChart = (await region(page, "Peak memory").boundingBox())!;
   await save("job", Math.ceil(lastChart.y + lastChart.height) + 12);
 

@@ -238,7 +238,9 @@ impl CheckoutCopy {
             fs::remove_dir_all(&root)
                 .with_context(|| format!("failed to remove {}", root.display()))?;
         }
-        let arguments = ["ls-files", "-z", "--cached", "--others", "--exclude-standard"];
+        // Lists the files without a match of a contradiction, which is all of them. Unlike
+        // `ls-files`, this also works in an unpacked source archive.
+        let arguments = "grep --no-index --exclude-standard -zL -e x --and --not -e x".split(' ');
         let listing = Command::new("git")
             .args(arguments)
             .current_dir(workspace_root())
@@ -246,16 +248,13 @@ impl CheckoutCopy {
             .context("failed to run git")?;
         ensure!(
             listing.status.success(),
-            "git ls-files failed: {}",
+            "git grep failed: {}",
             String::from_utf8_lossy(&listing.stderr)
         );
         for name in str::from_utf8(&listing.stdout)?.split_terminator('\0') {
             let (from, to) = (workspace_root().join(name), root.join(name));
-            // git also lists deleted files until the deletion is staged.
-            if from.is_file() {
-                fs::create_dir_all(to.parent().unwrap_or(&root))?;
-                fs::copy(from, to).with_context(|| format!("failed to copy {name}"))?;
-            }
+            fs::create_dir_all(to.parent().unwrap_or(&root))?;
+            fs::copy(from, to).with_context(|| format!("failed to copy {name}"))?;
         }
         Ok(Self { root, target: directory.join("target"), _lock: lock })
     }

@@ -48,6 +48,7 @@ impl ServerProcess {
     /// Fails if the process cannot be spawned or exits before it is ready.
     pub fn start(binary: &Path, data_dir: &Path, flags: &[&str]) -> anyhow::Result<Self> {
         let child = Command::new(binary)
+            .env("PIECEWORK_CONFIG", "/dev/null")
             .args(["server", "--listen", "127.0.0.1:0", "--data-dir"])
             .arg(data_dir)
             .args(flags)

@@ -8,7 +8,12 @@ import { promisify } from "node:util";
 export const REPOSITORY = fileURLToPath(new URL("../../..", import.meta.url));
 const BINARY = process.env.PIECEWORK ?? `${REPOSITORY}target/debug/piecework`;
 // Keeps the commands away from the developer's own cluster and browser.
-const ENVIRONMENT = { PATH: process.env.PATH, HOME: "/nonexistent", BROWSER: "true" };
+const ENVIRONMENT = {
+  PATH: process.env.PATH,
+  HOME: "/nonexistent",
+  BROWSER: "true",
+  PIECEWORK_CONFIG: "/dev/null",
+};
 
 /** Runs a command to its end and returns its standard output. Throws if it fails. */
 export async function runPiecework(args: string[], input?: string): Promise<string> {
