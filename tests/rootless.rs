@@ -242,6 +242,38 @@ fn only_uid_0_is_available_without_subordinate_ids() {
     env.assert_no_leaks();
 }
 
+#[host_test(Root, Program("newuidmap"), Program("slirp4netns"), Program("jq"))]
+fn injects_devices_and_runs_hooks() {
+    let env = RootlessEnv::new("nobody:200000:65536\n");
+    let hook = "echo hooked >$(jq -r .root.path $(jq -r .bundle)/config.json)/mark";
+    let spec = serde_json::json!({
+        "cdiVersion": "0.6.0",
+        "kind": "example.com/gpu",
+        "devices": [{"name": "0", "containerEdits": {
+            "deviceNodes": [{"path": "/dev/gpu/0", "hostPath": "/dev/zero"}],
+            "hooks": [
+                {"hookName": "createContainer", "path": "/bin/sh", "args": ["sh", "-c", hook]},
+            ],
+        }}],
+    });
+    let (specs, manifest) = (env.path().join("cdi"), env.path().join("job.yaml"));
+    fs::create_dir(&specs).unwrap();
+    fs::write(specs.join("gpu.json"), spec.to_string()).unwrap();
+    fs::write(
+        &manifest,
+        "apiVersion: batch/v1\nkind: Job\nmetadata: {name: gpu}\nspec: {backoffLimit: 0, template: \
+         {spec: {restartPolicy: Never, containers: [{name: c, image: busybox, command: [sh, -c, \
+         'cat /mark; head -c 3 /dev/gpu/0 | wc -c'], \
+         resources: {limits: {example.com/gpu: 1}}}]}}}",
+    )
+    .unwrap();
+    let mut run = env.piecework(&["run", "--data-dir"]);
+    run.arg(env.data_dir()).arg("--cdi-spec-dir").args([specs, manifest]);
+    let output = run.output().unwrap();
+    assert_eq!(String::from_utf8_lossy(&output.stdout), "hooked\n3\n", "{}", text(&output));
+    env.assert_no_leaks();
+}
+
 #[host_test(Root, Program("newuidmap"), Program("slirp4netns"))]
 fn enforces_network_policies() {
     let env = RootlessEnv::new("nobody:200000:65536\n");
@@ -319,5 +351,24 @@ fn host_programs_write_files_as_the_caller() {
         .unwrap();
     assert!(output.status.success(), "{}", text(&output));
     assert_eq!(fs::metadata(home.join("copy")).unwrap().uid(), USER);
+    env.assert_no_leaks();
+}
+
+#[host_test(Root)]
+fn rootless_containers_get_allocated_devices() {
+    let env = RootlessEnv::new("");
+    let spec = fixture::repository().join("tests/sharing/specs/nvidia.yaml");
+    fs::copy(spec, env.path().join("nvidia.yaml")).unwrap();
+    let script = "ls /dev/nvidia*; head -c 3 /dev/nvidia0 | wc -c; test -s /opt/driver/*.so.1";
+    let output = env
+        .piecework(&["run", "--image", "busybox", "--gpus", "1", "--data-dir"])
+        .arg(env.data_dir())
+        .arg("--cdi-spec-dir")
+        .arg(env.path())
+        .args(["--", "sh", "-ec", script])
+        .output()
+        .unwrap();
+    assert!(output.status.success(), "{}", text(&output));
+    assert_eq!(String::from_utf8_lossy(&output.stdout), "/dev/nvidia0\n/dev/nvidiactl\n3\n");
     env.assert_no_leaks();
 }

@@ -11,6 +11,7 @@ use std::{
 /// The workspace crates that each crate may depend on.
 const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("json", &[]),
+    ("cdi", &[]),
     ("codec", &["json"]),
     ("fairness", &[]),
     ("fs", &[]),
@@ -48,6 +49,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
         "node",
         &[
             "api",
+            "cdi",
             "client",
             "codec",
             "fairness",
@@ -67,7 +69,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ),
 ];
 /// Crates that must not depend on anything that performs I/O.
-const PURE_CRATES: &[&str] = &["api", "codec", "explain", "json", "reconcile", "scheduler"];
+const PURE_CRATES: &[&str] = &["api", "cdi", "codec", "explain", "json", "reconcile", "scheduler"];
 const IO_CRATES: &[&str] = &[
     "tokio", "hyper", "axum", "kube", "nix", "rusqlite", "rand", "uuid", "tracing", "reqwest",
     "tempfile", "libc",

@@ -6,6 +6,7 @@
 #![allow(rustdoc::bare_urls, rustdoc::broken_intra_doc_links, rustdoc::invalid_html_tags)]
 
 pub mod config;
+pub mod devices;
 pub mod doctor;
 pub mod generate;
 pub mod help;
@@ -13,6 +14,7 @@ pub mod history;
 pub mod node;
 pub mod registry;
 pub mod run;
+pub mod scheduling;
 pub mod store;
 pub mod ui;
 pub mod webhook;
@@ -120,6 +122,10 @@ pub struct ServerOptions {
     /// manifests written for another cluster; may be repeated.
     #[arg(long, value_name = "NAME", value_delimiter = ',', value_parser = parse_class_alias)]
     pub storage_class_alias: Vec<String>,
+    /// Order of Pods with equal priority: `fair` shares capacity between namespaces and Jobs, and
+    /// reserves it for large Pods; `age` starts the oldest Pod that fits, as Kubernetes does.
+    #[arg(long, value_name = "ORDER", value_enum, default_value = "fair")]
+    pub scheduling_order: scheduling::OrderFlag,
     #[command(flatten)]
     pub jobs: JobOptions,
     /// Name of this node [default: the hostname].
@@ -180,6 +186,7 @@ pub fn build_ignored_flag_warnings(matches: &ArgMatches) -> Vec<String> {
         "webhook_allow",
         "node_monitor_grace_period",
         "node_monitor_period",
+        "scheduling_order",
         "storage_class_alias",
     ]
     .map(|flag| (flag, "no_controllers"));

@@ -8,7 +8,7 @@ use piecework_cli::options::parse_duration;
 use piecework_node::{EvictionOptions, Housekeeping, pressure::threshold};
 use piecework_runtime::{Rlimit, linux::cni::CniPaths};
 
-use super::{registry::RegistryOptions, store::parse_limit};
+use super::{devices::DeviceOptions, registry::RegistryOptions, store::parse_limit};
 
 /// The container runtime to use.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -69,6 +69,8 @@ pub struct NodeOptions {
     /// repeated [default: nofile=65536:1048576, or as much as the host allows].
     #[arg(long, value_name = "NAME=SOFT[:HARD]")]
     pub default_ulimit: Vec<Rlimit>,
+    #[command(flatten)]
+    pub devices: DeviceOptions,
     /// Evict Pods when available memory, disk, inodes or PIDs fall below these thresholds. Takes a
     /// comma-separated list of SIGNAL<QUANTITY or SIGNAL<PERCENT%; an empty list disables eviction.
     /// Signals: memory.available, nodefs.available, nodefs.inodesFree, imagefs.available,

@@ -10,7 +10,8 @@ use piecework_cli::{
 };
 
 use super::{
-    Arguments, JobOptions, history::HistoryFlags, registry::RegistryOptions, ui::DashboardOptions,
+    Arguments, JobOptions, devices::DeviceOptions, history::HistoryFlags,
+    registry::RegistryOptions, ui::DashboardOptions,
 };
 
 const PLACEHOLDERS: &str = "\
@@ -135,6 +136,8 @@ pub struct TemporaryServerOptions {
     /// repeated [default: nofile=65536:1048576, or as much as the host allows].
     #[arg(long, value_name = "NAME=SOFT[:HARD]")]
     pub default_ulimit: Vec<piecework_runtime::Rlimit>,
+    #[command(flatten)]
+    pub devices: DeviceOptions,
     #[command(flatten)]
     pub registries: RegistryOptions,
     #[command(flatten)]

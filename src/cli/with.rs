@@ -4,7 +4,7 @@ use std::{ffi::OsString, path::PathBuf};
 
 use clap::{Args, ValueEnum, ValueHint};
 
-use super::{JobOptions, parse_class_alias, registry::RegistryOptions};
+use super::{JobOptions, devices::DeviceOptions, parse_class_alias, registry::RegistryOptions};
 
 const EXAMPLES: &str = "\
 KUBECONFIG selects the server. When COMMAND exits, the server is removed with its containers,
@@ -34,6 +34,8 @@ pub struct WithOptions {
     /// repeated [default: nofile=65536:1048576, or as much as the host allows].
     #[arg(long, value_name = "NAME=SOFT[:HARD]")]
     pub default_ulimit: Vec<piecework_runtime::Rlimit>,
+    #[command(flatten)]
+    pub devices: DeviceOptions,
     /// Create a StorageClass with this name that works like the built-in class `local`; may be
     /// repeated.
     #[arg(long, value_name = "NAME", value_delimiter = ',', value_parser = parse_class_alias)]

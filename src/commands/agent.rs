@@ -205,6 +205,8 @@ fn build_node_options(
         registration,
         registered: Some(registered),
         max_pods: DEFAULT_MAX_PODS,
+        cdi_spec_dirs: options.node.devices.cdi_spec_dir.clone(),
+        device_lock_dir: Some(data_dir::device_lock_path(state_dir)),
         housekeeping: Some(options.node.to_housekeeping()?),
         host_shutdown,
     })

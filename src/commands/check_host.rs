@@ -17,6 +17,8 @@ use crate::{
 pub struct LocalHost {
     node: Arc<Node>,
     data_dir: PathBuf,
+    /// A message for each CDI spec that the agent would skip.
+    pub skipped_specs: Vec<String>,
 }
 
 impl LocalHost {
@@ -25,8 +27,9 @@ impl LocalHost {
         let data_dir =
             options.directory.clone().or_else(|| data_dir::default_path().ok()).unwrap_or_default();
         let labels = build_node_labels(options.allow_host_image);
-        let node = Arc::new(preview::build_node(default_node_name(), labels, &data_dir));
-        Self { node, data_dir }
+        let (devices, skipped_specs) = preview::count_devices(&options.devices.cdi_spec_dir);
+        let node = Arc::new(preview::build_node(default_node_name(), labels, &devices, &data_dir));
+        Self { node, data_dir, skipped_specs }
     }
 }
 

@@ -14,8 +14,11 @@ use futures::{StreamExt, stream::LocalBoxStream};
 use piecework_apiserver::HistoryMode;
 use piecework_cli::{
     ServerFlags,
-    job::Caller,
-    run::{self, AdaptOptions, COMPLETE, Check, INTERRUPTED, RunError, RunRequest, Workload},
+    job::{Caller, GpuRequest},
+    run::{
+        self, AdaptOptions, COMPLETE, Check, CheckHost, GpuSource, INTERRUPTED, RunError,
+        RunRequest, Workload,
+    },
 };
 use piecework_telemetry::format_error_chain;
 
@@ -83,9 +86,14 @@ pub async fn run(options: RunOptions, browser: Option<BrowserLauncher>) -> anyho
     }
     temporary.allow_host_image |= job.host;
     let mut interrupts = signals::listen_for_interrupts()?.boxed_local();
+    let gpus = job.execution.gpus.clone();
     let loading = Workload::load(files, job, detect_caller());
     let mut workload = unless_interrupted(loading, &mut interrupts).await?;
     let connection = if attach && !target.dry_run { Some(connect(&server).await?) } else { None };
+    let local = (!attach).then_some(&temporary);
+    let requesting =
+        request_gpus(&mut workload, gpus, connection.as_ref(), local, &server, &target);
+    unless_interrupted(requesting, &mut interrupts).await?;
     let request = build_request(&target, &server, connection.as_ref(), prefix);
     let check = Check { options: &changes, namespace: &request.namespace, is_standalone: check };
     check.supply(&mut workload)?;
@@ -93,7 +101,17 @@ pub async fn run(options: RunOptions, browser: Option<BrowserLauncher>) -> anyho
         match &connection {
             Some(connection) => check.validate(&workload, connection.client.clone()).await,
             None if target.dry_run && !changes.adapt => Ok(()),
-            None => check.rehearse(&mut workload, &LocalHost::new(&temporary)).await,
+            None => {
+                let host = LocalHost::new(&temporary);
+                let verdict = check.rehearse(&mut workload, &host).await;
+                // If a server starts, its agent reports them.
+                if verdict.is_err() || check.is_standalone || target.dry_run {
+                    for message in &host.skipped_specs {
+                        print_note(&format!("Warning: {message}"));
+                    }
+                }
+                verdict
+            }
         }
     };
     let verdict = unless_interrupted(async { Ok(checking.await) }, &mut interrupts).await?;
@@ -138,12 +156,13 @@ async fn follow(
 pub async fn submit(options: SubmitOptions) -> anyhow::Result<u8> {
     let SubmitOptions { files, target, job, server } = options;
     let mut interrupts = signals::listen_for_interrupts()?.boxed_local();
+    let gpus = job.execution.gpus.clone();
     let loading = Workload::load(files, job, detect_caller());
-    let workload = unless_interrupted(loading, &mut interrupts).await?;
-    if target.dry_run {
-        return print_manifest(workload, &target);
-    }
-    let connection = connect(&server).await?;
+    let mut workload = unless_interrupted(loading, &mut interrupts).await?;
+    let connection = if target.dry_run { None } else { Some(connect(&server).await?) };
+    let requesting = request_gpus(&mut workload, gpus, connection.as_ref(), None, &server, &target);
+    unless_interrupted(requesting, &mut interrupts).await?;
+    let Some(connection) = connection else { return print_manifest(workload, &target) };
     let request =
         RunRequest { detach: true, ..build_request(&target, &server, Some(&connection), false) };
     let options = &AdaptOptions::default();
@@ -181,9 +200,13 @@ pub async fn rerun(options: RerunOptions) -> anyhow::Result<u8> {
     }
     let mut interrupts = signals::listen_for_interrupts()?.boxed_local();
     let preparing = run::prepare_rerun(client, &selection, &request);
-    let Some(workload) = unless_interrupted(preparing, &mut interrupts).await? else {
+    let Some(mut workload) = unless_interrupted(preparing, &mut interrupts).await? else {
         return Ok(COMPLETE);
     };
+    let (gpus, local) = (selection.changes.gpus, Some(&temporary));
+    let requesting =
+        request_gpus(&mut workload, gpus, connection.as_ref(), local, &server, &target);
+    unless_interrupted(requesting, &mut interrupts).await?;
     match connection {
         _ if target.dry_run => print_manifest(workload, &target),
         Some(connection) => Ok(run::run(connection.client, workload, request, interrupts).await),
@@ -192,6 +215,34 @@ pub async fn rerun(options: RerunOptions) -> anyhow::Result<u8> {
             run_on_temporary_server(workload, request, temporary, None, interrupts).await
         }
     }
+}
+
+/// Applies `--gpus` for the connected server, or else for the temporary one. A dry run that has
+/// neither tries to connect if it needs the kind of GPU.
+async fn request_gpus(
+    workload: &mut Workload,
+    gpus: Option<GpuRequest>,
+    connection: Option<&Connection>,
+    temporary: Option<&TemporaryServerOptions>,
+    server: &ServerFlags,
+    target: &TargetOptions,
+) -> Result<(), RunError> {
+    let Some(gpus) = gpus else { return Ok(()) };
+    let mut skipped_specs = Vec::new();
+    let source = match (connection, temporary) {
+        (Some(connection), _) => GpuSource::Server(connection.client.clone()),
+        (None, Some(options)) => {
+            let host = LocalHost::new(options);
+            skipped_specs.clone_from(&host.skipped_specs);
+            GpuSource::Machine(host.node().clone())
+        }
+        (None, None) if gpus.kind.is_some() => GpuSource::Unknown,
+        (None, None) => (connect(server).await)
+            .map_or(GpuSource::Unknown, |connection| GpuSource::Server(connection.client)),
+    };
+    workload.request_gpus(gpus, source, target.dry_run).await.inspect_err(|_| {
+        skipped_specs.iter().for_each(|message| print_note(&format!("Warning: {message}")));
+    })
 }
 
 async fn run_on_temporary_server(
@@ -211,6 +262,8 @@ async fn run_on_temporary_server(
         registries: options.registries.to_config(),
         host_image: options.allow_host_image,
         rlimits: options.default_ulimit,
+        cdi_spec_dirs: options.devices.cdi_spec_dir,
+        device_lock_dir: Some(data_dir::device_lock_path(&base)),
         ..ControlPlaneConfig::ephemeral(
             ephemeral.path().to_path_buf(),
             StoreConfig::Temporary,

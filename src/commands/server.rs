@@ -30,6 +30,7 @@ pub async fn execute(options: ServerOptions) -> anyhow::Result<()> {
     let name = options.node_name.or(saved_name).unwrap_or_else(default_node_name);
     let config = ControlPlaneConfig {
         image_dir: state_dir.join("images"),
+        device_lock_dir: Some(data_dir::device_lock_path(&state_dir)),
         history: options.history.to_config(&state_dir, HistoryMode::Server),
         state_dir,
         store,
@@ -40,6 +41,7 @@ pub async fn execute(options: ServerOptions) -> anyhow::Result<()> {
         controllers: (!options.no_controllers).then(|| piecework_controllers::Options {
             node_monitor_grace_period: options.node_monitor_grace_period,
             node_monitor_period: options.node_monitor_period,
+            scheduling_order: options.scheduling_order.into(),
             storage_class_aliases: options.storage_class_alias.clone(),
             ..build_controller_options(&options.jobs)
         }),
@@ -52,6 +54,7 @@ pub async fn execute(options: ServerOptions) -> anyhow::Result<()> {
         host_image: options.node.allow_host_image,
         cni: options.node.cni_paths(),
         rlimits: options.node.default_ulimit.clone(),
+        cdi_spec_dirs: options.node.devices.cdi_spec_dir.clone(),
         extra_sans: options.tls_san,
         node_ip: options.node_ip,
         agent_port: options.agent_port,

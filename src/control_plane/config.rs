@@ -53,6 +53,10 @@ pub struct ControlPlaneConfig {
     pub cni: Option<CniPaths>,
     /// Resource limits of every container.
     pub rlimits: Vec<Rlimit>,
+    /// Directories of CDI specs. Later ones take precedence.
+    pub cdi_spec_dirs: Vec<PathBuf>,
+    /// Agents with the same directory allocate different devices. `None` ignores other agents.
+    pub device_lock_dir: Option<PathBuf>,
     /// The audit log file.
     pub audit_log: Option<PathBuf>,
     /// The static token file.
@@ -88,6 +92,8 @@ impl ControlPlaneConfig {
             host_image: false,
             cni: None,
             rlimits: Vec::new(),
+            cdi_spec_dirs: Vec::new(),
+            device_lock_dir: None,
             audit_log: None,
             token_file: None,
         }

@@ -270,6 +270,8 @@ impl ControlPlane {
             },
             registered: Some(registered),
             max_pods: DEFAULT_MAX_PODS,
+            cdi_spec_dirs: config.cdi_spec_dirs,
+            device_lock_dir: config.device_lock_dir,
             housekeeping: Some(config.housekeeping),
             host_shutdown: self.host_shutdown.clone(),
         };

@@ -1,6 +1,6 @@
-import { AxeBuilder } from "@axe-core/playwright";
-import { expect, type Page } from "@playwright/test";
+import { expect } from "@playwright/test";
 
+import { expectAccessible, expectAccessibleLayouts } from "./support/accessibility";
 import { test } from "./support/fixtures";
 import { button, heading, link } from "./support/locators";
 import { FAILING_LINE } from "./support/workload";
@@ -15,16 +15,6 @@ const PAGES = {
   "/submit": ["Validate"],
 };
 
-async function expectAccessible(page: Page): Promise<void> {
-  // Legacy mode saves opening a second tab, which only pages with frames need.
-  const axe = new AxeBuilder({ page }).setLegacyMode().options({ resultTypes: ["violations"] });
-  const { violations } = await axe.analyze();
-  const problems = violations.flatMap(({ id, nodes }) =>
-    nodes.map(({ html, failureSummary }) => `${id}: ${html}: ${failureSummary}`),
-  );
-  expect.soft(problems).toEqual([]);
-}
-
 // Contrast must not be measured in the middle of a transition.
 test.use({ contextOptions: { reducedMotion: "reduce" } });
 
@@ -32,15 +22,7 @@ for (const [path, texts] of Object.entries(PAGES)) {
   test(`${path} passes axe in both themes and fits a phone`, async ({ page, open }) => {
     await open(path);
     for (const text of texts) await expect(page.getByText(text).first()).toBeVisible();
-    await expectAccessible(page);
-
-    await page.emulateMedia({ colorScheme: "dark" });
-    await expect(button(page, "Switch to light theme")).toBeVisible();
-    await page.setViewportSize({ width: 390, height: 800 });
-    await expect
-      .poll(() => page.evaluate(() => document.documentElement.scrollWidth))
-      .toBeLessThanOrEqual(390);
-    await expectAccessible(page);
+    await expectAccessibleLayouts(page);
   });
 }
 

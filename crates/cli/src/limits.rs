@@ -89,6 +89,11 @@ pub const MAX_CONCURRENT_WAITS: usize = 64;
 pub const WAIT_LOOKUP_TIMEOUT: Duration = Duration::from_secs(10);
 /// How often `wait` reads the record of a Job that it cannot watch.
 pub const RECORD_POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// Waiting Jobs that `queue` lists without `--limit`.
+pub const QUEUE_DEFAULT_JOBS: usize = 20;
+/// Maximum length of a reason in the table of `queue`.
+pub const QUEUE_MAX_MESSAGE_BYTES: usize = 100;
+
 /// Pods of each phase that `why` reads.
 pub const WHY_MAX_PODS: usize = 500;
 /// Maximum length of the other lists that `why` reads.

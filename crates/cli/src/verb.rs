@@ -10,6 +10,7 @@ use crate::{
         delete, describe, get,
         history::{self, HistoryOptions},
         logs,
+        queue::{self, QueueOptions},
         suspend::{self, SuspendOptions},
         top::{self, TopOptions},
         trigger::{self, TriggerOptions},
@@ -39,6 +40,8 @@ pub enum Verb {
     History(WithServer<HistoryOptions>),
     /// Explain why a Job is waiting or has failed.
     Why(WithServer<WhyOptions>),
+    /// Show the share of each namespace, waiting Jobs and device use.
+    Queue(WithServer<QueueOptions>),
     /// Show the CPU and memory that Jobs, Pods or nodes are using.
     Top(WithServer<TopOptions>),
     /// Stop a Job's Pods or a CronJob's schedule until it is resumed.
@@ -63,6 +66,7 @@ impl Verb {
             Self::Wait(verb) => &verb.server,
             Self::History(verb) => &verb.server,
             Self::Why(verb) => &verb.server,
+            Self::Queue(verb) => &verb.server,
             Self::Top(verb) => &verb.server,
             Self::Suspend(verb) | Self::Resume(verb) => &verb.server,
             Self::Cancel(verb) => &verb.server,
@@ -113,6 +117,7 @@ impl Verb {
             },
             Self::History(verb) => history::history(context, verb.options).await?,
             Self::Why(verb) => why::why(context, verb.options, &verb.server).await?,
+            Self::Queue(verb) => queue::queue(context, verb.options).await?,
             Self::Top(verb) => top::top(context, verb.options).await?,
             Self::Suspend(verb) => suspend::set_suspended(context, verb.options, true).await?,
             Self::Resume(verb) => suspend::set_suspended(context, verb.options, false).await?,

@@ -56,6 +56,7 @@ use piecework_client::{
     election::{ElectionTiming, Elector},
     workqueue::Workqueue,
 };
+pub use piecework_scheduler::SchedulingOrder;
 use tokio::task::JoinSet;
 pub use volumes::HostVolumes;
 
@@ -86,6 +87,8 @@ pub struct Options {
     pub node_monitor_grace_period: Duration,
     /// How often node health is checked.
     pub node_monitor_period: Duration,
+    /// The order in which Pods of equal priority get capacity.
+    pub scheduling_order: SchedulingOrder,
     /// The metrics to record. The caller serves them.
     pub metrics: Arc<metrics::Metrics>,
     /// Where to provision volumes of the `local` class. `None` leaves this to other servers.
@@ -108,6 +111,7 @@ impl Default for Options {
             local_zone: cronjob::system_time_zone(),
             node_monitor_grace_period: limits::NODE_MONITOR_GRACE_PERIOD,
             node_monitor_period: limits::NODE_MONITOR_PERIOD,
+            scheduling_order: SchedulingOrder::default(),
             metrics: Arc::default(),
             volumes: None,
             storage_class_aliases: Vec::new(),
@@ -174,6 +178,7 @@ async fn run_controllers(client: kube::Client, clock: Arc<dyn Clock>, options: O
         &client,
         &clock,
         options.volumes.map(|host| host.node),
+        options.scheduling_order,
         &options.metrics,
         &mut tasks,
     );

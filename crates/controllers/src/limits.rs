@@ -111,3 +111,5 @@ pub const WORKLOAD_WORKERS: usize = 5;
 /// Delay before such a workload is checked again after a sync that read from the API. The cache may
 /// never see an object that the sync saw, if a relist skips its whole lifetime.
 pub const WORKLOAD_RECHECK_PERIOD: Duration = Duration::from_secs(1);
+/// How long a partly bound gang may be stalled before its bound Pods are evicted.
+pub const GANG_RELEASE_DELAY: Duration = Duration::from_secs(15);

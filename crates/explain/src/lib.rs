@@ -6,6 +6,8 @@
 //! A [`Blocker`] is a reason for waiting that does not go away by itself. [`Placement`] and
 //! [`predict_bindings`] predict blockers, and [`startup`] reads them from live objects.
 //!
+//! [`queue`] summarizes all waiting Jobs, with shares and device use.
+//!
 //! # Examples
 //!
 //! ```
@@ -26,8 +28,10 @@ mod failures;
 mod outcome;
 mod placement;
 mod pod_failures;
+pub mod queue;
 mod retry;
 mod scheduling;
+mod sharing;
 mod snapshot;
 pub mod spelling;
 pub mod startup;

@@ -76,7 +76,7 @@ pub fn explain(snapshot: &JobSnapshot, explanation: &mut Explanation) {
     let reason = failure.reason.as_deref().unwrap_or(FAILED);
     let missed_start = scheduling::find_missed_start(snapshot).map(scheduling::trim_message);
     let limit = describe_limit(snapshot, reason);
-    let message = limit.as_deref().or(missed_start).or(failure.message.as_deref());
+    let message = limit.as_deref().or(missed_start.as_deref()).or(failure.message.as_deref());
     explanation.add_cause(reason, message.unwrap_or_default());
     scheduling::explain_missed_start(snapshot, explanation);
     if reason.ends_with("DeadlineExceeded") {

@@ -9,8 +9,7 @@ use k8s_openapi::api::core::v1::{
 };
 use piecework_api::{pod::node, quantity::Quantity};
 use piecework_scheduler::{
-    SchedulingDecision,
-    claims::Claims,
+    Memory, SchedulingDecision, Snapshot,
     filter::{self, NodeInfo},
     pods::PlacedPod,
     requests::{Amounts, Demand},
@@ -118,7 +117,14 @@ impl Placement<'_> {
             .collect();
         let pending = vec![build(self.pod, spec); self.replicas];
         let nodes = std::slice::from_ref(self.node);
-        schedule(nodes, &placed, &pending, self.namespaces, &Claims::default(), &[])
+        let snapshot = Snapshot {
+            nodes,
+            placed: &placed,
+            pending: &pending,
+            namespaces: self.namespaces,
+            ..Snapshot::default()
+        };
+        schedule(&snapshot, &mut Memory::default())
             .iter()
             .all(|decision| matches!(decision, SchedulingDecision::Bind { .. }))
     }
@@ -130,7 +136,10 @@ impl Placement<'_> {
         (1..self.replicas).for_each(|_| info.reserve(&demand));
         let ports = Demand { ports: demand.ports, ..Demand::default() };
         let mut blockers: Vec<Blocker> = (filter::check_resources(&ports, &info).into_iter())
-            .map(|reason| format!("the Pod does not fit beside this run's services: {reason}"))
+            .map(|reason| match self.replicas {
+                1 => format!("the Pod does not fit beside this run's services: {reason}"),
+                count => format!("{count} Pods do not fit together on this machine: {reason}"),
+            })
             .map(|message| Blocker::new(Cause::Unschedulable, "spec.containers", message))
             .collect();
         let demand = Demand { requests: demand.requests, ..Demand::default() };

@@ -11,8 +11,10 @@ use piecework_reconcile::job::placement::build_example_pod;
 use piecework_scheduler::{
     SCHEDULER_NAME, claims,
     filter::{self, NodeInfo},
+    gang,
     requests::{Amounts, Demand},
     taint,
+    waiting::RESERVATION_PREFIX,
 };
 
 use crate::{
@@ -30,12 +32,18 @@ pub fn explain(snapshot: &JobSnapshot, pod: &Pod, explanation: &mut Explanation)
     }
     let claims = claims::names(pod).collect::<Vec<_>>().join(", ");
     let claims = if claims.is_empty() { claims } else { format!(" (it uses claim {claims})") };
-    let Some(message) = condition(pod, "PodScheduled").and_then(|c| c.message.as_deref()) else {
+    let Some(message) = find_scheduler_message(pod) else {
         let scheduler = spec.scheduler_name.as_deref().unwrap_or(SCHEDULER_NAME);
         let message = format!("pod/{name} waits for {scheduler} to choose a node{claims}");
         return explanation.add_cause("NotScheduled", message);
     };
-    let message = trim_message(message);
+    if let Some(detail) = find_gang_detail(message) {
+        explanation.add_cause("Gang", detail);
+    }
+    let message = trim_remarks(message);
+    if message.is_empty() {
+        return;
+    }
     let claims = if message.to_lowercase().contains("volume") { &claims } else { "" };
     explanation.add_cause("Unschedulable", format!("pod/{name}: {message}{claims}"));
 
@@ -47,9 +55,30 @@ pub fn explain(snapshot: &JobSnapshot, pod: &Pod, explanation: &mut Explanation)
     compare_with_nodes(snapshot, pod, explanation);
 }
 
-/// Removes the part of the scheduler's message that is about preemption.
-pub fn trim_message(message: &str) -> &str {
-    message.split(" preemption:").next().unwrap_or(message).trim_end_matches('.')
+/// Returns the scheduler's reason for not placing the Pod.
+pub fn find_scheduler_message(pod: &Pod) -> Option<&str> {
+    condition(pod, "PodScheduled")?.message.as_deref()
+}
+
+/// Cuts the scheduler's message before its first remark on preemption, a gang or a reservation.
+pub fn trim_remarks(message: &str) -> &str {
+    let prefixes = [" preemption:", gang::MESSAGE_PREFIX, RESERVATION_PREFIX];
+    let end = prefixes.into_iter().filter_map(|prefix| message.find(prefix)).min();
+    message[..end.unwrap_or(message.len())].trim_end_matches(['.', ' '])
+}
+
+/// Returns what the scheduler's message says about the Pod's gang.
+pub fn find_gang_detail(message: &str) -> Option<&str> {
+    Some(trim_remarks(message.split_once(gang::MESSAGE_PREFIX)?.1))
+}
+
+/// Removes the remarks on preemption and reservations from the scheduler's message.
+pub fn trim_message(message: &str) -> String {
+    match (trim_remarks(message), find_gang_detail(message)) {
+        (rejections, None) => rejections.to_owned(),
+        ("", Some(detail)) => format!("gang: {detail}"),
+        (rejections, Some(detail)) => format!("{rejections}; gang: {detail}"),
+    }
 }
 
 /// Returns the Job's failure message if an unschedulable Pod missed the start deadline.

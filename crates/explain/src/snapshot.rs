@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use jiff::Timestamp;
 use k8s_openapi::api::{
     batch::v1::{Job, JobCondition},
-    core::v1::{ContainerStatus, Event, Node, Pod, ResourceQuota},
+    core::v1::{ContainerStatus, Event, Namespace, Node, Pod, ResourceQuota},
 };
 use piecework_api::{
     history::{FailureGroup, JobRecord},
@@ -32,6 +32,8 @@ pub struct JobSnapshot {
     pub nodes: Option<Vec<Node>>,
     /// All Pods that occupy a node, if known.
     pub placed_pods: Option<Vec<Pod>>,
+    /// The namespaces whose share weights are known.
+    pub namespaces: Vec<Namespace>,
     /// The quotas of the Job's namespace.
     pub quotas: Vec<ResourceQuota>,
     /// The Jobs that this one depends on.

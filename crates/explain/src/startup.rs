@@ -4,11 +4,15 @@ use k8s_openapi::api::{
     batch::v1::Job,
     core::v1::{ContainerStatus, Event, Pod},
 };
-use piecework_api::pod::{condition, node, phase};
+use piecework_api::pod::{node, phase};
 use piecework_reconcile::job::BUILTIN_MANAGER;
 use piecework_scheduler::SCHEDULER_NAME;
 
-use crate::{Blocker, Cause, scheduling::trim_message, snapshot::iter_containers};
+use crate::{
+    Blocker, Cause,
+    scheduling::{find_scheduler_message, trim_message},
+    snapshot::iter_containers,
+};
 
 /// How often a sidecar may restart before the containers that wait for it count as blocked.
 const MAX_SIDECAR_STARTUP_RESTARTS: i32 = 6;
@@ -82,9 +86,10 @@ pub fn find_pod_blocker(pod: &Pod) -> Option<Blocker> {
         return blocker.or_else(|| find_sidecar_blocker(pod));
     }
     find_scheduling_holds(pod).pop().or_else(|| {
-        let message = condition(pod, "PodScheduled").and_then(|found| found.message.as_deref());
-        let message = message.map_or("the Pod waits for a node or for its volumes", trim_message);
-        Some(Blocker::from_message(Cause::Unschedulable, "spec", message))
+        let message = find_scheduler_message(pod);
+        let message =
+            trim_message(message.unwrap_or("the Pod waits for a node or for its volumes"));
+        Some(Blocker::from_message(Cause::Unschedulable, "spec", &message))
     })
 }
 

@@ -1,6 +1,9 @@
 //! Explains what holds up an unfinished Job.
 
-use k8s_openapi::api::core::v1::{Event, Pod, ResourceQuota};
+use k8s_openapi::api::{
+    batch::v1::Job,
+    core::v1::{Event, Pod, ResourceQuota},
+};
 use piecework_api::{
     extensions::{DEPENDENCIES_MET_CONDITION, RUN_DEADLINE_ANNOTATION, START_DEADLINE_ANNOTATION},
     pod::{node, phase},
@@ -8,7 +11,8 @@ use piecework_api::{
 use piecework_reconcile::job::{conditions::is_finished, pods};
 
 use crate::{
-    Explanation, JobSnapshot, JobState, retry, scheduling, snapshot::iter_containers, startup,
+    Explanation, JobSnapshot, JobState, retry, scheduling, sharing, snapshot::iter_containers,
+    startup,
 };
 
 pub fn explain(snapshot: &JobSnapshot, explanation: &mut Explanation) {
@@ -31,8 +35,12 @@ pub fn explain(snapshot: &JobSnapshot, explanation: &mut Explanation) {
     }
     explain_failed_creation(snapshot, explanation);
     let active = || snapshot.pods.iter().filter(|pod| pods::is_active(pod));
-    if let Some(pod) = active().find(|pod| node(pod).is_none()) {
+    // In a backlog, the scheduler may have reported on only some of the Pods.
+    let unplaced = active().filter(|pod| node(pod).is_none());
+    if let Some(pod) = unplaced.min_by_key(|pod| scheduling::find_scheduler_message(pod).is_none())
+    {
         scheduling::explain(snapshot, pod, explanation);
+        sharing::explain(snapshot, pod, explanation);
     }
     for pod in active().filter(|pod| node(pod).is_some()) {
         explain_startup(snapshot, pod, explanation);
@@ -44,14 +52,17 @@ pub fn explain(snapshot: &JobSnapshot, explanation: &mut Explanation) {
     note_deadlines(snapshot, explanation);
 }
 
-fn explain_dependencies(snapshot: &JobSnapshot, explanation: &mut Explanation) {
-    let conditions = snapshot.job.status.iter().flat_map(|status| &status.conditions);
-    let Some(unmet) = conditions.flatten().find(|condition| {
+/// Returns the message that names the Jobs for which this one still waits.
+pub fn find_unmet_dependencies(job: &Job) -> Option<&str> {
+    let unmet = job.status.as_ref()?.conditions.iter().flatten().find(|condition| {
         condition.type_ == DEPENDENCIES_MET_CONDITION && condition.status == "False"
-    }) else {
-        return;
-    };
-    explanation.add_cause("Dependencies", unmet.message.clone().unwrap_or_default());
+    })?;
+    Some(unmet.message.as_deref().unwrap_or_default())
+}
+
+fn explain_dependencies(snapshot: &JobSnapshot, explanation: &mut Explanation) {
+    let Some(message) = find_unmet_dependencies(&snapshot.job) else { return };
+    explanation.add_cause("Dependencies", message);
     let unfinished = snapshot.dependencies.iter().find(|job| !is_finished(job));
     if let Some(name) = unfinished.and_then(|job| job.metadata.name.as_deref()) {
         explanation.suggest(snapshot.format_command(&["why", name]));

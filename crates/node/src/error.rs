@@ -17,6 +17,12 @@ pub enum Error {
          containers were stopped; give one of the agents a different --node-name"
     )]
     Superseded(String),
+    #[error(
+        "failed to read the device record {}: {source}; stop the Pods that use devices and remove \
+         the file",
+        path.display()
+    )]
+    DeviceRecord { path: PathBuf, source: io::Error },
     #[error("failed to read container state: {0}")]
     Containers(#[from] piecework_runtime::Error),
 }

@@ -16,6 +16,7 @@
 //! | `context`, [`host_shutdown`] | State shared by all workers; graceful node shutdown |
 //! | `history` | Reports of finished attempts to the Job history |
 //! | `volumes`, `images`, `logs`, `records` | Pod data on disk |
+//! | `devices` | Discovery and allocation of CDI devices |
 //! | `resolve` | Translation of Pod specs into runtime specs |
 //! | `host`, [`network`] | Host statistics and paths; Services, DNS and routes |
 //! | `pod`, [`pressure`] | Pure logic: the Pod state machine and the eviction policy |
@@ -48,6 +49,7 @@
 mod accept;
 mod agent;
 mod context;
+mod devices;
 mod error;
 mod eviction;
 mod go_duration;
@@ -79,6 +81,7 @@ use std::{
     sync::Arc,
 };
 
+use agent::device_monitor::DeviceMonitor;
 use context::Context;
 pub use error::Error;
 pub use history::remaining::report_remaining;
@@ -102,7 +105,8 @@ use volumes::tmpfs::Tmpfs;
 /// # Errors
 ///
 /// Fails if the data directories cannot be created, the server port cannot be bound, the runtime
-/// cannot list its sandboxes, or another agent takes over the node name.
+/// cannot list its sandboxes, a device record is unreadable, or another agent takes over the node
+/// name.
 pub async fn run(
     options: Options,
     client: kube::Client,
@@ -136,7 +140,9 @@ async fn run_agent(
     mut shutdown: watch::Receiver<bool>,
 ) -> Result<(), Error> {
     let paths = Paths::new(options.data_dir.clone());
-    for directory in [paths.logs(), paths.all_volumes(), paths.records()] {
+    for directory in
+        [paths.logs(), paths.all_volumes(), paths.records(), paths.device_allocations()]
+    {
         std::fs::create_dir_all(&directory)
             .map_err(|source| Error::Directory { path: directory, source })?;
     }
@@ -174,6 +180,8 @@ async fn run_agent(
         clock,
         network,
     ));
+    context.devices.restore(options.device_lock_dir.clone()).await?;
+    let device_monitor = DeviceMonitor::start(&context, options.cdi_spec_dirs.clone()).await;
     let prerequisites = Prerequisites::new(&options, client.clone());
     let retention_budget = Arc::new(logs::RetentionBudget::new(limits::MAX_RETAINED_LOG_FILES));
     let router = server::build_router(server::ServerState {
@@ -255,6 +263,7 @@ async fn run_agent(
         never = context.history.retry_spooled() => match never {},
         never = networking => match never {},
         never = policies => match never {},
+        never = device_monitor.run(&context) => match never {},
         never = storage_limits, if housekeeping_enabled => match never {},
         never = image_gc, if housekeeping_enabled => match never {},
         never = eviction_monitor.run(), if housekeeping_enabled => match never {},
@@ -303,6 +312,7 @@ fn build_heartbeat(
         },
         lease_seconds: registration.lease_seconds,
         pressures: context.pressures.subscribe(),
+        devices: context.devices.watch_capacity(),
         not_ready_reason,
         images: context.images.clone(),
         host_shutdown: context.host_shutdown.clone(),

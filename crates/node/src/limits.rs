@@ -304,3 +304,12 @@ pub const MAX_INLINE_FILE_BYTES: usize = 16 << 10;
 pub const MAX_POOLED_VOLUMES: usize = 64;
 /// A pooled volume that stays unused for a full interval is removed.
 pub const VOLUME_POOL_EXPIRY_INTERVAL: Duration = Duration::from_millis(500);
+/// How often the CDI spec directories are read.
+pub const CDI_RELOAD_PERIOD: Duration = Duration::from_secs(2);
+/// Maximum size of a CDI spec file. Larger files are skipped.
+pub const MAX_CDI_SPEC_BYTES: u64 = 4 << 20;
+/// How long a container start waits for other Pods to release devices before it backs off. Exceeds
+/// the grace period of a force-deleted Pod.
+pub const DEVICE_RELEASE_TIMEOUT: Duration = Duration::from_secs(5);
+/// How often a container start checks whether another agent has released devices.
+pub const DEVICE_LOCK_POLL_PERIOD: Duration = Duration::from_millis(100);

@@ -1,6 +1,11 @@
 //! Predicts what the agent would do on this host, without privileges or side effects.
 
-use std::{collections::BTreeMap, io::ErrorKind, path::Path, sync::Arc};
+use std::{
+    collections::BTreeMap,
+    io::ErrorKind,
+    path::{Path, PathBuf},
+    sync::Arc,
+};
 
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{
@@ -11,9 +16,10 @@ use piecework_runtime::packet_filter::find_unsupported_reason;
 use tokio::sync::SetOnce;
 
 use crate::{
+    devices::discovery::SpecSnapshot,
     host::info::HostInfo,
     limits::DEFAULT_MAX_PODS,
-    node_status::node::NodeInfo,
+    node_status::node::{NodeInfo, add_devices},
     pod::spec::all_containers,
     registration::Registration,
     resolve::{
@@ -26,8 +32,19 @@ use crate::{
     volumes::setup,
 };
 
+/// Returns the number of CDI devices of each kind, and a message for each skipped spec.
+pub fn count_devices(cdi_spec_dirs: &[PathBuf]) -> (BTreeMap<String, usize>, Vec<String>) {
+    let (inventory, errors) = SpecSnapshot::read(cdi_spec_dirs).parse();
+    (inventory.count(), errors)
+}
+
 /// Builds the Node that an agent with default options would register. `data_dir` need not exist.
-pub fn build_node(name: String, labels: BTreeMap<String, String>, data_dir: &Path) -> Node {
+pub fn build_node(
+    name: String,
+    labels: BTreeMap<String, String>,
+    devices: &BTreeMap<String, usize>,
+    data_dir: &Path,
+) -> Node {
     let existing = data_dir.ancestors().find(|path| path.exists()).unwrap_or(Path::new("."));
     let Registration { address, port, taints, identity, .. } = Registration::default();
     let (host, max_pods, runtime) = (HostInfo::read(existing), DEFAULT_MAX_PODS, String::new());
@@ -46,6 +63,7 @@ pub fn build_node(name: String, labels: BTreeMap<String, String>, data_dir: &Pat
     };
     let mut patch =
         info.build_status_patch(&Node::default(), None, &Default::default(), Timestamp::UNIX_EPOCH);
+    add_devices(&mut patch, devices);
     let mut node = info.build_node();
     node["status"] = patch["status"].take();
     piecework_codec::from_value(node).unwrap_or_default()

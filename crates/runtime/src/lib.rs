@@ -10,6 +10,7 @@
 //! - [`cri`]: an alternative implementation that delegates to a CRI runtime such as containerd.
 //! - [`forwarding`]: Service and host port forwarding rules.
 //! - [`packet_filter`]: the rules that enforce NetworkPolicies.
+//! - `hooks`: runs the OCI hooks of [`Devices`].
 //! - `sys`: system calls that need `unsafe`.
 //!
 //! # Examples
@@ -38,8 +39,10 @@ mod attach_frames;
 pub mod bridge_netns;
 mod clock;
 pub mod cri;
+mod devices;
 mod error;
 pub mod forwarding;
+mod hooks;
 mod kernel_release;
 pub mod linux;
 pub mod listener;
@@ -57,6 +60,7 @@ mod sys;
 
 use std::{collections::BTreeSet, net::Ipv4Addr};
 
+pub use devices::{DeviceKind, DeviceMount, DeviceNode, Devices, Hook, HookStage};
 pub use error::Error;
 use forwarding::{AddressRange, Forwarding, PodNetwork, PodRoute};
 pub use linux::{containers::rlimits::ParseRlimitError, privileges::check_privileges, rootless};
@@ -82,6 +86,10 @@ pub trait Runtime: Send + Sync + 'static {
     fn version(&self) -> String;
     /// Returns why containers cannot be started right now, or `None` if the runtime is ready.
     async fn not_ready_reason(&self) -> Option<String> {
+        None
+    }
+    /// Returns why containers cannot be given [`Devices`], or `None` if they can.
+    async fn cdi_unsupported_reason(&self) -> Option<String> {
         None
     }
     /// Creates a sandbox. Idempotent per ID.

@@ -8,7 +8,7 @@ use std::{collections::BTreeMap, path::PathBuf};
 
 use serde::{Deserialize, Serialize};
 
-use crate::{Error, error::Context as _};
+use crate::{Devices, Error, error::Context as _};
 
 /// The environment shared by a Pod's containers.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
@@ -90,6 +90,8 @@ pub struct ContainerSpec {
     pub user: String,
     pub supplemental_groups: Vec<u32>,
     pub mounts: Vec<Mount>,
+    #[serde(skip_serializing_if = "Devices::is_empty")]
+    pub devices: Devices,
     pub resources: Resources,
     pub security: Security,
     /// Volumes that the image declares: directories of the node that start with the image's
@@ -120,6 +122,18 @@ pub struct ContainerSpec {
 }
 
 impl ContainerSpec {
+    /// Returns a copy whose environment and groups include those of its devices.
+    pub(crate) fn merge_device_edits(&self) -> Self {
+        let mut merged = self.clone();
+        for (name, value) in &self.devices.env {
+            merged.env.retain(|(existing, _)| existing != name);
+            merged.env.push((name.clone(), value.clone()));
+        }
+        let groups = self.devices.additional_gids.iter().filter(|gid| **gid != 0);
+        merged.supplemental_groups.extend(groups);
+        merged
+    }
+
     /// Creates the log file's directory. Blocking.
     pub(crate) fn create_log_directory(&self) -> Result<(), Error> {
         self.log_path

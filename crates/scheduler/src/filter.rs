@@ -125,6 +125,15 @@ impl<'a> NodeInfo<'a> {
         self.node.metadata.labels.as_ref()?.get(key).map(String::as_str)
     }
 
+    /// Returns the unrequested amount of a resource or of Pod slots. It may be negative.
+    pub(crate) fn free(&self, resource: &str) -> Quantity {
+        let used = match resource {
+            requests::POD_SLOTS => Quantity::from_value(self.pod_count),
+            _ => requests::amount(&self.used, resource),
+        };
+        Quantity { nano: requests::amount(&self.allocatable, resource).nano - used.nano }
+    }
+
     fn lacks(&self, resource: &str, requested: Quantity) -> bool {
         let used = self.used.get(resource).copied().unwrap_or_default();
         requested > Quantity::default()

@@ -60,7 +60,9 @@ impl PodIndex {
             self.queue.insert(pod);
         }
         let same_pending = |old: &Arc<Pod>, new: &Arc<Pod>| {
-            old.metadata.labels == new.metadata.labels && old.spec == new.spec
+            old.metadata.labels == new.metadata.labels
+                && old.metadata.owner_references == new.metadata.owner_references
+                && old.spec == new.spec
         };
         let waiting_changed = update_entry(
             &mut self.waiting,

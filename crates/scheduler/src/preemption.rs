@@ -16,8 +16,8 @@ use k8s_openapi::{
 use piecework_api::{label_selector, pod::condition};
 
 use crate::{
-    ReasonCounts,
     filter::{self, NodeInfo},
+    placer::ReasonCounts,
     pod_affinity::{self, Namespaces},
     requests::Demand,
 };
@@ -88,6 +88,7 @@ fn check_eligibility(
 }
 
 /// The victim search for one scheduling round, during which free capacity only decreases.
+#[derive(Clone)]
 pub struct VictimSearch<'a> {
     budgets: &'a [Arc<PodDisruptionBudget>],
     namespaces: &'a Namespaces,

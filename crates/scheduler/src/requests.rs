@@ -17,6 +17,9 @@ use piecework_api::{
 /// Quantities by resource name.
 pub type Amounts = BTreeMap<String, Quantity>;
 
+/// The resource of which every Pod takes one.
+pub const POD_SLOTS: &str = "pods";
+
 /// Millicores assumed for scoring when a Pod requests no CPU.
 pub const ASSUMED_CPU_MILLI: i64 = 100;
 /// Bytes assumed for scoring when a Pod requests no memory.
@@ -43,6 +46,11 @@ fn parse_requests(resources: Option<&ResourceRequirements>) -> Amounts {
     let mut result = parse_amounts(resources.and_then(|resources| resources.limits.as_ref()));
     result.extend(parse_amounts(resources.and_then(|resources| resources.requests.as_ref())));
     result
+}
+
+/// Returns the amount of a resource, which is zero if it is not listed.
+pub fn amount(amounts: &Amounts, resource: &str) -> Quantity {
+    amounts.get(resource).copied().unwrap_or_default()
 }
 
 /// Adds every quantity in `other` to `total`.
@@ -93,6 +101,17 @@ impl Demand {
         running.extend(parse_requests(spec.resources.as_ref()));
         add(&mut running, &parse_amounts(spec.overhead.as_ref()));
         Demand { requests: running, ports: host_port::from_spec(spec) }
+    }
+
+    /// Returns the non-zero requests and the Pod's slot.
+    pub(crate) fn usage(&self) -> impl Iterator<Item = (&str, Quantity)> {
+        let requests = self.requests.iter().map(|(name, amount)| (name.as_str(), *amount));
+        requests.filter(|(_, amount)| amount.nano > 0).chain([(POD_SLOTS, Quantity::from_value(1))])
+    }
+
+    /// Adds the requests and the Pod's slot to `total`.
+    pub(crate) fn add_to(&self, total: &mut Amounts) {
+        self.usage().for_each(|(name, amount)| add_resource(total, name, amount));
     }
 
     /// Returns the request for `resource`, or the default assumed for scoring if there is none.

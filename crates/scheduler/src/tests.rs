@@ -2,11 +2,15 @@
 
 #![allow(clippy::unwrap_used)]
 
-use k8s_openapi::api::core::v1::Namespace;
+use k8s_openapi::api::{
+    core::v1::{Namespace, Node},
+    policy::v1::PodDisruptionBudget,
+};
 use proptest::prelude::*;
 use serde_json::{Value, json};
 
-use super::{schedule as schedule_with, *};
+use super::*;
+use crate::{claims::Claims, pod_affinity::Namespaces, pods::PlacedPod};
 
 pub(crate) fn node(name: &str, cpu: &str, memory: &str, pods: u32, patch: Value) -> Arc<Node> {
     let mut value = json!({
@@ -50,6 +54,20 @@ fn merge(target: &mut Value, patch: Value) {
 /// Returns the Pods that use capacity on a node.
 pub(crate) fn placed(existing: &[Arc<Pod>]) -> Vec<Arc<PlacedPod>> {
     existing.iter().filter_map(PlacedPod::from_pod).map(Arc::new).collect()
+}
+
+/// Runs a scheduler's first round.
+pub(crate) fn schedule_with(
+    nodes: &[Arc<Node>],
+    placed: &[Arc<PlacedPod>],
+    pending: &[Arc<Pod>],
+    namespaces: &Namespaces,
+    claims: &Claims,
+    budgets: &[Arc<PodDisruptionBudget>],
+) -> Vec<SchedulingDecision> {
+    let snapshot =
+        Snapshot { nodes, placed, pending, namespaces, claims, budgets, ..Snapshot::default() };
+    crate::schedule(&snapshot, &mut Memory::default())
 }
 
 /// Schedules without claims or disruption budgets.

@@ -20,7 +20,16 @@ const SERVER_AND_AGENT: &[Heading] = &[
             "etcd-prefix",
         ],
     ),
-    ("Jobs", &["job-backoff-cap", "webhook-allow", "webhook-secret-file", "storage-class-alias"]),
+    (
+        "Jobs",
+        &[
+            "job-backoff-cap",
+            "webhook-allow",
+            "webhook-secret-file",
+            "storage-class-alias",
+            "scheduling-order",
+        ],
+    ),
     ("Security", &["tls-san", "audit-log", "token-auth-file"]),
     ("Joining", &["server", "token-file", "ca-file", "ca-cert-hash"]),
     ("Node options", &["node-name", "node-labels", "register-with-taints"]),

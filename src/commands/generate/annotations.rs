@@ -7,7 +7,7 @@ use piecework_api::{
     admission::{network_policy, quota},
     backoff_curve, cron, extensions,
     items::{self, Placeholder},
-    node_labels, volume_binding,
+    node_labels, share_weight, volume_binding,
 };
 
 use super::NOTICE;
@@ -26,7 +26,7 @@ pub fn render() -> String {
          piecework extends ordinary objects with annotations, which Kubernetes ignores.\n\
          [Job extensions](../spec/extensions.md) specifies their behaviour in full.\n"
     );
-    page.extend([JOB, CRON_JOB].map(render_section));
+    page.extend([JOB, CRON_JOB, NAMESPACE].map(render_section));
     page += &render_pod_annotations();
     page.extend([LABELS, CONDITIONS, OTHER_NAMES, INTERNAL, CRI].map(render_section));
     page
@@ -155,6 +155,16 @@ const CRON_JOB: Section = Section {
     )],
 };
 
+const NAMESPACE: Section = Section {
+    title: "Namespace annotations",
+    introduction: "See [Scheduling](../spec/scheduling.md) for how shares are computed.",
+    rows: &[(
+        share_weight::ANNOTATION,
+        "The namespace's weight when several compete for capacity, a positive number. Default: \
+         `\"1\"`.",
+    )],
+};
+
 const LABELS: Section = Section {
     title: "Labels",
     introduction: "Agents set the Node labels, which you can use in a `nodeSelector`.",
@@ -214,6 +224,10 @@ const INTERNAL: Section = Section {
             "Pod: how many ignored failures of its index were disruptions.",
         ),
         ("piecework.dev/oom-next-memory", "Pod: the memory limits of a retry after an OOM kill."),
+        (
+            piecework_api::gang::MIN_COUNT_ANNOTATION,
+            "Pod: marks a member of a gang, with its `minCount` at creation.",
+        ),
         ("piecework.dev/agent", "Node: the agent that owns it."),
         (network_policy::UNSUPPORTED_ANNOTATION, "Node: why it cannot enforce NetworkPolicies."),
         (quota::RELEASED_PODS_ANNOTATION, "ResourceQuota: existing Pods that no longer count."),

@@ -90,6 +90,8 @@ fn build_config(options: WithOptions, base: &Path, directory: &Path) -> ControlP
         registries: options.registries.to_config(),
         host_image: options.allow_host_image,
         rlimits: options.default_ulimit,
+        cdi_spec_dirs: options.devices.cdi_spec_dir,
+        device_lock_dir: Some(data_dir::device_lock_path(base)),
         ..ControlPlaneConfig::ephemeral(directory.into(), StoreConfig::Temporary, controllers)
     }
 }

@@ -105,6 +105,8 @@ impl BenchCluster {
                 registration: Default::default(),
                 registered: None,
                 max_pods: PODS_PER_NODE,
+                cdi_spec_dirs: Vec::new(),
+                device_lock_dir: None,
                 housekeeping: None,
                 host_shutdown: Default::default(),
             };

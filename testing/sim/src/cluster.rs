@@ -4,11 +4,11 @@
 //! Components communicate over the fault-injecting network. No request of a crashed component
 //! reaches the server.
 
-use std::{fmt::Display, sync::Arc};
+use std::{fmt::Display, path::PathBuf, sync::Arc};
 
 use piecework_apiserver::{ApiServer, HistoryMode, Options as ServerOptions};
 use piecework_client::clock::Clock;
-use piecework_controllers::Options as ControllerOptions;
+use piecework_controllers::{Options as ControllerOptions, SchedulingOrder};
 use piecework_history::Archive;
 use piecework_node::Options as NodeOptions;
 use piecework_store::EmbeddedStore;
@@ -19,13 +19,14 @@ use tokio::{
 
 use crate::{
     clock::SimulatedClock,
+    devices,
     disk::Disk,
     fixture::Fixture,
     host::SimulatedHost,
     network::{Link, Network},
     random::Random,
     webhooks::WebhookReceiver,
-    workload::uses_extensions,
+    workload::{uses_extensions, uses_sharing},
 };
 
 /// Choices for a node's Pod capacity. The small ones leave Pods pending.
@@ -106,6 +107,9 @@ pub struct SimulatedCluster {
     archive: Option<Arc<Archive>>,
     controllers: Vec<Option<RunningComponent<()>>>,
     nodes: Vec<SimulatedNode>,
+    /// The CDI directories of every node. Empty if nodes have no devices.
+    cdi_spec_dirs: Vec<PathBuf>,
+    scheduling_order: SchedulingOrder,
     history_changes: usize,
     /// Number of controller starts, which gives each a unique leader election identity.
     controller_starts: u64,
@@ -153,7 +157,7 @@ impl SimulatedCluster {
         };
         let nodes = (0..nodes).map(|index| node(index, &mut random)).collect();
         let controllers = (0..random.pick(&[1, 1, 2])).map(|_| None).collect();
-        Ok(SimulatedCluster {
+        let mut cluster = SimulatedCluster {
             seed,
             fixture,
             network,
@@ -164,9 +168,51 @@ impl SimulatedCluster {
             archive: uses_extensions(seed).then(|| Arc::new(Archive::in_memory())),
             controllers,
             nodes,
+            cdi_spec_dirs: Vec::new(),
+            scheduling_order: SchedulingOrder::default(),
             history_changes,
             controller_starts: 0,
-        })
+        };
+        if uses_sharing(seed) {
+            cluster.add_devices()?;
+        }
+        Ok(cluster)
+    }
+
+    fn add_devices(&mut self) -> Result<(), String> {
+        let directory = self.disk.path("cdi");
+        devices::write_spec(&directory).map_err(error_message)?;
+        self.cdi_spec_dirs = vec![directory];
+        Ok(())
+    }
+
+    /// Returns whether the nodes have devices.
+    pub fn has_devices(&self) -> bool {
+        !self.cdi_spec_dirs.is_empty()
+    }
+
+    /// Replaces the components drawn from the seed with one controller instance and reliable nodes
+    /// that have devices. Call this before starting any.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the CDI spec cannot be written.
+    #[cfg(test)]
+    pub fn reconfigure(
+        &mut self,
+        nodes: usize,
+        max_pods: u32,
+        order: SchedulingOrder,
+    ) -> Result<(), String> {
+        let build_node = |name| SimulatedNode {
+            host: Arc::new(SimulatedHost::new(self.seed, name).without_start_faults()),
+            agent: None,
+            max_pods,
+        };
+        self.nodes = NODES.into_iter().take(nodes).map(build_node).collect();
+        self.controllers = vec![None];
+        self.scheduling_order = order;
+        self.add_devices()
     }
 
     /// Returns the numbers of nodes and controller instances.
@@ -270,6 +316,7 @@ impl SimulatedCluster {
         let options = ControllerOptions {
             local_zone: jiff::tz::TimeZone::UTC,
             webhooks: self.webhooks.to_options(),
+            scheduling_order: self.scheduling_order,
             ..ControllerOptions::default()
         };
         let task = tokio::spawn(async move {
@@ -302,6 +349,8 @@ impl SimulatedCluster {
             registration: Default::default(),
             registered: None,
             max_pods: node.max_pods,
+            cdi_spec_dirs: self.cdi_spec_dirs.clone(),
+            device_lock_dir: None,
             housekeeping: None,
             host_shutdown: Default::default(),
         };

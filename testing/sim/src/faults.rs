@@ -151,6 +151,8 @@ pub struct Faults {
     allowed: Option<Arc<BTreeSet<String>>>,
     healed: bool,
     request_counts: BTreeMap<&'static str, u64>,
+    /// If set, only this many further Bindings reach the server. Later ones hang.
+    pub remaining_bindings: Option<usize>,
     /// The faults injected so far, in order.
     pub injected: Vec<InjectedFault>,
 }
@@ -180,6 +182,7 @@ impl Faults {
             allowed,
             healed: false,
             request_counts: BTreeMap::new(),
+            remaining_bindings: None,
             injected: Vec::new(),
         }
     }
@@ -225,6 +228,13 @@ impl Faults {
         let kind = random.pick(request_kind.applicable_faults());
         let fault = self.kinds.contains(&kind) && self.inject(id, kind, description);
         (fault.then_some(kind), random)
+    }
+
+    /// Counts a Binding against [`Self::remaining_bindings`], and returns whether it may pass.
+    pub fn admit_binding(&mut self) -> bool {
+        let is_admitted = self.remaining_bindings != Some(0);
+        self.remaining_bindings = self.remaining_bindings.map(|count| count.saturating_sub(1));
+        is_admitted
     }
 
     /// Draws a request's latency in milliseconds.

@@ -6,7 +6,7 @@
 use std::{
     collections::BTreeMap,
     sync::{
-        Mutex, PoisonError,
+        Mutex, OnceLock, PoisonError,
         atomic::{AtomicU64, Ordering},
     },
     time::Duration,
@@ -18,7 +18,7 @@ use piecework_runtime::{
 };
 use piecework_scripted_runtime::{Behaviour, ScriptedExit, ScriptedRuntime};
 
-use crate::{clock::SimulatedClock, random::Random};
+use crate::{clock::SimulatedClock, devices, random::Random};
 
 /// The behaviour of one Job's containers.
 #[derive(Debug, Clone)]
@@ -42,17 +42,27 @@ const SERVICE_SHUTDOWN_TIME: Duration = Duration::from_secs(2);
 /// The signal number on Linux.
 const SIGSEGV: i32 = 11;
 
+/// A container that a host has started.
+#[derive(Debug, Clone)]
+pub struct ContainerStart {
+    /// The container's name.
+    pub container: String,
+    pub device_count: usize,
+}
+
 /// The container runtime of one simulated node. It outlives agent crashes.
 pub struct SimulatedHost {
     pub scripted: ScriptedRuntime,
     seed: u64,
-    node: &'static str,
+    pub node: &'static str,
     /// This rate and the next are per thousand starts.
     slow_start_rate: u64,
     failed_start_rate: u64,
     /// The script and the number of starts so far, by container name.
     scripts: Mutex<BTreeMap<String, (ContainerScript, u64)>>,
     service_starts: AtomicU64,
+    starts: Mutex<Vec<ContainerStart>>,
+    device_conflict: OnceLock<String>,
 }
 
 impl SimulatedHost {
@@ -67,7 +77,42 @@ impl SimulatedHost {
             failed_start_rate: random.pick(&[0, 0, 50, 200]),
             scripts: Mutex::default(),
             service_starts: AtomicU64::new(0),
+            starts: Mutex::default(),
+            device_conflict: OnceLock::new(),
         }
+    }
+
+    /// Disables slow and failed starts.
+    #[cfg(test)]
+    pub fn without_start_faults(self) -> Self {
+        SimulatedHost { slow_start_rate: 0, failed_start_rate: 0, ..self }
+    }
+
+    /// Returns all containers ever started, in start order.
+    pub fn starts(&self) -> Vec<ContainerStart> {
+        self.starts.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    /// Returns the specs of the running containers.
+    pub fn list_running(&self) -> Vec<ContainerSpec> {
+        self.scripted.running().iter().filter_map(|id| self.scripted.spec(id)).collect()
+    }
+
+    /// Describes the first start of a container with a device of another running Pod.
+    pub fn device_conflict(&self) -> Option<&str> {
+        self.device_conflict.get().map(String::as_str)
+    }
+
+    fn record_start(&self, spec: &ContainerSpec) {
+        let device_count = devices::list_device_nodes(spec).len();
+        if device_count > 0
+            && let Some(conflict) =
+                self.list_running().iter().find_map(|other| devices::describe_conflict(other, spec))
+        {
+            self.device_conflict.get_or_init(|| conflict);
+        }
+        let start = ContainerStart { container: spec.name.clone(), device_count };
+        self.starts.lock().unwrap_or_else(PoisonError::into_inner).push(start);
     }
 
     /// Sets the script for containers with this name.
@@ -138,9 +183,14 @@ impl Runtime for SimulatedHost {
         if random.chance(self.failed_start_rate) {
             return Err(Error::Failed("simulated: failed to start the container".into()));
         }
-        // Nothing yields between these two calls, so no other start can replace the behaviour.
+        // Nothing yields before the start, so no other start can replace the behaviour.
         self.scripted.script(&format!("name:{}", spec.name), behaviour);
-        self.scripted.start_container(spec).await
+        let is_new = self.scripted.spec(&spec.id).is_none();
+        let status = self.scripted.start_container(spec).await?;
+        if is_new {
+            self.record_start(spec);
+        }
+        Ok(status)
     }
 
     async fn wait_container(&self, id: &str) -> Result<Exit, Error> {

@@ -11,6 +11,7 @@
 pub mod audit;
 mod clock;
 mod cluster;
+mod devices;
 mod disk;
 pub mod faults;
 pub mod fixture;

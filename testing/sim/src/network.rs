@@ -234,6 +234,9 @@ impl Link {
         if !self.has_faults {
             return self.forward(&parts, &body).await;
         }
+        if description.ends_with("/binding") && !self.network.faults().admit_binding() {
+            return std::future::pending().await;
+        }
         let (fault, mut random) =
             self.network.faults().draw(self.client, request_kind, &description);
         let latency = Duration::from_millis(self.network.faults().draw_latency(&mut random))

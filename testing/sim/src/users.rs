@@ -6,23 +6,36 @@ use serde_json::{Value, json};
 
 use crate::workload::{PodChange, ServiceAction};
 
-const JOBS: &str = "/apis/batch/v1/namespaces/default/jobs";
-const CRON_JOBS: &str = "/apis/batch/v1/namespaces/default/cronjobs";
-const CONFIG_MAPS: &str = "/api/v1/namespaces/default/configmaps";
-const PODS: &str = "/api/v1/namespaces/default/pods";
+/// The API prefix and plural name of a namespaced resource.
+type Collection = (&'static str, &'static str);
+
+const JOBS: Collection = ("/apis/batch/v1", "jobs");
+const CRON_JOBS: Collection = ("/apis/batch/v1", "cronjobs");
+const CONFIG_MAPS: Collection = ("/api/v1", "configmaps");
+const PODS: Collection = ("/api/v1", "pods");
 const JSON: &str = "application/json";
 const MERGE_PATCH: &str = "application/merge-patch+json";
 const STRATEGIC_MERGE_PATCH: &str = "application/strategic-merge-patch+json";
 
-/// Sends the workload's user actions to the `default` namespace.
+/// Sends the workload's user actions to one namespace, initially `default`.
 pub struct Users {
     client: kube::Client,
+    namespace: String,
 }
 
 impl Users {
     /// Wraps a client, which should have no injected faults.
     pub fn new(client: kube::Client) -> Self {
-        Users { client }
+        Users { client, namespace: "default".into() }
+    }
+
+    /// Returns a client for another namespace.
+    pub fn in_namespace(&self, namespace: &str) -> Self {
+        Users { client: self.client.clone(), namespace: namespace.into() }
+    }
+
+    fn format_path(&self, (prefix, plural): Collection) -> String {
+        format!("{prefix}/namespaces/{}/{plural}", self.namespace)
     }
 
     async fn send(
@@ -41,13 +54,34 @@ impl Users {
         self.client.request(request.map_err(kube::Error::HttpError)?).await
     }
 
+    /// Creates a Namespace with the given share weight.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the server is down or rejects the request.
+    pub async fn create_namespace(&self, name: &str, weight: f64) -> Result<(), kube::Error> {
+        let annotations = json!({"piecework.dev/share-weight": weight.to_string()});
+        let manifest = json!({"metadata": {"name": name, "annotations": annotations}});
+        self.send(Method::POST, "/api/v1/namespaces", JSON, &manifest).await.map(drop)
+    }
+
+    /// Creates a Pod.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the server is down or rejects the request.
+    #[cfg(test)]
+    pub async fn create_pod(&self, manifest: &Value) -> Result<(), kube::Error> {
+        self.send(Method::POST, &self.format_path(PODS), JSON, manifest).await.map(drop)
+    }
+
     /// Creates a Job.
     ///
     /// # Errors
     ///
     /// Fails if the server is down or rejects the request.
     pub async fn create_job(&self, manifest: &Value) -> Result<(), kube::Error> {
-        self.send(Method::POST, JOBS, JSON, manifest).await.map(drop)
+        self.send(Method::POST, &self.format_path(JOBS), JSON, manifest).await.map(drop)
     }
 
     /// Creates a CronJob.
@@ -56,7 +90,7 @@ impl Users {
     ///
     /// Fails if the server is down or rejects the request.
     pub async fn create_cron_job(&self, manifest: &Value) -> Result<(), kube::Error> {
-        self.send(Method::POST, CRON_JOBS, JSON, manifest).await.map(drop)
+        self.send(Method::POST, &self.format_path(CRON_JOBS), JSON, manifest).await.map(drop)
     }
 
     /// Creates a ConfigMap.
@@ -65,7 +99,7 @@ impl Users {
     ///
     /// Fails if the server is down or rejects the request.
     pub async fn create_config_map(&self, manifest: &Value) -> Result<(), kube::Error> {
-        self.send(Method::POST, CONFIG_MAPS, JSON, manifest).await.map(drop)
+        self.send(Method::POST, &self.format_path(CONFIG_MAPS), JSON, manifest).await.map(drop)
     }
 
     /// Creates or changes a long-running workload.
@@ -94,7 +128,9 @@ impl Users {
     /// Fails if the server is down or rejects the request.
     pub async fn cancel_job(&self, name: &str) -> Result<(), kube::Error> {
         let patch = json!({"metadata": {"annotations": {"piecework.dev/cancel": "true"}}});
-        self.send(Method::PATCH, &format!("{JOBS}/{name}"), MERGE_PATCH, &patch).await.map(drop)
+        self.send(Method::PATCH, &format!("{}/{name}", self.format_path(JOBS)), MERGE_PATCH, &patch)
+            .await
+            .map(drop)
     }
 
     /// Sets `spec.suspend` on a CronJob.
@@ -105,7 +141,7 @@ impl Users {
     pub async fn suspend_cron_job(&self, name: &str) -> Result<(), kube::Error> {
         self.send(
             Method::PATCH,
-            &format!("{CRON_JOBS}/{name}"),
+            &format!("{}/{name}", self.format_path(CRON_JOBS)),
             MERGE_PATCH,
             &json!({"spec": {"suspend": true}}),
         )
@@ -121,7 +157,9 @@ impl Users {
     pub async fn delete_job(&self, name: &str, policy: &str) -> Result<(), kube::Error> {
         let options =
             json!({"kind": "DeleteOptions", "apiVersion": "v1", "propagationPolicy": policy});
-        self.send(Method::DELETE, &format!("{JOBS}/{name}"), JSON, &options).await.map(drop)
+        self.send(Method::DELETE, &format!("{}/{name}", self.format_path(JOBS)), JSON, &options)
+            .await
+            .map(drop)
     }
 
     /// Applies a merge patch to a Job's spec.
@@ -130,9 +168,14 @@ impl Users {
     ///
     /// Fails if the server is down or rejects the request.
     pub async fn patch_job(&self, name: &str, spec: &Value) -> Result<(), kube::Error> {
-        self.send(Method::PATCH, &format!("{JOBS}/{name}"), MERGE_PATCH, &json!({ "spec": spec }))
-            .await
-            .map(drop)
+        self.send(
+            Method::PATCH,
+            &format!("{}/{name}", self.format_path(JOBS)),
+            MERGE_PATCH,
+            &json!({ "spec": spec }),
+        )
+        .await
+        .map(drop)
     }
 
     /// Changes the Job's Pod that `choice` selects, if the Job has any.
@@ -146,7 +189,7 @@ impl Users {
         choice: u64,
         change: PodChange,
     ) -> Result<(), kube::Error> {
-        let pods = self.send(Method::GET, PODS, JSON, &Value::Null).await?;
+        let pods = self.send(Method::GET, &self.format_path(PODS), JSON, &Value::Null).await?;
         // Match the generated label or the label of a manual selector.
         let belongs_to_job = |pod: &&Value| {
             ["job-name", "queue", "app"].iter().any(|label| pod["metadata"]["labels"][label] == job)
@@ -159,7 +202,8 @@ impl Users {
         if names.is_empty() {
             return Ok(());
         }
-        let pod = format!("{PODS}/{}", names[(choice % names.len() as u64) as usize]);
+        let pod =
+            format!("{}/{}", self.format_path(PODS), names[(choice % names.len() as u64) as usize]);
         match change {
             PodChange::Delete(grace) => self.delete_pod(&pod, grace).await,
             PodChange::Disrupt => {

@@ -192,6 +192,8 @@ export interface CronJobList {
 export interface Resources {
   cpuCores: number;
   memoryBytes: number;
+  /** Counts by resource name, such as `nvidia.com/gpu`. */
+  devices?: Record<string, number>;
 }
 
 /** GET /nodes */
@@ -216,6 +218,47 @@ export interface NodeList {
     message: string;
   }[];
   warnings: string[];
+}
+
+/** GET /queue?namespace= */
+export interface Queue {
+  namespaces: NamespaceUsage[];
+  waiting: WaitingJob[];
+  omittedJobs: number;
+  devices: DeviceUsage[];
+  /** What could not be read. The affected values are null. */
+  notes: string[];
+}
+
+export interface NamespaceUsage {
+  name: string;
+  weight: number | null;
+  /** The fraction of `dominantResource` that the namespace holds, before weighting. */
+  share: number | null;
+  dominantResource: string | null;
+  runningJobs: number;
+  waitingJobs: number;
+  runningPods: number;
+  waitingPods: number;
+}
+
+export interface WaitingJob {
+  namespace: string;
+  name: string;
+  created: string | null;
+  runningPods: number;
+  waitingPods: number;
+  /** Completes "waits for". */
+  message: string;
+}
+
+export interface DeviceUsage {
+  node: string;
+  resource: string;
+  total: number | null;
+  used: number;
+  /** `devices` has CDI names, once the node has reported them. */
+  holders: { namespace: string; kind: string; name: string; count: number; devices: string[] }[];
 }
 
 /**

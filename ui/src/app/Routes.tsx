@@ -6,6 +6,7 @@ import { JobPage } from "../pages/job";
 import { JobsPage } from "../pages/jobs";
 import { LogsPage } from "../pages/logs";
 import { NodesPage } from "../pages/nodes";
+import { QueuePage } from "../pages/queue";
 import { SubmitPage } from "../pages/submit";
 import { MessagePage } from "./MessagePage";
 
@@ -14,6 +15,7 @@ const JOB_ROUTE = /^\/jobs\/([\w.-]+)\/([\w.-]+)(\/logs)?$/;
 const SERVER_PAGES = new Map([
   ["/cronjobs", CronJobsPage],
   ["/nodes", NodesPage],
+  ["/queue", QueuePage],
   ["/submit", SubmitPage],
 ]);
 

@@ -36,8 +36,8 @@ export class Installation {
     await this.run("apply -f -", JSON.stringify(manifest));
   }
 
-  async createNamespace(name: string): Promise<void> {
-    await this.apply({ apiVersion: "v1", kind: "Namespace", metadata: { name } });
+  async createNamespace(name: string, annotations?: Record<string, string>): Promise<void> {
+    await this.apply({ apiVersion: "v1", kind: "Namespace", metadata: { name, annotations } });
   }
 
   /** Binds a new user to a ClusterRole in one namespace, and returns the kubeconfig's path. */

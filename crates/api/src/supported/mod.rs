@@ -46,6 +46,7 @@ pub enum RejectWhen {
 }
 
 static JOB_RULES: LazyLock<RestrictionTree> = LazyLock::new(|| RestrictionTree::new(JOB));
+static GANG_RULES: LazyLock<RestrictionTree> = LazyLock::new(|| RestrictionTree::new(rows::GANG));
 static POD_RULES: LazyLock<RestrictionTree> = LazyLock::new(|| RestrictionTree::new(POD));
 static CLAIM_RULES: LazyLock<RestrictionTree> = LazyLock::new(|| RestrictionTree::new(CLAIM));
 static VOLUME_RULES: LazyLock<RestrictionTree> = LazyLock::new(|| RestrictionTree::new(VOLUME));
@@ -105,6 +106,9 @@ pub(crate) fn check_service(object: &Value) -> Vec<FieldError> {
 
 fn check_job_spec(spec: &Value, path: &str) -> Vec<FieldError> {
     let mut errors = JOB_RULES.check(spec, path);
+    if !spec["scheduling"]["schedulingPolicy"]["gang"].is_null() {
+        errors.extend(GANG_RULES.check(spec, path));
+    }
     errors.extend(check_pod_template(&spec["template"], &format!("{path}.template")));
     errors
 }

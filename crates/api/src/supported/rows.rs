@@ -10,7 +10,21 @@ const fn row(pattern: &'static str, when: RejectWhen, message: &'static str) -> 
 }
 
 /// Unsupported fields of a Job's `spec`, excluding its template.
-pub const JOB: &[Restriction] = &[row("scheduling", Present, "does not schedule groups of Pods")];
+pub const JOB: &[Restriction] = &[
+    row("scheduling.disruptionMode.all", Present, "preempts and evicts Pods individually"),
+    row("scheduling.resourceClaims", Set, "does not allocate devices by claims"),
+    row("scheduling.schedulingConstraints", Set, "does not place gangs by topology"),
+];
+
+/// Fields of a Job's `spec` with which a gang would bypass the scheduler.
+pub(super) const GANG: &[Restriction] = &[
+    row("template.spec.nodeName", Set, "must schedule a gang's Pods itself: use nodeSelector"),
+    row(
+        "template.spec.schedulerName",
+        NotIn(&["default-scheduler"]),
+        "places gangs only with its own scheduler",
+    ),
+];
 
 /// Unsupported fields of a Service's `spec`.
 ///
@@ -188,7 +202,7 @@ pub const POD: &[Restriction] = &[
     row("securityContext.appArmorProfile.localhostProfile", Set, NO_APP_ARMOR),
     row("securityContext.sysctls[].name", SysctlNotIn(SAFE_SYSCTLS), "supports only safe sysctls"),
     // Scheduling.
-    row("schedulingGroup", Set, "does not schedule groups of Pods"),
+    row("schedulingGroup", Set, "has no PodGroups: use a Job's spec.scheduling"),
     row("resourceClaims", Set, "does not allocate devices by claims"),
 ];
 
@@ -229,6 +243,9 @@ pub const SUPPORTED_JOB_FIELDS: &[&str] = &[
     "maxFailedIndexes",
     "podFailurePolicy.**",
     "podReplacementPolicy",
+    "scheduling.disruptionMode.single",
+    "scheduling.schedulingPolicy.basic",
+    "scheduling.schedulingPolicy.gang.minCount",
     "successPolicy.**",
     "suspend",
     "template.metadata.**",

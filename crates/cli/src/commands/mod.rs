@@ -9,6 +9,7 @@ pub mod history;
 pub mod image;
 pub mod job_logs;
 pub mod logs;
+pub mod queue;
 mod recreate;
 pub mod run;
 pub mod select;

@@ -36,6 +36,7 @@ pub fn set_items(job: &mut Value, items: &ItemIndexes) {
 }
 
 /// Applies the options that are set. Resources and variables go to every main container.
+/// `--gpus` depends on the nodes, so it is left to `Workload::request_gpus`.
 ///
 /// # Errors
 ///
@@ -45,6 +46,12 @@ pub fn apply(job: &mut Value, options: &ExecutionOptions) -> Result<(), Failure>
     if let Some(parallelism) = options.parallelism {
         let completions = spec["completions"].as_u64().unwrap_or(u64::MAX);
         spec["parallelism"] = completions.min(parallelism.into()).into();
+        // A gang may not be larger than the parallelism. It shrinks only if fewer items are left.
+        if let Some(count) = spec.pointer_mut("/scheduling/schedulingPolicy/gang/minCount")
+            && count.as_u64() > Some(completions)
+        {
+            *count = completions.into();
+        }
     }
     if let Some(retries) = options.retries {
         let is_per_index = spec["backoffLimitPerIndex"].is_number();

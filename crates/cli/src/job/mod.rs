@@ -3,6 +3,7 @@
 mod arguments;
 mod build;
 mod execution;
+pub(crate) mod gpus;
 pub(crate) mod lines;
 mod options;
 pub(crate) mod references;
@@ -13,6 +14,7 @@ mod validate;
 
 pub use build::Caller;
 pub(crate) use build::{build, find_flag, place_here};
+pub use gpus::GpuRequest;
 pub use options::{CommandOptions, ExecutionOptions, Mount, PolicyOptions, parse_memory};
 use piecework_api::items::{INPUTS_ANNOTATION, Inputs};
 use piecework_codec::Codec;

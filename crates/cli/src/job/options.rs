@@ -6,6 +6,7 @@ use clap::Args;
 use piecework_api::{items::ItemIndexes, names, quantity::Quantity};
 use piecework_images::reference::Reference;
 
+use super::GpuRequest;
 use crate::{history::parse_job, limits::MIN_MEMORY_BYTES, options::parse_duration};
 
 /// A Job that runs one command, once or for each item.
@@ -55,6 +56,9 @@ pub struct ExecutionOptions {
     /// CPUs for each item, such as 2 or 0.5.
     #[arg(long, value_name = "N", value_parser = parse_cpus)]
     pub cpus: Option<String>,
+    /// GPUs for each item, such as 1 or amd.com/gpu=2 [default kind: the one that the nodes have].
+    #[arg(long, value_name = "[KIND=]N")]
+    pub gpus: Option<GpuRequest>,
     /// Memory for each item, such as 512Mi or 8Gi.
     #[arg(long, value_name = "SIZE", value_parser = parse_memory)]
     pub memory: Option<String>,

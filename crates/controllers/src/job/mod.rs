@@ -15,6 +15,7 @@ mod applier;
 #[cfg(test)]
 pub(crate) mod applier_tests;
 mod dependencies;
+mod gang_quotas;
 mod grace_period;
 mod inputs;
 mod instrumentation;
@@ -31,6 +32,7 @@ use std::{sync::Arc, time::Duration};
 use adoption::{BY_SCOPE, UNCONTROLLED_TRACKED};
 use applier::{ApplyError, JobApplier};
 use dependencies::DependencyResolver;
+use gang_quotas::GangQuotas;
 use inputs::InputLoader;
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::{batch::v1::Job, core::v1::Pod};
@@ -76,8 +78,13 @@ pub(crate) fn start(
         Scope::Everything | Scope::Workloads => (BUILTIN_MANAGER.to_owned(), true),
         Scope::ManagedBy(name) => (name.clone(), false),
     };
-    let settings =
-        Settings { backoff_cap: cap, managed_by, handles_unmanaged_jobs, ..Settings::default() };
+    let settings = Settings {
+        backoff_cap: cap,
+        managed_by,
+        handles_unmanaged_jobs,
+        has_gang_scheduler: options.scope == Scope::Everything,
+        ..Settings::default()
+    };
     crate::webhook::start(informers, client, clock, options, &settings, tasks);
     let states = JobStates::new(settings.clone());
     let cached_jobs = informers.jobs.cache.clone();
@@ -117,6 +124,7 @@ pub(crate) fn start(
         ),
         metrics,
         quota_waiters,
+        gang_quotas: GangQuotas::new(informers, &queue),
         queue: queue.clone(),
     });
     for _ in 0..options.job_workers.max(1) {
@@ -157,6 +165,7 @@ struct JobController {
     applier: JobApplier,
     metrics: Arc<Metrics>,
     quota_waiters: QuotaWaiters,
+    gang_quotas: Arc<GangQuotas>,
     queue: Workqueue<String>,
 }
 
@@ -169,6 +178,7 @@ impl JobController {
     async fn sync(&self, key: String) -> Result<Requeue, ApplyError> {
         let Some(job) = self.jobs.get(&key) else {
             self.quota_waiters.leave(&key);
+            self.gang_quotas.forget(&key);
             // Drop the timer, which may be months away.
             self.queue.cancel_delay(&key);
             return Ok(Requeue::No);
@@ -190,6 +200,7 @@ impl JobController {
         let quota_delay = self.quota_waiters.begin_sync(&key);
         state.quota_blocked_until =
             quota_delay.map(|remaining| now.saturating_add(remaining).unwrap_or(Timestamp::MAX));
+        state.quota_hold = self.gang_quotas.observe(&key, &job, &pods);
         state.is_under_load = self.queue.in_progress() >= limits::HIGH_LOAD_JOBS;
         if is_managed(&job, &state.settings) {
             state.dependencies = self.dependencies.observe(&job, now).await;
@@ -208,6 +219,7 @@ impl JobController {
         let outcome = self.applier.apply(&job, plan).await;
         if let Err(ApplyError::QuotaExceeded { shortage, made_progress }) = &outcome {
             self.quota_waiters.join(&key, shortage, *made_progress);
+            self.gang_quotas.record_rejection(&key, shortage);
         } else if quota_delay.is_none() {
             self.quota_waiters.leave(&key);
         }

@@ -7,9 +7,28 @@
 use std::collections::BTreeMap;
 
 use piecework_reconcile::ownership::uid;
-use piecework_scheduler::SchedulingDecision;
+use piecework_scheduler::{SchedulingDecision, waiting::is_behind_reservation};
 
-use crate::limits::REPORTS_PER_ROUND;
+use crate::limits::{QUEUE_HEAD, REPORTS_PER_ROUND};
+
+/// Drops the reports about a reservation beyond the first few of each namespace, for Pods that
+/// already have a reason. Otherwise each reservation would rewrite the whole backlog twice.
+pub(super) fn limit_reservation_reports(
+    decisions: &mut Vec<SchedulingDecision>,
+    has_reason: impl Fn(&str) -> bool,
+) {
+    let mut counts: BTreeMap<Option<String>, usize> = BTreeMap::new();
+    decisions.retain(|decision| match decision {
+        SchedulingDecision::Unschedulable { pod, message, .. }
+            if is_behind_reservation(message) =>
+        {
+            let count = counts.entry(pod.metadata.namespace.clone()).or_default();
+            *count += 1;
+            *count <= QUEUE_HEAD || !has_reason(uid(&pod.metadata))
+        }
+        _ => true,
+    });
+}
 
 /// Deferred `Unschedulable` decisions by Pod UID.
 #[derive(Default)]
@@ -104,6 +123,18 @@ mod tests {
         );
         assert_eq!(uids(&deferred.next_batch(Vec::new(), |_, _| false, |_| true)), ["new"]);
         assert!(deferred.is_empty());
+    }
+
+    #[test]
+    fn reservation_does_not_rewrite_backlog() {
+        let refuse = |number: usize| SchedulingDecision::Unschedulable {
+            pod: pod(&number.to_string()),
+            message: piecework_scheduler::waiting::RESERVED_FOR_ANOTHER_POD.into(),
+            keeps_nomination: false,
+        };
+        let mut decisions = (0..1000).map(refuse).chain([unschedulable("full")]).collect();
+        limit_reservation_reports(&mut decisions, |uid| uid != "999");
+        assert_eq!(uids(&decisions)[QUEUE_HEAD..], ["999", "full"]);
     }
 
     #[test]

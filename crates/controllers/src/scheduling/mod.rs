@@ -5,6 +5,7 @@
 //! twice.
 
 mod deferred_reports;
+mod gangs;
 pub(crate) mod metrics;
 mod storage;
 
@@ -17,8 +18,9 @@ use std::{
     time::Duration,
 };
 
-use deferred_reports::DeferredReports;
+use deferred_reports::{DeferredReports, limit_reservation_reports};
 use futures::{StreamExt, stream};
+use gangs::GangTracker;
 use jiff::Timestamp;
 use k8s_openapi::api::{
     core::v1::{
@@ -43,7 +45,7 @@ use piecework_client::{
 };
 use piecework_reconcile::ownership::{self, ObjectRef};
 use piecework_scheduler::{
-    SCHEDULER_NAME, SchedulingDecision,
+    Memory, SCHEDULER_NAME, SchedulingDecision, SchedulingOrder, Snapshot,
     pods::{PlacedPod, PodIndex},
     preemption,
     queue::SchedulingRound,
@@ -70,6 +72,7 @@ pub(crate) fn start(
     client: &Client,
     clock: &Arc<dyn Clock>,
     host: Option<String>,
+    order: SchedulingOrder,
     all_metrics: &Metrics,
     tasks: &mut Tasks,
 ) {
@@ -116,7 +119,7 @@ pub(crate) fn start(
         .storage_classes
         .informer
         .add_handler(move |_: &Delta<StorageClass>| wake.notify_one());
-    // Affinities select namespaces by their labels.
+    // Affinities select namespaces by their labels, and an annotation holds the share weight.
     let wake = changed.clone();
     informers.namespaces.informer.add_handler(move |_: &Delta<Namespace>| wake.notify_one());
     let mut scheduler = Scheduler {
@@ -137,6 +140,9 @@ pub(crate) fn start(
         nodes: informers.nodes.cache.clone(),
         namespaces: informers.namespaces.cache.clone(),
         budgets: informers.disruption_budgets.cache.clone(),
+        order,
+        memory: Memory::default(),
+        gangs: GangTracker::new(informers, changed.clone()),
         assumed: BTreeMap::new(),
         unconfirmed: BTreeMap::new(),
         reported: BTreeMap::new(),
@@ -146,7 +152,9 @@ pub(crate) fn start(
         backoff: Backoff::new(RETRY),
     };
     let all_pods = informers.pods.cache.clone();
+    let jobs = informers.jobs.cache.clone();
     tasks.spawn(async move {
+        jobs.synced().await;
         all_pods.synced().await;
         scheduler.nodes.synced().await;
         scheduler.namespaces.synced().await;
@@ -200,6 +208,9 @@ struct Scheduler {
     namespaces: Cache<Namespace>,
     storage: VolumeSelector,
     budgets: Cache<PodDisruptionBudget>,
+    order: SchedulingOrder,
+    memory: Memory,
+    gangs: GangTracker,
     /// Bound Pods that the watch has not confirmed yet, by UID.
     assumed: BTreeMap<String, Arc<PlacedPod>>,
     /// Assumed Pods whose binding has an unknown outcome, with the time at which to query the
@@ -224,23 +235,33 @@ impl Scheduler {
         let (waiting, placed) = self.snapshot(tail_retry_at.is_some());
         if waiting.pods.is_empty() {
             (self.reported, self.deferred_reports) = Default::default();
+            self.gangs.clear_timers();
             return limits::UNSCHEDULABLE_RETRY;
         }
         let started_at = Instant::now();
         let (namespaces, claims, budgets) =
             (self.namespaces.list(), self.storage.snapshot(&waiting.pods), self.budgets.list());
-        let decisions = waiting.retain_conclusive(schedule(
-            &self.nodes.list(),
-            &placed,
-            &waiting.pods,
-            &namespaces,
-            &claims,
-            &budgets,
-        ));
+        let snapshot = Snapshot {
+            now: self.clock.now(),
+            order: self.order,
+            nodes: &self.nodes.list(),
+            placed: &placed,
+            pending: &waiting.pods,
+            frontier: &waiting.frontier,
+            namespaces: &namespaces,
+            claims: &claims,
+            budgets: &budgets,
+            quorums: &self.gangs.collect_quorums(),
+        };
+        let gang_delay = self.release_stalled_gangs(&snapshot).await;
+        let mut decisions = schedule(&snapshot, &mut self.memory);
         let unschedulable_count = decisions
             .iter()
             .filter(|decision| matches!(decision, SchedulingDecision::Unschedulable { .. }))
             .count();
+        limit_reservation_reports(&mut decisions, |uid| {
+            self.reported.get(uid).is_some_and(|reported| !reported.is_due(snapshot.now))
+        });
         let decisions = self.deferred_reports.next_batch(
             decisions,
             |uid, message| {
@@ -250,6 +271,7 @@ impl Scheduler {
                 self.pods.lock().unwrap_or_else(PoisonError::into_inner).waiting.contains_key(uid)
             },
         );
+        self.report_oversized_gangs(&decisions);
         *self.repeats.get_mut() = 0;
         let scheduler = &*self;
         let outcomes: Vec<DecisionOutcome> = stream::iter(decisions)
@@ -291,7 +313,8 @@ impl Scheduler {
             );
         }
         let delay = tail_retry_at
-            .map_or(limits::UNSCHEDULABLE_RETRY, |until| until.duration_since(Instant::now()));
+            .map_or(limits::UNSCHEDULABLE_RETRY, |until| until.duration_since(Instant::now()))
+            .min(gang_delay);
         if failed {
             return self.backoff.record_failure().min(delay);
         }
@@ -333,6 +356,7 @@ impl Scheduler {
 
     /// Returns a consistent snapshot of the pending Pods and, if there are any, the placed Pods.
     fn snapshot(&mut self, only_head: bool) -> (SchedulingRound, Vec<Arc<PlacedPod>>) {
+        let nodes = if only_head { self.nodes.list() } else { Vec::new() };
         let pods = self.pods.lock().unwrap_or_else(PoisonError::into_inner);
         self.assumed.retain(|uid, _| pods.waiting.contains_key(uid));
         self.unconfirmed.retain(|uid, _| self.assumed.contains_key(uid));
@@ -340,15 +364,18 @@ impl Scheduler {
             self.reported.retain(|uid, _| pods.waiting.contains_key(uid));
         }
         let is_unbound = |pod: &Pod| !self.assumed.contains_key(ownership::uid(&pod.metadata));
-        let waiting = if only_head {
-            pods.queue.select_head(limits::QUEUE_HEAD, is_unbound)
-        } else {
-            pods.queue.select_all(is_unbound)
-        };
-        let placed = if waiting.pods.is_empty() {
+        let placed = if pods.waiting.len() == self.assumed.len() {
             Vec::new()
         } else {
             pods.placed.values().chain(self.assumed.values()).cloned().collect()
+        };
+        let waiting = if only_head {
+            let (now, order) = (self.clock.now(), self.order);
+            let cluster =
+                Snapshot { now, order, nodes: &nodes, placed: &placed, ..Snapshot::default() };
+            pods.queue.select_head(limits::QUEUE_HEAD, &cluster, &self.memory, is_unbound)
+        } else {
+            pods.queue.select_all(is_unbound)
         };
         (waiting, placed)
     }
@@ -434,25 +461,9 @@ impl Scheduler {
         let explanation =
             format!("{SCHEDULER_NAME}: preempting to accommodate a higher priority pod");
         for victim in victims.iter().filter(|victim| victim.metadata.deletion_timestamp.is_none()) {
-            let api: Api<Pod> = Api::namespaced(
-                self.client.clone(),
-                victim.metadata.namespace.as_deref().unwrap_or_default(),
-            );
-            let victim_ref = ObjectRef::from_meta(&victim.metadata);
-            let target = writes::build_disruption_target(
-                victim.metadata.generation,
-                preemption::REASON,
-                &explanation,
-                self.clock.now(),
-            );
-            match writes::mark_disrupted(&api, &victim_ref, target).await {
-                Ok(true) => {}
-                // The victim has already finished or been deleted.
-                Ok(false) => continue,
-                Err(error) if is_not_found(&error) || is_conflict(&error) => continue,
-                Err(error) => return Err(error),
+            if !self.evict(victim, preemption::REASON, &explanation).await? {
+                continue;
             }
-            writes::delete(&api, &victim_ref, PropagationPolicy::Background).await?;
             let preemptor_uid = pod.metadata.uid.as_deref().unwrap_or_default();
             self.publish_event(
                 victim,
@@ -462,6 +473,21 @@ impl Scheduler {
             );
         }
         Ok(outcome)
+    }
+
+    /// Marks a Pod as disrupted and deletes it. Returns `false` if it has finished or is gone.
+    async fn evict(&self, pod: &Pod, reason: &str, message: &str) -> Result<bool, kube::Error> {
+        let reference = ObjectRef::from_meta(&pod.metadata);
+        let api: Api<Pod> = Api::namespaced(self.client.clone(), &reference.namespace);
+        let (generation, now) = (pod.metadata.generation, self.clock.now());
+        let target = writes::build_disruption_target(generation, reason, message, now);
+        match writes::mark_disrupted(&api, &reference, target).await {
+            Ok(true) => {}
+            Err(error) if is_not_found(&error) || is_conflict(&error) => return Ok(false),
+            other => return other,
+        }
+        writes::delete(&api, &reference, PropagationPolicy::Background).await?;
+        Ok(true)
     }
 
     /// Marks a Pod unschedulable and publishes an Event. `nominated` sets `nominatedNodeName`: an

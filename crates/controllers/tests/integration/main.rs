@@ -6,6 +6,7 @@
 mod cluster;
 mod cronjobs;
 mod fairness;
+mod gangs;
 mod garbage_collection;
 mod jobs;
 mod metrics;

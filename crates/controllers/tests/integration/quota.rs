@@ -16,7 +16,7 @@ fn get_usage(quota: &ResourceQuota, name: &str) -> Option<String> {
     quota.status.as_ref()?.used.as_ref()?.get(name).map(|amount| amount.0.clone())
 }
 
-async fn create_quota(cluster: &TestCluster, hard: Value) -> Api<ResourceQuota> {
+pub async fn create_quota(cluster: &TestCluster, hard: Value) -> Api<ResourceQuota> {
     let quotas: Api<ResourceQuota> = Api::namespaced(cluster.client.clone(), "default");
     let quota =
         piecework_codec::from_value(json!({"metadata": {"name": "q"}, "spec": {"hard": hard}}))

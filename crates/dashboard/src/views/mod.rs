@@ -12,6 +12,7 @@ mod live_attempts;
 mod log;
 mod nodes;
 mod phases;
+mod queue;
 mod rates;
 mod session;
 mod statistics;
@@ -33,6 +34,7 @@ pub fn routes() -> Router<Gateway> {
         .merge(jobs::routes())
         .merge(log::routes())
         .merge(nodes::routes())
+        .merge(queue::routes())
         .merge(session::routes())
         .merge(statistics::routes())
 }

@@ -69,12 +69,15 @@ pub struct PodDemand {
     pub running_for: Option<String>,
 }
 
-#[derive(Clone, Copy, Default, Serialize)]
+#[derive(Clone, Default, Serialize)]
 #[serde(rename_all = "camelCase")]
 struct Resources {
     #[serde(rename = "cpuCores", serialize_with = "serialize_cores")]
     millicores: i64,
     memory_bytes: i64,
+    /// The counts of extended resources, by name.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    devices: BTreeMap<String, i64>,
 }
 
 /// Returns the route of the list.
@@ -130,7 +133,7 @@ fn build_rows(nodes: &[Arc<NodeRow>], pods: &[Arc<PodDemand>], metrics: &Value) 
     for pod in pods {
         if let Some(row) = pod.node.as_deref().and_then(|name| rows.get_mut(name)) {
             row.pods += 1;
-            row.allocated += pod.requests;
+            row.allocated += &pod.requests;
         }
     }
     for item in metrics["items"].as_array().into_iter().flatten() {
@@ -151,7 +154,7 @@ fn group_waiting(pods: &[Arc<PodDemand>]) -> Vec<WaitingGroup> {
             ..WaitingGroup::default()
         });
         group.pods += 1;
-        group.requests += pod.requests;
+        group.requests += &pod.requests;
         if let Some(message) = &pod.message {
             group.message.clone_from(message);
         }
@@ -210,19 +213,31 @@ impl Resources {
         Self {
             millicores: amounts.get("cpu").map_or(0, Quantity::milli),
             memory_bytes: amounts.get("memory").map_or(0, Quantity::value),
+            devices: (amounts.iter())
+                .filter(|(name, amount)| name.contains('/') && amount.value() > 0)
+                .map(|(name, amount)| (name.to_string(), amount.value()))
+                .collect(),
         }
     }
 
     fn from_usage(usage: &Value) -> Option<Self> {
         let parse = |name: &str| Quantity::parse(usage[name].as_str()?).ok();
-        Some(Self { millicores: parse("cpu")?.milli(), memory_bytes: parse("memory")?.value() })
+        Some(Self {
+            millicores: parse("cpu")?.milli(),
+            memory_bytes: parse("memory")?.value(),
+            ..Self::default()
+        })
     }
 }
 
-impl AddAssign for Resources {
-    fn add_assign(&mut self, other: Self) {
+impl AddAssign<&Self> for Resources {
+    fn add_assign(&mut self, other: &Self) {
         self.millicores = self.millicores.saturating_add(other.millicores);
         self.memory_bytes = self.memory_bytes.saturating_add(other.memory_bytes);
+        for (name, count) in &other.devices {
+            let total = self.devices.entry(name.clone()).or_default();
+            *total = total.saturating_add(*count);
+        }
     }
 }
 
@@ -240,7 +255,7 @@ mod tests {
     #[test]
     fn sums_requests_by_node_and_waiting_owner() {
         let pods = [Some("a"), Some("a"), Some("a"), Some("removed"), None, None].map(|node| {
-            let resources = json!({"requests": {"cpu": "100m", "memory": "1Ki"}});
+            let resources = json!({"requests": {"cpu": "100m", "memory": "1Ki", "a.io/b": "2"}});
             let pod = json!({
                 "metadata": {"ownerReferences": [{"kind": "Job", "name": "j", "controller": true}]},
                 "spec": {"nodeName": node, "containers": [{"name": "c", "resources": resources}]},
@@ -253,7 +268,10 @@ mod tests {
         let metrics = json!({"items": [{"metadata": {"name": "a"}, "usage": usage}]});
 
         let row = json!(build_rows(&nodes, &pods, &metrics)[0]);
-        assert_eq!(row["allocated"], json!({"cpuCores": 0.3, "memoryBytes": 3072}));
+        assert_eq!(
+            row["allocated"],
+            json!({"cpuCores": 0.3, "memoryBytes": 3072, "devices": {"a.io/b": 6}})
+        );
         assert_eq!(row["used"], json!({"cpuCores": 0.25, "memoryBytes": 2048}));
         assert_eq!(row["problems"], json!(["Cordoned"]));
         assert!(build_rows(&nodes, &pods, &Value::Null)[0].used.is_none());

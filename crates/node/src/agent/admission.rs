@@ -11,9 +11,11 @@ use piecework_api::{
     host_port::{self, HostPort},
     huge_pages,
 };
+use tokio::sync::watch;
 
 use crate::{
     pod::{
+        devices::{self, DeviceCounts},
         observed::Rejection,
         resources::{Requests, compute_pod_huge_pages, compute_pod_requests},
         spec,
@@ -28,6 +30,8 @@ pub struct Admission {
     max_pods: i64,
     /// Capacity in bytes, by page size.
     huge_pages: BTreeMap<u64, u64>,
+    /// The current number of CDI devices of each kind.
+    devices: watch::Receiver<DeviceCounts>,
     /// Keyed by Pod UID.
     admitted: BTreeMap<String, Reservation>,
     /// Sum of the requests of all admitted Pods.
@@ -39,6 +43,7 @@ pub struct Admission {
 struct Reservation {
     requests: Requests,
     ports: Vec<HostPort>,
+    devices: DeviceCounts,
     huge_pages: BTreeMap<u64, u64>,
 }
 
@@ -49,6 +54,7 @@ impl Admission {
             capacity,
             max_pods: i64::from(max_pods),
             huge_pages: BTreeMap::new(),
+            devices: watch::channel(DeviceCounts::new()).1,
             admitted: BTreeMap::new(),
             total: Requests::default(),
         }
@@ -57,6 +63,11 @@ impl Admission {
     /// Sets the capacity of huge pages: bytes by page size.
     pub fn with_huge_pages(self, huge_pages: BTreeMap<u64, u64>) -> Self {
         Admission { huge_pages, ..self }
+    }
+
+    /// Sets the source of the device capacity.
+    pub fn with_devices(self, devices: watch::Receiver<DeviceCounts>) -> Self {
+        Admission { devices, ..self }
     }
 
     /// Admits a Pod if it has already started or fits. Returns the rejection otherwise.
@@ -76,6 +87,7 @@ impl Admission {
             .map(|spec| Reservation {
                 requests: compute_pod_requests(spec),
                 huge_pages: compute_pod_huge_pages(spec),
+                devices: devices::compute_requests(spec),
                 ports: host_port::from_spec(spec),
             })
             .unwrap_or_default();
@@ -89,6 +101,7 @@ impl Admission {
             check_pressure()
                 .or_else(|| self.check_resources(reservation.requests))
                 .or_else(|| self.check_huge_pages(&reservation.huge_pages))
+                .or_else(|| self.check_devices(&reservation.devices))
                 .or_else(|| self.check_host_ports(&reservation.ports))
         };
         if rejection.is_none() {
@@ -137,6 +150,16 @@ impl Admission {
                     capacity,
                 )
             })
+        })
+    }
+
+    fn check_devices(&self, requests: &DeviceCounts) -> Option<Rejection> {
+        requests.iter().find_map(|(kind, &requested)| {
+            let capacity = *self.devices.borrow().get(kind)?;
+            let reserved = self.admitted.values().filter_map(|pod| pod.devices.get(kind));
+            let used = reserved.copied().fold(0, usize::saturating_add);
+            (requested > capacity.saturating_sub(used))
+                .then(|| build_shortage_rejection(kind, requested, used, capacity))
         })
     }
 

@@ -5,6 +5,7 @@
 //! cleanup starts only after the initial list is complete.
 
 pub mod admission;
+pub mod device_monitor;
 mod log_cleanup;
 pub mod pod_cache;
 
@@ -83,14 +84,16 @@ pub async fn run(
     let mut pods_with_files: BTreeSet<String> = records.keys().cloned().collect();
     pods_with_files.extend(disk::list_names(context.paths.all_volumes()).await);
     pods_with_files.extend(disk::list_names(context.paths.tmpfs_root()).await);
+    pods_with_files.extend(context.devices.list_holders());
     let facts = &context.facts;
     let capacity = Requests {
         cpu_millis: facts.cpu_millis,
         memory_bytes: facts.memory_bytes,
         storage_bytes: facts.ephemeral_storage_bytes,
     };
-    let admission =
-        Admission::new(capacity, context.max_pods).with_huge_pages(context.huge_pages.clone());
+    let admission = Admission::new(capacity, context.max_pods)
+        .with_huge_pages(context.huge_pages.clone())
+        .with_devices(context.devices.watch_capacity());
     let (workers, updates, stop) = (JoinSet::new(), BTreeMap::new(), shutdown.clone());
     let (finished_pods, log_removal) = (BTreeMap::new(), LogRemovalQueue::default());
     let mut agent = Agent {

@@ -1,7 +1,7 @@
-//! Publishes Pod Events with upstream's reasons and messages. Publishing does not wait for the API
+//! Publishes Events with upstream's reasons and messages. Publishing does not wait for the API
 //! write.
 
-use k8s_openapi::api::core::v1::Pod;
+use k8s_openapi::api::core::v1::{ObjectReference, Pod};
 use piecework_client::{
     owner::object_reference,
     recorder::{EventNote, EventType},
@@ -35,6 +35,19 @@ pub fn publish(
         };
         object.field_path = Some(format!("spec.{list}{{{name}}}"));
     }
+    context.recorder.publish(EventNote { object, event_type, reason: reason.to_owned(), message });
+}
+
+/// Publishes an Event about this Node.
+pub fn publish_node(context: &Context, event_type: EventType, reason: &str, message: String) {
+    let name = context.facts.node_name.clone();
+    // Like upstream, use the node name as the UID, which the agent may not know.
+    let object = ObjectReference {
+        kind: Some("Node".into()),
+        name: Some(name.clone()),
+        uid: Some(name),
+        ..ObjectReference::default()
+    };
     context.recorder.publish(EventNote { object, event_type, reason: reason.to_owned(), message });
 }
 

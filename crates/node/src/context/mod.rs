@@ -20,6 +20,7 @@ use tokio::sync::watch;
 use super::images::Images;
 use crate::{
     Options,
+    devices::manager::DeviceManager,
     history::reporter::Reporter,
     host::{info::HostInfo, paths::Paths},
     host_shutdown::HostShutdown,
@@ -37,6 +38,7 @@ pub struct Context {
     pub client: kube::Client,
     pub runtime: Arc<dyn Runtime>,
     pub images: Images,
+    pub devices: DeviceManager,
     pub clock: Arc<dyn Clock>,
     pub recorder: Recorder,
     pub history: Reporter,
@@ -94,6 +96,7 @@ impl Context {
         };
         Context {
             history: Reporter::open(client.clone(), paths.spool(), MAX_SPOOLED_OUTPUT_BYTES),
+            devices: DeviceManager::new(paths.clone()),
             client,
             runtime,
             images,

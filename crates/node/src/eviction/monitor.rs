@@ -10,11 +10,8 @@
 use std::{convert::Infallible, path::PathBuf, sync::Arc};
 
 use jiff::{SignedDuration, Timestamp};
-use k8s_openapi::api::core::v1::{ObjectReference, Pod};
-use piecework_client::{
-    informer::Cache,
-    recorder::{EventNote, EventType},
-};
+use k8s_openapi::api::core::v1::Pod;
+use piecework_client::{informer::Cache, recorder::EventType};
 use piecework_runtime::SandboxUsage;
 
 use super::{
@@ -117,7 +114,8 @@ impl<'a> EvictionMonitor<'a> {
             threshold = shortage.threshold,
             "the node is low on resources"
         );
-        self.publish_node_event(
+        events::publish_node(
+            &self.context,
             EventType::Warning,
             "EvictionThresholdMet",
             format!("Attempting to reclaim {}", shortage.signal.resource()),
@@ -151,7 +149,7 @@ impl<'a> EvictionMonitor<'a> {
         let before = self.context.pressures.send_replace(evaluation.pressures.clone());
         for reason in list_transition_reasons(&before, &evaluation.pressures) {
             let message = format!("Node {} status is now: {reason}", self.context.facts.node_name);
-            self.publish_node_event(EventType::Normal, reason, message);
+            events::publish_node(&self.context, EventType::Normal, reason, message);
         }
         evaluation
     }
@@ -347,23 +345,6 @@ impl<'a> EvictionMonitor<'a> {
         }
         let processes = self.context.runtime.usage(uid).await.ok().flatten();
         PodUsage { pod, processes, disk: PodDiskUsage::default() }
-    }
-
-    fn publish_node_event(&self, event_type: EventType, reason: &str, message: String) {
-        let name = self.context.facts.node_name.clone();
-        // Like upstream, use the node name as the UID, which the agent may not know.
-        let object = ObjectReference {
-            kind: Some("Node".into()),
-            name: Some(name.clone()),
-            uid: Some(name),
-            ..ObjectReference::default()
-        };
-        self.context.recorder.publish(EventNote {
-            object,
-            event_type,
-            reason: reason.into(),
-            message,
-        });
     }
 }
 

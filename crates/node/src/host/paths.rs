@@ -10,6 +10,7 @@ use k8s_openapi::api::core::v1::Pod;
 /// - `volumes/<uid>/<volume>`
 /// - `memory/<uid>/<volume>`
 /// - `pods/<uid>.json`
+/// - `devices/<uid>.json` and `device-kinds.json`
 /// - `spool/`
 #[derive(Debug, Clone)]
 pub struct Paths {
@@ -60,6 +61,21 @@ impl Paths {
     /// Record file of one Pod.
     pub fn record(&self, uid: &str) -> PathBuf {
         self.records().join(format!("{}.json", sanitize(uid)))
+    }
+
+    /// Directory of the device allocations.
+    pub fn device_allocations(&self) -> PathBuf {
+        self.data.join("devices")
+    }
+
+    /// Device allocation of one Pod.
+    pub fn device_allocation(&self, uid: &str) -> PathBuf {
+        self.device_allocations().join(format!("{}.json", sanitize(uid)))
+    }
+
+    /// List of the CDI kinds that the node has ever advertised.
+    pub fn device_kinds(&self) -> PathBuf {
+        self.data.join("device-kinds.json")
     }
 
     /// Directory in which administrators install seccomp profiles for `localhostProfile`.

@@ -31,6 +31,7 @@ use crate::{
         LEASE_RENEWALS, NODE_RETRY_BASE, NODE_RETRY_CAP, NODE_STATUS_PERIOD, NODE_WRITE_TIMEOUT,
         RUNTIME_RESPONSE_TIMEOUT, SHUTDOWN_REPORT_TIMEOUT,
     },
+    pod::devices::DeviceCounts,
     pressure::state::Pressures,
     registration::COMPONENT,
 };
@@ -47,6 +48,8 @@ pub struct Heartbeat {
     pub lease_seconds: i32,
     /// Current pressure conditions. Changes are reported immediately.
     pub pressures: watch::Receiver<Pressures>,
+    /// The number of CDI devices of each kind. Changes are reported immediately.
+    pub devices: watch::Receiver<DeviceCounts>,
     /// The reason that the node cannot run Pods, if any. Changes are reported immediately.
     pub not_ready_reason: watch::Receiver<Option<String>>,
     pub images: Images,
@@ -84,6 +87,7 @@ impl Heartbeat {
         let period =
             Duration::from_secs(self.lease_seconds.max(1).unsigned_abs().into()) / LEASE_RENEWALS;
         let mut pressures = self.pressures.clone();
+        let mut devices = self.devices.clone();
         let mut readiness = self.not_ready_reason.clone();
         loop {
             let shutting_down = self.host_shutdown.has_begun();
@@ -108,6 +112,7 @@ impl Heartbeat {
                     // If the Node was replaced, a Lease owned by the old UID gets garbage
                     // collected.
                     node_uid(&current) != uid
+                        || !node::advertises_devices(&current, &self.devices.borrow())
                         || is_outdated(&current, self.not_ready_message().as_deref())
                 },
             );
@@ -146,6 +151,7 @@ impl Heartbeat {
                         true = async {
                             readiness.wait_for(|now| *now != not_ready_reason).await.is_ok()
                         } => {}
+                        Ok(()) = devices.changed() => {}
                         () = tokio::time::sleep(period) => {}
                     }
                 }
@@ -218,12 +224,14 @@ impl Heartbeat {
     }
 
     fn build_status_patch(&self, current: &Node) -> serde_json::Value {
-        self.node_info.build_status_patch(
+        let mut patch = self.node_info.build_status_patch(
             current,
             self.not_ready_message().as_deref(),
             &self.pressures.borrow(),
             self.clock.now(),
-        )
+        );
+        node::add_devices(&mut patch, &self.devices.borrow());
+        patch
     }
 
     fn not_ready_message(&self) -> Option<String> {
@@ -288,6 +296,7 @@ mod tests {
             node_info: NodeInfo { identity: "own".into(), ..node_info() },
             lease_seconds: 40,
             pressures,
+            devices: watch::channel(DeviceCounts::new()).1,
             not_ready_reason: watch::channel(None).1,
             images: ImageStore::open(directory.path()).unwrap().into(),
             host_shutdown: HostShutdown::default(),

@@ -18,6 +18,7 @@ use tokio::sync::SetOnce;
 use crate::{
     host::info::HostInfo,
     limits::{MAX_REPORTED_IMAGE_NAMES, MAX_REPORTED_IMAGES},
+    pod::{devices::DeviceCounts, resources::get_quantity},
     pressure::{signal::Pressure, state::Pressures},
 };
 
@@ -202,6 +203,25 @@ impl NodeInfo {
             },
         })
     }
+}
+
+/// Adds CDI devices to the capacity and the allocatable resources in a status patch.
+pub fn add_devices(patch: &mut Value, devices: &DeviceCounts) {
+    for (kind, count) in devices {
+        for list in ["capacity", "allocatable"] {
+            patch["status"][list][kind] = json!(count.to_string());
+        }
+    }
+}
+
+/// Returns `true` if the Node's capacity has these numbers of devices.
+pub fn advertises_devices(node: &Node, devices: &DeviceCounts) -> bool {
+    devices.iter().all(|(kind, count)| get_capacity(node, kind) == Some(*count))
+}
+
+/// Returns the Node's capacity of an extended resource.
+pub fn get_capacity(node: &Node, resource: &str) -> Option<usize> {
+    get_quantity(node.status.as_ref()?.capacity.as_ref(), resource)?.value().try_into().ok()
 }
 
 /// Returns `true` if the extended resources in `capacity` and `allocatable` differ.

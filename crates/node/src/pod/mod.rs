@@ -11,6 +11,7 @@ pub mod attempt;
 pub mod clock_jump;
 pub mod condition;
 pub mod container_status;
+pub mod devices;
 pub mod forced_restart;
 pub mod initialization;
 #[cfg(test)]

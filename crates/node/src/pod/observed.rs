@@ -12,6 +12,7 @@ use jiff::{SignedDuration, Timestamp};
 
 use super::{
     attempt::{Attempt, AttemptState, HookState, Termination},
+    devices::Allocation,
     forced_restart::ForcedRestart,
     probe::{ProbeKind, ProbeResult, ProbeThresholds},
 };
@@ -39,6 +40,8 @@ pub struct ObservedPod {
     /// Set if the node is evicting the Pod.
     pub evicted: Option<PodEviction>,
     pub volumes: VolumeState,
+    /// The Pod's devices. Kept after their release, for the final status.
+    pub devices: Allocation,
     /// When the Pod began stopping.
     pub stopping_since: Option<Timestamp>,
     /// End of the Pod's grace period. Later stop requests can only move it earlier.
@@ -308,6 +311,7 @@ impl ObservedPod {
             rejection: None,
             evicted: None,
             volumes: VolumeState::Kept,
+            devices: Allocation::new(),
             stopping_since: None,
             grace_ends_at: None,
             deadline_exceeded: false,

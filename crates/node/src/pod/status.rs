@@ -12,7 +12,7 @@ use k8s_openapi::{
 use super::{
     condition::{self, ConditionUpdate},
     container_status::{PodContext, RestartStatus, build_container_status, shorten_messages},
-    initialization,
+    devices, initialization,
     observed::{ObservedPod, SandboxState},
     outcome::{self, PodOutcome, StopReason},
     resources,
@@ -84,7 +84,12 @@ pub fn compute_status(pod: &Pod, observed: &ObservedPod, now: Timestamp) -> PodS
                 now,
             };
             find_final_container_status(list, &container.name, terminal).unwrap_or_else(|| {
-                build_container_status(container, observed.containers.get(&container.name), context)
+                let name = &container.name;
+                let mut status =
+                    build_container_status(container, observed.containers.get(name), context);
+                status.allocated_resources_status =
+                    devices::build_status(pod_spec, name, &observed.devices);
+                status
             })
         };
         let init_statuses: Vec<ContainerStatus> = init

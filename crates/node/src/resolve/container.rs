@@ -102,6 +102,7 @@ pub fn build_container_spec(
         user: process::resolve_user(&display_name(inputs.pod), spec, inputs.container, config)?,
         supplemental_groups: process::collect_supplemental_groups(spec),
         mounts,
+        devices: Default::default(),
         resources: resources::build_container_resources(
             spec,
             inputs.container,

@@ -240,6 +240,7 @@ impl Worker {
         let mut report_deadline = None;
         loop {
             self.catch_up();
+            self.sync_devices();
             let terminating = self.observe_host_shutdown();
             let (wake, pending) = self.start_due_actions();
             if !self.ready.is_empty() {
@@ -303,6 +304,18 @@ impl Worker {
             self.start_reports(self.context.clock.now(), true);
         }
         WorkerExit::Gone { uid: self.uid }
+    }
+
+    /// Copies the device allocation into the Pod state. Releases it if the Pod has ended without a
+    /// sandbox to remove, as it can after a reboot.
+    fn sync_devices(&mut self) {
+        let Some(allocation) = self.context.devices.get_allocation(&self.uid) else { return };
+        self.observed.devices = allocation;
+        if matches!(self.observed.sandbox, SandboxState::Absent | SandboxState::Removed)
+            && self.desired.newest().is_none_or(|pod| spec::has_terminated(&pod))
+        {
+            self.context.devices.release(&self.uid);
+        }
     }
 
     /// Passes a host shutdown on to the Pod state, and returns whether one is in progress.

@@ -108,6 +108,7 @@ pub(super) async fn remove(
             return Observation::SandboxRemoveFailed { at: context.clock.now() };
         }
     }
+    context.devices.release(uid);
     if let Err(error) = remove_files(context, uid, token).await {
         tracing::warn!(uid, %error, "failed to remove Pod volumes and record; will retry");
         return Observation::SandboxRemoveFailed { at: context.clock.now() };

@@ -9,6 +9,7 @@ use piecework_runtime::{ContainerSpec, ContainerState, ContainerStatus};
 use super::{cancellation::Cancellation, exit, pod_volumes::PodVolumes, sources};
 use crate::{
     context::{Context, events, permits::StartKind},
+    devices::manager::DeviceError,
     host::disk,
     limits::MAX_PREVIOUS_LOGS,
     pod::{
@@ -26,6 +27,7 @@ use crate::{
 
 const CONFIG_ERROR: &str = "CreateContainerConfigError";
 const CREATE_ERROR: &str = "CreateContainerError";
+const WAITING_FOR_DEVICES: &str = "WaitingForDevices";
 
 /// The container whose PID namespace an ephemeral container joins.
 #[derive(Debug, Clone)]
@@ -110,8 +112,8 @@ pub async fn start(
             }
         }
         Err((reason, message)) => {
-            if reason == FAILED_MOUNT {
-                events::publish_warning(context, pod, None, FAILED_MOUNT, message.clone());
+            if reason == FAILED_MOUNT || reason == WAITING_FOR_DEVICES {
+                events::publish_warning(context, pod, None, reason, message.clone());
             } else if reason != CANCELLED {
                 events::publish_warning(
                     context,
@@ -243,8 +245,19 @@ async fn try_start(
     } else {
         volumes.run_blocking(prepare).await.map_err(create_error)?
     }?;
-    let runtime_spec =
-        ContainerSpec { target_container, max_log_bytes: context.max_log_bytes, ..runtime_spec };
+    let acquired = context.devices.acquire(uid, pod_spec, &container.name).await;
+    let devices = acquired.map_err(|error| match error {
+        DeviceError::Unavailable { .. }
+        | DeviceError::HeldByOtherAgent(_)
+        | DeviceError::Contended => (WAITING_FOR_DEVICES, error.to_string()),
+        _ => create_error(error.to_string()),
+    })?;
+    let runtime_spec = ContainerSpec {
+        devices,
+        target_container,
+        max_log_bytes: context.max_log_bytes,
+        ..runtime_spec
+    };
     let started = context.permits.run_start(
         pod,
         StartKind::Container,

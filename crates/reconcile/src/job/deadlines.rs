@@ -113,7 +113,9 @@ fn update_creation_timer(sync: &mut JobSync<'_>, limit: SignedDuration) -> Optio
         return None;
     }
     let since = read_timer(sync, CREATION_BLOCKED);
-    let Some(error) = &sync.state.creation_blocker else {
+    let hold = sync.state.quota_hold.as_ref().map(|hold| &hold.message);
+    let hold = hold.filter(|_| sync.status.active.unwrap_or(0) == 0);
+    let Some(error) = hold.or(sync.state.creation_blocker.as_ref()) else {
         // After a restart the timer keeps running, but only a new rejection fails the Job.
         if since.is_some_and(|since| sync.owned.iter().any(|summary| is_recent(summary, since))) {
             stop_timer(sync, CREATION_BLOCKED, "PodCreated");

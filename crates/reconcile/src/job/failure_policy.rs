@@ -9,7 +9,7 @@ use k8s_openapi::api::{
     },
     core::v1::Pod,
 };
-use piecework_api::pod::condition;
+use piecework_api::{gang, pod::condition};
 
 use super::{oom, pods};
 
@@ -26,9 +26,10 @@ pub enum FailureAction {
     FailJob(String),
 }
 
-/// Returns the action of the first rule that matches `pod`. An OOM retry precedes all rules.
+/// Returns the action of the first rule that matches `pod`. OOM retries and released gangs are
+/// ignored, whatever the rules say.
 pub fn evaluate(spec: &JobSpec, pod: &Pod) -> FailureAction {
-    if oom::is_retried(spec, pod) {
+    if oom::is_retried(spec, pod) || gang::is_released(pod) {
         return FailureAction::Ignore;
     }
     let Some(policy) = spec.pod_failure_policy.as_ref() else { return FailureAction::Count };

@@ -18,6 +18,7 @@ pub mod creation;
 pub mod deadlines;
 pub mod dependencies;
 pub mod failure_policy;
+pub mod gang_quota;
 pub mod index_set;
 pub mod indexed;
 pub mod items;
@@ -100,7 +101,7 @@ pub fn reconcile(job: &Job, pods: &[Arc<Pod>], state: &TrackedState, now: Timest
         );
         return plan;
     }
-    plan.problems = supported::find_unsupported_fields(spec);
+    plan.problems = supported::find_unsupported_fields(spec, &state.settings);
     if !plan.problems.is_empty() {
         return plan;
     }

@@ -5,9 +5,11 @@ use std::collections::BTreeMap;
 
 use jiff::Timestamp;
 use k8s_openapi::api::{batch::v1::JobSpec, core::v1::Pod};
+use piecework_api::pod::node;
 
 use super::{
     backoff,
+    gang_quota::QuotaHold,
     index_set::IndexSet,
     indexed::{self, IndexProgress},
     per_index,
@@ -72,6 +74,7 @@ pub struct ScalingInput<'a> {
     pub settings: &'a Settings,
     /// See `TrackedState::quota_blocked_until`.
     pub quota_blocked_until: Option<Timestamp>,
+    pub quota_hold: Option<&'a QuotaHold>,
     pub now: Timestamp,
 }
 
@@ -80,6 +83,11 @@ pub fn plan_changes<'a>(input: &ScalingInput<'a>) -> PodChanges<'a> {
     let active = input.active.len();
     if suspend::is_suspended(input.spec) {
         return select_deletions(input.active, None, active);
+    }
+    if let Some(hold) = input.quota_hold {
+        let mut released = input.active.to_vec();
+        released.retain(|summary| hold.includes_bound || node(summary.pod).is_none());
+        return select_deletions(&released, None, released.len());
     }
     let desired = count_desired_pods(input.spec, active, input.succeeded);
     // With fewer unfinished indexes than Pods, some Pod has an invalid, duplicate or finished index

@@ -565,11 +565,14 @@ fn fail_job_rule_fails_job() {
 
 #[test]
 fn reports_unsupported_fields() {
-    let mut cluster = TestCluster::with_job(|spec| spec.scheduling = Some(Default::default()));
+    let gang = serde_json::json!({"schedulingPolicy": {"gang": {}}});
+    let mut cluster =
+        TestCluster::with_job(|spec| spec.scheduling = serde_json::from_value(gang).ok());
+    cluster.state.settings.has_gang_scheduler = false;
     cluster.observe_all();
     let plan = cluster.plan();
     assert!(plan.stages.is_empty());
-    assert_eq!(plan.problems[0].field, "spec.scheduling");
+    assert_eq!(plan.problems[0].field, "spec.scheduling.schedulingPolicy.gang");
 }
 
 #[test]

@@ -9,7 +9,10 @@ use std::{collections::BTreeSet, sync::Arc};
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::{batch::v1::Job, core::v1::Pod};
 
-use super::{dependencies::ObservedDependencies, items::LoadedInputs, oom::SizeLimits, pods};
+use super::{
+    dependencies::ObservedDependencies, gang_quota::QuotaHold, items::LoadedInputs,
+    oom::SizeLimits, pods,
+};
 use crate::ownership::{self, TRACKING_FINALIZER};
 
 /// How long until an unmet expectation expires (spec/jobs.md appendix B).
@@ -38,6 +41,8 @@ pub struct Settings {
     /// Whether to also handle Jobs without `spec.managedBy`. False if the cluster has its own Job
     /// controller.
     pub handles_unmanaged_jobs: bool,
+    /// Whether piecework's scheduler places the Pods. Other schedulers would split a gang.
+    pub has_gang_scheduler: bool,
 }
 
 impl Default for Settings {
@@ -47,6 +52,7 @@ impl Default for Settings {
             backoff_cap: BACKOFF_CAP,
             managed_by: super::BUILTIN_MANAGER.to_owned(),
             handles_unmanaged_jobs: true,
+            has_gang_scheduler: true,
         }
     }
 }
@@ -86,6 +92,8 @@ pub struct TrackedState {
     /// No Pods are created until this time because a quota was exceeded. Maintained by the
     /// controller, which watches quotas.
     pub quota_blocked_until: Option<Timestamp>,
+    /// Why this gang must give up its quota. Set by the controller for each sync.
+    pub quota_hold: Option<QuotaHold>,
     /// UIDs of Pods whose requested deletion has not been observed yet.
     pub pending_deletions: BTreeSet<String>,
     /// When creations or deletions were last requested.

@@ -2,20 +2,32 @@
 //! misbehaving.
 
 use k8s_openapi::api::batch::v1::JobSpec;
+use piecework_api::gang;
 
-use super::plan::UnsupportedField;
+use super::{Settings, plan::UnsupportedField};
 
 /// Returns one problem for each unsupported field that is set.
-pub fn find_unsupported_fields(spec: &JobSpec) -> Vec<UnsupportedField> {
-    let mut fields = Vec::new();
-    if spec.scheduling.is_some() {
-        fields.push("spec.scheduling");
-    }
-    fields
-        .into_iter()
-        .map(|field| UnsupportedField {
-            field: field.into(),
-            message: format!("{field}: this version of the Job controller does not implement it"),
-        })
-        .collect()
+pub fn find_unsupported_fields(spec: &JobSpec, settings: &Settings) -> Vec<UnsupportedField> {
+    const UNIMPLEMENTED: &str = "this version of the Job controller does not implement it";
+    const NO_SCHEDULER: &str = "this Job controller runs without piecework's scheduler, so the \
+        Pods would be placed individually; use the cluster's own Job controller";
+    let Some(scheduling) = &spec.scheduling else { return Vec::new() };
+    let disrupts_all = scheduling.disruption_mode.as_ref().is_some_and(|mode| mode.all.is_some());
+    let has_claims = scheduling.resource_claims.iter().flatten().next().is_some();
+    let constraints = scheduling.scheduling_constraints.as_ref();
+    let has_topology = constraints.is_some_and(|constraints| constraints.topology.is_some());
+    let lacks_scheduler = gang::min_count(spec).is_some() && !settings.has_gang_scheduler;
+    [
+        (disrupts_all, "spec.scheduling.disruptionMode.all", UNIMPLEMENTED),
+        (has_claims, "spec.scheduling.resourceClaims", UNIMPLEMENTED),
+        (has_topology, "spec.scheduling.schedulingConstraints", UNIMPLEMENTED),
+        (lacks_scheduler, "spec.scheduling.schedulingPolicy.gang", NO_SCHEDULER),
+    ]
+    .into_iter()
+    .filter(|(applies, ..)| *applies)
+    .map(|(_, field, reason)| UnsupportedField {
+        field: field.into(),
+        message: format!("{field}: {reason}"),
+    })
+    .collect()
 }

@@ -4,7 +4,7 @@ use k8s_openapi::{
     api::{batch::v1::Job, core::v1::Pod},
     apimachinery::pkg::apis::meta::v1::ObjectMeta,
 };
-use piecework_api::extensions::AGENT_ANNOTATIONS;
+use piecework_api::{extensions::AGENT_ANNOTATIONS, gang};
 
 use super::claim::build_owner_reference;
 use crate::ownership::{self, TRACKING_FINALIZER};
@@ -35,6 +35,13 @@ pub fn build_pod(job: &Job) -> Option<Pod> {
             meta.annotations.get_or_insert_default().insert(name.into(), value.clone());
         }
     }
+    if let Some(min_count) = job.spec.as_ref().and_then(gang::min_count) {
+        let annotations = meta.annotations.get_or_insert_default();
+        annotations.insert(gang::MIN_COUNT_ANNOTATION.into(), min_count.to_string());
+    } else if let Some(annotations) = &mut meta.annotations {
+        // In a template copied from a gang's Pod, it would keep the Pods pending forever.
+        annotations.remove(gang::MIN_COUNT_ANNOTATION);
+    }
     let mut finalizers = meta.finalizers.unwrap_or_default();
     if !finalizers.iter().any(|finalizer| finalizer == TRACKING_FINALIZER) {
         finalizers.push(TRACKING_FINALIZER.into());
@@ -61,6 +68,15 @@ pub fn format_name_prefix(name: &str, tail: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_template_cannot_mark_pods_as_a_gang() {
+        let mut job = Job::default();
+        job.metadata.uid = Some("uid".into());
+        job.spec.get_or_insert_default().template.metadata.get_or_insert_default().annotations =
+            Some([(gang::MIN_COUNT_ANNOTATION.to_owned(), "2".to_owned())].into());
+        assert_eq!(gang::job_uid(&build_pod(&job).unwrap()), None);
+    }
 
     #[test]
     fn prefix_keeps_its_tail() {

@@ -179,6 +179,12 @@ pub fn build_container_config(
         stdin: spec.stdin,
         stdin_once: spec.stdin_once,
         tty: spec.tty,
+        cdi_devices: spec
+            .devices
+            .names
+            .iter()
+            .map(|name| proto::CdiDevice { name: name.clone() })
+            .collect(),
         linux: Some(proto::LinuxContainerConfig {
             resources: Some(build_resources(spec)),
             security_context: Some(build_security_context(sandbox, spec)?),

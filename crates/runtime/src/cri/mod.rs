@@ -7,6 +7,7 @@
 //! Unlike with the built-in runtime, exits are detected within `RELIST_PERIOD` and the external
 //! runtime owns the Pod network. See `docs/compat.md`.
 
+mod cdi;
 mod cgroups;
 mod client;
 mod config;
@@ -69,6 +70,7 @@ pub struct CriRuntime {
     /// The label value that identifies this data directory's sandboxes and containers.
     root: String,
     version: String,
+    cdi_unsupported_reason: Option<String>,
     states: watch::Receiver<Option<Arc<ContainerStates>>>,
 }
 
@@ -84,9 +86,10 @@ impl CriRuntime {
         let client = Client::new(socket);
         let version: proto::VersionResponse =
             client.call_runtime("Version", proto::Empty {}).await?;
-        if let Some(reason) = readiness::not_ready_reason(
-            &client.call_runtime("Status", proto::StatusRequest { verbose: true }).await?,
-        ) {
+        let status: proto::StatusResponse =
+            client.call_runtime("Status", proto::StatusRequest { verbose: true }).await?;
+        let cdi_unsupported_reason = cdi::unsupported_reason(&version, &status);
+        if let Some(reason) = readiness::not_ready_reason(&status) {
             return Err(Error::Unsupported(format!(
                 "the container runtime at {} {reason}",
                 socket.display()
@@ -118,6 +121,7 @@ impl CriRuntime {
             addresses,
             root,
             version,
+            cdi_unsupported_reason,
             states,
         };
         for uid in list_names(&runtime.pods_directory())?
@@ -361,6 +365,11 @@ impl CriRuntime {
     }
 
     async fn create_container(&self, spec: &ContainerSpec) -> Result<String, Error> {
+        if let Some(reason) = &self.cdi_unsupported_reason
+            && !spec.devices.is_empty()
+        {
+            return Err(Error::Unsupported(reason.clone()));
+        }
         if spec.attempt > 1
             && let Err(error) = self.prune_earlier_attempts(spec).await
         {
@@ -486,6 +495,10 @@ impl Runtime for CriRuntime {
                 .map(|reason| format!("the container runtime {reason}")),
             Err(error) => Some(error.to_string()),
         }
+    }
+
+    async fn cdi_unsupported_reason(&self) -> Option<String> {
+        self.cdi_unsupported_reason.clone()
     }
 
     async fn create_sandbox(&self, spec: &SandboxSpec) -> Result<SandboxStatus, Error> {

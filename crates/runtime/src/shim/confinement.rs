@@ -65,6 +65,7 @@ const DEVICES: &[(u32, u32)] = &[(1, 3), (1, 5), (1, 7), (1, 8), (1, 9), (5, 0),
 
 /// A device allow rule. It displays in cgroup v1 syntax; `linux::cgroup::device_filter` compiles it
 /// for v2.
+#[derive(Clone)]
 pub struct DeviceRule {
     /// `c` or `b`.
     pub kind: char,
@@ -72,7 +73,7 @@ pub struct DeviceRule {
     pub major: Option<u32>,
     pub minor: Option<u32>,
     /// Any of `r` (read), `w` (write) and `m` (mknod).
-    pub access: &'static str,
+    pub access: String,
 }
 
 impl fmt::Display for DeviceRule {
@@ -85,12 +86,13 @@ impl fmt::Display for DeviceRule {
 
 /// Returns the allowlist: `mknod` for any device, and full access to PTYs and `DEVICES`.
 pub fn build_device_rules() -> Vec<DeviceRule> {
-    let wildcard = |kind, major, access| DeviceRule { kind, major, minor: None, access };
+    let wildcard =
+        |kind, major, access: &str| DeviceRule { kind, major, minor: None, access: access.into() };
     let exact = |(major, minor): &(u32, u32)| DeviceRule {
         kind: 'c',
         major: Some(*major),
         minor: Some(*minor),
-        access: "rwm",
+        access: "rwm".into(),
     };
     let general =
         [wildcard('c', None, "m"), wildcard('b', None, "m"), wildcard('c', Some(136), "rwm")];

@@ -194,7 +194,7 @@ fn child_main(
     });
     installed.map_or_else(
         |error| error.to_string(),
-        |streams| plan.program.execute(plan.user.clone(), streams, report),
+        |streams| plan.program.execute(plan.user.clone(), streams, report, || Ok(())),
     )
 }
 

@@ -31,6 +31,9 @@ use std::{
     path::PathBuf,
 };
 
+pub use confinement::DeviceRule;
+pub(crate) use process::command::DEFAULT_PATH;
+
 /// The first argument that makes the binary a shim.
 pub const COMMAND: &str = "shim";
 

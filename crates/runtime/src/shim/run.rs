@@ -18,18 +18,21 @@ use super::{
     confinement,
     oom::OomGroup,
     process::{
-        child::Child,
         init::{self, InitProcess},
         program::Program,
     },
-    rootfs::{Rootfs, bind_mounts, devices::Devices, image_volumes::ImageVolume, scratch::Scratch},
+    rootfs::{
+        Rootfs, bind_mounts, device_mounts, device_nodes::ResolvedNode, devices::Devices,
+        image_volumes::ImageVolume, scratch::Scratch,
+    },
     stdio::{self, attach::AttachServer, log::LogFile, terminal},
     supervise,
     user_namespace::UserNamespace,
 };
 use crate::{
-    ContainerSpec, Error, Exit, clock,
+    ContainerSpec, Error, Exit, HookStage, clock,
     error::Context as _,
+    hooks::ContainerHooks,
     linux::{
         cgroup::{CgroupLayout, hierarchy, usage},
         containers::rootfs_pool,
@@ -136,7 +139,8 @@ fn claim_and_run(directory: &Path, report: &File) -> Result<ContainerCompletion,
     }
     let layout = detect_layout()?;
     let mut attach_server = None;
-    let exit = match start(directory, &intent, layout) {
+    let hooks = ContainerHooks::find(directory, &intent);
+    let exit = match start(directory, &intent, layout, hooks.as_ref()) {
         Ok(mut started) => {
             let record_start = || -> Result<(), Error> {
                 // The child is not reaped yet, so its PID is still valid.
@@ -175,8 +179,15 @@ fn claim_and_run(directory: &Path, report: &File) -> Result<ContainerCompletion,
                 usage: usage::read_at_exit(layout, &intent.cgroup, status.usage),
             }
         }
-        Err(error) => Exit::start_error(error.to_string(), clock::now()),
+        Err(error) => {
+            kill_remaining_processes(&intent, layout);
+            Exit::start_error(error.to_string(), clock::now())
+        }
     };
+    // Do this first, because the exit record lets the agent give the devices to another Pod.
+    for error in hooks.iter().flat_map(ContainerHooks::run_poststop) {
+        super::log_line(format_args!("shim: container {}: {error}", intent.spec.id));
+    }
     // Not synced. After a host crash the container counts as lost, unless its exit already reached
     // the API server.
     let recorded = records::write(&directory.join(records::EXIT), &exit, false)
@@ -223,24 +234,43 @@ struct RunningContainer {
     scratch: Scratch,
 }
 
-fn start(
-    directory: &Path,
+/// Creates the container's cgroup and returns whether it restricts device access.
+fn create_cgroup(
     intent: &StartIntent,
-    layout: &'static CgroupLayout,
-) -> Result<RunningContainer, Error> {
-    let (spec, sandbox) = (&intent.spec, &intent.sandbox.spec);
-    let privileged = spec.security.privileged;
-    let restricts_devices = if intent.shared_cgroup.is_some() {
+    layout: &CgroupLayout,
+    nodes: &[ResolvedNode],
+) -> Result<bool, Error> {
+    let privileged = intent.spec.security.privileged;
+    if intent.shared_cgroup.is_some() {
         hierarchy::create(layout, &intent.cgroup)?;
-        layout.restricts_devices()
+        if layout.is_shared("devices") {
+            return Ok(true);
+        }
     } else {
         hierarchy::create_for(layout, &intent.cgroup, |_| true)?;
         hierarchy::disable_release_agent(layout, &intent.cgroup);
         if privileged {
             hierarchy::enable_optional_controllers(layout, &intent.cgroup);
         }
-        !privileged && hierarchy::restrict_devices(layout, &intent.cgroup)?
-    };
+    }
+    let rules: Vec<_> = nodes.iter().filter_map(ResolvedNode::build_rule).collect();
+    Ok(!privileged && hierarchy::restrict_devices(layout, &intent.cgroup, &rules)?)
+}
+
+fn start(
+    directory: &Path,
+    intent: &StartIntent,
+    layout: &'static CgroupLayout,
+    hooks: Option<&ContainerHooks<'_>>,
+) -> Result<RunningContainer, Error> {
+    let (spec, sandbox) = (&intent.spec, &intent.sandbox.spec);
+    let privileged = spec.security.privileged;
+    let device_nodes: Vec<_> =
+        spec.devices.nodes.iter().map(ResolvedNode::resolve).collect::<Result<_, _>>()?;
+    if let Some(hooks) = hooks {
+        hooks.write_bundle(&device_nodes)?;
+    }
+    let restricts_devices = create_cgroup(intent, layout, &device_nodes)?;
     let program = build_program(spec, &sandbox.hostname, restricts_devices)?;
     // Apply the limits while the cgroup is empty. The shim itself stays outside.
     hierarchy::apply_limits(layout, &intent.cgroup, &spec.resources, true)?;
@@ -265,6 +295,14 @@ fn start(
         etc,
         cgroups: bind_mounts::open_cgroups(intent, layout)?,
         devices: Devices::find(privileged).context(|| "find the nodes of /dev".into())?,
+        device_nodes,
+        device_mounts: spec
+            .devices
+            .mounts
+            .iter()
+            .map(device_mounts::open)
+            .collect::<Result<_, _>>()?,
+        hook_root: hooks.map(ContainerHooks::root_path),
         shared: open_shared_mounts(intent)?,
         users: UserNamespace::open(intent)?,
     };
@@ -279,24 +317,20 @@ fn start(
         layout,
         root,
         program,
+        hooks,
         namespaces: init::open_namespaces(intent)?,
         streams: child_ends,
         user_record,
     };
-    let cgroup = hierarchy::open_clone_target(layout, |controller| {
-        Some(intent.cgroup_for(layout, controller))
-    })?;
-    let flags = init::prepare_clone(intent, &init.root)?;
-    // In a shared PID namespace, other containers must not ptrace the child while it is still
-    // privileged. The exec resets the flag.
-    nix::sys::prctl::set_dumpable(false).context(|| "make the shim non-dumpable".into())?;
-    let child =
-        Child::start(flags, cgroup.as_ref().map(|file| file.as_fd()), |report| init.run(report))?;
+    let child = init.start()?;
     let started_at = clock::now();
     let scratch = init.root.scratch;
     drop(init.streams);
     let streams = shim_ends.connect().inspect_err(|_| child.kill())?;
     let pid = child.pid;
+    if let Some(hooks) = hooks {
+        hooks.run(HookStage::Poststart, pid).inspect_err(|_| child.kill())?;
+    }
     let container = supervise::SupervisedContainer::new(
         child,
         oom,

@@ -91,7 +91,9 @@ pub fn set_attributes(
     propagation: u64,
     recursive: bool,
 ) -> io::Result<()> {
-    let attributes = libc::mount_attr { attr_set: set, attr_clr: 0, propagation, userns_fd: 0 };
+    // Selecting an access time mode requires clearing the current one.
+    let attr_clr = if set & libc::MOUNT_ATTR__ATIME == 0 { 0 } else { libc::MOUNT_ATTR__ATIME };
+    let attributes = libc::mount_attr { attr_set: set, attr_clr, propagation, userns_fd: 0 };
     mount_setattr(mount, attributes, recursive)
 }
 

@@ -5,7 +5,11 @@
 
 use std::{
     fs, io,
-    os::fd::{AsRawFd, BorrowedFd, FromRawFd, OwnedFd},
+    os::{
+        fd::{AsRawFd, BorrowedFd, FromRawFd, OwnedFd},
+        unix::process::CommandExt,
+    },
+    process::Command,
     ptr,
 };
 
@@ -173,6 +177,16 @@ pub fn set_disposition(signal: i32, disposition: Disposition) {
             size_of::<u64>(),
         )
     };
+}
+
+/// Makes `command` start with no signal ignored, and be killed when the spawning thread exits.
+pub fn reset_signals_and_die_with_parent(command: &mut Command) {
+    let prepare = || -> io::Result<()> {
+        (1..=64).for_each(|signal| set_disposition(signal, Disposition::Default));
+        Ok(nix::sys::prctl::set_pdeathsig(nix::sys::signal::Signal::SIGKILL)?)
+    };
+    // SAFETY: the closure only makes system calls, so it is async-signal-safe.
+    unsafe { command.pre_exec(prepare) };
 }
 
 /// Joins a new, empty session keyring, which hides the keys of the parent process.

@@ -5,7 +5,7 @@ use piecework_api::volume_binding::SELECTED_NODE;
 use serde_json::{Value, json};
 
 use super::*;
-use crate::{SchedulingDecision, schedule};
+use crate::{SchedulingDecision, tests::schedule_with as schedule};
 
 fn storage_with_claim(claim: Value) -> Claims {
     let mut object = json!({

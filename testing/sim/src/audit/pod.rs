@@ -193,7 +193,10 @@ impl Audit {
         let out_of_range = is_indexed(job)
             && completion_index(pod)
                 .is_none_or(|index| record.is_none_or(|record| index >= record.min_completions));
-        let exempt = out_of_range || policy::is_failure_ignored(job, pod) || is_oom_retry(job, pod);
+        let exempt = out_of_range
+            || policy::is_failure_ignored(job, pod)
+            || is_oom_retry(job, pod)
+            || policy::is_gang_released(pod);
         let is_index_listed = |list: &str| {
             completion_index(pod)
                 .is_some_and(|index| parse_indexes(&job["status"][list]).contains(&index))
@@ -209,6 +212,8 @@ impl Audit {
             // An exempt Pod that a failing Job deletes need not count, even if it succeeds
             // afterwards.
             "Succeeded" if failing && is_deleting(pod) && exempt => Some(CountAs::Optional),
+            // The controller may have dismissed it while it was still terminating.
+            "Succeeded" if policy::is_gang_released(pod) => Some(CountAs::Optional),
             "Succeeded" if is_indexed(job) => (out_of_range
                 || is_index_listed("completedIndexes")
                 || is_index_listed("failedIndexes"))

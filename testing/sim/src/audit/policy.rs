@@ -3,7 +3,7 @@
 
 use serde_json::Value;
 
-use super::object::{as_str, is_true};
+use super::object::{as_str, find_true_condition, is_true};
 
 /// Returns whether the Job counts a Pod only once it has reached a terminal phase.
 pub fn counts_only_terminal_pods(job: &Value) -> bool {
@@ -21,6 +21,13 @@ pub fn is_failure_ignored(job: &Value, pod: &Value) -> bool {
         .filter(is_applicable)
         .find(|rule| rule_matches(rule, pod))
         .is_some_and(|rule| rule["action"] == "Ignore")
+}
+
+/// Returns whether the scheduler evicted the Pod because its gang could not be completed. That is
+/// not a failure.
+pub fn is_gang_released(pod: &Value) -> bool {
+    find_true_condition(pod, "DisruptionTarget")
+        .is_some_and(|condition| condition["reason"] == "GangReleasedByScheduler")
 }
 
 fn rule_matches(rule: &Value, pod: &Value) -> bool {

@@ -5,10 +5,12 @@ mod extensions;
 mod generators;
 mod policies;
 mod services;
+mod sharing;
 
 pub use extensions::uses_extensions;
 use serde_json::{Value, json};
 pub use services::{ServiceAction, uses_services};
+pub use sharing::uses_sharing;
 
 use crate::{cluster::Component, host::ContainerScript, random::Random};
 
@@ -106,6 +108,8 @@ pub struct PlannedCronJob {
 
 /// The objects and actions generated from one seed.
 pub struct Workload {
+    /// The namespaces besides `default`, with their share weights.
+    pub namespaces: Vec<(&'static str, f64)>,
     pub jobs: Vec<PlannedJob>,
     pub cron_jobs: Vec<PlannedCronJob>,
     /// Actions sorted by their time in milliseconds since the start.
@@ -139,7 +143,7 @@ impl Workload {
         }
         plan_faults(seed, chaos_ms, nodes, controllers, &mut timeline);
         timeline.sort_by_key(|(time, _)| *time);
-        Workload { jobs, cron_jobs, timeline, chaos_ms }
+        Workload { namespaces: Vec::new(), jobs, cron_jobs, timeline, chaos_ms }
     }
 }
 

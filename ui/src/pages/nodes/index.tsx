@@ -1,7 +1,7 @@
 import { usePoll } from "../../api/poll";
-import type { NodeList, Resources } from "../../api/types";
+import type { NodeList } from "../../api/types";
 import { Badge, Card, EmptyState, ErrorState, Loading, Warnings } from "../../components";
-import { formatBytes, formatCores, pluralize } from "../../format";
+import { formatBytes, formatCores, formatCount, pluralize } from "../../format";
 import { jobUrl, useTitle } from "../../router";
 import "./nodes.css";
 
@@ -78,19 +78,40 @@ function NodeRow({ node }: { node: Node }) {
           <span class="small muted">{pluralize(node.pods, "Pod")}</span>
         </div>
       </div>
-      <ResourceUsage node={node} resource="cpuCores" />
-      <ResourceUsage node={node} resource="memoryBytes" />
+      <div class="node-resources">
+        <ResourceUsage node={node} resource="cpuCores" />
+        <ResourceUsage node={node} resource="memoryBytes" />
+        {Object.keys({ ...node.allocatable.devices, ...node.allocated.devices }).map((resource) => (
+          <DeviceAllocation key={resource} node={node} resource={resource} />
+        ))}
+      </div>
     </div>
   );
 }
 
-function ResourceUsage({ node, resource }: { node: Node; resource: keyof Resources }) {
-  const { name, format } = RESOURCES[resource];
-  const capacity = node.allocatable[resource];
+function ResourceUsage({ node, resource }: { node: Node; resource: keyof typeof RESOURCES }) {
   const bars = [
     { label: "Allocated", tone: "neutral", value: node.allocated[resource] },
     { label: "Used", tone: "accent", value: node.used?.[resource] },
   ];
+  return <Meters {...RESOURCES[resource]} capacity={node.allocatable[resource]} bars={bars} />;
+}
+
+function DeviceAllocation({ node, resource }: { node: Node; resource: string }) {
+  const capacity = node.allocatable.devices?.[resource] ?? 0;
+  const value = node.allocated.devices?.[resource] ?? 0;
+  const bars = [{ label: "Allocated", tone: "neutral", value }];
+  return <Meters name={resource} format={formatCount} capacity={capacity} bars={bars} />;
+}
+
+interface MetersProps {
+  name: string;
+  format: (amount: number) => string;
+  capacity: number;
+  bars: { label: string; tone: string; value?: number }[];
+}
+
+function Meters({ name, format, capacity, bars }: MetersProps) {
   return (
     <div class="field">
       <h3>
@@ -118,6 +139,9 @@ function WaitingRow({ group }: { group: NodeList["waiting"][number] }) {
   const amounts = [
     requests.cpuCores > 0 && formatCores(requests.cpuCores),
     requests.memoryBytes > 0 && formatBytes(requests.memoryBytes),
+    ...Object.entries(requests.devices ?? {}).map(
+      ([resource, count]) => `${formatCount(count)} ${resource}`,
+    ),
   ].filter(Boolean);
   const [reason, ...preemption] = group.message.split(/ (?=preemption:)/);
   return (
@@ -137,7 +161,7 @@ function WaitingRow({ group }: { group: NodeList["waiting"][number] }) {
       <div>
         {pluralize(group.pods, "Pod")}
         <div class="small muted">
-          {amounts.length > 0 && `${amounts.join(" and ")} requested in total`}
+          {amounts.length > 0 && `${amounts.join(", ")} requested in total`}
         </div>
       </div>
       <div>

@@ -2,7 +2,7 @@
 
 use piecework_json::{Value, json};
 
-use super::job_policies;
+use super::{job_policies, job_scheduling};
 use crate::{
     meta, names,
     selector::LabelSelector,
@@ -57,6 +57,7 @@ fn validate_common(spec: &Value, errors: &mut Vec<FieldError>) {
         &["Failed", "TerminatingOrFailed"]
     };
     check_one_of_strict(spec, "spec", "podReplacementPolicy", replacements, errors);
+    job_scheduling::validate(spec, errors);
     validate_template(spec, errors);
 }
 

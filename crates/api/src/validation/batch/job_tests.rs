@@ -444,11 +444,20 @@ fn failure_policies() {
 fn reports_unsupported_fields_with_validation_errors() {
     let actual = error_strings(crate::validation::validate_create(
         kind(),
-        &with_changes(job(), &[("/spec/parallelism", json!(-1)), ("/spec/scheduling", json!({}))]),
+        &with_changes(
+            job(),
+            &[
+                ("/spec/parallelism", json!(-1)),
+                ("/spec/scheduling", json!({"disruptionMode": {"all": {}}})),
+            ],
+        ),
     ));
     assert_errors(
         actual,
-        &["spec.parallelism: Invalid value: -1", "spec.scheduling: Forbidden: piecework"],
+        &[
+            "spec.parallelism: Invalid value: -1",
+            "spec.scheduling.disruptionMode.all: Forbidden: piecework",
+        ],
         "scheduling",
     );
 }

@@ -5,6 +5,7 @@ mod cron_job;
 pub mod indexes;
 pub(super) mod job;
 mod job_policies;
+mod job_scheduling;
 mod job_status;
 mod job_update;
 

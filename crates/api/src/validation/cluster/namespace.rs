@@ -3,7 +3,7 @@
 use piecework_json::Value;
 
 use crate::{
-    meta,
+    meta, share_weight,
     status::FieldError,
     validation::meta::{
         fields::{list, text},
@@ -11,8 +11,18 @@ use crate::{
     },
 };
 
-/// Validates the `spec.finalizers` of a new Namespace.
+/// Validates the share weight, and the `spec.finalizers` of a new Namespace.
 pub fn validate(namespace: &Value, old: Option<&Value>, errors: &mut Vec<FieldError>) {
+    if let Some(weight) = find_weight(namespace)
+        && old.and_then(find_weight) != Some(weight)
+        && share_weight::parse(weight).is_none()
+    {
+        errors.push(FieldError::invalid(
+            format!("metadata.annotations[{}]", share_weight::ANNOTATION),
+            weight,
+            format!("must be a number from {} to {}", share_weight::MIN, share_weight::MAX),
+        ));
+    }
     if old.is_some() {
         return;
     }
@@ -22,6 +32,10 @@ pub fn validate(namespace: &Value, old: Option<&Value>, errors: &mut Vec<FieldEr
             "spec.finalizers",
         ));
     }
+}
+
+fn find_weight(namespace: &Value) -> Option<&str> {
+    namespace["metadata"]["annotations"][share_weight::ANNOTATION].as_str()
 }
 
 /// Checks that the phase is consistent with `deletionTimestamp`.

@@ -120,7 +120,7 @@ pub fn summarize_containers(pod: &Value) -> Vec<ContainerSummary> {
 
 /// Waiting reasons that are unlikely to resolve soon, unlike `ContainerCreating` or
 /// `PodInitializing`.
-const BLOCKING_REASONS: [&str; 9] = [
+const BLOCKING_REASONS: [&str; 10] = [
     "ErrImagePull",
     "ImagePullBackOff",
     "ErrImageNeverPull",
@@ -129,6 +129,7 @@ const BLOCKING_REASONS: [&str; 9] = [
     "CreateContainerConfigError",
     "CreateContainerError",
     "RunContainerError",
+    "WaitingForDevices",
     "StartError",
 ];
 

@@ -186,6 +186,10 @@ impl SnapshotReader<'_> {
             let fields = "spec.nodeName!=,status.phase!=Succeeded,status.phase!=Failed";
             self.snapshot.placed_pods = self.list_all("node usage", "/api/v1/pods", fields).await;
         }
+        if self.snapshot.placed_pods.as_ref().is_some_and(|pods| !pods.is_empty()) {
+            let namespaces = self.list_all("share weights", "/api/v1/namespaces", "").await;
+            self.snapshot.namespaces = namespaces.unwrap_or_default();
+        }
     }
 
     async fn read_pod_failures(&mut self) {

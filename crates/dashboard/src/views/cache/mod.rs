@@ -13,6 +13,7 @@ use http::StatusCode;
 use k8s_openapi::api::batch::v1::CronJob;
 use piecework_cli::{ApiClient, batch::decode};
 use piecework_client::path::escape;
+use piecework_explain::queue::QueueView;
 
 use self::{records::RecordCache, throttle::Throttle, watch::WatchCache};
 use super::{
@@ -36,6 +37,7 @@ pub struct Caches {
     pods: WatchCache<PodDemand>,
     pub(super) records: RecordCache,
     pub(super) diagnoses: Throttle<Diagnosis>,
+    pub(super) queues: Throttle<QueueView>,
     pub(super) rates: RateTracker,
 }
 
@@ -94,7 +96,8 @@ pub(super) async fn list_permitted<'a, T, F: Future<Output = Result<T, ApiError>
     Ok((objects, Some(default)))
 }
 
-fn build_path(prefix: &str, namespace: Option<&str>, resource: &str) -> String {
+/// Returns the path of a collection in one namespace or in all.
+pub(super) fn build_path(prefix: &str, namespace: Option<&str>, resource: &str) -> String {
     match namespace {
         Some(namespace) => format!("{prefix}/namespaces/{}/{resource}", escape(namespace)),
         None => format!("{prefix}/{resource}"),

@@ -49,7 +49,8 @@ impl<T: Send + Sync + 'static> Throttle<T> {
         read: impl Future<Output = Result<T, ApiError>> + Send + 'static,
     ) -> ThrottledRead<T> {
         let (mut reads, now) = (lock(&self.0), Instant::now());
-        reads.retain(|_, read| now < read.used_at + IDLE_TIMEOUT);
+        // A browser that times out must find the same read when it retries.
+        reads.retain(|_, read| now < read.used_at + IDLE_TIMEOUT || read.result.peek().is_none());
         let spawn = || {
             let result = measure(read).boxed().shared();
             tokio::spawn(result.clone());
@@ -125,5 +126,12 @@ mod tests {
         advance(MAX_REUSE).await;
         assert_eq!(read(throttle, 0, None).await, None);
         assert_eq!(read(throttle, 0, Some(5)).await, Some(5));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn keeps_a_read_that_outlasts_its_request() {
+        let throttle = &Throttle::default();
+        assert!(timeout(IDLE_TIMEOUT, read(throttle, 45, Some(1))).await.is_err());
+        assert_eq!(read(throttle, 0, Some(2)).await, Some(1));
     }
 }

@@ -244,8 +244,16 @@ impl<'a> JobSync<'a> {
             backoff: &snapshot.backoff,
             settings: &settings,
             quota_blocked_until: self.state.quota_blocked_until,
+            quota_hold: self.state.quota_hold.as_ref(),
             now: self.now,
         });
+        if let Some(hold) = &self.state.quota_hold {
+            self.plan.push_event(
+                true,
+                "FailedCreate",
+                &format!("Error creating: a new pod is forbidden: {}", hold.message),
+            );
+        }
         // Adoption changes a Pod's resourceVersion, so leave deletions to the sync that it
         // triggers.
         let adopts = self.plan.stages.iter().any(|stage| matches!(stage, Stage::AdoptPods(_)));

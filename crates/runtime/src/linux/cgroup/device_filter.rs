@@ -2,10 +2,12 @@
 //!
 //! The program is loaded once and attached to each container's cgroup, so it also covers `exec`
 //! processes. Where BPF is not permitted (rootless, some nested containers), devices are
-//! unrestricted and `attach` returns `false`.
+//! unrestricted and `attach` returns `false`. A container with allocated devices gets a program of
+//! its own.
 
 use std::{
     fs::File,
+    io,
     os::fd::{AsFd, OwnedFd},
     path::Path,
     sync::OnceLock,
@@ -25,12 +27,23 @@ pub fn load() -> Option<&'static OwnedFd> {
         .as_ref()
 }
 
-/// Attaches the filter to a new cgroup. Returns whether it succeeded.
-pub fn attach(cgroup: &Path) -> bool {
-    let Some(program) = load() else { return false };
-    File::open(cgroup)
+/// Attaches a filter that also allows the `allocated` devices to a new cgroup. Returns whether the
+/// host permits that.
+///
+/// # Errors
+///
+/// Fails if the kernel accepts the default program but not the extended one.
+pub fn attach(cgroup: &Path, allocated: &[DeviceRule]) -> io::Result<bool> {
+    let Some(default) = load() else { return Ok(false) };
+    let program = if allocated.is_empty() {
+        default
+    } else {
+        let rules = [confinement::build_device_rules().as_slice(), allocated].concat();
+        &bpf::load_device_program(&compile(&rules))?
+    };
+    Ok(File::open(cgroup)
         .and_then(|cgroup| bpf::attach_device_program(program.as_fd(), cgroup.as_fd()))
-        .is_ok()
+        .is_ok())
 }
 
 // Opcodes.
@@ -118,6 +131,15 @@ mod tests {
                 other => panic!("instruction {other:#x}"),
             }
         }
+    }
+
+    #[test]
+    fn grants_only_the_access_of_a_rule() {
+        let rule = DeviceRule { kind: 'c', major: Some(195), minor: Some(1), access: "r".into() };
+        let program = compile(&[rule]);
+        let verdicts = [(2, 1), (4, 1), (6, 1), (2, 0)]
+            .map(|(access, minor)| evaluate(&program, [(access << 16) | 2, 195, minor]));
+        assert_eq!(verdicts, [1, 0, 0, 0]);
     }
 
     #[test]

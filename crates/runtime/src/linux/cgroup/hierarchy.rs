@@ -18,7 +18,7 @@ use crate::{
     error::Context as _,
     linux::{cgroup, process, rootless},
     pids,
-    shim::confinement,
+    shim::confinement::{self, DeviceRule},
 };
 
 /// Kill rounds before giving up. Each round kills the processes forked during the previous one.
@@ -281,21 +281,29 @@ pub fn move_self<'a>(
     Ok(())
 }
 
-/// Restricts the cgroup to `confinement::build_device_rules`. Returns `false` if the host cannot do
-/// that.
+/// Restricts the cgroup to `confinement::build_device_rules` and the `allocated` devices. Returns
+/// `false` if the host cannot do that.
 ///
 /// On v1, processes in the cgroup keep uninterrupted access to devices that remain allowed.
 ///
 /// # Errors
 ///
-/// Fails if the v1 device files cannot be read or written.
-pub fn restrict_devices(layout: &CgroupLayout, path: &str) -> Result<bool, Error> {
+/// Fails if the v1 device files cannot be read or written, or the v2 filter is rejected.
+pub fn restrict_devices(
+    layout: &CgroupLayout,
+    path: &str,
+    allocated: &[DeviceRule],
+) -> Result<bool, Error> {
     if let CgroupLayout::V2 { root } = layout {
-        return Ok(device_filter::attach(&root.join(path.trim_start_matches('/'))));
+        return device_filter::attach(&root.join(path.trim_start_matches('/')), allocated)
+            .context(|| format!("load the device filter of cgroup {path}"));
     }
     let Some(directory) = layout.directory("devices", path) else { return Ok(false) };
-    let rules: Vec<String> =
-        confinement::build_device_rules().iter().map(ToString::to_string).collect();
+    let rules: Vec<String> = confinement::build_device_rules()
+        .iter()
+        .chain(allocated)
+        .map(ToString::to_string)
+        .collect();
     let list = directory.join("devices.list");
     let list = fs::read_to_string(&list).context(|| format!("read {}", list.display()))?;
     for (file, rule) in diff_device_rules(&list, &rules) {

@@ -2,12 +2,13 @@
 //! per-container settings.
 //!
 //! Creating these cgroups and writing identical device rules for each container costs more than
-//! running a short container. Containers that could modify the shared cgroup get their own.
+//! running a short container. Containers that have devices or could modify the shared cgroup get
+//! their own.
 
 use std::sync::{Mutex, PoisonError};
 
 use super::{CgroupLayout, hierarchy};
-use crate::{Error, Security, linux::state::directories::Directories};
+use crate::{ContainerSpec, Error, linux::state::directories::Directories};
 
 /// Tracks whether the shared cgroup is initialized.
 #[derive(Default)]
@@ -27,10 +28,14 @@ impl SharedCgroup {
         &self,
         directories: &Directories,
         layout: &CgroupLayout,
-        security: &Security,
+        spec: &ContainerSpec,
         shares_processes: bool,
     ) -> Result<Option<String>, Error> {
-        if shares_processes || security.may_change_cgroups() || !layout.has_shared() {
+        if shares_processes
+            || spec.security.may_change_cgroups()
+            || !spec.devices.is_empty()
+            || !layout.has_shared()
+        {
             return Ok(None);
         }
         let path = directories.cgroup_shared();
@@ -41,7 +46,7 @@ impl SharedCgroup {
             // It may already exist from a previous run and have containers in it.
             hierarchy::create_for(layout, &path, |controller| layout.is_shared(controller))?;
             if layout.is_shared("devices") {
-                hierarchy::restrict_devices(layout, &path)?;
+                hierarchy::restrict_devices(layout, &path, &[])?;
             }
             hierarchy::disable_release_agent(layout, &path);
             *ready = true;

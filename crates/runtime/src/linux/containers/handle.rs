@@ -19,6 +19,7 @@ use super::rootfs_pool;
 use crate::{
     ContainerState, Error, Exit, clock,
     error::Context as _,
+    hooks::ContainerHooks,
     linux::{
         cgroup::{CgroupLayout, hierarchy},
         process::{self, ProcessIdentity},
@@ -447,6 +448,11 @@ fn mark_lost(directory: &Path, intent: &StartIntent, layout: &CgroupLayout) -> R
     }
     hierarchy::kill(layout, &intent.cgroup)?;
     hierarchy::remove(layout, &intent.cgroup)?;
+    for error in
+        ContainerHooks::find(directory, intent).iter().flat_map(ContainerHooks::run_poststop)
+    {
+        tracing::warn!(container = intent.spec.id, %error, "failed to clean up a lost container");
+    }
     rootfs_pool::discard(&intent.root);
     let exit = Exit::lost(running.map(|running| running.started_at), clock::now());
     records::write(&directory.join(records::EXIT), &exit, true)

@@ -40,7 +40,7 @@ use super::{
 };
 use crate::{
     ContainerSpec, ContainerState, ContainerStatus, Error, Exit, SandboxStatus,
-    error::Context as _, shim::stdio::log,
+    error::Context as _, hooks, shim::stdio::log,
 };
 
 /// How long a shim gets to start its container. After that it is killed and the container is lost.
@@ -75,7 +75,7 @@ impl RuntimeState {
         let (handle, mut state, pending_launch) = match ContainerHandle::open(directory)? {
             Some(handle) => {
                 // A previous agent began this start, and its timeout died with it.
-                match timeout(START_TIMEOUT, handle.wait_for_start()).await {
+                match timeout(compute_start_timeout(spec), handle.wait_for_start()).await {
                     Ok(result) => result?,
                     Err(_) => handle.abort_start()?,
                 }
@@ -161,7 +161,7 @@ impl RuntimeState {
                 }
             };
             let mut reports = handle::watch_reports(report_socket, self.spawner.idle())?;
-            match timeout(START_TIMEOUT, reports.changed()).await {
+            match timeout(compute_start_timeout(&handle.intent.spec), reports.changed()).await {
                 Ok(Ok(())) => {
                     self.reports().insert(handle.intent.spec.id.clone(), reports);
                 }
@@ -226,7 +226,7 @@ impl RuntimeState {
         let shared_cgroup = self.shared_cgroup.ensure(
             &self.directories,
             &self.layout,
-            &spec.security,
+            spec,
             sandbox.spec.share_processes,
         )?;
         if spec.attempt > 0
@@ -249,7 +249,7 @@ impl RuntimeState {
         let intent = StartIntent {
             spec: ContainerSpec {
                 rlimits: [self.rlimits.as_slice(), &spec.rlimits].concat(),
-                ..spec.clone()
+                ..spec.merge_device_edits()
             },
             namespaces: PinnedNamespaces::from_spec(&sandbox_directory, &sandbox.spec).paths(),
             shared_memory: shared_memory::mount_point(&sandbox_directory, &sandbox.spec),
@@ -455,6 +455,10 @@ impl RuntimeState {
         self.reports().retain(|_, reports| reports.has_changed().is_ok());
         Ok(Vec::new())
     }
+}
+
+fn compute_start_timeout(spec: &ContainerSpec) -> Duration {
+    START_TIMEOUT + hooks::sum_timeouts(&spec.devices.hooks)
 }
 
 fn open_containers(sandbox: &Path) -> Result<Vec<ContainerHandle>, Error> {

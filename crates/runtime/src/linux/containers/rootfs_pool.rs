@@ -102,11 +102,13 @@ impl RootfsPool {
         spec: &ContainerSpec,
     ) -> Result<Option<PathBuf>, Error> {
         let uses_host_root = spec.layers.iter().any(|layer| is_host_root(layer));
-        if !uses_host_root && spec.security.may_mount() {
+        // Hooks in the host's mount namespace need the overlay to be mounted there.
+        let needs_new_mount = uses_host_root || !spec.devices.hooks.is_empty();
+        if !needs_new_mount && spec.security.may_mount() {
             return Ok(None);
         }
         let mount_points = list_required_mount_points(spec);
-        if !uses_host_root {
+        if !needs_new_mount {
             let mut state = self.state();
             if let Some(index) = state
                 .idle
@@ -386,12 +388,13 @@ pub fn discard(directory: &Path) {
     }
 }
 
-/// Returns whether the container shares no namespace or directory with other Pods. Otherwise it
-/// could pass a rootfs fd over a Unix socket to a process that outlives the Pod.
+/// Returns whether the container shares no namespace, directory or device with other Pods.
+/// Otherwise it could pass a rootfs fd over a Unix socket to a process that outlives the Pod.
 pub fn is_isolated(sandbox: &SandboxSpec, spec: &ContainerSpec) -> bool {
     sandbox.own_network
         && !sandbox.host_pid
         && !sandbox.host_ipc
+        && spec.devices.is_empty()
         && spec.mounts.iter().all(|mount| mount.pod_private)
 }
 

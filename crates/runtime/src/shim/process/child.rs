@@ -4,6 +4,7 @@
 //! runs the parent's destructors.
 
 use std::{
+    cell::Cell,
     fs::File,
     io,
     os::fd::{AsFd, BorrowedFd, OwnedFd},
@@ -40,8 +41,7 @@ impl Child {
     /// open v2 cgroup.
     ///
     /// `work` runs in the child and returns only on failure, with the reason. It must keep the
-    /// report socket open. That socket hangs up when the parent exits, provided the child has
-    /// closed its copy of the parent's end.
+    /// report socket open. That socket hangs up when the parent exits.
     ///
     /// The child gets a copy of the caller's memory, as with fork(2), so it may allocate, and the
     /// caller is unaffected if it is killed.
@@ -55,10 +55,28 @@ impl Child {
         cgroup: Option<BorrowedFd<'_>>,
         work: impl Fn(BorrowedFd<'_>) -> String,
     ) -> Result<Self, Error> {
+        Self::start_with_pause(flags, cgroup, work, |_| Ok(()))
+    }
+
+    /// Like [`Child::start`], and calls `on_pause` with the child's PID when `work` calls
+    /// [`command::wait_for_shim`].
+    ///
+    /// # Errors
+    ///
+    /// Also fails if `on_pause` does, and then kills the child.
+    pub fn start_with_pause(
+        flags: u64,
+        cgroup: Option<BorrowedFd<'_>>,
+        work: impl Fn(BorrowedFd<'_>) -> String,
+        on_pause: impl Fn(i32) -> Result<(), Error>,
+    ) -> Result<Self, Error> {
         let (report, report_end) =
             ReportSocket::pair().context(|| "create the report socket".into())?;
         let report_end = File::from(report_end);
+        let report = Cell::new(Some(report));
         let in_child = || {
+            // A copy of the parent's end would hide the parent's exit.
+            drop(report.take());
             let reason = std::panic::catch_unwind(AssertUnwindSafe(|| work(report_end.as_fd())));
             command::report_error(
                 &report_end,
@@ -70,7 +88,9 @@ impl Child {
             .context(|| "clone the container process".into())?;
         let mut child = Child { pid, pidfd, listener: None };
         drop(report_end);
-        child.listener = report.wait().inspect_err(|_| child.kill())?;
+        if let Some(report) = report.take() {
+            child.listener = report.wait(|| on_pause(pid)).inspect_err(|_| child.kill())?;
+        }
         Ok(child)
     }
 

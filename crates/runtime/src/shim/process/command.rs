@@ -4,13 +4,17 @@
 
 use std::{
     fs::File,
-    io::{self, Write},
-    os::{fd::OwnedFd, unix::net::UnixStream},
+    io::{self, Read, Write},
+    os::{
+        fd::{BorrowedFd, OwnedFd},
+        unix::net::UnixStream,
+    },
     path::{Path, PathBuf},
 };
 
 use crate::{
     Error,
+    error::Context as _,
     shim::{control, seccomp::listener::SeccompListener},
 };
 
@@ -18,6 +22,8 @@ use crate::{
 pub const DEFAULT_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 /// Longest start error kept, in bytes.
 const MAX_REPORT_BYTES: usize = 4096;
+/// Sent by a child that waits for the shim, and sent back to resume it.
+const PAUSE: &[u8] = b"\0";
 
 /// The shim's end of the socket on which the child reports start errors.
 pub struct ReportSocket(UnixStream);
@@ -34,11 +40,15 @@ impl ReportSocket {
     }
 
     /// Blocks until the child execs. Returns its seccomp listener, if it sent one.
+    /// `on_pause` runs while the child is in [`wait_for_shim`].
     ///
     /// # Errors
     ///
-    /// Returns the child's start error, or fails if the socket cannot be read.
-    pub fn wait(self) -> Result<Option<SeccompListener>, Error> {
+    /// Returns the child's start error, or fails if `on_pause` or the socket does.
+    pub fn wait(
+        mut self,
+        on_pause: impl Fn() -> Result<(), Error>,
+    ) -> Result<Option<SeccompListener>, Error> {
         let mut text = [0; MAX_REPORT_BYTES];
         let mut listener = None;
         loop {
@@ -47,6 +57,10 @@ impl ReportSocket {
             match descriptors.pop() {
                 Some(descriptor) => listener = Some(SeccompListener(descriptor)),
                 None if count == 0 => return Ok(listener),
+                None if text[..count] == *PAUSE => {
+                    on_pause()?;
+                    self.0.write_all(PAUSE).context(|| "resume the container's start".into())?;
+                }
                 None => {
                     return Err(Error::Failed(
                         String::from_utf8_lossy(&text[..count]).into_owned(),
@@ -55,6 +69,17 @@ impl ReportSocket {
             }
         }
     }
+}
+
+/// Blocks the child until the shim has run the `on_pause` of [`ReportSocket::wait`].
+///
+/// # Errors
+///
+/// Fails if the shim has exited.
+pub fn wait_for_shim(report: BorrowedFd<'_>) -> io::Result<()> {
+    let mut socket = File::from(report.try_clone_to_owned()?);
+    socket.write_all(PAUSE)?;
+    socket.read_exact(&mut [0])
 }
 
 /// Sends a start error from the child.

@@ -6,7 +6,7 @@
 use std::{
     fs::{self, File},
     io::{self, Write},
-    os::fd::{BorrowedFd, OwnedFd},
+    os::fd::{AsFd, BorrowedFd, OwnedFd},
 };
 
 use nix::{
@@ -15,10 +15,11 @@ use nix::{
     sys::stat::Mode,
 };
 
-use super::{program::Program, user::ResolvedUser};
+use super::{child::Child, command, program::Program, user::ResolvedUser};
 use crate::{
-    Error,
+    Error, HookStage,
     error::Context as _,
+    hooks::ContainerHooks,
     linux::{
         cgroup::{CgroupLayout, hierarchy},
         sandbox::namespaces::USER,
@@ -36,6 +37,7 @@ pub struct InitProcess<'a> {
     pub layout: &'a CgroupLayout,
     pub root: Rootfs,
     pub program: Program,
+    pub hooks: Option<&'a ContainerHooks<'a>>,
     /// The namespaces to join.
     pub namespaces: Vec<OwnedFd>,
     pub streams: ChildStdio,
@@ -61,7 +63,7 @@ pub fn open_namespaces(intent: &StartIntent) -> Result<Vec<OwnedFd>, Error> {
 /// # Errors
 ///
 /// Fails if the namespace's owner has exited or `setns` fails.
-pub fn prepare_clone(intent: &StartIntent, root: &Rootfs) -> Result<u64, Error> {
+fn prepare_clone(intent: &StartIntent, root: &Rootfs) -> Result<u64, Error> {
     let flags = root.clone_flags();
     if intent.sandbox.spec.host_pid {
         return Ok(flags);
@@ -88,10 +90,66 @@ pub fn prepare_clone(intent: &StartIntent, root: &Rootfs) -> Result<u64, Error> 
     Ok(flags)
 }
 
+/// Undoes [`prepare_clone`], so that further children start in this process's PID namespace.
+///
+/// # Errors
+///
+/// Fails if the container shares a PID namespace in rootless mode, where there is no way back.
+fn restore_pid_namespace(intent: &StartIntent) -> Result<(), Error> {
+    if intent.sandbox.spec.host_pid || !intent.shares_processes() {
+        return Ok(());
+    }
+    let step = || {
+        "enter the host's PID namespace for CDI hooks (with shareProcessNamespace, run piecework \
+         as root)"
+            .into()
+    };
+    setns(File::open("/proc/self/ns/pid").context(step)?, CloneFlags::CLONE_NEWPID).context(step)
+}
+
 impl InitProcess<'_> {
+    /// Clones the process and waits until it execs, running the host's hooks when they are due.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the clone, the container's setup or a hook fails.
+    pub fn start(&self) -> Result<Child, Error> {
+        let (intent, layout) = (self.intent, self.layout);
+        let cgroup = hierarchy::open_clone_target(layout, |controller| {
+            Some(intent.cgroup_for(layout, controller))
+        })?;
+        let host_hooks = self.hooks.filter(|hooks| hooks.has_host_stage());
+        let return_to_host = || host_hooks.map_or(Ok(()), |_| restore_pid_namespace(intent));
+        // Check that there is a way back before leaving.
+        return_to_host()?;
+        // In a shared PID namespace, other containers must not ptrace the child while it is still
+        // privileged. The exec resets the flag.
+        nix::sys::prctl::set_dumpable(false).context(|| "make the shim non-dumpable".into())?;
+        let flags = prepare_clone(intent, &self.root)?;
+        let run_host_hooks = |pid| {
+            let Some(hooks) = host_hooks else { return Ok(()) };
+            return_to_host()?;
+            hooks.run(HookStage::Prestart, pid)?;
+            hooks.run(HookStage::CreateRuntime, pid)
+        };
+        let cgroup = cgroup.as_ref().map(AsFd::as_fd);
+        let child =
+            Child::start_with_pause(flags, cgroup, |report| self.run(report), run_host_hooks);
+        // The `poststop` hooks also run if the child failed before it paused.
+        return_to_host().and(child)
+    }
+
     /// Runs in the child and returns only on failure. See `Child::start`.
-    pub fn run(&self, report: BorrowedFd<'_>) -> String {
-        let InitProcess { intent, layout, root, program, namespaces, streams, user_record } = self;
+    fn run(&self, report: BorrowedFd<'_>) -> String {
+        let InitProcess { intent, layout, root, program, hooks, namespaces, streams, user_record } =
+            self;
+        let run_hooks =
+            |stage| hooks.map_or(Ok(()), |hooks| hooks.run(stage, std::process::id() as i32));
+        let run_create_hooks = || {
+            die_with_shim(report).map_err(Error::Failed)?;
+            command::wait_for_shim(report).context(|| "wait for the createRuntime hooks".into())?;
+            run_hooks(HookStage::CreateContainer)
+        };
         let enter = || -> Result<(InstalledStdio, Option<ResolvedUser>), Error> {
             let _ = nix::unistd::setsid();
             nix::sys::stat::umask(Mode::from_bits_truncate(0o022));
@@ -103,7 +161,7 @@ impl InitProcess<'_> {
             }
             // Unshare after joining the cgroups, which become the namespace's root.
             unshare(CloneFlags::CLONE_NEWCGROUP).context(|| "create a cgroup namespace".into())?;
-            let user = root.enter(intent, || program.resolve_user().ok())?;
+            let user = root.enter(intent, || program.resolve_user().ok(), run_create_hooks)?;
             if let Some(user) = &user {
                 let step = || "record the container's user".into();
                 let mut file = user_record;
@@ -120,7 +178,9 @@ impl InitProcess<'_> {
         };
         enter().map_or_else(
             |error| error.to_string(),
-            |(streams, user)| program.execute(user, streams, report),
+            |(streams, user)| {
+                program.execute(user, streams, report, || run_hooks(HookStage::StartContainer))
+            },
         )
     }
 }

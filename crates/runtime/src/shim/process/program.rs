@@ -106,14 +106,15 @@ impl Program {
     /// `report` are closed by then, so the caller may only report it and exit.
     ///
     /// `streams` are chowned to the user. Without an `image_user` the user is looked up again,
-    /// since a volume may define it.
+    /// since a volume may define it. `before_exec` runs last, under the container's confinement.
     pub fn execute(
         &self,
         image_user: Option<ResolvedUser>,
         streams: InstalledStdio,
         report: BorrowedFd<'_>,
+        before_exec: impl FnOnce() -> Result<(), Error>,
     ) -> String {
-        let Err(reason) = self.try_execute(image_user, streams, report);
+        let Err(reason) = self.try_execute(image_user, streams, report, before_exec);
         reason
     }
 
@@ -122,6 +123,7 @@ impl Program {
         image_user: Option<ResolvedUser>,
         streams: InstalledStdio,
         report: BorrowedFd<'_>,
+        before_exec: impl FnOnce() -> Result<(), Error>,
     ) -> Result<std::convert::Infallible, String> {
         // SAFETY: this runs under `Child::start`, which exits without using or dropping the
         // descriptors inherited from the shim.
@@ -166,6 +168,7 @@ impl Program {
                 let _ = control::send_descriptors(report.as_raw_fd(), &[listener.as_raw_fd()]);
             }
         }
+        before_exec().map_err(|error| error.to_string())?;
         let error = match nix::unistd::execve(&program, &self.arguments, &environment) {
             Ok(never) => match never {},
             Err(errno) => io::Error::from(errno),

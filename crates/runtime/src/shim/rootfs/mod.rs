@@ -1,10 +1,13 @@
 //! Builds the container's mount namespace: the overlay root, `/proc`, `/dev`, `/sys`, volumes and
 //! masked paths.
 //!
-//! Image and volume paths are resolved only after `pivot_root`. Magic links are then the only way
-//! out, and `safe_path` does not follow them.
+//! Image and volume paths are resolved only after changing the root. Magic links are then the only
+//! way out, and `safe_path` does not follow them.
 
 pub(super) mod bind_mounts;
+mod deferred_pivot;
+pub(super) mod device_mounts;
+pub(crate) mod device_nodes;
 pub(super) mod devices;
 pub(super) mod empty_namespace;
 pub(super) mod image_volumes;
@@ -21,10 +24,11 @@ use std::{
 use nix::mount::{MsFlags, mount};
 
 use self::{
-    bind_mounts::BindMount, devices::Devices, empty_namespace::EmptyNamespace,
-    image_volumes::ImageVolume, scratch::Scratch,
+    bind_mounts::BindMount, deferred_pivot::DeferredPivot, device_nodes::ResolvedNode,
+    devices::Devices, empty_namespace::EmptyNamespace, image_volumes::ImageVolume,
+    scratch::Scratch,
 };
-use super::{confinement, user_namespace::UserNamespace};
+use super::{confinement, process::user::ResolvedUser, user_namespace::UserNamespace};
 use crate::{
     Error,
     error::Context as _,
@@ -46,6 +50,11 @@ pub struct Rootfs {
     pub etc: Vec<BindMount>,
     pub cgroups: Vec<BindMount>,
     pub devices: Devices,
+    /// The nodes of the allocated devices.
+    pub device_nodes: Vec<ResolvedNode>,
+    pub device_mounts: Vec<BindMount>,
+    /// Where the container's hooks find the rootfs, if it has any.
+    pub hook_root: Option<PathBuf>,
     /// Mounts shared with the Pod or the host, such as `/dev/shm`, by target.
     pub shared: Vec<(&'static str, OwnedFd)>,
     /// The Pod's user namespace, if it has one.
@@ -54,9 +63,9 @@ pub struct Rootfs {
 
 impl Rootfs {
     /// Returns the template namespace, or `None` to copy the host's. Mounting a new overlay needs
-    /// the host paths of its layers.
+    /// the host paths of its layers, and hooks are host programs.
     fn template(&self) -> Option<&'static EmptyNamespace> {
-        self.prepared.as_ref().and(EmptyNamespace::get())
+        self.prepared.as_ref().and(EmptyNamespace::get()).filter(|_| self.hook_root.is_none())
     }
 
     /// Returns the clone flags for the process that calls `enter`.
@@ -66,16 +75,18 @@ impl Rootfs {
 
     /// Sets up the mounts in a private mount namespace and pivots into the rootfs.
     ///
-    /// Returns the result of `inspect_image`, which runs before anything is mounted over the image.
+    /// Returns the result of `resolve_user`, which runs before anything is mounted over the image.
+    /// With a `hook_root`, `run_hooks` runs between the mounts and the pivot.
     ///
     /// # Errors
     ///
-    /// Fails if a mount fails or a mount point is invalid.
-    pub fn enter<T>(
+    /// Fails if a mount or hook fails or a mount point is invalid.
+    pub fn enter(
         &self,
         intent: &StartIntent,
-        inspect_image: impl FnOnce() -> T,
-    ) -> Result<T, Error> {
+        resolve_user: impl FnOnce() -> Option<ResolvedUser>,
+        run_hooks: impl FnOnce() -> Result<(), Error>,
+    ) -> Result<Option<ResolvedUser>, Error> {
         let security = &intent.spec.security;
         let mount_point = match self.template() {
             Some(empty) => empty
@@ -123,9 +134,13 @@ impl Rootfs {
         for (name, target) in &self.scratch.files {
             files.push((mount::open_tree(None, name, false).context(overlay_step)?, target));
         }
-        mount::pivot_root(Path::new(scratch::ROOT)).context(|| "pivot into the rootfs".into())?;
+        let deferred_pivot = match &self.hook_root {
+            Some(root) => DeferredPivot::begin(Path::new(scratch::ROOT), root).map(Some),
+            None => mount::pivot_root(Path::new(scratch::ROOT)).map(|()| None),
+        }
+        .context(|| "pivot into the rootfs".into())?;
         // From here on, all paths resolve inside the container.
-        let inspected = inspect_image();
+        let user = resolve_user();
         if let Some(users) = &self.users {
             users.set_file_owner()?;
         }
@@ -144,6 +159,11 @@ impl Rootfs {
         mount_cgroups(&self.cgroups, &cgroups, security.privileged)
             .context(|| format!("mount cgroups at {CGROUPS}"))?;
         mask_paths(empty_dir, security.privileged, security.privileged || security.unmasked_proc)?;
+        // Do this before mounting volumes, so that no node is created in one.
+        let owner = user.as_ref().map_or((0, 0), |user| (user.uid, user.gid));
+        for node in &self.device_nodes {
+            node.create(owner, intent.sandbox.first_host_id.unwrap_or(0))?;
+        }
         let mut image_volumes = Vec::new();
         for volume in &self.image_volumes {
             if volume.populate()? {
@@ -152,7 +172,7 @@ impl Rootfs {
         }
         // (tree, target, whether it is a directory, whether it may be left out)
         let files = files.iter().map(|(tree, target)| (tree.as_fd(), target.as_str(), false, true));
-        let volumes = self.volumes.iter().map(|volume| {
+        let volumes = self.volumes.iter().chain(&self.device_mounts).map(|volume| {
             (volume.tree.as_fd(), volume.target.as_str(), volume.is_directory, false)
         });
         let etc =
@@ -167,6 +187,9 @@ impl Rootfs {
         for (tree, target, is_directory, optional) in mounts {
             attach_at(tree, target, is_directory, optional)?;
         }
+        if let Some(pivot) = deferred_pivot {
+            pivot.finish(run_hooks)?;
+        }
         if security.read_only_root {
             // Create the working directory while the root is writable. A failure is reported when
             // entering it.
@@ -179,7 +202,7 @@ impl Rootfs {
             )
             .context(|| "make the root read-only".into())?;
         }
-        Ok(inspected)
+        Ok(user)
     }
 }
 

@@ -1,6 +1,7 @@
 //! Sends the Pods of a template through the admission of the scratch server.
 
 use k8s_openapi::api::core::v1::PodSpec;
+use piecework_api::{admission::quota::compute_usage, kinds, quantity::Quantity};
 use piecework_client::path::escape;
 use piecework_codec::Codec;
 use piecework_explain::{Blocker, Cause};
@@ -49,8 +50,35 @@ pub async fn admit(
     }
     if let Some(pod) = admitted.first() {
         template.pod = batch::decode(pod)?;
+        if !template.is_resident && template.replicas > 1 {
+            blockers.extend(check_gang_quota(client, template).await?);
+        }
     }
     Ok(blockers)
+}
+
+/// Finds a quota without scopes that is too small for a gang. Dry runs only check each Pod alone.
+async fn check_gang_quota(
+    client: &ApiClient,
+    template: &Template,
+) -> Result<Option<Blocker>, Failure> {
+    let Some(kind) = kinds::by_kind("v1", "Pod") else { return Ok(None) };
+    let usage = compute_usage(kind, &encode(&template.pod).into());
+    let path = format!("/api/v1/namespaces/{}/resourcequotas", escape(template.namespace()));
+    let (list, count) = (client.get(&path).await?, template.replicas);
+    let mut quotas = list["items"].as_array().into_iter().flatten().filter(|quota| {
+        quota["spec"]["scopes"].is_null() && quota["spec"]["scopeSelector"].is_null()
+    });
+    let message = quotas.find_map(|quota| {
+        usage.iter().find_map(|(resource, amount)| {
+            let name = quota["metadata"]["name"].as_str()?;
+            let limit = quota["spec"]["hard"][resource].as_str()?;
+            (amount.nano.saturating_mul(count as i128) > Quantity::parse(limit).ok()?.nano).then(
+                || format!("a gang of {count} Pods exceeds {resource}={limit} of quota {name}"),
+            )
+        })
+    });
+    Ok(message.map(|message| Blocker::new(Cause::Quota, "spec", message)))
 }
 
 /// Converts a typed object to JSON.

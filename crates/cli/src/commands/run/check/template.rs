@@ -3,7 +3,7 @@
 use k8s_openapi::api::core::v1::{Pod, Volume};
 use piecework_api::{
     decode::{FieldValidation, decode_object},
-    kinds,
+    gang, kinds,
 };
 use piecework_explain::Blocker;
 use serde_json::{Value, json};
@@ -73,8 +73,10 @@ impl Template {
         }
         let is_resident = !is_job(object)
             && spec.restart_policy.as_deref().is_none_or(|policy| policy == "Always");
-        let replicas =
-            owner["spec"]["replicas"].as_u64().unwrap_or(1).min(MAX_CHECKED_REPLICAS) as usize;
+        let job = is_job(object).then(|| batch::decode(&owner).ok()).flatten();
+        let quorum = job.as_ref().and_then(gang::compute_quorum).unwrap_or(1).max(1);
+        let replicas = owner["spec"]["replicas"].as_u64().unwrap_or(quorum as u64);
+        let replicas = replicas.min(MAX_CHECKED_REPLICAS) as usize;
         let needs_pods = replicas > 0 && owner["spec"]["completions"] != 0;
         needs_pods.then_some(Self { document, stage, owner, pod, replicas, is_resident })
     }

@@ -1,6 +1,10 @@
 //! Drives one simulation: runs the workload under faults, heals the cluster, then waits for
 //! quiescence and checks the final state.
 
+mod device_checks;
+#[cfg(test)]
+mod sharing_tests;
+
 use std::{sync::Arc, time::Duration};
 
 use piecework_scripted_runtime::ScriptedRuntime;
@@ -89,7 +93,8 @@ impl Simulation {
             cluster,
             workload: Workload::new(seed, nodes, controllers)
                 .with_policies(seed)
-                .with_services(seed),
+                .with_services(seed)
+                .with_sharing(seed),
             users: Users::new(client),
             audit: Audit::default(),
             journal,
@@ -120,6 +125,9 @@ impl Simulation {
     /// Returns the first violated invariant.
     pub async fn run(&mut self) -> Result<(), Violation> {
         self.start_all().await?;
+        for (name, weight) in &self.workload.namespaces {
+            self.users.create_namespace(name, *weight).await.map_err(harness_error)?;
+        }
         for host in self.cluster.hosts() {
             self.workload
                 .jobs
@@ -145,7 +153,16 @@ impl Simulation {
         }
         self.audit_until(self.started_at + Duration::from_millis(self.workload.chaos_ms)).await?;
         self.heal().await?;
-        self.wait_for_quiescence().await
+        self.wait_for_quiescence().await?;
+        if self.cluster.has_devices() {
+            self.check_devices_released().await?;
+        }
+        Ok(())
+    }
+
+    /// Returns the client for the namespace of the Job with this index.
+    fn users_of(&self, job: usize) -> Users {
+        self.users.in_namespace(self.workload.jobs[job].namespace())
     }
 
     async fn start_all(&mut self) -> Result<(), Violation> {
@@ -207,6 +224,7 @@ impl Simulation {
                 (Wakeup::Timer, None) => break,
             }
         }
+        self.check_device_conflicts()?;
         self.cluster.check_alive().await.map_err(harness_error)
     }
 
@@ -319,7 +337,7 @@ impl Simulation {
                 self.users.create_cron_job(&self.workload.cron_jobs[*index].manifest).await
             }
             TimelineAction::CreateJob(index) => {
-                self.users.create_job(&self.workload.jobs[*index].manifest).await
+                self.users_of(*index).create_job(&self.workload.jobs[*index].manifest).await
             }
             TimelineAction::CreateConfigMap(manifest) => {
                 self.users.create_config_map(manifest).await
@@ -344,20 +362,22 @@ impl Simulation {
             TimelineAction::DeleteJob(index, policy) => {
                 let name = &self.workload.jobs[*index].name;
                 self.audit.expect_deletion(name);
-                self.users.delete_job(name, policy).await
+                self.users_of(*index).delete_job(name, policy).await
             }
             TimelineAction::CancelJob(index) => {
-                self.users.cancel_job(&self.workload.jobs[*index].name).await
+                self.users_of(*index).cancel_job(&self.workload.jobs[*index].name).await
             }
             TimelineAction::PatchJob(index, spec) => {
-                self.users.patch_job(&self.workload.jobs[*index].name, spec).await
+                self.users_of(*index).patch_job(&self.workload.jobs[*index].name, spec).await
             }
             TimelineAction::Pod { job, choice, change } => {
                 if *change == PodChange::RemoveOwner {
                     // A replacement may run until the Pod is adopted again.
                     self.audit.allowed_extra_pods += 1;
                 }
-                self.users.change_pod(&self.workload.jobs[*job].name, *choice, *change).await
+                self.users_of(*job)
+                    .change_pod(&self.workload.jobs[*job].name, *choice, *change)
+                    .await
             }
             TimelineAction::Service(action) => self.users.change_service(action).await,
             _ => Ok(()),
@@ -389,7 +409,7 @@ impl Simulation {
             if job.may_retry_forever() {
                 spec["activeDeadlineSeconds"] = json!(FALLBACK_DEADLINE_SECONDS);
             }
-            let _ = self.users.patch_job(&job.name, &spec).await;
+            let _ = self.users.in_namespace(job.namespace()).patch_job(&job.name, &spec).await;
         }
         for cron_job in &self.workload.cron_jobs {
             let _ = self.users.suspend_cron_job(&cron_job.name).await;
@@ -397,20 +417,24 @@ impl Simulation {
         Ok(())
     }
 
-    async fn wait_for_quiescence(&mut self) -> Result<(), Violation> {
-        // Components in backoff only appear idle, so wait until they have retried.
-        self.audit_until(Instant::now() + MAX_BACKOFF).await?;
+    async fn wait_for_pending_work(&mut self) -> Result<(), Violation> {
         let deadline = Instant::now() + SETTLE_TIMEOUT;
         loop {
             self.audit_until(Instant::now() + POLL_INTERVAL).await?;
             match self.audit.describe_pending_work() {
-                None => break,
+                None => return Ok(()),
                 Some(reason) if Instant::now() >= deadline => {
                     return fail_invariant("the cluster becomes quiescent", reason);
                 }
                 Some(_) => {}
             }
         }
+    }
+
+    async fn wait_for_quiescence(&mut self) -> Result<(), Violation> {
+        // Components in backoff only appear idle, so wait until they have retried.
+        self.audit_until(Instant::now() + MAX_BACKOFF).await?;
+        self.wait_for_pending_work().await?;
         self.audit.write_count = 0;
         self.audit_until(Instant::now() + QUIET_PERIOD).await?;
         if self.audit.write_count > 0 {

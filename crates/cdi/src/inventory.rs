@@ -1,0 +1,84 @@
+//! Combines the spec files of a host.
+
+use std::{cmp::Reverse, collections::BTreeMap, path::PathBuf, sync::Arc};
+
+use crate::{Device, aliases, spec::Spec};
+
+/// The contents of a spec file.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct SpecFile {
+    pub path: PathBuf,
+    /// The position of its directory in the search path. The highest wins.
+    pub priority: usize,
+    /// YAML or JSON.
+    pub text: String,
+}
+
+/// The reason that a file or a device is left out of the [`Inventory`].
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum SpecError {
+    #[error("skipped CDI spec {}: {reason}", path.display())]
+    Invalid { path: PathBuf, reason: String },
+    #[error(
+        "skipped CDI device {name}: both {} and {} define it; remove one definition",
+        first.display(),
+        second.display()
+    )]
+    Conflict { name: String, first: PathBuf, second: PathBuf },
+}
+
+/// The distinct devices of a host, by kind.
+#[derive(Debug, Clone, Default)]
+pub struct Inventory {
+    kinds: BTreeMap<String, Vec<Device>>,
+}
+
+impl Inventory {
+    /// Builds the inventory from the valid files, and returns an error for everything skipped.
+    pub fn build(files: &[SpecFile]) -> (Self, Vec<SpecError>) {
+        let mut files: Vec<&SpecFile> = files.iter().collect();
+        files.sort_by_key(|file| Reverse(file.priority));
+        let mut kinds: BTreeMap<String, Vec<Device>> = BTreeMap::new();
+        let mut origins: BTreeMap<String, &SpecFile> = BTreeMap::new();
+        let mut errors = Vec::new();
+        for file in files {
+            let spec = match Spec::parse(&file.text) {
+                Ok(spec) => spec,
+                Err(reason) => {
+                    errors.push(SpecError::Invalid { path: file.path.clone(), reason });
+                    continue;
+                }
+            };
+            let devices = kinds.entry(spec.kind.clone()).or_default();
+            let spec_edits = Arc::new(spec.container_edits);
+            for entry in spec.devices {
+                let device = Device::new(&spec.kind, entry, Arc::clone(&spec_edits));
+                let name = device.id.name.clone();
+                match origins.get(&name) {
+                    None => {
+                        origins.insert(name, file);
+                        devices.push(device);
+                    }
+                    Some(origin) if origin.priority == file.priority => {
+                        devices.retain(|device| device.id.name != name);
+                        let (first, second) = (origin.path.clone(), file.path.clone());
+                        errors.push(SpecError::Conflict { name, first, second });
+                    }
+                    Some(_overriding) => {}
+                }
+            }
+        }
+        let kinds = kinds.into_iter().map(|(kind, named)| (kind, aliases::select_distinct(named)));
+        (Self { kinds: kinds.collect() }, errors)
+    }
+
+    /// Returns the devices of a kind such as `nvidia.com/gpu`.
+    pub fn devices(&self, kind: &str) -> &[Device] {
+        self.kinds.get(kind).map_or(&[], Vec::as_slice)
+    }
+
+    /// Returns the number of devices of each kind.
+    pub fn count(&self) -> BTreeMap<String, usize> {
+        self.kinds.iter().map(|(kind, devices)| (kind.clone(), devices.len())).collect()
+    }
+}

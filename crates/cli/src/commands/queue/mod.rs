@@ -1,0 +1,47 @@
+//! The `queue` command: shows shares, waiting Jobs and device use.
+
+mod reader;
+mod tables;
+
+use clap::Args;
+pub use reader::read_queue;
+use serde_json::json;
+
+use crate::{Context, error::Failure, limits::QUEUE_DEFAULT_JOBS, output::json::format_pretty};
+
+/// Options for `queue`.
+#[derive(Debug, Clone, Args)]
+#[command(after_help = "Examples:
+  piecework queue
+  piecework queue -n vision --limit 100
+  piecework queue -o json")]
+pub struct QueueOptions {
+    /// Show only this namespace [default: all, or yours if you may not see all].
+    #[arg(short, long)]
+    pub namespace: Option<String>,
+    /// The default, accepted as in the other commands.
+    #[arg(short = 'A', long, hide = true, conflicts_with = "namespace")]
+    pub all_namespaces: bool,
+    /// List at most this many waiting Jobs, or all for 0. The counts always include all.
+    #[arg(long, value_name = "N", default_value_t = QUEUE_DEFAULT_JOBS)]
+    pub limit: usize,
+    /// The output format.
+    #[arg(short, long, value_name = "FORMAT", value_parser = ["json"])]
+    pub output: Option<String>,
+}
+
+/// Prints the queue.
+///
+/// # Errors
+///
+/// Fails if no Jobs or Pods can be listed.
+pub async fn queue(context: &Context, options: QueueOptions) -> Result<(), Failure> {
+    let limit = if options.limit == 0 { usize::MAX } else { options.limit };
+    let view = read_queue(&context.client, options.namespace.as_deref(), limit).await?;
+    if options.output.is_some() {
+        return context.terminal.write_result(&format_pretty(&json!(view)));
+    }
+    context.terminal.write_result(&tables::format_queue(&view, context.clock.now()))?;
+    view.notes.iter().for_each(|note| context.terminal.write_stderr_line(note));
+    Ok(())
+}

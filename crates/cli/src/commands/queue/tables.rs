@@ -1,0 +1,77 @@
+//! Formats a [`QueueView`] for a terminal.
+
+use jiff::Timestamp;
+use piecework_explain::{
+    queue::{DeviceUsage, NamespaceUsage, QueueView, WaitingJob},
+    text::{count, format_interval, neutralize, shorten},
+};
+
+use crate::{limits::QUEUE_MAX_MESSAGE_BYTES, output::align::align};
+
+/// Returns the tables of namespaces, waiting Jobs and devices.
+pub fn format_queue(view: &QueueView, now: Timestamp) -> String {
+    let mut lines = Vec::new();
+    if !view.namespaces.is_empty() {
+        lines.push("NAMESPACE\tWEIGHT\tSHARE\tOF\tRUNNING\tWAITING".to_owned());
+        lines.extend(view.namespaces.iter().map(format_namespace));
+        lines.push(String::new());
+    }
+    if view.waiting.is_empty() {
+        lines.push("No Jobs are waiting.".into());
+    } else {
+        lines.push("NAMESPACE\tJOB\tPODS\tAGE\tWAITS FOR".into());
+        lines.extend(view.waiting.iter().map(|job| format_job(job, now)));
+    }
+    if view.omitted_jobs > 0 {
+        let omitted = count(view.omitted_jobs as u64, "more Job");
+        lines.push(format!("and {omitted}; list all with --limit 0"));
+    }
+    if !view.devices.is_empty() {
+        lines.push("\nNODE\tDEVICE\tUSED\tHELD BY".into());
+        lines.extend(view.devices.iter().map(format_devices));
+    }
+    align(&lines.join("\n"))
+}
+
+fn format_optional(value: Option<impl ToString>) -> String {
+    value.map_or_else(|| "?".into(), |value| value.to_string())
+}
+
+fn format_namespace(usage: &NamespaceUsage) -> String {
+    let format_counts = |jobs: usize, pods: usize| match (jobs, pods) {
+        (0, 0) => "-".to_owned(),
+        _ if pods == jobs || pods == 0 => count(jobs as u64, "Job"),
+        _ => format!("{}, {}", count(jobs as u64, "Job"), count(pods as u64, "Pod")),
+    };
+    [
+        usage.name.clone(),
+        format_optional(usage.weight),
+        format_optional(usage.share.map(|share| format!("{:.0}%", share * 100.0))),
+        usage.dominant_resource.clone().unwrap_or_else(|| "-".into()),
+        format_counts(usage.running_jobs, usage.running_pods),
+        format_counts(usage.waiting_jobs, usage.waiting_pods),
+    ]
+    .join("\t")
+}
+
+fn format_job(job: &WaitingJob, now: Timestamp) -> String {
+    let pods = match job.running_pods + job.waiting_pods {
+        0 => "-".to_owned(),
+        total => format!("{}/{total}", job.running_pods),
+    };
+    let age = format_optional(job.created.map(|created| format_interval(created, now)));
+    let message = neutralize(&shorten(&job.message, QUEUE_MAX_MESSAGE_BYTES));
+    format!("{}\t{}\t{pods}\t{age}\t{message}", job.namespace, job.name)
+}
+
+/// Returns one line per holder.
+fn format_devices(usage: &DeviceUsage) -> String {
+    let holders = usage.holders.iter().map(|holder| {
+        let kind = if holder.kind == "Job" { "" } else { "Pod " };
+        neutralize(&format!("{kind}{}/{} ({})", holder.namespace, holder.name, holder.count))
+    });
+    let holders = Vec::from_iter(holders).join("\n\t\t\t");
+    let holders = if holders.is_empty() { "-" } else { &holders };
+    let total = format_optional(usage.total);
+    format!("{}\t{}\t{}/{total}\t{holders}", usage.node, neutralize(&usage.resource), usage.used)
+}

@@ -1,0 +1,148 @@
+//! Gives the scheduler the quorum of each gang, and releases stalled gangs (spec/scheduling.md).
+
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, Mutex, PoisonError},
+    time::Duration,
+};
+
+use k8s_openapi::api::{batch::v1::Job, core::v1::Pod};
+use piecework_api::gang::{RELEASE_REASON, compute_quorum, job_uid};
+use piecework_client::{
+    informer::Delta,
+    owner::object_reference,
+    recorder::{EventNote, EventType},
+};
+use piecework_reconcile::{
+    job::{conditions::is_finished, suspend::is_suspended},
+    ownership::uid,
+};
+use piecework_scheduler::{GangQuorums, SCHEDULER_NAME, SchedulingDecision, Snapshot, gang};
+use tokio::{sync::Notify, time::Instant};
+
+use super::Scheduler;
+use crate::{informers::Informers, limits};
+
+/// The gangs that want Pods.
+pub(super) struct GangTracker {
+    /// The Jobs and their quorums, by UID.
+    jobs: Arc<Mutex<BTreeMap<String, TrackedGang>>>,
+    /// When to release each stalled gang, by Job UID.
+    release_times: BTreeMap<String, Instant>,
+}
+
+struct TrackedGang {
+    job: Arc<Job>,
+    quorum: usize,
+}
+
+impl GangTracker {
+    /// Watches Jobs, and notifies `changed` when a quorum changes.
+    pub(super) fn new(informers: &mut Informers, changed: Arc<Notify>) -> Self {
+        let tracker = GangTracker { jobs: Arc::default(), release_times: BTreeMap::new() };
+        let jobs = tracker.jobs.clone();
+        informers.jobs.informer.add_handler(move |delta: &Delta<Job>| {
+            let (old, new) = delta.old_and_new();
+            let mut jobs = jobs.lock().unwrap_or_else(PoisonError::into_inner);
+            let previous = old.and_then(|job| jobs.remove(uid(&job.metadata)));
+            let current = new
+                .filter(|job| !is_finished(job) && !job.spec.as_ref().is_some_and(is_suspended))
+                .and_then(|job| {
+                    Some(TrackedGang { quorum: compute_quorum(job)?, job: job.clone() })
+                });
+            if previous.map(|gang| gang.quorum) != current.as_ref().map(|gang| gang.quorum) {
+                changed.notify_one();
+            }
+            jobs.extend(current.map(|gang| (uid(&gang.job.metadata).to_owned(), gang)));
+        });
+        tracker
+    }
+
+    pub(super) fn collect_quorums(&self) -> GangQuorums {
+        let jobs = self.jobs.lock().unwrap_or_else(PoisonError::into_inner);
+        jobs.iter().map(|(uid, gang)| (uid.clone(), gang.quorum)).collect()
+    }
+
+    /// Stops the release timers, because no Pod is pending.
+    pub(super) fn clear_timers(&mut self) {
+        self.release_times.clear();
+    }
+
+    fn get_job(&self, uid: &str) -> Option<Arc<Job>> {
+        Some(self.jobs.lock().unwrap_or_else(PoisonError::into_inner).get(uid)?.job.clone())
+    }
+
+    fn has_finished_pods(&self, uid: &str) -> bool {
+        let job = self.get_job(uid);
+        let status = job.as_ref().and_then(|job| job.status.as_ref());
+        status.is_some_and(|status| status.succeeded.max(status.failed) > Some(0))
+    }
+}
+
+impl Scheduler {
+    /// Releases the gangs that have been stalled for too long, and returns the longest acceptable
+    /// delay until the next round.
+    pub(super) async fn release_stalled_gangs(&mut self, snapshot: &Snapshot<'_>) -> Duration {
+        let previous = std::mem::take(&mut self.gangs.release_times);
+        let mut delay = limits::UNSCHEDULABLE_RETRY;
+        if snapshot.quorums.is_empty() {
+            return delay;
+        }
+        let is_new_member =
+            |pod: &Arc<Pod>| job_uid(pod).is_some() && gang::is_new(pod, snapshot.now);
+        if snapshot.pending.iter().any(is_new_member) {
+            delay = gang::CREATION_GRACE.unsigned_abs();
+        }
+        let now = Instant::now();
+        let later = now + limits::GANG_RELEASE_DELAY;
+        let stalled = gang::find_stalled(snapshot, |uid| self.gangs.has_finished_pods(uid));
+        for gang in stalled {
+            let mut due = previous.get(&gang.job_uid).copied().unwrap_or(later);
+            if due <= now {
+                self.release_members(&gang.bound).await;
+                // If an eviction failed, the gang stays stalled and is released again.
+                due = later;
+            }
+            delay = delay.min(due - now);
+            self.gangs.release_times.insert(gang.job_uid, due);
+        }
+        delay
+    }
+
+    async fn release_members(&self, pods: &[Arc<Pod>]) {
+        let message = format!("{SCHEDULER_NAME}: the rest of the pod's gang cannot be placed");
+        for pod in pods {
+            match self.evict(pod, RELEASE_REASON, &message).await {
+                Ok(true) => {
+                    self.publish_event(pod, EventType::Warning, "GangReleased", message.clone())
+                }
+                Ok(false) => {}
+                Err(error) => {
+                    crate::worker::log_sync_error("scheduling", &pod.metadata.name, &error)
+                }
+            }
+        }
+    }
+
+    /// Repeats on the Job what its Pods are about to report if their gang can never fit.
+    pub(super) fn report_oversized_gangs(&self, decisions: &[SchedulingDecision]) {
+        let mut messages = BTreeMap::new();
+        for decision in decisions {
+            if let SchedulingDecision::Unschedulable { pod, message, .. } = decision
+                && let Some(job) = job_uid(pod).filter(|_| gang::never_fits(message))
+                && self.reported.get(uid(&pod.metadata)).is_none_or(|last| last.message != *message)
+            {
+                messages.insert(job, message);
+            }
+        }
+        for (job, message) in messages {
+            let Some(job) = self.gangs.get_job(job) else { continue };
+            self.recorder.publish(EventNote {
+                object: object_reference(&*job),
+                event_type: EventType::Warning,
+                reason: "FailedScheduling".into(),
+                message: message.clone(),
+            });
+        }
+    }
+}

@@ -1,0 +1,34 @@
+//! Summarizes who uses a cluster and who waits for it.
+//!
+//! A [`QueueBuilder`] takes objects one at a time, so a backlog need not be held in memory. Pods
+//! and Events must be added before their Jobs.
+//!
+//! # Examples
+//!
+//! ```
+//! use k8s_openapi::api::{batch::v1::Job, core::v1::{Event, Pod}};
+//! use piecework_explain::queue::{QueueBuilder, WaitReason};
+//!
+//! let mut job = Job::default();
+//! job.spec.get_or_insert_default().suspend = Some(true);
+//!
+//! // Lists at most 20 waiting Jobs.
+//! let mut builder = QueueBuilder::new(20);
+//! builder.add_pod(&Pod::default());
+//! builder.add_event(&Event::default());
+//! builder.add_job(&job);
+//! // The arguments are all Nodes and Namespaces, or empty if they are unknown.
+//! let view = builder.finish(&[], &[]);
+//! assert_eq!(view.waiting[0].reason, WaitReason::Suspension);
+//! ```
+
+mod builder;
+pub(crate) mod devices;
+pub(crate) mod reason;
+#[cfg(test)]
+mod tests;
+mod view;
+
+pub use builder::QueueBuilder;
+pub use reason::WaitReason;
+pub use view::{DeviceHolder, DeviceUsage, NamespaceUsage, QueueView, WaitingJob};

@@ -1,0 +1,128 @@
+//! Classifies what a Job or Pod waits for.
+
+use k8s_openapi::api::{batch::v1::Job, core::v1::Pod};
+use piecework_reconcile::job::BUILTIN_MANAGER;
+use piecework_scheduler::{
+    requests::{Amounts, Demand},
+    waiting,
+};
+use serde::Serialize;
+
+use crate::{
+    scheduling::{find_gang_detail, find_scheduler_message, format_amount, trim_remarks},
+    startup,
+    waiting::find_unmet_dependencies,
+};
+
+/// What a Job waits for. If its Pods have different reasons, the first one here applies.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+pub enum WaitReason {
+    /// Room for all Pods of its gang at once.
+    Gang,
+    /// Capacity that is reserved for a larger Pod.
+    Reservation,
+    /// Free CPU, memory, devices or Pod slots.
+    Resource,
+    /// A suitable node, a volume, a scheduling gate or another scheduler.
+    Placement,
+    /// The scheduler or the Job controller has not reached it.
+    Turn,
+    /// Another Job.
+    Dependency,
+    /// Room in a ResourceQuota.
+    Quota,
+    /// `piecework resume`.
+    Suspension,
+    /// A retry, another controller, or the correction of an error.
+    Other,
+}
+
+/// A reason with its details.
+#[derive(Debug, Clone)]
+pub struct Wait {
+    pub reason: WaitReason,
+    /// Completes "waits for".
+    pub message: String,
+    /// The requests for which the scheduler found no room.
+    pub shortages: Amounts,
+}
+
+impl Wait {
+    fn new(reason: WaitReason, message: impl Into<String>) -> Self {
+        Self { reason, message: message.into(), shortages: Amounts::new() }
+    }
+
+    /// Interprets the status of a Pod that has no node.
+    pub fn from_pod(pod: &Pod) -> Self {
+        if let Some(hold) = startup::find_scheduling_holds(pod).pop() {
+            let message = hold.message.trim_start_matches("the Pod waits for ");
+            return Self::new(WaitReason::Placement, message);
+        }
+        let Some(message) = find_scheduler_message(pod) else {
+            return Self::new(WaitReason::Turn, "its turn");
+        };
+        if let Some(detail) = find_gang_detail(message) {
+            // The advice after the semicolon is left to `why`.
+            let detail = detail.split(';').next().unwrap_or(detail).trim_start_matches("waiting ");
+            return Self::new(WaitReason::Gang, format!("its gang: {detail}"));
+        }
+        if waiting::is_behind_reservation(message) {
+            return Self::new(WaitReason::Reservation, "room that is reserved for another Pod");
+        }
+        let rejections = trim_remarks(message);
+        let is_rejected = |reason: &str| rejections.split(", ").any(|part| part.ends_with(reason));
+        let mut shortages = Demand::from_pod(pod).requests;
+        shortages.retain(|resource, _| is_rejected(&format!("Insufficient {resource}")));
+        let mut needs: Vec<String> = (shortages.iter())
+            .map(|(name, amount)| format!("{} {name}", format_amount(name, amount.milli())))
+            .collect();
+        needs.extend(is_rejected("Too many pods").then(|| "a Pod slot".to_owned()));
+        if needs.is_empty() {
+            let detail = rejections.split_once("available: ").map_or(rejections, |parts| parts.1);
+            return Self::new(WaitReason::Placement, format!("a node: {detail}"));
+        }
+        let mut needs = needs.join(", ");
+        needs
+            .extend(waiting::parse_reserved_node(message).map(|on| format!(" (reserved on {on})")));
+        Self { reason: WaitReason::Resource, message: needs, shortages }
+    }
+
+    /// Returns what keeps a Job from having any Pods.
+    pub fn from_hold(job: &Job) -> Option<Self> {
+        let spec = job.spec.as_ref()?;
+        if spec.suspend == Some(true) {
+            return Some(Self::new(WaitReason::Suspension, "resume (suspended)"));
+        }
+        if let Some(message) = find_unmet_dependencies(job) {
+            let names = message.split_once(": ").map_or(message, |(_, names)| names);
+            return Some(Self::new(WaitReason::Dependency, format!("dependency: {names}")));
+        }
+        (spec.parallelism == Some(0)).then(|| Self::new(WaitReason::Other, "a parallelism above 0"))
+    }
+
+    /// Interprets the message of a `FailedCreate` Event.
+    pub fn from_rejection(message: &str) -> Self {
+        match message.split_once("exceeded quota: ") {
+            Some((_, detail)) => {
+                let name = detail.split(',').next().unwrap_or(detail);
+                Self::new(WaitReason::Quota, format!("room in quota {name}"))
+            }
+            None => {
+                let cause = message.split_once("is forbidden: ").map_or(message, |parts| parts.1);
+                Self::new(WaitReason::Other, format!("admission: {cause}"))
+            }
+        }
+    }
+
+    /// Describes a Job that wants Pods, has none, and shows no error.
+    pub fn from_idle_job(job: &Job) -> Self {
+        let manager = job.spec.as_ref().and_then(|spec| spec.managed_by.as_deref());
+        if let Some(manager) = manager.filter(|name| *name != BUILTIN_MANAGER) {
+            Self::new(WaitReason::Other, format!("the controller {manager}"))
+        } else if job.status.as_ref().is_some_and(|status| status.failed > Some(0)) {
+            Self::new(WaitReason::Other, "its next attempt")
+        } else {
+            Self::new(WaitReason::Turn, "its turn")
+        }
+    }
+}

@@ -1,0 +1,105 @@
+//! Tests of [`QueueBuilder`].
+#![allow(clippy::unwrap_used)]
+
+use std::sync::Arc;
+
+use k8s_openapi::api::{batch::v1::Job, core::v1::Pod};
+use piecework_codec::from_value;
+use piecework_scheduler::waiting::{RESERVATION_PREFIX, RESERVED_FOR_ANOTHER_POD};
+use serde_json::{Value, json};
+
+use super::*;
+
+const GPU: &str = "a.io/gpu";
+
+fn build_job(namespace: &str, name: &str, spec: Value, status: Value) -> Job {
+    let metadata = json!({"namespace": namespace, "name": name, "uid": name});
+    from_value(json!({"metadata": metadata, "spec": spec, "status": status})).unwrap()
+}
+
+/// Builds a Pod of the Job `a/j`.
+fn build_pod(node: Option<&str>, status: Value) -> Pod {
+    let owner = json!({"kind": "Job", "name": "j", "uid": "j", "controller": true});
+    let container = json!({"name": "c", "resources": {"limits": {GPU: "1", "cpu": "9"}}});
+    from_value(json!({
+        "metadata": {"namespace": "a", "ownerReferences": [owner]},
+        "spec": {"nodeName": node, "containers": [container]},
+        "status": status,
+    }))
+    .unwrap()
+}
+
+fn finish(builder: QueueBuilder) -> QueueView {
+    let node = json!({"metadata": {"name": "n"}, "status": {"allocatable": {GPU: "4"}}});
+    builder.finish(&[Arc::new(from_value(node).unwrap())], &[])
+}
+
+#[test]
+fn classifies_scheduler_messages() {
+    let reserved = format!("Insufficient {GPU}.{RESERVATION_PREFIX}n");
+    for (rejection, reason, expected) in [
+        (Some("Insufficient cpu. gang: waiting until"), WaitReason::Gang, "its gang: until"),
+        (None, WaitReason::Turn, "its turn"),
+        (Some("Too many pods. preemption: Insufficient cpu"), WaitReason::Resource, "a Pod slot"),
+        (Some("Insufficient cpu"), WaitReason::Resource, "9 cpu (more than any node has)"),
+        (Some(&*reserved), WaitReason::Resource, "1 a.io/gpu (reserved on n)"),
+        (Some(RESERVED_FOR_ANOTHER_POD), WaitReason::Reservation, "room that is reserved"),
+        (Some("node(s) were unschedulable"), WaitReason::Placement, "a node: 1 node(s) were"),
+    ] {
+        let message = rejection.map(|text| format!("0/1 nodes are available: 1 {text}."));
+        let condition = json!({"type": "PodScheduled", "status": "False", "message": message});
+        let mut builder = QueueBuilder::new(1);
+        builder.add_pod(&build_pod(None, json!({})));
+        builder.add_pod(&build_pod(None, json!({"conditions": [condition]})));
+        builder.add_job(&build_job("a", "j", json!({}), json!({})));
+        let job = finish(builder).waiting.remove(0);
+        assert!(job.reason == reason && job.message.starts_with(expected), "{job:?}");
+    }
+}
+
+#[test]
+fn a_quota_event_counts_only_while_pods_are_missing() {
+    let failing = json!({"conditions": [{"type": "FailureTarget", "status": "True"}]});
+    for (status, expected) in
+        [(json!({}), Some("room in quota q")), (json!({"active": 1}), None), (failing, None)]
+    {
+        let event = json!({
+            "involvedObject": {"uid": "j"},
+            "reason": "FailedCreate",
+            "message": "pods \"p\" is forbidden: exceeded quota: q, requested: pods=1",
+        });
+        let mut builder = QueueBuilder::new(1);
+        builder.add_event(&from_value(event).unwrap());
+        builder.add_job(&build_job("a", "j", json!({}), status));
+        assert_eq!(finish(builder).waiting.first().map(|job| &*job.message), expected);
+    }
+}
+
+#[test]
+fn a_backlog_hides_no_other_namespace_or_reason() {
+    let mut builder = QueueBuilder::new(4);
+    for index in 0..1000 {
+        builder.add_job(&build_job("a", &format!("j{index}"), json!({}), json!({})));
+    }
+    builder.add_job(&build_job("a", "paused", json!({"suspend": true}), json!({})));
+    builder.add_job(&build_job("b", "single", json!({}), json!({})));
+    let view = finish(builder);
+    let names = Vec::from_iter(view.waiting.iter().map(|job| &*job.name));
+    assert_eq!(names, ["j0", "j1", "paused", "single"]);
+    assert_eq!((view.omitted_jobs, view.namespaces[0].waiting_jobs), (998, 1001));
+}
+
+#[test]
+fn sums_the_devices_of_unfinished_pods() {
+    let mut builder = QueueBuilder::new(1);
+    for (phase, device) in [("Running", "1"), ("Pending", "0"), ("Succeeded", "2")] {
+        let allocation = json!({"name": GPU, "resources": [{"resourceID": device}]});
+        let containers = json!([{"name": "c", "allocatedResourcesStatus": [allocation]}]);
+        let status = json!({"phase": phase, "containerStatuses": containers});
+        builder.add_pod(&build_pod(Some("n"), status));
+    }
+    let view = finish(builder);
+    assert_eq!((view.devices[0].used, view.devices[0].total), (2, Some(4)));
+    assert_eq!(view.devices[0].holders[0].devices, ["0", "1"]);
+    assert_eq!((view.namespaces[0].share, view.namespaces[0].weight), (Some(0.5), None));
+}

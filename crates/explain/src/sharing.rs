@@ -1,0 +1,67 @@
+//! Explains how other users of the cluster affect a Pod that has no node.
+
+use k8s_openapi::api::core::v1::Pod;
+use piecework_api::share_weight;
+use piecework_scheduler::{requests::Demand, shares, waiting};
+
+use crate::{
+    Explanation, JobSnapshot,
+    queue::{WaitReason, devices, reason::Wait},
+    scheduling::find_scheduler_message,
+    text::format_list,
+};
+
+pub fn explain(snapshot: &JobSnapshot, pod: &Pod, explanation: &mut Explanation) {
+    if Wait::from_pod(pod).reason == WaitReason::Placement {
+        return;
+    }
+    let message = find_scheduler_message(pod).unwrap_or_default();
+    if let Some(node) = waiting::parse_reserved_node(message) {
+        let message = format!("room on node {node} is kept for this Job as running Pods end");
+        explanation.add_cause("Reservation", message);
+    } else if waiting::is_behind_reservation(message) {
+        let message = "free room is kept for a Pod ahead in the queue; only Pods whose --timeout \
+                       (activeDeadlineSeconds) ends in time can use it";
+        explanation.add_cause("Reservation", message);
+    }
+    note_devices(snapshot, pod, explanation);
+    explanation.notes.extend(describe_shares(snapshot, &explanation.namespace));
+    explanation.suggest(snapshot.format_command(&["queue"]));
+}
+
+fn note_devices(snapshot: &JobSnapshot, pod: &Pod, explanation: &mut Explanation) {
+    let usages = devices::summarize([], snapshot.placed_pods.iter().flatten());
+    for (resource, _) in devices::iter_devices(&Demand::from_pod(pod).requests) {
+        let mut holders = Vec::new();
+        for usage in usages.iter().filter(|usage| usage.resource == *resource) {
+            holders.extend(usage.holders.iter().map(|holder| {
+                format!("{}/{} ({} on {})", holder.namespace, holder.name, holder.count, usage.node)
+            }));
+        }
+        if !holders.is_empty() {
+            let holders = format_list(&holders, holders.len() as u64);
+            explanation.notes.push(format!("{resource} is held by {holders}."));
+        }
+    }
+}
+
+/// Lists the share of the namespace `own`, followed by the largest others.
+fn describe_shares(snapshot: &JobSnapshot, own: &str) -> Option<String> {
+    let placed = snapshot.placed_pods.as_deref().filter(|pods| !pods.is_empty())?;
+    let shares = shares::compute(snapshot.nodes.as_deref()?, placed, &snapshot.namespaces);
+    let describe = |name: &str| {
+        let held = shares.get(name).and_then(|held| {
+            Some(format!("{:.0}% of {}", held.share * 100.0, held.dominant_resource.as_ref()?))
+        });
+        let weight = (snapshot.namespaces.iter())
+            .find(|namespace| namespace.metadata.name.as_deref() == Some(name))
+            .map(|namespace| format!(" (weight {})", share_weight::from_namespace(namespace)));
+        let held = held.as_deref().unwrap_or("nothing");
+        format!("{name} holds {held}{}", weight.unwrap_or_default())
+    };
+    let mut others = Vec::from_iter(shares.iter().filter(|(name, _)| *name != own));
+    others.sort_by(|one, other| other.1.share.total_cmp(&one.1.share));
+    let names = [own].into_iter().chain(others.iter().map(|(name, _)| name.as_str()));
+    let entries = Vec::from_iter(names.map(describe));
+    Some(format!("Namespace shares: {}.", format_list(&entries, entries.len() as u64)))
+}

@@ -1,0 +1,209 @@
+//! Shares the allocator among Pod workers and keeps its state on disk.
+
+use std::{
+    collections::BTreeSet,
+    fs, io,
+    path::{Path, PathBuf},
+};
+
+use k8s_openapi::api::core::v1::PodSpec;
+use piecework_cdi::Inventory;
+use piecework_fs::{Durability, write_atomic};
+use piecework_runtime::Devices;
+use serde::{Serialize, de::DeserializeOwned};
+use tokio::{
+    sync::{Notify, watch},
+    time::{Instant, timeout_at},
+};
+
+pub use super::allocator::DeviceError;
+use super::{allocator::Allocator, edits, locks::DeviceLocks};
+use crate::{
+    Error,
+    host::{disk, paths::Paths},
+    limits::{DEVICE_LOCK_POLL_PERIOD, DEVICE_RELEASE_TIMEOUT},
+    pod::devices::{Allocation, DeviceCounts, compute_requests, select_for_container},
+    records,
+};
+
+/// The node's CDI devices and their allocations.
+pub struct DeviceManager {
+    paths: Paths,
+    allocator: watch::Sender<Allocator>,
+    /// Notifies when a device may have become free. A watch would wake Pods in random order.
+    freed: Notify,
+    /// A kind whose spec has vanished stays at zero, even after a restart. Otherwise it would pass
+    /// for a manually advertised resource, and Pods would run without their devices.
+    capacity: watch::Sender<DeviceCounts>,
+}
+
+impl DeviceManager {
+    /// Creates a manager without devices.
+    pub fn new(paths: Paths) -> Self {
+        Self {
+            paths,
+            allocator: watch::Sender::default(),
+            freed: Notify::new(),
+            capacity: watch::Sender::default(),
+        }
+    }
+
+    /// Loads the state of the previous agent process, and from now on coordinates with the other
+    /// agents that use `lock_dir`.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a record is unreadable, since its devices could then be allocated twice.
+    pub async fn restore(&self, lock_dir: Option<PathBuf>) -> Result<(), Error> {
+        let kinds: BTreeSet<String> = read_record(&self.paths.device_kinds())?;
+        self.capacity.send_replace(kinds.into_iter().map(|kind| (kind, 0)).collect());
+        let mut allocator =
+            Allocator { locks: lock_dir.map(DeviceLocks::new), ..Allocator::default() };
+        for name in disk::list_names(self.paths.device_allocations()).await {
+            if let Some(uid) = name.strip_suffix(".json") {
+                let allocation: Allocation = read_record(&self.paths.device_allocation(uid))?;
+                if let Err(error) = allocator.restore(uid, &allocation) {
+                    tracing::warn!(uid, %error, "failed to lock devices against other agents");
+                }
+            }
+        }
+        self.allocator.send_replace(allocator);
+        Ok(())
+    }
+
+    /// Replaces the node's devices. Existing allocations stay.
+    ///
+    /// # Errors
+    ///
+    /// Fails without effect if a new kind cannot be recorded.
+    pub async fn set_inventory(&self, inventory: Inventory) -> Result<(), String> {
+        let previous = self.capacity.borrow().clone();
+        let known = previous.keys().map(|kind| (kind.clone(), 0));
+        let capacity: DeviceCounts = known.chain(inventory.count()).collect();
+        if capacity.len() > previous.len() {
+            let kinds: Vec<String> = capacity.keys().cloned().collect();
+            write_record(self.paths.device_kinds(), &kinds).await?;
+        }
+        self.allocator.send_modify(|allocator| allocator.inventory = inventory);
+        self.freed.notify_waiters();
+        if capacity != previous {
+            tracing::debug!(?capacity, "CDI devices changed");
+            self.capacity.send_replace(capacity);
+        }
+        Ok(())
+    }
+
+    /// Subscribes to the number of devices of each kind.
+    pub fn watch_capacity(&self) -> watch::Receiver<DeviceCounts> {
+        self.capacity.subscribe()
+    }
+
+    /// Returns whether `resource` is or was a CDI kind on this node.
+    pub fn manages(&self, resource: &str) -> bool {
+        self.capacity.borrow().contains_key(resource)
+    }
+
+    /// Returns the UIDs of the Pods that hold devices.
+    pub fn list_holders(&self) -> Vec<String> {
+        self.allocator.borrow().allocations.keys().cloned().collect()
+    }
+
+    /// Returns the devices that a Pod holds.
+    pub fn get_allocation(&self, uid: &str) -> Option<Allocation> {
+        self.allocator.borrow().allocations.get(uid).cloned()
+    }
+
+    /// Ensures that the Pod's devices are durably allocated, and returns those of `container`.
+    ///
+    /// # Errors
+    ///
+    /// Fails if too few devices become free within [`DEVICE_RELEASE_TIMEOUT`], if an allocated one
+    /// has vanished, or if the allocation cannot be written.
+    pub async fn acquire(
+        &self,
+        uid: &str,
+        spec: &PodSpec,
+        container: &str,
+    ) -> Result<Devices, DeviceError> {
+        let mut requests = compute_requests(spec);
+        requests.retain(|resource, _| self.manages(resource));
+        if requests.is_empty() {
+            return Ok(Devices::default());
+        }
+        let allocation = self.allocate(uid, &requests).await?;
+        // Each container writes it, because the write for another may be pending or have failed.
+        let path = self.paths.device_allocation(uid);
+        write_record(path, &allocation).await.map_err(DeviceError::Record)?;
+
+        let allocator = self.allocator.borrow();
+        let mut devices = Vec::new();
+        for (resource, ids) in select_for_container(spec, container, &allocation) {
+            for id in &ids {
+                devices.push(allocator.find(uid, &resource, id)?);
+            }
+        }
+        Ok(edits::build_runtime_devices(&devices))
+    }
+
+    async fn allocate(
+        &self,
+        uid: &str,
+        requests: &DeviceCounts,
+    ) -> Result<Allocation, DeviceError> {
+        let deadline = Instant::now() + DEVICE_RELEASE_TIMEOUT;
+        loop {
+            let freed = self.freed.notified();
+            let mut result = Ok(Allocation::new());
+            self.allocator.send_if_modified(|allocator| {
+                result = allocator.allocate(uid, requests);
+                false
+            });
+            let retry_at = match result {
+                Ok(_) => return result,
+                // Other processes do not notify this one.
+                Err(DeviceError::HeldByOtherAgent(_) | DeviceError::Contended) => {
+                    deadline.min(Instant::now() + DEVICE_LOCK_POLL_PERIOD)
+                }
+                Err(_) => deadline,
+            };
+            if timeout_at(retry_at, freed).await.is_err() && retry_at == deadline {
+                return result;
+            }
+        }
+    }
+
+    /// Frees the devices of a Pod that has no processes left and will start none.
+    pub fn release(&self, uid: &str) {
+        if self.get_allocation(uid).is_none() {
+            return;
+        }
+        // The next allocation syncs the directory, which makes this removal durable too.
+        if let Err(error) = records::remove(&self.paths.device_allocation(uid)) {
+            tracing::warn!(
+                uid,
+                %error,
+                "failed to remove device allocation; will retry at the next agent start"
+            );
+        }
+        self.allocator.send_if_modified(|allocator| allocator.release(uid));
+        self.freed.notify_waiters();
+    }
+}
+
+fn read_record<T: DeserializeOwned + Default>(path: &Path) -> Result<T, Error> {
+    match fs::read(path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(T::default()),
+        read => read
+            .and_then(|bytes| serde_json::from_slice(&bytes).map_err(io::Error::from))
+            .map_err(|source| Error::DeviceRecord { path: path.to_owned(), source }),
+    }
+}
+
+async fn write_record(path: PathBuf, record: &impl Serialize) -> Result<(), String> {
+    let bytes = serde_json::to_vec(record).map_err(|error| error.to_string())?;
+    let write = move || {
+        write_atomic(&path, &bytes, 0o644, Durability::Synced)
+            .map_err(|error| format!("{}: {error}", path.display()))
+    };
+    disk::run_blocking(write).await.flatten()
+}

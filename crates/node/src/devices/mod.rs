@@ -1,0 +1,13 @@
+//! Devices from Container Device Interface (CDI) specs.
+//!
+//! Admission only counts devices. A Pod gets specific ones before its first container starts, and
+//! keeps them until its sandbox is removed. The scheduler frees capacity earlier than that, so the
+//! next Pod may have to wait briefly.
+
+mod allocator;
+pub mod discovery;
+mod edits;
+mod locks;
+pub mod manager;
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,111 @@
+#![allow(clippy::unwrap_used)]
+
+use std::{fs, path::Path, pin::pin};
+
+use futures::FutureExt;
+use serde_json::json;
+
+use super::{
+    discovery::SpecSnapshot,
+    manager::{DeviceError, DeviceManager},
+};
+use crate::host::paths::Paths;
+
+const GPU: &str = "example.com/gpu";
+
+async fn open(directory: &Path) -> DeviceManager {
+    open_agent(directory, "data", false).await
+}
+
+async fn open_agent(directory: &Path, name: &str, uses_locks: bool) -> DeviceManager {
+    let paths = Paths::new(directory.join(name));
+    fs::create_dir_all(paths.device_allocations()).unwrap();
+    let manager = DeviceManager::new(paths);
+    manager.restore(uses_locks.then(|| directory.join("locks"))).await.unwrap();
+    manager
+}
+
+/// Installs a spec with these pairs of name and node.
+async fn install(manager: &DeviceManager, directory: &Path, devices: &[(&str, &str)]) {
+    let devices = Vec::from_iter(devices.iter().map(|(name, path)| {
+        json!({"name": name, "containerEdits": {"deviceNodes": [{"path": path, "major": 195}]}})
+    }));
+    let spec = json!({"cdiVersion": "0.6.0", "kind": GPU, "devices": devices});
+    fs::write(directory.join("gpu.json"), spec.to_string()).unwrap();
+    manager.set_inventory(SpecSnapshot::read(&[directory.into()]).parse().0).await.unwrap();
+}
+
+/// Returns the nodes of a container that requests `count` devices.
+async fn acquire(manager: &DeviceManager, uid: &str, count: &str) -> Result<String, DeviceError> {
+    let limits = json!({GPU: count, "example.com/manual": "1"});
+    let spec = json!({"containers": [{"name": "main", "resources": {"limits": limits}}]});
+    let devices = manager.acquire(uid, &piecework_codec::from_value(spec).unwrap(), "main").await?;
+    assert!(devices.nodes.iter().all(|node| node.minor == Some(0)));
+    Ok(devices.nodes.into_iter().map(|node| node.path).collect())
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_pod_waits_for_all_of_its_devices_and_holds_none_meanwhile() {
+    let directory = tempfile::tempdir().unwrap();
+    let manager = open(directory.path()).await;
+    install(&manager, directory.path(), &[("0", "/a"), ("1", "/b")]).await;
+    assert_eq!(acquire(&manager, "small", "1").await.unwrap(), "/a");
+    let mut large = pin!(acquire(&manager, "large", "2"));
+    assert!(large.as_mut().now_or_never().is_none());
+    assert_eq!(manager.list_holders(), ["small"]);
+    manager.release("small");
+    assert_eq!(large.now_or_never().unwrap().unwrap(), "/a/b");
+    assert_eq!(open(directory.path()).await.list_holders(), ["large"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_allocation_survives_a_restart_and_a_regenerated_spec() {
+    let directory = tempfile::tempdir().unwrap();
+    let manager = open(directory.path()).await;
+    install(&manager, directory.path(), &[("0", "/a"), ("1", "/b")]).await;
+    assert_eq!(acquire(&manager, "old", "1").await.unwrap(), "/a");
+
+    let manager = open(directory.path()).await;
+    assert_eq!(manager.watch_capacity().borrow()[GPU], 0);
+    assert!(matches!(acquire(&manager, "old", "1").await, Err(DeviceError::Vanished(_))));
+    assert!(matches!(acquire(&manager, "new", "1").await, Err(DeviceError::Unavailable { .. })));
+
+    install(&manager, directory.path(), &[("GPU-a", "/a"), ("GPU-b", "/b")]).await;
+    assert_eq!(acquire(&manager, "new", "1").await.unwrap(), "/b");
+    assert_eq!(acquire(&manager, "old", "1").await.unwrap(), "/a");
+}
+
+#[tokio::test(start_paused = true)]
+async fn agents_with_one_lock_directory_take_different_devices_or_wait() {
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path();
+    let (server, run) =
+        (open_agent(path, "server", true).await, open_agent(path, "run", true).await);
+    install(&server, path, &[("0", "/a"), ("1", "/b")]).await;
+    install(&run, path, &[("GPU-a", "/a"), ("GPU-b", "/b")]).await;
+    assert_eq!(acquire(&server, "first", "1").await.unwrap(), "/a");
+    assert_eq!(acquire(&run, "second", "1").await.unwrap(), "/b");
+    let (third, ()) = tokio::join!(acquire(&server, "third", "1"), async { run.release("second") });
+    assert_eq!(third.unwrap(), "/b");
+
+    drop(server);
+    let server = open_agent(path, "server", true).await;
+    assert!(matches!(acquire(&run, "last", "1").await, Err(DeviceError::HeldByOtherAgent(_))));
+    drop(server);
+    assert_eq!(acquire(&run, "last", "2").await.unwrap(), "/a/b");
+}
+
+#[test]
+fn reports_unusable_files_but_not_unrelated_ones() {
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path();
+    fs::create_dir(path.join("a.json")).unwrap();
+    for name in ["b.yml", "c.yaml", "d.yaml.bak"] {
+        fs::write(path.join(name), "{").unwrap();
+    }
+    let (_, errors) = SpecSnapshot::read(&[path.join("missing"), path.into()]).parse();
+    assert_eq!(errors.len(), 3, "{errors:?}");
+    for (error, name) in errors.iter().zip(["a.json", "b.yml", "c.yaml"]) {
+        assert!(error.contains(name), "{error}");
+    }
+}

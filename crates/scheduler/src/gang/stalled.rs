@@ -1,0 +1,115 @@
+//! Finds the partly bound gangs that must give up their nodes.
+//!
+//! The bound Pods of such a gang may wait for the missing ones forever. Like services, they are
+//! assumed not to end until the gang is complete. All other Pods are assumed to end.
+
+use std::sync::Arc;
+
+use k8s_openapi::api::core::v1::Pod;
+use piecework_api::{
+    gang::annotated_min_count,
+    pod::{condition, node},
+};
+
+use super::{form_units, group_bound, key, trial};
+use crate::{
+    Snapshot, filter, lifetime,
+    placer::{Placer, Preemption},
+    queue::QueuePosition,
+    unit::job_key,
+};
+
+/// A gang to release unless it recovers soon.
+#[derive(Debug)]
+pub struct StalledGang {
+    pub job_uid: String,
+    /// The Pods to evict.
+    pub bound: Vec<Arc<Pod>>,
+}
+
+struct PartialGang<'a> {
+    bound: Vec<&'a Arc<Pod>>,
+    missing: Vec<&'a Arc<Pod>>,
+}
+
+/// Returns the gangs whose binding was interrupted and cannot continue now, and those that waiting
+/// cannot complete. Of gangs that block each other, the lowest priority and then the latest loses.
+///
+/// `has_finished_pods` says whether the Job with the given UID has counted a success or failure.
+pub fn find_stalled(
+    snapshot: &Snapshot<'_>,
+    has_finished_pods: impl Fn(&str) -> bool,
+) -> Vec<StalledGang> {
+    let (mut stalled, mut waiting): (Vec<_>, Vec<_>) =
+        list_partial(snapshot).into_iter().partition(|gang| {
+            let is_interrupted = !has_finished_pods(gang.job_uid()) && gang.lacks_original_pods();
+            (is_interrupted && !gang.fits_now(snapshot))
+                || !gang.fits_beside(std::slice::from_ref(gang), snapshot)
+        });
+    while !waiting.is_empty() {
+        match waiting.iter().position(|gang| gang.fits_beside(&waiting, snapshot)) {
+            Some(index) => drop(waiting.remove(index)),
+            None => stalled.extend(waiting.pop()),
+        }
+    }
+    let describe = |gang: PartialGang<'_>| StalledGang {
+        job_uid: gang.job_uid().to_owned(),
+        bound: gang.bound.into_iter().cloned().collect(),
+    };
+    stalled.into_iter().map(describe).collect()
+}
+
+/// Lists the partly bound gangs that have all their Pods, by priority and age.
+fn list_partial<'a>(snapshot: &Snapshot<'a>) -> Vec<PartialGang<'a>> {
+    let mut bound = group_bound(snapshot);
+    let mut queue =
+        Vec::from_iter(snapshot.pending.iter().filter(|pod| bound.contains_key(&key(pod))));
+    queue.sort_by_cached_key(|pod| QueuePosition::from_pod(pod));
+    let gangs = form_units(snapshot, queue).into_iter().filter_map(|unit| {
+        let bound = bound.remove(&key(unit.first()))?;
+        // Raising `minCount` never evicts Pods that were placed under the old value.
+        let sizes = bound.iter().filter_map(|pod| annotated_min_count(pod));
+        let quorum = sizes.fold(*snapshot.quorums.get(job_key(unit.first()))?, usize::min);
+        let missing = unit.pods.get(..unit.required)?.to_vec();
+        // Evicting Pods from cordoned nodes would help nobody.
+        (bound.len() < quorum && !bound.iter().all(|pod| is_on_cordoned_node(pod, snapshot)))
+            .then_some(PartialGang { bound, missing })
+    });
+    let mut gangs = Vec::from_iter(gangs);
+    gangs
+        .sort_by_cached_key(|gang| gang.bound.iter().map(|pod| QueuePosition::from_pod(pod)).min());
+    gangs
+}
+
+fn is_on_cordoned_node(pod: &Pod, snapshot: &Snapshot<'_>) -> bool {
+    let host = snapshot.nodes.iter().find(|host| node(pod) == Some(filter::name(host)));
+    host.and_then(|host| host.spec.as_ref()?.unschedulable) == Some(true)
+}
+
+impl<'a> PartialGang<'a> {
+    fn job_uid(&self) -> &'a str {
+        job_key(self.missing[0])
+    }
+
+    /// Returns whether the missing Pods already existed when the others were bound.
+    fn lacks_original_pods(&self) -> bool {
+        let created = self.missing.iter().map(|pod| &pod.metadata.creation_timestamp).max();
+        self.bound.iter().all(|pod| {
+            created <= condition(pod, "PodScheduled").map(|bound| &bound.last_transition_time)
+        })
+    }
+
+    fn fits_now(&self, snapshot: &Snapshot<'a>) -> bool {
+        let mut placer = Placer::new(snapshot, |pod| pod.metadata.deletion_timestamp.is_none());
+        trial::place_all(&self.missing, &mut placer, Preemption::Forbidden).is_ok()
+    }
+
+    /// Returns whether the gang can be completed once only services and `gangs` are left.
+    fn fits_beside(&self, gangs: &[PartialGang<'a>], snapshot: &Snapshot<'a>) -> bool {
+        let stays = |pod: &Pod| {
+            let is_member = gangs.iter().any(|gang| key(gang.missing[0]) == key(pod));
+            lifetime::is_service(pod) || (is_member && pod.metadata.deletion_timestamp.is_none())
+        };
+        trial::find_lasting_obstacle(&self.missing, snapshot, stays).is_none()
+    }
+}

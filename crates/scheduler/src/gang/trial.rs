@@ -1,0 +1,150 @@
+//! Tries out the placement of several Pods on a copy of the cluster.
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use k8s_openapi::api::core::v1::{Node, Pod};
+use piecework_api::volume_binding::is_accessible_from;
+
+use crate::{
+    SchedulingDecision, Snapshot,
+    claims::{self, ClaimReadiness, VolumeChoice},
+    filter,
+    placer::{Placer, Preemption, ReasonCounts},
+    pod_affinity::AffinityState,
+    preemption::nominated_node,
+    requests::Demand,
+};
+
+/// Places all `pods`, of which there is at least one. Those that wait for a volume get no decision.
+///
+/// # Errors
+///
+/// Returns why one of them does not fit, and leaves `placer` unchanged.
+pub(super) fn place_all<'a>(
+    pods: &[&'a Arc<Pod>],
+    placer: &mut Placer<'a>,
+    preemption: Preemption,
+) -> Result<Vec<SchedulingDecision>, String> {
+    let attempt = |first_node: Option<&str>| {
+        let mut trial = placer.clone();
+        place_in_order(pods, &mut trial, preemption, first_node).map(|decisions| (trial, decisions))
+    };
+    let (trial, decisions) = attempt(None).or_else(|reason| {
+        let first = pods[0];
+        if !has_pod_affinity(first) && claims::names(first).next().is_none() {
+            return Err(reason);
+        }
+        // The other Pods may have to follow the first, whose best node can be too small for all.
+        let nodes = placer.find_feasible_nodes(first, &Demand::from_pod(first));
+        nodes.into_iter().find_map(|node| attempt(Some(node)).ok()).ok_or(reason)
+    })?;
+    *placer = trial;
+    Ok(decisions)
+}
+
+/// Returns why `pods` would not fit if only the Pods selected by `stays` were left.
+///
+/// Returns `None` if they would fit, or if they wait for a first node, a claim or an affinity peer.
+pub(super) fn find_lasting_obstacle<'a>(
+    pods: &[&'a Arc<Pod>],
+    snapshot: &Snapshot<'a>,
+    stays: impl Fn(&Pod) -> bool,
+) -> Option<String> {
+    let has_claims =
+        |pod: &&Arc<Pod>| snapshot.claims.check_readiness(pod) == ClaimReadiness::Ready;
+    if snapshot.nodes.is_empty() || !pods.iter().all(has_claims) {
+        return None;
+    }
+    let mut drained = Placer::new(snapshot, stays);
+    if has_pod_affinity(pods[0]) {
+        let affinity = AffinityState::new(pods[0], &drained.node_infos, snapshot.namespaces);
+        if drained.node_infos.values().all(|node| affinity.check_node(node).is_some()) {
+            return None;
+        }
+    }
+    place_all(pods, &mut drained, Preemption::Forbidden).err()
+}
+
+fn has_pod_affinity(pod: &Pod) -> bool {
+    pod.spec.as_ref().and_then(|spec| spec.affinity.as_ref()?.pod_affinity.as_ref()).is_some()
+}
+
+/// The node and volume that earlier members selected, by claim name.
+type Selections = BTreeMap<String, (String, VolumeChoice)>;
+
+fn place_in_order<'a>(
+    pods: &[&'a Arc<Pod>],
+    placer: &mut Placer<'a>,
+    preemption: Preemption,
+    mut first_node: Option<&str>,
+) -> Result<Vec<SchedulingDecision>, String> {
+    let (mut decisions, mut selections) = (Vec::new(), Selections::new());
+    for pod in pods.iter().copied() {
+        if claims::names(pod).any(|name| selections.contains_key(&name)) {
+            place_near_volumes(pod, placer, &selections)?;
+            continue;
+        }
+        let decision = match first_node.take() {
+            Some(node) => place_on(pod, placer, node),
+            None => placer.schedule_pod(pod, preemption),
+        };
+        match &decision {
+            Some(SchedulingDecision::Unschedulable { message, keeps_nomination, .. })
+                if !keeps_nomination || nominated_node(pod).is_none() =>
+            {
+                return Err(message.clone());
+            }
+            Some(SchedulingDecision::Select { node, claims, .. }) => {
+                selections.extend(claims.iter().filter_map(|choice| {
+                    Some((choice.0.metadata.name.clone()?, (node.clone(), choice.clone())))
+                }));
+            }
+            _ => {}
+        }
+        decisions.extend(decision);
+    }
+    Ok(decisions)
+}
+
+/// Schedules a Pod as if all other nodes were full. Their Pods still count for affinities.
+fn place_on<'a>(
+    pod: &'a Arc<Pod>,
+    placer: &mut Placer<'a>,
+    node: &str,
+) -> Option<SchedulingDecision> {
+    let mut others = placer.node_infos.clone();
+    others.retain(|name, _| *name != node);
+    for (_, other) in placer.node_infos.iter_mut().filter(|(name, _)| **name != node) {
+        other.allocatable.clear();
+    }
+    let decision = placer.schedule_pod(pod, Preemption::Forbidden);
+    placer.node_infos.extend(others);
+    decision
+}
+
+/// Takes room for a Pod that shares a claim whose volume has only just been selected.
+fn place_near_volumes<'a>(
+    pod: &'a Arc<Pod>,
+    placer: &mut Placer<'a>,
+    selections: &Selections,
+) -> Result<(), String> {
+    let reaches_volumes = |node: &Node| {
+        claims::names(pod).all(|name| match selections.get(&name) {
+            Some((_, (_, Some(volume)))) => is_accessible_from(volume, node),
+            Some((selected, _)) => selected == filter::name(node),
+            None => true,
+        })
+    };
+    let (demand, mut reasons) = (Demand::from_pod(pod), ReasonCounts::default());
+    for node_info in placer.node_infos.values_mut() {
+        if !reaches_volumes(node_info.node) {
+            reasons.add("node(s) didn't match PersistentVolume's node affinity".to_owned());
+        } else if let Some(rejection) = filter::check_node(pod, &demand, node_info) {
+            rejection.reasons.into_iter().for_each(|reason| reasons.add(reason));
+        } else {
+            node_info.place(pod, &demand);
+            return Ok(());
+        }
+    }
+    Err(reasons.into_message(placer.node_infos.len()))
+}

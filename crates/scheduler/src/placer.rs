@@ -1,0 +1,280 @@
+//! Places one Pod at a time: filters the nodes, picks the one with the best score, and considers
+//! preemption if none fits.
+
+use std::{
+    cell::LazyCell,
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
+
+use k8s_openapi::api::core::v1::Pod;
+
+use crate::{
+    SchedulingDecision, Snapshot, blockers,
+    claims::{self, ClaimReadiness},
+    filter::{self, NodeInfo, NodeRejection},
+    pod_affinity::{self, AffinityState},
+    preemption::{self, VictimSearch},
+    requests::Demand,
+    reservation::{Hold, Holds},
+    score,
+    spread::{self, SpreadState},
+    waiting,
+};
+
+/// Rejection reasons that preemption can resolve.
+const RESOLVABLE_REASONS: [&str; 4] = [
+    claims::READ_WRITE_ONCE_POD_CONFLICT,
+    spread::MAX_SKEW_EXCEEDED,
+    pod_affinity::ANTI_AFFINITY_CONFLICT,
+    pod_affinity::EXISTING_ANTI_AFFINITY_CONFLICT,
+];
+
+/// Whether a Pod that fits nowhere may evict others.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Preemption {
+    Allowed,
+    Forbidden,
+}
+
+/// The cluster as changed by a round's decisions so far. Clone it to try placements out.
+#[derive(Clone)]
+pub(crate) struct Placer<'a> {
+    pub snapshot: Snapshot<'a>,
+    pub node_infos: BTreeMap<&'a str, NodeInfo<'a>>,
+    /// The capacity reserved for earlier Pods.
+    pub holds: Holds<'a>,
+    /// The volumes assigned to earlier Pods.
+    reserved_volumes: BTreeSet<String>,
+    /// The claims for which an earlier Pod selects a volume, by namespace and name.
+    selected_claims: BTreeSet<(Option<&'a str>, String)>,
+    search: VictimSearch<'a>,
+}
+
+impl<'a> Placer<'a> {
+    /// Creates a cluster with those placed Pods for which `keeps` returns `true`.
+    pub fn new(snapshot: &Snapshot<'a>, keeps: impl Fn(&Pod) -> bool) -> Self {
+        let mut node_infos: BTreeMap<&str, NodeInfo<'_>> =
+            snapshot.nodes.iter().map(|node| (filter::name(node), NodeInfo::new(node))).collect();
+        for placed in snapshot.placed.iter().filter(|placed| keeps(&placed.pod)) {
+            if let Some(node_info) = node_infos.get_mut(placed.node.as_str()) {
+                node_info.place(&placed.pod, &placed.demand);
+            }
+        }
+        Placer {
+            snapshot: *snapshot,
+            node_infos,
+            holds: Holds::new(snapshot.now),
+            reserved_volumes: BTreeSet::new(),
+            selected_claims: BTreeSet::new(),
+            search: VictimSearch::new(snapshot.budgets, snapshot.namespaces),
+        }
+    }
+
+    /// Schedules a Pod and accounts for what it takes. Returns `None` if it waits for a volume.
+    pub fn schedule_pod(
+        &mut self,
+        pod: &'a Arc<Pod>,
+        preemption: Preemption,
+    ) -> Option<SchedulingDecision> {
+        let namespace = pod.metadata.namespace.as_deref();
+        // An earlier Pod is selecting a volume for a shared claim. The claim update requeues this
+        // Pod.
+        if claims::names(pod).any(|name| self.selected_claims.contains(&(namespace, name))) {
+            return None;
+        }
+        let decision = self.decide(pod, preemption);
+        if let Some(SchedulingDecision::Select { claims, .. }) = &decision {
+            let names = claims.iter().filter_map(|(claim, _)| claim.metadata.name.clone());
+            self.selected_claims.extend(names.map(|name| (namespace, name)));
+        }
+        decision
+    }
+
+    /// Returns the nodes on which the Pod passes every filter.
+    pub fn find_feasible_nodes(&self, pod: &'a Pod, demand: &Demand) -> Vec<&'a str> {
+        let Snapshot { namespaces, claims, .. } = self.snapshot;
+        if filter::find_unsupported_field(pod).is_some()
+            || matches!(claims.check_readiness(pod), ClaimReadiness::Unschedulable(_))
+            || claims.has_exclusive_conflict(pod, &self.node_infos)
+        {
+            return Vec::new();
+        }
+        let affinity = LazyCell::new(|| AffinityState::new(pod, &self.node_infos, namespaces));
+        let spread = LazyCell::new(|| SpreadState::new(pod, &self.node_infos));
+        let feasible = self.node_infos.iter().filter(|(_, node_info)| {
+            filter::check_node(pod, demand, node_info).is_none()
+                && claims.find_volumes(pod, node_info.node, &self.reserved_volumes).is_ok()
+                && spread.check_node(node_info).is_none()
+                && affinity.check_node(node_info).is_none()
+        });
+        feasible.map(|(name, _)| *name).collect()
+    }
+
+    fn decide(&mut self, pod: &'a Arc<Pod>, preemption: Preemption) -> Option<SchedulingDecision> {
+        let Snapshot { namespaces, claims, .. } = self.snapshot;
+        let Placer { node_infos, holds, reserved_volumes, search, .. } = self;
+        let unschedulable = |message, keeps_nomination| {
+            Some(SchedulingDecision::Unschedulable { pod: pod.clone(), message, keeps_nomination })
+        };
+        if node_infos.is_empty() {
+            return unschedulable("no nodes available to schedule pods".into(), false);
+        }
+        if let Some(field) = filter::find_unsupported_field(pod) {
+            return unschedulable(
+                format!(
+                    "0/{} nodes are available: {field} is not supported by this scheduler.",
+                    node_infos.len()
+                ),
+                false,
+            );
+        }
+        let demand = Demand::from_pod(pod);
+        match claims.check_readiness(pod) {
+            ClaimReadiness::Ready => {}
+            ClaimReadiness::Waiting => {
+                let node_info =
+                    claims.selected_node(pod).and_then(|node| node_infos.get_mut(node))?;
+                // If the selected node no longer fits, fall through to report the reason.
+                if filter::check_node(pod, &demand, node_info).is_none()
+                    && claims.find_volumes(pod, node_info.node, reserved_volumes).is_ok()
+                {
+                    // Reserve the capacity so that later Pods in the queue cannot take it.
+                    node_info.place(pod, &demand);
+                    return None;
+                }
+            }
+            ClaimReadiness::Unschedulable(reason) => {
+                let message = format!("0/{} nodes are available: {reason}.", node_infos.len());
+                if preemption == Preemption::Forbidden {
+                    return unschedulable(message, false);
+                }
+                return match search
+                    .choose(pod, &demand, node_infos, &BTreeSet::new(), |_| Ok(Vec::new()))
+                {
+                    Ok(_) => unschedulable(message, false),
+                    Err(failure) => unschedulable(
+                        format!("{message} preemption: {}", failure.reason),
+                        failure.keeps_nomination,
+                    ),
+                };
+            }
+        }
+        // Both scan every placed Pod. Computing them lazily keeps a large backlog cheap when all nodes
+        // are full.
+        let affinity = LazyCell::new(|| AffinityState::new(pod, node_infos, namespaces));
+        let spread = LazyCell::new(|| SpreadState::new(pod, node_infos));
+        let claim_in_use = claims
+            .has_exclusive_conflict(pod, node_infos)
+            .then_some(claims::READ_WRITE_ONCE_POD_CONFLICT);
+        let check_placement = |node_info: &NodeInfo<'_>| {
+            let check_storage = || claims.find_volumes(pod, node_info.node, reserved_volumes).err();
+            claim_in_use
+                .or_else(check_storage)
+                .or_else(|| spread.check_node(node_info))
+                .or_else(|| affinity.check_node(node_info))
+        };
+        let (mut rejections, mut resolvable) = (ReasonCounts::default(), BTreeSet::new());
+        let mut obstacles = Vec::new();
+        let mut best: Option<(score::Score, &str)> = None;
+        for (name, node_info) in node_infos.iter() {
+            let rejection = filter::check_node(pod, &demand, node_info).or_else(|| {
+                check_placement(node_info).map(|reason| NodeRejection {
+                    reasons: vec![reason.to_owned()],
+                    resolvable: RESOLVABLE_REASONS.contains(&reason),
+                })
+            });
+            let Some(rejection) = rejection else {
+                if let Some(hold) = holds.find_obstacle(pod, &demand, node_info) {
+                    obstacles.push(hold);
+                    rejections.add(waiting::RESERVED_FOR_ANOTHER_POD.to_owned());
+                    continue;
+                }
+                let candidate =
+                    (score::score_node(pod, &demand, node_info, &affinity, &spread), *name);
+                // Nodes are visited in name order, so ties go to the first name.
+                if best.as_ref().is_none_or(|best| candidate.0 > best.0) {
+                    best = Some(candidate);
+                }
+                continue;
+            };
+            if rejection.resolvable {
+                resolvable.insert(*name);
+            }
+            rejection.reasons.into_iter().for_each(|reason| rejections.add(reason));
+        }
+        if let Some(name) = best.map(|(_, name)| name) {
+            let mut choices = Vec::new();
+            if let Some(node_info) = node_infos.get_mut(name) {
+                node_info.place(pod, &demand);
+                // The same lookup succeeded during filtering.
+                choices =
+                    claims.find_volumes(pod, node_info.node, reserved_volumes).unwrap_or_default();
+            }
+            reserved_volumes.extend(
+                choices.iter().filter_map(|(_, volume)| volume.as_ref()?.metadata.name.clone()),
+            );
+            let (pod, node) = (pod.clone(), name.to_owned());
+            return Some(if choices.is_empty() {
+                SchedulingDecision::Bind { pod, node }
+            } else {
+                SchedulingDecision::Select { pod, node, claims: choices }
+            });
+        }
+        obstacles.into_iter().for_each(Hold::record_refusal);
+        let message = rejections.into_message(node_infos.len());
+        if preemption == Preemption::Forbidden {
+            return unschedulable(message, false);
+        }
+        let find_blockers = |node_info: &NodeInfo<'a>| match check_placement(node_info) {
+            None => Ok(Vec::new()),
+            Some(reason)
+                if RESOLVABLE_REASONS.contains(&reason)
+                    && claims.find_volumes(pod, node_info.node, reserved_volumes).is_ok() =>
+            {
+                blockers::find(pod, node_info, node_infos, namespaces, claims).ok_or(reason)
+            }
+            Some(reason) => Err(reason),
+        };
+        let victims = search.choose(pod, &demand, node_infos, &resolvable, find_blockers);
+        // Reserve the capacity being freed so that later Pods in the queue cannot take it.
+        let nominated_node = match &victims {
+            Ok(victims) => Some(victims.node),
+            Err(failure) => preemption::nominated_node(pod).filter(|_| failure.keeps_nomination),
+        };
+        if let Some(node_info) = nominated_node.and_then(|node| node_infos.get_mut(node)) {
+            node_info.nominate(pod, &demand);
+        }
+        match victims {
+            Ok(victims) => Some(SchedulingDecision::Preempt {
+                pod: pod.clone(),
+                node: victims.node.to_owned(),
+                victims: victims.pods,
+                message,
+            }),
+            Err(failure) => unschedulable(
+                format!("{message} preemption: {}", failure.reason),
+                failure.keeps_nomination,
+            ),
+        }
+    }
+}
+
+/// The number of rejected nodes per reason.
+#[derive(Default)]
+pub(crate) struct ReasonCounts(BTreeMap<String, usize>);
+
+impl ReasonCounts {
+    pub(crate) fn add(&mut self, reason: String) {
+        *self.0.entry(reason).or_default() += 1;
+    }
+
+    /// Formats the unschedulable message. Like upstream, sorts the entries as strings, including
+    /// the leading count.
+    pub(crate) fn into_message(self, nodes: usize) -> String {
+        let mut reasons: Vec<String> =
+            self.0.into_iter().map(|(reason, count)| format!("{count} {reason}")).collect();
+        reasons.sort();
+        format!("0/{nodes} nodes are available: {}.", reasons.join(", "))
+    }
+}

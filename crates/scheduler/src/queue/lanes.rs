@@ -1,0 +1,68 @@
+//! A partition of the queue whose parts can be visited in the order of their first Pods.
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use k8s_openapi::api::core::v1::Pod;
+
+use super::QueuePosition;
+
+pub(super) type OrderedPods = BTreeMap<QueuePosition, Arc<Pod>>;
+
+/// A part of the queue.
+pub(super) trait Lane: Default {
+    /// Returns the position of the first Pod.
+    fn head(&self) -> Option<&QueuePosition>;
+}
+
+impl Lane for OrderedPods {
+    fn head(&self) -> Option<&QueuePosition> {
+        self.keys().next()
+    }
+}
+
+/// Non-empty lanes by key.
+#[derive(Debug, PartialEq)]
+pub(super) struct Lanes<K, L> {
+    lanes: BTreeMap<K, L>,
+    heads: BTreeMap<QueuePosition, K>,
+}
+
+impl<K, L> Default for Lanes<K, L> {
+    fn default() -> Self {
+        Lanes { lanes: BTreeMap::new(), heads: BTreeMap::new() }
+    }
+}
+
+impl<K, L> Lane for Lanes<K, L> {
+    fn head(&self) -> Option<&QueuePosition> {
+        self.heads.keys().next()
+    }
+}
+
+impl<K: Ord + Clone, L: Lane> Lanes<K, L> {
+    /// Changes a lane, creating or removing it as needed.
+    pub fn update(&mut self, key: K, change: impl FnOnce(&mut L)) {
+        let lane = self.lanes.entry(key.clone()).or_default();
+        if let Some(head) = lane.head() {
+            self.heads.remove(head);
+        }
+        change(lane);
+        match lane.head() {
+            Some(head) => drop(self.heads.insert(head.clone(), key)),
+            None => drop(self.lanes.remove(&key)),
+        }
+    }
+
+    pub fn get(&self, key: &K) -> Option<&L> {
+        self.lanes.get(key)
+    }
+
+    pub fn len(&self) -> usize {
+        self.lanes.len()
+    }
+
+    /// Returns the lanes with the positions of their first Pods, in that order.
+    pub fn iter(&self) -> impl Iterator<Item = (&QueuePosition, &L)> {
+        self.heads.iter().map(|(head, key)| (head, &self.lanes[key]))
+    }
+}

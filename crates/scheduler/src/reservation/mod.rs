@@ -1,0 +1,247 @@
+//! Reserves capacity for a blocked unit, so that a stream of smaller Pods cannot starve it.
+//!
+//! A reservation starts out tentative: it applies to the later units of one round. Once it has
+//! refused a Pod it is firm, and its unit goes first, on the same nodes, until it is placed. A
+//! backlog of equal Pods therefore has no firm reservations, and follows the shares alone.
+
+mod aging;
+mod hold;
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    rc::Rc,
+    sync::Arc,
+};
+
+pub(crate) use aging::Aging;
+use aging::Waiter;
+pub(crate) use hold::{Hold, Holds};
+use hold::{Needs, find_shortages};
+use jiff::Timestamp;
+use k8s_openapi::api::core::v1::Pod;
+
+use crate::{
+    Memory, SchedulingDecision,
+    filter::NodeInfo,
+    ledger::Ledger,
+    lifetime,
+    placer::Placer,
+    pods::PlacedPod,
+    queue::RequirementsHash,
+    requests::{self, Demand},
+    unit::{Unit, UnitKind, job_key, namespace},
+    waiting,
+};
+
+/// The most units that get a reservation in one round.
+const MAX_RESERVATIONS: usize = 32;
+
+/// The part of a reservation that outlasts a round.
+#[derive(Debug, Clone)]
+pub(crate) struct Reservation {
+    /// The unit's first Pod.
+    pub holder: Arc<Pod>,
+    /// The node of each required Pod.
+    nodes: Vec<String>,
+    /// The earliest start predicted so far. Backfilled Pods that start late cannot postpone it.
+    start: Option<Timestamp>,
+    /// Whether the devices were free at some point. CPU and memory then stay reserved, or the unit
+    /// could lose them and the devices in turn forever.
+    had_devices: bool,
+    is_firm: bool,
+}
+
+impl Reservation {
+    fn belongs_to(&self, unit: &Unit<'_>) -> bool {
+        let (holder, first) = (&self.holder, unit.first());
+        (unit.kind != UnitKind::Pod || holder.metadata.name == first.metadata.name)
+            && (namespace(holder), job_key(holder)) == (namespace(first), job_key(first))
+    }
+}
+
+/// A reservation of the current round.
+struct Grant<'a> {
+    unit: &'a Unit<'a>,
+    nodes: Vec<&'a str>,
+    hold: Rc<Hold<'a>>,
+    is_firm: bool,
+}
+
+/// Makes the reservations of one round.
+pub(crate) struct Planner<'a> {
+    /// The firm reservations of the last round whose units have not had their turn yet.
+    previous: Vec<Reservation>,
+    grants: Vec<Grant<'a>>,
+    waiters: Vec<Waiter<'a>>,
+    /// The nodes before the round's placements.
+    initial: BTreeMap<&'a str, NodeInfo<'a>>,
+    /// The cluster with only services left, built on first use.
+    drained: Option<Placer<'a>>,
+    /// The namespace, requirements and size of the units so far. Only the first of a kind reserves.
+    considered: BTreeSet<(&'a str, RequirementsHash, usize)>,
+}
+
+impl<'a> Planner<'a> {
+    pub fn new(placer: &Placer<'a>, mut previous: Vec<Reservation>) -> Self {
+        previous.retain(|reservation| reservation.is_firm);
+        Planner {
+            previous,
+            grants: Vec::new(),
+            waiters: Vec::new(),
+            initial: placer.node_infos.clone(),
+            drained: None,
+            considered: BTreeSet::new(),
+        }
+    }
+
+    /// Returns the unit's place among the holders of firm reservations, if it is one.
+    pub fn find_precedence(&self, unit: &Unit<'_>) -> Option<usize> {
+        self.previous.iter().position(|reservation| reservation.belongs_to(unit))
+    }
+
+    /// Ends the unit's firm reservation. Passing it to [`Planner::reserve`] renews it.
+    pub fn take_previous(&mut self, unit: &Unit<'_>) -> Option<Reservation> {
+        self.find_precedence(unit).map(|index| self.previous.remove(index))
+    }
+
+    /// Reserves for a unit that fits nowhere, if waiting for running Pods will help.
+    pub fn reserve(
+        &mut self,
+        unit: &'a Unit<'a>,
+        previous: Option<Reservation>,
+        placer: &mut Placer<'a>,
+        ledger: &Ledger<'_>,
+        memory: &Memory,
+    ) {
+        let namespace = namespace(unit.first());
+        let Some(pods) = unit.pods.get(..unit.required) else { return };
+        let kind = (namespace, RequirementsHash::from_pod(unit.first()), pods.len());
+        let is_eligible = self.considered.insert(kind) && self.grants.len() < MAX_RESERVATIONS;
+        if previous.is_none() {
+            if !is_eligible {
+                return;
+            }
+            self.waiters.push(Waiter::new(unit.first(), pods.len(), placer));
+        }
+        let Some((nodes, needs)) = self.choose_nodes(pods, previous.as_ref(), placer) else {
+            return;
+        };
+        let shortages = find_shortages(&needs, &placer.node_infos);
+        let mut is_firm = previous.is_some();
+        if !is_firm {
+            let mut own = self.grants.iter().filter(|grant| grant.hold.namespace == namespace);
+            if shortages.is_empty() || own.any(|own| !own.hold.shortages.is_disjoint(&shortages)) {
+                return;
+            }
+            if find_shortages(&needs, &self.initial).is_empty() {
+                // The unit lost free capacity to a lower share, and normally wins a later round.
+                // It never does if its namespace's share consists of services or other resources.
+                is_firm = ledger.namespace_share(namespace) > 0
+                    && memory.is_overdue(namespace)
+                    && !shortages.iter().any(|resource| ledger.will_free(namespace, resource));
+                if !is_firm {
+                    return;
+                }
+            }
+        }
+        let had_devices = previous.as_ref().is_some_and(|old| old.had_devices);
+        let mut hold = Hold::new(unit.first(), &needs, shortages, had_devices, placer, ledger);
+        let promised = previous.filter(|old| old.nodes == nodes).and_then(|old| old.start);
+        hold.start = hold.start.into_iter().chain(promised).min();
+        let hold = Rc::new(hold);
+        placer.holds.add(hold.clone());
+        self.grants.push(Grant { unit, nodes, hold, is_firm });
+    }
+
+    /// Chooses for each Pod a node on which it fits once only services are left: the previous one,
+    /// or else the one with the least to free.
+    fn choose_nodes(
+        &mut self,
+        pods: &[&'a Arc<Pod>],
+        previous: Option<&Reservation>,
+        placer: &Placer<'a>,
+    ) -> Option<(Vec<&'a str>, Needs<'a>)> {
+        let build = || Placer::new(&placer.snapshot, lifetime::is_service);
+        let mut drained = self.drained.get_or_insert_with(build).clone();
+        let (mut nodes, mut needs) = (Vec::new(), Needs::new());
+        for (index, pod) in pods.iter().copied().enumerate() {
+            let demand = Demand::from_pod(pod);
+            let previous_node = previous.and_then(|previous| previous.nodes.get(index));
+            let rank = |node: &'a str| {
+                let node_info = placer.node_infos.get(node)?;
+                let mut need = needs.get(node).cloned().unwrap_or_default();
+                demand.add_to(&mut need);
+                let mut missing_permille = 0;
+                for (resource, amount) in &need {
+                    let missing = amount.nano - node_info.free(resource).nano;
+                    if missing > 0 && previous.is_none() && self.is_awaited(node, resource) {
+                        return None;
+                    }
+                    let total = requests::amount(&node_info.allocatable, resource).nano.max(1);
+                    missing_permille = missing_permille.max((missing * 1000 + total - 1) / total);
+                }
+                Some((previous_node.is_none_or(|name| name != node), missing_permille, node))
+            };
+            let feasible = drained.find_feasible_nodes(pod, &demand);
+            let (.., node) = feasible.into_iter().filter_map(rank).min()?;
+            drained.node_infos.get_mut(node)?.place(pod, &demand);
+            demand.add_to(needs.entry(node).or_default());
+            nodes.push(node);
+        }
+        Some((nodes, needs))
+    }
+
+    /// Returns whether an earlier unit is next in line for a resource of the node.
+    fn is_awaited(&self, node: &str, resource: &str) -> bool {
+        let mut grants = self.grants.iter();
+        grants.any(|grant| grant.hold.shortages.contains(resource) && grant.nodes.contains(&node))
+    }
+
+    /// Notes firm reservations in their Pods' messages, and stores all reservations in `memory`.
+    /// Holders that a complete round did not see are no longer pending.
+    pub fn finish(
+        self,
+        decisions: &mut [SchedulingDecision],
+        placed: &[Arc<PlacedPod>],
+        is_complete: bool,
+        memory: &mut Memory,
+    ) {
+        let promoted = memory.aging.record_round(&self.waiters, decisions, placed, is_complete);
+        let (mut reservations, mut reserved_nodes) = (Vec::new(), BTreeMap::new());
+        for Grant { unit, nodes, hold, is_firm } in self.grants {
+            let is_firm = is_firm || hold.has_refused();
+            reservations.push(Reservation {
+                holder: unit.first().clone(),
+                nodes: nodes.iter().copied().map(str::to_owned).collect(),
+                start: hold.start,
+                had_devices: !hold.lacks_devices,
+                is_firm,
+            });
+            if is_firm {
+                reserved_nodes.extend(unit.pods.iter().copied().map(Arc::as_ptr).zip(nodes));
+            }
+        }
+        for decision in decisions {
+            if let SchedulingDecision::Unschedulable { pod, message, .. } = decision
+                && let Some(node) = reserved_nodes.get(&Arc::as_ptr(pod))
+            {
+                waiting::append_reserved_node(message, node);
+            }
+        }
+        if !is_complete {
+            reservations.extend(self.previous);
+        }
+        if let Some(holder) = promoted.cloned()
+            && !reserved_nodes.contains_key(&Arc::as_ptr(&holder))
+        {
+            reservations.push(Reservation {
+                holder,
+                nodes: Vec::new(),
+                start: None,
+                had_devices: false,
+                is_firm: true,
+            });
+        }
+        memory.reservations = reservations;
+    }
+}

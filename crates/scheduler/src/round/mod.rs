@@ -1,0 +1,172 @@
+//! One scheduling round, which gives every unit a turn in the configured order.
+
+#[cfg(test)]
+mod tests;
+
+use std::{
+    collections::{BTreeMap, BTreeSet, VecDeque},
+    ops::ControlFlow,
+    sync::Arc,
+};
+
+use k8s_openapi::api::core::v1::Pod;
+
+use crate::{
+    Memory, SchedulingDecision, SchedulingOrder, Snapshot, gang,
+    ledger::{JobRank, Ledger, Share},
+    needs_scheduling,
+    placer::{Placer, Preemption},
+    preemption::{nominated_node, priority},
+    queue::QueuePosition,
+    requests::{Amounts, Demand},
+    reservation::Planner,
+    unit::{Unit, UnitKind, job_key, namespace},
+};
+
+/// Schedules the pending Pods in order, accounting for the resources and volumes assigned to
+/// earlier ones. Pass the same `memory` to the next round.
+///
+/// Returns no decision for Pods that are gated, terminating, assigned to another scheduler, or
+/// waiting for a volume to be bound.
+pub fn schedule(snapshot: &Snapshot<'_>, memory: &mut Memory) -> Vec<SchedulingDecision> {
+    let mut queue: Vec<&Arc<Pod>> =
+        snapshot.pending.iter().filter(|pod| needs_scheduling(pod)).collect();
+    queue.sort_by_cached_key(|pod| QueuePosition::from_pod(pod));
+    let units: Vec<Unit<'_>> = gang::form_units(snapshot, queue);
+    let placer = Placer::new(snapshot, |_| true);
+    let mut round = Round {
+        planner: Planner::new(&placer, std::mem::take(&mut memory.reservations)),
+        placer,
+        ledger: Ledger::new(snapshot),
+        frontier: snapshot.frontier.iter().map(Arc::as_ptr).collect(),
+        memory,
+        decisions: Vec::new(),
+    };
+    let is_complete = round.run(&units).is_continue();
+    round.planner.finish(&mut round.decisions, snapshot.placed, is_complete, round.memory);
+    round.decisions
+}
+
+/// A Job's waiting units, each with its index in the order of age.
+type JobLine<'a> = VecDeque<(usize, &'a Unit<'a>)>;
+/// A namespace's waiting Jobs by rank and age.
+type NamespaceLine<'a> = BTreeMap<(JobRank, usize), JobLine<'a>>;
+/// The waiting namespaces by share, turn and age.
+type ClusterLine<'a> = BTreeMap<(Share, Share, usize), NamespaceLine<'a>>;
+
+/// A round in progress. Its methods break when they have bound a Pod of the frontier.
+struct Round<'a, 'm> {
+    placer: Placer<'a>,
+    planner: Planner<'a>,
+    ledger: Ledger<'a>,
+    frontier: BTreeSet<*const Pod>,
+    memory: &'m mut Memory,
+    decisions: Vec<SchedulingDecision>,
+}
+
+impl<'a> Round<'a, '_> {
+    /// Schedules `units`, which are sorted by priority and age.
+    fn run(&mut self, units: &'a [Unit<'a>]) -> ControlFlow<()> {
+        let (partial_gangs, units): (Vec<_>, Vec<_>) =
+            units.iter().partition(|unit| unit.kind == UnitKind::PartialGang);
+        partial_gangs.into_iter().try_for_each(|unit| self.attempt(unit, true))?;
+        match self.placer.snapshot.order {
+            SchedulingOrder::Age => units.iter().try_for_each(|unit| self.attempt(unit, false)),
+            SchedulingOrder::Fair => units
+                .chunk_by(|one, other| priority(one.first()) == priority(other.first()))
+                .try_for_each(|units| self.run_priority(units)),
+        }
+    }
+
+    /// Schedules units of equal priority. Those for which capacity is being freed go first.
+    fn run_priority(&mut self, units: &[&'a Unit<'a>]) -> ControlFlow<()> {
+        let mut holders = BTreeMap::new();
+        let mut namespaces: BTreeMap<&str, BTreeMap<&str, JobLine<'a>>> = BTreeMap::new();
+        for (age, unit) in units.iter().copied().enumerate() {
+            if unit.pods.iter().any(|pod| nominated_node(pod).is_some()) {
+                self.attempt(unit, true)?;
+            } else if let Some(precedence) = self.planner.find_precedence(unit) {
+                holders.insert((precedence, age), unit);
+            } else {
+                let jobs = namespaces.entry(namespace(unit.first())).or_default();
+                jobs.entry(job_key(unit.first())).or_default().push_back((age, unit));
+            }
+        }
+        holders.into_values().try_for_each(|unit| self.attempt(unit, true))?;
+
+        let mut line = ClusterLine::new();
+        for (name, unranked) in namespaces {
+            let mut jobs = NamespaceLine::new();
+            unranked.into_values().for_each(|job| self.enqueue_job(&mut jobs, job));
+            self.enqueue_namespace(&mut line, name, jobs);
+        }
+        while let Some((_, mut jobs)) = line.pop_first()
+            && let Some((_, mut job)) = jobs.pop_first()
+            && let Some((_, unit)) = job.pop_front()
+        {
+            self.attempt(unit, !job.is_empty())?;
+            self.enqueue_job(&mut jobs, job);
+            self.enqueue_namespace(&mut line, namespace(unit.first()), jobs);
+        }
+        ControlFlow::Continue(())
+    }
+
+    fn enqueue_job(&self, line: &mut NamespaceLine<'a>, job: JobLine<'a>) {
+        if let Some(&(age, unit)) = job.front() {
+            line.insert((self.ledger.rank_job(unit.first(), self.memory), age), job);
+        }
+    }
+
+    fn enqueue_namespace(&self, line: &mut ClusterLine<'a>, name: &str, jobs: NamespaceLine<'a>) {
+        if let Some(&(_, age)) = jobs.keys().next() {
+            let turn = self.memory.namespace_turn(name);
+            line.insert((self.ledger.namespace_share(name), turn, age), jobs);
+        }
+    }
+
+    /// Places a unit or reserves for it. Its Job's turn is only remembered if the Job
+    /// `may_have_more` Pods, so that one-Pod Jobs do not fill the memory.
+    fn attempt(&mut self, unit: &'a Unit<'a>, may_have_more: bool) -> ControlFlow<()> {
+        let Snapshot { now, order, .. } = self.placer.snapshot;
+        let namespace = namespace(unit.first());
+        let previous = self.planner.take_previous(unit);
+        self.placer.holds.applicant_share = self.ledger.namespace_share(namespace);
+        let decisions: Vec<SchedulingDecision> = match unit.kind {
+            UnitKind::Pod => {
+                Vec::from_iter(self.placer.schedule_pod(unit.first(), Preemption::Allowed))
+            }
+            UnitKind::Gang | UnitKind::PartialGang => gang::schedule(unit, &mut self.placer),
+        };
+        let (mut started, mut flow) = (Amounts::new(), ControlFlow::Continue(()));
+        let mut is_blocked = !decisions.is_empty();
+        for decision in &decisions {
+            match decision {
+                SchedulingDecision::Unschedulable { pod, keeps_nomination, message } => {
+                    is_blocked &= !gang::never_fits(message);
+                    is_blocked &= !(*keeps_nomination && nominated_node(pod).is_some());
+                }
+                _ => {
+                    is_blocked = false;
+                    let demand = Demand::from_pod(decision.pod());
+                    self.ledger.charge(unit.first(), &demand);
+                    if let SchedulingDecision::Bind { pod, .. } = decision {
+                        demand.add_to(&mut started);
+                        if self.frontier.contains(&Arc::as_ptr(pod)) {
+                            flow = ControlFlow::Break(());
+                        }
+                    }
+                }
+            }
+        }
+        self.decisions.extend(decisions);
+        if !started.is_empty() {
+            self.memory.record_namespace_turn(namespace, self.ledger.weigh(namespace, &started));
+            if may_have_more {
+                self.memory.record_job_turn(unit.first(), now);
+            }
+        } else if is_blocked && order == SchedulingOrder::Fair {
+            self.planner.reserve(unit, previous, &mut self.placer, &self.ledger, self.memory);
+        }
+        flow
+    }
+}

@@ -1,0 +1,239 @@
+//! Tests the fair order and reservations over several rounds.
+
+#![allow(clippy::unwrap_used)]
+
+use jiff::Timestamp;
+use k8s_openapi::api::core::v1::{Namespace, Node};
+use piecework_api::share_weight;
+use serde_json::{Value, json};
+
+use super::*;
+use crate::{
+    pods::PlacedPod,
+    queue::SchedulingQueue,
+    tests::{node, pod},
+    waiting,
+};
+
+const HEAD: usize = 8;
+const NOTHING: [&str; 0] = [];
+
+/// A cluster that only ever schedules the head of its queue. Jobs are named `NAMESPACE/NAME`.
+#[derive(Default)]
+struct Cluster {
+    order: SchedulingOrder,
+    nodes: Vec<Arc<Node>>,
+    namespaces: Vec<Arc<Namespace>>,
+    queue: SchedulingQueue,
+    placed: Vec<Arc<PlacedPod>>,
+    memory: Memory,
+    seconds: i64,
+    largest_round: usize,
+    messages: BTreeMap<String, String>,
+}
+
+impl Cluster {
+    /// Creates a node with one GPU for each CPU count.
+    fn new(cpus: &[u8]) -> Self {
+        let gpu = json!({"status": {"allocatable": {"example.com/gpu": "1"}}});
+        let nodes = cpus.iter().enumerate().map(|(index, cpu)| {
+            node(&format!("n{index}"), &cpu.to_string(), "1Gi", 100, gpu.clone())
+        });
+        Cluster { nodes: nodes.collect(), ..Cluster::default() }
+    }
+
+    fn set_weight(&mut self, name: &str, weight: &str) {
+        let metadata = json!({"name": name, "annotations": {share_weight::ANNOTATION: weight}});
+        self.namespaces
+            .push(Arc::new(piecework_codec::from_value(json!({"metadata": metadata})).unwrap()));
+    }
+
+    fn now(&self) -> Timestamp {
+        Timestamp::from_second(self.seconds).unwrap()
+    }
+
+    fn submit(&mut self, job: &str, count: usize, cpu: u8, mut spec: Value) -> &mut Self {
+        self.seconds += 1;
+        spec.as_object_mut().unwrap().entry("restartPolicy").or_insert(json!("Never"));
+        let (namespace, name) = job.split_once('/').unwrap();
+        let metadata = json!({
+            "namespace": namespace,
+            "creationTimestamp": self.now().to_string(),
+            "ownerReferences": [{"kind": "Job", "uid": job, "controller": true}],
+        });
+        for index in 0..count {
+            let patch = json!({"metadata": metadata, "spec": spec});
+            self.queue.insert(&pod(&format!("{name}-{index}"), &cpu.to_string(), "0", patch));
+        }
+        self
+    }
+
+    /// Runs rounds until one binds nothing, and returns the Job of each bound Pod.
+    fn settle(&mut self) -> Vec<String> {
+        let cluster = Snapshot {
+            now: self.now(),
+            order: self.order,
+            nodes: &self.nodes,
+            placed: &self.placed,
+            namespaces: &self.namespaces,
+            ..Snapshot::default()
+        };
+        let head = self.queue.select_head(HEAD, &cluster, &self.memory, |_| true);
+        self.largest_round = self.largest_round.max(head.pods.len());
+        let snapshot = Snapshot { pending: &head.pods, frontier: &head.frontier, ..cluster };
+        let mut started = Vec::new();
+        for decision in schedule(&snapshot, &mut self.memory) {
+            let job = job_key(decision.pod()).to_owned();
+            match decision {
+                SchedulingDecision::Bind { pod, node } => {
+                    self.queue.remove(&pod);
+                    self.placed.push(Arc::new(PlacedPod::new(node, pod)));
+                    started.push(job);
+                }
+                SchedulingDecision::Unschedulable { message, .. } => {
+                    drop(self.messages.insert(job, message))
+                }
+                other => panic!("{other:?}"),
+            }
+        }
+        if !started.is_empty() {
+            started.extend(self.settle());
+        }
+        started
+    }
+
+    /// Ends the running Pod at `index` in the order of starts, `times` times.
+    fn finish(&mut self, index: usize, times: usize) -> Vec<String> {
+        let finish_one = |_| {
+            self.seconds += 1;
+            self.placed.remove(index);
+            self.settle()
+        };
+        (0..times).flat_map(finish_one).collect()
+    }
+}
+
+fn gpu() -> Value {
+    json!({"overhead": {"example.com/gpu": "1"}})
+}
+
+fn count(started: &[String], job: &str) -> usize {
+    started.iter().filter(|name| *name == job).count()
+}
+
+#[test]
+fn new_namespace_gets_next_slot_at_the_cost_of_the_head() {
+    for (order, expected) in [(SchedulingOrder::Fair, "b/late"), (SchedulingOrder::Age, "a/1")] {
+        let mut cluster = Cluster { order, ..Cluster::new(&[1]) };
+        for index in 0..500 {
+            cluster.submit(&format!("a/{index}"), 1, 1, json!({}));
+        }
+        cluster.settle();
+        assert_eq!(cluster.submit("b/late", 1, 1, json!({})).finish(0, 1), [expected]);
+        assert!(cluster.largest_round <= 2 * HEAD);
+    }
+}
+
+#[test]
+fn small_job_gets_a_turn_among_sweeps() {
+    let mut cluster = Cluster::new(&[1]);
+    for index in 0..2 * HEAD {
+        cluster.submit(&format!("a/{index}"), 10, 1, json!({}));
+    }
+    cluster.settle();
+    let started = cluster.submit("a/small", 1, 1, json!({})).finish(0, 2 * HEAD + 1);
+    assert_eq!(count(&started, "a/small"), 1);
+}
+
+#[test]
+fn priority_goes_before_share() {
+    let mut cluster = Cluster::new(&[2]);
+    cluster.submit("a/low", 20, 1, json!({})).submit("b/high", 20, 1, json!({"priority": 1}));
+    assert_eq!(cluster.settle(), ["b/high", "b/high"]);
+}
+
+#[test]
+fn weights_hold_over_time() {
+    for cpus in [1, 4, 8] {
+        let mut cluster = Cluster::new(&[cpus]);
+        cluster.set_weight("b", "3");
+        cluster.submit("a/sweep", 90, 1, json!({})).submit("b/sweep", 90, 1, json!({})).settle();
+        let share = count(&cluster.finish(0, 80), "b/sweep");
+        assert!((59..=61).contains(&share), "{share} of 80 with {cpus} CPUs");
+    }
+}
+
+#[test]
+fn service_does_not_exclude_its_namespace_from_the_only_gpu() {
+    let mut cluster = Cluster::new(&[4]);
+    cluster.submit("b/database", 1, 1, json!({"restartPolicy": "Always"})).settle();
+    cluster.submit("a/sweep", 30, 1, gpu()).submit("b/sweep", 30, 1, gpu()).settle();
+    let share = count(&cluster.finish(1, 20), "b/sweep");
+    assert!((6..=10).contains(&share), "{share}");
+}
+
+#[test]
+fn large_pod_starts_without_waiting_for_the_longest_pod() {
+    for large in ["a/large", "b/large"] {
+        let mut cluster = Cluster::new(&[4]);
+        cluster.submit("a/sweep", 50, 1, json!({})).settle();
+        assert_eq!(cluster.submit(large, 1, 3, json!({})).finish(1, 2), NOTHING);
+        assert!(waiting::is_behind_reservation(&cluster.messages["a/sweep"]));
+        assert_eq!(cluster.finish(1, 1), [large]);
+    }
+}
+
+#[test]
+fn reservation_stays_on_one_node() {
+    let mut cluster = Cluster::new(&[4, 4]);
+    cluster.submit("a/sweep", 50, 1, json!({})).settle();
+    assert_eq!(cluster.submit("b/large", 1, 4, json!({})).finish(1, 1), NOTHING);
+    cluster.placed.sort_by_key(|placed| placed.node.clone());
+    cluster.placed.drain(..3);
+    assert_eq!(cluster.settle(), ["a/sweep"; 3]);
+    assert_eq!(waiting::parse_reserved_node(&cluster.messages["b/large"]), Some("n1"));
+}
+
+#[test]
+fn uses_idle_capacity_unless_that_delays_the_large_pod() {
+    let limit = |seconds: u32| json!({"activeDeadlineSeconds": seconds});
+    let slow_to_stop = json!({"activeDeadlineSeconds": 10, "terminationGracePeriodSeconds": 200});
+    let any = || json!({});
+    // (Running Pod, CPUs and spec of the large Pod, small Pods, how many start on 2 idle CPUs)
+    for (running, cpus, large, small, expected) in [
+        (any(), 4, any(), any(), 0),
+        (any(), 3, any(), any(), 1),
+        (any(), 5, any(), any(), 2),
+        (any(), 4, json!({"nodeSelector": {"disk": "yes"}}), any(), 2),
+        (json!({"restartPolicy": "Always"}), 4, any(), any(), 2),
+        (gpu(), 4, gpu(), any(), 2),
+        (any(), 4, gpu(), any(), 0),
+        (limit(100), 4, any(), limit(90), 2),
+        (limit(100), 4, any(), limit(110), 0),
+        (limit(100), 4, any(), slow_to_stop, 0),
+        (any(), 4, any(), limit(1), 0),
+    ] {
+        let row = format!("{running} {cpus} {large} {small}");
+        let mut cluster = Cluster::new(&[4]);
+        cluster.submit("a/running", 1, 2, running).settle();
+        cluster.submit("b/large", 1, cpus, large).submit("c/small", 20, 1, small);
+        assert_eq!(cluster.settle(), vec!["c/small"; expected], "{row}");
+    }
+}
+
+#[test]
+fn namespace_cannot_occupy_half_and_block_the_rest() {
+    let mut cluster = Cluster::new(&[4]);
+    cluster.submit("a/running", 1, 2, json!({})).settle();
+    cluster.submit("a/large", 1, 4, json!({})).submit("a/small", 1, 1, json!({}));
+    assert_eq!(cluster.settle(), NOTHING);
+    assert_eq!(cluster.submit("b/small", 1, 1, json!({})).settle(), ["b/small"]);
+}
+
+#[test]
+fn whole_node_pods_alternate_with_a_full_node_of_small_ones() {
+    let mut cluster = Cluster::new(&[4]);
+    cluster.submit("a/large", 50, 4, json!({})).submit("b/small", 90, 1, json!({})).settle();
+    let started = cluster.finish(0, 50);
+    assert_eq!((count(&started, "a/large"), count(&started, "b/small")), (10, 40));
+}

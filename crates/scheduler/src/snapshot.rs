@@ -1,0 +1,63 @@
+//! The input of a scheduling round.
+
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, LazyLock},
+};
+
+use jiff::Timestamp;
+use k8s_openapi::api::{
+    core::v1::{Node, Pod},
+    policy::v1::PodDisruptionBudget,
+};
+
+use crate::{claims::Claims, pod_affinity::Namespaces, pods::PlacedPod};
+
+/// The order in which Pods of equal priority get capacity.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub enum SchedulingOrder {
+    /// The lowest share first, with reservations for large Pods.
+    #[default]
+    Fair,
+    /// The oldest Pod that fits first, as upstream.
+    Age,
+}
+
+/// The number of Pods that each gang needs on nodes together, by Job UID.
+pub type GangQuorums = BTreeMap<String, usize>;
+
+/// The state of the cluster. The default is an empty cluster at the Unix epoch.
+#[derive(Debug, Clone, Copy)]
+pub struct Snapshot<'a> {
+    pub now: Timestamp,
+    pub order: SchedulingOrder,
+    pub nodes: &'a [Arc<Node>],
+    pub placed: &'a [Arc<PlacedPod>],
+    /// The Pods to schedule, in any order. A gang is either complete or absent.
+    pub pending: &'a [Arc<Pod>],
+    /// If `pending` is only the head of the queue, its [`crate::queue::SchedulingRound::frontier`].
+    pub frontier: &'a [Arc<Pod>],
+    pub namespaces: &'a Namespaces,
+    pub claims: &'a Claims,
+    pub budgets: &'a [Arc<PodDisruptionBudget>],
+    pub quorums: &'a GangQuorums,
+}
+
+impl Default for Snapshot<'_> {
+    fn default() -> Self {
+        static NO_CLAIMS: LazyLock<Claims> = LazyLock::new(Claims::default);
+        static NO_QUORUMS: GangQuorums = GangQuorums::new();
+        Snapshot {
+            now: Timestamp::UNIX_EPOCH,
+            order: SchedulingOrder::default(),
+            nodes: &[],
+            placed: &[],
+            pending: &[],
+            frontier: &[],
+            namespaces: &[],
+            claims: &NO_CLAIMS,
+            budgets: &[],
+            quorums: &NO_QUORUMS,
+        }
+    }
+}

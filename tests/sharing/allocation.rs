@@ -1,0 +1,167 @@
+//! Discovery and allocation of CDI devices.
+
+use std::{
+    fs,
+    path::{Path, PathBuf},
+    process::{Command, Stdio},
+};
+
+use piecework_harness::host_test;
+use serde_json::{Value, json};
+
+use crate::fixture::{
+    Kubectl, PIECEWORK, Server, import_busybox, newest_kubectl, objects::get_object, repository,
+    text,
+};
+
+const NVIDIA: &str = "nvidia.com/gpu";
+const AMD: &str = "amd.com/gpu";
+const IDLE: &str = "exec sleep 3600";
+
+fn vendor_specs() -> PathBuf {
+    repository().join("tests/sharing/specs")
+}
+
+fn start_server(data: &Path, specs: &Path) -> (Server, Kubectl) {
+    let server = Server::start_in(data, &["--cdi-spec-dir", specs.to_str().unwrap()]);
+    let kubectl = Kubectl::new(&newest_kubectl(), &server, "default");
+    (server, kubectl)
+}
+
+fn build_container(name: &str, limits: Value, script: &str) -> Value {
+    json!({
+        "name": name,
+        "image": "busybox",
+        "imagePullPolicy": "Never",
+        "command": ["sh", "-ec", script],
+        "resources": {"limits": limits},
+    })
+}
+
+/// Creates a Pod with the container `main` and the additions in `spec`.
+fn create_pod(k: &Kubectl, name: &str, limits: Value, script: &str, mut spec: Value) {
+    spec["containers"] = json!([build_container("main", limits, script)]);
+    spec["restartPolicy"] = json!("Never");
+    spec["terminationGracePeriodSeconds"] = json!(1);
+    let pod = json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": name}, "spec": spec});
+    k.apply(&pod.to_string());
+}
+
+/// Waits for the Pod to end, and returns its phase, reason and the devices of `main`.
+fn wait_for_end(k: &Kubectl, name: &str) -> String {
+    let path = "{.status.phase} {.status.reason}{.status.containerStatuses..resourceID}\
+                {.status.containerStatuses..terminated.message}";
+    k.watch_until(&["pods", &format!("--field-selector=metadata.name={name}")], path, |line| {
+        line.starts_with("Succeeded") || line.starts_with("Failed")
+    })
+    .unwrap_or_else(|| k.ok(&["describe", "pod", name]))
+}
+
+fn wait_for_allocatable(k: &Kubectl, resource: &str, count: &str) {
+    let path = format!("{{.status.allocatable.{}}}", resource.replace('.', "\\."));
+    assert!(k.watch_until(&["nodes"], &path, |line| line == count).is_some(), "{resource}");
+}
+
+#[host_test(Root)]
+fn devices_stay_exclusive_across_a_crash_and_a_forced_deletion() {
+    let directory = tempfile::tempdir().unwrap();
+    let data = directory.path().join("data");
+    import_busybox(&data);
+    let (mut server, k) = start_server(&data, &vendor_specs());
+    wait_for_allocatable(&k, NVIDIA, "2");
+    // Its process ignores SIGTERM, and so outlives the forced deletion.
+    let marker = format!("sleep 9{}1", server.pid());
+    create_pod(&k, "holder", json!({NVIDIA: 1}), &format!("exec {marker}"), json!({}));
+    k.wait("condition=Ready", "pod/holder");
+    server.kill();
+
+    let (_server, k) = start_server(&data, &vendor_specs());
+    let script = "test \"$(echo /dev/nvidia*)\" = '/dev/nvidia1 /dev/nvidiactl'
+                  test -s /opt/driver/libcuda.so.1";
+    let init = [
+        build_container("reuses", json!({NVIDIA: 1}), script),
+        build_container("none", json!({}), "! ls /dev/nvidia* && ! env | grep NVIDIA"),
+    ];
+    create_pod(&k, "second", json!({NVIDIA: 1}), script, json!({"initContainers": init}));
+    assert_eq!(wait_for_end(&k, "second"), "Succeeded nvidia.com/gpu=1");
+
+    // A temporary server with the same data directory also avoids the holder's device.
+    let mut run = Command::new(PIECEWORK);
+    run.args(["run", "--data-dir"]).arg(&data).arg("--cdi-spec-dir").arg(vendor_specs());
+    run.args(["--image", "busybox", "--gpus", "nvidia.com/gpu=1"]);
+    run.args(["--", "test", "-e", "/dev/nvidia1"]).env_remove("KUBECONFIG");
+    let output = run.env("HOME", directory.path()).stdin(Stdio::null()).output().unwrap();
+    assert!(output.status.success(), "{}", text(&output));
+
+    let node = k.jsonpath(&["pod", "holder"], "{.spec.nodeName}");
+    for (name, resource) in [("excess", NVIDIA), ("unknown", "example.com/fpga")] {
+        create_pod(&k, name, json!({resource: 2}), "true", json!({"nodeName": node}));
+        assert_eq!(wait_for_end(&k, name), format!("Failed OutOf{resource}"));
+    }
+
+    let script = format!("ps -o args > /processes; ! grep -x '{marker}' /processes");
+    create_pod(&k, "next", json!({NVIDIA: 2}), &script, json!({"hostPID": true}));
+    k.ok(&["delete", "pod", "holder", "--force", "--grace-period=0"]);
+    assert_eq!(wait_for_end(&k, "next"), "Succeeded nvidia.com/gpu=0 nvidia.com/gpu=1");
+}
+
+#[host_test(Root)]
+fn capacity_follows_the_specs_and_keeps_manual_resources() {
+    let directory = tempfile::tempdir().unwrap();
+    let (data, specs) = (directory.path().join("data"), directory.path());
+    import_busybox(&data);
+    fs::write(specs.join("broken.yaml"), "cdiVersion: [").unwrap();
+    let (server, k) = start_server(&data, specs);
+    let event = k.watch_until(&["events"], "{.involvedObject.kind} {.reason} {.message}", |line| {
+        line.starts_with("Node CDISpecSkipped") && line.contains("broken.yaml")
+    });
+    assert!(event.is_some());
+    // The agent reads the specs before it registers.
+    let ready = r#"{.status.conditions[?(@.type=="Ready")].status}"#;
+    assert!(k.watch_until(&["nodes"], ready, |line| line == "True").is_some());
+    let mut node = get_object(&k, &["nodes"])["items"][0].take();
+    node["metadata"]["resourceVersion"].take();
+    node["status"]["capacity"]["example.com/seat"] = json!("1");
+    let url = format!("/api/v1/nodes/{}/status", node["metadata"]["name"].as_str().unwrap());
+    let output = k.run_with_stdin(&["replace", "--raw", &url, "-f", "-"], &node.to_string());
+    assert!(output.status.success(), "{}", text(&output));
+
+    create_pod(&k, "user", json!({AMD: 1, "example.com/seat": 1}), IDLE, json!({}));
+    std::os::unix::fs::symlink(vendor_specs().join("amd.json"), specs.join("amd.json")).unwrap();
+    wait_for_allocatable(&k, AMD, "2");
+    k.wait("condition=Ready", "pod/user");
+
+    fs::remove_file(specs.join("amd.json")).unwrap();
+    wait_for_allocatable(&k, AMD, "0");
+    wait_for_allocatable(&k, "example.com/seat", "1");
+    let nodes = k.ok(&["exec", "user", "--", "sh", "-c", "ls /dev/dri/* /dev/kfd"]);
+    assert_eq!(nodes, "/dev/dri/renderD128\n/dev/kfd\n");
+    assert_eq!(server.log().matches("broken.yaml").count(), 1, "{}", server.log());
+}
+
+#[host_test(Root)]
+fn temporary_servers_use_the_spec_directory() {
+    let directory = tempfile::tempdir().unwrap();
+    let data = directory.path().join("data");
+    import_busybox(&data);
+    let execute = |subcommand: &str, specs: &Path, arguments: &[&str], code: i32| {
+        let mut command = Command::new(PIECEWORK);
+        command.args([subcommand, "--data-dir"]).arg(&data).arg("--cdi-spec-dir").arg(specs);
+        command.args(arguments).current_dir(repository()).env_remove("KUBECONFIG");
+        let output = command.env("HOME", directory.path()).stdin(Stdio::null()).output().unwrap();
+        assert_eq!(output.status.code(), Some(code), "{}", text(&output));
+        text(&output)
+    };
+    let manifest = "tests/manifests/cases/gpu.yaml";
+    fs::write(directory.path().join("broken.json"), "{").unwrap();
+    let output = execute("run", directory.path(), &[manifest], 2);
+    assert!(output.contains("broken.json") && output.contains(NVIDIA), "{output}");
+    for (subcommand, arguments) in [
+        ("run", &[manifest][..]),
+        ("rerun", &["gpu"]),
+        ("with", &["--", PIECEWORK, "run", "--attach", manifest]),
+    ] {
+        let output = execute(subcommand, Path::new("tests/sharing/specs"), arguments, 0);
+        assert!(output.contains("stdout: ran"), "{output}");
+    }
+}

@@ -1,0 +1,66 @@
+//! Gangs with `run` and `rerun`.
+
+use std::{fs, path::Path, process::Command};
+
+use piecework_harness::host_test;
+
+use crate::fixture::{PIECEWORK, import_busybox, job, text};
+
+/// Runs a command in `directory`, and checks its exit code and output.
+#[track_caller]
+fn check(directory: &Path, line: &str, code: i32, phrase: &str) {
+    let mut command = Command::new(PIECEWORK);
+    command.env_remove("KUBECONFIG").current_dir(directory).args(line.split(' '));
+    let output = command.arg("--data-dir").arg(directory.join("data")).output().unwrap();
+    assert_eq!(output.status.code(), Some(code), "{}", text(&output));
+    assert!(text(&output).contains(phrase), "no {phrase:?} in:\n{}", text(&output));
+}
+
+fn build_gang(script: &str) -> String {
+    let spec = "  parallelism: 3
+  completions: 3
+  completionMode: Indexed
+  backoffLimitPerIndex: 0
+  scheduling: {schedulingPolicy: {gang: {minCount: 3}}}\n";
+    job("trio", spec, "Never", script)
+}
+
+#[host_test(Root)]
+fn run_rejects_invalid_and_oversized_gangs() {
+    let directory = tempfile::tempdir().unwrap();
+    let directory = directory.path();
+    import_busybox(&directory.join("data"));
+    let gang = build_gang("true");
+    let quota =
+        "{apiVersion: v1, kind: ResourceQuota, metadata: {name: q}, spec: {hard: {pods: 2}}}";
+    let port = "        ports: [{containerPort: 80, hostPort: 8080}]\n";
+    for (manifest, phrase) in [
+        (gang.replace("minCount: 3", "minCount: 4"), "equal to parallelism (3)"),
+        (gang.replace("minCount: 3", "minCount: 0"), "greater than or equal to 1"),
+        (gang.replace("{gang:", "{basic: {}, gang:"), "exactly one"),
+        (format!("{gang}      schedulerName: other\n"), "only with its own scheduler"),
+        (format!("{gang}---\n{quota}"), "a gang of 3 Pods exceeds pods=2"),
+        (format!("{gang}{port}"), "3 Pods do not fit together"),
+    ] {
+        fs::write(directory.join("job.yaml"), manifest).unwrap();
+        check(directory, "run --check job.yaml", 2, phrase);
+    }
+    check(directory, "run job.yaml", 2, "3 Pods do not fit together");
+}
+
+#[host_test(Root)]
+fn rerun_shrinks_a_gang_to_its_failed_items() {
+    let directory = tempfile::tempdir().unwrap();
+    let directory = directory.path();
+    import_busybox(&directory.join("data"));
+    let volume = "        volumeMounts: [{name: v, mountPath: /v}]
+      volumes:
+      - name: v
+        ephemeral:
+          volumeClaimTemplate:
+            spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 1Mi}}}\n";
+    let manifest = build_gang("test $JOB_COMPLETION_INDEX$FIX != 1") + volume;
+    fs::write(directory.join("job.yaml"), manifest).unwrap();
+    check(directory, "run job.yaml", 1, "trio");
+    check(directory, "rerun trio --failed -j 3 --env FIX=yes", 0, "trio");
+}

@@ -1,0 +1,11 @@
+//! Tests of a shared host: devices, fair share and gangs.
+#![allow(clippy::unwrap_used)]
+
+mod allocation;
+mod commands;
+mod fair_share;
+#[path = "../fixture/mod.rs"]
+mod fixture;
+mod gangs;
+
+use piecework_harness::main;
