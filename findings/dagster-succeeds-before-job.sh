@@ -2,11 +2,11 @@
 # dagster-k8s 0.29.27: k8s_job_op succeeds once `parallelism` Pods have succeeded, regardless of
 # `completions`. The run is reported as successful while the Job continues, even if it then fails.
 #
-# Output seen with Kubernetes 1.34.3 and with piecework:
+# Output seen with Kubernetes 1.34.3:
 #   Dagster run succeeded: True
 #   Job: Failed
 #
-# Requires Python 3.11 on Debian 12. Set CLUSTER to a kubeconfig to use Kubernetes.
+# Requires Python 3.11 on Debian 12. Set CLUSTER to a Kubernetes kubeconfig.
 set -euo pipefail
 # shellcheck source=findings/lib/engine.bash
 . "$(dirname "$0")/lib/engine.bash"

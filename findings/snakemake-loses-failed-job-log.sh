@@ -3,11 +3,11 @@
 # previous=true. Its Pods have restartPolicy Never, so there is no previous container. The user gets
 # an API error and an empty log file instead of the Job's output.
 #
-# Output seen with Kubernetes 1.34.3 and with piecework:
+# Output seen with Kubernetes 1.34.3:
 #   error: previous terminated container
 #   bytes in the saved log: 0
 #
-# Requires rsync and Python 3.11 on Debian 12. Set CLUSTER to a kubeconfig to use Kubernetes.
+# Requires rsync and Python 3.11 on Debian 12. Set CLUSTER to a Kubernetes kubeconfig.
 set -euo pipefail
 # shellcheck source=findings/lib/engine.bash
 . "$(dirname "$0")/lib/engine.bash"

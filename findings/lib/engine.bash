@@ -1,5 +1,5 @@
 # Shared setup for findings about workflow engines. Creates $work and changes into it.
-repository=$(realpath "$(dirname "${BASH_SOURCE[0]}")/../..")
+cluster=$(realpath -e "${CLUSTER:?set it to the kubeconfig of a disposable Kubernetes cluster}")
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
 cd "$work" || exit
@@ -11,13 +11,5 @@ install_engine() {
   PATH=$work/venv/bin:$PATH
 }
 
-# with_cluster COMMAND...: runs the command against the kubeconfig file in $CLUSTER, or else against
-# a temporary server of $PIECEWORK_BINARY, which defaults to a debug build.
-with_cluster() {
-  if [ -n "${CLUSTER:-}" ]; then KUBECONFIG=$CLUSTER "$@"; return; fi
-  [ -n "${PIECEWORK_BINARY:-}" ] || (cd "$repository" && cargo build -q --locked)
-  local piecework=${PIECEWORK_BINARY:-$repository/target/debug/piecework}
-  "$repository/scripts/busybox-image" "$work/image" >/dev/null
-  "$piecework" image import --data-dir "$work/data" --name busybox:1.35 "$work/image" >/dev/null
-  "$piecework" with --data-dir "$work/data" -- "$@"
-}
+# with_cluster COMMAND...: runs the command against that cluster.
+with_cluster() { KUBECONFIG=$cluster "$@"; }
