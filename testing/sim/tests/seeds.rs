@@ -73,7 +73,7 @@ fn service_seeds_uphold_all_invariants() {
 fn simulation_is_deterministic() {
     let fixture = fixture();
     let mut compared = 0;
-    for seed in [1, 2, 3, 4, 5, 8, 11] {
+    for seed in [1, 2, 3, 4, 5, 7, 8, 11] {
         let (first, second) = (simulate(&fixture, seed, None), simulate(&fixture, seed, None));
         for (number, (left, right)) in first.journal.iter().zip(&second.journal).enumerate() {
             assert_eq!(left, right, "seed {seed}, line {number}");

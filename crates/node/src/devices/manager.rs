@@ -4,6 +4,7 @@ use std::{
     collections::BTreeSet,
     fs, io,
     path::{Path, PathBuf},
+    sync::{Mutex, MutexGuard, PoisonError},
 };
 
 use k8s_openapi::api::core::v1::PodSpec;
@@ -29,7 +30,7 @@ use crate::{
 /// The node's CDI devices and their allocations.
 pub struct DeviceManager {
     paths: Paths,
-    allocator: watch::Sender<Allocator>,
+    allocator: Mutex<Allocator>,
     /// Notifies when a device may have become free. A watch would wake Pods in random order.
     freed: Notify,
     /// A kind whose spec has vanished stays at zero, even after a restart. Otherwise it would pass
@@ -42,7 +43,7 @@ impl DeviceManager {
     pub fn new(paths: Paths) -> Self {
         Self {
             paths,
-            allocator: watch::Sender::default(),
+            allocator: Mutex::default(),
             freed: Notify::new(),
             capacity: watch::Sender::default(),
         }
@@ -67,7 +68,7 @@ impl DeviceManager {
                 }
             }
         }
-        self.allocator.send_replace(allocator);
+        *self.lock() = allocator;
         Ok(())
     }
 
@@ -84,7 +85,7 @@ impl DeviceManager {
             let kinds: Vec<String> = capacity.keys().cloned().collect();
             write_record(self.paths.device_kinds(), &kinds).await?;
         }
-        self.allocator.send_modify(|allocator| allocator.inventory = inventory);
+        self.lock().inventory = inventory;
         self.freed.notify_waiters();
         if capacity != previous {
             tracing::debug!(?capacity, "CDI devices changed");
@@ -105,12 +106,12 @@ impl DeviceManager {
 
     /// Returns the UIDs of the Pods that hold devices.
     pub fn list_holders(&self) -> Vec<String> {
-        self.allocator.borrow().allocations.keys().cloned().collect()
+        self.lock().allocations.keys().cloned().collect()
     }
 
     /// Returns the devices that a Pod holds.
     pub fn get_allocation(&self, uid: &str) -> Option<Allocation> {
-        self.allocator.borrow().allocations.get(uid).cloned()
+        self.lock().allocations.get(uid).cloned()
     }
 
     /// Ensures that the Pod's devices are durably allocated, and returns those of `container`.
@@ -135,7 +136,7 @@ impl DeviceManager {
         let path = self.paths.device_allocation(uid);
         write_record(path, &allocation).await.map_err(DeviceError::Record)?;
 
-        let allocator = self.allocator.borrow();
+        let allocator = self.lock();
         let mut devices = Vec::new();
         for (resource, ids) in select_for_container(spec, container, &allocation) {
             for id in &ids {
@@ -153,11 +154,7 @@ impl DeviceManager {
         let deadline = Instant::now() + DEVICE_RELEASE_TIMEOUT;
         loop {
             let freed = self.freed.notified();
-            let mut result = Ok(Allocation::new());
-            self.allocator.send_if_modified(|allocator| {
-                result = allocator.allocate(uid, requests);
-                false
-            });
+            let result = self.lock().allocate(uid, requests);
             let retry_at = match result {
                 Ok(_) => return result,
                 // Other processes do not notify this one.
@@ -185,8 +182,12 @@ impl DeviceManager {
                 "failed to remove device allocation; will retry at the next agent start"
             );
         }
-        self.allocator.send_if_modified(|allocator| allocator.release(uid));
+        self.lock().release(uid);
         self.freed.notify_waiters();
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Allocator> {
+        self.allocator.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -310,7 +310,7 @@ impl Worker {
         }
         self.status_delay.end();
         self.status_gate.begin();
-        let (context, mut updates) = (Arc::clone(&self.context), self.updates.clone());
+        let (context, mut updates) = (Arc::clone(&self.context), self.subscribe());
         self.abortable.spawn(async move {
             let written = api_writes::write_status(&context, &pod, &status).await;
             if written.is_ok() && matches!(status.phase.as_deref(), Some("Succeeded" | "Failed")) {
@@ -471,7 +471,7 @@ impl Worker {
             && pod.is_some_and(|pod| volume_refresh::is_needed(pod))
         {
             let (context, updates, volumes) =
-                (Arc::clone(&self.context), self.updates.clone(), Arc::clone(&self.volumes));
+                (Arc::clone(&self.context), self.subscribe(), Arc::clone(&self.volumes));
             self.refreshing.spawn(async move {
                 volume_refresh::run(context, updates, volumes).await;
                 Completion::Nothing

@@ -59,6 +59,7 @@ impl Worker {
     /// Applies the latest Pod version from the watch.
     pub(super) fn handle_update(&mut self) {
         let newest = self.updates.borrow_and_update().clone();
+        self.subscribers.retain(|subscriber| subscriber.send(newest.clone()).is_ok());
         if let (Some(previous), Some(newest)) = (self.desired.last_seen(), &newest) {
             self.reports.update_owner(newest, &self.context.paths);
             for container in spec::find_changed_images(previous, newest) {

@@ -62,6 +62,9 @@ pub struct Worker {
     context: Arc<Context>,
     uid: String,
     updates: watch::Receiver<Option<Arc<Pod>>>,
+    /// Forwards `updates` to tasks, with one channel each. A shared watch would wake its waiters in
+    /// random order, which makes simulations nondeterministic.
+    subscribers: Vec<watch::Sender<Option<Arc<Pod>>>>,
     evictions: watch::Receiver<BTreeMap<String, PodEviction>>,
     desired: DesiredPod,
     observed: ObservedPod,
@@ -169,6 +172,7 @@ impl Worker {
             context,
             uid,
             updates,
+            subscribers: Vec::new(),
             evictions,
             desired,
             observed,
@@ -329,6 +333,14 @@ impl Worker {
             self.observed.apply(Observation::HostShutdown { grace });
         }
         true
+    }
+
+    /// Returns a receiver of the Pod's updates for a single task.
+    fn subscribe(&mut self) -> watch::Receiver<Option<Arc<Pod>>> {
+        let (sender, receiver) = watch::channel(self.updates.borrow().clone());
+        self.subscribers.retain(|subscriber| !subscriber.is_closed());
+        self.subscribers.push(sender);
+        receiver
     }
 
     fn is_finished(&self, pod: &Pod) -> bool {
