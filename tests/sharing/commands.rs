@@ -87,7 +87,7 @@ fn run_and_rerun_use_the_local_gpu() {
 
     let flag = write_spec(specs.path());
     check(data, &format!("{run} --gpus 2"), 2, &["2 amd.com/gpu, but this machine has 1"]);
-    // The items take turns.
+    // The items run sequentially.
     check(data, &format!("{run} --gpus 1 --name j --array 0-2 -j 3 -- ls /dev/gpu0"), 0, &[]);
     check(data, &format!("rerun j {flag} --gpus 0"), 1, &["No such file"]);
 }

@@ -7,7 +7,7 @@ use piecework_api::extensions::TIMEOUT_EXCLUDES_STARTUP_ANNOTATION;
 /// The API's default for `terminationGracePeriodSeconds`.
 const DEFAULT_GRACE_SECONDS: i64 = 30;
 
-/// Returns whether the Pod runs until somebody deletes it.
+/// Returns whether the Pod runs until it is deleted.
 pub(crate) fn is_service(pod: &Pod) -> bool {
     let policy = pod.spec.as_ref().and_then(|spec| spec.restart_policy.as_deref());
     policy.is_none_or(|policy| policy == "Always")
