@@ -65,7 +65,7 @@ impl Inputs {
             let line = line.as_ref();
             check_line(line, count as usize + 1)?;
             let line_size = estimate_json_size(line);
-            if size + line_size > MAX_CHUNK_BYTES {
+            if size > 0 && size + line_size > MAX_CHUNK_BYTES {
                 inputs.push_chunk(count)?;
                 chunks.push(inputs.build_chunk(chunks.len(), std::mem::take(&mut text)));
                 size = 0;

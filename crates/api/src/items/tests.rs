@@ -115,3 +115,9 @@ fn evaluates_placeholders() {
         assert_eq!(Placeholder::ALL.map(evaluate), expected);
     }
 }
+
+#[test]
+fn first_line_that_fills_a_chunk_leaves_no_empty_one() {
+    let (inputs, _) = Inputs::split("files", ["\u{1}".repeat(MAX_LINE_BYTES), "b".into()]).unwrap();
+    assert_eq!(inputs.to_string(), "files:1,1");
+}
