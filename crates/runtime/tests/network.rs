@@ -78,6 +78,21 @@ async fn bridge_mac_address_is_stable() {
     node.finish(&["a", "b"]).await;
 }
 
+#[host_test(Root)]
+async fn host_veth_generates_no_ipv6_address() {
+    let node = TestNode::new("port");
+    node.create_sandbox("a", true).await;
+    let namespace = fs::metadata(node.root.join("runtime/live/sandboxes/a/namespace-net")).unwrap();
+    let host_veth = Directories::new(fs::canonicalize(node.root.join("runtime")).unwrap())
+        .namespace_veth(namespace.ino());
+    let settings = Path::new("/proc/sys/net/ipv6/conf");
+    if settings.exists() {
+        let mode = fs::read_to_string(settings.join(host_veth).join("addr_gen_mode")).unwrap();
+        assert_eq!(mode, "1\n");
+    }
+    node.finish(&["a"]).await;
+}
+
 /// Runs `script` in sandbox `a`, recreates the sandbox and returns whether its network namespace
 /// was reused.
 async fn netns_is_reused(node: &TestNode, script: &str, capability: Option<&str>) -> bool {

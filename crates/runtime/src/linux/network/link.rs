@@ -103,7 +103,7 @@ impl Network {
                     .ok_or_else(|| Error::Failed(format!("interface {name} vanished")))?;
                 // Without IPv6 announcements, an idle Pod sends nothing and its namespace stays
                 // reusable. This fails on hosts without IPv6.
-                let _ = netlink.disable_ipv6_link_local(index);
+                let _ = netlink.disable_ipv6_link_local(name);
                 disable_accept_ra(name);
                 index
             }
@@ -182,6 +182,9 @@ impl Network {
             }
             result => result.context(step)?,
         }
+        // A bridge port has no use for an address, and removing one makes the kernel scan all
+        // tracked connections. This fails on hosts without IPv6.
+        let _ = host_netlink.0.disable_ipv6_link_local(&host_veth);
         enable_hairpin_if_needed(&host_veth, &mut host_netlink.0).context(step)
     }
 
@@ -248,20 +251,24 @@ impl Network {
         if untouched.unwrap_or(false) {
             self.netns_pool.put(pooled);
         } else if let Ok(file) = pooled.namespace.metadata() {
-            self.track_lingering(address, file.ino());
+            self.track_lingering(address, file.ino(), Some(pooled.namespace));
         }
     }
 
     /// Records that the namespace with this inode number still has `address`. An open connection
     /// can keep it alive for minutes.
     ///
-    /// Call this while the namespace is pinned, because inode numbers are reused.
-    pub fn track_lingering(&self, address: Ipv4Addr, namespace: u64) {
+    /// Call this while the namespace is pinned, because inode numbers are reused. If `file`
+    /// has the namespace open, it is destroyed together with those of other Pods.
+    pub fn track_lingering(&self, address: Ipv4Addr, namespace: u64, file: Option<File>) {
         let host_veth = self.directories.namespace_veth(namespace);
         if let Ok(Some(index)) =
             Netlink::open().and_then(|mut netlink| netlink.find_link_index(&host_veth))
         {
             self.state().lingering.insert(address, (host_veth, index));
+            if let Some(file) = file {
+                self.retired.push(file);
+            }
         }
     }
 

@@ -16,6 +16,7 @@ mod netlink;
 mod netns_pool;
 mod nft;
 pub mod probe;
+mod retired_netns;
 mod rules;
 mod subnet;
 
@@ -26,13 +27,13 @@ use std::{
     sync::{Arc, Mutex},
 };
 
-use self::netlink::Netlink;
 pub use self::{
     link::{HostNetlink, LinkRole},
     netns_pool::{NetnsPool, PooledNetns},
     nft::search_path,
     subnet::Subnet,
 };
+use self::{netlink::Netlink, retired_netns::RetiredNetns};
 use super::state::{directories::Directories, records};
 use crate::{
     Error, bridge_netns,
@@ -59,6 +60,7 @@ pub struct Network {
     /// No other lock is acquired while this one is held.
     filter: Mutex<filter::AppliedFilter>,
     pub netns_pool: Arc<NetnsPool>,
+    retired: Arc<RetiredNetns>,
 }
 
 #[derive(Default)]
@@ -100,6 +102,7 @@ impl Network {
             applied: Mutex::default(),
             filter: Mutex::default(),
             netns_pool: Arc::default(),
+            retired: Arc::default(),
         })
     }
 
@@ -416,6 +419,7 @@ impl Network {
 
     fn tear_down(&self, state: &mut NetworkState) -> Result<(), Error> {
         self.netns_pool.discard_idle();
+        self.retired.close_all();
         self.remove_filter()?;
         let name = self.directories.bridge();
         let mut netlink = Netlink::open().context(|| format!("remove bridge {name}"))?;

@@ -171,7 +171,7 @@ fn tear_down_unrecorded(
 ) -> Result<(), Error> {
     let pins = PinnedNamespaces::all(directory);
     if let Some(namespace) = pins.network_inode() {
-        host.network.track_lingering(address, namespace);
+        host.network.track_lingering(address, namespace, None);
     }
     let removed = tear_down(host, id, directory, None);
     // A surviving namespace would still respond to the address. Unpinning needs no fd.
@@ -326,7 +326,7 @@ pub fn discard(
     if let Some(address) = address.filter(|_| pooled.is_none())
         && let Some(namespace) = pins.network_inode()
     {
-        host.network.track_lingering(address, namespace);
+        host.network.track_lingering(address, namespace, File::open(pins.network_path()).ok());
     }
     pins.release()?;
     shared_memory::release(directory)?;

@@ -80,18 +80,23 @@ impl Netlink {
         address: HardwareAddress,
         inner_namespace: RawFd,
     ) -> io::Result<()> {
-        let peer = build_link_by_name(
+        // By default the kernel creates queues for every CPU, then removes all but one and waits
+        // for an RCU grace period.
+        let queues = [LinkAttribute::NumTxQueues(1), LinkAttribute::NumRxQueues(1)];
+        let mut peer = build_link_by_name(
             inner,
             [LinkAttribute::Address(address.into()), LinkAttribute::NetNsFd(inner_namespace)],
         );
+        peer.attributes.extend(queues.clone());
         let info = vec![
             LinkInfo::Kind(InfoKind::Veth),
             LinkInfo::Data(InfoData::Veth(InfoVeth::Peer(peer))),
         ];
-        let link = build_link_by_name(
+        let mut link = build_link_by_name(
             outer,
             [LinkAttribute::Controller(bridge), LinkAttribute::LinkInfo(info)],
         );
+        link.attributes.extend(queues);
         self.create(Request::NewLink(with_up_flag(link)))
     }
 
@@ -120,12 +125,12 @@ impl Netlink {
         self.execute(Request::NewLink(with_up_flag(build_link_by_index(index, []))))
     }
 
-    /// Stops the kernel from generating and announcing an IPv6 address. The link must still be
-    /// down.
-    pub fn disable_ipv6_link_local(&mut self, index: u32) -> io::Result<()> {
+    /// Stops the kernel from generating and announcing an IPv6 address. The link must not have a
+    /// carrier yet.
+    pub fn disable_ipv6_link_local(&mut self, name: &str) -> io::Result<()> {
         let ipv6 = AfSpecUnspec::Inet6(vec![AfSpecInet6::AddrGenMode(In6AddrGenMode::None)]);
-        self.execute(Request::NewLink(build_link_by_index(
-            index,
+        self.execute(Request::NewLink(build_link_by_name(
+            name,
             [LinkAttribute::AfSpecUnspec(vec![ipv6])],
         )))
     }
