@@ -18,7 +18,7 @@ use crate::{
     model::{Change, Entry, Page, Revision, StoreUsage},
     record::{ChangeLocation, RecordedChange, RevisionGap, StoredEntry},
     usage::UsageTracker,
-    watch::{ReplayBatch, Watch},
+    watch::{ReplayBatch, Watch, WatchFilter},
     watchers::Watchers,
 };
 
@@ -354,7 +354,12 @@ impl Cache {
     }
 
     /// Atomically registers a watcher and queues the in-memory history after `after` for it.
-    pub(super) fn watch(&mut self, prefix: &str, after: Revision) -> Result<Watch, Error> {
+    pub(super) fn watch(
+        &mut self,
+        prefix: &str,
+        filter: Option<&WatchFilter>,
+        after: Revision,
+    ) -> Result<Watch, Error> {
         self.check_available(after)?;
         let replay: Vec<Change> = self
             .history
@@ -362,7 +367,7 @@ impl Cache {
             .filter(|change| change.key.starts_with(prefix))
             .cloned()
             .collect();
-        Ok(self.watchers.register(prefix, replay))
+        Ok(self.watchers.register(prefix, filter, replay))
     }
 
     pub(super) fn set_watch_buffer(&mut self, batches: usize, bytes: usize) {

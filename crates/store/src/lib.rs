@@ -3,7 +3,8 @@
 //! Values are opaque bytes; this crate does not depend on Kubernetes types. Every backend upholds
 //! these invariants:
 //!
-//! - Each transaction that changes something increases a single, store-wide revision.
+//! - Each transaction that changes something increases a single, store-wide revision, not
+//!   necessarily by one.
 //! - A transaction is durable when [`Store::commit`] returns, unless it is marked
 //!   [`relaxed`](Transaction::relaxed).
 //! - A watch delivers every change after its start revision exactly once and in order, or ends
@@ -60,7 +61,7 @@ mod tests;
 pub use copy::{CopySummary, check_complete, copy, mark_complete};
 pub use embedded::{CommitMode, DATABASE_FILE, EmbeddedOptions, EmbeddedStore, HISTORY_AGE};
 pub use error::{BackupError, CopyError, Error};
-pub use etcd::{EtcdOptions, EtcdStore};
+pub use etcd::{EtcdOptions, EtcdStore, with_read_scope};
 pub use model::{Change, Committed, Entry, Expect, Op, Page, Revision, StoreUsage, Transaction};
 pub use store::{Store, WatchBatch};
-pub use watch::Watch;
+pub use watch::{Watch, WatchFilter};

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use crate::{
     error::Error,
     model::{Change, Committed, Entry, Page, Revision, StoreUsage, Transaction},
-    watch::Watch,
+    watch::{Watch, WatchFilter},
 };
 
 /// One item of a watch: changes shared by all watchers of a prefix, or the error that ends the
@@ -67,7 +67,21 @@ pub trait Store: Send + Sync + 'static {
     ///
     /// Returns [`Error::Compacted`] if `after` is not in the history. Also fails if the store is
     /// closed or unavailable.
-    async fn watch(&self, prefix: &str, after: Revision) -> Result<Watch, Error>;
+    async fn watch(&self, prefix: &str, after: Revision) -> Result<Watch, Error> {
+        self.watch_filtered(prefix, None, after).await
+    }
+    /// Like [`Store::watch`], but omits new changes that match `filter` neither before nor after.
+    /// History is replayed unfiltered.
+    ///
+    /// # Errors
+    ///
+    /// See [`Store::watch`].
+    async fn watch_filtered(
+        &self,
+        prefix: &str,
+        filter: Option<&WatchFilter>,
+        after: Revision,
+    ) -> Result<Watch, Error>;
     /// Discards the history before `revision`, which is capped at the latest revision.
     ///
     /// # Errors

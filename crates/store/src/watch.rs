@@ -13,7 +13,7 @@ use tokio::sync::mpsc::{self, error::TryRecvError};
 use crate::{
     error::Error,
     history::memory_bytes,
-    model::{Change, Revision},
+    model::{Change, Entry, Revision},
     store::WatchBatch,
 };
 
@@ -23,6 +23,18 @@ pub(crate) const CHANGES_PER_READ: usize = 128;
 /// The size of a replay batch, extended to the end of a transaction. The server encodes each batch
 /// for a single watcher and buffers it until the client reads.
 pub(crate) const BYTES_PER_READ: usize = 256 << 10;
+
+/// Selects the entries in which a field has one value. Watchers are indexed by it, so a change
+/// costs nothing for those that it does not concern.
+#[derive(Debug, Clone)]
+pub struct WatchFilter {
+    /// The name of the field. Filters on the same field must have the same `extract`.
+    pub field: &'static str,
+    /// Returns the field's value. It must be fast, because it runs while readers are blocked.
+    pub extract: fn(&Entry) -> Option<&str>,
+    /// The value to select.
+    pub value: String,
+}
 
 /// A batch of historical changes for one watcher.
 #[derive(Default)]

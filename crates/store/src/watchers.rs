@@ -14,11 +14,15 @@ use crate::{
     embedded::{WATCH_BUFFER_BATCHES, WATCH_BUFFER_BYTES},
     error::Error,
     history::memory_bytes,
-    model::{Change, Revision},
+    model::{Change, Entry, Revision},
     record::RecordedChange,
     store::WatchBatch,
-    watch::{BacklogHandle, ReplayBatch, Watch},
+    watch::{BacklogHandle, ReplayBatch, Watch, WatchFilter},
 };
+
+/// The number of registrations and publications between searches for closed watchers. Those that
+/// are offered a change are removed at once.
+const SWEEP_INTERVAL: usize = 256;
 
 /// Changes under one prefix that were published together, shared by its watchers.
 struct SharedBatch {
@@ -96,9 +100,86 @@ impl Watcher {
     }
 }
 
+/// The watchers that filter on one field.
+#[derive(Debug)]
+struct FieldIndex {
+    extract: fn(&Entry) -> Option<&str>,
+    by_value: BTreeMap<String, Vec<Watcher>>,
+}
+
+impl FieldIndex {
+    /// Groups changes by the watched values that they have before or after.
+    fn partition<'a>(&self, changes: &'a [Change]) -> BTreeMap<&'a str, Vec<Change>> {
+        let mut parts: BTreeMap<&str, Vec<Change>> = BTreeMap::new();
+        for change in changes {
+            let new = change.entry.as_ref().and_then(self.extract);
+            let old = change.previous.as_ref().and_then(self.extract);
+            for value in new.into_iter().chain(old.filter(|_| old != new)) {
+                if self.by_value.contains_key(value) {
+                    parts.entry(value).or_default().push(change.clone());
+                }
+            }
+        }
+        parts
+    }
+}
+
+/// The watchers of one prefix.
+#[derive(Debug, Default)]
+struct PrefixWatchers {
+    unfiltered: Vec<Watcher>,
+    by_field: BTreeMap<&'static str, FieldIndex>,
+}
+
+impl PrefixWatchers {
+    fn insert(&mut self, filter: Option<&WatchFilter>, watcher: Watcher) {
+        let Some(filter) = filter else { return self.unfiltered.push(watcher) };
+        let empty = FieldIndex { extract: filter.extract, by_value: BTreeMap::new() };
+        let index = self.by_field.entry(filter.field).or_insert(empty);
+        index.by_value.entry(filter.value.clone()).or_default().push(watcher);
+    }
+
+    fn publish(&mut self, changes: Vec<Change>, newest: Revision, max_bytes: usize) {
+        let offer = |watchers: &mut Vec<Watcher>, changes| {
+            let Some(batch) = SharedBatch::new(changes) else { return };
+            *watchers = std::mem::take(watchers)
+                .into_iter()
+                .filter_map(|watcher| watcher.offer(&batch, newest, max_bytes))
+                .collect();
+        };
+        for index in self.by_field.values_mut() {
+            for (value, part) in index.partition(&changes) {
+                if let Some(watchers) = index.by_value.get_mut(value) {
+                    offer(watchers, part);
+                }
+            }
+        }
+        offer(&mut self.unfiltered, changes);
+    }
+
+    /// Removes closed watchers and returns whether any remain.
+    fn retain_open(&mut self) -> bool {
+        let retain = |watchers: &mut Vec<Watcher>| {
+            watchers.retain(|watcher| !watcher.sender.is_closed());
+            !watchers.is_empty()
+        };
+        self.by_field.retain(|_, index| {
+            index.by_value.retain(|_, watchers| retain(watchers));
+            !index.by_value.is_empty()
+        });
+        retain(&mut self.unfiltered) || !self.by_field.is_empty()
+    }
+
+    fn into_watchers(self) -> impl Iterator<Item = Watcher> {
+        let filtered = self.by_field.into_values().flat_map(|index| index.by_value.into_values());
+        filtered.flatten().chain(self.unfiltered)
+    }
+}
+
 #[derive(Debug)]
 pub(super) struct Watchers {
-    by_prefix: BTreeMap<String, Vec<Watcher>>,
+    by_prefix: BTreeMap<String, PrefixWatchers>,
+    calls_since_sweep: usize,
     max_batches: usize,
     max_bytes: usize,
 }
@@ -107,6 +188,7 @@ impl Default for Watchers {
     fn default() -> Self {
         Watchers {
             by_prefix: BTreeMap::new(),
+            calls_since_sweep: 0,
             max_batches: WATCH_BUFFER_BATCHES,
             max_bytes: WATCH_BUFFER_BYTES,
         }
@@ -118,7 +200,13 @@ impl Watchers {
         (self.max_batches, self.max_bytes) = (batches.max(1), bytes);
     }
 
-    pub(super) fn register(&mut self, prefix: &str, replay: Vec<Change>) -> Watch {
+    pub(super) fn register(
+        &mut self,
+        prefix: &str,
+        filter: Option<&WatchFilter>,
+        replay: Vec<Change>,
+    ) -> Watch {
+        self.sweep_if_due();
         let replay = split_replay(replay);
         // Add slots for the replay and the final error.
         let (sender, receiver) = mpsc::channel(self.max_batches + replay.len().max(1) + 1);
@@ -139,32 +227,30 @@ impl Watchers {
                 .try_send(Ok(replay.changes))
                 .expect("the channel is sized for the replay");
         }
-        self.by_prefix.entry(prefix.to_owned()).or_default().push(watcher);
+        self.by_prefix.entry(prefix.to_owned()).or_default().insert(filter, watcher);
         watch
     }
 
     pub(super) fn publish(&mut self, changes: &[RecordedChange], newest: Revision) {
-        let max_bytes = self.max_bytes;
-        self.by_prefix.retain(|prefix, watchers| {
+        self.sweep_if_due();
+        for (prefix, watchers) in &mut self.by_prefix {
             let changes = changes.iter().map(|recorded| &recorded.change);
-            match SharedBatch::new(
-                changes.filter(|change| change.key.starts_with(prefix.as_str())).cloned().collect(),
-            ) {
-                Some(batch) => {
-                    *watchers = std::mem::take(watchers)
-                        .into_iter()
-                        .filter_map(|watcher| watcher.offer(&batch, newest, max_bytes))
-                        .collect();
-                }
-                None => watchers.retain(|watcher| !watcher.sender.is_closed()),
-            }
-            !watchers.is_empty()
-        });
+            let matching = changes.filter(|change| change.key.starts_with(prefix.as_str()));
+            watchers.publish(matching.cloned().collect(), newest, self.max_bytes);
+        }
+    }
+
+    fn sweep_if_due(&mut self) {
+        self.calls_since_sweep = (self.calls_since_sweep + 1) % SWEEP_INTERVAL;
+        if self.calls_since_sweep == 0 {
+            self.by_prefix.retain(|_, watchers| watchers.retain_open());
+        }
     }
 
     /// Ends all watches with `Compacted`.
     pub(super) fn terminate_all(&mut self, newest: Revision) {
-        for watcher in std::mem::take(&mut self.by_prefix).into_values().flatten() {
+        let prefixes = std::mem::take(&mut self.by_prefix).into_values();
+        for watcher in prefixes.flat_map(PrefixWatchers::into_watchers) {
             watcher.error_permit.send(Err(Error::Compacted { requested: newest, oldest: newest }));
         }
     }
@@ -180,7 +266,6 @@ mod tests {
     use tokio::sync::mpsc::error::TryRecvError;
 
     use super::*;
-    use crate::model::Entry;
 
     fn write(revision: Revision, bytes: usize) -> RecordedChange {
         let key: Arc<str> = "/k".into();
@@ -201,8 +286,8 @@ mod tests {
     fn stalled_watcher_is_bounded_by_bytes_then_freed() {
         let mut watchers = Watchers::default();
         watchers.set_buffer(1000, 10_000);
-        let mut idle = watchers.register("/", vec![write(2, 6000).change]);
-        let mut reading = watchers.register("/", Vec::new());
+        let mut idle = watchers.register("/", None, vec![write(2, 6000).change]);
+        let mut reading = watchers.register("/", None, Vec::new());
         let mut weak_batches = Vec::new();
         for (revision, batches_held) in [(3, 1), (4, 2), (5, 0), (6, 0)] {
             watchers.publish(&[write(revision, 3000)], revision);
@@ -218,10 +303,22 @@ mod tests {
     }
 
     #[test]
+    fn filtered_watchers_are_swept_and_terminated() {
+        let mut watchers = Watchers::default();
+        let filter = WatchFilter { field: "none", extract: |_| None, value: "x".into() };
+        let mut open = watchers.register("/open", Some(&filter), Vec::new());
+        drop(watchers.register("/closed", Some(&filter), Vec::new()));
+        (0..SWEEP_INTERVAL).for_each(|_| watchers.publish(&[], 1));
+        assert_eq!(Vec::from_iter(watchers.by_prefix.keys()), ["/open"]);
+        watchers.terminate_all(1);
+        assert!(matches!(open.try_recv(), Ok(Err(Error::Compacted { .. }))));
+    }
+
+    #[test]
     fn watchers_of_a_prefix_share_their_batches() {
         let mut watchers = Watchers::default();
         let (mut left, mut right) =
-            (watchers.register("/", Vec::new()), watchers.register("/", Vec::new()));
+            (watchers.register("/", None, Vec::new()), watchers.register("/", None, Vec::new()));
         watchers.publish(&[write(2, 1)], 2);
         assert!(Arc::ptr_eq(
             &left.try_recv().unwrap().unwrap(),

@@ -101,7 +101,7 @@ mod tests {
     };
 
     use piecework_store::{
-        Committed, EmbeddedStore, Page, Revision, Store, StoreUsage, Transaction,
+        Committed, EmbeddedStore, Page, Revision, Store, StoreUsage, Transaction, WatchFilter,
     };
     use tokio::sync::Barrier;
 
@@ -140,8 +140,13 @@ mod tests {
         async fn commit(&self, transaction: Transaction) -> Result<Committed, StoreError> {
             self.store.commit(transaction).await
         }
-        async fn watch(&self, prefix: &str, after: Revision) -> Result<Watch, StoreError> {
-            self.store.watch(prefix, after).await
+        async fn watch_filtered(
+            &self,
+            prefix: &str,
+            filter: Option<&WatchFilter>,
+            after: Revision,
+        ) -> Result<Watch, StoreError> {
+            self.store.watch_filtered(prefix, filter, after).await
         }
         async fn compact(&self, revision: Revision) -> Result<(), StoreError> {
             self.store.compact(revision).await

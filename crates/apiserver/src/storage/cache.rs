@@ -27,6 +27,9 @@ pub const MAX_CACHED_OBJECT_BYTES: usize = 256 << 10;
 
 /// Number of replaced or deleted versions that stay cached for lagging watchers.
 pub const MAX_SUPERSEDED_VERSIONS: usize = 512;
+/// Number of versions of Jobs and unschedulable Pods that stay cached. A growing backlog would
+/// otherwise fill the cache with objects that are not written again for a long time.
+pub const MAX_BACKLOG_VERSIONS: usize = 1024;
 
 /// Debug builds verify the fast paths against a full decode once per this many revisions.
 pub(crate) const DEBUG_CHECK_INTERVAL: Revision = 8;
@@ -108,6 +111,8 @@ struct CacheState {
     /// Superseded versions, oldest first. Watchers need them briefly, to compare with their
     /// successors.
     superseded: VecDeque<CacheKey>,
+    /// Versions that count towards [`MAX_BACKLOG_VERSIONS`], oldest first.
+    backlog: VecDeque<CacheKey>,
 }
 
 /// Revision, key and schema definition, which tells the served versions of an object apart.
@@ -233,8 +238,9 @@ impl DecodeCache {
     pub(crate) fn evict_unused(&self) {
         let mut state = self.lock();
         let evicted = state.rotate();
-        let CacheState { older, superseded, .. } = &mut *state;
+        let CacheState { older, superseded, backlog, .. } = &mut *state;
         superseded.retain(|id| older.contains_key(id));
+        backlog.retain(|id| older.contains_key(id));
         drop(state);
         drop(evicted);
     }
@@ -255,6 +261,17 @@ fn buffer_address(value: &Bytes) -> usize {
     value.as_ptr() as usize
 }
 
+/// Returns whether the object is a Job, or a Pod that the scheduler has left without a node.
+fn may_be_in_backlog(object: &Value) -> bool {
+    match object["kind"].as_str() {
+        Some("Job") => true,
+        Some("Pod") => {
+            object["spec"]["nodeName"].is_null() && object["status"]["conditions"].is_array()
+        }
+        _ => false,
+    }
+}
+
 impl CacheState {
     /// Caches an object. Returns the evicted ones, to be dropped after the lock is released.
     #[must_use]
@@ -266,10 +283,19 @@ impl CacheState {
         if decoded.size > MAX_CACHED_OBJECT_BYTES {
             return HashMap::new();
         }
-        if self.newer.insert(id, decoded.clone()).is_none() {
+        if self.newer.insert(id.clone(), decoded.clone()).is_none() {
             self.bytes += decoded.size;
+            self.backlog.extend(may_be_in_backlog(&decoded.object).then_some(id));
         }
-        if self.bytes > CACHE_CAPACITY_BYTES / 2 { self.rotate() } else { HashMap::new() }
+        let mut evicted =
+            if self.bytes > CACHE_CAPACITY_BYTES / 2 { self.rotate() } else { HashMap::new() };
+        if self.backlog.len() > MAX_BACKLOG_VERSIONS
+            && let Some(oldest) = self.backlog.pop_front()
+            && let Some(decoded) = self.remove(&oldest)
+        {
+            evicted.insert(oldest, decoded);
+        }
+        evicted
     }
 
     /// Marks a version as superseded. Returns an evicted one, to be dropped after the lock is
@@ -281,12 +307,16 @@ impl CacheState {
             return None;
         }
         let id = self.superseded.pop_front()?;
-        match self.newer.remove(&id) {
+        self.remove(&id)
+    }
+
+    fn remove(&mut self, id: &CacheKey) -> Option<Arc<DecodedObject>> {
+        match self.newer.remove(id) {
             Some(decoded) => {
                 self.bytes -= decoded.size;
                 Some(decoded)
             }
-            None => self.older.remove(&id),
+            None => self.older.remove(id),
         }
     }
 
@@ -459,6 +489,24 @@ mod tests {
         cache.evict_unused();
         let state = cache.lock();
         assert_eq!((state.newer.len(), state.older.len(), state.bytes), (0, 0, 0));
+    }
+
+    #[test]
+    fn backlog_does_not_evict_running_pods() {
+        let cache = DecodeCache::default();
+        let insert = |revision: usize, object: Value| {
+            let decoded = DecodedObject::new(object, 2048, None);
+            cache.insert((revision as Revision, "key".into(), ""), &decoded);
+            Arc::downgrade(&decoded)
+        };
+        let pod = |spec: Value| json!({"kind": "Pod", "spec": spec, "status": {"conditions": []}});
+        let running = insert(0, pod(json!({"nodeName": "n"})));
+        for number in 1..CACHE_CAPACITY_BYTES / 2048 {
+            insert(2 * number, json!({"kind": "Job"}));
+            insert(2 * number + 1, pod(json!({})));
+        }
+        assert_eq!(running.strong_count(), 1);
+        assert_eq!(cache.lock().newer.len(), MAX_BACKLOG_VERSIONS + 1);
     }
 
     #[test]

@@ -6,6 +6,10 @@
 
 use memchr::memmem::Finder;
 use piecework_api::selector::{FieldSelector, LabelSelector, Operator};
+use piecework_json::iter_raw_fields;
+use piecework_store::{Entry, WatchFilter};
+
+use super::keys;
 
 /// String fields that defaulting never fills in on read.
 const STORED_FIELDS: [&str; 7] = [
@@ -27,6 +31,8 @@ pub(crate) struct Prefilter {
     /// The name required by the selector. Clients waiting for one Job watch by name, and must
     /// cheaply skip changes to all others.
     name: Option<String>,
+    /// The node required by the selector. Each agent watches the Pods of its node.
+    node: Option<String>,
     /// A matching object contains at least one string from each list.
     lists: Vec<Vec<Finder<'static>>>,
 }
@@ -55,7 +61,20 @@ impl Prefilter {
                 );
             }
         }
-        Prefilter { name: fields.name().map(str::to_owned), lists }
+        let node = fields.terms.iter().find_map(|(field, equals, value)| {
+            (field == "spec.nodeName" && *equals && is_searchable(value)).then(|| value.clone())
+        });
+        Prefilter { name: fields.name().map(str::to_owned), node, lists }
+    }
+
+    /// Returns the filter by which the store can index a watch, so that it is not woken for the
+    /// objects of other nodes or with other names.
+    pub(crate) fn to_watch_filter(&self) -> Option<WatchFilter> {
+        if let Some(value) = self.name.clone() {
+            return Some(WatchFilter { field: "metadata.name", extract: extract_name, value });
+        }
+        let value = self.node.clone()?;
+        Some(WatchFilter { field: "spec.nodeName", extract: extract_node_name, value })
     }
 
     pub(crate) fn may_match(&self, key: &str, stored: &[u8]) -> bool {
@@ -65,6 +84,17 @@ impl Prefilter {
                 .iter()
                 .all(|values| values.iter().any(|value| value.find(stored).is_some()))
     }
+}
+
+fn extract_name(entry: &Entry) -> Option<&str> {
+    Some(keys::parse_name(&entry.key))
+}
+
+fn extract_node_name(entry: &Entry) -> Option<&str> {
+    let object = str::from_utf8(&entry.value).ok()?;
+    let (_, spec) = iter_raw_fields(object).find(|(name, _)| *name == "spec")?;
+    let (_, node) = iter_raw_fields(spec).find(|(name, _)| *name == "nodeName")?;
+    node.strip_prefix('"')?.strip_suffix('"')
 }
 
 fn is_stored(field: &str, value: &str) -> bool {
@@ -82,6 +112,32 @@ fn is_searchable(value: &str) -> bool {
 #[allow(clippy::unwrap_used)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn watch_filter_reads_only_the_selected_field() {
+        let kind = piecework_api::kinds::by_kind("v1", "Pod").unwrap();
+        let entry = Entry {
+            key: "/core/pods/default/web".into(),
+            value: r#"{"metadata":{"labels":{"nodeName":"b"}},"spec":{"nodeName":"a"}}"#.into(),
+            create_revision: 1,
+            mod_revision: 1,
+        };
+        // (fields, whether the entry matches, if there is a filter)
+        let rows = [
+            ("spec.nodeName=a,status.phase=Running", Some(true)),
+            ("spec.nodeName=b", Some(false)),
+            ("spec.nodeName!=b", None),
+            ("spec.nodeName=", None),
+            ("metadata.name=web", Some(true)),
+            ("metadata.name=eb", Some(false)),
+        ];
+        for (fields, expected) in rows {
+            let selector = FieldSelector::parse(kind, fields).unwrap();
+            let filter = Prefilter::new(&LabelSelector::default(), &selector).to_watch_filter();
+            let matches = filter.map(|filter| (filter.extract)(&entry) == Some(&*filter.value));
+            assert_eq!(matches, expected, "{fields}");
+        }
+    }
 
     #[test]
     fn skips_only_objects_that_cannot_match() {

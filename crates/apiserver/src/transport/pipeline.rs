@@ -12,6 +12,7 @@ use futures::FutureExt;
 use http::{HeaderMap, HeaderValue, Method, Request, Response};
 use jiff::Timestamp;
 use piecework_api::status::Status;
+use piecework_store::with_read_scope;
 use tokio::time::Instant;
 
 use super::{
@@ -183,15 +184,8 @@ async fn dispatch_with_timeout(
     let limit = deadline::parse_timeout(&request.query);
     // Boxed because the future is large, and each enclosing future would store it twice and move it
     // again.
-    let work = AssertUnwindSafe(offload::run(Box::pin(dispatch(
-        pipeline,
-        request,
-        seat,
-        transport_identity,
-        route,
-        body,
-    ))))
-    .catch_unwind();
+    let work = Box::pin(dispatch(pipeline, request, seat, transport_identity, route, body));
+    let work = AssertUnwindSafe(with_read_scope(offload::run(work))).catch_unwind();
     // Watches send their headers immediately, and proxied requests may take as long as the target
     // needs. Log requests are also bounded by the node client's timeout, and uploads time out when
     // they make no progress.

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use piecework_api::{kinds::Kind, protobuf, status::Status};
 use piecework_json::{Map, Value, json};
-use piecework_store::{Change, Entry, Revision, Store};
+use piecework_store::{Change, Entry, Error as StoreError, Revision, Store, Watch};
 
 use crate::{
     codec::{
@@ -58,6 +58,12 @@ impl EventWriter {
 
     pub(crate) fn store(&self) -> &dyn Store {
         &*self.storage.store
+    }
+
+    /// Watches the store for changes that may produce events.
+    pub(crate) async fn watch(&self, prefix: &str, after: Revision) -> Result<Watch, StoreError> {
+        let filter = self.options.prefilter.to_watch_filter();
+        self.store().watch_filtered(prefix, filter.as_ref(), after).await
     }
 
     /// Writes an ADDED event for an object that existed when the watch started.

@@ -69,7 +69,7 @@ impl EventStream {
     ) -> ApiResult<Self> {
         // For a future revision, watch from now and skip the changes up to it.
         let current = writer.store().revision().await?;
-        let (changes, pending) = match writer.store().watch(&prefix, after.min(current)).await {
+        let (changes, pending) = match writer.watch(&prefix, after.min(current)).await {
             Ok(changes) => (Some(changes), initial),
             Err(StoreError::Compacted { requested, oldest }) => (
                 None,
@@ -138,7 +138,7 @@ impl EventStream {
     /// does not have to relist.
     async fn resume(&mut self, fallback_error: &Status) {
         self.history_end = self.writer.store().revision().await.unwrap_or(self.history_end);
-        match self.writer.store().watch(&self.prefix, self.last_revision).await {
+        match self.writer.watch(&self.prefix, self.last_revision).await {
             Ok(changes) => self.changes = Some(changes),
             Err(_) => self.pending.push_back(self.writer.encode_error(fallback_error)),
         }

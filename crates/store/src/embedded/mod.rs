@@ -43,7 +43,7 @@ use crate::{
     error::Error,
     model::{Committed, Entry, Page, Revision, StoreUsage, Transaction},
     store::Store,
-    watch::{HistorySource, Watch},
+    watch::{HistorySource, Watch, WatchFilter},
 };
 
 /// Name of the database file inside the store's directory.
@@ -167,9 +167,14 @@ impl Store for EmbeddedStore {
         true
     }
 
-    async fn watch(&self, prefix: &str, after: Revision) -> Result<Watch, Error> {
+    async fn watch_filtered(
+        &self,
+        prefix: &str,
+        filter: Option<&WatchFilter>,
+        after: Revision,
+    ) -> Result<Watch, Error> {
         let mut cache = self.cache.write();
-        let live = cache.watch(prefix, after)?;
+        let live = cache.watch(prefix, filter, after)?;
         let through = cache.spilled_through();
         Ok(if after < through {
             live.with_history(self.history_reader(prefix, after, through))

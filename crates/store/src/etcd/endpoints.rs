@@ -125,6 +125,9 @@ fn classify_status(status: &Status) -> CallError {
         Code::InvalidArgument | Code::OutOfRange if message.contains("too large") => {
             CallError::Rejected(Error::TooLarge(message))
         }
+        Code::InvalidArgument if message.contains("too many operations") => {
+            CallError::Rejected(Error::TooLarge(message))
+        }
         Code::InvalidArgument
         | Code::OutOfRange
         | Code::FailedPrecondition

@@ -3,14 +3,14 @@
 //! Transactions are published whole, in order and exactly once. If changes are lost to a compaction
 //! or restore, the cache is reloaded and watchers receive `Compacted`.
 
-use std::{sync::Arc, time::Duration};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use tokio::time::{Instant, timeout};
 
 use super::{
     endpoints::{Backoff, CallError, classify_stream_error},
-    layout::get,
+    layout::{get, parse_newest},
     options::{
         ATTEMPT_TIMEOUT, COMPACT_BYTES, MAX_PAGE_ENTRIES, MAX_REPLAY_REVISIONS, MAX_STALL_TIMEOUT,
         MIN_PAGE_ENTRIES, OPEN_DEADLINE, PAGE_BYTES, READ_DEADLINE, STALL_TIMEOUT,
@@ -42,7 +42,7 @@ enum WatchEnd {
 pub(super) struct FollowerPosition {
     /// The first etcd revision that is not in the cache.
     next_revision: i64,
-    /// The ID of the last transaction before `next_revision`. It detects a restored etcd that has
+    /// The value of the key `newest` before `next_revision`. It detects a restored etcd that has
     /// reused the same revisions.
     transaction_id: Bytes,
     /// Value bytes received since the last compaction request.
@@ -349,52 +349,55 @@ fn publish(shared: &EtcdState, events: &[Event], position: &mut FollowerPosition
     let mut cache = shared.cache.write();
     let mut staged = Vec::new();
     // A key may change more than once in a response.
-    let mut touched: std::collections::BTreeMap<Arc<str>, Option<Entry>> =
-        std::collections::BTreeMap::new();
-    let mut transaction_ids = Vec::new();
-    for event in events {
-        let Some(pair) = &event.kv else { continue };
-        last = pair.mod_revision;
-        position.bytes_since_compaction += pair.value.len();
-        let revision = layout.to_store_revision(pair.mod_revision);
-        if layout.is_newest_key(&pair.key) {
-            transaction_ids.push((pair.value.clone(), revision));
-            continue;
+    let mut touched: BTreeMap<Arc<str>, Option<Entry>> = BTreeMap::new();
+    let pairs: Vec<_> =
+        events.iter().filter_map(|event| Some((event.kv.as_ref()?, event.r#type))).collect();
+    for transaction in pairs.chunk_by(|left, right| left.0.mod_revision == right.0.mod_revision) {
+        last = transaction[0].0.mod_revision;
+        let group_end = layout.to_store_revision(last);
+        let newest = transaction.iter().rfind(|(pair, _)| layout.is_newest_key(&pair.key));
+        if let Some((pair, _)) = newest {
+            position.transaction_id = Bytes::copy_from_slice(&pair.value);
         }
-        let Some(name) = layout.to_store_key(&pair.key) else { continue };
-        let previous = match touched.get(name) {
-            Some(entry) => entry.clone(),
-            None => cache.stored_entry(name).map(|stored| stored.entry.clone()),
-        };
-        let key = previous.as_ref().map_or_else(|| Arc::from(name), |entry| entry.key.clone());
-        let entry = (event.r#type == EventType::Put as i32)
-            .then(|| layout.to_entry_with_key(key.clone(), pair));
-        if entry.is_none() && previous.is_none() {
-            continue;
+        let (id, distances) = newest.map(|(pair, _)| parse_newest(&pair.value)).unwrap_or_default();
+        let mut own_values = shared.tracker.mark_applied(id, group_end);
+        // etcd reports the changes of a transaction in the order of its operations.
+        for (index, (pair, event_type)) in transaction.iter().enumerate() {
+            position.bytes_since_compaction += pair.value.len();
+            let Some(name) = layout.to_store_key(&pair.key) else { continue };
+            let revision = group_end - distances.get(index).copied().map_or(0, u64::from);
+            let previous = match touched.get(name) {
+                Some(entry) => entry.clone(),
+                None => cache.entry(name).cloned(),
+            };
+            let key = previous.as_ref().map_or_else(|| Arc::from(name), |entry| entry.key.clone());
+            let entry = (*event_type == EventType::Put as i32).then(|| {
+                let entry = layout.to_entry_with_key(key.clone(), pair);
+                // Keep the writer's buffer, by which it recognizes a value that it need not decode.
+                let value = own_values.remove(name).unwrap_or(entry.value);
+                Entry { value, mod_revision: revision, ..entry }
+            });
+            if entry.is_none() && previous.is_none() {
+                continue;
+            }
+            touched.insert(key.clone(), entry.clone());
+            staged.push(RecordedChange {
+                change: Change { key, revision, entry, previous },
+                row: 0,
+                previous_row: None,
+            });
         }
-        touched.insert(key.clone(), entry.clone());
-        staged.push(RecordedChange {
-            change: Change { key, revision, entry, previous },
-            row: 0,
-            previous_row: None,
-        });
     }
     let (now, newest) = (shared.now(), layout.to_store_revision(last));
     cache.publish(staged, newest, now);
     cache.evict(&shared.history_limits, now, 0);
     drop(cache);
-    for (transaction_id, revision) in &transaction_ids {
-        shared.tracker.mark_applied(transaction_id, *revision);
-    }
     shared.cached_revision.send_replace(newest);
     if position.bytes_since_compaction >= COMPACT_BYTES {
         position.bytes_since_compaction = 0;
         shared.compaction_due.notify_one();
     }
     position.next_revision = last + 1;
-    if let Some((transaction_id, _)) = transaction_ids.last() {
-        position.transaction_id = Bytes::copy_from_slice(transaction_id);
-    }
 }
 
 /// Compacts etcd up to its revision `oldest`.

@@ -3,9 +3,14 @@
 //! ```text
 //! PREFIX format        layout version, revision offset and creator of the store
 //! PREFIX newest        ID of the last transaction; its revision is the store's revision
-//! PREFIX fence         written after a create times out, to invalidate creates in flight
+//! PREFIX fence         written after a timeout, to invalidate creates and groups in flight
 //! PREFIX objects KEY   the values
 //! ```
+//!
+//! An etcd transaction holds a group of store transactions, so each etcd revision stands for a
+//! range of store revisions. The last member of a group gets the end of the range. The revisions of
+//! the others are stored as a *distance* from it: after each value, for snapshots, and after the ID
+//! in `newest`, because a deletion has no value. Layout version 1 has no groups or distances.
 
 use std::sync::Arc;
 
@@ -21,7 +26,11 @@ use crate::{
 };
 
 /// The layout version. Stores with a higher version are rejected.
-const LAYOUT_VERSION: u64 = 1;
+const LAYOUT_VERSION: u64 = 2;
+/// The number of store revisions per etcd revision in layout version 2.
+pub(super) const REVISION_STEP: u8 = 64;
+/// Precedes the distances after a value. Plain JSON, as written with `etcdctl put`, never has it.
+const TRAILER_MARK: u8 = 0;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct KeyLayout {
@@ -30,6 +39,19 @@ pub(super) struct KeyLayout {
     newest_key: Vec<u8>,
     /// Added to etcd's revisions, so that a copied store continues above its source.
     revision_offset: u64,
+    /// The number of store revisions per etcd revision.
+    revision_step: u8,
+}
+
+/// Returns the value of `newest` for a group. `distances` has one item per changed key, in order.
+pub(super) fn encode_newest(id: &[u8], distances: &[u8]) -> Bytes {
+    [id, b"\n", distances].concat().into()
+}
+
+/// Splits the value of `newest` into the ID and the distances, which only a group has.
+pub(super) fn parse_newest(value: &[u8]) -> (&[u8], &[u8]) {
+    let mut parts = value.splitn(2, |byte| *byte == b'\n');
+    (parts.next().unwrap_or_default(), parts.next().unwrap_or_default())
 }
 
 /// Returns the value of the format key. `creator` makes it unique to this store.
@@ -94,7 +116,9 @@ impl KeyLayout {
                  piecework; this one supports versions up to {LAYOUT_VERSION}"
             )));
         }
-        Ok(KeyLayout::new(prefix, parse_number("offset ").ok_or_else(foreign_format_error)?))
+        let offset = parse_number("offset ").ok_or_else(foreign_format_error)?;
+        let revision_step = if version < 2 { 1 } else { REVISION_STEP };
+        Ok(KeyLayout { revision_step, ..KeyLayout::new(prefix, offset) })
     }
 
     pub(super) fn new(prefix: &str, revision_offset: u64) -> Self {
@@ -103,7 +127,17 @@ impl KeyLayout {
             objects_prefix: format!("{prefix}objects").into_bytes(),
             newest_key: format!("{prefix}newest").into_bytes(),
             revision_offset,
+            revision_step: REVISION_STEP,
         }
+    }
+
+    /// Returns how many store transactions can share an etcd transaction.
+    pub(super) fn max_group_size(&self) -> u8 {
+        self.revision_step
+    }
+
+    pub(super) fn supports_groups(&self) -> bool {
+        self.revision_step > 1
     }
 
     pub(super) fn object_key(&self, key: &str) -> Vec<u8> {
@@ -136,12 +170,31 @@ impl KeyLayout {
         (self.prefix.clone().into_bytes(), end)
     }
 
+    /// Returns the last store revision that belongs to an etcd revision.
     pub(super) fn to_store_revision(&self, etcd: i64) -> Revision {
-        u64::try_from(etcd).unwrap_or(0) + self.revision_offset
+        u64::try_from(etcd).unwrap_or(0) * u64::from(self.revision_step) + self.revision_offset
     }
 
     pub(super) fn to_etcd_revision(&self, revision: Revision) -> i64 {
-        i64::try_from(revision.saturating_sub(self.revision_offset)).unwrap_or(i64::MAX)
+        let scaled = revision.saturating_sub(self.revision_offset);
+        i64::try_from(scaled.div_ceil(self.revision_step.into())).unwrap_or(i64::MAX)
+    }
+
+    /// Appends the distances of this write and of the key's creation to a value.
+    pub(super) fn encode_value(
+        &self,
+        value: &Bytes,
+        distance: u8,
+        previous: Option<&Entry>,
+    ) -> Bytes {
+        if !self.supports_groups() {
+            return value.clone();
+        }
+        let created = previous.map_or(distance, |entry| {
+            let last = self.to_store_revision(self.to_etcd_revision(entry.create_revision));
+            (last - entry.create_revision) as u8
+        });
+        [&value[..], &[TRAILER_MARK, distance, created]].concat().into()
     }
 
     /// Converts a key-value pair to an entry. Returns `None` for metadata keys.
@@ -152,13 +205,21 @@ impl KeyLayout {
 
     /// Like `to_entry`, but reuses an allocated key.
     pub(super) fn to_entry_with_key(&self, key: Arc<str>, pair: &KeyValue) -> Entry {
+        let (value, modified, created) = match &pair.value[..] {
+            [value @ .., TRAILER_MARK, modified, created] if self.supports_groups() => {
+                (value, *modified, *created)
+            }
+            value => (value, 0, 0),
+        };
+        let revision =
+            |etcd, distance: u8| self.to_store_revision(etcd).saturating_sub(distance.into());
         Entry {
             key,
             // Copy the value. A slice would keep the entire response alive, which can hold a
             // thousand transactions.
-            value: Bytes::copy_from_slice(&pair.value),
-            create_revision: self.to_store_revision(pair.create_revision),
-            mod_revision: self.to_store_revision(pair.mod_revision),
+            value: Bytes::copy_from_slice(value),
+            create_revision: revision(pair.create_revision, created),
+            mod_revision: revision(pair.mod_revision, modified),
         }
     }
 }
@@ -181,14 +242,9 @@ mod tests {
             assert_eq!(layout.to_store_key(other.as_bytes()), None);
         }
         assert_eq!(layout.key_range(), (b"/piecework/".to_vec(), b"/piecework0".to_vec()));
-        assert_eq!(
-            (
-                layout.to_store_revision(5),
-                layout.to_etcd_revision(1005),
-                layout.to_etcd_revision(3)
-            ),
-            (1005, 5, 0)
-        );
+        assert_eq!(layout.to_store_revision(5), 1320);
+        let revisions = [3, 1256, 1257, 1320, 1321];
+        assert_eq!(revisions.map(|revision| layout.to_etcd_revision(revision)), [0, 4, 5, 5, 6]);
     }
 
     #[test]
@@ -211,7 +267,7 @@ mod tests {
         for (text, expected) in [
             ("hello", "was not written by piecework"),
             ("piecework store\noffset 3\n", "was not written by piecework"),
-            ("piecework store\nversion 2\noffset 3\n", "written by a newer piecework"),
+            ("piecework store\nversion 3\noffset 3\n", "written by a newer piecework"),
         ] {
             let error = KeyLayout::parse("/p/", text.as_bytes()).unwrap_err();
             assert!(error.to_string().contains(expected), "{error}");

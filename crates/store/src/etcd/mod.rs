@@ -10,10 +10,12 @@
 
 mod endpoints;
 mod follower;
+mod group_commit;
 mod history_reader;
 mod layout;
 mod options;
 mod read_index;
+mod read_scope;
 mod shared;
 mod writer;
 
@@ -25,37 +27,41 @@ mod cluster_fixture;
 #[cfg(test)]
 mod tests;
 
-use std::sync::Arc;
+use std::sync::{
+    Arc,
+    atomic::{AtomicU64, Ordering},
+};
 
 use bytes::Bytes;
 use endpoints::Endpoints;
+use group_commit::GroupCommitter;
 use history_reader::CachedHistoryReader;
 use layout::KeyLayout;
 pub use options::{COMPACT_INTERVAL, DEFAULT_PREFIX, EtcdOptions, EtcdTls};
 use options::{MAX_CONCURRENT_WRITES, OPEN_DEADLINE, READ_DEADLINE, REPLAY_DEADLINE};
 use proto::{KeyValue, RangeResponse, TxnRequest, TxnResponse};
 use read_index::ReadIndex;
+pub use read_scope::with_read_scope;
 use shared::{EtcdState, TransactionTracker};
 use tokio::{
     sync::{Notify, Semaphore, oneshot, watch},
     task::JoinSet,
-    time::{MissedTickBehavior, interval},
+    time::{Instant, MissedTickBehavior, interval},
 };
-use writer::TransactionWriter;
 
 use crate::{
     cache::{Cache, PreviousStates, SharedCache},
     error::Error,
-    model::{Committed, Entry, Page, Revision, StoreUsage, Transaction},
+    model::{Committed, Entry, Op, Page, Revision, StoreUsage, Transaction, reject_duplicate_keys},
     store::Store,
-    watch::Watch,
+    watch::{Watch, WatchFilter},
 };
 
 /// A store in an etcd cluster. Any number of processes may have it open.
 pub struct EtcdStore {
     shared: Arc<EtcdState>,
     read_index: ReadIndex,
-    writer: Arc<TransactionWriter>,
+    groups: GroupCommitter,
     /// Limits concurrent writes.
     write_permits: Arc<Semaphore>,
     /// Aborted on drop.
@@ -90,7 +96,8 @@ impl EtcdStore {
             clock: options.clock,
             cached_revision: watch::Sender::new(0),
             stalled: Notify::new(),
-            tracker: TransactionTracker::default(),
+            tracker: Arc::new(TransactionTracker::new(options.instance)),
+            acknowledged: AtomicU64::new(0),
             compaction_due: Notify::new(),
         });
         let position = follower::load(&shared).await?;
@@ -98,11 +105,13 @@ impl EtcdStore {
         let mut tasks = JoinSet::new();
         tasks.spawn(follower::follow(shared.clone(), position));
         tasks.spawn(serve);
+        let (groups, commit_groups) = GroupCommitter::new(shared.clone());
+        tasks.spawn(commit_groups);
         tasks.spawn(compact_periodically(shared.clone()));
         let store = EtcdStore {
             shared,
             read_index,
-            writer: Arc::new(TransactionWriter::new(options.instance)),
+            groups,
             write_permits: Arc::new(Semaphore::new(MAX_CONCURRENT_WRITES)),
             _tasks: tasks,
         };
@@ -116,6 +125,35 @@ impl EtcdStore {
     async fn catch_up(&self) -> Result<(), Error> {
         let newest = self.read_index.fetch().await?;
         self.shared.wait_for_revision(newest, READ_DEADLINE).await
+    }
+
+    /// Catches up, unless the current request already has (see [`with_read_scope`]).
+    async fn prepare_read(&self) -> Result<(), Error> {
+        if read_scope::has_caught_up() {
+            return self.catch_up_to(self.shared.acknowledged.load(Ordering::SeqCst)).await;
+        }
+        self.catch_up().await?;
+        read_scope::record_catch_up();
+        Ok(())
+    }
+
+    async fn write(&self, ops: Vec<Op>) -> Result<Committed, Error> {
+        let permit = self.write_permits.clone().acquire_owned().await.map_err(|_| Error::Closed)?;
+        let start = Instant::now();
+        if self.shared.layout.supports_groups()
+            && let Some(revision) = self.groups.try_commit(&ops).await?
+        {
+            return Ok(Committed { revision });
+        }
+        let shared = self.shared.clone();
+        // Spawn a task so that cancelling the caller does not interrupt an attempt.
+        let (caller, _cancel_guard) = oneshot::channel();
+        let write = tokio::spawn(async move {
+            let outcome = writer::commit(&shared, &ops, start, &caller).await;
+            drop(permit);
+            outcome
+        });
+        write.await.unwrap_or(Err(Error::Closed))
     }
 
     /// Catches up if the cache is behind `revision`, which another server may have issued.
@@ -202,12 +240,12 @@ async fn compact_periodically(shared: Arc<EtcdState>) {
 #[async_trait::async_trait]
 impl Store for EtcdStore {
     async fn revision(&self) -> Result<Revision, Error> {
-        self.catch_up().await?;
+        self.prepare_read().await?;
         self.shared.cache.read().revision()
     }
 
     async fn get(&self, key: &str) -> Result<(Option<Entry>, Revision), Error> {
-        self.catch_up().await?;
+        self.prepare_read().await?;
         let cache = self.shared.cache.read();
         let revision = cache.revision()?;
         Ok((cache.entry(key).cloned(), revision))
@@ -222,30 +260,30 @@ impl Store for EtcdStore {
     ) -> Result<Page, Error> {
         match at_revision {
             Some(revision) => self.catch_up_to(revision).await?,
-            None => self.catch_up().await?,
+            None => self.prepare_read().await?,
         }
         self.shared.cache.read().list(prefix, start, limit, at_revision, &PreviousStates::new())
     }
 
     async fn commit(&self, transaction: Transaction) -> Result<Committed, Error> {
-        let permit = self.write_permits.clone().acquire_owned().await.map_err(|_| Error::Closed)?;
-        let (shared, writer) = (self.shared.clone(), self.writer.clone());
-        // Spawn a task so that cancelling the caller does not interrupt an attempt.
-        let (caller, _cancel_guard) = oneshot::channel();
-        let write = tokio::spawn(async move {
-            let outcome = writer.commit(&shared, &transaction, &caller).await;
-            drop(permit);
-            outcome
-        });
-        write.await.unwrap_or(Err(Error::Closed))
+        reject_duplicate_keys(&transaction.ops)?;
+        read_scope::record_commit();
+        let committed = self.write(transaction.ops).await?;
+        self.shared.acknowledged.fetch_max(committed.revision, Ordering::SeqCst);
+        Ok(committed)
     }
 
-    async fn watch(&self, prefix: &str, after: Revision) -> Result<Watch, Error> {
+    async fn watch_filtered(
+        &self,
+        prefix: &str,
+        filter: Option<&WatchFilter>,
+        after: Revision,
+    ) -> Result<Watch, Error> {
         self.catch_up_to(after).await?;
         let mut cache = self.shared.cache.write();
         cache.check_available(after)?;
         let through = cache.latest_revision();
-        let live = cache.watch(prefix, through)?;
+        let live = cache.watch(prefix, filter, through)?;
         Ok(if after < through {
             live.with_history(CachedHistoryReader::new(&self.shared.cache, prefix, after, through))
         } else {

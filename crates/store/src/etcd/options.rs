@@ -38,8 +38,9 @@ pub const COMPACT_INTERVAL: Duration = Duration::from_secs(60);
 /// The bytes written that trigger an early compaction, because a minute of large updates can fill
 /// etcd.
 pub const COMPACT_BYTES: usize = 32 << 20;
-/// The maximum number of revisions replayed at startup. etcd replays about 10,000 per second.
-pub const MAX_REPLAY_REVISIONS: u64 = 20_000;
+/// The maximum number of etcd revisions replayed at startup. Each can hold a group of writes, and
+/// etcd scans all remaining ones for every 1,000 that it sends.
+pub const MAX_REPLAY_REVISIONS: u64 = 5_000;
 /// The maximum number of entries per page when loading a snapshot.
 pub const MAX_PAGE_ENTRIES: i64 = 500;
 /// The target page size, estimated from the previous page.
@@ -50,6 +51,12 @@ pub const MIN_PAGE_ENTRIES: i64 = 4;
 pub const MAX_MESSAGE_BYTES: usize = 1 << 30;
 /// The maximum number of writes in flight. Further writes wait.
 pub const MAX_CONCURRENT_WRITES: usize = 256;
+/// The maximum number of keys in a group. etcd accepts 128 conditions, and metadata keys need two.
+pub const MAX_GROUP_KEYS: usize = 126;
+/// The maximum size of a group's keys and values. Larger transactions are sent separately.
+pub const MAX_GROUP_BYTES: usize = 256 << 10;
+/// How long the reads of one request rely on the same read index.
+pub const READ_INDEX_LIFETIME: Duration = Duration::from_millis(100);
 /// The capacity of the read index queue. Further readers wait for a slot.
 pub const MAX_QUEUED_READERS: usize = 4096;
 
@@ -70,7 +77,7 @@ pub struct EtcdOptions {
     pub tls: EtcdTls,
     /// The prefix of all keys of this store. Must end with a slash.
     pub prefix: String,
-    /// A name that is unique across all past and present clients, used in transaction IDs.
+    /// A single line that is unique across all past and present clients, used in transaction IDs.
     pub instance: String,
     /// A new store starts above this revision, so that a copy continues from its source.
     pub first_revision: u64,

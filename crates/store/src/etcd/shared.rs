@@ -2,7 +2,10 @@
 
 use std::{
     collections::BTreeMap,
-    sync::{Mutex, MutexGuard, PoisonError},
+    sync::{
+        Arc, Mutex, MutexGuard, PoisonError,
+        atomic::{AtomicU64, Ordering},
+    },
     time::Duration,
 };
 
@@ -28,9 +31,11 @@ pub(super) struct EtcdState {
     pub clock: MonotonicClock,
     /// The latest revision in the cache.
     pub cached_revision: watch::Sender<Revision>,
+    /// The highest revision that a commit on this server has returned.
+    pub acknowledged: AtomicU64,
     /// Notified when readers are waiting and no events arrive, to reopen the watch.
     pub stalled: Notify,
-    pub tracker: TransactionTracker,
+    pub tracker: Arc<TransactionTracker>,
     /// Notified when etcd has grown enough for an early compaction.
     pub compaction_due: Notify,
 }
@@ -73,33 +78,53 @@ impl EtcdState {
     }
 }
 
-/// Tracks which in-flight transactions have appeared in the watch.
-#[derive(Debug, Default)]
-pub(super) struct TransactionTracker(Mutex<BTreeMap<Bytes, TransactionOutcome>>);
+/// The values that a transaction writes, by key.
+pub(super) type WrittenValues = BTreeMap<Arc<str>, Bytes>;
 
-#[derive(Debug, Clone, Copy)]
+/// Issues transaction IDs and tracks which of them have appeared in the watch.
+#[derive(Debug)]
+pub(super) struct TransactionTracker {
+    instance: String,
+    next_sequence: AtomicU64,
+    outcomes: Mutex<BTreeMap<Bytes, TransactionOutcome>>,
+}
+
+#[derive(Debug)]
 enum TransactionOutcome {
-    Pending,
+    Pending(WrittenValues),
     Applied(Revision),
     /// The transaction may be among changes that a reload skipped.
     Unknown,
 }
 
 impl TransactionTracker {
+    pub(super) fn new(instance: String) -> Self {
+        TransactionTracker {
+            instance,
+            next_sequence: AtomicU64::new(0),
+            outcomes: Mutex::default(),
+        }
+    }
+
     fn lock(&self) -> MutexGuard<'_, BTreeMap<Bytes, TransactionOutcome>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.outcomes.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Tracks a transaction until the returned guard is dropped.
-    pub(super) fn track(&self, id: Bytes) -> TrackedTransaction<'_> {
-        self.lock().insert(id.clone(), TransactionOutcome::Pending);
-        TrackedTransaction { tracker: self, id }
+    /// Tracks a new transaction until the returned guard is dropped.
+    pub(super) fn track(self: &Arc<Self>, values: WrittenValues) -> TrackedTransaction {
+        let number = self.next_sequence.fetch_add(1, Ordering::Relaxed);
+        let id = Bytes::from(format!("{} {number}", self.instance));
+        self.lock().insert(id.clone(), TransactionOutcome::Pending(values));
+        TrackedTransaction { tracker: self.clone(), id }
     }
 
-    /// Records that a transaction was applied at `revision`.
-    pub(super) fn mark_applied(&self, id: &Bytes, revision: Revision) {
-        if let Some(outcome) = self.lock().get_mut(id) {
-            *outcome = TransactionOutcome::Applied(revision);
+    /// Records that a transaction was applied at `revision`, and returns the values given to
+    /// `track`.
+    pub(super) fn mark_applied(&self, id: &[u8], revision: Revision) -> WrittenValues {
+        let applied = TransactionOutcome::Applied(revision);
+        match self.lock().get_mut(id).map(|outcome| std::mem::replace(outcome, applied)) {
+            Some(TransactionOutcome::Pending(values)) => values,
+            _ => WrittenValues::new(),
         }
     }
 
@@ -107,17 +132,17 @@ impl TransactionTracker {
     pub(super) fn mark_all_unknown(&self) {
         self.lock()
             .values_mut()
-            .filter(|outcome| matches!(outcome, TransactionOutcome::Pending))
+            .filter(|outcome| matches!(outcome, TransactionOutcome::Pending(_)))
             .for_each(|outcome| *outcome = TransactionOutcome::Unknown);
     }
 }
 
-pub(super) struct TrackedTransaction<'a> {
-    tracker: &'a TransactionTracker,
+pub(super) struct TrackedTransaction {
+    tracker: Arc<TransactionTracker>,
     pub id: Bytes,
 }
 
-impl TrackedTransaction<'_> {
+impl TrackedTransaction {
     /// Returns the transaction's revision if the cache has seen it. Fails with `TimedOut` if the
     /// outcome is unknown, because a retry could apply it twice.
     pub(super) fn revision(&self) -> Result<Option<Revision>, Error> {
@@ -128,12 +153,12 @@ impl TrackedTransaction<'_> {
                  lost"
                     .into(),
             )),
-            Some(TransactionOutcome::Pending) | None => Ok(None),
+            Some(TransactionOutcome::Pending(_)) | None => Ok(None),
         }
     }
 }
 
-impl Drop for TrackedTransaction<'_> {
+impl Drop for TrackedTransaction {
     fn drop(&mut self) {
         self.tracker.lock().remove(&self.id);
     }

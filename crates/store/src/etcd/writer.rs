@@ -1,16 +1,10 @@
-//! Commits transactions to etcd at most once, retrying until the outcome is known.
+//! Commits single transactions to etcd at most once, retrying until the outcome is known.
 //!
 //! Each request compares the revision of every key, and carries an ID that reveals whether an
 //! earlier attempt was applied. The conditions of a create hold again once the key is deleted, so
 //! an attempt that may still be in flight is fenced off before the retry.
 
-use std::{
-    collections::BTreeMap,
-    sync::{
-        Arc,
-        atomic::{AtomicU64, Ordering},
-    },
-};
+use std::{collections::BTreeMap, sync::Arc};
 
 use bytes::Bytes;
 use tokio::{sync::oneshot, time::Instant};
@@ -21,26 +15,27 @@ use super::{
     options::{READ_DEADLINE, WRITE_DEADLINE},
     proto::{self, Request, RequestOp, ResponseOp, TxnRequest, TxnResponse},
     read_index::fetch_latest_revision,
-    shared::{EtcdState, TrackedTransaction},
+    shared::{EtcdState, TrackedTransaction, WrittenValues},
 };
 use crate::{
+    cache::Cache,
     error::Error,
-    model::{Committed, Entry, Op, Revision, Transaction, reject_duplicate_keys},
+    model::{Committed, Entry, Op, Revision},
 };
 
 /// State of the keys of a transaction.
-type KeyStates = BTreeMap<Arc<str>, Option<Entry>>;
+pub(super) type KeyStates = BTreeMap<Arc<str>, Option<Entry>>;
 
 /// The result of evaluating a transaction against the state of its keys.
 #[derive(Debug, PartialEq, Eq)]
-enum WriteDecision {
+pub(super) enum WriteDecision {
     Write,
     /// Nothing changes. Holds the latest revision of the keys.
     NoOp(Option<Revision>),
     Conflict(Arc<str>),
 }
 
-fn evaluate_ops(ops: &[Op], states: &KeyStates) -> WriteDecision {
+pub(super) fn evaluate_ops(ops: &[Op], states: &KeyStates) -> WriteDecision {
     let state = |op: &Op| states.get(op.key()).and_then(Option::as_ref);
     if let Some(op) = ops.iter().find(|op| !op.expect().is_met_by(state(op))) {
         return WriteDecision::Conflict(op.key().clone());
@@ -57,88 +52,67 @@ fn evaluate_ops(ops: &[Op], states: &KeyStates) -> WriteDecision {
 }
 
 /// Key states with the store revision at which they were read.
-struct KeySnapshot {
+pub(super) struct KeySnapshot {
     states: KeyStates,
-    newest: Revision,
+    pub newest: Revision,
 }
 
-pub(super) struct TransactionWriter {
-    instance: String,
-    /// The sequence number of the next transaction.
-    next_sequence: AtomicU64,
+pub(super) fn read_cached_states(cache: &Cache, ops: &[Op]) -> KeyStates {
+    ops.iter().map(|op| (op.key().clone(), cache.entry(op.key()).cloned())).collect()
 }
 
-impl TransactionWriter {
-    pub(super) fn new(instance: String) -> Self {
-        TransactionWriter { instance, next_sequence: AtomicU64::new(0) }
-    }
-
-    /// Commits a transaction. Retries stop once `caller` is closed.
-    pub(super) async fn commit(
-        &self,
-        shared: &EtcdState,
-        transaction: &Transaction,
-        caller: &oneshot::Sender<()>,
-    ) -> Result<Committed, Error> {
-        let ops = &transaction.ops;
-        reject_duplicate_keys(ops)?;
-        let start = Instant::now();
-        let mut snapshot = {
-            let cache = shared.cache.read();
-            KeySnapshot {
-                states: ops
-                    .iter()
-                    .map(|op| (op.key().clone(), cache.entry(op.key()).cloned()))
-                    .collect(),
-                newest: cache.latest_revision(),
-            }
-        };
-        // The cache may be stale, so confirm a conflict or no-op with etcd.
-        let mut is_fresh = false;
-        loop {
-            match (evaluate_ops(ops, &snapshot.states), is_fresh) {
-                (WriteDecision::Write, _) => {
-                    let number = self.next_sequence.fetch_add(1, Ordering::Relaxed);
-                    let tracked =
-                        shared.tracker.track(Bytes::from(format!("{} {number}", self.instance)));
-                    match write(shared, ops, &snapshot, &tracked, start, caller).await? {
-                        Ok(revision) => return Ok(Committed { revision }),
-                        Err(fresh) => (snapshot, is_fresh) = (fresh, true),
-                    }
-                    if start.elapsed() >= WRITE_DEADLINE {
-                        return Err(Error::Unavailable(
-                            "timed out retrying a transaction because of concurrent writes to \
+/// Commits a transaction that was submitted at `start`. Retries stop once `caller` is closed.
+pub(super) async fn commit(
+    shared: &EtcdState,
+    ops: &[Op],
+    start: Instant,
+    caller: &oneshot::Sender<()>,
+) -> Result<Committed, Error> {
+    let mut snapshot = {
+        let cache = shared.cache.read();
+        KeySnapshot { states: read_cached_states(&cache, ops), newest: cache.latest_revision() }
+    };
+    // The cache may be stale, so confirm a conflict or no-op with etcd.
+    let mut is_fresh = false;
+    loop {
+        match (evaluate_ops(ops, &snapshot.states), is_fresh) {
+            (WriteDecision::Write, _) => {
+                let tracked = shared.tracker.track(WrittenValues::new());
+                match write(shared, ops, &snapshot, &tracked, start, caller).await? {
+                    Ok(revision) => return Ok(Committed { revision }),
+                    Err(fresh) => (snapshot, is_fresh) = (fresh, true),
+                }
+                if start.elapsed() >= WRITE_DEADLINE {
+                    return Err(Error::Unavailable(
+                        "timed out retrying a transaction because of concurrent writes to \
                              its keys"
-                                .into(),
-                        ));
-                    }
+                            .into(),
+                    ));
                 }
-                (WriteDecision::Conflict(key), true) => {
-                    let actual = snapshot.states.remove(&key).flatten();
-                    return Err(Error::Conflict { key, actual });
-                }
-                (WriteDecision::NoOp(key_revision), true) => {
-                    return Ok(Committed { revision: key_revision.unwrap_or(snapshot.newest) });
-                }
-                (_, false) => {
-                    let request = TxnRequest {
-                        success: build_snapshot_reads(shared, ops),
-                        ..TxnRequest::default()
-                    };
-                    let response: Option<TxnResponse> =
-                        shared.endpoints.read(proto::TXN, request, READ_DEADLINE).await?;
-                    (snapshot, is_fresh) = (
-                        parse_snapshot(shared, ops, &response.unwrap_or_default().responses)?,
-                        true,
-                    );
-                }
+            }
+            (WriteDecision::Conflict(key), true) => {
+                let actual = snapshot.states.remove(&key).flatten();
+                return Err(Error::Conflict { key, actual });
+            }
+            (WriteDecision::NoOp(key_revision), true) => {
+                return Ok(Committed { revision: key_revision.unwrap_or(snapshot.newest) });
+            }
+            (_, false) => {
+                let request = TxnRequest {
+                    success: build_snapshot_reads(shared, ops),
+                    ..TxnRequest::default()
+                };
+                let response: Option<TxnResponse> =
+                    shared.endpoints.read(proto::TXN, request, READ_DEADLINE).await?;
+                (snapshot, is_fresh) =
+                    (parse_snapshot(shared, ops, &response.unwrap_or_default().responses)?, true);
             }
         }
     }
 }
 
 /// Builds reads for every key, followed by the `newest` and format keys.
-fn build_snapshot_reads(shared: &EtcdState, ops: &[Op]) -> Vec<RequestOp> {
+pub(super) fn build_snapshot_reads(shared: &EtcdState, ops: &[Op]) -> Vec<RequestOp> {
     let keys = ops
         .iter()
         .map(|op| shared.layout.object_key(op.key()))
@@ -146,7 +120,7 @@ fn build_snapshot_reads(shared: &EtcdState, ops: &[Op]) -> Vec<RequestOp> {
     keys.map(|key| Request::Range(get(key)).into()).collect()
 }
 
-fn parse_snapshot(
+pub(super) fn parse_snapshot(
     shared: &EtcdState,
     ops: &[Op],
     responses: &[ResponseOp],
@@ -176,9 +150,9 @@ fn parse_snapshot(
 }
 
 /// Returns the revision at which an attempt with an unknown outcome was applied, if it was.
-async fn find_applied_revision(
+pub(super) async fn find_applied_revision(
     shared: &EtcdState,
-    tracked: &TrackedTransaction<'_>,
+    tracked: &TrackedTransaction,
 ) -> Result<Option<Revision>, Error> {
     let catch_up = async {
         shared.wait_for_revision(fetch_latest_revision(shared).await?, WRITE_DEADLINE).await
@@ -187,8 +161,11 @@ async fn find_applied_revision(
     tracked.revision()
 }
 
-/// Writes the fence key, which invalidates all creates sent earlier. Returns its etcd revision.
-async fn raise_fence(shared: &EtcdState, tracked: &TrackedTransaction<'_>) -> Result<i64, Error> {
+/// Writes the fence key, which invalidates earlier creates and groups. Returns its etcd revision.
+pub(super) async fn raise_fence(
+    shared: &EtcdState,
+    tracked: &TrackedTransaction,
+) -> Result<i64, Error> {
     let layout = &shared.layout;
     let success = vec![
         put(layout.fence_key(), Bytes::new()),
@@ -208,7 +185,7 @@ async fn raise_fence(shared: &EtcdState, tracked: &TrackedTransaction<'_>) -> Re
 
 /// Builds the condition that the store still exists. Without it, a create would succeed in a wiped
 /// etcd and leave a partial store.
-fn require_store_exists(shared: &EtcdState) -> proto::Compare {
+pub(super) fn require_store_exists(shared: &EtcdState) -> proto::Compare {
     require_mod_revision(shared.format.key.to_vec(), shared.format.mod_revision)
 }
 
@@ -218,7 +195,7 @@ async fn write(
     shared: &EtcdState,
     ops: &[Op],
     KeySnapshot { states, newest }: &KeySnapshot,
-    tracked: &TrackedTransaction<'_>,
+    tracked: &TrackedTransaction,
     start: Instant,
     caller: &oneshot::Sender<()>,
 ) -> Result<Result<Revision, KeySnapshot>, Error> {
@@ -232,7 +209,10 @@ async fn write(
     let mut success: Vec<RequestOp> = ops
         .iter()
         .filter_map(|op| match op {
-            Op::Put { key, value, .. } => Some(put(layout.object_key(key), value.clone())),
+            Op::Put { key, value, .. } => {
+                let previous = states.get(key).and_then(Option::as_ref);
+                Some(put(layout.object_key(key), layout.encode_value(value, 0, previous)))
+            }
             Op::Delete { key, .. } => Some(delete(layout.object_key(key))),
             Op::Check { .. } => None,
         })

@@ -9,7 +9,7 @@ use crate::{
     error::Error,
     model::{Change, Expect, Op, Revision, Transaction},
     store::Store,
-    watch::Watch,
+    watch::{Watch, WatchFilter},
 };
 
 /// The location of a store under test.
@@ -19,6 +19,19 @@ pub(crate) trait TestBackend: Send + Sync + Sized {
     async fn open(&self) -> Arc<dyn Store>;
     /// Returns a new, empty location on the same kind of backend.
     fn create_empty(&self) -> Self;
+    /// Returns the difference between the revisions of sequential transactions.
+    fn revision_step(&self) -> Revision {
+        1
+    }
+}
+
+/// Returns a function that maps 1 to the store's current revision, 2 to the next, and so on.
+async fn number_revisions(
+    store: &dyn Store,
+    step: Revision,
+) -> impl Fn(u64) -> Revision + Copy + use<> {
+    let current = store.revision().await.unwrap();
+    move |number| current + (number - 1) * step
 }
 
 pub(crate) fn put(key: &str, expect: Expect, value: &str) -> Op {
@@ -70,6 +83,7 @@ pub(crate) async fn run_all(backend: &impl TestBackend) {
     check_op_writes_nothing(backend).await;
     paginates_at_one_revision(backend).await;
     watch_replays_then_streams(backend).await;
+    filtered_watch_sees_entries_enter_and_leave(backend).await;
     replays_large_history_in_batches(&*backend.create_empty().open().await).await;
     compaction_discards_older_revisions(backend).await;
     reopening_preserves_state(backend).await;
@@ -153,25 +167,25 @@ async fn checks_preconditions(backend: &impl TestBackend) {
     for (name, ops, expected, revision) in rows {
         for is_relaxed in [false, true] {
             let store = backend.create_empty().open().await;
-            let before = store.revision().await.unwrap() - 1;
+            let at = number_revisions(&*store, backend.revision_step()).await;
             set(&*store, "a", "1").await;
             set(&*store, "gone", "1").await;
             store
-                .commit(strict_transaction(vec![delete("gone", Expect::Revision(before + 3))]))
+                .commit(strict_transaction(vec![delete("gone", Expect::Revision(at(3)))]))
                 .await
                 .unwrap();
-            let ops = ops(Expect::Revision(before + 2), Expect::Revision(before + 3));
+            let ops = ops(Expect::Revision(at(2)), Expect::Revision(at(3)));
             let transaction = Transaction { ops: ops.clone(), relaxed: is_relaxed };
             let outcome = match store.commit(transaction).await {
-                Ok(committed) => Ok(committed.revision - before),
+                Ok(committed) => Ok(committed.revision),
                 Err(Error::Conflict { key, actual }) => {
                     assert_eq!(actual, store.get(&key).await.unwrap().0, "{name}");
                     Err(key.to_string())
                 }
                 Err(other) => panic!("{name}: {other}"),
             };
-            assert_eq!(outcome, expected.map_err(str::to_owned), "{name}");
-            assert_eq!(store.revision().await.unwrap() - before, revision, "{name}");
+            assert_eq!(outcome, expected.map(at).map_err(str::to_owned), "{name}");
+            assert_eq!(store.revision().await.unwrap(), at(revision), "{name}");
             let b_exists = list_keys(&*store, "b", None).await.unwrap() == ["b"];
             let b_written = expected.is_ok()
                 && ops.iter().any(|op| matches!(op, Op::Put { key, .. } if &**key == "b"));
@@ -211,11 +225,12 @@ async fn rejects_duplicate_keys(backend: &impl TestBackend) {
 async fn paginates_at_one_revision(backend: &impl TestBackend) {
     let store = backend.create_empty().open().await;
     let initial = store.revision().await.unwrap();
+    let step = backend.revision_step();
     for key in ["p/1", "p/2", "p/3", "p/4", "q/1", "o/9"] {
         set(&*store, key, "x").await;
     }
     let first = store.list("p/", None, 2, None).await.unwrap();
-    assert_eq!((first.revision, first.remaining), (initial + 6, 2));
+    assert_eq!((first.revision, first.remaining), (initial + 6 * step, 2));
     assert_eq!(first.next.as_deref(), Some("p/3"));
     // Between the pages, delete the next key, add one and update one.
     store
@@ -241,19 +256,19 @@ async fn paginates_at_one_revision(backend: &impl TestBackend) {
         (initial - 1, initial)
     );
     assert_eq!(
-        expect_compacted(list_keys(&*store, "", Some(initial + 8)).await),
-        (initial + 8, initial)
+        expect_compacted(list_keys(&*store, "", Some(initial + 8 * step)).await),
+        (initial + 8 * step, initial)
     );
 }
 
 async fn watch_replays_then_streams(backend: &impl TestBackend) {
     let store = backend.create_empty().open().await;
-    let before = store.revision().await.unwrap() - 1;
+    let at = number_revisions(&*store, backend.revision_step()).await;
     set(&*store, "a/1", "x").await;
     set(&*store, "b/1", "x").await;
     set(&*store, "a/1", "y").await;
-    let mut watch = store.watch("a/", before + 2).await.unwrap();
-    assert_eq!(next_batch(&mut watch).await, [("a/1".to_owned(), before + 4, true)]);
+    let mut watch = store.watch("a/", at(2)).await.unwrap();
+    assert_eq!(next_batch(&mut watch).await, [("a/1".to_owned(), at(4), true)]);
     set(&*store, "b/1", "y").await;
     store
         .commit(strict_transaction(vec![
@@ -264,7 +279,7 @@ async fn watch_replays_then_streams(backend: &impl TestBackend) {
         .unwrap();
     let batch = watch.recv().await.unwrap().unwrap();
     assert_eq!(batch.len(), 2);
-    assert_eq!((&*batch[0].key, batch[0].revision), ("a/1", before + 6));
+    assert_eq!((&*batch[0].key, batch[0].revision), ("a/1", at(6)));
     assert_eq!(batch[0].entry, None);
     assert_eq!(batch[0].previous.as_ref().unwrap().value, "y");
     assert_eq!(batch[1].previous, None);
@@ -272,18 +287,41 @@ async fn watch_replays_then_streams(backend: &impl TestBackend) {
     assert!(watch.recv().await.is_none());
 }
 
+async fn filtered_watch_sees_entries_enter_and_leave(backend: &impl TestBackend) {
+    let store = backend.create_empty().open().await;
+    let at = number_revisions(&*store, backend.revision_step()).await;
+    let filter = WatchFilter {
+        field: "initial",
+        extract: |entry| str::from_utf8(entry.value.get(..1)?).ok(),
+        value: "x".into(),
+    };
+    let mut watch = store.watch_filtered("a", Some(&filter), at(1)).await.unwrap();
+    for value in ["", "x1", "x2", "y1", "y2", "x3"] {
+        set(&*store, "a", value).await;
+    }
+    set(&*store, "b", "x").await;
+    store.commit(strict_transaction(vec![delete("a", Expect::Anything)])).await.unwrap();
+    store.revision().await.unwrap();
+    let mut seen = Vec::new();
+    while let Ok(batch) = watch.try_recv() {
+        seen.extend(batch.unwrap().iter().map(|change| change.revision));
+    }
+    assert_eq!(seen, [3, 4, 5, 7, 9].map(at));
+}
+
 pub(crate) async fn replays_large_history_in_batches(store: &dyn Store) {
     let (initial, large) =
         (store.revision().await.unwrap(), "x".repeat(crate::watch::BYTES_PER_READ));
+    let mut revisions = Vec::new();
     for name in ["a", "b", "c"] {
         let ops =
             (0..2).map(|half| put(&format!("{name}{half}"), Expect::Absent, &large)).collect();
-        store.commit(strict_transaction(ops)).await.unwrap();
+        revisions.push(store.commit(strict_transaction(ops)).await.unwrap().revision);
     }
     // With etcd, a read ensures that the writes have reached the cached history.
     store.revision().await.unwrap();
     let mut watch = store.watch("", initial).await.unwrap();
-    for (name, revision) in ["a", "b", "c"].into_iter().zip(initial + 1..) {
+    for (name, revision) in ["a", "b", "c"].into_iter().zip(revisions) {
         assert_eq!(
             next_batch(&mut watch).await,
             [0, 1].map(|half| (format!("{name}{half}"), revision, true))
@@ -294,38 +332,35 @@ pub(crate) async fn replays_large_history_in_batches(store: &dyn Store) {
 async fn compaction_discards_older_revisions(backend: &impl TestBackend) {
     let backend = backend.create_empty();
     let mut store = backend.open().await;
-    let before = store.revision().await.unwrap() - 1;
+    let at = number_revisions(&*store, backend.revision_step()).await;
     for value in ["1", "2", "3"] {
         set(&*store, "a", value).await;
     }
     set(&*store, "b", "1").await;
     store.commit(strict_transaction(vec![delete("b", Expect::Anything)])).await.unwrap();
-    store.compact(before + 4).await.unwrap();
+    store.compact(at(4)).await.unwrap();
     for reopened in [false, true] {
         if reopened {
             drop(store);
             store = backend.open().await;
         }
-        assert_eq!(store.revision().await.unwrap(), before + 6);
-        assert_eq!(
-            expect_compacted(list_keys(&*store, "", Some(before + 3)).await),
-            (before + 3, before + 4)
-        );
-        assert_eq!(expect_compacted(store.watch("", before + 3).await), (before + 3, before + 4));
-        assert_eq!(list_keys(&*store, "", Some(before + 5)).await.unwrap(), ["a", "b"]);
-        let mut watch = store.watch("", before + 4).await.unwrap();
+        assert_eq!(store.revision().await.unwrap(), at(6));
+        assert_eq!(expect_compacted(list_keys(&*store, "", Some(at(3))).await), (at(3), at(4)));
+        assert_eq!(expect_compacted(store.watch("", at(3)).await), (at(3), at(4)));
+        assert_eq!(list_keys(&*store, "", Some(at(5))).await.unwrap(), ["a", "b"]);
+        let mut watch = store.watch("", at(4)).await.unwrap();
         assert_eq!(
             next_batch(&mut watch).await,
-            [("b".to_owned(), before + 5, true), ("b".to_owned(), before + 6, false)]
+            [("b".to_owned(), at(5), true), ("b".to_owned(), at(6), false)]
         );
     }
     // A future revision compacts the entire history.
-    store.compact(before + 1000).await.unwrap();
-    assert_eq!(expect_compacted(store.watch("", before + 5).await), (before + 5, before + 6));
+    store.compact(at(1000)).await.unwrap();
+    assert_eq!(expect_compacted(store.watch("", at(5)).await), (at(5), at(6)));
     drop(store);
     let store = backend.open().await;
-    assert_eq!(store.revision().await.unwrap(), before + 6);
-    assert_eq!(store.get("a").await.unwrap().0.unwrap().mod_revision, before + 4);
+    assert_eq!(store.revision().await.unwrap(), at(6));
+    assert_eq!(store.get("a").await.unwrap().0.unwrap().mod_revision, at(4));
 }
 
 async fn reopening_preserves_state(backend: &impl TestBackend) {
@@ -339,7 +374,10 @@ async fn reopening_preserves_state(backend: &impl TestBackend) {
     let store = backend.open().await;
     assert_eq!(store.revision().await.unwrap(), last.revision);
     let entry = store.get("a").await.unwrap().0.unwrap();
-    assert_eq!((entry.create_revision, entry.mod_revision), (created, created + 1));
+    assert_eq!(
+        (entry.create_revision, entry.mod_revision),
+        (created, created + backend.revision_step())
+    );
     assert_eq!(store.get("b").await.unwrap().0.unwrap().value, "relaxed");
     let mut watch = store.watch("", created - 1).await.unwrap();
     assert_eq!(watch.recv().await.unwrap().unwrap().len(), 3);
@@ -354,24 +392,27 @@ async fn concurrent_writes_are_all_applied(backend: &impl TestBackend) {
         .map(|writer| {
             let store = Arc::clone(&store);
             tokio::spawn(async move {
-                let mut last = 0;
+                let mut writes = Vec::new();
                 for number in 0..20 {
-                    let revision = set(&*store, &format!("{writer:02}/{number:02}"), "x").await;
-                    assert!(revision > last);
-                    last = revision;
+                    let key = format!("{writer:02}/{number:02}");
+                    writes.push((key.clone(), set(&*store, &key, "x").await, true));
                 }
+                assert!(writes.is_sorted_by_key(|write| write.1));
+                writes
             })
         })
         .collect();
+    let mut writes = Vec::new();
     for writer in writers {
-        writer.await.unwrap();
+        writes.extend(writer.await.unwrap());
     }
-    assert_eq!(store.revision().await.unwrap(), initial + 64 * 20);
-    let mut seen = initial;
-    while seen < initial + 64 * 20 {
-        for (_, revision, _) in next_batch(&mut watch).await {
-            assert_eq!(revision, seen + 1);
-            seen = revision;
-        }
+    writes.sort_by_key(|write| write.1);
+    let steps = 1..=backend.revision_step();
+    assert!(writes.windows(2).all(|pair| steps.contains(&(pair[1].1 - pair[0].1))));
+    assert_eq!(store.revision().await.unwrap(), writes.last().unwrap().1);
+    let mut seen = Vec::new();
+    while seen.len() < writes.len() {
+        seen.extend(next_batch(&mut watch).await);
     }
+    assert_eq!(seen, writes);
 }

@@ -66,6 +66,8 @@ struct Model {
     compacted: Revision,
     /// The store's initial revision.
     first: Revision,
+    /// The difference between consecutive revisions.
+    step: Revision,
 }
 
 impl Model {
@@ -78,7 +80,7 @@ impl Model {
     }
 
     fn commit(&mut self, ops: &[Op]) -> Result<Revision, Arc<str>> {
-        let revision = self.revision() + 1;
+        let revision = self.revision() + self.step;
         let before = self.current().clone();
         let mut after = before.clone();
         let mut changes = Vec::new();
@@ -116,7 +118,7 @@ impl Model {
         }
         if is_no_op {
             let newest = ops.iter().filter_map(|op| before.get(op.key()));
-            return Ok(newest.map(|e| e.mod_revision).max().unwrap_or(revision - 1));
+            return Ok(newest.map(|e| e.mod_revision).max().unwrap_or(self.revision()));
         }
         self.states.insert(revision, after);
         self.changes.extend(changes);
@@ -135,7 +137,8 @@ async fn assert_matches_model(store: &dyn Store, model: &Model) {
         assert_eq!(entry.as_ref(), model.current().get(key));
         assert_eq!(revision, model.revision());
     }
-    for read_revision in model.first - 1..=model.revision() + 1 {
+    for read_revision in model.states.keys().copied().chain([model.first - 1, model.revision() + 1])
+    {
         let available = (model.compacted..=model.revision()).contains(&read_revision);
         for prefix in PREFIXES {
             let listed = store.list(prefix, None, 0, Some(read_revision)).await;
@@ -191,9 +194,9 @@ fn drain(watch: &mut Watch, seen: &mut Vec<Change>) {
 }
 
 /// Rebases an operation's expected revision, which assumes that the store starts at 1.
-fn shift_revisions(first: Revision, op: Op) -> Op {
+fn shift_revisions(model: &Model, op: Op) -> Op {
     let shift = |expect| match expect {
-        Expect::Revision(revision) => Expect::Revision(first - 1 + revision),
+        Expect::Revision(revision) => Expect::Revision(model.first + (revision - 1) * model.step),
         other => other,
     };
     match op {
@@ -211,13 +214,14 @@ pub(crate) async fn run(backend: &impl TestBackend, steps: Vec<ModelStep>) {
         changes: Vec::new(),
         compacted: first,
         first,
+        step: backend.revision_step(),
     };
     let mut watch = store.watch("", first).await.unwrap();
     let mut seen = Vec::new();
     for step in steps {
         match step {
             ModelStep::Commit { ops, relaxed } => {
-                let ops: Vec<Op> = ops.into_iter().map(|op| shift_revisions(first, op)).collect();
+                let ops: Vec<Op> = ops.into_iter().map(|op| shift_revisions(&model, op)).collect();
                 let outcome = store.commit(Transaction { ops: ops.clone(), relaxed }).await;
                 let outcome = match outcome {
                     Ok(committed) => Ok(committed.revision),
@@ -230,7 +234,8 @@ pub(crate) async fn run(backend: &impl TestBackend, steps: Vec<ModelStep>) {
                 assert_eq!(outcome, model.commit(&ops), "{ops:?}");
             }
             ModelStep::Compact(percent) => {
-                let revision = first - 1 + (model.revision() + 1 - first) * percent / 100;
+                let count = model.states.len() as u64 * percent / 100;
+                let revision = first + count * model.step - model.step;
                 store.compact(revision).await.unwrap();
                 model.compacted = model.compacted.max(revision.min(model.revision()));
             }

@@ -2,6 +2,8 @@
 //! restores.
 #![allow(clippy::unwrap_used)]
 
+mod groups;
+
 use std::{
     sync::{
         Arc,
@@ -31,6 +33,8 @@ use crate::{
     watch::CHANGES_PER_READ,
 };
 
+const STEP: Revision = layout::REVISION_STEP as Revision;
+
 /// A counter for unique instance names.
 static NEXT_INSTANCE: AtomicU32 = AtomicU32::new(0);
 
@@ -53,6 +57,10 @@ struct EtcdBackend {
 impl TestBackend for EtcdBackend {
     async fn open(&self) -> Arc<dyn Store> {
         EtcdStore::open(options(&self.urls, &self.prefix)).await.unwrap()
+    }
+
+    fn revision_step(&self) -> Revision {
+        STEP
     }
 
     fn create_empty(&self) -> Self {
@@ -178,16 +186,19 @@ async fn handles_compaction_by_another_server() {
     for number in 0..50 {
         set(&*first, "/k", &number.to_string()).await;
     }
-    first.compact(start + 40).await.unwrap();
+    first.compact(start + 40 * STEP).await.unwrap();
     let second = open(&etcd, "/p/").await;
-    assert!(matches!(second.watch("/", start + 39).await, Err(Error::Compacted { .. })));
+    assert!(matches!(second.watch("/", start + 39 * STEP).await, Err(Error::Compacted { .. })));
     assert!(matches!(
-        second.list("/", None, 0, Some(start + 39)).await,
+        second.list("/", None, 0, Some(start + 39 * STEP)).await,
         Err(Error::Compacted { .. })
     ));
-    let mut watch = second.watch("/", start + 40).await.unwrap();
+    let mut watch = second.watch("/", start + 40 * STEP).await.unwrap();
     assert_eq!(watch.recv().await.unwrap().unwrap().len(), 10);
-    assert_eq!(first.list("/", None, 0, Some(start + 45)).await.unwrap().entries[0].value, "44");
+    assert_eq!(
+        first.list("/", None, 0, Some(start + 45 * STEP)).await.unwrap().entries[0].value,
+        "44"
+    );
 }
 
 #[tokio::test]
@@ -225,11 +236,11 @@ async fn replays_history_in_batches() {
     let (mut active, mut idle) =
         (store.watch("/k", start).await.unwrap(), store.watch("/k", start).await.unwrap());
     let mut seen = start;
-    while seen < start + 300 {
+    while seen < start + 300 * STEP {
         let batch = active.recv().await.unwrap().unwrap();
         assert!(batch.len() <= CHANGES_PER_READ, "{} at once", batch.len());
         for change in batch.iter() {
-            seen += 1;
+            seen += STEP;
             assert_eq!(change.revision, seen);
         }
     }
@@ -403,7 +414,7 @@ async fn delayed_create_does_not_resurrect_deleted_key() {
 async fn reload_makes_pending_outcomes_unknown() {
     let etcd = Etcd::start(1, None);
     let store = open(&etcd, "/p/").await;
-    let tracked = store.shared.tracker.track("in-flight".into());
+    let tracked = store.shared.tracker.track(shared::WrittenValues::new());
     assert!(matches!(tracked.revision(), Ok(None)));
     follower::load(&store.shared).await.unwrap();
     assert!(matches!(tracked.revision(), Err(Error::TimedOut(_))));
@@ -565,12 +576,14 @@ async fn does_not_retry_cancelled_write() {
     let mut etcd = Etcd::start(1, None);
     let store = open(&etcd, "/p/").await;
     etcd.kill(0);
-    tokio::select! {
-        biased;
-        outcome = store.commit(
-            strict_transaction(vec![put("/late", Expect::Absent, "x")])
-        ) => panic!("{outcome:?}"),
-        () = std::future::ready(()) => {}
+    // The second write is too large for a group.
+    for value in ["x", &"x".repeat(options::MAX_GROUP_BYTES)] {
+        let transaction = strict_transaction(vec![put("/late", Expect::Absent, value)]);
+        tokio::select! {
+            biased;
+            outcome = store.commit(transaction) => panic!("{outcome:?}"),
+            () = std::future::ready(()) => {}
+        }
     }
     // By the end of this read the write has failed once.
     assert!(
@@ -633,7 +646,7 @@ async fn starts_above_first_revision() {
     let start = store.revision().await.unwrap();
     assert!(start > 1_000_000);
     let revision = set(&*store, "/k", "1").await;
-    assert_eq!(revision, start + 1);
+    assert_eq!(revision, start + STEP);
     let reopened = open(&etcd, "/p/").await;
     assert_eq!(reopened.get("/k").await.unwrap().0.unwrap().mod_revision, revision);
     assert_eq!(
