@@ -7,7 +7,11 @@ use std::sync::Arc;
 
 use k8s_openapi::api::{core::v1::Pod, policy::v1::PodDisruptionBudget};
 use kube::Client;
-use piecework_api::pod::is_ready;
+use piecework_api::{
+    items::COMPLETION_INDEX_ANNOTATION,
+    pod::is_ready,
+    strategy::{CONTROLLER_UID_LABELS, JOB_NAME_LABELS},
+};
 use piecework_client::{
     Api,
     clock::Clock,
@@ -29,6 +33,8 @@ use crate::{
 
 /// The Event source, as upstream.
 const COMPONENT: &str = "controllermanager";
+/// Index of Pods by [`format_label`], so that a budget does not unpack unrelated waiting Pods.
+const BY_LABEL: &str = "label";
 
 pub(crate) fn start(
     informers: &mut Informers,
@@ -38,6 +44,11 @@ pub(crate) fn start(
 ) {
     let queue: Workqueue<String> = Workqueue::new(CONFLICT_RETRY);
     tasks.requeue_on_clock_jump(&queue);
+    informers.pods.informer.add_index(BY_LABEL, |pod: &Pod| {
+        let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
+        let labels = pod.metadata.labels.iter().flatten();
+        labels.filter_map(|label| format_label(namespace, label)).collect()
+    });
     let budgets = &mut informers.disruption_budgets;
     budgets.informer.add_index(BY_NAMESPACE, |budget: &PodDisruptionBudget| {
         budget.metadata.namespace.iter().cloned().collect()
@@ -94,6 +105,27 @@ fn relevant_fields(pod: &Pod) -> impl PartialEq + '_ {
     )
 }
 
+/// Returns a label's index value. The labels generated for every Job's Pods are not indexed.
+fn format_label(namespace: &str, (key, value): (&String, &String)) -> Option<String> {
+    let key = key.as_str();
+    let is_generated = JOB_NAME_LABELS.contains(&key)
+        || CONTROLLER_UID_LABELS.contains(&key)
+        || key == COMPLETION_INDEX_ANNOTATION;
+    (!is_generated).then(|| [namespace, "/", key, "=", value].concat())
+}
+
+fn list_selected(pods: &Cache<Pod>, budget: &PodDisruptionBudget) -> Vec<Arc<Pod>> {
+    let namespace = budget.metadata.namespace.as_deref().unwrap_or_default();
+    let labels =
+        budget.spec.as_ref().and_then(|spec| spec.selector.as_ref()?.match_labels.as_ref());
+    let label = labels.into_iter().flatten().find_map(|label| format_label(namespace, label));
+    let candidates = match label {
+        Some(label) => pods.by_index(BY_LABEL, &label),
+        None => pods.by_index(BY_NAMESPACE, namespace),
+    };
+    candidates.into_iter().filter(|pod| selects(budget, pod)).collect()
+}
+
 fn selects(budget: &PodDisruptionBudget, pod: &Pod) -> bool {
     let selector = budget.spec.as_ref().and_then(|spec| spec.selector.as_ref());
     label_selector::matches(selector, pod.metadata.labels.as_ref())
@@ -116,12 +148,7 @@ impl DisruptionController {
             return Ok(Requeue::No);
         };
         let namespace = budget.metadata.namespace.as_deref().unwrap_or_default();
-        let selected: Vec<Arc<Pod>> = self
-            .pods
-            .by_index(BY_NAMESPACE, namespace)
-            .into_iter()
-            .filter(|pod| selects(&budget, pod))
-            .collect();
+        let selected = list_selected(&self.pods, &budget);
         let now = self.clock.now();
         let plan = disruption::reconcile(
             &budget,

@@ -91,12 +91,19 @@ pub const REPEATS_PER_ROUND: usize = 256;
 /// New unschedulable reasons reported per round, twice `QUEUE_HEAD`. The rest follow in later
 /// rounds.
 pub const REPORTS_PER_ROUND: usize = 128;
-/// Length of the queue head. With more unschedulable Pods than this, a change retries only the
-/// head, plus up to this many later Pods whose requirements differ.
+/// Length of the queue head. After a round that leaves more Pods than this waiting, a change
+/// retries only the head, plus up to this many later Pods whose requirements differ.
 pub const QUEUE_HEAD: usize = 64;
-/// Delay before the rest of the queue is retried, per unschedulable Pod. About ten times the cost
-/// of one attempt.
-pub const QUEUE_TAIL_DELAY_PER_POD: Duration = Duration::from_micros(100);
+/// Delay before all groups of the queue are retried again, per Pod that such a round left waiting.
+/// About ten times the cost of decoding and trying one.
+pub const ALL_GROUPS_DELAY_PER_POD: Duration = Duration::from_micros(300);
+/// How often the next `REPORTS_PER_ROUND` Pods of a backlog are reviewed after a change.
+pub const REVIEW_INTERVAL: Duration = Duration::from_secs(1);
+/// Replaces `REVIEW_INTERVAL` once `QUEUE_HEAD` Pods have been bound since the last review. In a
+/// queue that moves this fast, messages are soon obsolete and compete with bindings.
+pub const BUSY_REVIEW_INTERVAL: Duration = Duration::from_secs(5);
+/// The longest queue in which every Pod gets `FailedScheduling` Events, and not only the front.
+pub const MAX_QUEUE_WITH_EVENTS: usize = 256;
 /// Initial backoff after a failed binding (spec/jobs.md 11).
 pub const SCHEDULING_RETRY_BASE: Duration = Duration::from_secs(1);
 /// How long capacity stays reserved for a binding with an unknown outcome before the API server is
@@ -113,3 +120,8 @@ pub const WORKLOAD_WORKERS: usize = 5;
 pub const WORKLOAD_RECHECK_PERIOD: Duration = Duration::from_secs(1);
 /// How long a partly bound gang may be stalled before its bound Pods are evicted.
 pub const GANG_RELEASE_DELAY: Duration = Duration::from_secs(15);
+
+/// The number of recently used Jobs, and of waiting Pods, that stay decoded in the informer caches.
+pub const RECENT_DECODED_OBJECTS: usize = 256;
+/// Objects that a controller reads in larger groups, such as the Pods of one Job, stay decoded.
+pub const MAX_PACKED_GROUP_SIZE: usize = 16;

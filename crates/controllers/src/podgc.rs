@@ -86,7 +86,8 @@ impl PodGcController {
         missing: BTreeMap<String, jiff::Timestamp>,
     ) -> BTreeMap<String, jiff::Timestamp> {
         let now = self.clock.now();
-        let pods = self.pods.list();
+        // Pods that only wait for a node are never collected.
+        let pods = self.pods.list_except_packable();
         let cached_nodes = self.nodes.list();
         let nodes: BTreeSet<String> =
             cached_nodes.iter().map(|node| object_key(&node.metadata)).collect();

@@ -9,7 +9,7 @@ use k8s_openapi::api::core::v1::{
 };
 use piecework_api::{pod::node, quantity::Quantity};
 use piecework_scheduler::{
-    Memory, SchedulingDecision, Snapshot,
+    ClusterState, Memory, SchedulingDecision, Snapshot,
     filter::{self, NodeInfo},
     pods::PlacedPod,
     requests::{Amounts, Demand},
@@ -58,7 +58,7 @@ impl Placement<'_> {
         };
         let with_affinity = |affinity| PodSpec { affinity: Some(affinity), ..PodSpec::default() };
         if let Some(selector) = &spec.node_selector {
-            let info = NodeInfo::new(self.node);
+            let info = NodeInfo::new(self.node.clone());
             let missing = selector.iter().filter(|(key, value)| info.label(key) != Some(value));
             let labels = join(missing.map(|(key, value)| format!("{key}={value}")));
             let only = PodSpec { node_selector: Some(selector.clone()), ..PodSpec::default() };
@@ -118,8 +118,7 @@ impl Placement<'_> {
         let pending = vec![build(self.pod, spec); self.replicas];
         let nodes = std::slice::from_ref(self.node);
         let snapshot = Snapshot {
-            nodes,
-            placed: &placed,
+            cluster: &ClusterState::new(nodes, &placed),
             pending: &pending,
             namespaces: self.namespaces,
             ..Snapshot::default()
@@ -130,7 +129,7 @@ impl Placement<'_> {
     }
 
     fn check_capacity(&self) -> Vec<Blocker> {
-        let mut before = NodeInfo::new(self.node);
+        let mut before = NodeInfo::new(self.node.clone());
         self.residents.iter().for_each(|pod| before.reserve(&Demand::from_pod(pod)));
         let (demand, mut info) = (Demand::from_pod(self.pod), before.clone());
         (1..self.replicas).for_each(|_| info.reserve(&demand));
@@ -152,7 +151,7 @@ impl Placement<'_> {
         blockers
     }
 
-    fn describe_shortage(&self, resource: &str, milli: i64, info: &NodeInfo<'_>) -> Blocker {
+    fn describe_shortage(&self, resource: &str, milli: i64, info: &NodeInfo) -> Blocker {
         let read = |amounts: &Amounts| amounts.get(resource).map_or(0, Quantity::milli);
         let (size, used) = (read(&info.allocatable), read(&info.used));
         let format =

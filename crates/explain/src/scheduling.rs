@@ -120,7 +120,7 @@ fn find_unmet_requests(snapshot: &JobSnapshot, pod: &Pod) -> Amounts {
 pub fn suggest_request(snapshot: &JobSnapshot, resource: &str) -> Option<String> {
     let pod = build_example_pod(&snapshot.job);
     let request = find_unmet_requests(snapshot, &pod).remove(resource)?;
-    let sizes = (snapshot.nodes.iter().flatten().map(NodeInfo::new))
+    let sizes = (snapshot.nodes.iter().flatten().cloned().map(NodeInfo::new))
         .filter(|info| filter::check_node_constraints(&pod, info).is_none())
         .filter_map(|info| info.allocatable.get(resource).copied());
     let Some(largest) = sizes.max() else { return Some("AMOUNT".into()) };
@@ -138,13 +138,14 @@ fn compare_with_nodes(snapshot: &JobSnapshot, pod: &Pod, explanation: &mut Expla
     };
     let (mut eligible, excluded): (Vec<_>, Vec<_>) = nodes
         .iter()
+        .cloned()
         .map(NodeInfo::new)
         .partition(|info| filter::check_node_constraints(pod, info).is_none());
     if eligible.is_empty() {
         explain_constraints(spec, &excluded, explanation);
     }
     for placed in snapshot.placed_pods.iter().flatten() {
-        let host = eligible.iter_mut().find(|info| Some(filter::name(info.node)) == node(placed));
+        let host = eligible.iter_mut().find(|info| Some(filter::name(&info.node)) == node(placed));
         if let Some(info) = host {
             info.reserve(&Demand::from_pod(placed));
         }
@@ -158,16 +159,16 @@ fn compare_with_nodes(snapshot: &JobSnapshot, pod: &Pod, explanation: &mut Expla
     explanation.suggest(snapshot.format_command(&["describe", "nodes"]));
 }
 
-fn explain_constraints(spec: &PodSpec, nodes: &[NodeInfo<'_>], explanation: &mut Explanation) {
+fn explain_constraints(spec: &PodSpec, nodes: &[NodeInfo], explanation: &mut Explanation) {
     let tolerations = spec.tolerations.as_deref().unwrap_or_default();
-    let matching = nodes.iter().filter(|info| affinity::matches(spec, info.node));
+    let matching = nodes.iter().filter(|info| affinity::matches(spec, &info.node));
     let tainted: Vec<String> = matching
         .filter_map(|info| {
             let taint = info.taints.iter().find(|taint| {
                 taint.effect != "PreferNoSchedule" && !taint::is_tolerated(taint, tolerations)
             })?;
             let value = taint.value.as_ref().map(|value| format!("={value}")).unwrap_or_default();
-            Some(format!("{}{value}:{} on {}", taint.key, taint.effect, filter::name(info.node)))
+            Some(format!("{}{value}:{} on {}", taint.key, taint.effect, filter::name(&info.node)))
         })
         .collect();
     if !tainted.is_empty() {
@@ -183,21 +184,21 @@ fn explain_constraints(spec: &PodSpec, nodes: &[NodeInfo<'_>], explanation: &mut
 }
 
 /// Compares a request with the largest node, and then with the one that has the most room.
-fn describe_shortage(resource: &str, request: Quantity, nodes: &[NodeInfo<'_>]) -> Option<String> {
+fn describe_shortage(resource: &str, request: Quantity, nodes: &[NodeInfo]) -> Option<String> {
     let format = |milli: i64| format_amount(resource, milli);
     let read = |amounts: &Amounts| amounts.get(resource).map_or(0, Quantity::milli);
-    let size = |info: &&NodeInfo<'_>| read(&info.allocatable);
-    let free = |info: &&NodeInfo<'_>| size(info).saturating_sub(read(&info.used)).max(0);
+    let size = |info: &&NodeInfo| read(&info.allocatable);
+    let free = |info: &&NodeInfo| size(info).saturating_sub(read(&info.used)).max(0);
     let (largest, emptiest) = (nodes.iter().max_by_key(size)?, nodes.iter().max_by_key(free)?);
     let supply = if request.milli() <= free(&emptiest) {
         return None;
     } else if size(&largest) == 0 {
         "no node has any".to_owned()
     } else if request.milli() > size(&largest) {
-        format!("the largest node, {}, has {}", filter::name(largest.node), format(size(&largest)))
+        format!("the largest node, {}, has {}", filter::name(&largest.node), format(size(&largest)))
     } else {
         let [free, size] = [free(&emptiest), size(&emptiest)].map(format);
-        format!("the emptiest node, {}, has {free} of {size} free", filter::name(emptiest.node))
+        format!("the emptiest node, {}, has {free} of {size} free", filter::name(&emptiest.node))
     };
     Some(format!("the Pod requests {} {resource}, but {supply}", format(request.milli())))
 }

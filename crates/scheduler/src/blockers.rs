@@ -3,11 +3,12 @@
 //!
 //! As in kube-scheduler, only lower-priority Pods on the node itself are considered.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::Pod;
 
 use crate::{
+    NodeView,
     claims::{self, Claims},
     filter::{self, NodeInfo},
     pod_affinity::{self, AffinityState, Namespaces},
@@ -18,9 +19,9 @@ use crate::{
 /// Returns a minimal set of Pods whose eviction lets `pod` satisfy all inter-Pod constraints on
 /// `node`, sparing the most important ones. `None` if no such set exists.
 pub fn find<'a>(
-    pod: &'a Pod,
-    node: &NodeInfo<'a>,
-    nodes: &BTreeMap<&'a str, NodeInfo<'a>>,
+    pod: &Pod,
+    node: &'a NodeInfo,
+    nodes: &NodeView<'_>,
     namespaces: &Namespaces,
     claims: &Claims,
 ) -> Option<Vec<&'a Arc<Pod>>> {
@@ -34,19 +35,18 @@ pub fn find<'a>(
     let mut candidates: Vec<_> = node
         .placed
         .iter()
-        .copied()
         .filter(|other| priority(other) < priority(pod) && may_block(other))
         .collect();
     if candidates.is_empty() {
         return None;
     }
     candidates.sort_by(|first, other| rank(first).cmp(&rank(other)));
-    let (name, mut trial) = (filter::name(node.node), nodes.clone());
+    let (name, mut trial) = (filter::name(&node.node), nodes.clone());
     let mut fits_without = |evicted: &[&'a Arc<Pod>]| {
-        let mut reduced = node.clone();
+        let Some(reduced) = trial.get_mut(name) else { return false };
+        reduced.clone_from(node);
         reduced.placed.retain(|other| !contains(evicted, other));
         reduced.anti_affinity_pods.retain(|other| !contains(evicted, other));
-        trial.insert(name, reduced);
         !claims.has_exclusive_conflict(pod, &trial)
             && SpreadState::new(pod, &trial).check_node(node).is_none()
             && AffinityState::new(pod, &trial, namespaces).check_node(node).is_none()

@@ -12,26 +12,26 @@ use crate::{
 };
 
 /// A node with its Pods and resource usage.
-#[derive(Clone)]
-pub struct NodeInfo<'a> {
-    pub node: &'a Node,
+#[derive(Debug, Clone, PartialEq)]
+pub struct NodeInfo {
+    pub node: Arc<Node>,
     /// The node's effective taints, from [`taint::effective_taints`].
     pub taints: Vec<Taint>,
     pub allocatable: Amounts,
-    /// Requested resources, including those of nominated Pods.
+    /// Requested resources and Pod slots, including those of nominated Pods.
     pub used: Amounts,
     /// CPU and memory usage for scoring, according to `Demand::scoring_request`.
     pub scoring_usage: Amounts,
     /// The number of placed and nominated Pods.
     pub pod_count: i64,
     /// Pods that are bound to the node or about to be.
-    pub placed: Vec<&'a Arc<Pod>>,
+    pub placed: Vec<Arc<Pod>>,
     /// The lowest priority in `placed`.
     pub lowest_priority: i32,
     /// Pods waiting for preemption victims to terminate. They do not satisfy other Pods' affinity.
-    nominated: Vec<&'a Arc<Pod>>,
+    nominated: Vec<Arc<Pod>>,
     /// The placed and nominated Pods that have anti-affinity terms.
-    pub anti_affinity_pods: Vec<&'a Pod>,
+    pub anti_affinity_pods: Vec<Arc<Pod>>,
     ports: Vec<HostPort>,
 }
 
@@ -40,15 +40,16 @@ pub fn name(node: &Node) -> &str {
     node.metadata.name.as_deref().unwrap_or_default()
 }
 
-impl<'a> NodeInfo<'a> {
+impl NodeInfo {
     /// Creates the state of a node without Pods.
-    pub fn new(node: &'a Node) -> Self {
+    pub fn new(node: impl Into<Arc<Node>>) -> Self {
+        let node: Arc<Node> = node.into();
         let allocatable = requests::parse_amounts(
             node.status.as_ref().and_then(|status| status.allocatable.as_ref()),
         );
         NodeInfo {
+            taints: taint::effective_taints(&node),
             node,
-            taints: taint::effective_taints(node),
             allocatable,
             used: Amounts::new(),
             scoring_usage: Amounts::new(),
@@ -62,32 +63,43 @@ impl<'a> NodeInfo<'a> {
     }
 
     /// Adds a Pod and reserves its resources.
-    pub fn place(&mut self, pod: &'a Arc<Pod>, demand: &Demand) {
+    pub fn place(&mut self, pod: &Arc<Pod>, demand: &Demand) {
         self.reserve(demand);
         self.lowest_priority = self.lowest_priority.min(preemption::priority(pod));
-        self.placed.push(pod);
+        self.placed.push(pod.clone());
         if pod_affinity::has_required_anti_affinity(pod) {
-            self.anti_affinity_pods.push(pod);
+            self.anti_affinity_pods.push(pod.clone());
+        }
+    }
+
+    /// Undoes `place` for the same `Arc`.
+    pub(crate) fn remove(&mut self, pod: &Arc<Pod>, demand: &Demand) {
+        self.release(demand);
+        self.placed.retain(|other| !Arc::ptr_eq(other, pod));
+        self.anti_affinity_pods.retain(|other| !Arc::ptr_eq(other, pod));
+        let priorities = self.placed.iter().map(|other| preemption::priority(other));
+        if priorities.clone().all(|priority| priority > self.lowest_priority) {
+            self.lowest_priority = priorities.min().unwrap_or(i32::MAX);
         }
     }
 
     /// Like `place`, for a Pod that is waiting for preemption.
-    pub fn nominate(&mut self, pod: &'a Arc<Pod>, demand: &Demand) {
+    pub fn nominate(&mut self, pod: &Arc<Pod>, demand: &Demand) {
         self.reserve(demand);
-        self.nominated.push(pod);
+        self.nominated.push(pod.clone());
         if pod_affinity::has_required_anti_affinity(pod) {
-            self.anti_affinity_pods.push(pod);
+            self.anti_affinity_pods.push(pod.clone());
         }
     }
 
     /// Returns the placed and nominated Pods.
-    pub fn placed_and_nominated(&self) -> impl Iterator<Item = &'a Arc<Pod>> {
-        self.placed.iter().chain(&self.nominated).copied()
+    pub fn placed_and_nominated(&self) -> impl Iterator<Item = &Arc<Pod>> {
+        self.placed.iter().chain(&self.nominated)
     }
 
     /// Reserves a Pod's resources and host ports.
     pub fn reserve(&mut self, demand: &Demand) {
-        requests::add(&mut self.used, &demand.requests);
+        demand.add_to(&mut self.used);
         for resource in ["cpu", "memory"] {
             requests::add_resource(
                 &mut self.scoring_usage,
@@ -101,36 +113,27 @@ impl<'a> NodeInfo<'a> {
 
     /// Undoes `reserve`.
     pub fn release(&mut self, demand: &Demand) {
-        let negate = |amount: Quantity| Quantity { nano: -amount.nano };
-        for (resource, amount) in &demand.requests {
-            requests::add_resource(&mut self.used, resource, negate(*amount));
-        }
+        demand.subtract_from(&mut self.used);
         for resource in ["cpu", "memory"] {
-            requests::add_resource(
-                &mut self.scoring_usage,
-                resource,
-                negate(demand.scoring_request(resource)),
-            );
+            let amount = demand.scoring_request(resource);
+            requests::subtract_resource(&mut self.scoring_usage, resource, amount);
         }
         for port in &demand.ports {
             if let Some(index) = self.ports.iter().position(|used| used == port) {
-                self.ports.swap_remove(index);
+                self.ports.remove(index);
             }
         }
         self.pod_count -= 1;
     }
 
     /// Returns the value of a node label.
-    pub fn label(&self, key: &str) -> Option<&'a str> {
+    pub fn label(&self, key: &str) -> Option<&str> {
         self.node.metadata.labels.as_ref()?.get(key).map(String::as_str)
     }
 
     /// Returns the unrequested amount of a resource or of Pod slots. It may be negative.
     pub(crate) fn free(&self, resource: &str) -> Quantity {
-        let used = match resource {
-            requests::POD_SLOTS => Quantity::from_value(self.pod_count),
-            _ => requests::amount(&self.used, resource),
-        };
+        let used = requests::amount(&self.used, resource);
         Quantity { nano: requests::amount(&self.allocatable, resource).nano - used.nano }
     }
 
@@ -161,7 +164,7 @@ pub struct NodeRejection {
 
 /// Returns the first failing filter's reasons, or `None` if the Pod fits. The resource filter lists
 /// every shortage.
-pub fn check_node(pod: &Pod, demand: &Demand, node_info: &NodeInfo<'_>) -> Option<NodeRejection> {
+pub fn check_node(pod: &Pod, demand: &Demand, node_info: &NodeInfo) -> Option<NodeRejection> {
     if let Some(reason) = check_node_constraints(pod, node_info) {
         return Some(NodeRejection { reasons: vec![reason], resolvable: false });
     }
@@ -180,7 +183,7 @@ pub fn check_node(pod: &Pod, demand: &Demand, node_info: &NodeInfo<'_>) -> Optio
 
 /// Returns the first violated constraint that is independent of other Pods: cordon, node name,
 /// taints or node affinity.
-pub fn check_node_constraints(pod: &Pod, node_info: &NodeInfo<'_>) -> Option<String> {
+pub fn check_node_constraints(pod: &Pod, node_info: &NodeInfo) -> Option<String> {
     let Some(spec) = pod.spec.as_ref() else { return Some("pod without a spec".into()) };
     let tolerations = spec.tolerations.as_deref().unwrap_or_default();
     let cordoned = node_info.node.spec.as_ref().and_then(|spec| spec.unschedulable) == Some(true);
@@ -190,7 +193,7 @@ pub fn check_node_constraints(pod: &Pod, node_info: &NodeInfo<'_>) -> Option<Str
     if spec
         .node_name
         .as_deref()
-        .is_some_and(|requested| !requested.is_empty() && requested != name(node_info.node))
+        .is_some_and(|requested| !requested.is_empty() && requested != name(&node_info.node))
     {
         return Some("node(s) didn't match the requested node name".into());
     }
@@ -205,14 +208,14 @@ pub fn check_node_constraints(pod: &Pod, node_info: &NodeInfo<'_>) -> Option<Str
     {
         return Some("node(s) had untolerated taint(s)".into());
     }
-    if !affinity::matches(spec, node_info.node) {
+    if !affinity::matches(spec, &node_info.node) {
         return Some("node(s) didn't match Pod's node affinity/selector".into());
     }
     None
 }
 
 /// Returns the port conflicts or resource shortages, which may clear as Pods finish.
-pub fn check_resources(demand: &Demand, node_info: &NodeInfo<'_>) -> Vec<String> {
+pub fn check_resources(demand: &Demand, node_info: &NodeInfo) -> Vec<String> {
     if node_info.has_port_conflict(demand) {
         return vec!["node(s) didn't have free ports for the requested pod ports".to_owned()];
     }

@@ -7,11 +7,11 @@ use k8s_openapi::api::core::v1::Pod;
 use piecework_api::share_weight;
 
 use crate::{
-    Memory, Snapshot, lifetime,
+    ClusterState, Memory, Snapshot,
+    cluster::{NamespaceUsage, Usage},
     memory::JobTurn,
-    requests::{Amounts, Demand},
+    requests::{self, Amounts, Demand},
     shares,
-    unit::{job_key, namespace},
 };
 
 /// A fraction of the cluster in fixed point, so that rounding errors do not decide ties.
@@ -25,57 +25,62 @@ pub(crate) type JobRank = (Share, JobTurn);
 /// The resources held by each namespace and Job.
 pub(crate) struct Ledger<'a> {
     now: Timestamp,
-    capacity: Amounts,
+    cluster: &'a ClusterState,
     weights: BTreeMap<&'a str, f64>,
-    namespaces: BTreeMap<&'a str, Amounts>,
-    /// The part of `namespaces` that is held by Pods that will end.
-    temporary: BTreeMap<&'a str, Amounts>,
-    jobs: BTreeMap<(&'a str, &'a str), Amounts>,
+    /// What this round has added to the cluster's usage.
+    charged: Usage,
 }
 
 impl<'a> Ledger<'a> {
     pub fn new(snapshot: &Snapshot<'a>) -> Self {
-        let mut ledger = Ledger {
+        Ledger {
             now: snapshot.now,
-            capacity: shares::sum_capacity(snapshot.nodes),
+            cluster: snapshot.cluster,
             weights: shares::collect_weights(snapshot.namespaces),
-            namespaces: BTreeMap::new(),
-            temporary: BTreeMap::new(),
-            jobs: BTreeMap::new(),
-        };
-        for placed in snapshot.placed {
-            ledger.charge(&placed.pod, &placed.demand);
+            charged: Usage::default(),
         }
-        ledger
     }
 
-    pub fn charge(&mut self, pod: &'a Pod, demand: &Demand) {
-        demand.add_to(self.namespaces.entry(namespace(pod)).or_default());
-        demand.add_to(self.jobs.entry((namespace(pod), job_key(pod))).or_default());
-        if !lifetime::is_service(pod) {
-            demand.add_to(self.temporary.entry(namespace(pod)).or_default());
-        }
+    pub fn charge(&mut self, pod: &Pod, demand: &Demand) {
+        self.charged.add(pod, demand);
+    }
+
+    fn iter_usage(&self, namespace: &str) -> impl Iterator<Item = &NamespaceUsage> {
+        self.cluster.usage.get(namespace).into_iter().chain(self.charged.get(namespace))
+    }
+
+    fn weigh_sum<'u>(&self, namespace: &str, parts: impl Iterator<Item = &'u Amounts>) -> Share {
+        let mut sum = Amounts::new();
+        parts.for_each(|part| requests::add(&mut sum, part));
+        self.weigh(namespace, &sum)
     }
 
     /// Returns the dominant share of `usage`, divided by the namespace's weight.
     pub fn weigh(&self, namespace: &str, usage: &Amounts) -> Share {
         let weight = self.weights.get(namespace).copied().unwrap_or(share_weight::DEFAULT);
-        let share = shares::find_dominant(usage, &self.capacity).map_or(0.0, |(_, share)| share);
+        let share =
+            shares::find_dominant(usage, &self.cluster.capacity).map_or(0.0, |(_, share)| share);
         (share / weight * WHOLE_CLUSTER).round() as Share
     }
 
     pub fn namespace_share(&self, namespace: &str) -> Share {
-        self.namespaces.get(namespace).map_or(0, |usage| self.weigh(namespace, usage))
+        self.weigh_sum(namespace, self.iter_usage(namespace).map(|usage| &usage.total))
     }
 
     /// Returns whether one of the namespace's own Pods will free some of the resource.
     pub fn will_free(&self, namespace: &str, resource: &str) -> bool {
-        self.temporary.get(namespace).is_some_and(|usage| usage.contains_key(resource))
+        self.iter_usage(namespace).any(|usage| usage.temporary.contains_key(resource))
     }
 
-    /// Ranks the Job whose first waiting Pod is `pod`.
-    pub fn rank_job(&self, pod: &Pod, memory: &Memory) -> JobRank {
-        let usage = self.jobs.get(&(namespace(pod), job_key(pod)));
-        (usage.map_or(0, |usage| self.weigh(namespace(pod), usage)), memory.job_turn(pod, self.now))
+    /// Ranks a Job whose first waiting Pod dates from `created`.
+    pub fn rank_job(
+        &self,
+        namespace: &str,
+        job: &str,
+        created: Option<Timestamp>,
+        memory: &Memory,
+    ) -> JobRank {
+        let parts = self.iter_usage(namespace).filter_map(|usage| usage.jobs.get(job));
+        (self.weigh_sum(namespace, parts), memory.job_turn(job, created, self.now))
     }
 }

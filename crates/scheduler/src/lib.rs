@@ -7,6 +7,7 @@
 //! | Step | Modules |
 //! |---|---|
 //! | Tracking and ordering Pods | [`pods`], [`queue`], [`requests`], [`shares`] |
+//! | Tracking nodes | [`ClusterState`] |
 //! | Filtering | [`filter`], [`taint`], [`pod_affinity`], [`spread`], [`claims`] |
 //! | Scoring | [`score`] |
 //! | Preemption | [`preemption`] |
@@ -15,7 +16,7 @@
 //! # Examples
 //!
 //! ```
-//! use piecework_scheduler::{Memory, SchedulingDecision, Snapshot, schedule};
+//! use piecework_scheduler::{ClusterState, Memory, SchedulingDecision, Snapshot, schedule};
 //! use serde_json::{from_value, json};
 //! use std::sync::Arc;
 //!
@@ -32,7 +33,8 @@
 //!     "spec": {"containers": [{"name": "pi"}]}
 //! }))?);
 //!
-//! let snapshot = Snapshot { nodes: &[node], pending: &[pod], ..Snapshot::default() };
+//! let cluster = ClusterState::new(&[node], &[]);
+//! let snapshot = Snapshot { cluster: &cluster, pending: &[pod], ..Snapshot::default() };
 //! let decisions = schedule(&snapshot, &mut Memory::default());
 //! assert!(matches!(&decisions[..], [SchedulingDecision::Bind { node, .. }] if node == "worker"));
 //! # Ok::<(), serde_json::Error>(())
@@ -40,6 +42,7 @@
 
 mod blockers;
 pub mod claims;
+mod cluster;
 pub mod filter;
 pub mod gang;
 mod ledger;
@@ -64,6 +67,7 @@ pub mod waiting;
 use std::sync::Arc;
 
 use claims::VolumeChoice;
+pub use cluster::{ClusterState, NodeView};
 use k8s_openapi::api::core::v1::Pod;
 pub use memory::Memory;
 use piecework_api::pod::{has_terminated, node};

@@ -61,10 +61,14 @@ impl Memory {
         insert_turn(&mut self.namespace_turns, namespace, self.virtual_time + cost.max(1));
     }
 
-    /// Returns the turn of the Job whose first waiting Pod is `pod`.
-    pub(crate) fn job_turn(&self, pod: &Pod, now: Timestamp) -> JobTurn {
-        let last = self.job_turns.get(job_key(pod)).copied().unwrap_or_default();
-        let created = pod.metadata.creation_timestamp.as_ref().map(|time| time.0);
+    /// Returns the turn of a Job whose first waiting Pod dates from `created`.
+    pub(crate) fn job_turn(
+        &self,
+        job: &str,
+        created: Option<Timestamp>,
+        now: Timestamp,
+    ) -> JobTurn {
+        let last = self.job_turns.get(job).copied().unwrap_or_default();
         let waiting_since = last.waiting_since.max(created.unwrap_or_default()).min(now);
         JobTurn { waiting_since, ..last }
     }

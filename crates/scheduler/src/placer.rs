@@ -3,6 +3,7 @@
 
 use std::{
     cell::LazyCell,
+    cmp::Reverse,
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
 };
@@ -10,7 +11,7 @@ use std::{
 use k8s_openapi::api::core::v1::Pod;
 
 use crate::{
-    SchedulingDecision, Snapshot, blockers,
+    NodeView, SchedulingDecision, Snapshot, blockers,
     claims::{self, ClaimReadiness},
     filter::{self, NodeInfo, NodeRejection},
     pod_affinity::{self, AffinityState},
@@ -21,6 +22,9 @@ use crate::{
     spread::{self, SpreadState},
     waiting,
 };
+
+/// How many of the emptiest nodes are compared for a Pod without preferences, if one suits it.
+pub(crate) const SCORED_NODES: usize = 32;
 
 /// Rejection reasons that preemption can resolve.
 const RESOLVABLE_REASONS: [&str; 4] = [
@@ -41,9 +45,11 @@ pub(crate) enum Preemption {
 #[derive(Clone)]
 pub(crate) struct Placer<'a> {
     pub snapshot: Snapshot<'a>,
-    pub node_infos: BTreeMap<&'a str, NodeInfo<'a>>,
+    pub node_infos: NodeView<'a>,
     /// The capacity reserved for earlier Pods.
     pub holds: Holds<'a>,
+    /// If set, Pods may only use this node. The Pods of other nodes still count for affinities.
+    pub only_node: Option<&'a str>,
     /// The volumes assigned to earlier Pods.
     reserved_volumes: BTreeSet<String>,
     /// The claims for which an earlier Pod selects a volume, by namespace and name.
@@ -52,19 +58,13 @@ pub(crate) struct Placer<'a> {
 }
 
 impl<'a> Placer<'a> {
-    /// Creates a cluster with those placed Pods for which `keeps` returns `true`.
-    pub fn new(snapshot: &Snapshot<'a>, keeps: impl Fn(&Pod) -> bool) -> Self {
-        let mut node_infos: BTreeMap<&str, NodeInfo<'_>> =
-            snapshot.nodes.iter().map(|node| (filter::name(node), NodeInfo::new(node))).collect();
-        for placed in snapshot.placed.iter().filter(|placed| keeps(&placed.pod)) {
-            if let Some(node_info) = node_infos.get_mut(placed.node.as_str()) {
-                node_info.place(&placed.pod, &placed.demand);
-            }
-        }
+    /// Creates a placer for a view of the snapshot's cluster.
+    pub fn new(snapshot: &Snapshot<'a>, node_infos: NodeView<'a>) -> Self {
         Placer {
             snapshot: *snapshot,
             node_infos,
             holds: Holds::new(snapshot.now),
+            only_node: None,
             reserved_volumes: BTreeSet::new(),
             selected_claims: BTreeSet::new(),
             search: VictimSearch::new(snapshot.budgets, snapshot.namespaces),
@@ -104,16 +104,16 @@ impl<'a> Placer<'a> {
         let spread = LazyCell::new(|| SpreadState::new(pod, &self.node_infos));
         let feasible = self.node_infos.iter().filter(|(_, node_info)| {
             filter::check_node(pod, demand, node_info).is_none()
-                && claims.find_volumes(pod, node_info.node, &self.reserved_volumes).is_ok()
+                && claims.find_volumes(pod, &node_info.node, &self.reserved_volumes).is_ok()
                 && spread.check_node(node_info).is_none()
                 && affinity.check_node(node_info).is_none()
         });
-        feasible.map(|(name, _)| *name).collect()
+        feasible.map(|(name, _)| name).collect()
     }
 
     fn decide(&mut self, pod: &'a Arc<Pod>, preemption: Preemption) -> Option<SchedulingDecision> {
         let Snapshot { namespaces, claims, .. } = self.snapshot;
-        let Placer { node_infos, holds, reserved_volumes, search, .. } = self;
+        let Placer { node_infos, holds, only_node, reserved_volumes, search, .. } = self;
         let unschedulable = |message, keeps_nomination| {
             Some(SchedulingDecision::Unschedulable { pod: pod.clone(), message, keeps_nomination })
         };
@@ -137,7 +137,7 @@ impl<'a> Placer<'a> {
                     claims.selected_node(pod).and_then(|node| node_infos.get_mut(node))?;
                 // If the selected node no longer fits, fall through to report the reason.
                 if filter::check_node(pod, &demand, node_info).is_none()
-                    && claims.find_volumes(pod, node_info.node, reserved_volumes).is_ok()
+                    && claims.find_volumes(pod, &node_info.node, reserved_volumes).is_ok()
                 {
                     // Reserve the capacity so that later Pods in the queue cannot take it.
                     node_info.place(pod, &demand);
@@ -160,15 +160,15 @@ impl<'a> Placer<'a> {
                 };
             }
         }
-        // Both scan every placed Pod. Computing them lazily keeps a large backlog cheap when all nodes
-        // are full.
+        // Both may scan every placed Pod, which is unnecessary when all nodes are full.
         let affinity = LazyCell::new(|| AffinityState::new(pod, node_infos, namespaces));
         let spread = LazyCell::new(|| SpreadState::new(pod, node_infos));
         let claim_in_use = claims
             .has_exclusive_conflict(pod, node_infos)
             .then_some(claims::READ_WRITE_ONCE_POD_CONFLICT);
-        let check_placement = |node_info: &NodeInfo<'_>| {
-            let check_storage = || claims.find_volumes(pod, node_info.node, reserved_volumes).err();
+        let check_placement = |node_info: &NodeInfo| {
+            let check_storage =
+                || claims.find_volumes(pod, &node_info.node, reserved_volumes).err();
             claim_in_use
                 .or_else(check_storage)
                 .or_else(|| spread.check_node(node_info))
@@ -176,8 +176,20 @@ impl<'a> Placer<'a> {
         };
         let (mut rejections, mut resolvable) = (ReasonCounts::default(), BTreeSet::new());
         let mut obstacles = Vec::new();
-        let mut best: Option<(score::Score, &str)> = None;
-        for (name, node_info) in node_infos.iter() {
+        let mut best: Option<(score::Score, Reverse<&str>)> = None;
+        let is_exhaustive =
+            score::has_preferences(pod) || preemption::nominated_node(pod).is_some();
+        let mut examined = 0;
+        let nodes = node_infos.iter_emptiest_first();
+        for (name, node_info) in
+            nodes.filter(|(name, _)| only_node.is_none_or(|only| only == *name))
+        {
+            let has_untainted_node = matches!(best, Some(((Reverse(0), ..), _)));
+            if examined >= SCORED_NODES && has_untainted_node && !is_exhaustive {
+                break;
+            }
+            // A node that this round has filled may no longer be among the emptiest.
+            examined += usize::from(!node_infos.is_changed(name));
             let rejection = filter::check_node(pod, &demand, node_info).or_else(|| {
                 check_placement(node_info).map(|reason| NodeRejection {
                     reasons: vec![reason.to_owned()],
@@ -190,26 +202,22 @@ impl<'a> Placer<'a> {
                     rejections.add(waiting::RESERVED_FOR_ANOTHER_POD.to_owned());
                     continue;
                 }
-                let candidate =
-                    (score::score_node(pod, &demand, node_info, &affinity, &spread), *name);
-                // Nodes are visited in name order, so ties go to the first name.
-                if best.as_ref().is_none_or(|best| candidate.0 > best.0) {
-                    best = Some(candidate);
-                }
+                let score = score::score_node(pod, &demand, node_info, &affinity, &spread);
+                best = best.max(Some((score, Reverse(name))));
                 continue;
             };
             if rejection.resolvable {
-                resolvable.insert(*name);
+                resolvable.insert(name);
             }
             rejection.reasons.into_iter().for_each(|reason| rejections.add(reason));
         }
-        if let Some(name) = best.map(|(_, name)| name) {
+        if let Some((_, Reverse(name))) = best {
             let mut choices = Vec::new();
             if let Some(node_info) = node_infos.get_mut(name) {
                 node_info.place(pod, &demand);
                 // The same lookup succeeded during filtering.
                 choices =
-                    claims.find_volumes(pod, node_info.node, reserved_volumes).unwrap_or_default();
+                    claims.find_volumes(pod, &node_info.node, reserved_volumes).unwrap_or_default();
             }
             reserved_volumes.extend(
                 choices.iter().filter_map(|(_, volume)| volume.as_ref()?.metadata.name.clone()),
@@ -226,17 +234,25 @@ impl<'a> Placer<'a> {
         if preemption == Preemption::Forbidden {
             return unschedulable(message, false);
         }
-        let find_blockers = |node_info: &NodeInfo<'a>| match check_placement(node_info) {
-            None => Ok(Vec::new()),
-            Some(reason)
-                if RESOLVABLE_REASONS.contains(&reason)
-                    && claims.find_volumes(pod, node_info.node, reserved_volumes).is_ok() =>
-            {
-                blockers::find(pod, node_info, node_infos, namespaces, claims).ok_or(reason)
-            }
-            Some(reason) => Err(reason),
-        };
-        let victims = search.choose(pod, &demand, node_infos, &resolvable, find_blockers);
+        let victims =
+            search.choose(
+                pod,
+                &demand,
+                node_infos,
+                &resolvable,
+                |node_info| match check_placement(node_info) {
+                    None => Ok(Vec::new()),
+                    Some(reason)
+                        if RESOLVABLE_REASONS.contains(&reason)
+                            && claims
+                                .find_volumes(pod, &node_info.node, reserved_volumes)
+                                .is_ok() =>
+                    {
+                        blockers::find(pod, node_info, node_infos, namespaces, claims).ok_or(reason)
+                    }
+                    Some(reason) => Err(reason),
+                },
+            );
         // Reserve the capacity being freed so that later Pods in the queue cannot take it.
         let nominated_node = match &victims {
             Ok(victims) => Some(victims.node),

@@ -10,7 +10,7 @@ use std::{
 use k8s_openapi::api::core::v1::{Namespace, Pod, PodAffinityTerm, WeightedPodAffinityTerm};
 use piecework_api::label_selector;
 
-use crate::{filter::NodeInfo, preemption::priority};
+use crate::{NodeView, filter::NodeInfo, preemption::priority};
 
 /// Rejection reason: the Pod's anti-affinity selects an existing Pod.
 pub const ANTI_AFFINITY_CONFLICT: &str = "node(s) didn't match pod anti-affinity rules";
@@ -79,6 +79,14 @@ pub fn has_required_anti_affinity(pod: &Pod) -> bool {
     !terms(pod, false).0.is_empty()
 }
 
+/// Returns whether the Pod has inter-Pod affinity, anti-affinity or spread constraints.
+pub(crate) fn selects_pods(pod: &Pod) -> bool {
+    let Some(spec) = &pod.spec else { return false };
+    let affinity = spec.affinity.as_ref();
+    affinity.is_some_and(|rules| rules.pod_affinity.is_some() || rules.pod_anti_affinity.is_some())
+        || spec.topology_spread_constraints.is_some()
+}
+
 /// Returns whether a required anti-affinity term of either Pod selects the other.
 pub fn conflicts(pod: &Pod, other: &Pod, namespaces: &Namespaces) -> bool {
     let avoids = |owner: &Pod, target: &Pod| {
@@ -116,28 +124,25 @@ fn term_matches(term: &PodAffinityTerm, owner: &Pod, other: &Pod, namespaces: &N
 /// its group.
 pub fn find_required_peers<'a>(
     pod: &Pod,
-    node_info: &NodeInfo<'a>,
-    node_infos: &BTreeMap<&str, NodeInfo<'_>>,
+    node_info: &'a NodeInfo,
+    node_infos: &NodeView<'_>,
     namespaces: &Namespaces,
     stays: impl Fn(&Pod) -> bool,
 ) -> Vec<&'a Arc<Pod>> {
     let mut peers = Vec::new();
     for term in terms(pod, true).0 {
-        let matching = node_info
-            .placed
-            .iter()
-            .copied()
-            .filter(|other| term_matches(term, pod, other, namespaces));
+        let matching =
+            node_info.placed.iter().filter(|other| term_matches(term, pod, other, namespaces));
         let Some(peer) = matching.max_by_key(|other| (stays(other), priority(other))) else {
             continue;
         };
         let key = term.topology_key.as_str();
         let others = || {
             node_infos.values().filter(|other| {
-                !std::ptr::eq(other.node, node_info.node) && other.label(key).is_some()
+                !Arc::ptr_eq(&other.node, &node_info.node) && other.label(key).is_some()
             })
         };
-        let has_peer = |other: &NodeInfo<'_>| {
+        let has_peer = |other: &NodeInfo| {
             other
                 .placed
                 .iter()
@@ -155,15 +160,11 @@ pub fn find_required_peers<'a>(
 
 impl<'a> AffinityState<'a> {
     /// Evaluates the affinity terms of `pod` and of the existing Pods.
-    pub fn new(
-        pod: &'a Pod,
-        node_infos: &BTreeMap<&'a str, NodeInfo<'a>>,
-        namespaces: &Namespaces,
-    ) -> Self {
+    pub fn new(pod: &'a Pod, node_infos: &'a NodeView<'a>, namespaces: &Namespaces) -> Self {
         let ((affinity, preferred_affinity), (anti_affinity, preferred_anti_affinity)) =
             (terms(pod, true), terms(pod, false));
         let mut result = AffinityState::default();
-        for node_info in node_infos.values() {
+        for node_info in node_infos.iter_with_anti_affinity() {
             for existing in &node_info.anti_affinity_pods {
                 for term in terms(existing, false)
                     .0
@@ -223,7 +224,7 @@ impl<'a> AffinityState<'a> {
     }
 
     /// Returns the reason why the node violates a required term, if it does.
-    pub fn check_node(&self, node_info: &NodeInfo<'_>) -> Option<&'static str> {
+    pub fn check_node(&self, node_info: &NodeInfo) -> Option<&'static str> {
         let in_any = |domains: &BTreeSet<Domain<'_>>| {
             domains.iter().any(|(key, value)| node_info.label(key) == Some(value))
         };
@@ -245,7 +246,7 @@ impl<'a> AffinityState<'a> {
 
     /// Returns the sum of the preferred terms' weights in the node's topology domains.
     /// Anti-affinity counts as negative.
-    pub fn score_node(&self, node_info: &NodeInfo<'_>) -> i64 {
+    pub fn score_node(&self, node_info: &NodeInfo) -> i64 {
         self.weights
             .iter()
             .filter(|((key, value), _)| node_info.label(key) == Some(value))

@@ -3,7 +3,10 @@
 //! It always equals an index rebuilt from the latest version of every Pod. Terminal Pods are left
 //! out.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 use k8s_openapi::api::core::v1::Pod;
 use piecework_api::pod::{has_terminated, node as node_of};
@@ -36,58 +39,45 @@ impl PlacedPod {
 #[derive(Debug, Default, PartialEq)]
 pub struct PodIndex {
     /// Pods for which [`needs_scheduling`] is true.
-    pub waiting: BTreeMap<String, Arc<Pod>>,
+    pub queue: SchedulingQueue,
     /// Non-terminal Pods that are bound to a node.
     pub placed: BTreeMap<String, Arc<PlacedPod>>,
-    /// The Pods in `waiting`, in scheduling order.
-    pub queue: SchedulingQueue,
+    changed: BTreeSet<String>,
 }
 
 impl PodIndex {
-    fn dequeue(&mut self, pod: &Pod) {
-        if let Some(queued) = self.waiting.get(uid(pod)) {
-            self.queue.remove(queued);
-        }
-    }
-
     /// Records the latest version of a Pod.
     ///
     /// Returns whether the change can affect scheduling: the Pod entered or left the pending or
     /// placed set, or its requirements or labels changed.
     pub fn update(&mut self, pod: &Arc<Pod>) -> bool {
-        self.dequeue(pod);
         if needs_scheduling(pod) {
-            self.queue.insert(pod);
+            // Restoring a backup can undo a binding.
+            if self.placed.contains_key(uid(pod)) {
+                self.remove(pod);
+            }
+            return self.queue.insert(pod);
         }
-        let same_pending = |old: &Arc<Pod>, new: &Arc<Pod>| {
-            old.metadata.labels == new.metadata.labels
-                && old.metadata.owner_references == new.metadata.owner_references
-                && old.spec == new.spec
-        };
-        let waiting_changed = update_entry(
-            &mut self.waiting,
-            uid(pod),
-            needs_scheduling(pod).then(|| pod.clone()),
-            same_pending,
-        );
-        let same_placed = |old: &Arc<PlacedPod>, new: &Arc<PlacedPod>| {
-            topology_inputs(&old.pod) == topology_inputs(&new.pod) && old.demand == new.demand
-        };
-        let placed_changed = update_entry(
-            &mut self.placed,
-            uid(pod),
-            PlacedPod::from_pod(pod).map(Arc::new),
-            same_placed,
-        );
-        waiting_changed || placed_changed
+        let Some(new) = PlacedPod::from_pod(pod).map(Arc::new) else { return self.remove(pod) };
+        self.queue.remove(uid(pod));
+        self.changed.insert(uid(pod).to_owned());
+        self.placed.insert(uid(pod).to_owned(), new.clone()).is_none_or(|old| {
+            topology_inputs(&old.pod) != topology_inputs(pod) || old.demand != new.demand
+        })
     }
 
     /// Removes a deleted Pod. Returns whether it was pending or placed.
     pub fn remove(&mut self, pod: &Pod) -> bool {
-        self.dequeue(pod);
-        let was_waiting = self.waiting.remove(uid(pod)).is_some();
-        let was_placed = self.placed.remove(uid(pod)).is_some();
-        was_waiting || was_placed
+        let was_known = self.queue.remove(uid(pod)) || self.placed.remove(uid(pod)).is_some();
+        if was_known {
+            self.changed.insert(uid(pod).to_owned());
+        }
+        was_known
+    }
+
+    /// Returns the UIDs of the Pods that left `queue` or changed in `placed` since the last call.
+    pub fn take_changed(&mut self) -> BTreeSet<String> {
+        std::mem::take(&mut self.changed)
     }
 }
 
@@ -99,24 +89,6 @@ fn topology_inputs(pod: &Pod) -> (Option<&BTreeMap<String, String>>, bool) {
 
 fn uid(pod: &Pod) -> &str {
     pod.metadata.uid.as_deref().unwrap_or_default()
-}
-
-/// Inserts, replaces or removes an entry. Returns whether it changed.
-fn update_entry<T>(
-    map: &mut BTreeMap<String, T>,
-    uid: &str,
-    value: Option<T>,
-    same: impl Fn(&T, &T) -> bool,
-) -> bool {
-    let Some(value) = value else { return map.remove(uid).is_some() };
-    match map.get_mut(uid) {
-        Some(old) => {
-            let changed = !same(old, &value);
-            *old = value;
-            changed
-        }
-        None => map.insert(uid.to_owned(), value).is_none(),
-    }
 }
 
 #[cfg(test)]
@@ -155,7 +127,7 @@ mod tests {
             let mut pods = PodIndex::default();
             let pod = pod(0, &state, 1);
             let (changed, changed_again) = (pods.update(&pod), pods.update(&pod));
-            let actual = match (pods.waiting.len(), pods.placed.len()) {
+            let actual = match (pods.queue.len(), pods.placed.len()) {
                 (1, 0) => "pending",
                 (0, 1) => "placed",
                 _ => "nothing",
@@ -217,6 +189,7 @@ mod tests {
             )
         ) {
             let (mut incremental, mut live) = (PodIndex::default(), BTreeMap::new());
+            let mut mirror = BTreeMap::new();
             for (uid, state) in changes {
                 match state {
                     Some((state, cpu)) => {
@@ -234,7 +207,13 @@ mod tests {
                 for pod in live.values() {
                     rebuilt.update(pod);
                 }
-                prop_assert_eq!(&incremental, &rebuilt);
+                prop_assert_eq!(&incremental.queue, &rebuilt.queue);
+                prop_assert_eq!(&incremental.placed, &rebuilt.placed);
+                for uid in incremental.take_changed() {
+                    mirror.remove(&uid);
+                    mirror.extend(incremental.placed.get(&uid).map(|pod| (uid, pod.clone())));
+                }
+                prop_assert_eq!(&mirror, &rebuilt.placed);
             }
         }
     }

@@ -16,6 +16,7 @@ use k8s_openapi::{
 use piecework_api::{label_selector, pod::condition};
 
 use crate::{
+    NodeView,
     filter::{self, NodeInfo},
     placer::ReasonCounts,
     pod_affinity::{self, Namespaces},
@@ -65,10 +66,10 @@ fn is_being_preempted(pod: &Pod) -> bool {
 /// its nominated node. A nominated node that is no longer suitable is ignored.
 fn check_eligibility(
     pod: &Pod,
-    node_infos: &BTreeMap<&str, NodeInfo<'_>>,
+    node_infos: &NodeView<'_>,
     resolvable: &BTreeSet<&str>,
 ) -> Option<&'static str> {
-    let has_terminating_victim = |node_info: &NodeInfo<'_>| {
+    let has_terminating_victim = |node_info: &NodeInfo| {
         node_info
             .placed
             .iter()
@@ -92,8 +93,8 @@ fn check_eligibility(
 pub struct VictimSearch<'a> {
     budgets: &'a [Arc<PodDisruptionBudget>],
     namespaces: &'a Namespaces,
-    /// Victims so far, by namespace and name.
-    chosen: BTreeSet<(Option<&'a str>, Option<&'a str>)>,
+    /// Victims so far, by address.
+    chosen: BTreeSet<*const Pod>,
     /// The priority, requests and reasons of the last failed search on each node. Thousands of Pods
     /// of one Job may repeat the same search.
     failure_cache: BTreeMap<&'a str, (i32, Demand, Vec<String>)>,
@@ -118,19 +119,19 @@ impl<'a> VictimSearch<'a> {
     ///
     /// Returns [`NoVictims`] if the Pod is not eligible to preempt, or if preemption helps on no
     /// node.
-    pub fn choose(
+    pub fn choose<'n>(
         &mut self,
         pod: &Pod,
         demand: &Demand,
-        node_infos: &BTreeMap<&'a str, NodeInfo<'a>>,
+        node_infos: &'n NodeView<'a>,
         resolvable: &BTreeSet<&str>,
-        find_blockers: impl Fn(&NodeInfo<'a>) -> Result<Vec<&'a Arc<Pod>>, &'static str>,
+        find_blockers: impl Fn(&'n NodeInfo) -> Result<Vec<&'n Arc<Pod>>, &'static str>,
     ) -> Result<Victims<'a>, NoVictims> {
         if let Some(node_reasons) = check_eligibility(pod, node_infos, resolvable) {
             return Err(NoVictims { reason: node_reasons.to_owned(), keeps_nomination: true });
         }
         let (mut reasons, mut candidates) = (ReasonCounts::default(), Vec::new());
-        for (name, node_info) in node_infos {
+        for (name, node_info) in node_infos.iter() {
             if !resolvable.contains(name) {
                 reasons.add("Preemption is not helpful for scheduling".to_owned());
                 continue;
@@ -146,13 +147,13 @@ impl<'a> VictimSearch<'a> {
                     Err(reason) => Err(vec![reason.to_owned()]),
                 });
             match candidate {
-                Ok(candidate) => candidates.push((*name, candidate)),
+                Ok(candidate) => candidates.push((name, candidate)),
                 Err(node_reasons) => {
                     node_reasons.into_iter().for_each(|reason| reasons.add(reason))
                 }
             }
         }
-        let cost = |(name, NodeCandidate { pods, violations }): &(&'a str, NodeCandidate<'a>)| {
+        let cost = |(name, NodeCandidate { pods, violations }): &(&'a str, NodeCandidate<'n>)| {
             let pods: Vec<&&Arc<Pod>> = pods.iter().filter(|pod| !terminates_soon(pod)).collect();
             let highest = pods.iter().map(|pod| priority(pod)).max();
             // Offset negative priorities so that adding a victim never lowers the cost.
@@ -165,10 +166,8 @@ impl<'a> VictimSearch<'a> {
         };
         match candidates.into_iter().min_by_key(cost) {
             Some((node, candidate)) => {
-                let new_victims = candidate.pods.into_iter().filter(|pod| {
-                    self.chosen
-                        .insert((pod.metadata.namespace.as_deref(), pod.metadata.name.as_deref()))
-                });
+                let new_victims =
+                    candidate.pods.into_iter().filter(|pod| self.chosen.insert(Arc::as_ptr(pod)));
                 Ok(Victims { node, pods: new_victims.cloned().collect() })
             }
             None => Err(NoVictims {
@@ -178,15 +177,15 @@ impl<'a> VictimSearch<'a> {
         }
     }
 
-    fn evaluate_node(
+    fn evaluate_node<'n>(
         &mut self,
         node: &'a str,
         pod: &Pod,
         demand: &Demand,
-        node_info: &NodeInfo<'a>,
-        node_infos: &BTreeMap<&str, NodeInfo<'_>>,
+        node_info: &'n NodeInfo,
+        node_infos: &NodeView<'_>,
         blockers: &[&Arc<Pod>],
-    ) -> Result<NodeCandidate<'a>, Vec<String>> {
+    ) -> Result<NodeCandidate<'n>, Vec<String>> {
         // Fast path: avoid scanning the node's Pods for each of thousands of pending Pods.
         if node_info.lowest_priority >= priority(pod) {
             return Err(vec!["No preemption victims found for incoming pod".to_owned()]);
@@ -199,9 +198,8 @@ impl<'a> VictimSearch<'a> {
             return Err(reasons.clone());
         }
         let stays = |other: &Pod| {
-            let name = (other.metadata.namespace.as_deref(), other.metadata.name.as_deref());
             other.metadata.deletion_timestamp.is_none()
-                && !self.chosen.contains(&name)
+                && !self.chosen.contains(&std::ptr::from_ref(other))
                 && !contains(blockers, other)
         };
         let required_peers =
@@ -295,7 +293,7 @@ fn consumes_budget(budget: &PodDisruptionBudget, pod: &Pod) -> bool {
 fn select_victims<'a>(
     pod: &Pod,
     demand: &Demand,
-    node_info: &NodeInfo<'a>,
+    node_info: &'a NodeInfo,
     required_peers: &[&Arc<Pod>],
     blockers: &[&Arc<Pod>],
     budgets: &[Arc<PodDisruptionBudget>],
@@ -305,7 +303,7 @@ fn select_victims<'a>(
             && (contains(blockers, other) || !contains(required_peers, other))
     };
     let mut preemptible: Vec<&'a Arc<Pod>> =
-        node_info.placed.iter().copied().filter(is_preemptible).collect();
+        node_info.placed.iter().filter(is_preemptible).collect();
     let mut simulated = node_info.clone();
     preemptible.iter().for_each(|other| simulated.release(&Demand::from_pod(other)));
     let shortages = filter::check_resources(demand, &simulated);

@@ -58,11 +58,21 @@ pub fn add(total: &mut Amounts, other: &Amounts) {
     other.iter().for_each(|(name, amount)| add_resource(total, name, *amount));
 }
 
-/// Adds `amount` to the resource `name` in `total`.
+/// Adds `amount` to the resource `name` in `total`. The sum is not capped, so that it can be
+/// undone. Billions of the largest quantities fit.
 pub fn add_resource(total: &mut Amounts, name: &str, amount: Quantity) {
     match total.get_mut(name) {
-        Some(sum) => *sum = sum.saturating_add(amount),
+        Some(sum) => sum.nano += amount.nano,
         None => drop(total.insert(name.to_owned(), amount)),
+    }
+}
+
+/// Undoes [`add_resource`], and drops the entry if nothing is left.
+pub(crate) fn subtract_resource(total: &mut Amounts, name: &str, amount: Quantity) {
+    let Some(sum) = total.get_mut(name) else { return };
+    sum.nano -= amount.nano;
+    if sum.nano == 0 {
+        total.remove(name);
     }
 }
 
@@ -112,6 +122,11 @@ impl Demand {
     /// Adds the requests and the Pod's slot to `total`.
     pub(crate) fn add_to(&self, total: &mut Amounts) {
         self.usage().for_each(|(name, amount)| add_resource(total, name, amount));
+    }
+
+    /// Undoes [`Demand::add_to`].
+    pub(crate) fn subtract_from(&self, total: &mut Amounts) {
+        self.usage().for_each(|(name, amount)| subtract_resource(total, name, amount));
     }
 
     /// Returns the request for `resource`, or the default assumed for scoring if there is none.

@@ -6,19 +6,25 @@ use k8s_openapi::api::core::v1::Pod;
 use piecework_api::affinity;
 
 use crate::{
-    filter::NodeInfo, pod_affinity::AffinityState, requests::Demand, spread::SpreadState, taint,
+    filter::NodeInfo,
+    pod_affinity::{self, AffinityState},
+    requests::Demand,
+    spread::SpreadState,
+    taint,
 };
 
 /// A node's score; higher is better. In order: fewer untolerated `PreferNoSchedule` taints, more
-/// preferred affinity weight, a more even spread, more free CPU and memory (in thousandths), fewer
-/// Pods.
-pub type Score = (Reverse<usize>, i64, i64, i128, Reverse<i64>);
+/// preferred affinity weight, a more even spread, more vacancy.
+pub type Score = (Reverse<usize>, i64, i64, Vacancy);
+
+/// How empty a node is: more free CPU and memory (in thousandths), then fewer Pods.
+pub type Vacancy = (i128, Reverse<i64>);
 
 /// Scores a node for `pod`.
 pub fn score_node(
     pod: &Pod,
     demand: &Demand,
-    node_info: &NodeInfo<'_>,
+    node_info: &NodeInfo,
     affinity_state: &AffinityState<'_>,
     spread: &SpreadState<'_>,
 ) -> Score {
@@ -31,22 +37,31 @@ pub fn score_node(
             taint.effect == "PreferNoSchedule" && !taint::is_tolerated(taint, tolerations)
         })
         .count();
-    let preference = spec.map_or(0, |spec| affinity::score_preferred_terms(spec, node_info.node));
-    let free: i128 = ["cpu", "memory"]
-        .iter()
-        .map(|resource| compute_free_share(demand, node_info, resource))
-        .sum();
+    let preference = spec.map_or(0, |spec| affinity::score_preferred_terms(spec, &node_info.node));
     (
         Reverse(soft_taints),
         preference.saturating_add(affinity_state.score_node(node_info)),
         spread.score_node(node_info),
-        free,
-        Reverse(node_info.pod_count),
+        measure_vacancy(demand, node_info),
     )
 }
 
+/// Returns whether more than taints and vacancy can contribute to the Pod's scores.
+pub(crate) fn has_preferences(pod: &Pod) -> bool {
+    let affinity =
+        pod.spec.as_ref().and_then(|spec| spec.affinity.as_ref()?.node_affinity.as_ref());
+    affinity
+        .is_some_and(|terms| terms.preferred_during_scheduling_ignored_during_execution.is_some())
+        || pod_affinity::selects_pods(pod)
+}
+
+pub(crate) fn measure_vacancy(demand: &Demand, node_info: &NodeInfo) -> Vacancy {
+    let free = |resource| compute_free_share(demand, node_info, resource);
+    (free("cpu") + free("memory"), Reverse(node_info.pod_count))
+}
+
 /// Returns the fraction of a resource that remains free after placing the Pod, in thousandths.
-fn compute_free_share(demand: &Demand, node_info: &NodeInfo<'_>, resource: &str) -> i128 {
+fn compute_free_share(demand: &Demand, node_info: &NodeInfo, resource: &str) -> i128 {
     let allocatable = node_info.allocatable.get(resource).copied().unwrap_or_default().nano;
     let used = node_info
         .scoring_usage

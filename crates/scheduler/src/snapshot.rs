@@ -6,12 +6,9 @@ use std::{
 };
 
 use jiff::Timestamp;
-use k8s_openapi::api::{
-    core::v1::{Node, Pod},
-    policy::v1::PodDisruptionBudget,
-};
+use k8s_openapi::api::{core::v1::Pod, policy::v1::PodDisruptionBudget};
 
-use crate::{claims::Claims, pod_affinity::Namespaces, pods::PlacedPod};
+use crate::{ClusterState, claims::Claims, pod_affinity::Namespaces};
 
 /// The order in which Pods of equal priority get capacity.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -31,11 +28,10 @@ pub type GangQuorums = BTreeMap<String, usize>;
 pub struct Snapshot<'a> {
     pub now: Timestamp,
     pub order: SchedulingOrder,
-    pub nodes: &'a [Arc<Node>],
-    pub placed: &'a [Arc<PlacedPod>],
+    pub cluster: &'a ClusterState,
     /// The Pods to schedule, in any order. A gang is either complete or absent.
     pub pending: &'a [Arc<Pod>],
-    /// If `pending` is only the head of the queue, its [`crate::queue::SchedulingRound::frontier`].
+    /// If `pending` is only the head of the queue, its [`crate::queue::Selection::frontier`].
     pub frontier: &'a [Arc<Pod>],
     pub namespaces: &'a Namespaces,
     pub claims: &'a Claims,
@@ -45,13 +41,13 @@ pub struct Snapshot<'a> {
 
 impl Default for Snapshot<'_> {
     fn default() -> Self {
+        static NO_NODES: LazyLock<ClusterState> = LazyLock::new(ClusterState::default);
         static NO_CLAIMS: LazyLock<Claims> = LazyLock::new(Claims::default);
         static NO_QUORUMS: GangQuorums = GangQuorums::new();
         Snapshot {
             now: Timestamp::UNIX_EPOCH,
             order: SchedulingOrder::default(),
-            nodes: &[],
-            placed: &[],
+            cluster: &NO_NODES,
             pending: &[],
             frontier: &[],
             namespaces: &[],

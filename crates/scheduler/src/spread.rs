@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use k8s_openapi::api::core::v1::{Pod, TopologySpreadConstraint};
 use piecework_api::{affinity, label_selector};
 
-use crate::{filter::NodeInfo, taint};
+use crate::{NodeView, filter::NodeInfo, taint};
 
 /// Rejection reason: the node's domain has too many matching Pods.
 pub const MAX_SKEW_EXCEEDED: &str = "node(s) didn't match pod topology spread constraints";
@@ -32,7 +32,7 @@ struct DomainCounts<'a> {
 
 impl<'a> SpreadState<'a> {
     /// Counts the matching Pods for each constraint of `pod`.
-    pub fn new(pod: &'a Pod, node_infos: &BTreeMap<&'a str, NodeInfo<'a>>) -> Self {
+    pub fn new(pod: &'a Pod, node_infos: &'a NodeView<'a>) -> Self {
         let mut result = SpreadState::default();
         let constraints = pod
             .spec
@@ -47,7 +47,7 @@ impl<'a> SpreadState<'a> {
             for constraint in &group {
                 // A node is eligible only if it has the topology keys of all constraints with the
                 // same `whenUnsatisfiable`.
-                let has_all_keys = |node_info: &&NodeInfo<'a>| {
+                let has_all_keys = |node_info: &&NodeInfo| {
                     group.iter().all(|other| node_info.label(&other.topology_key).is_some())
                 };
                 let counts = DomainCounts::new(
@@ -65,7 +65,7 @@ impl<'a> SpreadState<'a> {
     }
 
     /// Returns the reason why the node violates a `DoNotSchedule` constraint, if it does.
-    pub fn check_node(&self, node_info: &NodeInfo<'_>) -> Option<&'static str> {
+    pub fn check_node(&self, node_info: &NodeInfo) -> Option<&'static str> {
         for counts in &self.hard {
             let Some(value) = node_info.label(counts.key) else {
                 return Some(
@@ -81,7 +81,7 @@ impl<'a> SpreadState<'a> {
     }
 
     /// Scores the node by the `ScheduleAnyway` constraints. Fewer matching Pods score higher.
-    pub fn score_node(&self, node_info: &NodeInfo<'_>) -> i64 {
+    pub fn score_node(&self, node_info: &NodeInfo) -> i64 {
         let domain_count = |counts: &DomainCounts<'_>| {
             node_info
                 .label(counts.key)
@@ -96,7 +96,7 @@ impl<'a> SpreadState<'a> {
 fn is_eligible_node(
     pod: &Pod,
     constraint: &TopologySpreadConstraint,
-    node_info: &NodeInfo<'_>,
+    node_info: &NodeInfo,
 ) -> bool {
     let Some(spec) = pod.spec.as_ref() else { return false };
     let honors_affinity = constraint.node_affinity_policy.as_deref() != Some("Ignore");
@@ -105,7 +105,7 @@ fn is_eligible_node(
     let blocks_scheduling = |taint: &&k8s_openapi::api::core::v1::Taint| {
         matches!(taint.effect.as_str(), "NoSchedule" | "NoExecute")
     };
-    (!honors_affinity || affinity::matches(spec, node_info.node))
+    (!honors_affinity || affinity::matches(spec, &node_info.node))
         && (!honors_taints
             || node_info
                 .taints
@@ -115,14 +115,11 @@ fn is_eligible_node(
 }
 
 impl<'a> DomainCounts<'a> {
-    fn new<'r>(
+    fn new(
         pod: &Pod,
         constraint: &'a TopologySpreadConstraint,
-        node_infos: impl Iterator<Item = &'r NodeInfo<'a>>,
-    ) -> Self
-    where
-        'a: 'r,
-    {
+        node_infos: impl Iterator<Item = &'a NodeInfo>,
+    ) -> Self {
         let key = constraint.topology_key.as_str();
         let mut counts: BTreeMap<&'a str, i64> = BTreeMap::new();
         for node_info in node_infos {

@@ -65,8 +65,9 @@ pub(crate) fn schedule_with(
     claims: &Claims,
     budgets: &[Arc<PodDisruptionBudget>],
 ) -> Vec<SchedulingDecision> {
+    let cluster = &ClusterState::new(nodes, placed);
     let snapshot =
-        Snapshot { nodes, placed, pending, namespaces, claims, budgets, ..Snapshot::default() };
+        Snapshot { cluster, pending, namespaces, claims, budgets, ..Snapshot::default() };
     crate::schedule(&snapshot, &mut Memory::default())
 }
 

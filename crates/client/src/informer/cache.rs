@@ -4,14 +4,20 @@
 //! order.
 
 use std::{
-    collections::{BTreeMap, BTreeSet, btree_map::Entry},
-    ops::Bound,
-    sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard},
+    collections::BTreeMap,
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kube::Resource;
+use piecework_codec::Codec;
 use tokio::sync::SetOnce;
+
+use super::{
+    index::{Index, IndexFunction},
+    objects::{ObjectMap, PackingPolicy},
+    packer::Packer,
+};
 
 /// A change to one object. The cache is updated before handlers receive it.
 #[derive(Debug)]
@@ -66,55 +72,21 @@ pub fn object_key(metadata: &ObjectMeta) -> String {
     }
 }
 
-type IndexFunction<K> = Box<dyn Fn(&K) -> Vec<String> + Send + Sync>;
-
-struct Index<K> {
-    function: IndexFunction<K>,
-    /// Keys by index value.
-    keys: BTreeMap<String, BTreeSet<Arc<str>>>,
-}
-
-impl<K> Index<K> {
-    fn insert(&mut self, key: &Arc<str>, object: &K) {
-        for value in (self.function)(object) {
-            self.keys.entry(value).or_default().insert(Arc::clone(key));
-        }
-    }
-
-    fn replace(&mut self, key: &Arc<str>, old: &K, new: &K) {
-        // Most updates do not affect the index.
-        if (self.function)(old) != (self.function)(new) {
-            self.remove(key, old);
-            self.insert(key, new);
-        }
-    }
-
-    fn remove(&mut self, key: &str, object: &K) {
-        for value in (self.function)(object) {
-            if let Some(keys) = self.keys.get_mut(&value) {
-                keys.remove(key);
-                if keys.is_empty() {
-                    self.keys.remove(&value);
-                }
-            }
-        }
-    }
-}
+/// The objects of a list by key. `None` stands for the cached version.
+pub(super) type StagedList<K> = BTreeMap<String, Option<Arc<K>>>;
 
 struct CacheContents<K> {
-    objects: BTreeMap<Arc<str>, Arc<K>>,
+    objects: ObjectMap<K>,
     indexes: BTreeMap<String, Index<K>>,
 }
 
-impl<K> CacheContents<K> {
-    fn index(&self, name: &str) -> &Index<K> {
-        self.indexes.get(name).unwrap_or_else(|| panic!("the informer has no index {name}"))
-    }
+fn get_index<'a, K>(indexes: &'a BTreeMap<String, Index<K>>, name: &str) -> &'a Index<K> {
+    indexes.get(name).unwrap_or_else(|| panic!("the informer has no index {name}"))
 }
 
 /// A handle to the cache; clones share it. Reads never wait for the network.
 pub struct Cache<K> {
-    contents: Arc<RwLock<CacheContents<K>>>,
+    contents: Arc<Mutex<CacheContents<K>>>,
     /// `SetOnce` wakes waiters in FIFO order. A `watch` channel's random order would make
     /// simulations irreproducible.
     synced: Arc<SetOnce<()>>,
@@ -130,25 +102,21 @@ impl<K> std::fmt::Debug for Cache<K> {
     fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         formatter
             .debug_struct("Cache")
-            .field("objects", &self.read().objects.len())
+            .field("objects", &self.len())
             .field("synced", &self.synced.initialized())
             .finish()
     }
 }
 
 impl<K> Cache<K> {
-    fn read(&self) -> RwLockReadGuard<'_, CacheContents<K>> {
-        self.contents.read().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn write(&self) -> RwLockWriteGuard<'_, CacheContents<K>> {
-        self.contents.write().unwrap_or_else(PoisonError::into_inner)
+    fn lock(&self) -> MutexGuard<'_, CacheContents<K>> {
+        self.contents.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub(super) fn new(synced: Arc<SetOnce<()>>) -> Self {
         Cache {
-            contents: Arc::new(RwLock::new(CacheContents {
-                objects: BTreeMap::new(),
+            contents: Arc::new(Mutex::new(CacheContents {
+                objects: ObjectMap::new(),
                 indexes: BTreeMap::new(),
             })),
             synced,
@@ -157,17 +125,22 @@ impl<K> Cache<K> {
 
     /// Returns the object with the given [`object_key`].
     pub fn get(&self, key: &str) -> Option<Arc<K>> {
-        self.read().objects.get(key).map(Arc::clone)
+        self.lock().objects.get(key)
     }
 
-    /// Returns all objects in key order.
+    /// Returns all objects in key order. This decodes every packed object.
     pub fn list(&self) -> Vec<Arc<K>> {
-        self.read().objects.values().map(Arc::clone).collect()
+        self.lock().objects.list()
+    }
+
+    /// Like [`Self::list`], but omits the objects that match [`PackingPolicy::is_packable`].
+    pub fn list_except_packable(&self) -> Vec<Arc<K>> {
+        self.lock().objects.list_except_packable()
     }
 
     /// Returns the number of cached objects.
     pub fn len(&self) -> usize {
-        self.read().objects.len()
+        self.lock().objects.keys().len()
     }
 
     /// Returns `true` if the cache has no objects.
@@ -187,44 +160,43 @@ impl<K> Cache<K> {
     /// Performs several index lookups atomically, so an object that moves between them is neither
     /// missed nor duplicated.
     pub fn by_indexes<const N: usize>(&self, lookups: [(&str, &str); N]) -> Vec<Arc<K>> {
-        let contents = self.read();
-        let keys = lookups
-            .iter()
-            .flat_map(|(name, value)| contents.index(name).keys.get(*value).into_iter().flatten());
-        keys.filter_map(|key| contents.objects.get(key).map(Arc::clone)).collect()
+        let CacheContents { objects, indexes } = &mut *self.lock();
+        let keys = lookups.iter().flat_map(|(name, value)| get_index(indexes, name).keys(value));
+        objects.get_group(&keys.collect::<Vec<_>>())
+    }
+
+    /// Returns the keys of the results of [`Self::by_index`], without unpacking any object.
+    pub fn keys_by_index(&self, name: &str, value: &str) -> Vec<String> {
+        get_index(&self.lock().indexes, name).keys(value).map(|key| key.to_string()).collect()
+    }
+
+    /// Like [`Self::by_index`], but reads one object at a time and lets them be packed again. An
+    /// object that changes during the scan may no longer have `value`.
+    pub fn scan_index(&self, name: &str, value: &str) -> impl Iterator<Item = Arc<K>> {
+        self.keys_by_index(name, value).into_iter().filter_map(|key| self.get(&key))
     }
 
     /// Returns the first result of [`Self::by_index`] that matches `predicate`, without collecting
-    /// the rest.
+    /// the rest. `predicate` must not use this cache.
     pub fn find_by_index(
         &self,
         name: &str,
         value: &str,
         predicate: impl Fn(&K) -> bool,
     ) -> Option<Arc<K>> {
-        let contents = self.read();
-        let keys = contents.index(name).keys.get(value)?;
-        keys.iter()
-            .filter_map(|key| contents.objects.get(key))
-            .find(|object| predicate(object))
-            .map(Arc::clone)
+        let CacheContents { objects, indexes } = &mut *self.lock();
+        let keys = get_index(indexes, name).keys(value);
+        keys.filter_map(|key| objects.get(key)).find(|object| predicate(object))
     }
 
     /// Returns `true` if [`Self::by_index`] would return any object.
     pub fn any_by_index(&self, name: &str, value: &str) -> bool {
-        self.read().index(name).keys.contains_key(value)
+        get_index(&self.lock().indexes, name).keys(value).next().is_some()
     }
 
     /// Returns the index values that start with `prefix`, in order.
     pub fn index_values(&self, name: &str, prefix: &str) -> Vec<String> {
-        let contents = self.read();
-        let from_prefix =
-            contents.index(name).keys.range::<str, _>((Bound::Included(prefix), Bound::Unbounded));
-        from_prefix
-            .map(|(value, _)| value)
-            .take_while(|value| value.starts_with(prefix))
-            .cloned()
-            .collect()
+        get_index(&self.lock().indexes, name).list_values(prefix)
     }
 
     /// Waits until the initial list is cached and delivered to handlers. Never resolves if the
@@ -233,13 +205,21 @@ impl<K> Cache<K> {
         self.synced.wait().await;
     }
 
+    /// The cache must be empty.
     pub(super) fn add_index(&self, name: String, function: IndexFunction<K>) {
-        let mut contents = self.write();
-        let mut index = Index { function, keys: BTreeMap::new() };
-        for (key, object) in &contents.objects {
-            index.insert(key, object);
-        }
-        contents.indexes.insert(name, index);
+        self.lock().indexes.insert(name, Index::new(function));
+    }
+
+    /// The cache must be empty.
+    pub(super) fn set_packing(&self, policy: PackingPolicy<K>)
+    where
+        K: Codec + PartialEq,
+    {
+        self.lock().objects = ObjectMap::with_packing(policy, Packer::new());
+    }
+
+    pub(super) fn has_packing(&self) -> bool {
+        self.lock().objects.has_packing()
     }
 }
 
@@ -248,20 +228,12 @@ fn is_same_version(left: &ObjectMeta, right: &ObjectMeta) -> bool {
 }
 
 impl<K: Resource> CacheContents<K> {
-    fn put(&mut self, key: String, new: Arc<K>) -> Vec<Delta<K>> {
-        let (key, old) = match self.objects.entry(key.into()) {
-            Entry::Occupied(cached) if is_same_version(cached.get().meta(), new.meta()) => {
-                return Vec::new();
-            }
-            Entry::Occupied(mut cached) => {
-                (Arc::clone(cached.key()), Some(cached.insert(Arc::clone(&new))))
-            }
-            Entry::Vacant(entry) => {
-                let key = Arc::clone(entry.key());
-                entry.insert(Arc::clone(&new));
-                (key, None)
-            }
-        };
+    fn put(&mut self, key: &str, new: Arc<K>) -> Vec<Delta<K>> {
+        let old = self.objects.get(key);
+        if old.as_ref().is_some_and(|old| is_same_version(old.meta(), new.meta())) {
+            return Vec::new();
+        }
+        let key = self.objects.insert(key, Arc::clone(&new));
         for index in self.indexes.values_mut() {
             match &old {
                 Some(old) => index.replace(&key, old, &new),
@@ -281,31 +253,24 @@ impl<K: Resource> CacheContents<K> {
         for index in self.indexes.values_mut() {
             index.remove(key, &old);
         }
-        if self.objects.is_empty() {
-            // An emptied `BTreeMap` keeps its root node, which would pin a memory page.
-            self.objects.clear();
-            self.indexes.values_mut().for_each(|index| index.keys.clear());
-        }
         Some(old)
     }
 }
 
 impl<K: Resource> Cache<K> {
-    /// Reuses the cached object if its version matches, so that a relist does not double memory
-    /// use.
-    pub(super) fn intern(&self, object: K) -> Arc<K> {
-        let cached = self
-            .get(&object_key(object.meta()))
-            .filter(|cached| is_same_version(cached.meta(), object.meta()));
-        cached.unwrap_or_else(|| Arc::new(object))
+    /// Returns an entry for a [`StagedList`]. An unchanged object is dropped, so that a relist does
+    /// not double memory use.
+    pub(super) fn stage(&self, object: Arc<K>) -> (String, Option<Arc<K>>) {
+        let key = object_key(object.meta());
+        let is_cached =
+            self.get(&key).is_some_and(|cached| is_same_version(cached.meta(), object.meta()));
+        (key, (!is_cached).then_some(object))
     }
 
     /// Replaces the contents with a full list. Returns deletions first, then other changes, each in
     /// key order.
-    pub(super) fn replace(&self, objects: Vec<Arc<K>>) -> Vec<Delta<K>> {
-        let objects: BTreeMap<String, Arc<K>> =
-            objects.into_iter().map(|object| (object_key(object.meta()), object)).collect();
-        let mut contents = self.write();
+    pub(super) fn replace(&self, objects: StagedList<K>) -> Vec<Delta<K>> {
+        let mut contents = self.lock();
         let deleted: Vec<Arc<str>> = contents
             .objects
             .keys()
@@ -315,17 +280,19 @@ impl<K: Resource> Cache<K> {
         let mut deltas: Vec<Delta<K>> =
             deleted.iter().filter_map(|key| contents.remove(key)).map(Delta::Deleted).collect();
         for (key, object) in objects {
-            deltas.extend(contents.put(key, object));
+            if let Some(object) = object {
+                deltas.extend(contents.put(&key, object));
+            }
         }
         deltas
     }
 
     pub(super) fn put(&self, object: Arc<K>) -> Vec<Delta<K>> {
-        self.write().put(object_key(object.meta()), object)
+        self.lock().put(&object_key(object.meta()), object)
     }
 
     pub(super) fn delete(&self, key: &str) -> Vec<Delta<K>> {
-        let removed = self.write().remove(key);
+        let removed = self.lock().remove(key);
         removed.map(Delta::Deleted).into_iter().collect()
     }
 }

@@ -8,15 +8,22 @@ pub mod decoding;
 mod events;
 #[cfg(test)]
 mod fault_tests;
+mod index;
+mod objects;
+mod packer;
+#[cfg(test)]
+mod packing_tests;
 mod reflector;
 #[cfg(test)]
 mod tests;
 
 use std::{convert::Infallible, fmt::Debug, sync::Arc, time::Duration};
 
+use cache::StagedList;
 pub use cache::{Cache, Delta, object_key};
 use decoding::Decoder;
 use kube::{Resource, api::ListParams};
+pub use objects::PackingPolicy;
 use piecework_codec::Codec;
 use reflector::{Reflector, Sink};
 use tokio::sync::SetOnce;
@@ -57,7 +64,7 @@ pub struct Informer<K> {
     decoder: Decoder<K>,
     transform: Option<Transform<K>>,
     /// Objects of the list in progress.
-    staged: Vec<Arc<K>>,
+    staged: StagedList<K>,
 }
 
 impl<K> Informer<K>
@@ -78,7 +85,7 @@ where
             batch_handlers: Vec::new(),
             decoder: decoding::decode_full,
             transform: None,
-            staged: Vec::new(),
+            staged: StagedList::new(),
         };
         (informer, cache)
     }
@@ -104,6 +111,17 @@ where
     /// Sets a custom decoder, to skip unused fields of frequently changing kinds.
     pub fn set_decoder(&mut self, decoder: Decoder<K>) {
         self.decoder = decoder;
+    }
+
+    /// Keeps objects that are not in use as compressed JSON.
+    ///
+    /// The initial list is then cached and delivered one object at a time, even to batch handlers,
+    /// because it may not fit in memory when decoded. Wait for [`Cache::synced`] before acting.
+    pub fn set_packing(&mut self, policy: PackingPolicy<K>)
+    where
+        K: PartialEq,
+    {
+        self.cache.set_packing(policy);
     }
 
     fn apply_transform(&self, object: &mut K) {
@@ -151,13 +169,21 @@ where
     K: Resource + Clone + Codec + Debug + Send + Sync + 'static,
 {
     fn stage(&mut self, text: &str) -> serde_json::Result<()> {
-        let object = self.decode(text)?;
-        self.staged.push(self.cache.intern(object));
+        let object = Arc::new(self.decode(text)?);
+        let (key, mut changed) = self.cache.stage(object);
+        if !self.synced.initialized()
+            && self.cache.has_packing()
+            && let Some(object) = changed.take()
+        {
+            let deltas = self.cache.put(object);
+            self.notify(&deltas);
+        }
+        self.staged.insert(key, changed);
         Ok(())
     }
 
     fn discard_staged(&mut self) {
-        self.staged = Vec::new();
+        self.staged.clear();
     }
 
     fn commit_staged(&mut self) {

@@ -39,7 +39,11 @@ impl<K: Watchable> MetadataCache for Cache<K> {
     }
 
     fn list_owned(&self, uid: &str) -> Vec<ObjectMeta> {
-        self.by_index(BY_OWNER, uid).iter().map(|object| object.meta().clone()).collect()
+        let scanned = self.scan_index(BY_OWNER, uid).map(|object| object.meta().clone());
+        // An object may have been released during the scan.
+        scanned
+            .filter(|meta| meta.owner_references.iter().flatten().any(|owner| owner.uid == uid))
+            .collect()
     }
 
     fn find_owned(&self, uid: &str, predicate: &dyn Fn(&ObjectMeta) -> bool) -> Option<ObjectMeta> {

@@ -93,6 +93,17 @@ pub fn strip_for_jobs(pod: &mut Pod) {
         (None, None, None, None);
 }
 
+/// Returns `true` for a Job's Pod that only waits for a node. The cache packs such Pods, and the
+/// Pod garbage collector skips them.
+pub fn is_waiting(pod: &Pod) -> bool {
+    let mut conditions = pod.status.iter().flat_map(|status| status.conditions.iter().flatten());
+    piecework_api::pod::node(pod).is_none()
+        && !piecework_api::pod::has_terminated(pod)
+        && pod.metadata.deletion_timestamp.is_none()
+        && ownership::controller(&pod.metadata).is_some_and(|owner| owner.kind == "Job")
+        && conditions.all(|condition| condition.type_ != "DisruptionTarget")
+}
+
 /// Keeps only claim volumes, which protect their claims from deletion.
 fn retain_claim_volumes(volumes: Option<Vec<Volume>>) -> Option<Vec<Volume>> {
     let mut claims: Vec<Volume> =
@@ -144,6 +155,22 @@ mod tests {
             },
         }))
         .unwrap()
+    }
+
+    #[test]
+    fn collectable_pods_are_not_waiting() {
+        let disrupted = json!({"conditions": [{"type": "DisruptionTarget", "status": "True"}]});
+        for (fields, expected) in [
+            (json!({"status": {"phase": "Pending"}}), true),
+            (json!({"status": {"phase": "Failed"}}), false),
+            (json!({"status": disrupted}), false),
+            (json!({"spec": {"nodeName": "n"}}), false),
+            (json!({"metadata": {"deletionTimestamp": "2026-01-01T00:00:00Z"}}), false),
+        ] {
+            let mut owned: Pod = piecework_codec::from_value(&fields).unwrap();
+            owned.metadata.owner_references = pod(Value::Null).metadata.owner_references;
+            assert_eq!(is_waiting(&owned), expected, "{fields}");
+        }
     }
 
     #[test]

@@ -1,4 +1,6 @@
 //! The informers shared by all controllers, one per kind.
+//!
+//! Jobs and their waiting Pods are packed (ADR 0052), so avoid reading all of them.
 
 mod cached_pods;
 mod fallback;
@@ -24,12 +26,15 @@ use kube::{Client, api::ListParams};
 use piecework_api::{kinds::Kind, pod};
 use piecework_client::{
     Api,
-    informer::{Cache, Informer},
+    informer::{Cache, Informer, PackingPolicy},
 };
-use piecework_reconcile::{job::pods::is_settled, ownership};
+use piecework_reconcile::{
+    job::{dependencies, pods::is_settled},
+    ownership,
+};
 
 use crate::{
-    Tasks,
+    Tasks, limits,
     registry::{self, OnlyMetadata},
 };
 
@@ -165,6 +170,14 @@ where
     }
 }
 
+fn build_packing_policy<K>(is_packable: fn(&K) -> bool) -> PackingPolicy<K> {
+    PackingPolicy {
+        is_packable,
+        recent_objects: limits::RECENT_DECODED_OBJECTS,
+        max_group_size: limits::MAX_PACKED_GROUP_SIZE,
+    }
+}
+
 fn owner_uids(meta: &ObjectMeta) -> Vec<String> {
     meta.owner_references.iter().flatten().map(|owner| owner.uid.clone()).collect()
 }
@@ -188,7 +201,11 @@ impl Informers {
         informers.cron_jobs.informer.set_decoder(fallback::decode_object);
         informers.jobs.informer.set_decoder(fallback::decode_object);
         informers.jobs.informer.set_transform(finished_jobs::strip);
+        // Each search for a dependency cycle may read all Jobs that wait for others.
+        let is_independent = |job: &Job| dependencies::find_pending(job).is_empty();
+        informers.jobs.informer.set_packing(build_packing_policy(is_independent));
         let pods = &mut informers.pods.informer;
+        pods.set_packing(build_packing_policy(cached_pods::is_waiting));
         pods.set_decoder(fallback::decode_pod);
         pods.set_transform(cached_pods::strip);
         pods.add_index(BY_JOB, |pod: &Pod| {

@@ -22,9 +22,9 @@ pub fn watch(informers: &mut Informers, queue: &Workqueue<String>) {
     let (queue, jobs) = (queue.clone(), informers.jobs.cache.clone());
     informers.service_accounts.informer.add_handler(move |delta: &Delta<ServiceAccount>| {
         let Delta::Added(account) = delta else { return };
-        jobs.by_index(BY_ACCOUNT, &object_key(&account.metadata))
-            .iter()
-            .for_each(|job| queue.add(object_key(&job.metadata)));
+        for key in jobs.keys_by_index(BY_ACCOUNT, &object_key(&account.metadata)) {
+            queue.add(key);
+        }
     });
 }
 

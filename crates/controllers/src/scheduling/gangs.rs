@@ -15,7 +15,7 @@ use piecework_client::{
 };
 use piecework_reconcile::{
     job::{conditions::is_finished, suspend::is_suspended},
-    ownership::uid,
+    ownership::{controller, uid},
 };
 use piecework_scheduler::{GangQuorums, SCHEDULER_NAME, SchedulingDecision, Snapshot, gang};
 use tokio::{sync::Notify, time::Instant};
@@ -58,9 +58,12 @@ impl GangTracker {
         tracker
     }
 
-    pub(super) fn collect_quorums(&self) -> GangQuorums {
+    /// Returns the quorums of the gangs to which `pods` belong.
+    pub(super) fn collect_quorums(&self, pods: &[Arc<Pod>]) -> GangQuorums {
         let jobs = self.jobs.lock().unwrap_or_else(PoisonError::into_inner);
-        jobs.iter().map(|(uid, gang)| (uid.clone(), gang.quorum)).collect()
+        let gangs =
+            pods.iter().filter_map(|pod| jobs.get_key_value(&controller(&pod.metadata)?.uid));
+        gangs.map(|(uid, gang)| (uid.clone(), gang.quorum)).collect()
     }
 
     /// Stops the release timers, because no Pod is pending.
@@ -130,7 +133,10 @@ impl Scheduler {
         for decision in decisions {
             if let SchedulingDecision::Unschedulable { pod, message, .. } = decision
                 && let Some(job) = job_uid(pod).filter(|_| gang::never_fits(message))
-                && self.reported.get(uid(&pod.metadata)).is_none_or(|last| last.message != *message)
+                && self
+                    .reported
+                    .get(uid(&pod.metadata))
+                    .is_none_or(|last| !last.has_message(message))
             {
                 messages.insert(job, message);
             }

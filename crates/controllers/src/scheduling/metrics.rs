@@ -42,11 +42,16 @@ pub(crate) struct SchedulerMetrics {
     preemptions: Counter,
     round_duration: Histogram,
     queue_wait: Histogram,
-    /// When each waiting Pod entered the queue, by UID.
-    queued_at: Mutex<BTreeMap<String, Timestamp>>,
+    /// The waiting Pods by UID.
+    waiting: Mutex<BTreeMap<Box<str>, WaitingPod>>,
     pods: Arc<Mutex<PodIndex>>,
     nodes: Cache<Node>,
     clock: Arc<dyn Clock>,
+}
+
+struct WaitingPod {
+    since: Timestamp,
+    is_unschedulable: bool,
 }
 
 impl SchedulerMetrics {
@@ -82,7 +87,7 @@ impl SchedulerMetrics {
                 // Upstream's buckets, continued to about two days for batch queues.
                 Histogram::new(exponential_buckets(0.01, 2.0, 25)),
             ),
-            queued_at: Mutex::default(),
+            waiting: Mutex::default(),
             registry,
             pods,
             nodes,
@@ -106,11 +111,15 @@ impl SchedulerMetrics {
 
     /// Tracks a Pod's time in the queue.
     pub(super) fn observe_pod(&self, delta: &Delta<Pod>) {
-        let mut queued_at = self.queued_at.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut waiting = self.waiting.lock().unwrap_or_else(PoisonError::into_inner);
         let (pod, uid) = (delta.object(), ownership::uid(&delta.object().metadata));
         if needs_scheduling(pod) && !matches!(delta, Delta::Deleted(_)) {
-            queued_at.entry(uid.to_owned()).or_insert_with(|| self.estimate_queue_entry(delta));
-        } else if let Some(since) = queued_at.remove(uid)
+            let since =
+                waiting.get(uid).map_or_else(|| self.estimate_queue_entry(delta), |pod| pod.since);
+            let is_unschedulable = pod::condition(pod, "PodScheduled")
+                .is_some_and(|condition| condition.reason.as_deref() == Some("Unschedulable"));
+            waiting.insert(uid.into(), WaitingPod { since, is_unschedulable });
+        } else if let Some(WaitingPod { since, .. }) = waiting.remove(uid)
             && pod::node(pod).is_some()
         {
             self.queue_wait.observe(self.seconds_since(since));
@@ -142,20 +151,14 @@ impl SchedulerMetrics {
 
     fn measure_queue(&self, registry: &mut Registry) {
         let mut gauge = |name, help| register(registry, name, help, Gauges::default());
-        let oldest =
-            self.queued_at.lock().unwrap_or_else(PoisonError::into_inner).values().min().copied();
+        let waiting = self.waiting.lock().unwrap_or_else(PoisonError::into_inner);
+        let oldest = waiting.values().map(|pod| pod.since).min();
         let wait = gauge("piecework_queue_longest_wait_seconds", "Wait of the oldest queued Pod");
         set(&wait, &[], oldest.map_or(0.0, |since| self.seconds_since(since)));
 
         let pending = gauge("scheduler_pending_pods", "Pods that are waiting for a node");
-        let pods = self.pods.lock().unwrap_or_else(PoisonError::into_inner);
-        let unschedulable = pods
-            .waiting
-            .values()
-            .filter_map(|pod| pod::condition(pod, "PodScheduled")?.reason.as_deref())
-            .filter(|reason| *reason == "Unschedulable")
-            .count();
-        set(&pending, &[("queue", "active")], (pods.waiting.len() - unschedulable) as f64);
+        let unschedulable = waiting.values().filter(|pod| pod.is_unschedulable).count();
+        set(&pending, &[("queue", "active")], (waiting.len() - unschedulable) as f64);
         set(&pending, &[("queue", "unschedulable")], unschedulable as f64);
     }
 

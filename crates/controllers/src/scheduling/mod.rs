@@ -4,42 +4,40 @@
 //! marks them unschedulable. Bindings are assumed until the watch confirms them, so no Pod is bound
 //! twice.
 
+mod cluster;
 mod deferred_reports;
 mod gangs;
 pub(crate) mod metrics;
+mod pacing;
+mod reports;
+mod round;
 mod storage;
 
 use std::{
     collections::BTreeMap,
-    sync::{
-        Arc, Mutex, PoisonError,
-        atomic::{AtomicUsize, Ordering},
-    },
+    sync::{Arc, Mutex, PoisonError, atomic::AtomicUsize},
     time::Duration,
 };
 
+use cluster::ClusterTracker;
 use deferred_reports::{DeferredReports, limit_reservation_reports};
 use futures::{StreamExt, stream};
 use gangs::GangTracker;
-use jiff::Timestamp;
 use k8s_openapi::api::{
-    core::v1::{
-        Binding, Namespace, Node, ObjectReference, PersistentVolume, PersistentVolumeClaim, Pod,
-    },
+    core::v1::{Binding, Namespace, ObjectReference, PersistentVolume, PersistentVolumeClaim, Pod},
     policy::v1::PodDisruptionBudget,
     storage::v1::StorageClass,
 };
 use kube::{Client, api::PropagationPolicy};
 use metrics::SchedulerMetrics;
-use piecework_api::{pod, strategy::time};
+use pacing::Pacing;
 use piecework_client::{
     Api,
     backoff::{Backoff, RetryLimits},
     clock::Clock,
     informer::{Cache, Delta},
-    metadata_only,
     owner::object_reference,
-    patch::{Patch, is_conflict, is_not_found},
+    patch::{is_conflict, is_not_found},
     path::find,
     recorder::{EventNote, EventType, Recorder},
 };
@@ -47,21 +45,14 @@ use piecework_reconcile::ownership::{self, ObjectRef};
 use piecework_scheduler::{
     Memory, SCHEDULER_NAME, SchedulingDecision, SchedulingOrder, Snapshot,
     pods::{PlacedPod, PodIndex},
-    preemption,
-    queue::SchedulingRound,
-    schedule,
+    preemption, schedule,
 };
-use serde_json::{Value, json};
+use reports::UnschedulableReport;
+use round::Round;
 use storage::{VolumeSelector, WriteOverlay};
 use tokio::{sync::Notify, time::Instant};
 
-use crate::{
-    Tasks,
-    informers::Informers,
-    limits,
-    metrics::Metrics,
-    writes::{self, FIELD_MANAGER},
-};
+use crate::{Tasks, informers::Informers, limits, metrics::Metrics, writes};
 
 const RETRY: RetryLimits =
     RetryLimits { base: limits::SCHEDULING_RETRY_BASE, cap: limits::SCHEDULING_RETRY_CAP };
@@ -96,16 +87,7 @@ pub(crate) fn start(
             wake.notify_one();
         }
     });
-    let wake = changed.clone();
-    informers.nodes.informer.add_handler(move |delta: &Delta<Node>| {
-        let is_relevant = match delta {
-            Delta::Updated { old, new } => relevant_fields(old) != relevant_fields(new),
-            Delta::Added(_) | Delta::Deleted(_) => true,
-        };
-        if is_relevant {
-            wake.notify_one();
-        }
-    });
+    let mut cluster = ClusterTracker::new(informers, changed.clone());
     let wake = changed.clone();
     informers
         .claims
@@ -137,7 +119,7 @@ pub(crate) fn start(
         recorder: Recorder::new(client.clone(), SCHEDULER_NAME, clock.clone()),
         metrics,
         pods,
-        nodes: informers.nodes.cache.clone(),
+        pod_cache: informers.pods.cache.clone(),
         namespaces: informers.namespaces.cache.clone(),
         budgets: informers.disruption_budgets.cache.clone(),
         order,
@@ -148,20 +130,20 @@ pub(crate) fn start(
         reported: BTreeMap::new(),
         deferred_reports: DeferredReports::default(),
         repeats: AtomicUsize::new(0),
-        tail_retry_at: None,
+        pacing: Pacing::new(),
         backoff: Backoff::new(RETRY),
     };
-    let all_pods = informers.pods.cache.clone();
+    let nodes = informers.nodes.cache.clone();
     let jobs = informers.jobs.cache.clone();
     tasks.spawn(async move {
         jobs.synced().await;
-        all_pods.synced().await;
-        scheduler.nodes.synced().await;
+        scheduler.pod_cache.synced().await;
+        nodes.synced().await;
         scheduler.namespaces.synced().await;
         scheduler.storage.wait_for_caches().await;
         scheduler.budgets.synced().await;
         loop {
-            let delay = scheduler.run_round().await;
+            let delay = scheduler.run_round(&mut cluster).await;
             let delay = scheduler
                 .unconfirmed
                 .values()
@@ -169,32 +151,13 @@ pub(crate) fn start(
                 .fold(delay, Duration::min);
             tokio::select! {
                 biased;
-                () = changed.notified() => {}
-                () = tokio::time::sleep(delay) => {}
+                () = changed.notified() => scheduler.pacing.restart_reviews(),
+                () = tokio::time::sleep(delay) => if delay >= limits::UNSCHEDULABLE_RETRY {
+                    scheduler.pacing.restart_reviews();
+                },
             }
         }
     });
-}
-
-/// Returns the node fields that affect scheduling, which excludes heartbeats.
-fn relevant_fields(node: &Node) -> Value {
-    let status = node.status.as_ref();
-    let ready = status.and_then(|status| {
-        status
-            .conditions
-            .as_ref()?
-            .iter()
-            .find(|condition| condition.type_ == "Ready")
-            .map(|ready| ready.status.clone())
-    });
-    let pressures: Vec<&str> = piecework_api::toleration::pressure_taints(node).collect();
-    json!([
-        node.metadata.labels,
-        node.spec,
-        status.and_then(|status| status.allocatable.clone()),
-        ready,
-        pressures
-    ])
 }
 
 struct Scheduler {
@@ -204,7 +167,7 @@ struct Scheduler {
     metrics: Arc<SchedulerMetrics>,
     /// Hold this lock briefly, because it blocks the informer.
     pods: Arc<Mutex<PodIndex>>,
-    nodes: Cache<Node>,
+    pod_cache: Cache<Pod>,
     namespaces: Cache<Namespace>,
     storage: VolumeSelector,
     budgets: Cache<PodDisruptionBudget>,
@@ -221,61 +184,52 @@ struct Scheduler {
     deferred_reports: DeferredReports,
     /// The number of repeated reports in this round.
     repeats: AtomicUsize,
-    /// Until this time only the queue head is scheduled, so that each finished Pod does not trigger
-    /// a retry of thousands.
-    tail_retry_at: Option<Instant>,
+    pacing: Pacing,
     backoff: Backoff,
 }
 
 impl Scheduler {
     /// Runs one scheduling round and returns the delay until the next.
-    async fn run_round(&mut self) -> Duration {
-        self.verify_unconfirmed_bindings().await;
-        let tail_retry_at = self.tail_retry_at.filter(|until| *until > Instant::now());
-        let (waiting, placed) = self.snapshot(tail_retry_at.is_some());
-        if waiting.pods.is_empty() {
-            (self.reported, self.deferred_reports) = Default::default();
-            self.gangs.clear_timers();
-            return limits::UNSCHEDULABLE_RETRY;
-        }
+    async fn run_round(&mut self, cluster: &mut ClusterTracker) -> Duration {
+        self.verify_unconfirmed_bindings(cluster).await;
+        let Some(round) = self.prepare_round(cluster) else { return limits::UNSCHEDULABLE_RETRY };
         let started_at = Instant::now();
         let (namespaces, claims, budgets) =
-            (self.namespaces.list(), self.storage.snapshot(&waiting.pods), self.budgets.list());
+            (self.namespaces.list(), self.storage.snapshot(&round.pods), self.budgets.list());
         let snapshot = Snapshot {
             now: self.clock.now(),
             order: self.order,
-            nodes: &self.nodes.list(),
-            placed: &placed,
-            pending: &waiting.pods,
-            frontier: &waiting.frontier,
+            cluster: &cluster.state,
+            pending: &round.pods,
+            frontier: &round.frontier,
             namespaces: &namespaces,
             claims: &claims,
             budgets: &budgets,
-            quorums: &self.gangs.collect_quorums(),
+            quorums: &self.gangs.collect_quorums(&round.pods),
         };
         let gang_delay = self.release_stalled_gangs(&snapshot).await;
         let mut decisions = schedule(&snapshot, &mut self.memory);
+        let next_round_at = self.finish_round(&round, &decisions);
         let unschedulable_count = decisions
             .iter()
             .filter(|decision| matches!(decision, SchedulingDecision::Unschedulable { .. }))
             .count();
+        self.postpone_rewrites(&round, &mut decisions);
         limit_reservation_reports(&mut decisions, |uid| {
             self.reported.get(uid).is_some_and(|reported| !reported.is_due(snapshot.now))
         });
         let decisions = self.deferred_reports.next_batch(
             decisions,
             |uid, message| {
-                self.reported.get(uid).is_some_and(|reported| reported.message == message)
+                self.reported.get(uid).is_some_and(|reported| reported.has_message(message))
             },
-            |uid| {
-                self.pods.lock().unwrap_or_else(PoisonError::into_inner).waiting.contains_key(uid)
-            },
+            |uid| self.pods.lock().unwrap_or_else(PoisonError::into_inner).queue.contains(uid),
         );
         self.report_oversized_gangs(&decisions);
         *self.repeats.get_mut() = 0;
         let scheduler = &*self;
         let outcomes: Vec<DecisionOutcome> = stream::iter(decisions)
-            .map(|decision| scheduler.apply(decision))
+            .map(|decision| scheduler.apply(decision, &round))
             .buffered(limits::BINDING_WORKERS)
             .collect()
             .await;
@@ -286,14 +240,14 @@ impl Scheduler {
             match outcome {
                 DecisionOutcome::Bound(placed) => {
                     self.metrics.record_attempts("scheduled", 1);
-                    self.assumed.insert(ownership::uid(&placed.pod.metadata).to_owned(), placed);
+                    self.assume(placed, cluster);
                 }
                 DecisionOutcome::Unconfirmed(placed) => {
                     self.metrics.record_attempts("error", 1);
                     let uid = ownership::uid(&placed.pod.metadata).to_owned();
                     self.unconfirmed
-                        .insert(uid.clone(), Instant::now() + limits::UNCONFIRMED_BINDING_TIMEOUT);
-                    self.assumed.insert(uid, placed);
+                        .insert(uid, Instant::now() + limits::UNCONFIRMED_BINDING_TIMEOUT);
+                    self.assume(placed, cluster);
                 }
                 DecisionOutcome::Reported { pod_uid, reported } => {
                     self.reported.insert(pod_uid, reported);
@@ -305,17 +259,11 @@ impl Scheduler {
                 }
             }
         }
-        if unschedulable_count > limits::QUEUE_HEAD && tail_retry_at.is_none() {
-            self.tail_retry_at = Some(
-                Instant::now()
-                    + limits::QUEUE_TAIL_DELAY_PER_POD
-                        * u32::try_from(unschedulable_count).unwrap_or(u32::MAX),
-            );
-        }
-        let delay = tail_retry_at
+        let delay = next_round_at
             .map_or(limits::UNSCHEDULABLE_RETRY, |until| until.duration_since(Instant::now()))
             .min(gang_delay);
         if failed {
+            self.pacing.restart_reviews();
             return self.backoff.record_failure().min(delay);
         }
         self.backoff.reset();
@@ -323,7 +271,7 @@ impl Scheduler {
     }
 
     /// Queries the server for overdue unconfirmed bindings, since the watch may just be lagging.
-    async fn verify_unconfirmed_bindings(&mut self) {
+    async fn verify_unconfirmed_bindings(&mut self, cluster: &mut ClusterTracker) {
         let now = Instant::now();
         let overdue_uids: Vec<String> = self
             .unconfirmed
@@ -340,6 +288,7 @@ impl Scheduler {
             {
                 Ok(Some(current)) if piecework_scheduler::needs_scheduling(&current) => {
                     self.assumed.remove(&uid);
+                    cluster.set_pod(&uid, None);
                 }
                 // The Pod is bound or deleted, and the watch will report it.
                 Ok(_) => {}
@@ -354,33 +303,13 @@ impl Scheduler {
         }
     }
 
-    /// Returns a consistent snapshot of the pending Pods and, if there are any, the placed Pods.
-    fn snapshot(&mut self, only_head: bool) -> (SchedulingRound, Vec<Arc<PlacedPod>>) {
-        let nodes = if only_head { self.nodes.list() } else { Vec::new() };
-        let pods = self.pods.lock().unwrap_or_else(PoisonError::into_inner);
-        self.assumed.retain(|uid, _| pods.waiting.contains_key(uid));
-        self.unconfirmed.retain(|uid, _| self.assumed.contains_key(uid));
-        if !only_head {
-            self.reported.retain(|uid, _| pods.waiting.contains_key(uid));
-        }
-        let is_unbound = |pod: &Pod| !self.assumed.contains_key(ownership::uid(&pod.metadata));
-        let placed = if pods.waiting.len() == self.assumed.len() {
-            Vec::new()
-        } else {
-            pods.placed.values().chain(self.assumed.values()).cloned().collect()
-        };
-        let waiting = if only_head {
-            let (now, order) = (self.clock.now(), self.order);
-            let cluster =
-                Snapshot { now, order, nodes: &nodes, placed: &placed, ..Snapshot::default() };
-            pods.queue.select_head(limits::QUEUE_HEAD, &cluster, &self.memory, is_unbound)
-        } else {
-            pods.queue.select_all(is_unbound)
-        };
-        (waiting, placed)
+    fn assume(&mut self, placed: Arc<PlacedPod>, cluster: &mut ClusterTracker) {
+        let uid = ownership::uid(&placed.pod.metadata).to_owned();
+        cluster.set_pod(&uid, Some(&placed));
+        self.assumed.insert(uid, placed);
     }
 
-    async fn apply(&self, decision: SchedulingDecision) -> DecisionOutcome {
+    async fn apply(&self, decision: SchedulingDecision, round: &Round) -> DecisionOutcome {
         let pod = decision.pod().clone();
         let outcome = match decision {
             SchedulingDecision::Bind { pod, node } => self.bind(pod, node).await,
@@ -388,7 +317,8 @@ impl Scheduler {
                 self.storage.select(&node, &claims).await.map(|()| DecisionOutcome::Unchanged)
             }
             SchedulingDecision::Unschedulable { pod, message, keeps_nomination } => {
-                self.report_unschedulable(pod, message, (!keeps_nomination).then_some("")).await
+                let nominated = (!keeps_nomination).then_some("");
+                self.report_unschedulable(&pod, message, nominated, round.gets_events(&pod)).await
             }
             SchedulingDecision::Preempt { pod, node, victims, message } => {
                 self.metrics.record_preemption();
@@ -457,7 +387,7 @@ impl Scheduler {
         victims: &[Arc<Pod>],
         message: String,
     ) -> Result<DecisionOutcome, kube::Error> {
-        let outcome = self.report_unschedulable(pod.clone(), message, Some(&node)).await?;
+        let outcome = self.report_unschedulable(&pod, message, Some(&node), true).await?;
         let explanation =
             format!("{SCHEDULER_NAME}: preempting to accommodate a higher priority pod");
         for victim in victims.iter().filter(|victim| victim.metadata.deletion_timestamp.is_none()) {
@@ -490,49 +420,6 @@ impl Scheduler {
         Ok(true)
     }
 
-    /// Marks a Pod unschedulable and publishes an Event. `nominated` sets `nominatedNodeName`: an
-    /// empty string clears it, and `None` leaves it unchanged.
-    async fn report_unschedulable(
-        &self,
-        pod: Arc<Pod>,
-        message: String,
-        nominated: Option<&str>,
-    ) -> Result<DecisionOutcome, kube::Error> {
-        let pod_uid = ownership::uid(&pod.metadata).to_owned();
-        let nominated =
-            nominated.filter(|node| preemption::nominated_node(&pod).unwrap_or_default() != *node);
-        let (previous, now) = (self.reported.get(&pod_uid), self.clock.now());
-        let duplicate =
-            previous.filter(|reported| reported.message == message && nominated.is_none());
-        if duplicate.is_some_and(|reported| {
-            !reported.is_due(now)
-                || self.repeats.fetch_add(1, Ordering::Relaxed) >= limits::REPEATS_PER_ROUND
-        }) {
-            return Ok(DecisionOutcome::Unchanged);
-        }
-        if duplicate.is_none() {
-            let api: Api<Pod> = Api::namespaced(
-                self.client.clone(),
-                pod.metadata.namespace.as_deref().unwrap_or_default(),
-            );
-            let condition = build_unschedulable_condition(&pod, previous.is_some(), &message, now);
-            let mut document =
-                json!({"metadata": {"uid": pod_uid}, "status": {"conditions": [condition]}});
-            if let Some(node) = nominated {
-                document["status"]["nominatedNodeName"] =
-                    if node.is_empty() { Value::Null } else { json!(node) };
-            }
-            let name = pod.metadata.name.as_deref().unwrap_or_default();
-            metadata_only::patch_status(&api, name, FIELD_MANAGER, &Patch::Strategic(document))
-                .await?;
-        }
-        self.publish_event(&pod, EventType::Warning, "FailedScheduling", message.clone());
-        Ok(DecisionOutcome::Reported {
-            pod_uid,
-            reported: UnschedulableReport { message, reported_at: now },
-        })
-    }
-
     fn publish_event(&self, pod: &Pod, event_type: EventType, reason: &str, message: String) {
         self.recorder.publish(EventNote {
             object: object_reference(pod),
@@ -543,106 +430,10 @@ impl Scheduler {
     }
 }
 
-/// Builds the `PodScheduled=False` condition, preserving any existing transition time. `reported`
-/// means that it was written before, even if it is not cached yet.
-fn build_unschedulable_condition(
-    pod: &Pod,
-    reported: bool,
-    message: &str,
-    now: Timestamp,
-) -> Value {
-    let mut condition = json!({
-        "type": "PodScheduled",
-        "status": "False",
-        "reason": "Unschedulable",
-        "message": message,
-    });
-    if !reported
-        && pod::condition(pod, "PodScheduled").is_none_or(|existing| existing.status != "False")
-    {
-        condition["lastTransitionTime"] = Value::from(time(now));
-    }
-    condition
-}
-
-/// The reason reported for an unschedulable Pod.
-struct UnschedulableReport {
-    message: String,
-    reported_at: Timestamp,
-}
-
-impl UnschedulableReport {
-    /// Returns `true` if the Event should be repeated. Events expire after an hour, leaving
-    /// `kubectl describe pod` without a reason.
-    fn is_due(&self, now: Timestamp) -> bool {
-        now.duration_since(self.reported_at).unsigned_abs() >= limits::UNSCHEDULABLE_RETRY
-    }
-}
-
 enum DecisionOutcome {
     Bound(Arc<PlacedPod>),
     Unconfirmed(Arc<PlacedPod>),
     Reported { pod_uid: String, reported: UnschedulableReport },
     Unchanged,
     Failed,
-}
-
-#[cfg(test)]
-mod tests {
-    #![allow(clippy::unwrap_used)]
-    use super::*;
-
-    #[test]
-    fn repeats_report_after_interval() {
-        let reported = UnschedulableReport {
-            message: "insufficient cpu".into(),
-            reported_at: Timestamp::from_second(10_000).unwrap(),
-        };
-        // The last case simulates a clock that was set back.
-        for (second, expected) in
-            [(10_000, false), (10_299, false), (10_300, true), (20_000, true), (0, true)]
-        {
-            assert_eq!(
-                reported.is_due(Timestamp::from_second(second).unwrap()),
-                expected,
-                "{second}"
-            );
-        }
-    }
-
-    /// A restarted scheduler must not reset the transition time of pending Pods.
-    #[test]
-    fn preserves_first_transition_time() {
-        let existing = |status: &str| {
-            json!([{
-                "type": "PodScheduled",
-                "status": status,
-                "lastTransitionTime": "2026-01-01T00:00:00Z",
-            }])
-        };
-        // (Pod conditions, already reported, sets the time)
-        let rows = [
-            (json!([]), false, true),
-            (json!([]), true, false),
-            (existing("False"), false, false),
-            (existing("False"), true, false),
-            (existing("Unknown"), false, true),
-        ];
-        for (conditions, reported, expected) in rows {
-            let pod: Pod =
-                piecework_codec::from_value(json!({"status": {"conditions": conditions}})).unwrap();
-            let condition = build_unschedulable_condition(
-                &pod,
-                reported,
-                "insufficient cpu",
-                Timestamp::UNIX_EPOCH,
-            );
-            let time = condition.get("lastTransitionTime");
-            assert_eq!(
-                time,
-                expected.then_some(&json!("1970-01-01T00:00:00Z")),
-                "{pod:?} {reported}"
-            );
-        }
-    }
 }

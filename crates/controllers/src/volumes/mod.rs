@@ -379,7 +379,10 @@ impl VolumeController {
                     .any(|key| self.pods.any_by_index(BY_HELD_CLAIM, key)),
                 ..ClaimUsage::default()
             };
-            for pod in keys.iter().flat_map(|key| self.pods.by_index(BY_CLAIM, key)) {
+            // The rest matters only for choosing a volume, and a whole backlog may share the claim.
+            let is_unbound = piecework_api::volume_binding::volume_name(claim).is_none();
+            let keys = keys.iter().filter(|_| is_unbound);
+            for pod in keys.flat_map(|key| self.pods.by_index(BY_CLAIM, key)) {
                 let pod_usage = compute_claim_usage(&pod);
                 total.has_scheduled_pod |= pod_usage.has_scheduled_pod;
                 total.has_active_pod |= pod_usage.has_active_pod;

@@ -243,3 +243,24 @@ async fn each_claim_of_a_pod_gets_a_volume() {
         }
     }
 }
+
+/// Each Pod has its own requirements, so the last one is not in the head of the queue.
+#[tokio::test]
+async fn schedules_a_pod_behind_many_unschedulable_groups() {
+    const LAST: usize = 80;
+    let cluster = TestCluster::start().await;
+    for index in 0..=LAST {
+        let resources = json!({"requests": {"cpu": (1 + LAST - index).to_string()}});
+        let pod = json!({
+            "metadata": {"name": format!("pod-{index}")},
+            "spec": {"containers": [{"name": "c", "image": "perl", "resources": resources}]},
+        });
+        let pod = piecework_codec::from_value(pod).unwrap();
+        cluster.pods().create(&PostParams::default(), &pod).await.unwrap();
+    }
+    let is_reported = |pod: &&Pod| find_unscheduled_condition(pod).is_some();
+    cluster.wait_for_pods(|pods| pods.iter().filter(is_reported).count() > LAST).await;
+    cluster.add_node("only", "1").await;
+    let is_bound = |pod: &Pod| piecework_api::pod::node(pod).is_some();
+    crate::cluster::wait_for_object(&cluster.pods(), &format!("pod-{LAST}"), is_bound).await;
+}

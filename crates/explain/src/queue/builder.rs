@@ -134,7 +134,8 @@ impl QueueBuilder {
                 usage.weight = Some(share_weight::from_namespace(namespace));
             }
         }
-        let sizes = Vec::from_iter(nodes.iter().map(|node| NodeInfo::new(node).allocatable));
+        let sizes =
+            Vec::from_iter(nodes.iter().map(|node| NodeInfo::new(node.clone()).allocatable));
         let omitted_jobs = self.waiting.len().saturating_sub(self.max_jobs);
         let jobs = self.waiting.into_iter().map(|(mut job, shortages)| {
             let fits = |size: &Amounts| shortages.iter().all(|(name, n)| size.get(name) >= Some(n));

@@ -36,7 +36,7 @@ pub fn summarize<'a>(
     let mut unadvertised_total = None;
     for node in nodes {
         unadvertised_total = Some(0);
-        for (resource, total) in iter_devices(&NodeInfo::new(node).allocatable) {
+        for (resource, total) in iter_devices(&NodeInfo::new(node.clone()).allocatable) {
             let key = (filter::name(node), resource.clone());
             usages.insert(key.clone(), build(&key, Some(total)));
         }

@@ -18,7 +18,10 @@ use piecework_api::volume_binding::{
     waits_for_consumer,
 };
 
-use crate::filter::{self, NodeInfo};
+use crate::{
+    NodeView,
+    filter::{self, NodeInfo},
+};
 
 /// The reason given when another Pod uses a ReadWriteOncePod claim.
 pub const READ_WRITE_ONCE_POD_CONFLICT: &str =
@@ -175,7 +178,7 @@ impl Claims {
     }
 
     /// Returns whether a Pod on any node uses one of this Pod's ReadWriteOncePod claims.
-    pub fn has_exclusive_conflict(&self, pod: &Pod, nodes: &BTreeMap<&str, NodeInfo<'_>>) -> bool {
+    pub fn has_exclusive_conflict(&self, pod: &Pod, nodes: &NodeView<'_>) -> bool {
         let modes = |name: &str| {
             self.get(pod, name)
                 .and_then(|claim| claim.spec.as_ref()?.access_modes.as_deref())

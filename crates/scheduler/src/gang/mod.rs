@@ -56,7 +56,10 @@ fn key(pod: &Pod) -> GangKey<'_> {
 /// Returns the placed Pods that count towards each gang's quorum.
 fn group_bound<'a>(snapshot: &Snapshot<'a>) -> BTreeMap<GangKey<'a>, Vec<&'a Arc<Pod>>> {
     let mut bound: BTreeMap<_, Vec<_>> = BTreeMap::new();
-    for pod in snapshot.placed.iter().map(|placed| &placed.pod) {
+    if snapshot.quorums.is_empty() {
+        return bound;
+    }
+    for pod in snapshot.cluster.iter_pods().map(|placed| &placed.pod) {
         if snapshot.quorums.contains_key(job_key(pod)) && pod.metadata.deletion_timestamp.is_none()
         {
             bound.entry(key(pod)).or_default().push(pod);
@@ -144,7 +147,8 @@ fn place_or_preempt<'a>(
     let message = format!("{reason} {MESSAGE_PREFIX}waiting until {quorum} pods fit together.");
     let has_victims = placer.node_infos.values().any(|node| node.lowest_priority < priority(first));
     let fits_without_victims = || {
-        let mut cleared = Placer::new(&snapshot, |pod| priority(pod) >= priority(first));
+        let nodes = snapshot.cluster.view_filtered(|pod| priority(pod) >= priority(first));
+        let mut cleared = Placer::new(&snapshot, nodes);
         trial::place_all(pods, &mut cleared, Preemption::Forbidden).is_ok()
     };
     if has_victims

@@ -13,7 +13,7 @@ use piecework_api::{
 
 use super::{form_units, group_bound, key, trial};
 use crate::{
-    Snapshot, filter, lifetime,
+    Snapshot, lifetime,
     placer::{Placer, Preemption},
     queue::QueuePosition,
     unit::job_key,
@@ -82,8 +82,9 @@ fn list_partial<'a>(snapshot: &Snapshot<'a>) -> Vec<PartialGang<'a>> {
 }
 
 fn is_on_cordoned_node(pod: &Pod, snapshot: &Snapshot<'_>) -> bool {
-    let host = snapshot.nodes.iter().find(|host| node(pod) == Some(filter::name(host)));
-    host.and_then(|host| host.spec.as_ref()?.unschedulable) == Some(true)
+    let nodes = snapshot.cluster.view();
+    let host = node(pod).and_then(|name| nodes.get(name));
+    host.and_then(|host| host.node.spec.as_ref()?.unschedulable) == Some(true)
 }
 
 impl<'a> PartialGang<'a> {
@@ -100,7 +101,8 @@ impl<'a> PartialGang<'a> {
     }
 
     fn fits_now(&self, snapshot: &Snapshot<'a>) -> bool {
-        let mut placer = Placer::new(snapshot, |pod| pod.metadata.deletion_timestamp.is_none());
+        let nodes = snapshot.cluster.view_filtered(|pod| pod.metadata.deletion_timestamp.is_none());
+        let mut placer = Placer::new(snapshot, nodes);
         trial::place_all(&self.missing, &mut placer, Preemption::Forbidden).is_ok()
     }
 

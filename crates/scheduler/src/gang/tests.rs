@@ -6,7 +6,7 @@ use piecework_api::gang::MIN_COUNT_ANNOTATION;
 use serde_json::{Value, json};
 
 use super::*;
-use crate::{GangQuorums, Memory, claims::Claims, tests};
+use crate::{ClusterState, GangQuorums, Memory, claims::Claims, tests};
 
 const EPOCH: &str = "1970-01-01T00:00:00Z";
 
@@ -57,8 +57,7 @@ impl Cluster {
         let pending = self.pods.iter().filter(|pod| crate::needs_scheduling(pod));
         read(&Snapshot {
             now: self.now,
-            nodes: &self.nodes,
-            placed: &tests::placed(&self.pods),
+            cluster: &ClusterState::new(&self.nodes, &tests::placed(&self.pods)),
             pending: &Vec::from_iter(pending.cloned()),
             quorums: &self.quorums,
             claims: &self.claims,

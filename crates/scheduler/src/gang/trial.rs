@@ -25,7 +25,7 @@ pub(super) fn place_all<'a>(
     placer: &mut Placer<'a>,
     preemption: Preemption,
 ) -> Result<Vec<SchedulingDecision>, String> {
-    let attempt = |first_node: Option<&str>| {
+    let attempt = |first_node: Option<&'a str>| {
         let mut trial = placer.clone();
         place_in_order(pods, &mut trial, preemption, first_node).map(|decisions| (trial, decisions))
     };
@@ -52,10 +52,10 @@ pub(super) fn find_lasting_obstacle<'a>(
 ) -> Option<String> {
     let has_claims =
         |pod: &&Arc<Pod>| snapshot.claims.check_readiness(pod) == ClaimReadiness::Ready;
-    if snapshot.nodes.is_empty() || !pods.iter().all(has_claims) {
+    if snapshot.cluster.view().is_empty() || !pods.iter().all(has_claims) {
         return None;
     }
-    let mut drained = Placer::new(snapshot, stays);
+    let mut drained = Placer::new(snapshot, snapshot.cluster.view_filtered(stays));
     if has_pod_affinity(pods[0]) {
         let affinity = AffinityState::new(pods[0], &drained.node_infos, snapshot.namespaces);
         if drained.node_infos.values().all(|node| affinity.check_node(node).is_some()) {
@@ -76,7 +76,7 @@ fn place_in_order<'a>(
     pods: &[&'a Arc<Pod>],
     placer: &mut Placer<'a>,
     preemption: Preemption,
-    mut first_node: Option<&str>,
+    mut first_node: Option<&'a str>,
 ) -> Result<Vec<SchedulingDecision>, String> {
     let (mut decisions, mut selections) = (Vec::new(), Selections::new());
     for pod in pods.iter().copied() {
@@ -84,10 +84,11 @@ fn place_in_order<'a>(
             place_near_volumes(pod, placer, &selections)?;
             continue;
         }
-        let decision = match first_node.take() {
-            Some(node) => place_on(pod, placer, node),
-            None => placer.schedule_pod(pod, preemption),
-        };
+        placer.only_node = first_node.take();
+        let preemption =
+            if placer.only_node.is_some() { Preemption::Forbidden } else { preemption };
+        let decision = placer.schedule_pod(pod, preemption);
+        placer.only_node = None;
         match &decision {
             Some(SchedulingDecision::Unschedulable { message, keeps_nomination, .. })
                 if !keeps_nomination || nominated_node(pod).is_none() =>
@@ -106,22 +107,6 @@ fn place_in_order<'a>(
     Ok(decisions)
 }
 
-/// Schedules a Pod as if all other nodes were full. Their Pods still count for affinities.
-fn place_on<'a>(
-    pod: &'a Arc<Pod>,
-    placer: &mut Placer<'a>,
-    node: &str,
-) -> Option<SchedulingDecision> {
-    let mut others = placer.node_infos.clone();
-    others.retain(|name, _| *name != node);
-    for (_, other) in placer.node_infos.iter_mut().filter(|(name, _)| **name != node) {
-        other.allocatable.clear();
-    }
-    let decision = placer.schedule_pod(pod, Preemption::Forbidden);
-    placer.node_infos.extend(others);
-    decision
-}
-
 /// Takes room for a Pod that shares a claim whose volume has only just been selected.
 fn place_near_volumes<'a>(
     pod: &'a Arc<Pod>,
@@ -136,15 +121,19 @@ fn place_near_volumes<'a>(
         })
     };
     let (demand, mut reasons) = (Demand::from_pod(pod), ReasonCounts::default());
-    for node_info in placer.node_infos.values_mut() {
-        if !reaches_volumes(node_info.node) {
+    let host = placer.node_infos.iter().find_map(|(name, node_info)| {
+        if !reaches_volumes(&node_info.node) {
             reasons.add("node(s) didn't match PersistentVolume's node affinity".to_owned());
         } else if let Some(rejection) = filter::check_node(pod, &demand, node_info) {
             rejection.reasons.into_iter().for_each(|reason| reasons.add(reason));
         } else {
-            node_info.place(pod, &demand);
-            return Ok(());
+            return Some(name);
         }
-    }
-    Err(reasons.into_message(placer.node_infos.len()))
+        None
+    });
+    let Some(node_info) = host.and_then(|name| placer.node_infos.get_mut(name)) else {
+        return Err(reasons.into_message(placer.node_infos.len()));
+    };
+    node_info.place(pod, &demand);
+    Ok(())
 }

@@ -9,7 +9,10 @@ use k8s_openapi::{
 };
 use serde_json::json;
 
-use crate::{GangQuorums, Memory, SchedulingDecision, Snapshot, pods::PlacedPod, schedule, tests};
+use crate::{
+    ClusterState, GangQuorums, Memory, SchedulingDecision, Snapshot, pods::PlacedPod, schedule,
+    tests,
+};
 
 const GPU: &str = "example.com/gpu";
 pub const CPUS_PER_NODE: usize = 8;
@@ -106,8 +109,7 @@ impl Model {
         let pending: Vec<_> = self.streams.iter().flat_map(|state| state.pending.clone()).collect();
         let snapshot = Snapshot {
             now,
-            nodes: &self.nodes,
-            placed: &placed,
+            cluster: &ClusterState::new(&self.nodes, &placed),
             pending: &pending,
             namespaces: &self.namespaces,
             quorums: &self.quorums,

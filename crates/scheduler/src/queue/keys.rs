@@ -6,22 +6,23 @@ use std::{
     sync::Arc,
 };
 
-use k8s_openapi::{api::core::v1::Pod, apimachinery::pkg::apis::meta::v1::Time};
+use jiff::Timestamp;
+use k8s_openapi::api::core::v1::Pod;
 use piecework_api::gang;
 use piecework_codec::Codec;
 
-use crate::{claims, lifetime, preemption, requests::Demand};
+use crate::{claims, filter, lifetime, preemption, requests::Demand};
 
 /// A Pod's sort key in the queue.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct QueuePosition {
     priority: Reverse<i32>,
-    created: Option<Time>,
-    namespace: Option<Arc<str>>,
+    pub(super) created: Option<Timestamp>,
+    pub(super) namespace: Arc<str>,
     /// Length and name. Timestamps have one-second resolution, and sorting by length keeps an
     /// Indexed Job's Pods in index order.
-    name: Option<(usize, Arc<str>)>,
-    uid: Option<Arc<str>>,
+    pub(super) name: (usize, Box<str>),
+    pub(super) uid: Arc<str>,
 }
 
 impl QueuePosition {
@@ -29,27 +30,37 @@ impl QueuePosition {
         let meta = &pod.metadata;
         QueuePosition {
             priority: Reverse(preemption::priority(pod)),
-            created: meta.creation_timestamp.clone(),
-            namespace: meta.namespace.as_deref().map(Arc::from),
-            name: meta.name.as_deref().map(|name| (name.len(), name.into())),
-            uid: meta.uid.as_deref().map(Arc::from),
+            created: meta.creation_timestamp.as_ref().map(|time| time.0),
+            namespace: meta.namespace.as_deref().unwrap_or_default().into(),
+            name: meta.name.as_deref().map(|name| (name.len(), name.into())).unwrap_or_default(),
+            uid: meta.uid.as_deref().unwrap_or_default().into(),
         }
     }
 }
 
 /// A hash of a Pod's scheduling requirements. Labels are excluded because they differ for every
 /// Job, so a head may omit a Pod that fits only because of its labels.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct RequirementsHash(u64);
 
 impl RequirementsHash {
     pub(crate) fn from_pod(pod: &Pod) -> Self {
+        Self::from_spec(pod).add_nomination(pod)
+    }
+
+    /// Gives a nominated Pod its own group, because its reservation only applies in rounds that
+    /// include it.
+    pub(super) fn add_nomination(self, pod: &Pod) -> Self {
+        if preemption::nominated_node(pod).is_none() {
+            return self;
+        }
         let mut hasher = DefaultHasher::new();
-        // A nominated Pod gets its own group, because its reservation only applies in rounds that
-        // include it.
-        preemption::nominated_node(pod)
-            .map(|_| (&pod.metadata.namespace, &pod.metadata.name))
-            .hash(&mut hasher);
+        (self, &pod.metadata.namespace, &pod.metadata.name).hash(&mut hasher);
+        RequirementsHash(hasher.finish())
+    }
+
+    pub(super) fn from_spec(pod: &Pod) -> Self {
+        let mut hasher = DefaultHasher::new();
         Demand::from_pod(pod).hash(&mut hasher);
         (lifetime::time_limit(pod), gang::annotated_min_count(pod)).hash(&mut hasher);
         claims::keys(pod).for_each(|claim| claim.hash(&mut hasher));
@@ -58,7 +69,7 @@ impl RequirementsHash {
                 spec.priority,
                 &spec.preemption_policy,
                 &spec.node_selector,
-                spec.resource_claims.is_some(),
+                filter::find_unsupported_field(pod),
             )
                 .hash(&mut hasher);
             for toleration in spec.tolerations.iter().flatten() {

@@ -1,22 +1,23 @@
 //! A partition of the queue whose parts can be visited in the order of their first Pods.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
-use k8s_openapi::api::core::v1::Pod;
+use super::QueuedPod;
 
-use super::QueuePosition;
-
-pub(super) type OrderedPods = BTreeMap<QueuePosition, Arc<Pod>>;
+pub(super) type OrderedPods = BTreeSet<Arc<QueuedPod>>;
 
 /// A part of the queue.
 pub(super) trait Lane: Default {
-    /// Returns the position of the first Pod.
-    fn head(&self) -> Option<&QueuePosition>;
+    /// Returns the first Pod.
+    fn head(&self) -> Option<&Arc<QueuedPod>>;
 }
 
 impl Lane for OrderedPods {
-    fn head(&self) -> Option<&QueuePosition> {
-        self.keys().next()
+    fn head(&self) -> Option<&Arc<QueuedPod>> {
+        self.first()
     }
 }
 
@@ -24,7 +25,7 @@ impl Lane for OrderedPods {
 #[derive(Debug, PartialEq)]
 pub(super) struct Lanes<K, L> {
     lanes: BTreeMap<K, L>,
-    heads: BTreeMap<QueuePosition, K>,
+    heads: BTreeMap<Arc<QueuedPod>, K>,
 }
 
 impl<K, L> Default for Lanes<K, L> {
@@ -34,7 +35,7 @@ impl<K, L> Default for Lanes<K, L> {
 }
 
 impl<K, L> Lane for Lanes<K, L> {
-    fn head(&self) -> Option<&QueuePosition> {
+    fn head(&self) -> Option<&Arc<QueuedPod>> {
         self.heads.keys().next()
     }
 }
@@ -61,8 +62,8 @@ impl<K: Ord + Clone, L: Lane> Lanes<K, L> {
         self.lanes.len()
     }
 
-    /// Returns the lanes with the positions of their first Pods, in that order.
-    pub fn iter(&self) -> impl Iterator<Item = (&QueuePosition, &L)> {
+    /// Returns the lanes with their first Pods, in that order.
+    pub fn iter(&self) -> impl Iterator<Item = (&Arc<QueuedPod>, &L)> {
         self.heads.iter().map(|(head, key)| (head, &self.lanes[key]))
     }
 }

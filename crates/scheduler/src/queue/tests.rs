@@ -1,28 +1,74 @@
-//! Tests grouping, and the head of the queue in the order of age.
+//! Tests grouping, the selection of rounds, and reviews.
 
 use proptest::prelude::*;
 use serde_json::{Value, json};
 
-use super::*;
+use super::{selection::MIN_PODS_PER_GROUP, *};
 use crate::{
-    SchedulingDecision, schedule,
+    ClusterState, Memory, SchedulingDecision, SchedulingOrder, Snapshot, schedule,
     tests::{describe, node, pod},
 };
 
-fn by_age() -> Snapshot<'static> {
-    Snapshot { order: SchedulingOrder::Age, ..Snapshot::default() }
+/// A queue with the Pods that it summarizes. A Pod's UID is its `namespace/name`.
+#[derive(Default)]
+pub(crate) struct TestQueue {
+    queue: SchedulingQueue,
+    pods: BTreeMap<String, Arc<Pod>>,
 }
 
-fn queue(pods: &[Arc<Pod>]) -> SchedulingQueue {
-    let mut queue = SchedulingQueue::default();
+/// The Pods of a [`Selection`].
+pub(crate) struct TestRound {
+    pub pods: Vec<Arc<Pod>>,
+    pub frontier: Vec<Arc<Pod>>,
+    order: SchedulingOrder,
+}
+
+impl TestQueue {
+    pub fn insert(&mut self, pod: &Pod) {
+        let (key, mut pod) = (QueuedPod::new(pod).format_key(), pod.clone());
+        pod.metadata.uid = Some(key.clone());
+        self.queue.insert(&pod);
+        self.pods.insert(key, Arc::new(pod));
+    }
+
+    pub fn remove(&mut self, pod: &Pod) {
+        self.queue.remove(&QueuedPod::new(pod).format_key());
+    }
+
+    pub fn select(
+        &self,
+        size: usize,
+        scope: Scope,
+        snapshot: &Snapshot<'_>,
+        memory: &Memory,
+        is_pending: impl Fn(&str) -> bool,
+    ) -> TestRound {
+        let selection = self.queue.select(size, scope, snapshot, memory, is_pending);
+        let load = |pod: &Arc<QueuedPod>| self.pods[pod.uid()].clone();
+        TestRound {
+            pods: selection.iter().map(load).collect(),
+            frontier: selection.frontier.iter().map(load).collect(),
+            order: snapshot.order,
+        }
+    }
+
+    fn select_head(&self, size: usize, is_pending: impl Fn(&str) -> bool) -> TestRound {
+        let snapshot = Snapshot { order: SchedulingOrder::Age, ..Snapshot::default() };
+        self.select(size, Scope::Head, &snapshot, &Memory::default(), is_pending)
+    }
+}
+
+fn queue(pods: &[Arc<Pod>]) -> TestQueue {
+    let mut queue = TestQueue::default();
     pods.iter().for_each(|pod| queue.insert(pod));
     queue
 }
 
 /// Schedules the round on a node with `cpu` CPUs.
-fn bindings(round: &SchedulingRound, cpu: u8) -> Vec<String> {
-    let nodes = &[node("n", &cpu.to_string(), "1Gi", 100, json!({}))];
-    let snapshot = Snapshot { nodes, pending: &round.pods, frontier: &round.frontier, ..by_age() };
+fn bindings(round: &TestRound, cpu: u8) -> Vec<String> {
+    let cluster = &ClusterState::new(&[node("n", &cpu.to_string(), "1Gi", 100, json!({}))], &[]);
+    let TestRound { pods: pending, frontier, order } = round;
+    let snapshot = Snapshot { cluster, pending, frontier, order: *order, ..Snapshot::default() };
     let mut decisions = schedule(&snapshot, &mut Memory::default());
     decisions.retain(|decision| matches!(decision, SchedulingDecision::Bind { .. }));
     describe(&decisions)
@@ -38,7 +84,7 @@ fn pods_requesting(cpus: impl IntoIterator<Item = u8>) -> Vec<Arc<Pod>> {
 #[test]
 fn unschedulable_backlog_does_not_block_other_pods() {
     let head = queue(&pods_requesting([9; 500].into_iter().chain([8; 500]).chain([1])))
-        .select_head(8, &by_age(), &Memory::default(), |_| true);
+        .select_head(8, |_| true);
     assert_eq!((head.pods.len(), bindings(&head, 2)), (11, vec!["1000 on n".to_owned()]));
 }
 
@@ -46,20 +92,27 @@ fn unschedulable_backlog_does_not_block_other_pods() {
 fn schedulable_group_is_not_overtaken() {
     let queue = queue(&pods_requesting([2, 2, 2, 2, 2, 1]));
     assert_eq!(
-        bindings(&queue.select_head(4, &by_age(), &Memory::default(), |_| true), 10),
+        bindings(&queue.select_head(4, |_| true), 10),
         ["0 on n", "1 on n", "2 on n", "3 on n"]
     );
-    let is_pending = |pod: &Pod| pod.metadata.name.as_deref() >= Some("4");
-    assert_eq!(
-        bindings(&queue.select_head(4, &by_age(), &Memory::default(), is_pending), 2),
-        ["4 on n"]
-    );
+    let is_pending = |uid: &str| uid >= "default/4";
+    assert_eq!(bindings(&queue.select_head(4, is_pending), 2), ["4 on n"]);
+}
+
+#[test]
+fn unsupported_pod_does_not_block_similar_pods() {
+    let pods = [("a", json!([{"name": "gpu"}])), ("b", json!([]))]
+        .map(|(name, claims)| pod(name, "1", "0", json!({"spec": {"resourceClaims": claims}})));
+    assert_eq!(bindings(&queue(&pods).select_head(8, |_| true), 2), ["b on n"]);
 }
 
 #[test]
 fn groups_pods_by_requirements() {
     let count_groups = |patch: &Value| {
-        queue(&[pod("a", "1", "1", json!({})), pod("b", "1", "1", patch.clone())]).groups.len()
+        queue(&[pod("a", "1", "1", json!({})), pod("b", "1", "1", patch.clone())])
+            .queue
+            .groups
+            .len()
     };
     let claim = json!([{"name": "v", "persistentVolumeClaim": {"claimName": "c"}}]);
     let spread = json!([{"maxSkew": 1, "topologyKey": "k", "whenUnsatisfiable": "DoNotSchedule"}]);
@@ -79,19 +132,56 @@ fn groups_pods_by_requirements() {
     }
 }
 
+#[test]
+fn rounds_stay_small_and_review_each_pod_once() {
+    let mut queue = queue(&pods_requesting([1; 308])).queue;
+    let review = |queue: &mut SchedulingQueue| {
+        let scope = Scope::AllGroups { reviews: 100 };
+        let round = queue.select(8, scope, &Snapshot::default(), &Memory::default(), |_| true);
+        queue.mark_reviewed(&round);
+        assert_eq!(round.front.len(), 8);
+        (round.reviews.len(), round.has_more_reviews)
+    };
+    for expected in [(100, true), (100, true), (100, false), (0, false)] {
+        assert_eq!(review(&mut queue), expected);
+    }
+    // The first and the last batch include the front.
+    for expected in [92, 100, 100, 92] {
+        queue.request_reviews(100);
+        assert_eq!(review(&mut queue), (expected, false));
+    }
+}
+
 proptest! {
+    #[test]
+    fn reviewed_pods_overtake_nobody(
+        cpus in prop::collection::vec(1u8..5, 0..30), due in any::<u32>(), capacity in 0u8..30,
+        order in prop::sample::select(&[SchedulingOrder::Age, SchedulingOrder::Fair][..]),
+    ) {
+        let mut queue = queue(&pods_requesting(cpus));
+        let mut bits = (0..).map(|bit| (due >> bit) & 1 == 1);
+        queue.queue.unreviewed.retain(|_| bits.next() == Some(true));
+        let (snapshot, memory) = (Snapshot { order, ..Snapshot::default() }, Memory::default());
+        let [some, all] = [2, usize::MAX].map(|size| {
+            let scope = Scope::AllGroups { reviews: 8 };
+            bindings(&queue.select(size, scope, &snapshot, &memory, |_| true), capacity)
+        });
+        prop_assert!(all.starts_with(&some), "{some:?} {all:?}");
+        prop_assert_eq!(some.is_empty(), all.is_empty());
+    }
+
     #[test]
     fn head_bindings_are_prefix_of_full_bindings(
         cpus in prop::collection::vec(1u8..7, 0..30), size in 1usize..16, capacity in 0u8..30,
     ) {
         let queue = queue(&pods_requesting(cpus));
-        let head = queue.select_head(size, &by_age(), &Memory::default(), |_| true);
+        let head = queue.select_head(size, |_| true);
         let (head, all) = (
             bindings(&head, capacity),
-            bindings(&queue.select_all(|_| true), capacity),
+            bindings(&queue.select_head(usize::MAX, |_| true), capacity),
         );
         prop_assert!(all.starts_with(&head), "{head:?} {all:?}");
-        if size >= MIN_PODS_PER_GROUP * queue.groups.len() {
+        if size >= MIN_PODS_PER_GROUP * queue.queue.groups.len() {
             prop_assert_eq!(head.is_empty(), all.is_empty());
         }
     }

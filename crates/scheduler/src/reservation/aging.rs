@@ -11,9 +11,9 @@ use std::{
 use k8s_openapi::api::core::v1::Pod;
 use piecework_api::gang::annotated_min_count;
 
-use super::hold::{Needs, find_shortages};
+use super::hold::find_shortages;
 use crate::{
-    SchedulingDecision,
+    ClusterState, SchedulingDecision,
     placer::Placer,
     pods::PlacedPod,
     queue::RequirementsHash,
@@ -41,12 +41,11 @@ impl<'a> Waiter<'a> {
     pub fn new(pod: &'a Arc<Pod>, count: usize, placer: &Placer<'a>) -> Self {
         let (demand, mut need) = (Demand::from_pod(pod), Amounts::new());
         (0..count).for_each(|_| demand.add_to(&mut need));
-        let needs: Needs<'_> = (placer.node_infos.iter())
-            .filter(|(_, node)| need.keys().all(|name| node.allocatable.contains_key(name)))
-            .map(|(name, _)| (*name, need.clone()))
-            .collect();
+        let needs = (placer.node_infos.values())
+            .filter(|node| need.keys().all(|name| node.allocatable.contains_key(name)))
+            .map(|node| (&need, node));
         let has_share = placer.holds.applicant_share > 0;
-        Waiter { pod, demand, has_share, shortages: find_shortages(&needs, &placer.node_infos) }
+        Waiter { pod, demand, has_share, shortages: find_shortages(needs) }
     }
 
     fn resembles(&self, other: &PlacedPod) -> bool {
@@ -75,7 +74,7 @@ impl Aging {
         &mut self,
         waiters: &[Waiter<'a>],
         decisions: &[SchedulingDecision],
-        placed: &[Arc<PlacedPod>],
+        cluster: &ClusterState,
         is_complete: bool,
     ) -> Option<&'a Arc<Pod>> {
         let started: Vec<PlacedPod> = (decisions.iter())
@@ -113,6 +112,6 @@ impl Aging {
         }
         self.lost_rounds.remove(&key);
         self.rounds_until_promotion = PROMOTION_INTERVAL;
-        (!placed.iter().any(|other| waiter.resembles(other))).then_some(waiter.pod)
+        (!cluster.iter_pods().any(|other| waiter.resembles(other))).then_some(waiter.pod)
     }
 }

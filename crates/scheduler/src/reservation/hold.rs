@@ -11,6 +11,7 @@ use k8s_openapi::api::core::v1::Pod;
 use piecework_api::quantity::Quantity;
 
 use crate::{
+    NodeView,
     filter::{self, NodeInfo},
     ledger::{Ledger, Share},
     lifetime,
@@ -23,15 +24,25 @@ use crate::{
 /// Resources and Pod slots by node name.
 pub(super) type Needs<'a> = BTreeMap<&'a str, Amounts>;
 
+/// Pairs each need with its node.
+pub(super) fn locate<'a>(
+    needs: &'a Needs<'_>,
+    node_infos: &'a NodeView<'_>,
+) -> impl Iterator<Item = (&'a Amounts, &'a NodeInfo)> {
+    needs.iter().filter_map(|(node, need)| Some((need, node_infos.get(node)?)))
+}
+
 /// Returns the resources that a unit waits for. While it lacks devices, only those count.
-pub(super) fn find_shortages(
-    needs: &Needs<'_>,
-    node_infos: &BTreeMap<&str, NodeInfo<'_>>,
+pub(super) fn find_shortages<'a>(
+    needs: impl Iterator<Item = (&'a Amounts, &'a NodeInfo)>,
 ) -> BTreeSet<String> {
-    let missing = needs.iter().flat_map(|(node, need)| find_missing(need, &node_infos[*node]));
+    let missing = needs.flat_map(|(need, node_info)| {
+        need.iter().filter(move |(resource, needed)| **needed > node_info.free(resource))
+    });
     let (devices, others): (BTreeSet<_>, BTreeSet<_>) =
         missing.map(|(resource, _)| resource).partition(|resource| is_device(resource));
-    if devices.is_empty() { others } else { devices }
+    let shortages = if devices.is_empty() { others } else { devices };
+    shortages.into_iter().cloned().collect()
 }
 
 fn is_device(resource: &str) -> bool {
@@ -39,7 +50,7 @@ fn is_device(resource: &str) -> bool {
 }
 
 /// Returns the amounts that must be freed before `need` fits.
-fn find_missing(need: &Amounts, node_info: &NodeInfo<'_>) -> Amounts {
+fn find_missing(need: &Amounts, node_info: &NodeInfo) -> Amounts {
     let missing = need.iter().filter_map(|(resource, needed)| {
         let nano = needed.nano - node_info.free(resource).nano;
         (nano > 0).then(|| (resource.clone(), Quantity { nano }))
@@ -76,7 +87,7 @@ impl<'a> Hold<'a> {
         let lacks_devices = !had_devices && shortages.iter().any(|resource| is_device(resource));
         let (mut keep_free, mut own_usage, mut start) = (Needs::new(), Amounts::new(), Some(now));
         for (node, need) in needs {
-            let node_info = &placer.node_infos[*node];
+            let Some(node_info) = placer.node_infos.get(node) else { continue };
             let mut need = need.clone();
             need.retain(|resource, _| !lacks_devices || is_device(resource));
             let drain = Drain::new(&need, node_info);
@@ -111,8 +122,8 @@ impl<'a> Hold<'a> {
         self.has_refused.get()
     }
 
-    fn overlaps(&self, demand: &Demand, node_info: &NodeInfo<'_>) -> bool {
-        self.keep_free.get(filter::name(node_info.node)).is_some_and(|keep_free| {
+    fn overlaps(&self, demand: &Demand, node_info: &NodeInfo) -> bool {
+        self.keep_free.get(filter::name(&node_info.node)).is_some_and(|keep_free| {
             demand.usage().any(|(resource, requested)| {
                 node_info.free(resource) < requested.saturating_add(amount(keep_free, resource))
             })
@@ -129,7 +140,7 @@ struct Drain<'a> {
 }
 
 impl<'a> Drain<'a> {
-    fn new(need: &Amounts, node_info: &NodeInfo<'a>) -> Self {
+    fn new(need: &Amounts, node_info: &'a NodeInfo) -> Self {
         let missing = find_missing(need, node_info);
         let (mut pods, mut total) = (Vec::new(), Amounts::new());
         for pod in node_info.placed_and_nominated().filter(|pod| !lifetime::is_service(pod)) {
@@ -196,10 +207,10 @@ impl<'a> Holds<'a> {
         &self,
         pod: &Pod,
         demand: &Demand,
-        node_info: &NodeInfo<'_>,
+        node_info: &NodeInfo,
     ) -> Option<&Hold<'a>> {
         // Otherwise the Pod's victims would have been evicted for nothing.
-        if nominated_node(pod) == Some(filter::name(node_info.node)) {
+        if nominated_node(pod) == Some(filter::name(&node_info.node)) {
             return None;
         }
         self.holds.iter().map(|hold| &**hold).find(|hold| {

@@ -16,17 +16,14 @@ use std::{
 pub(crate) use aging::Aging;
 use aging::Waiter;
 pub(crate) use hold::{Hold, Holds};
-use hold::{Needs, find_shortages};
+use hold::{Needs, find_shortages, locate};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Pod;
 
 use crate::{
-    Memory, SchedulingDecision,
-    filter::NodeInfo,
+    ClusterState, Memory, SchedulingDecision,
     ledger::Ledger,
-    lifetime,
     placer::Placer,
-    pods::PlacedPod,
     queue::RequirementsHash,
     requests::{self, Demand},
     unit::{Unit, UnitKind, job_key, namespace},
@@ -73,25 +70,14 @@ pub(crate) struct Planner<'a> {
     previous: Vec<Reservation>,
     grants: Vec<Grant<'a>>,
     waiters: Vec<Waiter<'a>>,
-    /// The nodes before the round's placements.
-    initial: BTreeMap<&'a str, NodeInfo<'a>>,
-    /// The cluster with only services left, built on first use.
-    drained: Option<Placer<'a>>,
     /// The namespace, requirements and size of the units so far. Only the first of a kind reserves.
     considered: BTreeSet<(&'a str, RequirementsHash, usize)>,
 }
 
 impl<'a> Planner<'a> {
-    pub fn new(placer: &Placer<'a>, mut previous: Vec<Reservation>) -> Self {
+    pub fn new(mut previous: Vec<Reservation>) -> Self {
         previous.retain(|reservation| reservation.is_firm);
-        Planner {
-            previous,
-            grants: Vec::new(),
-            waiters: Vec::new(),
-            initial: placer.node_infos.clone(),
-            drained: None,
-            considered: BTreeSet::new(),
-        }
+        Planner { previous, grants: Vec::new(), waiters: Vec::new(), considered: BTreeSet::new() }
     }
 
     /// Returns the unit's place among the holders of firm reservations, if it is one.
@@ -126,14 +112,14 @@ impl<'a> Planner<'a> {
         let Some((nodes, needs)) = self.choose_nodes(pods, previous.as_ref(), placer) else {
             return;
         };
-        let shortages = find_shortages(&needs, &placer.node_infos);
+        let shortages = find_shortages(locate(&needs, &placer.node_infos));
         let mut is_firm = previous.is_some();
         if !is_firm {
             let mut own = self.grants.iter().filter(|grant| grant.hold.namespace == namespace);
             if shortages.is_empty() || own.any(|own| !own.hold.shortages.is_disjoint(&shortages)) {
                 return;
             }
-            if find_shortages(&needs, &self.initial).is_empty() {
+            if find_shortages(locate(&needs, &placer.snapshot.cluster.view())).is_empty() {
                 // The unit lost free capacity to a lower share, and normally wins a later round.
                 // It never does if its namespace's share consists of services or other resources.
                 is_firm = ledger.namespace_share(namespace) > 0
@@ -156,13 +142,12 @@ impl<'a> Planner<'a> {
     /// Chooses for each Pod a node on which it fits once only services are left: the previous one,
     /// or else the one with the least to free.
     fn choose_nodes(
-        &mut self,
+        &self,
         pods: &[&'a Arc<Pod>],
         previous: Option<&Reservation>,
         placer: &Placer<'a>,
     ) -> Option<(Vec<&'a str>, Needs<'a>)> {
-        let build = || Placer::new(&placer.snapshot, lifetime::is_service);
-        let mut drained = self.drained.get_or_insert_with(build).clone();
+        let mut drained = Placer::new(&placer.snapshot, placer.snapshot.cluster.view_drained());
         let (mut nodes, mut needs) = (Vec::new(), Needs::new());
         for (index, pod) in pods.iter().copied().enumerate() {
             let demand = Demand::from_pod(pod);
@@ -202,11 +187,11 @@ impl<'a> Planner<'a> {
     pub fn finish(
         self,
         decisions: &mut [SchedulingDecision],
-        placed: &[Arc<PlacedPod>],
+        cluster: &ClusterState,
         is_complete: bool,
         memory: &mut Memory,
     ) {
-        let promoted = memory.aging.record_round(&self.waiters, decisions, placed, is_complete);
+        let promoted = memory.aging.record_round(&self.waiters, decisions, cluster, is_complete);
         let (mut reservations, mut reserved_nodes) = (Vec::new(), BTreeMap::new());
         for Grant { unit, nodes, hold, is_firm } in self.grants {
             let is_firm = is_firm || hold.has_refused();

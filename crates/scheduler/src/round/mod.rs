@@ -12,12 +12,13 @@ use std::{
 use k8s_openapi::api::core::v1::Pod;
 
 use crate::{
-    Memory, SchedulingDecision, SchedulingOrder, Snapshot, gang,
+    Memory, SchedulingDecision, SchedulingOrder, Snapshot, claims, gang,
     ledger::{JobRank, Ledger, Share},
     needs_scheduling,
     placer::{Placer, Preemption},
+    pod_affinity,
     preemption::{nominated_node, priority},
-    queue::QueuePosition,
+    queue::{QueuePosition, RequirementsHash},
     requests::{Amounts, Demand},
     reservation::Planner,
     unit::{Unit, UnitKind, job_key, namespace},
@@ -33,17 +34,18 @@ pub fn schedule(snapshot: &Snapshot<'_>, memory: &mut Memory) -> Vec<SchedulingD
         snapshot.pending.iter().filter(|pod| needs_scheduling(pod)).collect();
     queue.sort_by_cached_key(|pod| QueuePosition::from_pod(pod));
     let units: Vec<Unit<'_>> = gang::form_units(snapshot, queue);
-    let placer = Placer::new(snapshot, |_| true);
+    let placer = Placer::new(snapshot, snapshot.cluster.view());
     let mut round = Round {
-        planner: Planner::new(&placer, std::mem::take(&mut memory.reservations)),
+        planner: Planner::new(std::mem::take(&mut memory.reservations)),
         placer,
         ledger: Ledger::new(snapshot),
         frontier: snapshot.frontier.iter().map(Arc::as_ptr).collect(),
         memory,
+        refusals: BTreeMap::new(),
         decisions: Vec::new(),
     };
     let is_complete = round.run(&units).is_continue();
-    round.planner.finish(&mut round.decisions, snapshot.placed, is_complete, round.memory);
+    round.planner.finish(&mut round.decisions, snapshot.cluster, is_complete, round.memory);
     round.decisions
 }
 
@@ -61,6 +63,8 @@ struct Round<'a, 'm> {
     ledger: Ledger<'a>,
     frontier: BTreeSet<*const Pod>,
     memory: &'m mut Memory,
+    /// The index in `decisions` of a refusal for each group, since the nodes last changed.
+    refusals: BTreeMap<(&'a str, RequirementsHash), usize>,
     decisions: Vec<SchedulingDecision>,
 }
 
@@ -113,7 +117,10 @@ impl<'a> Round<'a, '_> {
 
     fn enqueue_job(&self, line: &mut NamespaceLine<'a>, job: JobLine<'a>) {
         if let Some(&(age, unit)) = job.front() {
-            line.insert((self.ledger.rank_job(unit.first(), self.memory), age), job);
+            let pod = unit.first();
+            let created = pod.metadata.creation_timestamp.as_ref().map(|time| time.0);
+            let rank = self.ledger.rank_job(namespace(pod), job_key(pod), created, self.memory);
+            line.insert((rank, age), job);
         }
     }
 
@@ -124,12 +131,35 @@ impl<'a> Round<'a, '_> {
         }
     }
 
+    /// Returns the unit's namespace and requirements, if nothing else decides whether it fits.
+    fn find_group(&self, unit: &Unit<'a>) -> Option<(&'a str, RequirementsHash)> {
+        let pod = unit.first();
+        let is_interchangeable = unit.kind == UnitKind::Pod
+            && !pod_affinity::selects_pods(pod)
+            && claims::names(pod).next().is_none()
+            && self.placer.node_infos.iter_with_anti_affinity().next().is_none();
+        is_interchangeable.then(|| (namespace(pod), RequirementsHash::from_pod(pod)))
+    }
+
     /// Places a unit or reserves for it. Its Job's turn is only remembered if the Job
     /// `may_have_more` Pods, so that one-Pod Jobs do not fill the memory.
     fn attempt(&mut self, unit: &'a Unit<'a>, may_have_more: bool) -> ControlFlow<()> {
         let Snapshot { now, order, .. } = self.placer.snapshot;
         let namespace = namespace(unit.first());
         let previous = self.planner.take_previous(unit);
+        let group = self.find_group(unit).filter(|_| previous.is_none());
+        if let Some(&index) = group.and_then(|group| self.refusals.get(&group))
+            && let SchedulingDecision::Unschedulable { message, keeps_nomination, .. } =
+                self.decisions[index].clone()
+        {
+            let pod = unit.first().clone();
+            self.decisions.push(SchedulingDecision::Unschedulable {
+                pod,
+                message,
+                keeps_nomination,
+            });
+            return ControlFlow::Continue(());
+        }
         self.placer.holds.applicant_share = self.ledger.namespace_share(namespace);
         let decisions: Vec<SchedulingDecision> = match unit.kind {
             UnitKind::Pod => {
@@ -157,6 +187,11 @@ impl<'a> Round<'a, '_> {
                     }
                 }
             }
+        }
+        if is_blocked {
+            self.refusals.extend(group.map(|group| (group, self.decisions.len())));
+        } else {
+            self.refusals.clear();
         }
         self.decisions.extend(decisions);
         if !started.is_empty() {

@@ -9,8 +9,9 @@ use serde_json::{Value, json};
 
 use super::*;
 use crate::{
+    ClusterState,
     pods::PlacedPod,
-    queue::SchedulingQueue,
+    queue::{Scope, tests::TestQueue},
     tests::{node, pod},
     waiting,
 };
@@ -24,7 +25,7 @@ struct Cluster {
     order: SchedulingOrder,
     nodes: Vec<Arc<Node>>,
     namespaces: Vec<Arc<Namespace>>,
-    queue: SchedulingQueue,
+    queue: TestQueue,
     placed: Vec<Arc<PlacedPod>>,
     memory: Memory,
     seconds: i64,
@@ -73,12 +74,11 @@ impl Cluster {
         let cluster = Snapshot {
             now: self.now(),
             order: self.order,
-            nodes: &self.nodes,
-            placed: &self.placed,
+            cluster: &ClusterState::new(&self.nodes, &self.placed),
             namespaces: &self.namespaces,
             ..Snapshot::default()
         };
-        let head = self.queue.select_head(HEAD, &cluster, &self.memory, |_| true);
+        let head = self.queue.select(HEAD, Scope::Head, &cluster, &self.memory, |_| true);
         self.largest_round = self.largest_round.max(head.pods.len());
         let snapshot = Snapshot { pending: &head.pods, frontier: &head.frontier, ..cluster };
         let mut started = Vec::new();

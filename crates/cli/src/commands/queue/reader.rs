@@ -2,9 +2,12 @@
 
 use std::sync::Arc;
 
-use piecework_client::path::escape;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::ListMeta;
+use piecework_client::{informer::decoding::decode_full, path::escape};
 use piecework_codec::Codec;
 use piecework_explain::queue::{QueueBuilder, QueueView};
+use serde::Deserialize;
+use serde_json::value::RawValue;
 
 use crate::{
     batch,
@@ -92,6 +95,14 @@ fn allow_forbidden<T>(result: Result<T, Failure>) -> Result<Option<T>, Failure> 
     }
 }
 
+/// One page of a list, whose items are not decoded yet.
+#[derive(Deserialize)]
+struct Page {
+    #[serde(default)]
+    metadata: ListMeta,
+    items: Option<Vec<Box<RawValue>>>,
+}
+
 /// Calls `visitor` with each object of a list that matches the field selector.
 async fn visit<T: Codec>(
     client: &ApiClient,
@@ -102,11 +113,13 @@ async fn visit<T: Codec>(
     let (limit, mut token) = (LIST_PAGE_SIZE.to_string(), String::new());
     loop {
         let query = [("fieldSelector", fields), ("limit", &limit), ("continue", &token)];
-        let page = client.get(&append_query(path, &query)).await?;
-        for item in page["items"].as_array().into_iter().flatten() {
-            visitor(batch::decode(item)?);
+        let page: Page = client.get_typed(&append_query(path, &query)).await?;
+        for item in page.items.into_iter().flatten() {
+            visitor(decode_full(item.get()).map_err(|error| {
+                Failure::usage(format!("the server sent an invalid object for {path}: {error}"))
+            })?);
         }
-        token = page["metadata"]["continue"].as_str().unwrap_or_default().to_owned();
+        token = page.metadata.continue_.unwrap_or_default();
         if token.is_empty() {
             return Ok(());
         }
