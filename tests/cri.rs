@@ -91,6 +91,18 @@ spec:
     assert!(attempts.len() == 1 && attempts[0]["log"] == log, "the archived output differs");
     assert!(attempts[0]["cpuMicroseconds"].is_null());
 
+    // The batch runner needs nothing from the runtime.
+    let spec = "  completions: 2\n  completionMode: Indexed\n";
+    let policy = "Never\n      securityContext: {runAsUser: 1000}";
+    let manifest = job("items", spec, policy, "echo $JOB_COMPLETION_INDEX; id -u")
+        .replace("metadata:\n", "metadata:\n  annotations: {piecework.dev/batch: '2'}\n");
+    k.apply(&manifest.replace("busybox", "busybox:test"));
+    k.wait("condition=complete", "job/items");
+    let items = list_attempts(&k, "cri", "items");
+    assert_eq!(json!([items[0]["log"], items[1]["log"]]), json!(["0\n1000\n", "1\n1000\n"]));
+    assert_eq!(items[0]["pod"], items[1]["pod"]);
+    k.ok(&["delete", "job/items", "--cascade=foreground"]);
+
     // The handler reaches containerd, which has none of this name. User namespaces are refused.
     k.apply("apiVersion: node.k8s.io/v1\nkind: RuntimeClass\nmetadata: {name: vm}\nhandler: vm\n");
     for (name, field, message) in [

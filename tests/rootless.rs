@@ -339,6 +339,16 @@ fn rootless_containers_pass_the_container_cases() {
 }
 
 #[host_test(Root)]
+fn runs_batches_of_host_programs() {
+    let env = RootlessEnv::new("");
+    let mut command = env.piecework(&["run", "--host", "--array=1-3", "--batch=3", "--data-dir"]);
+    command.arg(env.data_dir()).args(["--", "echo", "{}"]).current_dir(env.path().join("home"));
+    let output = command.output().unwrap();
+    assert!(output.status.success() && output.stdout == b"1\n2\n3\n", "{}", text(&output));
+    env.assert_no_leaks();
+}
+
+#[host_test(Root)]
 fn host_programs_write_files_as_the_caller() {
     let env = RootlessEnv::new("");
     let home = env.path().join("home");

@@ -45,6 +45,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ),
     ("images", &["fs", "telemetry"]),
     ("runtime", &["fs", "streaming"]),
+    ("runner", &["logs", "runtime"]),
     (
         "node",
         &[
@@ -57,6 +58,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
             "images",
             "json",
             "logs",
+            "runner",
             "runtime",
             "streaming",
         ],

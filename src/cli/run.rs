@@ -26,6 +26,7 @@ Examples:
   piecework run --image busybox -- echo hello
   ls *.csv | piecework run --host --here --each-line - -j 8 -- gzip -k {}
   piecework run --image sim:1 --array 0-999 --retries 2 -- sim --seed {}
+  piecework run --host --here --each-line files.txt --batch auto -- sha256sum {}
   piecework run job.yaml secrets.yaml
   piecework run --check k8s/
   piecework run --adapt --volume data=./data train.yaml

@@ -2,6 +2,7 @@
 #![allow(clippy::unwrap_used)]
 
 mod attempts;
+mod batch_option;
 mod control;
 #[path = "../fixture/etcd.rs"]
 #[allow(dead_code)]
@@ -14,5 +15,6 @@ mod policies;
 mod records;
 mod replication;
 mod run;
+mod runner;
 
 use piecework_harness::main;

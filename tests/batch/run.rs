@@ -17,12 +17,12 @@ use crate::fixture::{
 };
 
 /// A working directory and a data directory.
-struct Workspace {
+pub struct Workspace {
     directory: tempfile::TempDir,
 }
 
 impl Workspace {
-    fn new() -> Self {
+    pub fn new() -> Self {
         let workspace = Self { directory: tempfile::tempdir().unwrap() };
         for name in ["work", "data"] {
             fs::create_dir(workspace.path(name)).unwrap();
@@ -31,16 +31,16 @@ impl Workspace {
         workspace
     }
 
-    fn path(&self, name: &str) -> PathBuf {
+    pub fn path(&self, name: &str) -> PathBuf {
         self.directory.path().join(name)
     }
 
-    fn write(&self, name: &str, contents: &str) {
+    pub fn write(&self, name: &str, contents: &str) {
         fs::write(self.path("work").join(name), contents).unwrap();
     }
 
     /// Builds a piecework command from arguments in shell syntax.
-    fn command(&self, line: &str) -> Command {
+    pub fn command(&self, line: &str) -> Command {
         let (verb, rest) = line.split_once(' ').unwrap();
         let mut command = Command::new("sh");
         command.args(["-c", &format!("exec \"$0\" {verb} --data-dir ../data {rest}"), PIECEWORK]);
@@ -49,21 +49,21 @@ impl Workspace {
     }
 
     /// Asserts the exit code and returns stdout and stderr.
-    fn expect(&self, code: i32, line: &str) -> (String, String) {
+    pub fn expect(&self, code: i32, line: &str) -> (String, String) {
         let output = self.command(line).output().unwrap();
         assert_eq!(output.status.code(), Some(code), "{line}: {}", text(&output));
         [output.stdout, output.stderr].map(|bytes| String::from_utf8(bytes).unwrap()).into()
     }
 
     /// Starts a command and waits for its first line of output.
-    fn start(&self, line: &str) -> Child {
+    pub fn start(&self, line: &str) -> Child {
         let mut child = self.command(line).stdout(Stdio::piped()).spawn().unwrap();
         BufReader::new(child.stdout.as_mut().unwrap()).lines().next().unwrap().unwrap();
         child
     }
 }
 
-fn sort_lines(text: &str) -> Vec<&str> {
+pub fn sort_lines(text: &str) -> Vec<&str> {
     let mut lines = Vec::from_iter(text.lines());
     lines.sort_unstable();
     lines

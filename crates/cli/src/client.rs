@@ -13,6 +13,7 @@ use http::{Method, Request};
 use http_body_util::BodyExt;
 use kube::client::Body;
 use piecework_client::path::escape;
+use serde::de::DeserializeOwned;
 use serde_json::Value;
 
 use crate::{error::Failure, terminal::Terminal};
@@ -68,6 +69,15 @@ impl ApiClient {
         self.send(Method::GET, path, JSON, None).await
     }
 
+    /// Like [`Self::get`], but decodes the response directly into `T`.
+    ///
+    /// # Errors
+    ///
+    /// See [`Self::get`].
+    pub(crate) async fn get_typed<T: DeserializeOwned>(&self, path: &str) -> Result<T, Failure> {
+        self.send(Method::GET, path, JSON, None).await
+    }
+
     /// Sends a GET request with a custom `Accept` header.
     ///
     /// # Errors
@@ -104,13 +114,13 @@ impl ApiClient {
         self.send(Method::PATCH, path, JSON, Some((MERGE_PATCH, patch))).await
     }
 
-    async fn send(
+    async fn send<T: DeserializeOwned>(
         &self,
         method: Method,
         path: &str,
         accept: &str,
         body: Option<(&str, &Value)>,
-    ) -> Result<Value, Failure> {
+    ) -> Result<T, Failure> {
         let request = build_request(method, path, accept, body)?;
         let response = self.client.send(request).await?;
         for warning in response.headers().get_all("warning") {
@@ -118,9 +128,12 @@ impl ApiClient {
         }
         let status = response.status();
         let bytes = response.into_body().collect().await?.to_bytes();
-        let parsed: Result<Value, _> = serde_json::from_slice(&bytes);
-        match parsed {
-            Ok(value) if status.is_success() => Ok(value),
+        if status.is_success()
+            && let Ok(response) = serde_json::from_slice(&bytes)
+        {
+            return Ok(response);
+        }
+        match serde_json::from_slice::<Value>(&bytes) {
             Ok(value) if value["kind"] == "Status" => Err(Failure::Status(value)),
             _ => {
                 let text = String::from_utf8_lossy(&bytes);

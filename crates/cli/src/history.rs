@@ -49,6 +49,9 @@ pub fn identify_record(namespace: &str, job_uid: &str) -> JobRecord {
 #[derive(Debug, Clone, Default)]
 pub struct AttemptFilter {
     pub index: Option<u32>,
+    /// Inclusive bounds of the index.
+    pub min_index: Option<u32>,
+    pub max_index: Option<u32>,
     pub pod: Option<String>,
     pub container: Option<String>,
     /// Only failed attempts.
@@ -314,9 +317,12 @@ fn build_subresource_path(record: &JobRecord, subresource: &str, query: &[(&str,
 }
 
 fn build_attempts_path(record: &JobRecord, subresource: &str, filter: &AttemptFilter) -> String {
-    let index = filter.index.map(|index| index.to_string());
+    let [index, min_index, max_index] = [filter.index, filter.min_index, filter.max_index]
+        .map(|index| index.map(|index| index.to_string()).unwrap_or_default());
     let query = [
-        ("index", index.as_deref().unwrap_or_default()),
+        ("index", index.as_str()),
+        ("minIndex", min_index.as_str()),
+        ("maxIndex", max_index.as_str()),
         ("pod", filter.pod.as_deref().unwrap_or_default()),
         ("container", filter.container.as_deref().unwrap_or_default()),
         ("failed", if filter.failed { "true" } else { "" }),

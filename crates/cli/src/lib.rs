@@ -41,6 +41,7 @@ pub mod limits;
 pub mod manifest;
 pub mod options;
 pub mod output;
+pub mod pod_items;
 mod server_flags;
 mod target;
 pub mod terminal;

@@ -1,6 +1,6 @@
 //! Determines a Job's state, and explains how it ended.
 
-use piecework_api::history::JobOutcome;
+use piecework_api::{history::JobOutcome, items::batch::BatchSize};
 use piecework_reconcile::job::{
     conditions::{COMPLETE, FAILED, is_finished},
     index_set::IndexSet,
@@ -50,6 +50,9 @@ pub fn summarize(snapshot: &JobSnapshot) -> String {
     }
     match (IndexSet::parse(failed_indexes, i32::MAX).len(), failed_pods) {
         (0, 0) => {}
+        (0, attempts) if BatchSize::from_job(&snapshot.job).is_some() => {
+            parts.push(count(attempts, "failed attempt"))
+        }
         (0, pods) => parts.push(count(pods, "failed Pod")),
         (items, _) => parts.push(format!("{items} failed")),
     }

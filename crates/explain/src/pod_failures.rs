@@ -5,11 +5,14 @@ use std::{cmp::Reverse, collections::BTreeMap};
 use k8s_openapi::api::{batch::v1::Job, core::v1::Pod};
 use piecework_api::{
     history::{Attempt, FailureGroup},
-    items::{COMPLETION_INDEX_ANNOTATION, INDEX_ANNOTATION, INPUT_ANNOTATION, ItemIndexes},
+    items::{
+        COMPLETION_INDEX_ANNOTATION, INDEX_ANNOTATION, INPUT_ANNOTATION, ItemIndexes,
+        batch::{Assignment, Progress},
+    },
     pod::is_sidecar,
     quantity::Quantity,
 };
-use piecework_reconcile::job::{index_set::IndexSet, indexed::parse_pod_index, pods};
+use piecework_reconcile::job::pods;
 
 use crate::snapshot::iter_containers;
 
@@ -18,14 +21,13 @@ const MAX_INDEXES: usize = 10;
 
 /// Groups the latest failure of each Pod as the history API would, without log lines.
 pub fn group_pod_failures(job: &Job, pods: &[Pod]) -> Vec<FailureGroup> {
-    let completed = job.status.as_ref().and_then(|status| status.completed_indexes.as_deref());
-    let completed = IndexSet::parse(completed.unwrap_or_default(), i32::MAX);
-    let unresolved = pods.iter().filter(|pod| {
-        !pods::has_succeeded(pod)
-            && parse_pod_index(pod, i32::MAX).is_none_or(|index| !completed.contains(index))
-    });
+    let completed = ItemIndexes::completed(job);
+    let unresolved = pods
+        .iter()
+        .flat_map(list_failures)
+        .filter(|attempt| attempt.index.is_none_or(|index| !completed.contains(index)));
     let mut by_cause: BTreeMap<_, Vec<Attempt>> = BTreeMap::new();
-    for attempt in unresolved.filter_map(find_failure) {
+    for attempt in unresolved {
         by_cause.entry((attempt.reason.clone(), attempt.exit_code)).or_default().push(attempt);
     }
     let mut groups: Vec<FailureGroup> = by_cause.into_values().filter_map(build_group).collect();
@@ -43,6 +45,24 @@ fn build_group(attempts: Vec<Attempt>) -> Option<FailureGroup> {
         example: attempts.into_iter().max_by_key(|attempt| attempt.finished_at)?,
         last_lines: Vec::new(),
     })
+}
+
+/// The status of a batch names its failed items, but not their exit codes.
+fn list_failures(pod: &Pod) -> Vec<Attempt> {
+    let failure = find_failure(pod).filter(|_| !pods::has_succeeded(pod));
+    let Ok(Some(assignment)) = Assignment::from_pod(pod) else { return Vec::from_iter(failure) };
+    let progress = Progress::from_pod(pod).unwrap_or_default();
+    let interrupted = progress.find_interrupted(&assignment.indexes);
+    let attempts = assignment.items().filter_map(|item| {
+        let attempt = if progress.failed.contains(item.index) {
+            let pod = pod.metadata.name.clone()?;
+            Attempt { pod, reason: "Error".into(), failed: true, ..Attempt::default() }
+        } else {
+            failure.as_ref().filter(|_| interrupted == Some(item.index))?.clone()
+        };
+        Some(Attempt { index: Some(item.index), input: item.input.map(str::to_owned), ..attempt })
+    });
+    attempts.collect()
 }
 
 fn find_failure(pod: &Pod) -> Option<Attempt> {

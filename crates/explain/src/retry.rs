@@ -10,9 +10,9 @@ use k8s_openapi::api::{
     batch::v1::Job,
     core::v1::{ContainerStatus, Pod},
 };
-use piecework_api::duration;
+use piecework_api::{duration, items::batch::BatchSize};
 use piecework_reconcile::job::{
-    Settings, backoff, failure_policy,
+    ItemLedger, Settings, backoff, failure_policy,
     index_set::IndexSet,
     indexed::{IndexProgress, parse_pod_index},
     per_index, pods,
@@ -48,6 +48,13 @@ pub fn explain(snapshot: &JobSnapshot, explanation: &mut Explanation) {
 fn find_backoff(snapshot: &JobSnapshot) -> Option<(String, Timestamp)> {
     let JobSnapshot { job, now, .. } = snapshot;
     let spec = job.spec.as_ref().filter(|_| needs_pods(job))?;
+    if BatchSize::from_job(job).is_some() {
+        let status = job.status.as_ref()?;
+        let ledger = ItemLedger::read(IndexProgress::from_status(spec, status)?, status);
+        let waiting = ledger.retries.values().filter(|retry| retry.after.is_some()).count();
+        let items = count(waiting as u64, "item");
+        return Some((format!("{items} will run again"), ledger.find_next_retry()?));
+    }
     let settings = backoff::resolve_settings(job, &Settings::default());
     let has_failed = |pod: &Pod| pods::phase(pod) == "Failed";
     let mut all: Vec<&Pod> = snapshot.pods.iter().collect();

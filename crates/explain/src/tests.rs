@@ -159,6 +159,7 @@ fn computes_next_retry() {
 fn explains_finished_jobs() {
     let spec = json!({"backoffLimit": 2, "activeDeadlineSeconds": 60});
     let ended = |reason: &str| json!({"spec": spec, "status": failed(reason)});
+    let indexed = json!({"completionMode": "Indexed", "completions": 2});
     let rerun = json!({"metadata": {"name": "again"}, "outcome": "Complete"});
     let failure = pod("Failed", exited(3));
     check(&[
@@ -173,7 +174,10 @@ fn explains_finished_jobs() {
         (json!({"record": {"dropped": {"attempts": 7}}}), "dropped 7 attempts"),
         (json!({"status": failed("X"), "reruns": [rerun]}), "!piecework rerun"),
         (json!({"status": failed("X"), "pods": [failure]}), "1 item failed with exit code 3: 1"),
-        (json!({"status": {"completedIndexes": "1"}, "pods": [failure]}), "!exit code"),
+        (
+            json!({"spec": indexed, "status": {"completedIndexes": "1"}, "pods": [failure]}),
+            "!exit code",
+        ),
     ]);
 }
 

@@ -187,7 +187,7 @@ pub(crate) fn find_node(db: &Connection, job: i64, pod_uid: &str) -> Result<Opti
 }
 
 pub(crate) fn list(db: &Connection, job: i64, query: &AttemptQuery) -> Result<Page<AttemptEntry>> {
-    let (first, last) = query.index.map_or((-1, i64::MAX), |index| (index.into(), index.into()));
+    let (first, last) = query.item_bounds();
     let start = query.page.parse_position()?.unwrap_or([i64::MIN; 3]);
     let [item, started, seq] = start.max([first, i64::MIN, 0]);
     let source = if query.failed_only {
@@ -220,10 +220,11 @@ pub(crate) fn list_newest(
     let mut statement = db.sqlite.prepare_cached(&format!(
         "SELECT seq, from_agent, attempt, 0, finished FROM attempts
          WHERE {selection} {failed} AND ({time}, seq) <= (?2, ?3)
-         AND (?4 IS NULL OR item = ?4) AND (?6 IS NULL OR container = ?6)
+         AND +item BETWEEN ?4 AND ?7 AND (?6 IS NULL OR container = ?6)
          ORDER BY {time} DESC, seq DESC"
     ))?;
-    let rows = statement.query((job, finished, seq, query.index, &query.pod, &query.container))?;
+    let (first, last) = query.item_bounds();
+    let rows = statement.query((job, finished, seq, first, &query.pod, &query.container, last))?;
     read_page(db, rows, query)
 }
 

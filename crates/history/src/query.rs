@@ -75,6 +75,9 @@ pub struct RecordQuery {
 #[derive(Debug, Clone, Default)]
 pub struct AttemptQuery {
     pub index: Option<u32>,
+    /// Inclusive bounds of the index.
+    pub min_index: Option<u32>,
+    pub max_index: Option<u32>,
     pub pod: Option<String>,
     pub container: Option<String>,
     pub failed_only: bool,
@@ -83,6 +86,14 @@ pub struct AttemptQuery {
     /// Whether to include small outputs.
     pub inline_output: bool,
     pub page: PageRequest,
+}
+
+impl AttemptQuery {
+    /// Returns the lowest and highest selected value of the `item` column.
+    pub(crate) fn item_bounds(&self) -> (i64, i64) {
+        let last = self.index.into_iter().chain(self.max_index).min();
+        (self.index.max(self.min_index).map_or(-1, i64::from), last.map_or(i64::MAX, i64::from))
+    }
 }
 
 /// Who describes an attempt.

@@ -13,6 +13,7 @@
 //! | [`preview`] | Predictions for `piecework run --check` |
 //! | `worker` | One task per Pod, which executes the actions of the state machine |
 //! | `probes`, `eviction`, `node_status` | Probes and hooks; reclaiming resources; heartbeats |
+//! | `batch` | Starting the batch runner and reading its journal |
 //! | `context`, [`host_shutdown`] | State shared by all workers; graceful node shutdown |
 //! | `history` | Reports of finished attempts to the Job history |
 //! | `volumes`, `images`, `logs`, `records` | Pod data on disk |
@@ -48,6 +49,7 @@
 
 mod accept;
 mod agent;
+mod batch;
 mod context;
 mod devices;
 mod error;

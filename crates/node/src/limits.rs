@@ -53,6 +53,12 @@ pub const HISTORY_DISCOVERY_PERIOD: Duration = Duration::from_secs(30);
 pub const MAX_SPOOLED_OUTPUT_BYTES: u64 = 1 << 30;
 /// Reports in the history spool. The server records further attempts from the Pod status.
 pub const MAX_SPOOLED_REPORTS: usize = 50_000;
+/// The pause between two reads of a batch's journal, each of which may update the Pod's status.
+pub const BATCH_POLL_PERIOD: Duration = Duration::from_millis(250);
+/// Replaces [`BATCH_POLL_PERIOD`] after a read that found nothing new.
+pub const IDLE_BATCH_POLL_PERIOD: Duration = Duration::from_secs(1);
+/// The size in bytes at which no further item is added to a history report.
+pub const MAX_BATCH_REPORT_BYTES: usize = 1 << 20;
 /// How long the sandbox of a force-deleted Pod is kept for the exits of its killed containers.
 pub const REMOVED_POD_EXIT_TIMEOUT: Duration = Duration::from_secs(5);
 

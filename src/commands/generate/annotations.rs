@@ -6,7 +6,7 @@
 use piecework_api::{
     admission::{network_policy, quota},
     backoff_curve, cron, extensions,
-    items::{self, Placeholder},
+    items::{self, Placeholder, batch},
     node_labels, share_weight, volume_binding,
 };
 
@@ -66,6 +66,11 @@ const JOB: Section = Section {
             items::INPUTS_ANNOTATION,
             "The ConfigMaps with one input line per item. `files:2,1` means two lines in \
              `files-0` and one in `files-1`. Flag: `--each-line`.",
+        ),
+        (
+            batch::BATCH_ANNOTATION,
+            "How many items each Pod runs one after the other: a number or `auto`. Flag: \
+             `--batch`.",
         ),
         (
             extensions::AFTER_SUCCESS_ANNOTATION,
@@ -188,6 +193,7 @@ const CONDITIONS: Section = Section {
         ("piecework.dev/PodCreationBlocked", "A Job with a start deadline cannot create any Pod."),
         ("piecework.dev/Started", "The run deadline counts from this condition's transition time."),
         ("piecework.dev/MemoryRaised", "The message lists the raised memory limits."),
+        (batch::RETRIES_CONDITION, "The message lists the items of batches that are retried."),
         (extensions::WEBHOOK_DELIVERED_CONDITION, "The result of the latest webhook attempt."),
     ],
 };
@@ -200,6 +206,7 @@ const OTHER_NAMES: Section = Section {
             piecework_images::host::NAME,
             "The image that shows the node's own root filesystem. Flag: `--host`.",
         ),
+        (batch::PROGRESS_CONDITION, "The Pod condition that lists a batch's finished items."),
         (EXTERNAL_MANAGER, "The `spec.managedBy` that hands a Job to `piecework controllers`."),
         (volume_binding::PROVISIONER, "The provisioner of the built-in StorageClass."),
         (
@@ -228,6 +235,9 @@ const INTERNAL: Section = Section {
             piecework_api::gang::MIN_COUNT_ANNOTATION,
             "Pod: marks a member of a gang, with its `minCount` at creation.",
         ),
+        (batch::BATCH_INDEXES_ANNOTATION, "Pod: the item indexes of its batch."),
+        (batch::BATCH_INPUTS_ANNOTATION, "Pod: the input lines of its batch."),
+        (batch::ITEM_TIMEOUT_ANNOTATION, "Pod: how long each item of its batch may run."),
         ("piecework.dev/agent", "Node: the agent that owns it."),
         (network_policy::UNSUPPORTED_ANNOTATION, "Node: why it cannot enforce NetworkPolicies."),
         (quota::RELEASED_PODS_ANNOTATION, "ResourceQuota: existing Pods that no longer count."),

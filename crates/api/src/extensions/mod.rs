@@ -59,6 +59,7 @@ pub const AGENT_ANNOTATIONS: [&str; 2] =
 pub const JOB_ANNOTATIONS: &[&str] = &[
     items::INDEXES_ANNOTATION,
     items::INPUTS_ANNOTATION,
+    items::batch::BATCH_ANNOTATION,
     items::RERUN_OF_ANNOTATION,
     AFTER_SUCCESS_ANNOTATION,
     AFTER_FAILURE_ANNOTATION,
@@ -107,6 +108,8 @@ pub mod reason {
     pub const CANCELLED: &str = "Cancelled";
     /// An input ConfigMap is missing or malformed.
     pub const INPUTS_UNAVAILABLE: &str = "InputsUnavailable";
+    /// A node ran the Pod of a batch as an ordinary Pod.
+    pub const BATCH_UNSUPPORTED: &str = "BatchUnsupported";
     /// An API server that does not validate extensions accepted an invalid one.
     pub const INVALID_ANNOTATION: &str = "InvalidAnnotation";
 }

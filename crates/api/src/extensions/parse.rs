@@ -13,7 +13,10 @@ use super::{
 };
 use crate::{
     backoff_curve, duration,
-    items::{INDEXES_ANNOTATION, INPUTS_ANNOTATION, Inputs, ItemIndexes, RERUN_OF_ANNOTATION},
+    items::{
+        INDEXES_ANNOTATION, INPUTS_ANNOTATION, Inputs, ItemIndexes, RERUN_OF_ANNOTATION,
+        batch::{BATCH_ANNOTATION, BatchSize},
+    },
     names,
     quantity::Quantity,
 };
@@ -23,6 +26,7 @@ use crate::{
 pub struct JobExtensions {
     pub indexes: Option<ItemIndexes>,
     pub inputs: Option<Inputs>,
+    pub batch: Option<BatchSize>,
     pub rerun_of: Option<String>,
     pub dependencies: Vec<Dependency>,
     pub start_deadline: Option<SignedDuration>,
@@ -103,6 +107,7 @@ impl JobExtensions {
         let mut reader = AnnotationReader { get, errors: Vec::new() };
         reader.require(OOM_MEMORY_FACTOR_ANNOTATION, OOM_MEMORY_CAP_ANNOTATION);
         reader.require(WEBHOOK_SECRET_ANNOTATION, WEBHOOK_URL_ANNOTATION);
+        reader.exclude(OOM_MEMORY_CAP_ANNOTATION, BATCH_ANNOTATION);
         let factor = reader.read(OOM_MEMORY_FACTOR_ANNOTATION, parse_factor);
         let factor = factor.unwrap_or(DEFAULT_OOM_MEMORY_FACTOR);
         let secret = reader.read(WEBHOOK_SECRET_ANNOTATION, |text| parse_name(text, "Secret name"));
@@ -116,6 +121,7 @@ impl JobExtensions {
         JobExtensions {
             indexes: reader.read(INDEXES_ANNOTATION, ItemIndexes::parse),
             inputs: reader.read(INPUTS_ANNOTATION, Inputs::parse),
+            batch: reader.read(BATCH_ANNOTATION, str::parse::<BatchSize>),
             rerun_of: reader.read(RERUN_OF_ANNOTATION, |text| parse_name(text, "Job UID")),
             dependencies,
             start_deadline: reader.read(START_DEADLINE_ANNOTATION, parse_deadline),
@@ -174,6 +180,13 @@ impl AnnotationReader<'_, '_> {
                 self.errors.push(AnnotationError { annotation, detail: error.to_string() })
             })
             .ok()
+    }
+
+    fn exclude(&mut self, annotation: &'static str, other: &str) {
+        if (self.get)(annotation).is_some() && (self.get)(other).is_some() {
+            let detail = format!("conflicts with {other}: remove one of them");
+            self.errors.push(AnnotationError { annotation, detail });
+        }
     }
 
     fn require(&mut self, annotation: &'static str, required: &str) {

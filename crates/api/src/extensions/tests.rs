@@ -48,6 +48,7 @@ fn rejects_mistakes_with_the_fix() {
         ("ttl-after-failure=-1s", "duration"),
         ("oom-memory-factor=3", "requires piecework.dev/oom-memory-cap"),
         ("webhook-url=ftp://a webhook-secret=s", "HTTPS URL"),
+        ("batch=0", "\"auto\" or a number"),
         ("cancel=yes", "\"true\""),
         ("after-sucess=a", "did you mean piecework.dev/after-success?"),
         ("daylight-saving=once-a-day", "of a CronJob"),

@@ -11,7 +11,7 @@ use super::{
 };
 use crate::{
     cron::annotations::{DAYLIGHT_SAVING, OBSERVED_SCHEDULE, SCHEDULE_CHANGED_AT},
-    items::{INDEXES_ANNOTATION, INPUTS_ANNOTATION, ItemIndexes, RERUN_OF_ANNOTATION},
+    items::{INDEXES_ANNOTATION, INPUTS_ANNOTATION, ItemIndexes, RERUN_OF_ANNOTATION, batch},
     meta, names,
     quantity::Quantity,
     status::{FieldError, MAX_REPORTED_ERRORS},
@@ -23,6 +23,7 @@ const CRON_JOB_ANNOTATIONS: &[&str] = &[DAYLIGHT_SAVING, OBSERVED_SCHEDULE, SCHE
 const IMMUTABLE_ANNOTATIONS: &[&str] = &[
     INDEXES_ANNOTATION,
     INPUTS_ANNOTATION,
+    batch::BATCH_ANNOTATION,
     RERUN_OF_ANNOTATION,
     AFTER_SUCCESS_ANNOTATION,
     AFTER_FAILURE_ANNOTATION,
@@ -100,6 +101,12 @@ fn check_job(job: &Value, root: &str, name: &str) -> Vec<FieldError> {
         && let Some(detail) = check_oom_retry(&spec["template"]["spec"], retry.cap)
     {
         report(OOM_MEMORY_CAP_ANNOTATION, detail);
+    }
+    if extensions.batch.is_some() {
+        let conflicts = batch::find_conflicts(spec).into_iter().take(MAX_REPORTED_ERRORS);
+        errors.extend(conflicts.map(|conflict| {
+            FieldError::forbidden(format!("{root}{}", conflict.field), conflict.detail)
+        }));
     }
     errors
 }

@@ -4,6 +4,7 @@
 //! An item's index equals its completion index unless the Job has [`INDEXES_ANNOTATION`]. Commands
 //! and history always show item indexes.
 
+pub mod batch;
 mod indexes;
 mod inputs;
 mod placeholder;
@@ -26,6 +27,8 @@ pub const INPUTS_LABEL: &str = "piecework.dev/inputs";
 pub const RERUN_OF_ANNOTATION: &str = "piecework.dev/rerun-of";
 /// On a Pod of an Indexed Job: its completion index. A label has the same key and value.
 pub const COMPLETION_INDEX_ANNOTATION: &str = "batch.kubernetes.io/job-completion-index";
+/// The environment variable that exposes the index to containers.
+pub const COMPLETION_INDEX_VARIABLE: &str = "JOB_COMPLETION_INDEX";
 /// On a Pod: its item index, if the Job has indexes or inputs, or its template refers to this.
 pub const INDEX_ANNOTATION: &str = "piecework.dev/index";
 /// On a Pod: its input line.

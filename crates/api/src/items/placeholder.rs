@@ -2,7 +2,7 @@
 
 use k8s_openapi::api::core::v1::{EnvVar, EnvVarSource, ObjectFieldSelector};
 
-use super::{INDEX_ANNOTATION, INPUT_ANNOTATION};
+use super::{COMPLETION_INDEX_ANNOTATION, INDEX_ANNOTATION, INPUT_ANNOTATION};
 
 /// A value that the Job controller puts in a Pod annotation. Examples are for `data/a.csv`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -44,6 +44,18 @@ impl Placeholder {
     /// Returns the downward API path of the annotation.
     pub fn field_path(self) -> String {
         format!("metadata.annotations['{}']", self.annotation())
+    }
+
+    /// Returns the value that a downward API path selects. Containers see the item index in place
+    /// of the completion index.
+    pub fn from_field_path(path: &str) -> Option<Self> {
+        match path.strip_suffix("']")?.split_once("['")? {
+            (_, COMPLETION_INDEX_ANNOTATION) => Some(Self::Index),
+            ("metadata.annotations", key) => {
+                Self::ALL.into_iter().find(|placeholder| placeholder.annotation() == key)
+            }
+            _ => None,
+        }
     }
 
     /// Builds the variable that a container must declare to use the value as `$(VARIABLE)`.

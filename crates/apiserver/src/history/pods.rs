@@ -1,5 +1,7 @@
 //! Links Pods to the records of their Jobs.
 
+use std::sync::Arc;
+
 use piecework_api::{
     history::{Attempt, AttemptEntry, STOPPED_REASON},
     meta,
@@ -134,7 +136,8 @@ impl History {
         job_name: Option<&str>,
     ) -> ApiResult<()> {
         let origin = self.resolve_origin(namespace).await?;
-        let write = |entries: Vec<AttemptEntry>| {
+        let entries = Arc::new(entries);
+        let write = |entries: Arc<Vec<AttemptEntry>>| {
             let (origin, uid) = (origin.clone(), job_uid.to_owned());
             self.executor.run(Pool::Write, move |archive| {
                 // The author of a Pod can name a Job of another namespace as its owner.

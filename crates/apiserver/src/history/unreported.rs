@@ -3,7 +3,10 @@
 use jiff::Timestamp;
 use piecework_api::{
     history::{Attempt, ContainerRole, OutputState},
-    items::{COMPLETION_INDEX_ANNOTATION, INDEX_ANNOTATION, INPUT_ANNOTATION},
+    items::{
+        COMPLETION_INDEX_ANNOTATION, INDEX_ANNOTATION, INPUT_ANNOTATION,
+        batch::{Assignment, PROGRESS_CONDITION, Progress},
+    },
     meta,
     quantity::Quantity,
 };
@@ -62,7 +65,42 @@ pub(super) fn derive(
         let unscheduled = find_condition(pod, "PodScheduled", "False").unwrap_or(&Value::Null);
         with_reason(base.clone(), &[&pod["status"], waiting, unscheduled])
     }));
-    started
+    started.into_iter().flat_map(|attempt| split_batch(pod, attempt)).collect()
+}
+
+/// Replaces the attempt of a container that runs a batch with one for each item that it started.
+fn split_batch(pod: &Value, container: Attempt) -> Vec<Attempt> {
+    if container.restart > 0 || pod["spec"]["containers"][0]["name"] != container.container.as_str()
+    {
+        return vec![container];
+    }
+    let assignment = Assignment::parse(&|name| pod["metadata"]["annotations"][name].as_str());
+    let Ok(Some(assignment)) = assignment else {
+        return vec![container];
+    };
+    let progress = find_condition(pod, PROGRESS_CONDITION, "True")
+        .and_then(|condition| Progress::parse(condition["message"].as_str()?))
+        .unwrap_or_default();
+    let interrupted = progress.find_interrupted(&assignment.indexes);
+    let finish = |exit_code: Option<i32>, reason: &str| Attempt {
+        exit_code,
+        reason: reason.to_owned(),
+        message: String::new(),
+        failed: exit_code.is_none(),
+        ..container.clone()
+    };
+    let attempts = assignment.items().filter_map(|item| {
+        let attempt = match item.index {
+            index if progress.succeeded.contains(index) => finish(Some(0), "Completed"),
+            index if progress.failed.contains(index) => finish(None, "Error"),
+            index if interrupted != Some(index) => return None,
+            // Only the progress can show that an item has succeeded.
+            _ if container.has_succeeded() => finish(None, "Error"),
+            _ => container.clone(),
+        };
+        Some(Attempt { index: Some(item.index), input: item.input.map(str::to_owned), ..attempt })
+    });
+    attempts.collect()
 }
 
 /// Returns the previous and the current run of a container.
@@ -169,6 +207,29 @@ mod tests {
         assert_eq!(summarize(waiting("ErrImagePull"), event, true), ["0 ErrImagePull true"]);
         assert_eq!(summarize(waiting("ErrImagePull"), event, false), ["0 ErrImagePull false"]);
         assert!(summarize(waiting("ContainerCreating"), event, true).is_empty());
+    }
+
+    #[test]
+    fn a_lost_batch_has_an_attempt_for_each_started_item() {
+        let progress = "succeeded=4 failed=5 running=6";
+        // Only the first container of a hand-written Pod runs the items.
+        let containers = ["main", "other"].map(|name| json!({"name": name}));
+        let statuses =
+            ["main", "other"].map(|name| json!({"name": name, "state": {"running": {}}}));
+        let pod = json!({
+            "metadata": {"annotations": {"piecework.dev/batch-indexes": "4-9"}},
+            "spec": {"nodeName": "a", "containers": containers},
+            "status": {
+                "conditions": [{"type": PROGRESS_CONDITION, "status": "True", "message": progress}],
+                "containerStatuses": statuses,
+            },
+        });
+        let attempts = derive(&pod, PodEvent::Removed, None, Timestamp::UNIX_EPOCH);
+        let results = Vec::from_iter(attempts.iter().map(|run| (run.index, &*run.reason)));
+        assert_eq!(
+            results,
+            [(Some(4), "Completed"), (Some(5), "Error"), (Some(6), "Stopped"), (None, "Stopped")]
+        );
     }
 
     #[test]

@@ -6,7 +6,7 @@ use piecework_api::{
     extensions,
     items::{
         COMPLETION_INDEX_ANNOTATION, INDEXES_ANNOTATION, INPUTS_ANNOTATION, Inputs, ItemIndexes,
-        Placeholder,
+        Placeholder, batch::BATCH_ANNOTATION,
     },
     names,
 };
@@ -109,6 +109,7 @@ pub fn find_flag(annotation: &str) -> Option<&'static str> {
     match annotation {
         INDEXES_ANNOTATION => Some("--array other than 0-N"),
         INPUTS_ANNOTATION => Some("--each-line"),
+        BATCH_ANNOTATION => Some("--batch"),
         extensions::OOM_MEMORY_CAP_ANNOTATION => Some("--max-memory"),
         _ => list_policies(&PolicyOptions::default())
             .into_iter()

@@ -6,7 +6,7 @@ use piecework_api::{
         OOM_MEMORY_CAP_ANNOTATION, OOM_MEMORY_FACTOR_ANNOTATION,
         TIMEOUT_EXCLUDES_STARTUP_ANNOTATION,
     },
-    items::{INDEXES_ANNOTATION, ItemIndexes},
+    items::{INDEXES_ANNOTATION, ItemIndexes, batch::BATCH_ANNOTATION},
     quantity::Quantity,
     validation::{MANY_COMPLETIONS, MANY_COMPLETIONS_LIMIT},
 };
@@ -40,8 +40,19 @@ pub fn set_items(job: &mut Value, items: &ItemIndexes) {
 ///
 /// # Errors
 ///
-/// Fails if `--max-memory` has no memory limit below it to start from.
+/// Fails if `--batch` has no items, or `--max-memory` no memory limit below it to start from.
 pub fn apply(job: &mut Value, options: &ExecutionOptions) -> Result<(), Failure> {
+    if let Some(size) = options.batch {
+        if job["spec"]["completionMode"] != "Indexed" {
+            return Err(Failure::usage(
+                "--batch needs items; use it with --each-line, --array or an Indexed Job",
+            ));
+        }
+        job["metadata"]["annotations"][BATCH_ANNOTATION] = size.to_string().into();
+    } else if options.max_memory.is_some() {
+        // Memory grows for a whole Pod, so each item of a rerun needs its own.
+        remove_fields(job, "/metadata/annotations", &[BATCH_ANNOTATION]);
+    }
     let spec = &mut job["spec"];
     if let Some(parallelism) = options.parallelism {
         let completions = spec["completions"].as_u64().unwrap_or(u64::MAX);

@@ -16,7 +16,7 @@ pub use build::Caller;
 pub(crate) use build::{build, find_flag, place_here};
 pub use gpus::GpuRequest;
 pub use options::{CommandOptions, ExecutionOptions, Mount, PolicyOptions, parse_memory};
-use piecework_api::items::{INPUTS_ANNOTATION, Inputs};
+use piecework_api::items::{INPUTS_ANNOTATION, Inputs, batch::BATCH_ANNOTATION};
 use piecework_codec::Codec;
 use serde_json::{Value, json};
 
@@ -39,6 +39,11 @@ pub(crate) fn is_job(object: &Value) -> bool {
 /// Returns whether the Job, or the one that it reruns, was built from a command line.
 pub(crate) fn is_command_job(job: &Value) -> bool {
     job["metadata"]["labels"][MANAGED_BY_LABEL] == MANAGER
+}
+
+/// Returns whether each Pod of the Job runs a batch of items.
+pub(crate) fn uses_batches(job: &Value) -> bool {
+    job["metadata"]["annotations"][BATCH_ANNOTATION].is_string()
 }
 
 /// Returns whether a command Job was built with `--here`.

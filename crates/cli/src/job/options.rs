@@ -3,7 +3,11 @@
 use std::{path::PathBuf, time::Duration};
 
 use clap::Args;
-use piecework_api::{items::ItemIndexes, names, quantity::Quantity};
+use piecework_api::{
+    items::{ItemIndexes, batch::BatchSize},
+    names,
+    quantity::Quantity,
+};
 use piecework_images::reference::Reference;
 
 use super::GpuRequest;
@@ -53,6 +57,10 @@ pub struct ExecutionOptions {
     /// Items to run at once [default for a new Job: the number of CPUs].
     #[arg(short = 'j', long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     pub parallelism: Option<u32>,
+    /// Run up to N items one after the other in each container, which they share; auto chooses N
+    /// from their durations.
+    #[arg(long, value_name = "N|auto", conflicts_with = "max_memory")]
+    pub batch: Option<BatchSize>,
     /// CPUs for each item, such as 2 or 0.5.
     #[arg(long, value_name = "N", value_parser = parse_cpus)]
     pub cpus: Option<String>,

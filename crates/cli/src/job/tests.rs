@@ -58,6 +58,8 @@ fn errors_name_the_fix() {
         ("--host", "add one after --"),
         ("--image i --array 9-1", "use 1-9"),
         ("--image i --array 1-2 -- a {.}", "needs --each-line"),
+        ("--image i --batch 5 -- a", "use it with --each-line"),
+        ("--image i --array 0-9 --batch 0 -- a", "from 1 to"),
         ("--image i --memory 512m", "such as 512Mi"),
         ("--image i --max-memory 1Gi", "with --memory"),
         ("--image i --mount .:data", "such as /data"),
@@ -89,6 +91,19 @@ fn reruns_narrow_to_the_items_that_never_succeeded() {
     {
         next["status"] = json!({"completedIndexes": completed});
         assert_eq!(rerun::find_remaining(&job, &[next.clone()]), expected);
+    }
+}
+
+#[test]
+fn rerun_keeps_batches_unless_an_option_changes_them() {
+    let mut job = build_job("--image i --array 0-9 --memory 1Gi --batch auto -- a");
+    job["metadata"]["uid"] = json!("11111111-1111-1111-1111-111111111111");
+    for (flag, expected) in
+        [("-j2", Some("auto")), ("--batch=3", Some("3")), ("--max-memory=2Gi", None)]
+    {
+        let changes = CommandLine::parse_from(["rerun", flag]).options.execution;
+        let next = rerun::build(&job, "b", &Portion::All, &changes, [0; 5]).unwrap();
+        assert_eq!(next["metadata"]["annotations"]["piecework.dev/batch"].as_str(), expected);
     }
 }
 

@@ -87,7 +87,7 @@ fn find_node_memory(job: &Job, nodes: Vec<Node>) -> Option<i64> {
     let demand = Demand::from_pod(&pod);
     let sizes = nodes.into_iter().filter_map(|mut node| {
         node.spec.get_or_insert_default().unschedulable = None;
-        let mut info = NodeInfo::new(&node);
+        let mut info = NodeInfo::new(node);
         info.taints.retain(|taint| !taint.key.starts_with(CONDITION_TAINT_PREFIX));
         let is_suitable = filter::check_node_constraints(&pod, &info).is_none()
             && filter::check_resources(&demand, &info).is_empty();

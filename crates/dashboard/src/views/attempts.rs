@@ -7,7 +7,10 @@ use axum::{
     extract::{Path, Query, State},
     routing::get,
 };
-use piecework_api::history::{Attempt, JobOutcome};
+use piecework_api::{
+    history::{Attempt, JobOutcome},
+    items::batch::BatchSize,
+};
 use piecework_cli::{ApiClient, Failure, client::append_query, history::AttemptFilter};
 use piecework_client::path::escape;
 use serde::{Deserialize, Serialize};
@@ -15,7 +18,7 @@ use serde::{Deserialize, Serialize};
 use super::{
     job_ref::{self, ResolvedJob},
     live_attempts::{AttemptState, MAX_PODS, ObservedAttempt, PodSample, UNFINISHED, sample_pods},
-    phases::{Phase, build_phases, find_back_off_start},
+    phases::{Phase, build_phases, find_back_off_start, remove_shared_phases},
 };
 use crate::{ApiError, Gateway};
 
@@ -86,7 +89,8 @@ async fn list_attempts(
     let mut job = job_ref::resolve(&gateway, &namespace, &reference).await?;
     let limit = query.limit.unwrap_or(DEFAULT_LIMIT).clamp(1, MAX_LIMIT);
     let pod = query.pod.filter(|name| !name.is_empty());
-    let filter = AttemptFilter { index: query.index, pod, container: None, failed: query.failed };
+    let filter =
+        AttemptFilter { index: query.index, pod, failed: query.failed, ..Default::default() };
     let mut warnings = Vec::from_iter(describe_dropped(&job));
 
     // Pods come first, because an attempt is archived before its Pod shows that it has finished.
@@ -121,13 +125,18 @@ async fn list_attempts(
     for attempt in ended.map(|observed| &observed.attempt).chain(&archived.failures) {
         finished.entry(attempt.index).or_default().push(attempt);
     }
+    let has_batches = BatchSize::from_job(&job.job).is_some();
     // Without indexes, a Pod's predecessor is known only if Pods run one at a time.
     let is_serial = !filter.failed && job.job.spec.is_some_and(|spec| spec.parallelism == Some(1));
     let rows = select(&attempts, limit).map(|observed| {
         let attempt = &observed.attempt;
         let earlier = finished.get(&attempt.index).map(Vec::as_slice).unwrap_or_default();
         let back_off = find_back_off_start(attempt, earlier, is_serial || attempt.index.is_some());
-        build_row(observed, build_phases(observed, back_off))
+        let mut phases = build_phases(observed, back_off);
+        if has_batches {
+            remove_shared_phases(attempt, &mut phases);
+        }
+        build_row(observed, phases)
     });
     Ok(Json(AttemptList { attempts: rows.collect(), has_more, warnings }))
 }

@@ -2,13 +2,14 @@
 
 use piecework_api::{
     history::{Attempt, ContainerRole},
-    items::{COMPLETION_INDEX_ANNOTATION, ItemIndexes},
+    items::{COMPLETION_INDEX_ANNOTATION, ItemIndexes, batch::BatchSize},
 };
 use piecework_cli::{
     ApiClient, Failure,
     client::append_query,
     commands::{job_logs::live, logs::format_selector},
     history::{AttemptFilter, never_ran},
+    pod_items::PodItems,
 };
 use piecework_client::path::escape;
 use serde::Serialize;
@@ -77,7 +78,10 @@ pub async fn sample_pods(
     field_selector: &str,
 ) -> Result<PodSample, Failure> {
     let mut selector = json!(job.job.spec.as_ref().and_then(|spec| spec.selector.as_ref()));
-    if let Some(index) = filter.index {
+    // The Pod of a batch has only the label of its first item.
+    if let Some(index) = filter.index
+        && BatchSize::from_job(&job.job).is_none()
+    {
         let position = ItemIndexes::from_job(&job.job).and_then(|all| all.position(index));
         let Some(position) = position else { return Ok(PodSample::default()) };
         selector["matchLabels"][COMPLETION_INDEX_ANNOTATION] = position.to_string().into();
@@ -96,7 +100,9 @@ pub async fn sample_pods(
     let pods = iter_array(&page["items"]).filter(|pod| {
         iter_array(&pod["metadata"]["ownerReferences"]).any(|owner| owner["uid"] == job.uid)
     });
-    let attempts = pods.flat_map(list_attempts);
+    let attempts = pods
+        .flat_map(list_attempts)
+        .filter(|observed| filter.index.is_none() || observed.attempt.index == filter.index);
     Ok(PodSample {
         attempts: attempts.filter(|observed| observed.attempt.failed || !filter.failed).collect(),
         has_more: page["metadata"]["continue"].as_str().is_some_and(|token| !token.is_empty()),
@@ -129,6 +135,19 @@ fn list_attempts(pod: &Value) -> Vec<ObservedAttempt> {
             state,
             is_previous: false,
         }));
+    }
+    if let Some(items) = PodItems::from_pod(pod) {
+        // The container's state describes only its current item. The history has the others.
+        attempts.retain_mut(|ObservedAttempt { attempt, .. }| {
+            if attempt.container == items.container {
+                let Some(item) = items.find_current() else { return false };
+                (attempt.index, attempt.input) = (Some(item.index), item.input.map(str::to_owned));
+                attempt.started_at = attempt
+                    .started_at
+                    .and_then(|start| start.checked_add(items.progress.elapsed).ok());
+            }
+            true
+        });
     }
     attempts
 }
@@ -183,6 +202,21 @@ mod tests {
         assert_eq!(summarize(pending), ["u.init.0 Waiting Unschedulable"]);
         let rejected = json!({"phase": "Failed", "reason": "OutOfcpu"});
         assert_eq!(summarize(rejected), ["u.init.0 Failed OutOfcpu"]);
+    }
+
+    #[test]
+    fn a_batch_shows_its_running_item() {
+        let progress = "succeeded=4-5 running=6";
+        let pod = json!({
+            "metadata": {"uid": "u", "annotations": {"piecework.dev/batch-indexes": "4-9"}},
+            "spec": {"containers": [{"name": "main"}]},
+            "status": {
+                "conditions": [{"type": "piecework.dev/BatchProgress", "message": progress}],
+                "containerStatuses": [{"name": "main", "state": {"running": {}}}],
+            },
+        });
+        let ids = Vec::from_iter(list_attempts(&pod).iter().map(|observed| observed.attempt.id()));
+        assert_eq!(ids, ["u.main.0.6"]);
     }
 
     #[test]

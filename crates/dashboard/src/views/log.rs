@@ -16,7 +16,10 @@ use futures::{
     stream::{self, BoxStream},
 };
 use http::{HeaderValue, header::CONTENT_TYPE};
-use piecework_api::history::{AttemptEntry, OutputState};
+use piecework_api::{
+    history::{AttemptEntry, ContainerRole, OutputState},
+    items::batch::BatchSize,
+};
 use piecework_cli::{ApiClient, Failure, client::append_query, history::AttemptFilter};
 use piecework_client::path::escape;
 use piecework_logs::{TextDecoder, TextOptions};
@@ -31,6 +34,7 @@ use crate::{ApiError, Gateway};
 const NOTICE_HEADER: &str = "x-log-notice";
 const NOT_STARTED: &str = "The container has not started yet.";
 const NEVER_STARTED: &str = "The container never started.";
+const SHARED_LOG: &str = "This is the log of the whole batch, including its other items.";
 
 /// Returns the route of an attempt's log.
 pub fn routes() -> Router<Gateway> {
@@ -204,7 +208,9 @@ async fn open_live(
         source.consume_unpin(chunk.len());
         Ok::<_, io::Error>((!chunk.is_empty()).then_some((chunk, source)))
     });
-    Ok(build_response(Body::from_stream(chunks), None))
+    let is_shared =
+        BatchSize::from_job(&job.job).is_some() && attempt.container_role == ContainerRole::Main;
+    Ok(build_response(Body::from_stream(chunks), is_shared.then_some(SHARED_LOG)))
 }
 
 #[cfg(test)]

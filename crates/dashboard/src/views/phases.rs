@@ -89,6 +89,14 @@ pub fn build_phases(observed: &ObservedAttempt, back_off_start: Option<Timestamp
     phases
 }
 
+/// Keeps only the running phase of an item that has started in a batch. The earlier phases are its
+/// Pod's, and would overlap all the items before it.
+pub fn remove_shared_phases(attempt: &Attempt, phases: &mut Vec<Phase>) {
+    if attempt.container_role == ContainerRole::Main && attempt.started_at.is_some() {
+        phases.retain(|phase| phase.phase == PhaseKind::Running);
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::{PhaseKind::*, *};
@@ -135,6 +143,17 @@ mod tests {
         let second =
             Attempt { restart: 1, started_at: Some(at(8)), finished_at: at(9), ..first.clone() };
         assert_eq!(summarize(second, &[&first]), [(BackOff, 5), (Running, 8)]);
+    }
+
+    #[test]
+    fn an_item_of_a_batch_has_the_phases_of_its_pod_only_until_it_starts() {
+        for (started_at, expected) in [(None, vec![Queued, Starting]), (Some(at(5)), vec![Running])]
+        {
+            let item = ObservedAttempt::from_finished(Attempt { started_at, ..build_attempt(0) });
+            let mut phases = build_phases(&item, None);
+            remove_shared_phases(&item.attempt, &mut phases);
+            assert_eq!(Vec::from_iter(phases.iter().map(|phase| phase.phase)), expected);
+        }
     }
 
     #[test]

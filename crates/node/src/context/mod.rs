@@ -15,7 +15,7 @@ use piecework_runtime::Runtime;
 use root_ca::RootCaCache;
 use shared_reads::SharedReads;
 use status_delay::NewPods;
-use tokio::sync::watch;
+use tokio::sync::{OnceCell, watch};
 
 use super::images::Images;
 use crate::{
@@ -42,6 +42,8 @@ pub struct Context {
     pub clock: Arc<dyn Clock>,
     pub recorder: Recorder,
     pub history: Reporter,
+    /// The command that starts the batch runner, which is installed for the first batch.
+    pub runner_command: OnceCell<Vec<String>>,
     pub paths: Paths,
     /// Backing storage for volumes populated from API objects.
     pub tmpfs: Tmpfs,
@@ -96,6 +98,7 @@ impl Context {
         };
         Context {
             history: Reporter::open(client.clone(), paths.spool(), MAX_SPOOLED_OUTPUT_BYTES),
+            runner_command: OnceCell::new(),
             devices: DeviceManager::new(paths.clone()),
             client,
             runtime,

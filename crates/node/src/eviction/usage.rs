@@ -10,6 +10,7 @@ use piecework_client::informer::Cache;
 use tokio::time::Instant;
 
 use crate::{
+    batch::{self, output::compute_output_limit},
     context::Context,
     host::{
         disk,
@@ -92,7 +93,14 @@ pub async fn measure(context: &Context, pod: &Pod, max_log_bytes: u64) -> PodDis
             Ok(Some(directory)) => measure_path(directory).await,
             _ => TreeSize::default(),
         };
-        let log_bytes = logs.bytes.min(max_log_bytes);
+        let journal_bytes = match batch::find_container(pod) == Some(&container) {
+            true => measure_path(context.paths.batch(uid)).await.bytes,
+            false => 0,
+        };
+        // A batch's journal counts as a log, up to the output of one running and one finished item.
+        let allowed = compute_output_limit(context.max_log_bytes).saturating_mul(2);
+        let log_bytes = (logs.bytes + journal_bytes.min(allowed)).min(max_log_bytes)
+            + journal_bytes.saturating_sub(allowed);
         total.usage.containers.insert(container, log_bytes.saturating_add(writable_layer.bytes));
         total.inodes =
             total.inodes.saturating_add(logs.inodes).saturating_add(writable_layer.inodes);

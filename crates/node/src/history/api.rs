@@ -11,7 +11,7 @@ use http_body_util::StreamBody;
 use hyper::{Request, Response, StatusCode, body::Frame, header::CONTENT_TYPE, http::request};
 use kube::{Client, client::Body};
 use piecework_api::history::{
-    AttemptEntry, GROUP, OutputState, Page, PageMetadata, RESOURCE, VERSION,
+    Attempt, AttemptEntry, GROUP, OutputState, Page, PageMetadata, RESOURCE, VERSION,
 };
 use piecework_client::{error_log::format_api_error, path::escape};
 
@@ -53,31 +53,53 @@ pub async fn is_served(client: &Client) -> Option<bool> {
 /// Fails unless the server has acknowledged both.
 pub async fn deliver(
     client: &Client,
-    Report { namespace, job_uid, attempt }: &Report,
+    report: &Report,
     output: Output,
     upload_timeout: Duration,
 ) -> Result<(), RequestError> {
-    let (namespace, job) = (escape(namespace), escape(job_uid));
-    let record = format!("/apis/{GROUP}/{VERSION}/namespaces/{namespace}/{RESOURCE}/{job}");
-    let mut entry = AttemptEntry { attempt: attempt.clone(), inline_output: None };
-    (entry.attempt.output, entry.attempt.output_bytes) = match &output {
+    let attempt = &report.attempt;
+    let reader = match output {
         Output::Inline(bytes) => {
-            entry.inline_output = (!bytes.is_empty()).then(|| STANDARD.encode(bytes));
-            (attempt.output, bytes.len() as u64)
+            return deliver_inline(client, report, &[(attempt.clone(), bytes)]).await;
         }
-        Output::Large(_) => (OutputState::Unreported, 0),
+        Output::Large(reader) => reader,
     };
-    let page = serde_json::to_vec(&Page { metadata: PageMetadata::default(), items: vec![entry] })
-        .map_err(|error| RequestError::Rejected(error.to_string()))?;
-    let post = Request::post(format!("{record}/attempts")).header(CONTENT_TYPE, "application/json");
-    send(client, post, page.into(), HISTORY_REQUEST_TIMEOUT).await?;
+    let announced = Attempt { output: OutputState::Unreported, ..attempt.clone() };
+    deliver_inline(client, report, &[(announced, Vec::new())]).await?;
 
-    let Output::Large(reader) = output else { return Ok(()) };
+    let record = build_record_path(report);
     let truncated = if attempt.output == OutputState::Truncated { "&truncated=true" } else { "" };
     let put = Request::put(format!("{record}/log?attempt={}{truncated}", escape(&attempt.id())))
         .header(CONTENT_TYPE, "application/zstd");
     let body = build_streaming_body(reader).await.map_err(to_transient)?;
     send(client, put, body, upload_timeout).await.map(drop)
+}
+
+/// Sends attempts of the same Job as `job`, each with its compressed output, in one request.
+///
+/// # Errors
+///
+/// Fails unless the server has acknowledged them.
+pub async fn deliver_inline(
+    client: &Client,
+    job: &Report,
+    attempts: &[(Attempt, Vec<u8>)],
+) -> Result<(), RequestError> {
+    let entries = attempts.iter().map(|(attempt, output)| AttemptEntry {
+        attempt: Attempt { output_bytes: output.len() as u64, ..attempt.clone() },
+        inline_output: (!output.is_empty()).then(|| STANDARD.encode(output)),
+    });
+    let page = Page { metadata: PageMetadata::default(), items: entries.collect() };
+    let body =
+        serde_json::to_vec(&page).map_err(|error| RequestError::Rejected(error.to_string()))?;
+    let post = Request::post(format!("{}/attempts", build_record_path(job)))
+        .header(CONTENT_TYPE, "application/json");
+    send(client, post, body.into(), HISTORY_REQUEST_TIMEOUT).await.map(drop)
+}
+
+fn build_record_path(report: &Report) -> String {
+    let (namespace, job) = (escape(&report.namespace), escape(&report.job_uid));
+    format!("/apis/{GROUP}/{VERSION}/namespaces/{namespace}/{RESOURCE}/{job}")
 }
 
 async fn send(

@@ -123,12 +123,8 @@ fn build_unstarted(
     })
 }
 
-pub(super) fn build_identity(
-    pod: &JobPod,
-    name: &str,
-    container: &JobContainer,
-    restart: u32,
-) -> Attempt {
+/// Builds the fields of an attempt that are known before it starts.
+pub fn build_identity(pod: &JobPod, name: &str, container: &JobContainer, restart: u32) -> Attempt {
     Attempt {
         index: pod.index,
         input: pod.input.clone(),

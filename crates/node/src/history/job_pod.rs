@@ -12,13 +12,15 @@ use std::{
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Pod;
 use piecework_api::{
-    history::ContainerRole,
+    history::{Attempt, ContainerRole},
     items::{COMPLETION_INDEX_ANNOTATION, INDEX_ANNOTATION, INPUT_ANNOTATION},
 };
 use piecework_fs::{Durability, write_atomic};
 use serde::{Deserialize, Serialize};
 
+use super::Report;
 use crate::{
+    batch,
     host::paths::Paths,
     pod::{
         resources::compute_effective_limit,
@@ -40,6 +42,8 @@ pub struct JobPod {
     pub created_at: Timestamp,
     pub index: Option<u32>,
     pub input: Option<String>,
+    /// The container that runs the Pod's batch, if it has one.
+    pub batch_container: Option<String>,
     /// By name. Ephemeral containers are not part of the Job's work, and are omitted.
     pub containers: BTreeMap<String, JobContainer>,
     #[serde(skip)]
@@ -86,9 +90,20 @@ impl JobPod {
                 .or_else(|| annotation(COMPLETION_INDEX_ANNOTATION))
                 .and_then(|index| index.parse().ok()),
             input: annotation(INPUT_ANNOTATION).cloned(),
+            batch_container: batch::find_container(pod).map(str::to_owned),
             containers: containers.collect(),
             log_directory: paths.pod_logs(pod),
         })
+    }
+
+    /// Returns whether `attempt` is the one that runs the items of a batch.
+    pub fn is_runner(&self, attempt: &Attempt) -> bool {
+        attempt.restart == 0 && self.batch_container.as_ref() == Some(&attempt.container)
+    }
+
+    /// Addresses an attempt to the Pod's Job.
+    pub fn build_report(&self, attempt: Attempt) -> Report {
+        Report { namespace: self.namespace.clone(), job_uid: self.job_uid.clone(), attempt }
     }
 
     /// Reads the copy in a Pod's log directory, if it has a valid one. Blocking.

@@ -7,12 +7,12 @@
 mod api;
 pub mod attempt;
 pub mod job_pod;
-mod output;
+pub mod output;
 pub mod remaining;
 pub mod reporter;
 mod spool;
 #[cfg(test)]
-mod tests;
+pub mod tests;
 
 use piecework_api::history::Attempt;
 use serde::{Deserialize, Serialize};
@@ -23,4 +23,11 @@ pub struct Report {
     pub namespace: String,
     pub job_uid: String,
     pub attempt: Attempt,
+}
+
+impl Report {
+    /// Returns a report on another attempt of the same Job.
+    pub fn with_attempt(&self, attempt: Attempt) -> Self {
+        Report { namespace: self.namespace.clone(), job_uid: self.job_uid.clone(), attempt }
+    }
 }

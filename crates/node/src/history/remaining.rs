@@ -12,8 +12,9 @@ use piecework_client::Api;
 use piecework_runtime::{ContainerState, ContainerStatus, Exit, Runtime, SandboxStatus};
 use tokio::time::timeout;
 
-use super::{Report, attempt, job_pod::JobPod, reporter::Reporter};
+use super::{attempt, job_pod::JobPod, reporter::Reporter};
 use crate::{
+    batch::tracker::BatchTracker,
     host::paths::{Paths, build_log_path, parse_log_directory_uid},
     images::stop_signal::SIGKILL,
     limits::{CONCURRENT_HISTORY_REPORTS, MAX_SPOOLED_OUTPUT_BYTES, REMOVED_POD_EXIT_TIMEOUT},
@@ -78,12 +79,14 @@ impl StoppedNode<'_> {
             let was_stopped = pod.as_ref().is_none_or(spec::is_deleted)
                 || matches!(status.state, ContainerState::Running { .. });
             let identity = attempt::build_identity(&job_pod, name, container, restart);
-            let report = Report {
-                namespace: job_pod.namespace.clone(),
-                job_uid: job_pod.job_uid.clone(),
-                attempt: add_exit(identity, &exit, was_stopped),
-            };
-            self.reporter.report(report, build_log_path(&log_directory, name, restart)).await;
+            let report = job_pod.build_report(add_exit(identity, &exit, was_stopped));
+            let log = build_log_path(&log_directory, name, restart);
+            if job_pod.is_runner(&report.attempt) {
+                let mut tracker = BatchTracker::new(self.paths.batch(&job_pod.uid));
+                tracker.finish(&self.reporter, report, None, log).await;
+            } else {
+                self.reporter.report(report, log).await;
+            }
         }
     }
 

@@ -7,6 +7,8 @@ use std::{
     time::Duration,
 };
 
+use futures::future::BoxFuture;
+use piecework_api::history::Attempt;
 use piecework_client::backoff::{Backoff, RetryLimits};
 use tokio::{
     sync::{Notify, Semaphore},
@@ -69,7 +71,57 @@ impl Reporter {
     }
 
     /// Delivers or spools a report with the output in `log`, which may be removed afterwards.
-    pub async fn report(&self, mut report: Report, log: PathBuf) {
+    pub async fn report(&self, report: Report, log: PathBuf) {
+        self.report_with(report, move |attempt| Output::open_log(&log, attempt)).await;
+    }
+
+    /// Delivers or spools a report with the output that the blocking function `open` returns.
+    pub async fn report_with(
+        &self,
+        report: Report,
+        open: impl FnOnce(&mut Attempt) -> Output + Clone + Send + 'static,
+    ) {
+        let load = move || {
+            let mut report = report;
+            (open(&mut report.attempt), report)
+        };
+        let load_again = load.clone();
+        let delivery = async {
+            let Ok((output, report)) = disk::run_blocking(load).await else { return Ok(()) };
+            self.send(&report, output, HISTORY_UPLOAD_TIMEOUT).await
+        };
+        let push = move |spool: &Spool| {
+            let (output, report) = load_again();
+            spool.push(report, output);
+        };
+        self.deliver_or_spool(Box::pin(delivery), Box::new(push)).await;
+    }
+
+    /// Delivers attempts of the same Job as `job` in one request, or spools them. Each comes with
+    /// its inline output.
+    pub async fn report_many(&self, job: &Report, attempts: Vec<(Attempt, Vec<u8>)>) {
+        if attempts.is_empty() {
+            return;
+        }
+        let attempts = Arc::new(attempts);
+        let (spooled_job, spooled) = (job.clone(), Arc::clone(&attempts));
+        let delivery = async {
+            let result = api::deliver_inline(&self.client, job, &attempts).await;
+            self.keep_retryable(result, job).await
+        };
+        let push = move |spool: &Spool| {
+            for (attempt, output) in spooled.iter().cloned() {
+                spool.push(spooled_job.with_attempt(attempt), Output::Inline(output));
+            }
+        };
+        self.deliver_or_spool(Box::pin(delivery), Box::new(push)).await;
+    }
+
+    async fn deliver_or_spool(
+        &self,
+        delivery: BoxFuture<'_, Result<(), RequestError>>,
+        push: Box<dyn FnOnce(&Spool) + Send>,
+    ) {
         if matches!(self.state(), ServerState::WithoutHistory { .. })
             && (self.is_disabled() || !self.rediscover().await)
         {
@@ -77,23 +129,14 @@ impl Reporter {
         }
         let permit = timeout(HISTORY_REQUEST_TIMEOUT, self.permits.acquire()).await;
         if permit.is_ok() && self.state() != ServerState::Failing {
-            let (mut report, log) = (report.clone(), log.clone());
-            let open = move || (Output::open_log(&log, &mut report.attempt), report);
-            let Ok((output, report)) = disk::run_blocking(open).await else { return };
-            let Err(error) = self.send(&report, output, HISTORY_UPLOAD_TIMEOUT).await else {
-                return;
-            };
+            let Err(error) = delivery.await else { return };
             if self.replace_state(ServerState::Failing) != ServerState::Failing {
                 tracing::warn!(%error, "failed to report to the Job history; will retry");
             }
         }
         let spool = Arc::clone(&self.spool);
-        let push = move || {
-            let output = Output::open_log(&log, &mut report.attempt);
-            spool.push(report, output);
-        };
         // The panic hook has already reported any panic.
-        let _ = disk::run_blocking(push).await;
+        let _ = disk::run_blocking(move || push(&spool)).await;
         self.spooled.notify_one();
     }
 
@@ -161,7 +204,17 @@ impl Reporter {
         if self.is_disabled() {
             return Ok(());
         }
-        let error = match api::deliver(&self.client, report, output, upload_timeout).await {
+        let result = api::deliver(&self.client, report, output, upload_timeout).await;
+        self.keep_retryable(result, report).await
+    }
+
+    /// Handles the errors after which a report should not be sent again.
+    async fn keep_retryable(
+        &self,
+        result: Result<(), RequestError>,
+        report: &Report,
+    ) -> Result<(), RequestError> {
+        let error = match result {
             Ok(()) | Err(RequestError::Gone) => return Ok(()),
             Err(error @ (RequestError::Transient(_) | RequestError::TimedOut(_))) => {
                 return Err(error);

@@ -26,21 +26,28 @@ struct ServerState {
     accepted: Vec<AttemptEntry>,
 }
 
-struct Fixture {
-    directory: TempDir,
+/// A data directory and a server that records reports.
+pub struct Fixture {
+    pub directory: TempDir,
     server: Arc<Mutex<ServerState>>,
 }
 
 impl Fixture {
-    fn new() -> Self {
+    pub fn new() -> Self {
         Fixture { directory: tempfile::tempdir().unwrap(), server: Arc::default() }
     }
 
-    fn respond_with(&self, report: u16, discovery: u16) {
+    /// Returns the number of requests and the attempts accepted since the last call.
+    pub fn take_received(&self) -> (usize, Vec<AttemptEntry>) {
+        let mut server = self.server.lock().unwrap();
+        (std::mem::take(&mut server.requests), std::mem::take(&mut server.accepted))
+    }
+
+    pub fn respond_with(&self, report: u16, discovery: u16) {
         self.server.lock().unwrap().codes = Some((report, discovery));
     }
 
-    fn open_reporter(&self, max_spool_bytes: u64) -> Reporter {
+    pub fn open_reporter(&self, max_spool_bytes: u64) -> Reporter {
         let server = Arc::clone(&self.server);
         let service = tower::service_fn(move |request: Request<Body>| {
             let server = Arc::clone(&server);

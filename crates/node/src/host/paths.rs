@@ -12,6 +12,7 @@ use k8s_openapi::api::core::v1::Pod;
 /// - `pods/<uid>.json`
 /// - `devices/<uid>.json` and `device-kinds.json`
 /// - `spool/`
+/// - `runner/` and `volumes/<uid>/batch.d/`
 #[derive(Debug, Clone)]
 pub struct Paths {
     data: PathBuf,
@@ -56,6 +57,17 @@ impl Paths {
     /// Directory of the history reports that the server has not accepted yet.
     pub fn spool(&self) -> PathBuf {
         self.data.join("spool")
+    }
+
+    /// Directory of the batch runner's executable and libraries.
+    pub fn runner(&self) -> PathBuf {
+        self.data.join("runner")
+    }
+
+    /// Directory of the plan and journal of one Pod's batch. It is removed with the volumes, whose
+    /// names have no dots.
+    pub fn batch(&self, uid: &str) -> PathBuf {
+        self.volumes(uid).join("batch.d")
     }
 
     /// Record file of one Pod.

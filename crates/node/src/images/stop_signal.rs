@@ -1,6 +1,7 @@
 //! Determines the signal used to stop a container gracefully.
 
 use k8s_openapi::api::core::v1::Container;
+use piecework_images::ImageConfig;
 
 use super::Images;
 
@@ -15,10 +16,7 @@ const RTMAX: i32 = 64;
 /// Returns the container's `lifecycle.stopSignal`, falling back to the image's stop signal and then
 /// SIGTERM.
 pub async fn resolve(images: &Images, container: Option<&Container>, image: Option<&str>) -> i32 {
-    let configured = container
-        .and_then(|container| container.lifecycle.as_ref())
-        .and_then(|lifecycle| lifecycle.stop_signal.as_deref());
-    if let Some(number) = configured.and_then(parse_signal) {
+    if let Some(number) = container.and_then(find_configured) {
         return number;
     }
     if matches!(images, Images::Runtime(_)) {
@@ -31,6 +29,16 @@ pub async fn resolve(images: &Images, container: Option<&Container>, image: Opti
         }
         _ => SIGTERM,
     }
+}
+
+/// Like [`resolve`], for a known image. The result is always a signal number.
+pub fn select(container: &Container, image: &ImageConfig) -> i32 {
+    let of_image = || parse_signal(image.stop_signal.as_deref()?);
+    find_configured(container).or_else(of_image).unwrap_or(SIGTERM)
+}
+
+fn find_configured(container: &Container) -> Option<i32> {
+    parse_signal(container.lifecycle.as_ref()?.stop_signal.as_deref()?)
 }
 
 /// Parses a signal such as `SIGINT`, `INT`, `2` or `SIGRTMIN+3`.

@@ -9,6 +9,7 @@ use std::{
 };
 
 use jiff::{SignedDuration, Timestamp};
+use piecework_api::items::batch::Progress;
 
 use super::{
     attempt::{Attempt, AttemptState, HookState, Termination},
@@ -42,6 +43,8 @@ pub struct ObservedPod {
     pub volumes: VolumeState,
     /// The Pod's devices. Kept after their release, for the final status.
     pub devices: Allocation,
+    /// The reported items of the Pod's batch. `None` keeps what the status has.
+    pub batch_progress: Option<Progress>,
     /// When the Pod began stopping.
     pub stopping_since: Option<Timestamp>,
     /// End of the Pod's grace period. Later stop requests can only move it earlier.
@@ -312,6 +315,7 @@ impl ObservedPod {
             evicted: None,
             volumes: VolumeState::Kept,
             devices: Allocation::new(),
+            batch_progress: None,
             stopping_since: None,
             grace_ends_at: None,
             deadline_exceeded: false,

@@ -8,6 +8,7 @@ use k8s_openapi::{
     api::core::v1::{Container, ContainerStatus, HostIP, Pod, PodIP, PodSpec, PodStatus},
     apimachinery::pkg::apis::meta::v1::Time,
 };
+use piecework_api::items::batch::PROGRESS_CONDITION;
 
 use super::{
     condition::{self, ConditionUpdate},
@@ -130,7 +131,11 @@ pub fn compute_status(pod: &Pod, observed: &ObservedPod, now: Timestamp) -> PodS
         let all_statuses = lists.into_iter().flatten().flatten();
         all_statuses.for_each(|status| shorten_messages(status, share));
     }
-    let updates = build_condition_updates(pod_spec, observed, &new, old);
+    let mut updates = build_condition_updates(pod_spec, observed, &new, old);
+    if let Some(progress) = observed.batch_progress.as_ref().filter(|_| !terminal) {
+        let message = Some(progress.to_string());
+        updates.push(ConditionUpdate { message, ..ConditionUpdate::new_true(PROGRESS_CONDITION) });
+    }
     let existing = new.conditions.take().unwrap_or_default();
     new.conditions = Some(condition::merge(existing, updates, pod.metadata.generation, now));
     new

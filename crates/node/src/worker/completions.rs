@@ -8,6 +8,7 @@ use tokio::{task::JoinError, time::Instant};
 
 use super::Worker;
 use crate::{
+    batch::tracker::BatchTracker,
     context::events,
     pod::{
         attempt::AttemptState,
@@ -26,8 +27,8 @@ pub(super) enum Completion {
     /// The Pod before the write, the new status, and the resulting resource version.
     StatusWritten(Arc<Pod>, Box<(PodStatus, Result<Option<String>, kube::Error>)>),
     Nothing,
-    /// The history reports in flight were delivered or spooled.
-    Reported,
+    /// The history reports in flight were delivered or spooled. A batch's tracker is returned.
+    Reported(Option<Box<BatchTracker>>),
     Failed(RetriedOperation, String),
     /// `None` if the record could not be written.
     Saved(Option<PodRecord>),
@@ -135,7 +136,12 @@ impl Worker {
                     }
                 }
             }
-            Ok(Completion::Reported) => self.reports.is_in_flight = false,
+            Ok(Completion::Reported(tracker)) => {
+                self.reports.is_in_flight = false;
+                if let Some(tracker) = tracker {
+                    self.finish_batch_read(tracker);
+                }
+            }
             Ok(Completion::Nothing) => {}
             // Propagate panics, or the worker would wait for the result forever (see
             // `Agent::handle_worker_exit`).

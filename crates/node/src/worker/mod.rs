@@ -6,6 +6,7 @@
 
 mod actions;
 mod api_writes;
+mod batch;
 pub mod cancellation;
 mod completions;
 mod desired;
@@ -25,6 +26,7 @@ use std::{
     sync::Arc,
 };
 
+use batch::BatchPolling;
 use cancellation::Cancellation;
 use desired::DesiredPod;
 use k8s_openapi::api::core::v1::Pod;
@@ -97,6 +99,7 @@ pub struct Worker {
     saved: PodRecord,
     save_gate: WriteGate,
     reports: PodReports,
+    batch: BatchPolling,
 }
 
 /// The reason that a worker exited.
@@ -193,6 +196,7 @@ impl Worker {
             saved: leftovers.record,
             save_gate: WriteGate::new(),
             reports,
+            batch: BatchPolling::default(),
         }
     }
 
@@ -405,7 +409,7 @@ impl Worker {
         self.save_record(instant);
         let gates = [&self.status_gate, &self.delete_gate, &self.signal_gate, &self.save_gate]
             .map(WriteGate::opens_at);
-        for time in gates.into_iter().chain([delayed_until, deferred_until]) {
+        for time in gates.into_iter().chain([delayed_until, deferred_until, self.batch.due_at]) {
             if let Some(time) = time.filter(|time| *time > instant) {
                 wake = Some(wake.map_or(time, |earlier| earlier.min(time)));
             }

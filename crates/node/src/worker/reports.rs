@@ -7,12 +7,12 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Pod;
+use piecework_api::history::Attempt;
 use tokio::time::Instant;
 
-use super::{Worker, completions::Completion, image_pull::PullTimes, sandbox};
+use super::{Worker, batch::BatchRead, completions::Completion, image_pull::PullTimes, sandbox};
 use crate::{
     history::{
-        Report,
         attempt::{self, ReportedCounts},
         job_pod::{JobPod, find_job_uid},
     },
@@ -56,6 +56,16 @@ impl PodReports {
             (self.job_pod, self.is_saved) = (Some(Arc::new(job_pod)), false);
         }
     }
+
+    fn add_startup_times(&self, attempt: &mut Attempt, accepted_at: Timestamp) {
+        // A restarted agent accepts the Pod again, after its containers have started.
+        let start = attempt.started_at.unwrap_or(attempt.finished_at);
+        attempt.accepted_at = Some(accepted_at).filter(|time| *time <= start);
+        if let Some(pull) = self.pulls.get(&(attempt.container.clone(), attempt.restart)) {
+            attempt.pull_started_at = pull.started_at.get().copied();
+            attempt.pull_finished_at = pull.finished_at.get().copied();
+        }
+    }
 }
 
 impl Worker {
@@ -86,6 +96,19 @@ impl Worker {
         Arc::clone(self.reports.pulls.entry(key).or_default())
     }
 
+    /// Describes the first attempt of a container that is still running.
+    pub(super) fn describe_running(
+        &self,
+        job_pod: &JobPod,
+        name: &str,
+        started_at: Timestamp,
+    ) -> Option<Attempt> {
+        let mut attempt = attempt::build_identity(job_pod, name, job_pod.containers.get(name)?, 0);
+        attempt.started_at = Some(started_at);
+        self.reports.add_startup_times(&mut attempt, self.observed.accepted_at);
+        Some(attempt)
+    }
+
     /// Starts reporting new exits, unless a report is in flight. With `should_save`, also saves the
     /// [`JobPod`] of a running Pod. Short Pods finish before that is needed.
     pub(super) fn start_reports(&mut self, now: Timestamp, should_save: bool) {
@@ -99,36 +122,42 @@ impl Worker {
         let mut attempts =
             attempt::build_unreported(&job_pod, pod, observed, &reports.reported, now);
         for attempt in &mut attempts {
-            // A restarted agent accepts the Pod again, after its containers have started.
-            let start = attempt.started_at.unwrap_or(attempt.finished_at);
-            attempt.accepted_at = Some(observed.accepted_at).filter(|time| *time <= start);
-            if let Some(pull) = reports.pulls.remove(&(attempt.container.clone(), attempt.restart))
-            {
-                attempt.pull_started_at = pull.started_at.get().copied();
-                attempt.pull_finished_at = pull.finished_at.get().copied();
-            }
+            reports.add_startup_times(attempt, observed.accepted_at);
+            reports.pulls.remove(&(attempt.container.clone(), attempt.restart));
             reports.reported.insert(attempt.container.clone(), attempt.restart + 1);
         }
         let should_save =
             should_save && !reports.is_saved && running_attempts(observed).next().is_some();
-        if (attempts.is_empty() && !should_save) || self.context.history.is_disabled() {
+        let batch = self.take_batch_read(&job_pod, &mut attempts);
+        let has_reports = !attempts.is_empty() || should_save;
+        if batch.is_none() && (!has_reports || self.context.history.is_disabled()) {
             return;
         }
-        reports.is_saved |= should_save;
-        reports.is_in_flight = true;
+        self.reports.is_saved |= should_save;
+        self.reports.is_in_flight = true;
         let context = Arc::clone(&self.context);
         self.critical.spawn(async move {
             let saved = Arc::clone(&job_pod);
             if should_save && let Ok(Err(error)) = disk::run_blocking(move || saved.save()).await {
                 tracing::warn!(pod = job_pod.name, %error, "failed to save the Pod's Job");
             }
+            let find_log = |attempt: &Attempt| {
+                build_log_path(&job_pod.log_directory, &attempt.container, attempt.restart)
+            };
             for attempt in attempts {
-                let log =
-                    build_log_path(&job_pod.log_directory, &attempt.container, attempt.restart);
-                let (namespace, job_uid) = (job_pod.namespace.clone(), job_pod.job_uid.clone());
-                context.history.report(Report { namespace, job_uid, attempt }, log).await;
+                let log = find_log(&attempt);
+                context.history.report(job_pod.build_report(attempt), log).await;
             }
-            Completion::Reported
+            let Some(BatchRead { mut tracker, container, is_final, has_succeeded }) = batch else {
+                return Completion::Reported(None);
+            };
+            let (log, report) = (find_log(&container), job_pod.build_report(container));
+            if is_final {
+                tracker.finish(&context.history, report, has_succeeded, log).await;
+            } else {
+                tracker.poll(&context.history, &report).await;
+            }
+            Completion::Reported(Some(tracker))
         });
     }
 
@@ -138,7 +167,7 @@ impl Worker {
         actions: &mut Vec<PodAction>,
         now: Instant,
     ) -> Option<Instant> {
-        self.reports.job_pod.as_ref()?;
+        let has_batch = self.reports.job_pod.as_ref()?.batch_container.is_some();
         // Removing the sandbox of a force-deleted Pod would kill its containers without recording
         // their exits.
         let is_running = running_attempts(&self.observed).next().is_some();
@@ -154,6 +183,8 @@ impl Worker {
         actions.retain(|action| match action {
             PodAction::RemoveSandbox => !is_in_flight && deadline.is_none(),
             PodAction::Discard => !is_in_flight && !is_running,
+            // The journal is removed with the volumes.
+            PodAction::RemoveVolumes if has_batch => !is_in_flight,
             // A restart prunes earlier logs, and a new sandbox has no exit records.
             PodAction::StartContainer { attempt: 1.., .. }
             | PodAction::CreateSandbox

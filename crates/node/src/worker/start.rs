@@ -8,6 +8,7 @@ use piecework_runtime::{ContainerSpec, ContainerState, ContainerStatus};
 
 use super::{cancellation::Cancellation, exit, pod_volumes::PodVolumes, sources};
 use crate::{
+    batch,
     context::{Context, events, permits::StartKind},
     devices::manager::DeviceError,
     host::disk,
@@ -218,7 +219,7 @@ async fn try_start(
         }
         target => target.and_then(|target| target.id),
     };
-    let (runtime_spec, plan) = build_container_spec(&inputs).map_err(to_start_failure)?;
+    let (mut runtime_spec, plan) = build_container_spec(&inputs).map_err(to_start_failure)?;
     volumes.ensure_reachable(context, &plan.preparations).await.map_err(to_start_failure)?;
     if attempt > MAX_PREVIOUS_LOGS {
         let logs = context.paths.container_logs(pod, &container.name);
@@ -245,6 +246,9 @@ async fn try_start(
     } else {
         volumes.run_blocking(prepare).await.map_err(create_error)?
     }?;
+    if batch::find_container(pod) == Some(&container.name) {
+        batch::launch::prepare(context, &inputs, &mut runtime_spec).await.map_err(create_error)?;
+    }
     let acquired = context.devices.acquire(uid, pod_spec, &container.name).await;
     let devices = acquired.map_err(|error| match error {
         DeviceError::Unavailable { .. }

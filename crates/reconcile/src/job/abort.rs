@@ -4,7 +4,10 @@
 use k8s_openapi::api::batch::v1::Job;
 use piecework_api::{
     extensions::{JobExtensions, reason},
-    items::{INDEXES_ANNOTATION, INPUTS_ANNOTATION},
+    items::{
+        INDEXES_ANNOTATION, INPUTS_ANNOTATION,
+        batch::{self, BATCH_ANNOTATION, Conflict},
+    },
 };
 
 use super::{indexed, items::LoadedInputs, outcome::JobOutcome};
@@ -24,9 +27,21 @@ pub(super) fn decide(
     // Other API servers accept invalid annotations. A mistyped edit stops a running Job only if its
     // Pods would get the wrong items.
     let has_started = job.status.as_ref().is_some_and(|status| status.start_time.is_some());
+    if !has_started
+        && extensions.batch.is_some()
+        && let Some(Conflict { field, detail }) = find_batch_conflict(job)
+    {
+        return Some(JobOutcome::failure(reason::INVALID_ANNOTATION, &format!("{field} {detail}")));
+    }
     let mismatch = extensions.check_items(indexed::index_limit(job.spec.as_ref()?).map(i64::from));
     let error = extensions.errors.iter().chain(&mismatch).find(|error| {
-        !has_started || [INDEXES_ANNOTATION, INPUTS_ANNOTATION].contains(&error.annotation)
+        !has_started
+            || [INDEXES_ANNOTATION, INPUTS_ANNOTATION, BATCH_ANNOTATION].contains(&error.annotation)
     })?;
     Some(JobOutcome::failure(reason::INVALID_ANNOTATION, &error.to_string()))
+}
+
+fn find_batch_conflict(job: &Job) -> Option<Conflict> {
+    let job = piecework_codec::to_value(job).ok()?;
+    batch::find_conflicts(&job["spec"]).into_iter().next()
 }

@@ -57,7 +57,7 @@ pub(super) fn defer_first_status_until(
 
 /// Returns the end of the period starting at `since`, or `None` if it has elapsed or the clock
 /// moved backwards.
-fn compute_period_end(since: Timestamp, now: Timestamp) -> Option<Timestamp> {
+pub(super) fn compute_period_end(since: Timestamp, now: Timestamp) -> Option<Timestamp> {
     since.checked_add(STATUS_PERIOD).ok().filter(|until| (since..*until).contains(&now))
 }
 

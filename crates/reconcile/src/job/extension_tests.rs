@@ -9,7 +9,7 @@ use super::{
     test_cluster::TestCluster,
 };
 
-fn annotate(cluster: &mut TestCluster, name: &str, value: &str) {
+pub(super) fn annotate(cluster: &mut TestCluster, name: &str, value: &str) {
     let annotations = cluster.job.metadata.annotations.get_or_insert_default();
     annotations.insert(format!("piecework.dev/{name}"), value.into());
     cluster.touch_job();

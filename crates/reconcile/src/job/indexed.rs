@@ -6,7 +6,7 @@ use k8s_openapi::api::{
     batch::v1::{Job, JobSpec, JobStatus},
     core::v1::{Container, EnvVar, EnvVarSource, ObjectFieldSelector, Pod},
 };
-use piecework_api::items::COMPLETION_INDEX_ANNOTATION;
+use piecework_api::items::{COMPLETION_INDEX_ANNOTATION, COMPLETION_INDEX_VARIABLE};
 
 use super::{
     index_set::IndexSet,
@@ -14,9 +14,6 @@ use super::{
     pod_summary::{PodState, PodSummary},
     pods, template,
 };
-
-/// The environment variable that exposes the index to containers.
-pub const INDEX_VARIABLE: &str = "JOB_COMPLETION_INDEX";
 
 /// Returns whether the Job's completion mode is `Indexed`.
 pub fn is_indexed(spec: &JobSpec) -> bool {
@@ -184,7 +181,7 @@ pub fn build_pod(job: &Job, index: i32) -> Option<Pod> {
 
 fn add_index_env_var(container: &mut Container) {
     let variables = container.env.get_or_insert_default();
-    if variables.iter().any(|variable| variable.name == INDEX_VARIABLE) {
+    if variables.iter().any(|variable| variable.name == COMPLETION_INDEX_VARIABLE) {
         return;
     }
     let label = ObjectFieldSelector {
@@ -193,7 +190,7 @@ fn add_index_env_var(container: &mut Container) {
     };
     let source = EnvVarSource { field_ref: Some(label), ..EnvVarSource::default() };
     variables.push(EnvVar {
-        name: INDEX_VARIABLE.into(),
+        name: COMPLETION_INDEX_VARIABLE.into(),
         value_from: Some(source),
         ..EnvVar::default()
     });
@@ -284,8 +281,11 @@ mod tests {
 
     #[test]
     fn pod_exposes_its_index() {
-        let user_variable =
-            EnvVar { name: INDEX_VARIABLE.into(), value: Some("mine".into()), ..EnvVar::default() };
+        let user_variable = EnvVar {
+            name: COMPLETION_INDEX_VARIABLE.into(),
+            value: Some("mine".into()),
+            ..EnvVar::default()
+        };
         let cluster = TestCluster::with_job(|spec| {
             let container =
                 |name: &str, env| Container { name: name.into(), env, ..Container::default() };

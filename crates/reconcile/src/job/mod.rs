@@ -10,6 +10,7 @@
 
 mod abort;
 pub mod backoff;
+mod batch;
 pub mod claim;
 pub mod coalescing;
 pub mod conditions;
@@ -64,6 +65,7 @@ mod test_cluster;
 
 use std::sync::Arc;
 
+pub use batch::ItemLedger;
 use jiff::Timestamp;
 use k8s_openapi::api::{batch::v1::Job, core::v1::Pod};
 pub use plan::{Event, Plan, Stage, StatusWrite, UnsupportedField};

@@ -148,7 +148,7 @@ pub fn plan_changes<'a>(input: &ScalingInput<'a>) -> PodChanges<'a> {
 }
 
 /// Returns how many of the missing Pods to create in this sync.
-fn compute_batch_size(spec: &JobSpec, missing: usize) -> usize {
+pub(super) fn compute_batch_size(spec: &JobSpec, missing: usize) -> usize {
     if missing <= 1 {
         return missing;
     }
@@ -192,7 +192,7 @@ fn select_deletions<'a>(
 /// Untracked Pods come first, since their deletion was interrupted and they would never be counted.
 /// Then come unassigned, Pending, unready, recently ready, often restarted and newer Pods. The UID
 /// breaks ties.
-fn rank_for_removal<'a>(summary: &PodSummary<'a>) -> impl Ord + use<'a> {
+pub(super) fn rank_for_removal<'a>(summary: &PodSummary<'a>) -> impl Ord + use<'a> {
     let pod = summary.pod;
     let assigned = pod
         .spec

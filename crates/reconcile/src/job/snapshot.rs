@@ -18,6 +18,7 @@ use super::{
 use crate::ownership;
 
 /// A Job's Pods, grouped by state, and its counters including the Pods not yet in the status.
+#[derive(Default)]
 pub(super) struct JobSnapshot<'a> {
     pub active: Vec<PodSummary<'a>>,
     pub terminating: Vec<PodSummary<'a>>,

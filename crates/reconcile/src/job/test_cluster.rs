@@ -130,6 +130,10 @@ impl TestCluster {
         indexed::is_indexed(self.job.spec.as_ref().unwrap())
     }
 
+    fn has_batches(&self) -> bool {
+        piecework_api::items::batch::BatchSize::from_job(&self.job).is_some()
+    }
+
     /// Returns whether the status accounts for a Pod that terminated with the finalizer.
     pub fn is_accounted_for(&self, uid: &str, pod: &Pod) -> bool {
         let spec = self.job.spec.as_ref().unwrap();
@@ -309,7 +313,7 @@ impl TestCluster {
                     at: self.now,
                 });
                 for pod in list {
-                    if self.is_indexed() {
+                    if self.is_indexed() && !self.has_batches() {
                         // A stale `completions` is fine, since surplus Pods are deleted once the
                         // change is observed.
                         let completions =
@@ -334,7 +338,7 @@ impl TestCluster {
             self.is_indexed() || number(new.succeeded) >= number(old.succeeded),
             "status.succeeded decreased"
         );
-        if self.is_indexed() {
+        if self.is_indexed() && !self.has_batches() {
             index_audit::check_status_write(&self.job, &self.pods, new);
         }
         let lists = |status: &JobStatus| {
@@ -347,8 +351,8 @@ impl TestCluster {
             ("failed", before.1, after.1.clone(), old.failed, new.failed),
         ] {
             let dropped: Vec<&String> = before.iter().filter(|uid| !after.contains(uid)).collect();
-            // Successes of an Indexed Job are audited by index.
-            if self.is_indexed() && counter == "succeeded" {
+            // Successes of an Indexed Job are audited by index, and batches by their own tests.
+            if (self.is_indexed() && counter == "succeeded") || self.has_batches() {
                 continue;
             }
             assert_eq!(number(new) - number(old), dropped.len() as i32, "one count per UID");

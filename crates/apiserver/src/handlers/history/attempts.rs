@@ -29,6 +29,8 @@ pub(super) async fn list(
     };
     let query = AttemptQuery {
         index: request.parse_number("index")?,
+        min_index: request.parse_number("minIndex")?,
+        max_index: request.parse_number("maxIndex")?,
         pod: request.get_parameter("pod"),
         container: request.get_parameter("container"),
         failed_only: request.exchange.request.query.is_enabled("failed"),

@@ -37,17 +37,25 @@ pub(super) async fn create(
     if history.backlog.contains_job(namespace, uid) {
         return Err(Status::unavailable(BUSY).into());
     }
-    for mut entry in page.items {
-        let attempt = &entry.attempt;
+    let mut remaining = page.items.into_iter().peekable();
+    while let Some(first) = remaining.next() {
+        // The items of a batch share one lookup and one check.
+        let mut group = vec![first];
+        while let Some(entry) = remaining.next_if(|next| has_same_origin(&group[0], next)) {
+            group.push(entry);
+        }
+        let attempt = &group[0].attempt;
         let pod = history.find_pod(namespace, &attempt.pod, &attempt.pod_uid).await?;
         // Read before the archive, because the backlog can clear during the lookup.
         let was_behind = history.executor.is_behind() || history.backlog.affects(uid);
         if verify_reporter(request, uid, attempt, pod.as_ref()).await? {
             if let Some(pod) = &pod {
-                history.classify_report(pod, &mut entry.attempt).await?;
+                for entry in &mut group {
+                    history.classify_report(pod, &mut entry.attempt).await?;
+                }
             }
             any_pod = any_pod.or(pod);
-            entries.push(entry);
+            entries.append(&mut group);
         } else if was_behind {
             // The removal of the Pod may not be recorded yet.
             return Err(Status::unavailable(BUSY).into());
@@ -67,6 +75,12 @@ pub(super) async fn create(
     let mut response = response::build_json(StatusCode::OK, &Status::ok(200));
     response::add_warnings(response.headers_mut(), &warnings);
     Ok(response)
+}
+
+/// Compares every field that [`verify_reporter`] depends on.
+fn has_same_origin(left: &AttemptEntry, right: &AttemptEntry) -> bool {
+    let (left, right) = (&left.attempt, &right.attempt);
+    left.pod == right.pod && left.pod_uid == right.pod_uid && left.node == right.node
 }
 
 /// Fails with 403 if the caller is a node that did not run `attempt` for this Job. Returns `false`

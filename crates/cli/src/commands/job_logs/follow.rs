@@ -12,7 +12,8 @@ use crate::{
     watcher::{self, Change},
 };
 
-/// Prints lines as they are written, from up to `MAX_LOG_STREAMS` containers at a time.
+/// Prints lines as they are written, from up to `MAX_LOG_STREAMS` containers at a time. The
+/// items of a batch are printed when they finish.
 ///
 /// # Errors
 ///
@@ -23,13 +24,18 @@ pub async fn follow_job(reader: &JobLogReader<'_>) -> Result<(), Failure> {
     let mut seen = BTreeSet::new();
     changes
         .by_ref()
-        .map_ok(|change| {
+        .and_then(|change| async move {
             let pods = match change {
                 Change::Listed(pods) => pods,
                 Change::Changed(pod) => vec![pod],
                 Change::Deleted(_) => Vec::new(),
             };
-            stream::iter(pods.into_iter().flat_map(|pod| reader.select_unprinted(&pod)).map(Ok))
+            let mut attempts = Vec::new();
+            for pod in &pods {
+                reader.print_finished_items(pod).await?;
+                attempts.extend(reader.select_unprinted(pod));
+            }
+            Ok(stream::iter(attempts).map(Ok::<_, Failure>))
         })
         .try_flatten()
         .try_filter(|live| ready(seen.insert(live.attempt.id())))

@@ -11,6 +11,7 @@ use crate::{
     commands::logs::{container_names, format_selector},
     error::Failure,
     history::{AttemptFilter, HistoryClient},
+    job::uses_batches,
 };
 
 /// The places that can hold a Job's output.
@@ -71,6 +72,13 @@ impl JobSources {
             .concat();
         if let Some(name) = filter.container.as_ref().filter(|name| !names.contains(name)) {
             return reject(format!("has no container {name:?}: use one of {}", names.join(", ")));
+        }
+        if uses_batches(&self.job)
+            && self.archive.is_none()
+            && (filter.index.is_some() || filter.failed)
+        {
+            let problem = "runs batches, whose items only the history tells apart: use --all";
+            return reject(problem.to_owned());
         }
         let Some(index) = filter.index else { return Ok(()) };
         if self.job["spec"]["completionMode"] != "Indexed" {

@@ -18,6 +18,7 @@ use crate::{
     Context,
     error::Failure,
     history::{AttemptFilter, HistoryClient, parse_job},
+    job::uses_batches,
     options::LogsOptions,
 };
 
@@ -99,8 +100,9 @@ pub async fn print_if_archived(context: &Context, options: &LogsOptions) -> Resu
         record.outcome == JobOutcome::Active && (options.follow || record.totals.attempts == 0);
     if sources.is_named_job && (awaits_pod || sources.has_pods(&context.client).await?) {
         if let Some(items @ 2..) = record.totals.items.filter(|_| !options.all_pods) {
+            let part = if uses_batches(&sources.job) { "one batch of the" } else { "one of" };
             context.terminal.write_stderr_line(&format!(
-                "Showing one of {items} items; use --all, --index N or --failed for others"
+                "Showing {part} {items} items; use --all, --index N or --failed for others"
             ));
         }
         return Ok(false);

@@ -2,7 +2,7 @@
 
 use std::{
     cell::{Cell, RefCell},
-    collections::{BTreeSet, VecDeque},
+    collections::{BTreeMap, BTreeSet, VecDeque},
 };
 
 use futures::{AsyncBufReadExt, TryStreamExt};
@@ -18,7 +18,7 @@ use super::{
 };
 use crate::{
     Context, client::append_query, commands::logs::build_log_path, error::Failure,
-    history::AttemptFilter, limits::LIST_PAGE_SIZE, options::LogsOptions,
+    history::AttemptFilter, limits::LIST_PAGE_SIZE, options::LogsOptions, pod_items::PodItems,
 };
 
 /// Prints the attempts of one Job.
@@ -31,6 +31,8 @@ pub struct JobLogReader<'a> {
     printer: Printer<'a>,
     /// The IDs of the attempts that were printed.
     printed: RefCell<BTreeSet<String>>,
+    /// How many items of each batch have been read, by the UID of its Pod.
+    read_items: RefCell<BTreeMap<String, u32>>,
     read_errors: Cell<u64>,
 }
 
@@ -47,9 +49,9 @@ impl<'a> JobLogReader<'a> {
     ) -> Result<Self, Failure> {
         let filter = AttemptFilter {
             index: options.job.index,
-            pod: None,
             container: options.named_container().cloned(),
             failed: options.job.failed,
+            ..AttemptFilter::default()
         };
         sources.validate(&filter)?;
         let since = match &options.since_time {
@@ -72,6 +74,7 @@ impl<'a> JobLogReader<'a> {
             },
             printer: Printer::new(&context.terminal, options),
             printed: RefCell::default(),
+            read_items: RefCell::default(),
             read_errors: Cell::default(),
         })
     }
@@ -111,9 +114,60 @@ impl<'a> JobLogReader<'a> {
         Ok(())
     }
 
-    /// Returns the selected attempts of `pod` that were not printed yet.
+    /// Prints the items of a batch that have finished since the last call. Whatever the history
+    /// lacks for now is left to [`Self::print_existing`].
+    ///
+    /// # Errors
+    ///
+    /// Fails if stdout is closed.
+    pub async fn print_finished_items(&self, pod: &Value) -> Result<(), Failure> {
+        let (Some((history, record)), Some(items)) =
+            (&self.sources.archive, PodItems::from_pod(pod))
+        else {
+            return Ok(());
+        };
+        let [name, uid] =
+            ["name", "uid"].map(|field| pod["metadata"][field].as_str().map(str::to_owned));
+        let finished = items.progress.count_finished();
+        let read =
+            self.read_items.borrow_mut().insert(uid.unwrap_or_default(), finished).unwrap_or(0);
+        if read >= finished {
+            return Ok(());
+        }
+        let [min_index, max_index] = [read, finished - 1].map(|n| items.assignment.indexes.nth(n));
+        let filter = AttemptFilter { min_index, max_index, pod: name, ..self.filter.clone() };
+        let mut entries = history.list_outputs(record, &filter);
+        while let Ok(Some(entry)) = entries.try_next().await {
+            if entry.attempt.output != OutputState::Unreported {
+                self.print_archived(&entry).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Points to the container's log if the selected item is still running in a batch.
+    fn note_running_item(&self, pod: &Value) {
+        if let Some(index) = self.filter.index
+            && self.sources.owns(pod)
+            && pod["status"]["phase"] == "Running"
+            && PodItems::from_pod(pod).is_some_and(|items| items.progress.running == Some(index))
+        {
+            self.warn(&format!(
+                "item {index} is still running; see the end of `piecework logs pod/{}`",
+                pod["metadata"]["name"].as_str().unwrap_or_default()
+            ));
+        }
+    }
+
+    /// Returns the selected attempts of `pod` that were not printed yet. The log of a batch has
+    /// several items, so it is used only without history.
     pub fn select_unprinted(&self, pod: &Value) -> Vec<LiveAttempt> {
         let mut attempts = live::list_attempts(pod, &self.filter);
+        if let Some(items) = PodItems::from_pod(pod) {
+            attempts.retain(|live| {
+                self.sources.archive.is_none() || live.attempt.container != items.container
+            });
+        }
         attempts.retain(|live| self.sources.owns(pod) && !self.is_printed(&live.attempt));
         attempts
     }
@@ -135,8 +189,10 @@ impl<'a> JobLogReader<'a> {
                 }
                 page => page?,
             };
-            let pods = page["items"].as_array().into_iter().flatten();
-            attempts.extend(pods.flat_map(|pod| self.select_unprinted(pod)));
+            for pod in page["items"].as_array().into_iter().flatten() {
+                self.note_running_item(pod);
+                attempts.extend(self.select_unprinted(pod));
+            }
             token = page["metadata"]["continue"].as_str().unwrap_or_default().to_owned();
             if token.is_empty() {
                 break;

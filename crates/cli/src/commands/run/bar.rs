@@ -1,14 +1,14 @@
 //! The progress bar of a run.
 
-use std::time::Duration;
+use std::{fmt, time::Duration};
 
-use indicatif::{ProgressBar, ProgressStyle};
+use indicatif::{ProgressBar, ProgressState, ProgressStyle};
 use piecework_api::duration::format_human;
 
 /// The redraw interval.
 const TICK: Duration = Duration::from_millis(120);
 const SPINNER_TEMPLATE: &str = "{spinner:.cyan} {elapsed} {wide_msg}";
-const BAR_TEMPLATE: &str = "{spinner:.cyan} {bar:20.green/dim} {pos}/{len} {wide_msg}";
+const BAR_TEMPLATE: &str = "{spinner:.cyan} {bar:20.green/dim} {pos}/{len} {details}";
 /// The columns of [`BAR_TEMPLATE`] without its numbers and message.
 const BAR_COLUMNS: usize = 25;
 
@@ -32,7 +32,7 @@ pub fn create() -> ProgressBar {
 
 /// Shows a spinner with `text`.
 pub fn show_text(bar: &ProgressBar, text: String) {
-    set_template(bar, SPINNER_TEMPLATE);
+    bar.set_style(build_style(SPINNER_TEMPLATE));
     bar.set_message(text);
 }
 
@@ -40,21 +40,22 @@ pub fn show_text(bar: &ProgressBar, text: String) {
 pub fn show_counts(bar: &ProgressBar, counts: ItemCounts) {
     bar.set_length(counts.total);
     bar.set_position(counts.succeeded + counts.failed);
-    set_template(bar, BAR_TEMPLATE);
-    let (_, columns) = console::Term::stderr().size();
-    let used = BAR_COLUMNS + 2 * counts.total.to_string().len();
-    bar.set_message(format_details(
-        counts,
-        bar.elapsed(),
-        usize::from(columns).saturating_sub(used),
-    ));
+    // Runs on every redraw, so that the rate falls while no item finishes.
+    let write_details = move |state: &ProgressState, out: &mut dyn fmt::Write| {
+        let (_, columns) = console::Term::stderr().size();
+        let used = BAR_COLUMNS + 2 * counts.total.to_string().len();
+        let columns = usize::from(columns).saturating_sub(used);
+        let _ = out.write_str(&format_details(counts, state.elapsed(), columns));
+    };
+    bar.set_style(build_style(BAR_TEMPLATE).with_key("details", write_details));
+    bar.set_message("");
 }
 
-fn set_template(bar: &ProgressBar, template: &str) {
+fn build_style(template: &str) -> ProgressStyle {
     // The templates are constant, so parsing always succeeds.
-    if let Ok(style) = ProgressStyle::with_template(template) {
-        bar.set_style(style.progress_chars("━╸─"));
-    }
+    ProgressStyle::with_template(template)
+        .unwrap_or_else(|_| ProgressStyle::default_bar())
+        .progress_chars("━╸─")
 }
 
 /// Drops the least important fields until the rest fit into `columns`.

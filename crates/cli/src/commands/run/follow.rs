@@ -375,6 +375,7 @@ impl JobFollower {
                 self.observe_pods(index, pods, Some(counted), progress);
             }
         }
+        self.logs.stop_observing();
         // Use an idle timeout, so that slow readers still get all output. For a deleted Job use a
         // fixed deadline, because orphaned Pods may keep running.
         let deleted = self.jobs.iter().any(|job| matches!(job.outcome, Some(JobOutcome::Deleted)));

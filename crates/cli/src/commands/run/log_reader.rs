@@ -3,6 +3,7 @@
 use futures::{AsyncBufReadExt, AsyncReadExt, TryStreamExt};
 use piecework_api::{
     history::{AttemptEntry, JobRecord, OutputState},
+    items::ItemIndexes,
     pod::LOG_GAP,
 };
 use piecework_client::path::escape;
@@ -19,12 +20,28 @@ use crate::{
 };
 
 /// Identifies a container attempt.
+#[derive(Clone)]
 pub struct LogSource {
     /// Names the Job's namespace and UID.
     pub record: JobRecord,
     pub pod: String,
     pub container: String,
     pub attempt: i64,
+    /// The items whose outputs make up the log. Empty unless the container runs a batch.
+    pub batch: ItemIndexes,
+}
+
+impl LogSource {
+    /// Selects the container's attempts in the history.
+    pub fn build_filter(&self) -> AttemptFilter {
+        AttemptFilter {
+            min_index: self.batch.nth(0),
+            max_index: self.batch.last(),
+            pod: Some(self.pod.clone()),
+            container: Some(self.container.clone()),
+            ..AttemptFilter::default()
+        }
+    }
 }
 
 /// Copies an attempt's output to the queue once, even if it has to be opened several times.
@@ -32,10 +49,10 @@ pub struct LogReader {
     source: LogSource,
     queue: OutputQueue,
     writer: LineWriter,
-    /// Bytes of output read since the log was last opened.
-    position: u64,
-    /// Bytes of output passed to the writer.
-    written: u64,
+    /// Bytes of each stream read since the log was last opened.
+    position: [u64; 2],
+    /// Bytes of each stream passed to the writer.
+    written: [u64; 2],
     has_gap: bool,
 }
 
@@ -43,16 +60,18 @@ impl LogReader {
     /// Creates a reader that starts each line with `prefix`.
     pub fn new(source: LogSource, queue: OutputQueue, prefix: String) -> Self {
         let writer = LineWriter::new(queue.clone(), prefix);
-        Self { source, queue, writer, position: 0, written: 0, has_gap: false }
+        Self { source, queue, writer, position: [0; 2], written: [0; 2], has_gap: false }
     }
 
     /// Follows the log to its end. `is_previous` is set if the container has since been restarted.
     pub async fn follow(mut self, client: &ApiClient, is_previous: bool) {
         let mut result = self.read_with_retries(client, is_previous).await;
-        if result.is_err()
-            && let Ok(Some((history, entry))) = self.find_in_history(client).await
+        if let Err(failure) = &result
+            && let Ok(found @ 1..) = self.resume_from_history(client).await
+            // A batch whose Pod still exists may run more items.
+            && (failure.is_not_found() || found >= self.source.batch.len())
         {
-            result = self.read_archived(&history, &entry).await;
+            result = Ok(());
         }
         self.finish(result).await;
     }
@@ -82,7 +101,7 @@ impl LogReader {
         client: &ApiClient,
         is_previous: bool,
     ) -> Result<(), Failure> {
-        let LogSource { record, pod, container, attempt } = &self.source;
+        let LogSource { record, pod, container, attempt, .. } = &self.source;
         let namespace = escape(&record.metadata.namespace);
         let path = append_query(
             &format!("/api/v1/namespaces/{namespace}/pods/{}/log", escape(pod)),
@@ -99,7 +118,7 @@ impl LogReader {
         loop {
             let written_before = self.written;
             let Err(failure) = self.read_live(client, &path).await else { return Ok(()) };
-            tries = if self.written > written_before { 1 } else { tries + 1 };
+            tries = if self.written != written_before { 1 } else { tries + 1 };
             // Wait as long for a restarting server as the watches do.
             let (max_tries, pause) = if failure.is_retryable() {
                 (RECONNECT_ATTEMPTS, RECONNECT_DELAY)
@@ -124,7 +143,7 @@ impl LogReader {
         let timestamp = piecework_logs::parse(&first_line).and_then(|line| line.timestamp());
         let mut records = timestamp.map(|_| RecordSplitter::default());
         let mut stream = first_line.as_slice().chain(stream);
-        self.position = 0;
+        self.position = [0; 2];
         loop {
             let chunk = stream.fill_buf().await.map_err(describe)?;
             match &mut records {
@@ -138,23 +157,27 @@ impl LogReader {
         }
     }
 
-    async fn find_in_history(
-        &self,
-        client: &ApiClient,
-    ) -> Result<Option<(HistoryClient, AttemptEntry)>, Failure> {
-        let Some(history) = HistoryClient::discover(client).await? else { return Ok(None) };
-        let filter = AttemptFilter {
-            pod: Some(self.source.pod.clone()),
-            container: Some(self.source.container.clone()),
-            ..AttemptFilter::default()
-        };
-        let mut entries = history.list_outputs(&self.source.record, &filter);
+    /// Returns the number of archived outputs, of which a batch has one for each item.
+    async fn resume_from_history(&mut self, client: &ApiClient) -> Result<u32, Failure> {
+        let Some(history) = HistoryClient::discover(client).await? else { return Ok(0) };
+        let mut entries = history.list_outputs(&self.source.record, &self.source.build_filter());
+        let mut found = 0;
+        self.position = [0; 2];
         while let Some(entry) = entries.try_next().await? {
             if i64::from(entry.attempt.restart) == self.source.attempt {
-                return Ok(Some((history, entry)));
+                if self
+                    .source
+                    .batch
+                    .nth(found)
+                    .is_some_and(|next| entry.attempt.index != Some(next))
+                {
+                    self.mark_gap();
+                }
+                self.read_archived(&history, &entry).await?;
+                found += 1;
             }
         }
-        Ok(None)
+        Ok(found)
     }
 
     async fn read_archived(
@@ -162,7 +185,6 @@ impl LogReader {
         history: &HistoryClient,
         entry: &AttemptEntry,
     ) -> Result<(), Failure> {
-        self.position = 0;
         if entry.attempt.output != OutputState::Complete {
             self.mark_gap();
         }
@@ -192,11 +214,13 @@ impl LogReader {
         if record.content == LOG_GAP.as_bytes() {
             return self.mark_gap();
         }
-        let repeated = self.written - self.position;
-        self.position += record.content.len() as u64 + u64::from(!record.partial);
-        if self.position > self.written {
+        let stream = record.stream as usize;
+        let (position, written) = (&mut self.position[stream], &mut self.written[stream]);
+        let repeated = *written - *position;
+        *position += record.content.len() as u64 + u64::from(!record.partial);
+        if *position > *written {
             self.writer.push(record.stream, &record.content[repeated as usize..], !record.partial);
-            self.written = self.position;
+            *written = *position;
         }
     }
 

@@ -11,19 +11,21 @@ use futures::TryStreamExt;
 use jiff::Timestamp;
 use piecework_api::{
     history::{Attempt, JobRecord},
-    items::{COMPLETION_INDEX_ANNOTATION, INDEX_ANNOTATION, INPUT_ANNOTATION},
+    items::{COMPLETION_INDEX_ANNOTATION, INDEX_ANNOTATION, INPUT_ANNOTATION, ItemIndexes},
 };
 use piecework_client::path::escape;
 use serde_json::Value;
 use tokio::{
-    sync::{Semaphore, mpsc},
+    sync::{Semaphore, mpsc, watch},
     task::JoinSet,
 };
 
 use super::{
+    item_reader::ItemReader,
     line_writer::{LogItem, OutputQueue},
     log_reader::{LogReader, LogSource},
     outcome::{is_parallel, summarize_containers},
+    prefix::PrefixStyle,
     submit::CreatedJob,
 };
 use crate::{
@@ -31,8 +33,9 @@ use crate::{
     client::ApiClient,
     error::Failure,
     history::{AttemptFilter, HistoryClient, identify_record},
-    job::is_command_job,
+    job::{is_command_job, uses_batches},
     limits::{LOG_QUEUE_CHUNKS, MAX_LOG_STREAMS, MAX_PENDING_LOGS},
+    pod_items::PodItems,
 };
 
 #[derive(Clone, Default)]
@@ -41,6 +44,8 @@ struct ObservedPod {
     /// The container name and attempt number of every log that was opened.
     opened: Vec<(String, i64)>,
     is_finished: bool,
+    /// Its share of [`JobLogs::result_count`].
+    result_count: u32,
 }
 
 /// What has been seen of one Job's Pods.
@@ -48,10 +53,13 @@ struct ObservedPod {
 struct JobLogs {
     record: JobRecord,
     is_command: bool,
+    uses_batches: bool,
     has_prefix: bool,
     /// By UID.
     pods: BTreeMap<String, ObservedPod>,
     pod_count: u64,
+    /// The observed part of what the Job's status counts: Pods, or the finished items of batches.
+    result_count: u64,
     /// The latest creation time of any Pod. All earlier Pods have been observed.
     newest: Timestamp,
     /// The UIDs of the Pods created at `newest`, which may no longer exist.
@@ -59,19 +67,13 @@ struct JobLogs {
 }
 
 impl JobLogs {
-    /// `item` is the input line or else the index.
-    fn create_reader(
-        &self,
-        source: LogSource,
-        item: Option<&str>,
-        queue: &OutputQueue,
-    ) -> LogReader {
-        let prefix = match item {
-            _ if !self.has_prefix => String::new(),
-            Some(item) if self.is_command => format!("[{item}] "),
-            _ => format!("[{}/{}] ", source.pod, source.container),
-        };
-        LogReader::new(source, queue.clone(), prefix)
+    fn prefix_style(&self) -> PrefixStyle {
+        match (self.has_prefix, self.is_command, self.uses_batches) {
+            (false, ..) => PrefixStyle::None,
+            (_, true, _) => PrefixStyle::Item,
+            (_, _, true) => PrefixStyle::ItemAndContainer,
+            _ => PrefixStyle::Container,
+        }
     }
 
     fn has_opened(&self, attempt: &Attempt) -> bool {
@@ -111,9 +113,10 @@ impl JobLogs {
                 pod: attempt.pod.clone(),
                 container: attempt.container.clone(),
                 attempt: attempt.restart.into(),
+                batch: ItemIndexes::default(),
             };
-            let item = attempt.input.clone().or(attempt.index.map(|index| index.to_string()));
-            self.create_reader(source, item.as_deref(), queue).replay(&history, &entry).await;
+            let prefix = self.prefix_style().format_archived(&source, attempt);
+            LogReader::new(source, queue.clone(), prefix).replay(&history, &entry).await;
         }
         Ok(())
     }
@@ -124,6 +127,8 @@ pub struct LogReaders {
     client: ApiClient,
     jobs: Vec<JobLogs>,
     readers: JoinSet<()>,
+    /// Tells the [`ItemReader`] of each unfinished Pod how many items have finished. By UID.
+    finished_items: BTreeMap<String, watch::Sender<u32>>,
     running: usize,
     permits: Arc<Semaphore>,
     queue: OutputQueue,
@@ -140,6 +145,7 @@ impl LogReaders {
             JobLogs {
                 record: identify_record(&created.object.namespace, &created.uid),
                 is_command,
+                uses_batches: uses_batches(&created.job),
                 has_prefix: prefix || jobs.len() > 1 || (!is_command && is_parallel(&created.job)),
                 ..JobLogs::default()
             }
@@ -148,6 +154,7 @@ impl LogReaders {
             client: context.client.clone(),
             jobs: jobs.iter().map(track).collect(),
             readers: JoinSet::new(),
+            finished_items: BTreeMap::new(),
             running: 0,
             permits: Arc::new(Semaphore::new(MAX_LOG_STREAMS)),
             queue: OutputQueue::new(sender, context.terminal.stdout_is_terminal),
@@ -172,6 +179,10 @@ impl LogReaders {
         if observed.created_at == logs.newest {
             logs.newest_pods.insert(uid.to_owned());
         }
+        let items = PodItems::from_pod(pod);
+        let results = items.as_ref().map_or(1, |items| items.progress.count_finished());
+        logs.result_count += u64::from(results.saturating_sub(observed.result_count));
+        observed.result_count = observed.result_count.max(results);
         // Distinguish a retry from the previous Pod.
         logs.has_prefix |= !logs.is_command && logs.pod_count > 1;
         for container in summarize_containers(pod) {
@@ -188,27 +199,47 @@ impl LogReaders {
                 }
             }
         }
+        if let Some(finished) = self.finished_items.get(uid) {
+            finished.send_replace(observed.result_count);
+        }
+        if observed.is_finished {
+            self.finished_items.remove(uid);
+        }
         self.jobs[job].pods.insert(uid.to_owned(), observed);
     }
 
     fn open(&mut self, job: usize, pod: &Value, container: &str, attempt: i64, is_previous: bool) {
         let logs = &self.jobs[job];
+        let items =
+            PodItems::from_pod(pod).filter(|items| items.container == container && attempt == 0);
         let source = LogSource {
             record: logs.record.clone(),
             pod: read_metadata(pod, "name").to_owned(),
             container: container.to_owned(),
             attempt,
+            batch: items.map(|items| items.assignment.indexes).unwrap_or_default(),
         };
+        let (style, queue, client) = (logs.prefix_style(), self.queue.clone(), self.client.clone());
+        if style != PrefixStyle::None && !source.batch.is_empty() {
+            let (sender, finished) = watch::channel(0);
+            self.finished_items.insert(read_metadata(pod, "uid").to_owned(), sender);
+            let reader = ItemReader::new(source, queue, style);
+            let permits = self.permits.clone();
+            return self.spawn_without_permit(async move {
+                Box::pin(reader.follow(&client, &permits, finished)).await;
+            });
+        }
         let item = [INPUT_ANNOTATION, INDEX_ANNOTATION, COMPLETION_INDEX_ANNOTATION]
             .iter()
             .find_map(|key| pod["metadata"]["annotations"][key].as_str());
-        let (reader, client) = (logs.create_reader(source, item, &self.queue), self.client.clone());
+        let prefix = style.format(&source, item.filter(|_| !logs.uses_batches));
+        let reader = LogReader::new(source, queue, prefix);
         self.spawn(async move { Box::pin(reader.follow(&client, is_previous)).await });
     }
 
     /// Handles a list of all the Job's Pods. Pods that were removed unobserved, as happens when
-    /// stdout blocks for long, are read from history. `final_count` is the number of Pods that the
-    /// Job has counted, once it has finished.
+    /// stdout blocks for long, are read from history. `final_count` is the number of Pods or items
+    /// that the Job has counted, once it has finished.
     pub fn observe_all(&mut self, job: usize, pods: &[Value], final_count: Option<u64>) {
         let before = self.jobs[job].clone();
         pods.iter().for_each(|pod| self.observe(job, pod));
@@ -217,9 +248,10 @@ impl LogReaders {
         let logs = &mut self.jobs[job];
         let lost_track =
             logs.pods.iter().any(|(uid, pod)| !pod.is_finished && !listed.contains(uid));
+        self.finished_items.retain(|uid, _| listed.contains(uid) || !logs.pods.contains_key(uid));
         logs.pods.retain(|uid, _| listed.contains(uid));
         let (has_missed, until) = match final_count {
-            Some(count) => (lost_track || logs.pod_count < count, Timestamp::MAX),
+            Some(count) => (lost_track || logs.result_count < count, Timestamp::MAX),
             None => (before.pod_count > 0, logs.newest),
         };
         if has_missed {
@@ -235,7 +267,13 @@ impl LogReaders {
 
     /// Drops the state of a deleted Pod.
     pub fn forget(&mut self, job: usize, pod: &Value) {
+        self.finished_items.remove(read_metadata(pod, "uid"));
         self.jobs[job].pods.remove(read_metadata(pod, "uid"));
+    }
+
+    /// Tells the readers of unfinished batches that no more Pod updates will follow.
+    pub fn stop_observing(&mut self) {
+        self.finished_items.clear();
     }
 
     /// Returns the Job that an existing Pod belongs to.
@@ -244,10 +282,17 @@ impl LogReaders {
     }
 
     fn spawn(&mut self, read: impl Future<Output = ()> + Send + 'static) {
-        self.running += 1;
-        let (queue, permits) = (self.queue.clone(), self.permits.clone());
-        self.readers.spawn(async move {
+        let permits = self.permits.clone();
+        self.spawn_without_permit(async move {
             let _permit = permits.acquire_owned().await;
+            read.await;
+        });
+    }
+
+    fn spawn_without_permit(&mut self, read: impl Future<Output = ()> + Send + 'static) {
+        self.running += 1;
+        let queue = self.queue.clone();
+        self.readers.spawn(async move {
             read.await;
             queue.send(LogItem::Ended).await;
         });
@@ -274,12 +319,52 @@ impl LogReaders {
         self.jobs.iter().any(|job| !job.pods.is_empty())
     }
 
-    /// Returns `false` while too many logs are waiting to be read.
+    /// Returns `false` while too many logs are waiting to be read. Unfinished batches do not
+    /// count, because their readers need Pod updates to end.
     pub fn has_capacity(&self) -> bool {
-        self.running < MAX_PENDING_LOGS
+        self.running < MAX_PENDING_LOGS + self.finished_items.len()
     }
 }
 
 fn read_metadata<'a>(pod: &'a Value, field: &str) -> &'a str {
     pod["metadata"][field].as_str().unwrap_or_default()
+}
+
+#[cfg(test)]
+mod tests {
+    use piecework_api::history::GROUP;
+    use serde_json::json;
+
+    use super::*;
+    use crate::limits::LOG_DRAIN_TIMEOUT;
+
+    fn build_batch(number: usize, phase: &str) -> Value {
+        json!({
+            "metadata": {
+                "uid": number.to_string(),
+                "annotations": {"piecework.dev/batch-indexes": number.to_string()},
+            },
+            "spec": {"containers": [{"name": "main"}]},
+            "status": {
+                "phase": phase,
+                "containerStatuses": [{"name": "main", "state": {"running": {}}}],
+            },
+        })
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn running_batches_block_neither_pod_updates_nor_other_readers() {
+        let respond = || async { json!({"groups": [{"name": GROUP}], "items": []}).to_string() };
+        let router: axum::Router = axum::Router::new().fallback(respond);
+        let context = Context::new(kube::Client::new(router, "default"));
+        let mut readers = LogReaders::new(&context, &[], true);
+        readers.jobs.push(JobLogs { has_prefix: true, ..JobLogs::default() });
+        for number in 0..MAX_PENDING_LOGS {
+            readers.observe(0, &build_batch(number, "Running"));
+        }
+        assert!(readers.has_capacity());
+        readers.observe(0, &build_batch(MAX_LOG_STREAMS, "Failed"));
+        let item = tokio::time::timeout(LOG_DRAIN_TIMEOUT, readers.next()).await;
+        assert!(matches!(item, Ok(LogItem::Ended)));
+    }
 }

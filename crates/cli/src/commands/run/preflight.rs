@@ -165,8 +165,11 @@ mod tests {
     fn names_options_that_kubernetes_would_ignore() {
         check_portable(&build_job("--image i --array 0-9 --retries 2 --timeout 1m -- a {}"))
             .unwrap();
-        let error = check_portable(&build_job("--image i --array 1-9 --after b -- a")).unwrap_err();
-        assert!(["--array", "--after"].iter().all(|flag| error.to_string().contains(flag)));
+        let error = check_portable(&build_job("--image i --array 1-9 --batch 2 --after b -- a"))
+            .unwrap_err();
+        assert!(
+            ["--array", "--batch", "--after"].iter().all(|flag| error.to_string().contains(flag))
+        );
     }
 
     #[test]

@@ -4,6 +4,7 @@
 //! A Pod is always recorded in the status before it is counted, and a failure before its
 //! replacement is created.
 
+mod batches;
 mod recording;
 
 use std::collections::BTreeSet;
@@ -122,6 +123,11 @@ impl<'a> JobSync<'a> {
 
     /// Completes and returns the plan.
     pub fn run(mut self) -> Plan {
+        if self.extensions.batch.is_some()
+            && let Some(stored) = self.tally.progress.take()
+        {
+            return self.run_batches(stored);
+        }
         let snapshot = JobSnapshot::new(&self);
         let decided = outcome::decide(
             self.spec,

@@ -165,7 +165,7 @@ impl<'a> JobSync<'a> {
         }
     }
 
-    fn update_live_counts(&mut self) {
+    pub(super) fn update_live_counts(&mut self) {
         self.status.active = count::to_status_counter(self.live.active as i64);
         self.status.ready = Some(self.live.ready as i32);
         self.status.terminating = Some(self.live.terminating as i32);

@@ -1,0 +1,165 @@
+//! Rewrites a container's spec so that the runner executes its command once for each item.
+
+use std::{
+    fs::{self, File, Permissions},
+    io::{self, Write},
+    os::unix::fs::PermissionsExt,
+    path::Path,
+    time::Duration,
+};
+
+use k8s_openapi::api::core::v1::Container;
+use piecework_api::items::{Placeholder, batch::Assignment};
+use piecework_runner::{
+    DIRECTORY,
+    install::{PROGRAM_DIRECTORY, install},
+    journal::{JOURNAL_FILE, OUTPUT_FILE},
+    plan::{LOADER_VARIABLES, PLAN_FILE, Plan, PlannedItem, WITHHELD_PREFIX},
+};
+use piecework_runtime::{ContainerSpec, Mount};
+
+use super::output::compute_output_limit;
+use crate::{
+    context::Context,
+    host::disk,
+    images::stop_signal,
+    limits::MIN_GRACE_SECONDS,
+    pod::spec::termination_grace_seconds,
+    resolve::{
+        ConfigError, container::ContainerInputs, environment::build_environment,
+        process::build_arguments,
+    },
+};
+
+/// Creates the batch's files and changes `spec` to start the runner.
+///
+/// # Errors
+///
+/// Fails if the Pod's assignment is invalid or a file cannot be written.
+pub async fn prepare(
+    context: &Context,
+    inputs: &ContainerInputs<'_>,
+    spec: &mut ContainerSpec,
+) -> Result<(), String> {
+    let assignment = Assignment::from_pod(inputs.pod).map_err(|error| error.to_string())?;
+    let Some(assignment) = assignment else { return Ok(()) };
+    let plan = Plan {
+        max_output_bytes: compute_output_limit(context.max_log_bytes),
+        ..build_plan(inputs, &assignment, spec).map_err(|error| error.0)?
+    };
+    let command = context.runner_command.get_or_try_init(|| install_runner(context)).await?;
+    spec.mounts.push(build_mount(&context.paths.runner(), PROGRAM_DIRECTORY, true));
+    if inputs.attempt > 0 {
+        // The results became final at the first exit. Without a command, the runner only says so.
+        spec.args.clone_from(command);
+        return Ok(());
+    }
+    spec.args.splice(..0, command.iter().cloned());
+    let directory = context.paths.batch(&spec.sandbox);
+    // Each file is a mount of its own, so the container cannot replace it with a link or a FIFO.
+    for name in [PLAN_FILE, JOURNAL_FILE, OUTPUT_FILE] {
+        spec.mounts.push(build_mount(&directory.join(name), name, name == PLAN_FILE));
+    }
+    let create = move || {
+        create_files(&directory, &plan)
+            .map_err(|error| format!("failed to create {}: {error}", directory.display()))
+    };
+    disk::run_blocking(create).await.flatten()
+}
+
+async fn install_runner(context: &Context) -> Result<Vec<String>, String> {
+    let directory = context.paths.runner();
+    let copy = move || {
+        install(&directory).map_err(|error| {
+            format!("failed to install the batch runner in {}: {error}", directory.display())
+        })
+    };
+    disk::run_blocking(copy).await.flatten()
+}
+
+/// Builds the plan, and gives `spec` a command and an environment that refer to its values.
+fn build_plan(
+    inputs: &ContainerInputs<'_>,
+    assignment: &Assignment,
+    spec: &mut ContainerSpec,
+) -> Result<Plan, ConfigError> {
+    let ContainerInputs { pod, image, sources, facts, links, .. } = *inputs;
+    // The Pod's spec was written before its UID was chosen, so it cannot contain this text.
+    let reference_prefix = format!("batch-item-{}-", spec.sandbox);
+    let mut container = inputs.container.clone();
+    let placeholders =
+        insert_references(&mut container, &reference_prefix, assignment.inputs.is_some());
+    let env = build_environment(pod, &container, &image.config.env, sources, facts, links)?;
+    spec.args = build_arguments(&container, &image.config, &env.expandable)?;
+    spec.env = withhold_loader_variables(env.variables);
+    let items = assignment.items().map(|item| {
+        let evaluate = |placeholder: &Placeholder| placeholder.evaluate(item.index, item.input);
+        let values = placeholders.iter().filter_map(evaluate).collect();
+        PlannedItem { index: item.index, input: item.input.map(str::to_owned), values }
+    });
+    let grace_seconds = termination_grace_seconds(pod).max(MIN_GRACE_SECONDS);
+    Ok(Plan {
+        items: items.collect(),
+        reference_prefix,
+        timeout: assignment.timeout,
+        grace_period: Duration::from_secs(grace_seconds.unsigned_abs()),
+        stop_signal: stop_signal::select(&container, &image.config),
+        termination_message_path: spec.termination_message_path.clone(),
+        ..Plan::default()
+    })
+}
+
+/// Sets the variables that depend on the item to references, and returns what those stand for.
+fn insert_references(
+    container: &mut Container,
+    prefix: &str,
+    has_inputs: bool,
+) -> Vec<Placeholder> {
+    let mut used = Vec::new();
+    for variable in container.env.iter_mut().flatten() {
+        let field = variable.value_from.as_ref().and_then(|source| source.field_ref.as_ref());
+        if let Some(found) = field.and_then(|field| Placeholder::from_field_path(&field.field_path))
+            && (has_inputs || found == Placeholder::Index)
+        {
+            let number = used.iter().position(|known| *known == found).unwrap_or_else(|| {
+                used.push(found);
+                used.len() - 1
+            });
+            (variable.value, variable.value_from) = (Some(format!("{prefix}{number}")), None);
+        }
+    }
+    used
+}
+
+/// The originals are emptied instead of removed, or a CRI runtime would take them from the image.
+fn withhold_loader_variables(mut variables: Vec<(String, String)>) -> Vec<(String, String)> {
+    let withheld: Vec<_> = variables
+        .iter_mut()
+        .filter(|(name, _)| LOADER_VARIABLES.contains(&name.as_str()))
+        .map(|(name, value)| (format!("{WITHHELD_PREFIX}{name}"), std::mem::take(value)))
+        .collect();
+    variables.extend(withheld);
+    variables
+}
+
+/// Even the shared programs count as private, because nothing can be passed through them.
+fn build_mount(source: &Path, name: &str, read_only: bool) -> Mount {
+    let (source, target) = (source.to_owned(), format!("{DIRECTORY}/{name}"));
+    Mount { source, target, read_only, pod_private: true, no_suid: true, ..Mount::default() }
+}
+
+/// Creates the files for any container user. An existing journal is kept, because a start that
+/// seemed to fail may have succeeded.
+pub(super) fn create_files(directory: &Path, plan: &Plan) -> io::Result<()> {
+    fs::create_dir_all(directory)?;
+    let create = |name, mode| {
+        let path = directory.join(name);
+        let file = File::options().write(true).create(true).truncate(false).open(path)?;
+        file.set_permissions(Permissions::from_mode(mode)).map(|()| file)
+    };
+    create(JOURNAL_FILE, 0o666)?;
+    create(OUTPUT_FILE, 0o666)?;
+    let (mut file, json) = (create(PLAN_FILE, 0o644)?, serde_json::to_vec(plan)?);
+    file.write_all(&json)?;
+    file.set_len(json.len() as u64)
+}

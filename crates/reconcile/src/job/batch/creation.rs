@@ -1,0 +1,143 @@
+//! Divides the waiting items among new Pods.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use k8s_openapi::api::{
+    batch::v1::{Job, JobSpec},
+    core::v1::Pod,
+};
+use piecework_api::{
+    extensions::JobExtensions,
+    items::{
+        COMPLETION_INDEX_VARIABLE,
+        batch::{Assignment, BatchSize, MAX_BATCH_BYTES},
+    },
+};
+
+use super::{BatchPod, ItemLedger, sizing::Sample};
+use crate::job::{
+    index_set::IndexSet,
+    indexed,
+    items::{self, LoadedInputs},
+    per_index::{self, IndexFailures},
+};
+
+/// No item gets its first Pod while this many are being retried. That bounds the Job's status.
+const MAX_RETRYING_ITEMS: usize = 10_000;
+/// The longest text for one range of consecutive indexes, with its separators.
+const MAX_RANGE_BYTES: usize = 22;
+
+/// Builds the Pods of one sync.
+pub struct BatchBuilder<'a> {
+    pub job: &'a Job,
+    pub spec: &'a JobSpec,
+    pub extensions: &'a JobExtensions,
+    pub inputs: &'a LoadedInputs,
+    /// Set to the first chunk that was needed and is not loaded.
+    pub needed_chunk: &'a mut Option<usize>,
+}
+
+impl BatchBuilder<'_> {
+    /// Builds up to `count` Pods, starting with the items that have failed most often.
+    pub fn build_pods(
+        mut self,
+        count: usize,
+        ledger: &ItemLedger,
+        batches: &[BatchPod<'_>],
+    ) -> Vec<Pod> {
+        let live = batches.iter().filter(|batch| !batch.has_ended);
+        let busy =
+            IndexSet::default().union(live.flat_map(|batch| batch.remaining.iter().copied()));
+        let size = self.choose_size(ledger, batches, &busy);
+        let mut pods = Vec::new();
+        for (failures, indexes) in group_waiting(ledger, &busy, count * size).into_iter().rev() {
+            let mut rest = &indexes[..];
+            while pods.len() < count
+                && let Some(assignment) = self.assign(&rest[..size.min(rest.len())])
+            {
+                let first = rest[0];
+                rest = &rest[assignment.indexes.len() as usize..];
+                pods.extend(self.build_pod(first, failures, assignment));
+            }
+        }
+        // A node that ignores the assignment then runs one valid item, and not a command whose
+        // placeholders are empty.
+        items::assign(self.job, self.extensions, self.inputs, &mut pods);
+        pods
+    }
+
+    fn choose_size(&self, ledger: &ItemLedger, batches: &[BatchPod<'_>], busy: &IndexSet) -> usize {
+        if let Some(BatchSize::Fixed(size)) = self.extensions.batch {
+            return size as usize;
+        }
+        let progress = &ledger.progress;
+        let unfinished =
+            i64::from(progress.limit) - progress.completed.len() - progress.failed.len();
+        let [unassigned, unfinished, parallelism] =
+            [unfinished - busy.len(), unfinished, self.spec.parallelism.unwrap_or(1).into()]
+                .map(|count| usize::try_from(count).unwrap_or(0));
+        Sample::collect(batches).choose_size(unassigned, unfinished, parallelism)
+    }
+
+    /// Takes as many of the first `candidates` as fit in a Pod and have their input loaded. Returns
+    /// `None` if there are none.
+    fn assign(&mut self, candidates: &[i32]) -> Option<Assignment> {
+        let (mut items, mut text, mut bytes) = (Vec::<u32>::new(), String::new(), 0);
+        for position in candidates.iter().map(|index| index.unsigned_abs()) {
+            let indexes = self.extensions.indexes.as_ref();
+            let item = indexes.map_or(Some(position), |all| all.nth(position))?;
+            let mut line = None;
+            if let Some(inputs) = &self.extensions.inputs {
+                let number = inputs.find_chunk(item)?;
+                line = self.inputs.chunks.get(&number).and_then(|chunk| chunk.line(item));
+                if line.is_none() {
+                    self.needed_chunk.get_or_insert(number);
+                    break;
+                }
+            }
+            bytes += line.map_or(0, |line| line.len() + 1);
+            if items.last().is_none_or(|previous| previous + 1 != item) {
+                bytes += MAX_RANGE_BYTES;
+            }
+            if bytes > MAX_BATCH_BYTES {
+                break;
+            }
+            items.push(item);
+            text.extend(line.into_iter().flat_map(|line| [line, "\n"]));
+        }
+        let timeout = self.spec.template.spec.as_ref()?.active_deadline_seconds;
+        (!items.is_empty()).then(|| Assignment {
+            indexes: items.into_iter().collect(),
+            inputs: self.extensions.inputs.is_some().then_some(text),
+            timeout: timeout.map(|seconds| Duration::from_secs(seconds.unsigned_abs())),
+        })
+    }
+
+    fn build_pod(&self, first: i32, failures: i32, assignment: Assignment) -> Option<Pod> {
+        let mut pod = indexed::build_pod(self.job, first)?;
+        let spec = pod.spec.as_mut()?;
+        spec.active_deadline_seconds = None;
+        // Init containers and sidecars serve all items.
+        for variables in spec.init_containers.iter_mut().flatten().flat_map(|init| &mut init.env) {
+            variables.retain(|variable| variable.name != COMPLETION_INDEX_VARIABLE);
+        }
+        per_index::annotate(&mut pod, IndexFailures { counted: failures, ..Default::default() });
+        assignment.annotate(&mut pod);
+        Some(pod)
+    }
+}
+
+/// Groups the items that can start by their failures so far. Includes up to `limit` without any.
+fn group_waiting(ledger: &ItemLedger, busy: &IndexSet, limit: usize) -> BTreeMap<i32, Vec<i32>> {
+    let mut groups: BTreeMap<i32, Vec<i32>> = BTreeMap::new();
+    for (index, retry) in &ledger.retries {
+        if retry.after.is_none() && !busy.contains(*index) {
+            groups.entry(retry.failures).or_default().push(*index);
+        }
+    }
+    if ledger.retries.len() < MAX_RETRYING_ITEMS {
+        let started = busy.union(ledger.retries.keys().copied());
+        groups.insert(0, ledger.progress.find_pending(&started, limit));
+    }
+    groups
+}

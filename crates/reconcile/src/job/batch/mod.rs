@@ -1,0 +1,16 @@
+//! Runs several items in each Pod (spec/extensions.md, ADR 0050).
+//!
+//! The Job's status holds the state of every item, and adding a Pod's results to it is idempotent
+//! (`ledger`). Each sync therefore adds the results of all tracked Pods, whether or not they have
+//! ended. All indexes in this module are completion indexes unless they are called item indexes.
+
+mod creation;
+mod ledger;
+mod pod;
+mod sizing;
+#[cfg(test)]
+mod tests;
+
+pub(super) use creation::BatchBuilder;
+pub use ledger::ItemLedger;
+pub(super) use pod::{BatchPod, select_surplus};

@@ -1,0 +1,170 @@
+//! The files through which the runner reports to the agent.
+//!
+//! [`JOURNAL_FILE`] has one [`Record`] per line, in JSON: a start and then an exit for each item,
+//! in the plan's order. [`OUTPUT_FILE`] has the output of all items in the CRI log format. Both
+//! only grow, so a restarted agent can read them again. Space is freed by punching holes.
+
+use std::{
+    fs::File,
+    io::{self, Write},
+    ops::Range,
+    os::unix::fs::FileExt,
+    path::Path,
+};
+
+use jiff::Timestamp;
+use piecework_logs::{LogLine, Stream};
+use rustix::{
+    fs::{FallocateFlags, fallocate},
+    time::{ClockId, clock_gettime},
+};
+use serde::{Deserialize, Serialize};
+
+/// The name of the file of [`Record`]s.
+pub const JOURNAL_FILE: &str = "journal";
+/// The name of the file of log records.
+pub const OUTPUT_FILE: &str = "output";
+/// The longest [`ItemExit::message`], in characters.
+pub const MAX_MESSAGE_LENGTH: usize = 4096;
+/// The longest line of the journal, which allows for a message of JSON escapes.
+pub const MAX_RECORD_BYTES: u64 = 32 << 10;
+/// Output that is no longer needed is freed once it reaches this many bytes.
+const MIN_FREED_BYTES: u64 = 1 << 20;
+
+/// A line of the journal.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Record {
+    /// The next item starts, at this many nanoseconds since the Unix epoch.
+    Start(i64),
+    Exit(ItemExit),
+}
+
+/// The result of an item.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ItemExit {
+    /// Nanoseconds since the Unix epoch.
+    pub time: i64,
+    pub cause: ExitCause,
+    /// 128+n if it was killed by signal n.
+    pub code: u8,
+    /// The termination message or the start error.
+    pub message: String,
+    pub cpu_microseconds: Option<u64>,
+    /// The largest resident set of any one process.
+    pub peak_memory_bytes: Option<u64>,
+    /// The offset at which this item's output ends and that of the next one starts.
+    pub output_end: u64,
+    /// Whether some output could not be written.
+    pub is_output_lost: bool,
+}
+
+impl ItemExit {
+    /// Returns whether the item exited with 0 in time.
+    pub fn has_succeeded(&self) -> bool {
+        self.cause == ExitCause::Exited && self.code == 0
+    }
+}
+
+/// Why an item ended.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum ExitCause {
+    #[default]
+    Exited,
+    TimedOut,
+    StartError,
+}
+
+/// Frees a range of the output file if it is large enough, and returns the offset of the first byte
+/// that remains. On a filesystem without holes, the space is freed only with the Pod.
+pub fn free_output(file: &File, range: Range<u64>) -> u64 {
+    let length = range.end.saturating_sub(range.start);
+    if length < MIN_FREED_BYTES {
+        return range.start;
+    }
+    let flags = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
+    let _ = fallocate(file, flags, range.start, length);
+    range.end
+}
+
+/// Writes both files. It buffers nothing, because the container may be killed at any time.
+pub struct JournalWriter {
+    journal: File,
+    output: File,
+    /// The stored output of the current item.
+    stored: Range<u64>,
+    is_output_lost: bool,
+    max_output_bytes: u64,
+}
+
+impl JournalWriter {
+    /// Opens the empty files in `directory`. See [`crate::plan::Plan::max_output_bytes`].
+    ///
+    /// # Errors
+    ///
+    /// Fails if a file cannot be opened.
+    pub fn open(directory: &Path, max_output_bytes: u64) -> io::Result<Self> {
+        let open = |name| {
+            let path = directory.join(name);
+            File::options().write(true).open(&path).map_err(crate::add_path(&path))
+        };
+        let (journal, output) = (open(JOURNAL_FILE)?, open(OUTPUT_FILE)?);
+        Ok(JournalWriter { journal, output, stored: 0..0, is_output_lost: false, max_output_bytes })
+    }
+
+    /// Records that the next item is about to start.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the journal cannot be written.
+    pub fn record_start(&mut self) -> io::Result<()> {
+        (self.stored.start, self.is_output_lost) = (self.stored.end, false);
+        self.append(&Record::Start(read_wall_clock()))
+    }
+
+    /// Records output of the current item. A write error is reported with its exit.
+    pub fn record_output(&mut self, stream: Stream, bytes: &[u8]) {
+        let mut records = Vec::new();
+        // Timestamps are made unique, as in a container's log.
+        for (line, time) in bytes.split_inclusive(|byte| *byte == b'\n').zip(read_wall_clock()..) {
+            let time =
+                format!("{:.9}", Timestamp::from_nanosecond(time.into()).unwrap_or_default());
+            let content = line.strip_suffix(b"\n").unwrap_or(line);
+            let partial = content.len() == line.len();
+            LogLine { time: &time, stream, partial, content }.write_to(&mut records);
+        }
+        match self.output.write_all_at(&records, self.stored.end) {
+            Ok(()) => self.stored.end += records.len() as u64,
+            Err(_) => self.is_output_lost = true,
+        }
+        let excess = self.stored.start..self.stored.end.saturating_sub(self.max_output_bytes);
+        self.stored.start = free_output(&self.output, excess);
+    }
+
+    /// Records the current item's result, after filling in its time and output.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the journal cannot be written.
+    pub fn record_exit(&mut self, exit: ItemExit) -> io::Result<()> {
+        self.append(&Record::Exit(ItemExit {
+            time: read_wall_clock(),
+            message: exit.message.chars().take(MAX_MESSAGE_LENGTH).collect(),
+            output_end: self.stored.end,
+            is_output_lost: self.is_output_lost,
+            ..exit
+        }))
+    }
+
+    fn append(&mut self, record: &Record) -> io::Result<()> {
+        let mut line = serde_json::to_vec(record)?;
+        line.push(b'\n');
+        self.journal.write_all(&line).map_err(crate::add_path(Path::new(JOURNAL_FILE)))
+    }
+}
+
+/// Returns the nanoseconds since the Unix epoch.
+fn read_wall_clock() -> i64 {
+    let now = clock_gettime(ClockId::Realtime);
+    now.tv_sec * 1_000_000_000 + now.tv_nsec
+}

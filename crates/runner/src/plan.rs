@@ -1,0 +1,69 @@
+//! The agent's instructions to the runner.
+//!
+//! The agent resolves the command and environment once, with references in place of the values that
+//! differ between items, and starts the runner with them. The plan has only those values, so no
+//! Secret is written to it.
+
+use std::{fs, io, path::Path, time::Duration};
+
+use serde::{Deserialize, Serialize};
+
+/// The name of the file that holds the [`Plan`] as JSON.
+pub const PLAN_FILE: &str = "plan.json";
+/// Variables that would affect the runner's own dynamic loader. The agent passes them with
+/// [`WITHHELD_PREFIX`], and the runner restores them for each item.
+pub const LOADER_VARIABLES: [&str; 3] = ["LD_PRELOAD", "LD_AUDIT", "LD_DEBUG"];
+/// See [`LOADER_VARIABLES`].
+pub const WITHHELD_PREFIX: &str = "PIECEWORK_ITEM_";
+
+/// The items of a batch and the limits of each.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Plan {
+    /// In the order in which they run.
+    pub items: Vec<PlannedItem>,
+    /// This text, followed by the digit `n`, refers to an item's `n`th value.
+    pub reference_prefix: String,
+    pub timeout: Option<Duration>,
+    /// The time between the stop signal and SIGKILL after a timeout.
+    pub grace_period: Duration,
+    pub stop_signal: i32,
+    /// Only this many of the last bytes of an item's log records are kept.
+    pub max_output_bytes: u64,
+    pub termination_message_path: Option<String>,
+}
+
+/// One item of a [`Plan`].
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PlannedItem {
+    pub index: u32,
+    pub input: Option<String>,
+    /// At most ten.
+    pub values: Vec<String>,
+}
+
+impl Plan {
+    /// Reads the plan in `directory`.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the file is missing or malformed.
+    pub fn load(directory: &Path) -> io::Result<Self> {
+        let path = directory.join(PLAN_FILE);
+        let read = || -> io::Result<Self> { Ok(serde_json::from_slice(&fs::read(&path)?)?) };
+        read().map_err(crate::add_path(&path))
+    }
+
+    /// Replaces the references in `text` with the values of `item`, which are not searched again.
+    pub fn substitute(&self, text: &str, item: &PlannedItem) -> String {
+        let mut parts = text.split(&self.reference_prefix);
+        let mut result = parts.next().unwrap_or_default().to_owned();
+        for part in parts {
+            match part.get(..1).and_then(|digit| item.values.get(digit.parse::<usize>().ok()?)) {
+                Some(value) => result.extend([value.as_str(), &part[1..]]),
+                None => result.extend([self.reference_prefix.as_str(), part]),
+            }
+        }
+        result
+    }
+}

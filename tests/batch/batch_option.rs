@@ -1,0 +1,87 @@
+//! `--batch`: results stay per item although items share a Pod.
+
+use std::{
+    collections::BTreeSet,
+    fs,
+    io::{BufRead, BufReader},
+    process::Stdio,
+};
+
+use piecework_harness::host_test;
+use serde_json::Value;
+
+use crate::{
+    fixture::{Kubectl, Server, newest_kubectl},
+    run::{Workspace, sort_lines},
+};
+
+#[host_test(Root)]
+fn each_item_has_its_own_exit_code_output_and_rerun() {
+    let workspace = Workspace::new();
+    workspace.write("lines", "a\nb\nc c\nd\n$(e)\n");
+    workspace.write("task", r#"printf "out $1"; echo "err $1" >&2; [ "$1$FIXED" != b ] || exit 7"#);
+    let options = "--name a --image busybox --here --each-line lines --batch 3 -j1 --prefix";
+    let (out, err) = workspace.expect(1, &format!("run {options} -- sh task"));
+    let expected = ["$(e)", "a", "b", "c c", "d"].map(|line| format!("[{line}] out {line}"));
+    assert_eq!(sort_lines(&out), expected);
+    for part in ["[d] err d\n", "4 of 5 succeeded", "1 item failed with exit code 7: 1 (b)"] {
+        assert!(err.contains(part), "{err}");
+    }
+    let page: Value = serde_json::from_str(&workspace.expect(0, "logs job/a -o json").0).unwrap();
+    let column = |name| page["items"].as_array().unwrap().iter().map(move |item| &item[name]);
+    assert_eq!(Vec::from_iter(column("exitCode")), [0, 7, 0, 0, 0]);
+    assert_eq!(BTreeSet::from_iter(column("pod").map(Value::as_str)).len(), 2);
+    assert_eq!(sort_lines(&workspace.expect(0, "logs job/a --failed").0), ["err b", "out b"]);
+    assert_eq!(workspace.expect(0, "rerun a --failed -e FIXED=1").0, "out b");
+}
+
+#[host_test(Root)]
+fn automatic_batches_retry_only_the_failed_item() {
+    let workspace = Workspace::new();
+    let options = "--image busybox --here --array 100-139 --batch auto -j2 --retries 1";
+    let script = "echo {}; [ {} != 120 ] || ! mkdir failed-once";
+    let (out, err) = workspace.expect(0, &format!("run {options} -- sh -c '{script}'"));
+    let expected = (100..=120).chain(120..140).map(|index| index.to_string());
+    assert_eq!(sort_lines(&out), Vec::from_iter(expected));
+    assert!(err.ends_with("40 of 40 succeeded\n"), "{err}");
+}
+
+#[host_test(Root)]
+fn finished_items_of_a_lost_pod_do_not_run_again() {
+    let workspace = Workspace::new();
+    let mut server = Server::start_in(&workspace.path("data"), &[]);
+    let k = Kubectl::new(&newest_kubectl(), &server, "default");
+    // Item 2 hangs only in the first Pod, which is named after item 0.
+    let script = "echo {} | tee -a started; case {}:$HOSTNAME in 2:a-0) exec sleep 999;; esac";
+    let options = "--name a --image busybox --here --array 0-4 --batch 5 -j1";
+    workspace.expect(0, &format!("submit {options} -- sh -c '{script}'"));
+    let mut logs = workspace.command("logs job/a --all -f").stdout(Stdio::piped()).spawn().unwrap();
+    let mut lines = BufReader::new(logs.stdout.take().unwrap()).lines().map(Result::unwrap);
+    assert_eq!(Vec::from_iter(lines.by_ref().take(2)), ["0", "1"]);
+    k.wait("jsonpath={.status.succeeded}=2", "job/a");
+    assert_eq!(workspace.expect(0, "logs job/a --index 0").0, "0\n");
+
+    k.ok(&["delete", "pods", "--all", "--force", "--grace-period=0"]);
+    k.wait("condition=complete", "job/a");
+    assert_eq!(BTreeSet::from_iter(lines), ["2", "3", "4"].map(String::from).into());
+    assert!(logs.wait().unwrap().success());
+    let started = fs::read_to_string(workspace.path("work/started")).unwrap();
+    assert_eq!(started.replace("2\n", ""), "0\n1\n3\n4\n");
+    server.stop();
+}
+
+#[host_test(Root)]
+fn output_of_removed_batches_comes_from_history() {
+    let workspace = Workspace::new();
+    let mut server = Server::start_in(&workspace.path("data"), &[]);
+    let k = Kubectl::new(&newest_kubectl(), &server, "default");
+    // The first item fills the pipe and the buffers, so the second Pod is not observed in time.
+    let script = "case {} in 0) seq 300000;; *) echo item {};; esac";
+    let options = "--attach --name a --image busybox --array 0-5 --batch 3 -j1";
+    let child = workspace.start(&format!("run {options} -- sh -c '{script}'"));
+    k.wait("condition=complete", "job/a");
+    k.ok(&["delete", "pods", "--all"]);
+    let out = String::from_utf8(child.wait_with_output().unwrap().stdout).unwrap();
+    assert_eq!((out.matches("item").count(), out.matches("\n300000\n").count()), (5, 1));
+    server.stop();
+}
