@@ -12,7 +12,7 @@ WORKSPACE := --workspace --features piecework/crash-points --locked
 
 .PHONY: help build demo check lint unit doc test e2e test-cluster test-machine soak leaks fuzz \
 	bench dist test-dist deny schema ui test-ui screenshots bench-ui
-.PHONY: book chart
+.PHONY: book chart bench-suites
 
 help: ## List the targets
 	@grep -E '^[a-z0-9-]+:.*##' Makefile | sed -E 's/:.*## /\t/' | expand -t16
@@ -115,10 +115,16 @@ fuzz: ## Fuzz every decoder with libFuzzer (FUZZ_SECONDS=60 each)
 	@scripts/setup build fuzz
 	scripts/fuzz $(or $(FUZZ_SECONDS),60)
 
-bench: ## Run all benchmark suites and write JSON to target/bench (takes hours)
+bench: ## Compare with HyperQueue, Kubernetes and BASELINE=OLD-BINARY (about 20 minutes)
 	@scripts/setup build run bench
 	$(CARGO) build --release --locked -p piecework -p piecework-bench
-	for suite in server containers writes kubernetes jobs; do
+	target/release/piecework-bench compare $(if $(BASELINE),--baseline $(BASELINE)) \
+		$(if $(ONLY),--only $(ONLY)) $(if $(PAIRS),--pairs $(PAIRS))
+
+bench-suites: ## Run the long benchmark suites and write JSON to target/bench (takes hours)
+	@scripts/setup build run bench-suites
+	$(CARGO) build --release --locked -p piecework -p piecework-bench
+	for suite in server containers writes jobs; do
 		target/release/piecework-bench suite $$suite
 	done
 

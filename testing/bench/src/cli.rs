@@ -6,7 +6,7 @@ use clap::{Args, Parser, Subcommand};
 use piecework::cli::store::StoreOptions;
 use piecework_node::limits::DEFAULT_MAX_PODS;
 
-use crate::{suites::Suite, workloads::overload};
+use crate::{compare::Comparison, suites::Suite, workloads::overload};
 
 /// Benchmark the piecework control plane, with simulated nodes or real containers.
 #[derive(Debug, Parser)]
@@ -23,12 +23,17 @@ pub struct Arguments {
 
 #[derive(Debug, Subcommand)]
 pub enum Command {
+    /// Compare a piecework binary with HyperQueue, Kubernetes and an older binary.
+    ///
+    /// Writes target/bench/compare.json, or --json. Needs the source checkout and
+    /// `scripts/setup bench`.
+    Compare(CompareOptions),
     #[command(flatten)]
     Workload(Box<Workload>),
     /// Run a fixed set of benchmarks and write target/bench/NAME.json.
     ///
-    /// Needs the source checkout and `scripts/setup bench`. The environment variables BENCH_ROUNDS,
-    /// BENCH_LONG_ROUNDS and BENCH_CONTAINERS set the sizes.
+    /// Needs the source checkout and `scripts/setup bench-suites`. The environment variables
+    /// BENCH_ROUNDS, BENCH_LONG_ROUNDS and BENCH_CONTAINERS set the sizes.
     Suite { name: Suite },
 }
 
@@ -68,6 +73,26 @@ pub struct BenchOptions {
     /// directory].
     #[arg(long, value_name = "DIR", global = true)]
     pub work_dir: Option<PathBuf>,
+}
+
+#[derive(Debug, Clone, Args)]
+pub struct CompareOptions {
+    /// The piecework binary to measure [default: $PIECEWORK_PROGRAM, or the one next to this
+    /// binary].
+    #[arg(long, value_name = "PATH")]
+    pub program: Option<PathBuf>,
+    /// An older piecework binary. Without it, the comparisons that use it report no ratio.
+    #[arg(long, value_name = "PATH")]
+    pub baseline: Option<PathBuf>,
+    /// Run only these comparisons.
+    #[arg(long, value_name = "NAME[,NAME...]", value_delimiter = ',')]
+    pub only: Vec<Comparison>,
+    /// Number of alternating pairs of trials in each comparison.
+    #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u32).range(1..))]
+    pub pairs: u32,
+    /// Multiply the numbers of tasks, Pods, Jobs and nodes by this factor, such as 0.1.
+    #[arg(long, value_name = "FACTOR", default_value_t = 1.0)]
+    pub scale: f64,
 }
 
 #[derive(Debug, Clone, Args)]

@@ -6,10 +6,7 @@
 
 use std::{
     path::{Path, PathBuf},
-    sync::{
-        Arc,
-        atomic::{AtomicUsize, Ordering},
-    },
+    sync::atomic::{AtomicUsize, Ordering},
 };
 
 use anyhow::{Context, bail};
@@ -22,22 +19,14 @@ use piecework::{
     data_dir,
     host::generate_process_identity,
 };
-use piecework_apiserver::pki::Pki;
-use piecework_client::{
-    clock::{Clock, SystemClock},
-    throttle::with_limits,
-};
-use piecework_images::ImageStore;
-use piecework_scripted_runtime::ScriptedRuntime;
+use piecework_client::throttle::with_limits;
 use tempfile::TempDir;
-use tokio::{sync::watch, task::JoinHandle};
 
-use crate::cli::ServersOptions;
-
-/// The image of every container; it has one empty layer.
-pub const IMAGE: &str = "bench.piecework.dev/empty:1";
-/// The Pod capacity of a simulated node.
-const PODS_PER_NODE: u32 = 10_000;
+use crate::{
+    cli::ServersOptions,
+    directories::create_work_dir,
+    nodes::{SimulatedNodes, UNLIMITED_PODS},
+};
 
 /// The servers and simulated nodes of one benchmark round.
 pub struct BenchCluster {
@@ -45,9 +34,8 @@ pub struct BenchCluster {
     control_planes: Vec<ControlPlane>,
     /// One kubeconfig per server.
     kubeconfigs: Vec<PathBuf>,
-    agents: Vec<JoinHandle<Result<(), piecework_node::Error>>>,
-    stop: watch::Sender<bool>,
-    _directories: [TempDir; 2],
+    nodes: SimulatedNodes,
+    _directory: TempDir,
     /// The number of clients created, for round-robin server selection.
     clients: AtomicUsize,
 }
@@ -65,17 +53,7 @@ impl BenchCluster {
         cluster: Option<&Path>,
         nodes: u32,
     ) -> anyhow::Result<Self> {
-        let mut builder = tempfile::Builder::new();
-        let builder = builder.prefix("piecework-bench-");
-        let directory = match work_dir {
-            Some(base) => builder.tempdir_in(base),
-            None => builder.tempdir(),
-        }
-        .context("failed to create the work directory")?;
-        let images = ImageStore::open(&directory.path().join("images"))?;
-        let layout = directory.path().join("layout");
-        piecework_images::write_empty_layout(&layout).context("failed to write an empty image")?;
-        images.import(&layout, Some(IMAGE)).await?;
+        let directory = create_work_dir(work_dir)?;
         let control_planes = match cluster {
             Some(kubeconfig) => ensure_no_nodes(kubeconfig).await.map(|()| Vec::new())?,
             None => start_control_planes(directory.path(), servers, nodes).await?,
@@ -85,52 +63,20 @@ impl BenchCluster {
             .into_iter()
             .chain(control_planes.iter().map(|control_plane| control_plane.kubeconfig.clone()))
             .collect();
-        // Keep node state on tmpfs if possible, because its I/O is not part of the benchmark.
-        let nodes_directory = tempfile::Builder::new()
-            .prefix("piecework-bench-nodes-")
-            .tempdir_in("/dev/shm")
-            .or_else(|_| tempfile::tempdir());
-        let nodes_directory =
-            nodes_directory.context("failed to create a directory for the simulated nodes")?;
-        let pki = Pki::open(&directory.path().join("nodes-pki"))?;
-        let (stop, stopped) = watch::channel(false);
-        let clock: Arc<dyn Clock> = Arc::new(SystemClock);
-        let mut agents = Vec::new();
-        for index in 0..nodes {
-            let options = piecework_node::Options {
-                node_name: format!("simulated-{index}"),
-                data_dir: nodes_directory.path().join(format!("node-{index}")),
-                cluster: None,
-                tls: pki.build_server_config(&["127.0.0.1".into()])?,
-                registration: Default::default(),
-                registered: None,
-                max_pods: PODS_PER_NODE,
-                cdi_spec_dirs: Vec::new(),
-                device_lock_dir: None,
-                housekeeping: None,
-                host_shutdown: Default::default(),
-            };
-            let runtime = Arc::new(ScriptedRuntime::new(clock.now()).without_start_history());
-            let client = match cluster {
+        let mut clients = Vec::new();
+        for index in 0..nodes as usize {
+            clients.push(match cluster {
                 Some(kubeconfig) => with_limits(load_client(kubeconfig).await?),
-                None => control_planes[index as usize % control_planes.len()]
-                    .component_client("simulated-node"),
-            };
-            agents.push(tokio::spawn(piecework_node::run(
-                options,
-                client,
-                runtime,
-                images.clone(),
-                clock.clone(),
-                stopped.clone(),
-            )));
+                None => {
+                    control_planes[index % control_planes.len()].component_client("simulated-node")
+                }
+            });
         }
         Ok(BenchCluster {
             control_planes,
             kubeconfigs,
-            agents,
-            stop,
-            _directories: [directory, nodes_directory],
+            nodes: SimulatedNodes::start(clients, UNLIMITED_PODS).await?,
+            _directory: directory,
             clients: AtomicUsize::new(0),
         })
     }
@@ -179,10 +125,7 @@ impl BenchCluster {
     ///
     /// Fails if any of them exits with an error.
     pub async fn stop(self) -> anyhow::Result<()> {
-        let _ = self.stop.send(true);
-        for agent in self.agents {
-            agent.await.context("a simulated node panicked")??;
-        }
+        self.nodes.stop().await?;
         for control_plane in self.control_planes {
             control_plane.stop(false).await?;
         }

@@ -1,12 +1,16 @@
 //! `piecework-bench`: benchmarks for the control plane and the container runtime.
 //!
-//! Each of the [`workloads`] is one subcommand that measures one kind of load. The [`suites`]
-//! repeat workloads at fixed sizes and compare them with other systems. Both only report
-//! measurements; there are no pass or fail thresholds.
+//! Each of the [`workloads`] is one subcommand that measures one kind of load. [`compare`] measures
+//! a `piecework` binary against an older one and against other systems, and the [`suites`] are
+//! longer runs. All only report measurements; there are no pass or fail thresholds.
 
 mod cli;
 mod cluster;
+mod compare;
+mod directories;
 mod fixture;
+mod nodes;
+mod peers;
 mod report;
 mod server;
 mod suites;
@@ -42,6 +46,8 @@ fn main() -> ExitCode {
     process::reset_umask();
     let mut process = Process::new("piecework-bench", verbose);
     match command {
+        Command::Compare(comparisons) => process
+            .run(async { compare::run(&comparisons, &options).await.map(|()| ExitCode::SUCCESS) }),
         Command::Suite { name } => match suites::run(name, &options) {
             Ok(()) => ExitCode::SUCCESS,
             Err(error) => process.report_error(&error),

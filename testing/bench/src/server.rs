@@ -3,6 +3,7 @@
 use std::{
     env,
     io::{BufRead, BufReader},
+    os::unix::process::CommandExt,
     path::{Path, PathBuf},
     process::{Child, Command, Stdio},
 };
@@ -47,7 +48,29 @@ impl ServerProcess {
     ///
     /// Fails if the process cannot be spawned or exits before it is ready.
     pub fn start(binary: &Path, data_dir: &Path, flags: &[&str]) -> anyhow::Result<Self> {
-        let child = Command::new(binary)
+        Self::spawn(Command::new(binary), data_dir, flags)
+    }
+
+    /// Like [`Self::start`], but Ctrl-C does not reach the server, so the caller can still delete
+    /// its Pods. The server stops when the calling thread exits.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the process cannot be spawned or exits before it is ready.
+    pub fn start_in_new_group(
+        binary: &Path,
+        data_dir: &Path,
+        flags: &[&str],
+    ) -> anyhow::Result<Self> {
+        let mut command = Command::new("setpriv");
+        command.args(["--pdeathsig", "TERM"]).arg(binary).process_group(0);
+        // Overload is intended, and so are the warnings about it.
+        command.env("RUST_LOG", env::var_os("RUST_LOG").unwrap_or_else(|| "error".into()));
+        Self::spawn(command, data_dir, flags)
+    }
+
+    fn spawn(mut command: Command, data_dir: &Path, flags: &[&str]) -> anyhow::Result<Self> {
+        let child = command
             .env("PIECEWORK_CONFIG", "/dev/null")
             .args(["server", "--listen", "127.0.0.1:0", "--data-dir"])
             .arg(data_dir)
@@ -55,7 +78,7 @@ impl ServerProcess {
             .stdin(Stdio::null())
             .stdout(Stdio::piped())
             .spawn()
-            .with_context(|| format!("failed to start {}", binary.display()))?;
+            .with_context(|| format!("failed to start {}", command.get_program().display()))?;
         let mut server = ServerProcess { child, kubeconfig: data_dir.join("kubeconfig") };
         let mut line = String::new();
         BufReader::new(server.child.stdout.take().expect("stdout is piped"))

@@ -59,6 +59,28 @@ async fn container_workload_reports_a_rate_and_cleans_up() {
     }
 }
 
+#[host_test(Root, Program("etcd"))]
+fn comparisons_save_their_results_and_clean_up() {
+    let directory = tempfile::tempdir().unwrap();
+    let results = tempfile::NamedTempFile::new().unwrap();
+    let mut command = Command::new(BENCH);
+    command.args(["compare", "--only=backlog,nodes,etcd", "--pairs=1", "--scale=0.002"]);
+    command.arg("--work-dir").arg(directory.path()).arg("--json").arg(results.path());
+    let output = command.output().unwrap();
+    assert!(output.status.success(), "{}", text(&output));
+
+    let results: serde_json::Value = serde_json::from_slice(&fs::read(results).unwrap()).unwrap();
+    let rows = results["rows"].as_array().unwrap();
+    assert_eq!(rows.len(), 5, "{results}");
+    for row in rows {
+        let count = |field: &str| row[field].as_array().unwrap().len();
+        let has_reference = row["against"] != "baseline";
+        assert_eq!((count("subject"), count("ratios")), (1, has_reference.into()), "{row}");
+    }
+    assert_eq!(fs::read_dir(directory.path()).unwrap().count(), 0);
+    assert_no_leftovers(directory.path());
+}
+
 fn assert_no_leftovers(data_dir: &Path) {
     for entry in fs::read_dir(data_dir).unwrap() {
         let name = entry.unwrap().file_name();

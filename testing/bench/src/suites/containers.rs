@@ -14,7 +14,7 @@ use std::{
 
 use serde_json::{Value, json};
 
-use crate::{fixture, report::ReportRow, usage};
+use crate::{fixture, peers, report::ReportRow, usage};
 
 /// The number of concurrent containers or processes for every system.
 const CONCURRENCY: usize = 8;
@@ -38,7 +38,6 @@ pub fn run() -> Vec<ReportRow> {
     let mut ctr = row("`ctr run`");
     // Slurm and Kubernetes start only a few per second, so they get small counts.
     let mut scripts = vec![
-        (row("HyperQueue"), "hyperqueue", 2000),
         (row("Slurm"), "slurm", 24),
         (row("GNU parallel"), "parallel", 400),
         (row("xargs"), "xargs", 4000),
@@ -83,12 +82,8 @@ pub fn run() -> Vec<ReportRow> {
 /// Runs `testing/bench/baselines/NAME` for `count` processes in an isolated network namespace, and
 /// returns the seconds that it reports.
 fn time_baseline(name: &str, count: usize) -> f64 {
-    let script = fixture::repository().join("testing/bench/baselines").join(name);
-    // Name resolution needs an address other than 127.0.0.1.
-    let setup = "ip link set lo up && ip address add 192.0.2.1/32 dev lo && exec \"$0\" \"$@\"";
-    let output = Command::new("unshare")
-        .args(["--net", "sh", "-c", setup])
-        .arg(&script)
+    let script = peers::find_script(name);
+    let output = peers::build_isolated_command(&script)
         .args([count.to_string(), CONCURRENCY.to_string()])
         .stderr(Stdio::inherit())
         .output()
@@ -173,7 +168,8 @@ impl Containerd {
             .stdout(Stdio::null())
             .stderr(Stdio::piped())
             .spawn();
-        let mut process = process.expect("containerd is not installed: run scripts/setup bench");
+        let mut process =
+            process.expect("containerd is not installed: run scripts/setup bench-suites");
         let mut lines = BufReader::new(process.stderr.take().unwrap()).lines();
         assert!(
             lines.by_ref().any(|line| line.unwrap().contains("successfully booted")),

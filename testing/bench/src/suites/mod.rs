@@ -1,10 +1,9 @@
-//! The fixed benchmark suites that `make bench` runs, and the steps they share.
+//! The long benchmark suites that `make bench-suites` runs, and the steps they share.
 // Like tests, suites use real time and panic when their setup fails.
 #![allow(clippy::unwrap_used, clippy::disallowed_methods)]
 
 mod containers;
 mod jobs;
-mod kubernetes;
 mod server;
 mod writes;
 
@@ -42,8 +41,6 @@ pub enum Suite {
     Containers,
     /// Durable write throughput, compared with etcd.
     Writes,
-    /// Control plane throughput, compared with upstream Kubernetes.
-    Kubernetes,
     /// Large Jobs, many Jobs and overload, on simulated nodes.
     Jobs,
 }
@@ -66,11 +63,6 @@ pub fn run(suite: Suite, options: &BenchOptions) -> anyhow::Result<()> {
         Suite::Server => ("server", server::run()),
         Suite::Containers => ("containers", containers::run()),
         Suite::Writes => ("writes", writes::run()),
-        Suite::Kubernetes if !fixture::has_kubernetes() => {
-            println!("skipped: Kubernetes is not installed (run scripts/kubernetes)");
-            return Ok(());
-        }
-        Suite::Kubernetes => ("kubernetes", kubernetes::run()),
         Suite::Jobs => ("jobs", jobs::run()),
     };
     let report = BenchReport { rows };

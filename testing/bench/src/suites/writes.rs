@@ -174,7 +174,7 @@ impl EtcdMember {
             .stderr(Stdio::null())
             .spawn();
         EtcdMember {
-            process: process.expect("etcd is not installed: run scripts/setup bench"),
+            process: process.expect("etcd is not installed: run scripts/setup bench-suites"),
             endpoint,
             _directory: directory,
         }

@@ -8,7 +8,7 @@ use std::{path::Path, pin::pin};
 use anyhow::{Context, anyhow};
 use futures::{StreamExt, stream};
 use k8s_openapi::api::batch::v1::Job;
-use kube::{Api, api::PostParams};
+use kube::Api;
 use piecework::{
     client::kubeconfig::load_client,
     control_plane::{
@@ -23,9 +23,9 @@ use piecework::{
 use piecework_apiserver::HistoryMode;
 use piecework_images::{ImageStore, host};
 use serde_json::json;
-use tokio::{sync::watch, time::Instant};
+use tokio::sync::watch;
 
-use super::jobs::{wait_complete, wait_ready};
+use super::jobs::{time_job, wait_ready};
 use crate::{
     cli::ContainersOptions,
     report::{Measurement, quantile},
@@ -161,11 +161,4 @@ fn build_job(
     spec["template"] = json!({"spec": {"restartPolicy": "Never", "containers": [container]}});
     spec["backoffLimit"] = 0.into();
     Ok(serde_json::from_value(json!({"metadata": {"name": name}, "spec": spec}))?)
-}
-
-async fn time_job(jobs: &Api<Job>, job: &Job) -> anyhow::Result<f64> {
-    let start = Instant::now();
-    let created = jobs.create(&PostParams::default(), job).await?;
-    wait_complete(jobs, created).await?;
-    Ok(start.elapsed().as_secs_f64())
 }

@@ -20,7 +20,8 @@ use tokio::{task::JoinSet, time::Instant};
 
 use crate::{
     cli::{JobOptions, JobsOptions},
-    cluster::{BenchCluster, IMAGE},
+    cluster::BenchCluster,
+    nodes::IMAGE,
     report::Measurement,
     usage::{read_self_cpu_time, read_self_memory_mib},
 };
@@ -57,8 +58,12 @@ pub fn build_job(
     }))?)
 }
 
-/// Returns whether the Job is Complete, or an error if it has failed.
-fn is_complete(job: &Job) -> anyhow::Result<bool> {
+/// Returns whether the Job is Complete.
+///
+/// # Errors
+///
+/// Fails if the Job has failed.
+pub fn is_complete(job: &Job) -> anyhow::Result<bool> {
     let conditions =
         job.status.as_ref().and_then(|status| status.conditions.as_deref()).unwrap_or_default();
     let has_condition = |name: &str| {
@@ -77,6 +82,18 @@ fn is_complete(job: &Job) -> anyhow::Result<bool> {
 /// Fails if the Job or the watch fails.
 pub async fn wait_complete(jobs: &Api<Job>, created: Job) -> anyhow::Result<()> {
     watch_job(jobs, created, &mut is_complete).await
+}
+
+/// Creates a Job and returns the seconds until it is Complete.
+///
+/// # Errors
+///
+/// Fails if the Job cannot be created, or if it or the watch fails.
+pub async fn time_job(jobs: &Api<Job>, job: &Job) -> anyhow::Result<f64> {
+    let start = Instant::now();
+    let created = jobs.create(&PostParams::default(), job).await?;
+    wait_complete(jobs, created).await?;
+    Ok(start.elapsed().as_secs_f64())
 }
 
 /// Creates a Job and waits until `pods` of its Pods are ready.
@@ -103,7 +120,11 @@ async fn watch_job(jobs: &Api<Job>, created: Job, is_done: IsDone<'_>) -> anyhow
 }
 
 /// Watches until `count` Jobs are done. `is_done` is called for every version of each.
-async fn watch_until_done(
+///
+/// # Errors
+///
+/// Fails if the watch or `is_done` fails.
+pub async fn watch_until_done(
     jobs: &Api<Job>,
     mut version: String,
     count: usize,

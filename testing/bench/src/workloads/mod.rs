@@ -4,7 +4,7 @@
 
 mod containers;
 mod footprint;
-mod jobs;
+pub mod jobs;
 pub mod overload;
 mod watches;
 mod writes;
@@ -83,7 +83,12 @@ async fn measure(
     }
 }
 
-async fn run_until_interrupted<T>(
+/// Awaits `work` unless the flag is set first.
+///
+/// # Errors
+///
+/// Fails if it is interrupted, or if `work` fails.
+pub async fn run_until_interrupted<T>(
     mut interrupted: watch::Receiver<bool>,
     work: impl Future<Output = anyhow::Result<T>>,
 ) -> anyhow::Result<T> {

@@ -1,0 +1,196 @@
+//! What all trials share: the binaries, the sizes, and ways to start servers and nodes.
+
+use std::{
+    path::{Path, PathBuf},
+    time::Duration,
+};
+
+use anyhow::{Context, ensure};
+use kube::config::Kubeconfig;
+use piecework::{client::kubeconfig::load_config, process::signals};
+use piecework_apiserver::pki::Pki;
+use piecework_client::throttle::with_limits;
+use tempfile::TempDir;
+use tokio::{
+    sync::{OnceCell, watch},
+    time::{Instant, sleep, timeout},
+};
+
+use super::Side;
+use crate::{
+    cli::CompareOptions,
+    directories::create_work_dir,
+    fixture::build_busybox_layout,
+    nodes::{SimulatedNodes, format_node_name},
+    server::{ServerProcess, find_binary},
+    usage::read_cpu_seconds,
+    workloads::run_until_interrupted,
+};
+
+/// The time after which a trial is considered stuck.
+const TRIAL_TIMEOUT: Duration = Duration::from_secs(600);
+/// The interval at which to check for a state that is not part of a measurement.
+pub const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// Processes are idle once they use less than [`IDLE_CORES`] for this long.
+const IDLE_WINDOW: Duration = Duration::from_millis(300);
+const IDLE_CORES: f64 = 0.2;
+/// Load that lasts longer than this is permanent, and so belongs in the measurement.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// The settings of one run of comparisons.
+pub struct Testbed {
+    /// The `piecework` binary under test.
+    pub program: PathBuf,
+    baseline: Option<PathBuf>,
+    scale: f64,
+    work_dir: Option<PathBuf>,
+    busybox_layout: OnceCell<TempDir>,
+    interrupted: watch::Receiver<bool>,
+}
+
+impl Testbed {
+    /// Checks the options and starts to listen for signals.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a binary does not exist or the scale is not positive.
+    pub fn new(options: &CompareOptions, work_dir: Option<PathBuf>) -> anyhow::Result<Self> {
+        ensure!(options.scale > 0.0, "--scale must be greater than 0");
+        let resolve = |path: &PathBuf| {
+            path.canonicalize().with_context(|| format!("failed to find {}", path.display()))
+        };
+        Ok(Testbed {
+            program: options.program.as_ref().map_or_else(find_binary, resolve)?,
+            baseline: options.baseline.as_ref().map(resolve).transpose()?,
+            scale: options.scale,
+            work_dir,
+            busybox_layout: OnceCell::new(),
+            interrupted: signals::listen_for_shutdown()?,
+        })
+    }
+
+    /// Returns the binary for one side of a comparison with the baseline, if there is one.
+    pub(super) fn select_binary(&self, side: Side) -> Option<&Path> {
+        match side {
+            Side::Subject => Some(&self.program),
+            Side::Reference => self.baseline.as_deref(),
+        }
+    }
+
+    /// Applies `--scale` to a size. The result is at least 1.
+    pub fn scale(&self, size: u32) -> u32 {
+        (f64::from(size) * self.scale).round().max(1.0) as u32
+    }
+
+    /// Returns whether the process has received SIGINT or SIGTERM.
+    pub fn is_interrupted(&self) -> bool {
+        *self.interrupted.borrow()
+    }
+
+    /// Creates a temporary directory on the disk under test.
+    ///
+    /// # Errors
+    ///
+    /// Fails if `--work-dir` is not writable.
+    pub fn create_dir(&self) -> anyhow::Result<TempDir> {
+        create_work_dir(self.work_dir.as_deref())
+    }
+
+    /// Returns the busybox image as an OCI layout, which is built on first use.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the image cannot be built.
+    pub async fn busybox_layout(&self) -> anyhow::Result<&Path> {
+        Ok(self.busybox_layout.get_or_try_init(|| async { build_busybox_layout() }).await?.path())
+    }
+
+    /// Starts a server with an empty data directory.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the server does not become ready.
+    pub fn start_server(&self, binary: &Path, flags: &[&str]) -> anyhow::Result<TrialServer> {
+        let directory = self.create_dir()?;
+        let process = ServerProcess::start_in_new_group(binary, directory.path(), flags)?;
+        Ok(TrialServer { process, directory })
+    }
+
+    /// Awaits `work`, unless it is interrupted or stuck.
+    ///
+    /// # Errors
+    ///
+    /// Fails in those cases, or if `work` does.
+    pub async fn supervise<T>(
+        &self,
+        work: impl Future<Output = anyhow::Result<T>>,
+    ) -> anyhow::Result<T> {
+        timeout(TRIAL_TIMEOUT, run_until_interrupted(self.interrupted.clone(), work))
+            .await
+            .with_context(|| format!("the trial did not finish within {TRIAL_TIMEOUT:?}"))?
+    }
+
+    /// Supervises `work` while one simulated node runs for each client.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a node or [`Self::supervise`] does.
+    pub async fn run_with_nodes<T>(
+        &self,
+        clients: Vec<kube::Client>,
+        max_pods: u32,
+        work: impl Future<Output = anyhow::Result<T>>,
+    ) -> anyhow::Result<T> {
+        let nodes = self.supervise(SimulatedNodes::start(clients, max_pods)).await?;
+        let result = self.supervise(work).await;
+        nodes.stop().await?;
+        result
+    }
+}
+
+/// The server of one trial. Dropping it stops the process, then removes its data.
+pub struct TrialServer {
+    pub process: ServerProcess,
+    pub directory: TempDir,
+}
+
+impl TrialServer {
+    /// Returns clients for `count` nodes. Like a joined agent, each has its own certificate and
+    /// connections, and passes through the node authorizer.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the server's CA or kubeconfig cannot be read.
+    pub async fn connect_nodes(&self, count: u32) -> anyhow::Result<Vec<kube::Client>> {
+        let pki = Pki::open(&self.directory.path().join("pki"))?;
+        let admin = load_config(&self.process.kubeconfig).await?;
+        let url = admin.cluster_url.to_string();
+        let connect = |index| {
+            let user = format!("system:node:{}", format_node_name(index));
+            let text = pki.generate_kubeconfig(&url, &user, &["system:nodes"])?;
+            let entry = Kubeconfig::from_yaml(&text)?.auth_infos.pop();
+            let mut config = admin.clone();
+            config.auth_info =
+                entry.and_then(|entry| entry.auth_info).context("the kubeconfig has no user")?;
+            Ok(with_limits(kube::Client::try_from(config)?))
+        };
+        (0..count).map(connect).collect()
+    }
+}
+
+/// Returns the total CPU time of `processes`, in seconds.
+pub fn sum_cpu_seconds(processes: &[u32]) -> f64 {
+    processes.iter().copied().map(read_cpu_seconds).sum()
+}
+
+/// Waits until `processes` have finished the work that the setup of a trial has caused.
+pub async fn wait_until_idle(processes: &[u32]) {
+    let start = Instant::now();
+    while start.elapsed() < IDLE_TIMEOUT {
+        let before = sum_cpu_seconds(processes);
+        sleep(IDLE_WINDOW).await;
+        if sum_cpu_seconds(processes) - before < IDLE_CORES * IDLE_WINDOW.as_secs_f64() {
+            return;
+        }
+    }
+}

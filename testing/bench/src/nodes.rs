@@ -1,0 +1,100 @@
+//! Simulated nodes: real agents whose scripted containers exit immediately.
+
+use std::sync::Arc;
+
+use anyhow::Context;
+use piecework_apiserver::pki::Pki;
+use piecework_client::clock::{Clock, SystemClock};
+use piecework_images::ImageStore;
+use piecework_scripted_runtime::ScriptedRuntime;
+use tempfile::TempDir;
+use tokio::{
+    sync::{oneshot, watch},
+    task::JoinSet,
+};
+
+use crate::directories::create_memory_dir;
+
+/// The image of every container; it has one empty layer.
+pub const IMAGE: &str = "bench.piecework.dev/empty:1";
+/// A Pod capacity that no workload reaches.
+pub const UNLIMITED_PODS: u32 = 10_000;
+
+/// Returns the name of a simulated node.
+pub fn format_node_name(index: u32) -> String {
+    format!("simulated-{index}")
+}
+
+/// Agents that run in this process.
+pub struct SimulatedNodes {
+    agents: JoinSet<Result<(), piecework_node::Error>>,
+    stop: watch::Sender<bool>,
+    _directory: TempDir,
+}
+
+impl SimulatedNodes {
+    /// Starts one node for each client, and waits until all are registered.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the nodes' directory cannot be set up, or if an agent exits.
+    pub async fn start(clients: Vec<kube::Client>, max_pods: u32) -> anyhow::Result<Self> {
+        // The nodes' I/O is not part of the benchmark.
+        let directory = create_memory_dir()?;
+        let root = directory.path().to_owned();
+        let images = ImageStore::open(&root.join("images"))?;
+        let layout = root.join("layout");
+        piecework_images::write_empty_layout(&layout).context("failed to write an empty image")?;
+        images.import(&layout, Some(IMAGE)).await?;
+        let tls = Pki::open(&root)?.build_server_config(&["127.0.0.1".into()])?;
+        let clock: Arc<dyn Clock> = Arc::new(SystemClock);
+        let mut nodes = SimulatedNodes {
+            agents: JoinSet::new(),
+            stop: watch::Sender::new(false),
+            _directory: directory,
+        };
+        for (index, client) in (0..).zip(clients) {
+            let name = format_node_name(index);
+            let (registered, registration) = oneshot::channel();
+            let options = piecework_node::Options {
+                node_name: name.clone(),
+                data_dir: root.join(&name),
+                cluster: None,
+                tls: tls.clone(),
+                registration: Default::default(),
+                registered: Some(registered),
+                max_pods,
+                cdi_spec_dirs: Vec::new(),
+                device_lock_dir: None,
+                housekeeping: None,
+                host_shutdown: Default::default(),
+            };
+            nodes.agents.spawn(piecework_node::run(
+                options,
+                client,
+                Arc::new(ScriptedRuntime::new(clock.now()).without_start_history()),
+                images.clone(),
+                clock.clone(),
+                nodes.stop.subscribe(),
+            ));
+            if registration.await.is_err() {
+                nodes.stop().await?;
+                anyhow::bail!("node {name} exited before it registered");
+            }
+        }
+        Ok(nodes)
+    }
+
+    /// Stops the agents and removes their files.
+    ///
+    /// # Errors
+    ///
+    /// Fails if an agent exits with an error.
+    pub async fn stop(mut self) -> anyhow::Result<()> {
+        self.stop.send_replace(true);
+        while let Some(result) = self.agents.join_next().await {
+            result.context("a simulated node panicked")??;
+        }
+        Ok(())
+    }
+}
