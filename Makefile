@@ -115,7 +115,7 @@ fuzz: ## Fuzz every decoder with libFuzzer (FUZZ_SECONDS=60 each)
 	@scripts/setup build fuzz
 	scripts/fuzz $(or $(FUZZ_SECONDS),60)
 
-bench: ## Compare with HyperQueue, Kubernetes and BASELINE=OLD-BINARY (about 20 minutes)
+bench: ## Compare with HyperQueue, Kubernetes and BASELINE=OLD-BINARY (about 25 minutes)
 	@scripts/setup build run bench
 	$(CARGO) build --release --locked -p piecework -p piecework-bench
 	target/release/piecework-bench compare $(if $(BASELINE),--baseline $(BASELINE)) \
