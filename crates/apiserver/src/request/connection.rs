@@ -4,7 +4,7 @@
 //! client cannot lock out others.
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::BTreeMap,
     net::IpAddr,
     sync::{Arc, OnceLock},
 };
@@ -14,9 +14,6 @@ use tokio::sync::Notify;
 
 /// The fairness keys of a user and one of its client programs (see `flow_control::seats`).
 pub(crate) type ClientId = [u64; 2];
-
-/// The user of the connections without an owner.
-const NO_USER: u64 = 0;
 
 /// A shared handle to a network connection.
 #[derive(Debug, Clone, Default)]
@@ -60,8 +57,6 @@ impl Connection {
 #[derive(Default)]
 pub(crate) struct Connections {
     active: BTreeMap<u64, (IpAddr, Connection)>,
-    /// The IDs of each user. A connection stays under `NO_USER` until an eviction sees its owner.
-    by_user: BTreeMap<u64, BTreeSet<u64>>,
     last_id: u64,
 }
 
@@ -72,7 +67,6 @@ impl Connections {
             self.evict_one();
         }
         self.last_id += 1;
-        self.by_user.entry(NO_USER).or_default().insert(self.last_id);
         (
             self.last_id,
             self.active.entry(self.last_id).or_insert((peer, Connection::default())).1.clone(),
@@ -80,32 +74,23 @@ impl Connections {
     }
 
     pub(crate) fn remove(&mut self, id: u64) {
-        for user in [NO_USER, self.find_owner(id)[0]] {
-            if self.by_user.get_mut(&user).is_some_and(|ids| ids.remove(&id) && ids.is_empty()) {
-                self.by_user.remove(&user);
-            }
-        }
         self.active.remove(&id);
-    }
-
-    fn find_owner(&self, id: u64) -> ClientId {
-        let Some((peer, connection)) = self.active.get(&id) else { return [NO_USER, 0] };
-        connection.0.owner.get().copied().unwrap_or_else(|| [NO_USER, flow_id(peer)])
     }
 
     /// Evicts the oldest connection of the heaviest client of the heaviest user. All connections
     /// without an owner count as one user.
     fn evict_one(&mut self) {
-        for id in self.by_user.remove(&NO_USER).unwrap_or_default() {
-            let [user, _] = self.find_owner(id);
-            self.by_user.entry(user).or_default().insert(id);
-        }
-        let heaviest = self.by_user.values().max_by_key(|ids| ids.len()).into_iter().flatten();
-        let clients = Vec::from_iter(heaviest.map(|id| (*id, self.find_owner(*id)[1])));
-        let client = find_most_frequent(clients.iter().map(|(_, client)| *client));
-        if let Some(&(id, _)) = clients.iter().find(|(_, other)| Some(*other) == client) {
-            self.active[&id].1.evict();
-            self.remove(id);
+        let owner = |(peer, connection): &(IpAddr, Connection)| {
+            connection.0.owner.get().copied().unwrap_or_else(|| [0, flow_id(peer)])
+        };
+        let owners: Vec<(u64, ClientId)> =
+            self.active.iter().map(|(id, entry)| (*id, owner(entry))).collect();
+        let user = find_most_frequent(owners.iter().map(|(_, [user, _])| *user));
+        let user_connections = || owners.iter().filter(|(_, owner)| Some(owner[0]) == user);
+        let client = find_most_frequent(user_connections().map(|(_, [_, client])| *client));
+        let oldest = user_connections().find(|(_, owner)| Some(owner[1]) == client);
+        if let Some((_, connection)) = oldest.and_then(|(id, _)| self.active.remove(id)) {
+            connection.evict();
         }
     }
 }
