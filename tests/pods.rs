@@ -54,7 +54,7 @@ fn main() {
     let start = |_: &str| {
         setrlimit(Resource::RLIMIT_NOFILE, MAX_OPEN_FILES, MAX_OPEN_FILES).unwrap();
         let server = Server::start();
-        server.import("../tests/cases/containers/with-volume-image");
+        server.import("with-volume-image");
         server
     };
     suite::run(

@@ -46,7 +46,7 @@ fn wait_for_results(k: &Kubectl, job: &str, condition: &str, fields: &[&str]) ->
 #[host_test(Root)]
 fn items_behave_as_in_their_own_containers() {
     let mut server = Server::start();
-    server.import("../tests/fixture/bare-image");
+    server.import("bare-image");
     let k = Kubectl::new(&newest_kubectl(), &server, "default");
     let restricted = json!({
         "image": "bare",

@@ -8,6 +8,7 @@ mod etcd_certificates;
 #[allow(dead_code)]
 mod etcd_fixture;
 #[path = "../src/fixture.rs"]
+#[allow(dead_code)]
 mod fixture;
 #[path = "../../../tests/fixture/kubernetes.rs"]
 #[allow(dead_code)]
@@ -32,12 +33,9 @@ const BENCH: &str = env!("CARGO_BIN_EXE_piecework-bench");
 #[host_test(Root)]
 async fn container_workload_reports_a_rate_and_cleans_up() {
     let data_dir = tempfile::tempdir().unwrap();
-    let layout = fixture::build_busybox_layout().unwrap();
-    ImageStore::open(&data_dir.path().join("images"))
-        .unwrap()
-        .import(layout.path(), None)
-        .await
-        .unwrap();
+    let layout = fixture::repository().join("target/test-images/busybox-image");
+    assert!(layout.exists(), "{} is missing: run scripts/test-images", layout.display());
+    ImageStore::open(&data_dir.path().join("images")).unwrap().import(&layout, None).await.unwrap();
     for image in ["busybox", "piecework.dev/host"] {
         let mut command = Command::new(BENCH);
         command.args([

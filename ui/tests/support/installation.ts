@@ -1,9 +1,8 @@
 // A temporary data directory, and the commands and server that use it.
 
-import { execFileSync } from "node:child_process";
-import { existsSync, mkdirSync, mkdtempSync, renameSync, rmSync, writeFileSync } from "node:fs";
+import { existsSync, mkdtempSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
-import { dirname, join } from "node:path";
+import { join } from "node:path";
 
 import { BackgroundProcess, REPOSITORY, runPiecework } from "./process";
 
@@ -56,7 +55,7 @@ export class Installation {
   }
 
   async importBusybox(): Promise<void> {
-    await runPiecework([...this.buildArguments("image import"), buildBusyboxImage()]);
+    await runPiecework([...this.buildArguments("image import"), findBusyboxImage()]);
   }
 
   async startServer(...flags: string[]): Promise<void> {
@@ -85,14 +84,9 @@ export class Installation {
   }
 }
 
-/** Returns the path of an OCI layout, which is built on first use. */
-function buildBusyboxImage(): string {
-  const layout = join(REPOSITORY, "ui/node_modules/.cache/busybox");
-  if (!existsSync(layout)) {
-    const partial = `${layout}.${process.pid}`;
-    mkdirSync(dirname(layout), { recursive: true });
-    execFileSync(join(REPOSITORY, "scripts/busybox-image"), [partial], { stdio: "pipe" });
-    renameSync(partial, layout);
-  }
+/** Returns the path of the OCI layout that `scripts/test-images` has built. */
+function findBusyboxImage(): string {
+  const layout = join(REPOSITORY, "target/test-images/busybox-image");
+  if (!existsSync(layout)) throw new Error(`${layout} is missing: run scripts/test-images`);
   return layout;
 }

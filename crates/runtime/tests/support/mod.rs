@@ -26,17 +26,7 @@ pub fn busybox() -> PathBuf {
     static LAYER: OnceLock<PathBuf> = OnceLock::new();
     LAYER
         .get_or_init(|| {
-            if !Path::new("/bin/busybox").exists() {
-                let installed = Command::new("apt-get")
-                    .args(["install", "-y", "busybox-static"])
-                    .output()
-                    .unwrap();
-                assert!(
-                    installed.status.success(),
-                    "install busybox-static: {}",
-                    String::from_utf8_lossy(&installed.stderr)
-                );
-            }
+            assert!(Path::new("/bin/busybox").exists(), "no busybox: run scripts/setup test");
             let final_path = PathBuf::from(format!("{BASE}/busybox"));
             if final_path.exists() {
                 return final_path;
