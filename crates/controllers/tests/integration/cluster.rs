@@ -406,16 +406,18 @@ fn inject_faults(
             } else {
                 writes.fetch_add(1, Ordering::Relaxed) + 1
             };
+            // The controller takes a plain 500 to mean that the Pod was not created.
+            let lost_status = if request.uri().path().ends_with("/pods") {
+                StatusCode::GATEWAY_TIMEOUT
+            } else {
+                StatusCode::INTERNAL_SERVER_ERROR
+            };
             let fails = number.is_multiple_of(every);
             if fails && (number / every).is_multiple_of(2) {
                 return Ok((StatusCode::SERVICE_UNAVAILABLE, "injected failure").into_response());
             }
             let response = router.oneshot(request.map(axum::body::Body::new)).await?;
-            Ok(if fails {
-                (StatusCode::INTERNAL_SERVER_ERROR, "response lost").into_response()
-            } else {
-                response
-            })
+            Ok(if fails { (lost_status, "response lost").into_response() } else { response })
         }
     })
 }

@@ -206,8 +206,7 @@ async fn counts_survive_controller_restarts() {
     assert_eq!(pods.len(), 30);
 }
 
-/// Counts stay exact despite rejected writes and lost responses. At worst, a lost create response
-/// causes a surplus Pod.
+/// Counts stay exact despite rejected writes and lost responses, and no surplus Pod runs.
 #[tokio::test]
 async fn counts_survive_write_faults() {
     for every in [4, 7] {
@@ -235,5 +234,7 @@ async fn counts_survive_write_faults() {
         };
         assert_eq!(done.status.unwrap().succeeded, Some(count_pods("faulty", "Succeeded")));
         assert_eq!(failed.status.unwrap().failed, Some(count_pods("failing", "Failed")));
+        let counts = [count_pods("faulty", "Succeeded"), count_pods("failing", "Failed")];
+        assert_eq!((counts, pods.len()), ([8, 3], 11));
     }
 }
