@@ -29,6 +29,9 @@ pub struct JobRecord {
     pub outcome: JobOutcome,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub finished_at: Option<Timestamp>,
+    /// When the Job was first recorded, to the microsecond. Omitted in lists.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub recorded_at: Option<Timestamp>,
     /// When the Job object was removed.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub deleted_at: Option<Timestamp>,
@@ -52,6 +55,13 @@ pub struct JobRecord {
 }
 
 impl JobRecord {
+    /// Refines `creationTimestamp`, which has whole seconds, unless the Job was recorded late.
+    pub fn find_precise_start(&self) -> Option<Timestamp> {
+        let created = self.metadata.creation_timestamp;
+        // The second can change between creation and recording.
+        self.recorded_at.filter(|recorded| recorded.duration_since(created).as_secs() <= 1)
+    }
+
     /// Returns whether the Job's `piecework run` was killed and its last attempts are not archived.
     pub fn is_abandoned(&self) -> bool {
         self.outcome == JobOutcome::Interrupted && self.finished_at.is_none()

@@ -92,6 +92,7 @@ pub(crate) fn merge(
         stored.record = JobRecord {
             totals: JobTotals { items, succeeded_items, ..stored.record.totals },
             dropped: stored.record.dropped,
+            recorded_at: None,
             ..new.record.clone()
         };
         if let Some(manifest) = manifest {
@@ -145,7 +146,7 @@ pub(crate) fn find(db: &Connection, scope: &Scope, reference: &str) -> Result<Op
     );
     let params = (&scope.namespace, scope.encode_uids(), scope.local, reference);
     let Some(job) = db.query_first(&sql, params, JobRow::decode)? else { return Ok(None) };
-    let mut record = job.snapshot.record;
+    let mut record = JobRecord { recorded_at: Some(job.recorded_at), ..job.snapshot.record };
     if let Some(manifest) = read_manifest(db, job.id)? {
         let json = zstd::decode_all(manifest.as_slice())?;
         record.job = Some(serde_json::from_slice(&json).map_err(io::Error::from)?);

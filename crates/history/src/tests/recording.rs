@@ -10,7 +10,11 @@ fn record_never_returns_to_an_older_state() {
     add(&archive, "a", []);
     (stale.revision, stale.record.deleted_at) = (9, Some(NOW));
     archive.record_job(&stale, NOW).unwrap();
-    let expected = JobRecord { deleted_at: Some(NOW), ..job("a", JobOutcome::Complete).record };
+    let expected = JobRecord {
+        recorded_at: Some(NOW),
+        deleted_at: Some(NOW),
+        ..job("a", JobOutcome::Complete).record
+    };
     assert_eq!(record(&archive, "name-a"), expected);
 }
 
