@@ -78,8 +78,8 @@ pub struct DescribeOptions {
   piecework logs job/sweep --failed
   piecework logs pod/web -c proxy --tail 20")]
 pub struct LogsOptions {
-    /// The Pod or Job to read logs from, as `POD`, `pod/NAME` or `job/NAME`.
-    #[arg(value_name = "POD | TYPE/NAME", required_unless_present = "selector")]
+    /// The Pod or Job to read logs from, as `NAME`, `pod/NAME` or `job/NAME`.
+    #[arg(value_name = "NAME | TYPE/NAME", required_unless_present = "selector")]
     pub target: Option<String>,
     /// The container to read logs from. Equivalent to `--container`.
     #[arg(value_name = "CONTAINER")]

@@ -28,17 +28,22 @@ const SELECTOR_TAIL: i64 = 10;
 /// # Errors
 ///
 /// Fails if the options are invalid, the target has no Pods or a log cannot be read.
-pub async fn logs(context: &Context, options: LogsOptions) -> Result<(), Failure> {
+pub async fn logs(context: &Context, mut options: LogsOptions) -> Result<(), Failure> {
     if options.tail.is_some_and(|tail| tail < -1) {
         return Err(Failure::usage("--tail must be greater than or equal to -1"));
     }
     if options.job.is_set() {
         return job_logs::print_selected(context, &options).await;
     }
+    let namespace = resolve_namespace(context, &options.scope).to_string();
+    if let Some(name) = options.target.as_mut().filter(|target| !target.contains('/'))
+        && is_only_a_job(context, &namespace, name).await
+    {
+        name.insert_str(0, "job/");
+    }
     if job_logs::print_if_archived(context, &options).await? {
         return Ok(());
     }
-    let namespace = resolve_namespace(context, &options.scope).to_string();
     let resources = Resources::discover(&context.client).await?;
     let pods = select_pods(context, &resources, &options, &namespace).await?;
     let mut streams = Vec::new();
@@ -85,6 +90,13 @@ pub async fn logs(context: &Context, options: LogsOptions) -> Result<(), Failure
             Ok(())
         })
         .await
+}
+
+/// Returns whether a Job has this name and no Pod does. As in kubectl, a Pod comes first.
+async fn is_only_a_job(context: &Context, namespace: &str, name: &str) -> bool {
+    let pod = format!("/api/v1/namespaces/{}/pods/{}", escape(namespace), escape(name));
+    context.client.get(&pod).await.is_err_and(|failure| matches!(failure.code(), 403 | 404))
+        && job_logs::JobSources::find(context, namespace, name).await.is_ok()
 }
 
 /// Copies a log to stdout byte for byte.

@@ -12,7 +12,8 @@ use clap::Args;
 use futures::TryStreamExt;
 use piecework_api::history::{Attempt, AttemptEntry, ContainerRole, JobOutcome, JobRecord};
 
-use self::{job::JobSources, reader::JobLogReader};
+pub(super) use self::job::JobSources;
+use self::reader::JobLogReader;
 use super::{logs::select_containers, select::resolve_namespace};
 use crate::{
     Context,
