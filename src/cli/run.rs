@@ -4,8 +4,9 @@ use std::{ffi::OsString, path::PathBuf};
 
 use clap::{Args, CommandFactory, parser::ValueSource};
 use piecework_cli::{
-    ServerFlags,
-    job::CommandOptions,
+    JobAccess, JobQuery, ServerFlags,
+    job::{CommandOptions, PolicyOptions},
+    options::Scope,
     run::{AdaptOptions, ManifestFormat, ManifestSources, RerunSelection},
 };
 
@@ -41,8 +42,8 @@ Examples:
   piecework wait job/$(piecework submit job.yaml)";
 
 const RERUN_EXAMPLES: &str = "\
-The new Job is named JOB-rerun-N, and its items keep their indexes and inputs. With a server, this
-behaves like `submit`. Without one, it behaves like `run`.
+The new Job is named JOB-rerun-N, and its items keep their indexes and inputs. If the Job is on a
+server, this behaves like `submit`. Otherwise it behaves like `run`.
 
 Examples:
   piecework rerun sweep --failed
@@ -124,6 +125,23 @@ pub struct TargetOptions {
     /// Format of --dry-run [default: yaml].
     #[arg(short, long, value_name = "FORMAT", requires = "dry_run")]
     pub output: Option<ManifestFormat>,
+}
+
+impl TargetOptions {
+    /// Returns the query for `names` in this namespace.
+    pub fn build_job_query<'a>(
+        &self,
+        access: JobAccess,
+        names: impl IntoIterator<Item = &'a String>,
+    ) -> JobQuery {
+        JobQuery::new(access, &Scope { namespace: self.namespace.clone() }, names)
+    }
+
+    /// Returns the query for the Jobs that `--after` and its variants name.
+    pub fn build_dependency_query(&self, policies: &PolicyOptions) -> JobQuery {
+        let PolicyOptions { after, after_failure, after_any, .. } = policies;
+        self.build_job_query(JobAccess::Control, after.iter().chain(after_failure).chain(after_any))
+    }
 }
 
 #[derive(Debug, Clone, Args)]

@@ -1,8 +1,17 @@
 //! Chooses an API server and builds clients for it.
 
 pub(crate) mod interactive;
+pub(crate) mod job_location;
 pub mod kubeconfig;
+mod local_jobs;
 pub(crate) mod offline;
 pub(crate) mod reconnect;
 pub(crate) mod retry;
 pub(crate) mod selection;
+
+use std::io::Write;
+
+/// Unlike `eprintln!`, does not panic if the terminal has been closed.
+pub(crate) fn print_note(text: &str) {
+    let _ = writeln!(std::io::stderr(), "{text}");
+}

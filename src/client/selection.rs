@@ -1,11 +1,9 @@
 //! Chooses the server for a client command.
 //!
-//! The order is `--kubeconfig`, `$KUBECONFIG`, the data directory, `~/.kube/config`. A data
-//! directory that was named, or whose server is stopped, ends the search, so that a command never
-//! changes another cluster by accident.
+//! The order is `--kubeconfig` or `--data-dir`, `$KUBECONFIG`, the running server of the default
+//! data directory, `~/.kube/config`. It is the same for every command.
 
 use std::{
-    io::Write,
     path::{Path, PathBuf},
     time::Duration,
 };
@@ -16,9 +14,10 @@ use piecework_cli::ServerFlags;
 use super::{
     interactive::connect,
     kubeconfig::{infer_config, load_config},
-    offline,
+    local_jobs::LocalHistory,
+    offline, print_note,
 };
-use crate::{config::Environment, data_dir};
+use crate::data_dir;
 
 /// A local server that neither answers nor refuses within this time is assumed to be busy.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -32,9 +31,12 @@ pub struct Connection {
     pub data_dir: Option<PathBuf>,
     /// Where else to look. Print it if a Job is not found.
     pub not_found_hint: Option<String>,
+    /// Why the user may have expected another server.
+    pub caveat: Option<String>,
 }
 
-enum Selection {
+/// A server, or a history to read without one.
+pub enum Selection {
     Server(Connection),
     /// A data directory without a running server.
     Directory {
@@ -44,96 +46,166 @@ enum Selection {
     },
 }
 
-/// Connects to a running server.
-///
-/// # Errors
-///
-/// Fails with instructions if there is none, or if the kubeconfig is invalid.
-pub async fn connect_to_server(flags: &ServerFlags) -> anyhow::Result<Connection> {
-    warn_if_overridden(flags);
-    match select(flags, false).await? {
-        Selection::Server(connection) => Ok(connection),
-        Selection::Directory { path, stopped_url } => Err(build_start_error(&path, stopped_url)),
+impl Selection {
+    /// Returns the data directory, if the server or the history was found through one.
+    pub fn data_dir(&self) -> Option<&Path> {
+        match self {
+            Self::Server(connection) => connection.data_dir.as_deref(),
+            Self::Directory { path, .. } => Some(path),
+        }
     }
-}
 
-/// Connects to a running server, or else serves the data directory's history in this process.
-///
-/// # Errors
-///
-/// Fails if there is neither, or if the kubeconfig or the history cannot be read.
-pub async fn connect_to_history(flags: &ServerFlags) -> anyhow::Result<Connection> {
-    warn_if_overridden(flags);
-    match select(flags, true).await? {
-        Selection::Server(connection) => Ok(connection),
-        Selection::Directory { path, .. } if has_history(&path) => Ok(Connection {
+    /// Returns the directory that [`Self::connect_to_history`] would read without a server.
+    pub fn find_offline_directory(&self) -> Option<PathBuf> {
+        match self {
+            Self::Directory { path, .. } => {
+                LocalHistory::open(path).map(|history| history.data_dir)
+            }
+            Self::Server(_) => None,
+        }
+    }
+
+    /// Connects to the running server.
+    ///
+    /// # Errors
+    ///
+    /// Fails with instructions if there is none.
+    pub fn connect_to_server(self) -> anyhow::Result<Connection> {
+        match self {
+            Self::Server(connection) => {
+                if let Some(caveat) = &connection.caveat {
+                    print_note(&format!("Warning: {caveat}"));
+                }
+                Ok(connection)
+            }
+            Self::Directory { path, stopped_url } => Err(build_start_error(&path, stopped_url)),
+        }
+    }
+
+    /// Connects to the running server, or else serves the directory's history in this process.
+    ///
+    /// # Errors
+    ///
+    /// Fails if there is neither, or if the history cannot be read.
+    pub async fn connect_to_history(self) -> anyhow::Result<Connection> {
+        let Some(path) = self.find_offline_directory() else {
+            return self.connect_to_server().context("no Job history was found");
+        };
+        Ok(Connection {
             client: offline::serve_history(&path).await?,
             url: None,
-            data_dir: Some(path.clone()),
             not_found_hint: Some(format!(
-                "No server is running, so only the Job history in {} was searched. Choose a server \
-                 with --kubeconfig.",
+                "Only the Job history in {} was searched. Choose a server with --kubeconfig.",
                 path.display()
             )),
-        }),
-        Selection::Directory { path, stopped_url } => {
-            Err(build_start_error(&path, stopped_url).context("no Job history was found"))
+            data_dir: Some(path),
+            caveat: None,
+        })
+    }
+}
+
+/// What chooses the server, in order of precedence.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Source {
+    KubeconfigFlag,
+    DataDirFlag,
+    /// `$KUBECONFIG`.
+    Variable,
+    Default,
+}
+
+impl Source {
+    /// Returns the first source that is set.
+    pub fn detect(flags: &ServerFlags) -> Self {
+        match (&flags.kubeconfig, &flags.data_dir, read_variable()) {
+            (Some(_), ..) => Self::KubeconfigFlag,
+            (_, Some(_), _) => Self::DataDirFlag,
+            (.., Some(_)) => Self::Variable,
+            _ => Self::Default,
         }
     }
 }
 
-/// Returns the data directory that [`connect_to_history`] would read without a server, if any.
+/// Returns `--data-dir` or the default, which does not exist without a home directory.
+pub fn find_data_dir(flags: &ServerFlags) -> Option<PathBuf> {
+    flags.data_dir.clone().or_else(|| data_dir::default_path().ok())
+}
+
+/// Chooses the server, regardless of the Jobs that the command names.
 ///
-/// Call it outside an async runtime. It leaves no thread behind, so the process can still enter a
-/// user namespace.
-pub fn find_offline_directory(flags: &ServerFlags) -> Option<PathBuf> {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().ok()?;
-    match runtime.block_on(select(flags, true)) {
-        Ok(Selection::Directory { path, .. }) if has_history(&path) => Some(path),
-        _ => None,
-    }
-}
-
-async fn select(flags: &ServerFlags, reads_history: bool) -> anyhow::Result<Selection> {
-    // There is no default directory without a home directory.
-    let directory = flags.data_dir.clone().or_else(|| data_dir::default_path().ok());
-    if let Some((source, file)) = find_named_kubeconfig(flags) {
-        let mut selection = match find_server_directory(&file) {
+/// # Errors
+///
+/// Fails with instructions if nothing is configured, or if the configuration is invalid.
+pub async fn select(flags: &ServerFlags) -> anyhow::Result<Selection> {
+    let mut selection = match (&flags.kubeconfig, &flags.data_dir, read_variable()) {
+        (Some(file), ..) => select_file(file, flags).await?,
+        (_, Some(path), _) => select_directory(path.clone()).await?,
+        (.., Some(files)) => match find_server_directory(&files) {
             Some(path) => probe_directory(path).await?,
-            None if flags.kubeconfig.is_some() => select_config(load_config(&file).await?)?,
             None => select_inferred().await?,
-        };
-        if let Selection::Server(connection) = &mut selection {
-            let other = directory.filter(|path| has_history(path) && !belongs_to(&file, path));
-            connection.not_found_hint = other.map(|path| {
-                let path = path.display();
-                format!("To search the local Job history in {path}, run this without {source}.")
-            });
-        }
-        return Ok(selection);
+        },
+        _ => select_default().await?,
+    };
+    if let Selection::Server(Connection { client, url: Some(url), data_dir, .. }) = &mut selection
+        && (data_dir.is_none() || *data_dir != data_dir::ephemeral::find_enclosing_server())
+        && let Some(history) = data_dir::default_path().ok().as_deref().and_then(LocalHistory::open)
+    {
+        *client = history.track_submissions(client.clone(), url.clone());
     }
-    if directory.is_none() {
-        // A broken configuration file must not redirect the command to another cluster.
-        data_dir::find_configured_path()?;
-    }
-    let is_named = flags.data_dir.is_some() || Environment::capture().get("data-dir").is_some();
-    match directory {
-        Some(path) if path.join("kubeconfig").exists() => probe_directory(path).await,
-        Some(path) if is_named || (reads_history && has_history(&path)) => {
-            // Without this, a lack of permission would look like an empty directory.
-            path.read_dir()
-                .with_context(|| format!("cannot read data directory {}", path.display()))?;
-            Ok(Selection::Directory { path, stopped_url: None })
-        }
-        _ => select_inferred().await,
-    }
+    Ok(selection)
 }
 
-/// Returns the flag or variable that names a kubeconfig, and its value.
-fn find_named_kubeconfig(flags: &ServerFlags) -> Option<(&'static str, PathBuf)> {
-    let variable = std::env::var_os("KUBECONFIG").filter(|value| !value.is_empty());
-    let flag = flags.kubeconfig.clone().map(|file| ("--kubeconfig", file));
-    flag.or(variable.map(|value| ("$KUBECONFIG", value.into())))
+async fn select_file(file: &Path, flags: &ServerFlags) -> anyhow::Result<Selection> {
+    let mut selection = match find_server_directory(file) {
+        Some(path) => probe_directory(path).await?,
+        None => select_config(load_config(file).await?)?,
+    };
+    if let Selection::Server(connection) = &mut selection {
+        connection.caveat = describe_override(flags);
+        let other = find_data_dir(flags)
+            .filter(|path| LocalHistory::open(path).is_some() && !belongs_to(file, path));
+        connection.not_found_hint = other.map(|path| {
+            let path = path.display();
+            format!("To search the local Job history in {path}, run this without --kubeconfig.")
+        });
+    }
+    Ok(selection)
+}
+
+async fn select_directory(path: PathBuf) -> anyhow::Result<Selection> {
+    if path.join("kubeconfig").exists() {
+        return probe_directory(path).await;
+    }
+    // Without this, a lack of permission would look like an empty directory.
+    path.read_dir().with_context(|| format!("cannot read data directory {}", path.display()))?;
+    Ok(Selection::Directory { path, stopped_url: None })
+}
+
+async fn select_default() -> anyhow::Result<Selection> {
+    // A broken configuration file must not redirect the command to another cluster.
+    let configured = data_dir::find_configured_path()?;
+    let standard = || data_dir::standard_path().ok().filter(|path| path.exists());
+    let Some(path) = configured.or_else(standard) else { return select_inferred().await };
+    if !path.join("kubeconfig").exists() {
+        return match select_inferred().await {
+            Err(_) => select_directory(path).await,
+            server => server,
+        };
+    }
+    let local = probe_directory(path).await?;
+    if let Selection::Directory { path, stopped_url } = &local
+        && let Ok(Selection::Server(other)) = select_inferred().await
+        // ~/.kube/config may be a copy of the stopped server's file.
+        && let Some(url) = other.url.as_ref().filter(|_| other.url != *stopped_url)
+    {
+        let caveat = format!("the server of {} is stopped, so {url} is used", path.display());
+        return Ok(Selection::Server(Connection { caveat: Some(caveat), ..other }));
+    }
+    Ok(local)
+}
+
+fn read_variable() -> Option<PathBuf> {
+    std::env::var_os("KUBECONFIG").filter(|value| !value.is_empty()).map(PathBuf::from)
 }
 
 /// Returns the data directory, if `kubeconfig` is the file that a server keeps in it.
@@ -146,33 +218,29 @@ fn belongs_to(kubeconfig: &Path, directory: &Path) -> bool {
     directory.canonicalize().is_ok_and(|path| find_server_directory(kubeconfig) == Some(path))
 }
 
-fn has_history(directory: &Path) -> bool {
-    directory.join("history").is_dir()
-}
-
 /// Checks that the server of a destructive command is unambiguous.
 ///
 /// # Errors
 ///
-/// Fails if a kubeconfig overrides `--data-dir`.
-pub fn reject_override(flags: &ServerFlags) -> anyhow::Result<()> {
-    describe_override(flags).map_or(Ok(()), |conflict| {
-        Err(anyhow!("refusing a change that cannot be undone: {conflict}; remove one of the two"))
+/// Fails if `--kubeconfig` overrides `--data-dir`, or if a stopped local server was passed over.
+pub fn reject_override(flags: &ServerFlags, selection: &Selection) -> anyhow::Result<()> {
+    let caveat = match selection {
+        Selection::Server(connection) => connection.caveat.clone(),
+        Selection::Directory { .. } => describe_override(flags),
+    };
+    caveat.map_or(Ok(()), |caveat| {
+        Err(anyhow!(
+            "refusing a change that cannot be undone: {caveat}; choose the server with either \
+             --kubeconfig or --data-dir"
+        ))
     })
-}
-
-fn warn_if_overridden(flags: &ServerFlags) {
-    if let Some(conflict) = describe_override(flags) {
-        let _ = writeln!(std::io::stderr(), "Warning: {conflict}");
-    }
 }
 
 fn describe_override(flags: &ServerFlags) -> Option<String> {
     let directory = flags.data_dir.as_ref()?;
-    let (source, file) =
-        find_named_kubeconfig(flags).filter(|(_, file)| !belongs_to(file, directory))?;
+    let file = flags.kubeconfig.as_ref().filter(|file| !belongs_to(file, directory))?;
     let (directory, file) = (directory.display(), file.display());
-    Some(format!("--data-dir {directory} is not used, because {source} ({file}) takes precedence"))
+    Some(format!("--data-dir {directory} is not used, because --kubeconfig {file} overrides it"))
 }
 
 /// Checks whether a directory's server is running. An open port is not enough, because the server
@@ -207,6 +275,7 @@ fn open(config: kube::Config) -> anyhow::Result<Connection> {
         url: Some(url),
         data_dir: None,
         not_found_hint: None,
+        caveat: None,
     })
 }
 

@@ -1,14 +1,18 @@
 //! Connects the client subcommands to a server or to the local history.
 
-use std::{io::Write, process::ExitCode};
+use std::process::ExitCode;
 
 use anyhow::Context;
-use piecework_cli::{Verb, run_verb};
+use piecework_cli::{Verb, run::RunError, run_verb};
 use piecework_telemetry::format_error_chain;
 
 use crate::{
-    client::selection::{Connection, connect_to_history, connect_to_server, reject_override},
-    data_dir::{self, ephemeral},
+    client::{
+        job_location::locate,
+        print_note,
+        selection::{Connection, find_data_dir, reject_override},
+    },
+    data_dir::ephemeral,
 };
 
 /// Runs a client subcommand and returns its exit code.
@@ -17,25 +21,34 @@ pub async fn execute(verb: Verb) -> ExitCode {
         Ok(Connection { client, not_found_hint, .. }) => {
             run_verb(client, verb, not_found_hint).await
         }
-        Err(error) => {
-            let _ = writeln!(std::io::stderr(), "piecework: {}", format_error_chain(&*error));
-            verb.error_code()
-        }
+        Err(error) => match error.downcast::<RunError>() {
+            Ok(error) => {
+                print_note(&error.message);
+                error.exit_code
+            }
+            Err(error) => {
+                print_note(&format!("piecework: {}", format_error_chain(&*error)));
+                verb.error_code()
+            }
+        },
     })
 }
 
 async fn connect(verb: &Verb) -> anyhow::Result<Connection> {
     let flags = verb.server();
-    if verb.is_destructive() {
-        reject_override(flags)?;
+    let selection = locate(flags, &verb.build_job_query()).await?;
+    // `locate` has checked that the Jobs to cancel are not those of a stopped server.
+    let is_located = matches!(verb, Verb::Cancel(_)) && flags.kubeconfig.is_none();
+    if verb.is_destructive() && !is_located {
+        reject_override(flags, &selection)?;
     }
     if verb.works_offline() {
-        return connect_to_history(flags).await;
+        return selection.connect_to_history().await;
     }
-    let connection = connect_to_server(flags).await;
+    let connection = selection.connect_to_server();
     if connection.is_err()
         && matches!(verb, Verb::Cancel(_) | Verb::Delete(_) | Verb::Suspend(_))
-        && let Some(directory) = flags.data_dir.clone().or_else(|| data_dir::default_path().ok())
+        && let Some(directory) = find_data_dir(flags)
         && ephemeral::has_live_run(&directory)
     {
         return connection.context(

@@ -19,10 +19,16 @@ mod with;
 use std::{path::PathBuf, process::ExitCode};
 
 use anyhow::ensure;
+use piecework_cli::{
+    JobAccess,
+    run::{COMPLETE, RunError},
+};
 
 use crate::{
-    cli::{Arguments, Command, JobOptions, config::LogFormat, node::RuntimeChoice},
-    client::selection::find_offline_directory,
+    cli::{
+        Arguments, Command, JobOptions, config::LogFormat, node::RuntimeChoice, run::RerunOptions,
+    },
+    client::job_location::locate,
     data_dir::{self, ephemeral::find_enclosing_data_dir},
     process::{self, Process, browser::BrowserLauncher},
 };
@@ -53,7 +59,7 @@ pub fn execute(mut arguments: Arguments) -> ExitCode {
     let browser = opens_browser(&arguments.command).then(BrowserLauncher::spawn).flatten();
     match prepare_process(&mut process, &mut arguments.command) {
         Ok(()) => process.run(dispatch(arguments.command, browser)),
-        Err(error) => process.report_error(&error),
+        Err(error) => run::report(Err(error)).unwrap_or_else(|error| process.report_error(&error)),
     }
 }
 
@@ -88,7 +94,7 @@ fn prepare_process(process: &mut Process, command: &mut Command) -> anyhow::Resu
             options.data_dir = find_enclosing_data_dir();
         }
         Command::Rerun(options) => {
-            options.temporary.directory = find_offline_directory(&options.server);
+            options.temporary.directory = find_rerun_directory(options)?;
         }
         _ => {}
     }
@@ -105,6 +111,19 @@ fn prepare_process(process: &mut Process, command: &mut Command) -> anyhow::Resu
         process.start_log_thread();
     }
     Ok(())
+}
+
+/// Returns the data directory if the Job must be rerun without a server. Leaves no thread behind,
+/// so the process can still enter a user namespace.
+fn find_rerun_directory(options: &RerunOptions) -> anyhow::Result<Option<PathBuf>> {
+    let query = options.target.build_job_query(JobAccess::Read, [&options.selection.job]);
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    match runtime.block_on(locate(&options.server, &query)) {
+        Ok(selection) => Ok(selection.find_offline_directory()),
+        Err(error) if error.is::<RunError>() => Err(error),
+        // The command reports that it cannot connect.
+        Err(_) => Ok(None),
+    }
 }
 
 /// Returns the `--data-dir` option if the command uses the embedded runtime or its image store.
@@ -143,7 +162,9 @@ async fn dispatch(command: Command, browser: Option<BrowserLauncher>) -> anyhow:
         Command::Generate(options) => generate::execute(&options)?,
         Command::Store(options) => store::execute(options.command).await?,
         Command::Image(options) => image::execute(options).await?,
-        Command::Ui(options) => ui::execute(options, browser).await?,
+        Command::Ui(options) => {
+            return run::report(ui::execute(options, browser).await.map(|()| COMPLETE));
+        }
         Command::Run(options) => return run::report(run::run(*options, browser).await),
         Command::Submit(options) => return run::report(run::submit(*options).await),
         Command::Rerun(options) => return run::report(run::rerun(*options).await),

@@ -5,7 +5,6 @@
 //! 2 if it was rejected or cannot run here, and 130 if interrupted.
 
 use std::{
-    io::Write,
     path::{Path, PathBuf},
     process::ExitCode,
 };
@@ -13,7 +12,7 @@ use std::{
 use futures::{StreamExt, stream::LocalBoxStream};
 use piecework_apiserver::HistoryMode;
 use piecework_cli::{
-    ServerFlags,
+    JobQuery, ServerFlags,
     job::{Caller, GpuRequest},
     run::{
         self, AdaptOptions, COMPLETE, Check, CheckHost, GpuSource, INTERRUPTED, RunError,
@@ -26,8 +25,9 @@ use super::{build_controller_options, check_host::LocalHost, ui::RunDashboard};
 use crate::{
     cli::run::{RerunOptions, RunOptions, SubmitOptions, TargetOptions, TemporaryServerOptions},
     client::{
-        offline,
-        selection::{self, Connection},
+        job_location::locate,
+        offline, print_note,
+        selection::{self, Connection, Selection},
     },
     control_plane::{
         ControlPlane, config::ControlPlaneConfig, history::HistoryConfig, store::StoreConfig,
@@ -86,10 +86,12 @@ pub async fn run(options: RunOptions, browser: Option<BrowserLauncher>) -> anyho
     }
     temporary.allow_host_image |= job.host;
     let mut interrupts = signals::listen_for_interrupts()?.boxed_local();
+    let after = target.build_dependency_query(&job.policies);
     let gpus = job.execution.gpus.clone();
     let loading = Workload::load(files, job, detect_caller());
     let mut workload = unless_interrupted(loading, &mut interrupts).await?;
-    let connection = if attach && !target.dry_run { Some(connect(&server).await?) } else { None };
+    let connection =
+        if attach && !target.dry_run { Some(connect_for(&server, &after).await?) } else { None };
     let local = (!attach).then_some(&temporary);
     let requesting =
         request_gpus(&mut workload, gpus, connection.as_ref(), local, &server, &target);
@@ -156,10 +158,11 @@ async fn follow(
 pub async fn submit(options: SubmitOptions) -> anyhow::Result<u8> {
     let SubmitOptions { files, target, job, server } = options;
     let mut interrupts = signals::listen_for_interrupts()?.boxed_local();
+    let after = target.build_dependency_query(&job.policies);
     let gpus = job.execution.gpus.clone();
     let loading = Workload::load(files, job, detect_caller());
     let mut workload = unless_interrupted(loading, &mut interrupts).await?;
-    let connection = if target.dry_run { None } else { Some(connect(&server).await?) };
+    let connection = if target.dry_run { None } else { Some(connect_for(&server, &after).await?) };
     let requesting = request_gpus(&mut workload, gpus, connection.as_ref(), None, &server, &target);
     unless_interrupted(requesting, &mut interrupts).await?;
     let Some(connection) = connection else { return print_manifest(workload, &target) };
@@ -327,8 +330,21 @@ fn build_request(
 }
 
 async fn connect(server: &ServerFlags) -> Result<Connection, RunError> {
-    let connection = selection::connect_to_server(server).await;
-    connection.map_err(|error| RunError::rejected(format_error_chain(&*error)))
+    require_server(selection::select(server).await)
+}
+
+/// Like [`connect`], but also checks that the names of `dependencies` mean Jobs on that server.
+async fn connect_for(
+    server: &ServerFlags,
+    dependencies: &JobQuery,
+) -> Result<Connection, RunError> {
+    require_server(locate(server, dependencies).await)
+}
+
+fn require_server(selection: anyhow::Result<Selection>) -> Result<Connection, RunError> {
+    selection.and_then(Selection::connect_to_server).map_err(|error| {
+        error.downcast().unwrap_or_else(|error| RunError::rejected(format_error_chain(&*error)))
+    })
 }
 
 fn reject_temporary_server_flags() -> Result<(), RunError> {
@@ -368,9 +384,4 @@ fn detect_caller() -> Caller {
 fn print_manifest(workload: Workload, target: &TargetOptions) -> anyhow::Result<u8> {
     workload.print(target.output.unwrap_or_default(), target.namespace.as_deref())?;
     Ok(COMPLETE)
-}
-
-/// Unlike `eprintln!`, does not panic if the terminal has been closed.
-pub(super) fn print_note(text: &str) {
-    let _ = writeln!(std::io::stderr(), "{text}");
 }

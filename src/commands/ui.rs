@@ -9,6 +9,7 @@ use anyhow::Context;
 use futures::{StreamExt, stream::LocalBoxStream};
 use nix::sys::signal::{SigSet, Signal};
 use piecework_cli::{
+    JobAccess, JobQuery,
     run::{self, COMPLETE, FAILED, REJECTED, RunRequest, Workload},
     terminal::Terminal,
 };
@@ -16,13 +17,9 @@ use piecework_client::path::escape;
 use piecework_dashboard::{Audience, Dashboard, Gateway, Mode};
 use piecework_telemetry::format_error_chain;
 
-use super::run::print_note;
 use crate::{
     cli::ui::UiOptions,
-    client::{
-        reconnect,
-        selection::{self, Connection},
-    },
+    client::{job_location::locate, print_note, reconnect, selection::Connection},
     process::{browser::BrowserLauncher, signals},
 };
 
@@ -30,10 +27,12 @@ use crate::{
 ///
 /// # Errors
 ///
-/// Fails if there is neither a server nor a history, or if the port is taken.
+/// Fails if there is neither a server nor a history, if the Job's name is ambiguous, or if the port
+/// is taken.
 pub async fn execute(options: UiOptions, browser: Option<BrowserLauncher>) -> anyhow::Result<()> {
+    let query = JobQuery::new(JobAccess::Read, &options.scope, &options.job);
     let Connection { client, url, data_dir, .. } =
-        selection::connect_to_history(&options.server).await?;
+        locate(&options.server, &query).await?.connect_to_history().await?;
     let namespace = options.scope.namespace.as_deref();
     let default_namespace = namespace.unwrap_or(client.default_namespace()).to_owned();
     let page = match (&options.job, namespace) {
@@ -46,7 +45,7 @@ pub async fn execute(options: UiOptions, browser: Option<BrowserLauncher>) -> an
         (Some(url), None) => (client, Mode::Server, url),
         (None, path) => {
             let path = path.unwrap_or_default().display().to_string();
-            print_note(&format!("No server is running, so this shows the Job history in {path}."));
+            print_note(&format!("This shows the Job history in {path}, without a server."));
             (client, Mode::History, path)
         }
     };

@@ -45,7 +45,7 @@ impl Workspace {
 }
 
 #[track_caller]
-fn expect(command: &mut Command, code: i32, phrases: &[&str]) {
+pub fn expect(command: &mut Command, code: i32, phrases: &[&str]) {
     let output = command.output().unwrap();
     let text = text(&output);
     assert_eq!(output.status.code(), Some(code), "{text}");
@@ -176,7 +176,7 @@ fn apply_force_recreates_only_a_valid_job() {
 }
 
 #[host_test(Root)]
-fn stopped_server_does_not_fall_through_to_another() {
+fn named_data_directory_does_not_fall_through_to_another_server() {
     let (mut w, other) = (Workspace::start(&["--no-agent"]), Workspace::start(&["--no-agent"]));
     w.k.apply(&job("local", "  completions: 0\n", "Never", "true"));
     other.k.apply(&job("remote", "", "Never", "true"));
@@ -188,12 +188,13 @@ fn stopped_server_does_not_fall_through_to_another() {
 
     w.expect("delete job/remote", 1, &["piecework server --data-dir data", &w.server.url]);
     for (line, code) in [("delete job/remote", 1), ("cancel remote", 2), ("history --purge", 2)] {
-        expect(w.command(line).env("KUBECONFIG", ".kube/config"), code, &["refusing"]);
+        w.expect(&format!("{line} --kubeconfig .kube/config"), code, &["refusing"]);
     }
     w.expect("why remote", 2, &["--kubeconfig"]);
     w.expect("get job/remote --kubeconfig .kube/config", 0, &["--data-dir data is not used"]);
     w.expect("get jobs --kubeconfig stale", 1, &[&w.server.url]);
-    expect(w.command("why local").env("KUBECONFIG", ".kube/config"), 2, &["without $KUBECONFIG"]);
+    expect(w.command("why local").env("KUBECONFIG", ".kube/config"), 0, &["is complete"]);
+    w.expect("why local --kubeconfig .kube/config", 2, &["without --kubeconfig"]);
     expect(w.command("why local").env("KUBECONFIG", "data/kubeconfig"), 0, &["is complete"]);
 }
 

@@ -11,6 +11,7 @@ mod etcd_fixture;
 mod fixture;
 mod items;
 mod logs;
+mod names;
 mod policies;
 mod records;
 mod replication;

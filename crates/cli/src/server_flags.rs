@@ -7,8 +7,8 @@ use clap::Args;
 /// `--kubeconfig` and `--data-dir`.
 #[derive(Debug, Clone, Default, Args)]
 pub struct ServerFlags {
-    /// Use the server in this kubeconfig file [default: $KUBECONFIG, else the server in the data
-    /// directory, else ~/.kube/config].
+    /// Use the server in this kubeconfig file [default: the server of --data-dir, else
+    /// $KUBECONFIG, else a server running on this host, else ~/.kube/config].
     #[arg(long, value_name = "FILE", help_heading = "Server")]
     pub kubeconfig: Option<PathBuf>,
     /// Use the server or Job history in this directory [default: same as `piecework server`].

@@ -3,7 +3,7 @@
 use clap::Subcommand;
 
 use crate::{
-    Context, ServerFlags, WithServer,
+    Context, JobAccess, JobQuery, ServerFlags, WithServer,
     commands::{
         apply,
         cancel::{self, CancelOptions},
@@ -71,6 +71,45 @@ impl Verb {
             Self::Suspend(verb) | Self::Resume(verb) => &verb.server,
             Self::Cancel(verb) => &verb.server,
             Self::Trigger(verb) => &verb.server,
+        }
+    }
+
+    /// Returns the Jobs that the command names.
+    pub fn build_job_query(&self) -> JobQuery {
+        use JobAccess::{Control, Object, Outcome, Purge, Read};
+        match self {
+            Self::Get(WithServer { options: GetOptions { scope, targets, .. }, .. })
+            | Self::Describe(WithServer {
+                options: DescribeOptions { scope, targets, .. }, ..
+            })
+            | Self::Delete(WithServer { options: DeleteOptions { scope, targets, .. }, .. }) => {
+                JobQuery::from_targets(Object, scope, targets)
+            }
+            Self::Logs(WithServer { options, .. }) => {
+                let query = JobQuery::new(Read, &options.scope, &options.target);
+                JobQuery { access: if query.jobs.is_empty() { Object } else { Read }, ..query }
+            }
+            Self::Wait(WithServer { options, .. }) => {
+                let WaitOptions { scope, targets, filenames, .. } = options;
+                let query = match options.condition.as_deref() {
+                    None => JobQuery::new(Outcome, scope, wait_outcome::list_names(options)),
+                    Some("create" | "delete") => JobQuery::from_targets(Object, scope, targets),
+                    Some(_) => JobQuery::from_targets(Control, scope, targets),
+                };
+                query.add_manifests(scope, filenames)
+            }
+            Self::History(WithServer { options, .. }) => JobQuery::new(
+                if options.purge { Purge } else { Read },
+                &options.scope,
+                &options.job,
+            ),
+            Self::Why(verb) => JobQuery::new(Read, &verb.options.scope, [&verb.options.job]),
+            Self::Suspend(verb) | Self::Resume(verb) => verb.options.build_job_query(),
+            Self::Cancel(verb) => JobQuery::new(Control, &verb.options.scope, &verb.options.jobs),
+            Self::Top(verb) => verb.options.build_job_query(),
+            Self::Apply(_) | Self::Queue(_) | Self::Trigger(_) => {
+                JobQuery { access: Object, jobs: Vec::new() }
+            }
         }
     }
 

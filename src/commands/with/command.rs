@@ -9,7 +9,7 @@ use nix::{
 };
 
 use super::signals;
-use crate::commands::run::print_note;
+use crate::client::print_note;
 
 /// The variable in which the supervisor passes its PID.
 pub const SUPERVISOR_VARIABLE: &str = "_PIECEWORK_SUPERVISOR";

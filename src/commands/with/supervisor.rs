@@ -19,7 +19,7 @@ use tokio::{
 };
 
 use super::{SERVER_FAILED, command::SUPERVISOR_VARIABLE, signals::SignalListener};
-use crate::commands::run::print_note;
+use crate::client::print_note;
 
 /// After this much of the cleanup, a signal leaves the rest to the background. Earlier signals were
 /// probably meant for the command.

@@ -28,9 +28,9 @@ Examples:
 pub struct CancelOptions {
     /// The Jobs, as `NAME` or `job/NAME`.
     #[arg(required = true, value_name = "JOB", value_parser = parse_job)]
-    jobs: Vec<String>,
+    pub jobs: Vec<String>,
     #[command(flatten)]
-    scope: Scope,
+    pub scope: Scope,
 }
 
 /// Asks the Job controller to cancel each Job. Finished Jobs are left as they are.

@@ -6,7 +6,9 @@ use kube::ResourceExt;
 use serde_json::json;
 
 use super::select::resolve_namespace;
-use crate::{Context, batch, error::Failure, history::parse_job, options::Scope};
+use crate::{
+    Context, JobAccess, JobQuery, batch, error::Failure, history::parse_job, options::Scope,
+};
 
 /// Options for `suspend` and `resume`.
 #[derive(Debug, Clone, Args)]
@@ -24,6 +26,16 @@ pub struct SuspendOptions {
     workloads: Vec<Workload>,
     #[command(flatten)]
     scope: Scope,
+}
+
+impl SuspendOptions {
+    pub(crate) fn build_job_query(&self) -> JobQuery {
+        let names = self.workloads.iter().filter_map(|workload| match workload {
+            Workload::Job(name) => Some(name),
+            Workload::CronJob(_) => None,
+        });
+        JobQuery::new(JobAccess::Control, &self.scope, names)
+    }
 }
 
 #[derive(Debug, Clone)]

@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 
 use super::select::resolve_namespace;
 use crate::{
-    Context,
+    Context, JobAccess, JobQuery,
     client::append_query,
     error::Failure,
     options::Scope,
@@ -52,6 +52,14 @@ pub struct TopOptions {
     /// The output format.
     #[arg(short, long, value_name = "FORMAT", value_parser = ["json"])]
     output: Option<String>,
+}
+
+impl TopOptions {
+    pub(crate) fn build_job_query(&self) -> JobQuery {
+        let (subject, name) = &self.target;
+        let names = name.iter().chain(&self.name).filter(|_| *subject == Subject::Jobs);
+        JobQuery::new(JobAccess::Object, &self.scope, names)
+    }
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -109,14 +109,10 @@ pub async fn wait(context: &Context, options: &WaitOptions) -> Result<u8, Failur
     Failure::combine(failures).map(|()| code)
 }
 
-async fn find_jobs(
-    context: &Context,
-    options: &WaitOptions,
-) -> Result<Vec<(SelectedObject, JobResult)>, Failure> {
-    let not_a_job =
-        |name: &str| Failure::usage(format!("{name:?} is not a Job; add --for CONDITION"));
+/// Returns the arguments without a leading resource type.
+pub(crate) fn list_names(options: &WaitOptions) -> &[String] {
     let selects_many = options.all || options.selector.is_some();
-    let names = match &options.targets[..] {
+    match &options.targets[..] {
         [kind, names @ ..]
             if matches!(kind.trim_end_matches(".batch"), "job" | "jobs")
                 && (selects_many || !names.is_empty()) =>
@@ -124,9 +120,17 @@ async fn find_jobs(
             names
         }
         names => names,
-    };
+    }
+}
+
+async fn find_jobs(
+    context: &Context,
+    options: &WaitOptions,
+) -> Result<Vec<(SelectedObject, JobResult)>, Failure> {
+    let not_a_job =
+        |name: &str| Failure::usage(format!("{name:?} is not a Job; add --for CONDITION"));
     let mut targets = vec!["jobs.batch".to_owned()];
-    for name in names {
+    for name in list_names(options) {
         targets.push(parse_job(name).map_err(|_| not_a_job(name))?);
     }
     let selection = Selection {

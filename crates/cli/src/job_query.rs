@@ -1,0 +1,71 @@
+//! The Jobs that a command line names, from which the binary chooses where the command runs.
+
+use std::path::Path;
+
+use crate::{history::parse_job, job::is_job, manifest, options::Scope, target};
+
+/// What a command does with the Jobs that it names.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum JobAccess {
+    /// Reads their records.
+    Read,
+    /// Exits with their outcome.
+    Outcome,
+    /// Erases their records.
+    Purge,
+    /// Controls or depends on them, which only a server can do.
+    Control,
+    /// Addresses the server's objects, as kubectl does.
+    Object,
+}
+
+/// A Job on a command line.
+#[derive(Debug, Clone)]
+pub struct JobReference {
+    /// `None` selects the default of the server or the local history, which can differ.
+    pub namespace: Option<String>,
+    /// A name or UID.
+    pub name: String,
+}
+
+/// The Jobs that a command names, if any, and what it does with them.
+#[derive(Debug, Clone)]
+pub struct JobQuery {
+    pub access: JobAccess,
+    pub jobs: Vec<JobReference>,
+}
+
+impl JobQuery {
+    /// Collects the `arguments` of the form `NAME` or `job/NAME`.
+    pub fn new(
+        access: JobAccess,
+        scope: &Scope,
+        arguments: impl IntoIterator<Item = impl AsRef<str>>,
+    ) -> Self {
+        let names = arguments.into_iter().filter_map(|argument| parse_job(argument.as_ref()).ok());
+        let jobs = names.map(|name| JobReference { namespace: scope.namespace.clone(), name });
+        Self { access, jobs: jobs.collect() }
+    }
+
+    /// Collects the Jobs in `TYPE NAME...` or `TYPE/NAME...`. The command reports invalid ones.
+    pub(crate) fn from_targets(access: JobAccess, scope: &Scope, targets: &[String]) -> Self {
+        let targets = target::parse(targets).unwrap_or_default();
+        let arguments = targets
+            .iter()
+            .flat_map(|target| target.names.iter().map(|name| format!("{}/{name}", target.kind)));
+        Self::new(access, scope, arguments)
+    }
+
+    /// Adds the Jobs in manifests, except in pipes and URLs, which are read only once.
+    pub(crate) fn add_manifests(mut self, scope: &Scope, filenames: &[String]) -> Self {
+        let on_disk = filenames.iter().filter(|f| Path::new(f).is_file() || Path::new(f).is_dir());
+        let objects =
+            on_disk.filter_map(|file| manifest::read_all(std::slice::from_ref(file)).ok());
+        self.jobs.extend(objects.flatten().filter(is_job).filter_map(|job| {
+            let read = |field: &str| job["metadata"][field].as_str().map(str::to_owned);
+            let namespace = read("namespace").or_else(|| scope.namespace.clone());
+            Some(JobReference { namespace, name: read("name")? })
+        }));
+        self
+    }
+}

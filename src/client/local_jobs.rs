@@ -1,0 +1,145 @@
+//! The Jobs in a data directory's history, and the later submissions that reused their names.
+//!
+//! A submission is noted on this host because its server may be unreachable, may not be the chosen
+//! one, or may have deleted the Job by the time the name is used.
+
+use std::path::{Path, PathBuf};
+
+use anyhow::Context;
+use http::{Method, Request, Response, StatusCode};
+use jiff::Timestamp;
+use k8s_openapi::api::batch::v1::Job;
+use kube::{ResourceExt, client::Body};
+use piecework_api::history::{JobOutcome, RecordMetadata};
+use piecework_client::clock::{Clock, SystemClock};
+use piecework_fs::private;
+use piecework_history::{Archive, Origin, Retention, Scope};
+use piecework_telemetry::format_error_chain;
+use serde::{Deserialize, Serialize};
+use tower::BoxError;
+
+use super::print_note;
+
+const SUBMISSIONS_DIR: &str = "submissions";
+
+/// The history of a data directory.
+#[derive(Clone)]
+pub struct LocalHistory {
+    pub data_dir: PathBuf,
+}
+
+/// The newest record of a name.
+pub struct LocalJob {
+    pub metadata: RecordMetadata,
+    pub started_at: Timestamp,
+    pub outcome: JobOutcome,
+    /// Whether `piecework run` started it, as opposed to the directory's server.
+    pub is_run: bool,
+}
+
+/// A Job that this user created on a server.
+#[derive(Serialize, Deserialize)]
+pub struct Submission {
+    pub server_url: String,
+    pub uid: String,
+    /// By this host's clock.
+    pub time: Timestamp,
+}
+
+impl LocalHistory {
+    /// Returns `None` if the directory has no history.
+    pub fn open(data_dir: &Path) -> Option<Self> {
+        data_dir.join("history").is_dir().then(|| Self { data_dir: data_dir.into() })
+    }
+
+    /// Looks up a name or UID. Unlike an in-process API server, this starts no threads.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the archive is unreadable.
+    pub fn find_job(&self, namespace: &str, reference: &str) -> anyhow::Result<Option<LocalJob>> {
+        let archive = Archive::open(self.data_dir.join("history"), Retention::default());
+        let scope = Scope { namespace: Some(namespace.into()), ..Scope::ALL };
+        let Some(record) = archive.find_record(&scope, reference)? else { return Ok(None) };
+        Ok(Some(LocalJob {
+            is_run: matches!(archive.get_summary(&record.metadata.uid)?.origin, Origin::Local(_)),
+            started_at: record.find_precise_start().unwrap_or(record.metadata.creation_timestamp),
+            outcome: record.outcome,
+            metadata: record.metadata,
+        }))
+    }
+
+    /// Returns the last submission under the name of `job`, if it came after `job`.
+    ///
+    /// # Errors
+    ///
+    /// Fails if its file is unreadable or invalid.
+    pub fn find_later_submission(&self, job: &LocalJob) -> anyhow::Result<Option<Submission>> {
+        let path = self.build_submission_path(job);
+        let describe = || format!("cannot read {}", path.display());
+        let Some(text) = private::read(&path).with_context(describe)? else { return Ok(None) };
+        let submission: Submission = serde_json::from_str(&text).with_context(describe)?;
+        Ok((submission.time > job.started_at).then_some(submission))
+    }
+
+    /// Wraps `client` to note the Jobs that it creates, so that no command can forget to.
+    pub fn track_submissions(self, client: kube::Client, server_url: String) -> kube::Client {
+        let namespace = client.default_namespace().to_owned();
+        let service = tower::service_fn(move |request| {
+            let (history, client, server_url) = (self.clone(), client.clone(), server_url.clone());
+            async move {
+                let is_submission = creates_job(&request);
+                let response = client.send(request).await.map_err(|error| {
+                    format_error_chain(std::error::Error::source(&error).unwrap_or(&error))
+                })?;
+                if !is_submission || response.status() != StatusCode::CREATED {
+                    return Ok::<_, BoxError>(response);
+                }
+                let (parts, body) = response.into_parts();
+                let body = body.collect_bytes().await?;
+                if let Err(error) = history.record(&body, server_url, client.default_namespace()) {
+                    let path = history.data_dir.display();
+                    print_note(&format!("Warning: cannot note the new Job in {path}: {error:#}"));
+                }
+                Ok(Response::from_parts(parts, Body::from(body)))
+            }
+        });
+        kube::Client::new(service, namespace)
+    }
+
+    fn record(
+        &self,
+        job: &[u8],
+        server_url: String,
+        default_namespace: &str,
+    ) -> anyhow::Result<()> {
+        let job: Job = piecework_cli::batch::decode(&serde_json::from_slice(job)?)?;
+        let (namespace, uid) = (job.namespace().unwrap_or_default(), job.uid().unwrap_or_default());
+        let submission = Submission { server_url, uid, time: SystemClock.now() };
+        // Without --namespace, a name also refers to the local namespace `default`.
+        let alias = (namespace == default_namespace && namespace != "default").then_some("default");
+        for namespace in alias.into_iter().chain([&*namespace]) {
+            if let Some(local) = self.find_job(namespace, &job.name_any())?
+                && local.metadata.uid != submission.uid
+            {
+                private::make_directory(&self.data_dir.join(SUBMISSIONS_DIR))?;
+                let text = serde_json::to_string(&submission)?;
+                private::write(&self.build_submission_path(&local), &text)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn build_submission_path(&self, job: &LocalJob) -> PathBuf {
+        let RecordMetadata { namespace, name, .. } = &job.metadata;
+        self.data_dir.join(SUBMISSIONS_DIR).join(format!("{namespace}.{name}"))
+    }
+}
+
+fn creates_job(request: &Request<Body>) -> bool {
+    let uri = request.uri();
+    request.method() == Method::POST
+        && uri.path().starts_with("/apis/batch/")
+        && uri.path().ends_with("/jobs")
+        && !uri.query().is_some_and(|query| query.contains("dryRun=All"))
+}

@@ -1,0 +1,196 @@
+//! Which server a command chooses, and which Job a name means.
+
+use std::{
+    fs,
+    io::{BufRead, BufReader},
+    path::PathBuf,
+    process::{Command, Stdio},
+};
+
+use piecework_harness::host_test;
+use tempfile::TempDir;
+
+use crate::{
+    control::expect,
+    fixture::{Kubectl, PIECEWORK, Server, import_busybox, job, newest_kubectl},
+};
+
+const LOCAL: &str = "in the local history";
+
+/// A user with the default data directory `~/data`, and a team's server in `~/.kube/config`.
+struct User {
+    team: Server,
+    k: Kubectl,
+    home: TempDir,
+}
+
+impl User {
+    fn start(server_arguments: &[&str]) -> Self {
+        let home = tempfile::tempdir().unwrap();
+        import_busybox(&home.path().join("data"));
+        import_busybox(&home.path().join("team"));
+        let team = Server::start_in(&home.path().join("team"), server_arguments);
+        let k = Kubectl::new(&newest_kubectl(), &team, "vision");
+        fs::create_dir(home.path().join(".kube")).unwrap();
+        fs::write(home.path().join(".kube/config"), k.ok(&["config", "view", "--raw"])).unwrap();
+        Self { team, k, home }
+    }
+
+    fn path(&self, name: &str) -> PathBuf {
+        self.home.path().join(name)
+    }
+
+    fn command(&self, line: &str) -> Command {
+        let mut command = Command::new(PIECEWORK);
+        command.args(shlex::split(line).unwrap()).current_dir(&self.home).stdin(Stdio::null());
+        command.env("HOME", self.home.path()).env("PIECEWORK_DATA_DIR", self.path("data"));
+        command.env_remove("KUBECONFIG");
+        command
+    }
+
+    #[track_caller]
+    fn expect(&self, line: &str, code: i32, phrases: &[&str]) {
+        expect(&mut self.command(line), code, phrases);
+    }
+
+    fn run_succeeding(&self, name: &str) {
+        self.expect(&format!("run --name {name} --image busybox -- echo trial"), 0, &[]);
+    }
+
+    fn submit_failing(&self, name: &str) {
+        let line = format!("submit --name {name} --image busybox -- sh -c 'echo real; exit 3'");
+        self.expect(&line, 0, &["created on https://"]);
+    }
+
+    fn read_dashboard_note(&self, job: &str) -> String {
+        let mut command = self.command(&format!("ui --print-url {job}"));
+        let mut child = command.stdout(Stdio::null()).stderr(Stdio::piped()).spawn().unwrap();
+        let line = BufReader::new(child.stderr.take().unwrap()).lines().next();
+        child.kill().unwrap();
+        child.wait().unwrap();
+        line.unwrap().unwrap()
+    }
+}
+
+#[host_test(Root)]
+fn a_local_run_does_not_hide_a_later_submission() {
+    let user = User::start(&[]);
+    let url = &*user.team.url;
+    user.run_succeeding("exp");
+    user.submit_failing("exp");
+    user.expect("wait exp", 1, &[url]);
+    user.expect("why exp", 0, &[url, "exit code 3"]);
+    for line in ["logs exp", "logs job/exp", "logs exp --all", "history exp --manifest"] {
+        user.expect(line, 0, &[url, "real"]);
+    }
+    user.expect("cancel exp", 0, &[url, "already finished"]);
+    user.expect("rerun exp", 0, &[url]);
+    user.expect("wait exp-rerun-1", 1, &[url]);
+    user.expect("history", 0, &["exp-rerun-1", "For local runs, add --data-dir"]);
+    user.expect("history --purge", 2, &[url, LOCAL]);
+    assert!(user.read_dashboard_note("exp").contains(url));
+    assert!(user.read_dashboard_note("").contains(url));
+    user.expect("delete job/exp", 0, &[]);
+    user.expect("wait exp", 1, &[url]);
+    user.expect("logs exp --data-dir data", 0, &["trial"]);
+}
+
+#[host_test(Root)]
+fn a_submission_does_not_hide_a_later_local_run() {
+    let user = User::start(&["--no-agent"]);
+    user.run_succeeding("exp");
+    user.submit_failing("other");
+    user.submit_failing("exp");
+    user.run_succeeding("exp");
+    fs::write(user.path("exp.yaml"), job("exp", "", "Never", "true")).unwrap();
+    for variable in ["", ".kube/config"] {
+        for (line, code, phrase) in [
+            ("wait exp --timeout 0", 0, "completed"),
+            ("wait -f exp.yaml --timeout 0", 0, "completed"),
+            ("why exp", 0, "is complete"),
+            ("logs exp", 0, "trial"),
+            ("history exp --manifest", 0, "trial"),
+            ("rerun exp", 0, "trial"),
+            ("get job exp", 0, &user.team.url),
+            ("wait exp other --timeout 0", 2, "one command for each"),
+            ("wait job/exp --for condition=Complete", 2, "--kubeconfig"),
+            ("cancel exp", 2, "--kubeconfig"),
+            ("suspend exp", 2, "--kubeconfig"),
+            ("resume exp", 2, "--kubeconfig"),
+            ("submit --after exp --image busybox -- true", 2, "--kubeconfig"),
+        ] {
+            expect(user.command(line).env("KUBECONFIG", variable), code, &[LOCAL, phrase]);
+        }
+    }
+    assert!(user.read_dashboard_note("exp").contains(LOCAL));
+    user.expect("cancel exp --kubeconfig .kube/config", 0, &["cancelled"]);
+}
+
+#[host_test(Root)]
+fn jobs_of_other_clients_are_ordered_by_time() {
+    let user = User::start(&[]);
+    user.run_succeeding("exp");
+    user.k.apply(&job("exp", "  backoffLimit: 0\n", "Never", "false"));
+    user.expect("wait exp", 1, &[&user.team.url]);
+    user.run_succeeding("exp");
+    user.expect("wait exp", 0, &[LOCAL]);
+}
+
+#[host_test(Root)]
+fn a_local_run_never_answers_for_an_unavailable_job() {
+    let mut user = User::start(&["--no-agent", "--no-history"]);
+    user.run_succeeding("mine");
+    user.run_succeeding("exp");
+    user.submit_failing("exp");
+    let expect_refusals = |user: &User| {
+        for verb in ["wait", "why", "logs", "history", "rerun", "cancel", "ui --print-url"] {
+            user.expect(&format!("{verb} exp"), 2, &[&user.team.url, "--data-dir"]);
+        }
+        user.expect("wait exp --data-dir data", 0, &[]);
+        user.expect("logs mine", 0, &["trial"]);
+    };
+    user.expect("delete job/exp", 0, &[]);
+    expect_refusals(&user);
+
+    user.team.stop();
+    expect_refusals(&user);
+    user.expect("why mine", 0, &[LOCAL, "Warning: there may be a later job/mine"]);
+    user.expect("wait mine", 2, &["--data-dir"]);
+    user.expect("history", 0, &[LOCAL, "mine"]);
+
+    fs::remove_file(user.path(".kube/config")).unwrap();
+    expect_refusals(&user);
+    user.expect("wait mine", 0, &[]);
+}
+
+#[host_test(Root)]
+fn a_server_on_this_host_comes_first_while_it_runs() {
+    let user = User::start(&["--no-agent"]);
+    let mut local = Server::start_in(&user.path("data"), &[]);
+    user.run_succeeding("exp");
+    user.submit_failing("exp");
+    user.expect("wait exp", 1, &[]);
+    user.run_succeeding("exp");
+    user.expect("wait exp", 0, &[LOCAL]);
+    let submit = |flags: &str| user.command(&format!("submit {flags} --image busybox -- true"));
+    expect(&mut submit("--name earlier"), 0, &[&local.url]);
+    user.expect("wait earlier", 0, &[]);
+    expect(submit("").env("KUBECONFIG", ".kube/config"), 0, &[&user.team.url]);
+    expect(submit("--data-dir data").env("KUBECONFIG", ".kube/config"), 0, &[&local.url]);
+
+    local.stop();
+    expect(&mut submit("--name later"), 0, &[&user.team.url, "is stopped"]);
+    user.expect("cancel later", 0, &[&user.team.url]);
+    user.expect("wait earlier", 0, &[LOCAL]);
+    user.expect("delete jobs --all", 1, &["refusing", "--kubeconfig"]);
+}
+
+#[host_test(Root)]
+fn logs_prefers_a_pod_to_a_job_of_the_same_name() {
+    let user = User::start(&[]);
+    user.submit_failing("exp");
+    user.k.ok(&["run", "exp", "--image=busybox", "--restart=Never", "--", "echo", "from a Pod"]);
+    user.k.wait("jsonpath={.status.phase}=Succeeded", "pod/exp");
+    user.expect("logs exp", 0, &["from a Pod"]);
+    user.expect("logs typo", 1, &["typo"]);
+}
