@@ -48,6 +48,7 @@ pub mod defaults;
 pub mod events;
 pub mod extensions;
 pub mod history;
+pub mod host_process;
 pub mod items;
 mod kind;
 pub mod kinds;

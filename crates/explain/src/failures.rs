@@ -71,7 +71,14 @@ fn summarize(snapshot: &JobSnapshot, group: &FailureGroup) -> FailureSummary {
         _ => "",
     };
     let last_lines = &group.last_lines[group.last_lines.len().saturating_sub(MAX_LOG_LINES)..];
-    let clean = |line: &String| neutralize(&shorten(strip_styles(line).trim_end(), MAX_LINE_BYTES));
+    let clean = |line: &String| {
+        // A progress bar redraws its line after each carriage return.
+        let plain = strip_styles(line);
+        neutralize(&shorten(
+            plain.trim_end().rsplit('\r').next().unwrap_or_default(),
+            MAX_LINE_BYTES,
+        ))
+    };
     FailureSummary {
         reason: example.reason.clone(),
         exit_code: example.exit_code,

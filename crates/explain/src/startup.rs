@@ -18,12 +18,13 @@ use crate::{
 const MAX_SIDECAR_STARTUP_RESTARTS: i32 = 6;
 
 /// Parts of the image errors that a retry does not change.
-const FINAL_IMAGE_ERRORS: [&str; 5] = [
+const FINAL_IMAGE_ERRORS: [&str; 6] = [
     "ErrImageNeverPull",
     "InvalidImageName",
     "not found in the registry",
     "access is denied",
     "--allow-host-image",
+    "--allow-host-processes",
 ];
 
 /// Returns whether the reason and message of a waiting container rule out a successful pull.

@@ -21,6 +21,9 @@ pub enum Error {
     #[error("the image {name} exposes the host's root filesystem and is disabled; \
          enable it with --allow-host-image", name = host::NAME)]
     HostImage,
+    /// A host process was requested but is not allowed.
+    #[error("this node does not run host processes; allow them with --allow-host-processes")]
+    HostProcess,
     /// The image or archive is malformed or unsupported.
     #[error("{0}")]
     Invalid(String),
@@ -52,6 +55,7 @@ impl Error {
                 Self::Denied { reference: reference.clone(), message: message.clone() }
             }
             Self::HostImage => Self::HostImage,
+            Self::HostProcess => Self::HostProcess,
             Self::Invalid(message) => Self::Invalid(message.clone()),
             Self::Io { context, source } => Self::Io {
                 context: context.clone(),

@@ -21,6 +21,8 @@ use crate::{Error, Image, ImageConfig, oci::reference::Reference};
 
 /// The image name. Its only tag is `latest`.
 pub const NAME: &str = "piecework.dev/host";
+/// The name that stands in for the image of a host process, which has no root filesystem.
+pub const PROCESS_NAME: &str = "piecework.dev/host-process";
 /// The fixed image ID.
 const ID: &str = "sha256:7069656365776f726b2e6465762f686f73740000000000000000000000000000";
 /// Host-specific directories that appear empty in containers.
@@ -41,6 +43,17 @@ pub fn is_host_image(reference: &str) -> bool {
     reference.starts_with(NAME)
         && Reference::parse(reference)
             .is_ok_and(|parsed| parsed.to_string() == format!("{NAME}:latest"))
+}
+
+/// Returns whether `reference` names something that no registry provides.
+pub fn is_reserved(reference: &str) -> bool {
+    reference == PROCESS_NAME || is_host_image(reference)
+}
+
+/// Returns the entry for [`PROCESS_NAME`].
+pub(crate) fn build_process_image() -> Image {
+    let image = HostImage { layers: Vec::new(), mounts: Vec::new() }.to_image();
+    Image { references: vec![PROCESS_NAME.to_owned()], ..image }
 }
 
 /// The host image with its mask layer mounted.
@@ -128,6 +141,8 @@ impl HostImage {
     pub fn unmount(directory: &Path) -> io::Result<()> {
         match umount2(directory, MntFlags::MNT_DETACH) {
             Ok(()) | Err(nix::errno::Errno::EINVAL | nix::errno::Errno::ENOENT) => Ok(()),
+            // An unprivileged process cannot have mounted it.
+            Err(nix::errno::Errno::EPERM) if !is_mount_point(directory) => Ok(()),
             Err(error) => Err(error.into()),
         }
     }
@@ -148,6 +163,11 @@ impl HostImage {
             pulled: false,
         }
     }
+}
+
+fn is_mount_point(directory: &Path) -> bool {
+    let find_device = |path: &Path| path.metadata().ok().map(|found| found.dev());
+    find_device(directory) != find_device(&directory.join(".."))
 }
 
 /// Populates the rootless variant's layer and returns the mounts that complete it.

@@ -4,6 +4,10 @@
 
 /// Set by the agent: `true` if Pods may use the host image, otherwise `false`.
 pub const HOST_IMAGE_LABEL: &str = "piecework.dev/host-image";
+/// Set by the agent: `true` if Pods may run host processes, otherwise `false`.
+pub const HOST_PROCESSES_LABEL: &str = "piecework.dev/host-processes";
+/// Set by the agent: which of `cpu`, `memory` and `devices` it cannot limit, separated by dots.
+pub const UNENFORCED_LIMITS_LABEL: &str = "piecework.dev/unenforced-limits";
 /// Set by the agent: the host user that root in a container acts as. 0 unless it is rootless.
 pub const ROOT_UID_LABEL: &str = "piecework.dev/root-uid";
 

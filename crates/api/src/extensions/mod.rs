@@ -10,7 +10,9 @@ mod tests;
 mod validation;
 
 pub use original_ttl::restore_original_ttls;
-pub use parse::{AnnotationError, Dependency, DependencyKind, JobExtensions, OomRetry, Webhook};
+pub use parse::{
+    AnnotationError, Dependency, DependencyKind, JobExtensions, OomRetry, Webhook, parse_umask,
+};
 pub use validation::{validate_cron_job, validate_job};
 
 use crate::{backoff_curve, items};
@@ -51,9 +53,25 @@ pub const TIMEOUT_EXCLUDES_STARTUP_ANNOTATION: &str = "piecework.dev/timeout-exc
 /// If `true`, a Pod that is stopped by its deletion fails even if its containers exit with 0.
 pub const FAIL_STOPPED_PODS_ANNOTATION: &str = "piecework.dev/fail-stopped-pods";
 
-/// The flags that agents implement. The Job controller copies them to new Pods.
-pub const AGENT_ANNOTATIONS: [&str; 2] =
-    [TIMEOUT_EXCLUDES_STARTUP_ANNOTATION, FAIL_STOPPED_PODS_ANNOTATION];
+/// If `true`, the first container's program is supervised as a shell would run it (ADR 0054).
+pub const COMMAND_ANNOTATION: &str = "piecework.dev/command";
+/// The octal umask of a command.
+pub const UMASK_ANNOTATION: &str = "piecework.dev/umask";
+/// Where a host command's program was found at submission. `rerun` warns if that changes.
+pub const PROGRAM_ANNOTATION: &str = "piecework.dev/program";
+/// On a command's Pod: the signal with which a deletion stops it, such as `SIGINT`.
+pub const STOP_SIGNAL_ANNOTATION: &str = "piecework.dev/stop-signal";
+/// The name of an init container that the Job controller leaves out of Pods. It makes a Job fail
+/// under a controller that would ignore its annotations.
+pub const GUARD_CONTAINER: &str = "needs-piecework";
+
+/// The annotations that agents implement. The Job controller copies them to new Pods.
+pub const AGENT_ANNOTATIONS: [&str; 4] = [
+    TIMEOUT_EXCLUDES_STARTUP_ANNOTATION,
+    FAIL_STOPPED_PODS_ANNOTATION,
+    COMMAND_ANNOTATION,
+    UMASK_ANNOTATION,
+];
 
 /// Every annotation with [`PREFIX`] that a Job may have.
 pub const JOB_ANNOTATIONS: &[&str] = &[
@@ -77,6 +95,9 @@ pub const JOB_ANNOTATIONS: &[&str] = &[
     TRIGGERED_ANNOTATION,
     TIMEOUT_EXCLUDES_STARTUP_ANNOTATION,
     FAIL_STOPPED_PODS_ANNOTATION,
+    COMMAND_ANNOTATION,
+    UMASK_ANNOTATION,
+    PROGRAM_ANNOTATION,
     backoff_curve::BASE_ANNOTATION,
     backoff_curve::CAP_ANNOTATION,
 ];

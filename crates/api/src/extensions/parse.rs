@@ -9,7 +9,7 @@ use super::{
     CANCEL_ANNOTATION, DEFAULT_OOM_MEMORY_FACTOR, MAX_DEPENDENCIES, OOM_MEMORY_CAP_ANNOTATION,
     OOM_MEMORY_FACTOR_ANNOTATION, RUN_DEADLINE_ANNOTATION, START_DEADLINE_ANNOTATION,
     TRIGGERED_ANNOTATION, TTL_AFTER_FAILURE_ANNOTATION, TTL_AFTER_SUCCESS_ANNOTATION,
-    WEBHOOK_SECRET_ANNOTATION, WEBHOOK_URL_ANNOTATION,
+    UMASK_ANNOTATION, WEBHOOK_SECRET_ANNOTATION, WEBHOOK_URL_ANNOTATION,
 };
 use crate::{
     backoff_curve, duration,
@@ -111,7 +111,10 @@ impl JobExtensions {
         let factor = reader.read(OOM_MEMORY_FACTOR_ANNOTATION, parse_factor);
         let factor = factor.unwrap_or(DEFAULT_OOM_MEMORY_FACTOR);
         let secret = reader.read(WEBHOOK_SECRET_ANNOTATION, |text| parse_name(text, "Secret name"));
-        for annotation in AGENT_ANNOTATIONS {
+        reader.read(UMASK_ANNOTATION, |text| {
+            parse_umask(text).ok_or("must be an octal number, such as 022")
+        });
+        for annotation in AGENT_ANNOTATIONS.into_iter().filter(|name| *name != UMASK_ANNOTATION) {
             reader.read(annotation, parse_flag);
         }
         let mut dependencies = Vec::new();
@@ -255,4 +258,9 @@ fn parse_url(text: &str) -> Result<Url, &'static str> {
 
 fn parse_flag(text: &str) -> Result<bool, &'static str> {
     text.parse().map_err(|_| r#"must be "true" or "false""#)
+}
+
+/// Parses the value of [`UMASK_ANNOTATION`].
+pub fn parse_umask(text: &str) -> Option<u32> {
+    u32::from_str_radix(text, 8).ok().filter(|mask| *mask <= 0o777)
 }

@@ -15,7 +15,7 @@ pub use rows::{
 };
 use tree::RestrictionTree;
 
-use crate::{kind::Kind, pod::APP_ARMOR_ANNOTATION_PREFIX, status::FieldError};
+use crate::{host_process, kind::Kind, pod::APP_ARMOR_ANNOTATION_PREFIX, status::FieldError};
 
 /// A rule that rejects an unsupported field or value.
 #[derive(Debug, Clone, Copy)]
@@ -48,6 +48,8 @@ pub enum RejectWhen {
 static JOB_RULES: LazyLock<RestrictionTree> = LazyLock::new(|| RestrictionTree::new(JOB));
 static GANG_RULES: LazyLock<RestrictionTree> = LazyLock::new(|| RestrictionTree::new(rows::GANG));
 static POD_RULES: LazyLock<RestrictionTree> = LazyLock::new(|| RestrictionTree::new(POD));
+static HOST_PROCESS_RULES: LazyLock<RestrictionTree> =
+    LazyLock::new(|| RestrictionTree::new(rows::HOST_PROCESS));
 static CLAIM_RULES: LazyLock<RestrictionTree> = LazyLock::new(|| RestrictionTree::new(CLAIM));
 static VOLUME_RULES: LazyLock<RestrictionTree> = LazyLock::new(|| RestrictionTree::new(VOLUME));
 static SERVICE_RULES: LazyLock<RestrictionTree> = LazyLock::new(|| RestrictionTree::new(SERVICE));
@@ -114,14 +116,41 @@ fn check_job_spec(spec: &Value, path: &str) -> Vec<FieldError> {
 }
 
 fn check_pod_template(template: &Value, path: &str) -> Vec<FieldError> {
-    let mut errors = POD_RULES.check(&template["spec"], &format!("{path}.spec"));
+    let mut errors = check_pod_fields(&template["spec"], &format!("{path}.spec"));
     errors.extend(check_app_armor_annotations(template, &format!("{path}.metadata")));
     errors
 }
 
 /// Returns an error for each unsupported field of a Pod's `spec`.
 pub fn check_pod_spec(spec: &Value) -> Vec<FieldError> {
-    POD_RULES.check(spec, "spec")
+    check_pod_fields(spec, "spec")
+}
+
+fn check_pod_fields(spec: &Value, path: &str) -> Vec<FieldError> {
+    let mut errors = POD_RULES.check(spec, path);
+    let lists =
+        ["containers", "initContainers", "ephemeralContainers"].map(|list| spec[list].as_array());
+    if lists
+        .into_iter()
+        .flatten()
+        .flatten()
+        .any(|container| container["image"] == host_process::IMAGE)
+    {
+        errors.extend(HOST_PROCESS_RULES.check(spec, path));
+        // With the host's namespaces declared, any Pod Security admission treats it as privileged.
+        for (field, required) in [
+            ("hostNetwork", true),
+            ("hostPID", true),
+            ("hostIPC", true),
+            ("automountServiceAccountToken", false),
+        ] {
+            if spec[field].as_bool() != Some(required) {
+                let message = format!("piecework needs this to be {required} for a host process");
+                errors.push(FieldError::forbidden(format!("{path}.{field}"), message));
+            }
+        }
+    }
+    errors
 }
 
 /// Rejects custom AppArmor profiles set through the legacy annotation, since their users rely on

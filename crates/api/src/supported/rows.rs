@@ -26,6 +26,27 @@ pub(super) const GANG: &[Restriction] = &[
     ),
 ];
 
+const NO_ISOLATION: &str = "cannot apply this to a host process: remove it, or use an image";
+
+/// Fields of a Pod's `spec` that need a container.
+pub(super) const HOST_PROCESS: &[Restriction] = &[
+    row(
+        "containers[].image",
+        NotIn(&[crate::host_process::IMAGE]),
+        "cannot mix containers and host processes in one Pod",
+    ),
+    row("containers[].volumeMounts", Set, "cannot mount volumes for a host process"),
+    row("containers[].securityContext.allowPrivilegeEscalation", Present, NO_ISOLATION),
+    row("containers[].securityContext.capabilities", Set, NO_ISOLATION),
+    row("containers[].securityContext.readOnlyRootFilesystem", Set, NO_ISOLATION),
+    row("containers[].securityContext.seccompProfile", Set, NO_ISOLATION),
+    row("dnsConfig", Set, NO_ISOLATION),
+    row("hostAliases", Set, NO_ISOLATION),
+    row("securityContext.seccompProfile", Set, NO_ISOLATION),
+    row("securityContext.sysctls", Set, NO_ISOLATION),
+    row("dnsPolicy", NotIn(&["ClusterFirst", "Default"]), NO_ISOLATION),
+];
+
 /// Unsupported fields of a Service's `spec`.
 ///
 /// `loadBalancerIP`, `loadBalancerClass` and `loadBalancerSourceRanges` are accepted because they

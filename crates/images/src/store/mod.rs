@@ -61,6 +61,7 @@ pub struct ImageStore {
     registries: Arc<RegistryConfig>,
     cache: ImageCache,
     host: Option<Arc<HostImage>>,
+    allows_host_processes: bool,
 }
 
 impl ImageStore {
@@ -93,6 +94,7 @@ impl ImageStore {
             registries: Arc::default(),
             cache: ImageCache::default(),
             host: None,
+            allows_host_processes: false,
         })
     }
 
@@ -104,6 +106,11 @@ impl ImageStore {
     /// Enables the host root filesystem image.
     pub fn with_host(self, host: HostImage) -> Self {
         Self { host: Some(Arc::new(host)), ..self }
+    }
+
+    /// Sets whether [`host::PROCESS_NAME`] can be used.
+    pub fn with_host_processes(self, allows_host_processes: bool) -> Self {
+        Self { allows_host_processes, ..self }
     }
 
     /// Imports an OCI layout or Docker archive from a directory or tar file (plain, gzip or zstd).
@@ -166,6 +173,9 @@ impl ImageStore {
     ///
     /// Fails on an invalid reference, an ambiguous ID, a corrupt imported image or an I/O error.
     pub async fn get(&self, reference: &str) -> Result<Option<Image>, Error> {
+        if reference == host::PROCESS_NAME {
+            return Ok(self.allows_host_processes.then(host::build_process_image));
+        }
         if host::is_host_image(reference) {
             return Ok(self.host.as_ref().map(|host| host.to_image()));
         }
@@ -268,6 +278,9 @@ impl ImageStore {
     /// failures and [`Error::HostImage`] if the host image is disabled. Also fails on an invalid
     /// reference, invalid content or an I/O error.
     pub async fn pull_with(&self, reference: &str, keyring: Keyring) -> Result<Image, Error> {
+        if reference == host::PROCESS_NAME {
+            return self.get(reference).await?.ok_or(Error::HostProcess);
+        }
         if host::is_host_image(reference) {
             return self.host.as_ref().map(|host| host.to_image()).ok_or(Error::HostImage);
         }

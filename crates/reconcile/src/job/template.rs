@@ -4,7 +4,10 @@ use k8s_openapi::{
     api::{batch::v1::Job, core::v1::Pod},
     apimachinery::pkg::apis::meta::v1::ObjectMeta,
 };
-use piecework_api::{extensions::AGENT_ANNOTATIONS, gang};
+use piecework_api::{
+    extensions::{AGENT_ANNOTATIONS, GUARD_CONTAINER},
+    gang,
+};
 
 use super::claim::build_owner_reference;
 use crate::ownership::{self, TRACKING_FINALIZER};
@@ -55,7 +58,11 @@ pub fn build_pod(job: &Job) -> Option<Pod> {
         owner_references: Some(vec![build_owner_reference(job)]),
         ..ObjectMeta::default()
     };
-    Some(Pod { metadata, spec: template.spec.clone(), status: None })
+    let mut spec = template.spec.clone();
+    if let Some(containers) = spec.as_mut().and_then(|spec| spec.init_containers.as_mut()) {
+        containers.retain(|container| container.name != GUARD_CONTAINER);
+    }
+    Some(Pod { metadata, spec, status: None })
 }
 
 /// Returns `name + tail`, truncating `name` to fit [`NAME_PREFIX_LIMIT`].
