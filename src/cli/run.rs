@@ -25,9 +25,10 @@ In a script for `sh -c`, use \"$PIECEWORK_INPUT\" instead, or the shell runs the
 const RUN_EXAMPLES: &str = "\
 Examples:
   piecework run --image busybox -- echo hello
-  ls *.csv | piecework run --host --here --each-line - -j 8 -- gzip -k {}
+  piecework run --attach --host --gpus 1 -it -- bash
+  ls *.csv | piecework run --host --each-line - -j 8 -- gzip -k {}
   piecework run --image sim:1 --array 0-999 --retries 2 -- sim --seed {}
-  piecework run --host --here --each-line files.txt --batch auto -- sha256sum {}
+  piecework run --host --each-line files.txt --batch auto -- sha256sum {}
   piecework run job.yaml secrets.yaml
   piecework run --check k8s/
   piecework run --adapt --volume data=./data train.yaml
@@ -151,6 +152,9 @@ pub struct TemporaryServerOptions {
     /// root filesystem.
     #[arg(long)]
     pub allow_host_image: bool,
+    /// Allow a manifest to run programs directly on the host, as --host does.
+    #[arg(long)]
+    pub allow_host_processes: bool,
     /// Resource limit for every container, such as nofile=200000 or memlock=unlimited; may be
     /// repeated [default: nofile=65536:1048576, or as much as the host allows].
     #[arg(long, value_name = "NAME=SOFT[:HARD]")]

@@ -30,6 +30,9 @@ pub struct WithOptions {
     /// filesystem.
     #[arg(long)]
     pub allow_host_image: bool,
+    /// Allow --host, which runs programs directly on the host. Without root, this is always allowed.
+    #[arg(long)]
+    pub allow_host_processes: bool,
     /// Resource limit for every container, such as nofile=200000 or memlock=unlimited; may be
     /// repeated [default: nofile=65536:1048576, or as much as the host allows].
     #[arg(long, value_name = "NAME=SOFT[:HARD]")]

@@ -20,6 +20,7 @@ use piecework_node::{
     host_shutdown::HostShutdown, limits::DEFAULT_MAX_PODS, network::ClusterNetwork,
     registration::Registration,
 };
+use piecework_runtime::linux::Lifetime;
 use tokio::sync::{oneshot, watch};
 
 use crate::{
@@ -28,7 +29,7 @@ use crate::{
     host::{default_node_name, find_source_address},
     node::{
         describe_exit, ownership,
-        runtime::{NodeRuntime, is_host_shutting_down},
+        runtime::{EmbeddedOptions, NodeRuntime, check_privileges, is_host_shutting_down},
     },
     process::signals,
 };
@@ -41,7 +42,7 @@ use crate::{
 /// or the agent exits unexpectedly.
 pub async fn execute(options: AgentOptions) -> anyhow::Result<()> {
     let mut shutdown = signals::listen_for_shutdown()?;
-    piecework_runtime::check_privileges().map_err(crate::doctor::suggest)?;
+    check_privileges(options.node.allow_host_processes, Lifetime::Persistent)?;
     let state_dir = data_dir::prepare(options.data_dir.clone())?;
     let server = Server::parse(&options.server).map_err(anyhow::Error::msg).context("--server")?;
     let name = options
@@ -59,10 +60,14 @@ pub async fn execute(options: AgentOptions) -> anyhow::Result<()> {
         &node_flags.runtime,
         &state_dir,
         &state_dir.join("images"),
-        node_flags.registries.to_config(),
-        node_flags.allow_host_image,
-        node_flags.cni_paths(),
-        node_flags.default_ulimit.clone(),
+        EmbeddedOptions {
+            registries: node_flags.registries.to_config(),
+            host_image: node_flags.allow_host_image,
+            host_processes: node_flags.allow_host_processes,
+            cni: node_flags.cni_paths(),
+            rlimits: node_flags.default_ulimit.clone(),
+            lifetime: Lifetime::Persistent,
+        },
     )
     .await?;
 

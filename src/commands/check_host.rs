@@ -26,7 +26,7 @@ impl LocalHost {
     pub fn new(options: &TemporaryServerOptions) -> Self {
         let data_dir =
             options.directory.clone().or_else(|| data_dir::default_path().ok()).unwrap_or_default();
-        let labels = build_node_labels(options.allow_host_image);
+        let labels = build_node_labels(options.allow_host_image, options.allow_host_processes);
         let (devices, skipped_specs) = preview::count_devices(&options.devices.cdi_spec_dir);
         let node = Arc::new(preview::build_node(default_node_name(), labels, &devices, &data_dir));
         Self { node, data_dir, skipped_specs }

@@ -52,6 +52,8 @@ pub async fn execute(options: ServerOptions) -> anyhow::Result<()> {
         housekeeping: options.node.to_housekeeping()?,
         runtime: options.node.runtime.clone(),
         host_image: options.node.allow_host_image,
+        host_processes: options.node.allow_host_processes,
+        lifetime: piecework_runtime::linux::Lifetime::Persistent,
         cni: options.node.cni_paths(),
         rlimits: options.node.default_ulimit.clone(),
         cdi_spec_dirs: options.node.devices.cdi_spec_dir.clone(),

@@ -19,6 +19,12 @@ const RESERVED: &[&str] = &[
     "INPUT_DIRNAME",
     "INPUT_NO_EXT",
     "INPUT_STEM",
+    // Set for host processes and their `exec` sessions.
+    "DEVICES",
+    "ITEM_LD_AUDIT",
+    "ITEM_LD_DEBUG",
+    "ITEM_LD_PRELOAD",
+    "RUNNER_PLAN",
     // Expanded by the systemd units.
     "AGENT_FLAGS",
     "FLAGS",

@@ -8,7 +8,10 @@ use std::{
 use piecework_apiserver::{NodeLossTolerations, STORE_LIMIT_BYTES};
 use piecework_images::registry::RegistryConfig;
 use piecework_node::Housekeeping;
-use piecework_runtime::{Rlimit, linux::cni::CniPaths};
+use piecework_runtime::{
+    Rlimit,
+    linux::{Lifetime, cni::CniPaths},
+};
 
 use super::{history::HistoryConfig, store::StoreConfig};
 use crate::{cli::node::RuntimeChoice, host::default_node_name};
@@ -49,6 +52,9 @@ pub struct ControlPlaneConfig {
     pub runtime: RuntimeChoice,
     /// Whether Pods may use the host's root filesystem as an image.
     pub host_image: bool,
+    /// Whether Pods may run host processes even as root. The agent then needs no privileges.
+    pub host_processes: bool,
+    pub lifetime: Lifetime,
     /// CNI directories, or `None` for the built-in network.
     pub cni: Option<CniPaths>,
     /// Resource limits of every container.
@@ -90,6 +96,8 @@ impl ControlPlaneConfig {
             tolerations: None,
             runtime: RuntimeChoice::Embedded,
             host_image: false,
+            host_processes: false,
+            lifetime: Lifetime::Temporary { shares_stdin: false },
             cni: None,
             rlimits: Vec::new(),
             cdi_spec_dirs: Vec::new(),

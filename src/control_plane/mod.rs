@@ -50,7 +50,7 @@ use crate::{
     node::{
         describe_exit,
         ownership::{self, DataDirOwner},
-        runtime::NodeRuntime,
+        runtime::{EmbeddedOptions, NodeRuntime, check_privileges},
     },
 };
 
@@ -98,7 +98,7 @@ impl ControlPlane {
     pub async fn start(mut config: ControlPlaneConfig) -> anyhow::Result<Self> {
         let mut lock = None;
         if config.run_agent {
-            piecework_runtime::check_privileges().map_err(crate::doctor::suggest)?;
+            check_privileges(config.host_processes, config.lifetime)?;
             lock = Some(ownership::lock(&config.state_dir).await?);
         }
         let is_store_shared = matches!(config.store, StoreConfig::Etcd(_));
@@ -244,10 +244,14 @@ impl ControlPlane {
             &config.runtime,
             &config.state_dir,
             &config.image_dir,
-            config.registries,
-            config.host_image,
-            config.cni,
-            config.rlimits,
+            EmbeddedOptions {
+                registries: config.registries,
+                host_image: config.host_image,
+                host_processes: config.host_processes,
+                cni: config.cni,
+                rlimits: config.rlimits,
+                lifetime: config.lifetime,
+            },
         )
         .await?;
         // Like a remote agent, it has only the permissions of its own node.

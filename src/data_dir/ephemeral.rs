@@ -10,7 +10,7 @@ use std::{
 };
 
 use anyhow::Context;
-use piecework_runtime::linux::{LinuxOptions, LinuxRuntime};
+use piecework_runtime::linux::{LinuxOptions, LinuxRuntime, privileges::can_mount};
 use tempfile::TempDir;
 
 use super::{
@@ -27,6 +27,8 @@ const LOCK_FILE: &str = "alive";
 const HISTORY_MARKER: &str = "records-history";
 /// Exists if the server belongs to `piecework with`, which keeps no claims.
 const DISPOSABLE_MARKER: &str = "disposable";
+/// Exists if the run can mount. Only a process that can too is able to clean up after it.
+const MOUNTS_MARKER: &str = "has-mounts";
 
 /// The locked working directory of a temporary server.
 pub struct EphemeralDir {
@@ -56,7 +58,11 @@ impl EphemeralDir {
         lock.lock().context("failed to lock the ephemeral server's directory")?;
         fs::rename(&temp_path, directory.path().join(LOCK_FILE))
             .context("failed to rename the ephemeral server's lock file")?;
-        Ok(Self { directory, _lock: lock })
+        let created = Self { directory, _lock: lock };
+        if can_mount() {
+            created.create_marker(MOUNTS_MARKER)?;
+        }
+        Ok(created)
     }
 
     /// Lets a later run archive the remaining attempts if this one is killed.
@@ -112,7 +118,10 @@ pub async fn collect_abandoned(base: &Path, history: &HistoryConfig) {
 /// Returns the abandoned directories, locked so that no other run cleans them up concurrently.
 fn find_abandoned(base: &Path) -> Vec<(PathBuf, File)> {
     // A run that exits normally removes its directory and then releases the lock.
-    open_locks(base).filter(|(path, lock)| lock.try_lock().is_ok() && path.exists()).collect()
+    open_locks(base)
+        .filter(|(path, _)| can_mount() || !path.join(MOUNTS_MARKER).exists())
+        .filter(|(path, lock)| lock.try_lock().is_ok() && path.exists())
+        .collect()
 }
 
 /// Returns whether a `piecework run` is in progress in `base`.
@@ -157,6 +166,7 @@ async fn remove(directory: &Path, history: &HistoryConfig) -> anyhow::Result<()>
             shim: "/proc/self/exe".into(),
             shim_args: vec!["shim".into()],
             cni: None,
+            lifetime: Default::default(),
             rlimits: Vec::new(),
         })?;
         if directory.join(HISTORY_MARKER).exists() {

@@ -33,6 +33,7 @@ pub async fn run(directory: &Path) -> anyhow::Result<()> {
         shim: std::env::current_exe()?,
         shim_args: vec![shim::COMMAND.into()],
         cni: None,
+        lifetime: Default::default(),
         rlimits: Vec::new(),
     })?;
     let sandbox = SandboxSpec {

@@ -8,7 +8,9 @@ use std::{
 };
 
 use anyhow::{Context, bail};
-use piecework_api::node_labels::{HOST_IMAGE_LABEL, ROOT_UID_LABEL};
+use piecework_api::node_labels::{
+    HOST_IMAGE_LABEL, HOST_PROCESSES_LABEL, ROOT_UID_LABEL, UNENFORCED_LIMITS_LABEL,
+};
 use piecework_client::clock::{Clock, SystemClock};
 use piecework_images::{ImageStore, host::HostImage, registry::RegistryConfig};
 use piecework_node::{
@@ -19,7 +21,7 @@ use piecework_node::{
 use piecework_runtime::{
     Rlimit, Runtime,
     cri::CriRuntime,
-    linux::{LinuxOptions, LinuxRuntime, cni::CniPaths},
+    linux::{Lifetime, LinuxOptions, LinuxRuntime, cni::CniPaths},
     rootless,
 };
 use tokio::time::{Instant, timeout_at};
@@ -31,6 +33,19 @@ const SYSTEMCTL_TIMEOUT: Duration = Duration::from_secs(5);
 /// The agent's `oom_score_adj`, the same as the kubelet's.
 const AGENT_OOM_SCORE: i32 = -999;
 
+/// The settings that only the embedded runtime has.
+pub struct EmbeddedOptions {
+    pub registries: RegistryConfig,
+    /// Lets Pods use the host's root filesystem as an image.
+    pub host_image: bool,
+    /// Lets Pods run host processes even if the agent is root.
+    pub host_processes: bool,
+    /// Replaces the built-in network.
+    pub cni: Option<CniPaths>,
+    pub rlimits: Vec<Rlimit>,
+    pub lifetime: Lifetime,
+}
+
 /// A node's container runtime and image source.
 pub struct NodeRuntime {
     pub runtime: Arc<dyn Runtime>,
@@ -39,11 +54,11 @@ pub struct NodeRuntime {
     cri: Option<Arc<CriRuntime>>,
     /// The mount point of the host image, if enabled.
     host_image: Option<PathBuf>,
+    host_processes: bool,
 }
 
 impl NodeRuntime {
-    /// Opens the selected runtime. `host_image` lets Pods use the host's root filesystem as an
-    /// image, and `cni` replaces the built-in network.
+    /// Opens the selected runtime.
     ///
     /// # Errors
     ///
@@ -53,16 +68,19 @@ impl NodeRuntime {
         choice: &RuntimeChoice,
         state_dir: &Path,
         image_dir: &Path,
-        registries: RegistryConfig,
-        host_image: bool,
-        cni: Option<CniPaths>,
-        rlimits: Vec<Rlimit>,
+        options: EmbeddedOptions,
     ) -> anyhow::Result<Self> {
+        let EmbeddedOptions { registries, host_image, host_processes, cni, rlimits, lifetime } =
+            options;
         lower_oom_score();
         let root = state_dir.join("runtime");
         match choice {
             RuntimeChoice::Cri(_) if host_image => bail!(
                 "--allow-host-image requires the embedded runtime and cannot be used with \
+                 --runtime cri=..."
+            ),
+            RuntimeChoice::Cri(_) if host_processes => bail!(
+                "--allow-host-processes requires the embedded runtime and cannot be used with \
                  --runtime cri=..."
             ),
             RuntimeChoice::Cri(_) if cni.is_some() => {
@@ -91,6 +109,7 @@ impl NodeRuntime {
                     embedded: None,
                     cri: Some(runtime),
                     host_image: None,
+                    host_processes,
                 })
             }
             RuntimeChoice::Embedded => {
@@ -101,9 +120,12 @@ impl NodeRuntime {
                     shim_args: vec!["shim".into()],
                     cni,
                     rlimits,
+                    lifetime,
                 })
                 .map_err(crate::doctor::suggest)?;
-                let mut images = ImageStore::open(image_dir)?.with_registries(registries);
+                let mut images = ImageStore::open(image_dir)?
+                    .with_registries(registries)
+                    .with_host_processes(allows_host_processes(host_processes));
                 let mount_point = data_dir::host_image_path(state_dir);
                 // Remove a mount left by an earlier process, since the host image may no longer be
                 // allowed.
@@ -131,6 +153,7 @@ impl NodeRuntime {
                     embedded: Some(embedded),
                     cri: None,
                     host_image,
+                    host_processes,
                 })
             }
         }
@@ -138,7 +161,10 @@ impl NodeRuntime {
 
     /// Returns the Node labels from which `submit` learns whether `--host` and `--here` can work.
     pub fn build_labels(&self) -> BTreeMap<String, String> {
-        build_node_labels(self.host_image.is_some())
+        let mut labels = build_node_labels(self.host_image.is_some(), self.host_processes);
+        let limits = self.embedded.as_ref().map(|runtime| runtime.list_unenforced_limits());
+        labels.insert(UNENFORCED_LIMITS_LABEL.into(), limits.unwrap_or_default().join("."));
+        labels
     }
 
     /// Completes a host shutdown, if one has begun, after the agent has stopped. `node_data` is the
@@ -197,14 +223,33 @@ impl NodeRuntime {
 }
 
 /// Like [`NodeRuntime::build_labels`], without opening a runtime.
-pub fn build_node_labels(host_image: bool) -> BTreeMap<String, String> {
-    // The first line maps root: `0 HOST_UID 1`.
-    let map = std::fs::read_to_string("/proc/self/uid_map").unwrap_or_default();
-    let root_uid = map.split_whitespace().nth(1).filter(|_| rootless::is_active());
+pub fn build_node_labels(host_image: bool, host_processes: bool) -> BTreeMap<String, String> {
     BTreeMap::from([
         (HOST_IMAGE_LABEL.to_owned(), host_image.to_string()),
-        (ROOT_UID_LABEL.to_owned(), root_uid.unwrap_or("0").to_owned()),
+        (HOST_PROCESSES_LABEL.to_owned(), allows_host_processes(host_processes).to_string()),
+        (ROOT_UID_LABEL.to_owned(), rootless::read_host_uid().to_string()),
     ])
+}
+
+/// Without root, a host process can reach no more than a Pod with a `hostPath` volume.
+fn allows_host_processes(is_requested: bool) -> bool {
+    is_requested || rootless::read_host_uid() != 0
+}
+
+/// Checks that the agent can run containers, unless it was asked to run `host_processes`.
+///
+/// # Errors
+///
+/// Fails with the missing privilege or kernel feature.
+pub fn check_privileges(host_processes: bool, lifetime: Lifetime) -> anyhow::Result<()> {
+    match piecework_runtime::check_privileges() {
+        Err(error) if !host_processes => return Err(crate::doctor::suggest(error)),
+        Err(_) if lifetime == Lifetime::Persistent => tracing::warn!(
+            "this node cannot run containers, only --host commands; see `piecework doctor`"
+        ),
+        _ => {}
+    }
+    Ok(())
 }
 
 /// Protects the agent from the OOM killer, which would otherwise kill it before any Guaranteed Pod

@@ -13,7 +13,7 @@
 //! | [`preview`] | Predictions for `piecework run --check` |
 //! | `worker` | One task per Pod, which executes the actions of the state machine |
 //! | `probes`, `eviction`, `node_status` | Probes and hooks; reclaiming resources; heartbeats |
-//! | `batch` | Starting the batch runner and reading its journal |
+//! | `launch`, `batch` | Starting the runner; reading a batch's journal |
 //! | `context`, [`host_shutdown`] | State shared by all workers; graceful node shutdown |
 //! | `history` | Reports of finished attempts to the Job history |
 //! | `volumes`, `images`, `logs`, `records` | Pod data on disk |
@@ -60,6 +60,7 @@ mod host;
 mod host_limitations;
 pub mod host_shutdown;
 mod images;
+mod launch;
 pub mod limits;
 mod logs;
 pub mod network;

@@ -1,45 +1,67 @@
 //! Builds each item's command from the runner's own arguments and environment.
 
 use std::{
-    ffi::{CString, OsString},
+    ffi::{CStr, CString, OsStr, OsString},
+    fs::File,
+    io::Read,
     os::{fd::BorrowedFd, unix::ffi::OsStrExt},
 };
 
-use piecework_runtime::shim::{find_executable, format_errno};
+use piecework_runtime::{
+    HostProcess,
+    shim::{DEFAULT_PATH, find_executable, format_errno},
+};
 
 use crate::{
-    plan::{LOADER_VARIABLES, Plan, PlannedItem, WITHHELD_PREFIX},
+    journal::ExitCause,
+    plan::{LOADER_VARIABLES, PLAN_VARIABLE, Plan, PlannedItem, WITHHELD_PREFIX},
     sys,
 };
 
+const SHELL: &CStr = c"/bin/sh";
+
+/// Why an item did not start.
+pub struct StartError {
+    pub cause: ExitCause,
+    pub message: String,
+}
+
+impl From<String> for StartError {
+    fn from(message: String) -> Self {
+        Self { cause: ExitCause::StartError, message }
+    }
+}
+
 /// A command whose arguments and variables may refer to an item's values.
 pub struct CommandTemplate {
-    arguments: Vec<String>,
+    arguments: Vec<Vec<u8>>,
     /// `NAME=value`.
-    variables: Vec<String>,
+    variables: Vec<Vec<u8>>,
 }
 
 impl CommandTemplate {
     /// Combines `arguments` with the environment of this process.
     pub fn capture(arguments: &[OsString]) -> Self {
-        let read = |(name, value): (OsString, OsString)| {
-            let name = name.to_string_lossy();
+        let read = |(key, value): (OsString, OsString)| {
+            let name = key.to_string_lossy();
             let value = match name.strip_prefix(WITHHELD_PREFIX) {
                 Some(original) if LOADER_VARIABLES.contains(&original) => return None,
+                _ if [PLAN_VARIABLE, HostProcess::FILES_VARIABLE].contains(&&*name) => return None,
                 _ if LOADER_VARIABLES.contains(&&*name) => {
                     std::env::var_os(format!("{WITHHELD_PREFIX}{name}")).unwrap_or(value)
                 }
                 _ => value,
             };
-            Some(format!("{name}={}", value.to_string_lossy()))
+            Some([key.as_bytes(), b"=", value.as_bytes()].concat())
         };
         CommandTemplate {
-            arguments: arguments.iter().map(|text| text.to_string_lossy().into_owned()).collect(),
+            arguments: arguments.iter().map(|text| text.as_bytes().to_vec()).collect(),
             variables: std::env::vars_os().filter_map(read).collect(),
         }
     }
 
-    /// Starts `item` with the given stdout and stderr, and returns its PID.
+    /// Starts the command, for `item` if it is part of a batch, and returns its PID. Without
+    /// `outputs`, it inherits stdout and stderr.
     ///
     /// # Errors
     ///
@@ -47,20 +69,49 @@ impl CommandTemplate {
     pub fn spawn(
         &self,
         plan: &Plan,
-        item: &PlannedItem,
-        outputs: [BorrowedFd<'_>; 2],
-    ) -> Result<i32, String> {
-        let substitute = |texts: &[String]| -> Result<Vec<CString>, String> {
-            texts.iter().map(|text| to_c_string(plan.substitute(text, item))).collect()
+        item: Option<&PlannedItem>,
+        outputs: Option<[BorrowedFd<'_>; 2]>,
+    ) -> Result<i32, StartError> {
+        let substitute = |bytes: &Vec<u8>| match (str::from_utf8(bytes), item) {
+            (Ok(text), Some(item)) => to_c_string(plan.substitute(text, item)),
+            _ => to_c_string(bytes.as_slice()),
         };
-        let (arguments, variables) = (substitute(&self.arguments)?, substitute(&self.variables)?);
+        let mut arguments: Vec<_> =
+            self.arguments.iter().map(substitute).collect::<Result<_, _>>()?;
+        let variables: Vec<_> = self.variables.iter().map(substitute).collect::<Result<_, _>>()?;
         let name = arguments.first().and_then(|name| name.to_str().ok());
-        let path = variables.iter().find_map(|text| text.to_str().ok()?.strip_prefix("PATH="));
-        let program = find_executable(name.unwrap_or_default(), path.unwrap_or_default())?;
+        let path = variables.iter().find_map(|text| text.as_bytes().strip_prefix(b"PATH="));
+        let path = path.map_or(DEFAULT_PATH.into(), String::from_utf8_lossy);
+        let cause =
+            if plan.is_command { ExitCause::ProgramNotFound } else { ExitCause::StartError };
+        let program = find_executable(name.unwrap_or_default(), &path)
+            .map_err(|message| StartError { cause, message })?;
         let program = to_c_string(program.as_os_str().as_bytes())?;
-        sys::spawn(&program, &arguments, &variables, outputs)
-            .map_err(|error| format!("exec {program:?}: {}", format_errno(&error)))
+        let spawn = |program, arguments: &[CString]| {
+            sys::spawn(program, arguments, &variables, outputs, plan.has_terminal)
+        };
+        match spawn(&program, &arguments) {
+            Err(error)
+                if plan.is_command
+                    && error.raw_os_error() == Some(libc::ENOEXEC)
+                    && is_text(&program) =>
+            {
+                // A shell runs a script without `#!` itself.
+                arguments.splice(..1, [SHELL.to_owned(), program.clone()]);
+                spawn(SHELL, &arguments).map_err(|_| error)
+            }
+            result => result,
+        }
+        .map_err(|error| format!("exec {program:?}: {}", format_errno(&error)).into())
     }
+}
+
+/// Tells a script from a program for another architecture.
+fn is_text(path: &CStr) -> bool {
+    let mut start = [0; 80];
+    let count =
+        File::open(OsStr::from_bytes(path.to_bytes())).and_then(|mut file| file.read(&mut start));
+    count.is_ok_and(|count| !start[..count].contains(&0))
 }
 
 fn to_c_string(text: impl Into<Vec<u8>>) -> Result<CString, String> {

@@ -1,12 +1,42 @@
-//! Files that describe the whole container, which the runner reads after each item.
+//! Finds the runner's files, and reads those that describe the whole container.
 
-use std::{fs::File, os::unix::fs::FileExt};
+use std::{
+    collections::BTreeMap,
+    fs::File,
+    io,
+    os::unix::fs::FileExt,
+    path::{Path, PathBuf},
+};
 
-use crate::journal::MAX_MESSAGE_LENGTH;
+use nix::fcntl::{FcntlArg, FdFlag, fcntl};
+use piecework_runtime::HostProcess;
+
+use crate::{DIRECTORY, journal::MAX_MESSAGE_LENGTH};
 
 /// The files with an `oom_kill` counter on cgroup v2 and v1.
 const OOM_COUNTER_PATHS: [&str; 2] =
     ["/sys/fs/cgroup/memory.events", "/sys/fs/cgroup/memory/memory.oom_control"];
+
+/// The paths of the descriptors that a host process was given, by name. Empty in a container.
+pub struct PassedFiles(BTreeMap<String, PathBuf>);
+
+impl PassedFiles {
+    /// Finds the descriptors, and keeps items from inheriting them.
+    pub fn take() -> Self {
+        let list = std::env::var(HostProcess::FILES_VARIABLE).unwrap_or_default();
+        let take = |entry: &str| {
+            let (name, descriptor) = entry.split_once('=')?;
+            fcntl(descriptor.parse().ok()?, FcntlArg::F_SETFD(FdFlag::FD_CLOEXEC)).ok()?;
+            Some((name.to_owned(), Path::new("/proc/self/fd").join(descriptor)))
+        };
+        Self(list.split(',').filter_map(take).collect())
+    }
+
+    /// Returns the path of a file that is either passed or mounted.
+    pub fn locate(&self, name: &str) -> PathBuf {
+        self.0.get(name).cloned().unwrap_or_else(|| Path::new(DIRECTORY).join(name))
+    }
+}
 
 /// Detects OOM kills. On cgroup v1, the runner can outlive the victim, and the next item must not
 /// be blamed.
@@ -17,8 +47,11 @@ pub struct OomCounter {
 
 impl OomCounter {
     /// Returns `None` if the container has no memory cgroup.
-    pub fn open() -> Option<Self> {
-        let file = OOM_COUNTER_PATHS.into_iter().find_map(|path| File::open(path).ok())?;
+    pub fn open(files: &PassedFiles) -> Option<Self> {
+        let file = match files.0.is_empty() {
+            true => OOM_COUNTER_PATHS.into_iter().find_map(|path| File::open(path).ok())?,
+            false => File::open(files.0.get(HostProcess::OOM_FILE)?).ok()?,
+        };
         Some(OomCounter { initial: read_oom_kills(&file)?, file })
     }
 
@@ -37,8 +70,18 @@ pub struct TerminationMessage(File);
 
 impl TerminationMessage {
     /// Returns `None` if the file is missing or read-only.
-    pub fn open(path: &str) -> Option<Self> {
+    pub fn open(files: &PassedFiles, path: Option<&str>) -> Option<Self> {
+        let path = files.0.get(HostProcess::MESSAGE_FILE).cloned().or(path.map(PathBuf::from))?;
         File::options().read(true).write(true).open(path).ok().map(Self)
+    }
+
+    /// Writes a message to the empty file.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the write does.
+    pub fn write(&self, message: &str) -> io::Result<()> {
+        self.0.write_all_at(message.as_bytes(), 0)
     }
 
     /// Returns the message, and clears it for the next item.

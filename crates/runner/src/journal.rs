@@ -9,7 +9,7 @@ use std::{
     io::{self, Write},
     ops::Range,
     os::unix::fs::FileExt,
-    path::Path,
+    path::{Path, PathBuf},
 };
 
 use jiff::Timestamp;
@@ -28,6 +28,8 @@ pub const OUTPUT_FILE: &str = "output";
 pub const MAX_MESSAGE_LENGTH: usize = 4096;
 /// The longest line of the journal, which allows for a message of JSON escapes.
 pub const MAX_RECORD_BYTES: u64 = 32 << 10;
+/// Starts a termination message that the runner has written.
+const CAUSE_HEADER: &str = "piecework.dev/exit-cause: ";
 /// Output that is no longer needed is freed once it reaches this many bytes.
 const MIN_FREED_BYTES: u64 = 1 << 20;
 
@@ -60,10 +62,32 @@ pub struct ItemExit {
 }
 
 impl ItemExit {
+    /// Adds an incident. If the item has already failed, that remains the cause.
+    pub(crate) fn add(&mut self, incident: &Incident) {
+        if self.has_succeeded() {
+            (self.cause, self.code) = (incident.cause, incident.fails_item.into());
+        }
+        self.append_message(&incident.message);
+    }
+
+    pub(crate) fn append_message(&mut self, text: &str) {
+        if !self.message.is_empty() && !text.is_empty() {
+            self.message.push('\n');
+        }
+        self.message.push_str(text);
+    }
+
     /// Returns whether the item exited with 0 in time.
     pub fn has_succeeded(&self) -> bool {
-        self.cause == ExitCause::Exited && self.code == 0
+        self.cause.is_own_exit() && self.code == 0
     }
+}
+
+/// Work that was cut short or misplaced, which an item's own exit code does not show.
+pub(crate) struct Incident {
+    pub cause: ExitCause,
+    pub message: String,
+    pub fails_item: bool,
 }
 
 /// Why an item ended.
@@ -73,6 +97,48 @@ pub enum ExitCause {
     Exited,
     TimedOut,
     StartError,
+    /// Like `StartError`, for a command whose program is missing or not executable.
+    ProgramNotFound,
+    /// It exited with 0, but processes that it had started were killed.
+    ChildrenKilled,
+    /// It exited with 0, but wrote files beside the caller's directory.
+    StrayFiles,
+}
+
+impl ExitCause {
+    /// Returns whether the program ran and ended before its timeout.
+    pub fn is_own_exit(self) -> bool {
+        !matches!(self, Self::TimedOut | Self::StartError | Self::ProgramNotFound)
+    }
+
+    /// Returns the reason for a container's status or an attempt.
+    pub fn to_reason(self, exit_code: i32) -> &'static str {
+        match self {
+            Self::Exited if exit_code == 0 => "Completed",
+            Self::Exited => "Error",
+            Self::TimedOut => "DeadlineExceeded",
+            Self::StartError => "StartError",
+            Self::ProgramNotFound => "ProgramNotFound",
+            Self::ChildrenKilled => "ChildrenKilled",
+            Self::StrayFiles => "StrayFiles",
+        }
+    }
+
+    /// Builds the termination message through which an item without a journal reports this cause.
+    pub fn encode(self, message: &str) -> String {
+        // The runtime keeps the last 4,096 bytes, and a character has up to four.
+        let message: String = message.chars().take(1000).collect();
+        format!("{CAUSE_HEADER}{}\n{message}", serde_json::json!(self))
+    }
+
+    /// Reverses [`Self::encode`]. Any other message is the program's own.
+    pub fn decode(text: &str) -> (Self, &str) {
+        let parse = || {
+            let (cause, message) = text.strip_prefix(CAUSE_HEADER)?.split_once('\n')?;
+            Some((serde_json::from_str(cause).ok()?, message))
+        };
+        parse().unwrap_or((Self::Exited, text))
+    }
 }
 
 /// Frees a range of the output file if it is large enough, and returns the offset of the first byte
@@ -98,14 +164,14 @@ pub struct JournalWriter {
 }
 
 impl JournalWriter {
-    /// Opens the empty files in `directory`. See [`crate::plan::Plan::max_output_bytes`].
+    /// Opens the empty files that `locate` finds by name. See [`crate::plan::Plan::max_output_bytes`].
     ///
     /// # Errors
     ///
     /// Fails if a file cannot be opened.
-    pub fn open(directory: &Path, max_output_bytes: u64) -> io::Result<Self> {
+    pub fn open(locate: impl Fn(&str) -> PathBuf, max_output_bytes: u64) -> io::Result<Self> {
         let open = |name| {
-            let path = directory.join(name);
+            let path = locate(name);
             File::options().write(true).open(&path).map_err(crate::add_path(&path))
         };
         let (journal, output) = (open(JOURNAL_FILE)?, open(OUTPUT_FILE)?);

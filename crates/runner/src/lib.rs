@@ -1,21 +1,29 @@
-//! The batch runner: a container's first process, which runs items one after the other (ADR 0050).
+//! The runner: the first process of a command or a batch, which supervises each item's process tree
+//! (ADRs 0050 and 0054).
 //!
 //! The node agent copies its own executable with [`install`] and mounts the copy under
 //! [`DIRECTORY`], together with a [`plan`] and the files of the [`journal`]. The runner has the
 //! container's privileges and no others, so the agent does not trust what it writes.
 //!
-//! The runner exits with 0 if all items succeeded, and otherwise with 1. If an item is interrupted
-//! by the stop signal or runs out of memory, the runner instead exits with that item's code and
-//! records no result, because only the agent knows the reason.
+//! On the host, the runner is the agent's own executable and gets those files as descriptors.
+//!
+//! A single item needs no journal: the runner exits with its code. A batch exits with 0 if all
+//! items succeeded, and otherwise with 1. If an item is interrupted by the stop signal or runs out
+//! of memory, the runner instead exits with that item's code and records no result, because only
+//! the agent knows the reason.
 
-mod children;
 mod command;
 mod container_files;
 pub mod install;
 pub mod journal;
+mod leftovers;
+mod output;
 pub mod plan;
 mod run;
+mod stray_files;
+mod supervisor;
 mod sys;
+mod terminal;
 
 use std::{
     ffi::OsString,
@@ -23,18 +31,18 @@ use std::{
 };
 
 /// The first argument that makes the binary a runner. The items' command follows it.
-pub const COMMAND: &str = "batch-runner";
+pub const COMMAND: &str = "item-runner";
 /// Where the runner's files are mounted. Mount points in `/dev` leave the image unmodified.
 pub const DIRECTORY: &str = "/dev/piecework";
 
-/// Runs the batch and returns the exit code, or `None` if `arguments` select another command.
+/// Runs the items and returns the exit code, or `None` if `arguments` select another command.
 ///
 /// Call this first in `main`, with all arguments and before any thread is spawned.
 pub fn dispatch(arguments: &[OsString]) -> Option<u8> {
     let [_, mode, command @ ..] = arguments else { return None };
     (mode == COMMAND).then(|| {
-        run::run_batch(command).unwrap_or_else(|error| {
-            let _ = writeln!(io::stderr(), "piecework: cannot run the batch: {error}");
+        run::run(command).unwrap_or_else(|error| {
+            let _ = writeln!(io::stderr(), "piecework: cannot run the command: {error}");
             1
         })
     })

@@ -4,12 +4,18 @@
 //! differ between items, and starts the runner with them. The plan has only those values, so no
 //! Secret is written to it.
 
-use std::{fs, io, path::Path, time::Duration};
+use std::{
+    fs, io,
+    path::{Path, PathBuf},
+    time::Duration,
+};
 
 use serde::{Deserialize, Serialize};
 
 /// The name of the file that holds the [`Plan`] as JSON.
 pub const PLAN_FILE: &str = "plan.json";
+/// The variable that holds the [`Plan`] instead, if there is no batch.
+pub const PLAN_VARIABLE: &str = "PIECEWORK_RUNNER_PLAN";
 /// Variables that would affect the runner's own dynamic loader. The agent passes them with
 /// [`WITHHELD_PREFIX`], and the runner restores them for each item.
 pub const LOADER_VARIABLES: [&str; 3] = ["LD_PRELOAD", "LD_AUDIT", "LD_DEBUG"];
@@ -20,7 +26,7 @@ pub const WITHHELD_PREFIX: &str = "PIECEWORK_ITEM_";
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Plan {
-    /// In the order in which they run.
+    /// In the order in which they run. Empty if the command runs once, without a batch.
     pub items: Vec<PlannedItem>,
     /// This text, followed by the digit `n`, refers to an item's `n`th value.
     pub reference_prefix: String,
@@ -31,6 +37,16 @@ pub struct Plan {
     /// Only this many of the last bytes of an item's log records are kept.
     pub max_output_bytes: u64,
     pub termination_message_path: Option<String>,
+    /// Follows the rules of a shell instead of a container's: signals reach all of an item's
+    /// processes, and those that outlive the first one get the grace period to finish.
+    pub is_command: bool,
+    pub umask: Option<u32>,
+    /// The working directory, if it is the only part of its parents that outlives the container.
+    pub caller_directory: Option<PathBuf>,
+    /// Whether stdio is a terminal, which the item is to control.
+    pub has_terminal: bool,
+    /// Delays the start until a client has attached to the terminal.
+    pub awaits_client: bool,
 }
 
 /// One item of a [`Plan`].
@@ -43,15 +59,14 @@ pub struct PlannedItem {
 }
 
 impl Plan {
-    /// Reads the plan in `directory`.
+    /// Reads a plan file.
     ///
     /// # Errors
     ///
     /// Fails if the file is missing or malformed.
-    pub fn load(directory: &Path) -> io::Result<Self> {
-        let path = directory.join(PLAN_FILE);
-        let read = || -> io::Result<Self> { Ok(serde_json::from_slice(&fs::read(&path)?)?) };
-        read().map_err(crate::add_path(&path))
+    pub fn load(path: &Path) -> io::Result<Self> {
+        let read = || -> io::Result<Self> { Ok(serde_json::from_slice(&fs::read(path)?)?) };
+        read().map_err(crate::add_path(path))
     }
 
     /// Replaces the references in `text` with the values of `item`, which are not searched again.

@@ -17,7 +17,8 @@ use std::{
 use nix::sys::signal::SigSet;
 
 /// Starts a program as a session leader with default signal handling, like a container's first
-/// process. `std::process::Command` has no safe way to do either.
+/// process. `std::process::Command` has no safe way to do either. With `takes_terminal`, stdin
+/// becomes its controlling terminal.
 ///
 /// # Errors
 ///
@@ -26,7 +27,8 @@ pub fn spawn(
     program: &CStr,
     arguments: &[CString],
     variables: &[CString],
-    [stdout, stderr]: [BorrowedFd<'_>; 2],
+    outputs: Option<[BorrowedFd<'_>; 2]>,
+    takes_terminal: bool,
 ) -> io::Result<i32> {
     const FLAGS: c_short = libc::POSIX_SPAWN_SETSID
         | (libc::POSIX_SPAWN_SETSIGMASK | libc::POSIX_SPAWN_SETSIGDEF) as c_short;
@@ -34,14 +36,26 @@ pub fn spawn(
         texts.iter().map(|text| text.as_ptr().cast_mut()).chain([null_mut()]).collect()
     };
     let (argv, envp, mut pid) = (to_pointers(arguments), to_pointers(variables), 0);
+    let [stdout, stderr] = outputs.map_or([1, 2], |outputs| outputs.map(|fd| fd.as_raw_fd()));
     // SAFETY: both structures are initialized before use and destroyed once. The pointer arrays end
     // in null, and their strings outlive the call.
     let error = unsafe {
         let (mut actions, mut attributes) = (zeroed(), zeroed());
         let errors = [
             libc::posix_spawn_file_actions_init(&mut actions),
-            libc::posix_spawn_file_actions_adddup2(&mut actions, stdout.as_raw_fd(), 1),
-            libc::posix_spawn_file_actions_adddup2(&mut actions, stderr.as_raw_fd(), 2),
+            libc::posix_spawn_file_actions_adddup2(&mut actions, stdout, 1),
+            libc::posix_spawn_file_actions_adddup2(&mut actions, stderr, 2),
+            match takes_terminal {
+                // A session leader acquires the first terminal that it opens.
+                true => libc::posix_spawn_file_actions_addopen(
+                    &mut actions,
+                    0,
+                    c"/proc/self/fd/1".as_ptr(),
+                    libc::O_RDWR,
+                    0,
+                ),
+                false => 0,
+            },
             libc::posix_spawnattr_init(&mut attributes),
             libc::posix_spawnattr_setsigmask(&mut attributes, SigSet::empty().as_ref()),
             libc::posix_spawnattr_setsigdefault(&mut attributes, SigSet::all().as_ref()),
@@ -99,6 +113,12 @@ pub fn try_reap() -> io::Result<Option<ReapedChild>> {
 pub fn send_signal(pid: i32, signal: i32) -> bool {
     // SAFETY: `kill` has no memory effects.
     unsafe { libc::kill(pid, signal) == 0 }
+}
+
+/// Gives up the controlling terminal on stdin, which sends SIGHUP and SIGCONT to this process.
+pub fn release_terminal() {
+    // SAFETY: this request takes no argument.
+    unsafe { libc::ioctl(libc::STDIN_FILENO, libc::TIOCNOTTY) };
 }
 
 /// A shared object in this process.

@@ -29,6 +29,7 @@ async fn main() {
         shim: shim.into(),
         shim_args: vec!["shim".into()],
         cni: None,
+        lifetime: Default::default(),
         rlimits: Vec::new(),
     };
     let runtime = LinuxRuntime::open(options).unwrap();

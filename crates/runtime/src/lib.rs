@@ -29,6 +29,7 @@
 //!     shim_args: vec![shim::COMMAND.into()],
 //!     cni: None,
 //!     rlimits: vec!["nofile=20000".parse()?],
+//!     lifetime: Default::default(),
 //! })?;
 //! println!("{} sandboxes", runtime.list().await?.len());
 //! # Ok(())
@@ -67,7 +68,8 @@ pub use linux::{containers::rlimits::ParseRlimitError, privileges::check_privile
 use packet_filter::PacketFilter;
 pub use session::{Duplex, ExecSpec, Input, Output, Process, Terminal};
 pub use spec::{
-    ContainerSpec, Mount, Propagation, Resources, Rlimit, SandboxSpec, Seccomp, Security,
+    ContainerSpec, HostProcess, Mount, Propagation, Resources, Rlimit, SandboxSpec, Seccomp,
+    Security,
 };
 pub use status::{
     ContainerState, ContainerStats, ContainerStatus, Exit, ExitUsage, SandboxStatus, SandboxUsage,

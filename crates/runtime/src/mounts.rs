@@ -1,5 +1,9 @@
-//! Parses the mount table, `/proc/self/mountinfo`. See proc(5).
+//! Reads the mount table, `/proc/self/mountinfo`, and removes mounts from it. See proc(5).
 
+use nix::{
+    errno::Errno,
+    mount::{MntFlags, umount2},
+};
 use std::{
     fs, io,
     os::{
@@ -30,6 +34,16 @@ pub struct MountEntry {
 /// Fails if the mount table cannot be read.
 pub fn list() -> io::Result<Vec<MountEntry>> {
     Ok(parse(&read_mountinfo()?).collect())
+}
+
+/// Lazily unmounts `path`. Succeeds if nothing is mounted there, as after a reboot.
+pub(crate) fn detach(path: &Path) -> nix::Result<()> {
+    match umount2(path, MntFlags::MNT_DETACH) {
+        Err(Errno::EINVAL | Errno::ENOENT) => Ok(()),
+        // A seccomp filter denies the call before the kernel looks at the path.
+        Err(Errno::EPERM) if !path.exists() => Ok(()),
+        result => result,
+    }
 }
 
 /// Reads the mount table lossily, because any mount point may be invalid UTF-8.

@@ -4,7 +4,11 @@
 //! lookups outside the image. Fields have defaults, so that records from older versions stay
 //! readable.
 
-use std::{collections::BTreeMap, path::PathBuf};
+use std::{
+    collections::BTreeMap,
+    ffi::CString,
+    path::{Path, PathBuf},
+};
 
 use serde::{Deserialize, Serialize};
 
@@ -33,6 +37,8 @@ pub struct SandboxSpec {
     pub host_pid: bool,
     /// Uses the host's System V IPC and POSIX message queues.
     pub host_ipc: bool,
+    /// Creates only a cgroup. Every container must be a [`HostProcess`].
+    pub host_processes: bool,
     /// Shares one PID namespace among the containers. Ignored with `host_pid`.
     pub share_processes: bool,
     /// Shares `/dev/shm` and the `/etc` files among all containers and their restarts. With
@@ -119,9 +125,50 @@ pub struct ContainerSpec {
     /// with it.
     #[serde(rename = "sees_processes_of")]
     pub target_container: Option<String>,
+    /// Treats the program as a shell would: partial lines are logged at once, and a terminal with
+    /// `stdin_once` hangs up when its client leaves. See also [`Self::find_caller_directory`].
+    pub is_command: bool,
+    /// Runs the program on the host itself. Layers, mounts and `security` then do not apply.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub host: Option<HostProcess>,
+}
+
+/// The settings of a program that has a cgroup, but no namespaces or root filesystem (ADR 0054).
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct HostProcess {
+    /// Files to pass as open descriptors, by name. See [`Self::FILES_VARIABLE`].
+    pub files: Vec<(String, PathBuf)>,
+    /// Further `NAME=value` entries that are not UTF-8.
+    pub binary_env: Vec<CString>,
+    /// Soft limits by [`Rlimit::kind`], capped at the node's hard limits. `rlimits` overrides them.
+    pub soft_limits: Vec<(String, u64)>,
+    /// The node's CDI devices that are not allocated to this process.
+    pub withheld_devices: Devices,
+}
+
+impl HostProcess {
+    /// Lists the passed descriptors as `NAME=FD`, separated by commas.
+    pub const FILES_VARIABLE: &str = "PIECEWORK_RUNNER_FILES";
+    /// The name of the descriptor for the termination message.
+    pub const MESSAGE_FILE: &str = "message";
+    /// The name of the descriptor with the cgroup's `oom_kill` counter, if there is a cgroup.
+    pub const OOM_FILE: &str = "oom";
+    /// Sent when the shim dies. Unlike SIGKILL, it lets the process end its descendants.
+    pub const ORPHANED_SIGNAL: nix::sys::signal::Signal = nix::sys::signal::Signal::SIGPWR;
 }
 
 impl ContainerSpec {
+    /// Returns a command's working directory if it is mounted from the same path on the host.
+    ///
+    /// The directories that exist only to hold that mount are read-only, and in rootless mode the
+    /// command keeps the user's groups.
+    pub fn find_caller_directory(&self) -> Option<&Path> {
+        let directory = Path::new(&self.working_dir);
+        let matches = |mount: &Mount| mount.source == directory && mount.target == self.working_dir;
+        (self.is_command && self.mounts.iter().any(matches)).then_some(directory)
+    }
+
     /// Returns a copy whose environment and groups include those of its devices.
     pub(crate) fn merge_device_edits(&self) -> Self {
         let mut merged = self.clone();

@@ -66,6 +66,7 @@ const SERVER_AND_AGENT: &[Heading] = &[
             "image-gc-high-threshold",
             "image-gc-low-threshold",
             "allow-host-image",
+            "allow-host-processes",
         ],
     ),
 ];

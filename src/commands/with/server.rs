@@ -89,6 +89,7 @@ fn build_config(options: WithOptions, base: &Path, directory: &Path) -> ControlP
         run_agent: true,
         registries: options.registries.to_config(),
         host_image: options.allow_host_image,
+        host_processes: options.allow_host_processes,
         rlimits: options.default_ulimit,
         cdi_spec_dirs: options.devices.cdi_spec_dir,
         device_lock_dir: Some(data_dir::device_lock_path(base)),

@@ -1,10 +1,8 @@
 //! Pods that run several items in one container (ADR 0050).
 //!
-//! `launch` makes the runner the container's command. `reader` turns the runner's journal into
-//! attempts, whose logs `output` compresses. `tracker` reports them to the history and returns the
-//! progress for the Pod's status.
+//! `reader` turns the runner's journal into attempts, whose logs `output` compresses. `tracker`
+//! reports them to the history and returns the progress for the Pod's status.
 
-pub mod launch;
 pub mod output;
 mod reader;
 #[cfg(test)]

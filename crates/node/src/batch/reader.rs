@@ -24,7 +24,7 @@ use piecework_runner::{
     journal::{
         ExitCause, ItemExit, JOURNAL_FILE, MAX_RECORD_BYTES, OUTPUT_FILE, Record, free_output,
     },
-    plan::Plan,
+    plan::{PLAN_FILE, Plan},
 };
 
 use super::output::ItemOutput;
@@ -60,7 +60,7 @@ impl JournalReader {
     ///
     /// Fails with `NotFound` if the container was never created.
     pub fn open(directory: &Path) -> io::Result<Self> {
-        let plan = Plan::load(directory)?;
+        let plan = Plan::load(&directory.join(PLAN_FILE))?;
         let mut options = File::options();
         // A lease on a file would otherwise block the call.
         options.read(true).write(true).custom_flags(libc::O_NOFOLLOW | libc::O_NONBLOCK);
@@ -102,7 +102,7 @@ impl JournalReader {
                 self.describe_running(add_exit(identity, &exit), exit.output_end)?;
             self.finished_output.end = output.range.end;
             self.finish_running(exit.has_succeeded(), attempt.finished_at);
-            if exit.cause == ExitCause::StartError {
+            if matches!(exit.cause, ExitCause::StartError | ExitCause::ProgramNotFound) {
                 attempt.started_at = None;
             }
             if exit.is_output_lost {
@@ -192,16 +192,11 @@ impl JournalReader {
 }
 
 fn add_exit(identity: &Attempt, exit: &ItemExit) -> Attempt {
-    let (reason, message) = match exit.cause {
-        ExitCause::Exited if exit.code == 0 => ("Completed", &*exit.message),
-        ExitCause::Exited => ("Error", &*exit.message),
-        ExitCause::StartError => ("StartError", &*exit.message),
-        ExitCause::TimedOut => ("DeadlineExceeded", TIMEOUT_MESSAGE),
-    };
+    let message = if exit.cause == ExitCause::TimedOut { TIMEOUT_MESSAGE } else { &exit.message };
     Attempt {
         finished_at: to_timestamp(exit.time),
         exit_code: Some(exit.code.into()),
-        reason: reason.to_owned(),
+        reason: exit.cause.to_reason(exit.code.into()).to_owned(),
         message: truncate(message, STATUS_TEXT_BYTES).to_owned(),
         failed: !exit.has_succeeded(),
         cpu_microseconds: exit.cpu_microseconds.filter(|time| *time <= MAX_USAGE),

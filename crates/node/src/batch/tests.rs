@@ -16,8 +16,9 @@ use piecework_runner::{
     plan::{Plan, PlannedItem},
 };
 
-use super::{launch::create_files, tracker::BatchTracker};
+use super::tracker::BatchTracker;
 use crate::history::{Report, reporter::Reporter, tests::Fixture};
+use crate::launch::create_files;
 
 const MAX_OUTPUT_BYTES: u64 = 2 << 20;
 
@@ -41,7 +42,7 @@ impl Batch {
         create_files(&directory, &plan).unwrap();
         Batch {
             reporter: server.open_reporter(1 << 20),
-            writer: JournalWriter::open(&directory, MAX_OUTPUT_BYTES).unwrap(),
+            writer: JournalWriter::open(|name| directory.join(name), MAX_OUTPUT_BYTES).unwrap(),
             tracker: BatchTracker::new(directory.clone()),
             server,
             directory,

@@ -42,7 +42,7 @@ pub struct Context {
     pub clock: Arc<dyn Clock>,
     pub recorder: Recorder,
     pub history: Reporter,
-    /// The command that starts the batch runner, which is installed for the first batch.
+    /// The command that starts the runner in a container. It is installed on first use.
     pub runner_command: OnceCell<Vec<String>>,
     pub paths: Paths,
     /// Backing storage for volumes populated from API objects.

@@ -146,6 +146,21 @@ impl DeviceManager {
         Ok(edits::build_runtime_devices(&devices))
     }
 
+    /// Returns the names and nodes of all devices except `allocated`.
+    pub fn list_others(&self, allocated: &Devices) -> Devices {
+        let inventory = &self.lock().inventory;
+        let mut others = Devices::default();
+        for device in inventory.count().keys().flat_map(|kind| inventory.devices(kind)) {
+            if !allocated.names.contains(&device.id.name) {
+                // Merging would drop nodes that have the same path in a container.
+                let Devices { names, nodes, .. } = edits::build_runtime_devices(&[device]);
+                others.names.extend(names);
+                others.nodes.extend(nodes);
+            }
+        }
+        others
+    }
+
     async fn allocate(
         &self,
         uid: &str,

@@ -77,7 +77,9 @@ impl StoppedNode<'_> {
                 continue;
             };
             let was_stopped = pod.as_ref().is_none_or(spec::is_deleted)
-                || matches!(status.state, ContainerState::Running { .. });
+                || matches!(status.state, ContainerState::Running { .. })
+// Its shim kills it when the run dies.
+|| (exit.signal == Some(SIGKILL) && !exit.oom_killed);
             let identity = attempt::build_identity(&job_pod, name, container, restart);
             let report = job_pod.build_report(add_exit(identity, &exit, was_stopped));
             let log = build_log_path(&log_directory, name, restart);

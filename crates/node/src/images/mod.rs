@@ -34,7 +34,7 @@ impl Images {
     pub async fn get(&self, reference: &str) -> Result<Option<Image>, Error> {
         match self {
             Images::Store(store) => store.get(reference).await,
-            Images::Runtime(_) if host::is_host_image(reference) => Ok(None),
+            Images::Runtime(_) if host::is_reserved(reference) => Ok(None),
             Images::Runtime(runtime) => {
                 // An image ID must not be normalized as a reference.
                 let name = Reference::parse(reference)?.to_string();
@@ -53,10 +53,9 @@ impl Images {
     pub async fn pull_with(&self, reference: &str, keyring: Keyring) -> Result<Image, Error> {
         match self {
             Images::Store(store) => store.pull_with(reference, keyring).await,
-            Images::Runtime(_) if host::is_host_image(reference) => Err(Error::Invalid(format!(
-                "the image {} requires the embedded runtime",
-                host::NAME
-            ))),
+            Images::Runtime(_) if host::is_reserved(reference) => {
+                Err(Error::Invalid(format!("the image {reference} requires the embedded runtime")))
+            }
             Images::Runtime(runtime) => {
                 let parsed = Reference::parse(reference)?;
                 let credentials = keyring.resolve(&parsed.registry, &parsed.repository).await;

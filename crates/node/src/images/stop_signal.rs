@@ -1,6 +1,7 @@
 //! Determines the signal used to stop a container gracefully.
 
-use k8s_openapi::api::core::v1::Container;
+use k8s_openapi::api::core::v1::{Container, Pod};
+use piecework_api::extensions::STOP_SIGNAL_ANNOTATION;
 use piecework_images::ImageConfig;
 
 use super::Images;
@@ -35,6 +36,11 @@ pub async fn resolve(images: &Images, container: Option<&Container>, image: Opti
 pub fn select(container: &Container, image: &ImageConfig) -> i32 {
     let of_image = || parse_signal(image.stop_signal.as_deref()?);
     find_configured(container).or_else(of_image).unwrap_or(SIGTERM)
+}
+
+/// Returns the signal that a client has passed on to the Pod's command.
+pub fn find_requested(pod: &Pod) -> Option<i32> {
+    parse_signal(pod.metadata.annotations.as_ref()?.get(STOP_SIGNAL_ANNOTATION)?)
 }
 
 fn find_configured(container: &Container) -> Option<i32> {

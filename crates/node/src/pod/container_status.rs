@@ -11,6 +11,7 @@ use k8s_openapi::{
     apimachinery::pkg::apis::meta::v1::Time,
 };
 use piecework_api::{text::truncate, time::truncate_to_seconds};
+use piecework_runner::journal::ExitCause;
 use piecework_runtime::Exit;
 
 use super::{
@@ -294,15 +295,10 @@ pub fn describe_exit(exit: &Exit) -> (&'static str, Option<String>) {
         Some(error) => ("StartError", Some(error.clone())),
         None if exit.lost => ("ContainerStatusUnknown", Some(LOST_MESSAGE.to_owned())),
         None => {
-            let reason = match exit.exit_code {
-                _ if exit.oom_killed => "OOMKilled",
-                0 => "Completed",
-                _ => "Error",
-            };
-            (
-                reason,
-                (!exit.termination_message.is_empty()).then(|| exit.termination_message.clone()),
-            )
+            let (cause, message) = ExitCause::decode(&exit.termination_message);
+            let reason =
+                if exit.oom_killed { "OOMKilled" } else { cause.to_reason(exit.exit_code) };
+            (reason, (!message.is_empty()).then(|| message.to_owned()))
         }
     }
 }

@@ -6,6 +6,7 @@ use k8s_openapi::api::core::v1::{
 };
 pub use piecework_api::pod::{has_terminated, phase};
 use piecework_api::{defaults::TERMINATION_GRACE_PERIOD_SECONDS, time::truncate_to_seconds};
+use piecework_api::{extensions::COMMAND_ANNOTATION, host_process::is_host_process};
 
 /// A `restartPolicy` value (spec/jobs.md 9.3).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -257,8 +258,20 @@ pub fn grace_period(pod: &Pod) -> SignedDuration {
 
 /// Returns whether an annotation of the Pod is `true`.
 pub fn has_flag(pod: &Pod, annotation: &str) -> bool {
-    let value = pod.metadata.annotations.as_ref().and_then(|all| all.get(annotation));
-    value.is_some_and(|value| value == "true")
+    find_annotation(pod, annotation) == Some("true")
+}
+
+/// Returns the value of one of the Pod's annotations.
+pub fn find_annotation<'a>(pod: &'a Pod, name: &str) -> Option<&'a str> {
+    Some(pod.metadata.annotations.as_ref()?.get(name)?)
+}
+
+/// Returns whether the container follows the rules of a shell (ADR 0054).
+pub fn is_command(pod: &Pod, container: &Container) -> bool {
+    let first = pod.spec.as_ref().and_then(|spec| spec.containers.first());
+    is_host_process(container)
+        || (has_flag(pod, COMMAND_ANNOTATION)
+            && first.is_some_and(|first| first.name == container.name))
 }
 
 /// `status.startTime`, or the time the agent accepted the Pod, in whole seconds as the API keeps

@@ -20,7 +20,10 @@ use super::{
 };
 use crate::{
     network::service_links::ServiceLink,
-    pod::{resources, spec::display_name},
+    pod::{
+        resources,
+        spec::{display_name, is_command},
+    },
 };
 
 /// Default `terminationMessagePath`.
@@ -130,6 +133,8 @@ pub fn build_container_spec(
             .as_ref()
             .is_some_and(|lifecycle| lifecycle.post_start.is_some()),
         target_container: None,
+        is_command: is_command(inputs.pod, inputs.container),
+        host: None,
     };
     Ok((runtime_spec, volumes))
 }

@@ -9,6 +9,7 @@ pub mod dns;
 pub mod downward;
 pub mod environment;
 pub mod expand;
+pub mod host_process;
 pub mod huge_pages;
 pub mod mount_options;
 pub mod nfs;

@@ -1,6 +1,7 @@
 //! Builds the runtime's `SandboxSpec` for a Pod.
 
 use k8s_openapi::api::core::v1::{Pod, PodSpec};
+use piecework_api::host_process::is_host_pod;
 use piecework_runtime::SandboxSpec;
 
 use super::dns;
@@ -40,6 +41,7 @@ pub fn build_sandbox_spec(
         own_users: spec.host_users == Some(false),
         runtime_handler: None,
         host_pid: spec.host_pid == Some(true),
+        host_processes: is_host_pod(spec),
         host_ipc: spec.host_ipc == Some(true),
         privileged: spec::all_containers(spec).any(|container| {
             container.security_context.as_ref().and_then(|security| security.privileged)

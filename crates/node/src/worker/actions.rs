@@ -350,6 +350,7 @@ impl Worker {
         let context = Arc::clone(&self.context);
         let container_spec =
             self.desired.last_seen().and_then(|pod| spec::find_container(pod, &container)).cloned();
+        let requested = self.desired.last_seen().and_then(|pod| stop_signal::find_requested(pod));
         let kill = signal == SignalKind::Kill;
         if let Some(pod) = self.desired.last_seen().filter(|_| kill).cloned() {
             let (context, container, id) = (Arc::clone(&context), container.clone(), id.clone());
@@ -367,6 +368,8 @@ impl Worker {
         self.critical.spawn(async move {
             let signal = if kill {
                 SIGKILL
+            } else if let Some(signal) = requested {
+                signal
             } else {
                 stop_signal::resolve(&context.images, container_spec.as_ref(), image.as_deref())
                     .await

@@ -73,7 +73,7 @@ pub async fn ensure(
         };
     }
     if container.image_pull_policy.as_deref() == Some("Never")
-        && !piecework_images::host::is_host_image(&reference)
+        && !piecework_images::host::is_reserved(&reference)
     {
         let message =
             format!("Container image {reference:?} is not present with pull policy of Never");

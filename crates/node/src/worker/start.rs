@@ -1,6 +1,10 @@
 //! Starts one container attempt. Retries are scheduled by the state machine.
 
-use std::{io, path::Path, sync::Arc};
+use std::{
+    io,
+    path::{Path, PathBuf},
+    sync::Arc,
+};
 
 use k8s_openapi::api::core::v1::{Container, Pod};
 use piecework_client::error_log::format_api_error;
@@ -8,20 +12,22 @@ use piecework_runtime::{ContainerSpec, ContainerState, ContainerStatus};
 
 use super::{cancellation::Cancellation, exit, pod_volumes::PodVolumes, sources};
 use crate::{
-    batch,
     context::{Context, events, permits::StartKind},
     devices::manager::DeviceError,
     host::disk,
+    launch,
     limits::MAX_PREVIOUS_LOGS,
     pod::{
         attempt::AttemptState,
-        observed::{CANCELLED, FAILED_MOUNT, Observation, SANDBOX_CHANGED},
+        observed::{CANCELLED, FAILED_MOUNT, Observation, PodEviction, SANDBOX_CHANGED},
     },
     resolve::{
         ResolveError,
         container::{ContainerInputs, build_container_spec},
         downward::NodeFacts,
+        host_process::inherit_environment,
         sources::{SourceRefs, collect_refs},
+        volumes::{HostPathKind, VolumePreparation},
     },
     volumes::{env_files, setup::can_run_inline, token_pool::TokenVolume},
 };
@@ -164,6 +170,19 @@ fn to_start_failure(error: ResolveError) -> (&'static str, String) {
     }
 }
 
+/// Returns a host path that a volume requires and this node lacks.
+async fn find_missing_source(preparations: &[(String, VolumePreparation)]) -> Option<PathBuf> {
+    for (_, preparation) in preparations {
+        if let VolumePreparation::HostPath { path, kind } = preparation
+            && !matches!(kind, HostPathKind::DirectoryOrCreate | HostPathKind::FileOrCreate)
+            && matches!(tokio::fs::try_exists(path).await, Ok(false))
+        {
+            return Some(path.clone());
+        }
+    }
+    None
+}
+
 async fn try_start(
     context: &Context,
     pod: &Pod,
@@ -177,7 +196,7 @@ async fn try_start(
         pod.spec.as_ref().ok_or_else(|| config_error("the Pod has no spec".to_owned()))?;
     volumes.ensure_required(context, pod, pod_spec).await.map_err(to_start_failure)?;
     let reference = container.image.clone().unwrap_or_default();
-    let image = context
+    let mut image = context
         .images
         .get(&reference)
         .await
@@ -196,11 +215,18 @@ async fn try_start(
         .map_err(config_error)?;
     let host_network = pod_spec.host_network == Some(true);
     let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
-    let links = context
-        .network
-        .build_service_links(namespace, host_network, pod_spec.enable_service_links != Some(false))
-        .await
-        .map_err(config_error)?;
+    let container = &mut container.clone();
+    let host = inherit_environment(container, &mut image.config, &sources);
+    let wants_links = pod_spec.enable_service_links != Some(false);
+    let links = match host {
+        // Kubernetes clients would take the variables to mean that they run in a cluster.
+        Some(_) => Vec::new(),
+        None => context
+            .network
+            .build_service_links(namespace, host_network, wants_links)
+            .await
+            .map_err(config_error)?,
+    };
     let inputs = ContainerInputs {
         pod,
         container,
@@ -221,6 +247,18 @@ async fn try_start(
     };
     let (mut runtime_spec, plan) = build_container_spec(&inputs).map_err(to_start_failure)?;
     volumes.ensure_reachable(context, &plan.preparations).await.map_err(to_start_failure)?;
+    if runtime_spec.is_command
+        && let Some(path) = find_missing_source(&plan.preparations).await
+    {
+        // A manifest waits for the path, as on Kubernetes. A command would wait unnoticed.
+        let message = format!(
+            "node {} has no {}; create it there, or mount a directory that all nodes share",
+            context.facts.node_name,
+            path.display()
+        );
+        context.evict(uid, PodEviction { message, by_pressure: false });
+        return Err((CANCELLED, String::new()));
+    }
     if attempt > MAX_PREVIOUS_LOGS {
         let logs = context.paths.container_logs(pod, &container.name);
         let prune = move || {
@@ -246,16 +284,20 @@ async fn try_start(
     } else {
         volumes.run_blocking(prepare).await.map_err(create_error)?
     }?;
-    if batch::find_container(pod) == Some(&container.name) {
-        batch::launch::prepare(context, &inputs, &mut runtime_spec).await.map_err(create_error)?;
-    }
+    runtime_spec.host = host;
+    launch::prepare(context, &inputs, &mut runtime_spec).await.map_err(create_error)?;
     let acquired = context.devices.acquire(uid, pod_spec, &container.name).await;
-    let devices = acquired.map_err(|error| match error {
+    let mut devices = acquired.map_err(|error| match error {
         DeviceError::Unavailable { .. }
         | DeviceError::HeldByOtherAgent(_)
         | DeviceError::Contended => (WAITING_FOR_DEVICES, error.to_string()),
         _ => create_error(error.to_string()),
     })?;
+    if let Some(host) = &mut runtime_spec.host {
+        host.withheld_devices = context.devices.list_others(&devices);
+        // These prepare a container's root filesystem.
+        devices.hooks.clear();
+    }
     let runtime_spec = ContainerSpec {
         devices,
         target_container,

@@ -14,6 +14,7 @@ pub(crate) mod network;
 pub mod privileges;
 pub mod probe;
 pub mod process;
+pub mod process_tree;
 pub mod rootless;
 pub(crate) mod sandbox;
 pub(crate) mod shims;
@@ -62,6 +63,21 @@ pub struct LinuxOptions {
     pub cni: Option<cni::CniPaths>,
     /// Resource limits of every container that does not specify its own.
     pub rlimits: Vec<Rlimit>,
+    pub lifetime: Lifetime,
+}
+
+/// How containers relate to the process that opens the runtime.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub enum Lifetime {
+    /// They outlive it.
+    #[default]
+    Persistent,
+    /// They are killed when it exits. Host processes get the descriptors that it has inherited.
+    Temporary {
+        /// The first container with `stdin` reads this process's standard input directly, so what
+        /// it leaves unread remains for the caller.
+        shares_stdin: bool,
+    },
 }
 
 /// The built-in container runtime.
@@ -79,6 +95,8 @@ struct RuntimeState {
     spawner: Spawner,
     cni: Option<cni::CniPaths>,
     rlimits: Vec<Rlimit>,
+    /// See [`state::records::StartIntent::owner`].
+    owner: Option<process::ProcessIdentity>,
     roots: Arc<RootfsPool>,
     trash: Trash,
     locks: Locks,
@@ -93,12 +111,12 @@ struct RuntimeState {
 impl LinuxRuntime {
     /// Opens the runtime, adopting existing sandboxes under `root` and removing leaked resources.
     ///
+    /// Host processes need no privileges. Call [`check_privileges`] first to run containers.
+    ///
     /// # Errors
     ///
-    /// Returns [`Error::Unsupported`] if host features or privileges are missing, and another error
-    /// if the state cannot be set up or recovered.
+    /// Fails if the state cannot be set up or recovered.
     pub fn open(options: LinuxOptions) -> Result<Arc<Self>, Error> {
-        privileges::check_privileges()?;
         containers::rlimits::reserve(&options.rlimits)?;
         let layout = cgroup::hierarchy::detect()?;
         let step = || format!("prepare {}", options.root.display());
@@ -113,8 +131,14 @@ impl LinuxRuntime {
         create_base_layer(&directories.base())?;
         fs::create_dir_all(directories.mount_point()).context(step)?;
         let spawner = Spawner::new(&options, directories.root());
-        // Start the spawner now so that it initializes during recovery.
-        spawner.start()?;
+        if privileges::can_mount() {
+            // Start the spawner now so that it initializes during recovery.
+            spawner.start()?;
+        }
+        let owner = (options.lifetime != Lifetime::Persistent)
+            .then(|| process::ProcessIdentity::from_pid(std::process::id() as i32))
+            .transpose()
+            .context(step)?;
         let roots = Arc::<RootfsPool>::default();
         let network = state::recovery::recover(&directories, &intents, &layout, &spawner, &roots)?;
         let shared = RuntimeState {
@@ -126,6 +150,7 @@ impl LinuxRuntime {
             spawner,
             cni: options.cni,
             rlimits: options.rlimits,
+            owner,
             roots,
             trash: Trash::default(),
             locks: Locks::default(),
@@ -134,6 +159,13 @@ impl LinuxRuntime {
             waiters: Mutex::default(),
         };
         Ok(Arc::new(LinuxRuntime { shared: Arc::new(shared) }))
+    }
+
+    /// Returns which of `cpu`, `memory` and `devices` cannot be limited for lack of privileges.
+    pub fn list_unenforced_limits(&self) -> Vec<&'static str> {
+        let mut limits = cgroup::hierarchy::list_missing_controllers(&self.shared.layout);
+        limits.extend(privileges::is_restricted().then_some("devices"));
+        limits
     }
 
     /// Kills every remaining process of every Pod, so that systemd does not wait for them when the
@@ -248,6 +280,7 @@ impl Runtime for LinuxRuntime {
     async fn writable_layer(&self, id: &str) -> Result<Option<PathBuf>, Error> {
         let (shared, id) = (self.shared.clone(), id.to_owned());
         run_blocking(move || match shared.find_container(&id) {
+            Ok(container) if container.intent.spec.host.is_some() => Ok(None),
             Ok(container) => Ok(Some(container.intent.root.join(containers::rootfs_pool::UPPER))),
             Err(Error::NotFound(_)) => Ok(None),
             Err(error) => Err(error),
@@ -313,6 +346,9 @@ impl Runtime for LinuxRuntime {
     }
 
     fn packet_filter_unsupported_reason(&self) -> Option<&'static str> {
+        if !privileges::can_mount() {
+            return Some("it runs only host processes");
+        }
         packet_filter::find_unsupported_reason(self.shared.cni.is_some())
     }
 

@@ -2,6 +2,7 @@
 
 use super::cgroup::hierarchy;
 use crate::{Error, kernel_release, sys::mount};
+use rustix::thread::{CapabilitySet, capabilities};
 
 /// The capabilities needed to create namespaces and interfaces.
 const REQUIRED_CAPABILITIES: &[(u32, &str)] = &[(21, "CAP_SYS_ADMIN"), (12, "CAP_NET_ADMIN")];
@@ -43,6 +44,16 @@ pub fn check_privileges() -> Result<(), Error> {
         ));
     }
     hierarchy::detect().map(|_| ())
+}
+
+/// Returns whether this process may mount. Without that, the runtime starts only host processes.
+pub fn can_mount() -> bool {
+    capabilities(None).is_ok_and(|sets| sets.effective.contains(CapabilitySet::SYS_ADMIN))
+}
+
+/// Returns whether this process may use only the cgroups that were delegated to it.
+pub fn is_restricted() -> bool {
+    !can_mount() || super::rootless::is_active()
 }
 
 /// Returns the name of a capability that the runtime needs and this process lacks.

@@ -2,13 +2,14 @@
 //!
 //! Where a container has no cgroup, as on some rootless nodes, its process tree is summed instead.
 
-use std::{cell::LazyCell, collections::BTreeMap, fs};
+use std::cell::LazyCell;
 
 use super::{
     RuntimeState,
     cgroup::usage,
     containers::{handle::ContainerHandle, list_names},
-    process::{ProcessIdentity, read_proc_file},
+    process::ProcessIdentity,
+    process_tree::{ProcessStat, ProcessTable},
 };
 use crate::{ContainerStats, Error};
 
@@ -26,7 +27,7 @@ pub(super) fn list(shared: &RuntimeState) -> Result<Vec<ContainerStats>, Error> 
                 continue;
             };
             let cgroup = &container.intent.cgroup;
-            let tree = LazyCell::new(|| processes.sum_tree(&init));
+            let tree = LazyCell::new(|| sum_tree(&processes, &init));
             let cpu = usage::read_cpu_microseconds(layout, cgroup)
                 .or_else(|| tree.map(|tree| tree.cpu_microseconds));
             let memory = usage::read_working_set(layout, cgroup)?
@@ -41,60 +42,14 @@ pub(super) fn list(shared: &RuntimeState) -> Result<Vec<ContainerStats>, Error> 
     Ok(stats)
 }
 
-/// The fields of `/proc/PID/stat` that usage is computed from.
-#[derive(Clone, Copy)]
-struct ProcessStat {
-    parent: i32,
-    start_time: u64,
-    /// Includes reaped children, so that a tree's total does not drop when they exit.
-    cpu_microseconds: u64,
-    resident_bytes: u64,
-}
-
-impl ProcessStat {
-    fn parse(text: &str) -> Option<Self> {
-        // The command name, which is field 2 in proc_pid_stat(5), can contain anything.
-        let fields: Vec<&str> = text.rsplit_once(')')?.1.split_ascii_whitespace().collect();
-        let field = |number: usize| fields.get(number - 3)?.parse::<u64>().ok();
-        let ticks = (14..=17).map(field).sum::<Option<u64>>()?;
-        Some(ProcessStat {
-            parent: field(4)?.try_into().ok()?,
-            start_time: field(22)?,
-            cpu_microseconds: ticks * (1_000_000 / rustix::param::clock_ticks_per_second()),
-            resident_bytes: field(24)? * rustix::param::page_size() as u64,
-        })
+/// Sums `root` and its descendants. Returns `None` if it has exited.
+fn sum_tree(table: &ProcessTable, root: &ProcessIdentity) -> Option<ProcessStat> {
+    let mut total = table.get(root.pid).filter(|stat| stat.start_time == root.start_time)?;
+    for stat in table.list_descendants(root.pid) {
+        total.cpu_microseconds += stat.cpu_microseconds;
+        total.resident_bytes += stat.resident_bytes;
     }
-}
-
-/// The visible processes of the host, by PID.
-struct ProcessTable(BTreeMap<i32, ProcessStat>);
-
-impl ProcessTable {
-    fn read() -> Self {
-        let read = |entry: fs::DirEntry| {
-            let pid = entry.file_name().to_str()?.parse().ok()?;
-            Some((pid, ProcessStat::parse(&read_proc_file(pid, "stat").ok()?)?))
-        };
-        Self(fs::read_dir("/proc").into_iter().flatten().flatten().filter_map(read).collect())
-    }
-
-    /// Sums `root` and its descendants. Returns `None` if it has exited.
-    fn sum_tree(&self, root: &ProcessIdentity) -> Option<ProcessStat> {
-        let mut total = *self.0.get(&root.pid).filter(|stat| stat.start_time == root.start_time)?;
-        let mut children: BTreeMap<i32, Vec<_>> = BTreeMap::new();
-        for (pid, stat) in &self.0 {
-            children.entry(stat.parent).or_default().push((*pid, stat));
-        }
-        let mut parents = vec![root.pid];
-        while let Some(parent) = parents.pop() {
-            for (pid, stat) in children.remove(&parent).unwrap_or_default() {
-                total.cpu_microseconds += stat.cpu_microseconds;
-                total.resident_bytes += stat.resident_bytes;
-                parents.push(pid);
-            }
-        }
-        Some(total)
-    }
+    Some(total)
 }
 
 #[cfg(test)]
@@ -110,9 +65,9 @@ mod tests {
         });
         let table = ProcessTable(processes.into());
         let root = ProcessIdentity { pid: 5, start_time: 42, boot: String::new() };
-        let total = table.sum_tree(&root).unwrap();
+        let total = sum_tree(&table, &root).unwrap();
         assert_eq!(total.cpu_microseconds, 300_000);
         assert_eq!(total.resident_bytes, 6 * rustix::param::page_size() as u64);
-        assert!(table.sum_tree(&ProcessIdentity { start_time: 41, ..root }).is_none());
+        assert!(sum_tree(&table, &ProcessIdentity { start_time: 41, ..root }).is_none());
     }
 }

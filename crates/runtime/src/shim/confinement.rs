@@ -65,7 +65,7 @@ const DEVICES: &[(u32, u32)] = &[(1, 3), (1, 5), (1, 7), (1, 8), (1, 9), (5, 0),
 
 /// A device allow rule. It displays in cgroup v1 syntax; `linux::cgroup::device_filter` compiles it
 /// for v2.
-#[derive(Clone)]
+#[derive(Clone, PartialEq, Eq)]
 pub struct DeviceRule {
     /// `c` or `b`.
     pub kind: char,

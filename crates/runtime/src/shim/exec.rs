@@ -24,6 +24,7 @@ use super::{
     control::{self, ExecReply},
     process::{
         child::{Child, reap},
+        host::HostProgram,
         init,
         program::Program,
         user::ResolvedUser,
@@ -34,10 +35,11 @@ use super::{
     user_namespace::UserNamespace,
 };
 use crate::{
-    Error, ExecSpec,
+    ContainerSpec, Error, ExecSpec,
     error::Context as _,
     linux::{
         cgroup::{self, CgroupLayout, hierarchy},
+        process_tree,
         state::records::{self, RunningRecord, StartIntent},
     },
 };
@@ -51,14 +53,16 @@ const MAX_LINGERING_SHIMS: i64 = 32;
 pub fn run(directory: &Path, control: UnixStream) -> u8 {
     let mut listener = None;
     let final_reply = match start(directory, &control) {
-        Ok(RunningExec { mut child, kill_on_drop }) => {
+        Ok(RunningExec { mut child, kill_on_drop, host_process }) => {
             // Keep the process running even if the agent is gone.
             let _ = control::write_reply(&control, &ExecReply::Started);
-            supervise(&mut child, kill_on_drop.then_some(&control));
+            supervise(&mut child, kill_on_drop.then_some(&control), host_process.as_ref());
             listener = child.listener;
-            ExecReply::Exited(
-                reap(child.pid).map_or(crate::status::LOST_EXIT_CODE, |(code, ..)| code),
-            )
+            let code = reap(child.pid).map_or(crate::status::LOST_EXIT_CODE, |(code, ..)| code);
+            if host_process.is_some() {
+                process_tree::kill_descendants();
+            }
+            ExecReply::Exited(code)
         }
         Err(Error::NotFound(_)) => ExecReply::NoContainer,
         Err(error) => ExecReply::Refused(error.to_string()),
@@ -94,6 +98,8 @@ fn claim_lingering_slot(record: &Path) -> Option<File> {
 struct RunningExec {
     child: Child,
     kill_on_drop: bool,
+    /// A pidfd for the main process on the host, where no PID namespace ends the exec with it.
+    host_process: Option<OwnedFd>,
 }
 
 /// The child's inputs, prepared in the parent, where errors are easier to report.
@@ -130,7 +136,19 @@ fn start(directory: &Path, control: &UnixStream) -> Result<RunningExec, Error> {
     let streams =
         control::receive_descriptors(control).context(|| "receive the stdio descriptors".into())?;
     let request = control::read_request(control).context(|| "read the request".into())?;
-    let plan = build_plan(directory, &request)?;
+    let intent: StartIntent = read_record(directory, records::CONTAINER)?;
+    let running: RunningRecord = read_record(directory, records::RUNNING)?;
+    let container = running.init.open().context(|| "open the container's init process".into())?;
+    let container = container.ok_or_else(|| Error::NotFound(directory.display().to_string()))?;
+    let ExecSpec { kill_on_drop, tty, .. } = request;
+    if let Some(host) = &intent.spec.host {
+        let spec = ContainerSpec { args: request.args, tty, ..intent.spec.clone() };
+        let child =
+            HostProgram::new(spec, host, &intent, run::detect_layout()?, running.restricts_devices)
+                .start(|| install_stdio(tty, &streams, control))?;
+        return Ok(RunningExec { child, kill_on_drop, host_process: Some(container) });
+    }
+    let plan = build_plan(directory, &request, intent, &running, container)?;
     // Container processes cannot inspect a non-dumpable process through `/proc`.
     prctl::set_dumpable(false).context(|| "make the shim non-dumpable".into())?;
     // This affects only future children.
@@ -142,21 +160,21 @@ fn start(directory: &Path, control: &UnixStream) -> Result<RunningExec, Error> {
     let child = Child::start(0, cgroup.as_ref().map(|file| file.as_fd()), work)?;
     // Only the child may keep its ends of the pipes open.
     drop(streams);
-    Ok(RunningExec { child, kill_on_drop: request.kill_on_drop })
+    Ok(RunningExec { child, kill_on_drop, host_process: None })
 }
 
-fn build_plan(directory: &Path, request: &ExecSpec) -> Result<ExecPlan, Error> {
-    fn read_record<T: serde::de::DeserializeOwned>(
-        directory: &Path,
-        name: &str,
-    ) -> Result<T, Error> {
-        let value = records::read(&directory.join(name)).context(|| format!("read {name}"))?;
-        value.ok_or_else(|| Error::NotFound(directory.display().to_string()))
-    }
-    let intent: StartIntent = read_record(directory, records::CONTAINER)?;
-    let running: RunningRecord = read_record(directory, records::RUNNING)?;
-    let container = running.init.open().context(|| "open the container's init process".into())?;
-    let container = container.ok_or_else(|| Error::NotFound(directory.display().to_string()))?;
+fn read_record<T: serde::de::DeserializeOwned>(directory: &Path, name: &str) -> Result<T, Error> {
+    let value = records::read(&directory.join(name)).context(|| format!("read {name}"))?;
+    value.ok_or_else(|| Error::NotFound(directory.display().to_string()))
+}
+
+fn build_plan(
+    directory: &Path,
+    request: &ExecSpec,
+    intent: StartIntent,
+    running: &RunningRecord,
+    container: OwnedFd,
+) -> Result<ExecPlan, Error> {
     let layout = run::detect_layout()?;
     let unified = match layout {
         CgroupLayout::V2 { .. } => {
@@ -184,11 +202,7 @@ fn child_main(
     control: &UnixStream,
     report: BorrowedFd<'_>,
 ) -> String {
-    let installed = enter(plan).and_then(|()| match streams {
-        _ if plan.tty => InstalledStdio::install_terminal(control),
-        [rest @ .., stdout, stderr] => InstalledStdio::install_pipes(rest.first(), stdout, stderr),
-        _ => Err(Error::Failed("the agent sent too few stdio descriptors".into())),
-    });
+    let installed = enter(plan).and_then(|()| install_stdio(plan.tty, streams, control));
     let installed = installed.and_then(|streams| {
         plan.users.as_ref().map_or(Ok(()), |users| users.enter(&streams)).map(|()| streams)
     });
@@ -196,6 +210,18 @@ fn child_main(
         |error| error.to_string(),
         |streams| plan.program.execute(plan.user.clone(), streams, report, || Ok(())),
     )
+}
+
+fn install_stdio(
+    tty: bool,
+    streams: &[OwnedFd],
+    control: &UnixStream,
+) -> Result<InstalledStdio, Error> {
+    match streams {
+        _ if tty => InstalledStdio::install_terminal(control),
+        [rest @ .., stdout, stderr] => InstalledStdio::install_pipes(rest.first(), stdout, stderr),
+        _ => Err(Error::Failed("the agent sent too few stdio descriptors".into())),
+    }
 }
 
 fn enter(plan: &ExecPlan) -> Result<(), Error> {
@@ -212,21 +238,22 @@ fn enter(plan: &ExecPlan) -> Result<(), Error> {
     Ok(())
 }
 
-/// Returns when the child has exited, or has been killed because `caller` closed its socket. The
-/// caller sends nothing after its request.
-fn supervise(child: &mut Child, caller: Option<&UnixStream>) {
+/// Returns when the child has exited, or has been killed because `caller` closed its socket or
+/// `host_process` exited. The caller sends nothing after its request.
+fn supervise(child: &mut Child, caller: Option<&UnixStream>, host_process: Option<&OwnedFd>) {
     loop {
         let readable = |descriptor| PollFd::new(descriptor, PollFlags::POLLIN);
         let fds = [
             Some(readable(child.pidfd.as_fd())),
             caller.map(|caller| readable(caller.as_fd())),
+            host_process.map(|pidfd| readable(pidfd.as_fd())),
             child.listener.as_ref().map(SeccompListener::poll_fd),
         ];
-        let Ok([exited, hung_up, notified]) = wait_for_events(fds) else { return };
+        let Ok([exited, hung_up, orphaned, notified]) = wait_for_events(fds) else { return };
         if !exited.is_empty() {
             return;
         }
-        if !hung_up.is_empty() {
+        if !(hung_up | orphaned).is_empty() {
             // The child leads its process group and is not reaped yet, so the PID cannot have been
             // reused.
             let _ = nix::sys::signal::killpg(

@@ -32,8 +32,7 @@ use std::{
 };
 
 pub use confinement::DeviceRule;
-pub(crate) use process::command::DEFAULT_PATH;
-pub use process::command::{find_executable, format_errno};
+pub use process::command::{DEFAULT_PATH, find_executable, format_errno};
 
 /// The first argument that makes the binary a shim.
 pub const COMMAND: &str = "shim";

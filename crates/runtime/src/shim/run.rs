@@ -18,26 +18,32 @@ use super::{
     confinement,
     oom::OomGroup,
     process::{
+        child::Child,
+        host::{self, HostProgram},
+        host_devices,
         init::{self, InitProcess},
         program::Program,
     },
     rootfs::{
-        Rootfs, bind_mounts, device_mounts, device_nodes::ResolvedNode, devices::Devices,
-        image_volumes::ImageVolume, scratch::Scratch,
+        Rootfs, bind_mounts, device_mounts,
+        device_nodes::ResolvedNode,
+        devices::Devices,
+        image_volumes::ImageVolume,
+        scratch::{self, Scratch},
     },
-    stdio::{self, attach::AttachServer, log::LogFile, terminal},
+    stdio::{self, ChildStdio, attach::AttachServer, log::LogFile, terminal},
     supervise,
     user_namespace::UserNamespace,
 };
 use crate::{
-    ContainerSpec, Error, Exit, HookStage, clock,
+    ContainerSpec, Error, Exit, HookStage, HostProcess, clock,
     error::Context as _,
     hooks::ContainerHooks,
     linux::{
         cgroup::{CgroupLayout, hierarchy, usage},
         containers::rootfs_pool,
         process::ProcessIdentity,
-        rootless,
+        process_tree, rootless,
         shims::{liveness::LivenessGuard, pool},
         state::records::{self, RunningRecord, ShimClaim, StartIntent},
     },
@@ -52,10 +58,11 @@ const MAX_CONTAINERS_PER_SHIM: usize = 100;
 const START_REPORT_DELAY: SignedDuration = SignedDuration::from_millis(3);
 
 /// Runs the container at `directory`, then any that the agent sends on `report` (see
-/// `linux::shims::pool`). Returns the shim's exit code.
-pub fn run_containers(mut directory: PathBuf, report: &File) -> u8 {
+/// `linux::shims::pool`). `stdin` is for the first one. Returns the shim's exit code.
+pub fn run_containers(mut directory: PathBuf, report: &File, mut stdin: Option<OwnedFd>) -> u8 {
     for count in 1.. {
-        let Some(ContainerCompletion { liveness, reusable }) = run_and_log(&directory, report)
+        let Some(ContainerCompletion { liveness, reusable }) =
+            run_and_log(&directory, report, stdin.take())
         else {
             return 1;
         };
@@ -74,7 +81,7 @@ pub fn run_containers(mut directory: PathBuf, report: &File) -> u8 {
 
 /// Runs a single container and returns the shim's exit code.
 pub fn run_container(directory: &Path, report: &File) -> u8 {
-    run_and_log(directory, report).map_or(1, |_| 0)
+    run_and_log(directory, report, None).map_or(1, |_| 0)
 }
 
 /// The shim's state after recording an exit.
@@ -84,12 +91,16 @@ struct ContainerCompletion {
     reusable: bool,
 }
 
-fn run_and_log(directory: &Path, report: &File) -> Option<ContainerCompletion> {
+fn run_and_log(
+    directory: &Path,
+    report: &File,
+    stdin: Option<OwnedFd>,
+) -> Option<ContainerCompletion> {
     let log_error = |error: &Error| {
         append_to_log(directory, error);
         super::log_line(format_args!("shim: {error}"));
     };
-    claim_and_run(directory, report).inspect_err(log_error).ok()
+    claim_and_run(directory, report, stdin).inspect_err(log_error).ok()
 }
 
 /// Appends an error to the container's `shim.log`.
@@ -123,7 +134,11 @@ fn read_own_identity() -> io::Result<ProcessIdentity> {
     }
 }
 
-fn claim_and_run(directory: &Path, report: &File) -> Result<ContainerCompletion, Error> {
+fn claim_and_run(
+    directory: &Path,
+    report: &File,
+    stdin: Option<OwnedFd>,
+) -> Result<ContainerCompletion, Error> {
     let intent: StartIntent = records::read(&directory.join(records::CONTAINER))
         .context(|| format!("read {}", directory.join(records::CONTAINER).display()))?
         .ok_or_else(|| Error::NotFound(directory.display().to_string()))?;
@@ -140,8 +155,8 @@ fn claim_and_run(directory: &Path, report: &File) -> Result<ContainerCompletion,
     let layout = detect_layout()?;
     let mut attach_server = None;
     let hooks = ContainerHooks::find(directory, &intent);
-    let exit = match start(directory, &intent, layout, hooks.as_ref()) {
-        Ok(mut started) => {
+    let exit = match start(directory, &intent, layout, hooks.as_ref(), stdin) {
+        Ok(started) => {
             let record_start = || -> Result<(), Error> {
                 // The child is not reaped yet, so its PID is still valid.
                 let init = ProcessIdentity::from_pid(started.pid)
@@ -175,7 +190,11 @@ fn claim_and_run(directory: &Path, report: &File) -> Result<ContainerCompletion,
                 lost: false,
                 started_at: Some(started.started_at),
                 finished_at: status.finished_at,
-                termination_message: started.scratch.read_termination_message(),
+                termination_message: started
+                    .message
+                    .as_ref()
+                    .map(scratch::read_termination_message)
+                    .unwrap_or_default(),
                 usage: usage::read_at_exit(layout, &intent.cgroup, status.usage),
             }
         }
@@ -223,6 +242,9 @@ fn kill_remaining_processes(intent: &StartIntent, layout: &CgroupLayout) {
     {
         super::log_line(format_args!("shim: {error}"));
     }
+    if intent.spec.host.is_some() {
+        process_tree::kill_descendants();
+    }
 }
 
 struct RunningContainer {
@@ -231,7 +253,18 @@ struct RunningContainer {
     pid: i32,
     started_at: Timestamp,
     restricts_devices: bool,
-    scratch: Scratch,
+    message: Option<File>,
+    /// Keeps the image's layers locked.
+    _scratch: Option<Scratch>,
+}
+
+/// A container's or host process's first process, after its exec.
+struct StartedProcess {
+    child: Child,
+    oom: Option<OomGroup>,
+    restricts_devices: bool,
+    message: Option<File>,
+    scratch: Option<Scratch>,
 }
 
 /// Creates the container's cgroup and returns whether it restricts device access.
@@ -262,7 +295,65 @@ fn start(
     intent: &StartIntent,
     layout: &'static CgroupLayout,
     hooks: Option<&ContainerHooks<'_>>,
+    stdin: Option<OwnedFd>,
 ) -> Result<RunningContainer, Error> {
+    let spec = &intent.spec;
+    let owner = intent.owner.as_ref().map(open_owner).transpose()?;
+    let log = LogFile::open(&spec.log_path, spec.max_log_bytes)
+        .context(|| format!("open log {}", spec.log_path.display()))?;
+    let attach_server = AttachServer::open(directory)?;
+    let (shim_ends, child_ends) = stdio::create_pair(spec, stdin)?;
+    let StartedProcess { child, oom, restricts_devices, message, scratch } = match &spec.host {
+        Some(host) => start_on_host(intent, host, layout, child_ends)?,
+        None => start_in_container(directory, intent, layout, hooks, child_ends)?,
+    };
+    let (pid, started_at) = (child.pid, clock::now());
+    let streams = shim_ends.connect().inspect_err(|_| child.kill())?;
+    if let Some(hooks) = hooks {
+        hooks.run(HookStage::Poststart, pid).inspect_err(|_| child.kill())?;
+    }
+    let container =
+        supervise::SupervisedContainer::new(child, oom, streams, spec, owner, log, attach_server);
+    Ok(RunningContainer {
+        container,
+        pid,
+        started_at,
+        restricts_devices,
+        message,
+        _scratch: scratch,
+    })
+}
+
+fn open_owner(owner: &ProcessIdentity) -> Result<OwnedFd, Error> {
+    let pidfd = owner.open().context(|| "watch the temporary server".into())?;
+    pidfd.ok_or_else(|| Error::Failed("the temporary server has exited".into()))
+}
+
+fn start_on_host(
+    intent: &StartIntent,
+    host: &HostProcess,
+    layout: &'static CgroupLayout,
+    child_ends: ChildStdio,
+) -> Result<StartedProcess, Error> {
+    hierarchy::create_for(layout, &intent.cgroup, host::joins_controller)?;
+    hierarchy::disable_release_agent(layout, &intent.cgroup);
+    hierarchy::apply_limits(layout, &intent.cgroup, &intent.spec.resources, true)?;
+    let restricts_devices = host_devices::restrict(intent, layout)?;
+    let oom = OomGroup::watch(layout, &intent.cgroup);
+    let mut program =
+        HostProgram::new(intent.spec.clone(), host, intent, layout, restricts_devices);
+    let message = Some(program.pass_files()?);
+    let child = program.start(|| child_ends.install())?;
+    Ok(StartedProcess { child, oom, restricts_devices, message, scratch: None })
+}
+
+fn start_in_container(
+    directory: &Path,
+    intent: &StartIntent,
+    layout: &'static CgroupLayout,
+    hooks: Option<&ContainerHooks<'_>>,
+    child_ends: ChildStdio,
+) -> Result<StartedProcess, Error> {
     let (spec, sandbox) = (&intent.spec, &intent.sandbox.spec);
     let privileged = spec.security.privileged;
     let device_nodes: Vec<_> =
@@ -306,10 +397,6 @@ fn start(
         shared: open_shared_mounts(intent)?,
         users: UserNamespace::open(intent)?,
     };
-    let log = LogFile::open(&spec.log_path, spec.max_log_bytes)
-        .context(|| format!("open log {}", spec.log_path.display()))?;
-    let attach_server = AttachServer::open(directory)?;
-    let (shim_ends, child_ends) = stdio::create_pair(spec)?;
     let user_record =
         File::create(directory.join(records::USER)).context(|| "create user.json".into())?;
     let init = InitProcess {
@@ -323,23 +410,9 @@ fn start(
         user_record,
     };
     let child = init.start()?;
-    let started_at = clock::now();
-    let scratch = init.root.scratch;
-    drop(init.streams);
-    let streams = shim_ends.connect().inspect_err(|_| child.kill())?;
-    let pid = child.pid;
-    if let Some(hooks) = hooks {
-        hooks.run(HookStage::Poststart, pid).inspect_err(|_| child.kill())?;
-    }
-    let container = supervise::SupervisedContainer::new(
-        child,
-        oom,
-        streams,
-        spec.stdin_once,
-        log,
-        attach_server,
-    );
-    Ok(RunningContainer { container, pid, started_at, restricts_devices, scratch })
+    let mut scratch = init.root.scratch;
+    let message = scratch.message.take();
+    Ok(StartedProcess { child, oom, restricts_devices, message, scratch: Some(scratch) })
 }
 
 /// Opens the mounts that belong to namespaces shared with the Pod or the host.

@@ -12,7 +12,7 @@ use std::{
     fs::{self, File},
     io,
     os::{
-        fd::{AsFd, AsRawFd, OwnedFd},
+        fd::{AsFd, AsRawFd, IntoRawFd, OwnedFd},
         unix::{ffi::OsStrExt, net::UnixStream, process::CommandExt},
     },
     panic::AssertUnwindSafe,
@@ -30,7 +30,9 @@ use crate::{
         process::ProcessIdentity,
         rootless,
         sandbox::user_namespace,
-        shims::spawner::{CONTAINER, EXEC, MAX_REQUEST_BYTES, PAUSE, USER_NAMESPACE},
+        shims::spawner::{
+            CONTAINER, EXEC, HOST, HOST_WITH_DESCRIPTORS, MAX_REQUEST_BYTES, PAUSE, USER_NAMESPACE,
+        },
     },
     sys::{
         self,
@@ -47,7 +49,9 @@ const SEALED: &str = "--sealed";
 
 /// Serves requests from the socket on stdin until the agent exits. Returns the exit code.
 pub fn serve(option: Option<&OsStr>) -> u8 {
-    match prepare(option).and_then(accept_requests) {
+    let option = option.and_then(OsStr::to_str).unwrap_or_default();
+    let is_host = [HOST, HOST_WITH_DESCRIPTORS].contains(&option);
+    match prepare(option, is_host).and_then(|socket| accept_requests(socket, is_host)) {
         Ok(()) => 0,
         Err(error) => {
             super::log_line(format_args!("spawner: {error}"));
@@ -56,13 +60,15 @@ pub fn serve(option: Option<&OsStr>) -> u8 {
     }
 }
 
-fn prepare(option: Option<&OsStr>) -> io::Result<OwnedFd> {
-    if option != Some(OsStr::new(SEALED)) {
+fn prepare(option: &str, is_host: bool) -> io::Result<OwnedFd> {
+    if !is_host && option != SEALED {
         return Err(seal());
     }
     let socket = io::stdin().as_fd().try_clone_to_owned()?;
-    // SAFETY: this runs first in `main`, so all other descriptors are inherited and have no owner.
-    unsafe { sys::process::close_all_but(socket.as_fd()) }?;
+    if option != HOST_WITH_DESCRIPTORS {
+        // SAFETY: this runs first in `main`, so the other descriptors have no owner.
+        unsafe { sys::process::close_all_but(socket.as_fd()) }?;
+    }
     run::redirect_fd(&File::open("/dev/null")?, libc::STDIN_FILENO)?;
     // Fails only if this process is already a group leader.
     let _ = nix::unistd::setsid();
@@ -71,10 +77,14 @@ fn prepare(option: Option<&OsStr>) -> io::Result<OwnedFd> {
     // Best effort: this needs `CAP_SYS_RESOURCE`, and shims are too small to be likely victims
     // anyway.
     let _ = fs::write("/proc/self/oom_score_adj", SHIM_OOM_SCORE);
+    signals::init_dispositions();
+    if is_host {
+        return Ok(socket);
+    }
     // Clear an inherited login UID, which would make `pam_loginuid` fail for sshd and cron in
     // containers. This needs `CAP_AUDIT_CONTROL` and kernel audit support.
     let _ = fs::write("/proc/self/loginuid", UNSET_LOGIN_UID);
-    signals::init_dispositions();
+
     // Fill the caches that shims inherit.
     seccomp::precompile();
     if let CgroupLayout::V2 { .. } = run::detect_layout().map_err(io::Error::other)? {
@@ -117,22 +127,28 @@ fn seal() -> io::Error {
     command.args(arguments.iter().skip(1)).arg(SEALED).exec()
 }
 
-fn accept_requests(socket: OwnedFd) -> io::Result<()> {
+fn accept_requests(socket: OwnedFd, is_host: bool) -> io::Result<()> {
     let mut buffer = vec![0; MAX_REQUEST_BYTES];
     loop {
-        let (count, mut descriptors) = match control::receive(&socket, &mut buffer) {
+        let (count, descriptors) = match control::receive(&socket, &mut buffer) {
             Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
             result => result?,
         };
         if count == 0 {
             return Ok(());
         }
-        let Some(report) = descriptors.pop() else { continue };
+        let mut descriptors = descriptors.into_iter();
+        let Some(report) = descriptors.next() else { continue };
         match sys::process::fork() {
             Ok(ForkResult::Parent { .. }) => {}
             Ok(ForkResult::Child) => {
                 drop(socket);
-                run_shim(&buffer[..count], report)
+                let mut request = buffer[..count].to_vec();
+                if is_host && let Some(directory) = descriptors.next() {
+                    request
+                        .splice(1.., format!("/proc/self/fd/{}", directory.into_raw_fd()).bytes());
+                }
+                run_shim(&request, report, descriptors.next())
             }
             // The agent notices because the report fd is closed.
             Err(error) => super::log_line(format_args!("spawner: fork: {error}")),
@@ -140,19 +156,20 @@ fn accept_requests(socket: OwnedFd) -> io::Result<()> {
     }
 }
 
-fn run_shim(request: &[u8], report: OwnedFd) -> ! {
+fn run_shim(request: &[u8], report: OwnedFd, stdin: Option<OwnedFd>) -> ! {
     let _ = nix::unistd::setsid();
     signals::restore_sigchld();
-    let code =
-        std::panic::catch_unwind(AssertUnwindSafe(|| handle_request(request, File::from(report))))
-            .unwrap_or(101);
+    let code = std::panic::catch_unwind(AssertUnwindSafe(|| {
+        handle_request(request, File::from(report), stdin)
+    }))
+    .unwrap_or(101);
     sys::process::exit(code.into())
 }
 
-fn handle_request(request: &[u8], report: File) -> u8 {
+fn handle_request(request: &[u8], report: File, stdin: Option<OwnedFd>) -> u8 {
     let path = |bytes: &[u8]| Path::new(OsStr::from_bytes(bytes)).to_owned();
     match request.split_first() {
-        Some((&CONTAINER, directory)) => run::run_containers(path(directory), &report),
+        Some((&CONTAINER, directory)) => run::run_containers(path(directory), &report, stdin),
         Some((&EXEC, directory)) => {
             exec::run(&path(directory), UnixStream::from(OwnedFd::from(report)))
         }

@@ -7,7 +7,7 @@
 use std::{
     fs::File,
     io::{self, Read},
-    os::fd::{AsFd, AsRawFd},
+    os::fd::{AsFd, AsRawFd, OwnedFd},
 };
 
 use jiff::{SignedDuration, Timestamp};
@@ -28,7 +28,8 @@ use super::{
     },
 };
 use crate::{
-    Error, ExitUsage, attach_frames::FrameKind, clock, error::Context as _, linux::process,
+    ContainerSpec, Error, ExitUsage, attach_frames::FrameKind, clock, error::Context as _,
+    linux::process,
 };
 
 /// Bytes read from a pipe at once (the kernel's default pipe size).
@@ -43,6 +44,9 @@ pub struct SupervisedContainer {
     outputs: Vec<OutputStream>,
     log: LogFile,
     log_failed: bool,
+    logs_partial_lines: bool,
+    /// A pidfd for the temporary server, until that process exits.
+    owner: Option<OwnedFd>,
     attach_server: AttachServer,
 }
 
@@ -66,15 +70,18 @@ pub struct ExitStatus {
 }
 
 impl SupervisedContainer {
-    /// Connects the streams. With `stdin_once`, stdin closes when the first client's input ends.
+    /// Connects the streams. The container is killed when the pidfd `owner` becomes readable.
     pub fn new(
         child: Child,
         oom: Option<OomGroup>,
         streams: ConnectedStdio,
-        stdin_once: bool,
+        spec: &ContainerSpec,
+        owner: Option<OwnedFd>,
         log: LogFile,
         mut attach_server: AttachServer,
     ) -> Self {
+        // In Kubernetes, a terminal stays open for the next client.
+        let stdin_once = spec.stdin_once && (!spec.tty || spec.is_command);
         attach_server.connect(streams.input, streams.terminal, stdin_once);
         let output = |(reader, kind)| OutputStream {
             reader,
@@ -87,6 +94,8 @@ impl SupervisedContainer {
             outputs: streams.outputs.into_iter().map(output).collect(),
             log,
             log_failed: false,
+            logs_partial_lines: spec.is_command,
+            owner,
             attach_server,
         }
     }
@@ -99,6 +108,9 @@ impl SupervisedContainer {
                 Ok(0) => return CopyResult::Eof,
                 Ok(count) => {
                     output.records.push(&mut self.log, clock::now(), &buffer[..count]);
+                    if self.logs_partial_lines {
+                        output.records.finish(&mut self.log, clock::now());
+                    }
                     self.attach_server.broadcast(output.kind, &buffer[..count]);
                     return CopyResult::Copied(count);
                 }
@@ -153,7 +165,9 @@ pub fn run_until_exit(
             &container,
             remaining.map(|remaining| attach::to_poll_timeout(remaining.unsigned_abs())),
         )?;
-        if container.oom.as_mut().is_some_and(|oom| oom.should_kill(ready.oom, ready.timed_out)) {
+        if container.oom.as_mut().is_some_and(|oom| oom.should_kill(ready.oom, ready.timed_out))
+            || container.owner.take_if(|_| ready.owner_exited).is_some()
+        {
             // The other processes die with init.
             let _ = process::send_signal(container.child.pidfd.as_fd(), libc::SIGKILL);
         }
@@ -170,6 +184,9 @@ pub fn run_until_exit(
         }
         container.flush();
         container.attach_server.serve(&ready.attach_sources);
+        if container.attach_server.take_hangup() {
+            let _ = process::send_signal(container.child.pidfd.as_fd(), libc::SIGHUP);
+        }
         if ready.exited {
             break;
         }
@@ -213,6 +230,7 @@ fn compute_remaining_delay(
 /// The result of one poll.
 struct PollEvents {
     exited: bool,
+    owner_exited: bool,
     timed_out: bool,
     oom: bool,
     listener: PollFlags,
@@ -236,6 +254,7 @@ fn wait(
     let optional = [
         container.oom.as_ref().and_then(OomGroup::poll_fd),
         container.child.listener.as_ref().map(SeccompListener::poll_fd),
+        container.owner.as_ref().map(|owner| PollFd::new(owner.as_fd(), PollFlags::POLLIN)),
     ];
     let indexes = optional.map(|fd| {
         fds.push(fd?);
@@ -249,12 +268,13 @@ fn wait(
             Err(error) => return Err(error).context(|| "wait for the container".into()),
         }
     };
-    let [oom, listener] = indexes
+    let [oom, listener, owner] = indexes
         .map(|index| index.and_then(|index| fds[index].revents()).unwrap_or(PollFlags::empty()));
     let mut ready = fds.iter().map(|fd| fd.revents().is_some_and(|events| !events.is_empty()));
     Ok(PollEvents {
         timed_out: count == 0,
         oom: !oom.is_empty(),
+        owner_exited: !owner.is_empty(),
         listener,
         exited: ready.next().unwrap_or(false),
         outputs: (0..outputs.len()).filter(|_| ready.next() == Some(true)).collect(),

@@ -3,6 +3,7 @@
 //! Only single-threaded processes fork. This is checked on every call, so a child never inherits a
 //! lock that another thread holds, and may allocate.
 
+use rustix::process::{Pid, PidfdFlags, pidfd_open};
 use std::{
     fs, io,
     os::{
@@ -73,9 +74,16 @@ pub fn clone(
     }
     // SAFETY: as checked above, the child shares neither memory nor descriptors, and no other
     // thread can hold a lock. The kernel reads `arguments` and writes `pidfd`.
-    match Errno::result(unsafe {
+    let result = Errno::result(unsafe {
         libc::syscall(libc::SYS_clone3, &raw const arguments, size_of::<libc::clone_args>())
-    })? {
+    });
+    // The default seccomp filters of container engines deny clone3, which a host process can avoid.
+    if result == Err(Errno::ENOSYS) && flags == 0 && cgroup.is_none() {
+        let ForkResult::Parent { child } = fork()? else { exit(child()) };
+        let pid = Pid::from_raw(child.as_raw()).ok_or(Errno::ESRCH)?;
+        return Ok((child.as_raw(), pidfd_open(pid, PidfdFlags::empty())?));
+    }
+    match result? {
         0 => exit(child()),
         // SAFETY: the kernel has just created this descriptor, so it has no other owner.
         pid => Ok((pid as i32, unsafe { OwnedFd::from_raw_fd(pidfd) })),

@@ -73,6 +73,7 @@ pub fn options(root: &Path) -> LinuxOptions {
         shim: env!("CARGO_BIN_EXE_runtime-shim").into(),
         shim_args: vec!["shim".into()],
         cni: None,
+        lifetime: Default::default(),
         rlimits: Vec::new(),
     }
 }

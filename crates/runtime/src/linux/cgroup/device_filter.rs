@@ -46,6 +46,19 @@ pub fn attach(cgroup: &Path, allocated: &[DeviceRule]) -> io::Result<bool> {
         .is_ok())
 }
 
+/// Attaches a filter that allows everything except `denied`. Returns whether the host permits that.
+///
+/// # Errors
+///
+/// Fails if the kernel accepts the default program but not this one.
+pub fn attach_denylist(cgroup: &Path, denied: &[DeviceRule]) -> io::Result<bool> {
+    if load().is_none() {
+        return Ok(false);
+    }
+    let program = bpf::load_device_program(&compile_with_verdict(denied, false))?;
+    Ok(bpf::attach_device_program(program.as_fd(), File::open(cgroup)?.as_fd()).is_ok())
+}
+
 // Opcodes.
 const LOAD_WORD: u8 = 0x61;
 const MOV_REG: u8 = 0xbf;
@@ -74,6 +87,11 @@ fn encode(code: u8, dst: u8, src: u8, offset: u16, value: u32) -> u64 {
 /// Builds a program that returns 1 if a single rule allows all of the requested access, otherwise
 /// 0.
 fn compile(rules: &[DeviceRule]) -> Vec<u64> {
+    compile_with_verdict(rules, true)
+}
+
+/// Builds a program that returns `on_match` if a rule covers the access, otherwise the opposite.
+fn compile_with_verdict(rules: &[DeviceRule], on_match: bool) -> Vec<u64> {
     let encode_verdict =
         |allowed| [encode(MOV_IMM, VERDICT, 0, 0, allowed), encode(EXIT, 0, 0, 0, 0)];
     let mut program = vec![
@@ -101,9 +119,9 @@ fn compile(rules: &[DeviceRule]) -> Vec<u64> {
             let skipped = conditions.len() - index - 1 + 2;
             program.push(encode(JNE_IMM, *register, 0, skipped as u16, *value));
         }
-        program.extend(encode_verdict(1));
+        program.extend(encode_verdict(on_match.into()));
     }
-    program.extend(encode_verdict(0));
+    program.extend(encode_verdict((!on_match).into()));
     program
 }
 

@@ -16,7 +16,7 @@ use super::{CgroupLayout, device_filter, huge_pages, v2};
 use crate::{
     Error, Resources,
     error::Context as _,
-    linux::{cgroup, process, rootless},
+    linux::{cgroup, privileges, process},
     pids,
     shim::confinement::{self, DeviceRule},
 };
@@ -40,7 +40,7 @@ pub(crate) const CGROUP_PROCS: &str = "cgroup.procs";
 pub fn detect() -> Result<CgroupLayout, Error> {
     let mounts = crate::mounts::read_mountinfo().context(|| "read /proc/self/mountinfo".into())?;
     match cgroup::parse_layout(&mounts) {
-        layout if rootless::is_active() => {
+        layout if privileges::is_restricted() => {
             Ok(layout.map_or(CgroupLayout::Absent, restrict_to_delegated))
         }
         Some(layout) => Ok(drop_read_only_hierarchies(layout)),
@@ -313,6 +313,28 @@ pub fn restrict_devices(
     Ok(true)
 }
 
+/// Denies the cgroup these devices and no others. Returns `false` if the host cannot do that.
+///
+/// # Errors
+///
+/// Fails if a v1 rule cannot be written, or the v2 filter is rejected.
+pub fn deny_devices(
+    layout: &CgroupLayout,
+    path: &str,
+    rules: &[DeviceRule],
+) -> Result<bool, Error> {
+    let step = || format!("restrict the devices of cgroup {path}");
+    let directory = layout.directory("devices", path).filter(|_| !privileges::is_restricted());
+    let Some(directory) = directory else { return Ok(false) };
+    if let CgroupLayout::V2 { .. } = layout {
+        return device_filter::attach_denylist(&directory, rules).context(step);
+    }
+    for rule in rules {
+        fs::write(directory.join("devices.deny"), rule.to_string()).context(step)?;
+    }
+    Ok(true)
+}
+
 /// Returns the `(file, rule)` writes that turn the allowlist `list` into `rules`.
 fn diff_device_rules<'a>(list: &'a str, rules: &'a [String]) -> Vec<(&'static str, &'a str)> {
     let denied = list
@@ -348,8 +370,8 @@ pub fn apply_limits(
                 }
             }
         }
-        // In rootless mode, `find_missing_controller` reports controllers that are not delegated.
-        if !limit.optional && !rootless::is_active() {
+        // In rootless mode, `list_missing_controllers` reports controllers that are not delegated.
+        if !limit.optional && !privileges::is_restricted() {
             return Err(Error::Unsupported(format!(
                 "no {} cgroup controller is available to Pods, but {} requires it: enable it or \
                  remove the limit",
@@ -384,28 +406,17 @@ pub fn apply_sandbox_limits(
     apply_limits(layout, path, resources, false)
 }
 
-/// Returns a controller that `resources` needs but that is not delegated in rootless mode.
-pub fn find_missing_controller(
-    layout: &CgroupLayout,
-    resources: &Resources,
-) -> Option<&'static str> {
+/// Returns which of the `cpu` and `memory` controllers are not delegated in rootless mode.
+pub fn list_missing_controllers(layout: &CgroupLayout) -> Vec<&'static str> {
     let available = match layout {
         CgroupLayout::Absent => String::new(),
-        CgroupLayout::V2 { root } if rootless::is_active() => {
-            fs::read_to_string(root.join(v2::SUBTREE_CONTROL)).unwrap_or_default()
+        CgroupLayout::V2 { root } if privileges::is_restricted() => {
+            fs::read_to_string(root.join("cgroup.controllers")).unwrap_or_default()
         }
-        _ => return None,
+        _ => return Vec::new(),
     };
-    let requested = [
-        ("memory", resources.memory_limit_bytes.is_some_and(|limit| limit > 0)),
-        ("cpu", resources.cpu_quota_micros.is_some_and(|quota| quota > 0)),
-    ];
-    requested
-        .into_iter()
-        .find(|(name, requested)| {
-            *requested && !available.split_whitespace().any(|available| available == *name)
-        })
-        .map(|(name, _)| name)
+    let is_missing = |name: &&str| available.split_whitespace().all(|listed| listed != *name);
+    ["cpu", "memory"].into_iter().filter(is_missing).collect()
 }
 
 /// Returns the cgroup's OOM kill count.

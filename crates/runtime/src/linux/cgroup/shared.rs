@@ -32,6 +32,7 @@ impl SharedCgroup {
         shares_processes: bool,
     ) -> Result<Option<String>, Error> {
         if shares_processes
+            || spec.host.is_some()
             || spec.security.may_change_cgroups()
             || !spec.devices.is_empty()
             || !layout.has_shared()

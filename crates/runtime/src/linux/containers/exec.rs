@@ -48,7 +48,7 @@ pub(crate) async fn start(
     let container_id = id.to_owned();
     crate::linux::run_blocking(move || {
         let container = shared.find_container(&container_id)?;
-        shared.spawner.exec(&container.directory, &OwnedFd::from(shim_end))
+        shared.spawner.exec(&container, &OwnedFd::from(shim_end))
     })
     .await?;
     let socket = UnixStream::from_std(agent_end).context(step)?;

@@ -184,14 +184,12 @@ impl RuntimeState {
         let sandbox = sandbox::read_record(&sandbox_directory)?
             .ok_or_else(|| Error::NotFound(spec.sandbox.clone()))?;
         let directory = self.directories.container(&spec.sandbox, &spec.id)?;
-        if let Some(controller) = hierarchy::find_missing_controller(&self.layout, &spec.resources)
-        {
-            tracing::warn!(
-                container = spec.id,
-                "the {controller} limit is not enforced: run as root, or as a user service with \
-                 the controller listed in Delegate= of user@.service"
-            );
+        if spec.host.is_some() != sandbox.spec.host_processes {
+            return Err(Error::Unsupported(
+                "a Pod cannot have both containers and host processes".into(),
+            ));
         }
+        self.warn_about_unenforced_limits(spec);
         if spec.target_container.is_some() && self.layout == CgroupLayout::Absent {
             // Cgroups are the only way to tell its processes from the target's when it exits.
             return Err(Error::Unsupported(
@@ -240,10 +238,13 @@ impl RuntimeState {
         log::append_to(&spec.log_path).context(|| format!("create {}", spec.log_path.display()))?;
         fs::create_dir_all(&directory).context(|| format!("create {}", directory.display()))?;
         // Do this last, because any later failure must release the rootfs.
-        let pooled_root =
-            if sandbox.spec.own_users { None } else { self.roots.take(&self.directories, spec)? };
+        let pooled_root = if sandbox.spec.own_users || spec.host.is_some() {
+            None
+        } else {
+            self.roots.take(&self.directories, spec)?
+        };
         let root = pooled_root.clone().unwrap_or_else(|| self.directories.roots().join(&spec.id));
-        if pooled_root.is_none() {
+        if pooled_root.is_none() && spec.host.is_none() {
             rootfs_pool::create_unpooled(&root).inspect_err(|_| rootfs_pool::discard(&root))?;
         }
         let intent = StartIntent {
@@ -262,6 +263,7 @@ impl RuntimeState {
             base: self.directories.base(),
             mount_point: self.directories.mount_point(),
             root,
+            owner: self.owner.clone(),
         };
         if let Err(error) = records::write(&directory.join(records::CONTAINER), &intent, false) {
             // The rootfs was never used.
@@ -270,6 +272,23 @@ impl RuntimeState {
         }
         self.index().insert(spec.id.clone(), spec.sandbox.clone());
         Ok(ContainerHandle { directory, intent })
+    }
+
+    /// For a command, the client warns instead, once for all items.
+    fn warn_about_unenforced_limits(&self, spec: &ContainerSpec) {
+        for controller in hierarchy::list_missing_controllers(&self.layout) {
+            let limit = match controller {
+                "cpu" => spec.resources.cpu_quota_micros,
+                _ => spec.resources.memory_limit_bytes,
+            };
+            if limit > Some(0) && !spec.is_command {
+                tracing::warn!(
+                    container = spec.id,
+                    "the {controller} limit is not enforced: run as root, or as a user service \
+                     with the controller listed in Delegate= of user@.service"
+                );
+            }
+        }
     }
 
     /// Deletes the rootfs of each exited attempt and the records of the oldest, so that a restart

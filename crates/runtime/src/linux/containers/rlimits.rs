@@ -100,6 +100,19 @@ pub fn apply(limits: &[Rlimit]) -> Result<(), String> {
     Ok(())
 }
 
+/// Applies soft limits as far as the hard limits allow, and then `overrides`.
+///
+/// # Errors
+///
+/// See [`apply`].
+pub fn apply_inherited(soft_limits: &[(String, u64)], overrides: &[Rlimit]) -> Result<(), String> {
+    let inherited = soft_limits.iter().filter_map(|(kind, soft)| {
+        let (_, hard) = getrlimit(parse_resource(kind)?).ok()?;
+        Some(Rlimit { kind: kind.clone(), soft: hard.min(*soft), hard })
+    });
+    apply(&Vec::from_iter(inherited.chain(overrides.iter().cloned())))
+}
+
 fn parse_resource(name: &str) -> Option<Resource> {
     use Resource as R;
     Some(match name {

@@ -366,15 +366,8 @@ pub fn may_be_reusable(directory: &Path) -> bool {
 /// remains until the next start.
 pub fn discard(directory: &Path) {
     for mounted in [MOUNTED, HOST_VIEW] {
-        match umount2(&directory.join(mounted), MntFlags::MNT_DETACH) {
-            Ok(()) | Err(nix::errno::Errno::EINVAL | nix::errno::Errno::ENOENT) => {}
-            Err(error) => {
-                tracing::warn!(
-                    %error,
-                    directory = %directory.display(),
-                    "failed to unmount a rootfs"
-                )
-            }
+        if let Err(error) = crate::mounts::detach(&directory.join(mounted)) {
+            tracing::warn!(%error, directory = %directory.display(), "failed to unmount a rootfs");
         }
     }
     if let Err(error) = remove_tree(directory)

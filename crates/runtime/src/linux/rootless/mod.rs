@@ -24,13 +24,16 @@ use std::{
 use nix::{
     mount::{MsFlags, mount},
     sched::{CloneFlags, setns, unshare},
-    sys::wait::{WaitPidFlag, waitpid},
-    unistd::Pid,
+    sys::wait::{WaitPidFlag, WaitStatus, waitpid},
+    unistd::{ForkResult, Pid},
 };
 
 pub use self::ids::has_subordinate_ids;
-use super::process::{self, ProcessIdentity};
-use crate::{Error, bridge_netns, error::Context as _, mounts};
+use super::{
+    process::{self, ProcessIdentity},
+    shims::spawner,
+};
+use crate::{Error, bridge_netns, error::Context as _, mounts, sys};
 
 /// The file in the data directory that identifies the holder. Every process that uses the
 /// namespaces locks it.
@@ -87,6 +90,25 @@ pub fn executable_path() -> PathBuf {
 /// within the current namespace.
 static EXECUTABLE: OnceLock<File> = OnceLock::new();
 
+static HOST_UID: OnceLock<u32> = OnceLock::new();
+
+/// Returns the UID that this process had before it entered the namespaces, if it has.
+pub fn read_host_uid() -> u32 {
+    HOST_UID.get().copied().unwrap_or_else(|| nix::unistd::geteuid().as_raw())
+}
+
+/// Tests in a child whether the host allows user namespaces, because a failed [`enter`] cannot be
+/// undone. The process must be single-threaded.
+pub fn is_available() -> bool {
+    match sys::process::fork() {
+        Ok(ForkResult::Child) => sys::process::exit(unshare_namespaces().is_err().into()),
+        Ok(ForkResult::Parent { child }) => {
+            matches!(waitpid(child, None), Ok(WaitStatus::Exited(_, 0)))
+        }
+        Err(_) => false,
+    }
+}
+
 /// This process's use of the rootless namespaces.
 pub struct RootlessSession {
     record: File,
@@ -104,6 +126,8 @@ pub struct RootlessSession {
 /// Fails if the host forbids user namespaces, or the record or holder is inaccessible.
 pub fn enter(directory: &Path) -> Result<RootlessSession, Error> {
     let executable = std::env::current_exe().context(|| "find the current executable".into())?;
+    HOST_UID.get_or_init(|| nix::unistd::geteuid().as_raw());
+    spawner::start_outside().context(|| "start the spawner of host processes".into())?;
     let path = directory.join(RECORD);
     let step = || format!("use {}", path.display());
     let mut slirp = None;
@@ -160,6 +184,7 @@ impl RootlessSession {
     ///
     /// Fails if the holder cannot be stopped or the record cannot be removed.
     pub fn close(mut self) -> Result<(), Error> {
+        spawner::stop_outside();
         let step = || "tear down the rootless namespaces".into();
         if self.record.try_lock().is_err() || self.is_used().context(step)? {
             return Ok(());
@@ -207,14 +232,18 @@ fn write_record(record: &mut File, holder: &ProcessIdentity) -> io::Result<()> {
 fn create_namespaces(
     record: impl FnOnce(&ProcessIdentity) -> Result<(), Error>,
 ) -> Result<(ProcessIdentity, Option<Child>), Error> {
+    unshare_namespaces()?;
+    holder::start(record)
+}
+
+fn unshare_namespaces() -> Result<(), Error> {
     let mapper = ids::IdMapper::start()?;
     unshare(CloneFlags::CLONE_NEWUSER | CloneFlags::CLONE_NEWNS)
         .map_err(|error| userns_denied_error(error.into()))?;
     mapper.map()?;
     // Propagate mounts from the host, but not to it.
     mount(None::<&str>, "/", None::<&str>, MsFlags::MS_REC | MsFlags::MS_SLAVE, None::<&str>)
-        .map_err(|error| userns_denied_error(error.into()))?;
-    holder::start(record)
+        .map_err(|error| userns_denied_error(error.into()))
 }
 
 /// User namespaces can be disabled in several ways that the error does not distinguish.

@@ -30,6 +30,7 @@ use super::{
     containers::rootfs_pool::RootfsPool,
     features,
     network::{HostNetlink, LinkRole, Network, PooledNetns},
+    privileges,
     process::ProcessIdentity,
     rootless,
     shims::spawner::Spawner,
@@ -107,8 +108,15 @@ fn is_complete(
 ///
 /// Fails if the spec needs root in rootless mode or a setup step fails.
 pub fn create(host: HostContext<'_>, spec: &SandboxSpec) -> Result<SandboxRecord, Error> {
-    if let Some((field, requirement)) =
-        find_unsupported_rootless_field(host.layout, spec).filter(|_| rootless::is_active())
+    if !spec.host_processes && !privileges::can_mount() {
+        return Err(Error::Unsupported(
+            "this node runs only host processes, because it may not create namespaces; see \
+             `piecework doctor`"
+                .into(),
+        ));
+    }
+    if let Some((field, requirement)) = find_unsupported_rootless_field(host.layout, spec)
+        .filter(|_| rootless::is_active() && !spec.host_processes)
     {
         return Err(Error::Unsupported(format!(
             "{field} needs {requirement}; run piecework as root"
@@ -146,7 +154,10 @@ pub fn create(host: HostContext<'_>, spec: &SandboxSpec) -> Result<SandboxRecord
     hierarchy::apply_sandbox_limits(host.layout, &cgroup, &spec.resources)?;
     let recorded = existing.and_then(|record| record.bridge_address());
     let address = if spec.own_network { Some(host.network.reserve(recorded)?) } else { None };
-    let result = set_up(host, spec, &directory, &pins, address);
+    let result = match spec.host_processes {
+        true => record_host_sandbox(spec, &directory),
+        false => set_up(host, spec, &directory, &pins, address),
+    };
     match result {
         Ok(record) => Ok(record),
         Err(error) => {
@@ -197,6 +208,20 @@ fn find_unsupported_rootless_field(
     ]
     .into_iter()
     .find_map(|(requested, field, requirement)| requested.then_some((field, requirement)))
+}
+
+fn record_host_sandbox(spec: &SandboxSpec, directory: &Path) -> Result<SandboxRecord, Error> {
+    let record = SandboxRecord {
+        spec: spec.clone(),
+        address: None,
+        created_at: clock::now(),
+        etc: Vec::new(),
+        services_address: None,
+        first_host_id: None,
+    };
+    records::write(&directory.join(records::SANDBOX), &record, false)
+        .context(|| "write sandbox.json".into())?;
+    Ok(record)
 }
 
 fn set_up(

@@ -12,13 +12,13 @@ use std::{
 };
 
 use nix::{
-    mount::{MntFlags, MsFlags, mount, umount2},
+    mount::{MsFlags, mount},
     sched::{CloneFlags, setns, unshare},
     sys::statfs::{FsType, statfs},
 };
 
 use super::user_namespace::OwnedNamespaces;
-use crate::{Error, SandboxSpec, error::Context as _, namespace_scope};
+use crate::{Error, SandboxSpec, error::Context as _, mounts, namespace_scope};
 
 const NETWORK: &str = "net";
 const IPC: &str = "ipc";
@@ -42,6 +42,7 @@ impl PinnedNamespaces {
     /// Returns the pins that `spec` requires.
     pub fn from_spec(sandbox: &Path, spec: &SandboxSpec) -> Self {
         let is_needed = |kind: &str| match kind {
+            _ if spec.host_processes => false,
             NETWORK => spec.own_network,
             IPC => !spec.host_ipc,
             USER => spec.own_users,
@@ -156,11 +157,7 @@ impl PinnedNamespaces {
     pub fn release(&self) -> Result<(), Error> {
         for kind in KINDS {
             let path = self.pin_path(kind);
-            match umount2(&path, MntFlags::MNT_DETACH) {
-                // `EINVAL` means not mounted, as after a reboot or a partial setup.
-                Ok(()) | Err(nix::errno::Errno::EINVAL | nix::errno::Errno::ENOENT) => {}
-                Err(error) => return Err(error).context(|| format!("unmount {}", path.display())),
-            }
+            mounts::detach(&path).context(|| format!("unmount {}", path.display()))?;
             // Deleting the file also drops copies of the mount in other mount namespaces, such as
             // those of running shims.
             match fs::remove_file(&path) {

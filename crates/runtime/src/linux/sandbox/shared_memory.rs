@@ -8,12 +8,9 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use nix::{
-    errno::Errno,
-    mount::{MntFlags, mount, umount2},
-};
+use nix::mount::mount;
 
-use crate::{Error, SandboxSpec, error::Context as _, shim::confinement::SHARED_MEMORY};
+use crate::{Error, SandboxSpec, error::Context as _, mounts, shim::confinement::SHARED_MEMORY};
 
 /// The mount point's name in the sandbox's directory.
 const NAME: &str = "shared-memory";
@@ -51,11 +48,7 @@ pub fn release(sandbox: &Path) -> Result<(), Error> {
 ///
 /// Fails if unmounting or deleting fails.
 pub fn remove_mount(mount_point: &Path) -> Result<(), Error> {
-    match umount2(mount_point, MntFlags::MNT_DETACH) {
-        // `EINVAL` means not mounted, as after a partial setup.
-        Ok(()) | Err(Errno::EINVAL | Errno::ENOENT) => {}
-        Err(error) => return Err(error).context(|| format!("unmount {}", mount_point.display())),
-    }
+    mounts::detach(mount_point).context(|| format!("unmount {}", mount_point.display()))?;
     match fs::remove_dir(mount_point) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => {
             Err(error).context(|| format!("delete {}", mount_point.display()))

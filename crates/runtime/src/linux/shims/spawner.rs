@@ -1,17 +1,18 @@
 //! The agent's client for the process that forks shims (`shim::spawner`).
 //!
-//! The spawner is stateless. If it dies, the next request restarts it.
+//! A spawner is stateless. If it dies, the next request restarts it. Host processes have a spawner
+//! of their own, which needs no privileges and stays outside the rootless namespaces.
 
 use std::{
-    fs::OpenOptions,
+    fs::{File, OpenOptions},
     io::{self, IoSlice},
     os::{
-        fd::{AsFd, AsRawFd, OwnedFd},
+        fd::{AsRawFd, OwnedFd, RawFd},
         unix::{ffi::OsStrExt, net::UnixStream},
     },
     path::{Path, PathBuf},
     process::{Child, Command},
-    sync::{Arc, Mutex, PoisonError, Weak},
+    sync::{Arc, Mutex, OnceLock, PoisonError, Weak},
 };
 
 use nix::sys::socket::{
@@ -22,10 +23,10 @@ use super::pool::IdleShims;
 use crate::{
     Error,
     error::Context as _,
-    linux::{LinuxOptions, containers::handle::ContainerHandle},
+    linux::{Lifetime, LinuxOptions, containers::handle::ContainerHandle},
 };
 
-/// Request tag, followed by a container directory.
+/// Request tag, followed by a container directory. A further fd is the container's stdin.
 pub const CONTAINER: u8 = b'c';
 /// Request tag, followed by a running container's directory. The attached fd is the `shim::control`
 /// socket.
@@ -34,6 +35,11 @@ pub const EXEC: u8 = b'x';
 pub const PAUSE: u8 = b'p';
 /// Request tag without arguments. See `sandbox::user_namespace` for the attached socket.
 pub const USER_NAMESPACE: u8 = b'u';
+/// The option of a spawner for host processes. Its requests carry the container directory as the
+/// second fd instead of as a path, which may not exist in its mount namespace.
+pub const HOST: &str = "--host";
+/// Like [`HOST`], and the processes get the descriptors that the spawner has inherited.
+pub const HOST_WITH_DESCRIPTORS: &str = "--host-with-descriptors";
 /// Maximum request size, enough for two paths.
 pub const MAX_REQUEST_BYTES: usize = 8192;
 /// The stderr of the spawner and its shims, in the runtime's root.
@@ -41,12 +47,43 @@ const LOG: &str = "spawner.log";
 /// Attempts per request. The spawner is restarted between them.
 const MAX_ATTEMPTS: usize = 3;
 
+/// The host spawner that was started before this process entered the rootless namespaces.
+static OUTSIDE: OnceLock<Mutex<Option<SpawnerProcess>>> = OnceLock::new();
+
+/// Starts the host spawner. Call this before entering the rootless namespaces.
+///
+/// # Errors
+///
+/// Fails if the process cannot be spawned.
+pub fn start_outside() -> io::Result<()> {
+    let mut command = Command::new("/proc/self/exe");
+    command.args([crate::shim::COMMAND, "spawner", HOST]);
+    let process = SpawnerProcess::spawn(command, File::create("/dev/null")?)?;
+    OUTSIDE.get_or_init(|| Mutex::new(Some(process)));
+    Ok(())
+}
+
+/// Stops the spawner of [`start_outside`].
+pub fn stop_outside() {
+    OUTSIDE.get().into_iter().for_each(stop_process);
+}
+
+fn stop_process(slot: &Mutex<Option<SpawnerProcess>>) {
+    if let Some(process) = slot.lock().unwrap_or_else(PoisonError::into_inner).take() {
+        process.terminate();
+    }
+}
+
 /// Starts shims.
 pub struct Spawner {
     program: PathBuf,
     arguments: Vec<String>,
     log: PathBuf,
+    lifetime: Lifetime,
     process: Mutex<Option<SpawnerProcess>>,
+    host_process: Mutex<Option<SpawnerProcess>>,
+    /// The ID of the container that was given this process's standard input.
+    stdin_reader: OnceLock<String>,
     idle: Arc<IdleShims>,
 }
 
@@ -62,7 +99,10 @@ impl Spawner {
             program: options.shim.clone(),
             arguments: options.shim_args.clone(),
             log: root.join(LOG),
+            lifetime: options.lifetime,
             process: Mutex::default(),
+            host_process: Mutex::default(),
+            stdin_reader: OnceLock::new(),
             idle: Arc::default(),
         }
     }
@@ -75,7 +115,7 @@ impl Spawner {
     pub fn start(&self) -> Result<(), Error> {
         let mut process = self.process.lock().unwrap_or_else(PoisonError::into_inner);
         if process.is_none() {
-            *process = Some(self.spawn()?);
+            *process = Some(self.spawn(false)?);
         }
         Ok(())
     }
@@ -86,16 +126,23 @@ impl Spawner {
     ///
     /// Fails if the request cannot be sent to the spawner.
     pub fn start_container(&self, container: &ContainerHandle) -> Result<UnixStream, Error> {
-        if container.intent.has_private_pid_namespace()
+        let spec = &container.intent.spec;
+        let shares_stdin =
+            spec.stdin && self.lifetime == Lifetime::Temporary { shares_stdin: true };
+        if shares_stdin && *self.stdin_reader.get_or_init(|| spec.id.clone()) != spec.id {
+            return Err(Error::Failed(
+                "an earlier attempt has read the standard input; run the command again".into(),
+            ));
+        }
+        if !shares_stdin
+            && container.intent.has_private_pid_namespace()
             && let Some(shim) = self.idle.assign(&container.directory)
         {
             return Ok(shim);
         }
         let (agent_end, shim_end) = UnixStream::pair().context(|| "create a socket pair".into())?;
-        self.send_request(
-            &[&[CONTAINER], container.directory.as_os_str().as_bytes()].concat(),
-            &shim_end.into(),
-        )?;
+        let stdin = shares_stdin.then_some(libc::STDIN_FILENO);
+        self.send_for(container, CONTAINER, shim_end.as_raw_fd(), stdin)?;
         Ok(agent_end)
     }
 
@@ -115,7 +162,8 @@ impl Spawner {
             nix::unistd::pipe2(nix::fcntl::OFlag::O_CLOEXEC).context(|| "create a pipe".into())?;
         self.send_request(
             &[&[PAUSE], directory.as_os_str().as_bytes(), &[0], cgroup.as_bytes()].concat(),
-            &writer,
+            &[writer.as_raw_fd()],
+            false,
         )?;
         Ok(reader)
     }
@@ -127,7 +175,7 @@ impl Spawner {
     /// Fails if the request cannot be sent to the spawner.
     pub fn create_user_namespace(&self) -> Result<UnixStream, Error> {
         let (agent_end, shim_end) = UnixStream::pair().context(|| "create a socket pair".into())?;
-        self.send_request(&[USER_NAMESPACE], &shim_end.into())?;
+        self.send_request(&[USER_NAMESPACE], &[shim_end.as_raw_fd()], false)?;
         Ok(agent_end)
     }
 
@@ -136,22 +184,46 @@ impl Spawner {
     /// # Errors
     ///
     /// Fails if the request cannot be sent to the spawner.
-    pub fn exec(&self, directory: &Path, socket: &OwnedFd) -> Result<(), Error> {
-        self.send_request(&[&[EXEC], directory.as_os_str().as_bytes()].concat(), socket)
+    pub fn exec(&self, container: &ContainerHandle, socket: &OwnedFd) -> Result<(), Error> {
+        self.send_for(container, EXEC, socket.as_raw_fd(), None)
     }
 
-    fn send_request(&self, request: &[u8], descriptor: &OwnedFd) -> Result<(), Error> {
+    fn send_for(
+        &self,
+        container: &ContainerHandle,
+        tag: u8,
+        report: RawFd,
+        stdin: Option<RawFd>,
+    ) -> Result<(), Error> {
+        let (path, is_host) = (&container.directory, container.intent.spec.host.is_some());
+        let directory = is_host
+            .then(|| File::open(path))
+            .transpose()
+            .context(|| format!("open {}", path.display()))?;
+        let descriptors = [Some(report), directory.as_ref().map(File::as_raw_fd), stdin];
+        let request = [&[tag], path.as_os_str().as_bytes()].concat();
+        self.send_request(&request, &Vec::from_iter(descriptors.into_iter().flatten()), is_host)
+    }
+
+    fn send_request(
+        &self,
+        request: &[u8],
+        descriptors: &[RawFd],
+        is_host: bool,
+    ) -> Result<(), Error> {
         let step = || {
             format!("start a shim through {} (see {})", self.program.display(), self.log.display())
         };
-        let mut process = self.process.lock().unwrap_or_else(PoisonError::into_inner);
+        let slot =
+            if is_host { OUTSIDE.get().unwrap_or(&self.host_process) } else { &self.process };
+        let mut process = slot.lock().unwrap_or_else(PoisonError::into_inner);
         let mut last_error = None;
         for _ in 0..MAX_ATTEMPTS {
             let running = match process.take() {
                 Some(running) => process.insert(running),
-                None => process.insert(self.spawn()?),
+                None => process.insert(self.spawn(is_host)?),
             };
-            match send(&running.socket, request, descriptor) {
+            match send(&running.socket, request, descriptors) {
                 Ok(()) => return Ok(()),
                 Err(error) => last_error = Some(error),
             }
@@ -162,35 +234,29 @@ impl Spawner {
         Err(last_error.unwrap_or_else(|| io::Error::other("no attempt was made"))).context(step)
     }
 
-    fn spawn(&self) -> Result<SpawnerProcess, Error> {
-        let step = || format!("start the spawner {}", self.program.display());
-        let (socket, spawner_end) =
-            socketpair(AddressFamily::Unix, SockType::SeqPacket, None, SockFlag::SOCK_CLOEXEC)
-                .context(step)?;
+    fn spawn(&self, is_host: bool) -> Result<SpawnerProcess, Error> {
+        if is_host && OUTSIDE.get().is_some() {
+            return Err(Error::Failed(
+                "the spawner of host processes was killed; restart piecework on this node".into(),
+            ));
+        }
         let log = OpenOptions::new()
             .create(true)
             .append(true)
             .open(&self.log)
             .context(|| format!("open {}", self.log.display()))?;
-        let child = Command::new(&self.program)
-            .args(&self.arguments)
-            .arg("spawner")
-            .env_clear()
-            .stdin(spawner_end)
-            .stdout(log.try_clone().context(step)?)
-            .stderr(log)
-            .current_dir("/")
-            .spawn()
-            .context(step)?;
-        Ok(SpawnerProcess { child, socket })
+        let option =
+            if self.lifetime == Lifetime::Persistent { HOST } else { HOST_WITH_DESCRIPTORS };
+        let mut command = Command::new(&self.program);
+        command.args(&self.arguments).arg("spawner").args(is_host.then_some(option));
+        SpawnerProcess::spawn(command, log)
+            .context(|| format!("start the spawner {}", self.program.display()))
     }
 
     /// Stops the spawner and idle shims. Shims with a container keep running. Blocks briefly.
     pub fn stop(&self) {
         self.idle.drain();
-        if let Some(process) = self.process.lock().unwrap_or_else(PoisonError::into_inner).take() {
-            process.terminate();
-        }
+        [&self.process, &self.host_process].into_iter().for_each(stop_process);
     }
 }
 
@@ -201,6 +267,13 @@ impl Drop for Spawner {
 }
 
 impl SpawnerProcess {
+    fn spawn(mut command: Command, log: File) -> io::Result<Self> {
+        let (socket, spawner_end) =
+            socketpair(AddressFamily::Unix, SockType::SeqPacket, None, SockFlag::SOCK_CLOEXEC)?;
+        command.env_clear().stdin(spawner_end).stdout(log.try_clone()?).stderr(log);
+        Ok(Self { child: command.current_dir("/").spawn()?, socket })
+    }
+
     /// Closing the socket makes the spawner exit. It has no state, so it is also killed in case it
     /// hangs.
     fn terminate(mut self) {
@@ -210,9 +283,8 @@ impl SpawnerProcess {
     }
 }
 
-fn send(socket: &OwnedFd, request: &[u8], descriptor: &OwnedFd) -> io::Result<()> {
-    let descriptors = [descriptor.as_fd().as_raw_fd()];
-    let control = [ControlMessage::ScmRights(&descriptors)];
+fn send(socket: &OwnedFd, request: &[u8], descriptors: &[RawFd]) -> io::Result<()> {
+    let control = [ControlMessage::ScmRights(descriptors)];
     loop {
         match sendmsg::<()>(
             socket.as_raw_fd(),

@@ -74,6 +74,9 @@ pub struct StartIntent {
     /// The directory of the writable layer. The shim mounts the overlay unless it comes from
     /// `rootfs_pool`.
     pub root: PathBuf,
+    /// The process of a temporary server. The shim kills the container when it exits.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub owner: Option<ProcessIdentity>,
 }
 
 impl StartIntent {

@@ -21,7 +21,10 @@ use super::{
 use crate::{
     Error,
     error::Context as _,
-    linux::containers::{list_names, rootfs_pool},
+    linux::{
+        containers::{list_names, rootfs_pool},
+        privileges,
+    },
 };
 
 /// Serializes mounting and unmounting. The tmpfs exists only while sandboxes do, so an idle server
@@ -89,7 +92,11 @@ pub fn close_empty(directories: &Directories, intents: &IntentFiles) -> Result<(
 fn ensure_mounted(directories: &Directories) -> Result<(), Error> {
     let live = directories.live();
     let step = || format!("prepare {}", live.display());
-    if !is_mounted(&live).context(step)? {
+    // An unprivileged runtime keeps its records on disk, and a later one must not hide them.
+    if !is_mounted(&live).context(step)?
+        && privileges::can_mount()
+        && list_names(&directories.sandboxes())?.is_empty()
+    {
         let flags = MsFlags::MS_NOSUID | MsFlags::MS_NODEV | MsFlags::MS_NOEXEC;
         // Keep the default size, half of RAM. A Pod that filled a small shared tmpfs would block
         // all others.

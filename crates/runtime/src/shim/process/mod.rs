@@ -3,6 +3,8 @@
 pub(super) mod capabilities;
 pub(super) mod child;
 pub(super) mod command;
+pub(super) mod host;
+pub(super) mod host_devices;
 pub(super) mod init;
 pub(super) mod program;
 pub(super) mod signals;

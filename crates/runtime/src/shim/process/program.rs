@@ -46,6 +46,8 @@ pub struct Program {
     user: String,
     groups: Vec<u32>,
     merges_groups: bool,
+    /// Keeps the groups that the user has on the host, which a user namespace cannot name.
+    keeps_groups: bool,
     capabilities: Capabilities,
     no_new_privileges: bool,
     /// Seccomp filters in installation order. Empty if unconfined.
@@ -85,6 +87,9 @@ impl Program {
             user: container.user.clone(),
             groups: container.supplemental_groups.clone(),
             merges_groups: !container.security.strict_groups,
+            keeps_groups: rootless::is_active()
+                && container.supplemental_groups.is_empty()
+                && container.find_caller_directory().is_some(),
             no_new_privileges: !container.security.privileged
                 && !container.security.allow_privilege_escalation,
             filters: seccomp::build_filters(&container.security, &capabilities.names)?,
@@ -184,7 +189,7 @@ impl Program {
         };
         capabilities::limit_bounding_set(self.capabilities.mask)?;
         let groups: Vec<Gid> = user.groups.iter().map(|group| Gid::from_raw(*group)).collect();
-        match nix::unistd::setgroups(&groups) {
+        match if self.keeps_groups { Ok(()) } else { nix::unistd::setgroups(&groups) } {
             // Without subordinate IDs, `setgroups` is denied and the host's groups remain.
             Err(nix::errno::Errno::EPERM) if rootless::is_active() => {}
             result => result.map_err(step("set groups"))?,

@@ -5,6 +5,7 @@
 //! way out, and `safe_path` does not follow them.
 
 pub(super) mod bind_mounts;
+mod caller_directory;
 mod deferred_pivot;
 pub(super) mod device_mounts;
 pub(crate) mod device_nodes;
@@ -190,6 +191,8 @@ impl Rootfs {
         if let Some(pivot) = deferred_pivot {
             pivot.finish(run_hooks)?;
         }
+        caller_directory::protect_parents(&intent.spec, user.as_ref())
+            .context(|| "make the parents of the working directory read-only".into())?;
         if security.read_only_root {
             // Create the working directory while the root is writable. A failure is reported when
             // entering it.

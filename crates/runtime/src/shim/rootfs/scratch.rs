@@ -45,7 +45,8 @@ const TERMINATION_MESSAGE: &str = "message";
 pub struct Scratch {
     /// The detached mount.
     pub tree: OwnedFd,
-    message: Option<File>,
+    /// The termination message file, if the container has one.
+    pub message: Option<File>,
     /// Options of the overlay, relative to the scratch, if one is to be mounted.
     pub overlay_options: String,
     /// Each file's name in the scratch and its target in the container.
@@ -101,29 +102,28 @@ impl Scratch {
             .unwrap_or_default();
         Ok(Scratch { tree, message, overlay_options, files, _layers: layers })
     }
+}
 
-    /// Reads the termination message through the shim's own fd, so symlinks created by the
-    /// container have no effect.
-    pub fn read_termination_message(&mut self) -> String {
-        let Some(file) = &mut self.message else { return String::new() };
-        let mut bytes = Vec::new();
-        // Keep the tail, like the kubelet.
-        let offset = file
-            .metadata()
-            .map_or(0, |metadata| metadata.len().saturating_sub(MAX_TERMINATION_MESSAGE_BYTES));
-        let result = file
-            .seek(SeekFrom::Start(offset))
-            .and_then(|_| file.take(MAX_TERMINATION_MESSAGE_BYTES).read_to_end(&mut bytes));
-        if result.is_err() {
-            return String::new();
-        }
-        let mut text = String::from_utf8_lossy(&bytes).into_owned();
-        // Replacement characters may have made it longer than what was read.
-        while text.len() as u64 > MAX_TERMINATION_MESSAGE_BYTES {
-            text.remove(0);
-        }
-        text
+/// Reads the termination message through the shim's own fd, so symlinks created by the
+/// container have no effect.
+pub fn read_termination_message(mut file: &File) -> String {
+    let mut bytes = Vec::new();
+    // Keep the tail, like the kubelet.
+    let offset = file
+        .metadata()
+        .map_or(0, |metadata| metadata.len().saturating_sub(MAX_TERMINATION_MESSAGE_BYTES));
+    let result = file
+        .seek(SeekFrom::Start(offset))
+        .and_then(|_| file.take(MAX_TERMINATION_MESSAGE_BYTES).read_to_end(&mut bytes));
+    if result.is_err() {
+        return String::new();
     }
+    let mut text = String::from_utf8_lossy(&bytes).into_owned();
+    // Replacement characters may have made it longer than what was read.
+    while text.len() as u64 > MAX_TERMINATION_MESSAGE_BYTES {
+        text.remove(0);
+    }
+    text
 }
 
 /// Links the layers under short names and returns the overlay options, topmost layer first. The

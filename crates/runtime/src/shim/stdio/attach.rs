@@ -99,10 +99,14 @@ impl AttachServer {
 
     /// Sets the container's non-blocking stdin and PTY. `once` enables `stdinOnce`.
     pub fn connect(&mut self, input: Option<File>, terminal: Option<File>, once: bool) {
-        // Closing a terminal's input would hang up the container.
-        self.input.once = once && terminal.is_none();
+        self.input.once = once;
         self.input.writer = input;
         self.terminal = terminal;
+    }
+
+    /// Returns `true` once, after the client of a terminal with `stdinOnce` has left.
+    pub fn take_hangup(&mut self) -> bool {
+        self.terminal.take_if(|_| self.input.closing).is_some()
     }
 
     /// Returns the fds to poll. Pass the ready ones to [`Self::serve`] in this order.

@@ -25,6 +25,8 @@ const NULL: (u64, u64) = (1, 3);
 pub enum ChildStdio {
     /// Without `stdin`, the child reads from the container's `/dev/null`.
     Pipes { stdin: Option<OwnedFd>, stdout: OwnedFd, stderr: OwnedFd },
+    /// `stdin` belongs to the caller of a temporary server, so its owner must not change.
+    SharedStdin { stdin: OwnedFd, stdout: OwnedFd, stderr: OwnedFd },
     /// The child allocates a PTY in its rootfs and sends the master over this socket.
     Terminal(UnixStream),
 }
@@ -43,12 +45,15 @@ pub struct ConnectedStdio {
     pub terminal: Option<File>,
 }
 
-/// Creates the shim's and the child's ends.
+/// Creates the shim's and the child's ends. `shared_stdin` replaces the pipe from attached clients.
 ///
 /// # Errors
 ///
 /// Fails if a pipe or socket cannot be created.
-pub fn create_pair(spec: &ContainerSpec) -> Result<(ShimStdio, ChildStdio), Error> {
+pub fn create_pair(
+    spec: &ContainerSpec,
+    shared_stdin: Option<OwnedFd>,
+) -> Result<(ShimStdio, ChildStdio), Error> {
     let step = || "create a pipe".into();
     if spec.tty {
         let (shim_end, child_end) = UnixStream::pair().context(step)?;
@@ -58,17 +63,18 @@ pub fn create_pair(spec: &ContainerSpec) -> Result<(ShimStdio, ChildStdio), Erro
         ));
     }
     let pipe = || nix::unistd::pipe2(OFlag::O_CLOEXEC).context(step);
-    let (stdin_end, stdin) = if spec.stdin {
+    let (stdin_end, stdin) = if spec.stdin && shared_stdin.is_none() {
         pipe().map(|(read, write)| (Some(read), Some(write)))?
     } else {
         (None, None)
     };
     let (stdout, stdout_end) = pipe()?;
     let (stderr, stderr_end) = pipe()?;
-    Ok((
-        ShimStdio::Pipes { stdin, stdout, stderr },
-        ChildStdio::Pipes { stdin: stdin_end, stdout: stdout_end, stderr: stderr_end },
-    ))
+    let child = match shared_stdin {
+        Some(stdin) => ChildStdio::SharedStdin { stdin, stdout: stdout_end, stderr: stderr_end },
+        None => ChildStdio::Pipes { stdin: stdin_end, stdout: stdout_end, stderr: stderr_end },
+    };
+    Ok((ShimStdio::Pipes { stdin, stdout, stderr }, child))
 }
 
 impl ChildStdio {
@@ -82,6 +88,10 @@ impl ChildStdio {
             ChildStdio::Pipes { stdin, stdout, stderr } => {
                 InstalledStdio::install_pipes(stdin.as_ref(), stdout, stderr)
             }
+            ChildStdio::SharedStdin { stdin, stdout, stderr } => {
+                InstalledStdio::install_pipes(Some(stdin), stdout, stderr)?;
+                Ok(InstalledStdio { owns_stdin: false })
+            }
             ChildStdio::Terminal(shim) => InstalledStdio::install_terminal(shim),
         }
     }
@@ -89,8 +99,8 @@ impl ChildStdio {
 
 /// The installed stdio of a process inside the container's rootfs.
 pub struct InstalledStdio {
-    /// False if stdin is `/dev/null`.
-    has_stdin: bool,
+    /// False if stdin is `/dev/null` or shared.
+    owns_stdin: bool,
 }
 
 impl InstalledStdio {
@@ -111,7 +121,7 @@ impl InstalledStdio {
         }
         run::redirect_fd(stdout, 1).context(step)?;
         run::redirect_fd(stderr, 2).context(step)?;
-        Ok(InstalledStdio { has_stdin: stdin.is_some() })
+        Ok(InstalledStdio { owns_stdin: stdin.is_some() })
     }
 
     /// Installs a new PTY as stdio and sends its master over `socket`.
@@ -126,7 +136,7 @@ impl InstalledStdio {
         (0..3)
             .try_for_each(|fd| run::redirect_fd(&slave, fd))
             .context(|| "connect the terminal".into())?;
-        Ok(InstalledStdio { has_stdin: true })
+        Ok(InstalledStdio { owns_stdin: true })
     }
 
     /// Changes the owner of stdio, because opening `/dev/stdout` checks the pipe's owner.
@@ -135,7 +145,7 @@ impl InstalledStdio {
     ///
     /// Fails if `fchown` fails.
     pub fn chown(&self, uid: u32, gid: Option<u32>) -> nix::Result<()> {
-        let first = if self.has_stdin { libc::STDIN_FILENO } else { libc::STDOUT_FILENO };
+        let first = if self.owns_stdin { libc::STDIN_FILENO } else { libc::STDOUT_FILENO };
         (first..=libc::STDERR_FILENO)
             .try_for_each(|fd| nix::unistd::fchown(fd, Some(uid.into()), gid.map(Into::into)))
     }

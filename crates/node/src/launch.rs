@@ -1,4 +1,4 @@
-//! Rewrites a container's spec so that the runner executes its command once for each item.
+//! Rewrites a container's spec so that the runner executes its command, alone or in a batch.
 
 use std::{
     fs::{self, File, Permissions},
@@ -9,29 +9,32 @@ use std::{
 };
 
 use k8s_openapi::api::core::v1::Container;
-use piecework_api::items::{Placeholder, batch::Assignment};
+use piecework_api::{
+    extensions::{UMASK_ANNOTATION, parse_umask},
+    items::{Placeholder, batch::Assignment},
+};
 use piecework_runner::{
-    DIRECTORY,
+    COMMAND, DIRECTORY,
     install::{PROGRAM_DIRECTORY, install},
     journal::{JOURNAL_FILE, OUTPUT_FILE},
-    plan::{LOADER_VARIABLES, PLAN_FILE, Plan, PlannedItem, WITHHELD_PREFIX},
+    plan::{LOADER_VARIABLES, PLAN_FILE, PLAN_VARIABLE, Plan, PlannedItem, WITHHELD_PREFIX},
 };
 use piecework_runtime::{ContainerSpec, Mount};
 
-use super::output::compute_output_limit;
 use crate::{
+    batch::{self, output::compute_output_limit},
     context::Context,
     host::disk,
     images::stop_signal,
     limits::MIN_GRACE_SECONDS,
-    pod::spec::termination_grace_seconds,
+    pod::spec::{find_annotation, termination_grace_seconds},
     resolve::{
         ConfigError, container::ContainerInputs, environment::build_environment,
         process::build_arguments,
     },
 };
 
-/// Creates the batch's files and changes `spec` to start the runner.
+/// Changes `spec` to start the runner, if it has a command or a batch.
 ///
 /// # Errors
 ///
@@ -41,24 +44,52 @@ pub async fn prepare(
     inputs: &ContainerInputs<'_>,
     spec: &mut ContainerSpec,
 ) -> Result<(), String> {
-    let assignment = Assignment::from_pod(inputs.pod).map_err(|error| error.to_string())?;
-    let Some(assignment) = assignment else { return Ok(()) };
-    let plan = Plan {
-        max_output_bytes: compute_output_limit(context.max_log_bytes),
-        ..build_plan(inputs, &assignment, spec).map_err(|error| error.0)?
+    let assignment = match batch::find_container(inputs.pod) == Some(&spec.name) {
+        true => Assignment::from_pod(inputs.pod).map_err(|error| error.to_string())?,
+        false => None,
     };
-    let command = context.runner_command.get_or_try_init(|| install_runner(context)).await?;
-    spec.mounts.push(build_mount(&context.paths.runner(), PROGRAM_DIRECTORY, true));
-    if inputs.attempt > 0 {
-        // The results became final at the first exit. Without a command, the runner only says so.
-        spec.args.clone_from(command);
+    if assignment.is_none() && !spec.is_command {
         return Ok(());
     }
-    spec.args.splice(..0, command.iter().cloned());
+    let mut plan = build_plan(context, inputs, spec);
+    if let Some(assignment) = &assignment {
+        add_items(&mut plan, inputs, assignment, spec).map_err(|error| error.0)?;
+        if inputs.attempt > 0 {
+            // The results became final at the first exit. Without a command, the runner says so.
+            spec.args.clear();
+        }
+    }
+    spec.env = withhold_loader_variables(std::mem::take(&mut spec.env));
+    spec.env.retain(|(name, _)| name != PLAN_VARIABLE);
+    if spec.host.is_some() {
+        // The shim runs the same executable as the agent.
+        spec.args.splice(..0, ["/proc/self/exe".into(), COMMAND.into()]);
+    } else {
+        let command = context.runner_command.get_or_try_init(|| install_runner(context)).await?;
+        spec.args.splice(..0, command.iter().cloned());
+        spec.mounts.push(build_mount(&context.paths.runner(), PROGRAM_DIRECTORY, true));
+    }
+    if assignment.is_none() {
+        let json = serde_json::to_string(&plan).map_err(|error| error.to_string())?;
+        spec.env.push((PLAN_VARIABLE.into(), json));
+    } else if inputs.attempt == 0 {
+        add_batch_files(context, plan, spec).await?;
+    }
+    Ok(())
+}
+
+async fn add_batch_files(
+    context: &Context,
+    plan: Plan,
+    spec: &mut ContainerSpec,
+) -> Result<(), String> {
     let directory = context.paths.batch(&spec.sandbox);
-    // Each file is a mount of its own, so the container cannot replace it with a link or a FIFO.
+    // Each file is passed on its own, so the container cannot replace it with a link or a FIFO.
     for name in [PLAN_FILE, JOURNAL_FILE, OUTPUT_FILE] {
-        spec.mounts.push(build_mount(&directory.join(name), name, name == PLAN_FILE));
+        match &mut spec.host {
+            Some(host) => host.files.push((name.into(), directory.join(name))),
+            None => spec.mounts.push(build_mount(&directory.join(name), name, name == PLAN_FILE)),
+        }
     }
     let create = move || {
         create_files(&directory, &plan)
@@ -71,18 +102,35 @@ async fn install_runner(context: &Context) -> Result<Vec<String>, String> {
     let directory = context.paths.runner();
     let copy = move || {
         install(&directory).map_err(|error| {
-            format!("failed to install the batch runner in {}: {error}", directory.display())
+            format!("failed to install the runner in {}: {error}", directory.display())
         })
     };
     disk::run_blocking(copy).await.flatten()
 }
 
-/// Builds the plan, and gives `spec` a command and an environment that refer to its values.
-fn build_plan(
+fn build_plan(context: &Context, inputs: &ContainerInputs<'_>, spec: &ContainerSpec) -> Plan {
+    let grace_seconds = termination_grace_seconds(inputs.pod).max(MIN_GRACE_SECONDS);
+    Plan {
+        grace_period: Duration::from_secs(grace_seconds.unsigned_abs()),
+        stop_signal: stop_signal::select(inputs.container, &inputs.image.config),
+        max_output_bytes: compute_output_limit(context.max_log_bytes),
+        termination_message_path: spec.termination_message_path.clone(),
+        is_command: spec.is_command,
+        umask: find_annotation(inputs.pod, UMASK_ANNOTATION).and_then(parse_umask),
+        caller_directory: spec.find_caller_directory().map(Path::to_owned),
+        has_terminal: spec.tty,
+        awaits_client: spec.tty && spec.stdin_once,
+        ..Plan::default()
+    }
+}
+
+/// Adds a batch's items, and gives `spec` a command and an environment that refer to their values.
+fn add_items(
+    plan: &mut Plan,
     inputs: &ContainerInputs<'_>,
     assignment: &Assignment,
     spec: &mut ContainerSpec,
-) -> Result<Plan, ConfigError> {
+) -> Result<(), ConfigError> {
     let ContainerInputs { pod, image, sources, facts, links, .. } = *inputs;
     // The Pod's spec was written before its UID was chosen, so it cannot contain this text.
     let reference_prefix = format!("batch-item-{}-", spec.sandbox);
@@ -91,22 +139,15 @@ fn build_plan(
         insert_references(&mut container, &reference_prefix, assignment.inputs.is_some());
     let env = build_environment(pod, &container, &image.config.env, sources, facts, links)?;
     spec.args = build_arguments(&container, &image.config, &env.expandable)?;
-    spec.env = withhold_loader_variables(env.variables);
+    spec.env = env.variables;
     let items = assignment.items().map(|item| {
         let evaluate = |placeholder: &Placeholder| placeholder.evaluate(item.index, item.input);
         let values = placeholders.iter().filter_map(evaluate).collect();
         PlannedItem { index: item.index, input: item.input.map(str::to_owned), values }
     });
-    let grace_seconds = termination_grace_seconds(pod).max(MIN_GRACE_SECONDS);
-    Ok(Plan {
-        items: items.collect(),
-        reference_prefix,
-        timeout: assignment.timeout,
-        grace_period: Duration::from_secs(grace_seconds.unsigned_abs()),
-        stop_signal: stop_signal::select(&container, &image.config),
-        termination_message_path: spec.termination_message_path.clone(),
-        ..Plan::default()
-    })
+    (plan.items, plan.timeout) = (items.collect(), assignment.timeout);
+    plan.reference_prefix = reference_prefix;
+    Ok(())
 }
 
 /// Sets the variables that depend on the item to references, and returns what those stand for.

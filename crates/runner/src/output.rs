@@ -1,0 +1,65 @@
+//! Copies the output of a batch's item to the journal and to the container's log.
+
+use std::{
+    fs::File,
+    io::{self, PipeReader, PipeWriter, Read, Write},
+    os::fd::{AsFd, BorrowedFd},
+};
+
+use piecework_logs::Stream;
+
+use crate::journal::JournalWriter;
+
+/// Bytes of output that are copied at once, which is also the size limit of a log record.
+const CHUNK_BYTES: usize = 16 << 10;
+
+/// An item's stdout and stderr. The runner keeps the write ends open, so that it wakes only for
+/// output and for the exit.
+pub struct ItemPipes<'a> {
+    pipes: [(PipeReader, PipeWriter); 2],
+    journal: &'a mut JournalWriter,
+    logs: &'a [File; 2],
+}
+
+impl<'a> ItemPipes<'a> {
+    /// Creates the pipes. `logs` are the container's stdout and stderr.
+    ///
+    /// # Errors
+    ///
+    /// Fails if there are no free descriptors.
+    pub fn new(journal: &'a mut JournalWriter, logs: &'a [File; 2]) -> io::Result<Self> {
+        Ok(Self { pipes: [io::pipe()?, io::pipe()?], journal, logs })
+    }
+
+    /// Returns the runner's ends.
+    pub fn readers(&self) -> [BorrowedFd<'_>; 2] {
+        self.pipes.each_ref().map(|(reader, _)| reader.as_fd())
+    }
+
+    /// Returns the item's ends.
+    pub fn writers(&self) -> [BorrowedFd<'_>; 2] {
+        self.pipes.each_ref().map(|(_, writer)| writer.as_fd())
+    }
+
+    /// Copies what the pipes hold now.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a pipe cannot be read.
+    pub fn copy(&mut self) -> io::Result<()> {
+        for stream in [Stream::Stdout, Stream::Stderr] {
+            let mut pipe = &self.pipes[stream as usize].0;
+            let mut bytes = vec![0; rustix::io::ioctl_fionread(pipe)? as usize];
+            pipe.read_exact(&mut bytes)?;
+            self.write(stream, &bytes);
+        }
+        Ok(())
+    }
+
+    /// Adds `bytes` to the item's output.
+    pub fn write(&mut self, stream: Stream, bytes: &[u8]) {
+        bytes.chunks(CHUNK_BYTES).for_each(|chunk| self.journal.record_output(stream, chunk));
+        // The history still gets the output if the runtime has stopped reading.
+        let _ = (&self.logs[stream as usize]).write_all(bytes);
+    }
+}

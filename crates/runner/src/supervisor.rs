@@ -1,0 +1,286 @@
+//! Supervises the process tree of one item at a time.
+//!
+//! The runner is a subreaper, so an item has ended when the runner has no children left.
+
+use std::{
+    ffi::OsString,
+    io::{self, Write},
+    os::fd::AsFd,
+    time::Duration,
+};
+
+use libc::{SIGCHLD, SIGHUP, SIGINT, SIGKILL, SIGPIPE, SIGTERM};
+use nix::{
+    errno::Errno,
+    poll::{PollFd, PollFlags, PollTimeout, poll},
+    sys::{
+        resource::{UsageWho, getrusage},
+        signal::SigSet,
+        signalfd::{SfdFlags, SignalFd},
+    },
+};
+use piecework_logs::Stream;
+use piecework_runtime::{
+    HostProcess,
+    linux::process_tree::{kill_descendants, list_own_descendants},
+};
+use rustix::time::{ClockId, clock_gettime};
+
+use crate::{
+    command::{CommandTemplate, StartError},
+    journal::{ExitCause, Incident, ItemExit},
+    leftovers,
+    output::ItemPipes,
+    plan::{Plan, PlannedItem},
+    stray_files::ParentSnapshot,
+    sys,
+};
+
+/// The exit code of a process that could not start. Adding n gives that for signal n.
+const ABNORMAL_EXIT_CODE: u8 = 128;
+/// How far the kernel's approximate count of a resident set may be off, in KiB.
+const RESIDENT_SET_TOLERANCE_KIB: i64 = 1024;
+/// The time between SIGTERM and SIGKILL for processes that have outlived the grace period.
+const LEFTOVER_STOP_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Starts items and waits for all of their processes.
+pub struct Supervisor<'a> {
+    plan: &'a Plan,
+    command: CommandTemplate,
+    signals: SignalFd,
+    /// The signal with which the container was told to stop.
+    stop_signal: Option<i32>,
+    /// Whether a process remains that only the container's exit can end.
+    has_leftovers: bool,
+}
+
+/// The state of a running item. Times are on the monotonic clock.
+#[derive(Default)]
+struct ProcessTree {
+    /// The first process, which leads a session.
+    leader: i32,
+    /// Set once the leader has exited.
+    exit_code: Option<u8>,
+    cause: ExitCause,
+    timeout_at: Option<Duration>,
+    /// When the processes that outlive the leader are stopped.
+    stop_leftovers_at: Option<Duration>,
+    kill_at: Option<Duration>,
+    cpu_microseconds: u64,
+    peak_resident_kib: i64,
+    incident: Option<Incident>,
+}
+
+impl<'a> Supervisor<'a> {
+    /// Prepares to run `command`. All signals must be blocked.
+    ///
+    /// # Errors
+    ///
+    /// Fails if signals cannot be received.
+    pub fn new(plan: &'a Plan, command: &[OsString]) -> io::Result<Self> {
+        let flags = SfdFlags::SFD_NONBLOCK | SfdFlags::SFD_CLOEXEC;
+        let signals = SignalFd::with_flags(&SigSet::all(), flags)?;
+        let command = CommandTemplate::capture(command);
+        Ok(Self { plan, command, signals, stop_signal: None, has_leftovers: false })
+    }
+
+    /// Returns whether the container has been told to stop.
+    pub fn is_stopping(&self) -> bool {
+        self.stop_signal.is_some()
+    }
+
+    /// Returns whether another item may start.
+    ///
+    /// # Errors
+    ///
+    /// Fails if signals cannot be read.
+    pub fn can_continue(&mut self) -> io::Result<bool> {
+        while self.receive_signal()?.is_some() {}
+        Ok(!self.is_stopping() && !self.has_leftovers)
+    }
+
+    /// Runs an item to its end. Outside a batch, there is neither `item` nor `pipes`.
+    ///
+    /// # Errors
+    ///
+    /// Fails if signals or output cannot be read.
+    pub fn run_item(
+        &mut self,
+        item: Option<&PlannedItem>,
+        mut pipes: Option<ItemPipes<'_>>,
+    ) -> io::Result<ItemExit> {
+        let parents = self.plan.caller_directory.as_deref().map(ParentSnapshot::take);
+        let leader =
+            match self.command.spawn(self.plan, item, pipes.as_ref().map(ItemPipes::writers)) {
+                Ok(pid) => pid,
+                Err(StartError { cause, message }) => {
+                    let code = ABNORMAL_EXIT_CODE;
+                    return Ok(ItemExit { cause, code, message, ..ItemExit::default() });
+                }
+            };
+        let timeout_at = self.plan.timeout.and_then(compute_deadline);
+        let mut tree = ProcessTree { leader, timeout_at, ..ProcessTree::default() };
+        while self.advance(&mut tree, pipes.as_ref())? {
+            pipes.iter_mut().try_for_each(ItemPipes::copy)?;
+        }
+        self.has_leftovers = !kill_descendants();
+        pipes.iter_mut().try_for_each(ItemPipes::copy)?;
+        let mut exit = tree.build_exit();
+        for incident in tree.incident.into_iter().chain(parents.and_then(|before| before.rescue()))
+        {
+            let line = format!("piecework: {}\n", incident.message);
+            match &mut pipes {
+                Some(pipes) => pipes.write(Stream::Stderr, line.as_bytes()),
+                None => io::stderr().write_all(line.as_bytes()).unwrap_or_default(),
+            }
+            exit.add(&incident);
+        }
+        Ok(exit)
+    }
+
+    /// Handles the next event. Returns `false` once any remaining processes are to be killed.
+    fn advance(
+        &mut self,
+        tree: &mut ProcessTree,
+        pipes: Option<&ItemPipes<'_>>,
+    ) -> io::Result<bool> {
+        let Plan { grace_period, is_command, .. } = *self.plan;
+        self.wait_for_event(tree, pipes)?;
+        // SIGCHLD must be consumed before reaping, or an exit in between would wake nothing.
+        while let Some(signal) = self.receive_signal()? {
+            match signal {
+                _ if is_command && signal == HostProcess::ORPHANED_SIGNAL as i32 => {
+                    return Ok(false);
+                }
+                // After a hangup of the terminal, the agent does not follow up with SIGKILL.
+                SIGHUP if is_command => tree.kill_at = compute_deadline(grace_period),
+                _ => {}
+            }
+            self.send_signal(tree, signal);
+        }
+        let was_running = tree.exit_code.is_none();
+        if !tree.reap() || (tree.exit_code.is_some() && !is_command) {
+            return Ok(false);
+        }
+        if was_running && tree.exit_code.is_some() {
+            tree.stop_leftovers_at = compute_deadline(grace_period);
+            // A script's background processes ignore SIGINT, and would only delay the stop.
+            for process in self.stop_signal.iter().flat_map(|signal| {
+                list_own_descendants().into_iter().filter(|process| process.ignores(*signal))
+            }) {
+                sys::send_signal(process.pid, SIGTERM);
+            }
+        }
+        if take_if_due(&mut tree.timeout_at) {
+            (tree.cause, tree.kill_at) = (ExitCause::TimedOut, compute_deadline(grace_period));
+            self.send_signal(tree, self.plan.stop_signal);
+        }
+        if take_if_due(&mut tree.stop_leftovers_at) {
+            tree.incident = Some(leftovers::describe(&list_own_descendants(), grace_period));
+            tree.kill_at = compute_deadline(LEFTOVER_STOP_TIMEOUT);
+            self.send_signal(tree, SIGTERM);
+        }
+        if take_if_due(&mut tree.kill_at) {
+            // Reaping the leader gives its usage. It cannot be killed if it has changed its user.
+            tree.kill_at = compute_deadline(LEFTOVER_STOP_TIMEOUT);
+            self.send_signal(tree, SIGKILL);
+            return Ok(tree.exit_code.is_none() && sys::send_signal(tree.leader, SIGKILL));
+        }
+        Ok(true)
+    }
+
+    fn wait_for_event(&self, tree: &ProcessTree, pipes: Option<&ItemPipes<'_>>) -> io::Result<()> {
+        let deadline =
+            [tree.timeout_at, tree.stop_leftovers_at, tree.kill_at].into_iter().flatten().min();
+        let timeout = deadline.map_or(PollTimeout::NONE, |deadline| {
+            let remaining = deadline.saturating_sub(read_monotonic_clock());
+            PollTimeout::try_from(remaining.as_millis() + 1).unwrap_or(PollTimeout::MAX)
+        });
+        let sources = pipes.into_iter().flat_map(ItemPipes::readers).chain([self.signals.as_fd()]);
+        match poll(
+            &mut Vec::from_iter(sources.map(|fd| PollFd::new(fd, PollFlags::POLLIN))),
+            timeout,
+        ) {
+            Ok(_) | Err(Errno::EINTR) => Ok(()),
+            Err(error) => Err(error.into()),
+        }
+    }
+
+    /// Returns the next pending signal that is meant for the item.
+    fn receive_signal(&mut self) -> io::Result<Option<i32>> {
+        while let Some(info) = self.signals.read_signal()? {
+            let signal = info.ssi_signo as i32;
+            let stops_command =
+                [SIGINT, SIGHUP, HostProcess::ORPHANED_SIGNAL as i32].contains(&signal);
+            if [SIGTERM, self.plan.stop_signal].contains(&signal)
+                || (self.plan.is_command && stops_command)
+            {
+                self.stop_signal = Some(signal);
+            }
+            if !matches!(signal, SIGCHLD | SIGPIPE) {
+                return Ok(Some(signal));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Signals each process of a command once, but only the first process of a container.
+    fn send_signal(&self, tree: &ProcessTree, signal: i32) {
+        if !self.plan.is_command {
+            sys::send_signal(tree.leader, signal);
+            return;
+        }
+        let (members, others): (Vec<_>, Vec<_>) =
+            list_own_descendants().into_iter().partition(|process| process.group == tree.leader);
+        // A signal to the group also reaches a process that is being forked.
+        if tree.exit_code.is_none() || !members.is_empty() {
+            sys::send_signal(-tree.leader, signal);
+        }
+        for process in others {
+            sys::send_signal(process.pid, signal);
+        }
+    }
+}
+
+impl ProcessTree {
+    /// Reaps the children that have exited, and returns whether any remain.
+    fn reap(&mut self) -> bool {
+        loop {
+            let child = match sys::try_reap() {
+                Ok(Some(child)) => child,
+                result => return result.is_ok(),
+            };
+            self.cpu_microseconds += child.cpu_microseconds;
+            self.peak_resident_kib = self.peak_resident_kib.max(child.peak_resident_kib);
+            if child.pid == self.leader {
+                self.exit_code.get_or_insert(child.exit_code);
+            }
+        }
+    }
+
+    fn build_exit(&self) -> ItemExit {
+        // A child inherits the runner's peak, which hides a lower one of its own.
+        let inherited_kib = getrusage(UsageWho::RUSAGE_SELF).map_or(0, |usage| usage.max_rss());
+        let is_own_peak = self.peak_resident_kib > inherited_kib + RESIDENT_SET_TOLERANCE_KIB;
+        ItemExit {
+            cause: self.cause,
+            code: self.exit_code.unwrap_or(ABNORMAL_EXIT_CODE + SIGKILL as u8),
+            cpu_microseconds: self.exit_code.map(|_| self.cpu_microseconds),
+            peak_memory_bytes: is_own_peak.then_some(self.peak_resident_kib.unsigned_abs() << 10),
+            ..ItemExit::default()
+        }
+    }
+}
+
+fn compute_deadline(delay: Duration) -> Option<Duration> {
+    read_monotonic_clock().checked_add(delay)
+}
+
+fn take_if_due(deadline: &mut Option<Duration>) -> bool {
+    deadline.take_if(|time| *time <= read_monotonic_clock()).is_some()
+}
+
+fn read_monotonic_clock() -> Duration {
+    let now = clock_gettime(ClockId::Monotonic);
+    Duration::new(now.tv_sec as u64, now.tv_nsec as u32)
+}

@@ -1,0 +1,111 @@
+//! Finds and kills the descendants of a process without the help of a cgroup or a PID namespace.
+
+use std::{collections::BTreeMap, fs};
+
+use nix::{
+    sys::{
+        signal::{Signal, kill},
+        wait::waitpid,
+    },
+    unistd::Pid,
+};
+use rustix::process::{WaitOptions, wait};
+
+use super::process::read_proc_file;
+
+/// Rounds before giving up. Each kills the processes that were forked during the previous one.
+const MAX_KILL_ROUNDS: usize = 64;
+
+/// Fields of `/proc/PID/stat`.
+#[derive(Debug, Clone, Copy)]
+pub struct ProcessStat {
+    pub pid: i32,
+    pub parent: i32,
+    /// The process group.
+    pub group: i32,
+    /// Clock ticks after boot.
+    pub start_time: u64,
+    /// Includes reaped children, so that a tree's total does not drop when they exit.
+    pub cpu_microseconds: u64,
+    pub resident_bytes: u64,
+    ignored_signals: u64,
+}
+
+impl ProcessStat {
+    pub(super) fn parse(text: &str) -> Option<Self> {
+        // The command name, which is field 2 in proc_pid_stat(5), can contain anything.
+        let fields: Vec<&str> = text.rsplit_once(')')?.1.split_ascii_whitespace().collect();
+        let field = |number: usize| fields.get(number - 3)?.parse::<u64>().ok();
+        let ticks = (14..=17).map(field).sum::<Option<u64>>()?;
+        Some(ProcessStat {
+            pid: text.split(' ').next()?.parse().ok()?,
+            parent: field(4)?.try_into().ok()?,
+            group: field(5)?.try_into().ok()?,
+            start_time: field(22)?,
+            cpu_microseconds: ticks * (1_000_000 / rustix::param::clock_ticks_per_second()),
+            resident_bytes: field(24)? * rustix::param::page_size() as u64,
+            ignored_signals: field(33).unwrap_or(0),
+        })
+    }
+
+    /// Returns whether the process ignores `signal`. Always false for real-time signals.
+    pub fn ignores(&self, signal: i32) -> bool {
+        (1..32).contains(&signal) && (self.ignored_signals >> (signal - 1)) & 1 == 1
+    }
+}
+
+/// The visible processes, by PID.
+pub struct ProcessTable(pub(super) BTreeMap<i32, ProcessStat>);
+
+impl ProcessTable {
+    /// Scans `/proc`, because not every kernel has the `children` file.
+    pub fn read() -> Self {
+        let read = |entry: fs::DirEntry| {
+            let pid = entry.file_name().to_str()?.parse().ok()?;
+            Some((pid, ProcessStat::parse(&read_proc_file(pid, "stat").ok()?)?))
+        };
+        Self(fs::read_dir("/proc").into_iter().flatten().flatten().filter_map(read).collect())
+    }
+
+    /// Looks up one process.
+    pub fn get(&self, pid: i32) -> Option<ProcessStat> {
+        self.0.get(&pid).copied()
+    }
+
+    /// Lists the descendants of `root`, parents first.
+    pub fn list_descendants(&self, root: i32) -> Vec<ProcessStat> {
+        let mut children: BTreeMap<i32, Vec<ProcessStat>> = BTreeMap::new();
+        for stat in self.0.values() {
+            children.entry(stat.parent).or_default().push(*stat);
+        }
+        let (mut descendants, mut parents) = (Vec::new(), vec![root]);
+        while let Some(parent) = parents.pop() {
+            for stat in children.remove(&parent).unwrap_or_default() {
+                descendants.push(stat);
+                parents.push(stat.pid);
+            }
+        }
+        descendants
+    }
+}
+
+/// Lists the descendants of this process, which include orphans if it is a subreaper.
+pub fn list_own_descendants() -> Vec<ProcessStat> {
+    ProcessTable::read().list_descendants(Pid::this().as_raw())
+}
+
+/// Kills and reaps all descendants of this subreaper, and returns whether none remains. One that
+/// has changed its user may survive.
+pub fn kill_descendants() -> bool {
+    for _ in 0..MAX_KILL_ROUNDS {
+        if wait(WaitOptions::NOHANG).is_err() {
+            return true;
+        }
+        let pids = list_own_descendants().into_iter().map(|stat| Pid::from_raw(stat.pid));
+        // Parents come first, so each process is a child of this one when it is waited for.
+        for pid in Vec::from_iter(pids.filter(|pid| kill(*pid, Signal::SIGKILL).is_ok())) {
+            let _ = waitpid(pid, None);
+        }
+    }
+    false
+}

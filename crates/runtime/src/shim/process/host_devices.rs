@@ -1,0 +1,66 @@
+//! Limits a host process to its allocated CDI devices, as Slurm does for GPUs.
+//!
+//! The host already has the drivers, so the mounts and hooks of a CDI spec do not apply. The cgroup
+//! denies the other devices where possible, and variables tell GPU libraries which ones to use.
+
+use crate::{
+    Devices, Error,
+    linux::{
+        cgroup::{CgroupLayout, hierarchy},
+        state::records::StartIntent,
+    },
+    shim::{
+        confinement::{self, DeviceRule},
+        rootfs::device_nodes::ResolvedNode,
+    },
+};
+
+/// The prefix of a vendor's CDI names, and the variable that selects among those devices.
+const SELECTORS: [(&str, &str); 2] =
+    [("nvidia.com/gpu=", "CUDA_VISIBLE_DEVICES"), ("amd.com/gpu=", "ROCR_VISIBLE_DEVICES")];
+
+/// On the user's own temporary server, a process that requests no device keeps them all.
+fn find_withheld(intent: &StartIntent) -> Option<&Devices> {
+    let withheld = &intent.spec.host.as_ref()?.withheld_devices;
+    (intent.owner.is_none() || !intent.spec.devices.is_empty()).then_some(withheld)
+}
+
+/// Denies the withheld devices, and returns whether any was denied.
+///
+/// # Errors
+///
+/// Fails if the cgroup rejects the rules.
+pub fn restrict(intent: &StartIntent, layout: &CgroupLayout) -> Result<bool, Error> {
+    // Devices share control nodes, such as /dev/nvidiactl.
+    let allowed = [build_rules(&intent.spec.devices), confinement::build_device_rules()].concat();
+    let mut denied = find_withheld(intent).map(build_rules).unwrap_or_default();
+    denied.retain(|rule| !allowed.contains(rule));
+    Ok(!denied.is_empty() && hierarchy::deny_devices(layout, &intent.cgroup, &denied)?)
+}
+
+fn build_rules(devices: &Devices) -> Vec<DeviceRule> {
+    let rules =
+        devices.nodes.iter().filter_map(|node| ResolvedNode::resolve(node).ok()?.build_rule());
+    rules.map(|rule| DeviceRule { access: "rwm".into(), ..rule }).collect()
+}
+
+/// Returns the variables that name the allocated devices. `is_restricted` comes from [`restrict`].
+pub fn build_variables(intent: &StartIntent, is_restricted: bool) -> Vec<(&'static str, String)> {
+    let (allocated, mut variables) = (&intent.spec.devices.names, Vec::new());
+    let Some(withheld) = find_withheld(intent) else { return variables };
+    for (prefix, variable) in SELECTORS {
+        if allocated.iter().chain(&withheld.names).any(|name| name.starts_with(prefix)) {
+            let ids = allocated.iter().filter_map(|name| name.strip_prefix(prefix)).enumerate();
+            // The libraries number the devices that they can open from 0.
+            let ids = ids
+                .map(|(position, id)| if is_restricted { position.to_string() } else { id.into() });
+            variables.push((variable, Vec::from_iter(ids).join(",")));
+        }
+    }
+    if !allocated.is_empty() {
+        // CDI names follow this order. CUDA's default is the fastest first.
+        variables.push(("CUDA_DEVICE_ORDER", "PCI_BUS_ID".into()));
+        variables.push(("PIECEWORK_DEVICES", allocated.join(",")));
+    }
+    variables
+}

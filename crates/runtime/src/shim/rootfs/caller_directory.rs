@@ -1,0 +1,41 @@
+//! Makes a write beside the caller's directory fail, instead of vanishing with the container.
+
+use std::{fs, io, os::unix::fs::MetadataExt, path::Path};
+
+use nix::mount::{MsFlags, mount};
+
+use crate::{
+    ContainerSpec,
+    shim::process::user::ResolvedUser,
+    sys::mount::{MountRef, set_attributes},
+};
+
+/// Makes the parents of [`ContainerSpec::find_caller_directory`] read-only, as far up as they hold
+/// nothing but mount points. Programs may need to write to the others, so the runner checks those.
+///
+/// # Errors
+///
+/// Fails if a mount cannot be changed.
+pub fn protect_parents(spec: &ContainerSpec, user: Option<&ResolvedUser>) -> io::Result<()> {
+    let Some(directory) = spec.find_caller_directory() else { return Ok(()) };
+    // Symbolic links belong to the image, and must not redirect a mount.
+    if fs::canonicalize(directory)? != directory {
+        return Ok(());
+    }
+    let targets = || spec.mounts.iter().map(|mount| Path::new(&mount.target));
+    let home = spec.env.iter().find(|(name, _)| name == "HOME").map(|(_, value)| value);
+    let home = home.or(user.map(|user| &user.home)).map(Path::new);
+    let holds_only_mounts = |parent: &&Path| {
+        let leads_to_mount =
+            |entry: fs::DirEntry| targets().any(|target| target.starts_with(entry.path()));
+        Some(*parent) != home
+            && !targets().any(|target| parent.starts_with(target))
+            && parent.metadata().is_ok_and(|found| found.mode() & libc::S_ISVTX == 0)
+            && parent.read_dir().is_ok_and(|entries| entries.flatten().all(leads_to_mount))
+    };
+    let Some(top) = directory.ancestors().skip(1).take_while(holds_only_mounts).last() else {
+        return Ok(());
+    };
+    mount(Some(top), top, None::<&str>, MsFlags::MS_BIND | MsFlags::MS_REC, None::<&str>)?;
+    set_attributes(MountRef::Path(top), libc::MOUNT_ATTR_RDONLY, 0, false)
+}
