@@ -339,9 +339,16 @@ fn rootless_containers_pass_the_container_cases() {
 }
 
 #[host_test(Root)]
-fn runs_batches_of_host_programs() {
+fn runs_batches_in_the_host_image() {
     let env = RootlessEnv::new("");
-    let mut command = env.piecework(&["run", "--host", "--array=1-3", "--batch=3", "--data-dir"]);
+    let mut command = env.piecework(&[
+        "run",
+        "--image=piecework.dev/host",
+        "--allow-host-image",
+        "--array=1-3",
+        "--batch=3",
+        "--data-dir",
+    ]);
     command.arg(env.data_dir()).args(["--", "echo", "{}"]).current_dir(env.path().join("home"));
     let output = command.output().unwrap();
     assert!(output.status.success() && output.stdout == b"1\n2\n3\n", "{}", text(&output));

@@ -67,7 +67,18 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("dashboard", &["api", "cli", "client", "codec", "explain", "logs", "reconcile", "scheduler"]),
     (
         "cli",
-        &["api", "client", "codec", "explain", "images", "json", "logs", "reconcile", "telemetry"],
+        &[
+            "api",
+            "client",
+            "codec",
+            "explain",
+            "images",
+            "json",
+            "logs",
+            "reconcile",
+            "streaming",
+            "telemetry",
+        ],
     ),
 ];
 /// Crates that must not depend on anything that performs I/O.

@@ -35,6 +35,8 @@ pub struct LocalJob {
     pub outcome: JobOutcome,
     /// Whether `piecework run` started it, as opposed to the directory's server.
     pub is_run: bool,
+    /// Whether it was made with `--host`.
+    pub uses_host: bool,
 }
 
 /// A Job that this user created on a server.
@@ -64,6 +66,7 @@ impl LocalHistory {
         Ok(Some(LocalJob {
             is_run: matches!(archive.get_summary(&record.metadata.uid)?.origin, Origin::Local(_)),
             started_at: record.find_precise_start().unwrap_or(record.metadata.creation_timestamp),
+            uses_host: record.job.as_ref().is_some_and(piecework_cli::job::uses_host),
             outcome: record.outcome,
             metadata: record.metadata,
         }))

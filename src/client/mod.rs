@@ -3,7 +3,7 @@
 pub(crate) mod interactive;
 pub(crate) mod job_location;
 pub mod kubeconfig;
-mod local_jobs;
+pub(crate) mod local_jobs;
 pub(crate) mod offline;
 pub(crate) mod reconnect;
 pub(crate) mod retry;

@@ -21,6 +21,7 @@ use std::{path::PathBuf, process::ExitCode};
 use anyhow::ensure;
 use piecework_cli::{
     JobAccess,
+    job::Caller,
     run::{COMPLETE, RunError},
 };
 
@@ -28,7 +29,7 @@ use crate::{
     cli::{
         Arguments, Command, JobOptions, config::LogFormat, node::RuntimeChoice, run::RerunOptions,
     },
-    client::job_location::locate,
+    client::{job_location::locate, local_jobs::LocalHistory},
     data_dir::{self, ephemeral::find_enclosing_data_dir},
     process::{self, Process, browser::BrowserLauncher},
 };
@@ -57,8 +58,9 @@ pub fn execute(mut arguments: Arguments) -> ExitCode {
         return with::execute(process, *options);
     }
     let browser = opens_browser(&arguments.command).then(BrowserLauncher::spawn).flatten();
+    let caller = process::caller::capture();
     match prepare_process(&mut process, &mut arguments.command) {
-        Ok(()) => process.run(dispatch(arguments.command, browser)),
+        Ok(()) => process.run(dispatch(arguments.command, caller, browser)),
         Err(error) => run::report(Err(error)).unwrap_or_else(|error| process.report_error(&error)),
     }
 }
@@ -104,7 +106,9 @@ fn prepare_process(process: &mut Process, command: &mut Command) -> anyhow::Resu
     ) {
         process::reset_umask();
     }
-    if let Some(directory) = container_data_dir(command) {
+    if needs_namespaces(command)
+        && let Some(directory) = container_data_dir(command)
+    {
         process.enter_rootless(directory)?;
     }
     if matches!(command, Command::Server(_) | Command::Agent(_) | Command::Controllers(_)) {
@@ -124,6 +128,27 @@ fn find_rerun_directory(options: &RerunOptions) -> anyhow::Result<Option<PathBuf
         // The command reports that it cannot connect.
         Err(_) => Ok(None),
     }
+}
+
+/// Returns `false` if the command will run only host processes.
+fn needs_namespaces(command: &Command) -> bool {
+    let is_optional = match command {
+        Command::Run(options) if options.job.host => return false,
+        Command::Rerun(options) => return !reruns_on_host(options),
+        Command::Run(options) => options.temporary.allow_host_processes,
+        Command::Server(options) => options.node.allow_host_processes,
+        Command::Agent(options) => options.node.allow_host_processes,
+        _ => false,
+    };
+    !is_optional || data_dir::is_root() || piecework_runtime::rootless::is_available()
+}
+
+fn reruns_on_host(options: &RerunOptions) -> bool {
+    let namespace = options.target.namespace.as_deref().unwrap_or("default");
+    let history = options.temporary.directory.as_deref().and_then(LocalHistory::open);
+    let job =
+        history.and_then(|history| history.find_job(namespace, &options.selection.job).ok()?);
+    job.is_some_and(|job| job.uses_host)
 }
 
 /// Returns the `--data-dir` option if the command uses the embedded runtime or its image store.
@@ -151,7 +176,11 @@ fn container_data_dir(command: &mut Command) -> Option<&mut Option<PathBuf>> {
     }
 }
 
-async fn dispatch(command: Command, browser: Option<BrowserLauncher>) -> anyhow::Result<ExitCode> {
+async fn dispatch(
+    command: Command,
+    caller: Caller,
+    browser: Option<BrowserLauncher>,
+) -> anyhow::Result<ExitCode> {
     match command {
         Command::Server(options) => server::execute(*options).await?,
         Command::Agent(options) => agent::execute(*options).await?,
@@ -165,9 +194,9 @@ async fn dispatch(command: Command, browser: Option<BrowserLauncher>) -> anyhow:
         Command::Ui(options) => {
             return run::report(ui::execute(options, browser).await.map(|()| COMPLETE));
         }
-        Command::Run(options) => return run::report(run::run(*options, browser).await),
-        Command::Submit(options) => return run::report(run::submit(*options).await),
-        Command::Rerun(options) => return run::report(run::rerun(*options).await),
+        Command::Run(options) => return run::report(run::run(*options, caller, browser).await),
+        Command::Submit(options) => return run::report(run::submit(*options, caller).await),
+        Command::Rerun(options) => return run::report(run::rerun(*options, caller).await),
         Command::With(_) => unreachable!("`with` starts its own async runtime"),
         Command::Doctor(options) => return doctor::execute(options).await,
         Command::Verb(verb) => return Ok(kubectl::execute(verb).await),

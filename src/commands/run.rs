@@ -10,15 +10,17 @@ use std::{
 };
 
 use futures::{StreamExt, stream::LocalBoxStream};
+use nix::sys::signal::Signal;
 use piecework_apiserver::HistoryMode;
 use piecework_cli::{
     JobQuery, ServerFlags,
-    job::{Caller, GpuRequest},
+    job::{Caller, CommandOptions, GpuRequest},
     run::{
-        self, AdaptOptions, COMPLETE, Check, CheckHost, GpuSource, INTERRUPTED, RunError,
-        RunRequest, Workload,
+        self, AdaptOptions, COMPLETE, Check, CheckHost, GpuSource, INTERRUPTED, ManifestSources,
+        RunError, RunRequest, Workload,
     },
 };
+use piecework_runtime::linux::Lifetime;
 use piecework_telemetry::format_error_chain;
 
 use super::{build_controller_options, check_host::LocalHost, ui::RunDashboard};
@@ -26,6 +28,7 @@ use crate::{
     cli::run::{RerunOptions, RunOptions, SubmitOptions, TargetOptions, TemporaryServerOptions},
     client::{
         job_location::locate,
+        kubeconfig::load_config,
         offline, print_note,
         selection::{self, Connection, Selection},
     },
@@ -37,11 +40,10 @@ use crate::{
         claims::{self, ClaimOwners},
         ephemeral::{self, EphemeralDir},
     },
-    host::default_node_name,
-    process::{browser::BrowserLauncher, signals},
+    process::{browser::BrowserLauncher, caller::inspect_stdin, signals},
 };
 
-type Interrupts = LocalBoxStream<'static, ()>;
+type Interrupts = LocalBoxStream<'static, Signal>;
 
 /// Converts the result of one of these commands to an exit code, printing a [`RunError`].
 ///
@@ -61,7 +63,11 @@ pub fn report(result: anyhow::Result<u8>) -> anyhow::Result<ExitCode> {
 /// # Errors
 ///
 /// Fails if the input is invalid, or if no server can be started or found.
-pub async fn run(options: RunOptions, browser: Option<BrowserLauncher>) -> anyhow::Result<u8> {
+pub async fn run(
+    options: RunOptions,
+    mut caller: Caller,
+    browser: Option<BrowserLauncher>,
+) -> anyhow::Result<u8> {
     let RunOptions {
         files,
         attach,
@@ -84,11 +90,11 @@ pub async fn run(options: RunOptions, browser: Option<BrowserLauncher>) -> anyho
         let fix = "add --attach, or use `piecework submit`";
         return Err(RunError::rejected(format!("{flag} needs a running server; {fix}")).into());
     }
-    temporary.allow_host_image |= job.host;
+    temporary.allow_host_processes |= job.host;
     let mut interrupts = signals::listen_for_interrupts()?.boxed_local();
     let after = target.build_dependency_query(&job.policies);
     let gpus = job.execution.gpus.clone();
-    let loading = Workload::load(files, job, detect_caller());
+    let loading = load(files, job, &mut caller, &target, true);
     let mut workload = unless_interrupted(loading, &mut interrupts).await?;
     let connection =
         if attach && !target.dry_run { Some(connect_for(&server, &after).await?) } else { None };
@@ -96,7 +102,7 @@ pub async fn run(options: RunOptions, browser: Option<BrowserLauncher>) -> anyho
     let requesting =
         request_gpus(&mut workload, gpus, connection.as_ref(), local, &server, &target);
     unless_interrupted(requesting, &mut interrupts).await?;
-    let request = build_request(&target, &server, connection.as_ref(), prefix);
+    let request = build_request(&target, &server, &caller, connection.as_ref(), prefix);
     let check = Check { options: &changes, namespace: &request.namespace, is_standalone: check };
     check.supply(&mut workload)?;
     let checking = async {
@@ -155,19 +161,21 @@ async fn follow(
 /// # Errors
 ///
 /// Fails if the input is invalid or there is no server.
-pub async fn submit(options: SubmitOptions) -> anyhow::Result<u8> {
+pub async fn submit(options: SubmitOptions, mut caller: Caller) -> anyhow::Result<u8> {
     let SubmitOptions { files, target, job, server } = options;
     let mut interrupts = signals::listen_for_interrupts()?.boxed_local();
     let after = target.build_dependency_query(&job.policies);
     let gpus = job.execution.gpus.clone();
-    let loading = Workload::load(files, job, detect_caller());
+    let loading = load(files, job, &mut caller, &target, false);
     let mut workload = unless_interrupted(loading, &mut interrupts).await?;
     let connection = if target.dry_run { None } else { Some(connect_for(&server, &after).await?) };
     let requesting = request_gpus(&mut workload, gpus, connection.as_ref(), None, &server, &target);
     unless_interrupted(requesting, &mut interrupts).await?;
     let Some(connection) = connection else { return print_manifest(workload, &target) };
-    let request =
-        RunRequest { detach: true, ..build_request(&target, &server, Some(&connection), false) };
+    let request = RunRequest {
+        detach: true,
+        ..build_request(&target, &server, &caller, Some(&connection), false)
+    };
     let options = &AdaptOptions::default();
     let check = Check { options, namespace: &request.namespace, is_standalone: false };
     unless_interrupted(check.validate(&workload, connection.client.clone()), &mut interrupts)
@@ -180,7 +188,7 @@ pub async fn submit(options: SubmitOptions) -> anyhow::Result<u8> {
 /// # Errors
 ///
 /// Fails if the Job cannot be rerun, or if no server can be started or found.
-pub async fn rerun(options: RerunOptions) -> anyhow::Result<u8> {
+pub async fn rerun(options: RerunOptions, caller: Caller) -> anyhow::Result<u8> {
     let RerunOptions { attach, prefix, target, selection, server, mut temporary } = options;
     let (client, connection) = match &temporary.directory {
         Some(directory) => {
@@ -196,7 +204,7 @@ pub async fn rerun(options: RerunOptions) -> anyhow::Result<u8> {
             (connection.client.clone(), Some(connection))
         }
     };
-    let mut request = build_request(&target, &server, connection.as_ref(), prefix);
+    let mut request = build_request(&target, &server, &caller, connection.as_ref(), prefix);
     request.detach = connection.is_some() && !attach;
     if request.detach && prefix {
         return Err(RunError::rejected("--prefix needs the Job's output; add --attach").into());
@@ -206,6 +214,10 @@ pub async fn rerun(options: RerunOptions) -> anyhow::Result<u8> {
     let Some(mut workload) = unless_interrupted(preparing, &mut interrupts).await? else {
         return Ok(COMPLETE);
     };
+    if !target.dry_run {
+        workload.connect_caller(&caller, true)?;
+    }
+    request.detach &= !workload.reads_stdin();
     let (gpus, local) = (selection.changes.gpus, Some(&temporary));
     let requesting =
         request_gpus(&mut workload, gpus, connection.as_ref(), local, &server, &target);
@@ -215,6 +227,7 @@ pub async fn rerun(options: RerunOptions) -> anyhow::Result<u8> {
         Some(connection) => Ok(run::run(connection.client, workload, request, interrupts).await),
         None => {
             temporary.allow_host_image |= workload.uses_host_image();
+            temporary.allow_host_processes |= workload.uses_host();
             run_on_temporary_server(workload, request, temporary, None, interrupts).await
         }
     }
@@ -250,7 +263,7 @@ async fn request_gpus(
 
 async fn run_on_temporary_server(
     workload: Workload,
-    request: RunRequest,
+    mut request: RunRequest,
     options: TemporaryServerOptions,
     dashboard: Option<RunDashboard>,
     interrupts: Interrupts,
@@ -258,12 +271,16 @@ async fn run_on_temporary_server(
     let base = prepare_data_dir(&options).await?;
     warn_about_empty_claims(&workload, &base);
     let ephemeral = EphemeralDir::new(&base)?;
+    // The dashboard can suspend the Job, which makes a second attempt.
+    let shares_stdin = workload.can_share_stdin() && dashboard.is_none();
     let config = ControlPlaneConfig {
         image_dir: base.join("images"),
         history: options.history.to_config(&base, HistoryMode::Temporary),
         run_agent: true,
         registries: options.registries.to_config(),
         host_image: options.allow_host_image,
+        host_processes: options.allow_host_processes,
+        lifetime: Lifetime::Temporary { shares_stdin },
         rlimits: options.default_ulimit,
         cdi_spec_dirs: options.devices.cdi_spec_dir,
         device_lock_dir: Some(data_dir::device_lock_path(&base)),
@@ -279,6 +296,10 @@ async fn run_on_temporary_server(
     let jobs = request.original_uids.clone();
     let mut control_plane = ControlPlane::start(config).await?;
     let client = control_plane.admin_client();
+    if workload.reads_stdin() && !shares_stdin {
+        // An in-process request cannot be upgraded to a stream.
+        request.stdin_client = Some(load_config(&control_plane.kubeconfig).await?.try_into()?);
+    }
     let code = tokio::select! {
         biased;
         code = follow(client.clone(), workload, request, dashboard, interrupts) => code,
@@ -313,6 +334,7 @@ fn warn_about_empty_claims(workload: &Workload, base: &Path) {
 fn build_request(
     target: &TargetOptions,
     server: &ServerFlags,
+    caller: &Caller,
     connection: Option<&Connection>,
     prefix: bool,
 ) -> RunRequest {
@@ -325,6 +347,8 @@ fn build_request(
         not_found_hint: connection.and_then(|connection| connection.not_found_hint.clone()),
         detach: false,
         original_uids: Default::default(),
+        caller: Some(caller.clone()),
+        stdin_client: connection.map(|connection| connection.client.clone()),
         prefix,
     }
 }
@@ -368,17 +392,20 @@ async fn unless_interrupted<T>(
     }
 }
 
-fn detect_caller() -> Caller {
-    let boot_id = std::fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap_or_default();
-    Caller {
-        uid: nix::unistd::geteuid().as_raw(),
-        gid: nix::unistd::getegid().as_raw(),
-        directory: std::env::current_dir().ok(),
-        search_path: std::env::var("PATH").ok(),
-        hostname: default_node_name(),
-        boot_id: boot_id.trim().to_owned(),
-        cpus: std::thread::available_parallelism().map_or(1, |count| count.get() as u32),
+async fn load(
+    files: ManifestSources,
+    job: CommandOptions,
+    caller: &mut Caller,
+    target: &TargetOptions,
+    is_followed: bool,
+) -> Result<Workload, RunError> {
+    let mut workload = Workload::load(files, job, caller.clone()).await?;
+    // Loading may have read it.
+    caller.stdin = inspect_stdin();
+    if !target.dry_run {
+        workload.connect_caller(caller, is_followed)?;
     }
+    Ok(workload)
 }
 
 fn print_manifest(workload: Workload, target: &TargetOptions) -> anyhow::Result<u8> {

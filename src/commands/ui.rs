@@ -76,7 +76,7 @@ impl RunDashboard {
         client: kube::Client,
         workload: Workload,
         request: RunRequest,
-        mut interrupts: LocalBoxStream<'_, ()>,
+        mut interrupts: LocalBoxStream<'_, nix::sys::signal::Signal>,
     ) -> u8 {
         let mode = if request.is_ephemeral_server { Mode::Run } else { Mode::Server };
         let server = request.server_url.clone().unwrap_or_else(|| "piecework run".into());

@@ -4,6 +4,7 @@
 //! [`bootstrap`] and [`Process::enter_rootless`] run before the first thread starts.
 
 pub(crate) mod browser;
+pub(crate) mod caller;
 #[cfg(feature = "crash-points")]
 mod crash_points;
 mod executor;
@@ -33,7 +34,7 @@ static INHERITED_OPEN_FILES: OnceLock<(u64, u64)> = OnceLock::new();
 /// Applies process-wide settings. Call it first in `main`.
 ///
 /// The container runtime re-executes the current binary as a shim. In that case this function runs
-/// the shim and returns the code that `main` must exit with. The batch runner and the probe
+/// the shim and returns the code that `main` must exit with. The item runner and the probe
 /// process of `doctor` start the same way.
 #[must_use]
 pub fn bootstrap() -> Option<ExitCode> {

@@ -23,22 +23,24 @@ const DEBOUNCE: Duration = Duration::from_secs(1);
 /// # Errors
 ///
 /// Fails if a signal handler cannot be installed.
-pub fn listen_for_interrupts() -> std::io::Result<impl Stream<Item = ()>> {
+pub fn listen_for_interrupts() -> std::io::Result<impl Stream<Item = Signal>> {
     let (mut interrupt, mut terminate) =
         (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
     let mut hangup =
         if is_ignored(Signal::SIGHUP) { None } else { Some(signal(SignalKind::hangup())?) };
     Ok(stream::poll_fn(move |context| {
         let hung_up = hangup.as_mut().is_some_and(|hangup| hangup.poll_recv(context).is_ready());
-        let received = interrupt.poll_recv(context).is_ready()
-            | terminate.poll_recv(context).is_ready()
-            | hung_up;
-        if !received {
+        let received = [
+            (Signal::SIGINT, interrupt.poll_recv(context).is_ready()),
+            (Signal::SIGTERM, terminate.poll_recv(context).is_ready()),
+            (Signal::SIGHUP, hung_up),
+        ];
+        let Some((signal, _)) = received.into_iter().find(|(_, is_ready)| *is_ready) else {
             return Poll::Pending;
-        }
+        };
         // The handler stays installed, so a later SIGHUP does not kill the process.
         hangup = None;
-        Poll::Ready(Some(()))
+        Poll::Ready(Some(signal))
     }))
 }
 

@@ -14,6 +14,7 @@ use crate::fixture::{
     Kubectl, PIECEWORK, Server, import_busybox, job, newest_kubectl,
     objects::{list_attempts, wait_for_record},
     text,
+    usage::poll_output,
 };
 
 /// A working directory and a data directory.
@@ -174,11 +175,17 @@ fn next_run_archives_the_attempts_of_a_killed_run() {
     let mut writer = fs::File::create(pipe).unwrap();
     let explain = || text(&workspace.command("why a").output().unwrap());
     let shows_progress = (0..200).any(|_| explain().contains("1 of 3 succeeded"));
-    child.kill().unwrap();
-    child.wait().unwrap();
-    // Item 1 succeeds while no server runs.
+    // Item 1 succeeds, but the server never learns of it.
+    signal::kill(Pid::from_raw(child.id() as i32), signal::SIGSTOP).unwrap();
+    let count_exits = "find ../data -name exit.json | wc -l";
+    let mut counting = Command::new("sh");
+    counting.args(["-c", count_exits]).current_dir(workspace.path("work"));
+    let exits = text(&counting.output().unwrap());
     std::io::Write::write_all(&mut writer, b"late\n").unwrap();
     drop(writer);
+    poll_output(&mut counting, |count| count.trim() != exits.trim());
+    child.kill().unwrap();
+    child.wait().unwrap();
     let before = explain();
     let missing = workspace.command("logs job/a --index 2").output().unwrap();
     workspace.expect(0, "run --no-history --image busybox -- true");
@@ -221,7 +228,7 @@ fn submit_and_rerun_use_the_local_server() {
     workspace.write("a", "first\n");
     let submit = "submit -n batch --name cat --here --each-line lines";
     let (_, err) = workspace.expect(2, &format!("{submit} --host -- cat"));
-    assert!(err.contains("--allow-host-image"), "{err}");
+    assert!(err.contains("--allow-host-processes"), "{err}");
     let (out, err) = workspace.expect(0, &format!("{submit} --image busybox -- cat"));
     assert!(out == "cat\n" && err.contains(&server.url), "{out}{err}");
     workspace.expect(2, &format!("{submit} --image busybox -- cat"));
@@ -265,7 +272,7 @@ fn output_of_removed_pods_comes_from_history() {
 #[host_test(Root)]
 fn interrupted_items_that_exit_with_0_are_rerun() {
     let workspace = Workspace::new();
-    let script = r#"[ $FIXED ] && exec echo again; trap "exit 0" TERM; echo up; sleep 999 & wait"#;
+    let script = r#"[ $FIXED ] && exec echo again; trap "exit 0" INT; echo up; sleep 999 & wait"#;
     let mut child =
         workspace.start(&format!("run --name a --image busybox --array 0-1 -- sh -c '{script}'"));
     signal::kill(Pid::from_raw(child.id() as i32), signal::SIGINT).unwrap();
@@ -283,9 +290,9 @@ fn stopped_item_neither_overlaps_its_replacement_nor_succeeds() {
     let pipe = workspace.path("work/pipe");
     assert!(Command::new("mkfifo").arg(&pipe).status().unwrap().success());
     let script = r#"trap "cat pipe; exit 0" TERM; echo > pipe; sleep 999 & wait"#;
-    let options = "--name a --image busybox --here --array 0 --dry-run";
+    let options = "--name a --image busybox --here --array 0 --grace-period 5m --dry-run";
     let (manifest, _) = workspace.expect(0, &format!("submit {options} -- sh -c '{script}'"));
-    k.apply(&manifest.replace("GracePeriodSeconds: 3", "GracePeriodSeconds: 300"));
+    k.apply(&manifest);
     fs::read(&pipe).unwrap();
     workspace.expect(0, "suspend a");
     k.wait("condition=suspended", "job/a");

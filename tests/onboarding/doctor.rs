@@ -184,7 +184,7 @@ fn only_host_errors_point_to_it() {
         for (command, arguments) in [
             ("server", "--listen 127.0.0.1:0"),
             ("agent", "--server https://127.0.0.1:1"),
-            ("run", "--host -- true"),
+            ("run", "--image busybox -- true"),
             ("with", "-- true"),
         ] {
             let script = format!("{wrapper} ./piecework {command} --data-dir home/d {arguments}");

@@ -1,7 +1,7 @@
 //! `piecework agent` with real containers on a kubeadm control plane, which has Node and RBAC
 //! authorization and NodeRestriction. Follows docs/how-to/existing-cluster.md.
 
-use std::time::Duration;
+use std::{process::Command, time::Duration};
 
 use libtest_mimic::Trial;
 use tokio::time::Instant;
@@ -45,6 +45,7 @@ fn run() {
     assert_eq!(k.jsonpath(&["job/indexed"], "{.status.completedIndexes}"), "0-2");
     assert_eq!(k.ok(&["logs", "--selector=batch.kubernetes.io/job-completion-index=2"]), "2\n");
     serves_exec_and_services(k);
+    fails_exported_jobs_that_need_extensions(k);
     authorizes_callers(&cluster, &worker);
 
     let mut second = TestHost::bare(directory.path(), "second", 2);
@@ -58,6 +59,17 @@ fn run() {
     k.ok(&["delete", "pods", "--all", "--grace-period=1", "--timeout=120s"]);
     worker.stop_agent();
     assert!(!worker.log().contains("Forbidden"), "{}", worker.log());
+}
+
+fn fails_exported_jobs_that_need_extensions(k: &Kubectl) {
+    for (name, range, condition) in [("plain", "0-1", "Complete"), ("shifted", "10-11", "Failed")] {
+        let line =
+            format!("run --dry-run --name {name} --image busybox --array {range} -- echo {{}}");
+        let export = Command::new(fixture::PIECEWORK).args(line.split(' ')).output().unwrap();
+        k.apply(str::from_utf8(&export.stdout).unwrap());
+        k.wait(&format!("condition={condition}"), &format!("job/{name}"));
+    }
+    assert_eq!(k.jsonpath(&["job/shifted"], "{.status.succeeded}"), "");
 }
 
 fn wait_until_not_ready(k: &Kubectl, node: &str, reason: &str) {

@@ -120,3 +120,6 @@ pub const CONFIRMED_BLOCKER_TIMEOUT: Duration = Duration::from_secs(3);
 pub const SERVICE_PROVIDER_TIMEOUT: Duration = Duration::from_secs(120);
 /// The longest wait for a back-off or for node pressure to end.
 pub const MAX_RECOVERY_TIME: Duration = Duration::from_secs(360);
+
+/// Bytes of forwarded standard input that are kept, so that a retry can read them again.
+pub const MAX_REPLAYED_INPUT_BYTES: usize = 256 << 20;

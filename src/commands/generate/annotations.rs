@@ -121,6 +121,16 @@ const JOB: Section = Section {
             "If `\"true\"`, a Pod that is stopped by its deletion fails even if it exits with 0.",
         ),
         (
+            extensions::COMMAND_ANNOTATION,
+            "If `\"true\"`, signals reach all processes of the first container, and background \
+             processes get the grace period to finish. Set for every Job made from options.",
+        ),
+        (extensions::UMASK_ANNOTATION, "The octal umask of a command. Flags: `--host`, `--here`."),
+        (
+            extensions::PROGRAM_ANNOTATION,
+            "Where the program was found at submission. Flag: `--host`.",
+        ),
+        (
             extensions::CANCEL_ANNOTATION,
             "If `\"true\"`, terminate the Pods and fail the Job. Set by `piecework cancel`.",
         ),
@@ -175,6 +185,11 @@ const LABELS: Section = Section {
     introduction: "Agents set the Node labels, which you can use in a `nodeSelector`.",
     rows: &[
         (node_labels::HOST_IMAGE_LABEL, "Node: whether Pods may use the host image."),
+        (node_labels::HOST_PROCESSES_LABEL, "Node: whether Pods may run host processes."),
+        (
+            node_labels::UNENFORCED_LIMITS_LABEL,
+            "Node: which of `cpu`, `memory` and `devices` it cannot limit, separated by dots.",
+        ),
         (
             node_labels::ROOT_UID_LABEL,
             "Node: the host user that root in a container acts as; 0 unless the agent is \
@@ -204,7 +219,15 @@ const OTHER_NAMES: Section = Section {
     rows: &[
         (
             piecework_images::host::NAME,
-            "The image that shows the node's own root filesystem. Flag: `--host`.",
+            "The image that is a copy-on-write view of the node's root filesystem.",
+        ),
+        (
+            piecework_api::host_process::IMAGE,
+            "The image name that runs a program on the host itself. Flag: `--host`.",
+        ),
+        (
+            extensions::STOP_SIGNAL_ANNOTATION,
+            "The Pod annotation through which `run` passes on a signal such as `SIGINT`.",
         ),
         (batch::PROGRESS_CONDITION, "The Pod condition that lists a batch's finished items."),
         (EXTERNAL_MANAGER, "The `spec.managedBy` that hands a Job to `piecework controllers`."),

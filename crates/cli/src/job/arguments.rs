@@ -51,6 +51,11 @@ pub fn escape(text: &str) -> String {
     text.replace('$', "$$")
 }
 
+/// Reverses [`escape`]. Returns `None` if `text` refers to a variable.
+pub fn unescape(text: &str) -> Option<String> {
+    (!text.replace("$$", "").contains("$(")).then(|| text.replace("$$", "$"))
+}
+
 fn format_reference(placeholder: Placeholder) -> String {
     format!("$({})", placeholder.variable())
 }

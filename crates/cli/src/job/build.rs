@@ -1,9 +1,9 @@
 //! Builds the Job for a command line, as a pure function of its options, input and caller.
 
-use std::path::PathBuf;
+use std::path::Path;
 
 use piecework_api::{
-    extensions,
+    extensions, host_process,
     items::{
         COMPLETION_INDEX_ANNOTATION, INDEXES_ANNOTATION, INPUTS_ANNOTATION, Inputs, ItemIndexes,
         Placeholder, batch::BATCH_ANNOTATION,
@@ -13,31 +13,17 @@ use piecework_api::{
 use serde_json::{Value, json};
 
 use super::{
-    CommandOptions, ExecutionOptions, HERE_VOLUME, HOSTNAME_LABEL, MANAGED_BY_LABEL, MANAGER,
-    Mount, PolicyOptions, arguments, encode, execution, lines, push, validate::validate,
+    Caller, CommandOptions, ExecutionOptions, HERE_VOLUME, HOSTNAME_LABEL, MANAGED_BY_LABEL,
+    MANAGER, Mount, PolicyOptions, UnixUser, arguments, encode, execution, is_single_command,
+    lines, open_stdin, push, validate::validate,
 };
 use crate::error::Failure;
 
-/// As PID 1, a program without a handler ignores SIGTERM, so the usual 30 s would delay every
-/// timeout and Ctrl-C.
-const GRACE_PERIOD_SECONDS: u32 = 3;
+/// The default of `--grace-period`, as in Docker.
+const GRACE_PERIOD_SECONDS: u32 = 10;
+const SHARED_MEMORY_PATH: &str = "/dev/shm";
 /// The part of the program's name that a generated Job name keeps.
 const MAX_PROGRAM_NAME_BYTES: usize = 30;
-
-/// The user and machine that a command line comes from.
-#[derive(Debug, Clone, Default)]
-pub struct Caller {
-    pub uid: u32,
-    pub gid: u32,
-    /// The current directory, if it exists.
-    pub directory: Option<PathBuf>,
-    /// `$PATH`.
-    pub search_path: Option<String>,
-    /// The default name of a node on this machine.
-    pub hostname: String,
-    pub boot_id: String,
-    pub cpus: u32,
-}
 
 /// Returns the ConfigMaps that hold `input`, followed by the Job. `random` makes names unique.
 ///
@@ -62,9 +48,14 @@ pub fn build(
     // with 0 on SIGTERM as a success.
     job["spec"]["podReplacementPolicy"] = "Failed".into();
     job["metadata"]["annotations"][extensions::FAIL_STOPPED_PODS_ANNOTATION] = "true".into();
-    if options.here {
+    job["metadata"]["annotations"][extensions::COMMAND_ANNOTATION] = "true".into();
+    if options.here || options.host {
+        job["metadata"]["annotations"][extensions::UMASK_ANNOTATION] =
+            format!("{:03o}", caller.umask).into();
+        job["spec"]["template"]["spec"]["nodeSelector"][HOSTNAME_LABEL] = json!(caller.hostname);
         // On the caller's own server, root in a container is the caller.
-        place_here(&mut job, &caller.hostname, (0, 0));
+        let root = UnixUser::default();
+        set_user(&mut job, if options.host { &caller.user } else { &root });
     }
     let (mut objects, mut items) = (Vec::new(), options.array.clone());
     if let Some(input) = input {
@@ -86,6 +77,14 @@ pub fn build(
         ..options.execution.clone()
     };
     execution::apply(&mut job, &execution)?;
+    if options.interactive || options.tty {
+        if !is_single_command(&job) || options.each_line.as_deref() == Some("-") {
+            return Err(Failure::usage(
+                "--interactive and --tty need a single item; remove --array or --each-line",
+            ));
+        }
+        open_stdin(&mut job, options.tty);
+    }
     for (_, annotation, value) in list_policies(&options.policies) {
         if let Some(value) = value {
             job["metadata"]["annotations"][annotation] = value.into();
@@ -96,12 +95,18 @@ pub fn build(
     Ok(objects)
 }
 
-/// Runs a `--here` Job on the node with this hostname label, as the given user and group.
-pub fn place_here(job: &mut Value, hostname: &str, (uid, gid): (u32, u32)) {
-    let pod = &mut job["spec"]["template"]["spec"];
-    pod["nodeSelector"][HOSTNAME_LABEL] = hostname.into();
-    pod["securityContext"]["runAsUser"] = uid.into();
-    pod["securityContext"]["runAsGroup"] = gid.into();
+/// Runs a Job with these IDs.
+pub fn set_user(job: &mut Value, user: &UnixUser) {
+    let is_host = super::uses_host(job);
+    super::remove_fields(job, "/spec/template/spec/securityContext", &["supplementalGroups"]);
+    let context = &mut job["spec"]["template"]["spec"]["securityContext"];
+    (context["runAsUser"], context["runAsGroup"]) = (user.uid.into(), user.gid.into());
+    if !user.groups.is_empty() {
+        context["supplementalGroups"] = json!(user.groups);
+    }
+    if is_host {
+        context["supplementalGroupsPolicy"] = "Strict".into();
+    }
 }
 
 /// Returns the option that sets an annotation.
@@ -158,10 +163,25 @@ fn build_pod_spec(options: &CommandOptions, caller: &Caller) -> Result<Value, Fa
         "terminationGracePeriodSeconds": GRACE_PERIOD_SECONDS,
         "automountServiceAccountToken": false,
         "enableServiceLinks": false,
-        "containers": [build_container(options, caller)?],
+        "containers": [build_container(options)?],
     });
+    let directory = caller.directory.as_ref().and_then(|path| path.to_str());
+    if options.host {
+        if let Some(Mount { source, .. }) = options.mount.first() {
+            return Err(Failure::usage(format!(
+                "--mount needs --image; with --host, use {source} directly"
+            )));
+        }
+        let directory = options.workdir.as_deref().or(directory).ok_or_else(|| {
+            Failure::usage("--host needs a current directory with a UTF-8 path; change to one")
+        })?;
+        pod["containers"][0]["workingDir"] = directory.into();
+        for namespace in ["hostNetwork", "hostPID", "hostIPC"] {
+            pod[namespace] = true.into();
+        }
+        return Ok(pod);
+    }
     if options.here {
-        let directory = caller.directory.as_ref().and_then(|path| path.to_str());
         let path = directory.filter(|path| *path != "/").ok_or_else(|| {
             Failure::usage(
                 "--here cannot mount the current directory; change to one that is not / and has a \
@@ -169,18 +189,35 @@ fn build_pod_spec(options: &CommandOptions, caller: &Caller) -> Result<Value, Fa
             )
         })?;
         // The same path inside and outside keeps absolute file names valid.
-        let mount = Mount { source: path.into(), destination: path.into(), is_read_only: false };
+        let mount = Mount {
+            source: path.into(),
+            kind: "Directory",
+            destination: path.into(),
+            is_read_only: false,
+        };
         add_mount(&mut pod, HERE_VOLUME, &mount);
         pod["containers"][0]["workingDir"] = path.into();
     }
     for (number, mount) in options.mount.iter().enumerate() {
         add_mount(&mut pod, &format!("mount-{number}"), mount);
     }
+    if !options
+        .mount
+        .iter()
+        .any(|mount| Path::new(SHARED_MEMORY_PATH).starts_with(&mount.destination))
+        && !(options.here && directory == Some(SHARED_MEMORY_PATH))
+    {
+        // The node sizes this by the memory limit. A container's default is 64 MiB.
+        push(&mut pod["volumes"], json!({"name": "shm", "emptyDir": {"medium": "Memory"}}));
+        let entry = json!({"name": "shm", "mountPath": SHARED_MEMORY_PATH});
+        push(&mut pod["containers"][0]["volumeMounts"], entry);
+    }
     Ok(pod)
 }
 
 fn add_mount(pod: &mut Value, name: &str, mount: &Mount) {
-    push(&mut pod["volumes"], json!({"name": name, "hostPath": {"path": mount.source}}));
+    let source = json!({"path": mount.source, "type": mount.kind});
+    push(&mut pod["volumes"], json!({"name": name, "hostPath": source}));
     let mut entry = json!({"name": name, "mountPath": mount.destination});
     if mount.is_read_only {
         entry["readOnly"] = true.into();
@@ -188,7 +225,7 @@ fn add_mount(pod: &mut Value, name: &str, mount: &Mount) {
     push(&mut pod["containers"][0]["volumeMounts"], entry);
 }
 
-fn build_container(options: &CommandOptions, caller: &Caller) -> Result<Value, Failure> {
+fn build_container(options: &CommandOptions) -> Result<Value, Failure> {
     let image = match &options.image {
         Some(image) => image.as_str(),
         None if !options.host => {
@@ -200,7 +237,7 @@ fn build_container(options: &CommandOptions, caller: &Caller) -> Result<Value, F
         None if options.command.is_empty() => {
             return Err(Failure::usage("--host needs a command; add one after --"));
         }
-        None => piecework_images::host::NAME,
+        None => host_process::IMAGE,
     };
     let mut container = json!({"name": "main", "image": image, "imagePullPolicy": "IfNotPresent"});
     let (words, placeholders) = arguments::translate(options)?;
@@ -215,9 +252,6 @@ fn build_container(options: &CommandOptions, caller: &Caller) -> Result<Value, F
         };
         let source = json!({"fieldRef": {"fieldPath": path}});
         push(&mut container["env"], json!({"name": placeholder.variable(), "valueFrom": source}));
-    }
-    if let Some(path) = caller.search_path.as_ref().filter(|_| options.host) {
-        push(&mut container["env"], json!({"name": "PATH", "value": arguments::escape(path)}));
     }
     if let Some(directory) = &options.workdir {
         container["workingDir"] = json!(directory);

@@ -12,7 +12,10 @@ use piecework_api::{
 };
 use serde_json::{Value, json};
 
-use super::{ExecutionOptions, arguments::escape, is_command_job, push, remove_fields};
+use super::{
+    ExecutionOptions, arguments::escape, is_command_job, main_container_mut, push, remove_fields,
+    threads,
+};
 use crate::error::Failure;
 
 /// The first and the longest retry delay of a command Job.
@@ -73,8 +76,14 @@ pub fn apply(job: &mut Value, options: &ExecutionOptions) -> Result<(), Failure>
         job["metadata"]["annotations"][TIMEOUT_EXCLUDES_STARTUP_ANNOTATION] = "true".into();
     }
     let pod = &mut job["spec"]["template"]["spec"];
+    if let Some(period) = options.grace_period {
+        pod["terminationGracePeriodSeconds"] = period.as_secs().into();
+    }
     for container in pod["containers"].as_array_mut().into_iter().flatten() {
         apply_to_container(container, options);
+    }
+    if is_command_job(job) {
+        threads::update_defaults(main_container_mut(job), |_| false);
     }
     if is_command_job(job) && (options.retries > Some(0) || options.max_memory.is_some()) {
         for (annotation, delay) in BACKOFF {

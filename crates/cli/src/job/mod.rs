@@ -2,18 +2,22 @@
 
 mod arguments;
 mod build;
+mod caller;
 mod execution;
 pub(crate) mod gpus;
+pub(crate) mod host;
 pub(crate) mod lines;
 mod options;
+pub(crate) mod portability;
 pub(crate) mod references;
 pub(crate) mod rerun;
 #[cfg(test)]
 pub(crate) mod tests;
+mod threads;
 mod validate;
 
-pub use build::Caller;
-pub(crate) use build::{build, find_flag, place_here};
+pub(crate) use build::{build, set_user};
+pub use caller::{Caller, StdinKind, UnixUser};
 pub use gpus::GpuRequest;
 pub use options::{CommandOptions, ExecutionOptions, Mount, PolicyOptions, parse_memory};
 use piecework_api::items::{INPUTS_ANNOTATION, Inputs, batch::BATCH_ANNOTATION};
@@ -49,6 +53,54 @@ pub(crate) fn uses_batches(job: &Value) -> bool {
 /// Returns whether a command Job was built with `--here`.
 pub(crate) fn uses_here(job: &Value) -> bool {
     job["spec"]["template"]["spec"]["volumes"][0]["name"] == HERE_VOLUME
+}
+
+/// Returns whether a command Job was built with `--host`.
+pub fn uses_host(job: &Value) -> bool {
+    is_command_job(job) && main_container(job)["image"] == piecework_api::host_process::IMAGE
+}
+
+/// Returns whether a command Job has only one item.
+pub(crate) fn is_single_command(job: &Value) -> bool {
+    is_command_job(job) && job["spec"]["completions"] == 1
+}
+
+/// Returns whether a command Job reads the standard input of the process that follows it.
+pub(crate) fn reads_stdin(job: &Value) -> bool {
+    is_single_command(job) && main_container(job)["stdin"] == true
+}
+
+/// Returns whether a command Job was built with `--tty`.
+pub(crate) fn has_terminal(job: &Value) -> bool {
+    reads_stdin(job) && main_container(job)["tty"] == true
+}
+
+/// Makes a single command read standard input, optionally through a terminal.
+pub(crate) fn open_stdin(job: &mut Value, tty: bool) {
+    // A batch has no standard input, and a single item needs no batch.
+    remove_fields(job, "/metadata/annotations", &[BATCH_ANNOTATION]);
+    for field in ["stdin", "stdinOnce"].into_iter().chain(tty.then_some("tty")) {
+        main_container_mut(job)[field] = true.into();
+    }
+}
+
+/// Returns a command's program, unless it depends on the item or comes from the image.
+pub(crate) fn find_program(job: &Value) -> Option<String> {
+    arguments::unescape(main_container(job)["command"][0].as_str().filter(|_| is_command_job(job))?)
+}
+
+/// Returns the container that runs a command Job's program.
+pub(crate) fn main_container(job: &Value) -> &Value {
+    &job["spec"]["template"]["spec"]["containers"][0]
+}
+
+fn main_container_mut(job: &mut Value) -> &mut Value {
+    &mut job["spec"]["template"]["spec"]["containers"][0]
+}
+
+/// Returns the entry of a container's variable.
+fn find_variable<'a>(container: &'a Value, name: &str) -> Option<&'a Value> {
+    container["env"].as_array()?.iter().rfind(|variable| variable["name"] == name)
 }
 
 /// Returns whether any container uses the host image.

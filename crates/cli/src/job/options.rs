@@ -1,6 +1,6 @@
 //! The command-line options that describe a Job.
 
-use std::{path::PathBuf, time::Duration};
+use std::{os::unix::fs::FileTypeExt, path::PathBuf, time::Duration};
 
 use clap::Args;
 use piecework_api::{
@@ -23,10 +23,10 @@ pub struct CommandOptions {
     /// Name of the Job [default: the program's name and a random suffix].
     #[arg(long, value_parser = parse_name)]
     pub name: Option<String>,
-    /// Container image to run the command in.
+    /// Container image to run the command in. Only files in --here and --mount are kept.
     #[arg(long, conflicts_with = "host", value_parser = check_image)]
     pub image: Option<String>,
-    /// Use the host's programs instead of an image.
+    /// Run on this machine as your shell would: with your user, directory, variables and files.
     #[arg(long)]
     pub host: bool,
     /// Run once for each index, such as 0-99, 1,5,9 or 0-100:10.
@@ -35,15 +35,21 @@ pub struct CommandOptions {
     /// Run once for each non-empty line of this file, or of standard input for -.
     #[arg(long, value_name = "FILE")]
     pub each_line: Option<String>,
-    /// Work in the current directory; files written there belong to you.
+    /// With --image, work in the current directory; files written there belong to you.
     #[arg(long, conflicts_with = "workdir")]
     pub here: bool,
     /// Mount a file or directory of the host; may be repeated.
     #[arg(long, value_name = "SRC:DST[:ro]", value_parser = parse_mount)]
     pub mount: Vec<Mount>,
-    /// Working directory inside the container.
+    /// Working directory of the command.
     #[arg(long, value_name = "DIR", value_parser = parse_container_path)]
     pub workdir: Option<String>,
+    /// Pass on what you type. Piped input reaches a single item without this option.
+    #[arg(short, long)]
+    pub interactive: bool,
+    /// Give the command a terminal; implies --interactive.
+    #[arg(short, long)]
+    pub tty: bool,
     #[command(flatten)]
     pub execution: ExecutionOptions,
     #[command(flatten)]
@@ -79,6 +85,10 @@ pub struct ExecutionOptions {
     /// Stop an attempt that runs longer than this, such as 30s or 2h.
     #[arg(long, value_name = "DURATION", value_parser = parse_timeout)]
     pub timeout: Option<Duration>,
+    /// Time to exit after a timeout or Ctrl-C, and for background processes to finish after the
+    /// command [default for a new Job: 10s].
+    #[arg(long, value_name = "DURATION", value_parser = parse_grace_period)]
+    pub grace_period: Option<Duration>,
     /// Set an environment variable, or pass on your own with just NAME; may be repeated.
     #[arg(short, long, value_name = "NAME[=VALUE]", value_parser = parse_variable)]
     pub env: Vec<(String, String)>,
@@ -139,6 +149,8 @@ impl PolicyOptions {
 pub struct Mount {
     /// The canonical path on the host.
     pub source: String,
+    /// The `hostPath` type, which keeps a node from creating a missing source.
+    pub kind: &'static str,
     pub destination: String,
     pub is_read_only: bool,
 }
@@ -161,11 +173,23 @@ fn parse_mount(text: &str) -> Result<Mount, String> {
         [source, destination, "ro"] => (source, destination, true),
         _ => return Err("expected SRC:DST or SRC:DST:ro, such as ./data:/data:ro".into()),
     };
-    let path = PathBuf::from(source)
-        .canonicalize()
-        .map_err(|error| format!("cannot mount {source}: {error}; create it first"))?;
+    let path = match PathBuf::from(source).canonicalize() {
+        Ok(path) => path,
+        // It may exist only on the nodes.
+        Err(_) if source.starts_with('/') => source.into(),
+        Err(error) => return Err(format!("cannot mount {source}: {error}; create it first")),
+    };
+    let kind = match path.metadata().map(|found| found.file_type()) {
+        Ok(kind) if kind.is_file() => "File",
+        Ok(kind) if kind.is_socket() => "Socket",
+        Ok(kind) if kind.is_char_device() => "CharDevice",
+        Ok(kind) if kind.is_block_device() => "BlockDevice",
+        // Kubernetes has no type for it.
+        Ok(kind) if kind.is_fifo() => "",
+        _ => "Directory",
+    };
     let source = path.to_str().ok_or("the path is not valid UTF-8; rename it")?.to_owned();
-    Ok(Mount { source, destination: parse_container_path(destination)?, is_read_only })
+    Ok(Mount { source, kind, destination: parse_container_path(destination)?, is_read_only })
 }
 
 fn parse_container_path(text: &str) -> Result<String, String> {
@@ -199,6 +223,13 @@ fn parse_timeout(text: &str) -> Result<Duration, String> {
         .ok()
         .filter(|timeout| !timeout.is_zero() && timeout.subsec_nanos() == 0)
         .ok_or_else(|| "expected whole seconds with a unit, such as 30s, 5m or 1h30m".into())
+}
+
+fn parse_grace_period(text: &str) -> Result<Duration, String> {
+    // kubectl's option of this name takes plain seconds.
+    (text.parse().map(Duration::from_secs).ok().or_else(|| parse_duration(text).ok()))
+        .filter(|period| period.subsec_nanos() == 0)
+        .ok_or_else(|| "expected whole seconds, such as 30s or 5m".into())
 }
 
 fn check_duration(text: &str) -> Result<String, String> {

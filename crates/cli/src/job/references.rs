@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use piecework_api::extensions::WEBHOOK_SECRET_ANNOTATION;
+use piecework_api::{extensions::WEBHOOK_SECRET_ANNOTATION, host_process::CALLER_VARIABLE};
 use serde_json::Value;
 
 /// The field that holds a reference, the field of its name, and the kind that it refers to.
@@ -41,6 +41,10 @@ pub fn find_missing(job: &Value, supplied: &[Value]) -> Vec<String> {
 }
 
 fn collect<'a>(value: &'a Value, required: &mut BTreeSet<(&'static str, &'a str)>) {
+    // Each submission creates this Secret anew.
+    if value["name"] == CALLER_VARIABLE {
+        return;
+    }
     for (field, name_field, kind) in REFERENCE_FIELDS {
         if value[field]["optional"] != true {
             required.extend(value[field][name_field].as_str().map(|name| (kind, name)));

@@ -81,6 +81,7 @@ fn reruns_narrow_to_the_items_that_never_succeeded() {
     assert_eq!(
         next["metadata"]["annotations"],
         json!({
+            "piecework.dev/command": "true",
             "piecework.dev/fail-stopped-pods": "true",
             "piecework.dev/indexes": "11,14",
             "piecework.dev/rerun-of": job["metadata"]["uid"],

@@ -3,6 +3,7 @@
 use std::{future::pending, pin::pin};
 
 use futures::{StreamExt, stream::once};
+use nix::sys::signal::SIGINT;
 use serde_json::{Value, json};
 
 use super::{CommandOutput, GAP_POD, LONG_LINE_POD, TestServer, long_line};
@@ -32,8 +33,13 @@ async fn run(
             return CommandOutput { code: exit_code, out: String::new(), err: message };
         }
     };
-    let code =
-        run_with_context(&harness.context, workload, build_request(), once(interrupted)).await;
+    let code = run_with_context(
+        &harness.context,
+        workload,
+        build_request(),
+        once(interrupted).map(|()| SIGINT),
+    )
+    .await;
     CommandOutput { code, out: harness.out.take(), err: harness.err.take() }
 }
 
@@ -459,8 +465,10 @@ async fn interrupt_deletes_job_and_waits_for_pods() {
 async fn second_interrupt_shortens_wait_for_deletion() {
     let harness = TestServer::new().await;
     // Without a garbage collector, the deletion never finishes.
-    let interrupts =
-        once(wait_for_job(&harness)).map(drop).chain(once(async { tokio::time::pause() }));
+    let interrupts = once(wait_for_job(&harness))
+        .map(drop)
+        .chain(once(async { tokio::time::pause() }))
+        .map(|()| SIGINT);
     let workload = load(harness.write_pi_manifest()).await.unwrap();
     let start = tokio::time::Instant::now();
     assert_eq!(

@@ -95,7 +95,7 @@ pub async fn submit_manifest(
         let message = "the manifest contains no Job or CronJob; add one, or use `piecework apply`";
         return Err(Failure::usage(message).into());
     }
-    let workload = Workload { documents, cron_jobs: Vec::new(), caller: None };
+    let workload = Workload { documents, cron_jobs: Vec::new(), is_generated: false };
     create(context, &build_request(namespace), workload, is_dry_run).await
 }
 

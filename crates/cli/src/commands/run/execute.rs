@@ -3,6 +3,7 @@
 use std::pin::{Pin, pin};
 
 use futures::{Stream, StreamExt};
+use nix::sys::signal::Signal;
 
 use super::{
     COMPLETE, FAILED, INTERRUPTED, REJECTED, RunError, RunRequest, Workload,
@@ -10,6 +11,7 @@ use super::{
     follow, interrupt,
     progress::Progress,
     stages::{self, Stage},
+    stdin::StdinForwarder,
     submit::{Submission, unless_interrupted},
     ttl, webhooks,
 };
@@ -20,7 +22,7 @@ pub async fn submit_and_follow(
     context: &Context,
     mut workload: Workload,
     request: &RunRequest,
-    mut interrupts: Pin<&mut impl Stream<Item = ()>>,
+    mut interrupts: Pin<&mut impl Stream<Item = Signal>>,
     progress: &mut Progress,
 ) -> u8 {
     let preparing = async {
@@ -62,8 +64,15 @@ pub async fn submit_and_follow(
             }
             Ok(Err(error)) if error.exit_code == INTERRUPTED => {
                 submission.delete_inputs(progress).await;
-                Ok(interrupt::stop(context, &submission.jobs, None, interrupts.as_mut(), progress)
-                    .await)
+                Ok(interrupt::stop(
+                    context,
+                    &submission.jobs,
+                    None,
+                    None,
+                    interrupts.as_mut(),
+                    progress,
+                )
+                .await)
             }
             Ok(Err(error)) => {
                 submission.roll_back(progress).await;
@@ -126,7 +135,7 @@ async fn follow_jobs(
     context: &Context,
     request: &RunRequest,
     submission: &mut Submission<'_>,
-    mut interrupts: Pin<&mut impl Stream<Item = ()>>,
+    mut interrupts: Pin<&mut impl Stream<Item = Signal>>,
     blocker: impl Future<Output = String>,
     progress: &mut Progress,
 ) -> Result<u8, String> {
@@ -141,10 +150,19 @@ async fn follow_jobs(
         });
     }
     let mut follower = follow::JobFollower::new(context, request, jobs);
+    let mut stdin = StdinForwarder::start(context, request, jobs);
     let followed = tokio::select! {
         biased;
-        _ = interrupts.next() => None,
-        result = follower.follow_until_finished(progress) => Some(result),
+        signal = interrupts.next() => {
+            let follower = Some(follower);
+            return Ok(interrupt::stop(context, jobs, follower, signal, interrupts, progress).await);
+        }
+        result = follower.follow_until_finished(progress) => result,
+        failure = stdin.wait_for_failure() => {
+            let code = report_failure(progress, &failure);
+            submission.roll_back(progress).await;
+            return Ok(code);
+        }
         failure = submission.services.monitor(context, jobs) => {
             let code = report_failure(progress, &failure);
             submission.roll_back(progress).await;
@@ -160,12 +178,21 @@ async fn follow_jobs(
         }
     };
     Ok(match followed {
-        None => interrupt::stop(context, jobs, Some(follower), interrupts, progress).await,
-        Some(Ok(())) => {
+        Ok(()) if !follower.has_finished() => {
+            let code = follower.report(context, progress).await;
+            submission.roll_back(progress).await;
+            code
+        }
+        Ok(()) => {
+            let draining = async {
+                let forwarded = stdin.finish().await;
+                follower.drain(progress).await?;
+                forwarded.map(|note| note.iter().for_each(|note| progress.print_note(note)))
+            };
             let drained = tokio::select! {
                 biased;
                 _ = interrupts.next() => None,
-                result = follower.drain(progress) => Some(result),
+                result = draining => Some(result),
             };
             let code = match drained {
                 None => {
@@ -189,11 +216,11 @@ async fn follow_jobs(
             }
         }
         // Stop on a broken pipe, like other programs in a pipeline.
-        Some(Err(Failure::ClosedPipe)) => {
-            interrupt::stop(context, jobs, Some(follower), interrupts, progress).await;
+        Err(Failure::ClosedPipe) => {
+            interrupt::stop(context, jobs, Some(follower), None, interrupts, progress).await;
             FAILED
         }
-        Some(Err(failure)) => {
+        Err(failure) => {
             ttl::restore(context, request, jobs, progress).await;
             report_failure(progress, &failure)
         }

@@ -10,16 +10,21 @@ use futures::{
     stream::{SelectAll, select_all},
 };
 use piecework_api::{duration::format_human, extensions::DEPENDENCIES_MET_CONDITION};
-use piecework_explain::startup::is_final_image_error;
+use piecework_explain::{
+    startup::is_final_image_error,
+    text::{neutralize, quote},
+};
 use piecework_logs::Stream as OutputStream;
 use serde_json::Value;
+use tokio::time::timeout;
 
 use super::{
-    COMPLETE, FAILED, RunRequest,
+    COMPLETE, FAILED, REJECTED, RunRequest,
     line_writer::LogItem,
     logs::LogReaders,
     outcome::{JobOutcome, count_items, determine_outcome, find_startup_problems, format_summary},
     progress::Progress,
+    rerun::add_archived_successes,
     submit::CreatedJob,
 };
 use crate::{
@@ -27,11 +32,14 @@ use crate::{
     client::ApiClient,
     commands::why::explain_job,
     error::Failure,
-    job::is_command_job,
+    history::{HistoryClient, identify_record},
+    job::{find_program, is_command_job, reads_stdin},
     limits::{CLEANUP_TIMEOUT, LOG_BATCH_CHUNKS, LOG_DRAIN_TIMEOUT, MAX_STARTUP_NOTICES},
     watcher::{Change, follow, list},
 };
 
+/// The reason in the status of a command whose program does not exist.
+const PROGRAM_NOT_FOUND_REASON: &str = "ProgramNotFound";
 /// Hints for states in which a run can wait indefinitely.
 const IMAGE_HINT: &str = "waiting for an image: check its name and registry, or use `piecework \
      image import`; press Ctrl-C to cancel";
@@ -67,6 +75,8 @@ pub struct JobFollower {
     request: RunRequest,
     is_interactive: bool,
     is_output_incomplete: bool,
+    /// Why no item can start, if a command's image lacks its program.
+    missing_program: Option<String>,
     /// The notices that were already printed, as pairs of Job position and deduplication key.
     reported: BTreeSet<(usize, String)>,
     started: tokio::time::Instant,
@@ -115,20 +125,24 @@ impl JobFollower {
             request: request.clone(),
             is_interactive: context.terminal.interactive,
             is_output_incomplete: false,
+            missing_program: None,
             reported: BTreeSet::new(),
             started: tokio::time::Instant::now(),
             client: context.client.clone(),
         }
     }
 
-    /// Prints progress and logs until every Job has an outcome.
+    /// Prints progress and logs until every Job has an outcome, or a sweep's program is missing.
     ///
     /// # Errors
     ///
     /// Fails if a watch fails or stdout cannot be written.
     pub async fn follow_until_finished(&mut self, progress: &mut Progress) -> Result<(), Failure> {
         let mut chunks = 0;
-        while self.jobs.iter().any(|job| job.outcome.is_none()) {
+        if self.jobs.iter().any(|job| reads_stdin(&job.job)) {
+            self.hide_spinner(progress);
+        }
+        while !self.has_finished() && (self.missing_program.is_none() || self.logs.is_live()) {
             progress.wait_for_capacity().await?;
             // Keep a noisy container from starving status updates.
             let has_capacity = self.logs.has_capacity();
@@ -156,6 +170,18 @@ impl JobFollower {
         Ok(())
     }
 
+    /// Returns whether every Job has an outcome.
+    pub fn has_finished(&self) -> bool {
+        self.jobs.iter().all(|job| job.outcome.is_some())
+    }
+
+    /// Leaves the terminal's last line to the command.
+    fn hide_spinner(&mut self, progress: &Progress) {
+        if std::mem::take(&mut self.is_interactive) {
+            progress.finish();
+        }
+    }
+
     fn handle_change(
         &mut self,
         change: Option<(usize, Result<WatchUpdate, Failure>)>,
@@ -172,6 +198,9 @@ impl JobFollower {
     }
 
     fn print_item(&mut self, item: LogItem, progress: &Progress) {
+        if self.logs.is_live() {
+            self.hide_spinner(progress);
+        }
         match item {
             LogItem::Output(OutputStream::Stdout, bytes) => progress.write_output(bytes),
             LogItem::Output(OutputStream::Stderr, bytes) => progress.write_error_output(bytes),
@@ -341,6 +370,14 @@ impl JobFollower {
     }
 
     fn report_startup_problems(&mut self, index: usize, pod: &Value, progress: &Progress) {
+        let (job, exit) =
+            (&self.jobs[index].job, &pod["status"]["containerStatuses"][0]["state"]["terminated"]);
+        if exit["reason"] == PROGRAM_NOT_FOUND_REASON
+            && job["status"]["succeeded"].is_null()
+            && find_program(job).is_some()
+        {
+            self.missing_program = exit["message"].as_str().map(neutralize);
+        }
         for (kind, message) in find_startup_problems(pod) {
             // The `BlockerMonitor` is about to report it.
             if self.request.is_ephemeral_server
@@ -402,6 +439,13 @@ impl JobFollower {
     /// Prints the outcome of each Job and returns the exit code.
     pub async fn report(&self, context: &Context, progress: &Progress) -> u8 {
         progress.finish();
+        let is_complete = |job: &FollowedJob| job.outcome == Some(JobOutcome::Complete);
+        if let Some(message) = &self.missing_program
+            && !self.jobs.iter().all(is_complete)
+        {
+            progress.print_note(&format!("error: {message}; check the command and its image"));
+            return REJECTED;
+        }
         for job in &self.jobs {
             progress.print_note(self.summarize(context, job).await.trim_end());
         }
@@ -410,8 +454,32 @@ impl JobFollower {
                 .print_note("error: the output is incomplete; try `piecework logs job/NAME --all`");
             return FAILED;
         }
-        let is_complete = |job: &FollowedJob| job.outcome == Some(JobOutcome::Complete);
         if self.jobs.iter().all(is_complete) { COMPLETE } else { FAILED }
+    }
+
+    /// Prints how far each interrupted Job has come, and the command that continues it.
+    pub async fn suggest_reruns(&self, progress: &Progress) {
+        let discovering = timeout(CLEANUP_TIMEOUT, HistoryClient::discover(&self.client));
+        let Ok(Ok(Some(history))) = discovering.await else { return };
+        for FollowedJob { created: CreatedJob { object, uid, .. }, job, .. } in &self.jobs {
+            let (record, mut job) = (identify_record(&object.namespace, uid), job.clone());
+            let counted =
+                timeout(CLEANUP_TIMEOUT, add_archived_successes(&history, &record, &mut job)).await;
+            let flags = self.format_server_flags(&object.namespace);
+            progress.print_note(&format!(
+                "{}{} of {} succeeded; to continue: piecework rerun {} --failed{}",
+                if matches!(counted, Ok(Ok(()))) { "" } else { "at least " },
+                job["status"]["succeeded"].as_u64().unwrap_or(0),
+                job["spec"]["completions"].as_u64().unwrap_or(1),
+                object.name,
+                String::from_iter(flags.iter().map(|word| format!(" {}", quote(word))))
+            ));
+        }
+    }
+
+    fn format_server_flags(&self, namespace: &str) -> Vec<String> {
+        let flag = (namespace != self.client.default_namespace()).then_some(namespace);
+        self.request.server_flags.to_arguments(flag)
     }
 
     async fn summarize(&self, context: &Context, job: &FollowedJob) -> String {
@@ -427,10 +495,9 @@ impl JobFollower {
             }
             Some(JobOutcome::Failed(reason, message)) => {
                 let namespace = object.namespace.as_str();
-                let flag = (namespace != context.client.default_namespace()).then_some(namespace);
-                let arguments = self.request.server_flags.to_arguments(flag);
+                let arguments = self.format_server_flags(namespace);
                 let explaining = explain_job(context, namespace, &object.name, &arguments);
-                match tokio::time::timeout(CLEANUP_TIMEOUT, explaining).await {
+                match timeout(CLEANUP_TIMEOUT, explaining).await {
                     Ok(Ok(explanation)) => explanation.to_string(),
                     _ => format!("{title} failed: {reason}: {message}"),
                 }

@@ -1,18 +1,23 @@
-//! Creates the ConfigMaps that hold input lines, and ties their lifetime to their Jobs.
+//! Creates the objects that hold input lines and environments, and ties their lifetime to their Jobs.
 
-use piecework_api::items::INPUTS_LABEL;
+use piecework_api::{items::INPUTS_LABEL, names};
 use piecework_client::path::escape;
 use serde_json::{Value, json};
 
-use super::submit::CreatedJob;
-use crate::{client::ApiClient, error::Failure, job::find_inputs};
+use super::{submit::CreatedJob, workload::draw_name_suffix};
+use crate::{
+    client::ApiClient,
+    error::Failure,
+    job::{Caller, find_inputs, host, uses_host},
+};
 
-/// An input ConfigMap that a submission has created, or has asked the server to create.
+/// A ConfigMap or Secret that a submission has created, or has asked the server to create.
 #[derive(Debug)]
-pub struct CreatedChunk {
+pub struct CreatedInput {
     pub path: String,
     namespace: String,
-    inputs: String,
+    /// The name by which a Job refers to it.
+    name: String,
 }
 
 /// Returns whether `object` is an input ConfigMap.
@@ -29,7 +34,7 @@ pub async fn create(
     client: &ApiClient,
     namespace: &str,
     chunk: &Value,
-    created: &mut Vec<CreatedChunk>,
+    created: &mut Vec<CreatedInput>,
 ) -> Result<(), Failure> {
     let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
     let collection = format!("/api/v1/namespaces/{}/configmaps", escape(namespace));
@@ -39,8 +44,8 @@ pub async fn create(
         Ok(_) => {}
         // Recorded first, so that an interrupted request is rolled back too.
         Err(failure) if failure.is_not_found() => {
-            let inputs = text(&chunk["metadata"]["labels"][INPUTS_LABEL]);
-            created.push(CreatedChunk { path: path.clone(), namespace: namespace.into(), inputs });
+            let name = text(&chunk["metadata"]["labels"][INPUTS_LABEL]);
+            created.push(CreatedInput { path: path.clone(), namespace: namespace.into(), name });
         }
         Err(failure) => return Err(failure),
     }
@@ -51,21 +56,61 @@ pub async fn create(
     result
 }
 
-/// Makes each chunk a dependent of the Jobs that read it.
+/// Creates the Secret with the environment of a `--host` Job, and adds it to `created`. A rerun for
+/// another user, or from the dashboard, gets a copy of the earlier Job's.
+///
+/// # Errors
+///
+/// Fails if a request fails, or if the earlier Job's Secret is needed and gone.
+pub async fn create_environment(
+    client: &ApiClient,
+    job: &mut Value,
+    caller: Option<&Caller>,
+    created: &mut Vec<CreatedInput>,
+) -> Result<(), Failure> {
+    let namespace = job["metadata"]["namespace"].as_str().unwrap_or_default().to_owned();
+    let collection = format!("/api/v1/namespaces/{}/secrets", escape(&namespace));
+    let data = match (caller, host::find_secret(job)) {
+        (Some(caller), _) if host::runs_as(job, caller) => host::inherit_environment(job, caller),
+        (_, Some(earlier)) if uses_host(job) => {
+            match client.get(&format!("{collection}/{}", escape(earlier))).await {
+                Err(failure) if failure.is_not_found() => {
+                    return Err(Failure::usage(
+                        "the variables of this --host Job were deleted with it; its user can \
+                         repeat it with `piecework rerun`",
+                    ));
+                }
+                secret => secret?["data"].take(),
+            }
+        }
+        _ => return Ok(()),
+    };
+    let prefix = format!("{}-env-", job["metadata"]["name"].as_str().unwrap_or("job"));
+    let name = names::generate(&prefix, draw_name_suffix());
+    host::set_secret(job, Some(&name));
+    let secret =
+        json!({"apiVersion": "v1", "kind": "Secret", "metadata": {"name": name}, "data": data});
+    created.push(CreatedInput { path: format!("{collection}/{}", escape(&name)), namespace, name });
+    let result = client.post(&collection, &secret).await.map(drop);
+    created.pop_if(|_| result.as_ref().is_err_and(|failure| (400..500).contains(&failure.code())));
+    result
+}
+
+/// Makes each input a dependent of the Jobs that read it.
 ///
 /// # Errors
 ///
 /// Fails if a request fails.
 pub async fn set_owners(
     client: &ApiClient,
-    chunks: &[CreatedChunk],
+    chunks: &[CreatedInput],
     jobs: &[CreatedJob],
 ) -> Result<(), Failure> {
     for chunk in chunks {
         let owners: Vec<Value> = jobs
             .iter()
             .filter(|job| job.object.namespace == chunk.namespace)
-            .filter(|job| find_inputs(&job.job).is_some_and(|inputs| inputs.name() == chunk.inputs))
+            .filter(|job| find_inputs(&job.job).is_some_and(|inputs| inputs.name() == chunk.name) || host::find_secret(&job.job) == Some(&chunk.name))
             .map(|CreatedJob { object, uid, .. }| {
                 json!({"apiVersion": "batch/v1", "kind": "Job", "name": object.name, "uid": uid})
             })

@@ -8,9 +8,12 @@ use std::{
     convert::Infallible,
     future::pending,
     pin::{Pin, pin},
+    time::Duration,
 };
 
 use futures::{Stream, StreamExt, future::join};
+use nix::sys::signal::Signal;
+use piecework_api::extensions::STOP_SIGNAL_ANNOTATION;
 use serde_json::json;
 use tokio::time::{sleep, timeout};
 
@@ -22,8 +25,10 @@ use super::{
 };
 use crate::{
     Context,
+    client::append_query,
     commands::delete::wait_for_deletion,
     error::Failure,
+    job::is_command_job,
     limits::{
         CLEANUP_TIMEOUT, INTERRUPT_TIMEOUT, INTERRUPTED_OUTPUT_TIMEOUT, MAX_CONCURRENT_DELETES,
     },
@@ -31,11 +36,13 @@ use crate::{
 };
 
 /// Deletes `jobs`, printing logs while their Pods terminate, and returns [`INTERRUPTED`].
+/// Commands are stopped with `signal`, if one has caused this.
 pub async fn stop(
     context: &Context,
     jobs: &[CreatedJob],
     mut follower: Option<JobFollower>,
-    mut interrupts: Pin<&mut impl Stream<Item = ()>>,
+    signal: Option<Signal>,
+    mut interrupts: Pin<&mut impl Stream<Item = Signal>>,
     progress: &mut Progress,
 ) -> u8 {
     if !jobs.is_empty() {
@@ -57,11 +64,13 @@ pub async fn stop(
                 timeout(CLEANUP_TIMEOUT, join(force_delete_pods(context, jobs), pending::<()>()))
                     .await;
         };
+        let max_wait =
+            INTERRUPT_TIMEOUT.saturating_add(Duration::from_secs(grace_period.unsigned_abs()));
         let removal = async {
             tokio::select! {
                 biased;
-                result = delete_jobs_and_wait(context, jobs) => Some(result),
-                () = sleep(INTERRUPT_TIMEOUT) => None,
+                result = delete_jobs_and_wait(context, jobs, signal) => Some(result),
+                () = sleep(max_wait) => None,
                 () = force_stop => None,
             }
         };
@@ -87,6 +96,9 @@ pub async fn stop(
     }
     progress.finish();
     progress.print_note("interrupted");
+    if let Some(follower) = follower.filter(|_| signal.is_some()) {
+        follower.suggest_reruns(progress).await;
+    }
     INTERRUPTED
 }
 
@@ -103,8 +115,30 @@ async fn print_remaining(follower: &mut JobFollower, progress: &mut Progress) {
     while !follower.has_printed_all() && follower.print_next(progress).await.is_ok() {}
 }
 
-async fn delete_jobs_and_wait(context: &Context, jobs: &[CreatedJob]) -> Result<(), Failure> {
+/// Asks the nodes to stop a command with `signal`. If that fails, it gets its usual stop signal.
+async fn request_signal(context: &Context, job: &CreatedJob, signal: Signal) {
+    let unfinished =
+        [("fieldSelector", "status.phase!=Succeeded,status.phase!=Failed,spec.nodeName!=")];
+    let Ok((pods, _)) = list(&context.client, &append_query(&job.pods_path, &unfinished)).await
+    else {
+        return;
+    };
+    let patch = json!({"metadata": {"annotations": {STOP_SIGNAL_ANNOTATION: signal.as_str()}}});
+    let annotate = async |pod| drop(context.client.merge_patch(&job.pod_path(pod), &patch).await);
+    futures::stream::iter(pods.iter().filter(|pod| job.owns(pod)))
+        .for_each_concurrent(MAX_CONCURRENT_DELETES, annotate)
+        .await;
+}
+
+async fn delete_jobs_and_wait(
+    context: &Context,
+    jobs: &[CreatedJob],
+    signal: Option<Signal>,
+) -> Result<(), Failure> {
     for job in jobs {
+        if let Some(signal) = signal.filter(|_| is_command_job(&job.job)) {
+            request_signal(context, job, signal).await;
+        }
         match delete(context, job).await {
             Ok(()) => {}
             Err(failure) if failure.is_not_found() || failure.code() == 409 => {}
@@ -124,11 +158,7 @@ async fn force_delete_pods(context: &Context, jobs: &[CreatedJob]) {
     for job in jobs {
         let Ok((pods, _)) = list(&context.client, &job.pods_path).await else { continue };
         let force_delete = async |pod: &serde_json::Value| {
-            let path = format!(
-                "/api/v1/namespaces/{}/pods/{}",
-                job.object.namespace,
-                pod["metadata"]["name"].as_str().unwrap_or_default()
-            );
+            let path = job.pod_path(pod);
             let _ = context
                 .client
                 .delete(

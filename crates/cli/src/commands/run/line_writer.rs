@@ -25,13 +25,15 @@ pub struct OutputQueue {
     /// Held while a line that is too long to buffer is partly written to stdout.
     stdout_turn: Arc<Mutex<()>>,
     stdout_is_terminal: bool,
+    /// Set if there is a single writer and no progress bar, so partial lines are sent at once.
+    pub is_live: bool,
 }
 
 impl OutputQueue {
-    /// Wraps `sender`. On a terminal, all output ends in a newline, because the progress bar erases
-    /// the last line.
-    pub fn new(sender: mpsc::Sender<LogItem>, stdout_is_terminal: bool) -> Self {
-        Self { sender, stdout_turn: Arc::default(), stdout_is_terminal }
+    /// Wraps `sender`. On a terminal, output that is not live ends in a newline, because the
+    /// progress bar erases the last line.
+    pub fn new(sender: mpsc::Sender<LogItem>, stdout_is_terminal: bool, is_live: bool) -> Self {
+        Self { sender, stdout_turn: Arc::default(), stdout_is_terminal, is_live }
     }
 
     /// Queues an item, waiting for room.
@@ -61,7 +63,7 @@ impl LineWriter {
     pub fn push(&mut self, stream: Stream, content: &[u8], ends_line: bool) {
         let line = &mut self.partial_lines[stream as usize];
         line.extend_from_slice(content);
-        if ends_line || line.len() > MAX_LOG_LINE_BYTES {
+        if ends_line || self.queue.is_live || line.len() > MAX_LOG_LINE_BYTES {
             self.release(stream, ends_line);
         }
     }
@@ -73,7 +75,7 @@ impl LineWriter {
         let mut bytes = last.map(|(_, bytes)| bytes).unwrap_or_default();
         bytes.extend_from_slice(self.prefix.as_bytes());
         bytes.append(&mut self.partial_lines[stream as usize]);
-        if ends_line || !is_exact {
+        if ends_line || !(is_exact || self.queue.is_live) {
             bytes.push(b'\n');
         }
         self.ready.push((stream, bytes));

@@ -33,7 +33,7 @@ use crate::{
     client::ApiClient,
     error::Failure,
     history::{AttemptFilter, HistoryClient, identify_record},
-    job::{is_command_job, uses_batches},
+    job::{has_terminal, is_command_job, is_single_command, uses_batches},
     limits::{LOG_QUEUE_CHUNKS, MAX_LOG_STREAMS, MAX_PENDING_LOGS},
     pod_items::PodItems,
 };
@@ -55,6 +55,8 @@ struct JobLogs {
     is_command: bool,
     uses_batches: bool,
     has_prefix: bool,
+    /// The output arrives through the attached terminal instead.
+    has_terminal: bool,
     /// By UID.
     pods: BTreeMap<String, ObservedPod>,
     pod_count: u64,
@@ -146,6 +148,7 @@ impl LogReaders {
                 record: identify_record(&created.object.namespace, &created.uid),
                 is_command,
                 uses_batches: uses_batches(&created.job),
+                has_terminal: has_terminal(&created.job),
                 has_prefix: prefix || jobs.len() > 1 || (!is_command && is_parallel(&created.job)),
                 ..JobLogs::default()
             }
@@ -157,7 +160,11 @@ impl LogReaders {
             finished_items: BTreeMap::new(),
             running: 0,
             permits: Arc::new(Semaphore::new(MAX_LOG_STREAMS)),
-            queue: OutputQueue::new(sender, context.terminal.stdout_is_terminal),
+            queue: OutputQueue::new(
+                sender,
+                context.terminal.stdout_is_terminal,
+                !prefix && matches!(jobs, [only] if is_single_command(&only.job)),
+            ),
             receiver,
         }
     }
@@ -210,6 +217,9 @@ impl LogReaders {
 
     fn open(&mut self, job: usize, pod: &Value, container: &str, attempt: i64, is_previous: bool) {
         let logs = &self.jobs[job];
+        if logs.has_terminal {
+            return;
+        }
         let items =
             PodItems::from_pod(pod).filter(|items| items.container == container && attempt == 0);
         let source = LogSource {
@@ -254,7 +264,7 @@ impl LogReaders {
             Some(count) => (lost_track || logs.result_count < count, Timestamp::MAX),
             None => (before.pod_count > 0, logs.newest),
         };
-        if has_missed {
+        if has_missed && !logs.has_terminal {
             let (client, queue) = (self.client.clone(), self.queue.clone());
             self.spawn(async move {
                 if let Err(failure) = before.replay_missed(&client, &queue, &listed, until).await {
@@ -307,6 +317,11 @@ impl LogReaders {
             while self.readers.try_join_next().is_some() {}
         }
         item
+    }
+
+    /// Returns `true` for a single command, whose output is passed on without waiting for lines.
+    pub fn is_live(&self) -> bool {
+        self.queue.is_live
     }
 
     /// Returns `true` if all readers have finished.

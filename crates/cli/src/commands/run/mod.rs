@@ -26,6 +26,7 @@ mod rerun;
 mod selection;
 mod services;
 mod stages;
+mod stdin;
 mod submit;
 mod ttl;
 mod webhooks;
@@ -41,12 +42,13 @@ pub use check::{Check, CheckHost, PodReferences};
 use execute::submit_and_follow;
 use futures::{Stream, StreamExt, stream};
 pub use gpus::GpuSource;
+use nix::sys::signal::Signal;
 use progress::Progress;
 pub use rerun::{RerunSelection, prepare_rerun, recount_successes};
 pub use submit::RunError;
 pub use workload::{ManifestFormat, ManifestSources, Workload};
 
-use crate::{Context, ServerFlags, limits::INTERRUPTED_OUTPUT_TIMEOUT};
+use crate::{Context, ServerFlags, job::Caller, limits::INTERRUPTED_OUTPUT_TIMEOUT};
 
 /// All Jobs completed.
 pub const COMPLETE: u8 = 0;
@@ -58,7 +60,7 @@ pub const REJECTED: u8 = 2;
 pub const INTERRUPTED: u8 = 130;
 
 /// The parameters of a run.
-#[derive(Debug, Clone, Default)]
+#[derive(Clone, Default)]
 pub struct RunRequest {
     /// The namespace for objects that do not specify one.
     pub namespace: String,
@@ -75,19 +77,25 @@ pub struct RunRequest {
     pub detach: bool,
     /// Start each line of output with its source.
     pub prefix: bool,
+    /// Unset in the dashboard, whose own environment must not reach a Job.
+    pub caller: Option<Caller>,
+    /// A client that can upgrade its connection, to forward standard input. Unset if the Job reads
+    /// that directly.
+    pub stdin_client: Option<kube::Client>,
     /// Receives the UID of each created Job, or of its original if it is a rerun.
     pub original_uids: Arc<OnceLock<Vec<String>>>,
 }
 
 /// Creates the workload, follows it unless `request.detach` is set, and returns the exit code.
 ///
-/// The first item of `interrupts` stops the run gracefully, and the second forces it.
+/// The first item of `interrupts` stops the run gracefully, and commands receive that signal. The
+/// second forces it.
 #[inline(never)]
 pub fn run(
     client: kube::Client,
     workload: Workload,
     request: RunRequest,
-    interrupts: stream::LocalBoxStream<'_, ()>,
+    interrupts: stream::LocalBoxStream<'_, Signal>,
 ) -> futures::future::LocalBoxFuture<'_, u8> {
     // Boxed so that the future is compiled in this crate instead of in each caller.
     Box::pin(
@@ -100,7 +108,7 @@ pub(crate) async fn run_with_context(
     context: &Context,
     workload: Workload,
     request: RunRequest,
-    interrupts: impl Stream<Item = ()>,
+    interrupts: impl Stream<Item = Signal>,
 ) -> u8 {
     // The end of the stream must not count as an interrupt.
     let mut interrupts = pin!(interrupts.chain(stream::pending()));

@@ -1,11 +1,10 @@
 //! Rejects Jobs that the chosen server would run incorrectly or never, and adapts `--here` and
 //! `--host` to its nodes.
 
+use std::path::Path;
+
 use piecework_api::{
-    backoff_curve,
-    extensions::AGENT_ANNOTATIONS,
-    items::RERUN_OF_ANNOTATION,
-    node_labels::{HOST_IMAGE_LABEL, ROOT_UID_LABEL},
+    node_labels::{HOST_PROCESSES_LABEL, ROOT_UID_LABEL, UNENFORCED_LIMITS_LABEL},
     quantity::Quantity,
 };
 use serde_json::Value;
@@ -13,11 +12,12 @@ use serde_json::Value;
 use crate::{
     client::ApiClient,
     error::Failure,
-    job::{self, Caller},
+    job::{self, Caller, UnixUser, portability},
     watcher::list,
 };
 
-/// Checks `job` against the server. `caller` is set if the Job was built from this command line.
+/// Checks `job` against the server, and returns any warning. `caller` is set if the Job is to run on
+/// this machine's node whatever its template says.
 ///
 /// # Errors
 ///
@@ -27,42 +27,40 @@ pub async fn check(
     job: &mut Value,
     caller: Option<&Caller>,
     is_ephemeral_server: bool,
-) -> Result<(), Failure> {
+) -> Result<Option<String>, Failure> {
     let version = client.get("/version").await?;
     if !version["gitVersion"].as_str().is_some_and(|version| version.contains("piecework")) {
         check_portable(job)?;
     }
-    if !job::is_command_job(job) {
-        return Ok(());
+    let flag = [(job::uses_host(job), "--host"), (job::uses_here(job), "--here")]
+        .into_iter()
+        .find_map(|(is_used, flag)| is_used.then_some(flag));
+    let local = caller.zip(flag);
+    if !job::is_command_job(job) || (local.is_none() && !is_ephemeral_server) {
+        return Ok(None);
     }
-    let caller = caller.filter(|_| job::uses_here(job));
-    if caller.is_none() && !job::uses_host_image(job) && !is_ephemeral_server {
-        return Ok(());
-    }
-    let mut nodes = match list(client, "/api/v1/nodes").await {
-        Ok((nodes, _)) => nodes,
-        // The node reports a forbidden host image when the Pod starts.
-        Err(failure) if failure.code() == 403 && caller.is_none() => return Ok(()),
-        Err(failure) if failure.code() == 403 => {
-            return Err(Failure::usage(
-                "--here needs permission to list nodes, to find this machine; ask for it, or use \
-                 --mount and --workdir",
-            ));
-        }
-        Err(failure) => return Err(failure),
+    let (mut nodes, _) = list(client, "/api/v1/nodes").await.map_err(|failure| match flag {
+        Some(flag) if failure.code() == 403 => Failure::usage(format!(
+            "{flag} needs permission to list nodes, to find this machine; ask for it, or use \
+             --image with --mount and --workdir"
+        )),
+        _ => failure,
+    })?;
+    let node = match local {
+        Some((caller, flag)) => place_on_local_node(job, nodes, caller, flag)?,
+        None => nodes.pop().unwrap_or_default(),
     };
-    if let (true, [node]) = (is_ephemeral_server, &nodes[..]) {
-        check_capacity(job, node)?;
-        if job::uses_here(job) {
-            job::place_here(job, read_label(node, job::HOSTNAME_LABEL), (0, 0));
-        }
-    } else if let Some(caller) = caller {
-        nodes = vec![place_on_local_node(job, nodes, caller)?];
+    if is_ephemeral_server {
+        check_capacity(job, &node)?;
+        check_mounts(job)?;
     }
-    if job::uses_host_image(job) {
-        select_host_image_nodes(job, &nodes)?;
+    if job::uses_host(job) && read_label(&node, HOST_PROCESSES_LABEL) != "true" {
+        return Err(Failure::usage(
+            "--host is not allowed on this server; use --image, or start the server with \
+             --allow-host-processes",
+        ));
     }
-    Ok(())
+    Ok(describe_unenforced_limits(job, &node))
 }
 
 fn read_label<'a>(node: &'a Value, key: &str) -> &'a str {
@@ -71,21 +69,7 @@ fn read_label<'a>(node: &'a Value, key: &str) -> &'a str {
 
 /// Rejects extensions on a server whose Job controller does not know them.
 fn check_portable(job: &Value) -> Result<(), Failure> {
-    /// Ignoring these does not change what runs.
-    const ADVISORY: [&str; 3] =
-        [backoff_curve::BASE_ANNOTATION, backoff_curve::CAP_ANNOTATION, RERUN_OF_ANNOTATION];
-    if job["spec"]["managedBy"].as_str().is_some_and(|name| name.starts_with("piecework.dev/")) {
-        return Ok(());
-    }
-    let ignored: Vec<&str> = job["metadata"]["annotations"]
-        .as_object()
-        .into_iter()
-        .flat_map(|annotations| annotations.keys().map(String::as_str))
-        .filter(|key| key.starts_with("piecework.dev/") && !ADVISORY.contains(key))
-        // These only refine standard fields, which still apply.
-        .filter(|key| !AGENT_ANNOTATIONS.contains(key))
-        .map(|key| job::find_flag(key).filter(|_| job::is_command_job(job)).unwrap_or(key))
-        .collect();
+    let ignored = portability::list_extensions(job);
     if ignored.is_empty() {
         return Ok(());
     }
@@ -117,6 +101,7 @@ fn place_on_local_node(
     job: &mut Value,
     nodes: Vec<Value>,
     caller: &Caller,
+    flag: &str,
 ) -> Result<Value, Failure> {
     let (root_uid, node) = nodes
         .into_iter()
@@ -124,34 +109,58 @@ fn place_on_local_node(
         .filter_map(|node| Some((read_label(&node, ROOT_UID_LABEL).parse::<u32>().ok()?, node)))
         .min_by_key(|(_, node)| node["metadata"]["name"] != *caller.hostname)
         .ok_or_else(|| {
-            Failure::usage(
-                "--here needs a node on this machine, but the server has none; use `piecework \
-                 run`, or --mount with a directory that its nodes share",
-            )
+            Failure::usage(format!(
+                "{flag} needs a node on this machine, but the server has none; use `piecework \
+                 run`, or --image and --mount with a directory that its nodes share",
+            ))
         })?;
     let user = match root_uid {
-        0 => (caller.uid, caller.gid),
-        uid if uid == caller.uid => (0, 0),
+        0 => &caller.user,
+        uid if uid == caller.user.uid => &UnixUser::default(),
         uid => {
             return Err(Failure::usage(format!(
-                "--here cannot write files as you, because the node runs without root as user \
+                "{flag} cannot write files as you, because the node runs without root as user \
                  {uid}; use `piecework run`"
             )));
         }
     };
-    job::place_here(job, read_label(&node, job::HOSTNAME_LABEL), user);
+    // A host process has the caller's real IDs on any node.
+    if !job::uses_host(job) {
+        job::set_user(job, user);
+    }
+    job["spec"]["template"]["spec"]["nodeSelector"][job::HOSTNAME_LABEL] =
+        read_label(&node, job::HOSTNAME_LABEL).into();
     Ok(node)
 }
 
-fn select_host_image_nodes(job: &mut Value, nodes: &[Value]) -> Result<(), Failure> {
-    if !nodes.iter().any(|node| read_label(node, HOST_IMAGE_LABEL) == "true") {
-        return Err(Failure::usage(
-            "--host is not allowed on this server; use --image, or start the server with \
-             --allow-host-image",
-        ));
+fn check_mounts(job: &Value) -> Result<(), Failure> {
+    let volumes = job["spec"]["template"]["spec"]["volumes"].as_array().into_iter().flatten();
+    for path in volumes.filter_map(|volume| volume["hostPath"]["path"].as_str()) {
+        Path::new(path).metadata().map_err(|error| {
+            Failure::usage(format!("cannot mount {path}: {error}; create it first"))
+        })?;
     }
-    job["spec"]["template"]["spec"]["nodeSelector"][HOST_IMAGE_LABEL] = "true".into();
     Ok(())
+}
+
+fn describe_unenforced_limits(job: &Value, node: &Value) -> Option<String> {
+    let limits = job::main_container(job)["resources"]["limits"].as_object()?;
+    // A container sees only its own devices even without a cgroup.
+    let has_devices = job::uses_host(job) && limits.keys().any(|name| name.contains('/'));
+    let flags =
+        read_label(node, UNENFORCED_LIMITS_LABEL).split('.').filter_map(|name| match name {
+            "cpu" if limits.contains_key(name) => Some("--cpus"),
+            "memory" if limits.contains_key(name) => Some("--memory"),
+            "devices" if has_devices => Some("--gpus"),
+            _ => None,
+        });
+    let flags = Vec::from_iter(flags).join(", ");
+    (!flags.is_empty()).then(|| {
+        format!(
+            "Warning: these limits are not enforced, because the node may not use cgroups for \
+             them: {flags}; they still decide how many items run at once"
+        )
+    })
 }
 
 #[cfg(test)]
@@ -174,7 +183,11 @@ mod tests {
 
     #[test]
     fn here_runs_as_the_user_that_maps_to_the_caller() {
-        let caller = Caller { uid: 1000, boot_id: "local".into(), ..Caller::default() };
+        let caller = Caller {
+            user: UnixUser { uid: 1000, ..UnixUser::default() },
+            boot_id: "local".into(),
+            ..Caller::default()
+        };
         for (boot_id, root_uid, expected) in [
             ("local", "0", Some(1000)),
             ("local", "1000", Some(0)),
@@ -186,7 +199,7 @@ mod tests {
                 "status": {"nodeInfo": {"bootID": boot_id}},
             });
             let mut job = json!({});
-            let placed = place_on_local_node(&mut job, vec![node], &caller);
+            let placed = place_on_local_node(&mut job, vec![node], &caller, "--here");
             let user = job["spec"]["template"]["spec"]["securityContext"]["runAsUser"].as_u64();
             assert_eq!((placed.is_ok(), user), (expected.is_some(), expected));
         }

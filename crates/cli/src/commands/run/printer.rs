@@ -66,6 +66,7 @@ impl Printer {
             terminal,
             backlog: backlog.clone(),
             has_failed: false,
+            is_mid_line: false,
         };
         std::thread::Builder::new().name("printer".into()).spawn(move || writer.run(messages))?;
         Ok(Printer { queue, backlog })
@@ -116,6 +117,8 @@ struct PrinterThread {
     bar: Option<ProgressBar>,
     backlog: watch::Sender<Backlog>,
     has_failed: bool,
+    /// Whether a note would be appended to an unfinished line of output.
+    is_mid_line: bool,
 }
 
 impl PrinterThread {
@@ -140,6 +143,18 @@ impl PrinterThread {
     }
 
     fn write(&mut self, message: PrinterMessage) {
+        let shares_screen = self.terminal.stdout_is_terminal && self.terminal.interactive;
+        match &message {
+            PrinterMessage::Output(_) if !shares_screen => {}
+            PrinterMessage::Output(bytes) | PrinterMessage::ErrorOutput(bytes) => {
+                self.is_mid_line = !bytes.ends_with(b"\n")
+            }
+            PrinterMessage::Note(_) | PrinterMessage::Status(_) if self.is_mid_line => {
+                self.is_mid_line = false;
+                self.terminal.write_stderr(b"\n");
+            }
+            _ => {}
+        }
         match (message, &self.bar) {
             (PrinterMessage::Output(_), _) if self.has_failed => {}
             (PrinterMessage::Output(bytes), _) => {

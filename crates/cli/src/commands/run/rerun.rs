@@ -108,7 +108,7 @@ pub(super) async fn prepare(
     }
     objects.extend(source.copy_inputs(&earlier.job, &job).await?);
     objects.push(job);
-    Ok(Some(Workload::from_objects(objects, None)))
+    Ok(Some(Workload::from_objects(objects, false)))
 }
 
 async fn read_supplied(files: Vec<String>) -> Result<Vec<Value>, Failure> {
@@ -274,8 +274,8 @@ pub fn recount_successes(
     })
 }
 
-/// Updates the status from the attempts, because a killed run could not record its last status.
-async fn add_archived_successes(
+/// Updates the status from the attempts, because the last status of an interrupted Job lags behind.
+pub(super) async fn add_archived_successes(
     history: &HistoryClient,
     record: &JobRecord,
     job: &mut Value,

@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 
 use super::{
     FAILED, INTERRUPTED, REJECTED, RunRequest, Workload, dependencies,
-    inputs::{self, CreatedChunk},
+    inputs::{self, CreatedInput},
     preflight,
     progress::Progress,
     services::{Services, is_service},
@@ -29,7 +29,7 @@ use crate::{
     },
     discovery::Resources,
     error::Failure,
-    job::{is_job, rerun::find_original_uid},
+    job::{is_job, reads_stdin, rerun::find_original_uid},
     limits::{CLEANUP_TIMEOUT, INTERRUPTED_CREATION_TIMEOUT},
     manifest::Document,
     options::Scope,
@@ -79,6 +79,12 @@ impl CreatedJob {
             job: stored,
             original_ttl,
         })
+    }
+
+    /// Returns the API path of one of the Job's Pods.
+    pub fn pod_path(&self, pod: &Value) -> String {
+        let name = pod["metadata"]["name"].as_str().unwrap_or_default();
+        format!("/api/v1/namespaces/{}/pods/{}", escape(&self.object.namespace), escape(name))
     }
 
     /// Returns `true` if this Job owns `pod`. With `manualSelector`, unrelated Pods can have the
@@ -134,7 +140,7 @@ pub struct Submission<'a> {
     context: &'a Context,
     request: &'a RunRequest,
     resources: Resources,
-    chunks: Vec<CreatedChunk>,
+    inputs: Vec<CreatedInput>,
     /// The Jobs of all stages so far.
     all_jobs: Vec<CreatedJob>,
     /// The Jobs of the current stage that have been created.
@@ -162,12 +168,12 @@ impl<'a> Submission<'a> {
         workload: &mut Workload,
         progress: &Progress,
     ) -> Result<Self, RunError> {
-        let (client, Workload { documents, caller, .. }) = (&context.client, workload);
+        let (client, Workload { documents, is_generated, .. }) = (&context.client, workload);
         let submission = Self {
             context,
             request,
             resources: Resources::discover(client).await?,
-            chunks: Vec::new(),
+            inputs: Vec::new(),
             all_jobs: Vec::new(),
             jobs: Vec::new(),
             services: Services::default(),
@@ -180,8 +186,20 @@ impl<'a> Submission<'a> {
         let mut jobs = Vec::new();
         for job in documents.iter_mut().map(|d| &mut d.object).filter(|object| is_job(object)) {
             job["metadata"]["namespace"] = json!(resolve_namespace(job, request));
+            if request.detach && reads_stdin(job) {
+                return Err(RunError::rejected(
+                    "this command reads standard input, so it must be followed; use `piecework run \
+                     --attach` or `piecework rerun`",
+                ));
+            }
             remove_resource_version(job);
-            preflight::check(client, job, caller.as_ref(), request.is_ephemeral_server).await?;
+            let caller =
+                request.caller.as_ref().filter(|_| *is_generated || request.is_ephemeral_server);
+            if let Some(warning) =
+                preflight::check(client, job, caller, request.is_ephemeral_server).await?
+            {
+                progress.print_note(&warning);
+            }
             if needs_dry_run
                 && let Err(failure) = submission.post(job, "All").await
                 && !(creates_namespace && matches!(failure.code(), 403 | 404))
@@ -224,7 +242,7 @@ impl<'a> Submission<'a> {
         if self.request.is_ephemeral_server {
             return Ok(());
         }
-        let setting = inputs::set_owners(&self.context.client, &self.chunks, &self.all_jobs);
+        let setting = inputs::set_owners(&self.context.client, &self.inputs, &self.all_jobs);
         unless_interrupted(setting, interrupt).await
     }
 
@@ -233,7 +251,7 @@ impl<'a> Submission<'a> {
         let mut object = document.object.clone();
         let namespace = resolve_namespace(&document.object, request);
         if inputs::is_chunk(&object) {
-            return Ok(inputs::create(&context.client, namespace, &object, &mut self.chunks).await?);
+            return Ok(inputs::create(&context.client, namespace, &object, &mut self.inputs).await?);
         }
         let mut remark = "";
         if request.is_ephemeral_server && document.kind() == "CronJob" && object["spec"].is_object()
@@ -259,6 +277,8 @@ impl<'a> Submission<'a> {
     }
 
     async fn create_job(&mut self, mut job: Value, progress: &Progress) -> Result<(), RunError> {
+        let (client, caller) = (&self.context.client, self.request.caller.as_ref());
+        inputs::create_environment(client, &mut job, caller, &mut self.inputs).await?;
         let original_ttl = if self.request.detach { None } else { ttl::extend(&mut job) };
         let stored = self.post(&job, "").await.map_err(describe_rejection)?;
         let created = CreatedJob::new(&self.resources, stored, original_ttl)?;
@@ -293,9 +313,9 @@ impl<'a> Submission<'a> {
         self.delete_inputs(progress).await;
     }
 
-    /// Deletes the input ConfigMaps, which may have no owner yet.
+    /// Deletes the inputs, which may have no owner yet.
     pub async fn delete_inputs(&self, progress: &Progress) {
-        for CreatedChunk { path, .. } in &self.chunks {
+        for CreatedInput { path, .. } in &self.inputs {
             if !clean_up(path, self.context.client.delete(path, &json!({})), progress).await {
                 return;
             }

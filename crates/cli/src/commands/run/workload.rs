@@ -2,7 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use piecework_api::{items::RERUN_OF_ANNOTATION, kinds::explain_unsupported};
+use piecework_api::{
+    extensions::OOM_MEMORY_CAP_ANNOTATION, items::RERUN_OF_ANNOTATION, kinds::explain_unsupported,
+};
 use piecework_explain::text::neutralize;
 use serde_json::{Value, json};
 use tokio::sync::oneshot;
@@ -14,7 +16,7 @@ use super::{
 };
 use crate::{
     error::Failure,
-    job::{self, Caller, CommandOptions, lines},
+    job::{self, Caller, CommandOptions, StdinKind, host, lines, portability},
     manifest::{self, Document},
     output::{json::format_pretty, yaml},
     terminal::Terminal,
@@ -27,7 +29,7 @@ pub struct Workload {
     /// The CronJobs that were replaced by Jobs. They are validated, but not created.
     pub(super) cron_jobs: Vec<Document>,
     /// Set if the Job was built from this process's command line.
-    pub(super) caller: Option<Caller>,
+    pub(super) is_generated: bool,
 }
 
 /// The manifests that a command line names.
@@ -51,12 +53,12 @@ pub enum ManifestFormat {
 
 impl Workload {
     /// Wraps objects that come from no file.
-    pub(super) fn from_objects(objects: Vec<Value>, caller: Option<Caller>) -> Self {
+    pub(super) fn from_objects(objects: Vec<Value>, is_generated: bool) -> Self {
         let documents = objects.into_iter().map(Document::from).collect();
-        Self { documents, cron_jobs: Vec::new(), caller }
+        Self { documents, cron_jobs: Vec::new(), is_generated }
     }
 
-    fn objects(&self) -> impl Iterator<Item = &Value> {
+    pub(super) fn objects(&self) -> impl Iterator<Item = &Value> {
         self.documents.iter().map(|document| &document.object)
     }
 
@@ -83,7 +85,7 @@ impl Workload {
             (None, false) => {
                 let input = options.each_line.as_deref().map(lines::read).transpose()?;
                 let objects = job::build(&options, input.as_deref(), &caller, draw_name_suffix())?;
-                Ok(Self::from_objects(objects, Some(caller)))
+                Ok(Self::from_objects(objects, true))
             }
             (Some(file), false) => Err(Failure::usage(format!(
                 "Job options cannot be combined with the manifest {file:?}; set them in that \
@@ -120,7 +122,7 @@ impl Workload {
         }
         // Reports invalid ordering annotations before a server is started.
         stages::plan(&documents)?;
-        Ok(Self { documents, cron_jobs, caller: None })
+        Ok(Self { documents, cron_jobs, is_generated: false })
     }
 
     /// Returns the Job if it has a name and is the only object apart from its inputs.
@@ -135,6 +137,69 @@ impl Workload {
         self.objects().any(job::uses_host_image)
     }
 
+    /// Returns whether a Job was built with `--host`.
+    pub fn uses_host(&self) -> bool {
+        self.objects().any(job::uses_host)
+    }
+
+    /// Returns whether a Job reads the standard input of this process.
+    pub fn reads_stdin(&self) -> bool {
+        self.objects().any(job::reads_stdin)
+    }
+
+    /// Returns whether the Job can read standard input directly. That takes a single attempt, because
+    /// what it has read cannot be given to the next.
+    pub fn can_share_stdin(&self) -> bool {
+        self.find_only_job().is_some_and(|Document { object: job, .. }| {
+            let retries =
+                job["spec"].get("backoffLimitPerIndex").unwrap_or(&job["spec"]["backoffLimit"]);
+            job::reads_stdin(job)
+                && !job::has_terminal(job)
+                && retries == 0
+                && job["metadata"]["annotations"][OOM_MEMORY_CAP_ANNOTATION].is_null()
+        })
+    }
+
+    /// Connects commands to the caller's programs and, if they are to be followed, standard input.
+    /// Prints warnings to stderr.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a host program does not exist, or if a Job needs input and there is none.
+    pub fn connect_caller(&mut self, caller: &Caller, is_followed: bool) -> Result<(), RunError> {
+        let warn = |text: &str| Terminal::standard().write_stderr_line(&neutralize(text));
+        for Document { object: job, .. } in &mut self.documents {
+            if host::runs_as(job, caller)
+                && let Some(warning) = host::resolve_program(job, caller)?
+            {
+                warn(&warning);
+            }
+            let is_new = self.is_generated && job::is_command_job(job);
+            match (caller.stdin, job::reads_stdin(job)) {
+                (StdinKind::Null, true) if !is_new => {
+                    return Err(RunError::rejected(
+                        "this command has read standard input, which history does not keep; pipe \
+                         the same input into this command",
+                    ));
+                }
+                (StdinKind::Terminal, true) if !is_new && !job::has_terminal(job) => {
+                    warn("this command reads standard input; type it and press Ctrl-D")
+                }
+                (StdinKind::Data, false)
+                    if is_new && is_followed && job::is_single_command(job) =>
+                {
+                    job::open_stdin(job, false)
+                }
+                (StdinKind::Data, false) if is_new => warn(
+                    "Warning: standard input is not passed on, because only a single item of \
+                     `piecework run` can read it; use --each-line - or a file",
+                ),
+                _ => {}
+            }
+        }
+        Ok(())
+    }
+
     /// Prints the objects to stdout as a manifest. Those without a namespace get
     /// `namespace`.
     ///
@@ -145,6 +210,11 @@ impl Workload {
         let mut objects =
             Vec::from_iter(self.documents.into_iter().map(|document| document.object));
         for object in &mut objects {
+            if job::is_command_job(object)
+                || object["metadata"]["annotations"][RERUN_OF_ANNOTATION].is_string()
+            {
+                prepare_export(object);
+            }
             if let Some(namespace) = namespace
                 && object["metadata"]["namespace"].is_null()
             {
@@ -161,6 +231,24 @@ impl Workload {
             }
         };
         Ok(Terminal::standard().write_result(&text)?)
+    }
+}
+
+/// Makes a generated Job safe to use elsewhere, and says on stderr what it depends on.
+fn prepare_export(job: &mut Value) {
+    let extensions = portability::list_extensions(job).join(", ");
+    if !extensions.is_empty() {
+        portability::add_guard(job);
+        Terminal::standard().write_stderr_line(&format!(
+            "Warning: this Job needs piecework for {extensions}, and fails on Kubernetes"
+        ));
+    }
+    if job::uses_host(job) {
+        host::set_secret(job, None);
+        Terminal::standard().write_stderr_line(
+            "Warning: the manifest omits your variables; only `piecework run` and `piecework \
+             submit` add them",
+        );
     }
 }
 

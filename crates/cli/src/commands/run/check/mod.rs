@@ -184,7 +184,7 @@ impl Check<'_> {
 
     /// A generated Job refers to no other objects, and `preflight` reports its problems by option.
     fn can_skip(&self, workload: &Workload) -> bool {
-        workload.caller.is_some() && !self.is_standalone && !self.options.adapt
+        workload.is_generated && !self.is_standalone && !self.options.adapt
     }
 }
 
