@@ -17,5 +17,6 @@ mod records;
 mod replication;
 mod run;
 mod runner;
+mod shell;
 
 use piecework_harness::main;

@@ -1,0 +1,194 @@
+//! Privileges, privacy, limits and devices of `--host`.
+
+use piecework_harness::host_test;
+use serde_json::json;
+
+use super::{Account, Shell};
+use crate::fixture::{Kubectl, newest_kubectl};
+
+#[host_test(Root)]
+fn needs_no_namespaces_or_capabilities() {
+    for account in [Account::WithoutUserNamespaces, Account::WithoutCapabilities] {
+        let shell = Shell::new(account);
+        shell.check(
+            r#"
+        touch 1
+        exits 1 piecework run --name a --host --array 1-2 --batch 2 -- mv {} ..
+        touch 2
+        exits 0 piecework rerun a --failed
+        ls ../1 ../2
+        "#,
+        );
+        let mut server = shell.start_server(account, &["--allow-host-processes"]);
+        shell.check("piecework run --attach --host -- touch served; ls served");
+        server.stop();
+    }
+}
+
+#[host_test(Root)]
+fn missing_program_is_rejected_before_any_item() {
+    Shell::new(Account::Root).check(
+        r#"
+        touch plain
+        for program in no-such-program ./missing ./plain /tmp 'ls | wc'; do
+            exits 2 piecework run --host --array 1-40 -- "$program"
+            grep -F "cannot run \"$program\"" err
+        done
+        exits 2 piecework run --host -e PATH=/nowhere -- ls
+        exits 2 piecework run --host --workdir /no/such/directory -- ls
+        [ ! -e ../data/history ]
+        echo true | piecework run --host --each-line - -- {}
+        "#,
+    );
+}
+
+#[host_test(Root)]
+fn inherited_variables_are_not_recorded() {
+    let shell = Shell::new(Account::Root);
+    let script = r#"
+        export TOKEN=marker-of-a-secret
+        exits 1 piecework run $WHERE --name a --host -- sh -c 'echo $TOKEN > seen; exit 1'
+        grep $TOKEN seen
+        piecework run --dry-run --host -- true > record
+        piecework rerun a --dry-run >> record
+        piecework history a -o json >> record
+        [ -z "$WHERE" ] || piecework get jobs,pods -o yaml >> record
+        exits 1 grep -r -e $TOKEN -e 'kind: Secret' record ../data/history
+        TOKEN=changed exits 1 piecework rerun a --attach
+        grep changed seen
+        "#;
+    shell.check(&format!("WHERE=; {script} exits 1 grep -r $TOKEN ../data"));
+    let mut server = shell.start_server(Account::Root, &["--allow-host-processes"]);
+    shell.check(&format!("WHERE=--attach; {script}"));
+    shell.check(
+        r#"
+        piecework get secrets | grep a-env-
+        piecework delete job a a-rerun-1
+        eventually '! piecework get secrets | grep -e -env-'
+        "#,
+    );
+    server.stop();
+}
+
+#[host_test(Root)]
+fn rerun_warns_about_another_program() {
+    Shell::new(Account::Root).check(
+        r#"
+        cp /bin/false true
+        PATH=$PWD:$PATH exits 1 piecework run --name a --host -- true
+        exits 0 piecework rerun a
+        grep "the earlier Job ran $PWD/true" err
+        "#,
+    );
+}
+
+#[host_test(Root)]
+fn servers_run_commands_as_their_caller() {
+    for (account, flags) in
+        [(Account::Root, &["--allow-host-processes"][..]), (Account::Rootless, &[])]
+    {
+        let shell = Shell::new(Account::Rootless);
+        let mut server = shell.start_server(account, flags);
+        shell.check_as(Account::Root, "install -m 644 ../data/kubeconfig ../config");
+        shell.check(r#"
+        export KUBECONFIG=~/config SEED=7; unset PIECEWORK_DATA_DIR; umask 027
+        show='id -u; id -G; umask; pwd; echo $SEED; stat -c %u / > /dev/stdout'
+        for batch in '' '--array 1 --batch 2'; do
+            [ "$(piecework run --attach --host $batch -- sh -c "$show")" = "$(sh -c "$show" | cat)" ]
+            [ "$(piecework run --attach --host $batch -- ls /proc/self/fd | xargs)" = "0 1 2 3" ]
+        done
+        piecework submit --name idle --host -- sleep 999
+        "#);
+        let k = Kubectl::new(&newest_kubectl(), &server, "default");
+        k.wait("jsonpath={.status.ready}=1", "job/idle");
+        server.kill();
+        let mut server = shell.start_server(account, flags);
+        let k = Kubectl::new(&newest_kubectl(), &server, "default");
+        assert_eq!(
+            k.ok(&["exec", "job/idle", "--", "sh", "-c", "id -u; echo $SEED"]),
+            "65534\n7\n"
+        );
+        server.stop();
+    }
+}
+
+#[host_test(Root)]
+fn root_server_and_pod_security_refuse_host_processes() {
+    let shell = Shell::new(Account::Root);
+    let mut server = shell.start_server(Account::Root, &["--allow-host-image"]);
+    let k = Kubectl::new(&newest_kubectl(), &server, "guarded");
+    k.ok(&["label", "namespace", "guarded", "pod-security.kubernetes.io/enforce=baseline"]);
+    shell.check(r#"
+        piecework submit --dry-run --name a --host -- touch ran > job.yaml
+        piecework apply -f job.yaml
+        eventually 'piecework why a | grep -e --allow-host-processes'
+        piecework apply -n guarded -f job.yaml
+        eventually 'piecework why -n guarded a | grep PodSecurity'
+        [ ! -e ran ]
+        sed 's/hostPID: true/hostAliases: [{ip: 10.0.0.1}]/; s/name: a$/name: b/' job.yaml > bad.yaml
+        exits 2 piecework submit bad.yaml
+        grep hostPID err; grep hostAliases err
+        "#);
+    server.stop();
+}
+
+#[host_test(Root)]
+fn limits_are_enforced_or_named_once() {
+    Shell::new(Account::Root).check(
+        r#"
+        for batch in '' '--batch 3'; do
+            exits 1 piecework run --name a --host --array 1,300 -j1 --memory 100Mi $batch \
+                -- dd if=/dev/zero of=/dev/null bs={}M count=1
+            piecework history a > attempts
+            grep '^1 .*Completed' attempts; grep '^300 .*OOMKilled' attempts
+        done
+        "#,
+    );
+    Shell::new(Account::Rootless).check(
+        r#"
+        exits 0 piecework run --host --array 1-3 --cpus 1 --memory 100Mi -- true
+        [ $(grep -c 'not enforced' err) = 1 ]
+        grep -e '--cpus, --memory' err
+        "#,
+    );
+}
+
+#[host_test(Root, KernelFile("/dev/kmsg"), KernelFile("/dev/fuse"))]
+fn only_allocated_devices_are_usable() {
+    let shell = Shell::new(Account::Rootless);
+    let devices = [("0", "/dev/fuse"), ("1", "/dev/kmsg")].map(
+        |(name, path)| json!({"name": name, "containerEdits": {"deviceNodes": [{"path": path}]}}),
+    );
+    let spec = json!({"cdiVersion": "0.6.0", "kind": "nvidia.com/gpu", "devices": devices});
+    std::fs::write(shell.path("gpu.json"), spec.to_string()).unwrap();
+    shell.check(
+        r#"
+        piecework run --host --cdi-spec-dir ../.. --gpus 1 --array 0-1 -j2 --timeout 1m -- sh -c \
+            'touch gpu$CUDA_VISIBLE_DEVICES; until ls gpu0 gpu1; do sleep 0.05; done'
+        rm -r ../data
+        "#,
+    );
+    let mut server =
+        shell.start_server(Account::Root, &["--allow-host-processes", "--cdi-spec-dir=../.."]);
+    shell.check_as(Account::Root, r#"
+        probe='for d in fuse kmsg; do (: < /dev/$d) && echo open; done; echo "[$CUDA_VISIBLE_DEVICES]"'
+        [ "$(piecework run --attach --host -- sh -c "$probe" | xargs)" = '[]' ]
+        [ "$(piecework run --attach --host --gpus 1 -- sh -c "$probe" | xargs)" = 'open [0]' ]
+        [ "$(piecework run --attach --host --gpus 2 -- sh -c "$probe" | xargs)" = 'open open [0,1]' ]
+        "#);
+    server.stop();
+}
+
+#[host_test(Root)]
+fn thread_counts_follow_the_cpus_unless_they_are_set() {
+    Shell::new(Account::Root).check(
+        r#"
+        show=(-- sh -c 'echo $OMP_NUM_THREADS,$MKL_NUM_THREADS,$GOMAXPROCS')
+        [ $(piecework run --name a --host "${show[@]}") = ,, ]
+        [ $(piecework rerun a --cpus 0.5) = 1,1,1 ]
+        [ $(nproc) = 1 ] || [ $(piecework rerun a-rerun-1 --cpus 1.2) = 2,2,2 ]
+        [ $(piecework run --host --cpus 1 -e OMP_NUM_THREADS=5 "${show[@]}") = 5,,1 ]
+        [ $(GOMAXPROCS=7 piecework run --host --cpus 1 "${show[@]}") = 1,1,7 ]
+        "#,
+    );
+}

@@ -1,0 +1,105 @@
+//! Files, groups and defaults of commands in an image.
+
+use piecework_harness::host_test;
+
+use super::{Account, Shell, TEAM_GROUP};
+
+#[host_test(Root)]
+fn writes_beside_the_directory_fail_or_are_rescued() {
+    for account in [Account::Root, Account::Rootless] {
+        Shell::with_busybox(account).check(
+            r#"
+        for batch in '' '--batch 2'; do
+            run="piecework run --image busybox --here --array 1 $batch"
+            echo data > a.csv
+            exits 1 $run -- mv a.csv ..
+            grep 'Read-only' err; grep data a.csv
+            exits 1 $run -- mkdir ../../results
+            exits 0 $run -- touch /tmp/scratch /etc/scratch kept
+            # A home directory stays writable.
+            exits 0 $run -e HOME -- mkdir ../.cache
+            exits 1 $run -e HOME -- mv a.csv ..
+            grep "a copy is in $PWD/rescued-" err; grep data rescued-*/$HOME/a.csv
+            mkdir -p ../results
+            exits 0 $run --mount ../results:$HOME/results -- touch ../results/a
+            rm -r kept rescued-* ../results/a
+        done
+        "#,
+        );
+    }
+}
+
+#[host_test(Root)]
+fn supplementary_groups_apply() {
+    let shell = Shell::with_busybox(Account::Rootless);
+    shell.check_as(Account::Root, &format!("install -d -m 2770 -g {TEAM_GROUP} team"));
+    shell.check("cd team; piecework run --image busybox --here -- touch own; [ -O own ]");
+    shell.check_as(Account::Root, "rm -r ../data; piecework image import ../../layout");
+    let mut server = shell.start_server(Account::Root, &[]);
+    shell.check_as(Account::Root, "install -m 644 ../data/kubeconfig ../config");
+    shell.check(
+        r#"
+        cd team; umask 007
+        piecework run --attach --kubeconfig ~/config --image busybox --here -- touch served
+        [ $(stat -c %u:%a served) = $UID:660 ]
+        "#,
+    );
+    server.stop();
+}
+
+#[host_test(Root)]
+fn missing_mount_source_is_never_created() {
+    let shell = Shell::with_busybox(Account::Root);
+    shell.check("exits 2 piecework run --image busybox --mount $PWD/absent:/out -- true");
+    let mut server = shell.start_server(Account::Root, &[]);
+    shell.check(
+        r#"
+        for batch in '' '--batch 2'; do
+            exits 1 piecework run --attach --image busybox --array 1-2 $batch \
+                --mount $PWD/absent:/out -- touch /out/{}
+            grep "has no $PWD/absent" err
+        done
+        [ ! -e absent ]
+        "#,
+    );
+    server.stop();
+}
+
+#[host_test(Root)]
+fn shared_memory_follows_the_memory_limit() {
+    for account in [Account::Root, Account::Rootless] {
+        Shell::with_busybox(account).check(
+            r#"
+        piecework run --image busybox --memory 1Gi -- dd if=/dev/zero of=/dev/shm/a bs=1M count=100
+        "#,
+        );
+    }
+}
+
+#[host_test(Root)]
+fn missing_program_stops_the_sweep() {
+    Shell::with_busybox(Account::Root).check(
+        r#"
+        for items in '' '--array 1-5000' '--array 1-5000 --batch 5'; do
+            exits 2 piecework run --image busybox $items -- no-such-program
+            grep 'no-such-program.*not found' err
+        done
+        printf 'absent\ntrue\n' | exits 1 piecework run --image busybox --each-line - -j1 -- {}
+        "#,
+    );
+}
+
+#[host_test(Root)]
+fn exported_manifest_computes_the_same_items() {
+    Shell::with_busybox(Account::Root).check(
+        r#"
+        for batch in '' '--batch 2'; do
+            exits 0 piecework run --dry-run --image busybox --array 10-12 $batch -- echo {}
+            grep 'fails on Kubernetes' err
+            [ "$(piecework run - < out | sort | xargs)" = '10 11 12' ]
+        done
+        exits 0 piecework run --dry-run --image busybox --array 0-2 -- echo {}
+        [ ! -s err ]
+        "#,
+    );
+}

@@ -1,0 +1,94 @@
+//! Standard input, terminals and live output.
+
+use piecework_harness::host_test;
+
+use super::{Account, Shell};
+
+/// Runs a script with `$RUN` set to `--host` and `--image`, on a temporary and a running server.
+fn check_everywhere(script: &str) {
+    let shell = Shell::with_busybox(Account::Root);
+    let mut server = shell.start_server(Account::Root, &["--allow-host-processes"]);
+    for place in ["--host", "--image busybox --here"] {
+        for attach in ["", "--attach"] {
+            shell.check(&format!(
+                "cd $(mktemp -d -p .); export RUN='piecework run {attach} {place}'\n{script}"
+            ));
+        }
+    }
+    server.stop();
+}
+
+#[host_test(Root)]
+fn piped_input_reaches_every_attempt_of_a_single_item() {
+    check_everywhere(
+        r#"
+        head -c 3000000 /dev/urandom > random
+        cat random | $RUN -- cat > copy
+        cmp random copy
+        yes | exits 0 $RUN -- head -1
+        grep y out
+        seq 5 | exits 0 $RUN -- true
+        seq 5 | exits 0 $RUN --retries 1 -- sh -c 'wc -l; ! mkdir once'
+        [ "$(xargs < out)" = '5 5' ]
+        seq 5 | exits 0 $RUN --array 1-2 -- true
+        grep 'standard input is not passed on' err
+        
+        seq 5 | $RUN --name a$$ -- wc -l
+        exits 2 piecework rerun a$$
+        [ $(seq 7 | piecework rerun a$$) = 7 ]
+        "#,
+    );
+}
+
+#[host_test(Root)]
+fn unfinished_lines_are_live() {
+    check_everywhere(
+        r#"
+        mkfifo gate
+        $RUN -- sh -c 'printf "Name: "; printf "\r10%%" >&2; cat gate; printf "\r99%%" >&2; exit 1' \
+            > prompt 2> bar &
+        eventually 'grep Name: prompt && grep 10% bar'
+        : > gate
+        exits 1 wait $!
+        grep -x $'\r10%\r99%' bar
+        exits 1 grep -F '\r' bar
+        "#,
+    );
+}
+
+#[host_test(Root, Program("script"))]
+fn terminal_has_its_size_and_job_control() {
+    check_everywhere(
+        r#"
+        type_keys() {
+            eventually grep -q ready: screen
+            echo "stty size > size; sleep 9$$"
+            eventually "pgrep -fx 'sleep 9$$' >&2"
+            printf '\3'
+            eventually "! pgrep -fx 'sleep 9$$' >&2"
+            echo 'echo $((6 * 7))! > /dev/tty; exit'
+            eventually test -s after
+        }
+        type_keys | script -qec 'stty rows 31 cols 97; stty -g > before
+            $RUN -it -e PS1=ready: -- sh && stty -g > after' /dev/null > screen
+        grep '31 97' size; grep '42!' screen; cmp before after
+        "#,
+    );
+}
+
+#[host_test(Root)]
+fn terminal_hangs_up_when_its_client_dies() {
+    let shell = Shell::new(Account::Root);
+    let mut server = shell.start_server(Account::Root, &["--allow-host-processes"]);
+    shell.check(
+        r#"
+        exits 2 piecework submit --host -it -- sh
+        exits 2 piecework run --host --array 1-2 -it -- sh
+        piecework run --attach --name a --host -it -- sh -c 'touch up; sleep 999' &
+        eventually test -e up
+        kill -KILL $!
+        exits 1 piecework wait a
+        "#,
+    );
+    server.stop();
+}

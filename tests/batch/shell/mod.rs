@@ -1,0 +1,124 @@
+//! Tests that a command does under piecework what it does in a shell.
+
+mod everyday;
+mod host;
+mod image;
+mod input;
+mod process_tree;
+
+use std::{
+    fs,
+    os::unix::fs::{PermissionsExt, chown},
+    path::PathBuf,
+    process::{Command, Stdio},
+};
+
+use crate::fixture::{Server, busybox_layout, copy_program, repository, text};
+
+/// The UID and GID of `nobody`.
+const NOBODY: u32 = 65_534;
+/// A supplementary group of the rootless account.
+const TEAM_GROUP: u32 = 4242;
+/// Disables user namespaces for an unprivileged user, inside a namespace of the test's own.
+const WITHOUT_USER_NAMESPACES: &str = r#"unshare --map-user=1000 --map-group=1000 --keep-caps sh -c '
+    echo 0 > /proc/sys/user/max_user_namespaces &&
+    exec setpriv --inh-caps=-all --ambient-caps=-all "$@"' sh"#;
+/// Functions for the scripts of [`Shell::check`].
+const PRELUDE: &str = r#"set -eux
+exits() { local want=$1 got=0; shift; "$@" >out 2>err || got=$?; cat out err; [ $got = $want ]; }
+eventually() { timeout 60 bash -c 'until eval "$0"; do sleep 0.05; done' "$*"; }
+"#;
+
+#[derive(Debug, Clone, Copy, PartialEq)]
+enum Account {
+    Root,
+    /// Has subordinate IDs and a supplementary group.
+    Rootless,
+    WithoutUserNamespaces,
+    /// Root in an unprivileged container.
+    WithoutCapabilities,
+}
+
+/// A user's shell, in `home/work`, with `piecework` in its `PATH`.
+struct Shell {
+    directory: tempfile::TempDir,
+    account: Account,
+}
+
+impl Shell {
+    fn new(account: Account) -> Self {
+        let shell = Self { directory: tempfile::tempdir().unwrap(), account };
+        fs::set_permissions(shell.path(""), fs::Permissions::from_mode(0o755)).unwrap();
+        for name in ["bin", "tun", "home", "home/work"] {
+            fs::create_dir(shell.path(name)).unwrap();
+            let owner = (account == Account::Rootless).then_some(NOBODY);
+            chown(shell.path(name), owner, owner).unwrap();
+        }
+        copy_program(&shell.path("bin/piecework"));
+        fs::write(shell.path("ids"), "nobody:200000:65536\n").unwrap();
+        fs::write(shell.path("groups"), TEAM_GROUP.to_string()).unwrap();
+        shell
+    }
+
+    fn with_busybox(account: Account) -> Self {
+        let shell = Self::new(account);
+        let mut copy = Command::new("cp");
+        copy.args(["-r", "--no-preserve=mode"]).arg(busybox_layout()).arg(shell.path("layout"));
+        assert!(copy.status().unwrap().success());
+        shell.check("piecework image import ../../layout");
+        shell
+    }
+
+    fn path(&self, name: &str) -> PathBuf {
+        self.directory.path().join(name)
+    }
+
+    /// Builds a command that runs its arguments as `account`.
+    fn enter(&self, account: Account) -> Command {
+        let wrapper = match account {
+            Account::Root => "",
+            Account::Rootless => r#"unshare --mount "$0" "${HOME%/*}""#,
+            Account::WithoutUserNamespaces => WITHOUT_USER_NAMESPACES,
+            Account::WithoutCapabilities => {
+                "setpriv --bounding-set=-sys_admin,-net_admin --inh-caps=-all"
+            }
+        };
+        let mut command = Command::new("sh");
+        command.arg("-c").arg(format!("exec {wrapper} \"$@\""));
+        command.arg(repository().join("tests/fixture/unprivileged-user"));
+        command.env_clear().env("HOME", self.path("home")).env("PIECEWORK_CONFIG", "/dev/null");
+        command.env("PATH", format!("{}:/usr/bin:/bin", self.path("bin").display()));
+        command.env("PIECEWORK_DATA_DIR", self.path("home/data"));
+        command.current_dir(self.path("home/work")).stdin(Stdio::null());
+        command
+    }
+
+    /// Runs a bash script in which every command must succeed.
+    #[track_caller]
+    fn check(&self, script: &str) {
+        self.check_as(self.account, script);
+    }
+
+    #[track_caller]
+    fn check_as(&self, account: Account, script: &str) {
+        let output =
+            self.enter(account).args(["bash", "-c", &[PRELUDE, script].concat()]).output().unwrap();
+        assert!(output.status.success(), "{account:?}: {}", text(&output));
+    }
+
+    /// Runs a script with `$MODE` set to each of `--host` and `--image`, with and without batches.
+    #[track_caller]
+    fn check_all_modes(&self, script: &str) {
+        for place in ["--host", "--image busybox --here"] {
+            for batch in ["", "--batch 2"] {
+                self.check(&format!("cd $(mktemp -d -p .); MODE='{place} {batch}'\n{script}"));
+            }
+        }
+    }
+
+    fn start_server(&self, account: Account, arguments: &[&str]) -> Server {
+        let mut command = self.enter(account);
+        command.args(["piecework", "server"]);
+        Server::launch(command, &self.path("home/data"), "127.0.0.1:0", arguments)
+    }
+}

@@ -1,0 +1,75 @@
+//! Signals and background processes, on the host and in images, with and without batches.
+
+use piecework_harness::host_test;
+
+use super::{Account, Shell};
+
+#[host_test(Root)]
+fn interrupt_reaches_every_process_and_says_how_to_continue() {
+    Shell::with_busybox(Account::Root).check_all_modes(
+        r#"
+        echo '[ $1 = 1 -o -e again ] || sh inner; echo $1 >> sent' > outer
+        echo 'for s in INT TERM; do trap "sleep 0.2; echo $s > got; exit 1" $s; done' > inner
+        echo 'sleep 999 & touch up; wait' >> inner
+        for signal in INT TERM; do
+            piecework run --name a $MODE --array 1-2 -j1 -- sh -e outer {} 2> log &
+            eventually test -e up
+            kill -$signal $!
+            exits 130 wait $!
+            grep $signal got
+            grep '1 of 2 succeeded; to continue: piecework rerun a --failed' log
+            touch again
+            piecework rerun a --failed
+            [ "$(xargs < sent)" = '1 2' ]
+            rm up again sent
+        done
+        "#,
+    );
+}
+
+#[host_test(Root)]
+fn grace_period_bounds_the_stop() {
+    Shell::with_busybox(Account::Root).check_all_modes(
+        r#"
+        exits 1 piecework run $MODE --array 3,999 -j2 --timeout 2s --grace-period 6s \
+            -- sh -c 'trap "sleep {}; echo saved {}" TERM; sleep 999 & wait'
+        [ "$(cat out)" = 'saved 3' ]
+        "#,
+    );
+}
+
+#[host_test(Root)]
+fn background_processes_finish_or_are_reported() {
+    Shell::with_busybox(Account::Rootless).check_all_modes(
+        r#"
+        exits 0 piecework run $MODE --array 1-2 -- sh -c '(sleep 0.3; echo {} | tee {}) &'
+        [ "$(sort out 1 2 | xargs)" = '1 1 2 2' ]
+        run="piecework run --name a $MODE --array 1 --grace-period 2s"
+        exits 0 $run -- sh -c "trap '' TERM; setsid sleep 9$$ &"
+        grep 'killed background processes (sleep)' err
+        piecework history a | grep ChildrenKilled
+        exits 1 pgrep -fx "sleep 9$$"
+        exits 1 $run -- sh -c 'sleep 999 > result &'
+        grep "$PWD/result may be incomplete" err
+        "#,
+    );
+}
+
+#[host_test(Root)]
+fn programs_end_with_a_killed_run() {
+    for account in [Account::Root, Account::Rootless] {
+        Shell::with_busybox(account).check_all_modes(
+            r#"
+        piecework run --name a $MODE --array 1-2 -j1 \
+            -- sh -c "[ -e again ] && exit; trap '' TERM; (setsid sleep 9$$ &); sleep 9$$" &
+        eventually "pgrep -cfx 'sleep 9$$' | grep 2"
+        kill -KILL $!
+        eventually "! pgrep -fx 'sleep 9$$'"
+        touch again
+        piecework rerun a --failed
+        piecework history a | grep Stopped
+        exits 2 ls -d ~/data/run-*
+        "#,
+        );
+    }
+}
