@@ -164,7 +164,7 @@ pub struct JournalWriter {
 }
 
 impl JournalWriter {
-    /// Opens the empty files that `locate` finds by name. See [`crate::plan::Plan::max_output_bytes`].
+    /// Opens the empty files that `locate` finds. See [`crate::plan::Plan::max_output_bytes`].
     ///
     /// # Errors
     ///

@@ -32,26 +32,38 @@ impl<'a> ParentSnapshot<'a> {
         Self { directory, entries: list_entries(directory), time: (now.tv_sec, now.tv_nsec) }
     }
 
-    /// Copies new entries into the caller's directory, and describes them. New files in a scratch
-    /// directory are only reported, unless they appear to have been moved there.
+    /// Moves the new entries that may be results into the caller's directory, and describes them.
     pub fn rescue(&self) -> Option<Incident> {
-        let current = list_entries(self.directory);
-        let strays = Vec::from_iter(current.difference(&self.entries));
-        let is_result = |path: &&PathBuf| {
-            !path.parent().is_some_and(is_scratch)
-                || (self.is_unmodified(path) && !self.is_unmodified(self.directory))
-        };
-        let results = Vec::from_iter(strays.iter().copied().filter(is_result));
-        let first = results.first().or(strays.first())?.display();
-        let fate = match (!results.is_empty()).then(|| self.copy_all(&results)) {
-            None => "it is discarded with the container".to_owned(),
-            Some(Ok(copy)) => format!("a copy is in {}", copy.display()),
-            Some(Err(error)) => format!("it could not be saved: {error}"),
-        };
+        let (current, mut strays, mut fails_item) =
+            (list_entries(self.directory), Vec::new(), false);
+        for path in current.difference(&self.entries) {
+            // Hidden entries are usually caches and settings.
+            let is_hidden = path.file_name().is_some_and(|name| name.as_bytes().starts_with(b"."));
+            let is_result =
+                self.was_moved(path) || !(is_hidden || path.parent().is_some_and(is_scratch));
+            let mut contents =
+                walkdir::WalkDir::new(path).follow_root_links(false).into_iter().flatten();
+            let may_be_result = !is_hidden
+                && (path.parent() == self.directory.parent()
+                    || contents.any(|entry| self.was_moved(entry.path())));
+            if is_result || may_be_result {
+                strays.push(path);
+            }
+            // An unpacked archive has old times too.
+            fails_item |= is_result
+                && (path.parent() == self.directory.parent()
+                    || !path.parent().is_some_and(is_scratch));
+        }
+        let first = strays.first()?.display();
         let others = if strays.len() > 1 { ", among others," } else { "" };
+        let copied = self.copy_all(&strays);
+        let fate = match &copied {
+            Ok(copy) => format!("a copy is in {}", copy.display()),
+            Err(error) => format!("it could not be saved: {error}"),
+        };
         Some(Incident {
             cause: ExitCause::StrayFiles,
-            fails_item: !results.is_empty(),
+            fails_item: fails_item || copied.is_err(),
             message: format!(
                 "{first}{others} was written outside the --here directory, and {fate}; share its \
                  directory with --mount, or use --host"
@@ -59,7 +71,8 @@ impl<'a> ParentSnapshot<'a> {
         })
     }
 
-    fn is_unmodified(&self, path: &Path) -> bool {
+    /// A move keeps the modification time, which then precedes the item.
+    fn was_moved(&self, path: &Path) -> bool {
         path.symlink_metadata().is_ok_and(|file| (file.mtime(), file.mtime_nsec()) < self.time)
     }
 
@@ -89,14 +102,12 @@ fn is_scratch(directory: &Path) -> bool {
         || directory.metadata().is_ok_and(|found| found.mode() & libc::S_ISVTX != 0)
 }
 
-/// Lists the parents on the root filesystem, without hidden entries, which are caches and settings.
+/// Lists the parents on the root filesystem.
 fn list_entries(directory: &Path) -> BTreeSet<PathBuf> {
     let find_device = |path: &Path| path.metadata().ok().map(|found| found.dev());
     (directory.ancestors().skip(1))
         .filter(|parent| find_device(parent) == find_device(Path::new("/")))
-        .filter(|parent| Some(*parent) == directory.parent() || !is_scratch(parent))
         .flat_map(|parent| parent.read_dir().into_iter().flatten().flatten())
-        .filter(|entry| !entry.file_name().as_bytes().starts_with(b"."))
         .map(|entry| entry.path())
         .collect()
 }

@@ -5,11 +5,11 @@
 use std::{
     ffi::OsString,
     io::{self, Write},
-    os::fd::AsFd,
+    os::fd::{AsFd, AsRawFd},
     time::Duration,
 };
 
-use libc::{SIGCHLD, SIGHUP, SIGINT, SIGKILL, SIGPIPE, SIGTERM};
+use libc::{SIGCHLD, SIGCONT, SIGHUP, SIGINT, SIGKILL, SIGPIPE, SIGSTOP, SIGTERM, SIGTSTP};
 use nix::{
     errno::Errno,
     poll::{PollFd, PollFlags, PollTimeout, poll},
@@ -42,6 +42,8 @@ const ABNORMAL_EXIT_CODE: u8 = 128;
 const RESIDENT_SET_TOLERANCE_KIB: i64 = 1024;
 /// The time between SIGTERM and SIGKILL for processes that have outlived the grace period.
 const LEFTOVER_STOP_TIMEOUT: Duration = Duration::from_secs(1);
+/// The part of the grace period that is kept for rescuing files before the agent kills the runner.
+const RESCUE_TIME: Duration = Duration::from_millis(500);
 
 /// Starts items and waits for all of their processes.
 pub struct Supervisor<'a> {
@@ -50,6 +52,8 @@ pub struct Supervisor<'a> {
     signals: SignalFd,
     /// The signal with which the container was told to stop.
     stop_signal: Option<i32>,
+    /// Set between Ctrl-Z and SIGCONT.
+    is_paused: bool,
     /// Whether a process remains that only the container's exit can end.
     has_leftovers: bool,
 }
@@ -81,7 +85,14 @@ impl<'a> Supervisor<'a> {
         let flags = SfdFlags::SFD_NONBLOCK | SfdFlags::SFD_CLOEXEC;
         let signals = SignalFd::with_flags(&SigSet::all(), flags)?;
         let command = CommandTemplate::capture(command);
-        Ok(Self { plan, command, signals, stop_signal: None, has_leftovers: false })
+        Ok(Self {
+            plan,
+            command,
+            signals,
+            stop_signal: None,
+            is_paused: false,
+            has_leftovers: false,
+        })
     }
 
     /// Returns whether the container has been told to stop.
@@ -120,6 +131,9 @@ impl<'a> Supervisor<'a> {
             };
         let timeout_at = self.plan.timeout.and_then(compute_deadline);
         let mut tree = ProcessTree { leader, timeout_at, ..ProcessTree::default() };
+        if self.is_paused {
+            self.send_signal(&tree, SIGSTOP);
+        }
         while self.advance(&mut tree, pipes.as_ref())? {
             pipes.iter_mut().try_for_each(ItemPipes::copy)?;
         }
@@ -152,6 +166,9 @@ impl<'a> Supervisor<'a> {
                 _ if is_command && signal == HostProcess::ORPHANED_SIGNAL as i32 => {
                     return Ok(false);
                 }
+                _ if self.stop_signal == Some(signal) && self.plan.caller_directory.is_some() => {
+                    tree.kill_at = compute_deadline(grace_period.saturating_sub(RESCUE_TIME));
+                }
                 // After a hangup of the terminal, the agent does not follow up with SIGKILL.
                 SIGHUP if is_command => tree.kill_at = compute_deadline(grace_period),
                 _ => {}
@@ -176,7 +193,13 @@ impl<'a> Supervisor<'a> {
             self.send_signal(tree, self.plan.stop_signal);
         }
         if take_if_due(&mut tree.stop_leftovers_at) {
-            tree.incident = Some(leftovers::describe(&list_own_descendants(), grace_period));
+            let outputs = pipes.map_or([1, 2], |pipes| pipes.writers().map(|fd| fd.as_raw_fd()));
+            tree.incident = Some(leftovers::describe(
+                &list_own_descendants(),
+                tree.leader,
+                outputs,
+                grace_period,
+            ));
             tree.kill_at = compute_deadline(LEFTOVER_STOP_TIMEOUT);
             self.send_signal(tree, SIGTERM);
         }
@@ -209,7 +232,12 @@ impl<'a> Supervisor<'a> {
     /// Returns the next pending signal that is meant for the item.
     fn receive_signal(&mut self) -> io::Result<Option<i32>> {
         while let Some(info) = self.signals.read_signal()? {
-            let signal = info.ssi_signo as i32;
+            let signal = match info.ssi_signo as i32 {
+                // An item has no shell in its session, so the kernel would discard SIGTSTP.
+                SIGTSTP if self.plan.is_command => SIGSTOP,
+                signal => signal,
+            };
+            self.is_paused = signal == SIGSTOP || (self.is_paused && signal != SIGCONT);
             let stops_command =
                 [SIGINT, SIGHUP, HostProcess::ORPHANED_SIGNAL as i32].contains(&signal);
             if [SIGTERM, self.plan.stop_signal].contains(&signal)

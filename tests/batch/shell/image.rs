@@ -103,3 +103,20 @@ fn exported_manifest_computes_the_same_items() {
         "#,
     );
 }
+
+#[host_test(Root)]
+fn files_that_are_moved_to_a_temporary_directory_are_rescued() {
+    Shell::with_busybox(Account::Root).check(
+        r#"
+        cd $(mktemp -d -p /tmp); trap "rm -r $PWD" EXIT; mkdir sub
+        run='piecework run --image busybox --here'
+        for name in .a b c d sub/e; do echo data > $name; done
+        exits 1 $run -- mv .a ..
+        $run -- sh -c 'mkdir ../done; mv b ../done'
+        $run -- sh -c 'cat c > ../c; rm c'
+        exits 1 $run --timeout 2s --grace-period 2 -- sh -c 'trap "" TERM; mv d ..; sleep 999'
+        (cd sub; $run -- mv e ../..)
+        [ $(find . -path '*/rescued-*' -type f -exec cat {} + | grep -c data) = 5 ]
+        "#,
+    );
+}

@@ -23,6 +23,7 @@ pub struct ProcessStat {
     pub parent: i32,
     /// The process group.
     pub group: i32,
+    pub session: i32,
     /// Clock ticks after boot.
     pub start_time: u64,
     /// Includes reaped children, so that a tree's total does not drop when they exit.
@@ -41,6 +42,7 @@ impl ProcessStat {
             pid: text.split(' ').next()?.parse().ok()?,
             parent: field(4)?.try_into().ok()?,
             group: field(5)?.try_into().ok()?,
+            session: field(6)?.try_into().ok()?,
             start_time: field(22)?,
             cpu_microseconds: ticks * (1_000_000 / rustix::param::clock_ticks_per_second()),
             resident_bytes: field(24)? * rustix::param::page_size() as u64,
