@@ -81,7 +81,7 @@ pub async fn connect(
 
 fn start(
     socket: impl Socket,
-    frame_reader: FrameReader,
+    mut frame_reader: FrameReader,
     write_queue: mpsc::Sender<WriteCommand>,
     writes: mpsc::Receiver<WriteCommand>,
 ) -> Connection {
@@ -90,6 +90,7 @@ fn start(
     let closed_by_writer = closed_by_reader.clone();
     let reader = tokio::spawn(async move {
         frame_reader.read(read).await;
+        // The streams end after this, so that their readers can tell it from an orderly end.
         closed_by_reader.send_replace(true);
     });
     let writer = tokio::spawn(async move {
@@ -125,7 +126,7 @@ impl StreamState {
 }
 
 impl FrameReader {
-    async fn read(mut self, mut socket: impl AsyncRead + Unpin) {
+    async fn read(&mut self, mut socket: impl AsyncRead + Unpin) {
         let mut decoder = Decoder::default();
         loop {
             match decoder.next_frame() {

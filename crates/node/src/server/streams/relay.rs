@@ -33,12 +33,14 @@ pub enum OnDisconnect {
 }
 
 /// Relays until the process exits and its status is sent, or until the client has disconnected and
-/// its input is delivered.
+/// its input is delivered. `on_lost_input` runs if the client disconnects before its input has
+/// ended, while the process has not seen an EOF yet.
 pub async fn relay(
     client: RemoteCommand,
     process: Process,
     command: Vec<String>,
     on_disconnect: OnDisconnect,
+    on_lost_input: impl Future<Output = ()>,
 ) {
     let RemoteCommand { stdin, stdout, stderr, resize, status: status_stream } = client;
     let Process { stdin: input, stdout: output, stderr: errors, terminal, mut exit } = process;
@@ -62,6 +64,7 @@ pub async fn relay(
         sleep(STDIN_DRAIN_TIMEOUT).await;
     });
     let mut status_stream: Option<StatusSender> = Some(status_stream);
+    let mut on_lost_input = Some(on_lost_input);
     let code = loop {
         tokio::select! {
             biased;
@@ -71,6 +74,7 @@ pub async fn relay(
                 if hangs_up {
                     return;
                 }
+                OptionFuture::from(on_lost_input.take_if(|_| input.is_some())).await;
                 status_stream = None;
                 outputs = None;
             }
@@ -209,7 +213,7 @@ mod tests {
         };
         tokio::time::timeout(
             2 * STDIN_DRAIN_TIMEOUT,
-            relay(command, process, Vec::new(), OnDisconnect::KeepRunning),
+            relay(command, process, Vec::new(), OnDisconnect::KeepRunning, async {}),
         )
         .await
         .unwrap();
@@ -261,7 +265,7 @@ mod tests {
         };
         let mut read = Vec::new();
         let ((), count) = tokio::join!(
-            relay(command, process, Vec::new(), on_disconnect),
+            relay(command, process, Vec::new(), on_disconnect, async {}),
             process_end.read_to_end(&mut read)
         );
         assert_eq!(count.unwrap(), 200_000);

@@ -168,7 +168,8 @@ impl ExecSession {
         };
         match state.context.runtime.exec(&self.container, &spec).await {
             Ok(process) => {
-                relay(client, process, self.query.command, OnDisconnect::KeepRunning).await
+                relay(client, process, self.query.command, OnDisconnect::KeepRunning, async {})
+                    .await
             }
             Err(error) => {
                 let RemoteCommand { status, .. } = client;
@@ -202,6 +203,8 @@ struct AttachSession {
     container: String,
     streams: StreamOptions,
     on_disconnect: OnDisconnect,
+    /// Set for a command, which must not succeed on a part of its input.
+    needs_all_input: bool,
 }
 
 async fn prepare_attach(
@@ -213,6 +216,11 @@ async fn prepare_attach(
     let query =
         StreamQuery::parse(request.uri().query()).map_err(|message| reject(400, message))?;
     let streams = query.to_stream_options().map_err(|message| reject(400, message))?;
+    let needs_all_input = spec::find_container(&pod, &params.container).is_some_and(|container| {
+        container.stdin_once == Some(true)
+            && container.tty != Some(true)
+            && spec::is_command(&pod, container)
+    });
     let missing = format!(
         "container {} not found in pod {}_{}",
         params.container, params.pod, params.namespace
@@ -233,6 +241,7 @@ async fn prepare_attach(
         negotiated,
         AttachSession {
             upgrade,
+            needs_all_input,
             container,
             streams,
             on_disconnect: if stays {
@@ -248,7 +257,18 @@ impl AttachSession {
     async fn run(self, protocol: Protocol, state: ServerState) {
         let Some(client) = open(self.upgrade, protocol, self.streams).await else { return };
         match state.context.runtime.attach(&self.container, self.streams.stdin).await {
-            Ok(process) => relay(client, process, Vec::new(), self.on_disconnect).await,
+            Ok(process) => {
+                let kill = async {
+                    if self.needs_all_input {
+                        let _ = state
+                            .context
+                            .runtime
+                            .signal_container(&self.container, libc::SIGKILL)
+                            .await;
+                    }
+                };
+                relay(client, process, Vec::new(), self.on_disconnect, kill).await
+            }
             Err(error) => {
                 let RemoteCommand { status, .. } = client;
                 status
