@@ -65,9 +65,9 @@ pub struct NodeOptions {
     /// filesystem. Any user who can create Pods can then read almost every file on the host.
     #[arg(long)]
     pub allow_host_image: bool,
-    /// Allow --host, which runs programs directly on the host. On a root server, anyone who may create
-    /// privileged Pods can then act as any user. Without root, this is always allowed, and the flag
-    /// lets piecework start even if it cannot run containers.
+    /// Allow --host, which runs programs directly on the host. On a root server, anyone who may
+    /// create privileged Pods can then act as any user. Without root, this is always allowed, and
+    /// the flag lets piecework start even if it cannot run containers.
     #[arg(long)]
     pub allow_host_processes: bool,
     /// Resource limit for every container, such as nofile=200000 or memlock=unlimited; may be

@@ -30,7 +30,7 @@ pub struct WithOptions {
     /// filesystem.
     #[arg(long)]
     pub allow_host_image: bool,
-    /// Allow --host, which runs programs directly on the host. Without root, this is always allowed.
+    /// Allow --host, which runs programs directly on the host. Always allowed without root.
     #[arg(long)]
     pub allow_host_processes: bool,
     /// Resource limit for every container, such as nofile=200000 or memlock=unlimited; may be

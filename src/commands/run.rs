@@ -9,7 +9,7 @@ use std::{
     process::ExitCode,
 };
 
-use futures::{StreamExt, stream::LocalBoxStream};
+use futures::{StreamExt, future::OptionFuture, stream::LocalBoxStream};
 use nix::sys::signal::Signal;
 use piecework_apiserver::HistoryMode;
 use piecework_cli::{
@@ -29,6 +29,7 @@ use crate::{
     client::{
         job_location::locate,
         kubeconfig::load_config,
+        local_jobs::LocalHistory,
         offline, print_note,
         selection::{self, Connection, Selection},
     },
@@ -272,7 +273,9 @@ async fn run_on_temporary_server(
     warn_about_empty_claims(&workload, &base);
     let ephemeral = EphemeralDir::new(&base)?;
     // The dashboard can suspend the Job, which makes a second attempt.
-    let shares_stdin = workload.can_share_stdin() && dashboard.is_none();
+    let shares_stdin =
+        request.caller.as_ref().is_some_and(|caller| workload.can_share_stdin(caller))
+            && dashboard.is_none();
     let config = ControlPlaneConfig {
         image_dir: base.join("images"),
         history: options.history.to_config(&base, HistoryMode::Temporary),
@@ -295,13 +298,20 @@ async fn run_on_temporary_server(
     }
     let jobs = request.original_uids.clone();
     let mut control_plane = ControlPlane::start(config).await?;
-    let client = control_plane.admin_client();
+    let mut client = control_plane.admin_client();
+    if let Some(history) = LocalHistory::open(&base).filter(|_| options.history.no_history) {
+        // The name must stop meaning an earlier Job.
+        client = history.track_submissions(client, "a temporary server with --no-history".into());
+    }
+    let runtime = control_plane.runtime().filter(|_| workload.is_command());
+    let forwarding = OptionFuture::from(runtime.as_deref().map(signals::forward_to_containers));
     if workload.reads_stdin() && !shares_stdin {
         // An in-process request cannot be upgraded to a stream.
         request.stdin_client = Some(load_config(&control_plane.kubeconfig).await?.try_into()?);
     }
     let code = tokio::select! {
         biased;
+        Some(Err(error)) = forwarding => return Err(error.into()),
         code = follow(client.clone(), workload, request, dashboard, interrupts) => code,
         // A clean shutdown is no longer possible. The next run removes the leftovers.
         error = control_plane.wait_for_failure() => return Err(error),

@@ -33,7 +33,7 @@ use piecework_node::{
     host_shutdown::HostShutdown, limits::DEFAULT_MAX_PODS, network::ClusterNetwork,
     registration::Registration,
 };
-use piecework_runtime::{ContainerState, ContainerStatus};
+use piecework_runtime::{ContainerState, ContainerStatus, Runtime};
 use piecework_store::Store;
 use tokio::{
     net::TcpListener,
@@ -290,6 +290,11 @@ impl ControlPlane {
             tracing::warn!("the local Node has not registered yet; continuing startup");
         }
         Ok(())
+    }
+
+    /// Returns the local agent's runtime, if there is one.
+    pub fn runtime(&self) -> Option<Arc<dyn Runtime>> {
+        Some(self.node_runtime.as_ref()?.runtime.clone())
     }
 
     /// Returns an in-process client with administrator permissions.

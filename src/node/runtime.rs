@@ -113,6 +113,9 @@ impl NodeRuntime {
                 })
             }
             RuntimeChoice::Embedded => {
+                // A rootless server runs Pods only for its user and those whom that user admits.
+                let host_processes = host_processes
+                    || (lifetime == Lifetime::Persistent && rootless::read_host_uid() != 0);
                 let shim = rootless::executable_path();
                 let embedded = LinuxRuntime::open(LinuxOptions {
                     root,
@@ -125,7 +128,7 @@ impl NodeRuntime {
                 .map_err(crate::doctor::suggest)?;
                 let mut images = ImageStore::open(image_dir)?
                     .with_registries(registries)
-                    .with_host_processes(allows_host_processes(host_processes));
+                    .with_host_processes(host_processes);
                 let mount_point = data_dir::host_image_path(state_dir);
                 // Remove a mount left by an earlier process, since the host image may no longer be
                 // allowed.
@@ -226,14 +229,9 @@ impl NodeRuntime {
 pub fn build_node_labels(host_image: bool, host_processes: bool) -> BTreeMap<String, String> {
     BTreeMap::from([
         (HOST_IMAGE_LABEL.to_owned(), host_image.to_string()),
-        (HOST_PROCESSES_LABEL.to_owned(), allows_host_processes(host_processes).to_string()),
+        (HOST_PROCESSES_LABEL.to_owned(), host_processes.to_string()),
         (ROOT_UID_LABEL.to_owned(), rootless::read_host_uid().to_string()),
     ])
-}
-
-/// Without root, a host process can reach no more than a Pod with a `hostPath` volume.
-fn allows_host_processes(is_requested: bool) -> bool {
-    is_requested || rootless::read_host_uid() != 0
 }
 
 /// Checks that the agent can run containers, unless it was asked to run `host_processes`.

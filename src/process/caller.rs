@@ -15,6 +15,8 @@ use rustix::{
     event::{PollFd, PollFlags, Timespec, poll},
     fs::{FileType, fstat, makedev, tell},
     io::ioctl_fionread,
+    process::getpgrp,
+    termios::tcgetpgrp,
 };
 
 use crate::host::default_node_name;
@@ -57,6 +59,8 @@ pub fn inspect_stdin() -> StdinKind {
     let stdin = stdin();
     let Ok(status) = fstat(&stdin) else { return StdinKind::Null };
     let has_ended = match FileType::from_raw_mode(status.st_mode) {
+        // A background job must not take what is typed for the shell.
+        _ if tcgetpgrp(&stdin).is_ok_and(|group| group != getpgrp()) => return StdinKind::Null,
         _ if stdin.is_terminal() => return StdinKind::Terminal,
         FileType::CharacterDevice if status.st_rdev == makedev(1, 3) => return StdinKind::Null,
         FileType::Directory => return StdinKind::Null,

@@ -170,6 +170,9 @@ impl Process {
             );
         }
         self.log.finish();
+        if code == piecework_cli::run::INTERRUPTED.into() {
+            signals::repeat_terminal_interrupt();
+        }
         code
     }
 }

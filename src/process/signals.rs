@@ -2,10 +2,20 @@
 //!
 //! The flag stays set once it is set. SIGHUP remains ignored under `nohup`.
 
-use std::{pin::pin, task::Poll, time::Duration};
+use std::{
+    pin::pin,
+    sync::atomic::{AtomicBool, Ordering},
+    task::Poll,
+    time::Duration,
+};
 
 use futures::{FutureExt, Stream, StreamExt, stream};
-use nix::sys::signal::Signal;
+use nix::{
+    sys::signal::{Signal, raise},
+    unistd::{getpid, getsid},
+};
+use piecework_runtime::{Runtime, linux::process::raise_unhandled};
+use rustix::{process::getpgrp, termios::tcgetpgrp};
 use tokio::{
     signal::unix::{SignalKind, signal},
     sync::watch,
@@ -14,6 +24,8 @@ use tokio::{
 /// Signals this soon after the first are duplicates: a terminal and a wrapper script may both send
 /// one.
 const DEBOUNCE: Duration = Duration::from_secs(1);
+
+static HAS_RECEIVED_SIGINT: AtomicBool = AtomicBool::new(false);
 
 /// Returns a stream of SIGINT, SIGTERM and SIGHUP.
 ///
@@ -38,10 +50,54 @@ pub fn listen_for_interrupts() -> std::io::Result<impl Stream<Item = Signal>> {
         let Some((signal, _)) = received.into_iter().find(|(_, is_ready)| *is_ready) else {
             return Poll::Pending;
         };
+        HAS_RECEIVED_SIGINT.fetch_or(signal == Signal::SIGINT, Ordering::Relaxed);
         // The handler stays installed, so a later SIGHUP does not kill the process.
         hangup = None;
         Poll::Ready(Some(signal))
     }))
+}
+
+/// Dies of SIGINT after a Ctrl-C in a shell, which otherwise goes on with its loop or script.
+pub fn repeat_terminal_interrupt() {
+    let is_foreground =
+        std::fs::File::open("/dev/tty").is_ok_and(|tty| tcgetpgrp(tty) == Ok(getpgrp()));
+    if HAS_RECEIVED_SIGINT.load(Ordering::Relaxed) && is_foreground && getsid(None) != Ok(getpid())
+    {
+        raise_unhandled(Signal::SIGINT);
+    }
+}
+
+/// Passes Ctrl-Z, SIGUSR1 and SIGUSR2 on to all containers of a temporary server.
+///
+/// # Errors
+///
+/// Fails if a signal handler cannot be installed.
+pub async fn forward_to_containers(runtime: &dyn Runtime) -> std::io::Result<()> {
+    let mut streams = Vec::new();
+    for kind in [Signal::SIGTSTP, Signal::SIGUSR1, Signal::SIGUSR2]
+        .into_iter()
+        .filter(|kind| !is_ignored(*kind))
+    {
+        let mut receiver = signal(SignalKind::from_raw(kind as i32))?;
+        streams
+            .push(stream::poll_fn(move |context| receiver.poll_recv(context).map(|_| Some(kind))));
+    }
+    let send = async |kind: Signal| {
+        for sandbox in runtime.list().await.unwrap_or_default() {
+            for id in sandbox.containers.keys() {
+                let _ = runtime.signal_container(id, kind as i32).await;
+            }
+        }
+    };
+    let mut received = stream::select_all(streams);
+    while let Some(kind) = received.next().await {
+        send(kind).await;
+        if kind == Signal::SIGTSTP {
+            raise(Signal::SIGSTOP)?;
+            send(Signal::SIGCONT).await;
+        }
+    }
+    Ok(())
 }
 
 /// Returns whether this process ignores `signal`, as it does SIGHUP under `nohup`.

@@ -89,7 +89,8 @@ fn build_config(options: WithOptions, base: &Path, directory: &Path) -> ControlP
         run_agent: true,
         registries: options.registries.to_config(),
         host_image: options.allow_host_image,
-        host_processes: options.allow_host_processes,
+        host_processes: options.allow_host_processes
+            || piecework_runtime::rootless::read_host_uid() != 0,
         rlimits: options.default_ulimit,
         cdi_spec_dirs: options.devices.cdi_spec_dir,
         device_lock_dir: Some(data_dir::device_lock_path(base)),

@@ -20,6 +20,8 @@ seq 3 > a.csv; seq 4 6 > b.csv
 printf '../all: a.csv b.csv\n\tcat $^ > $@\n' > Makefile
 "#;
 
+const MUST_FAIL: &str = "# fails";
+
 #[derive(Debug, PartialEq)]
 struct Effects {
     has_succeeded: bool,
@@ -54,7 +56,7 @@ fn compare_with_shell(account: Account, options: &str) {
         command.env("RUN", prefix).env("OTHER", &other).env("PORT", port.to_string());
         // Background processes hold the pipes, so this waits for them too.
         let output =
-            command.args(["bash", "-c", &format!("{SETUP}{line}; exit")]).output().unwrap();
+            command.args(["bash", "-c", &format!("{SETUP}{line}\nexit")]).output().unwrap();
         let entries =
             [shell.path("home/work"), other.clone()].into_iter().flat_map(walkdir::WalkDir::new);
         let effects = Effects {
@@ -68,6 +70,7 @@ fn compare_with_shell(account: Account, options: &str) {
     for line in lines.filter(|line| !line.is_empty() && !line.starts_with('#')) {
         let (expected, errors) = observe(line, "");
         let (actual, messages) = observe(line, &format!("piecework run --host {options} --"));
+        assert!(expected.has_succeeded != line.ends_with(MUST_FAIL), "{line}\n{errors}");
         assert_eq!(actual, expected, "{line}\n{messages}");
         assert!(
             messages.contains(" created\n") && messages.contains(&errors),

@@ -29,8 +29,8 @@ fn needs_no_namespaces_or_capabilities() {
 fn missing_program_is_rejected_before_any_item() {
     Shell::new(Account::Root).check(
         r#"
-        touch plain
-        for program in no-such-program ./missing ./plain /tmp 'ls | wc'; do
+        touch plain; echo '#!/no/python' > stale; chmod +x stale
+        for program in no-such-program ./missing ./plain ./stale /tmp 'ls | wc'; do
             exits 2 piecework run --host --array 1-40 -- "$program"
             grep -F "cannot run \"$program\"" err
         done
@@ -90,15 +90,17 @@ fn servers_run_commands_as_their_caller() {
         let shell = Shell::new(Account::Rootless);
         let mut server = shell.start_server(account, flags);
         shell.check_as(Account::Root, "install -m 644 ../data/kubeconfig ../config");
-        shell.check(r#"
+        shell.check(
+            r#"
         export KUBECONFIG=~/config SEED=7; unset PIECEWORK_DATA_DIR; umask 027
         show='id -u; id -G; umask; pwd; echo $SEED; stat -c %u / > /dev/stdout'
         for batch in '' '--array 1 --batch 2'; do
-            [ "$(piecework run --attach --host $batch -- sh -c "$show")" = "$(sh -c "$show" | cat)" ]
+            piecework run --attach --host $batch -- sh -c "$show" | diff - <(sh -c "$show")
             [ "$(piecework run --attach --host $batch -- ls /proc/self/fd | xargs)" = "0 1 2 3" ]
         done
         piecework submit --name idle --host -- sleep 999
-        "#);
+        "#,
+        );
         let k = Kubectl::new(&newest_kubectl(), &server, "default");
         k.wait("jsonpath={.status.ready}=1", "job/idle");
         server.kill();
@@ -118,17 +120,20 @@ fn root_server_and_pod_security_refuse_host_processes() {
     let mut server = shell.start_server(Account::Root, &["--allow-host-image"]);
     let k = Kubectl::new(&newest_kubectl(), &server, "guarded");
     k.ok(&["label", "namespace", "guarded", "pod-security.kubernetes.io/enforce=baseline"]);
-    shell.check(r#"
+    shell.check(
+        r#"
         piecework submit --dry-run --name a --host -- touch ran > job.yaml
         piecework apply -f job.yaml
         eventually 'piecework why a | grep -e --allow-host-processes'
         piecework apply -n guarded -f job.yaml
         eventually 'piecework why -n guarded a | grep PodSecurity'
         [ ! -e ran ]
-        sed 's/hostPID: true/hostAliases: [{ip: 10.0.0.1}]/; s/name: a$/name: b/' job.yaml > bad.yaml
+        sed 's/hostPID: true/hostAliases: [{ip: 10.0.0.1}]/; s/name: a$/name: b/' job.yaml \
+            > bad.yaml
         exits 2 piecework submit bad.yaml
         grep hostPID err; grep hostAliases err
-        "#);
+        "#,
+    );
     server.stop();
 }
 
@@ -170,12 +175,16 @@ fn only_allocated_devices_are_usable() {
     );
     let mut server =
         shell.start_server(Account::Root, &["--allow-host-processes", "--cdi-spec-dir=../.."]);
-    shell.check_as(Account::Root, r#"
-        probe='for d in fuse kmsg; do (: < /dev/$d) && echo open; done; echo "[$CUDA_VISIBLE_DEVICES]"'
+    shell.check_as(
+        Account::Root,
+        r#"
+        probe='for d in fuse kmsg; do (: < /dev/$d) && echo open; done
+            echo "[$CUDA_VISIBLE_DEVICES]"'
         [ "$(piecework run --attach --host -- sh -c "$probe" | xargs)" = '[]' ]
         [ "$(piecework run --attach --host --gpus 1 -- sh -c "$probe" | xargs)" = 'open [0]' ]
-        [ "$(piecework run --attach --host --gpus 2 -- sh -c "$probe" | xargs)" = 'open open [0,1]' ]
-        "#);
+        piecework run --attach --host --gpus 2 -- sh -c "$probe" | xargs | grep -F 'open open [0,1]'
+        "#,
+    );
     server.stop();
 }
 
@@ -189,6 +198,17 @@ fn thread_counts_follow_the_cpus_unless_they_are_set() {
         [ $(nproc) = 1 ] || [ $(piecework rerun a-rerun-1 --cpus 1.2) = 2,2,2 ]
         [ $(piecework run --host --cpus 1 -e OMP_NUM_THREADS=5 "${show[@]}") = 5,,1 ]
         [ $(GOMAXPROCS=7 piecework run --host --cpus 1 "${show[@]}") = 1,1,7 ]
+        "#,
+    );
+}
+
+#[host_test(Root)]
+fn run_without_history_hides_the_earlier_job_of_its_name() {
+    Shell::new(Account::Root).check(
+        r#"
+        piecework run --name a --host -- true
+        exits 1 piecework run --no-history --name a --host -- false
+        exits 2 piecework wait a
         "#,
     );
 }

@@ -45,8 +45,8 @@ fn unfinished_lines_are_live() {
     check_everywhere(
         r#"
         mkfifo gate
-        $RUN -- sh -c 'printf "Name: "; printf "\r10%%" >&2; cat gate; printf "\r99%%" >&2; exit 1' \
-            > prompt 2> bar &
+        $RUN -- sh -c 'printf "Name: "; printf "\r10%%" >&2; cat gate
+            printf "\r99%%" >&2; exit 1' > prompt 2> bar &
         eventually 'grep Name: prompt && grep 10% bar'
         : > gate
         exits 1 wait $!
@@ -77,7 +77,7 @@ fn terminal_has_its_size_and_job_control() {
 }
 
 #[host_test(Root)]
-fn terminal_hangs_up_when_its_client_dies() {
+fn command_fails_when_its_client_dies() {
     let shell = Shell::new(Account::Root);
     let mut server = shell.start_server(Account::Root, &["--allow-host-processes"]);
     shell.check(
@@ -88,7 +88,27 @@ fn terminal_hangs_up_when_its_client_dies() {
         eventually test -e up
         kill -KILL $!
         exits 1 piecework wait a
+
+        mkfifo input; exec 3<> input; echo first >&3
+        piecework run --attach --name b --host -- tee part < input &
+        eventually grep first part
+        kill -KILL $!
+        exits 1 piecework wait b
         "#,
     );
     server.stop();
+}
+
+#[host_test(Root, Program("script"))]
+fn prompts_and_loops_work_on_a_terminal() {
+    Shell::new(Account::Root).check(
+        r#"
+        touch old
+        type_keys() { echo y; eventually test -e 1; printf '\3'; }
+        type_keys | SHELL=/bin/bash script -qc 'piecework run --host -- rm -i old
+            for i in 1 2; do piecework run --host -- sh -c "touch $i; [ $i = 2 ] || sleep 999"; done
+        ' /dev/null
+        [ "$(ls)" = 1 ]
+        "#,
+    );
 }

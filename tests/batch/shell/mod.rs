@@ -20,8 +20,8 @@ const NOBODY: u32 = 65_534;
 /// A supplementary group of the rootless account.
 const TEAM_GROUP: u32 = 4242;
 /// Disables user namespaces for an unprivileged user, inside a namespace of the test's own.
-const WITHOUT_USER_NAMESPACES: &str = r#"unshare --map-user=1000 --map-group=1000 --keep-caps sh -c '
-    echo 0 > /proc/sys/user/max_user_namespaces &&
+const WITHOUT_USER_NAMESPACES: &str = r#"unshare --map-user=1000 --map-group=1000 --keep-caps \
+    sh -c 'echo 0 > /proc/sys/user/max_user_namespaces &&
     exec setpriv --inh-caps=-all --ambient-caps=-all "$@"' sh"#;
 /// Functions for the scripts of [`Shell::check`].
 const PRELUDE: &str = r#"set -eux

@@ -45,12 +45,14 @@ fn background_processes_finish_or_are_reported() {
         exits 0 piecework run $MODE --array 1-2 -- sh -c '(sleep 0.3; echo {} | tee {}) &'
         [ "$(sort out 1 2 | xargs)" = '1 1 2 2' ]
         run="piecework run --name a $MODE --array 1 --grace-period 2s"
-        exits 0 $run -- sh -c "trap '' TERM; setsid sleep 9$$ &"
+        exits 0 $run -- sh -c "trap '' TERM; setsid sleep 9$$ >&- 2>&- &"
         grep 'killed background processes (sleep)' err
         piecework history a | grep ChildrenKilled
         exits 1 pgrep -fx "sleep 9$$"
-        exits 1 $run -- sh -c 'sleep 999 > result &'
+        exits 1 $run -- sh -c 'setsid sleep 999 > result 2>&1 &'
         grep "$PWD/result may be incomplete" err
+        exits 1 $run -- sh -c '(sleep 999; touch late) >&- 2>&- &'
+        grep 'its results may be incomplete' err
         "#,
     );
 }
@@ -72,4 +74,21 @@ fn programs_end_with_a_killed_run() {
         "#,
         );
     }
+}
+
+#[host_test(Root)]
+fn stop_and_user_signals_reach_the_item() {
+    Shell::with_busybox(Account::Root).check_all_modes(
+        r#"
+        piecework run $MODE --array 1 -- sh -c "trap 'touch saved' USR1; sleep 9$$; true" &
+        eventually "pgrep -fx 'sleep 9$$'"
+        kill -TSTP $!
+        eventually "pgrep -r T -fx 'sleep 9$$' && grep stopped /proc/$!/status"
+        kill -CONT $!
+        eventually "pgrep -r S -fx 'sleep 9$$'"
+        kill -USR1 $!
+        wait $!
+        ls saved
+        "#,
+    );
 }

@@ -61,9 +61,9 @@ pub const UMASK_ANNOTATION: &str = "piecework.dev/umask";
 pub const PROGRAM_ANNOTATION: &str = "piecework.dev/program";
 /// On a command's Pod: the signal with which a deletion stops it, such as `SIGINT`.
 pub const STOP_SIGNAL_ANNOTATION: &str = "piecework.dev/stop-signal";
-/// The name of an init container that the Job controller leaves out of Pods. It makes a Job fail
-/// under a controller that would ignore its annotations.
-pub const GUARD_CONTAINER: &str = "needs-piecework";
+/// A program that no image has. The Job controller leaves an init container that runs it out of
+/// Pods, so the Job fails only under a controller that would ignore its annotations.
+pub const GUARD_PROGRAM: &str = "/this-job-needs-a-piecework-server";
 
 /// The annotations that agents implement. The Job controller copies them to new Pods.
 pub const AGENT_ANNOTATIONS: [&str; 4] = [

@@ -15,7 +15,7 @@ use serde_json::{Value, json};
 use super::{
     Caller, CommandOptions, ExecutionOptions, HERE_VOLUME, HOSTNAME_LABEL, MANAGED_BY_LABEL,
     MANAGER, Mount, PolicyOptions, UnixUser, arguments, encode, execution, is_single_command,
-    lines, open_stdin, push, validate::validate,
+    lines, open_stdin, options::parse_container_path, push, validate::validate,
 };
 use crate::error::Failure;
 
@@ -172,10 +172,11 @@ fn build_pod_spec(options: &CommandOptions, caller: &Caller) -> Result<Value, Fa
                 "--mount needs --image; with --host, use {source} directly"
             )));
         }
-        let directory = options.workdir.as_deref().or(directory).ok_or_else(|| {
+        let directory = directory.ok_or_else(|| {
             Failure::usage("--host needs a current directory with a UTF-8 path; change to one")
         })?;
-        pod["containers"][0]["workingDir"] = directory.into();
+        let workdir = options.workdir.as_ref().map(|path| Path::new(directory).join(path));
+        pod["containers"][0]["workingDir"] = json!(workdir.unwrap_or(directory.into()));
         for namespace in ["hostNetwork", "hostPID", "hostIPC"] {
             pod[namespace] = true.into();
         }
@@ -201,12 +202,9 @@ fn build_pod_spec(options: &CommandOptions, caller: &Caller) -> Result<Value, Fa
     for (number, mount) in options.mount.iter().enumerate() {
         add_mount(&mut pod, &format!("mount-{number}"), mount);
     }
-    if !options
-        .mount
-        .iter()
-        .any(|mount| Path::new(SHARED_MEMORY_PATH).starts_with(&mount.destination))
-        && !(options.here && directory == Some(SHARED_MEMORY_PATH))
-    {
+    let here = directory.filter(|_| options.here);
+    let mut targets = options.mount.iter().map(|mount| mount.destination.as_str()).chain(here);
+    if !targets.any(|target| Path::new(SHARED_MEMORY_PATH).starts_with(target)) {
         // The node sizes this by the memory limit. A container's default is 64 MiB.
         push(&mut pod["volumes"], json!({"name": "shm", "emptyDir": {"medium": "Memory"}}));
         let entry = json!({"name": "shm", "mountPath": SHARED_MEMORY_PATH});
@@ -253,8 +251,10 @@ fn build_container(options: &CommandOptions) -> Result<Value, Failure> {
         let source = json!({"fieldRef": {"fieldPath": path}});
         push(&mut container["env"], json!({"name": placeholder.variable(), "valueFrom": source}));
     }
-    if let Some(directory) = &options.workdir {
-        container["workingDir"] = json!(directory);
+    if let Some(directory) = options.workdir.as_ref().filter(|_| !options.host) {
+        container["workingDir"] = parse_container_path(directory)
+            .map_err(|error| Failure::usage(format!("--workdir: {error}")))?
+            .into();
     }
     Ok(container)
 }

@@ -4,6 +4,8 @@
 
 use std::{
     ffi::{OsStr, OsString},
+    fs::File,
+    io::{BufRead, BufReader, Read},
     os::unix::ffi::OsStrExt,
     path::Path,
 };
@@ -21,6 +23,8 @@ use super::{
 };
 use crate::error::Failure;
 
+/// How much of a `#!` line the kernel reads.
+const MAX_SHEBANG_BYTES: u64 = 256;
 /// The search path of a process without `PATH`.
 const DEFAULT_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 
@@ -48,6 +52,14 @@ pub fn resolve_program(job: &mut Value, caller: &Caller) -> Result<Option<String
         DependencyKind::ALL.iter().any(|kind| annotations[kind.annotation()].is_string());
     let problem = match found {
         Ok(program) if directory.is_dir() => {
+            if let Some(interpreter) =
+                read_interpreter(&program).filter(|path| !directory.join(path).exists())
+            {
+                return Err(Failure::usage(format!(
+                    "cannot run {name:?}: its interpreter {interpreter:?} does not exist; fix its \
+                     first line"
+                )));
+            }
             let program = program.to_string_lossy();
             let earlier = annotations[PROGRAM_ANNOTATION].as_str().filter(|old| *old != program);
             let warning = earlier.map(|old| {
@@ -70,6 +82,12 @@ pub fn resolve_program(job: &mut Value, caller: &Caller) -> Result<Option<String
         _ => "command not found; check its name and $PATH".into(),
     };
     Err(Failure::usage(format!("cannot run {name:?}: {problem}")))
+}
+
+fn read_interpreter(script: &Path) -> Option<String> {
+    let mut line = String::new();
+    BufReader::new(File::open(script).ok()?.take(MAX_SHEBANG_BYTES)).read_line(&mut line).ok()?;
+    line.strip_prefix("#!")?.split([' ', '\t', '\n']).find(|word| !word.is_empty()).map(Into::into)
 }
 
 fn find_directory(job: &Value) -> &Path {

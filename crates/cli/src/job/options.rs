@@ -42,7 +42,7 @@ pub struct CommandOptions {
     #[arg(long, value_name = "SRC:DST[:ro]", value_parser = parse_mount)]
     pub mount: Vec<Mount>,
     /// Working directory of the command.
-    #[arg(long, value_name = "DIR", value_parser = parse_container_path)]
+    #[arg(long, value_name = "DIR")]
     pub workdir: Option<String>,
     /// Pass on what you type. Piped input reaches a single item without this option.
     #[arg(short, long)]
@@ -192,7 +192,7 @@ fn parse_mount(text: &str) -> Result<Mount, String> {
     Ok(Mount { source, kind, destination: parse_container_path(destination)?, is_read_only })
 }
 
-fn parse_container_path(text: &str) -> Result<String, String> {
+pub(super) fn parse_container_path(text: &str) -> Result<String, String> {
     if !text.starts_with('/') {
         return Err(format!("a path in the container must be absolute, such as /{text}"));
     }

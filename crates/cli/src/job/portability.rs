@@ -2,7 +2,7 @@
 
 use piecework_api::{
     backoff_curve::{BASE_ANNOTATION, CAP_ANNOTATION},
-    extensions::{AGENT_ANNOTATIONS, GUARD_CONTAINER, PREFIX, PROGRAM_ANNOTATION},
+    extensions::{AGENT_ANNOTATIONS, GUARD_PROGRAM, PREFIX, PROGRAM_ANNOTATION},
     items::RERUN_OF_ANNOTATION,
 };
 use serde_json::{Value, json};
@@ -32,13 +32,14 @@ pub fn list_extensions(job: &Value) -> Vec<&str> {
 /// Adds an init container that cannot start. Only piecework's Job controller leaves it out.
 pub fn add_guard(job: &mut Value) {
     let guard = json!({
-        "name": GUARD_CONTAINER,
+        "name": "needs-piecework",
         "image": main_container(job)["image"],
         "imagePullPolicy": "IfNotPresent",
-        "command": ["/this-job-needs-a-piecework-server"],
+        "command": [GUARD_PROGRAM],
     });
     let containers = &mut job["spec"]["template"]["spec"]["initContainers"];
-    if containers.as_array().into_iter().flatten().all(|other| other["name"] != GUARD_CONTAINER) {
+    if containers.as_array().into_iter().flatten().all(|other| other["command"][0] != GUARD_PROGRAM)
+    {
         push(containers, guard);
     }
 }

@@ -76,10 +76,10 @@ impl StoppedNode<'_> {
                 tracing::warn!(pod = job_pod.name, "failed to stop and archive container {name}");
                 continue;
             };
+            // A shim kills its container when the run dies.
             let was_stopped = pod.as_ref().is_none_or(spec::is_deleted)
                 || matches!(status.state, ContainerState::Running { .. })
-// Its shim kills it when the run dies.
-|| (exit.signal == Some(SIGKILL) && !exit.oom_killed);
+                || (exit.signal == Some(SIGKILL) && !exit.oom_killed);
             let identity = attempt::build_identity(&job_pod, name, container, restart);
             let report = job_pod.build_report(add_exit(identity, &exit, was_stopped));
             let log = build_log_path(&log_directory, name, restart);

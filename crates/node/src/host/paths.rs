@@ -59,7 +59,7 @@ impl Paths {
         self.data.join("spool")
     }
 
-    /// Directory of the batch runner's executable and libraries.
+    /// Directory of the runner's executable and libraries.
     pub fn runner(&self) -> PathBuf {
         self.data.join("runner")
     }

@@ -175,7 +175,9 @@ async fn find_missing_source(preparations: &[(String, VolumePreparation)]) -> Op
     for (_, preparation) in preparations {
         if let VolumePreparation::HostPath { path, kind } = preparation
             && !matches!(kind, HostPathKind::DirectoryOrCreate | HostPathKind::FileOrCreate)
-            && matches!(tokio::fs::try_exists(path).await, Ok(false))
+            && !tokio::fs::metadata(path)
+                .await
+                .is_ok_and(|found| found.is_dir() || *kind != HostPathKind::Directory)
         {
             return Some(path.clone());
         }
@@ -252,7 +254,7 @@ async fn try_start(
     {
         // A manifest waits for the path, as on Kubernetes. A command would wait unnoticed.
         let message = format!(
-            "node {} has no {}; create it there, or mount a directory that all nodes share",
+            "node {} has no {} to mount; create it there, or mount a shared directory",
             context.facts.node_name,
             path.display()
         );

@@ -5,7 +5,7 @@ use k8s_openapi::{
     apimachinery::pkg::apis::meta::v1::ObjectMeta,
 };
 use piecework_api::{
-    extensions::{AGENT_ANNOTATIONS, GUARD_CONTAINER},
+    extensions::{AGENT_ANNOTATIONS, GUARD_PROGRAM},
     gang,
 };
 
@@ -60,7 +60,9 @@ pub fn build_pod(job: &Job) -> Option<Pod> {
     };
     let mut spec = template.spec.clone();
     if let Some(containers) = spec.as_mut().and_then(|spec| spec.init_containers.as_mut()) {
-        containers.retain(|container| container.name != GUARD_CONTAINER);
+        containers.retain(|container| {
+            container.command.as_ref().is_none_or(|words| words != &[GUARD_PROGRAM])
+        });
     }
     Some(Pod { metadata, spec, status: None })
 }

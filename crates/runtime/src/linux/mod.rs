@@ -74,7 +74,7 @@ pub enum Lifetime {
     Persistent,
     /// They are killed when it exits. Host processes get the descriptors that it has inherited.
     Temporary {
-        /// The first container with `stdin` reads this process's standard input directly, so what
+        /// The only container reads this process's standard input directly, so what
         /// it leaves unread remains for the caller.
         shares_stdin: bool,
     },

@@ -101,6 +101,12 @@ pub fn send_signal(pidfd: BorrowedFd<'_>, signal: i32) -> io::Result<bool> {
     }
 }
 
+/// Raises `signal` in this process with its default action, whatever handler it had.
+pub fn raise_unhandled(signal: nix::sys::signal::Signal) {
+    sys::process::set_disposition(signal as i32, sys::process::Disposition::Default);
+    let _ = nix::sys::signal::raise(signal);
+}
+
 /// Opens a close-on-exec pidfd, which becomes readable when the process exits.
 ///
 /// # Errors

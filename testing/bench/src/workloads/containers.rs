@@ -48,7 +48,7 @@ pub async fn run(
     // Also handle SIGHUP, or containers would outlive this process when its terminal closes.
     let mut interrupts = pin!(stream::select(
         stream::once(signals::wait_for_shutdown(&mut interrupted)),
-        signals::listen_for_interrupts()?
+        signals::listen_for_interrupts()?.map(drop)
     ));
     let data = data_dir::prepare(options.data_dir.clone())?;
     let (image_dir, host_image) = (data.join("images"), host::is_host_image(&options.image));

@@ -33,7 +33,7 @@ use crate::{
     commands::why::explain_job,
     error::Failure,
     history::{HistoryClient, identify_record},
-    job::{find_program, is_command_job, reads_stdin},
+    job::{find_program, is_command_job, is_single_command, reads_stdin, uses_host},
     limits::{CLEANUP_TIMEOUT, LOG_BATCH_CHUNKS, LOG_DRAIN_TIMEOUT, MAX_STARTUP_NOTICES},
     watcher::{Change, follow, list},
 };
@@ -372,9 +372,11 @@ impl JobFollower {
     fn report_startup_problems(&mut self, index: usize, pod: &Value, progress: &Progress) {
         let (job, exit) =
             (&self.jobs[index].job, &pod["status"]["containerStatuses"][0]["state"]["terminated"]);
+        // A program in a shared directory may be missing only briefly, as during a rebuild.
         if exit["reason"] == PROGRAM_NOT_FOUND_REASON
             && job["status"]["succeeded"].is_null()
-            && find_program(job).is_some()
+            && !uses_host(job)
+            && find_program(job).is_some_and(|name| is_single_command(job) || !name.contains('/'))
         {
             self.missing_program = exit["message"].as_str().map(neutralize);
         }

@@ -1,4 +1,4 @@
-//! Creates the objects that hold input lines and environments, and ties their lifetime to their Jobs.
+//! Creates the objects that hold input lines and environments, and makes their Jobs own them.
 
 use piecework_api::{items::INPUTS_LABEL, names};
 use piecework_client::path::escape;
@@ -103,19 +103,22 @@ pub async fn create_environment(
 /// Fails if a request fails.
 pub async fn set_owners(
     client: &ApiClient,
-    chunks: &[CreatedInput],
+    inputs: &[CreatedInput],
     jobs: &[CreatedJob],
 ) -> Result<(), Failure> {
-    for chunk in chunks {
+    for input in inputs {
+        let refers_to_it = |job: &Value| {
+            find_inputs(job).is_some_and(|lines| lines.name() == input.name)
+                || host::find_secret(job) == Some(&input.name)
+        };
         let owners: Vec<Value> = jobs
             .iter()
-            .filter(|job| job.object.namespace == chunk.namespace)
-            .filter(|job| find_inputs(&job.job).is_some_and(|inputs| inputs.name() == chunk.name) || host::find_secret(&job.job) == Some(&chunk.name))
+            .filter(|job| job.object.namespace == input.namespace && refers_to_it(&job.job))
             .map(|CreatedJob { object, uid, .. }| {
                 json!({"apiVersion": "batch/v1", "kind": "Job", "name": object.name, "uid": uid})
             })
             .collect();
-        client.merge_patch(&chunk.path, &json!({"metadata": {"ownerReferences": owners}})).await?;
+        client.merge_patch(&input.path, &json!({"metadata": {"ownerReferences": owners}})).await?;
     }
     Ok(())
 }

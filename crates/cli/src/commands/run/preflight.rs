@@ -1,7 +1,7 @@
 //! Rejects Jobs that the chosen server would run incorrectly or never, and adapts `--here` and
 //! `--host` to its nodes.
 
-use std::path::Path;
+use std::{ffi::OsStr, path::Path};
 
 use piecework_api::{
     node_labels::{HOST_PROCESSES_LABEL, ROOT_UID_LABEL, UNENFORCED_LIMITS_LABEL},
@@ -16,8 +16,8 @@ use crate::{
     watcher::list,
 };
 
-/// Checks `job` against the server, and returns any warning. `caller` is set if the Job is to run on
-/// this machine's node whatever its template says.
+/// Checks `job` against the server, and returns any warning. `caller` is set if the Job is to run
+/// on this machine's node whatever its template says.
 ///
 /// # Errors
 ///
@@ -53,6 +53,7 @@ pub async fn check(
     if is_ephemeral_server {
         check_capacity(job, &node)?;
         check_mounts(job)?;
+        caller.map_or(Ok(()), |caller| check_gpu_selection(job, caller))?;
     }
     if job::uses_host(job) && read_label(&node, HOST_PROCESSES_LABEL) != "true" {
         return Err(Failure::usage(
@@ -131,6 +132,24 @@ fn place_on_local_node(
     job["spec"]["template"]["spec"]["nodeSelector"][job::HOSTNAME_LABEL] =
         read_label(&node, job::HOSTNAME_LABEL).into();
     Ok(node)
+}
+
+/// A temporary server knows nothing of the GPUs that a user or another scheduler has chosen.
+fn check_gpu_selection(job: &Value, caller: &Caller) -> Result<(), Failure> {
+    let limits = &job::main_container(job)["resources"]["limits"];
+    for (kind, variable) in
+        [("nvidia.com/gpu", "CUDA_VISIBLE_DEVICES"), ("amd.com/gpu", "ROCR_VISIBLE_DEVICES")]
+    {
+        if job::uses_host(job)
+            && !limits[kind].is_null()
+            && caller.variables.contains_key(OsStr::new(variable))
+        {
+            return Err(Failure::usage(format!(
+                "--gpus would override your {variable}; remove one of the two"
+            )));
+        }
+    }
+    Ok(())
 }
 
 fn check_mounts(job: &Value) -> Result<(), Failure> {

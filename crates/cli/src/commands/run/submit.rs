@@ -29,7 +29,7 @@ use crate::{
     },
     discovery::Resources,
     error::Failure,
-    job::{is_job, reads_stdin, rerun::find_original_uid},
+    job::{host, is_job, reads_stdin, rerun::find_original_uid},
     limits::{CLEANUP_TIMEOUT, INTERRUPTED_CREATION_TIMEOUT},
     manifest::Document,
     options::Scope,
@@ -193,8 +193,9 @@ impl<'a> Submission<'a> {
                 ));
             }
             remove_resource_version(job);
-            let caller =
-                request.caller.as_ref().filter(|_| *is_generated || request.is_ephemeral_server);
+            let caller = request.caller.as_ref().filter(|caller| {
+                *is_generated || host::runs_as(job, caller) || request.is_ephemeral_server
+            });
             if let Some(warning) =
                 preflight::check(client, job, caller, request.is_ephemeral_server).await?
             {

@@ -137,6 +137,11 @@ impl Workload {
         self.objects().any(job::uses_host_image)
     }
 
+    /// Returns whether this is one Job that was made from options.
+    pub fn is_command(&self) -> bool {
+        self.find_only_job().is_some_and(|job| job::is_command_job(&job.object))
+    }
+
     /// Returns whether a Job was built with `--host`.
     pub fn uses_host(&self) -> bool {
         self.objects().any(job::uses_host)
@@ -147,13 +152,16 @@ impl Workload {
         self.objects().any(job::reads_stdin)
     }
 
-    /// Returns whether the Job can read standard input directly. That takes a single attempt, because
-    /// what it has read cannot be given to the next.
-    pub fn can_share_stdin(&self) -> bool {
+    /// Returns whether the Job can read standard input directly. That takes a single attempt,
+    /// because what it has read cannot be given to the next.
+    pub fn can_share_stdin(&self, caller: &Caller) -> bool {
         self.find_only_job().is_some_and(|Document { object: job, .. }| {
             let retries =
                 job["spec"].get("backoffLimitPerIndex").unwrap_or(&job["spec"]["backoffLimit"]);
-            job::reads_stdin(job)
+            let may_prompt = caller.stdin == StdinKind::Terminal
+                && job::uses_host(job)
+                && job::is_single_command(job);
+            (may_prompt || job::reads_stdin(job))
                 && !job::has_terminal(job)
                 && retries == 0
                 && job["metadata"]["annotations"][OOM_MEMORY_CAP_ANNOTATION].is_null()
@@ -174,12 +182,15 @@ impl Workload {
             {
                 warn(&warning);
             }
+            if !self.is_generated && host::runs_as(job, caller) {
+                warn("this Job runs on the host as you, with the variables of this shell");
+            }
             let is_new = self.is_generated && job::is_command_job(job);
             match (caller.stdin, job::reads_stdin(job)) {
                 (StdinKind::Null, true) if !is_new => {
                     return Err(RunError::rejected(
-                        "this command has read standard input, which history does not keep; pipe \
-                         the same input into this command",
+                        "this command had piped input, which history does not keep; pipe it in \
+                         again, or put `: |` before this command if it reads none",
                     ));
                 }
                 (StdinKind::Terminal, true) if !is_new && !job::has_terminal(job) => {

@@ -50,13 +50,13 @@ pub fn attach(cgroup: &Path, allocated: &[DeviceRule]) -> io::Result<bool> {
 ///
 /// # Errors
 ///
-/// Fails if the kernel accepts the default program but not this one.
+/// Fails if the kernel accepts the default program but this one cannot be attached.
 pub fn attach_denylist(cgroup: &Path, denied: &[DeviceRule]) -> io::Result<bool> {
     if load().is_none() {
         return Ok(false);
     }
     let program = bpf::load_device_program(&compile_with_verdict(denied, false))?;
-    Ok(bpf::attach_device_program(program.as_fd(), File::open(cgroup)?.as_fd()).is_ok())
+    bpf::attach_device_program(program.as_fd(), File::open(cgroup)?.as_fd()).map(|()| true)
 }
 
 // Opcodes.
@@ -158,6 +158,15 @@ mod tests {
         let verdicts = [(2, 1), (4, 1), (6, 1), (2, 0)]
             .map(|(access, minor)| evaluate(&program, [(access << 16) | 2, 195, minor]));
         assert_eq!(verdicts, [1, 0, 0, 0]);
+    }
+
+    #[test]
+    fn denylist_allows_all_other_devices() {
+        let rule = DeviceRule { kind: 'c', major: Some(195), minor: Some(1), access: "rwm".into() };
+        let program = compile_with_verdict(&[rule], false);
+        let verdicts = [(2, 1), (6, 1), (6, 0)]
+            .map(|(access, minor)| evaluate(&program, [(access << 16) | 2, 195, minor]));
+        assert_eq!(verdicts, [0, 0, 1]);
     }
 
     #[test]

@@ -127,8 +127,7 @@ impl Spawner {
     /// Fails if the request cannot be sent to the spawner.
     pub fn start_container(&self, container: &ContainerHandle) -> Result<UnixStream, Error> {
         let spec = &container.intent.spec;
-        let shares_stdin =
-            spec.stdin && self.lifetime == Lifetime::Temporary { shares_stdin: true };
+        let shares_stdin = self.lifetime == Lifetime::Temporary { shares_stdin: true };
         if shares_stdin && *self.stdin_reader.get_or_init(|| spec.id.clone()) != spec.id {
             return Err(Error::Failed(
                 "an earlier attempt has read the standard input; run the command again".into(),

@@ -96,6 +96,10 @@ impl IntentFiles {
     /// Fails if the file cannot be created, written or synced.
     pub fn make_durable(&self, intent: &StartIntent) -> Result<(), Error> {
         let step = || format!("write to {}", self.directory.display());
+        // After a reboot, this copy only shows what may have run. Variables can hold secrets.
+        let intent = &mut intent.clone();
+        intent.spec.env.clear();
+        intent.spec.host.iter_mut().for_each(|host| host.binary_env.clear());
         let content =
             checksum::wrap(serde_json::to_vec(intent).map_err(io::Error::other).context(step)?);
         let existing = {

@@ -3,7 +3,7 @@
 mod source;
 mod terminal;
 
-use std::{collections::BTreeSet, future::pending, pin::pin};
+use std::{collections::BTreeSet, future::pending, io::IsTerminal, pin::pin};
 
 use bytes::Bytes;
 use futures::{
@@ -34,6 +34,8 @@ use crate::{
     watcher::{Change, follow},
 };
 
+/// See "Canonical and noncanonical mode" in termios(3).
+const MAX_TERMINAL_LINE_BYTES: usize = 4095;
 /// Ctrl-D twice, because the first only sends an unfinished line.
 const TERMINAL_EOF: &[u8] = b"\x04\x04";
 
@@ -201,7 +203,16 @@ async fn send_input(
     tty: bool,
 ) -> Result<(), Failure> {
     let Some(stream) = stream else { return Ok(()) };
+    let (is_typed_from_pipe, mut line_bytes) = (tty && !std::io::stdin().is_terminal(), 0);
     while let Some(chunk) = source.next().await? {
+        for byte in if is_typed_from_pipe { &chunk[..] } else { &[] } {
+            line_bytes = if *byte == b'\n' { 0 } else { line_bytes + 1 };
+            if line_bytes > MAX_TERMINAL_LINE_BYTES {
+                return Err(Failure::usage(
+                    "a terminal would cut the long lines of this input; remove --tty",
+                ));
+            }
+        }
         if stream.send(chunk).await.is_err() {
             return Ok(());
         }
