@@ -6,8 +6,6 @@
 //! `tests/kubectl.rs`.
 #![allow(clippy::unwrap_used)]
 
-mod fixture;
-
 use std::{
     fmt::Write as _,
     fs,
@@ -15,14 +13,14 @@ use std::{
     sync::{Arc, OnceLock},
 };
 
-use fixture::{Kubectl, Server, repository};
 use libtest_mimic::{Arguments, Failed, Trial};
+use piecework_fixture::{Kubectl, Server, find_kubectls, repository};
 
 fn main() {
     let arguments = Arguments::from_args();
     let server = Arc::new(OnceLock::<SharedServer>::new());
     let mut trials = Vec::new();
-    for (version, program) in fixture::find_kubectls() {
+    for (version, program) in find_kubectls() {
         let golden = acceptance_directory().join(format!("kubectl-{version}.golden"));
         let has_golden = golden.exists() || should_update();
         let name = format!("kubectl {version} acceptance");

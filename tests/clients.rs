@@ -5,8 +5,6 @@
 //! libraries.
 #![allow(clippy::unwrap_used)]
 
-mod fixture;
-
 use std::{
     fs,
     io::{BufRead, BufReader, Read, Write},
@@ -14,7 +12,6 @@ use std::{
     process::{Child, Command, Stdio},
 };
 
-use fixture::{Kubectl, Server, import_busybox, newest_kubectl, repository};
 use futures::{StreamExt, TryStreamExt};
 use k8s_openapi::api::{batch::v1::Job, core::v1::Pod};
 use kube::{
@@ -25,6 +22,7 @@ use kube::{
     },
 };
 use libtest_mimic::{Arguments, Failed, Trial};
+use piecework_fixture::{Kubectl, Server, import_busybox, newest_kubectl, repository};
 use piecework_harness::{Requirement, guard};
 use serde_json::json;
 

@@ -2,13 +2,14 @@
 //! and a jumping clock. For more rounds, use `cargo xtask crash --rounds N`.
 #![allow(clippy::unwrap_used)]
 
-mod fixture;
-
 use std::{fs, os::unix::fs::symlink, path::Path, process::Command};
 
-use fixture::{Kubectl, Server};
 use nix::errno::Errno;
 use piecework_crash::AgentMode;
+use piecework_fixture::{
+    Kubectl, Server, binary_path, busybox_layout, import_busybox, job, newest_kubectl,
+    with_host_path,
+};
 use piecework_harness::{host_test, main};
 
 /// Fixes the random choices. The exact timing of a kill still varies.
@@ -30,8 +31,8 @@ fn survives_crashes_with_separate_agent() {
 fn run_crash_rounds(agent: AgentMode, rounds: u32) -> piecework_crash::Summary {
     let directory = tempfile::Builder::new().prefix("piecework-test-").tempdir().unwrap();
     let options = piecework_crash::Options {
-        program: fixture::PIECEWORK.into(),
-        image: fixture::busybox_layout().to_owned(),
+        program: binary_path().into(),
+        image: busybox_layout().to_owned(),
         directory: directory.path().to_owned(),
         seed: SEED,
     };
@@ -47,31 +48,31 @@ fn run_crash_rounds(agent: AgentMode, rounds: u32) -> piecework_crash::Summary {
 /// Starts a server on `DIRECTORY/data` with the fault that `variable` enables. The symlink
 /// `DIRECTORY/fault` controls it (testing/crash/src/faults.c).
 fn start_server_with_fault(directory: &Path, variable: &str) -> (Server, Kubectl) {
-    let mut command = Command::new(fixture::PIECEWORK);
+    let mut command = Command::new(binary_path());
     command
         .arg("server")
         .env("LD_PRELOAD", piecework_crash::faults::build_library(directory).unwrap())
         .env(variable, directory.join("fault"));
     command.env_remove("RUST_LOG");
     let server = Server::launch(command, &directory.join("data"), "127.0.0.1:0", &[]);
-    let k = Kubectl::new(&fixture::newest_kubectl(), &server, "default");
+    let k = Kubectl::new(&newest_kubectl(), &server, "default");
     (server, k)
 }
 
 /// Creates a directory with the image imported into `data`, and the FIFO `go`.
 fn prepare_directory() -> tempfile::TempDir {
     let directory = tempfile::Builder::new().prefix("piecework-test-").tempdir().unwrap();
-    fixture::import_busybox(&directory.path().join("data"));
+    import_busybox(&directory.path().join("data"));
     nix::unistd::mkfifo(&directory.path().join("go"), nix::sys::stat::Mode::S_IRWXU).unwrap();
     directory
 }
 
 /// Starts a Job that runs until `go` is written to, and returns `job/NAME`.
 fn start_blocked_job(k: &Kubectl, directory: &Path, name: &str) -> String {
-    k.apply(&fixture::with_host_path(
+    k.apply(&with_host_path(
         directory,
         "/mark",
-        &fixture::job(name, "  backoffLimit: 0\n", "Never", "cat /mark/go"),
+        &job(name, "  backoffLimit: 0\n", "Never", "cat /mark/go"),
     ));
     let job = format!("job/{name}");
     k.wait("jsonpath={.status.ready}=1", &job);
@@ -113,7 +114,7 @@ fn recovers_from_disk_failures() {
     );
     server.kill();
     let mut server = Server::start_in(&data, &[]);
-    let k = Kubectl::new(&fixture::newest_kubectl(), &server, "default");
+    let k = Kubectl::new(&newest_kubectl(), &server, "default");
     assert_eq!(
         k.jsonpath(&["jobs"], "{.items[*].metadata.name}: {.items[*].status.succeeded}"),
         "broken full read-only unsynced: 1 1 1 1"
@@ -129,7 +130,7 @@ fn tolerates_clock_jumps() {
     let [clock, next, go] = ["fault", "next", "go"].map(|name| directory.path().join(name));
     let (mut server, k) = start_server_with_fault(directory.path(), "PIECEWORK_CLOCK");
     let run_job = |k: &Kubectl, name: &str, spec: &str| {
-        k.apply(&fixture::job(name, spec, "Never", "true"));
+        k.apply(&job(name, spec, "Never", "true"));
         k.wait("condition=complete", &format!("job/{name}"));
         k.jsonpath(&["job", name], "{.status.completionTime}").parse::<jiff::Timestamp>().unwrap()
     };

@@ -2,17 +2,14 @@
 //! that nothing leaks. The host's own containerd is not used.
 #![allow(clippy::unwrap_used)]
 
-#[path = "fixture/containerd.rs"]
-mod containerd;
-mod fixture;
-
 use std::fs;
 
-use containerd::{Containerd, boot};
-use fixture::{
-    Kubectl, PRINT_TERMINAL_SIZE, Server, job, newest_kubectl,
+use piecework_fixture::{
+    Kubectl, PRINT_TERMINAL_SIZE, Server,
+    containerd::{Containerd, boot},
+    job, newest_kubectl,
     objects::{get_object, list_attempts},
-    text, wrap_in_terminal,
+    text, usage, with_host_path, wrap_in_terminal,
 };
 use piecework_harness::{host_test, main};
 use piecework_runtime::linux::state::{directories::Directories, leftovers};
@@ -67,7 +64,7 @@ spec:
     let verbose_script = "seq 300000; until [ -e /logs/*much*/*/0.log.1.zst ] && \
          grep -q more /logs/*much*/*/0.log; do yes more | head -n 30000; usleep 100000; done";
     k.apply(
-        &fixture::with_host_path(
+        &with_host_path(
             &data.join("node/logs"),
             "/logs",
             &job("much", "", "Never", verbose_script),
@@ -169,9 +166,7 @@ spec:
         "inside\nstays\n"
     );
     // The probe uses CPU time every second.
-    fixture::usage::wait_for_usage(&k, "stays", |usage| {
-        usage.cpu_nanocores > 0 && usage.memory_bytes > 0
-    });
+    usage::wait_for_usage(&k, "stays", |usage| usage.cpu_nanocores > 0 && usage.memory_bytes > 0);
     // Exec with stdin EOF and an exit code, then a TTY, then attach.
     let piped =
         k.run_with_stdin(&["exec", "-i", "stays", "--", "sh", "-c", "wc -c; exit 5"], "1234567");

@@ -2,12 +2,10 @@
 //! changes and Job names (spec/jobs.md 7). No containers run.
 #![allow(clippy::unwrap_used)]
 
-mod fixture;
-
 use std::{fs, os::unix::fs::symlink, path::PathBuf, process::Command};
 
-use fixture::{Kubectl, Server};
 use jiff::Timestamp;
+use piecework_fixture::{Kubectl, Server, binary_path, newest_kubectl};
 use piecework_harness::{host_test, main};
 
 /// A data directory and the wall clock of the servers that run on it.
@@ -43,7 +41,7 @@ impl FakeClockHost {
 
     fn start_server(&self, arguments: &[&str]) -> (Server, Kubectl) {
         let directory = self.directory.path();
-        let mut command = Command::new(fixture::PIECEWORK);
+        let mut command = Command::new(binary_path());
         command
             .arg("server")
             .env("LD_PRELOAD", &self.clock_library)
@@ -55,7 +53,7 @@ impl FakeClockHost {
             "127.0.0.1:0",
             &[&["--no-agent"], arguments].concat(),
         );
-        let k = Kubectl::new(&fixture::newest_kubectl(), &server, "default");
+        let k = Kubectl::new(&newest_kubectl(), &server, "default");
         // kubectl has the real time, at which the server's certificate may not be valid.
         k.ok(&[
             "config",

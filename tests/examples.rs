@@ -3,11 +3,9 @@
 //! is tested in `tests/manifests/helm.rs`.
 #![allow(clippy::unwrap_used)]
 
-mod fixture;
-
 use std::{fs, path::PathBuf};
 
-use fixture::{Kubectl, Server, newest_kubectl, repository, suite};
+use piecework_fixture::{Kubectl, Server, newest_kubectl, repository, suite};
 
 type Check = fn(&Kubectl);
 

@@ -2,21 +2,15 @@
 //! standalone controllers.
 #![allow(clippy::unwrap_used)]
 
-#[path = "fixture/etcd_certificates.rs"]
-mod etcd_certificates;
-#[path = "fixture/etcd.rs"]
-#[allow(dead_code)]
-mod etcd_fixture;
-mod fixture;
-
 use std::{
     fs,
     process::{Command, Stdio},
 };
 
-use etcd_certificates::write_certificates;
-use etcd_fixture::Etcd;
-use fixture::{Kubectl, PIECEWORK, Server, import_busybox, job, newest_kubectl, text};
+use piecework_fixture::{
+    Kubectl, Server, binary_path, etcd::Etcd, etcd_certificates::write_certificates,
+    import_busybox, job, newest_kubectl, repository, text,
+};
 use piecework_harness::{host_test, main};
 
 fn store_flag(etcd: &Etcd) -> String {
@@ -26,7 +20,7 @@ fn store_flag(etcd: &Etcd) -> String {
 #[host_test]
 fn unreachable_etcd_gives_one_line_error() {
     let directory = tempfile::tempdir().unwrap();
-    let output = Command::new(PIECEWORK)
+    let output = Command::new(binary_path())
         .args([
             "server",
             "--no-agent",
@@ -57,7 +51,7 @@ fn etcd_with_client_certificates() {
     let kubectl = Kubectl::new(&newest_kubectl(), &server, "default");
     kubectl.ok(&["create", "configmap", "c", "--from-literal=a=b"]);
     assert_eq!(kubectl.jsonpath(&["configmap", "c"], "{.data.a}"), "b");
-    let output = Command::new(PIECEWORK)
+    let output = Command::new(binary_path())
         .args([
             "server",
             "--no-agent",
@@ -158,7 +152,7 @@ fn completions_count_once_across_leader_failover() {
 }
 
 fn run_piecework(arguments: &[&str]) -> String {
-    let output = Command::new(PIECEWORK).args(arguments).stdin(Stdio::null()).output().unwrap();
+    let output = Command::new(binary_path()).args(arguments).stdin(Stdio::null()).output().unwrap();
     assert!(output.status.success(), "piecework {arguments:?}: {}", text(&output));
     String::from_utf8(output.stdout).unwrap()
 }
@@ -241,7 +235,7 @@ fn backup_restore_and_copy_preserve_state() {
     Server::start_in(&directory.path().join("restored"), &["--no-agent", &store_flag(&etcd)])
         .stop();
     for command in [&["store", "backup", &path("old")][..], &["server", "--no-agent"]] {
-        let rejection = Command::new(PIECEWORK)
+        let rejection = Command::new(binary_path())
             .args(command)
             .args(["--data-dir", &path("restored")])
             .output()
@@ -263,7 +257,7 @@ fn backup_restore_and_copy_preserve_state() {
     let server = Server::start_in(&directory.path().join("back"), &["--no-agent"]);
     let back = Kubectl::new(&newest_kubectl(), &server, "default");
     assert!(get_resource_version(&back, "last") > newest);
-    let rejection = Command::new(PIECEWORK)
+    let rejection = Command::new(binary_path())
         .args(["store", "copy", "--from", &format!("embedded:{}", path("data")), "--to", &target])
         .output()
         .unwrap();
@@ -286,10 +280,10 @@ fn standalone_controllers_need_only_their_rbac_role() {
     // There is no scheduler either, so Pods set `nodeName`.
     let server = Server::start_in(&data, &["--no-controllers", "--node-name=here"]);
     let kubectl = Kubectl::new(&newest_kubectl(), &server, "default");
-    let rbac = fixture::repository().join("deploy/kubernetes/rbac.yaml");
+    let rbac = repository().join("deploy/kubernetes/rbac.yaml");
     kubectl.ok(&["apply", "-f", rbac.to_str().unwrap()]);
-    let manifests = kubectl
-        .ok(&["kustomize", fixture::repository().join("deploy/kubernetes").to_str().unwrap()]);
+    let manifests =
+        kubectl.ok(&["kustomize", repository().join("deploy/kubernetes").to_str().unwrap()]);
     assert!(manifests.contains("kind: Deployment"), "{manifests}");
     let token = kubectl.ok(&["create", "token", "piecework-controllers", "-n", "piecework-system"]);
     let ca = kubectl.ok(&[
@@ -316,7 +310,7 @@ fn standalone_controllers_need_only_their_rbac_role() {
         let stderr = fs::OpenOptions::new().create(true).append(true).open(&log).unwrap();
         let mut command = Command::new("setpriv");
         command
-            .args(["--pdeathsig", "KILL", PIECEWORK, "controllers", "--kubeconfig"])
+            .args(["--pdeathsig", "KILL", binary_path(), "controllers", "--kubeconfig"])
             .arg(&kubeconfig)
             .args(flags);
         command.stdin(Stdio::null()).stderr(stderr).spawn().unwrap()

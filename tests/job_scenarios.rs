@@ -3,16 +3,14 @@
 //! Tests synchronize with containers through a shared host directory instead of sleeping.
 #![allow(clippy::unwrap_used)]
 
-mod fixture;
-
 use std::{fs, path::Path};
 
-use fixture::{
+use jiff::SignedDuration;
+use piecework_fixture::{
     Kubectl, Server, import_busybox, job, newest_kubectl,
     objects::{get_job_conditions, get_object, list_job_pods, parse_time, terminated_state},
     suite, text, with_host_path,
 };
-use jiff::SignedDuration;
 use serde_json::Value;
 
 /// A check receives a kubectl in its own namespace and a directory to mount at `/shared`.

@@ -2,18 +2,16 @@
 //! kubectl. Each check has its own server and namespace.
 #![allow(clippy::unwrap_used)]
 
-mod fixture;
-
 use std::{
     fs,
     io::{BufRead, BufReader},
     process::Stdio,
 };
 
-use fixture::{
+use piecework_fixture::{
     Kubectl, Server, job, newest_kubectl,
     objects::{get_job_conditions, get_object, list_job_pods, parse_time, terminated_state},
-    suite, text,
+    repository, suite, text,
 };
 use serde_json::Value;
 
@@ -125,8 +123,7 @@ fn wait_for_deletion(k: &Kubectl, job: &str) {
 
 fn ttl_after_finished(k: &Kubectl) {
     // The example from the Jobs page, with a local image.
-    let example =
-        fs::read_to_string(fixture::repository().join("examples/pi-with-ttl.yaml")).unwrap();
+    let example = fs::read_to_string(repository().join("examples/pi-with-ttl.yaml")).unwrap();
     let manifest = example
         .replace("image: perl", "image: busybox")
         .replace(r#"["perl",  "-Mbignum=bpi", "-wle", "print bpi(2000)"]"#, "[\"true\"]");

@@ -4,14 +4,14 @@
 //! `EVERY_KUBECTL=1` runs all versions. Every check has its own namespace and HOME.
 #![allow(clippy::unwrap_used)]
 
-mod fixture;
-
 use std::{
     io::{BufRead, BufReader},
     process::Stdio,
 };
 
-use fixture::{Kubectl, PRINT_TERMINAL_SIZE, Server, job, suite, text, wrap_in_terminal};
+use piecework_fixture::{
+    Kubectl, PRINT_TERMINAL_SIZE, Server, find_kubectls, job, suite, text, wrap_in_terminal,
+};
 
 type Check = fn(&Kubectl);
 
@@ -42,7 +42,7 @@ const CHECKS: &[(&str, Check)] = &[
 const REQUIRE_KUBECTL_1_25: [&str; 2] = ["cron_jobs", "debug"];
 
 fn main() {
-    let kubectls = fixture::find_kubectls();
+    let kubectls = find_kubectls();
     let (all_versions, version_count) =
         (std::env::var_os("EVERY_KUBECTL").is_some(), kubectls.len());
     let checks = kubectls.iter().enumerate().flat_map(|(version_index, (version, program))| {

@@ -4,9 +4,6 @@
 //! Covers joining, scheduling, networking, draining, agent crashes and partitions.
 #![allow(clippy::unwrap_used)]
 
-mod fixture;
-#[path = "fixture/network.rs"]
-mod network;
 #[path = "multi_node/registries.rs"]
 mod registries;
 
@@ -16,13 +13,14 @@ use std::{
     process::Stdio,
 };
 
-use fixture::{
-    Kubectl, Server, newest_kubectl,
+use libtest_mimic::{Arguments, Trial};
+use piecework_fixture::{
+    Kubectl, Server, busybox_layout, job,
+    network::{self, SWITCH, TestHost, create_token, find_processes_by_argument, wait_for_exit},
+    newest_kubectl,
     objects::{get_object, list_attempts, wait_for_attempts},
     usage::{poll_output, wait_for_usage},
 };
-use libtest_mimic::{Arguments, Trial};
-use network::{SWITCH, TestHost, create_token, find_processes_by_argument, wait_for_exit};
 use piecework_harness::{Requirement, guard};
 
 fn main() {
@@ -30,7 +28,7 @@ fn main() {
     if Requirement::Root.is_met() && !arguments.list {
         // Build the image first, since it may need a download. The namespace must be entered while
         // the process is single-threaded.
-        fixture::busybox_layout();
+        busybox_layout();
         network::enter_own_network();
     }
     let trial = Trial::test("two_agents", || {
@@ -231,7 +229,7 @@ fn check_history(k: &Kubectl) {
     let nodes: BTreeSet<_> = attempts.iter().filter_map(|run| run["node"].as_str()).collect();
     assert_eq!((attempts.len(), nodes), (6, BTreeSet::from(["one", "two"])));
     assert!(attempts.iter().all(|attempt| attempt["log"] == "here\n"), "{attempts:?}");
-    k.apply(&fixture::job("large", "", "Never", "head -c 5700000 /dev/urandom | base64"));
+    k.apply(&job("large", "", "Never", "head -c 5700000 /dev/urandom | base64"));
     k.wait("condition=Complete", "job/large");
     let attempts = list_attempts(k, "default", "large");
     assert_eq!(attempts[0]["log"].as_str().map(|log| log.lines().count()), Some(100_000));

@@ -4,8 +4,6 @@
 //! Resources are exhausted only within a small filesystem or a cgroup, never on the host itself.
 #![allow(clippy::unwrap_used)]
 
-mod fixture;
-
 use std::{
     fs,
     os::unix::fs::symlink,
@@ -13,8 +11,11 @@ use std::{
     process::Command,
 };
 
-use fixture::{Kubectl, PIECEWORK, Server, newest_kubectl, objects::get_object, with_host_path};
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
+use piecework_fixture::{
+    Kubectl, Server, binary_path, import_busybox, job, newest_kubectl, objects::get_object,
+    with_host_path,
+};
 use piecework_harness::{host_test, main};
 use serde_json::Value;
 
@@ -64,12 +65,12 @@ impl Drop for SmallDisk {
 fn evicts_pod_that_fills_the_disk() {
     let directory = tempfile::Builder::new().prefix("piecework-test-").tempdir().unwrap();
     let disk = SmallDisk::new(directory.path().join("data"), "size=300m,mode=0700");
-    fixture::import_busybox(&disk.0);
+    import_busybox(&disk.0);
     let arguments =
         ["--eviction-hard=nodefs.available<40%", "--eviction-pressure-transition-period=0s"];
     let mut server = Server::start_in(&disk.0, &arguments);
     let k = Kubectl::new(&newest_kubectl(), &server, "full");
-    let bystander = fixture::job("modest", "  backoffLimit: 0\n", "Never", "sleep 100000");
+    let bystander = job("modest", "  backoffLimit: 0\n", "Never", "sleep 100000");
     k.apply(&bystander);
     k.wait("jsonpath={.status.ready}=1", "job/modest");
     // The replacement Pod sees the marker file and succeeds.
@@ -79,10 +80,9 @@ fn evicts_pod_that_fills_the_disk() {
          cat /dev/zero > /scratch/big; sleep 100000";
     let rules = "  podFailurePolicy:\n    rules:\n    - action: Ignore\n      \
          onPodConditions: [{type: DisruptionTarget}]\n";
-    let greedy =
-        with_host_path(&shared_dir, "/mark", &fixture::job("greedy", rules, "Never", script))
-            .replace("volumes: [", "volumes: [{name: scratch, emptyDir: {}}, ")
-            .replace("volumeMounts: [", "volumeMounts: [{name: scratch, mountPath: /scratch}, ");
+    let greedy = with_host_path(&shared_dir, "/mark", &job("greedy", rules, "Never", script))
+        .replace("volumes: [", "volumes: [{name: scratch, emptyDir: {}}, ")
+        .replace("volumeMounts: [", "volumeMounts: [{name: scratch, mountPath: /scratch}, ");
     k.apply(&greedy);
     k.wait("condition=complete", "job/greedy");
     let pods = get_object(&k, &["pods", "-l", "job-name=greedy"]);
@@ -139,7 +139,7 @@ fn evicts_pod_that_fills_the_disk() {
 fn reclaims_logs_before_evicting() {
     let directory = tempfile::Builder::new().prefix("piecework-test-").tempdir().unwrap();
     let disk = SmallDisk::new(directory.path().join("data"), "size=40m,mode=0700");
-    fixture::import_busybox(&disk.0);
+    import_busybox(&disk.0);
     let mut server = Server::start_in(
         &disk.0,
         &[
@@ -149,9 +149,9 @@ fn reclaims_logs_before_evicting() {
         ],
     );
     let k = Kubectl::new(&newest_kubectl(), &server, "logs");
-    k.apply(&fixture::job("running", "  backoffLimit: 0\n", "Never", "sleep 100000"));
-    k.apply(&fixture::job("quiet", "", "Never", "echo kept"));
-    k.apply(&fixture::job("loud", "", "Never", "yes $(seq -s . 300) | head -c 9000000"));
+    k.apply(&job("running", "  backoffLimit: 0\n", "Never", "sleep 100000"));
+    k.apply(&job("quiet", "", "Never", "echo kept"));
+    k.apply(&job("loud", "", "Never", "yes $(seq -s . 300) | head -c 9000000"));
     k.wait("jsonpath={.status.ready}=1", "job/running");
     k.wait("condition=complete", "job/quiet");
     k.wait("condition=complete", "job/loud");
@@ -175,7 +175,7 @@ fn container_survives_a_full_disk() {
     let disk = SmallDisk::new(directory.path().join("data"), "size=40m,mode=0700");
     // The server's standard error goes there too.
     symlink(disk.0.join("log"), directory.path().join("data.log")).unwrap();
-    fixture::import_busybox(&disk.0);
+    import_busybox(&disk.0);
     // With any threshold, the Pod could be evicted while the disk is full.
     let mut server = Server::start_in(&disk.0, &["--eviction-hard="]);
     let k = Kubectl::new(&newest_kubectl(), &server, "no-room");
@@ -186,7 +186,7 @@ fn container_survives_a_full_disk() {
     let manifest = with_host_path(
         directory.path(),
         "/mark",
-        &fixture::job("late", "  backoffLimit: 0\n", "Never", script),
+        &job("late", "  backoffLimit: 0\n", "Never", script),
     );
     k.apply(&manifest);
     k.wait("jsonpath={.status.ready}=1", "job/late");
@@ -248,15 +248,15 @@ fn evicts_pod_that_exhausts_pids() {
     let pid_max = 2 * load.split(['/', ' ']).nth(4).unwrap().parse::<u64>().unwrap() + 1000;
     fs::write(&pid_max_file, pid_max.to_string()).unwrap();
     fs::create_dir(&shared_dir).unwrap();
-    fixture::import_busybox(&data);
+    import_busybox(&data);
     let mut command = Command::new("unshare");
     command
         .args(["--mount", "sh", "-c", r#"mount --bind "$0" /proc/sys/kernel/pid_max && exec "$@""#])
         .arg(&pid_max_file)
-        .args([PIECEWORK, "server"]);
+        .args([binary_path(), "server"]);
     let mut server = Server::launch(command, &data, "127.0.0.1:0", &[]);
     let k = Kubectl::new(&newest_kubectl(), &server, "forks");
-    k.apply(&fixture::job("modest", "  backoffLimit: 0\n", "Never", "sleep 100000"));
+    k.apply(&job("modest", "  backoffLimit: 0\n", "Never", "sleep 100000"));
     k.wait("jsonpath={.status.ready}=1", "job/modest");
     let script = format!(
         "(for n in $(seq {pid_max}); do sleep 100000 & echo >> /mark/forks; done); \
@@ -265,7 +265,7 @@ fn evicts_pod_that_exhausts_pids() {
     k.apply(&with_host_path(
         &shared_dir,
         "/mark",
-        &fixture::job("greedy", "  backoffLimit: 0\n", "Never", &script),
+        &job("greedy", "  backoffLimit: 0\n", "Never", &script),
     ));
     k.wait("condition=failed", "job/greedy");
     let message = k.jsonpath(&["pods", "-l", "job-name=greedy"], "{.items[0].status.message}");
@@ -312,7 +312,7 @@ fn works_when_no_thread_can_be_spawned() {
     let cgroup = PidsCgroup::new();
     let mut server = Server::start();
     let k = Kubectl::new(&newest_kubectl(), &server, "no-thread");
-    k.apply(&fixture::job("early", "  backoffLimit: 0\n", "Never", "true"));
+    k.apply(&job("early", "  backoffLimit: 0\n", "Never", "true"));
     k.wait("condition=complete", "job/early");
     cgroup.write("cgroup.procs", &server.pid().to_string());
     cgroup.write("pids.max", "0");
@@ -324,7 +324,7 @@ fn works_when_no_thread_can_be_spawned() {
             updates == 4
         });
     assert!(renewed.is_some(), "{}", server.log());
-    k.apply(&fixture::job("late", "  backoffLimit: 0\n", "Never", "echo alive"));
+    k.apply(&job("late", "  backoffLimit: 0\n", "Never", "echo alive"));
     k.wait("condition=complete", "job/late");
     assert_eq!(k.ok(&["logs", "job/late"]).trim(), "alive");
     cgroup.write("pids.max", "max");
@@ -349,7 +349,7 @@ fn runs_the_host_image() {
         state.display()
     );
     k.apply(
-        &fixture::job("perl", "  backoffLimit: 0\n", "Never", &script)
+        &job("perl", "  backoffLimit: 0\n", "Never", &script)
             .replace("image: busybox", "image: piecework.dev/host"),
     );
     k.wait("condition=complete", "job/perl");
@@ -414,7 +414,7 @@ fn runs_the_host_image() {
 fn coexists_with_host_resolver_and_routes() {
     let directory = tempfile::Builder::new().prefix("piecework-test-").tempdir().unwrap();
     let data = directory.path().join("data");
-    fixture::import_busybox(&data);
+    import_busybox(&data);
     // Applies to this thread and its children. No package can be downloaded after this.
     nix::sched::unshare(nix::sched::CloneFlags::CLONE_NEWNET).unwrap();
     let network = "ip link set lo up; ip link add one type veth peer name two; \
@@ -431,7 +431,7 @@ fn coexists_with_host_resolver_and_routes() {
         ("asks", ""),
         ("on-host", "hostNetwork: true\n      dnsPolicy: ClusterFirstWithHostNet\n      "),
     ] {
-        let job = fixture::job(
+        let job = job(
             name,
             "",
             "Never",

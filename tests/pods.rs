@@ -6,15 +6,14 @@
 mod compat;
 #[path = "pods/containers.rs"]
 mod containers;
-mod fixture;
 
 use std::{
     io::{BufRead, BufReader},
     process::Stdio,
 };
 
-use fixture::{Kubectl, Server, newest_kubectl, objects::get_object, suite, text};
 use nix::sys::resource::{Resource, setrlimit};
+use piecework_fixture::{Kubectl, Server, newest_kubectl, objects::get_object, suite, text};
 use serde_json::Value;
 
 type Check = fn(&Kubectl);

@@ -2,12 +2,6 @@
 //! `scripts/virtual-machine reboot` runs the same cases under systemd with a real reboot.
 #![allow(clippy::unwrap_used)]
 
-#[path = "fixture/containerd.rs"]
-mod containerd;
-mod fixture;
-#[path = "fixture/host.rs"]
-mod host;
-
 use std::{
     fs,
     net::TcpListener,
@@ -15,17 +9,18 @@ use std::{
     process::{Child, Stdio},
 };
 
-use containerd::Containerd;
-use fixture::{
-    Kubectl, Server, import_busybox, newest_kubectl,
-    objects::{list_job_pods, terminated_state},
-    text,
-};
-use host::{boot, piecework};
 use libtest_mimic::{Arguments, Trial};
 use nix::{
     sys::signal::{Signal, kill},
     unistd::Pid,
+};
+use piecework_fixture::{
+    Kubectl, Server, busybox_layout,
+    containerd::Containerd,
+    host::{boot, piecework},
+    import_busybox, newest_kubectl,
+    objects::{list_job_pods, terminated_state},
+    repository, text,
 };
 use piecework_harness::{Requirement, guard};
 
@@ -40,7 +35,7 @@ fn main() {
     let trial = |name: &str, test: fn(&Path)| {
         let run = move || {
             // May download a package, which needs the real network.
-            fixture::busybox_layout();
+            busybox_layout();
             test(tempfile::Builder::new().prefix("piecework-test-").tempdir().unwrap().path());
             Ok(())
         };
@@ -235,8 +230,7 @@ fn start_cases(k: &Kubectl, names: &[&str], adapt: impl Fn(&str, String) -> Stri
     for name in names {
         k.apply(&adapt(
             name,
-            fs::read_to_string(fixture::repository().join(format!("tests/cases/{name}.yaml")))
-                .unwrap(),
+            fs::read_to_string(repository().join(format!("tests/cases/{name}.yaml"))).unwrap(),
         ));
     }
     for (name, container, ready) in [

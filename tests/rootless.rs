@@ -2,8 +2,6 @@
 //! without subordinate IDs.
 #![allow(clippy::unwrap_used)]
 
-mod fixture;
-
 use std::{
     fs,
     io::{BufRead, BufReader, Read, Write},
@@ -12,7 +10,9 @@ use std::{
     process::{Command, Output, Stdio},
 };
 
-use fixture::{Kubectl, Server, busybox_layout, job, newest_kubectl, text};
+use piecework_fixture::{
+    Kubectl, Server, busybox_layout, copy_program, job, newest_kubectl, repository, text, usage,
+};
 use piecework_harness::{host_test, main};
 use tempfile::TempDir;
 
@@ -31,7 +31,7 @@ impl RootlessEnv {
         fs::set_permissions(path, fs::Permissions::from_mode(0o755)).unwrap();
         fs::write(path.join("ids"), subuid).unwrap();
         let program = path.join("piecework");
-        fixture::copy_program(&program);
+        copy_program(&program);
         fs::create_dir(path.join("home")).unwrap();
         fs::create_dir(path.join("tun")).unwrap();
         chown(path.join("home"), Some(USER), Some(USER)).unwrap();
@@ -68,7 +68,7 @@ impl RootlessEnv {
         let mut command = Command::new("unshare");
         command
             .args(["--mount", "--propagation=private"])
-            .arg(fixture::repository().join("tests/fixture/unprivileged-user"));
+            .arg(repository().join("testing/fixture/unprivileged-user"));
         command.arg(self.path()).arg(self.path().join("piecework")).args(arguments);
         command
             .env("HOME", self.path().join("home"))
@@ -209,7 +209,7 @@ fn rootless_server_runs_containers_across_a_restart() {
     let mut server = start();
     let kubectl = Kubectl::new(&newest_kubectl(), &server, "default");
     let pod = kubectl.jsonpath(&["pods", "-l", "job-name=user"], "{.items[*].metadata.name}");
-    fixture::usage::wait_for_usage(&kubectl, &pod, |usage| {
+    usage::wait_for_usage(&kubectl, &pod, |usage| {
         usage.cpu_nanocores > 0 && usage.memory_bytes > 0
     });
     // The container may exit and kill `touch` before it reports success.
@@ -316,7 +316,7 @@ fn uses_a_delegated_cgroup() {
 #[host_test(Root, Program("newuidmap"), Program("slirp4netns"))]
 fn rootless_containers_pass_the_container_cases() {
     let env = RootlessEnv::new("nobody:200000:65536\n");
-    let cases = fixture::repository().join("tests/cases/containers");
+    let cases = repository().join("tests/cases/containers");
     let layout = env.path().join("with-volume");
     let built = Command::new(cases.join("with-volume-image")).arg(&layout).output().unwrap();
     assert!(built.status.success(), "{}", text(&built));
@@ -374,7 +374,7 @@ fn host_programs_write_files_as_the_caller() {
 #[host_test(Root)]
 fn rootless_containers_get_allocated_devices() {
     let env = RootlessEnv::new("");
-    let spec = fixture::repository().join("tests/sharing/specs/nvidia.yaml");
+    let spec = repository().join("tests/sharing/specs/nvidia.yaml");
     fs::copy(spec, env.path().join("nvidia.yaml")).unwrap();
     let script = "ls /dev/nvidia*; head -c 3 /dev/nvidia0 | wc -c; test -s /opt/driver/*.so.1";
     let output = env

@@ -1,8 +1,6 @@
 //! Tests the exit codes and output of `piecework run`, which needs no server.
 #![allow(clippy::unwrap_used)]
 
-mod fixture;
-
 use std::{
     fs,
     io::{BufRead, BufReader, Read},
@@ -10,8 +8,8 @@ use std::{
     process::{Child, Command, Output, Stdio},
 };
 
-use fixture::{PIECEWORK, import_busybox, job, text, with_host_path};
 use nix::{sys::signal::Signal, unistd::Pid};
+use piecework_fixture::{binary_path, import_busybox, job, text, with_host_path};
 use piecework_harness::{host_test, main};
 
 struct RunEnv {
@@ -28,7 +26,7 @@ impl RunEnv {
     fn command(&self, manifest: &str) -> Command {
         let file = self.directory.path().join("job.yaml");
         fs::write(&file, manifest).unwrap();
-        let mut command = Command::new(PIECEWORK);
+        let mut command = Command::new(binary_path());
         command
             .arg("run")
             .arg(file)

@@ -1,8 +1,6 @@
 //! Tests the server process: startup errors, authentication and crash recovery.
 #![allow(clippy::unwrap_used)]
 
-mod fixture;
-
 use std::{
     fs,
     io::{BufRead, BufReader},
@@ -12,8 +10,9 @@ use std::{
     process::{Command, Stdio},
 };
 
-use fixture::{
-    Kubectl, PIECEWORK, Server, import_busybox, job, newest_kubectl, text, with_host_path,
+use piecework_fixture::{
+    Kubectl, Server, binary_path, copy_program, import_busybox, job, newest_kubectl, text,
+    with_host_path,
 };
 use piecework_harness::{host_test, main};
 use piecework_runtime::linux::state::checksum;
@@ -24,8 +23,8 @@ fn expect_startup_error(arguments: &[&str], uid: Option<u32>) -> String {
     let programs = world_writable_tempdir();
     let program = programs.path().join("piecework");
     match uid {
-        Some(_) => fixture::copy_program(&program),
-        None => std::os::unix::fs::symlink(PIECEWORK, &program).unwrap(),
+        Some(_) => copy_program(&program),
+        None => std::os::unix::fs::symlink(binary_path(), &program).unwrap(),
     }
     let mut command = Command::new(program);
     command.arg("server").args(arguments).stdin(Stdio::null());
@@ -103,7 +102,7 @@ fn reports_read_only_data_directory() {
     let script =
         r#"mount --bind -o ro "$1" "$1" && exec "$0" server --listen 127.0.0.1:0 --data-dir "$1""#;
     let output = Command::new("unshare")
-        .args(["--mount", "sh", "-c", script, PIECEWORK])
+        .args(["--mount", "sh", "-c", script, binary_path()])
         .arg(&data)
         .output()
         .unwrap();
@@ -136,7 +135,7 @@ fn data_directory_keeps_its_node_name() {
     let k = Kubectl::new(&newest_kubectl(), &server, "default");
     k.apply(&job("done", "", "Never", "echo kept"));
     k.wait("condition=complete", "job/done");
-    let second = Command::new(PIECEWORK)
+    let second = Command::new(binary_path())
         .args(["agent", "--server", &server.url, "--data-dir"])
         .arg(&data)
         .output()
@@ -183,7 +182,7 @@ fn client_commands_find_the_server() {
         (existing.clone(), "http://proxy.example:3128"),
         (format!("/nonexistent/first:{existing}"), ""),
     ] {
-        let mut command = Command::new(PIECEWORK);
+        let mut command = Command::new(binary_path());
         command
             .args(["get", "namespace", "default", "-o", "name"])
             .env("KUBECONFIG", &kubeconfig)
@@ -195,7 +194,7 @@ fn client_commands_find_the_server() {
             "{kubeconfig} {proxy}: {}",
             text(&output)
         );
-        let output = Command::new(PIECEWORK)
+        let output = Command::new(binary_path())
             .args(["token", "create"])
             .env("KUBECONFIG", &kubeconfig)
             .output()
@@ -221,7 +220,7 @@ fn client_commands_report_a_full_store() {
         )
     };
     fs::write(&manifest, ["a", "b", "c", "too-many"].map(map).concat()).unwrap();
-    let output = Command::new(PIECEWORK)
+    let output = Command::new(binary_path())
         .args(["apply", "-f"])
         .arg(manifest)
         .env("KUBECONFIG", server.kubeconfig())
@@ -246,7 +245,7 @@ fn client_commands_report_a_full_store() {
 fn a_missing_kubeconfig_is_named() {
     let programs = world_writable_tempdir();
     let program = programs.path().join("piecework");
-    fixture::copy_program(&program);
+    copy_program(&program);
     let mut command = Command::new(program);
     command
         .args(["get", "jobs"])
@@ -273,7 +272,7 @@ fn handles_write_errors_on_stdout() {
         [(vec!["kubeconfig"], 1, 1), (vec!["store", "backup", backup.to_str().unwrap()], 0, 0)]
     {
         let full = fs::OpenOptions::new().write(true).open("/dev/full").unwrap();
-        let output = Command::new(PIECEWORK)
+        let output = Command::new(binary_path())
             .args(&arguments)
             .arg("--data-dir")
             .arg(&data)
@@ -552,7 +551,7 @@ fn issued_kubeconfig_is_subject_to_rbac() {
     let directory = tempfile::Builder::new().prefix("piecework-test-").tempdir().unwrap();
     let data = directory.path().join("data");
     let create_kubeconfig = |arguments: &[&str]| {
-        let output = Command::new(PIECEWORK)
+        let output = Command::new(binary_path())
             .arg("kubeconfig")
             .args(arguments)
             .arg("--data-dir")

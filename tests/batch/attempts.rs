@@ -2,13 +2,13 @@
 
 use std::fs;
 
+use piecework_fixture::{
+    Kubectl, Server, import_busybox, job, newest_kubectl,
+    objects::{list_attempts, wait_for_attempts},
+    with_host_path,
+};
 use piecework_harness::host_test;
 use serde_json::{Value, json};
-
-use crate::fixture::{
-    self, Kubectl, Server, job, newest_kubectl,
-    objects::{list_attempts, wait_for_attempts},
-};
 
 fn start() -> (Server, Kubectl) {
     let server = Server::start();
@@ -34,7 +34,7 @@ fn failed_on_failure_job_keeps_every_attempt() {
     let manifest = job("flaky", "  backoffLimit: 2\n", "OnFailure", script);
     // The Job can fail as soon as the last attempt starts, which must still exit by itself.
     let manifest = manifest.replace("GracePeriodSeconds: 1", "GracePeriodSeconds: 60");
-    k.apply(&fixture::with_host_path(shared.path(), "/shared", &manifest));
+    k.apply(&with_host_path(shared.path(), "/shared", &manifest));
     k.wait("condition=failed", "job/flaky");
     k.ok(&["delete", "job/flaky", "--cascade=foreground"]);
     assert_eq!(
@@ -116,7 +116,7 @@ fn stopped_and_unstarted_containers_are_reported() {
 fn pod_removed_while_the_agent_is_down_is_reported() {
     let directory = tempfile::Builder::new().prefix("piecework-test-").tempdir().unwrap();
     let [data, go] = ["data", "go"].map(|name| directory.path().join(name));
-    fixture::import_busybox(&data);
+    import_busybox(&data);
     nix::unistd::mkfifo(&go, nix::sys::stat::Mode::S_IRWXU).unwrap();
     let start = |arguments: &[&str]| {
         let server = Server::start_in(&data, arguments);
@@ -124,7 +124,7 @@ fn pod_removed_while_the_agent_is_down_is_reported() {
     };
     let (k, mut server) = start(&[]);
     let manifest = job("orphan", "  backoffLimit: 0\n", "Never", "cat /shared/go; exit 5");
-    k.apply(&fixture::with_host_path(directory.path(), "/shared", &manifest));
+    k.apply(&with_host_path(directory.path(), "/shared", &manifest));
     k.wait("jsonpath={.status.ready}=1", "job/orphan");
     server.kill();
     fs::write(go, "result\n").unwrap();

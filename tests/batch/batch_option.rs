@@ -7,13 +7,11 @@ use std::{
     process::Stdio,
 };
 
+use piecework_fixture::{Kubectl, Server, newest_kubectl};
 use piecework_harness::host_test;
 use serde_json::Value;
 
-use crate::{
-    fixture::{Kubectl, Server, newest_kubectl},
-    run::{Workspace, sort_lines},
-};
+use crate::run::{Workspace, sort_lines};
 
 #[host_test(Root)]
 fn each_item_has_its_own_exit_code_output_and_rerun() {

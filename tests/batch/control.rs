@@ -6,12 +6,12 @@ use std::{
     process::{Command, Stdio},
 };
 
+use piecework_fixture::{
+    Kubectl, Server, binary_path, import_busybox, job, newest_kubectl, objects::wait_for_record,
+    text,
+};
 use piecework_harness::host_test;
 use tempfile::TempDir;
-
-use crate::fixture::{
-    Kubectl, PIECEWORK, Server, import_busybox, job, newest_kubectl, objects::wait_for_record, text,
-};
 
 /// A server in `./data` of a temporary home directory.
 struct Workspace {
@@ -30,7 +30,7 @@ impl Workspace {
     }
 
     fn command(&self, line: &str) -> Command {
-        let mut command = Command::new(PIECEWORK);
+        let mut command = Command::new(binary_path());
         let (verb, rest) = line.split_once(' ').unwrap();
         command.args([verb, "--data-dir", "data"]).args(rest.split(' ')).current_dir(&self.home);
         command.env("HOME", self.home.path()).env_remove("KUBECONFIG");

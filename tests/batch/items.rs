@@ -1,9 +1,10 @@
 //! Tests items, dependencies and cancellation with kubectl and plain manifests.
 
+use piecework_fixture::{
+    Kubectl, Server, import_busybox, job, newest_kubectl, objects::wait_for_record, text,
+};
 use piecework_harness::host_test;
 use serde_json::json;
-
-use crate::fixture::{Kubectl, Server, job, newest_kubectl, objects::wait_for_record, text};
 
 const TWO_ITEMS: &str = "  completionMode: Indexed\n  completions: 2\n  parallelism: 2\n";
 
@@ -72,7 +73,7 @@ fn dependencies_and_cancellation_decide_which_jobs_run() {
     // The controller must not see half of the cycle, however slowly the Jobs are created.
     let directory = tempfile::tempdir().unwrap();
     let data = directory.path().join("data");
-    crate::fixture::import_busybox(&data);
+    import_busybox(&data);
     let mut server = Server::start_in(&data, &["--no-controllers", "--no-agent"]);
     let manifests = [
         job("train", "", "Never", "sleep 1000"),
@@ -109,7 +110,7 @@ fn dependencies_and_cancellation_decide_which_jobs_run() {
 fn dependency_removed_by_ttl_counts_after_a_restart() {
     let directory = tempfile::tempdir().unwrap();
     let data = directory.path().join("data");
-    crate::fixture::import_busybox(&data);
+    import_busybox(&data);
     let mut server = Server::start_in(&data, &[]);
     let k = connect(&server);
     k.apply(&job("prepare", "  ttlSecondsAfterFinished: 0\n", "Never", "true"));

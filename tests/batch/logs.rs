@@ -5,12 +5,12 @@ use std::{
     process::Stdio,
 };
 
+use piecework_fixture::{
+    Kubectl, Server, binary_path, import_busybox, job, newest_kubectl, objects::wait_for_record,
+    text,
+};
 use piecework_harness::host_test;
 use serde_json::Value;
-
-use crate::fixture::{
-    Kubectl, PIECEWORK, Server, import_busybox, job, newest_kubectl, objects::wait_for_record, text,
-};
 
 const THREE_ITEMS: &str =
     "  completionMode: Indexed\n  completions: 3\n  parallelism: 3\n  backoffLimitPerIndex: 0\n";
@@ -21,7 +21,7 @@ fn with_server(arguments: &[&str], test: impl FnOnce(&Kubectl, &Kubectl)) {
     import_busybox(data.path());
     let mut server = Server::start_in(data.path(), arguments);
     let [kubectl, mut cli] = [(); 2].map(|()| Kubectl::new(&newest_kubectl(), &server, "default"));
-    cli.program = PIECEWORK.into();
+    cli.program = binary_path().into();
     test(&kubectl, &cli);
     server.stop();
 }

@@ -4,11 +4,6 @@
 mod attempts;
 mod batch_option;
 mod control;
-#[path = "../fixture/etcd.rs"]
-#[allow(dead_code)]
-mod etcd_fixture;
-#[path = "../fixture/mod.rs"]
-mod fixture;
 mod items;
 mod logs;
 mod names;

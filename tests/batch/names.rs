@@ -7,13 +7,11 @@ use std::{
     process::{Command, Stdio},
 };
 
+use piecework_fixture::{Kubectl, Server, binary_path, import_busybox, job, newest_kubectl};
 use piecework_harness::host_test;
 use tempfile::TempDir;
 
-use crate::{
-    control::expect,
-    fixture::{Kubectl, PIECEWORK, Server, import_busybox, job, newest_kubectl},
-};
+use crate::control::expect;
 
 const LOCAL: &str = "in the local history";
 
@@ -41,7 +39,7 @@ impl User {
     }
 
     fn command(&self, line: &str) -> Command {
-        let mut command = Command::new(PIECEWORK);
+        let mut command = Command::new(binary_path());
         command.args(shlex::split(line).unwrap()).current_dir(&self.home).stdin(Stdio::null());
         command.env("HOME", self.home.path()).env("PIECEWORK_DATA_DIR", self.path("data"));
         command.env_remove("KUBECONFIG");

@@ -9,13 +9,12 @@ use std::{
 };
 
 use piecework_controllers::limits::WEBHOOK_WORKERS;
+use piecework_fixture::{
+    Kubectl, Server, binary_path, import_busybox, newest_kubectl, objects::list_job_pods,
+    repository, text,
+};
 use piecework_harness::host_test;
 use serde_json::{Value, json};
-
-use crate::fixture::{
-    Kubectl, PIECEWORK, Server, import_busybox, newest_kubectl, objects::list_job_pods, repository,
-    text,
-};
 
 const KEY: &str = "whsec_cGllY2V3b3JrIHRlc3Qga2V5IDAxMjM0NTY3ODk=";
 
@@ -221,7 +220,7 @@ fn run_waits_for_its_webhook() {
     fs::write(directory.path().join("key"), KEY).unwrap();
     receiver.respond(503);
     receiver.respond(204);
-    let output = Command::new(PIECEWORK)
+    let output = Command::new(binary_path())
         .current_dir(directory.path())
         .args(["run", "job.json", "--webhook-secret-file=key", "--webhook-allow", &receiver.origin])
         .arg("--data-dir")

@@ -6,14 +6,13 @@ use std::{
     process::Command,
 };
 
-use piecework_harness::host_test;
-use serde_json::Value;
-use tempfile::TempDir;
-
-use crate::fixture::{
+use piecework_fixture::{
     Kubectl, Server, find_kubectls, import_busybox, job, newest_kubectl, objects::wait_for_record,
     text,
 };
+use piecework_harness::host_test;
+use serde_json::Value;
+use tempfile::TempDir;
 
 const RECORDS: &str = "/apis/piecework.dev/v1/namespaces/default/jobrecords";
 

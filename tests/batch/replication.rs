@@ -4,15 +4,12 @@ use nix::{
     sys::signal::{Signal, kill},
     unistd::Pid,
 };
+use piecework_fixture::{
+    Kubectl, Server, etcd::Etcd, import_busybox, job, newest_kubectl, objects::wait_for_record,
+    text,
+};
 use piecework_harness::host_test;
 use serde_json::Value;
-
-use crate::{
-    etcd_fixture::Etcd,
-    fixture::{
-        Kubectl, Server, import_busybox, job, newest_kubectl, objects::wait_for_record, text,
-    },
-};
 
 const RECORDS: &str = "/apis/piecework.dev/v1/namespaces/default/jobrecords";
 

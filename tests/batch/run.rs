@@ -8,14 +8,13 @@ use std::{
 };
 
 use nix::{sys::signal, unistd::Pid};
-use piecework_harness::host_test;
-
-use crate::fixture::{
-    Kubectl, PIECEWORK, Server, import_busybox, job, newest_kubectl,
+use piecework_fixture::{
+    Kubectl, Server, binary_path, import_busybox, job, newest_kubectl,
     objects::{list_attempts, wait_for_record},
     text,
     usage::poll_output,
 };
+use piecework_harness::host_test;
 
 /// A working directory and a data directory.
 pub struct Workspace {
@@ -44,7 +43,11 @@ impl Workspace {
     pub fn command(&self, line: &str) -> Command {
         let (verb, rest) = line.split_once(' ').unwrap();
         let mut command = Command::new("sh");
-        command.args(["-c", &format!("exec \"$0\" {verb} --data-dir ../data {rest}"), PIECEWORK]);
+        command.args([
+            "-c",
+            &format!("exec \"$0\" {verb} --data-dir ../data {rest}"),
+            binary_path(),
+        ]);
         command.current_dir(self.path("work")).env_remove("KUBECONFIG").stdin(Stdio::null());
         command
     }

@@ -2,10 +2,9 @@
 
 use std::fs;
 
+use piecework_fixture::{Kubectl, Server, import_busybox, newest_kubectl, objects::list_attempts};
 use piecework_harness::host_test;
 use serde_json::{Value, json};
-
-use crate::fixture::{self, Kubectl, Server, newest_kubectl, objects::list_attempts};
 
 const PROGRESS: &str = r#"{.status.conditions[?(@.type=="piecework.dev/BatchProgress")].message}"#;
 
@@ -122,7 +121,7 @@ fn items_behave_as_in_their_own_containers() {
 fn batch_survives_an_agent_restart_and_stops_with_its_pod() {
     let directory = tempfile::Builder::new().prefix("piecework-test-").tempdir().unwrap();
     let [data, go, runs] = ["data", "go", "runs"].map(|name| directory.path().join(name));
-    fixture::import_busybox(&data);
+    import_busybox(&data);
     nix::unistd::mkfifo(&go, nix::sys::stat::Mode::S_IRWXU).unwrap();
     let start = || {
         let server = Server::start_in(&data, &[]);

@@ -7,18 +7,8 @@
 #![allow(clippy::unwrap_used)]
 
 mod balancer;
-#[path = "../fixture/etcd_certificates.rs"]
-mod etcd_certificates;
-#[path = "../fixture/etcd.rs"]
-#[allow(dead_code)]
-mod etcd_fixture;
 mod failures;
-#[path = "../fixture/mod.rs"]
-mod fixture;
 mod load;
-#[path = "../fixture/network.rs"]
-#[allow(dead_code)]
-mod network;
 mod observer;
 mod registers;
 mod topology;
@@ -26,6 +16,7 @@ mod topology;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use libtest_mimic::{Arguments, Trial};
+use piecework_fixture::{busybox_layout, network};
 use piecework_harness::{Requirement, guard};
 use tokio::{runtime::Runtime, sync::watch};
 use topology::Topology;
@@ -38,7 +29,7 @@ fn main() {
     if Requirement::Root.is_met() && !arguments.list {
         // Build the image first, since it may need a download. The namespace must be entered while
         // the process is single-threaded.
-        fixture::busybox_layout();
+        busybox_layout();
         network::enter_own_network();
     }
     // The schedules share one cluster, so they run serially.

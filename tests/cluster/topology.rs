@@ -15,18 +15,17 @@ use nix::{
     sys::signal::{Signal, kill},
     unistd::Pid,
 };
+use piecework_fixture::{
+    binary_path,
+    etcd::{MemberTls, build_member_arguments},
+    etcd_certificates::write_certificates,
+    network::{SWITCH, TestHost, create_token, run_with_timeout},
+};
 use piecework_store::{EtcdOptions, EtcdStore, etcd::EtcdTls};
 use tempfile::TempDir;
 use tokio::{net::TcpListener, sync::watch};
 
-use crate::{
-    balancer,
-    etcd_certificates::write_certificates,
-    etcd_fixture::{MemberTls, build_member_arguments},
-    failures::Failure,
-    fixture::PIECEWORK,
-    network::{SWITCH, TestHost, create_token, run_with_timeout},
-};
+use crate::{balancer, failures::Failure};
 
 /// Number of hosts with a server and an etcd member.
 pub const SERVERS: usize = 3;
@@ -227,7 +226,7 @@ impl ControlPlaneHost {
     /// Starts the server and waits until it is ready.
     fn start_server(&mut self) {
         let log = fs::OpenOptions::new().create(true).append(true).open(self.log_path()).unwrap();
-        let mut command = self.host.command(PIECEWORK);
+        let mut command = self.host.command(binary_path());
         let mut server = command
             .args(&self.server_arguments)
             .stdin(Stdio::null())

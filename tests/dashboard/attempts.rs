@@ -5,14 +5,12 @@ use std::{
     io::{self, BufRead},
 };
 
+use piecework_fixture::{Kubectl, Server, import_busybox, job, newest_kubectl, with_host_path};
 use piecework_harness::host_test;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use crate::{
-    fixture::{Kubectl, Server, import_busybox, job, newest_kubectl, with_host_path},
-    gateway::Session,
-};
+use crate::gateway::Session;
 
 const JOB: &str = "namespaces/default/jobs/a";
 

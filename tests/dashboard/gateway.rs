@@ -9,13 +9,13 @@ use std::{
     process::{Child, ChildStdout, Command, Stdio},
 };
 
+use piecework_fixture::{
+    Kubectl, Server, binary_path, import_busybox, job, newest_kubectl, objects::wait_for_record,
+    text, wrap_in_terminal,
+};
 use piecework_harness::host_test;
 use serde_json::{Value, json};
 use tempfile::TempDir;
-
-use crate::fixture::{
-    self, Kubectl, PIECEWORK, Server, job, newest_kubectl, objects::wait_for_record, text,
-};
 
 pub struct Reply {
     pub status: u16,
@@ -128,7 +128,7 @@ fn format_login(link: &str) -> String {
 }
 
 pub fn build_command(subcommand: &str, data: &Path) -> Command {
-    let mut command = Command::new(PIECEWORK);
+    let mut command = Command::new(binary_path());
     command.args([subcommand, "--data-dir"]).arg(data).env("KUBECONFIG", "");
     command
 }
@@ -281,8 +281,9 @@ fn viewer_cannot_change_anything() {
     let issued = build_command("kubeconfig", &server.data).arg("--user=viewer").output().unwrap();
     let file = directory.path().join("viewer");
     fs::write(&file, issued.stdout).unwrap();
-    let ui =
-        Session::start(Command::new(PIECEWORK).args(["ui", "--print-url"]).env("KUBECONFIG", file));
+    let ui = Session::start(
+        Command::new(binary_path()).args(["ui", "--print-url"]).env("KUBECONFIG", file),
+    );
     let session = ui.get("session").body;
     assert_eq!((&session["user"], &session["namespaces"]), (&json!("viewer"), &json!(["default"])));
     assert_eq!(ui.count_permissions(), 0);
@@ -308,7 +309,7 @@ fn follows_the_server_to_a_new_port() {
 fn shows_a_run_and_then_its_history() {
     let directory = tempfile::tempdir().unwrap();
     let data = directory.path().join("data");
-    fixture::import_busybox(&data);
+    import_busybox(&data);
     let build_run = |command: &[&str]| {
         let mut run = build_command("run", &data);
         run.args(["--ui", "--print-url", "--image=busybox", "--"]).args(command);
@@ -319,7 +320,7 @@ fn shows_a_run_and_then_its_history() {
     assert!(text(&piped).contains("`piecework ui --data-dir"), "{}", text(&piped));
 
     // Unlike dash, bash survives a Ctrl-C that its child handles.
-    let mut terminal = fixture::wrap_in_terminal(&build_run(&["false"]));
+    let mut terminal = wrap_in_terminal(&build_run(&["false"]));
     let mut ui = Session::start(terminal.env("SHELL", "/bin/bash"));
     ui.read_until("The run has ended");
     assert_eq!(ui.get("session").body["mode"], "run");

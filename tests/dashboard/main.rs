@@ -2,8 +2,6 @@
 #![allow(clippy::unwrap_used)]
 
 mod attempts;
-#[path = "../fixture/mod.rs"]
-mod fixture;
 mod gateway;
 mod metrics;
 mod views;

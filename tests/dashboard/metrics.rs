@@ -2,13 +2,12 @@
 
 use std::{net::TcpListener, process::Command};
 
-use piecework_harness::host_test;
-use serde_json::{Value, json};
-
-use crate::fixture::{
-    Kubectl, PIECEWORK, Server, find_kubectls, job, newest_kubectl, text,
+use piecework_fixture::{
+    Kubectl, Server, binary_path, find_kubectls, job, newest_kubectl, text,
     usage::{poll_output, wait_for_usage},
 };
+use piecework_harness::host_test;
+use serde_json::{Value, json};
 
 const MEBIBYTE: u64 = 1 << 20;
 
@@ -62,7 +61,7 @@ fn top_shows_what_containers_use() {
     assert!(k.fails(&["delete", "podmetrics", &busy]).contains("MethodNotAllowed"));
 
     let top = |line: &str| {
-        let mut command = Command::new(PIECEWORK);
+        let mut command = Command::new(binary_path());
         command.arg("top").args(split(line)).env("KUBECONFIG", server.kubeconfig());
         command
     };

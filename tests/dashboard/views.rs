@@ -6,13 +6,11 @@ use std::{
     time::{Duration, Instant},
 };
 
+use piecework_fixture::{Kubectl, Server, binary_path, job, newest_kubectl, text};
 use piecework_harness::host_test;
 use serde_json::{Value, json};
 
-use crate::{
-    fixture::{Kubectl, PIECEWORK, Server, job, newest_kubectl, text},
-    gateway::{Session, build_command, start_server},
-};
+use crate::gateway::{Session, build_command, start_server};
 
 const JOBS: &str = "namespaces/default/jobs";
 
@@ -126,8 +124,9 @@ fn viewer_without_history_gets_warnings_until_access_is_revoked() {
     let issued = build_command("kubeconfig", &server.data).arg("--user=viewer").output().unwrap();
     let file = directory.path().join("viewer");
     fs::write(&file, issued.stdout).unwrap();
-    let ui =
-        Session::start(Command::new(PIECEWORK).args(["ui", "--print-url"]).env("KUBECONFIG", file));
+    let ui = Session::start(
+        Command::new(binary_path()).args(["ui", "--print-url"]).env("KUBECONFIG", file),
+    );
 
     let list = wait_for(&ui, "jobs", json!({"jobs": [{"name": "a"}]}));
     let warnings = list["warnings"].to_string();

@@ -7,9 +7,8 @@ use std::{
     process::{Command, Output, Stdio},
 };
 
+use piecework_fixture::{binary_path, copy_program, import_busybox, repository, text};
 use piecework_harness::host_test;
-
-use crate::fixture::{PIECEWORK, copy_program, import_busybox, repository, text};
 
 /// A working directory with the manifest `m.yaml`, the env file `env` and a data directory.
 pub struct Case(tempfile::TempDir);
@@ -41,7 +40,7 @@ impl Case {
 
     /// Runs the manifest without importing an image.
     pub fn invoke(&self, flags: &str) -> Output {
-        self.build_command(Path::new(PIECEWORK), flags).output().unwrap()
+        self.build_command(Path::new(binary_path()), flags).output().unwrap()
     }
 
     pub fn run(&self, flags: &str) -> Output {

@@ -1,9 +1,8 @@
 //! Deployments, ReplicaSets and ReplicationControllers on real containers, through kubectl.
 
+use piecework_fixture::{Kubectl, Server, newest_kubectl};
 use piecework_harness::host_test;
 use serde_json::{Value, json};
-
-use crate::fixture::{Kubectl, Server, newest_kubectl};
 
 const WEB: &str = "deployment/web";
 

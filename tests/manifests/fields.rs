@@ -3,10 +3,9 @@
 
 use std::{fs, os::unix::fs::MetadataExt};
 
+use piecework_fixture::{Kubectl, Server, import_busybox, newest_kubectl, text};
 use piecework_harness::host_test;
 use serde_json::{Value, json};
-
-use crate::fixture::{Kubectl, Server, import_busybox, newest_kubectl, text};
 
 /// Builds a Pod that idles, with the given additions to its spec and its container.
 fn build_pod(name: &str, mut spec: Value, mut container: Value) -> String {

@@ -2,9 +2,8 @@
 
 use std::{path::Path, process::Command};
 
+use piecework_fixture::{Kubectl, Server, has_kubernetes, newest_kubectl, repository, text};
 use piecework_harness::host_test;
-
-use crate::fixture::{Kubectl, Server, has_kubernetes, newest_kubectl, repository, text};
 
 /// Runs Helm in `directory`, asserts success and returns its output.
 #[track_caller]

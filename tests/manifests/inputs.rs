@@ -11,9 +11,8 @@ use nix::{
     sys::signal::{Signal, kill},
     unistd::Pid,
 };
+use piecework_fixture::{Kubectl, Server, binary_path, import_busybox, job, newest_kubectl, text};
 use piecework_harness::host_test;
-
-use crate::fixture::{Kubectl, PIECEWORK, Server, import_busybox, job, newest_kubectl, text};
 
 const SERVE: &str = "echo served > /tmp/index.html; exec httpd -f -p 8080 -h /tmp";
 
@@ -34,7 +33,7 @@ impl Project {
     }
 
     fn command(&self, arguments: &[&str]) -> Command {
-        let mut command = Command::new(PIECEWORK);
+        let mut command = Command::new(binary_path());
         command.args(arguments).arg("--data-dir").arg(self.0.path().join("data"));
         command.current_dir(self.0.path()).env_remove("KUBECONFIG").stdin(Stdio::null());
         command
@@ -149,7 +148,7 @@ fn an_interrupted_run_removes_only_its_own_services_and_submit_rejects_stages() 
         ],
     );
     let command = |arguments: &[&str]| {
-        let mut command = Command::new(PIECEWORK);
+        let mut command = Command::new(binary_path());
         command.args(arguments).args(["-n", "inputs"]).arg(project.0.path().join("all.yaml"));
         command.env("KUBECONFIG", server.kubeconfig());
         command.stdout(Stdio::piped()).stderr(Stdio::piped());
@@ -199,7 +198,7 @@ fn urls_are_downloaded_with_redirects_and_through_a_proxy() {
         }
     });
     let run = |urls: &[String]| {
-        let mut command = Command::new(PIECEWORK);
+        let mut command = Command::new(binary_path());
         command.args(["run", "--dry-run"]).args(urls).env_clear();
         command.env("http_proxy", &base).env("no_proxy", "127.0.0.1").output().unwrap()
     };

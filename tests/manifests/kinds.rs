@@ -1,9 +1,8 @@
 //! Tests the kinds that accompany workloads in charts, with kubectl and without containers.
 
+use piecework_fixture::{Kubectl, Server, job, newest_kubectl, text};
 use piecework_harness::host_test;
 use serde_json::{Value, json};
-
-use crate::fixture::{Kubectl, Server, job, newest_kubectl, text};
 
 fn with_server(flag: &str, check: impl FnOnce(&Kubectl)) {
     let directory = tempfile::tempdir().unwrap();

@@ -4,12 +4,7 @@
 mod blockers;
 mod cases;
 mod deployments;
-#[path = "../fixture/etcd.rs"]
-#[allow(dead_code)]
-mod etcd_fixture;
 mod fields;
-#[path = "../fixture/mod.rs"]
-mod fixture;
 mod helm;
 mod inputs;
 mod kinds;

@@ -5,10 +5,9 @@
 
 use std::{fs, net::Ipv4Addr, os::unix::fs::PermissionsExt, process::Command};
 
+use piecework_fixture::{Kubectl, Server, binary_path, import_busybox, newest_kubectl, text};
 use piecework_harness::host_test;
 use serde_json::{Value, json};
-
-use crate::fixture::{Kubectl, Server, import_busybox, newest_kubectl, text};
 
 /// Shell functions that take an address and a port.
 const PRELUDE: &str = r#"
@@ -212,7 +211,7 @@ fn selected_pods_do_not_start_without_enforcement() {
         );
         fs::write(&nft, script).unwrap();
         fs::set_permissions(&nft, fs::Permissions::from_mode(0o755)).unwrap();
-        let mut command = Command::new(env!("CARGO_BIN_EXE_piecework"));
+        let mut command = Command::new(binary_path());
         let path = format!("{}:{}", directory.path().display(), std::env::var("PATH").unwrap());
         command.arg("server").env("PATH", path);
         let server = Server::launch(command, &data, "127.0.0.1:0", &[]);

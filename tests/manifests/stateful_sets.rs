@@ -5,11 +5,10 @@ use std::{
     process::{Command, Stdio},
 };
 
-use piecework_harness::host_test;
-
-use crate::fixture::{
-    Kubectl, PIECEWORK, Server, import_image, job, newest_kubectl, repository, text,
+use piecework_fixture::{
+    Kubectl, Server, binary_path, import_image, job, newest_kubectl, repository, text,
 };
+use piecework_harness::host_test;
 
 /// Each Pod appends its hostname and version to a file on its claim, and serves that file.
 const WEB: &str = r#"
@@ -96,7 +95,7 @@ fn orphans_are_adopted_and_claims_follow_the_retention_policy() {
 fn one_run_migrates_a_postgresql_database() {
     let data = tempfile::tempdir().unwrap();
     import_image(data.path(), "postgres-image");
-    let output = Command::new(PIECEWORK)
+    let output = Command::new(binary_path())
         .arg("run")
         .arg(repository().join("examples/database-migration/migration.yaml"))
         .arg("--data-dir")

@@ -2,9 +2,8 @@
 
 use std::process::Command;
 
+use piecework_fixture::{Kubectl, Server, binary_path, newest_kubectl, text};
 use piecework_harness::host_test;
-
-use crate::fixture::{Kubectl, PIECEWORK, Server, newest_kubectl, text};
 
 const SCRIPT: &str = "trap exit TERM; echo serving; httpd -f & wait";
 
@@ -13,7 +12,7 @@ fn commands_accept_workloads() {
     let server = Server::start();
     let kubectl = Kubectl::new(&newest_kubectl(), &server, "default");
     let piecework = |arguments: &[&str]| {
-        let mut command = Command::new(PIECEWORK);
+        let mut command = Command::new(binary_path());
         let output =
             command.env("KUBECONFIG", server.kubeconfig()).args(arguments).output().unwrap();
         assert!(output.status.success(), "{}", text(&output));

@@ -8,9 +8,10 @@ use std::{
     process::{Child, Command, Stdio},
 };
 
-use crate::{
-    fixture::{Kubectl, PIECEWORK, Server, busybox_layout, job, newest_kubectl, text},
+use piecework_fixture::{
+    Kubectl, Server, binary_path, busybox_layout, job,
     network::{SWITCH, TestHost, create_token, enter_own_network},
+    newest_kubectl, text,
 };
 
 /// Creates a certificate, the user `robot` with the password `secret`, and credential helpers.
@@ -137,7 +138,7 @@ fn write_docker_config(directory: &Path, config: &str) {
 fn check_image_pull(directory: &Path) {
     const PULLED: &str = "tool:1 pulled";
     let check = |environment: &[(&str, &str)], arguments: &str, expected: &str| {
-        let mut command = configure(Command::new(PIECEWORK), directory);
+        let mut command = configure(Command::new(binary_path()), directory);
         command
             .args(["image", "pull", "--data-dir", "data"])
             .args(arguments.replace("HOST", SWITCH).split(' '));
@@ -199,7 +200,7 @@ fn check_run_and_server(directory: &Path) {
     fs::write(&manifest, registry_job("plain", 5000)).unwrap();
     let mut command = configure(node.command("timeout"), directory);
     let output = command
-        .args(["120", PIECEWORK, "run", &insecure])
+        .args(["120", binary_path(), "run", &insecure])
         .arg(manifest)
         .arg("--data-dir")
         .arg(&node.data)
@@ -207,7 +208,7 @@ fn check_run_and_server(directory: &Path) {
         .unwrap();
     assert!(output.status.success(), "{}", text(&output));
 
-    let mut command = configure(node.command(PIECEWORK), directory);
+    let mut command = configure(node.command(binary_path()), directory);
     command.arg("server");
     let server =
         Server::launch(command, &node.data, &format!("{}:6443", node.address), &[&insecure]);

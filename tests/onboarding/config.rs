@@ -12,11 +12,12 @@ use nix::{
     sys::signal::{Signal, kill},
     unistd::Pid,
 };
+use piecework_fixture::{
+    binary_path, busybox_layout, copy_program, import_busybox, text, wrap_in_terminal,
+};
 use piecework_harness::host_test;
 use serde_json::Value;
 use tempfile::TempDir;
-
-use crate::fixture::{self, PIECEWORK, text, wrap_in_terminal};
 
 /// The UID and GID of `nobody`.
 const USER: u32 = 65_534;
@@ -28,10 +29,10 @@ impl Home {
     fn new() -> Self {
         let home = Self(tempfile::Builder::new().prefix("piecework-test-").tempdir().unwrap());
         chown(home.0.path(), Some(USER), Some(USER)).unwrap();
-        fixture::copy_program(&home.join("piecework"));
+        copy_program(&home.join("piecework"));
         let mut tar = Command::new("tar");
         tar.arg("-cf").arg(home.join("busybox.tar")).arg(".");
-        assert!(tar.current_dir(fixture::busybox_layout()).status().unwrap().success());
+        assert!(tar.current_dir(busybox_layout()).status().unwrap().success());
         home.ok("mkdir -p .config/piecework");
         home
     }
@@ -136,7 +137,7 @@ fn fatal_errors_are_json() {
         ("server --config /nonexistent", 2, "cannot read configuration file"),
         ("agent", 2, "--server"),
     ] {
-        let mut command = Command::new(PIECEWORK);
+        let mut command = Command::new(binary_path());
         command.args(args.split(' ')).env("PIECEWORK_LOG_FORMAT", "json").env("RUST_LOG", "off");
         let output = command.output().unwrap();
         assert_json_log(&String::from_utf8_lossy(&output.stderr), "ERROR", expected);
@@ -147,7 +148,7 @@ fn fatal_errors_are_json() {
 #[host_test(Root, Program("script"))]
 fn no_color_removes_styles_on_a_terminal() {
     let data = tempfile::Builder::new().prefix("piecework-test-").tempdir().unwrap();
-    fixture::import_busybox(data.path());
+    import_busybox(data.path());
     let is_style = |rest: &str| {
         rest.trim_start_matches(|c: char| c.is_ascii_digit() || c == ';').starts_with('m')
     };
@@ -159,7 +160,7 @@ fn no_color_removes_styles_on_a_terminal() {
         "run --image busybox -- true",
     ] {
         for no_color in ["", "1"] {
-            let mut command = Command::new(PIECEWORK);
+            let mut command = Command::new(binary_path());
             command.args(args.split(' ')).env("PIECEWORK_DATA_DIR", data.path());
             command.envs([("TERM", "xterm"), ("CLICOLOR_FORCE", "1"), ("NO_COLOR", no_color)]);
             let output = text(&wrap_in_terminal(&command).env_remove("RUST_LOG").output().unwrap());

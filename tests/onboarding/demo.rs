@@ -7,10 +7,9 @@ use std::{
     process::{Command, Output},
 };
 
+use piecework_fixture::{copy_program, repository, text};
 use piecework_harness::host_test;
 use tempfile::TempDir;
-
-use crate::fixture::{copy_program, repository, text};
 
 const BASIC_PROGRAMS: &str = "bash cat cut dirname grep head id mkdir mkfifo mktemp od readlink \
                               realpath rm sed setsid sort tail tee timeout";
@@ -51,7 +50,7 @@ impl Checkout {
         let search_path = format!("PATH=/root/bin:{}/bin", path.display());
         Command::new("unshare")
             .args(["--net", "--mount", "--propagation=private", "sh", "-ec", prepare, "sh"])
-            .arg(repository().join("tests/fixture/unprivileged-user"))
+            .arg(repository().join("testing/fixture/unprivileged-user"))
             .arg(path)
             .args(["env", "-i", "HOME=/nonexistent", &search_path])
             .args(command)

@@ -7,11 +7,10 @@ use std::{
 };
 
 use nix::sched::{CloneFlags, unshare};
+use piecework_fixture::{Server, copy_program, repository, text};
 use piecework_harness::host_test;
 use serde_json::Value;
 use tempfile::TempDir;
-
-use crate::fixture::{self, Server, text};
 
 const AS_NOBODY: &str = "./unprivileged-user \"$PWD\"";
 /// Runs a command as an ordinary user in a user namespace that allows no further ones.
@@ -30,8 +29,8 @@ impl TestHost {
         let host = Self { directory: tempfile::tempdir().unwrap() };
         let path = host.directory.path();
         fs::set_permissions(path, fs::Permissions::from_mode(0o755)).unwrap();
-        fixture::copy_program(&path.join("piecework"));
-        let script = fixture::repository().join("tests/fixture/unprivileged-user");
+        copy_program(&path.join("piecework"));
+        let script = repository().join("testing/fixture/unprivileged-user");
         std::os::unix::fs::symlink(script, path.join("unprivileged-user")).unwrap();
         host.run(
             "mount --make-rprivate /; mkdir home tun; mount -t tmpfs -o size=4G home home

@@ -2,10 +2,9 @@
 
 use std::{collections::BTreeSet, fs, io, process::Command};
 
+use piecework_fixture::{binary_path, repository, text};
 use piecework_harness::host_test;
 use tempfile::TempDir;
-
-use crate::fixture::{PIECEWORK, repository, text};
 
 fn run(command: &mut Command) -> String {
     let output = command.output().unwrap();
@@ -15,7 +14,7 @@ fn run(command: &mut Command) -> String {
 
 fn generate(kind: &str) -> TempDir {
     let directory = TempDir::new().unwrap();
-    run(Command::new(PIECEWORK).args(["generate", kind]).arg(directory.path()));
+    run(Command::new(binary_path()).args(["generate", kind]).arg(directory.path()));
     directory
 }
 
@@ -40,7 +39,7 @@ fn bash_completes_commands_flags_and_values() {
         ("top --sort-by m", "memory"),
     ] {
         let offered =
-            run(Command::new("bash").args(["-c", SCRIPT, PIECEWORK]).args(typed.split(' ')));
+            run(Command::new("bash").args(["-c", SCRIPT, binary_path()]).args(typed.split(' ')));
         assert_eq!(offered.trim(), expected, "{typed}");
     }
 }
@@ -50,11 +49,11 @@ fn completion_ignores_a_closed_pipe_but_reports_a_full_disk() {
     for shell in ["bash", "zsh", "fish", "elvish", "powershell"] {
         let (reader, writer) = io::pipe().unwrap();
         drop(reader);
-        run(Command::new(PIECEWORK).args(["completion", shell]).stdout(writer));
+        run(Command::new(binary_path()).args(["completion", shell]).stdout(writer));
     }
     let full = fs::File::options().write(true).open("/dev/full").unwrap();
     let output =
-        Command::new(PIECEWORK).args(["completion", "bash"]).stdout(full).output().unwrap();
+        Command::new(binary_path()).args(["completion", "bash"]).stdout(full).output().unwrap();
     assert_eq!(output.status.code(), Some(1), "{}", text(&output));
 }
 

@@ -4,8 +4,6 @@
 mod config;
 mod demo;
 mod doctor;
-#[path = "../fixture/mod.rs"]
-mod fixture;
 mod guide;
 mod help;
 mod with;

@@ -12,10 +12,9 @@ use nix::{
     sys::signal::{Signal, kill, killpg},
     unistd::Pid,
 };
+use piecework_fixture::{binary_path, busybox_layout, copy_program, repository, text};
 use piecework_harness::host_test;
 use tempfile::TempDir;
-
-use crate::fixture::{self, PIECEWORK, busybox_layout, repository, text};
 
 const NOBODY: u32 = 65_534;
 
@@ -52,7 +51,7 @@ struct WithEnv {
 impl WithEnv {
     fn new() -> Self {
         let directory = tempfile::Builder::new().prefix("piecework-test-").tempdir().unwrap();
-        fixture::copy_program(&directory.path().join("piecework"));
+        copy_program(&directory.path().join("piecework"));
         let env = Self { directory, is_rootless: false };
         env.run(&format!("cp -r {:?} layout; chmod -R a+rX layout", busybox_layout()));
         env
@@ -75,7 +74,7 @@ impl WithEnv {
         command.arg("--default-signal");
         if self.is_rootless {
             command.args(["unshare", "--mount", "--propagation=private"]);
-            command.arg(repository().join("tests/fixture/unprivileged-user")).arg(self.path());
+            command.arg(repository().join("testing/fixture/unprivileged-user")).arg(self.path());
         }
         command
             .args(["sh", "-ec", script])
@@ -290,7 +289,7 @@ fn python_package() {
         .current_dir(repository())
         .env("PYTHONPATH", repository().join("python"))
         .env("PYTHONDONTWRITEBYTECODE", "1")
-        .env("PIECEWORK_BINARY", PIECEWORK)
+        .env("PIECEWORK_BINARY", binary_path())
         .env("BUSYBOX_LAYOUT", busybox_layout())
         .output()
         .unwrap();

@@ -4,11 +4,11 @@
 use std::{fs, net::UdpSocket, process::Command, time::Duration};
 
 use nix::sched::{CloneFlags, unshare};
-
-use crate::{
-    Check,
-    fixture::{Kubectl, Server, busybox_layout, import_busybox, newest_kubectl, repository, text},
+use piecework_fixture::{
+    Kubectl, Server, busybox_layout, import_busybox, newest_kubectl, repository, text,
 };
+
+use crate::Check;
 
 /// The name and function of each compatibility check.
 pub const CHECKS: &[(&str, Check)] = &[

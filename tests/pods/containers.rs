@@ -3,11 +3,12 @@
 
 use std::{fs, process::Command};
 
-use crate::fixture::{self, Kubectl, PIECEWORK, Server, newest_kubectl, text};
+use piecework_fixture::{
+    Kubectl, Server, binary_path, import_busybox, job, newest_kubectl, repository, text,
+};
 
 fn read_case(name: &str) -> String {
-    fs::read_to_string(fixture::repository().join(format!("tests/cases/containers/{name}.yaml")))
-        .unwrap()
+    fs::read_to_string(repository().join(format!("tests/cases/containers/{name}.yaml"))).unwrap()
 }
 
 /// Waits until a Job ends with `expected`, and returns the log of its container `main`.
@@ -34,7 +35,7 @@ fn run_case(k: &Kubectl, name: &str) -> String {
 
 /// Starts a Job that only waits, as a target for `kubectl exec`.
 fn start_idle_job(k: &Kubectl) {
-    let job = fixture::job("idle", "  backoffLimit: 0\n", "Never", "sleep 100000");
+    let job = job("idle", "  backoffLimit: 0\n", "Never", "sleep 100000");
     k.apply(&format!("{job}        resources: {{limits: {{memory: 32Mi}}}}\n"));
     k.wait("jsonpath={.status.ready}=1", "job/idle");
 }
@@ -64,7 +65,7 @@ pub fn open_files_follow_the_node(k: &Kubectl) {
 
     let directory = tempfile::tempdir().unwrap();
     let data = directory.path().join("data");
-    fixture::import_busybox(&data);
+    import_busybox(&data);
     let mut server = Server::start_in(
         &data,
         &["--default-ulimit=nofile=1600:1700", "--default-ulimit=stack=4194304"],
@@ -79,8 +80,8 @@ pub fn open_files_follow_the_node(k: &Kubectl) {
     server.stop();
 
     // The kernel never allows an unlimited number of open files.
-    let manifest = fixture::repository().join("tests/cases/containers/open-files.yaml");
-    let output = Command::new(PIECEWORK)
+    let manifest = repository().join("tests/cases/containers/open-files.yaml");
+    let output = Command::new(binary_path())
         .args(["run", "--default-ulimit=nofile=unlimited", "--data-dir"])
         .args([data, manifest])
         .output()

@@ -6,13 +6,12 @@ use std::{
     process::{Command, Stdio},
 };
 
-use piecework_harness::host_test;
-use serde_json::{Value, json};
-
-use crate::fixture::{
-    Kubectl, PIECEWORK, Server, import_busybox, newest_kubectl, objects::get_object, repository,
+use piecework_fixture::{
+    Kubectl, Server, binary_path, import_busybox, newest_kubectl, objects::get_object, repository,
     text,
 };
+use piecework_harness::host_test;
+use serde_json::{Value, json};
 
 const NVIDIA: &str = "nvidia.com/gpu";
 const AMD: &str = "amd.com/gpu";
@@ -86,7 +85,7 @@ fn devices_stay_exclusive_across_a_crash_and_a_forced_deletion() {
     assert_eq!(wait_for_end(&k, "second"), "Succeeded nvidia.com/gpu=1");
 
     // A temporary server with the same data directory also avoids the holder's device.
-    let mut run = Command::new(PIECEWORK);
+    let mut run = Command::new(binary_path());
     run.args(["run", "--data-dir"]).arg(&data).arg("--cdi-spec-dir").arg(vendor_specs());
     run.args(["--image", "busybox", "--gpus", "nvidia.com/gpu=1"]);
     run.args(["--", "test", "-e", "/dev/nvidia1"]).env_remove("KUBECONFIG");
@@ -145,7 +144,7 @@ fn temporary_servers_use_the_spec_directory() {
     let data = directory.path().join("data");
     import_busybox(&data);
     let execute = |subcommand: &str, specs: &Path, arguments: &[&str], code: i32| {
-        let mut command = Command::new(PIECEWORK);
+        let mut command = Command::new(binary_path());
         command.args([subcommand, "--data-dir"]).arg(&data).arg("--cdi-spec-dir").arg(specs);
         command.args(arguments).current_dir(repository()).env_remove("KUBECONFIG");
         let output = command.env("HOME", directory.path()).stdin(Stdio::null()).output().unwrap();
@@ -159,7 +158,7 @@ fn temporary_servers_use_the_spec_directory() {
     for (subcommand, arguments) in [
         ("run", &[manifest][..]),
         ("rerun", &["gpu"]),
-        ("with", &["--", PIECEWORK, "run", "--attach", manifest]),
+        ("with", &["--", binary_path(), "run", "--attach", manifest]),
     ] {
         let output = execute(subcommand, Path::new("tests/sharing/specs"), arguments, 0);
         assert!(output.contains("stdout: ran"), "{output}");

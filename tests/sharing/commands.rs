@@ -2,12 +2,11 @@
 
 use std::{fs, path::Path, process::Command};
 
+use piecework_fixture::{
+    Kubectl, Server, binary_path, import_busybox, job, newest_kubectl, text, usage::poll_output,
+};
 use piecework_harness::host_test;
 use serde_json::{Value, json};
-
-use crate::fixture::{
-    Kubectl, PIECEWORK, Server, import_busybox, job, newest_kubectl, text, usage::poll_output,
-};
 
 /// Writes a CDI spec with one GPU into `directory`, and returns the flag that selects it.
 fn write_spec(directory: &Path) -> String {
@@ -21,7 +20,7 @@ fn write_spec(directory: &Path) -> String {
 /// Builds a command from a line that is split at spaces.
 fn build_command(data: &Path, line: &str) -> Command {
     let mut words = line.split(' ');
-    let mut command = Command::new(PIECEWORK);
+    let mut command = Command::new(binary_path());
     command.env_remove("KUBECONFIG").args(words.next()).arg("--data-dir").arg(data).args(words);
     command
 }

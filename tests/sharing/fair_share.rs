@@ -1,10 +1,9 @@
 //! The order in which namespaces and large Pods get freed capacity.
 
+use piecework_fixture::{Kubectl, Server, import_busybox, newest_kubectl};
 use piecework_harness::host_test;
 use serde_json::{Value, json};
 use tempfile::TempDir;
-
-use crate::fixture::{Kubectl, Server, import_busybox, newest_kubectl};
 
 const MESSAGE: &str = r#"{.status.conditions[?(@.type=="PodScheduled")].message}"#;
 const IDLE: &str = "trap exit TERM; sleep 3600 & wait";

@@ -2,14 +2,13 @@
 
 use std::{fs, path::Path, process::Command};
 
+use piecework_fixture::{binary_path, import_busybox, job, text};
 use piecework_harness::host_test;
-
-use crate::fixture::{PIECEWORK, import_busybox, job, text};
 
 /// Runs a command in `directory`, and checks its exit code and output.
 #[track_caller]
 fn check(directory: &Path, line: &str, code: i32, phrase: &str) {
-    let mut command = Command::new(PIECEWORK);
+    let mut command = Command::new(binary_path());
     command.env_remove("KUBECONFIG").current_dir(directory).args(line.split(' '));
     let output = command.arg("--data-dir").arg(directory.join("data")).output().unwrap();
     assert_eq!(output.status.code(), Some(code), "{}", text(&output));

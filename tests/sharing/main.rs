@@ -4,8 +4,6 @@
 mod allocation;
 mod commands;
 mod fair_share;
-#[path = "../fixture/mod.rs"]
-mod fixture;
 mod gangs;
 
 use piecework_harness::main;

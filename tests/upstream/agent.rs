@@ -4,13 +4,14 @@
 use std::{process::Command, time::Duration};
 
 use libtest_mimic::Trial;
+use piecework_fixture::{
+    Kubectl, binary_path, busybox_layout, job,
+    network::{self, TestHost},
+    repository, text,
+};
 use tokio::time::Instant;
 
-use crate::{
-    fixture::{self, Kubectl, job, repository, text},
-    kubeadm::ControlPlane,
-    network::{self, TestHost},
-};
+use crate::kubeadm::ControlPlane;
 
 const READY: &str = r#".status.conditions[?(@.type=="Ready")]"#;
 
@@ -18,7 +19,7 @@ const READY: &str = r#".status.conditions[?(@.type=="Ready")]"#;
 pub fn trial() -> Trial {
     Trial::test("the agent completes an Indexed Job on a kubeadm control plane", || {
         // May download a package, so it cannot run in the isolated network.
-        fixture::busybox_layout();
+        busybox_layout();
         // A network namespace belongs to a thread, and the harness reuses its threads.
         std::thread::spawn(run).join().map_err(|_| "see the panic above".into())
     })
@@ -65,7 +66,7 @@ fn fails_exported_jobs_that_need_extensions(k: &Kubectl) {
     for (name, range, condition) in [("plain", "0-1", "Complete"), ("shifted", "10-11", "Failed")] {
         let line =
             format!("run --dry-run --name {name} --image busybox --array {range} -- echo {{}}");
-        let export = Command::new(fixture::PIECEWORK).args(line.split(' ')).output().unwrap();
+        let export = Command::new(binary_path()).args(line.split(' ')).output().unwrap();
         k.apply(str::from_utf8(&export.stdout).unwrap());
         k.wait(&format!("condition={condition}"), &format!("job/{name}"));
     }

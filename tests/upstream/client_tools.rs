@@ -6,11 +6,7 @@ use std::{
 };
 
 use libtest_mimic::Trial;
-
-use crate::{
-    fixture::{Kubectl, Server, repository, text},
-    kubernetes::program,
-};
+use piecework_fixture::{Kubectl, Server, kubernetes::program, repository, text};
 
 /// Returns the client tool trials, each with its own server.
 pub fn trials() -> [Trial; 4] {

@@ -6,14 +6,15 @@ use std::{collections::BTreeSet, fs, path::Path, process::Command};
 
 use libtest_mimic::{Failed, Trial};
 use piecework_api::kinds;
+use piecework_fixture::{
+    Kubectl, Server, binary_path,
+    etcd::{Etcd, find_free_port},
+    import_busybox, job,
+    kubernetes::{Kubernetes, Process, program},
+    text,
+};
 use piecework_harness::{Requirement, guard};
 use serde_json::Value;
-
-use crate::{
-    etcd_fixture::{Etcd, find_free_port},
-    fixture::{self, Kubectl, PIECEWORK, Server},
-    kubernetes::{Kubernetes, Process, program},
-};
 
 const SCHEDULER: &str = "kube-scheduler";
 const MANAGER: &str = "kube-controller-manager";
@@ -36,7 +37,7 @@ pub fn trials() -> [Trial; 2] {
 fn run_indexed_job() -> Result<(), Failed> {
     let directory = tempfile::tempdir()?;
     let (data, audit_log) = (directory.path().join("data"), directory.path().join("audit.log"));
-    fixture::import_busybox(&data);
+    import_busybox(&data);
     let mut server =
         Server::start_in(&data, &["--no-controllers", "--audit-log", audit_log.to_str().unwrap()]);
     // By default kube-controller-manager creates this directory below /usr.
@@ -57,7 +58,7 @@ fn run_indexed_job() -> Result<(), Failed> {
 
     let kubectl = Kubectl::new(&program("kubectl"), &server, "mixed");
     let spec = "  completionMode: Indexed\n  completions: 3\n  parallelism: 3\n";
-    kubectl.apply(&fixture::job("indexed", spec, "Never", "echo $JOB_COMPLETION_INDEX"));
+    kubectl.apply(&job("indexed", spec, "Never", "echo $JOB_COMPLETION_INDEX"));
     kubectl.wait("condition=Complete", "job/indexed");
     assert_eq!(
         kubectl.jsonpath(&["job/indexed"], "{.status.completedIndexes} {.status.succeeded}"),
@@ -79,12 +80,12 @@ fn run_indexed_job() -> Result<(), Failed> {
 
 /// Starts a component as the user `system:NAME`.
 fn start_component(name: &str, data: &Path, extra_flags: &[&str]) -> Process {
-    let output = Command::new(PIECEWORK)
+    let output = Command::new(binary_path())
         .args(["kubeconfig", "--user", &format!("system:{name}"), "--data-dir"])
         .arg(data)
         .output()
         .unwrap();
-    assert!(output.status.success(), "{}", fixture::text(&output));
+    assert!(output.status.success(), "{}", text(&output));
     let kubeconfig = data.with_file_name(format!("{name}.conf"));
     fs::write(&kubeconfig, output.stdout).unwrap();
 

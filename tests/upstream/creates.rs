@@ -10,12 +10,11 @@ use std::collections::BTreeSet;
 use futures::{StreamExt, stream};
 use http::{Method, Request, header};
 use kube::Client;
+use piecework_fixture::{Server, kubernetes::Kubernetes};
 use serde_json::{Value, json};
 
 use crate::{
     build_client, difference,
-    fixture::Server,
-    kubernetes::Kubernetes,
     variants::{Variant, VariantCollector},
 };
 

@@ -2,8 +2,8 @@
 
 use std::{path::Path, process::Stdio};
 
-use crate::{
-    fixture::PIECEWORK,
+use piecework_fixture::{
+    binary_path,
     kubernetes::{Kubernetes, Process},
 };
 
@@ -17,7 +17,7 @@ pub async fn edit_while_stopped(upstream: &Kubernetes) {
         "--kubeconfig",
         kubeconfig.to_str().unwrap(),
     ];
-    let start_controller = || Process::start(Path::new(PIECEWORK), &arguments, Stdio::null());
+    let start_controller = || Process::start(Path::new(binary_path()), &arguments, Stdio::null());
     let wait_for = |name: &str, path: &str| {
         upstream.kubectl(&[
             "wait",

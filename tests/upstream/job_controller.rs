@@ -12,13 +12,14 @@ use kube::{
     Api, Client,
     api::{Patch, PatchParams, PostParams, WatchEvent, WatchParams},
 };
+use piecework_fixture::{
+    Server, binary_path,
+    kubernetes::{Kubernetes, Process},
+    repository,
+};
 use serde_json::{Value, json};
 
-use crate::{
-    build_client, difference,
-    fixture::{PIECEWORK, Server, repository},
-    kubernetes::{Kubernetes, Process},
-};
+use crate::{build_client, difference};
 
 const CONTROLLER_NAME: &str = "piecework.dev/job-controller";
 const INDEX_ANNOTATION: &str = "batch.kubernetes.io/job-completion-index";
@@ -90,7 +91,7 @@ fn start_our_controller(upstream: &Kubernetes, log: &Path) -> Process {
     ]);
     let kubeconfig = upstream.write_kubeconfig("controllers", json!({"token": token.trim()}));
     Process::start(
-        Path::new(PIECEWORK),
+        Path::new(binary_path()),
         &["controllers", "--kubeconfig", kubeconfig.to_str().unwrap()],
         fs::File::create(log).unwrap(),
     )

@@ -9,14 +9,14 @@ use std::{
     process::Command,
 };
 
-use serde_json::json;
-
-use crate::{
-    etcd_fixture::Etcd,
-    fixture::{Kubectl, text},
+use piecework_fixture::{
+    Kubectl,
+    etcd::Etcd,
     kubernetes::{Process, program},
     network::SWITCH,
+    text,
 };
+use serde_json::json;
 
 /// Disjoint from piecework's default, so that an agent which assumes the default fails.
 pub const SERVICE_CIDR: &str = "10.128.0.0/12";

@@ -8,30 +8,16 @@ mod control_plane;
 mod creates;
 mod cron_job_controller;
 mod difference;
-#[path = "../fixture/etcd_certificates.rs"]
-mod etcd_certificates;
-#[path = "../fixture/etcd.rs"]
-#[allow(dead_code)]
-mod etcd_fixture;
-#[path = "../fixture/mod.rs"]
-mod fixture;
 mod job_controller;
 mod kubeadm;
-#[path = "../fixture/kubernetes.rs"]
-#[allow(dead_code)]
-mod kubernetes;
-#[path = "../fixture/network.rs"]
-#[allow(dead_code)]
-mod network;
 mod updates;
 mod variants;
 mod workload_controllers;
 
 use std::path::Path;
 
-use etcd_fixture::Etcd;
-use kubernetes::Kubernetes;
 use libtest_mimic::{Arguments, Trial};
+use piecework_fixture::{etcd::Etcd, has_kubernetes, kubernetes::Kubernetes};
 use piecework_harness::{Requirement, guard};
 
 fn main() {
@@ -55,7 +41,7 @@ fn main() {
     trials.extend(client_tools::trials());
     trials.extend(control_plane::trials());
     let requirements = [
-        Requirement::Feature("Kubernetes and Helm (scripts/kubernetes)", fixture::has_kubernetes),
+        Requirement::Feature("Kubernetes and Helm (scripts/kubernetes)", has_kubernetes),
         Requirement::Program("etcd"),
     ];
     let trials = trials.into_iter().map(|trial| guard(trial, &requirements)).collect();

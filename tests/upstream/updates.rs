@@ -7,6 +7,7 @@
 use futures::{StreamExt, stream};
 use http::Method;
 use kube::Client;
+use piecework_fixture::{Server, kubernetes::Kubernetes};
 use serde_json::{Value, json};
 
 use crate::{
@@ -15,8 +16,6 @@ use crate::{
         ApiResponse, CONCURRENT_REQUESTS, assert_known_differences, describe_differences,
         generate_variants, send,
     },
-    fixture::Server,
-    kubernetes::Kubernetes,
     variants::Variant,
 };
 

@@ -4,11 +4,11 @@
 //! a `piecework` binary against an older one and against other systems, and the [`suites`] are
 //! longer runs. All only report measurements; there are no pass or fail thresholds.
 
+mod busybox;
 mod cli;
 mod cluster;
 mod compare;
 mod directories;
-mod fixture;
 mod nodes;
 mod peers;
 mod report;
@@ -16,17 +16,6 @@ mod server;
 mod suites;
 mod usage;
 mod workloads;
-
-// The end-to-end tests start the same etcd and upstream control plane.
-#[path = "../../../tests/fixture/etcd_certificates.rs"]
-#[allow(dead_code, clippy::unwrap_used)]
-mod etcd_certificates;
-#[path = "../../../tests/fixture/etcd.rs"]
-#[allow(dead_code, clippy::unwrap_used)]
-mod etcd_fixture;
-#[path = "../../../tests/fixture/kubernetes.rs"]
-#[allow(dead_code, clippy::unwrap_used)]
-mod kubernetes;
 
 use std::process::ExitCode;
 

@@ -5,11 +5,11 @@ use std::{
     process::Command,
 };
 
-use crate::fixture;
+use piecework_fixture::repository;
 
 /// Returns the path of the script for a system.
 pub fn find_script(name: &str) -> PathBuf {
-    fixture::repository().join("testing/bench/baselines").join(name)
+    repository().join("testing/bench/baselines").join(name)
 }
 
 /// Builds a command that runs `program` in a new network namespace, because some systems listen on

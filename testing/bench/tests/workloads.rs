@@ -1,19 +1,6 @@
 //! Runs small workloads through the `piecework-bench` binary and checks that they clean up.
 #![allow(clippy::unwrap_used)]
 
-#[path = "../../../tests/fixture/etcd_certificates.rs"]
-#[allow(dead_code)]
-mod etcd_certificates;
-#[path = "../../../tests/fixture/etcd.rs"]
-#[allow(dead_code)]
-mod etcd_fixture;
-#[path = "../src/fixture.rs"]
-#[allow(dead_code)]
-mod fixture;
-#[path = "../../../tests/fixture/kubernetes.rs"]
-#[allow(dead_code)]
-mod kubernetes;
-
 use std::{
     fs,
     io::{BufRead, BufReader},
@@ -21,10 +8,8 @@ use std::{
     process::{Command, Stdio},
 };
 
-use etcd_fixture::Etcd;
-use fixture::text;
-use kubernetes::Kubernetes;
 use nix::{sys::signal::Signal, unistd::Pid};
+use piecework_fixture::{etcd::Etcd, has_kubernetes, kubernetes::Kubernetes, repository, text};
 use piecework_harness::{host_test, main};
 use piecework_images::ImageStore;
 
@@ -33,7 +18,7 @@ const BENCH: &str = env!("CARGO_BIN_EXE_piecework-bench");
 #[host_test(Root)]
 async fn container_workload_reports_a_rate_and_cleans_up() {
     let data_dir = tempfile::tempdir().unwrap();
-    let layout = fixture::repository().join("target/test-images/busybox-image");
+    let layout = repository().join("target/test-images/busybox-image");
     assert!(layout.exists(), "{} is missing: run scripts/test-images", layout.display());
     ImageStore::open(&data_dir.path().join("images")).unwrap().import(&layout, None).await.unwrap();
     for image in ["busybox", "piecework.dev/host"] {
@@ -113,7 +98,7 @@ fn interrupted_workload_cleans_up() {
     assert_eq!(fs::read_dir(directory.path()).unwrap().count(), 0);
 }
 
-#[host_test(Feature("Kubernetes (scripts/kubernetes)", fixture::has_kubernetes), Program("etcd"))]
+#[host_test(Feature("Kubernetes (scripts/kubernetes)", has_kubernetes), Program("etcd"))]
 fn runs_against_upstream_and_rejects_a_cluster_with_nodes() {
     let upstream = Kubernetes::start(Etcd::start(1, None));
     let arguments = ["job", "--completions=20", "--nodes=1", "--kubeconfig"];

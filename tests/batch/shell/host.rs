@@ -1,10 +1,10 @@
 //! Privileges, privacy, limits and devices of `--host`.
 
+use piecework_fixture::{Kubectl, newest_kubectl};
 use piecework_harness::host_test;
 use serde_json::json;
 
 use super::{Account, Shell};
-use crate::fixture::{Kubectl, newest_kubectl};
 
 #[host_test(Root)]
 fn needs_no_namespaces_or_capabilities() {

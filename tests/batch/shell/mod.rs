@@ -13,7 +13,7 @@ use std::{
     process::{Command, Stdio},
 };
 
-use crate::fixture::{Server, busybox_layout, copy_program, repository, text};
+use piecework_fixture::{Server, busybox_layout, copy_program, repository, text};
 
 /// The UID and GID of `nobody`.
 const NOBODY: u32 = 65_534;
@@ -85,7 +85,7 @@ impl Shell {
         };
         let mut command = Command::new("sh");
         command.arg("-c").arg(format!("exec {wrapper} \"$@\""));
-        command.arg(repository().join("tests/fixture/unprivileged-user"));
+        command.arg(repository().join("testing/fixture/unprivileged-user"));
         command.env_clear().env("HOME", self.path("home")).env("PIECEWORK_CONFIG", "/dev/null");
         command.env("PATH", format!("{}:/usr/bin:/bin", self.path("bin").display()));
         command.env("PIECEWORK_DATA_DIR", self.path("home/data"));

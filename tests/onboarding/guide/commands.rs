@@ -4,10 +4,10 @@ use std::fs;
 
 use clap::error::ErrorKind;
 use piecework::cli::help::build_command;
+use piecework_fixture::repository;
 use piecework_harness::host_test;
 
 use super::page::{CodeBlock, Page};
-use crate::fixture::repository;
 
 /// Words that can precede a program's name, in a shell or in the steps of a CI workflow.
 const COMMAND_PREFIXES: [&str; 6] = ["sudo", "exec", "do", "if", "-", "run:"];

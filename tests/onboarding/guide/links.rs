@@ -5,10 +5,10 @@ use std::{
     path::PathBuf,
 };
 
+use piecework_fixture::repository;
 use piecework_harness::host_test;
 
 use super::page::Page;
-use crate::fixture::repository;
 
 fn locate(page: &Page) -> PathBuf {
     repository().join(&page.path).canonicalize().unwrap()

@@ -7,9 +7,8 @@ mod transcripts;
 
 use std::{fs, process::Command};
 
+use piecework_fixture::repository;
 use piecework_harness::host_test;
-
-use crate::fixture::repository;
 
 #[host_test(Program("python3"))]
 fn chart_matches_benchmark_results() {

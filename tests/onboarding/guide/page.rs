@@ -2,9 +2,8 @@
 
 use std::{collections::BTreeSet, fs, mem, process::Command};
 
+use piecework_fixture::repository;
 use pulldown_cmark::{CodeBlockKind, Event, Options, Parser, Tag, TagEnd};
-
-use crate::fixture::repository;
 
 /// Starts a comment that says why the next code block is not executed.
 const SKIP_MARKER: &str = "<!-- not run: ";

@@ -7,11 +7,11 @@ use std::{
     process::{Command, Stdio},
 };
 
+use piecework_fixture::{busybox_layout, copy_program, repository};
 use piecework_harness::host_test;
 use tempfile::TempDir;
 
 use super::page::{CodeBlock, Page};
-use crate::fixture::{busybox_layout, copy_program, repository};
 
 /// Printed after each step, behind a line with its exit code.
 const SEPARATOR: &str = "\n--- end of step ---";
@@ -132,7 +132,7 @@ fn check_rootless(page: &str) {
     fs::write(path.join("ids"), "nobody:200000:65536\n").unwrap();
     fs::create_dir(path.join("tun")).unwrap();
     chown(path.join("home"), Some(USER), Some(USER)).unwrap();
-    let launcher = repository().join("tests/fixture/unprivileged-user");
+    let launcher = repository().join("testing/fixture/unprivileged-user");
     check_page(page, SHELL, path, &[launcher.to_str().unwrap(), path.to_str().unwrap()]);
 }
 

@@ -22,9 +22,6 @@ mod writer;
 pub mod proto;
 
 #[cfg(test)]
-#[path = "../../../../tests/fixture/etcd.rs"]
-mod cluster_fixture;
-#[cfg(test)]
 mod tests;
 
 use std::sync::{

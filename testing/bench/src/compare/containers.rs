@@ -12,6 +12,7 @@ use kube::{
     Api,
     api::{DeleteParams, ListParams},
 };
+use piecework_fixture::repository;
 use serde_json::{Value, json};
 use tokio::{
     process::Command,
@@ -23,7 +24,7 @@ use super::{
     results::Metric,
     testbed::{POLL_INTERVAL, Testbed, wait_until_idle},
 };
-use crate::{directories::create_memory_dir, fixture, peers, workloads::jobs::time_job};
+use crate::{directories::create_memory_dir, peers, workloads::jobs::time_job};
 
 const TASKS: u32 = 20_000;
 const PODS: u32 = 500;
@@ -38,7 +39,7 @@ const POD_SCRIPT: &str = "echo scratch > /tmp/scratch; echo result > /data/resul
 
 /// Returns the interpreter for which `scripts/setup bench` installs HyperQueue.
 pub fn find_hyperqueue_python() -> PathBuf {
-    fixture::repository().join("target/hyperqueue/bin/python")
+    repository().join("target/hyperqueue/bin/python")
 }
 
 /// Measures the rate of `echo` tasks in batches or, as the reference, on HyperQueue.

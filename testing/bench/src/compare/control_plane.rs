@@ -7,6 +7,7 @@ use k8s_openapi::api::{batch::v1::Job, core::v1::Node};
 use kube::{Api, api::ListParams};
 use piecework::client::kubeconfig::load_client;
 use piecework_client::throttle::with_limits;
+use piecework_fixture::{etcd::Etcd, kubernetes::Kubernetes};
 use tokio::time::sleep;
 
 use super::{
@@ -15,8 +16,6 @@ use super::{
     testbed::{POLL_INTERVAL, Testbed, sum_cpu_seconds, wait_until_idle},
 };
 use crate::{
-    etcd_fixture::Etcd,
-    kubernetes::Kubernetes,
     nodes::UNLIMITED_PODS,
     usage::read_memory_mib,
     workloads::jobs::{build_job, time_job},

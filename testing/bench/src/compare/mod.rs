@@ -13,16 +13,14 @@ use std::{fs, path::Path};
 
 use anyhow::{Context, ensure};
 use clap::ValueEnum;
+use piecework_fixture::{has_kubernetes, repository};
 use tokio::time::Instant;
 
 use self::{
     results::{Metric, Results},
     testbed::Testbed,
 };
-use crate::{
-    cli::{BenchOptions, CompareOptions},
-    fixture,
-};
+use crate::cli::{BenchOptions, CompareOptions};
 
 /// A workload and the reference that it is measured against.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -63,9 +61,7 @@ impl Comparison {
             Self::Tasks if !containers::find_hyperqueue_python().exists() => {
                 Some("HyperQueue (run scripts/setup bench)")
             }
-            Self::Kubernetes if !fixture::has_kubernetes() => {
-                Some("Kubernetes (run scripts/kubernetes)")
-            }
+            Self::Kubernetes if !has_kubernetes() => Some("Kubernetes (run scripts/kubernetes)"),
             _ => None,
         }
     }
@@ -96,7 +92,7 @@ pub async fn run(options: &CompareOptions, common: &BenchOptions) -> anyhow::Res
     let path = match &common.json {
         Some(path) => path.clone(),
         None => {
-            let directory = fixture::repository().join("target/bench");
+            let directory = repository().join("target/bench");
             fs::create_dir_all(&directory)?;
             directory.join("compare.json")
         }

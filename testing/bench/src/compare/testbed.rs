@@ -18,9 +18,9 @@ use tokio::{
 
 use super::Side;
 use crate::{
+    busybox::build_busybox_layout,
     cli::CompareOptions,
     directories::create_work_dir,
-    fixture::build_busybox_layout,
     nodes::{SimulatedNodes, format_node_name},
     server::{ServerProcess, find_binary},
     usage::read_cpu_seconds,

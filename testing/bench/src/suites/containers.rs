@@ -12,9 +12,10 @@ use std::{
     time::Instant,
 };
 
+use piecework_fixture::has_kubernetes;
 use serde_json::{Value, json};
 
-use crate::{fixture, peers, report::ReportRow, usage};
+use crate::{peers, report::ReportRow, usage};
 
 /// The number of concurrent containers or processes for every system.
 const CONCURRENCY: usize = 8;
@@ -42,7 +43,7 @@ pub fn run() -> Vec<ReportRow> {
         (row("GNU parallel"), "parallel", 400),
         (row("xargs"), "xargs", 4000),
     ];
-    if fixture::has_kubernetes() {
+    if has_kubernetes() {
         scripts.push((row("Kubernetes with containerd"), "kubernetes", 48));
     }
     let mut load = ReportRow::load_average();

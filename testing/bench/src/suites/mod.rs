@@ -22,12 +22,12 @@ use kube::{
     Api,
     api::{DeleteParams, PostParams, PropagationPolicy, WatchEvent, WatchParams},
 };
+use piecework_fixture::{repository, text};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
 use crate::{
     cli::BenchOptions,
-    fixture,
     report::{BenchReport, ReportRow},
     server::{ServerProcess, find_binary},
 };
@@ -67,7 +67,7 @@ pub fn run(suite: Suite, options: &BenchOptions) -> anyhow::Result<()> {
     };
     let report = BenchReport { rows };
     report.print();
-    let directory = fixture::repository().join("target/bench");
+    let directory = repository().join("target/bench");
     fs::create_dir_all(&directory)?;
     let path = options.json.clone().unwrap_or_else(|| directory.join(format!("{name}.json")));
     report.write(&path)?;
@@ -78,14 +78,14 @@ pub fn run(suite: Suite, options: &BenchOptions) -> anyhow::Result<()> {
 /// Creates a temporary data directory that contains the busybox image.
 fn create_data_dir() -> TempDir {
     let data_dir = TempDir::with_prefix("piecework-bench-").unwrap();
-    let layout = fixture::build_busybox_layout().unwrap();
+    let layout = crate::busybox::build_busybox_layout().unwrap();
     let mut import = Command::new(find_binary().unwrap());
     let output = import
         .args(["image", "import", "--data-dir"])
         .args([data_dir.path(), layout.path()])
         .output()
         .unwrap();
-    assert!(output.status.success(), "failed to import busybox: {}", fixture::text(&output));
+    assert!(output.status.success(), "failed to import busybox: {}", text(&output));
     data_dir
 }
 
@@ -160,6 +160,6 @@ fn run_workload(arguments: &[&str]) -> Vec<ReportRow> {
     command.args(arguments).arg("--json").arg(results_file.path()).stdout(Stdio::null());
     // Capture stderr, which is noisy under load, for example about dropped Events.
     let output = command.output().unwrap();
-    assert!(output.status.success(), "{command:?}: {}", fixture::text(&output));
+    assert!(output.status.success(), "{command:?}: {}", text(&output));
     serde_json::from_slice::<BenchReport>(&fs::read(results_file).unwrap()).unwrap().rows
 }

@@ -15,8 +15,9 @@ use k8s_openapi::api::{
     core::v1::{ConfigMap, Pod},
 };
 use kube::{Api, api::LogParams};
+use piecework_fixture::text;
 
-use crate::{fixture, report::ReportRow, server::find_binary, usage};
+use crate::{report::ReportRow, server::find_binary, usage};
 
 const STARTS: usize = 10;
 /// The number of servers, each one round of latency and idle measurements.
@@ -128,7 +129,7 @@ fn time_runs() -> Vec<f64> {
             .args([data_dir.path(), &file])
             .output()
             .unwrap();
-        assert!(output.status.success(), "{}", fixture::text(&output));
+        assert!(output.status.success(), "{}", text(&output));
         start.elapsed().as_secs_f64() * 1000.0
     };
     (0..STARTS).map(run).collect()

@@ -14,13 +14,14 @@ use std::{
 };
 
 use http::uri::PathAndQuery;
+use piecework_fixture::{etcd, etcd_certificates};
 use piecework_store::{
     EmbeddedOptions, EmbeddedStore, Expect, Op, Store, Transaction,
     etcd::proto::{PutRequest, PutResponse},
 };
 use tonic::transport::{Certificate, Channel, ClientTlsConfig, Endpoint, Identity};
 
-use crate::{etcd_certificates, etcd_fixture, report::ReportRow, usage};
+use crate::{report::ReportRow, usage};
 
 const ROUNDS: usize = 5;
 const WRITES: usize = 20_000;
@@ -151,7 +152,7 @@ impl EtcdMember {
             (format!("{scheme}://127.0.0.1:{}", port()), format!("http://127.0.0.1:{}", port()));
         let tls =
             tls.then(|| etcd_certificates::write_certificates(directory.path(), &["127.0.0.1"]).0);
-        let arguments = etcd_fixture::build_member_arguments(
+        let arguments = etcd::build_member_arguments(
             "m",
             &directory.path().join("data"),
             &url,

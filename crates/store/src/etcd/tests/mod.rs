@@ -13,6 +13,7 @@ use std::{
 };
 
 use bytes::Bytes;
+use piecework_fixture::etcd::Etcd;
 use proptest::{
     strategy::{Strategy, ValueTree},
     test_runner::TestRunner,
@@ -23,7 +24,7 @@ use tokio::{
     task::JoinSet,
 };
 
-use super::{cluster_fixture::Etcd, *};
+use super::*;
 use crate::{
     model::{Expect, Op},
     tests::{
