@@ -4,54 +4,35 @@
 //! Exit codes and normalised output must match `tests/acceptance/kubectl-VERSION.golden`;
 //! `UPDATE_GOLDEN=1` rewrites those files. Commands that need running containers are in
 //! `tests/kubectl.rs`.
-#![allow(clippy::unwrap_used)]
 
 use std::{
     fmt::Write as _,
     fs,
     path::{Path, PathBuf},
-    sync::{Arc, OnceLock},
 };
 
-use libtest_mimic::{Arguments, Failed, Trial};
-use piecework_fixture::{Kubectl, Server, find_kubectls, repository};
+use libtest_mimic::{Failed, Trial};
+use piecework_fixture::{Kubectl, Server, repository, suite};
 
-fn main() {
-    let arguments = Arguments::from_args();
-    let server = Arc::new(OnceLock::<SharedServer>::new());
+pub fn list_trials() -> Vec<Trial> {
     let mut trials = Vec::new();
-    for (version, program) in find_kubectls() {
+    for (module, version, program) in suite::list_kubectls("acceptance") {
         let golden = acceptance_directory().join(format!("kubectl-{version}.golden"));
         let has_golden = golden.exists() || should_update();
-        let name = format!("kubectl {version} acceptance");
-        let server = server.clone();
+        let name = format!("{module}::kubectl {version}");
         let trial = Trial::test(name, move || {
-            run(server.get_or_init(SharedServer::start), &version, &program, &golden)
+            let directory = tempfile::tempdir()?;
+            let mut server = Server::start_in(&directory.path().join("data"), &["--no-agent"]);
+            run(&server, &version, &program, &golden)?;
+            server.stop();
+            Ok(())
         });
         if !has_golden {
             eprintln!("skipped: no golden file for this kubectl (UPDATE_GOLDEN=1 writes one)");
         }
         trials.push(trial.with_ignored_flag(!has_golden));
     }
-    let conclusion = libtest_mimic::run(&arguments, trials);
-    if let Some(mut shared) = Arc::into_inner(server).and_then(OnceLock::into_inner) {
-        shared.server.stop();
-    }
-    conclusion.exit();
-}
-
-/// The server shared by all kubectl versions, with its temporary directory.
-struct SharedServer {
-    server: Server,
-    _directory: tempfile::TempDir,
-}
-
-impl SharedServer {
-    fn start() -> Self {
-        let directory = tempfile::Builder::new().prefix("piecework-acceptance-").tempdir().unwrap();
-        let server = Server::start_in(&directory.path().join("data"), &["--no-agent"]);
-        SharedServer { server, _directory: directory }
-    }
+    trials
 }
 
 fn acceptance_directory() -> PathBuf {
@@ -62,9 +43,9 @@ fn should_update() -> bool {
     std::env::var_os("UPDATE_GOLDEN").is_some()
 }
 
-fn run(shared: &SharedServer, version: &str, program: &Path, golden: &Path) -> Result<(), Failed> {
+fn run(server: &Server, version: &str, program: &Path, golden: &Path) -> Result<(), Failed> {
     let namespace = format!("acceptance-{}", version.replace('.', "-"));
-    let kubectl = Kubectl::new(program, &shared.server, &namespace);
+    let kubectl = Kubectl::new(program, server, &namespace);
     let mut actual = String::new();
     let read_input = |name: &str| {
         fs::read_to_string(acceptance_directory().join(name))
@@ -97,7 +78,7 @@ fn run(shared: &SharedServer, version: &str, program: &Path, golden: &Path) -> R
         for (mark, text) in [("", &output.stdout), ("! ", &output.stderr)] {
             let text = String::from_utf8_lossy(text);
             for line in text.lines().filter(|_| !exit_code_only) {
-                writeln!(actual, "{mark}{}", normalise(line, &shared.server.url, &namespace))?;
+                writeln!(actual, "{mark}{}", normalise(line, &server.url, &namespace))?;
             }
         }
     }

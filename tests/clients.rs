@@ -3,7 +3,6 @@
 //!
 //! The first two use self-checking scripts in `tests/clients/`. `scripts/clients` installs their
 //! libraries.
-#![allow(clippy::unwrap_used)]
 
 use std::{
     fs,
@@ -21,25 +20,26 @@ use kube::{
         WatchEvent, WatchParams,
     },
 };
-use libtest_mimic::{Arguments, Failed, Trial};
+use libtest_mimic::{Failed, Trial};
 use piecework_fixture::{Kubectl, Server, import_busybox, newest_kubectl, repository};
 use piecework_harness::{Requirement, guard};
 use serde_json::json;
 
-fn main() {
-    let arguments = Arguments::from_args();
+pub fn list_trials() -> Vec<Trial> {
     let libraries = Requirement::Feature("the client libraries (scripts/clients)", || {
         install_dir().join("installed").exists()
     });
-    let trials = vec![
+    vec![
         guard(
-            Trial::test("python kubernetes", check_python_client),
+            Trial::test("clients::python kubernetes", check_python_client),
             &[Requirement::Root, libraries],
         ),
-        guard(Trial::test("node client-node", check_node_client), &[Requirement::Root, libraries]),
-        guard(Trial::test("rust kube", check_rust_client), &[Requirement::Root]),
-    ];
-    libtest_mimic::run(&arguments, trials).exit();
+        guard(
+            Trial::test("clients::node client-node", check_node_client),
+            &[Requirement::Root, libraries],
+        ),
+        guard(Trial::test("clients::rust kube", check_rust_client), &[Requirement::Root]),
+    ]
 }
 
 fn install_dir() -> PathBuf {

@@ -1,6 +1,5 @@
 //! Runs a few rounds of testing/crash against the built server, and tests it with a failing disk
 //! and a jumping clock. For more rounds, use `cargo xtask crash --rounds N`.
-#![allow(clippy::unwrap_used)]
 
 use std::{fs, os::unix::fs::symlink, path::Path, process::Command};
 
@@ -10,7 +9,7 @@ use piecework_fixture::{
     Kubectl, Server, binary_path, busybox_layout, import_busybox, job, newest_kubectl,
     with_host_path,
 };
-use piecework_harness::{host_test, main};
+use piecework_harness::host_test;
 
 /// Fixes the random choices. The exact timing of a kill still varies.
 const SEED: u64 = 20261217;

@@ -1,6 +1,5 @@
 //! Runs Pods through the CRI on a private containerd with runc and Debian's CNI plugins, and checks
 //! that nothing leaks. The host's own containerd is not used.
-#![allow(clippy::unwrap_used)]
 
 use std::fs;
 
@@ -11,7 +10,7 @@ use piecework_fixture::{
     objects::{get_object, list_attempts},
     text, usage, with_host_path, wrap_in_terminal,
 };
-use piecework_harness::{host_test, main};
+use piecework_harness::host_test;
 use piecework_runtime::linux::state::{directories::Directories, leftovers};
 use serde_json::json;
 

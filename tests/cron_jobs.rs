@@ -1,12 +1,11 @@
 //! CronJobs through kubectl, on a server whose clock the test sets: schedule edits, daylight saving
 //! changes and Job names (spec/jobs.md 7). No containers run.
-#![allow(clippy::unwrap_used)]
 
 use std::{fs, os::unix::fs::symlink, path::PathBuf, process::Command};
 
 use jiff::Timestamp;
 use piecework_fixture::{Kubectl, Server, binary_path, newest_kubectl};
-use piecework_harness::{host_test, main};
+use piecework_harness::host_test;
 
 /// A data directory and the wall clock of the servers that run on it.
 struct FakeClockHost {

@@ -1,11 +1,11 @@
 //! Runs every example in `examples/` as its README describes, with real kubectl and containers.
 //! Manifests are read from the repository, and each example has its own namespace. The Helm chart
 //! is tested in `tests/manifests/helm.rs`.
-#![allow(clippy::unwrap_used)]
 
 use std::{fs, path::PathBuf};
 
-use piecework_fixture::{Kubectl, Server, newest_kubectl, repository, suite};
+use libtest_mimic::Trial;
+use piecework_fixture::{Kubectl, Server, repository, suite};
 
 type Check = fn(&Kubectl);
 
@@ -21,7 +21,7 @@ const CHECKS: &[(&str, Check)] = &[
 
 const ITEMS: [&str; 8] = ["apple", "banana", "cherry", "date", "fig", "grape", "lemon", "melon"];
 
-fn main() {
+pub fn list_trials() -> Vec<Trial> {
     let start = |example: &str| {
         let server = Server::start();
         match example {
@@ -31,10 +31,7 @@ fn main() {
         }
         server
     };
-    suite::run(
-        start,
-        CHECKS.iter().map(|(name, check)| (String::from(*name), newest_kubectl(), *check)),
-    );
+    suite::build_trials("examples", start, CHECKS.iter().copied())
 }
 
 fn example_path(example: &str, name: &str) -> PathBuf {

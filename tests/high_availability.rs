@@ -1,6 +1,5 @@
 //! Tests servers on etcd (TLS, connection errors, leader failover), store backup and migration, and
 //! standalone controllers.
-#![allow(clippy::unwrap_used)]
 
 use std::{
     fs,
@@ -11,7 +10,7 @@ use piecework_fixture::{
     Kubectl, Server, binary_path, etcd::Etcd, etcd_certificates::write_certificates,
     import_busybox, job, newest_kubectl, repository, text,
 };
-use piecework_harness::{host_test, main};
+use piecework_harness::host_test;
 
 fn store_flag(etcd: &Etcd) -> String {
     format!("--store=etcd={}", etcd.urls().join(","))

@@ -1,11 +1,11 @@
 //! The worked Job cases of spec/jobs.md, appendix C, with real containers.
 //!
 //! Tests synchronize with containers through a shared host directory instead of sleeping.
-#![allow(clippy::unwrap_used)]
 
 use std::{fs, path::Path};
 
 use jiff::SignedDuration;
+use libtest_mimic::Trial;
 use piecework_fixture::{
     Kubectl, Server, import_busybox, job, newest_kubectl,
     objects::{get_job_conditions, get_object, list_job_pods, parse_time, terminated_state},
@@ -38,12 +38,12 @@ const CHECKS: &[(&str, Check)] = &[
     ("exposes upstream metric names", metrics),
 ];
 
-fn main() {
+pub fn list_trials() -> Vec<Trial> {
     let checks = CHECKS.iter().map(|(name, check)| {
         let check = |k: &Kubectl| check(k, tempfile::tempdir().unwrap().path());
-        (String::from(*name), newest_kubectl(), check)
+        (*name, check)
     });
-    suite::run(|_| Server::start(), checks);
+    suite::build_trials("job_scenarios", |_| Server::start(), checks)
 }
 
 /// Sets a Job's backoff to half a second.

@@ -1,6 +1,5 @@
 //! End-to-end tests of the behaviour that the Jobs page specifies, with real containers and
 //! kubectl. Each check has its own server and namespace.
-#![allow(clippy::unwrap_used)]
 
 use std::{
     fs,
@@ -8,8 +7,9 @@ use std::{
     process::Stdio,
 };
 
+use libtest_mimic::Trial;
 use piecework_fixture::{
-    Kubectl, Server, job, newest_kubectl,
+    Kubectl, Server, job,
     objects::{get_job_conditions, get_object, list_job_pods, parse_time, terminated_state},
     repository, suite, text,
 };
@@ -48,7 +48,7 @@ const CHECKS: &[(&str, Check)] = &[
 /// The only check that needs the curl image.
 const IN_CLUSTER_API_ACCESS: &str = "in-cluster api access";
 
-fn main() {
+pub fn list_trials() -> Vec<Trial> {
     let start = |check: &str| {
         let server = Server::start();
         if check == IN_CLUSTER_API_ACCESS {
@@ -56,10 +56,7 @@ fn main() {
         }
         server
     };
-    suite::run(
-        start,
-        CHECKS.iter().map(|(name, check)| (String::from(*name), newest_kubectl(), *check)),
-    );
+    suite::build_trials("jobs", start, CHECKS.iter().copied())
 }
 
 fn fixed_completion_count(k: &Kubectl) {

@@ -2,16 +2,14 @@
 //!
 //! Each check runs with the oldest and newest installed kubectl and with one version in between.
 //! `EVERY_KUBECTL=1` runs all versions. Every check has its own namespace and HOME.
-#![allow(clippy::unwrap_used)]
 
 use std::{
     io::{BufRead, BufReader},
     process::Stdio,
 };
 
-use piecework_fixture::{
-    Kubectl, PRINT_TERMINAL_SIZE, Server, find_kubectls, job, suite, text, wrap_in_terminal,
-};
+use libtest_mimic::Trial;
+use piecework_fixture::{Kubectl, PRINT_TERMINAL_SIZE, Server, job, suite, text, wrap_in_terminal};
 
 type Check = fn(&Kubectl);
 
@@ -41,26 +39,27 @@ const CHECKS: &[(&str, Check)] = &[
 /// Older clients use beta APIs for these checks, which are not served.
 const REQUIRE_KUBECTL_1_25: [&str; 2] = ["cron_jobs", "debug"];
 
-fn main() {
-    let kubectls = find_kubectls();
-    let (all_versions, version_count) =
-        (std::env::var_os("EVERY_KUBECTL").is_some(), kubectls.len());
-    let checks = kubectls.iter().enumerate().flat_map(|(version_index, (version, program))| {
-        let rows = CHECKS.iter().enumerate().filter(move |(row, _)| {
-            all_versions || is_selected(*row, version_index, version_count)
-        });
-        rows.map(move |(_, (name, check))| {
-            (format!("kubectl {version} {name}"), program.clone(), *check)
-        })
-    });
-    let mut skipped = Vec::new();
-    for (version, _) in
-        kubectls.iter().filter(|(version, program)| detect_minor_version(version, program) < 25)
-    {
-        eprintln!("skipping kubectl {version} {REQUIRE_KUBECTL_1_25:?}: requires kubectl 1.25");
-        skipped.extend(REQUIRE_KUBECTL_1_25.map(|name| format!("kubectl {version} {name}")));
+pub fn list_trials() -> Vec<Trial> {
+    let kubectls = suite::list_kubectls("kubectl");
+    let all_versions = std::env::var_os("EVERY_KUBECTL").is_some();
+    let mut trials = Vec::new();
+    for (version_index, (module, version, program)) in kubectls.iter().enumerate() {
+        let minor = detect_minor_version(version, program);
+        for (row, (check_name, check)) in CHECKS.iter().enumerate() {
+            if !all_versions && !is_selected(row, version_index, kubectls.len()) {
+                continue;
+            }
+            let name = format!("kubectl {version} {check_name}");
+            let mut trial =
+                suite::build_trial(module, &name, program.clone(), |_| Server::start(), *check);
+            if minor < 25 && REQUIRE_KUBECTL_1_25.contains(check_name) {
+                eprintln!("skipping {name}: requires kubectl 1.25");
+                trial = trial.with_ignored_flag(true);
+            }
+            trials.push(trial);
+        }
     }
-    suite::run_except(|_| Server::start(), checks, &skipped);
+    trials
 }
 
 /// Returns whether check `row` runs with the kubectl at `version_index`, oldest first.

@@ -15,7 +15,7 @@ use std::{
 
 use libtest_mimic::{Arguments, Trial};
 use piecework_fixture::{
-    Kubectl, Server, busybox_layout, job,
+    Kubectl, Server, job,
     network::{self, SWITCH, TestHost, create_token, find_processes_by_argument, wait_for_exit},
     newest_kubectl,
     objects::{get_object, list_attempts, wait_for_attempts},
@@ -26,9 +26,7 @@ use piecework_harness::{Requirement, guard};
 fn main() {
     let arguments = Arguments::from_args();
     if Requirement::Root.is_met() && !arguments.list {
-        // Build the image first, since it may need a download. The namespace must be entered while
-        // the process is single-threaded.
-        busybox_layout();
+        // The namespace must be entered while the process is single-threaded.
         network::enter_own_network();
     }
     let trial = Trial::test("two_agents", || {

@@ -2,7 +2,6 @@
 //! configuration.
 //!
 //! Resources are exhausted only within a small filesystem or a cgroup, never on the host itself.
-#![allow(clippy::unwrap_used)]
 
 use std::{
     fs,
@@ -16,7 +15,7 @@ use piecework_fixture::{
     Kubectl, Server, binary_path, import_busybox, job, newest_kubectl, objects::get_object,
     with_host_path,
 };
-use piecework_harness::{host_test, main};
+use piecework_harness::host_test;
 use serde_json::Value;
 
 /// A small tmpfs or loop-mounted filesystem, unmounted on drop.

@@ -1,19 +1,16 @@
 //! End-to-end tests of Pod features, such as init containers, sidecars, probes, hooks, restart
 //! rules and volumes, with real containers and kubectl.
-#![allow(clippy::unwrap_used)]
 
-#[path = "pods/compat.rs"]
 mod compat;
-#[path = "pods/containers.rs"]
 mod containers;
 
 use std::{
     io::{BufRead, BufReader},
-    process::Stdio,
+    process::{Command, Stdio},
 };
 
-use nix::sys::resource::{Resource, setrlimit};
-use piecework_fixture::{Kubectl, Server, newest_kubectl, objects::get_object, suite, text};
+use libtest_mimic::Trial;
+use piecework_fixture::{Kubectl, Server, binary_path, objects::get_object, suite, text};
 use serde_json::Value;
 
 type Check = fn(&Kubectl);
@@ -49,20 +46,15 @@ const CHECKS: &[(&str, Check)] = &[
 /// removal that holds one descriptor per level fails.
 const MAX_OPEN_FILES: u64 = 2_000;
 
-fn main() {
+pub fn list_trials() -> Vec<Trial> {
     let start = |_: &str| {
-        setrlimit(Resource::RLIMIT_NOFILE, MAX_OPEN_FILES, MAX_OPEN_FILES).unwrap();
-        let server = Server::start();
+        let mut command = Command::new("prlimit");
+        command.args([&format!("--nofile={MAX_OPEN_FILES}"), binary_path(), "server"]);
+        let server = Server::start_with(command);
         server.import("with-volume-image");
         server
     };
-    suite::run(
-        start,
-        CHECKS
-            .iter()
-            .chain(compat::CHECKS)
-            .map(|(name, check)| (String::from(*name), newest_kubectl(), *check)),
-    );
+    suite::build_trials("pods", start, CHECKS.iter().chain(compat::CHECKS).copied())
 }
 
 /// Returns the first Pod of a Job.

@@ -1,6 +1,5 @@
 //! Graceful node shutdown and the boot after it, with real containers on a simulated host.
 //! `scripts/virtual-machine reboot` runs the same cases under systemd with a real reboot.
-#![allow(clippy::unwrap_used)]
 
 use std::{
     fs,
@@ -9,13 +8,13 @@ use std::{
     process::{Child, Stdio},
 };
 
-use libtest_mimic::{Arguments, Trial};
+use libtest_mimic::Trial;
 use nix::{
     sys::signal::{Signal, kill},
     unistd::Pid,
 };
 use piecework_fixture::{
-    Kubectl, Server, busybox_layout,
+    Kubectl, Server,
     containerd::Containerd,
     host::{boot, piecework},
     import_busybox, newest_kubectl,
@@ -31,28 +30,22 @@ const GRACE_PERIOD_FLAG: &str = "--shutdown-grace-period=12s";
 const CASES: [&str; 3] = ["shutdown-success", "machine-shutdown", "init-after-reboot"];
 const HANDLES_SIGTERM: &str = "grep -q '^SigCgt:.*[4-7c-f]...$' /proc/1/status";
 
-fn main() {
+pub fn list_trials() -> Vec<Trial> {
     let trial = |name: &str, test: fn(&Path)| {
         let run = move || {
-            // May download a package, which needs the real network.
-            busybox_layout();
             test(tempfile::Builder::new().prefix("piecework-test-").tempdir().unwrap().path());
             Ok(())
         };
-        guard(Trial::test(name, run), &[Requirement::Root])
+        guard(Trial::test(format!("reboot::{name}"), run), &[Requirement::Root])
     };
-    let trials = vec![
+    vec![
         trial("server", server),
         trial("server_with_containerd", server_with_containerd),
         trial("agent", agent),
         trial("agent_with_unresponsive_server", agent_with_unresponsive_server),
         trial("agent_restarted_without_server", agent_restarted_without_server),
         trial("power_loss", power_loss),
-    ];
-    let mut arguments = Arguments::from_args();
-    // Run all trials at once, because they mostly wait for grace periods.
-    arguments.test_threads.get_or_insert(trials.len());
-    libtest_mimic::run(&arguments, trials).exit();
+    ]
 }
 
 fn server(directory: &Path) {

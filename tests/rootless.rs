@@ -1,6 +1,5 @@
 //! Tests rootless mode: a server whose containers survive its restart, and `piecework run` with and
 //! without subordinate IDs.
-#![allow(clippy::unwrap_used)]
 
 use std::{
     fs,
@@ -13,7 +12,7 @@ use std::{
 use piecework_fixture::{
     Kubectl, Server, busybox_layout, copy_program, job, newest_kubectl, repository, text, usage,
 };
-use piecework_harness::{host_test, main};
+use piecework_harness::host_test;
 use tempfile::TempDir;
 
 /// The UID of `nobody`, which exists on every host.

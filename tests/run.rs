@@ -1,5 +1,4 @@
 //! Tests the exit codes and output of `piecework run`, which needs no server.
-#![allow(clippy::unwrap_used)]
 
 use std::{
     fs,
@@ -10,7 +9,7 @@ use std::{
 
 use nix::{sys::signal::Signal, unistd::Pid};
 use piecework_fixture::{binary_path, import_busybox, job, text, with_host_path};
-use piecework_harness::{host_test, main};
+use piecework_harness::host_test;
 
 struct RunEnv {
     directory: tempfile::TempDir,

@@ -1,5 +1,4 @@
 //! Tests the server process: startup errors, authentication and crash recovery.
-#![allow(clippy::unwrap_used)]
 
 use std::{
     fs,
@@ -14,7 +13,7 @@ use piecework_fixture::{
     Kubectl, Server, binary_path, copy_program, import_busybox, job, newest_kubectl, text,
     with_host_path,
 };
-use piecework_harness::{host_test, main};
+use piecework_harness::host_test;
 use piecework_runtime::linux::state::checksum;
 
 /// Runs a server that must fail to start, and returns its one-line error.

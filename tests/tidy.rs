@@ -429,8 +429,14 @@ fn no_test_is_dropped_by_a_custom_harness() {
             continue;
         };
         let target = rest.split(['/', '.']).next().unwrap();
-        let has_custom_harness =
-            manifest.contains(&format!("name = \"{target}\"\nharness = false"));
+        let main = fs::read_to_string(root().join(package).join("tests/main.rs")).ok();
+        let is_module = main.as_ref().is_some_and(|main| main.contains(&format!("mod {target};")));
+        let name = format!("name = \"{target}\"\n");
+        // Cargo does not discover the other files of a package that has tests/main.rs.
+        if main.is_some() && !is_module && target != "main" && !manifest.contains(&name) {
+            violations.push(format!("{} is not a module of tests/main.rs", path.display()));
+        }
+        let has_custom_harness = is_module || manifest.contains(&format!("{name}harness = false"));
         let dropped = if has_custom_harness {
             text.lines().any(is_test_attribute)
         } else {

@@ -11,7 +11,7 @@ use piecework_fixture::{Kubectl, Server, newest_kubectl};
 use piecework_harness::host_test;
 use serde_json::Value;
 
-use crate::run::{Workspace, sort_lines};
+use super::run::{Workspace, sort_lines};
 
 #[host_test(Root)]
 fn each_item_has_its_own_exit_code_output_and_rerun() {

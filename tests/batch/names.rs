@@ -11,7 +11,7 @@ use piecework_fixture::{Kubectl, Server, binary_path, import_busybox, job, newes
 use piecework_harness::host_test;
 use tempfile::TempDir;
 
-use crate::control::expect;
+use super::control::expect;
 
 const LOCAL: &str = "in the local history";
 

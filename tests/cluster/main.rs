@@ -16,7 +16,7 @@ mod topology;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use libtest_mimic::{Arguments, Trial};
-use piecework_fixture::{busybox_layout, network};
+use piecework_fixture::network;
 use piecework_harness::{Requirement, guard};
 use tokio::{runtime::Runtime, sync::watch};
 use topology::Topology;
@@ -27,9 +27,7 @@ const SCHEDULES: u64 = 6;
 fn main() {
     let mut arguments = Arguments::from_args();
     if Requirement::Root.is_met() && !arguments.list {
-        // Build the image first, since it may need a download. The namespace must be entered while
-        // the process is single-threaded.
-        busybox_layout();
+        // The namespace must be entered while the process is single-threaded.
         network::enter_own_network();
     }
     // The schedules share one cluster, so they run serially.

@@ -10,7 +10,7 @@ use piecework_harness::host_test;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use crate::gateway::Session;
+use super::gateway::Session;
 
 const JOB: &str = "namespaces/default/jobs/a";
 

@@ -10,7 +10,7 @@ use piecework_fixture::{Kubectl, Server, binary_path, job, newest_kubectl, text}
 use piecework_harness::host_test;
 use serde_json::{Value, json};
 
-use crate::gateway::{Session, build_command, start_server};
+use super::gateway::{Session, build_command, start_server};
 
 const JOBS: &str = "namespaces/default/jobs";
 

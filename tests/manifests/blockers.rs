@@ -7,7 +7,7 @@ use std::{
 
 use piecework_harness::host_test;
 
-use crate::cases::{Case, assert_blocked, assert_prints};
+use super::cases::{Case, assert_blocked, assert_prints};
 
 const NEEDS_SECRET: &str = "envFrom: [{secretRef: {name: made}}]";
 

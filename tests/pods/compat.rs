@@ -8,7 +8,7 @@ use piecework_fixture::{
     Kubectl, Server, busybox_layout, import_busybox, newest_kubectl, repository, text,
 };
 
-use crate::Check;
+use super::Check;
 
 /// The name and function of each compatibility check.
 pub const CHECKS: &[(&str, Check)] = &[

@@ -109,7 +109,7 @@ pub fn an_oom_kill_ends_the_container(k: &Kubectl) {
     ]);
     for name in ["child-out-of-memory", "idle"] {
         assert!(!wait_for_outcome(k, name, "Failed").contains("published"));
-        let pod = crate::get_job_pod(k, name);
+        let pod = super::get_job_pod(k, name);
         let state = &pod["status"]["containerStatuses"][0]["state"]["terminated"];
         assert!(state["reason"] == "OOMKilled" && state["exitCode"] == 137, "{name}: {state}");
     }

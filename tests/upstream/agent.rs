@@ -5,21 +5,19 @@ use std::{process::Command, time::Duration};
 
 use libtest_mimic::Trial;
 use piecework_fixture::{
-    Kubectl, binary_path, busybox_layout, job,
+    Kubectl, binary_path, job,
     network::{self, TestHost},
     repository, text,
 };
 use tokio::time::Instant;
 
-use crate::kubeadm::ControlPlane;
+use super::kubeadm::ControlPlane;
 
 const READY: &str = r#".status.conditions[?(@.type=="Ready")]"#;
 
 /// Returns the trial, which runs in its own network namespace.
 pub fn trial() -> Trial {
-    Trial::test("the agent completes an Indexed Job on a kubeadm control plane", || {
-        // May download a package, so it cannot run in the isolated network.
-        busybox_layout();
+    Trial::test("upstream::the agent completes an Indexed Job on a kubeadm control plane", || {
         // A network namespace belongs to a thread, and the harness reuses its threads.
         std::thread::spawn(run).join().map_err(|_| "see the panic above".into())
     })

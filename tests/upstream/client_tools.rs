@@ -17,7 +17,7 @@ pub fn trials() -> [Trial; 4] {
             check(&server, &Kubectl::new(&program("kubectl"), &server, "default"));
             Ok(())
         };
-        Trial::test(format!("client tools: {name}"), run)
+        Trial::test(format!("upstream::client_tools::{name}"), run)
     };
     [
         trial("kubectl dumps the cluster", dump_cluster),

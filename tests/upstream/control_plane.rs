@@ -24,13 +24,13 @@ pub fn trials() -> [Trial; 2] {
     [
         guard(
             Trial::test(
-                "control plane: Kubernetes' scheduler and controllers complete an Indexed Job on \
+                "upstream::Kubernetes' scheduler and controllers complete an Indexed Job on \
                  our server",
                 run_indexed_job,
             ),
             &[Requirement::Root],
         ),
-        Trial::test("control plane: default roles match those of Kubernetes", compare_roles),
+        Trial::test("upstream::default roles match those of Kubernetes", compare_roles),
     ]
 }
 

@@ -13,7 +13,7 @@ use kube::Client;
 use piecework_fixture::{Server, kubernetes::Kubernetes};
 use serde_json::{Value, json};
 
-use crate::{
+use super::{
     build_client, difference,
     variants::{Variant, VariantCollector},
 };

@@ -19,7 +19,7 @@ use piecework_fixture::{
 };
 use serde_json::{Value, json};
 
-use crate::{build_client, difference};
+use super::{build_client, difference};
 
 const CONTROLLER_NAME: &str = "piecework.dev/job-controller";
 const INDEX_ANNOTATION: &str = "batch.kubernetes.io/job-completion-index";

@@ -10,7 +10,7 @@ use kube::Client;
 use piecework_fixture::{Server, kubernetes::Kubernetes};
 use serde_json::{Value, json};
 
-use crate::{
+use super::{
     build_client,
     creates::{
         ApiResponse, CONCURRENT_REQUESTS, assert_known_differences, describe_differences,

@@ -22,7 +22,7 @@ use piecework_fixture::{Server, kubernetes::Kubernetes};
 use serde_json::{Value, json};
 use tokio::time::{Instant, timeout_at};
 
-use crate::{build_client, difference};
+use super::{build_client, difference};
 
 /// Reports a stuck step with its state instead of hanging.
 const STEP_TIMEOUT: Duration = Duration::from_secs(120);

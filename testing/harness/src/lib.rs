@@ -17,7 +17,8 @@
 //! }
 //! ```
 //!
-//! Suites that build their list of tests at run time call [`guard`] on each one.
+//! Suites that build their list of tests at run time call [`guard`] on each one, and pass them to
+//! [`run_with`].
 
 mod requirement;
 
@@ -53,20 +54,24 @@ impl Registration {
 
 /// Runs the [`host_test`]s that the command line selects, then exits the process.
 pub fn main() {
+    run_with(Vec::new());
+}
+
+/// Like [`main`], with additional tests that were built at run time.
+pub fn run_with(trials: Vec<Trial>) {
     let mut arguments = Arguments::from_args();
     arguments.test_threads =
         arguments.test_threads.or_else(|| env::var("RUST_TEST_THREADS").ok()?.parse().ok());
-    run(&arguments);
+    run(&arguments, trials);
 }
 
 /// Like [`main`], but one test at a time, for tests that measure the whole process.
 pub fn run_serially() {
-    run(&Arguments { test_threads: Some(1), ..Arguments::from_args() });
+    run(&Arguments { test_threads: Some(1), ..Arguments::from_args() }, Vec::new());
 }
 
-fn run(arguments: &Arguments) {
-    let mut trials: Vec<_> =
-        inventory::iter::<Registration>().map(Registration::to_trial).collect();
+fn run(arguments: &Arguments, mut trials: Vec<Trial>) {
+    trials.extend(inventory::iter::<Registration>().map(Registration::to_trial));
     trials.sort_by(|left, right| left.name().cmp(right.name()));
     libtest_mimic::run(arguments, trials).exit();
 }

@@ -1,5 +1,4 @@
 //! End-to-end tests of history, the batch commands and the Job extensions.
-#![allow(clippy::unwrap_used)]
 
 mod attempts;
 mod batch_option;
@@ -13,5 +12,3 @@ mod replication;
 mod run;
 mod runner;
 mod shell;
-
-use piecework_harness::main;

@@ -1,5 +1,4 @@
 //! Tests of what a new user meets first: the guide, help, configuration, `doctor` and `with`.
-#![allow(clippy::unwrap_used)]
 
 mod config;
 mod demo;
@@ -7,5 +6,3 @@ mod doctor;
 mod guide;
 mod help;
 mod with;
-
-use piecework_harness::main;

@@ -1,6 +1,5 @@
 //! Differential and interoperability tests against the upstream binaries that `scripts/kubernetes`
 //! installs. Every accepted difference is listed with its reason.
-#![allow(clippy::unwrap_used)]
 
 mod agent;
 mod client_tools;
@@ -16,11 +15,11 @@ mod workload_controllers;
 
 use std::path::Path;
 
-use libtest_mimic::{Arguments, Trial};
+use libtest_mimic::Trial;
 use piecework_fixture::{etcd::Etcd, has_kubernetes, kubernetes::Kubernetes};
 use piecework_harness::{Requirement, guard};
 
-fn main() {
+pub fn list_trials() -> Vec<Trial> {
     let trials = [
         trial("create responses match upstream", Kubernetes::start, creates::compare),
         trial("update responses match upstream", Kubernetes::without_controllers, updates::compare),
@@ -44,8 +43,7 @@ fn main() {
         Requirement::Feature("Kubernetes and Helm (scripts/kubernetes)", has_kubernetes),
         Requirement::Program("etcd"),
     ];
-    let trials = trials.into_iter().map(|trial| guard(trial, &requirements)).collect();
-    libtest_mimic::run(&Arguments::from_args(), trials).exit();
+    trials.into_iter().map(|trial| guard(trial, &requirements)).collect()
 }
 
 fn trial(
@@ -53,7 +51,7 @@ fn trial(
     start: fn(Etcd) -> Kubernetes,
     check: impl AsyncFnOnce(&Kubernetes) + Send + 'static,
 ) -> Trial {
-    Trial::test(name, move || {
+    Trial::test(format!("upstream::{name}"), move || {
         let upstream = start(Etcd::start(1, None));
         tokio::runtime::Builder::new_current_thread()
             .enable_all()

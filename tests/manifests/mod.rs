@@ -1,5 +1,4 @@
 //! Tests of manifests and charts that were written for other clusters.
-#![allow(clippy::unwrap_used)]
 
 mod blockers;
 mod cases;
@@ -11,5 +10,3 @@ mod kinds;
 mod network_policy;
 mod stateful_sets;
 mod workload_commands;
-
-use piecework_harness::main;
