@@ -109,7 +109,7 @@ soak: ## Run random Jobs and CronJobs and check for resource growth (SOAK_MINUTE
 leaks: ## Check for leaks after 2,000 Pods, and after killing an agent with 200 containers
 	@scripts/setup build run test
 	RUNTIME_TEST_PODS=2000 RUNTIME_TEST_CONTAINERS=200 \
-		$(CARGO) test $(WORKSPACE) --test leaks -- --nocapture
+		$(CARGO) test $(WORKSPACE) --test containers -- leaks:: --nocapture
 
 fuzz: ## Fuzz every decoder with libFuzzer (FUZZ_SECONDS=60 each)
 	@scripts/setup build fuzz

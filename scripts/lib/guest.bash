@@ -22,9 +22,9 @@ volume_file() { find /var/lib/piecework/{volumes,node} -type f -name "$1" | grep
 # Each container of the reboot cases starts sleeping once it is ready for SIGTERM.
 all_cases_sleep() { [ "$(pgrep -cf '^sleep (1|3600)$')" = 4 ]; }
 
-run_test_binary() {
+run_test_module() {
   cd crates/runtime
-  CARGO_MANIFEST_DIR=$PWD RUST_TEST_THREADS=2 "$OLDPWD/target/debug/test-$1"
+  CARGO_MANIFEST_DIR=$PWD "$OLDPWD/target/debug/test-containers" "$1::"
 }
 
 install_server() {

@@ -1,14 +1,12 @@
 //! Tests `Runtime::attach` with real containers.
-#![allow(clippy::unwrap_used)]
 
-mod support;
-
-use piecework_harness::{host_test, main};
+use piecework_harness::host_test;
 use piecework_runtime::{
     ContainerSpec, ContainerState, Error, Output, Process, Runtime, linux::LinuxRuntime,
 };
-use support::{TestNode, options};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
+
+use crate::support::{TestNode, options};
 
 fn interactive_container(node: &TestNode, name: &str, script: &str) -> ContainerSpec {
     ContainerSpec { stdin: true, ..node.container("p", name, &["sh", "-c", script]) }

@@ -1,7 +1,4 @@
 //! Tests Pod networking with Debian's `bridge` and `host-local` CNI plugins.
-#![allow(clippy::unwrap_used)]
-
-mod support;
 
 use std::{
     fs,
@@ -9,13 +6,14 @@ use std::{
     process::Command,
 };
 
-use piecework_harness::{host_test, main};
+use piecework_harness::host_test;
 use piecework_runtime::{
     Runtime,
     forwarding::{AddressRange, Forwarding, Protocol, ServiceAddress, ServiceBackends},
     linux::{LinuxRuntime, cni::CniPaths},
 };
-use support::{TestNode, options, sandbox};
+
+use crate::support::{TestNode, options, sandbox};
 
 const PLUGINS: &str = "/usr/lib/cni";
 /// A minimal sequential HTTP server.

@@ -1,14 +1,12 @@
 //! Tests users, capabilities, seccomp, namespaces, paths and limits by inspecting real containers.
 #![allow(unsafe_code)]
-#![allow(clippy::unwrap_used)]
-
-mod support;
 
 use std::{collections::BTreeMap, fs, path::Path};
 
-use piecework_harness::{host_test, main};
+use piecework_harness::host_test;
 use piecework_runtime::{Mount, Resources, Runtime, Seccomp};
-use support::{TestNode, sandbox};
+
+use crate::support::{TestNode, sandbox};
 
 fn parse_status(status: &str) -> BTreeMap<&str, &str> {
     status

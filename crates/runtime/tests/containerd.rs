@@ -2,9 +2,6 @@
 //!
 //! Every difference must be listed in `DIFFERENCES` with a reason.
 #![allow(unsafe_code)]
-#![allow(clippy::unwrap_used)]
-
-mod support;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -14,8 +11,9 @@ use std::{
     process::{Child, Command, Stdio},
 };
 
-use piecework_harness::{host_test, main};
-use support::{TestNode, busybox};
+use piecework_harness::host_test;
+
+use crate::support::{TestNode, busybox};
 
 /// Prints `FACT key = value` lines.
 const SCRIPT: &str = r#"

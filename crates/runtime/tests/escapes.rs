@@ -3,9 +3,6 @@
 //! The test binary runs itself inside containers and prints one result per technique. Each attempt
 //! does only the minimum needed to show success.
 #![allow(unsafe_code)]
-#![allow(clippy::unwrap_used)]
-
-mod support;
 
 use std::{
     collections::BTreeMap,
@@ -24,8 +21,9 @@ use piecework_harness::host_test;
 use piecework_runtime::{
     ContainerSpec, ContainerState, ExecSpec, Mount, Process, Resources, Runtime, SandboxSpec,
 };
-use support::TestNode;
 use tokio::io::AsyncReadExt;
+
+use crate::support::{self, TestNode};
 
 /// The environment variable with the host directory of `marker`, a file that containers must not
 /// reach.
@@ -302,16 +300,8 @@ fn shim_pid() -> i32 {
     unsafe { libc::getppid() }
 }
 
-fn main() {
-    match std::env::args().nth(1).as_deref() {
-        Some("--print-euid") => println!("EUID {}", nix::unistd::geteuid()),
-        Some("--attempt-escapes") => attempt_escapes(),
-        _ => piecework_harness::main(),
-    }
-}
-
 /// The entry point of the containers below.
-fn attempt_escapes() {
+pub fn attempt_escapes() {
     assert!(std::env::var_os(OUTSIDE).is_some(), "this mode must only run in a test container");
     let attempts = match std::env::var("RUNTIME_TEST_AS").as_deref() {
         Ok("user") => AS_USER,
@@ -533,7 +523,7 @@ fn blocks_escapes_on_cgroup_v2() {
         command
             .args(["--mount", "--propagation", "private", "sh", "-c", script])
             .arg(std::env::current_exe().unwrap());
-        let output = command.args(["--exact", test]).output().unwrap();
+        let output = command.args(["--exact", &format!("escapes::{test}")]).output().unwrap();
         let text = [output.stdout, output.stderr]
             .map(|bytes| String::from_utf8_lossy(&bytes).into_owned())
             .concat();

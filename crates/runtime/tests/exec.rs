@@ -1,12 +1,10 @@
 //! Tests `Runtime::exec` and `Runtime::dial` with real containers.
-#![allow(clippy::unwrap_used)]
 
-mod support;
-
-use piecework_harness::{host_test, main};
+use piecework_harness::host_test;
 use piecework_runtime::{Error, ExecSpec, Process, Runtime};
-use support::TestNode;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
+
+use crate::support::TestNode;
 
 fn to_args(args: &[&str]) -> Vec<String> {
     args.iter().map(|arg| (*arg).to_owned()).collect()

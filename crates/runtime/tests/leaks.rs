@@ -1,9 +1,6 @@
 //! Tests that Pod churn leaks nothing and that containers survive an agent crash.
 //!
 //! `RUNTIME_TEST_PODS` and `RUNTIME_TEST_CONTAINERS` raise the small default counts.
-#![allow(clippy::unwrap_used)]
-
-mod support;
 
 use std::{
     fs,
@@ -21,9 +18,10 @@ use piecework_runtime::{
         state::{directories::Directories, records},
     },
 };
-use support::{TestNode, container, list_leftovers, options, sandbox};
 
-const AGENT_ROOT_VAR: &str = "RUNTIME_TEST_LEAKS_ROOT";
+use crate::support::{self, TestNode, container, list_leftovers, options, sandbox};
+
+pub const AGENT_ROOT_VAR: &str = "RUNTIME_TEST_LEAKS_ROOT";
 /// Pods that run concurrently.
 const CONCURRENCY: usize = 8;
 
@@ -103,17 +101,9 @@ fn pod_id(index: usize) -> String {
     format!("p{}", index / 4)
 }
 
-fn main() {
-    match std::env::var_os(AGENT_ROOT_VAR) {
-        Some(root) => run_agent(root.into()),
-        // Concurrent tests would change the descriptor count of this process.
-        None => piecework_harness::run_serially(),
-    }
-}
-
 /// The child process that the tests kill: starts containers, then waits forever.
 #[tokio::main]
-async fn run_agent(root: PathBuf) {
+pub async fn run_agent(root: PathBuf) {
     let runtime = LinuxRuntime::open(options(&root)).unwrap();
     let mut tasks = Vec::new();
     for index in 0..read_env_count("RUNTIME_TEST_CONTAINERS", 20) {

@@ -1,13 +1,10 @@
 //! Tests the container lifecycle: start, output, exit, signals and start errors.
 #![allow(unsafe_code)]
-#![allow(clippy::unwrap_used)]
-
-mod support;
 
 use std::{fs, path::PathBuf, sync::Arc};
 
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
-use piecework_harness::{host_test, main};
+use piecework_harness::host_test;
 use piecework_runtime::{
     ContainerSpec, ContainerState, Error, ExecSpec, Mount, Runtime, SandboxSpec,
     linux::{
@@ -19,7 +16,8 @@ use piecework_runtime::{
         },
     },
 };
-use support::{TestNode, expect_exit, options};
+
+use crate::support::{self, TestNode, expect_exit, options};
 
 #[host_test(Root)]
 async fn exit_codes_and_output() {

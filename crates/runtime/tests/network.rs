@@ -1,8 +1,5 @@
 //! Tests connectivity between Pods, the host and external networks, which local network namespaces
 //! simulate.
-#![allow(clippy::unwrap_used)]
-
-mod support;
 
 use std::{
     fs,
@@ -12,7 +9,7 @@ use std::{
     process::Command,
 };
 
-use piecework_harness::{host_test, main};
+use piecework_harness::host_test;
 use piecework_runtime::{
     Runtime,
     forwarding::{
@@ -20,11 +17,12 @@ use piecework_runtime::{
     },
     linux::{LinuxRuntime, state::directories::Directories},
 };
-use support::{TestNode, options};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::TcpListener,
 };
+
+use crate::support::{TestNode, options};
 
 fn run_ip(arguments: &str) {
     let output = Command::new("ip").args(arguments.split(' ')).output().unwrap();

@@ -1,13 +1,11 @@
 //! Tests non-default sandbox and container options by inspecting them from inside.
-#![allow(clippy::unwrap_used)]
-
-mod support;
 
 use std::{fs, path::Path, process::Command};
 
-use piecework_harness::{host_test, main};
+use piecework_harness::host_test;
 use piecework_runtime::{Mount, Propagation, Rlimit, Runtime, SandboxSpec, Seccomp};
-use support::{TestNode, sandbox};
+
+use crate::support::{self, TestNode, sandbox};
 
 #[host_test(Root)]
 async fn sandbox_options() {

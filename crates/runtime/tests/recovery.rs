@@ -3,9 +3,6 @@
 //! The agent runs as a child process of the test binary and prints a line once its container has
 //! started.
 #![allow(unsafe_code)]
-#![allow(clippy::unwrap_used)]
-
-mod support;
 
 use std::{
     fs,
@@ -25,20 +22,14 @@ use piecework_runtime::{
         state::{checksum, records},
     },
 };
-use support::{TestNode, container, options, sandbox};
 
-const AGENT_ROOT_VAR: &str = "RUNTIME_TEST_AGENT_ROOT";
+use crate::support::{self, TestNode, container, options, sandbox};
 
-fn main() {
-    match std::env::var_os(AGENT_ROOT_VAR) {
-        Some(root) => run_agent(root.into()),
-        None => piecework_harness::main(),
-    }
-}
+pub const AGENT_ROOT_VAR: &str = "RUNTIME_TEST_AGENT_ROOT";
 
 /// The child process that the tests kill: starts containers, then waits forever.
 #[tokio::main(flavor = "current_thread")]
-async fn run_agent(root: PathBuf) {
+pub async fn run_agent(root: PathBuf) {
     let runtime = LinuxRuntime::open(options(&root)).unwrap();
     runtime.create_sandbox(&sandbox("p", true)).await.unwrap();
     runtime.start_container(&blocking_container(&root)).await.unwrap();

@@ -10,7 +10,8 @@ use piecework_runtime::{
 };
 use tokio::io::AsyncReadExt;
 
-use crate::{ACCESS, MAJOR, create_device, share_directory, support::TestNode};
+use super::{ACCESS, MAJOR, create_device, share_directory};
+use crate::support::TestNode;
 
 #[host_test(Root)]
 async fn only_the_holder_and_its_execs_can_open_a_device() {

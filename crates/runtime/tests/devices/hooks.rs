@@ -11,10 +11,8 @@ use piecework_runtime::{
     },
 };
 
-use crate::{
-    ACCESS, READ_STATE, STAGES, create_device, share_directory, shell_hook,
-    support::{self, TestNode, sandbox},
-};
+use super::{ACCESS, READ_STATE, STAGES, create_device, share_directory, shell_hook};
+use crate::support::{self, TestNode, sandbox};
 
 #[host_test(Root)]
 async fn stages_run_in_order_in_their_namespaces() {

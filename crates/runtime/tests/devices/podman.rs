@@ -6,10 +6,8 @@ use piecework_harness::host_test;
 use piecework_runtime::{DeviceMount, DeviceNode, Devices, HookStage};
 use serde_json::{Value, json};
 
-use crate::{
-    ACCESS, READ_STATE, STAGES, create_device, share_directory, shell_hook,
-    support::{TestNode, busybox},
-};
+use super::{ACCESS, READ_STATE, STAGES, create_device, share_directory, shell_hook};
+use crate::support::{TestNode, busybox};
 
 /// Builds a driver library, and a layer with a program that needs it under its soname.
 const BUILD_IMAGE: &str = r#"

@@ -1,5 +1,4 @@
 //! Test fixtures: a busybox image, an isolated runtime root and a leak check.
-#![allow(dead_code, clippy::unwrap_used)]
 
 use std::{
     fs,

@@ -2,20 +2,17 @@
 //!
 //! The devices have a major number that no driver uses. Opening one fails with `ENXIO` if the
 //! cgroup allows it, and with `EPERM` otherwise.
-#![allow(clippy::unwrap_used)]
 
 mod edits;
 mod hooks;
 mod podman;
-#[path = "../support/mod.rs"]
-mod support;
 
 use std::{fs, os::unix::fs::PermissionsExt};
 
 use nix::sys::stat::{Mode, SFlag, makedev, mknod};
-use piecework_harness::main;
 use piecework_runtime::{DeviceMount, DeviceNode, Hook, HookStage};
-use support::TestNode;
+
+use crate::support::TestNode;
 
 /// Reserved for local and experimental use.
 const MAJOR: u64 = 60;
