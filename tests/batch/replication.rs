@@ -5,8 +5,8 @@ use nix::{
     unistd::Pid,
 };
 use piecework_fixture::{
-    Kubectl, Server, etcd::Etcd, import_busybox, job, newest_kubectl, objects::wait_for_record,
-    text,
+    Kubectl, Server, etcd::Etcd, eventually, import_busybox, job, newest_kubectl,
+    objects::wait_for_record, text,
 };
 use piecework_harness::host_test;
 use serde_json::Value;
@@ -23,15 +23,14 @@ fn run_and_delete(kubectl: &Kubectl, name: &str, script: &str) {
 /// Polls until the server of `kubectl` has copied the history of `peer`. A single read waits only
 /// briefly for that, and then warns.
 fn wait_for_copy(kubectl: &Kubectl, peer: &Server) {
-    // Each poll runs kubectl, which takes tens of milliseconds.
-    const MAX_POLLS: usize = 2000;
     let warning = format!(":{} may be missing", peer.url.rsplit(':').next().unwrap());
-    let list = || kubectl.output(&["get", "jobrecords"]);
-    let is_copied = (0..MAX_POLLS).any(|_| {
-        let output = list();
-        output.status.success() && !text(&output).contains(&warning)
+    eventually(|| {
+        let output = kubectl.output(&["get", "jobrecords"]);
+        if !output.status.success() || text(&output).contains(&warning) {
+            return Err(format!("the history of {} was not copied: {}", peer.url, text(&output)));
+        }
+        Ok(())
     });
-    assert!(is_copied, "the history of {} was not copied: {}", peer.url, text(&list()));
 }
 
 fn read_output(kubectl: &Kubectl, name: &str) -> String {

@@ -5,13 +5,14 @@ use std::{
     io::{BufRead, BufReader},
     path::PathBuf,
     process::{Child, Command, Stdio},
+    time::Duration,
 };
 
 use nix::{sys::signal, unistd::Pid};
 use piecework_fixture::{
     Kubectl, Server, binary_path, import_busybox, job, newest_kubectl,
     objects::{list_attempts, wait_for_record},
-    text,
+    text, try_eventually,
     usage::poll_output,
 };
 use piecework_harness::host_test;
@@ -177,7 +178,8 @@ fn next_run_archives_the_attempts_of_a_killed_run() {
         .start(&format!("run --name a --image busybox --here --array 0-2 -j2 -- sh -c '{script}'"));
     let mut writer = fs::File::create(pipe).unwrap();
     let explain = || text(&workspace.command("why a").output().unwrap());
-    let shows_progress = (0..200).any(|_| explain().contains("1 of 3 succeeded"));
+    let check_progress = || explain().find("1 of 3 succeeded").ok_or(());
+    let shows_progress = try_eventually(Duration::from_secs(60), check_progress).is_ok();
     // Item 1 succeeds, but the server never learns of it.
     signal::kill(Pid::from_raw(child.id() as i32), signal::SIGSTOP).unwrap();
     let count_exits = "find ../data -name exit.json | wc -l";

@@ -1,12 +1,8 @@
 //! Tests of the views of Jobs, CronJobs and nodes.
 
-use std::{
-    fs,
-    process::Command,
-    time::{Duration, Instant},
-};
+use std::{fs, process::Command};
 
-use piecework_fixture::{Kubectl, Server, binary_path, job, newest_kubectl, text};
+use piecework_fixture::{Kubectl, Server, binary_path, eventually, job, newest_kubectl, text};
 use piecework_harness::host_test;
 use serde_json::{Value, json};
 
@@ -27,16 +23,15 @@ fn includes(actual: &Value, expected: &Value) -> bool {
 
 /// Polls a view until it includes `expected`.
 #[track_caller]
-#[allow(clippy::disallowed_methods, reason = "views can only be polled")]
 fn wait_for(ui: &Session, path: &str, expected: Value) -> Value {
-    let start = Instant::now();
-    loop {
+    eventually(|| {
         let view = ui.get(path).body;
         if includes(&view, &expected) {
-            return view;
+            Ok(view)
+        } else {
+            Err(format!("{path} lacks {expected}: {view}"))
         }
-        assert!(start.elapsed() < Duration::from_secs(60), "{path} lacks {expected}: {view}");
-    }
+    })
 }
 
 fn run(server: &Server, subcommand: &str, arguments: &[&str]) {

@@ -1,15 +1,14 @@
 //! `piecework agent` with real containers on a kubeadm control plane, which has Node and RBAC
 //! authorization and NodeRestriction. Follows docs/how-to/existing-cluster.md.
 
-use std::{process::Command, time::Duration};
+use std::process::Command;
 
 use libtest_mimic::Trial;
 use piecework_fixture::{
-    Kubectl, binary_path, job,
+    Kubectl, binary_path, eventually, job,
     network::{self, TestHost},
     repository, text,
 };
-use tokio::time::Instant;
 
 use super::kubeadm::ControlPlane;
 
@@ -162,10 +161,13 @@ fn authorizes_callers(cluster: &ControlPlane, worker: &TestHost) {
     };
     // Neither a new certificate in the agent nor kube-apiserver's RBAC cache can be watched.
     let retry_until = |expected: &str| {
-        let deadline = Instant::now() + Duration::from_secs(120);
-        while !get(LOGS).contains(expected) {
-            assert!(Instant::now() < deadline, "expected {expected:?}: {}", get(LOGS));
-        }
+        eventually(|| {
+            let response = get(LOGS);
+            response
+                .contains(expected)
+                .then_some(())
+                .ok_or(format!("expected {expected:?}: {response}"))
+        });
     };
 
     // Unlike kube-apiserver, this client verifies the agent's certificate.
