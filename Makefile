@@ -9,10 +9,14 @@ export PATH := $(CURDIR)/target/kubectl:$(PATH)
 unexport $(filter-out PIECEWORK_PROGRAM PIECEWORK_BINARY,$(filter PIECEWORK_%,$(.VARIABLES)))
 # One feature set for all test targets, so that they share build artifacts.
 WORKSPACE := --workspace --features piecework/crash-points --locked
+# Builds target/debug/piecework. Including one small test gives the dependencies the features that
+# they have in tests, so that they are compiled once.
+BUILD_DEBUG := $(CARGO) build $(WORKSPACE) --bin piecework --test reporting
+PREFIX ?= $(if $(filter 0,$(shell id -u)),/usr/local,$(HOME)/.local)
 
 .PHONY: help build demo check lint unit doc test e2e test-cluster test-machine soak leaks fuzz \
 	bench dist test-dist deny schema ui test-ui screenshots bench-ui
-.PHONY: book chart bench-suites
+.PHONY: install test-all book chart bench-suites
 
 help: ## List the targets
 	@grep -E '^[a-z0-9-]+:.*##' Makefile | sed -E 's/:.*## /\t/' | expand -t16
@@ -21,9 +25,13 @@ build: ## Build target/release/piecework
 	@scripts/setup build
 	$(CARGO) build --release --locked
 
+install: build ## Install the binary in PREFIX/bin (/usr/local as root, otherwise ~/.local)
+	install -D target/release/piecework "$(DESTDIR)$(PREFIX)/bin/piecework"
+	echo "installed $(DESTDIR)$(PREFIX)/bin/piecework; check this host with: piecework doctor"
+
 demo: ## Run the pi Job from the Kubernetes documentation on a debug build
 	@scripts/setup build
-	$(CARGO) build --locked
+	$(BUILD_DEBUG)
 	scripts/demo target/debug/piecework
 
 dist: ## Build the tarball, Debian package, wheel and image in target/packages (ARCH=aarch64)
@@ -48,7 +56,8 @@ lint-workflows: ## Check the GitHub workflows (requires actionlint and shellchec
 
 reference: ## Regenerate cli.md and annotations.md in docs/reference
 	@scripts/setup build
-	$(CARGO) run --locked --bin piecework -- generate reference docs/reference
+	$(BUILD_DEBUG)
+	target/debug/piecework generate reference docs/reference
 
 unit: ## Run the unit tests
 	@scripts/setup build check
@@ -64,12 +73,16 @@ book: ## Build the user guide in target/book and check its links
 chart: ## Redraw the README's chart from testing/bench/results
 	scripts/chart > docs/images/latency.svg
 
-test: ## Run all tests and the demo
+test: ## Test every feature on one host, and run the demo
 	@scripts/setup build check run test ui browser
+	scripts/test single-host
+
+test-all: ## Also test clusters, Kubernetes, the CRI, other clients and 200 simulation seeds
+	@scripts/setup build check run test test-all ui browser
 	scripts/test
 
 e2e: ## Run the tests that use real clients and containers
-	@scripts/setup build check run test
+	@scripts/setup build check run test test-all
 	$(CARGO) nextest run $(WORKSPACE) -E 'package(=piecework) & kind(test)'
 
 ui: ## Rebuild the dashboard's bundle in crates/dashboard/assets
@@ -79,22 +92,22 @@ ui: ## Rebuild the dashboard's bundle in crates/dashboard/assets
 test-ui: ## Check the dashboard's sources and bundle, and test it in Chromium
 	@scripts/setup build run ui browser
 	scripts/ui check
-	$(CARGO) build --locked
+	$(BUILD_DEBUG)
 	scripts/ui test
 
 screenshots: ui ## Regenerate the screenshots in docs/images
 	@scripts/setup build run browser
-	$(CARGO) build --locked
+	$(BUILD_DEBUG)
 	scripts/ui screenshots
 
-test-cluster: ## Run 50 failure schedules on a seven-host cluster (`make test` runs 6)
+test-cluster: ## Run 50 failure schedules on a seven-host cluster (`make test-all` runs 6)
 	@scripts/setup build run test
 	CLUSTER_SCHEDULES=50 $(CARGO) test $(WORKSPACE) --test cluster -- --nocapture
 
 .PHONY: test-engines
 test-engines: ## Run Jobs through six workflow engines (select with ENGINES="airflow luigi")
 	@scripts/setup build run engines
-	$(CARGO) build --locked
+	$(BUILD_DEBUG)
 	scripts/test-engines target/debug/piecework $(ENGINES)
 
 test-machine: ## Test the runtime and a reboot in a cgroup v2 VM (select with SCENARIOS=reboot)
@@ -103,7 +116,7 @@ test-machine: ## Test the runtime and a reboot in a cgroup v2 VM (select with SC
 
 soak: ## Run random Jobs and CronJobs and check for resource growth (SOAK_MINUTES=30)
 	@scripts/setup build run test
-	$(CARGO) build --locked
+	$(BUILD_DEBUG)
 	$(CARGO) xtask soak --minutes $(or $(SOAK_MINUTES),30)
 
 leaks: ## Check for leaks after 2,000 Pods, and after killing an agent with 200 containers

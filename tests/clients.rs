@@ -26,7 +26,7 @@ use piecework_harness::{Requirement, guard};
 use serde_json::json;
 
 pub fn list_trials() -> Vec<Trial> {
-    let libraries = Requirement::Feature("the client libraries (scripts/clients)", || {
+    let libraries = Requirement::Tool("the client libraries (scripts/clients)", || {
         install_dir().join("installed").exists()
     });
     vec![

@@ -28,7 +28,10 @@ jobs:
       fail-fast: false
       matrix:
         runner: [ubuntu-24.04, ubuntu-24.04-arm]
-        targets: [lint test, dist test-dist]
+        targets: [lint test-all, test, dist test-dist]
+        exclude:
+          - { runner: ubuntu-24.04, targets: test }
+          - { runner: ubuntu-24.04-arm, targets: lint test-all }
     runs-on: ${{ matrix.runner }}
     timeout-minutes: 120
     # The tests run containers as root on Debian 12. They need an init process to reap orphans, and
@@ -42,7 +45,7 @@ jobs:
         with:
           persist-credentials: false
       - name: Install micromamba for the tests with Kubernetes and Helm
-        if: matrix.targets == 'lint test' && runner.arch == 'X64'
+        if: matrix.targets == 'lint test-all'
         uses: mamba-org/setup-micromamba@v3
         with:
           init-shell: none
@@ -51,6 +54,15 @@ jobs:
           git config --system --add safe.directory "$PWD"
           rustup component add clippy rustfmt
           apt-get update
+      # Packages are built from scratch, because releases publish them.
+      - if: matrix.targets != 'dist test-dist'
+        uses: Swatinem/rust-cache@v2
+        with:
+          save-if: ${{ github.ref == 'refs/heads/main' }}
+          # The action prunes everything but Cargo's output from target, which would break the tools
+          # that are installed there.
+          cache-targets: false
+          cache-directories: target/debug
       - run: make ${{ matrix.targets }}
       - if: matrix.targets == 'dist test-dist'
         uses: actions/upload-artifact@v7

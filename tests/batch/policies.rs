@@ -175,7 +175,7 @@ impl Drop for Receiver {
     }
 }
 
-#[host_test(Root, Feature("the client libraries (scripts/clients)", has_clients))]
+#[host_test(Root, Tool("the client libraries (scripts/clients)", has_clients))]
 fn a_signed_webhook_survives_deletion_and_a_killed_server() {
     let (directory, mut receiver) = (tempfile::tempdir().unwrap(), Receiver::start());
     let data = directory.path().join("data");
@@ -210,7 +210,7 @@ fn a_signed_webhook_survives_deletion_and_a_killed_server() {
     k.wait("delete", "job/report");
 }
 
-#[host_test(Root, Feature("the client libraries (scripts/clients)", has_clients))]
+#[host_test(Root, Tool("the client libraries (scripts/clients)", has_clients))]
 fn run_waits_for_its_webhook() {
     let (directory, mut receiver) = (tempfile::tempdir().unwrap(), Receiver::start());
     import_busybox(directory.path());
@@ -234,7 +234,7 @@ fn run_waits_for_its_webhook() {
     }
 }
 
-#[host_test(Root, Feature("the client libraries (scripts/clients)", has_clients))]
+#[host_test(Root, Tool("the client libraries (scripts/clients)", has_clients))]
 fn an_unresponsive_destination_does_not_delay_another() {
     let (directory, mut receiver) = (tempfile::tempdir().unwrap(), Receiver::start());
     let silent = TcpListener::bind("127.0.0.1:0").unwrap();

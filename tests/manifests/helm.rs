@@ -20,7 +20,7 @@ fn run_helm(server: &Server, directory: &Path, arguments: &str) -> String {
     text(&output)
 }
 
-#[host_test(Root, Feature("Helm (scripts/kubernetes)", has_kubernetes))]
+#[host_test(Root, Tool("Helm (scripts/kubernetes)", has_kubernetes))]
 fn installs_tests_upgrades_and_uninstalls_a_work_queue() {
     let server = Server::start();
     server.import("redis-image");
@@ -49,7 +49,7 @@ fn installs_tests_upgrades_and_uninstalls_a_work_queue() {
 }
 
 /// The server has no node, because the chart's image is not available offline.
-#[host_test(Feature("Helm (scripts/kubernetes)", has_kubernetes))]
+#[host_test(Tool("Helm (scripts/kubernetes)", has_kubernetes))]
 fn installs_the_chart_of_helm_create() {
     let directory = tempfile::tempdir().unwrap();
     let server = Server::start_in(&directory.path().join("data"), &["--no-agent"]);

@@ -279,7 +279,7 @@ fn has_pytest() -> bool {
     repository().join("target/clients/venv/bin/pytest").exists()
 }
 
-#[host_test(Root, Feature("pytest (scripts/clients)", has_pytest))]
+#[host_test(Root, Tool("pytest (scripts/clients)", has_pytest))]
 fn python_package() {
     let directory = tempfile::tempdir().unwrap();
     let output = Command::new("env")

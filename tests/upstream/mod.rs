@@ -40,7 +40,7 @@ pub fn list_trials() -> Vec<Trial> {
     trials.extend(client_tools::trials());
     trials.extend(control_plane::trials());
     let requirements = [
-        Requirement::Feature("Kubernetes and Helm (scripts/kubernetes)", has_kubernetes),
+        Requirement::Tool("Kubernetes and Helm (scripts/kubernetes)", has_kubernetes),
         Requirement::Program("etcd"),
     ];
     trials.into_iter().map(|trial| guard(trial, &requirements)).collect()

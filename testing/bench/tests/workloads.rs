@@ -98,7 +98,7 @@ fn interrupted_workload_cleans_up() {
     assert_eq!(fs::read_dir(directory.path()).unwrap().count(), 0);
 }
 
-#[host_test(Feature("Kubernetes (scripts/kubernetes)", has_kubernetes), Program("etcd"))]
+#[host_test(Tool("Kubernetes (scripts/kubernetes)", has_kubernetes), Program("etcd"))]
 fn runs_against_upstream_and_rejects_a_cluster_with_nodes() {
     let upstream = Kubernetes::start(Etcd::start(1, None));
     let arguments = ["job", "--completions=20", "--nodes=1", "--kubeconfig"];

@@ -13,6 +13,8 @@ pub enum Requirement {
     /// A program that `scripts/setup` installs: a name in `PATH`, or an absolute path. Mandatory
     /// in CI.
     Program(&'static str),
+    /// Something else that `scripts/setup` installs, as a noun phrase and a probe. Mandatory in CI.
+    Tool(&'static str, fn() -> bool),
     /// A kernel feature, detected by a file under `/proc`, `/sys` or `/dev`. Optional in CI.
     KernelFile(&'static str),
     /// Any other property of the host, as a noun phrase and a probe. Optional in CI.
@@ -28,12 +30,12 @@ impl Requirement {
             Self::Program(name) => env::split_paths(&env::var_os("PATH").unwrap_or_default())
                 .any(|directory| directory.join(name).is_file()),
             Self::KernelFile(path) => Path::new(path).exists(),
-            Self::Feature(_, probe) => probe(),
+            Self::Tool(_, probe) | Self::Feature(_, probe) => probe(),
         }
     }
 
     pub(crate) fn is_mandatory_in_ci(&self) -> bool {
-        matches!(self, Self::Root | Self::Program(_))
+        matches!(self, Self::Root | Self::Program(_) | Self::Tool(..))
     }
 }
 
@@ -43,7 +45,9 @@ impl fmt::Display for Requirement {
             Self::Root => formatter.write_str("root with CAP_SYS_ADMIN"),
             Self::Program(name) => write!(formatter, "the program {name}"),
             Self::KernelFile(path) => write!(formatter, "a kernel that provides {path}"),
-            Self::Feature(description, _) => formatter.write_str(description),
+            Self::Tool(description, _) | Self::Feature(description, _) => {
+                formatter.write_str(description)
+            }
         }
     }
 }
