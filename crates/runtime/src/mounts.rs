@@ -112,8 +112,9 @@ mod tests {
 
     #[test]
     fn parses_mountinfo() {
-        let text = "32 24 0:28 / /sys/fs/cgroup/unified rw,nosuid shared:1 - cgroup2 none \
-             rw,nsdelegate\n1 2 3\n40 24 0:30 / /a\\040b\\134c rw master:7 - tmpfs tmpfs rw\n";
+        let text = "32 24 0:28 / /sys/fs/cgroup/unified rw,nosuid shared:1 - cgroup2 none rw,nsdelegate\n\
+            1 2 3\n\
+            40 24 0:30 / /a\\040b\\134c rw master:7 - tmpfs tmpfs rw\n";
         let entries: Vec<MountEntry> = parse(text).collect();
         let mount =
             |id: &str, mount_point: &str, shared: bool, kind: &str, options: &str| MountEntry {

@@ -50,11 +50,26 @@ impl Pki {
         let (server, user) = (quote(&server), quote(user));
         let (ca, certificate, key) = (encode(&self.ca_pem), encode(&certificate), encode(&key));
         let text = format!(
-            "apiVersion: v1\nkind: Config\nclusters:\n- name: piecework\n  cluster:\n    \
-             server: {server}\n    certificate-authority-data: {ca}\nusers:\n- name: {user}\n  \
-             user:\n    client-certificate-data: {certificate}\n    client-key-data: {key}\n\
-             contexts:\n- name: piecework\n  context:\n    cluster: piecework\n    \
-             user: {user}\n    namespace: default\ncurrent-context: piecework\n"
+            r"apiVersion: v1
+kind: Config
+clusters:
+- name: piecework
+  cluster:
+    server: {server}
+    certificate-authority-data: {ca}
+users:
+- name: {user}
+  user:
+    client-certificate-data: {certificate}
+    client-key-data: {key}
+contexts:
+- name: piecework
+  context:
+    cluster: piecework
+    user: {user}
+    namespace: default
+current-context: piecework
+"
         );
         Ok((text, period))
     }

@@ -165,8 +165,10 @@ async fn version_health_and_metrics() {
         server.get("/readyz?verbose&exclude=store").await.text,
         "[+]ping ok\n[+]store excluded: ok\nreadyz check passed\n"
     );
-    let unmatched = "[+]ping ok\n[+]store ok\nwarn: some health checks cannot be excluded: no \
-         matches for \"a\",\"b\"\nlivez check passed\n";
+    let unmatched = "[+]ping ok\n\
+        [+]store ok\n\
+        warn: some health checks cannot be excluded: no matches for \"a\",\"b\"\n\
+        livez check passed\n";
     assert_eq!(server.get("/livez?verbose&exclude=b&exclude=a").await.text, unmatched);
     assert_eq!(server.get("/readyz/store").await.text, "ok");
     server.get(JOBS).await.expect(200);

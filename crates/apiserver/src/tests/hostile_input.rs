@@ -178,8 +178,8 @@ async fn aliases_and_patches_respect_size_limits() {
     let server = server().await;
     let megabyte = "a".repeat(1 << 20);
     let aliased = format!(
-        "metadata: {{name: p}}\nspec: {{containers: [{{name: c, image: i, args: [&a {megabyte}, \
-         *a, *a, *a]}}]}}"
+        "metadata: {{name: p}}\n\
+         spec: {{containers: [{{name: c, image: i, args: [&a {megabyte}, *a, *a, *a]}}]}}"
     );
     server.send("POST", PODS, &[("content-type", "application/yaml")], aliased).await.expect(400);
 

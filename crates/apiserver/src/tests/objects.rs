@@ -65,9 +65,14 @@ async fn accepts_yaml_and_missing_content_type() {
 #[tokio::test]
 async fn parses_numbers_and_strings_like_upstream() {
     let server = server().await;
-    let yaml = "metadata: {name: modes}\nspec:\n  activeDeadlineSeconds: 1e3\n  \
-         containers: [{name: c, image: i}]\n  volumes:\n  - name: v\n    \
-         configMap: {name: c, defaultMode: 0400}\n";
+    let yaml = r"metadata: {name: modes}
+spec:
+  activeDeadlineSeconds: 1e3
+  containers: [{name: c, image: i}]
+  volumes:
+  - name: v
+    configMap: {name: c, defaultMode: 0400}
+";
     let created =
         server.send("POST", PODS, &[("content-type", "application/yaml")], yaml).await.expect(201);
     assert_eq!(

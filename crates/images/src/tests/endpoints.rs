@@ -122,8 +122,11 @@ async fn mirrors_are_limited_by_capabilities_and_content() {
         [("'pull', 'resolve'", "stale"), ("'pull'", "current"), ("'push'", "current")]
     {
         let hosts = format!(
-            "server = 'http://{}'\n[host.'http://127.0.0.1:1']\n[host.'http://{portal}']\n\
-             [host.'http://{}']\ncapabilities = [{capabilities}]",
+            r"server = 'http://{}'
+[host.'http://127.0.0.1:1']
+[host.'http://{portal}']
+[host.'http://{}']
+capabilities = [{capabilities}]",
             server.address, mirror.address
         );
         let image = pull(temp_dir.path(), &hosts, Keyring::default()).await.unwrap();

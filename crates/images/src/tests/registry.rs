@@ -39,8 +39,15 @@ pub(super) fn start_with(extra_config: &str) -> TestRegistry {
     let port = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
     let address = format!("127.0.0.1:{port}");
     let config = format!(
-        "version: 0.1\nlog:\n  level: info\nstorage:\n  filesystem:\n    rootdirectory: {}\n\
-         http:\n  addr: {address}\n{extra_config}",
+        r"version: 0.1
+log:
+  level: info
+storage:
+  filesystem:
+    rootdirectory: {}
+http:
+  addr: {address}
+{extra_config}",
         directory.path().join("data").display()
     );
     let path = directory.path().join("config.yml");

@@ -113,10 +113,14 @@ mod tests {
         };
         assert_eq!(
             render(&[build_api_link(&network, false)]),
-            "KUBERNETES_SERVICE_HOST=10.96.0.1\nKUBERNETES_SERVICE_PORT=443\n\
-             KUBERNETES_SERVICE_PORT_HTTPS=443\nKUBERNETES_PORT=tcp://10.96.0.1:443\n\
-             KUBERNETES_PORT_443_TCP=tcp://10.96.0.1:443\nKUBERNETES_PORT_443_TCP_PROTO=tcp\n\
-             KUBERNETES_PORT_443_TCP_PORT=443\nKUBERNETES_PORT_443_TCP_ADDR=10.96.0.1\n"
+            "KUBERNETES_SERVICE_HOST=10.96.0.1\n\
+             KUBERNETES_SERVICE_PORT=443\n\
+             KUBERNETES_SERVICE_PORT_HTTPS=443\n\
+             KUBERNETES_PORT=tcp://10.96.0.1:443\n\
+             KUBERNETES_PORT_443_TCP=tcp://10.96.0.1:443\n\
+             KUBERNETES_PORT_443_TCP_PROTO=tcp\n\
+             KUBERNETES_PORT_443_TCP_PORT=443\n\
+             KUBERNETES_PORT_443_TCP_ADDR=10.96.0.1\n"
         );
         assert!(
             render(&[build_api_link(&network, true)])
@@ -158,12 +162,18 @@ mod tests {
         };
         assert_eq!(
             render(&[link]),
-            "MY_QUEUE_SERVICE_HOST=10.96.0.9\nMY_QUEUE_SERVICE_PORT=6379\n\
-             MY_QUEUE_SERVICE_PORT_DNS_UDP=53\nMY_QUEUE_PORT=tcp://10.96.0.9:6379\n\
-             MY_QUEUE_PORT_6379_TCP=tcp://10.96.0.9:6379\nMY_QUEUE_PORT_6379_TCP_PROTO=tcp\n\
-             MY_QUEUE_PORT_6379_TCP_PORT=6379\nMY_QUEUE_PORT_6379_TCP_ADDR=10.96.0.9\n\
-             MY_QUEUE_PORT_53_UDP=udp://10.96.0.9:53\nMY_QUEUE_PORT_53_UDP_PROTO=udp\n\
-             MY_QUEUE_PORT_53_UDP_PORT=53\nMY_QUEUE_PORT_53_UDP_ADDR=10.96.0.9\n"
+            "MY_QUEUE_SERVICE_HOST=10.96.0.9\n\
+             MY_QUEUE_SERVICE_PORT=6379\n\
+             MY_QUEUE_SERVICE_PORT_DNS_UDP=53\n\
+             MY_QUEUE_PORT=tcp://10.96.0.9:6379\n\
+             MY_QUEUE_PORT_6379_TCP=tcp://10.96.0.9:6379\n\
+             MY_QUEUE_PORT_6379_TCP_PROTO=tcp\n\
+             MY_QUEUE_PORT_6379_TCP_PORT=6379\n\
+             MY_QUEUE_PORT_6379_TCP_ADDR=10.96.0.9\n\
+             MY_QUEUE_PORT_53_UDP=udp://10.96.0.9:53\n\
+             MY_QUEUE_PORT_53_UDP_PROTO=udp\n\
+             MY_QUEUE_PORT_53_UDP_PORT=53\n\
+             MY_QUEUE_PORT_53_UDP_ADDR=10.96.0.9\n"
         );
         assert_eq!(
             render(&[ServiceLink { name: "x".into(), address: "10.96.0.9".into(), ports: vec![] }]),

@@ -236,7 +236,8 @@ mod tests {
             server: std::net::Ipv4Addr::new(10, 4, 0, 1),
         };
         let first = "search ns.svc.cluster.local svc.cluster.local cluster.local corp.example\n\
-             nameserver 10.4.0.1\noptions ndots:5\n";
+            nameserver 10.4.0.1\n\
+            options ndots:5\n";
         let config = json!({
             "nameservers": ["192.0.2.9", "192.0.2.1"],
             "searches": ["a.example", "corp.example"],
@@ -251,14 +252,18 @@ mod tests {
             (
                 json!({"dnsPolicy": "Default", "dnsConfig": config}),
                 Some(
-                    "search corp.example a.example\nnameserver 192.0.2.1\nnameserver 192.0.2.9\n\
+                    "search corp.example a.example\n\
+                     nameserver 192.0.2.1\n\
+                     nameserver 192.0.2.9\n\
                      options timeout:3 ndots:2 edns0\n",
                 ),
             ),
             (
                 json!({"dnsPolicy": "None", "dnsConfig": config}),
                 Some(
-                    "search a.example corp.example\nnameserver 192.0.2.9\nnameserver 192.0.2.1\n\
+                    "search a.example corp.example\n\
+                     nameserver 192.0.2.9\n\
+                     nameserver 192.0.2.1\n\
                      options ndots:2 edns0\n",
                 ),
             ),
@@ -271,7 +276,9 @@ mod tests {
                 }),
                 Some(
                     "search ns.svc.cluster.local svc.cluster.local cluster.local corp.example\n\
-                     nameserver 10.4.0.1\nnameserver 192.0.2.1\nnameserver 192.0.2.2\n\
+                     nameserver 10.4.0.1\n\
+                     nameserver 192.0.2.1\n\
+                     nameserver 192.0.2.2\n\
                      options ndots:1\n",
                 ),
             ),

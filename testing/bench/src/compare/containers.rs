@@ -34,8 +34,10 @@ const SAMPLED_OUTPUTS: u32 = 10;
 /// The time for a trial's Pods to be deleted, which includes their grace period.
 const CLEANUP_TIMEOUT: Duration = Duration::from_secs(120);
 /// Writes to the root filesystem and a volume, connects to a Service and logs a line.
-const POD_SCRIPT: &str = "echo scratch > /tmp/scratch; echo result > /data/result; \
-    nc $KUBERNETES_SERVICE_HOST $KUBERNETES_SERVICE_PORT -e true; echo done";
+const POD_SCRIPT: &str = r"echo scratch > /tmp/scratch
+echo result > /data/result
+nc $KUBERNETES_SERVICE_HOST $KUBERNETES_SERVICE_PORT -e true
+echo done";
 
 /// Returns the interpreter for which `scripts/setup bench` installs HyperQueue.
 pub fn find_hyperqueue_python() -> PathBuf {

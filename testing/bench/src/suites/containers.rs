@@ -157,8 +157,13 @@ impl Containerd {
         let address = directory.join("containerd.sock").display().to_string();
         let config = directory.join("containerd.toml");
         let text = format!(
-            "version = 2\nroot = {:?}\nstate = {:?}\ndisabled_plugins = \
-             [\"io.containerd.grpc.v1.cri\"]\n[grpc]\naddress = {address:?}\n",
+            r#"version = 2
+root = {:?}
+state = {:?}
+disabled_plugins = ["io.containerd.grpc.v1.cri"]
+[grpc]
+address = {address:?}
+"#,
             directory.join("containerd-root"),
             directory.join("containerd-state")
         );

@@ -155,8 +155,14 @@ pub(crate) async fn publish_cluster_info(registry: &Registry, ca_pem: &str) -> A
     let Some(kind) = kinds::by_kind("v1", "ConfigMap") else { return Ok(()) };
     let ca = STANDARD.encode(ca_pem);
     let kubeconfig = format!(
-        "apiVersion: v1\nkind: Config\nclusters:\n- name: \"\"\n  cluster:\n    \
-         server: https://{}\n    certificate-authority-data: {ca}\n",
+        r#"apiVersion: v1
+kind: Config
+clusters:
+- name: ""
+  cluster:
+    server: https://{}
+    certificate-authority-data: {ca}
+"#,
         registry.cluster.advertise
     );
     let (name, namespace) =

@@ -106,8 +106,13 @@ mod tests {
 
     #[test]
     fn parses_resolv_conf() {
-        let text = "# comment\nnameserver 127.0.0.53\nsearch x\nnameserver fd00::1\n\
-             nameserver bad\nnameserver 192.0.2.1\nnameserver 192.0.2.2\n";
+        let text = "# comment\n\
+            nameserver 127.0.0.53\n\
+            search x\n\
+            nameserver fd00::1\n\
+            nameserver bad\n\
+            nameserver 192.0.2.1\n\
+            nameserver 192.0.2.2\n";
         let parsed: Vec<String> = parse_servers(text).iter().map(ToString::to_string).collect();
         assert_eq!(parsed, ["127.0.0.53:53", "[fd00::1]:53", "192.0.2.1:53"]);
         assert_eq!(parse_servers(""), []);

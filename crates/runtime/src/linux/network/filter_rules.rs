@@ -47,9 +47,8 @@ fn build_bridge_table(
     }));
     let accepted = senders.map_or_else(String::new, |senders| {
         format!(
-            "ether type ip ether daddr {gateway} iifname . ether saddr . ip saddr {senders} accept
-            ether type arp iifname . ether saddr . arp saddr ip {senders} \
-                iifname . arp saddr ether . arp saddr ip {senders} accept"
+            r"ether type ip ether daddr {gateway} iifname . ether saddr . ip saddr {senders} accept
+            ether type arp iifname . ether saddr . arp saddr ip {senders} iifname . arp saddr ether . arp saddr ip {senders} accept"
         )
     });
     // The priority is ahead of `br_netfilter`, so forged packets never reach connection tracking.

@@ -44,51 +44,47 @@ pub fn build_install_script(target: RuleTarget<'_>, forwarding: &Forwarding) -> 
     // - `segments` clamps the TCP MSS. The uplink's MTU may be below the bridge's (clouds, VPNs),
     //   and some networks silently drop oversized packets.
     let base = format!(
-        "add table ip {table}\ndelete table ip {table}\nadd table ip {table}\n\
-         add map ip {table} services {{ type ipv4_addr . inet_proto . inet_service : verdict; }}\n\
-         add map ip {table} host_ports {{ type inet_proto . inet_service : ipv4_addr . \
-         inet_service; }}\nadd map ip {table} host_ports_at {{ type ipv4_addr . inet_proto . \
-         inet_service : ipv4_addr . inet_service; }}\n\
-         add map ip {table} node_ports {{ type inet_proto . inet_service : verdict; }}\n\
-         add map ip {table} from_outside {{ type inet_proto . inet_service : verdict; }}\n\
-         add set ip {table} from_host {{ type ipv4_addr . inet_proto . inet_service; }}\n\
-         add set ip {table} unanswered {{ type inet_proto . inet_service; }}\n\
-         add set ip {table} behind_node_ports {{ type ipv4_addr; }}\n\
-         add set ip {table} itself {{ type ipv4_addr . ipv4_addr; }}\n\
-         add set ip {table} pod_networks {{ type ipv4_addr; flags interval; }}\n\
-         add chain ip {table} to_host\nadd rule ip {table} to_host ip daddr {gateway} meta \
-         l4proto {{ tcp, udp }} th dport 53 return\nadd rule ip {table} to_host meta l4proto {{ \
-         tcp, udp, sctp }} dnat ip addr . port to ip daddr . meta l4proto . th dport map \
-         @host_ports_at\nadd rule ip {table} to_host ip daddr != 127.0.0.0/8 meta l4proto {{ tcp, \
-         udp, sctp }} dnat ip addr . port to meta l4proto . th dport map @host_ports\n\
-         add rule ip {table} to_host ip daddr != 127.0.0.0/8 iifname != \"{bridge}\" fib saddr \
-         type != local meta l4proto . th dport vmap @from_outside\n\
-         add rule ip {table} to_host ip daddr != 127.0.0.0/8 meta l4proto . th dport vmap \
-         @node_ports\nadd chain ip {table} prerouting {{ type nat hook prerouting priority -100; \
-         policy accept; }}\nadd rule ip {table} prerouting iifname \"{bridge}\" ip daddr . meta \
-         l4proto . th dport vmap @services\nadd rule ip {table} prerouting fib daddr type local \
-         jump to_host\nadd chain ip {table} output {{ type nat hook output priority -100; \
-         policy accept; }}\nadd rule ip {table} output ip daddr {gateway} ip daddr . meta l4proto \
-         . th dport vmap @services\nadd rule ip {table} output ip daddr . meta l4proto . th dport \
-         @from_host ip daddr . meta l4proto . th dport vmap @services\n\
-         add rule ip {table} output fib daddr type local jump to_host\n\
-         add chain ip {table} postrouting {{ type nat hook postrouting priority 100; \
-         policy accept; }}\nadd rule ip {table} postrouting oifname != \"lo\" ip saddr . ip daddr \
-         @itself masquerade\nadd rule ip {table} postrouting ip saddr {network} ip daddr \
-         @pod_networks return\nadd rule ip {table} postrouting ip saddr {network} oifname != \
-         \"{bridge}\" masquerade\nadd rule ip {table} postrouting ip saddr != {network} oifname \
-         != {{ \"lo\", \"{bridge}\" }} ct status dnat ip daddr @behind_node_ports masquerade\n\
-         add chain ip {table} refused {{ type filter hook prerouting priority -90; policy accept; \
-         }}\nadd chain ip {table} no_endpoints {{ type filter hook output priority -90; \
-         policy accept; }}\nadd rule ip {table} no_endpoints ip daddr . meta l4proto . th dport \
-         @from_host reject\nadd chain ip {table} unanswered {{ type filter hook prerouting \
-         priority -90; policy accept; }}\nadd rule ip {table} unanswered iifname != \"{bridge}\" \
-         ct state new fib saddr type != local fib daddr type local meta l4proto . th dport \
-         @unanswered drop\nadd chain ip {table} segments {{ type filter hook forward priority 0; \
-         policy accept; }}\nadd rule ip {table} segments iifname \"{bridge}\" tcp flags syn tcp \
-         option maxseg size set rt mtu\nadd chain ip {table} {LAST_CHAIN} {{ type filter hook \
-         output priority 0; policy accept; }}\nadd rule ip {table} {LAST_CHAIN} oifname \
-         \"{bridge}\" icmp type redirect drop\n"
+        r#"add table ip {table}
+delete table ip {table}
+add table ip {table}
+add map ip {table} services {{ type ipv4_addr . inet_proto . inet_service : verdict; }}
+add map ip {table} host_ports {{ type inet_proto . inet_service : ipv4_addr . inet_service; }}
+add map ip {table} host_ports_at {{ type ipv4_addr . inet_proto . inet_service : ipv4_addr . inet_service; }}
+add map ip {table} node_ports {{ type inet_proto . inet_service : verdict; }}
+add map ip {table} from_outside {{ type inet_proto . inet_service : verdict; }}
+add set ip {table} from_host {{ type ipv4_addr . inet_proto . inet_service; }}
+add set ip {table} unanswered {{ type inet_proto . inet_service; }}
+add set ip {table} behind_node_ports {{ type ipv4_addr; }}
+add set ip {table} itself {{ type ipv4_addr . ipv4_addr; }}
+add set ip {table} pod_networks {{ type ipv4_addr; flags interval; }}
+add chain ip {table} to_host
+add rule ip {table} to_host ip daddr {gateway} meta l4proto {{ tcp, udp }} th dport 53 return
+add rule ip {table} to_host meta l4proto {{ tcp, udp, sctp }} dnat ip addr . port to ip daddr . meta l4proto . th dport map @host_ports_at
+add rule ip {table} to_host ip daddr != 127.0.0.0/8 meta l4proto {{ tcp, udp, sctp }} dnat ip addr . port to meta l4proto . th dport map @host_ports
+add rule ip {table} to_host ip daddr != 127.0.0.0/8 iifname != "{bridge}" fib saddr type != local meta l4proto . th dport vmap @from_outside
+add rule ip {table} to_host ip daddr != 127.0.0.0/8 meta l4proto . th dport vmap @node_ports
+add chain ip {table} prerouting {{ type nat hook prerouting priority -100; policy accept; }}
+add rule ip {table} prerouting iifname "{bridge}" ip daddr . meta l4proto . th dport vmap @services
+add rule ip {table} prerouting fib daddr type local jump to_host
+add chain ip {table} output {{ type nat hook output priority -100; policy accept; }}
+add rule ip {table} output ip daddr {gateway} ip daddr . meta l4proto . th dport vmap @services
+add rule ip {table} output ip daddr . meta l4proto . th dport @from_host ip daddr . meta l4proto . th dport vmap @services
+add rule ip {table} output fib daddr type local jump to_host
+add chain ip {table} postrouting {{ type nat hook postrouting priority 100; policy accept; }}
+add rule ip {table} postrouting oifname != "lo" ip saddr . ip daddr @itself masquerade
+add rule ip {table} postrouting ip saddr {network} ip daddr @pod_networks return
+add rule ip {table} postrouting ip saddr {network} oifname != "{bridge}" masquerade
+add rule ip {table} postrouting ip saddr != {network} oifname != {{ "lo", "{bridge}" }} ct status dnat ip daddr @behind_node_ports masquerade
+add chain ip {table} refused {{ type filter hook prerouting priority -90; policy accept; }}
+add chain ip {table} no_endpoints {{ type filter hook output priority -90; policy accept; }}
+add rule ip {table} no_endpoints ip daddr . meta l4proto . th dport @from_host reject
+add chain ip {table} unanswered {{ type filter hook prerouting priority -90; policy accept; }}
+add rule ip {table} unanswered iifname != "{bridge}" ct state new fib saddr type != local fib daddr type local meta l4proto . th dport @unanswered drop
+add chain ip {table} segments {{ type filter hook forward priority 0; policy accept; }}
+add rule ip {table} segments iifname "{bridge}" tcp flags syn tcp option maxseg size set rt mtu
+add chain ip {table} {LAST_CHAIN} {{ type filter hook output priority 0; policy accept; }}
+add rule ip {table} {LAST_CHAIN} oifname "{bridge}" icmp type redirect drop
+"#
     );
     base + &build_update_script(target, &Forwarding::default(), forwarding)
 }
@@ -299,16 +295,14 @@ impl NftScript<'_> {
                 for endpoint in endpoints {
                     let affinity = affinity_name(chain, *endpoint);
                     self.push_line(format_args!(
-                        "add set ip {table} {affinity} {{ type ipv4_addr; \
-                         size {MAX_AFFINITY_CLIENTS}; flags dynamic, timeout; }}"
+                        "add set ip {table} {affinity} {{ type ipv4_addr; size {MAX_AFFINITY_CLIENTS}; flags dynamic, timeout; }}"
                     ));
                     self.push_line(format_args!("add chain ip {table} {affinity}"));
                     self.push_line(format_args!("flush chain ip {table} {affinity}"));
                     // Use separate rules, so that new clients are still forwarded when the set is
                     // full.
                     self.push_line(format_args!(
-                        "add rule ip {table} {affinity} update @{affinity} {{ \
-                         ip saddr timeout {seconds}s }}"
+                        "add rule ip {table} {affinity} update @{affinity} {{ ip saddr timeout {seconds}s }}"
                     ));
                     self.push_line(format_args!(
                         "add rule ip {table} {affinity} meta l4proto {protocol} dnat to {endpoint}"
@@ -337,8 +331,7 @@ impl NftScript<'_> {
                         .map(|endpoint| format!("{} . {}", endpoint.ip(), endpoint.port())),
                 );
                 self.push_line(format_args!(
-                    "add rule ip {table} {chain} meta l4proto {protocol} dnat ip addr . port to \
-                     numgen random mod {} map {{ {targets} }}",
+                    "add rule ip {table} {chain} meta l4proto {protocol} dnat ip addr . port to numgen random mod {} map {{ {targets} }}",
                     endpoints.len()
                 ));
             }
@@ -511,8 +504,7 @@ mod tests {
     #[test]
     fn clamps_mss_to_route_mtu() {
         let text = build_install_script(TARGET, &Forwarding::default());
-        let rule = "add rule ip piecework_a segments iifname \"pwab\" tcp flags syn tcp option \
-             maxseg size set rt mtu";
+        let rule = r#"add rule ip piecework_a segments iifname "pwab" tcp flags syn tcp option maxseg size set rt mtu"#;
         assert!(text.lines().any(|line| line == rule), "{text}");
         // The egress route is known only in the forward hook.
         assert!(
@@ -786,8 +778,7 @@ mod tests {
         let text = build_update_script(TARGET, &Forwarding::default(), &forwarding);
         assert!(
             text.contains(
-                "refused iifname \"pwab\" ip daddr 10.96.0.0/12 meta l4proto tcp \
-             reject with tcp reset"
+                r#"refused iifname "pwab" ip daddr 10.96.0.0/12 meta l4proto tcp reject with tcp reset"#
             ),
             "{text}"
         );

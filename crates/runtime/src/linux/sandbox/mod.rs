@@ -46,9 +46,13 @@ use crate::{Error, SandboxSpec, clock, error::Context as _, resolver};
 /// The kernel's limit for a host name, in bytes.
 const MAX_HOSTNAME_BYTES: usize = 64;
 /// The start of `/etc/hosts`, identical to the kubelet's. Conformance tests check the first line.
-const MANAGED_HOSTS: &str = "# Kubernetes-managed hosts file.\n127.0.0.1\tlocalhost\n\
-     ::1\tlocalhost ip6-localhost ip6-loopback\nfe00::0\tip6-localnet\nfe00::0\tip6-mcastprefix\n\
-     fe00::1\tip6-allnodes\nfe00::2\tip6-allrouters\n";
+const MANAGED_HOSTS: &str = "# Kubernetes-managed hosts file.\n\
+    127.0.0.1\tlocalhost\n\
+    ::1\tlocalhost ip6-localhost ip6-loopback\n\
+    fe00::0\tip6-localnet\n\
+    fe00::0\tip6-mcastprefix\n\
+    fe00::1\tip6-allnodes\n\
+    fe00::2\tip6-allrouters\n";
 /// The header placed before the host's own `/etc/hosts` for host-network Pods.
 const HOST_NETWORK_HOSTS: &str = "# Kubernetes-managed hosts file (host network).\n";
 

@@ -139,8 +139,12 @@ fn list_memberships<'a>(group: &'a str, user: &'a str) -> impl Iterator<Item = u
 mod tests {
     use super::*;
 
-    const PASSWD: &str = "root:x:0:0:root:/root:/bin/sh\napp:x:1000:1001::/home/app:/bin/sh\n\
-         12:x:77:78::/twelve:\n4242:x:0:0::/:\nghost:x:4294967295:5::/:\nbroken line\n";
+    const PASSWD: &str = "root:x:0:0:root:/root:/bin/sh\n\
+        app:x:1000:1001::/home/app:/bin/sh\n\
+        12:x:77:78::/twelve:\n\
+        4242:x:0:0::/:\n\
+        ghost:x:4294967295:5::/:\n\
+        broken line\n";
     const GROUP: &str = "root:x:0:\n7:x:0:\napp:x:1001:\nwheel:x:10:root,app\naudio:x:29:app\n";
 
     #[test]

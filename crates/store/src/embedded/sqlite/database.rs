@@ -261,8 +261,8 @@ impl Database {
             let transaction = self.connection.transaction()?;
             {
                 let mut insert = transaction.prepare_cached(
-                    "INSERT INTO changes (row, revision, key, create_revision, \
-                         value) VALUES (?1, ?2, ?3, ?4, ?5)",
+                    r"INSERT INTO changes (row, revision, key, create_revision, value)
+                      VALUES (?1, ?2, ?3, ?4, ?5)",
                 )?;
                 for recorded in &group.changes {
                     let change = &recorded.change;
@@ -380,8 +380,8 @@ fn read_pragma(connection: &Connection, pragma: &str) -> rusqlite::Result<i64> {
 fn set_counter(connection: &Connection, name: &str, value: Revision) -> rusqlite::Result<()> {
     connection
         .prepare_cached(
-            "INSERT INTO counters (name, value) VALUES (?1, ?2) ON CONFLICT (name) DO \
-             UPDATE SET value = excluded.value",
+            r"INSERT INTO counters (name, value) VALUES (?1, ?2)
+              ON CONFLICT (name) DO UPDATE SET value = excluded.value",
         )?
         .execute(params![name, value.cast_signed()])
         .map(|_| ())

@@ -158,8 +158,8 @@ mod tests {
         let connection = Connection::open_in_memory().unwrap();
         connection
             .execute(
-                "CREATE TABLE changes (row INTEGER PRIMARY KEY, revision, key, \
-             create_revision, value)",
+                r"CREATE TABLE changes
+                  (row INTEGER PRIMARY KEY, revision, key, create_revision, value)",
                 [],
             )
             .unwrap();
