@@ -288,37 +288,6 @@ fn docs_reference_existing_files() {
     assert_no_violations("files referenced in the docs must exist", violations);
 }
 
-#[test]
-fn compat_doc_lists_supported_and_rejected_fields() {
-    use piecework_api::supported::{JOB, POD, SUPPORTED_JOB_FIELDS, SUPPORTED_POD_FIELDS};
-    let page = fs::read_to_string(root().join("docs/compat.md")).unwrap();
-    let (jobs, pods) = page.split_once("## Fields of a Pod").unwrap();
-    let mut violations = Vec::new();
-    for (text, rejected, honoured) in
-        [(jobs, JOB, SUPPORTED_JOB_FIELDS), (pods, POD, SUPPORTED_POD_FIELDS)]
-    {
-        for row in rejected {
-            if !text.lines().any(|line| {
-                line.starts_with(&format!("| `{}` |", row.pattern))
-                    && line.ends_with(&format!("piecework {} |", row.message))
-            }) {
-                violations.push(format!("no row for {}", row.pattern));
-            }
-        }
-        violations.extend(
-            honoured
-                .iter()
-                .filter(|field| !text.contains(&format!("`{field}`")))
-                .map(|field| format!("{field} is honoured, but not named")),
-        );
-        let rows = text.lines().filter(|line| line.contains("| piecework ")).count();
-        if rows != rejected.len() {
-            violations.push(format!("{rows} rows for {} rejected fields", rejected.len()));
-        }
-    }
-    assert_no_violations("docs/compat.md must match crates/api/src/supported", violations);
-}
-
 /// Comments cite sections of docs/spec in the form `spec/jobs.md 4.10`.
 #[test]
 fn cited_sections_exist() {

@@ -6,7 +6,7 @@ use piecework_json::Value;
 /// Prefix of the legacy per-container AppArmor annotation, followed by the container name.
 pub const APP_ARMOR_ANNOTATION_PREFIX: &str = "container.apparmor.security.beta.kubernetes.io/";
 
-/// Marks lines lost to rotation in a container log (docs/compat.md).
+/// Marks lines lost to rotation in a container log (docs/operations.md).
 pub const LOG_GAP: &str = "piecework: here a part of this log was rotated away";
 
 /// Returns the Pod's phase, or `Pending` if it has none.

@@ -1,6 +1,7 @@
 //! `piecework generate`: writes the man pages and the reference pages of the user guide.
 
 mod annotations;
+mod fields;
 mod man;
 mod markdown;
 
@@ -31,6 +32,7 @@ pub fn execute(options: &GenerateOptions) -> anyhow::Result<()> {
         }),
         DocumentKind::Reference => {
             write("cli.md", markdown::render(&root).as_bytes())?;
+            write("fields.md", fields::render().as_bytes())?;
             write("annotations.md", annotations::render().as_bytes())
         }
     }

@@ -1,8 +1,8 @@
 //! Rejects valid Kubernetes fields that piecework does not implement.
 //!
 //! Every Job and Pod field is either supported or produces a `Forbidden` error that names it. The
-//! tables are public so that `docs/compat.md` can be checked against them. Purely informational
-//! fields, such as `ports` without a host port, are accepted.
+//! tables are public so that `docs/reference/fields.md` can be generated from them. Purely
+//! informational fields, such as `ports` without a host port, are accepted.
 
 mod rows;
 mod tree;

@@ -146,7 +146,7 @@ fn parse_options(query: &Query, pod: &str) -> ApiResult<LogOptions> {
         }
         options.query.push(("sinceTime", text.to_owned()));
     }
-    // piecework extensions (docs/compat.md).
+    // piecework extensions (docs/operations.md).
     options.query.extend(
         ["attempt", "whole", "format"]
             .into_iter()
