@@ -54,7 +54,7 @@ lint-workflows: ## Check the GitHub workflows (requires actionlint and shellchec
 	@command -v shellcheck >/dev/null || echo "install shellcheck to also check the run steps" >&2
 	actionlint .github/workflows/*.yml
 
-reference: ## Regenerate cli.md and annotations.md in docs/reference
+reference: ## Regenerate the generated pages in docs/reference
 	@scripts/setup build
 	$(BUILD_DEBUG)
 	target/debug/piecework generate reference docs/reference
