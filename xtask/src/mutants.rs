@@ -83,8 +83,8 @@ const RULES: [MutationRule; 26] = [
     rule(
         "4.9.4 reaching succeededCount is enough",
         "job/success_policy.rs",
-        ".intersection_len(&listed) >= required",
-        ".intersection_len(&listed) > required",
+        ".intersection(&listed).len() >= required",
+        ".intersection(&listed).len() > required",
     ),
     rule(
         "4.3 a Job's outcome is recorded before its Pods are stopped",

@@ -10,7 +10,7 @@
 //! | Writes | [`defaults`], [`strategy`], [`validation`], [`supported`], [`admission`] |
 //! | Patches and server-side apply | [`patch`], [`managed_fields`] |
 //! | Reads | [`selector`], [`table`], [`metrics`] |
-//! | Value formats | [`quantity`], [`duration`], [`names`], [`cron`], [`certificates`] |
+//! | Values | [`quantity`], [`duration`], [`names`], [`cron`], [`index_set`], [`certificates`] |
 //! | Placement | [`affinity`], [`toleration`], [`host_port`], [`volume_binding`] |
 //! | Additions to the Job API | [`extensions`], [`items`], [`history`], [`statistics`] |
 //!
@@ -49,6 +49,7 @@ pub mod events;
 pub mod extensions;
 pub mod history;
 pub mod host_process;
+pub mod index_set;
 pub mod items;
 mod kind;
 pub mod kinds;

@@ -1,10 +1,7 @@
 //! Determines a Job's state, and explains how it ended.
 
-use piecework_api::{history::JobOutcome, items::batch::BatchSize};
-use piecework_reconcile::job::{
-    conditions::{COMPLETE, FAILED, is_finished},
-    index_set::IndexSet,
-};
+use piecework_api::{history::JobOutcome, index_set::CompletionIndexes, items::batch::BatchSize};
+use piecework_reconcile::job::conditions::{COMPLETE, FAILED, is_finished};
 
 use crate::{
     Explanation, JobSnapshot, JobState, scheduling,
@@ -48,7 +45,7 @@ pub fn summarize(snapshot: &JobSnapshot) -> String {
         // The status also counts Pods that were only stopped, for example by a cancellation.
         failed_pods = failed_pods.min(record.totals.failed_attempts);
     }
-    match (IndexSet::parse(failed_indexes, i32::MAX).len(), failed_pods) {
+    match (CompletionIndexes::parse(failed_indexes, i32::MAX).len(), failed_pods) {
         (0, 0) => {}
         (0, attempts) if BatchSize::from_job(&snapshot.job).is_some() => {
             parts.push(count(attempts, "failed attempt"))

@@ -10,10 +10,9 @@ use k8s_openapi::api::{
     batch::v1::Job,
     core::v1::{ContainerStatus, Pod},
 };
-use piecework_api::{duration, items::batch::BatchSize};
+use piecework_api::{duration, index_set::CompletionIndexes, items::batch::BatchSize};
 use piecework_reconcile::job::{
     ItemLedger, Settings, backoff, failure_policy,
-    index_set::IndexSet,
     indexed::{IndexProgress, parse_pod_index},
     per_index, pods,
     state::BackoffRecord,
@@ -28,7 +27,8 @@ use crate::{
 pub fn needs_pods(job: &Job) -> bool {
     let Some(spec) = &job.spec else { return false };
     let status = job.status.clone().unwrap_or_default();
-    let failed = IndexSet::parse(status.failed_indexes.as_deref().unwrap_or_default(), i32::MAX);
+    let failed =
+        CompletionIndexes::parse(status.failed_indexes.as_deref().unwrap_or_default(), i32::MAX);
     let finished = i64::from(status.succeeded.unwrap_or(0)) + failed.len();
     let remaining = match spec.completions {
         Some(completions) => i64::from(completions) - finished,

@@ -11,11 +11,13 @@ mod placeholder;
 #[cfg(test)]
 mod tests;
 
-pub use indexes::{IndexesError, ItemIndexes, MAX_INDEX};
+pub use indexes::ItemIndexes;
 pub use inputs::{
     InputChunk, Inputs, InputsError, LINES_KEY, MAX_CHUNK_BYTES, MAX_CHUNKS, MAX_LINE_BYTES,
 };
 pub use placeholder::Placeholder;
+
+pub use crate::index_set::{IndexesError, MAX_INDEX};
 
 /// On a Job: the item indexes, such as `3,17,100-200:5`. Completion `n` runs the `n`th lowest.
 pub const INDEXES_ANNOTATION: &str = "piecework.dev/indexes";

@@ -5,7 +5,7 @@ use k8s_openapi::api::{
     core::v1::Pod,
 };
 
-use crate::{pod::condition, validation::indexes};
+use crate::{index_set::CompletionIndexes, pod::condition};
 
 /// Marks a gang's Pods, so that a scheduler that has not seen the Job yet does not place them
 /// individually. The value is the Job's [`min_count`] when the Pod was created.
@@ -34,8 +34,9 @@ pub fn compute_quorum(job: &Job) -> Option<usize> {
     let remaining = match spec.completions.map(i64::from) {
         Some(completions) => {
             let failed = status.and_then(|status| status.failed_indexes.as_deref());
-            let failed = indexes::parse_lenient(failed.unwrap_or_default(), completions);
-            completions - succeeded - indexes::count(&failed)
+            let failed =
+                CompletionIndexes::parse_valid_items(failed.unwrap_or_default(), completions);
+            completions - succeeded - failed.len()
         }
         // A work queue creates no Pods after its first success.
         None if succeeded > 0 => 0,

@@ -16,10 +16,7 @@ pub(crate) mod workloads;
 
 use std::collections::BTreeSet;
 
-pub use batch::{
-    indexes,
-    job::{MANY_COMPLETIONS, MANY_COMPLETIONS_LIMIT},
-};
+pub use batch::job::{MANY_COMPLETIONS, MANY_COMPLETIONS_LIMIT};
 use cluster::certificate_signing_request;
 use meta::metadata;
 pub use meta::{list_limits::check_list_limits, metadata::MAX_ANNOTATIONS_BYTES};

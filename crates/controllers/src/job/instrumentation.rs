@@ -5,12 +5,12 @@ use k8s_openapi::api::{
     batch::v1::{Job, JobSpec, JobStatus},
     core::v1::Pod,
 };
+use piecework_api::index_set::CompletionIndexes;
 use piecework_reconcile::{
     job::{
         Plan, Settings, Stage,
         conditions::{self, FAILED},
         failure_policy::{FailureAction, evaluate},
-        index_set::IndexSet,
         is_managed,
         oom::is_retried,
         pods,
@@ -84,7 +84,7 @@ pub fn record_status_write(
 
 /// Counts the indexes in a string such as `1,3-5`.
 fn count_indexes(text: Option<&str>) -> u64 {
-    u64::try_from(IndexSet::parse(text.unwrap_or_default(), i32::MAX).len()).unwrap_or(0)
+    u64::try_from(CompletionIndexes::parse(text.unwrap_or_default(), i32::MAX).len()).unwrap_or(0)
 }
 
 /// Returns the `reason` label for new Pods. `retried` means that a Pod inherits an index failure

@@ -1,6 +1,6 @@
 //! Test assertions for the status writes and Pod creations of Indexed Jobs.
 //!
-//! They avoid `IndexSet` to stay independent of the code under test.
+//! They avoid `CompletionIndexes` to stay independent of the code under test.
 
 #![allow(clippy::unwrap_used)]
 

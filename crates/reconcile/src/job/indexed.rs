@@ -6,10 +6,12 @@ use k8s_openapi::api::{
     batch::v1::{Job, JobSpec, JobStatus},
     core::v1::{Container, EnvVar, EnvVarSource, ObjectFieldSelector, Pod},
 };
-use piecework_api::items::{COMPLETION_INDEX_ANNOTATION, COMPLETION_INDEX_VARIABLE};
+use piecework_api::{
+    index_set::CompletionIndexes,
+    items::{COMPLETION_INDEX_ANNOTATION, COMPLETION_INDEX_VARIABLE},
+};
 
 use super::{
-    index_set::IndexSet,
     per_index,
     pod_summary::{PodState, PodSummary},
     pods, template,
@@ -37,9 +39,9 @@ pub fn parse_pod_index(pod: &Pod, limit: i32) -> Option<i32> {
 pub struct IndexProgress {
     /// The exclusive upper bound for indexes, from `spec.completions`.
     pub limit: i32,
-    pub completed: IndexSet,
+    pub completed: CompletionIndexes,
     /// Permanently failed indexes. Empty without `backoffLimitPerIndex`.
-    pub failed: IndexSet,
+    pub failed: CompletionIndexes,
     per_index: bool,
 }
 
@@ -48,8 +50,9 @@ impl IndexProgress {
     /// Indexed.
     pub fn from_status(spec: &JobSpec, status: &JobStatus) -> Option<Self> {
         let limit = index_limit(spec)?;
-        let read =
-            |text: &Option<String>| IndexSet::parse(text.as_deref().unwrap_or_default(), limit);
+        let read = |text: &Option<String>| {
+            CompletionIndexes::parse(text.as_deref().unwrap_or_default(), limit)
+        };
         let completed = read(&status.completed_indexes);
         Some(IndexProgress {
             limit,
@@ -98,14 +101,14 @@ impl IndexProgress {
     }
 
     /// Counts the unfinished indexes in `indexes`.
-    pub fn count_unfinished(&self, indexes: &IndexSet) -> i64 {
+    pub fn count_unfinished(&self, indexes: &CompletionIndexes) -> i64 {
         indexes.len()
-            - indexes.intersection_len(&self.completed)
-            - indexes.intersection_len(&self.failed)
+            - indexes.intersection(&self.completed).len()
+            - indexes.intersection(&self.failed).len()
     }
 
     /// Returns up to `count` of the lowest unfinished indexes that are not in `busy`.
-    pub fn find_pending(&self, busy: &IndexSet, count: usize) -> Vec<i32> {
+    pub fn find_pending(&self, busy: &CompletionIndexes, count: usize) -> Vec<i32> {
         let mut pending = Vec::new();
         let mut index = 0;
         while index < self.limit && pending.len() < count {
@@ -124,19 +127,21 @@ impl IndexProgress {
 
     /// Writes `completedIndexes` and `failedIndexes`.
     pub fn write(&self, status: &mut JobStatus) {
-        status.completed_indexes = (!self.completed.is_empty()).then(|| self.completed.format());
+        status.completed_indexes = (!self.completed.is_empty()).then(|| self.completed.to_string());
         self.write_failed(status);
     }
 
     /// Writes only `failedIndexes`.
     pub fn write_failed(&self, status: &mut JobStatus) {
-        status.failed_indexes = self.per_index.then(|| self.failed.format());
+        status.failed_indexes = self.per_index.then(|| self.failed.to_string());
     }
 }
 
 /// Collects the indexes of these Pods.
-pub fn collect_indexes<'a>(summaries: impl IntoIterator<Item = &'a PodSummary<'a>>) -> IndexSet {
-    IndexSet::default().union(summaries.into_iter().filter_map(|summary| summary.index))
+pub fn collect_indexes<'a>(
+    summaries: impl IntoIterator<Item = &'a PodSummary<'a>>,
+) -> CompletionIndexes {
+    CompletionIndexes::default().union(summaries.into_iter().filter_map(|summary| summary.index))
 }
 
 /// Splits active Pods, given in deletion order, into `(surplus, kept)`.
@@ -205,8 +210,8 @@ mod tests {
     fn progress(limit: i32, completed: &str, failed: &str) -> IndexProgress {
         IndexProgress {
             limit,
-            completed: IndexSet::parse(completed, limit),
-            failed: IndexSet::parse(failed, limit),
+            completed: CompletionIndexes::parse(completed, limit),
+            failed: CompletionIndexes::parse(failed, limit),
             per_index: true,
         }
     }
@@ -234,7 +239,7 @@ mod tests {
         ];
         for (limit, completed, failed, busy, count, expected) in rows {
             let actual = progress(limit, completed, failed)
-                .find_pending(&IndexSet::default().union(busy.iter().copied()), count);
+                .find_pending(&CompletionIndexes::default().union(busy.iter().copied()), count);
             assert_eq!(actual, expected, "{limit} {completed} {failed}");
         }
     }

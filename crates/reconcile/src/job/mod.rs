@@ -20,7 +20,6 @@ pub mod deadlines;
 pub mod dependencies;
 pub mod failure_policy;
 pub mod gang_quota;
-pub mod index_set;
 pub mod indexed;
 pub mod items;
 pub mod oom;

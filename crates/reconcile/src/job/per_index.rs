@@ -7,11 +7,11 @@ use std::collections::BTreeMap;
 
 use jiff::Timestamp;
 use k8s_openapi::api::{batch::v1::JobSpec, core::v1::Pod};
+use piecework_api::index_set::CompletionIndexes;
 
 use super::{
     backoff,
     failure_policy::{self, FailureAction},
-    index_set::IndexSet,
     indexed::IndexProgress,
     pod_summary::{PodState, PodSummary},
     pods,
@@ -92,7 +92,7 @@ pub fn fails_index(spec: &JobSpec, pod: &Pod) -> bool {
 pub fn find_pods_awaiting_replacement<'a>(
     progress: &IndexProgress,
     uncounted: &[PodSummary<'a>],
-    active: &IndexSet,
+    active: &CompletionIndexes,
 ) -> BTreeMap<i32, &'a Pod> {
     let needs_pod = |index: &i32| progress.is_unfinished(*index) && !active.contains(*index);
     let failed = uncounted.iter().filter(|summary| summary.failed);

@@ -5,12 +5,11 @@ use std::collections::BTreeMap;
 
 use jiff::Timestamp;
 use k8s_openapi::api::{batch::v1::JobSpec, core::v1::Pod};
-use piecework_api::pod::node;
+use piecework_api::{index_set::CompletionIndexes, pod::node};
 
 use super::{
     backoff,
     gang_quota::QuotaHold,
-    index_set::IndexSet,
     indexed::{self, IndexProgress},
     per_index,
     pod_summary::PodSummary,
@@ -58,7 +57,7 @@ pub struct IndexState<'a> {
     /// Includes the Pods first seen in this sync.
     pub progress: &'a IndexProgress,
     /// Indexes with an active Pod.
-    pub active: &'a IndexSet,
+    pub active: &'a CompletionIndexes,
     /// Failed Pods awaiting a replacement, or `None` without `backoffLimitPerIndex`.
     pub waiting: Option<&'a BTreeMap<i32, &'a Pod>>,
 }

@@ -3,11 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use k8s_openapi::api::core::v1::Pod;
+use piecework_api::index_set::CompletionIndexes;
 
 use super::{
     backoff,
     failure_policy::{self, FailureAction},
-    index_set::IndexSet,
     indexed::{self, IndexProgress},
     outcome, per_index,
     pod_summary::{self, PodState, PodSummary},
@@ -32,7 +32,7 @@ pub(super) struct JobSnapshot<'a> {
     /// Failures that count towards `backoffLimit`.
     pub failed: i64,
     pub backoff: BackoffRecord,
-    pub active_indexes: IndexSet,
+    pub active_indexes: CompletionIndexes,
     /// Failed Pods awaiting a replacement, or `None` without `backoffLimitPerIndex`.
     pub waiting: Option<BTreeMap<i32, &'a Pod>>,
 }

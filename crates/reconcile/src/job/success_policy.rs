@@ -1,8 +1,9 @@
 //! Evaluates the success policy, which lets an Indexed Job complete early (spec/jobs.md 4.9.4).
 
 use k8s_openapi::api::batch::v1::{JobSpec, SuccessPolicyRule};
+use piecework_api::index_set::CompletionIndexes;
 
-use super::{index_set::IndexSet, indexed::IndexProgress};
+use super::indexed::IndexProgress;
 
 /// Returns the index of the first satisfied rule. No rule matches until an index has completed.
 pub fn find_matching_rule(spec: &JobSpec, progress: &IndexProgress) -> Option<usize> {
@@ -15,10 +16,10 @@ fn is_satisfied(rule: &SuccessPolicyRule, progress: &IndexProgress) -> bool {
     let count = rule.succeeded_count.map(i64::from);
     match (&rule.succeeded_indexes, count) {
         (Some(text), count) => {
-            let listed = IndexSet::parse(text, progress.limit);
+            let listed = CompletionIndexes::parse(text, progress.limit);
             let required = count.map_or(listed.len(), |count| count.min(listed.len()));
             // A rule that names no index is never met.
-            !listed.is_empty() && progress.completed.intersection_len(&listed) >= required
+            !listed.is_empty() && progress.completed.intersection(&listed).len() >= required
         }
         (None, Some(count)) => progress.completed.len() >= count,
         (None, None) => false,
@@ -61,7 +62,7 @@ mod tests {
             }))
             .unwrap();
             let mut progress = IndexProgress::from_status(&spec, &Default::default()).unwrap();
-            progress.completed = IndexSet::parse(completed, 6);
+            progress.completed = CompletionIndexes::parse(completed, 6);
             assert_eq!(find_matching_rule(&spec, &progress), expected, "{rules} {completed}");
         }
     }

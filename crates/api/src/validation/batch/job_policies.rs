@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 
 use piecework_json::Value;
 
-use super::indexes;
 use crate::{
+    index_set::CompletionIndexes,
     names,
     status::FieldError,
     validation::meta::fields::{
@@ -194,15 +194,16 @@ fn validate_success_rule(rule: &Value, path: &str, completions: i64, errors: &mu
         if indexes.len() > MAX_INDEX_TEXT_BYTES {
             errors.push(FieldError::too_long(&path, MAX_INDEX_TEXT_BYTES));
         }
-        let ranges = indexes::parse(indexes, completions).unwrap_or_else(|error| {
-            errors.push(FieldError::invalid(
-                &path,
-                indexes,
-                format!("error parsing succeededIndexes: {error}"),
-            ));
-            vec![]
-        });
-        total = Some(indexes::count(&ranges));
+        let listed =
+            CompletionIndexes::parse_strict(indexes, completions).unwrap_or_else(|error| {
+                errors.push(FieldError::invalid(
+                    &path,
+                    indexes,
+                    format!("error parsing succeededIndexes: {error}"),
+                ));
+                CompletionIndexes::default()
+            });
+        total = Some(listed.len());
     }
     check_non_negative(rule, path, "succeededCount", errors);
     if let Some(count) = int(rule, "succeededCount") {

@@ -7,8 +7,8 @@ use std::collections::BTreeSet;
 use jiff::Timestamp;
 use piecework_json::Value;
 
-use super::indexes;
 use crate::{
+    index_set::CompletionIndexes,
     status::FieldError,
     validation::meta::fields::{
         check_non_negative, int, invalid_without_value, is_present, list, text,
@@ -225,7 +225,7 @@ fn validate_indexes(change: &StatusUpdate, errors: &mut Vec<FieldError>) {
         [("completedIndexes", completed, true), ("failedIndexes", failed, per_index)]
     {
         if let Some(completions) = completions.filter(|_| applies && change.has_changed(field))
-            && let Err(error) = indexes::parse(text, completions)
+            && let Err(error) = CompletionIndexes::parse_strict(text, completions)
         {
             errors.push(FieldError::invalid(
                 format!("status.{field}"),
@@ -246,9 +246,9 @@ fn validate_indexes(change: &StatusUpdate, errors: &mut Vec<FieldError>) {
         errors.push(FieldError::invalid("status.failedIndexes", failed, detail));
     }
     // Parse errors were reported above.
-    let valid_ranges = |text: &str| indexes::parse_lenient(text, completions.unwrap_or(0));
+    let parse = |text: &str| CompletionIndexes::parse_valid_items(text, completions.unwrap_or(0));
     if (change.has_changed("completedIndexes") || change.has_changed("failedIndexes"))
-        && let Some(index) = indexes::find_overlap(&valid_ranges(completed), &valid_ranges(failed))
+        && let Some(index) = parse(completed).intersection(&parse(failed)).iter().next()
     {
         let detail = format!("failedIndexes and completedIndexes overlap at index: {index}");
         errors.push(FieldError::invalid("status.failedIndexes", failed, detail));
@@ -283,7 +283,7 @@ fn validate_transitions(change: &StatusUpdate, errors: &mut Vec<FieldError>) {
     // Also allow a decrease if parallelism changed again before a scale-down reached the status.
     // Otherwise the controller could never update it.
     let was_scaled_down = || {
-        indexes::parse(
+        CompletionIndexes::parse_strict(
             text(old_status, "completedIndexes"),
             int(spec, "completions").unwrap_or(i64::MAX),
         )

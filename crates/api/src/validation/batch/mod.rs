@@ -2,7 +2,6 @@
 
 mod backoff_curve;
 mod cron_job;
-pub mod indexes;
 pub(super) mod job;
 mod job_policies;
 mod job_scheduling;

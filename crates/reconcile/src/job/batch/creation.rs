@@ -8,6 +8,7 @@ use k8s_openapi::api::{
 };
 use piecework_api::{
     extensions::JobExtensions,
+    index_set::CompletionIndexes,
     items::{
         COMPLETION_INDEX_VARIABLE,
         batch::{Assignment, BatchSize, MAX_BATCH_BYTES},
@@ -16,7 +17,6 @@ use piecework_api::{
 
 use super::{BatchPod, ItemLedger, sizing::Sample};
 use crate::job::{
-    index_set::IndexSet,
     indexed,
     items::{self, LoadedInputs},
     per_index::{self, IndexFailures},
@@ -46,8 +46,8 @@ impl BatchBuilder<'_> {
         batches: &[BatchPod<'_>],
     ) -> Vec<Pod> {
         let live = batches.iter().filter(|batch| !batch.has_ended);
-        let busy =
-            IndexSet::default().union(live.flat_map(|batch| batch.remaining.iter().copied()));
+        let busy = CompletionIndexes::default()
+            .union(live.flat_map(|batch| batch.remaining.iter().copied()));
         let size = self.choose_size(ledger, batches, &busy);
         let mut pods = Vec::new();
         for (failures, indexes) in group_waiting(ledger, &busy, count * size).into_iter().rev() {
@@ -66,7 +66,12 @@ impl BatchBuilder<'_> {
         pods
     }
 
-    fn choose_size(&self, ledger: &ItemLedger, batches: &[BatchPod<'_>], busy: &IndexSet) -> usize {
+    fn choose_size(
+        &self,
+        ledger: &ItemLedger,
+        batches: &[BatchPod<'_>],
+        busy: &CompletionIndexes,
+    ) -> usize {
         if let Some(BatchSize::Fixed(size)) = self.extensions.batch {
             return size as usize;
         }
@@ -128,7 +133,11 @@ impl BatchBuilder<'_> {
 }
 
 /// Groups the items that can start by their failures so far. Includes up to `limit` without any.
-fn group_waiting(ledger: &ItemLedger, busy: &IndexSet, limit: usize) -> BTreeMap<i32, Vec<i32>> {
+fn group_waiting(
+    ledger: &ItemLedger,
+    busy: &CompletionIndexes,
+    limit: usize,
+) -> BTreeMap<i32, Vec<i32>> {
     let mut groups: BTreeMap<i32, Vec<i32>> = BTreeMap::new();
     for (index, retry) in &ledger.retries {
         if retry.after.is_none() && !busy.contains(*index) {

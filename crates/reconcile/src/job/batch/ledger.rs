@@ -7,13 +7,12 @@ use std::collections::BTreeMap;
 
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::batch::v1::{JobSpec, JobStatus};
-use piecework_api::{items::batch::RETRIES_CONDITION, time::truncate_to_seconds};
+use piecework_api::{
+    index_set::CompletionIndexes, items::batch::RETRIES_CONDITION, time::truncate_to_seconds,
+};
 
 use super::BatchPod;
-use crate::job::{
-    Settings, backoff, conditions, index_set::IndexSet, indexed::IndexProgress,
-    per_index::IndexFailures,
-};
+use crate::job::{Settings, backoff, conditions, indexed::IndexProgress, per_index::IndexFailures};
 
 /// Bounds the items read from a status, which other clients can write.
 const MAX_ENTRIES: usize = 1_000_000;
@@ -100,7 +99,7 @@ impl ItemLedger {
             groups.entry(*retry).or_default().push(*index);
         }
         let groups = groups.into_iter().map(|(Retry { failures, after }, indexes)| {
-            let indexes = IndexSet::default().union(indexes).format();
+            let indexes = CompletionIndexes::default().union(indexes).to_string();
             let after = after.map(|time| format!(" after={time}")).unwrap_or_default();
             format!("failures={failures} indexes={indexes}{after}")
         });
@@ -117,13 +116,13 @@ impl ItemLedger {
     }
 }
 
-fn parse_group(text: &str, limit: i32) -> Option<(Retry, IndexSet)> {
+fn parse_group(text: &str, limit: i32) -> Option<(Retry, CompletionIndexes)> {
     let find = |key: &str| text.split(' ').find_map(|term| term.strip_prefix(key));
     let retry = Retry {
         failures: find("failures=")?.parse().ok().filter(|failures| *failures > 0)?,
         after: find("after=").and_then(|time| time.parse().ok()),
     };
-    Some((retry, IndexSet::parse(find("indexes=")?, limit)))
+    Some((retry, CompletionIndexes::parse(find("indexes=")?, limit)))
 }
 
 /// Rounds up to a second, so that items that fail at about the same time share their next Pod.

@@ -4,9 +4,10 @@ use std::collections::BTreeMap;
 
 use jiff::Timestamp;
 use k8s_openapi::api::batch::v1::{JobSpec, JobStatus};
+use piecework_api::index_set::CompletionIndexes;
 
 use super::{format_limit, parse_limit};
-use crate::job::{conditions, index_set::IndexSet, indexed};
+use crate::job::{conditions, indexed};
 
 /// The condition whose message lists the raised limits: `main=1Gi`, or for an Indexed Job
 /// `main=1Gi for index 0-3,7; main=2Gi for index 4`.
@@ -38,7 +39,7 @@ impl RaisedLimits {
                 raised.raise(None, container, bytes);
                 continue;
             };
-            for index in IndexSet::parse(indexes, completions).iter().take(remaining) {
+            for index in CompletionIndexes::parse(indexes, completions).iter().take(remaining) {
                 raised.raise(Some(index), container, bytes);
                 remaining -= 1;
             }
@@ -76,7 +77,7 @@ impl RaisedLimits {
             let separator = if indexes.is_empty() { "" } else { INDEX_SEPARATOR };
             format_limit(container, bytes)
                 + separator
-                + &IndexSet::default().union(indexes).format()
+                + &CompletionIndexes::default().union(indexes).to_string()
         });
         let message = entries.collect::<Vec<_>>().join(ENTRY_SEPARATOR);
         if !message.is_empty() {
