@@ -2,6 +2,7 @@
 
 use piecework_api::{history::JobOutcome, index_set::CompletionIndexes, items::batch::BatchSize};
 use piecework_reconcile::job::conditions::{COMPLETE, FAILED, is_finished};
+use piecework_scheduler::diagnosis::Diagnosis;
 
 use crate::{
     Explanation, JobSnapshot, JobState, scheduling,
@@ -74,7 +75,8 @@ pub fn explain(snapshot: &JobSnapshot, explanation: &mut Explanation) {
     }
     let Some(failure) = snapshot.find_failure() else { return };
     let reason = failure.reason.as_deref().unwrap_or(FAILED);
-    let missed_start = scheduling::find_missed_start(snapshot).map(scheduling::trim_message);
+    let missed_start = scheduling::find_missed_start(snapshot)
+        .map(|message| Diagnosis::parse(message).summarize());
     let limit = describe_limit(snapshot, reason);
     let message = limit.as_deref().or(missed_start.as_deref()).or(failure.message.as_deref());
     explanation.add_cause(reason, message.unwrap_or_default());

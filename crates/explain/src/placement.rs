@@ -10,6 +10,7 @@ use k8s_openapi::api::core::v1::{
 use piecework_api::{pod::node, quantity::Quantity};
 use piecework_scheduler::{
     ClusterState, Memory, SchedulingDecision, Snapshot,
+    diagnosis::Rejection,
     filter::{self, NodeInfo},
     pods::PlacedPod,
     requests::{Amounts, Demand},
@@ -144,7 +145,7 @@ impl Placement<'_> {
         let demand = Demand { requests: demand.requests, ..Demand::default() };
         let reasons = filter::check_resources(&demand, &info);
         for (resource, request) in &demand.requests {
-            if reasons.contains(&format!("Insufficient {resource}")) {
+            if reasons.contains(&Rejection::Insufficient(resource.clone())) {
                 blockers.push(self.describe_shortage(resource, request.milli(), &before));
             }
         }

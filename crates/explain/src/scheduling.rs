@@ -10,11 +10,10 @@ use piecework_api::{
 use piecework_reconcile::job::placement::build_example_pod;
 use piecework_scheduler::{
     SCHEDULER_NAME, claims,
+    diagnosis::Diagnosis,
     filter::{self, NodeInfo},
-    gang,
     requests::{Amounts, Demand},
     taint,
-    waiting::RESERVATION_PREFIX,
 };
 
 use crate::{
@@ -32,20 +31,17 @@ pub fn explain(snapshot: &JobSnapshot, pod: &Pod, explanation: &mut Explanation)
     }
     let claims = claims::names(pod).collect::<Vec<_>>().join(", ");
     let claims = if claims.is_empty() { claims } else { format!(" (it uses claim {claims})") };
-    let Some(message) = find_scheduler_message(pod) else {
+    let Some(diagnosis) = find_diagnosis(pod) else {
         let scheduler = spec.scheduler_name.as_deref().unwrap_or(SCHEDULER_NAME);
         let message = format!("pod/{name} waits for {scheduler} to choose a node{claims}");
         return explanation.add_cause("NotScheduled", message);
     };
-    if let Some(detail) = find_gang_detail(message) {
-        explanation.add_cause("Gang", detail);
+    if let Some(wait) = diagnosis.gang {
+        explanation.add_cause("Gang", wait.to_string());
     }
-    let message = trim_remarks(message);
-    if message.is_empty() {
-        return;
-    }
-    let claims = if message.to_lowercase().contains("volume") { &claims } else { "" };
-    explanation.add_cause("Unschedulable", format!("pod/{name}: {message}{claims}"));
+    let Some(error) = diagnosis.fit_error else { return };
+    let claims = if error.concerns_volumes() { &claims } else { "" };
+    explanation.add_cause("Unschedulable", format!("pod/{name}: {error}{claims}"));
 
     let Some(nodes) = &snapshot.nodes else { return };
     if nodes.is_empty() {
@@ -60,25 +56,9 @@ pub fn find_scheduler_message(pod: &Pod) -> Option<&str> {
     condition(pod, "PodScheduled")?.message.as_deref()
 }
 
-/// Cuts the scheduler's message before its first remark on preemption, a gang or a reservation.
-pub fn trim_remarks(message: &str) -> &str {
-    let prefixes = [" preemption:", gang::MESSAGE_PREFIX, RESERVATION_PREFIX];
-    let end = prefixes.into_iter().filter_map(|prefix| message.find(prefix)).min();
-    message[..end.unwrap_or(message.len())].trim_end_matches(['.', ' '])
-}
-
-/// Returns what the scheduler's message says about the Pod's gang.
-pub fn find_gang_detail(message: &str) -> Option<&str> {
-    Some(trim_remarks(message.split_once(gang::MESSAGE_PREFIX)?.1))
-}
-
-/// Removes the remarks on preemption and reservations from the scheduler's message.
-pub fn trim_message(message: &str) -> String {
-    match (trim_remarks(message), find_gang_detail(message)) {
-        (rejections, None) => rejections.to_owned(),
-        ("", Some(detail)) => format!("gang: {detail}"),
-        (rejections, Some(detail)) => format!("{rejections}; gang: {detail}"),
-    }
+/// Parses the result of [`find_scheduler_message`].
+pub fn find_diagnosis(pod: &Pod) -> Option<Diagnosis> {
+    find_scheduler_message(pod).map(Diagnosis::parse)
 }
 
 /// Returns the Job's failure message if an unschedulable Pod missed the start deadline.
@@ -109,9 +89,9 @@ pub fn explain_missed_start(snapshot: &JobSnapshot, explanation: &mut Explanatio
 
 /// Returns the requests that the scheduler blamed for a missed start.
 fn find_unmet_requests(snapshot: &JobSnapshot, pod: &Pod) -> Amounts {
-    let message = find_missed_start(snapshot).unwrap_or_default();
+    let diagnosis = Diagnosis::parse(find_missed_start(snapshot).unwrap_or_default());
     let mut requests = Demand::from_pod(pod).requests;
-    requests.retain(|resource, _| message.contains(&format!("Insufficient {resource}")));
+    requests.retain(|resource, _| diagnosis.lacks(resource));
     requests
 }
 

@@ -2,12 +2,12 @@
 
 use k8s_openapi::api::core::v1::Pod;
 use piecework_api::share_weight;
-use piecework_scheduler::{requests::Demand, shares, waiting};
+use piecework_scheduler::{requests::Demand, shares};
 
 use crate::{
     Explanation, JobSnapshot,
     queue::{WaitReason, devices, reason::Wait},
-    scheduling::find_scheduler_message,
+    scheduling::find_diagnosis,
     text::format_list,
 };
 
@@ -15,11 +15,11 @@ pub fn explain(snapshot: &JobSnapshot, pod: &Pod, explanation: &mut Explanation)
     if Wait::from_pod(pod).reason == WaitReason::Placement {
         return;
     }
-    let message = find_scheduler_message(pod).unwrap_or_default();
-    if let Some(node) = waiting::parse_reserved_node(message) {
+    let diagnosis = find_diagnosis(pod).unwrap_or_default();
+    if let Some(node) = &diagnosis.reserved_node {
         let message = format!("room on node {node} is kept for this Job as running Pods end");
         explanation.add_cause("Reservation", message);
-    } else if waiting::is_behind_reservation(message) {
+    } else if diagnosis.is_behind_reservation() {
         let message = "free room is kept for a Pod ahead in the queue; only Pods whose --timeout \
                        (activeDeadlineSeconds) ends in time can use it";
         explanation.add_cause("Reservation", message);

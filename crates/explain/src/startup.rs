@@ -8,11 +8,7 @@ use piecework_api::pod::{node, phase};
 use piecework_reconcile::job::BUILTIN_MANAGER;
 use piecework_scheduler::SCHEDULER_NAME;
 
-use crate::{
-    Blocker, Cause,
-    scheduling::{find_scheduler_message, trim_message},
-    snapshot::iter_containers,
-};
+use crate::{Blocker, Cause, scheduling::find_diagnosis, snapshot::iter_containers};
 
 /// How often a sidecar may restart before the containers that wait for it count as blocked.
 const MAX_SIDECAR_STARTUP_RESTARTS: i32 = 6;
@@ -66,18 +62,38 @@ pub(crate) fn find_foreign_controller(job: &Job) -> Option<Blocker> {
 
 /// Returns the fields that make the built-in scheduler ignore an unbound Pod.
 pub fn find_scheduling_holds(pod: &Pod) -> Vec<Blocker> {
-    let mut blockers = Vec::new();
-    let Some(spec) = pod.spec.as_ref().filter(|_| node(pod).is_none()) else { return blockers };
-    if let Some(name) = spec.scheduler_name.as_deref().filter(|name| *name != SCHEDULER_NAME) {
-        let message = format!("the Pod waits for the scheduler {name}, which is not built in");
-        blockers.push(Blocker::new(Cause::ForeignScheduler, "spec.schedulerName", message));
+    let blockers = SchedulingHold::find_all(pod).into_iter().map(|hold| {
+        let (cause, field) = match hold {
+            SchedulingHold::Scheduler(_) => (Cause::ForeignScheduler, "spec.schedulerName"),
+            SchedulingHold::Gates(_) => (Cause::SchedulingGates, "spec.schedulingGates"),
+        };
+        Blocker::new(cause, field, format!("the Pod waits for {}", hold.describe()))
+    });
+    blockers.collect()
+}
+
+/// Why the built-in scheduler ignores a Pod.
+pub(crate) enum SchedulingHold<'a> {
+    Scheduler(&'a str),
+    Gates(Vec<&'a str>),
+}
+
+impl<'a> SchedulingHold<'a> {
+    pub fn find_all(pod: &'a Pod) -> Vec<Self> {
+        let Some(spec) = pod.spec.as_ref().filter(|_| node(pod).is_none()) else { return vec![] };
+        let scheduler = spec.scheduler_name.as_deref().filter(|name| *name != SCHEDULER_NAME);
+        let gates = Vec::from_iter(spec.scheduling_gates.iter().flatten().map(|gate| &*gate.name));
+        let gates = (!gates.is_empty()).then_some(Self::Gates(gates));
+        scheduler.map(Self::Scheduler).into_iter().chain(gates).collect()
     }
-    let gates: Vec<&str> = spec.scheduling_gates.iter().flatten().map(|gate| &*gate.name).collect();
-    if !gates.is_empty() {
-        let message = format!("the Pod waits for the removal of gate {}", gates.join(", "));
-        blockers.push(Blocker::new(Cause::SchedulingGates, "spec.schedulingGates", message));
+
+    /// Completes "waits for".
+    pub fn describe(&self) -> String {
+        match self {
+            Self::Scheduler(name) => format!("the scheduler {name}, which is not built in"),
+            Self::Gates(names) => format!("the removal of gate {}", names.join(", ")),
+        }
     }
-    blockers
 }
 
 /// Returns what a Pod is waiting for according to its status.
@@ -87,9 +103,10 @@ pub fn find_pod_blocker(pod: &Pod) -> Option<Blocker> {
         return blocker.or_else(|| find_sidecar_blocker(pod));
     }
     find_scheduling_holds(pod).pop().or_else(|| {
-        let message = find_scheduler_message(pod);
-        let message =
-            trim_message(message.unwrap_or("the Pod waits for a node or for its volumes"));
+        let message = find_diagnosis(pod).map_or_else(
+            || "the Pod waits for a node or for its volumes".into(),
+            |diagnosis| diagnosis.summarize(),
+        );
         Some(Blocker::from_message(Cause::Unschedulable, "spec", &message))
     })
 }

@@ -6,6 +6,7 @@ use k8s_openapi::api::core::v1::{Node, Pod, Taint};
 use piecework_api::{affinity, host_port::HostPort, quantity::Quantity};
 
 use crate::{
+    diagnosis::Rejection,
     pod_affinity, preemption,
     requests::{self, Amounts, Demand},
     taint,
@@ -157,7 +158,7 @@ impl NodeInfo {
 /// The reasons why a Pod does not fit a node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NodeRejection {
-    pub reasons: Vec<String>,
+    pub reasons: Vec<Rejection>,
     /// Whether preemption could help.
     pub resolvable: bool,
 }
@@ -183,19 +184,19 @@ pub fn check_node(pod: &Pod, demand: &Demand, node_info: &NodeInfo) -> Option<No
 
 /// Returns the first violated constraint that is independent of other Pods: cordon, node name,
 /// taints or node affinity.
-pub fn check_node_constraints(pod: &Pod, node_info: &NodeInfo) -> Option<String> {
-    let Some(spec) = pod.spec.as_ref() else { return Some("pod without a spec".into()) };
+pub fn check_node_constraints(pod: &Pod, node_info: &NodeInfo) -> Option<Rejection> {
+    let Some(spec) = pod.spec.as_ref() else { return Some(Rejection::MissingSpec) };
     let tolerations = spec.tolerations.as_deref().unwrap_or_default();
     let cordoned = node_info.node.spec.as_ref().and_then(|spec| spec.unschedulable) == Some(true);
     if cordoned && !taint::is_tolerated(&taint::cordon_taint(), tolerations) {
-        return Some("node(s) were unschedulable".into());
+        return Some(Rejection::Cordoned);
     }
     if spec
         .node_name
         .as_deref()
         .is_some_and(|requested| !requested.is_empty() && requested != name(&node_info.node))
     {
-        return Some("node(s) didn't match the requested node name".into());
+        return Some(Rejection::NodeName);
     }
     let blocks_scheduling =
         |taint: &&Taint| matches!(taint.effect.as_str(), "NoSchedule" | "NoExecute");
@@ -206,29 +207,29 @@ pub fn check_node_constraints(pod: &Pod, node_info: &NodeInfo) -> Option<String>
         .filter(blocks_scheduling)
         .any(|taint| !taint::is_tolerated(taint, tolerations))
     {
-        return Some("node(s) had untolerated taint(s)".into());
+        return Some(Rejection::Taint);
     }
     if !affinity::matches(spec, &node_info.node) {
-        return Some("node(s) didn't match Pod's node affinity/selector".into());
+        return Some(Rejection::NodeAffinity);
     }
     None
 }
 
 /// Returns the port conflicts or resource shortages, which may clear as Pods finish.
-pub fn check_resources(demand: &Demand, node_info: &NodeInfo) -> Vec<String> {
+pub fn check_resources(demand: &Demand, node_info: &NodeInfo) -> Vec<Rejection> {
     if node_info.has_port_conflict(demand) {
-        return vec!["node(s) didn't have free ports for the requested pod ports".to_owned()];
+        return vec![Rejection::PortConflict];
     }
     let mut reasons = Vec::new();
     if node_info.is_at_pod_limit() {
-        reasons.push("Too many pods".to_owned());
+        reasons.push(Rejection::TooManyPods);
     }
     reasons.extend(
         demand
             .requests
             .iter()
             .filter(|(resource, requested)| node_info.lacks(resource, **requested))
-            .map(|(resource, _)| format!("Insufficient {resource}")),
+            .map(|(resource, _)| Rejection::Insufficient(resource.clone())),
     );
     reasons
 }

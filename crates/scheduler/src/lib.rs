@@ -11,7 +11,7 @@
 //! | Filtering | [`filter`], [`taint`], [`pod_affinity`], [`spread`], [`claims`] |
 //! | Scoring | [`score`] |
 //! | Preemption | [`preemption`] |
-//! | Waiting | [`gang`], [`waiting`] |
+//! | Waiting | [`gang`], [`diagnosis`] |
 //!
 //! # Examples
 //!
@@ -43,6 +43,7 @@
 mod blockers;
 pub mod claims;
 mod cluster;
+pub mod diagnosis;
 pub mod filter;
 pub mod gang;
 mod ledger;
@@ -62,12 +63,12 @@ mod snapshot;
 pub mod spread;
 pub mod taint;
 mod unit;
-pub mod waiting;
 
 use std::sync::Arc;
 
 use claims::VolumeChoice;
 pub use cluster::{ClusterState, NodeView};
+use diagnosis::Diagnosis;
 use k8s_openapi::api::core::v1::Pod;
 pub use memory::Memory;
 use piecework_api::pod::{has_terminated, node};
@@ -84,11 +85,11 @@ pub enum SchedulingDecision {
     Select { pod: Arc<Pod>, node: String, claims: Vec<VolumeChoice> },
     /// The Pod fits on `node` once the lower-priority `victims` have terminated, and is
     /// unschedulable until then. Victims already chosen for an earlier Pod are not listed again.
-    Preempt { pod: Arc<Pod>, node: String, victims: Vec<Arc<Pod>>, message: String },
-    /// No node fits. `message` goes into the Pod's condition and Event.
+    Preempt { pod: Arc<Pod>, node: String, victims: Vec<Arc<Pod>>, diagnosis: Diagnosis },
+    /// No node fits. `diagnosis` goes into the Pod's condition and Event.
     Unschedulable {
         pod: Arc<Pod>,
-        message: String,
+        diagnosis: Diagnosis,
         /// Whether the Pod keeps its nominated node, if it has one.
         keeps_nomination: bool,
     },

@@ -1,38 +1,25 @@
 //! Places one Pod at a time: filters the nodes, picks the one with the best score, and considers
 //! preemption if none fits.
 
-use std::{
-    cell::LazyCell,
-    cmp::Reverse,
-    collections::{BTreeMap, BTreeSet},
-    sync::Arc,
-};
+use std::{cell::LazyCell, cmp::Reverse, collections::BTreeSet, sync::Arc};
 
 use k8s_openapi::api::core::v1::Pod;
 
 use crate::{
     NodeView, SchedulingDecision, Snapshot, blockers,
     claims::{self, ClaimReadiness},
+    diagnosis::{Diagnosis, FitError, Rejection, RejectionCounts},
     filter::{self, NodeInfo, NodeRejection},
-    pod_affinity::{self, AffinityState},
+    pod_affinity::AffinityState,
     preemption::{self, VictimSearch},
     requests::Demand,
     reservation::{Hold, Holds},
     score,
-    spread::{self, SpreadState},
-    waiting,
+    spread::SpreadState,
 };
 
 /// How many of the emptiest nodes are compared for a Pod without preferences, if one suits it.
 pub(crate) const SCORED_NODES: usize = 32;
-
-/// Rejection reasons that preemption can resolve.
-const RESOLVABLE_REASONS: [&str; 4] = [
-    claims::READ_WRITE_ONCE_POD_CONFLICT,
-    spread::MAX_SKEW_EXCEEDED,
-    pod_affinity::ANTI_AFFINITY_CONFLICT,
-    pod_affinity::EXISTING_ANTI_AFFINITY_CONFLICT,
-];
 
 /// Whether a Pod that fits nowhere may evict others.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -114,20 +101,19 @@ impl<'a> Placer<'a> {
     fn decide(&mut self, pod: &'a Arc<Pod>, preemption: Preemption) -> Option<SchedulingDecision> {
         let Snapshot { namespaces, claims, .. } = self.snapshot;
         let Placer { node_infos, holds, only_node, reserved_volumes, search, .. } = self;
-        let unschedulable = |message, keeps_nomination| {
-            Some(SchedulingDecision::Unschedulable { pod: pod.clone(), message, keeps_nomination })
+        let unschedulable = |diagnosis, keeps_nomination| {
+            Some(SchedulingDecision::Unschedulable {
+                pod: pod.clone(),
+                diagnosis,
+                keeps_nomination,
+            })
         };
         if node_infos.is_empty() {
-            return unschedulable("no nodes available to schedule pods".into(), false);
+            return unschedulable(FitError::NoNodes.into(), false);
         }
         if let Some(field) = filter::find_unsupported_field(pod) {
-            return unschedulable(
-                format!(
-                    "0/{} nodes are available: {field} is not supported by this scheduler.",
-                    node_infos.len()
-                ),
-                false,
-            );
+            let cause = format!("{field} is not supported by this scheduler");
+            return unschedulable(FitError::Other { nodes: node_infos.len(), cause }.into(), false);
         }
         let demand = Demand::from_pod(pod);
         match claims.check_readiness(pod) {
@@ -144,17 +130,17 @@ impl<'a> Placer<'a> {
                     return None;
                 }
             }
-            ClaimReadiness::Unschedulable(reason) => {
-                let message = format!("0/{} nodes are available: {reason}.", node_infos.len());
+            ClaimReadiness::Unschedulable(cause) => {
+                let diagnosis = Diagnosis::from(FitError::Other { nodes: node_infos.len(), cause });
                 if preemption == Preemption::Forbidden {
-                    return unschedulable(message, false);
+                    return unschedulable(diagnosis, false);
                 }
                 return match search
                     .choose(pod, &demand, node_infos, &BTreeSet::new(), |_| Ok(Vec::new()))
                 {
-                    Ok(_) => unschedulable(message, false),
+                    Ok(_) => unschedulable(diagnosis, false),
                     Err(failure) => unschedulable(
-                        format!("{message} preemption: {}", failure.reason),
+                        Diagnosis { preemption: Some(failure.reason), ..diagnosis },
                         failure.keeps_nomination,
                     ),
                 };
@@ -163,18 +149,17 @@ impl<'a> Placer<'a> {
         // Both may scan every placed Pod, which is unnecessary when all nodes are full.
         let affinity = LazyCell::new(|| AffinityState::new(pod, node_infos, namespaces));
         let spread = LazyCell::new(|| SpreadState::new(pod, node_infos));
-        let claim_in_use = claims
-            .has_exclusive_conflict(pod, node_infos)
-            .then_some(claims::READ_WRITE_ONCE_POD_CONFLICT);
+        let claim_in_use = claims.has_exclusive_conflict(pod, node_infos);
         let check_placement = |node_info: &NodeInfo| {
             let check_storage =
                 || claims.find_volumes(pod, &node_info.node, reserved_volumes).err();
             claim_in_use
+                .then_some(Rejection::ClaimInUse)
                 .or_else(check_storage)
                 .or_else(|| spread.check_node(node_info))
                 .or_else(|| affinity.check_node(node_info))
         };
-        let (mut rejections, mut resolvable) = (ReasonCounts::default(), BTreeSet::new());
+        let (mut rejections, mut resolvable) = (RejectionCounts::default(), BTreeSet::new());
         let mut obstacles = Vec::new();
         let mut best: Option<(score::Score, Reverse<&str>)> = None;
         let is_exhaustive =
@@ -192,14 +177,14 @@ impl<'a> Placer<'a> {
             examined += usize::from(!node_infos.is_changed(name));
             let rejection = filter::check_node(pod, &demand, node_info).or_else(|| {
                 check_placement(node_info).map(|reason| NodeRejection {
-                    reasons: vec![reason.to_owned()],
-                    resolvable: RESOLVABLE_REASONS.contains(&reason),
+                    resolvable: reason.is_pod_conflict(),
+                    reasons: vec![reason],
                 })
             });
             let Some(rejection) = rejection else {
                 if let Some(hold) = holds.find_obstacle(pod, &demand, node_info) {
                     obstacles.push(hold);
-                    rejections.add(waiting::RESERVED_FOR_ANOTHER_POD.to_owned());
+                    rejections.add(Rejection::Reserved);
                     continue;
                 }
                 let score = score::score_node(pod, &demand, node_info, &affinity, &spread);
@@ -230,9 +215,10 @@ impl<'a> Placer<'a> {
             });
         }
         obstacles.into_iter().for_each(Hold::record_refusal);
-        let message = rejections.into_message(node_infos.len());
+        let diagnosis =
+            Diagnosis::from(FitError::Rejected { nodes: node_infos.len(), reasons: rejections });
         if preemption == Preemption::Forbidden {
-            return unschedulable(message, false);
+            return unschedulable(diagnosis, false);
         }
         let victims =
             search.choose(
@@ -243,7 +229,7 @@ impl<'a> Placer<'a> {
                 |node_info| match check_placement(node_info) {
                     None => Ok(Vec::new()),
                     Some(reason)
-                        if RESOLVABLE_REASONS.contains(&reason)
+                        if reason.is_pod_conflict()
                             && claims
                                 .find_volumes(pod, &node_info.node, reserved_volumes)
                                 .is_ok() =>
@@ -266,31 +252,12 @@ impl<'a> Placer<'a> {
                 pod: pod.clone(),
                 node: victims.node.to_owned(),
                 victims: victims.pods,
-                message,
+                diagnosis,
             }),
             Err(failure) => unschedulable(
-                format!("{message} preemption: {}", failure.reason),
+                Diagnosis { preemption: Some(failure.reason), ..diagnosis },
                 failure.keeps_nomination,
             ),
         }
-    }
-}
-
-/// The number of rejected nodes per reason.
-#[derive(Default)]
-pub(crate) struct ReasonCounts(BTreeMap<String, usize>);
-
-impl ReasonCounts {
-    pub(crate) fn add(&mut self, reason: String) {
-        *self.0.entry(reason).or_default() += 1;
-    }
-
-    /// Formats the unschedulable message. Like upstream, sorts the entries as strings, including
-    /// the leading count.
-    pub(crate) fn into_message(self, nodes: usize) -> String {
-        let mut reasons: Vec<String> =
-            self.0.into_iter().map(|(reason, count)| format!("{count} {reason}")).collect();
-        reasons.sort();
-        format!("0/{nodes} nodes are available: {}.", reasons.join(", "))
     }
 }

@@ -10,13 +10,7 @@ use std::{
 use k8s_openapi::api::core::v1::{Namespace, Pod, PodAffinityTerm, WeightedPodAffinityTerm};
 use piecework_api::label_selector;
 
-use crate::{NodeView, filter::NodeInfo, preemption::priority};
-
-/// Rejection reason: the Pod's anti-affinity selects an existing Pod.
-pub const ANTI_AFFINITY_CONFLICT: &str = "node(s) didn't match pod anti-affinity rules";
-/// Rejection reason: an existing Pod's anti-affinity selects the Pod.
-pub const EXISTING_ANTI_AFFINITY_CONFLICT: &str =
-    "node(s) didn't satisfy existing pods anti-affinity rules";
+use crate::{NodeView, diagnosis::Rejection, filter::NodeInfo, preemption::priority};
 
 /// All namespaces, sorted by name.
 pub type Namespaces = [Arc<Namespace>];
@@ -224,7 +218,7 @@ impl<'a> AffinityState<'a> {
     }
 
     /// Returns the reason why the node violates a required term, if it does.
-    pub fn check_node(&self, node_info: &NodeInfo) -> Option<&'static str> {
+    pub fn check_node(&self, node_info: &NodeInfo) -> Option<Rejection> {
         let in_any = |domains: &BTreeSet<Domain<'_>>| {
             domains.iter().any(|(key, value)| node_info.label(key) == Some(value))
         };
@@ -234,11 +228,11 @@ impl<'a> AffinityState<'a> {
                 .is_some_and(|value| domains.as_ref().is_none_or(|domains| domains.contains(value)))
         };
         if !self.affinity.iter().all(satisfies_term) {
-            Some("node(s) didn't match pod affinity rules")
+            Some(Rejection::PodAffinity)
         } else if in_any(&self.anti_affinity) {
-            Some(ANTI_AFFINITY_CONFLICT)
+            Some(Rejection::AntiAffinity)
         } else if in_any(&self.existing_anti_affinity) {
-            Some(EXISTING_ANTI_AFFINITY_CONFLICT)
+            Some(Rejection::ExistingAntiAffinity)
         } else {
             None
         }

@@ -17,8 +17,8 @@ use piecework_api::{label_selector, pod::condition};
 
 use crate::{
     NodeView,
+    diagnosis::{FitError, Rejection, RejectionCounts},
     filter::{self, NodeInfo},
-    placer::ReasonCounts,
     pod_affinity::{self, Namespaces},
     requests::Demand,
 };
@@ -39,7 +39,7 @@ pub struct Victims<'a> {
 /// The reason why preemption is not possible.
 #[derive(Debug)]
 pub struct NoVictims {
-    /// The message, as upstream words it.
+    /// The message, as upstream words it, without the final period.
     pub reason: String,
     /// The Pod is not eligible to preempt now, but keeps its nominated node.
     pub keeps_nomination: bool,
@@ -76,13 +76,13 @@ fn check_eligibility(
             .any(|other| priority(other) < priority(pod) && is_being_preempted(other))
     };
     if pod.spec.as_ref().and_then(|spec| spec.preemption_policy.as_deref()) == Some("Never") {
-        Some("not eligible due to preemptionPolicy=Never.")
+        Some("not eligible due to preemptionPolicy=Never")
     } else if nominated_node(pod)
         .filter(|node| resolvable.contains(node))
         .and_then(|node| node_infos.get(node))
         .is_some_and(has_terminating_victim)
     {
-        Some("not eligible due to a terminating pod on the nominated node.")
+        Some("not eligible due to a terminating pod on the nominated node")
     } else {
         None
     }
@@ -97,7 +97,7 @@ pub struct VictimSearch<'a> {
     chosen: BTreeSet<*const Pod>,
     /// The priority, requests and reasons of the last failed search on each node. Thousands of Pods
     /// of one Job may repeat the same search.
-    failure_cache: BTreeMap<&'a str, (i32, Demand, Vec<String>)>,
+    failure_cache: BTreeMap<&'a str, (i32, Demand, Vec<Rejection>)>,
 }
 
 impl<'a> VictimSearch<'a> {
@@ -125,15 +125,15 @@ impl<'a> VictimSearch<'a> {
         demand: &Demand,
         node_infos: &'n NodeView<'a>,
         resolvable: &BTreeSet<&str>,
-        find_blockers: impl Fn(&'n NodeInfo) -> Result<Vec<&'n Arc<Pod>>, &'static str>,
+        find_blockers: impl Fn(&'n NodeInfo) -> Result<Vec<&'n Arc<Pod>>, Rejection>,
     ) -> Result<Victims<'a>, NoVictims> {
         if let Some(node_reasons) = check_eligibility(pod, node_infos, resolvable) {
             return Err(NoVictims { reason: node_reasons.to_owned(), keeps_nomination: true });
         }
-        let (mut reasons, mut candidates) = (ReasonCounts::default(), Vec::new());
+        let (mut reasons, mut candidates) = (RejectionCounts::default(), Vec::new());
         for (name, node_info) in node_infos.iter() {
             if !resolvable.contains(name) {
-                reasons.add("Preemption is not helpful for scheduling".to_owned());
+                reasons.add(Rejection::PreemptionUnhelpful);
                 continue;
             }
             // `find_blockers` may scan every Pod in the cluster, so call it last.
@@ -144,7 +144,7 @@ impl<'a> VictimSearch<'a> {
                     Ok(blockers) => {
                         self.evaluate_node(name, pod, demand, node_info, node_infos, &blockers)
                     }
-                    Err(reason) => Err(vec![reason.to_owned()]),
+                    Err(reason) => Err(vec![reason]),
                 });
             match candidate {
                 Ok(candidate) => candidates.push((name, candidate)),
@@ -171,7 +171,7 @@ impl<'a> VictimSearch<'a> {
                 Ok(Victims { node, pods: new_victims.cloned().collect() })
             }
             None => Err(NoVictims {
-                reason: reasons.into_message(node_infos.len()),
+                reason: FitError::Rejected { nodes: node_infos.len(), reasons }.to_string(),
                 keeps_nomination: false,
             }),
         }
@@ -185,10 +185,10 @@ impl<'a> VictimSearch<'a> {
         node_info: &'n NodeInfo,
         node_infos: &NodeView<'_>,
         blockers: &[&Arc<Pod>],
-    ) -> Result<NodeCandidate<'n>, Vec<String>> {
+    ) -> Result<NodeCandidate<'n>, Vec<Rejection>> {
         // Fast path: avoid scanning the node's Pods for each of thousands of pending Pods.
         if node_info.lowest_priority >= priority(pod) {
-            return Err(vec!["No preemption victims found for incoming pod".to_owned()]);
+            return Err(vec![Rejection::NoVictims]);
         }
         if let Some((.., reasons)) =
             self.failure_cache.get(node).filter(|(cached_priority, cached_demand, _)| {
@@ -297,7 +297,7 @@ fn select_victims<'a>(
     required_peers: &[&Arc<Pod>],
     blockers: &[&Arc<Pod>],
     budgets: &[Arc<PodDisruptionBudget>],
-) -> Result<NodeCandidate<'a>, Vec<String>> {
+) -> Result<NodeCandidate<'a>, Vec<Rejection>> {
     let is_preemptible = |other: &&Arc<Pod>| {
         priority(other) < priority(pod)
             && (contains(blockers, other) || !contains(required_peers, other))

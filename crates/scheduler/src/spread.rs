@@ -5,10 +5,7 @@ use std::collections::BTreeMap;
 use k8s_openapi::api::core::v1::{Pod, TopologySpreadConstraint};
 use piecework_api::{affinity, label_selector};
 
-use crate::{NodeView, filter::NodeInfo, taint};
-
-/// Rejection reason: the node's domain has too many matching Pods.
-pub const MAX_SKEW_EXCEEDED: &str = "node(s) didn't match pod topology spread constraints";
+use crate::{NodeView, diagnosis::Rejection, filter::NodeInfo, taint};
 
 /// The current distribution of matching Pods for each constraint of one Pod.
 #[derive(Default)]
@@ -65,16 +62,14 @@ impl<'a> SpreadState<'a> {
     }
 
     /// Returns the reason why the node violates a `DoNotSchedule` constraint, if it does.
-    pub fn check_node(&self, node_info: &NodeInfo) -> Option<&'static str> {
+    pub fn check_node(&self, node_info: &NodeInfo) -> Option<Rejection> {
         for counts in &self.hard {
             let Some(value) = node_info.label(counts.key) else {
-                return Some(
-                    "node(s) didn't match pod topology spread constraints (missing required label)",
-                );
+                return Some(Rejection::MissingTopologyLabel);
             };
             let domain_count = counts.counts.get(value).copied().unwrap_or(0);
             if domain_count + counts.self_match - counts.min_count > counts.max_skew {
-                return Some(MAX_SKEW_EXCEEDED);
+                return Some(Rejection::MaxSkew);
             }
         }
         None

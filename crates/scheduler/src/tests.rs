@@ -86,8 +86,8 @@ fn no_namespaces() -> [Arc<Namespace>; 0] {
 }
 
 /// Strips the preemption part from an unschedulable message.
-pub(crate) fn strip_preemption(message: &str) -> String {
-    message.split(" preemption: ").next().unwrap_or_default().to_owned()
+pub(crate) fn strip_preemption(diagnosis: &Diagnosis) -> String {
+    Diagnosis { preemption: None, ..diagnosis.clone() }.to_string()
 }
 
 /// Formats each decision as `pod on node`, `pod on node without victims`, or its failure message.
@@ -99,7 +99,7 @@ pub(crate) fn describe(decisions: &[SchedulingDecision]) -> Vec<String> {
             | SchedulingDecision::Select { pod, node, .. } => {
                 format!("{} on {node}", pod.metadata.name.clone().unwrap())
             }
-            SchedulingDecision::Unschedulable { message, .. } => strip_preemption(message),
+            SchedulingDecision::Unschedulable { diagnosis, .. } => strip_preemption(diagnosis),
             SchedulingDecision::Preempt { pod, node, victims, .. } => {
                 let names: Vec<String> =
                     victims.iter().filter_map(|victim| victim.metadata.name.clone()).collect();
@@ -656,8 +656,8 @@ fn message_explains_why_preemption_failed() {
     )
     .remove(0)
     {
-        SchedulingDecision::Unschedulable { message, .. }
-        | SchedulingDecision::Preempt { message, .. } => message,
+        SchedulingDecision::Unschedulable { diagnosis, .. }
+        | SchedulingDecision::Preempt { diagnosis, .. } => diagnosis.to_string(),
         SchedulingDecision::Bind { node, .. } | SchedulingDecision::Select { node, .. } => node,
     };
     let incoming_with = |patch: Value| {
@@ -691,7 +691,7 @@ fn message_explains_why_preemption_failed() {
     let expected = "0/4 nodes are available: 1 node(s) didn't have free ports for the requested \
          pod ports, 1 node(s) had untolerated taint(s), 2 node(s) didn't match Pod's node \
          affinity/selector.";
-    assert_eq!(strip_preemption(&full), expected);
+    assert_eq!(strip_preemption(&Diagnosis::parse(&full)), expected);
 }
 
 #[test]

@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 
 use piecework_reconcile::ownership::uid;
-use piecework_scheduler::{SchedulingDecision, waiting::is_behind_reservation};
+use piecework_scheduler::SchedulingDecision;
 
 use crate::limits::{QUEUE_HEAD, REPORTS_PER_ROUND};
 
@@ -19,8 +19,8 @@ pub(super) fn limit_reservation_reports(
 ) {
     let mut counts: BTreeMap<Option<String>, usize> = BTreeMap::new();
     decisions.retain(|decision| match decision {
-        SchedulingDecision::Unschedulable { pod, message, .. }
-            if is_behind_reservation(message) =>
+        SchedulingDecision::Unschedulable { pod, diagnosis, .. }
+            if diagnosis.is_behind_reservation() =>
         {
             let count = counts.entry(pod.metadata.namespace.clone()).or_default();
             *count += 1;
@@ -49,7 +49,9 @@ impl DeferredReports {
             let uid = uid(&decision.pod().metadata);
             self.0.remove(uid);
             match &decision {
-                SchedulingDecision::Unschedulable { message, .. } if is_reported(uid, message) => {
+                SchedulingDecision::Unschedulable { diagnosis, .. }
+                    if is_reported(uid, &diagnosis.to_string()) =>
+                {
                     reports.push(decision)
                 }
                 SchedulingDecision::Unschedulable { .. } if budget == 0 => {
@@ -78,6 +80,7 @@ mod tests {
     use std::sync::Arc;
 
     use k8s_openapi::api::core::v1::Pod;
+    use piecework_scheduler::diagnosis::{Diagnosis, FitError, Rejection, RejectionCounts};
 
     use super::*;
 
@@ -87,10 +90,16 @@ mod tests {
         Arc::new(pod)
     }
 
+    fn diagnose(reason: Rejection) -> Diagnosis {
+        let mut reasons = RejectionCounts::default();
+        reasons.add(reason);
+        FitError::Rejected { nodes: 1, reasons }.into()
+    }
+
     fn unschedulable(uid: &str) -> SchedulingDecision {
         SchedulingDecision::Unschedulable {
             pod: pod(uid),
-            message: "insufficient cpu".into(),
+            diagnosis: diagnose(Rejection::Insufficient("cpu".into())),
             keeps_nomination: false,
         }
     }
@@ -129,7 +138,7 @@ mod tests {
     fn reservation_does_not_rewrite_backlog() {
         let refuse = |number: usize| SchedulingDecision::Unschedulable {
             pod: pod(&number.to_string()),
-            message: piecework_scheduler::waiting::RESERVED_FOR_ANOTHER_POD.into(),
+            diagnosis: diagnose(Rejection::Reserved),
             keeps_nomination: false,
         };
         let mut decisions = (0..1000).map(refuse).chain([unschedulable("full")]).collect();

@@ -129,25 +129,25 @@ impl Scheduler {
 
     /// Repeats on the Job what its Pods are about to report if their gang can never fit.
     pub(super) fn report_oversized_gangs(&self, decisions: &[SchedulingDecision]) {
-        let mut messages = BTreeMap::new();
+        let mut diagnoses = BTreeMap::new();
         for decision in decisions {
-            if let SchedulingDecision::Unschedulable { pod, message, .. } = decision
-                && let Some(job) = job_uid(pod).filter(|_| gang::never_fits(message))
+            if let SchedulingDecision::Unschedulable { pod, diagnosis, .. } = decision
+                && let Some(job) = job_uid(pod).filter(|_| diagnosis.never_fits())
                 && self
                     .reported
                     .get(uid(&pod.metadata))
-                    .is_none_or(|last| !last.has_message(message))
+                    .is_none_or(|last| !last.has_message(&diagnosis.to_string()))
             {
-                messages.insert(job, message);
+                diagnoses.insert(job, diagnosis);
             }
         }
-        for (job, message) in messages {
+        for (job, diagnosis) in diagnoses {
             let Some(job) = self.gangs.get_job(job) else { continue };
             self.recorder.publish(EventNote {
                 object: object_reference(&*job),
                 event_type: EventType::Warning,
                 reason: "FailedScheduling".into(),
-                message: message.clone(),
+                message: diagnosis.to_string(),
             });
         }
     }

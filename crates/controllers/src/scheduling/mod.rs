@@ -316,13 +316,14 @@ impl Scheduler {
             SchedulingDecision::Select { node, claims, .. } => {
                 self.storage.select(&node, &claims).await.map(|()| DecisionOutcome::Unchanged)
             }
-            SchedulingDecision::Unschedulable { pod, message, keeps_nomination } => {
+            SchedulingDecision::Unschedulable { pod, diagnosis, keeps_nomination } => {
+                let message = diagnosis.to_string();
                 let nominated = (!keeps_nomination).then_some("");
                 self.report_unschedulable(&pod, message, nominated, round.gets_events(&pod)).await
             }
-            SchedulingDecision::Preempt { pod, node, victims, message } => {
+            SchedulingDecision::Preempt { pod, node, victims, diagnosis } => {
                 self.metrics.record_preemption();
-                self.preempt(pod, node, &victims, message).await
+                self.preempt(pod, node, &victims, diagnosis.to_string()).await
             }
         };
         match outcome {

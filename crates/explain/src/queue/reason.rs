@@ -3,14 +3,14 @@
 use k8s_openapi::api::{batch::v1::Job, core::v1::Pod};
 use piecework_reconcile::job::BUILTIN_MANAGER;
 use piecework_scheduler::{
+    diagnosis::Rejection,
     requests::{Amounts, Demand},
-    waiting,
 };
 use serde::Serialize;
 
 use crate::{
-    scheduling::{find_gang_detail, find_scheduler_message, format_amount, trim_remarks},
-    startup,
+    scheduling::{find_diagnosis, format_amount},
+    startup::SchedulingHold,
     waiting::find_unmet_dependencies,
 };
 
@@ -54,36 +54,33 @@ impl Wait {
 
     /// Interprets the status of a Pod that has no node.
     pub fn from_pod(pod: &Pod) -> Self {
-        if let Some(hold) = startup::find_scheduling_holds(pod).pop() {
-            let message = hold.message.trim_start_matches("the Pod waits for ");
-            return Self::new(WaitReason::Placement, message);
+        if let Some(hold) = SchedulingHold::find_all(pod).pop() {
+            return Self::new(WaitReason::Placement, hold.describe());
         }
-        let Some(message) = find_scheduler_message(pod) else {
+        let Some(diagnosis) = find_diagnosis(pod) else {
             return Self::new(WaitReason::Turn, "its turn");
         };
-        if let Some(detail) = find_gang_detail(message) {
-            // The advice after the semicolon is left to `why`.
-            let detail = detail.split(';').next().unwrap_or(detail).trim_start_matches("waiting ");
-            return Self::new(WaitReason::Gang, format!("its gang: {detail}"));
+        if let Some(wait) = diagnosis.gang {
+            return Self::new(WaitReason::Gang, format!("its gang: {}", wait.summarize()));
         }
-        if waiting::is_behind_reservation(message) {
+        if diagnosis.is_behind_reservation() {
             return Self::new(WaitReason::Reservation, "room that is reserved for another Pod");
         }
-        let rejections = trim_remarks(message);
-        let is_rejected = |reason: &str| rejections.split(", ").any(|part| part.ends_with(reason));
         let mut shortages = Demand::from_pod(pod).requests;
-        shortages.retain(|resource, _| is_rejected(&format!("Insufficient {resource}")));
+        shortages.retain(|resource, _| diagnosis.lacks(resource));
         let mut needs: Vec<String> = (shortages.iter())
             .map(|(name, amount)| format!("{} {name}", format_amount(name, amount.milli())))
             .collect();
-        needs.extend(is_rejected("Too many pods").then(|| "a Pod slot".to_owned()));
+        needs.extend(
+            diagnosis.has_rejection(&Rejection::TooManyPods).then(|| "a Pod slot".to_owned()),
+        );
         if needs.is_empty() {
-            let detail = rejections.split_once("available: ").map_or(rejections, |parts| parts.1);
+            let detail =
+                diagnosis.fit_error.map(|error| error.describe_cause()).unwrap_or_default();
             return Self::new(WaitReason::Placement, format!("a node: {detail}"));
         }
         let mut needs = needs.join(", ");
-        needs
-            .extend(waiting::parse_reserved_node(message).map(|on| format!(" (reserved on {on})")));
+        needs.extend(diagnosis.reserved_node.map(|on| format!(" (reserved on {on})")));
         Self { reason: WaitReason::Resource, message: needs, shortages }
     }
 

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use k8s_openapi::api::{batch::v1::Job, core::v1::Pod};
 use piecework_codec::from_value;
-use piecework_scheduler::waiting::{RESERVATION_PREFIX, RESERVED_FOR_ANOTHER_POD};
+use piecework_scheduler::diagnosis::Rejection;
 use serde_json::{Value, json};
 
 use super::*;
@@ -36,14 +36,20 @@ fn finish(builder: QueueBuilder) -> QueueView {
 
 #[test]
 fn classifies_scheduler_messages() {
-    let reserved = format!("Insufficient {GPU}.{RESERVATION_PREFIX}n");
+    let reserved =
+        format!("Insufficient {GPU}. reservation: waiting for running pods to end on node n");
+    let behind = Rejection::Reserved.to_string();
     for (rejection, reason, expected) in [
-        (Some("Insufficient cpu. gang: waiting until"), WaitReason::Gang, "its gang: until"),
+        (
+            Some("Insufficient cpu. gang: waiting until 2 pods fit together"),
+            WaitReason::Gang,
+            "its gang: until",
+        ),
         (None, WaitReason::Turn, "its turn"),
         (Some("Too many pods. preemption: Insufficient cpu"), WaitReason::Resource, "a Pod slot"),
         (Some("Insufficient cpu"), WaitReason::Resource, "9 cpu (more than any node has)"),
         (Some(&*reserved), WaitReason::Resource, "1 a.io/gpu (reserved on n)"),
-        (Some(RESERVED_FOR_ANOTHER_POD), WaitReason::Reservation, "room that is reserved"),
+        (Some(&*behind), WaitReason::Reservation, "room that is reserved"),
         (Some("node(s) were unschedulable"), WaitReason::Placement, "a node: 1 node(s) were"),
     ] {
         let message = rejection.map(|text| format!("0/1 nodes are available: 1 {text}."));

@@ -20,14 +20,9 @@ use piecework_api::volume_binding::{
 
 use crate::{
     NodeView,
+    diagnosis::Rejection,
     filter::{self, NodeInfo},
 };
-
-/// The reason given when another Pod uses a ReadWriteOncePod claim.
-pub const READ_WRITE_ONCE_POD_CONFLICT: &str =
-    "node has pod using PersistentVolumeClaim with the same name and ReadWriteOncePod access mode";
-
-const NO_MATCHING_VOLUME: &str = "node(s) didn't find available persistent volumes to bind";
 
 /// An unbound claim and its chosen volume, or `None` if one must be provisioned.
 pub type VolumeChoice = (Arc<PersistentVolumeClaim>, Option<Arc<PersistentVolume>>);
@@ -209,17 +204,17 @@ impl Claims {
         pod: &Pod,
         node: &Node,
         reserved: &BTreeSet<String>,
-    ) -> Result<Vec<VolumeChoice>, &'static str> {
+    ) -> Result<Vec<VolumeChoice>, Rejection> {
         let mut unbound: Vec<&Arc<PersistentVolumeClaim>> = Vec::new();
         for claim in names(pod).filter_map(|name| self.get(pod, &name)) {
             if let Some(name) = volume_name(claim) {
                 if self.volumes.get(name).is_some_and(|volume| !is_accessible_from(volume, node)) {
-                    return Err("node(s) didn't match PersistentVolume's node affinity");
+                    return Err(Rejection::VolumeAffinity);
                 }
             } else if !self.awaits_node_selection(claim) {
                 // Its volume is being provisioned or bound for the selected node.
                 if selected_node(claim).is_some_and(|selected| selected != filter::name(node)) {
-                    return Err(NO_MATCHING_VOLUME);
+                    return Err(Rejection::NoMatchingVolume);
                 }
             } else if !unbound.iter().any(|other| Arc::ptr_eq(other, claim)) {
                 unbound.push(claim);
@@ -235,7 +230,7 @@ impl Claims {
                 Err(index) => unbound[..=index].rotate_right(1),
             }
         }
-        Err(NO_MATCHING_VOLUME)
+        Err(Rejection::NoMatchingVolume)
     }
 
     /// Assigns each claim, in order, the smallest matching volume.

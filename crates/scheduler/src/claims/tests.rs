@@ -7,6 +7,8 @@ use serde_json::{Value, json};
 use super::*;
 use crate::{SchedulingDecision, tests::schedule_with as schedule};
 
+const NO_MATCHING_VOLUME: &str = "node(s) didn't find available persistent volumes to bind";
+
 fn storage_with_claim(claim: Value) -> Claims {
     let mut object = json!({
         "metadata": {"name": "c", "namespace": "n"},
@@ -141,8 +143,8 @@ fn pods_wait_for_their_storage() {
         let actual = match decisions.first() {
             Some(SchedulingDecision::Bind { node, .. }) => node.clone(),
             Some(SchedulingDecision::Select { node, .. }) => format!("{node} selected"),
-            Some(SchedulingDecision::Unschedulable { message, .. }) => {
-                crate::tests::strip_preemption(message)
+            Some(SchedulingDecision::Unschedulable { diagnosis, .. }) => {
+                crate::tests::strip_preemption(diagnosis)
             }
             Some(other) => format!("{other:?}"),
             None => "waits".into(),
@@ -271,8 +273,8 @@ fn selects_node_with_matching_volume() {
                     claims.iter().filter_map(|(claim, _)| claim.metadata.name.clone()).collect();
                 format!("{node} for {}", names.join(","))
             }
-            SchedulingDecision::Unschedulable { message, .. } => {
-                crate::tests::strip_preemption(&message)
+            SchedulingDecision::Unschedulable { diagnosis, .. } => {
+                crate::tests::strip_preemption(&diagnosis)
             }
             other => format!("{other:?}"),
         };
@@ -374,8 +376,8 @@ fn summarize(decisions: &[SchedulingDecision]) -> Vec<String> {
                 .collect();
             format!("{} on {node}: {}", name(&pod.metadata.name), choices.join(" "))
         }
-        SchedulingDecision::Unschedulable { message, .. } => {
-            crate::tests::strip_preemption(message)
+        SchedulingDecision::Unschedulable { diagnosis, .. } => {
+            crate::tests::strip_preemption(diagnosis)
         }
         other => format!("{other:?}"),
     };
@@ -557,7 +559,7 @@ fn does_not_provision_claims_with_a_selector() {
             &nodes(&["one"])[0],
             &BTreeSet::new()
         ),
-        Err(NO_MATCHING_VOLUME)
+        Err(Rejection::NoMatchingVolume)
     );
 }
 

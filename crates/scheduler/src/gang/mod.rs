@@ -17,6 +17,7 @@ pub use stalled::{StalledGang, find_stalled};
 
 use crate::{
     SchedulingDecision, Snapshot,
+    diagnosis::{Diagnosis, GangWait},
     placer::{Placer, Preemption},
     preemption::{nominated_node, priority},
     reservation::Holds,
@@ -25,20 +26,6 @@ use crate::{
 
 /// How long a gang may lack Pods before that is reported. Jobs create them in batches.
 pub const CREATION_GRACE: SignedDuration = SignedDuration::from_secs(3);
-
-/// Starts the sentence about the gang in a Pod's `PodScheduled` message.
-pub const MESSAGE_PREFIX: &str = "gang: ";
-const NEVER_FITS: &str = "can never fit together on the current nodes";
-
-/// Returns whether a `PodScheduled` message says that the Pod waits for its gang.
-pub fn is_waiting(message: &str) -> bool {
-    message.contains(MESSAGE_PREFIX)
-}
-
-/// Returns whether a `PodScheduled` message says that the gang would not fit on empty nodes.
-pub fn never_fits(message: &str) -> bool {
-    message.contains(NEVER_FITS)
-}
 
 /// Returns whether the Pod was created within [`CREATION_GRACE`] of `now`.
 pub fn is_new(pod: &Pod, now: Timestamp) -> bool {
@@ -101,9 +88,9 @@ pub(crate) fn form_units<'a>(snapshot: &Snapshot<'a>, queue: Vec<&'a Arc<Pod>>) 
 pub(crate) fn schedule<'a>(unit: &Unit<'a>, placer: &mut Placer<'a>) -> Vec<SchedulingDecision> {
     let snapshot = placer.snapshot;
     let quorum = snapshot.quorums.get(job_key(unit.first())).copied().unwrap_or(unit.required);
-    let message = match unit.pods.get(..unit.required) {
+    let diagnosis = match unit.pods.get(..unit.required) {
         None if unit.pods.iter().any(|pod| is_new(pod, snapshot.now)) => return Vec::new(),
-        None => format!("{MESSAGE_PREFIX}waiting until the Job has {quorum} pods to schedule."),
+        None => Diagnosis { gang: Some(GangWait::Pods(quorum)), ..Diagnosis::default() },
         Some(pods) => {
             let holds = placer.holds.clone();
             if unit.kind == UnitKind::PartialGang {
@@ -114,24 +101,24 @@ pub(crate) fn schedule<'a>(unit: &Unit<'a>, placer: &mut Placer<'a>) -> Vec<Sche
             placer.holds = holds;
             match result {
                 Ok(decisions) => return decisions,
-                Err(message) => message,
+                Err(diagnosis) => diagnosis,
             }
         }
     };
     let reject = |pod: &Arc<Pod>| SchedulingDecision::Unschedulable {
         pod: pod.clone(),
-        message: message.clone(),
+        diagnosis: diagnosis.clone(),
         keeps_nomination: false,
     };
     unit.pods.iter().copied().map(reject).collect()
 }
 
-/// Returns the decisions for `pods`, or the message for their condition.
+/// Returns the decisions for `pods`, or the diagnosis for their condition.
 fn place_or_preempt<'a>(
     pods: &[&'a Arc<Pod>],
     placer: &mut Placer<'a>,
     quorum: usize,
-) -> Result<Vec<SchedulingDecision>, String> {
+) -> Result<Vec<SchedulingDecision>, Diagnosis> {
     let (snapshot, first) = (placer.snapshot, pods[0]);
     let reason = match trial::place_all(pods, placer, Preemption::Forbidden) {
         Ok(decisions) => return Ok(wait_for_volumes(decisions, pods.len())),
@@ -139,12 +126,9 @@ fn place_or_preempt<'a>(
     };
     let is_member = |pod: &Pod| key(pod) == key(first) && pod.metadata.deletion_timestamp.is_none();
     if let Some(reason) = trial::find_lasting_obstacle(pods, &snapshot, is_member) {
-        return Err(format!(
-            "{reason} {MESSAGE_PREFIX}{quorum} pods {NEVER_FITS}; lower minCount or the requests, \
-             or add nodes."
-        ));
+        return Err(Diagnosis { gang: Some(GangWait::NeverFits(quorum)), ..reason });
     }
-    let message = format!("{reason} {MESSAGE_PREFIX}waiting until {quorum} pods fit together.");
+    let diagnosis = Diagnosis { gang: Some(GangWait::Capacity(quorum)), ..reason };
     let has_victims = placer.node_infos.values().any(|node| node.lowest_priority < priority(first));
     let fits_without_victims = || {
         let nodes = snapshot.cluster.view_filtered(|pod| priority(pod) >= priority(first));
@@ -155,9 +139,9 @@ fn place_or_preempt<'a>(
         && fits_without_victims()
         && let Ok(decisions) = trial::place_all(pods, placer, Preemption::Allowed)
     {
-        return Ok(decisions.into_iter().map(|each| nominate(each, message.clone())).collect());
+        return Ok(decisions.into_iter().map(|each| nominate(each, diagnosis.clone())).collect());
     }
-    Err(message)
+    Err(diagnosis)
 }
 
 /// Withholds the bindings until all `count` Pods have their volumes.
@@ -173,13 +157,13 @@ fn wait_for_volumes(
 }
 
 /// Makes a member keep its place until the victims of all members have terminated.
-fn nominate(decision: SchedulingDecision, message: String) -> SchedulingDecision {
+fn nominate(decision: SchedulingDecision, diagnosis: Diagnosis) -> SchedulingDecision {
     use SchedulingDecision::{Bind, Preempt, Select, Unschedulable};
     match decision {
         Bind { pod, node } | Select { pod, node, .. } if nominated_node(&pod) != Some(&node) => {
-            Preempt { pod, node, victims: Vec::new(), message }
+            Preempt { pod, node, victims: Vec::new(), diagnosis }
         }
-        Preempt { pod, node, victims, .. } => Preempt { pod, node, victims, message },
-        other => Unschedulable { pod: other.pod().clone(), message, keeps_nomination: true },
+        Preempt { pod, node, victims, .. } => Preempt { pod, node, victims, diagnosis },
+        other => Unschedulable { pod: other.pod().clone(), diagnosis, keeps_nomination: true },
     }
 }

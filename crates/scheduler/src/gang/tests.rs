@@ -86,7 +86,7 @@ fn places_a_whole_quorum_or_nothing() {
     let cluster = Cluster::new(&[3]).add("a", 2, "--").add("b", 2, "--");
     assert_eq!(cluster.list_placements(), ["a0 on 0", "a1 on 0"]);
     let message = tests::describe(&cluster.decide()).pop().unwrap();
-    assert!(is_waiting(&message) && !never_fits(&message), "{message}");
+    assert_eq!(Diagnosis::parse(&message).gang, Some(GangWait::Capacity(2)), "{message}");
 }
 
 #[test]
@@ -100,7 +100,8 @@ fn waits_for_missing_pods_and_unknown_jobs() {
     let mut cluster = Cluster::new(&[9]).add("a", 2, "-");
     assert!(cluster.decide().is_empty());
     cluster.now += CREATION_GRACE;
-    assert!(is_waiting(&tests::describe(&cluster.decide())[0]));
+    let diagnosis = Diagnosis::parse(&tests::describe(&cluster.decide())[0]);
+    assert!(matches!(diagnosis.gang, Some(GangWait::Pods(_))), "{diagnosis}");
     cluster.quorums.clear();
     assert!(cluster.decide().is_empty());
 }
@@ -118,7 +119,7 @@ fn reserves_several_nodes_only_if_it_can_fit() {
     };
     assert!(build("----").list_placements().is_empty());
     assert_eq!(build("-----").list_placements(), ["c0 on 0"]);
-    assert!(never_fits(&tests::describe(&build("-----").decide())[0]));
+    assert!(Diagnosis::parse(&tests::describe(&build("-----").decide())[0]).never_fits());
 }
 
 #[test]

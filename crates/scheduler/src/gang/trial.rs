@@ -8,8 +8,9 @@ use piecework_api::volume_binding::is_accessible_from;
 use crate::{
     SchedulingDecision, Snapshot,
     claims::{self, ClaimReadiness, VolumeChoice},
+    diagnosis::{Diagnosis, FitError, Rejection, RejectionCounts},
     filter,
-    placer::{Placer, Preemption, ReasonCounts},
+    placer::{Placer, Preemption},
     pod_affinity::AffinityState,
     preemption::nominated_node,
     requests::Demand,
@@ -24,7 +25,7 @@ pub(super) fn place_all<'a>(
     pods: &[&'a Arc<Pod>],
     placer: &mut Placer<'a>,
     preemption: Preemption,
-) -> Result<Vec<SchedulingDecision>, String> {
+) -> Result<Vec<SchedulingDecision>, Diagnosis> {
     let attempt = |first_node: Option<&'a str>| {
         let mut trial = placer.clone();
         place_in_order(pods, &mut trial, preemption, first_node).map(|decisions| (trial, decisions))
@@ -49,7 +50,7 @@ pub(super) fn find_lasting_obstacle<'a>(
     pods: &[&'a Arc<Pod>],
     snapshot: &Snapshot<'a>,
     stays: impl Fn(&Pod) -> bool,
-) -> Option<String> {
+) -> Option<Diagnosis> {
     let has_claims =
         |pod: &&Arc<Pod>| snapshot.claims.check_readiness(pod) == ClaimReadiness::Ready;
     if snapshot.cluster.view().is_empty() || !pods.iter().all(has_claims) {
@@ -77,7 +78,7 @@ fn place_in_order<'a>(
     placer: &mut Placer<'a>,
     preemption: Preemption,
     mut first_node: Option<&'a str>,
-) -> Result<Vec<SchedulingDecision>, String> {
+) -> Result<Vec<SchedulingDecision>, Diagnosis> {
     let (mut decisions, mut selections) = (Vec::new(), Selections::new());
     for pod in pods.iter().copied() {
         if claims::names(pod).any(|name| selections.contains_key(&name)) {
@@ -90,10 +91,10 @@ fn place_in_order<'a>(
         let decision = placer.schedule_pod(pod, preemption);
         placer.only_node = None;
         match &decision {
-            Some(SchedulingDecision::Unschedulable { message, keeps_nomination, .. })
+            Some(SchedulingDecision::Unschedulable { diagnosis, keeps_nomination, .. })
                 if !keeps_nomination || nominated_node(pod).is_none() =>
             {
-                return Err(message.clone());
+                return Err(diagnosis.clone());
             }
             Some(SchedulingDecision::Select { node, claims, .. }) => {
                 selections.extend(claims.iter().filter_map(|choice| {
@@ -112,7 +113,7 @@ fn place_near_volumes<'a>(
     pod: &'a Arc<Pod>,
     placer: &mut Placer<'a>,
     selections: &Selections,
-) -> Result<(), String> {
+) -> Result<(), Diagnosis> {
     let reaches_volumes = |node: &Node| {
         claims::names(pod).all(|name| match selections.get(&name) {
             Some((_, (_, Some(volume)))) => is_accessible_from(volume, node),
@@ -120,10 +121,10 @@ fn place_near_volumes<'a>(
             None => true,
         })
     };
-    let (demand, mut reasons) = (Demand::from_pod(pod), ReasonCounts::default());
+    let (demand, mut reasons) = (Demand::from_pod(pod), RejectionCounts::default());
     let host = placer.node_infos.iter().find_map(|(name, node_info)| {
         if !reaches_volumes(&node_info.node) {
-            reasons.add("node(s) didn't match PersistentVolume's node affinity".to_owned());
+            reasons.add(Rejection::VolumeAffinity);
         } else if let Some(rejection) = filter::check_node(pod, &demand, node_info) {
             rejection.reasons.into_iter().for_each(|reason| reasons.add(reason));
         } else {
@@ -132,7 +133,7 @@ fn place_near_volumes<'a>(
         None
     });
     let Some(node_info) = host.and_then(|name| placer.node_infos.get_mut(name)) else {
-        return Err(reasons.into_message(placer.node_infos.len()));
+        return Err(FitError::Rejected { nodes: placer.node_infos.len(), reasons }.into());
     };
     node_info.place(pod, &demand);
     Ok(())

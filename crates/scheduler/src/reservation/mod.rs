@@ -27,7 +27,6 @@ use crate::{
     queue::RequirementsHash,
     requests::{self, Demand},
     unit::{Unit, UnitKind, job_key, namespace},
-    waiting,
 };
 
 /// The most units that get a reservation in one round.
@@ -182,7 +181,7 @@ impl<'a> Planner<'a> {
         grants.any(|grant| grant.hold.shortages.contains(resource) && grant.nodes.contains(&node))
     }
 
-    /// Notes firm reservations in their Pods' messages, and stores all reservations in `memory`.
+    /// Notes firm reservations in their Pods' diagnoses, and stores all reservations in `memory`.
     /// Holders that a complete round did not see are no longer pending.
     pub fn finish(
         self,
@@ -207,10 +206,10 @@ impl<'a> Planner<'a> {
             }
         }
         for decision in decisions {
-            if let SchedulingDecision::Unschedulable { pod, message, .. } = decision
+            if let SchedulingDecision::Unschedulable { pod, diagnosis, .. } = decision
                 && let Some(node) = reserved_nodes.get(&Arc::as_ptr(pod))
             {
-                waiting::append_reserved_node(message, node);
+                diagnosis.reserved_node = Some((*node).to_owned());
             }
         }
         if !is_complete {

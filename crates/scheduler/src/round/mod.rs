@@ -149,13 +149,13 @@ impl<'a> Round<'a, '_> {
         let previous = self.planner.take_previous(unit);
         let group = self.find_group(unit).filter(|_| previous.is_none());
         if let Some(&index) = group.and_then(|group| self.refusals.get(&group))
-            && let SchedulingDecision::Unschedulable { message, keeps_nomination, .. } =
+            && let SchedulingDecision::Unschedulable { diagnosis, keeps_nomination, .. } =
                 self.decisions[index].clone()
         {
             let pod = unit.first().clone();
             self.decisions.push(SchedulingDecision::Unschedulable {
                 pod,
-                message,
+                diagnosis,
                 keeps_nomination,
             });
             return ControlFlow::Continue(());
@@ -171,8 +171,8 @@ impl<'a> Round<'a, '_> {
         let mut is_blocked = !decisions.is_empty();
         for decision in &decisions {
             match decision {
-                SchedulingDecision::Unschedulable { pod, keeps_nomination, message } => {
-                    is_blocked &= !gang::never_fits(message);
+                SchedulingDecision::Unschedulable { pod, keeps_nomination, diagnosis } => {
+                    is_blocked &= !diagnosis.never_fits();
                     is_blocked &= !(*keeps_nomination && nominated_node(pod).is_some());
                 }
                 _ => {

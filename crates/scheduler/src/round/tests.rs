@@ -10,10 +10,10 @@ use serde_json::{Value, json};
 use super::*;
 use crate::{
     ClusterState,
+    diagnosis::Diagnosis,
     pods::PlacedPod,
     queue::{Scope, tests::TestQueue},
     tests::{node, pod},
-    waiting,
 };
 
 const HEAD: usize = 8;
@@ -30,7 +30,7 @@ struct Cluster {
     memory: Memory,
     seconds: i64,
     largest_round: usize,
-    messages: BTreeMap<String, String>,
+    diagnoses: BTreeMap<String, Diagnosis>,
 }
 
 impl Cluster {
@@ -90,8 +90,8 @@ impl Cluster {
                     self.placed.push(Arc::new(PlacedPod::new(node, pod)));
                     started.push(job);
                 }
-                SchedulingDecision::Unschedulable { message, .. } => {
-                    drop(self.messages.insert(job, message))
+                SchedulingDecision::Unschedulable { diagnosis, .. } => {
+                    drop(self.diagnoses.insert(job, diagnosis))
                 }
                 other => panic!("{other:?}"),
             }
@@ -178,7 +178,7 @@ fn large_pod_starts_without_waiting_for_the_longest_pod() {
         let mut cluster = Cluster::new(&[4]);
         cluster.submit("a/sweep", 50, 1, json!({})).settle();
         assert_eq!(cluster.submit(large, 1, 3, json!({})).finish(1, 2), NOTHING);
-        assert!(waiting::is_behind_reservation(&cluster.messages["a/sweep"]));
+        assert!(cluster.diagnoses["a/sweep"].is_behind_reservation());
         assert_eq!(cluster.finish(1, 1), [large]);
     }
 }
@@ -191,7 +191,7 @@ fn reservation_stays_on_one_node() {
     cluster.placed.sort_by_key(|placed| placed.node.clone());
     cluster.placed.drain(..3);
     assert_eq!(cluster.settle(), ["a/sweep"; 3]);
-    assert_eq!(waiting::parse_reserved_node(&cluster.messages["b/large"]), Some("n1"));
+    assert_eq!(cluster.diagnoses["b/large"].reserved_node.as_deref(), Some("n1"));
 }
 
 #[test]
