@@ -1,5 +1,7 @@
 //! Conditions that keep a workload from running, with their remedies.
 
+use piecework_api::{admission::quota::QuotaError, status::Status};
+
 /// Something that keeps an object from being created or its Pods from starting.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Blocker {
@@ -110,7 +112,7 @@ impl Blocker {
 
     /// Classifies a component's error message. Unrecognized messages get the cause `fallback`.
     pub fn from_message(fallback: Cause, field: &str, message: &str) -> Self {
-        let message = message.split_once("is forbidden: ").map_or(message, |(_, cause)| cause);
+        let message = Status::strip_forbidden_prefix(message);
         for (kind, before, after) in MISSING_OBJECT_MESSAGES {
             let name = message.split_once(before).and_then(|(_, rest)| rest.split_once(after));
             if let Some((name, _)) = name {
@@ -126,7 +128,7 @@ impl Blocker {
                 };
                 Some(Cause::MissingKey { kind: kind.into(), name: name.into() })
             });
-        let quota = message.starts_with("exceeded quota").then_some(Cause::Quota);
+        let quota = QuotaError::parse_exceeded_quota(message).map(|_| Cause::Quota);
         Self::new(missing_key.or(quota).unwrap_or(fallback), field, message)
     }
 

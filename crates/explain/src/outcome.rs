@@ -1,7 +1,13 @@
 //! Determines a Job's state, and explains how it ended.
 
-use piecework_api::{history::JobOutcome, index_set::CompletionIndexes, items::batch::BatchSize};
-use piecework_reconcile::job::conditions::{COMPLETE, FAILED, is_finished};
+use piecework_api::{
+    extensions::reason::DEPENDENCY_FAILED, history::JobOutcome, index_set::CompletionIndexes,
+    items::batch::BatchSize,
+};
+use piecework_reconcile::job::{
+    conditions::{COMPLETE, FAILED, is_finished},
+    dependencies::parse_blamed,
+};
 use piecework_scheduler::diagnosis::Diagnosis;
 
 use crate::{
@@ -84,11 +90,10 @@ pub fn explain(snapshot: &JobSnapshot, explanation: &mut Explanation) {
     if reason.ends_with("DeadlineExceeded") {
         waiting::explain_failed_creation(snapshot, explanation);
     }
-    if reason == "DependencyFailed" {
-        let message = failure.message.as_deref().unwrap_or_default();
-        let words = || message.split(|c: char| !c.is_alphanumeric() && c != '-' && c != '.');
+    if reason == DEPENDENCY_FAILED {
+        let blamed = parse_blamed(failure.message.as_deref().unwrap_or_default());
         let mut names = snapshot.dependencies.iter().filter_map(|job| job.metadata.name.as_deref());
-        if let Some(name) = names.find(|name| words().any(|word| word == *name)) {
+        if let Some(name) = names.find(|name| blamed.contains(name)) {
             explanation.suggest(snapshot.format_command(&["why", name]));
         }
     }

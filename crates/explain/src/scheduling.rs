@@ -7,7 +7,7 @@ use piecework_api::{
     pod::{condition, node},
     quantity::Quantity,
 };
-use piecework_reconcile::job::placement::build_example_pod;
+use piecework_reconcile::job::{deadlines::parse_scheduler_message, placement::build_example_pod};
 use piecework_scheduler::{
     SCHEDULER_NAME, claims,
     diagnosis::Diagnosis,
@@ -66,7 +66,7 @@ pub fn find_missed_start(snapshot: &JobSnapshot) -> Option<&str> {
     let failure = snapshot.find_failure()?;
     failure.message.as_deref().filter(|message| {
         failure.reason.as_deref() == Some(START_DEADLINE_EXCEEDED)
-            && message.contains(": Unschedulable")
+            && parse_scheduler_message(message).is_some()
     })
 }
 
@@ -89,7 +89,8 @@ pub fn explain_missed_start(snapshot: &JobSnapshot, explanation: &mut Explanatio
 
 /// Returns the requests that the scheduler blamed for a missed start.
 fn find_unmet_requests(snapshot: &JobSnapshot, pod: &Pod) -> Amounts {
-    let diagnosis = Diagnosis::parse(find_missed_start(snapshot).unwrap_or_default());
+    let message = find_missed_start(snapshot).and_then(parse_scheduler_message);
+    let diagnosis = Diagnosis::parse(message.unwrap_or_default());
     let mut requests = Demand::from_pod(pod).requests;
     requests.retain(|resource, _| diagnosis.lacks(resource));
     requests

@@ -5,8 +5,10 @@ use k8s_openapi::api::{
     core::v1::{Event, Pod, ResourceQuota},
 };
 use piecework_api::{
+    admission::quota::QuotaError,
     extensions::{DEPENDENCIES_MET_CONDITION, RUN_DEADLINE_ANNOTATION, START_DEADLINE_ANNOTATION},
     pod::{node, phase},
+    status::Status,
 };
 use piecework_reconcile::job::{conditions::is_finished, pods};
 
@@ -82,11 +84,11 @@ pub fn explain_failed_creation(snapshot: &JobSnapshot, explanation: &mut Explana
         return;
     }
     let message = event.message.as_deref().unwrap_or_default();
-    let cause = message.split_once("is forbidden: ").map_or(message, |(_, cause)| cause);
+    let cause = Status::strip_forbidden_prefix(message);
     explanation.add_cause("FailedCreate", format!("Pods cannot be created: {cause}"));
     for quota in &snapshot.quotas {
         let name = quota.metadata.name.as_deref().unwrap_or_default();
-        if cause.contains(&format!("quota: {name},")) {
+        if QuotaError::parse_exceeded_quota(cause) == Some(name) {
             explanation.notes.push(format!("Quota {name} is at {}.", format_usage(quota)));
             explanation.suggest(snapshot.format_command(&["describe", "quota", name]));
         }

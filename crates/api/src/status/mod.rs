@@ -141,6 +141,10 @@ impl Status {
         };
         Self::failure(403, "Forbidden", message).with_details(resource_details(kind, name))
     }
+    /// Returns the `detail` of a message that quotes [`Self::forbidden`], or else all of `message`.
+    pub fn strip_forbidden_prefix(message: &str) -> &str {
+        message.split_once("is forbidden: ").map_or(message, |(_, detail)| detail)
+    }
     /// Creates a 403 for a create in a terminating namespace. Controllers recognize its cause and
     /// stop retrying (spec/jobs.md 7.3).
     pub fn namespace_terminating(kind: &Kind, name: &str, namespace: &str) -> Self {

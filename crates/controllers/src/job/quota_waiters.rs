@@ -10,6 +10,7 @@ use std::{
 };
 
 use k8s_openapi::api::core::v1::{Pod, ResourceQuota};
+use piecework_api::admission::quota::QuotaError;
 use piecework_client::{informer::Delta, workqueue::Workqueue};
 use piecework_reconcile::job::pods::has_terminated;
 use tokio::time::Instant;
@@ -257,9 +258,9 @@ impl QuotaWaiters {
 /// other errors.
 pub fn parse_shortage(error: &kube::Error) -> Option<String> {
     let kube::Error::Api(status) = error else { return None };
-    let (_, quota) =
-        status.message.split_once("exceeded quota: ").filter(|_| status.reason == "Forbidden")?;
-    Some(quota.split_once(", used: ").map_or(quota, |(requested, _)| requested).to_owned())
+    QuotaError::parse_shortage(&status.message)
+        .filter(|_| status.reason == "Forbidden")
+        .map(str::to_owned)
 }
 
 #[cfg(test)]

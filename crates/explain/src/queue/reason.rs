@@ -1,7 +1,8 @@
 //! Classifies what a Job or Pod waits for.
 
 use k8s_openapi::api::{batch::v1::Job, core::v1::Pod};
-use piecework_reconcile::job::BUILTIN_MANAGER;
+use piecework_api::{admission::quota::QuotaError, status::Status};
+use piecework_reconcile::job::{BUILTIN_MANAGER, dependencies::parse_waiting};
 use piecework_scheduler::{
     diagnosis::Rejection,
     requests::{Amounts, Demand},
@@ -91,7 +92,7 @@ impl Wait {
             return Some(Self::new(WaitReason::Suspension, "resume (suspended)"));
         }
         if let Some(message) = find_unmet_dependencies(job) {
-            let names = message.split_once(": ").map_or(message, |(_, names)| names);
+            let names = parse_waiting(message).map_or_else(|| message.into(), |all| all.join(", "));
             return Some(Self::new(WaitReason::Dependency, format!("dependency: {names}")));
         }
         (spec.parallelism == Some(0)).then(|| Self::new(WaitReason::Other, "a parallelism above 0"))
@@ -99,13 +100,10 @@ impl Wait {
 
     /// Interprets the message of a `FailedCreate` Event.
     pub fn from_rejection(message: &str) -> Self {
-        match message.split_once("exceeded quota: ") {
-            Some((_, detail)) => {
-                let name = detail.split(',').next().unwrap_or(detail);
-                Self::new(WaitReason::Quota, format!("room in quota {name}"))
-            }
+        match QuotaError::parse_exceeded_quota(message) {
+            Some(name) => Self::new(WaitReason::Quota, format!("room in quota {name}")),
             None => {
-                let cause = message.split_once("is forbidden: ").map_or(message, |parts| parts.1);
+                let cause = Status::strip_forbidden_prefix(message);
                 Self::new(WaitReason::Other, format!("admission: {cause}"))
             }
         }

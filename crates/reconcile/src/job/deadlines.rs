@@ -143,11 +143,7 @@ fn find_pending_deadline(owned: &[PodSummary<'_>], limit: SignedDuration) -> Opt
         .filter(|summary| summary.state == PodState::Active)
         .filter_map(|summary| Some((find_wait_start(summary.pod)?, summary)))
         .min_by_key(|(since, summary)| (*since, summary.uid))?;
-    let message = format!(
-        "Pod {} did not start within {limit:#}: {}",
-        summary.pod.metadata.name.as_deref().unwrap_or_default(),
-        describe_wait(summary.pod)
-    );
+    let message = describe_missed_start(summary.pod, limit);
     Some(Deadline::new(since, limit, reason::START_DEADLINE_EXCEEDED, message))
 }
 
@@ -186,6 +182,16 @@ fn is_initializing(pod: &Pod, status: &ContainerStatus) -> bool {
     state.running.is_some() || reason == Some("CrashLoopBackOff")
 }
 
+fn describe_missed_start(pod: &Pod, limit: SignedDuration) -> String {
+    let name = pod.metadata.name.as_deref().unwrap_or_default();
+    format!("Pod {name} did not start within {limit:#}: {}", describe_wait(pod))
+}
+
+/// Returns the scheduler's part of a `StartDeadlineExceeded` message, if the Pod was unschedulable.
+pub fn parse_scheduler_message(message: &str) -> Option<&str> {
+    Some(message.split_once(": Unschedulable")?.1.trim_start_matches(": "))
+}
+
 fn describe_wait(pod: &Pod) -> String {
     let join = |reason: &Option<String>, message: &Option<String>| {
         reason.iter().chain(message).map(String::as_str).collect::<Vec<_>>().join(": ")
@@ -203,5 +209,27 @@ fn describe_wait(pod: &Pod) -> String {
     match waiting {
         Some((name, state)) => format!("container {name}: {}", join(&state.reason, &state.message)),
         None => format!("node {node} has not reported its containers"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use k8s_openapi::api::core::v1::PodCondition;
+
+    use super::*;
+
+    #[test]
+    fn scheduler_message_round_trips_through_a_missed_start() {
+        for (reason, expected) in [("Unschedulable", Some("a: b.")), ("SchedulingGated", None)] {
+            let mut pod = Pod::default();
+            pod.status.get_or_insert_default().conditions = Some(vec![PodCondition {
+                type_: "PodScheduled".into(),
+                reason: Some(reason.into()),
+                message: Some("a: b.".into()),
+                ..PodCondition::default()
+            }]);
+            let message = describe_missed_start(&pod, SignedDuration::from_secs(5));
+            assert_eq!(parse_scheduler_message(&message), expected);
+        }
     }
 }

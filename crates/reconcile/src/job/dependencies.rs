@@ -85,8 +85,7 @@ fn find_unmet(job: &Job) -> Vec<Dependency> {
     }
     let mut dependencies = JobExtensions::from_job(job).dependencies;
     let message = condition.and_then(|condition| condition.message.as_deref());
-    if let Some(names) = message.and_then(|message| message.strip_prefix(WAITING_PREFIX)) {
-        let names: Vec<&str> = names.split(", ").collect();
+    if let Some(names) = message.and_then(parse_waiting) {
         dependencies.retain(|dependency| names.contains(&dependency.name.as_str()));
     }
     dependencies
@@ -135,7 +134,7 @@ pub(super) fn update(
     let (mut waiting, mut failed, mut missing) = (Vec::new(), Vec::new(), Vec::new());
     let mut waiting_reason = "WaitingForDependencies";
     for Dependency { name, kind } in &pending {
-        let describe = |problem: &str| format!("Dependency {name} {problem}");
+        let describe = |problem: &str| (name.as_str(), problem.to_owned());
         match (observed.states.get(name).unwrap_or(&DependencyState::Unfinished), kind) {
             (DependencyState::Failed, DependencyKind::Success) => failed.push(describe("failed")),
             (DependencyState::Complete, DependencyKind::Failure) => {
@@ -159,16 +158,50 @@ pub(super) fn update(
     let (reason, message) = if let Some(cycle) = &observed.cycle {
         (reason::DEPENDENCY_CYCLE, format!("Jobs wait for each other: {}", cycle.join(" -> ")))
     } else if !failed.is_empty() {
-        (reason::DEPENDENCY_FAILED, failed.join("; "))
+        (reason::DEPENDENCY_FAILED, format_problems(&failed))
     } else if !missing.is_empty() {
-        (reason::DEPENDENCY_MISSING, missing.join("; "))
+        (reason::DEPENDENCY_MISSING, format_problems(&missing))
     } else if waiting.is_empty() {
         set_condition("True", "DependenciesMet", "All dependencies have finished");
         return Readiness::Ready;
     } else {
-        set_condition("False", waiting_reason, &format!("{WAITING_PREFIX}{}", waiting.join(", ")));
+        set_condition("False", waiting_reason, &format_waiting(&waiting));
         return Readiness::Waiting;
     };
     set_condition("False", reason, &message);
     Readiness::Never(JobOutcome::failure(reason, &message))
+}
+
+fn format_waiting(names: &[&str]) -> String {
+    format!("{WAITING_PREFIX}{}", names.join(", "))
+}
+
+/// Returns the Jobs named by a `DependenciesMet` message, or `None` if it is not about waiting.
+pub fn parse_waiting(message: &str) -> Option<Vec<&str>> {
+    Some(message.strip_prefix(WAITING_PREFIX)?.split(", ").collect())
+}
+
+fn format_problems(problems: &[(&str, String)]) -> String {
+    let parts = problems.iter().map(|(name, problem)| format!("Dependency {name} {problem}"));
+    Vec::from_iter(parts).join("; ")
+}
+
+/// Returns the Jobs named by the message of a `DependencyFailed` or `DependencyMissing` failure.
+pub fn parse_blamed(message: &str) -> Vec<&str> {
+    let parts = message.split("; ").filter_map(|part| part.strip_prefix("Dependency "));
+    parts.filter_map(|part| part.split(' ').next()).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn names_round_trip_through_messages() {
+        let names = ["a.b", "c-1"];
+        assert_eq!(parse_waiting(&format_waiting(&names)), Some(names.to_vec()));
+        let failure = format_problems(&names.map(|name| (name, "failed".to_owned())));
+        assert_eq!(parse_blamed(&failure), names);
+        assert_eq!(parse_waiting(&failure), None);
+    }
 }

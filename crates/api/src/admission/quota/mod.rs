@@ -63,6 +63,18 @@ pub enum QuotaError {
     MissingResources { quota: String, missing: Vec<String> },
 }
 
+impl QuotaError {
+    /// Returns `NAME, requested: AMOUNTS` from a message that quotes [`Self::Exceeded`].
+    pub fn parse_shortage(message: &str) -> Option<&str> {
+        message.split_once("exceeded quota: ")?.1.split(", used: ").next()
+    }
+
+    /// Returns the quota's name from a message that quotes [`Self::Exceeded`].
+    pub fn parse_exceeded_quota(message: &str) -> Option<&str> {
+        Self::parse_shortage(message)?.split(',').next()
+    }
+}
+
 /// Returns the object's usage, keyed by quota resource name.
 pub fn compute_usage(kind: &Kind, object: &Value) -> Amounts {
     let mut used =

@@ -2,7 +2,7 @@
 #![allow(clippy::unwrap_used)]
 
 use super::*;
-use crate::kinds::by_kind;
+use crate::{kinds::by_kind, status::Status};
 
 fn quota(hard: Value, used: Value, spec: Value) -> Value {
     let mut quota =
@@ -291,4 +291,18 @@ fn lists_containers_missing_resources_in_order() {
         check_required_resources(&quota, by_kind("batch/v1", "Job").unwrap(), &object),
         Ok(())
     );
+}
+
+#[test]
+fn exceeded_quota_round_trips_through_a_status() {
+    let [quota, requested, used, limited] =
+        ["q", "cpu=1,pods=1", "cpu=2,pods=2", "cpu=2,pods=2"].map(String::from);
+    let detail = QuotaError::Exceeded { quota, requested, used, limited }.to_string();
+    let message = Status::forbidden(by_kind("v1", "Pod").unwrap(), "p", &detail).message;
+    assert_eq!(Status::strip_forbidden_prefix(&message), detail);
+    assert_eq!(QuotaError::parse_shortage(&message), Some("q, requested: cpu=1,pods=1"));
+    assert_eq!(QuotaError::parse_exceeded_quota(&message), Some("q"));
+
+    let other = QuotaError::MissingResources { quota: "q".into(), missing: vec!["cpu".into()] };
+    assert_eq!(QuotaError::parse_exceeded_quota(&other.to_string()), None);
 }
