@@ -28,7 +28,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
         "apiserver",
         &["api", "fairness", "fs", "history", "json", "logs", "store", "streaming", "telemetry"],
     ),
-    ("client", &["codec", "fairness", "json"]),
+    ("client", &["api", "codec", "fairness", "json", "telemetry"]),
     (
         "controllers",
         &[
@@ -64,21 +64,25 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
         ],
     ),
     ("join", &["api", "client", "fs", "telemetry"]),
-    ("dashboard", &["api", "cli", "client", "codec", "explain", "logs", "reconcile", "scheduler"]),
+    ("jobs", &["api", "client", "codec", "explain", "images", "json", "logs", "reconcile"]),
+    ("manifests", &["api", "client", "codec", "explain", "jobs", "json", "reconcile", "telemetry"]),
     (
-        "cli",
+        "dashboard",
         &[
             "api",
             "client",
             "codec",
             "explain",
-            "images",
-            "json",
+            "jobs",
             "logs",
+            "manifests",
             "reconcile",
-            "streaming",
-            "telemetry",
+            "scheduler",
         ],
+    ),
+    (
+        "cli",
+        &["api", "client", "explain", "images", "jobs", "json", "logs", "manifests", "streaming"],
     ),
 ];
 /// Crates that must not depend on anything that performs I/O.

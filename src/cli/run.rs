@@ -5,7 +5,7 @@ use std::{ffi::OsString, path::PathBuf};
 use clap::{Args, CommandFactory, parser::ValueSource};
 use piecework_cli::{
     JobAccess, JobQuery, ServerFlags,
-    job::{CommandOptions, PolicyOptions},
+    job_options::{CommandOptions, PolicyOptions},
     options::Scope,
     run::{AdaptOptions, ManifestFormat, ManifestSources, RerunSelection},
 };

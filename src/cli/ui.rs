@@ -1,7 +1,8 @@
 //! The options of `ui` and `run --ui`.
 
 use clap::Args;
-use piecework_cli::{ServerFlags, history::parse_job, options::Scope};
+use piecework_cli::{ServerFlags, options::Scope};
+use piecework_jobs::history::parse_job;
 
 const EXAMPLES: &str = "\
 Without a server, the dashboard shows the history of earlier runs. A link signs in one browser;

@@ -7,11 +7,13 @@ use std::{ops::RangeInclusive, time::Duration};
 use anyhow::{Context as _, bail, ensure};
 use jiff::{SignedDuration, Timestamp, fmt::rfc2822::DateTimeParser};
 use piecework_api::history::{JobOutcome, JobRecord};
-use piecework_cli::{
-    Context, JobAccess, JobQuery, JobReference, ServerFlags, batch, history::HistoryClient,
-    run::RunError,
+use piecework_cli::{JobAccess, JobQuery, JobReference, ServerFlags};
+use piecework_client::{
+    clock::{Clock, SystemClock},
+    untyped::{ApiClient, Silent},
 };
-use piecework_client::clock::{Clock, SystemClock};
+use piecework_jobs::{batch, history::HistoryClient};
+use piecework_manifests::error::RunError;
 
 use super::{
     local_jobs::{LocalHistory, LocalJob},
@@ -246,7 +248,7 @@ async fn request_job(
     JobReference { namespace, name }: &JobReference,
 ) -> anyhow::Result<Option<ServerJob>> {
     // The command prints the server's warnings itself.
-    let (Context { client, .. }, _) = Context::captured(connection.client.clone());
+    let client = ApiClient::new(connection.client.clone(), Silent);
     let namespace = namespace.as_deref().unwrap_or(client.default_namespace());
     // A Job is recorded before it is removed, so this order cannot miss it.
     let job = match batch::get_job(&client, namespace, name).await {

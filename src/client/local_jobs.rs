@@ -66,7 +66,7 @@ impl LocalHistory {
         Ok(Some(LocalJob {
             is_run: matches!(archive.get_summary(&record.metadata.uid)?.origin, Origin::Local(_)),
             started_at: record.find_precise_start().unwrap_or(record.metadata.creation_timestamp),
-            uses_host: record.job.as_ref().is_some_and(piecework_cli::job::uses_host),
+            uses_host: record.job.as_ref().is_some_and(piecework_jobs::fields::uses_host),
             outcome: record.outcome,
             metadata: record.metadata,
         }))
@@ -116,7 +116,7 @@ impl LocalHistory {
         server_url: String,
         default_namespace: &str,
     ) -> anyhow::Result<()> {
-        let job: Job = piecework_cli::batch::decode(&serde_json::from_slice(job)?)?;
+        let job: Job = piecework_jobs::batch::decode(&serde_json::from_slice(job)?)?;
         let (namespace, uid) = (job.namespace().unwrap_or_default(), job.uid().unwrap_or_default());
         let submission = Submission { server_url, uid, time: SystemClock.now() };
         // Without --namespace, a name also refers to the local namespace `default`.

@@ -4,7 +4,10 @@ use std::{path::PathBuf, sync::Arc};
 
 use futures::future::LocalBoxFuture;
 use k8s_openapi::api::core::v1::{Node, Pod};
-use piecework_cli::run::{CheckHost, FAILED, PodReferences, RunError};
+use piecework_manifests::{
+    check::host::{CheckHost, PodReferences},
+    error::{FAILED, RunError},
+};
 use piecework_node::{find_host_limitations, preview};
 use piecework_telemetry::format_error_chain;
 

@@ -3,7 +3,8 @@
 use std::process::ExitCode;
 
 use futures::{FutureExt, StreamExt};
-use piecework_cli::{run::INTERRUPTED, terminal::Terminal};
+use piecework_cli::terminal::Terminal;
+use piecework_manifests::error::INTERRUPTED;
 
 use crate::{
     cli::doctor::{DoctorOptions, ReportFormat},

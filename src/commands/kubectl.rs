@@ -3,7 +3,8 @@
 use std::process::ExitCode;
 
 use anyhow::Context;
-use piecework_cli::{Verb, run::RunError, run_verb};
+use piecework_cli::{Verb, run_verb};
+use piecework_manifests::error::RunError;
 use piecework_telemetry::format_error_chain;
 
 use crate::{

@@ -19,11 +19,9 @@ mod with;
 use std::{path::PathBuf, process::ExitCode};
 
 use anyhow::ensure;
-use piecework_cli::{
-    JobAccess,
-    job::Caller,
-    run::{COMPLETE, RunError},
-};
+use piecework_cli::JobAccess;
+use piecework_jobs::caller::Caller;
+use piecework_manifests::error::{COMPLETE, RunError};
 
 use crate::{
     cli::{

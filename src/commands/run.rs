@@ -7,6 +7,7 @@
 use std::{
     path::{Path, PathBuf},
     process::ExitCode,
+    sync::Arc,
 };
 
 use futures::{StreamExt, future::OptionFuture, stream::LocalBoxStream};
@@ -14,11 +15,18 @@ use nix::sys::signal::Signal;
 use piecework_apiserver::HistoryMode;
 use piecework_cli::{
     JobQuery, ServerFlags,
-    job::{Caller, CommandOptions, GpuRequest},
-    run::{
-        self, AdaptOptions, COMPLETE, Check, CheckHost, GpuSource, INTERRUPTED, ManifestSources,
-        RunError, RunRequest, Workload,
-    },
+    job_options::CommandOptions,
+    run::{self, ManifestSources, RunRequest},
+    terminal::Terminal,
+};
+use piecework_client::untyped::ApiClient;
+use piecework_jobs::{build::gpus::GpuRequest, caller::Caller, submit::request::SubmitRequest};
+use piecework_manifests::{
+    adapt::Adaptations,
+    check::{Check, host::CheckHost},
+    error::{COMPLETE, INTERRUPTED, RunError},
+    gpus::GpuSource,
+    workload::Workload,
 };
 use piecework_runtime::linux::Lifetime;
 use piecework_telemetry::format_error_chain;
@@ -104,7 +112,13 @@ pub async fn run(
         request_gpus(&mut workload, gpus, connection.as_ref(), local, &server, &target);
     unless_interrupted(requesting, &mut interrupts).await?;
     let request = build_request(&target, &server, &caller, connection.as_ref(), prefix);
-    let check = Check { options: &changes, namespace: &request.namespace, is_standalone: check };
+    let changes = Adaptations::from(changes);
+    let check = Check {
+        options: &changes,
+        namespace: &request.submit.namespace,
+        is_standalone: check,
+        reporter: Arc::new(Terminal::standard()),
+    };
     check.supply(&mut workload)?;
     let checking = async {
         match &connection {
@@ -173,12 +187,15 @@ pub async fn submit(options: SubmitOptions, mut caller: Caller) -> anyhow::Resul
     let requesting = request_gpus(&mut workload, gpus, connection.as_ref(), None, &server, &target);
     unless_interrupted(requesting, &mut interrupts).await?;
     let Some(connection) = connection else { return print_manifest(workload, &target) };
-    let request = RunRequest {
-        detach: true,
-        ..build_request(&target, &server, &caller, Some(&connection), false)
+    let mut request = build_request(&target, &server, &caller, Some(&connection), false);
+    request.submit.detach = true;
+    let options = &Adaptations::default();
+    let check = Check {
+        options,
+        namespace: &request.submit.namespace,
+        is_standalone: false,
+        reporter: Arc::new(Terminal::standard()),
     };
-    let options = &AdaptOptions::default();
-    let check = Check { options, namespace: &request.namespace, is_standalone: false };
     unless_interrupted(check.validate(&workload, connection.client.clone()), &mut interrupts)
         .await?;
     Ok(run::run(connection.client, workload, request, interrupts).await)
@@ -206,8 +223,8 @@ pub async fn rerun(options: RerunOptions, caller: Caller) -> anyhow::Result<u8> 
         }
     };
     let mut request = build_request(&target, &server, &caller, connection.as_ref(), prefix);
-    request.detach = connection.is_some() && !attach;
-    if request.detach && prefix {
+    request.submit.detach = connection.is_some() && !attach;
+    if request.submit.detach && prefix {
         return Err(RunError::rejected("--prefix needs the Job's output; add --attach").into());
     }
     let mut interrupts = signals::listen_for_interrupts()?.boxed_local();
@@ -216,9 +233,9 @@ pub async fn rerun(options: RerunOptions, caller: Caller) -> anyhow::Result<u8> 
         return Ok(COMPLETE);
     };
     if !target.dry_run {
-        workload.connect_caller(&caller, true)?;
+        workload.connect_caller(&caller, true, &Terminal::standard())?;
     }
-    request.detach &= !workload.reads_stdin();
+    request.submit.detach &= !workload.reads_stdin();
     let (gpus, local) = (selection.changes.gpus, Some(&temporary));
     let requesting =
         request_gpus(&mut workload, gpus, connection.as_ref(), local, &server, &target);
@@ -246,8 +263,9 @@ async fn request_gpus(
 ) -> Result<(), RunError> {
     let Some(gpus) = gpus else { return Ok(()) };
     let mut skipped_specs = Vec::new();
+    let on_server = |client| GpuSource::Server(ApiClient::new(client, Terminal::standard()));
     let source = match (connection, temporary) {
-        (Some(connection), _) => GpuSource::Server(connection.client.clone()),
+        (Some(connection), _) => on_server(connection.client.clone()),
         (None, Some(options)) => {
             let host = LocalHost::new(options);
             skipped_specs.clone_from(&host.skipped_specs);
@@ -255,11 +273,13 @@ async fn request_gpus(
         }
         (None, None) if gpus.kind.is_some() => GpuSource::Unknown,
         (None, None) => (connect(server).await)
-            .map_or(GpuSource::Unknown, |connection| GpuSource::Server(connection.client)),
+            .map_or(GpuSource::Unknown, |connection| on_server(connection.client)),
     };
-    workload.request_gpus(gpus, source, target.dry_run).await.inspect_err(|_| {
-        skipped_specs.iter().for_each(|message| print_note(&format!("Warning: {message}")));
-    })
+    workload.request_gpus(gpus, source, target.dry_run, &Terminal::standard()).await.inspect_err(
+        |_| {
+            skipped_specs.iter().for_each(|message| print_note(&format!("Warning: {message}")));
+        },
+    )
 }
 
 async fn run_on_temporary_server(
@@ -274,7 +294,7 @@ async fn run_on_temporary_server(
     let ephemeral = EphemeralDir::new(&base)?;
     // The dashboard can suspend the Job, which makes a second attempt.
     let shares_stdin =
-        request.caller.as_ref().is_some_and(|caller| workload.can_share_stdin(caller))
+        request.submit.caller.as_ref().is_some_and(|caller| workload.can_share_stdin(caller))
             && dashboard.is_none();
     let config = ControlPlaneConfig {
         image_dir: base.join("images"),
@@ -296,7 +316,7 @@ async fn run_on_temporary_server(
     if config.history.is_some() {
         ephemeral.enable_recovery()?;
     }
-    let jobs = request.original_uids.clone();
+    let jobs = request.submit.original_uids.clone();
     let mut control_plane = ControlPlane::start(config).await?;
     let mut client = control_plane.admin_client();
     if let Some(history) = LocalHistory::open(&base).filter(|_| options.history.no_history) {
@@ -350,14 +370,16 @@ fn build_request(
 ) -> RunRequest {
     let default = connection.map_or("default", |connection| connection.client.default_namespace());
     RunRequest {
-        namespace: target.namespace.clone().unwrap_or_else(|| default.to_owned()),
-        is_ephemeral_server: connection.is_none(),
-        server_url: connection.and_then(|connection| connection.url.clone()),
+        submit: SubmitRequest {
+            namespace: target.namespace.clone().unwrap_or_else(|| default.to_owned()),
+            is_ephemeral_server: connection.is_none(),
+            server_url: connection.and_then(|connection| connection.url.clone()),
+            detach: false,
+            original_uids: Default::default(),
+            caller: Some(caller.clone()),
+        },
         server_flags: server.clone(),
         not_found_hint: connection.and_then(|connection| connection.not_found_hint.clone()),
-        detach: false,
-        original_uids: Default::default(),
-        caller: Some(caller.clone()),
         stdin_client: connection.map(|connection| connection.client.clone()),
         prefix,
     }
@@ -409,16 +431,16 @@ async fn load(
     target: &TargetOptions,
     is_followed: bool,
 ) -> Result<Workload, RunError> {
-    let mut workload = Workload::load(files, job, caller.clone()).await?;
+    let mut workload = run::load_workload(files, job, caller.clone()).await?;
     // Loading may have read it.
     caller.stdin = inspect_stdin();
     if !target.dry_run {
-        workload.connect_caller(caller, is_followed)?;
+        workload.connect_caller(caller, is_followed, &Terminal::standard())?;
     }
     Ok(workload)
 }
 
 fn print_manifest(workload: Workload, target: &TargetOptions) -> anyhow::Result<u8> {
-    workload.print(target.output.unwrap_or_default(), target.namespace.as_deref())?;
+    run::print_workload(workload, target.output.unwrap_or_default(), target.namespace.as_deref())?;
     Ok(COMPLETE)
 }

@@ -10,11 +10,15 @@ use futures::{StreamExt, stream::LocalBoxStream};
 use nix::sys::signal::{SigSet, Signal};
 use piecework_cli::{
     JobAccess, JobQuery,
-    run::{self, COMPLETE, FAILED, REJECTED, RunRequest, Workload},
+    run::{self, RunRequest},
     terminal::Terminal,
 };
 use piecework_client::path::escape;
 use piecework_dashboard::{Audience, Dashboard, Gateway, Mode};
+use piecework_manifests::{
+    error::{COMPLETE, FAILED, REJECTED},
+    workload::Workload,
+};
 use piecework_telemetry::format_error_chain;
 
 use crate::{
@@ -50,7 +54,8 @@ pub async fn execute(options: UiOptions, browser: Option<BrowserLauncher>) -> an
         }
     };
     let mut interrupts = signals::listen_for_interrupts()?.boxed_local();
-    let gateway = Gateway::new(client, mode, server, default_namespace, options.server);
+    let gateway =
+        Gateway::new(client, mode, server, default_namespace, options.server.to_arguments(None));
     let dashboard = start(gateway, options.dashboard.port).await?;
     print_note("Serving the dashboard. Press Enter for a new one-time link, or Ctrl-C to stop.");
     let print = |link: &str| drop(Terminal::standard().write_line(link));
@@ -78,10 +83,11 @@ impl RunDashboard {
         request: RunRequest,
         mut interrupts: LocalBoxStream<'_, nix::sys::signal::Signal>,
     ) -> u8 {
-        let mode = if request.is_ephemeral_server { Mode::Run } else { Mode::Server };
-        let server = request.server_url.clone().unwrap_or_else(|| "piecework run".into());
-        let flags = request.server_flags.clone();
-        let gateway = Gateway::new(client.clone(), mode, server, request.namespace.clone(), flags);
+        let mode = if request.submit.is_ephemeral_server { Mode::Run } else { Mode::Server };
+        let server = request.submit.server_url.clone().unwrap_or_else(|| "piecework run".into());
+        let flags = request.server_flags.to_arguments(None);
+        let gateway =
+            Gateway::new(client.clone(), mode, server, request.submit.namespace.clone(), flags);
         let dashboard = match start(gateway, self.port).await {
             Ok(dashboard) => dashboard,
             Err(error) => {
@@ -90,7 +96,7 @@ impl RunDashboard {
             }
         };
         let page = workload.find_only_job().map_or("/".to_owned(), |job| {
-            format_job_page(job.namespace().unwrap_or(&request.namespace), job.name())
+            format_job_page(job.namespace().unwrap_or(&request.submit.namespace), job.name())
         });
         let print = |link: &str| print_note(&format!("Dashboard: {link}"));
         let links = LinkPrinter { dashboard, page, print };

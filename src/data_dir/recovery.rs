@@ -2,6 +2,9 @@
 
 use std::path::Path;
 
+use piecework_cli::terminal::Terminal;
+use piecework_client::untyped::ApiClient;
+use piecework_jobs::rerun::recount_successes;
 use piecework_runtime::Runtime;
 
 use super::claims::ClaimOwners;
@@ -33,7 +36,8 @@ pub async fn archive_run(
     let client = control_plane.admin_client();
     let archived = async {
         piecework_node::report_remaining(runtime, client.clone(), &directory.join("node")).await?;
-        let jobs = piecework_cli::run::recount_successes(client.clone()).await?;
+        let recounting = recount_successes(ApiClient::new(client.clone(), Terminal::standard()));
+        let jobs = recounting.await?;
         anyhow::Ok(ClaimOwners::read(client, jobs).await)
     }
     .await;

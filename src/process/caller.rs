@@ -9,7 +9,7 @@ use nix::{
     },
     unistd::{Gid, getegid, geteuid, getgroups},
 };
-use piecework_cli::job::{Caller, StdinKind, UnixUser};
+use piecework_jobs::caller::{Caller, StdinKind, UnixUser};
 use piecework_runtime::linux::process::boot_id;
 use rustix::{
     event::{PollFd, PollFlags, Timespec, poll},

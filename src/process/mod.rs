@@ -170,7 +170,7 @@ impl Process {
             );
         }
         self.log.finish();
-        if code == piecework_cli::run::INTERRUPTED.into() {
+        if code == piecework_manifests::error::INTERRUPTED.into() {
             signals::repeat_terminal_interrupt();
         }
         code

@@ -2,7 +2,10 @@
 
 use std::path::Path;
 
-use crate::{history::parse_job, job::is_job, manifest, options::Scope, target};
+use piecework_jobs::{fields::is_job, history::parse_job};
+use piecework_manifests::read::read_all;
+
+use crate::{options::Scope, target, terminal::Terminal};
 
 /// What a command does with the Jobs that it names.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -59,8 +62,8 @@ impl JobQuery {
     /// Adds the Jobs in manifests, except in pipes and URLs, which are read only once.
     pub(crate) fn add_manifests(mut self, scope: &Scope, filenames: &[String]) -> Self {
         let on_disk = filenames.iter().filter(|f| Path::new(f).is_file() || Path::new(f).is_dir());
-        let objects =
-            on_disk.filter_map(|file| manifest::read_all(std::slice::from_ref(file)).ok());
+        let objects = on_disk
+            .filter_map(|file| read_all(std::slice::from_ref(file), &Terminal::standard()).ok());
         self.jobs.extend(objects.flatten().filter(is_job).filter_map(|job| {
             let read = |field: &str| job["metadata"][field].as_str().map(str::to_owned);
             let namespace = read("namespace").or_else(|| scope.namespace.clone());

@@ -7,10 +7,9 @@
 //!
 //! - [`options`]: command-line definitions.
 //! - `commands`: one module per subcommand, including [`run`] and [`image`].
-//! - [`job`]: builds Jobs from command-line options and from earlier Jobs.
-//! - `client`, `discovery`, `watcher`: access to the API server.
-//! - `manifest`, `target`, `three_way_merge`: input parsing and client-side apply.
-//! - `output`, `terminal`: tables, JSON, YAML and JSONPath, and the streams they go to.
+//! - [`job_options`]: the flags that describe a Job, which [`piecework_jobs`] builds.
+//! - `target`: resource arguments. [`piecework_manifests`] reads and applies manifests.
+//! - `output`, `terminal`: tables and JSONPath, and the streams they go to.
 //!
 //! # Examples
 //!
@@ -30,37 +29,31 @@
 //! # }
 //! ```
 
-pub mod batch;
-pub mod client;
 pub mod commands;
-mod discovery;
-mod error;
-pub mod history;
-pub mod job;
+mod exit_code;
+pub mod job_options;
 mod job_query;
 pub mod limits;
-pub mod manifest;
 pub mod options;
 pub mod output;
-pub mod pod_items;
 mod server_flags;
 mod target;
 pub mod terminal;
 #[cfg(test)]
 mod tests;
-mod three_way_merge;
 mod verb;
-pub mod watcher;
 
 use std::sync::Arc;
 
-pub use client::ApiClient;
+use piecework_client::{
+    clock::{Clock, SystemClock},
+    untyped::{ApiClient, Failure},
+};
+use terminal::Terminal;
+
 pub use commands::{image, run};
-pub use error::Failure;
 pub use job_query::{JobAccess, JobQuery, JobReference};
-use piecework_client::clock::{Clock, SystemClock};
 pub use server_flags::{ServerFlags, WithServer};
-use terminal::{CapturedOutput, Terminal};
 pub use verb::Verb;
 
 /// The dependencies shared by all commands.
@@ -73,16 +66,7 @@ pub struct Context {
 impl Context {
     /// Creates a context with the standard streams and the system clock.
     pub fn new(client: kube::Client) -> Self {
-        Self::with_terminal(client, Terminal::standard())
-    }
-
-    /// Creates a context whose stdout and stderr both go to the returned buffer.
-    pub fn captured(client: kube::Client) -> (Self, CapturedOutput) {
-        let output = CapturedOutput::default();
-        (Self::with_terminal(client, Terminal::new(output.clone(), output.clone())), output)
-    }
-
-    fn with_terminal(client: kube::Client, terminal: Terminal) -> Self {
+        let terminal = Terminal::standard();
         Self {
             client: ApiClient::new(client, terminal.clone()),
             terminal,
@@ -118,7 +102,11 @@ pub(crate) async fn run_with_context(
             if let Some(hint) = not_found_hint.filter(|_| reads_history && failure.is_not_found()) {
                 context.terminal.write_stderr_line(&hint);
             }
-            if matches!(failure, Failure::Rejected(_)) { error::EXIT_REJECTED } else { error_code }
+            if matches!(failure, Failure::Rejected(_)) {
+                exit_code::EXIT_REJECTED
+            } else {
+                error_code
+            }
         }
     }
 }

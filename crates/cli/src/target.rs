@@ -1,6 +1,6 @@
 //! Parses `TYPE[,TYPE] [NAME...]` and `TYPE/NAME...` arguments.
 
-use crate::error::Failure;
+use piecework_client::untyped::Failure;
 
 /// A resource type with object names. An empty list means all objects.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -1,37 +1,16 @@
-//! Handles for stdout and stderr that tests and the dashboard replace with buffers.
+//! Handles for stdout and stderr that tests replace with buffers.
 
 use std::{
     io::{self, IsTerminal, Write},
     sync::{Arc, Mutex, PoisonError},
 };
 
-use crate::error::Failure;
+use piecework_client::untyped::{Failure, Reporter};
 
 type SharedWriter = Arc<Mutex<dyn Write + Send>>;
 
 /// The errno for a write to a closed terminal. On a file it indicates a disk error instead.
 const EIO: i32 = 5;
-
-/// Output that is kept in memory. Clones share the buffer.
-#[derive(Clone, Default)]
-pub struct CapturedOutput(Arc<Mutex<Vec<u8>>>);
-
-impl CapturedOutput {
-    /// Returns everything written so far.
-    pub fn text(&self) -> String {
-        String::from_utf8_lossy(&self.0.lock().unwrap_or_else(PoisonError::into_inner)).into_owned()
-    }
-}
-
-impl Write for CapturedOutput {
-    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).write(bytes)
-    }
-
-    fn flush(&mut self) -> io::Result<()> {
-        Ok(())
-    }
-}
 
 /// A stdout and stderr pair. Clones share the streams.
 #[derive(Clone)]
@@ -115,5 +94,11 @@ impl Terminal {
         let mut err = self.err.lock().unwrap_or_else(PoisonError::into_inner);
         let _ = writeln!(err, "{text}");
         let _ = err.flush();
+    }
+}
+
+impl Reporter for Terminal {
+    fn report(&self, message: &str) {
+        self.write_stderr_line(message);
     }
 }

@@ -1,6 +1,7 @@
 //! The subcommands that need only a client.
 
 use clap::Subcommand;
+use piecework_client::untyped::Failure;
 
 use crate::{
     Context, JobAccess, JobQuery, ServerFlags, WithServer,
@@ -17,7 +18,7 @@ use crate::{
         wait, wait_outcome,
         why::{self, WhyOptions},
     },
-    error::{EXIT_FAILED, EXIT_REJECTED, Failure},
+    exit_code::{EXIT_FAILED, EXIT_REJECTED},
     options::{ApplyOptions, DeleteOptions, DescribeOptions, GetOptions, LogsOptions, WaitOptions},
 };
 

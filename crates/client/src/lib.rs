@@ -3,7 +3,7 @@
 //! Everything works over a `kube::Client`, whether it uses TLS or calls the API server in-process.
 //! Iteration order and retry delays are deterministic, so simulations can be replayed.
 //!
-//! - Requests: [`Api`], [`patch`], [`metadata_only`], [`path`], [`owner`].
+//! - Requests: [`Api`], [`untyped`], [`patch`], [`metadata_only`], [`path`], [`owner`].
 //! - Controller machinery: [`informer`], [`workqueue`], [`recorder`], [`election`].
 //! - Time and retries: [`clock`], [`clock_jump`], [`backoff`].
 //! - Connections and diagnostics: [`throttle`], [`insecure_tls`], [`error_log`].
@@ -33,6 +33,7 @@ pub mod patch;
 pub mod path;
 pub mod recorder;
 pub mod throttle;
+pub mod untyped;
 pub mod workqueue;
 
 pub use api::Api;

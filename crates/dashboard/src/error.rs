@@ -6,7 +6,7 @@ use axum::{
     response::{IntoResponse, Response},
 };
 use http::StatusCode;
-use piecework_cli::Failure;
+use piecework_client::untyped::Failure;
 use serde::{Deserialize, Serialize};
 
 /// Extracts a JSON body, whose rejection `?` converts to an [`ApiError`].

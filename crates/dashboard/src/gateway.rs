@@ -2,12 +2,10 @@
 
 use std::sync::Arc;
 
-use piecework_cli::{Context, ServerFlags};
+use piecework_client::untyped::{ApiClient, Silent};
 use serde::Serialize;
 
-use crate::views::cache::Caches;
-
-use crate::ApiError;
+use crate::{ApiError, views::cache::Caches};
 
 /// What the dashboard is connected to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
@@ -52,7 +50,7 @@ pub struct Gateway {
     pub(crate) server: String,
     pub(crate) default_namespace: String,
     /// Repeated in suggested commands, so that they reach the same server.
-    pub(crate) server_flags: ServerFlags,
+    pub(crate) server_flags: Vec<String>,
     pub(crate) caches: Arc<Caches>,
 }
 
@@ -63,7 +61,7 @@ impl Gateway {
         mode: Mode,
         server: String,
         default_namespace: String,
-        server_flags: ServerFlags,
+        server_flags: Vec<String>,
     ) -> Self {
         Self { client, mode, server, default_namespace, server_flags, caches: Arc::default() }
     }
@@ -73,8 +71,8 @@ impl Gateway {
         self.client.clone()
     }
 
-    /// Returns a context for the code of the commands, whose output is discarded.
-    pub(crate) fn context(&self) -> Context {
-        Context::captured(self.client()).0
+    /// Returns an untyped client, whose notes are discarded.
+    pub(crate) fn api(&self) -> ApiClient {
+        ApiClient::new(self.client(), Silent)
     }
 }

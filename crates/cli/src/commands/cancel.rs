@@ -1,22 +1,16 @@
 //! The `cancel` command: fails a Job without deleting it.
 
 use clap::Args;
-use k8s_openapi::api::batch::v1::Job;
-use kube::ResourceExt;
-use piecework_api::{
-    extensions::{CANCEL_ANNOTATION, PREFIX},
-    history::JobOutcome,
+use piecework_api::history::JobOutcome;
+use piecework_client::untyped::Failure;
+use piecework_jobs::{
+    batch,
+    control::request_cancellation,
+    history::{HistoryClient, parse_job},
 };
-use piecework_reconcile::job::{BUILTIN_MANAGER, conditions::is_finished};
-use serde_json::json;
 
 use super::select::resolve_namespace;
-use crate::{
-    Context, batch,
-    error::Failure,
-    history::{HistoryClient, parse_job},
-    options::Scope,
-};
+use crate::{Context, options::Scope};
 
 /// Options for `cancel`.
 #[derive(Debug, Clone, Args)]
@@ -65,42 +59,6 @@ async fn cancel_job(
             "job/{name} belongs to a `piecework run`; interrupt that run with Ctrl-C or SIGINT"
         )));
     }
-    request_cancellation(context, &job?, history).await
-}
-
-/// Asks the Job controller to cancel `job`, unless it has finished.
-///
-/// # Errors
-///
-/// Fails if its controller would ignore the request, if it was recreated, or if the request fails.
-pub async fn request_cancellation(
-    context: &Context,
-    job: &Job,
-    history: Option<&HistoryClient>,
-) -> Result<(), Failure> {
-    let name = job.name_any();
-    if is_finished(job) {
-        return context.terminal.write_result(&format!("job.batch/{name} has already finished\n"));
-    }
-    if !is_supported(job, history.is_some()) {
-        let manager = find_manager(job);
-        return Err(Failure::usage(format!(
-            "cannot cancel job/{name}: its controller, {manager}, would ignore \
-             {CANCEL_ANNOTATION}; suspend or delete the Job instead"
-        )));
-    }
-    let metadata = json!({"uid": job.metadata.uid, "annotations": {CANCEL_ANNOTATION: "true"}});
-    let path = batch::job_path(&job.namespace().unwrap_or_default(), &name);
-    context.client.merge_patch(&path, &json!({"metadata": metadata})).await?;
-    context.terminal.write_result(&format!("job.batch/{name} cancelled\n"))
-}
-
-/// Returns whether the Job's controller is known to honour a cancellation.
-pub fn is_supported(job: &Job, server_has_history: bool) -> bool {
-    let manager = find_manager(job);
-    manager.starts_with(PREFIX) || (server_has_history && manager == BUILTIN_MANAGER)
-}
-
-fn find_manager(job: &Job) -> &str {
-    job.spec.as_ref().and_then(|spec| spec.managed_by.as_deref()).unwrap_or(BUILTIN_MANAGER)
+    let result = request_cancellation(&context.client, &job?, history).await?;
+    context.terminal.write_result(&format!("{result}\n"))
 }

@@ -1,20 +1,14 @@
 //! The `delete` command: deletes objects by name, manifest or label, and watches until they are
 //! gone.
 
-use std::{pin::pin, time::Duration};
+use std::time::Duration;
 
-use futures::StreamExt;
+use piecework_client::untyped::{Failure, discovery::Resources, object::wait_for_deletion};
 use serde_json::{Value, json};
 use tokio::time::{Instant, timeout};
 
-use super::select::{SelectedObject, Selection, select};
-use crate::{
-    Context,
-    discovery::Resources,
-    error::Failure,
-    options::DeleteOptions,
-    watcher::{Change, follow},
-};
+use super::select::{Selection, select};
+use crate::{Context, options::DeleteOptions};
 
 /// Deletes the selected objects and prints one line for each.
 ///
@@ -82,7 +76,8 @@ pub async fn delete(context: &Context, options: DeleteOptions) -> Result<(), Fai
         let start = Instant::now();
         for (object, uid) in &pending {
             let remaining = limit.saturating_sub(start.elapsed());
-            let Ok(result) = timeout(remaining, wait_for_deletion(context, object, uid)).await
+            let Ok(result) =
+                timeout(remaining, wait_for_deletion(&context.client, object, uid)).await
             else {
                 let name = object.qualified_name();
                 let message = format!("timed out waiting for the deletion of {name}");
@@ -121,33 +116,4 @@ fn build_delete_options(options: &DeleteOptions) -> Result<Value, Failure> {
         body["gracePeriodSeconds"] = json!(0);
     }
     Ok(body)
-}
-
-/// Waits until the object with this UID no longer exists. An empty `uid` matches by name only.
-///
-/// # Errors
-///
-/// Fails if the watch fails.
-pub async fn wait_for_deletion(
-    context: &Context,
-    object: &SelectedObject,
-    uid: &str,
-) -> Result<(), Failure> {
-    let mut changes = pin!(follow(&context.client, &object.watch_path()));
-    let is_target = |item: &Value| {
-        item["metadata"]["name"] == *object.name
-            && (uid.is_empty() || item["metadata"]["uid"] == *uid)
-    };
-    while let Some(change) = changes.next().await {
-        let is_deleted = match change? {
-            Change::Listed(items) => !items.iter().any(is_target),
-            Change::Deleted(item) => is_target(&item),
-            // A different UID means that the object was deleted and recreated.
-            Change::Changed(item) => item["metadata"]["name"] == *object.name && !is_target(&item),
-        };
-        if is_deleted {
-            return Ok(());
-        }
-    }
-    Ok(())
 }

@@ -2,22 +2,24 @@
 //! changes.
 
 use futures::StreamExt;
+use piecework_client::untyped::{
+    Failure, JSON, TABLE, WatchEvent, append_query,
+    discovery::{Resource, Resources},
+    limits::{LIST_PAGE_SIZE, RECONNECT_DELAY, WATCH_IDLE_TIMEOUT},
+    watcher,
+};
+use piecework_manifests::{json, yaml};
 use serde_json::Value;
 
 use super::select::resolve_namespace;
 use crate::{
     Context,
-    client::{JSON, TABLE, WatchEvent, append_query},
-    discovery::{Resource, Resources},
-    error::Failure,
-    limits::{LIST_PAGE_SIZE, RECONNECT_DELAY, WATCH_IDLE_TIMEOUT},
     options::GetOptions,
     output::{
-        OutputFormat, json, strip_managed_fields,
+        OutputFormat, strip_managed_fields,
         table::{Table, TableStyle, build_fallback_table},
-        yaml,
     },
-    target, watcher,
+    target,
 };
 
 /// A resource type and the names to fetch. An empty list means all objects.

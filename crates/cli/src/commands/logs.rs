@@ -4,19 +4,23 @@ use std::{cell::Cell, pin::pin};
 
 use futures::{AsyncBufRead, AsyncBufReadExt, AsyncReadExt, StreamExt, TryStreamExt, stream};
 use piecework_api::workload;
-use piecework_client::path::escape;
+use piecework_client::{
+    path::escape,
+    untyped::{
+        ApiClient, Failure, append_query,
+        discovery::{Resource, Resources},
+        watcher::{Change, follow, list},
+    },
+};
+use piecework_jobs::{
+    fields::container_names,
+    limits::{MAX_LOG_LINE_BYTES, MAX_LOG_STREAMS},
+    output::sources::JobSources,
+};
 use serde_json::Value;
 
 use super::{job_logs, select::resolve_namespace};
-use crate::{
-    Context,
-    client::{ApiClient, append_query},
-    discovery::{Resource, Resources},
-    error::Failure,
-    limits::{FIRST_POD_TIMEOUT, MAX_LOG_LINE_BYTES, MAX_LOG_STREAMS},
-    options::LogsOptions,
-    watcher::{Change, follow, list},
-};
+use crate::{Context, limits::FIRST_POD_TIMEOUT, options::LogsOptions};
 
 /// The annotation that selects a Pod's default container.
 const DEFAULT_CONTAINER: &str = "kubectl.kubernetes.io/default-container";
@@ -96,7 +100,7 @@ pub async fn logs(context: &Context, mut options: LogsOptions) -> Result<(), Fai
 async fn is_only_a_job(context: &Context, namespace: &str, name: &str) -> bool {
     let pod = format!("/api/v1/namespaces/{}/pods/{}", escape(namespace), escape(name));
     context.client.get(&pod).await.is_err_and(|failure| matches!(failure.code(), 403 | 404))
-        && job_logs::JobSources::find(context, namespace, name).await.is_ok()
+        && JobSources::find(&context.client, namespace, name).await.is_ok()
 }
 
 /// Copies a log to stdout byte for byte.
@@ -285,33 +289,6 @@ fn log_priority(pod: &Value) -> (u8, std::cmp::Reverse<String>) {
     )
 }
 
-/// Formats a `LabelSelector` as a query value. Returns `None` if it is empty or invalid.
-pub fn format_selector(selector: &Value) -> Option<String> {
-    let mut terms: Vec<String> = selector["matchLabels"]
-        .as_object()
-        .into_iter()
-        .flatten()
-        .map(|(k, v)| format!("{k}={}", v.as_str().unwrap_or_default()))
-        .collect();
-    for expression in selector["matchExpressions"].as_array().into_iter().flatten() {
-        let key = expression["key"].as_str()?;
-        let values: Vec<&str> = expression["values"]
-            .as_array()
-            .into_iter()
-            .flatten()
-            .filter_map(Value::as_str)
-            .collect();
-        terms.push(match expression["operator"].as_str()? {
-            "In" => format!("{key} in ({})", values.join(",")),
-            "NotIn" => format!("{key} notin ({})", values.join(",")),
-            "Exists" => key.to_string(),
-            "DoesNotExist" => format!("!{key}"),
-            _ => return None,
-        });
-    }
-    (!terms.is_empty()).then(|| terms.join(","))
-}
-
 /// Returns the containers of a Pod or Pod template that `options` select.
 ///
 /// # Errors
@@ -335,16 +312,6 @@ pub fn select_containers(
         notices.iter().for_each(|notice| context.terminal.write_stderr_line(notice));
     }
     Ok(vec![chosen])
-}
-
-/// Returns the names in the container list `field` of a Pod or Pod template.
-pub fn container_names(pod: &Value, field: &str) -> Vec<String> {
-    pod["spec"][field]
-        .as_array()
-        .into_iter()
-        .flatten()
-        .filter_map(|c| c["name"].as_str().map(str::to_string))
-        .collect()
 }
 
 /// Returns the default container and the notices that kubectl prints about the choice.
@@ -381,6 +348,7 @@ fn choose_default_container(pod: &Value) -> Result<(String, Vec<String>), Failur
 mod tests {
     use std::time::Duration;
 
+    use piecework_jobs::fields::format_selector;
     use serde_json::json;
 
     use super::*;

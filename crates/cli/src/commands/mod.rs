@@ -10,7 +10,6 @@ pub mod image;
 pub mod job_logs;
 pub mod logs;
 pub mod queue;
-mod recreate;
 pub mod run;
 pub mod select;
 pub mod suspend;

@@ -1,46 +1,12 @@
 //! Resolves names, manifests and label selectors to objects for `delete`, `wait` and `describe`.
 
 use piecework_api::selector::LabelSelector;
-
-use crate::{
-    Context,
-    client::append_query,
-    discovery::{Resource, Resources},
-    error::Failure,
-    manifest,
-    options::Scope,
-    target, watcher,
+use piecework_client::untyped::{
+    Failure, append_query, discovery::Resources, object::SelectedObject, watcher,
 };
+use piecework_manifests::{apply::check_namespace, read::read_all};
 
-/// A reference to one selected object.
-#[derive(Debug, Clone)]
-pub struct SelectedObject {
-    pub resource: Resource,
-    /// Empty for cluster-scoped objects.
-    pub namespace: String,
-    pub name: String,
-}
-
-impl SelectedObject {
-    /// Returns the object's URL path.
-    pub fn path(&self) -> String {
-        self.resource.object_path(&self.namespace, &self.name)
-    }
-
-    /// Returns the collection path with a field selector for this object.
-    pub fn watch_path(&self) -> String {
-        let field = format!("metadata.name={}", self.name);
-        append_query(
-            &self.resource.collection_path(Some(&self.namespace)),
-            &[("fieldSelector", &field)],
-        )
-    }
-
-    /// Returns the type and name, such as `job.batch/pi`.
-    pub fn qualified_name(&self) -> String {
-        format!("{}/{}", self.resource.full_singular(), self.name)
-    }
-}
+use crate::{Context, options::Scope, target};
 
 /// The command-line arguments that select objects.
 #[derive(Debug, Default)]
@@ -83,7 +49,7 @@ pub async fn select(
         let mut selected = Vec::new();
         let label_selector = LabelSelector::parse(selection.selector.unwrap_or_default())
             .map_err(|error| Failure::usage(format!("invalid label selector: {error}")))?;
-        for object in manifest::read_all(selection.filenames)? {
+        for object in read_all(selection.filenames, &context.terminal)? {
             // Match the labels in the manifest, as kubectl does.
             if !label_selector.matches(
                 piecework_json::Value::from(object["metadata"]["labels"].clone()).as_object(),
@@ -93,7 +59,7 @@ pub async fn select(
             let resource = resources.find_for_object(&object)?.clone();
             let manifest_namespace =
                 object["metadata"]["namespace"].as_str().filter(|n| !n.is_empty());
-            check_namespace(scope, manifest_namespace)?;
+            check_namespace(scope.namespace.as_deref(), manifest_namespace)?;
             let name = object["metadata"]["name"].as_str().unwrap_or_default().to_string();
             if name.is_empty() {
                 return Err(Failure::usage(format!(
@@ -163,24 +129,4 @@ pub async fn select(
         }
     }
     Ok(selected)
-}
-
-/// Checks `--namespace` against the namespace in a manifest.
-///
-/// # Errors
-///
-/// Fails if both are set and differ.
-pub fn check_namespace(scope: &Scope, manifest_namespace: Option<&str>) -> Result<(), Failure> {
-    match (&scope.namespace, manifest_namespace) {
-        (Some(flag_namespace), Some(manifest_namespace))
-            if flag_namespace != manifest_namespace =>
-        {
-            Err(Failure::usage(format!(
-                "the namespace from the provided object {manifest_namespace:?} does not match the \
-                 namespace {flag_namespace:?}. You must pass '--namespace={manifest_namespace}' \
-                 to perform this operation."
-            )))
-        }
-        _ => Ok(()),
-    }
 }

@@ -1,14 +1,11 @@
 //! The `suspend` and `resume` commands, which set `spec.suspend` of Jobs and CronJobs.
 
 use clap::Args;
-use k8s_openapi::api::batch::v1::Job;
-use kube::ResourceExt;
-use serde_json::json;
+use piecework_client::untyped::Failure;
+use piecework_jobs::{batch, control, history::parse_job};
 
 use super::select::resolve_namespace;
-use crate::{
-    Context, JobAccess, JobQuery, batch, error::Failure, history::parse_job, options::Scope,
-};
+use crate::{Context, JobAccess, JobQuery, options::Scope};
 
 /// Options for `suspend` and `resume`.
 #[derive(Debug, Clone, Args)]
@@ -75,42 +72,14 @@ async fn update(
     workload: &Workload,
     suspend: bool,
 ) -> Result<(), Failure> {
-    match workload {
+    let result = match workload {
         Workload::Job(name) => {
             let job = batch::get_job(&context.client, namespace, name).await?;
-            update_job(context, &job, suspend).await
+            control::set_job_suspended(&context.client, &job, suspend).await?
         }
-        Workload::CronJob(name) => update_cron_job(context, namespace, name, suspend).await,
-    }
-}
-
-/// Suspends or resumes a Job.
-///
-/// # Errors
-///
-/// Fails if the Job has finished or was recreated, or if the request fails.
-pub async fn update_job(context: &Context, job: &Job, suspend: bool) -> Result<(), Failure> {
-    batch::patch_job_spec(&context.client, job, json!({"suspend": suspend})).await?;
-    report(context, "job", &job.name_any(), suspend)
-}
-
-/// Suspends or resumes a CronJob.
-///
-/// # Errors
-///
-/// Fails if the request fails.
-pub async fn update_cron_job(
-    context: &Context,
-    namespace: &str,
-    name: &str,
-    suspend: bool,
-) -> Result<(), Failure> {
-    let path = batch::cron_job_path(namespace, name);
-    context.client.merge_patch(&path, &json!({"spec": {"suspend": suspend}})).await?;
-    report(context, "cronjob", name, suspend)
-}
-
-fn report(context: &Context, kind: &str, name: &str, suspend: bool) -> Result<(), Failure> {
-    let result = if suspend { "suspended" } else { "resumed" };
-    context.terminal.write_result(&format!("{kind}.batch/{name} {result}\n"))
+        Workload::CronJob(name) => {
+            control::set_cron_job_suspended(&context.client, namespace, name, suspend).await?
+        }
+    };
+    context.terminal.write_result(&format!("{result}\n"))
 }

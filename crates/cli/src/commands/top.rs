@@ -4,18 +4,16 @@ use std::{cmp::Reverse, collections::BTreeMap};
 
 use clap::{Args, ValueEnum};
 use piecework_api::{metrics::Usage, quantity::Quantity};
-use piecework_client::path::escape;
+use piecework_client::{
+    path::escape,
+    untyped::{Failure, append_query},
+};
+use piecework_manifests::json::format_pretty;
 use serde::Serialize;
 use serde_json::{Value, json};
 
 use super::select::resolve_namespace;
-use crate::{
-    Context, JobAccess, JobQuery,
-    client::append_query,
-    error::Failure,
-    options::Scope,
-    output::{align::align, json::format_pretty},
-};
+use crate::{Context, JobAccess, JobQuery, options::Scope, output::align::align};
 
 /// The version that every metrics-server also has.
 const METRICS_API: &str = "/apis/metrics.k8s.io/v1beta1";

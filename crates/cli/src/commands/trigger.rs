@@ -1,18 +1,12 @@
 //! The `trigger` command: starts a CronJob's Job now, subject to its concurrency policy.
-//!
-//! Triggered Jobs are numbered. Simultaneous triggers choose the same name, so only one creation
-//! succeeds, and the others apply the policy again.
 
 use clap::Args;
-use k8s_openapi::api::batch::v1::{CronJob, Job};
-use piecework_reconcile::cron::trigger::{build_job, find_active_jobs};
-use serde_json::{Value, json};
+use piecework_client::untyped::Failure;
+use piecework_jobs::{batch, trigger::start_job};
+use piecework_manifests::json::format_pretty;
 
 use super::select::resolve_namespace;
-use crate::{
-    Context, batch, error::Failure, history::HistoryClient, limits::TRIGGER_ATTEMPTS,
-    options::Scope, output::json::format_pretty, watcher,
-};
+use crate::{Context, options::Scope};
 
 /// Options for `trigger`.
 #[derive(Debug, Clone, Args)]
@@ -40,104 +34,11 @@ pub struct TriggerOptions {
 /// Fails if the concurrency policy forbids it, or if a request fails.
 pub async fn trigger(context: &Context, options: TriggerOptions) -> Result<(), Failure> {
     let namespace = resolve_namespace(context, &options.scope);
-    let job = start_job(context, namespace, &options.name).await?;
+    let job = start_job(&context.client, namespace, &options.name).await?;
     let name = job["metadata"]["name"].as_str().unwrap_or_default();
     context.terminal.write_result(&match options.output.as_deref() {
         Some("json") => format_pretty(&job),
         Some(_) => format!("job.batch/{name}\n"),
         None => format!("{name}\n"),
     })
-}
-
-/// Creates a Job from the CronJob `name` and returns it.
-///
-/// # Errors
-///
-/// See [`trigger`].
-pub async fn start_job(context: &Context, namespace: &str, name: &str) -> Result<Value, Failure> {
-    let path = batch::cron_job_path(namespace, name);
-    let cron_job = batch::decode(&context.client.get(&path).await?)?;
-    let run = ManualRun { context, namespace, cron_job };
-    if run.policy() != "Allow" && HistoryClient::discover(&context.client).await?.is_none() {
-        context.terminal.write_stderr_line(
-            "Warning: this server may start a scheduled run while the triggered Job is active",
-        );
-    }
-    let mut attempt = 1;
-    loop {
-        match run.start().await {
-            Err(failure) if failure.code() == 409 && attempt < TRIGGER_ATTEMPTS => attempt += 1,
-            result => return result,
-        }
-    }
-}
-
-struct ManualRun<'a> {
-    context: &'a Context,
-    namespace: &'a str,
-    cron_job: CronJob,
-}
-
-impl ManualRun<'_> {
-    fn policy(&self) -> &str {
-        self.cron_job.spec.concurrency_policy.as_deref().unwrap_or("Allow")
-    }
-
-    async fn start(&self) -> Result<Value, Failure> {
-        let (client, path) = (&self.context.client, batch::jobs_path(self.namespace));
-        let jobs = self.list_jobs().await?;
-        self.check_forbidden(&jobs)?;
-        let job = piecework_codec::to_value(&build_job(&self.cron_job, &jobs))
-            .map_err(|error| Failure::usage(format!("failed to encode the Job: {error}")))?;
-        let stored = client.post(&path, &json!(job)).await?;
-        match self.policy() {
-            // Deleting last keeps the active Job if the new one is rejected, and leaves no moment
-            // at which another trigger sees no Job.
-            "Replace" => {
-                for job in find_active_jobs(&self.cron_job, &jobs) {
-                    self.delete(job).await?;
-                    self.context.terminal.write_stderr_line(&format!("replaced job/{}", name(job)));
-                }
-            }
-            // A scheduled run may have started since the first list.
-            "Forbid" => {
-                let created: Job = batch::decode(&stored)?;
-                let mut others = self.list_jobs().await?;
-                others.retain(|job| job.metadata.uid != created.metadata.uid);
-                if let Err(failure) = self.check_forbidden(&others) {
-                    self.delete(&created).await?;
-                    return Err(failure);
-                }
-            }
-            _ => {}
-        }
-        Ok(stored)
-    }
-
-    fn check_forbidden(&self, jobs: &[Job]) -> Result<(), Failure> {
-        match find_active_jobs(&self.cron_job, jobs).next() {
-            Some(job) if self.policy() == "Forbid" => Err(Failure::usage(format!(
-                "job/{} is still active and the CronJob's concurrencyPolicy is Forbid; wait for \
-                 that Job or cancel it",
-                name(job)
-            ))),
-            _ => Ok(()),
-        }
-    }
-
-    async fn list_jobs(&self) -> Result<Vec<Job>, Failure> {
-        let path = batch::jobs_path(self.namespace);
-        watcher::list(&self.context.client, &path).await?.0.iter().map(batch::decode).collect()
-    }
-
-    async fn delete(&self, job: &Job) -> Result<(), Failure> {
-        match batch::delete_job(&self.context.client, job).await {
-            Err(failure) if !matches!(failure.code(), 404 | 409) => Err(failure),
-            _ => Ok(()),
-        }
-    }
-}
-
-fn name(job: &Job) -> &str {
-    job.metadata.name.as_deref().unwrap_or_default()
 }

@@ -3,19 +3,19 @@
 use std::{pin::pin, time::Duration};
 
 use futures::StreamExt;
+use piecework_client::untyped::{
+    Failure,
+    discovery::Resources,
+    object::{SelectedObject, wait_for_deletion},
+    watcher::{Change, follow},
+};
 use serde_json::Value;
 
-use super::{
-    delete::wait_for_deletion,
-    select::{SelectedObject, Selection, select},
-};
+use super::select::{Selection, select};
 use crate::{
     Context,
-    discovery::Resources,
-    error::Failure,
     options::{WaitOptions, parse_duration},
     output::jsonpath::Template,
-    watcher::{Change, follow},
 };
 
 /// The default timeout with `--for`, as in kubectl.
@@ -233,7 +233,7 @@ async fn wait_until(
     if *goal == WaitGoal::Delete {
         return match context.client.get(&object.path()).await {
             Ok(found) => wait_for_deletion(
-                context,
+                &context.client,
                 object,
                 found["metadata"]["uid"].as_str().unwrap_or_default(),
             )

@@ -6,23 +6,31 @@ use std::pin::pin;
 
 use futures::{StreamExt, stream};
 use piecework_api::history::JobOutcome;
+use piecework_client::untyped::{
+    Failure,
+    discovery::Resources,
+    limits::RECONNECT_DELAY,
+    object::SelectedObject,
+    watcher::{Change, follow},
+};
+use piecework_jobs::{
+    batch,
+    history::{HistoryClient, parse_job},
+};
+use piecework_manifests::json::format_pretty;
 use serde::Serialize;
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::{
-    select::{SelectedObject, Selection, select},
+    select::{Selection, select},
     wait::parse_timeout,
 };
 use crate::{
-    Context, batch,
-    discovery::Resources,
-    error::{EXIT_FAILED, Failure},
-    history::{HistoryClient, parse_job},
-    limits::{MAX_CONCURRENT_WAITS, RECONNECT_DELAY, RECORD_POLL_INTERVAL, WAIT_LOOKUP_TIMEOUT},
+    Context,
+    exit_code::EXIT_FAILED,
+    limits::{MAX_CONCURRENT_WAITS, RECORD_POLL_INTERVAL, WAIT_LOOKUP_TIMEOUT},
     options::WaitOptions,
-    output::json::format_pretty,
-    watcher::{Change, follow},
 };
 
 /// The last known state of a Job.

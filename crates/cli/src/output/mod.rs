@@ -1,14 +1,11 @@
 //! Output formats: tables, YAML, JSON, names and JSONPath.
 
 pub mod align;
-pub mod json;
 pub mod jsonpath;
 pub mod table;
-pub mod yaml;
 
+use piecework_client::untyped::Failure;
 use serde_json::Value;
-
-use crate::error::Failure;
 
 /// Returns a copy of an object or list without `metadata.managedFields`, which kubectl also hides.
 pub fn strip_managed_fields(object: &Value) -> Value {

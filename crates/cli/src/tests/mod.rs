@@ -16,11 +16,12 @@ use std::{
 use axum::{Router, extract::Path, routing::get};
 use clap::Parser;
 use piecework_apiserver::{ApiServer, Identity, Options, pki::Pki};
-use piecework_client::clock::SystemClock;
+use piecework_client::{clock::SystemClock, untyped::ApiClient};
+use piecework_jobs::limits::MAX_LOG_LINE_BYTES;
 use piecework_store::{EmbeddedOptions, EmbeddedStore, Store};
 use serde_json::{Value, json};
 
-use crate::{Context, Verb, client::ApiClient, limits::MAX_LOG_LINE_BYTES, terminal::Terminal};
+use crate::{Context, Verb, terminal::Terminal};
 
 /// A writer that captures output.
 #[derive(Clone, Default)]

@@ -86,7 +86,7 @@ async fn apply_rejects_bad_annotations_and_stale_versions() {
             .await
             .contains("(Conflict)")
     );
-    change(json!({"metadata": {"annotations": {crate::three_way_merge::LAST_APPLIED: "[]"}}}))
+    change(json!({"metadata": {"annotations": {piecework_manifests::three_way_merge::LAST_APPLIED: "[]"}}}))
         .await;
     assert!(apply("labels: {}").await.contains("is not a JSON object"));
 }

@@ -4,22 +4,27 @@ use std::{future::pending, pin::pin};
 
 use futures::{StreamExt, stream::once};
 use nix::sys::signal::SIGINT;
+use piecework_client::untyped::watcher::{Change, follow};
+use piecework_jobs::{limits::CLEANUP_TIMEOUT, submit::request::SubmitRequest};
+use piecework_manifests::{error::RunError, workload::Workload};
 use serde_json::{Value, json};
 
 use super::{CommandOutput, GAP_POD, LONG_LINE_POD, TestServer, long_line};
 use crate::{
-    commands::run::{ManifestSources, RunError, RunRequest, Workload, run_with_context},
-    limits::{CLEANUP_TIMEOUT, INTERRUPT_TIMEOUT},
-    watcher::{Change, follow},
+    commands::run::{ManifestSources, RunRequest, load_workload, run_with_context},
+    limits::INTERRUPT_TIMEOUT,
 };
 
 async fn load(file: String) -> Result<Workload, RunError> {
     let sources = ManifestSources { files: vec![file], recursive: false };
-    Workload::load(sources, Default::default(), Default::default()).await
+    load_workload(sources, Default::default(), Default::default()).await
 }
 
 fn build_request() -> RunRequest {
-    RunRequest { namespace: "default".into(), ..RunRequest::default() }
+    RunRequest {
+        submit: SubmitRequest { namespace: "default".into(), ..Default::default() },
+        ..RunRequest::default()
+    }
 }
 
 async fn run(
@@ -316,7 +321,8 @@ async fn reports_pod_creation_error_once() {
         1,
     );
     let workload = load(harness.write_manifest("etl.yaml", &manifest)).await.unwrap();
-    let request = RunRequest { is_ephemeral_server: true, ..build_request() };
+    let mut request = build_request();
+    request.submit.is_ephemeral_server = true;
     let (code, stderr) = tokio::join!(
         run_with_context(&harness.context, workload, request, futures::stream::pending()),
         controller

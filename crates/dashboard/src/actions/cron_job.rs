@@ -1,7 +1,7 @@
 //! Triggers, suspends and resumes CronJobs.
 
 use axum::extract::{Path, State};
-use piecework_cli::commands::{suspend, trigger::start_job};
+use piecework_jobs::{control, trigger::start_job};
 
 use super::{ActionResponse, perform};
 use crate::Gateway;
@@ -11,10 +11,10 @@ pub(super) async fn trigger(
     Path((namespace, name)): Path<(String, String)>,
 ) -> ActionResponse {
     gateway.mode.check_new_work()?;
-    perform(gateway, async move |context| {
-        let job = start_job(context, &namespace, &name).await?;
+    perform(gateway, async move |client| {
+        let job = start_job(client, &namespace, &name).await?;
         let name = job["metadata"]["name"].as_str().unwrap_or_default();
-        context.terminal.write_line(&format!("job.batch/{name} created"))?;
+        client.report(&format!("job.batch/{name} created"));
         Ok(vec![job])
     })
     .await
@@ -25,8 +25,8 @@ pub(super) async fn set_suspended<const SUSPEND: bool>(
     Path((namespace, name)): Path<(String, String)>,
 ) -> ActionResponse {
     gateway.mode.check_new_work()?;
-    perform(gateway, async move |context| {
-        suspend::update_cron_job(context, &namespace, &name, SUSPEND).await?;
+    perform(gateway, async move |client| {
+        client.report(&control::set_cron_job_suspended(client, &namespace, &name, SUSPEND).await?);
         Ok(Vec::new())
     })
     .await

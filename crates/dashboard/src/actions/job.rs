@@ -3,11 +3,11 @@
 use axum::extract::{Path, State};
 use k8s_openapi::api::batch::v1::Job;
 use kube::ResourceExt;
-use piecework_cli::{
-    Context, batch,
-    commands::{cancel::request_cancellation, suspend},
+use piecework_client::untyped::{ApiClient, watcher};
+use piecework_jobs::{
+    batch,
+    control::{self, request_cancellation},
     history::HistoryClient,
-    watcher,
 };
 use serde::Deserialize;
 use serde_json::json;
@@ -19,9 +19,9 @@ pub(super) async fn set_suspended<const SUSPEND: bool>(
     State(gateway): State<Gateway>,
     Path((namespace, reference)): Path<(String, String)>,
 ) -> ActionResponse {
-    perform(gateway, async move |context| {
-        let job = find_live_job(context, &namespace, &reference).await?;
-        suspend::update_job(context, &job, SUSPEND).await?;
+    perform(gateway, async move |client| {
+        let job = find_live_job(client, &namespace, &reference).await?;
+        client.report(&control::set_job_suspended(client, &job, SUSPEND).await?);
         Ok(Vec::new())
     })
     .await
@@ -39,11 +39,11 @@ pub(super) async fn scale(
     body: JsonBody<ScaleRequest>,
 ) -> ActionResponse {
     let parallelism = body?.parallelism;
-    perform(gateway, async move |context| {
-        let job = find_live_job(context, &namespace, &reference).await?;
-        batch::patch_job_spec(&context.client, &job, json!({"parallelism": parallelism})).await?;
+    perform(gateway, async move |client| {
+        let job = find_live_job(client, &namespace, &reference).await?;
+        batch::patch_job_spec(client, &job, json!({"parallelism": parallelism})).await?;
         let name = job.name_any();
-        context.terminal.write_line(&format!("job.batch/{name} has parallelism {parallelism}"))?;
+        client.report(&format!("job.batch/{name} has parallelism {parallelism}"));
         Ok(Vec::new())
     })
     .await
@@ -53,10 +53,10 @@ pub(super) async fn cancel(
     State(gateway): State<Gateway>,
     Path((namespace, reference)): Path<(String, String)>,
 ) -> ActionResponse {
-    perform(gateway, async move |context| {
-        let job = find_live_job(context, &namespace, &reference).await?;
-        let history = HistoryClient::discover(&context.client).await?;
-        request_cancellation(context, &job, history.as_ref()).await?;
+    perform(gateway, async move |client| {
+        let job = find_live_job(client, &namespace, &reference).await?;
+        let history = HistoryClient::discover(client).await?;
+        client.report(&request_cancellation(client, &job, history.as_ref()).await?);
         Ok(Vec::new())
     })
     .await
@@ -66,10 +66,10 @@ pub(super) async fn delete(
     State(gateway): State<Gateway>,
     Path((namespace, reference)): Path<(String, String)>,
 ) -> ActionResponse {
-    perform(gateway, async move |context| {
-        let job = find_live_job(context, &namespace, &reference).await?;
-        batch::delete_job(&context.client, &job).await?;
-        context.terminal.write_line(&format!("job.batch/{} deleted", job.name_any()))?;
+    perform(gateway, async move |client| {
+        let job = find_live_job(client, &namespace, &reference).await?;
+        batch::delete_job(client, &job).await?;
+        client.report(&format!("job.batch/{} deleted", job.name_any()));
         Ok(Vec::new())
     })
     .await
@@ -77,16 +77,16 @@ pub(super) async fn delete(
 
 /// Returns the existing Job whose name or UID is `reference`.
 async fn find_live_job(
-    context: &Context,
+    client: &ApiClient,
     namespace: &str,
     reference: &str,
 ) -> Result<Job, ApiError> {
     // A UID is also a valid name, but must never select a Job that is named after it.
     let is_uid = reference.split('-').map(str::len).eq([8, 4, 4, 4, 12]);
     if !is_uid {
-        return Ok(batch::get_job(&context.client, namespace, reference).await?);
+        return Ok(batch::get_job(client, namespace, reference).await?);
     }
-    let (jobs, _) = watcher::list(&context.client, &batch::jobs_path(namespace)).await?;
+    let (jobs, _) = watcher::list(client, &batch::jobs_path(namespace)).await?;
     let job = jobs.iter().find(|job| job["metadata"]["uid"] == reference).ok_or_else(|| {
         ApiError::not_found(format!("job/{reference} is not on the server; it may be deleted"))
     })?;

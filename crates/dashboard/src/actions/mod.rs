@@ -4,9 +4,11 @@ mod cron_job;
 mod job;
 mod submit;
 
+use std::sync::{Arc, Mutex, PoisonError};
+
 use axum::{Json, Router, routing::post};
 use http::StatusCode;
-use piecework_cli::Context;
+use piecework_client::untyped::{ApiClient, Reporter};
 use serde::Serialize;
 use serde_json::Value;
 
@@ -64,18 +66,35 @@ impl ActionResult {
     }
 }
 
-/// Runs `action`, which returns the Jobs that it created, and responds with what it printed.
+/// The messages of one action, each followed by a newline.
+#[derive(Default)]
+struct Transcript(Mutex<String>);
+
+impl Transcript {
+    fn text(&self) -> String {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+}
+
+impl Reporter for Transcript {
+    fn report(&self, message: &str) {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).extend([message, "\n"]);
+    }
+}
+
+/// Runs `action`, which returns the Jobs that it created, and responds with what it reported.
 ///
 /// It gets its own thread, because the futures of the commands are not `Send`, and because closing
 /// the page must not stop it halfway.
 async fn perform(
     gateway: Gateway,
-    action: impl AsyncFnOnce(&Context) -> Result<Vec<Value>, ApiError> + Send + 'static,
+    action: impl AsyncFnOnce(&ApiClient) -> Result<Vec<Value>, ApiError> + Send + 'static,
 ) -> ActionResponse {
     gateway.mode.check_writable()?;
     let task = tokio::task::spawn_blocking(move || {
-        let (context, output) = Context::captured(gateway.client());
-        match tokio::runtime::Handle::current().block_on(action(&context)) {
+        let output = Arc::new(Transcript::default());
+        let client = ApiClient::new(gateway.client(), output.clone());
+        match tokio::runtime::Handle::current().block_on(action(&client)) {
             Ok(jobs) => Ok(Json(ActionResult::new(&output.text(), &jobs))),
             Err(mut error) => {
                 // The output says what was changed before the failure.

@@ -2,11 +2,9 @@
 
 use axum::extract::{Path, State};
 use http::StatusCode;
-use piecework_cli::{
-    job::{ExecutionOptions, parse_memory},
-    run::detached::{self, Problem, SubmitError},
-};
 use piecework_explain::text::count;
+use piecework_jobs::build::spec::{ExecutionSpec, parse_memory};
+use piecework_manifests::detached::{self, Problem, SubmitError};
 use serde::Deserialize;
 
 use super::{ActionResponse, perform};
@@ -30,8 +28,8 @@ pub(super) async fn submit(
 ) -> ActionResponse {
     gateway.mode.check_new_work()?;
     let SubmitRequest { manifest, dry_run } = body?.0;
-    perform(gateway, async move |context| {
-        Ok(detached::submit_manifest(context, &namespace, &manifest, dry_run).await?)
+    perform(gateway, async move |client| {
+        Ok(detached::submit_manifest(client, &namespace, &manifest, dry_run).await?)
     })
     .await
 }
@@ -52,9 +50,9 @@ pub(super) async fn rerun(
     let RerunRequest { failed_only, memory } = body?.0;
     let memory = memory.as_deref().map(parse_memory).transpose();
     let memory = memory.map_err(|error| ApiError::bad_request(format!("memory: {error}")))?;
-    perform(gateway, async move |context| {
-        let changes = ExecutionOptions { memory, ..Default::default() };
-        Ok(detached::submit_rerun(context, &namespace, &reference, failed_only, changes).await?)
+    perform(gateway, async move |client| {
+        let changes = ExecutionSpec { memory, ..Default::default() };
+        Ok(detached::submit_rerun(client, &namespace, &reference, failed_only, changes).await?)
     })
     .await
 }

@@ -11,8 +11,11 @@ use piecework_api::{
     history::{Attempt, JobOutcome},
     items::batch::BatchSize,
 };
-use piecework_cli::{ApiClient, Failure, client::append_query, history::AttemptFilter};
-use piecework_client::path::escape;
+use piecework_client::{
+    path::escape,
+    untyped::{ApiClient, Failure, append_query},
+};
+use piecework_jobs::history::AttemptFilter;
 use serde::{Deserialize, Serialize};
 
 use super::{
@@ -85,7 +88,7 @@ async fn list_attempts(
     Path((namespace, reference)): Path<(String, String)>,
     Query(query): Query<AttemptQuery>,
 ) -> Result<Json<AttemptList>, ApiError> {
-    let client = gateway.context().client;
+    let client = gateway.api();
     let mut job = job_ref::resolve(&gateway, &namespace, &reference).await?;
     let limit = query.limit.unwrap_or(DEFAULT_LIMIT).clamp(1, MAX_LIMIT);
     let pod = query.pod.filter(|name| !name.is_empty());

@@ -10,6 +10,7 @@ use axum::{
 use jiff::{Timestamp, tz::TimeZone};
 use k8s_openapi::api::batch::v1::CronJob;
 use piecework_api::cron::mentions_zone;
+use piecework_client::clock::{Clock as _, SystemClock};
 use piecework_reconcile::cron::{Settings, resolve_run_times};
 use serde::{Deserialize, Serialize};
 
@@ -58,22 +59,22 @@ async fn list_cron_jobs(
     State(gateway): State<Gateway>,
     Query(query): Query<CronJobQuery>,
 ) -> Result<Json<CronJobList>, ApiError> {
-    let (context, caches, mut warnings) = (gateway.context(), &gateway.caches, Warnings::default());
+    let (client, caches, mut warnings) = (gateway.api(), &gateway.caches, Warnings::default());
     if gateway.mode == Mode::History {
         warnings.add("No server is running, and the history does not keep CronJobs.");
         return Ok(Json(CronJobList { cron_jobs: Vec::new(), warnings }));
     }
-    let list = |namespace| caches.list_cron_jobs(&context.client, namespace);
+    let list = |namespace| caches.list_cron_jobs(&client, namespace);
     let (cron_jobs, namespace) =
         list_permitted(&query.namespace, &gateway.default_namespace, &mut warnings, list).await?;
-    let (zone, now) = (find_server_zone(&gateway), context.clock.now());
+    let (zone, now) = (find_server_zone(&gateway), SystemClock.now());
     let mut rows: Vec<_> = cron_jobs
         .iter()
         .map(|cron_job| build_row(cron_job, zone.as_ref(), now, &mut warnings))
         .collect();
     rows.sort_by_cached_key(|row| (row.namespace.clone(), row.name.clone()));
     if !rows.is_empty() {
-        match caches.list_jobs(&context.client, namespace).await {
+        match caches.list_jobs(&client, namespace).await {
             Ok(mut jobs) => {
                 caches.records.append_archived(&gateway, namespace, &mut jobs, &mut warnings).await;
                 add_recent_jobs(&mut rows, jobs);

@@ -100,7 +100,7 @@ mod tests {
             "spec": {"completionMode": "Indexed", "template": {}},
             "status": {"completedIndexes": completed},
         });
-        piecework_cli::batch::decode(&job).unwrap()
+        piecework_jobs::batch::decode(&job).unwrap()
     }
 
     #[test]

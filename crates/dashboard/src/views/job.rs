@@ -16,13 +16,12 @@ use piecework_api::{
     history::JobRecord,
     pod::phase,
 };
-use piecework_cli::{
-    commands::{cancel, why::snapshot::read_details},
-    history::HistoryClient,
-    limits::WHY_MAX_PODS,
-    output::yaml,
-};
+use piecework_client::clock::{Clock as _, SystemClock};
 use piecework_explain::{Explanation, JobSnapshot, JobState, explain};
+use piecework_jobs::{
+    control, history::HistoryClient, limits::WHY_MAX_PODS, snapshot::read_details,
+};
+use piecework_manifests::yaml;
 use serde::Serialize;
 
 use super::{
@@ -88,29 +87,32 @@ async fn get_job(
     State(gateway): State<Gateway>,
     Path((namespace, reference)): Path<(String, String)>,
 ) -> Result<Json<JobDetail>, ApiError> {
-    let context = gateway.context();
-    let resolved = resolve_with(&gateway, &context.client, &namespace, &reference).await?;
+    let client = gateway.api();
+    let resolved = resolve_with(&gateway, &client, &namespace, &reference).await?;
     let mut snapshot = JobSnapshot {
         job: resolved.job,
         is_archived: resolved.archived,
         record: resolved.archive.map(|(_, record)| record),
-        now: context.clock.now(),
+        now: SystemClock.now(),
         ..JobSnapshot::default()
     };
     snapshot.job.metadata.managed_fields = None;
     let needs_namespace = namespace != "default" || namespace != gateway.default_namespace;
-    snapshot.command_arguments =
-        gateway.server_flags.to_arguments(needs_namespace.then_some(&namespace));
+    snapshot.command_arguments = [
+        if needs_namespace { vec!["-n".into(), namespace.clone()] } else { Vec::new() },
+        gateway.server_flags.clone(),
+    ]
+    .concat();
     let mut row = JobRow::from_snapshot(&snapshot);
     let diagnosis = find_diagnosis(&gateway, &snapshot, &row).await?;
     row.state = diagnosis.explanation.state;
     gateway.caches.rates.update([&mut row], snapshot.now);
 
     let mut warnings = diagnosis.warnings.clone();
-    for warning in resolved.warnings.into_iter().chain(context.client.warnings()) {
+    for warning in resolved.warnings.into_iter().chain(client.warnings()) {
         warnings.add(warning);
     }
-    let can_cancel = cancel::is_supported(&snapshot.job, snapshot.record.is_some());
+    let can_cancel = control::can_cancel(&snapshot.job, snapshot.record.is_some());
     Ok(Json(JobDetail {
         explanation: Explanation { state: row.state, ..diagnosis.explanation.clone() },
         indexes: IndexSets::new(&snapshot.job, &diagnosis.activity, row.has_ended()),
@@ -142,17 +144,18 @@ async fn find_diagnosis(
 }
 
 async fn diagnose(gateway: Gateway, snapshot: JobSnapshot) -> Result<Diagnosis, ApiError> {
-    let context = gateway.context();
-    let history = HistoryClient::new(&context.client);
+    let client = gateway.api();
+    let history = HistoryClient::new(&client);
     let has_record = snapshot.record.is_some();
-    let snapshot = read_details(&context, has_record.then(|| history.clone()), snapshot).await;
+    let snapshot =
+        read_details(&client, &SystemClock, has_record.then(|| history.clone()), snapshot).await;
     let mut diagnosis = Diagnosis::new(&snapshot);
     if let Some(record) = &snapshot.record
         && let Err(error) = read_related(&history, &snapshot, record, &mut diagnosis.related).await
     {
         diagnosis.warnings.add_failure("related Jobs", &error);
     }
-    diagnosis.warnings.0.extend(context.client.warnings());
+    diagnosis.warnings.0.extend(client.warnings());
     Ok(diagnosis)
 }
 

@@ -2,7 +2,8 @@
 
 use k8s_openapi::api::batch::v1::Job;
 use piecework_api::history::JobRecord;
-use piecework_cli::{ApiClient, batch, history::HistoryClient};
+use piecework_client::untyped::ApiClient;
+use piecework_jobs::{batch, history::HistoryClient};
 use piecework_reconcile::ownership;
 
 use super::warnings::Warnings;
@@ -50,7 +51,7 @@ pub async fn resolve(
     namespace: &str,
     reference: &str,
 ) -> Result<ResolvedJob, ApiError> {
-    resolve_with(gateway, &gateway.context().client, namespace, reference).await
+    resolve_with(gateway, &gateway.api(), namespace, reference).await
 }
 
 /// Like [`resolve`], for a caller that collects the server's warnings from `client`.

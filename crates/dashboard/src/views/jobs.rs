@@ -12,6 +12,7 @@ use axum::{
     routing::get,
 };
 use jiff::Timestamp;
+use piecework_client::clock::{Clock as _, SystemClock};
 use piecework_explain::JobState;
 use serde::{Deserialize, Serialize};
 
@@ -57,12 +58,12 @@ async fn list_jobs(
     query: Result<Query<JobQuery>, QueryRejection>,
 ) -> Result<Json<JobList>, ApiError> {
     let Query(query) = query.map_err(|error| ApiError::bad_request(error.body_text()))?;
-    let (context, caches, mut warnings) = (gateway.context(), &gateway.caches, Warnings::default());
-    let list = |namespace| caches.list_jobs(&context.client, namespace);
+    let (client, caches, mut warnings) = (gateway.api(), &gateway.caches, Warnings::default());
+    let list = |namespace| caches.list_jobs(&client, namespace);
     let (mut jobs, namespace) =
         list_permitted(&query.namespace, &gateway.default_namespace, &mut warnings, list).await?;
     if jobs.iter().any(|job| job.may_be_running) {
-        match caches.list_unfinished_pods(&context.client, namespace).await {
+        match caches.list_unfinished_pods(&client, namespace).await {
             Ok(pods) => mark_running(&mut jobs, &pods),
             Err(error) => warnings.add_failure("Pods", &error),
         }
@@ -70,7 +71,7 @@ async fn list_jobs(
     if query.archived != Some(false) {
         caches.records.append_archived(&gateway, namespace, &mut jobs, &mut warnings).await;
     }
-    let list = build_list(jobs, &query, &caches.rates, context.clock.now());
+    let list = build_list(jobs, &query, &caches.rates, SystemClock.now());
     if list.has_more && list.jobs.len() == MAX_LIMIT {
         warnings.add(format!("At most {MAX_LIMIT} Jobs are shown. Search to find older ones."));
     }
@@ -112,7 +113,7 @@ fn build_list(
 #[cfg(test)]
 mod tests {
     use piecework_api::history::{JobOutcome, JobRecord};
-    use piecework_cli::batch::decode;
+    use piecework_jobs::batch::decode;
     use serde_json::json;
 
     use super::*;

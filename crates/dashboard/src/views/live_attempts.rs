@@ -4,14 +4,16 @@ use piecework_api::{
     history::{Attempt, ContainerRole},
     items::{COMPLETION_INDEX_ANNOTATION, ItemIndexes, batch::BatchSize},
 };
-use piecework_cli::{
-    ApiClient, Failure,
-    client::append_query,
-    commands::{job_logs::live, logs::format_selector},
+use piecework_client::{
+    path::escape,
+    untyped::{ApiClient, Failure, append_query},
+};
+use piecework_jobs::{
+    attempts::{identify, list_attempts as list_started},
+    fields::format_selector,
     history::{AttemptFilter, never_ran},
     pod_items::PodItems,
 };
-use piecework_client::path::escape;
 use serde::Serialize;
 use serde_json::{Value, json};
 
@@ -114,7 +116,7 @@ fn iter_array(value: &Value) -> impl Iterator<Item = &Value> {
 }
 
 fn list_attempts(pod: &Value) -> Vec<ObservedAttempt> {
-    let started = live::list_attempts(pod, &AttemptFilter::default()).into_iter().map(|live| {
+    let started = list_started(pod, &AttemptFilter::default()).into_iter().map(|live| {
         let finished = ObservedAttempt::from_finished(live.attempt);
         let state = if live.is_running { AttemptState::Running } else { finished.state };
         ObservedAttempt { state, is_previous: live.is_previous, ..finished }
@@ -162,7 +164,7 @@ fn list_unstarted(pod: &Value) -> Vec<Attempt> {
             .chain(iter_array(&status["containerStatuses"]))
             .find(|entry| entry["name"] == container["name"])
             .unwrap_or(&Value::Null);
-        let (state, identity) = (&current["state"], live::identify(pod, &container["name"]));
+        let (state, identity) = (&current["state"], identify(pod, &container["name"]));
         let is_init = identity.container_role == ContainerRole::Init;
         let has_exited = state["terminated"].is_object() && !never_ran(&state["terminated"]);
         if state["running"].is_null() && !has_exited {

@@ -20,8 +20,11 @@ use piecework_api::{
     history::{AttemptEntry, ContainerRole, OutputState},
     items::batch::BatchSize,
 };
-use piecework_cli::{ApiClient, Failure, client::append_query, history::AttemptFilter};
-use piecework_client::path::escape;
+use piecework_client::{
+    path::escape,
+    untyped::{ApiClient, Failure, append_query},
+};
+use piecework_jobs::history::AttemptFilter;
 use piecework_logs::{TextDecoder, TextOptions};
 use serde::Deserialize;
 
@@ -69,7 +72,7 @@ async fn get_log(
         }
         query.pod = Some(entry.attempt.pod);
     }
-    let client = gateway.context().client;
+    let client = gateway.api();
     let live_error = match open_live(&client, &job, &query).await {
         Ok(response) => return Ok(response),
         Err(error) => error,

@@ -86,18 +86,18 @@ pub fn routes() -> Router<Gateway> {
 }
 
 async fn list_nodes(State(gateway): State<Gateway>) -> Result<Json<NodeList>, ApiError> {
-    let (context, caches, mut warnings) = (gateway.context(), &gateway.caches, Warnings::default());
+    let (client, caches, mut warnings) = (gateway.api(), &gateway.caches, Warnings::default());
     if gateway.mode == Mode::History {
         warnings.add("No server is running, and the history does not keep nodes.");
         return Ok(Json(NodeList { warnings, ..NodeList::default() }));
     }
-    let nodes = skip_forbidden("nodes", caches.list_nodes(&context.client).await, &mut warnings)?;
-    let list = |namespace| caches.list_unfinished_pods(&context.client, namespace);
+    let nodes = skip_forbidden("nodes", caches.list_nodes(&client).await, &mut warnings)?;
+    let list = |namespace| caches.list_unfinished_pods(&client, namespace);
     let pods = list_permitted("", &gateway.default_namespace, &mut warnings, list).await;
     let (pods, _) = skip_forbidden("Pods", pods, &mut warnings)?;
     let mut metrics = Value::Null;
     if !nodes.is_empty() {
-        match context.client.get(METRICS_PATH).await {
+        match client.get(METRICS_PATH).await {
             Ok(list) => metrics = list,
             Err(failure) if failure.code() == 403 => warnings.add_failure("usage", &failure.into()),
             // Kubernetes responds in plain text if metrics-server is missing or down.
@@ -247,7 +247,7 @@ fn serialize_cores<S: serde::Serializer>(millicores: &i64, output: S) -> Result<
 
 #[cfg(test)]
 mod tests {
-    use piecework_cli::batch::decode;
+    use piecework_jobs::batch::decode;
     use serde_json::json;
 
     use super::*;

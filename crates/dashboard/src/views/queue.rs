@@ -5,8 +5,9 @@ use axum::{
     extract::{Query, State, rejection::QueryRejection},
     routing::get,
 };
-use piecework_cli::{ApiClient, client::append_query, commands::queue::read_queue};
+use piecework_client::untyped::{ApiClient, append_query};
 use piecework_explain::queue::QueueView;
+use piecework_jobs::queue::read_queue;
 use serde::Deserialize;
 
 use super::{
@@ -37,7 +38,7 @@ async fn get_queue(
         let notes = vec!["No server is running, so there is no queue.".into()];
         return Ok(Json(QueueView { notes, ..QueueView::default() }));
     }
-    let (client, mut warnings) = (gateway.context().client, Warnings::default());
+    let (client, mut warnings) = (gateway.api(), Warnings::default());
     let check = |namespace| check_access(&client, namespace);
     let ((), namespace) =
         list_permitted(&query.namespace, &gateway.default_namespace, &mut warnings, check).await?;

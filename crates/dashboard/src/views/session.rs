@@ -8,7 +8,8 @@ use axum::{
     routing::get,
 };
 use futures::{StreamExt, TryStreamExt};
-use piecework_cli::{ApiClient, Failure, history::HistoryClient};
+use piecework_client::untyped::{ApiClient, Failure};
+use piecework_jobs::history::HistoryClient;
 use serde_json::{Value, json};
 
 use crate::{ApiError, Gateway, Mode};
@@ -24,7 +25,7 @@ pub fn routes() -> Router<Gateway> {
 }
 
 async fn get_session(State(gateway): State<Gateway>) -> Result<Json<Value>, ApiError> {
-    let client = gateway.context().client;
+    let client = gateway.api();
     let review = json!({"apiVersion": "authentication.k8s.io/v1", "kind": "SelfSubjectReview"});
     let (review, list) = tokio::join!(
         client.post("/apis/authentication.k8s.io/v1/selfsubjectreviews", &review),
@@ -105,5 +106,5 @@ async fn is_allowed(
         "spec": {"resourceAttributes": attributes},
     });
     let path = "/apis/authorization.k8s.io/v1/selfsubjectaccessreviews";
-    Ok(gateway.context().client.post(path, &review).await?["status"]["allowed"] == true)
+    Ok(gateway.api().post(path, &review).await?["status"]["allowed"] == true)
 }

@@ -12,7 +12,7 @@ use piecework_api::{
     quantity::Quantity,
     statistics::{ContainerStatistics, JobStatistics, StatisticsBuilder},
 };
-use piecework_cli::history::AttemptFilter;
+use piecework_jobs::history::AttemptFilter;
 use serde::Serialize;
 
 use super::{
@@ -104,7 +104,7 @@ async fn read_statistics(
         "Without history, durations are whole seconds from at most {MAX_PODS} existing Pods, and \
          CPU and memory use are unknown."
     ));
-    let client = gateway.context().client;
+    let client = gateway.api();
     let sample =
         sample_pods(&client, job, &AttemptFilter::default(), "status.phase!=Pending").await?;
     let mut builder = StatisticsBuilder::default();

@@ -1,12 +1,12 @@
 //! Describes ConfigMaps and Secrets in kubectl's format.
 
+use piecework_manifests::three_way_merge::LAST_APPLIED;
 use serde_json::{Value, json};
 
 use super::{
     generic::write_heading,
     text::{Description, format_scalar, to_sorted_pairs},
 };
-use crate::three_way_merge::LAST_APPLIED;
 
 /// Writes a ConfigMap with its data.
 pub fn describe_config_map(object: &Value, out: &mut Description) {

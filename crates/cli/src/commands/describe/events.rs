@@ -1,16 +1,14 @@
 //! The Events section of `describe`.
 
 use jiff::Timestamp;
-use piecework_client::path::escape;
+use piecework_client::{
+    path::escape,
+    untyped::{ApiClient, Failure, append_query, watcher::list},
+};
 use serde_json::Value;
 
 use super::text::{Description, format_scalar};
-use crate::{
-    client::{ApiClient, append_query},
-    error::Failure,
-    output::{align::align, table::format_age},
-    watcher::list,
-};
+use crate::output::{align::align, table::format_age};
 
 /// Lists the object's Events, oldest first. Matching on the UID excludes earlier objects of the
 /// same name.

@@ -1,12 +1,13 @@
 //! Describes Jobs and CronJobs (spec/jobs.md 10.4, 10.5).
 
+use piecework_jobs::fields::format_selector;
 use serde_json::Value;
 
 use super::{
     template,
     text::{Description, format_controller, format_elapsed, format_scalar, format_time},
 };
-use crate::{commands::logs::format_selector, output::table::format_labels};
+use crate::output::table::format_labels;
 
 /// The list of completed indexes is truncated at the first comma after this many characters.
 const MAX_INDEXES_LENGTH: usize = 50;

@@ -15,13 +15,13 @@ mod text;
 mod volumes;
 mod workload;
 
+use piecework_client::untyped::{
+    Failure, discovery::Resources, object::SelectedObject, watcher::list,
+};
 use serde_json::Value;
 
-use super::select::{SelectedObject, Selection, select};
-use crate::{
-    Context, discovery::Resources, error::Failure, options::DescribeOptions, output::align::align,
-    watcher::list,
-};
+use super::select::{Selection, select};
+use crate::{Context, options::DescribeOptions, output::align::align};
 
 /// Describes the selected objects.
 ///

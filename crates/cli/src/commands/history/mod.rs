@@ -5,14 +5,15 @@ mod tables;
 use clap::Args;
 use futures::{Stream, StreamExt, TryStreamExt};
 use piecework_api::history::JobRecord;
+use piecework_client::untyped::Failure;
+use piecework_jobs::history::{AttemptFilter, HistoryClient, parse_job};
+use piecework_manifests::{json, yaml};
 use serde::Serialize;
 use serde_json::{Value, json};
 
 use super::select::resolve_namespace;
 use crate::{
     Context,
-    error::Failure,
-    history::{AttemptFilter, HistoryClient, parse_job},
     options::Scope,
     output::{self, align::align},
     terminal::Terminal,
@@ -88,11 +89,7 @@ pub async fn history(context: &Context, options: HistoryOptions) -> Result<(), F
         purge_job(terminal, &history, &record).await
     } else if options.manifest {
         let job = output::strip_managed_fields(&record.job.unwrap_or_default());
-        let render = if options.output.is_some() {
-            output::json::format_pretty
-        } else {
-            output::yaml::render
-        };
+        let render = if options.output.is_some() { json::format_pretty } else { yaml::render };
         terminal.write_line(render(&job).trim_end())
     } else {
         show_job(terminal, &history, &record, &options).await

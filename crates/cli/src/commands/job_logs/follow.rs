@@ -3,14 +3,14 @@
 use std::{collections::BTreeSet, future::ready, pin::pin};
 
 use futures::{StreamExt, TryStreamExt, stream};
+use piecework_client::untyped::{
+    Failure,
+    watcher::{self, Change},
+};
+use piecework_jobs::limits::MAX_LOG_STREAMS;
 use serde_json::Value;
 
 use super::reader::JobLogReader;
-use crate::{
-    error::Failure,
-    limits::MAX_LOG_STREAMS,
-    watcher::{self, Change},
-};
 
 /// Prints lines as they are written, from up to `MAX_LOG_STREAMS` containers at a time. The
 /// items of a batch are printed when they finish.

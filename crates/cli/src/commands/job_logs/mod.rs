@@ -3,25 +3,22 @@
 //! Each attempt is printed once, and output that is missing is reported on stderr.
 
 mod follow;
-mod job;
-pub mod live;
 mod printer;
 mod reader;
 
 use clap::Args;
 use futures::TryStreamExt;
 use piecework_api::history::{Attempt, AttemptEntry, ContainerRole, JobOutcome, JobRecord};
+use piecework_client::untyped::Failure;
+use piecework_jobs::{
+    fields::uses_batches,
+    history::{AttemptFilter, HistoryClient, parse_job},
+    output::sources::JobSources,
+};
 
-pub(super) use self::job::JobSources;
 use self::reader::JobLogReader;
 use super::{logs::select_containers, select::resolve_namespace};
-use crate::{
-    Context,
-    error::Failure,
-    history::{AttemptFilter, HistoryClient, parse_job},
-    job::uses_batches,
-    options::LogsOptions,
-};
+use crate::{Context, options::LogsOptions};
 
 /// The options of `logs` that select attempts of a Job.
 #[derive(Debug, Clone, Default, Args)]
@@ -59,7 +56,8 @@ pub async fn print_selected(context: &Context, options: &LogsOptions) -> Result<
     let name =
         parse_job(options.target.as_deref().unwrap_or_default()).map_err(Failure::Rejected)?;
     let sources =
-        JobSources::find(context, resolve_namespace(context, &options.scope), &name).await?;
+        JobSources::find(&context.client, resolve_namespace(context, &options.scope), &name)
+            .await?;
     let reader = JobLogReader::new(context, options, &sources)?;
     reader.print_existing(!options.follow).await?;
     if options.follow {
@@ -95,7 +93,8 @@ pub async fn print_if_archived(context: &Context, options: &LogsOptions) -> Resu
     let target = options.target.as_deref().filter(|target| target.contains('/'));
     let Some(Ok(name)) = target.map(parse_job) else { return Ok(false) };
     let sources =
-        JobSources::find(context, resolve_namespace(context, &options.scope), &name).await?;
+        JobSources::find(&context.client, resolve_namespace(context, &options.scope), &name)
+            .await?;
     let Some((history, record)) = &sources.archive else { return Ok(false) };
     let awaits_pod =
         record.outcome == JobOutcome::Active && (options.follow || record.totals.attempts == 0);

@@ -7,10 +7,12 @@ use piecework_api::{
     history::{Attempt, OutputState},
     pod::LOG_GAP,
 };
+use piecework_client::untyped::Failure;
 use piecework_explain::text::neutralize;
+use piecework_jobs::limits::MAX_LOG_LINE_BYTES;
 use serde_json::json;
 
-use crate::{error::Failure, limits::MAX_LOG_LINE_BYTES, options::LogsOptions, terminal::Terminal};
+use crate::{options::LogsOptions, terminal::Terminal};
 
 const TRUNCATED: &str = "is truncated: its node deleted older lines to save disk space";
 

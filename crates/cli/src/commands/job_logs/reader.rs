@@ -7,19 +7,19 @@ use std::{
 
 use futures::{AsyncBufReadExt, TryStreamExt};
 use piecework_api::history::{Attempt, AttemptEntry, OutputState};
+use piecework_client::untyped::{Failure, append_query, limits::LIST_PAGE_SIZE};
 use piecework_explain::text::count;
+use piecework_jobs::{
+    attempts::{self, LiveAttempt},
+    history::AttemptFilter,
+    output::sources::JobSources,
+    pod_items::PodItems,
+};
 use piecework_logs::{TextDecoder, TextOptions};
 use serde_json::Value;
 
-use super::{
-    job::JobSources,
-    live::{self, LiveAttempt},
-    printer::Printer,
-};
-use crate::{
-    Context, client::append_query, commands::logs::build_log_path, error::Failure,
-    history::AttemptFilter, limits::LIST_PAGE_SIZE, options::LogsOptions, pod_items::PodItems,
-};
+use super::printer::Printer;
+use crate::{Context, commands::logs::build_log_path, options::LogsOptions};
 
 /// Prints the attempts of one Job.
 pub struct JobLogReader<'a> {
@@ -162,7 +162,7 @@ impl<'a> JobLogReader<'a> {
     /// Returns the selected attempts of `pod` that were not printed yet. The log of a batch has
     /// several items, so it is used only without history.
     pub fn select_unprinted(&self, pod: &Value) -> Vec<LiveAttempt> {
-        let mut attempts = live::list_attempts(pod, &self.filter);
+        let mut attempts = attempts::list_attempts(pod, &self.filter);
         if let Some(items) = PodItems::from_pod(pod) {
             attempts.retain(|live| {
                 self.sources.archive.is_none() || live.attempt.container != items.container

@@ -1,13 +1,14 @@
 //! The `queue` command: shows shares, waiting Jobs and device use.
 
-mod reader;
 mod tables;
 
 use clap::Args;
-pub use reader::read_queue;
+use piecework_client::untyped::Failure;
+use piecework_jobs::queue::read_queue;
+use piecework_manifests::json::format_pretty;
 use serde_json::json;
 
-use crate::{Context, error::Failure, limits::QUEUE_DEFAULT_JOBS, output::json::format_pretty};
+use crate::{Context, limits::QUEUE_DEFAULT_JOBS};
 
 /// Options for `queue`.
 #[derive(Debug, Clone, Args)]

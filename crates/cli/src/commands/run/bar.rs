@@ -4,6 +4,7 @@ use std::{fmt, time::Duration};
 
 use indicatif::{ProgressBar, ProgressState, ProgressStyle};
 use piecework_api::duration::format_human;
+use piecework_jobs::status::ItemCounts;
 
 /// The redraw interval.
 const TICK: Duration = Duration::from_millis(120);
@@ -11,16 +12,6 @@ const SPINNER_TEMPLATE: &str = "{spinner:.cyan} {elapsed} {wide_msg}";
 const BAR_TEMPLATE: &str = "{spinner:.cyan} {bar:20.green/dim} {pos}/{len} {details}";
 /// The columns of [`BAR_TEMPLATE`] without its numbers and message.
 const BAR_COLUMNS: usize = 25;
-
-/// How many items are in each state.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct ItemCounts {
-    pub total: u64,
-    pub active: u64,
-    pub succeeded: u64,
-    /// Items that will not be retried.
-    pub failed: u64,
-}
 
 /// Creates a spinner, which [`show_counts`] turns into a bar.
 pub fn create() -> ProgressBar {

@@ -4,18 +4,18 @@ use std::pin::{Pin, pin};
 
 use futures::{Stream, StreamExt};
 use nix::sys::signal::Signal;
-
-use super::{
-    COMPLETE, FAILED, INTERRUPTED, REJECTED, RunError, RunRequest, Workload,
+use piecework_client::untyped::Failure;
+use piecework_jobs::submit::{ttl, webhooks};
+use piecework_manifests::{
     check::BlockerMonitor,
-    follow, interrupt,
-    progress::Progress,
-    stages::{self, Stage},
-    stdin::StdinForwarder,
-    submit::{Submission, unless_interrupted},
-    ttl, webhooks,
+    error::{COMPLETE, FAILED, INTERRUPTED, REJECTED, RunError},
+    stages::{describe, plan_stages},
+    submission::{Submission, unless_interrupted},
+    workload::Workload,
 };
-use crate::{Context, error::Failure, limits::BLOCKER_DRAIN_TIMEOUT, manifest::Document};
+
+use super::{RunRequest, follow, interrupt, progress::Progress, stdin::StdinForwarder};
+use crate::{Context, limits::BLOCKER_DRAIN_TIMEOUT};
 
 /// Runs or submits the workload and returns the exit code. A failed stage stops the later ones.
 pub async fn submit_and_follow(
@@ -26,8 +26,9 @@ pub async fn submit_and_follow(
     progress: &mut Progress,
 ) -> u8 {
     let preparing = async {
-        let stages = plan_stages(&workload.documents, request)?;
-        let submission = Submission::prepare(context, request, &mut workload, progress).await?;
+        let stages = plan_stages(&workload.documents, &request.submit)?;
+        let submission =
+            Submission::prepare(&context.client, &request.submit, &mut workload, progress).await?;
         Ok::<_, RunError>((stages, submission))
     };
     let (stages, mut submission) = match unless_interrupted(preparing, interrupts.next()).await {
@@ -39,7 +40,7 @@ pub async fn submit_and_follow(
     };
     let documents = &workload.documents;
     let mut monitor =
-        pin!(BlockerMonitor::new(&context.client, documents, &request.namespace).wait());
+        pin!(BlockerMonitor::new(&context.client, documents, &request.submit.namespace).wait());
     let (mut code, mut is_blocked) = (COMPLETE, false);
     for (number, stage) in (1..).zip(&stages) {
         let title = format!("stage {number} of {}", stages.len());
@@ -53,7 +54,7 @@ pub async fn submit_and_follow(
         let submitted = tokio::select! {
             biased;
             result = submission.submit(documents, stage, interrupts.next(), progress) => Ok(result),
-            report = &mut monitor, if request.is_ephemeral_server => Err(report),
+            report = &mut monitor, if request.submit.is_ephemeral_server => Err(report),
         };
         let result = match submitted {
             Err(report) => Err(report),
@@ -90,7 +91,7 @@ pub async fn submit_and_follow(
     if is_blocked {
         return code;
     }
-    if request.detach && code == COMPLETE {
+    if request.submit.detach && code == COMPLETE {
         for name in submission.services.list_names() {
             progress.print_note(&format!("{name} keeps running until you delete it"));
         }
@@ -98,35 +99,9 @@ pub async fn submit_and_follow(
     }
     tokio::select! {
         biased;
-        () = submission.services.remove(context, progress) => code,
+        () = submission.services.remove(&context.client, progress) => code,
         _ = interrupts.next() => INTERRUPTED,
     }
-}
-
-/// Plans the stages, and rejects an order that only a process which follows the Jobs can keep.
-pub(super) fn plan_stages(
-    documents: &[Document],
-    request: &RunRequest,
-) -> Result<Vec<Stage>, Failure> {
-    let stages = stages::plan(documents)?;
-    if request.detach
-        && let Some([earlier, later]) = stages.windows(2).find(|pair| !pair[0].jobs.is_empty())
-    {
-        let message = format!(
-            "it must finish before {}, but `submit` does not wait for Jobs; use `piecework run \
-             --attach`, or order the Jobs with piecework.dev/after-success instead",
-            describe(documents, later)
-        );
-        let job = &documents[earlier.jobs[0]];
-        return Err(Failure::usage(job.format_message("metadata.annotations", &message)));
-    }
-    Ok(stages)
-}
-
-/// Names the Jobs of a stage, or its other objects if it has none.
-fn describe(documents: &[Document], stage: &Stage) -> String {
-    let indexes = if stage.jobs.is_empty() { &stage.objects } else { &stage.jobs };
-    Vec::from_iter(indexes.iter().map(|&index| documents[index].title())).join(", ")
 }
 
 /// Follows the Jobs of the current stage to their end, or prints their names for `submit`.
@@ -140,7 +115,7 @@ async fn follow_jobs(
     progress: &mut Progress,
 ) -> Result<u8, String> {
     let jobs = &submission.jobs;
-    if request.detach {
+    if request.submit.detach {
         for job in jobs {
             progress.write_output(format!("{}\n", job.object.name).into_bytes());
         }
@@ -163,12 +138,12 @@ async fn follow_jobs(
             submission.roll_back(progress).await;
             return Ok(code);
         }
-        failure = submission.services.monitor(context, jobs) => {
+        failure = submission.services.monitor(&context.client, &*context.clock, jobs) => {
             let code = report_failure(progress, &failure);
             submission.roll_back(progress).await;
             return Ok(code);
         }
-        report = blocker, if request.is_ephemeral_server => {
+        report = blocker, if request.submit.is_ephemeral_server => {
             tokio::select! {
                 biased;
                 _ = interrupts.next() => {}
@@ -205,14 +180,14 @@ async fn follow_jobs(
                 }
                 Some(_) => follower.report(context, progress).await,
             };
-            ttl::restore(context, request, jobs, progress).await;
-            if !request.is_ephemeral_server || code == INTERRUPTED {
+            ttl::restore(&context.client, &request.submit, jobs, progress).await;
+            if !request.submit.is_ephemeral_server || code == INTERRUPTED {
                 return Ok(code);
             }
             tokio::select! {
                 biased;
                 _ = interrupts.next() => INTERRUPTED,
-                () = webhooks::wait_for_delivery(context, jobs, progress) => code,
+                () = webhooks::wait_for_delivery(&context.client, jobs, progress) => code,
             }
         }
         // Stop on a broken pipe, like other programs in a pipeline.
@@ -221,7 +196,7 @@ async fn follow_jobs(
             FAILED
         }
         Err(failure) => {
-            ttl::restore(context, request, jobs, progress).await;
+            ttl::restore(&context.client, &request.submit, jobs, progress).await;
             report_failure(progress, &failure)
         }
     })

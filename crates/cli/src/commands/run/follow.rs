@@ -10,32 +10,33 @@ use futures::{
     stream::{SelectAll, select_all},
 };
 use piecework_api::{duration::format_human, extensions::DEPENDENCIES_MET_CONDITION};
+use piecework_client::untyped::{
+    ApiClient, Failure,
+    watcher::{Change, follow, list},
+};
 use piecework_explain::{
     startup::is_final_image_error,
     text::{neutralize, quote},
 };
+use piecework_jobs::{
+    fields::{find_program, is_command_job, is_single_command, reads_stdin, uses_host},
+    history::{HistoryClient, identify_record},
+    limits::{CLEANUP_TIMEOUT, LOG_DRAIN_TIMEOUT},
+    output::{line_writer::LogItem, readers::LogReaders},
+    rerun::add_archived_successes,
+    status::{JobOutcome, count_items, determine_outcome, find_startup_problems, format_summary},
+    submit::created::CreatedJob,
+};
 use piecework_logs::Stream as OutputStream;
+use piecework_manifests::error::{COMPLETE, FAILED, REJECTED};
 use serde_json::Value;
 use tokio::time::timeout;
 
-use super::{
-    COMPLETE, FAILED, REJECTED, RunRequest,
-    line_writer::LogItem,
-    logs::LogReaders,
-    outcome::{JobOutcome, count_items, determine_outcome, find_startup_problems, format_summary},
-    progress::Progress,
-    rerun::add_archived_successes,
-    submit::CreatedJob,
-};
+use super::{RunRequest, progress::Progress};
 use crate::{
     Context,
-    client::ApiClient,
     commands::why::explain_job,
-    error::Failure,
-    history::{HistoryClient, identify_record},
-    job::{find_program, is_command_job, is_single_command, reads_stdin, uses_host},
-    limits::{CLEANUP_TIMEOUT, LOG_BATCH_CHUNKS, LOG_DRAIN_TIMEOUT, MAX_STARTUP_NOTICES},
-    watcher::{Change, follow, list},
+    limits::{LOG_BATCH_CHUNKS, MAX_STARTUP_NOTICES},
 };
 
 /// The reason in the status of a command whose program does not exist.
@@ -121,7 +122,12 @@ impl JobFollower {
                 })
                 .collect(),
             changes: select_all(streams),
-            logs: LogReaders::new(context, jobs, request.prefix),
+            logs: LogReaders::new(
+                &context.client,
+                jobs,
+                request.prefix,
+                context.terminal.stdout_is_terminal,
+            ),
             request: request.clone(),
             is_interactive: context.terminal.interactive,
             is_output_incomplete: false,
@@ -382,14 +388,14 @@ impl JobFollower {
         }
         for (kind, message) in find_startup_problems(pod) {
             // The `BlockerMonitor` is about to report it.
-            if self.request.is_ephemeral_server
+            if self.request.submit.is_ephemeral_server
                 && kind.ends_with("/image")
                 && is_final_image_error(&message)
             {
                 continue;
             }
             self.report_once(index, &kind, &message, progress);
-            if kind.ends_with("/image") && !self.request.is_ephemeral_server {
+            if kind.ends_with("/image") && !self.request.submit.is_ephemeral_server {
                 self.report_once(index, "image", IMAGE_HINT, progress);
             }
         }

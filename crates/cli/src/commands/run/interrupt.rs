@@ -14,25 +14,24 @@ use std::{
 use futures::{Stream, StreamExt, future::join};
 use nix::sys::signal::Signal;
 use piecework_api::extensions::STOP_SIGNAL_ANNOTATION;
+use piecework_client::untyped::{
+    Failure, append_query,
+    object::wait_for_deletion,
+    watcher::{Change, follow, list},
+};
+use piecework_jobs::{
+    fields::is_command_job,
+    limits::CLEANUP_TIMEOUT,
+    submit::created::{CreatedJob, delete},
+};
+use piecework_manifests::error::INTERRUPTED;
 use serde_json::json;
 use tokio::time::{sleep, timeout};
 
-use super::{
-    INTERRUPTED,
-    follow::JobFollower,
-    progress::Progress,
-    submit::{CreatedJob, delete},
-};
+use super::{follow::JobFollower, progress::Progress};
 use crate::{
     Context,
-    client::append_query,
-    commands::delete::wait_for_deletion,
-    error::Failure,
-    job::is_command_job,
-    limits::{
-        CLEANUP_TIMEOUT, INTERRUPT_TIMEOUT, INTERRUPTED_OUTPUT_TIMEOUT, MAX_CONCURRENT_DELETES,
-    },
-    watcher::{Change, follow, list},
+    limits::{INTERRUPT_TIMEOUT, INTERRUPTED_OUTPUT_TIMEOUT, MAX_CONCURRENT_DELETES},
 };
 
 /// Deletes `jobs`, printing logs while their Pods terminate, and returns [`INTERRUPTED`].
@@ -139,14 +138,14 @@ async fn delete_jobs_and_wait(
         if let Some(signal) = signal.filter(|_| is_command_job(&job.job)) {
             request_signal(context, job, signal).await;
         }
-        match delete(context, job).await {
+        match delete(&context.client, job).await {
             Ok(()) => {}
             Err(failure) if failure.is_not_found() || failure.code() == 409 => {}
             Err(failure) => return Err(failure),
         }
     }
     for job in jobs {
-        wait_for_deletion(context, &job.object, &job.uid).await?;
+        wait_for_deletion(&context.client, &job.object, &job.uid).await?;
         wait_for_pod_deletion(context, job).await?;
     }
     Ok(())

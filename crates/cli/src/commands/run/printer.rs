@@ -6,10 +6,12 @@
 use std::io;
 
 use indicatif::ProgressBar;
+use piecework_client::untyped::Failure;
+use piecework_jobs::status::ItemCounts;
 use tokio::sync::{mpsc, watch};
 
-use super::bar::{self, ItemCounts};
-use crate::{error::Failure, terminal::Terminal};
+use super::bar;
+use crate::terminal::Terminal;
 
 /// A unit of output for the printer thread.
 pub enum PrinterMessage {

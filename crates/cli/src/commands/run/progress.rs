@@ -1,10 +1,10 @@
 //! Progress reporting for a run: a bar or spinner on a terminal, plain stderr lines otherwise.
 
-use super::{
-    bar::ItemCounts,
-    printer::{Printer, PrinterMessage},
-};
-use crate::{error::Failure, limits::MAX_BUFFERED_OUTPUT_BYTES, terminal::Terminal};
+use piecework_client::untyped::{Failure, Reporter};
+use piecework_jobs::status::ItemCounts;
+
+use super::printer::{Printer, PrinterMessage};
+use crate::{limits::MAX_BUFFERED_OUTPUT_BYTES, terminal::Terminal};
 
 /// Prints progress and logs without blocking. Call [`Self::wait_for_capacity`] before writing bulk
 /// output.
@@ -85,6 +85,11 @@ impl Progress {
     }
 }
 
+impl Reporter for Progress {
+    fn report(&self, message: &str) {
+        self.print_note(message);
+    }
+}
 #[cfg(test)]
 mod tests {
     use std::io;

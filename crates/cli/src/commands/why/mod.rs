@@ -1,16 +1,14 @@
 //! The `why` command: explains a waiting or failed Job.
 
-pub mod snapshot;
-
 use clap::Args;
+use piecework_client::untyped::Failure;
 use piecework_explain::Explanation;
+use piecework_jobs::{history::parse_job, snapshot};
+use piecework_manifests::json::format_pretty;
 use serde_json::json;
 
 use super::select::resolve_namespace;
-use crate::{
-    Context, ServerFlags, error::Failure, history::parse_job, options::Scope,
-    output::json::format_pretty,
-};
+use crate::{Context, ServerFlags, options::Scope};
 
 /// Options for `why`.
 #[derive(Debug, Clone, Args)]
@@ -60,7 +58,7 @@ pub async fn explain_job(
     name: &str,
     arguments: &[String],
 ) -> Result<Explanation, Failure> {
-    let mut snapshot = snapshot::gather(context, namespace, name).await?;
+    let mut snapshot = snapshot::gather(&context.client, &*context.clock, namespace, name).await?;
     snapshot.command_arguments = arguments.to_vec();
     Ok(piecework_explain::explain(&snapshot))
 }

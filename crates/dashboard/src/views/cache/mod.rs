@@ -11,9 +11,9 @@ use std::{
 
 use http::StatusCode;
 use k8s_openapi::api::batch::v1::CronJob;
-use piecework_cli::{ApiClient, batch::decode};
-use piecework_client::path::escape;
+use piecework_client::{path::escape, untyped::ApiClient};
 use piecework_explain::queue::QueueView;
+use piecework_jobs::batch::decode;
 
 use self::{records::RecordCache, throttle::Throttle, watch::WatchCache};
 use super::{

@@ -5,7 +5,8 @@
 use std::{collections::HashSet, sync::Arc};
 
 use futures::TryStreamExt;
-use piecework_cli::{ApiClient, history::HistoryClient, limits::LIST_PAGE_SIZE};
+use piecework_client::untyped::{ApiClient, limits::LIST_PAGE_SIZE};
+use piecework_jobs::history::HistoryClient;
 
 use super::throttle::Throttle;
 use crate::{
@@ -37,7 +38,7 @@ impl RecordCache {
         warnings: &mut Warnings,
     ) {
         for limit in [LIST_PAGE_SIZE, MAX_RECORDS] {
-            let read = read_records(gateway.context().client, namespace.map(str::to_owned), limit);
+            let read = read_records(gateway.api(), namespace.map(str::to_owned), limit);
             let records = match self.0.start(format!("{namespace:?}/{limit}"), read).wait().await {
                 Ok(records) => records,
                 Err(error) => return warnings.add_failure("the history", &error),

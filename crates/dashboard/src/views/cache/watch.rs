@@ -10,9 +10,8 @@ use std::{
 };
 
 use futures::StreamExt;
-use piecework_cli::{
-    ApiClient, Failure,
-    client::{JSON, WatchEvent, append_query},
+use piecework_client::untyped::{
+    ApiClient, Failure, JSON, WatchEvent, append_query,
     limits::{LIST_PAGE_SIZE, RECONNECT_DELAY},
 };
 use serde_json::Value;

@@ -12,6 +12,15 @@ use futures::{
 };
 use http::{Request, StatusCode, header};
 use hyper_util::rt::TokioIo;
+use piecework_client::untyped::{
+    ApiClient, Failure,
+    watcher::{Change, follow},
+};
+use piecework_jobs::{
+    fields::{has_terminal, reads_stdin},
+    limits::CLEANUP_TIMEOUT,
+    submit::created::CreatedJob,
+};
 use piecework_streaming::{
     CommandClient, ExitError, Outgoing, StreamOptions,
     negotiation::{SPDY, SPDY_COMMAND, STREAM_PROTOCOL_VERSION},
@@ -23,16 +32,8 @@ use self::{
     source::{CHUNK_BYTES, InputSource},
     terminal::RawMode,
 };
-use super::{RunRequest, submit::CreatedJob};
-use crate::{
-    Context,
-    client::ApiClient,
-    error::Failure,
-    job::{has_terminal, reads_stdin},
-    limits::CLEANUP_TIMEOUT,
-    terminal::Terminal,
-    watcher::{Change, follow},
-};
+use super::RunRequest;
+use crate::{Context, terminal::Terminal};
 
 /// See "Canonical and noncanonical mode" in termios(3).
 const MAX_TERMINAL_LINE_BYTES: usize = 4095;

@@ -3,13 +3,14 @@
 use std::io;
 
 use bytes::Bytes;
+use piecework_client::untyped::Failure;
 use rustix::{
     event::{PollFd, PollFlags, poll},
     io::Errno,
 };
 use tokio::sync::mpsc;
 
-use crate::{error::Failure, limits::MAX_REPLAYED_INPUT_BYTES};
+use crate::limits::MAX_REPLAYED_INPUT_BYTES;
 
 /// The capacity of a pipe.
 pub const CHUNK_BYTES: usize = 64 << 10;

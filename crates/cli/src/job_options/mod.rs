@@ -1,0 +1,279 @@
+//! The command-line options that describe a Job.
+
+#[cfg(test)]
+mod tests;
+
+use std::{os::unix::fs::FileTypeExt, path::PathBuf, time::Duration};
+
+use clap::Args;
+use piecework_api::{
+    items::{ItemIndexes, batch::BatchSize},
+    names,
+    quantity::Quantity,
+};
+use piecework_images::reference::Reference;
+use piecework_jobs::{
+    build::{
+        gpus::GpuRequest,
+        spec::{CommandSpec, ExecutionSpec, Mount, PolicySpec, parse_container_path, parse_memory},
+    },
+    history::parse_job,
+};
+
+use crate::options::parse_duration;
+
+/// A Job that runs one command, once or for each item.
+#[derive(Debug, Clone, Default, PartialEq, Args)]
+#[command(next_help_heading = "Job")]
+pub struct CommandOptions {
+    /// The program and its arguments. No shell is involved [default: the image's command].
+    #[arg(last = true, value_name = "COMMAND", help_heading = None::<&str>)]
+    pub command: Vec<String>,
+    /// Name of the Job [default: the program's name and a random suffix].
+    #[arg(long, value_parser = parse_name)]
+    pub name: Option<String>,
+    /// Container image to run the command in. Only files in --here and --mount are kept.
+    #[arg(long, conflicts_with = "host", value_parser = check_image)]
+    pub image: Option<String>,
+    /// Run on this machine as your shell would: with your user, directory, variables and files.
+    #[arg(long)]
+    pub host: bool,
+    /// Run once for each index, such as 0-99, 1,5,9 or 0-100:10.
+    #[arg(long, value_name = "RANGE", conflicts_with = "each_line")]
+    pub array: Option<ItemIndexes>,
+    /// Run once for each non-empty line of this file, or of standard input for -.
+    #[arg(long, value_name = "FILE")]
+    pub each_line: Option<String>,
+    /// With --image, work in the current directory; files written there belong to you.
+    #[arg(long, conflicts_with = "workdir")]
+    pub here: bool,
+    /// Mount a file or directory of the host; may be repeated.
+    #[arg(long, value_name = "SRC:DST[:ro]", value_parser = parse_mount)]
+    pub mount: Vec<Mount>,
+    /// Working directory of the command.
+    #[arg(long, value_name = "DIR")]
+    pub workdir: Option<String>,
+    /// Pass on what you type. Piped input reaches a single item without this option.
+    #[arg(short, long)]
+    pub interactive: bool,
+    /// Give the command a terminal; implies --interactive.
+    #[arg(short, long)]
+    pub tty: bool,
+    #[command(flatten)]
+    pub execution: ExecutionOptions,
+    #[command(flatten)]
+    pub policies: PolicyOptions,
+}
+
+/// The settings that `rerun` can change.
+#[derive(Debug, Clone, Default, PartialEq, Args)]
+#[command(next_help_heading = "Execution")]
+pub struct ExecutionOptions {
+    /// Items to run at once [default for a new Job: the number of CPUs].
+    #[arg(short = 'j', long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
+    pub parallelism: Option<u32>,
+    /// Run up to N items one after the other in each container, which they share; auto chooses N
+    /// from their durations.
+    #[arg(long, value_name = "N|auto", conflicts_with = "max_memory")]
+    pub batch: Option<BatchSize>,
+    /// CPUs for each item, such as 2 or 0.5.
+    #[arg(long, value_name = "N", value_parser = parse_cpus)]
+    pub cpus: Option<String>,
+    /// GPUs for each item, such as 1 or amd.com/gpu=2 [default kind: the one that the nodes have].
+    #[arg(long, value_name = "[KIND=]N")]
+    pub gpus: Option<GpuRequest>,
+    /// Memory for each item, such as 512Mi or 8Gi.
+    #[arg(long, value_name = "SIZE", value_parser = parse_memory)]
+    pub memory: Option<String>,
+    /// Retry an item that runs out of memory with twice as much, up to this size.
+    #[arg(long, value_name = "SIZE", value_parser = parse_memory)]
+    pub max_memory: Option<String>,
+    /// Times to retry a failed item [default for a new Job: 0].
+    #[arg(long, value_name = "N")]
+    pub retries: Option<u16>,
+    /// Stop an attempt that runs longer than this, such as 30s or 2h.
+    #[arg(long, value_name = "DURATION", value_parser = parse_timeout)]
+    pub timeout: Option<Duration>,
+    /// Time to exit after a timeout or Ctrl-C, and for background processes to finish after the
+    /// command [default for a new Job: 10s].
+    #[arg(long, value_name = "DURATION", value_parser = parse_grace_period)]
+    pub grace_period: Option<Duration>,
+    /// Set an environment variable, or pass on your own with just NAME; may be repeated.
+    #[arg(short, long, value_name = "NAME[=VALUE]", value_parser = parse_variable)]
+    pub env: Vec<(String, String)>,
+}
+
+/// Options that each set one `piecework.dev/` annotation.
+#[derive(Debug, Clone, Default, PartialEq, Args)]
+#[command(next_help_heading = "Policies")]
+pub struct PolicyOptions {
+    /// Start after these Jobs have succeeded.
+    #[arg(long, value_name = "JOB", value_delimiter = ',', value_parser = parse_name)]
+    pub after: Vec<String>,
+    /// Start after these Jobs have failed.
+    #[arg(long, value_name = "JOB", value_delimiter = ',', value_parser = parse_name)]
+    pub after_failure: Vec<String>,
+    /// Start after these Jobs have finished either way.
+    #[arg(long, value_name = "JOB", value_delimiter = ',', value_parser = parse_name)]
+    pub after_any: Vec<String>,
+    /// Fail the Job if its Pods stay pending for this long.
+    #[arg(long, value_name = "DURATION", value_parser = check_duration)]
+    pub start_deadline: Option<String>,
+    /// Fail the Job if it runs for this long, not counting time in the queue.
+    #[arg(long, value_name = "DURATION", value_parser = check_duration)]
+    pub run_deadline: Option<String>,
+    /// Delete the Job this long after it succeeds; its history stays.
+    #[arg(long, value_name = "DURATION", value_parser = check_duration)]
+    pub ttl_after_success: Option<String>,
+    /// Delete the Job this long after it fails; its history stays.
+    #[arg(long, value_name = "DURATION", value_parser = check_duration)]
+    pub ttl_after_failure: Option<String>,
+    /// Send a POST request to this URL when the Job finishes; the server must allow it.
+    #[arg(long, value_name = "URL")]
+    pub webhook: Option<String>,
+    /// Sign the webhook with the key in this Secret.
+    #[arg(long, value_name = "SECRET", requires = "webhook")]
+    pub webhook_secret: Option<String>,
+}
+
+impl PolicyOptions {
+    /// Returns a given flag that a temporary server cannot honour, because it has no other objects
+    /// and exits with this Job.
+    pub fn find_server_only_flag(&self) -> Option<&'static str> {
+        [
+            ("--after", !self.after.is_empty()),
+            ("--after-failure", !self.after_failure.is_empty()),
+            ("--after-any", !self.after_any.is_empty()),
+            ("--ttl-after-success", self.ttl_after_success.is_some()),
+            ("--ttl-after-failure", self.ttl_after_failure.is_some()),
+            ("--webhook-secret", self.webhook_secret.is_some()),
+        ]
+        .into_iter()
+        .find_map(|(flag, is_given)| is_given.then_some(flag))
+    }
+}
+
+fn parse_name(text: &str) -> Result<String, String> {
+    let name = parse_job(text)?;
+    if name.len() > names::MAX_LABEL_BYTES || !names::validate_dns_subdomain(&name).is_empty() {
+        return Err("use at most 63 lowercase letters, digits and hyphens, such as my-job".into());
+    }
+    Ok(name)
+}
+
+fn check_image(text: &str) -> Result<String, String> {
+    Reference::parse(text).map(|_| text.to_owned()).map_err(|error| error.to_string())
+}
+
+fn parse_mount(text: &str) -> Result<Mount, String> {
+    let (source, destination, is_read_only) = match text.split(':').collect::<Vec<_>>()[..] {
+        [source, destination] | [source, destination, "rw"] => (source, destination, false),
+        [source, destination, "ro"] => (source, destination, true),
+        _ => return Err("expected SRC:DST or SRC:DST:ro, such as ./data:/data:ro".into()),
+    };
+    let path = match PathBuf::from(source).canonicalize() {
+        Ok(path) => path,
+        // It may exist only on the nodes.
+        Err(_) if source.starts_with('/') => source.into(),
+        Err(error) => return Err(format!("cannot mount {source}: {error}; create it first")),
+    };
+    let kind = match path.metadata().map(|found| found.file_type()) {
+        Ok(kind) if kind.is_file() => "File",
+        Ok(kind) if kind.is_socket() => "Socket",
+        Ok(kind) if kind.is_char_device() => "CharDevice",
+        Ok(kind) if kind.is_block_device() => "BlockDevice",
+        // Kubernetes has no type for it.
+        Ok(kind) if kind.is_fifo() => "",
+        _ => "Directory",
+    };
+    let source = path.to_str().ok_or("the path is not valid UTF-8; rename it")?.to_owned();
+    Ok(Mount { source, kind, destination: parse_container_path(destination)?, is_read_only })
+}
+
+fn parse_cpus(text: &str) -> Result<String, String> {
+    match Quantity::parse(text) {
+        Ok(cpus) if cpus.milli() > 0 => Ok(text.to_owned()),
+        _ => Err("expected a number above zero, such as 2 or 0.5".into()),
+    }
+}
+
+fn parse_timeout(text: &str) -> Result<Duration, String> {
+    parse_duration(text)
+        .ok()
+        .filter(|timeout| !timeout.is_zero() && timeout.subsec_nanos() == 0)
+        .ok_or_else(|| "expected whole seconds with a unit, such as 30s, 5m or 1h30m".into())
+}
+
+fn parse_grace_period(text: &str) -> Result<Duration, String> {
+    // kubectl's option of this name takes plain seconds.
+    (text.parse().map(Duration::from_secs).ok().or_else(|| parse_duration(text).ok()))
+        .filter(|period| period.subsec_nanos() == 0)
+        .ok_or_else(|| "expected whole seconds, such as 30s or 5m".into())
+}
+
+fn check_duration(text: &str) -> Result<String, String> {
+    parse_duration(text).map(|_| text.to_owned()).map_err(|error| error.to_string())
+}
+
+fn parse_variable(text: &str) -> Result<(String, String), String> {
+    match text.split_once('=') {
+        Some(("", _)) => Err("expected NAME=VALUE".into()),
+        Some((name, value)) => Ok((name.to_owned(), value.to_owned())),
+        None => std::env::var(text)
+            .map(|value| (text.to_owned(), value))
+            .map_err(|error| format!("{error}; export it, or use {text}=VALUE")),
+    }
+}
+
+impl From<CommandOptions> for CommandSpec {
+    fn from(options: CommandOptions) -> Self {
+        Self {
+            command: options.command,
+            name: options.name,
+            image: options.image,
+            host: options.host,
+            array: options.array,
+            each_line: options.each_line,
+            here: options.here,
+            mount: options.mount,
+            workdir: options.workdir,
+            interactive: options.interactive,
+            tty: options.tty,
+            execution: options.execution.into(),
+            policies: options.policies.into(),
+        }
+    }
+}
+
+impl From<ExecutionOptions> for ExecutionSpec {
+    fn from(options: ExecutionOptions) -> Self {
+        Self {
+            parallelism: options.parallelism,
+            batch: options.batch,
+            cpus: options.cpus,
+            gpus: options.gpus,
+            memory: options.memory,
+            max_memory: options.max_memory,
+            retries: options.retries,
+            timeout: options.timeout,
+            grace_period: options.grace_period,
+            env: options.env,
+        }
+    }
+}
+
+impl From<PolicyOptions> for PolicySpec {
+    fn from(options: PolicyOptions) -> Self {
+        Self {
+            after: options.after,
+            after_failure: options.after_failure,
+            after_any: options.after_any,
+            start_deadline: options.start_deadline,
+            run_deadline: options.run_deadline,
+            ttl_after_success: options.ttl_after_success,
+            ttl_after_failure: options.ttl_after_failure,
+            webhook: options.webhook,
+            webhook_secret: options.webhook_secret,
+        }
+    }
+}

@@ -1,0 +1,300 @@
+//! An untyped API client for requests, watches and log streams.
+//!
+//! Objects are plain JSON values, and server warnings are passed to a reporter. Callers handle
+//! retries.
+
+use std::{
+    collections::BTreeSet,
+    sync::{Arc, Mutex, PoisonError},
+};
+
+use futures::{AsyncBufRead, Stream, StreamExt};
+use http::{Method, Request};
+use http_body_util::BodyExt;
+use kube::client::Body;
+use serde::de::DeserializeOwned;
+use serde_json::Value;
+
+use super::{Failure, Reporter};
+use crate::path::escape;
+
+/// The JSON media type.
+pub const JSON: &str = "application/json";
+/// An `Accept` value that requests a Table and falls back to plain JSON.
+pub const TABLE: &str = "application/json;as=Table;v=v1;g=meta.k8s.io,application/json";
+/// The media type of a JSON merge patch (RFC 7396).
+pub const MERGE_PATCH: &str = "application/merge-patch+json";
+
+/// A watch event.
+#[derive(Debug, Clone)]
+pub enum WatchEvent {
+    Added(Value),
+    Modified(Value),
+    Deleted(Value),
+    /// Carries only a resource version.
+    Bookmark(Value),
+}
+
+/// A handle to the API server. Cheap to clone.
+#[derive(Clone)]
+pub struct ApiClient {
+    client: kube::Client,
+    reporter: Arc<dyn Reporter + Send + Sync>,
+    reported_warnings: Arc<Mutex<BTreeSet<String>>>,
+}
+
+impl ApiClient {
+    /// Wraps `client`. Server warnings are passed to `reporter`.
+    pub fn new(client: kube::Client, reporter: impl Reporter + Send + Sync + 'static) -> Self {
+        Self { client, reporter: Arc::new(reporter), reported_warnings: Arc::default() }
+    }
+
+    /// Returns the destination of notes and warnings.
+    pub fn reporter(&self) -> &dyn Reporter {
+        &*self.reporter
+    }
+
+    /// Passes a note or warning to this client's reporter.
+    pub fn report(&self, message: &str) {
+        self.reporter.report(message);
+    }
+
+    /// Returns the namespace of the kubeconfig context.
+    pub fn default_namespace(&self) -> &str {
+        self.client.default_namespace()
+    }
+
+    /// Returns the distinct warnings that the server has sent to this client and its clones.
+    pub fn warnings(&self) -> Vec<String> {
+        let warnings = self.reported_warnings.lock().unwrap_or_else(PoisonError::into_inner);
+        warnings.iter().cloned().collect()
+    }
+
+    /// Sends a GET request.
+    ///
+    /// # Errors
+    ///
+    /// Fails on a connection error, an error Status or a non-JSON response.
+    pub async fn get(&self, path: &str) -> Result<Value, Failure> {
+        self.send(Method::GET, path, JSON, None).await
+    }
+
+    /// Like [`Self::get`], but decodes the response directly into `T`.
+    ///
+    /// # Errors
+    ///
+    /// See [`Self::get`].
+    pub async fn get_typed<T: DeserializeOwned>(&self, path: &str) -> Result<T, Failure> {
+        self.send(Method::GET, path, JSON, None).await
+    }
+
+    /// Sends a GET request with a custom `Accept` header.
+    ///
+    /// # Errors
+    ///
+    /// See [`Self::get`].
+    pub async fn get_as(&self, path: &str, accept: &str) -> Result<Value, Failure> {
+        self.send(Method::GET, path, accept, None).await
+    }
+
+    /// Sends a POST request.
+    ///
+    /// # Errors
+    ///
+    /// See [`Self::get`].
+    pub async fn post(&self, path: &str, body: &Value) -> Result<Value, Failure> {
+        self.send(Method::POST, path, JSON, Some((JSON, body))).await
+    }
+
+    /// Sends a DELETE request with a `DeleteOptions` body.
+    ///
+    /// # Errors
+    ///
+    /// See [`Self::get`].
+    pub async fn delete(&self, path: &str, options: &Value) -> Result<Value, Failure> {
+        self.send(Method::DELETE, path, JSON, Some((JSON, options))).await
+    }
+
+    /// Sends a JSON merge patch.
+    ///
+    /// # Errors
+    ///
+    /// See [`Self::get`].
+    pub async fn merge_patch(&self, path: &str, patch: &Value) -> Result<Value, Failure> {
+        self.send(Method::PATCH, path, JSON, Some((MERGE_PATCH, patch))).await
+    }
+
+    async fn send<T: DeserializeOwned>(
+        &self,
+        method: Method,
+        path: &str,
+        accept: &str,
+        body: Option<(&str, &Value)>,
+    ) -> Result<T, Failure> {
+        let request = build_request(method, path, accept, body)?;
+        let response = self.client.send(request).await?;
+        for warning in response.headers().get_all("warning") {
+            self.warn(warning.to_str().unwrap_or_default());
+        }
+        let status = response.status();
+        let bytes = response.into_body().collect().await?.to_bytes();
+        if status.is_success()
+            && let Ok(response) = serde_json::from_slice(&bytes)
+        {
+            return Ok(response);
+        }
+        match serde_json::from_slice::<Value>(&bytes) {
+            Ok(value) if value["kind"] == "Status" => Err(Failure::Status(value)),
+            _ => {
+                let text = String::from_utf8_lossy(&bytes);
+                let first_line = text.lines().next().unwrap_or_default();
+                Err(Failure::Connection(format!(
+                    "unexpected response from {path} ({status}): {first_line}"
+                )))
+            }
+        }
+    }
+
+    /// Reports a `Warning` header, once per distinct message.
+    fn warn(&self, header: &str) {
+        let Some(text) = parse_warning(header) else { return };
+        if self
+            .reported_warnings
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .insert(text.clone())
+        {
+            self.report(&format!("Warning: {text}"));
+        }
+    }
+
+    /// Opens a watch. `path` must include the query. An `ERROR` event ends the stream with its
+    /// Status.
+    ///
+    /// # Errors
+    ///
+    /// Fails if `path` is invalid or the request cannot be sent.
+    pub async fn watch(
+        &self,
+        path: &str,
+        accept: &str,
+    ) -> Result<impl Stream<Item = Result<WatchEvent, Failure>> + Send + Unpin + use<>, Failure>
+    {
+        let request = build_raw_request(Method::GET, path, accept, None)?;
+        let events = self.client.request_events::<Value>(request).await?;
+        Ok(Box::pin(events.map(|event: kube::Result<kube::core::WatchEvent<Value>>| {
+            match event.map_err(Failure::from)? {
+                kube::core::WatchEvent::Added(object) => Ok(WatchEvent::Added(object)),
+                kube::core::WatchEvent::Modified(object) => Ok(WatchEvent::Modified(object)),
+                kube::core::WatchEvent::Deleted(object) => Ok(WatchEvent::Deleted(object)),
+                kube::core::WatchEvent::Bookmark(bookmark) => {
+                    Ok(WatchEvent::Bookmark(serde_json::json!({
+                        "metadata": {"resourceVersion": bookmark.metadata.resource_version},
+                    })))
+                }
+                kube::core::WatchEvent::Error(status) => {
+                    Err(Failure::Status(serde_json::to_value(status).unwrap_or_default()))
+                }
+            }
+        })))
+    }
+
+    /// Opens a raw byte stream, such as a Pod log.
+    ///
+    /// # Errors
+    ///
+    /// Fails on a connection error or an error Status.
+    pub async fn open_stream(
+        &self,
+        path: &str,
+    ) -> Result<impl AsyncBufRead + Send + Unpin + use<>, Failure> {
+        let request = build_raw_request(Method::GET, path, "*/*", None)?;
+        Ok(Box::pin(self.client.request_stream(request).await?))
+    }
+}
+
+/// Extracts the message from a header of the form `299 - "message"`.
+fn parse_warning(header: &str) -> Option<String> {
+    let text = header.splitn(3, ' ').nth(2)?.trim();
+    // Strip only the outer quotes. Any others are part of the message.
+    let text = text.strip_prefix('"').unwrap_or(text);
+    let text = text.strip_suffix('"').unwrap_or(text);
+    Some(text.replace("\\\"", "\"").replace("\\\\", "\\"))
+}
+
+fn build_raw_request(
+    method: Method,
+    path: &str,
+    accept: &str,
+    body: Option<(&str, &Value)>,
+) -> Result<Request<Vec<u8>>, Failure> {
+    let mut request =
+        Request::builder().method(method).uri(path).header(http::header::ACCEPT, accept);
+    let bytes = match body {
+        Some((media_type, value)) => {
+            request = request.header(http::header::CONTENT_TYPE, media_type);
+            serde_json::to_vec(value)
+                .map_err(|e| Failure::usage(format!("failed to serialize the request body: {e}")))?
+        }
+        None => Vec::new(),
+    };
+    request.body(bytes).map_err(|e| Failure::usage(format!("invalid request path {path:?}: {e}")))
+}
+
+fn build_request(
+    method: Method,
+    path: &str,
+    accept: &str,
+    body: Option<(&str, &Value)>,
+) -> Result<Request<Body>, Failure> {
+    Ok(build_raw_request(method, path, accept, body)?.map(Body::from))
+}
+
+/// Appends query parameters to `path`, omitting those with an empty value.
+pub fn append_query(path: &str, query: &[(&str, &str)]) -> String {
+    let mut out = path.to_string();
+    for (name, value) in query.iter().filter(|(_, value)| !value.is_empty()) {
+        out.push(if out.contains('?') { '&' } else { '?' });
+        out.push_str(name);
+        out.push('=');
+        out.push_str(&escape(value));
+    }
+    out
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn appends_query_parameters() {
+        for (path, query, expected) in [
+            ("/a", vec![], "/a"),
+            ("/a", vec![("x", ""), ("y", "1")], "/a?y=1"),
+            (
+                "/a?b=c",
+                vec![("labelSelector", "a in (b,c)")],
+                "/a?b=c&labelSelector=a%20in%20%28b%2Cc%29",
+            ),
+            (
+                "/a",
+                vec![("f", "metadata.name=pi"), ("w", "true")],
+                "/a?f=metadata.name%3Dpi&w=true",
+            ),
+        ] {
+            assert_eq!(append_query(path, &query), expected);
+        }
+    }
+
+    #[test]
+    fn parses_warning_headers() {
+        for (header, expected) in [
+            (r#"299 - "it is deprecated""#, Some("it is deprecated")),
+            (r#"299 - "unknown field \"spec.x\"""#, Some(r#"unknown field "spec.x""#)),
+            (r#"299 - "\"a\" ends with \\""#, Some(r#""a" ends with \"#)),
+            ("299", None),
+        ] {
+            assert_eq!(parse_warning(header).as_deref(), expected, "{header}");
+        }
+    }
+}

@@ -1,0 +1,153 @@
+//! The error type of the client commands, formatted like kubectl's errors.
+
+use piecework_telemetry::format_error_chain;
+use serde_json::Value;
+
+/// A failed command.
+#[derive(Debug, thiserror::Error)]
+pub enum Failure {
+    /// The server returned an error `Status`.
+    #[error("Error from server ({}): {}", reason(.0), message(.0))]
+    Status(Value),
+    /// The server is unreachable or sent an invalid response.
+    #[error("Unable to connect to the server: {0}")]
+    Connection(String),
+    /// Invalid input or another client-side error.
+    #[error("error: {0}")]
+    Usage(String),
+    /// Bad input that exits with code 2 even from a kubectl-style command.
+    #[error("error: {0}")]
+    Rejected(String),
+    /// Multiple failures, printed one per line.
+    #[error("{}", .0.iter().map(ToString::to_string).collect::<Vec<_>>().join("\n"))]
+    Multiple(Vec<Failure>),
+    /// The reader of stdout closed the pipe.
+    #[error("the output was closed")]
+    ClosedPipe,
+    /// The terminal hung up.
+    #[error("the terminal was closed")]
+    ClosedTerminal,
+}
+
+fn reason(status: &Value) -> &str {
+    match status["reason"].as_str() {
+        Some(reason) if !reason.is_empty() => reason,
+        _ => "Unknown",
+    }
+}
+
+fn message(status: &Value) -> &str {
+    status["message"].as_str().unwrap_or("the server gave no reason")
+}
+
+impl Failure {
+    /// Creates a [`Failure::Usage`].
+    pub fn usage(message: impl Into<String>) -> Self {
+        Self::Usage(message.into())
+    }
+
+    /// Combines failures into one result.
+    ///
+    /// # Errors
+    ///
+    /// Fails unless `failures` is empty.
+    pub fn combine(mut failures: Vec<Failure>) -> Result<(), Failure> {
+        match failures.len() {
+            0 => Ok(()),
+            1 => Err(failures.remove(0)),
+            _ => Err(Failure::Multiple(failures)),
+        }
+    }
+
+    /// Returns the HTTP code of a Status, or 0 for other failures.
+    pub fn code(&self) -> u64 {
+        match self {
+            Self::Status(status) => status["code"].as_u64().unwrap_or(0),
+            _ => 0,
+        }
+    }
+
+    /// Returns `true` for connection errors, server errors, throttling and expired resource
+    /// versions.
+    pub fn is_retryable(&self) -> bool {
+        matches!(self, Failure::Connection(_)) || matches!(self.code(), 410 | 429 | 500..)
+    }
+
+    /// Returns `true` for a 404 Status.
+    pub fn is_not_found(&self) -> bool {
+        self.code() == 404
+    }
+
+    /// Returns `true` for a Status with this reason, such as `AlreadyExists`.
+    pub fn has_reason(&self, reason: &str) -> bool {
+        matches!(self, Self::Status(status) if status["reason"] == reason)
+    }
+
+    /// Returns the causes of a Status as `field: message`.
+    pub fn causes(&self) -> Vec<String> {
+        let Self::Status(status) = self else { return vec![] };
+        status["details"]["causes"]
+            .as_array()
+            .into_iter()
+            .flatten()
+            .map(|cause| {
+                match (
+                    cause["field"].as_str().unwrap_or(""),
+                    cause["message"].as_str().unwrap_or(""),
+                ) {
+                    ("", message) => message.to_string(),
+                    (field, message) => format!("{field}: {message}"),
+                }
+            })
+            .collect()
+    }
+}
+
+/// Keeps an API error's Status, and treats all other errors as connection failures.
+impl From<kube::Error> for Failure {
+    fn from(error: kube::Error) -> Self {
+        if let kube::Error::Api(status) = &error {
+            return Self::Status(serde_json::to_value(status).unwrap_or_default());
+        }
+        Self::Connection(format_error_chain(&error))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn formats_messages() {
+        let status = |value: Value| Failure::Status(value);
+        for (failure, expected) in [
+            (
+                status(json!({
+                    "reason": "NotFound",
+                    "message": "jobs.batch \"pi\" not found",
+                    "code": 404,
+                })),
+                "Error from server (NotFound): jobs.batch \"pi\" not found",
+            ),
+            (status(json!({})), "Error from server (Unknown): the server gave no reason"),
+            (Failure::usage("x"), "error: x"),
+            (
+                Failure::Multiple(vec![Failure::usage("a"), Failure::usage("b")]),
+                "error: a\nerror: b",
+            ),
+        ] {
+            assert_eq!(failure.to_string(), expected);
+        }
+        let invalid = status(json!({
+            "details": {
+                "causes": [
+                    {"field": "spec.parallelism", "message": "Invalid value: -1"},
+                    {"message": "m"}
+                ],
+            },
+        }));
+        assert_eq!(invalid.causes(), ["spec.parallelism: Invalid value: -1", "m"]);
+    }
+}

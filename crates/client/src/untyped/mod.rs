@@ -1,0 +1,13 @@
+//! Requests, discovery and list-and-watch for objects of any kind, as JSON values.
+
+mod client;
+pub mod discovery;
+mod error;
+pub mod limits;
+pub mod object;
+mod reporter;
+pub mod watcher;
+
+pub use client::{ApiClient, JSON, MERGE_PATCH, TABLE, WatchEvent, append_query};
+pub use error::Failure;
+pub use reporter::{Reporter, Silent};

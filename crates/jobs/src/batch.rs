@@ -1,0 +1,113 @@
+//! Paths and typed requests for Jobs and CronJobs, which need no discovery.
+
+use std::sync::Arc;
+
+use k8s_openapi::api::batch::v1::Job;
+use kube::ResourceExt;
+use piecework_api::history::JobOutcome;
+use piecework_client::{
+    path::escape,
+    untyped::{ApiClient, Failure, watcher::list},
+};
+use piecework_codec::Codec;
+use piecework_reconcile::job::conditions::is_finished;
+use serde_json::{Value, json};
+
+/// Returns the path of a namespace's Jobs.
+pub fn jobs_path(namespace: &str) -> String {
+    format!("/apis/batch/v1/namespaces/{}/jobs", escape(namespace))
+}
+
+/// Returns the path of a Job.
+pub fn job_path(namespace: &str, name: &str) -> String {
+    format!("{}/{}", jobs_path(namespace), escape(name))
+}
+
+/// Returns the path of a CronJob.
+pub fn cron_job_path(namespace: &str, name: &str) -> String {
+    format!("/apis/batch/v1/namespaces/{}/cronjobs/{}", escape(namespace), escape(name))
+}
+
+/// Returns the name in a `CRONJOB` argument: `NAME` or `cronjob/NAME`.
+///
+/// # Errors
+///
+/// Returns a message if the argument names another type or is malformed.
+pub fn parse_cron_job(argument: &str) -> Result<String, String> {
+    let (kind, name) = argument.split_once('/').unwrap_or(("cronjob", argument));
+    let kind = kind.to_ascii_lowercase();
+    let is_cron_job = matches!(kind.trim_end_matches(".batch"), "cronjob" | "cronjobs" | "cj");
+    if !is_cron_job || !piecework_api::names::validate_dns_subdomain(name).is_empty() {
+        return Err("expected NAME or cronjob/NAME".into());
+    }
+    Ok(name.to_owned())
+}
+
+/// Fetches a Job.
+///
+/// # Errors
+///
+/// Fails if the request fails.
+pub async fn get_job(client: &ApiClient, namespace: &str, name: &str) -> Result<Job, Failure> {
+    decode(&client.get(&job_path(namespace, name)).await?)
+}
+
+/// Merges `spec` into the spec of an unfinished Job.
+///
+/// # Errors
+///
+/// Fails if the Job has finished or was recreated, or if the request fails.
+pub async fn patch_job_spec(client: &ApiClient, job: &Job, spec: Value) -> Result<(), Failure> {
+    let name = job.name_any();
+    if is_finished(job) {
+        return Err(Failure::usage(format!(
+            "job/{name} has already finished; `piecework rerun` runs it again"
+        )));
+    }
+    let path = job_path(&job.namespace().unwrap_or_default(), &name);
+    let patch = json!({"metadata": {"uid": job.metadata.uid}, "spec": spec});
+    client.merge_patch(&path, &patch).await.map(drop)
+}
+
+/// Deletes a Job, and its Pods in the background.
+///
+/// # Errors
+///
+/// Fails if the Job is gone or was recreated, or if the request fails.
+pub async fn delete_job(client: &ApiClient, job: &Job) -> Result<(), Failure> {
+    let options =
+        json!({"propagationPolicy": "Background", "preconditions": {"uid": job.metadata.uid}});
+    let path = job_path(&job.namespace().unwrap_or_default(), &job.name_any());
+    client.delete(&path, &options).await.map(drop)
+}
+
+/// Converts a response to its Kubernetes type.
+///
+/// # Errors
+///
+/// Fails if it does not match the type.
+pub fn decode<T: Codec>(object: &Value) -> Result<T, Failure> {
+    piecework_codec::from_value(object)
+        .map_err(|error| Failure::usage(format!("the server sent an invalid object: {error}")))
+}
+
+/// Returns `Complete` or `Failed` with that condition, or `None` if the Job has not finished.
+pub fn find_outcome(job: &Value) -> Option<(JobOutcome, &Value)> {
+    let conditions = job["status"]["conditions"].as_array()?.iter();
+    conditions.filter(|condition| condition["status"] == "True").find_map(|condition| {
+        match condition["type"].as_str()? {
+            "Complete" => Some((JobOutcome::Complete, condition)),
+            "Failed" => Some((JobOutcome::Failed, condition)),
+            _ => None,
+        }
+    })
+}
+
+/// Fetches and decodes all pages of a list.
+///
+/// # Errors
+///
+/// Fails if a request fails or an item does not match the type.
+pub async fn list_typed<T: Codec>(client: &ApiClient, path: &str) -> Result<Vec<Arc<T>>, Failure> {
+    list(client, path).await?.0.iter().map(|item| decode(item).map(Arc::new)).collect()
+}

@@ -1,0 +1,134 @@
+//! Connects a `--host` Job to its caller's programs and environment.
+//!
+//! The environment travels in a Secret, which history does not record and `--dry-run` omits.
+
+use std::{
+    ffi::{OsStr, OsString},
+    fs::File,
+    io::{BufRead, BufReader, Read},
+    os::unix::ffi::OsStrExt,
+    path::Path,
+};
+
+use base64::prelude::{BASE64_STANDARD, Engine};
+use piecework_api::{
+    extensions::{DependencyKind, PROGRAM_ANNOTATION},
+    host_process::{CALLER_VARIABLE, LIMITS_KEY, VARIABLES_KEY},
+};
+use piecework_client::untyped::Failure;
+use serde_json::{Value, json};
+
+use super::threads;
+use crate::{
+    caller::Caller,
+    fields::{
+        find_program, find_variable, main_container, main_container_mut, push, unescape, uses_host,
+    },
+};
+
+/// How much of a `#!` line the kernel reads.
+const MAX_SHEBANG_BYTES: u64 = 256;
+/// The search path of a process without `PATH`.
+const DEFAULT_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
+
+/// Returns whether `job` is a host command that runs as `caller`, and so may get their variables.
+pub fn runs_as(job: &Value, caller: &Caller) -> bool {
+    uses_host(job)
+        && job["spec"]["template"]["spec"]["securityContext"]["runAsUser"] == caller.user.uid
+}
+
+/// Looks up the program as the caller's shell would, and records where it is. Returns a warning if
+/// the Job has run another one before.
+///
+/// # Errors
+///
+/// Fails if the program or the working directory does not exist.
+pub fn resolve_program(job: &mut Value, caller: &Caller) -> Result<Option<String>, Failure> {
+    let annotations = &job["metadata"]["annotations"];
+    let Some(name) = find_program(job) else { return Ok(None) };
+    let directory = find_directory(job);
+    let explicit = find_variable(main_container(job), "PATH");
+    let explicit = explicit.and_then(|path| unescape(path["value"].as_str()?)).map(OsString::from);
+    let path = explicit.or_else(|| caller.variables.get(OsStr::new("PATH")).cloned());
+    let found = which::which_in(&name, path.or(Some(DEFAULT_PATH.into())), directory);
+    let may_be_built =
+        DependencyKind::ALL.iter().any(|kind| annotations[kind.annotation()].is_string());
+    let problem = match found {
+        Ok(program) if directory.is_dir() => {
+            if let Some(interpreter) =
+                read_interpreter(&program).filter(|path| !directory.join(path).exists())
+            {
+                return Err(Failure::usage(format!(
+                    "cannot run {name:?}: its interpreter {interpreter:?} does not exist; fix its \
+                     first line"
+                )));
+            }
+            let program = program.to_string_lossy();
+            let earlier = annotations[PROGRAM_ANNOTATION].as_str().filter(|old| *old != program);
+            let warning = earlier.map(|old| {
+                format!("Warning: {name} is {program} in this shell, but the earlier Job ran {old}")
+            });
+            job["metadata"]["annotations"][PROGRAM_ANNOTATION] = program.into();
+            return Ok(warning);
+        }
+        _ if may_be_built && (name.contains('/') || !directory.is_dir()) => return Ok(None),
+        _ if !directory.is_dir() => {
+            format!("there is no directory {}; create it", directory.display())
+        }
+        _ if name.contains('/') && directory.join(&name).exists() => {
+            "it is not an executable file; check its permissions".into()
+        }
+        _ if name.contains(' ') => {
+            "command not found; for a shell command, use -- sh -c 'COMMAND'".into()
+        }
+        _ if name.contains('/') => "no such file; check the path".into(),
+        _ => "command not found; check its name and $PATH".into(),
+    };
+    Err(Failure::usage(format!("cannot run {name:?}: {problem}")))
+}
+
+fn read_interpreter(script: &Path) -> Option<String> {
+    let mut line = String::new();
+    BufReader::new(File::open(script).ok()?.take(MAX_SHEBANG_BYTES)).read_line(&mut line).ok()?;
+    line.strip_prefix("#!")?.split([' ', '\t', '\n']).find(|word| !word.is_empty()).map(Into::into)
+}
+
+fn find_directory(job: &Value) -> &Path {
+    Path::new(main_container(job)["workingDir"].as_str().unwrap_or("/"))
+}
+
+/// Returns the `data` of the Secret for `caller`, and drops the Job's defaults that it overrides.
+pub fn inherit_environment(job: &mut Value, caller: &Caller) -> Value {
+    let mut variables = caller.variables.clone();
+    if caller.directory.as_deref() != Some(find_directory(job)) {
+        variables.insert("PWD".into(), find_directory(job).into());
+    }
+    threads::update_defaults(main_container_mut(job), |name| {
+        variables.contains_key(OsStr::new(name))
+    });
+    let entries =
+        variables.iter().flat_map(|(name, value)| [name.as_bytes(), b"=", value.as_bytes(), b"\0"]);
+    let limits = caller.limits.iter().map(|(name, limit)| format!("{name}={limit}\n"));
+    json!({
+        VARIABLES_KEY: BASE64_STANDARD.encode(Vec::from_iter(entries).concat()),
+        LIMITS_KEY: BASE64_STANDARD.encode(String::from_iter(limits)),
+    })
+}
+
+/// Returns the name of the Secret with the Job's environment.
+pub fn find_secret(job: &Value) -> Option<&str> {
+    find_variable(main_container(job), CALLER_VARIABLE)?["valueFrom"]["secretKeyRef"]["name"]
+        .as_str()
+}
+
+/// Replaces or removes the reference to that Secret.
+pub fn set_secret(job: &mut Value, name: Option<&str>) {
+    let container = main_container_mut(job);
+    if let Some(variables) = container.get_mut("env").and_then(Value::as_array_mut) {
+        variables.retain(|variable| variable["name"] != CALLER_VARIABLE);
+    }
+    if let Some(name) = name {
+        let source = json!({"secretKeyRef": {"name": name, "key": VARIABLES_KEY}});
+        push(&mut container["env"], json!({"name": CALLER_VARIABLE, "valueFrom": source}));
+    }
+}

@@ -1,0 +1,99 @@
+//! What a user can ask of a Job that runs a command.
+
+use std::time::Duration;
+
+use piecework_api::{
+    items::{ItemIndexes, batch::BatchSize},
+    quantity::Quantity,
+};
+
+use super::gpus::GpuRequest;
+use crate::limits::MIN_MEMORY_BYTES;
+
+/// A Job that runs one command, once or for each item.
+///
+/// Each field has the meaning of the corresponding flag of `piecework run`.
+#[derive(Debug, Clone, Default, PartialEq)]
+pub struct CommandSpec {
+    pub command: Vec<String>,
+    pub name: Option<String>,
+    pub image: Option<String>,
+    pub host: bool,
+    pub array: Option<ItemIndexes>,
+    pub each_line: Option<String>,
+    pub here: bool,
+    pub mount: Vec<Mount>,
+    pub workdir: Option<String>,
+    pub interactive: bool,
+    pub tty: bool,
+    pub execution: ExecutionSpec,
+    pub policies: PolicySpec,
+}
+
+/// The settings that `rerun` can change.
+///
+/// Each field has the meaning of the corresponding flag of `piecework run`.
+#[derive(Debug, Clone, Default, PartialEq)]
+pub struct ExecutionSpec {
+    pub parallelism: Option<u32>,
+    pub batch: Option<BatchSize>,
+    pub cpus: Option<String>,
+    pub gpus: Option<GpuRequest>,
+    pub memory: Option<String>,
+    pub max_memory: Option<String>,
+    pub retries: Option<u16>,
+    pub timeout: Option<Duration>,
+    pub grace_period: Option<Duration>,
+    pub env: Vec<(String, String)>,
+}
+
+/// Options that each set one `piecework.dev/` annotation.
+///
+/// Each field has the meaning of the corresponding flag of `piecework run`.
+#[derive(Debug, Clone, Default, PartialEq)]
+pub struct PolicySpec {
+    pub after: Vec<String>,
+    pub after_failure: Vec<String>,
+    pub after_any: Vec<String>,
+    pub start_deadline: Option<String>,
+    pub run_deadline: Option<String>,
+    pub ttl_after_success: Option<String>,
+    pub ttl_after_failure: Option<String>,
+    pub webhook: Option<String>,
+    pub webhook_secret: Option<String>,
+}
+
+/// A host path that is mounted into the container.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Mount {
+    /// The canonical path on the host.
+    pub source: String,
+    /// The `hostPath` type, which keeps a node from creating a missing source.
+    pub kind: &'static str,
+    pub destination: String,
+    pub is_read_only: bool,
+}
+
+/// Checks a path in the container.
+///
+/// # Errors
+///
+/// Returns a message unless it is absolute.
+pub fn parse_container_path(text: &str) -> Result<String, String> {
+    if !text.starts_with('/') {
+        return Err(format!("a path in the container must be absolute, such as /{text}"));
+    }
+    Ok(text.to_owned())
+}
+
+/// Checks the value of `--memory`.
+///
+/// # Errors
+///
+/// Returns a message unless it is a quantity of at least 1Mi.
+pub fn parse_memory(text: &str) -> Result<String, String> {
+    match Quantity::parse(text) {
+        Ok(bytes) if bytes.value() >= MIN_MEMORY_BYTES => Ok(text.to_owned()),
+        _ => Err("expected a size of at least 1Mi with its unit, such as 512Mi or 8Gi".into()),
+    }
+}

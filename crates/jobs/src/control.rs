@@ -1,0 +1,81 @@
+//! Cancels, suspends and resumes. Each change returns a line that describes its result.
+
+use k8s_openapi::api::batch::v1::Job;
+use kube::ResourceExt;
+use piecework_api::extensions::{CANCEL_ANNOTATION, PREFIX};
+use piecework_client::untyped::{ApiClient, Failure};
+use piecework_reconcile::job::{BUILTIN_MANAGER, conditions::is_finished};
+use serde_json::json;
+
+use crate::{batch, history::HistoryClient};
+
+/// Asks the Job controller to cancel `job`, unless it has finished.
+///
+/// # Errors
+///
+/// Fails if its controller would ignore the request, if it was recreated, or if the request fails.
+pub async fn request_cancellation(
+    client: &ApiClient,
+    job: &Job,
+    history: Option<&HistoryClient>,
+) -> Result<String, Failure> {
+    let name = job.name_any();
+    if is_finished(job) {
+        return Ok(format!("job.batch/{name} has already finished"));
+    }
+    if !can_cancel(job, history.is_some()) {
+        let manager = find_manager(job);
+        return Err(Failure::usage(format!(
+            "cannot cancel job/{name}: its controller, {manager}, would ignore \
+             {CANCEL_ANNOTATION}; suspend or delete the Job instead"
+        )));
+    }
+    let metadata = json!({"uid": job.metadata.uid, "annotations": {CANCEL_ANNOTATION: "true"}});
+    let path = batch::job_path(&job.namespace().unwrap_or_default(), &name);
+    client.merge_patch(&path, &json!({"metadata": metadata})).await?;
+    Ok(format!("job.batch/{name} cancelled"))
+}
+
+/// Returns whether the Job's controller is known to honour a cancellation.
+pub fn can_cancel(job: &Job, server_has_history: bool) -> bool {
+    let manager = find_manager(job);
+    manager.starts_with(PREFIX) || (server_has_history && manager == BUILTIN_MANAGER)
+}
+
+fn find_manager(job: &Job) -> &str {
+    job.spec.as_ref().and_then(|spec| spec.managed_by.as_deref()).unwrap_or(BUILTIN_MANAGER)
+}
+
+/// Suspends or resumes a Job.
+///
+/// # Errors
+///
+/// Fails if the Job has finished or was recreated, or if the request fails.
+pub async fn set_job_suspended(
+    client: &ApiClient,
+    job: &Job,
+    suspend: bool,
+) -> Result<String, Failure> {
+    batch::patch_job_spec(client, job, json!({"suspend": suspend})).await?;
+    Ok(describe_suspension("job", &job.name_any(), suspend))
+}
+
+/// Suspends or resumes a CronJob.
+///
+/// # Errors
+///
+/// Fails if the request fails.
+pub async fn set_cron_job_suspended(
+    client: &ApiClient,
+    namespace: &str,
+    name: &str,
+    suspend: bool,
+) -> Result<String, Failure> {
+    let path = batch::cron_job_path(namespace, name);
+    client.merge_patch(&path, &json!({"spec": {"suspend": suspend}})).await?;
+    Ok(describe_suspension("cronjob", name, suspend))
+}
+
+fn describe_suspension(kind: &str, name: &str, suspend: bool) -> String {
+    format!("{kind}.batch/{name} {}", if suspend { "suspended" } else { "resumed" })
+}

@@ -1,0 +1,170 @@
+//! Reads and edits the fields by which a Job records how it was built.
+
+use piecework_api::items::{INPUTS_ANNOTATION, Inputs, batch::BATCH_ANNOTATION};
+use piecework_client::untyped::Failure;
+use piecework_codec::Codec;
+use serde_json::{Value, json};
+
+/// The Node label by which `--here` selects its node.
+pub const HOSTNAME_LABEL: &str = "kubernetes.io/hostname";
+/// With the value [`MANAGER`], marks a Job that was built from a command line.
+pub(crate) const MANAGED_BY_LABEL: &str = "app.kubernetes.io/managed-by";
+pub(crate) const MANAGER: &str = "piecework";
+/// The name of the volume that `--here` adds.
+pub(crate) const HERE_VOLUME: &str = "here";
+
+/// Returns whether `object` is a batch Job.
+pub fn is_job(object: &Value) -> bool {
+    object["kind"] == "Job"
+        && object["apiVersion"].as_str().is_some_and(|v| v.starts_with("batch/"))
+}
+
+/// Returns whether the Job, or the one that it reruns, was built from a command line.
+pub fn is_command_job(job: &Value) -> bool {
+    job["metadata"]["labels"][MANAGED_BY_LABEL] == MANAGER
+}
+
+/// Returns whether each Pod of the Job runs a batch of items.
+pub fn uses_batches(job: &Value) -> bool {
+    job["metadata"]["annotations"][BATCH_ANNOTATION].is_string()
+}
+
+/// Returns whether a command Job was built with `--here`.
+pub fn uses_here(job: &Value) -> bool {
+    job["spec"]["template"]["spec"]["volumes"][0]["name"] == HERE_VOLUME
+}
+
+/// Returns whether a command Job was built with `--host`.
+pub fn uses_host(job: &Value) -> bool {
+    is_command_job(job) && main_container(job)["image"] == piecework_api::host_process::IMAGE
+}
+
+/// Returns whether a command Job has only one item.
+pub fn is_single_command(job: &Value) -> bool {
+    is_command_job(job) && job["spec"]["completions"] == 1
+}
+
+/// Returns whether a command Job reads the standard input of the process that follows it.
+pub fn reads_stdin(job: &Value) -> bool {
+    is_single_command(job) && main_container(job)["stdin"] == true
+}
+
+/// Returns whether a command Job was built with `--tty`.
+pub fn has_terminal(job: &Value) -> bool {
+    reads_stdin(job) && main_container(job)["tty"] == true
+}
+
+/// Makes a single command read standard input, optionally through a terminal.
+pub fn open_stdin(job: &mut Value, tty: bool) {
+    // A batch has no standard input, and a single item needs no batch.
+    remove_fields(job, "/metadata/annotations", &[BATCH_ANNOTATION]);
+    for field in ["stdin", "stdinOnce"].into_iter().chain(tty.then_some("tty")) {
+        main_container_mut(job)[field] = true.into();
+    }
+}
+
+/// Returns a command's program, unless it depends on the item or comes from the image.
+pub fn find_program(job: &Value) -> Option<String> {
+    unescape(main_container(job)["command"][0].as_str().filter(|_| is_command_job(job))?)
+}
+
+/// Returns the container that runs a command Job's program.
+pub fn main_container(job: &Value) -> &Value {
+    &job["spec"]["template"]["spec"]["containers"][0]
+}
+
+pub(crate) fn main_container_mut(job: &mut Value) -> &mut Value {
+    &mut job["spec"]["template"]["spec"]["containers"][0]
+}
+
+/// Returns the entry of a container's variable.
+pub(crate) fn find_variable<'a>(container: &'a Value, name: &str) -> Option<&'a Value> {
+    container["env"].as_array()?.iter().rfind(|variable| variable["name"] == name)
+}
+
+/// Returns whether any container uses the host image.
+pub fn uses_host_image(job: &Value) -> bool {
+    ["initContainers", "containers"]
+        .iter()
+        .filter_map(|field| job["spec"]["template"]["spec"][field].as_array())
+        .flatten()
+        .filter_map(|container| container["image"].as_str())
+        .any(piecework_images::host::is_host_image)
+}
+
+/// Returns the location of the Job's input lines, if it has any.
+pub fn find_inputs(job: &Value) -> Option<Inputs> {
+    Inputs::parse(job["metadata"]["annotations"][INPUTS_ANNOTATION].as_str()?).ok()
+}
+
+/// Converts a typed object to JSON.
+///
+/// # Errors
+///
+/// Fails if it cannot be serialized.
+pub fn encode(object: &impl Codec) -> Result<Value, Failure> {
+    let value = piecework_codec::to_value(object);
+    value.map(|value| json!(value)).map_err(|error| Failure::usage(error.to_string()))
+}
+
+/// Appends to an array field, which may be absent.
+pub(crate) fn push(array: &mut Value, item: Value) {
+    match array.as_array_mut() {
+        Some(items) => items.push(item),
+        None => *array = json!([item]),
+    }
+}
+
+/// Removes fields from the object at a JSON pointer, if there is one.
+pub(crate) fn remove_fields(root: &mut Value, pointer: &str, fields: &[&str]) {
+    if let Some(object) = root.pointer_mut(pointer).and_then(Value::as_object_mut) {
+        object.retain(|key, _| !fields.contains(&key.as_str()));
+    }
+}
+
+/// Protects `text` from the expansion of `$(NAME)` and `$$` in arguments and variables.
+pub fn escape(text: &str) -> String {
+    text.replace('$', "$$")
+}
+
+/// Reverses [`escape`]. Returns `None` if `text` refers to a variable.
+pub fn unescape(text: &str) -> Option<String> {
+    (!text.replace("$$", "").contains("$(")).then(|| text.replace("$$", "$"))
+}
+
+/// Formats a `LabelSelector` as a query value. Returns `None` if it is empty or invalid.
+pub fn format_selector(selector: &Value) -> Option<String> {
+    let mut terms: Vec<String> = selector["matchLabels"]
+        .as_object()
+        .into_iter()
+        .flatten()
+        .map(|(k, v)| format!("{k}={}", v.as_str().unwrap_or_default()))
+        .collect();
+    for expression in selector["matchExpressions"].as_array().into_iter().flatten() {
+        let key = expression["key"].as_str()?;
+        let values: Vec<&str> = expression["values"]
+            .as_array()
+            .into_iter()
+            .flatten()
+            .filter_map(Value::as_str)
+            .collect();
+        terms.push(match expression["operator"].as_str()? {
+            "In" => format!("{key} in ({})", values.join(",")),
+            "NotIn" => format!("{key} notin ({})", values.join(",")),
+            "Exists" => key.to_string(),
+            "DoesNotExist" => format!("!{key}"),
+            _ => return None,
+        });
+    }
+    (!terms.is_empty()).then(|| terms.join(","))
+}
+
+/// Returns the names in the container list `field` of a Pod or Pod template.
+pub fn container_names(pod: &Value, field: &str) -> Vec<String> {
+    pod["spec"][field]
+        .as_array()
+        .into_iter()
+        .flatten()
+        .filter_map(|c| c["name"].as_str().map(str::to_string))
+        .collect()
+}

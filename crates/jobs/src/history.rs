@@ -1,0 +1,349 @@
+//! A typed client for the Job history API (docs/spec/history.md).
+
+use base64::{Engine, prelude::BASE64_STANDARD};
+use futures::{
+    AsyncBufRead, AsyncBufReadExt, StreamExt, TryStreamExt,
+    io::Cursor,
+    stream::{self, BoxStream},
+};
+use piecework_api::{
+    history::{AttemptEntry, FailureGroup, GROUP, JobRecord, OutputState, Page, RESOURCE, VERSION},
+    statistics::JobStatistics,
+};
+use piecework_client::{
+    path::escape,
+    untyped::{ApiClient, Failure, append_query, limits::LIST_PAGE_SIZE},
+};
+use piecework_logs::Decompressor;
+use serde::de::DeserializeOwned;
+use serde_json::{Value, json};
+
+/// Returns the name or UID in a `JOB` argument: `NAME`, `job/NAME` or a UID. Suits clap's
+/// `value_parser`.
+///
+/// # Errors
+///
+/// Returns a message if the argument names another type or is malformed.
+pub fn parse_job(argument: &str) -> Result<String, String> {
+    let (kind, name) = argument.split_once('/').unwrap_or(("job", argument));
+    let kind = kind.to_ascii_lowercase();
+    let (resource, group) = kind.split_once('.').unwrap_or((&kind, "batch"));
+    let is_job = matches!((resource, group), ("job" | "jobs", "batch" | "v1.batch"));
+    if !is_job || matches!(name, "" | "." | "..") || name.contains('/') {
+        return Err(format!("{argument:?} is not a Job: expected NAME, job/NAME or a Job's UID"));
+    }
+    Ok(name.to_owned())
+}
+
+/// Returns a record that has just enough to request a Job's attempts, output and inputs.
+pub fn identify_record(namespace: &str, job_uid: &str) -> JobRecord {
+    let mut record = JobRecord::default();
+    (record.metadata.namespace, record.metadata.uid) = (namespace.into(), job_uid.into());
+    record
+}
+
+/// Selects attempts of a Job. The default selects all.
+#[derive(Debug, Clone, Default)]
+pub struct AttemptFilter {
+    pub index: Option<u32>,
+    /// Inclusive bounds of the index.
+    pub min_index: Option<u32>,
+    pub max_index: Option<u32>,
+    pub pod: Option<String>,
+    pub container: Option<String>,
+    /// Only failed attempts.
+    pub failed: bool,
+}
+
+/// A handle to a server's history. Cheap to clone.
+///
+/// A `reference` is a Job's UID, or a name, which selects the newest Job of that name. Streams
+/// fetch their pages on demand.
+#[derive(Clone)]
+pub struct HistoryClient {
+    client: ApiClient,
+}
+
+impl HistoryClient {
+    /// Skips discovery. If the server keeps no history, requests fail with 403 or 404.
+    pub fn new(client: &ApiClient) -> Self {
+        Self { client: client.clone() }
+    }
+
+    /// Returns `None` if the server keeps no history.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the discovery request fails.
+    pub async fn discover(client: &ApiClient) -> Result<Option<Self>, Failure> {
+        let list = client.get("/apis").await?;
+        let mut groups = list["groups"].as_array().into_iter().flatten();
+        Ok(groups.any(|group| group["name"] == GROUP).then(|| Self { client: client.clone() }))
+    }
+
+    /// Returns a record, including its Job.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the request fails. The message of a 404 says whether records were dropped.
+    pub async fn get(&self, namespace: &str, reference: &str) -> Result<JobRecord, Failure> {
+        decode(self.client.get(&build_record_path(namespace, reference)).await?)
+    }
+
+    /// Like [`Self::get`], but returns `None` if there is no such record.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the request fails for another reason.
+    pub async fn find(
+        &self,
+        namespace: &str,
+        reference: &str,
+    ) -> Result<Option<JobRecord>, Failure> {
+        match self.get(namespace, reference).await {
+            Err(failure) if failure.is_not_found() => Ok(None),
+            result => result.map(Some),
+        }
+    }
+
+    /// Lists records without their Jobs, newest first. `None` selects all namespaces, and an empty
+    /// selector matches everything.
+    pub fn list(
+        &self,
+        namespace: Option<&str>,
+        label_selector: &str,
+        field_selector: &str,
+    ) -> BoxStream<'static, Result<JobRecord, Failure>> {
+        let query = [("labelSelector", label_selector), ("fieldSelector", field_selector)];
+        self.paginate(append_query(&build_collection_path(namespace), &query))
+    }
+
+    /// Returns the reruns of an original Job, oldest first and without their Jobs.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a request fails.
+    pub async fn list_reruns(&self, record: &JobRecord) -> Result<Vec<JobRecord>, Failure> {
+        let selector = format!("rerunOf={}", record.metadata.uid);
+        let mut reruns: Vec<_> =
+            self.list(Some(&record.metadata.namespace), "", &selector).try_collect().await?;
+        reruns.reverse();
+        Ok(reruns)
+    }
+
+    /// Lists attempts by index, then time.
+    pub fn list_attempts(
+        &self,
+        record: &JobRecord,
+        filter: &AttemptFilter,
+    ) -> BoxStream<'static, Result<AttemptEntry, Failure>> {
+        self.paginate(build_attempts_path(record, "attempts", filter))
+    }
+
+    /// Returns up to `limit` attempts, the one that finished last first.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the request fails.
+    pub async fn list_newest_attempts(
+        &self,
+        record: &JobRecord,
+        filter: &AttemptFilter,
+        limit: usize,
+    ) -> Result<Page<AttemptEntry>, Failure> {
+        let path = build_attempts_path(record, "attempts", filter);
+        let path = append_query(&path, &[("order", "newest"), ("limit", &limit.to_string())]);
+        decode(self.client.get(&path).await?)
+    }
+
+    /// Returns the attempt with the given ID.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the request fails, with a 404 if the attempt is not archived.
+    pub async fn get_attempt(&self, record: &JobRecord, id: &str) -> Result<AttemptEntry, Failure> {
+        let path = build_subresource_path(record, "attempts", &[("attempt", id)]);
+        decode(self.client.get(&path).await?)
+    }
+
+    /// Returns the distributions of the attempts' duration and resource use.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the request fails.
+    pub async fn get_statistics(&self, record: &JobRecord) -> Result<JobStatistics, Failure> {
+        decode(self.client.get(&build_subresource_path(record, "statistics", &[])).await?)
+    }
+
+    /// Like [`Self::list_attempts`], but includes small outputs, which saves [`Self::open_output`]
+    /// a request.
+    pub fn list_outputs(
+        &self,
+        record: &JobRecord,
+        filter: &AttemptFilter,
+    ) -> BoxStream<'static, Result<AttemptEntry, Failure>> {
+        self.paginate(build_attempts_path(record, "log", filter))
+    }
+
+    /// Opens an attempt's output. It is empty if the archive has none; `Attempt::output` says why.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the request fails.
+    pub async fn open_output(
+        &self,
+        record: &JobRecord,
+        entry: &AttemptEntry,
+    ) -> Result<OutputReader, Failure> {
+        let attempt = &entry.attempt;
+        let is_stored = matches!(attempt.output, OutputState::Complete | OutputState::Truncated);
+        let source: Box<dyn AsyncBufRead + Send + Unpin> = match &entry.inline_output {
+            Some(text) => {
+                Box::new(Cursor::new(BASE64_STANDARD.decode(text).map_err(describe_read_error)?))
+            }
+            None if is_stored && attempt.output_bytes > 0 => {
+                let path = build_subresource_path(record, "log", &[("attempt", &attempt.id())]);
+                Box::new(self.client.open_stream(&path).await?)
+            }
+            None => Box::new(futures::io::empty()),
+        };
+        Ok(OutputReader { source, decompressor: Decompressor::new().map_err(describe_read_error)? })
+    }
+
+    /// Returns the failures grouped by reason and exit code, largest group first.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a request fails.
+    pub async fn list_failures(&self, record: &JobRecord) -> Result<Vec<FailureGroup>, Failure> {
+        self.paginate(build_subresource_path(record, "failures", &[])).try_collect().await
+    }
+
+    /// Returns the archived input ConfigMap number `chunk`.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the request fails, with a 404 if there is no such chunk.
+    pub async fn get_inputs(&self, record: &JobRecord, chunk: usize) -> Result<Value, Failure> {
+        let path = build_subresource_path(record, "inputs", &[("chunk", &chunk.to_string())]);
+        self.client.get(&path).await
+    }
+
+    /// Erases one record.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the request fails, with a 409 if the Job is active.
+    pub async fn purge(&self, record: &JobRecord) -> Result<(), Failure> {
+        let path = build_record_path(&record.metadata.namespace, &record.metadata.uid);
+        self.client.delete(&path, &json!({})).await.map(drop)
+    }
+
+    /// Erases the records of all finished Jobs. `None` selects all namespaces.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the request fails.
+    pub async fn purge_all(&self, namespace: Option<&str>) -> Result<(), Failure> {
+        self.client.delete(&build_collection_path(namespace), &json!({})).await.map(drop)
+    }
+
+    fn paginate<T: DeserializeOwned + Send + 'static>(
+        &self,
+        path: String,
+    ) -> BoxStream<'static, Result<T, Failure>> {
+        let client = self.client.clone();
+        let first = append_query(&path, &[("limit", &LIST_PAGE_SIZE.to_string())]);
+        let pages = stream::try_unfold(Some(first.clone()), move |path| {
+            let (client, first) = (client.clone(), first.clone());
+            async move {
+                let Some(path) = path else { return Ok::<_, Failure>(None) };
+                let page: Page<T> = decode(client.get(&path).await?)?;
+                let token = page.metadata.continue_token.filter(|token| !token.is_empty());
+                let next = token.map(|token| append_query(&first, &[("continue", &token)]));
+                Ok(Some((stream::iter(page.items).map(Ok), next)))
+            }
+        });
+        pages.try_flatten().boxed()
+    }
+}
+
+/// The output of one attempt.
+pub struct OutputReader {
+    source: Box<dyn AsyncBufRead + Send + Unpin>,
+    decompressor: Decompressor,
+}
+
+impl OutputReader {
+    /// Returns the next chunk in the CRI log format, or `None` at the end. Pass the chunks to a
+    /// [`piecework_logs::RecordSplitter`] or [`piecework_logs::TextDecoder`].
+    ///
+    /// # Errors
+    ///
+    /// Fails if the stream is interrupted or damaged.
+    pub async fn next(&mut self) -> Result<Option<&[u8]>, Failure> {
+        let input = self.source.fill_buf().await.map_err(describe_read_error)?;
+        let step = self.decompressor.decompress(input).map_err(describe_read_error)?;
+        let Some((consumed, chunk)) = step else { return Ok(None) };
+        self.source.consume_unpin(consumed);
+        Ok(Some(chunk))
+    }
+}
+
+fn describe_read_error(error: impl std::fmt::Display) -> Failure {
+    Failure::usage(format!("failed to read archived output: {error}"))
+}
+
+fn decode<T: DeserializeOwned>(value: Value) -> Result<T, Failure> {
+    serde_json::from_value(value)
+        .map_err(|error| Failure::Connection(format!("invalid history response: {error}")))
+}
+
+fn build_collection_path(namespace: Option<&str>) -> String {
+    let scope = namespace.map(|name| format!("/namespaces/{}", escape(name))).unwrap_or_default();
+    format!("/apis/{GROUP}/{VERSION}{scope}/{RESOURCE}")
+}
+
+fn build_record_path(namespace: &str, reference: &str) -> String {
+    format!("{}/{}", build_collection_path(Some(namespace)), escape(reference))
+}
+
+fn build_subresource_path(record: &JobRecord, subresource: &str, query: &[(&str, &str)]) -> String {
+    let path = build_record_path(&record.metadata.namespace, &record.metadata.uid);
+    append_query(&format!("{path}/{subresource}"), query)
+}
+
+fn build_attempts_path(record: &JobRecord, subresource: &str, filter: &AttemptFilter) -> String {
+    let [index, min_index, max_index] = [filter.index, filter.min_index, filter.max_index]
+        .map(|index| index.map(|index| index.to_string()).unwrap_or_default());
+    let query = [
+        ("index", index.as_str()),
+        ("minIndex", min_index.as_str()),
+        ("maxIndex", max_index.as_str()),
+        ("pod", filter.pod.as_deref().unwrap_or_default()),
+        ("container", filter.container.as_deref().unwrap_or_default()),
+        ("failed", if filter.failed { "true" } else { "" }),
+    ];
+    build_subresource_path(record, subresource, &query)
+}
+
+/// Returns whether a container's `terminated` state only says that its Pod ended before it started.
+/// Such a container has no log.
+pub fn never_ran(terminated: &Value) -> bool {
+    terminated["reason"] == "ContainerStatusUnknown" && terminated["containerID"].is_null()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn parses_job_arguments() {
+        for argument in ["a.b", "job/a.b", "jobs/a.b", "Job.batch/a.b"] {
+            assert_eq!(parse_job(argument).as_deref(), Ok("a.b"));
+        }
+        for argument in ["", "..", "job/", "pod/a", "job/a/b", "job.other/a"] {
+            assert!(parse_job(argument).is_err(), "{argument}");
+        }
+    }
+}

@@ -1,0 +1,25 @@
+//! What a client does with Jobs, shared by the commands and the dashboard.
+//!
+//! Nothing here parses flags or prints. Notes for the user go to a
+//! [`Reporter`](piecework_client::untyped::Reporter).
+//!
+//! - Creating: [`build`], [`submit`], [`rerun`], [`trigger`].
+//! - Changing: [`control`], [`batch`].
+//! - Reading: [`status`], [`attempts`], [`output`], [`history`], [`queue`], [`snapshot`].
+
+pub mod attempts;
+pub mod batch;
+pub mod build;
+pub mod caller;
+pub mod control;
+pub mod fields;
+pub mod history;
+pub mod limits;
+pub mod output;
+pub mod pod_items;
+pub mod queue;
+pub mod rerun;
+pub mod snapshot;
+pub mod status;
+pub mod submit;
+pub mod trigger;

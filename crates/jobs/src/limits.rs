@@ -1,0 +1,57 @@
+//! Timeouts and size limits for building, following and explaining Jobs.
+
+use std::time::Duration;
+
+/// Capacity of the log queue of `run`. A full queue blocks the readers.
+pub const LOG_QUEUE_CHUNKS: usize = 128;
+
+/// Log lines longer than this are read in chunks.
+pub const MAX_LOG_LINE_BYTES: usize = 64 << 10;
+
+/// Open and waiting log readers above which `run` stops observing new Pods.
+pub const MAX_PENDING_LOGS: usize = 4096;
+
+/// Maximum size of the input of `--each-line`.
+pub const MAX_INPUT_BYTES: usize = 256 << 20;
+
+/// The smallest `--memory`. Anything less is a missing unit, or `m` (milli) instead of `Mi`.
+pub const MIN_MEMORY_BYTES: i64 = 1 << 20;
+
+/// How long `run` waits for the next log line after its Jobs have finished.
+pub const LOG_DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Maximum attempts of `run` to open a log that is not available yet.
+pub const LOG_ATTEMPTS: u32 = 5;
+
+/// Delay between attempts to open a log.
+pub const LOG_RETRY_DELAY: Duration = Duration::from_millis(200);
+
+/// Maximum concurrent log streams of `logs -f` or `run`.
+pub const MAX_LOG_STREAMS: usize = 64;
+
+/// Timeout for cleanup in `run`: force-deleting Pods, rolling back Jobs and restoring a TTL.
+pub const CLEANUP_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Minimum `ttlSecondsAfterFinished` of a Job while `run` follows it.
+pub const MIN_RUN_TTL_SECONDS: u64 = 3600;
+
+/// How long `run` keeps its temporary server for webhooks. Enough for five quick attempts.
+pub const WEBHOOK_WAIT_TIMEOUT: Duration = Duration::from_secs(40);
+
+/// How often `run` checks whether a webhook was delivered.
+pub const WEBHOOK_POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+/// Maximum attempts of `trigger` when simultaneous triggers take the Job's name.
+pub const TRIGGER_ATTEMPTS: u32 = 32;
+
+/// Pods of each phase that `why` reads.
+pub const WHY_MAX_PODS: usize = 500;
+
+/// Maximum length of the other lists that `why` reads.
+pub const WHY_MAX_OBJECTS: usize = 2000;
+
+/// Pods or failure groups whose Events, inputs or logs `why` reads.
+pub const WHY_MAX_EXAMPLES: usize = 5;
+
+/// How long `why` waits for the log of a Pod.
+pub const WHY_LOG_TIMEOUT: Duration = Duration::from_secs(5);

@@ -1,0 +1,113 @@
+//! Prints the items of a batch from history as they finish, each with its own prefix.
+//!
+//! The container's log cannot serve this purpose, because it does not show where an item begins.
+
+use futures::TryStreamExt;
+use piecework_api::history::OutputState;
+use piecework_client::untyped::{ApiClient, Failure, limits::RECONNECT_DELAY};
+use piecework_explain::text::count;
+use tokio::sync::{Semaphore, watch};
+
+use super::{
+    line_writer::{LogItem, OutputQueue},
+    log_reader::{LogReader, LogSource},
+    prefix::PrefixStyle,
+};
+use crate::{
+    history::{AttemptFilter, HistoryClient},
+    limits::LOG_ATTEMPTS,
+};
+
+/// Copies the output of one Pod's items to the queue, once and in order.
+pub struct ItemReader {
+    source: LogSource,
+    queue: OutputQueue,
+    style: PrefixStyle,
+    /// The position in the batch of the next item to print.
+    next: u32,
+    printed: u32,
+}
+
+impl ItemReader {
+    /// Creates a reader of the items in `source.batch`.
+    pub fn new(source: LogSource, queue: OutputQueue, style: PrefixStyle) -> Self {
+        Self { source, queue, style, next: 0, printed: 0 }
+    }
+
+    /// Prints items as the number of `finished` ones grows, and the rest when that channel closes.
+    /// If the server keeps no history, follows the container's log instead.
+    ///
+    /// Holds one of `permits` only while reading, so that a slow batch does not block others.
+    pub async fn follow(
+        mut self,
+        client: &ApiClient,
+        permits: &Semaphore,
+        mut finished: watch::Receiver<u32>,
+    ) {
+        let mut permit = permits.acquire().await;
+        if let Ok(None) = HistoryClient::discover(client).await {
+            let prefix = self.style.format(&self.source, None);
+            return LogReader::new(self.source, self.queue, prefix).follow(client, false).await;
+        }
+        let history = HistoryClient::new(client);
+        let mut retries = 0;
+        let expected = loop {
+            drop(permit);
+            let has_ended = finished.changed().await.is_err();
+            permit = permits.acquire().await;
+            let expected = *finished.borrow_and_update();
+            // The final read reports an error that persists.
+            let _ = self.read(&history, expected, false).await;
+            if has_ended && (self.next >= expected || retries == LOG_ATTEMPTS) {
+                break expected;
+            } else if has_ended {
+                retries += 1;
+                tokio::time::sleep(RECONNECT_DELAY).await;
+            }
+        };
+        let cause = match self.read(&history, expected, true).await {
+            Ok(()) if self.printed >= expected => return,
+            Ok(()) => format!("history lacks {}", count((expected - self.printed).into(), "item")),
+            Err(failure) => failure.to_string(),
+        };
+        let note = format!("failed to read the output of pod/{}: {cause}", self.source.pod);
+        self.queue.send(LogItem::Incomplete(note)).await;
+    }
+
+    /// Prints the first `finished` items, up to one that its node has yet to report. The final read
+    /// skips those, and includes an item that was interrupted.
+    async fn read(
+        &mut self,
+        history: &HistoryClient,
+        finished: u32,
+        is_final: bool,
+    ) -> Result<(), Failure> {
+        let batch = &self.source.batch;
+        let end = if is_final { batch.len() } else { finished };
+        if self.next >= end {
+            return Ok(());
+        }
+        let filter = AttemptFilter {
+            min_index: batch.nth(self.next),
+            max_index: batch.nth(end - 1),
+            ..self.source.build_filter()
+        };
+        let mut entries = history.list_outputs(&self.source.record, &filter);
+        while let Some(entry) = entries.try_next().await? {
+            let attempt = &entry.attempt;
+            let Some(position) = attempt.index.and_then(|index| batch.position(index)) else {
+                continue;
+            };
+            if attempt.output == OutputState::Unreported || (!is_final && position != self.next) {
+                continue;
+            }
+            let prefix = self.style.format_archived(&self.source, attempt);
+            LogReader::new(self.source.clone(), self.queue.clone(), prefix)
+                .replay(history, &entry)
+                .await;
+            self.next = position + 1;
+            self.printed += u32::from(position < finished);
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,8 @@
+//! Reads a Job's output from its Pods and from the history.
+
+mod item_reader;
+pub mod line_writer;
+mod log_reader;
+mod prefix;
+pub mod readers;
+pub mod sources;

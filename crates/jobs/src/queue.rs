@@ -1,0 +1,126 @@
+//! Reads the objects behind a [`QueueView`], one page at a time.
+
+use std::sync::Arc;
+
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::ListMeta;
+use piecework_client::{
+    informer::decoding::decode_full,
+    path::escape,
+    untyped::{ApiClient, Failure, append_query, limits::LIST_PAGE_SIZE},
+};
+use piecework_codec::Codec;
+use piecework_explain::queue::{QueueBuilder, QueueView};
+use serde::Deserialize;
+use serde_json::value::RawValue;
+
+use crate::batch;
+
+const UNFINISHED_PODS: &str = "status.phase!=Succeeded,status.phase!=Failed";
+
+/// Reads the queue of one namespace or of all, listing at most `max_jobs` waiting Jobs. A user who
+/// may not see all gets the client's default namespace. The view's notes say what is missing.
+///
+/// # Errors
+///
+/// Fails if the namespace does not exist, its Jobs or Pods are forbidden, or the server fails.
+pub async fn read_queue(
+    client: &ApiClient,
+    namespace: Option<&str>,
+    max_jobs: usize,
+) -> Result<QueueView, Failure> {
+    match read_scope(client, namespace, max_jobs).await {
+        Err(failure) if failure.code() == 403 && namespace.is_none() => {}
+        result => return result,
+    }
+    let own = client.default_namespace();
+    let mut view =
+        allow_forbidden(read_scope(client, Some(own), max_jobs).await)?.ok_or_else(|| {
+            Failure::usage(format!(
+                "listing Jobs and Pods is forbidden across namespaces and in {own}; name your \
+             namespace with -n"
+            ))
+        })?;
+    view.notes.insert(0, format!("Only namespace {own} is shown: you may not list the others."));
+    Ok(view)
+}
+
+async fn read_scope(
+    client: &ApiClient,
+    namespace: Option<&str>,
+    max_jobs: usize,
+) -> Result<QueueView, Failure> {
+    let scope = namespace.map(|name| format!("/namespaces/{}", escape(name))).unwrap_or_default();
+    let mut builder = QueueBuilder::new(max_jobs);
+    let path = format!("/api/v1{scope}/pods");
+    visit(client, &path, UNFINISHED_PODS, |pod| builder.add_pod(&pod)).await?;
+    let path = format!("/api/v1{scope}/events");
+    let events = visit(client, &path, "reason=FailedCreate", |event| builder.add_event(&event));
+    let events = events.await;
+    visit(client, &format!("/apis/batch/v1{scope}/jobs"), "", |job| builder.add_job(&job)).await?;
+
+    let (mut nodes, mut namespaces) = (Vec::new(), Vec::new());
+    let capacity = visit(client, "/api/v1/nodes", "", |node| nodes.push(Arc::new(node))).await;
+    let mut add_namespace = |object| namespaces.push(Arc::new(object));
+    let (weights, other_pods) = match namespace {
+        Some(name) => {
+            let object = client.get(&format!("/api/v1{scope}")).await;
+            let fields = format!("{UNFINISHED_PODS},spec.nodeName!=,metadata.namespace!={name}");
+            let pods = visit(client, "/api/v1/pods", &fields, |pod| builder.add_pod(&pod)).await;
+            (object.and_then(|object| batch::decode(&object)).map(&mut add_namespace), pods)
+        }
+        None => (visit(client, "/api/v1/namespaces", "", &mut add_namespace).await, Ok(())),
+    };
+
+    let mut view = builder.finish(&nodes, &namespaces);
+    view.namespaces.retain(|usage| namespace.is_none_or(|name| name == usage.name));
+    let other_pods = if view.devices.is_empty() { Ok(()) } else { other_pods };
+    for (result, note) in [
+        (weights, "Weights are unknown: you may not read namespaces."),
+        (capacity, "Shares and device totals are unknown: you may not list nodes."),
+        (other_pods, "Device use excludes other namespaces: you may not list their Pods."),
+        (events, "Waits for quota are not recognized: you may not list Events."),
+    ] {
+        if allow_forbidden(result)?.is_none() {
+            view.notes.push(note.to_owned());
+        }
+    }
+    Ok(view)
+}
+
+fn allow_forbidden<T>(result: Result<T, Failure>) -> Result<Option<T>, Failure> {
+    match result {
+        Err(failure) if failure.code() == 403 => Ok(None),
+        result => result.map(Some),
+    }
+}
+
+/// One page of a list, whose items are not decoded yet.
+#[derive(Deserialize)]
+struct Page {
+    #[serde(default)]
+    metadata: ListMeta,
+    items: Option<Vec<Box<RawValue>>>,
+}
+
+/// Calls `visitor` with each object of a list that matches the field selector.
+async fn visit<T: Codec>(
+    client: &ApiClient,
+    path: &str,
+    fields: &str,
+    mut visitor: impl FnMut(T),
+) -> Result<(), Failure> {
+    let (limit, mut token) = (LIST_PAGE_SIZE.to_string(), String::new());
+    loop {
+        let query = [("fieldSelector", fields), ("limit", &limit), ("continue", &token)];
+        let page: Page = client.get_typed(&append_query(path, &query)).await?;
+        for item in page.items.into_iter().flatten() {
+            visitor(decode_full(item.get()).map_err(|error| {
+                Failure::usage(format!("the server sent an invalid object for {path}: {error}"))
+            })?);
+        }
+        token = page.metadata.continue_.unwrap_or_default();
+        if token.is_empty() {
+            return Ok(());
+        }
+    }
+}

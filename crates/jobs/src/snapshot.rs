@@ -1,0 +1,273 @@
+//! Reads what the explanation of a Job needs, with a bounded number of requests.
+
+use futures::{AsyncReadExt, StreamExt};
+use k8s_openapi::api::core::v1::Pod;
+use piecework_api::{
+    extensions::JobExtensions,
+    history::{Attempt, JobRecord},
+    pod::{node, phase},
+};
+use piecework_client::{
+    clock::Clock,
+    path::escape,
+    untyped::{ApiClient, Failure, append_query},
+};
+use piecework_codec::Codec;
+use piecework_explain::{JobSnapshot, MAX_LOG_LINES, group_pod_failures, needs_pods};
+use piecework_reconcile::{job::conditions::is_finished, ownership};
+
+use crate::{
+    batch,
+    history::{AttemptFilter, HistoryClient},
+    limits::{
+        MAX_LOG_LINE_BYTES, WHY_LOG_TIMEOUT, WHY_MAX_EXAMPLES, WHY_MAX_OBJECTS, WHY_MAX_PODS,
+    },
+};
+
+/// Builds the snapshot of the Job with this name, or else of the record with this name or UID.
+///
+/// # Errors
+///
+/// Fails if neither can be read.
+pub async fn gather(
+    client: &ApiClient,
+    clock: &dyn Clock,
+    namespace: &str,
+    name: &str,
+) -> Result<JobSnapshot, Failure> {
+    let history = HistoryClient::discover(client).await?;
+    let mut reader = SnapshotReader { client, namespace, snapshot: JobSnapshot::default() };
+    reader.read_job(history.as_ref(), name).await?;
+    Ok(read_details(client, clock, history, reader.snapshot).await)
+}
+
+/// Completes a snapshot whose `job`, `is_archived` and `record` are set. Failed requests are listed
+/// in `unreadable`.
+pub async fn read_details(
+    client: &ApiClient,
+    clock: &dyn Clock,
+    history: Option<HistoryClient>,
+    snapshot: JobSnapshot,
+) -> JobSnapshot {
+    let namespace = &snapshot.job.metadata.namespace.clone().unwrap_or_default();
+    let mut reader = SnapshotReader { client, namespace, snapshot };
+    reader.read_dependencies().await;
+    let has_failures = match history.zip(reader.snapshot.record.clone()) {
+        Some((history, record)) => reader.read_history(&history, &record).await.is_some(),
+        None => false,
+    };
+    if !reader.snapshot.is_archived {
+        if !has_failures || !is_finished(&reader.snapshot.job) {
+            // With a history, finished Pods only serve to explain a back-off.
+            let with_finished = !has_failures || needs_pods(&reader.snapshot.job);
+            reader.read_pods(with_finished).await;
+        }
+        reader.read_events().await;
+        if !has_failures {
+            reader.read_pod_failures().await;
+        }
+    }
+    reader.read_capacity().await;
+    JobSnapshot { now: clock.now(), ..reader.snapshot }
+}
+
+struct SnapshotReader<'a> {
+    client: &'a ApiClient,
+    namespace: &'a str,
+    snapshot: JobSnapshot,
+}
+
+impl SnapshotReader<'_> {
+    async fn read_job(
+        &mut self,
+        history: Option<&HistoryClient>,
+        name: &str,
+    ) -> Result<(), Failure> {
+        match (batch::get_job(self.client, self.namespace, name).await, history) {
+            (Ok(job), Some(history)) => {
+                let record = history.find(self.namespace, ownership::uid(&job.metadata)).await;
+                self.snapshot.record = self.note_failure("the history", record).flatten();
+                self.snapshot.job = job;
+            }
+            (Err(failure), Some(history)) if failure.is_not_found() => {
+                let record = history.get(self.namespace, name).await?;
+                // The argument may have been the UID of a Job that still exists.
+                let live = batch::get_job(self.client, self.namespace, &record.metadata.name).await;
+                match live {
+                    Ok(job) if ownership::uid(&job.metadata) == record.metadata.uid => {
+                        self.snapshot.job = job
+                    }
+                    _ => {
+                        self.snapshot.job = batch::decode(record.job.as_ref().ok_or(failure)?)?;
+                        self.snapshot.is_archived = true;
+                    }
+                }
+                self.snapshot.record = Some(record);
+            }
+            (job, _) => self.snapshot.job = job?,
+        }
+        Ok(())
+    }
+
+    async fn read_dependencies(&mut self) {
+        for dependency in JobExtensions::from_job(&self.snapshot.job).dependencies {
+            // The Job's condition already names those that are missing.
+            let job = batch::get_job(self.client, self.namespace, &dependency.name).await;
+            self.snapshot.dependencies.extend(job);
+        }
+    }
+
+    /// Returns `None` if the failures are unreadable.
+    async fn read_history(&mut self, history: &HistoryClient, record: &JobRecord) -> Option<()> {
+        let original = record.rerun_of.as_ref().unwrap_or(&record.metadata.uid);
+        let mut reruns = history.list(Some(self.namespace), "", &format!("rerunOf={original}"));
+        let newest = self.note_failure("the reruns", reruns.next().await.transpose()).flatten();
+        self.snapshot
+            .reruns
+            .extend(newest.filter(|rerun| rerun.metadata.uid != record.metadata.uid));
+
+        let failures = self.note_failure("the history", history.list_failures(record).await)?;
+        let with_inputs = failures.iter().filter(|group| group.example.input.is_some());
+        let indexes: Vec<u32> =
+            with_inputs.take(WHY_MAX_EXAMPLES).flat_map(|group| group.indexes.clone()).collect();
+        for index in indexes {
+            let filter = AttemptFilter { index: Some(index), ..AttemptFilter::default() };
+            let entry = history.list_attempts(record, &filter).next().await.transpose();
+            let entry = self.note_failure("the inputs", entry).flatten();
+            self.snapshot
+                .inputs
+                .extend(entry.and_then(|entry| Some((index, entry.attempt.input?))));
+        }
+        self.snapshot.failures = failures;
+        Some(())
+    }
+
+    /// Samples each phase separately, so that many finished Pods cannot hide a pending one.
+    async fn read_pods(&mut self, with_finished: bool) {
+        let spec = self.snapshot.job.spec.clone().unwrap_or_default();
+        let labels = spec.selector.and_then(|selector| selector.match_labels).unwrap_or_default();
+        let labels: Vec<_> = labels.iter().map(|(key, value)| format!("{key}={value}")).collect();
+        let path = append_query(&self.path("pods"), &[("labelSelector", &labels.join(","))]);
+        let uid = ownership::uid(&self.snapshot.job.metadata).to_owned();
+        for wanted in ["Pending", "Running", "Failed", "Succeeded"] {
+            // Successes matter only because they reset the Job-wide back-off.
+            let may_back_off = spec.backoff_limit_per_index.is_none()
+                && self.snapshot.pods.iter().any(|pod| phase(pod) == "Failed");
+            if (wanted == "Failed" && !with_finished) || (wanted == "Succeeded" && !may_back_off) {
+                break;
+            }
+            let fields = format!("status.phase={wanted}");
+            let page = self.list::<Pod>("Pods", &path, &fields, WHY_MAX_PODS).await;
+            let Some((mut pods, has_more)) = page else { return };
+            pods.retain(|pod| ownership::controller(&pod.metadata).is_some_and(|o| o.uid == uid));
+            self.snapshot.pods.extend(pods);
+            self.snapshot.has_more_pods |= has_more;
+        }
+    }
+
+    async fn read_events(&mut self) {
+        let pods = self.snapshot.pods.iter();
+        let starting = pods.filter(|pod| phase(pod) == "Pending" && node(pod).is_some());
+        let selectors: Vec<String> = (starting.take(WHY_MAX_EXAMPLES).map(|pod| &pod.metadata))
+            .chain([&self.snapshot.job.metadata])
+            .map(|metadata| format!("involvedObject.uid={}", ownership::uid(metadata)))
+            .collect();
+        for fields in selectors {
+            let page = self.list("Events", &self.path("events"), &fields, WHY_MAX_OBJECTS).await;
+            self.snapshot.events.extend(page.unwrap_or_default().0);
+        }
+    }
+
+    async fn read_capacity(&mut self) {
+        let mut events = self.snapshot.events.iter();
+        if events.any(|event| event.message.as_ref().is_some_and(|text| text.contains("quota"))) {
+            let quotas = self.list_all("quotas", &self.path("resourcequotas"), "").await;
+            self.snapshot.quotas = quotas.unwrap_or_default();
+        }
+        if self.snapshot.needs_nodes() {
+            self.snapshot.nodes = self.list_all("nodes", "/api/v1/nodes", "").await;
+            let fields = "spec.nodeName!=,status.phase!=Succeeded,status.phase!=Failed";
+            self.snapshot.placed_pods = self.list_all("node usage", "/api/v1/pods", fields).await;
+        }
+        if self.snapshot.placed_pods.as_ref().is_some_and(|pods| !pods.is_empty()) {
+            let namespaces = self.list_all("share weights", "/api/v1/namespaces", "").await;
+            self.snapshot.namespaces = namespaces.unwrap_or_default();
+        }
+    }
+
+    async fn read_pod_failures(&mut self) {
+        let mut failures = group_pod_failures(&self.snapshot.job, &self.snapshot.pods);
+        for group in failures.iter_mut().take(WHY_MAX_EXAMPLES) {
+            if group.example.exit_code.is_some() {
+                let lines = tokio::time::timeout(WHY_LOG_TIMEOUT, self.read_log(&group.example));
+                let lines = lines.await.unwrap_or_else(|_| Err(Failure::usage("timed out")));
+                group.last_lines = self.note_failure("logs", lines).unwrap_or_default();
+            }
+        }
+        self.snapshot.failures = failures;
+    }
+
+    async fn read_log(&self, attempt: &Attempt) -> Result<Vec<String>, Failure> {
+        let path = format!("{}/{}/log", self.path("pods"), escape(&attempt.pod));
+        let query = [
+            ("container", attempt.container.as_str()),
+            ("previous", if self.has_restarted(attempt) { "true" } else { "" }),
+            ("tailLines", &MAX_LOG_LINES.to_string()),
+        ];
+        let log = self.client.open_stream(&append_query(&path, &query)).await?;
+        let mut bytes = Vec::new();
+        let read = log.take(MAX_LOG_LINE_BYTES as u64).read_to_end(&mut bytes).await;
+        read.map_err(|error| Failure::Connection(error.to_string()))?;
+        Ok(String::from_utf8_lossy(&bytes).lines().map(str::to_owned).collect())
+    }
+
+    /// Returns whether the container of a failed attempt is running again.
+    fn has_restarted(&self, attempt: &Attempt) -> bool {
+        (self.snapshot.pods.iter())
+            .filter(|pod| pod.metadata.name.as_ref() == Some(&attempt.pod))
+            .flat_map(|pod| &pod.status)
+            .flat_map(|pod| pod.init_container_statuses.iter().chain(&pod.container_statuses))
+            .flatten()
+            .filter(|container| container.name == attempt.container)
+            .any(|container| container.state.as_ref().is_some_and(|state| state.running.is_some()))
+    }
+
+    fn path(&self, resource: &str) -> String {
+        format!("/api/v1/namespaces/{}/{resource}", escape(self.namespace))
+    }
+
+    /// Returns a complete list, or `None` if it is unreadable or too long.
+    async fn list_all<T: Codec>(&mut self, what: &str, path: &str, fields: &str) -> Option<Vec<T>> {
+        let (objects, has_more) = self.list(what, path, fields, WHY_MAX_OBJECTS).await?;
+        (!has_more).then_some(objects)
+    }
+
+    /// Returns the first page of a list, and whether there are more.
+    async fn list<T: Codec>(
+        &mut self,
+        what: &str,
+        path: &str,
+        fields: &str,
+        limit: usize,
+    ) -> Option<(Vec<T>, bool)> {
+        let path = append_query(path, &[("fieldSelector", fields), ("limit", &limit.to_string())]);
+        let page = self.client.get(&path).await.and_then(|page| {
+            let objects = page["items"].as_array().into_iter().flatten().map(batch::decode);
+            let has_more = page["metadata"]["continue"].as_str().is_some_and(|t| !t.is_empty());
+            Ok((objects.collect::<Result<_, _>>()?, has_more))
+        });
+        self.note_failure(what, page)
+    }
+
+    fn note_failure<T>(&mut self, what: &str, result: Result<T, Failure>) -> Option<T> {
+        let note = match result {
+            Ok(value) => return Some(value),
+            Err(failure) if failure.code() == 403 => format!("{what} (Forbidden)"),
+            Err(failure) => format!("{what} ({failure})"),
+        };
+        if !self.snapshot.unreadable.contains(&note) {
+            self.snapshot.unreadable.push(note);
+        }
+        None
+    }
+}

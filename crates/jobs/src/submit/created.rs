@@ -1,0 +1,91 @@
+//! A Job that has been created, and the paths at which to follow it.
+
+use piecework_client::{
+    path::escape,
+    untyped::{ApiClient, Failure, append_query, discovery::Resources, object::SelectedObject},
+};
+use serde_json::{Value, json};
+
+use crate::fields::format_selector;
+
+/// A Job created by this run.
+#[derive(Debug, Clone)]
+pub struct CreatedJob {
+    pub object: SelectedObject,
+    pub uid: String,
+    /// The list path for the Job's Pods, with a label selector.
+    pub pods_path: String,
+    /// The list path for the Job's `FailedCreate` Events.
+    pub failed_create_events_path: String,
+    /// The list path for warning Events of all Pods in the namespace.
+    pub pod_warnings_path: String,
+    /// The Job as returned by the server.
+    pub job: Value,
+    /// A merge patch that restores the manifest's TTLs, if any was extended.
+    pub original_ttl: Option<Value>,
+}
+
+impl CreatedJob {
+    /// Wraps the response to a creation.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the server does not serve Jobs.
+    pub fn new(
+        resources: &Resources,
+        stored: Value,
+        original_ttl: Option<Value>,
+    ) -> Result<Self, Failure> {
+        let [namespace, name, uid] = ["namespace", "name", "uid"]
+            .map(|field| stored["metadata"][field].as_str().unwrap_or_default().to_owned());
+        let selector = format_selector(&stored["spec"]["selector"])
+            .unwrap_or_else(|| format!("batch.kubernetes.io/job-name={name}"));
+        let root = format!("/api/v1/namespaces/{}", escape(&namespace));
+        let events_path = |selector: &str| {
+            append_query(&format!("{root}/events"), &[("fieldSelector", selector)])
+        };
+        let resource = resources.find_for_object(&stored)?.clone();
+        Ok(Self {
+            failed_create_events_path: events_path(&format!(
+                "involvedObject.uid={uid},reason=FailedCreate"
+            )),
+            pod_warnings_path: events_path("involvedObject.kind=Pod,type=Warning"),
+            pods_path: append_query(&format!("{root}/pods"), &[("labelSelector", &selector)]),
+            object: SelectedObject { resource, namespace, name },
+            uid,
+            job: stored,
+            original_ttl,
+        })
+    }
+
+    /// Returns the API path of one of the Job's Pods.
+    pub fn pod_path(&self, pod: &Value) -> String {
+        let name = pod["metadata"]["name"].as_str().unwrap_or_default();
+        format!("/api/v1/namespaces/{}/pods/{}", escape(&self.object.namespace), escape(name))
+    }
+
+    /// Returns `true` if this Job owns `pod`. With `manualSelector`, unrelated Pods can have the
+    /// same labels.
+    pub fn owns(&self, pod: &Value) -> bool {
+        pod["metadata"]["ownerReferences"]
+            .as_array()
+            .into_iter()
+            .flatten()
+            .any(|owner| owner["uid"] == *self.uid)
+    }
+}
+
+/// Deletes the Job with foreground propagation and a UID precondition.
+///
+/// # Errors
+///
+/// Fails if the Job is missing or was recreated, or if the request fails.
+pub async fn delete(client: &ApiClient, created: &CreatedJob) -> Result<(), Failure> {
+    let options = json!({
+        "apiVersion": "v1",
+        "kind": "DeleteOptions",
+        "propagationPolicy": "Foreground",
+        "preconditions": {"uid": created.uid},
+    });
+    client.delete(&created.object.path(), &options).await.map(drop)
+}

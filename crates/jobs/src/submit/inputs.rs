@@ -1,0 +1,127 @@
+//! Creates the objects that hold input lines and environments, and makes their Jobs own them.
+
+use piecework_api::{items::INPUTS_LABEL, names};
+use piecework_client::{
+    path::escape,
+    untyped::{ApiClient, Failure},
+};
+use serde_json::{Value, json};
+
+use super::created::CreatedJob;
+use crate::{
+    build::{command::draw_name_suffix, host},
+    caller::Caller,
+    fields::{find_inputs, uses_host},
+};
+
+/// A ConfigMap or Secret that a submission has created, or has asked the server to create.
+#[derive(Debug)]
+pub struct CreatedInput {
+    pub path: String,
+    namespace: String,
+    /// The name by which a Job refers to it.
+    name: String,
+}
+
+/// Returns whether `object` is an input ConfigMap.
+pub fn is_chunk(object: &Value) -> bool {
+    object["kind"] == "ConfigMap" && object["metadata"]["labels"][INPUTS_LABEL].is_string()
+}
+
+/// Creates a chunk and adds it to `created`. An identical one that already exists is left alone.
+///
+/// # Errors
+///
+/// Fails if the request fails or the name is taken.
+pub async fn create(
+    client: &ApiClient,
+    namespace: &str,
+    chunk: &Value,
+    created: &mut Vec<CreatedInput>,
+) -> Result<(), Failure> {
+    let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
+    let collection = format!("/api/v1/namespaces/{}/configmaps", escape(namespace));
+    let path = format!("{collection}/{}", escape(&text(&chunk["metadata"]["name"])));
+    match client.get(&path).await {
+        Ok(existing) if existing["data"] == chunk["data"] => return Ok(()),
+        Ok(_) => {}
+        // Recorded first, so that an interrupted request is rolled back too.
+        Err(failure) if failure.is_not_found() => {
+            let name = text(&chunk["metadata"]["labels"][INPUTS_LABEL]);
+            created.push(CreatedInput { path: path.clone(), namespace: namespace.into(), name });
+        }
+        Err(failure) => return Err(failure),
+    }
+    let result = client.post(&collection, chunk).await.map(drop);
+    if result.as_ref().is_err_and(|failure| (400..500).contains(&failure.code())) {
+        created.pop_if(|last| last.path == path);
+    }
+    result
+}
+
+/// Creates the Secret with the environment of a `--host` Job, and adds it to `created`. A rerun for
+/// another user, or from the dashboard, gets a copy of the earlier Job's.
+///
+/// # Errors
+///
+/// Fails if a request fails, or if the earlier Job's Secret is needed and gone.
+pub async fn create_environment(
+    client: &ApiClient,
+    job: &mut Value,
+    caller: Option<&Caller>,
+    created: &mut Vec<CreatedInput>,
+) -> Result<(), Failure> {
+    let namespace = job["metadata"]["namespace"].as_str().unwrap_or_default().to_owned();
+    let collection = format!("/api/v1/namespaces/{}/secrets", escape(&namespace));
+    let data = match (caller, host::find_secret(job)) {
+        (Some(caller), _) if host::runs_as(job, caller) => host::inherit_environment(job, caller),
+        (_, Some(earlier)) if uses_host(job) => {
+            match client.get(&format!("{collection}/{}", escape(earlier))).await {
+                Err(failure) if failure.is_not_found() => {
+                    return Err(Failure::usage(
+                        "the variables of this --host Job were deleted with it; its user can \
+                         repeat it with `piecework rerun`",
+                    ));
+                }
+                secret => secret?["data"].take(),
+            }
+        }
+        _ => return Ok(()),
+    };
+    let prefix = format!("{}-env-", job["metadata"]["name"].as_str().unwrap_or("job"));
+    let name = names::generate(&prefix, draw_name_suffix());
+    host::set_secret(job, Some(&name));
+    let secret =
+        json!({"apiVersion": "v1", "kind": "Secret", "metadata": {"name": name}, "data": data});
+    created.push(CreatedInput { path: format!("{collection}/{}", escape(&name)), namespace, name });
+    let result = client.post(&collection, &secret).await.map(drop);
+    created.pop_if(|_| result.as_ref().is_err_and(|failure| (400..500).contains(&failure.code())));
+    result
+}
+
+/// Makes each input a dependent of the Jobs that read it.
+///
+/// # Errors
+///
+/// Fails if a request fails.
+pub async fn set_owners(
+    client: &ApiClient,
+    inputs: &[CreatedInput],
+    jobs: &[CreatedJob],
+) -> Result<(), Failure> {
+    for input in inputs {
+        let refers_to_it = |job: &Value| {
+            find_inputs(job).is_some_and(|lines| lines.name() == input.name)
+                || host::find_secret(job) == Some(&input.name)
+        };
+        let owners: Vec<Value> = jobs
+            .iter()
+            .filter(|job| job.object.namespace == input.namespace && refers_to_it(&job.job))
+            .map(|CreatedJob { object, uid, .. }| {
+                json!({"apiVersion": "batch/v1", "kind": "Job", "name": object.name, "uid": uid})
+            })
+            .collect();
+        client.merge_patch(&input.path, &json!({"metadata": {"ownerReferences": owners}})).await?;
+    }
+    Ok(())
+}

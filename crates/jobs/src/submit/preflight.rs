@@ -1,0 +1,201 @@
+//! Rejects Jobs that the chosen server would run incorrectly or never, and adapts `--here` and
+//! `--host` to its nodes.
+
+use std::{ffi::OsStr, path::Path};
+
+use piecework_api::{
+    node_labels::{HOST_PROCESSES_LABEL, ROOT_UID_LABEL, UNENFORCED_LIMITS_LABEL},
+    quantity::Quantity,
+};
+use piecework_client::untyped::{ApiClient, Failure, watcher::list};
+use serde_json::Value;
+
+use crate::{
+    build::{command, portability::check_portable},
+    caller::{Caller, UnixUser},
+    fields,
+};
+
+/// Checks `job` against the server, and returns any warning. `caller` is set if the Job is to run
+/// on this machine's node whatever its template says.
+///
+/// # Errors
+///
+/// Fails with the option that cannot be honoured, or if the server is unreachable.
+pub async fn check(
+    client: &ApiClient,
+    job: &mut Value,
+    caller: Option<&Caller>,
+    is_ephemeral_server: bool,
+) -> Result<Option<String>, Failure> {
+    let version = client.get("/version").await?;
+    if !version["gitVersion"].as_str().is_some_and(|version| version.contains("piecework")) {
+        check_portable(job)?;
+    }
+    let flag = [(fields::uses_host(job), "--host"), (fields::uses_here(job), "--here")]
+        .into_iter()
+        .find_map(|(is_used, flag)| is_used.then_some(flag));
+    let local = caller.zip(flag);
+    if !fields::is_command_job(job) || (local.is_none() && !is_ephemeral_server) {
+        return Ok(None);
+    }
+    let (mut nodes, _) = list(client, "/api/v1/nodes").await.map_err(|failure| match flag {
+        Some(flag) if failure.code() == 403 => Failure::usage(format!(
+            "{flag} needs permission to list nodes, to find this machine; ask for it, or use \
+             --image with --mount and --workdir"
+        )),
+        _ => failure,
+    })?;
+    let node = match local {
+        Some((caller, flag)) => place_on_local_node(job, nodes, caller, flag)?,
+        None => nodes.pop().unwrap_or_default(),
+    };
+    if is_ephemeral_server {
+        check_capacity(job, &node)?;
+        check_mounts(job)?;
+        caller.map_or(Ok(()), |caller| check_gpu_selection(job, caller))?;
+    }
+    if fields::uses_host(job) && read_label(&node, HOST_PROCESSES_LABEL) != "true" {
+        return Err(Failure::usage(
+            "--host is not allowed on this server; use --image, or start the server with \
+             --allow-host-processes",
+        ));
+    }
+    Ok(describe_unenforced_limits(job, &node))
+}
+
+fn read_label<'a>(node: &'a Value, key: &str) -> &'a str {
+    node["metadata"]["labels"][key].as_str().unwrap_or_default()
+}
+
+fn check_capacity(job: &Value, node: &Value) -> Result<(), Failure> {
+    let requests = &job["spec"]["template"]["spec"]["containers"][0]["resources"]["requests"];
+    for (resource, flag) in [("cpu", "--cpus"), ("memory", "--memory")] {
+        let [wanted, available] = [requests, &node["status"]["allocatable"]]
+            .map(|amounts| amounts[resource].as_str().unwrap_or_default());
+        if let (Ok(left), Ok(right)) = (Quantity::parse(wanted), Quantity::parse(available))
+            && left.nano > right.nano
+        {
+            return Err(Failure::usage(format!(
+                "{flag} {wanted} is more than this machine has; use at most {available}"
+            )));
+        }
+    }
+    Ok(())
+}
+
+/// Pins the Job to the node on the caller's machine, and returns that node.
+fn place_on_local_node(
+    job: &mut Value,
+    nodes: Vec<Value>,
+    caller: &Caller,
+    flag: &str,
+) -> Result<Value, Failure> {
+    let (root_uid, node) = nodes
+        .into_iter()
+        .filter(|node| node["status"]["nodeInfo"]["bootID"] == *caller.boot_id)
+        .filter_map(|node| Some((read_label(&node, ROOT_UID_LABEL).parse::<u32>().ok()?, node)))
+        .min_by_key(|(_, node)| node["metadata"]["name"] != *caller.hostname)
+        .ok_or_else(|| {
+            Failure::usage(format!(
+                "{flag} needs a node on this machine, but the server has none; use `piecework \
+                 run`, or --image and --mount with a directory that its nodes share",
+            ))
+        })?;
+    let user = match root_uid {
+        0 => &caller.user,
+        uid if uid == caller.user.uid => &UnixUser::default(),
+        uid => {
+            return Err(Failure::usage(format!(
+                "{flag} cannot write files as you, because the node runs without root as user \
+                 {uid}; use `piecework run`"
+            )));
+        }
+    };
+    // A host process has the caller's real IDs on any node.
+    if !fields::uses_host(job) {
+        command::set_user(job, user);
+    }
+    job["spec"]["template"]["spec"]["nodeSelector"][fields::HOSTNAME_LABEL] =
+        read_label(&node, fields::HOSTNAME_LABEL).into();
+    Ok(node)
+}
+
+/// A temporary server knows nothing of the GPUs that a user or another scheduler has chosen.
+fn check_gpu_selection(job: &Value, caller: &Caller) -> Result<(), Failure> {
+    let limits = &fields::main_container(job)["resources"]["limits"];
+    for (kind, variable) in
+        [("nvidia.com/gpu", "CUDA_VISIBLE_DEVICES"), ("amd.com/gpu", "ROCR_VISIBLE_DEVICES")]
+    {
+        if fields::uses_host(job)
+            && !limits[kind].is_null()
+            && caller.variables.contains_key(OsStr::new(variable))
+        {
+            return Err(Failure::usage(format!(
+                "--gpus would override your {variable}; remove one of the two"
+            )));
+        }
+    }
+    Ok(())
+}
+
+fn check_mounts(job: &Value) -> Result<(), Failure> {
+    let volumes = job["spec"]["template"]["spec"]["volumes"].as_array().into_iter().flatten();
+    for path in volumes.filter_map(|volume| volume["hostPath"]["path"].as_str()) {
+        Path::new(path).metadata().map_err(|error| {
+            Failure::usage(format!("cannot mount {path}: {error}; create it first"))
+        })?;
+    }
+    Ok(())
+}
+
+fn describe_unenforced_limits(job: &Value, node: &Value) -> Option<String> {
+    let limits = fields::main_container(job)["resources"]["limits"].as_object()?;
+    // A container sees only its own devices even without a cgroup.
+    let has_devices = fields::uses_host(job) && limits.keys().any(|name| name.contains('/'));
+    let flags =
+        read_label(node, UNENFORCED_LIMITS_LABEL).split('.').filter_map(|name| match name {
+            "cpu" if limits.contains_key(name) => Some("--cpus"),
+            "memory" if limits.contains_key(name) => Some("--memory"),
+            "devices" if has_devices => Some("--gpus"),
+            _ => None,
+        });
+    let flags = Vec::from_iter(flags).join(", ");
+    (!flags.is_empty()).then(|| {
+        format!(
+            "Warning: these limits are not enforced, because the node may not use cgroups for \
+             them: {flags}; they still decide how many items run at once"
+        )
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn here_runs_as_the_user_that_maps_to_the_caller() {
+        let caller = Caller {
+            user: UnixUser { uid: 1000, ..UnixUser::default() },
+            boot_id: "local".into(),
+            ..Caller::default()
+        };
+        for (boot_id, root_uid, expected) in [
+            ("local", "0", Some(1000)),
+            ("local", "1000", Some(0)),
+            ("local", "1001", None),
+            ("remote", "0", None),
+        ] {
+            let node = json!({
+                "metadata": {"labels": {ROOT_UID_LABEL: root_uid}},
+                "status": {"nodeInfo": {"bootID": boot_id}},
+            });
+            let mut job = json!({});
+            let placed = place_on_local_node(&mut job, vec![node], &caller, "--here");
+            let user = job["spec"]["template"]["spec"]["securityContext"]["runAsUser"].as_u64();
+            assert_eq!((placed.is_ok(), user), (expected.is_some(), expected));
+        }
+    }
+}

@@ -1,0 +1,23 @@
+//! Where and for whom Jobs are created.
+
+use std::sync::{Arc, OnceLock};
+
+use crate::caller::Caller;
+
+/// The parameters of a submission.
+#[derive(Clone, Default)]
+pub struct SubmitRequest {
+    /// The namespace for objects that do not specify one.
+    pub namespace: String,
+    /// Set if the server exists only for this run. Namespaces used by the manifest are then created
+    /// automatically.
+    pub is_ephemeral_server: bool,
+    /// The address of a running server, for messages.
+    pub server_url: Option<String>,
+    /// Set if nothing follows the Jobs after their creation.
+    pub detach: bool,
+    /// Unset in the dashboard, whose own environment must not reach a Job.
+    pub caller: Option<Caller>,
+    /// Receives the UID of each created Job, or of its original if it is a rerun.
+    pub original_uids: Arc<OnceLock<Vec<String>>>,
+}

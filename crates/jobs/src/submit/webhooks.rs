@@ -1,0 +1,53 @@
+//! Waits for the webhooks of finished Jobs, which a temporary server cannot send after it stops.
+
+use piecework_api::extensions::{
+    WEBHOOK_DELIVERED_CONDITION, WEBHOOK_FINALIZER, WEBHOOK_URL_ANNOTATION,
+};
+use piecework_client::untyped::{ApiClient, Reporter};
+use serde_json::Value;
+use tokio::time::{Instant, sleep};
+
+use super::created::CreatedJob;
+use crate::limits::{WEBHOOK_POLL_INTERVAL, WEBHOOK_WAIT_TIMEOUT};
+
+/// Waits until all deliveries have ended or the timeout expires, and reports the unsuccessful ones.
+pub async fn wait_for_delivery(client: &ApiClient, jobs: &[CreatedJob], reporter: &dyn Reporter) {
+    let deadline = Instant::now() + WEBHOOK_WAIT_TIMEOUT;
+    for job in jobs {
+        if job.job["metadata"]["annotations"][WEBHOOK_URL_ANNOTATION].is_string()
+            && let Err(cause) = wait_for_job(client, job, deadline, reporter).await
+        {
+            let name = job.object.qualified_name();
+            reporter.report(&format!("the webhook of {name} was not delivered: {cause}"));
+        }
+    }
+}
+
+async fn wait_for_job(
+    client: &ApiClient,
+    job: &CreatedJob,
+    deadline: Instant,
+    reporter: &dyn Reporter,
+) -> Result<(), String> {
+    let mut is_announced = false;
+    loop {
+        let stored = client.get(&job.object.path()).await.map_err(|error| error.to_string())?;
+        let mut conditions = stored["status"]["conditions"].as_array().into_iter().flatten();
+        let delivery =
+            conditions.find(|condition| condition["type"] == WEBHOOK_DELIVERED_CONDITION);
+        let delivery = delivery.unwrap_or(&Value::Null);
+        if delivery["status"] == "True" {
+            return Ok(());
+        }
+        let mut finalizers = stored["metadata"]["finalizers"].as_array().into_iter().flatten();
+        if !finalizers.any(|name| name == WEBHOOK_FINALIZER) || Instant::now() >= deadline {
+            return Err(delivery["message"].as_str().unwrap_or("no attempt has finished").into());
+        }
+        if let Some(message) = delivery["message"].as_str().filter(|_| !is_announced) {
+            is_announced = true;
+            let name = job.object.qualified_name();
+            reporter.report(&format!("waiting for the webhook of {name}: {message}"));
+        }
+        sleep(WEBHOOK_POLL_INTERVAL).await;
+    }
+}

@@ -1,0 +1,135 @@
+//! `--adapt`: removes the blockers that only tie a manifest to another cluster.
+
+use std::collections::BTreeSet;
+
+use piecework_api::volume_binding::PROVISIONER;
+use piecework_explain::{Blocker, Cause};
+use piecework_reconcile::volumes::DEFAULT_CLASS;
+use serde_json::{Value, json};
+
+use super::{
+    objects::{
+        CLAIM_KIND, add_object, build_claim, find_pod_spec, find_pod_spec_mut, get_namespace,
+        remove_field,
+    },
+    requests,
+};
+use crate::{document::Document, finding::Finding};
+
+/// Removes the blockers that can be removed safely, and describes each change. An empty result
+/// means that `documents` is unchanged.
+pub fn adapt(documents: &mut Vec<Document>, findings: &[Finding], namespace: &str) -> Vec<String> {
+    let mut changes = Vec::new();
+    let mut skipped = BTreeSet::new();
+    for Finding { document: index, blocker, .. } in findings {
+        let object = &mut documents[*index].object;
+        let change = if can_skip(object, &blocker.cause) {
+            skipped.insert(*index).then(|| "skipped, because it is not supported".to_owned())
+        } else if let Cause::MissingObject { kind, name } = &blocker.cause {
+            build_substitute(object, kind, name, namespace).and_then(|(substitute, detail)| {
+                add_object(documents, substitute).then(|| format!("created {kind} {name} {detail}"))
+            })
+        } else {
+            edit(object, blocker)
+        };
+        let describe = |change: String| documents[*index].format_message(&blocker.field, &change);
+        changes.extend(change.map(describe));
+    }
+    for index in skipped.into_iter().rev() {
+        documents.remove(index);
+    }
+    changes
+}
+
+fn can_skip(object: &Value, cause: &Cause) -> bool {
+    let kind = object["kind"].as_str().unwrap_or_default();
+    match cause {
+        // The policies of other network plugins isolate Pods, and Jobs are the work itself.
+        Cause::UnsupportedKind => {
+            !kind.ends_with("NetworkPolicy") && !matches!(kind, "Job" | "CronJob")
+        }
+        // Its claims then get local directories.
+        Cause::Rejected => kind == "StorageClass" && object["provisioner"] != PROVISIONER,
+        _ => false,
+    }
+}
+
+/// Builds a missing object if it needs no data and grants nothing, and describes it.
+fn build_substitute(
+    referrer: &Value,
+    kind: &str,
+    name: &str,
+    namespace: &str,
+) -> Option<(Value, String)> {
+    let namespace = get_namespace(referrer, namespace);
+    match kind {
+        "ServiceAccount" => {
+            let metadata = json!({"name": name, "namespace": namespace});
+            let account = json!({"apiVersion": "v1", "kind": kind, "metadata": metadata});
+            Some((account, "without granting it permissions".into()))
+        }
+        "PriorityClass" => {
+            // Admission requires an explicit priority to match the class.
+            let value = find_pod_spec(referrer)?["priority"].as_i64().unwrap_or(0);
+            let class = json!({
+                "apiVersion": "scheduling.k8s.io/v1",
+                "kind": kind,
+                "metadata": {"name": name},
+                "value": value,
+            });
+            Some((class, format!("with value {value}")))
+        }
+        CLAIM_KIND => Some((
+            build_claim(name, namespace, DEFAULT_CLASS),
+            format!("as an empty local directory (to supply data, use --volume {name}=DIR)"),
+        )),
+        _ => None,
+    }
+}
+
+fn edit(object: &mut Value, blocker: &Blocker) -> Option<String> {
+    let pointer = format!("/{}", blocker.field.replace(['.', '['], "/").replace(']', ""));
+    match &blocker.cause {
+        Cause::Placement
+        | Cause::ForeignScheduler
+        | Cause::SchedulingGates
+        | Cause::ForeignController
+        | Cause::Suspended => {
+            let value = remove_field(object, &pointer)?;
+            let field = pointer.rsplit('/').next()?;
+            let is_short = field == "nodeSelector" || !(value.is_object() || value.is_array());
+            Some(if is_short {
+                format!("dropped {field}: {value}")
+            } else {
+                format!("dropped {field}")
+            })
+        }
+        Cause::UnboundClaim { claim, storage_class } => {
+            let template = object.pointer_mut(pointer.strip_suffix("/spec/storageClassName")?)?;
+            let replaced = match storage_class.as_deref() {
+                None | Some("" | DEFAULT_CLASS) => "an existing volume".to_owned(),
+                Some(class) => format!("storage class {class}"),
+            };
+            use_local_storage(template)?;
+            Some(format!("{claim} uses an empty local directory instead of {replaced}"))
+        }
+        Cause::InsufficientResource { resource, requested, available } => {
+            requests::cap(find_pod_spec_mut(object)?, resource, *requested, *available)
+        }
+        _ => None,
+    }
+}
+
+/// Has a claim provisioned locally. Returns `None` if that changes nothing.
+fn use_local_storage(claim: &mut Value) -> Option<()> {
+    let original = claim.clone();
+    claim.get_mut("spec")?.as_object_mut()?.insert("storageClassName".into(), DEFAULT_CLASS.into());
+    for pointer in [
+        "/spec/volumeName",
+        "/spec/selector",
+        "/metadata/annotations/volume.beta.kubernetes.io~1storage-class",
+    ] {
+        remove_field(claim, pointer);
+    }
+    (*claim != original).then_some(())
+}

@@ -1,0 +1,130 @@
+use piecework_explain::{Blocker, Cause};
+use serde_json::{Value, json};
+
+use super::*;
+use crate::finding::Finding;
+
+fn build_job(name: &str, pod: Value) -> Value {
+    json!({"kind": "Job", "metadata": {"name": name}, "spec": {"template": {"spec": pod}}})
+}
+
+fn wrap(objects: impl IntoIterator<Item = Value>) -> Vec<Document> {
+    objects.into_iter().map(|object| Document { object, origin: Default::default() }).collect()
+}
+
+fn get_pod(document: &Document) -> &Value {
+    &document.object["spec"]["template"]["spec"]
+}
+
+fn adapt_first(documents: &mut Vec<Document>, cause: Cause) -> Vec<String> {
+    let blocker = Blocker { cause, field: String::new(), message: String::new() };
+    adapt(documents, &[Finding { document: 0, blocker }], "default")
+}
+
+fn supply_volume(documents: &mut Vec<Document>, name: &str) -> Result<Vec<String>, Failure> {
+    let options = Adaptations { volumes: vec![(name.into(), "/usr".into())], ..Default::default() };
+    supply(documents, &options, "default")
+}
+
+fn build_job_with_claim(volume: &str, claim: &str, is_read_only: bool) -> Value {
+    let source = json!({"claimName": claim, "readOnly": is_read_only});
+    let volumes = json!([{"name": volume, "persistentVolumeClaim": source}]);
+    let containers = json!([{"volumeMounts": [{"name": volume}]}]);
+    build_job(volume, json!({"volumes": volumes, "containers": containers}))
+}
+
+#[test]
+fn requests_shrink_in_proportion_and_limits_stay() {
+    let containers = json!([
+        {"name": "a", "resources": {"limits": {"cpu": 6}}},
+        {"name": "b", "resources": {"requests": {"cpu": "2"}}},
+    ]);
+    let mut documents = wrap([build_job("big", json!({"containers": containers}))]);
+    let cause =
+        Cause::InsufficientResource { resource: "cpu".into(), requested: 8000, available: 2000 };
+    assert_eq!(
+        adapt_first(&mut documents, cause),
+        ["job/big: capped the cpu request of a from 6 to 1500m, of b from 2 to 500m"]
+    );
+    assert_eq!(
+        get_pod(&documents[0])["containers"][0]["resources"],
+        json!({"limits": {"cpu": 6}, "requests": {"cpu": "1500m"}})
+    );
+}
+
+#[test]
+fn data_devices_and_isolation_are_never_adapted() {
+    let gpu = "nvidia.com/gpu";
+    let job = build_job("train", json!({"containers": [{"resources": {"limits": {gpu: 1}}}]}));
+    let missing = |kind: &str| Cause::MissingObject { kind: kind.into(), name: "x".into() };
+    let policy = |kind: &str| json!({"kind": kind, "metadata": {"name": "deny"}});
+    for (object, cause) in [
+        (job.clone(), missing("Secret")),
+        (job.clone(), missing("ConfigMap")),
+        (job.clone(), missing("RuntimeClass")),
+        (job, Cause::InsufficientResource { resource: gpu.into(), requested: 1, available: 0 }),
+        (policy("NetworkPolicy"), Cause::Rejected),
+        (policy("CiliumNetworkPolicy"), Cause::UnsupportedKind),
+    ] {
+        let mut documents = wrap([object.clone()]);
+        assert!(adapt_first(&mut documents, cause).is_empty());
+        assert_eq!((documents.len(), &documents[0].object), (1, &object));
+    }
+}
+
+#[test]
+fn a_shared_claim_stays_shared_and_read_only() {
+    let mut documents = wrap([
+        build_job_with_claim("out", "results", false),
+        build_job_with_claim("in", "results", true),
+        objects::build_claim("results", "default", ""),
+        json!({"kind": "PersistentVolume", "metadata": {"name": "bucket"}}),
+    ]);
+    supply_volume(&mut documents, "out").unwrap();
+    assert_eq!(documents.len(), 2);
+    for (document, read_only) in documents.iter().zip([Value::Null, true.into()]) {
+        assert_eq!(get_pod(document)["volumes"][0]["hostPath"]["path"], "/usr");
+        assert_eq!(get_pod(document)["containers"][0]["volumeMounts"][0]["readOnly"], read_only);
+    }
+}
+
+#[test]
+fn unknown_and_ambiguous_volume_names_list_the_choices() {
+    for name in ["data", "typo"] {
+        let mut documents =
+            wrap(["a", "b"].map(|claim| build_job_with_claim("data", claim, false)));
+        let error = supply_volume(&mut documents, name).unwrap_err().to_string();
+        assert!(error.ends_with(" a, b"), "{error}");
+    }
+}
+
+#[test]
+fn replicas_of_a_stateful_set_get_separate_directories() {
+    let spec = json!({"replicas": 2, "volumeClaimTemplates": [{"metadata": {"name": "data"}}]});
+    let mut documents =
+        wrap([json!({"kind": "StatefulSet", "metadata": {"name": "db"}, "spec": spec})]);
+    supply_volume(&mut documents, "data").unwrap();
+    let paths = documents.iter().filter_map(|each| each.object.pointer("/spec/hostPath/path"));
+    assert_eq!(Vec::from_iter(paths), ["/usr/db-0", "/usr/db-1"]);
+}
+
+#[test]
+fn a_secret_is_created_only_where_it_is_used() {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&file, "# login\r\n\r\nPASSWORD=a=\"b\" #c\r\n").unwrap();
+    let mut user = build_job("user", json!({"volumes": [{"secret": {"secretName": "db"}}]}));
+    user["metadata"]["namespace"] = "team".into();
+    let mut documents = wrap([user, build_job("db", json!({}))]);
+    secrets::add(&mut documents, "db", file.path(), "default").unwrap();
+    assert_eq!(documents.len(), 3);
+    assert_eq!(documents[2].object["metadata"]["namespace"], "team");
+    assert_eq!(documents[2].object["stringData"], json!({"PASSWORD": "a=\"b\" #c"}));
+}
+
+#[test]
+fn env_file_errors_do_not_reveal_values() {
+    for text in ["A=1\nhunter2", "A=1\nA=hunter2", "A=1\nexport B=hunter2"] {
+        let error = secrets::parse_env_file(text).unwrap_err();
+        assert!(error.starts_with("line 2: ") && !error.contains("hunter2"), "{error}");
+    }
+}

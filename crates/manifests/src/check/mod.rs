@@ -1,0 +1,169 @@
+//! Finds what would keep a workload from running (ADR 0046).
+//!
+//! [`Check`] rehearses the workload on a scratch API server before anything is started.
+//! `BlockerMonitor` detects the blockers that appear only later.
+
+mod admission;
+pub mod host;
+mod late;
+mod observation;
+mod providers;
+mod rehearsal;
+pub(super) mod rejection;
+mod storage;
+mod template;
+
+use std::sync::Arc;
+
+use futures::future::LocalBoxFuture;
+use host::CheckHost;
+use piecework_client::untyped::{ApiClient, Reporter, Silent, discovery::Resources};
+use piecework_explain::{Blocker, text::neutralize};
+use piecework_jobs::submit::inputs;
+
+use crate::{
+    adapt::{self, Adaptations},
+    error::{REJECTED, RunError},
+    finding::{Finding, format_report},
+    limits::MAX_ADAPT_ROUNDS,
+    workload::Workload,
+};
+
+pub use late::BlockerMonitor;
+
+/// Checks and adapts a workload. Changes are reported.
+pub struct Check<'a> {
+    pub options: &'a Adaptations,
+    /// The namespace for objects that do not specify one.
+    pub namespace: &'a str,
+    /// Set for `--check`. Otherwise server warnings are left to the run that follows, and a Job
+    /// built from the command line is not rehearsed.
+    pub is_standalone: bool,
+    pub reporter: Arc<dyn Reporter + Send + Sync>,
+}
+
+impl Check<'_> {
+    /// Applies `--volume` and `--secret`.
+    ///
+    /// # Errors
+    ///
+    /// Fails if one of their arguments is invalid.
+    pub fn supply(&self, workload: &mut Workload) -> Result<(), RunError> {
+        self.report_notes(&adapt::supply(&mut workload.documents, self.options, self.namespace)?);
+        Ok(())
+    }
+
+    /// Rehearses the workload, and with `--adapt` edits it until nothing changes.
+    ///
+    /// # Errors
+    ///
+    /// Fails with the list of remaining blockers, or if the scratch server fails.
+    pub fn rehearse<'a>(
+        &'a self,
+        workload: &'a mut Workload,
+        host: &'a dyn CheckHost,
+    ) -> LocalBoxFuture<'a, Result<(), RunError>> {
+        // Boxed so that the future is compiled in this crate instead of in each caller.
+        Box::pin(async move {
+            if self.can_skip(workload) {
+                return Ok(());
+            }
+            let documents = &mut workload.documents;
+            let mut round = 1;
+            loop {
+                let client = host.start_server(rehearsal::has_dependencies(documents)).await?;
+                let api = self.connect(client.clone(), self.is_standalone && round == 1);
+                let verdict =
+                    rehearsal::rehearse(&api, host, documents, self.namespace, self.options.adapt)
+                        .await?;
+                let changes = match self.options.adapt && round < MAX_ADAPT_ROUNDS {
+                    true => adapt::adapt(documents, &verdict.findings, self.namespace),
+                    false => Vec::new(),
+                };
+                if changes.is_empty() {
+                    self.report_notes(&verdict.notes);
+                    return self.conclude(client, workload, verdict.findings).await;
+                }
+                self.report_notes(&changes);
+                round += 1;
+            }
+        })
+    }
+
+    /// Sends every object to a running server as a dry run. Nothing that only makes a Job wait is
+    /// reported, because others can change that server.
+    ///
+    /// # Errors
+    ///
+    /// Fails with the list of invalid objects, or if the server is unreachable.
+    pub fn validate<'a>(
+        &'a self,
+        workload: &'a Workload,
+        client: kube::Client,
+    ) -> LocalBoxFuture<'a, Result<(), RunError>> {
+        Box::pin(async move {
+            if self.can_skip(workload) {
+                return Ok(());
+            }
+            let api = self.connect(client.clone(), self.is_standalone);
+            let resources = Resources::discover(&api).await?;
+            let creator = rejection::Creator { client: &api, resources, namespace: self.namespace };
+            let mut findings = Vec::new();
+            for (index, document) in workload.documents.iter().enumerate() {
+                if !inputs::is_chunk(&document.object) {
+                    let (_, blockers) = creator.create(document, true).await?;
+                    findings.extend(
+                        blockers.into_iter().map(|blocker| Finding { document: index, blocker }),
+                    );
+                }
+            }
+            self.conclude(client, workload, findings).await
+        })
+    }
+
+    /// Adds the findings of the replaced CronJobs, and fails with a report unless there are none.
+    async fn conclude(
+        &self,
+        client: kube::Client,
+        workload: &Workload,
+        mut findings: Vec<Finding>,
+    ) -> Result<(), RunError> {
+        let Workload { documents, cron_jobs, .. } = workload;
+        if !cron_jobs.is_empty() {
+            let client = &self.connect(client, false);
+            let resources = Resources::discover(client).await?;
+            let creator = rejection::Creator { client, resources, namespace: self.namespace };
+            for (document, cron_job) in (documents.len()..).zip(cron_jobs) {
+                let (_, mut blockers) = creator.create(cron_job, true).await?;
+                // The template has been checked as a Job, and may have been adapted.
+                blockers.retain(|Blocker { field, .. }| {
+                    !field.is_empty() && !field.starts_with("spec.jobTemplate.spec.")
+                });
+                findings.extend(blockers.into_iter().map(|blocker| Finding { document, blocker }));
+            }
+        }
+        if findings.is_empty() {
+            return Ok(());
+        }
+        let documents = [&documents[..], &cron_jobs[..]].concat();
+        let message = format_report(&documents, findings, "nothing was started");
+        Err(RunError { message, exit_code: REJECTED })
+    }
+
+    fn connect(&self, client: kube::Client, reports_warnings: bool) -> ApiClient {
+        if reports_warnings {
+            ApiClient::new(client, self.reporter.clone())
+        } else {
+            ApiClient::new(client, Silent)
+        }
+    }
+
+    fn report_notes(&self, notes: &[String]) {
+        notes.iter().for_each(|note| self.reporter.report(&neutralize(note)));
+    }
+
+    /// A generated Job refers to no other objects, and `preflight` reports its problems by option.
+    fn can_skip(&self, workload: &Workload) -> bool {
+        workload.is_generated && !self.is_standalone && !self.options.adapt
+    }
+}

@@ -1,0 +1,75 @@
+//! Decides whether a Pod is able to provide what another one is waiting for.
+
+use k8s_openapi::api::core::v1::Pod;
+use piecework_api::kinds::{self, Kind};
+use piecework_client::untyped::{ApiClient, Failure};
+use piecework_explain::{Blocker, Cause};
+use serde_json::json;
+
+const CREATE: &[&str] = &["create"];
+const MODIFY: &[&str] = &["patch", "update"];
+
+/// Looks up a stored kind by its name alone.
+pub fn find_kind(name: &str) -> Option<&'static Kind> {
+    kinds::kinds().iter().find(|kind| kind.kind == name)
+}
+
+/// Returns whether `provider` has the access needed to remove a blocker of the object `name` in
+/// `namespace`. The server's authorizer decides about API objects.
+///
+/// # Errors
+///
+/// Fails if the server does.
+pub async fn can_provide(
+    client: &ApiClient,
+    provider: &Pod,
+    blocker: &Blocker,
+    (namespace, name): (&str, &str),
+) -> Result<bool, Failure> {
+    let Some(spec) = &provider.spec else { return Ok(false) };
+    let (verbs, kind, name) = match &blocker.cause {
+        Cause::MissingObject { kind, name } => (CREATE, kind.as_str(), name.as_str()),
+        Cause::MissingKey { kind, name } => (MODIFY, kind.as_str(), name.as_str()),
+        Cause::Suspended | Cause::ZeroParallelism => (MODIFY, "Job", name),
+        Cause::SchedulingGates => (MODIFY, "Pod", ""),
+        Cause::UnboundClaim { .. } => (CREATE, "PersistentVolume", ""),
+        Cause::Image if blocker.message.contains("denied") => (CREATE, "Secret", ""),
+        Cause::UnusableVolume { .. } => {
+            let mut paths = spec.volumes.iter().flatten().flat_map(|volume| &volume.host_path);
+            return Ok(paths.any(|source| {
+                blocker.message.contains(&format!("check failed: {}", source.path))
+            }));
+        }
+        _ => return Ok(false),
+    };
+    let Some(kind) = find_kind(kind) else { return Ok(false) };
+    let home = provider.metadata.namespace.as_deref().unwrap_or_default();
+    let account = spec.service_account_name.as_deref().unwrap_or("default");
+    for verb in verbs {
+        let review = json!({
+            "apiVersion": "authorization.k8s.io/v1",
+            "kind": "SubjectAccessReview",
+            "spec": {
+                "user": format!("system:serviceaccount:{home}:{account}"),
+                "groups": [
+                    "system:authenticated",
+                    "system:serviceaccounts",
+                    format!("system:serviceaccounts:{home}"),
+                ],
+                "resourceAttributes": {
+                    "verb": verb,
+                    "group": kind.group,
+                    "resource": kind.plural,
+                    "namespace": if kind.is_namespaced() { namespace } else { "" },
+                    "name": name,
+                },
+            },
+        });
+        let review =
+            client.post("/apis/authorization.k8s.io/v1/subjectaccessreviews", &review).await?;
+        if review["status"]["allowed"] == true {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}

@@ -1,0 +1,393 @@
+//! Plays a workload through on a scratch API server, without running any Pod.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use k8s_openapi::api::core::v1::{PersistentVolume, Pod};
+use piecework_api::extensions::JobExtensions;
+use piecework_client::untyped::{ApiClient, Failure, discovery::Resources, watcher::list};
+use piecework_explain::{Blocker, Cause, Placement, startup::find_job_blockers};
+use piecework_jobs::{
+    batch::{self, list_typed},
+    fields::is_job,
+    submit::{dependencies, inputs},
+};
+use piecework_reconcile::volumes::build_default_class;
+use serde_json::{Value, json};
+
+use super::{
+    admission::{admit, encode},
+    host::{CheckHost, PodReferences},
+    providers::{can_provide, find_kind},
+    rejection::{Creator, find_volume_name, read_message},
+    template::{Template, has_pods},
+};
+use crate::{document::Document, finding::Finding, stages};
+
+/// The result of a rehearsal.
+pub struct Verdict {
+    pub findings: Vec<Finding>,
+    /// Describes what is missing but may be provided by a Pod of the run.
+    pub notes: Vec<String>,
+}
+
+/// The state of a rehearsal.
+pub struct Rehearsal<'a> {
+    pub client: &'a ApiClient,
+    pub host: &'a dyn CheckHost,
+    pub documents: &'a [Document],
+    /// The server's version of each document, unless it was rejected.
+    pub stored: Vec<Option<Value>>,
+    pub findings: Vec<Finding>,
+    /// By namespace and claim name.
+    pub bound_volumes: BTreeMap<String, BTreeMap<String, PersistentVolume>>,
+    default_namespace: &'a str,
+    adapts: bool,
+}
+
+/// Returns whether a Job depends on another one, which may be in the history.
+pub fn has_dependencies(documents: &[Document]) -> bool {
+    let jobs = documents.iter().filter(|document| is_job(&document.object));
+    jobs.filter_map(|job| batch::decode(&json!({"metadata": job.object["metadata"]})).ok())
+        .any(|job| !JobExtensions::from_job(&job).dependencies.is_empty())
+}
+
+/// Finds the blockers of `documents`. The server of `client` must be empty.
+///
+/// # Errors
+///
+/// Fails if the server does.
+pub async fn rehearse(
+    client: &ApiClient,
+    host: &dyn CheckHost,
+    documents: &[Document],
+    default_namespace: &str,
+    adapts: bool,
+) -> Result<Verdict, Failure> {
+    let stored = vec![None; documents.len()];
+    let mut rehearsal = Rehearsal {
+        client,
+        host,
+        documents,
+        stored,
+        findings: Vec::new(),
+        bound_volumes: BTreeMap::new(),
+        default_namespace,
+        adapts,
+    };
+    rehearsal.create_objects().await?;
+    let templates = rehearsal.admit_pods().await?;
+    rehearsal.check_jobs().await?;
+    rehearsal.check_claims(&templates).await?;
+    rehearsal.check_placement(&templates).await?;
+    rehearsal.check_startup(&templates).await?;
+    rehearsal.drop_references_to_rejected();
+    rehearsal.check_order(&templates)?;
+    let notes = rehearsal.defer_to_providers(&templates).await?;
+    rehearsal.explain_order();
+    Ok(Verdict { findings: rehearsal.findings, notes })
+}
+
+impl Rehearsal<'_> {
+    fn namespace(&self, document: usize) -> &str {
+        self.documents[document].namespace().unwrap_or(self.default_namespace)
+    }
+
+    /// Returns the index of the document that defines an object.
+    pub fn find_document(&self, kind: &str, namespace: &str, name: &str) -> Option<usize> {
+        let is_namespaced = find_kind(kind)?.is_namespaced();
+        (0..self.documents.len()).rfind(|&index| {
+            (self.documents[index].kind(), self.documents[index].name()) == (kind, name)
+                && (!is_namespaced || self.namespace(index) == namespace)
+        })
+    }
+
+    fn add(&mut self, document: usize, blockers: impl IntoIterator<Item = Blocker>) {
+        self.findings.extend(blockers.into_iter().map(|blocker| Finding { document, blocker }));
+    }
+
+    async fn create_objects(&mut self) -> Result<(), Failure> {
+        let documents = self.documents;
+        // On a real server, the volume controller does this.
+        let class = encode(&build_default_class());
+        self.client.post("/apis/storage.k8s.io/v1/storageclasses", &class).await?;
+        let resources = Resources::discover(self.client).await?;
+        let creator = Creator { client: self.client, resources, namespace: self.default_namespace };
+        let mut order = Vec::from_iter(0..documents.len());
+        // Only the Job controller reads the inputs, which can be very large.
+        order.retain(|&index| !inputs::is_chunk(&documents[index].object));
+        order.sort_by_key(|&index| stages::rank_kind(&documents[index]));
+        let mut namespaces = BTreeSet::from(["default".to_owned()]);
+        for index in order {
+            let name = self.namespace(index);
+            if documents[index].kind() != "Namespace" && namespaces.insert(name.to_owned()) {
+                let namespace =
+                    json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": name}});
+                if let Err(failure) = self.client.post("/api/v1/namespaces", &namespace).await
+                    && failure.code() != 409
+                {
+                    let message = read_message(&failure);
+                    self.add(index, [Blocker::new(Cause::Rejected, "metadata.namespace", message)]);
+                    continue;
+                }
+            }
+            // A bare Pod is admitted later, like that of a template.
+            let is_pod = documents[index].kind() == "Pod";
+            let (stored, blockers) = creator.create(&documents[index], is_pod).await?;
+            self.stored[index] = stored;
+            self.add(index, blockers);
+        }
+        Ok(())
+    }
+
+    /// Returns the templates in the order in which their Pods start.
+    async fn admit_pods(&mut self) -> Result<Vec<Template>, Failure> {
+        let mut templates = Vec::new();
+        for (number, stage) in stages::plan(self.documents)?.into_iter().enumerate() {
+            for index in stage.objects.into_iter().chain(stage.jobs) {
+                let (original, stored) =
+                    (&self.documents[index].object, self.stored[index].as_ref());
+                let object = stored.filter(|_| original["kind"] != "Pod").unwrap_or(original);
+                if has_pods(object)
+                    && let Some(mut template) =
+                        Template::new(index, number, object, self.namespace(index))
+                {
+                    let is_valid = self.findings.iter().all(|found| found.document != index);
+                    let blockers = admit(self.client, &mut template, is_valid).await?;
+                    self.findings
+                        .extend(blockers.into_iter().map(|found| template.to_finding(found)));
+                    templates.push(template);
+                }
+            }
+        }
+        Ok(templates)
+    }
+
+    async fn check_jobs(&mut self) -> Result<(), Failure> {
+        let documents = self.documents;
+        let jobs =
+            Vec::from_iter((0..documents.len()).filter(|&index| is_job(&documents[index].object)));
+        let mut known = Vec::from_iter(jobs.iter().map(|&index| {
+            let (name, namespace) = (documents[index].name(), self.namespace(index));
+            json!({"metadata": {"name": name, "namespace": namespace}})
+        }));
+        for index in jobs {
+            if let Ok(job) =
+                batch::decode(self.stored[index].as_ref().unwrap_or(&documents[index].object))
+            {
+                self.add(index, find_job_blockers(&job));
+            }
+            if has_dependencies(&documents[index..=index])
+                && let Some(job) = &self.stored[index]
+            {
+                known.push(job.clone());
+                if let Err(failure) = dependencies::check(self.client, &known).await {
+                    let message = read_message(&failure);
+                    self.add(
+                        index,
+                        [Blocker::new(Cause::Rejected, "metadata.annotations", message)],
+                    );
+                }
+                known.pop();
+            }
+        }
+        Ok(())
+    }
+
+    async fn check_placement(&mut self, templates: &[Template]) -> Result<(), Failure> {
+        let namespaces = list_typed(self.client, "/api/v1/namespaces").await?;
+        let pods = Vec::from_iter(templates.iter().map(|template| &template.pod));
+        let priority = |pod: &Pod| pod.spec.as_ref().and_then(|spec| spec.priority).unwrap_or(0);
+        let mut residents: Vec<&Pod> = Vec::new();
+        for (index, template) in templates.iter().enumerate() {
+            let Template { pod, replicas, is_resident, .. } = template;
+            // The others can be preempted.
+            let staying =
+                residents.iter().copied().filter(|other| priority(other) >= priority(pod));
+            let placement = Placement {
+                node: self.host.node(),
+                namespaces: &namespaces,
+                pod,
+                replicas: *replicas,
+                residents: &Vec::from_iter(staying),
+                successors: if *is_resident { &pods[index + 1..] } else { &[] },
+                peers: &[&pods[..index], &pods[index + 1..]].concat(),
+            };
+            let blockers = placement.find_blockers();
+            // A service that is too large must not make all later Pods look too large.
+            let lacks_room = blockers.iter().any(|blocker| {
+                matches!(blocker.cause, Cause::InsufficientResource { .. } | Cause::Unschedulable)
+            });
+            if *is_resident && !lacks_room {
+                residents.extend(std::iter::repeat_n(pod, *replicas));
+            }
+            self.findings.extend(blockers.into_iter().map(|blocker| template.to_finding(blocker)));
+        }
+        Ok(())
+    }
+
+    async fn check_startup(&mut self, templates: &[Template]) -> Result<(), Failure> {
+        let config_maps = list_typed(self.client, "/api/v1/configmaps").await?;
+        let secrets = list_typed(self.client, "/api/v1/secrets").await?;
+        let (classes, _) = list(self.client, "/apis/node.k8s.io/v1/runtimeclasses").await?;
+        for template in templates {
+            let name =
+                template.pod.spec.as_ref().and_then(|spec| spec.runtime_class_name.as_deref());
+            let class = classes.iter().find(|class| class["metadata"]["name"].as_str() == name);
+            let references = PodReferences {
+                config_maps: &config_maps,
+                secrets: &secrets,
+                volumes: self.bound_volumes.entry(template.namespace().to_owned()).or_default(),
+                runtime_handler: class.and_then(|class| class["handler"].as_str()),
+            };
+            for (field, message) in self.host.inspect_pod(&template.pod, &references) {
+                let fallback = match find_volume_name(&encode(&template.pod), &field) {
+                    Some(name) => Cause::UnusableVolume { name },
+                    None if field.ends_with(".image") => Cause::Image,
+                    None => Cause::CannotStart,
+                };
+                let new = template.to_finding(Blocker::from_message(fallback, &field, &message));
+                let is_reported = self.findings.iter().any(|old| {
+                    old.document == new.document
+                        && old.blocker.field.starts_with(&new.blocker.field)
+                });
+                self.findings.extend((!is_reported).then_some(new));
+            }
+        }
+        Ok(())
+    }
+
+    /// Finds the ConfigMaps and Secrets that a Job needs, but that only a later stage creates.
+    fn check_order(&mut self, templates: &[Template]) -> Result<(), Failure> {
+        let stages = stages::plan(self.documents)?;
+        for template in templates.iter().filter(|template| template.owner["kind"] == "Job") {
+            if template.stage + 1 == stages.len() {
+                continue;
+            }
+            // Without any objects, the agent names all that the Pod requires.
+            let references = PodReferences {
+                config_maps: &[],
+                secrets: &[],
+                volumes: &BTreeMap::new(),
+                runtime_handler: None,
+            };
+            for (field, message) in self.host.inspect_pod(&template.pod, &references) {
+                let blocker = Blocker::from_message(Cause::CannotStart, &field, &message);
+                let Cause::MissingObject { kind, name } = &blocker.cause else { continue };
+                let defines = |&index: &usize| {
+                    let document = &self.documents[index];
+                    (document.kind(), document.name()) == (kind.as_str(), name.as_str())
+                        && self.namespace(index) == template.namespace()
+                };
+                let first = stages.iter().position(|stage| stage.objects.iter().any(defines));
+                if matches!(kind.as_str(), "ConfigMap" | "Secret") && first > Some(template.stage) {
+                    self.findings.push(template.to_finding(blocker));
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Rewords the remaining findings of [`Self::check_order`], which no further file would remove.
+    fn explain_order(&mut self) {
+        let mut findings = std::mem::take(&mut self.findings);
+        for Finding { document, blocker } in &mut findings {
+            if let Cause::MissingObject { kind, name } = &blocker.cause
+                && self.find_document(kind, self.namespace(*document), name).is_some()
+            {
+                blocker.message = format!(
+                    "hook or ordering annotations create {kind} {name:?} only after this Job"
+                );
+                blocker.cause = Cause::Rejected;
+            }
+        }
+        self.findings = findings;
+    }
+
+    /// An object that the manifest defines is absent only because it has its own finding.
+    fn drop_references_to_rejected(&mut self) {
+        let mut findings = std::mem::take(&mut self.findings);
+        findings.retain(|finding| match &finding.blocker.cause {
+            Cause::MissingObject { kind, name } => {
+                self.find_document(kind, self.namespace(finding.document), name).is_none()
+            }
+            _ => true,
+        });
+        self.findings = findings;
+    }
+
+    /// Replaces the findings that a Pod of the run may resolve with notes. A Pod that is unblocked
+    /// in this way may in turn unblock others.
+    async fn defer_to_providers(&mut self, templates: &[Template]) -> Result<Vec<String>, Failure> {
+        let (mut notes, mut position) = (Vec::new(), 0);
+        while let Some(finding) = self.findings.get(position) {
+            let Some(provider) = self.find_provider(finding, templates).await? else {
+                position += 1;
+                continue;
+            };
+            let Finding { document, blocker } = self.findings.remove(position);
+            let note = format!("{}; {provider} can change that, so the run waits", blocker.message);
+            notes.push(self.documents[document].format_message(&blocker.field, &note));
+            position = 0;
+        }
+        Ok(notes)
+    }
+
+    /// Returns the title of a document whose Pods start in time and can remove the blocker.
+    async fn find_provider(
+        &self,
+        finding: &Finding,
+        templates: &[Template],
+    ) -> Result<Option<String>, Failure> {
+        let Finding { document, blocker } = finding;
+        // A provider may never act, so `--adapt` removes whatever it can.
+        let is_adaptable = match &blocker.cause {
+            Cause::MissingObject { kind, .. } => {
+                ["ServiceAccount", "PriorityClass", "PersistentVolumeClaim"]
+                    .contains(&kind.as_str())
+            }
+            Cause::UnboundClaim { .. } | Cause::Suspended | Cause::SchedulingGates => true,
+            _ => false,
+        };
+        if self.adapts && is_adaptable {
+            return Ok(None);
+        }
+        let blocked = templates.iter().find(|template| template.document == *document);
+        let target = (self.namespace(*document), self.documents[*document].name());
+        for provider in templates {
+            let mut own = self.findings.iter().filter(|other| other.document == provider.document);
+            let can_start = own.all(|other| allows_start(provider, &other.blocker))
+                && !uses_claim(provider, blocker)
+                && blocked
+                    .is_none_or(|blocked| blocked.is_resident || provider.stage <= blocked.stage);
+            if can_start && can_provide(self.client, &provider.pod, blocker, target).await? {
+                return Ok(Some(self.documents[provider.document].title()));
+            }
+        }
+        Ok(None)
+    }
+}
+
+/// Returns whether a provider counts despite a blocker of its own.
+fn allows_start(provider: &Template, blocker: &Blocker) -> bool {
+    match blocker.cause {
+        // Init containers run before the environment of the others is resolved.
+        Cause::MissingObject { .. } | Cause::MissingKey { .. } => {
+            blocker.field.contains(".containers[")
+                && provider.pod.spec.as_ref().is_some_and(|spec| spec.init_containers.is_some())
+        }
+        // These wait for a provider themselves.
+        Cause::Suspended
+        | Cause::ZeroParallelism
+        | Cause::SchedulingGates
+        | Cause::UnboundClaim { .. }
+        | Cause::UnusableVolume { .. } => false,
+        // The user has to remove any other blocker first.
+        _ => true,
+    }
+}
+
+fn uses_claim(template: &Template, blocker: &Blocker) -> bool {
+    let Cause::UnboundClaim { claim, .. } = &blocker.cause else { return false };
+    let volumes = template.pod.spec.iter().flat_map(|spec| &spec.volumes).flatten();
+    volumes.flat_map(|volume| &volume.persistent_volume_claim).any(|used| used.claim_name == *claim)
+}

@@ -1,0 +1,181 @@
+//! Creates the objects of a manifest, and turns the API's rejections into blockers.
+
+use piecework_api::kinds;
+use piecework_client::untyped::{ApiClient, Failure, append_query, discovery::Resources};
+use piecework_explain::{Blocker, Cause, spelling};
+use piecework_jobs::fields::is_job;
+use serde_json::Value;
+
+use crate::{
+    apply::{apply_one, remove_resource_version},
+    document::Document,
+};
+
+/// Sends objects to a server in the way that `run` does.
+pub struct Creator<'a> {
+    pub client: &'a ApiClient,
+    pub resources: Resources,
+    pub namespace: &'a str,
+}
+
+impl Creator<'_> {
+    /// Returns the stored object, if it is valid apart from unknown fields, and its blockers. A dry
+    /// run ignores the rejections that depend on other objects.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the server does.
+    pub async fn create(
+        &self,
+        document: &Document,
+        is_dry_run: bool,
+    ) -> Result<(Option<Value>, Vec<Blocker>), Failure> {
+        let resource = self.resources.find_for_object(&document.object);
+        if !resource.is_ok_and(|resource| resource.verbs.iter().any(|verb| verb == "create")) {
+            return Ok((None, vec![describe_kind(document)]));
+        }
+        let mut result = self.send(document, "Strict", is_dry_run).await;
+        let mut blockers = match &result {
+            Err(failure) if failure.code() == 400 => find_unknown_fields(document, failure),
+            _ => Vec::new(),
+        };
+        if !blockers.is_empty() {
+            result = self.send(document, "Ignore", is_dry_run).await;
+        }
+        match result {
+            Ok(stored) => return Ok((Some(stored), blockers)),
+            Err(failure) if failure.is_retryable() || failure.code() == 401 => return Err(failure),
+            Err(failure) if failure.code() == 405 => blockers = vec![describe_kind(document)],
+            Err(failure) if is_dry_run && matches!(failure.code(), 403 | 404 | 409) => {}
+            Err(failure) if failure.code() == 409 && is_job(&document.object) => {
+                let message = "another Job of this run has the same name";
+                blockers.push(Blocker::new(Cause::Rejected, "metadata.name", message));
+            }
+            Err(failure) => {
+                let mut others = describe_rejection(&document.object, &failure);
+                others.retain(|other| !blockers.iter().any(|typo| follows_from(other, typo)));
+                blockers.extend(others);
+            }
+        }
+        Ok((None, blockers))
+    }
+
+    /// Creates or applies one object with the given `fieldValidation`.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the server rejects it.
+    pub async fn send(
+        &self,
+        document: &Document,
+        validation: &str,
+        is_dry_run: bool,
+    ) -> Result<Value, Failure> {
+        let namespace = document.namespace().unwrap_or(self.namespace);
+        let dry_run = if is_dry_run { "All" } else { "" };
+        let mut object = document.object.clone();
+        if !is_job(&object) && object["metadata"]["name"].is_string() {
+            let applied = apply_one(
+                self.client,
+                &self.resources,
+                Some(namespace),
+                object,
+                validation,
+                dry_run,
+            );
+            return Ok(applied.await?.2);
+        }
+        remove_resource_version(&mut object);
+        let path = self.resources.find_for_object(&object)?.collection_path(Some(namespace));
+        let query = [("fieldValidation", validation), ("dryRun", dry_run)];
+        self.client.post(&append_query(&path, &query), &object).await
+    }
+}
+
+fn describe_kind(document: &Document) -> Blocker {
+    let (version, kind) =
+        (document.object["apiVersion"].as_str().unwrap_or_default(), document.kind());
+    let message = kinds::explain_unsupported(version, kind)
+        .unwrap_or_else(|| format!("the server has no kind {kind} in {version}"));
+    match message.split_once("; did you mean ") {
+        Some((message, name)) => {
+            let suggestion = Some(name.trim_end_matches('?').to_owned());
+            Blocker::new(Cause::Misspelled { suggestion }, "kind", message)
+        }
+        // The work itself cannot be skipped.
+        None if matches!(kind, "Job" | "CronJob") => {
+            Blocker::new(Cause::Rejected, "apiVersion", message)
+        }
+        None => Blocker::new(Cause::UnsupportedKind, "kind", message),
+    }
+}
+
+fn find_unknown_fields(document: &Document, failure: &Failure) -> Vec<Blocker> {
+    let version = document.object["apiVersion"].as_str().unwrap_or_default();
+    let message = read_message(failure);
+    let paths = message.split("unknown field \"").skip(1).filter_map(|rest| rest.split('"').next());
+    paths
+        .map(|path| {
+            let suggestion = spelling::suggest_field(version, document.kind(), path);
+            Blocker::new(Cause::Misspelled { suggestion }, path, format!("unknown field {path:?}"))
+        })
+        .collect()
+}
+
+/// Returns whether `error` is about the field that `typo` was meant to set.
+fn follows_from(error: &Blocker, typo: &Blocker) -> bool {
+    let Cause::Misspelled { suggestion: Some(name) } = &typo.cause else { return false };
+    let intended = match typo.field.rsplit_once('.') {
+        Some((parent, _)) if !name.contains('.') => format!("{parent}.{name}"),
+        _ => name.clone(),
+    };
+    error.field.starts_with(&intended)
+}
+
+/// Returns the message of a failure without a prefix.
+pub fn read_message(failure: &Failure) -> String {
+    match failure {
+        Failure::Status(status) => status["message"].as_str().unwrap_or_default().to_owned(),
+        Failure::Usage(message) => message.clone(),
+        other => other.to_string(),
+    }
+}
+
+/// Returns a blocker for each field of `object` that `failure` names, or else one for the object.
+pub fn describe_rejection(object: &Value, failure: &Failure) -> Vec<Blocker> {
+    let causes = failure.causes();
+    if causes.is_empty() {
+        let message = read_message(failure);
+        return vec![Blocker::from_message(
+            Cause::Rejected,
+            find_mistyped_field(&message),
+            &message,
+        )];
+    }
+    let describe = |message: &String| {
+        let field = message.split_once(": ").map_or("", |(field, _)| field);
+        let volume = find_volume_name(object, field).filter(|_| message.contains("piecework"));
+        let cause = volume.map_or(Cause::Rejected, |name| Cause::UnusableVolume { name });
+        Blocker::new(cause, field, message)
+    };
+    causes.iter().map(describe).collect()
+}
+
+/// Extracts the path from `... Go struct field JobSpec.spec.parallelism of type int32`.
+fn find_mistyped_field(message: &str) -> &str {
+    let field = message.split_once("struct field ").and_then(|(_, rest)| rest.split(' ').next());
+    field.and_then(|field| field.split_once('.')).map_or("", |(_, path)| path)
+}
+
+/// Returns the name of the volume that contains `field`.
+pub fn find_volume_name(object: &Value, field: &str) -> Option<String> {
+    let name = match field.split_once(".volumes[") {
+        Some((spec, rest)) => {
+            let (spec, index) = (spec.replace('.', "/"), rest.split_once(']')?.0);
+            object.pointer(&format!("/{spec}/volumes/{index}/name"))?
+        }
+        None if object["kind"] == "PersistentVolume" => &object["metadata"]["name"],
+        None => return None,
+    };
+    name.as_str().map(str::to_owned)
+}

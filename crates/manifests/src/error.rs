@@ -1,0 +1,52 @@
+//! The error of a run, and the exit codes that classify it.
+
+use piecework_client::untyped::Failure;
+
+/// All Jobs completed.
+pub const COMPLETE: u8 = 0;
+
+/// A Job failed, some output is missing, or the server could not be reached.
+pub const FAILED: u8 = 1;
+
+/// The manifest is unreadable or was rejected, or cannot run here.
+pub const REJECTED: u8 = 2;
+
+/// The run was interrupted (128 + SIGINT).
+pub const INTERRUPTED: u8 = 130;
+
+/// A failed submission, with the exit code for the process.
+#[derive(Debug, thiserror::Error)]
+#[error("{message}")]
+pub struct RunError {
+    pub message: String,
+    pub exit_code: u8,
+}
+
+impl RunError {
+    /// Creates an error with the exit code [`REJECTED`].
+    pub fn rejected(message: impl Into<String>) -> Self {
+        Failure::usage(message).into()
+    }
+}
+
+impl From<Failure> for RunError {
+    fn from(failure: Failure) -> Self {
+        let exit_code = match &failure {
+            Failure::Connection(_) | Failure::ClosedPipe => FAILED,
+            Failure::Status(_)
+                if failure.code() == 401 || failure.code() == 429 || failure.code() >= 500 =>
+            {
+                FAILED
+            }
+            _ => REJECTED,
+        };
+        let mut message = failure.to_string();
+        // A single cause is already part of the message.
+        for cause in Some(failure.causes()).filter(|causes| causes.len() > 1).into_iter().flatten()
+        {
+            message.push_str("\n  ");
+            message.push_str(&cause);
+        }
+        Self { message, exit_code }
+    }
+}

@@ -1,0 +1,73 @@
+//! Timeouts and size limits for reading, checking and submitting manifests.
+
+use std::time::Duration;
+
+/// Maximum attempts of `apply` when it conflicts with concurrent updates.
+pub const APPLY_ATTEMPTS: u32 = 5;
+
+/// Maximum size of a manifest.
+pub const MAX_MANIFEST_BYTES: u64 = 32 << 20;
+
+/// Timeout for downloading a manifest, including redirects.
+pub const DOWNLOAD_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Redirects that the download of a manifest follows.
+pub const MAX_DOWNLOAD_REDIRECTS: usize = 10;
+
+/// How long `run` waits for a running service to become ready before it starts the Jobs anyway.
+/// The delays that the service's probes declare are added.
+pub const SERVICE_READY_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Upper bound of the whole wait for services, including image pulls.
+pub const SERVICE_START_TIMEOUT: Duration = Duration::from_secs(600);
+
+/// How often `run` reads the state of services while it waits for them.
+pub const SERVICE_POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+/// How often `run` reads the state of services while Jobs run.
+pub const SERVICE_MONITOR_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Restarts after which a container of a service counts as crashing for good.
+pub const MAX_SERVICE_RESTARTS: u64 = 3;
+
+/// Time without a restart after which the earlier restarts of a ready service no longer count.
+pub const SERVICE_STEADY_TIME: Duration = Duration::from_secs(60);
+
+/// Time for nodes to install the forwarding rules of new endpoints, which the API does not show.
+pub const SERVICE_SETTLE_DELAY: Duration = Duration::from_millis(500);
+
+/// The longest grace period of a service's Pods at the end of a run.
+pub const SERVICE_GRACE_SECONDS: u64 = 3;
+
+/// How long `run` waits for a service to be deleted.
+pub const SERVICE_REMOVAL_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Log lines that `run` shows of a crashed service.
+pub const SERVICE_LOG_LINES: usize = 10;
+
+/// How long an interrupted `run` waits for an in-flight Job creation.
+pub const INTERRUPTED_CREATION_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Maximum rehearsals of `run --adapt`. A change can uncover further blockers.
+pub const MAX_ADAPT_ROUNDS: u32 = 32;
+
+/// Replicas of one service that the check places. A node holds fewer Pods than this.
+pub const MAX_CHECKED_REPLICAS: u64 = 256;
+
+/// Minimum delay between two searches for blockers during a run.
+pub const BLOCKER_POLL_INTERVAL: Duration = Duration::from_millis(500);
+
+/// The delay after a search for blockers, as a multiple of the time that the search took.
+pub const BLOCKER_POLL_IDLE_FACTOR: u32 = 30;
+
+/// How long an error that may be transient, such as an unreachable registry, can hold up a run.
+pub const BLOCKER_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// The same for a missing object or a paused Job, which are read directly from the server.
+pub const CONFIRMED_BLOCKER_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// How long a run waits for something that only a Pod which never ends could provide.
+pub const SERVICE_PROVIDER_TIMEOUT: Duration = Duration::from_secs(120);
+
+/// The longest wait for a back-off or for node pressure to end.
+pub const MAX_RECOVERY_TIME: Duration = Duration::from_secs(360);

@@ -1,0 +1,66 @@
+//! Reads manifests from files, directories, URLs, kustomize and standard input.
+
+mod download;
+mod kustomize;
+mod parse;
+mod reader;
+
+pub(crate) use parse::parse;
+use piecework_client::untyped::{Failure, Reporter};
+use serde_json::Value;
+use tokio::sync::oneshot;
+
+use crate::document::Document;
+
+/// Reads the documents of all sources in order, and reports skipped files. `-` means
+/// standard input.
+///
+/// # Errors
+///
+/// Reports every source that is unreadable, too large or invalid. Fails if there are no objects.
+pub fn read(
+    sources: &[String],
+    recursive: bool,
+    reporter: &dyn Reporter,
+) -> Result<Vec<Document>, Failure> {
+    let mut reader = reader::ManifestReader { recursive, ..Default::default() };
+    sources.iter().for_each(|source| reader.read_source(source));
+    reader.notes.iter().for_each(|note| reporter.report(note));
+    Failure::combine(reader.errors.into_iter().map(Failure::usage).collect())?;
+    if reader.documents.is_empty() {
+        return Err(Failure::usage("no objects in the manifest"));
+    }
+    Ok(reader.documents)
+}
+
+/// Like [`read`], without origins and subdirectories.
+///
+/// # Errors
+///
+/// See [`read`].
+pub fn read_all(sources: &[String], reporter: &dyn Reporter) -> Result<Vec<Value>, Failure> {
+    Ok(read(sources, false, reporter)?.into_iter().map(|document| document.object).collect())
+}
+
+/// Parses a valid manifest as the file `test.yaml`.
+#[cfg(test)]
+pub fn parse_for_test(text: &str) -> Vec<Document> {
+    let parsed = parse::parse("test.yaml", text);
+    assert!(parsed.errors.is_empty(), "{:?}", parsed.errors);
+    parsed.documents
+}
+
+/// Unlike `spawn_blocking`, this does not make the runtime wait for the thread at shutdown.
+///
+/// # Errors
+///
+/// Fails if `read` fails or panics.
+pub async fn read_on_thread<T: Send + 'static>(
+    read: impl FnOnce() -> Result<T, Failure> + Send + 'static,
+) -> Result<T, Failure> {
+    let (sender, receiver) = oneshot::channel();
+    std::thread::spawn(move || {
+        let _ = sender.send(read());
+    });
+    receiver.await.unwrap_or_else(|_| Err(Failure::usage("failed to read the input")))
+}

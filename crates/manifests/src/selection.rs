@@ -1,0 +1,126 @@
+//! Decides which objects of a manifest take part in a run, and which of them become Jobs.
+
+use piecework_client::untyped::Failure;
+use piecework_jobs::fields::is_job;
+use serde_json::{Map, Value, json};
+
+use crate::{
+    document::Document,
+    stages::annotations::{self, OrderAnnotations, Phase, Target, is_order_annotation},
+};
+
+/// A Job's name is also a label value.
+const MAX_JOB_NAME_LENGTH: usize = 63;
+
+/// The part of a manifest that runs.
+pub struct Selection {
+    pub documents: Vec<Document>,
+    /// The CronJobs that were replaced by Jobs.
+    pub cron_jobs: Vec<Document>,
+    /// One for each document that was skipped or converted.
+    pub notes: Vec<String>,
+}
+
+/// Selects the documents to run.
+///
+/// # Errors
+///
+/// Fails if an ordering annotation is invalid.
+pub fn select(documents: Vec<Document>) -> Result<Selection, Failure> {
+    let orders = annotations::parse_all(&documents)?;
+    let mut notes = Vec::new();
+    let mut selected = Vec::new();
+    for (document, order) in documents.into_iter().zip(orders) {
+        match &order.skip_reason {
+            Some(reason) => notes.push(document.format_message("", &format!("skipped: {reason}"))),
+            None => selected.push((document, order)),
+        }
+    }
+    let jobs = || selected.iter().filter(|(document, _)| is_job(&document.object));
+    let has_ordinary_job = jobs().any(|(_, order)| order.rank.phase == Phase::Install);
+    let job_names = Vec::from_iter(jobs().map(|(job, _)| job.name().to_owned()));
+    let mut cron_jobs = Vec::new();
+    for (document, order) in &mut selected {
+        let (mut job, note) = match (document.object["apiVersion"].as_str(), document.kind()) {
+            (Some("batch/v1"), "CronJob") if !has_ordinary_job => {
+                cron_jobs.push(document.clone());
+                (convert_cron_job(document), "running its Job template once, without the schedule")
+            }
+            (Some("v1"), "Pod") if order.is_hook => {
+                (convert_pod(document), "running this hook as a Job")
+            }
+            _ => continue,
+        };
+        if let Some(Value::String(name)) = job.object.pointer_mut("/metadata/name") {
+            let suffix = if job_names.contains(name) { "-once" } else { "" };
+            let start = String::from_iter(name.chars().take(MAX_JOB_NAME_LENGTH - suffix.len()));
+            *name = format!("{}{suffix}", start.trim_end_matches(['-', '.']));
+        }
+        notes.push(document.format_message("", note));
+        *document = job;
+    }
+    notes.extend(describe_external_dependencies(&selected));
+    let documents = selected.into_iter().map(|(document, _)| document).collect();
+    Ok(Selection { documents, cron_jobs, notes })
+}
+
+fn describe_external_dependencies(selected: &[(Document, OrderAnnotations)]) -> Vec<String> {
+    let mut notes = Vec::new();
+    for (document, order) in selected {
+        for rule in &order.rules {
+            if !selected.iter().any(|(other, order)| rule.target.matches(other, order)) {
+                let target = match &rule.target {
+                    Target::Group(group) => format!("the group {group}"),
+                    Target::Object { kind, name, .. } => format!("the {kind} {name}"),
+                };
+                let note = format!("ignoring a rule about {target}, which is not part of the run");
+                notes.push(document.format_message(&rule.field, &note));
+            }
+        }
+    }
+    notes
+}
+
+fn convert_cron_job(cron_job: &Document) -> Document {
+    let template = &cron_job.object["spec"]["jobTemplate"];
+    let origin = cron_job.origin.clone().map_field("spec", "spec.jobTemplate.spec");
+    Document { object: build_job(cron_job, &template["metadata"], &template["spec"]), origin }
+}
+
+fn convert_pod(pod: &Document) -> Document {
+    let mut spec = pod.object["spec"].as_object().cloned().unwrap_or_default();
+    // A hook has to end.
+    if spec.get("restartPolicy").is_none_or(|policy| policy == "Always") {
+        spec.insert("restartPolicy".into(), "Never".into());
+    }
+    let is_restarted = spec["restartPolicy"] == "OnFailure";
+    let metadata = copy_fields(&pod.object["metadata"], &["labels", "annotations"]);
+    let mut spec = json!({"template": {"metadata": metadata, "spec": spec}});
+    if !is_restarted {
+        spec["backoffLimit"] = 0.into();
+    }
+    Document {
+        object: build_job(pod, &Value::Null, &spec),
+        origin: pod.origin.clone().map_field("spec.template", ""),
+    }
+}
+
+/// Builds a Job with the name and the position in the order of `source`.
+fn build_job(source: &Document, template_metadata: &Value, spec: &Value) -> Value {
+    let source = &source.object["metadata"];
+    let mut metadata = copy_fields(source, &["name", "generateName", "namespace"]);
+    metadata.extend(copy_fields(template_metadata, &["labels"]));
+    let mut annotations = template_metadata["annotations"].as_object().cloned().unwrap_or_default();
+    // Deployment tools do not look into templates.
+    annotations.retain(|key, _| !is_order_annotation(key));
+    let own = source["annotations"].as_object().cloned().unwrap_or_default();
+    annotations.extend(own.into_iter().filter(|(key, _)| is_order_annotation(key)));
+    if !annotations.is_empty() {
+        metadata.insert("annotations".into(), annotations.into());
+    }
+    json!({"apiVersion": "batch/v1", "kind": "Job", "metadata": metadata, "spec": spec})
+}
+
+fn copy_fields(object: &Value, names: &[&str]) -> Map<String, Value> {
+    names.iter().filter_map(|&name| Some((name.to_owned(), object.get(name)?.clone()))).collect()
+}

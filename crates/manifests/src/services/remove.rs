@@ -1,0 +1,57 @@
+//! Deletes the services that a run has created, with a short grace period.
+
+use futures::future::join_all;
+use piecework_client::untyped::{ApiClient, Failure, Reporter};
+use serde_json::json;
+use tokio::time::{sleep, timeout};
+
+use super::{
+    ServiceWorkload, Services,
+    state::{list_pods, pod_path},
+};
+use crate::limits::{SERVICE_GRACE_SECONDS, SERVICE_POLL_INTERVAL, SERVICE_REMOVAL_TIMEOUT};
+
+impl Services {
+    /// Deletes the created services, waits for their Pods to end, and reports the results.
+    pub async fn remove(&self, client: &ApiClient, reporter: &dyn Reporter) {
+        let removals = self.workloads.iter().map(async |workload| {
+            let name = workload.object.qualified_name();
+            if !workload.is_created {
+                return format!("{name} existed before this run and keeps running");
+            }
+            match timeout(SERVICE_REMOVAL_TIMEOUT, workload.remove(client)).await {
+                // A conflict means that another object has taken the name.
+                Ok(Err(failure)) if !matches!(failure.code(), 404 | 409) => {
+                    format!("failed to delete {name}: {failure}")
+                }
+                Ok(_) => format!("{name} deleted"),
+                Err(_) => format!("timed out waiting for {name} to be deleted"),
+            }
+        });
+        join_all(removals).await.iter().for_each(|note| reporter.report(note));
+    }
+}
+
+impl ServiceWorkload {
+    async fn remove(&self, client: &ApiClient) -> Result<(), Failure> {
+        let (path, uid) = (self.object.path(), &self.applied["metadata"]["uid"]);
+        let options = json!({"propagationPolicy": "Foreground", "preconditions": {"uid": uid}});
+        client.delete(&path, &options).await?;
+        while client.get(&path).await?["metadata"]["uid"] == *uid {
+            // A process that ignores SIGTERM would otherwise hold up the run for 30 seconds.
+            for pod in list_pods(client, &self.applied).await? {
+                let metadata = &pod["metadata"];
+                if metadata["deletionGracePeriodSeconds"].as_u64() > Some(SERVICE_GRACE_SECONDS) {
+                    let options = json!({
+                        "gracePeriodSeconds": SERVICE_GRACE_SECONDS,
+                        "preconditions": {"uid": metadata["uid"]},
+                    });
+                    // The Pod is already being deleted.
+                    let _ = client.delete(&pod_path(&pod), &options).await;
+                }
+            }
+            sleep(SERVICE_POLL_INTERVAL).await;
+        }
+        Ok(())
+    }
+}

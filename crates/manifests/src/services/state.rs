@@ -1,0 +1,261 @@
+//! Reads and interprets the state of one service and its Pods.
+
+use futures::AsyncReadExt;
+use jiff::Timestamp;
+use piecework_client::untyped::{
+    ApiClient, Failure, append_query, object::SelectedObject, watcher::list,
+};
+use piecework_jobs::{
+    fields::format_selector,
+    limits::{MAX_LOG_LINE_BYTES, WHY_LOG_TIMEOUT},
+    status::find_startup_problems,
+};
+use serde_json::{Value, json};
+
+use super::items;
+use crate::limits::{SERVICE_LOG_LINES, SERVICE_STEADY_TIME};
+
+/// A workload and its Pods that are not being deleted.
+pub struct ServiceState {
+    workload: Value,
+    pods: Vec<Value>,
+}
+
+/// A container that has exited although it should be running.
+pub struct Crash<'a> {
+    pub container: &'a str,
+    pod: &'a Value,
+    terminated: &'a Value,
+}
+
+/// Lists the Pods that match the selector of a stored workload and have its kind of controller.
+///
+/// # Errors
+///
+/// Fails if the request fails.
+pub async fn list_pods(client: &ApiClient, workload: &Value) -> Result<Vec<Value>, Failure> {
+    let selector = &workload["spec"]["selector"];
+    let selector = match text(&workload["kind"]) {
+        "ReplicationController" => format_selector(&json!({"matchLabels": selector})),
+        _ => format_selector(selector),
+    };
+    let query = [("labelSelector", &*selector.unwrap_or_default())];
+    let (mut pods, _) = list(client, &append_query(&core_path(workload, "pods"), &query)).await?;
+    // The Jobs of a chart often have the same labels as its Deployment.
+    let is_owner = |owner: &Value| {
+        let deployment = text(&owner["name"]).rsplit_once('-').unwrap_or_default().0;
+        owner["uid"] == workload["metadata"]["uid"]
+            || (workload["kind"] == "Deployment"
+                && owner["kind"] == "ReplicaSet"
+                && deployment == name(workload))
+    };
+    pods.retain(|pod| items(&pod["metadata"]["ownerReferences"]).any(is_owner));
+    Ok(pods)
+}
+
+/// Returns the URL path of a stored Pod.
+pub fn pod_path(pod: &Value) -> String {
+    core_path(pod, &format!("pods/{}", name(pod)))
+}
+
+impl ServiceState {
+    /// Reads the current state.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a request fails.
+    pub async fn read(client: &ApiClient, object: &SelectedObject) -> Result<Self, Failure> {
+        let workload = client.get(&object.path()).await?;
+        let mut pods = list_pods(client, &workload).await?;
+        pods.retain(|pod| pod["metadata"]["deletionTimestamp"].is_null());
+        Ok(Self { workload, pods })
+    }
+
+    fn replicas(&self) -> u64 {
+        self.workload["spec"]["replicas"].as_u64().unwrap_or(1)
+    }
+
+    fn ready_pods(&self) -> impl Iterator<Item = &Value> {
+        self.pods.iter().filter(|pod| {
+            items(&pod["status"]["conditions"])
+                .any(|c| c["type"] == "Ready" && c["status"] == "True")
+        })
+    }
+
+    fn containers(&self) -> impl Iterator<Item = &Value> {
+        self.pods.iter().flat_map(|pod| {
+            let status = &pod["status"];
+            items(&status["initContainerStatuses"]).chain(items(&status["containerStatuses"]))
+        })
+    }
+
+    /// Returns the number of ready Pods.
+    pub fn count_ready_pods(&self) -> u64 {
+        self.ready_pods().count() as u64
+    }
+
+    /// Returns whether all replicas are ready and, for a Deployment, up to date.
+    pub fn is_ready(&self) -> bool {
+        let status = &self.workload["status"];
+        status["observedGeneration"] == self.workload["metadata"]["generation"]
+            && self.count_ready_pods() >= self.replicas()
+            && (self.workload["kind"] != "Deployment"
+                || status["updatedReplicas"].as_u64().unwrap_or(0)
+                    == status["replicas"].as_u64().unwrap_or(0))
+    }
+
+    /// Returns a number that grows as containers start and become ready.
+    pub fn count_startup_steps(&self) -> usize {
+        self.containers().filter(|container| container["state"]["waiting"].is_null()).count()
+            + self.containers().filter(|container| container["ready"] == true).count()
+    }
+
+    /// Returns the highest restart count of any container.
+    pub fn count_restarts(&self) -> u64 {
+        self.containers().filter_map(|c| c["restartCount"].as_u64()).max().unwrap_or(0)
+    }
+
+    /// Returns whether no container has started recently.
+    pub fn has_run_steadily(&self, now: Timestamp) -> bool {
+        self.containers()
+            .filter_map(|container| text(&container["state"]["running"]["startedAt"]).parse().ok())
+            .all(|started| now.duration_since(started).unsigned_abs() >= SERVICE_STEADY_TIME)
+    }
+
+    /// Returns whether a container waits for a Secret or ConfigMap in its environment.
+    pub fn lacks_configuration(&self) -> bool {
+        self.containers().any(|c| c["state"]["waiting"]["reason"] == "CreateContainerConfigError")
+    }
+
+    /// Returns a container that waits for its restart.
+    pub fn find_crash(&self) -> Option<Crash<'_>> {
+        let find =
+            |field: &'static str| {
+                self.pods.iter().find_map(|pod| {
+                    items(&pod["status"][field]).find_map(|container| {
+                        let is_waiting = container["state"]["waiting"].is_object();
+                        let state = &container[if is_waiting { "lastState" } else { "state" }];
+                        let terminated = state.get("terminated")?;
+                        (field == "containerStatuses" || terminated["exitCode"] != 0)
+                            .then(|| Crash { container: text(&container["name"]), pod, terminated })
+                    })
+                })
+            };
+        find("initContainerStatuses").or_else(|| find("containerStatuses"))
+    }
+
+    /// Says why the service is not ready.
+    pub fn describe(&self) -> String {
+        match self.pods.iter().flat_map(find_startup_problems).next() {
+            Some((_, problem)) => problem,
+            None if self.is_ready() => "its Pods are not endpoints of their Service".into(),
+            None => format!("{} of {} Pods are ready", self.count_ready_pods(), self.replicas()),
+        }
+    }
+
+    /// Returns the Services that select the Pods, or none if the user may not list them.
+    pub async fn list_service_names(&self, client: &ApiClient) -> Vec<String> {
+        let labels = &self.workload["spec"]["template"]["metadata"]["labels"];
+        let path = core_path(&self.workload, "services");
+        let (services, _) = list(client, &path).await.unwrap_or_default();
+        let selecting = services.iter().filter(|service| {
+            service["spec"]["type"] != "ExternalName"
+                && service["spec"]["selector"].as_object().is_some_and(|selector| {
+                    !selector.is_empty()
+                        && selector.iter().all(|(key, value)| labels[key] == *value)
+                })
+        });
+        selecting.map(|service| name(service).to_owned()).collect()
+    }
+
+    /// Returns `false` while a ready Pod is missing from the endpoints of one of its Services.
+    pub async fn is_routable(&self, client: &ApiClient) -> bool {
+        let namespace = text(&self.workload["metadata"]["namespace"]);
+        let path = format!("/apis/discovery.k8s.io/v1/namespaces/{namespace}/endpointslices");
+        for service in self.list_service_names(client).await {
+            let selector = format!("kubernetes.io/service-name={service}");
+            let path = append_query(&path, &[("labelSelector", &selector)]);
+            let Ok((slices, _)) = list(client, &path).await else { continue };
+            let is_endpoint = |pod: &Value| {
+                slices.iter().flat_map(|slice| items(&slice["endpoints"])).any(|endpoint| {
+                    endpoint["targetRef"]["name"] == name(pod)
+                        && endpoint["conditions"]["ready"] != false
+                })
+            };
+            // EndpointSlices cannot list a host whose address is a loopback address.
+            if !self.ready_pods().all(|pod| pod["spec"]["hostNetwork"] == true || is_endpoint(pod))
+            {
+                return false;
+            }
+        }
+        true
+    }
+
+    /// Returns whether the Events of a Pod show an unfinished image pull.
+    pub async fn is_pulling(&self, client: &ApiClient) -> bool {
+        for pod in self.pods.iter().filter(|pod| pod["status"]["phase"] == "Pending") {
+            let selector = format!("involvedObject.uid={}", text(&pod["metadata"]["uid"]));
+            let path = append_query(&core_path(pod, "events"), &[("fieldSelector", &selector)]);
+            let (events, _) = list(client, &path).await.unwrap_or_default();
+            let containers = |reason: &'static str| {
+                let matching = events.iter().filter(move |event| event["reason"] == reason);
+                matching.map(|event| &event["involvedObject"]["fieldPath"])
+            };
+            if find_startup_problems(pod).is_empty()
+                && containers("Pulling").any(|a| containers("Pulled").all(|b| a != b))
+            {
+                return true;
+            }
+        }
+        false
+    }
+}
+
+impl Crash<'_> {
+    /// Returns how the container ended, followed by its last log lines.
+    pub async fn describe(&self, client: &ApiClient) -> String {
+        let Self { container, pod, terminated } = *self;
+        let mut report = format!(
+            "container {container} of pod/{} exited with code {} ({})",
+            name(pod),
+            terminated["exitCode"],
+            text(&terminated["reason"])
+        );
+        let mut log = Vec::new();
+        // The container may have restarted since its status was read.
+        for previous in ["false", "true"] {
+            let query = [
+                ("container", container),
+                ("previous", previous),
+                ("tailLines", &SERVICE_LOG_LINES.to_string()),
+            ];
+            let path = append_query(&format!("{}/log", pod_path(pod)), &query);
+            let reading = async {
+                let stream = client.open_stream(&path).await.ok()?;
+                stream.take(MAX_LOG_LINE_BYTES as u64).read_to_end(&mut log).await.ok()
+            };
+            if let Ok(Some(1..)) = tokio::time::timeout(WHY_LOG_TIMEOUT, reading).await {
+                break;
+            }
+        }
+        for line in
+            text(&terminated["message"]).lines().chain(String::from_utf8_lossy(&log).lines())
+        {
+            report += &format!("\n  | {line}");
+        }
+        report
+    }
+}
+
+fn text(value: &Value) -> &str {
+    value.as_str().unwrap_or_default()
+}
+
+fn name(object: &Value) -> &str {
+    text(&object["metadata"]["name"])
+}
+
+/// Returns a path of the core API in the namespace of a stored object.
+fn core_path(object: &Value, rest: &str) -> String {
+    format!("/api/v1/namespaces/{}/{rest}", text(&object["metadata"]["namespace"]))
+}

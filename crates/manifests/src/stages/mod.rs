@@ -1,0 +1,246 @@
+//! Divides the objects of a run into stages, according to their hook and ordering annotations.
+//!
+//! A stage creates its objects, waits for the services, and then runs its Jobs to their end. Each
+//! object is in the earliest stage that the annotations allow, so a manifest without any has one.
+
+pub mod annotations;
+#[cfg(test)]
+mod tests;
+
+use annotations::{OrderAnnotations, Phase, Rank};
+use piecework_api::extensions::JobExtensions;
+use piecework_client::untyped::Failure;
+use piecework_jobs::{batch, fields::is_job, submit::request::SubmitRequest};
+use serde_json::json;
+
+use crate::{document::Document, services::is_service};
+
+/// The objects that are created together, as indexes of documents.
+#[derive(Debug, Clone, Default)]
+pub struct Stage {
+    /// Everything but Jobs, in the order of creation.
+    pub objects: Vec<usize>,
+    pub jobs: Vec<usize>,
+    /// The Jobs are hooks that the services may need in order to start.
+    pub is_pre_install: bool,
+}
+
+/// An object that must come before another one.
+#[derive(Clone)]
+struct Prerequisite<'a> {
+    index: usize,
+    /// The document and the annotation that say so.
+    declared_by: &'a Document,
+    field: &'a str,
+}
+
+/// Returns the stages in order.
+///
+/// # Errors
+///
+/// Fails with a location if an annotation is invalid or contradicts others.
+pub fn plan(documents: &[Document]) -> Result<Vec<Stage>, Failure> {
+    let orders = annotations::parse_all(documents)?;
+    let numbers = assign_stages(documents, &orders)?;
+    let mut stages = vec![Stage::default(); numbers.iter().max().map_or(0, |last| last + 1)];
+    if stages.len() > 1 {
+        check_job_dependencies(documents, &numbers)?;
+    }
+    for (index, document) in documents.iter().enumerate() {
+        let stage = &mut stages[numbers[index]];
+        if is_job(&document.object) {
+            stage.jobs.push(index);
+            stage.is_pre_install = orders[index].rank.phase == Phase::PreInstall;
+        } else {
+            stage.objects.push(index);
+        }
+    }
+    for stage in &mut stages {
+        stage.objects.sort_by_key(|&index| (rank_kind(&documents[index]), &orders[index].rank));
+    }
+    Ok(stages)
+}
+
+/// Returns a sort key that puts an object after those that its admission or its Pods depend on.
+pub fn rank_kind(document: &Document) -> u8 {
+    match document.kind() {
+        "Namespace" => 0,
+        "NetworkPolicy" | "ResourceQuota" | "LimitRange" => 1,
+        "PriorityClass" | "RuntimeClass" | "StorageClass" | "IngressClass" | "DeviceClass" => 1,
+        "ServiceAccount" | "Role" | "ClusterRole" | "PersistentVolume" => 2,
+        _ if starts_pods(document) => 4,
+        "CronJob" | "Job" => 5,
+        _ => 3,
+    }
+}
+
+fn starts_pods(document: &Document) -> bool {
+    is_service(&document.object) || document.kind() == "Pod"
+}
+
+/// The first stages in which something that follows a set of objects can be created.
+#[derive(Clone, Copy, Default)]
+struct Barrier {
+    for_jobs: usize,
+    for_objects: usize,
+}
+
+impl Barrier {
+    fn add(&mut self, document: &Document, stage: usize) {
+        let for_jobs = stage + usize::from(is_job(&document.object));
+        self.for_jobs = self.for_jobs.max(for_jobs);
+        self.for_objects =
+            self.for_objects.max(for_jobs + usize::from(is_service(&document.object)));
+    }
+}
+
+/// Returns the stage number of each document.
+fn assign_stages(
+    documents: &[Document],
+    orders: &[OrderAnnotations],
+) -> Result<Vec<usize>, Failure> {
+    let prerequisites = resolve_rules(documents, orders);
+    // Objects that ask for no position go first, so that a pre-install hook finds the chart's
+    // configuration and database. Pods still wait for an explicit earlier wave.
+    let has_early_wave =
+        orders.iter().any(|order| order.rank.phase == Phase::Install && order.rank.weight < 0);
+    let mut numbers = Vec::from_iter(documents.iter().enumerate().map(|(index, document)| {
+        let is_ordered = is_job(&document.object)
+            || orders[index].is_hook
+            || orders[index].has_weight
+            || !prerequisites[index].is_empty()
+            || (has_early_wave && starts_pods(document));
+        (!is_ordered).then_some(0)
+    }));
+    let rank = |index: &usize| -> &Rank { &orders[*index].rank };
+    let mut indexes = Vec::from_iter(0..documents.len());
+    indexes.sort_by_key(rank);
+    let mut earlier_ranks = Barrier::default();
+    for peers in indexes.chunk_by(|a, b| rank(a) == rank(b)) {
+        let mut pending = peers.to_vec();
+        pending.retain(|&index| numbers[index].is_none());
+        while let Some(&first) = pending.first() {
+            let count = pending.len();
+            pending.retain(|&index| {
+                let mut barrier = earlier_ranks;
+                for prerequisite in &prerequisites[index] {
+                    let Some(stage) = numbers[prerequisite.index] else { return true };
+                    barrier.add(&documents[prerequisite.index], stage);
+                }
+                let is_job = is_job(&documents[index].object);
+                numbers[index] = Some(if is_job { barrier.for_jobs } else { barrier.for_objects });
+                false
+            });
+            if pending.len() == count {
+                return Err(describe_cycle(documents, &prerequisites, &numbers, first));
+            }
+        }
+        for &index in peers {
+            earlier_ranks.add(&documents[index], numbers[index].unwrap_or_default());
+        }
+    }
+    Ok(numbers.into_iter().flatten().collect())
+}
+
+/// Returns the prerequisites of each document.
+fn resolve_rules<'a>(
+    documents: &'a [Document],
+    orders: &'a [OrderAnnotations],
+) -> Vec<Vec<Prerequisite<'a>>> {
+    let mut prerequisites = vec![Vec::new(); documents.len()];
+    for (own, declared_by) in documents.iter().enumerate() {
+        for rule in &orders[own].rules {
+            for (other, document) in documents.iter().enumerate() {
+                if other != own && rule.target.matches(document, &orders[other]) {
+                    let (index, later) = if rule.is_after { (other, own) } else { (own, other) };
+                    prerequisites[later].push(Prerequisite {
+                        index,
+                        declared_by,
+                        field: &rule.field,
+                    });
+                }
+            }
+        }
+    }
+    prerequisites
+}
+
+/// Follows unplaced prerequisites from `start` until one repeats or has none of its own.
+fn describe_cycle(
+    documents: &[Document],
+    prerequisites: &[Vec<Prerequisite>],
+    numbers: &[Option<usize>],
+    start: usize,
+) -> Failure {
+    let (mut chain, mut current) = (vec![start], start);
+    let (mut document, mut field) = (&documents[start], "");
+    let mut ending = ", whose hook or weight puts it later";
+    while let Some(next) = prerequisites[current].iter().find(|p| numbers[p.index].is_none()) {
+        (current, document, field) = (next.index, next.declared_by, next.field);
+        let is_repeated = chain.contains(&current);
+        chain.push(current);
+        if is_repeated {
+            ending = "";
+            break;
+        }
+    }
+    let chain = Vec::from_iter(chain.iter().map(|&index| documents[index].title()));
+    let message = format!(
+        "the ordering annotations form a cycle: {}{ending}; remove one of them",
+        chain.join(" waits for ")
+    );
+    Failure::usage(document.format_message(field, &message))
+}
+
+/// Rejects a `piecework.dev/after-*` dependency on a Job that is created in a later stage.
+fn check_job_dependencies(documents: &[Document], numbers: &[usize]) -> Result<(), Failure> {
+    let jobs = || documents.iter().zip(numbers).filter(|(document, _)| is_job(&document.object));
+    for (document, number) in jobs() {
+        // The server reports a malformed Job.
+        let Ok(job) = batch::decode(&json!({"metadata": document.object["metadata"]})) else {
+            continue;
+        };
+        for dependency in JobExtensions::from_job(&job).dependencies {
+            if let Some((later, _)) = jobs().find(|(other, other_number)| {
+                *other_number > number
+                    && other.name() == dependency.name
+                    && other.namespace().zip(document.namespace()).is_none_or(|(a, b)| a == b)
+            }) {
+                let message = format!(
+                    "it waits for {}, which the ordering annotations put later; remove one of them",
+                    later.title()
+                );
+                let message = document.format_message("metadata.annotations", &message);
+                return Err(Failure::usage(message));
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Plans the stages, and rejects an order that only a process which follows the Jobs can keep.
+///
+/// # Errors
+///
+/// Fails if the order is invalid, or if a detached run would have to wait for a Job.
+pub fn plan_stages(documents: &[Document], request: &SubmitRequest) -> Result<Vec<Stage>, Failure> {
+    let stages = plan(documents)?;
+    if request.detach
+        && let Some([earlier, later]) = stages.windows(2).find(|pair| !pair[0].jobs.is_empty())
+    {
+        let message = format!(
+            "it must finish before {}, but `submit` does not wait for Jobs; use `piecework run \
+             --attach`, or order the Jobs with piecework.dev/after-success instead",
+            describe(documents, later)
+        );
+        let job = &documents[earlier.jobs[0]];
+        return Err(Failure::usage(job.format_message("metadata.annotations", &message)));
+    }
+    Ok(stages)
+}
+
+/// Names the Jobs of a stage, or its other objects if it has none.
+pub fn describe(documents: &[Document], stage: &Stage) -> String {
+    let indexes = if stage.jobs.is_empty() { &stage.objects } else { &stage.jobs };
+    Vec::from_iter(indexes.iter().map(|&index| documents[index].title())).join(", ")
+}

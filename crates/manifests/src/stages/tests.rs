@@ -1,0 +1,94 @@
+//! Tests the selection and order of objects.
+
+use super::*;
+use crate::{read::parse_for_test, selection::select};
+
+/// Plans objects given as `KIND NAME ANNOTATIONS`. Each takes two lines of the manifest.
+fn describe(objects: &[&str]) -> String {
+    let text = String::from_iter(objects.iter().map(|object| {
+        let mut words = object.splitn(3, ' ');
+        let [kind, name, annotations] = [(); 3].map(|()| words.next().unwrap_or_default());
+        let version = match kind {
+            "Job" | "CronJob" => "batch/v1",
+            "Deployment" => "apps/v1",
+            _ => "v1",
+        };
+        format!(
+            "---\n{{apiVersion: {version}, kind: {kind}, spec: {{jobTemplate: {{spec: {{}}}}}}, \
+             metadata: {{name: {name}, annotations: {{{annotations}}}}}}}\n"
+        )
+    }));
+    let planned = select(parse_for_test(&text)).and_then(|selection| {
+        let documents = selection.documents;
+        let stages = plan(&documents)?.into_iter().map(|stage| {
+            let indexes = stage.objects.iter().chain(&stage.jobs);
+            Vec::from_iter(indexes.map(|&index| documents[index].name())).join(" ")
+        });
+        Ok(Vec::from_iter(stages).join(" | "))
+    });
+    planned.unwrap_or_else(|failure| failure.to_string())
+}
+
+#[test]
+fn a_plain_manifest_is_one_stage_in_dependency_order() {
+    let objects = ["Job a", "Deployment db", "Secret key", "NetworkPolicy deny", "Namespace ns"];
+    assert_eq!(describe(&objects), "ns deny key db a");
+}
+
+#[test]
+fn helm_hooks_run_by_phase_weight_and_name() {
+    let objects = [
+        "Pod test helm.sh/hook: test",
+        "Job post helm.sh/hook: 'post-upgrade, post-install'",
+        "CronJob main",
+        "Job c helm.sh/hook: pre-install, helm.sh/hook-weight: '10'",
+        "Job b helm.sh/hook: pre-install, helm.sh/hook-weight: '10'",
+        "Pod z helm.sh/hook: pre-install, helm.sh/hook-weight: '9'",
+        "Secret key helm.sh/hook: pre-install",
+        "Job skipped helm.sh/hook: 'pre-delete,pre-upgrade,post-rollback'",
+        "Deployment db",
+    ];
+    assert_eq!(describe(&objects), "key db z | b | c | main | post | test");
+}
+
+#[test]
+fn waves_order_jobs_and_services() {
+    let objects = [
+        "Job post argocd.argoproj.io/hook: PostSync, argocd.argoproj.io/sync-wave: '-9'",
+        "Deployment app",
+        "Job a argocd.argoproj.io/sync-wave: '-1'",
+        "Job b werf.io/weight: '-1'",
+        "Deployment db argocd.argoproj.io/sync-wave: '-2'",
+        "Job skipped argocd.argoproj.io/hook: SyncFail",
+        "ConfigMap local config.kubernetes.io/local-config: 'true'",
+    ];
+    assert_eq!(describe(&objects), "db a b | app post");
+}
+
+#[test]
+fn rules_order_objects_in_both_directions() {
+    let objects = [
+        "Job d config.kubernetes.io/depends-on: batch/namespaces/default/Job/c",
+        "Job c kapp.k14s.io/change-rule.1: upsert after upserting x/b",
+        "Job b kapp.k14s.io/change-group: 'x/{name}'",
+        "Job a kapp.k14s.io/change-rule: upsert before upserting x/b",
+        "Job free kapp.k14s.io/change-rule: delete after upserting x/b",
+    ];
+    assert_eq!(describe(&objects), "a free | b | c | d");
+}
+
+#[test]
+fn bad_values_and_cycles_are_located() {
+    let after_b = "Job a config.kubernetes.io/depends-on: batch/Job/b";
+    let late_b = "Job b werf.io/weight: '1'";
+    for (objects, expected) in [
+        (["Job a helm.sh/hook: soon", "Job b werf.io/weight: x"], "test.yaml:4: job/b: invalid"),
+        (["Job a kapp.k14s.io/change-rule: x", "Job b"], "test.yaml:2: job/a: invalid"),
+        ([after_b, "Job b config.kubernetes.io/depends-on: batch/Job/a"], "job/b waits for job/a"),
+        ([after_b, late_b], "test.yaml:2: job/a: the ordering annotations form a cycle"),
+        (["Job a piecework.dev/after-success: b", late_b], "it waits for job/b"),
+    ] {
+        let message = describe(&objects);
+        assert!(message.contains(expected), "{message}");
+    }
+}

@@ -1,0 +1,311 @@
+//! Submits a workload: checks all its Jobs, then creates one stage at a time.
+//!
+//! Jobs are always newly created, so an existing Job with the same name is an error.
+
+use std::{
+    collections::BTreeSet,
+    pin::{Pin, pin},
+};
+
+use piecework_client::untyped::{
+    ApiClient, Failure, Reporter, append_query, discovery::Resources, object::SelectedObject,
+};
+use piecework_jobs::{
+    build::{host, rerun::find_original_uid},
+    fields::{is_job, reads_stdin},
+    limits::CLEANUP_TIMEOUT,
+    submit::{
+        created::{CreatedJob, delete},
+        dependencies,
+        inputs::{self, CreatedInput},
+        preflight,
+        request::SubmitRequest,
+        ttl,
+    },
+};
+use serde_json::{Value, json};
+
+use crate::{
+    apply::{ApplyOutcome, apply_one, remove_resource_version},
+    document::Document,
+    error::{INTERRUPTED, RunError},
+    limits::INTERRUPTED_CREATION_TIMEOUT,
+    services::{Services, is_service},
+    stages::Stage,
+    three_way_merge::LAST_APPLIED,
+    workload::Workload,
+};
+
+/// Creates the objects of a workload, and remembers those that must be removed.
+pub struct Submission<'a> {
+    client: &'a ApiClient,
+    request: &'a SubmitRequest,
+    resources: Resources,
+    inputs: Vec<CreatedInput>,
+    /// The Jobs of all stages so far.
+    all_jobs: Vec<CreatedJob>,
+    /// The Jobs of the current stage that have been created.
+    pub jobs: Vec<CreatedJob>,
+    pub services: Services,
+}
+
+impl Drop for Submission<'_> {
+    /// Publishes the UIDs however the run ends, even if it is cancelled.
+    fn drop(&mut self) {
+        let uids = self.all_jobs.iter().map(|created| find_original_uid(&created.job).to_owned());
+        self.request.original_uids.get_or_init(|| uids.collect());
+    }
+}
+
+impl<'a> Submission<'a> {
+    /// Checks and completes the Jobs of all stages. On a running server, this creates nothing.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the server cannot run a Job as specified, or if a request fails.
+    pub async fn prepare(
+        client: &'a ApiClient,
+        request: &'a SubmitRequest,
+        workload: &mut Workload,
+        reporter: &dyn Reporter,
+    ) -> Result<Self, RunError> {
+        let Workload { documents, is_generated, .. } = workload;
+        let submission = Self {
+            client,
+            request,
+            resources: Resources::discover(client).await?,
+            inputs: Vec::new(),
+            all_jobs: Vec::new(),
+            jobs: Vec::new(),
+            services: Services::default(),
+        };
+        if request.is_ephemeral_server {
+            create_namespaces(client, request, documents).await?;
+        }
+        let needs_dry_run = documents.len() > 1;
+        let creates_namespace = documents.iter().any(|document| document.kind() == "Namespace");
+        let mut jobs = Vec::new();
+        for job in documents.iter_mut().map(|d| &mut d.object).filter(|object| is_job(object)) {
+            job["metadata"]["namespace"] = json!(resolve_namespace(job, request));
+            if request.detach && reads_stdin(job) {
+                return Err(RunError::rejected(
+                    "this command reads standard input, so it must be followed; use `piecework run \
+                     --attach` or `piecework rerun`",
+                ));
+            }
+            remove_resource_version(job);
+            let caller = request.caller.as_ref().filter(|caller| {
+                *is_generated || host::runs_as(job, caller) || request.is_ephemeral_server
+            });
+            if let Some(warning) =
+                preflight::check(client, job, caller, request.is_ephemeral_server).await?
+            {
+                reporter.report(&warning);
+            }
+            if needs_dry_run
+                && let Err(failure) = submission.post(job, "All").await
+                && !(creates_namespace && matches!(failure.code(), 403 | 404))
+            {
+                return Err(describe_rejection(failure));
+            }
+            jobs.push(job.clone());
+        }
+        for warning in dependencies::check(client, &jobs).await? {
+            reporter.report(&warning);
+        }
+        Ok(submission)
+    }
+
+    /// Applies the objects of `stage`, waits for the services and creates the Jobs.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a request fails, or with the exit code [`INTERRUPTED`].
+    pub async fn submit(
+        &mut self,
+        documents: &[Document],
+        stage: &Stage,
+        interrupt: impl Future,
+        reporter: &dyn Reporter,
+    ) -> Result<(), RunError> {
+        let mut interrupt = pin!(interrupt);
+        self.jobs.clear();
+        for &index in &stage.objects {
+            let applying = self.apply(&documents[index], reporter);
+            finish_creation(applying, interrupt.as_mut()).await?;
+        }
+        let waiting = self.services.wait_until_ready(self.client, stage.is_pre_install, reporter);
+        unless_interrupted(waiting, interrupt.as_mut()).await?;
+        for &index in &stage.jobs {
+            let creating = self.create_job(documents[index].object.clone(), reporter);
+            finish_creation(creating, interrupt.as_mut()).await?;
+        }
+        // The inputs disappear with the server, and patching them would delay the first output.
+        if self.request.is_ephemeral_server {
+            return Ok(());
+        }
+        let setting = inputs::set_owners(self.client, &self.inputs, &self.all_jobs);
+        unless_interrupted(setting, interrupt).await
+    }
+
+    async fn apply(
+        &mut self,
+        document: &Document,
+        reporter: &dyn Reporter,
+    ) -> Result<(), RunError> {
+        let Self { client, request, .. } = *self;
+        let mut object = document.object.clone();
+        let namespace = resolve_namespace(&document.object, request);
+        if inputs::is_chunk(&object) {
+            return Ok(inputs::create(client, namespace, &object, &mut self.inputs).await?);
+        }
+        let mut remark = "";
+        if request.is_ephemeral_server && document.kind() == "CronJob" && object["spec"].is_object()
+        {
+            object["spec"]["suspend"] = true.into();
+            remark = " and suspended: a temporary server runs no schedules";
+        }
+        let (resource, outcome, stored) = if object["metadata"]["name"].is_string() {
+            apply_one(client, &self.resources, Some(namespace), object, "Strict", "").await?
+        } else {
+            let resource = self.resources.find_for_object(&object)?.clone();
+            (resource, ApplyOutcome::Created, self.post(&object, "").await?)
+        };
+        let name = stored["metadata"]["name"].as_str().unwrap_or_default().to_owned();
+        let applied = SelectedObject { resource, namespace: namespace.to_owned(), name };
+        let verb = format!("{outcome:?}").to_lowercase();
+        reporter.report(&format!("{} {verb}{remark}", applied.qualified_name()));
+        if is_service(&stored) {
+            self.services.add(applied, stored, outcome == ApplyOutcome::Created);
+        }
+        Ok(())
+    }
+
+    async fn create_job(
+        &mut self,
+        mut job: Value,
+        reporter: &dyn Reporter,
+    ) -> Result<(), RunError> {
+        let (client, caller) = (self.client, self.request.caller.as_ref());
+        inputs::create_environment(client, &mut job, caller, &mut self.inputs).await?;
+        let original_ttl = if self.request.detach { None } else { ttl::extend(&mut job) };
+        let stored = self.post(&job, "").await.map_err(describe_rejection)?;
+        let created = CreatedJob::new(&self.resources, stored, original_ttl)?;
+        let server = self.request.server_url.as_ref().map(|url| format!(" on {url}"));
+        let name = created.object.qualified_name();
+        reporter.report(&format!("{name} created{}", server.unwrap_or_default()));
+        self.all_jobs.push(created.clone());
+        self.jobs.push(created);
+        Ok(())
+    }
+
+    async fn post(&self, object: &Value, dry_run: &str) -> Result<Value, Failure> {
+        let namespace = resolve_namespace(object, self.request);
+        let path = append_query(
+            &self.resources.find_for_object(object)?.collection_path(Some(namespace)),
+            &[
+                ("fieldManager", "piecework-run"),
+                ("fieldValidation", "Strict"),
+                ("dryRun", dry_run),
+            ],
+        );
+        self.client.post(&path, object).await
+    }
+
+    /// Deletes the inputs and the Jobs of the current stage.
+    pub async fn roll_back(&self, reporter: &dyn Reporter) {
+        for job in &self.jobs {
+            if !clean_up(&job.object.qualified_name(), delete(self.client, job), reporter).await {
+                return;
+            }
+        }
+        self.delete_inputs(reporter).await;
+    }
+
+    /// Deletes the inputs, which may have no owner yet.
+    pub async fn delete_inputs(&self, reporter: &dyn Reporter) {
+        for CreatedInput { path, .. } in &self.inputs {
+            if !clean_up(path, self.client.delete(path, &json!({})), reporter).await {
+                return;
+            }
+        }
+    }
+}
+
+/// Reports a failed deletion. Returns `false` if the server does not respond.
+async fn clean_up<T>(
+    name: &str,
+    deletion: impl Future<Output = Result<T, Failure>>,
+    reporter: &dyn Reporter,
+) -> bool {
+    let result = tokio::time::timeout(CLEANUP_TIMEOUT, deletion).await;
+    let reason = match &result {
+        Ok(Err(failure)) if !failure.is_not_found() => failure.to_string(),
+        Ok(_) => return true,
+        Err(_) => "the request timed out".to_owned(),
+    };
+    reporter.report(&format!("failed to delete {name}: {reason}"));
+    result.is_ok()
+}
+
+/// Runs `work` until `interrupt` completes.
+///
+/// # Errors
+///
+/// Returns the error of `work`, or one with the exit code [`INTERRUPTED`].
+pub async fn unless_interrupted<T>(
+    work: impl Future<Output = Result<T, impl Into<RunError>>>,
+    interrupt: impl Future,
+) -> Result<T, RunError> {
+    tokio::select! {
+        biased;
+        result = work => result.map_err(Into::into),
+        _ = interrupt => Err(RunError { message: "interrupted".into(), exit_code: INTERRUPTED }),
+    }
+}
+
+/// After an interrupt, the server may still create the object, and deleting it needs the response.
+async fn finish_creation(
+    creating: impl Future<Output = Result<(), RunError>>,
+    interrupt: Pin<&mut impl Future>,
+) -> Result<(), RunError> {
+    let mut creating = pin!(creating);
+    let result = unless_interrupted(&mut creating, interrupt).await;
+    if result.as_ref().is_err_and(|error| error.exit_code == INTERRUPTED) {
+        let _ = tokio::time::timeout(INTERRUPTED_CREATION_TIMEOUT, creating).await;
+    }
+    result
+}
+
+fn resolve_namespace<'a>(object: &'a Value, request: &'a SubmitRequest) -> &'a str {
+    let own = object["metadata"]["namespace"].as_str();
+    own.filter(|namespace| !namespace.is_empty()).unwrap_or(&request.namespace)
+}
+
+fn describe_rejection(failure: Failure) -> RunError {
+    let exists = failure.code() == 409;
+    let mut error = RunError::from(failure);
+    if exists {
+        error.message.push_str("; delete it first, or use a different name");
+    }
+    error
+}
+
+/// Creates the namespaces that the manifest uses, which an ephemeral server does not have yet.
+async fn create_namespaces(
+    client: &ApiClient,
+    request: &SubmitRequest,
+    documents: &[Document],
+) -> Result<(), Failure> {
+    let named = documents.iter().filter_map(Document::namespace);
+    for name in named.chain([request.namespace.as_str()]).collect::<BTreeSet<&str>>() {
+        // The annotation avoids a warning when the manifest's own Namespace is applied.
+        let metadata = json!({"name": name, "annotations": {LAST_APPLIED: "{}"}});
+        let namespace = json!({"apiVersion": "v1", "kind": "Namespace", "metadata": metadata});
+        match client.post("/api/v1/namespaces", &namespace).await {
+            Err(failure) if failure.code() != 409 => return Err(failure),
+            _ => {}
+        }
+    }
+    Ok(())
+}

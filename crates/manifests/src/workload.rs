@@ -1,0 +1,228 @@
+//! Loads the objects of a run from manifests or from a command line, before any server is needed.
+
+use std::collections::BTreeSet;
+
+use piecework_api::{
+    extensions::OOM_MEMORY_CAP_ANNOTATION, items::RERUN_OF_ANNOTATION, kinds::explain_unsupported,
+};
+use piecework_client::untyped::{Failure, Reporter};
+use piecework_explain::text::neutralize;
+use piecework_jobs::{
+    build::{
+        command::{build, draw_name_suffix},
+        host, lines, portability,
+        spec::CommandSpec,
+    },
+    caller::{Caller, StdinKind},
+    fields,
+    submit::inputs,
+};
+use serde_json::Value;
+
+use crate::{
+    document::Document,
+    error::RunError,
+    read::read,
+    selection::{self, Selection},
+    stages,
+};
+
+/// At least one Job, and the objects to create before it.
+#[derive(Debug, Clone)]
+pub struct Workload {
+    pub documents: Vec<Document>,
+    /// The CronJobs that were replaced by Jobs. They are validated, but not created.
+    pub(crate) cron_jobs: Vec<Document>,
+    /// Set if the Job was built from this process's command line.
+    pub(crate) is_generated: bool,
+}
+
+impl Workload {
+    /// Wraps objects that come from no file.
+    pub(crate) fn from_objects(objects: Vec<Value>, is_generated: bool) -> Self {
+        let documents = objects.into_iter().map(Document::from).collect();
+        Self { documents, cron_jobs: Vec::new(), is_generated }
+    }
+
+    pub(crate) fn objects(&self) -> impl Iterator<Item = &Value> {
+        self.documents.iter().map(|document| &document.object)
+    }
+
+    /// Returns the UID of the original Job if this is a rerun that creates claims.
+    pub fn find_rerun_with_claims(&self) -> Option<&str> {
+        self.objects().find(|object| object["kind"] == "PersistentVolumeClaim")?;
+        self.objects().find_map(|job| job["metadata"]["annotations"][RERUN_OF_ANNOTATION].as_str())
+    }
+
+    /// Builds the Job for a command. Blocks while it reads the input of `--each-line`.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the input is unusable or the Job is invalid.
+    pub fn from_command(spec: &CommandSpec, caller: &Caller) -> Result<Self, Failure> {
+        let input = spec.each_line.as_deref().map(lines::read).transpose()?;
+        Ok(Self::from_objects(build(spec, input.as_deref(), caller, draw_name_suffix())?, true))
+    }
+
+    /// Reads manifests, and reports what is left out. Blocks while it reads.
+    ///
+    /// # Errors
+    ///
+    /// Fails if they are unreadable or invalid, or contain no Job.
+    pub fn read_manifests(
+        files: &[String],
+        recursive: bool,
+        reporter: &dyn Reporter,
+    ) -> Result<Self, Failure> {
+        let Selection { documents, cron_jobs, notes } =
+            selection::select(read(files, recursive, reporter)?)?;
+        notes.iter().for_each(|note| reporter.report(note));
+        if !documents.iter().any(|document| fields::is_job(&document.object)) {
+            // The Job may be misspelled, or be a CronJob of a removed version.
+            for document in &documents {
+                let version = document.object["apiVersion"].as_str().unwrap_or_default();
+                if let Some(reason) = explain_unsupported(version, document.kind()) {
+                    let note = document.format_message("kind", &reason);
+                    reporter.report(&neutralize(&note));
+                }
+            }
+            let kinds: BTreeSet<&str> = documents.iter().map(Document::kind).collect();
+            let found = Vec::from_iter(kinds).join(", ");
+            return Err(Failure::usage(format!(
+                "{}: the manifest contains no Job (found {}); add one, or use `piecework apply`",
+                files.join(", "),
+                if found.is_empty() { "only skipped objects" } else { &found }
+            )));
+        }
+        // Reports invalid ordering annotations before a server is started.
+        stages::plan(&documents)?;
+        Ok(Self { documents, cron_jobs, is_generated: false })
+    }
+
+    /// Returns the Job if it has a name and is the only object apart from its inputs.
+    pub fn find_only_job(&self) -> Option<&Document> {
+        let mut others = self.documents.iter().filter(|other| !inputs::is_chunk(&other.object));
+        let job = others.next().filter(|job| job.object["metadata"]["name"].is_string())?;
+        others.next().is_none().then_some(job)
+    }
+
+    /// Returns whether a Job uses the host image.
+    pub fn uses_host_image(&self) -> bool {
+        self.objects().any(fields::uses_host_image)
+    }
+
+    /// Returns whether this is one Job that was made from options.
+    pub fn is_command(&self) -> bool {
+        self.find_only_job().is_some_and(|job| fields::is_command_job(&job.object))
+    }
+
+    /// Returns whether a Job was built with `--host`.
+    pub fn uses_host(&self) -> bool {
+        self.objects().any(fields::uses_host)
+    }
+
+    /// Returns whether a Job reads the standard input of this process.
+    pub fn reads_stdin(&self) -> bool {
+        self.objects().any(fields::reads_stdin)
+    }
+
+    /// Returns whether the Job can read standard input directly. That takes a single attempt,
+    /// because what it has read cannot be given to the next.
+    pub fn can_share_stdin(&self, caller: &Caller) -> bool {
+        self.find_only_job().is_some_and(|Document { object: job, .. }| {
+            let retries =
+                job["spec"].get("backoffLimitPerIndex").unwrap_or(&job["spec"]["backoffLimit"]);
+            let may_prompt = caller.stdin == StdinKind::Terminal
+                && fields::uses_host(job)
+                && fields::is_single_command(job);
+            (may_prompt || fields::reads_stdin(job))
+                && !fields::has_terminal(job)
+                && retries == 0
+                && job["metadata"]["annotations"][OOM_MEMORY_CAP_ANNOTATION].is_null()
+        })
+    }
+
+    /// Connects commands to the caller's programs and, if they are to be followed, standard input.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a host program does not exist, or if a Job needs input and there is none.
+    pub fn connect_caller(
+        &mut self,
+        caller: &Caller,
+        is_followed: bool,
+        reporter: &dyn Reporter,
+    ) -> Result<(), RunError> {
+        let warn = |text: &str| reporter.report(&neutralize(text));
+        for Document { object: job, .. } in &mut self.documents {
+            if host::runs_as(job, caller)
+                && let Some(warning) = host::resolve_program(job, caller)?
+            {
+                warn(&warning);
+            }
+            if !self.is_generated && host::runs_as(job, caller) {
+                warn("this Job runs on the host as you, with the variables of this shell");
+            }
+            let is_new = self.is_generated && fields::is_command_job(job);
+            match (caller.stdin, fields::reads_stdin(job)) {
+                (StdinKind::Null, true) if !is_new => {
+                    return Err(RunError::rejected(
+                        "this command had piped input, which history does not keep; pipe it in \
+                         again, or put `: |` before this command if it reads none",
+                    ));
+                }
+                (StdinKind::Terminal, true) if !is_new && !fields::has_terminal(job) => {
+                    warn("this command reads standard input; type it and press Ctrl-D")
+                }
+                (StdinKind::Data, false)
+                    if is_new && is_followed && fields::is_single_command(job) =>
+                {
+                    fields::open_stdin(job, false)
+                }
+                (StdinKind::Data, false) if is_new => warn(
+                    "Warning: standard input is not passed on, because only a single item of \
+                     `piecework run` can read it; use --each-line - or a file",
+                ),
+                _ => {}
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the objects for use elsewhere. Those without a namespace get `namespace`.
+    pub fn export(self, namespace: Option<&str>, reporter: &dyn Reporter) -> Vec<Value> {
+        let mut objects =
+            Vec::from_iter(self.documents.into_iter().map(|document| document.object));
+        for object in &mut objects {
+            if fields::is_command_job(object)
+                || object["metadata"]["annotations"][RERUN_OF_ANNOTATION].is_string()
+            {
+                prepare_export(object, reporter);
+            }
+            if let Some(namespace) = namespace
+                && object["metadata"]["namespace"].is_null()
+            {
+                object["metadata"]["namespace"] = namespace.into();
+            }
+        }
+        objects
+    }
+}
+
+/// Makes a generated Job safe to use elsewhere, and reports what it depends on.
+fn prepare_export(job: &mut Value, reporter: &dyn Reporter) {
+    let extensions = portability::list_extensions(job).join(", ");
+    if !extensions.is_empty() {
+        portability::add_guard(job);
+        reporter.report(&format!(
+            "Warning: this Job needs piecework for {extensions}, and fails on Kubernetes"
+        ));
+    }
+    if fields::uses_host(job) {
+        host::set_secret(job, None);
+        reporter.report(
+            "Warning: the manifest omits your variables; only `piecework run` and `piecework \
+             submit` add them",
+        );
+    }
+}
