@@ -14,6 +14,7 @@ use piecework_api::history::{JobOutcome, RecordMetadata};
 use piecework_client::clock::{Clock, SystemClock};
 use piecework_fs::private;
 use piecework_history::{Archive, Origin, Retention, Scope};
+use piecework_jobs::{batch::decode, fields::uses_host};
 use piecework_telemetry::format_error_chain;
 use serde::{Deserialize, Serialize};
 use tower::BoxError;
@@ -66,7 +67,10 @@ impl LocalHistory {
         Ok(Some(LocalJob {
             is_run: matches!(archive.get_summary(&record.metadata.uid)?.origin, Origin::Local(_)),
             started_at: record.find_precise_start().unwrap_or(record.metadata.creation_timestamp),
-            uses_host: record.job.as_ref().is_some_and(piecework_jobs::fields::uses_host),
+            uses_host: record
+                .job
+                .as_ref()
+                .is_some_and(|job| decode(job).is_ok_and(|job| uses_host(&job))),
             outcome: record.outcome,
             metadata: record.metadata,
         }))
@@ -116,7 +120,7 @@ impl LocalHistory {
         server_url: String,
         default_namespace: &str,
     ) -> anyhow::Result<()> {
-        let job: Job = piecework_jobs::batch::decode(&serde_json::from_slice(job)?)?;
+        let job: Job = decode(&serde_json::from_slice(job)?)?;
         let (namespace, uid) = (job.namespace().unwrap_or_default(), job.uid().unwrap_or_default());
         let submission = Submission { server_url, uid, time: SystemClock.now() };
         // Without --namespace, a name also refers to the local namespace `default`.

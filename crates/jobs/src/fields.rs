@@ -1,9 +1,15 @@
 //! Reads and edits the fields by which a Job records how it was built.
 
+use k8s_openapi::api::batch::v1::Job;
+use kube::ResourceExt;
 use piecework_api::items::{INPUTS_ANNOTATION, Inputs, batch::BATCH_ANNOTATION};
 use piecework_client::untyped::Failure;
 use piecework_codec::Codec;
 use serde_json::{Value, json};
+
+use crate::access::{
+    find_annotation, job_spec, main_container, main_container_mut, pod_spec, remove_annotations,
+};
 
 /// The Node label by which `--here` selects its node.
 pub const HOSTNAME_LABEL: &str = "kubernetes.io/hostname";
@@ -20,81 +26,71 @@ pub fn is_job(object: &Value) -> bool {
 }
 
 /// Returns whether the Job, or the one that it reruns, was built from a command line.
-pub fn is_command_job(job: &Value) -> bool {
-    job["metadata"]["labels"][MANAGED_BY_LABEL] == MANAGER
+pub fn is_command_job(job: &Job) -> bool {
+    job.labels().get(MANAGED_BY_LABEL).is_some_and(|manager| manager == MANAGER)
 }
 
 /// Returns whether each Pod of the Job runs a batch of items.
-pub fn uses_batches(job: &Value) -> bool {
-    job["metadata"]["annotations"][BATCH_ANNOTATION].is_string()
+pub fn uses_batches(job: &Job) -> bool {
+    find_annotation(job, BATCH_ANNOTATION).is_some()
 }
 
 /// Returns whether a command Job was built with `--here`.
-pub fn uses_here(job: &Value) -> bool {
-    job["spec"]["template"]["spec"]["volumes"][0]["name"] == HERE_VOLUME
+pub fn uses_here(job: &Job) -> bool {
+    pod_spec(job).volumes.iter().flatten().next().is_some_and(|volume| volume.name == HERE_VOLUME)
 }
 
 /// Returns whether a command Job was built with `--host`.
-pub fn uses_host(job: &Value) -> bool {
-    is_command_job(job) && main_container(job)["image"] == piecework_api::host_process::IMAGE
+pub fn uses_host(job: &Job) -> bool {
+    is_command_job(job)
+        && main_container(job).image.as_deref() == Some(piecework_api::host_process::IMAGE)
 }
 
 /// Returns whether a command Job has only one item.
-pub fn is_single_command(job: &Value) -> bool {
-    is_command_job(job) && job["spec"]["completions"] == 1
+pub fn is_single_command(job: &Job) -> bool {
+    is_command_job(job) && job_spec(job).completions == Some(1)
 }
 
 /// Returns whether a command Job reads the standard input of the process that follows it.
-pub fn reads_stdin(job: &Value) -> bool {
-    is_single_command(job) && main_container(job)["stdin"] == true
+pub fn reads_stdin(job: &Job) -> bool {
+    is_single_command(job) && main_container(job).stdin == Some(true)
 }
 
 /// Returns whether a command Job was built with `--tty`.
-pub fn has_terminal(job: &Value) -> bool {
-    reads_stdin(job) && main_container(job)["tty"] == true
+pub fn has_terminal(job: &Job) -> bool {
+    reads_stdin(job) && main_container(job).tty == Some(true)
 }
 
 /// Makes a single command read standard input, optionally through a terminal.
-pub fn open_stdin(job: &mut Value, tty: bool) {
+pub fn open_stdin(job: &mut Job, tty: bool) {
     // A batch has no standard input, and a single item needs no batch.
-    remove_fields(job, "/metadata/annotations", &[BATCH_ANNOTATION]);
-    for field in ["stdin", "stdinOnce"].into_iter().chain(tty.then_some("tty")) {
-        main_container_mut(job)[field] = true.into();
+    remove_annotations(job, &[BATCH_ANNOTATION]);
+    let container = main_container_mut(job);
+    (container.stdin, container.stdin_once) = (Some(true), Some(true));
+    if tty {
+        container.tty = Some(true);
     }
 }
 
 /// Returns a command's program, unless it depends on the item or comes from the image.
-pub fn find_program(job: &Value) -> Option<String> {
-    unescape(main_container(job)["command"][0].as_str().filter(|_| is_command_job(job))?)
-}
-
-/// Returns the container that runs a command Job's program.
-pub fn main_container(job: &Value) -> &Value {
-    &job["spec"]["template"]["spec"]["containers"][0]
-}
-
-pub(crate) fn main_container_mut(job: &mut Value) -> &mut Value {
-    &mut job["spec"]["template"]["spec"]["containers"][0]
-}
-
-/// Returns the entry of a container's variable.
-pub(crate) fn find_variable<'a>(container: &'a Value, name: &str) -> Option<&'a Value> {
-    container["env"].as_array()?.iter().rfind(|variable| variable["name"] == name)
+pub fn find_program(job: &Job) -> Option<String> {
+    unescape(main_container(job).command.as_ref()?.first().filter(|_| is_command_job(job))?)
 }
 
 /// Returns whether any container uses the host image.
-pub fn uses_host_image(job: &Value) -> bool {
-    ["initContainers", "containers"]
+pub fn uses_host_image(job: &Job) -> bool {
+    let pod = pod_spec(job);
+    pod.init_containers
         .iter()
-        .filter_map(|field| job["spec"]["template"]["spec"][field].as_array())
         .flatten()
-        .filter_map(|container| container["image"].as_str())
+        .chain(&pod.containers)
+        .filter_map(|container| container.image.as_deref())
         .any(piecework_images::host::is_host_image)
 }
 
 /// Returns the location of the Job's input lines, if it has any.
-pub fn find_inputs(job: &Value) -> Option<Inputs> {
-    Inputs::parse(job["metadata"]["annotations"][INPUTS_ANNOTATION].as_str()?).ok()
+pub fn find_inputs(job: &Job) -> Option<Inputs> {
+    Inputs::parse(find_annotation(job, INPUTS_ANNOTATION)?).ok()
 }
 
 /// Converts a typed object to JSON.
@@ -105,21 +101,6 @@ pub fn find_inputs(job: &Value) -> Option<Inputs> {
 pub fn encode(object: &impl Codec) -> Result<Value, Failure> {
     let value = piecework_codec::to_value(object);
     value.map(|value| json!(value)).map_err(|error| Failure::usage(error.to_string()))
-}
-
-/// Appends to an array field, which may be absent.
-pub(crate) fn push(array: &mut Value, item: Value) {
-    match array.as_array_mut() {
-        Some(items) => items.push(item),
-        None => *array = json!([item]),
-    }
-}
-
-/// Removes fields from the object at a JSON pointer, if there is one.
-pub(crate) fn remove_fields(root: &mut Value, pointer: &str, fields: &[&str]) {
-    if let Some(object) = root.pointer_mut(pointer).and_then(Value::as_object_mut) {
-        object.retain(|key, _| !fields.contains(&key.as_str()));
-    }
 }
 
 /// Protects `text` from the expansion of `$(NAME)` and `$$` in arguments and variables.

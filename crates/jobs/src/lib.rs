@@ -7,6 +7,7 @@
 //! - Changing: [`control`], [`batch`].
 //! - Reading: [`status`], [`attempts`], [`output`], [`history`], [`queue`], [`snapshot`].
 
+pub mod access;
 pub mod attempts;
 pub mod batch;
 pub mod build;
@@ -15,6 +16,7 @@ pub mod control;
 pub mod fields;
 pub mod history;
 pub mod limits;
+pub mod manifest;
 pub mod output;
 pub mod pod_items;
 pub mod queue;

@@ -3,7 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use futures::{TryStreamExt, future::LocalBoxFuture};
+use k8s_openapi::api::batch::v1::Job;
+use kube::ResourceExt;
 use piecework_api::{
+    extensions::restore_original_ttls,
     history::{ContainerRole, JobOutcome, JobRecord},
     items::{ItemIndexes, LINES_KEY},
 };
@@ -11,9 +14,12 @@ use piecework_client::{
     path::escape,
     untyped::{ApiClient, Failure, watcher::list},
 };
+use piecework_reconcile::{job::conditions::is_finished, ownership};
 use serde_json::{Value, json};
 
 use crate::{
+    access::{job_status, pod_spec},
+    batch::decode,
     build::{
         command::draw_name_suffix,
         rerun::{self, Portion},
@@ -21,7 +27,7 @@ use crate::{
     },
     fields,
     history::{AttemptFilter, HistoryClient, identify_record},
-    status::determine_outcome,
+    manifest::write_job,
 };
 
 /// What to run again, and with which changes.
@@ -36,8 +42,10 @@ pub struct RerunSpec {
 
 /// A Job that repeats an earlier one, and has not been created yet.
 pub struct Rerun<'a> {
-    pub job: Value,
-    earlier: Value,
+    /// The new Job, including any fields of the earlier one that are unknown to this version.
+    pub manifest: Value,
+    job: Job,
+    earlier: Job,
     source: JobSource<'a>,
 }
 
@@ -75,7 +83,7 @@ pub async fn plan<'a>(
             later.push(found.job.clone());
         }
         let Some(remaining) = rerun::find_remaining(&earlier.job, &later) else {
-            let name = earlier.job["metadata"]["name"].as_str().unwrap_or_default();
+            let name = earlier.job.name_any();
             let note = format!("nothing to rerun: every item of job/{name} has succeeded");
             client.report(&note);
             return Ok(None);
@@ -84,28 +92,34 @@ pub async fn plan<'a>(
     }
     let name = (reruns.iter().map(number).max().unwrap_or(0) + 1..)
         .map(|number| rerun::format_name(&earlier.job, number))
-        .find(|name| source.live.iter().all(|job| job["metadata"]["name"] != *name))
+        .find(|name| source.live.iter().all(|found| found.job.name_any() != *name))
         .unwrap_or_default();
     let job = rerun::build(&earlier.job, &name, &portion, &spec.changes, draw_name_suffix())?;
-    Ok(Some(Rerun { job, earlier: earlier.job, source }))
+    let mut manifest = earlier.manifest;
+    write_job(&mut manifest, &job)?;
+    Ok(Some(Rerun { manifest, job, earlier: earlier.job, source }))
 }
 
 /// A Job from the API or from history.
+#[derive(Clone)]
 struct FoundJob {
-    job: Value,
+    job: Job,
+    manifest: Value,
     is_active: bool,
 }
 
 impl FoundJob {
-    fn from_live(job: &Value) -> Self {
-        Self { job: job.clone(), is_active: determine_outcome(job).is_none() }
+    fn new(mut manifest: Value) -> Result<Self, Failure> {
+        restore_original_ttls(&mut manifest);
+        let job = decode(&manifest)?;
+        Ok(Self { is_active: !is_finished(&job), job, manifest })
     }
 
     fn ensure_finished(&self) -> Result<(), Failure> {
         if !self.is_active {
             return Ok(());
         }
-        let name = self.job["metadata"]["name"].as_str().unwrap_or_default();
+        let name = self.job.name_any();
         Err(Failure::usage(format!(
             "job/{name} has not finished; wait with `piecework wait job/{name}`, or stop it with \
              `piecework cancel {name}`"
@@ -117,7 +131,7 @@ impl FoundJob {
 struct JobSource<'a> {
     client: &'a ApiClient,
     namespace: &'a str,
-    live: Vec<Value>,
+    live: Vec<FoundJob>,
     history: Option<HistoryClient>,
 }
 
@@ -125,24 +139,27 @@ impl<'a> JobSource<'a> {
     async fn open(client: &'a ApiClient, namespace: &'a str) -> Result<Self, Failure> {
         let path = format!("/apis/batch/v1/namespaces/{}/jobs", escape(namespace));
         let (live, _) = list(client, &path).await?;
+        let live = live.into_iter().map(FoundJob::new).collect::<Result<_, _>>()?;
         let history = HistoryClient::discover(client).await?;
         Ok(Self { client, namespace, live, history })
     }
 
     async fn find(&self, reference: &str) -> Result<FoundJob, Failure> {
-        let matches =
-            |job: &&Value| ["name", "uid"].iter().any(|f| job["metadata"][f] == reference);
+        let matches = |found: &&FoundJob| {
+            found.job.name_any() == reference || ownership::uid(&found.job.metadata) == reference
+        };
         match (self.live.iter().find(matches), &self.history) {
-            (Some(job), _) => Ok(FoundJob::from_live(job)),
+            (Some(found), _) => Ok(found.clone()),
             (None, Some(history)) => {
                 let mut record = history.get(self.namespace, reference).await?;
-                let mut job = record.job.take().filter(Value::is_object).ok_or_else(|| {
+                let manifest = record.job.take().filter(Value::is_object).ok_or_else(|| {
                     Failure::usage(format!(
                         "history has no manifest of job/{reference}; submit it again"
                     ))
                 })?;
+                let mut found = FoundJob::new(manifest)?;
                 if record.outcome == JobOutcome::Interrupted {
-                    add_archived_successes(history, &record, &mut job).await?;
+                    add_archived_successes(history, &record, &mut found.job).await?;
                     if record.dropped.attempts > 0 {
                         self.client.report(&format!(
                             "Warning: retention dropped attempts of job/{}, so items that \
@@ -151,7 +168,7 @@ impl<'a> JobSource<'a> {
                         ));
                     }
                 }
-                Ok(FoundJob { job, is_active: record.outcome == JobOutcome::Active })
+                Ok(FoundJob { is_active: record.outcome == JobOutcome::Active, ..found })
             }
             (None, None) => Err(Failure::usage(format!(
                 "job/{reference} was not found, and this server keeps no history; list Jobs with \
@@ -164,8 +181,8 @@ impl<'a> JobSource<'a> {
         let mut uids: BTreeSet<String> = self
             .live
             .iter()
-            .filter(|job| rerun::find_original_uid(job) == original_uid)
-            .filter_map(|job| job["metadata"]["uid"].as_str().map(str::to_owned))
+            .filter(|found| rerun::find_original_uid(&found.job) == original_uid)
+            .filter_map(|found| found.job.uid())
             .filter(|uid| uid != original_uid)
             .collect();
         if let Some(history) = &self.history {
@@ -186,12 +203,12 @@ impl<'a> JobSource<'a> {
     }
 
     /// Returns copies of the input ConfigMaps that hold the items of `rerun`.
-    async fn copy_inputs(&self, earlier: &Value, rerun: &Value) -> Result<Vec<Value>, Failure> {
+    async fn copy_inputs(&self, earlier: &Job, rerun: &Job) -> Result<Vec<Value>, Failure> {
         let (Some(old), Some(new)) = (fields::find_inputs(earlier), fields::find_inputs(rerun))
         else {
             return Ok(Vec::new());
         };
-        let items = rerun::list_items(rerun).unwrap_or_default();
+        let items = ItemIndexes::from_job(rerun).unwrap_or_default();
         let mut copies = Vec::new();
         for chunk in BTreeSet::from_iter(items.iter().filter_map(|index| old.find_chunk(index))) {
             let object = self.read_chunk(earlier, &old.chunk_name(chunk), chunk).await?;
@@ -202,11 +219,13 @@ impl<'a> JobSource<'a> {
     }
 
     /// Prefers history, because a newer Job may have reused the ConfigMap's name.
-    async fn read_chunk(&self, job: &Value, name: &str, chunk: usize) -> Result<Value, Failure> {
-        let uid = job["metadata"]["uid"].as_str().unwrap_or_default();
+    async fn read_chunk(&self, job: &Job, name: &str, chunk: usize) -> Result<Value, Failure> {
+        let uid = ownership::uid(&job.metadata);
         if let Some(history) = &self.history {
             let archived = history.get_inputs(&identify_record(self.namespace, uid), chunk).await;
-            if archived.is_ok() || self.live.iter().all(|job| job["metadata"]["uid"] != uid) {
+            if archived.is_ok()
+                || self.live.iter().all(|found| found.job.metadata.uid != job.metadata.uid)
+            {
                 return archived;
             }
         }
@@ -226,17 +245,18 @@ pub fn recount_successes(
 ) -> LocalBoxFuture<'static, Result<Vec<String>, Failure>> {
     Box::pin(async move {
         let Some(history) = HistoryClient::discover(&client).await? else { return Ok(Vec::new()) };
-        let (mut jobs, _) = list(&client, "/apis/batch/v1/jobs").await?;
-        for job in jobs.iter_mut().filter(|job| determine_outcome(job).is_none()) {
-            let [namespace, name, uid] = ["namespace", "name", "uid"]
-                .map(|field| job["metadata"][field].as_str().unwrap_or_default().to_owned());
+        let (jobs, _) = list(&client, "/apis/batch/v1/jobs").await?;
+        let mut jobs: Vec<Job> = jobs.iter().map(decode).collect::<Result<_, _>>()?;
+        for job in jobs.iter_mut().filter(|job| !is_finished(job)) {
+            let [namespace, name, uid] = [job.namespace(), job.metadata.name.clone(), job.uid()]
+                .map(Option::unwrap_or_default);
             match add_archived_successes(&history, &identify_record(&namespace, &uid), job).await {
                 // The record was purged.
                 Err(failure) if failure.is_not_found() => continue,
                 result => result?,
             }
             let path = format!("/apis/batch/v1/namespaces/{namespace}/jobs/{name}/status");
-            client.merge_patch(&path, &json!({"status": job["status"]})).await?;
+            client.merge_patch(&path, &json!({"status": fields::encode(job)?["status"]})).await?;
         }
         Ok(jobs.iter().map(|job| rerun::find_original_uid(job).to_owned()).collect())
     })
@@ -250,11 +270,11 @@ pub fn recount_successes(
 pub async fn add_archived_successes(
     history: &HistoryClient,
     record: &JobRecord,
-    job: &mut Value,
+    job: &mut Job,
 ) -> Result<(), Failure> {
-    let containers = job["spec"]["template"]["spec"]["containers"].as_array().map_or(0, Vec::len);
-    let items = rerun::list_items(job).unwrap_or_default();
-    let recorded = job["status"]["completedIndexes"].as_str().unwrap_or_default();
+    let containers = pod_spec(job).containers.len();
+    let items = ItemIndexes::from_job(job).unwrap_or_default();
+    let recorded = job_status(job).completed_indexes.as_deref().unwrap_or_default();
     let mut positions = Vec::from_iter(ItemIndexes::parse(recorded).unwrap_or_default().iter());
     let (mut succeeded, mut partly_succeeded) = (0, BTreeMap::new());
     let mut attempts = history.list_attempts(record, &AttemptFilter::default());
@@ -271,8 +291,8 @@ pub async fn add_archived_successes(
             positions.extend(attempt.index.and_then(|index| items.position(index)));
         }
     }
-    let status = &mut job["status"];
-    status["succeeded"] = status["succeeded"].as_u64().unwrap_or(0).max(succeeded).into();
-    status["completedIndexes"] = ItemIndexes::from_iter(positions).to_string().into();
+    let status = job.status.get_or_insert_default();
+    status.succeeded = status.succeeded.max(Some(succeeded));
+    status.completed_indexes = Some(ItemIndexes::from_iter(positions).to_string());
     Ok(())
 }

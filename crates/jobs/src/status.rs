@@ -1,10 +1,15 @@
 //! Derives outcomes and status messages from Jobs and Pods.
 
-use piecework_api::{history, items::ItemIndexes};
+use k8s_openapi::api::batch::v1::Job;
+use piecework_api::items::ItemIndexes;
 use piecework_explain::startup::find_scheduling_holds;
 use serde_json::Value;
 
-use crate::{batch, history::never_ran};
+use crate::{
+    access::{job_spec, job_status},
+    batch,
+    history::never_ran,
+};
 
 /// The final result of a Job.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -17,43 +22,48 @@ pub enum JobOutcome {
 }
 
 /// Returns the Job's outcome, or `None` if it has not finished.
-pub fn determine_outcome(job: &Value) -> Option<JobOutcome> {
-    let text = |value: &Value| value.as_str().unwrap_or_default().to_string();
-    Some(match batch::find_outcome(job)? {
-        (history::JobOutcome::Complete, _) => JobOutcome::Complete,
-        (_, failure) => JobOutcome::Failed(text(&failure["reason"]), text(&failure["message"])),
+pub fn determine_outcome(job: &Job) -> Option<JobOutcome> {
+    let text = |value: &Option<String>| value.clone().unwrap_or_default();
+    let conditions = job_status(job).conditions.iter().flatten();
+    conditions.filter(|found| found.status == "True").find_map(|found| match found.type_.as_str() {
+        "Complete" => Some(JobOutcome::Complete),
+        "Failed" => Some(JobOutcome::Failed(text(&found.reason), text(&found.message))),
+        _ => None,
     })
 }
 
 /// Formats the Job's counters, such as `1 active, 0/1 succeeded, 0 failed`.
-pub fn format_summary(job: &Value) -> String {
-    let status = |field: &str| job["status"][field].as_i64().unwrap_or(0);
-    let succeeded = match job["spec"]["completions"].as_i64() {
-        Some(completions) => format!("{}/{completions} succeeded", status("succeeded")),
-        None => format!("{} succeeded", status("succeeded")),
-    };
-    let suspended = if job["spec"]["suspend"] == true { "suspended, " } else { "" };
-    format!("{suspended}{} active, {succeeded}, {} failed", status("active"), status("failed"))
+pub fn format_summary(job: &Job) -> String {
+    let (spec, status) = (job_spec(job), job_status(job));
+    let [active, succeeded, failed] =
+        [status.active, status.succeeded, status.failed].map(to_count);
+    let total = spec.completions.map(|total| format!("/{total}")).unwrap_or_default();
+    let suspended = if spec.suspend == Some(true) { "suspended, " } else { "" };
+    format!("{suspended}{active} active, {succeeded}{total} succeeded, {failed} failed")
+}
+
+/// Reads a counter of a Job's status, which is omitted if it is zero.
+pub fn to_count(counter: Option<i32>) -> u64 {
+    counter.and_then(|count| count.try_into().ok()).unwrap_or(0)
 }
 
 /// Sums the items of `jobs`, or returns `None` if one of them has no fixed number.
-pub fn count_items<'a>(mut jobs: impl Iterator<Item = &'a Value>) -> Option<ItemCounts> {
+pub fn count_items<'a>(mut jobs: impl Iterator<Item = &'a Job>) -> Option<ItemCounts> {
     jobs.try_fold(ItemCounts::default(), |sum, job| {
-        let status = &job["status"];
-        let failed = ItemIndexes::parse(status["failedIndexes"].as_str().unwrap_or_default());
+        let status = job_status(job);
+        let failed = ItemIndexes::parse(status.failed_indexes.as_deref().unwrap_or_default());
         Some(ItemCounts {
-            total: sum.total + job["spec"]["completions"].as_u64()?,
-            active: sum.active + status["active"].as_u64().unwrap_or(0),
-            succeeded: sum.succeeded + status["succeeded"].as_u64().unwrap_or(0),
+            total: sum.total + u64::try_from(job_spec(job).completions?).ok()?,
+            active: sum.active + to_count(status.active),
+            succeeded: sum.succeeded + to_count(status.succeeded),
             failed: sum.failed + u64::from(failed.unwrap_or_default().len()),
         })
     })
 }
 
 /// Returns `true` if the Job runs several Pods, in which case log lines need a prefix.
-pub fn is_parallel(job: &Value) -> bool {
-    let spec = &job["spec"];
-    spec["parallelism"].as_i64().unwrap_or(1) > 1 || spec["completions"].as_i64().unwrap_or(1) > 1
+pub fn is_parallel(job: &Job) -> bool {
+    job_spec(job).parallelism > Some(1) || job_spec(job).completions > Some(1)
 }
 
 /// A summary of one container status.
@@ -223,7 +233,7 @@ mod tests {
             (with_condition("SuccessCriteriaMet", "True"), None),
             (json!({}), None),
         ] {
-            assert_eq!(determine_outcome(&job), expected, "{job}");
+            assert_eq!(determine_outcome(&batch::decode(&job).unwrap()), expected, "{job}");
         }
     }
 
@@ -239,7 +249,7 @@ mod tests {
                 "suspended, 0 active, 0 succeeded, 1 failed",
             ),
         ] {
-            assert_eq!(format_summary(&job), expected);
+            assert_eq!(format_summary(&batch::decode(&job).unwrap()), expected);
         }
     }
 

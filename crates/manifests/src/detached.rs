@@ -2,6 +2,7 @@
 
 use std::future::pending;
 
+use k8s_openapi::api::batch::v1::Job;
 use piecework_client::untyped::{ApiClient, Failure, discovery::Resources};
 use piecework_explain::{Blocker, Cause};
 use piecework_jobs::{
@@ -9,7 +10,6 @@ use piecework_jobs::{
     rerun::RerunSpec,
     submit::{inputs, request::SubmitRequest},
 };
-use serde_json::Value;
 
 use crate::{
     check::rejection::{Creator, read_message},
@@ -77,7 +77,7 @@ pub async fn submit_manifest(
     namespace: &str,
     text: &str,
     is_dry_run: bool,
-) -> Result<Vec<Value>, SubmitError> {
+) -> Result<Vec<Job>, SubmitError> {
     let parsed = parse(SOURCE, text);
     if !parsed.errors.is_empty() {
         let problems = parsed.errors.iter().map(|error| Problem::from_parse_error(error));
@@ -110,7 +110,7 @@ pub async fn submit_rerun(
     job: &str,
     failed_only: bool,
     changes: ExecutionSpec,
-) -> Result<Vec<Value>, SubmitError> {
+) -> Result<Vec<Job>, SubmitError> {
     let request = build_request(namespace);
     let spec = RerunSpec { job: job.to_owned(), failed_only, changes };
     let Some(workload) = rerun::prepare(client, &spec, Vec::new(), &request).await? else {
@@ -163,7 +163,7 @@ async fn create(
     request: &SubmitRequest,
     mut workload: Workload,
     is_dry_run: bool,
-) -> Result<Vec<Value>, SubmitError> {
+) -> Result<Vec<Job>, SubmitError> {
     let stages = plan_stages(&workload.documents, request)?;
     let reporter = client.reporter();
     let mut submission = Submission::prepare(client, request, &mut workload, reporter).await?;

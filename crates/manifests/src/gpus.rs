@@ -7,7 +7,7 @@ use piecework_client::untyped::{ApiClient, Failure, Reporter, watcher::list};
 use piecework_jobs::{
     batch,
     build::gpus::{self, DEFAULT_KIND, DeviceSupply, GpuRequest},
-    fields,
+    manifest::{read_job, write_job},
 };
 
 use crate::{error::RunError, workload::Workload};
@@ -59,7 +59,10 @@ impl Workload {
         reporter: &dyn Reporter,
     ) -> Result<(), RunError> {
         let mut objects = self.documents.iter_mut().map(|document| &mut document.object);
-        let Some(job) = objects.find(|object| fields::is_job(object)) else { return Ok(()) };
+        let Some((mut job, object)) = objects.find_map(|object| Some((read_job(object)?, object)))
+        else {
+            return Ok(());
+        };
         let warn = |text: &str| reporter.report(&format!("Warning: {text}"));
         let is_local = matches!(source, GpuSource::Machine(_));
         let supply = match source.read_supply().await {
@@ -67,7 +70,7 @@ impl Workload {
             result => result?,
         };
         let count = request.count;
-        let kind = match (request.kind.or_else(|| gpus::find_kind(job)), &supply) {
+        let kind = match (request.kind.or_else(|| gpus::find_kind(&job)), &supply) {
             (Some(kind), _) => kind,
             (None, _) if count == 0 => return Ok(()),
             (None, Some(supply)) => {
@@ -92,7 +95,7 @@ impl Workload {
             }
             warn(&format!("no node has {count} {kind}, so the Job waits until one joins"));
         }
-        gpus::apply(job, &kind, count);
-        Ok(())
+        gpus::apply(&mut job, &kind, count);
+        Ok(write_job(object, &job)?)
     }
 }

@@ -27,7 +27,7 @@ pub async fn prepare(
     request: &SubmitRequest,
 ) -> Result<Option<Workload>, Failure> {
     let Some(rerun) = plan(client, &request.namespace, spec).await? else { return Ok(None) };
-    let job = rerun.job.clone();
+    let job = rerun.manifest.clone();
     let mut objects = read_supplied(client.clone(), files).await?;
     if request.is_ephemeral_server {
         let missing = references::find_missing(&job, &objects);

@@ -14,6 +14,7 @@ use piecework_jobs::{
     build::{host, rerun::find_original_uid},
     fields::{is_job, reads_stdin},
     limits::CLEANUP_TIMEOUT,
+    manifest::{read_job, write_job},
     submit::{
         created::{CreatedJob, delete},
         dependencies,
@@ -87,20 +88,25 @@ impl<'a> Submission<'a> {
         let mut jobs = Vec::new();
         for job in documents.iter_mut().map(|d| &mut d.object).filter(|object| is_job(object)) {
             job["metadata"]["namespace"] = json!(resolve_namespace(job, request));
-            if request.detach && reads_stdin(job) {
-                return Err(RunError::rejected(
-                    "this command reads standard input, so it must be followed; use `piecework run \
-                     --attach` or `piecework rerun`",
-                ));
-            }
             remove_resource_version(job);
-            let caller = request.caller.as_ref().filter(|caller| {
-                *is_generated || host::runs_as(job, caller) || request.is_ephemeral_server
-            });
-            if let Some(warning) =
-                preflight::check(client, job, caller, request.is_ephemeral_server).await?
-            {
-                reporter.report(&warning);
+            // The server explains what is wrong with a malformed one.
+            if let Some(mut typed) = read_job(job) {
+                if request.detach && reads_stdin(&typed) {
+                    return Err(RunError::rejected(
+                        "this command reads standard input, so it must be followed; use `piecework run \
+                     --attach` or `piecework rerun`",
+                    ));
+                }
+                let caller = request.caller.as_ref().filter(|caller| {
+                    *is_generated || host::runs_as(&typed, caller) || request.is_ephemeral_server
+                });
+                if let Some(warning) =
+                    preflight::check(client, &mut typed, caller, request.is_ephemeral_server)
+                        .await?
+                {
+                    reporter.report(&warning);
+                }
+                write_job(job, &typed)?;
             }
             if needs_dry_run
                 && let Err(failure) = submission.post(job, "All").await
@@ -187,7 +193,10 @@ impl<'a> Submission<'a> {
         reporter: &dyn Reporter,
     ) -> Result<(), RunError> {
         let (client, caller) = (self.client, self.request.caller.as_ref());
-        inputs::create_environment(client, &mut job, caller, &mut self.inputs).await?;
+        if let Some(mut typed) = read_job(&job) {
+            inputs::create_environment(client, &mut typed, caller, &mut self.inputs).await?;
+            write_job(&mut job, &typed)?;
+        }
         let original_ttl = if self.request.detach { None } else { ttl::extend(&mut job) };
         let stored = self.post(&job, "").await.map_err(describe_rejection)?;
         let created = CreatedJob::new(&self.resources, stored, original_ttl)?;

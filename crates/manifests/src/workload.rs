@@ -2,12 +2,14 @@
 
 use std::collections::BTreeSet;
 
+use k8s_openapi::api::batch::v1::Job;
 use piecework_api::{
     extensions::OOM_MEMORY_CAP_ANNOTATION, items::RERUN_OF_ANNOTATION, kinds::explain_unsupported,
 };
 use piecework_client::untyped::{Failure, Reporter};
 use piecework_explain::text::neutralize;
 use piecework_jobs::{
+    access::{find_annotation, job_spec},
     build::{
         command::{build, draw_name_suffix},
         host, lines, portability,
@@ -15,6 +17,7 @@ use piecework_jobs::{
     },
     caller::{Caller, StdinKind},
     fields,
+    manifest::{read_job, write_job},
     submit::inputs,
 };
 use serde_json::Value;
@@ -48,6 +51,14 @@ impl Workload {
         self.documents.iter().map(|document| &document.object)
     }
 
+    fn jobs(&self) -> impl Iterator<Item = Job> {
+        self.objects().filter_map(read_job)
+    }
+
+    fn decode_only_job(&self) -> Option<Job> {
+        read_job(&self.find_only_job()?.object)
+    }
+
     /// Returns the UID of the original Job if this is a rerun that creates claims.
     pub fn find_rerun_with_claims(&self) -> Option<&str> {
         self.objects().find(|object| object["kind"] == "PersistentVolumeClaim")?;
@@ -61,7 +72,10 @@ impl Workload {
     /// Fails if the input is unusable or the Job is invalid.
     pub fn from_command(spec: &CommandSpec, caller: &Caller) -> Result<Self, Failure> {
         let input = spec.each_line.as_deref().map(lines::read).transpose()?;
-        Ok(Self::from_objects(build(spec, input.as_deref(), caller, draw_name_suffix())?, true))
+        let (chunks, job) = build(spec, input.as_deref(), caller, draw_name_suffix())?;
+        let objects =
+            chunks.into_iter().map(|chunk| fields::encode(&chunk)).chain([fields::encode(&job)]);
+        Ok(Self::from_objects(objects.collect::<Result<_, _>>()?, true))
     }
 
     /// Reads manifests, and reports what is left out. Blocks while it reads.
@@ -108,37 +122,36 @@ impl Workload {
 
     /// Returns whether a Job uses the host image.
     pub fn uses_host_image(&self) -> bool {
-        self.objects().any(fields::uses_host_image)
+        self.jobs().any(|job| fields::uses_host_image(&job))
     }
 
     /// Returns whether this is one Job that was made from options.
     pub fn is_command(&self) -> bool {
-        self.find_only_job().is_some_and(|job| fields::is_command_job(&job.object))
+        self.decode_only_job().as_ref().is_some_and(fields::is_command_job)
     }
 
     /// Returns whether a Job was built with `--host`.
     pub fn uses_host(&self) -> bool {
-        self.objects().any(fields::uses_host)
+        self.jobs().any(|job| fields::uses_host(&job))
     }
 
     /// Returns whether a Job reads the standard input of this process.
     pub fn reads_stdin(&self) -> bool {
-        self.objects().any(fields::reads_stdin)
+        self.jobs().any(|job| fields::reads_stdin(&job))
     }
 
     /// Returns whether the Job can read standard input directly. That takes a single attempt,
     /// because what it has read cannot be given to the next.
     pub fn can_share_stdin(&self, caller: &Caller) -> bool {
-        self.find_only_job().is_some_and(|Document { object: job, .. }| {
-            let retries =
-                job["spec"].get("backoffLimitPerIndex").unwrap_or(&job["spec"]["backoffLimit"]);
+        self.decode_only_job().as_ref().is_some_and(|job| {
+            let retries = job_spec(job).backoff_limit_per_index.or(job_spec(job).backoff_limit);
             let may_prompt = caller.stdin == StdinKind::Terminal
                 && fields::uses_host(job)
                 && fields::is_single_command(job);
             (may_prompt || fields::reads_stdin(job))
                 && !fields::has_terminal(job)
-                && retries == 0
-                && job["metadata"]["annotations"][OOM_MEMORY_CAP_ANNOTATION].is_null()
+                && retries == Some(0)
+                && find_annotation(job, OOM_MEMORY_CAP_ANNOTATION).is_none()
         })
     }
 
@@ -154,7 +167,8 @@ impl Workload {
         reporter: &dyn Reporter,
     ) -> Result<(), RunError> {
         let warn = |text: &str| reporter.report(&neutralize(text));
-        for Document { object: job, .. } in &mut self.documents {
+        for Document { object, .. } in &mut self.documents {
+            let Some(job) = &mut read_job(object) else { continue };
             if host::runs_as(job, caller)
                 && let Some(warning) = host::resolve_program(job, caller)?
             {
@@ -185,19 +199,30 @@ impl Workload {
                 ),
                 _ => {}
             }
+            write_job(object, job)?;
         }
         Ok(())
     }
 
     /// Returns the objects for use elsewhere. Those without a namespace get `namespace`.
-    pub fn export(self, namespace: Option<&str>, reporter: &dyn Reporter) -> Vec<Value> {
+    ///
+    /// # Errors
+    ///
+    /// Fails if a Job cannot be encoded.
+    pub fn export(
+        self,
+        namespace: Option<&str>,
+        reporter: &dyn Reporter,
+    ) -> Result<Vec<Value>, Failure> {
         let mut objects =
             Vec::from_iter(self.documents.into_iter().map(|document| document.object));
         for object in &mut objects {
-            if fields::is_command_job(object)
-                || object["metadata"]["annotations"][RERUN_OF_ANNOTATION].is_string()
+            if let Some(job) = &mut read_job(object)
+                && (fields::is_command_job(job)
+                    || find_annotation(job, RERUN_OF_ANNOTATION).is_some())
             {
-                prepare_export(object, reporter);
+                prepare_export(job, reporter);
+                write_job(object, job)?;
             }
             if let Some(namespace) = namespace
                 && object["metadata"]["namespace"].is_null()
@@ -205,12 +230,12 @@ impl Workload {
                 object["metadata"]["namespace"] = namespace.into();
             }
         }
-        objects
+        Ok(objects)
     }
 }
 
 /// Makes a generated Job safe to use elsewhere, and reports what it depends on.
-fn prepare_export(job: &mut Value, reporter: &dyn Reporter) {
+fn prepare_export(job: &mut Job, reporter: &dyn Reporter) {
     let extensions = portability::list_extensions(job).join(", ");
     if !extensions.is_empty() {
         portability::add_guard(job);

@@ -2,7 +2,10 @@
 #![allow(clippy::unwrap_used)]
 
 use clap::Parser;
+use k8s_openapi::api::batch::v1::Job;
 use piecework_jobs::{
+    access::{find_annotation, job_spec, main_container},
+    batch::decode,
     build::{
         command::build,
         portability::check_portable,
@@ -10,7 +13,7 @@ use piecework_jobs::{
     },
     caller::Caller,
 };
-use serde_json::{Value, json};
+use serde_json::json;
 
 use super::CommandOptions;
 
@@ -20,16 +23,16 @@ struct CommandLine {
     options: CommandOptions,
 }
 
-fn try_build(line: &str, input: Option<&str>) -> Result<Vec<Value>, String> {
+fn try_build(line: &str, input: Option<&str>) -> Result<Job, String> {
     let parsed = CommandLine::try_parse_from(["run"].into_iter().chain(line.split(' ')));
     let options = parsed.map_err(|error| error.to_string())?.options.into();
     let caller = Caller { cpus: 4, ..Caller::default() };
-    build(&options, input, &caller, [0; 5]).map_err(|error| error.to_string())
+    build(&options, input, &caller, [0; 5]).map(|(_, job)| job).map_err(|error| error.to_string())
 }
 
 /// Builds the Job for a command line that is split at spaces.
-fn build_job(line: &str) -> Value {
-    try_build(line, line.contains("--each-line").then_some("a\nb\n")).unwrap().pop().unwrap()
+fn build_job(line: &str) -> Job {
+    try_build(line, line.contains("--each-line").then_some("a\nb\n")).unwrap()
 }
 
 #[test]
@@ -42,22 +45,25 @@ fn translates_placeholders_and_escapes_the_rest() {
         ("--each-line f -- a {/.}.gz {x}", json!(["a", "$(PIECEWORK_INPUT_STEM).gz", "{x}"])),
     ] {
         let job = build_job(&format!("--image i {line}"));
-        assert_eq!(job["spec"]["template"]["spec"]["containers"][0]["command"], expected, "{line}");
+        assert_eq!(json!(main_container(&job).command), expected, "{line}");
     }
 }
 
 #[test]
 fn array_from_zero_needs_no_item_extension() {
     let job = build_job("--image i --array 0-99 -- ./bin/My_Sim {}");
-    assert!(!job.to_string().contains("piecework.dev/in"), "{job}");
-    assert_eq!(job["metadata"]["name"], "my-sim-bbbbb");
-    assert_eq!([&job["spec"]["parallelism"], &job["spec"]["backoffLimitPerIndex"]], [4, 0]);
+    assert!(!format!("{job:?}").contains("piecework.dev/in"), "{job:?}");
+    assert_eq!(job.metadata.name.as_deref(), Some("my-sim-bbbbb"));
+    assert_eq!(
+        [job_spec(&job).parallelism, job_spec(&job).backoff_limit_per_index],
+        [Some(4), Some(0)]
+    );
 }
 
 #[test]
 fn a_million_lines_make_a_valid_job() {
-    let objects = try_build("--image i --each-line f -- a", Some(&"x\n".repeat(1_000_000)));
-    assert_eq!(objects.unwrap().last().unwrap()["spec"]["completions"], 1_000_000);
+    let job = try_build("--image i --each-line f -- a", Some(&"x\n".repeat(1_000_000)));
+    assert_eq!(job_spec(&job.unwrap()).completions, Some(1_000_000));
 }
 
 #[test]
@@ -82,24 +88,24 @@ fn errors_name_the_fix() {
 #[test]
 fn reruns_narrow_to_the_items_that_never_succeeded() {
     let mut job = build_job("--name a --image i --array 10-14 --after b -- a {}");
-    job["metadata"]["uid"] = json!("11111111-1111-1111-1111-111111111111");
-    job["status"] = json!({"completedIndexes": "0,2-3"});
+    job.metadata.uid = Some("11111111-1111-1111-1111-111111111111".into());
+    job.status.get_or_insert_default().completed_indexes = Some("0,2-3".into());
     let portion = rerun::find_remaining(&job, &[]).unwrap();
     let name = rerun::format_name(&job, 1);
     let mut next = rerun::build(&job, &name, &portion, &Default::default(), [0; 5]).unwrap();
     assert_eq!(
-        next["metadata"]["annotations"],
+        json!(next.metadata.annotations),
         json!({
             "piecework.dev/command": "true",
             "piecework.dev/fail-stopped-pods": "true",
             "piecework.dev/indexes": "11,14",
-            "piecework.dev/rerun-of": job["metadata"]["uid"],
+            "piecework.dev/rerun-of": job.metadata.uid,
         })
     );
     assert_eq!(rerun::format_name(&next, 2), "a-rerun-2");
     for (completed, expected) in [("0", Some(Portion::Items("14".parse().unwrap()))), ("0,1", None)]
     {
-        next["status"] = json!({"completedIndexes": completed});
+        next.status.get_or_insert_default().completed_indexes = Some(completed.into());
         assert_eq!(rerun::find_remaining(&job, &[next.clone()]), expected);
     }
 }
@@ -107,13 +113,13 @@ fn reruns_narrow_to_the_items_that_never_succeeded() {
 #[test]
 fn rerun_keeps_batches_unless_an_option_changes_them() {
     let mut job = build_job("--image i --array 0-9 --memory 1Gi --batch auto -- a");
-    job["metadata"]["uid"] = json!("11111111-1111-1111-1111-111111111111");
+    job.metadata.uid = Some("11111111-1111-1111-1111-111111111111".into());
     for (flag, expected) in
         [("-j2", Some("auto")), ("--batch=3", Some("3")), ("--max-memory=2Gi", None)]
     {
         let changes = CommandLine::parse_from(["rerun", flag]).options.execution.into();
         let next = rerun::build(&job, "b", &Portion::All, &changes, [0; 5]).unwrap();
-        assert_eq!(next["metadata"]["annotations"]["piecework.dev/batch"].as_str(), expected);
+        assert_eq!(find_annotation(&next, "piecework.dev/batch"), expected);
     }
 }
 
@@ -125,7 +131,9 @@ fn rerun_name_leaves_room_for_the_highest_index() {
 
 #[test]
 fn non_indexed_rerun_runs_the_missing_completions() {
-    let job = |succeeded| json!({"spec": {"completions": 5}, "status": {"succeeded": succeeded}});
+    let job = |succeeded| -> Job {
+        decode(&json!({"spec": {"completions": 5}, "status": {"succeeded": succeeded}})).unwrap()
+    };
     assert_eq!(rerun::find_remaining(&job(2), &[job(1)]), Some(Portion::Completions(2)));
     assert_eq!(rerun::find_remaining(&job(2), &[job(3)]), None);
 }

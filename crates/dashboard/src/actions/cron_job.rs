@@ -1,7 +1,9 @@
 //! Triggers, suspends and resumes CronJobs.
 
 use axum::extract::{Path, State};
-use piecework_jobs::{control, trigger::start_job};
+use k8s_openapi::api::batch::v1::Job;
+use kube::ResourceExt;
+use piecework_jobs::{batch::decode, control, trigger::start_job};
 
 use super::{ActionResponse, perform};
 use crate::Gateway;
@@ -12,8 +14,8 @@ pub(super) async fn trigger(
 ) -> ActionResponse {
     gateway.mode.check_new_work()?;
     perform(gateway, async move |client| {
-        let job = start_job(client, &namespace, &name).await?;
-        let name = job["metadata"]["name"].as_str().unwrap_or_default();
+        let job: Job = decode(&start_job(client, &namespace, &name).await?)?;
+        let name = job.name_any();
         client.report(&format!("job.batch/{name} created"));
         Ok(vec![job])
     })

@@ -8,9 +8,10 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use axum::{Json, Router, routing::post};
 use http::StatusCode;
+use k8s_openapi::api::batch::v1::Job;
+use kube::ResourceExt;
 use piecework_client::untyped::{ApiClient, Reporter};
 use serde::Serialize;
-use serde_json::Value;
 
 use crate::{ApiError, Gateway};
 
@@ -49,7 +50,7 @@ struct CreatedJob {
 }
 
 impl ActionResult {
-    fn new(output: &str, jobs: &[Value]) -> Self {
+    fn new(output: &str, jobs: &[Job]) -> Self {
         let (mut messages, mut warnings) = (Vec::new(), Vec::new());
         for line in output.lines() {
             match line.strip_prefix("Warning: ") {
@@ -57,10 +58,9 @@ impl ActionResult {
                 None => messages.push(line),
             }
         }
-        let created = jobs.iter().map(|job| {
-            let [namespace, name] = ["namespace", "name"]
-                .map(|field| job["metadata"][field].as_str().unwrap_or_default().to_owned());
-            CreatedJob { namespace, name }
+        let created = jobs.iter().map(|job| CreatedJob {
+            namespace: job.namespace().unwrap_or_default(),
+            name: job.name_any(),
         });
         Self { message: messages.join("; "), created: created.collect(), warnings }
     }
@@ -88,7 +88,7 @@ impl Reporter for Transcript {
 /// the page must not stop it halfway.
 async fn perform(
     gateway: Gateway,
-    action: impl AsyncFnOnce(&ApiClient) -> Result<Vec<Value>, ApiError> + Send + 'static,
+    action: impl AsyncFnOnce(&ApiClient) -> Result<Vec<Job>, ApiError> + Send + 'static,
 ) -> ActionResponse {
     gateway.mode.check_writable()?;
     let task = tokio::task::spawn_blocking(move || {

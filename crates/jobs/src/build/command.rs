@@ -2,6 +2,14 @@
 
 use std::path::Path;
 
+use k8s_openapi::api::{
+    batch::v1::{Job, JobSpec},
+    core::v1::{
+        ConfigMap, Container, EmptyDirVolumeSource, EnvVarSource, HostPathVolumeSource,
+        ObjectFieldSelector, PodSpec, PodTemplateSpec, Volume, VolumeMount,
+    },
+};
+use kube::core::ObjectMeta;
 use piecework_api::{
     extensions, host_process,
     items::{
@@ -11,7 +19,6 @@ use piecework_api::{
     names,
 };
 use piecework_client::untyped::Failure;
-use serde_json::{Value, json};
 
 use super::{
     arguments, execution, lines,
@@ -19,20 +26,21 @@ use super::{
     validate::validate,
 };
 use crate::{
+    access::{add_reference, job_spec_mut, pod_spec_mut, set_annotation},
     caller::{Caller, UnixUser},
     fields::{
-        HERE_VOLUME, HOSTNAME_LABEL, MANAGED_BY_LABEL, MANAGER, encode, is_single_command,
-        open_stdin, push, remove_fields, uses_host,
+        HERE_VOLUME, HOSTNAME_LABEL, MANAGED_BY_LABEL, MANAGER, is_single_command, open_stdin,
+        uses_host,
     },
 };
 
 /// The default of `--grace-period`, as in Docker.
-const GRACE_PERIOD_SECONDS: u32 = 10;
+const GRACE_PERIOD_SECONDS: i64 = 10;
 const SHARED_MEMORY_PATH: &str = "/dev/shm";
 /// The part of the program's name that a generated Job name keeps.
 const MAX_PROGRAM_NAME_BYTES: usize = 30;
 
-/// Returns the ConfigMaps that hold `input`, followed by the Job. `random` makes names unique.
+/// Returns the ConfigMaps that hold `input`, and the Job. `random` makes names unique.
 ///
 /// # Errors
 ///
@@ -42,24 +50,30 @@ pub fn build(
     input: Option<&str>,
     caller: &Caller,
     random: [u8; 5],
-) -> Result<Vec<Value>, Failure> {
+) -> Result<(Vec<ConfigMap>, Job), Failure> {
     let pod = build_pod_spec(options, caller)?;
     let name = options.name.clone().unwrap_or_else(|| generate_name(options, random));
-    let mut job = json!({
-        "apiVersion": "batch/v1",
-        "kind": "Job",
-        "metadata": {"name": name, "labels": {MANAGED_BY_LABEL: MANAGER}},
-        "spec": {"completions": 1, "template": {"spec": pod}},
-    });
+    let mut job = Job {
+        metadata: ObjectMeta {
+            name: Some(name.clone()),
+            labels: Some([(MANAGED_BY_LABEL.into(), MANAGER.into())].into()),
+            ..ObjectMeta::default()
+        },
+        spec: Some(JobSpec {
+            completions: Some(1),
+            template: PodTemplateSpec { metadata: None, spec: Some(pod) },
+            ..JobSpec::default()
+        }),
+        status: None,
+    };
     // An item must not start again while it is terminating. That policy alone would accept an exit
     // with 0 on SIGTERM as a success.
-    job["spec"]["podReplacementPolicy"] = "Failed".into();
-    job["metadata"]["annotations"][extensions::FAIL_STOPPED_PODS_ANNOTATION] = "true".into();
-    job["metadata"]["annotations"][extensions::COMMAND_ANNOTATION] = "true".into();
+    job_spec_mut(&mut job).pod_replacement_policy = Some("Failed".into());
+    set_annotation(&mut job, extensions::FAIL_STOPPED_PODS_ANNOTATION, "true");
+    set_annotation(&mut job, extensions::COMMAND_ANNOTATION, "true");
     if options.here || options.host {
-        job["metadata"]["annotations"][extensions::UMASK_ANNOTATION] =
-            format!("{:03o}", caller.umask).into();
-        job["spec"]["template"]["spec"]["nodeSelector"][HOSTNAME_LABEL] = json!(caller.hostname);
+        set_annotation(&mut job, extensions::UMASK_ANNOTATION, format!("{:03o}", caller.umask));
+        select_node(&mut job, &caller.hostname);
         // On the caller's own server, root in a container is the caller.
         let root = UnixUser::default();
         set_user(&mut job, if options.host { &caller.user } else { &root });
@@ -69,14 +83,15 @@ pub fn build(
         let (inputs, chunks) =
             Inputs::split(&generate_inputs_name(&name, random), lines::split(input))
                 .map_err(|error| Failure::usage(format!("--each-line: {error}")))?;
-        objects = chunks.into_iter().map(|chunk| encode(&chunk)).collect::<Result<_, _>>()?;
-        job["metadata"]["annotations"][INPUTS_ANNOTATION] = inputs.to_string().into();
+        objects = chunks;
+        set_annotation(&mut job, INPUTS_ANNOTATION, inputs.to_string());
         items = Some(ItemIndexes::from_count(inputs.line_count()));
     }
     if let Some(items) = items {
-        job["spec"]["completionMode"] = "Indexed".into();
-        job["spec"]["backoffLimitPerIndex"] = 0.into();
-        execution::set_items(&mut job, &items);
+        let spec = job_spec_mut(&mut job);
+        spec.completion_mode = Some("Indexed".into());
+        spec.backoff_limit_per_index = Some(0);
+        execution::set_items(&mut job, &items)?;
     }
     let execution = ExecutionSpec {
         parallelism: options.execution.parallelism.or(Some(caller.cpus.max(1))),
@@ -94,26 +109,31 @@ pub fn build(
     }
     for (_, annotation, value) in list_policies(&options.policies) {
         if let Some(value) = value {
-            job["metadata"]["annotations"][annotation] = value.into();
+            set_annotation(&mut job, annotation, value);
         }
     }
     validate(&job)?;
-    objects.push(job);
-    Ok(objects)
+    Ok((objects, job))
 }
 
 /// Runs a Job with these IDs.
-pub fn set_user(job: &mut Value, user: &UnixUser) {
+pub fn set_user(job: &mut Job, user: &UnixUser) {
     let is_host = uses_host(job);
-    remove_fields(job, "/spec/template/spec/securityContext", &["supplementalGroups"]);
-    let context = &mut job["spec"]["template"]["spec"]["securityContext"];
-    (context["runAsUser"], context["runAsGroup"]) = (user.uid.into(), user.gid.into());
-    if !user.groups.is_empty() {
-        context["supplementalGroups"] = json!(user.groups);
-    }
+    let context = pod_spec_mut(job).security_context.get_or_insert_default();
+    (context.run_as_user, context.run_as_group) = (Some(user.uid.into()), Some(user.gid.into()));
+    context.supplemental_groups =
+        (!user.groups.is_empty()).then(|| user.groups.iter().copied().map(i64::from).collect());
     if is_host {
-        context["supplementalGroupsPolicy"] = "Strict".into();
+        context.supplemental_groups_policy = Some("Strict".into());
     }
+}
+
+/// Pins a Job to the node with this hostname label.
+pub(crate) fn select_node(job: &mut Job, hostname: &str) {
+    pod_spec_mut(job)
+        .node_selector
+        .get_or_insert_default()
+        .insert(HOSTNAME_LABEL.into(), hostname.into());
 }
 
 /// Returns the option that sets an annotation.
@@ -164,14 +184,15 @@ fn generate_name(options: &CommandSpec, random: [u8; 5]) -> String {
     names::generate(&format!("{base}-"), random)
 }
 
-fn build_pod_spec(options: &CommandSpec, caller: &Caller) -> Result<Value, Failure> {
-    let mut pod = json!({
-        "restartPolicy": "Never",
-        "terminationGracePeriodSeconds": GRACE_PERIOD_SECONDS,
-        "automountServiceAccountToken": false,
-        "enableServiceLinks": false,
-        "containers": [build_container(options)?],
-    });
+fn build_pod_spec(options: &CommandSpec, caller: &Caller) -> Result<PodSpec, Failure> {
+    let mut pod = PodSpec {
+        restart_policy: Some("Never".into()),
+        termination_grace_period_seconds: Some(GRACE_PERIOD_SECONDS),
+        automount_service_account_token: Some(false),
+        enable_service_links: Some(false),
+        containers: vec![build_container(options)?],
+        ..PodSpec::default()
+    };
     let directory = caller.directory.as_ref().and_then(|path| path.to_str());
     if options.host {
         if let Some(Mount { source, .. }) = options.mount.first() {
@@ -183,10 +204,9 @@ fn build_pod_spec(options: &CommandSpec, caller: &Caller) -> Result<Value, Failu
             Failure::usage("--host needs a current directory with a UTF-8 path; change to one")
         })?;
         let workdir = options.workdir.as_ref().map(|path| Path::new(directory).join(path));
-        pod["containers"][0]["workingDir"] = json!(workdir.unwrap_or(directory.into()));
-        for namespace in ["hostNetwork", "hostPID", "hostIPC"] {
-            pod[namespace] = true.into();
-        }
+        pod.containers[0].working_dir =
+            Some(workdir.map_or(directory.into(), |path| path.display().to_string()));
+        (pod.host_network, pod.host_pid, pod.host_ipc) = (Some(true), Some(true), Some(true));
         return Ok(pod);
     }
     if options.here {
@@ -204,7 +224,7 @@ fn build_pod_spec(options: &CommandSpec, caller: &Caller) -> Result<Value, Failu
             is_read_only: false,
         };
         add_mount(&mut pod, HERE_VOLUME, &mount);
-        pod["containers"][0]["workingDir"] = path.into();
+        pod.containers[0].working_dir = Some(path.into());
     }
     for (number, mount) in options.mount.iter().enumerate() {
         add_mount(&mut pod, &format!("mount-{number}"), mount);
@@ -213,24 +233,31 @@ fn build_pod_spec(options: &CommandSpec, caller: &Caller) -> Result<Value, Failu
     let mut targets = options.mount.iter().map(|mount| mount.destination.as_str()).chain(here);
     if !targets.any(|target| Path::new(SHARED_MEMORY_PATH).starts_with(target)) {
         // The node sizes this by the memory limit. A container's default is 64 MiB.
-        push(&mut pod["volumes"], json!({"name": "shm", "emptyDir": {"medium": "Memory"}}));
-        let entry = json!({"name": "shm", "mountPath": SHARED_MEMORY_PATH});
-        push(&mut pod["containers"][0]["volumeMounts"], entry);
+        let source = EmptyDirVolumeSource { medium: Some("Memory".into()), ..Default::default() };
+        let volume = Volume { name: "shm".into(), empty_dir: Some(source), ..Volume::default() };
+        add_volume(&mut pod, volume, SHARED_MEMORY_PATH, false);
     }
     Ok(pod)
 }
 
-fn add_mount(pod: &mut Value, name: &str, mount: &Mount) {
-    let source = json!({"path": mount.source, "type": mount.kind});
-    push(&mut pod["volumes"], json!({"name": name, "hostPath": source}));
-    let mut entry = json!({"name": name, "mountPath": mount.destination});
-    if mount.is_read_only {
-        entry["readOnly"] = true.into();
-    }
-    push(&mut pod["containers"][0]["volumeMounts"], entry);
+fn add_mount(pod: &mut PodSpec, name: &str, mount: &Mount) {
+    let source =
+        HostPathVolumeSource { path: mount.source.clone(), type_: Some(mount.kind.into()) };
+    let volume = Volume { name: name.into(), host_path: Some(source), ..Volume::default() };
+    add_volume(pod, volume, &mount.destination, mount.is_read_only);
 }
 
-fn build_container(options: &CommandSpec) -> Result<Value, Failure> {
+fn add_volume(pod: &mut PodSpec, volume: Volume, path: &str, is_read_only: bool) {
+    pod.containers[0].volume_mounts.get_or_insert_default().push(VolumeMount {
+        name: volume.name.clone(),
+        mount_path: path.into(),
+        read_only: is_read_only.then_some(true),
+        ..VolumeMount::default()
+    });
+    pod.volumes.get_or_insert_default().push(volume);
+}
+
+fn build_container(options: &CommandSpec) -> Result<Container, Failure> {
     let image = match &options.image {
         Some(image) => image.as_str(),
         None if !options.host => {
@@ -244,10 +271,17 @@ fn build_container(options: &CommandSpec) -> Result<Value, Failure> {
         }
         None => host_process::IMAGE,
     };
-    let mut container = json!({"name": "main", "image": image, "imagePullPolicy": "IfNotPresent"});
+    let mut container = Container {
+        name: "main".into(),
+        image: Some(image.into()),
+        image_pull_policy: Some("IfNotPresent".into()),
+        ..Container::default()
+    };
     let (words, placeholders) = arguments::translate(options)?;
     if !words.is_empty() {
-        container[if options.command.is_empty() { "args" } else { "command" }] = json!(words);
+        let field =
+            if options.command.is_empty() { &mut container.args } else { &mut container.command };
+        *field = Some(words);
     }
     for placeholder in placeholders {
         let path = match placeholder {
@@ -255,13 +289,14 @@ fn build_container(options: &CommandSpec) -> Result<Value, Failure> {
             Placeholder::Index => format!("metadata.annotations['{COMPLETION_INDEX_ANNOTATION}']"),
             _ => placeholder.field_path(),
         };
-        let source = json!({"fieldRef": {"fieldPath": path}});
-        push(&mut container["env"], json!({"name": placeholder.variable(), "valueFrom": source}));
+        let field_ref = Some(ObjectFieldSelector { field_path: path, api_version: None });
+        let source = EnvVarSource { field_ref, ..EnvVarSource::default() };
+        add_reference(&mut container, placeholder.variable(), source);
     }
     if let Some(directory) = options.workdir.as_ref().filter(|_| !options.host) {
-        container["workingDir"] = parse_container_path(directory)
-            .map_err(|error| Failure::usage(format!("--workdir: {error}")))?
-            .into();
+        let path = parse_container_path(directory)
+            .map_err(|error| Failure::usage(format!("--workdir: {error}")))?;
+        container.working_dir = Some(path);
     }
     Ok(container)
 }

@@ -1,5 +1,9 @@
 //! Writes a Job's items and [`ExecutionSpec`] into its manifest.
 
+use k8s_openapi::api::{
+    batch::v1::Job,
+    core::v1::{Container, EnvVar},
+};
 use piecework_api::{
     backoff_curve::{BASE_ANNOTATION, CAP_ANNOTATION},
     extensions::{
@@ -11,29 +15,40 @@ use piecework_api::{
     validation::{MANY_COMPLETIONS, MANY_COMPLETIONS_LIMIT},
 };
 use piecework_client::untyped::Failure;
-use serde_json::{Value, json};
 
 use super::{spec::ExecutionSpec, threads};
-use crate::fields::{escape, is_command_job, main_container_mut, push, remove_fields};
+use crate::{
+    access::{
+        find_annotation, find_limit, job_spec, job_spec_mut, main_container_mut, pod_spec,
+        pod_spec_mut, remove_annotations, set_annotation, set_resource,
+    },
+    fields::{escape, is_command_job},
+};
 
 /// The first and the longest retry delay of a command Job.
 const BACKOFF: [(&str, &str); 2] = [(BASE_ANNOTATION, "1s"), (CAP_ANNOTATION, "30s")];
 
 /// Makes an Indexed Job run exactly `items`. A range from 0 needs no extension.
-pub fn set_items(job: &mut Value, items: &ItemIndexes) {
+pub fn set_items(job: &mut Job, items: &ItemIndexes) -> Result<(), Failure> {
     let count = i64::from(items.len());
-    let spec = &mut job["spec"];
-    spec["completions"] = count.into();
-    let is_large = count > MANY_COMPLETIONS && spec["backoffLimitPerIndex"].is_number();
+    let spec = job_spec_mut(job);
+    spec.completions = Some(narrow("the number of items", count)?);
+    let is_large = count > MANY_COMPLETIONS && spec.backoff_limit_per_index.is_some();
     let required = is_large.then_some(MANY_COMPLETIONS_LIMIT);
-    if let Some(limit) = spec["maxFailedIndexes"].as_i64().or(required) {
-        spec["maxFailedIndexes"] = limit.min(count).into();
+    if let Some(limit) = spec.max_failed_indexes.map(i64::from).or(required) {
+        spec.max_failed_indexes = Some(narrow("maxFailedIndexes", limit.min(count))?);
     }
     if items.last() != items.len().checked_sub(1)
-        || job["metadata"]["annotations"][INDEXES_ANNOTATION].is_string()
+        || find_annotation(job, INDEXES_ANNOTATION).is_some()
     {
-        job["metadata"]["annotations"][INDEXES_ANNOTATION] = items.to_string().into();
+        set_annotation(job, INDEXES_ANNOTATION, items.to_string());
     }
+    Ok(())
+}
+
+/// Converts a number to the type of its API field.
+fn narrow<T>(name: &str, number: impl TryInto<T>) -> Result<T, Failure> {
+    number.try_into().map_err(|_| Failure::usage(format!("{name} is too large")))
 }
 
 /// Applies the options that are set. Resources and variables go to every main container.
@@ -42,42 +57,46 @@ pub fn set_items(job: &mut Value, items: &ItemIndexes) {
 /// # Errors
 ///
 /// Fails if `--batch` has no items, or `--max-memory` no memory limit below it to start from.
-pub fn apply(job: &mut Value, options: &ExecutionSpec) -> Result<(), Failure> {
+pub fn apply(job: &mut Job, options: &ExecutionSpec) -> Result<(), Failure> {
     if let Some(size) = options.batch {
-        if job["spec"]["completionMode"] != "Indexed" {
+        if job_spec(job).completion_mode.as_deref() != Some("Indexed") {
             return Err(Failure::usage(
                 "--batch needs items; use it with --each-line, --array or an Indexed Job",
             ));
         }
-        job["metadata"]["annotations"][BATCH_ANNOTATION] = size.to_string().into();
+        set_annotation(job, BATCH_ANNOTATION, size.to_string());
     } else if options.max_memory.is_some() {
         // Memory grows for a whole Pod, so each item of a rerun needs its own.
-        remove_fields(job, "/metadata/annotations", &[BATCH_ANNOTATION]);
+        remove_annotations(job, &[BATCH_ANNOTATION]);
     }
-    let spec = &mut job["spec"];
+    let spec = job_spec_mut(job);
     if let Some(parallelism) = options.parallelism {
-        let completions = spec["completions"].as_u64().unwrap_or(u64::MAX);
-        spec["parallelism"] = completions.min(parallelism.into()).into();
+        let completions = spec.completions.map_or(i64::MAX, i64::from);
+        spec.parallelism = Some(narrow("--parallelism", completions.min(parallelism.into()))?);
         // A gang may not be larger than the parallelism. It shrinks only if fewer items are left.
-        if let Some(count) = spec.pointer_mut("/scheduling/schedulingPolicy/gang/minCount")
-            && count.as_u64() > Some(completions)
+        if let Some(scheduling) = &mut spec.scheduling
+            && let Some(policy) = &mut scheduling.scheduling_policy
+            && let Some(gang) = &mut policy.gang
+            && spec.completions.is_some()
         {
-            *count = completions.into();
+            gang.min_count = gang.min_count.min(spec.completions);
         }
     }
     if let Some(retries) = options.retries {
-        let is_per_index = spec["backoffLimitPerIndex"].is_number();
-        spec[if is_per_index { "backoffLimitPerIndex" } else { "backoffLimit" }] = retries.into();
+        match &mut spec.backoff_limit_per_index {
+            Some(limit) => *limit = retries.into(),
+            None => spec.backoff_limit = Some(retries.into()),
+        }
     }
     if let Some(timeout) = options.timeout {
-        spec["template"]["spec"]["activeDeadlineSeconds"] = timeout.as_secs().into();
-        job["metadata"]["annotations"][TIMEOUT_EXCLUDES_STARTUP_ANNOTATION] = "true".into();
+        pod_spec_mut(job).active_deadline_seconds = Some(narrow("--timeout", timeout.as_secs())?);
+        set_annotation(job, TIMEOUT_EXCLUDES_STARTUP_ANNOTATION, "true");
     }
-    let pod = &mut job["spec"]["template"]["spec"];
+    let pod = pod_spec_mut(job);
     if let Some(period) = options.grace_period {
-        pod["terminationGracePeriodSeconds"] = period.as_secs().into();
+        pod.termination_grace_period_seconds = Some(narrow("--grace-period", period.as_secs())?);
     }
-    for container in pod["containers"].as_array_mut().into_iter().flatten() {
+    for container in &mut pod.containers {
         apply_to_container(container, options);
     }
     if is_command_job(job) {
@@ -85,46 +104,45 @@ pub fn apply(job: &mut Value, options: &ExecutionSpec) -> Result<(), Failure> {
     }
     if is_command_job(job) && (options.retries > Some(0) || options.max_memory.is_some()) {
         for (annotation, delay) in BACKOFF {
-            job["metadata"]["annotations"][annotation] = delay.into();
+            set_annotation(job, annotation, delay);
         }
     }
     apply_memory_cap(job, options)
 }
 
-fn apply_to_container(container: &mut Value, options: &ExecutionSpec) {
+fn apply_to_container(container: &mut Container, options: &ExecutionSpec) {
     for (resource, amount) in [("cpu", &options.cpus), ("memory", &options.memory)] {
         if let Some(amount) = amount {
-            container["resources"]["requests"][resource] = json!(amount);
-            container["resources"]["limits"][resource] = json!(amount);
+            set_resource(container, resource, amount);
         }
     }
     for (name, value) in &options.env {
-        let variable = json!({"name": name, "value": escape(value)});
-        let mut existing = container["env"].as_array_mut().into_iter().flatten();
+        let variable = EnvVar { name: name.clone(), value: Some(escape(value)), value_from: None };
+        let variables = container.env.get_or_insert_default();
         // Replace in place, because later variables can refer to it.
-        match existing.rfind(|variable| variable["name"] == *name) {
+        match variables.iter_mut().rfind(|variable| variable.name == *name) {
             Some(existing) => *existing = variable,
-            None => push(&mut container["env"], variable),
+            None => variables.push(variable),
         }
     }
 }
 
-fn apply_memory_cap(job: &mut Value, options: &ExecutionSpec) -> Result<(), Failure> {
-    let parse = |value: &Value| Quantity::parse(value.as_str()?).ok();
-    let containers = job["spec"]["template"]["spec"]["containers"].as_array().into_iter().flatten();
-    let limit = containers.filter_map(|each| parse(&each["resources"]["limits"]["memory"])).min();
+fn apply_memory_cap(job: &mut Job, options: &ExecutionSpec) -> Result<(), Failure> {
+    let parse = |text: Option<&str>| Quantity::parse(text?).ok();
+    let limit =
+        pod_spec(job).containers.iter().filter_map(|each| parse(find_limit(each, "memory"))).min();
     if let Some(cap) = &options.max_memory {
         if limit.is_none() || limit > Quantity::parse(cap).ok() {
             return Err(Failure::usage(format!(
                 "--max-memory {cap} needs a smaller size to start from; set one with --memory"
             )));
         }
-        job["metadata"]["annotations"][OOM_MEMORY_CAP_ANNOTATION] = json!(cap);
+        set_annotation(job, OOM_MEMORY_CAP_ANNOTATION, cap);
     } else if options.memory.is_some()
-        && limit > parse(&job["metadata"]["annotations"][OOM_MEMORY_CAP_ANNOTATION])
+        && limit > parse(find_annotation(job, OOM_MEMORY_CAP_ANNOTATION))
     {
         let outgrown = [OOM_MEMORY_CAP_ANNOTATION, OOM_MEMORY_FACTOR_ANNOTATION];
-        remove_fields(job, "/metadata/annotations", &outgrown);
+        remove_annotations(job, &outgrown);
     }
     Ok(())
 }

@@ -2,10 +2,14 @@
 
 use std::{collections::BTreeMap, str::FromStr};
 
-use k8s_openapi::api::core::v1::Node;
+use k8s_openapi::api::{
+    batch::v1::Job,
+    core::v1::{Container, Node},
+};
 use piecework_api::{names, quantity::Quantity};
 use piecework_client::untyped::Failure;
-use serde_json::Value;
+
+use crate::access::{iter_limits, pod_spec, pod_spec_mut, set_resource};
 
 /// The kind that is assumed if the nodes are unknown.
 pub const DEFAULT_KIND: &str = "nvidia.com/gpu";
@@ -86,36 +90,28 @@ fn is_gpu(kind: &str) -> bool {
     kind.ends_with("/gpu")
 }
 
-fn iter_limits(container: &Value) -> impl Iterator<Item = &String> {
-    container["resources"]["limits"].as_object().into_iter().flat_map(|limits| limits.keys())
-}
-
 /// Returns the kind of GPU that a Job already requests.
-pub fn find_kind(job: &Value) -> Option<String> {
-    let containers = job["spec"]["template"]["spec"]["containers"].as_array()?;
-    containers.iter().flat_map(iter_limits).find(|kind| is_gpu(kind)).cloned()
+pub fn find_kind(job: &Job) -> Option<String> {
+    pod_spec(job).containers.iter().flat_map(iter_limits).find(|kind| is_gpu(kind)).cloned()
 }
 
 /// Replaces the GPUs of the main containers that have any, or else gives them to the first one.
-pub fn apply(job: &mut Value, kind: &str, count: u16) {
-    let Some(containers) = job["spec"]["template"]["spec"]["containers"].as_array_mut() else {
-        return;
-    };
+pub fn apply(job: &mut Job, kind: &str, count: u16) {
+    let containers = &mut pod_spec_mut(job).containers;
     let is_replaced = |name: &String| name == kind || is_gpu(name);
-    let has_gpus = |container: &Value| iter_limits(container).any(is_replaced);
+    let has_gpus = |container: &Container| iter_limits(container).any(is_replaced);
     let fallback = (!containers.iter().any(has_gpus)).then_some(0);
     for (index, container) in containers.iter_mut().enumerate() {
         if !has_gpus(container) && fallback != Some(index) {
             continue;
         }
-        for field in ["requests", "limits"] {
-            let amounts = container.pointer_mut(&format!("/resources/{field}"));
-            if let Some(amounts) = amounts.and_then(Value::as_object_mut) {
+        if let Some(resources) = &mut container.resources {
+            for amounts in resources.requests.iter_mut().chain(&mut resources.limits) {
                 amounts.retain(|name, _| !is_replaced(name));
             }
-            if count > 0 {
-                container["resources"][field][kind] = count.to_string().into();
-            }
+        }
+        if count > 0 {
+            set_resource(container, kind, &count.to_string());
         }
     }
 }
@@ -152,9 +148,10 @@ mod tests {
 
     #[test]
     fn replaces_gpus_without_adding_them_to_other_containers() {
-        let build = |resources: Value| {
+        let build = |resources: serde_json::Value| -> Job {
             let containers = json!([{}, {"resources": resources}]);
-            json!({"spec": {"template": {"spec": {"containers": containers}}}})
+            let job = json!({"spec": {"template": {"spec": {"containers": containers}}}});
+            crate::batch::decode(&job).unwrap()
         };
         let mut job = build(json!({"limits": {"a.io/gpu": "1"}}));
         apply(&mut job, "b.io/gpu", 2);

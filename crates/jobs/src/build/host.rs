@@ -11,6 +11,10 @@ use std::{
 };
 
 use base64::prelude::{BASE64_STANDARD, Engine};
+use k8s_openapi::api::{
+    batch::v1::Job,
+    core::v1::{EnvVarSource, SecretKeySelector},
+};
 use piecework_api::{
     extensions::{DependencyKind, PROGRAM_ANNOTATION},
     host_process::{CALLER_VARIABLE, LIMITS_KEY, VARIABLES_KEY},
@@ -20,10 +24,12 @@ use serde_json::{Value, json};
 
 use super::threads;
 use crate::{
-    caller::Caller,
-    fields::{
-        find_program, find_variable, main_container, main_container_mut, push, unescape, uses_host,
+    access::{
+        add_reference, find_annotation, find_variable, main_container, main_container_mut,
+        pod_spec, set_annotation,
     },
+    caller::Caller,
+    fields::{find_program, unescape, uses_host},
 };
 
 /// How much of a `#!` line the kernel reads.
@@ -32,9 +38,9 @@ const MAX_SHEBANG_BYTES: u64 = 256;
 const DEFAULT_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 
 /// Returns whether `job` is a host command that runs as `caller`, and so may get their variables.
-pub fn runs_as(job: &Value, caller: &Caller) -> bool {
-    uses_host(job)
-        && job["spec"]["template"]["spec"]["securityContext"]["runAsUser"] == caller.user.uid
+pub fn runs_as(job: &Job, caller: &Caller) -> bool {
+    let user = pod_spec(job).security_context.as_ref().and_then(|context| context.run_as_user);
+    uses_host(job) && user == Some(caller.user.uid.into())
 }
 
 /// Looks up the program as the caller's shell would, and records where it is. Returns a warning if
@@ -43,16 +49,15 @@ pub fn runs_as(job: &Value, caller: &Caller) -> bool {
 /// # Errors
 ///
 /// Fails if the program or the working directory does not exist.
-pub fn resolve_program(job: &mut Value, caller: &Caller) -> Result<Option<String>, Failure> {
-    let annotations = &job["metadata"]["annotations"];
+pub fn resolve_program(job: &mut Job, caller: &Caller) -> Result<Option<String>, Failure> {
     let Some(name) = find_program(job) else { return Ok(None) };
     let directory = find_directory(job);
     let explicit = find_variable(main_container(job), "PATH");
-    let explicit = explicit.and_then(|path| unescape(path["value"].as_str()?)).map(OsString::from);
+    let explicit = explicit.and_then(|path| unescape(path.value.as_deref()?)).map(OsString::from);
     let path = explicit.or_else(|| caller.variables.get(OsStr::new("PATH")).cloned());
     let found = which::which_in(&name, path.or(Some(DEFAULT_PATH.into())), directory);
     let may_be_built =
-        DependencyKind::ALL.iter().any(|kind| annotations[kind.annotation()].is_string());
+        DependencyKind::ALL.iter().any(|kind| find_annotation(job, kind.annotation()).is_some());
     let problem = match found {
         Ok(program) if directory.is_dir() => {
             if let Some(interpreter) =
@@ -64,11 +69,11 @@ pub fn resolve_program(job: &mut Value, caller: &Caller) -> Result<Option<String
                 )));
             }
             let program = program.to_string_lossy();
-            let earlier = annotations[PROGRAM_ANNOTATION].as_str().filter(|old| *old != program);
+            let earlier = find_annotation(job, PROGRAM_ANNOTATION).filter(|old| *old != program);
             let warning = earlier.map(|old| {
                 format!("Warning: {name} is {program} in this shell, but the earlier Job ran {old}")
             });
-            job["metadata"]["annotations"][PROGRAM_ANNOTATION] = program.into();
+            set_annotation(job, PROGRAM_ANNOTATION, program);
             return Ok(warning);
         }
         _ if may_be_built && (name.contains('/') || !directory.is_dir()) => return Ok(None),
@@ -93,12 +98,12 @@ fn read_interpreter(script: &Path) -> Option<String> {
     line.strip_prefix("#!")?.split([' ', '\t', '\n']).find(|word| !word.is_empty()).map(Into::into)
 }
 
-fn find_directory(job: &Value) -> &Path {
-    Path::new(main_container(job)["workingDir"].as_str().unwrap_or("/"))
+fn find_directory(job: &Job) -> &Path {
+    Path::new(main_container(job).working_dir.as_deref().unwrap_or("/"))
 }
 
 /// Returns the `data` of the Secret for `caller`, and drops the Job's defaults that it overrides.
-pub fn inherit_environment(job: &mut Value, caller: &Caller) -> Value {
+pub fn inherit_environment(job: &mut Job, caller: &Caller) -> Value {
     let mut variables = caller.variables.clone();
     if caller.directory.as_deref() != Some(find_directory(job)) {
         variables.insert("PWD".into(), find_directory(job).into());
@@ -116,19 +121,21 @@ pub fn inherit_environment(job: &mut Value, caller: &Caller) -> Value {
 }
 
 /// Returns the name of the Secret with the Job's environment.
-pub fn find_secret(job: &Value) -> Option<&str> {
-    find_variable(main_container(job), CALLER_VARIABLE)?["valueFrom"]["secretKeyRef"]["name"]
-        .as_str()
+pub fn find_secret(job: &Job) -> Option<&str> {
+    let source = find_variable(main_container(job), CALLER_VARIABLE)?.value_from.as_ref()?;
+    Some(&source.secret_key_ref.as_ref()?.name)
 }
 
 /// Replaces or removes the reference to that Secret.
-pub fn set_secret(job: &mut Value, name: Option<&str>) {
+pub fn set_secret(job: &mut Job, name: Option<&str>) {
     let container = main_container_mut(job);
-    if let Some(variables) = container.get_mut("env").and_then(Value::as_array_mut) {
-        variables.retain(|variable| variable["name"] != CALLER_VARIABLE);
+    if let Some(variables) = &mut container.env {
+        variables.retain(|variable| variable.name != CALLER_VARIABLE);
     }
     if let Some(name) = name {
-        let source = json!({"secretKeyRef": {"name": name, "key": VARIABLES_KEY}});
-        push(&mut container["env"], json!({"name": CALLER_VARIABLE, "valueFrom": source}));
+        let key =
+            SecretKeySelector { name: name.into(), key: VARIABLES_KEY.into(), optional: None };
+        let source = EnvVarSource { secret_key_ref: Some(key), ..Default::default() };
+        add_reference(container, CALLER_VARIABLE, source);
     }
 }

@@ -1,26 +1,31 @@
 //! Keeps a Job that needs piecework from computing something else on Kubernetes.
 
+use k8s_openapi::api::{batch::v1::Job, core::v1::Container};
 use piecework_api::{
     backoff_curve::{BASE_ANNOTATION, CAP_ANNOTATION},
     extensions::{AGENT_ANNOTATIONS, GUARD_PROGRAM, PREFIX, PROGRAM_ANNOTATION},
     items::RERUN_OF_ANNOTATION,
 };
 use piecework_client::untyped::Failure;
-use serde_json::{Value, json};
 
 use super::command::find_flag;
-use crate::fields::{has_terminal, is_command_job, main_container, push, uses_host};
+use crate::{
+    access::{job_spec, main_container, pod_spec_mut},
+    fields::{has_terminal, is_command_job, uses_host},
+};
 
 /// Ignoring these does not change what runs.
 const ADVISORY: [&str; 4] =
     [BASE_ANNOTATION, CAP_ANNOTATION, PROGRAM_ANNOTATION, RERUN_OF_ANNOTATION];
 
 /// Lists the options or annotations of `job` that Kubernetes would ignore.
-pub fn list_extensions(job: &Value) -> Vec<&str> {
-    if job["spec"]["managedBy"].as_str().is_some_and(|name| name.starts_with(PREFIX)) {
+pub fn list_extensions(job: &Job) -> Vec<&str> {
+    if job_spec(job).managed_by.as_ref().is_some_and(|name| name.starts_with(PREFIX)) {
         return Vec::new();
     }
-    (job["metadata"]["annotations"].as_object().into_iter())
+    job.metadata
+        .annotations
+        .iter()
         .flat_map(|annotations| annotations.keys().map(String::as_str))
         .filter(|key| key.starts_with(PREFIX) && !ADVISORY.contains(key))
         // These only refine standard fields, which still apply.
@@ -32,17 +37,21 @@ pub fn list_extensions(job: &Value) -> Vec<&str> {
 }
 
 /// Adds an init container that cannot start. Only piecework's Job controller leaves it out.
-pub fn add_guard(job: &mut Value) {
-    let guard = json!({
-        "name": "needs-piecework",
-        "image": main_container(job)["image"],
-        "imagePullPolicy": "IfNotPresent",
-        "command": [GUARD_PROGRAM],
-    });
-    let containers = &mut job["spec"]["template"]["spec"]["initContainers"];
-    if containers.as_array().into_iter().flatten().all(|other| other["command"][0] != GUARD_PROGRAM)
+pub fn add_guard(job: &mut Job) {
+    let guard = Container {
+        name: "needs-piecework".into(),
+        image: main_container(job).image.clone(),
+        image_pull_policy: Some("IfNotPresent".into()),
+        command: Some(vec![GUARD_PROGRAM.into()]),
+        ..Container::default()
+    };
+    let containers = pod_spec_mut(job).init_containers.get_or_insert_default();
+    if containers
+        .iter()
+        .filter_map(|other| other.command.as_ref()?.first())
+        .all(|program| program != GUARD_PROGRAM)
     {
-        push(containers, guard);
+        containers.push(guard);
     }
 }
 
@@ -51,7 +60,7 @@ pub fn add_guard(job: &mut Value) {
 /// # Errors
 ///
 /// Fails with the options that would be ignored.
-pub fn check_portable(job: &Value) -> Result<(), Failure> {
+pub fn check_portable(job: &Job) -> Result<(), Failure> {
     let ignored = list_extensions(job);
     if ignored.is_empty() {
         return Ok(());

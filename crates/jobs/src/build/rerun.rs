@@ -1,5 +1,7 @@
 //! Derives a new Job from a finished one.
 
+use k8s_openapi::api::batch::v1::{Job, JobSpec};
+use kube::core::ObjectMeta;
 use piecework_api::{
     extensions::{self, DependencyKind},
     items::{INPUTS_ANNOTATION, ItemIndexes, RERUN_OF_ANNOTATION},
@@ -7,12 +9,11 @@ use piecework_api::{
     strategy::{CONTROLLER_UID_LABELS, JOB_NAME_LABELS},
 };
 use piecework_client::untyped::Failure;
-use serde_json::{Value, json};
 
 use super::{command::generate_inputs_name, execution, spec::ExecutionSpec, validate::validate};
 use crate::{
-    batch,
-    fields::{find_inputs, is_command_job, remove_fields},
+    access::{find_annotation, job_spec, job_spec_mut, job_status, remove_keys, set_annotation},
+    fields::{find_inputs, is_command_job},
 };
 
 const NAME_INFIX: &str = "-rerun-";
@@ -31,26 +32,21 @@ pub enum Portion {
     /// These items of an Indexed Job.
     Items(ItemIndexes),
     /// This many completions of a non-indexed Job.
-    Completions(u64),
-}
-
-/// Returns the item indexes of a Job, or `None` if it is not Indexed.
-pub fn list_items(job: &Value) -> Option<ItemIndexes> {
-    ItemIndexes::from_job(&batch::decode(job).ok()?)
+    Completions(i32),
 }
 
 /// Returns what has succeeded neither in `job` nor in `reruns`, or `None` if nothing is left.
-pub fn find_remaining(job: &Value, reruns: &[Value]) -> Option<Portion> {
+pub fn find_remaining(job: &Job, reruns: &[Job]) -> Option<Portion> {
     let jobs = reruns.iter().chain([job]);
-    if let Some(items) = list_items(job) {
+    if let Some(items) = ItemIndexes::from_job(job) {
         let remaining = jobs.fold(items, |remaining, job| {
-            let completed = job["status"]["completedIndexes"].as_str().unwrap_or_default();
-            remaining.difference(&list_items(job).unwrap_or_default().select(completed))
+            let completed = job_status(job).completed_indexes.as_deref().unwrap_or_default();
+            remaining.difference(&ItemIndexes::from_job(job).unwrap_or_default().select(completed))
         });
         return (!remaining.is_empty()).then_some(Portion::Items(remaining));
     }
-    let succeeded: u64 = jobs.filter_map(|job| job["status"]["succeeded"].as_u64()).sum();
-    match job["spec"]["completions"].as_u64() {
+    let succeeded = jobs.filter_map(|job| job_status(job).succeeded).fold(0, i32::saturating_add);
+    match job_spec(job).completions {
         Some(total) => (succeeded < total).then(|| Portion::Completions(total - succeeded)),
         // One success means that a work queue is empty.
         None => (succeeded == 0).then_some(Portion::All),
@@ -58,25 +54,23 @@ pub fn find_remaining(job: &Value, reruns: &[Value]) -> Option<Portion> {
 }
 
 /// Returns the UID of the Job that `job` reruns, or else its own.
-pub fn find_original_uid(job: &Value) -> &str {
-    let metadata = &job["metadata"];
-    let original = metadata["annotations"][RERUN_OF_ANNOTATION].as_str();
-    original.or(metadata["uid"].as_str()).unwrap_or_default()
+pub fn find_original_uid(job: &Job) -> &str {
+    find_annotation(job, RERUN_OF_ANNOTATION).or(job.metadata.uid.as_deref()).unwrap_or_default()
 }
 
 /// Splits a Job's name into the original's name and the rerun number, which is 0 for an original.
-pub fn split_name(job: &Value) -> (&str, u32) {
-    let name = job["metadata"]["name"].as_str().unwrap_or_default();
+pub fn split_name(job: &Job) -> (&str, u32) {
+    let name = job.metadata.name.as_deref().unwrap_or_default();
     name.rsplit_once(NAME_INFIX)
-        .filter(|_| job["metadata"]["annotations"][RERUN_OF_ANNOTATION].is_string())
+        .filter(|_| find_annotation(job, RERUN_OF_ANNOTATION).is_some())
         .and_then(|(base, number)| Some((base, number.parse().ok()?)))
         .unwrap_or((name, 0))
 }
 
 /// Returns `NAME-rerun-NUMBER`, shortened so that Pod hostnames have room for their index.
-pub fn format_name(job: &Value, number: u64) -> String {
+pub fn format_name(job: &Job, number: u64) -> String {
     let suffix = format!("{NAME_INFIX}{number}");
-    let last_index = list_items(job).and_then(|items| items.last());
+    let last_index = ItemIndexes::from_job(job).and_then(|items| items.last());
     let index_bytes = last_index.map_or(0, |index| format!("-{index}").len());
     let room = MAX_LABEL_BYTES - suffix.len() - index_bytes;
     let base: String = split_name(job).0.chars().take(room).collect();
@@ -89,26 +83,26 @@ pub fn format_name(job: &Value, number: u64) -> String {
 ///
 /// Fails if `changes` make the Job invalid.
 pub fn build(
-    earlier: &Value,
+    earlier: &Job,
     name: &str,
     portion: &Portion,
     changes: &ExecutionSpec,
     random: [u8; 5],
-) -> Result<Value, Failure> {
+) -> Result<Job, Failure> {
     let mut job = copy_definition(earlier, name);
-    job["metadata"]["annotations"][RERUN_OF_ANNOTATION] = find_original_uid(earlier).into();
+    set_annotation(&mut job, RERUN_OF_ANNOTATION, find_original_uid(earlier));
     if let Some(inputs) = find_inputs(earlier) {
         let copy = inputs.with_name(&generate_inputs_name(name, random));
         let copy = copy.map_err(|error| Failure::usage(error.to_string()))?;
-        job["metadata"]["annotations"][INPUTS_ANNOTATION] = copy.to_string().into();
+        set_annotation(&mut job, INPUTS_ANNOTATION, copy.to_string());
     }
     match portion {
-        Portion::Items(items) if list_items(earlier).as_ref() != Some(items) => {
+        Portion::Items(items) if ItemIndexes::from_job(earlier).as_ref() != Some(items) => {
             // Its rules count and name completions of the whole Job.
-            remove_fields(&mut job, "/spec", &["successPolicy"]);
-            execution::set_items(&mut job, items);
+            job_spec_mut(&mut job).success_policy = None;
+            execution::set_items(&mut job, items)?;
         }
-        Portion::Completions(count) => job["spec"]["completions"] = json!(count),
+        Portion::Completions(count) => job_spec_mut(&mut job).completions = Some(*count),
         Portion::All | Portion::Items(_) => {}
     }
     execution::apply(&mut job, changes)?;
@@ -119,25 +113,23 @@ pub fn build(
 }
 
 /// Copies a Job without its identity, generated fields, dependencies and state.
-fn copy_definition(earlier: &Value, name: &str) -> Value {
-    let mut job = json!({
-        "apiVersion": "batch/v1",
-        "kind": "Job",
-        "metadata": {"name": name},
-        "spec": earlier["spec"],
-    });
-    for field in ["labels", "annotations"] {
-        if let Some(value) = earlier["metadata"].get(field) {
-            job["metadata"][field] = value.clone();
-        }
+fn copy_definition(earlier: &Job, name: &str) -> Job {
+    let mut metadata = ObjectMeta {
+        name: Some(name.into()),
+        labels: earlier.metadata.labels.clone(),
+        annotations: earlier.metadata.annotations.clone(),
+        ..ObjectMeta::default()
+    };
+    let mut spec = JobSpec {
+        selector: None,
+        manual_selector: None,
+        suspend: None,
+        ..job_spec(earlier).clone()
+    };
+    for metadata in spec.template.metadata.iter_mut().chain([&mut metadata]) {
+        remove_keys(&mut metadata.labels, &[JOB_NAME_LABELS, CONTROLLER_UID_LABELS].concat());
     }
-    remove_fields(&mut job, "/spec", &["selector", "manualSelector", "suspend"]);
-    for labels in ["/metadata/labels", "/spec/template/metadata/labels"] {
-        remove_fields(&mut job, labels, &[JOB_NAME_LABELS, CONTROLLER_UID_LABELS].concat());
-    }
-    let dependencies = DependencyKind::ALL.map(DependencyKind::annotation);
-    remove_fields(&mut job, "/metadata/annotations", &dependencies);
-    remove_fields(&mut job, "/metadata/annotations", &STALE_ANNOTATIONS);
-    extensions::restore_original_ttls(&mut job);
-    job
+    remove_keys(&mut metadata.annotations, &DependencyKind::ALL.map(DependencyKind::annotation));
+    remove_keys(&mut metadata.annotations, &STALE_ANNOTATIONS);
+    Job { metadata, spec: Some(spec), status: None }
 }

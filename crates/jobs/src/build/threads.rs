@@ -1,8 +1,8 @@
 //! Sizes thread pools by `--cpus`, because most libraries count the host's CPUs instead.
 
-use serde_json::{Value, json};
+use k8s_openapi::api::core::v1::{Container, EnvVarSource, ResourceFieldSelector};
 
-use crate::fields::{find_variable, push};
+use crate::access::{add_reference, find_limit, find_variable};
 
 const OPENMP: &str = "OMP_NUM_THREADS";
 /// These libraries fall back to [`OPENMP`], so a default would override the user's choice there.
@@ -18,22 +18,23 @@ const OTHERS: [&str; 6] = [
 
 /// Sets the variables that the user has not set to the container's CPU limit, if it has one. The
 /// downward API rounds that up.
-pub fn update_defaults(container: &mut Value, is_inherited: impl Fn(&str) -> bool) {
+pub fn update_defaults(container: &mut Container, is_inherited: impl Fn(&str) -> bool) {
     let names = [&[OPENMP][..], &OPENMP_FOLLOWERS, &OTHERS].concat();
-    if let Some(variables) = container.get_mut("env").and_then(Value::as_array_mut) {
+    if let Some(variables) = &mut container.env {
         variables.retain(|variable| {
-            variable["valueFrom"]["resourceFieldRef"].is_null()
-                || names.iter().all(|name| variable["name"] != *name)
+            variable.value_from.as_ref().is_none_or(|source| source.resource_field_ref.is_none())
+                || names.iter().all(|name| variable.name != *name)
         });
     }
-    if container["resources"]["limits"]["cpu"].is_null() {
+    if find_limit(container, "cpu").is_none() {
         return;
     }
     let is_set = |name: &str| is_inherited(name) || find_variable(container, name).is_some();
     let is_chosen =
         |name: &&str| is_set(name) || (OPENMP_FOLLOWERS.contains(name) && is_set(OPENMP));
     for name in Vec::from_iter(names.into_iter().filter(|name| !is_chosen(name))) {
-        let source = json!({"resourceFieldRef": {"resource": "limits.cpu"}});
-        push(&mut container["env"], json!({"name": name, "valueFrom": source}));
+        let limit = ResourceFieldSelector { resource: "limits.cpu".into(), ..Default::default() };
+        let source = EnvVarSource { resource_field_ref: Some(limit), ..Default::default() };
+        add_reference(container, name, source);
     }
 }

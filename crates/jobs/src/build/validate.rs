@@ -1,21 +1,23 @@
 //! Checks a generated Job with the API server's rules, before any server is involved.
 
 use jiff::Timestamp;
+use k8s_openapi::api::batch::v1::Job;
 use piecework_api::{
     decode::{FieldValidation, decode_object},
     defaults, kinds, strategy, validation,
 };
 use piecework_client::untyped::Failure;
-use serde_json::Value;
+
+use crate::fields::encode;
 
 /// Validates `job` as if it were being created.
 ///
 /// # Errors
 ///
 /// Returns one failure for each invalid field.
-pub fn validate(job: &Value) -> Result<(), Failure> {
+pub fn validate(job: &Job) -> Result<(), Failure> {
     let Some(kind) = kinds::by_kind("batch/v1", "Job") else { return Ok(()) };
-    let mut job = job.clone();
+    let mut job = encode(job)?;
     // The server would assign these.
     job["metadata"]["namespace"] = "default".into();
     job["metadata"]["uid"] = "0".into();

@@ -9,6 +9,7 @@ use piecework_client::{
 use serde_json::Value;
 
 use crate::{
+    batch::decode,
     fields::{container_names, format_selector, uses_batches},
     history::{AttemptFilter, HistoryClient},
 };
@@ -72,7 +73,7 @@ impl JobSources {
         if let Some(name) = filter.container.as_ref().filter(|name| !names.contains(name)) {
             return reject(format!("has no container {name:?}: use one of {}", names.join(", ")));
         }
-        if uses_batches(&self.job)
+        if self.uses_batches()
             && self.archive.is_none()
             && (filter.index.is_some() || filter.failed)
         {
@@ -90,6 +91,11 @@ impl JobSources {
             }
             _ => Ok(()),
         }
+    }
+
+    /// Returns whether each Pod runs a batch of items.
+    pub fn uses_batches(&self) -> bool {
+        decode(&self.job).is_ok_and(|job| uses_batches(&job))
     }
 
     /// Returns the path of a list that holds only the Job.

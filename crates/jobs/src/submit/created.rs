@@ -1,12 +1,13 @@
 //! A Job that has been created, and the paths at which to follow it.
 
+use k8s_openapi::api::batch::v1::Job;
 use piecework_client::{
     path::escape,
     untyped::{ApiClient, Failure, append_query, discovery::Resources, object::SelectedObject},
 };
 use serde_json::{Value, json};
 
-use crate::fields::format_selector;
+use crate::{batch::decode, fields::format_selector};
 
 /// A Job created by this run.
 #[derive(Debug, Clone)]
@@ -20,7 +21,7 @@ pub struct CreatedJob {
     /// The list path for warning Events of all Pods in the namespace.
     pub pod_warnings_path: String,
     /// The Job as returned by the server.
-    pub job: Value,
+    pub job: Job,
     /// A merge patch that restores the manifest's TTLs, if any was extended.
     pub original_ttl: Option<Value>,
 }
@@ -53,7 +54,7 @@ impl CreatedJob {
             pods_path: append_query(&format!("{root}/pods"), &[("labelSelector", &selector)]),
             object: SelectedObject { resource, namespace, name },
             uid,
-            job: stored,
+            job: decode(&stored)?,
             original_ttl,
         })
     }

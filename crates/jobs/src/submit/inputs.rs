@@ -1,5 +1,6 @@
 //! Creates the objects that hold input lines and environments, and makes their Jobs own them.
 
+use k8s_openapi::api::batch::v1::Job;
 use piecework_api::{items::INPUTS_LABEL, names};
 use piecework_client::{
     path::escape,
@@ -67,11 +68,11 @@ pub async fn create(
 /// Fails if a request fails, or if the earlier Job's Secret is needed and gone.
 pub async fn create_environment(
     client: &ApiClient,
-    job: &mut Value,
+    job: &mut Job,
     caller: Option<&Caller>,
     created: &mut Vec<CreatedInput>,
 ) -> Result<(), Failure> {
-    let namespace = job["metadata"]["namespace"].as_str().unwrap_or_default().to_owned();
+    let namespace = job.metadata.namespace.clone().unwrap_or_default();
     let collection = format!("/api/v1/namespaces/{}/secrets", escape(&namespace));
     let data = match (caller, host::find_secret(job)) {
         (Some(caller), _) if host::runs_as(job, caller) => host::inherit_environment(job, caller),
@@ -88,7 +89,7 @@ pub async fn create_environment(
         }
         _ => return Ok(()),
     };
-    let prefix = format!("{}-env-", job["metadata"]["name"].as_str().unwrap_or("job"));
+    let prefix = format!("{}-env-", job.metadata.name.as_deref().unwrap_or("job"));
     let name = names::generate(&prefix, draw_name_suffix());
     host::set_secret(job, Some(&name));
     let secret =
@@ -110,7 +111,7 @@ pub async fn set_owners(
     jobs: &[CreatedJob],
 ) -> Result<(), Failure> {
     for input in inputs {
-        let refers_to_it = |job: &Value| {
+        let refers_to_it = |job: &Job| {
             find_inputs(job).is_some_and(|lines| lines.name() == input.name)
                 || host::find_secret(job) == Some(&input.name)
         };

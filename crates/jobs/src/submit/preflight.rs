@@ -3,14 +3,17 @@
 
 use std::{ffi::OsStr, path::Path};
 
+use k8s_openapi::api::{batch::v1::Job, core::v1::Node};
+use kube::ResourceExt;
 use piecework_api::{
     node_labels::{HOST_PROCESSES_LABEL, ROOT_UID_LABEL, UNENFORCED_LIMITS_LABEL},
     quantity::Quantity,
 };
 use piecework_client::untyped::{ApiClient, Failure, watcher::list};
-use serde_json::Value;
 
 use crate::{
+    access::{find_limit, main_container, pod_spec},
+    batch::decode,
     build::{command, portability::check_portable},
     caller::{Caller, UnixUser},
     fields,
@@ -24,7 +27,7 @@ use crate::{
 /// Fails with the option that cannot be honoured, or if the server is unreachable.
 pub async fn check(
     client: &ApiClient,
-    job: &mut Value,
+    job: &mut Job,
     caller: Option<&Caller>,
     is_ephemeral_server: bool,
 ) -> Result<Option<String>, Failure> {
@@ -39,13 +42,14 @@ pub async fn check(
     if !fields::is_command_job(job) || (local.is_none() && !is_ephemeral_server) {
         return Ok(None);
     }
-    let (mut nodes, _) = list(client, "/api/v1/nodes").await.map_err(|failure| match flag {
+    let (nodes, _) = list(client, "/api/v1/nodes").await.map_err(|failure| match flag {
         Some(flag) if failure.code() == 403 => Failure::usage(format!(
             "{flag} needs permission to list nodes, to find this machine; ask for it, or use \
              --image with --mount and --workdir"
         )),
         _ => failure,
     })?;
+    let mut nodes: Vec<Node> = nodes.iter().map(decode).collect::<Result<_, _>>()?;
     let node = match local {
         Some((caller, flag)) => place_on_local_node(job, nodes, caller, flag)?,
         None => nodes.pop().unwrap_or_default(),
@@ -64,15 +68,21 @@ pub async fn check(
     Ok(describe_unenforced_limits(job, &node))
 }
 
-fn read_label<'a>(node: &'a Value, key: &str) -> &'a str {
-    node["metadata"]["labels"][key].as_str().unwrap_or_default()
+fn read_label<'a>(node: &'a Node, key: &str) -> &'a str {
+    node.labels().get(key).map_or("", String::as_str)
 }
 
-fn check_capacity(job: &Value, node: &Value) -> Result<(), Failure> {
-    let requests = &job["spec"]["template"]["spec"]["containers"][0]["resources"]["requests"];
+fn find_boot_id(node: &Node) -> Option<&str> {
+    Some(&node.status.as_ref()?.node_info.as_ref()?.boot_id)
+}
+
+fn check_capacity(job: &Job, node: &Node) -> Result<(), Failure> {
+    let requests = main_container(job).resources.as_ref().and_then(|all| all.requests.as_ref());
+    let allocatable = node.status.as_ref().and_then(|status| status.allocatable.as_ref());
     for (resource, flag) in [("cpu", "--cpus"), ("memory", "--memory")] {
-        let [wanted, available] = [requests, &node["status"]["allocatable"]]
-            .map(|amounts| amounts[resource].as_str().unwrap_or_default());
+        let [wanted, available] = [requests, allocatable].map(|amounts| {
+            amounts.and_then(|all| all.get(resource)).map_or("", |amount| &amount.0)
+        });
         if let (Ok(left), Ok(right)) = (Quantity::parse(wanted), Quantity::parse(available))
             && left.nano > right.nano
         {
@@ -86,16 +96,16 @@ fn check_capacity(job: &Value, node: &Value) -> Result<(), Failure> {
 
 /// Pins the Job to the node on the caller's machine, and returns that node.
 fn place_on_local_node(
-    job: &mut Value,
-    nodes: Vec<Value>,
+    job: &mut Job,
+    nodes: Vec<Node>,
     caller: &Caller,
     flag: &str,
-) -> Result<Value, Failure> {
+) -> Result<Node, Failure> {
     let (root_uid, node) = nodes
         .into_iter()
-        .filter(|node| node["status"]["nodeInfo"]["bootID"] == *caller.boot_id)
+        .filter(|node| find_boot_id(node) == Some(&caller.boot_id))
         .filter_map(|node| Some((read_label(&node, ROOT_UID_LABEL).parse::<u32>().ok()?, node)))
-        .min_by_key(|(_, node)| node["metadata"]["name"] != *caller.hostname)
+        .min_by_key(|(_, node)| node.name_any() != caller.hostname)
         .ok_or_else(|| {
             Failure::usage(format!(
                 "{flag} needs a node on this machine, but the server has none; use `piecework \
@@ -116,19 +126,17 @@ fn place_on_local_node(
     if !fields::uses_host(job) {
         command::set_user(job, user);
     }
-    job["spec"]["template"]["spec"]["nodeSelector"][fields::HOSTNAME_LABEL] =
-        read_label(&node, fields::HOSTNAME_LABEL).into();
+    command::select_node(job, read_label(&node, fields::HOSTNAME_LABEL));
     Ok(node)
 }
 
 /// A temporary server knows nothing of the GPUs that a user or another scheduler has chosen.
-fn check_gpu_selection(job: &Value, caller: &Caller) -> Result<(), Failure> {
-    let limits = &fields::main_container(job)["resources"]["limits"];
+fn check_gpu_selection(job: &Job, caller: &Caller) -> Result<(), Failure> {
     for (kind, variable) in
         [("nvidia.com/gpu", "CUDA_VISIBLE_DEVICES"), ("amd.com/gpu", "ROCR_VISIBLE_DEVICES")]
     {
         if fields::uses_host(job)
-            && !limits[kind].is_null()
+            && find_limit(main_container(job), kind).is_some()
             && caller.variables.contains_key(OsStr::new(variable))
         {
             return Err(Failure::usage(format!(
@@ -139,9 +147,9 @@ fn check_gpu_selection(job: &Value, caller: &Caller) -> Result<(), Failure> {
     Ok(())
 }
 
-fn check_mounts(job: &Value) -> Result<(), Failure> {
-    let volumes = job["spec"]["template"]["spec"]["volumes"].as_array().into_iter().flatten();
-    for path in volumes.filter_map(|volume| volume["hostPath"]["path"].as_str()) {
+fn check_mounts(job: &Job) -> Result<(), Failure> {
+    let volumes = pod_spec(job).volumes.iter().flatten();
+    for path in volumes.filter_map(|volume| Some(&volume.host_path.as_ref()?.path)) {
         Path::new(path).metadata().map_err(|error| {
             Failure::usage(format!("cannot mount {path}: {error}; create it first"))
         })?;
@@ -149,8 +157,8 @@ fn check_mounts(job: &Value) -> Result<(), Failure> {
     Ok(())
 }
 
-fn describe_unenforced_limits(job: &Value, node: &Value) -> Option<String> {
-    let limits = fields::main_container(job)["resources"]["limits"].as_object()?;
+fn describe_unenforced_limits(job: &Job, node: &Node) -> Option<String> {
+    let limits = main_container(job).resources.as_ref()?.limits.as_ref()?;
     // A container sees only its own devices even without a cgroup.
     let has_devices = fields::uses_host(job) && limits.keys().any(|name| name.contains('/'));
     let flags =
@@ -192,9 +200,11 @@ mod tests {
                 "metadata": {"labels": {ROOT_UID_LABEL: root_uid}},
                 "status": {"nodeInfo": {"bootID": boot_id}},
             });
-            let mut job = json!({});
-            let placed = place_on_local_node(&mut job, vec![node], &caller, "--here");
-            let user = job["spec"]["template"]["spec"]["securityContext"]["runAsUser"].as_u64();
+            let mut job = Job::default();
+            let placed =
+                place_on_local_node(&mut job, vec![decode(&node).unwrap()], &caller, "--here");
+            let user =
+                pod_spec(&job).security_context.as_ref().and_then(|context| context.run_as_user);
             assert_eq!((placed.is_ok(), user), (expected.is_some(), expected));
         }
     }

@@ -8,13 +8,16 @@ use serde_json::Value;
 use tokio::time::{Instant, sleep};
 
 use super::created::CreatedJob;
-use crate::limits::{WEBHOOK_POLL_INTERVAL, WEBHOOK_WAIT_TIMEOUT};
+use crate::{
+    access::find_annotation,
+    limits::{WEBHOOK_POLL_INTERVAL, WEBHOOK_WAIT_TIMEOUT},
+};
 
 /// Waits until all deliveries have ended or the timeout expires, and reports the unsuccessful ones.
 pub async fn wait_for_delivery(client: &ApiClient, jobs: &[CreatedJob], reporter: &dyn Reporter) {
     let deadline = Instant::now() + WEBHOOK_WAIT_TIMEOUT;
     for job in jobs {
-        if job.job["metadata"]["annotations"][WEBHOOK_URL_ANNOTATION].is_string()
+        if find_annotation(&job.job, WEBHOOK_URL_ANNOTATION).is_some()
             && let Err(cause) = wait_for_job(client, job, deadline, reporter).await
         {
             let name = job.object.qualified_name();

@@ -2,7 +2,7 @@
 
 use base64::{Engine, engine::general_purpose::STANDARD};
 use piecework_client::{path::escape, untyped::ApiClient};
-use piecework_jobs::submit::created::CreatedJob;
+use piecework_jobs::{fields::encode, submit::created::CreatedJob};
 use serde_json::Value;
 
 use super::{items, list_containers};
@@ -13,11 +13,12 @@ const HOST_MARKERS: [&str; 4] = ["host", "addr", "server", "nslookup"];
 /// Returns whether a Job, or a readable ConfigMap or Secret that it references, names a host.
 pub async fn is_any_host_used(client: &ApiClient, jobs: &[CreatedJob], hosts: &[String]) -> bool {
     for job in jobs {
-        if hosts.iter().any(|host| names_host(&job.job, host)) {
+        let manifest = encode(&job.job).unwrap_or_default();
+        if hosts.iter().any(|host| names_host(&manifest, host)) {
             return true;
         }
         let namespace = escape(&job.object.namespace);
-        for reference in list_references(&job.job) {
+        for reference in list_references(&manifest) {
             let Some(name) = reference.name.as_str().map(escape) else { continue };
             let path = format!("/api/v1/namespaces/{namespace}/{}/{name}", reference.resource);
             if let Ok(object) = client.get(&path).await

@@ -11,7 +11,6 @@ use futures::TryStreamExt;
 use piecework_api::history::{Attempt, AttemptEntry, ContainerRole, JobOutcome, JobRecord};
 use piecework_client::untyped::Failure;
 use piecework_jobs::{
-    fields::uses_batches,
     history::{AttemptFilter, HistoryClient, parse_job},
     output::sources::JobSources,
 };
@@ -100,7 +99,7 @@ pub async fn print_if_archived(context: &Context, options: &LogsOptions) -> Resu
         record.outcome == JobOutcome::Active && (options.follow || record.totals.attempts == 0);
     if sources.is_named_job && (awaits_pod || sources.has_pods(&context.client).await?) {
         if let Some(items @ 2..) = record.totals.items.filter(|_| !options.all_pods) {
-            let part = if uses_batches(&sources.job) { "one batch of the" } else { "one of" };
+            let part = if sources.uses_batches() { "one batch of the" } else { "one of" };
             context.terminal.write_stderr_line(&format!(
                 "Showing {part} {items} items; use --all, --index N or --failed for others"
             ));

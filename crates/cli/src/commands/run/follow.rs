@@ -9,6 +9,7 @@ use futures::{
     future::ready,
     stream::{SelectAll, select_all},
 };
+use k8s_openapi::api::batch::v1::Job;
 use piecework_api::{duration::format_human, extensions::DEPENDENCIES_MET_CONDITION};
 use piecework_client::untyped::{
     ApiClient, Failure,
@@ -19,12 +20,16 @@ use piecework_explain::{
     text::{neutralize, quote},
 };
 use piecework_jobs::{
+    access::{job_spec, job_status},
+    batch::decode,
     fields::{find_program, is_command_job, is_single_command, reads_stdin, uses_host},
     history::{HistoryClient, identify_record},
     limits::{CLEANUP_TIMEOUT, LOG_DRAIN_TIMEOUT},
     output::{line_writer::LogItem, readers::LogReaders},
     rerun::add_archived_successes,
-    status::{JobOutcome, count_items, determine_outcome, find_startup_problems, format_summary},
+    status::{
+        JobOutcome, count_items, determine_outcome, find_startup_problems, format_summary, to_count,
+    },
     submit::created::CreatedJob,
 };
 use piecework_logs::Stream as OutputStream;
@@ -61,7 +66,7 @@ type Changes = SelectAll<ChangeStream>;
 
 struct FollowedJob {
     created: CreatedJob,
-    job: Value,
+    job: Job,
     /// The last status line printed for this Job.
     last_status_line: String,
     outcome: Option<JobOutcome>,
@@ -257,7 +262,7 @@ impl JobFollower {
                     Change::Deleted(job) => (None, is_same_job(&job)),
                 };
                 let job = &mut self.jobs[index];
-                if let Some(current) = current {
+                if let Some(current) = current.and_then(|job| decode::<Job>(&job).ok()) {
                     job.outcome = determine_outcome(&current);
                     job.job = current;
                 } else if is_deleted && job.outcome.is_none() {
@@ -302,14 +307,15 @@ impl JobFollower {
             job.last_status_line.clone_from(&status_line);
             progress.set_status(status_line);
         }
-        let dependencies =
-            job.job["status"]["conditions"].as_array().into_iter().flatten().find(|found| {
-                found["type"] == DEPENDENCIES_MET_CONDITION && found["status"] == "False"
-            });
-        let note = match dependencies.and_then(|condition| condition["message"].as_str()) {
+        let dependencies = job_status(&job.job)
+            .conditions
+            .iter()
+            .flatten()
+            .find(|found| found.type_ == DEPENDENCIES_MET_CONDITION && found.status == "False");
+        let note = match dependencies.and_then(|condition| condition.message.as_deref()) {
             _ if job.outcome.is_some() => return,
             Some(message) => format!("{name}: {message}"),
-            None if job.job["spec"]["suspend"] == true => format!("{name} {SUSPENDED_HINT}"),
+            None if job_spec(&job.job).suspend == Some(true) => format!("{name} {SUSPENDED_HINT}"),
             None => return,
         };
         self.report_once(index, &note, &note, progress);
@@ -380,7 +386,7 @@ impl JobFollower {
             (&self.jobs[index].job, &pod["status"]["containerStatuses"][0]["state"]["terminated"]);
         // A program in a shared directory may be missing only briefly, as during a rebuild.
         if exit["reason"] == PROGRAM_NOT_FOUND_REASON
-            && job["status"]["succeeded"].is_null()
+            && job_status(job).succeeded.is_none()
             && !uses_host(job)
             && find_program(job).is_some_and(|name| is_single_command(job) || !name.contains('/'))
         {
@@ -411,11 +417,11 @@ impl JobFollower {
             // Best effort: the Pods may already be deleted.
             if let Ok((pods, _)) = list(&self.client, &self.jobs[index].created.pods_path).await {
                 let job = &self.jobs[index];
-                let count = |field: &str| job.job["status"][field].as_u64().unwrap_or(0);
+                let status = job_status(&job.job);
                 let counted = match job.outcome {
                     // Its last status may not have been observed.
                     Some(JobOutcome::Deleted) => u64::MAX,
-                    _ => count("succeeded") + count("failed"),
+                    _ => to_count(status.succeeded) + to_count(status.failed),
                 };
                 self.observe_pods(index, pods, Some(counted), progress);
             }
@@ -477,8 +483,8 @@ impl JobFollower {
             progress.print_note(&format!(
                 "{}{} of {} succeeded; to continue: piecework rerun {} --failed{}",
                 if matches!(counted, Ok(Ok(()))) { "" } else { "at least " },
-                job["status"]["succeeded"].as_u64().unwrap_or(0),
-                job["spec"]["completions"].as_u64().unwrap_or(1),
+                job_status(&job).succeeded.unwrap_or(0),
+                job_spec(&job).completions.unwrap_or(1),
                 object.name,
                 String::from_iter(flags.iter().map(|word| format!(" {}", quote(word))))
             ));

@@ -20,6 +20,7 @@ use piecework_client::untyped::{
     watcher::{Change, follow, list},
 };
 use piecework_jobs::{
+    access::pod_spec,
     fields::is_command_job,
     limits::CLEANUP_TIMEOUT,
     submit::created::{CreatedJob, delete},
@@ -45,12 +46,8 @@ pub async fn stop(
     progress: &mut Progress,
 ) -> u8 {
     if !jobs.is_empty() {
-        let grace_period = jobs
-            .iter()
-            .filter_map(|job| {
-                job.job["spec"]["template"]["spec"]["terminationGracePeriodSeconds"].as_i64()
-            })
-            .max();
+        let grace_period =
+            jobs.iter().filter_map(|job| pod_spec(&job.job).termination_grace_period_seconds).max();
         let grace_period = grace_period.unwrap_or_default();
         progress.set_status(format!(
             "interrupted: deleting the Job; \

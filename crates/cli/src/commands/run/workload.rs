@@ -94,7 +94,7 @@ pub fn print_workload(
     format: ManifestFormat,
     namespace: Option<&str>,
 ) -> Result<(), RunError> {
-    let objects = workload.export(namespace, &Terminal::standard());
+    let objects = workload.export(namespace, &Terminal::standard())?;
     let text = match (format, &objects[..]) {
         (ManifestFormat::Yaml, all) => Vec::from_iter(all.iter().map(yaml::render)).join("---\n"),
         (ManifestFormat::Json, [job]) => format_pretty(job),
