@@ -89,6 +89,8 @@ pub struct Options {
     pub node_monitor_period: Duration,
     /// The order in which Pods of equal priority get capacity.
     pub scheduling_order: SchedulingOrder,
+    /// How many recently used Jobs, and waiting Pods, the caches do not pack (ADR 0052).
+    pub recent_decoded_objects: usize,
     /// The metrics to record. The caller serves them.
     pub metrics: Arc<metrics::Metrics>,
     /// Where to provision volumes of the `local` class. `None` leaves this to other servers.
@@ -112,6 +114,7 @@ impl Default for Options {
             node_monitor_grace_period: limits::NODE_MONITOR_GRACE_PERIOD,
             node_monitor_period: limits::NODE_MONITOR_PERIOD,
             scheduling_order: SchedulingOrder::default(),
+            recent_decoded_objects: limits::RECENT_DECODED_OBJECTS,
             metrics: Arc::default(),
             volumes: None,
             storage_class_aliases: Vec::new(),
@@ -133,7 +136,7 @@ pub fn run(
 }
 
 async fn run_controllers(client: kube::Client, clock: Arc<dyn Clock>, options: Options) {
-    let mut informers = Informers::new(&client);
+    let mut informers = Informers::with_decoded_limit(&client, options.recent_decoded_objects);
     let mut tasks = Tasks::default();
     job::start(&mut informers, &client, &clock, &options, &mut tasks);
     match options.scope {

@@ -8,7 +8,9 @@ use std::{fmt::Display, path::PathBuf, sync::Arc};
 
 use piecework_apiserver::{ApiServer, HistoryMode, Options as ServerOptions};
 use piecework_client::clock::Clock;
-use piecework_controllers::{Options as ControllerOptions, SchedulingOrder};
+use piecework_controllers::{
+    Options as ControllerOptions, SchedulingOrder, limits::RECENT_DECODED_OBJECTS,
+};
 use piecework_history::Archive;
 use piecework_node::Options as NodeOptions;
 use piecework_store::EmbeddedStore;
@@ -33,6 +35,8 @@ use crate::{
 const MAX_PODS: [u32; 4] = [2, 4, 10, 110];
 /// The Pod capacity of nodes with long-running Pods, which must leave room for the Jobs.
 const SERVICE_MAX_PODS: u32 = 110;
+/// Choices for how many cached objects stay decoded. No workload reaches the default.
+const DECODED_OBJECTS: [usize; 4] = [0, 1, RECENT_DECODED_OBJECTS, RECENT_DECODED_OBJECTS];
 /// Node names, which are also the agents' client names.
 const NODES: [&str; 3] = ["node-1", "node-2", "node-3"];
 /// The controllers' client names. Multiple instances compete for a Lease.
@@ -317,6 +321,7 @@ impl SimulatedCluster {
             local_zone: jiff::tz::TimeZone::UTC,
             webhooks: self.webhooks.to_options(),
             scheduling_order: self.scheduling_order,
+            recent_decoded_objects: Random::new(self.seed, "packing", 0).pick(&DECODED_OBJECTS),
             ..ControllerOptions::default()
         };
         let task = tokio::spawn(async move {

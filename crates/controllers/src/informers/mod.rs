@@ -170,12 +170,8 @@ where
     }
 }
 
-fn build_packing_policy<K>(is_packable: fn(&K) -> bool) -> PackingPolicy<K> {
-    PackingPolicy {
-        is_packable,
-        recent_objects: limits::RECENT_DECODED_OBJECTS,
-        max_group_size: limits::MAX_PACKED_GROUP_SIZE,
-    }
+fn build_packing_policy<K>(is_packable: fn(&K) -> bool, recent_objects: usize) -> PackingPolicy<K> {
+    PackingPolicy { is_packable, recent_objects, max_group_size: limits::MAX_PACKED_GROUP_SIZE }
 }
 
 fn owner_uids(meta: &ObjectMeta) -> Vec<String> {
@@ -195,17 +191,24 @@ pub fn format_claim_reference(volume: &PersistentVolume) -> String {
 }
 
 impl Informers {
-    /// Creates all informers with the shared decoders and indexes, without starting them.
+    /// Creates informers with the default limit.
+    #[cfg(test)]
     pub fn new(client: &Client) -> Self {
+        Self::with_decoded_limit(client, limits::RECENT_DECODED_OBJECTS)
+    }
+
+    /// Creates all informers with the shared decoders and indexes, without starting them. `limit`
+    /// is [`crate::Options::recent_decoded_objects`].
+    pub fn with_decoded_limit(client: &Client, limit: usize) -> Self {
         let mut informers = Self::without_indexes(client);
         informers.cron_jobs.informer.set_decoder(fallback::decode_object);
         informers.jobs.informer.set_decoder(fallback::decode_object);
         informers.jobs.informer.set_transform(finished_jobs::strip);
         // Each search for a dependency cycle may read all Jobs that wait for others.
         let is_independent = |job: &Job| dependencies::find_pending(job).is_empty();
-        informers.jobs.informer.set_packing(build_packing_policy(is_independent));
+        informers.jobs.informer.set_packing(build_packing_policy(is_independent, limit));
         let pods = &mut informers.pods.informer;
-        pods.set_packing(build_packing_policy(cached_pods::is_waiting));
+        pods.set_packing(build_packing_policy(cached_pods::is_waiting, limit));
         pods.set_decoder(fallback::decode_pod);
         pods.set_transform(cached_pods::strip);
         pods.add_index(BY_JOB, |pod: &Pod| {
