@@ -19,7 +19,7 @@ pub struct Options {
     /// Number of seeds to run.
     #[arg(long, value_name = "N", default_value_t = 1)]
     seeds: u64,
-    /// First seed [default: the regression seeds, then 1].
+    /// First seed; those from 10000000000 have batches [default: the regression seeds, then 1].
     #[arg(long = "seed", value_name = "SEED")]
     first: Option<u64>,
     /// Print the full journal and do not shrink failures.

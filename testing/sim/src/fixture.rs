@@ -42,7 +42,7 @@ impl Fixture {
             tokio::runtime::Builder::new_current_thread().build().map_err(error_message)?;
         runtime.block_on(images.import(&layout, Some(IMAGE))).map_err(error_message)?;
         Ok(Fixture {
-            images,
+            images: images.with_host_processes(true),
             token_key: pki.load_token_key().map_err(error_message)?,
             ca_pem: pki.ca_pem.clone(),
             kubelet_client: pki

@@ -6,7 +6,7 @@
 use std::{
     collections::BTreeMap,
     sync::{
-        Mutex, OnceLock, PoisonError,
+        Arc, Mutex, OnceLock, PoisonError,
         atomic::{AtomicU64, Ordering},
     },
     time::Duration,
@@ -18,7 +18,12 @@ use piecework_runtime::{
 };
 use piecework_scripted_runtime::{Behaviour, ScriptedExit, ScriptedRuntime};
 
-use crate::{clock::SimulatedClock, devices, random::Random};
+use crate::{
+    clock::SimulatedClock,
+    devices,
+    random::Random,
+    runner::{ItemSuccesses, SimulatedRunner},
+};
 
 /// The behaviour of one Job's containers.
 #[derive(Debug, Clone)]
@@ -63,6 +68,7 @@ pub struct SimulatedHost {
     service_starts: AtomicU64,
     starts: Mutex<Vec<ContainerStart>>,
     device_conflict: OnceLock<String>,
+    item_successes: Arc<Mutex<ItemSuccesses>>,
 }
 
 impl SimulatedHost {
@@ -79,6 +85,7 @@ impl SimulatedHost {
             service_starts: AtomicU64::new(0),
             starts: Mutex::default(),
             device_conflict: OnceLock::new(),
+            item_successes: Arc::default(),
         }
     }
 
@@ -101,6 +108,16 @@ impl SimulatedHost {
     /// Describes the first start of a container with a device of another running Pod.
     pub fn device_conflict(&self) -> Option<&str> {
         self.device_conflict.get().map(String::as_str)
+    }
+
+    /// Returns the items of batches that have succeeded on this host.
+    pub fn item_successes(&self) -> ItemSuccesses {
+        self.item_successes.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    fn find_script(&self, container: &str) -> Option<ContainerScript> {
+        let scripts = self.scripts.lock().unwrap_or_else(PoisonError::into_inner);
+        scripts.get(container).map(|(script, _)| script.clone())
     }
 
     fn record_start(&self, spec: &ContainerSpec) {
@@ -183,12 +200,22 @@ impl Runtime for SimulatedHost {
         if random.chance(self.failed_start_rate) {
             return Err(Error::Failed("simulated: failed to start the container".into()));
         }
+        let batch = SimulatedRunner::open(spec).zip(self.find_script(&spec.name));
+        let behaviour = match &batch {
+            Some((_, script)) if script.ignores_sigterm => Behaviour::run_forever().ignores_term(),
+            Some(_) => Behaviour::run_forever(),
+            None => behaviour,
+        };
         // Nothing yields before the start, so no other start can replace the behaviour.
         self.scripted.script(&format!("name:{}", spec.name), behaviour);
         let is_new = self.scripted.spec(&spec.id).is_none();
         let status = self.scripted.start_container(spec).await?;
         if is_new {
             self.record_start(spec);
+            if let Some((runner, script)) = batch {
+                let successes = Arc::clone(&self.item_successes);
+                tokio::spawn(runner.run(self.scripted.clone(), script, random, successes));
+            }
         }
         Ok(status)
     }

@@ -20,6 +20,7 @@ mod journal;
 pub mod linearizability;
 mod network;
 pub mod random;
+mod runner;
 pub mod search;
 mod simulation;
 mod users;
@@ -38,6 +39,7 @@ use futures::FutureExt;
 use journal::Journal;
 use simulation::Simulation;
 pub use simulation::{QUIET_PERIOD, SETTLE_TIMEOUT};
+pub use workload::FIRST_BATCH_SEED;
 
 /// The result of one simulation.
 #[derive(Debug)]
@@ -51,6 +53,10 @@ pub struct SimulationReport {
     pub jobs: usize,
     /// Number of Pods ever stored.
     pub pods: usize,
+    /// Number of attempts that batches reported as succeeded.
+    pub succeeded_items: usize,
+    /// Number of attempts that batches reported as failed.
+    pub failed_items: usize,
     /// The last audited store revision.
     pub revisions: u64,
     /// Number of requests sent by controllers and agents.
@@ -92,6 +98,8 @@ pub fn simulate(
             violation: None,
             jobs: 0,
             pods: 0,
+            succeeded_items: 0,
+            failed_items: 0,
             revisions: 0,
             requests: 0,
         };
@@ -104,6 +112,8 @@ pub fn simulate(
                 report.violation = outcome.unwrap_or(panicked).err();
                 report.faults = simulation.take_faults();
                 (report.jobs, report.pods) = simulation.audit.count_jobs_and_pods();
+                (report.succeeded_items, report.failed_items) =
+                    simulation.audit.count_item_results();
                 report.revisions = simulation.audit.revision;
                 report.requests = simulation.request_count();
                 if report.violation.is_some() {

@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use piecework_sim::{fixture::Fixture, search, simulate};
+use piecework_sim::{FIRST_BATCH_SEED, SimulationReport, fixture::Fixture, search, simulate};
 
 /// Uses the production allocator, since allocation takes a quarter of a simulation's time.
 #[global_allocator]
@@ -17,9 +17,10 @@ fn fixture() -> Arc<Fixture> {
 }
 
 /// Simulates the seeds and asserts that no invariant was violated.
-fn check_invariants(seeds: impl IntoIterator<Item = u64>) {
+fn check_invariants(seeds: impl IntoIterator<Item = u64>) -> Vec<SimulationReport> {
     let fixture = fixture();
     let (mut runs, mut faults, mut pods, mut violations) = (0, 0, 0, Vec::new());
+    let mut reports = Vec::new();
     for seed in seeds {
         let report = simulate(&fixture, seed, None);
         runs += 1;
@@ -30,12 +31,14 @@ fn check_invariants(seeds: impl IntoIterator<Item = u64>) {
             violations
                 .push(format!("seed {seed}: {violation:?}\n{}", report.journal[tail..].join("\n")));
         }
+        reports.push(report);
     }
     assert!(violations.is_empty(), "{}", violations.join("\n\n"));
     assert!(
         faults > 5 * runs && pods > runs / 2,
         "{runs} runs had only {faults} faults and {pods} Pods"
     );
+    reports
 }
 
 #[test]
@@ -67,13 +70,21 @@ fn service_seeds_uphold_all_invariants() {
     check_invariants((SEEDS + 1..).filter(|seed| seed % 20 == 3).take(5));
 }
 
+#[test]
+fn batch_seeds_uphold_all_invariants() {
+    let reports = check_invariants((FIRST_BATCH_SEED..).take(12));
+    let succeeded: usize = reports.iter().map(|report| report.succeeded_items).sum();
+    let failed: usize = reports.iter().map(|report| report.failed_items).sum();
+    assert!(succeeded > 60 && failed > 12, "only {succeeded} items succeeded and {failed} failed");
+}
+
 /// Two runs of a seed produce the same journal, including every revision, value, fault and
 /// timestamp.
 #[test]
 fn simulation_is_deterministic() {
     let fixture = fixture();
     let mut compared = 0;
-    for seed in [1, 2, 3, 4, 5, 7, 8, 11] {
+    for seed in [1, 2, 3, 4, 5, 7, 8, 11, FIRST_BATCH_SEED + 1] {
         let (first, second) = (simulate(&fixture, seed, None), simulate(&fixture, seed, None));
         for (number, (left, right)) in first.journal.iter().zip(&second.journal).enumerate() {
             assert_eq!(left, right, "seed {seed}, line {number}");

@@ -6,7 +6,9 @@
 use serde_json::Value;
 
 use super::{
-    Audit, Violation, fail_invariant,
+    Audit, Violation,
+    batches::has_batches,
+    fail_invariant,
     object::{as_i64, as_str, is_indexed, parse_indexes},
 };
 
@@ -63,6 +65,10 @@ impl Audit {
                 "finished indexes stay finished",
                 format!("Job {name} lost index {lost}"),
             );
+        }
+        if has_batches(after) {
+            // `check_item_counters` matches these lists with the progress of the Pods.
+            return Ok(());
         }
         for index in completed.difference(&was_completed) {
             let owned = self

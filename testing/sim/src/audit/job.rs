@@ -7,7 +7,9 @@ use jiff::Timestamp;
 use serde_json::Value;
 
 use super::{
-    Audit, Violation, fail_invariant,
+    Audit, Violation,
+    batches::{ItemResults, has_batches},
+    fail_invariant,
     job_policies::{PolicyRecord, select_ttl},
     object::{
         as_i64, as_str, controller_uid, find_true_condition, is_deleting, is_finished, is_indexed,
@@ -42,6 +44,8 @@ pub struct JobRecord {
     /// The latest `status.failed`.
     pub failed: i64,
     pub policies: PolicyRecord,
+    /// The results of all its batches.
+    pub items: ItemResults,
 }
 
 /// The lists in `uncountedTerminatedPods`, with `true` for the one that holds succeeded Pods.
@@ -90,7 +94,11 @@ impl Audit {
         }
         self.check_deletion(before, after)?;
         self.check_job_policies(before, after)?;
-        self.check_counters(&uid, before, after)?;
+        if has_batches(after) {
+            self.check_item_counters(&uid, before, after)?;
+        } else {
+            self.check_counters(&uid, before, after)?;
+        }
         self.check_index_lists(&uid, before, after)?;
         self.check_job_extensions(before, after)?;
         check_conditions(before, after)

@@ -5,6 +5,9 @@
 //! also keeps a record of every Job and Pod ever seen, from which the final check derives the
 //! counters that each Job must report.
 
+#[cfg(test)]
+mod batch_tests;
+mod batches;
 mod extensions;
 mod indexes;
 mod job;
@@ -72,6 +75,8 @@ pub struct Audit {
     pub(crate) jobs: BTreeMap<String, JobRecord>,
     /// The CronJob UID and scheduled time of every Job that a CronJob created.
     pub(crate) scheduled_runs: BTreeSet<(String, String)>,
+    /// The latest progress of every batch, by Pod UID.
+    batch_progress: BTreeMap<String, batches::BatchProgress>,
     services: services::ServiceHistory,
     /// Names of Jobs that users have deleted.
     requested_deletions: BTreeSet<String>,
@@ -146,6 +151,7 @@ impl Audit {
         if key.starts_with(PODS) {
             self.write_count +=
                 u64::from(after.or(before).is_some_and(|pod| owner_job_uid(pod).is_some()));
+            self.check_batch_pod(before, after)?;
             self.check_pod(before, after)
         } else if key.starts_with(JOBS) {
             self.write_count += 1;

@@ -4,7 +4,9 @@
 use serde_json::Value;
 
 use super::{
-    Audit, Violation, fail_invariant,
+    Audit, Violation,
+    batches::is_batch_pod,
+    fail_invariant,
     job::is_externally_managed,
     job_policies::is_oom_retry,
     object::{
@@ -110,7 +112,7 @@ impl Audit {
         let finalizer_removed = before.is_some_and(is_tracked) && !after.is_some_and(is_tracked);
         let released = before.is_some_and(|before| owner_job_uid(before).is_some())
             && after.is_some_and(|after| owner_job_uid(after).is_none());
-        let count_as = if finalizer_removed {
+        let count_as = if finalizer_removed && !is_batch_pod(newest) {
             self.classify_pod(&uid, after.unwrap_or(newest), released)?
         } else {
             None
@@ -291,7 +293,7 @@ impl Audit {
 }
 
 /// Returns whether the Job's selector matches the Pod.
-fn selects(job: &Value, pod: &Value) -> bool {
+pub(super) fn selects(job: &Value, pod: &Value) -> bool {
     let match_labels = job["spec"]["selector"]["matchLabels"].as_object();
     match_labels
         .into_iter()

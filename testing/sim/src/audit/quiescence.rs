@@ -6,7 +6,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde_json::Value;
 
 use super::{
-    Audit, JOBS, PODS, Violation, fail_invariant,
+    Audit, JOBS, PODS, Violation,
+    batches::has_batches,
+    fail_invariant,
     job::is_externally_managed,
     job_policies::{awaits_webhook, select_ttl},
     object::{
@@ -79,7 +81,9 @@ impl Audit {
         running: &[String],
     ) -> Result<(), Violation> {
         for (uid, job) in &self.jobs {
-            if !job.finished || job.was_deleting || !job.present {
+            // Items are checked on every write.
+            let counts_items = self.find_job(uid).is_some_and(has_batches);
+            if counts_items || !job.finished || job.was_deleting || !job.present {
                 continue;
             }
             let (mut succeeded, mut failed, mut optional) = (0, 0, 0);

@@ -446,6 +446,8 @@ impl Simulation {
         let collect_from_hosts = |accessor: fn(&ScriptedRuntime) -> Vec<String>| -> Vec<String> {
             self.cluster.hosts().flat_map(|host| accessor(&host.scripted)).collect()
         };
+        let successes = self.cluster.hosts().flat_map(|host| host.item_successes()).collect();
+        self.audit.check_item_exits(&successes)?;
         self.audit.check_webhooks(&self.cluster.webhooks.requests())?;
         self.audit.check_final_state(
             &collect_from_hosts(ScriptedRuntime::starts),

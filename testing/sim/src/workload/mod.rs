@@ -1,12 +1,14 @@
 //! Generates a seed's Jobs, CronJobs and timeline of user actions and faults. Every Job can finish
 //! once the simulation has healed the cluster.
 
+mod batches;
 mod extensions;
 mod generators;
 mod policies;
 mod services;
 mod sharing;
 
+pub use batches::FIRST_BATCH_SEED;
 pub use extensions::uses_extensions;
 use serde_json::{Value, json};
 pub use services::{ServiceAction, uses_services};
@@ -125,9 +127,10 @@ impl Workload {
         let (shortest, longest) =
             if nodes > 1 { CHAOS_WITH_LOSS_MILLISECONDS } else { CHAOS_MILLISECONDS };
         let chaos_ms = random.between(shortest, longest);
-        let mut jobs: Vec<PlannedJob> = (0..random.between(1, 4))
-            .map(|number| generators::generate_job(seed, number))
-            .collect();
+        let generate_job =
+            if seed >= FIRST_BATCH_SEED { batches::generate_job } else { generators::generate_job };
+        let mut jobs: Vec<PlannedJob> =
+            (0..random.between(1, 4)).map(|number| generate_job(seed, number)).collect();
         let cron_jobs: Vec<PlannedCronJob> = (0..random.pick(&[0, 0, 0, 1]))
             .map(|number| generators::generate_cron_job(seed, number))
             .collect();
