@@ -85,6 +85,9 @@ use std::{
 };
 
 use agent::device_monitor::DeviceMonitor;
+// Exported for the fuzz target.
+#[doc(hidden)]
+pub use batch::reader::JournalReader;
 use context::Context;
 pub use error::Error;
 pub use history::remaining::report_remaining;

@@ -9,6 +9,8 @@
 
 pub mod campaign;
 pub mod corpus;
+#[cfg(feature = "server")]
+mod journal;
 pub mod memory;
 pub mod mutation;
 mod objects;
@@ -155,6 +157,13 @@ pub fn targets() -> Vec<FuzzTarget> {
             seeds: requests::seeds,
             tokens: JSON_TOKENS,
             allows_copies: true,
+        },
+        FuzzTarget {
+            name: "journal",
+            run: journal::fuzz_journal,
+            seeds: journal::seeds,
+            tokens: journal::TOKENS,
+            allows_copies: false,
         },
     ]);
     targets

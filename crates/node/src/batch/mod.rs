@@ -4,7 +4,7 @@
 //! reports them to the history and returns the progress for the Pod's status.
 
 pub mod output;
-mod reader;
+pub mod reader;
 #[cfg(test)]
 mod tests;
 pub mod tracker;
