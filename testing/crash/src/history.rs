@@ -8,7 +8,13 @@ use kube::Client;
 use piecework_api::history::{Attempt, JobOutcome, JobRecord, OutputState, Page};
 use tokio::time::Instant;
 
-use crate::{audit, user::User, wait::STALL_TIMEOUT, workload};
+use crate::{
+    audit,
+    batches::{self, ItemEvidence},
+    user::User,
+    wait::STALL_TIMEOUT,
+    workload,
+};
 
 const RECORDS: &str = "/apis/piecework.dev/v1/namespaces/default/jobrecords";
 /// The history cannot be watched, so the agent's spool is polled.
@@ -38,19 +44,29 @@ pub async fn check(client: &Client, node_data: &Path, user: &User) -> Result<usi
 
 async fn check_job(client: &Client, directory: &Path, user: &User) -> Result<usize> {
     let pods = audit::read_evidence(directory)?;
+    let items = batches::read_evidence(directory)?;
     let name = directory.file_name().unwrap_or_default().to_string_lossy();
     // The directories of CronJobs have no Pod evidence.
-    let Some((_, job)) = name.split_once('-').filter(|_| !pods.is_empty()) else { return Ok(0) };
+    let Some((_, job)) = name.split_once('-').filter(|_| !pods.is_empty() || !items.is_empty())
+    else {
+        return Ok(0);
+    };
     let record: JobRecord = serde_json::from_str(&get(client, job).await?)?;
     let page: Page<Attempt> =
         serde_json::from_str(&get(client, &format!("{job}/attempts")).await?)?;
-    let ids: BTreeSet<_> = page.items.iter().map(|run| (&run.pod_uid, run.restart)).collect();
+    // Only the attempts of a batch share a container.
+    let find_item = |run: &Attempt| run.index.filter(|_| !items.is_empty());
+    let ids: BTreeSet<_> =
+        page.items.iter().map(|run| (&run.pod_uid, run.restart, find_item(run))).collect();
     ensure!(
         ids.len() == page.items.len() && ids.len() as u64 == record.totals.attempts,
         "attempts are duplicated or miscounted: {:?}, {page:?}",
         record.totals
     );
     ensure!(record.outcome != JobOutcome::Active, "the deleted Job is still active");
+    if !items.is_empty() {
+        check_items(client, job, &page.items, items, user).await?;
+    }
     let full_log = workload::expected_log(find_line_count(&record).context("no manifest")?);
     // A node may not report on a Pod that no longer belongs to the Job.
     for (uid, evidence) in pods.iter().filter(|(uid, _)| !user.released_pods.contains(*uid)) {
@@ -75,6 +91,28 @@ async fn check_job(client: &Client, directory: &Path, user: &User) -> Result<usi
         }
     }
     Ok(page.items.len())
+}
+
+/// Compares the attempts of a Job with batches with the evidence, except in lost Pods.
+async fn check_items(
+    client: &Client,
+    job: &str,
+    attempts: &[Attempt],
+    mut evidence: ItemEvidence,
+    user: &User,
+) -> Result<()> {
+    evidence.retain(|(pod, _), _| !user.lost_pods.contains(pod));
+    for attempt in attempts.iter().filter(|run| !user.lost_pods.contains(&run.pod_uid)) {
+        let index = attempt.index.context("an attempt has no index")?;
+        let code = evidence.remove(&(attempt.pod_uid.clone(), index));
+        let log = get(client, &format!("{job}/log?attempt={}&format=text", attempt.id())).await?;
+        ensure!(
+            code == Some(attempt.exit_code) && log == format!("item {index}\n"),
+            "{attempt:?} with the output {log:?} contradicts the exit code {code:?}"
+        );
+    }
+    ensure!(evidence.is_empty(), "attempts are missing: {evidence:?}");
+    Ok(())
 }
 
 /// Returns the number of lines that each container of the recorded Job prints.

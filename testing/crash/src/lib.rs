@@ -13,6 +13,7 @@
 //! additional CronJobs (`cron_jobs`). The server's resource usage must not grow (`resource_usage`).
 
 mod audit;
+mod batches;
 mod cron_jobs;
 pub mod faults;
 mod history;

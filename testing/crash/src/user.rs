@@ -21,6 +21,7 @@ use tokio::time::Instant;
 use crate::{
     Options,
     audit::{self, CONTROLLER_UID},
+    batches,
     ledger::{COUNTER_KEY, DeletionState, JobRecord, Ledger},
     orphans,
     scheduled_runs::{self, CronJobProgress},
@@ -55,6 +56,8 @@ pub struct WorkloadStats {
     pub jobs: usize,
     /// Audited Pods.
     pub pods: usize,
+    /// Audited attempts of items in batches.
+    pub items: usize,
     /// Pods detached from their Job.
     pub detached_pods: usize,
     /// Completed CronJob runs.
@@ -67,12 +70,12 @@ pub struct WorkloadStats {
 
 impl std::fmt::Display for WorkloadStats {
     fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let WorkloadStats { jobs, pods, detached_pods, runs, lines, writes } = self;
+        let WorkloadStats { jobs, pods, items, detached_pods, runs, lines, writes } = self;
         write!(
             formatter,
             "{writes} acknowledged writes, {jobs} Jobs, {pods} Pods, {lines} log lines, "
         )?;
-        write!(formatter, "{detached_pods} detached Pods, {runs} CronJob runs")
+        write!(formatter, "{items} batch items, {detached_pods} detached Pods, {runs} CronJob runs")
     }
 }
 
@@ -286,13 +289,20 @@ impl User {
             .list(&ListParams::default().labels(&format!("{CONTROLLER_UID}={uid}")))
             .await?
             .items;
-        let evidence =
-            audit::read_evidence(&audit::job_evidence_directory(&self.evidence, shape, &uid))?;
-        audit::check_pod_counts(job, &pods, &evidence)?;
+        let directory = audit::job_evidence_directory(&self.evidence, shape, &uid);
         let lost = pods.iter().filter(|pod| {
             pod.metadata.uid.as_ref().is_some_and(|uid| self.lost_pods.contains(uid))
         });
-        audit::check_outcome(job, shape, lost.count().try_into()?)?;
+        let lost = lost.count().try_into()?;
+        if shape == JobShape::Batched {
+            let evidence = batches::read_evidence(&directory)?;
+            self.stats.pods += pods.len();
+            self.stats.items += evidence.len();
+            return batches::check_counts(job, &pods, &evidence, lost);
+        }
+        let evidence = audit::read_evidence(&directory)?;
+        audit::check_pod_counts(job, &pods, &evidence)?;
+        audit::check_outcome(job, shape, lost)?;
         for pod in &pods {
             let name = pod.metadata.name.clone().unwrap_or_default();
             let uid = pod.metadata.uid.clone().unwrap_or_default();

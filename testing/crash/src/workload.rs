@@ -9,7 +9,7 @@ use k8s_openapi::api::batch::v1::Job;
 use rand::{Rng, rngs::StdRng, seq::IndexedRandom};
 use serde_json::{Value, json};
 
-use crate::audit::CONTROLLER_UID;
+use crate::{audit::CONTROLLER_UID, batches};
 
 /// The kind of Job to generate.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -24,10 +24,18 @@ pub enum JobShape {
     Restarted,
     /// Runs until it is suspended or deleted.
     Endless,
+    /// Five items in batches of three. One fails once, and one always.
+    Batched,
 }
 
-const SHAPES: [JobShape; 5] =
-    [JobShape::Plain, JobShape::Indexed, JobShape::Retried, JobShape::Restarted, JobShape::Endless];
+const SHAPES: [JobShape; 6] = [
+    JobShape::Plain,
+    JobShape::Indexed,
+    JobShape::Retried,
+    JobShape::Restarted,
+    JobShape::Endless,
+    JobShape::Batched,
+];
 
 /// Appends a line to a per-Pod file on every start and exit. `first` succeeds exactly once per
 /// argument, across containers and crashes.
@@ -87,6 +95,12 @@ pub fn generate_job(
                 "backoffLimitPerIndex": 1,
             })
         }
+        JobShape::Batched => json!({
+            "completions": 5,
+            "parallelism": 2,
+            "completionMode": "Indexed",
+            "backoffLimitPerIndex": 1,
+        }),
         JobShape::Retried => json!({"completions": 2, "backoffLimit": 1000}),
         JobShape::Restarted => json!({"completions": 1, "backoffLimit": 1000}),
         JobShape::Endless => {
@@ -94,7 +108,7 @@ pub fn generate_job(
         }
     };
     spec["template"] = build_pod_template(
-        SCRIPT,
+        if shape == JobShape::Batched { batches::SCRIPT } else { SCRIPT },
         evidence,
         &[("SHAPE", &format!("{shape:?}")), ("LINES", &lines.to_string()), ("PAUSE", pause)],
     );
@@ -102,8 +116,12 @@ pub fn generate_job(
     if shape == JobShape::Restarted {
         spec["template"]["spec"]["restartPolicy"] = json!("OnFailure");
     }
+    let mut annotations = short_backoff_annotations();
+    if shape == JobShape::Batched {
+        annotations["piecework.dev/batch"] = json!("3");
+    }
     serde_json::from_value(json!({
-        "metadata": {"name": name, "annotations": short_backoff_annotations()},
+        "metadata": {"name": name, "annotations": annotations},
         "spec": spec,
     }))
 }
