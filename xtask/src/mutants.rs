@@ -31,7 +31,7 @@ const fn rule(
 }
 
 /// Section numbers are those of the specification that the code cites.
-const RULES: [MutationRule; 26] = [
+const RULES: [MutationRule; 32] = [
     rule(
         "4.7.2 delays are 10, 20, 40 s",
         "job/backoff.rs",
@@ -172,6 +172,42 @@ const RULES: [MutationRule; 26] = [
         "node/mod.rs",
         "full_outage: unhealthy == observed.len()",
         "full_outage: false",
+    ),
+    rule(
+        "ADR 0050 a failed attempt of an item counts once",
+        "job/batch/ledger.rs",
+        "counted >= failures",
+        "counted > failures",
+    ),
+    rule(
+        "ADR 0050 limit + 1 attempts per item",
+        "job/batch/ledger.rs",
+        "failures > limit",
+        "failures >= limit",
+    ),
+    rule(
+        "ADR 0050 a deletion fails no item",
+        "job/batch/pod.rs",
+        "batch.has_ended && !was_deleted(pod)",
+        "batch.has_ended",
+    ),
+    rule(
+        "ADR 0050 a failed item waits for its back-off",
+        "job/batch/creation.rs",
+        "retry.after.is_none()",
+        "true",
+    ),
+    rule(
+        "ADR 0050 a deleted batch keeps its finalizer",
+        "job/sync/batches.rs",
+        "self.plan_deletions(&surplus, false)",
+        "self.plan_deletions(&surplus, true)",
+    ),
+    rule(
+        "ADR 0050 a running batch keeps its finalizer",
+        "job/sync/batches.rs",
+        "batch.has_ended || self.deleting",
+        "true",
     ),
 ];
 
