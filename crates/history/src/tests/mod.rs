@@ -1,6 +1,7 @@
 //! Tests of the public interface, and their fixtures.
 
 mod faults;
+mod formats;
 mod reading;
 mod recording;
 mod removal;

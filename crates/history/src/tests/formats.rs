@@ -1,0 +1,62 @@
+//! Opens the archives in `testdata/formats`, which earlier builds wrote.
+
+use std::path::PathBuf;
+
+use piecework_logs::TextReader;
+
+use super::*;
+
+fn locate_sample(version: i64) -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("../../testdata/formats/history-v{version}"))
+}
+
+fn copy_tree(source: &Path, target: &Path) {
+    if source.is_file() {
+        fs::copy(source, target).unwrap();
+        return;
+    }
+    fs::create_dir_all(target).unwrap();
+    for entry in fs::read_dir(source).unwrap().map(|entry| entry.unwrap()) {
+        copy_tree(&entry.path(), &target.join(entry.file_name()));
+    }
+}
+
+#[test]
+fn current_version_has_a_sample() {
+    let database = connection::Connection::open(None).unwrap();
+    let version = database.query_value("PRAGMA user_version", []).unwrap();
+    assert!(locate_sample(version).exists(), "add version {version} to testdata/formats");
+}
+
+#[test]
+fn reads_and_extends_version_1() {
+    let directory = tempfile::tempdir().unwrap();
+    copy_tree(&locate_sample(1), directory.path());
+    let archive = Archive::open(directory.path(), Retention::default());
+
+    assert_eq!(record(&archive, "waiting").outcome, JobOutcome::Active);
+    let sample = record(&archive, "sample");
+    assert_eq!((sample.outcome, sample.totals.attempts), (JobOutcome::Failed, 3));
+    assert_eq!(sample.job.unwrap()["status"]["failedIndexes"], "2");
+    let uid = &sample.metadata.uid;
+    let inputs = String::from_utf8(archive.read_input(uid, 0).unwrap().unwrap()).unwrap();
+    assert!(inputs.contains(r"small\nlarge\nfail\n"), "{inputs}");
+
+    let entries = archive.list_attempts(uid, &AttemptQuery::default()).unwrap().items;
+    let (mut exits, mut outputs) = (Vec::new(), Vec::new());
+    for AttemptEntry { attempt, .. } in &entries {
+        exits.push((attempt.input.as_deref().unwrap(), attempt.exit_code.unwrap()));
+        let (mut frames, mut text) = (Vec::new(), Vec::new());
+        archive.open_output(uid, &attempt.id()).unwrap().1.read_to_end(&mut frames).unwrap();
+        TextReader::new(&frames[..]).unwrap().read_to_end(&mut text).unwrap();
+        outputs.push(text);
+    }
+    assert_eq!(exits, [("small", 0), ("large", 0), ("fail", 3)]);
+    assert_eq!(outputs[0], b"hello\n");
+    assert_eq!(outputs[1].len(), 70_000);
+    assert_eq!(outputs[2], b"broken\n");
+
+    add(&archive, "new", [attempt(0, false, b"output")]);
+    assert_eq!(list_uids(&archive, &Scope::ALL).len(), 3);
+    assert_eq!(archive.damage_notice(), None);
+}
