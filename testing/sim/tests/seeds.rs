@@ -9,8 +9,8 @@ use piecework_sim::{FIRST_BATCH_SEED, SimulationReport, fixture::Fixture, search
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// The number of seeds run in addition to the regression seeds. `cargo xtask sim` runs more.
-const SEEDS: u64 = 40;
+/// The number of consecutive seeds in `make test`. Twenty reach every workload except batches.
+const SEEDS: u64 = 20;
 
 fn fixture() -> Arc<Fixture> {
     Arc::new(Fixture::new().unwrap())
@@ -58,18 +58,6 @@ fn regression_seeds_uphold_all_invariants() {
     );
 }
 
-/// Every seventh seed has a Job history, items, dependencies and cancellation.
-#[test]
-fn extension_seeds_uphold_all_invariants() {
-    check_invariants((SEEDS + 1..).filter(|seed| seed % 7 == 4).take(20));
-}
-
-/// Every twentieth seed has Deployments, a ReplicaSet, a ReplicationController and a StatefulSet.
-#[test]
-fn service_seeds_uphold_all_invariants() {
-    check_invariants((SEEDS + 1..).filter(|seed| seed % 20 == 3).take(5));
-}
-
 #[test]
 fn batch_seeds_uphold_all_invariants() {
     let reports = check_invariants((FIRST_BATCH_SEED..).take(12));
@@ -94,4 +82,21 @@ fn simulation_is_deterministic() {
         compared += first.journal.len();
     }
     assert!(compared > 500, "only {compared} lines were compared");
+}
+
+/// The further seeds of `make test-all`. `cargo xtask sim` runs any number.
+mod extended {
+    use super::{SEEDS, check_invariants};
+
+    const LAST_SEED: u64 = 200;
+
+    #[test]
+    fn odd_seeds_uphold_all_invariants() {
+        check_invariants((SEEDS + 1..=LAST_SEED).step_by(2));
+    }
+
+    #[test]
+    fn even_seeds_uphold_all_invariants() {
+        check_invariants((SEEDS + 2..=LAST_SEED).step_by(2));
+    }
 }
