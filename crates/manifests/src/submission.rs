@@ -93,8 +93,8 @@ impl<'a> Submission<'a> {
             if let Some(mut typed) = read_job(job) {
                 if request.detach && reads_stdin(&typed) {
                     return Err(RunError::rejected(
-                        "this command reads standard input, so it must be followed; use `piecework run \
-                     --attach` or `piecework rerun`",
+                        "this command reads standard input, so it must be followed; use `piecework \
+                         run --attach` or `piecework rerun`",
                     ));
                 }
                 let caller = request.caller.as_ref().filter(|caller| {

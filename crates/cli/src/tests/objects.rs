@@ -2,6 +2,7 @@
 
 use std::io;
 
+use piecework_manifests::three_way_merge::LAST_APPLIED;
 use serde_json::{Value, json};
 
 use super::TestServer;
@@ -86,8 +87,7 @@ async fn apply_rejects_bad_annotations_and_stale_versions() {
             .await
             .contains("(Conflict)")
     );
-    change(json!({"metadata": {"annotations": {piecework_manifests::three_way_merge::LAST_APPLIED: "[]"}}}))
-        .await;
+    change(json!({"metadata": {"annotations": {LAST_APPLIED: "[]"}}})).await;
     assert!(apply("labels: {}").await.contains("is not a JSON object"));
 }
 

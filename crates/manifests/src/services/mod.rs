@@ -3,12 +3,14 @@
 //! A service may need a Job in order to start, so no wait for readiness is unbounded.
 
 mod hosts;
+mod lists;
 mod remove;
 mod state;
 
 use std::time::Duration;
 
 use hosts::is_any_host_used;
+use lists::list_containers;
 use piecework_client::{
     clock::Clock,
     untyped::{ApiClient, Failure, Reporter, object::SelectedObject},
@@ -229,15 +231,6 @@ impl ServiceWorkload {
         let name = self.object.qualified_name();
         Some(format!("Warning: {name}: {}", crash.describe(client).await))
     }
-}
-
-fn items(list: &Value) -> impl Iterator<Item = &Value> {
-    list.as_array().into_iter().flatten()
-}
-
-fn list_containers(workload: &Value) -> impl Iterator<Item = &Value> {
-    let spec = &workload["spec"]["template"]["spec"];
-    items(&spec["initContainers"]).chain(items(&spec["containers"]))
 }
 
 /// Returns the time that the probes of a stored workload allow for its start.

@@ -12,7 +12,7 @@ use piecework_jobs::{
 };
 use serde_json::{Value, json};
 
-use super::items;
+use super::lists::items;
 use crate::limits::{SERVICE_LOG_LINES, SERVICE_STEADY_TIME};
 
 /// A workload and its Pods that are not being deleted.

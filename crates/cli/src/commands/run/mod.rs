@@ -1,7 +1,7 @@
 //! The client side of `run`, `submit` and `rerun`: creates Jobs and streams their output.
 //!
-//! Only the containers' stdout goes to stdout. The exit code is `COMPLETE`, [`FAILED`],
-//! `REJECTED` or [`INTERRUPTED`]. Interrupting a run deletes its Jobs.
+//! Only the containers' stdout goes to stdout. The exit code is `COMPLETE`, `FAILED`,
+//! `REJECTED` or `INTERRUPTED`. Interrupting a run deletes its Jobs.
 
 mod bar;
 mod execute;
@@ -45,7 +45,7 @@ pub struct RunRequest {
     pub stdin_client: Option<kube::Client>,
 }
 
-/// Creates the workload, follows it unless `request.submit.detach` is set, and returns the exit code.
+/// Creates the workload, follows it unless it is detached, and returns the exit code.
 ///
 /// The first item of `interrupts` stops the run gracefully, and commands receive that signal. The
 /// second forces it.
