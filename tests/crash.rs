@@ -20,6 +20,7 @@ fn survives_crashes_with_embedded_agent() {
     // Every named crash point was hit, and a spawner was killed.
     assert!(summary.crashes_by_point.values().all(|count| *count > 0), "{summary:?}");
     assert!(summary.spawners_killed > 0 && summary.work.runs > 0, "{summary:?}");
+    assert!(summary.work.items > 0, "no batch ran: {summary:?}");
 }
 
 #[host_test(Root, Feature("--features crash-points", || cfg!(feature = "crash-points")))]
