@@ -3,11 +3,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use futures::{TryStreamExt, future::LocalBoxFuture};
-use k8s_openapi::api::batch::v1::Job;
+use k8s_openapi::api::batch::v1::{Job, JobStatus};
 use kube::ResourceExt;
 use piecework_api::{
     extensions::restore_original_ttls,
     history::{ContainerRole, JobOutcome, JobRecord},
+    index_set::CompletionIndexes,
     items::{ItemIndexes, LINES_KEY},
 };
 use piecework_client::{
@@ -18,7 +19,7 @@ use piecework_reconcile::{job::conditions::is_finished, ownership};
 use serde_json::{Value, json};
 
 use crate::{
-    access::{job_status, pod_spec},
+    access::pod_spec,
     batch::decode,
     build::{
         command::draw_name_suffix,
@@ -274,8 +275,7 @@ pub async fn add_archived_successes(
 ) -> Result<(), Failure> {
     let containers = pod_spec(job).containers.len();
     let items = ItemIndexes::from_job(job).unwrap_or_default();
-    let recorded = job_status(job).completed_indexes.as_deref().unwrap_or_default();
-    let mut positions = Vec::from_iter(ItemIndexes::parse(recorded).unwrap_or_default().iter());
+    let mut positions = Vec::new();
     let (mut succeeded, mut partly_succeeded) = (0, BTreeMap::new());
     let mut attempts = history.list_attempts(record, &AttemptFilter::default());
     while let Some(attempt) = attempts.try_next().await?.map(|entry| entry.attempt) {
@@ -291,8 +291,28 @@ pub async fn add_archived_successes(
             positions.extend(attempt.index.and_then(|index| items.position(index)));
         }
     }
-    let status = job.status.get_or_insert_default();
-    status.succeeded = status.succeeded.max(Some(succeeded));
-    status.completed_indexes = Some(ItemIndexes::from_iter(positions).to_string());
+    add_successes(job.status.get_or_insert_default(), succeeded, positions);
     Ok(())
+}
+
+fn add_successes(status: &mut JobStatus, succeeded: i32, positions: Vec<u32>) {
+    let recorded = status.completed_indexes.as_deref().unwrap_or_default();
+    let completed = CompletionIndexes::parse(recorded, i32::MAX)
+        .union(positions.into_iter().map(u32::cast_signed));
+    status.succeeded = status.succeeded.max(Some(succeeded));
+    status.completed_indexes = Some(completed.to_string());
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The API rejects the steps of item indexes, such as `0-6:2`.
+    #[test]
+    fn evenly_spaced_successes_are_written_without_a_step() {
+        let mut status = JobStatus { completed_indexes: Some("0".into()), ..JobStatus::default() };
+        add_successes(&mut status, 4, vec![6, 0, 2, 4]);
+        assert_eq!(status.completed_indexes.as_deref(), Some("0,2,4,6"));
+        assert_eq!(status.succeeded, Some(4));
+    }
 }
