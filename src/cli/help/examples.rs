@@ -27,7 +27,7 @@ pub const TOKEN: &str = "\
 Run this on the server, and pass the token to `piecework agent --token-file` on the new node.
 
 Examples:
-  piecework token create > token
+  (umask 077 && piecework token create > token)
   piecework token create --ttl 1h --description 'rack 2'";
 
 pub const CONTROLLERS: &str = "\
