@@ -41,7 +41,7 @@ pub fn find_missing(job: &Value, supplied: &[Value]) -> Vec<String> {
 }
 
 fn collect<'a>(value: &'a Value, required: &mut BTreeSet<(&'static str, &'a str)>) {
-    // Each submission creates this Secret anew.
+    // Each submission creates its own copy of this Secret.
     if value["name"] == CALLER_VARIABLE {
         return;
     }
