@@ -2,13 +2,9 @@
 //!
 //! Samples are cached so that writes do not each read `/proc`.
 
-use std::{
-    fs,
-    path::Path,
-    sync::{Mutex, PoisonError},
-    time::Duration,
-};
+use std::{fs, path::Path, time::Duration};
 
+use parking_lot::Mutex;
 use piecework_apiserver::MemoryLimit;
 use piecework_runtime::linux::cgroup::{self, CgroupLayout};
 use tokio::time::Instant;
@@ -28,7 +24,7 @@ pub fn resolve(configured: Option<usize>) -> Option<MemoryLimit> {
         configured.or_else(|| Some(read_available_memory(read)? / DEFAULT_LIMIT_DIVISOR))?;
     let last_sample: Mutex<Option<(Instant, usize)>> = Mutex::default();
     let used = move || {
-        let mut last_sample = last_sample.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut last_sample = last_sample.lock();
         last_sample.take_if(|(sampled_at, _)| sampled_at.elapsed() >= SAMPLE_INTERVAL);
         let used = last_sample
             .get_or_insert_with(|| {
@@ -50,7 +46,7 @@ pub fn resolve(configured: Option<usize>) -> Option<MemoryLimit> {
 /// exits.
 fn request_purge() {
     static LAST_PURGE: Mutex<Option<Instant>> = Mutex::new(None);
-    let mut last_purge = LAST_PURGE.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut last_purge = LAST_PURGE.lock();
     if last_purge.is_none_or(|time| time.elapsed() >= PURGE_INTERVAL) {
         *last_purge = Some(Instant::now());
         // If the thread cannot start, a later request tries again.

@@ -13,9 +13,10 @@ mod observer;
 mod registers;
 mod topology;
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use libtest_mimic::{Arguments, Trial};
+use parking_lot::Mutex;
 use piecework_fixture::network;
 use piecework_harness::{Requirement, guard};
 use tokio::{runtime::Runtime, sync::watch};
@@ -41,18 +42,14 @@ fn main() {
         .map(|seed| {
             let cluster = cluster.clone();
             let trial = Trial::test(format!("failures of seed {seed}"), move || {
-                cluster
-                    .lock()
-                    .unwrap_or_else(PoisonError::into_inner)
-                    .get_or_insert_with(TestCluster::new)
-                    .run_schedule(seed);
+                cluster.lock().get_or_insert_with(TestCluster::new).run_schedule(seed);
                 Ok(())
             });
             guard(trial, &[Requirement::Root, Requirement::Program("etcd")])
         })
         .collect();
     let conclusion = libtest_mimic::run(&arguments, trials);
-    if let Some(cluster) = cluster.lock().unwrap_or_else(PoisonError::into_inner).take() {
+    if let Some(cluster) = cluster.lock().take() {
         cluster.close();
     }
     conclusion.exit();

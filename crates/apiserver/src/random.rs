@@ -3,8 +3,7 @@
 //! It can be seeded to make simulations reproducible, so it must not be used for secrets. Keys come
 //! from `rcgen`.
 
-use std::sync::{Mutex, PoisonError};
-
+use parking_lot::Mutex;
 use rand::{Rng, RngCore, SeedableRng, rngs::StdRng};
 
 /// Generates a server's random identifiers.
@@ -23,7 +22,7 @@ impl Identifiers {
     #[allow(clippy::disallowed_methods)] // All randomness in this crate goes through here.
     fn draw<T>(&self, draw: impl FnOnce(&mut dyn RngCore) -> T) -> T {
         match &self.seeded {
-            Some(seeded) => draw(&mut *seeded.lock().unwrap_or_else(PoisonError::into_inner)),
+            Some(seeded) => draw(&mut *seeded.lock()),
             None => draw(&mut rand::rng()),
         }
     }

@@ -2,9 +2,10 @@
 
 use std::{
     io::{self, IsTerminal, Write},
-    sync::{Arc, Mutex, PoisonError},
+    sync::Arc,
 };
 
+use parking_lot::Mutex;
 use piecework_client::untyped::{Failure, Reporter};
 
 type SharedWriter = Arc<Mutex<dyn Write + Send>>;
@@ -51,7 +52,7 @@ impl Terminal {
     /// Returns [`Failure::ClosedPipe`] or [`Failure::ClosedTerminal`] if the reader is gone, and
     /// [`Failure::Usage`] for other I/O errors.
     pub fn write(&self, bytes: &[u8]) -> Result<(), Failure> {
-        let mut out = self.out.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut out = self.out.lock();
         out.write_all(bytes).and_then(|()| out.flush()).map_err(|error| match error.kind() {
             io::ErrorKind::BrokenPipe => Failure::ClosedPipe,
             _ if self.stdout_is_terminal && error.raw_os_error() == Some(EIO) => {
@@ -85,13 +86,13 @@ impl Terminal {
 
     /// Writes raw bytes to stderr, ignoring errors.
     pub fn write_stderr(&self, bytes: &[u8]) {
-        let mut err = self.err.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut err = self.err.lock();
         let _ = err.write_all(bytes).and_then(|()| err.flush());
     }
 
     /// Writes a line to stderr, ignoring errors.
     pub fn write_stderr_line(&self, text: &str) {
-        let mut err = self.err.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut err = self.err.lock();
         let _ = writeln!(err, "{text}");
         let _ = err.flush();
     }

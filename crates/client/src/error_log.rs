@@ -1,10 +1,8 @@
 //! Formatting and deduplication of API errors for logs.
 
-use std::{
-    collections::VecDeque,
-    fmt::Display,
-    sync::{Mutex, PoisonError},
-};
+use std::{collections::VecDeque, fmt::Display};
+
+use parking_lot::Mutex;
 
 /// Formats an error without the `Status` debug dump that `kube` appends.
 pub fn format_api_error(error: &impl Display) -> String {
@@ -33,7 +31,7 @@ impl RecentErrors {
 
     /// Records `line` and returns `true` if it was not seen recently.
     pub fn insert(&self, line: &str) -> bool {
-        let mut lines = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut lines = self.0.lock();
         if lines.iter().any(|recent| recent == line) {
             return false;
         }

@@ -6,7 +6,7 @@
 use std::{
     collections::{BTreeMap, VecDeque},
     convert::Infallible,
-    sync::{Arc, Mutex, MutexGuard},
+    sync::Arc,
 };
 
 use bytes::Bytes;
@@ -14,6 +14,7 @@ use futures::{Stream, StreamExt, channel::mpsc, stream};
 use http::{Method, Request, Response};
 use http_body_util::StreamBody;
 use kube::client::Body;
+use parking_lot::{Mutex, MutexGuard};
 use serde_json::{Value, json};
 use tower::BoxError;
 
@@ -124,7 +125,7 @@ fn build_key(object: &Value) -> String {
 
 impl FakeServer {
     fn state(&self) -> MutexGuard<'_, ServerState> {
-        self.0.lock().unwrap()
+        self.0.lock()
     }
 
     pub(crate) fn client(&self) -> kube::Client {

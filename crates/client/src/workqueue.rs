@@ -6,10 +6,11 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
     time::Duration,
 };
 
+use parking_lot::Mutex;
 use piecework_fairness::FairQueue;
 use tokio::{sync::Notify, time::Instant};
 
@@ -139,14 +140,10 @@ impl<K: Ord + Clone> Workqueue<K> {
         }
     }
 
-    fn state(&self) -> MutexGuard<'_, QueueState<K>> {
-        self.inner.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Adds a key to the back of its flow, unless it is already queued. A key being processed is
     /// requeued after [`Self::done`].
     pub fn add(&self, key: K) {
-        if self.state().add(key) {
+        if self.inner.state.lock().add(key) {
             self.inner.changed.notify_one();
         }
     }
@@ -158,13 +155,13 @@ impl<K: Ord + Clone> Workqueue<K> {
             return self.add(key);
         }
         let deadline = Instant::now() + delay.min(DELAY_LIMIT);
-        self.state().add_at(key, deadline);
+        self.inner.state.lock().add_at(key, deadline);
         self.inner.changed.notify_one();
     }
 
     /// Adds the key after its backoff, which doubles with each call until `forget`.
     pub fn add_rate_limited(&self, key: K) {
-        let mut state = self.state();
+        let mut state = self.inner.state.lock();
         let failures = state.failures.entry(key.clone()).or_default();
         let delay = self.inner.limits.delay(*failures);
         *failures = failures.saturating_add(1);
@@ -177,13 +174,13 @@ impl<K: Ord + Clone> Workqueue<K> {
     /// Call this after a wall clock jump. Backoff delays also end early, but failure counts are
     /// kept.
     pub fn release_delayed(&self) {
-        self.state().release_delayed();
+        self.inner.state.lock().release_delayed();
         self.inner.changed.notify_one();
     }
 
     /// Cancels a pending [`Self::add_after`], for example because the object was deleted.
     pub fn cancel_delay(&self, key: &K) {
-        let mut state = self.state();
+        let mut state = self.inner.state.lock();
         if let Some(due) = state.due_by_key.remove(key) {
             state.delayed.remove(&due);
         }
@@ -191,12 +188,12 @@ impl<K: Ord + Clone> Workqueue<K> {
 
     /// Resets the key's backoff without removing it from the queue.
     pub fn forget(&self, key: &K) {
-        self.state().failures.remove(key);
+        self.inner.state.lock().failures.remove(key);
     }
 
     /// Returns the number of keys being processed.
     pub fn in_progress(&self) -> usize {
-        self.state().processing.len()
+        self.inner.state.lock().processing.len()
     }
 
     /// Waits for the next key and marks it as being processed until [`Self::done`]. Cancel-safe.
@@ -207,7 +204,7 @@ impl<K: Ord + Clone> Workqueue<K> {
             // Register before checking, so that no notification is missed.
             changed.as_mut().enable();
             let next_deadline = {
-                let mut state = self.state();
+                let mut state = self.inner.state.lock();
                 state.release_due(Instant::now());
                 if let Some(key) = state.ready.pop() {
                     state.dirty.remove(&key);
@@ -237,7 +234,7 @@ impl<K: Ord + Clone> Workqueue<K> {
 
     /// Marks a key as processed, and requeues it if it was added in the meantime.
     pub fn done(&self, key: &K) {
-        let mut state = self.state();
+        let mut state = self.inner.state.lock();
         if state.processing.remove(key) && state.dirty.contains(key) {
             state.push_ready(key.clone());
             drop(state);
@@ -399,7 +396,7 @@ mod tests {
             workers.spawn(async move {
                 loop {
                     let key = queue.get().await;
-                    processed.lock().unwrap().push((worker, key));
+                    processed.lock().push((worker, key));
                     tokio::time::sleep(Duration::from_millis(1)).await;
                     queue.done(&key);
                 }
@@ -411,7 +408,7 @@ mod tests {
             queue.add_after(100 + key, Duration::from_millis(key));
         }
         tokio::time::sleep(seconds(10)).await;
-        let processed = processed.lock().unwrap();
+        let processed = processed.lock();
         assert_eq!(
             processed.iter().map(|(worker, _)| *worker).collect::<BTreeSet<_>>().len(),
             4,

@@ -5,10 +5,11 @@
 
 use std::{
     collections::BTreeSet,
-    sync::{Arc, Mutex, PoisonError, Weak},
+    sync::{Arc, Weak},
     time::Duration,
 };
 
+use parking_lot::Mutex;
 use piecework_telemetry::metrics::{encode, register};
 use prometheus_client::{
     metrics::{
@@ -235,7 +236,7 @@ impl Metrics {
 
     /// Records a Job that is managed by another controller.
     pub fn record_external_job(&self, manager: &str) {
-        let mut managers = self.managers.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut managers = self.managers.lock();
         if managers.len() < MAX_MANAGER_LABELS {
             managers.insert(manager.to_owned());
         }
@@ -260,12 +261,12 @@ impl Metrics {
 
     /// Includes a scheduler's metrics for as long as it runs.
     pub(crate) fn attach_scheduler(&self, scheduler: &Arc<SchedulerMetrics>) {
-        *self.scheduler.lock().unwrap_or_else(PoisonError::into_inner) = Arc::downgrade(scheduler);
+        *self.scheduler.lock() = Arc::downgrade(scheduler);
     }
 
     /// Encodes all metrics in the Prometheus text format.
     pub fn encode(&self) -> String {
-        let scheduler = self.scheduler.lock().unwrap_or_else(PoisonError::into_inner).upgrade();
+        let scheduler = self.scheduler.lock().upgrade();
         encode(&self.registry) + &scheduler.map(|metrics| metrics.encode()).unwrap_or_default()
     }
 }

@@ -1,11 +1,8 @@
 //! Exchanges one-time sign-in codes for the bearer token, which lasts as long as the process.
 
-use std::{
-    collections::VecDeque,
-    sync::{Mutex, PoisonError},
-    time::Duration,
-};
+use std::{collections::VecDeque, time::Duration};
 
+use parking_lot::Mutex;
 use subtle::ConstantTimeEq;
 use tokio::time::Instant;
 
@@ -44,7 +41,7 @@ impl Authenticator {
     /// Returns a new code.
     pub fn issue_code(&self, audience: Audience) -> String {
         let (secret, expires_at) = (generate_secret(), Instant::now() + CODE_LIFETIME);
-        let mut codes = self.codes.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut codes = self.codes.lock();
         codes.push_front(Code { secret: secret.clone(), audience, expires_at });
         codes.truncate(MAX_CODES);
         secret
@@ -52,7 +49,7 @@ impl Authenticator {
 
     /// Consumes a valid code and returns the token. A refused attempt does not consume it.
     pub fn redeem(&self, secret: &str, is_same_user: impl FnOnce() -> bool) -> Option<&str> {
-        let mut codes = self.codes.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut codes = self.codes.lock();
         codes.retain(|code| Instant::now() < code.expires_at);
         let position = codes.iter().position(|code| is_equal(&code.secret, secret))?;
         if codes[position].audience == Audience::SameUser && !is_same_user() {

@@ -1,8 +1,9 @@
 //! A semaphore with fair queuing. As in Kubernetes API Priority and Fairness, a permit is called a
 //! seat.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::oneshot;
 
 use crate::FairQueue;
@@ -88,7 +89,7 @@ impl Seats {
     }
 
     fn lock(&self) -> MutexGuard<'_, SemaphoreState> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

@@ -3,12 +3,10 @@
 use std::{
     fs::File,
     path::PathBuf,
-    sync::{
-        Mutex, MutexGuard, PoisonError,
-        atomic::{AtomicU64, Ordering},
-    },
+    sync::atomic::{AtomicU64, Ordering},
 };
 
+use parking_lot::Mutex;
 use rusqlite::TransactionBehavior::{Deferred, Immediate};
 
 use crate::{
@@ -33,11 +31,6 @@ pub(crate) struct Database {
     synced_writes: AtomicU64,
 }
 
-/// Ignores poisoning, because a panic rolls back its transaction.
-pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 impl Database {
     pub(crate) fn new(directory: Option<PathBuf>) -> Self {
         Database { directory, ..Database::default() }
@@ -55,9 +48,9 @@ impl Database {
         if self.directory.is_none() {
             return self.with_writer(operation);
         }
-        let mut reader = lock(&self.readers).pop();
+        let mut reader = self.readers.lock().pop();
         let result = self.run(&mut reader, |db| db.transact(Deferred, &operation));
-        let mut readers = lock(&self.readers);
+        let mut readers = self.readers.lock();
         if readers.len() < MAX_IDLE_READERS {
             readers.extend(reader);
         }
@@ -66,8 +59,8 @@ impl Database {
 
     /// Uses the write connection outside a transaction.
     pub(crate) fn with_writer<T>(&self, operation: impl Fn(&Connection) -> Result<T>) -> Result<T> {
-        let turn = lock(&self.turnstile);
-        let mut writer = lock(&self.writer);
+        let turn = self.turnstile.lock();
+        let mut writer = self.writer.lock();
         drop(turn);
         self.run(&mut writer, operation)
     }

@@ -4,16 +4,12 @@ use std::{
     collections::BTreeMap,
     fs::{self, File},
     path::{Path, PathBuf},
-    sync::Mutex,
 };
 
+use parking_lot::Mutex;
 use sha2::{Digest, Sha256};
 
-use crate::{
-    Result,
-    database::{Database, lock},
-    directory,
-};
+use crate::{Result, database::Database, directory};
 
 const DIRECTORY: &str = "runs";
 
@@ -28,7 +24,7 @@ fn lock_path(root: &Path, run: &str) -> PathBuf {
 impl RunLocks {
     pub(crate) fn hold(&self, database: &Database, run: &str) -> Result<()> {
         let Some(root) = &database.directory else { return Ok(()) };
-        let mut held = lock(&self.0);
+        let mut held = self.0.lock();
         if !held.contains_key(run) {
             let _lock = directory::lock(root)?;
             piecework_fs::private::make_directory(&root.join(DIRECTORY))?;

@@ -2,9 +2,10 @@
 
 use std::{
     collections::{BTreeSet, VecDeque},
-    sync::{Arc, Mutex},
+    sync::Arc,
 };
 
+use parking_lot::Mutex;
 use piecework_api::{
     history::Attempt,
     statistics::{JobStatistics, StatisticsBuilder},
@@ -14,7 +15,7 @@ use crate::{
     Result,
     attempts::hash_id,
     connection::{Connection, Json},
-    database::{Database, lock},
+    database::Database,
     records,
 };
 
@@ -38,11 +39,11 @@ struct Progress {
 impl StatisticsCache {
     pub(crate) fn get(&self, database: &Database, job_uid: &str) -> Result<JobStatistics> {
         let progress = self.find_or_insert(job_uid);
-        database.read(|db| lock(&progress).update(db, job_uid))
+        database.read(|db| progress.lock().update(db, job_uid))
     }
 
     fn find_or_insert(&self, job_uid: &str) -> Arc<Mutex<Progress>> {
-        let mut jobs = lock(&self.0);
+        let mut jobs = self.0.lock();
         let position = jobs.iter().position(|(uid, _)| uid == job_uid);
         let (_, progress) = position.and_then(|position| jobs.remove(position)).unwrap_or_default();
         jobs.push_front((job_uid.to_owned(), Arc::clone(&progress)));

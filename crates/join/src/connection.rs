@@ -1,11 +1,7 @@
 //! HTTPS clients for the API server, with keepalives and timeouts that detect network failures.
 //! Tokens are only sent after the server's certificate is verified.
 
-use std::{
-    io,
-    net::SocketAddr,
-    sync::{Arc, Mutex, PoisonError},
-};
+use std::{io, net::SocketAddr, sync::Arc};
 
 use http::{HeaderValue, Request, Response, Uri, header::AUTHORIZATION};
 use http_body_util::{BodyExt, Either, Full};
@@ -15,6 +11,7 @@ use hyper_util::{
     rt::{TokioExecutor, TokioTimer},
 };
 use kube::{Client, client::Body};
+use parking_lot::Mutex;
 use piecework_api::bootstrap_token::Token;
 use piecework_client::throttle::is_watch;
 use piecework_telemetry::format_error_chain;
@@ -164,8 +161,7 @@ pub(crate) fn build_client(
             if let Some(authorization) = authorization {
                 request.headers_mut().insert(AUTHORIZATION, authorization);
             }
-            let http: HttpClient<_, Body> =
-                pool.lock().unwrap_or_else(PoisonError::into_inner).clone();
+            let http: HttpClient<_, Body> = pool.lock().clone();
             let is_streaming = is_watch(&request);
             let response = async {
                 let (head, mut body) = with_timeout(http.request(request)).await??.into_parts();
@@ -182,7 +178,7 @@ pub(crate) fn build_client(
                 // Drop the pool. A load balancer may keep connections to a dead server open, and
                 // each would time out in turn.
                 if error.is::<io::Error>() {
-                    *pool.lock().unwrap_or_else(PoisonError::into_inner) = new_pool();
+                    *pool.lock() = new_pool();
                 }
             })
         }

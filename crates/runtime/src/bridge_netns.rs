@@ -8,10 +8,11 @@ use std::{
     io,
     net::{IpAddr, SocketAddr},
     os::fd::AsFd,
-    sync::{OnceLock, PoisonError, RwLock},
+    sync::OnceLock,
 };
 
 use nix::sched::{CloneFlags, setns};
+use parking_lot::RwLock;
 use tokio::net::{TcpListener, TcpSocket, TcpStream, UdpSocket};
 
 use crate::{forwarding::AddressRange, listener, namespace_scope};
@@ -38,7 +39,7 @@ pub(crate) fn is_separate() -> bool {
 /// Sets the range of Pod addresses.
 pub(crate) fn set_pod_range(pod_range: AddressRange) {
     if let Some(bridge) = BRIDGE.get() {
-        *bridge.pod_range.write().unwrap_or_else(PoisonError::into_inner) = Some(pod_range);
+        *bridge.pod_range.write() = Some(pod_range);
     }
 }
 
@@ -90,9 +91,7 @@ pub async fn bind_udp(address: SocketAddr) -> io::Result<UdpSocket> {
 ///
 /// Fails if name resolution, entering the namespace or connecting fails.
 pub async fn connect(authority: &str) -> io::Result<TcpStream> {
-    let pod_range = BRIDGE
-        .get()
-        .and_then(|bridge| *bridge.pod_range.read().unwrap_or_else(PoisonError::into_inner));
+    let pod_range = BRIDGE.get().and_then(|bridge| *bridge.pod_range.read());
     let (Some(pod_range), Ok(address)) = (pod_range, authority.parse::<SocketAddr>()) else {
         return TcpStream::connect(authority).await;
     };

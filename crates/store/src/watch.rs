@@ -5,9 +5,10 @@
 
 use std::{
     future::poll_fn,
-    sync::{Arc, Mutex, MutexGuard, PoisonError, Weak},
+    sync::{Arc, Weak},
 };
 
+use parking_lot::Mutex;
 use tokio::sync::mpsc::{self, error::TryRecvError};
 
 use crate::{
@@ -82,15 +83,11 @@ impl BacklogHandle {
     /// up to date.
     pub(crate) fn discard(&self, send_error: impl FnOnce(Option<Revision>)) {
         let Some(live) = self.0.upgrade() else { return };
-        let mut live = lock(&live);
+        let mut live = live.lock();
         let before = live.try_recv().ok().and_then(|first| Some(first.ok()?.first()?.revision - 1));
         while live.try_recv().is_ok() {}
         send_error(before);
     }
-}
-
-fn lock(live: &Mutex<mpsc::Receiver<WatchBatch>>) -> MutexGuard<'_, mpsc::Receiver<WatchBatch>> {
-    live.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl From<mpsc::Receiver<WatchBatch>> for Watch {
@@ -121,7 +118,7 @@ impl Watch {
             }
         }
         let live = self.live.as_ref()?;
-        poll_fn(|context| lock(live).poll_recv(context)).await
+        poll_fn(|context| live.lock().poll_recv(context)).await
     }
 
     /// Returns whether the history replay has finished.

@@ -5,9 +5,11 @@
 
 use std::{
     io::{self, Write},
-    sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
     time::Duration,
 };
+
+use parking_lot::{Condvar, Mutex};
 
 /// The buffer size above which lines are dropped.
 const LOG_QUEUE_BYTES: usize = 4 << 20;
@@ -29,13 +31,9 @@ struct LogQueueState {
 pub struct LogQueue(Arc<(Mutex<LogQueueState>, Condvar)>);
 
 impl LogQueue {
-    fn lock_state(&self) -> MutexGuard<'_, LogQueueState> {
-        self.0.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Sets the function that turns the notice about dropped lines into a complete line.
     pub fn set_notice_format(&self, format: fn(&str) -> String) {
-        self.lock_state().format_notice = Some(format);
+        self.0.0.lock().format_notice = Some(format);
     }
 
     /// Starts the thread that writes queued lines to `out`.
@@ -48,19 +46,15 @@ impl LogQueue {
             }
         };
         let started = std::thread::Builder::new().name("log".into()).spawn(write_loop).is_ok();
-        self.lock_state().started = started;
+        self.0.0.lock().started = started;
     }
 
     /// Waits for lines and takes all of them.
     fn next_batch(&self) -> Vec<u8> {
-        let mut state = self.lock_state();
+        let mut state = self.0.0.lock();
         state.writing = false;
         self.0.1.notify_all();
-        let mut state = self
-            .0
-            .1
-            .wait_while(state, |state| state.buffer.is_empty())
-            .unwrap_or_else(PoisonError::into_inner);
+        self.0.1.wait_while(&mut state, |state| state.buffer.is_empty());
         state.writing = true;
         let mut lines = std::mem::take(&mut state.buffer);
         if let dropped @ 1.. = std::mem::take(&mut state.dropped) {
@@ -74,15 +68,14 @@ impl LogQueue {
 
     /// Waits until all lines are written or a timeout expires.
     pub fn finish(&self) {
-        drop(self.0.1.wait_timeout_while(self.lock_state(), LOG_FLUSH_TIMEOUT, |state| {
-            state.writing || !state.buffer.is_empty()
-        }));
+        let is_busy = |state: &mut LogQueueState| state.writing || !state.buffer.is_empty();
+        self.0.1.wait_while_for(&mut self.0.0.lock(), is_busy, LOG_FLUSH_TIMEOUT);
     }
 }
 
 impl Write for LogQueue {
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
-        let mut state = self.lock_state();
+        let mut state = self.0.0.lock();
         if !state.started {
             drop(state);
             return io::stderr().write_all(line).map(|()| line.len());

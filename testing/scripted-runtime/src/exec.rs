@@ -1,7 +1,8 @@
 //! Fake commands for `exec` in a scripted container, connected to in-memory streams.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use piecework_runtime::{Error, ExecSpec, Input, Output, Process, Terminal};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt, DuplexStream, duplex},
@@ -95,14 +96,14 @@ struct RecordingTerminal(Arc<Mutex<Vec<(u16, u16)>>>);
 
 impl RecordingTerminal {
     fn format_sizes(&self) -> String {
-        let sizes = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let sizes = self.0.lock();
         sizes.iter().map(|(columns, rows)| format!("{columns}x{rows}\n")).collect()
     }
 }
 
 impl Terminal for RecordingTerminal {
     fn resize(&self, columns: u16, rows: u16) -> Result<(), Error> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).push((columns, rows));
+        self.0.lock().push((columns, rows));
         Ok(())
     }
 }

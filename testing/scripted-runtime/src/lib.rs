@@ -19,12 +19,10 @@
 mod behaviour;
 mod exec;
 
-use std::{
-    collections::BTreeMap,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-};
+use std::{collections::BTreeMap, sync::Arc};
 
 use jiff::{SignedDuration, Timestamp};
+use parking_lot::Mutex;
 use piecework_runtime::{
     ContainerSpec, ContainerState, ContainerStatus, Duplex, Error, ExecSpec, Exit, Process,
     Runtime, SandboxSpec, SandboxStatus,
@@ -86,12 +84,8 @@ impl ScriptedRuntime {
     /// Disables the [`Self::starts`] history, which grows with every container and would distort
     /// memory measurements.
     pub fn without_start_history(self) -> Self {
-        self.host().skip_start_history = true;
+        self.host.lock().skip_start_history = true;
         self
-    }
-
-    fn host(&self) -> MutexGuard<'_, HostState> {
-        self.host.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn now(&self) -> Timestamp {
@@ -103,31 +97,31 @@ impl ScriptedRuntime {
     /// Sets the behaviour of future containers of `image`. A key of the form `name:NAME` matches
     /// the container name instead, and takes precedence.
     pub fn script(&self, image: &str, behaviour: Behaviour) {
-        self.host().behaviours.insert(image.to_owned(), behaviour);
+        self.host.lock().behaviours.insert(image.to_owned(), behaviour);
     }
 
     /// Sets the behaviour of containers that match no script.
     pub fn script_default(&self, behaviour: Behaviour) {
-        self.host().fallback = behaviour;
+        self.host.lock().fallback = behaviour;
     }
 
     /// Makes the next `times` starts of `image` fail with [`Error::Failed`] before any state is
     /// recorded.
     pub fn fail_next_starts(&self, image: &str, times: u32) {
-        self.host().pending_start_failures.insert(image.to_owned(), times);
+        self.host.lock().pending_start_failures.insert(image.to_owned(), times);
     }
 
     /// Makes a container exit now. Returns `false` if it is not running.
     pub fn finish(&self, id: &str, outcome: ScriptedExit) -> bool {
         let now = self.now();
-        let host = self.host();
+        let host = self.host.lock();
         host.container(id).is_some_and(|container| container.terminate(&outcome, now))
     }
 
     /// Marks every running container as lost, as after a host reset.
     pub fn lose_all(&self) {
         let now = self.now();
-        let host = self.host();
+        let host = self.host.lock();
         for container in host.sandboxes.values().flat_map(|sandbox| sandbox.containers.values()) {
             container.terminate(&ScriptedExit::Lost, now);
         }
@@ -135,7 +129,7 @@ impl ScriptedRuntime {
 
     /// Returns the IDs of the running containers, ordered by sandbox and ID.
     pub fn running(&self) -> Vec<String> {
-        let host = self.host();
+        let host = self.host.lock();
         let containers = host.sandboxes.values().flat_map(|sandbox| &sandbox.containers);
         containers
             .filter(|(_, container)| container.is_running())
@@ -145,17 +139,17 @@ impl ScriptedRuntime {
 
     /// Returns the IDs of all containers ever started, in start order.
     pub fn starts(&self) -> Vec<String> {
-        self.host().starts.clone()
+        self.host.lock().starts.clone()
     }
 
     /// Returns all signals sent to running containers.
     pub fn signals(&self) -> Vec<(String, i32)> {
-        self.host().signals.clone()
+        self.host.lock().signals.clone()
     }
 
     /// Waits until the container has received a signal.
     pub async fn wait_for_signal(&self, id: &str) {
-        let mut signals = match self.host().container(id) {
+        let mut signals = match self.host.lock().container(id) {
             Some(container) => container.signals.subscribe(),
             None => return,
         };
@@ -165,7 +159,7 @@ impl ScriptedRuntime {
 
     /// Returns the spec that a container was started with.
     pub fn spec(&self, id: &str) -> Option<ContainerSpec> {
-        self.host().container(id).map(|container| container.spec.clone())
+        self.host.lock().container(id).map(|container| container.spec.clone())
     }
 
     /// Makes a container exit after a delay.
@@ -238,7 +232,7 @@ impl Runtime for ScriptedRuntime {
 
     async fn create_sandbox(&self, spec: &SandboxSpec) -> Result<SandboxStatus, Error> {
         let now = self.now();
-        let mut host = self.host();
+        let mut host = self.host.lock();
         if let Some(sandbox) = host.sandboxes.get(&spec.id) {
             return Ok(sandbox.status());
         }
@@ -259,7 +253,7 @@ impl Runtime for ScriptedRuntime {
 
     async fn remove_sandbox(&self, id: &str) -> Result<(), Error> {
         let now = self.now();
-        let removed = self.host().sandboxes.remove(id);
+        let removed = self.host.lock().sandboxes.remove(id);
         for container in removed.iter().flat_map(|sandbox| sandbox.containers.values()) {
             container.terminate(&ScriptedExit::Signal(libc::SIGKILL), now);
         }
@@ -268,7 +262,7 @@ impl Runtime for ScriptedRuntime {
 
     async fn start_container(&self, spec: &ContainerSpec) -> Result<ContainerStatus, Error> {
         let now = self.now();
-        let mut guard = self.host();
+        let mut guard = self.host.lock();
         let host = &mut *guard;
         let behaviour = host.find_behaviour(spec);
         let sandbox = host
@@ -313,7 +307,7 @@ impl Runtime for ScriptedRuntime {
     }
 
     async fn wait_container(&self, id: &str) -> Result<Exit, Error> {
-        let mut state = match self.host().container(id) {
+        let mut state = match self.host.lock().container(id) {
             Some(container) => container.state.subscribe(),
             None => return Err(Error::NotFound(id.to_owned())),
         };
@@ -333,7 +327,7 @@ impl Runtime for ScriptedRuntime {
 
     async fn signal_container(&self, id: &str, signal: i32) -> Result<(), Error> {
         let (reaction, delay) = {
-            let mut host = self.host();
+            let mut host = self.host.lock();
             let container = host.container(id).ok_or_else(|| Error::NotFound(id.to_owned()))?;
             if !container.is_running() {
                 return Ok(());
@@ -355,14 +349,14 @@ impl Runtime for ScriptedRuntime {
     }
 
     async fn exec(&self, id: &str, spec: &ExecSpec) -> Result<Process, Error> {
-        match self.host().container(id) {
+        match self.host.lock().container(id) {
             Some(container) if container.is_running() => exec::run(spec),
             _ => Err(Error::NotFound(id.to_owned())),
         }
     }
 
     async fn dial(&self, sandbox: &str, port: u16) -> Result<Box<dyn Duplex>, Error> {
-        match (self.host().sandboxes.contains_key(sandbox), port) {
+        match (self.host.lock().sandboxes.contains_key(sandbox), port) {
             (false, _) => Err(Error::NotFound(sandbox.to_owned())),
             (true, ECHO_PORT) => Ok(Box::new(exec::spawn_echo_peer())),
             (true, _) => {
@@ -372,7 +366,7 @@ impl Runtime for ScriptedRuntime {
     }
 
     async fn list(&self) -> Result<Vec<SandboxStatus>, Error> {
-        Ok(self.host().sandboxes.values().map(Sandbox::status).collect())
+        Ok(self.host.lock().sandboxes.values().map(Sandbox::status).collect())
     }
 }
 

@@ -6,12 +6,13 @@
 use std::{
     collections::BTreeMap,
     sync::{
-        Arc, Mutex, OnceLock, PoisonError,
+        Arc, OnceLock,
         atomic::{AtomicU64, Ordering},
     },
     time::Duration,
 };
 
+use parking_lot::Mutex;
 use piecework_runtime::{
     ContainerSpec, ContainerStatus, Duplex, Error, ExecSpec, Exit, Process, Runtime, SandboxSpec,
     SandboxStatus,
@@ -97,7 +98,7 @@ impl SimulatedHost {
 
     /// Returns all containers ever started, in start order.
     pub fn starts(&self) -> Vec<ContainerStart> {
-        self.starts.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.starts.lock().clone()
     }
 
     /// Returns the specs of the running containers.
@@ -112,11 +113,11 @@ impl SimulatedHost {
 
     /// Returns the items of batches that have succeeded on this host.
     pub fn item_successes(&self) -> ItemSuccesses {
-        self.item_successes.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.item_successes.lock().clone()
     }
 
     fn find_script(&self, container: &str) -> Option<ContainerScript> {
-        let scripts = self.scripts.lock().unwrap_or_else(PoisonError::into_inner);
+        let scripts = self.scripts.lock();
         scripts.get(container).map(|(script, _)| script.clone())
     }
 
@@ -129,15 +130,12 @@ impl SimulatedHost {
             self.device_conflict.get_or_init(|| conflict);
         }
         let start = ContainerStart { container: spec.name.clone(), device_count };
-        self.starts.lock().unwrap_or_else(PoisonError::into_inner).push(start);
+        self.starts.lock().push(start);
     }
 
     /// Sets the script for containers with this name.
     pub fn set_script(&self, container: &str, script: ContainerScript) {
-        self.scripts
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .insert(container.to_owned(), (script, 0));
+        self.scripts.lock().insert(container.to_owned(), (script, 0));
     }
 
     /// Returns the behaviour of the next container with this name, and a generator for its start
@@ -149,7 +147,7 @@ impl SimulatedHost {
             let starts = self.service_starts.fetch_add(1, Ordering::Relaxed);
             return (behaviour, Random::new(self.seed, container, starts));
         }
-        let mut scripts = self.scripts.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut scripts = self.scripts.lock();
         let Some((script, starts)) = scripts.get_mut(container) else {
             return (Behaviour::default(), Random::new(self.seed, container, 0));
         };

@@ -1,7 +1,9 @@
 //! An ordered log of a simulation, used in failure reports and to compare two runs of one seed.
 //! Every line must be deterministic.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
+
+use parking_lot::Mutex;
 
 use crate::clock::SimulatedClock;
 
@@ -10,14 +12,10 @@ use crate::clock::SimulatedClock;
 pub struct Journal(Arc<Mutex<Vec<String>>>);
 
 impl Journal {
-    fn lines(&self) -> MutexGuard<'_, Vec<String>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Appends a line, prefixed with the simulated time in seconds.
     pub fn record(&self, clock: &SimulatedClock, line: impl FnOnce() -> String) {
         let elapsed = clock.elapsed();
-        self.lines().push(format!(
+        self.0.lock().push(format!(
             "{:>5}.{:03} {}",
             elapsed.as_secs(),
             elapsed.subsec_millis(),
@@ -27,11 +25,11 @@ impl Journal {
 
     /// Appends a line without a timestamp.
     pub fn record_untimed(&self, line: String) {
-        self.lines().push(line);
+        self.0.lock().push(line);
     }
 
     /// Removes and returns all lines.
     pub fn take(&self) -> Vec<String> {
-        std::mem::take(&mut *self.lines())
+        std::mem::take(&mut *self.0.lock())
     }
 }

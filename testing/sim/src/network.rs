@@ -6,7 +6,7 @@ use std::{
     collections::{BTreeMap, VecDeque},
     future::Future as _,
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc,
         atomic::{AtomicBool, Ordering},
     },
     task::Poll,
@@ -18,6 +18,7 @@ use bytes::Bytes;
 use futures::{StreamExt, stream};
 use http::{HeaderValue, Method, Request, Response, StatusCode, request::Parts};
 use http_body_util::BodyExt;
+use parking_lot::{Mutex, MutexGuard};
 use piecework_apiserver::{ApiServer, Identity};
 use serde_json::json;
 use tokio::{
@@ -97,7 +98,7 @@ impl Network {
 
     /// Counts a request and returns its minimum latency.
     fn record_request(&self) -> Duration {
-        let mut rate_window = self.rate_window.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut rate_window = self.rate_window.lock();
         let now = Instant::now();
         *rate_window = if now.duration_since(rate_window.0) < Duration::from_secs(1) {
             (rate_window.0, rate_window.1 + 1)
@@ -108,13 +109,7 @@ impl Network {
     }
 
     fn partition_signal(&self, client: &'static str) -> Arc<SetOnce<()>> {
-        Arc::clone(
-            self.partitions
-                .lock()
-                .unwrap_or_else(PoisonError::into_inner)
-                .entry(client)
-                .or_default(),
-        )
+        Arc::clone(self.partitions.lock().entry(client).or_default())
     }
 
     /// Disconnects a client until [`Self::reconnect`].
@@ -125,7 +120,7 @@ impl Network {
 
     /// Ends the client's partition, if it has one.
     pub fn reconnect(&self, client: &'static str) {
-        let mut partitions = self.partitions.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut partitions = self.partitions.lock();
         if partitions.get(client).is_some_and(|partition_signal| partition_signal.initialized()) {
             partitions.remove(client);
         }
@@ -145,12 +140,12 @@ impl Network {
     }
 
     fn current_server(&self) -> MutexGuard<'_, Option<RunningServer>> {
-        self.current_server.lock().unwrap_or_else(PoisonError::into_inner)
+        self.current_server.lock()
     }
 
     /// Locks and returns the fault state.
     pub fn faults(&self) -> MutexGuard<'_, Faults> {
-        self.faults.lock().unwrap_or_else(PoisonError::into_inner)
+        self.faults.lock()
     }
 
     /// Creates a client for one component instance. Without `has_faults`, only server crashes

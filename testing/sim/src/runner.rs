@@ -4,10 +4,11 @@ use std::{
     collections::BTreeSet,
     fs::File,
     io::{self, Write},
-    sync::{Arc, Mutex, PoisonError},
+    sync::Arc,
     time::Duration,
 };
 
+use parking_lot::Mutex;
 use piecework_runner::{
     journal::{ItemExit, JOURNAL_FILE, Record},
     plan::{PLAN_FILE, Plan},
@@ -73,7 +74,7 @@ impl SimulatedRunner {
             }
             let has_failed = random.chance(script.failures_per_thousand);
             if !has_failed {
-                let mut successes = successes.lock().unwrap_or_else(PoisonError::into_inner);
+                let mut successes = successes.lock();
                 successes.insert((self.pod_uid.clone(), item.index.into()));
             } else if random.chance(OUT_OF_MEMORY_RATE) {
                 exit = ScriptedExit::OutOfMemory;

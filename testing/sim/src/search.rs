@@ -3,10 +3,12 @@
 use std::{
     collections::BTreeSet,
     sync::{
-        Arc, Mutex, PoisonError,
+        Arc,
         atomic::{AtomicUsize, Ordering},
     },
 };
+
+use parking_lot::Mutex;
 
 use crate::{SimulationReport, faults::InjectedFault, fixture::Fixture, simulate};
 
@@ -35,7 +37,7 @@ pub fn simulate_all(
             scope.spawn(|| {
                 while let Some(seed) = seeds.get(next.fetch_add(1, Ordering::Relaxed)) {
                     let report = simulate(fixture, *seed, None);
-                    let mut on_report = on_report.lock().unwrap_or_else(PoisonError::into_inner);
+                    let mut on_report = on_report.lock();
                     (*on_report)(report);
                 }
             });

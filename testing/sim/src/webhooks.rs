@@ -1,8 +1,9 @@
 //! A simulated webhook destination. For the path `/N`, the first N requests of each message fail.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use futures::future::BoxFuture;
+use parking_lot::Mutex;
 use piecework_controllers::webhook::{WebhookOptions, WebhookRequest, WebhookSender};
 
 /// The only destination that the simulated operator allows.
@@ -25,13 +26,13 @@ impl WebhookReceiver {
 
     /// Returns the requests so far, each with `true` if it was accepted.
     pub fn requests(&self) -> Vec<(WebhookRequest, bool)> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.0.lock().clone()
     }
 }
 
 impl WebhookSender for WebhookReceiver {
     fn send(&self, request: WebhookRequest) -> BoxFuture<'_, Result<u16, String>> {
-        let mut requests = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut requests = self.0.lock();
         let earlier = requests.iter().filter(|(other, _)| other.id == request.id).count();
         let accepts = earlier >= request.url.path().trim_matches('/').parse().unwrap_or(0);
         requests.push((request, accepts));

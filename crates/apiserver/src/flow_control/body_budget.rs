@@ -3,10 +3,9 @@
 //! No sender may hold more than remains free, however slowly it sends. The first sender can use
 //! half of the budget, the next a quarter and so on, which always leaves some for a new one.
 
-use std::{
-    collections::BTreeMap,
-    sync::{Mutex, MutexGuard, PoisonError},
-};
+use std::collections::BTreeMap;
+
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::identity::Identity;
 
@@ -37,7 +36,7 @@ impl BodyBudget {
     }
 
     fn lock(&self) -> MutexGuard<'_, BodyUsage> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

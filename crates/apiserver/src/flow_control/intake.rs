@@ -133,10 +133,10 @@ mod tests {
 
     #[tokio::test]
     async fn admits_large_in_process_creates_fairly_by_namespace() {
-        let (intake, order) = (InProcessIntake::new(), std::sync::Mutex::new(Vec::new()));
+        let (intake, order) = (InProcessIntake::new(), parking_lot::Mutex::new(Vec::new()));
         let create = async |(namespace, bytes)| {
             intake.admit_create(Some(namespace), bytes).await;
-            order.lock().unwrap().push(namespace);
+            order.lock().push(namespace);
         };
         let flood = [("flood", PACED_CREATE_BYTES); 4];
         futures::future::join_all(
@@ -146,6 +146,6 @@ mod tests {
                 .map(create),
         )
         .await;
-        assert_eq!(*order.lock().unwrap(), ["small", "flood", "flood", "other", "flood", "flood"]);
+        assert_eq!(*order.lock(), ["small", "flood", "flood", "other", "flood", "flood"]);
     }
 }

@@ -4,14 +4,12 @@
 //! Only clients that already have many open get 429. The stream limit leaves file descriptors for
 //! containers and the store.
 
-use std::{
-    collections::BTreeMap,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-};
+use std::{collections::BTreeMap, sync::Arc};
 
 use axum::body::Body;
 use http::Response;
 use http_body_util::BodyExt;
+use parking_lot::{Mutex, MutexGuard};
 use piecework_api::status::Status;
 
 use super::Throttle;
@@ -124,7 +122,7 @@ impl LongRunningLimiter {
     }
 
     fn lock(&self) -> MutexGuard<'_, OpenCounts> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

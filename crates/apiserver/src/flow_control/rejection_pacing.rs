@@ -5,12 +5,10 @@
 //! are therefore spaced out, up to the seat timeout. Other responses, and clients that honor
 //! `Retry-After`, are not delayed.
 
-use std::{
-    sync::{Mutex, PoisonError},
-    time::Duration,
-};
+use std::time::Duration;
 
 use http::Response;
+use parking_lot::Mutex;
 use piecework_api::status::Status;
 use tokio::time::Instant;
 
@@ -49,7 +47,7 @@ impl RejectionPacer {
     ) -> Option<Instant> {
         response.extensions().get::<Overloaded>()?;
         let now = Instant::now();
-        let mut next = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut next = self.0.lock();
         let send_at = next.map_or(now, |next| next.min(received_at + SEAT_TIMEOUT).max(now));
         *next = (*next).max(Some(send_at + REJECTION_INTERVAL));
         Some(send_at)

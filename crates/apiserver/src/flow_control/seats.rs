@@ -325,9 +325,10 @@ impl Throttle<'_> {
 #[cfg(test)]
 #[allow(clippy::unwrap_used)]
 mod tests {
-    use std::sync::{Arc, Mutex, OnceLock};
+    use std::sync::{Arc, OnceLock};
 
     use futures::future::join_all;
+    use parking_lot::Mutex;
     use piecework_json::json;
 
     use super::*;
@@ -374,7 +375,7 @@ mod tests {
                     )
                     .await
                     .unwrap();
-                order.lock().unwrap().push(port);
+                order.lock().push(port);
             }
         };
         let script = [1, 1, 2, 3].map(|port| ("ann", "script", port));
@@ -383,7 +384,7 @@ mod tests {
         assert!((&mut pending).now_or_never().is_none());
         taken.pop();
         pending.await;
-        assert_eq!(*order.lock().unwrap(), [1, 5, 4, 6, 2, 3, 1]);
+        assert_eq!(*order.lock(), [1, 5, 4, 6, 2, 3, 1]);
         drop(taken);
         assert_eq!(take_all(&fairness.writes).len(), SEATS);
     }

@@ -1,11 +1,9 @@
 //! Retries failed recordings of objects that may no longer be in the store (spec/history.md 5).
 
-use std::{
-    collections::VecDeque,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-};
+use std::{collections::VecDeque, sync::Arc};
 
 use jiff::Timestamp;
+use parking_lot::{Mutex, MutexGuard};
 use piecework_api::{history::AttemptEntry, meta};
 use piecework_history::{AttemptSource, Origin};
 use piecework_json::Value;
@@ -149,7 +147,7 @@ impl Backlog {
     }
 
     fn lock(&self) -> MutexGuard<'_, Queue> {
-        self.queue.lock().unwrap_or_else(PoisonError::into_inner)
+        self.queue.lock()
     }
 }
 

@@ -2,13 +2,14 @@
 
 use std::{
     sync::{
-        Arc, Mutex, PoisonError,
+        Arc,
         atomic::{AtomicBool, AtomicUsize, Ordering},
     },
     time::Duration,
 };
 
 use jiff::Timestamp;
+use parking_lot::Mutex;
 use piecework_api::status::Status;
 use piecework_history::{Archive, Error};
 use piecework_telemetry::metrics;
@@ -187,7 +188,7 @@ impl ArchiveExecutor {
 
     fn count_failure(&self, pool: Pool, message: &str) {
         let failures = self.failures.inc() + 1;
-        let mut log = self.failure_log.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut log = self.failure_log.lock();
         if pool == Pool::Write {
             log.last_failed_write = Some(((self.clock)(), message.to_owned()));
         }
@@ -199,7 +200,7 @@ impl ArchiveExecutor {
 
     /// Returns a warning for readers if a write has failed at or after `since`.
     pub(crate) fn describe_failure(&self, since: Timestamp) -> Option<String> {
-        let log = self.failure_log.lock().unwrap_or_else(PoisonError::into_inner);
+        let log = self.failure_log.lock();
         let (time, message) = log.last_failed_write.as_ref().filter(|(time, _)| *time >= since)?;
         Some(format!("history may be incomplete, because a write failed at {time:.0}: {message}"))
     }

@@ -3,12 +3,10 @@
 //! Each handshake checks the clock. Renewal happens in memory, so handshakes never wait for the
 //! disk, and open connections are unaffected.
 
-use std::{
-    fmt,
-    sync::{Arc, Mutex, PoisonError},
-};
+use std::{fmt, sync::Arc};
 
 use jiff::Timestamp;
+use parking_lot::Mutex;
 use rustls::{
     SignatureScheme,
     client::ResolvesClientCert,
@@ -61,7 +59,7 @@ impl RenewingCertificate {
 
     /// Returns the certificate for a handshake at `now`, renewing it if necessary.
     pub(super) fn get_or_renew(&self, now: Timestamp) -> Arc<CertifiedKey> {
-        let mut current = self.current.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut current = self.current.lock();
         if current.needs_renewal(now) {
             match (self.sign)(now).and_then(|pems| IssuedCertificate::parse(&pems)) {
                 Ok(next) => *current = next,

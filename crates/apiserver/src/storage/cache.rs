@@ -4,12 +4,13 @@
 
 use std::{
     collections::{HashMap, VecDeque},
-    sync::{Arc, Mutex, OnceLock, PoisonError},
+    sync::{Arc, OnceLock},
     time::Duration,
 };
 
 use bytes::Bytes;
 use jiff::Timestamp;
+use parking_lot::Mutex;
 use piecework_api::{events, kinds::Kind, meta, protobuf};
 use piecework_json::Value;
 use piecework_store::{Change, Entry, Revision};
@@ -251,8 +252,8 @@ impl DecodeCache {
         drop(evicted);
     }
 
-    fn lock(&self) -> std::sync::MutexGuard<'_, CacheState> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    fn lock(&self) -> parking_lot::MutexGuard<'_, CacheState> {
+        self.0.lock()
     }
 }
 

@@ -4,12 +4,10 @@
 //! All clients of a server see the same time for a removal. Times are not shared between servers,
 //! do not survive a restart, and are wrong if the store is rolled back while the server runs.
 
-use std::{
-    collections::VecDeque,
-    sync::{Mutex, PoisonError},
-};
+use std::collections::VecDeque;
 
 use jiff::Timestamp;
+use parking_lot::Mutex;
 use piecework_store::Revision;
 
 /// Number of distinct seconds with removals remembered for lagging watchers. It covers more than
@@ -24,7 +22,7 @@ impl RemovalTimes {
     /// Returns when this or a later removal was first observed, recording `now` for a new one. Like
     /// object timestamps, it is accurate to one second.
     pub(crate) fn get_or_record(&self, revision: Revision, now: Timestamp) -> Timestamp {
-        let mut seconds = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut seconds = self.0.lock();
         if let Some((_, time)) =
             seconds.get(seconds.partition_point(|(newest, _)| *newest < revision))
         {

@@ -53,7 +53,10 @@ async fn concurrent_creations_do_not_overshoot() {
 async fn create_concurrently(names: &[&str]) -> (Vec<u16>, String, usize) {
     let gate = Arc::new(Mutex::new(()));
     let store_gate = gate.clone();
-    let clock = Arc::new(move || store_gate.lock().map(|_open| std::time::Duration::ZERO).unwrap());
+    let clock = Arc::new(move || {
+        drop(store_gate.lock());
+        std::time::Duration::ZERO
+    });
     let server = server_with(EmbeddedOptions { clock, ..EmbeddedOptions::default() }).await;
     create_quota(&server, json!({"pods": "4"})).await;
     server.post(PODS, &pod("first")).await.expect(201);
@@ -67,7 +70,7 @@ async fn create_concurrently(names: &[&str]) -> (Vec<u16>, String, usize) {
     );
     let mut requests = tokio::task::unconstrained(requests);
     {
-        let _closed = gate.lock().unwrap();
+        let _closed = gate.lock();
         assert!(futures::FutureExt::now_or_never(&mut requests).is_none());
     }
     (requests.await, quota_usage(&server, "pods").await, count_syncs() - before)

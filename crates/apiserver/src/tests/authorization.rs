@@ -155,7 +155,7 @@ async fn token_secret_holds_long_lived_token() {
     )
     .unwrap();
     let token = String::from_utf8(token).unwrap();
-    *server.now.lock().unwrap() = "2036-01-01T00:00:00Z".parse().unwrap();
+    *server.now.lock() = "2036-01-01T00:00:00Z".parse().unwrap();
     let whoami = || {
         send_with_token(
             &server,
@@ -243,7 +243,7 @@ async fn automounted_token_is_valid_for_a_year() {
         "reports the requested expiry"
     );
     let exact = server.post(TOKENS, &token_request(3608)).await.expect(201);
-    *server.now.lock().unwrap() = "2026-12-31T00:00:00Z".parse().unwrap();
+    *server.now.lock() = "2026-12-31T00:00:00Z".parse().unwrap();
     for (reply, code) in [(&automounted, 201), (&exact, 401)] {
         let token = reply["status"]["token"].as_str().unwrap();
         send_with_token(
@@ -256,7 +256,7 @@ async fn automounted_token_is_valid_for_a_year() {
         .await
         .expect(code);
     }
-    *server.now.lock().unwrap() = "2027-01-02T00:00:00Z".parse().unwrap();
+    *server.now.lock() = "2027-01-02T00:00:00Z".parse().unwrap();
     let token = automounted["status"]["token"].as_str().unwrap();
     send_with_token(
         &server,
@@ -314,7 +314,7 @@ async fn deleting_bound_object_invalidates_token() {
     );
 
     // Go past the one minute of tolerated clock skew.
-    *server.now.lock().unwrap() = "2026-01-01T00:11:01Z".parse().unwrap();
+    *server.now.lock() = "2026-01-01T00:11:01Z".parse().unwrap();
     assert_eq!((fetch_code(short).await, fetch_code(long.clone()).await), (401, 200), "expired");
     server.delete(&format!("{PODS}/p"), Some(json!({"gracePeriodSeconds": 0}))).await.expect(200);
     server.delete(&format!("{SECRETS}/s"), None).await.expect(200);

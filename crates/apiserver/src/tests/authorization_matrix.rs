@@ -46,7 +46,7 @@ async fn status_codes_by_caller() {
     server.post("/api/v1/namespaces", &json!({"metadata": {"name": "other"}})).await.expect(201);
     let expired = issue_bearer_header(server, "default", 600).await;
     {
-        let mut now = server.now.lock().unwrap();
+        let mut now = server.now.lock();
         *now = now.checked_add(20.minutes()).unwrap();
     }
     let robot = issue_bearer_header(server, "default", 3600).await;

@@ -168,7 +168,7 @@ async fn bootstrap_token_requests_certificate_and_approver_approves() {
         ])
     );
 
-    *server.now.lock().unwrap() = "2026-01-01T01:00:00Z".parse().unwrap();
+    *server.now.lock() = "2026-01-01T01:00:00Z".parse().unwrap();
     assert_eq!(
         send_with_token(&server, "GET", &format!("{REQUESTS}/node-1"), TOKEN, String::new())
             .await

@@ -188,8 +188,8 @@ async fn old_events_expire() {
     let events = "/api/v1/namespaces/default/events";
     server.post(events, &event("old", "2026-01-01T00:00:00Z")).await.expect(201);
     server.post(events, &event("young", "2026-01-01T00:59:00Z")).await.expect(201);
-    *server.now.lock().unwrap() = "2026-01-01T01:00:01Z".parse().unwrap();
-    let now = *server.now.lock().unwrap();
+    *server.now.lock() = "2026-01-01T01:00:01Z".parse().unwrap();
+    let now = *server.now.lock();
     assert_eq!(server.api.expire_events(now).await, 1);
     server.get(&format!("{events}/old")).await.expect(404);
     server.get(&format!("{events}/young")).await.expect(200);

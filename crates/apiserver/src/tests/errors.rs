@@ -328,12 +328,7 @@ async fn unknown_query_parameters_are_ignored() {
 #[tokio::test]
 async fn panic_becomes_internal_error() {
     let server = server().await;
-    let now = server.now.clone();
-    let poisoned = std::thread::spawn(move || {
-        let _guard = now.lock().unwrap();
-        panic!("the clock is broken on purpose");
-    });
-    assert!(poisoned.join().is_err());
+    *server.now.lock() = super::BROKEN_CLOCK;
     let status = server.post(CONFIGMAPS, &configmap("a", json!({}))).await.expect(500);
     assert_eq!(status["reason"], "InternalError");
     server.get("/api/v1/namespaces/default").await.expect(200);

@@ -30,13 +30,14 @@ mod watch;
 mod watch_load;
 mod workloads;
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use axum::{Router, body::Body};
 use futures::StreamExt;
 use http::{HeaderMap, Request, StatusCode};
 use http_body_util::BodyExt;
 use jiff::Timestamp;
+use parking_lot::Mutex;
 use piecework_json::{Value, json};
 use piecework_store::{EmbeddedOptions, EmbeddedStore, Store};
 use tempfile::TempDir;
@@ -47,6 +48,8 @@ use crate::{ApiServer, Identity, Options, pki::Pki};
 pub(super) const JOBS: &str = "/apis/batch/v1/namespaces/default/jobs";
 pub(super) const PODS: &str = "/api/v1/namespaces/default/pods";
 pub(super) const CONFIGMAPS: &str = "/api/v1/namespaces/default/configmaps";
+/// While [`TestServer::now`] has this value, reading the clock panics.
+const BROKEN_CLOCK: Timestamp = Timestamp::MIN;
 
 pub(super) struct TestServer {
     pub(super) api: ApiServer,
@@ -105,8 +108,12 @@ async fn server_with(store: EmbeddedOptions) -> TestServer {
         kubelet_client: pki.build_client_config("system:apiserver", &["system:masters"]).unwrap(),
         token_key: pki.load_token_key().unwrap(),
     };
-    let api =
-        ApiServer::with_clock(options, Arc::new(move || *reader.lock().unwrap())).await.unwrap();
+    let clock = move || {
+        let now = *reader.lock();
+        assert_ne!(now, BROKEN_CLOCK);
+        now
+    };
+    let api = ApiServer::with_clock(options, Arc::new(clock)).await.unwrap();
     let admin = api.in_process_router(Identity::new("admin", &["system:masters"]));
     TestServer { api, admin, store, pki, now, _dir: dir }
 }

@@ -116,7 +116,7 @@ async fn certificate_expires_on_open_connection() {
     tokio::spawn(async move { api.serve(listener, tls, shutdown).await });
     let admin = client(server.pki.build_client_config("admin", &["system:masters"]).unwrap());
     for (now, code) in [("2026-01-01T00:00:00Z", 200), ("2200-01-01T00:00:00Z", 401)] {
-        *server.now.lock().unwrap() = now.parse().unwrap();
+        *server.now.lock() = now.parse().unwrap();
         let response = admin.request(request("GET", &jobs, &[], Body::empty())).await.unwrap();
         assert_eq!(response.status(), code);
         response.into_body().collect().await.unwrap();

@@ -92,7 +92,7 @@ async fn late_watcher_sees_original_deletion_time() {
             (0..2).for_each(|_| server.api.storage.cache.evict_unused());
         }
         let response = server.delete(&format!("{PODS}/{name}"), None).await.expect(200);
-        *server.now.lock().unwrap() += jiff::SignedDuration::from_secs(5);
+        *server.now.lock() += jiff::SignedDuration::from_secs(5);
         let event = server
             .watch(&format!("{PODS}?watch=true&resourceVersion={created}"))
             .await

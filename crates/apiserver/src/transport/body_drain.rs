@@ -5,7 +5,7 @@
 
 use std::{
     pin::Pin,
-    sync::{Arc, Mutex, PoisonError},
+    sync::Arc,
     task::{Context, Poll},
     time::Duration,
 };
@@ -15,6 +15,7 @@ use bytes::Bytes;
 use futures::FutureExt;
 use http_body::{Frame, SizeHint};
 use http_body_util::BodyExt;
+use parking_lot::Mutex;
 
 /// How long the rest of an unread or oversized body is discarded before the connection is closed.
 pub const DISCARD_TIMEOUT: Duration = Duration::from_secs(10);
@@ -43,17 +44,13 @@ impl SharedBody {
     /// Discards the rest of the body in the background. Does nothing if the client is still waiting
     /// for `100 Continue`.
     pub(crate) fn discard(mut self, expects_continue: bool) {
-        if expects_continue && !self.lock().started {
+        if expects_continue && !self.0.lock().started {
             return;
         }
         let mut rest = Box::pin(async move { while let Some(Ok(_)) = self.frame().await {} });
         if rest.as_mut().now_or_never().is_none() {
             tokio::spawn(tokio::time::timeout(DISCARD_TIMEOUT, rest));
         }
-    }
-
-    fn lock(&self) -> std::sync::MutexGuard<'_, BodyState> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -65,16 +62,16 @@ impl http_body::Body for SharedBody {
         self: Pin<&mut Self>,
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, axum::Error>>> {
-        let mut state = self.lock();
+        let mut state = self.0.lock();
         state.started = true;
         Pin::new(&mut state.body).poll_frame(context)
     }
 
     fn is_end_stream(&self) -> bool {
-        http_body::Body::is_end_stream(&self.lock().body)
+        http_body::Body::is_end_stream(&self.0.lock().body)
     }
 
     fn size_hint(&self) -> SizeHint {
-        http_body::Body::size_hint(&self.lock().body)
+        http_body::Body::size_hint(&self.0.lock().body)
     }
 }

@@ -8,13 +8,11 @@ mod objects;
 mod run;
 mod wait;
 
-use std::{
-    io::Write,
-    sync::{Arc, Mutex},
-};
+use std::{io::Write, sync::Arc};
 
 use axum::{Router, extract::Path, routing::get};
 use clap::Parser;
+use parking_lot::Mutex;
 use piecework_apiserver::{ApiServer, Identity, Options, pki::Pki};
 use piecework_client::{clock::SystemClock, untyped::ApiClient};
 use piecework_jobs::limits::MAX_LOG_LINE_BYTES;
@@ -30,7 +28,7 @@ pub struct Buffer(Arc<Mutex<Vec<u8>>>, Arc<tokio::sync::Notify>);
 impl Buffer {
     /// Returns the captured output and clears the buffer.
     pub fn take(&self) -> String {
-        String::from_utf8(std::mem::take(&mut *self.0.lock().unwrap())).unwrap()
+        String::from_utf8(std::mem::take(&mut *self.0.lock())).unwrap()
     }
 }
 
@@ -43,7 +41,7 @@ impl Buffer {
 
 impl Write for Buffer {
     fn write(&mut self, bytes: &[u8]) -> std::io::Result<usize> {
-        self.0.lock().unwrap().extend_from_slice(bytes);
+        self.0.lock().extend_from_slice(bytes);
         self.1.notify_one();
         Ok(bytes.len())
     }

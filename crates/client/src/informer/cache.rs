@@ -3,13 +3,11 @@
 //! Only the informer writes to it. A relist is applied atomically, and reads return objects in key
 //! order.
 
-use std::{
-    collections::BTreeMap,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-};
+use std::{collections::BTreeMap, sync::Arc};
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kube::Resource;
+use parking_lot::Mutex;
 use piecework_codec::Codec;
 use tokio::sync::SetOnce;
 
@@ -109,10 +107,6 @@ impl<K> std::fmt::Debug for Cache<K> {
 }
 
 impl<K> Cache<K> {
-    fn lock(&self) -> MutexGuard<'_, CacheContents<K>> {
-        self.contents.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub(super) fn new(synced: Arc<SetOnce<()>>) -> Self {
         Cache {
             contents: Arc::new(Mutex::new(CacheContents {
@@ -125,22 +119,22 @@ impl<K> Cache<K> {
 
     /// Returns the object with the given [`object_key`].
     pub fn get(&self, key: &str) -> Option<Arc<K>> {
-        self.lock().objects.get(key)
+        self.contents.lock().objects.get(key)
     }
 
     /// Returns all objects in key order. This decodes every packed object.
     pub fn list(&self) -> Vec<Arc<K>> {
-        self.lock().objects.list()
+        self.contents.lock().objects.list()
     }
 
     /// Like [`Self::list`], but omits the objects that match [`PackingPolicy::is_packable`].
     pub fn list_except_packable(&self) -> Vec<Arc<K>> {
-        self.lock().objects.list_except_packable()
+        self.contents.lock().objects.list_except_packable()
     }
 
     /// Returns the number of cached objects.
     pub fn len(&self) -> usize {
-        self.lock().objects.keys().len()
+        self.contents.lock().objects.keys().len()
     }
 
     /// Returns `true` if the cache has no objects.
@@ -160,14 +154,17 @@ impl<K> Cache<K> {
     /// Performs several index lookups atomically, so an object that moves between them is neither
     /// missed nor duplicated.
     pub fn by_indexes<const N: usize>(&self, lookups: [(&str, &str); N]) -> Vec<Arc<K>> {
-        let CacheContents { objects, indexes } = &mut *self.lock();
+        let CacheContents { objects, indexes } = &mut *self.contents.lock();
         let keys = lookups.iter().flat_map(|(name, value)| get_index(indexes, name).keys(value));
         objects.get_group(&keys.collect::<Vec<_>>())
     }
 
     /// Returns the keys of the results of [`Self::by_index`], without unpacking any object.
     pub fn keys_by_index(&self, name: &str, value: &str) -> Vec<String> {
-        get_index(&self.lock().indexes, name).keys(value).map(|key| key.to_string()).collect()
+        get_index(&self.contents.lock().indexes, name)
+            .keys(value)
+            .map(|key| key.to_string())
+            .collect()
     }
 
     /// Like [`Self::by_index`], but reads one object at a time and lets them be packed again. An
@@ -184,19 +181,19 @@ impl<K> Cache<K> {
         value: &str,
         predicate: impl Fn(&K) -> bool,
     ) -> Option<Arc<K>> {
-        let CacheContents { objects, indexes } = &mut *self.lock();
+        let CacheContents { objects, indexes } = &mut *self.contents.lock();
         let keys = get_index(indexes, name).keys(value);
         keys.filter_map(|key| objects.get(key)).find(|object| predicate(object))
     }
 
     /// Returns `true` if [`Self::by_index`] would return any object.
     pub fn any_by_index(&self, name: &str, value: &str) -> bool {
-        get_index(&self.lock().indexes, name).keys(value).next().is_some()
+        get_index(&self.contents.lock().indexes, name).keys(value).next().is_some()
     }
 
     /// Returns the index values that start with `prefix`, in order.
     pub fn index_values(&self, name: &str, prefix: &str) -> Vec<String> {
-        get_index(&self.lock().indexes, name).list_values(prefix)
+        get_index(&self.contents.lock().indexes, name).list_values(prefix)
     }
 
     /// Waits until the initial list is cached and delivered to handlers. Never resolves if the
@@ -207,7 +204,7 @@ impl<K> Cache<K> {
 
     /// The cache must be empty.
     pub(super) fn add_index(&self, name: String, function: IndexFunction<K>) {
-        self.lock().indexes.insert(name, Index::new(function));
+        self.contents.lock().indexes.insert(name, Index::new(function));
     }
 
     /// The cache must be empty.
@@ -215,11 +212,11 @@ impl<K> Cache<K> {
     where
         K: Codec + PartialEq,
     {
-        self.lock().objects = ObjectMap::with_packing(policy, Packer::new());
+        self.contents.lock().objects = ObjectMap::with_packing(policy, Packer::new());
     }
 
     pub(super) fn has_packing(&self) -> bool {
-        self.lock().objects.has_packing()
+        self.contents.lock().objects.has_packing()
     }
 }
 
@@ -270,7 +267,7 @@ impl<K: Resource> Cache<K> {
     /// Replaces the contents with a full list. Returns deletions first, then other changes, each in
     /// key order.
     pub(super) fn replace(&self, objects: StagedList<K>) -> Vec<Delta<K>> {
-        let mut contents = self.lock();
+        let mut contents = self.contents.lock();
         let deleted: Vec<Arc<str>> = contents
             .objects
             .keys()
@@ -288,11 +285,11 @@ impl<K: Resource> Cache<K> {
     }
 
     pub(super) fn put(&self, object: Arc<K>) -> Vec<Delta<K>> {
-        self.lock().put(&object_key(object.meta()), object)
+        self.contents.lock().put(&object_key(object.meta()), object)
     }
 
     pub(super) fn delete(&self, key: &str) -> Vec<Delta<K>> {
-        let removed = self.lock().remove(key);
+        let removed = self.contents.lock().remove(key);
         removed.map(Delta::Deleted).into_iter().collect()
     }
 }

@@ -2,12 +2,10 @@
 //! server's state.
 #![allow(clippy::unwrap_used)]
 
-use std::{
-    collections::BTreeMap,
-    sync::{Arc, Mutex},
-};
+use std::{collections::BTreeMap, sync::Arc};
 
 use k8s_openapi::api::core::v1::ConfigMap;
+use parking_lot::Mutex;
 use proptest::prelude::*;
 use serde_json::{Value, json};
 use tokio::time::sleep;
@@ -91,7 +89,7 @@ async fn run(steps: Vec<ScenarioStep>) {
     informer.add_index("uid", |object: &ConfigMap| object.metadata.uid.iter().cloned().collect());
     informer.add_handler({
         let replayed = Arc::clone(&replayed);
-        move |delta| apply_delta(&mut replayed.lock().unwrap(), delta)
+        move |delta| apply_delta(&mut replayed.lock(), delta)
     });
     let task = tokio::spawn(informer.run());
     let mut alive: BTreeMap<u8, String> = BTreeMap::new();
@@ -125,7 +123,7 @@ async fn run(steps: Vec<ScenarioStep>) {
         .map(|object| (object_key(&object.metadata), uid_and_version(object)))
         .collect();
     assert_eq!(cached, expected);
-    assert_eq!(*replayed.lock().unwrap(), expected);
+    assert_eq!(*replayed.lock(), expected);
     for (key, (uid, _)) in &expected {
         let found = cache.by_index("uid", uid);
         assert_eq!(found.len(), 1);

@@ -1,9 +1,10 @@
 //! Packing must free decoded objects and change nothing else.
 #![allow(clippy::unwrap_used)]
 
-use std::sync::{Arc, Mutex, Weak};
+use std::sync::{Arc, Weak};
 
 use k8s_openapi::api::core::v1::Pod;
+use parking_lot::Mutex;
 use proptest::prelude::*;
 use serde_json::json;
 
@@ -107,10 +108,10 @@ async fn initial_list_is_never_decoded_all_at_once() {
     let handler_counts = Arc::clone(&counts);
     informer.add_handler(move |delta| {
         delivered.push(Arc::downgrade(delta.object()));
-        handler_counts.lock().unwrap().push(count_decoded(&delivered));
+        handler_counts.lock().push(count_decoded(&delivered));
     });
     tokio::spawn(informer.run());
     cache.synced().await;
-    let counts = counts.lock().unwrap();
+    let counts = counts.lock();
     assert_eq!((cache.len(), counts.len(), counts.iter().max()), (20, 20, Some(&2)));
 }

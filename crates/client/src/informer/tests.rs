@@ -1,10 +1,11 @@
 //! Informer tests for deltas, indexes and watch recovery.
 #![allow(clippy::unwrap_used)]
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use futures::FutureExt;
 use k8s_openapi::api::core::v1::Pod;
+use parking_lot::Mutex;
 use serde_json::{Value, json};
 use tokio::{sync::mpsc, time::Instant};
 
@@ -368,15 +369,15 @@ async fn handlers_run_in_registration_order() {
     let calls = Arc::new(Mutex::new(Vec::new()));
     for handler in [1, 2] {
         let calls = Arc::clone(&calls);
-        informer.add_handler(move |delta| calls.lock().unwrap().push((handler, describe(delta))));
+        informer.add_handler(move |delta| calls.lock().push((handler, describe(delta))));
     }
     let batch_calls = Arc::clone(&calls);
     informer.add_batch_handler(move |deltas| {
-        batch_calls.lock().unwrap().push((3, deltas.iter().map(describe).collect()))
+        batch_calls.lock().push((3, deltas.iter().map(describe).collect()))
     });
     let task = tokio::spawn(informer.run());
     cache.synced().await;
     let expected = [(1, "+a@n"), (2, "+a@n"), (1, "+b@n"), (2, "+b@n"), (3, "+a@n+b@n")];
-    assert_eq!(*calls.lock().unwrap(), expected.map(|(handler, text)| (handler, text.to_owned())));
+    assert_eq!(*calls.lock(), expected.map(|(handler, text)| (handler, text.to_owned())));
     task.abort();
 }

@@ -14,11 +14,13 @@ mod writer;
 
 use std::{
     sync::{
-        Arc, Mutex, PoisonError,
+        Arc,
         atomic::{AtomicU64, Ordering},
     },
     time::Duration,
 };
+
+use parking_lot::Mutex;
 
 pub use aggregate::{MAX_EVENT_GROUPS, SIMILAR_EVENT_SECONDS, SIMILAR_EVENTS};
 pub use dedup::MAX_DEDUP_ENTRIES;
@@ -149,13 +151,7 @@ impl Recorder {
         let now = self.clock.now();
         let is_backlogged = note.event_type == EventType::Normal
             && self.sender.capacity() <= MAX_QUEUED_EVENTS - MAX_QUEUED_NORMAL_EVENTS;
-        if is_backlogged
-            || !self
-                .rate_limiter
-                .lock()
-                .unwrap_or_else(PoisonError::into_inner)
-                .try_acquire(&note, now)
-        {
+        if is_backlogged || !self.rate_limiter.lock().try_acquire(&note, now) {
             self.dropped.fetch_add(1, Ordering::Relaxed);
             tracing::debug!(
                 component = %self.component,
@@ -214,7 +210,7 @@ async fn run_writer(
             Ok(item) => item,
             Err(_) => {
                 writer.shrink();
-                rate_limiter.lock().unwrap_or_else(PoisonError::into_inner).shrink();
+                rate_limiter.lock().shrink();
                 inbox.recv().await
             }
         };

@@ -1,9 +1,8 @@
 //! Recorder tests for Event contents, deduplication and failure handling.
 #![allow(clippy::unwrap_used)]
 
-use std::sync::Mutex;
-
 use jiff::{SignedDuration, Timestamp};
+use parking_lot::Mutex;
 use serde_json::{Value, json};
 
 use super::*;
@@ -18,14 +17,14 @@ impl ManualClock {
     }
 
     fn advance(&self, seconds: i64) {
-        let mut now = self.0.lock().unwrap();
+        let mut now = self.0.lock();
         *now = now.checked_add(SignedDuration::from_secs(seconds)).unwrap();
     }
 }
 
 impl Clock for ManualClock {
     fn now(&self) -> Timestamp {
-        *self.0.lock().unwrap()
+        *self.0.lock()
     }
 }
 

@@ -3,15 +3,13 @@
 //! Objects are plain JSON values, and server warnings are passed to a reporter. Callers handle
 //! retries.
 
-use std::{
-    collections::BTreeSet,
-    sync::{Arc, Mutex, PoisonError},
-};
+use std::{collections::BTreeSet, sync::Arc};
 
 use futures::{AsyncBufRead, Stream, StreamExt};
 use http::{Method, Request};
 use http_body_util::BodyExt;
 use kube::client::Body;
+use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
@@ -66,7 +64,7 @@ impl ApiClient {
 
     /// Returns the distinct warnings that the server has sent to this client and its clones.
     pub fn warnings(&self) -> Vec<String> {
-        let warnings = self.reported_warnings.lock().unwrap_or_else(PoisonError::into_inner);
+        let warnings = self.reported_warnings.lock();
         warnings.iter().cloned().collect()
     }
 
@@ -158,12 +156,7 @@ impl ApiClient {
     /// Reports a `Warning` header, once per distinct message.
     fn warn(&self, header: &str) {
         let Some(text) = parse_warning(header) else { return };
-        if self
-            .reported_warnings
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .insert(text.clone())
-        {
+        if self.reported_warnings.lock().insert(text.clone()) {
             self.report(&format!("Warning: {text}"));
         }
     }

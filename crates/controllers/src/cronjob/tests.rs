@@ -3,10 +3,7 @@
 
 use std::{
     convert::Infallible,
-    sync::{
-        Mutex,
-        atomic::{AtomicBool, Ordering},
-    },
+    sync::atomic::{AtomicBool, Ordering},
 };
 
 use axum::{
@@ -21,6 +18,7 @@ use kube::{
     api::{ListParams, PostParams},
     core::NamespaceResourceScope,
 };
+use parking_lot::Mutex;
 use piecework_client::informer::Informer;
 use serde_json::json;
 use tower::ServiceExt;
@@ -33,7 +31,7 @@ struct ManualClock(Arc<Mutex<Timestamp>>);
 
 impl Clock for ManualClock {
     fn now(&self) -> Timestamp {
-        *self.0.lock().unwrap()
+        *self.0.lock()
     }
 }
 
@@ -144,7 +142,7 @@ async fn failed_history_deletion_does_not_block_run() {
     .unwrap();
     jobs.replace_status(&name, &PostParams::default(), &first).await.unwrap();
     controller.jobs = frozen_cache(&client).await;
-    *clock.0.lock().unwrap() += SignedDuration::from_mins(1);
+    *clock.0.lock() += SignedDuration::from_mins(1);
     let requeue = controller.sync("default/tick".into()).await.unwrap();
     assert!(
         matches!(requeue, Requeue::After(delay) if delay <= limits::CRON_HISTORY_RETRY),
@@ -176,7 +174,7 @@ async fn tracks_job_after_failed_status_write() {
             "{policy}: the status write should fail"
         );
         let first = names().await;
-        *clock.0.lock().unwrap() += SignedDuration::from_mins(1);
+        *clock.0.lock() += SignedDuration::from_mins(1);
         assert!(controller.sync("default/tick".into()).await.is_ok(), "{policy}");
         let second = names().await;
         assert_eq!(

@@ -1,12 +1,10 @@
 //! Tracks the CronJob controller's own writes, so that it never acts on older state from the
 //! informer cache.
 
-use std::{
-    collections::BTreeMap,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-};
+use std::{collections::BTreeMap, sync::Arc};
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use parking_lot::{Mutex, MutexGuard};
 use piecework_reconcile::ownership;
 
 type MessageByReason = BTreeMap<&'static str, String>;
@@ -24,7 +22,7 @@ pub struct WriteCache {
 
 impl WriteCache {
     fn lock(&self) -> MutexGuard<'_, BTreeMap<String, Option<u64>>> {
-        self.versions.lock().unwrap_or_else(PoisonError::into_inner)
+        self.versions.lock()
     }
 
     /// Records the resource version of a successful write.
@@ -50,7 +48,7 @@ impl WriteCache {
     /// Records an Event and returns `true` if its message differs from the last one with this
     /// reason.
     pub fn record_event(&self, uid: &str, reason: &'static str, message: &str) -> bool {
-        let mut reported = self.reported.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut reported = self.reported.lock();
         reported.entry(uid.to_owned()).or_default().insert(reason, message.to_owned()).as_deref()
             != Some(message)
     }
@@ -58,14 +56,13 @@ impl WriteCache {
     /// Removes all state for a deleted CronJob.
     pub fn forget(&self, uid: &str) {
         self.lock().remove(uid);
-        self.reported.lock().unwrap_or_else(PoisonError::into_inner).remove(uid);
+        self.reported.lock().remove(uid);
         self.set_unconfirmed_job(uid, None);
     }
 
     /// Sets or clears the Job that may exist but is not in the status yet.
     pub fn set_unconfirmed_job(&self, uid: &str, job: Option<String>) {
-        let mut unconfirmed_jobs =
-            self.unconfirmed_jobs.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut unconfirmed_jobs = self.unconfirmed_jobs.lock();
         match job {
             Some(job) => unconfirmed_jobs.insert(uid.to_owned(), job),
             None => unconfirmed_jobs.remove(uid),
@@ -74,7 +71,7 @@ impl WriteCache {
 
     /// Returns the Job that may exist but is not in the status yet.
     pub fn unconfirmed_job(&self, uid: &str) -> Option<String> {
-        self.unconfirmed_jobs.lock().unwrap_or_else(PoisonError::into_inner).get(uid).cloned()
+        self.unconfirmed_jobs.lock().get(uid).cloned()
     }
 }
 

@@ -3,10 +3,9 @@
 //! UIDs are never reused, so one lookup serves all Pods of a deleted Job. Entries also include the
 //! kind and name, so that a malformed reference cannot mark the real owner as absent.
 
-use std::{
-    collections::VecDeque,
-    sync::{Mutex, PoisonError},
-};
+use std::collections::VecDeque;
+
+use parking_lot::Mutex;
 
 use super::GcKey;
 use crate::limits::GC_ABSENT_OWNERS;
@@ -56,12 +55,12 @@ impl PackedOwners {
 impl AbsentOwners {
     /// Returns `true` if this owner is known to be deleted.
     pub fn contains(&self, key: &GcKey, uid: &str) -> bool {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).contains(key, uid)
+        self.0.lock().contains(key, uid)
     }
 
     /// Records a deleted owner, evicting the oldest entry if the cache is full.
     pub fn add(&self, key: &GcKey, uid: &str) {
-        let mut packed = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut packed = self.0.lock();
         if packed.contains(key, uid) {
             return;
         }

@@ -2,15 +2,13 @@
 //!
 //! Nothing is stored. After a restart, the gangs are rejected again, which restores their holds.
 
-use std::{
-    collections::BTreeMap,
-    sync::{Arc, Mutex, PoisonError},
-};
+use std::{collections::BTreeMap, sync::Arc};
 
 use k8s_openapi::api::{
     batch::v1::Job,
     core::v1::{Pod, ResourceQuota},
 };
+use parking_lot::Mutex;
 use piecework_api::gang;
 use piecework_client::{
     informer::{Cache, Delta, object_key},
@@ -86,7 +84,7 @@ impl GangQuotas {
         change: impl FnOnce(&mut BTreeMap<String, GangUsage>) -> bool,
     ) -> Option<QuotaHold> {
         let (namespace, _) = key.split_once('/')?;
-        let mut namespaces = self.namespaces.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut namespaces = self.namespaces.lock();
         let mut gangs = namespaces.remove(namespace).unwrap_or_default();
         if change(&mut gangs.usages) {
             let holds =

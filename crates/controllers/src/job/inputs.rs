@@ -2,15 +2,12 @@
 //!
 //! Chunks are immutable and are cached by Job UID, so an entry never becomes stale.
 
-use std::{
-    collections::VecDeque,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-    time::Duration,
-};
+use std::{collections::VecDeque, sync::Arc, time::Duration};
 
 use jiff::Timestamp;
 use k8s_openapi::api::{batch::v1::Job, core::v1::ConfigMap};
 use kube::Client;
+use parking_lot::{Mutex, MutexGuard};
 use piecework_api::{
     extensions::JobExtensions,
     items::{INPUTS_ANNOTATION, InputChunk, InputsError},
@@ -119,7 +116,7 @@ struct CachedChunk {
 
 impl ChunkCache {
     fn lock(&self) -> MutexGuard<'_, VecDeque<CachedChunk>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     fn get(&self, job_uid: &str) -> LoadedInputs {

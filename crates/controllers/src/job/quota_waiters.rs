@@ -3,13 +3,10 @@
 //! Freed quota wakes only the longest-waiting Job, which wakes the next one if it succeeds. Each
 //! Job also retries after a backoff, so a missed wakeup only causes a delay.
 
-use std::{
-    collections::BTreeMap,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-    time::Duration,
-};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use k8s_openapi::api::core::v1::{Pod, ResourceQuota};
+use parking_lot::Mutex;
 use piecework_api::admission::quota::QuotaError;
 use piecework_client::{informer::Delta, workqueue::Workqueue};
 use piecework_reconcile::job::pods::has_terminated;
@@ -190,39 +187,35 @@ impl QuotaWaiters {
         QuotaWaiters { wait_list: Arc::default(), queue: queue.clone() }
     }
 
-    fn wait_list(&self) -> MutexGuard<'_, WaitList> {
-        self.wait_list.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     fn wake(&self, jobs: Vec<String>) {
         jobs.into_iter().for_each(|key| self.queue.add(key));
     }
 
     /// Starts a sync. Returns the remaining delay if the Job may not create Pods yet.
     pub fn begin_sync(&self, key: &str) -> Option<Duration> {
-        self.wait_list().begin_sync(key, Instant::now())
+        self.wait_list.lock().begin_sync(key, Instant::now())
     }
 
     /// Records a quota rejection. `shortage` comes from [`parse_shortage`].
     pub fn join(&self, key: &str, shortage: &str, made_progress: bool) {
-        let woken = self.wait_list().join(key, shortage, made_progress, Instant::now());
+        let woken = self.wait_list.lock().join(key, shortage, made_progress, Instant::now());
         self.wake(woken);
     }
 
     /// Removes a Job that no longer needs quota.
     pub fn leave(&self, key: &str) {
-        let woken = self.wait_list().leave(key);
+        let woken = self.wait_list.lock().leave(key);
         self.wake(woken);
     }
 
     /// Clears the delay of a Job whose spec changed, since it may now request less.
     pub fn retry(&self, key: &str) {
-        self.wait_list().retry(key);
+        self.wait_list.lock().retry(key);
     }
 
     /// Returns `true` if any Job was woken.
     fn handle_freed_quota(&self, namespace: Option<&str>) -> bool {
-        let woken = self.wait_list().handle_freed_quota(namespace.unwrap_or_default());
+        let woken = self.wait_list.lock().handle_freed_quota(namespace.unwrap_or_default());
         let woke_any = !woken.is_empty();
         self.wake(woken);
         woke_any

@@ -2,12 +2,10 @@
 //!
 //! An entry exists from a Job's first sync until its deletion.
 
-use std::{
-    collections::BTreeMap,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-};
+use std::{collections::BTreeMap, sync::Arc};
 
 use jiff::Timestamp;
+use parking_lot::{Mutex, MutexGuard};
 use piecework_reconcile::job::{Observation, Settings, TrackedState};
 
 /// The state of one Job. Most Jobs of a backlog expect nothing and have no failures, and need only
@@ -62,7 +60,7 @@ impl JobStates {
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<Box<str>, StoredState>> {
-        self.by_uid.lock().unwrap_or_else(PoisonError::into_inner)
+        self.by_uid.lock()
     }
 
     fn update(&self, job_uid: &str, change: impl FnOnce(&mut TrackedState)) {

@@ -4,10 +4,11 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::{Arc, Mutex, PoisonError},
+    sync::Arc,
 };
 
 use k8s_openapi::api::core::v1::Node;
+use parking_lot::Mutex;
 use piecework_client::informer::{Cache, Delta, object_key};
 use piecework_scheduler::{ClusterState, pods::PlacedPod};
 use serde_json::{Value, json};
@@ -36,7 +37,7 @@ impl ClusterTracker {
             };
             if is_relevant {
                 let name = object_key(&delta.object().metadata);
-                names.lock().unwrap_or_else(PoisonError::into_inner).insert(name);
+                names.lock().insert(name);
                 changed.notify_one();
             }
         });
@@ -51,8 +52,7 @@ impl ClusterTracker {
 
     /// Applies the changes to nodes since the last call.
     pub fn update_nodes(&mut self) {
-        let names =
-            std::mem::take(&mut *self.changed_nodes.lock().unwrap_or_else(PoisonError::into_inner));
+        let names = std::mem::take(&mut *self.changed_nodes.lock());
         for name in names {
             match self.nodes.get(&name) {
                 Some(node) => self.state.set_node(&node),

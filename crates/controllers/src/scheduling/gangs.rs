@@ -1,12 +1,9 @@
 //! Gives the scheduler the quorum of each gang, and releases stalled gangs (spec/scheduling.md).
 
-use std::{
-    collections::BTreeMap,
-    sync::{Arc, Mutex, PoisonError},
-    time::Duration,
-};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use k8s_openapi::api::{batch::v1::Job, core::v1::Pod};
+use parking_lot::Mutex;
 use piecework_api::gang::{RELEASE_REASON, compute_quorum, job_uid};
 use piecework_client::{
     informer::Delta,
@@ -43,7 +40,7 @@ impl GangTracker {
         let jobs = tracker.jobs.clone();
         informers.jobs.informer.add_handler(move |delta: &Delta<Job>| {
             let (old, new) = delta.old_and_new();
-            let mut jobs = jobs.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut jobs = jobs.lock();
             let previous = old.and_then(|job| jobs.remove(uid(&job.metadata)));
             let current = new
                 .filter(|job| !is_finished(job) && !job.spec.as_ref().is_some_and(is_suspended))
@@ -60,7 +57,7 @@ impl GangTracker {
 
     /// Returns the quorums of the gangs to which `pods` belong.
     pub(super) fn collect_quorums(&self, pods: &[Arc<Pod>]) -> GangQuorums {
-        let jobs = self.jobs.lock().unwrap_or_else(PoisonError::into_inner);
+        let jobs = self.jobs.lock();
         let gangs =
             pods.iter().filter_map(|pod| jobs.get_key_value(&controller(&pod.metadata)?.uid));
         gangs.map(|(uid, gang)| (uid.clone(), gang.quorum)).collect()
@@ -72,7 +69,7 @@ impl GangTracker {
     }
 
     fn get_job(&self, uid: &str) -> Option<Arc<Job>> {
-        Some(self.jobs.lock().unwrap_or_else(PoisonError::into_inner).get(uid)?.job.clone())
+        Some(self.jobs.lock().get(uid)?.job.clone())
     }
 
     fn has_finished_pods(&self, uid: &str) -> bool {

@@ -5,12 +5,13 @@
 
 use std::{
     collections::BTreeMap,
-    sync::{Arc, Mutex, PoisonError, atomic::AtomicU64},
+    sync::{Arc, atomic::AtomicU64},
     time::Duration,
 };
 
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::{Node, Pod};
+use parking_lot::Mutex;
 use piecework_api::{pod, quantity::Quantity};
 use piecework_client::{
     clock::Clock,
@@ -111,7 +112,7 @@ impl SchedulerMetrics {
 
     /// Tracks a Pod's time in the queue.
     pub(super) fn observe_pod(&self, delta: &Delta<Pod>) {
-        let mut waiting = self.waiting.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut waiting = self.waiting.lock();
         let (pod, uid) = (delta.object(), ownership::uid(&delta.object().metadata));
         if needs_scheduling(pod) && !matches!(delta, Delta::Deleted(_)) {
             let since =
@@ -151,7 +152,7 @@ impl SchedulerMetrics {
 
     fn measure_queue(&self, registry: &mut Registry) {
         let mut gauge = |name, help| register(registry, name, help, Gauges::default());
-        let waiting = self.waiting.lock().unwrap_or_else(PoisonError::into_inner);
+        let waiting = self.waiting.lock();
         let oldest = waiting.values().map(|pod| pod.since).min();
         let wait = gauge("piecework_queue_longest_wait_seconds", "Wait of the oldest queued Pod");
         set(&wait, &[], oldest.map_or(0.0, |since| self.seconds_since(since)));
@@ -168,7 +169,7 @@ impl SchedulerMetrics {
         let allocatable = gauge("kube_node_status_allocatable", "Resources that Pods can request");
         let requested = gauge("piecework_node_requested", "Requests of a node's unfinished Pods");
         let mut totals: BTreeMap<String, Amounts> = BTreeMap::new();
-        for placed in self.pods.lock().unwrap_or_else(PoisonError::into_inner).placed.values() {
+        for placed in self.pods.lock().placed.values() {
             let total = totals.entry(placed.node.clone()).or_default();
             requests::add(total, &placed.demand.requests);
             requests::add_resource(total, "pods", Quantity::from_value(1));

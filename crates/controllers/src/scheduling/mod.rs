@@ -15,7 +15,7 @@ mod storage;
 
 use std::{
     collections::BTreeMap,
-    sync::{Arc, Mutex, PoisonError, atomic::AtomicUsize},
+    sync::{Arc, atomic::AtomicUsize},
     time::Duration,
 };
 
@@ -31,6 +31,7 @@ use k8s_openapi::api::{
 use kube::{Client, api::PropagationPolicy};
 use metrics::SchedulerMetrics;
 use pacing::Pacing;
+use parking_lot::Mutex;
 use piecework_client::{
     Api,
     backoff::{Backoff, RetryLimits},
@@ -74,7 +75,7 @@ pub(crate) fn start(
     all_metrics.attach_scheduler(&metrics);
     let (wake, handler_pods, handler_metrics) = (changed.clone(), pods.clone(), metrics.clone());
     informers.pods.informer.add_batch_handler(move |deltas: &[Delta<Pod>]| {
-        let mut pods = handler_pods.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut pods = handler_pods.lock();
         let mut is_relevant = false;
         for delta in deltas {
             handler_metrics.observe_pod(delta);
@@ -223,7 +224,7 @@ impl Scheduler {
             |uid, message| {
                 self.reported.get(uid).is_some_and(|reported| reported.has_message(message))
             },
-            |uid| self.pods.lock().unwrap_or_else(PoisonError::into_inner).queue.contains(uid),
+            |uid| self.pods.lock().queue.contains(uid),
         );
         self.report_oversized_gangs(&decisions);
         *self.repeats.get_mut() = 0;

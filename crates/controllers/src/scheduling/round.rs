@@ -2,7 +2,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::{Arc, PoisonError},
+    sync::Arc,
 };
 
 use k8s_openapi::api::core::v1::Pod;
@@ -67,7 +67,7 @@ impl Scheduler {
     /// is nothing to do until the next change.
     pub(super) fn prepare_round(&mut self, cluster: &mut ClusterTracker) -> Option<Round> {
         cluster.update_nodes();
-        let mut index = self.pods.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut index = self.pods.lock();
         for uid in index.take_changed() {
             self.assumed.remove(&uid);
             self.unconfirmed.remove(&uid);
@@ -124,7 +124,7 @@ impl Scheduler {
             // The round ended early. Normally the watch reports its bindings long before this.
             return Some(Instant::now() + limits::SCHEDULING_RETRY_BASE);
         }
-        let queue = &mut self.pods.lock().unwrap_or_else(PoisonError::into_inner).queue;
+        let queue = &mut self.pods.lock().queue;
         queue.mark_reviewed(&round.selection);
         if round.pods.len() == round.waiting {
             None

@@ -4,7 +4,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
 };
 
 use k8s_openapi::api::{
@@ -12,6 +12,7 @@ use k8s_openapi::api::{
     storage::v1::StorageClass,
 };
 use kube::{Client, Resource};
+use parking_lot::Mutex;
 use piecework_api::volume_binding::{SELECTED_NODE, volume_name};
 use piecework_client::{
     Api,
@@ -127,24 +128,20 @@ impl<K> Default for WriteOverlay<K> {
 }
 
 impl<K: Resource> WriteOverlay<K> {
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<String, Arc<K>>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     fn record(&self, stored: K) {
-        self.lock().insert(object_key(stored.meta()), Arc::new(stored));
+        self.0.lock().insert(object_key(stored.meta()), Arc::new(stored));
     }
 
     /// Drops the entries that the cache has caught up with. `cached` looks up a key.
     fn prune(&self, cached: impl Fn(&str) -> Option<Arc<K>>) {
-        self.lock().retain(|key, written| {
+        self.0.lock().retain(|key, written| {
             cached(key).is_some_and(|cached| is_newer(&**written, &*cached))
         });
     }
 
     /// Replaces cached objects with newer written versions.
     fn merge(&self, cached: impl IntoIterator<Item = Arc<K>>) -> Vec<Arc<K>> {
-        let written = self.lock();
+        let written = self.0.lock();
         let newest = |object: Arc<K>| {
             written
                 .get(&object_key(object.meta()))

@@ -1,7 +1,7 @@
 //! TTL controller tests with an in-process API server and a manual clock.
 #![allow(clippy::unwrap_used)]
 
-use std::{convert::Infallible, fmt::Debug, sync::Mutex, time::Duration};
+use std::{convert::Infallible, fmt::Debug, time::Duration};
 
 use axum::{Router, extract::Request, http::Method, response::Response};
 use futures::{StreamExt, TryStreamExt};
@@ -11,6 +11,7 @@ use kube::{
     Resource,
     api::{ListParams, Patch, PatchParams, PostParams, WatchEvent, WatchParams},
 };
+use parking_lot::Mutex;
 use piecework_apiserver::{ApiServer, Identity, Options as ServerOptions, pki::Pki};
 use piecework_store::{EmbeddedOptions, EmbeddedStore};
 use serde_json::{Value, json};
@@ -30,7 +31,7 @@ impl ManualClock {
 
 impl Clock for ManualClock {
     fn now(&self) -> Timestamp {
-        let mut clock = self.0.lock().unwrap();
+        let mut clock = self.0.lock();
         let now = clock.0;
         clock.0 = clock.1.take().unwrap_or(now);
         now
@@ -109,7 +110,7 @@ fn record_deletes(
             }
             let (parts, body) = request.into_parts();
             let bytes = body.collect_bytes().await.unwrap();
-            deletes.lock().unwrap().push((
+            deletes.lock().push((
                 parts.uri.path().to_owned(),
                 serde_json::from_slice(&bytes).unwrap_or_default(),
             ));
@@ -162,7 +163,7 @@ impl Fixture {
     }
 
     fn set_time(&self, seconds: i64) {
-        *self.clock.0.lock().unwrap() = (seconds_after_finish(seconds), None);
+        *self.clock.0.lock() = (seconds_after_finish(seconds), None);
     }
 
     async fn wait_for_deletion<K>(&self, api: &Api<K>, name: &str)
@@ -197,7 +198,6 @@ impl Fixture {
         let path = format!("/apis/batch/v1/namespaces/default/jobs/{name}");
         self.deletes
             .lock()
-            .unwrap()
             .iter()
             .filter(|(deleted, _)| *deleted == path)
             .map(|(_, body)| body.clone())
@@ -288,7 +288,7 @@ async fn keeps_unexpired_jobs_and_honors_ttl_changes() {
 async fn requeues_unexpired_job() {
     let fixture = fixture(1000).await;
     let expiry = seconds_after_finish(1000);
-    *fixture.clock.0.lock().unwrap() = (expiry - SignedDuration::from_millis(30), Some(expiry));
+    *fixture.clock.0.lock() = (expiry - SignedDuration::from_millis(30), Some(expiry));
     fixture.create("soon", json!(1000)).await;
     fixture.finish("soon").await;
     fixture.wait_for_deletion(&fixture.jobs, "soon").await;

@@ -6,10 +6,11 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::{Arc, Mutex, PoisonError},
+    sync::Arc,
 };
 
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
+use parking_lot::Mutex;
 use piecework_api::volume_binding::volume_name;
 use piecework_client::{
     informer::{Cache, Delta, object_key},
@@ -81,7 +82,7 @@ impl DirtySet {
 
     /// Adds keys without waking the worker. Returns `true` if any are pending.
     pub fn defer(&self, keys: impl IntoIterator<Item = DirtyKey>) -> bool {
-        let mut pending = self.pending.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut pending = self.pending.lock();
         pending.extend(keys);
         !pending.is_empty()
     }
@@ -95,7 +96,7 @@ impl DirtySet {
 
     /// Removes and returns all pending keys.
     pub fn take(&self) -> BTreeSet<DirtyKey> {
-        std::mem::take(&mut self.pending.lock().unwrap_or_else(PoisonError::into_inner))
+        std::mem::take(&mut self.pending.lock())
     }
 }
 

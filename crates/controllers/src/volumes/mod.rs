@@ -18,7 +18,7 @@ use std::{
     io,
     os::unix::fs::PermissionsExt,
     path::{Path, PathBuf},
-    sync::{Arc, Mutex, PoisonError},
+    sync::Arc,
 };
 
 use dirty::{DirtyKey, DirtySet, RelatedObjects, StorageCaches};
@@ -31,6 +31,7 @@ use k8s_openapi::api::{
     storage::v1::StorageClass,
 };
 use kube::{Client, api::PropagationPolicy};
+use parking_lot::Mutex;
 use piecework_api::pod;
 use piecework_client::{
     Api,
@@ -428,8 +429,8 @@ impl VolumeController {
         }
     }
 
-    fn lock_last_events(&self) -> std::sync::MutexGuard<'_, BTreeMap<String, String>> {
-        self.last_events.lock().unwrap_or_else(PoisonError::into_inner)
+    fn lock_last_events(&self) -> parking_lot::MutexGuard<'_, BTreeMap<String, String>> {
+        self.last_events.lock()
     }
 
     async fn apply(&self, step: VolumeStep) -> Result<(), StepError> {

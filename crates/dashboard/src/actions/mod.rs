@@ -4,12 +4,13 @@ mod cron_job;
 mod job;
 mod submit;
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use axum::{Json, Router, routing::post};
 use http::StatusCode;
 use k8s_openapi::api::batch::v1::Job;
 use kube::ResourceExt;
+use parking_lot::Mutex;
 use piecework_client::untyped::{ApiClient, Reporter};
 use serde::Serialize;
 
@@ -72,13 +73,13 @@ struct Transcript(Mutex<String>);
 
 impl Transcript {
     fn text(&self) -> String {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.0.lock().clone()
     }
 }
 
 impl Reporter for Transcript {
     fn report(&self, message: &str) {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).extend([message, "\n"]);
+        self.0.lock().extend([message, "\n"]);
     }
 }
 

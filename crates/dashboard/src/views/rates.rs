@@ -1,11 +1,9 @@
 //! Estimates the rate and remaining time of Jobs from the progress that recent requests have seen.
 
-use std::{
-    collections::{BTreeMap, VecDeque},
-    sync::Mutex,
-};
+use std::collections::{BTreeMap, VecDeque};
 
 use jiff::{SignedDuration, Timestamp};
+use parking_lot::Mutex;
 use piecework_explain::JobState;
 
 use super::{cache::lock, job_row::JobRow};

@@ -4,11 +4,12 @@
 //! targets.
 
 use std::sync::{
-    Arc, Mutex, PoisonError,
+    Arc,
     atomic::{AtomicBool, Ordering},
 };
 
 use http_auth::ChallengeRef;
+use parking_lot::Mutex;
 use reqwest::{
     Method, Request, RequestBuilder, Response, StatusCode, Url,
     header::{
@@ -198,7 +199,7 @@ impl RepositoryClient {
     /// tokens. Unsuccessful statuses become errors.
     async fn send(&self, request: RequestBuilder) -> Result<Response, RegistryError> {
         let request = request.build()?;
-        let cached = self.authorization.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let cached = self.authorization.lock().clone();
         let mut response = self.follow_redirects(&request, cached.as_ref()).await?;
         let probe;
         let challenge_response = match response.status() {
@@ -223,17 +224,15 @@ impl RepositoryClient {
                 .authenticate(challenge_response, self.credential.as_ref(), Some(&self.name))
                 .await?
         {
-            *self.authorization.lock().unwrap_or_else(PoisonError::into_inner) =
-                Some(authorization.clone());
+            *self.authorization.lock() = Some(authorization.clone());
             response = self.follow_redirects(&request, Some(&authorization)).await?;
         }
         if response.status() == StatusCode::UNAUTHORIZED
             && !is_same_server(request.url(), response.url())
             && let Some(token) = self.authenticate(&response, None, None).await?
         {
-            *self.redirect_authorization.lock().unwrap_or_else(PoisonError::into_inner) =
-                Some((response.url().clone(), token));
-            let cached = self.authorization.lock().unwrap_or_else(PoisonError::into_inner).clone();
+            *self.redirect_authorization.lock() = Some((response.url().clone(), token));
+            let cached = self.authorization.lock().clone();
             response = self.follow_redirects(&request, cached.as_ref()).await?;
         }
         self.has_succeeded.fetch_or(response.status().is_success(), Ordering::Relaxed);
@@ -247,8 +246,7 @@ impl RepositoryClient {
         authorization: Option<&Authorization>,
     ) -> Result<Response, RegistryError> {
         let mut url = request.url().clone();
-        let redirected =
-            self.redirect_authorization.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let redirected = self.redirect_authorization.lock().clone();
         for _ in 0..=MAX_REDIRECTIONS {
             let is_original = is_same_server(request.url(), &url);
             let redirect_token = redirected

@@ -14,7 +14,7 @@ mod pull;
 use std::{
     collections::{BTreeMap, BTreeSet},
     path::{Path, PathBuf},
-    sync::{Arc, Mutex, PoisonError},
+    sync::Arc,
 };
 
 use cache::ImageCache;
@@ -24,6 +24,7 @@ use futures::{
     future::{BoxFuture, Shared, WeakShared},
 };
 use import::Naming;
+use parking_lot::Mutex;
 
 use crate::{
     Error, Image,
@@ -287,7 +288,7 @@ impl ImageStore {
         let reference = Reference::parse(reference)?;
         let key = format!("{reference} {}", keyring.fingerprint());
         let shared: SharedPull = {
-            let mut pulls = self.pulls.0.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut pulls = self.pulls.0.lock();
             pulls.retain(|_, pull| pull.upgrade().is_some());
             match pulls.get(&key).and_then(WeakShared::upgrade) {
                 Some(running) => running,

@@ -4,8 +4,10 @@ use std::{
     io::{BufRead, BufReader, Read, Write},
     net::{TcpListener, TcpStream},
     path::Path,
-    sync::{Arc, Mutex},
+    sync::Arc,
 };
+
+use parking_lot::Mutex;
 
 use super::{
     builder::*,
@@ -124,11 +126,11 @@ async fn renews_tokens_and_omits_them_on_redirect() {
     let (issued, mut number) = (valid.clone(), 0);
     let tokens = serve(move |path, _, stream| {
         number += 1;
-        *issued.lock().unwrap() =
+        *issued.lock() =
             path.ends_with("scope=repository%3Aa%3Apull").then(|| format!("Bearer t{number}"));
         reply(stream, "200 OK", format!(r#"{{"token": "t{number}"}}"#).as_bytes());
     });
-    let registry = serve(move |path, token, stream| match valid.lock().unwrap().take() {
+    let registry = serve(move |path, token, stream| match valid.lock().take() {
         expected if token.is_none() || token != expected.as_deref() => {
             reply(stream, &challenge(&tokens), b"")
         }

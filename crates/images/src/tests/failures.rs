@@ -6,10 +6,12 @@ use std::{
     net::{TcpListener, TcpStream},
     path::Path,
     sync::{
-        Arc, Mutex,
+        Arc,
         atomic::{AtomicBool, Ordering},
     },
 };
+
+use parking_lot::Mutex;
 
 use super::{
     builder::*,
@@ -100,7 +102,7 @@ fn serve_image(
             let Ok(mut stream) = stream else { return };
             let Some((path, range)) = read_request(&stream) else { continue };
             if let Some(start) = range {
-                seen.lock().unwrap().push(start);
+                seen.lock().push(start);
             }
             let digest = path.rsplit("sha256:").next().unwrap_or_default();
             let name = if path.contains("/manifests/") {
@@ -169,7 +171,7 @@ async fn resumes_interrupted_download() {
     let store = ImageStore::open(&temp_dir.path().join("store")).unwrap();
     let image = store.pull(&format!("{address}/a:1")).await.unwrap();
     assert_eq!(std::fs::read(image.layers[0].join("big")).unwrap().len(), 400_000);
-    assert_eq!(*ranges.lock().unwrap(), [100_000, 200_000]);
+    assert_eq!(*ranges.lock(), [100_000, 200_000]);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -218,7 +220,7 @@ async fn retries_transient_errors() {
     let manifest = write_layout(&source, None, &layers, Compression::Gzip);
     let (config, requested) = (digest(&configuration(&layers)), Mutex::new(BTreeSet::new()));
     let reject = move |path: &str, _| {
-        let is_retry = !requested.lock().unwrap().insert(path.to_owned());
+        let is_retry = !requested.lock().insert(path.to_owned());
         let status =
             if path.ends_with(&config) { "503 Service Unavailable" } else { "401 Unauthorized" };
         (if is_retry { "" } else { status }, Vec::new(), UNLIMITED)

@@ -7,10 +7,11 @@ use std::{
     collections::BTreeMap,
     future::Future,
     pin::pin,
-    sync::{Arc, Mutex, PoisonError, Weak},
+    sync::{Arc, Weak},
 };
 
 use k8s_openapi::api::core::v1::Pod;
+use parking_lot::Mutex;
 use piecework_fairness::{Seats, flow_id};
 use piecework_images::reference::Reference;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
@@ -93,7 +94,7 @@ impl Permits {
     }
 
     fn get_or_create_semaphore(&self, scope: PullScope, permits: usize) -> Arc<Semaphore> {
-        let mut semaphores = self.pulls.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut semaphores = self.pulls.lock();
         semaphores.get(&scope).and_then(Weak::upgrade).unwrap_or_else(|| {
             semaphores.retain(|_, semaphore| semaphore.strong_count() > 0);
             let new = Arc::new(Semaphore::new(permits));
@@ -170,6 +171,6 @@ mod tests {
         }
         drop(held);
         let _last = permits.acquire_pull("other").now_or_never();
-        assert_eq!(permits.pulls.lock().unwrap().len(), 3);
+        assert_eq!(permits.pulls.lock().len(), 3);
     }
 }

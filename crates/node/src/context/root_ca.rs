@@ -4,9 +4,10 @@
 //! It holds one namespace's ConfigMap and does not cache misses. Other ConfigMaps are not cached,
 //! because a Pod must see writes made before its creation.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::ConfigMap;
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use crate::limits::ROOT_CA_TTL;
@@ -29,7 +30,7 @@ struct CachedRootCa {
 impl RootCaCache {
     /// Returns the cached ConfigMap if it belongs to `namespace` and has not expired.
     pub fn get(&self, namespace: &str) -> Option<Arc<ConfigMap>> {
-        let entry = self.lock();
+        let entry = self.0.lock();
         let entry = entry.as_ref().filter(|entry| {
             entry.namespace == namespace && entry.fetched_at.elapsed() < ROOT_CA_TTL
         })?;
@@ -38,15 +39,11 @@ impl RootCaCache {
 
     /// Caches the ConfigMap of `namespace`, replacing any previous entry.
     pub fn insert(&self, namespace: &str, config_map: &Arc<ConfigMap>) {
-        *self.lock() = Some(CachedRootCa {
+        *self.0.lock() = Some(CachedRootCa {
             namespace: namespace.to_owned(),
             config_map: Arc::clone(config_map),
             fetched_at: Instant::now(),
         });
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Option<CachedRootCa>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -4,12 +4,9 @@
 //! A caller only shares a read that started after its own request, so the result is as fresh as a
 //! direct read.
 
-use std::{
-    collections::BTreeMap,
-    future::Future,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-};
+use std::{collections::BTreeMap, future::Future, sync::Arc};
 
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{Mutex as AsyncMutex, OnceCell};
 
 /// Coalesced reads of one object kind, keyed by `namespace/name`.
@@ -77,7 +74,7 @@ impl<T: Clone> SharedReads<T> {
 
 impl<T> SharedReads<T> {
     fn lock(&self) -> MutexGuard<'_, BTreeMap<String, PendingReads<T>>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

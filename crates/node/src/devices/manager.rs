@@ -4,10 +4,10 @@ use std::{
     collections::BTreeSet,
     fs, io,
     path::{Path, PathBuf},
-    sync::{Mutex, MutexGuard, PoisonError},
 };
 
 use k8s_openapi::api::core::v1::PodSpec;
+use parking_lot::Mutex;
 use piecework_cdi::Inventory;
 use piecework_fs::{Durability, write_atomic};
 use piecework_runtime::Devices;
@@ -68,7 +68,7 @@ impl DeviceManager {
                 }
             }
         }
-        *self.lock() = allocator;
+        *self.allocator.lock() = allocator;
         Ok(())
     }
 
@@ -85,7 +85,7 @@ impl DeviceManager {
             let kinds: Vec<String> = capacity.keys().cloned().collect();
             write_record(self.paths.device_kinds(), &kinds).await?;
         }
-        self.lock().inventory = inventory;
+        self.allocator.lock().inventory = inventory;
         self.freed.notify_waiters();
         if capacity != previous {
             tracing::debug!(?capacity, "CDI devices changed");
@@ -106,12 +106,12 @@ impl DeviceManager {
 
     /// Returns the UIDs of the Pods that hold devices.
     pub fn list_holders(&self) -> Vec<String> {
-        self.lock().allocations.keys().cloned().collect()
+        self.allocator.lock().allocations.keys().cloned().collect()
     }
 
     /// Returns the devices that a Pod holds.
     pub fn get_allocation(&self, uid: &str) -> Option<Allocation> {
-        self.lock().allocations.get(uid).cloned()
+        self.allocator.lock().allocations.get(uid).cloned()
     }
 
     /// Ensures that the Pod's devices are durably allocated, and returns those of `container`.
@@ -136,7 +136,7 @@ impl DeviceManager {
         let path = self.paths.device_allocation(uid);
         write_record(path, &allocation).await.map_err(DeviceError::Record)?;
 
-        let allocator = self.lock();
+        let allocator = self.allocator.lock();
         let mut devices = Vec::new();
         for (resource, ids) in select_for_container(spec, container, &allocation) {
             for id in &ids {
@@ -148,7 +148,7 @@ impl DeviceManager {
 
     /// Returns the names and nodes of all devices except `allocated`.
     pub fn list_others(&self, allocated: &Devices) -> Devices {
-        let inventory = &self.lock().inventory;
+        let inventory = &self.allocator.lock().inventory;
         let mut others = Devices::default();
         for device in inventory.count().keys().flat_map(|kind| inventory.devices(kind)) {
             if !allocated.names.contains(&device.id.name) {
@@ -169,7 +169,7 @@ impl DeviceManager {
         let deadline = Instant::now() + DEVICE_RELEASE_TIMEOUT;
         loop {
             let freed = self.freed.notified();
-            let result = self.lock().allocate(uid, requests);
+            let result = self.allocator.lock().allocate(uid, requests);
             let retry_at = match result {
                 Ok(_) => return result,
                 // Other processes do not notify this one.
@@ -197,12 +197,8 @@ impl DeviceManager {
                 "failed to remove device allocation; will retry at the next agent start"
             );
         }
-        self.lock().release(uid);
+        self.allocator.lock().release(uid);
         self.freed.notify_waiters();
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Allocator> {
-        self.allocator.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -1,13 +1,9 @@
 //! Delivers reports, and spools them while the server fails.
 
-use std::{
-    convert::Infallible,
-    path::PathBuf,
-    sync::{Arc, Mutex, PoisonError},
-    time::Duration,
-};
+use std::{convert::Infallible, path::PathBuf, sync::Arc, time::Duration};
 
 use futures::future::BoxFuture;
+use parking_lot::Mutex;
 use piecework_api::history::Attempt;
 use piecework_client::backoff::{Backoff, RetryLimits};
 use tokio::{
@@ -249,10 +245,10 @@ impl Reporter {
     }
 
     fn state(&self) -> ServerState {
-        *self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        *self.state.lock()
     }
 
     fn replace_state(&self, state: ServerState) -> ServerState {
-        std::mem::replace(&mut self.state.lock().unwrap_or_else(PoisonError::into_inner), state)
+        std::mem::replace(&mut self.state.lock(), state)
     }
 }

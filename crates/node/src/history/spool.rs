@@ -9,12 +9,10 @@ use std::{
     fs::{self, File},
     io::{self, BufRead, BufReader, Write},
     path::PathBuf,
-    sync::{
-        Mutex, MutexGuard, PoisonError,
-        atomic::{AtomicU64, Ordering::Relaxed},
-    },
+    sync::atomic::{AtomicU64, Ordering::Relaxed},
 };
 
+use parking_lot::{Mutex, MutexGuard};
 use piecework_api::history::OutputState;
 
 use super::{Report, output::Output};
@@ -164,6 +162,6 @@ impl Spool {
     }
 
     fn lock(&self) -> MutexGuard<'_, VecDeque<SpoolEntry>> {
-        self.entries.lock().unwrap_or_else(PoisonError::into_inner)
+        self.entries.lock()
     }
 }

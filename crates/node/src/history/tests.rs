@@ -1,14 +1,11 @@
 //! Tests the reporter against a scripted server.
 #![allow(clippy::unwrap_used)]
 
-use std::{
-    fs,
-    sync::{Arc, Mutex},
-    time::Duration,
-};
+use std::{fs, sync::Arc, time::Duration};
 
 use hyper::{Method, Request, Response};
 use kube::client::Body;
+use parking_lot::Mutex;
 use piecework_api::history::{Attempt, AttemptEntry, OutputState, Page};
 use tempfile::TempDir;
 use tokio::time::{Instant, timeout};
@@ -39,12 +36,12 @@ impl Fixture {
 
     /// Returns the number of requests and the attempts accepted since the last call.
     pub fn take_received(&self) -> (usize, Vec<AttemptEntry>) {
-        let mut server = self.server.lock().unwrap();
+        let mut server = self.server.lock();
         (std::mem::take(&mut server.requests), std::mem::take(&mut server.accepted))
     }
 
     pub fn respond_with(&self, report: u16, discovery: u16) {
-        self.server.lock().unwrap().codes = Some((report, discovery));
+        self.server.lock().codes = Some((report, discovery));
     }
 
     pub fn open_reporter(&self, max_spool_bytes: u64) -> Reporter {
@@ -54,9 +51,9 @@ impl Fixture {
             async move {
                 let is_report = request.method() == Method::POST;
                 let body = request.into_body().collect_bytes().await.unwrap();
-                let codes = server.lock().unwrap().codes;
+                let codes = server.lock().codes;
                 let Some((report, discovery)) = codes else { return std::future::pending().await };
-                let mut server = server.lock().unwrap();
+                let mut server = server.lock();
                 server.requests += 1;
                 if server.refusals > 0 {
                     server.refusals -= 1;
@@ -86,7 +83,7 @@ impl Fixture {
     }
 
     fn list_outputs(&self) -> Vec<OutputState> {
-        let accepted = &self.server.lock().unwrap().accepted;
+        let accepted = &self.server.lock().accepted;
         for entry in accepted {
             assert_eq!(entry.inline_output.is_none(), entry.attempt.output == OutputState::Lost);
         }
@@ -149,7 +146,7 @@ async fn server_without_history_is_rarely_asked() {
     for _ in 0..10 {
         fixture.report(&reporter).await;
     }
-    assert_eq!((fixture.server.lock().unwrap().requests, fixture.count_spool_files()), (2, 0));
+    assert_eq!((fixture.server.lock().requests, fixture.count_spool_files()), (2, 0));
     fixture.respond_with(200, 200);
     tokio::time::advance(HISTORY_DISCOVERY_PERIOD).await;
     fixture.report(&reporter).await;
@@ -178,7 +175,7 @@ async fn flush_continues_after_a_refused_report() {
     reporter.flush().await;
     assert_eq!(start.elapsed(), HISTORY_REQUEST_TIMEOUT);
     fixture.respond_with(200, 200);
-    fixture.server.lock().unwrap().refusals = 1;
+    fixture.server.lock().refusals = 1;
     reporter.flush().await;
     assert_eq!((fixture.list_outputs().len(), fixture.count_spool_files()), (2, 2));
 }

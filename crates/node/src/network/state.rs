@@ -7,13 +7,14 @@ use std::{
     collections::{BTreeMap, BTreeSet, btree_map::Entry},
     net::{IpAddr, Ipv4Addr, SocketAddrV4},
     sync::{
-        Arc, Mutex, Once, PoisonError,
+        Arc, Once,
         atomic::{AtomicBool, Ordering},
     },
 };
 
 use futures::FutureExt;
 use k8s_openapi::api::core::v1::Pod;
+use parking_lot::Mutex;
 use piecework_api::pod::has_terminated;
 use piecework_client::{
     backoff::{Backoff, RetryLimits},
@@ -285,8 +286,7 @@ impl Network {
     }
 
     fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) -> AbortHandle {
-        // The task set stays valid even if the lock is poisoned.
-        let mut tasks = self.tasks.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut tasks = self.tasks.lock();
         while tasks.try_join_next().is_some() {}
         tasks.spawn(task)
     }
@@ -394,7 +394,7 @@ impl Network {
     }
 
     fn log_unreachable(&self, current: Vec<(PodRoute, String)>) {
-        let mut logged = self.unreachable.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut logged = self.unreachable.lock();
         for (route, reason) in current.iter().filter(|entry| !logged.contains(entry)) {
             tracing::warn!(
                 "no route to the Pods of {} in {}: {reason} (put the nodes on the same subnet or \

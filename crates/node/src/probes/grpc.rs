@@ -4,7 +4,7 @@
 //! outlives the probe. Failure messages match the kubelet's.
 
 use std::sync::{
-    Arc, Mutex, PoisonError, Weak,
+    Arc, Weak,
     atomic::{AtomicBool, Ordering},
 };
 
@@ -16,6 +16,7 @@ use hyper::{
     rt::Executor,
 };
 use hyper_util::rt::TokioIo;
+use parking_lot::Mutex;
 use tokio::task::JoinSet;
 use tonic::{Code, Status, body::Body};
 use tonic_health::pb::{
@@ -37,7 +38,7 @@ struct ScopedExecutor(Weak<Mutex<JoinSet<()>>>);
 impl<F: Future + Send + 'static> Executor<F> for ScopedExecutor {
     fn execute(&self, task: F) {
         if let Some(tasks) = self.0.upgrade() {
-            tasks.lock().unwrap_or_else(PoisonError::into_inner).spawn(async { drop(task.await) });
+            tasks.lock().spawn(async { drop(task.await) });
         }
     }
 }

@@ -2,13 +2,11 @@
 //! containers.
 #![allow(clippy::unwrap_used)]
 
-use std::{
-    sync::{Arc, Mutex},
-    time::Duration,
-};
+use std::{sync::Arc, time::Duration};
 
 use k8s_openapi::api::core::v1::Pod;
 use kube::api::DeleteParams;
+use parking_lot::Mutex;
 use piecework_scripted_runtime::{Behaviour, ScriptedExit};
 use serde_json::{Value, json};
 use tokio::{
@@ -43,8 +41,8 @@ impl TestHttpServer {
                     .next()
                     .unwrap_or_default()
                     .to_owned();
-                requests.lock().unwrap().push(line);
-                let status = *status.lock().unwrap();
+                requests.lock().push(line);
+                let status = *status.lock();
                 let response = format!(
                     "HTTP/1.1 {status} X\r\ncontent-length: 0\r\nconnection: close\r\n\r\n"
                 );
@@ -180,9 +178,9 @@ async fn probes_control_readiness_and_restarts() {
     };
     let pod = cluster.wait_for("p", started).await;
     assert!(!has_condition(&pod, "Ready"), "503 is not ready");
-    *ready.status.lock().unwrap() = 200;
+    *ready.status.lock() = 200;
     cluster.wait_for("p", |pod| has_condition(pod, "Ready")).await;
-    *alive.status.lock().unwrap() = 500;
+    *alive.status.lock() = 500;
     let restarted = |pod: &Pod| {
         pod.status.as_ref().unwrap().container_statuses.as_ref().unwrap()[0].restart_count == 1
     };
@@ -197,7 +195,7 @@ async fn probes_control_readiness_and_restarts() {
     ] {
         assert!(events.iter().any(|event| event == expected), "{expected} is not in {events:#?}");
     }
-    assert!(alive.requests.lock().unwrap().iter().any(|line| line == "GET /healthy HTTP/1.1"));
+    assert!(alive.requests.lock().iter().any(|line| line == "GET /healthy HTTP/1.1"));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -221,13 +219,10 @@ async fn hooks_run_after_the_start_and_before_the_signal() {
     });
     cluster.create("p", spec).await;
     cluster.wait_for("p", has_phase("Running")).await;
-    assert_eq!(*server.requests.lock().unwrap(), ["GET /started HTTP/1.1"]);
+    assert_eq!(*server.requests.lock(), ["GET /started HTTP/1.1"]);
     cluster.api().delete("p", &DeleteParams::default()).await.unwrap();
     cluster.wait_for_removal("p").await;
-    assert_eq!(
-        *server.requests.lock().unwrap(),
-        ["GET /started HTTP/1.1", "GET /stopping HTTP/1.1"]
-    );
+    assert_eq!(*server.requests.lock(), ["GET /started HTTP/1.1", "GET /stopping HTTP/1.1"]);
     let signals: Vec<i32> =
         cluster.runtime.signals().into_iter().map(|(_, signal)| signal).collect();
     assert_eq!(

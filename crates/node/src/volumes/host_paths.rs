@@ -6,9 +6,10 @@
 use std::{
     collections::BTreeMap,
     path::{Path, PathBuf},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
 };
 
+use parking_lot::{Mutex, MutexGuard};
 use tokio::{
     runtime::{Handle, RuntimeFlavor},
     sync::SetOnce,
@@ -90,7 +91,7 @@ impl HostPathChecker {
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<PathBuf, Arc<SetOnce<()>>>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

@@ -8,13 +8,14 @@ use std::{
     fs, io,
     os::unix::fs::MetadataExt,
     path::{Path, PathBuf},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
 };
 
 use nix::{
     errno::Errno,
     mount::{MntFlags, MsFlags, mount, umount2},
 };
+use parking_lot::{Mutex, MutexGuard};
 
 use super::setup;
 use crate::host::disk;
@@ -39,7 +40,7 @@ impl Tmpfs {
 
     /// Returns `true` if `create_pod_dir` would neither mount nor wait for an unmount.
     pub fn is_ready(&self) -> bool {
-        !self.enabled || (self.mount_lock.try_lock().is_ok() && self.is_mounted().unwrap_or(false))
+        !self.enabled || (!self.mount_lock.is_locked() && self.is_mounted().unwrap_or(false))
     }
 
     /// Creates a Pod's directory, mounting the tmpfs if needed.
@@ -99,7 +100,7 @@ impl Tmpfs {
 
     /// Prevents mounting and unmounting while the guard is held.
     pub fn lock(&self) -> MutexGuard<'_, ()> {
-        self.mount_lock.lock().unwrap_or_else(PoisonError::into_inner)
+        self.mount_lock.lock()
     }
 
     fn mount_once(&self) -> io::Result<()> {

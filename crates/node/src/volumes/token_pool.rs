@@ -10,10 +10,10 @@ use std::{
     ffi::{OsStr, OsString},
     fs, io,
     path::{Path, PathBuf},
-    sync::{Mutex, MutexGuard, PoisonError},
 };
 
 use k8s_openapi::api::core::v1::Pod;
+use parking_lot::{Mutex, MutexGuard};
 use rustix::fs::{CWD, RenameFlags, renameat_with};
 use tokio::sync::Notify;
 
@@ -211,7 +211,7 @@ impl TokenVolumePool {
     }
 
     fn lock(&self) -> MutexGuard<'_, VecDeque<PooledVolume>> {
-        self.pool.lock().unwrap_or_else(PoisonError::into_inner)
+        self.pool.lock()
     }
 }
 

@@ -6,12 +6,13 @@ use std::{
     collections::BTreeSet,
     path::{Path, PathBuf},
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc,
         atomic::{AtomicBool, Ordering},
     },
 };
 
 use k8s_openapi::api::core::v1::{Pod, PodSpec};
+use parking_lot::{Mutex, MutexGuard};
 use piecework_client::error_log::format_api_error;
 use tokio::sync::OnceCell;
 
@@ -133,8 +134,8 @@ impl PodVolumes {
     }
 
     fn lock_and_take(&self) -> (MutexGuard<'_, bool>, Option<TokenVolume>) {
-        let removed = self.removed.lock().unwrap_or_else(PoisonError::into_inner);
-        (removed, self.reusable.lock().unwrap_or_else(PoisonError::into_inner).take())
+        let removed = self.removed.lock();
+        (removed, self.reusable.lock().take())
     }
 
     /// Runs a blocking closure that takes the write lock, one at a time per Pod.
@@ -194,7 +195,7 @@ impl PodVolumes {
         if !pool.reuse(files, &token) {
             self.prepare(tmpfs, files, preparations)?;
         }
-        *self.reusable.lock().unwrap_or_else(PoisonError::into_inner) = Some(token);
+        *self.reusable.lock() = Some(token);
         Ok(())
     }
 
@@ -204,8 +205,7 @@ impl PodVolumes {
         files: &Path,
         preparations: &[(String, VolumePreparation)],
     ) -> Result<(), ResolveError> {
-        let mut fs_group_applied =
-            self.fs_group_applied.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut fs_group_applied = self.fs_group_applied.lock();
         let mut has_pod_dir = false;
         for (volume, preparation) in preparations {
             let setup_error = |reason: String| ResolveError::set_up(volume, reason);

@@ -3,14 +3,7 @@
 //! The interface's address is stored in a sandbox annotation. The network that the runtime's CNI
 //! plugins set up is left unchanged.
 
-use std::{
-    collections::BTreeMap,
-    fs::File,
-    net::Ipv4Addr,
-    os::fd::AsFd,
-    path::PathBuf,
-    sync::{Arc, PoisonError},
-};
+use std::{collections::BTreeMap, fs::File, net::Ipv4Addr, os::fd::AsFd, path::PathBuf, sync::Arc};
 
 use nix::sched::{CloneFlags, setns};
 use serde_json::Value;
@@ -55,10 +48,7 @@ impl CriRuntime {
         let address =
             run_blocking(move || network.has_services().then(|| network.reserve(None)).transpose())
                 .await?;
-        self.addresses
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .extend(address.map(|address| (spec.id.clone(), address)));
+        self.addresses.lock().extend(address.map(|address| (spec.id.clone(), address)));
         Ok(address)
     }
 
@@ -111,7 +101,7 @@ impl CriRuntime {
 
     /// Releases a Pod's address after its sandboxes, and thus their interfaces, are removed.
     pub(super) async fn release_address(&self, uid: &str) {
-        let address = self.addresses.lock().unwrap_or_else(PoisonError::into_inner).remove(uid);
+        let address = self.addresses.lock().remove(uid);
         let (Some(address), network) = (address, Arc::clone(&self.network)) else { return };
         // Fails only on a panic, which at worst leaks the address.
         let _ = run_blocking(move || {

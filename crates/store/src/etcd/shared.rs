@@ -3,13 +3,14 @@
 use std::{
     collections::BTreeMap,
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc,
         atomic::{AtomicU64, Ordering},
     },
     time::Duration,
 };
 
 use bytes::Bytes;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::{
     sync::{Notify, watch},
     time::{Instant, timeout},
@@ -107,7 +108,7 @@ impl TransactionTracker {
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<Bytes, TransactionOutcome>> {
-        self.outcomes.lock().unwrap_or_else(PoisonError::into_inner)
+        self.outcomes.lock()
     }
 
     /// Tracks a new transaction until the returned guard is dropped.

@@ -4,13 +4,11 @@ mod records;
 mod throttle;
 mod watch;
 
-use std::{
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-    time::Duration,
-};
+use std::{sync::Arc, time::Duration};
 
 use http::StatusCode;
 use k8s_openapi::api::batch::v1::CronJob;
+use parking_lot::{Mutex, MutexGuard};
 use piecework_client::{path::escape, untyped::ApiClient};
 use piecework_explain::queue::QueueView;
 use piecework_jobs::batch::decode;
@@ -108,7 +106,6 @@ fn build_timeout_error() -> ApiError {
     ApiError::new(StatusCode::BAD_GATEWAY, "Unreachable", "the server did not respond in time")
 }
 
-/// Ignores poisoning, because cached data is replaced over time.
 pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+    mutex.lock()
 }

@@ -1,15 +1,12 @@
 //! Reuses the results of reads that cannot be watched, for a time proportional to their cost.
 
-use std::{
-    collections::BTreeMap,
-    sync::{Arc, Mutex},
-    time::Duration,
-};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use futures::{
     FutureExt,
     future::{BoxFuture, Shared},
 };
+use parking_lot::Mutex;
 use tokio::time::{Instant, timeout};
 
 use super::{IDLE_TIMEOUT, build_timeout_error, lock};

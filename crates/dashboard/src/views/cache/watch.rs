@@ -3,13 +3,10 @@
 //! Unlike an informer, this never serves data after a failure: every read also asks the server for
 //! one object, and a broken watch discards the summaries.
 
-use std::{
-    collections::BTreeMap,
-    sync::{Arc, Mutex},
-    time::Duration,
-};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use futures::StreamExt;
+use parking_lot::Mutex;
 use piecework_client::untyped::{
     ApiClient, Failure, JSON, WatchEvent, append_query,
     limits::{LIST_PAGE_SIZE, RECONNECT_DELAY},

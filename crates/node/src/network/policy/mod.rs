@@ -9,13 +9,10 @@ mod sync;
 #[cfg(test)]
 mod tests;
 
-use std::{
-    collections::BTreeSet,
-    net::Ipv4Addr,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-};
+use std::{collections::BTreeSet, net::Ipv4Addr, sync::Arc};
 
 use k8s_openapi::api::core::v1::Pod;
+use parking_lot::{Mutex, MutexGuard};
 use piecework_api::pod::has_terminated;
 use piecework_client::informer::{Delta, Informer};
 use piecework_runtime::{ContainerState, SandboxStatus};
@@ -57,7 +54,7 @@ struct StartRequest {
 
 impl PolicyEnforcer {
     fn lock(&self) -> MutexGuard<'_, EnforcerState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     /// Updates the rules when the labels of one of this node's Pods change.

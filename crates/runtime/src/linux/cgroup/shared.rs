@@ -5,7 +5,7 @@
 //! running a short container. Containers that have devices or could modify the shared cgroup get
 //! their own.
 
-use std::sync::{Mutex, PoisonError};
+use parking_lot::Mutex;
 
 use super::{CgroupLayout, hierarchy};
 use crate::{ContainerSpec, Error, linux::state::directories::Directories};
@@ -40,7 +40,7 @@ impl SharedCgroup {
             return Ok(None);
         }
         let path = directories.cgroup_shared();
-        let mut ready = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut ready = self.0.lock();
         // The cgroup is empty on an idle host, so a cleanup tool may have removed it.
         let exists = || layout.shared_directories(&path).all(|directory| directory.exists());
         if !*ready || !exists() {
@@ -57,6 +57,6 @@ impl SharedCgroup {
 
     /// Marks the cgroup as uninitialized before `recovery::close_empty` removes it.
     pub fn reset(&self) {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = false;
+        *self.0.lock() = false;
     }
 }

@@ -19,10 +19,11 @@ use std::{
     fs,
     os::{fd::OwnedFd, unix::net::UnixStream},
     path::Path,
-    sync::{Arc, MutexGuard, PoisonError},
+    sync::Arc,
     time::Duration,
 };
 
+use parking_lot::MutexGuard;
 use piecework_fs::remove_tree;
 use tokio::time::{Instant, timeout, timeout_at};
 
@@ -319,15 +320,15 @@ impl RuntimeState {
     }
 
     fn index(&self) -> MutexGuard<'_, BTreeMap<String, String>> {
-        self.index.lock().unwrap_or_else(PoisonError::into_inner)
+        self.index.lock()
     }
 
     fn reports(&self) -> MutexGuard<'_, BTreeMap<String, ShimReports>> {
-        self.reports.lock().unwrap_or_else(PoisonError::into_inner)
+        self.reports.lock()
     }
 
     fn waiters(&self) -> MutexGuard<'_, BTreeMap<String, (usize, Option<Exit>)>> {
-        self.waiters.lock().unwrap_or_else(PoisonError::into_inner)
+        self.waiters.lock()
     }
 
     /// Finds a container by its id.

@@ -17,7 +17,7 @@ use std::{
     os::unix::fs::{MetadataExt, PermissionsExt},
     path::{Component, Path, PathBuf},
     sync::{
-        Arc, Mutex, MutexGuard, OnceLock, PoisonError,
+        Arc, OnceLock,
         atomic::{AtomicU64, Ordering},
     },
     time::Duration,
@@ -27,6 +27,7 @@ use nix::{
     mount::{MntFlags, MsFlags, mount, umount2},
     sys::statfs::{OVERLAYFS_SUPER_MAGIC, statfs},
 };
+use parking_lot::{Mutex, MutexGuard};
 use piecework_fs::remove_tree;
 
 use crate::{
@@ -86,7 +87,7 @@ struct RootfsPoolState {
 
 impl RootfsPool {
     fn state(&self) -> MutexGuard<'_, RootfsPoolState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     /// Returns the directory of a mounted overlay, or `None` if the shim must mount its own.

@@ -6,7 +6,6 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     fs,
     net::Ipv4Addr,
-    sync::{MutexGuard, PoisonError},
 };
 
 use super::{Network, filter_rules, netlink::conntrack, nft};
@@ -28,10 +27,6 @@ pub(super) struct AppliedFilter {
 }
 
 impl Network {
-    fn lock_filter(&self) -> MutexGuard<'_, AppliedFilter> {
-        self.filter.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     fn filter_table(&self) -> String {
         format!("{}_policy", self.directories.nft_table())
     }
@@ -65,7 +60,7 @@ impl Network {
         filter: &PacketFilter,
         reassigned: &BTreeSet<Ipv4Addr>,
     ) -> Result<(), Error> {
-        let mut applied = self.lock_filter();
+        let mut applied = self.filter.lock();
         let mut live = BTreeMap::new();
         for (address, id) in &filter.sandboxes {
             let pins = PinnedNamespaces::all(&self.directories.sandbox(id)?);
@@ -95,7 +90,7 @@ impl Network {
 
     /// Reinstalls the filter if another process removed it.
     pub(super) fn restore_filter(&self) -> Result<(), Error> {
-        if let Some(script) = &self.lock_filter().script
+        if let Some(script) = &self.filter.lock().script
             && !nft::has_chain(&self.filter_table(), filter_rules::FORWARD_CHAIN)?
         {
             tracing::warn!("the NetworkPolicy rules were removed externally; reinstalling them");
@@ -115,7 +110,7 @@ impl Network {
     ///
     /// Fails if the tables or their marker cannot be deleted.
     pub fn remove_filter(&self) -> Result<(), Error> {
-        let mut applied = self.lock_filter();
+        let mut applied = self.filter.lock();
         let marker = self.directories.root().join(MARKER);
         let remove = || nft::run(&filter_rules::build_remove_script(&self.filter_table()));
         if marker.exists() {

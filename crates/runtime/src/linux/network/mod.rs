@@ -24,8 +24,10 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     fs, io,
     net::Ipv4Addr,
-    sync::{Arc, Mutex},
+    sync::Arc,
 };
+
+use parking_lot::Mutex;
 
 pub use self::{
     link::{HostNetlink, LinkRole},
@@ -106,9 +108,8 @@ impl Network {
         })
     }
 
-    fn state(&self) -> std::sync::MutexGuard<'_, NetworkState> {
-        // Poisoning at worst leaks an address.
-        self.state.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
+    fn state(&self) -> parking_lot::MutexGuard<'_, NetworkState> {
+        self.state.lock()
     }
 
     /// Reserves `desired` or a free address, creating the bridge if needed.
@@ -262,8 +263,7 @@ impl Network {
     ///
     /// Fails if `prepare` has not been called, or if `nft` is missing or fails.
     pub fn set_forwarding(&self, desired: &Forwarding) -> Result<(), Error> {
-        // Poisoning at worst leaves mismatched rules, which are reinstalled below.
-        let mut applied = self.applied.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
+        let mut applied = self.applied.lock();
         let (subnet, bridge) = {
             let state = self.state();
             match (state.subnet, state.bridge) {
@@ -313,7 +313,7 @@ impl Network {
     ///
     /// Fails if one of them cannot be restored.
     pub fn restore(&self) -> Result<(), Error> {
-        let mut applied = self.applied.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
+        let mut applied = self.applied.lock();
         self.restore_filter()?;
         self.restore_bridge()?;
         let (subnet, bridge) = {

@@ -8,14 +8,9 @@
 //! counters carry over. Idle namespaces are held by file descriptors, so they disappear with this
 //! process.
 
-use std::{
-    collections::BTreeMap,
-    fs::File,
-    path::Path,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-    time::Duration,
-};
+use std::{collections::BTreeMap, fs::File, path::Path, sync::Arc, time::Duration};
 
+use parking_lot::{Mutex, MutexGuard};
 use tokio::time::Instant;
 
 use crate::{ContainerSpec, SandboxSpec, Seccomp, linux::containers::rootfs_pool};
@@ -50,7 +45,7 @@ struct NetnsPoolState {
 
 impl NetnsPool {
     fn state(&self) -> MutexGuard<'_, NetnsPoolState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     /// Takes an idle namespace, if there is one.

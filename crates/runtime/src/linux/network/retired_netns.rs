@@ -4,12 +4,9 @@
 //! table, however many namespaces it destroys. Retired namespaces are held by file descriptors, so
 //! they disappear with this process.
 
-use std::{
-    fs::File,
-    mem::take,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-    time::Duration,
-};
+use std::{fs::File, mem::take, sync::Arc, time::Duration};
+
+use parking_lot::{Mutex, MutexGuard};
 
 /// The number of namespaces at which a batch is closed.
 const MAX_RETIRED: usize = 64;
@@ -28,7 +25,7 @@ struct Batch {
 
 impl RetiredNetns {
     fn batch(&self) -> MutexGuard<'_, Batch> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// Keeps `namespace` open for up to `MAX_DELAY`.

@@ -8,10 +8,11 @@ use std::{
     fs,
     net::Ipv4Addr,
     path::{Path, PathBuf},
-    sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
     time::Duration,
 };
 
+use parking_lot::{Condvar, Mutex, MutexGuard};
 use piecework_fs::remove_tree;
 
 use super::HostContext;
@@ -64,14 +65,16 @@ struct TrashState {
 
 impl Trash {
     fn state(&self) -> MutexGuard<'_, TrashState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     fn wait_while(
         &self,
         condition: impl FnMut(&mut TrashState) -> bool,
     ) -> MutexGuard<'_, TrashState> {
-        self.cleared.wait_while(self.state(), condition).unwrap_or_else(PoisonError::into_inner)
+        let mut state = self.state();
+        self.cleared.wait_while(&mut state, condition);
+        state
     }
 
     /// Blocks until no earlier sandbox with this ID is queued or being cleaned up, because the

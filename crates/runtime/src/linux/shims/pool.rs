@@ -19,10 +19,11 @@ use std::{
         },
     },
     path::{Path, PathBuf},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
     time::Duration,
 };
 
+use parking_lot::{Mutex, MutexGuard};
 use tokio::time::Instant;
 
 use crate::linux::process;
@@ -53,7 +54,7 @@ struct IdleShimsState {
 
 impl IdleShims {
     fn state(&self) -> MutexGuard<'_, IdleShimsState> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// Adds a shim for up to `IDLE_TIMEOUT`. Requires a Tokio runtime.

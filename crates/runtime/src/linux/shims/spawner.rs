@@ -12,12 +12,13 @@ use std::{
     },
     path::{Path, PathBuf},
     process::{Child, Command},
-    sync::{Arc, Mutex, OnceLock, PoisonError, Weak},
+    sync::{Arc, OnceLock, Weak},
 };
 
 use nix::sys::socket::{
     AddressFamily, ControlMessage, MsgFlags, SockFlag, SockType, sendmsg, socketpair,
 };
+use parking_lot::Mutex;
 
 use super::pool::IdleShims;
 use crate::{
@@ -69,7 +70,7 @@ pub fn stop_outside() {
 }
 
 fn stop_process(slot: &Mutex<Option<SpawnerProcess>>) {
-    if let Some(process) = slot.lock().unwrap_or_else(PoisonError::into_inner).take() {
+    if let Some(process) = slot.lock().take() {
         process.terminate();
     }
 }
@@ -113,7 +114,7 @@ impl Spawner {
     ///
     /// Fails if the log cannot be opened or the process cannot be spawned.
     pub fn start(&self) -> Result<(), Error> {
-        let mut process = self.process.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut process = self.process.lock();
         if process.is_none() {
             *process = Some(self.spawn(false)?);
         }
@@ -215,7 +216,7 @@ impl Spawner {
         };
         let slot =
             if is_host { OUTSIDE.get().unwrap_or(&self.host_process) } else { &self.process };
-        let mut process = slot.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut process = slot.lock();
         let mut last_error = None;
         for _ in 0..MAX_ATTEMPTS {
             let running = match process.take() {

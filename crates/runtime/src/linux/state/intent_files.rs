@@ -8,8 +8,9 @@ use std::{
     fs::{self, File, OpenOptions},
     io::{self, Write},
     path::PathBuf,
-    sync::{Mutex, MutexGuard, PoisonError},
 };
+
+use parking_lot::Mutex;
 
 use super::{
     checksum,
@@ -56,10 +57,6 @@ impl IntentFiles {
         IntentFiles { directory, files: Mutex::default() }
     }
 
-    fn files(&self) -> MutexGuard<'_, IntentFileTable> {
-        self.files.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Adopts the files of a previous run and returns the intents from earlier boots.
     ///
     /// Blank and torn files are deleted. A torn intent either never became durable or was being
@@ -69,7 +66,7 @@ impl IntentFiles {
     ///
     /// Fails if a file cannot be read, parsed or deleted.
     pub fn adopt(&self) -> Result<Vec<StartIntent>, Error> {
-        let (mut lost, mut files) = (Vec::new(), self.files());
+        let (mut lost, mut files) = (Vec::new(), self.files.lock());
         for name in list_names(&self.directory)? {
             let path = self.directory.join(&name);
             match fs::read(&path)
@@ -103,7 +100,7 @@ impl IntentFiles {
         let content =
             checksum::wrap(serde_json::to_vec(intent).map_err(io::Error::other).context(step)?);
         let existing = {
-            let mut files = self.files();
+            let mut files = self.files.lock();
             files.used.remove(&intent.spec.id).or_else(|| files.pool.pop())
         };
         let mut file = existing
@@ -112,14 +109,14 @@ impl IntentFiles {
             .context(step)?;
         let result = file.write_durably(content);
         // Track the file even on error, since it may be partly written.
-        self.files().used.insert(intent.spec.id.clone(), file);
+        self.files.lock().used.insert(intent.spec.id.clone(), file);
         result.context(step)
     }
 
     fn create(&self) -> io::Result<IntentFile> {
         loop {
             let path = {
-                let mut files = self.files();
+                let mut files = self.files.lock();
                 files.last_number += 1;
                 self.directory.join(files.last_number.to_string())
             };
@@ -137,18 +134,18 @@ impl IntentFiles {
     ///
     /// Fails if the file can be neither blanked nor deleted.
     pub fn remove(&self, id: &str) -> Result<(), Error> {
-        let Some(file) = self.files().used.remove(id) else { return Ok(()) };
+        let Some(file) = self.files.lock().used.remove(id) else { return Ok(()) };
         let pooled_bytes = file.synced_bytes.filter(|bytes| {
-            *bytes <= MAX_POOLED_BYTES && self.files().pool.len() < MAX_POOLED_FILES
+            *bytes <= MAX_POOLED_BYTES && self.files.lock().pool.len() < MAX_POOLED_FILES
         });
         if pooled_bytes.is_some_and(|bytes| file.overwrite(Vec::new(), bytes).is_ok()) {
-            self.files().pool.push(file);
+            self.files.lock().pool.push(file);
             return Ok(());
         }
         match fs::remove_file(&file.path) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => {
                 // Keep it for a retry.
-                self.files().used.insert(id.to_owned(), file.clone());
+                self.files.lock().used.insert(id.to_owned(), file.clone());
                 Err(error).context(|| format!("delete {}", file.path.display()))
             }
             _ => Ok(()),
@@ -157,7 +154,7 @@ impl IntentFiles {
 
     /// Deletes the blank files. Any that remain are deleted at the next start.
     pub fn discard_pooled(&self) {
-        let pool = std::mem::take(&mut self.files().pool);
+        let pool = std::mem::take(&mut self.files.lock().pool);
         for file in pool {
             let _ = fs::remove_file(file.path);
         }

@@ -1,10 +1,8 @@
 //! In-process locks for sandboxes and containers. Unreferenced locks are dropped.
 
-use std::{
-    collections::BTreeMap,
-    sync::{Arc, Mutex, PoisonError},
-};
+use std::{collections::BTreeMap, sync::Arc};
 
+use parking_lot::Mutex;
 use tokio::sync::RwLock;
 
 /// Locks by ID. A sandbox is read-locked to start containers and write-locked to create or remove
@@ -24,7 +22,7 @@ impl Locks {
     }
 
     fn get(&self, key: String) -> Arc<RwLock<()>> {
-        let mut locks = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut locks = self.0.lock();
         locks.retain(|_, lock| Arc::strong_count(lock) > 1);
         locks.entry(key).or_default().clone()
     }
@@ -42,6 +40,6 @@ mod tests {
         assert!(!Arc::ptr_eq(&first, &locks.container("a")));
         drop(first);
         let _other = locks.sandbox("b");
-        assert_eq!(locks.0.lock().unwrap_or_else(PoisonError::into_inner).len(), 1);
+        assert_eq!(locks.0.lock().len(), 1);
     }
 }

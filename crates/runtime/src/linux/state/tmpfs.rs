@@ -4,14 +4,10 @@
 //! journal scans the inodes deleted in the last five seconds on every create. Only the intent (see
 //! `intent_files`) goes to disk, and is restored here after a reboot.
 
-use std::{
-    fs, io,
-    os::unix::fs::MetadataExt,
-    path::Path,
-    sync::{Mutex, PoisonError},
-};
+use std::{fs, io, os::unix::fs::MetadataExt, path::Path};
 
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
+use parking_lot::Mutex;
 
 use super::{
     directories::{CONTAINERS, Directories},
@@ -38,7 +34,7 @@ static MOUNT_LOCK: Mutex<()> = Mutex::new(());
 ///
 /// Fails if the directories, the tmpfs or the records cannot be set up.
 pub fn open(directories: &Directories, intents: &IntentFiles) -> Result<(), Error> {
-    let _guard = MOUNT_LOCK.lock().unwrap_or_else(PoisonError::into_inner);
+    let _guard = MOUNT_LOCK.lock();
     let is_new = !directories.intents().exists();
     for directory in [directories.live(), directories.intents(), directories.roots()] {
         fs::create_dir_all(&directory).context(|| format!("create {}", directory.display()))?;
@@ -60,7 +56,7 @@ pub fn open(directories: &Directories, intents: &IntentFiles) -> Result<(), Erro
 ///
 /// Fails if mounting or creating fails.
 pub fn create_sandbox_directory(directories: &Directories, containers: &Path) -> Result<(), Error> {
-    let _guard = MOUNT_LOCK.lock().unwrap_or_else(PoisonError::into_inner);
+    let _guard = MOUNT_LOCK.lock();
     ensure_mounted(directories)?;
     fs::create_dir_all(containers).context(|| format!("create {}", containers.display()))
 }
@@ -71,7 +67,7 @@ pub fn create_sandbox_directory(directories: &Directories, containers: &Path) ->
 ///
 /// Fails if the tmpfs cannot be listed or unmounted.
 pub fn close_empty(directories: &Directories, intents: &IntentFiles) -> Result<(), Error> {
-    let _guard = MOUNT_LOCK.lock().unwrap_or_else(PoisonError::into_inner);
+    let _guard = MOUNT_LOCK.lock();
     let live = directories.live();
     let step = || format!("unmount {}", live.display());
     let is_in_use = || {

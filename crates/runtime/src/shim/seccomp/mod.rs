@@ -11,13 +11,9 @@ mod profile;
 #[cfg(target_arch = "x86_64")]
 mod socketcall;
 
-use std::{
-    collections::BTreeSet,
-    io,
-    os::fd::OwnedFd,
-    sync::{Arc, Mutex, PoisonError},
-};
+use std::{collections::BTreeSet, io, os::fd::OwnedFd, sync::Arc};
 
+use parking_lot::Mutex;
 use seccompiler::{
     BackendError, BpfProgram, SeccompAction, SeccompCmpArgLen, SeccompCmpOp, SeccompCondition,
 };
@@ -69,7 +65,7 @@ fn get_or_compile_default(
         .map(|(name, _)| *name)
         .filter(|name| capabilities.contains(name))
         .collect();
-    let mut compiled = COMPILED.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut compiled = COMPILED.lock();
     if let Some((_, filters)) = compiled.iter().find(|(key, _)| *key == relevant) {
         return Ok(filters.clone());
     }

@@ -3,10 +3,11 @@
 //! Dropping the commit path syncs and closes the committer.
 
 use std::{
-    sync::{Arc, Mutex, MutexGuard, PoisonError, mpsc},
+    sync::{Arc, mpsc},
     thread::JoinHandle,
 };
 
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 
 use super::{
@@ -101,7 +102,7 @@ impl Drop for CommitterThread {
 }
 
 fn lock(committer: &Mutex<Option<Box<Committer>>>) -> MutexGuard<'_, Option<Box<Committer>>> {
-    committer.lock().unwrap_or_else(PoisonError::into_inner)
+    committer.lock()
 }
 
 impl CommitPath {
