@@ -60,6 +60,12 @@ impl CommandTemplate {
         }
     }
 
+    /// Returns the arguments that are text, with the values of `item`.
+    pub fn list_arguments(&self, plan: &Plan, item: Option<&PlannedItem>) -> Vec<String> {
+        let texts = self.arguments.iter().filter_map(|bytes| str::from_utf8(bytes).ok());
+        texts.map(|text| item.map_or(text.into(), |item| plan.substitute(text, item))).collect()
+    }
+
     /// Starts the command, for `item` if it is part of a batch, and returns its PID. Without
     /// `outputs`, it inherits stdout and stderr.
     ///

@@ -101,7 +101,7 @@ pub enum ExitCause {
     ProgramNotFound,
     /// It exited with 0, but processes that it had started were killed.
     ChildrenKilled,
-    /// It exited with 0, but wrote files beside the caller's directory.
+    /// It exited with 0, but wrote files beside the caller's directory or moved them out of it.
     StrayFiles,
 }
 

@@ -17,6 +17,7 @@ mod container_files;
 pub mod install;
 pub mod journal;
 mod leftovers;
+mod moved_files;
 mod output;
 pub mod plan;
 mod run;

@@ -32,10 +32,10 @@ impl<'a> ParentSnapshot<'a> {
         Self { directory, entries: list_entries(directory), time: (now.tv_sec, now.tv_nsec) }
     }
 
-    /// Moves the new entries that may be results into the caller's directory, and describes them.
-    pub fn rescue(&self) -> Option<Incident> {
+    /// Saves the `moved` files, and the new entries that may be results, in the caller's directory.
+    pub fn rescue(&self, moved: &[PathBuf]) -> Option<Incident> {
         let (current, mut strays, mut fails_item) =
-            (list_entries(self.directory), Vec::new(), false);
+            (list_entries(self.directory), Vec::new(), !moved.is_empty());
         for path in current.difference(&self.entries) {
             // Hidden entries are usually caches and settings.
             let is_hidden = path.file_name().is_some_and(|name| name.as_bytes().starts_with(b"."));
@@ -54,6 +54,8 @@ impl<'a> ParentSnapshot<'a> {
                 && (path.parent() == self.directory.parent()
                     || !path.parent().is_some_and(is_scratch));
         }
+        let is_elsewhere = |path: &&PathBuf| !strays.iter().any(|stray| path.starts_with(stray));
+        strays.extend(Vec::from_iter(moved.iter().filter(is_elsewhere)));
         let first = strays.first()?.display();
         let others = if strays.len() > 1 { ", among others," } else { "" };
         let copied = self.copy_all(&strays);

@@ -30,6 +30,7 @@ use crate::{
     command::{CommandTemplate, StartError},
     journal::{ExitCause, Incident, ItemExit},
     leftovers,
+    moved_files::CallerFiles,
     output::ItemPipes,
     plan::{Plan, PlannedItem},
     stray_files::ParentSnapshot,
@@ -49,6 +50,7 @@ const RESCUE_TIME: Duration = Duration::from_millis(500);
 pub struct Supervisor<'a> {
     plan: &'a Plan,
     command: CommandTemplate,
+    caller_files: Option<CallerFiles<'a>>,
     signals: SignalFd,
     /// The signal with which the container was told to stop.
     stop_signal: Option<i32>,
@@ -88,6 +90,7 @@ impl<'a> Supervisor<'a> {
         Ok(Self {
             plan,
             command,
+            caller_files: plan.caller_directory.as_deref().map(CallerFiles::new),
             signals,
             stop_signal: None,
             is_paused: false,
@@ -121,6 +124,11 @@ impl<'a> Supervisor<'a> {
         mut pipes: Option<ItemPipes<'_>>,
     ) -> io::Result<ItemExit> {
         let parents = self.plan.caller_directory.as_deref().map(ParentSnapshot::take);
+        if let Some(files) = &mut self.caller_files {
+            for argument in self.command.list_arguments(self.plan, item) {
+                files.record_argument(&argument);
+            }
+        }
         let leader =
             match self.command.spawn(self.plan, item, pipes.as_ref().map(ItemPipes::writers)) {
                 Ok(pid) => pid,
@@ -140,8 +148,9 @@ impl<'a> Supervisor<'a> {
         self.has_leftovers = !kill_descendants();
         pipes.iter_mut().try_for_each(ItemPipes::copy)?;
         let mut exit = tree.build_exit();
-        for incident in tree.incident.into_iter().chain(parents.and_then(|before| before.rescue()))
-        {
+        let moved = self.caller_files.as_ref().map(CallerFiles::find_moved).unwrap_or_default();
+        let rescue = parents.and_then(|before| before.rescue(&moved));
+        for incident in tree.incident.into_iter().chain(rescue) {
             let line = format!("piecework: {}\n", incident.message);
             match &mut pipes {
                 Some(pipes) => pipes.write(Stream::Stderr, line.as_bytes()),

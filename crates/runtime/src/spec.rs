@@ -159,6 +159,10 @@ impl HostProcess {
 }
 
 impl ContainerSpec {
+    /// Where the built-in runtime shows the files that a container has added to its image,
+    /// read-only, if it has a [caller's directory](Self::find_caller_directory).
+    pub const WRITABLE_LAYER: &str = "/dev/piecework/writable-layer";
+
     /// Returns a command's working directory if it is mounted from the same path on the host.
     ///
     /// The directories that exist only to hold that mount are read-only, and in rootless mode the

@@ -30,6 +30,28 @@ fn writes_beside_the_directory_fail_or_are_rescued() {
 }
 
 #[host_test(Root)]
+fn files_moved_into_the_image_are_rescued() {
+    for (account, batch) in [(Account::Root, "--batch 2"), (Account::Rootless, "")] {
+        Shell::with_busybox(account).check(&format!(
+            r#"
+        run="piecework run --image busybox --here --array 1 {batch}"
+        mkdir -p tree/deep; echo 1 > a; echo 22 > tree/deep/b; echo 333 > c; ln -s /etc link
+        exits 0 $run -- sh -c 'cp -p a /etc; tar c tree | tar x -C /etc; mv c /etc; mv /etc/c d'
+        [ ! -e rescued-* ]
+        echo 'mv a /etc/renamed; mv tree link/; mv d /dev/shm' > script
+        exits 1 $run -- sh script
+        grep "a copy is in $PWD/rescued-" err
+        [ "$(cd rescued-*; cat etc/renamed etc/tree/deep/b dev/shm/d | xargs)" = '1 22 333' ]
+        # In a large directory, the arguments tell which files to watch.
+        mkdir -p large/data; touch $(seq 2100); echo last > large/data/1.csv
+        exits 1 $run -- mv large/data/{{}}.csv /etc
+        grep last rescued-*/etc/1.csv
+        "#
+        ));
+    }
+}
+
+#[host_test(Root)]
 fn supplementary_groups_apply() {
     let shell = Shell::with_busybox(Account::Rootless);
     shell.check_as(Account::Root, &format!("install -d -m 2770 -g {TEAM_GROUP} team"));

@@ -25,7 +25,7 @@ use super::{
         program::Program,
     },
     rootfs::{
-        Rootfs, bind_mounts, device_mounts,
+        Rootfs, bind_mounts, caller_directory, device_mounts,
         device_nodes::ResolvedNode,
         devices::Devices,
         image_volumes::ImageVolume,
@@ -378,10 +378,11 @@ fn start_in_container(
     let (upper, work) = (intent.root.join(rootfs_pool::UPPER), intent.root.join(rootfs_pool::WORK));
     let overlay_dirs = prepared.is_none().then_some([upper.as_path(), work.as_path()]);
     let (etc, private_etc) = bind_mounts::open_etc_files(intent)?;
+    let writable_layer = caller_directory::expose_writable_layer(spec, &upper);
     let root = Rootfs {
         prepared,
         scratch: Scratch::new(intent, &private_etc, overlay_dirs)?,
-        volumes: bind_mounts::open_volumes(&spec.mounts)?,
+        volumes: bind_mounts::open_volumes(spec.mounts.iter().chain(&writable_layer))?,
         image_volumes: ImageVolume::create_all(intent)?,
         etc,
         cgroups: bind_mounts::open_cgroups(intent, layout)?,

@@ -31,8 +31,8 @@ pub struct BindMount {
 /// # Errors
 ///
 /// Fails if a source cannot be cloned or a target is inside `/proc`.
-pub fn open_volumes(mounts: &[Mount]) -> Result<Vec<BindMount>, Error> {
-    let mut sorted: Vec<&Mount> = mounts.iter().collect();
+pub fn open_volumes<'a>(mounts: impl Iterator<Item = &'a Mount>) -> Result<Vec<BindMount>, Error> {
+    let mut sorted: Vec<&Mount> = mounts.collect();
     sorted.sort_by_key(|mount| Path::new(&mount.target).components().count());
     sorted.into_iter().map(open_volume).collect()
 }

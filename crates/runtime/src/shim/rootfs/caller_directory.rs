@@ -5,7 +5,7 @@ use std::{fs, io, os::unix::fs::MetadataExt, path::Path};
 use nix::mount::{MsFlags, mount};
 
 use crate::{
-    ContainerSpec,
+    ContainerSpec, Mount,
     shim::process::user::ResolvedUser,
     sys::mount::{MountRef, set_attributes},
 };
@@ -38,4 +38,17 @@ pub fn protect_parents(spec: &ContainerSpec, user: Option<&ResolvedUser>) -> io:
     };
     mount(Some(top), top, None::<&str>, MsFlags::MS_BIND | MsFlags::MS_REC, None::<&str>)?;
     set_attributes(MountRef::Path(top), libc::MOUNT_ATTR_RDONLY, 0, false)
+}
+
+/// Returns the mount through which the runner finds files that were moved into the image.
+pub fn expose_writable_layer(spec: &ContainerSpec, upper: &Path) -> Option<Mount> {
+    spec.find_caller_directory().map(|_| Mount {
+        source: upper.to_owned(),
+        target: ContainerSpec::WRITABLE_LAYER.into(),
+        read_only: true,
+        no_suid: true,
+        no_dev: true,
+        no_exec: true,
+        ..Mount::default()
+    })
 }

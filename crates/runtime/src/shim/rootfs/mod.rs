@@ -5,7 +5,7 @@
 //! way out, and `safe_path` does not follow them.
 
 pub(super) mod bind_mounts;
-mod caller_directory;
+pub mod caller_directory;
 mod deferred_pivot;
 pub(super) mod device_mounts;
 pub(crate) mod device_nodes;
