@@ -8,7 +8,7 @@ use kube::ResourceExt;
 use piecework_api::{
     extensions::restore_original_ttls,
     history::{ContainerRole, JobOutcome, JobRecord},
-    index_set::CompletionIndexes,
+    index_set::{CompletionIndexes, Position},
     items::{ItemIndexes, LINES_KEY},
 };
 use piecework_client::{
@@ -295,10 +295,10 @@ pub async fn add_archived_successes(
     Ok(())
 }
 
-fn add_successes(status: &mut JobStatus, succeeded: i32, positions: Vec<u32>) {
+fn add_successes(status: &mut JobStatus, succeeded: i32, positions: Vec<Position>) {
     let recorded = status.completed_indexes.as_deref().unwrap_or_default();
     let completed = CompletionIndexes::parse(recorded, i32::MAX)
-        .union(positions.into_iter().map(u32::cast_signed));
+        .union(positions.into_iter().map(|position| position.0));
     status.succeeded = status.succeeded.max(Some(succeeded));
     status.completed_indexes = Some(completed.to_string());
 }
@@ -311,7 +311,7 @@ mod tests {
     #[test]
     fn evenly_spaced_successes_are_written_without_a_step() {
         let mut status = JobStatus { completed_indexes: Some("0".into()), ..JobStatus::default() };
-        add_successes(&mut status, 4, vec![6, 0, 2, 4]);
+        add_successes(&mut status, 4, [6, 0, 2, 4].map(Position).into());
         assert_eq!(status.completed_indexes.as_deref(), Some("0,2,4,6"));
         assert_eq!(status.succeeded, Some(4));
     }

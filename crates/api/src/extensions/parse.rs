@@ -14,7 +14,7 @@ use super::{
 use crate::{
     backoff_curve, duration,
     items::{
-        INDEXES_ANNOTATION, INPUTS_ANNOTATION, Inputs, ItemIndexes, RERUN_OF_ANNOTATION,
+        INDEXES_ANNOTATION, INPUTS_ANNOTATION, Inputs, ItemIndexes, Position, RERUN_OF_ANNOTATION,
         batch::{BATCH_ANNOTATION, BatchSize},
     },
     names,
@@ -164,6 +164,16 @@ impl JobExtensions {
             );
         }
         None
+    }
+
+    /// Returns the index of the item that a completion runs.
+    pub fn find_item(&self, position: Position) -> Option<u32> {
+        self.indexes.as_ref().map_or(position.0.try_into().ok(), |all| all.nth(position))
+    }
+
+    /// Returns the completion that runs item `index`.
+    pub fn find_position(&self, index: u32) -> Option<Position> {
+        self.indexes.as_ref().map_or(index.try_into().ok().map(Position), |all| all.position(index))
     }
 }
 

@@ -30,13 +30,20 @@ pub enum IndexesError {
     Overlap(String, String),
 }
 
+/// A place in an [`IndexSet`], counted from 0. Among a Job's items, it is the completion index that
+/// Pods and the Job's status carry.
+///
+/// It wraps the Job API's `i32`, whereas item indexes are `u32`, so neither passes for the other.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Position(pub i32);
+
 /// A set of indexes. Its size in memory depends on the number of ranges, not of indexes.
 ///
 /// ```
-/// use piecework_api::index_set::IndexSet;
+/// use piecework_api::index_set::{IndexSet, Position};
 ///
 /// let indexes = IndexSet::parse("3,10-40:10").unwrap();
-/// assert_eq!((indexes.len(), indexes.nth(2)), (5, Some(20)));
+/// assert_eq!((indexes.len(), indexes.nth(Position(2))), (5, Some(20)));
 /// assert_eq!(indexes.select("0,3-4").to_string(), "3,30,40");
 /// ```
 #[derive(Debug, Clone, Default)]
@@ -81,7 +88,8 @@ impl IndexSet {
     /// Malformed text selects nothing.
     pub fn select(&self, completion_indexes: &str) -> Self {
         let positions = Self::parse(completion_indexes).unwrap_or_default();
-        Self::from_ascending(positions.iter().map_while(|n| self.nth(n)).map(StepRange::single))
+        let indexes = positions.iter().map_while(|n| self.nth(Position(n.cast_signed())));
+        Self::from_ascending(indexes.map(StepRange::single))
     }
 
     /// Returns the indexes that are not in `other`.
@@ -105,19 +113,22 @@ impl IndexSet {
         self.ranges.last().map(|(_, range)| range.last)
     }
 
-    /// Returns the item index of completion `position`, counted from 0.
-    pub fn nth(&self, position: u32) -> Option<u32> {
+    /// Returns the index at `position`.
+    pub fn nth(&self, position: Position) -> Option<u32> {
+        let position = u32::try_from(position.0).ok()?;
         let end = self.ranges.partition_point(|(before, _)| *before <= position);
         let (before, range) = self.ranges[..end].last()?;
         let offset = position - before;
         (offset < range.len()).then(|| range.first + offset * range.step)
     }
 
-    /// Returns the completion index of item `index`. This is the inverse of [`Self::nth`].
-    pub fn position(&self, index: u32) -> Option<u32> {
+    /// Returns the position of `index`. This is the inverse of [`Self::nth`].
+    pub fn position(&self, index: u32) -> Option<Position> {
         let (before, range) = self.find_range(index)?;
         let distance = index.checked_sub(range.first)?;
-        distance.is_multiple_of(range.step).then(|| before + distance / range.step)
+        distance
+            .is_multiple_of(range.step)
+            .then(|| Position((before + distance / range.step).cast_signed()))
     }
 
     /// Returns whether `index` is in the set.

@@ -17,7 +17,7 @@ pub use inputs::{
 };
 pub use placeholder::Placeholder;
 
-pub use crate::index_set::{IndexesError, MAX_INDEX};
+pub use crate::index_set::{IndexesError, MAX_INDEX, Position};
 
 /// On a Job: the item indexes, such as `3,17,100-200:5`. Completion `n` runs the `n`th lowest.
 pub const INDEXES_ANNOTATION: &str = "piecework.dev/indexes";

@@ -44,8 +44,9 @@ proptest! {
         let model = Vec::from_iter(std::collections::BTreeSet::from_iter(all));
         let indexes = ItemIndexes::parse(&text.join(",")).unwrap();
         for n in 0..101 {
-            prop_assert_eq!(indexes.nth(n), model.get(n as usize).copied());
-            prop_assert_eq!(indexes.position(n), model.binary_search(&n).ok().map(|p| p as u32));
+            prop_assert_eq!(indexes.nth(Position(n as i32)), model.get(n as usize).copied());
+            let position = model.binary_search(&n).ok().map(|p| Position(p as i32));
+            prop_assert_eq!(indexes.position(n), position);
         }
         prop_assert_eq!(ItemIndexes::parse(&indexes.to_string()), Ok(model.into_iter().collect()));
     }

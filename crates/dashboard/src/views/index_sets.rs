@@ -1,7 +1,7 @@
 //! Groups the items of an Indexed Job by state.
 
 use k8s_openapi::api::{batch::v1::Job, core::v1::Pod};
-use piecework_api::items::{ItemIndexes, batch::Progress};
+use piecework_api::items::{ItemIndexes, Position, batch::Progress};
 use piecework_explain::JobSnapshot;
 use piecework_reconcile::job::{indexed::parse_pod_index, pods};
 use serde::Serialize;
@@ -29,7 +29,7 @@ impl ItemActivity {
         let all = ItemIndexes::from_job(&snapshot.job).unwrap_or_default();
         let find_item = |pod| match Progress::from_pod(pod) {
             Some(progress) => progress.running,
-            None => all.nth(parse_pod_index(pod, i32::MAX)?.try_into().ok()?),
+            None => all.nth(Position(parse_pod_index(pod, i32::MAX)?)),
         };
         let groups: Vec<ItemIndexes> =
             snapshot.failures.iter().filter_map(|group| group.all_indexes.parse().ok()).collect();

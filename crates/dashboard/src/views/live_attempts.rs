@@ -86,7 +86,7 @@ pub async fn sample_pods(
     {
         let position = ItemIndexes::from_job(&job.job).and_then(|all| all.position(index));
         let Some(position) = position else { return Ok(PodSample::default()) };
-        selector["matchLabels"][COMPLETION_INDEX_ANNOTATION] = position.to_string().into();
+        selector["matchLabels"][COMPLETION_INDEX_ANNOTATION] = position.0.to_string().into();
     }
     let name = filter.pod.as_ref().map(|name| format!("metadata.name={name}"));
     let path = append_query(

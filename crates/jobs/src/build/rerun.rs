@@ -39,10 +39,7 @@ pub enum Portion {
 pub fn find_remaining(job: &Job, reruns: &[Job]) -> Option<Portion> {
     let jobs = reruns.iter().chain([job]);
     if let Some(items) = ItemIndexes::from_job(job) {
-        let remaining = jobs.fold(items, |remaining, job| {
-            let completed = job_status(job).completed_indexes.as_deref().unwrap_or_default();
-            remaining.difference(&ItemIndexes::from_job(job).unwrap_or_default().select(completed))
-        });
+        let remaining = jobs.fold(items, |rest, job| rest.difference(&ItemIndexes::completed(job)));
         return (!remaining.is_empty()).then_some(Portion::Items(remaining));
     }
     let succeeded = jobs.filter_map(|job| job_status(job).succeeded).fold(0, i32::saturating_add);

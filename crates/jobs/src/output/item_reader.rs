@@ -88,8 +88,8 @@ impl ItemReader {
             return Ok(());
         }
         let filter = AttemptFilter {
-            min_index: batch.nth(self.next),
-            max_index: batch.nth(end - 1),
+            min_index: batch.iter().nth(self.next as usize),
+            max_index: batch.iter().nth(end as usize - 1),
             ..self.source.build_filter()
         };
         let mut entries = history.list_outputs(&self.source.record, &filter);
@@ -98,6 +98,7 @@ impl ItemReader {
             let Some(position) = attempt.index.and_then(|index| batch.position(index)) else {
                 continue;
             };
+            let position = position.0.cast_unsigned();
             if attempt.output == OutputState::Unreported || (!is_final && position != self.next) {
                 continue;
             }

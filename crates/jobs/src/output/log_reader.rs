@@ -37,7 +37,7 @@ impl LogSource {
     /// Selects the container's attempts in the history.
     pub fn build_filter(&self) -> AttemptFilter {
         AttemptFilter {
-            min_index: self.batch.nth(0),
+            min_index: self.batch.iter().next(),
             max_index: self.batch.last(),
             pod: Some(self.pod.clone()),
             container: Some(self.container.clone()),
@@ -170,7 +170,8 @@ impl LogReader {
                 if self
                     .source
                     .batch
-                    .nth(found)
+                    .iter()
+                    .nth(found as usize)
                     .is_some_and(|next| entry.attempt.index != Some(next))
                 {
                     self.mark_gap();

@@ -10,7 +10,7 @@ use k8s_openapi::api::{
 };
 use piecework_api::{
     extensions::JobExtensions,
-    items::{COMPLETION_INDEX_ANNOTATION, InputChunk, Placeholder},
+    items::{COMPLETION_INDEX_ANNOTATION, InputChunk, Placeholder, Position},
 };
 
 use super::{indexed, template};
@@ -36,9 +36,8 @@ pub(super) fn assign(
     let placeholders = find_placeholders(extensions, pods.first_mut()?.spec.as_mut()?);
     let mut needed_chunk = None;
     let mut assign_item = |pod: &mut Pod| {
-        let mut index = u32::try_from(indexed::parse_pod_index(pod, limit)?).ok()?;
-        if let Some(indexes) = &extensions.indexes {
-            index = indexes.nth(index)?;
+        let index = extensions.find_item(Position(indexed::parse_pod_index(pod, limit)?))?;
+        if extensions.indexes.is_some() {
             expose_item_index(pod, job.metadata.name.as_deref().unwrap_or_default(), index);
         }
         let mut input = None;

@@ -71,7 +71,7 @@ impl Progress {
     /// That is the running item. If no item has started, it is the first of `assigned`, so that a
     /// Pod that cannot start is not replaced forever.
     pub fn find_interrupted(&self, assigned: &ItemIndexes) -> Option<u32> {
-        self.running.or_else(|| assigned.nth(0).filter(|_| self.count_finished() == 0))
+        self.running.or_else(|| assigned.iter().next().filter(|_| self.count_finished() == 0))
     }
 }
 

@@ -134,7 +134,8 @@ impl<'a> JobLogReader<'a> {
         if read >= finished {
             return Ok(());
         }
-        let [min_index, max_index] = [read, finished - 1].map(|n| items.assignment.indexes.nth(n));
+        let [min_index, max_index] =
+            [read, finished - 1].map(|n| items.assignment.indexes.iter().nth(n as usize));
         let filter = AttemptFilter { min_index, max_index, pod: name, ..self.filter.clone() };
         let mut entries = history.list_outputs(record, &filter);
         while let Ok(Some(entry)) = entries.try_next().await {

@@ -8,7 +8,7 @@ use k8s_openapi::api::{
 };
 use piecework_api::{
     extensions::JobExtensions,
-    index_set::CompletionIndexes,
+    index_set::{CompletionIndexes, Position},
     items::{
         COMPLETION_INDEX_VARIABLE,
         batch::{Assignment, BatchSize, MAX_BATCH_BYTES},
@@ -88,9 +88,8 @@ impl BatchBuilder<'_> {
     /// `None` if there are none.
     fn assign(&mut self, candidates: &[i32]) -> Option<Assignment> {
         let (mut items, mut text, mut bytes) = (Vec::<u32>::new(), String::new(), 0);
-        for position in candidates.iter().map(|index| index.unsigned_abs()) {
-            let indexes = self.extensions.indexes.as_ref();
-            let item = indexes.map_or(Some(position), |all| all.nth(position))?;
+        for position in candidates.iter().copied().map(Position) {
+            let item = self.extensions.find_item(position)?;
             let mut line = None;
             if let Some(inputs) = &self.extensions.inputs {
                 let number = inputs.find_chunk(item)?;

@@ -5,11 +5,8 @@ use std::{collections::BTreeSet, time::Duration};
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::{batch::v1::JobSpec, core::v1::Pod};
 use piecework_api::{
-    extensions::reason,
-    items::{
-        ItemIndexes,
-        batch::{Assignment, BATCH_ANNOTATION, Progress},
-    },
+    extensions::{JobExtensions, reason},
+    items::batch::{Assignment, BATCH_ANNOTATION, Progress},
     pod::{condition, node},
 };
 
@@ -39,12 +36,11 @@ pub struct BatchPod<'a> {
 }
 
 impl<'a> BatchPod<'a> {
-    /// Reads a Pod, ignoring results for items that it was not given. `indexes` is the Job's
-    /// annotation.
+    /// Reads a Pod, ignoring results for items that it was not given.
     pub fn read(
         summary: PodSummary<'a>,
         spec: &JobSpec,
-        indexes: Option<&ItemIndexes>,
+        extensions: &JobExtensions,
         now: Timestamp,
     ) -> Self {
         let pod = summary.pod;
@@ -71,8 +67,7 @@ impl<'a> BatchPod<'a> {
             } else {
                 &mut batch.remaining
             };
-            let position = indexes.map_or(Some(item), |all| all.position(item));
-            list.extend(position.and_then(|position| i32::try_from(position).ok()));
+            list.extend(extensions.find_position(item).map(|position| position.0));
         }
         batch
     }

@@ -55,12 +55,12 @@ fn run_item(cluster: &mut TestCluster, uid: &str, succeeds: impl FnOnce(u32) -> 
     }
     let mut progress = Progress::from_pod(pod).unwrap_or_default();
     let indexes = read_assignment(cluster, uid).indexes;
-    let Some(item) = indexes.nth(progress.count_finished()) else {
+    let Some(item) = indexes.iter().nth(progress.count_finished() as usize) else {
         return cluster.finish_pod(uid, (!progress.failed.is_empty()).into());
     };
     let results = if succeeds(item) { &mut progress.succeeded } else { &mut progress.failed };
     *results = results.iter().chain([item]).collect();
-    progress.running = indexes.nth(progress.count_finished());
+    progress.running = indexes.iter().nth(progress.count_finished() as usize);
     progress.elapsed += Duration::from_millis(10);
     report(cluster, uid, &progress.to_string());
 }

@@ -62,10 +62,9 @@ impl<'a> JobSync<'a> {
         let owned = self.owned.iter().copied();
         let relevant =
             owned.filter(|summary| summary.is_tracked() || !pods::has_terminated(summary.pod));
-        let indexes = self.extensions.indexes.as_ref();
         pod_summary::collect_sorted(relevant)
             .into_iter()
-            .map(|summary| BatchPod::read(summary, self.spec, indexes, self.now))
+            .map(|summary| BatchPod::read(summary, self.spec, &self.extensions, self.now))
             .collect()
     }
 
