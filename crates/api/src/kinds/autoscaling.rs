@@ -2,7 +2,7 @@
 
 use piecework_json::json;
 
-use super::{DEFAULT_KIND, DEFAULT_STRATEGY, Kind, Strategy, stored::STATUS};
+use super::{DEFAULT_KIND, DEFAULT_STRATEGY, Kind, STATUS, Strategy};
 use crate::{defaults, table, validation::policy::autoscaler};
 
 const WARNING: &str = "the HorizontalPodAutoscaler is stored, but nothing acts on it: piecework \

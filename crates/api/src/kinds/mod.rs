@@ -29,6 +29,9 @@ pub use crate::kind::{Kind, Propagation, Scope, Strategy, Subresource};
 const STANDARD_VERBS: &[&str] =
     &["create", "delete", "deletecollection", "get", "list", "patch", "update", "watch"];
 
+const STATUS: Subresource =
+    Subresource { name: "status", verbs: &["get", "patch", "update"], response_kind: None };
+
 /// Default values that each row overrides.
 const DEFAULT_KIND: Kind = Kind {
     group: "",

@@ -2,7 +2,7 @@
 
 use piecework_json::{Value, json};
 
-use super::{DEFAULT_KIND, DEFAULT_STRATEGY, Kind, Scope, Strategy, stored::STATUS};
+use super::{DEFAULT_KIND, DEFAULT_STRATEGY, Kind, STATUS, Scope, Strategy};
 use crate::{
     defaults::networking as defaults,
     table::networking as table,

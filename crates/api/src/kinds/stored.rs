@@ -1,8 +1,8 @@
 //! The registry rows of stored kinds, in discovery order (core first).
 
 use super::{
-    DEFAULT_KIND, DEFAULT_STRATEGY, Kind, Propagation, Scope, Strategy, Subresource, autoscaling,
-    networking, workloads,
+    DEFAULT_KIND, DEFAULT_STRATEGY, Kind, Propagation, STATUS, Scope, Strategy, Subresource,
+    autoscaling, networking, workloads,
 };
 use crate::{
     admission::{limit_range, quota},
@@ -19,9 +19,6 @@ use crate::{
         rbac, storage,
     },
 };
-
-pub(super) const STATUS: Subresource =
-    Subresource { name: "status", verbs: &["get", "patch", "update"], response_kind: None };
 
 /// Verbs of the `proxy` subresources.
 const PROXY_VERBS: &[&str] = &["create", "delete", "get", "patch", "update"];

@@ -1,8 +1,6 @@
 //! The registry rows of long-running workloads, their revisions and their `scale` subresource.
 
-use super::{
-    DEFAULT_KIND, DEFAULT_STRATEGY, Kind, Propagation, Strategy, Subresource, stored::STATUS,
-};
+use super::{DEFAULT_KIND, DEFAULT_STRATEGY, Kind, Propagation, STATUS, Strategy, Subresource};
 use crate::{
     defaults::workloads as defaults,
     meta, names,

@@ -6,12 +6,13 @@
 pub(crate) mod batch;
 pub(crate) mod cluster;
 pub(crate) mod config;
-mod meta;
+pub(crate) mod meta;
 pub(crate) mod network;
 pub(crate) mod pod;
 pub(crate) mod policy;
 pub(crate) mod rbac;
 pub(crate) mod storage;
+mod volume_source;
 pub(crate) mod workloads;
 
 use std::collections::BTreeSet;

@@ -8,6 +8,7 @@ use super::{
         metadata::{self, IMMUTABLE},
     },
     pod::placement,
+    volume_source::{HOST_PATH_TYPES, validate_nfs},
 };
 use crate::{
     admission::storage_class::{LEGACY_CLASS_ANNOTATION, class_name},
@@ -148,20 +149,14 @@ pub fn validate_volume(volume: &Value, old: Option<&Value>, errors: &mut Vec<Fie
         }
     }
     if is_present(spec, "nfs") {
-        crate::validation::pod::volume::validate_nfs(&spec["nfs"], "spec.nfs", errors);
+        validate_nfs(&spec["nfs"], "spec.nfs", errors);
     }
     if is_present(spec, "local") && spec["nodeAffinity"].is_null() {
         errors
             .push(FieldError::required("spec.nodeAffinity", "Local volume requires node affinity"));
     }
     if is_present(spec, "hostPath") {
-        check_one_of(
-            &spec["hostPath"],
-            "spec.hostPath",
-            "type",
-            crate::validation::pod::volume::HOST_PATH_TYPES,
-            errors,
-        );
+        check_one_of(&spec["hostPath"], "spec.hostPath", "type", HOST_PATH_TYPES, errors);
     }
     if spec["persistentVolumeReclaimPolicy"] == "Recycle"
         && is_root(text(&spec["hostPath"], "path"))

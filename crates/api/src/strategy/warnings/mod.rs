@@ -9,7 +9,7 @@ pub(super) mod security;
 pub(crate) use core_kinds::{check_claim, check_secret, check_service, check_volume};
 use piecework_json::Value;
 
-use crate::{cron, meta, names};
+use crate::{cron, meta, names, validation::meta::fields::list};
 
 /// Above both limits an Indexed Job's progress may not fit its status (spec/jobs.md 2.3).
 pub const TRACKABLE_COMPLETIONS: i64 = 100_000;
@@ -116,4 +116,18 @@ pub fn check_job_spec(spec: &Value, path: &str) -> Vec<String> {
         .into_iter()
         .chain(pod::check_template(&spec["template"], &format!("{path}.template.")))
         .collect()
+}
+
+/// Returns every container with its field path.
+fn collect_containers<'a>(spec: &'a Value, path: &str) -> Vec<(&'a Value, String)> {
+    let mut all_containers = vec![];
+    for field in ["initContainers", "containers", "ephemeralContainers"] {
+        all_containers.extend(
+            list(spec, field)
+                .iter()
+                .enumerate()
+                .map(|(index, container)| (container, format!("{path}.{field}[{index}]"))),
+        );
+    }
+    all_containers
 }

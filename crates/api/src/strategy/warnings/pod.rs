@@ -5,8 +5,12 @@ use std::{collections::BTreeSet, net::IpAddr};
 
 use piecework_json::Value;
 
-use super::{path_overlaps, ports, security};
-use crate::{meta, names, quantity::Quantity};
+use super::{collect_containers, path_overlaps, ports, security};
+use crate::{
+    meta, names,
+    quantity::Quantity,
+    validation::meta::fields::{list, text},
+};
 
 /// Deprecated node labels.
 const DEPRECATED_NODE_LABELS: &[(&str, &str)] = &[
@@ -108,28 +112,6 @@ pub fn check_template(template: &Value, prefix: &str) -> Vec<String> {
     check_pod_affinity(&spec["affinity"], &format!("{path}.affinity"), &mut warnings);
     check_addresses(spec, &path, &mut warnings);
     warnings
-}
-
-pub(super) fn text<'a>(object: &'a Value, field: &str) -> &'a str {
-    object[field].as_str().unwrap_or("")
-}
-
-pub(super) fn list<'a>(object: &'a Value, field: &str) -> &'a [Value] {
-    object[field].as_array().map_or(&[], Vec::as_slice)
-}
-
-/// Returns every container with its field path.
-pub(super) fn collect_containers<'a>(spec: &'a Value, path: &str) -> Vec<(&'a Value, String)> {
-    let mut all_containers = vec![];
-    for field in ["initContainers", "containers", "ephemeralContainers"] {
-        all_containers.extend(
-            list(spec, field)
-                .iter()
-                .enumerate()
-                .map(|(index, container)| (container, format!("{path}.{field}[{index}]"))),
-        );
-    }
-    all_containers
 }
 
 fn find_label_deprecation(key: &str) -> Option<&'static str> {

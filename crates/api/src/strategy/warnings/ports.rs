@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use piecework_json::Value;
 
-use super::pod::{list, text};
+use crate::validation::meta::fields::{list, text};
 
 /// Limits both the ports compared and the number of warnings, since a request may contain a very
 /// large number of ports.

@@ -2,8 +2,11 @@
 
 use piecework_json::Value;
 
-use super::pod::{collect_containers, list, text};
-use crate::pod::APP_ARMOR_ANNOTATION_PREFIX;
+use super::collect_containers;
+use crate::{
+    pod::APP_ARMOR_ANNOTATION_PREFIX,
+    validation::meta::fields::{list, text},
+};
 
 /// `ALL` and the names in capabilities(7), without `CAP_`.
 const CAPABILITIES: &str = "\

@@ -4,7 +4,10 @@ use std::collections::BTreeSet;
 
 use piecework_json::{Map, Text, Value};
 
-use crate::status::{FieldError, FieldErrorKind};
+use crate::{
+    quantity::{Quantity, QuantityError},
+    status::{FieldError, FieldErrorKind},
+};
 
 /// Returns a string field, or `""` if absent.
 pub fn text<'a>(object: &'a Value, field: &str) -> &'a str {
@@ -123,5 +126,17 @@ pub fn check_format(
                 .into_iter()
                 .map(|message| FieldError::invalid(format!("{path}.{field}"), value, message)),
         );
+    }
+}
+
+/// Parses a quantity given as a string or a JSON number.
+///
+/// # Errors
+///
+/// Fails if the value is not a valid quantity.
+pub fn parse_quantity(value: &Value) -> Result<Quantity, QuantityError> {
+    match value {
+        Value::String(text) => Quantity::parse(text),
+        other => Quantity::parse(&other.to_string()),
     }
 }

@@ -2,8 +2,8 @@
 
 use piecework_json::Value;
 
-use super::fields::NON_NEGATIVE;
-use crate::{names, status::FieldError, validation::pod::resources::parse_quantity};
+use super::fields::{NON_NEGATIVE, parse_quantity};
+use crate::{names, status::FieldError};
 
 /// Standard container resources.
 const CONTAINER: &[&str] = &["cpu", "memory", "ephemeral-storage"];

@@ -2,11 +2,13 @@
 
 use piecework_json::Value;
 
-use super::volume;
 use crate::{
     pod::APP_ARMOR_ANNOTATION_PREFIX,
     status::FieldError,
-    validation::meta::fields::{entries, text},
+    validation::{
+        meta::fields::{entries, text},
+        volume_source::validate_relative_path,
+    },
 };
 
 const MIRROR: &str = "kubernetes.io/config.mirror";
@@ -43,7 +45,7 @@ pub fn validate(
     {
         let (profile, path) = (value.as_str().unwrap_or_default(), format!("{path}.{key}"));
         match profile.strip_prefix("localhost/") {
-            Some(file) => errors.extend(volume::validate_relative_path(file, &path)),
+            Some(file) => errors.extend(validate_relative_path(file, &path)),
             None if matches!(profile, "runtime/default" | "docker/default" | "unconfined") => {}
             None => {
                 errors.push(FieldError::invalid(path, profile, "must be a valid seccomp profile"))

@@ -4,16 +4,19 @@ use std::collections::BTreeSet;
 
 use piecework_json::Value;
 
-use super::{environment, resources, security, volume};
+use super::{environment, resources, security};
 use crate::{
     names,
     status::FieldError,
-    validation::meta::{
-        fields::{
-            check_format, check_in_range, check_one_of, check_one_of_strict, int, is_present, list,
-            text,
+    validation::{
+        meta::{
+            fields::{
+                check_format, check_in_range, check_one_of, check_one_of_strict, int, is_present,
+                list, text,
+            },
+            formats,
         },
-        formats,
+        volume_source::validate_relative_path,
     },
 };
 
@@ -138,8 +141,7 @@ fn validate_mounts(
         }
         let (sub_path, sub_path_expr) = (text(mount, "subPath"), text(mount, "subPathExpr"));
         if !sub_path.is_empty() {
-            errors
-                .extend(volume::validate_relative_path(sub_path, &format!("{list_path}.subPath")));
+            errors.extend(validate_relative_path(sub_path, &format!("{list_path}.subPath")));
         }
         if !sub_path_expr.is_empty() {
             if !sub_path.is_empty() {
@@ -149,10 +151,8 @@ fn validate_mounts(
                     "subPathExpr and subPath are mutually exclusive",
                 ));
             }
-            errors.extend(volume::validate_relative_path(
-                sub_path_expr,
-                &format!("{list_path}.subPathExpr"),
-            ));
+            errors
+                .extend(validate_relative_path(sub_path_expr, &format!("{list_path}.subPathExpr")));
         }
         check_one_of_strict(
             mount,

@@ -6,7 +6,10 @@ use piecework_json::Value;
 use crate::{
     names, quantity,
     status::FieldError,
-    validation::meta::fields::{check_format, is_present, list, text},
+    validation::{
+        meta::fields::{check_format, is_present, list, text},
+        volume_source::validate_relative_path,
+    },
 };
 
 /// Pod fields available as variables, in addition to individual labels and annotations.
@@ -173,10 +176,7 @@ fn validate_file_reference(
         errors.push(FieldError::required(format!("{path}.{field}"), ""));
     }
     check_format(reference, path, "key", names::validate_env_var_name, errors);
-    errors.extend(crate::validation::pod::volume::validate_relative_path(
-        text(reference, "path"),
-        &format!("{path}.path"),
-    ));
+    errors.extend(validate_relative_path(text(reference, "path"), &format!("{path}.path")));
     let name = text(reference, "volumeName");
     if !name.is_empty()
         && !list(spec, "volumes")

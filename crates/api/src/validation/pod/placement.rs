@@ -90,20 +90,8 @@ fn validate_node_affinity(affinity: &Value, path: &str, errors: &mut Vec<FieldEr
         list(affinity, "preferredDuringSchedulingIgnoredDuringExecution").iter().enumerate()
     {
         let path = format!("{path}.preferredDuringSchedulingIgnoredDuringExecution[{index}]");
-        validate_weight(preferred, &path, errors);
+        pod_affinity::validate_weight(preferred, &path, errors);
         validate_node_term(&preferred["preference"], false, &format!("{path}.preference"), errors);
-    }
-}
-
-/// Validates the weight of a preferred term. A missing weight counts as 0.
-pub(super) fn validate_weight(preferred: &Value, path: &str, errors: &mut Vec<FieldError>) {
-    let weight = preferred["weight"].as_i64().unwrap_or(0);
-    if !(1..=100).contains(&weight) {
-        errors.push(FieldError::invalid(
-            format!("{path}.weight"),
-            weight,
-            "must be in the range 1-100",
-        ));
     }
 }
 

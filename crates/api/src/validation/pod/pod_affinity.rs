@@ -4,7 +4,6 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use piecework_json::Value;
 
-use super::placement;
 use crate::{
     names,
     status::FieldError,
@@ -31,7 +30,7 @@ pub fn validate_affinity(affinity: &Value, path: &str, errors: &mut Vec<FieldErr
             list(affinity, "preferredDuringSchedulingIgnoredDuringExecution").iter().enumerate()
         {
             let path = format!("{base}.preferredDuringSchedulingIgnoredDuringExecution[{index}]");
-            placement::validate_weight(preferred, &path, errors);
+            validate_weight(preferred, &path, errors);
             validate_term(
                 &preferred["podAffinityTerm"],
                 &format!("{path}.podAffinityTerm"),
@@ -218,6 +217,18 @@ pub fn validate_scheduling_gates(spec: &Value, path: &str, errors: &mut Vec<Fiel
         if !seen.insert(name) {
             errors.push(FieldError::duplicate(path, name));
         }
+    }
+}
+
+/// Validates the weight of a preferred term. A missing weight counts as 0.
+pub(super) fn validate_weight(preferred: &Value, path: &str, errors: &mut Vec<FieldError>) {
+    let weight = preferred["weight"].as_i64().unwrap_or(0);
+    if !(1..=100).contains(&weight) {
+        errors.push(FieldError::invalid(
+            format!("{path}.weight"),
+            weight,
+            "must be in the range 1-100",
+        ));
     }
 }
 

@@ -4,13 +4,13 @@ use std::collections::BTreeSet;
 
 use piecework_json::Value;
 
-use super::{
-    environment,
-    volume::{validate_file_path, validate_key_to_path, validate_mode},
-};
+use super::environment;
 use crate::{
     status::FieldError,
-    validation::meta::fields::{is_present, list, text},
+    validation::{
+        meta::fields::{is_present, list, text},
+        volume_source::{validate_file_path, validate_key_to_path, validate_mode},
+    },
 };
 
 /// Minimum and maximum lifetime of a projected token.

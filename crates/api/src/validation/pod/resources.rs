@@ -7,10 +7,10 @@ use piecework_json::Value;
 use crate::{
     admission::pod_resources,
     huge_pages,
-    quantity::{Quantity, QuantityError},
+    quantity::Quantity,
     status::FieldError,
     validation::meta::{
-        fields::{entries, list, text},
+        fields::{entries, list, parse_quantity, text},
         resource_names,
     },
 };
@@ -170,18 +170,6 @@ fn validate_resource(name: &str, value: &Value, path: &str, errors: &mut Vec<Fie
         let amount = value.as_str().map_or_else(|| value.to_string(), str::to_owned);
         let message = format!("{amount} is not positive integer multiple of {name}");
         errors.push(FieldError::invalid(path, amount.as_str(), message));
-    }
-}
-
-/// Parses a quantity given as a string or a JSON number.
-///
-/// # Errors
-///
-/// Fails if the value is not a valid quantity.
-pub fn parse_quantity(value: &Value) -> Result<Quantity, QuantityError> {
-    match value {
-        Value::String(text) => Quantity::parse(text),
-        other => Quantity::parse(&other.to_string()),
     }
 }
 

@@ -5,11 +5,11 @@ use std::collections::BTreeSet;
 
 use piecework_json::{Value, json};
 
-use super::volume;
 use crate::{
     status::{FieldError, format_struct},
-    validation::meta::fields::{
-        check_in_range, check_one_of, check_one_of_strict, is_present, list, text,
+    validation::{
+        meta::fields::{check_in_range, check_one_of, check_one_of_strict, is_present, list, text},
+        volume_source::validate_relative_path,
     },
 };
 
@@ -169,10 +169,9 @@ fn validate_seccomp(profile: &Value, path: &str, errors: &mut Vec<FieldError>) {
     match (profile["type"] == "Localhost", is_present(profile, "localhostProfile")) {
         (true, false) => errors
             .push(FieldError::required(profile_path, "must be set when seccomp type is Localhost")),
-        (true, true) => errors.extend(volume::validate_relative_path(
-            text(profile, "localhostProfile"),
-            &profile_path,
-        )),
+        (true, true) => {
+            errors.extend(validate_relative_path(text(profile, "localhostProfile"), &profile_path))
+        }
         (false, true) => errors.push(
             FieldError::invalid(profile_path, "", "can only be set when seccomp type is Localhost")
                 .with_struct_value(&format_profile_fields(profile)),

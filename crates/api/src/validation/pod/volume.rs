@@ -10,22 +10,12 @@ use crate::{
     names,
     quantity::Quantity,
     status::FieldError,
-    validation::meta::fields::{check_one_of, int, is_present, list, text},
+    validation::{
+        meta::fields::{int, is_present, list, text},
+        volume_source::{validate_host_path, validate_key_to_path, validate_mode, validate_nfs},
+    },
 };
 
-/// Valid values of `hostPath.type`.
-pub const HOST_PATH_TYPES: &[&str] = &[
-    "",
-    "BlockDevice",
-    "CharDevice",
-    "Directory",
-    "DirectoryOrCreate",
-    "File",
-    "FileOrCreate",
-    "Socket",
-];
-/// All permission bits.
-const MAX_MODE: i64 = 0o777;
 /// All permission bits plus the sticky bit, which an emptyDir may have.
 const MAX_DIRECTORY_MODE: i64 = 0o1777;
 /// Volume types in validation order. The first one set is validated and any others are errors.
@@ -203,33 +193,6 @@ pub fn validate_ephemeral_claim_names(pod: &Value, errors: &mut Vec<FieldError>)
     }
 }
 
-/// Validates the NFS source of a Pod's volume or a PersistentVolume.
-pub fn validate_nfs(source: &Value, path: &str, errors: &mut Vec<FieldError>) {
-    for field in ["server", "path"] {
-        if text(source, field).is_empty() {
-            errors.push(FieldError::required(format!("{path}.{field}"), ""));
-        }
-    }
-    let export = text(source, "path");
-    if !export.starts_with('/') {
-        errors.push(FieldError::invalid(
-            format!("{path}.path"),
-            export,
-            "must be an absolute path",
-        ));
-    }
-}
-
-fn validate_host_path(host: &Value, path: &str, errors: &mut Vec<FieldError>) {
-    let target = text(host, "path");
-    if target.is_empty() {
-        errors.push(FieldError::required(format!("{path}.path"), ""));
-        return;
-    }
-    errors.extend(reject_parent_components(target, &format!("{path}.path")));
-    check_one_of(host, path, "type", HOST_PATH_TYPES, errors);
-}
-
 /// Validates a Secret or ConfigMap volume. `name_field` is the field that names the object.
 fn validate_object_source(
     source: &Value,
@@ -244,51 +207,4 @@ fn validate_object_source(
     for (index, item) in list(source, "items").iter().enumerate() {
         validate_key_to_path(item, &format!("{path}.items[{index}]"), errors);
     }
-}
-
-pub(super) fn validate_key_to_path(item: &Value, path: &str, errors: &mut Vec<FieldError>) {
-    if text(item, "key").is_empty() {
-        errors.push(FieldError::required(format!("{path}.key"), ""));
-    }
-    validate_file_path(item, path, errors);
-    validate_mode(item, path, "mode", errors);
-}
-
-/// Validates a file mode.
-pub(super) fn validate_mode(object: &Value, path: &str, field: &str, errors: &mut Vec<FieldError>) {
-    if let Some(mode) = int(object, field).filter(|mode| !(0..=MAX_MODE).contains(mode)) {
-        errors.push(FieldError::invalid(
-            format!("{path}.{field}"),
-            mode,
-            "must be a number between 0 and 0777 (octal), both inclusive",
-        ));
-    }
-}
-
-/// Validates the path of a file within a volume.
-pub(super) fn validate_file_path(item: &Value, path: &str, errors: &mut Vec<FieldError>) {
-    let (target, path) = (text(item, "path"), format!("{path}.path"));
-    if target.is_empty() {
-        errors.push(FieldError::required(&path, ""));
-    }
-    errors.extend(validate_relative_path(target, &path));
-    // Names starting with ".." are reserved for the node agent's atomic updates.
-    if target.starts_with("..") && !target.starts_with("../") {
-        errors.push(FieldError::invalid(path, target, "must not start with '..'"));
-    }
-}
-
-/// Checks that a path is relative and has no `..` component.
-pub(super) fn validate_relative_path(target: &str, path: &str) -> Vec<FieldError> {
-    let absolute = target
-        .starts_with('/')
-        .then(|| FieldError::invalid(path, target, "must be a relative path"));
-    absolute.into_iter().chain(reject_parent_components(target, path)).collect()
-}
-
-fn reject_parent_components(target: &str, path: &str) -> Option<FieldError> {
-    target
-        .split('/')
-        .any(|part| part == "..")
-        .then(|| FieldError::invalid(path, target, "must not contain '..'"))
 }

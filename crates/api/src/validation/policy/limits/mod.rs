@@ -8,13 +8,10 @@ use crate::{
     names,
     quantity::Quantity,
     status::FieldError,
-    validation::{
-        meta::{
-            fields::{entries, list, text},
-            metadata::IMMUTABLE,
-            resource_names,
-        },
-        pod::resources::parse_quantity,
+    validation::meta::{
+        fields::{entries, list, parse_quantity, text},
+        metadata::IMMUTABLE,
+        resource_names,
     },
 };
 
