@@ -9,7 +9,7 @@
 //! | Schema and wire formats | [`schema`], [`openapi`], [`decode`], [`protobuf`], [`status`] |
 //! | Writes | [`defaults`], [`strategy`], [`validation`], [`supported`], [`admission`] |
 //! | Patches and server-side apply | [`patch`], [`managed_fields`] |
-//! | Reads | [`selector`], [`table`], [`metrics`] |
+//! | Reads | [`selector`], [`table`], [`metrics`], [`messages`] |
 //! | Values | [`quantity`], [`duration`], [`names`], [`cron`], [`index_set`], [`certificates`] |
 //! | Placement | [`affinity`], [`toleration`], [`host_port`], [`volume_binding`] |
 //! | Additions to the Job API | [`extensions`], [`items`], [`history`], [`statistics`] |
@@ -55,6 +55,7 @@ mod kind;
 pub mod kinds;
 pub mod label_selector;
 pub mod managed_fields;
+pub mod messages;
 pub mod meta;
 pub mod metrics;
 pub mod openapi;

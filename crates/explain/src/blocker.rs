@@ -1,6 +1,10 @@
 //! Conditions that keep a workload from running, with their remedies.
 
-use piecework_api::{admission::quota::QuotaError, status::Status};
+use piecework_api::{
+    admission::quota::QuotaError,
+    messages::{MissingKey, MissingObject},
+    status::Status,
+};
 
 /// Something that keeps an object from being created or its Pods from starting.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -87,17 +91,6 @@ pub enum Cause {
     CannotStart,
 }
 
-/// The text around the name of a missing object in the messages of admission, the scheduler and
-/// the node agent, by kind. The wording is that of Kubernetes.
-const MISSING_OBJECT_MESSAGES: [(&str, &str, &str); 6] = [
-    ("Secret", "secret \"", "\" not found"),
-    ("ConfigMap", "configmap \"", "\" not found"),
-    ("ServiceAccount", "serviceaccount \"", "\" not found"),
-    ("PersistentVolumeClaim", "persistentvolumeclaim \"", "\" not found"),
-    ("RuntimeClass", "RuntimeClass \"", "\" not found"),
-    ("PriorityClass", "no PriorityClass with name ", " was found"),
-];
-
 impl Blocker {
     /// Creates a blocker from its parts.
     pub fn new(cause: Cause, field: impl Into<String>, message: impl Into<String>) -> Self {
@@ -113,21 +106,13 @@ impl Blocker {
     /// Classifies a component's error message. Unrecognized messages get the cause `fallback`.
     pub fn from_message(fallback: Cause, field: &str, message: &str) -> Self {
         let message = Status::strip_forbidden_prefix(message);
-        for (kind, before, after) in MISSING_OBJECT_MESSAGES {
-            let name = message.split_once(before).and_then(|(_, rest)| rest.split_once(after));
-            if let Some((name, _)) = name {
-                return Self::from_missing_object(kind, name, field);
-            }
+        if let Some(MissingObject(kind, name)) = MissingObject::parse(message) {
+            return Self::from_missing_object(kind.as_str(), name, field);
         }
-        let missing_key =
-            [("Secret", "secret"), ("ConfigMap", "config")].into_iter().find_map(|(kind, word)| {
-                // The messages about volumes do not name the object.
-                let name = match message.split_once(&format!(" in {kind} ")) {
-                    Some((_, qualified)) => qualified.split_once('/')?.1,
-                    None => message.contains(&format!("non-existent {word} key")).then_some("")?,
-                };
-                Some(Cause::MissingKey { kind: kind.into(), name: name.into() })
-            });
+        let missing_key = MissingKey::parse(message).map(|missing| Cause::MissingKey {
+            kind: missing.kind.as_str().into(),
+            name: missing.object.map_or("", |(_, name)| name).into(),
+        });
         let quota = QuotaError::parse_exceeded_quota(message).map(|_| Cause::Quota);
         Self::new(missing_key.or(quota).unwrap_or(fallback), field, message)
     }

@@ -10,7 +10,9 @@ use k8s_openapi::api::{
     batch::v1::Job,
     core::v1::{ContainerStatus, Pod},
 };
-use piecework_api::{duration, index_set::CompletionIndexes, items::batch::BatchSize};
+use piecework_api::{
+    index_set::CompletionIndexes, items::batch::BatchSize, messages::kubelet::parse_restart_delay,
+};
 use piecework_reconcile::job::{
     ItemLedger, Settings, backoff, failure_policy,
     indexed::{IndexProgress, parse_pod_index},
@@ -94,10 +96,10 @@ pub fn explain_restart(
     }
 }
 
-/// Nodes publish the delay only in a message: `back-off 20s restarting failed container`.
+/// Nodes publish the delay only in a message.
 fn find_restart_time(container: &ContainerStatus) -> Option<Timestamp> {
     let message = container.state.as_ref()?.waiting.as_ref()?.message.as_deref()?;
-    let delay = duration::parse(message.strip_prefix("back-off ")?.split(' ').next()?)?;
+    let delay = parse_restart_delay(message)?;
     let exit = container.last_state.as_ref()?.terminated.as_ref()?;
     exit.finished_at.as_ref()?.0.checked_add(delay).ok()
 }

@@ -4,7 +4,10 @@ use k8s_openapi::api::{
     batch::v1::Job,
     core::v1::{ContainerStatus, Event, Pod},
 };
-use piecework_api::pod::{node, phase};
+use piecework_api::{
+    messages::kubelet::parse_failed_volume,
+    pod::{node, phase},
+};
 use piecework_reconcile::job::BUILTIN_MANAGER;
 use piecework_scheduler::SCHEDULER_NAME;
 
@@ -168,7 +171,7 @@ pub fn find_event_blocker(event: &Event) -> Option<Blocker> {
     let (reason, message) = (event.reason.as_deref()?, event.message.as_deref()?);
     let (cause, field) = match reason {
         "FailedCreate" => (Cause::Rejected, "spec"),
-        "FailedMount" => match message.split('"').nth(1) {
+        "FailedMount" => match parse_failed_volume(message) {
             Some(name) => (Cause::UnusableVolume { name: name.into() }, "spec.volumes"),
             None => (Cause::CannotStart, "spec.volumes"),
         },

@@ -4,7 +4,10 @@
 
 use piecework_json::{Value, json};
 
-use crate::meta;
+use crate::{
+    messages::{MissingObject, ReferenceKind},
+    meta,
+};
 
 /// Highest value allowed for a user-defined class.
 pub const HIGHEST_USER_PRIORITY: i64 = 1_000_000_000;
@@ -30,7 +33,7 @@ const DEFAULT_POLICY: &str = "PreemptLowerPriority";
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum PriorityError {
     /// `spec.priorityClassName` names no existing class.
-    #[error("no PriorityClass with name {0} was found")]
+    #[error("{}", MissingObject(ReferenceKind::PriorityClass, .0))]
     ClassNotFound(String),
     /// `spec.priority` differs from the class's value.
     #[error(

@@ -5,12 +5,13 @@
 use piecework_json::{Value, json};
 
 use super::pod_resources::parse_amounts;
+use crate::messages::{MissingObject, ReferenceKind};
 
 /// The reason RuntimeClass admission rejects a Pod.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum RuntimeClassError {
     /// `spec.runtimeClassName` names no existing class.
-    #[error("pod rejected: RuntimeClass {0:?} not found")]
+    #[error("pod rejected: {}", MissingObject(ReferenceKind::RuntimeClass, .0))]
     ClassNotFound(String),
     /// `spec.overhead` is set and differs from the class's, or there is no class.
     #[error("pod rejected: spec.overhead must be omitted or equal that of the Pod's RuntimeClass")]

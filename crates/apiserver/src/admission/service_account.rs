@@ -3,7 +3,11 @@
 //! Adds the account's image pull secrets and the token volume. Updates are not checked, because an
 //! account may be deleted while its Pods keep running.
 
-use piecework_api::{kinds, status::Status};
+use piecework_api::{
+    kinds,
+    messages::{MissingObject, ReferenceKind},
+    status::Status,
+};
 use piecework_json::Value;
 
 use super::{AdmissionReview, NamespaceDefaults, token_volume};
@@ -36,10 +40,8 @@ pub(super) async fn mutate(
             DecodedObject::unstored(Value::Null)
         }
         None => {
-            let reason = format!(
-                "error looking up service account {namespace}/{name}: serviceaccount \"{name}\" \
-                 not found"
-            );
+            let missing = MissingObject(ReferenceKind::ServiceAccount, &name);
+            let reason = format!("error looking up service account {namespace}/{name}: {missing}");
             return Err(Status::forbidden(review.kind, review.display_name, &reason).into());
         }
     };

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use base64::{Engine, engine::general_purpose::STANDARD};
 use piecework_api::{
     kinds::{self, Kind},
+    messages::{MissingObject, ReferenceKind},
     meta,
     status::Status,
 };
@@ -44,7 +45,7 @@ pub(super) async fn mutate(review: &AdmissionReview<'_>, secret: &mut Value) -> 
         return Err(Status::forbidden(
             review.kind,
             review.display_name,
-            &format!("serviceaccount \"{name}\" not found"),
+            &MissingObject(ReferenceKind::ServiceAccount, &name).to_string(),
         )
         .into());
     };

@@ -1,7 +1,10 @@
 //! Decides whether a Pod is able to provide what another one is waiting for.
 
 use k8s_openapi::api::core::v1::Pod;
-use piecework_api::kinds::{self, Kind};
+use piecework_api::{
+    kinds::{self, Kind},
+    messages::kubelet::HOST_PATH_MISMATCH,
+};
 use piecework_client::untyped::{ApiClient, Failure};
 use piecework_explain::{Blocker, Cause};
 use serde_json::json;
@@ -37,7 +40,7 @@ pub async fn can_provide(
         Cause::UnusableVolume { .. } => {
             let mut paths = spec.volumes.iter().flatten().flat_map(|volume| &volume.host_path);
             return Ok(paths.any(|source| {
-                blocker.message.contains(&format!("check failed: {}", source.path))
+                blocker.message.contains(&format!("{HOST_PATH_MISMATCH}{}", source.path))
             }));
         }
         _ => return Ok(false),

@@ -10,7 +10,9 @@ use k8s_openapi::{
     },
     apimachinery::pkg::apis::meta::v1::Time,
 };
-use piecework_api::{text::truncate, time::truncate_to_seconds};
+use piecework_api::{
+    messages::kubelet::format_restart_delay, text::truncate, time::truncate_to_seconds,
+};
 use piecework_runner::journal::ExitCause;
 use piecework_runtime::Exit;
 
@@ -159,13 +161,8 @@ fn build_restart_wait_state(
         return None;
     }
     let delay = go_duration::format_millis(delay_seconds.saturating_mul(1000));
-    Some(build_waiting_state(
-        "CrashLoopBackOff",
-        Some(format!(
-            "back-off {delay} restarting failed container={} pod={}",
-            spec.name, context.pod
-        )),
-    ))
+    let message = format_restart_delay(&delay, &spec.name, context.pod);
+    Some(build_waiting_state("CrashLoopBackOff", Some(message)))
 }
 
 /// Returns `true` if a probe killed the container and it will restart although its exit code looks

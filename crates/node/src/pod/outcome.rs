@@ -3,8 +3,9 @@
 
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::{Pod, PodSpec};
-use piecework_api::extensions::{
-    FAIL_STOPPED_PODS_ANNOTATION, TIMEOUT_EXCLUDES_STARTUP_ANNOTATION,
+use piecework_api::{
+    extensions::{FAIL_STOPPED_PODS_ANNOTATION, TIMEOUT_EXCLUDES_STARTUP_ANNOTATION},
+    messages::kubelet::POD_REJECTED,
 };
 use piecework_runtime::Exit;
 
@@ -123,7 +124,7 @@ pub fn compute_final_outcome(
         return Some(PodOutcome {
             succeeded: false,
             reason: Some(reason),
-            message: Some(format!("Pod was rejected: {message}")),
+            message: Some(format!("{POD_REJECTED}: {message}")),
         });
     }
     let natural = compute_natural_outcome(pod_spec, observed);

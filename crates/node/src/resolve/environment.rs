@@ -4,6 +4,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use k8s_openapi::api::core::v1::{Container, EnvVarSource, FileKeySelector, Pod};
+use piecework_api::messages::{
+    MissingKey, MissingObject,
+    ReferenceKind::{self, ConfigMap, Secret},
+};
 
 use super::{
     ConfigError,
@@ -52,9 +56,9 @@ pub fn build_environment(
     for source in container.env_from.iter().flatten() {
         let prefix = source.prefix.as_deref().unwrap_or_default();
         let data = if let Some(reference) = &source.config_map_ref {
-            get_object(&sources.config_maps, "configmap", &reference.name, reference.optional)?
+            get_object(&sources.config_maps, ConfigMap, &reference.name, reference.optional)?
         } else if let Some(reference) = &source.secret_ref {
-            get_object(&sources.secrets, "secret", &reference.name, reference.optional)?
+            get_object(&sources.secrets, Secret, &reference.name, reference.optional)?
         } else {
             None
         };
@@ -101,8 +105,8 @@ fn resolve_value_from(
     facts: &NodeFacts,
 ) -> Result<Option<String>, ConfigError> {
     let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
-    let missing = |kind: &str, name: &str, key: &str| {
-        ConfigError(format!("couldn't find key {key} in {kind} {namespace}/{name}"))
+    let missing = |kind, name: &str, key: &str| {
+        ConfigError(MissingKey { kind, key, object: Some((namespace, name)) }.to_string())
     };
     if let Some(selector) = &from.field_ref {
         return downward::resolve_field(pod, facts, &selector.field_path).map(Some);
@@ -113,20 +117,19 @@ fn resolve_value_from(
     if let Some(selector) = &from.config_map_key_ref {
         // `binaryData` is for files.
         let binary = sources.binary.contains(&(selector.name.clone(), selector.key.clone()));
-        let found =
-            get_object(&sources.config_maps, "configmap", &selector.name, selector.optional)?
-                .map(|data| data.get(&selector.key));
+        let found = get_object(&sources.config_maps, ConfigMap, &selector.name, selector.optional)?
+            .map(|data| data.get(&selector.key));
         return decode_key_value(
             found.map(|value| value.filter(|_| !binary)),
             selector.optional,
-            || missing("ConfigMap", &selector.name, &selector.key),
+            || missing(ConfigMap, &selector.name, &selector.key),
         );
     }
     if let Some(selector) = &from.secret_key_ref {
-        let found = get_object(&sources.secrets, "secret", &selector.name, selector.optional)?
+        let found = get_object(&sources.secrets, Secret, &selector.name, selector.optional)?
             .map(|data| data.get(&selector.key));
         return decode_key_value(found, selector.optional, || {
-            missing("Secret", &selector.name, &selector.key)
+            missing(Secret, &selector.name, &selector.key)
         });
     }
     if let Some(selector) = &from.file_key_ref {
@@ -144,14 +147,14 @@ fn resolve_value_from(
 
 fn get_object<'a>(
     data: &'a DataByObject,
-    kind: &str,
+    kind: ReferenceKind,
     name: &str,
     optional: Option<bool>,
 ) -> Result<Option<&'a BTreeMap<String, Vec<u8>>>, ConfigError> {
     match data.get(name) {
         Some(found) => Ok(Some(found)),
         None if optional == Some(true) => Ok(None),
-        None => Err(ConfigError(format!("{kind} {name:?} not found"))),
+        None => Err(ConfigError(MissingObject(kind, name).to_string())),
     }
 }
 

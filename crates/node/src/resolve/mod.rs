@@ -22,6 +22,7 @@ pub mod supported;
 pub mod token;
 pub mod volumes;
 
+use piecework_api::messages::kubelet::format_mount_failure;
 use piecework_runtime::linux::features::Unavailable;
 
 /// An invalid container configuration, reported as `CreateContainerConfigError`.
@@ -42,7 +43,7 @@ pub enum ResolveError {
     Config(#[from] ConfigError),
     /// A volume's source is unavailable. As upstream, the Pod waits and an Event is published.
     /// `step` is upstream's name for the failing stage.
-    #[error("MountVolume.{step} failed for volume {volume:?} : {reason}")]
+    #[error("{}", format_mount_failure(.step, .volume, .reason))]
     Volume { step: &'static str, volume: String, reason: String },
     /// A claim, given as `namespace/name`, has no usable volume.
     #[error(

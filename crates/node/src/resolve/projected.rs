@@ -1,19 +1,18 @@
 //! Builds the files of projected and downwardAPI volumes (API reference, ProjectedVolumeSource and
 //! DownwardAPIVolumeSource).
 
-use std::collections::BTreeMap;
-
 use k8s_openapi::api::core::v1::{
     DownwardAPIVolumeFile, DownwardAPIVolumeSource, Pod, PodSpec, ProjectedVolumeSource,
 };
+use piecework_api::messages::ReferenceKind;
 
 use super::{
     ConfigError,
     downward::{self, NodeFacts},
     sources::Sources,
     volumes::{
-        DEFAULT_FILE_MODE, SizeBudget, VolumeFile, build_files, clean_relative_path, dedup_by_path,
-        fs_group, to_mode_bits,
+        DEFAULT_FILE_MODE, SizeBudget, VolumeFile, build_key_files, clean_relative_path,
+        dedup_by_path, fs_group, to_mode_bits,
     },
 };
 use crate::pod::spec::all_containers;
@@ -63,7 +62,7 @@ pub fn build_projected_files(
     for part in source.sources.iter().flatten() {
         let source_files = if let Some(part) = &part.config_map {
             build_key_files(
-                "configmap",
+                ReferenceKind::ConfigMap,
                 &part.name,
                 &inputs.sources.config_maps,
                 part.items.as_deref(),
@@ -73,7 +72,7 @@ pub fn build_projected_files(
             )?
         } else if let Some(part) = &part.secret {
             build_key_files(
-                "secret",
+                ReferenceKind::Secret,
                 &part.name,
                 &inputs.sources.secrets,
                 part.items.as_deref(),
@@ -118,23 +117,6 @@ fn find_common_user(spec: &PodSpec) -> Option<u32> {
     });
     let first = users.next()??;
     if users.all(|user| user == Some(first)) { u32::try_from(first).ok() } else { None }
-}
-
-fn build_key_files(
-    kind: &str,
-    name: &str,
-    data: &BTreeMap<String, BTreeMap<String, Vec<u8>>>,
-    items: Option<&[k8s_openapi::api::core::v1::KeyToPath]>,
-    mode: i32,
-    optional: Option<bool>,
-    budget: &SizeBudget,
-) -> Result<Vec<VolumeFile>, ConfigError> {
-    let optional = optional == Some(true);
-    match data.get(name) {
-        Some(data) => build_files(kind, data, items, mode, optional, budget),
-        None if optional => Ok(Vec::new()),
-        None => Err(ConfigError(format!("{kind} {name:?} not found"))),
-    }
 }
 
 fn build_field_files(
@@ -225,7 +207,7 @@ mod tests {
             "spec": {"containers": [{"name": "c", "resources": {"limits": {"cpu": "1500m"}}}]},
         }))
         .unwrap();
-        let data: BTreeMap<String, Vec<u8>> =
+        let data: std::collections::BTreeMap<String, Vec<u8>> =
             [("a".to_owned(), b"1".to_vec()), ("b".to_owned(), b"2".to_vec())].into();
         let sources = Sources {
             config_maps: [("cm".to_owned(), data.clone())].into(),

@@ -10,7 +10,10 @@ use std::{
 use k8s_openapi::api::core::v1::{
     Container, EmptyDirVolumeSource, KeyToPath, PodSpec, Volume, VolumeMount,
 };
-use piecework_api::quantity::Quantity;
+use piecework_api::{
+    messages::{MissingKey, MissingObject, ReferenceKind},
+    quantity::Quantity,
+};
 use piecework_runtime::Mount;
 
 use super::{
@@ -362,7 +365,7 @@ pub fn build_api_files(
     let sources = inputs.sources;
     let (kind, name, data, items, mode, optional) = if let Some(source) = &volume.config_map {
         (
-            "configmap",
+            ReferenceKind::ConfigMap,
             source.name.clone(),
             &sources.config_maps,
             &source.items,
@@ -371,7 +374,8 @@ pub fn build_api_files(
         )
     } else if let Some(source) = &volume.secret {
         let name = source.secret_name.clone().unwrap_or_default();
-        ("secret", name, &sources.secrets, &source.items, source.default_mode, source.optional)
+        let kind = ReferenceKind::Secret;
+        (kind, name, &sources.secrets, &source.items, source.default_mode, source.optional)
     } else if let Some(source) = &volume.projected {
         return build_projected_files(&volume.name, source, inputs);
     } else if let Some(source) = &volume.downward_api {
@@ -379,19 +383,8 @@ pub fn build_api_files(
     } else {
         return Err(ConfigError(format!("volume {:?} has an unsupported type", volume.name)));
     };
-    let optional = optional == Some(true);
-    match data.get(&name) {
-        Some(data) => build_files(
-            kind,
-            data,
-            items.as_deref(),
-            mode.unwrap_or(DEFAULT_FILE_MODE),
-            optional,
-            &inputs.budget,
-        ),
-        None if optional => Ok(Vec::new()),
-        None => Err(ConfigError(format!("{kind} {name:?} not found"))),
-    }
+    let mode = mode.unwrap_or(DEFAULT_FILE_MODE);
+    build_key_files(kind, &name, data, items.as_deref(), mode, optional, &inputs.budget)
 }
 
 /// Converts an API file mode to permission bits.
@@ -399,15 +392,22 @@ pub(super) fn to_mode_bits(mode: i32) -> u32 {
     u32::try_from(mode).unwrap_or(0o644) & 0o777
 }
 
-/// Builds a file for each of `items`, or for every key of `data` if there are no items.
-pub(super) fn build_files(
-    kind: &str,
-    data: &BTreeMap<String, Vec<u8>>,
+/// Builds a file for each of `items`, or for every key of the object `name` if there are no items.
+pub(super) fn build_key_files(
+    kind: ReferenceKind,
+    name: &str,
+    objects: &BTreeMap<String, BTreeMap<String, Vec<u8>>>,
     items: Option<&[KeyToPath]>,
     default_mode: i32,
-    optional: bool,
+    optional: Option<bool>,
     budget: &SizeBudget,
 ) -> Result<Vec<VolumeFile>, ConfigError> {
+    let optional = optional == Some(true);
+    let data = match objects.get(name) {
+        Some(data) => data,
+        None if optional => return Ok(Vec::new()),
+        None => return Err(ConfigError(MissingObject(kind, name).to_string())),
+    };
     let file = |path: &str, content: &Vec<u8>, mode: i32| -> Result<VolumeFile, ConfigError> {
         budget.add(content)?;
         Ok(VolumeFile {
@@ -427,17 +427,9 @@ pub(super) fn build_files(
                 files.push(file(&item.path, content, item.mode.unwrap_or(default_mode))?)
             }
             None if optional => {}
-            None if kind == "secret" => {
-                return Err(ConfigError(format!(
-                    "references non-existent secret key: {}",
-                    item.key
-                )));
-            }
             None => {
-                return Err(ConfigError(format!(
-                    "configmap references non-existent config key: {}",
-                    item.key
-                )));
+                let missing = MissingKey { kind, key: &item.key, object: None };
+                return Err(ConfigError(missing.to_string()));
             }
         }
     }

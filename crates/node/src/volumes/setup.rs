@@ -10,6 +10,7 @@ use std::{
 
 use k8s_openapi::api::core::v1::PodSpec;
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
+use piecework_api::messages::kubelet::HOST_PATH_MISMATCH;
 use piecework_fs::remove_tree;
 use piecework_runtime::mounts;
 
@@ -175,7 +176,7 @@ fn prepare_host_path(path: &Path, kind: HostPathKind) -> Result<(), String> {
     // Upstream uses this message for missing paths too.
     let require = |check: fn(&fs::FileType) -> bool, description: &str| match &existing {
         Ok(file_type) if check(file_type) => Ok(()),
-        _ => Err(format!("hostPath type check failed: {} is not {description}", path.display())),
+        _ => Err(format!("{HOST_PATH_MISMATCH}{} is not {description}", path.display())),
     };
     let describe = |error: io::Error| format!("hostPath {}: {error}", path.display());
     match kind {

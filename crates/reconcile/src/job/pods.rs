@@ -6,7 +6,9 @@ use k8s_openapi::{
     apimachinery::pkg::apis::meta::v1::OwnerReference,
 };
 pub use piecework_api::pod::{has_terminated, is_ready, phase};
-use piecework_api::{pod::condition, strategy::CONTROLLER_UID_LABELS};
+use piecework_api::{
+    messages::kubelet::POD_REJECTED, pod::condition, strategy::CONTROLLER_UID_LABELS,
+};
 
 use crate::ownership::{self, TRACKING_FINALIZER};
 
@@ -20,13 +22,12 @@ pub fn is_deleting(pod: &Pod) -> bool {
     pod.metadata.deletion_timestamp.is_some()
 }
 
-/// Returns whether the node rejected the Pod at admission. The reasons vary, but the kubelet's
-/// message always has the same prefix.
+/// Returns whether the node rejected the Pod at admission.
 pub fn was_rejected(pod: &Pod) -> bool {
     pod.status
         .as_ref()
         .and_then(|status| status.message.as_deref())
-        .is_some_and(|message| message.starts_with("Pod was rejected"))
+        .is_some_and(|message| message.starts_with(POD_REJECTED))
 }
 
 /// Returns whether the Pod is neither terminated nor being deleted.

@@ -1,0 +1,30 @@
+//! The messages with which a node says why a Pod or container does not run.
+
+use jiff::SignedDuration;
+
+use crate::duration;
+
+/// Starts the `status.message` of a Pod that its node did not admit. The reasons vary.
+pub const POD_REJECTED: &str = "Pod was rejected";
+/// Precedes the path of a `hostPath` volume that is missing or has the wrong type.
+pub const HOST_PATH_MISMATCH: &str = "hostPath type check failed: ";
+
+/// Formats the message of a `FailedMount` Event. `step` is a stage such as `SetUp`.
+pub fn format_mount_failure(step: &str, volume: &str, reason: &str) -> String {
+    format!("MountVolume.{step} failed for volume {volume:?} : {reason}")
+}
+
+/// Returns the volume or claim that a `FailedMount` Event names.
+pub fn parse_failed_volume(message: &str) -> Option<&str> {
+    message.split('"').nth(1)
+}
+
+/// Formats the message of a container in `CrashLoopBackOff`. `delay` is a Go duration.
+pub fn format_restart_delay(delay: &str, container: &str, pod: &str) -> String {
+    format!("back-off {delay} restarting failed container={container} pod={pod}")
+}
+
+/// Returns the delay that [`format_restart_delay`] wrote.
+pub fn parse_restart_delay(message: &str) -> Option<SignedDuration> {
+    duration::parse(message.strip_prefix("back-off ")?.split(' ').next()?)
+}

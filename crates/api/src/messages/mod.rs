@@ -1,0 +1,10 @@
+//! Messages that carry data for which the API has no field, each with its parser.
+//!
+//! The wording is upstream's, so the parsers also understand a kubelet or kube-apiserver.
+
+pub mod kubelet;
+mod missing;
+#[cfg(test)]
+mod tests;
+
+pub use missing::{MissingKey, MissingObject, ReferenceKind};
