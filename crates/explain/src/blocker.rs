@@ -2,7 +2,7 @@
 
 use piecework_api::{
     admission::quota::QuotaError,
-    messages::{MissingKey, MissingObject},
+    messages::{MissingKey, MissingObject, rejection::RejectionReason},
     status::Status,
 };
 
@@ -158,16 +158,18 @@ impl Blocker {
 
 /// Chooses the remedy for a rejection by the API.
 fn suggest_correction(message: &str) -> &'static str {
-    let remedies = [
-        ("already exists", "the input defines it twice; rename one, or pass only one of the files"),
-        ("Forbidden: piecework ", "remove the field if the workload can run without it"),
-        ("Required value", "set the field"),
-        ("Unsupported value", "use one of the supported values"),
-        ("is immutable", "delete the existing object first, or use a different name"),
-        ("violates PodSecurity", "change the Pod to meet the security level of its namespace"),
-    ];
-    let found = remedies.into_iter().find(|(part, _)| message.contains(part));
-    found.map_or("correct the manifest", |(_, remedy)| remedy)
+    use RejectionReason::*;
+    match RejectionReason::parse(message) {
+        Some(AlreadyExists) => {
+            "the input defines it twice; rename one, or pass only one of the files"
+        }
+        Some(Unimplemented) => "remove the field if the workload can run without it",
+        Some(Required) => "set the field",
+        Some(UnsupportedValue) => "use one of the supported values",
+        Some(Immutable) => "delete the existing object first, or use a different name",
+        Some(PodSecurity) => "change the Pod to meet the security level of its namespace",
+        None => "correct the manifest",
+    }
 }
 
 fn suggest_source(kind: &str, name: &str) -> String {

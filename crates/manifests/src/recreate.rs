@@ -1,5 +1,6 @@
 //! `apply --force`: replaces a Job whose immutable fields changed.
 
+use piecework_api::messages::rejection::requires_recreation;
 use piecework_client::untyped::{
     ApiClient, Failure, append_query,
     object::{SelectedObject, wait_for_deletion},
@@ -8,9 +9,8 @@ use serde_json::{Value, json};
 
 /// Returns whether a Job update was rejected for a change that only a new Job can have.
 pub fn is_immutable_job_change(failure: &Failure) -> bool {
-    let is_immutable = |cause: &String| cause.contains("immutable") || cause.contains("in tandem");
     matches!(failure, Failure::Status(status) if status["details"]["kind"] == "Job")
-        && failure.causes().iter().any(is_immutable)
+        && failure.causes().iter().any(|cause| requires_recreation(cause))
 }
 
 /// Deletes the Job with this UID and its Pods, and then creates `desired` at `create_path`.

@@ -229,6 +229,22 @@ fn check_schema(
     Ok(DecodedObject { object, warnings: reports, unknown })
 }
 
+/// Returns what follows the kind and version in the message of a decoding error.
+pub fn parse_error_detail<'a>(kind: &Kind, message: &'a str) -> Option<&'a str> {
+    Some(message.split_once(&format!(" cannot be handled as a {}: ", kind.kind))?.1)
+}
+
+/// Returns the paths of the unknown fields that a strict decoding error lists.
+pub fn parse_unknown_fields(message: &str) -> impl Iterator<Item = &str> {
+    message.split("unknown field \"").skip(1).filter_map(|rest| rest.split('"').next())
+}
+
+/// Extracts the path from `... Go struct field JobSpec.spec.parallelism of type int32`.
+pub fn parse_mistyped_field(message: &str) -> &str {
+    let field = message.split_once("struct field ").and_then(|(_, rest)| rest.split(' ').next());
+    field.and_then(|field| field.split_once('.')).map_or("", |(_, path)| path)
+}
+
 fn is_at_or_below(path: &str, ancestor: &str) -> bool {
     path.strip_prefix(ancestor).is_some_and(|rest| rest.is_empty() || rest.starts_with(['.', '[']))
 }

@@ -389,3 +389,13 @@ proptest! {
         prop_assert!(duplicates.is_empty());
     }
 }
+
+#[test]
+fn errors_can_be_parsed() {
+    let reject = |text| decode(text, FieldValidation::Strict).unwrap_err().message;
+    let message = reject(r#"{"spec":{"a":1},"x":1}"#);
+    assert_eq!(Vec::from_iter(parse_unknown_fields(&message)), ["spec.a", "x"]);
+    assert!(parse_error_detail(job(), &message).unwrap().starts_with("strict decoding error"));
+    let message = reject(r#"{"spec":{"parallelism":"a"}}"#);
+    assert_eq!(parse_mistyped_field(&message), "spec.parallelism");
+}

@@ -19,7 +19,7 @@ use empty::EMPTY_KINDS;
 pub use job_record::JOB_RECORD;
 pub use metrics::METRICS_KINDS;
 use stored::KINDS;
-pub use unsupported::explain_unsupported;
+pub use unsupported::{diagnose_unsupported, explain_unsupported};
 pub use workloads::SCALE;
 
 use crate::kind::DEFAULT_STRATEGY;

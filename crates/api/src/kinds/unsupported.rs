@@ -4,6 +4,15 @@ use super::{by_kind, create_only_kinds, served_kinds};
 
 /// Returns why piecework cannot create such an object, or `None` if it can.
 pub fn explain_unsupported(api_version: &str, kind: &str) -> Option<String> {
+    let (reason, similar) = diagnose_unsupported(api_version, kind)?;
+    Some(reason + &similar.map(|kind| format!("; did you mean {kind}?")).unwrap_or_default())
+}
+
+/// Like [`explain_unsupported`], but returns the reason apart from the kind that was likely meant.
+pub fn diagnose_unsupported(
+    api_version: &str,
+    kind: &str,
+) -> Option<(String, Option<&'static str>)> {
     let is_create_only =
         create_only_kinds().iter().any(|row| row.kind == kind && row.has_api_version(api_version));
     if is_create_only || by_kind(api_version, kind).is_some() {
@@ -12,23 +21,25 @@ pub fn explain_unsupported(api_version: &str, kind: &str) -> Option<String> {
     let group = api_version.split_once('/').map_or("", |(group, _)| group);
     // The group of a custom resource always contains a dot.
     if group.contains('.') && !served_kinds().any(|row| row.group == group) {
-        return Some(format!(
+        let reason = format!(
             "{kind} ({api_version}) is a custom resource, and CustomResourceDefinitions are out of \
              scope for piecework"
-        ));
+        );
+        return Some((reason, None));
     }
     if let Some(reason) = explain_out_of_scope(kind) {
-        return Some(reason.to_owned());
+        return Some((reason.to_owned(), None));
     }
     if let Some(row) = served_kinds().find(|row| row.kind == kind) {
         let current = row.api_version();
-        return Some(format!("{kind} is not served in {api_version}; use apiVersion {current}"));
+        let reason = format!("{kind} is not served in {api_version}; use apiVersion {current}");
+        return Some((reason, None));
     }
     let lowercase = kind.to_lowercase();
-    let hint = served_kinds()
+    let similar = served_kinds()
         .find(|row| strsim::damerau_levenshtein(row.singular, &lowercase) <= 1)
-        .map(|row| format!("; did you mean {}?", row.kind));
-    Some(format!("piecework has no kind {kind} in {api_version}{}", hint.unwrap_or_default()))
+        .map(|row| row.kind);
+    Some((format!("piecework has no kind {kind} in {api_version}"), similar))
 }
 
 /// Returns the reason for a built-in kind that is unsupported in every version.

@@ -4,6 +4,7 @@
 
 pub mod kubelet;
 mod missing;
+pub mod rejection;
 #[cfg(test)]
 mod tests;
 

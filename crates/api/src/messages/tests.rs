@@ -1,8 +1,15 @@
 //! Tests that each parser reads what its producer writes.
 
 use jiff::SignedDuration;
+use piecework_json::json;
 
-use super::{kubelet::*, *};
+use super::{kubelet::*, rejection::*, *};
+use crate::{
+    kinds,
+    status::{FieldError, Status},
+    supported,
+    validation::meta::metadata::IMMUTABLE,
+};
 
 #[test]
 fn missing_objects_round_trip() {
@@ -28,4 +35,22 @@ fn kubelet_messages_round_trip() {
     assert_eq!(parse_failed_volume(&message), Some("data"));
     let message = format_restart_delay("1m20s", "main", "pi_default(1)");
     assert_eq!(parse_restart_delay(&message), Some(SignedDuration::from_secs(80)));
+}
+
+#[test]
+fn rejections_are_classified() {
+    use RejectionReason::*;
+    let job = kinds::by_kind("batch/v1", "Job").unwrap();
+    let unimplemented = supported::check_pod_spec(&json!({"volumes": [{"csi": {"driver": "a"}}]}));
+    for (message, reason) in [
+        (Status::already_exists(job, "a").message, Some(AlreadyExists)),
+        (unimplemented[0].to_string(), Some(Unimplemented)),
+        (FieldError::required("a", "").to_string(), Some(Required)),
+        (FieldError::not_supported("a", "b", &["c"]).to_string(), Some(UnsupportedValue)),
+        (FieldError::invalid("a", "b", IMMUTABLE).to_string(), Some(Immutable)),
+        (FieldError::forbidden("a", "may not be set").to_string(), None),
+    ] {
+        assert_eq!(RejectionReason::parse(&message), reason, "{message}");
+        assert_eq!(requires_recreation(&message), reason == Some(Immutable), "{message}");
+    }
 }

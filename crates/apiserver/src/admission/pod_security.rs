@@ -6,7 +6,9 @@
 
 use piecework_api::{
     admission::pod_security::{self, Mode},
-    kinds, meta,
+    kinds,
+    messages::rejection::POD_SECURITY_VIOLATION,
+    meta,
     status::Status,
 };
 use piecework_json::Value;
@@ -41,7 +43,7 @@ pub(super) async fn check(review: &AdmissionReview<'_>, object: &Value) -> ApiRe
     };
     let enforce_policy = pod_security::resolve_policy(&namespace, Mode::Enforce);
     if is_pod && let Some(reason) = describe_violations(&enforce_policy) {
-        let reason = format!("violates PodSecurity {:?}: {reason}", enforce_policy.to_string());
+        let reason = format!("{POD_SECURITY_VIOLATION} {:?}: {reason}", enforce_policy.to_string());
         return Err(Status::forbidden(review.kind, review.display_name, &reason).into());
     }
     let warn_policy = pod_security::resolve_policy(&namespace, Mode::Warn);

@@ -103,9 +103,7 @@ pub(crate) async fn patch(
 /// Converts a failure to decode the patched object into 422. The same error in a POST or PUT body
 /// is 400.
 fn to_invalid_patch_status(kind: &Kind, patch: &Value, status: Status) -> Status {
-    let Some((_, reason)) =
-        status.message.split_once(&format!(" cannot be handled as a {}: ", kind.kind))
-    else {
+    let Some(reason) = decode::parse_error_detail(kind, &status.message) else {
         return status;
     };
     Status::invalid_for_kind(

@@ -1,6 +1,10 @@
 //! Creates the objects of a manifest, and turns the API's rejections into blockers.
 
-use piecework_api::kinds;
+use piecework_api::{
+    decode::{parse_mistyped_field, parse_unknown_fields},
+    kinds,
+    messages::rejection::RejectionReason,
+};
 use piecework_client::untyped::{ApiClient, Failure, append_query, discovery::Resources};
 use piecework_explain::{Blocker, Cause, spelling};
 use piecework_jobs::fields::is_job;
@@ -95,13 +99,10 @@ impl Creator<'_> {
 fn describe_kind(document: &Document) -> Blocker {
     let (version, kind) =
         (document.object["apiVersion"].as_str().unwrap_or_default(), document.kind());
-    let message = kinds::explain_unsupported(version, kind)
-        .unwrap_or_else(|| format!("the server has no kind {kind} in {version}"));
-    match message.split_once("; did you mean ") {
-        Some((message, name)) => {
-            let suggestion = Some(name.trim_end_matches('?').to_owned());
-            Blocker::new(Cause::Misspelled { suggestion }, "kind", message)
-        }
+    let (message, suggestion) = kinds::diagnose_unsupported(version, kind)
+        .unwrap_or_else(|| (format!("the server has no kind {kind} in {version}"), None));
+    match suggestion.map(str::to_owned) {
+        suggestion @ Some(_) => Blocker::new(Cause::Misspelled { suggestion }, "kind", message),
         // The work itself cannot be skipped.
         None if matches!(kind, "Job" | "CronJob") => {
             Blocker::new(Cause::Rejected, "apiVersion", message)
@@ -113,8 +114,7 @@ fn describe_kind(document: &Document) -> Blocker {
 fn find_unknown_fields(document: &Document, failure: &Failure) -> Vec<Blocker> {
     let version = document.object["apiVersion"].as_str().unwrap_or_default();
     let message = read_message(failure);
-    let paths = message.split("unknown field \"").skip(1).filter_map(|rest| rest.split('"').next());
-    paths
+    parse_unknown_fields(&message)
         .map(|path| {
             let suggestion = spelling::suggest_field(version, document.kind(), path);
             Blocker::new(Cause::Misspelled { suggestion }, path, format!("unknown field {path:?}"))
@@ -148,23 +148,18 @@ pub fn describe_rejection(object: &Value, failure: &Failure) -> Vec<Blocker> {
         let message = read_message(failure);
         return vec![Blocker::from_message(
             Cause::Rejected,
-            find_mistyped_field(&message),
+            parse_mistyped_field(&message),
             &message,
         )];
     }
     let describe = |message: &String| {
         let field = message.split_once(": ").map_or("", |(field, _)| field);
-        let volume = find_volume_name(object, field).filter(|_| message.contains("piecework"));
+        let volume = find_volume_name(object, field)
+            .filter(|_| RejectionReason::parse(message) == Some(RejectionReason::Unimplemented));
         let cause = volume.map_or(Cause::Rejected, |name| Cause::UnusableVolume { name });
         Blocker::new(cause, field, message)
     };
     causes.iter().map(describe).collect()
-}
-
-/// Extracts the path from `... Go struct field JobSpec.spec.parallelism of type int32`.
-fn find_mistyped_field(message: &str) -> &str {
-    let field = message.split_once("struct field ").and_then(|(_, rest)| rest.split(' ').next());
-    field.and_then(|field| field.split_once('.')).map_or("", |(_, path)| path)
 }
 
 /// Returns the name of the volume that contains `field`.

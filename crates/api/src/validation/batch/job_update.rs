@@ -3,6 +3,7 @@
 use piecework_json::{Value, json};
 
 use crate::{
+    messages::rejection::TIED_TO_PARALLELISM,
     status::FieldError,
     validation::meta::{
         fields::{int, is_present, list, text},
@@ -22,7 +23,7 @@ pub fn validate(new: &Value, old: &Value, errors: &mut Vec<FieldError>) {
         errors.push(FieldError::invalid(
             "spec.completions",
             spec["completions"].clone(),
-            "can only be modified in tandem with spec.parallelism",
+            TIED_TO_PARALLELISM,
         ));
     }
     metadata::check_immutable(spec, old_spec, "spec", "selector", errors);

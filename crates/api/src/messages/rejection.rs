@@ -1,0 +1,42 @@
+//! Classifies the API server's reasons for rejecting a write. Events quote only their text.
+
+use crate::status::FieldErrorKind;
+
+/// Precedes the policy that a rejected Pod violates.
+pub const POD_SECURITY_VIOLATION: &str = "violates PodSecurity";
+/// The detail for a change of an Indexed Job's `completions` alone.
+pub(crate) const TIED_TO_PARALLELISM: &str = "can only be modified in tandem with spec.parallelism";
+const IMMUTABLE: &str = "is immutable";
+
+/// Why the API server rejected an object or one of its fields.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum RejectionReason {
+    AlreadyExists,
+    /// The field is valid in Kubernetes, but piecework does not implement it.
+    Unimplemented,
+    Required,
+    UnsupportedValue,
+    Immutable,
+    PodSecurity,
+}
+
+impl RejectionReason {
+    /// Classifies a message that quotes a Status or one of its causes.
+    pub fn parse(message: &str) -> Option<Self> {
+        let markers = [
+            ("already exists", Self::AlreadyExists),
+            ("Forbidden: piecework ", Self::Unimplemented),
+            (FieldErrorKind::Required.as_str(), Self::Required),
+            (FieldErrorKind::NotSupported.as_str(), Self::UnsupportedValue),
+            (IMMUTABLE, Self::Immutable),
+            (POD_SECURITY_VIOLATION, Self::PodSecurity),
+        ];
+        markers.into_iter().find(|(marker, _)| message.contains(marker)).map(|(_, reason)| reason)
+    }
+}
+
+/// Returns whether a Status cause rejects a change that only a new object can have. The cause may
+/// quote a whole Pod template, whose text would mislead [`RejectionReason::parse`].
+pub fn requires_recreation(cause: &str) -> bool {
+    cause.contains(IMMUTABLE) || cause.contains(TIED_TO_PARALLELISM)
+}
