@@ -65,7 +65,10 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ),
     ("join", &["api", "client", "fs", "telemetry"]),
     ("jobs", &["api", "client", "codec", "explain", "images", "json", "logs", "reconcile"]),
-    ("manifests", &["api", "client", "codec", "explain", "jobs", "json", "reconcile", "telemetry"]),
+    (
+        "manifests",
+        &["api", "client", "codec", "explain", "images", "jobs", "json", "reconcile", "telemetry"],
+    ),
     (
         "dashboard",
         &[

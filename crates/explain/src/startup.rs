@@ -16,26 +16,6 @@ use crate::{Blocker, Cause, scheduling::find_diagnosis, snapshot::iter_container
 /// How often a sidecar may restart before the containers that wait for it count as blocked.
 const MAX_SIDECAR_STARTUP_RESTARTS: i32 = 6;
 
-/// Parts of the image errors that a retry does not change.
-const FINAL_IMAGE_ERRORS: [&str; 6] = [
-    "ErrImageNeverPull",
-    "InvalidImageName",
-    "not found in the registry",
-    "access is denied",
-    "--allow-host-image",
-    "--allow-host-processes",
-];
-
-/// Returns whether the reason and message of a waiting container rule out a successful pull.
-pub fn is_final_image_error(message: &str) -> bool {
-    FINAL_IMAGE_ERRORS.iter().any(|part| message.contains(part))
-}
-
-/// Returns whether a pull is in progress after a failed one. The status then names no error.
-pub fn is_pulling_again(blocker: &Blocker) -> bool {
-    blocker.message.starts_with("ImagePullBackOff") && !blocker.message.contains("ErrImagePull")
-}
-
 /// Returns whether any container of the Pod is running.
 pub fn has_running_container(pod: &Pod) -> bool {
     iter_containers(pod).flat_map(|status| &status.state).any(|state| state.running.is_some())

@@ -1,6 +1,9 @@
 //! The crate's error type.
 
-use crate::host;
+use crate::{
+    host,
+    problem::{HOST_IMAGE_FLAG, HOST_PROCESS_FLAG},
+};
 
 /// A failed image operation.
 #[derive(Debug, thiserror::Error)]
@@ -19,10 +22,10 @@ pub enum Error {
     Denied { reference: String, message: String },
     /// The host image was requested but is not enabled.
     #[error("the image {name} exposes the host's root filesystem and is disabled; \
-         enable it with --allow-host-image", name = host::NAME)]
+         enable it with {HOST_IMAGE_FLAG}", name = host::NAME)]
     HostImage,
     /// A host process was requested but is not allowed.
-    #[error("this node does not run host processes; allow them with --allow-host-processes")]
+    #[error("this node does not run host processes; allow them with {HOST_PROCESS_FLAG}")]
     HostProcess,
     /// The image or archive is malformed or unsupported.
     #[error("{0}")]

@@ -36,6 +36,7 @@ mod image;
 mod layers;
 pub mod limits;
 mod oci;
+mod problem;
 pub mod registry;
 mod store;
 #[cfg(test)]
@@ -44,4 +45,5 @@ mod tests;
 pub use error::Error;
 pub use image::{Image, ImageConfig};
 pub use oci::{document::architecture, empty_image::write_empty_layout, reference};
+pub use problem::ImageProblem;
 pub use store::{ImageStore, import::Naming};

@@ -4,6 +4,8 @@ use piecework_telemetry::format_error_chain;
 use reqwest::StatusCode;
 use serde::Deserialize;
 
+use crate::problem::{DENIED, NOT_FOUND};
+
 /// A failed registry request.
 #[derive(Debug, thiserror::Error)]
 pub enum RegistryError {
@@ -107,7 +109,7 @@ impl RegistryError {
             RegistryError::Request(_) | RegistryError::Other(_) => format_error_chain(self),
             _ if self.is_denied() => {
                 format!(
-                    "not found in the registry {registry}, or access is denied: check the name, \
+                    "{NOT_FOUND} {registry}, or {DENIED}: check the name, \
                      or log in with `docker login {registry}`"
                 )
             }
@@ -116,7 +118,7 @@ impl RegistryError {
                 &["MANIFEST_UNKNOWN", "NAME_UNKNOWN"],
             ) =>
             {
-                "not found in the registry".to_owned()
+                NOT_FOUND.to_owned()
             }
             RegistryError::Status { status, reason } => {
                 let detail = reason

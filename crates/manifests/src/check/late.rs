@@ -6,7 +6,8 @@ use std::{collections::BTreeMap, mem::discriminant, time::Duration};
 
 use piecework_api::extensions::START_DEADLINE_ANNOTATION;
 use piecework_client::untyped::{ApiClient, Failure, discovery::Resources};
-use piecework_explain::{Blocker, Cause, startup};
+use piecework_explain::{Blocker, Cause};
+use piecework_images::ImageProblem;
 use tokio::time::{Instant, sleep};
 
 use super::{
@@ -89,9 +90,7 @@ impl BlockerMonitor {
                 });
             if self.may_clear(&observation, owner, blocker, now - wait.started).await? {
                 wait.last_hope = now;
-            } else if now - wait.last_hope >= self.choose_timeout(blocker, &wait)
-                && !startup::is_pulling_again(blocker)
-            {
+            } else if now - wait.last_hope >= self.choose_timeout(blocker, &wait) {
                 findings.push(Finding { document, blocker: blocker.clone() });
             }
             waits.insert(uid.clone(), wait);
@@ -116,7 +115,7 @@ impl BlockerMonitor {
             // Whoever paused the Job during the run can also resume it.
             Cause::Suspended => object["spec"]["suspend"] != true,
             Cause::ZeroParallelism => object["spec"]["parallelism"] != 0,
-            Cause::Image if startup::is_final_image_error(&blocker.message) => false,
+            Cause::Image if ImageProblem::parse(&blocker.message).is_final() => false,
             _ => {
                 self.finished_pods == 0
                     && object["metadata"]["annotations"][START_DEADLINE_ANNOTATION].is_string()
@@ -191,12 +190,12 @@ impl BlockerMonitor {
             | Cause::Suspended
             | Cause::ZeroParallelism
             | Cause::SchedulingGates => CONFIRMED_BLOCKER_TIMEOUT,
-            Cause::Image
-                if startup::is_final_image_error(&blocker.message)
-                    && (retry_delay.is_zero() || !blocker.message.contains("denied")) =>
-            {
-                Duration::ZERO
-            }
+            Cause::Image => match ImageProblem::parse(&blocker.message) {
+                ImageProblem::Unavailable => Duration::ZERO,
+                ImageProblem::Denied if retry_delay.is_zero() => Duration::ZERO,
+                ImageProblem::PullingAgain => Duration::MAX,
+                _ => BLOCKER_TIMEOUT + retry_delay,
+            },
             // Node pressure that earlier Pods have caused takes minutes to clear.
             Cause::Unschedulable if self.finished_pods > 0 && blocker.message.contains("taint") => {
                 MAX_RECOVERY_TIME

@@ -7,6 +7,7 @@ use piecework_api::{
 };
 use piecework_client::untyped::{ApiClient, Failure};
 use piecework_explain::{Blocker, Cause};
+use piecework_images::ImageProblem;
 use serde_json::json;
 
 const CREATE: &[&str] = &["create"];
@@ -36,7 +37,9 @@ pub async fn can_provide(
         Cause::Suspended | Cause::ZeroParallelism => (MODIFY, "Job", name),
         Cause::SchedulingGates => (MODIFY, "Pod", ""),
         Cause::UnboundClaim { .. } => (CREATE, "PersistentVolume", ""),
-        Cause::Image if blocker.message.contains("denied") => (CREATE, "Secret", ""),
+        Cause::Image if ImageProblem::parse(&blocker.message).needs_credentials() => {
+            (CREATE, "Secret", "")
+        }
         Cause::UnusableVolume { .. } => {
             let mut paths = spec.volumes.iter().flatten().flat_map(|volume| &volume.host_path);
             return Ok(paths.any(|source| {

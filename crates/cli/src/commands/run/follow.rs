@@ -15,10 +15,8 @@ use piecework_client::untyped::{
     ApiClient, Failure,
     watcher::{Change, follow, list},
 };
-use piecework_explain::{
-    startup::is_final_image_error,
-    text::{neutralize, quote},
-};
+use piecework_explain::text::{neutralize, quote};
+use piecework_images::ImageProblem;
 use piecework_jobs::{
     access::{job_spec, job_status},
     batch::decode,
@@ -396,7 +394,7 @@ impl JobFollower {
             // The `BlockerMonitor` is about to report it.
             if self.request.submit.is_ephemeral_server
                 && kind.ends_with("/image")
-                && is_final_image_error(&message)
+                && ImageProblem::parse(&message).is_final()
             {
                 continue;
             }
