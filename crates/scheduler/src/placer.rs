@@ -82,7 +82,10 @@ impl<'a> Placer<'a> {
     pub fn find_feasible_nodes(&self, pod: &'a Pod, demand: &Demand) -> Vec<&'a str> {
         let Snapshot { namespaces, claims, .. } = self.snapshot;
         if filter::find_unsupported_field(pod).is_some()
-            || matches!(claims.check_readiness(pod), ClaimReadiness::Unschedulable(_))
+            || matches!(
+                claims.check_readiness(pod, self.node_infos.len()),
+                ClaimReadiness::Unschedulable(_)
+            )
             || claims.has_exclusive_conflict(pod, &self.node_infos)
         {
             return Vec::new();
@@ -116,7 +119,7 @@ impl<'a> Placer<'a> {
             return unschedulable(FitError::Other { nodes: node_infos.len(), cause }.into(), false);
         }
         let demand = Demand::from_pod(pod);
-        match claims.check_readiness(pod) {
+        match claims.check_readiness(pod, node_infos.len()) {
             ClaimReadiness::Ready => {}
             ClaimReadiness::Waiting => {
                 let node_info =
@@ -130,8 +133,8 @@ impl<'a> Placer<'a> {
                     return None;
                 }
             }
-            ClaimReadiness::Unschedulable(cause) => {
-                let diagnosis = Diagnosis::from(FitError::Other { nodes: node_infos.len(), cause });
+            ClaimReadiness::Unschedulable(error) => {
+                let diagnosis = Diagnosis::from(error);
                 if preemption == Preemption::Forbidden {
                     return unschedulable(diagnosis, false);
                 }

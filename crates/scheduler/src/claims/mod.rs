@@ -20,7 +20,7 @@ use piecework_api::volume_binding::{
 
 use crate::{
     NodeView,
-    diagnosis::Rejection,
+    diagnosis::{ClaimProblem, FitError, Rejection},
     filter::{self, NodeInfo},
 };
 
@@ -47,7 +47,7 @@ pub enum ClaimReadiness {
     /// A volume is being bound or provisioned.
     Waiting,
     /// A claim is unusable on every node, for the given reason.
-    Unschedulable(String),
+    Unschedulable(FitError),
 }
 
 /// Returns the names of a Pod's claims.
@@ -119,50 +119,35 @@ impl Claims {
         unbound.find_map(|claim| selected_node(claim))
     }
 
-    /// Checks the Pod's claims, independently of any node.
-    pub fn check_readiness(&self, pod: &Pod) -> ClaimReadiness {
+    /// Checks the Pod's claims, independently of any node. `nodes` is the size of the cluster.
+    pub fn check_readiness(&self, pod: &Pod, nodes: usize) -> ClaimReadiness {
+        let unusable = |problem| ClaimReadiness::Unschedulable(FitError::Claim { nodes, problem });
         let mut readiness = ClaimReadiness::Ready;
         for (name, volume) in list_claim_volumes(pod) {
             let is_ephemeral = volume.ephemeral.is_some();
             let claim = match self.get(pod, &name) {
                 Some(claim) => claim,
-                None if is_ephemeral => {
-                    return ClaimReadiness::Unschedulable(format!(
-                        "waiting for ephemeral volume controller to create the \
-                         persistentvolumeclaim {name:?}"
-                    ));
-                }
-                None => {
-                    return ClaimReadiness::Unschedulable(format!(
-                        "persistentvolumeclaim {name:?} not found"
-                    ));
-                }
+                None if is_ephemeral => return unusable(ClaimProblem::NotCreated(name)),
+                None => return unusable(ClaimProblem::Missing(name)),
             };
-            if is_ephemeral && let Some(reason) = check_ownership(claim, pod) {
-                return ClaimReadiness::Unschedulable(reason);
+            if is_ephemeral && let Some(cause) = check_ownership(claim, pod) {
+                return ClaimReadiness::Unschedulable(FitError::Other { nodes, cause });
             }
             if claim.metadata.deletion_timestamp.is_some() && phase(claim) != Some("Lost") {
-                return ClaimReadiness::Unschedulable(format!(
-                    "persistentvolumeclaim {name:?} is being deleted"
-                ));
+                return unusable(ClaimProblem::Deleting(name));
             }
             match phase(claim) {
                 Some("Bound") => {}
                 Some("Lost") => {
-                    let volume = volume_name(claim).unwrap_or_default();
-                    return ClaimReadiness::Unschedulable(format!(
-                        "persistentvolumeclaim {name:?} bound to non-existent persistentvolume \
-                         {volume:?}"
-                    ));
+                    let volume = volume_name(claim).unwrap_or_default().to_owned();
+                    return unusable(ClaimProblem::Lost { claim: name, volume });
                 }
                 // A claim that names a specific volume counts as immediate, since it may never get
                 // it.
                 _ if !self.delayed_provisioners.contains_key(class(claim))
                     || (volume_name(claim).is_some() && selected_node(claim).is_none()) =>
                 {
-                    return ClaimReadiness::Unschedulable(
-                        "pod has unbound immediate PersistentVolumeClaims".into(),
-                    );
+                    return unusable(ClaimProblem::Unbound);
                 }
                 // Checked per node in `find_volumes`.
                 _ if self.awaits_node_selection(claim) => {}

@@ -2,7 +2,10 @@
 
 use std::fmt;
 
-use super::rejection::{Rejection, RejectionCounts};
+use super::{
+    claim_problem::ClaimProblem,
+    rejection::{Rejection, RejectionCounts},
+};
 
 const NO_NODES: &str = "no nodes available to schedule pods";
 const AVAILABLE: &str = " nodes are available: ";
@@ -14,7 +17,9 @@ pub enum FitError {
     NoNodes,
     /// A filter rejected each node.
     Rejected { nodes: usize, reasons: RejectionCounts },
-    /// An unusable claim, an unsupported field, or the filters of another scheduler.
+    /// A claim is unusable on every node.
+    Claim { nodes: usize, problem: ClaimProblem },
+    /// Another Pod's claim, an unsupported field, or the filters of another scheduler.
     Other { nodes: usize, cause: String },
     /// A message in an unknown format.
     Unrecognized(String),
@@ -26,6 +31,7 @@ impl FitError {
         match self {
             Self::NoNodes => NO_NODES.into(),
             Self::Rejected { reasons, .. } => reasons.to_string(),
+            Self::Claim { problem, .. } => problem.to_string(),
             Self::Other { cause, .. } | Self::Unrecognized(cause) => cause.clone(),
         }
     }
@@ -34,6 +40,7 @@ impl FitError {
     pub fn concerns_volumes(&self) -> bool {
         match self {
             Self::NoNodes => false,
+            Self::Claim { .. } => true,
             Self::Rejected { reasons, .. } => {
                 [Rejection::ClaimInUse, Rejection::NoMatchingVolume, Rejection::VolumeAffinity]
                     .iter()
@@ -47,7 +54,7 @@ impl FitError {
 
     pub(super) fn has_rejection(&self, reason: &Rejection) -> bool {
         match self {
-            Self::NoNodes => false,
+            Self::NoNodes | Self::Claim { .. } => false,
             Self::Rejected { reasons, .. } => reasons.contains(reason),
             // Other schedulers mix known reasons with their own.
             Self::Other { cause, .. } | Self::Unrecognized(cause) => {
@@ -65,9 +72,10 @@ impl FitError {
         if let Some((ratio, cause)) = text.split_once(AVAILABLE)
             && let Some(Ok(nodes)) = ratio.strip_prefix("0/").map(str::parse)
         {
-            return match RejectionCounts::parse(cause) {
-                Some(reasons) => Self::Rejected { nodes, reasons },
-                None => Self::Other { nodes, cause: cause.into() },
+            return match (RejectionCounts::parse(cause), ClaimProblem::parse(cause)) {
+                (Some(reasons), _) => Self::Rejected { nodes, reasons },
+                (_, Some(problem)) => Self::Claim { nodes, problem },
+                _ => Self::Other { nodes, cause: cause.into() },
             };
         }
         Self::Unrecognized(text.into())
@@ -76,7 +84,10 @@ impl FitError {
 
 impl fmt::Display for FitError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        if let Self::Rejected { nodes, .. } | Self::Other { nodes, .. } = self {
+        if let Self::Rejected { nodes, .. }
+        | Self::Claim { nodes, .. }
+        | Self::Other { nodes, .. } = self
+        {
             write!(f, "0/{nodes}{AVAILABLE}")?;
         }
         f.write_str(&self.describe_cause())

@@ -3,6 +3,7 @@
 //! Messages contain no shares, times or names of other Pods, so they rarely need rewriting and
 //! reveal nothing about other namespaces.
 
+mod claim_problem;
 mod fit_error;
 mod gang_wait;
 mod rejection;
@@ -11,6 +12,7 @@ mod tests;
 
 use std::fmt;
 
+pub use claim_problem::ClaimProblem;
 pub use fit_error::FitError;
 pub use gang_wait::GangWait;
 pub use rejection::{Rejection, RejectionCounts};

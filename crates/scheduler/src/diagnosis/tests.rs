@@ -14,10 +14,18 @@ fn generate_fit_error() -> impl Strategy<Value = FitError> {
         });
     let others = vec![
         FitError::NoNodes,
-        FitError::Other { nodes: 2, cause: "persistentvolumeclaim \"a.b\" not found".into() },
+        FitError::Other { nodes: 2, cause: "spec.a is not supported by this scheduler".into() },
         FitError::Unrecognized("the queue is closed".into()),
     ];
-    prop_oneof![rejected, select(others)]
+    let claims = select(vec![
+        ClaimProblem::Missing("a.b".into()),
+        ClaimProblem::NotCreated("a".into()),
+        ClaimProblem::Deleting("a".into()),
+        ClaimProblem::Lost { claim: "a".into(), volume: "b".into() },
+        ClaimProblem::Unbound,
+    ]);
+    let claims = claims.prop_map(|problem| FitError::Claim { nodes: 2, problem });
+    prop_oneof![rejected, claims, select(others)]
 }
 
 proptest! {

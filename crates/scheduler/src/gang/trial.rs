@@ -51,9 +51,10 @@ pub(super) fn find_lasting_obstacle<'a>(
     snapshot: &Snapshot<'a>,
     stays: impl Fn(&Pod) -> bool,
 ) -> Option<Diagnosis> {
+    let nodes = snapshot.cluster.view().len();
     let has_claims =
-        |pod: &&Arc<Pod>| snapshot.claims.check_readiness(pod) == ClaimReadiness::Ready;
-    if snapshot.cluster.view().is_empty() || !pods.iter().all(has_claims) {
+        |pod: &&Arc<Pod>| snapshot.claims.check_readiness(pod, nodes) == ClaimReadiness::Ready;
+    if nodes == 0 || !pods.iter().all(has_claims) {
         return None;
     }
     let mut drained = Placer::new(snapshot, snapshot.cluster.view_filtered(stays));
