@@ -84,7 +84,10 @@ pub enum Cause {
     /// A ResourceQuota does not admit the Pod.
     Quota,
     /// The scheduler rejects the Pod for another reason, such as a host port.
-    Unschedulable,
+    Unschedulable {
+        /// Whether a node has a taint that the Pod does not tolerate.
+        has_taint: bool,
+    },
     /// An image cannot be pulled.
     Image,
     /// The node cannot set up the Pod or one of its containers.
@@ -145,7 +148,9 @@ impl Blocker {
             | Cause::Suspended => "remove the field, or drop it with --adapt".into(),
             Cause::ZeroParallelism => "set it to 1 or more".into(),
             Cause::Quota => "raise the ResourceQuota, or request less".into(),
-            Cause::Unschedulable => "change the Pods so that they fit on this machine".into(),
+            Cause::Unschedulable { .. } => {
+                "change the Pods so that they fit on this machine".into()
+            }
             Cause::Image => "check the image's name, registry and credentials, or load it with \
                              `piecework image import`"
                 .into(),

@@ -140,7 +140,9 @@ impl Placement<'_> {
                 1 => format!("the Pod does not fit beside this run's services: {reason}"),
                 count => format!("{count} Pods do not fit together on this machine: {reason}"),
             })
-            .map(|message| Blocker::new(Cause::Unschedulable, "spec.containers", message))
+            .map(|message| {
+                Blocker::new(Cause::Unschedulable { has_taint: false }, "spec.containers", message)
+            })
             .collect();
         let demand = Demand { requests: demand.requests, ..Demand::default() };
         let reasons = filter::check_resources(&demand, &info);

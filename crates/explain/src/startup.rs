@@ -9,7 +9,7 @@ use piecework_api::{
     pod::{node, phase},
 };
 use piecework_reconcile::job::BUILTIN_MANAGER;
-use piecework_scheduler::SCHEDULER_NAME;
+use piecework_scheduler::{SCHEDULER_NAME, diagnosis::Rejection};
 
 use crate::{Blocker, Cause, scheduling::find_diagnosis, snapshot::iter_containers};
 
@@ -86,11 +86,13 @@ pub fn find_pod_blocker(pod: &Pod) -> Option<Blocker> {
         return blocker.or_else(|| find_sidecar_blocker(pod));
     }
     find_scheduling_holds(pod).pop().or_else(|| {
-        let message = find_diagnosis(pod).map_or_else(
+        let diagnosis = find_diagnosis(pod);
+        let has_taint = diagnosis.iter().any(|found| found.has_rejection(&Rejection::Taint));
+        let message = diagnosis.map_or_else(
             || "the Pod waits for a node or for its volumes".into(),
             |diagnosis| diagnosis.summarize(),
         );
-        Some(Blocker::from_message(Cause::Unschedulable, "spec", &message))
+        Some(Blocker::from_message(Cause::Unschedulable { has_taint }, "spec", &message))
     })
 }
 

@@ -131,7 +131,7 @@ impl BlockerMonitor {
         blocker: &Blocker,
         age: Duration,
     ) -> Result<bool, Failure> {
-        let needs_room = matches!(blocker.cause, Cause::Unschedulable | Cause::Quota);
+        let needs_room = matches!(blocker.cause, Cause::Unschedulable { .. } | Cause::Quota);
         if needs_room && observation.finished_pods != self.finished_pods {
             return Ok(true);
         }
@@ -197,10 +197,8 @@ impl BlockerMonitor {
                 _ => BLOCKER_TIMEOUT + retry_delay,
             },
             // Node pressure that earlier Pods have caused takes minutes to clear.
-            Cause::Unschedulable if self.finished_pods > 0 && blocker.message.contains("taint") => {
-                MAX_RECOVERY_TIME
-            }
-            Cause::Unschedulable => BLOCKER_TIMEOUT,
+            Cause::Unschedulable { has_taint: true } if self.finished_pods > 0 => MAX_RECOVERY_TIME,
+            Cause::Unschedulable { .. } => BLOCKER_TIMEOUT,
             _ => BLOCKER_TIMEOUT + retry_delay,
         }
     }

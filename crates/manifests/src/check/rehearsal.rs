@@ -215,7 +215,10 @@ impl Rehearsal<'_> {
             let blockers = placement.find_blockers();
             // A service that is too large must not make all later Pods look too large.
             let lacks_room = blockers.iter().any(|blocker| {
-                matches!(blocker.cause, Cause::InsufficientResource { .. } | Cause::Unschedulable)
+                matches!(
+                    blocker.cause,
+                    Cause::InsufficientResource { .. } | Cause::Unschedulable { .. }
+                )
             });
             if *is_resident && !lacks_room {
                 residents.extend(std::iter::repeat_n(pod, *replicas));
