@@ -1,16 +1,15 @@
 //! Explains what holds up an unfinished Job.
 
-use k8s_openapi::api::{
-    batch::v1::Job,
-    core::v1::{Event, Pod, ResourceQuota},
-};
+use k8s_openapi::api::core::v1::{Event, Pod, ResourceQuota};
 use piecework_api::{
     admission::quota::QuotaError,
-    extensions::{DEPENDENCIES_MET_CONDITION, RUN_DEADLINE_ANNOTATION, START_DEADLINE_ANNOTATION},
+    extensions::{RUN_DEADLINE_ANNOTATION, START_DEADLINE_ANNOTATION},
     pod::{node, phase},
     status::Status,
 };
-use piecework_reconcile::job::{conditions::is_finished, pods};
+use piecework_reconcile::job::{
+    conditions::is_finished, dependencies::find_unmet_dependencies, pods,
+};
 
 use crate::{
     Explanation, JobSnapshot, JobState, retry, scheduling, sharing, snapshot::iter_containers,
@@ -52,14 +51,6 @@ pub fn explain(snapshot: &JobSnapshot, explanation: &mut Explanation) {
         explain_idle(snapshot, explanation);
     }
     note_deadlines(snapshot, explanation);
-}
-
-/// Returns the message that names the Jobs for which this one still waits.
-pub fn find_unmet_dependencies(job: &Job) -> Option<&str> {
-    let unmet = job.status.as_ref()?.conditions.iter().flatten().find(|condition| {
-        condition.type_ == DEPENDENCIES_MET_CONDITION && condition.status == "False"
-    })?;
-    Some(unmet.message.as_deref().unwrap_or_default())
 }
 
 fn explain_dependencies(snapshot: &JobSnapshot, explanation: &mut Explanation) {

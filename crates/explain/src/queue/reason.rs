@@ -2,7 +2,10 @@
 
 use k8s_openapi::api::{batch::v1::Job, core::v1::Pod};
 use piecework_api::{admission::quota::QuotaError, status::Status};
-use piecework_reconcile::job::{BUILTIN_MANAGER, dependencies::parse_waiting};
+use piecework_reconcile::job::{
+    BUILTIN_MANAGER,
+    dependencies::{find_unmet_dependencies, parse_waiting},
+};
 use piecework_scheduler::{
     diagnosis::Rejection,
     requests::{Amounts, Demand},
@@ -12,7 +15,6 @@ use serde::Serialize;
 use crate::{
     scheduling::{find_diagnosis, format_amount},
     startup::SchedulingHold,
-    waiting::find_unmet_dependencies,
 };
 
 /// What a Job waits for. If its Pods have different reasons, the first one here applies.

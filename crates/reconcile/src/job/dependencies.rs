@@ -192,6 +192,14 @@ pub fn parse_blamed(message: &str) -> Vec<&str> {
     parts.filter_map(|part| part.split(' ').next()).collect()
 }
 
+/// Returns the message that names the Jobs for which this one still waits.
+pub fn find_unmet_dependencies(job: &Job) -> Option<&str> {
+    let unmet = job.status.as_ref()?.conditions.iter().flatten().find(|condition| {
+        condition.type_ == DEPENDENCIES_MET_CONDITION && condition.status == "False"
+    })?;
+    Some(unmet.message.as_deref().unwrap_or_default())
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
