@@ -12,8 +12,9 @@ use crate::{
     claims::{self, Claims},
     filter::{self, NodeInfo},
     pod_affinity::{self, AffinityState, Namespaces},
-    preemption::{contains, priority, rank},
+    preemption::{contains, rank},
     spread::{self, SpreadState},
+    unit::priority,
 };
 
 /// Returns a minimal set of Pods whose eviction lets `pod` satisfy all inter-Pod constraints on

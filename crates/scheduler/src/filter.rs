@@ -7,9 +7,9 @@ use piecework_api::{affinity, host_port::HostPort, quantity::Quantity};
 
 use crate::{
     diagnosis::Rejection,
-    pod_affinity, preemption,
     requests::{self, Amounts, Demand},
     taint,
+    unit::priority,
 };
 
 /// A node with its Pods and resource usage.
@@ -66,9 +66,9 @@ impl NodeInfo {
     /// Adds a Pod and reserves its resources.
     pub fn place(&mut self, pod: &Arc<Pod>, demand: &Demand) {
         self.reserve(demand);
-        self.lowest_priority = self.lowest_priority.min(preemption::priority(pod));
+        self.lowest_priority = self.lowest_priority.min(priority(pod));
         self.placed.push(pod.clone());
-        if pod_affinity::has_required_anti_affinity(pod) {
+        if has_required_anti_affinity(pod) {
             self.anti_affinity_pods.push(pod.clone());
         }
     }
@@ -78,7 +78,7 @@ impl NodeInfo {
         self.release(demand);
         self.placed.retain(|other| !Arc::ptr_eq(other, pod));
         self.anti_affinity_pods.retain(|other| !Arc::ptr_eq(other, pod));
-        let priorities = self.placed.iter().map(|other| preemption::priority(other));
+        let priorities = self.placed.iter().map(|other| priority(other));
         if priorities.clone().all(|priority| priority > self.lowest_priority) {
             self.lowest_priority = priorities.min().unwrap_or(i32::MAX);
         }
@@ -88,7 +88,7 @@ impl NodeInfo {
     pub fn nominate(&mut self, pod: &Arc<Pod>, demand: &Demand) {
         self.reserve(demand);
         self.nominated.push(pod.clone());
-        if pod_affinity::has_required_anti_affinity(pod) {
+        if has_required_anti_affinity(pod) {
             self.anti_affinity_pods.push(pod.clone());
         }
     }
@@ -238,4 +238,14 @@ pub fn check_resources(demand: &Demand, node_info: &NodeInfo) -> Vec<Rejection> 
 pub fn find_unsupported_field(pod: &Pod) -> Option<&'static str> {
     let spec = pod.spec.as_ref()?;
     spec.resource_claims.iter().flatten().next().is_some().then_some("spec.resourceClaims")
+}
+
+/// Returns whether the Pod has required anti-affinity terms. Only such Pods are checked against
+/// each incoming Pod.
+fn has_required_anti_affinity(pod: &Pod) -> bool {
+    let rules =
+        pod.spec.iter().flat_map(|spec| &spec.affinity).flat_map(|all| &all.pod_anti_affinity);
+    rules
+        .flat_map(|rules| &rules.required_during_scheduling_ignored_during_execution)
+        .any(|terms| !terms.is_empty())
 }

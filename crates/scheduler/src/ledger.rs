@@ -7,9 +7,8 @@ use k8s_openapi::api::core::v1::Pod;
 use piecework_api::share_weight;
 
 use crate::{
-    ClusterState, Memory, Snapshot,
+    ClusterState, Snapshot,
     cluster::{NamespaceUsage, Usage},
-    memory::JobTurn,
     requests::{self, Amounts, Demand},
     shares,
 };
@@ -19,12 +18,9 @@ pub(crate) type Share = u128;
 
 const WHOLE_CLUSTER: f64 = 1e12;
 
-/// A Job's place among those of its namespace. The lowest goes first.
-pub(crate) type JobRank = (Share, JobTurn);
-
 /// The resources held by each namespace and Job.
 pub(crate) struct Ledger<'a> {
-    now: Timestamp,
+    pub now: Timestamp,
     cluster: &'a ClusterState,
     weights: BTreeMap<&'a str, f64>,
     /// What this round has added to the cluster's usage.
@@ -72,15 +68,8 @@ impl<'a> Ledger<'a> {
         self.iter_usage(namespace).any(|usage| usage.temporary.contains_key(resource))
     }
 
-    /// Ranks a Job whose first waiting Pod dates from `created`.
-    pub fn rank_job(
-        &self,
-        namespace: &str,
-        job: &str,
-        created: Option<Timestamp>,
-        memory: &Memory,
-    ) -> JobRank {
+    pub fn job_share(&self, namespace: &str, job: &str) -> Share {
         let parts = self.iter_usage(namespace).filter_map(|usage| usage.jobs.get(job));
-        (self.weigh_sum(namespace, parts), memory.job_turn(job, created, self.now))
+        self.weigh_sum(namespace, parts)
     }
 }

@@ -46,6 +46,7 @@ mod cluster;
 pub mod diagnosis;
 pub mod filter;
 pub mod gang;
+mod hold;
 mod ledger;
 mod lifetime;
 mod memory;

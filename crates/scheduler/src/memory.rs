@@ -10,7 +10,7 @@ use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Pod;
 
 use crate::{
-    ledger::Share,
+    ledger::{Ledger, Share},
     reservation::{Aging, Reservation},
     unit::job_key,
 };
@@ -30,6 +30,9 @@ pub struct Memory {
     pub(crate) reservations: Vec<Reservation>,
     pub(crate) aging: Aging,
 }
+
+/// A Job's place among those of its namespace. The lowest goes first.
+pub(crate) type JobRank = (Share, JobTurn);
 
 /// A Job's place in line.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -61,16 +64,17 @@ impl Memory {
         insert_turn(&mut self.namespace_turns, namespace, self.virtual_time + cost.max(1));
     }
 
-    /// Returns the turn of a Job whose first waiting Pod dates from `created`.
-    pub(crate) fn job_turn(
+    /// Ranks a Job whose first waiting Pod dates from `created`.
+    pub(crate) fn rank_job(
         &self,
+        namespace: &str,
         job: &str,
         created: Option<Timestamp>,
-        now: Timestamp,
-    ) -> JobTurn {
+        ledger: &Ledger<'_>,
+    ) -> JobRank {
         let last = self.job_turns.get(job).copied().unwrap_or_default();
-        let waiting_since = last.waiting_since.max(created.unwrap_or_default()).min(now);
-        JobTurn { waiting_since, ..last }
+        let waiting_since = last.waiting_since.max(created.unwrap_or_default()).min(ledger.now);
+        (ledger.job_share(namespace, job), JobTurn { waiting_since, ..last })
     }
 
     pub(crate) fn record_job_turn(&mut self, pod: &Pod, now: Timestamp) {

@@ -10,10 +10,10 @@ use crate::{
     claims::{self, ClaimReadiness},
     diagnosis::{Diagnosis, FitError, Rejection, RejectionCounts},
     filter::{self, NodeInfo, NodeRejection},
+    hold::{Hold, Holds},
     pod_affinity::AffinityState,
     preemption::{self, VictimSearch},
     requests::Demand,
-    reservation::{Hold, Holds},
     score,
     spread::SpreadState,
 };

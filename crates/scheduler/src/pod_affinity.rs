@@ -10,7 +10,7 @@ use std::{
 use k8s_openapi::api::core::v1::{Namespace, Pod, PodAffinityTerm, WeightedPodAffinityTerm};
 use piecework_api::label_selector;
 
-use crate::{NodeView, diagnosis::Rejection, filter::NodeInfo, preemption::priority};
+use crate::{NodeView, diagnosis::Rejection, filter::NodeInfo, unit::priority};
 
 /// All namespaces, sorted by name.
 pub type Namespaces = [Arc<Namespace>];
@@ -65,12 +65,6 @@ fn terms(pod: &Pod, is_affinity: bool) -> (&[PodAffinityTerm], &[WeightedPodAffi
         )
     };
     (required.unwrap_or_default(), preferred.unwrap_or_default())
-}
-
-/// Returns whether the Pod has required anti-affinity terms. Only such Pods are checked against
-/// each incoming Pod.
-pub fn has_required_anti_affinity(pod: &Pod) -> bool {
-    !terms(pod, false).0.is_empty()
 }
 
 /// Returns whether the Pod has inter-Pod affinity, anti-affinity or spread constraints.

@@ -21,6 +21,7 @@ use crate::{
     filter::{self, NodeInfo},
     pod_affinity::{self, Namespaces},
     requests::Demand,
+    unit::priority,
 };
 
 /// The reason in the `DisruptionTarget` condition of a preempted Pod.
@@ -43,11 +44,6 @@ pub struct NoVictims {
     pub reason: String,
     /// The Pod is not eligible to preempt now, but keeps its nominated node.
     pub keeps_nomination: bool,
-}
-
-/// Returns the Pod's priority, or 0 if it has none.
-pub fn priority(pod: &Pod) -> i32 {
-    pod.spec.as_ref().and_then(|spec| spec.priority).unwrap_or(0)
 }
 
 /// Returns the Pod's `status.nominatedNodeName`, if set.

@@ -45,3 +45,8 @@ pub(crate) fn job_key(pod: &Pod) -> &str {
     let key = owner.map(|owner| &owner.uid).or(meta.uid.as_ref()).or(meta.name.as_ref());
     key.map_or("", String::as_str)
 }
+
+/// Returns the Pod's priority, or 0 if it has none.
+pub fn priority(pod: &Pod) -> i32 {
+    pod.spec.as_ref().and_then(|spec| spec.priority).unwrap_or(0)
+}

@@ -18,10 +18,10 @@ pub use stalled::{StalledGang, find_stalled};
 use crate::{
     SchedulingDecision, Snapshot,
     diagnosis::{Diagnosis, GangWait},
+    hold::Holds,
     placer::{Placer, Preemption},
-    preemption::{nominated_node, priority},
-    reservation::Holds,
-    unit::{Unit, UnitKind, job_key, namespace},
+    preemption::nominated_node,
+    unit::{Unit, UnitKind, job_key, namespace, priority},
 };
 
 /// How long a gang may lack Pods before that is reported. Jobs create them in batches.

@@ -11,7 +11,7 @@ use k8s_openapi::api::core::v1::Pod;
 use piecework_api::gang;
 use piecework_codec::Codec;
 
-use crate::{claims, filter, lifetime, preemption, requests::Demand};
+use crate::{claims, filter, lifetime, preemption, requests::Demand, unit::priority};
 
 /// A Pod's sort key in the queue.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -29,7 +29,7 @@ impl QueuePosition {
     pub(crate) fn from_pod(pod: &Pod) -> Self {
         let meta = &pod.metadata;
         QueuePosition {
-            priority: Reverse(preemption::priority(pod)),
+            priority: Reverse(priority(pod)),
             created: meta.creation_timestamp.as_ref().map(|time| time.0),
             namespace: meta.namespace.as_deref().unwrap_or_default().into(),
             name: meta.name.as_deref().map(|name| (name.len(), name.into())).unwrap_or_default(),

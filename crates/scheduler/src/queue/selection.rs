@@ -182,7 +182,7 @@ impl<'a> Head<'a> {
                 continue;
             };
             let QueuedPod { position, job, .. } = &**first;
-            let (share, turn) = ledger.rank_job(&position.namespace, job, position.created, memory);
+            let (share, turn) = memory.rank_job(&position.namespace, job, position.created, ledger);
             candidates.push(((share, turn), first, pods));
             // A Job that has not run yet ranks before all younger ones.
             unserved += usize::from(share == 0 && turn.is_first());

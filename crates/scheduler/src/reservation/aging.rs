@@ -11,9 +11,9 @@ use std::{
 use k8s_openapi::api::core::v1::Pod;
 use piecework_api::gang::annotated_min_count;
 
-use super::hold::find_shortages;
 use crate::{
     ClusterState, SchedulingDecision,
+    hold::find_shortages,
     placer::Placer,
     pods::PlacedPod,
     queue::RequirementsHash,

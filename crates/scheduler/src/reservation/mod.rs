@@ -5,7 +5,6 @@
 //! backlog of equal Pods therefore has no firm reservations, and follows the shares alone.
 
 mod aging;
-mod hold;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -15,13 +14,12 @@ use std::{
 
 pub(crate) use aging::Aging;
 use aging::Waiter;
-pub(crate) use hold::{Hold, Holds};
-use hold::{Needs, find_shortages, locate};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Pod;
 
 use crate::{
     ClusterState, Memory, SchedulingDecision,
+    hold::{Hold, Needs, find_shortages, locate},
     ledger::Ledger,
     placer::Placer,
     queue::RequirementsHash,
@@ -130,7 +128,8 @@ impl<'a> Planner<'a> {
             }
         }
         let had_devices = previous.as_ref().is_some_and(|old| old.had_devices);
-        let mut hold = Hold::new(unit.first(), &needs, shortages, had_devices, placer, ledger);
+        let mut hold =
+            Hold::new(unit.first(), &needs, shortages, had_devices, &placer.node_infos, ledger);
         let promised = previous.filter(|old| old.nodes == nodes).and_then(|old| old.start);
         hold.start = hold.start.into_iter().chain(promised).min();
         let hold = Rc::new(hold);

@@ -13,15 +13,16 @@ use k8s_openapi::api::core::v1::Pod;
 
 use crate::{
     Memory, SchedulingDecision, SchedulingOrder, Snapshot, claims, gang,
-    ledger::{JobRank, Ledger, Share},
+    ledger::{Ledger, Share},
+    memory::JobRank,
     needs_scheduling,
     placer::{Placer, Preemption},
     pod_affinity,
-    preemption::{nominated_node, priority},
+    preemption::nominated_node,
     queue::{QueuePosition, RequirementsHash},
     requests::{Amounts, Demand},
     reservation::Planner,
-    unit::{Unit, UnitKind, job_key, namespace},
+    unit::{Unit, UnitKind, job_key, namespace, priority},
 };
 
 /// Schedules the pending Pods in order, accounting for the resources and volumes assigned to
@@ -119,7 +120,7 @@ impl<'a> Round<'a, '_> {
         if let Some(&(age, unit)) = job.front() {
             let pod = unit.first();
             let created = pod.metadata.creation_timestamp.as_ref().map(|time| time.0);
-            let rank = self.ledger.rank_job(namespace(pod), job_key(pod), created, self.memory);
+            let rank = self.memory.rank_job(namespace(pod), job_key(pod), created, &self.ledger);
             line.insert((rank, age), job);
         }
     }

@@ -15,17 +15,16 @@ use crate::{
     filter::{self, NodeInfo},
     ledger::{Ledger, Share},
     lifetime,
-    placer::Placer,
-    preemption::{nominated_node, priority},
+    preemption::nominated_node,
     requests::{self, Amounts, Demand, amount},
-    unit,
+    unit::{self, priority},
 };
 
 /// Resources and Pod slots by node name.
-pub(super) type Needs<'a> = BTreeMap<&'a str, Amounts>;
+pub type Needs<'a> = BTreeMap<&'a str, Amounts>;
 
 /// Pairs each need with its node.
-pub(super) fn locate<'a>(
+pub fn locate<'a>(
     needs: &'a Needs<'_>,
     node_infos: &'a NodeView<'_>,
 ) -> impl Iterator<Item = (&'a Amounts, &'a NodeInfo)> {
@@ -33,7 +32,7 @@ pub(super) fn locate<'a>(
 }
 
 /// Returns the resources that a unit waits for. While it lacks devices, only those count.
-pub(super) fn find_shortages<'a>(
+pub fn find_shortages<'a>(
     needs: impl Iterator<Item = (&'a Amounts, &'a NodeInfo)>,
 ) -> BTreeSet<String> {
     let missing = needs.flat_map(|(need, node_info)| {
@@ -60,12 +59,12 @@ fn find_missing(need: &Amounts, node_info: &NodeInfo) -> Amounts {
 
 /// The effect of one reservation on the later units of a round.
 pub(crate) struct Hold<'a> {
-    pub(super) namespace: &'a str,
-    pub(super) shortages: BTreeSet<String>,
+    pub namespace: &'a str,
+    pub shortages: BTreeSet<String>,
     /// The time by which deadlines guarantee room for the unit.
-    pub(super) start: Option<Timestamp>,
+    pub start: Option<Timestamp>,
     /// Whether only devices are kept free.
-    pub(super) lacks_devices: bool,
+    pub lacks_devices: bool,
     priority: i32,
     keep_free: Needs<'a>,
     /// The share of the awaited Pods in the holder's own namespace. Namespaces with less are
@@ -75,19 +74,19 @@ pub(crate) struct Hold<'a> {
 }
 
 impl<'a> Hold<'a> {
-    pub(super) fn new(
+    pub fn new(
         holder: &'a Pod,
         needs: &Needs<'a>,
         shortages: BTreeSet<String>,
         had_devices: bool,
-        placer: &Placer<'a>,
+        node_infos: &NodeView<'a>,
         ledger: &Ledger<'_>,
     ) -> Self {
-        let (namespace, now) = (unit::namespace(holder), placer.snapshot.now);
+        let (namespace, now) = (unit::namespace(holder), ledger.now);
         let lacks_devices = !had_devices && shortages.iter().any(|resource| is_device(resource));
         let (mut keep_free, mut own_usage, mut start) = (Needs::new(), Amounts::new(), Some(now));
         for (node, need) in needs {
-            let Some(node_info) = placer.node_infos.get(node) else { continue };
+            let Some(node_info) = node_infos.get(node) else { continue };
             let mut need = need.clone();
             need.retain(|resource, _| !lacks_devices || is_device(resource));
             let drain = Drain::new(&need, node_info);
@@ -118,7 +117,7 @@ impl<'a> Hold<'a> {
         self.has_refused.set(true);
     }
 
-    pub(super) fn has_refused(&self) -> bool {
+    pub fn has_refused(&self) -> bool {
         self.has_refused.get()
     }
 
@@ -198,7 +197,7 @@ impl<'a> Holds<'a> {
         Holds { now, holds: Vec::new(), applicant_share: 0 }
     }
 
-    pub(super) fn add(&mut self, hold: Rc<Hold<'a>>) {
+    pub fn add(&mut self, hold: Rc<Hold<'a>>) {
         self.holds.push(hold);
     }
 
