@@ -14,9 +14,7 @@ use piecework_api::{
     index_set::CompletionIndexes, items::batch::BatchSize, messages::kubelet::parse_restart_delay,
 };
 use piecework_reconcile::job::{
-    ItemLedger, Settings, backoff, failure_policy,
-    indexed::{IndexProgress, parse_pod_index},
-    per_index, pods,
+    ItemLedger, Settings, backoff, failure_policy, indexed::IndexProgress, per_index, pods,
     state::BackoffRecord,
 };
 
@@ -64,7 +62,9 @@ fn find_backoff(snapshot: &JobSnapshot) -> Option<(String, Timestamp)> {
         let progress = IndexProgress::from_status(spec, job.status.as_ref()?)?;
         all.sort_by_key(|pod| (pods::creation_time(pod), !has_failed(pod)));
         let mut newest = BTreeMap::new();
-        newest.extend(all.iter().filter_map(|pod| Some((parse_pod_index(pod, i32::MAX)?, *pod))));
+        newest.extend(
+            all.iter().filter_map(|pod| Some((pods::parse_pod_index(pod, i32::MAX)?, *pod))),
+        );
         newest.retain(|index, pod| {
             progress.is_unfinished(*index) && has_failed(pod) && !per_index::fails_index(spec, pod)
         });

@@ -10,8 +10,9 @@ use piecework_client::{
     path,
     workqueue::Workqueue,
 };
-use piecework_reconcile::job::dependencies::{
-    DependencyState, ObservedDependencies, find_cycle, find_pending,
+use piecework_reconcile::job::{
+    dependencies::{find_cycle, find_pending},
+    observed::{DependencyState, ObservedDependencies},
 };
 
 use super::grace_period;

@@ -14,7 +14,7 @@ use piecework_api::{
 };
 use piecework_client::{Api, informer::Delta, path};
 use piecework_reconcile::{
-    job::{Event, Plan, TrackedState, conditions, items::LoadedInputs},
+    job::{Event, Plan, TrackedState, conditions, observed::LoadedInputs},
     ownership,
 };
 

@@ -12,7 +12,7 @@ use piecework_reconcile::{
         conditions::{self, FAILED},
         failure_policy::{FailureAction, evaluate},
         is_managed,
-        oom::is_retried,
+        oom_kill::is_retried,
         pods,
     },
     ownership::{self, TRACKING_FINALIZER},

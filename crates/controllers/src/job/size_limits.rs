@@ -16,7 +16,9 @@ use kube::{
 use piecework_api::extensions::OOM_MEMORY_CAP_ANNOTATION;
 use piecework_client::Api;
 use piecework_json::Value;
-use piecework_reconcile::job::{TrackedState, conditions, is_managed, oom::SizeLimits, placement};
+use piecework_reconcile::job::{
+    TrackedState, conditions, is_managed, observed::SizeLimits, placement,
+};
 use piecework_scheduler::{
     filter::{self, NodeInfo},
     requests::Demand,

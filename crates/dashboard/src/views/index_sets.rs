@@ -3,7 +3,7 @@
 use k8s_openapi::api::{batch::v1::Job, core::v1::Pod};
 use piecework_api::items::{ItemIndexes, Position, batch::Progress};
 use piecework_explain::JobSnapshot;
-use piecework_reconcile::job::{indexed::parse_pod_index, pods};
+use piecework_reconcile::job::pods::{self, parse_pod_index};
 use serde::Serialize;
 
 /// Sets of item indexes. All but `all` are disjoint.

@@ -12,7 +12,7 @@ use k8s_openapi::{
 use piecework_api::{cron::Pattern, names};
 
 use super::{history, schedule::RunTimes};
-use crate::{job::indexed, ownership};
+use crate::{job::pods::is_indexed, ownership};
 
 /// Job annotation with the scheduled time, in the CronJob's time zone.
 pub const SCHEDULED_TIMESTAMP: &str = "batch.kubernetes.io/cronjob-scheduled-timestamp";
@@ -29,7 +29,7 @@ pub fn build_name(cron_job: &CronJob, times: &RunTimes, scheduled: Timestamp) ->
     if !matches!(times.pattern, Pattern::Every(interval) if interval < MINUTE) {
         return minutes;
     }
-    let indexed = cron_job.spec.job_template.spec.as_ref().filter(|spec| indexed::is_indexed(spec));
+    let indexed = cron_job.spec.job_template.spec.as_ref().filter(|spec| is_indexed(spec));
     let last_index = indexed.map(|spec| spec.completions.unwrap_or(1).max(1) - 1);
     if last_index
         .is_none_or(|index| names::validate_dns_label(&format!("{seconds}-{index}")).is_empty())

@@ -10,7 +10,7 @@ use piecework_api::{
     },
 };
 
-use super::{indexed, items::LoadedInputs, outcome::JobOutcome};
+use super::{observed::LoadedInputs, outcome::JobOutcome, pods};
 
 /// Returns the failure that stops the Job, if any.
 pub(super) fn decide(
@@ -33,7 +33,7 @@ pub(super) fn decide(
     {
         return Some(JobOutcome::failure(reason::INVALID_ANNOTATION, &format!("{field} {detail}")));
     }
-    let mismatch = extensions.check_items(indexed::index_limit(job.spec.as_ref()?).map(i64::from));
+    let mismatch = extensions.check_items(pods::index_limit(job.spec.as_ref()?).map(i64::from));
     let error = extensions.errors.iter().chain(&mismatch).find(|error| {
         !has_started
             || [INDEXES_ANNOTATION, INPUTS_ANNOTATION, BATCH_ANNOTATION].contains(&error.annotation)

@@ -16,47 +16,13 @@ use piecework_api::extensions::{
 
 use super::{
     conditions,
+    observed::{DependencyState, ObservedDependencies},
     outcome::{self, JobOutcome},
 };
 
 /// The most Jobs that one search for a cycle visits.
 pub const MAX_CYCLE_SEARCH_JOBS: usize = 10_000;
 const WAITING_PREFIX: &str = "Waiting for Jobs: ";
-
-/// What the controller found out about a Job's pending dependencies.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct ObservedDependencies {
-    /// By Job name. A dependency that is not listed has not finished.
-    pub states: BTreeMap<String, DependencyState>,
-    /// The result of [`find_cycle`].
-    pub cycle: Option<Vec<String>>,
-}
-
-/// The state of a Job that another one depends on.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum DependencyState {
-    Unfinished,
-    Complete,
-    Failed,
-    /// It was deleted before it finished.
-    Interrupted,
-    /// Neither the Job nor a record of it exists. The server's message says if records were lost.
-    Missing(String),
-    /// The Job is gone and its outcome cannot be read at the moment.
-    Unknown,
-}
-
-impl DependencyState {
-    /// Returns the state of a Job that exists.
-    pub fn from_job(job: &Job) -> Self {
-        let find = |type_| conditions::find_true(job.status.as_ref()?, type_);
-        match (find(conditions::COMPLETE), find(conditions::FAILED)) {
-            (Some(_), _) => Self::Complete,
-            (_, Some(_)) => Self::Failed,
-            _ => Self::Unfinished,
-        }
-    }
-}
 
 /// Whether a Job's dependencies allow it to start.
 #[derive(Debug, PartialEq, Eq)]

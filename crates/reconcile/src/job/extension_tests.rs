@@ -4,10 +4,7 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use piecework_api::items::Inputs;
 
-use super::{
-    dependencies::{DependencyState, find_cycle},
-    test_cluster::TestCluster,
-};
+use super::{dependencies::find_cycle, observed::DependencyState, test_cluster::TestCluster};
 
 pub(super) fn annotate(cluster: &mut TestCluster, name: &str, value: &str) {
     let annotations = cluster.job.metadata.annotations.get_or_insert_default();

@@ -11,7 +11,7 @@ use k8s_openapi::api::{
 };
 use piecework_api::{gang, pod::condition};
 
-use super::{oom, pods};
+use super::{oom_kill, pods};
 
 /// The action to take for a failed Pod.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -29,7 +29,7 @@ pub enum FailureAction {
 /// Returns the action of the first rule that matches `pod`. OOM retries and released gangs are
 /// ignored, whatever the rules say.
 pub fn evaluate(spec: &JobSpec, pod: &Pod) -> FailureAction {
-    if oom::is_retried(spec, pod) || gang::is_released(pod) {
+    if oom_kill::is_retried(spec, pod) || gang::is_released(pod) {
         return FailureAction::Ignore;
     }
     let Some(policy) = spec.pod_failure_policy.as_ref() else { return FailureAction::Count };
@@ -67,7 +67,7 @@ pub fn evaluate(spec: &JobSpec, pod: &Pod) -> FailureAction {
 /// loop. An OOM retry counts as a disruption, since the memory cap limits it.
 pub fn is_ignored_disruption(spec: &JobSpec, pod: &Pod) -> bool {
     let disrupted = pods::is_deleting(pod)
-        || oom::is_retried(spec, pod)
+        || oom_kill::is_retried(spec, pod)
         || condition(pod, "DisruptionTarget").is_some_and(|target| target.status == "True");
     disrupted && evaluate(spec, pod) == FailureAction::Ignore && !pods::was_rejected(pod)
 }

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use jiff::Timestamp;
 use k8s_openapi::api::{
     batch::v1::{Job, JobSpec, JobStatus},
     core::v1::{Container, EnvVar, EnvVarSource, ObjectFieldSelector, Pod},
@@ -12,27 +13,10 @@ use piecework_api::{
 };
 
 use super::{
-    per_index,
+    per_index::{self, IndexFailures},
     pod_summary::{PodState, PodSummary},
     pods, template,
 };
-
-/// Returns whether the Job's completion mode is `Indexed`.
-pub fn is_indexed(spec: &JobSpec) -> bool {
-    spec.completion_mode.as_deref() == Some("Indexed")
-}
-
-/// Returns the exclusive upper bound for indexes, or `None` if the Job is not Indexed.
-pub fn index_limit(spec: &JobSpec) -> Option<i32> {
-    spec.completions.filter(|_| is_indexed(spec)).map(|completions| completions.max(0))
-}
-
-/// Returns the Pod's completion index if it is valid and below `limit`.
-pub fn parse_pod_index(pod: &Pod, limit: i32) -> Option<i32> {
-    let text = pod.metadata.annotations.as_ref()?.get(COMPLETION_INDEX_ANNOTATION)?;
-    let digits = !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit());
-    digits.then(|| text.parse().ok())?.filter(|index| *index < limit)
-}
 
 /// The completed and failed indexes of an Indexed Job.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -49,7 +33,7 @@ impl IndexProgress {
     /// Reads the status, truncated to the current `completions`. Returns `None` if the Job is not
     /// Indexed.
     pub fn from_status(spec: &JobSpec, status: &JobStatus) -> Option<Self> {
-        let limit = index_limit(spec)?;
+        let limit = pods::index_limit(spec)?;
         let read = |text: &Option<String>| {
             CompletionIndexes::parse(text.as_deref().unwrap_or_default(), limit)
         };
@@ -199,6 +183,32 @@ fn add_index_env_var(container: &mut Container) {
         value_from: Some(source),
         ..EnvVar::default()
     });
+}
+
+/// Returns, by index, the failed Pods that keep their finalizer until a replacement inherits their
+/// counts.
+pub fn find_pods_awaiting_replacement<'a>(
+    progress: &IndexProgress,
+    uncounted: &[PodSummary<'a>],
+    active: &CompletionIndexes,
+) -> BTreeMap<i32, &'a Pod> {
+    let needs_pod = |index: &i32| progress.is_unfinished(*index) && !active.contains(*index);
+    let failed = uncounted.iter().filter(|summary| summary.failed);
+    let mut ranked: Vec<(i32, u32, Timestamp, &'a str, &'a Pod)> = failed
+        .filter_map(|summary| {
+            let index = summary.index.filter(needs_pod)?;
+            Some((
+                index,
+                IndexFailures::from_pod(summary.pod).total(),
+                pods::estimate_finish_time(summary.pod),
+                summary.uid,
+                summary.pod,
+            ))
+        })
+        .collect();
+    ranked.sort_unstable_by_key(|(index, failures, end, uid, _)| (*index, *failures, *end, *uid));
+    // The highest-ranked Pod of each index wins.
+    ranked.into_iter().map(|(index, .., pod)| (index, pod)).collect()
 }
 
 #[cfg(test)]

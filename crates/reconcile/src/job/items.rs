@@ -2,27 +2,16 @@
 //!
 //! A Pod is never created without its input. The plan asks for the chunk instead.
 
-use std::{collections::BTreeMap, sync::Arc};
-
 use k8s_openapi::api::{
     batch::v1::Job,
     core::v1::{Pod, PodSpec},
 };
 use piecework_api::{
     extensions::JobExtensions,
-    items::{COMPLETION_INDEX_ANNOTATION, InputChunk, Placeholder, Position},
+    items::{COMPLETION_INDEX_ANNOTATION, Placeholder, Position},
 };
 
-use super::{indexed, template};
-
-/// The input chunks that the controller has read for a Job.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct LoadedInputs {
-    /// By chunk number.
-    pub chunks: BTreeMap<usize, Arc<InputChunk>>,
-    /// Why a needed chunk is permanently unusable. This fails the Job.
-    pub error: Option<String>,
-}
+use super::{observed::LoadedInputs, pods, template};
 
 /// Annotates `pods` with their items. Removes those whose input is not loaded, and returns the
 /// first chunk that they need.
@@ -32,11 +21,11 @@ pub(super) fn assign(
     loaded: &LoadedInputs,
     pods: &mut Vec<Pod>,
 ) -> Option<usize> {
-    let limit = indexed::index_limit(job.spec.as_ref()?)?;
+    let limit = pods::index_limit(job.spec.as_ref()?)?;
     let placeholders = find_placeholders(extensions, pods.first_mut()?.spec.as_mut()?);
     let mut needed_chunk = None;
     let mut assign_item = |pod: &mut Pod| {
-        let index = extensions.find_item(Position(indexed::parse_pod_index(pod, limit)?))?;
+        let index = extensions.find_item(Position(pods::parse_pod_index(pod, limit)?))?;
         if extensions.indexes.is_some() {
             expose_item_index(pod, job.metadata.name.as_deref().unwrap_or_default(), index);
         }

@@ -22,7 +22,9 @@ pub mod failure_policy;
 pub mod gang_quota;
 pub mod indexed;
 pub mod items;
+pub mod observed;
 pub mod oom;
+pub mod oom_kill;
 pub mod orphan;
 pub mod outcome;
 pub mod per_index;
@@ -93,7 +95,7 @@ pub fn reconcile(job: &Job, pods: &[Arc<Pod>], state: &TrackedState, now: Timest
         return plan;
     }
     if spec.completion_mode.as_deref().is_some_and(|mode| mode != "NonIndexed")
-        && !indexed::is_indexed(spec)
+        && !pods::is_indexed(spec)
     {
         plan.push_event(
             true,

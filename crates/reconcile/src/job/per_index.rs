@@ -7,12 +7,10 @@ use std::collections::BTreeMap;
 
 use jiff::Timestamp;
 use k8s_openapi::api::{batch::v1::JobSpec, core::v1::Pod};
-use piecework_api::index_set::CompletionIndexes;
 
 use super::{
     backoff,
     failure_policy::{self, FailureAction},
-    indexed::IndexProgress,
     pod_summary::{PodState, PodSummary},
     pods,
     state::Settings,
@@ -71,7 +69,7 @@ impl IndexFailures {
         self.total().saturating_sub(self.disruptions.unsigned_abs())
     }
 
-    fn total(self) -> u32 {
+    pub(super) fn total(self) -> u32 {
         u32::try_from(i64::from(self.counted) + i64::from(self.ignored)).unwrap_or(u32::MAX)
     }
 }
@@ -85,32 +83,6 @@ pub fn fails_index(spec: &JobSpec, pod: &Pod) -> bool {
         FailureAction::FailIndex => true,
         FailureAction::Ignore => false,
     })
-}
-
-/// Returns, by index, the failed Pods that keep their finalizer until a replacement inherits their
-/// counts.
-pub fn find_pods_awaiting_replacement<'a>(
-    progress: &IndexProgress,
-    uncounted: &[PodSummary<'a>],
-    active: &CompletionIndexes,
-) -> BTreeMap<i32, &'a Pod> {
-    let needs_pod = |index: &i32| progress.is_unfinished(*index) && !active.contains(*index);
-    let failed = uncounted.iter().filter(|summary| summary.failed);
-    let mut ranked: Vec<(i32, u32, Timestamp, &'a str, &'a Pod)> = failed
-        .filter_map(|summary| {
-            let index = summary.index.filter(needs_pod)?;
-            Some((
-                index,
-                IndexFailures::from_pod(summary.pod).total(),
-                pods::estimate_finish_time(summary.pod),
-                summary.uid,
-                summary.pod,
-            ))
-        })
-        .collect();
-    ranked.sort_unstable_by_key(|(index, failures, end, uid, _)| (*index, *failures, *end, *uid));
-    // The highest-ranked Pod of each index wins.
-    ranked.into_iter().map(|(index, .., pod)| (index, pod)).collect()
 }
 
 /// Returns the indexes that are in back-off, and the earliest retry time.

@@ -6,7 +6,7 @@
 use jiff::Timestamp;
 use k8s_openapi::api::{batch::v1::JobSpec, core::v1::Pod};
 
-use super::{indexed, pods, replacement, state::TrackedState};
+use super::{pods, replacement, state::TrackedState};
 use crate::ownership::{self, ObjectRef, TRACKING_FINALIZER};
 
 /// The lifecycle state of a Pod.
@@ -56,8 +56,7 @@ impl<'a> PodSummary<'a> {
                 || (state == PodState::Terminating && !replacement::requires_terminal_phase(spec)),
             adopted,
             finalizer_removed: tracked_state.finalizers_removed.contains(uid),
-            index: indexed::index_limit(spec)
-                .and_then(|limit| indexed::parse_pod_index(pod, limit)),
+            index: pods::index_limit(spec).and_then(|limit| pods::parse_pod_index(pod, limit)),
         }
     }
 

@@ -2,12 +2,16 @@
 
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::{
-    api::core::v1::{ContainerStatus, Pod},
+    api::{
+        batch::v1::JobSpec,
+        core::v1::{ContainerStatus, Pod},
+    },
     apimachinery::pkg::apis::meta::v1::OwnerReference,
 };
 pub use piecework_api::pod::{has_terminated, is_ready, phase};
 use piecework_api::{
-    messages::kubelet::POD_REJECTED, pod::condition, strategy::CONTROLLER_UID_LABELS,
+    items::COMPLETION_INDEX_ANNOTATION, messages::kubelet::POD_REJECTED, pod::condition,
+    strategy::CONTROLLER_UID_LABELS,
 };
 
 use crate::ownership::{self, TRACKING_FINALIZER};
@@ -104,6 +108,23 @@ pub(super) fn is_sidecar(pod: &Pod, name: &str) -> bool {
 /// Returns the creation time, or the Unix epoch if it is unset.
 pub fn creation_time(pod: &Pod) -> Timestamp {
     pod.metadata.creation_timestamp.as_ref().map_or(Timestamp::UNIX_EPOCH, |time| time.0)
+}
+
+/// Returns whether the Job's completion mode is `Indexed`.
+pub fn is_indexed(spec: &JobSpec) -> bool {
+    spec.completion_mode.as_deref() == Some("Indexed")
+}
+
+/// Returns the exclusive upper bound for indexes, or `None` if the Job is not Indexed.
+pub fn index_limit(spec: &JobSpec) -> Option<i32> {
+    spec.completions.filter(|_| is_indexed(spec)).map(|completions| completions.max(0))
+}
+
+/// Returns the Pod's completion index if it is valid and below `limit`.
+pub fn parse_pod_index(pod: &Pod, limit: i32) -> Option<i32> {
+    let text = pod.metadata.annotations.as_ref()?.get(COMPLETION_INDEX_ANNOTATION)?;
+    let digits = !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit());
+    digits.then(|| text.parse().ok())?.filter(|index| *index < limit)
 }
 
 #[cfg(test)]

@@ -148,7 +148,8 @@ fn memory_grows_to_the_tightest_bound_and_then_the_failure_counts() {
         (vec![], vec![quota], None, "50Mi/100Mi 100Mi/200Mi 120Mi/240Mi"),
     ] {
         let mut cluster = build_cluster("oom-memory-cap", "300Mi", |_| {});
-        let limits = oom::SizeLimits { limit_ranges, quotas, node_memory, read_at: cluster.now };
+        let limits =
+            observed::SizeLimits { limit_ranges, quotas, node_memory, read_at: cluster.now };
         cluster.state.record(Observation::SizeLimitsRead(Arc::new(limits)));
         cluster.settle();
         for size in expected.split(' ') {

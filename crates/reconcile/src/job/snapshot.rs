@@ -9,7 +9,7 @@ use super::{
     backoff,
     failure_policy::{self, FailureAction},
     indexed::{self, IndexProgress},
-    outcome, per_index,
+    outcome,
     pod_summary::{self, PodState, PodSummary},
     pods,
     state::BackoffRecord,
@@ -101,9 +101,9 @@ impl<'a> JobSnapshot<'a> {
         };
         let active_indexes = indexed::collect_indexes(&active);
         let waiting = match &progress {
-            Some(progress) if sync.spec.backoff_limit_per_index.is_some() => Some(
-                per_index::find_pods_awaiting_replacement(progress, &uncounted, &active_indexes),
-            ),
+            Some(progress) if sync.spec.backoff_limit_per_index.is_some() => {
+                Some(indexed::find_pods_awaiting_replacement(progress, &uncounted, &active_indexes))
+            }
             _ => None,
         };
         JobSnapshot {

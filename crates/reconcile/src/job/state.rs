@@ -10,8 +10,9 @@ use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::{batch::v1::Job, core::v1::Pod};
 
 use super::{
-    dependencies::ObservedDependencies, gang_quota::QuotaHold, items::LoadedInputs,
-    oom::SizeLimits, pods,
+    gang_quota::QuotaHold,
+    observed::{LoadedInputs, ObservedDependencies, SizeLimits},
+    pods,
 };
 use crate::ownership::{self, TRACKING_FINALIZER};
 

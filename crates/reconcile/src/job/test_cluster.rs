@@ -127,7 +127,7 @@ impl TestCluster {
     }
 
     pub fn is_indexed(&self) -> bool {
-        indexed::is_indexed(self.job.spec.as_ref().unwrap())
+        pods::is_indexed(self.job.spec.as_ref().unwrap())
     }
 
     fn has_batches(&self) -> bool {

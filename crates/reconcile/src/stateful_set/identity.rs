@@ -12,7 +12,7 @@ use k8s_openapi::{
     apimachinery::pkg::apis::meta::v1::ObjectMeta,
 };
 
-use super::{Action, name, revisions};
+use super::{Action, name};
 use crate::{ownership::ObjectRef, workload};
 
 const NAME_LABEL: &str = "statefulset.kubernetes.io/pod-name";
@@ -49,11 +49,6 @@ pub fn format_claim_prefixes(
 ) -> impl Iterator<Item = (&PersistentVolumeClaim, String)> {
     let templates = set.spec.volume_claim_templates.iter().flatten();
     templates.map(|claim| (claim, format!("{}-{}", name(&claim.metadata), name(&set.metadata))))
-}
-
-/// Builds the Pod of an ordinal from the set's present template.
-pub fn build_pod(set: &StatefulSet, ordinal: u32) -> Pod {
-    build_pod_at_revision(set, ordinal, &revisions::format_name(set), &set.spec.template)
 }
 
 pub(super) fn build_pod_at_revision(

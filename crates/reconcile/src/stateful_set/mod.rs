@@ -13,7 +13,7 @@ mod tests;
 use std::{collections::BTreeMap, sync::Arc};
 
 pub use claims::build_claims;
-pub use identity::{build_pod, format_claim_prefixes, ordinals};
+pub use identity::{format_claim_prefixes, ordinals};
 use jiff::Timestamp;
 use k8s_openapi::{
     api::{
@@ -116,4 +116,9 @@ pub fn reconcile(set: &StatefulSet, snapshot: &Snapshot, now: Timestamp) -> Plan
 
 fn name(meta: &ObjectMeta) -> &str {
     meta.name.as_deref().unwrap_or_default()
+}
+
+/// Builds the Pod of an ordinal from the set's present template.
+pub fn build_pod(set: &StatefulSet, ordinal: u32) -> Pod {
+    identity::build_pod_at_revision(set, ordinal, &revisions::format_name(set), &set.spec.template)
 }

@@ -17,8 +17,8 @@ use piecework_api::{
 
 use super::{BatchPod, ItemLedger, sizing::Sample};
 use crate::job::{
-    indexed,
-    items::{self, LoadedInputs},
+    indexed, items,
+    observed::LoadedInputs,
     per_index::{self, IndexFailures},
 };
 

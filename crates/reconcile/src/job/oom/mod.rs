@@ -7,44 +7,15 @@
 mod raised_limits;
 mod sizing;
 
-use k8s_openapi::api::{batch::v1::JobSpec, core::v1::Pod};
-use piecework_api::quantity::{self, Quantity};
+use piecework_api::quantity;
 pub use raised_limits::MEMORY_RAISED;
 use raised_limits::RaisedLimits;
-pub use sizing::SizeLimits;
 pub(super) use sizing::resize_pods;
 
-use super::{pods, snapshot::JobSnapshot, sync::JobSync};
+use super::{oom_kill::iter_raises, snapshot::JobSnapshot, sync::JobSync};
 
-/// Pod annotation: the limit after an OOM kill for each container that can still grow, such as
-/// `main=128Mi,setup=1Gi`.
-pub const NEXT_LIMITS: &str = "piecework.dev/oom-next-memory";
 /// The reason of the Event that reports a raised limit.
 pub const EVENT_REASON: &str = "MemoryRaised";
-
-/// Returns whether the Pod failed with an OOM kill and its replacement gets more memory.
-pub fn is_retried(spec: &JobSpec, pod: &Pod) -> bool {
-    iter_raises(spec, pod).next().is_some()
-}
-
-/// Returns the name and next limit, in bytes, of each OOM-killed container that can grow.
-fn iter_raises<'a>(spec: &JobSpec, pod: &'a Pod) -> impl Iterator<Item = (&'a str, i64)> + use<'a> {
-    // An annotation from the template would never run out, and cause retries in a tight loop.
-    let mut template = spec.template.metadata.iter().flat_map(|meta| &meta.annotations);
-    let next =
-        pod.metadata.annotations.as_ref().and_then(|all| all.get(NEXT_LIMITS)).filter(|_| {
-            pods::phase(pod) == "Failed" && !template.any(|all| all.contains_key(NEXT_LIMITS))
-        });
-    let limits = next.into_iter().flat_map(|text| text.split(',')).filter_map(parse_limit);
-    limits.filter(|(container, _)| was_oom_killed(pod, container))
-}
-
-fn was_oom_killed(pod: &Pod, container: &str) -> bool {
-    pods::iter_container_statuses(pod)
-        .filter(|status| status.name == container)
-        .filter_map(|status| status.state.as_ref()?.terminated.as_ref()?.reason.as_deref())
-        .any(|reason| reason == "OOMKilled")
-}
 
 /// Adds the limits that newly failed Pods call for to the desired status. Returns one Event message
 /// for each.
@@ -72,12 +43,6 @@ pub(super) fn record_kills(sync: &mut JobSync<'_>, snapshot: &JobSnapshot<'_>) -
     }
     raised.write(&mut sync.status, sync.now);
     messages
-}
-
-/// Parses `CONTAINER=QUANTITY`.
-fn parse_limit(text: &str) -> Option<(&str, i64)> {
-    let (container, amount) = text.split_once('=')?;
-    Some((container, Quantity::parse(amount).ok()?.value()))
 }
 
 fn format_limit(container: &str, bytes: i64) -> String {

@@ -6,8 +6,8 @@ use jiff::Timestamp;
 use k8s_openapi::api::batch::v1::{JobSpec, JobStatus};
 use piecework_api::index_set::CompletionIndexes;
 
-use super::{format_limit, parse_limit};
-use crate::job::{conditions, indexed};
+use super::format_limit;
+use crate::job::{conditions, oom_kill::parse_limit, pods};
 
 /// The condition whose message lists the raised limits: `main=1Gi`, or for an Indexed Job
 /// `main=1Gi for index 0-3,7; main=2Gi for index 4`.
@@ -35,7 +35,7 @@ impl RaisedLimits {
         for entry in message.iter().flat_map(|message| message.split(ENTRY_SEPARATOR)) {
             let (limit, indexes) = entry.split_once(INDEX_SEPARATOR).unwrap_or((entry, ""));
             let Some((container, bytes)) = parse_limit(limit) else { continue };
-            let Some(completions) = indexed::index_limit(spec) else {
+            let Some(completions) = pods::index_limit(spec) else {
                 raised.raise(None, container, bytes);
                 continue;
             };

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 
-use jiff::Timestamp;
 use k8s_openapi::{
     api::core::v1::{Container, Pod},
     apimachinery::pkg::api::resource,
@@ -17,25 +16,14 @@ use piecework_api::{
 use piecework_json::Value;
 
 use super::{
-    NEXT_LIMITS, format_bytes, format_limit,
+    format_bytes, format_limit,
     raised_limits::{ContainerLimits, RaisedLimits},
 };
-use crate::job::{indexed, sync::JobSync};
+use crate::job::{observed::SizeLimits, oom_kill::NEXT_LIMITS, pods, sync::JobSync};
 
 const MEMORY: &str = "memory";
 /// Raised limits are rounded up to a multiple of this.
 const MEBIBYTE: i64 = 1 << 20;
-
-/// What bounds the size of a Job's Pods.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct SizeLimits {
-    pub limit_ranges: Vec<Value>,
-    pub quotas: Vec<Value>,
-    /// The allocatable bytes of the largest node that suits the Job, or `None` if there is none.
-    pub node_memory: Option<i64>,
-    /// When they were listed.
-    pub read_at: Timestamp,
-}
 
 impl SizeLimits {
     /// Returns whether the Pod could run if nothing else used the quotas and nodes.
@@ -80,7 +68,7 @@ pub(in crate::job) fn resize_pods(sync: &JobSync<'_>, pods: &mut [Pod]) {
     let mut sizes = BTreeMap::new();
     for pod in pods {
         let index =
-            indexed::index_limit(sync.spec).and_then(|limit| indexed::parse_pod_index(pod, limit));
+            pods::index_limit(sync.spec).and_then(|limit| pods::parse_pod_index(pod, limit));
         let wanted = raised.get(index);
         let (limits, next) =
             sizes.entry(wanted).or_insert_with(|| choose_limits(pod, wanted, policy, &bounds));
