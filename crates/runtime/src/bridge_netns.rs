@@ -45,19 +45,9 @@ pub(crate) fn set_pod_range(pod_range: AddressRange) {
 
 /// Runs `work` in the bridge's network namespace. Blocks.
 pub(crate) fn run<T: Send>(work: impl FnOnce() -> io::Result<T> + Send) -> io::Result<T> {
-    match BRIDGE.get() {
-        Some(bridge) => run_in(&bridge.namespace, work),
-        None => work(),
-    }
-}
-
-/// Runs `work` in the given network namespace. Blocks.
-pub(crate) fn run_in<T: Send>(
-    namespace: &File,
-    work: impl FnOnce() -> io::Result<T> + Send,
-) -> io::Result<T> {
+    let Some(bridge) = BRIDGE.get() else { return work() };
     namespace_scope::run(&["net"], || {
-        setns(namespace.as_fd(), CloneFlags::CLONE_NEWNET)?;
+        setns(bridge.namespace.as_fd(), CloneFlags::CLONE_NEWNET)?;
         work()
     })?
 }

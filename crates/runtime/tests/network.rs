@@ -91,24 +91,9 @@ async fn host_veth_generates_no_ipv6_address() {
     node.finish(&["a"]).await;
 }
 
-/// Runs `script` in sandbox `a`, recreates the sandbox and returns whether its network namespace
-/// was reused.
-async fn netns_is_reused(node: &TestNode, script: &str, capability: Option<&str>) -> bool {
-    // Hold it open so that its inode number is not reused.
-    let open = || fs::File::open(node.root.join("runtime/live/sandboxes/a/namespace-net")).unwrap();
-    let before = open();
-    let mut spec = node.container("a", "c", &["sh", "-c", script]);
-    spec.security.add_capabilities = capability.map(str::to_owned).into_iter().collect();
-    node.run(&spec).await;
-    node.runtime.remove_sandbox("a").await.unwrap();
-    // Reusing the ID waits for cleanup of the old sandbox.
-    node.create_sandbox("a", true).await;
-    open().metadata().unwrap().ino() == before.metadata().unwrap().ino()
-}
-
 #[host_test(Root)]
-async fn reuses_only_unused_network_namespaces() {
-    let node = TestNode::new("spare");
+async fn each_pod_gets_a_new_network_namespace() {
+    let node = TestNode::new("successor");
     let gateway = node
         .runtime
         .ensure_pod_network("10.96.0.0/12".parse().unwrap())
@@ -123,7 +108,14 @@ async fn reuses_only_unused_network_namespaces() {
         [0, 1].map(|index| list[index].ip.clone().unwrap().parse().unwrap())
     };
     let [first, b] = addresses().await;
-    assert!(netns_is_reused(&node, "true", None).await);
+    // Hold it open so that its inode number is not reused.
+    let open = || fs::File::open(node.root.join("runtime/live/sandboxes/a/namespace-net")).unwrap();
+    let before = open();
+    node.run_script("a", "c", "true").await;
+    node.runtime.remove_sandbox("a").await.unwrap();
+    // Reusing the ID waits for cleanup of the old sandbox.
+    node.create_sandbox("a", true).await;
+    assert_ne!(open().metadata().unwrap().ino(), before.metadata().unwrap().ino());
     let [a, _] = addresses().await;
     assert_ne!(a, first);
     let [w, x, y, z] = a.octets();
@@ -143,16 +135,7 @@ async fn reuses_only_unused_network_namespaces() {
         .run_script("b", "outside", &format!("ping -c 1 -W 5 {a} >/dev/null && echo pod"))
         .await;
     assert_eq!(log, "pod\n");
-    assert!(!netns_is_reused(&node, "true", None).await, "sent replies");
-    assert!(!netns_is_reused(&node, "ping -c 1 -W 5 127.0.0.1", None).await, "used loopback");
-    assert!(
-        !netns_is_reused(&node, &format!("wget -qO- http://{gateway}:1/"), None).await,
-        "attempted a connection"
-    );
-    assert!(!netns_is_reused(&node, "true", Some("NET_ADMIN")).await, "had NET_ADMIN");
     assert!(node.runtime.dial("a", 1).await.is_err());
-    assert!(!netns_is_reused(&node, "true", None).await, "was dialed");
-    assert!(netns_is_reused(&node, "true", None).await);
     node.finish(&["a", "b"]).await;
 }
 

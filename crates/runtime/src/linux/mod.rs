@@ -194,7 +194,6 @@ impl LinuxRuntime {
         run_blocking(move || {
             shared.wait_for_cleanup();
             shared.roots.discard_idle();
-            shared.network.netns_pool.discard_idle();
             shared.shared_cgroup.reset();
             state::recovery::close_empty(shared.host())?;
             shared.spawner.stop();
@@ -310,9 +309,6 @@ impl Runtime for LinuxRuntime {
 
     async fn dial(&self, sandbox: &str, port: u16) -> Result<Box<dyn Duplex>, Error> {
         let directory = self.shared.directories.sandbox(sandbox)?;
-        // The namespace cannot be reused, because the dialing thread may stay in it after the Pod
-        // is gone.
-        self.shared.network.netns_pool.disqualify(sandbox);
         sandbox::dial::connect(&directory, sandbox, port).await
     }
 

@@ -205,7 +205,6 @@ impl RuntimeState {
             ));
         }
         propagation::check(&spec.mounts)?;
-        self.network.netns_pool.check_container(&sandbox.spec, spec);
         let processes = match &spec.target_container {
             _ if sandbox.spec.share_processes => {
                 let pause = sandbox::find_pause_process(&sandbox_directory)?;

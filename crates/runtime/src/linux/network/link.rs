@@ -1,25 +1,17 @@
 //! Connects a Pod to the bridge with a veth pair and configures its address and routes.
 //!
-//! Interfaces created by other software are left alone. A pooled namespace has no address while it
-//! is idle.
+//! Interfaces created by other software are left alone.
 
 use std::{
     fs::{self, File},
     io,
     net::Ipv4Addr,
-    os::{
-        fd::{AsFd, AsRawFd},
-        unix::fs::MetadataExt,
-    },
+    os::{fd::AsRawFd, unix::fs::MetadataExt},
 };
-
-use nix::sched::{CloneFlags, setns};
-use tokio::time::Instant;
 
 use super::{
     BRIDGE_NF_SYSCTL, LOOPBACK_INDEX, Network, disable_accept_ra,
     netlink::{HardwareAddress, Netlink},
-    netns_pool::{self, PooledNetns},
 };
 use crate::{Error, bridge_netns, error::Context as _, forwarding::AddressRange};
 
@@ -101,29 +93,17 @@ impl Network {
                     .find_link_index(name)
                     .context(step)?
                     .ok_or_else(|| Error::Failed(format!("interface {name} vanished")))?;
-                // Without IPv6 announcements, an idle Pod sends nothing and its namespace stays
-                // reusable. This fails on hosts without IPv6.
+                // The Pod network has only IPv4. This fails on hosts without IPv6.
                 let _ = netlink.disable_ipv6_link_local(name);
                 disable_accept_ra(name);
                 index
             }
         };
         netlink.set_up(pod_index).context(step)?;
-        self.configure_address(link, address, pod_index, &mut netlink)
-    }
-
-    fn configure_address(
-        &self,
-        link: LinkRole,
-        address: Ipv4Addr,
-        pod_index: u32,
-        netlink: &mut Netlink,
-    ) -> Result<(), Error> {
         let (subnet, services) = {
             let state = self.state();
             (state.subnet.ok_or_else(not_set_up_error)?, state.service_range)
         };
-        let step = error_context(address);
         netlink.add_address(pod_index, address, HOST_PREFIX).context(step)?;
         let gateway = subnet.gateway();
         let only_gateway = AddressRange::new(gateway, HOST_PREFIX);
@@ -148,7 +128,7 @@ impl Network {
         let step = error_context(address);
         let netns = File::open("/proc/thread-self/ns/net").context(step)?;
         let host_veth = match link {
-            // Named after the namespace because successive Pods may reuse it.
+            // Named after the namespace, which can outlive its Pod.
             LinkRole::Primary => {
                 self.directories.namespace_veth(netns.metadata().context(step)?.ino())
             }
@@ -188,73 +168,6 @@ impl Network {
         enable_hairpin_if_needed(&host_veth, &mut host_netlink.0).context(step)
     }
 
-    /// Takes an idle network namespace from the pool, if there is one.
-    pub fn take_pooled(&self, host_netlink: &mut HostNetlink) -> Option<PooledNetns> {
-        let pooled = self.netns_pool.take()?;
-        // `br_netfilter` may have been enabled since the namespace was created.
-        let ready = pooled.namespace.metadata().and_then(|file| {
-            enable_hairpin_if_needed(
-                &self.directories.namespace_veth(file.ino()),
-                &mut host_netlink.0,
-            )
-        });
-        ready
-            .inspect_err(|error| {
-                tracing::debug!(
-                    %error,
-                    "discarding a pooled network namespace whose interface is missing"
-                )
-            })
-            .ok()
-            .map(|()| pooled)
-    }
-
-    /// Moves the calling thread into a pooled namespace and assigns `address`. Returns the
-    /// namespace's creation time, or `None` if it is unusable.
-    pub fn enter_pooled(&self, pooled: &PooledNetns, address: Ipv4Addr) -> Option<Instant> {
-        match self.enter(pooled, address) {
-            Ok(()) => Some(pooled.created_at),
-            Err(error) => {
-                tracing::debug!(%error, "failed to reuse a network namespace");
-                None
-            }
-        }
-    }
-
-    fn enter(&self, pooled: &PooledNetns, address: Ipv4Addr) -> Result<(), Error> {
-        let step = error_context(address);
-        setns(pooled.namespace.as_fd(), CloneFlags::CLONE_NEWNET).context(step)?;
-        let mut netlink = Netlink::open_here().context(step)?;
-        let pod_index = find_pod_interface(&mut netlink).context(step)?;
-        netlink.set_hardware_address(pod_index, derive_hardware_address(address)).context(step)?;
-        self.configure_address(LinkRole::Primary, address, pod_index, &mut netlink)
-    }
-
-    /// Returns a finished Pod's namespace to the pool if it was never used. Call this before
-    /// releasing the address. Blocking.
-    pub fn recycle(&self, pooled: PooledNetns, address: Ipv4Addr) {
-        let untouched = bridge_netns::run_in(&pooled.namespace, || {
-            let mut netlink = Netlink::open_here()?;
-            let read = |name: &str| fs::read_to_string(format!("/proc/thread-self/net/{name}"));
-            // Keep the address, since the kernel may still be sending the Pod's last data.
-            if !netns_pool::has_sent_nothing(&read("dev")?) {
-                return Ok(false);
-            }
-            let pod_index = find_pod_interface(&mut netlink)?;
-            // Without an address it sends no replies, so the transmit counters are now stable.
-            netlink.delete_address(pod_index, address, HOST_PREFIX)?;
-            Ok(netns_pool::is_untouched(&read("dev")?, &read("protocols")?))
-        });
-        let untouched = untouched.inspect_err(
-            |error| tracing::debug!(%address, %error, "failed to recycle a network namespace"),
-        );
-        if untouched.unwrap_or(false) {
-            self.netns_pool.put(pooled);
-        } else if let Ok(file) = pooled.namespace.metadata() {
-            self.track_lingering(address, file.ino(), Some(pooled.namespace));
-        }
-    }
-
     /// Records that the namespace with this inode number still has `address`. An open connection
     /// can keep it alive for minutes.
     ///
@@ -292,13 +205,6 @@ impl Network {
 
 fn not_set_up_error() -> Error {
     Error::Failed("the Pod network is not set up".into())
-}
-
-/// Returns the index of the Pod's end of the veth pair.
-fn find_pod_interface(netlink: &mut Netlink) -> io::Result<u32> {
-    netlink
-        .find_link_index(LinkRole::Primary.interface())?
-        .ok_or_else(|| io::ErrorKind::NotFound.into())
 }
 
 /// Enables hairpin mode if `br_netfilter` is active. The bridge then performs DNAT itself, and must

@@ -13,7 +13,6 @@ mod filter;
 mod filter_rules;
 mod link;
 mod netlink;
-mod netns_pool;
 mod nft;
 pub mod probe;
 mod retired_netns;
@@ -31,7 +30,6 @@ use parking_lot::Mutex;
 
 pub use self::{
     link::{HostNetlink, LinkRole},
-    netns_pool::{NetnsPool, PooledNetns},
     nft::search_path,
     subnet::Subnet,
 };
@@ -61,7 +59,6 @@ pub struct Network {
     applied: Mutex<AppliedRules>,
     /// No other lock is acquired while this one is held.
     filter: Mutex<filter::AppliedFilter>,
-    pub netns_pool: Arc<NetnsPool>,
     retired: Arc<RetiredNetns>,
 }
 
@@ -103,7 +100,6 @@ impl Network {
             state,
             applied: Mutex::default(),
             filter: Mutex::default(),
-            netns_pool: Arc::default(),
             retired: Arc::default(),
         })
     }
@@ -369,7 +365,7 @@ impl Network {
         Ok(subnet)
     }
 
-    /// Releases a sandbox's address after its namespace was unpinned or recycled.
+    /// Releases a sandbox's address after its namespace was unpinned.
     ///
     /// The kernel deletes the interfaces along with their namespaces, in batches. Deleting each one
     /// here would hold the RTNL lock for 20 ms.
@@ -418,7 +414,6 @@ impl Network {
     }
 
     fn tear_down(&self, state: &mut NetworkState) -> Result<(), Error> {
-        self.netns_pool.discard_idle();
         self.retired.close_all();
         self.remove_filter()?;
         let name = self.directories.bridge();

@@ -21,7 +21,6 @@ use std::{
 };
 
 use piecework_fs::remove_tree;
-use tokio::time::Instant;
 
 use self::namespaces::PinnedNamespaces;
 use super::{
@@ -29,7 +28,7 @@ use super::{
     cni,
     containers::rootfs_pool::RootfsPool,
     features,
-    network::{HostNetlink, LinkRole, Network, PooledNetns},
+    network::{HostNetlink, LinkRole, Network},
     privileges,
     process::ProcessIdentity,
     rootless,
@@ -143,7 +142,6 @@ pub fn create(host: HostContext<'_>, spec: &SandboxSpec) -> Result<SandboxRecord
     tmpfs::create_sandbox_directory(host.directories, &containers)?;
     // Clean up after any earlier partial attempt.
     cni::delete(host.directories, &spec.id, &pins.network_path())?;
-    host.network.netns_pool.disqualify(&spec.id);
     if is_retry {
         if let Some(inode) = pins.network_inode() {
             // The old namespace must not respond to the new one's address.
@@ -245,33 +243,22 @@ fn set_up(
         .own_users
         .then(|| user_namespace::create(host.spawner, directory, spec))
         .transpose()?;
-    let pooled = if spec.own_network && !spec.own_users && link == LinkRole::Primary {
-        host.network.take_pooled(&mut host_netlink)
-    } else {
-        None
-    };
-    let enter = || host.network.enter_pooled(pooled.as_ref()?, address?);
-    let mut configure = |is_reused: bool| {
-        if let Some(address) = address.filter(|_| !is_reused) {
+    let configure = || {
+        if let Some(address) = address {
             host.network.attach(link, address, &mut host_netlink)?;
         }
         if spec.own_users {
             // The sysctls were set from inside the user namespace.
             return Ok(());
         }
-        if spec.own_network && !is_reused {
+        if spec.own_network {
             sysctls::set_defaults(rootless::read_max_gid());
         }
         sysctls::set(spec)
     };
-    let netns_created_at = match &owned {
-        Some(owned) => {
-            pins.adopt(owned, &hostname, || configure(false)).map(|()| Instant::now())?
-        }
-        None => pins.create(&hostname, enter, configure)?.unwrap_or_else(Instant::now),
-    };
-    if link == LinkRole::Primary {
-        host.network.netns_pool.register(spec, netns_created_at);
+    match &owned {
+        Some(owned) => pins.adopt(owned, &hostname, configure)?,
+        None => pins.create(&hostname, configure)?,
     }
     let cni_address = cni
         .map(|paths| cni::add(paths, host.directories, spec, &pins.network_path()))
@@ -335,12 +322,11 @@ pub fn tear_down(
     // Continue if this fails: the CNI record outlives the sandbox, so it is retried later.
     let network = PinnedNamespaces::all(directory).network_path();
     let cni_result = cni::delete(host.directories, id, &network);
-    discard(host, directory, address, host.network.netns_pool.reclaim(id, &network))?;
+    discard(host, directory, address)?;
     cni_result
 }
 
-/// Releases the namespaces and address and deletes the directory. `pooled` is the network
-/// namespace, if it is reusable.
+/// Releases the namespaces and address and deletes the directory.
 ///
 /// # Errors
 ///
@@ -349,10 +335,9 @@ pub fn discard(
     host: HostContext<'_>,
     directory: &Path,
     address: Option<Ipv4Addr>,
-    pooled: Option<PooledNetns>,
 ) -> Result<(), Error> {
     let pins = PinnedNamespaces::all(directory);
-    if let Some(address) = address.filter(|_| pooled.is_none())
+    if let Some(address) = address
         && let Some(namespace) = pins.network_inode()
     {
         host.network.track_lingering(address, namespace, File::open(pins.network_path()).ok());
@@ -373,9 +358,6 @@ pub fn discard(
     // Release the address only after the record is gone, so that a retry cannot take it from its
     // next owner.
     if let Some(address) = address {
-        if let Some(pooled) = pooled {
-            host.network.recycle(pooled, address);
-        }
         host.network.release(address);
     }
     match remove_tree(directory) {

@@ -84,28 +84,22 @@ impl PinnedNamespaces {
         if is_namespace(&pin) { fs::metadata(pin).ok().map(|file| file.ino()) } else { None }
     }
 
-    /// Creates and pins the namespaces, and returns the result of `enter`.
-    ///
-    /// `enter` returns `Some` if it joined an existing network namespace. `configure` runs inside
-    /// the namespaces and receives whether that happened.
+    /// Creates and pins the namespaces. `configure` runs inside them.
     ///
     /// # Errors
     ///
     /// Fails if a namespace cannot be created or pinned, or if `configure` fails.
-    pub fn create<T: Send>(
+    pub fn create(
         &self,
         hostname: &str,
-        enter: impl FnOnce() -> Option<T> + Send,
-        configure: impl FnOnce(bool) -> Result<(), Error> + Send,
-    ) -> Result<Option<T>, Error> {
+        configure: impl FnOnce() -> Result<(), Error> + Send,
+    ) -> Result<(), Error> {
         let work = || {
-            let entered = enter();
-            let is_reused = |kind: &str| kind == NETWORK && entered.is_some();
             let mut flags = CloneFlags::CLONE_NEWUTS;
             for (kind, flag) in
                 [(IPC, CloneFlags::CLONE_NEWIPC), (NETWORK, CloneFlags::CLONE_NEWNET)]
             {
-                if self.kinds.contains(&kind) && !is_reused(kind) {
+                if self.kinds.contains(&kind) {
                     flags |= flag;
                 }
             }
@@ -114,8 +108,7 @@ impl PinnedNamespaces {
             for (kind, path) in self.paths() {
                 pin(&format!("/proc/thread-self/ns/{kind}"), &path)?;
             }
-            configure(entered.is_some())?;
-            Ok(entered)
+            configure()
         };
         namespace_scope::run(&self.kinds, work).context(|| "create namespaces".into())?
     }

@@ -236,7 +236,7 @@ fn clean_up(host: HostContext<'_>, entry: &TrashEntry) -> Result<(), Error> {
                 remove_tree(&earlier).context(|| format!("delete {}", earlier.display()))?;
             }
         }
-        sandbox::discard(host, &entry.directory, entry.address, None)
+        sandbox::discard(host, &entry.directory, entry.address)
     } else {
         sandbox::tear_down(host, &entry.id, &entry.directory, entry.address)
     }

@@ -135,14 +135,6 @@ impl Netlink {
         )))
     }
 
-    /// Sets the MAC address of a link.
-    pub fn set_hardware_address(&mut self, index: u32, address: HardwareAddress) -> io::Result<()> {
-        self.execute(Request::NewLink(build_link_by_index(
-            index,
-            [LinkAttribute::Address(address.into())],
-        )))
-    }
-
     /// Deletes the named link and its veth peer, if it exists.
     pub fn delete(&mut self, name: &str) -> io::Result<()> {
         ignore_errno(libc::ENODEV, self.execute(Request::DelLink(build_link_by_name(name, []))))
@@ -164,11 +156,6 @@ impl Netlink {
             AddressAttribute::Broadcast(broadcast),
         ]);
         ignore_errno(libc::EEXIST, self.create(Request::NewAddress(message)))
-    }
-
-    /// Removes an address. Removing a link's last one also flushes its routes and neighbours.
-    pub fn delete_address(&mut self, index: u32, address: Ipv4Addr, prefix: u8) -> io::Result<()> {
-        self.execute(Request::DelAddress(build_address(index, address, prefix)))
     }
 
     /// Routes `destination` through `gateway`, which need not be in a subnet of link `index`.
