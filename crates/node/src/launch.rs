@@ -183,10 +183,9 @@ fn withhold_loader_variables(mut variables: Vec<(String, String)>) -> Vec<(Strin
     variables
 }
 
-/// Even the shared programs count as private, because nothing can be passed through them.
 fn build_mount(source: &Path, name: &str, read_only: bool) -> Mount {
     let (source, target) = (source.to_owned(), format!("{DIRECTORY}/{name}"));
-    Mount { source, target, read_only, pod_private: true, no_suid: true, ..Mount::default() }
+    Mount { source, target, read_only, no_suid: true, ..Mount::default() }
 }
 
 /// Creates the files for any container user. An existing journal is kept, because a start that

@@ -199,8 +199,7 @@ impl ContainerSpec {
 #[serde(default)]
 pub struct Mount {
     pub source: PathBuf,
-    /// Only this Pod can access the source. A shared source would let Pods pass each other rootfs
-    /// fds.
+    /// Only this Pod can access the source.
     #[serde(rename = "of_pod")]
     pub pod_private: bool,
     /// Mounts only this path within the source, creating it as a directory if missing. It cannot

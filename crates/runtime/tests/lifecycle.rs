@@ -14,6 +14,7 @@ use piecework_runtime::{
             directories::Directories,
             records::{self, ShimClaim},
         },
+        watch::DirectoryWatch,
     },
 };
 
@@ -297,28 +298,26 @@ async fn container_id_runs_only_once() {
 }
 
 #[host_test(Root)]
-async fn rootfs_is_reused_only_if_unmodified() {
+async fn each_container_gets_a_new_rootfs() {
     let node = TestNode::new("roots");
     let volume = node.root.join("volume");
     fs::create_dir(&volume).unwrap();
     let mut previous_root = serde_json::Value::Null;
-    // (script, volume is Pod-private, overlay is reusable)
-    let rows = [
-        ("true", true, true),
-        ("cat /etc/passwd > /dev/null; ls -R / > /dev/null 2>&1", true, true),
-        ("touch /left", true, false),
-        ("echo x >> /etc/passwd", true, false),
-        ("chmod 700 /", true, false),
-        ("mkdir /d && rmdir /d", true, false),
-        ("touch /var/run/secrets/token/in-the-volume", true, true),
-        ("touch /var/run/left", true, false),
-        ("chmod 700 /var/run/secrets", true, false),
-        ("mkdir /var/run/d && rmdir /var/run/d", true, false),
-        (": > /etc/group; sleep 100000 & true", true, false),
-        ("true", false, false),
-        ("true", true, true),
+    let scripts = [
+        "true",
+        "cat /etc/passwd > /dev/null; ls -R / > /dev/null 2>&1",
+        "touch /left",
+        "echo x >> /etc/passwd",
+        "chmod 700 /",
+        "mkdir /d && rmdir /d",
+        "touch /var/run/secrets/token/in-the-volume",
+        "touch /var/run/left",
+        "chmod 700 /var/run/secrets",
+        "mkdir /var/run/d && rmdir /var/run/d",
+        ": > /etc/group; sleep 100000 & true",
+        "true",
     ];
-    for (number, (script, pod_private, _)) in rows.iter().enumerate() {
+    for (number, script) in scripts.iter().enumerate() {
         // This waits for cleanup of the previous sandbox.
         node.create_sandbox("p", true).await;
         let check = "[ -e /left ] || [ -e /d ] || [ -e /var/run/left ] || [ $(stat -c %a /)$(stat \
@@ -327,27 +326,18 @@ async fn rootfs_is_reused_only_if_unmodified() {
         let mount = Mount {
             source: volume.clone(),
             target: "/var/run/secrets/token".into(),
-            pod_private: *pod_private,
             ..Mount::default()
         };
         let script_checked = format!("{check}; {script}; exit 0");
         let container = node.container("p", &format!("c{number}"), &["sh", "-c", &script_checked]);
         let (exit, log) = node.run(&ContainerSpec { mounts: vec![mount], ..container }).await;
         assert_eq!(exit.exit_code, 0, "{script}: {log}");
-        // A rootfs with files is deleted when its container exits.
-        assert!(count_root_filesystems(&node) <= 1);
+        wait_for_no_root_filesystems(&node).await;
         let record = node
             .root
             .join(format!("runtime/live/sandboxes/p/containers/p-c{number}-0/container.json"));
         let record: serde_json::Value = serde_json::from_slice(&fs::read(record).unwrap()).unwrap();
-        if number > 0 {
-            assert_eq!(
-                record["root"] == previous_root,
-                rows[number - 1].2,
-                "after {:?}",
-                rows[number - 1].0
-            );
-        }
+        assert_ne!(record["root"], previous_root, "{script}");
         previous_root = record["root"].clone();
         node.runtime.remove_sandbox("p").await.unwrap();
     }
@@ -357,6 +347,14 @@ async fn rootfs_is_reused_only_if_unmodified() {
 /// Counts the root filesystems on disk.
 fn count_root_filesystems(node: &TestNode) -> usize {
     fs::read_dir(node.root.join("runtime/roots")).unwrap().count()
+}
+
+/// A shim deletes the rootfs after it has reported the exit.
+async fn wait_for_no_root_filesystems(node: &TestNode) {
+    let watch = DirectoryWatch::new(&node.root.join("runtime/roots"), libc::IN_DELETE).unwrap();
+    while count_root_filesystems(node) > 0 {
+        watch.changed().await.unwrap();
+    }
 }
 
 #[host_test(Root)]
@@ -370,7 +368,7 @@ async fn prunes_earlier_attempts() {
     };
     for attempt in 0..20 {
         assert_eq!(node.run(&spec_for_attempt(attempt)).await.0.exit_code, 0);
-        assert_eq!(count_root_filesystems(&node), 1, "after run {attempt}");
+        wait_for_no_root_filesystems(&node).await;
     }
     let list = node.runtime.list().await.unwrap();
     let containers = &list[0].containers;
@@ -380,14 +378,18 @@ async fn prunes_earlier_attempts() {
         containers.keys()
     );
     assert_eq!(node.read_intents().len(), containers.len());
-    // A restarted agent deletes the root filesystems of exited containers.
+    // A restarted agent deletes the rootfs of an exited container whose shim did not.
+    let record = node.root.join("runtime/live/sandboxes/p/containers/p-c-19/container.json");
+    let record: serde_json::Value = serde_json::from_slice(&fs::read(record).unwrap()).unwrap();
+    fs::create_dir(record["root"].as_str().unwrap()).unwrap();
     let restarted = TestNode {
         root: node.root.clone(),
         runtime: LinuxRuntime::open(options(&node.root)).unwrap(),
     };
     assert_eq!(count_root_filesystems(&restarted), 0);
     let exit = restarted.run(&spec_for_attempt(20)).await.0;
-    assert_eq!((exit.exit_code, count_root_filesystems(&restarted)), (0, 1));
+    assert_eq!(exit.exit_code, 0);
+    wait_for_no_root_filesystems(&restarted).await;
     restarted.finish(&["p"]).await;
 }
 
@@ -421,32 +423,6 @@ async fn removes_deeply_nested_directories() {
     node.create_sandbox("p", true).await;
     setrlimit(Resource::RLIMIT_NOFILE, soft, hard).unwrap();
     assert_eq!(fs::read_dir(node.root.join("runtime/roots")).unwrap().count(), 0);
-    node.finish(&["p"]).await;
-}
-
-#[host_test(Root)]
-async fn rootfs_is_not_reused_after_a_shared_volume() {
-    let node = TestNode::new("secluded");
-    let volume = node.root.join("volume");
-    fs::create_dir(&volume).unwrap();
-    // (second container's volume is Pod-private, root filesystems pooled)
-    for (round, (pod_private, expected_pooled)) in [(true, 2), (false, 0)].into_iter().enumerate() {
-        node.create_sandbox("p", true).await;
-        node.run(&node.container("p", &format!("alone{round}"), &["true"])).await;
-        let mount =
-            Mount { source: volume.clone(), target: "/v".into(), pod_private, ..Mount::default() };
-        let container = node.container("p", &format!("other{round}"), &["true"]);
-        node.run(&ContainerSpec { mounts: vec![mount], ..container }).await;
-        node.runtime.remove_sandbox("p").await.unwrap();
-        // This waits for cleanup.
-        node.create_sandbox("p", true).await;
-        assert_eq!(
-            fs::read_dir(node.root.join("runtime/roots")).unwrap().count(),
-            expected_pooled,
-            "Pod-private volume: {pod_private}"
-        );
-        node.runtime.remove_sandbox("p").await.unwrap();
-    }
     node.finish(&["p"]).await;
 }
 

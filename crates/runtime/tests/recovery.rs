@@ -601,7 +601,7 @@ async fn disk_errors_do_not_use_up_an_attempt() {
     let node = TestNode::new("full");
     node.create_sandbox("p", true).await;
     let mut spec = node.container("p", "c", &["true"]);
-    // A privileged container bypasses the rootfs pool.
+    // The shim mounts the overlay of a privileged container.
     spec.security.privileged = true;
     for path in ["logs", "runtime/roots", "runtime/intents"].map(|path| node.root.join(path)) {
         for flags in [MsFlags::empty(), MsFlags::MS_RDONLY] {

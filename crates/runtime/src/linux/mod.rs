@@ -37,7 +37,6 @@ pub use privileges::check_privileges;
 
 use self::{
     cgroup::{CgroupLayout, shared::SharedCgroup},
-    containers::rootfs_pool::RootfsPool,
     network::Network,
     sandbox::{HostContext, trash::Trash},
     shims::spawner::Spawner,
@@ -99,7 +98,6 @@ struct RuntimeState {
     rlimits: Vec<Rlimit>,
     /// See [`state::records::StartIntent::owner`].
     owner: Option<process::ProcessIdentity>,
-    roots: Arc<RootfsPool>,
     trash: Trash,
     locks: Locks,
     /// A cache of sandbox IDs by container ID. The directories are authoritative.
@@ -141,8 +139,7 @@ impl LinuxRuntime {
             .then(|| process::ProcessIdentity::from_pid(std::process::id() as i32))
             .transpose()
             .context(step)?;
-        let roots = Arc::<RootfsPool>::default();
-        let network = state::recovery::recover(&directories, &intents, &layout, &spawner, &roots)?;
+        let network = state::recovery::recover(&directories, &intents, &layout, &spawner)?;
         let shared = RuntimeState {
             directories,
             intents,
@@ -153,7 +150,6 @@ impl LinuxRuntime {
             cni: options.cni,
             rlimits: options.rlimits,
             owner,
-            roots,
             trash: Trash::default(),
             locks: Locks::default(),
             index: Mutex::default(),
@@ -193,7 +189,6 @@ impl LinuxRuntime {
         let shared = self.shared.clone();
         run_blocking(move || {
             shared.wait_for_cleanup();
-            shared.roots.discard_idle();
             shared.shared_cgroup.reset();
             state::recovery::close_empty(shared.host())?;
             shared.spawner.stop();
@@ -212,7 +207,6 @@ impl RuntimeState {
             network: &self.network,
             spawner: &self.spawner,
             cni: self.cni.as_ref(),
-            roots: &self.roots,
         }
     }
 }

@@ -220,9 +220,7 @@ fn claim_and_run(
     }) {
         append_to_log(directory, &error);
     }
-    if !rootfs_pool::may_be_reusable(&intent.root) {
-        rootfs_pool::discard(&intent.root);
-    }
+    rootfs_pool::discard(&intent.root);
     // As a precaution, a shim is reused only after an ordinary exit.
     let reusable =
         intent.has_private_pid_namespace() && exit.start_error.is_none() && exit.signal.is_none();
@@ -373,7 +371,7 @@ fn start_in_container(
         Err(error) => return Err(error).context(|| format!("open {}", prepared.display())),
     };
     if prepared.is_none() {
-        rootfs_pool::create_unpooled(&intent.root)?;
+        rootfs_pool::create_directories(&intent.root)?;
     }
     let (upper, work) = (intent.root.join(rootfs_pool::UPPER), intent.root.join(rootfs_pool::WORK));
     let overlay_dirs = prepared.is_none().then_some([upper.as_path(), work.as_path()]);

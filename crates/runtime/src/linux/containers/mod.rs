@@ -73,7 +73,7 @@ impl RuntimeState {
         let container_lock = self.locks.container(&spec.id);
         let _container_guard = container_lock.write().await;
         let directory = self.directories.container(&spec.sandbox, &spec.id)?;
-        let (handle, mut state, pending_launch) = match ContainerHandle::open(directory)? {
+        let (handle, mut state, pending_launch, _layers) = match ContainerHandle::open(directory)? {
             Some(handle) => {
                 // A previous agent began this start, and its timeout died with it.
                 match timeout(compute_start_timeout(spec), handle.wait_for_start()).await {
@@ -81,17 +81,19 @@ impl RuntimeState {
                     Err(_) => handle.abort_start()?,
                 }
                 let state = handle.resolve_state(&self.layout).await?;
-                (handle, state, None)
+                (handle, state, None, None)
             }
             None => {
                 let (shared, spec) = (self.clone(), spec.clone());
                 let pending_launch = super::run_blocking(move || {
+                    // Held until the shim has its own locks. It also reports a missing layer.
+                    let layers = rootfs_pool::lock_layers(&spec.layers).ok();
                     let handle = shared.write_intent(&spec)?;
                     let report_socket = shared.spawn_shim(&handle);
-                    Ok((handle, report_socket))
+                    Ok((handle, report_socket, layers))
                 });
-                let (handle, report_socket) = pending_launch.await?;
-                (handle, None, Some(report_socket))
+                let (handle, report_socket, layers) = pending_launch.await?;
+                (handle, None, Some(report_socket), layers)
             }
         };
         if state.is_none() {
@@ -237,16 +239,8 @@ impl RuntimeState {
         // Detect disk errors here, because a failure in the shim would use up an attempt.
         log::append_to(&spec.log_path).context(|| format!("create {}", spec.log_path.display()))?;
         fs::create_dir_all(&directory).context(|| format!("create {}", directory.display()))?;
-        // Do this last, because any later failure must release the rootfs.
-        let pooled_root = if sandbox.spec.own_users || spec.host.is_some() {
-            None
-        } else {
-            self.roots.take(&self.directories, spec)?
-        };
-        let root = pooled_root.clone().unwrap_or_else(|| self.directories.roots().join(&spec.id));
-        if pooled_root.is_none() && spec.host.is_none() {
-            rootfs_pool::create_unpooled(&root).inspect_err(|_| rootfs_pool::discard(&root))?;
-        }
+        // Do this last, because any later failure must discard the rootfs.
+        let root = rootfs_pool::create(&self.directories, &sandbox.spec, spec)?;
         let intent = StartIntent {
             spec: ContainerSpec {
                 rlimits: [self.rlimits.as_slice(), &spec.rlimits].concat(),
@@ -266,8 +260,7 @@ impl RuntimeState {
             owner: self.owner.clone(),
         };
         if let Err(error) = records::write(&directory.join(records::CONTAINER), &intent, false) {
-            // The rootfs was never used.
-            self.roots.release(&intent.root, true);
+            rootfs_pool::discard(&intent.root);
             return Err(error).context(|| "write container.json".into());
         }
         self.index().insert(spec.id.clone(), spec.sandbox.clone());
@@ -303,8 +296,7 @@ impl RuntimeState {
             if handle::read_exit_record(&directory)?.is_none() {
                 continue;
             }
-            // Not reusable, because this attempt's record still refers to it.
-            self.roots.release(&intent.root, false);
+            rootfs_pool::discard(&intent.root);
             let lock = self.locks.container(&intent.spec.id);
             // `read_sandbox_status` skips locked containers.
             if index >= MAX_RETAINED_ATTEMPTS

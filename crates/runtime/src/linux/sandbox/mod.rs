@@ -17,7 +17,6 @@ use std::{
     io::Read,
     net::Ipv4Addr,
     path::Path,
-    sync::Arc,
 };
 
 use piecework_fs::remove_tree;
@@ -25,9 +24,7 @@ use piecework_fs::remove_tree;
 use self::namespaces::PinnedNamespaces;
 use super::{
     cgroup::{CgroupLayout, hierarchy},
-    cni,
-    containers::rootfs_pool::RootfsPool,
-    features,
+    cni, features,
     network::{HostNetlink, LinkRole, Network},
     privileges,
     process::ProcessIdentity,
@@ -64,7 +61,6 @@ pub struct HostContext<'a> {
     pub network: &'a Network,
     pub spawner: &'a Spawner,
     pub cni: Option<&'a cni::CniPaths>,
-    pub roots: &'a Arc<RootfsPool>,
 }
 
 /// Reads a sandbox's record. Returns `None` if the sandbox is missing or incomplete.
@@ -345,9 +341,7 @@ pub fn discard(
     pins.release()?;
     shared_memory::release(directory)?;
     shared_etc::release(directory)?;
-    tmpfs::remove_containers(host.intents, directory, |root, isolated| {
-        host.roots.release(root, isolated)
-    })?;
+    tmpfs::remove_containers(host.intents, directory)?;
     let record = directory.join(records::SANDBOX);
     match fs::remove_file(&record) {
         Err(error) if error.kind() != std::io::ErrorKind::NotFound => {

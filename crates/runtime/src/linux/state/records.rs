@@ -71,8 +71,7 @@ pub struct StartIntent {
     pub base: PathBuf,
     /// An empty directory that the container mounts over in its own mount namespace.
     pub mount_point: PathBuf,
-    /// The directory of the writable layer. The shim mounts the overlay unless it comes from
-    /// `rootfs_pool`.
+    /// The directory of the writable layer. The shim mounts the overlay unless the agent has.
     pub root: PathBuf,
     /// The process of a temporary server. The shim kills the container when it exits.
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -3,7 +3,7 @@
 //! Reconciles a runtime root's records with its kernel resources. Running containers and other
 //! roots are left alone.
 
-use std::{collections::BTreeSet, fs, sync::Arc};
+use std::{collections::BTreeSet, fs};
 
 use super::{
     directories::{CGROUP_TOP, Directories},
@@ -15,7 +15,7 @@ use crate::{
     linux::{
         cgroup::{CgroupLayout, hierarchy},
         cni,
-        containers::{self, list_names, rootfs_pool::RootfsPool},
+        containers::{self, list_names},
         network::Network,
         sandbox::{self, HostContext, namespaces::PinnedNamespaces, trash},
         shims::spawner::Spawner,
@@ -37,7 +37,6 @@ pub fn recover(
     intents: &IntentFiles,
     layout: &CgroupLayout,
     spawner: &Spawner,
-    roots: &Arc<RootfsPool>,
 ) -> Result<Network, Error> {
     let mut addresses = BTreeSet::new();
     let mut unfinished = BTreeSet::new();
@@ -77,8 +76,7 @@ pub fn recover(
         }
     }
     let network = Network::new(directories.clone(), addresses)?;
-    let host =
-        HostContext { directories, intents, layout, network: &network, spawner, cni: None, roots };
+    let host = HostContext { directories, intents, layout, network: &network, spawner, cni: None };
     for id in unfinished {
         // Creation or removal was interrupted.
         tracing::info!(sandbox = id, "removing an unfinished sandbox");

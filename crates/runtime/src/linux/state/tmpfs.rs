@@ -122,17 +122,12 @@ fn restore(directories: &Directories, intent: &StartIntent) -> Result<(), Error>
     records::write(&container.join(records::CONTAINER), intent, false).context(step)
 }
 
-/// Removes the records of a sandbox's containers. `release_rootfs` receives each rootfs and whether
-/// all containers were isolated.
+/// Removes the records and root filesystems of a sandbox's containers.
 ///
 /// # Errors
 ///
 /// Fails if a record cannot be read or deleted.
-pub fn remove_containers(
-    files: &IntentFiles,
-    sandbox: &Path,
-    release_rootfs: impl Fn(&Path, bool),
-) -> Result<(), Error> {
+pub fn remove_containers(files: &IntentFiles, sandbox: &Path) -> Result<(), Error> {
     let containers = sandbox.join(CONTAINERS);
     let ids = list_names(&containers)?;
     let mut intents: Vec<StartIntent> = Vec::new();
@@ -140,16 +135,10 @@ pub fn remove_containers(
         let record = containers.join(id).join(records::CONTAINER);
         intents.extend(records::read(&record).context(|| format!("read {}", record.display()))?);
     }
-    // If an earlier attempt already removed a record, that container's isolation is unknown.
-    let isolated = intents.len() == ids.len()
-        && intents
-            .iter()
-            .all(|intent| rootfs_pool::is_isolated(&intent.sandbox.spec, &intent.spec));
     for id in &ids {
         remove_records(files, &containers.join(id), id)?;
     }
-    // Release last: a rootfs can be reused immediately, so no record may still refer to it.
-    intents.iter().for_each(|intent| release_rootfs(&intent.root, isolated));
+    intents.iter().for_each(|intent| rootfs_pool::discard(&intent.root));
     Ok(())
 }
 
@@ -173,7 +162,7 @@ pub fn remove_records(files: &IntentFiles, container: &Path, id: &str) -> Result
     Ok(())
 }
 
-/// Deletes every rootfs that no live container uses, including a previous run's pool.
+/// Deletes every rootfs that no live container uses.
 ///
 /// # Errors
 ///

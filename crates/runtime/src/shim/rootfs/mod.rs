@@ -12,7 +12,7 @@ pub(crate) mod device_nodes;
 pub(super) mod devices;
 pub(super) mod empty_namespace;
 pub(super) mod image_volumes;
-pub(crate) mod safe_path;
+pub(super) mod safe_path;
 pub(super) mod scratch;
 pub(crate) mod sub_path;
 

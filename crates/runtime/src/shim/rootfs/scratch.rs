@@ -7,7 +7,7 @@
 use std::{
     fs::File,
     io::{self, Read, Seek, SeekFrom, Write},
-    os::{fd::OwnedFd, unix::fs::MetadataExt},
+    os::fd::OwnedFd,
     path::{Path, PathBuf},
 };
 
@@ -95,7 +95,7 @@ impl Scratch {
             message = Some(file);
             files.push((PathBuf::from(TERMINATION_MESSAGE), target.clone()));
         }
-        let layers = lock_layers(&intent.spec.layers)?;
+        let layers = rootfs_pool::lock_layers(&intent.spec.layers)?;
         let overlay_options = overlay_dirs
             .map(|overlay_dirs| link_layers(&tree, intent, overlay_dirs))
             .transpose()?
@@ -157,25 +157,4 @@ fn link_layers(
 fn create_file(tree: &OwnedFd, name: &str, mode: u32) -> io::Result<File> {
     let flags = OFlags::CREATE | OFlags::EXCL | OFlags::RDWR | OFlags::CLOEXEC;
     Ok(rustix::fs::openat(tree, name, flags, Mode::from_bits_truncate(mode))?.into())
-}
-
-/// Locks the layers against removal of their image for as long as the container has them mounted.
-fn lock_layers(layers: &[PathBuf]) -> Result<Vec<File>, Error> {
-    let lock = |layer: &PathBuf| {
-        let step = || format!("lock image layer {}", layer.display());
-        let file = File::open(layer).context(|| format!("find image layer {}", layer.display()))?;
-        file.lock_shared().context(step)?;
-        // The previous lock holder may have renamed the layer to delete it.
-        let (locked, current) =
-            (file.metadata().context(step)?, std::fs::metadata(layer).context(step)?);
-        if (locked.dev(), locked.ino()) == (current.dev(), current.ino()) {
-            Ok(file)
-        } else {
-            Err(Error::Failed(format!(
-                "image layer {} was replaced: start the container again",
-                layer.display()
-            )))
-        }
-    };
-    layers.iter().filter(|layer| !rootfs_pool::is_host_root(layer)).map(lock).collect()
 }
