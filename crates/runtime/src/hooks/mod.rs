@@ -21,7 +21,7 @@ use serde_json::json;
 use crate::{
     Error, Hook, HookStage,
     error::Context as _,
-    linux::{containers::rootfs_pool, state::records::StartIntent},
+    linux::{containers::overlay, state::records::StartIntent},
     shim::rootfs::device_nodes::ResolvedNode,
 };
 
@@ -45,7 +45,7 @@ impl<'a> ContainerHooks<'a> {
 
     /// Returns where hooks find the container's root filesystem.
     pub fn root_path(&self) -> PathBuf {
-        self.intent.root.join(rootfs_pool::MOUNTED)
+        self.intent.root.join(overlay::MOUNTED)
     }
 
     /// Returns whether any hook runs in the host's namespaces.

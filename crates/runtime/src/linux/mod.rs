@@ -276,7 +276,7 @@ impl Runtime for LinuxRuntime {
         let (shared, id) = (self.shared.clone(), id.to_owned());
         run_blocking(move || match shared.find_container(&id) {
             Ok(container) if container.intent.spec.host.is_some() => Ok(None),
-            Ok(container) => Ok(Some(container.intent.root.join(containers::rootfs_pool::UPPER))),
+            Ok(container) => Ok(Some(container.intent.root.join(containers::overlay::UPPER))),
             Err(Error::NotFound(_)) => Ok(None),
             Err(error) => Err(error),
         })

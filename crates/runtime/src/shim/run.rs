@@ -41,7 +41,7 @@ use crate::{
     hooks::ContainerHooks,
     linux::{
         cgroup::{CgroupLayout, hierarchy, usage},
-        containers::rootfs_pool,
+        containers::overlay,
         process::ProcessIdentity,
         process_tree, rootless,
         shims::{liveness::LivenessGuard, pool},
@@ -220,7 +220,7 @@ fn claim_and_run(
     }) {
         append_to_log(directory, &error);
     }
-    rootfs_pool::discard(&intent.root);
+    overlay::discard(&intent.root);
     // As a precaution, a shim is reused only after an ordinary exit.
     let reusable =
         intent.has_private_pid_namespace() && exit.start_error.is_none() && exit.signal.is_none();
@@ -364,16 +364,16 @@ fn start_in_container(
     // Apply the limits while the cgroup is empty. The shim itself stays outside.
     hierarchy::apply_limits(layout, &intent.cgroup, &spec.resources, true)?;
     let oom = OomGroup::watch(layout, &intent.cgroup);
-    let prepared = intent.root.join(rootfs_pool::MOUNTED);
+    let prepared = intent.root.join(overlay::MOUNTED);
     let prepared = match mount::open_private_tree(&prepared) {
         Ok(tree) => Some(tree),
         Err(error) if error.kind() == io::ErrorKind::NotFound => None,
         Err(error) => return Err(error).context(|| format!("open {}", prepared.display())),
     };
     if prepared.is_none() {
-        rootfs_pool::create_directories(&intent.root)?;
+        overlay::create_directories(&intent.root)?;
     }
-    let (upper, work) = (intent.root.join(rootfs_pool::UPPER), intent.root.join(rootfs_pool::WORK));
+    let (upper, work) = (intent.root.join(overlay::UPPER), intent.root.join(overlay::WORK));
     let overlay_dirs = prepared.is_none().then_some([upper.as_path(), work.as_path()]);
     let (etc, private_etc) = bind_mounts::open_etc_files(intent)?;
     let writable_layer = caller_directory::expose_writable_layer(spec, &upper);

@@ -26,7 +26,7 @@ use super::{rootfs::Rootfs, stdio::InstalledStdio};
 use crate::{
     Error,
     error::Context as _,
-    linux::{containers::rootfs_pool, sandbox::namespaces::USER, state::records::StartIntent},
+    linux::{containers::overlay, sandbox::namespaces::USER, state::records::StartIntent},
     sys::mount,
 };
 
@@ -73,7 +73,7 @@ impl UserNamespace {
         for (target, tree) in &root.shared {
             self.map_mount(tree, Path::new(target))?;
         }
-        let (upper, id) = (intent.root.join(rootfs_pool::UPPER), Some(self.first_host_id));
+        let (upper, id) = (intent.root.join(overlay::UPPER), Some(self.first_host_id));
         chown(&upper, id, id).context(|| format!("chown {}", upper.display()))
     }
 

@@ -15,7 +15,7 @@ use std::{
 
 use tokio::io::AsyncReadExt;
 
-use super::rootfs_pool;
+use super::overlay;
 use crate::{
     ContainerState, Error, Exit, clock,
     error::Context as _,
@@ -453,7 +453,7 @@ fn mark_lost(directory: &Path, intent: &StartIntent, layout: &CgroupLayout) -> R
     {
         tracing::warn!(container = intent.spec.id, %error, "failed to clean up a lost container");
     }
-    rootfs_pool::discard(&intent.root);
+    overlay::discard(&intent.root);
     let exit = Exit::lost(running.map(|running| running.started_at), clock::now());
     records::write(&directory.join(records::EXIT), &exit, true)
         .context(|| "write exit.json".into())?;

@@ -8,10 +8,10 @@
 pub(super) mod attach;
 pub(super) mod exec;
 pub(super) mod handle;
+pub(crate) mod overlay;
 pub(super) mod propagation;
 mod pty;
 pub(crate) mod rlimits;
-pub(crate) mod rootfs_pool;
 
 use std::{
     cmp::Reverse,
@@ -87,7 +87,7 @@ impl RuntimeState {
                 let (shared, spec) = (self.clone(), spec.clone());
                 let pending_launch = super::run_blocking(move || {
                     // Held until the shim has its own locks. It also reports a missing layer.
-                    let layers = rootfs_pool::lock_layers(&spec.layers).ok();
+                    let layers = overlay::lock_layers(&spec.layers).ok();
                     let handle = shared.write_intent(&spec)?;
                     let report_socket = shared.spawn_shim(&handle);
                     Ok((handle, report_socket, layers))
@@ -199,9 +199,7 @@ impl RuntimeState {
                 "targetContainerName needs cgroups; run piecework as root".into(),
             ));
         }
-        if sandbox.spec.own_users
-            && spec.layers.iter().any(|layer| rootfs_pool::is_host_root(layer))
-        {
+        if sandbox.spec.own_users && spec.layers.iter().any(|layer| overlay::is_host_root(layer)) {
             return Err(Error::Unsupported(
                 "hostUsers: false cannot be combined with the host image".into(),
             ));
@@ -240,7 +238,7 @@ impl RuntimeState {
         log::append_to(&spec.log_path).context(|| format!("create {}", spec.log_path.display()))?;
         fs::create_dir_all(&directory).context(|| format!("create {}", directory.display()))?;
         // Do this last, because any later failure must discard the rootfs.
-        let root = rootfs_pool::create(&self.directories, &sandbox.spec, spec)?;
+        let root = overlay::create(&self.directories, &sandbox.spec, spec)?;
         let intent = StartIntent {
             spec: ContainerSpec {
                 rlimits: [self.rlimits.as_slice(), &spec.rlimits].concat(),
@@ -260,7 +258,7 @@ impl RuntimeState {
             owner: self.owner.clone(),
         };
         if let Err(error) = records::write(&directory.join(records::CONTAINER), &intent, false) {
-            rootfs_pool::discard(&intent.root);
+            overlay::discard(&intent.root);
             return Err(error).context(|| "write container.json".into());
         }
         self.index().insert(spec.id.clone(), spec.sandbox.clone());
@@ -296,7 +294,7 @@ impl RuntimeState {
             if handle::read_exit_record(&directory)?.is_none() {
                 continue;
             }
-            rootfs_pool::discard(&intent.root);
+            overlay::discard(&intent.root);
             let lock = self.locks.container(&intent.spec.id);
             // `read_sandbox_status` skips locked containers.
             if index >= MAX_RETAINED_ATTEMPTS

@@ -18,7 +18,7 @@ use crate::{
     Error,
     error::Context as _,
     linux::{
-        containers::{list_names, rootfs_pool},
+        containers::{list_names, overlay},
         privileges,
     },
 };
@@ -138,7 +138,7 @@ pub fn remove_containers(files: &IntentFiles, sandbox: &Path) -> Result<(), Erro
     for id in &ids {
         remove_records(files, &containers.join(id), id)?;
     }
-    intents.iter().for_each(|intent| rootfs_pool::discard(&intent.root));
+    intents.iter().for_each(|intent| overlay::discard(&intent.root));
     Ok(())
 }
 
@@ -186,7 +186,7 @@ pub fn sweep_roots(directories: &Directories) -> Result<(), Error> {
     }
     let roots =
         list_names(&directories.roots())?.into_iter().map(|name| directories.roots().join(name));
-    roots.filter(|root| !in_use.contains(root)).for_each(|root| rootfs_pool::discard(&root));
+    roots.filter(|root| !in_use.contains(root)).for_each(|root| overlay::discard(&root));
     Ok(())
 }
 

@@ -29,7 +29,7 @@ use super::safe_path;
 use crate::{
     Error,
     error::Context as _,
-    linux::{containers::rootfs_pool, state::records::StartIntent},
+    linux::{containers::overlay, state::records::StartIntent},
     sys::mount,
 };
 
@@ -51,7 +51,7 @@ impl ImageVolume {
             if !target.starts_with('/') || target.trim_matches('/').is_empty() {
                 return Err(Error::Failed(format!("{}: not a directory below the root", step())));
             }
-            let directory = intent.root.join(rootfs_pool::VOLUMES).join(index.to_string());
+            let directory = intent.root.join(overlay::VOLUMES).join(index.to_string());
             fs::create_dir_all(&directory).context(step)?;
             Ok(ImageVolume {
                 tree: mount::open_private_tree(&directory).context(step)?,

@@ -18,7 +18,7 @@ use crate::{
     Error,
     error::Context as _,
     linux::{
-        containers::rootfs_pool,
+        containers::overlay,
         rootless,
         state::records::{EtcFile, StartIntent},
     },
@@ -95,7 +95,7 @@ impl Scratch {
             message = Some(file);
             files.push((PathBuf::from(TERMINATION_MESSAGE), target.clone()));
         }
-        let layers = rootfs_pool::lock_layers(&intent.spec.layers)?;
+        let layers = overlay::lock_layers(&intent.spec.layers)?;
         let overlay_options = overlay_dirs
             .map(|overlay_dirs| link_layers(&tree, intent, overlay_dirs))
             .transpose()?
