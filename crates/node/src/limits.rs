@@ -306,10 +306,6 @@ pub const TERMINAL_STATUS_WATCH_TIMEOUT: Duration = Duration::from_millis(200);
 pub const MAX_INLINE_FILES: usize = 4;
 /// Maximum bytes per file written inline.
 pub const MAX_INLINE_FILE_BYTES: usize = 16 << 10;
-/// Maximum token volumes of finished Pods pooled for reuse. The oldest is removed on overflow.
-pub const MAX_POOLED_VOLUMES: usize = 64;
-/// A pooled volume that stays unused for a full interval is removed.
-pub const VOLUME_POOL_EXPIRY_INTERVAL: Duration = Duration::from_millis(500);
 /// How often the CDI spec directories are read.
 pub const CDI_RELOAD_PERIOD: Duration = Duration::from_secs(2);
 /// Maximum size of a CDI spec file. Larger files are skipped.

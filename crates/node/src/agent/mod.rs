@@ -117,7 +117,6 @@ pub async fn run(
     });
     let informer_task = informer.run();
     tokio::pin!(informer_task);
-    let mut pool_expiry = Box::pin(shared.volume_pool.expire());
     let mut orphans_cleaned = false;
     let mut overrun = Box::pin(async {
         tokio::time::sleep_until(shared.host_shutdown.wait().await + SHUTDOWN_OVERRUN).await
@@ -155,7 +154,6 @@ pub async fn run(
             Some(finished) = agent.workers.join_next() => agent.handle_worker_exit(finished),
             () = agent.log_removal.finish(), if !agent.log_removal.is_idle() => {}
             () = &mut network, if needs_network => {}
-            () = &mut pool_expiry => {}
             _ = &mut informer_task => {}
         }
     }
@@ -166,7 +164,8 @@ pub async fn run(
         agent.handle_worker_exit(finished);
     }
     agent.log_removal.finish().await;
-    agent.context.volume_pool.clear().await;
+    // It may have been busy when the last Pod was removed.
+    agent.context.tmpfs.try_unmount().await;
     agent.context.recorder.finish().await;
     Ok(())
 }

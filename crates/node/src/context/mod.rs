@@ -30,7 +30,7 @@ use crate::{
     pressure::state::Pressures,
     registration::COMPONENT,
     resolve::downward::NodeFacts,
-    volumes::{host_paths::HostPathChecker, tmpfs::Tmpfs, token_pool::TokenVolumePool},
+    volumes::{host_paths::HostPathChecker, tmpfs::Tmpfs},
 };
 
 /// Clients, caches and limits shared by all Pod workers.
@@ -47,7 +47,6 @@ pub struct Context {
     pub paths: Paths,
     /// Backing storage for volumes populated from API objects.
     pub tmpfs: Tmpfs,
-    pub volume_pool: Arc<TokenVolumePool>,
     /// Node values for the downward API. `pod_ip` is filled in per Pod.
     pub facts: NodeFacts,
     pub network: Network,
@@ -106,7 +105,6 @@ impl Context {
             clock,
             recorder,
             paths,
-            volume_pool: Arc::new(TokenVolumePool::new(tmpfs.clone())),
             tmpfs,
             facts,
             network,

@@ -82,23 +82,6 @@ fn write_first(path: &Path, files: &[VolumeFile], group: Option<u32>) -> io::Res
     Ok(symlinkat(FIRST_VERSION, &volume, DATA_LINK)?)
 }
 
-/// Removes a file from the first version of an unused volume. Its symlink is kept for
-/// `add_to_first`.
-pub(super) fn remove_from_first(path: &Path, file: &VolumeFile) -> io::Result<()> {
-    fs::remove_file(path.join(FIRST_VERSION).join(&file.path))
-}
-
-/// Writes a file in place of one removed by `remove_from_first`.
-pub(super) fn add_to_first(path: &Path, file: &VolumeFile, group: Option<u32>) -> io::Result<()> {
-    let version = openat(
-        CWD,
-        path.join(FIRST_VERSION),
-        OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC,
-        Mode::empty(),
-    )?;
-    write_file(version.as_fd(), file, group)
-}
-
 /// Creates a version directory with the files.
 fn write_version(
     parent: BorrowedFd<'_>,

@@ -11,4 +11,3 @@ pub mod nfs;
 mod ownership;
 pub mod setup;
 pub mod tmpfs;
-pub mod token_pool;

@@ -1,8 +1,8 @@
 //! The shared tmpfs for ConfigMap, Secret, token and downward API volumes, which keeps secrets off
 //! the disk as upstream does.
 //!
-//! It is mounted only while a Pod or the token pool uses it, so an idle agent leaves no mount
-//! behind. Its contents need not survive a reboot.
+//! It is mounted only while a Pod uses it, so an idle agent leaves no mount behind. Its contents
+//! need not survive a reboot.
 
 use std::{
     fs, io,
@@ -99,7 +99,7 @@ impl Tmpfs {
     }
 
     /// Prevents mounting and unmounting while the guard is held.
-    pub fn lock(&self) -> MutexGuard<'_, ()> {
+    fn lock(&self) -> MutexGuard<'_, ()> {
         self.mount_lock.lock()
     }
 

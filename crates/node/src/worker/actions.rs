@@ -231,8 +231,8 @@ impl Worker {
             }
             (PodAction::RemoveSandbox, _) => {
                 self.observed.apply(Observation::SandboxRemoving);
-                let token = self.volumes.mark_removed();
-                self.spawn_critical(async move { sandbox::remove(&context, &uid, token).await });
+                self.volumes.mark_removed();
+                self.spawn_critical(async move { sandbox::remove(&context, &uid).await });
             }
             (PodAction::Discard, _) => {
                 // Mark it now so that `step` does not repeat it. `run` still waits for the task.

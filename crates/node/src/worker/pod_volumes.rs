@@ -28,11 +28,7 @@ use crate::{
         sources::SourceRefs,
         volumes::{SizeBudget, VolumeDirs, VolumePreparation, plan_preparations},
     },
-    volumes::{
-        atomic_writer, nfs, setup,
-        tmpfs::Tmpfs,
-        token_pool::{TokenVolume, TokenVolumePool},
-    },
+    volumes::{atomic_writer, nfs, setup, tmpfs::Tmpfs},
 };
 
 /// Volume state shared by a Pod's containers.
@@ -51,8 +47,6 @@ pub struct PodVolumes {
     /// `true` while no agent has written anything for this Pod. Saves three directory lookups per
     /// new Pod.
     is_blank: AtomicBool,
-    /// The Pod's token volume, while it is unchanged since this agent wrote it.
-    reusable: Mutex<Option<TokenVolume>>,
 }
 
 /// Returns the Pod's volume directories and the volumes that are already written.
@@ -121,21 +115,14 @@ impl PodVolumes {
         }
     }
 
-    /// Locks the volumes for writing, which makes them ineligible for reuse.
+    /// Locks the volumes for writing.
     pub fn lock(&self) -> MutexGuard<'_, bool> {
-        self.lock_and_take().0
+        self.removed.lock()
     }
 
-    /// Marks the files as being removed and returns the token volume if it can be reused.
-    pub fn mark_removed(&self) -> Option<TokenVolume> {
-        let (mut removed, reusable) = self.lock_and_take();
-        *removed = true;
-        reusable
-    }
-
-    fn lock_and_take(&self) -> (MutexGuard<'_, bool>, Option<TokenVolume>) {
-        let removed = self.removed.lock();
-        (removed, self.reusable.lock().take())
+    /// Marks the files as being removed.
+    pub fn mark_removed(&self) {
+        *self.lock() = true;
     }
 
     /// Runs a blocking closure that takes the write lock, one at a time per Pod.
@@ -173,8 +160,7 @@ impl PodVolumes {
         context.host_paths.check_responsive(preparations).await
     }
 
-    /// Sets up one container's volumes. `files` is the Pod's tmpfs directory. `token` is set if its
-    /// only volume may come from the pool.
+    /// Sets up one container's volumes. `files` is the Pod's tmpfs directory.
     ///
     /// # Errors
     ///
@@ -184,27 +170,10 @@ impl PodVolumes {
         tmpfs: &Tmpfs,
         files: &Path,
         preparations: &[(String, VolumePreparation)],
-        token: Option<(&TokenVolumePool, TokenVolume)>,
     ) -> Result<(), ResolveError> {
         let mut removed = self.lock();
         *removed = false;
-        let is_first = self.is_blank.swap(false, Ordering::SeqCst);
-        let Some((pool, token)) = token.filter(|_| is_first) else {
-            return self.prepare(tmpfs, files, preparations);
-        };
-        if !pool.reuse(files, &token) {
-            self.prepare(tmpfs, files, preparations)?;
-        }
-        *self.reusable.lock() = Some(token);
-        Ok(())
-    }
-
-    fn prepare(
-        &self,
-        tmpfs: &Tmpfs,
-        files: &Path,
-        preparations: &[(String, VolumePreparation)],
-    ) -> Result<(), ResolveError> {
+        self.is_blank.store(false, Ordering::SeqCst);
         let mut fs_group_applied = self.fs_group_applied.lock();
         let mut has_pod_dir = false;
         for (volume, preparation) in preparations {
@@ -275,9 +244,8 @@ impl PodVolumes {
             let preparations = plan_preparations(spec, &group, &inputs, &dirs)?;
             self.ensure_reachable(context, &preparations).await?;
             let tmpfs = context.tmpfs.clone();
-            let result = self.run_blocking(move |volumes| {
-                volumes.set_up(&tmpfs, &dirs.files, &preparations, None)
-            });
+            let result = self
+                .run_blocking(move |volumes| volumes.set_up(&tmpfs, &dirs.files, &preparations));
             result.await.map_err(ConfigError)??;
         }
         Ok(())
@@ -313,7 +281,7 @@ mod tests {
         // Makes the file private, starts a container and returns the file's resulting mode.
         let start_container = |pod: &PodVolumes| {
             fs::set_permissions(&key, Permissions::from_mode(0o600)).unwrap();
-            pod.set_up(&tmpfs, &root.path().join("files"), &preparations, None).unwrap();
+            pod.set_up(&tmpfs, &root.path().join("files"), &preparations).unwrap();
             fs::metadata(&key).unwrap().permissions().mode() & 0o777
         };
         let pod = PodVolumes::default();

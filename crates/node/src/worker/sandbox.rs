@@ -15,7 +15,7 @@ use crate::{
     pod::observed::{Observation, VolumeState},
     records,
     resolve::{dns, sandbox::build_sandbox_spec},
-    volumes::{setup, token_pool::TokenVolume},
+    volumes::setup,
 };
 
 /// Creates the Pod's namespaces, network and cgroup.
@@ -94,13 +94,8 @@ async fn fetch_runtime_handler(context: &Context, class: &str) -> Result<String,
     }
 }
 
-/// Removes the sandbox, its containers and the Pod's volumes. `token` is a volume to return to the
-/// pool.
-pub(super) async fn remove(
-    context: &Context,
-    uid: &str,
-    token: Option<TokenVolume>,
-) -> Observation {
+/// Removes the sandbox, its containers and the Pod's volumes.
+pub(super) async fn remove(context: &Context, uid: &str) -> Observation {
     match context.runtime.remove_sandbox(uid).await {
         Ok(()) | Err(Error::NotFound(_)) => context.network.policies.forget(uid),
         Err(error) => {
@@ -109,7 +104,7 @@ pub(super) async fn remove(
         }
     }
     context.devices.release(uid);
-    if let Err(error) = remove_files(context, uid, token).await {
+    if let Err(error) = remove_files(context, uid).await {
         tracing::warn!(uid, %error, "failed to remove Pod volumes and record; will retry");
         return Observation::SandboxRemoveFailed { at: context.clock.now() };
     }
@@ -124,12 +119,11 @@ pub async fn remove_volumes(context: &Context, uid: &str) -> Observation {
 }
 
 /// Removes the Pod's volumes and record.
-async fn remove_files(context: &Context, uid: &str, token: Option<TokenVolume>) -> io::Result<()> {
+async fn remove_files(context: &Context, uid: &str) -> io::Result<()> {
     let (volumes, files, record) =
         (context.paths.volumes(uid), context.paths.tmpfs_volumes(uid), context.paths.record(uid));
     let tmpfs = context.tmpfs.clone();
-    let is_pooled = token.is_some_and(|token| context.volume_pool.recycle(&files, token));
-    let was_last = !is_pooled && tmpfs.remove(&files)?;
+    let was_last = tmpfs.remove(&files)?;
     // The tmpfs files are small enough to remove inline. The disk is only checked here, because
     // even a no-op removal blocks while it is stalled.
     if !was_last && !volumes.exists() && !record.exists() {
@@ -146,7 +140,7 @@ async fn remove_files(context: &Context, uid: &str, token: Option<TokenVolume>) 
 /// Removes the volumes and logs of a deleted Pod. If `logs` is `None`, the log directory is found
 /// by UID.
 pub async fn discard(context: &Context, uid: &str, logs: Option<PathBuf>) -> Observation {
-    if let Err(error) = remove_files(context, uid, None).await {
+    if let Err(error) = remove_files(context, uid).await {
         tracing::warn!(
             uid,
             %error,

@@ -29,7 +29,7 @@ use crate::{
         sources::{SourceRefs, collect_refs},
         volumes::{HostPathKind, VolumePreparation},
     },
-    volumes::{env_files, setup::can_run_inline, token_pool::TokenVolume},
+    volumes::{env_files, setup::can_run_inline},
 };
 
 const CONFIG_ERROR: &str = "CreateContainerConfigError";
@@ -271,12 +271,8 @@ async fn try_start(
     }
     let (tmpfs, files) = (context.tmpfs.clone(), context.paths.tmpfs_volumes(uid));
     let inline = can_run_inline(pod_spec, &plan.preparations) && tmpfs.is_ready();
-    let (pool, token) =
-        (Arc::clone(&context.volume_pool), TokenVolume::from_pod(pod, &plan.preparations));
     let prepare = move |volumes: &PodVolumes| {
-        volumes
-            .set_up(&tmpfs, &files, &plan.preparations, token.map(|token| (&*pool, token)))
-            .map_err(to_start_failure)?;
+        volumes.set_up(&tmpfs, &files, &plan.preparations).map_err(to_start_failure)?;
         crate::volumes::mount_points::create(&plan.mounts, &files).map_err(|error| {
             create_error(format!("failed to create a nested mount point: {error}"))
         })
