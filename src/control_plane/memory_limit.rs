@@ -7,6 +7,7 @@ use std::{fs, path::Path, time::Duration};
 use parking_lot::Mutex;
 use piecework_apiserver::MemoryLimit;
 use piecework_runtime::linux::cgroup::{self, CgroupLayout};
+use procfs::{Current, FromRead, Meminfo, process::Status};
 use tokio::time::Instant;
 
 /// The default limit is the available memory divided by this. The rest is left for the server's
@@ -20,17 +21,15 @@ pub const PURGE_INTERVAL: Duration = Duration::from_secs(1);
 /// Returns the `configured` limit in bytes, or the default. Returns `None` if the available memory
 /// is unknown.
 pub fn resolve(configured: Option<usize>) -> Option<MemoryLimit> {
-    let bytes =
-        configured.or_else(|| Some(read_available_memory(read)? / DEFAULT_LIMIT_DIVISOR))?;
+    let bytes = configured.or_else(|| {
+        let host_bytes = Meminfo::current().ok().map(|memory| memory.mem_total as usize);
+        Some(read_available_memory(host_bytes, read)? / DEFAULT_LIMIT_DIVISOR)
+    })?;
     let last_sample: Mutex<Option<(Instant, usize)>> = Mutex::default();
     let used = move || {
         let mut last_sample = last_sample.lock();
         last_sample.take_if(|(sampled_at, _)| sampled_at.elapsed() >= SAMPLE_INTERVAL);
-        let used = last_sample
-            .get_or_insert_with(|| {
-                (Instant::now(), parse_used_bytes(&read(Path::new("/proc/self/status"))))
-            })
-            .1;
+        let used = last_sample.get_or_insert_with(|| (Instant::now(), read_used_bytes())).1;
         if used >= bytes {
             request_purge();
         }
@@ -60,13 +59,19 @@ fn read(path: &Path) -> String {
 
 /// Returns anonymous and swapped memory. Code pages are excluded because the kernel can reclaim
 /// them.
-fn parse_used_bytes(status: &str) -> usize {
-    ["RssAnon", "VmSwap"].into_iter().filter_map(|name| parse_kb_field(status, name)).sum()
+fn read_used_bytes() -> usize {
+    // procfs rejects a process name that is not UTF-8, which `read` replaces.
+    let status = Status::from_read(read(Path::new("/proc/self/status")).as_bytes());
+    status.map_or(0, |status| status.rssanon.unwrap_or(0) + status.vmswap.unwrap_or(0)) as usize
+        * 1024
 }
 
 /// Returns the minimum of the host's memory and the limits of this process's cgroup and its
 /// ancestors.
-fn read_available_memory(read: impl Fn(&Path) -> String) -> Option<usize> {
+fn read_available_memory(
+    host_bytes: Option<usize>,
+    read: impl Fn(&Path) -> String,
+) -> Option<usize> {
     let memberships = read(Path::new("/proc/self/cgroup"));
     let layout = cgroup::parse_layout(&read(Path::new("/proc/self/mountinfo")))
         .unwrap_or(CgroupLayout::Absent);
@@ -82,13 +87,7 @@ fn read_available_memory(read: impl Fn(&Path) -> String) -> Option<usize> {
         .filter_map(|path| layout.directory("memory", path.to_str()?));
     let limits =
         directories.filter_map(|directory| read(&directory.join(file)).trim().parse().ok());
-    limits.chain(parse_kb_field(&read(Path::new("/proc/meminfo")), "MemTotal")).min()
-}
-
-/// Parses a `NAME: N kB` line into bytes.
-fn parse_kb_field(text: &str, name: &str) -> Option<usize> {
-    let value = text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':'))?;
-    value.trim().strip_suffix(" kB")?.parse::<usize>().ok()?.checked_mul(1024)
+    limits.chain(host_bytes).min()
 }
 
 #[cfg(test)]
@@ -118,11 +117,7 @@ mod tests {
             (V1, "4:memory:/docker/a", &[("/c/memory.limit_in_bytes", "700\n")], 700),
         ];
         for (mounts, cgroup_path, limits, bytes) in rows {
-            let files = [
-                ("/proc/meminfo", "MemTotal:  8 kB"),
-                ("/proc/self/mountinfo", mounts),
-                ("/proc/self/cgroup", cgroup_path),
-            ];
+            let files = [("/proc/self/mountinfo", mounts), ("/proc/self/cgroup", cgroup_path)];
             let read = |path: &Path| {
                 files
                     .iter()
@@ -131,7 +126,7 @@ mod tests {
                     .map(|file| file.1)
                     .collect()
             };
-            assert_eq!(read_available_memory(read), Some(bytes), "{cgroup_path}");
+            assert_eq!(read_available_memory(Some(8192), read), Some(bytes), "{cgroup_path}");
         }
     }
 }

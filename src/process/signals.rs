@@ -14,7 +14,9 @@ use nix::{
     sys::signal::{Signal, raise},
     unistd::{getpid, getsid},
 };
+use piecework_runtime::linux::process_tree::ProcessStat;
 use piecework_runtime::{Runtime, linux::process::raise_unhandled};
+use procfs::{FromRead, process::Stat};
 use rustix::{process::getpgrp, termios::tcgetpgrp};
 use tokio::{
     signal::unix::{SignalKind, signal},
@@ -102,14 +104,8 @@ pub async fn forward_to_containers(runtime: &dyn Runtime) -> std::io::Result<()>
 
 /// Returns whether this process ignores `signal`, as it does SIGHUP under `nohup`.
 pub fn is_ignored(signal: Signal) -> bool {
-    shows_ignored(&std::fs::read_to_string("/proc/self/status").unwrap_or_default(), signal)
-}
-
-/// Looks `signal` up in a `/proc/PID/status`. Bit n - 1 of the mask is signal n.
-fn shows_ignored(status: &str, signal: Signal) -> bool {
-    let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
-    mask.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok())
-        .is_some_and(|mask| (mask >> (signal as i32 - 1)) & 1 == 1)
+    Stat::from_file("/proc/self/stat")
+        .is_ok_and(|stat| ProcessStat::from(stat).ignores(signal as i32))
 }
 
 /// Returns a flag that is set by the first SIGINT or SIGTERM.
@@ -193,16 +189,8 @@ mod tests {
     }
 
     #[test]
-    fn detects_ignored_sighup() {
-        for (status, expected) in [
-            ("Name:\tpiecework\nSigBlk:\t0000000000000000\nSigIgn:\t0000000000001001\n", true),
-            (
-                "SigBlk:\t0000000000000001\nSigIgn:\t0000000000001000\nSigCgt:\t0000000000000001\n",
-                false,
-            ),
-            ("", false),
-        ] {
-            assert_eq!(shows_ignored(status, Signal::SIGHUP), expected, "{status}");
-        }
+    fn detects_ignored_signals() {
+        // Rust programs ignore SIGPIPE.
+        assert_eq!([Signal::SIGPIPE, Signal::SIGKILL].map(is_ignored), [true, false]);
     }
 }

@@ -2,6 +2,8 @@
 
 use std::{collections::BTreeMap, fs, path::Path};
 
+use procfs::{Current, Meminfo};
+
 /// Host information, read once at startup. Restart the agent to pick up changes such as added
 /// memory.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -42,7 +44,7 @@ impl HostInfo {
             kernel: text(name.as_ref().map(|name| name.release())),
             cpus: std::thread::available_parallelism()
                 .map_or(1, |count| i64::try_from(count.get()).unwrap_or(1)),
-            memory_bytes: parse_total_memory(&read_trimmed("/proc/meminfo")),
+            memory_bytes: Meminfo::current().map_or(0, |memory| memory.mem_total.cast_signed()),
             storage_bytes: nix::sys::statvfs::statvfs(data).map_or(0, |stat| {
                 i64::try_from(stat.blocks().saturating_mul(stat.fragment_size()))
                     .unwrap_or(i64::MAX)
@@ -68,16 +70,6 @@ fn read_trimmed(path: &str) -> String {
         .unwrap_or_default()
 }
 
-/// Parses `MemTotal: N kB` into bytes.
-fn parse_total_memory(meminfo: &str) -> i64 {
-    meminfo
-        .lines()
-        .find_map(|line| line.strip_prefix("MemTotal:"))
-        .and_then(|rest| rest.trim().strip_suffix("kB"))
-        .and_then(|number| number.trim().parse::<i64>().ok())
-        .map_or(0, |kibibytes| kibibytes.saturating_mul(1024))
-}
-
 fn parse_os_image(os_release: &str) -> String {
     os_release
         .lines()
@@ -90,9 +82,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn parses_system_files() {
-        assert_eq!(parse_total_memory("MemFree: 1 kB\nMemTotal:       16384 kB\n"), 16_777_216);
-        assert_eq!(parse_total_memory(""), 0);
+    fn parses_os_release() {
         assert_eq!(
             parse_os_image("ID=debian\nPRETTY_NAME=\"Debian GNU/Linux 12\"\n"),
             "Debian GNU/Linux 12"

@@ -4,6 +4,7 @@ use std::{fs, path::Path};
 
 use piecework_api::metrics::NodeCounters;
 use piecework_runtime::pids;
+use procfs::{Current, CurrentSI, KernelStats, LoadAverage, Meminfo};
 
 use crate::pressure::signal::{Measurement, Observations, Signal};
 
@@ -12,15 +13,8 @@ use crate::pressure::signal::{Measurement, Observations, Signal};
 /// `node` is the directory with logs, volumes and writable layers; `images` is the image store.
 pub fn observe(node: &Path, images: &Path) -> Observations {
     let mut observations = Observations::new();
-    let read = |path: &str| fs::read_to_string(path).unwrap_or_default();
-    observations.extend(
-        parse_memory(&read("/proc/meminfo")).map(|memory| (Signal::MemoryAvailable, memory)),
-    );
-    observations.extend(
-        pids::read_capacity()
-            .and_then(|capacity| parse_pids(capacity, &read("/proc/loadavg")))
-            .map(|pids| (Signal::PidsAvailable, pids)),
-    );
+    observations.extend(read_memory().map(|memory| (Signal::MemoryAvailable, memory)));
+    observations.extend(read_pids().map(|pids| (Signal::PidsAvailable, pids)));
     let disks = [
         (node, Signal::NodeDiskAvailable, Signal::NodeInodesFree),
         (images, Signal::ImageDiskAvailable, Signal::ImageInodesFree),
@@ -51,18 +45,13 @@ pub fn observe(node: &Path, images: &Path) -> Observations {
 
 /// Reads the CPU time and memory that the whole host has used.
 pub fn read_counters() -> Option<NodeCounters> {
-    let memory = parse_memory(&fs::read_to_string("/proc/meminfo").ok()?)?;
-    let ticks = parse_busy_ticks(&fs::read_to_string("/proc/stat").ok()?)?;
+    let memory = read_memory()?;
+    let cpu = KernelStats::current().ok()?.total;
+    let ticks = cpu.user + cpu.nice + cpu.system + cpu.irq? + cpu.softirq?;
     Some(NodeCounters {
         cpu_microseconds: ticks * (1_000_000 / rustix::param::clock_ticks_per_second()),
         memory_bytes: memory.capacity.saturating_sub(memory.available).try_into().ok()?,
     })
-}
-
-/// Sums the user, nice, system, irq and softirq columns of `/proc/stat`.
-fn parse_busy_ticks(stat: &str) -> Option<u64> {
-    let columns: Vec<&str> = stat.lines().next()?.split_whitespace().collect();
-    [1, 2, 3, 6, 7].into_iter().map(|index: usize| columns.get(index)?.parse::<u64>().ok()).sum()
 }
 
 /// Returns `true` if both paths are on the same filesystem.
@@ -72,46 +61,24 @@ pub fn share_filesystem(left: &Path, right: &Path) -> bool {
     device(left) == device(right)
 }
 
-/// Parses `/proc/meminfo`. Reclaimable caches count as available.
-fn parse_memory(meminfo: &str) -> Option<Measurement> {
-    let bytes = |name: &str| {
-        let rest = meminfo.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':'))?;
-        rest.trim()
-            .strip_suffix("kB")?
-            .trim()
-            .parse::<i64>()
-            .ok()
-            .map(|kibibytes| kibibytes.saturating_mul(1024))
-    };
-    Some(Measurement { available: bytes("MemAvailable")?, capacity: bytes("MemTotal")? })
+/// Reads the memory in bytes. Reclaimable caches count as available.
+fn read_memory() -> Option<Measurement> {
+    let memory = Meminfo::current().ok()?;
+    Some(Measurement {
+        available: memory.mem_available?.cast_signed(),
+        capacity: memory.mem_total.cast_signed(),
+    })
 }
 
-/// Computes available PIDs from the task count in `/proc/loadavg` (234 in
-/// `0.00 0.00 0.00 1/234 5678`).
-fn parse_pids(capacity: i64, loadavg: &str) -> Option<Measurement> {
-    let running = loadavg.split_whitespace().nth(3)?.split_once('/')?.1.parse::<i64>().ok()?;
-    Some(Measurement { available: capacity.saturating_sub(running), capacity })
+fn read_pids() -> Option<Measurement> {
+    let (capacity, threads) = (pids::read_capacity()?, LoadAverage::current().ok()?.max);
+    Some(Measurement { available: capacity - i64::from(threads), capacity })
 }
 
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
-
-    #[test]
-    fn parses_proc_files() {
-        let meminfo = "MemTotal:       1000 kB\nMemFree:        1 kB\nMemAvailable:    400 kB\n";
-        assert_eq!(
-            parse_memory(meminfo),
-            Some(Measurement { available: 400 << 10, capacity: 1000 << 10 })
-        );
-        assert_eq!(parse_memory(""), None);
-        assert_eq!(
-            parse_pids(1000, "0.00 0.01 0.05 1/234 9999\n"),
-            Some(Measurement { available: 766, capacity: 1000 })
-        );
-        assert_eq!(parse_pids(1000, ""), None);
-    }
 
     #[test]
     fn observes_host_resources() {

@@ -5,7 +5,8 @@ use crate::{Error, kernel_release, sys::mount};
 use rustix::thread::{CapabilitySet, capabilities};
 
 /// The capabilities needed to create namespaces and interfaces.
-const REQUIRED_CAPABILITIES: &[(u32, &str)] = &[(21, "CAP_SYS_ADMIN"), (12, "CAP_NET_ADMIN")];
+const REQUIRED_CAPABILITIES: &[(CapabilitySet, &str)] =
+    &[(CapabilitySet::SYS_ADMIN, "CAP_SYS_ADMIN"), (CapabilitySet::NET_ADMIN, "CAP_NET_ADMIN")];
 
 /// The first kernel with all system calls used here (mount_setattr).
 pub const MIN_KERNEL: (u32, u32) = (5, 12);
@@ -58,26 +59,9 @@ pub fn is_restricted() -> bool {
 
 /// Returns the name of a capability that the runtime needs and this process lacks.
 pub fn find_missing_capability() -> Option<&'static str> {
-    let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
-    let effective = parse_effective_capabilities(&status).unwrap_or(0);
-    REQUIRED_CAPABILITIES.iter().find(|(bit, _)| effective & (1 << bit) == 0).map(|(_, name)| *name)
-}
-
-fn parse_effective_capabilities(status: &str) -> Option<u64> {
-    let line = status.lines().find_map(|line| line.strip_prefix("CapEff:"))?;
-    u64::from_str_radix(line.trim(), 16).ok()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn parses_effective_capabilities() {
-        assert_eq!(
-            parse_effective_capabilities("Name:\tx\nCapEff:\t000001ffffffffff\n"),
-            Some(0x1ff_ffff_ffff)
-        );
-        assert_eq!(parse_effective_capabilities("Name:\tx\n"), None);
-    }
+    let effective = capabilities(None).map_or(CapabilitySet::empty(), |sets| sets.effective);
+    REQUIRED_CAPABILITIES
+        .iter()
+        .find(|(required, _)| !effective.contains(*required))
+        .map(|(_, name)| *name)
 }

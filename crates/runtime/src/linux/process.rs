@@ -8,6 +8,7 @@ use std::{
     sync::OnceLock,
 };
 
+use procfs::{FromRead, process::Stat};
 use rustix::process::{Pid, PidfdFlags};
 use serde::{Deserialize, Serialize};
 use tokio::io::Interest;
@@ -31,7 +32,11 @@ impl ProcessIdentity {
     ///
     /// Fails if `/proc/PID/stat` cannot be read.
     pub fn from_pid(pid: i32) -> io::Result<Self> {
-        Ok(ProcessIdentity { pid, start_time: read_start_time(pid)?, boot: boot_id().to_owned() })
+        Ok(ProcessIdentity {
+            pid,
+            start_time: read_stat(pid)?.starttime,
+            boot: boot_id().to_owned(),
+        })
     }
 
     /// Opens a pidfd, or returns `None` if the process has been reaped.
@@ -50,8 +55,8 @@ impl ProcessIdentity {
         };
         // Compare after opening the pidfd, so that a match proves it refers to the recorded
         // process.
-        match read_start_time(self.pid) {
-            Ok(time) => Ok((time == self.start_time).then_some(fd)),
+        match read_stat(self.pid) {
+            Ok(stat) => Ok((stat.starttime == self.start_time).then_some(fd)),
             // The process is gone, or the PID now belongs to another user.
             Err(error)
                 if matches!(
@@ -153,17 +158,10 @@ pub fn read_proc_file(pid: i32, file: &str) -> io::Result<String> {
     Ok(String::from_utf8_lossy(&fs::read(format!("/proc/{pid}/{file}"))?).into_owned())
 }
 
-fn read_start_time(pid: i32) -> io::Result<u64> {
-    let stat = read_proc_file(pid, "stat")?;
-    parse_start_time(&stat)
-        .ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, "unexpected /proc/PID/stat"))
-}
-
-fn parse_start_time(stat: &str) -> Option<u64> {
-    // The second field is the command in parentheses and may itself hold spaces and parentheses:
-    // count from the last one.
-    let (_, rest) = stat.rsplit_once(')')?;
-    rest.split_ascii_whitespace().nth(19)?.parse().ok()
+/// Reads the file itself, because callers need the errno, which procfs discards.
+pub(super) fn read_stat(pid: i32) -> io::Result<Stat> {
+    Stat::from_read(&*fs::read(format!("/proc/{pid}/stat"))?)
+        .map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))
 }
 
 /// Returns the host's boot ID.
@@ -181,11 +179,12 @@ mod tests {
 
     #[test]
     fn parses_start_time_after_hostile_command_name() {
-        let plain = "1 (init) S 0 1 1 0 -1 4194560 1 2 3 4 5 6 7 8 20 0 1 0 42 999 9";
-        let hostile = "1 (a) 1 2 (b) S 0 1 1 0 -1 4194560 1 2 3 4 5 6 7 8 20 0 1 0 42 999 9";
-        assert_eq!(parse_start_time(plain), Some(42));
-        assert_eq!(parse_start_time(hostile), Some(42));
-        assert_eq!(parse_start_time("1 (x"), None);
+        let thread = rustix::thread::gettid().as_raw_nonzero().get();
+        let identity = ProcessIdentity::from_pid(thread).unwrap();
+        for name in [c"a) 1 2 (b", c"\xff\n) ", c""] {
+            rustix::thread::set_name(name).unwrap();
+            assert_eq!(ProcessIdentity::from_pid(thread).unwrap(), identity, "{name:?}");
+        }
     }
 
     #[test]

@@ -9,9 +9,10 @@ use nix::{
     },
     unistd::Pid,
 };
+use procfs::process::Stat;
 use rustix::process::{WaitOptions, wait};
 
-use super::process::read_proc_file;
+use super::process::read_stat;
 
 /// Rounds before giving up. Each kills the processes that were forked during the previous one.
 const MAX_KILL_ROUNDS: usize = 64;
@@ -32,24 +33,23 @@ pub struct ProcessStat {
     ignored_signals: u64,
 }
 
-impl ProcessStat {
-    pub(super) fn parse(text: &str) -> Option<Self> {
-        // The command name, which is field 2 in proc_pid_stat(5), can contain anything.
-        let fields: Vec<&str> = text.rsplit_once(')')?.1.split_ascii_whitespace().collect();
-        let field = |number: usize| fields.get(number - 3)?.parse::<u64>().ok();
-        let ticks = (14..=17).map(field).sum::<Option<u64>>()?;
-        Some(ProcessStat {
-            pid: text.split(' ').next()?.parse().ok()?,
-            parent: field(4)?.try_into().ok()?,
-            group: field(5)?.try_into().ok()?,
-            session: field(6)?.try_into().ok()?,
-            start_time: field(22)?,
-            cpu_microseconds: ticks * (1_000_000 / rustix::param::clock_ticks_per_second()),
-            resident_bytes: field(24)? * rustix::param::page_size() as u64,
-            ignored_signals: field(33).unwrap_or(0),
-        })
+impl From<Stat> for ProcessStat {
+    fn from(stat: Stat) -> Self {
+        let ticks = (stat.utime + stat.stime).saturating_add_signed(stat.cutime + stat.cstime);
+        ProcessStat {
+            pid: stat.pid,
+            parent: stat.ppid,
+            group: stat.pgrp,
+            session: stat.session,
+            start_time: stat.starttime,
+            cpu_microseconds: ticks * (1_000_000 / procfs::ticks_per_second()),
+            resident_bytes: stat.rss * procfs::page_size(),
+            ignored_signals: stat.sigignore,
+        }
     }
+}
 
+impl ProcessStat {
     /// Returns whether the process ignores `signal`. Always false for real-time signals.
     pub fn ignores(&self, signal: i32) -> bool {
         (1..32).contains(&signal) && (self.ignored_signals >> (signal - 1)) & 1 == 1
@@ -64,7 +64,7 @@ impl ProcessTable {
     pub fn read() -> Self {
         let read = |entry: fs::DirEntry| {
             let pid = entry.file_name().to_str()?.parse().ok()?;
-            Some((pid, ProcessStat::parse(&read_proc_file(pid, "stat").ok()?)?))
+            Some((pid, read_stat(pid).ok()?.into()))
         };
         Self(fs::read_dir("/proc").into_iter().flatten().flatten().filter_map(read).collect())
     }

@@ -54,14 +54,17 @@ fn sum_tree(table: &ProcessTable, root: &ProcessIdentity) -> Option<ProcessStat>
 
 #[cfg(test)]
 mod tests {
+    use procfs::{FromRead, process::Stat};
+
     use super::*;
 
     #[test]
     fn sums_only_the_descendants_of_the_recorded_process() {
         let processes = [(5, 1), (9, 5), (3, 9), (6, 1)].map(|(pid, parent)| {
             let text =
-                format!("{pid} (a) b) S {parent} 1 1 0 -1 0 0 0 0 0 1 2 3 4 20 0 1 0 42 9 2");
-            (pid, ProcessStat::parse(&text).unwrap())
+                format!("{pid} (a) b) S {parent} 1 1 0 -1 0 0 0 0 0 1 2 3 4 20 0 1 0 42 9 2")
+                    + &" 0".repeat(28);
+            (pid, ProcessStat::from(Stat::from_read(text.as_bytes()).unwrap()))
         });
         let table = ProcessTable(processes.into());
         let root = ProcessIdentity { pid: 5, start_time: 42, boot: String::new() };

@@ -149,6 +149,8 @@ mod tests {
             (0x0102, row("0009040A", "00FFFFFF") + &row("800F040A", "80FFFFFF"), Some("10.4.16.0")),
             // 10.4.0.0/16 is in use.
             (0x0102, row("0000040A", "0000FFFF"), Some("10.5.0.0")),
+            // Some kernels print the highest metrics as negative numbers.
+            (0x0102, row("0000040A", "-1\t0000FFFF").replace("0\t-1", "-1"), Some("10.5.0.0")),
             // The search wraps around.
             (0x3fff, row("00FEFF0A", "00FFFFFF"), Some("10.0.0.0")),
             // A VPN routes 0.0.0.0/1 or 10.0.0.0/8, but 10.4.0.0/16 is still avoided.
