@@ -7,10 +7,7 @@ use piecework_client::clock::{Clock, SystemClock};
 
 /// Returns the hostname, sanitized to be a valid Node name and label value.
 pub fn default_node_name() -> String {
-    let host = nix::unistd::gethostname()
-        .ok()
-        .and_then(|name| name.into_string().ok())
-        .unwrap_or_default();
+    let host = rustix::system::uname().nodename().to_str().unwrap_or_default().to_owned();
     let name: String = host
         .to_ascii_lowercase()
         .chars()

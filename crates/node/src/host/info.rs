@@ -35,13 +35,10 @@ impl HostInfo {
     /// Reads the host information. The filesystem containing `data` determines the ephemeral
     /// storage capacity.
     pub fn read(data: &Path) -> Self {
-        let name = nix::sys::utsname::uname().ok();
-        let text = |value: Option<&std::ffi::OsStr>| {
-            value.map(|value| value.to_string_lossy().into_owned()).unwrap_or_default()
-        };
+        let name = rustix::system::uname();
         HostInfo {
-            hostname: text(name.as_ref().map(|name| name.nodename())),
-            kernel: text(name.as_ref().map(|name| name.release())),
+            hostname: name.nodename().to_string_lossy().into_owned(),
+            kernel: name.release().to_string_lossy().into_owned(),
             cpus: std::thread::available_parallelism()
                 .map_or(1, |count| i64::try_from(count.get()).unwrap_or(1)),
             memory_bytes: Meminfo::current().map_or(0, |memory| memory.mem_total.cast_signed()),

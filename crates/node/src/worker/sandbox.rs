@@ -78,9 +78,7 @@ async fn try_create(context: &Context, pod: &Pod) -> Result<SandboxStatus, Strin
     if !own_network {
         context.network.prepare_host_network().await;
         // Programs resolve their own host name, and the node's name need not resolve.
-        let hostname = nix::unistd::gethostname()
-            .map_err(|error| format!("failed to read the host name: {error}"))?;
-        runtime_spec.hostname = hostname.to_string_lossy().into_owned();
+        runtime_spec.hostname = rustix::system::uname().nodename().to_string_lossy().into_owned();
     }
     context.runtime.create_sandbox(&runtime_spec).await.map_err(|error| error.to_string())
 }

@@ -104,7 +104,8 @@ impl PinnedNamespaces {
                 }
             }
             unshare(flags).context(|| "create namespaces".into())?;
-            nix::unistd::sethostname(hostname).context(|| format!("set hostname {hostname:?}"))?;
+            rustix::system::sethostname(hostname.as_bytes())
+                .context(|| format!("set hostname {hostname:?}"))?;
             for (kind, path) in self.paths() {
                 pin(&format!("/proc/thread-self/ns/{kind}"), &path)?;
             }
@@ -136,7 +137,8 @@ impl PinnedNamespaces {
             for kind in &joined {
                 setns(&namespaces.files[kind], CloneFlags::empty()).context(step)?;
             }
-            nix::unistd::sethostname(hostname).context(|| format!("set hostname {hostname:?}"))?;
+            rustix::system::sethostname(hostname.as_bytes())
+                .context(|| format!("set hostname {hostname:?}"))?;
             configure()
         };
         namespace_scope::run(&joined, work).context(step)?
