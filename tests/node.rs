@@ -10,12 +10,12 @@ use std::{
     process::Command,
 };
 
-use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use piecework_fixture::{
     Kubectl, Server, binary_path, import_busybox, job, newest_kubectl, objects::get_object,
     with_host_path,
 };
 use piecework_harness::host_test;
+use rustix::mount::{MountFlags, UnmountFlags, mount, unmount};
 use serde_json::Value;
 
 /// A small tmpfs or loop-mounted filesystem, unmounted on drop.
@@ -24,7 +24,8 @@ struct SmallDisk(PathBuf);
 impl SmallDisk {
     fn new(path: PathBuf, options: &str) -> Self {
         fs::create_dir(&path).unwrap();
-        mount(Some("small-disk"), &path, Some("tmpfs"), MsFlags::empty(), Some(options)).unwrap();
+        let options = std::ffi::CString::new(options).unwrap();
+        mount("small-disk", &path, "tmpfs", MountFlags::empty(), &*options).unwrap();
         SmallDisk(path)
     }
 
@@ -55,7 +56,7 @@ impl SmallDisk {
 
 impl Drop for SmallDisk {
     fn drop(&mut self) {
-        let _ = umount2(&self.0, MntFlags::MNT_DETACH);
+        let _ = unmount(&self.0, UnmountFlags::DETACH);
     }
 }
 

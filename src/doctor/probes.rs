@@ -11,15 +11,13 @@ use std::{
 };
 
 use anyhow::{Context, bail, ensure};
-use nix::{
-    mount::{MsFlags, mount},
-    sched::{CloneFlags, unshare},
-};
+use nix::sched::{CloneFlags, unshare};
 use piecework_runtime::{
     linux::probe::{self, AllowedTraffic},
     rootless::{self, RootlessSession},
 };
 use piecework_telemetry::format_error_chain;
+use rustix::mount::{MountPropagationFlags, UnmountFlags, mount_change, unmount};
 use serde::{Deserialize, Serialize};
 use tempfile::TempDir;
 
@@ -120,7 +118,7 @@ fn try_operations(scratch: &Path, results: &mut ProbeResults) -> anyhow::Result<
     // A runtime that failed to open or close leaves mounts, which would keep the session alive.
     for entry in piecework_runtime::mounts::list()?.iter().rev() {
         if entry.mount_point.starts_with(scratch) {
-            let _ = nix::mount::umount2(&entry.mount_point, nix::mount::MntFlags::MNT_DETACH);
+            let _ = unmount(&entry.mount_point, UnmountFlags::DETACH);
         }
     }
     Ok(session.map_or(Ok(()), RootlessSession::close)?)
@@ -132,7 +130,7 @@ fn enter_namespaces(scratch: &Path) -> anyhow::Result<Option<RootlessSession>> {
     }
     unshare(CloneFlags::CLONE_NEWNS | CloneFlags::CLONE_NEWNET)
         .context("cannot create namespaces")?;
-    mount(None::<&str>, "/", None::<&str>, MsFlags::MS_REC | MsFlags::MS_SLAVE, None::<&str>)
+    mount_change("/", MountPropagationFlags::REC | MountPropagationFlags::DOWNSTREAM)
         .context("cannot change the mount at /")?;
     Ok(None)
 }

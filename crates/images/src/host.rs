@@ -14,8 +14,11 @@ use std::{
     path::{Component, Path, PathBuf},
 };
 
-use nix::mount::{MntFlags, MsFlags, mount, umount2};
-use rustix::fs::XattrFlags;
+use rustix::{
+    fs::XattrFlags,
+    io::Errno,
+    mount::{MountFlags, UnmountFlags, mount, unmount},
+};
 
 use crate::{Error, Image, ImageConfig, oci::reference::Reference};
 
@@ -103,11 +106,11 @@ impl HostImage {
         fs::create_dir_all(directory)?;
         // Use a tmpfs, because the mask must not be on the filesystem that it masks.
         mount(
-            Some("host-image"),
+            "host-image",
             directory,
-            Some("tmpfs"),
-            MsFlags::MS_NOSUID | MsFlags::MS_NODEV,
-            Some("size=4m,mode=0700"),
+            "tmpfs",
+            MountFlags::NOSUID | MountFlags::NODEV,
+            c"size=4m,mode=0700",
         )?;
         let mask = directory.join(MASK_DIRECTORY);
         fs::create_dir(&mask)?;
@@ -139,10 +142,10 @@ impl HostImage {
     ///
     /// Fails if `umount2` fails, for example for lack of privileges.
     pub fn unmount(directory: &Path) -> io::Result<()> {
-        match umount2(directory, MntFlags::MNT_DETACH) {
-            Ok(()) | Err(nix::errno::Errno::EINVAL | nix::errno::Errno::ENOENT) => Ok(()),
+        match unmount(directory, UnmountFlags::DETACH) {
+            Ok(()) | Err(Errno::INVAL | Errno::NOENT) => Ok(()),
             // An unprivileged process cannot have mounted it.
-            Err(nix::errno::Errno::EPERM) if !is_mount_point(directory) => Ok(()),
+            Err(Errno::PERM) if !is_mount_point(directory) => Ok(()),
             Err(error) => Err(error.into()),
         }
     }
@@ -270,14 +273,8 @@ mod tests {
             let root = mount_point.join("shown");
             fs::create_dir(&root).unwrap();
             let options = format!("lowerdir={}:{}", mask.display(), host_path.display());
-            mount(
-                Some("overlay"),
-                &root,
-                Some("overlay"),
-                MsFlags::MS_RDONLY,
-                Some(options.as_str()),
-            )
-            .unwrap();
+            let options = std::ffi::CString::new(options).unwrap();
+            mount("overlay", &root, "overlay", MountFlags::RDONLY, &*options).unwrap();
             assert!(root.join("usr/bin/env").exists() && root.join("etc/passwd").exists());
             for empty in [
                 "proc",
@@ -297,7 +294,7 @@ mod tests {
             assert!(fs::metadata(root.join("etc/resolv.conf")).unwrap().is_file());
             assert_eq!(
                 fs::write(root.join("etc/passwd"), "x").unwrap_err().raw_os_error(),
-                Some(nix::libc::EROFS)
+                Some(Errno::ROFS.raw_os_error())
             );
         }
         HostImage::unmount(&mount_point).unwrap();

@@ -1,8 +1,9 @@
-//! Reads the mount table, `/proc/self/mountinfo`, and removes mounts from it. See proc(5).
+//! Reads the mount table, `/proc/self/mountinfo`, and adds and removes mounts. See proc(5).
 
-use nix::{
-    errno::Errno,
-    mount::{MntFlags, umount2},
+use rustix::{
+    io::Errno,
+    mount::{MountFlags, UnmountFlags, unmount},
+    path::Arg,
 };
 use std::{
     fs, io,
@@ -36,12 +37,28 @@ pub fn list() -> io::Result<Vec<MountEntry>> {
     Ok(parse(&read_mountinfo()?).collect())
 }
 
+/// Mounts a new filesystem of type `kind`, such as `tmpfs`, with comma-separated `options`.
+///
+/// # Errors
+///
+/// Returns the error of mount(2).
+pub fn mount_filesystem(
+    kind: &str,
+    target: impl Arg,
+    flags: MountFlags,
+    options: &str,
+) -> rustix::io::Result<()> {
+    options.into_with_c_str(|options| {
+        rustix::mount::mount(kind, target, kind, flags, (!options.is_empty()).then_some(options))
+    })
+}
+
 /// Lazily unmounts `path`. Succeeds if nothing is mounted there, as after a reboot.
-pub(crate) fn detach(path: &Path) -> nix::Result<()> {
-    match umount2(path, MntFlags::MNT_DETACH) {
-        Err(Errno::EINVAL | Errno::ENOENT) => Ok(()),
+pub(crate) fn detach(path: &Path) -> rustix::io::Result<()> {
+    match unmount(path, UnmountFlags::DETACH) {
+        Err(Errno::INVAL | Errno::NOENT) => Ok(()),
         // A seccomp filter denies the call before the kernel looks at the path.
-        Err(Errno::EPERM) if !path.exists() => Ok(()),
+        Err(Errno::PERM) if !path.exists() => Ok(()),
         result => result,
     }
 }

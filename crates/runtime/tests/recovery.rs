@@ -12,7 +12,6 @@ use std::{
     time::Duration,
 };
 
-use nix::mount::{MsFlags, mount, umount};
 use piecework_harness::host_test;
 use piecework_runtime::{
     ContainerState, Error, Mount, Runtime,
@@ -22,6 +21,7 @@ use piecework_runtime::{
         state::{checksum, records},
     },
 };
+use rustix::mount::{MountFlags, UnmountFlags, mount, unmount};
 
 use crate::support::{self, TestNode, container, options, sandbox};
 
@@ -547,11 +547,11 @@ async fn retried_cleanup_spares_sandbox_with_same_id() {
         node.root.join("runtime/live/trash"),
     );
     fs::create_dir(&path).unwrap();
-    mount(Some("tmpfs"), &path, Some("tmpfs"), MsFlags::empty(), None::<&str>).unwrap();
+    mount("tmpfs", &path, "tmpfs", MountFlags::empty(), None).unwrap();
     node.runtime.remove_sandbox("p").await.unwrap();
     // This waits for the first cleanup attempt.
     create_finished_sandbox(&node, "p").await;
-    umount(&trash.join("p.0/containers/p-c-0/obstacle")).unwrap();
+    unmount(trash.join("p.0/containers/p-c-0/obstacle"), UnmountFlags::empty()).unwrap();
     let is_trash_empty = || fs::read_dir(&trash).unwrap().count() == 0;
     for _ in (0..20).take_while(|_| !is_trash_empty()) {
         tokio::time::pause();
@@ -604,10 +604,10 @@ async fn disk_errors_do_not_use_up_an_attempt() {
     // The shim mounts the overlay of a privileged container.
     spec.security.privileged = true;
     for path in ["logs", "runtime/roots", "runtime/intents"].map(|path| node.root.join(path)) {
-        for flags in [MsFlags::empty(), MsFlags::MS_RDONLY] {
-            mount(Some("tmpfs"), &path, Some("tmpfs"), flags, Some("nr_inodes=1")).unwrap();
+        for flags in [MountFlags::empty(), MountFlags::RDONLY] {
+            mount("tmpfs", &path, "tmpfs", flags, c"nr_inodes=1").unwrap();
             let result = node.runtime.start_container(&spec).await;
-            umount(&path).unwrap();
+            unmount(&path, UnmountFlags::empty()).unwrap();
             assert!(matches!(result, Err(Error::Io { .. })), "{path:?} {flags:?}: {result:?}");
         }
     }

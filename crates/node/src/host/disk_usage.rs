@@ -140,14 +140,9 @@ mod tests {
         std::fs::create_dir_all(&dead).unwrap();
         // The FUSE device is never read, so every request hangs.
         let options = format!("fd={},rootmode=40000,user_id=0,group_id=0", device.as_raw_fd());
-        nix::mount::mount(
-            Some("dead"),
-            &dead,
-            Some("fuse"),
-            nix::mount::MsFlags::empty(),
-            Some(options.as_str()),
-        )
-        .unwrap();
+        let options = std::ffi::CString::new(options).unwrap();
+        rustix::mount::mount("dead", &dead, "fuse", rustix::mount::MountFlags::empty(), &*options)
+            .unwrap();
         assert_eq!([&outer, &dead].map(|path| measure(path).unwrap().inodes), [1, 0]);
         crate::volumes::setup::remove_all(&outer).unwrap();
         assert!(!outer.exists());

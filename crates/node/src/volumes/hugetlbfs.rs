@@ -2,11 +2,12 @@
 
 use std::{fs, io, os::unix::fs::PermissionsExt, path::Path};
 
-use nix::{
-    mount::MsFlags,
-    sys::statfs::{HUGETLBFS_MAGIC, statfs},
+use nix::sys::statfs::{HUGETLBFS_MAGIC, statfs};
+use piecework_runtime::{
+    linux::features::{self, Unavailable},
+    mounts::mount_filesystem,
 };
-use piecework_runtime::linux::features::{self, Unavailable};
+use rustix::mount::MountFlags;
 
 /// Checks that the current user can mount a hugetlbfs.
 ///
@@ -36,8 +37,7 @@ pub fn mount(
     }
     let (gid, mode) = group.map_or((0, mode), |group| (group, mode | 0o2070));
     let options = format!("pagesize={page_bytes},size={max_bytes},mode={mode:o},gid={gid}");
-    let kind = Some("hugetlbfs");
-    nix::mount::mount(kind, path, kind, MsFlags::MS_NODEV, Some(options.as_str()))?;
+    mount_filesystem("hugetlbfs", path, MountFlags::NODEV, &options)?;
     // The mount option ignores the setgid bit.
     fs::set_permissions(path, fs::Permissions::from_mode(mode))
 }

@@ -11,11 +11,11 @@ use std::{
     thread,
 };
 
-use nix::mount::{MntFlags, umount2};
 use piecework_runtime::{
     linux::features::{self, Unavailable},
     mounts,
 };
+use rustix::mount::{UnmountFlags, unmount};
 use tokio::{process::Command, time::timeout};
 
 use crate::{
@@ -110,7 +110,7 @@ pub fn remove(path: &Path) -> io::Result<()> {
     let mount_point = path.to_owned();
     // The call detaches the mount at once, but may then wait for the server to end the session.
     thread::Builder::new().name("nfs-unmount".into()).spawn(move || {
-        while umount2(&mount_point, MntFlags::MNT_DETACH | MntFlags::UMOUNT_NOFOLLOW).is_ok() {}
+        while unmount(&mount_point, UnmountFlags::DETACH | UnmountFlags::NOFOLLOW).is_ok() {}
         let _ = done.send(());
     })?;
     let _ = finished.recv_timeout(NFS_UNMOUNT_TIMEOUT);

@@ -154,7 +154,7 @@ mod tests {
     #![allow(clippy::unwrap_used)]
     use std::{fs, os::unix::fs::symlink};
 
-    use nix::mount::{MntFlags, MsFlags, mount, umount2};
+    use rustix::mount::{MountFlags, UnmountFlags, mount, mount_remount, unmount};
 
     use super::*;
 
@@ -163,19 +163,12 @@ mod tests {
     fn read_only_volume_is_left_unchanged() {
         let volume = tempfile::tempdir().unwrap();
         let root = volume.path();
-        mount(Some("tmpfs"), root, Some("tmpfs"), MsFlags::empty(), None::<&str>).unwrap();
+        mount("tmpfs", root, "tmpfs", MountFlags::empty(), None).unwrap();
         fs::write(root.join("data"), "x").unwrap();
-        mount(
-            None::<&str>,
-            root,
-            None::<&str>,
-            MsFlags::MS_REMOUNT | MsFlags::MS_RDONLY,
-            None::<&str>,
-        )
-        .unwrap();
+        mount_remount(root, MountFlags::RDONLY, "").unwrap();
         let result = apply_fs_group(root, 4321, false);
         let group = fs::metadata(root.join("data")).unwrap().gid();
-        umount2(root, MntFlags::MNT_DETACH).unwrap();
+        unmount(root, UnmountFlags::DETACH).unwrap();
         result.unwrap();
         assert_ne!(group, 4321);
     }

@@ -9,10 +9,10 @@ use std::{
 };
 
 use k8s_openapi::api::core::v1::PodSpec;
-use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use piecework_api::messages::kubelet::HOST_PATH_MISMATCH;
 use piecework_fs::remove_tree;
 use piecework_runtime::mounts;
+use rustix::mount::{MountFlags, MountPropagationFlags, UnmountFlags, mount_change, unmount};
 
 use super::{atomic_writer, hugetlbfs, nfs, ownership};
 use crate::{
@@ -88,9 +88,9 @@ fn create_empty_dir(
         }
         fs::create_dir_all(path)?;
         let options = format!("size={bytes},mode={mode:o},gid={}", group.unwrap_or(0));
-        mount(Some("tmpfs"), path, Some("tmpfs"), MsFlags::empty(), Some(options.as_str()))?;
+        mounts::mount_filesystem("tmpfs", path, MountFlags::empty(), &options)?;
         // Make the mount shared, so that `mountPropagation` works regardless of the host's setting.
-        return Ok(mount(None::<&str>, path, None::<&str>, MsFlags::MS_SHARED, None::<&str>)?);
+        return Ok(mount_change(path, MountPropagationFlags::SHARED)?);
     }
     if path.exists() {
         return Ok(());
@@ -114,7 +114,7 @@ fn unmount_and_remove(path: &Path) -> io::Result<()> {
             _ => return Ok(()),
         };
         // Usually the path itself is a tmpfs, and trying that is cheaper than listing all mounts.
-        if umount2(path, MntFlags::MNT_DETACH | MntFlags::UMOUNT_NOFOLLOW).is_err()
+        if unmount(path, UnmountFlags::DETACH | UnmountFlags::NOFOLLOW).is_err()
             && !unmount_below(path)?
         {
             return Err(error);
@@ -137,8 +137,7 @@ fn unmount_below(path: &Path) -> io::Result<bool> {
     mount_points.sort_by_key(|mount_point| Reverse(mount_point.components().count()));
     let mut unmounted = false;
     for mount_point in mount_points {
-        unmounted |=
-            umount2(&mount_point, MntFlags::MNT_DETACH | MntFlags::UMOUNT_NOFOLLOW).is_ok();
+        unmounted |= unmount(&mount_point, UnmountFlags::DETACH | UnmountFlags::NOFOLLOW).is_ok();
     }
     Ok(unmounted)
 }
@@ -315,9 +314,8 @@ mod tests {
         fs::create_dir(&bucket).unwrap();
         fs::write(bucket.join("kept"), "x").unwrap();
         // A bind mount from the same filesystem, then a tmpfs on top of it.
-        mount(Some(&bucket), &volume.join("a/b"), None::<&str>, MsFlags::MS_BIND, None::<&str>)
-            .unwrap();
-        mount(Some("tmpfs"), &volume, Some("tmpfs"), MsFlags::empty(), None::<&str>).unwrap();
+        rustix::mount::mount_bind(&bucket, volume.join("a/b")).unwrap();
+        rustix::mount::mount("tmpfs", &volume, "tmpfs", MountFlags::empty(), None).unwrap();
         remove_all(&pod).unwrap();
         assert!(!pod.exists() && bucket.join("kept").exists());
     }

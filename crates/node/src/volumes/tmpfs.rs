@@ -11,9 +11,9 @@ use std::{
     sync::Arc,
 };
 
-use nix::{
-    errno::Errno,
-    mount::{MntFlags, MsFlags, mount, umount2},
+use rustix::{
+    io::Errno,
+    mount::{MountFlags, UnmountFlags, mount, unmount},
 };
 use parking_lot::{Mutex, MutexGuard};
 
@@ -82,9 +82,9 @@ impl Tmpfs {
         if !self.is_mounted()? || fs::read_dir(&self.directory)?.next().is_some() {
             return Ok(());
         }
-        match umount2(&self.directory, MntFlags::empty()) {
+        match unmount(&self.directory, UnmountFlags::empty()) {
             // Still in use; the next removal retries.
-            Err(Errno::EBUSY) => Ok(()),
+            Err(Errno::BUSY) => Ok(()),
             result => result.map_err(io::Error::from),
         }
     }
@@ -108,10 +108,10 @@ impl Tmpfs {
             return Ok(());
         }
         fs::create_dir_all(&self.directory)?;
-        let flags = MsFlags::MS_NOSUID | MsFlags::MS_NODEV;
+        let flags = MountFlags::NOSUID | MountFlags::NODEV;
         // Keep the kernel's default size, half of RAM: if one Pod filled the shared tmpfs, no other
         // could start.
-        Ok(mount(Some("tmpfs"), &self.directory, Some("tmpfs"), flags, Some("mode=755"))?)
+        Ok(mount("tmpfs", &self.directory, "tmpfs", flags, c"mode=755")?)
     }
 
     fn is_mounted(&self) -> io::Result<bool> {

@@ -10,8 +10,11 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use piecework_fs::remove_tree;
+use rustix::{
+    io::Errno,
+    mount::{UnmountFlags, mount_bind, unmount},
+};
 
 use super::proto;
 use crate::{
@@ -134,14 +137,13 @@ impl PodFiles {
         let source_fd = sub_path::open(volume, relative_path)?;
         let source = PathBuf::from(format!("/proc/self/fd/{}", source_fd.as_raw_fd()));
         fs::create_dir_all(self.0.join(SUB_PATHS))?;
-        let _ = umount2(mount_point, MntFlags::MNT_DETACH);
+        let _ = unmount(mount_point, UnmountFlags::DETACH);
         if fs::metadata(&source)?.is_dir() {
             fs::create_dir_all(mount_point)?
         } else {
             fs::File::create(mount_point)?;
         }
-        mount(Some(&source), mount_point, None::<&str>, MsFlags::MS_BIND, None::<&str>)
-            .map_err(Into::into)
+        mount_bind(&source, mount_point).map_err(Into::into)
     }
 
     /// Returns the container's termination message, or an empty string if there is none.
@@ -155,8 +157,8 @@ impl PodFiles {
             if !mount_point.file_name().to_string_lossy().starts_with(prefix) {
                 continue;
             }
-            match umount2(&mount_point.path(), MntFlags::MNT_DETACH) {
-                Ok(()) | Err(nix::errno::Errno::EINVAL) => remove_tree(&mount_point.path())?,
+            match unmount(mount_point.path(), UnmountFlags::DETACH) {
+                Ok(()) | Err(Errno::INVAL) => remove_tree(&mount_point.path())?,
                 Err(error) => return Err(error.into()),
             }
         }

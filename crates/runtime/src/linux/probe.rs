@@ -2,7 +2,7 @@
 
 use std::{fs, os::fd::AsRawFd, path::Path};
 
-use nix::mount::{MsFlags, mount, umount};
+use rustix::mount::{MountFlags, UnmountFlags, unmount};
 
 use super::{
     cgroup::{self, CgroupLayout, hierarchy},
@@ -73,9 +73,9 @@ pub fn try_overlay(directory: &Path) -> Result<(), Error> {
         rootless::overlay_option()
     );
     let merged = directory.join("merged");
-    mount(Some("overlay"), &merged, Some("overlay"), MsFlags::empty(), Some(options.as_str()))
+    mounts::mount_filesystem("overlay", &merged, MountFlags::empty(), &options)
         .context(|| "mount an overlay".into())?;
     let written = fs::remove_dir(merged.join("directory"));
-    umount(&merged).context(|| "unmount an overlay".into())?;
+    unmount(&merged, UnmountFlags::empty()).context(|| "unmount an overlay".into())?;
     written.context(|| "write to an overlay".into())
 }

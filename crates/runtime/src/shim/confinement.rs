@@ -3,7 +3,7 @@
 
 use std::fmt;
 
-use nix::mount::MsFlags;
+use rustix::mount::MountFlags;
 
 /// Paths that expose or control the host. Other container runtimes mask the same ones.
 pub const MASKED_PATHS: &[&str] = &[
@@ -26,7 +26,7 @@ pub const READ_ONLY_PATHS: &[&str] =
     &["/proc/bus", "/proc/fs", "/proc/irq", "/proc/sys", "/proc/sysrq-trigger"];
 
 /// `nosuid`, `nodev`, `noexec`.
-const DATA_ONLY: MsFlags = MsFlags::MS_NOSUID.union(MsFlags::MS_NODEV).union(MsFlags::MS_NOEXEC);
+const DATA_ONLY: MountFlags = MountFlags::NOSUID.union(MountFlags::NODEV).union(MountFlags::NOEXEC);
 
 /// The devpts option that assigns terminals to the `tty` group.
 pub const TTY_GROUP_OPTION: &str = ",gid=5";
@@ -39,7 +39,7 @@ pub fn map_tty_group(options: &str, first_host_id: Option<u32>) -> String {
 }
 
 /// Target, type, flags, options.
-type BaseMount = (&'static str, &'static str, MsFlags, &'static str);
+type BaseMount = (&'static str, &'static str, MountFlags, &'static str);
 
 /// The POSIX shared memory mount, per container or per Pod (see `linux::sandbox::shared_memory`).
 pub const SHARED_MEMORY: BaseMount = ("/dev/shm", "tmpfs", DATA_ONLY, "mode=1777,size=65536k");
@@ -47,16 +47,16 @@ pub const SHARED_MEMORY: BaseMount = ("/dev/shm", "tmpfs", DATA_ONLY, "mode=1777
 /// Base mounts in order. Cgroups and `/etc` files come after them, then the Pod's volumes.
 pub const MOUNTS: &[BaseMount] = &[
     ("/proc", "proc", DATA_ONLY, ""),
-    ("/dev", "tmpfs", MsFlags::MS_NOSUID.union(MsFlags::MS_STRICTATIME), "mode=755,size=65536k"),
+    ("/dev", "tmpfs", MountFlags::NOSUID.union(MountFlags::STRICTATIME), "mode=755,size=65536k"),
     (
         "/dev/pts",
         "devpts",
-        MsFlags::MS_NOSUID.union(MsFlags::MS_NOEXEC),
+        MountFlags::NOSUID.union(MountFlags::NOEXEC),
         "newinstance,ptmxmode=0666,mode=0620,gid=5",
     ),
     ("/dev/mqueue", "mqueue", DATA_ONLY, ""),
     SHARED_MEMORY,
-    ("/sys", "sysfs", DATA_ONLY.union(MsFlags::MS_RDONLY), ""),
+    ("/sys", "sysfs", DATA_ONLY.union(MountFlags::RDONLY), ""),
 ];
 
 /// Major and minor numbers of the character devices that may be opened. The last is `/dev/net/tun`,

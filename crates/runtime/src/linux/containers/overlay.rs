@@ -11,16 +11,15 @@ use std::{
     sync::atomic::{AtomicU64, Ordering},
 };
 
-use nix::{
-    mount::{MntFlags, MsFlags, mount, umount2},
-    sys::statfs::{OVERLAYFS_SUPER_MAGIC, statfs},
-};
+use nix::sys::statfs::{OVERLAYFS_SUPER_MAGIC, statfs};
 use piecework_fs::remove_tree;
+use rustix::mount::{MountFlags, UnmountFlags, unmount};
 
 use crate::{
     ContainerSpec, Error, SandboxSpec, clock,
     error::Context as _,
     linux::{rootless, state::directories::Directories},
+    mounts::mount_filesystem,
 };
 
 /// The kernel limits mount options to one page.
@@ -115,8 +114,7 @@ fn try_mount(directory: &Path, base: &Path, layers: &[PathBuf]) -> Result<bool, 
         fs::create_dir_all(path).context(step)?;
     }
     fs::set_permissions(&upper, fs::Permissions::from_mode(0o755)).context(step)?;
-    let result =
-        mount(Some("overlay"), &mounted, Some("overlay"), MsFlags::empty(), Some(options.as_str()));
+    let result = mount_filesystem("overlay", &mounted, MountFlags::empty(), &options);
     drop(host_view);
     if let Err(error) = result {
         // The kernel or filesystem lacks support. The shim retries and reports any error.
@@ -194,13 +192,7 @@ impl HostRootView {
         let lower: Vec<String> = lower.iter().map(|path| path.display().to_string()).collect();
         fs::create_dir_all(directory)?;
         let options = format!("lowerdir={}", lower.join(":"));
-        mount(
-            Some("overlay"),
-            directory,
-            Some("overlay"),
-            MsFlags::MS_RDONLY,
-            Some(options.as_str()),
-        )?;
+        mount_filesystem("overlay", directory, MountFlags::RDONLY, &options)?;
         Ok(Some(HostRootView(directory.to_owned())))
     }
 }
@@ -208,7 +200,7 @@ impl HostRootView {
 impl Drop for HostRootView {
     /// An overlay stacked on the view keeps it alive after the unmount.
     fn drop(&mut self) {
-        if let Err(error) = umount2(&self.0, MntFlags::MNT_DETACH) {
+        if let Err(error) = unmount(&self.0, UnmountFlags::DETACH) {
             tracing::warn!(
                 %error,
                 directory = %self.0.display(),

@@ -22,11 +22,11 @@ use std::{
 };
 
 use nix::{
-    mount::{MsFlags, mount},
     sched::{CloneFlags, setns, unshare},
     sys::wait::{WaitPidFlag, WaitStatus, waitpid},
     unistd::{ForkResult, Pid},
 };
+use rustix::mount::{MountPropagationFlags, mount_change};
 
 pub use self::ids::has_subordinate_ids;
 use super::{
@@ -242,7 +242,7 @@ fn unshare_namespaces() -> Result<(), Error> {
         .map_err(|error| userns_denied_error(error.into()))?;
     mapper.map()?;
     // Propagate mounts from the host, but not to it.
-    mount(None::<&str>, "/", None::<&str>, MsFlags::MS_REC | MsFlags::MS_SLAVE, None::<&str>)
+    mount_change("/", MountPropagationFlags::REC | MountPropagationFlags::DOWNSTREAM)
         .map_err(|error| userns_denied_error(error.into()))
 }
 

@@ -12,10 +12,10 @@ use std::{
 };
 
 use nix::{
-    mount::{MsFlags, mount},
     sched::{CloneFlags, setns, unshare},
     sys::statfs::{FsType, statfs},
 };
+use rustix::mount::mount_bind;
 
 use super::user_namespace::OwnedNamespaces;
 use crate::{Error, SandboxSpec, error::Context as _, mounts, namespace_scope};
@@ -168,8 +168,7 @@ impl PinnedNamespaces {
 
 fn pin(source: &str, path: &Path) -> Result<(), Error> {
     File::create(path).context(|| format!("create {}", path.display()))?;
-    mount(Some(source), path, None::<&str>, MsFlags::MS_BIND, None::<&str>)
-        .context(|| format!("pin namespace {}", path.display()))
+    mount_bind(source, path).context(|| format!("pin namespace {}", path.display()))
 }
 
 /// Returns whether a namespace is mounted on `pin`.

@@ -10,13 +10,14 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use nix::mount::{MsFlags, mount};
+use rustix::mount::MountFlags;
 
 use super::shared_memory;
 use crate::{
     Error,
     error::Context as _,
     linux::state::records::{EtcFile, SandboxRecord},
+    mounts::mount_filesystem,
 };
 
 /// Bytes that containers can add to the shared `/etc` files of their Pod.
@@ -48,16 +49,9 @@ pub fn create(sandbox: &Path, record: &SandboxRecord) -> Result<(), Error> {
     let directory = sandbox.join(NAME);
     let step = || format!("create the Pod's /etc files in {}", directory.display());
     let size = SHARED_ETC_BYTES + record.etc.iter().map(|file| file.content.len()).sum::<usize>();
-    let flags = MsFlags::MS_NOSUID | MsFlags::MS_NODEV | MsFlags::MS_NOEXEC;
+    let flags = MountFlags::NOSUID | MountFlags::NODEV | MountFlags::NOEXEC;
     fs::create_dir(&directory).context(step)?;
-    mount(
-        Some("tmpfs"),
-        &directory,
-        Some("tmpfs"),
-        flags,
-        Some(format!("mode=700,size={size}").as_str()),
-    )
-    .context(step)?;
+    mount_filesystem("tmpfs", &directory, flags, &format!("mode=700,size={size}")).context(step)?;
     for file in &record.etc {
         let path = path(&directory, file);
         fs::write(&path, &file.content)

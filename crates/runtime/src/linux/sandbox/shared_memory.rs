@@ -8,8 +8,6 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use nix::mount::mount;
-
 use crate::{Error, SandboxSpec, error::Context as _, mounts, shim::confinement::SHARED_MEMORY};
 
 /// The mount point's name in the sandbox's directory.
@@ -30,7 +28,7 @@ pub fn create(sandbox: &Path, spec: &SandboxSpec) -> Result<(), Error> {
     let step = || format!("mount {}", mount_point.display());
     let (_, kind, flags, options) = SHARED_MEMORY;
     fs::create_dir(&mount_point).context(step)?;
-    mount(Some(kind), &mount_point, Some(kind), flags, Some(options)).context(step)
+    mounts::mount_filesystem(kind, &mount_point, flags, options).context(step)
 }
 
 /// Unmounts the tmpfs, if any. Its contents are freed when the last container exits.

@@ -6,8 +6,8 @@
 
 use std::{fs, io, os::unix::fs::MetadataExt, path::Path};
 
-use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use parking_lot::Mutex;
+use rustix::mount::{MountFlags, UnmountFlags, mount, unmount};
 
 use super::{
     directories::{CONTAINERS, Directories},
@@ -82,7 +82,7 @@ pub fn close_empty(directories: &Directories, intents: &IntentFiles) -> Result<(
     intents.discard_pooled();
     // Unmount lazily, because a child being spawned briefly holds copies of our fds. The tmpfs is
     // empty.
-    umount2(&live, MntFlags::MNT_DETACH).context(step)
+    unmount(&live, UnmountFlags::DETACH).context(step)
 }
 
 fn ensure_mounted(directories: &Directories) -> Result<(), Error> {
@@ -93,10 +93,10 @@ fn ensure_mounted(directories: &Directories) -> Result<(), Error> {
         && privileges::can_mount()
         && list_names(&directories.sandboxes())?.is_empty()
     {
-        let flags = MsFlags::MS_NOSUID | MsFlags::MS_NODEV | MsFlags::MS_NOEXEC;
+        let flags = MountFlags::NOSUID | MountFlags::NODEV | MountFlags::NOEXEC;
         // Keep the default size, half of RAM. A Pod that filled a small shared tmpfs would block
         // all others.
-        mount(Some("tmpfs"), &live, Some("tmpfs"), flags, Some("mode=700")).context(step)?;
+        mount("tmpfs", &live, "tmpfs", flags, c"mode=700").context(step)?;
     }
     for directory in [directories.sandboxes(), directories.trash()] {
         fs::create_dir_all(directory).context(step)?;

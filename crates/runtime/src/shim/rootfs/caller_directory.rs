@@ -2,7 +2,7 @@
 
 use std::{fs, io, os::unix::fs::MetadataExt, path::Path};
 
-use nix::mount::{MsFlags, mount};
+use rustix::mount::mount_bind_recursive;
 
 use crate::{
     ContainerSpec, Mount,
@@ -36,7 +36,7 @@ pub fn protect_parents(spec: &ContainerSpec, user: Option<&ResolvedUser>) -> io:
     let Some(top) = directory.ancestors().skip(1).take_while(holds_only_mounts).last() else {
         return Ok(());
     };
-    mount(Some(top), top, None::<&str>, MsFlags::MS_BIND | MsFlags::MS_REC, None::<&str>)?;
+    mount_bind_recursive(top, top)?;
     set_attributes(MountRef::Path(top), libc::MOUNT_ATTR_RDONLY, 0, false)
 }
 

@@ -17,10 +17,10 @@ use std::{
 };
 
 use nix::{
-    mount::{MsFlags, mount},
     sched::{CloneFlags, setns, unshare},
     unistd::ForkResult,
 };
+use rustix::mount::{MountPropagationFlags, mount_change};
 
 use crate::sys::{
     self,
@@ -104,7 +104,7 @@ fn create_template() -> io::Result<()> {
 ///
 /// Fails if a mount operation fails.
 pub fn pivot_to_empty_root(directories: &[&str]) -> io::Result<()> {
-    mount(None::<&str>, "/", None::<&str>, MsFlags::MS_REC | MsFlags::MS_PRIVATE, None::<&str>)?;
+    mount_change("/", MountPropagationFlags::REC | MountPropagationFlags::PRIVATE)?;
     let root = mount::create_filesystem(
         "tmpfs",
         &[("size", "4096"), ("mode", "0555")],

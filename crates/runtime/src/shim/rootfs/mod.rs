@@ -22,7 +22,10 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use nix::mount::{MsFlags, mount};
+use rustix::{
+    io::Errno,
+    mount::{MountFlags, MountPropagationFlags, mount_bind_recursive, mount_change},
+};
 
 use self::{
     bind_mounts::BindMount, deferred_pivot::DeferredPivot, device_nodes::ResolvedNode,
@@ -34,6 +37,7 @@ use crate::{
     Error,
     error::Context as _,
     linux::{rootless, state::records::StartIntent},
+    mounts::mount_filesystem,
     sys::mount::{self, MountRef},
 };
 
@@ -97,7 +101,7 @@ impl Rootfs {
             None => &intent.mount_point,
         };
         // Stop mounts from propagating to the host.
-        mount(None::<&str>, "/", None::<&str>, MsFlags::MS_REC | MsFlags::MS_PRIVATE, None::<&str>)
+        mount_change("/", MountPropagationFlags::REC | MountPropagationFlags::PRIVATE)
             .context(|| "make mounts private".into())?;
         if let Some(users) = &self.users {
             users.map_rootfs(intent, self)?;
@@ -229,8 +233,8 @@ impl Rootfs {
     }
 }
 
-fn mount_overlay(options: &str) -> nix::Result<()> {
-    mount(Some("overlay"), scratch::ROOT, Some("overlay"), MsFlags::empty(), Some(options))
+fn mount_overlay(options: &str) -> rustix::io::Result<()> {
+    mount_filesystem("overlay", scratch::ROOT, MountFlags::empty(), options)
 }
 
 /// Ensures that a base mount's target is a real directory. A symlinked `/proc` would defeat
@@ -250,23 +254,15 @@ fn ensure_mount_point(target: &str) -> Result<(), Error> {
 fn mount_base(
     target: &str,
     kind: &str,
-    flags: MsFlags,
+    flags: MountFlags,
     options: &str,
     privileged: bool,
-) -> nix::Result<()> {
-    let flags = if privileged { flags & !MsFlags::MS_RDONLY } else { flags };
-    let mount = |options: &str| {
-        mount(
-            Some(kind),
-            target,
-            Some(kind),
-            flags,
-            Some(options).filter(|options| !options.is_empty()),
-        )
-    };
+) -> rustix::io::Result<()> {
+    let flags = if privileged { flags & !MountFlags::RDONLY } else { flags };
+    let mount = |options: &str| mount_filesystem(kind, target, flags, options);
     match mount(options) {
         // The `tty` group may be unmapped in a user namespace.
-        Err(nix::errno::Errno::EINVAL) if options.contains(confinement::TTY_GROUP_OPTION) => {
+        Err(Errno::INVAL) if options.contains(confinement::TTY_GROUP_OPTION) => {
             mount(&options.replace(confinement::TTY_GROUP_OPTION, ""))
         }
         result => result,
@@ -324,26 +320,22 @@ fn mask_paths(empty_dir: OwnedFd, unmask_sys: bool, unmask_proc: bool) -> Result
                     mount::attach(tree.as_fd(), Path::new(path)).context(step)?;
                     first_mask = Some(path);
                 }
-                (first, _) => bind(first.unwrap_or(path), path).context(step)?,
+                (first, _) => mount_bind_recursive(first.unwrap_or(path), *path).context(step)?,
             }
         } else {
-            bind("/dev/null", path).context(step)?;
+            mount_bind_recursive("/dev/null", *path).context(step)?;
         }
     }
     for path in confinement::READ_ONLY_PATHS.iter().filter(|path| !is_unmasked(path)) {
         let step = || format!("make {path} read-only");
-        match bind(path, path) {
-            Err(nix::errno::Errno::ENOENT) => continue,
+        match mount_bind_recursive(*path, *path) {
+            Err(Errno::NOENT) => continue,
             result => result.context(step)?,
         }
         mount::set_attributes(MountRef::Path(Path::new(path)), libc::MOUNT_ATTR_RDONLY, 0, true)
             .context(step)?;
     }
     Ok(())
-}
-
-fn bind(source: &str, target: &str) -> nix::Result<()> {
-    mount(Some(source), target, None::<&str>, MsFlags::MS_BIND | MsFlags::MS_REC, None::<&str>)
 }
 
 /// Resolves a final path component that may be a dangling symlink.
