@@ -4,7 +4,7 @@
 
 use std::{io, net::SocketAddr};
 
-use nix::sys::socket::{Backlog, listen};
+use rustix::net::listen;
 use tokio::net::TcpListener;
 
 /// Binds a listener in the current network namespace. Port 0 selects a free port.
@@ -19,7 +19,8 @@ pub fn bind(address: impl Into<SocketAddr>) -> io::Result<TcpListener> {
 /// Like [`bind`], for threads without a Tokio runtime.
 pub(crate) fn bind_std(address: SocketAddr) -> io::Result<std::net::TcpListener> {
     let listener = std::net::TcpListener::bind(address)?;
-    listen(&listener, Backlog::MAXALLOWABLE)?;
+    // The kernel lowers the backlog to its maximum.
+    listen(&listener, i32::MAX)?;
     listener.set_nonblocking(true)?;
     Ok(listener)
 }

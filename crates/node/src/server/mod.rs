@@ -18,8 +18,8 @@ use hyper_util::{
     server::conn::auto,
     service::TowerToHyperService,
 };
-use nix::sys::socket::{setsockopt, sockopt};
 use piecework_api::metrics::{COUNTERS_PATH, REPORT_PATH};
+use rustix::net::sockopt;
 pub use state::ServerState;
 use tokio::{
     io,
@@ -153,14 +153,12 @@ fn configure_socket(socket: &TcpStream) {
     let _ = socket.set_nodelay(true);
     // Keepalive detects a dead API server host, and thus its attached clients, after two idle
     // hours.
-    let _ = setsockopt(socket, sockopt::KeepAlive, &true);
+    let _ = sockopt::set_socket_keepalive(socket, true);
 }
 
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
-    use nix::sys::socket::getsockopt;
-
     use super::*;
 
     #[tokio::test]
@@ -171,6 +169,6 @@ mod tests {
             accept::next_connection(&listener, "a connection")
         );
         configure_socket(&accepted.0);
-        assert!(getsockopt(&accepted.0, sockopt::KeepAlive).unwrap());
+        assert!(sockopt::socket_keepalive(&accepted.0).unwrap());
     }
 }

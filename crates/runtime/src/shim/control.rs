@@ -7,15 +7,17 @@ use std::{
     io::{self, IoSlice, IoSliceMut, Read, Write},
     mem::MaybeUninit,
     os::{
-        fd::{AsFd, OwnedFd, RawFd},
+        fd::{AsFd, BorrowedFd, OwnedFd},
         unix::net::UnixStream,
     },
 };
 
-use nix::sys::socket::{ControlMessage, MsgFlags, sendmsg};
 use rustix::{
-    io::Errno,
-    net::{RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, ReturnFlags, recvmsg},
+    io::{Errno, retry_on_intr},
+    net::{
+        RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, ReturnFlags, SendAncillaryBuffer,
+        SendAncillaryMessage, SendFlags, recvmsg, sendmsg,
+    },
 };
 use serde::{Deserialize, Serialize};
 
@@ -81,11 +83,25 @@ pub fn write_reply(mut socket: &UnixStream, reply: &ExecReply) -> io::Result<()>
 /// # Errors
 ///
 /// Fails if `sendmsg` fails.
-pub fn send_descriptors(socket: RawFd, descriptors: &[RawFd]) -> io::Result<()> {
-    let messages = [ControlMessage::ScmRights(descriptors)];
-    let rights = if descriptors.is_empty() { &[] } else { &messages[..] };
-    let sent = sendmsg::<()>(socket, &[IoSlice::new(b"\n")], rights, MsgFlags::MSG_NOSIGNAL, None)?;
-    if sent == 1 { Ok(()) } else { Err(io::ErrorKind::WriteZero.into()) }
+pub fn send_descriptors(socket: impl AsFd, descriptors: &[BorrowedFd<'_>]) -> io::Result<()> {
+    send(socket, b"\n", descriptors)
+}
+
+/// Sends `bytes` as one message with the fds attached.
+///
+/// # Errors
+///
+/// Fails if there are too many fds or the message is not sent in full.
+pub fn send(socket: impl AsFd, bytes: &[u8], descriptors: &[BorrowedFd<'_>]) -> io::Result<()> {
+    let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(MAX_DESCRIPTORS))];
+    let mut ancillary = SendAncillaryBuffer::new(&mut space);
+    if !descriptors.is_empty() && !ancillary.push(SendAncillaryMessage::ScmRights(descriptors)) {
+        return Err(Errno::NOBUFS.into());
+    }
+    let sent = retry_on_intr(|| {
+        sendmsg(&socket, &[IoSlice::new(bytes)], &mut ancillary, SendFlags::NOSIGNAL)
+    })?;
+    if sent == bytes.len() { Ok(()) } else { Err(io::ErrorKind::WriteZero.into()) }
 }
 
 /// Reads bytes and any attached fds.

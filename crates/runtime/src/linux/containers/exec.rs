@@ -3,7 +3,7 @@
 use std::{
     io,
     os::{
-        fd::{AsRawFd, OwnedFd, RawFd},
+        fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd},
         unix::net::UnixStream as StdUnixStream,
     },
     sync::Arc,
@@ -43,7 +43,7 @@ pub(crate) async fn start(
     agent_end.set_nonblocking(true).context(step)?;
     let streams = StdioPipes::new(spec).context(step)?;
     // Writing one byte to an empty socket cannot block.
-    control::send_descriptors(agent_end.as_raw_fd(), &streams.child_fds())
+    control::send_descriptors(&agent_end, &streams.child_fds())
         .context(|| "send stdio to the exec shim".into())?;
     let container_id = id.to_owned();
     crate::linux::run_blocking(move || {
@@ -119,8 +119,8 @@ impl StdioPipes {
         Ok(streams)
     }
 
-    fn child_fds(&self) -> Vec<RawFd> {
-        self.child_fds.iter().map(AsRawFd::as_raw_fd).collect()
+    fn child_fds(&self) -> Vec<BorrowedFd<'_>> {
+        self.child_fds.iter().map(AsFd::as_fd).collect()
     }
 }
 

@@ -5,9 +5,9 @@
 
 use std::{
     fs::{File, OpenOptions},
-    io::{self, IoSlice},
+    io,
     os::{
-        fd::{AsRawFd, OwnedFd, RawFd},
+        fd::{AsFd, BorrowedFd, OwnedFd},
         unix::{ffi::OsStrExt, net::UnixStream},
     },
     path::{Path, PathBuf},
@@ -15,16 +15,15 @@ use std::{
     sync::{Arc, OnceLock, Weak},
 };
 
-use nix::sys::socket::{
-    AddressFamily, ControlMessage, MsgFlags, SockFlag, SockType, sendmsg, socketpair,
-};
 use parking_lot::Mutex;
+use rustix::net::{AddressFamily, SocketFlags, SocketType, socketpair};
 
 use super::pool::IdleShims;
 use crate::{
     Error,
     error::Context as _,
     linux::{Lifetime, LinuxOptions, containers::handle::ContainerHandle},
+    shim::control,
 };
 
 /// Request tag, followed by a container directory. A further fd is the container's stdin.
@@ -141,8 +140,8 @@ impl Spawner {
             return Ok(shim);
         }
         let (agent_end, shim_end) = UnixStream::pair().context(|| "create a socket pair".into())?;
-        let stdin = shares_stdin.then_some(libc::STDIN_FILENO);
-        self.send_for(container, CONTAINER, shim_end.as_raw_fd(), stdin)?;
+        let stdin = shares_stdin.then_some(rustix::stdio::stdin());
+        self.send_for(container, CONTAINER, shim_end.as_fd(), stdin)?;
         Ok(agent_end)
     }
 
@@ -162,7 +161,7 @@ impl Spawner {
             nix::unistd::pipe2(nix::fcntl::OFlag::O_CLOEXEC).context(|| "create a pipe".into())?;
         self.send_request(
             &[&[PAUSE], directory.as_os_str().as_bytes(), &[0], cgroup.as_bytes()].concat(),
-            &[writer.as_raw_fd()],
+            &[writer.as_fd()],
             false,
         )?;
         Ok(reader)
@@ -175,7 +174,7 @@ impl Spawner {
     /// Fails if the request cannot be sent to the spawner.
     pub fn create_user_namespace(&self) -> Result<UnixStream, Error> {
         let (agent_end, shim_end) = UnixStream::pair().context(|| "create a socket pair".into())?;
-        self.send_request(&[USER_NAMESPACE], &[shim_end.as_raw_fd()], false)?;
+        self.send_request(&[USER_NAMESPACE], &[shim_end.as_fd()], false)?;
         Ok(agent_end)
     }
 
@@ -185,22 +184,22 @@ impl Spawner {
     ///
     /// Fails if the request cannot be sent to the spawner.
     pub fn exec(&self, container: &ContainerHandle, socket: &OwnedFd) -> Result<(), Error> {
-        self.send_for(container, EXEC, socket.as_raw_fd(), None)
+        self.send_for(container, EXEC, socket.as_fd(), None)
     }
 
     fn send_for(
         &self,
         container: &ContainerHandle,
         tag: u8,
-        report: RawFd,
-        stdin: Option<RawFd>,
+        report: BorrowedFd<'_>,
+        stdin: Option<BorrowedFd<'_>>,
     ) -> Result<(), Error> {
         let (path, is_host) = (&container.directory, container.intent.spec.host.is_some());
         let directory = is_host
             .then(|| File::open(path))
             .transpose()
             .context(|| format!("open {}", path.display()))?;
-        let descriptors = [Some(report), directory.as_ref().map(File::as_raw_fd), stdin];
+        let descriptors = [Some(report), directory.as_ref().map(File::as_fd), stdin];
         let request = [&[tag], path.as_os_str().as_bytes()].concat();
         self.send_request(&request, &Vec::from_iter(descriptors.into_iter().flatten()), is_host)
     }
@@ -208,7 +207,7 @@ impl Spawner {
     fn send_request(
         &self,
         request: &[u8],
-        descriptors: &[RawFd],
+        descriptors: &[BorrowedFd<'_>],
         is_host: bool,
     ) -> Result<(), Error> {
         let step = || {
@@ -223,7 +222,7 @@ impl Spawner {
                 Some(running) => process.insert(running),
                 None => process.insert(self.spawn(is_host)?),
             };
-            match send(&running.socket, request, descriptors) {
+            match control::send(&running.socket, request, descriptors) {
                 Ok(()) => return Ok(()),
                 Err(error) => last_error = Some(error),
             }
@@ -269,7 +268,7 @@ impl Drop for Spawner {
 impl SpawnerProcess {
     fn spawn(mut command: Command, log: File) -> io::Result<Self> {
         let (socket, spawner_end) =
-            socketpair(AddressFamily::Unix, SockType::SeqPacket, None, SockFlag::SOCK_CLOEXEC)?;
+            socketpair(AddressFamily::UNIX, SocketType::SEQPACKET, SocketFlags::CLOEXEC, None)?;
         command.env_clear().stdin(spawner_end).stdout(log.try_clone()?).stderr(log);
         Ok(Self { child: command.current_dir("/").spawn()?, socket })
     }
@@ -280,21 +279,5 @@ impl SpawnerProcess {
         drop(self.socket);
         let _ = self.child.kill();
         let _ = self.child.wait();
-    }
-}
-
-fn send(socket: &OwnedFd, request: &[u8], descriptors: &[RawFd]) -> io::Result<()> {
-    let control = [ControlMessage::ScmRights(descriptors)];
-    loop {
-        match sendmsg::<()>(
-            socket.as_raw_fd(),
-            &[IoSlice::new(request)],
-            &control,
-            MsgFlags::MSG_NOSIGNAL,
-            None,
-        ) {
-            Err(nix::errno::Errno::EINTR) => continue,
-            result => return result.map(|_| ()).map_err(io::Error::from),
-        }
     }
 }

@@ -10,7 +10,7 @@ use std::{
     ffi::CString,
     io,
     os::{
-        fd::{AsRawFd, BorrowedFd},
+        fd::{AsFd, BorrowedFd},
         unix::ffi::OsStrExt,
     },
     path::Path,
@@ -170,7 +170,7 @@ impl Program {
                 .map_err(|error| format!("apply the seccomp filter: {error}"))?
             {
                 // Only 32-bit programs need the listener, so losing it does not fail the start.
-                let _ = control::send_descriptors(report.as_raw_fd(), &[listener.as_raw_fd()]);
+                let _ = control::send_descriptors(report, &[listener.as_fd()]);
             }
         }
         before_exec().map_err(|error| error.to_string())?;

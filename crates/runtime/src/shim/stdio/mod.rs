@@ -131,7 +131,7 @@ impl InstalledStdio {
     /// Fails if the PTY cannot be allocated or sent.
     pub fn install_terminal(socket: &UnixStream) -> Result<Self, Error> {
         let (master, slave) = terminal::open_controlling()?;
-        control::send_descriptors(socket.as_raw_fd(), &[master.as_raw_fd()])
+        control::send_descriptors(socket, &[master.as_fd()])
             .context(|| "send the PTY master".into())?;
         (0..3)
             .try_for_each(|fd| run::redirect_fd(&slave, fd))
