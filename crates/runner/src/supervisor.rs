@@ -10,21 +10,21 @@ use std::{
 };
 
 use libc::{SIGCHLD, SIGCONT, SIGHUP, SIGINT, SIGKILL, SIGPIPE, SIGSTOP, SIGTERM, SIGTSTP};
-use nix::{
-    errno::Errno,
-    poll::{PollFd, PollFlags, PollTimeout, poll},
-    sys::{
-        resource::{UsageWho, getrusage},
-        signal::SigSet,
-        signalfd::{SfdFlags, SignalFd},
-    },
+use nix::sys::{
+    resource::{UsageWho, getrusage},
+    signal::SigSet,
+    signalfd::{SfdFlags, SignalFd},
 };
 use piecework_logs::Stream;
 use piecework_runtime::{
     HostProcess,
     linux::process_tree::{kill_descendants, list_own_descendants},
 };
-use rustix::time::{ClockId, clock_gettime};
+use rustix::{
+    event::{PollFd, PollFlags, poll},
+    io::Errno,
+    time::{ClockId, clock_gettime},
+};
 
 use crate::{
     command::{CommandTemplate, StartError},
@@ -224,16 +224,14 @@ impl<'a> Supervisor<'a> {
     fn wait_for_event(&self, tree: &ProcessTree, pipes: Option<&ItemPipes<'_>>) -> io::Result<()> {
         let deadline =
             [tree.timeout_at, tree.stop_leftovers_at, tree.kill_at].into_iter().flatten().min();
-        let timeout = deadline.map_or(PollTimeout::NONE, |deadline| {
-            let remaining = deadline.saturating_sub(read_monotonic_clock());
-            PollTimeout::try_from(remaining.as_millis() + 1).unwrap_or(PollTimeout::MAX)
-        });
+        let timeout = deadline
+            .and_then(|deadline| deadline.saturating_sub(read_monotonic_clock()).try_into().ok());
         let sources = pipes.into_iter().flat_map(ItemPipes::readers).chain([self.signals.as_fd()]);
         match poll(
-            &mut Vec::from_iter(sources.map(|fd| PollFd::new(fd, PollFlags::POLLIN))),
-            timeout,
+            &mut Vec::from_iter(sources.map(|fd| PollFd::from_borrowed_fd(fd, PollFlags::IN))),
+            timeout.as_ref(),
         ) {
-            Ok(_) | Err(Errno::EINTR) => Ok(()),
+            Ok(_) | Err(Errno::INTR) => Ok(()),
             Err(error) => Err(error.into()),
         }
     }

@@ -1,19 +1,17 @@
 //! Hands the container's terminal over to the item.
 
-use std::{io, os::fd::AsFd};
+use std::io;
 
-use nix::{
-    poll::{PollFd, PollFlags, poll},
-    sys::{
-        signal::{SigSet, Signal},
-        signalfd::{SfdFlags, SignalFd},
-    },
+use nix::sys::{
+    signal::{SigSet, Signal},
+    signalfd::{SfdFlags, SignalFd},
 };
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
 use crate::sys;
 
 /// A client that has not attached after this long is gone, so the Pod's resources are freed.
-const ATTACH_TIMEOUT_MS: u16 = 60_000;
+const ATTACH_TIMEOUT: Timespec = Timespec { tv_sec: 60, tv_nsec: 0 };
 
 /// Detaches this process from its terminal. All signals must be blocked.
 ///
@@ -30,7 +28,7 @@ pub fn release(awaits_client: bool) -> io::Result<()> {
     let has_size = || rustix::termios::tcgetwinsize(io::stdin()).is_ok_and(|size| size.ws_col > 0);
     if awaits_client && !has_size() {
         let signals = watch(&[Signal::SIGWINCH, Signal::SIGHUP, Signal::SIGINT, Signal::SIGTERM])?;
-        poll(&mut [PollFd::new(signals.as_fd(), PollFlags::POLLIN)], ATTACH_TIMEOUT_MS)?;
+        poll(&mut [PollFd::new(&signals, PollFlags::IN)], Some(&ATTACH_TIMEOUT))?;
     }
     let hangups = watch(&[Signal::SIGHUP])?;
     if awaits_client && (!has_size() || hangups.read_signal()?.is_some()) {

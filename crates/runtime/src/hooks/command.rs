@@ -9,10 +9,12 @@ use std::{
 };
 
 use nix::{
-    errno::Errno,
-    poll::{PollFd, PollFlags, PollTimeout, poll},
     sys::signal::{Signal, killpg},
     unistd::Pid,
+};
+use rustix::{
+    event::{PollFd, PollFlags, poll},
+    io::Errno,
 };
 use tokio::time::Instant;
 
@@ -99,12 +101,13 @@ fn wait_for_exit(
     let mut buffer = vec![0; READ_BYTES];
     loop {
         let remaining = deadline.saturating_duration_since(Instant::now());
-        let mut fds = [pidfd.as_fd(), stderr.as_fd()].map(|fd| PollFd::new(fd, PollFlags::POLLIN));
-        match poll(&mut fds, PollTimeout::try_from(remaining).unwrap_or(PollTimeout::MAX)) {
-            Err(Errno::EINTR) => continue,
+        let mut fds =
+            [pidfd.as_fd(), stderr.as_fd()].map(|fd| PollFd::from_borrowed_fd(fd, PollFlags::IN));
+        match poll(&mut fds, remaining.try_into().ok().as_ref()) {
+            Err(Errno::INTR) => continue,
             result => result?,
         };
-        let [exited, readable] = fds.map(|fd| fd.any() == Some(true));
+        let [exited, readable] = fds.map(|fd| !fd.revents().is_empty());
         if readable {
             let count = stderr.read(&mut buffer)?;
             tail.extend_from_slice(&buffer[..count]);

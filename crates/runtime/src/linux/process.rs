@@ -6,10 +6,15 @@ use std::{
     fs, io,
     os::fd::{AsFd, BorrowedFd, OwnedFd},
     sync::OnceLock,
+    time::Duration,
 };
 
 use procfs::{FromRead, process::Stat};
-use rustix::process::{Pid, PidfdFlags};
+use rustix::{
+    event::{PollFd, PollFlags, poll},
+    io::retry_on_intr,
+    process::{Pid, PidfdFlags},
+};
 use serde::{Deserialize, Serialize};
 use tokio::io::Interest;
 
@@ -139,14 +144,8 @@ pub async fn wait_exit(pidfd: OwnedFd) -> io::Result<()> {
 ///
 /// Fails if `poll` fails.
 pub fn wait_exit_blocking(pidfd: BorrowedFd<'_>, timeout_ms: u16) -> io::Result<bool> {
-    let mut fds = [nix::poll::PollFd::new(pidfd, nix::poll::PollFlags::POLLIN)];
-    loop {
-        match nix::poll::poll(&mut fds, timeout_ms) {
-            Ok(count) => return Ok(count > 0),
-            Err(nix::errno::Errno::EINTR) => continue,
-            Err(error) => return Err(error.into()),
-        }
-    }
+    let timeout = Duration::from_millis(timeout_ms.into()).try_into().map_err(io::Error::other)?;
+    Ok(retry_on_intr(|| poll(&mut [PollFd::new(&pidfd, PollFlags::IN)], Some(&timeout)))? > 0)
 }
 
 /// Reads a `/proc/PID` file lossily, because the process name in it may be invalid UTF-8.

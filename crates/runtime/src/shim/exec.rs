@@ -14,10 +14,13 @@ use std::{
 
 use nix::{
     fcntl::{FcntlArg, fcntl},
-    poll::{PollFd, PollFlags, PollTimeout, poll},
     sched::{CloneFlags, setns},
     sys::prctl,
     unistd::{Pid, setsid},
+};
+use rustix::{
+    event::{PollFd, PollFlags, poll},
+    io::retry_on_intr,
 };
 
 use super::{
@@ -242,7 +245,7 @@ fn enter(plan: &ExecPlan) -> Result<(), Error> {
 /// `host_process` exited. The caller sends nothing after its request.
 fn supervise(child: &mut Child, caller: Option<&UnixStream>, host_process: Option<&OwnedFd>) {
     loop {
-        let readable = |descriptor| PollFd::new(descriptor, PollFlags::POLLIN);
+        let readable = |descriptor| PollFd::from_borrowed_fd(descriptor, PollFlags::IN);
         let fds = [
             Some(readable(child.pidfd.as_fd())),
             caller.map(|caller| readable(caller.as_fd())),
@@ -269,15 +272,13 @@ fn supervise(child: &mut Child, caller: Option<&UnixStream>, host_process: Optio
 }
 
 /// Waits for an event on any of `fds`, and returns the events of each.
-fn wait_for_events<const N: usize>(fds: [Option<PollFd<'_>>; N]) -> nix::Result<[PollFlags; N]> {
-    let mut present: Vec<PollFd<'_>> = fds.iter().flatten().copied().collect();
-    while let Err(error) = poll(&mut present, PollTimeout::NONE) {
-        if error != nix::Error::EINTR {
-            return Err(error);
-        }
-    }
+fn wait_for_events<const N: usize>(
+    fds: [Option<PollFd<'_>>; N],
+) -> rustix::io::Result<[PollFlags; N]> {
+    let mut present: Vec<PollFd<'_>> = fds.iter().flatten().cloned().collect();
+    retry_on_intr(|| poll(&mut present, None))?;
     let mut present = present.into_iter();
-    Ok(fds.map(|fd| fd.and_then(|_| present.next()?.revents()).unwrap_or(PollFlags::empty())))
+    Ok(fds.map(|fd| fd.and_then(|_| present.next()).map_or(PollFlags::empty(), |fd| fd.revents())))
 }
 
 #[cfg(test)]

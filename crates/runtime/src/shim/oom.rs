@@ -7,19 +7,17 @@
 use std::{
     fs::{self, File},
     io,
-    os::fd::{AsFd, AsRawFd},
+    os::fd::{AsRawFd, OwnedFd},
     path::{Path, PathBuf},
+    time::Duration,
 };
 
-use nix::{
-    poll::{PollFd, PollFlags, PollTimeout},
-    sys::eventfd::{EfdFlags, EventFd},
-};
+use rustix::event::{EventfdFlags, PollFd, PollFlags, eventfd};
 
 use crate::linux::cgroup::{CgroupLayout, hierarchy};
 
-/// Milliseconds between two reads of the OOM kill counter after a notification.
-const OOM_RECHECK_MS: u16 = 2;
+/// The time between two reads of the OOM kill counter after a notification.
+const OOM_RECHECK_INTERVAL: Duration = Duration::from_millis(2);
 /// Reads of the OOM kill counter after a notification. The kernel first logs a report, which can
 /// take seconds on a serial console.
 const OOM_RECHECKS: u32 = 2_500;
@@ -31,7 +29,7 @@ pub struct OomGroup {
     directory: PathBuf,
     /// Notifications for the container, its Pod and the parent of all Pods. `None` if the kernel
     /// has none (`PREEMPT_RT`); a kill is then noticed when the container exits.
-    events: Option<[EventFd; 3]>,
+    events: Option<[OwnedFd; 3]>,
     /// Notifications read so far from each of `events`.
     totals: [u64; 3],
     rechecks: u32,
@@ -70,14 +68,12 @@ impl OomGroup {
 
     /// Returns the eventfd to poll for OOM notifications.
     pub fn poll_fd(&self) -> Option<PollFd<'_>> {
-        self.events
-            .as_ref()
-            .map(|[container, ..]| PollFd::new(container.as_fd(), PollFlags::POLLIN))
+        self.events.as_ref().map(|[container, ..]| PollFd::new(container, PollFlags::IN))
     }
 
     /// How soon [`Self::should_kill`] must be called again, even without a notification.
-    pub fn timeout(&self) -> Option<PollTimeout> {
-        (self.rechecks > 0).then(|| OOM_RECHECK_MS.into())
+    pub fn timeout(&self) -> Option<Duration> {
+        (self.rechecks > 0).then_some(OOM_RECHECK_INTERVAL)
     }
 
     /// Returns whether the container must be killed now. `notified` means that `poll_fd` is
@@ -103,7 +99,8 @@ impl OomGroup {
         let Some(events) = &self.events else { return false };
         // Read in the reverse order of notification: an ancestor's total never lags behind.
         for (total, event) in self.totals.iter_mut().zip(events) {
-            *total += event.read().unwrap_or(0);
+            let mut count = [0; 8];
+            *total += rustix::io::read(event, &mut count).map_or(0, |_| u64::from_ne_bytes(count));
         }
         let [container, pod, all_pods] = self.totals;
         // The limit of a Pod with one container equals that container's, and is often reached
@@ -122,12 +119,12 @@ impl OomGroup {
     }
 }
 
-fn subscribe(directory: &Path) -> io::Result<EventFd> {
-    let event = EventFd::from_flags(EfdFlags::EFD_CLOEXEC | EfdFlags::EFD_NONBLOCK)?;
+fn subscribe(directory: &Path) -> io::Result<OwnedFd> {
+    let event = eventfd(0, EventfdFlags::CLOEXEC | EventfdFlags::NONBLOCK)?;
     let control = File::open(directory.join("memory.oom_control"))?;
     fs::write(
         directory.join("cgroup.event_control"),
-        format!("{} {}", event.as_fd().as_raw_fd(), control.as_raw_fd()),
+        format!("{} {}", event.as_raw_fd(), control.as_raw_fd()),
     )?;
     Ok(event)
 }

@@ -8,13 +8,14 @@ use std::{
     fs::File,
     io::{self, Read},
     os::fd::{AsFd, AsRawFd, OwnedFd},
+    time::Duration,
 };
 
 use jiff::{SignedDuration, Timestamp};
-use nix::{
-    errno::Errno,
-    fcntl::{FcntlArg, fcntl},
-    poll::{PollFd, PollFlags, PollTimeout, poll},
+use nix::fcntl::{FcntlArg, fcntl};
+use rustix::{
+    event::{PollFd, PollFlags, poll},
+    io::retry_on_intr,
 };
 
 use super::{
@@ -23,7 +24,7 @@ use super::{
     seccomp::listener::SeccompListener,
     stdio::{
         ConnectedStdio,
-        attach::{self, AttachServer, PollSource},
+        attach::{AttachServer, PollSource},
         log::{LogFile, LogStream},
     },
 };
@@ -161,10 +162,7 @@ pub fn run_until_exit(
         {
             on_running()?;
         }
-        let ready = wait(
-            &container,
-            remaining.map(|remaining| attach::to_poll_timeout(remaining.unsigned_abs())),
-        )?;
+        let ready = wait(&container, remaining.map(SignedDuration::unsigned_abs))?;
         if container.oom.as_mut().is_some_and(|oom| oom.should_kill(ready.oom, ready.timed_out))
             || container.owner.take_if(|_| ready.owner_exited).is_some()
         {
@@ -239,38 +237,33 @@ struct PollEvents {
 }
 
 /// Polls all fds. `timeout`, if set, must be shorter than the other timeouts.
-fn wait(
-    container: &SupervisedContainer,
-    timeout: Option<PollTimeout>,
-) -> Result<PollEvents, Error> {
-    let mut fds = vec![PollFd::new(container.child.pidfd.as_fd(), PollFlags::POLLIN)];
+fn wait(container: &SupervisedContainer, timeout: Option<Duration>) -> Result<PollEvents, Error> {
+    let mut fds = vec![PollFd::new(&container.child.pidfd, PollFlags::IN)];
     // Apply backpressure while a client's queue is full.
     let outputs =
         if container.attach_server.is_full() { &[] } else { container.outputs.as_slice() };
-    fds.extend(outputs.iter().map(|output| PollFd::new(output.reader.as_fd(), PollFlags::POLLIN)));
+    fds.extend(outputs.iter().map(|output| PollFd::new(&output.reader, PollFlags::IN)));
     let (sources, attach_fds): (Vec<_>, Vec<_>) =
         container.attach_server.collect_poll_fds().into_iter().unzip();
     fds.extend(attach_fds);
     let optional = [
         container.oom.as_ref().and_then(OomGroup::poll_fd),
         container.child.listener.as_ref().map(SeccompListener::poll_fd),
-        container.owner.as_ref().map(|owner| PollFd::new(owner.as_fd(), PollFlags::POLLIN)),
+        container.owner.as_ref().map(|owner| PollFd::new(owner, PollFlags::IN)),
     ];
     let indexes = optional.map(|fd| {
         fds.push(fd?);
         Some(fds.len() - 1)
     });
     let timeout = timeout.or_else(|| container.oom.as_ref()?.timeout());
-    let count = loop {
-        match poll(&mut fds, timeout.unwrap_or_else(|| container.attach_server.timeout())) {
-            Ok(count) => break count,
-            Err(Errno::EINTR) => continue,
-            Err(error) => return Err(error).context(|| "wait for the container".into()),
-        }
-    };
-    let [oom, listener, owner] = indexes
-        .map(|index| index.and_then(|index| fds[index].revents()).unwrap_or(PollFlags::empty()));
-    let mut ready = fds.iter().map(|fd| fd.revents().is_some_and(|events| !events.is_empty()));
+    let timeout = timeout
+        .or_else(|| container.attach_server.timeout())
+        .and_then(|timeout| timeout.try_into().ok());
+    let count = retry_on_intr(|| poll(&mut fds, timeout.as_ref()))
+        .context(|| "wait for the container".into())?;
+    let [oom, listener, owner] =
+        indexes.map(|index| index.map_or(PollFlags::empty(), |index| fds[index].revents()));
+    let mut ready = fds.iter().map(|fd| !fd.revents().is_empty());
     Ok(PollEvents {
         timed_out: count == 0,
         oom: !oom.is_empty(),

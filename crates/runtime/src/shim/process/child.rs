@@ -11,13 +11,11 @@ use std::{
     panic::AssertUnwindSafe,
 };
 
-use nix::{
-    poll::PollFlags,
-    sys::{
-        resource::{UsageWho, getrusage},
-        time::{TimeVal, TimeValLike},
-    },
+use nix::sys::{
+    resource::{UsageWho, getrusage},
+    time::{TimeVal, TimeValLike},
 };
+use rustix::event::PollFlags;
 
 use super::command::{self, ReportSocket};
 use crate::{

@@ -10,10 +10,10 @@ use std::{
 };
 
 use nix::{
-    poll::{PollFd, PollFlags, PollTimeout, poll},
     sched::{CloneFlags, setns, unshare},
     sys::stat::Mode,
 };
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
 use super::{child::Child, command, program::Program, user::ResolvedUser};
 use crate::{
@@ -195,8 +195,8 @@ pub fn die_with_shim(report: BorrowedFd<'_>) -> Result<(), String> {
     nix::sys::prctl::set_pdeathsig(nix::sys::signal::Signal::SIGKILL)
         .map_err(|error| format!("set the parent death signal: {error}"))?;
     // If the shim died before the `prctl`, the socket is hung up.
-    let mut fds = [PollFd::new(report, PollFlags::empty())];
-    match poll(&mut fds, PollTimeout::ZERO) {
+    let mut fds = [PollFd::new(&report, PollFlags::empty())];
+    match poll(&mut fds, Some(&Timespec::default())) {
         Ok(0) => Ok(()),
         _ => Err("the shim has exited".into()),
     }

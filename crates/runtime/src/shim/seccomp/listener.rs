@@ -4,7 +4,7 @@
 
 use std::os::fd::{AsFd, OwnedFd};
 
-use nix::poll::{PollFd, PollFlags};
+use rustix::event::{PollFd, PollFlags};
 
 use crate::sys;
 
@@ -15,13 +15,13 @@ pub struct SeccompListener(pub OwnedFd);
 impl SeccompListener {
     /// Returns the fd to poll for notifications.
     pub fn poll_fd(&self) -> PollFd<'_> {
-        PollFd::new(self.0.as_fd(), PollFlags::POLLIN)
+        PollFd::new(&self.0, PollFlags::IN)
     }
 
     /// Handles the `events` that poll(2) reported. Returns `None` once no process uses the filter.
     /// The exit status of `child`, the shim's own child, is left for the caller to collect.
     pub fn handle(self, events: PollFlags, child: Option<i32>) -> Option<Self> {
-        if !events.contains(PollFlags::POLLIN) {
+        if !events.contains(PollFlags::IN) {
             return events.is_empty().then_some(self);
         }
         if let Ok(request) = sys::seccomp::receive_notification(self.0.as_fd()) {

@@ -15,8 +15,10 @@ use std::{
     time::{Duration, Instant},
 };
 
-use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
-use rustix::fs::{Mode, OFlags, open};
+use rustix::{
+    event::{PollFd, PollFlags, poll},
+    fs::{Mode, OFlags, open},
+};
 
 use crate::{
     Error,
@@ -111,20 +113,18 @@ impl AttachServer {
 
     /// Returns the fds to poll. Pass the ready ones to [`Self::serve`] in this order.
     pub fn collect_poll_fds(&self) -> Vec<(PollSource, PollFd<'_>)> {
-        let mut sources =
-            vec![(PollSource::Listener, PollFd::new(self.listener.as_fd(), PollFlags::POLLIN))];
+        let mut sources = vec![(PollSource::Listener, PollFd::new(&self.listener, PollFlags::IN))];
         if let Some(input) = self.input.writer.as_ref().filter(|_| !self.input.pending.is_empty()) {
-            sources.push((PollSource::Input, PollFd::new(input.as_fd(), PollFlags::POLLOUT)));
+            sources.push((PollSource::Input, PollFd::new(input, PollFlags::OUT)));
         }
         for (index, client) in self.clients.iter().enumerate() {
             let mut flags = PollFlags::empty();
-            flags.set(PollFlags::POLLIN, self.input.has_capacity());
-            flags.set(PollFlags::POLLOUT, !client.outgoing.is_empty());
+            flags.set(PollFlags::IN, self.input.has_capacity());
+            flags.set(PollFlags::OUT, !client.outgoing.is_empty());
             // Omit clients with nothing to poll for, since `POLLHUP` is always reported and would
             // cause a busy loop.
             if !flags.is_empty() {
-                sources
-                    .push((PollSource::Client(index), PollFd::new(client.socket.as_fd(), flags)));
+                sources.push((PollSource::Client(index), PollFd::new(&client.socket, flags)));
             }
         }
         sources
@@ -136,19 +136,18 @@ impl AttachServer {
     }
 
     /// Returns the time until the next stalled client must be disconnected.
-    pub fn timeout(&self) -> PollTimeout {
+    pub fn timeout(&self) -> Option<Duration> {
         let now = clock::instant();
         let stalled_since = self
             .clients
             .iter()
             .filter(|client| client.is_full())
             .filter_map(|client| client.stalled_since);
-        let remaining = stalled_since
+        stalled_since
             .map(|since| {
                 Duration::from_secs(STALL_SECONDS).saturating_sub(now.duration_since(since))
             })
-            .min();
-        remaining.map_or(PollTimeout::NONE, to_poll_timeout)
+            .min()
     }
 
     /// Handles the ready fds, flushes the queues and drops stalled clients.
@@ -260,12 +259,12 @@ impl AttachServer {
             let mut fds: Vec<_> = self
                 .clients
                 .iter()
-                .map(|client| PollFd::new(client.socket.as_fd(), PollFlags::POLLOUT))
+                .map(|client| PollFd::new(&client.socket, PollFlags::OUT))
                 .collect();
             let remaining = deadline.duration_since(now);
             if fds.is_empty()
                 || remaining.is_zero()
-                || poll(&mut fds, to_poll_timeout(remaining)).is_err()
+                || poll(&mut fds, remaining.try_into().ok().as_ref()).is_err()
             {
                 return;
             }
@@ -326,11 +325,4 @@ impl ContainerStdin {
         }
         self.pending.clear();
     }
-}
-
-/// Converts a duration to a poll timeout.
-pub fn to_poll_timeout(duration: Duration) -> PollTimeout {
-    // Round up to avoid waking early and polling again.
-    let millis = duration.as_millis().min(u128::from(u16::MAX) - 1) as u16 + 1;
-    PollTimeout::from(millis)
 }
