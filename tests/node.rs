@@ -155,8 +155,8 @@ fn reclaims_logs_before_evicting() {
     k.wait("jsonpath={.status.ready}=1", "job/running");
     k.wait("condition=complete", "job/quiet");
     k.wait("condition=complete", "job/loud");
-    let stats = nix::sys::statvfs::statvfs(&disk.0).unwrap();
-    let filler = stats.blocks_available() * stats.fragment_size() - (7 << 20);
+    let stats = rustix::fs::statvfs(&disk.0).unwrap();
+    let filler = stats.f_bavail * stats.f_frsize - (7 << 20);
     fs::write(disk.0.join("filling"), vec![0; usize::try_from(filler).unwrap()]).unwrap();
     k.wait("condition=DiskPressure", "node/here");
     k.wait("condition=DiskPressure=false", "node/here");

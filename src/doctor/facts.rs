@@ -124,13 +124,13 @@ fn is_installed(program: &str) -> bool {
 }
 
 fn measure_disk(path: &Path) -> Observations {
-    let Ok(disk) = nix::sys::statvfs::statvfs(path) else { return Observations::new() };
+    let Ok(disk) = rustix::fs::statvfs(path) else { return Observations::new() };
     let measure = |available: u64, capacity: u64, unit: u64| {
         let scale = |count: u64| i64::try_from(count.saturating_mul(unit)).unwrap_or(i64::MAX);
         Measurement { available: scale(available), capacity: scale(capacity) }
     };
-    let bytes = measure(disk.blocks_available(), disk.blocks(), disk.fragment_size());
-    let inodes = measure(disk.files_available(), disk.files(), 1);
+    let bytes = measure(disk.f_bavail, disk.f_blocks, disk.f_frsize);
+    let inodes = measure(disk.f_favail, disk.f_files, 1);
     [(Signal::NodeDiskAvailable, bytes), (Signal::NodeInodesFree, inodes)]
         .into_iter()
         .filter(|(_, measurement)| measurement.capacity > 0)

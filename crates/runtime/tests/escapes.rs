@@ -618,9 +618,8 @@ async fn shim_executable_is_read_only() {
     let spec = node.container("p", "c", &["sleep", "100000"]);
     let status = node.runtime.start_container(&spec).await.unwrap();
     assert!(matches!(status.state, ContainerState::Running { .. }), "{status:?}");
-    let flags =
-        nix::sys::statvfs::statvfs(&shim_proc_dir(&node, &spec).join("exe")).unwrap().flags();
-    assert!(flags.contains(nix::sys::statvfs::FsFlags::ST_RDONLY), "{flags:?}");
+    let flags = rustix::fs::statvfs(shim_proc_dir(&node, &spec).join("exe")).unwrap().f_flag;
+    assert!(flags.contains(rustix::fs::StatVfsMountFlags::RDONLY), "{flags:?}");
     node.finish(&["p"]).await;
 }
 

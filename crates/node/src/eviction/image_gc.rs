@@ -207,10 +207,10 @@ async fn list_images_in_use(
 
 async fn read_disk_usage_percent(context: &Context) -> Result<u64, String> {
     let root = context.images.root().unwrap_or(context.paths.data()).to_owned();
-    let stats = disk::run_blocking(move || nix::sys::statvfs::statvfs(&root))
+    let stats = disk::run_blocking(move || rustix::fs::statvfs(&root))
         .await?
         .map_err(|error| error.to_string())?;
-    let (total, free) = (stats.blocks().max(1), stats.blocks_available());
+    let (total, free) = (stats.f_blocks.max(1), stats.f_bavail);
     Ok(100 - (free.min(total) * 100).div_ceil(total))
 }
 

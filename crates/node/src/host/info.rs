@@ -42,9 +42,8 @@ impl HostInfo {
             cpus: std::thread::available_parallelism()
                 .map_or(1, |count| i64::try_from(count.get()).unwrap_or(1)),
             memory_bytes: Meminfo::current().map_or(0, |memory| memory.mem_total.cast_signed()),
-            storage_bytes: nix::sys::statvfs::statvfs(data).map_or(0, |stat| {
-                i64::try_from(stat.blocks().saturating_mul(stat.fragment_size()))
-                    .unwrap_or(i64::MAX)
+            storage_bytes: rustix::fs::statvfs(data).map_or(0, |stat| {
+                i64::try_from(stat.f_blocks.saturating_mul(stat.f_frsize)).unwrap_or(i64::MAX)
             }),
             huge_pages: piecework_runtime::linux::cgroup::huge_pages::read_pools(),
             os_image: parse_os_image(&read_trimmed("/etc/os-release")),

@@ -20,23 +20,19 @@ pub fn observe(node: &Path, images: &Path) -> Observations {
         (images, Signal::ImageDiskAvailable, Signal::ImageInodesFree),
     ];
     for (path, bytes, inodes) in disks {
-        let Ok(stat) = nix::sys::statvfs::statvfs(path) else { continue };
-        let size = |blocks: u64| {
-            i64::try_from(blocks.saturating_mul(stat.fragment_size())).unwrap_or(i64::MAX)
-        };
+        let Ok(stat) = rustix::fs::statvfs(path) else { continue };
+        let size =
+            |blocks: u64| i64::try_from(blocks.saturating_mul(stat.f_frsize)).unwrap_or(i64::MAX);
         let count = |inodes: u64| i64::try_from(inodes).unwrap_or(i64::MAX);
         observations.insert(
             bytes,
-            Measurement { available: size(stat.blocks_available()), capacity: size(stat.blocks()) },
+            Measurement { available: size(stat.f_bavail), capacity: size(stat.f_blocks) },
         );
         // Some filesystems (btrfs) have no fixed inode count.
-        if stat.files() > 0 {
+        if stat.f_files > 0 {
             observations.insert(
                 inodes,
-                Measurement {
-                    available: count(stat.files_available()),
-                    capacity: count(stat.files()),
-                },
+                Measurement { available: count(stat.f_favail), capacity: count(stat.f_files) },
             );
         }
     }

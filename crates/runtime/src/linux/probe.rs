@@ -43,7 +43,7 @@ pub fn inspect_cgroups() -> Option<CgroupSupport> {
     };
     let needed = cgroup::V2_CONTROLLERS.split(' ').map(|name| name.trim_start_matches('+'));
     let is_writable = (needed.clone().filter_map(|name| layout.directory(name, "/")))
-        .any(|root| nix::unistd::access(&root, nix::unistd::AccessFlags::W_OK).is_ok());
+        .any(|root| rustix::fs::access(&root, rustix::fs::Access::WRITE_OK).is_ok());
     let missing_controllers = needed.filter(|name| !is_available(name)).collect();
     Some(CgroupSupport { is_v2, is_writable, missing_controllers })
 }

@@ -7,15 +7,15 @@
 use std::{
     fs::File,
     io::{self, Read},
-    os::fd::{AsFd, AsRawFd, OwnedFd},
+    os::fd::{AsFd, OwnedFd},
     time::Duration,
 };
 
 use jiff::{SignedDuration, Timestamp};
-use nix::fcntl::{FcntlArg, fcntl};
 use rustix::{
     event::{PollFd, PollFlags, poll},
     io::retry_on_intr,
+    pipe::fcntl_getpipe_size,
 };
 
 use super::{
@@ -199,9 +199,7 @@ pub fn run_until_exit(
     on_exit();
     for index in 0..container.outputs.len() {
         // Read at most the pipe's capacity, because another container may hold it and keep writing.
-        let capacity = fcntl(container.outputs[index].reader.as_raw_fd(), FcntlArg::F_GETPIPE_SZ)
-            .ok()
-            .and_then(|bytes| usize::try_from(bytes).ok());
+        let capacity = fcntl_getpipe_size(&container.outputs[index].reader).ok();
         let mut remaining = capacity.unwrap_or(MAX_TERMINAL_DRAIN_BYTES);
         while remaining > 0
             && let CopyResult::Copied(count) = container.copy(index, &mut buffer)

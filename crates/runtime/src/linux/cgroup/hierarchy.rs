@@ -58,7 +58,7 @@ fn drop_read_only_hierarchies(layout: CgroupLayout) -> CgroupLayout {
     match layout {
         CgroupLayout::V1 { mut controllers } => {
             let writable =
-                |path: &Path| nix::unistd::access(path, nix::unistd::AccessFlags::W_OK).is_ok();
+                |path: &Path| rustix::fs::access(path, rustix::fs::Access::WRITE_OK).is_ok();
             controllers.retain(|name, root| {
                 cgroup::is_per_container(name) || name == "devices" || writable(root)
             });
@@ -71,8 +71,7 @@ fn drop_read_only_hierarchies(layout: CgroupLayout) -> CgroupLayout {
 /// Restricts the layout to the subtree delegated to this process or its user, if any, for rootless
 /// mode.
 pub(crate) fn restrict_to_delegated(layout: CgroupLayout) -> CgroupLayout {
-    let is_writable =
-        |path: &Path| nix::unistd::access(path, nix::unistd::AccessFlags::W_OK).is_ok();
+    let is_writable = |path: &Path| rustix::fs::access(path, rustix::fs::Access::WRITE_OK).is_ok();
     match layout {
         CgroupLayout::V2 { root } => {
             let memberships = fs::read_to_string("/proc/self/cgroup").unwrap_or_default();

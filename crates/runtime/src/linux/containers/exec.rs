@@ -3,15 +3,15 @@
 use std::{
     io,
     os::{
-        fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd},
+        fd::{AsFd, BorrowedFd, OwnedFd},
         unix::net::UnixStream as StdUnixStream,
     },
     sync::Arc,
 };
 
-use nix::{
-    fcntl::{FcntlArg, OFlag, fcntl},
-    unistd::pipe2,
+use rustix::{
+    fs::{OFlags, fcntl_setfl},
+    pipe::{PipeFlags, pipe_with},
 };
 use tokio::{
     io::Interest,
@@ -106,13 +106,13 @@ impl StdioPipes {
             return Ok(streams);
         }
         if spec.stdin {
-            let (read, write) = pipe2(OFlag::O_CLOEXEC)?;
+            let (read, write) = pipe_with(PipeFlags::CLOEXEC)?;
             streams.agent_pipes.stdin =
                 Some(Box::new(pipe::Sender::from_owned_fd(set_nonblocking(write)?)?));
             streams.child_fds.push(read);
         }
         for agent_pipes in [&mut streams.agent_pipes.stdout, &mut streams.agent_pipes.stderr] {
-            let (read, write) = pipe2(OFlag::O_CLOEXEC)?;
+            let (read, write) = pipe_with(PipeFlags::CLOEXEC)?;
             *agent_pipes = Some(Box::new(pipe::Receiver::from_owned_fd(set_nonblocking(read)?)?));
             streams.child_fds.push(write);
         }
@@ -126,7 +126,7 @@ impl StdioPipes {
 
 /// Sets `O_NONBLOCK`. Use this only on the agent's end, since the child expects blocking I/O.
 fn set_nonblocking(fd: OwnedFd) -> io::Result<OwnedFd> {
-    fcntl(fd.as_raw_fd(), FcntlArg::F_SETFL(OFlag::O_NONBLOCK))?;
+    fcntl_setfl(&fd, OFlags::NONBLOCK)?;
     Ok(fd)
 }
 

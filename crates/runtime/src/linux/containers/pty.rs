@@ -8,7 +8,7 @@ use std::{
     task::{Context, Poll, ready},
 };
 
-use nix::fcntl::{FcntlArg, OFlag, fcntl};
+use rustix::fs::{OFlags, fcntl_setfl};
 use tokio::io::{AsyncRead, AsyncWrite, Interest, ReadBuf};
 
 use crate::{
@@ -26,7 +26,7 @@ impl PseudoTerminal {
     ///
     /// Fails if it cannot be made non-blocking or registered with the reactor.
     pub fn new(fd: OwnedFd) -> io::Result<Self> {
-        fcntl(fd.as_raw_fd(), FcntlArg::F_SETFL(OFlag::O_NONBLOCK))?;
+        fcntl_setfl(&fd, OFlags::NONBLOCK)?;
         Ok(PseudoTerminal(Arc::new(RegisteredFd::new(
             fd,
             Interest::READABLE | Interest::WRITABLE,

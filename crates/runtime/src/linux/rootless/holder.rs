@@ -15,9 +15,12 @@ use std::{
 };
 
 use nix::{
-    fcntl::{FcntlArg, FdFlag, OFlag, fcntl},
     sched::{CloneFlags, unshare},
-    unistd::{ForkResult, pipe2},
+    unistd::ForkResult,
+};
+use rustix::{
+    io::{FdFlags, fcntl_setfd},
+    pipe::{PipeFlags, pipe_with},
 };
 
 use crate::{
@@ -44,7 +47,7 @@ pub fn start(
     let step = || "start the namespace holder".into();
     let (mut channel, child_channel) = UnixStream::pair().context(step)?;
     // Only the holder keeps the write end, so EOF means that it has exited.
-    let (exit_pipe, exit_pipe_writer) = pipe2(OFlag::O_CLOEXEC).context(step)?;
+    let (exit_pipe, exit_pipe_writer) = pipe_with(PipeFlags::CLOEXEC).context(step)?;
     let child = match sys::process::fork().context(step)? {
         ForkResult::Parent { child } => child,
         ForkResult::Child => {
@@ -67,7 +70,7 @@ pub fn start(
 
 fn run_holder(mut channel: UnixStream, exit_pipe: &OwnedFd) -> ! {
     let _ = nix::unistd::setsid();
-    let _ = nix::unistd::chdir("/");
+    let _ = std::env::set_current_dir("/");
     let _ = nix::sys::prctl::set_name(c"piecework-hold");
     for signal in [libc::SIGHUP, libc::SIGINT, libc::SIGPIPE] {
         sys::process::set_disposition(signal, Disposition::Ignore);
@@ -96,9 +99,9 @@ fn try_start_slirp(holder: &ProcessIdentity, exit_pipe: &OwnedFd) -> Option<Chil
 }
 
 fn start_slirp(holder: &ProcessIdentity, exit_pipe: &OwnedFd) -> io::Result<Child> {
-    let (ready, ready_end) = pipe2(OFlag::O_CLOEXEC)?;
+    let (ready, ready_end) = pipe_with(PipeFlags::CLOEXEC)?;
     for inherited in [exit_pipe, &ready_end] {
-        fcntl(inherited.as_raw_fd(), FcntlArg::F_SETFD(FdFlag::empty()))?;
+        fcntl_setfd(inherited, FdFlags::empty())?;
     }
     // Keep the host's loopback unreachable, as in rootful mode.
     let mut child = Command::new(SLIRP)

@@ -13,8 +13,9 @@ use std::{
 
 use nix::{
     sys::wait::{WaitStatus, waitpid},
-    unistd::{ForkResult, Gid, Pid, Uid, User, pipe2},
+    unistd::{ForkResult, Gid, Pid, Uid, User},
 };
+use rustix::pipe::{PipeFlags, pipe_with};
 
 use crate::{Error, error::Context as _, sys};
 
@@ -87,7 +88,7 @@ impl IdMapper {
             return Ok(IdMapper { helper: None, uid, gid });
         };
         let step = || "start the ID mapping helper".into();
-        let (start_receiver, start_sender) = pipe2(nix::fcntl::OFlag::O_CLOEXEC).context(step)?;
+        let (start_receiver, start_sender) = pipe_with(PipeFlags::CLOEXEC).context(step)?;
         let target = std::process::id().to_string();
         match sys::process::fork().context(step)? {
             ForkResult::Parent { child } => {

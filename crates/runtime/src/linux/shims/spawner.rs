@@ -16,7 +16,10 @@ use std::{
 };
 
 use parking_lot::Mutex;
-use rustix::net::{AddressFamily, SocketFlags, SocketType, socketpair};
+use rustix::{
+    net::{AddressFamily, SocketFlags, SocketType, socketpair},
+    pipe::{PipeFlags, pipe_with},
+};
 
 use super::pool::IdleShims;
 use crate::{
@@ -157,8 +160,7 @@ impl Spawner {
     ///
     /// Fails if the request cannot be sent to the spawner.
     pub fn start_pause(&self, directory: &Path, cgroup: &str) -> Result<OwnedFd, Error> {
-        let (reader, writer) =
-            nix::unistd::pipe2(nix::fcntl::OFlag::O_CLOEXEC).context(|| "create a pipe".into())?;
+        let (reader, writer) = pipe_with(PipeFlags::CLOEXEC).context(|| "create a pipe".into())?;
         self.send_request(
             &[&[PAUSE], directory.as_os_str().as_bytes(), &[0], cgroup.as_bytes()].concat(),
             &[writer.as_fd()],

@@ -4,29 +4,28 @@
 //! and `/proc/1/root` are rejected, because they can point anywhere.
 
 use std::{
-    ffi::OsStr,
+    ffi::{OsStr, OsString},
     fs::File,
     io,
-    os::fd::{AsRawFd, OwnedFd},
+    os::{fd::OwnedFd, unix::ffi::OsStringExt},
     path::{Component, Path, PathBuf},
 };
 
-use nix::{
-    errno::Errno,
-    fcntl::{OFlag, readlinkat},
-    sys::{
-        stat::{Mode, SFlag, fchmod, fstat, major, minor, mkdirat},
-        statfs::{PROC_SUPER_MAGIC, SYSFS_MAGIC, fstatfs},
+use rustix::{
+    fs::{
+        FileType, FsWord, Mode, OFlags, PROC_SUPER_MAGIC, ResolveFlags, fchmod, fstat, fstatfs,
+        major, minor, mkdirat, openat2, readlinkat,
     },
+    io::Errno,
 };
-use rustix::fs::{OFlags, ResolveFlags, openat2};
 
 /// `openat2` fails with `EAGAIN` if it races with a mount or rename.
 const MAX_ATTEMPTS: usize = 4096;
 /// The symlink limit before `ELOOP`, same as the kernel's.
 pub const MAX_LINKS: usize = 40;
+const SYSFS_MAGIC: FsWord = libc::SYSFS_MAGIC as FsWord;
 
-fn open(root: &File, path: &Path, flags: OFlag) -> Result<OwnedFd, Errno> {
+fn open(root: &File, path: &Path, flags: OFlags) -> Result<OwnedFd, Errno> {
     resolve(root, path, flags, ResolveFlags::IN_ROOT)
 }
 
@@ -39,10 +38,10 @@ fn open(root: &File, path: &Path, flags: OFlag) -> Result<OwnedFd, Errno> {
 pub fn resolve(
     root: &File,
     path: &Path,
-    flags: OFlag,
+    flags: OFlags,
     scope: ResolveFlags,
 ) -> Result<OwnedFd, Errno> {
-    let flags = OFlags::from_bits_retain(flags.bits() as u32) | OFlags::CLOEXEC;
+    let flags = flags | OFlags::CLOEXEC;
     // openat2(2) rejects a mode unless it may create the file.
     let mode = if flags.contains(OFlags::CREATE) { 0o644 } else { 0 };
     for _ in 0..MAX_ATTEMPTS {
@@ -50,14 +49,14 @@ pub fn resolve(
             root,
             path,
             flags,
-            rustix::fs::Mode::from_raw_mode(mode),
+            Mode::from_raw_mode(mode),
             scope | ResolveFlags::NO_MAGICLINKS,
         ) {
-            Err(rustix::io::Errno::AGAIN) => {}
-            result => return result.map_err(|error| Errno::from_raw(error.raw_os_error())),
+            Err(Errno::AGAIN) => {}
+            result => return result,
         }
     }
-    Err(Errno::EAGAIN)
+    Err(Errno::AGAIN)
 }
 
 /// Opens `path` with `O_PATH`.
@@ -66,7 +65,16 @@ pub fn resolve(
 ///
 /// Fails if it does not resolve inside `root`.
 pub fn open_path(root: &Path, path: &Path) -> io::Result<OwnedFd> {
-    Ok(open(&File::open(root)?, path, OFlag::O_PATH)?)
+    Ok(open(&File::open(root)?, path, OFlags::PATH)?)
+}
+
+/// Returns the target of the symlink `name` in `directory`.
+///
+/// # Errors
+///
+/// Fails if it is missing or not a symlink.
+pub fn read_link(directory: &OwnedFd, name: &OsStr) -> io::Result<OsString> {
+    Ok(OsString::from_vec(readlinkat(directory, name, Vec::new())?.into_bytes()))
 }
 
 /// Changes the working directory.
@@ -75,8 +83,8 @@ pub fn open_path(root: &Path, path: &Path) -> io::Result<OwnedFd> {
 ///
 /// Fails if `path` is not an accessible directory inside the process's root.
 pub fn chdir(path: &Path) -> io::Result<()> {
-    let directory = open(&File::open("/")?, path, OFlag::O_PATH | OFlag::O_DIRECTORY)?;
-    nix::unistd::fchdir(directory.as_raw_fd())?;
+    let directory = open(&File::open("/")?, path, OFlags::PATH | OFlags::DIRECTORY)?;
+    rustix::process::fchdir(&directory)?;
     // Defense in depth: a working directory outside the root would expose the host's files. Unlike
     // libc, rustix returns the "(unreachable)" prefix of such a directory.
     if rustix::process::getcwd(Vec::new())?.as_bytes().starts_with(b"/") {
@@ -91,12 +99,13 @@ pub fn chdir(path: &Path) -> io::Result<()> {
 /// # Errors
 ///
 /// Fails if it cannot be opened or its major and minor differ from `number`.
-pub fn open_device(path: &str, number: (u64, u64), flags: OFlag) -> io::Result<OwnedFd> {
+pub fn open_device(path: &str, number: (u32, u32), flags: OFlags) -> io::Result<OwnedFd> {
     let device =
-        open(&File::open("/")?, Path::new(path), flags | OFlag::O_NOCTTY | OFlag::O_NONBLOCK)?;
-    let status = fstat(device.as_raw_fd())?;
-    let kind = SFlag::from_bits_truncate(status.st_mode) & SFlag::S_IFMT;
-    if kind == SFlag::S_IFCHR && (major(status.st_rdev), minor(status.st_rdev)) == number {
+        open(&File::open("/")?, Path::new(path), flags | OFlags::NOCTTY | OFlags::NONBLOCK)?;
+    let status = fstat(&device)?;
+    let kind = FileType::from_raw_mode(status.st_mode);
+    if kind == FileType::CharacterDevice && (major(status.st_rdev), minor(status.st_rdev)) == number
+    {
         Ok(device)
     } else {
         Err(io::Error::other(format!("the container's {path} is not the expected device")))
@@ -112,14 +121,14 @@ pub fn read_text(root: &Path, path: &str, limit: u64) -> io::Result<Option<Strin
     use std::io::Read;
     let root = File::open(root)?;
     // Check through `O_PATH` first, because opening a device can have side effects.
-    let handle = match open(&root, Path::new(path), OFlag::O_PATH) {
+    let handle = match open(&root, Path::new(path), OFlags::PATH) {
         Ok(fd) => File::from(fd),
-        Err(Errno::ENOENT | Errno::ENOTDIR) => return Ok(None),
+        Err(Errno::NOENT | Errno::NOTDIR) => return Ok(None),
         Err(error) => return Err(error.into()),
     };
     // Skip kernel files. Reading `/proc/kmsg`, for example, would consume the host's messages.
     if !handle.metadata()?.is_file()
-        || matches!(fstatfs(&handle)?.filesystem_type(), PROC_SUPER_MAGIC | SYSFS_MAGIC)
+        || matches!(fstatfs(&handle)?.f_type, PROC_SUPER_MAGIC | SYSFS_MAGIC)
     {
         return Ok(None);
     }
@@ -127,7 +136,7 @@ pub fn read_text(root: &Path, path: &str, limit: u64) -> io::Result<Option<Strin
     let file = File::from(open(
         &root,
         Path::new(path),
-        OFlag::O_RDONLY | OFlag::O_NONBLOCK | OFlag::O_NOCTTY,
+        OFlags::RDONLY | OFlags::NONBLOCK | OFlags::NOCTTY,
     )?);
     if !file.metadata()?.is_file() {
         return Ok(None);
@@ -146,7 +155,7 @@ pub fn create_file(root: &Path, path: &Path) -> io::Result<()> {
     open(
         &File::open(root)?,
         path,
-        OFlag::O_CREAT | OFlag::O_RDONLY | OFlag::O_NONBLOCK | OFlag::O_NOCTTY,
+        OFlags::CREATE | OFlags::RDONLY | OFlags::NONBLOCK | OFlags::NOCTTY,
     )?;
     Ok(())
 }
@@ -162,7 +171,7 @@ pub fn create_dir_all(root: &Path, path: &Path) -> io::Result<()> {
 
 /// `links` counts the symlinks followed so far.
 fn create_dir_all_in(root: &File, path: &Path, links: &mut usize) -> io::Result<()> {
-    let mut parent = open(root, Path::new("/"), OFlag::O_PATH | OFlag::O_DIRECTORY)?;
+    let mut parent = open(root, Path::new("/"), OFlags::PATH | OFlags::DIRECTORY)?;
     let mut current = PathBuf::from("/");
     for part in path.components() {
         let name = match part {
@@ -171,26 +180,26 @@ fn create_dir_all_in(root: &File, path: &Path, links: &mut usize) -> io::Result<
             _ => continue,
         };
         current.push(name);
-        parent = match open(root, &current, OFlag::O_PATH | OFlag::O_DIRECTORY) {
+        parent = match open(root, &current, OFlags::PATH | OFlags::DIRECTORY) {
             Ok(fd) => fd,
-            Err(Errno::ENOENT) => {
+            Err(Errno::NOENT) => {
                 let mode = Mode::from_bits_truncate(0o755);
-                let created = match mkdirat(Some(parent.as_raw_fd()), name, mode) {
+                let created = match mkdirat(&parent, name, mode) {
                     Ok(()) => true,
-                    Err(Errno::EEXIST) => false,
+                    Err(Errno::EXIST) => false,
                     Err(error) => return Err(error.into()),
                 };
-                if !created && let Ok(target) = readlinkat(Some(parent.as_raw_fd()), name) {
+                if !created && let Ok(target) = read_link(&parent, name) {
                     *links += 1;
                     if *links > MAX_LINKS {
-                        return Err(Errno::ELOOP.into());
+                        return Err(Errno::LOOP.into());
                     }
                     create_dir_all_in(root, &current.with_file_name(target), links)?;
                 }
-                let directory = open(root, &current, OFlag::O_RDONLY | OFlag::O_DIRECTORY)?;
+                let directory = open(root, &current, OFlags::RDONLY | OFlags::DIRECTORY)?;
                 if created {
                     // Override the umask.
-                    fchmod(directory.as_raw_fd(), mode)?;
+                    fchmod(&directory, mode)?;
                 }
                 directory
             }
@@ -203,7 +212,10 @@ fn create_dir_all_in(root: &File, path: &Path, links: &mut usize) -> io::Result<
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
-    use std::{fs, os::unix::fs::symlink};
+    use std::{
+        fs,
+        os::{fd::AsRawFd, unix::fs::symlink},
+    };
 
     use super::*;
 
@@ -273,9 +285,9 @@ mod tests {
 
     #[test]
     fn verifies_device_numbers() {
-        assert!(open_device("/dev/null", (1, 3), OFlag::O_RDONLY).is_ok());
-        assert!(open_device("/dev/null", (5, 2), OFlag::O_RDONLY).is_err());
-        assert!(open_device("/etc/passwd", (1, 3), OFlag::O_RDONLY).is_err());
+        assert!(open_device("/dev/null", (1, 3), OFlags::RDONLY).is_ok());
+        assert!(open_device("/dev/null", (5, 2), OFlags::RDONLY).is_err());
+        assert!(open_device("/etc/passwd", (1, 3), OFlags::RDONLY).is_err());
     }
 
     #[test]

@@ -7,16 +7,14 @@ use std::{
     collections::VecDeque,
     fs::File,
     io,
-    os::fd::{AsRawFd, OwnedFd},
+    os::fd::OwnedFd,
     path::{Component, Path, PathBuf},
 };
 
-use nix::{
-    errno::Errno,
-    fcntl::{OFlag, readlinkat},
-    sys::stat::{Mode, fchmod, mkdirat},
+use rustix::{
+    fs::{Mode, OFlags, ResolveFlags, fchmod, mkdirat},
+    io::Errno,
 };
-use rustix::fs::ResolveFlags;
 
 use super::safe_path;
 
@@ -49,29 +47,27 @@ pub fn open(volume: &Path, path: &str) -> io::Result<OwnedFd> {
         }
     }
     let mut current = PathBuf::from(".");
-    let mut handle = open_beneath(&root, &current, OFlag::O_PATH)?;
+    let mut handle = open_beneath(&root, &current, OFlags::PATH)?;
     let mut links = 0..MAX_ABSOLUTE_LINKS;
     while let Some(name) = names.pop_front() {
         current.push(&name);
-        handle = match open_beneath(&root, &current, OFlag::O_PATH) {
+        handle = match open_beneath(&root, &current, OFlags::PATH) {
             Ok(opened) => opened,
-            Err(Errno::ENOENT) => {
-                match mkdirat(Some(handle.as_raw_fd()), name.as_os_str(), mode) {
+            Err(Errno::NOENT) => {
+                match mkdirat(&handle, name.as_os_str(), mode) {
                     Ok(()) => {
                         // Override the umask, without following a symlink swapped in since.
-                        let flags = OFlag::O_RDONLY | OFlag::O_DIRECTORY | OFlag::O_NOFOLLOW;
-                        fchmod(open_beneath(&root, &current, flags)?.as_raw_fd(), mode)?;
+                        let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::NOFOLLOW;
+                        fchmod(open_beneath(&root, &current, flags)?, mode)?;
                     }
-                    Err(Errno::EEXIST) => {}
+                    Err(Errno::EXIST) => {}
                     Err(error) => return Err(error.into()),
                 }
-                open_beneath(&root, &current, OFlag::O_PATH)?
+                open_beneath(&root, &current, OFlags::PATH)?
             }
             // An absolute symlink may still point into the volume. If so, restart from its root.
-            Err(Errno::EXDEV) => {
-                let target = links
-                    .next()
-                    .and_then(|_| readlinkat(Some(handle.as_raw_fd()), name.as_os_str()).ok());
+            Err(Errno::XDEV) => {
+                let target = links.next().and_then(|_| safe_path::read_link(&handle, &name).ok());
                 let Some(relative) =
                     target.and_then(|target| strip_volume_prefix(volume, Path::new(&target)))
                 else {
@@ -82,7 +78,7 @@ pub fn open(volume: &Path, path: &str) -> io::Result<OwnedFd> {
                 };
                 relative.iter().rev().for_each(|name| names.push_front(name.to_owned()));
                 current = PathBuf::from(".");
-                open_beneath(&root, &current, OFlag::O_PATH)?
+                open_beneath(&root, &current, OFlags::PATH)?
             }
             Err(error) => return Err(error.into()),
         };
@@ -99,7 +95,7 @@ fn strip_volume_prefix(volume: &Path, target: &Path) -> Option<PathBuf> {
         .map(Path::to_owned)
 }
 
-fn open_beneath(root: &File, path: &Path, flags: OFlag) -> Result<OwnedFd, Errno> {
+fn open_beneath(root: &File, path: &Path, flags: OFlags) -> Result<OwnedFd, Errno> {
     safe_path::resolve(root, path, flags, ResolveFlags::BENEATH)
 }
 
@@ -108,7 +104,10 @@ mod tests {
     #![allow(clippy::unwrap_used)]
     use std::{
         fs,
-        os::unix::fs::{PermissionsExt, symlink},
+        os::{
+            fd::AsRawFd,
+            unix::fs::{PermissionsExt, symlink},
+        },
     };
 
     use super::*;

@@ -8,18 +8,21 @@ use std::{
     fs::File,
     io,
     os::{
-        fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd},
+        fd::{AsFd, BorrowedFd, OwnedFd},
         unix::net::UnixStream,
     },
 };
 
-use nix::fcntl::{FcntlArg, OFlag, fcntl};
+use rustix::{
+    fs::{OFlags, fcntl_setfl},
+    pipe::{PipeFlags, pipe_with},
+};
 
 use super::{control, rootfs::safe_path, run};
 use crate::{ContainerSpec, Error, attach_frames::FrameKind, error::Context as _};
 
 /// Device number of /dev/null.
-const NULL: (u64, u64) = (1, 3);
+const NULL: (u32, u32) = (1, 3);
 
 /// The child's ends.
 pub enum ChildStdio {
@@ -62,7 +65,7 @@ pub fn create_pair(
             ChildStdio::Terminal(child_end),
         ));
     }
-    let pipe = || nix::unistd::pipe2(OFlag::O_CLOEXEC).context(step);
+    let pipe = || pipe_with(PipeFlags::CLOEXEC).context(step);
     let (stdin_end, stdin) = if spec.stdin && shared_stdin.is_none() {
         pipe().map(|(read, write)| (Some(read), Some(write)))?
     } else {
@@ -192,18 +195,16 @@ impl ShimStdio {
 /// Opens the container's `/dev/null`. If the container has replaced it, returns a pipe at EOF
 /// instead, because this process is still privileged and must not open arbitrary files.
 fn open_null_stdin() -> io::Result<OwnedFd> {
-    match safe_path::open_device("/dev/null", NULL, OFlag::O_RDONLY) {
+    match safe_path::open_device("/dev/null", NULL, OFlags::RDONLY) {
         Ok(null) => {
             // Programs expect a standard input that blocks.
-            fcntl(null.as_raw_fd(), FcntlArg::F_SETFL(OFlag::empty()))?;
+            fcntl_setfl(&null, OFlags::empty())?;
             Ok(null)
         }
-        Err(_) => Ok(nix::unistd::pipe2(OFlag::O_CLOEXEC)?.0),
+        Err(_) => Ok(pipe_with(PipeFlags::CLOEXEC)?.0),
     }
 }
 
 fn set_nonblocking(fd: BorrowedFd<'_>) -> Result<(), Error> {
-    fcntl(fd.as_raw_fd(), FcntlArg::F_SETFL(OFlag::O_NONBLOCK))
-        .map(drop)
-        .context(|| "prepare the streams".into())
+    fcntl_setfl(fd, OFlags::NONBLOCK).context(|| "prepare the streams".into())
 }

@@ -7,8 +7,8 @@ use std::{
     os::fd::{BorrowedFd, OwnedFd},
 };
 
-use nix::fcntl::OFlag;
 use rustix::{
+    fs::OFlags,
     pty::{self, OpenptFlags},
     termios::{Winsize, tcsetwinsize},
 };
@@ -18,7 +18,7 @@ use crate::{Error, error::Context as _, shim::rootfs::safe_path};
 /// The default `TERM`, as in CRI runtimes.
 const TERM: (&str, &str) = ("TERM", "xterm");
 /// Device number of /dev/ptmx.
-const PTMX: (u64, u64) = (5, 2);
+const PTMX: (u32, u32) = (5, 2);
 
 /// Sets `TERM` unless it is already set.
 pub fn set_default_term(environment: &mut Vec<(String, String)>) {
@@ -34,7 +34,7 @@ pub fn set_default_term(environment: &mut Vec<(String, String)>) {
 ///
 /// Fails if `/dev/ptmx` is not the expected device or an ioctl fails.
 pub fn open_controlling() -> Result<(OwnedFd, OwnedFd), Error> {
-    let master = safe_path::open_device("/dev/ptmx", PTMX, OFlag::O_RDWR)
+    let master = safe_path::open_device("/dev/ptmx", PTMX, OFlags::RDWR)
         .context(|| "open a terminal".into())?;
     pty::unlockpt(&master).context(|| "unlock a terminal".into())?;
     // This avoids resolving a path that the container controls.
