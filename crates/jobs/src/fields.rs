@@ -77,14 +77,13 @@ pub fn find_program(job: &Job) -> Option<String> {
     unescape(main_container(job).command.as_ref()?.first().filter(|_| is_command_job(job))?)
 }
 
-/// Returns whether any container uses the host image.
-pub fn uses_host_image(job: &Job) -> bool {
-    let pod = pod_spec(job);
-    pod.init_containers
+/// Returns whether the Pod template of a Job, Deployment or similar object uses the host image.
+pub fn uses_host_image(object: &Value) -> bool {
+    ["initContainers", "containers"]
         .iter()
+        .filter_map(|list| object["spec"]["template"]["spec"][list].as_array())
         .flatten()
-        .chain(&pod.containers)
-        .filter_map(|container| container.image.as_deref())
+        .filter_map(|container| container["image"].as_str())
         .any(piecework_images::host::is_host_image)
 }
 

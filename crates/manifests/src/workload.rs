@@ -120,9 +120,9 @@ impl Workload {
         others.next().is_none().then_some(job)
     }
 
-    /// Returns whether a Job uses the host image.
+    /// Returns whether a Job or a service uses the host image.
     pub fn uses_host_image(&self) -> bool {
-        self.jobs().any(|job| fields::uses_host_image(&job))
+        self.objects().any(fields::uses_host_image)
     }
 
     /// Returns whether this is one Job that was made from options.
@@ -249,5 +249,21 @@ fn prepare_export(job: &mut Job, reporter: &dyn Reporter) {
             "Warning: the manifest omits your variables; only `piecework run` and `piecework \
              submit` add them",
         );
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn finds_the_host_image_in_a_service() {
+        for (image, expected) in [("piecework.dev/host", true), ("busybox", false)] {
+            let spec = json!({"template": {"spec": {"containers": [{"image": image}]}}});
+            let service = json!({"apiVersion": "apps/v1", "kind": "Deployment", "spec": spec});
+            assert_eq!(Workload::from_objects(vec![service], false).uses_host_image(), expected);
+        }
     }
 }
