@@ -9,7 +9,7 @@ use piecework_api::{
     extensions::restore_original_ttls,
     history::{ContainerRole, JobOutcome, JobRecord},
     index_set::{CompletionIndexes, Position},
-    items::{ItemIndexes, LINES_KEY},
+    items::{ItemIndexes, LINES_KEY, RERUN_OF_ANNOTATION},
 };
 use piecework_client::{
     path::escape,
@@ -20,7 +20,7 @@ use serde_json::{Value, json};
 
 use crate::{
     access::pod_spec,
-    batch::decode,
+    batch::{decode, jobs_path},
     build::{
         command::draw_name_suffix,
         rerun::{self, Portion},
@@ -93,7 +93,7 @@ pub async fn plan<'a>(
     }
     let name = (reruns.iter().map(number).max().unwrap_or(0) + 1..)
         .map(|number| rerun::format_name(&earlier.job, number))
-        .find(|name| source.live.iter().all(|found| found.job.name_any() != *name))
+        .find(|name| source.find_live(name).is_none())
         .unwrap_or_default();
     let job = rerun::build(&earlier.job, &name, &portion, &spec.changes, draw_name_suffix())?;
     let mut manifest = earlier.manifest;
@@ -102,7 +102,6 @@ pub async fn plan<'a>(
 }
 
 /// A Job from the API or from history.
-#[derive(Clone)]
 struct FoundJob {
     job: Job,
     manifest: Value,
@@ -132,25 +131,28 @@ impl FoundJob {
 struct JobSource<'a> {
     client: &'a ApiClient,
     namespace: &'a str,
-    live: Vec<FoundJob>,
+    /// All Jobs, because the API cannot select reruns by their annotation. They are decoded on
+    /// demand, so that an unrelated one cannot cause a failure.
+    live: Vec<Value>,
     history: Option<HistoryClient>,
 }
 
 impl<'a> JobSource<'a> {
     async fn open(client: &'a ApiClient, namespace: &'a str) -> Result<Self, Failure> {
-        let path = format!("/apis/batch/v1/namespaces/{}/jobs", escape(namespace));
-        let (live, _) = list(client, &path).await?;
-        let live = live.into_iter().map(FoundJob::new).collect::<Result<_, _>>()?;
+        let (live, _) = list(client, &jobs_path(namespace)).await?;
         let history = HistoryClient::discover(client).await?;
         Ok(Self { client, namespace, live, history })
     }
 
+    fn find_live(&self, reference: &str) -> Option<&Value> {
+        self.live
+            .iter()
+            .find(|job| ["name", "uid"].iter().any(|key| job["metadata"][key] == reference))
+    }
+
     async fn find(&self, reference: &str) -> Result<FoundJob, Failure> {
-        let matches = |found: &&FoundJob| {
-            found.job.name_any() == reference || ownership::uid(&found.job.metadata) == reference
-        };
-        match (self.live.iter().find(matches), &self.history) {
-            (Some(found), _) => Ok(found.clone()),
+        match (self.find_live(reference), &self.history) {
+            (Some(manifest), _) => FoundJob::new(manifest.clone()),
             (None, Some(history)) => {
                 let mut record = history.get(self.namespace, reference).await?;
                 let manifest = record.job.take().filter(Value::is_object).ok_or_else(|| {
@@ -182,8 +184,8 @@ impl<'a> JobSource<'a> {
         let mut uids: BTreeSet<String> = self
             .live
             .iter()
-            .filter(|found| rerun::find_original_uid(&found.job) == original_uid)
-            .filter_map(|found| found.job.uid())
+            .filter(|job| job["metadata"]["annotations"][RERUN_OF_ANNOTATION] == original_uid)
+            .filter_map(|job| job["metadata"]["uid"].as_str().map(str::to_owned))
             .filter(|uid| uid != original_uid)
             .collect();
         if let Some(history) = &self.history {
@@ -224,9 +226,7 @@ impl<'a> JobSource<'a> {
         let uid = ownership::uid(&job.metadata);
         if let Some(history) = &self.history {
             let archived = history.get_inputs(&identify_record(self.namespace, uid), chunk).await;
-            if archived.is_ok()
-                || self.live.iter().all(|found| found.job.metadata.uid != job.metadata.uid)
-            {
+            if archived.is_ok() || self.find_live(uid).is_none() {
                 return archived;
             }
         }
@@ -305,7 +305,29 @@ fn add_successes(status: &mut JobStatus, succeeded: i32, positions: Vec<Position
 
 #[cfg(test)]
 mod tests {
+    use piecework_client::untyped::Silent;
+
     use super::*;
+
+    #[tokio::test]
+    async fn an_undecodable_job_does_not_affect_others() {
+        let respond = || async {
+            let annotations = json!({RERUN_OF_ANNOTATION: "1"});
+            let items = json!([
+                {"metadata": {"name": "a", "uid": "1"}},
+                {"metadata": {"name": "a-rerun-1", "uid": "2", "annotations": annotations}},
+                {"metadata": {"name": "b", "uid": "3"}, "spec": {"completions": "many"}},
+            ]);
+            json!({"apiVersion": "batch/v1", "kind": "JobList", "metadata": {}, "items": items})
+                .to_string()
+        };
+        let router: axum::Router = axum::Router::new().fallback(respond);
+        let client = ApiClient::new(kube::Client::new(router, "default"), Silent);
+        let source = JobSource::open(&client, "default").await.unwrap();
+        assert_eq!(source.find("a").await.unwrap().job.uid().unwrap(), "1");
+        assert_eq!(source.list_reruns("1").await.unwrap().len(), 1);
+        assert!(source.find("b").await.is_err());
+    }
 
     /// The API rejects the steps of item indexes, such as `0-6:2`.
     #[test]
