@@ -25,3 +25,4 @@ pub mod snapshot;
 pub mod status;
 pub mod submit;
 pub mod trigger;
+pub mod watch;

@@ -10,7 +10,7 @@ mod wait;
 
 use std::{io::Write, sync::Arc};
 
-use axum::{Router, extract::Path, routing::get};
+use axum::{Router, extract::Path, response::IntoResponse, routing::get};
 use clap::Parser;
 use parking_lot::Mutex;
 use piecework_apiserver::{ApiServer, Identity, Options, pki::Pki};
@@ -56,6 +56,15 @@ pub const LONG_LINE_POD: &str = "long";
 
 /// The name of a Pod whose log has lost lines.
 pub const GAP_POD: &str = "gap";
+
+/// The name of a Job that is malformed in lists that select it.
+pub const MALFORMED_JOB: &str = "malformed";
+
+fn build_malformed_list() -> Value {
+    let metadata = json!({"resourceVersion": "1"});
+    let job = json!({"metadata": {"name": MALFORMED_JOB}, "status": {"active": "many"}});
+    json!({"apiVersion": "batch/v1", "kind": "JobList", "metadata": metadata, "items": [job]})
+}
 
 /// Returns the log of `LONG_LINE_POD`.
 pub fn long_line() -> String {
@@ -129,8 +138,11 @@ impl TestServer {
             move |request: axum::extract::Request, next: axum::middleware::Next| {
                 let opened = opened.clone();
                 async move {
-                    let is_watch =
-                        request.uri().query().is_some_and(|query| query.contains("watch=true"));
+                    let query = request.uri().query().unwrap_or_default();
+                    if request.uri().path().ends_with("/jobs") && query.contains(MALFORMED_JOB) {
+                        return build_malformed_list().to_string().into_response();
+                    }
+                    let is_watch = query.contains("watch=true");
                     let response = next.run(request).await;
                     if is_watch {
                         opened.send_modify(|count| *count += 1);

@@ -9,7 +9,7 @@ use piecework_jobs::{limits::CLEANUP_TIMEOUT, submit::request::SubmitRequest};
 use piecework_manifests::{error::RunError, workload::Workload};
 use serde_json::{Value, json};
 
-use super::{CommandOutput, GAP_POD, LONG_LINE_POD, TestServer, long_line};
+use super::{CommandOutput, GAP_POD, LONG_LINE_POD, MALFORMED_JOB, TestServer, long_line};
 use crate::{
     commands::run::{ManifestSources, RunRequest, load_workload, run_with_context},
     limits::INTERRUPT_TIMEOUT,
@@ -163,6 +163,15 @@ async fn fails_if_output_is_missing() {
     let (output, ()) =
         tokio::join!(run(&harness, harness.write_pi_manifest(), pending()), controller);
     assert!(output.code == 1 && output.err.contains("output is incomplete"), "{output:?}");
+}
+
+#[tokio::test]
+async fn reports_an_undecodable_job_update() {
+    let harness = TestServer::new().await;
+    let manifest = include_str!("../../../../examples/pi.yaml")
+        .replace("name: pi", &format!("name: {MALFORMED_JOB}"));
+    let output = run(&harness, harness.write_manifest("job.yaml", &manifest), pending()).await;
+    assert!(output.code == 1 && output.err.contains("sent an invalid object"), "{output:?}");
 }
 
 #[tokio::test]

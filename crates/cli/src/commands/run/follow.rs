@@ -19,7 +19,6 @@ use piecework_explain::text::{neutralize, quote};
 use piecework_images::ImageProblem;
 use piecework_jobs::{
     access::{job_spec, job_status},
-    batch::decode,
     fields::{find_program, is_command_job, is_single_command, reads_stdin, uses_host},
     history::{HistoryClient, identify_record},
     limits::{CLEANUP_TIMEOUT, LOG_DRAIN_TIMEOUT},
@@ -29,6 +28,7 @@ use piecework_jobs::{
         JobOutcome, count_items, determine_outcome, find_startup_problems, format_summary, to_count,
     },
     submit::created::CreatedJob,
+    watch::{Update, watch},
 };
 use piecework_logs::Stream as OutputStream;
 use piecework_manifests::error::{COMPLETE, FAILED, REJECTED};
@@ -51,7 +51,7 @@ const SUSPENDED_HINT: &str =
     "is suspended: waiting until spec.suspend is false; resume the Job, or press Ctrl-C to cancel";
 
 enum WatchUpdate {
-    Job(Change),
+    Job(Update<Job>),
     Pod(Change),
     /// An Event about a failed Pod creation.
     FailedCreate(Change),
@@ -93,7 +93,7 @@ impl JobFollower {
         let mut warnings = BTreeSet::new();
         for (index, job) in jobs.iter().enumerate() {
             streams.push(Box::pin(
-                follow(&context.client, &job.object.watch_path())
+                watch(&context.client, &job.object.watch_path())
                     .map(move |change| (index, change.map(WatchUpdate::Job))),
             ));
             streams.push(Box::pin(
@@ -248,19 +248,14 @@ impl JobFollower {
     fn apply_update(&mut self, index: usize, update: WatchUpdate, progress: &mut Progress) {
         match update {
             WatchUpdate::Job(change) => {
-                let is_same_job =
-                    |job: &Value| job["metadata"]["uid"] == *self.jobs[index].created.uid;
-                let (current, is_deleted) = match change {
-                    Change::Listed(items) => {
-                        let found = items.into_iter().find(is_same_job);
-                        let is_deleted = found.is_none();
-                        (found, is_deleted)
-                    }
-                    Change::Changed(job) => (is_same_job(&job).then_some(job), false),
-                    Change::Deleted(job) => (None, is_same_job(&job)),
-                };
                 let job = &mut self.jobs[index];
-                if let Some(current) = current.and_then(|job| decode::<Job>(&job).ok()) {
+                let is_same = |other: &Job| other.metadata.uid == job.created.job.metadata.uid;
+                let is_deleted = match &change {
+                    Update::Listed(jobs) => !jobs.iter().any(is_same),
+                    Update::Changed(_) => false,
+                    Update::Deleted(deleted) => is_same(deleted),
+                };
+                if let Some(current) = change.into_existing().into_iter().find(is_same) {
                     job.outcome = determine_outcome(&current);
                     job.job = current;
                 } else if is_deleted && job.outcome.is_none() {
