@@ -10,8 +10,6 @@ pub const LOG_BATCH_CHUNKS: usize = 64;
 pub const MAX_STARTUP_NOTICES: usize = 1024;
 /// How long `run` waits for Pods to be deleted after Ctrl-C.
 pub const INTERRUPT_TIMEOUT: Duration = Duration::from_secs(300);
-/// Maximum concurrent Pod deletions after a second interrupt.
-pub const MAX_CONCURRENT_DELETES: usize = 32;
 /// Buffered output above which `run` stops reading logs.
 pub const MAX_BUFFERED_OUTPUT_BYTES: usize = 256 << 10;
 /// How long an interrupted `run` waits for its output to be flushed.

@@ -32,6 +32,9 @@ pub const MAX_LOG_STREAMS: usize = 64;
 /// Timeout for cleanup in `run`: force-deleting Pods, rolling back Jobs and restoring a TTL.
 pub const CLEANUP_TIMEOUT: Duration = Duration::from_secs(10);
 
+/// Maximum concurrent Pod deletions after a second interrupt.
+pub const MAX_CONCURRENT_DELETES: usize = 32;
+
 /// Minimum `ttlSecondsAfterFinished` of a Job while `run` follows it.
 pub const MIN_RUN_TTL_SECONDS: u64 = 3600;
 

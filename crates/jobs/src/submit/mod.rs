@@ -1,9 +1,10 @@
-//! The steps around the creation of a Job: checks, inputs, TTLs and webhooks.
+//! The steps around the creation of a Job: checks, inputs, TTLs, webhooks and removal.
 
 pub mod created;
 pub mod dependencies;
 pub mod inputs;
 pub mod preflight;
 pub mod request;
+pub mod stop;
 pub mod ttl;
 pub mod webhooks;
