@@ -26,7 +26,18 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("history", &["api", "fs", "logs"]),
     (
         "apiserver",
-        &["api", "fairness", "fs", "history", "json", "logs", "store", "streaming", "telemetry"],
+        &[
+            "api",
+            "codec",
+            "fairness",
+            "fs",
+            "history",
+            "json",
+            "logs",
+            "store",
+            "streaming",
+            "telemetry",
+        ],
     ),
     ("client", &["api", "codec", "fairness", "json", "telemetry"]),
     (

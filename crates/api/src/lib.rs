@@ -13,6 +13,7 @@
 //! | Values | [`quantity`], [`duration`], [`names`], [`cron`], [`index_set`], [`certificates`] |
 //! | Placement | [`affinity`], [`toleration`], [`host_port`], [`volume_binding`] |
 //! | Additions to the Job API | [`extensions`], [`items`], [`history`], [`statistics`] |
+//! | Pod status | [`pod`], [`attempts`] |
 //!
 //! # Examples
 //!
@@ -38,6 +39,7 @@
 //! ```
 
 pub mod admission;
+pub mod attempts;
 pub mod autoscaler;
 pub mod backoff_curve;
 pub mod certificates;

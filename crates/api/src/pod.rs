@@ -1,6 +1,8 @@
 //! Accessors for a Pod's node, phase, conditions and ports.
 
-use k8s_openapi::api::core::v1::{Container, ContainerPort, Pod, PodCondition, PodSpec};
+use k8s_openapi::api::core::v1::{
+    Container, ContainerPort, ContainerStatus, Pod, PodCondition, PodSpec,
+};
 use piecework_json::Value;
 
 /// Prefix of the legacy per-container AppArmor annotation, followed by the container name.
@@ -38,6 +40,15 @@ pub fn is_sidecar(container: &Container) -> bool {
 pub fn ports(spec: &PodSpec) -> impl Iterator<Item = &ContainerPort> {
     let sidecars = spec.init_containers.iter().flatten().filter(|container| is_sidecar(container));
     spec.containers.iter().chain(sidecars).flat_map(|container| container.ports.iter().flatten())
+}
+
+/// Returns the statuses of the init containers and then of the app containers.
+pub fn container_statuses(pod: &Pod) -> impl Iterator<Item = &ContainerStatus> {
+    let lists = pod
+        .status
+        .iter()
+        .flat_map(|status| [&status.init_container_statuses, &status.container_statuses]);
+    lists.flatten().flatten()
 }
 
 /// Returns the Pod condition of the given type.

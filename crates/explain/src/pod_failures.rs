@@ -4,17 +4,11 @@ use std::{cmp::Reverse, collections::BTreeMap};
 
 use k8s_openapi::api::{batch::v1::Job, core::v1::Pod};
 use piecework_api::{
+    attempts::{ItemState, PodItems, derive_attempts, identify_pod},
     history::{Attempt, FailureGroup},
-    items::{
-        COMPLETION_INDEX_ANNOTATION, INDEX_ANNOTATION, INPUT_ANNOTATION, ItemIndexes,
-        batch::{Assignment, Progress},
-    },
-    pod::is_sidecar,
-    quantity::Quantity,
+    items::ItemIndexes,
 };
 use piecework_reconcile::job::pods;
-
-use crate::snapshot::iter_containers;
 
 /// The length of [`FailureGroup::indexes`].
 const MAX_INDEXES: usize = 10;
@@ -50,54 +44,31 @@ fn build_group(attempts: Vec<Attempt>) -> Option<FailureGroup> {
 /// The status of a batch names its failed items, but not their exit codes.
 fn list_failures(pod: &Pod) -> Vec<Attempt> {
     let failure = find_failure(pod).filter(|_| !pods::has_succeeded(pod));
-    let Ok(Some(assignment)) = Assignment::from_pod(pod) else { return Vec::from_iter(failure) };
-    let progress = Progress::from_pod(pod).unwrap_or_default();
-    let interrupted = progress.find_interrupted(&assignment.indexes);
-    let attempts = assignment.items().filter_map(|item| {
-        let attempt = if progress.failed.contains(item.index) {
-            let pod = pod.metadata.name.clone()?;
-            Attempt { pod, reason: "Error".into(), failed: true, ..Attempt::default() }
-        } else {
-            failure.as_ref().filter(|_| interrupted == Some(item.index))?.clone()
-        };
-        Some(Attempt { index: Some(item.index), input: item.input.map(str::to_owned), ..attempt })
-    });
-    attempts.collect()
+    let Some(items) = PodItems::from_pod(pod) else { return Vec::from_iter(failure) };
+    items.build_attempts(|state| match state {
+        ItemState::Succeeded => None,
+        ItemState::Failed => Some(build_unknown_failure(pod)),
+        ItemState::Current => failure.clone(),
+    })
+}
+
+fn build_unknown_failure(pod: &Pod) -> Attempt {
+    Attempt { reason: "Error".into(), failed: true, ..identify_pod(pod) }
 }
 
 fn find_failure(pod: &Pod) -> Option<Attempt> {
-    let (spec, status) = (pod.spec.as_ref()?, pod.status.as_ref()?);
-    let annotation = |key: &str| pod.metadata.annotations.as_ref()?.get(key);
-    let index = annotation(INDEX_ANNOTATION).or(annotation(COMPLETION_INDEX_ANNOTATION));
-    let attempt = Attempt {
-        index: index.and_then(|index| index.parse().ok()),
-        input: annotation(INPUT_ANNOTATION).cloned(),
-        pod: pod.metadata.name.clone()?,
-        finished_at: pods::estimate_finish_time(pod),
-        reason: status.reason.clone().unwrap_or_else(|| "Error".into()),
-        message: status.message.clone().unwrap_or_default(),
-        failed: true,
-        ..Attempt::default()
-    };
-    let failure = iter_containers(pod).find_map(|status| {
-        let mut containers = spec.init_containers.iter().flatten().chain(&spec.containers);
-        let container = containers.find(|container| container.name == status.name)?;
-        let exit = status.state.iter().chain(&status.last_state).flat_map(|s| &s.terminated).next();
-        Some((container, exit.filter(|exit| exit.exit_code != 0 && !is_sidecar(container))?))
-    });
-    let Some((container, exit)) = failure else {
-        return (pods::phase(pod) == "Failed").then_some(attempt);
-    };
-    let limit = container
-        .resources
-        .as_ref()
-        .and_then(|resources| Quantity::parse(&resources.limits.as_ref()?.get("memory")?.0).ok());
+    let status = pod.status.as_ref()?;
+    let attempts = derive_attempts(pod).into_iter().map(|found| found.attempt);
+    let exits = Vec::from_iter(attempts.filter(|attempt| attempt.exit_code.is_some()));
+    let mut latest = exits.chunk_by(|a, b| a.container == b.container).filter_map(<[_]>::last);
+    let attempt = latest
+        .find(|attempt| attempt.failed)
+        .cloned()
+        .or_else(|| (pods::phase(pod) == "Failed").then(|| build_unknown_failure(pod)))?;
     Some(Attempt {
-        container: container.name.clone(),
-        exit_code: Some(exit.exit_code),
-        reason: status.reason.clone().or(exit.reason.clone()).unwrap_or_default(),
-        message: status.message.clone().or(exit.message.clone()).unwrap_or_default(),
-        memory_limit_bytes: limit.map(|limit| limit.value().unsigned_abs()),
+        finished_at: pods::estimate_finish_time(pod),
+        reason: status.reason.clone().unwrap_or(attempt.reason),
+        message: status.message.clone().unwrap_or(attempt.message),
         ..attempt
     })
 }

@@ -109,7 +109,7 @@ impl History {
         let Some(owner) = find_owner(pod) else { return Ok(()) };
         let has_succeeded = pod["status"]["phase"] == "Succeeded";
         let job = if has_succeeded { None } else { self.find_job_of(pod).await? };
-        let entries: Vec<_> = unreported::derive(pod, event, job.as_ref(), self.storage.now())
+        let entries: Vec<_> = unreported::derive(pod, event, job.as_ref(), self.storage.now())?
             .into_iter()
             .map(|attempt| AttemptEntry { attempt, inline_output: None })
             .collect();

@@ -1,18 +1,17 @@
 //! Derives attempts from a Pod's status, for when its node reports nothing (spec/history.md 2).
 
 use jiff::Timestamp;
+use k8s_openapi::api::core::v1::Pod;
 use piecework_api::{
+    attempts::{AttemptPhase, ItemState, PodAttempt, PodItems, derive_attempts},
     history::{Attempt, ContainerRole, OutputState},
-    items::{
-        COMPLETION_INDEX_ANNOTATION, INDEX_ANNOTATION, INPUT_ANNOTATION,
-        batch::{Assignment, PROGRESS_CONDITION, Progress},
-    },
-    meta,
-    quantity::Quantity,
+    pod::node,
+    status::Status,
 };
 use piecework_json::Value;
 
-use super::{find_condition, iter_array, parse_time, stopped};
+use super::stopped;
+use crate::error::ApiResult;
 
 /// The reason of an attempt that ended for no other known reason than the deletion of its Pod.
 const DELETED: &str = "PodDeleted";
@@ -27,61 +26,49 @@ pub(super) enum PodEvent {
 
 /// Returns the attempts of a Pod. A removed Pod has at least one, which records its node.
 pub(super) fn derive(
-    pod: &Value,
+    stored: &Value,
     event: PodEvent,
     job: Option<&Value>,
     now: Timestamp,
-) -> Vec<Attempt> {
-    let is_needed = job.is_some_and(|job| stopped::is_needed(job, pod));
-    let (mut started, mut unstarted) = (Vec::new(), Vec::new());
-    for (containers, statuses, role) in [
-        ("initContainers", "initContainerStatuses", ContainerRole::Init),
-        ("containers", "containerStatuses", ContainerRole::Main),
-    ] {
-        for container in iter_array(&pod["spec"][containers]) {
-            let status = iter_array(&pod["status"][statuses])
-                .find(|status| status["name"] == container["name"])
-                .unwrap_or(&Value::Null);
-            let mut base = build_base(pod, container, role, now);
-            base.failed = is_needed || pod["status"]["reason"].is_string();
-            let runs = derive_runs(pod, job, status, &base);
-            if runs.is_empty() {
-                unstarted.push((base, &status["state"]["waiting"]));
-            }
-            started.extend(runs);
+) -> ApiResult<Vec<Attempt>> {
+    let pod: Pod = piecework_codec::from_value(stored)
+        .map_err(|error| Status::internal(format!("failed to decode a Pod: {error}")))?;
+    let (mut started, mut unstarted) = (Vec::<Attempt>::new(), Vec::new());
+    for mut found in derive_attempts(&pod) {
+        found.attempt.output = OutputState::Unreported;
+        if found.attempt.finished_at == Timestamp::UNIX_EPOCH {
+            found.attempt.finished_at = now;
+        }
+        if found.has_started() {
+            started.push(classify_run(found, &pod, stored, job));
+        } else if started.last().is_none_or(|last| last.container != found.attempt.container) {
+            unstarted.push(found);
         }
     }
     // Containers that merely wait for another one have no attempt.
-    let blocked = unstarted.iter().find(|(_, waiting)| {
-        !matches!(waiting["reason"].as_str(), None | Some("PodInitializing" | "ContainerCreating"))
+    let blocked = unstarted.iter().find(|found| {
+        found.phase == AttemptPhase::Waiting
+            && !matches!(&*found.attempt.reason, "" | "PodInitializing" | "ContainerCreating")
     });
     // A container that is being created can still start.
-    let is_final = event == PodEvent::Removed || !pod["spec"]["nodeName"].is_string();
+    let is_final = event == PodEvent::Removed || node(&pod).is_none();
     let unstarted = blocked.or(unstarted.first().filter(|_| is_final && started.is_empty()));
     if !is_final {
         started.clear();
     }
-    started.extend(unstarted.map(|(base, waiting)| {
-        let unscheduled = find_condition(pod, "PodScheduled", "False").unwrap_or(&Value::Null);
-        with_reason(base.clone(), &[&pod["status"], waiting, unscheduled])
-    }));
-    started.into_iter().flat_map(|attempt| split_batch(pod, attempt)).collect()
+    let failed = has_reason(&pod) || job.is_some_and(|job| stopped::is_needed(job, stored));
+    started.extend(unstarted.map(|found| Attempt { failed, ..found.clone().resolve_reason(&pod) }));
+    for attempt in started.iter_mut().filter(|attempt| attempt.reason.is_empty()) {
+        attempt.reason = DELETED.to_owned();
+    }
+    Ok(started.into_iter().flat_map(|attempt| split_batch(&pod, attempt)).collect())
 }
 
 /// Replaces the attempt of a container that runs a batch with one for each item that it started.
-fn split_batch(pod: &Value, container: Attempt) -> Vec<Attempt> {
-    if container.restart > 0 || pod["spec"]["containers"][0]["name"] != container.container.as_str()
-    {
-        return vec![container];
-    }
-    let assignment = Assignment::parse(&|name| pod["metadata"]["annotations"][name].as_str());
-    let Ok(Some(assignment)) = assignment else {
-        return vec![container];
-    };
-    let progress = find_condition(pod, PROGRESS_CONDITION, "True")
-        .and_then(|condition| Progress::parse(condition["message"].as_str()?))
-        .unwrap_or_default();
-    let interrupted = progress.find_interrupted(&assignment.indexes);
+fn split_batch(pod: &Pod, container: Attempt) -> Vec<Attempt> {
+    let items = PodItems::from_pod(pod)
+        .filter(|items| container.restart == 0 && items.container == container.container);
+    let Some(items) = items else { return vec![container] };
     let finish = |exit_code: Option<i32>, reason: &str| Attempt {
         exit_code,
         reason: reason.to_owned(),
@@ -89,100 +76,39 @@ fn split_batch(pod: &Value, container: Attempt) -> Vec<Attempt> {
         failed: exit_code.is_none(),
         ..container.clone()
     };
-    let attempts = assignment.items().filter_map(|item| {
-        let attempt = match item.index {
-            index if progress.succeeded.contains(index) => finish(Some(0), "Completed"),
-            index if progress.failed.contains(index) => finish(None, "Error"),
-            index if interrupted != Some(index) => return None,
-            // Only the progress can show that an item has succeeded.
-            _ if container.has_succeeded() => finish(None, "Error"),
-            _ => container.clone(),
-        };
-        Some(Attempt { index: Some(item.index), input: item.input.map(str::to_owned), ..attempt })
-    });
-    attempts.collect()
+    items.build_attempts(|state| match state {
+        ItemState::Succeeded => Some(finish(Some(0), "Completed")),
+        // Only the progress can show that an item has succeeded.
+        ItemState::Current if !container.has_succeeded() => Some(container.clone()),
+        ItemState::Current | ItemState::Failed => Some(finish(None, "Error")),
+    })
 }
 
-/// Returns the previous and the current run of a container.
-fn derive_runs(pod: &Value, job: Option<&Value>, status: &Value, base: &Attempt) -> Vec<Attempt> {
-    let restarts = status["restartCount"].as_u64().unwrap_or_default() as u32;
-    let state = &status["state"];
-    let current = state.get("terminated").or(state.get("running"));
-    let build = |run: &Value, restart| Attempt {
-        restart,
-        started_at: parse_time(&run["startedAt"]),
-        finished_at: parse_time(&run["finishedAt"]).unwrap_or(base.finished_at),
-        exit_code: run["exitCode"].as_i64().map(|code| code as i32),
-        failed: run["exitCode"].as_i64() != Some(0),
-        ..base.clone()
-    };
-    let mut runs = Vec::new();
-    if let Some(previous) = status["lastState"].get("terminated")
-        && let Some(restart) = restarts.checked_sub(current.is_some().into())
-    {
-        runs.push(with_reason(build(previous, restart), &[previous]));
+/// Decides whether an attempt that started has failed, and why.
+fn classify_run(found: PodAttempt, pod: &Pod, stored: &Value, job: Option<&Value>) -> Attempt {
+    let Attempt { exit_code, finished_at, .. } = found.attempt;
+    // Times are whole seconds. A tie counts as stopped, so that no success is invented.
+    let was_stopped = exit_code.is_none() || stopped::was_deleting_at(stored, finished_at);
+    if found.phase == AttemptPhase::Previous || (exit_code == Some(0) && !was_stopped) {
+        return Attempt { failed: exit_code != Some(0), ..found.attempt };
     }
-    // The agent reports this state, without a start time, for containers that never ran.
-    let never_ran = |run: &Value| {
-        run["reason"] == "ContainerStatusUnknown" && parse_time(&run["startedAt"]).is_none()
-    };
-    if let Some(current) = current.filter(|run| !never_ran(run)) {
-        let mut run = build(current, restarts);
-        let is_sidecar = run.container_role == ContainerRole::Sidecar;
-        run.failed &= !is_sidecar;
-        // Times are whole seconds. A tie counts as stopped, so that no success is invented.
-        let was_stopped = run.exit_code.is_none() || stopped::was_deleting_at(pod, run.finished_at);
-        let is_plain_exit = run.exit_code == Some(0) && !was_stopped;
-        let pod_status = if is_plain_exit { &Value::Null } else { &pod["status"] };
-        let disruption = find_condition(pod, "DisruptionTarget", "True").unwrap_or(&Value::Null);
-        let mut run = with_reason(run, &[pod_status, current, disruption]);
-        if was_stopped && !is_sidecar {
-            run.failed = true;
-            if !pod_status["reason"].is_string() {
-                stopped::classify(&mut run, pod, job);
-            }
+    let mut run = found.resolve_reason(pod);
+    if was_stopped && run.container_role != ContainerRole::Sidecar {
+        run.failed = true;
+        if !has_reason(pod) {
+            stopped::classify(&mut run, stored, job);
         }
-        runs.push(run);
     }
-    runs
+    run
 }
 
-/// Copies the reason and message of the first source that has a reason.
-fn with_reason(attempt: Attempt, sources: &[&Value]) -> Attempt {
-    let source = sources.iter().copied().find(|source| source["reason"].is_string());
-    let source = source.unwrap_or(&Value::Null);
-    Attempt {
-        reason: source["reason"].as_str().unwrap_or(DELETED).to_owned(),
-        message: source["message"].as_str().unwrap_or_default().to_owned(),
-        ..attempt
-    }
-}
-
-fn build_base(pod: &Value, container: &Value, role: ContainerRole, now: Timestamp) -> Attempt {
-    let annotation = |name: &str| pod["metadata"]["annotations"][name].as_str();
-    let index = annotation(INDEX_ANNOTATION).or(annotation(COMPLETION_INDEX_ANNOTATION));
-    let is_sidecar = role == ContainerRole::Init && container["restartPolicy"] == "Always";
-    Attempt {
-        index: index.and_then(|index| index.parse().ok()),
-        input: annotation(INPUT_ANNOTATION).map(str::to_owned),
-        pod: meta::name(pod).to_owned(),
-        pod_uid: meta::uid(pod).to_owned(),
-        container: container["name"].as_str().unwrap_or_default().to_owned(),
-        container_role: if is_sidecar { ContainerRole::Sidecar } else { role },
-        node: pod["spec"]["nodeName"].as_str().unwrap_or_default().to_owned(),
-        created_at: parse_time(&pod["metadata"]["creationTimestamp"]).unwrap_or(now),
-        accepted_at: parse_time(&pod["status"]["startTime"]),
-        finished_at: now,
-        memory_limit_bytes: container["resources"]["limits"]["memory"]
-            .as_str()
-            .and_then(|limit| u64::try_from(Quantity::parse(limit).ok()?.value()).ok()),
-        output: OutputState::Unreported,
-        ..Attempt::default()
-    }
+fn has_reason(pod: &Pod) -> bool {
+    pod.status.as_ref().is_some_and(|status| status.reason.is_some())
 }
 
 #[cfg(test)]
 mod tests {
+    use piecework_api::items::batch::PROGRESS_CONDITION;
     use piecework_json::json;
 
     use super::*;
@@ -193,7 +119,8 @@ mod tests {
             "spec": {"nodeName": "a", "containers": [{"name": "main"}]},
             "status": {"containerStatuses": [status]},
         });
-        let attempts = derive(&pod, event, is_needed.then_some(&json!({})), Timestamp::UNIX_EPOCH);
+        let attempts =
+            derive(&pod, event, is_needed.then_some(&json!({})), Timestamp::UNIX_EPOCH).unwrap();
         attempts
             .iter()
             .map(|run| format!("{} {} {}", run.restart, run.reason, run.failed))
@@ -224,7 +151,7 @@ mod tests {
                 "containerStatuses": statuses,
             },
         });
-        let attempts = derive(&pod, PodEvent::Removed, None, Timestamp::UNIX_EPOCH);
+        let attempts = derive(&pod, PodEvent::Removed, None, Timestamp::UNIX_EPOCH).unwrap();
         let results = Vec::from_iter(attempts.iter().map(|run| (run.index, &*run.reason)));
         assert_eq!(
             results,
