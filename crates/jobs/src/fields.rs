@@ -1,6 +1,6 @@
 //! Reads and edits the fields by which a Job records how it was built.
 
-use k8s_openapi::api::batch::v1::Job;
+use k8s_openapi::api::{batch::v1::Job, core::v1::Pod};
 use kube::ResourceExt;
 use piecework_api::items::{INPUTS_ANNOTATION, Inputs, batch::BATCH_ANNOTATION};
 use piecework_client::untyped::Failure;
@@ -28,6 +28,11 @@ pub fn is_job(object: &Value) -> bool {
 /// Returns whether the Job, or the one that it reruns, was built from a command line.
 pub fn is_command_job(job: &Job) -> bool {
     job.labels().get(MANAGED_BY_LABEL).is_some_and(|manager| manager == MANAGER)
+}
+
+/// Returns whether `job` owns `pod`. A manual selector can match the Pods of other Jobs.
+pub fn owns(job: &Job, pod: &Pod) -> bool {
+    pod.owner_references().iter().any(|owner| Some(&owner.uid) == job.metadata.uid.as_ref())
 }
 
 /// Returns whether each Pod of the Job runs a batch of items.
@@ -137,14 +142,4 @@ pub fn format_selector(selector: &Value) -> Option<String> {
         });
     }
     (!terms.is_empty()).then(|| terms.join(","))
-}
-
-/// Returns the names in the container list `field` of a Pod or Pod template.
-pub fn container_names(pod: &Value, field: &str) -> Vec<String> {
-    pod["spec"][field]
-        .as_array()
-        .into_iter()
-        .flatten()
-        .filter_map(|c| c["name"].as_str().map(str::to_string))
-        .collect()
 }

@@ -327,12 +327,6 @@ fn build_attempts_path(record: &JobRecord, subresource: &str, filter: &AttemptFi
     build_subresource_path(record, subresource, &query)
 }
 
-/// Returns whether a container's `terminated` state only says that its Pod ended before it started.
-/// Such a container has no log.
-pub fn never_ran(terminated: &Value) -> bool {
-    terminated["reason"] == "ContainerStatusUnknown" && terminated["containerID"].is_null()
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;

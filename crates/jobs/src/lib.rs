@@ -5,10 +5,9 @@
 //!
 //! - Creating: [`build`], [`submit`], [`rerun`], [`trigger`].
 //! - Changing: [`control`], [`batch`].
-//! - Reading: [`status`], [`attempts`], [`output`], [`history`], [`queue`], [`snapshot`].
+//! - Reading: [`status`], [`watch`], [`output`], [`history`], [`queue`], [`snapshot`].
 
 pub mod access;
-pub mod attempts;
 pub mod batch;
 pub mod build;
 pub mod caller;
@@ -18,7 +17,6 @@ pub mod history;
 pub mod limits;
 pub mod manifest;
 pub mod output;
-pub mod pod_items;
 pub mod queue;
 pub mod rerun;
 pub mod snapshot;

@@ -1,15 +1,16 @@
 //! Derives outcomes and status messages from Jobs and Pods.
 
-use k8s_openapi::api::batch::v1::Job;
-use piecework_api::items::ItemIndexes;
-use piecework_explain::startup::find_scheduling_holds;
-use serde_json::Value;
-
-use crate::{
-    access::{job_spec, job_status},
-    batch,
-    history::never_ran,
+use k8s_openapi::api::{
+    batch::v1::Job,
+    core::v1::{ContainerState, Pod},
 };
+use piecework_api::{
+    items::ItemIndexes,
+    pod::{condition, container_statuses},
+};
+use piecework_explain::startup::find_scheduling_holds;
+
+use crate::access::{job_spec, job_status};
 
 /// The final result of a Job.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -66,64 +67,9 @@ pub fn is_parallel(job: &Job) -> bool {
     job_spec(job).parallelism > Some(1) || job_spec(job).completions > Some(1)
 }
 
-/// A summary of one container status.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct ContainerSummary {
-    pub name: String,
-    /// The zero-based attempt number.
-    pub attempt: i64,
-    /// The current attempt has started, so it has a log.
-    pub started: bool,
-    /// A previous attempt has terminated, and its log may still be available.
-    pub has_previous: bool,
-    /// The reason and message of the waiting state.
-    pub waiting: Option<(String, String)>,
-    /// The exit code and reason (with message) of the last terminated attempt, if it failed.
-    pub failed: Option<(i64, String)>,
-}
-
-/// Summarizes the Pod's container statuses, init containers first.
-pub fn summarize_containers(pod: &Value) -> Vec<ContainerSummary> {
-    let text = |value: &Value| value.as_str().unwrap_or_default().to_string();
-    let lists = ["initContainerStatuses", "containerStatuses"]
-        .into_iter()
-        .filter_map(|field| pod["status"][field].as_array());
-    lists
-        .flatten()
-        .map(|status| {
-            let (state, last) = (&status["state"], &status["lastState"]["terminated"]);
-            let terminated =
-                if state["terminated"].is_object() { &state["terminated"] } else { last };
-            let cause = [&terminated["reason"], &terminated["message"]].map(text);
-            let cause = cause
-                .iter()
-                .map(|part| part.trim())
-                .filter(|part| !part.is_empty())
-                .collect::<Vec<_>>()
-                .join(": ");
-            let failed =
-                terminated["exitCode"].as_i64().filter(|code| *code != 0).map(|code| (code, cause));
-            let waiting = &state["waiting"];
-            let attempt = status["restartCount"].as_i64().unwrap_or(0);
-            // `restartCount` increases when the next attempt starts. An attempt that is waiting for
-            // its hook is already counted and has a new container ID.
-            let between_runs = waiting.is_object()
-                && last.is_object()
-                && last["containerID"] == status["containerID"];
-            ContainerSummary {
-                name: text(&status["name"]),
-                attempt: attempt + i64::from(between_runs),
-                started: state["running"].is_object()
-                    || (state["terminated"].is_object() && !never_ran(&state["terminated"])),
-                has_previous: last.is_object() && !never_ran(last),
-                waiting: waiting
-                    .is_object()
-                    .then(|| (text(&waiting["reason"]), text(&waiting["message"])))
-                    .filter(|(reason, _)| !reason.is_empty()),
-                failed,
-            }
-        })
-        .collect()
+/// Returns the state of the container that runs a command Job's program.
+pub fn find_main_state(pod: &Pod) -> Option<&ContainerState> {
+    pod.status.as_ref()?.container_statuses.as_ref()?.first()?.state.as_ref()
 }
 
 /// Waiting reasons that are unlikely to resolve soon, unlike `ContainerCreating` or
@@ -142,61 +88,61 @@ const BLOCKING_REASONS: [&str; 10] = [
 ];
 
 /// Returns the problems that keep a Pod from running, as pairs of deduplication key and message.
-pub fn find_startup_problems(pod: &Value) -> Vec<(String, String)> {
-    let name = pod["metadata"]["name"].as_str().unwrap_or_default();
+pub fn find_startup_problems(pod: &Pod) -> Vec<(String, String)> {
+    let name = pod.metadata.name.as_deref().unwrap_or_default();
     let mut problems = Vec::new();
-    for container in summarize_containers(pod) {
+    for container in container_statuses(pod) {
+        let mut states = container.state.iter().chain(&container.last_state);
         // Report this immediately: there is no log, and the Job may retry for minutes.
-        if let Some((_, cause)) =
-            container.failed.as_ref().filter(|(_, cause)| cause.starts_with("StartError"))
+        if let Some(exit) = states.find_map(|state| state.terminated.as_ref())
+            && let Some(reason @ "StartError") = exit.reason.as_deref()
         {
+            let cause = format_cause(reason, exit.message.as_deref().map(str::trim));
             problems.push((
                 format!("{}/StartError", container.name),
                 format!("pod/{name}: container {} did not start: {cause}", container.name),
             ));
         }
-        if let Some((reason, message)) =
-            container.waiting.filter(|(reason, _)| BLOCKING_REASONS.contains(&reason.as_str()))
+        if let Some(waiting) = container.state.as_ref().and_then(|state| state.waiting.as_ref())
+            && let Some(reason) = waiting.reason.as_deref()
+            && BLOCKING_REASONS.contains(&reason)
         {
             // Treat a pull failure and its backoff as one problem.
-            let kind = if reason.contains("Image") { "image" } else { reason.as_str() };
-            let colon = if message.is_empty() { "" } else { ": " };
+            let kind = if reason.contains("Image") { "image" } else { reason };
+            let cause = format_cause(reason, waiting.message.as_deref());
             problems.push((
                 format!("{}/{kind}", container.name),
-                format!(
-                    "pod/{name}: container {} cannot start yet: {reason}{colon}{message}",
-                    container.name
-                ),
+                format!("pod/{name}: container {} cannot start yet: {cause}", container.name),
             ));
         }
     }
-    for condition in pod["status"]["conditions"].as_array().into_iter().flatten() {
-        if condition["type"] == "PodScheduled"
-            && condition["status"] == "False"
-            && condition["reason"] == "Unschedulable"
-        {
-            let message = condition["message"].as_str().unwrap_or("no node has enough capacity");
-            problems.push((
-                // Counts of nodes and generated names do not make a new reason.
-                message
-                    .split('"')
-                    .step_by(2)
-                    .flat_map(str::chars)
-                    .filter(|c| !c.is_numeric())
-                    .collect(),
-                format!("pod/{name} cannot be scheduled yet: {message}"),
-            ));
-        }
+    if let Some(scheduled) = condition(pod, "PodScheduled")
+        && scheduled.status == "False"
+        && scheduled.reason.as_deref() == Some("Unschedulable")
+    {
+        let message = scheduled.message.as_deref().unwrap_or("no node has enough capacity");
+        problems.push((
+            // Counts of nodes and generated names do not make a new reason.
+            message
+                .split('"')
+                .step_by(2)
+                .flat_map(str::chars)
+                .filter(|c| !c.is_numeric())
+                .collect(),
+            format!("pod/{name} cannot be scheduled yet: {message}"),
+        ));
     }
-    let spec = &pod["spec"];
-    let is_held =
-        spec["schedulingGates"].is_array() || spec["schedulerName"] != "default-scheduler";
-    if is_held && let Ok(pod) = batch::decode(pod) {
-        for hold in find_scheduling_holds(&pod) {
-            problems.push((hold.field, format!("pod/{name}: {}", hold.message)));
-        }
+    for hold in find_scheduling_holds(pod) {
+        problems.push((hold.field, format!("pod/{name}: {}", hold.message)));
     }
     problems
+}
+
+fn format_cause(reason: &str, message: Option<&str>) -> String {
+    match message {
+        None | Some("") => reason.to_owned(),
+        Some(message) => format!("{reason}: {message}"),
+    }
 }
 
 /// How many items are in each state.
@@ -214,6 +160,11 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+    use crate::batch;
+
+    fn find_problems(pod: &serde_json::Value) -> Vec<(String, String)> {
+        find_startup_problems(&batch::decode(pod).unwrap())
+    }
 
     #[test]
     fn derives_outcome_from_conditions() {
@@ -254,56 +205,21 @@ mod tests {
     }
 
     #[test]
-    fn summarizes_container_statuses() {
-        let pod = |state: Value, last: Value, restarts: i64| {
-            json!({
-                "metadata": {"name": "p"},
-                "status": {
-                    "containerStatuses": [{
-                        "name": "c",
-                        "restartCount": restarts,
-                        "state": state,
-                        "lastState": last,
-                    }],
-                },
-            })
-        };
-        let none = json!({});
-        let terminated = |code: i64| json!({"terminated": {"exitCode": code, "reason": "Error"}});
-        for (name, object, attempt, started, previous, failed) in [
-            ("running", pod(json!({"running": {}}), none.clone(), 0), 0, true, false, None),
-            ("succeeded", pod(terminated(0), none.clone(), 0), 0, true, false, None),
-            ("failed", pod(terminated(3), none.clone(), 0), 0, true, false, Some(3)),
-            ("restarted", pod(json!({"running": {}}), terminated(2), 1), 1, true, true, Some(2)),
-            (
-                "waits to restart",
-                pod(json!({"waiting": {"reason": "CrashLoopBackOff"}}), terminated(2), 0),
-                1,
-                false,
-                true,
-                Some(2),
-            ),
-            (
-                "creating",
-                pod(json!({"waiting": {"reason": "ContainerCreating"}}), none, 0),
-                0,
-                false,
-                false,
-                None,
-            ),
+    fn ordinary_states_are_not_startup_problems() {
+        let exit = |code: i32| json!({"terminated": {"exitCode": code, "reason": "Error"}});
+        let waiting = |reason: &str| json!({"waiting": {"reason": reason}});
+        for state in [
+            json!({"running": {}}),
+            exit(0),
+            exit(3),
+            waiting("CrashLoopBackOff"),
+            waiting("ContainerCreating"),
         ] {
-            let container = &summarize_containers(&object)[0];
-            assert_eq!(
-                (
-                    container.attempt,
-                    container.started,
-                    container.has_previous,
-                    container.failed.as_ref().map(|f| f.0)
-                ),
-                (attempt, started, previous, failed),
-                "{name}"
-            );
-            assert!(find_startup_problems(&object).is_empty(), "{name}");
+            for last in [json!({}), exit(2)] {
+                let statuses = json!([{"state": state, "lastState": last}]);
+                let pod = json!({"status": {"containerStatuses": statuses}});
+                assert!(find_problems(&pod).is_empty(), "{pod}");
+            }
         }
     }
 
@@ -317,7 +233,7 @@ mod tests {
             "status": {"containerStatuses": [{"name": "c", "state": terminated}]},
         });
         assert_eq!(
-            find_startup_problems(&pod)[0].1,
+            find_problems(&pod)[0].1,
             "pod/p: container c did not start: StartError: no such file"
         );
     }
@@ -335,10 +251,8 @@ mod tests {
                 },
             })
         };
-        let (first, second) = (
-            find_startup_problems(&pod("ErrImagePull")),
-            find_startup_problems(&pod("ImagePullBackOff")),
-        );
+        let (first, second) =
+            (find_problems(&pod("ErrImagePull")), find_problems(&pod("ImagePullBackOff")));
         assert_eq!(first[0].0, second[0].0);
         assert_eq!(first[0].1, "pod/p: container c cannot start yet: ErrImagePull: no");
         let pending = json!({
@@ -352,6 +266,6 @@ mod tests {
                 }],
             },
         });
-        assert_eq!(find_startup_problems(&pending)[0].1, "pod/p cannot be scheduled yet: 0/1");
+        assert_eq!(find_problems(&pending)[0].1, "pod/p cannot be scheduled yet: 0/1");
     }
 }

@@ -13,7 +13,6 @@ use piecework_client::{
     },
 };
 use piecework_jobs::{
-    fields::container_names,
     limits::{MAX_LOG_LINE_BYTES, MAX_LOG_STREAMS},
     output::sources::JobSources,
 };
@@ -312,6 +311,16 @@ pub fn select_containers(
         notices.iter().for_each(|notice| context.terminal.write_stderr_line(notice));
     }
     Ok(vec![chosen])
+}
+
+/// Returns the names in the container list `field` of a Pod or Pod template.
+fn container_names(pod: &Value, field: &str) -> Vec<String> {
+    pod["spec"][field]
+        .as_array()
+        .into_iter()
+        .flatten()
+        .filter_map(|c| c["name"].as_str().map(str::to_string))
+        .collect()
 }
 
 /// Returns the default container and the notices that kubectl prints about the choice.

@@ -1,21 +1,23 @@
 //! Reads attempts from a bounded number of a Job's Pods.
 
+use k8s_openapi::api::core::v1::Pod;
 use piecework_api::{
+    attempts::{AttemptPhase, ItemState, PodAttempt, PodItems, derive_attempts},
     history::{Attempt, ContainerRole},
     items::{COMPLETION_INDEX_ANNOTATION, ItemIndexes, batch::BatchSize},
+    pod::has_terminated,
 };
 use piecework_client::{
     path::escape,
     untyped::{ApiClient, Failure, append_query},
 };
 use piecework_jobs::{
-    attempts::{identify, list_attempts as list_started},
-    fields::format_selector,
-    history::{AttemptFilter, never_ran},
-    pod_items::PodItems,
+    batch::decode,
+    fields::{format_selector, owns},
+    history::AttemptFilter,
 };
 use serde::Serialize;
-use serde_json::{Value, json};
+use serde_json::json;
 
 use super::job_ref::ResolvedJob;
 
@@ -39,7 +41,7 @@ pub enum AttemptState {
 pub struct ObservedAttempt {
     pub attempt: Attempt,
     pub state: AttemptState,
-    /// Whether its Pod shows that the container has started again.
+    /// Whether its Pod shows that the container has a later attempt.
     pub is_previous: bool,
 }
 
@@ -98,11 +100,11 @@ pub async fn sample_pods(
         ],
     );
     let page = client.get(&path).await?;
-    // A manual selector can match the Pods of other Jobs.
-    let pods = iter_array(&page["items"]).filter(|pod| {
-        iter_array(&pod["metadata"]["ownerReferences"]).any(|owner| owner["uid"] == job.uid)
-    });
+    let pods = page["items"].as_array().into_iter().flatten().map(decode);
+    let pods: Vec<Pod> = pods.collect::<Result<_, _>>()?;
     let attempts = pods
+        .iter()
+        .filter(|pod| owns(&job.job, pod))
         .flat_map(list_attempts)
         .filter(|observed| filter.index.is_none() || observed.attempt.index == filter.index);
     Ok(PodSample {
@@ -111,19 +113,22 @@ pub async fn sample_pods(
     })
 }
 
-fn iter_array(value: &Value) -> impl Iterator<Item = &Value> {
-    value.as_array().into_iter().flatten()
-}
-
-fn list_attempts(pod: &Value) -> Vec<ObservedAttempt> {
-    let started = list_started(pod, &AttemptFilter::default()).into_iter().map(|live| {
-        let finished = ObservedAttempt::from_finished(live.attempt);
-        let state = if live.is_running { AttemptState::Running } else { finished.state };
-        ObservedAttempt { state, is_previous: live.is_previous, ..finished }
-    });
-    let mut attempts: Vec<_> = started.collect();
-    let mut unstarted = list_unstarted(pod);
-    if matches!(pod["status"]["phase"].as_str(), Some("Succeeded" | "Failed")) {
+/// Includes the next attempt of each waiting container, up to the first unfinished init container.
+fn list_attempts(pod: &Pod) -> Vec<ObservedAttempt> {
+    let (mut attempts, mut unstarted, mut is_blocked) = (Vec::new(), Vec::new(), false);
+    for found in derive_attempts(pod) {
+        let PodAttempt { attempt: Attempt { container_role, exit_code, .. }, phase } = found;
+        let is_previous = phase == AttemptPhase::Previous;
+        if found.has_started() {
+            let finished = ObservedAttempt::from_finished(found.attempt);
+            let state = if exit_code.is_none() { AttemptState::Running } else { finished.state };
+            attempts.push(ObservedAttempt { state, is_previous, ..finished });
+        } else if !is_blocked {
+            unstarted.push(found.resolve_reason(pod));
+        }
+        is_blocked |= container_role == ContainerRole::Init && !is_previous && exit_code != Some(0);
+    }
+    if has_terminated(pod) {
         // A Pod that ended before anything ran gets one attempt, as in the history.
         unstarted.truncate(usize::from(attempts.is_empty()));
         attempts.extend(unstarted.into_iter().map(|attempt| {
@@ -142,8 +147,9 @@ fn list_attempts(pod: &Value) -> Vec<ObservedAttempt> {
         // The container's state describes only its current item. The history has the others.
         attempts.retain_mut(|ObservedAttempt { attempt, .. }| {
             if attempt.container == items.container {
-                let Some(item) = items.find_current() else { return false };
-                (attempt.index, attempt.input) = (Some(item.index), item.input.map(str::to_owned));
+                let current = |state| matches!(state, ItemState::Current).then(|| attempt.clone());
+                let Some(item) = items.build_attempts(current).pop() else { return false };
+                *attempt = item;
                 attempt.started_at = attempt
                     .started_at
                     .and_then(|start| start.checked_add(items.progress.elapsed).ok());
@@ -154,39 +160,10 @@ fn list_attempts(pod: &Value) -> Vec<ObservedAttempt> {
     attempts
 }
 
-/// Returns the next attempt of each waiting container, up to the first unfinished init container.
-fn list_unstarted(pod: &Value) -> Vec<Attempt> {
-    let (spec, status) = (&pod["spec"], &pod["status"]);
-    let scheduled = iter_array(&status["conditions"]).find(|entry| entry["type"] == "PodScheduled");
-    let mut attempts = Vec::new();
-    for container in iter_array(&spec["initContainers"]).chain(iter_array(&spec["containers"])) {
-        let current = iter_array(&status["initContainerStatuses"])
-            .chain(iter_array(&status["containerStatuses"]))
-            .find(|entry| entry["name"] == container["name"])
-            .unwrap_or(&Value::Null);
-        let (state, identity) = (&current["state"], identify(pod, &container["name"]));
-        let is_init = identity.container_role == ContainerRole::Init;
-        let has_exited = state["terminated"].is_object() && !never_ran(&state["terminated"]);
-        if state["running"].is_null() && !has_exited {
-            let restart = current["restartCount"].as_u64().unwrap_or(0)
-                + u64::from(current["lastState"]["terminated"].is_object());
-            let mut sources = [status, &state["waiting"]].into_iter().chain(scheduled);
-            let reason = sources.find_map(|source| source["reason"].as_str());
-            attempts.push(Attempt {
-                restart: restart.try_into().unwrap_or(u32::MAX),
-                reason: reason.unwrap_or_default().to_owned(),
-                ..identity
-            });
-        }
-        if is_init && state["terminated"]["exitCode"] != 0 {
-            break;
-        }
-    }
-    attempts
-}
-
 #[cfg(test)]
 mod tests {
+    use serde_json::Value;
+
     use super::*;
 
     fn summarize(status: Value) -> Vec<String> {
@@ -195,12 +172,14 @@ mod tests {
         let describe = |ObservedAttempt { attempt, state, .. }| {
             format!("{} {state:?} {}", attempt.id(), attempt.reason)
         };
-        list_attempts(&pod).into_iter().map(describe).collect()
+        list_attempts(&decode(&pod).unwrap()).into_iter().map(describe).collect()
     }
 
     #[test]
     fn a_pod_that_never_ran_has_one_attempt() {
-        let pending = json!({"conditions": [{"type": "PodScheduled", "reason": "Unschedulable"}]});
+        let condition =
+            json!({"type": "PodScheduled", "status": "False", "reason": "Unschedulable"});
+        let pending = json!({"conditions": [condition]});
         assert_eq!(summarize(pending), ["u.init.0 Waiting Unschedulable"]);
         let rejected = json!({"phase": "Failed", "reason": "OutOfcpu"});
         assert_eq!(summarize(rejected), ["u.init.0 Failed OutOfcpu"]);
@@ -217,7 +196,9 @@ mod tests {
                 "containerStatuses": [{"name": "main", "state": {"running": {}}}],
             },
         });
-        let ids = Vec::from_iter(list_attempts(&pod).iter().map(|observed| observed.attempt.id()));
+        let ids = Vec::from_iter(
+            list_attempts(&decode(&pod).unwrap()).iter().map(|observed| observed.attempt.id()),
+        );
         assert_eq!(ids, ["u.main.0.6"]);
     }
 

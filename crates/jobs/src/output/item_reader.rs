@@ -46,7 +46,7 @@ impl ItemReader {
     ) {
         let mut permit = permits.acquire().await;
         if let Ok(None) = HistoryClient::discover(client).await {
-            let prefix = self.style.format(&self.source, None);
+            let prefix = self.style.format(&self.source.attempt, None);
             return LogReader::new(self.source, self.queue, prefix).follow(client, false).await;
         }
         let history = HistoryClient::new(client);
@@ -70,7 +70,7 @@ impl ItemReader {
             Ok(()) => format!("history lacks {}", count((expected - self.printed).into(), "item")),
             Err(failure) => failure.to_string(),
         };
-        let note = format!("failed to read the output of pod/{}: {cause}", self.source.pod);
+        let note = format!("failed to read the output of pod/{}: {cause}", self.source.attempt.pod);
         self.queue.send(LogItem::Incomplete(note)).await;
     }
 
@@ -102,7 +102,7 @@ impl ItemReader {
             if attempt.output == OutputState::Unreported || (!is_final && position != self.next) {
                 continue;
             }
-            let prefix = self.style.format_archived(&self.source, attempt);
+            let prefix = self.style.format_item(attempt);
             LogReader::new(self.source.clone(), self.queue.clone(), prefix)
                 .replay(history, &entry)
                 .await;

@@ -2,7 +2,7 @@
 
 use futures::{AsyncBufReadExt, AsyncReadExt, TryStreamExt};
 use piecework_api::{
-    history::{AttemptEntry, JobRecord, OutputState},
+    history::{Attempt, AttemptEntry, JobRecord, OutputState},
     items::ItemIndexes,
     pod::LOG_GAP,
 };
@@ -26,9 +26,7 @@ use crate::{
 pub struct LogSource {
     /// Names the Job's namespace and UID.
     pub record: JobRecord,
-    pub pod: String,
-    pub container: String,
-    pub attempt: i64,
+    pub attempt: Attempt,
     /// The items whose outputs make up the log. Empty unless the container runs a batch.
     pub batch: ItemIndexes,
 }
@@ -39,8 +37,8 @@ impl LogSource {
         AttemptFilter {
             min_index: self.batch.iter().next(),
             max_index: self.batch.last(),
-            pod: Some(self.pod.clone()),
-            container: Some(self.container.clone()),
+            pod: Some(self.attempt.pod.clone()),
+            container: Some(self.attempt.container.clone()),
             ..AttemptFilter::default()
         }
     }
@@ -86,7 +84,8 @@ impl LogReader {
 
     async fn finish(self, result: Result<(), Failure>) {
         self.writer.finish().await;
-        let subject = format!("pod/{}, container {}", self.source.pod, self.source.container);
+        let Attempt { pod, container, .. } = &self.source.attempt;
+        let subject = format!("pod/{pod}, container {container}");
         let note = match result {
             Err(failure) => format!("failed to read the log of {subject}: {failure}"),
             Ok(()) if self.has_gap => format!(
@@ -103,7 +102,8 @@ impl LogReader {
         client: &ApiClient,
         is_previous: bool,
     ) -> Result<(), Failure> {
-        let LogSource { record, pod, container, attempt, .. } = &self.source;
+        let LogSource { record, attempt: Attempt { pod, container, restart, .. }, .. } =
+            &self.source;
         let namespace = escape(&record.metadata.namespace);
         let path = append_query(
             &format!("/api/v1/namespaces/{namespace}/pods/{}/log", escape(pod)),
@@ -111,7 +111,7 @@ impl LogReader {
                 ("container", container),
                 (if is_previous { "previous" } else { "follow" }, "true"),
                 // The first restart is immediate and can race with this request.
-                ("attempt", &attempt.to_string()),
+                ("attempt", &restart.to_string()),
                 ("whole", "true"),
                 ("format", "cri"),
             ],
@@ -166,7 +166,7 @@ impl LogReader {
         let mut found = 0;
         self.position = [0; 2];
         while let Some(entry) = entries.try_next().await? {
-            if i64::from(entry.attempt.restart) == self.source.attempt {
+            if entry.attempt.restart == self.source.attempt.restart {
                 if self
                     .source
                     .batch

@@ -2,8 +2,6 @@
 
 use piecework_api::history::Attempt;
 
-use super::log_reader::LogSource;
-
 /// What a prefix consists of.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum PrefixStyle {
@@ -16,8 +14,8 @@ pub enum PrefixStyle {
 
 impl PrefixStyle {
     /// `item` is the input line or else the index. Without it, the prefix names the container.
-    pub fn format(self, source: &LogSource, item: Option<&str>) -> String {
-        let LogSource { pod, container, .. } = source;
+    pub fn format(self, attempt: &Attempt, item: Option<&str>) -> String {
+        let Attempt { pod, container, .. } = attempt;
         match (self, item) {
             (Self::None, _) => String::new(),
             (Self::Item, Some(item)) => format!("[{item}] "),
@@ -27,8 +25,8 @@ impl PrefixStyle {
     }
 
     /// Like [`Self::format`], for the item of `attempt`.
-    pub fn format_archived(self, source: &LogSource, attempt: &Attempt) -> String {
+    pub fn format_item(self, attempt: &Attempt) -> String {
         let item = attempt.input.clone().or(attempt.index.map(|index| index.to_string()));
-        self.format(source, item.as_deref())
+        self.format(attempt, item.as_deref())
     }
 }

@@ -9,15 +9,18 @@ use std::{
 
 use futures::TryStreamExt;
 use jiff::Timestamp;
+use k8s_openapi::api::core::v1::Pod;
 use piecework_api::{
+    attempts::{AttemptPhase, PodAttempt, PodItems, derive_attempts},
     history::{Attempt, JobRecord},
-    items::{COMPLETION_INDEX_ANNOTATION, INDEX_ANNOTATION, INPUT_ANNOTATION, ItemIndexes},
+    items::ItemIndexes,
+    pod::has_terminated,
 };
 use piecework_client::{
     path::escape,
     untyped::{ApiClient, Failure},
 };
-use serde_json::Value;
+use piecework_reconcile::{job::pods::creation_time, ownership};
 use tokio::{
     sync::{Semaphore, mpsc, watch},
     task::JoinSet,
@@ -33,8 +36,7 @@ use crate::{
     fields::{has_terminal, is_command_job, is_single_command, uses_batches},
     history::{AttemptFilter, HistoryClient, identify_record},
     limits::{LOG_QUEUE_CHUNKS, MAX_LOG_STREAMS, MAX_PENDING_LOGS},
-    pod_items::PodItems,
-    status::{is_parallel, summarize_containers},
+    status::is_parallel,
     submit::created::CreatedJob,
 };
 
@@ -42,7 +44,7 @@ use crate::{
 struct ObservedPod {
     created_at: Timestamp,
     /// The container name and attempt number of every log that was opened.
-    opened: Vec<(String, i64)>,
+    opened: Vec<(String, u32)>,
     is_finished: bool,
     /// Its share of [`JobLogs::result_count`].
     result_count: u32,
@@ -80,7 +82,7 @@ impl JobLogs {
 
     fn has_opened(&self, attempt: &Attempt) -> bool {
         match self.pods.get(&attempt.pod_uid) {
-            Some(pod) => pod.opened.contains(&(attempt.container.clone(), attempt.restart.into())),
+            Some(pod) => pod.opened.contains(&(attempt.container.clone(), attempt.restart)),
             None => attempt.created_at < self.newest || self.newest_pods.contains(&attempt.pod_uid),
         }
     }
@@ -112,12 +114,10 @@ impl JobLogs {
             }
             let source = LogSource {
                 record: self.record.clone(),
-                pod: attempt.pod.clone(),
-                container: attempt.container.clone(),
-                attempt: attempt.restart.into(),
+                attempt: attempt.clone(),
                 batch: ItemIndexes::default(),
             };
-            let prefix = self.prefix_style().format_archived(&source, attempt);
+            let prefix = self.prefix_style().format_item(attempt);
             LogReader::new(source, queue.clone(), prefix).replay(&history, &entry).await;
         }
         Ok(())
@@ -175,15 +175,13 @@ impl LogReaders {
     }
 
     /// Spawns a reader for each newly started container attempt of `pod`.
-    pub fn observe(&mut self, job: usize, pod: &Value) {
-        let (logs, uid) = (&mut self.jobs[job], read_metadata(pod, "uid"));
+    pub fn observe(&mut self, job: usize, pod: &Pod) {
+        let (logs, uid) = (&mut self.jobs[job], ownership::uid(&pod.metadata));
         let mut observed = logs.pods.remove(uid).unwrap_or_else(|| {
             logs.pod_count += 1;
-            let created_at = read_metadata(pod, "creationTimestamp").parse().unwrap_or_default();
-            ObservedPod { created_at, ..ObservedPod::default() }
+            ObservedPod { created_at: creation_time(pod), ..ObservedPod::default() }
         });
-        observed.is_finished =
-            matches!(pod["status"]["phase"].as_str(), Some("Succeeded" | "Failed"));
+        observed.is_finished = has_terminated(pod);
         if observed.created_at > logs.newest {
             logs.newest = observed.created_at;
             logs.newest_pods.clear();
@@ -197,18 +195,12 @@ impl LogReaders {
         observed.result_count = observed.result_count.max(results);
         // Distinguish a retry from the previous Pod.
         logs.has_prefix |= !logs.is_command && logs.pod_count > 1;
-        for container in summarize_containers(pod) {
-            // The previous attempt may have exited before it was observed running.
-            let previous =
-                (container.has_previous && container.attempt > 0).then_some(container.attempt - 1);
-            for attempt in
-                previous.into_iter().chain(container.started.then_some(container.attempt))
-            {
-                let key = (container.name.clone(), attempt);
-                if !observed.opened.contains(&key) {
-                    observed.opened.push(key);
-                    self.open(job, pod, &container.name, attempt, attempt < container.attempt);
-                }
+        // The previous attempt may have exited before it was observed running.
+        for found in derive_attempts(pod).into_iter().filter(PodAttempt::has_started) {
+            let key = (found.attempt.container.clone(), found.attempt.restart);
+            if !observed.opened.contains(&key) {
+                observed.opened.push(key);
+                self.open(job, found, items.as_ref());
             }
         }
         if let Some(finished) = self.finished_items.get(uid) {
@@ -220,34 +212,31 @@ impl LogReaders {
         self.jobs[job].pods.insert(uid.to_owned(), observed);
     }
 
-    fn open(&mut self, job: usize, pod: &Value, container: &str, attempt: i64, is_previous: bool) {
+    fn open(&mut self, job: usize, found: PodAttempt, items: Option<&PodItems>) {
         let logs = &self.jobs[job];
         if logs.has_terminal {
             return;
         }
+        let (attempt, is_previous) = (found.attempt, found.phase == AttemptPhase::Previous);
         let items =
-            PodItems::from_pod(pod).filter(|items| items.container == container && attempt == 0);
-        let source = LogSource {
-            record: logs.record.clone(),
-            pod: read_metadata(pod, "name").to_owned(),
-            container: container.to_owned(),
-            attempt,
-            batch: items.map(|items| items.assignment.indexes).unwrap_or_default(),
-        };
+            items.filter(|items| items.container == attempt.container && attempt.restart == 0);
+        let batch = items.map(|items| items.assignment.indexes.clone()).unwrap_or_default();
+        let source = LogSource { record: logs.record.clone(), attempt, batch };
         let (style, queue, client) = (logs.prefix_style(), self.queue.clone(), self.client.clone());
         if style != PrefixStyle::None && !source.batch.is_empty() {
             let (sender, finished) = watch::channel(0);
-            self.finished_items.insert(read_metadata(pod, "uid").to_owned(), sender);
+            self.finished_items.insert(source.attempt.pod_uid.clone(), sender);
             let reader = ItemReader::new(source, queue, style);
             let permits = self.permits.clone();
             return self.spawn_without_permit(async move {
                 Box::pin(reader.follow(&client, &permits, finished)).await;
             });
         }
-        let item = [INPUT_ANNOTATION, INDEX_ANNOTATION, COMPLETION_INDEX_ANNOTATION]
-            .iter()
-            .find_map(|key| pod["metadata"]["annotations"][key].as_str());
-        let prefix = style.format(&source, item.filter(|_| !logs.uses_batches));
+        let prefix = if logs.uses_batches {
+            style.format(&source.attempt, None)
+        } else {
+            style.format_item(&source.attempt)
+        };
         let reader = LogReader::new(source, queue, prefix);
         self.spawn(async move { Box::pin(reader.follow(&client, is_previous)).await });
     }
@@ -255,11 +244,11 @@ impl LogReaders {
     /// Handles a list of all the Job's Pods. Pods that were removed unobserved, as happens when
     /// stdout blocks for long, are read from history. `final_count` is the number of Pods or items
     /// that the Job has counted, once it has finished.
-    pub fn observe_all(&mut self, job: usize, pods: &[Value], final_count: Option<u64>) {
+    pub fn observe_all(&mut self, job: usize, pods: &[Pod], final_count: Option<u64>) {
         let before = self.jobs[job].clone();
         pods.iter().for_each(|pod| self.observe(job, pod));
         let listed: BTreeSet<String> =
-            pods.iter().map(|pod| read_metadata(pod, "uid").to_owned()).collect();
+            pods.iter().map(|pod| ownership::uid(&pod.metadata).to_owned()).collect();
         let logs = &mut self.jobs[job];
         let lost_track =
             logs.pods.iter().any(|(uid, pod)| !pod.is_finished && !listed.contains(uid));
@@ -281,9 +270,9 @@ impl LogReaders {
     }
 
     /// Drops the state of a deleted Pod.
-    pub fn forget(&mut self, job: usize, pod: &Value) {
-        self.finished_items.remove(read_metadata(pod, "uid"));
-        self.jobs[job].pods.remove(read_metadata(pod, "uid"));
+    pub fn forget(&mut self, job: usize, pod: &Pod) {
+        self.finished_items.remove(ownership::uid(&pod.metadata));
+        self.jobs[job].pods.remove(ownership::uid(&pod.metadata));
     }
 
     /// Tells the readers of unfinished batches that no more Pod updates will follow.
@@ -346,10 +335,6 @@ impl LogReaders {
     }
 }
 
-fn read_metadata<'a>(pod: &'a Value, field: &str) -> &'a str {
-    pod["metadata"][field].as_str().unwrap_or_default()
-}
-
 #[cfg(test)]
 mod tests {
     use piecework_api::history::GROUP;
@@ -360,8 +345,8 @@ mod tests {
     use super::*;
     use crate::limits::LOG_DRAIN_TIMEOUT;
 
-    fn build_batch(number: usize, phase: &str) -> Value {
-        json!({
+    fn build_batch(number: usize, phase: &str) -> Pod {
+        let pod = json!({
             "metadata": {
                 "uid": number.to_string(),
                 "annotations": {"piecework.dev/batch-indexes": number.to_string()},
@@ -371,7 +356,8 @@ mod tests {
                 "phase": phase,
                 "containerStatuses": [{"name": "main", "state": {"running": {}}}],
             },
-        })
+        });
+        crate::batch::decode(&pod).unwrap()
     }
 
     #[tokio::test(start_paused = true)]

@@ -6,11 +6,12 @@ use piecework_client::{
     path::escape,
     untyped::{ApiClient, Failure, append_query},
 };
-use serde_json::Value;
+use serde_json::json;
 
 use crate::{
-    batch::decode,
-    fields::{container_names, format_selector, uses_batches},
+    access::{job_spec, pod_spec},
+    batch::{decode, get_job, jobs_path},
+    fields::{format_selector, uses_batches},
     history::{AttemptFilter, HistoryClient},
 };
 
@@ -19,7 +20,7 @@ pub struct JobSources {
     pub namespace: String,
     pub name: String,
     /// The Job, or its last recorded state.
-    pub job: Value,
+    pub job: Job,
     /// Whether the argument is the name of a Job that still exists.
     pub is_named_job: bool,
     /// `None` if the server has no record that the user may read.
@@ -37,13 +38,12 @@ impl JobSources {
         namespace: &str,
         reference: &str,
     ) -> Result<Self, Failure> {
-        let path = format!("{}/{}", build_jobs_path(namespace), escape(reference));
-        let job = client.get(&path).await;
+        let job = get_job(client, namespace, reference).await;
         let is_named_job = job.is_ok();
         let (job, archive) = match (job, HistoryClient::discover(client).await?) {
             (Ok(job), Some(history)) => {
                 // The Pods stay readable while the history is unavailable.
-                let uid = job["metadata"]["uid"].as_str().unwrap_or_default();
+                let uid = job.metadata.uid.as_deref().unwrap_or_default();
                 let record = history.get(namespace, uid).await.ok();
                 (job, record.map(|record| (history, record)))
             }
@@ -52,11 +52,12 @@ impl JobSources {
                     Err(denied) if denied.code() == 403 => return Err(failure),
                     record => record?,
                 };
-                (record.job.take().unwrap_or_default(), Some((history, record)))
+                let job = record.job.take().as_ref().map(decode).transpose()?;
+                (job.unwrap_or_default(), Some((history, record)))
             }
             (job, _) => (job?, None),
         };
-        let name = job["metadata"]["name"].as_str().unwrap_or(reference).to_owned();
+        let name = job.metadata.name.as_deref().unwrap_or(reference).to_owned();
         Ok(JobSources { namespace: namespace.to_owned(), name, job, is_named_job, archive })
     }
 
@@ -67,13 +68,13 @@ impl JobSources {
     /// Returns [`Failure::Rejected`] if it does not.
     pub fn validate(&self, filter: &AttemptFilter) -> Result<(), Failure> {
         let reject = |problem| Err(Failure::Rejected(format!("job/{} {problem}", self.name)));
-        let names = ["initContainers", "containers"]
-            .map(|list| container_names(&self.job["spec"]["template"], list))
-            .concat();
+        let pod = pod_spec(&self.job);
+        let containers = pod.init_containers.iter().flatten().chain(&pod.containers);
+        let names = Vec::from_iter(containers.map(|container| container.name.clone()));
         if let Some(name) = filter.container.as_ref().filter(|name| !names.contains(name)) {
             return reject(format!("has no container {name:?}: use one of {}", names.join(", ")));
         }
-        if self.uses_batches()
+        if uses_batches(&self.job)
             && self.archive.is_none()
             && (filter.index.is_some() || filter.failed)
         {
@@ -81,11 +82,10 @@ impl JobSources {
             return reject(problem.to_owned());
         }
         let Some(index) = filter.index else { return Ok(()) };
-        if self.job["spec"]["completionMode"] != "Indexed" {
+        if job_spec(&self.job).completion_mode.as_deref() != Some("Indexed") {
             return reject("is not an Indexed Job: use --all instead of --index".to_owned());
         }
-        let job = piecework_codec::from_value::<Job>(self.job.clone()).ok();
-        match job.as_ref().and_then(ItemIndexes::from_job) {
+        match ItemIndexes::from_job(&self.job) {
             Some(indexes) if !indexes.contains(index) => {
                 reject(format!("has no index {index}: its indexes are {indexes}"))
             }
@@ -93,28 +93,17 @@ impl JobSources {
         }
     }
 
-    /// Returns whether each Pod runs a batch of items.
-    pub fn uses_batches(&self) -> bool {
-        decode(&self.job).is_ok_and(|job| uses_batches(&job))
-    }
-
     /// Returns the path of a list that holds only the Job.
     pub fn build_watch_path(&self) -> String {
         let selector = format!("metadata.name={}", self.name);
-        append_query(&build_jobs_path(&self.namespace), &[("fieldSelector", &selector)])
+        append_query(&jobs_path(&self.namespace), &[("fieldSelector", &selector)])
     }
 
     /// Returns the path of the list of the Job's Pods.
     pub fn build_pods_path(&self) -> String {
-        let selector = format_selector(&self.job["spec"]["selector"]).unwrap_or_default();
+        let selector = format_selector(&json!(job_spec(&self.job).selector)).unwrap_or_default();
         let path = format!("/api/v1/namespaces/{}/pods", escape(&self.namespace));
         append_query(&path, &[("labelSelector", &selector)])
-    }
-
-    /// Returns `true` if the Job owns `pod`. A manual selector can match the Pods of other Jobs.
-    pub fn owns(&self, pod: &Value) -> bool {
-        let mut owners = pod["metadata"]["ownerReferences"].as_array().into_iter().flatten();
-        owners.any(|owner| owner["uid"] == self.job["metadata"]["uid"])
     }
 
     /// Returns `true` if the Job has at least one Pod.
@@ -126,8 +115,4 @@ impl JobSources {
         let page = client.get(&append_query(&self.build_pods_path(), &[("limit", "1")])).await?;
         Ok(page["items"][0].is_object())
     }
-}
-
-fn build_jobs_path(namespace: &str) -> String {
-    format!("/apis/batch/v1/namespaces/{}/jobs", escape(namespace))
 }

@@ -1,13 +1,19 @@
 //! A Job that has been created, and the paths at which to follow it.
 
-use k8s_openapi::api::batch::v1::Job;
+use k8s_openapi::api::{batch::v1::Job, core::v1::Pod};
 use piecework_client::{
     path::escape,
-    untyped::{ApiClient, Failure, append_query, discovery::Resources, object::SelectedObject},
+    untyped::{
+        ApiClient, Failure, append_query, discovery::Resources, object::SelectedObject,
+        watcher::list,
+    },
 };
 use serde_json::{Value, json};
 
-use crate::{batch::decode, fields::format_selector};
+use crate::{
+    batch::decode,
+    fields::{format_selector, owns},
+};
 
 /// A Job created by this run.
 #[derive(Debug, Clone)]
@@ -60,19 +66,24 @@ impl CreatedJob {
     }
 
     /// Returns the API path of one of the Job's Pods.
-    pub fn pod_path(&self, pod: &Value) -> String {
-        let name = pod["metadata"]["name"].as_str().unwrap_or_default();
+    pub fn pod_path(&self, pod: &Pod) -> String {
+        let name = pod.metadata.name.as_deref().unwrap_or_default();
         format!("/api/v1/namespaces/{}/pods/{}", escape(&self.object.namespace), escape(name))
     }
 
-    /// Returns `true` if this Job owns `pod`. With `manualSelector`, unrelated Pods can have the
-    /// same labels.
-    pub fn owns(&self, pod: &Value) -> bool {
-        pod["metadata"]["ownerReferences"]
-            .as_array()
-            .into_iter()
-            .flatten()
-            .any(|owner| owner["uid"] == *self.uid)
+    /// Lists the Pods that the Job owns. An empty `field_selector` matches all.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a request fails or a Pod cannot be decoded.
+    pub async fn list_pods(
+        &self,
+        client: &ApiClient,
+        field_selector: &str,
+    ) -> Result<Vec<Pod>, Failure> {
+        let path = append_query(&self.pods_path, &[("fieldSelector", field_selector)]);
+        let pods = list(client, &path).await?.0.into_iter().map(|pod| decode(&pod));
+        pods.filter(|pod| pod.as_ref().map_or(true, |pod| owns(&self.job, pod))).collect()
     }
 }
 

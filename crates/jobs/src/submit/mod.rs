@@ -7,4 +7,5 @@ pub mod preflight;
 pub mod request;
 pub mod stop;
 pub mod ttl;
+pub mod updates;
 pub mod webhooks;

@@ -1,31 +1,28 @@
 //! Removes the Jobs and Pods of an interrupted run.
 
-use std::{collections::BTreeSet, pin::pin};
+use std::collections::BTreeSet;
 
 use futures::StreamExt;
+use k8s_openapi::api::core::v1::Pod;
+use kube::ResourceExt;
 use piecework_api::extensions::STOP_SIGNAL_ANNOTATION;
-use piecework_client::untyped::{
-    ApiClient, Failure, append_query,
-    object::wait_for_deletion,
-    watcher::{Change, follow, list},
-};
+use piecework_client::untyped::{ApiClient, Failure, object::wait_for_deletion};
 use serde_json::json;
 
 use super::created::{CreatedJob, delete};
-use crate::{fields::is_command_job, limits::MAX_CONCURRENT_DELETES};
+use crate::{
+    fields::{is_command_job, owns},
+    limits::MAX_CONCURRENT_DELETES,
+    watch::{Update, watch},
+};
 
 /// Asks the nodes to stop a command with `signal`. If that fails, it gets its usual stop signal.
 async fn request_signal(client: &ApiClient, job: &CreatedJob, signal: &str) {
-    let unfinished =
-        [("fieldSelector", "status.phase!=Succeeded,status.phase!=Failed,spec.nodeName!=")];
-    let Ok((pods, _)) = list(client, &append_query(&job.pods_path, &unfinished)).await else {
-        return;
-    };
+    let unfinished = "status.phase!=Succeeded,status.phase!=Failed,spec.nodeName!=";
+    let Ok(pods) = job.list_pods(client, unfinished).await else { return };
     let patch = json!({"metadata": {"annotations": {STOP_SIGNAL_ANNOTATION: signal}}});
     let annotate = async |pod| drop(client.merge_patch(&job.pod_path(pod), &patch).await);
-    futures::stream::iter(pods.iter().filter(|pod| job.owns(pod)))
-        .for_each_concurrent(MAX_CONCURRENT_DELETES, annotate)
-        .await;
+    futures::stream::iter(&pods).for_each_concurrent(MAX_CONCURRENT_DELETES, annotate).await;
 }
 
 /// Deletes `jobs` and waits until their Pods are gone. Commands get `signal`, such as `SIGINT`.
@@ -59,38 +56,28 @@ pub async fn delete_jobs_and_wait(
 /// already under way.
 pub async fn force_delete_pods(client: &ApiClient, jobs: &[CreatedJob]) {
     for job in jobs {
-        let Ok((pods, _)) = list(client, &job.pods_path).await else { continue };
-        let force_delete = async |pod: &serde_json::Value| {
-            let path = job.pod_path(pod);
-            let _ = client
-                .delete(
-                    &path,
-                    &json!({"apiVersion": "v1", "kind": "DeleteOptions", "gracePeriodSeconds": 0}),
-                )
-                .await;
-        };
-        futures::stream::iter(pods.iter().filter(|pod| job.owns(pod)))
+        let Ok(pods) = job.list_pods(client, "").await else { continue };
+        let options = json!({"apiVersion": "v1", "kind": "DeleteOptions", "gracePeriodSeconds": 0});
+        let force_delete = async |pod| drop(client.delete(&job.pod_path(pod), &options).await);
+        futures::stream::iter(&pods)
             .for_each_concurrent(MAX_CONCURRENT_DELETES, force_delete)
             .await;
     }
 }
 
 async fn wait_for_pod_deletion(client: &ApiClient, job: &CreatedJob) -> Result<(), Failure> {
-    let mut changes = pin!(follow(client, &job.pods_path));
-    let mut remaining: BTreeSet<String> = BTreeSet::new();
+    let mut changes = watch::<Pod>(client, &job.pods_path);
+    let mut remaining = BTreeSet::new();
     while let Some(change) = changes.next().await {
-        let uid = |pod: &serde_json::Value| {
-            pod["metadata"]["uid"].as_str().unwrap_or_default().to_string()
-        };
         match change? {
-            Change::Listed(pods) => {
-                remaining = pods.iter().filter(|pod| job.owns(pod)).map(uid).collect()
+            Update::Listed(pods) => {
+                remaining = pods.iter().filter(|pod| owns(&job.job, pod)).map(Pod::uid).collect()
             }
-            Change::Changed(pod) if job.owns(&pod) => {
-                remaining.insert(uid(&pod));
+            Update::Changed(pod) if owns(&job.job, &pod) => {
+                remaining.insert(pod.uid());
             }
-            Change::Changed(pod) | Change::Deleted(pod) => {
-                remaining.remove(&uid(&pod));
+            Update::Changed(pod) | Update::Deleted(pod) => {
+                remaining.remove(&pod.uid());
             }
         }
         if remaining.is_empty() {

@@ -1,15 +1,16 @@
 //! Waits for the webhooks of finished Jobs, which a temporary server cannot send after it stops.
 
+use kube::ResourceExt;
 use piecework_api::extensions::{
     WEBHOOK_DELIVERED_CONDITION, WEBHOOK_FINALIZER, WEBHOOK_URL_ANNOTATION,
 };
 use piecework_client::untyped::{ApiClient, Reporter};
-use serde_json::Value;
 use tokio::time::{Instant, sleep};
 
 use super::created::CreatedJob;
 use crate::{
-    access::find_annotation,
+    access::{find_annotation, job_status},
+    batch::get_job,
     limits::{WEBHOOK_POLL_INTERVAL, WEBHOOK_WAIT_TIMEOUT},
 };
 
@@ -34,19 +35,19 @@ async fn wait_for_job(
 ) -> Result<(), String> {
     let mut is_announced = false;
     loop {
-        let stored = client.get(&job.object.path()).await.map_err(|error| error.to_string())?;
-        let mut conditions = stored["status"]["conditions"].as_array().into_iter().flatten();
-        let delivery =
-            conditions.find(|condition| condition["type"] == WEBHOOK_DELIVERED_CONDITION);
-        let delivery = delivery.unwrap_or(&Value::Null);
-        if delivery["status"] == "True" {
+        let stored = get_job(client, &job.object.namespace, &job.object.name).await;
+        let stored = stored.map_err(|error| error.to_string())?;
+        let mut conditions = job_status(&stored).conditions.iter().flatten();
+        let delivery = conditions.find(|condition| condition.type_ == WEBHOOK_DELIVERED_CONDITION);
+        if delivery.is_some_and(|delivery| delivery.status == "True") {
             return Ok(());
         }
-        let mut finalizers = stored["metadata"]["finalizers"].as_array().into_iter().flatten();
-        if !finalizers.any(|name| name == WEBHOOK_FINALIZER) || Instant::now() >= deadline {
-            return Err(delivery["message"].as_str().unwrap_or("no attempt has finished").into());
+        let message = delivery.and_then(|delivery| delivery.message.as_deref());
+        let is_pending = stored.finalizers().iter().any(|name| name == WEBHOOK_FINALIZER);
+        if !is_pending || Instant::now() >= deadline {
+            return Err(message.unwrap_or("no attempt has finished").into());
         }
-        if let Some(message) = delivery["message"].as_str().filter(|_| !is_announced) {
+        if let Some(message) = message.filter(|_| !is_announced) {
             is_announced = true;
             let name = job.object.qualified_name();
             reporter.report(&format!("waiting for the webhook of {name}: {message}"));

@@ -6,6 +6,7 @@ use piecework_client::untyped::{
     ApiClient, Failure, append_query, object::SelectedObject, watcher::list,
 };
 use piecework_jobs::{
+    batch::decode,
     fields::format_selector,
     limits::{MAX_LOG_LINE_BYTES, WHY_LOG_TIMEOUT},
     status::find_startup_problems,
@@ -146,7 +147,7 @@ impl ServiceState {
 
     /// Says why the service is not ready.
     pub fn describe(&self) -> String {
-        match self.pods.iter().flat_map(find_startup_problems).next() {
+        match self.pods.iter().flat_map(decode).flat_map(|pod| find_startup_problems(&pod)).next() {
             Some((_, problem)) => problem,
             None if self.is_ready() => "its Pods are not endpoints of their Service".into(),
             None => format!("{} of {} Pods are ready", self.count_ready_pods(), self.replicas()),
@@ -201,7 +202,7 @@ impl ServiceState {
                 let matching = events.iter().filter(move |event| event["reason"] == reason);
                 matching.map(|event| &event["involvedObject"]["fieldPath"])
             };
-            if find_startup_problems(pod).is_empty()
+            if decode(pod).is_ok_and(|pod| find_startup_problems(&pod).is_empty())
                 && containers("Pulling").any(|a| containers("Pulled").all(|b| a != b))
             {
                 return true;

@@ -1,14 +1,11 @@
 //! Follows the containers of a Job as they start, until the Job ends.
 
-use std::{collections::BTreeSet, future::ready, pin::pin};
+use std::{collections::BTreeSet, future::ready};
 
 use futures::{StreamExt, TryStreamExt, stream};
-use piecework_client::untyped::{
-    Failure,
-    watcher::{self, Change},
-};
-use piecework_jobs::limits::MAX_LOG_STREAMS;
-use serde_json::Value;
+use k8s_openapi::api::batch::v1::Job;
+use piecework_client::untyped::Failure;
+use piecework_jobs::{limits::MAX_LOG_STREAMS, status::determine_outcome, watch::watch};
 
 use super::reader::JobLogReader;
 
@@ -19,19 +16,14 @@ use super::reader::JobLogReader;
 ///
 /// Fails if a watch fails or stdout is closed.
 pub async fn follow_job(reader: &JobLogReader<'_>) -> Result<(), Failure> {
-    let changes = watcher::follow(&reader.context.client, &reader.sources.build_pods_path());
-    let mut changes = changes.boxed().take_until(Box::pin(wait_for_end(reader)));
+    let changes = watch(&reader.context.client, &reader.sources.build_pods_path());
+    let mut changes = changes.take_until(Box::pin(wait_for_end(reader)));
     let mut seen = BTreeSet::new();
     changes
         .by_ref()
         .and_then(|change| async move {
-            let pods = match change {
-                Change::Listed(pods) => pods,
-                Change::Changed(pod) => vec![pod],
-                Change::Deleted(_) => Vec::new(),
-            };
             let mut attempts = Vec::new();
-            for pod in &pods {
+            for pod in &change.into_existing() {
                 reader.print_finished_items(pod).await?;
                 attempts.extend(reader.select_unprinted(pod));
             }
@@ -48,21 +40,11 @@ pub async fn follow_job(reader: &JobLogReader<'_>) -> Result<(), Failure> {
 }
 
 async fn wait_for_end(reader: &JobLogReader<'_>) -> Result<(), Failure> {
-    let is_active = |job: &Value| {
-        let mut conditions = job["status"]["conditions"].as_array().into_iter().flatten();
-        job["metadata"]["uid"] == reader.sources.job["metadata"]["uid"]
-            && !conditions.any(|condition| {
-                matches!(condition["type"].as_str(), Some("Complete" | "Failed"))
-                    && condition["status"] == "True"
-            })
+    let is_active = |job: &Job| {
+        job.metadata.uid == reader.sources.job.metadata.uid && determine_outcome(job).is_none()
     };
-    let mut changes =
-        pin!(watcher::follow(&reader.context.client, &reader.sources.build_watch_path()));
-    loop {
-        match changes.try_next().await? {
-            Some(Change::Listed(jobs)) if jobs.iter().any(is_active) => {}
-            Some(Change::Changed(job)) if is_active(&job) => {}
-            _ => return Ok(()),
-        }
+    let mut changes = watch(&reader.context.client, &reader.sources.build_watch_path());
+    while changes.try_next().await?.is_some_and(|jobs| jobs.into_existing().iter().any(is_active)) {
     }
+    Ok(())
 }

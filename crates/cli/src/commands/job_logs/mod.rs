@@ -11,6 +11,7 @@ use futures::TryStreamExt;
 use piecework_api::history::{Attempt, AttemptEntry, ContainerRole, JobOutcome, JobRecord};
 use piecework_client::untyped::Failure;
 use piecework_jobs::{
+    fields::{encode, uses_batches},
     history::{AttemptFilter, HistoryClient, parse_job},
     output::sources::JobSources,
 };
@@ -99,7 +100,7 @@ pub async fn print_if_archived(context: &Context, options: &LogsOptions) -> Resu
         record.outcome == JobOutcome::Active && (options.follow || record.totals.attempts == 0);
     if sources.is_named_job && (awaits_pod || sources.has_pods(&context.client).await?) {
         if let Some(items @ 2..) = record.totals.items.filter(|_| !options.all_pods) {
-            let part = if sources.uses_batches() { "one batch of the" } else { "one of" };
+            let part = if uses_batches(&sources.job) { "one batch of the" } else { "one of" };
             context.terminal.write_stderr_line(&format!(
                 "Showing {part} {items} items; use --all, --index N or --failed for others"
             ));
@@ -116,7 +117,8 @@ pub async fn print_if_archived(context: &Context, options: &LogsOptions) -> Resu
         return reader.finish().map(|()| true);
     }
     let attempts = list_example_pod(history, record).await?;
-    let containers = select_containers(context, options, &sources.job["spec"]["template"])?;
+    let containers =
+        select_containers(context, options, &encode(&sources.job)?["spec"]["template"])?;
     let selected: Vec<&AttemptEntry> = containers
         .iter()
         .filter_map(|container| {

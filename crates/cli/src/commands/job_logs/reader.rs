@@ -6,17 +6,18 @@ use std::{
 };
 
 use futures::{AsyncBufReadExt, TryStreamExt};
-use piecework_api::history::{Attempt, AttemptEntry, OutputState};
+use k8s_openapi::api::core::v1::Pod;
+use piecework_api::{
+    attempts::{AttemptPhase, PodAttempt, PodItems, derive_attempts},
+    history::{Attempt, AttemptEntry, OutputState},
+    pod::phase,
+};
 use piecework_client::untyped::{Failure, append_query, limits::LIST_PAGE_SIZE};
 use piecework_explain::text::count;
 use piecework_jobs::{
-    attempts::{self, LiveAttempt},
-    history::AttemptFilter,
-    output::sources::JobSources,
-    pod_items::PodItems,
+    batch::decode, fields::owns, history::AttemptFilter, output::sources::JobSources,
 };
 use piecework_logs::{TextDecoder, TextOptions};
-use serde_json::Value;
 
 use super::printer::Printer;
 use crate::{Context, commands::logs::build_log_path, options::LogsOptions};
@@ -87,7 +88,7 @@ impl<'a> JobLogReader<'a> {
     pub async fn print_existing(&self, include_running: bool) -> Result<(), Failure> {
         // Pods come first, because an attempt is archived before its Pod is removed.
         let mut pending = self.list_live().await?;
-        pending.retain(|live| include_running || !live.is_running);
+        pending.retain(|live| include_running || live.phase != AttemptPhase::Running);
         if let Some((history, record)) = &self.sources.archive {
             let mut entries = history.list_outputs(record, &self.filter);
             while let Some(entry) = entries.try_next().await? {
@@ -120,14 +121,13 @@ impl<'a> JobLogReader<'a> {
     /// # Errors
     ///
     /// Fails if stdout is closed.
-    pub async fn print_finished_items(&self, pod: &Value) -> Result<(), Failure> {
+    pub async fn print_finished_items(&self, pod: &Pod) -> Result<(), Failure> {
         let (Some((history, record)), Some(items)) =
             (&self.sources.archive, PodItems::from_pod(pod))
         else {
             return Ok(());
         };
-        let [name, uid] =
-            ["name", "uid"].map(|field| pod["metadata"][field].as_str().map(str::to_owned));
+        let (name, uid) = (pod.metadata.name.clone(), pod.metadata.uid.clone());
         let finished = items.progress.count_finished();
         let read =
             self.read_items.borrow_mut().insert(uid.unwrap_or_default(), finished).unwrap_or(0);
@@ -147,29 +147,33 @@ impl<'a> JobLogReader<'a> {
     }
 
     /// Points to the container's log if the selected item is still running in a batch.
-    fn note_running_item(&self, pod: &Value) {
+    fn note_running_item(&self, pod: &Pod) {
         if let Some(index) = self.filter.index
-            && self.sources.owns(pod)
-            && pod["status"]["phase"] == "Running"
+            && owns(&self.sources.job, pod)
+            && phase(pod) == "Running"
             && PodItems::from_pod(pod).is_some_and(|items| items.progress.running == Some(index))
         {
             self.warn(&format!(
                 "item {index} is still running; see the end of `piecework logs pod/{}`",
-                pod["metadata"]["name"].as_str().unwrap_or_default()
+                pod.metadata.name.as_deref().unwrap_or_default()
             ));
         }
     }
 
     /// Returns the selected attempts of `pod` that were not printed yet. The log of a batch has
     /// several items, so it is used only without history.
-    pub fn select_unprinted(&self, pod: &Value) -> Vec<LiveAttempt> {
-        let mut attempts = attempts::list_attempts(pod, &self.filter);
-        if let Some(items) = PodItems::from_pod(pod) {
-            attempts.retain(|live| {
-                self.sources.archive.is_none() || live.attempt.container != items.container
-            });
-        }
-        attempts.retain(|live| self.sources.owns(pod) && !self.is_printed(&live.attempt));
+    pub fn select_unprinted(&self, pod: &Pod) -> Vec<PodAttempt> {
+        let batch = PodItems::from_pod(pod).filter(|_| self.sources.archive.is_some());
+        let mut attempts = derive_attempts(pod);
+        attempts.retain(|live @ PodAttempt { attempt, .. }| {
+            live.has_started()
+                && owns(&self.sources.job, pod)
+                && (attempt.failed || !self.filter.failed)
+                && self.filter.index.is_none_or(|index| attempt.index == Some(index))
+                && self.filter.container.as_ref().is_none_or(|name| attempt.container == *name)
+                && batch.as_ref().is_none_or(|batch| attempt.container != batch.container)
+                && !self.is_printed(attempt)
+        });
         attempts
     }
 
@@ -178,7 +182,7 @@ impl<'a> JobLogReader<'a> {
     }
 
     /// Converts each page at once, because the Pods of a large Job would take too much memory.
-    async fn list_live(&self) -> Result<VecDeque<LiveAttempt>, Failure> {
+    async fn list_live(&self) -> Result<VecDeque<PodAttempt>, Failure> {
         let (path, limit) = (self.sources.build_pods_path(), LIST_PAGE_SIZE.to_string());
         let (mut attempts, mut token) = (Vec::new(), String::new());
         loop {
@@ -191,6 +195,7 @@ impl<'a> JobLogReader<'a> {
                 page => page?,
             };
             for pod in page["items"].as_array().into_iter().flatten() {
+                let pod = &decode(pod)?;
                 self.note_running_item(pod);
                 attempts.extend(self.select_unprinted(pod));
             }
@@ -203,7 +208,7 @@ impl<'a> JobLogReader<'a> {
         Ok(attempts.into())
     }
 
-    async fn print_live(&self, live: &LiveAttempt) -> Result<(), Failure> {
+    async fn print_live(&self, live: &PodAttempt) -> Result<(), Failure> {
         let Some(failure) = self.try_print_live(live, false).await? else { return Ok(()) };
         self.printed.borrow_mut().insert(live.attempt.id());
         self.record_result(&live.attempt, Err(failure))
@@ -217,15 +222,19 @@ impl<'a> JobLogReader<'a> {
     /// Fails if stdout is closed.
     pub async fn try_print_live(
         &self,
-        live: &LiveAttempt,
+        live: &PodAttempt,
         follow: bool,
     ) -> Result<Option<Failure>, Failure> {
         let attempt = &live.attempt;
         if self.is_printed(attempt) {
             return Ok(None);
         }
-        let follow = follow && live.is_running;
-        let options = LogsOptions { follow, previous: live.is_previous, ..self.options.clone() };
+        let follow = follow && live.phase == AttemptPhase::Running;
+        let options = LogsOptions {
+            follow,
+            previous: live.phase == AttemptPhase::Previous,
+            ..self.options.clone()
+        };
         let path =
             build_log_path(&self.sources.namespace, &attempt.pod, &attempt.container, &options);
         let path =

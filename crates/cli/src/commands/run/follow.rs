@@ -2,37 +2,36 @@
 //!
 //! Success and failure come from the Job's conditions, not from the state of its Pods.
 
-use std::{collections::BTreeSet, pin::Pin};
+use std::collections::BTreeSet;
 
-use futures::{
-    FutureExt, Stream, StreamExt,
-    future::ready,
-    stream::{SelectAll, select_all},
+use futures::{FutureExt, StreamExt};
+use k8s_openapi::api::{
+    batch::v1::Job,
+    core::v1::{Event, Pod},
 };
-use k8s_openapi::api::batch::v1::Job;
 use piecework_api::{duration::format_human, extensions::DEPENDENCIES_MET_CONDITION};
-use piecework_client::untyped::{
-    ApiClient, Failure,
-    watcher::{Change, follow, list},
-};
+use piecework_client::untyped::{ApiClient, Failure};
 use piecework_explain::text::{neutralize, quote};
 use piecework_images::ImageProblem;
 use piecework_jobs::{
     access::{job_spec, job_status},
-    fields::{find_program, is_command_job, is_single_command, reads_stdin, uses_host},
+    fields::{find_program, is_command_job, is_single_command, owns, reads_stdin, uses_host},
     history::{HistoryClient, identify_record},
     limits::{CLEANUP_TIMEOUT, LOG_DRAIN_TIMEOUT},
     output::{line_writer::LogItem, readers::LogReaders},
     rerun::add_archived_successes,
     status::{
-        JobOutcome, count_items, determine_outcome, find_startup_problems, format_summary, to_count,
+        JobOutcome, count_items, determine_outcome, find_main_state, find_startup_problems,
+        format_summary, to_count,
     },
-    submit::created::CreatedJob,
-    watch::{Update, watch},
+    submit::{
+        created::CreatedJob,
+        updates::{WatchUpdate, WatchUpdates, watch_jobs},
+    },
+    watch::Update,
 };
 use piecework_logs::Stream as OutputStream;
 use piecework_manifests::error::{COMPLETE, FAILED, REJECTED};
-use serde_json::Value;
 use tokio::time::timeout;
 
 use super::{RunRequest, progress::Progress};
@@ -50,18 +49,6 @@ const IMAGE_HINT: &str = "waiting for an image: check its name and registry, or 
 const SUSPENDED_HINT: &str =
     "is suspended: waiting until spec.suspend is false; resume the Job, or press Ctrl-C to cancel";
 
-enum WatchUpdate {
-    Job(Update<Job>),
-    Pod(Change),
-    /// An Event about a failed Pod creation.
-    FailedCreate(Change),
-    /// A warning Event for any Pod in the namespace.
-    Warning(Change),
-}
-
-type ChangeStream = Pin<Box<dyn Stream<Item = (usize, Result<WatchUpdate, Failure>)> + Send>>;
-type Changes = SelectAll<ChangeStream>;
-
 struct FollowedJob {
     created: CreatedJob,
     job: Job,
@@ -74,7 +61,7 @@ struct FollowedJob {
 pub struct JobFollower {
     client: ApiClient,
     jobs: Vec<FollowedJob>,
-    changes: Changes,
+    changes: WatchUpdates,
     logs: LogReaders,
     request: RunRequest,
     is_interactive: bool,
@@ -89,31 +76,6 @@ pub struct JobFollower {
 impl JobFollower {
     /// Sets up watches for `jobs`, their Pods and related Events.
     pub fn new(context: &Context, request: &RunRequest, jobs: &[CreatedJob]) -> Self {
-        let mut streams: Vec<ChangeStream> = Vec::new();
-        let mut warnings = BTreeSet::new();
-        for (index, job) in jobs.iter().enumerate() {
-            streams.push(Box::pin(
-                watch(&context.client, &job.object.watch_path())
-                    .map(move |change| (index, change.map(WatchUpdate::Job))),
-            ));
-            streams.push(Box::pin(
-                follow(&context.client, &job.pods_path)
-                    .map(move |change| (index, change.map(WatchUpdate::Pod))),
-            ));
-            // Events are optional, because the user may not be allowed to read them.
-            let events =
-                |path| follow(&context.client, path).filter_map(|change| ready(change.ok()));
-            streams.push(Box::pin(
-                events(&job.failed_create_events_path)
-                    .map(move |change| (index, Ok(WatchUpdate::FailedCreate(change)))),
-            ));
-            if warnings.insert(&job.pod_warnings_path) {
-                streams.push(Box::pin(
-                    events(&job.pod_warnings_path)
-                        .map(move |change| (index, Ok(WatchUpdate::Warning(change)))),
-                ));
-            }
-        }
         Self {
             jobs: jobs
                 .iter()
@@ -124,7 +86,7 @@ impl JobFollower {
                     outcome: None,
                 })
                 .collect(),
-            changes: select_all(streams),
+            changes: watch_jobs(&context.client, jobs),
             logs: LogReaders::new(
                 &context.client,
                 jobs,
@@ -263,23 +225,17 @@ impl JobFollower {
                 }
                 self.print_status(index, progress);
             }
-            WatchUpdate::FailedCreate(Change::Listed(events)) => {
+            WatchUpdate::FailedCreate(events) => {
                 events.iter().for_each(|event| self.report_failed_create(index, event, progress))
             }
-            WatchUpdate::FailedCreate(Change::Changed(event)) => {
-                self.report_failed_create(index, &event, progress)
-            }
-            WatchUpdate::Warning(Change::Listed(events)) => {
+            WatchUpdate::Warning(events) => {
                 events.iter().for_each(|event| self.report_warning(event, progress))
             }
-            WatchUpdate::Warning(Change::Changed(event)) => self.report_warning(&event, progress),
-            WatchUpdate::FailedCreate(Change::Deleted(_))
-            | WatchUpdate::Warning(Change::Deleted(_)) => {}
-            WatchUpdate::Pod(Change::Listed(pods)) => {
+            WatchUpdate::Pod(Update::Listed(pods)) => {
                 self.observe_pods(index, pods, None, progress)
             }
-            WatchUpdate::Pod(Change::Changed(pod)) => self.observe_pod(index, &pod, progress),
-            WatchUpdate::Pod(Change::Deleted(pod)) => {
+            WatchUpdate::Pod(Update::Changed(pod)) => self.observe_pod(index, &pod, progress),
+            WatchUpdate::Pod(Update::Deleted(pod)) => {
                 self.observe_pod(index, &pod, progress);
                 self.logs.forget(index, &pod);
             }
@@ -324,9 +280,9 @@ impl JobFollower {
         }
     }
 
-    fn report_failed_create(&mut self, index: usize, event: &Value, progress: &Progress) {
+    fn report_failed_create(&mut self, index: usize, event: &Event, progress: &Progress) {
         let name = self.jobs[index].created.object.qualified_name();
-        let message = event["message"].as_str().unwrap_or_default();
+        let message = event.message.as_deref().unwrap_or_default();
         // Quoted parts include the Pod's generated name.
         let key: String = message.split('"').step_by(2).collect();
         self.report_once(
@@ -339,11 +295,10 @@ impl JobFollower {
 
     /// Reports startup problems that do not appear in the Pod's status. An Event for a Pod that is
     /// not known yet is dropped, because the node's next retry repeats it.
-    fn report_warning(&mut self, event: &Value, progress: &Progress) {
-        let pod = &event["involvedObject"];
-        let [uid, name, reason, message] =
-            [&pod["uid"], &pod["name"], &event["reason"], &event["message"]]
-                .map(|text| text.as_str().unwrap_or_default());
+    fn report_warning(&mut self, event: &Event, progress: &Progress) {
+        let pod = &event.involved_object;
+        let [uid, name, reason, message] = [&pod.uid, &pod.name, &event.reason, &event.message]
+            .map(|text| text.as_deref().unwrap_or_default());
         let blocks_startup = matches!(reason, "FailedMount" | "FailedCreatePodSandBox");
         if blocks_startup && let Some(index) = self.logs.find_job(uid) {
             self.report_once(
@@ -358,32 +313,32 @@ impl JobFollower {
     fn observe_pods(
         &mut self,
         index: usize,
-        mut pods: Vec<Value>,
+        mut pods: Vec<Pod>,
         final_count: Option<u64>,
         progress: &Progress,
     ) {
-        pods.retain(|pod| self.jobs[index].created.owns(pod));
+        pods.retain(|pod| owns(&self.jobs[index].job, pod));
         self.logs.observe_all(index, &pods, final_count);
         pods.iter().for_each(|pod| self.report_startup_problems(index, pod, progress));
     }
 
-    fn observe_pod(&mut self, index: usize, pod: &Value, progress: &Progress) {
-        if self.jobs[index].created.owns(pod) {
+    fn observe_pod(&mut self, index: usize, pod: &Pod, progress: &Progress) {
+        if owns(&self.jobs[index].job, pod) {
             self.logs.observe(index, pod);
             self.report_startup_problems(index, pod, progress);
         }
     }
 
-    fn report_startup_problems(&mut self, index: usize, pod: &Value, progress: &Progress) {
-        let (job, exit) =
-            (&self.jobs[index].job, &pod["status"]["containerStatuses"][0]["state"]["terminated"]);
+    fn report_startup_problems(&mut self, index: usize, pod: &Pod, progress: &Progress) {
+        let job = &self.jobs[index].job;
         // A program in a shared directory may be missing only briefly, as during a rebuild.
-        if exit["reason"] == PROGRAM_NOT_FOUND_REASON
+        if let Some(exit) = find_main_state(pod).and_then(|state| state.terminated.as_ref())
+            && exit.reason.as_deref() == Some(PROGRAM_NOT_FOUND_REASON)
             && job_status(job).succeeded.is_none()
             && !uses_host(job)
             && find_program(job).is_some_and(|name| is_single_command(job) || !name.contains('/'))
         {
-            self.missing_program = exit["message"].as_str().map(neutralize);
+            self.missing_program = exit.message.as_deref().map(neutralize);
         }
         for (kind, message) in find_startup_problems(pod) {
             // The `BlockerMonitor` is about to report it.
@@ -408,7 +363,7 @@ impl JobFollower {
     pub async fn drain(&mut self, progress: &mut Progress) -> Result<(), Failure> {
         for index in 0..self.jobs.len() {
             // Best effort: the Pods may already be deleted.
-            if let Ok((pods, _)) = list(&self.client, &self.jobs[index].created.pods_path).await {
+            if let Ok(pods) = self.jobs[index].created.list_pods(&self.client, "").await {
                 let job = &self.jobs[index];
                 let status = job_status(&job.job);
                 let counted = match job.outcome {

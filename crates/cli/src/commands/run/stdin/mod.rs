@@ -3,7 +3,7 @@
 mod source;
 mod terminal;
 
-use std::{collections::BTreeSet, future::pending, io::IsTerminal, pin::pin};
+use std::{collections::BTreeSet, future::pending, io::IsTerminal};
 
 use bytes::Bytes;
 use futures::{
@@ -12,20 +12,19 @@ use futures::{
 };
 use http::{Request, StatusCode, header};
 use hyper_util::rt::TokioIo;
-use piecework_client::untyped::{
-    ApiClient, Failure,
-    watcher::{Change, follow},
-};
+use k8s_openapi::api::core::v1::Pod;
+use piecework_client::untyped::{ApiClient, Failure};
 use piecework_jobs::{
-    fields::{has_terminal, reads_stdin},
+    fields::{has_terminal, owns, reads_stdin},
     limits::CLEANUP_TIMEOUT,
+    status::find_main_state,
     submit::created::CreatedJob,
+    watch::{Update, watch},
 };
 use piecework_streaming::{
     CommandClient, ExitError, Outgoing, StreamOptions,
     negotiation::{SPDY, SPDY_COMMAND, STREAM_PROTOCOL_VERSION},
 };
-use serde_json::Value;
 use tokio::{sync::oneshot, task::JoinSet, time::timeout};
 
 use self::{
@@ -105,12 +104,12 @@ impl Session {
         client: ApiClient,
         finished: oneshot::Receiver<()>,
     ) -> ForwardResult {
-        let mut changes = pin!(follow(&client, &self.job.pods_path).take_until(finished));
+        let mut changes = watch(&client, &self.job.pods_path).take_until(finished);
         let mut attached = BTreeSet::new();
         while let Some(change) = changes.next().await {
             for pod in list_running(change?) {
                 let path = self.job.pod_path(&pod);
-                if !self.job.owns(&pod) || !attached.insert(path.clone()) {
+                if !owns(&self.job.job, &pod) || !attached.insert(path.clone()) {
                     continue;
                 }
                 // The command may simply have exited without reading.
@@ -179,18 +178,14 @@ impl Session {
     }
 }
 
-fn list_running(change: Change) -> Vec<Value> {
-    let mut pods = match change {
-        Change::Listed(pods) => pods,
-        Change::Changed(pod) => vec![pod],
-        Change::Deleted(_) => Vec::new(),
-    };
-    pods.retain(|pod| pod["status"]["containerStatuses"][0]["state"]["running"].is_object());
+fn list_running(update: Update<Pod>) -> Vec<Pod> {
+    let mut pods = update.into_existing();
+    pods.retain(|pod| find_main_state(pod).is_some_and(|state| state.running.is_some()));
     pods
 }
 
 async fn wait_for_exit(client: ApiClient, job: CreatedJob, pod_path: String) {
-    let mut changes = pin!(follow(&client, &job.pods_path));
+    let mut changes = watch(&client, &job.pods_path);
     while let Some(Ok(change)) = changes.next().await {
         if list_running(change).iter().all(|pod| job.pod_path(pod) != pod_path) {
             return;

@@ -1,0 +1,50 @@
+//! Merges the watches of a run's Jobs, their Pods and related Events.
+
+use std::{collections::BTreeSet, future::ready};
+
+use futures::{
+    StreamExt, TryStreamExt,
+    stream::{BoxStream, SelectAll},
+};
+use k8s_openapi::api::{
+    batch::v1::Job,
+    core::v1::{Event, Pod},
+};
+use piecework_client::untyped::{ApiClient, Failure};
+
+use super::created::CreatedJob;
+use crate::watch::{Update, watch};
+
+/// A change that concerns a Job.
+pub enum WatchUpdate {
+    Job(Update<Job>),
+    /// Pods that match the Job's selector.
+    Pod(Update<Pod>),
+    /// Events about failed Pod creations.
+    FailedCreate(Vec<Event>),
+    /// Warning Events for any Pod in the namespace.
+    Warning(Vec<Event>),
+}
+
+/// Updates, each with the position of its Job.
+pub type WatchUpdates = SelectAll<BoxStream<'static, (usize, Result<WatchUpdate, Failure>)>>;
+
+/// Watches `jobs`. Errors about Events are dropped, because reading those may be forbidden.
+pub fn watch_jobs(client: &ApiClient, jobs: &[CreatedJob]) -> WatchUpdates {
+    let (mut updates, mut warnings) = (WatchUpdates::new(), BTreeSet::new());
+    let events = |path| {
+        watch(client, path).filter(|update| ready(update.is_ok())).map_ok(Update::into_existing)
+    };
+    for (index, job) in jobs.iter().enumerate() {
+        let mut add = |stream: BoxStream<'static, _>| {
+            updates.push(stream.map(move |update| (index, update)).boxed())
+        };
+        add(watch(client, &job.object.watch_path()).map_ok(WatchUpdate::Job).boxed());
+        add(watch(client, &job.pods_path).map_ok(WatchUpdate::Pod).boxed());
+        add(events(&job.failed_create_events_path).map_ok(WatchUpdate::FailedCreate).boxed());
+        if warnings.insert(&job.pod_warnings_path) {
+            add(events(&job.pod_warnings_path).map_ok(WatchUpdate::Warning).boxed());
+        }
+    }
+    updates
+}
