@@ -175,8 +175,7 @@ impl HistoryClient {
         decode(self.client.get(&build_subresource_path(record, "statistics", &[])).await?)
     }
 
-    /// Like [`Self::list_attempts`], but includes small outputs, which saves [`Self::open_output`]
-    /// a request.
+    /// Like [`Self::list_attempts`], but includes small outputs, which saves a request for each.
     pub fn list_outputs(
         &self,
         record: &JobRecord,
@@ -185,16 +184,16 @@ impl HistoryClient {
         self.paginate(build_attempts_path(record, "log", filter))
     }
 
-    /// Opens an attempt's output. It is empty if the archive has none; `Attempt::output` says why.
+    /// Opens an attempt's output in the CRI log format. It is empty if the archive has none.
     ///
     /// # Errors
     ///
     /// Fails if the request fails.
-    pub async fn open_output(
+    pub(crate) async fn open_output(
         &self,
         record: &JobRecord,
         entry: &AttemptEntry,
-    ) -> Result<OutputReader, Failure> {
+    ) -> Result<BoxStream<'static, Result<Vec<u8>, Failure>>, Failure> {
         let attempt = &entry.attempt;
         let is_stored = matches!(attempt.output, OutputState::Complete | OutputState::Truncated);
         let source: Box<dyn AsyncBufRead + Send + Unpin> = match &entry.inline_output {
@@ -207,7 +206,16 @@ impl HistoryClient {
             }
             None => Box::new(futures::io::empty()),
         };
-        Ok(OutputReader { source, decompressor: Decompressor::new().map_err(describe_read_error)? })
+        let state = (source, Decompressor::new().map_err(describe_read_error)?);
+        let chunks = stream::try_unfold(state, |(mut source, mut decompressor)| async move {
+            // A small input can expand to a lot of text without ever waiting for the network.
+            tokio::task::coop::consume_budget().await;
+            let step = decompressor.decompress(source.fill_buf().await?)?;
+            let Some((consumed, chunk)) = step else { return std::io::Result::Ok(None) };
+            source.consume_unpin(consumed);
+            Ok(Some((chunk.to_vec(), (source, decompressor))))
+        });
+        Ok(chunks.map_err(describe_read_error).boxed())
     }
 
     /// Returns the failures grouped by reason and exit code, largest group first.
@@ -265,28 +273,6 @@ impl HistoryClient {
             }
         });
         pages.try_flatten().boxed()
-    }
-}
-
-/// The output of one attempt.
-pub struct OutputReader {
-    source: Box<dyn AsyncBufRead + Send + Unpin>,
-    decompressor: Decompressor,
-}
-
-impl OutputReader {
-    /// Returns the next chunk in the CRI log format, or `None` at the end. Pass the chunks to a
-    /// [`piecework_logs::RecordSplitter`] or [`piecework_logs::TextDecoder`].
-    ///
-    /// # Errors
-    ///
-    /// Fails if the stream is interrupted or damaged.
-    pub async fn next(&mut self) -> Result<Option<&[u8]>, Failure> {
-        let input = self.source.fill_buf().await.map_err(describe_read_error)?;
-        let step = self.decompressor.decompress(input).map_err(describe_read_error)?;
-        let Some((consumed, chunk)) = step else { return Ok(None) };
-        self.source.consume_unpin(consumed);
-        Ok(Some(chunk))
     }
 }
 

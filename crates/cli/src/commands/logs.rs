@@ -158,12 +158,7 @@ async fn read_line(source: &mut (impl AsyncBufRead + Unpin)) -> std::io::Result<
 }
 
 /// Builds the log request path, with the options as query parameters (spec/api.md 4.4).
-pub fn build_log_path(
-    namespace: &str,
-    pod: &str,
-    container: &str,
-    options: &LogsOptions,
-) -> String {
+fn build_log_path(namespace: &str, pod: &str, container: &str, options: &LogsOptions) -> String {
     let number = |value: Option<i64>| value.map(|v| v.to_string()).unwrap_or_default();
     let flag = |value: bool| if value { "true" } else { "" };
     let default_tail = (options.selector.is_some() && !options.all_pods).then_some(SELECTOR_TAIL);

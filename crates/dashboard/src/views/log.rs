@@ -2,7 +2,7 @@
 //!
 //! A failure in mid-stream aborts the response, so that a partial log never looks complete.
 
-use std::io;
+use std::future::ready;
 
 use axum::{
     Router,
@@ -11,21 +11,18 @@ use axum::{
     response::{IntoResponse, Response},
     routing::get,
 };
-use futures::{
-    AsyncBufReadExt, StreamExt, TryStreamExt,
-    stream::{self, BoxStream},
-};
+use futures::TryStreamExt;
 use http::{HeaderValue, header::CONTENT_TYPE};
 use piecework_api::{
     history::{AttemptEntry, ContainerRole, OutputState},
     items::batch::BatchSize,
+    pod::LOG_GAP,
 };
-use piecework_client::{
-    path::escape,
-    untyped::{ApiClient, Failure, append_query},
+use piecework_client::untyped::{ApiClient, Failure};
+use piecework_jobs::{
+    history::AttemptFilter,
+    output::stream::{self, Chunk, Gap, OutputStream, ReadOptions},
 };
-use piecework_jobs::history::AttemptFilter;
-use piecework_logs::{TextDecoder, TextOptions};
 use serde::Deserialize;
 
 use super::{
@@ -103,11 +100,9 @@ async fn open_archived(
     entry: &AttemptEntry,
     tail_lines: Option<usize>,
 ) -> Result<Response, Failure> {
-    let mut skipped = 0;
-    if let Some(tail) = tail_lines {
-        // Reading twice needs no memory for the lines.
-        skipped = count_lines(read_text(job, entry).await?).await?.saturating_sub(tail);
-    }
+    let Some((history, record)) = &job.archive else {
+        return Ok(build_response(Body::empty(), None));
+    };
     let notice = match entry.attempt.output {
         _ if entry.attempt.started_at.is_none() && entry.attempt.output_bytes == 0 => {
             Some(NEVER_STARTED)
@@ -118,48 +113,20 @@ async fn open_archived(
         OutputState::Dropped => Some("History retention has dropped this output."),
         OutputState::Lost => Some("This output was lost to a full disk or a damaged file."),
     };
-    let text = skip_lines(read_text(job, entry).await?, skipped);
-    Ok(build_response(Body::from_stream(text), notice))
+    let options = ReadOptions { tail_lines, ..ReadOptions::default() };
+    let output = stream::open_archived(history, record, entry, options).await?;
+    Ok(build_response(build_body(output), notice))
 }
 
-type TextStream = BoxStream<'static, Result<Vec<u8>, Failure>>;
-
-async fn read_text(job: &ResolvedJob, entry: &AttemptEntry) -> Result<TextStream, Failure> {
-    let Some((history, record)) = &job.archive else { return Ok(stream::empty().boxed()) };
-    let state =
-        (history.open_output(record, entry).await?, TextDecoder::new(TextOptions::default()));
-    let text = stream::try_unfold(Some(state), |state| async move {
-        let Some((mut output, mut decoder)) = state else { return Ok(None) };
-        // A small input can expand to a lot of text without ever waiting for the network.
-        tokio::task::yield_now().await;
-        Ok(Some(match output.next().await? {
-            Some(chunk) => (decoder.decode(chunk), Some((output, decoder))),
-            None => (decoder.flush(), None),
+/// Shows a gap in mid-log as a line. The others are known early enough for [`NOTICE_HEADER`].
+fn build_body(output: OutputStream) -> Body {
+    Body::from_stream(output.try_filter_map(|chunk| {
+        ready(Ok(match chunk {
+            Chunk::Data(_, bytes) => Some(bytes),
+            Chunk::Gap(Gap::Rotated) => Some(format!("{LOG_GAP}\n").into_bytes()),
+            Chunk::Gap(_) => None,
         }))
-    });
-    Ok(text.boxed())
-}
-
-async fn count_lines(mut text: TextStream) -> Result<usize, Failure> {
-    let (mut lines, mut is_mid_line) = (0, false);
-    while let Some(chunk) = text.try_next().await? {
-        lines += chunk.iter().filter(|byte| **byte == b'\n').count();
-        is_mid_line = chunk.last().map_or(is_mid_line, |last| *last != b'\n');
-    }
-    Ok(lines + usize::from(is_mid_line))
-}
-
-fn skip_lines(text: TextStream, mut remaining: usize) -> TextStream {
-    let skip = move |mut chunk: Vec<u8>| {
-        let mut start = 0;
-        for line in chunk.split_inclusive(|byte| *byte == b'\n').take(remaining) {
-            start += line.len();
-            remaining -= usize::from(line.ends_with(b"\n"));
-        }
-        chunk.drain(..start);
-        chunk
-    };
-    text.map_ok(skip).boxed()
+    }))
 }
 
 async fn find_live(
@@ -185,7 +152,6 @@ async fn find_live(
     )))
 }
 
-/// The node marks missing output with a line in the log itself.
 async fn open_live(
     client: &ApiClient,
     job: &ResolvedJob,
@@ -196,43 +162,10 @@ async fn open_live(
         let notice = if state == AttemptState::Waiting { NOT_STARTED } else { NEVER_STARTED };
         return Ok(build_response(Body::empty(), Some(notice)));
     }
-    let path = append_query(
-        &format!("/api/v1/namespaces/{}/pods/{}/log", escape(&job.namespace), escape(&attempt.pod)),
-        &[
-            ("container", &attempt.container),
-            ("attempt", &attempt.restart.to_string()),
-            ("previous", &is_previous.to_string()),
-            ("follow", &(query.follow && state == AttemptState::Running).to_string()),
-            ("tailLines", &query.tail_lines.map(|lines| lines.to_string()).unwrap_or_default()),
-        ],
-    );
-    let chunks = stream::try_unfold(client.open_stream(&path).await?, |mut source| async move {
-        let chunk = source.fill_buf().await?.to_vec();
-        source.consume_unpin(chunk.len());
-        Ok::<_, io::Error>((!chunk.is_empty()).then_some((chunk, source)))
-    });
+    let follow = query.follow && state == AttemptState::Running;
+    let options = ReadOptions { follow, tail_lines: query.tail_lines, ..ReadOptions::default() };
+    let output = stream::open_live(client, &job.namespace, &attempt, is_previous, options).await?;
     let is_shared =
         BatchSize::from_job(&job.job).is_some() && attempt.container_role == ContainerRole::Main;
-    Ok(build_response(Body::from_stream(chunks), is_shared.then_some(SHARED_LOG)))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[tokio::test]
-    async fn counts_and_skips_lines_across_chunks() {
-        for size in 1..9 {
-            let open = || {
-                stream::iter(b"ab\n\ncd\ne".chunks(size)).map(|chunk| Ok(chunk.to_vec())).boxed()
-            };
-            assert_eq!(count_lines(open()).await.unwrap(), 4);
-            for (skipped, rest) in [(0, "ab\n\ncd\ne"), (2, "cd\ne"), (3, "e"), (4, "")] {
-                assert_eq!(
-                    skip_lines(open(), skipped).try_concat().await.unwrap(),
-                    rest.as_bytes()
-                );
-            }
-        }
-    }
+    Ok(build_response(build_body(output), is_shared.then_some(SHARED_LOG)))
 }

@@ -59,13 +59,16 @@ impl LineWriter {
         Self { queue, prefix, partial_lines: Default::default(), ready: Vec::new(), turn: None }
     }
 
-    /// Adds part of a line, without its newline. Call [`Self::flush`] to send it.
-    pub fn push(&mut self, stream: Stream, content: &[u8], ends_line: bool) {
-        let line = &mut self.partial_lines[stream as usize];
-        line.extend_from_slice(content);
-        if ends_line || self.queue.is_live || line.len() > MAX_LOG_LINE_BYTES {
-            self.release(stream, ends_line);
+    /// Sends the lines that `bytes` completes.
+    pub async fn write(&mut self, stream: Stream, bytes: &[u8]) {
+        for piece in bytes.split_inclusive(|byte| *byte == b'\n') {
+            let (line, end) = (&mut self.partial_lines[stream as usize], piece.strip_suffix(b"\n"));
+            line.extend_from_slice(end.unwrap_or(piece));
+            if end.is_some() || self.queue.is_live || line.len() > MAX_LOG_LINE_BYTES {
+                self.release(stream, end.is_some());
+            }
         }
+        self.flush().await;
     }
 
     fn release(&mut self, stream: Stream, ends_line: bool) {
@@ -81,8 +84,7 @@ impl LineWriter {
         self.ready.push((stream, bytes));
     }
 
-    /// Sends the complete lines.
-    pub async fn flush(&mut self) {
+    async fn flush(&mut self) {
         for (stream, bytes) in self.ready.drain(..) {
             let is_stdout = stream == Stream::Stdout;
             if is_stdout && self.turn.is_none() {

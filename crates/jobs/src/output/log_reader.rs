@@ -1,24 +1,22 @@
 //! Reads one container attempt's output from its node, or from history if the Pod is gone.
 
-use futures::{AsyncBufReadExt, AsyncReadExt, TryStreamExt};
+use futures::TryStreamExt;
 use piecework_api::{
-    history::{Attempt, AttemptEntry, JobRecord, OutputState},
+    history::{Attempt, AttemptEntry, JobRecord},
     items::ItemIndexes,
-    pod::LOG_GAP,
 };
-use piecework_client::{
-    path::escape,
-    untyped::{
-        ApiClient, Failure, append_query,
-        limits::{RECONNECT_ATTEMPTS, RECONNECT_DELAY},
-    },
+use piecework_client::untyped::{
+    ApiClient, Failure,
+    limits::{RECONNECT_ATTEMPTS, RECONNECT_DELAY},
 };
-use piecework_logs::{LogLine, RecordSplitter, Stream};
 
-use super::line_writer::{LineWriter, LogItem, OutputQueue};
+use super::{
+    line_writer::{LineWriter, LogItem, OutputQueue},
+    stream::{Chunk, OutputStream, ReadOptions, open_archived, open_live},
+};
 use crate::{
     history::{AttemptFilter, HistoryClient},
-    limits::{LOG_ATTEMPTS, LOG_RETRY_DELAY, MAX_LOG_LINE_BYTES},
+    limits::{LOG_ATTEMPTS, LOG_RETRY_DELAY},
 };
 
 /// Identifies a container attempt.
@@ -102,24 +100,10 @@ impl LogReader {
         client: &ApiClient,
         is_previous: bool,
     ) -> Result<(), Failure> {
-        let LogSource { record, attempt: Attempt { pod, container, restart, .. }, .. } =
-            &self.source;
-        let namespace = escape(&record.metadata.namespace);
-        let path = append_query(
-            &format!("/api/v1/namespaces/{namespace}/pods/{}/log", escape(pod)),
-            &[
-                ("container", container),
-                (if is_previous { "previous" } else { "follow" }, "true"),
-                // The first restart is immediate and can race with this request.
-                ("attempt", &restart.to_string()),
-                ("whole", "true"),
-                ("format", "cri"),
-            ],
-        );
         let mut tries = 1;
         loop {
             let written_before = self.written;
-            let Err(failure) = self.read_live(client, &path).await else { return Ok(()) };
+            let Err(failure) = self.read_live(client, is_previous).await else { return Ok(()) };
             tries = if self.written != written_before { 1 } else { tries + 1 };
             // Wait as long for a restarting server as the watches do.
             let (max_tries, pause) = if failure.is_retryable() {
@@ -134,29 +118,17 @@ impl LogReader {
         }
     }
 
-    async fn read_live(&mut self, client: &ApiClient, path: &str) -> Result<(), Failure> {
-        let describe =
-            |error| Failure::Connection(format!("failed to read the log stream: {error}"));
-        let mut stream = client.open_stream(path).await?;
-        let mut first_line = Vec::new();
-        let mut head = (&mut stream).take(MAX_LOG_LINE_BYTES as u64);
-        head.read_until(b'\n', &mut first_line).await.map_err(describe)?;
-        // Kubernetes ignores `format` and sends both streams as plain text.
-        let timestamp = piecework_logs::parse(&first_line).and_then(|line| line.timestamp());
-        let mut records = timestamp.map(|_| RecordSplitter::default());
-        let mut stream = first_line.as_slice().chain(stream);
+    async fn read_live(&mut self, client: &ApiClient, is_previous: bool) -> Result<(), Failure> {
+        let (namespace, attempt) = (&self.source.record.metadata.namespace, &self.source.attempt);
+        let options = ReadOptions {
+            separate_streams: true,
+            follow: true,
+            retain_rotated: true,
+            ..ReadOptions::default()
+        };
+        let output = open_live(client, namespace, attempt, is_previous, options).await?;
         self.position = [0; 2];
-        loop {
-            let chunk = stream.fill_buf().await.map_err(describe)?;
-            match &mut records {
-                _ if chunk.is_empty() => return Ok(()),
-                Some(records) => records.push(chunk, |record| self.write(record)),
-                None => self.write_plain(chunk),
-            }
-            let consumed = chunk.len();
-            stream.consume_unpin(consumed);
-            self.writer.flush().await;
-        }
+        self.copy(output).await
     }
 
     /// Returns the number of archived outputs, of which a batch has one for each item.
@@ -188,43 +160,28 @@ impl LogReader {
         history: &HistoryClient,
         entry: &AttemptEntry,
     ) -> Result<(), Failure> {
-        if entry.attempt.output != OutputState::Complete {
-            self.mark_gap();
-        }
-        let mut output = history.open_output(&self.source.record, entry).await?;
-        let mut records = RecordSplitter::default();
-        while let Some(chunk) = output.next().await? {
-            records.push(chunk, |record| self.write(record));
-            self.writer.flush().await;
+        let options = ReadOptions { separate_streams: true, ..ReadOptions::default() };
+        let output = open_archived(history, &self.source.record, entry, options).await?;
+        self.copy(output).await
+    }
+
+    /// Skips the bytes that an earlier read has written.
+    async fn copy(&mut self, mut output: OutputStream) -> Result<(), Failure> {
+        while let Some(chunk) = output.try_next().await? {
+            let Chunk::Data(stream, bytes) = chunk else {
+                self.mark_gap();
+                continue;
+            };
+            let (position, written) =
+                (&mut self.position[stream as usize], &mut self.written[stream as usize]);
+            let repeated = *written - *position;
+            *position += bytes.len() as u64;
+            if *position > *written {
+                *written = *position;
+                self.writer.write(stream, &bytes[repeated as usize..]).await;
+            }
         }
         Ok(())
-    }
-
-    fn write_plain(&mut self, chunk: &[u8]) {
-        for piece in chunk.split_inclusive(|byte| *byte == b'\n') {
-            let line = piece.strip_suffix(b"\n");
-            let content = line.unwrap_or(piece);
-            self.write(LogLine {
-                time: "",
-                stream: Stream::Stdout,
-                partial: line.is_none(),
-                content,
-            });
-        }
-    }
-
-    fn write(&mut self, record: LogLine<'_>) {
-        if record.content == LOG_GAP.as_bytes() {
-            return self.mark_gap();
-        }
-        let stream = record.stream as usize;
-        let (position, written) = (&mut self.position[stream], &mut self.written[stream]);
-        let repeated = *written - *position;
-        *position += record.content.len() as u64 + u64::from(!record.partial);
-        if *position > *written {
-            self.writer.push(record.stream, &record.content[repeated as usize..], !record.partial);
-            *written = *position;
-        }
     }
 
     /// After a gap, positions no longer identify what was written, so nothing more is skipped.

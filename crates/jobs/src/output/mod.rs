@@ -6,3 +6,4 @@ mod log_reader;
 mod prefix;
 pub mod readers;
 pub mod sources;
+pub mod stream;

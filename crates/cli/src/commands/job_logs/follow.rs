@@ -7,16 +7,16 @@ use k8s_openapi::api::batch::v1::Job;
 use piecework_client::untyped::Failure;
 use piecework_jobs::{limits::MAX_LOG_STREAMS, status::determine_outcome, watch::watch};
 
-use super::reader::JobLogReader;
+use super::reader::{AttemptSink, JobLogReader};
 
 /// Prints lines as they are written, from up to `MAX_LOG_STREAMS` containers at a time. The
 /// items of a batch are printed when they finish.
 ///
 /// # Errors
 ///
-/// Fails if a watch fails or stdout is closed.
-pub async fn follow_job(reader: &JobLogReader<'_>) -> Result<(), Failure> {
-    let changes = watch(&reader.context.client, &reader.sources.build_pods_path());
+/// Fails if a watch fails or the sink is closed.
+pub async fn follow_job(reader: &JobLogReader<'_, impl AttemptSink>) -> Result<(), Failure> {
+    let changes = watch(reader.client, &reader.sources.build_pods_path());
     let mut changes = changes.take_until(Box::pin(wait_for_end(reader)));
     let mut seen = BTreeSet::new();
     changes
@@ -39,11 +39,11 @@ pub async fn follow_job(reader: &JobLogReader<'_>) -> Result<(), Failure> {
     changes.take_result().unwrap_or(Ok(()))
 }
 
-async fn wait_for_end(reader: &JobLogReader<'_>) -> Result<(), Failure> {
+async fn wait_for_end(reader: &JobLogReader<'_, impl AttemptSink>) -> Result<(), Failure> {
     let is_active = |job: &Job| {
         job.metadata.uid == reader.sources.job.metadata.uid && determine_outcome(job).is_none()
     };
-    let mut changes = watch(&reader.context.client, &reader.sources.build_watch_path());
+    let mut changes = watch(reader.client, &reader.sources.build_watch_path());
     while changes.try_next().await?.is_some_and(|jobs| jobs.into_existing().iter().any(is_active)) {
     }
     Ok(())

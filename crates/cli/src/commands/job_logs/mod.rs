@@ -13,10 +13,10 @@ use piecework_client::untyped::Failure;
 use piecework_jobs::{
     fields::{encode, uses_batches},
     history::{AttemptFilter, HistoryClient, parse_job},
-    output::sources::JobSources,
+    output::{sources::JobSources, stream::ReadOptions},
 };
 
-use self::reader::JobLogReader;
+use self::{printer::Printer, reader::JobLogReader};
 use super::{logs::select_containers, select::resolve_namespace};
 use crate::{Context, options::LogsOptions};
 
@@ -47,6 +47,39 @@ impl JobLogsOptions {
     }
 }
 
+/// Returns [`Failure::Rejected`] if the options are malformed or do not fit the Job.
+fn create_reader<'a>(
+    context: &'a Context,
+    options: &LogsOptions,
+    sources: &'a JobSources,
+) -> Result<JobLogReader<'a, Printer<'a>>, Failure> {
+    let filter = AttemptFilter {
+        index: options.job.index,
+        container: options.named_container().cloned(),
+        failed: options.job.failed,
+        ..AttemptFilter::default()
+    };
+    sources.validate(&filter)?;
+    let since = match &options.since_time {
+        Some(text) => Some(text.parse().map_err(|_| {
+            Failure::Rejected(format!(
+                "invalid --since-time {text:?}: expected a time such as 2030-01-31T12:00:00Z"
+            ))
+        })?),
+        None => options.since.and_then(|age| context.clock.now().checked_sub(age).ok()),
+    };
+    let read = ReadOptions {
+        since,
+        timestamps: options.timestamps,
+        tail_lines: options.tail.and_then(|tail| tail.try_into().ok()),
+        limit_bytes: options.limit_bytes.and_then(|n| n.try_into().ok()).filter(|n| *n > 0),
+        retain_rotated: true,
+        ..ReadOptions::default()
+    };
+    let printer = Printer::new(&context.terminal, options, read.limit_bytes);
+    Ok(JobLogReader::new(&context.client, sources, filter, read, printer))
+}
+
 /// Prints the attempts that [`JobLogsOptions`] select.
 ///
 /// # Errors
@@ -58,7 +91,7 @@ pub async fn print_selected(context: &Context, options: &LogsOptions) -> Result<
     let sources =
         JobSources::find(&context.client, resolve_namespace(context, &options.scope), &name)
             .await?;
-    let reader = JobLogReader::new(context, options, &sources)?;
+    let reader = create_reader(context, options, &sources)?;
     reader.print_existing(!options.follow).await?;
     if options.follow {
         follow::follow_job(&reader).await?;
@@ -107,7 +140,7 @@ pub async fn print_if_archived(context: &Context, options: &LogsOptions) -> Resu
         }
         return Ok(false);
     }
-    let reader = JobLogReader::new(context, options, &sources)?;
+    let reader = create_reader(context, options, &sources)?;
     if options.all_pods && options.previous {
         return Err(Failure::Rejected(format!(
             "job/{name} has no Pods left: use --all instead of --all-pods --previous"

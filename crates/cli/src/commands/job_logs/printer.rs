@@ -2,19 +2,19 @@
 
 use std::cell::Cell;
 
+use futures::TryStreamExt;
 use jiff::Timestamp;
-use piecework_api::{
-    history::{Attempt, OutputState},
-    pod::LOG_GAP,
-};
+use piecework_api::history::Attempt;
 use piecework_client::untyped::Failure;
 use piecework_explain::text::neutralize;
-use piecework_jobs::limits::MAX_LOG_LINE_BYTES;
+use piecework_jobs::{
+    limits::MAX_LOG_LINE_BYTES,
+    output::stream::{Chunk, Gap, OutputStream},
+};
 use serde_json::json;
 
+use super::reader::AttemptSink;
 use crate::{options::LogsOptions, terminal::Terminal};
-
-const TRUNCATED: &str = "is truncated: its node deleted older lines to save disk space";
 
 #[derive(Clone, Copy, PartialEq)]
 enum Style {
@@ -39,8 +39,8 @@ pub struct Printer<'a> {
 }
 
 impl<'a> Printer<'a> {
-    /// Chooses the style from `options` and the kind of stdout.
-    pub fn new(terminal: &'a Terminal, options: &LogsOptions) -> Self {
+    /// Chooses the style from `options` and the kind of stdout. The limit is for each attempt.
+    pub fn new(terminal: &'a Terminal, options: &LogsOptions, limit_bytes: Option<usize>) -> Self {
         let style = if options.job.output.is_some() {
             Style::Json
         } else if options.prefix || options.all_pods {
@@ -50,30 +50,17 @@ impl<'a> Printer<'a> {
         } else {
             Style::Plain
         };
-        let limit = options.limit_bytes.filter(|limit| *limit > 0);
         Printer {
             terminal,
             style,
-            limit_bytes: limit.and_then(|limit| limit.try_into().ok()).unwrap_or(usize::MAX),
+            limit_bytes: limit_bytes.unwrap_or(usize::MAX),
             started: Cell::default(),
             last_writer: Cell::default(),
             is_mid_line: Cell::default(),
         }
     }
 
-    /// Begins an attempt, with a warning if its output is incomplete.
-    ///
-    /// # Errors
-    ///
-    /// Fails if stdout is closed.
-    pub fn start<'w>(&'w self, attempt: &'w Attempt) -> Result<AttemptWriter<'w>, Failure> {
-        match attempt.output {
-            OutputState::Complete => {}
-            OutputState::Truncated => self.warn(attempt, TRUNCATED),
-            OutputState::Unreported => self.warn(attempt, "was not reported by its node"),
-            OutputState::Dropped => self.warn(attempt, "was dropped by history retention"),
-            OutputState::Lost => self.warn(attempt, "was lost to a full disk or a damaged file"),
-        }
+    fn start<'w>(&'w self, attempt: &'w Attempt) -> Result<AttemptWriter<'w>, Failure> {
         let number = self.started.replace(self.started.get() + 1);
         if self.style == Style::Json {
             let mut object = json!(attempt);
@@ -91,23 +78,38 @@ impl<'a> Printer<'a> {
             attempt,
             number,
             pending: Vec::new(),
-            lines_to_skip: 0,
             remaining_bytes: self.limit_bytes,
         })
     }
 
     /// Reports a problem with an attempt's output on stderr.
-    pub fn warn(&self, attempt: &Attempt, problem: &str) {
+    fn warn(&self, attempt: &Attempt, problem: &str) {
         let attempt = describe(attempt);
         self.terminal.write_stderr_line(&format!("Warning: the output of {attempt} {problem}"));
     }
+}
 
-    /// Ends the output.
-    ///
-    /// # Errors
-    ///
-    /// Fails if stdout is closed.
-    pub fn finish(&self) -> Result<(), Failure> {
+impl AttemptSink for Printer<'_> {
+    async fn write(
+        &self,
+        attempt: &Attempt,
+        mut output: OutputStream,
+    ) -> Result<Option<Failure>, Failure> {
+        let mut writer = self.start(attempt)?;
+        loop {
+            match output.try_next().await {
+                Ok(Some(Chunk::Data(_, text))) => writer.write(&text)?,
+                Ok(Some(Chunk::Gap(gap))) => self.warn(attempt, describe_gap(gap)),
+                end => return writer.finish().map(|()| end.err()),
+            }
+        }
+    }
+
+    fn report_unreadable(&self, attempt: &Attempt, failure: &Failure) {
+        self.warn(attempt, &format!("could not be read: {failure}"));
+    }
+
+    fn finish(&self) -> Result<(), Failure> {
         match self.style {
             Style::Json if self.started.get() == 0 => self.terminal.write_line("{\"items\":[]}"),
             Style::Json => self.terminal.write_line("\n]}"),
@@ -120,28 +122,18 @@ impl<'a> Printer<'a> {
 }
 
 /// Writes one attempt's output in whole lines, so that concurrent attempts do not mix.
-pub struct AttemptWriter<'a> {
+struct AttemptWriter<'a> {
     printer: &'a Printer<'a>,
     attempt: &'a Attempt,
     number: u64,
     /// The start of an unfinished line.
     pending: Vec<u8>,
-    lines_to_skip: usize,
     remaining_bytes: usize,
 }
 
 impl AttemptWriter<'_> {
-    /// Omits the next `count` lines.
-    pub fn skip_lines(&mut self, count: usize) {
-        self.lines_to_skip = count;
-    }
-
     /// Prints the lines that `text` completes.
-    ///
-    /// # Errors
-    ///
-    /// Fails if stdout is closed.
-    pub fn write(&mut self, text: &[u8]) -> Result<(), Failure> {
+    fn write(&mut self, text: &[u8]) -> Result<(), Failure> {
         self.pending.extend_from_slice(text);
         let length = match self.pending.iter().rposition(|byte| *byte == b'\n') {
             Some(newline) => newline + 1,
@@ -156,11 +148,7 @@ impl AttemptWriter<'_> {
     }
 
     /// Prints an unfinished last line.
-    ///
-    /// # Errors
-    ///
-    /// Fails if stdout is closed.
-    pub fn finish(mut self) -> Result<(), Failure> {
+    fn finish(mut self) -> Result<(), Failure> {
         self.print_pending(self.pending.len())?;
         if self.printer.style == Style::Json {
             self.printer.terminal.write(b"\"}")?;
@@ -172,11 +160,7 @@ impl AttemptWriter<'_> {
         let mut text = Vec::with_capacity(length);
         let label = self.format_label();
         for line in self.pending[..length].split_inclusive(|byte| *byte == b'\n') {
-            if self.lines_to_skip > 0 {
-                self.lines_to_skip -= usize::from(line.ends_with(b"\n"));
-            } else if line.strip_suffix(b"\n") == Some(LOG_GAP.as_bytes()) {
-                self.printer.warn(self.attempt, TRUNCATED);
-            } else if self.remaining_bytes > 0 {
+            if self.remaining_bytes > 0 {
                 let line = &line[..line.len().min(self.remaining_bytes)];
                 self.remaining_bytes -= line.len();
                 self.append_line(&mut text, label.as_deref(), line);
@@ -213,6 +197,17 @@ impl AttemptWriter<'_> {
             (Style::Prefixes, Some(index)) => Some(format!("[{index} pod/{pod}/{container}] ")),
             (Style::Prefixes, None) => Some(format!("[pod/{pod}/{container}] ")),
         }
+    }
+}
+
+fn describe_gap(gap: Gap) -> &'static str {
+    match gap {
+        Gap::Rotated | Gap::Truncated => {
+            "is truncated: its node deleted older lines to save disk space"
+        }
+        Gap::Unreported => "was not reported by its node",
+        Gap::Dropped => "was dropped by history retention",
+        Gap::Lost => "was lost to a full disk or a damaged file",
     }
 }
 

@@ -1,35 +1,57 @@
-//! Merges archived attempts with those of existing Pods, and copies their output to the printer.
+//! Merges archived attempts with those of existing Pods, and copies their output to a sink.
 
 use std::{
     cell::{Cell, RefCell},
     collections::{BTreeMap, BTreeSet, VecDeque},
 };
 
-use futures::{AsyncBufReadExt, TryStreamExt};
+use futures::{StreamExt, TryStreamExt, stream};
 use k8s_openapi::api::core::v1::Pod;
 use piecework_api::{
     attempts::{AttemptPhase, PodAttempt, PodItems, derive_attempts},
     history::{Attempt, AttemptEntry, OutputState},
     pod::phase,
 };
-use piecework_client::untyped::{Failure, append_query, limits::LIST_PAGE_SIZE};
+use piecework_client::untyped::{ApiClient, Failure, append_query, limits::LIST_PAGE_SIZE};
 use piecework_explain::text::count;
 use piecework_jobs::{
-    batch::decode, fields::owns, history::AttemptFilter, output::sources::JobSources,
+    batch::decode,
+    fields::owns,
+    history::AttemptFilter,
+    output::{
+        sources::JobSources,
+        stream::{OutputStream, ReadOptions, open_archived, open_live},
+    },
 };
-use piecework_logs::{TextDecoder, TextOptions};
 
-use super::printer::Printer;
-use crate::{Context, commands::logs::build_log_path, options::LogsOptions};
+/// The destination of a [`JobLogReader`].
+pub trait AttemptSink {
+    /// Consumes an attempt's output, and returns the error with which it ends, if any. Fails if the
+    /// destination is closed. Calls overlap while a Job is followed.
+    fn write(
+        &self,
+        attempt: &Attempt,
+        output: OutputStream,
+    ) -> impl Future<Output = Result<Option<Failure>, Failure>>;
 
-/// Prints the attempts of one Job.
-pub struct JobLogReader<'a> {
-    pub context: &'a Context,
-    pub sources: &'a JobSources,
-    options: &'a LogsOptions,
+    /// Reports that an attempt's output could not be opened or read to its end.
+    fn report_unreadable(&self, attempt: &Attempt, failure: &Failure);
+
+    /// Ends the output.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the destination is closed.
+    fn finish(&self) -> Result<(), Failure>;
+}
+
+/// Passes each attempt of one Job to a sink, once.
+pub struct JobLogReader<'a, S> {
+    pub(super) client: &'a ApiClient,
+    pub(super) sources: &'a JobSources,
     filter: AttemptFilter,
-    text_options: TextOptions,
-    printer: Printer<'a>,
+    options: ReadOptions,
+    sink: S,
     /// The IDs of the attempts that were printed.
     printed: RefCell<BTreeSet<String>>,
     /// How many items of each batch have been read, by the UID of its Pod.
@@ -37,54 +59,32 @@ pub struct JobLogReader<'a> {
     read_errors: Cell<u64>,
 }
 
-impl<'a> JobLogReader<'a> {
-    /// Creates a reader of the attempts that `options` select.
-    ///
-    /// # Errors
-    ///
-    /// Returns [`Failure::Rejected`] if the options are malformed or do not fit the Job.
+impl<'a, S: AttemptSink> JobLogReader<'a, S> {
+    /// Creates a reader of the attempts that `filter` selects by index, container and failure.
     pub fn new(
-        context: &'a Context,
-        options: &'a LogsOptions,
+        client: &'a ApiClient,
         sources: &'a JobSources,
-    ) -> Result<Self, Failure> {
-        let filter = AttemptFilter {
-            index: options.job.index,
-            container: options.named_container().cloned(),
-            failed: options.job.failed,
-            ..AttemptFilter::default()
-        };
-        sources.validate(&filter)?;
-        let since = match &options.since_time {
-            Some(text) => Some(text.parse().map_err(|_| {
-                Failure::Rejected(format!(
-                    "invalid --since-time {text:?}: expected a time such as 2030-01-31T12:00:00Z"
-                ))
-            })?),
-            None => options.since.and_then(|age| context.clock.now().checked_sub(age).ok()),
-        };
-        Ok(JobLogReader {
-            context,
+        filter: AttemptFilter,
+        options: ReadOptions,
+        sink: S,
+    ) -> Self {
+        Self {
+            client,
             sources,
-            options,
             filter,
-            text_options: TextOptions {
-                since,
-                timestamps: options.timestamps,
-                ..Default::default()
-            },
-            printer: Printer::new(&context.terminal, options),
+            options,
+            sink,
             printed: RefCell::default(),
             read_items: RefCell::default(),
             read_errors: Cell::default(),
-        })
+        }
     }
 
     /// Prints, in index order, the attempts that were not printed before.
     ///
     /// # Errors
     ///
-    /// Fails if the attempts cannot be listed or stdout is closed.
+    /// Fails if the attempts cannot be listed or the sink is closed.
     pub async fn print_existing(&self, include_running: bool) -> Result<(), Failure> {
         // Pods come first, because an attempt is archived before its Pod is removed.
         let mut pending = self.list_live().await?;
@@ -117,11 +117,7 @@ impl<'a> JobLogReader<'a> {
 
     /// Prints the items of a batch that have finished since the last call. Whatever the history
     /// lacks for now is left to [`Self::print_existing`].
-    ///
-    /// # Errors
-    ///
-    /// Fails if stdout is closed.
-    pub async fn print_finished_items(&self, pod: &Pod) -> Result<(), Failure> {
+    pub(super) async fn print_finished_items(&self, pod: &Pod) -> Result<(), Failure> {
         let (Some((history, record)), Some(items)) =
             (&self.sources.archive, PodItems::from_pod(pod))
         else {
@@ -162,7 +158,7 @@ impl<'a> JobLogReader<'a> {
 
     /// Returns the selected attempts of `pod` that were not printed yet. The log of a batch has
     /// several items, so it is used only without history.
-    pub fn select_unprinted(&self, pod: &Pod) -> Vec<PodAttempt> {
+    pub(super) fn select_unprinted(&self, pod: &Pod) -> Vec<PodAttempt> {
         let batch = PodItems::from_pod(pod).filter(|_| self.sources.archive.is_some());
         let mut attempts = derive_attempts(pod);
         attempts.retain(|live @ PodAttempt { attempt, .. }| {
@@ -187,7 +183,7 @@ impl<'a> JobLogReader<'a> {
         let (mut attempts, mut token) = (Vec::new(), String::new());
         loop {
             let path = append_query(&path, &[("limit", &limit), ("continue", &token)]);
-            let page = match self.context.client.get(&path).await {
+            let page = match self.client.get(&path).await {
                 Err(failure) if failure.code() == 403 && self.sources.archive.is_some() => {
                     self.warn(&format!("showing archived attempts only: {failure}"));
                     break;
@@ -211,16 +207,13 @@ impl<'a> JobLogReader<'a> {
     async fn print_live(&self, live: &PodAttempt) -> Result<(), Failure> {
         let Some(failure) = self.try_print_live(live, false).await? else { return Ok(()) };
         self.printed.borrow_mut().insert(live.attempt.id());
-        self.record_result(&live.attempt, Err(failure))
+        self.record_failure(&live.attempt, &failure);
+        Ok(())
     }
 
     /// Prints an attempt from its Pod, unless it was printed before. If the log cannot be opened,
     /// returns the reason.
-    ///
-    /// # Errors
-    ///
-    /// Fails if stdout is closed.
-    pub async fn try_print_live(
+    pub(super) async fn try_print_live(
         &self,
         live: &PodAttempt,
         follow: bool,
@@ -230,94 +223,46 @@ impl<'a> JobLogReader<'a> {
             return Ok(None);
         }
         let follow = follow && live.phase == AttemptPhase::Running;
-        let options = LogsOptions {
-            follow,
-            previous: live.phase == AttemptPhase::Previous,
-            ..self.options.clone()
-        };
-        let path =
-            build_log_path(&self.sources.namespace, &attempt.pod, &attempt.container, &options);
-        let path =
-            append_query(&path, &[("attempt", &attempt.restart.to_string()), ("whole", "true")]);
-        let mut source = match self.context.client.open_stream(&path).await {
-            Ok(source) => source,
-            Err(failure) => return Ok(Some(failure)),
-        };
-        self.printed.borrow_mut().insert(attempt.id());
-        let mut writer = self.printer.start(attempt)?;
-        let result = loop {
-            let length = match source.fill_buf().await {
-                Ok([]) => break Ok(()),
-                Ok(text) => writer.write(text).map(|()| text.len())?,
-                Err(error) => break Err(Failure::Connection(error.to_string())),
-            };
-            source.consume_unpin(length);
-        };
-        writer.finish()?;
-        self.record_result(attempt, result).map(|()| None)
+        let (options, is_previous) =
+            (ReadOptions { follow, ..self.options }, live.phase == AttemptPhase::Previous);
+        match open_live(self.client, &self.sources.namespace, attempt, is_previous, options).await {
+            Ok(output) => {
+                self.printed.borrow_mut().insert(attempt.id());
+                self.copy(attempt, output).await.map(|()| None)
+            }
+            Err(failure) => Ok(Some(failure)),
+        }
     }
 
     /// Prints an attempt from the history, unless it was printed before.
     ///
     /// # Errors
     ///
-    /// Fails if stdout is closed.
+    /// Fails if the sink is closed.
     pub async fn print_archived(&self, entry: &AttemptEntry) -> Result<(), Failure> {
         if !self.printed.borrow_mut().insert(entry.attempt.id()) {
             return Ok(());
         }
-        let mut writer = self.printer.start(&entry.attempt)?;
-        let result = async {
-            // Reading twice needs no memory for the lines.
-            if let Some(tail) = self.options.tail.and_then(|tail| usize::try_from(tail).ok()) {
-                writer.skip_lines(self.count_lines(entry).await?.saturating_sub(tail));
-            }
-            self.decode(entry, |text| writer.write(text)).await
-        }
-        .await;
-        writer.finish()?;
-        self.record_result(&entry.attempt, result)
-    }
-
-    async fn count_lines(&self, entry: &AttemptEntry) -> Result<usize, Failure> {
-        let (mut lines, mut is_mid_line) = (0, false);
-        self.decode(entry, |text| {
-            lines += text.iter().filter(|byte| **byte == b'\n').count();
-            is_mid_line = text.last().map_or(is_mid_line, |last| *last != b'\n');
-            Ok(())
-        })
-        .await?;
-        Ok(lines + usize::from(is_mid_line))
-    }
-
-    async fn decode(
-        &self,
-        entry: &AttemptEntry,
-        mut visit: impl FnMut(&[u8]) -> Result<(), Failure>,
-    ) -> Result<(), Failure> {
         let Some((history, record)) = &self.sources.archive else { return Ok(()) };
-        let mut output = history.open_output(record, entry).await?;
-        let mut decoder = TextDecoder::new(self.text_options);
-        while let Some(chunk) = output.next().await? {
-            visit(&decoder.decode(chunk))?;
+        let output = open_archived(history, record, entry, self.options).await;
+        self.copy(&entry.attempt, stream::iter([output]).try_flatten().boxed()).await
+    }
+
+    async fn copy(&self, attempt: &Attempt, output: OutputStream) -> Result<(), Failure> {
+        if let Some(failure) = self.sink.write(attempt, output).await? {
+            self.record_failure(attempt, &failure);
         }
-        visit(&decoder.flush())
+        Ok(())
     }
 
     /// Reports an unreadable attempt, which must not hide the following ones.
-    fn record_result(&self, attempt: &Attempt, result: Result<(), Failure>) -> Result<(), Failure> {
-        match result {
-            Ok(()) | Err(Failure::ClosedPipe | Failure::ClosedTerminal) => result,
-            Err(failure) => {
-                self.read_errors.set(self.read_errors.get() + 1);
-                self.printer.warn(attempt, &format!("could not be read: {failure}"));
-                Ok(())
-            }
-        }
+    fn record_failure(&self, attempt: &Attempt, failure: &Failure) {
+        self.read_errors.set(self.read_errors.get() + 1);
+        self.sink.report_unreadable(attempt, failure);
     }
 
     fn warn(&self, message: &str) {
-        self.context.terminal.write_stderr_line(&format!("Warning: {message}"));
+        self.client.report(&format!("Warning: {message}"));
     }
 
     /// Ends the output and reports attempts that are missing entirely.
@@ -326,7 +271,7 @@ impl<'a> JobLogReader<'a> {
     ///
     /// Fails if any output could not be read.
     pub fn finish(self) -> Result<(), Failure> {
-        self.printer.finish()?;
+        self.sink.finish()?;
         let name = &self.sources.name;
         match self.sources.archive.as_ref().map(|(_, record)| record.dropped.attempts) {
             Some(0) => {}
@@ -344,9 +289,7 @@ impl<'a> JobLogReader<'a> {
                     "no matching attempt of job/{name} is archived yet"
                 )));
             }
-            self.context
-                .terminal
-                .write_stderr_line(&format!("No matching attempts of job/{name}."));
+            self.client.report(&format!("No matching attempts of job/{name}."));
         }
         match self.read_errors.get() {
             0 => Ok(()),

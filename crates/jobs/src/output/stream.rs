@@ -1,0 +1,271 @@
+//! Streams one attempt's output from its node or from the history, in constant memory.
+//!
+//! Output that is known to be missing appears as a [`Gap`], and an interrupted read as an error.
+
+use std::future::ready;
+
+use futures::{
+    AsyncBufReadExt, AsyncReadExt, StreamExt, TryStreamExt,
+    io::Cursor,
+    stream::{self, BoxStream},
+};
+use jiff::Timestamp;
+use piecework_api::{
+    history::{Attempt, AttemptEntry, JobRecord, OutputState},
+    pod::LOG_GAP,
+};
+use piecework_client::{
+    path::escape,
+    untyped::{ApiClient, Failure, append_query},
+};
+use piecework_logs::{RecordSplitter, Stream, TextDecoder, TextOptions};
+
+use crate::{history::HistoryClient, limits::MAX_LOG_LINE_BYTES};
+
+/// The output of one attempt. Stop reading at the first error.
+pub type OutputStream = BoxStream<'static, Result<Chunk, Failure>>;
+type ByteStream = BoxStream<'static, Result<Vec<u8>, Failure>>;
+
+/// A part of an attempt's output.
+#[derive(Debug, PartialEq, Eq)]
+pub enum Chunk {
+    /// Bytes that can start and end anywhere in a line.
+    Data(Stream, Vec<u8>),
+    Gap(Gap),
+}
+
+/// Why output is missing. All but `Rotated` come first and mirror the archive's [`OutputState`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Gap {
+    /// The node deleted this part of the log before it was read.
+    Rotated,
+    Truncated,
+    Unreported,
+    Dropped,
+    Lost,
+}
+
+/// What to read. The default is everything so far, with the lines of stderr merged into stdout.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct ReadOptions {
+    /// Keep stderr apart, unless the node is a kubelet. Do not combine it with `since`,
+    /// `timestamps`, `tail_lines` or `limit_bytes`.
+    pub separate_streams: bool,
+    pub since: Option<Timestamp>,
+    /// Start each line with its time.
+    pub timestamps: bool,
+    pub tail_lines: Option<usize>,
+    /// Ends a live log early. Archived output ignores it.
+    pub limit_bytes: Option<usize>,
+    /// Continue until the container exits.
+    pub follow: bool,
+    /// Ask the node to keep rotated files while a follower lags.
+    pub retain_rotated: bool,
+}
+
+/// Opens the log on the attempt's node. `is_previous` is set if its container has a later attempt.
+///
+/// # Errors
+///
+/// Fails if the request fails, with a 404 if the Pod is gone.
+pub async fn open_live(
+    client: &ApiClient,
+    namespace: &str,
+    attempt: &Attempt,
+    is_previous: bool,
+    options: ReadOptions,
+) -> Result<OutputStream, Failure> {
+    let flag = |is_set| if is_set { "true" } else { "" };
+    let number = |value: Option<usize>| value.map(|value| value.to_string()).unwrap_or_default();
+    let path = append_query(
+        &format!("/api/v1/namespaces/{}/pods/{}/log", escape(namespace), escape(&attempt.pod)),
+        &[
+            ("container", &attempt.container),
+            ("previous", flag(is_previous)),
+            ("follow", flag(options.follow && !is_previous)),
+            // The first restart is immediate and can race with this request.
+            ("attempt", &attempt.restart.to_string()),
+            ("whole", flag(options.retain_rotated)),
+            ("format", if options.separate_streams { "cri" } else { "" }),
+            ("sinceTime", &options.since.map(|time| time.to_string()).unwrap_or_default()),
+            ("timestamps", flag(options.timestamps)),
+            ("tailLines", &number(options.tail_lines)),
+            ("limitBytes", &number(options.limit_bytes)),
+        ],
+    );
+    let describe = |error: std::io::Error| {
+        Failure::Connection(format!("failed to read the log stream: {error}"))
+    };
+    let (mut source, mut first_line) = (client.open_stream(&path).await?, Vec::new());
+    if options.separate_streams {
+        let mut head = (&mut source).take(MAX_LOG_LINE_BYTES as u64);
+        head.read_until(b'\n', &mut first_line).await.map_err(describe)?;
+    }
+    // Kubernetes ignores `format` and sends both streams as plain text.
+    let is_cri = piecework_logs::parse(&first_line).is_some_and(|line| line.timestamp().is_some());
+    let source = Cursor::new(first_line).chain(source);
+    let bytes = stream::try_unfold(source, move |mut source| async move {
+        let bytes = source.fill_buf().await.map_err(describe)?.to_vec();
+        source.consume_unpin(bytes.len());
+        Ok((!bytes.is_empty()).then_some((bytes, source)))
+    });
+    Ok(if is_cri { split_records(bytes.boxed()) } else { split_text(bytes.boxed()) })
+}
+
+/// Opens the output that the history has of an attempt.
+///
+/// # Errors
+///
+/// Fails if a request fails.
+pub async fn open_archived(
+    history: &HistoryClient,
+    record: &JobRecord,
+    entry: &AttemptEntry,
+    options: ReadOptions,
+) -> Result<OutputStream, Failure> {
+    let gap = match entry.attempt.output {
+        OutputState::Complete => None,
+        OutputState::Truncated => Some(Gap::Truncated),
+        OutputState::Unreported => Some(Gap::Unreported),
+        OutputState::Dropped => Some(Gap::Dropped),
+        OutputState::Lost => Some(Gap::Lost),
+    };
+    let mut skipped = 0;
+    if let Some(tail) = options.tail_lines {
+        // Reading twice needs no memory for the lines.
+        let text = decode_text(history.open_output(record, entry).await?, options);
+        skipped = count_lines(text).await?.saturating_sub(tail);
+    }
+    let log = history.open_output(record, entry).await?;
+    let chunks = if options.separate_streams {
+        split_records(log)
+    } else {
+        split_text(skip_lines(decode_text(log, options), skipped))
+    };
+    Ok(stream::iter(gap.map(Chunk::Gap).map(Ok)).chain(chunks).boxed())
+}
+
+/// Calls `convert` with each piece of `bytes`, and with `None` at the end.
+fn transform<T: Send + 'static>(
+    bytes: ByteStream,
+    mut convert: impl FnMut(Option<Vec<u8>>) -> Vec<T> + Send + 'static,
+) -> BoxStream<'static, Result<T, Failure>> {
+    let pieces = bytes.map_ok(Some).chain(stream::once(ready(Ok(None))));
+    pieces.map_ok(move |piece| stream::iter(convert(piece)).map(Ok)).try_flatten().boxed()
+}
+
+/// Adds a line or a part of one. Consecutive lines of a stream share a chunk.
+fn append(chunks: &mut Vec<Chunk>, stream: Stream, parts: &[&[u8]]) {
+    match chunks.last_mut() {
+        Some(Chunk::Data(last, bytes)) if *last == stream && bytes.ends_with(b"\n") => {
+            parts.iter().for_each(|part| bytes.extend_from_slice(part));
+        }
+        _ => chunks.push(Chunk::Data(stream, parts.concat())),
+    }
+}
+
+fn split_records(log: ByteStream) -> OutputStream {
+    let mut records = RecordSplitter::default();
+    transform(log, move |piece| {
+        let mut chunks = Vec::new();
+        records.push(&piece.unwrap_or_default(), |record| match record.content {
+            content if content == LOG_GAP.as_bytes() => chunks.push(Chunk::Gap(Gap::Rotated)),
+            content if record.partial => append(&mut chunks, record.stream, &[content]),
+            content => append(&mut chunks, record.stream, &[content, b"\n"]),
+        });
+        chunks
+    })
+}
+
+/// Holds back an unfinished line only while it can still turn out to be [`LOG_GAP`].
+fn split_text(text: ByteStream) -> OutputStream {
+    let (mut held, mut starts_line) = (Vec::new(), true);
+    transform(text, move |piece| {
+        let mut chunks = Vec::new();
+        held.extend_from_slice(piece.as_deref().unwrap_or_default());
+        for line in std::mem::take(&mut held).split_inclusive(|byte| *byte == b'\n') {
+            if starts_line && line.strip_suffix(b"\n") == Some(LOG_GAP.as_bytes()) {
+                chunks.push(Chunk::Gap(Gap::Rotated));
+            } else if starts_line && piece.is_some() && LOG_GAP.as_bytes().starts_with(line) {
+                held = line.to_vec();
+            } else {
+                append(&mut chunks, Stream::Stdout, &[line]);
+                starts_line = line.ends_with(b"\n");
+            }
+        }
+        chunks
+    })
+}
+
+fn decode_text(log: ByteStream, ReadOptions { since, timestamps, .. }: ReadOptions) -> ByteStream {
+    let mut decoder = TextDecoder::new(TextOptions { since, timestamps, ..TextOptions::default() });
+    transform(log, move |piece| match piece {
+        Some(piece) => vec![decoder.decode(&piece)],
+        None => vec![decoder.flush()],
+    })
+}
+
+async fn count_lines(mut text: ByteStream) -> Result<usize, Failure> {
+    let (mut lines, mut is_mid_line) = (0, false);
+    while let Some(chunk) = text.try_next().await? {
+        lines += chunk.iter().filter(|byte| **byte == b'\n').count();
+        is_mid_line = chunk.last().map_or(is_mid_line, |last| *last != b'\n');
+    }
+    Ok(lines + usize::from(is_mid_line))
+}
+
+fn skip_lines(text: ByteStream, mut remaining: usize) -> ByteStream {
+    let skip = move |mut chunk: Vec<u8>| {
+        let mut start = 0;
+        for line in chunk.split_inclusive(|byte| *byte == b'\n').take(remaining) {
+            start += line.len();
+            remaining -= usize::from(line.ends_with(b"\n"));
+        }
+        chunk.drain(..start);
+        chunk
+    };
+    text.map_ok(skip).boxed()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Checks every size of piece. Shows stderr in upper case and a gap as `#`.
+    async fn check(split: fn(ByteStream) -> OutputStream, log: &str, expected: &str) {
+        for size in 1..=log.len() {
+            let pieces =
+                Vec::from_iter(log.as_bytes().chunks(size).map(|piece| Ok(piece.to_vec())));
+            let shown = split(stream::iter(pieces).boxed()).map_ok(|chunk| match chunk {
+                Chunk::Data(Stream::Stdout, bytes) => bytes,
+                Chunk::Data(Stream::Stderr, bytes) => bytes.to_ascii_uppercase(),
+                Chunk::Gap(_) => b"#".to_vec(),
+            });
+            assert_eq!(shown.try_concat().await.unwrap(), expected.as_bytes(), "{size}");
+        }
+    }
+
+    #[tokio::test]
+    async fn finds_streams_and_gaps_across_chunks() {
+        let log = format!("T stdout F a\nT stderr F b\nT stderr F {LOG_GAP}\nT stdout P c\n");
+        check(split_records, &log, "a\nB\n#c").await;
+        let text = format!("a{LOG_GAP}\n{LOG_GAP}\n\npie\npie");
+        check(split_text, &text, &format!("a{LOG_GAP}\n#\npie\npie")).await;
+    }
+
+    #[tokio::test]
+    async fn counts_and_skips_lines_across_chunks() {
+        for size in 1..9 {
+            let open = || {
+                stream::iter(b"ab\n\ncd\ne".chunks(size)).map(|chunk| Ok(chunk.to_vec())).boxed()
+            };
+            assert_eq!(count_lines(open()).await.unwrap(), 4);
+            for (skipped, rest) in [(0, "ab\n\ncd\ne"), (2, "cd\ne"), (3, "e"), (4, "")] {
+                assert_eq!(
+                    skip_lines(open(), skipped).try_concat().await.unwrap(),
+                    rest.as_bytes()
+                );
+            }
+        }
+    }
+}
