@@ -2,9 +2,7 @@
 //!
 //! Each attempt is printed once, and output that is missing is reported on stderr.
 
-mod follow;
 mod printer;
-mod reader;
 
 use clap::Args;
 use futures::TryStreamExt;
@@ -13,10 +11,12 @@ use piecework_client::untyped::Failure;
 use piecework_jobs::{
     fields::{encode, uses_batches},
     history::{AttemptFilter, HistoryClient, parse_job},
-    output::{sources::JobSources, stream::ReadOptions},
+    output::{
+        follow::follow_job, job_reader::JobLogReader, sources::JobSources, stream::ReadOptions,
+    },
 };
 
-use self::{printer::Printer, reader::JobLogReader};
+use self::printer::Printer;
 use super::{logs::select_containers, select::resolve_namespace};
 use crate::{Context, options::LogsOptions};
 
@@ -94,7 +94,7 @@ pub async fn print_selected(context: &Context, options: &LogsOptions) -> Result<
     let reader = create_reader(context, options, &sources)?;
     reader.print_existing(!options.follow).await?;
     if options.follow {
-        follow::follow_job(&reader).await?;
+        follow_job(&reader).await?;
         // Pods can be removed before their logs are opened.
         reader.print_existing(true).await?;
     }

@@ -9,11 +9,13 @@ use piecework_client::untyped::Failure;
 use piecework_explain::text::neutralize;
 use piecework_jobs::{
     limits::MAX_LOG_LINE_BYTES,
-    output::stream::{Chunk, Gap, OutputStream},
+    output::{
+        job_reader::AttemptSink,
+        stream::{Chunk, Gap, OutputStream},
+    },
 };
 use serde_json::json;
 
-use super::reader::AttemptSink;
 use crate::{options::LogsOptions, terminal::Terminal};
 
 #[derive(Clone, Copy, PartialEq)]

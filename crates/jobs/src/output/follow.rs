@@ -5,9 +5,9 @@ use std::{collections::BTreeSet, future::ready};
 use futures::{StreamExt, TryStreamExt, stream};
 use k8s_openapi::api::batch::v1::Job;
 use piecework_client::untyped::Failure;
-use piecework_jobs::{limits::MAX_LOG_STREAMS, status::determine_outcome, watch::watch};
 
-use super::reader::{AttemptSink, JobLogReader};
+use super::job_reader::{AttemptSink, JobLogReader};
+use crate::{limits::MAX_LOG_STREAMS, status::determine_outcome, watch::watch};
 
 /// Prints lines as they are written, from up to `MAX_LOG_STREAMS` containers at a time. The
 /// items of a batch are printed when they finish.

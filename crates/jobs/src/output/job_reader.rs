@@ -14,15 +14,12 @@ use piecework_api::{
 };
 use piecework_client::untyped::{ApiClient, Failure, append_query, limits::LIST_PAGE_SIZE};
 use piecework_explain::text::count;
-use piecework_jobs::{
-    batch::decode,
-    fields::owns,
-    history::AttemptFilter,
-    output::{
-        sources::JobSources,
-        stream::{OutputStream, ReadOptions, open_archived, open_live},
-    },
+
+use super::{
+    sources::JobSources,
+    stream::{OutputStream, ReadOptions, open_archived, open_live},
 };
+use crate::{batch::decode, fields::owns, history::AttemptFilter};
 
 /// The destination of a [`JobLogReader`].
 pub trait AttemptSink {
