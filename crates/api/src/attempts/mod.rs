@@ -30,6 +30,8 @@ pub struct PodAttempt {
     /// `finished_at` is the Unix epoch if it is unknown.
     pub attempt: Attempt,
     pub phase: AttemptPhase,
+    /// Whether a request for its log needs the `previous` parameter.
+    pub is_previous: bool,
 }
 
 impl PodAttempt {
@@ -82,10 +84,8 @@ pub fn derive_attempts(pod: &Pod) -> Vec<PodAttempt> {
             memory_limit_bytes: find_memory_limit(container),
             ..identify_pod(pod)
         };
-        match container_statuses(pod).find(|status| status.name == container.name) {
-            Some(status) => attempts.extend(read_status(status, attempt)),
-            None => attempts.push(PodAttempt { attempt, phase: AttemptPhase::Waiting }),
-        }
+        let status = container_statuses(pod).find(|status| status.name == container.name);
+        attempts.extend(read_status(status.unwrap_or(&ContainerStatus::default()), attempt));
     }
     attempts
 }
@@ -130,7 +130,7 @@ fn read_status(status: &ContainerStatus, base: Attempt) -> impl Iterator<Item = 
                 (AttemptPhase::Waiting, with_reason(attempt, &wait.reason, &wait.message))
             }
         };
-    let mut current = PodAttempt { attempt, phase };
+    let mut current = PodAttempt { attempt, phase, is_previous: false };
     let previous = last.terminated.filter(|exit| !never_ran(exit)).and_then(|exit| {
         // `restartCount` increases when the next attempt starts. An attempt that is waiting for
         // its hook is already counted and has a new container ID.
@@ -138,7 +138,10 @@ fn read_status(status: &ContainerStatus, base: Attempt) -> impl Iterator<Item = 
             current.attempt.restart += 1;
         }
         let attempt = Attempt { restart: current.attempt.restart.checked_sub(1)?, ..base };
-        Some(PodAttempt { attempt: with_exit(attempt, &exit), phase: AttemptPhase::Previous })
+        let attempt = with_exit(attempt, &exit);
+        // After a made-up exit, the node takes this attempt's log for the current one.
+        let is_previous = phase != AttemptPhase::NeverRan;
+        Some(PodAttempt { attempt, phase: AttemptPhase::Previous, is_previous })
     });
     previous.into_iter().chain([current])
 }
@@ -194,9 +197,10 @@ mod tests {
                     "lastState": last,
                 }]},
             });
-            let found = derive_attempts(&piecework_json::from_value(&pod).unwrap())
-                .into_iter()
-                .map(|PodAttempt { attempt, phase }| (attempt.restart, phase, attempt.exit_code));
+            let found = derive_attempts(&piecework_json::from_value(&pod).unwrap());
+            assert_eq!(found[0].is_previous, *last != none && *state != lost, "{pod}");
+            let found =
+                found.iter().map(|one| (one.attempt.restart, one.phase, one.attempt.exit_code));
             assert_eq!(Vec::from_iter(found), expected, "{pod}");
         }
     }

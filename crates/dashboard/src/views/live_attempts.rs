@@ -41,7 +41,7 @@ pub enum AttemptState {
 pub struct ObservedAttempt {
     pub attempt: Attempt,
     pub state: AttemptState,
-    /// Whether its Pod shows that the container has a later attempt.
+    /// See [`PodAttempt::is_previous`].
     pub is_previous: bool,
 }
 
@@ -117,8 +117,8 @@ pub async fn sample_pods(
 fn list_attempts(pod: &Pod) -> Vec<ObservedAttempt> {
     let (mut attempts, mut unstarted, mut is_blocked) = (Vec::new(), Vec::new(), false);
     for found in derive_attempts(pod) {
-        let PodAttempt { attempt: Attempt { container_role, exit_code, .. }, phase } = found;
-        let is_previous = phase == AttemptPhase::Previous;
+        let PodAttempt { phase, is_previous, .. } = found;
+        let Attempt { container_role, exit_code, .. } = found.attempt;
         if found.has_started() {
             let finished = ObservedAttempt::from_finished(found.attempt);
             let state = if exit_code.is_none() { AttemptState::Running } else { finished.state };
@@ -126,7 +126,9 @@ fn list_attempts(pod: &Pod) -> Vec<ObservedAttempt> {
         } else if !is_blocked {
             unstarted.push(found.resolve_reason(pod));
         }
-        is_blocked |= container_role == ContainerRole::Init && !is_previous && exit_code != Some(0);
+        is_blocked |= container_role == ContainerRole::Init
+            && phase != AttemptPhase::Previous
+            && exit_code != Some(0);
     }
     if has_terminated(pod) {
         // A Pod that ended before anything ran gets one attempt, as in the history.

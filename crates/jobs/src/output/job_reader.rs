@@ -220,8 +220,7 @@ impl<'a, S: AttemptSink> JobLogReader<'a, S> {
             return Ok(None);
         }
         let follow = follow && live.phase == AttemptPhase::Running;
-        let (options, is_previous) =
-            (ReadOptions { follow, ..self.options }, live.phase == AttemptPhase::Previous);
+        let (options, is_previous) = (ReadOptions { follow, ..self.options }, live.is_previous);
         match open_live(self.client, &self.sources.namespace, attempt, is_previous, options).await {
             Ok(output) => {
                 self.printed.borrow_mut().insert(attempt.id());

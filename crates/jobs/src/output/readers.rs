@@ -11,7 +11,7 @@ use futures::TryStreamExt;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Pod;
 use piecework_api::{
-    attempts::{AttemptPhase, PodAttempt, PodItems, derive_attempts},
+    attempts::{PodAttempt, PodItems, derive_attempts},
     history::{Attempt, JobRecord},
     items::ItemIndexes,
     pod::has_terminated,
@@ -217,7 +217,7 @@ impl LogReaders {
         if logs.has_terminal {
             return;
         }
-        let (attempt, is_previous) = (found.attempt, found.phase == AttemptPhase::Previous);
+        let PodAttempt { attempt, is_previous, .. } = found;
         let items =
             items.filter(|items| items.container == attempt.container && attempt.restart == 0);
         let batch = items.map(|items| items.assignment.indexes.clone()).unwrap_or_default();

@@ -63,7 +63,7 @@ pub struct ReadOptions {
     pub retain_rotated: bool,
 }
 
-/// Opens the log on the attempt's node. `is_previous` is set if its container has a later attempt.
+/// Opens the log on the attempt's node. `is_previous` comes from its `PodAttempt`.
 ///
 /// # Errors
 ///
