@@ -3,10 +3,11 @@
 use std::{
     cell::{Cell, RefCell},
     collections::{BTreeMap, BTreeSet, VecDeque},
+    future::ready,
 };
 
 use futures::{StreamExt, TryStreamExt, stream};
-use k8s_openapi::api::core::v1::Pod;
+use k8s_openapi::api::{batch::v1::Job, core::v1::Pod};
 use piecework_api::{
     attempts::{AttemptPhase, PodAttempt, PodItems, derive_attempts},
     history::{Attempt, AttemptEntry, OutputState},
@@ -14,12 +15,15 @@ use piecework_api::{
 };
 use piecework_client::untyped::{ApiClient, Failure, append_query, limits::LIST_PAGE_SIZE};
 use piecework_explain::text::count;
+use piecework_reconcile::job::conditions::is_finished;
 
 use super::{
     sources::JobSources,
     stream::{OutputStream, ReadOptions, open_archived, open_live},
 };
-use crate::{batch::decode, fields::owns, history::AttemptFilter};
+use crate::{
+    batch::decode, fields::owns, history::AttemptFilter, limits::MAX_LOG_STREAMS, watch::watch,
+};
 
 /// The destination of a [`JobLogReader`].
 pub trait AttemptSink {
@@ -44,8 +48,8 @@ pub trait AttemptSink {
 
 /// Passes each attempt of one Job to a sink, once.
 pub struct JobLogReader<'a, S> {
-    pub(super) client: &'a ApiClient,
-    pub(super) sources: &'a JobSources,
+    client: &'a ApiClient,
+    sources: &'a JobSources,
     filter: AttemptFilter,
     options: ReadOptions,
     sink: S,
@@ -112,9 +116,51 @@ impl<'a, S: AttemptSink> JobLogReader<'a, S> {
         Ok(())
     }
 
+    /// Prints lines until the Job ends, from up to `MAX_LOG_STREAMS` containers at a time. The
+    /// items of a batch are printed when they finish.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a watch fails or the sink is closed.
+    pub async fn follow(&self) -> Result<(), Failure> {
+        let changes = watch(self.client, &self.sources.build_pods_path());
+        let mut changes = changes.take_until(Box::pin(self.wait_for_end()));
+        let mut seen = BTreeSet::new();
+        changes
+            .by_ref()
+            .and_then(|change| async move {
+                let mut attempts = Vec::new();
+                for pod in &change.into_existing() {
+                    self.print_finished_items(pod).await?;
+                    attempts.extend(self.select_unprinted(pod));
+                }
+                Ok(stream::iter(attempts).map(Ok::<_, Failure>))
+            })
+            .try_flatten()
+            .try_filter(|live| ready(seen.insert(live.attempt.id())))
+            // The caller looks in the history for logs that could not be opened.
+            .try_for_each_concurrent(MAX_LOG_STREAMS, async |live| {
+                self.try_print_live(&live, true).await.map(drop)
+            })
+            .await?;
+        changes.take_result().unwrap_or(Ok(()))
+    }
+
+    async fn wait_for_end(&self) -> Result<(), Failure> {
+        let is_active =
+            |job: &Job| job.metadata.uid == self.sources.job.metadata.uid && !is_finished(job);
+        let mut changes = watch(self.client, &self.sources.build_watch_path());
+        while changes
+            .try_next()
+            .await?
+            .is_some_and(|jobs| jobs.into_existing().iter().any(is_active))
+        {}
+        Ok(())
+    }
+
     /// Prints the items of a batch that have finished since the last call. Whatever the history
     /// lacks for now is left to [`Self::print_existing`].
-    pub(super) async fn print_finished_items(&self, pod: &Pod) -> Result<(), Failure> {
+    async fn print_finished_items(&self, pod: &Pod) -> Result<(), Failure> {
         let (Some((history, record)), Some(items)) =
             (&self.sources.archive, PodItems::from_pod(pod))
         else {
@@ -155,7 +201,7 @@ impl<'a, S: AttemptSink> JobLogReader<'a, S> {
 
     /// Returns the selected attempts of `pod` that were not printed yet. The log of a batch has
     /// several items, so it is used only without history.
-    pub(super) fn select_unprinted(&self, pod: &Pod) -> Vec<PodAttempt> {
+    fn select_unprinted(&self, pod: &Pod) -> Vec<PodAttempt> {
         let batch = PodItems::from_pod(pod).filter(|_| self.sources.archive.is_some());
         let mut attempts = derive_attempts(pod);
         attempts.retain(|live @ PodAttempt { attempt, .. }| {
@@ -210,7 +256,7 @@ impl<'a, S: AttemptSink> JobLogReader<'a, S> {
 
     /// Prints an attempt from its Pod, unless it was printed before. If the log cannot be opened,
     /// returns the reason.
-    pub(super) async fn try_print_live(
+    async fn try_print_live(
         &self,
         live: &PodAttempt,
         follow: bool,

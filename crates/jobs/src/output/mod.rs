@@ -1,6 +1,5 @@
 //! Reads a Job's output from its Pods and from the history.
 
-pub mod follow;
 mod item_reader;
 pub mod job_reader;
 pub mod line_writer;

@@ -11,9 +11,7 @@ use piecework_client::untyped::Failure;
 use piecework_jobs::{
     fields::{encode, uses_batches},
     history::{AttemptFilter, HistoryClient, parse_job},
-    output::{
-        follow::follow_job, job_reader::JobLogReader, sources::JobSources, stream::ReadOptions,
-    },
+    output::{job_reader::JobLogReader, sources::JobSources, stream::ReadOptions},
 };
 
 use self::printer::Printer;
@@ -94,7 +92,7 @@ pub async fn print_selected(context: &Context, options: &LogsOptions) -> Result<
     let reader = create_reader(context, options, &sources)?;
     reader.print_existing(!options.follow).await?;
     if options.follow {
-        follow_job(&reader).await?;
+        reader.follow().await?;
         // Pods can be removed before their logs are opened.
         reader.print_existing(true).await?;
     }
