@@ -5,7 +5,7 @@ use k8s_openapi::api::core::v1::Pod;
 use piecework_api::{
     extensions::JobExtensions,
     history::{Attempt, JobRecord},
-    pod::{node, phase},
+    pod::{container_statuses, node, phase},
 };
 use piecework_client::{
     clock::Clock,
@@ -225,9 +225,7 @@ impl SnapshotReader<'_> {
     fn has_restarted(&self, attempt: &Attempt) -> bool {
         (self.snapshot.pods.iter())
             .filter(|pod| pod.metadata.name.as_ref() == Some(&attempt.pod))
-            .flat_map(|pod| &pod.status)
-            .flat_map(|pod| pod.init_container_statuses.iter().chain(&pod.container_statuses))
-            .flatten()
+            .flat_map(container_statuses)
             .filter(|container| container.name == attempt.container)
             .any(|container| container.state.as_ref().is_some_and(|state| state.running.is_some()))
     }

@@ -16,7 +16,6 @@ const UID_LENGTH: usize = 36;
 pub struct ResolvedJob {
     pub namespace: String,
     pub name: String,
-    pub uid: String,
     /// The Job, or its last recorded state.
     pub job: Job,
     /// The Job exists only in the history. Another Job may have its name.
@@ -32,7 +31,6 @@ impl ResolvedJob {
         Self {
             namespace: job.metadata.namespace.clone().unwrap_or_default(),
             name: job.metadata.name.clone().unwrap_or_default(),
-            uid: ownership::uid(&job.metadata).to_owned(),
             job,
             archived: false,
             archive: None,

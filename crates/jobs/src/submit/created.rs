@@ -22,10 +22,6 @@ pub struct CreatedJob {
     pub uid: String,
     /// The list path for the Job's Pods, with a label selector.
     pub pods_path: String,
-    /// The list path for the Job's `FailedCreate` Events.
-    pub failed_create_events_path: String,
-    /// The list path for warning Events of all Pods in the namespace.
-    pub pod_warnings_path: String,
     /// The Job as returned by the server.
     pub job: Job,
     /// A merge patch that restores the manifest's TTLs, if any was extended.
@@ -47,17 +43,10 @@ impl CreatedJob {
             .map(|field| stored["metadata"][field].as_str().unwrap_or_default().to_owned());
         let selector = format_selector(&stored["spec"]["selector"])
             .unwrap_or_else(|| format!("batch.kubernetes.io/job-name={name}"));
-        let root = format!("/api/v1/namespaces/{}", escape(&namespace));
-        let events_path = |selector: &str| {
-            append_query(&format!("{root}/events"), &[("fieldSelector", selector)])
-        };
+        let pods = format!("/api/v1/namespaces/{}/pods", escape(&namespace));
         let resource = resources.find_for_object(&stored)?.clone();
         Ok(Self {
-            failed_create_events_path: events_path(&format!(
-                "involvedObject.uid={uid},reason=FailedCreate"
-            )),
-            pod_warnings_path: events_path("involvedObject.kind=Pod,type=Warning"),
-            pods_path: append_query(&format!("{root}/pods"), &[("labelSelector", &selector)]),
+            pods_path: append_query(&pods, &[("labelSelector", &selector)]),
             object: SelectedObject { resource, namespace, name },
             uid,
             job: decode(&stored)?,

@@ -10,7 +10,10 @@ use k8s_openapi::api::{
     batch::v1::Job,
     core::v1::{Event, Pod},
 };
-use piecework_client::untyped::{ApiClient, Failure};
+use piecework_client::{
+    path::escape,
+    untyped::{ApiClient, Failure, append_query},
+};
 
 use super::created::CreatedJob;
 use crate::watch::{Update, watch};
@@ -32,18 +35,23 @@ pub type WatchUpdates = SelectAll<BoxStream<'static, (usize, Result<WatchUpdate,
 /// Watches `jobs`. Errors about Events are dropped, because reading those may be forbidden.
 pub fn watch_jobs(client: &ApiClient, jobs: &[CreatedJob]) -> WatchUpdates {
     let (mut updates, mut warnings) = (WatchUpdates::new(), BTreeSet::new());
-    let events = |path| {
-        watch(client, path).filter(|update| ready(update.is_ok())).map_ok(Update::into_existing)
-    };
     for (index, job) in jobs.iter().enumerate() {
+        let path = format!("/api/v1/namespaces/{}/events", escape(&job.object.namespace));
+        let events = |fields: &str| {
+            let events = watch(client, &append_query(&path, &[("fieldSelector", fields)]));
+            events.filter(|update| ready(update.is_ok())).map_ok(Update::into_existing)
+        };
+        let failed_creates = events(&format!("involvedObject.uid={},reason=FailedCreate", job.uid));
         let mut add = |stream: BoxStream<'static, _>| {
             updates.push(stream.map(move |update| (index, update)).boxed())
         };
         add(watch(client, &job.object.watch_path()).map_ok(WatchUpdate::Job).boxed());
         add(watch(client, &job.pods_path).map_ok(WatchUpdate::Pod).boxed());
-        add(events(&job.failed_create_events_path).map_ok(WatchUpdate::FailedCreate).boxed());
-        if warnings.insert(&job.pod_warnings_path) {
-            add(events(&job.pod_warnings_path).map_ok(WatchUpdate::Warning).boxed());
+        add(failed_creates.map_ok(WatchUpdate::FailedCreate).boxed());
+        if warnings.insert(&job.object.namespace) {
+            add(events("involvedObject.kind=Pod,type=Warning")
+                .map_ok(WatchUpdate::Warning)
+                .boxed());
         }
     }
     updates

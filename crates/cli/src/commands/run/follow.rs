@@ -158,14 +158,9 @@ impl JobFollower {
         change: Option<(usize, Result<WatchUpdate, Failure>)>,
         progress: &mut Progress,
     ) -> Result<(), Failure> {
-        match change {
-            Some((index, Ok(update))) => {
-                self.apply_update(index, update, progress);
-                Ok(())
-            }
-            Some((_, Err(failure))) => Err(failure),
-            None => Err(Failure::Connection("all watches closed unexpectedly".into())),
-        }
+        let closed = || Failure::Connection("all watches closed unexpectedly".into());
+        let (index, update) = change.ok_or_else(closed)?;
+        update.map(|update| self.apply_update(index, update, progress))
     }
 
     fn print_item(&mut self, item: LogItem, progress: &Progress) {

@@ -114,12 +114,9 @@ impl Session {
                 }
                 // The command may simply have exited without reading.
                 if let Some(refusal) = self.attach(&path).await?
-                    && timeout(
-                        CLEANUP_TIMEOUT,
-                        wait_for_exit(client.clone(), self.job.clone(), path),
-                    )
-                    .await
-                    .is_err()
+                    && timeout(CLEANUP_TIMEOUT, wait_for_exit(&client, &self.job, path))
+                        .await
+                        .is_err()
                 {
                     return Err(Failure::usage(format!(
                         "cannot pass standard input to the command: {refusal}; this needs \
@@ -184,8 +181,8 @@ fn list_running(update: Update<Pod>) -> Vec<Pod> {
     pods
 }
 
-async fn wait_for_exit(client: ApiClient, job: CreatedJob, pod_path: String) {
-    let mut changes = watch(&client, &job.pods_path);
+async fn wait_for_exit(client: &ApiClient, job: &CreatedJob, pod_path: String) {
+    let mut changes = watch(client, &job.pods_path);
     while let Some(Ok(change)) = changes.next().await {
         if list_running(change).iter().all(|pod| job.pod_path(pod) != pod_path) {
             return;
