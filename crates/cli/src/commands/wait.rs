@@ -103,9 +103,7 @@ impl WaitGoal {
                     }))
             }
             Self::Path(template, expected) => {
-                let values = template.select_values(object).or_else(|e| {
-                    if e.contains("out of bounds") { Ok(vec![]) } else { Err(Failure::Usage(e)) }
-                })?;
+                let values = template.select_values(object).map_err(Failure::Usage)?;
                 Ok(match (values.first(), expected) {
                     (None | Some(Value::Null), _) => false,
                     (Some(_), None) => true,

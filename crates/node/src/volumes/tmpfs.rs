@@ -11,11 +11,11 @@ use std::{
     sync::Arc,
 };
 
+use parking_lot::{Mutex, MutexGuard};
 use rustix::{
     io::Errno,
     mount::{MountFlags, UnmountFlags, mount, unmount},
 };
-use parking_lot::{Mutex, MutexGuard};
 
 use super::setup;
 use crate::host::disk;

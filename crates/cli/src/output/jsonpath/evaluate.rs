@@ -26,11 +26,12 @@ fn render_into(
     current: &Value,
     out: &mut String,
 ) -> Result<(), String> {
+    let select = |steps: &[PathStep]| find(steps, root, current).map_err(|error| error.to_string());
     for node in nodes {
         match node {
             TemplateNode::Text(text) => out.push_str(text),
             TemplateNode::Path(steps) => {
-                for (position, found) in find(steps, root, current)?.into_iter().enumerate() {
+                for (position, found) in select(steps)?.into_iter().enumerate() {
                     if position > 0 {
                         out.push(' ');
                     }
@@ -42,7 +43,7 @@ fn render_into(
                 }
             }
             TemplateNode::Range(steps, body) => {
-                for found in find(steps, root, current)? {
+                for found in select(steps)? {
                     // `{range .items}` iterates over the elements even without `[*]`.
                     match found {
                         Value::Array(items) => {
@@ -64,6 +65,15 @@ fn render_into(
     Ok(())
 }
 
+/// Why a path cannot be applied to a value.
+#[derive(Debug, PartialEq, thiserror::Error)]
+pub enum PathError {
+    #[error("array index out of bounds: index {index}, length {length}")]
+    OutOfBounds { index: i64, length: usize },
+    #[error("the step of a slice must be positive")]
+    InvalidStep,
+}
+
 /// Returns the values that a path selects.
 ///
 /// # Errors
@@ -73,7 +83,7 @@ pub fn find<'a>(
     steps: &[PathStep],
     root: &'a Value,
     current: &'a Value,
-) -> Result<Vec<&'a Value>, String> {
+) -> Result<Vec<&'a Value>, PathError> {
     let mut found = vec![current];
     let mut descended = false;
     for step in steps {
@@ -94,7 +104,7 @@ fn apply_step<'a>(
     value: &'a Value,
     lenient: bool,
     out: &mut Vec<&'a Value>,
-) -> Result<(), String> {
+) -> Result<(), PathError> {
     match step {
         PathStep::Root => out.push(root),
         PathStep::Field(name) => out.extend(value.get(name.as_str())),
@@ -104,12 +114,7 @@ fn apply_step<'a>(
             match usize::try_from(position).ok().and_then(|position| items.get(position)) {
                 Some(item) => out.push(item),
                 None if lenient => {}
-                None => {
-                    return Err(format!(
-                        "array index out of bounds: index {index}, length {}",
-                        items.len()
-                    ));
-                }
+                None => return Err(PathError::OutOfBounds { index: *index, length: items.len() }),
             }
         }
         PathStep::Slice(from, to, stride) => {
@@ -119,7 +124,7 @@ fn apply_step<'a>(
                 |index: i64| if index < 0 { (length + index).max(0) } else { index.min(length) };
             let stride = stride.unwrap_or(1);
             if stride <= 0 {
-                return Err("the step of a slice must be positive".into());
+                return Err(PathError::InvalidStep);
             }
             let mut position = clamp(from.unwrap_or(0));
             let end = clamp(to.unwrap_or(length));
@@ -168,7 +173,7 @@ fn matches_filter(
     comparison: Option<&(Comparison, Operand)>,
     root: &Value,
     item: &Value,
-) -> Result<bool, String> {
+) -> Result<bool, PathError> {
     let left = evaluate_operand(left, root, item)?;
     let Some((comparison, right)) = comparison else { return Ok(!left.is_empty()) };
     let right = evaluate_operand(right, root, item)?;
@@ -192,7 +197,7 @@ fn evaluate_operand<'a>(
     operand: &'a Operand,
     root: &'a Value,
     item: &'a Value,
-) -> Result<Vec<&'a Value>, String> {
+) -> Result<Vec<&'a Value>, PathError> {
     match operand {
         Operand::Literal(value) => Ok(vec![value]),
         Operand::Path(steps) => find(steps, root, item),

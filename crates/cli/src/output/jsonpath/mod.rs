@@ -10,6 +10,8 @@ mod tests;
 
 use serde_json::Value;
 
+use self::evaluate::PathError;
+
 /// The maximum path length and range nesting depth.
 pub const MAX_STEPS: usize = 64;
 
@@ -98,19 +100,22 @@ impl Template {
         evaluate::render(&self.nodes, value)
     }
 
-    /// Returns the values selected by the template's first path.
+    /// Returns the values selected by the template's first path, or none if an index is out of
+    /// bounds.
     ///
     /// # Errors
     ///
-    /// Fails on an out-of-bounds index or an invalid slice step.
+    /// Fails on an invalid slice step.
     pub fn select_values(&self, value: &Value) -> Result<Vec<Value>, String> {
-        match self
-            .nodes
-            .iter()
-            .find_map(|node| if let TemplateNode::Path(steps) = node { Some(steps) } else { None })
-        {
-            Some(steps) => Ok(evaluate::find(steps, value, value)?.into_iter().cloned().collect()),
-            None => Ok(vec![]),
+        let found = self.nodes.iter().find_map(|node| match node {
+            TemplateNode::Path(steps) => Some(evaluate::find(steps, value, value)),
+            _ => None,
+        });
+        match found {
+            None | Some(Err(PathError::OutOfBounds { .. })) => Ok(Vec::new()),
+            Some(values) => {
+                Ok(values.map_err(|error| error.to_string())?.into_iter().cloned().collect())
+            }
         }
     }
 }
