@@ -49,13 +49,6 @@ pub struct Problem {
 }
 
 impl Problem {
-    /// Splits a message of the form `SOURCE:LINE: text`.
-    fn from_parse_error(error: &str) -> Self {
-        let (location, message) = error.split_once(": ").unwrap_or(("", error));
-        let line = location.split([':', ' ']).nth(1).and_then(|line| line.parse().ok());
-        Self { field: None, line, message: message.to_owned() }
-    }
-
     fn from_blocker(document: &Document, blocker: Blocker) -> Self {
         let mut message = format!("{}: {}", document.title(), blocker.message);
         if let Cause::Misspelled { suggestion: Some(name) } = &blocker.cause {
@@ -80,7 +73,11 @@ pub async fn submit_manifest(
 ) -> Result<Vec<Job>, SubmitError> {
     let parsed = parse(SOURCE, text);
     if !parsed.errors.is_empty() {
-        let problems = parsed.errors.iter().map(|error| Problem::from_parse_error(error));
+        let problems = parsed.errors.into_iter().map(|error| Problem {
+            field: None,
+            line: Some(error.location.line),
+            message: error.message,
+        });
         return Err(SubmitError::Invalid(problems.collect()));
     }
     let (cron_jobs, others): (Vec<_>, Vec<_>) =

@@ -19,7 +19,7 @@ pub struct Origin {
 }
 
 /// A line of a manifest, displayed as `FILE:LINE` or `FILE:LINE (TEMPLATE)`.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Location {
     pub file: String,
     /// Starts at 1.

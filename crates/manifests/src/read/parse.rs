@@ -5,14 +5,31 @@
 
 use serde_json::Value;
 
-use crate::{document::Document, origin::Origin};
+use crate::{
+    document::Document,
+    origin::{Location, Origin},
+};
 
 /// The valid objects of a file, and an error for each of the others.
 #[derive(Debug, Default)]
 pub struct ParsedFile {
     pub documents: Vec<Document>,
-    /// Each starts with the file name.
-    pub errors: Vec<String>,
+    pub errors: Vec<ParseError>,
+    has_invalid_yaml: bool,
+}
+
+/// A document that is not an object with a kind and a name.
+#[derive(Debug, thiserror::Error)]
+#[error("{location}: {message}")]
+pub struct ParseError {
+    pub location: Location,
+    pub message: String,
+}
+
+impl ParseError {
+    fn new(file: &str, line: usize, message: String) -> Self {
+        Self { location: Location { file: file.into(), line, template: None }, message }
+    }
 }
 
 /// Parses `text`, flattening lists into their items.
@@ -25,14 +42,13 @@ pub fn parse(file: &str, text: &str) -> ParsedFile {
     parse_json(file, text).unwrap_or_else(|error| {
         // YAML's flow style starts with a brace too.
         let mut parsed = parse_yaml(file, text);
-        if parsed.documents.is_empty() && parsed.errors.iter().any(|e| e.contains(INVALID_YAML)) {
-            parsed.errors = vec![format!("{file}:{}: not valid JSON: {error}", error.line())];
+        if parsed.documents.is_empty() && parsed.has_invalid_yaml {
+            parsed.errors =
+                vec![ParseError::new(file, error.line(), format!("not valid JSON: {error}"))];
         }
         parsed
     })
 }
-
-const INVALID_YAML: &str = "not valid YAML";
 
 fn parse_json(file: &str, text: &str) -> serde_json::Result<ParsedFile> {
     let mut parsed = ParsedFile::default();
@@ -55,14 +71,7 @@ fn parse_yaml(file: &str, text: &str) -> ParsedFile {
             duplicate_keys: serde_saphyr::DuplicateKeyPolicy::LastWins,
             legacy_octal_numbers: true
         };
-        serde_saphyr::from_str_with_options::<piecework_json::Value>(document, options).map_err(
-            |error| {
-                let line = error.location().map(|location| format!(":{}", location.line()));
-                let text = error.to_string();
-                let cause = text.lines().next().unwrap_or_default().trim_start_matches("error: ");
-                format!("{file}{}: {INVALID_YAML}: {cause}", line.unwrap_or_default())
-            },
-        )
+        serde_saphyr::from_str_with_options::<piecework_json::Value>(document, options)
     };
     let mut parsed = ParsedFile::default();
     for (lines_before, document) in split_documents(text) {
@@ -77,7 +86,13 @@ fn parse_yaml(file: &str, text: &str) -> ParsedFile {
                 piecework_api::decode::normalize_integers(&mut value);
                 parsed.add(Value::from(&value), Origin::new(file, lines_before, document));
             }
-            Err(error) => parsed.errors.push(error),
+            Err(error) => {
+                let line = error.location().map_or(lines_before + 1, |found| found.line() as usize);
+                let text = error.to_string();
+                let cause = text.lines().next().unwrap_or_default().trim_start_matches("error: ");
+                parsed.errors.push(ParseError::new(file, line, format!("not valid YAML: {cause}")));
+                parsed.has_invalid_yaml = true;
+            }
         }
     }
     parsed
@@ -122,7 +137,9 @@ impl ParsedFile {
         } else if !object.is_null() {
             match check_identity(&object) {
                 Ok(()) => self.documents.push(Document { object, origin }),
-                Err(message) => self.errors.push(origin.format_message("", &message)),
+                Err(message) => self
+                    .errors
+                    .push(ParseError { location: origin.locate("").unwrap_or_default(), message }),
             }
         }
     }
@@ -152,7 +169,7 @@ mod tests {
     fn parse(text: &str) -> Result<Vec<Value>, String> {
         let parsed = super::parse("f", text);
         let objects = parsed.documents.into_iter().map(|document| document.object).collect();
-        if parsed.errors.is_empty() { Ok(objects) } else { Err(parsed.errors.join("\n")) }
+        parsed.errors.first().map_or(Ok(objects), |error| Err(error.to_string()))
     }
 
     #[test]

@@ -98,13 +98,13 @@ impl ManifestReader {
         };
         let mut parsed = parse(name, &text);
         if let Some(error) = parsed.errors.last_mut().filter(|_| text.contains("{{")) {
-            error.push_str(
+            error.message.push_str(
                 "\n  if this is a template, render it first, as in `helm template CHART | \
                  piecework run -`",
             );
         }
         self.documents.append(&mut parsed.documents);
-        self.errors.append(&mut parsed.errors);
+        self.errors.extend(parsed.errors.iter().map(ToString::to_string));
     }
 }
 
