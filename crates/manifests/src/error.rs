@@ -42,7 +42,10 @@ impl From<Failure> for RunError {
         };
         let mut message = failure.to_string();
         // A single cause is already part of the message.
-        for cause in Some(failure.causes()).filter(|causes| causes.len() > 1).into_iter().flatten()
+        for cause in Some(failure.causes())
+            .filter(|causes| causes.len() > 1 && !failure.is_not_found())
+            .into_iter()
+            .flatten()
         {
             message.push_str("\n  ");
             message.push_str(&cause);

@@ -94,9 +94,8 @@ pub async fn resolve_with(
         None if has_history && failure.is_retryable() => Err(failure.into()),
         None => {
             let mut message = format!("Job {reference} was not found in namespace {namespace}");
-            // After its first clause, the history's message says why records are missing.
-            if let Some((_, gaps)) = ApiError::from(failure).message.split_once("not found; ") {
-                message = format!("{message}; {gaps}");
+            for gap in failure.causes() {
+                message = format!("{message}; {gap}");
             }
             Err(ApiError::not_found(message))
         }

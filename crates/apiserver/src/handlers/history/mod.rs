@@ -12,7 +12,11 @@ use std::sync::Arc;
 use axum::body::Body;
 use http::Response;
 use jiff::Timestamp;
-use piecework_api::{history::JobRecord, kinds::JOB_RECORD, status::Status};
+use piecework_api::{
+    history::JobRecord,
+    kinds::JOB_RECORD,
+    status::{Cause, Status},
+};
 use piecework_history::{PageRequest, Scope};
 
 use super::Exchange;
@@ -152,6 +156,7 @@ impl HistoryRequest<'_> {
         let mut status = Status::not_found(&JOB_RECORD, reference);
         for gap in self.describe_gaps(scope, Some(reference)).await? {
             status.message = format!("{}; {gap}", status.message);
+            status = status.with_cause(Cause::new("HistoryGap", gap));
         }
         Err(status.into())
     }
