@@ -2,7 +2,7 @@
 
 use piecework_api::{
     extensions::reason::DEPENDENCY_FAILED, history::JobOutcome, index_set::CompletionIndexes,
-    items::batch::BatchSize,
+    items::batch::BatchSize, pod::container_statuses,
 };
 use piecework_reconcile::job::{
     conditions::{COMPLETE, FAILED, is_finished},
@@ -12,7 +12,6 @@ use piecework_scheduler::diagnosis::Diagnosis;
 
 use crate::{
     Explanation, JobSnapshot, JobState, scheduling,
-    snapshot::iter_containers,
     text::{count, format_interval},
     waiting,
 };
@@ -20,7 +19,7 @@ use crate::{
 /// Returns the state of a Job. Without Pods in the snapshot, only ready Pods count as running.
 pub fn determine_state(snapshot: &JobSnapshot) -> JobState {
     let is_running = snapshot.job.status.as_ref().is_some_and(|status| status.ready > Some(0))
-        || (snapshot.pods.iter().flat_map(iter_containers))
+        || (snapshot.pods.iter().flat_map(container_statuses))
             .any(|container| container.state.as_ref().is_some_and(|state| state.running.is_some()));
     let outcome = snapshot.record.as_ref().map(|record| record.outcome);
     match snapshot.find_failure() {

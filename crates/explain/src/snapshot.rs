@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use jiff::Timestamp;
 use k8s_openapi::api::{
     batch::v1::{Job, JobCondition},
-    core::v1::{ContainerStatus, Event, Namespace, Node, Pod, ResourceQuota},
+    core::v1::{Event, Namespace, Node, Pod, ResourceQuota},
 };
 use piecework_api::{
     history::{FailureGroup, JobRecord},
@@ -96,11 +96,4 @@ impl JobSnapshot {
         let words: Vec<String> = arguments.iter().copied().chain(common).map(quote).collect();
         format!("piecework {}", words.join(" "))
     }
-}
-
-/// Iterates over the statuses of a Pod's init containers and then its other containers.
-pub(crate) fn iter_containers(pod: &Pod) -> impl Iterator<Item = &ContainerStatus> {
-    pod.status.iter().flat_map(|status| {
-        status.init_container_statuses.iter().chain(&status.container_statuses).flatten()
-    })
 }

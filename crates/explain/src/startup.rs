@@ -6,19 +6,19 @@ use k8s_openapi::api::{
 };
 use piecework_api::{
     messages::kubelet::parse_failed_volume,
-    pod::{node, phase},
+    pod::{container_statuses, node, phase},
 };
 use piecework_reconcile::job::BUILTIN_MANAGER;
 use piecework_scheduler::{SCHEDULER_NAME, diagnosis::Rejection};
 
-use crate::{Blocker, Cause, scheduling::find_diagnosis, snapshot::iter_containers};
+use crate::{Blocker, Cause, scheduling::find_diagnosis};
 
 /// How often a sidecar may restart before the containers that wait for it count as blocked.
 const MAX_SIDECAR_STARTUP_RESTARTS: i32 = 6;
 
 /// Returns whether any container of the Pod is running.
 pub fn has_running_container(pod: &Pod) -> bool {
-    iter_containers(pod).flat_map(|status| &status.state).any(|state| state.running.is_some())
+    container_statuses(pod).flat_map(|status| &status.state).any(|state| state.running.is_some())
 }
 
 /// Returns the fields that keep the Job controller from creating Pods.
@@ -82,7 +82,8 @@ impl<'a> SchedulingHold<'a> {
 /// Returns what a Pod is waiting for according to its status.
 pub fn find_pod_blocker(pod: &Pod) -> Option<Blocker> {
     if node(pod).is_some() {
-        let blocker = iter_containers(pod).find_map(|status| find_container_blocker(pod, status));
+        let blocker =
+            container_statuses(pod).find_map(|status| find_container_blocker(pod, status));
         return blocker.or_else(|| find_sidecar_blocker(pod));
     }
     find_scheduling_holds(pod).pop().or_else(|| {

@@ -4,17 +4,14 @@ use k8s_openapi::api::core::v1::{Event, Pod, ResourceQuota};
 use piecework_api::{
     admission::quota::QuotaError,
     extensions::{RUN_DEADLINE_ANNOTATION, START_DEADLINE_ANNOTATION},
-    pod::{node, phase},
+    pod::{container_statuses, node, phase},
     status::Status,
 };
 use piecework_reconcile::job::{
     conditions::is_finished, dependencies::find_unmet_dependencies, pods,
 };
 
-use crate::{
-    Explanation, JobSnapshot, JobState, retry, scheduling, sharing, snapshot::iter_containers,
-    startup,
-};
+use crate::{Explanation, JobSnapshot, JobState, retry, scheduling, sharing, startup};
 
 pub fn explain(snapshot: &JobSnapshot, explanation: &mut Explanation) {
     if snapshot.is_archived {
@@ -99,7 +96,7 @@ fn format_usage(quota: &ResourceQuota) -> String {
 fn explain_startup(snapshot: &JobSnapshot, pod: &Pod, explanation: &mut Explanation) {
     let name = pod.metadata.name.as_deref().unwrap_or_default();
     let mut is_explained = false;
-    for container in iter_containers(pod) {
+    for container in container_statuses(pod) {
         let Some(waiting) = container.state.as_ref().and_then(|state| state.waiting.as_ref())
         else {
             continue;

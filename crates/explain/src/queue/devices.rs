@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use k8s_openapi::api::core::v1::{Node, Pod};
-use piecework_api::pod::node;
+use piecework_api::pod::{container_statuses, node};
 use piecework_reconcile::ownership;
 use piecework_scheduler::{
     filter::{self, NodeInfo},
@@ -11,7 +11,6 @@ use piecework_scheduler::{
 };
 
 use super::{DeviceHolder, DeviceUsage};
-use crate::snapshot::iter_containers;
 
 /// Iterates over the extended resources that have a positive amount.
 pub fn iter_devices(amounts: &Amounts) -> impl Iterator<Item = (&String, i64)> {
@@ -66,7 +65,7 @@ fn add_holder(usage: &mut DeviceUsage, pod: &Pod, count: i64) {
         usage.holders.insert(index, holder);
         index
     });
-    let devices = (iter_containers(pod).flat_map(|status| &status.allocated_resources_status))
+    let devices = (container_statuses(pod).flat_map(|status| &status.allocated_resources_status))
         .flatten()
         .filter(|allocation| allocation.name == usage.resource)
         .flat_map(|allocation| allocation.resources.iter().flatten());
