@@ -122,14 +122,6 @@ fn stack_charge(
     Some(build_update(&last.quota, Expect::Value(last.value.clone()), &used))
 }
 
-/// Returns whether the namespace has any quota, in which case `charge` needs the object.
-pub(crate) async fn has_quotas(admission: &Admission, namespace: Option<&str>) -> ApiResult<bool> {
-    Ok(match namespace {
-        Some(namespace) => !list_quotas(admission, namespace).await?.is_empty(),
-        None => false,
-    })
-}
-
 async fn list_quotas(admission: &Admission, namespace: &str) -> ApiResult<Vec<Arc<DecodedObject>>> {
     lookup::list_objects(&admission.storage, "v1", "ResourceQuota", Some(namespace)).await
 }

@@ -10,7 +10,7 @@ use piecework_api::{
     status::{FieldError, Status},
     table,
 };
-use piecework_json::{Map, Value, iter_raw_fields, json};
+use piecework_json::{Map, Value, json};
 
 use super::{negotiation::Representation, response::ResponseBody};
 use crate::{clock::Clock, error::ApiResult, request::query::Query, storage::cache::DecodedObject};
@@ -94,25 +94,6 @@ pub(crate) fn to_partial_metadata(object: &Value, version: &str) -> Value {
         "apiVersion": format!("meta.k8s.io/{version}"),
         "metadata": object["metadata"],
     })
-}
-
-/// Converts an object's raw JSON to a newline-terminated response. Returns `None` if the
-/// representation requires decoding it.
-pub(crate) fn convert_raw(
-    mut object: Vec<u8>,
-    representation: Representation,
-) -> Option<ResponseBody> {
-    match representation {
-        Representation::Object => object.push(b'\n'),
-        Representation::Metadata { version } => {
-            let (_, metadata) = iter_raw_fields(str::from_utf8(&object).ok()?)
-                .find(|(name, _)| *name == "metadata")?;
-            let head = r#"{"kind":"PartialObjectMetadata","apiVersion":"meta.k8s.io/"#;
-            object = [head, version, r#"","metadata":"#, metadata, "}\n"].concat().into();
-        }
-        Representation::Table { .. } => return None,
-    }
-    Some(ResponseBody::RawJson(object.into()))
 }
 
 /// Builds a Table with one row. In a watch, `columns` is true only for the first event.

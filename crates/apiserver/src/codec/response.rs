@@ -38,8 +38,6 @@ pub(crate) enum ResponseBody {
     Owned(Value),
     /// A cached object, whose encoded bytes are shared with watchers.
     Shared(Arc<DecodedObject>),
-    /// Newline-terminated JSON, for clients that negotiated JSON.
-    RawJson(Bytes),
 }
 
 impl From<Value> for ResponseBody {
@@ -66,7 +64,6 @@ impl ApiResponse {
     pub(crate) fn into_response(self, headers: &HeaderMap) -> Response<Body> {
         let mut response = match &self.body {
             ResponseBody::Owned(value) => encode(self.code, value, headers),
-            ResponseBody::RawJson(json) => from_bytes(self.code, "application/json", json.clone()),
             ResponseBody::Shared(stored) => {
                 match negotiation::select_encoding(headers, &stored.object) {
                     Encoding::Protobuf => from_bytes(self.code, PROTOBUF, stored.to_protobuf()),

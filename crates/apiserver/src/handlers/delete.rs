@@ -3,24 +3,24 @@
 use axum::body::Body;
 use futures::future::join_all;
 use http::{Response, StatusCode};
-use piecework_api::{kinds::Kind, meta, status::Status};
+use piecework_api::{meta, status::Status};
 
 use super::{Exchange, delete_options};
 use crate::{
     codec::{
         list_writer::ListWriter,
-        negotiation::{self, Encoding, Representation, ResponseShape},
+        negotiation::{self, ResponseShape},
         render,
-        response::{self, ApiResponse, ResponseBody},
+        response::{self, ApiResponse},
     },
     error::{ApiError, ApiResult},
-    registry::delete::{DeleteResult, remove},
+    registry::delete::remove,
     request::path::ResourcePath,
     storage::{
         deletion::{self, MAX_CONCURRENT_DELETIONS},
         keys,
         list_options::{self, ListMode},
-        raw_deletion, scan,
+        scan,
     },
 };
 
@@ -52,7 +52,12 @@ pub(crate) async fn delete(
                 .map_err(|error| Status::internal(error.to_string()))?,
         )
     } else {
-        ApiResponse::ok(render_deleted(&deleted, exchange, kind, representation)?)
+        let mut object = deleted.object;
+        if let Some(removed_at) = deleted.removed_at {
+            deletion::mark_removed(kind, &mut object, removed_at);
+        }
+        let (clock, query) = (&exchange.state.storage.clock, &exchange.request.query);
+        ApiResponse::ok(render::convert(clock, kind, object, representation, query)?)
     };
     let pending = deleted.removed_at.is_none() && options.orphan_dependents == Some(false);
     let code = if pending { StatusCode::ACCEPTED } else { StatusCode::OK };
@@ -110,39 +115,4 @@ pub(crate) async fn delete_collection(
     let mut response = writer.finish(&list_meta)?;
     response::add_warnings(response.headers_mut(), &warnings);
     Ok(response)
-}
-
-fn render_deleted(
-    deleted: &DeleteResult,
-    exchange: &Exchange<'_>,
-    kind: &Kind,
-    representation: Representation,
-) -> ApiResult<ResponseBody> {
-    let is_json = || {
-        negotiation::select_encoding_for_kind(
-            &exchange.request.headers,
-            representation.kind().unwrap_or(kind.kind),
-        ) == Encoding::Json
-    };
-    let raw_json = deleted.undecoded.as_ref().filter(|_| is_json()).and_then(|entry| {
-        raw_deletion::encode_last_state(kind, entry, entry.mod_revision, deleted.removed_at?)
-    });
-    if let Some(content) = raw_json.and_then(|object| render::convert_raw(object, representation)) {
-        return Ok(content);
-    }
-    let mut object = deleted
-        .undecoded
-        .as_ref()
-        .map_or_else(|| Ok(deleted.object.clone()), |entry| keys::decode(kind, entry))?;
-    if let Some(removed_at) = deleted.removed_at {
-        deletion::mark_removed(kind, &mut object, removed_at);
-    }
-    Ok(render::convert(
-        &exchange.state.storage.clock,
-        kind,
-        object,
-        representation,
-        &exchange.request.query,
-    )?
-    .into())
 }

@@ -3,7 +3,7 @@
 use jiff::Timestamp;
 use piecework_api::{kinds::Kind, meta, status::Status};
 use piecework_json::Value;
-use piecework_store::{Entry, Error as StoreError, Expect, Op, Transaction};
+use piecework_store::{Error as StoreError, Expect, Op, Transaction};
 
 use super::{Registry, update::MAX_WRITE_RETRIES};
 use crate::{
@@ -13,7 +13,7 @@ use crate::{
     identity::Identity,
     storage::{
         deletion::{self, DeleteOptions, DeletionPlan},
-        keys, raw_deletion,
+        keys,
     },
     strategy::KindStrategy,
 };
@@ -21,9 +21,6 @@ use crate::{
 /// The result of a delete request.
 pub(crate) struct DeleteResult {
     pub(crate) object: Value,
-    /// Set if `object` is only partially decoded: the stored entry, with the revision of its
-    /// removal.
-    pub(crate) undecoded: Option<Entry>,
     /// `None` if the object still exists.
     pub(crate) removed_at: Option<Timestamp>,
     pub(crate) warnings: Vec<String>,
@@ -31,7 +28,7 @@ pub(crate) struct DeleteResult {
 
 impl DeleteResult {
     fn new(object: Value, removed_at: Option<Timestamp>, warnings: Vec<String>) -> Self {
-        DeleteResult { object, undecoded: None, removed_at, warnings }
+        DeleteResult { object, removed_at, warnings }
     }
 }
 
@@ -49,13 +46,6 @@ pub(crate) async fn remove(
     }
     let key = keys::build_key(kind, namespace, name);
     let mut entry = registry.storage.store.get(&key).await?.0;
-    if let Some(current) = entry.as_ref().filter(|entry| {
-        !options.dry_run && raw_deletion::is_eligible(&registry.storage, kind, entry)
-    }) && !quota::has_quotas(&registry.admission, namespace).await?
-        && let Some(deleted) = remove_undecoded(registry, caller, kind, current, options).await?
-    {
-        return Ok(deleted);
-    }
     for _ in 0..=MAX_WRITE_RETRIES {
         let Some(current) = entry else { return Err(Status::not_found(kind, name).into()) };
         let object = registry.storage.cache.get(kind, &current)?.object.clone();
@@ -115,50 +105,6 @@ pub(crate) async fn remove(
         }
     }
     Err(Status::object_modified(kind, name).into())
-}
-
-/// Removes an object without fully decoding it. Returns `None` if it needs more than a plain
-/// removal or was modified concurrently.
-async fn remove_undecoded(
-    registry: &Registry,
-    caller: &Identity,
-    kind: &Kind,
-    entry: &Entry,
-    options: &DeleteOptions,
-) -> ApiResult<Option<DeleteResult>> {
-    let Some(object) = raw_deletion::decode_partial(entry) else { return Ok(None) };
-    nodes::check_pod_ownership(caller, kind, &object)?;
-    check_preconditions(kind, keys::parse_name(&entry.key), options, &object)?;
-    let (DeletionPlan::Remove, warnings) =
-        deletion::plan(kind, &object, options, registry.storage.now())
-    else {
-        return Ok(None);
-    };
-    if let Some(history) = registry.history.get() {
-        history.prepare_removal(kind, entry).await;
-    }
-    let op = Op::Delete { key: entry.key.clone(), expect: Expect::Revision(entry.mod_revision) };
-    match registry
-        .storage
-        .store
-        .commit(Transaction { ops: vec![op], relaxed: keys::is_relaxed(kind) })
-        .await
-    {
-        Ok(committed) => {
-            if let Some(history) = registry.history.get() {
-                history.observe_removal(kind, entry, committed.revision).await;
-            }
-            let undecoded = Some(Entry { mod_revision: committed.revision, ..entry.clone() });
-            Ok(Some(DeleteResult {
-                object,
-                undecoded,
-                removed_at: Some(registry.storage.removed_at(committed.revision)),
-                warnings,
-            }))
-        }
-        Err(StoreError::Conflict { .. }) => Ok(None),
-        Err(error) => Err(error.into()),
-    }
 }
 
 /// Fails with 409 if the UID or resource version precondition does not match.

@@ -84,7 +84,7 @@ pub(crate) fn write_versioned(out: &mut Vec<u8>, stored: &[u8], revision: Revisi
 const VERSION_FIELD: &[u8] = b"\"resourceVersion\":\"";
 
 /// Splits `stored` after the opening brace of `metadata`.
-pub(crate) fn split_at_metadata(stored: &[u8]) -> Option<(&[u8], &[u8])> {
+fn split_at_metadata(stored: &[u8]) -> Option<(&[u8], &[u8])> {
     const METADATA: &[u8] = b"\"metadata\":{";
     // Only `kind` and `apiVersion` precede it, and their values contain no quotes.
     let head = stored.get(..HEAD_BYTES.min(stored.len()))?;

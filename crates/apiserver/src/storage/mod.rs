@@ -15,7 +15,6 @@ pub(crate) mod list_options;
 pub(crate) mod lookup;
 pub(crate) mod object_json;
 mod prefilter;
-pub(crate) mod raw_deletion;
 mod removal_times;
 pub(crate) mod revisions;
 pub(crate) mod scan;

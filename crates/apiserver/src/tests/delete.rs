@@ -240,3 +240,16 @@ async fn no_create_commits_after_namespace_deletion() {
         );
     }
 }
+
+#[tokio::test]
+async fn uncached_deletion_releases_quota() {
+    let server = server().await;
+    let quota = json!({"metadata": {"name": "q"}, "spec": {"hard": {"pods": "1"}}});
+    server.post("/api/v1/namespaces/default/resourcequotas", &quota).await.expect(201);
+    server.post(PODS, &pod("p")).await.expect(201);
+    server.post(PODS, &pod("q")).await.expect(403);
+    server.api.storage.cache.evict_unused();
+    server.api.storage.cache.evict_unused();
+    server.delete(&format!("{PODS}/p"), None).await.expect(200);
+    server.post(PODS, &pod("q")).await.expect(201);
+}

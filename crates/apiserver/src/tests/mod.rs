@@ -20,7 +20,6 @@ mod objects;
 mod pods;
 mod policy;
 mod protobuf;
-mod raw_deletion;
 mod resource_matrix;
 mod server_side_apply;
 mod services;

@@ -18,7 +18,6 @@ use crate::{
     error::{ApiError, ApiResult},
     storage::{
         Storage, cache::DecodedObject, list_item::ListItem, list_options::ListOptions, object_json,
-        raw_deletion,
     },
 };
 
@@ -104,9 +103,6 @@ impl EventWriter {
             let mut line = Vec::new();
             return write_line(event, item, &mut line).map(|()| line.into());
         }
-        if let Some(line) = self.encode_raw_deletion(change) {
-            return Ok(line);
-        }
         Ok(match self.classify(change)? {
             Some((event, decoded)) if self.sends_json_objects() => decoded.to_event_line(event),
             Some((event, decoded)) if self.representation == Representation::Object => {
@@ -115,31 +111,6 @@ impl EventWriter {
             Some((event, decoded)) => self.render_event(event, &decoded.object).into(),
             None => Bytes::new(),
         })
-    }
-
-    /// Encodes a deletion without decoding the object. Returns `None` if `change` is not a deletion
-    /// or needs a full decode.
-    fn encode_raw_deletion(&self, change: &Change) -> Option<Bytes> {
-        let previous = change
-            .previous
-            .as_ref()
-            .filter(|_| change.entry.is_none() && self.sends_json_objects())?;
-        if !self.options.prefilter.may_match(&previous.key, &previous.value) {
-            return Some(Bytes::new());
-        }
-        if !raw_deletion::is_eligible(&self.storage, self.kind, previous) {
-            return None;
-        }
-        if !self.options.selects_all() && !self.options.matches_raw(self.kind, &previous.value)? {
-            return Some(Bytes::new());
-        }
-        let object = raw_deletion::encode_last_state(
-            self.kind,
-            previous,
-            change.revision,
-            self.storage.removed_at(change.revision),
-        )?;
-        Some(object_json::encode_event("DELETED", &object).into())
     }
 
     fn classify(&self, change: &Change) -> ApiResult<Option<(&'static str, Arc<DecodedObject>)>> {
