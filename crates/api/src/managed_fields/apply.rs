@@ -9,7 +9,7 @@ use super::{
     Author, MANAGED_FIELDS_KEY, check,
     compare::compare,
     conflict::Conflicts,
-    creation, empty,
+    empty, encode_all_fields,
     entries::{self, ManagedFieldsEntry, Operation},
     fields_v1,
     merge::merge,
@@ -70,8 +70,8 @@ pub fn apply(
     {
         // Include the status. Without an owner it would be pruned entirely along with the last
         // field applied in it.
-        let mut fields = creation::encode_fields(kind, live, "");
-        if let Some(status) = creation::encode_fields(kind, live, "status").get("f:status") {
+        let mut fields = encode_all_fields(kind, live, "");
+        if let Some(status) = encode_all_fields(kind, live, "status").get("f:status") {
             fields["f:status"] = status.clone();
         }
         entries.push(ManagedFieldsEntry {

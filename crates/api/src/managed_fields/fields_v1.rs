@@ -11,7 +11,7 @@ use super::{
 };
 
 /// Key that marks a path as a member when it also has children.
-pub(super) const SELF_KEY: &str = ".";
+const SELF_KEY: &str = ".";
 
 /// Decodes a set. Returns `None` if the value is not valid FieldsV1.
 pub(super) fn decode(encoded: &Value) -> Option<FieldSet> {

@@ -10,7 +10,6 @@ mod apply;
 mod check;
 mod compare;
 mod conflict;
-mod creation;
 mod empty;
 mod entries;
 mod fields_v1;
@@ -37,7 +36,10 @@ use piecework_json::{Map, Value};
 use set::FieldSet;
 use shape::MergeShape;
 
-use crate::{kind::Kind, schema};
+use crate::{
+    kind::Kind,
+    schema::{self, Definition, Type},
+};
 
 const MANAGED_FIELDS_KEY: &str = "managedFields";
 
@@ -52,6 +54,9 @@ const UNOWNED_METADATA: [&str; 8] = [
     "managedFields",
     "selfLink",
 ];
+
+/// Structs that are always present and therefore never owned themselves.
+const ALWAYS_PRESENT: [&str; 5] = ["metadata", "spec", "status", "template", "jobTemplate"];
 
 /// The field manager, subresource and time of a write.
 #[derive(Debug, Clone, Copy)]
@@ -77,7 +82,7 @@ pub fn record_create(kind: &Kind, object: &mut Value, author: &Author<'_>) {
         return;
     }
     let author_entry =
-        build_update_entry(kind, author, creation::encode_fields(kind, object, author.subresource));
+        build_update_entry(kind, author, encode_all_fields(kind, object, author.subresource));
     set_managed_fields(object, entries::serialize(vec![author_entry]));
 }
 
@@ -182,6 +187,30 @@ fn build_update_entry(kind: &Kind, author: &Author<'_>, fields: Value) -> Manage
         subresource: author.subresource.into(),
         fields,
     }
+}
+
+/// Returns the FieldsV1 set that a manager owns after writing all of `object` to `subresource`.
+fn encode_all_fields(kind: &Kind, object: &Value, subresource: &str) -> Value {
+    let mut fields = schema::definition(kind.definition).map_or_else(FieldSet::default, |root| {
+        compare(&build_blank(root), object, MergeShape::Struct(root)).changed()
+    });
+    strip_unowned(kind, &mut fields, subresource);
+    fields_v1::encode(&fields)
+}
+
+/// Builds an object with only the always-present structs and their required lists.
+fn build_blank(definition: &Definition) -> Value {
+    let fields = definition.fields.iter().filter_map(|field| {
+        let value = match &field.field_type {
+            Type::Object(id) if ALWAYS_PRESENT.contains(&field.name.as_str()) => {
+                build_blank(id.get())
+            }
+            Type::List(_) if field.required => Value::Array(Vec::new()),
+            _ => return None,
+        };
+        Some((field.name.clone(), value))
+    });
+    Value::Object(fields.collect())
 }
 
 fn root_shape(kind: &Kind) -> Option<MergeShape> {

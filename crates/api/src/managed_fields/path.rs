@@ -56,17 +56,12 @@ impl PathElement {
     /// Returns the FieldsV1 key.
     pub(super) fn encode(&self) -> Text {
         match self {
-            PathElement::Field(name) => encode_field_name(name),
+            PathElement::Field(name) => Text::from_iter(["f:", name.as_str()]),
             PathElement::Key(key) => ["k:", key].concat().into(),
             PathElement::Value(value) => ["v:", value].concat().into(),
             PathElement::Index(index) => format!("i:{index}").into(),
         }
     }
-}
-
-/// Returns the FieldsV1 key for a field name.
-pub(super) fn encode_field_name(name: &str) -> Text {
-    Text::from_iter(["f:", name])
 }
 
 /// Formats the element for conflict messages: `.image`, `[name="a"]`, `[="x"]` or `[0]`.
