@@ -13,24 +13,6 @@ pub const SLOT_BYTES: usize = 64 << 10;
 pub const MAX_GROUP_TRANSACTIONS: usize = 1024;
 /// The key and value bytes at which a group stops accepting transactions.
 pub const MAX_GROUP_BYTES: usize = 8 << 20;
-/// The group size that triggers a sync even if all CPUs are busy. It is under half of the API
-/// server's write concurrency, so that some writes are prepared while others sync.
-pub const SMALL_GROUP_TRANSACTIONS: usize = 24;
-/// The maximum wait for a small group to fill or a CPU to become idle.
-pub const SMALL_GROUP_TIMEOUT: Duration = Duration::from_millis(8);
-/// The group size that switches to large groups. It slightly exceeds the API server's write
-/// concurrency, which implies that controllers and nodes are writing too.
-pub const MANY_WRITERS: usize = 68;
-/// The target group size when there are many writers.
-pub const LARGE_GROUP_TRANSACTIONS: usize = 96;
-/// The maximum wait for a large group to fill.
-pub const LARGE_GROUP_TIMEOUT: Duration = Duration::from_millis(24);
-/// The number of syncs that target a large group after many writers were observed.
-pub const LARGE_GROUP_SYNCS: usize = 32;
-/// The number of consecutive syncs that target a large group during a trial.
-pub const TRIAL_SYNCS: usize = 2;
-/// The number of full small groups between trials.
-pub const SMALL_GROUPS_BETWEEN_TRIALS: usize = 128;
 /// The longest time that a relaxed write stays unsynced.
 pub const RELAXED_SYNC_DELAY: Duration = Duration::from_millis(100);
 /// The maximum number of unsynced relaxed changes. Above it, relaxed writes wait for a sync like

@@ -14,10 +14,7 @@ use std::{
 
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
 
-use super::{
-    group_commit::GroupCommit,
-    staging::{GroupStager, StagedGroup},
-};
+use super::staging::{GroupStager, StagedGroup};
 use crate::{
     cache::SharedCache,
     embedded::{
@@ -139,16 +136,13 @@ impl Committer {
     }
 
     /// Processes requests until the store is closed or all handles are dropped.
-    pub(super) fn run(mut self, queue: &Receiver<CommitterRequest>, mut group_commit: GroupCommit) {
+    pub(super) fn run(mut self, queue: &Receiver<CommitterRequest>) {
         loop {
             let Ok(request) = self.next_request(queue) else {
                 // There is no caller left to receive the error.
                 let _ = self.close();
                 return;
             };
-            if matches!(request, Some(CommitterRequest::Commit { .. })) {
-                group_commit.wait();
-            }
             let mut commits = Vec::new();
             let control_request = self.collect_group(request, queue, &mut commits);
             if !commits.is_empty() {

@@ -1,11 +1,9 @@
 //! The write path of the embedded store.
 //!
-//! Transactions enter through `queue`. `group_commit` decides how long to wait for more of them,
-//! `staging` checks their preconditions, and `committer` writes the group with a single sync.
+//! Transactions enter through `queue`, `staging` checks their preconditions, and `committer` writes
+//! all that have queued with a single sync.
 
 mod committer;
-mod group_commit;
-mod group_target;
 mod queue;
 mod staging;
 

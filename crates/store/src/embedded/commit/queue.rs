@@ -10,10 +10,7 @@ use std::{
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 
-use super::{
-    committer::{Committer, CommitterRequest, Reply, transaction_bytes},
-    group_commit::{GroupCommit, WakeThreshold},
-};
+use super::committer::{Committer, CommitterRequest, Reply, transaction_bytes};
 use crate::{
     embedded::options::{CommitMode, MAX_QUEUED_REQUESTS, SLOT_BYTES},
     error::Error,
@@ -31,7 +28,6 @@ pub(crate) struct CommitterThread {
     requests: mpsc::Sender<CommitterRequest>,
     /// Bounds the queue: a request holds a slot until the committer takes it.
     slots: Arc<Semaphore>,
-    threshold: Arc<WakeThreshold>,
     thread: Option<JoinHandle<()>>,
 }
 
@@ -39,21 +35,11 @@ impl CommitterThread {
     fn start(committer: Committer) -> Result<Self, Error> {
         let (requests, queue) = mpsc::channel();
         let slots = Arc::new(Semaphore::new(MAX_QUEUED_REQUESTS));
-        let threshold = Arc::<WakeThreshold>::default();
-        let (thread_slots, thread_threshold) = (Arc::clone(&slots), Arc::clone(&threshold));
         let thread = std::thread::Builder::new()
             .name("store-committer".into())
-            .spawn(move || {
-                committer.run(
-                    &queue,
-                    GroupCommit::for_this_thread(
-                        move || queue_length(&thread_slots),
-                        thread_threshold,
-                    ),
-                )
-            })
+            .spawn(move || committer.run(&queue))
             .map_err(|cause| Error::backend("start the committer", cause))?;
-        Ok(CommitterThread { requests, slots, threshold, thread: Some(thread) })
+        Ok(CommitterThread { requests, slots, thread: Some(thread) })
     }
 
     async fn submit<T>(
@@ -66,11 +52,6 @@ impl CommitterThread {
             Arc::clone(&self.slots).acquire_many_owned(slots).await.map_err(|_| Error::Closed)?;
         let (reply, response) = oneshot::channel();
         self.requests.send(request(reply, slot)).map_err(|_| Error::Closed)?;
-        if let Some(committer) =
-            self.thread.as_ref().filter(|_| self.threshold.is_reached(queue_length(&self.slots)))
-        {
-            committer.thread().unpark();
-        }
         response.await.map_err(|_| Error::Closed)?
     }
 
@@ -82,10 +63,6 @@ impl CommitterThread {
         // If the committer exited without replying, it was already closed.
         response.await.unwrap_or(Ok(()))
     }
-}
-
-fn queue_length(slots: &Semaphore) -> usize {
-    MAX_QUEUED_REQUESTS - slots.available_permits()
 }
 
 impl Drop for CommitterThread {
