@@ -29,9 +29,6 @@ pub enum Expect {
     Absent,
     /// The key exists with this `mod_revision`.
     Revision(Revision),
-    /// The key exists with this value. Lets a write depend on another whose revision is not known
-    /// yet.
-    Value(Bytes),
 }
 
 impl Expect {
@@ -42,7 +39,6 @@ impl Expect {
             Expect::Revision(revision) => {
                 current.is_some_and(|entry| entry.mod_revision == *revision)
             }
-            Expect::Value(value) => current.is_some_and(|entry| entry.value == *value),
         }
     }
 }

@@ -51,12 +51,6 @@ pub trait Store: Send + Sync + 'static {
     /// is unknown. Also fails if the transaction is invalid or too large, or the backend cannot
     /// write.
     async fn commit(&self, transaction: Transaction) -> Result<Committed, Error>;
-    /// Returns whether concurrent transactions are usually applied in the order of their first
-    /// poll. If so, dependent writes can be pipelined with [`Expect::Value`](crate::Expect::Value).
-    /// This is only a performance hint.
-    fn preserves_order(&self) -> bool {
-        false
-    }
     /// Watches the keys under `prefix` for changes after revision `after`.
     ///
     /// A slow receiver never blocks writers. When its buffer overflows, it gets

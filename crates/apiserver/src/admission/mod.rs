@@ -18,7 +18,6 @@ mod pod_cidrs;
 mod pod_security;
 mod priorities;
 pub(crate) mod quota;
-mod quota_queue;
 mod runtime_classes;
 pub(crate) mod service_account;
 pub(crate) mod token_secret;
@@ -34,7 +33,7 @@ use piecework_store::{Expect, Op};
 use tokio::sync::MutexGuard;
 pub use tolerations::NodeLossTolerations;
 
-use self::quota_queue::QuotaLocks;
+use self::quota::QuotaLocks;
 use crate::{
     authn::Authenticator,
     authz::{self, Authorizer, nodes},

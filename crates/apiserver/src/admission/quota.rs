@@ -1,8 +1,7 @@
 //! Enforces ResourceQuotas.
 //!
 //! A quota's `status.used` is updated in the same transaction as the object, so concurrent writers
-//! cannot exceed the quota. Only writes that change a namespace's usage are serialized (see
-//! `quota_queue`).
+//! cannot exceed the quota. Only writes that change a namespace's usage are serialized (ADR 0028).
 
 use std::sync::Arc;
 
@@ -16,17 +15,58 @@ use piecework_api::{
     status::Status,
 };
 use piecework_json::Value;
-use piecework_store::Expect;
+use piecework_store::{Committed, Error as StoreError, Expect, Op, Store, Transaction};
+use tokio::sync::{Mutex, MutexGuard};
 
-use super::{
-    Admission,
-    quota_queue::{Charge, QuotaGuard, QuotaUpdate},
-};
+use super::Admission;
 use crate::{
     error::ApiResult,
     storage::{cache::DecodedObject, keys, lookup},
     strategy::{KindStrategy, QuotaPolicy},
 };
+
+/// Number of locks that namespaces are hashed into.
+const QUOTA_LOCK_SHARDS: usize = 64;
+
+/// Serializes a namespace's charges in arrival order, so that they neither conflict nor starve.
+pub(super) struct QuotaLocks([Mutex<()>; QUOTA_LOCK_SHARDS]);
+
+impl Default for QuotaLocks {
+    fn default() -> Self {
+        QuotaLocks(std::array::from_fn(|_| Mutex::default()))
+    }
+}
+
+impl QuotaLocks {
+    async fn lock(&self, namespace: &str) -> MutexGuard<'_, ()> {
+        let hash = namespace
+            .bytes()
+            .fold(0usize, |hash, byte| hash.wrapping_mul(31).wrapping_add(usize::from(byte)));
+        self.0[hash % QUOTA_LOCK_SHARDS].lock().await
+    }
+}
+
+/// Quota updates to commit together with an object. Dropping it discards them.
+#[derive(Default)]
+pub(crate) struct Charge<'a> {
+    updates: Vec<Op>,
+    guard: Option<MutexGuard<'a, ()>>,
+}
+
+impl Charge<'_> {
+    /// Commits `transaction` together with the quota updates. On a quota conflict the caller must
+    /// charge again.
+    pub(crate) async fn commit(
+        self,
+        store: &dyn Store,
+        mut transaction: Transaction,
+    ) -> Result<Committed, StoreError> {
+        transaction.ops.extend(self.updates);
+        let outcome = store.commit(transaction).await;
+        drop(self.guard);
+        outcome
+    }
+}
 
 /// An object before and after a write.
 #[derive(Clone, Copy)]
@@ -76,20 +116,7 @@ pub(crate) async fn charge<'s>(
     if !stored.iter().any(|quota| is_affected(quota)) {
         return Ok(Charge::default());
     }
-    let mut guard = admission.quota_locks.lock(namespace).await;
-    if guard.has_in_flight() {
-        let stored = list_quotas(admission, namespace).await?;
-        let updates = stored
-            .iter()
-            .filter(|quota| is_affected(quota))
-            .map(|quota| stack_charge(&guard, &quota.object, change))
-            .collect();
-        if let Some(updates) = updates {
-            return Ok(guard.charge(updates).await);
-        }
-    }
-    // Reject only on the basis of committed usage, because an in-flight charge may still fail.
-    guard.drain().await;
+    let guard = admission.quota_locks.lock(namespace).await;
     let mut updates = Vec::new();
     for stored in list_quotas(admission, namespace).await?.iter().filter(|quota| is_affected(quota))
     {
@@ -104,22 +131,15 @@ pub(crate) async fn charge<'s>(
         if let Some(used) =
             quota::charge(&quota, change.kind, change.old, change.new).map_err(forbidden)?
         {
-            updates.push(build_update(&quota, Expect::Revision(revision), &used));
+            quota["status"] = quota::build_status(&quota, &used);
+            updates.push(Op::Put {
+                key: build_store_key(&quota).into(),
+                expect: Expect::Revision(revision),
+                value: keys::encode(&quota),
+            });
         }
     }
-    Ok(guard.charge(updates).await)
-}
-
-/// Adds the change to the quota's in-flight charge. Returns `None` if there is none or the change
-/// does not fit.
-fn stack_charge(
-    guard: &QuotaGuard<'_>,
-    quota: &Value,
-    change: ObjectChange<'_>,
-) -> Option<QuotaUpdate> {
-    let last = guard.in_flight(&build_store_key(quota))?;
-    let used = quota::charge(&last.quota, change.kind, change.old, change.new).ok()??;
-    Some(build_update(&last.quota, Expect::Value(last.value.clone()), &used))
+    Ok(Charge { updates, guard: Some(guard) })
 }
 
 async fn list_quotas(admission: &Admission, namespace: &str) -> ApiResult<Vec<Arc<DecodedObject>>> {
@@ -135,17 +155,6 @@ fn is_self_update(change: ObjectChange<'_>, quota: &Value) -> bool {
 fn build_store_key(quota: &Value) -> String {
     let kind = kinds::by_kind("v1", "ResourceQuota").expect("quotas are served");
     keys::build_key(kind, Some(meta::namespace(quota)), meta::name(quota))
-}
-
-fn build_update(quota: &Value, expect: Expect, used: &Amounts) -> QuotaUpdate {
-    let mut next = quota.clone();
-    next["status"] = quota::build_status(quota, used);
-    QuotaUpdate {
-        key: build_store_key(quota).into(),
-        expect,
-        value: keys::encode(&next),
-        quota: next,
-    }
 }
 
 /// Computes the usage of a quota whose status has not been populated yet.

@@ -48,9 +48,8 @@ async fn concurrent_creations_do_not_overshoot() {
 }
 
 /// Creates Pods concurrently under a quota of four, one of which is used by `first`. The store
-/// thread is blocked until all requests are queued. Returns the status codes, the final usage and
-/// the number of fsyncs.
-async fn create_concurrently(names: &[&str]) -> (Vec<u16>, String, usize) {
+/// thread is blocked until all requests are queued. Returns the status codes and the final usage.
+async fn create_concurrently(names: &[&str]) -> (Vec<u16>, String) {
     let gate = Arc::new(Mutex::new(()));
     let store_gate = gate.clone();
     let clock = Arc::new(move || {
@@ -60,11 +59,6 @@ async fn create_concurrently(names: &[&str]) -> (Vec<u16>, String, usize) {
     let server = server_with(EmbeddedOptions { clock, ..EmbeddedOptions::default() }).await;
     create_quota(&server, json!({"pods": "4"})).await;
     server.post(PODS, &pod("first")).await.expect(201);
-    let count_syncs = || -> usize {
-        let metrics = server.store.metrics();
-        metrics.lines().find_map(|line| line.split_once("_count ")?.1.parse().ok()).unwrap()
-    };
-    let before = count_syncs();
     let requests = futures::future::join_all(
         names.iter().map(|name| async { server.post(PODS, &pod(name)).await.code }),
     );
@@ -73,21 +67,18 @@ async fn create_concurrently(names: &[&str]) -> (Vec<u16>, String, usize) {
         let _closed = gate.lock();
         assert!(futures::FutureExt::now_or_never(&mut requests).is_none());
     }
-    (requests.await, quota_usage(&server, "pods").await, count_syncs() - before)
+    (requests.await, quota_usage(&server, "pods").await)
 }
 
 #[tokio::test]
-async fn charges_share_a_sync() {
-    let (codes, used, syncs) = create_concurrently(&["a", "b", "c", "d"]).await;
+async fn concurrent_charges_are_admitted_in_order() {
+    let (codes, used) = create_concurrently(&["a", "b", "c", "d"]).await;
     assert_eq!((codes, used.as_str()), (vec![201, 201, 201, 403], "4"));
-    // The first write may be synced on its own.
-    assert!(syncs <= 2, "{syncs}");
 }
 
-/// `b` builds on a charge that fails, and `c` does not fit while that charge is in flight.
 #[tokio::test]
 async fn failed_charge_does_not_consume_quota() {
-    let (codes, used, _) = create_concurrently(&["a", "first", "b", "c"]).await;
+    let (codes, used) = create_concurrently(&["a", "first", "b", "c"]).await;
     assert_eq!((codes, used.as_str()), (vec![201, 409, 201, 201], "4"));
 }
 

@@ -163,10 +163,6 @@ impl Store for EmbeddedStore {
         self.commits.commit(transaction).await
     }
 
-    fn preserves_order(&self) -> bool {
-        true
-    }
-
     async fn watch_filtered(
         &self,
         prefix: &str,

@@ -33,7 +33,6 @@ fn op() -> impl Strategy<Value = Op> {
         4 => Just(Expect::Anything),
         2 => Just(Expect::Absent),
         3 => (1u64..12).prop_map(Expect::Revision),
-        2 => (0u8..3).prop_map(|value| Expect::Value(vec![value].into())),
     ];
     (0..KEYS.len(), expect, prop::option::weighted(0.7, 0u8..3)).prop_map(|(key, expect, value)| {
         let key: Arc<str> = KEYS[key].into();
@@ -91,7 +90,6 @@ impl Model {
                 Expect::Anything => true,
                 Expect::Absent => previous.is_none(),
                 Expect::Revision(expected) => previous.map(|e| e.mod_revision) == Some(*expected),
-                Expect::Value(expected) => previous.map(|e| &e.value) == Some(expected),
             };
             if !met {
                 return Err(op.key().clone());

@@ -40,7 +40,7 @@ async fn members_have_their_own_revisions_on_every_server() {
     let (store, other) = (open(&etcd, "/p/").await, open(&etcd, "/p/").await);
     commit_together(&store, ["/updated", "/deleted", "/guard"].map(create)).await;
     let start = store.revision().await.unwrap();
-    let guard = || Op::Check { key: "/guard".into(), expect: Expect::Value("x".into()) };
+    let guard = || Op::Check { key: "/guard".into(), expect: Expect::Revision(start) };
     let transactions = [
         vec![put("/updated", Expect::Anything, "y"), delete("/absent", Expect::Anything), guard()],
         vec![delete("/deleted", Expect::Anything), put("/new", Expect::Absent, "x"), guard()],
