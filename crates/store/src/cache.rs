@@ -5,7 +5,6 @@
 
 use std::{collections::BTreeMap, ops::Bound, sync::Arc, time::Duration};
 
-use bytes::Bytes;
 use parking_lot::{RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use crate::{
@@ -17,19 +16,6 @@ use crate::{
     watch::{ReplayBatch, Watch, WatchFilter},
     watchers::Watchers,
 };
-
-/// The minimum number of changes between repacks.
-const REPACK_AFTER_CHANGES: u64 = 1000;
-/// Repack only when the store is quiet: at most this many changes within `RESIDENT_AGE`.
-const REPACK_RECENT_CHANGES: usize = 100;
-/// Larger caches are not repacked, because repacking blocks readers.
-const MAX_REPACK_BYTES: usize = 32 << 20;
-/// Values up to this size share one allocation after a repack. Allocated separately, they would
-/// land in the gaps of the fragmented heap.
-const REPACK_SMALL_BYTES: usize = 1 << 10;
-/// Above this total size, values do not share an allocation, because a slow watcher holding one
-/// value would keep all of it alive.
-const REPACK_SHARED_BYTES: usize = 4 << 20;
 
 /// The state at an earlier revision of keys that have changed since. `None` means that the key did
 /// not exist.
@@ -65,8 +51,6 @@ pub(super) struct Cache {
     /// Changes after `compacted`.
     history: History,
     watchers: Watchers,
-    /// The revision at which a repack was last due.
-    last_repack_revision: Revision,
     closed: bool,
 }
 
@@ -80,7 +64,6 @@ impl Cache {
             gaps,
             history: History::default(),
             watchers: Watchers::default(),
-            last_repack_revision: revision,
             closed: false,
         }
     }
@@ -196,44 +179,8 @@ impl Cache {
         }
         if let Some(resident) = &limits.resident {
             self.history.spill(resident, now, synced);
-            self.repack();
         }
         rows
-    }
-
-    /// Defragments the heap after a burst by reallocating all entries together. Otherwise a few
-    /// thousand surviving Events, allocated among short-lived Pods, would pin nearly every page.
-    fn repack(&mut self) {
-        if self.revision < self.last_repack_revision + REPACK_AFTER_CHANGES
-            || self.history.resident_changes() > REPACK_RECENT_CHANGES
-        {
-            return;
-        }
-        self.last_repack_revision = self.revision;
-        let bytes = self.usage("").total;
-        if bytes > MAX_REPACK_BYTES {
-            return;
-        }
-        let is_small =
-            |value: &Bytes| bytes <= REPACK_SHARED_BYTES && value.len() <= REPACK_SMALL_BYTES;
-        let small: Vec<&[u8]> = self
-            .current
-            .values()
-            .map(|stored| &stored.entry.value)
-            .filter(|value| is_small(value))
-            .map(|value| &value[..])
-            .collect();
-        let mut shared = Bytes::from(small.concat());
-        let reallocate = |StoredEntry { entry, row }: &StoredEntry| {
-            let value = if is_small(&entry.value) {
-                shared.split_to(entry.value.len())
-            } else {
-                Bytes::copy_from_slice(&entry.value)
-            };
-            let entry = Entry { key: Arc::from(&*entry.key), value, ..*entry };
-            (entry.key.clone(), StoredEntry { entry, row: *row })
-        };
-        self.current = self.current.values().map(reallocate).collect();
     }
 
     /// Discards the history before `revision` and returns the obsolete rows.

@@ -99,11 +99,6 @@ impl History {
         self.spilled.push_back(location);
     }
 
-    /// Returns the number of changes in memory.
-    pub(super) fn resident_changes(&self) -> usize {
-        self.resident.len()
-    }
-
     /// Estimates the steady-state size of the history from the recent write rate.
     pub(super) fn projected_bytes(&self, limits: &HistoryLimits) -> usize {
         let periods =

@@ -407,26 +407,6 @@ async fn failed_write_publishes_nothing_and_loses_nothing() {
     assert_eq!(store.get("a").await.unwrap().0.unwrap().value, "3");
 }
 
-#[tokio::test]
-async fn repack_preserves_entries() {
-    let directory = tmpfs_dir();
-    let store = EmbeddedStore::open(
-        directory.path(),
-        EmbeddedOptions { resident_bytes: 0, ..EmbeddedOptions::default() },
-    )
-    .unwrap();
-    set(&store, "kept", "1").await;
-    let before = store.get("kept").await.unwrap().0.unwrap();
-    for number in 0..1000 {
-        set(&store, "busy", &number.to_string()).await;
-    }
-    let after = store.get("kept").await.unwrap().0.unwrap();
-    assert!(after == before && after.value.as_ptr() != before.value.as_ptr());
-    // The row ID must survive, because history is read through it.
-    let changed = set(&store, "kept", "2").await;
-    assert_eq!(store.list("kept", None, 0, Some(changed - 1)).await.unwrap().entries, [before]);
-}
-
 /// A power loss can truncate the last write or corrupt one of its sectors.
 #[tokio::test]
 async fn discards_torn_last_write() {
