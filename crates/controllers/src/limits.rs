@@ -43,8 +43,6 @@ pub const WEBHOOK_TIMEOUT: Duration = Duration::from_secs(15);
 pub const SIZE_LIMITS_MAX_AGE: Duration = Duration::from_secs(30);
 /// Concurrent garbage collector syncs.
 pub const GC_WORKERS: usize = 32;
-/// Deleted owners that the garbage collector caches, as upstream.
-pub const GC_ABSENT_OWNERS: usize = 500;
 /// How often to recheck an owner that exists but is not cached, since its deletion may produce no
 /// event.
 pub const GC_UNCACHED_OWNER_PERIOD: Duration = Duration::from_secs(30);

@@ -7,7 +7,6 @@
 //! affected objects, and each sync resolves one object's owners and dependents and applies the
 //! steps that `piecework_reconcile::gc` plans.
 
-mod absent_owners;
 mod kinds;
 mod listing;
 #[cfg(test)]
@@ -18,7 +17,6 @@ use std::{
     sync::{Arc, Weak},
 };
 
-use absent_owners::AbsentOwners;
 use k8s_openapi::{
     api::core::v1::{Namespace, ObjectReference},
     apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference},
@@ -78,7 +76,6 @@ pub(crate) fn start(
     let collector = Arc::new(GarbageCollector {
         client: client.clone(),
         kinds,
-        absent_owners: AbsentOwners::default(),
         recorder,
         namespaces,
         listing: Mutex::default(),
@@ -173,7 +170,6 @@ fn relevant_fields(
 struct GarbageCollector {
     client: Client,
     kinds: Arc<KindCaches>,
-    absent_owners: AbsentOwners,
     recorder: Recorder,
     namespaces: Cache<Namespace>,
     /// The latest listing, for as long as a worker uses it.
@@ -302,7 +298,6 @@ impl GarbageCollector {
             .filter(|owner_meta| ownership::uid(owner_meta) == owner.uid)
         {
             Some(owner_meta) => Some(owner_meta),
-            None if self.absent_owners.contains(&(kind, key.clone()), &owner.uid) => None,
             None => {
                 let namespace = namespace.filter(|_| self.kinds.is_namespaced(kind));
                 let owner_meta = find(&self.api(kind, namespace), &owner.name)
@@ -323,10 +318,7 @@ impl GarbageCollector {
                     && has_finalizer(&owner_meta, FOREGROUND_FINALIZER);
                 if waiting { OwnerState::Waiting } else { OwnerState::Present }
             }
-            _ => {
-                self.absent_owners.add(&(kind, key), &owner.uid);
-                OwnerState::Absent
-            }
+            _ => OwnerState::Absent,
         })
     }
 

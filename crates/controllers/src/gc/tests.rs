@@ -22,7 +22,7 @@ use serde_json::{Value, json};
 use tokio::sync::Mutex;
 use tower::ServiceExt;
 
-use super::{AbsentOwners, COMPONENT, GarbageCollector, kinds::KindCaches};
+use super::{COMPONENT, GarbageCollector, kinds::KindCaches};
 use crate::{
     Tasks,
     informers::Informers,
@@ -92,7 +92,6 @@ async fn collector(client: &Client) -> (GarbageCollector, Tasks) {
     let collector = GarbageCollector {
         client: client.clone(),
         kinds: Arc::new(KindCaches::new(&mut informers)),
-        absent_owners: AbsentOwners::default(),
         recorder: Recorder::new(client.clone(), COMPONENT, Arc::new(SystemClock)),
         namespaces: informers.namespaces.cache.clone(),
         listing: Mutex::default(),
