@@ -3,7 +3,6 @@
 mod crash;
 mod extra_field_numbers;
 mod field_numbers;
-mod fuzz;
 mod mutants;
 mod protos;
 mod prune;
@@ -15,10 +14,9 @@ use std::path::PathBuf;
 use anyhow::{Context, Result};
 use clap::Parser;
 
-/// Lets `fuzz` measure the memory used by each input.
+/// Uses the production allocator, since allocation takes a quarter of a simulation's time.
 #[global_allocator]
-static ALLOCATOR: piecework_fuzzing::memory::CountingAllocator =
-    piecework_fuzzing::memory::CountingAllocator;
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 /// Development commands of piecework.
 #[derive(Parser)]
@@ -28,8 +26,6 @@ enum Command {
     Crash(crash::CrashOptions),
     /// Run a server under sustained load and check for resource growth.
     Soak(crash::SoakOptions),
-    /// Fuzz the decoders of untrusted input.
-    Fuzz(fuzz::Options),
     /// Run many seeds of the simulation.
     Sim(sim::Options),
     /// Mutate rules in crates/reconcile one at a time and check that a test fails.
@@ -49,7 +45,6 @@ fn main() -> Result<()> {
     match Command::parse() {
         Command::Crash(options) => crash::run_crash(options),
         Command::Soak(options) => crash::run_soak(options),
-        Command::Fuzz(options) => fuzz::main(options),
         Command::Sim(options) => sim::main(options),
         Command::Mutants => mutants::main(),
         Command::Protos => protos::main(),

@@ -22,12 +22,12 @@ pub fn allowed_bytes(target: &FuzzTarget, length: usize) -> usize {
     fixed + BYTES_PER_BYTE * length
 }
 
-/// Runs one input and returns its peak memory in bytes (0 without the counting allocator).
+/// Runs one input.
 ///
 /// # Errors
 ///
 /// Returns a description if the target panics or exceeds the memory limit.
-pub fn check(target: &FuzzTarget, input: &[u8]) -> Result<usize, String> {
+pub fn check(target: &FuzzTarget, input: &[u8]) -> Result<(), String> {
     let (outcome, peak) =
         memory::measure_peak(|| catch_unwind(AssertUnwindSafe(|| (target.run)(input))));
     if let Err(payload) = outcome {
@@ -40,7 +40,7 @@ pub fn check(target: &FuzzTarget, input: &[u8]) -> Result<usize, String> {
             input.len()
         ));
     }
-    Ok(peak)
+    Ok(())
 }
 
 fn panic_message(payload: &(dyn Any + Send)) -> String {
@@ -56,10 +56,7 @@ mod tests {
     use super::*;
     use crate::{mutation, targets};
 
-    #[global_allocator]
-    static ALLOCATOR: memory::CountingAllocator = memory::CountingAllocator;
-
-    // Inputs per target in a test run. `cargo xtask fuzz` runs more.
+    // Inputs per target in a test run. `make fuzz` runs more.
     const INPUTS: u64 = 200;
 
     #[test]
@@ -70,12 +67,8 @@ mod tests {
             let seeds = (target.seeds)()
                 .into_iter()
                 .map(|seed| (format!("seed {}", String::from_utf8_lossy(&seed)), seed));
-            let mutated = (0..INPUTS).map(|number| {
-                (
-                    format!("cargo xtask fuzz --target {} --seed {number}", target.name),
-                    mutator.generate_input(number),
-                )
-            });
+            let mutated = (0..INPUTS)
+                .map(|number| (format!("mutation {number}"), mutator.generate_input(number)));
             for (name, input) in seeds.chain(mutated) {
                 if let Err(reason) = check(&target, &input) {
                     failures.push(format!("{name}: {reason}"));

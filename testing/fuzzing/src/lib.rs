@@ -4,15 +4,16 @@
 //! ([`campaign::allowed_bytes`]), no 5xx response, and decoded values round-trip. A violation
 //! panics. Rejecting an input is always acceptable.
 //!
-//! Three drivers run the targets: this crate's tests (about a second each), `cargo xtask fuzz` (for
-//! any duration), and the coverage-guided `cargo fuzz` binaries in `fuzz/`.
+//! This crate's tests run each target briefly, and the `cargo fuzz` binaries in `fuzz/` run them
+//! with coverage guidance.
 
 pub mod campaign;
 pub mod corpus;
 #[cfg(feature = "server")]
 mod journal;
-pub mod memory;
-pub mod mutation;
+mod memory;
+#[cfg(test)]
+mod mutation;
 mod objects;
 mod parsers;
 mod patches;
@@ -22,7 +23,7 @@ mod requests;
 /// A fuzz target for one decoder.
 #[derive(Clone, Copy)]
 pub struct FuzzTarget {
-    /// The name used by `cargo xtask fuzz --target` and for the corpus directory.
+    /// The name of the binary in `fuzz/` and of its corpus directory.
     pub name: &'static str,
     /// Decodes an input, and panics if an invariant is violated.
     pub run: fn(&[u8]),
@@ -170,7 +171,7 @@ pub fn targets() -> Vec<FuzzTarget> {
 }
 
 /// Looks up a target by name.
-pub fn find_target(name: &str) -> Option<FuzzTarget> {
+fn find_target(name: &str) -> Option<FuzzTarget> {
     targets().into_iter().find(|target| target.name == name)
 }
 
@@ -192,5 +193,5 @@ pub fn prepare(name: &str, directory: &str) {
 /// Panics if the target is unknown or an invariant is violated.
 pub fn run(name: &str, input: &[u8]) {
     let target = find_target(name).expect("unknown fuzz target");
-    (target.run)(input);
+    campaign::check(&target, input).expect("an invariant is violated");
 }

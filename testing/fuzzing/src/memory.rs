@@ -1,21 +1,21 @@
-//! Measures peak heap usage on the current thread. Requires [`CountingAllocator`] as the global
-//! allocator.
+//! Measures peak heap usage on the current thread, by replacing the global allocator.
 #![allow(unsafe_code)] // Implements `GlobalAlloc`.
 
 use std::{
-    alloc::{GlobalAlloc, Layout},
+    alloc::{GlobalAlloc, Layout, System},
     cell::Cell,
 };
 
-use mimalloc::MiMalloc;
+#[global_allocator]
+static ALLOCATOR: CountingAllocator = CountingAllocator;
 
 thread_local! {
     static LIVE: Cell<isize> = const { Cell::new(0) };
     static PEAK: Cell<isize> = const { Cell::new(0) };
 }
 
-/// Wraps mimalloc, the production allocator, and counts live bytes per thread.
-pub struct CountingAllocator;
+/// Wraps the system allocator, which AddressSanitizer checks, and counts live bytes per thread.
+struct CountingAllocator;
 
 fn count(bytes: isize) {
     // Thread-locals may be unavailable while a thread exits.
@@ -31,19 +31,19 @@ unsafe impl GlobalAlloc for CountingAllocator {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         count(layout.size().cast_signed());
         // SAFETY: the caller upholds the `GlobalAlloc` contract.
-        unsafe { MiMalloc.alloc(layout) }
+        unsafe { System.alloc(layout) }
     }
 
     unsafe fn dealloc(&self, pointer: *mut u8, layout: Layout) {
         count(-layout.size().cast_signed());
         // SAFETY: as above.
-        unsafe { MiMalloc.dealloc(pointer, layout) }
+        unsafe { System.dealloc(pointer, layout) }
     }
 
     unsafe fn realloc(&self, pointer: *mut u8, layout: Layout, size: usize) -> *mut u8 {
         count(size.cast_signed() - layout.size().cast_signed());
         // SAFETY: as above.
-        unsafe { MiMalloc.realloc(pointer, layout, size) }
+        unsafe { System.realloc(pointer, layout, size) }
     }
 }
 
