@@ -128,6 +128,12 @@ fuzz: ## Fuzz every decoder with libFuzzer (FUZZ_SECONDS=60 each)
 	@scripts/setup build fuzz
 	scripts/fuzz $(or $(FUZZ_SECONDS),60)
 
+.PHONY: mutants
+mutants: ## Check that the tests catch mutations of crates/reconcile (select with ONLY=batch)
+	@scripts/setup build
+	command -v cargo-mutants >/dev/null || $(CARGO) install cargo-mutants --locked
+	$(CARGO) mutants --package piecework-reconcile --gitignore=true $(if $(ONLY),--re '$(ONLY)')
+
 bench: ## Compare with HyperQueue, Kubernetes and BASELINE=OLD-BINARY (about 25 minutes)
 	@scripts/setup build run bench
 	$(CARGO) build --release --locked -p piecework -p piecework-bench

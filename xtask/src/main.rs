@@ -3,7 +3,6 @@
 mod crash;
 mod extra_field_numbers;
 mod field_numbers;
-mod mutants;
 mod protos;
 mod prune;
 mod sim;
@@ -28,8 +27,6 @@ enum Command {
     Soak(crash::SoakOptions),
     /// Run many seeds of the simulation.
     Sim(sim::Options),
-    /// Mutate rules in crates/reconcile one at a time and check that a test fails.
-    Mutants,
     /// Regenerate the etcd and CRI message types from their .proto files.
     Protos,
     /// Write crates/api/schema/{kubernetes,descriptions}.json (`make schema` finds the sources).
@@ -46,7 +43,6 @@ fn main() -> Result<()> {
         Command::Crash(options) => crash::run_crash(options),
         Command::Soak(options) => crash::run_soak(options),
         Command::Sim(options) => sim::main(options),
-        Command::Mutants => mutants::main(),
         Command::Protos => protos::main(),
         Command::Schema { definitions, numbers } => generate_schema(definitions, numbers),
     }
