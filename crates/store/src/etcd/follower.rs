@@ -77,11 +77,11 @@ async fn load_from(shared: &EtcdState, mut base: i64) -> Result<FollowerPosition
 /// Returns the oldest available revision within the replay limit.
 async fn find_replay_start(shared: &EtcdState) -> Result<i64, Error> {
     let request =
-        RangeRequest { revision: shared.format.create_revision, ..get(shared.layout.newest_key()) };
+        RangeRequest { revision: shared.format.mod_revision, ..get(shared.layout.newest_key()) };
     let response: Option<RangeResponse> =
         shared.endpoints.read(proto::RANGE, request, OPEN_DEADLINE).await?;
     let base = match response {
-        Some(_) => shared.format.create_revision,
+        Some(_) => shared.format.mod_revision,
         None => fetch_compacted_revision(shared).await?,
     };
     Ok(base
@@ -89,7 +89,7 @@ async fn find_replay_start(shared: &EtcdState) -> Result<i64, Error> {
             fetch_current_revision(shared).await?
                 - i64::try_from(MAX_REPLAY_REVISIONS).unwrap_or(i64::MAX),
         )
-        .max(shared.format.create_revision))
+        .max(shared.format.mod_revision))
 }
 
 async fn fetch_current_revision(shared: &EtcdState) -> Result<i64, Error> {
@@ -102,7 +102,7 @@ async fn fetch_current_revision(shared: &EtcdState) -> Result<i64, Error> {
 async fn fetch_compacted_revision(shared: &EtcdState) -> Result<i64, Error> {
     let create = WatchCreateRequest {
         key: shared.layout.newest_key(),
-        start_revision: shared.format.create_revision,
+        start_revision: shared.format.mod_revision,
         ..WatchCreateRequest::default()
     };
     let mut backoff = Backoff::new();
@@ -309,7 +309,7 @@ async fn watch(
             shared.endpoints.fail_over(member);
             return WatchEnd::Disconnected(response.cancel_reason);
         }
-        // The format key changes only when the store is deleted.
+        // The format key changes only when the store is deleted or converted.
         if response
             .events
             .iter()

@@ -16,7 +16,9 @@ use tokio::{
 
 use super::{
     endpoints::CallError,
-    layout::{delete, encode_newest, put, require_mod_revision, require_unchanged_since},
+    layout::{
+        REVISION_STEP, delete, encode_newest, put, require_mod_revision, require_unchanged_since,
+    },
     options::{MAX_CONCURRENT_WRITES, MAX_GROUP_BYTES, MAX_GROUP_KEYS, STALL_TIMEOUT},
     proto::{self, TxnRequest, TxnResponse},
     shared::{EtcdState, TrackedTransaction},
@@ -137,7 +139,7 @@ impl Group {
         let mut group = Group { revision: cache.latest_revision(), ..Group::default() };
         let (mut written, mut bytes) = (BTreeSet::new(), 0);
         for write in std::mem::take(queue).into_iter().filter(|write| !write.reply.is_closed()) {
-            let fits = group.writes.len() < usize::from(shared.layout.max_group_size())
+            let fits = group.writes.len() < usize::from(REVISION_STEP)
                 && group.states.len() + write.ops.len() <= MAX_GROUP_KEYS
                 && bytes + write.bytes <= MAX_GROUP_BYTES;
             if !fits || write.ops.iter().any(|op| written.contains(op.key())) {

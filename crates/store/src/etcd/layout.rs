@@ -10,7 +10,7 @@
 //! An etcd transaction holds a group of store transactions, so each etcd revision stands for a
 //! range of store revisions. The last member of a group gets the end of the range. The revisions of
 //! the others are stored as a *distance* from it: after each value, for snapshots, and after the ID
-//! in `newest`, because a deletion has no value. Layout version 1 has no groups or distances.
+//! in `newest`, because a deletion has no value.
 
 use std::sync::Arc;
 
@@ -26,8 +26,8 @@ use crate::{
 };
 
 /// The layout version. Stores with a higher version are rejected.
-const LAYOUT_VERSION: u64 = 2;
-/// The number of store revisions per etcd revision in layout version 2.
+pub(super) const LAYOUT_VERSION: u64 = 2;
+/// The number of store revisions per etcd revision, and so the maximum size of a group.
 pub(super) const REVISION_STEP: u8 = 64;
 /// Precedes the distances after a value. Plain JSON, as written with `etcdctl put`, never has it.
 const TRAILER_MARK: u8 = 0;
@@ -39,8 +39,6 @@ pub(super) struct KeyLayout {
     newest_key: Vec<u8>,
     /// Added to etcd's revisions, so that a copied store continues above its source.
     revision_offset: u64,
-    /// The number of store revisions per etcd revision.
-    revision_step: u8,
 }
 
 /// Returns the value of `newest` for a group. `distances` has one item per changed key, in order.
@@ -95,7 +93,14 @@ pub(super) fn delete(key: Vec<u8>) -> RequestOp {
     Request::DeleteRange(DeleteRangeRequest { key }).into()
 }
 
-impl KeyLayout {
+/// The contents of the format key.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct StoreFormat {
+    pub version: u64,
+    pub offset: u64,
+}
+
+impl StoreFormat {
     pub(super) fn parse(prefix: &str, text: &[u8]) -> Result<Self, Error> {
         let foreign_format_error = || {
             Error::InvalidFormat(format!(
@@ -117,27 +122,18 @@ impl KeyLayout {
             )));
         }
         let offset = parse_number("offset ").ok_or_else(foreign_format_error)?;
-        let revision_step = if version < 2 { 1 } else { REVISION_STEP };
-        Ok(KeyLayout { revision_step, ..KeyLayout::new(prefix, offset) })
+        Ok(StoreFormat { version, offset })
     }
+}
 
+impl KeyLayout {
     pub(super) fn new(prefix: &str, revision_offset: u64) -> Self {
         KeyLayout {
             prefix: prefix.to_owned(),
             objects_prefix: format!("{prefix}objects").into_bytes(),
             newest_key: format!("{prefix}newest").into_bytes(),
             revision_offset,
-            revision_step: REVISION_STEP,
         }
-    }
-
-    /// Returns how many store transactions can share an etcd transaction.
-    pub(super) fn max_group_size(&self) -> u8 {
-        self.revision_step
-    }
-
-    pub(super) fn supports_groups(&self) -> bool {
-        self.revision_step > 1
     }
 
     pub(super) fn object_key(&self, key: &str) -> Vec<u8> {
@@ -172,12 +168,12 @@ impl KeyLayout {
 
     /// Returns the last store revision that belongs to an etcd revision.
     pub(super) fn to_store_revision(&self, etcd: i64) -> Revision {
-        u64::try_from(etcd).unwrap_or(0) * u64::from(self.revision_step) + self.revision_offset
+        u64::try_from(etcd).unwrap_or(0) * u64::from(REVISION_STEP) + self.revision_offset
     }
 
     pub(super) fn to_etcd_revision(&self, revision: Revision) -> i64 {
         let scaled = revision.saturating_sub(self.revision_offset);
-        i64::try_from(scaled.div_ceil(self.revision_step.into())).unwrap_or(i64::MAX)
+        i64::try_from(scaled.div_ceil(REVISION_STEP.into())).unwrap_or(i64::MAX)
     }
 
     /// Appends the distances of this write and of the key's creation to a value.
@@ -187,9 +183,6 @@ impl KeyLayout {
         distance: u8,
         previous: Option<&Entry>,
     ) -> Bytes {
-        if !self.supports_groups() {
-            return value.clone();
-        }
         let created = previous.map_or(distance, |entry| {
             let last = self.to_store_revision(self.to_etcd_revision(entry.create_revision));
             (last - entry.create_revision) as u8
@@ -206,9 +199,7 @@ impl KeyLayout {
     /// Like `to_entry`, but reuses an allocated key.
     pub(super) fn to_entry_with_key(&self, key: Arc<str>, pair: &KeyValue) -> Entry {
         let (value, modified, created) = match &pair.value[..] {
-            [value @ .., TRAILER_MARK, modified, created] if self.supports_groups() => {
-                (value, *modified, *created)
-            }
+            [value @ .., TRAILER_MARK, modified, created] => (value, *modified, *created),
             value => (value, 0, 0),
         };
         let revision =
@@ -231,8 +222,10 @@ mod tests {
 
     #[test]
     fn keys_and_revisions_round_trip() {
-        let layout = KeyLayout::parse("/piecework/", format_value(1000, "me").as_bytes()).unwrap();
-        assert_eq!(layout, KeyLayout::new("/piecework/", 1000));
+        let format =
+            StoreFormat::parse("/piecework/", format_value(1000, "me").as_bytes()).unwrap();
+        assert_eq!(format, StoreFormat { version: LAYOUT_VERSION, offset: 1000 });
+        let layout = KeyLayout::new("/piecework/", format.offset);
         assert_eq!(layout.object_key("/core/pods/a/b"), b"/piecework/objects/core/pods/a/b");
         assert_eq!(
             layout.to_store_key(b"/piecework/objects/core/pods/a/b"),
@@ -269,7 +262,7 @@ mod tests {
             ("piecework store\noffset 3\n", "was not written by piecework"),
             ("piecework store\nversion 3\noffset 3\n", "written by a newer piecework"),
         ] {
-            let error = KeyLayout::parse("/p/", text.as_bytes()).unwrap_err();
+            let error = StoreFormat::parse("/p/", text.as_bytes()).unwrap_err();
             assert!(error.to_string().contains(expected), "{error}");
         }
     }

@@ -33,7 +33,7 @@ use bytes::Bytes;
 use endpoints::Endpoints;
 use group_commit::GroupCommitter;
 use history_reader::CachedHistoryReader;
-use layout::KeyLayout;
+use layout::{KeyLayout, LAYOUT_VERSION, StoreFormat};
 pub use options::{COMPACT_INTERVAL, DEFAULT_PREFIX, EtcdOptions, EtcdTls};
 use options::{MAX_CONCURRENT_WRITES, OPEN_DEADLINE, READ_DEADLINE, REPLAY_DEADLINE};
 use proto::{KeyValue, RangeResponse, TxnRequest, TxnResponse};
@@ -81,8 +81,7 @@ impl EtcdStore {
             )));
         }
         let endpoints = Endpoints::new(&options)?;
-        let format = get_or_create_format(&endpoints, &options).await?;
-        let layout = KeyLayout::parse(&options.prefix, &format.value)?;
+        let (format, layout) = prepare_store(&endpoints, &options).await?;
         let cache = SharedCache::new(Cache::new(0, 0, Vec::new()));
         let shared = Arc::new(EtcdState {
             endpoints,
@@ -137,9 +136,7 @@ impl EtcdStore {
     async fn write(&self, ops: Vec<Op>) -> Result<Committed, Error> {
         let permit = self.write_permits.clone().acquire_owned().await.map_err(|_| Error::Closed)?;
         let start = Instant::now();
-        if self.shared.layout.supports_groups()
-            && let Some(revision) = self.groups.try_commit(&ops).await?
-        {
+        if let Some(revision) = self.groups.try_commit(&ops).await? {
             return Ok(Committed { revision });
         }
         let shared = self.shared.clone();
@@ -169,37 +166,46 @@ impl Drop for EtcdStore {
     }
 }
 
-/// Returns the format key, creating the store if it is missing and the options allow it.
-async fn get_or_create_format(
+/// Returns the format key and the layout, creating the store if the options allow it.
+///
+/// A store with layout version 1 is converted by rewriting only its format key: its values are text
+/// without distances, which is still valid. All revisions increase, and servers that have the store
+/// open stop, because their writes are conditional on that key.
+async fn prepare_store(
     endpoints: &Endpoints,
     options: &EtcdOptions,
-) -> Result<KeyValue, Error> {
+) -> Result<(KeyValue, KeyLayout), Error> {
     let key = layout::format_key(&options.prefix);
     loop {
         let response: Option<RangeResponse> =
             endpoints.read(proto::RANGE, layout::get(key.clone()), OPEN_DEADLINE).await?;
         let response = response.unwrap_or_default();
-        if let Some(pair) = response.kvs.first() {
-            return Ok(pair.clone());
-        }
-        if !options.create_if_missing {
+        let (offset, expected) = if let Some(pair) = response.kvs.first() {
+            let StoreFormat { version, offset } = StoreFormat::parse(&options.prefix, &pair.value)?;
+            if version == LAYOUT_VERSION {
+                return Ok((pair.clone(), KeyLayout::new(&options.prefix, offset)));
+            }
+            tracing::warn!(version, "converting the store in etcd; upgrade all other servers");
+            (offset, pair.mod_revision)
+        } else if options.create_if_missing {
+            let current = u64::try_from(proto::revision(response.header.as_ref())).unwrap_or(0);
+            (options.first_revision.saturating_sub(current), 0)
+        } else {
             return Err(Error::InvalidOptions(format!(
                 "no store found under {}; check --etcd-prefix",
                 options.prefix
             )));
-        }
-        let current = u64::try_from(proto::revision(response.header.as_ref())).unwrap_or(0);
-        let offset = options.first_revision.saturating_sub(current);
+        };
         let newest = KeyLayout::new(&options.prefix, offset).newest_key();
         let request = TxnRequest {
-            compare: vec![layout::require_mod_revision(key.clone(), 0)],
+            compare: vec![layout::require_mod_revision(key.clone(), expected)],
             success: vec![
                 layout::put(key.clone(), layout::format_value(offset, &options.instance).into()),
                 layout::put(newest, Bytes::new()),
             ],
             failure: Vec::new(),
         };
-        // The next iteration finds the key, whichever server created it.
+        // The next iteration finds the key, whichever server wrote it.
         let _: Option<TxnResponse> = endpoints.read(proto::TXN, request, OPEN_DEADLINE).await?;
     }
 }

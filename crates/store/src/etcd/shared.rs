@@ -25,7 +25,7 @@ use crate::{
 pub(super) struct EtcdState {
     pub endpoints: Endpoints,
     pub layout: KeyLayout,
-    /// The format key as read on open. Its create revision is the start of this store's history.
+    /// The format key as read on open. Its last write is the start of this store's history.
     pub format: KeyValue,
     pub cache: SharedCache,
     pub history_limits: HistoryLimits,

@@ -1,11 +1,11 @@
-//! Tests of group commits, shared read indexes and the layout without groups.
+//! Tests of group commits and shared read indexes.
 
 use std::{collections::BTreeSet, future::poll_fn, task::Poll};
 
 use super::*;
 
 /// Queues all transactions before the store's tasks can run, then returns their revisions.
-async fn commit_together(
+pub(super) async fn commit_together(
     store: &EtcdStore,
     transactions: impl IntoIterator<Item = Vec<Op>>,
 ) -> Vec<Result<Revision, Error>> {
@@ -23,14 +23,8 @@ async fn commit_together(
     outcomes
 }
 
-fn create(key: &str) -> Vec<Op> {
+pub(super) fn create(key: &str) -> Vec<Op> {
     vec![put(key, Expect::Absent, "x")]
-}
-
-async fn put_directly(endpoints: &Endpoints, pairs: &[(&str, &'static str)]) {
-    let success = pairs.iter().map(|&(key, value)| layout::put(key.into(), value.into())).collect();
-    let request = TxnRequest { success, ..TxnRequest::default() };
-    let _: Option<TxnResponse> = endpoints.read(proto::TXN, request, OPEN_DEADLINE).await.unwrap();
 }
 
 #[tokio::test]
@@ -143,24 +137,4 @@ async fn read_scope_sees_earlier_and_local_writes() {
         })
         .await;
     }
-}
-
-/// Older servers may still be using such a store.
-#[tokio::test]
-#[ignore = "requires etcd"]
-async fn keeps_layout_version_1() {
-    let etcd = Etcd::start(1, None);
-    let endpoints = Endpoints::new(&options(&etcd.urls(), "/p/")).unwrap();
-    let format = "piecework store\nversion 1\noffset 100\nmade by old\n";
-    let pairs = [("/p/format", format), ("/p/newest", "old 0"), ("/p/objects/old", "x\0\0\0")];
-    put_directly(&endpoints, &pairs).await;
-    let store = open(&etcd, "/p/").await;
-    let old = store.get("/old").await.unwrap().0.unwrap();
-    assert_eq!((&old.value[..], old.mod_revision), (&b"x\0\0\0"[..], 102));
-    let outcomes = commit_together(&store, ["/a", "/b"].map(create)).await;
-    let revisions = BTreeSet::from_iter(outcomes.into_iter().map(Result::unwrap));
-    assert_eq!(revisions, BTreeSet::from([103, 104]));
-    let stored: RangeResponse =
-        endpoints.call(proto::RANGE, layout::get("/p/objects/a".into())).await.unwrap();
-    assert_eq!(stored.kvs[0].value, "x");
 }

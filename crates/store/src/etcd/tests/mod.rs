@@ -2,6 +2,7 @@
 //! restores.
 #![allow(clippy::unwrap_used)]
 
+mod formats;
 mod groups;
 
 use std::{
