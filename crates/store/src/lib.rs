@@ -63,5 +63,5 @@ pub use embedded::{CommitMode, DATABASE_FILE, EmbeddedOptions, EmbeddedStore, HI
 pub use error::{BackupError, CopyError, Error};
 pub use etcd::{EtcdOptions, EtcdStore, with_read_scope};
 pub use model::{Change, Committed, Entry, Expect, Op, Page, Revision, StoreUsage, Transaction};
-pub use store::{Store, WatchBatch};
-pub use watch::{Watch, WatchFilter};
+pub use store::Store;
+pub use watch::{Watch, WatchBatch, WatchFilter};

@@ -4,8 +4,6 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use crate::error::Error;
-
 /// A point in the store's history. An empty new store is at 1, so 0 is never a revision.
 pub type Revision = u64;
 
@@ -119,14 +117,4 @@ pub struct Change {
     pub entry: Option<Entry>,
     /// State before the change.
     pub previous: Option<Entry>,
-}
-
-/// Fails if a key appears in more than one operation.
-pub(crate) fn reject_duplicate_keys(ops: &[Op]) -> Result<(), Error> {
-    let mut keys: Vec<&str> = ops.iter().map(|op| &**op.key()).collect();
-    keys.sort_unstable();
-    match keys.windows(2).find(|pair| pair[0] == pair[1]) {
-        Some(duplicate) => Err(Error::DuplicateKey(duplicate[0].into())),
-        None => Ok(()),
-    }
 }

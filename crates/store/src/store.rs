@@ -1,16 +1,10 @@
 //! The interface implemented by all backends.
 
-use std::sync::Arc;
-
 use crate::{
     error::Error,
-    model::{Change, Committed, Entry, Page, Revision, StoreUsage, Transaction},
+    model::{Committed, Entry, Op, Page, Revision, StoreUsage, Transaction},
     watch::{Watch, WatchFilter},
 };
-
-/// One item of a watch: changes shared by all watchers of a prefix, or the error that ends the
-/// watch.
-pub type WatchBatch = Result<Arc<[Change]>, Error>;
 
 /// A revisioned key-value store with transactions and watches.
 #[async_trait::async_trait]
@@ -93,5 +87,15 @@ pub trait Store: Send + Sync + 'static {
     /// Returns the store's metrics in the Prometheus text format.
     fn metrics(&self) -> String {
         String::new()
+    }
+}
+
+/// Fails if a key appears in more than one operation.
+pub(crate) fn reject_duplicate_keys(ops: &[Op]) -> Result<(), Error> {
+    let mut keys: Vec<&str> = ops.iter().map(|op| &**op.key()).collect();
+    keys.sort_unstable();
+    match keys.windows(2).find(|pair| pair[0] == pair[1]) {
+        Some(duplicate) => Err(Error::DuplicateKey(duplicate[0].into())),
+        None => Ok(()),
     }
 }

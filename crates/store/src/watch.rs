@@ -15,7 +15,6 @@ use crate::{
     error::Error,
     history::memory_bytes,
     model::{Change, Entry, Revision},
-    store::WatchBatch,
 };
 
 /// The number of changes per history read, extended to the end of a transaction.
@@ -24,6 +23,10 @@ pub(crate) const CHANGES_PER_READ: usize = 128;
 /// The size of a replay batch, extended to the end of a transaction. The server encodes each batch
 /// for a single watcher and buffers it until the client reads.
 pub(crate) const BYTES_PER_READ: usize = 256 << 10;
+
+/// One item of a watch: changes shared by all watchers of a prefix, or the error that ends the
+/// watch.
+pub type WatchBatch = Result<Arc<[Change]>, Error>;
 
 /// Selects the entries in which a field has one value. Watchers are indexed by it, so a change
 /// costs nothing for those that it does not concern.

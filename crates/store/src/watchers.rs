@@ -11,15 +11,19 @@ use std::{
 use tokio::sync::mpsc;
 
 use crate::{
-    embedded::{WATCH_BUFFER_BATCHES, WATCH_BUFFER_BYTES},
     error::Error,
     history::memory_bytes,
     model::{Change, Entry, Revision},
     record::RecordedChange,
-    store::WatchBatch,
-    watch::{BacklogHandle, ReplayBatch, Watch, WatchFilter},
+    watch::{BacklogHandle, ReplayBatch, Watch, WatchBatch, WatchFilter},
 };
 
+/// The number of batches that a watcher may lag before it receives `Compacted` and is dropped. A
+/// batch holds the changes of one sync.
+pub const WATCH_BUFFER_BATCHES: usize = 4096;
+/// The bytes (keys, values and a fixed cost per change) that may be buffered for a watcher before
+/// it is dropped.
+pub const WATCH_BUFFER_BYTES: usize = 64 << 20;
 /// The number of registrations and publications between searches for closed watchers. Those that
 /// are offered a change are removed at once.
 const SWEEP_INTERVAL: usize = 256;

@@ -28,7 +28,7 @@ pub use options::{
     CHECKPOINT_BYTES, CommitMode, EmbeddedOptions, HISTORY_AGE, HISTORY_BYTES, HISTORY_CHANGES,
     MAX_GROUP_BYTES, MAX_GROUP_TRANSACTIONS, MAX_QUEUED_REQUESTS, MAX_UNSYNCED_CHANGES,
     MonotonicClock, RELAXED_SYNC_DELAY, RESERVED_REVISIONS, RESIDENT_AGE, RESIDENT_BYTES,
-    WAL_LIMIT_BYTES, WAL_RESERVED_BYTES, WATCH_BUFFER_BATCHES, WATCH_BUFFER_BYTES,
+    WAL_LIMIT_BYTES, WAL_RESERVED_BYTES,
 };
 use outage::FailureFlag;
 use sqlite::{
@@ -38,6 +38,7 @@ use sqlite::{
     wal_reservation::WalReservation,
 };
 
+pub use crate::watchers::{WATCH_BUFFER_BATCHES, WATCH_BUFFER_BYTES};
 use crate::{
     cache::SharedCache,
     error::Error,

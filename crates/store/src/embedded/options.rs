@@ -2,7 +2,10 @@
 
 use std::{sync::Arc, time::Duration};
 
-use crate::history::{HistoryLimits, ResidentLimits};
+use crate::{
+    history::{HistoryLimits, ResidentLimits},
+    watchers::{WATCH_BUFFER_BATCHES, WATCH_BUFFER_BYTES},
+};
 
 /// The capacity of the commit queue. Further callers wait for a slot.
 pub const MAX_QUEUED_REQUESTS: usize = 4096;
@@ -21,12 +24,6 @@ pub const MAX_UNSYNCED_CHANGES: usize = 1024;
 /// The number of revisions durably reserved for relaxed writes, so that no published revision is
 /// reused after a crash.
 pub const RESERVED_REVISIONS: u64 = 10_000;
-/// The number of batches that a watcher may lag before it receives `Compacted` and is dropped. A
-/// batch holds the changes of one sync.
-pub const WATCH_BUFFER_BATCHES: usize = 4096;
-/// The bytes (keys, values and a fixed cost per change) that may be buffered for a watcher before
-/// it is dropped.
-pub const WATCH_BUFFER_BYTES: usize = 64 << 20;
 /// The maximum number of changes kept on disk for watches and for lists at a revision.
 pub const HISTORY_CHANGES: usize = 500_000;
 /// The maximum size of the history: keys, values and a fixed cost per change.

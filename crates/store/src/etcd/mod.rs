@@ -49,8 +49,8 @@ use tokio::{
 use crate::{
     cache::{Cache, PreviousStates, SharedCache},
     error::Error,
-    model::{Committed, Entry, Op, Page, Revision, StoreUsage, Transaction, reject_duplicate_keys},
-    store::Store,
+    model::{Committed, Entry, Op, Page, Revision, StoreUsage, Transaction},
+    store::{Store, reject_duplicate_keys},
     watch::{Watch, WatchFilter},
 };
 

@@ -8,8 +8,9 @@ use std::{collections::BTreeMap, sync::Arc};
 use crate::{
     cache::Cache,
     error::Error,
-    model::{Change, Committed, Entry, Op, Revision, Transaction, reject_duplicate_keys},
+    model::{Change, Committed, Entry, Op, Revision, Transaction},
     record::{RecordedChange, StoredEntry},
+    store::reject_duplicate_keys,
 };
 
 /// The outcome of a group: `changes` in order, and the counters after it.
