@@ -10,7 +10,10 @@ use piecework_api::{
 };
 use piecework_json::Value;
 
-use super::{AdmissionReview, NamespaceDefaults, token_volume};
+use super::{
+    AdmissionReview, NamespaceDefaults,
+    token_volume::{self, ROOT_CA},
+};
 use crate::{
     error::ApiResult,
     storage::{cache::DecodedObject, lookup},
@@ -18,9 +21,6 @@ use crate::{
 
 /// The ServiceAccount used by Pods that do not specify one.
 pub(crate) const DEFAULT_ACCOUNT: &str = "default";
-
-/// Name of the ConfigMap that publishes the cluster CA in every namespace.
-pub(crate) const ROOT_CA: &str = "kube-root-ca.crt";
 
 /// Rejects a Pod whose ServiceAccount does not exist. A missing `default` account is reported
 /// to the caller instead: it is briefly absent in a new namespace or after being deleted.

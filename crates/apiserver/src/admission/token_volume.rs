@@ -7,8 +7,10 @@
 use piecework_api::names;
 use piecework_json::{Value, json};
 
-use super::{Admission, service_account};
+use super::Admission;
 
+/// Name of the ConfigMap that publishes the cluster CA in every namespace.
+pub(crate) const ROOT_CA: &str = "kube-root-ca.crt";
 /// The path where in-cluster clients expect the token, CA certificate and namespace.
 const MOUNT_PATH: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
 /// Prefix of the volume's name.
@@ -58,7 +60,7 @@ fn build_volume(name: &str) -> Value {
                 {"serviceAccountToken": {"expirationSeconds": POD_TOKEN_SECONDS, "path": "token"}},
                 {
                     "configMap": {
-                        "name": service_account::ROOT_CA,
+                        "name": ROOT_CA,
                         "items": [{"key": "ca.crt", "path": "ca.crt"}],
                     },
                 },

@@ -6,11 +6,7 @@
 
 use piecework_json::{Value, json};
 
-use super::{
-    Rule,
-    default_roles::{READ, build_metadata},
-    rbac::GROUP,
-};
+use super::{Rule, default_metadata::build_metadata, rbac::GROUP, rule::READ};
 
 const SCHEDULER: &str = "system:kube-scheduler";
 const MANAGER: &str = "system:kube-controller-manager";

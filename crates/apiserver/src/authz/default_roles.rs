@@ -6,17 +6,14 @@
 use piecework_api::{bootstrap_token, certificates::NODES, history, metrics};
 use piecework_json::{Value, json};
 
-use super::{Rule, control_plane_roles, rbac::GROUP};
+use super::{Rule, control_plane_roles, default_metadata::build_metadata, rbac::GROUP, rule::READ};
 use crate::identity::{ANONYMOUS, AUTHENTICATED, UNAUTHENTICATED};
 
-pub(super) const READ: &[&str] = &["get", "list", "watch"];
 const WRITE: &[&str] = &["create", "delete", "deletecollection", "patch", "update"];
 const ALL_VERBS: &[&str] =
     &["create", "delete", "deletecollection", "get", "list", "patch", "update", "watch"];
 const AGGREGATE: &str = "rbac.authorization.k8s.io/aggregate-to-";
 const CERTIFICATES: &str = "certificates.k8s.io";
-/// While this annotation is "true", missing rules and subjects are restored at startup.
-pub(crate) const AUTO_UPDATE: &str = "rbac.authorization.kubernetes.io/autoupdate";
 
 /// Returns the default ClusterRoles. Aggregated roles have no rules yet.
 pub(crate) fn build_cluster_roles() -> Vec<Value> {
@@ -357,14 +354,6 @@ fn build_view_rules() -> Vec<Rule> {
         Rule::new(READ, &["apps"], &["daemonsets"]),
         Rule::new(READ, &["resource.k8s.io"], &["resourceclaims", "resourceclaimtemplates"]),
     ]
-}
-
-pub(super) fn build_metadata(name: &str) -> Value {
-    json!({
-        "name": name,
-        "labels": {"kubernetes.io/bootstrapping": "rbac-defaults"},
-        "annotations": {AUTO_UPDATE: "true"},
-    })
 }
 
 fn build_role(name: &str, rules: Vec<Rule>) -> Value {

@@ -6,6 +6,7 @@
 mod attributes;
 pub(crate) mod control_plane_roles;
 mod coverage;
+pub(crate) mod default_metadata;
 pub(crate) mod default_roles;
 mod escalation;
 pub(crate) mod filter;

@@ -5,6 +5,8 @@ use serde::{Deserialize, Serialize};
 
 use super::{Attributes, ResourceAttributes};
 
+/// The verbs that only read.
+pub(super) const READ: &[&str] = &["get", "list", "watch"];
 const WILDCARD: &str = "*";
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]

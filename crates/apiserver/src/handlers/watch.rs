@@ -9,7 +9,7 @@ use http::{HeaderValue, Response, header};
 use piecework_store::Revision;
 use piecework_streaming::{negotiation::negotiate_watch, send_lines};
 
-use super::{Exchange, list, subresources::streams, websocket};
+use super::{Exchange, list, websocket};
 use crate::{
     codec::{
         chunks::{ChunkWriter, yield_if_full},
@@ -86,7 +86,7 @@ pub(crate) async fn watch(
         Some((yield_if_full(events.next().await?).await, events))
     });
     match (negotiate_watch(&exchange.request.headers), exchange.request.upgrade.clone()) {
-        (Err(rejection), _) => return Ok(streams::build_rejection_response(rejection)),
+        (Err(rejection), _) => return Ok(websocket::build_rejection_response(rejection)),
         (Ok(Some(head)), Some(upgrade)) if encoding != Encoding::Protobuf => {
             // An upgraded socket no longer counts as a connection, so count it as a stream.
             let stream = exchange.throttle.open_stream()?;

@@ -12,7 +12,7 @@ use piecework_api::{
 use piecework_json::Value;
 use piecework_streaming::{negotiation::negotiate_log, send_bytes};
 
-use super::{node_client::find_pod_node, streams};
+use super::node_client::find_pod_node;
 use crate::{
     codec::response,
     error::{ApiError, ApiResult},
@@ -41,7 +41,7 @@ pub(crate) async fn serve_log(
     let stream = exchange.throttle.open_stream()?;
     let websocket_upgrade = match negotiate_log(&exchange.request.headers) {
         Ok(negotiated) => negotiated.zip(exchange.request.upgrade.clone()),
-        Err(rejection) => return Ok(streams::build_rejection_response(rejection)),
+        Err(rejection) => return Ok(websocket::build_rejection_response(rejection)),
     };
     let response = long_running::hold_during_response(
         stream,

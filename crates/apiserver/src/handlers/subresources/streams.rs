@@ -7,14 +7,13 @@ use std::{io, sync::Arc, time::Duration};
 
 use axum::body::Body;
 use futures::future::try_join;
-use http::{HeaderMap, HeaderName, HeaderValue, Method, Response, StatusCode, header};
+use http::{HeaderMap, HeaderName, Method, Response, StatusCode, header};
 use hyper::upgrade::OnUpgrade;
 use hyper_util::rt::TokioIo;
 use piecework_api::{kinds::Kind, status::Status};
 use piecework_json::Value;
 use piecework_streaming::{
-    NegotiationError, SessionKind, copy_frames, negotiate,
-    negotiation::{ACCEPTED_STREAM_PROTOCOL_VERSIONS, STREAM_PROTOCOL_VERSION},
+    SessionKind, copy_frames, negotiate, negotiation::STREAM_PROTOCOL_VERSION,
 };
 use tokio::{
     io::{AsyncRead, AsyncWrite, AsyncWriteExt, copy, copy_bidirectional_with_sizes, sink, split},
@@ -26,10 +25,9 @@ use super::{
     node_client::find_pod_node,
 };
 use crate::{
-    codec::response,
     error::ApiResult,
     flow_control::long_running::LongRunningPermit,
-    handlers::Exchange,
+    handlers::{Exchange, websocket::build_rejection_response},
     request::{
         query::Query,
         shutdown::{ShutdownSignal, wait_for_shutdown},
@@ -165,22 +163,6 @@ fn copy_upgrade_headers(headers: &HeaderMap) -> HeaderMap {
         }
     }
     forwarded
-}
-
-pub(crate) fn build_rejection_response(rejection: NegotiationError) -> Response<Body> {
-    let reason = if rejection.code == 403 { "Forbidden" } else { "BadRequest" };
-    let code = StatusCode::from_u16(rejection.code).unwrap_or(StatusCode::BAD_REQUEST);
-    let mut response =
-        response::build_json(code, &Status::failure(rejection.code, reason, rejection.message));
-    response
-        .headers_mut()
-        .insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
-    for name in rejection.accepted {
-        response
-            .headers_mut()
-            .append(ACCEPTED_STREAM_PROTOCOL_VERSIONS, HeaderValue::from_static(name));
-    }
-    response
 }
 
 /// Builds the kubelet-style path and query for the agent. Fails with 400 for invalid options.

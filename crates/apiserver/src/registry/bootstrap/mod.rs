@@ -22,10 +22,7 @@ use super::{
     update::{self, WriteRequest},
 };
 use crate::{
-    admission::{
-        namespace_lifecycle,
-        service_account::{DEFAULT_ACCOUNT, ROOT_CA},
-    },
+    admission::{namespace_lifecycle, service_account::DEFAULT_ACCOUNT, token_volume::ROOT_CA},
     error::{ApiError, ApiResult},
     identity::Identity,
     request::subresource::ObjectPart,

@@ -14,7 +14,7 @@ use piecework_api::kinds::{self, Kind};
 use piecework_store::{Change, Error as StoreError, Watch};
 
 use crate::{
-    admission::{namespace_lifecycle, service_account},
+    admission::{namespace_lifecycle, service_account, token_volume},
     error::ApiResult,
     registry::{Registry, bootstrap},
     storage::keys,
@@ -39,7 +39,7 @@ enum DefaultObject {
 /// returns.
 pub(crate) async fn start(registry: &Arc<Registry>) {
     for (target, kind, name) in [
-        (DefaultObject::RootCa, "ConfigMap", service_account::ROOT_CA),
+        (DefaultObject::RootCa, "ConfigMap", token_volume::ROOT_CA),
         (DefaultObject::ServiceAccount, "ServiceAccount", service_account::DEFAULT_ACCOUNT),
         (DefaultObject::ApiService, "Service", bootstrap::API_SERVER),
         (DefaultObject::NodeLeaseNamespace, "Namespace", bootstrap::NODE_LEASE_NAMESPACE),

@@ -10,7 +10,7 @@ use piecework_json::{Value, json};
 use piecework_store::{Error as StoreError, Expect, Op, Revision, Transaction};
 
 use crate::{
-    authz::{control_plane_roles, default_roles, rbac::PREFIX},
+    authz::{control_plane_roles, default_metadata::AUTO_UPDATE, default_roles, rbac::PREFIX},
     error::{ApiError, ApiResult},
     registry::{Registry, create, update::MAX_WRITE_RETRIES},
     storage::keys,
@@ -82,7 +82,7 @@ fn plan_reconcile_op(
             value: keys::encode(&desired),
         }));
     };
-    if current["metadata"]["annotations"][default_roles::AUTO_UPDATE] != "true" {
+    if current["metadata"]["annotations"][AUTO_UPDATE] != "true" {
         return Ok(None);
     }
     let mut repaired = current.clone();
