@@ -25,10 +25,8 @@ use directory_lock::DirectoryLock;
 use group_sizes::GroupSizeHistogram;
 pub(crate) use options::monotonic_clock;
 pub use options::{
-    CHECKPOINT_BYTES, CommitMode, EmbeddedOptions, HISTORY_AGE, HISTORY_BYTES, HISTORY_CHANGES,
-    MAX_GROUP_BYTES, MAX_GROUP_TRANSACTIONS, MAX_QUEUED_REQUESTS, MAX_UNSYNCED_CHANGES,
-    MonotonicClock, RELAXED_SYNC_DELAY, RESERVED_REVISIONS, RESIDENT_AGE, RESIDENT_BYTES,
-    WAL_LIMIT_BYTES, WAL_RESERVED_BYTES,
+    CommitMode, EmbeddedOptions, HISTORY_AGE, HISTORY_BYTES, HISTORY_CHANGES, MonotonicClock,
+    RESIDENT_BYTES,
 };
 use outage::FailureFlag;
 use sqlite::{
@@ -98,11 +96,6 @@ impl EmbeddedStore {
             directory: directory.to_path_buf(),
             _lock: lock,
         }))
-    }
-
-    /// Returns the directory that this store owns.
-    pub fn directory(&self) -> &Path {
-        &self.directory
     }
 
     /// Returns a reader for the on-disk changes in `(after, through]`.
