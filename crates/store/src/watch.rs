@@ -142,7 +142,7 @@ impl Watch {
                 None => self.history = None,
             }
         }
-        lock(self.live.as_ref().ok_or(TryRecvError::Disconnected)?).try_recv()
+        self.live.as_ref().ok_or(TryRecvError::Disconnected)?.lock().try_recv()
     }
 
     /// Ends the watch if the history read failed.
