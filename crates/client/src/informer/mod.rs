@@ -5,7 +5,6 @@
 
 mod cache;
 pub mod decoding;
-mod events;
 #[cfg(test)]
 mod fault_tests;
 mod index;

@@ -13,11 +13,14 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::{
     LIST_PAGE_SIZE, LIST_TIMEOUT, MIN_WATCH_DURATION, RECONNECT_BACKOFF, WATCH_IDLE_TIMEOUT,
-    WATCH_START_TIMEOUT, WATCH_TIMEOUT_SECONDS,
-    events::{DecodedEvent, WatchReader},
-    object_key,
+    WATCH_START_TIMEOUT, WATCH_TIMEOUT_SECONDS, object_key,
 };
-use crate::{api::raw::RawApi, backoff::Backoff, patch::is_expired};
+use crate::{
+    api::raw::RawApi,
+    backoff::Backoff,
+    patch::is_expired,
+    untyped::events::{DecodedEvent, WatchReader},
+};
 
 /// The typed half of an informer. A call that fails to decode its input has no effect.
 pub(super) trait Sink: Send {

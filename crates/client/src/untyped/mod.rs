@@ -3,6 +3,7 @@
 mod client;
 pub mod discovery;
 mod error;
+pub(crate) mod events;
 pub mod limits;
 pub mod object;
 mod reporter;

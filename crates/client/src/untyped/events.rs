@@ -18,7 +18,7 @@ use crate::{api::raw::RawApi, metadata_only::StoredVersion};
 const RETAINED_LINE_BYTES: usize = 16 << 10;
 
 #[derive(Debug, PartialEq)]
-pub(super) enum DecodedEvent<K> {
+pub(crate) enum DecodedEvent<K> {
     /// Added or modified, with the decoder's result.
     Put(K),
     Deleted(Box<ObjectMeta>),
@@ -27,13 +27,13 @@ pub(super) enum DecodedEvent<K> {
 }
 
 /// An open watch.
-pub(super) struct WatchReader {
+pub(crate) struct WatchReader {
     body: Pin<Box<dyn AsyncBufRead + Send>>,
     line: String,
 }
 
 impl WatchReader {
-    pub(super) async fn watch(
+    pub(crate) async fn watch(
         api: &RawApi,
         parameters: &WatchParams,
         version: &str,
@@ -47,7 +47,7 @@ impl WatchReader {
 
     /// Returns the next event, or `None` when the stream ends, even mid-line. An `ERROR` event
     /// becomes `Error::Api`.
-    pub(super) async fn next<K>(
+    pub(crate) async fn next<K>(
         &mut self,
         mut decoder: impl FnMut(&str) -> serde_json::Result<K>,
     ) -> Result<Option<DecodedEvent<K>>, Error> {
@@ -140,7 +140,8 @@ mod tests {
     #![allow(clippy::unwrap_used)]
     use serde_json::{Value, json};
 
-    use super::{super::decoding::decode_full, *};
+    use super::*;
+    use crate::informer::decoding::decode_full;
 
     fn events(text: &str) -> WatchReader {
         WatchReader {
