@@ -12,7 +12,7 @@ use piecework_api::{
 };
 use piecework_client::{
     path::escape,
-    untyped::{ApiClient, Failure, append_query, limits::LIST_PAGE_SIZE},
+    untyped::{ApiClient, Failure, JSON, append_query, paging::list_pages},
 };
 use piecework_logs::Decompressor;
 use serde::de::DeserializeOwned;
@@ -260,17 +260,8 @@ impl HistoryClient {
         &self,
         path: String,
     ) -> BoxStream<'static, Result<T, Failure>> {
-        let client = self.client.clone();
-        let first = append_query(&path, &[("limit", &LIST_PAGE_SIZE.to_string())]);
-        let pages = stream::try_unfold(Some(first.clone()), move |path| {
-            let (client, first) = (client.clone(), first.clone());
-            async move {
-                let Some(path) = path else { return Ok::<_, Failure>(None) };
-                let page: Page<T> = decode(client.get(&path).await?)?;
-                let token = page.metadata.continue_token.filter(|token| !token.is_empty());
-                let next = token.map(|token| append_query(&first, &[("continue", &token)]));
-                Ok(Some((stream::iter(page.items).map(Ok), next)))
-            }
+        let pages = list_pages::<Value>(&self.client, &path, JSON).map(|page| {
+            page.and_then(decode::<Page<T>>).map(|page| stream::iter(page.items).map(Ok))
         });
         pages.try_flatten().boxed()
     }

@@ -2,16 +2,17 @@
 
 use std::sync::Arc;
 
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::ListMeta;
+use futures::TryStreamExt;
 use piecework_client::{
     informer::decoding::decode_full,
     path::escape,
-    untyped::{ApiClient, Failure, append_query, limits::LIST_PAGE_SIZE},
+    untyped::{
+        ApiClient, Failure, JSON, append_query,
+        paging::{ListPage, list_pages},
+    },
 };
 use piecework_codec::Codec;
 use piecework_explain::queue::{QueueBuilder, QueueView};
-use serde::Deserialize;
-use serde_json::value::RawValue;
 
 use crate::batch;
 
@@ -94,14 +95,6 @@ fn allow_forbidden<T>(result: Result<T, Failure>) -> Result<Option<T>, Failure> 
     }
 }
 
-/// One page of a list, whose items are not decoded yet.
-#[derive(Deserialize)]
-struct Page {
-    #[serde(default)]
-    metadata: ListMeta,
-    items: Option<Vec<Box<RawValue>>>,
-}
-
 /// Calls `visitor` with each object of a list that matches the field selector.
 async fn visit<T: Codec>(
     client: &ApiClient,
@@ -109,18 +102,14 @@ async fn visit<T: Codec>(
     fields: &str,
     mut visitor: impl FnMut(T),
 ) -> Result<(), Failure> {
-    let (limit, mut token) = (LIST_PAGE_SIZE.to_string(), String::new());
-    loop {
-        let query = [("fieldSelector", fields), ("limit", &limit), ("continue", &token)];
-        let page: Page = client.get_typed(&append_query(path, &query)).await?;
-        for item in page.items.into_iter().flatten() {
-            visitor(decode_full(item.get()).map_err(|error| {
+    let selected = append_query(path, &[("fieldSelector", fields)]);
+    let mut pages = list_pages::<ListPage>(client, &selected, JSON);
+    while let Some(page) = pages.try_next().await? {
+        for item in page.items() {
+            visitor(decode_full(item).map_err(|error| {
                 Failure::usage(format!("the server sent an invalid object for {path}: {error}"))
             })?);
         }
-        token = page.metadata.continue_.unwrap_or_default();
-        if token.is_empty() {
-            return Ok(());
-        }
     }
+    Ok(())
 }

@@ -5,7 +5,8 @@ use futures::StreamExt;
 use piecework_client::untyped::{
     Failure, JSON, TABLE, WatchEvent, append_query,
     discovery::{Resource, Resources},
-    limits::{LIST_PAGE_SIZE, RECONNECT_DELAY, WATCH_IDLE_TIMEOUT},
+    limits::{RECONNECT_DELAY, WATCH_IDLE_TIMEOUT},
+    paging::list_pages,
     watcher,
 };
 use piecework_manifests::{json, yaml};
@@ -205,22 +206,11 @@ async fn fetch_tables(
         return Ok(responses);
     }
     let path = build_collection_path(context, options, resource);
-    let mut continue_token = String::new();
-    loop {
-        let page = append_query(
-            &path,
-            &[("limit", &LIST_PAGE_SIZE.to_string()), ("continue", &continue_token)],
-        );
-        let Some(response) = defer_forbidden(context.client.get_as(&page, TABLE).await, failures)?
-        else {
-            return Ok(responses);
-        };
-        continue_token = response["metadata"]["continue"].as_str().unwrap_or_default().to_string();
-        responses.push(response);
-        if continue_token.is_empty() {
-            return Ok(responses);
-        }
+    let mut pages = list_pages::<Value>(&context.client, &path, TABLE);
+    while let Some(page) = pages.next().await {
+        responses.extend(defer_forbidden(page, failures)?);
     }
+    Ok(responses)
 }
 
 /// Converts the response to a Table if the server ignored the `Accept` header.

@@ -135,8 +135,7 @@ impl<K: Codec + Clone> Api<K> {
     /// Fails if the request fails or the response cannot be decoded.
     pub async fn list(&self, params: &ListParams) -> Result<ObjectList<K>> {
         let page = self.raw.list(params).await?;
-        let items =
-            page.items.iter().flatten().map(|item| decode(item.get())).collect::<Result<_>>()?;
+        let items = page.items().map(decode).collect::<Result<_>>()?;
         Ok(ObjectList {
             types: TypeMeta { api_version: page.api_version, kind: page.kind },
             metadata: page.metadata,

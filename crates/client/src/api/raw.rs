@@ -18,12 +18,19 @@ type EventStream = BoxStream<'static, Result<WatchEvent<Value>>>;
 /// One page of a list. Items stay undecoded because typed objects are far larger than their text.
 #[derive(Default, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
-pub(crate) struct ListPage {
+pub struct ListPage {
     pub(crate) api_version: String,
     pub(crate) kind: String,
     pub(crate) metadata: ListMeta,
     /// Servers may send `null` for an empty list.
-    pub(crate) items: Option<Vec<Box<RawValue>>>,
+    items: Option<Vec<Box<RawValue>>>,
+}
+
+impl ListPage {
+    /// Returns the JSON text of each item.
+    pub fn items(&self) -> impl Iterator<Item = &str> {
+        self.items.iter().flatten().map(|item| item.get())
+    }
 }
 
 /// A client bound to one collection.

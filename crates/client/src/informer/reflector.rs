@@ -117,10 +117,8 @@ impl Reflector {
                 Ok(Err(error)) => return Err(PageError::Failed(error.to_string())),
                 Err(_) => return Err(PageError::Failed("request timed out".to_owned())),
             };
-            for text in page.items.into_iter().flatten() {
-                self.sink
-                    .stage(text.get())
-                    .map_err(|error| PageError::Failed(error.to_string()))?;
+            for text in page.items() {
+                self.sink.stage(text).map_err(|error| PageError::Failed(error.to_string()))?;
             }
             match page.metadata.continue_.filter(|token| !token.is_empty()) {
                 Some(token) => parameters.continue_token = Some(token),

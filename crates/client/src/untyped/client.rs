@@ -77,15 +77,6 @@ impl ApiClient {
         self.send(Method::GET, path, JSON, None).await
     }
 
-    /// Like [`Self::get`], but decodes the response directly into `T`.
-    ///
-    /// # Errors
-    ///
-    /// See [`Self::get`].
-    pub async fn get_typed<T: DeserializeOwned>(&self, path: &str) -> Result<T, Failure> {
-        self.send(Method::GET, path, JSON, None).await
-    }
-
     /// Sends a GET request with a custom `Accept` header.
     ///
     /// # Errors
@@ -122,7 +113,7 @@ impl ApiClient {
         self.send(Method::PATCH, path, JSON, Some((MERGE_PATCH, patch))).await
     }
 
-    async fn send<T: DeserializeOwned>(
+    pub(super) async fn send<T: DeserializeOwned>(
         &self,
         method: Method,
         path: &str,

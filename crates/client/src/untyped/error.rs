@@ -46,6 +46,10 @@ impl Failure {
         Self::Usage(message.into())
     }
 
+    pub(super) fn invalid_object(error: serde_json::Error) -> Self {
+        Self::Usage(format!("the server sent an invalid object: {error}"))
+    }
+
     /// Combines failures into one result.
     ///
     /// # Errors

@@ -6,6 +6,7 @@ mod error;
 pub(crate) mod events;
 pub mod limits;
 pub mod object;
+pub mod paging;
 mod reporter;
 pub mod watcher;
 

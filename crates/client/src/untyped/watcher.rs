@@ -2,12 +2,13 @@
 
 use std::{collections::VecDeque, pin::Pin};
 
-use futures::{Stream, StreamExt, stream};
+use futures::{Stream, StreamExt, TryStreamExt, stream};
 use serde_json::Value;
 
 use super::{
     ApiClient, Failure, JSON, WatchEvent, append_query,
-    limits::{LIST_PAGE_SIZE, RECONNECT_ATTEMPTS, RECONNECT_DELAY, WATCH_IDLE_TIMEOUT},
+    limits::{RECONNECT_ATTEMPTS, RECONNECT_DELAY, WATCH_IDLE_TIMEOUT},
+    paging::{ListPage, list_pages},
 };
 
 /// An item of a [`follow`] stream.
@@ -27,27 +28,18 @@ pub enum Change {
 ///
 /// Fails if a page request fails.
 pub async fn list(client: &ApiClient, path: &str) -> Result<(Vec<Value>, String), Failure> {
-    let mut items = Vec::new();
-    let mut continue_token = String::new();
-    loop {
-        let page = client
-            .get(&append_query(
-                path,
-                &[("limit", &LIST_PAGE_SIZE.to_string()), ("continue", &continue_token)],
-            ))
-            .await?;
-        let kind = page["kind"].as_str().unwrap_or_default();
-        let kind = kind.strip_suffix("List").unwrap_or(kind).to_string();
-        let api_version = page["apiVersion"].as_str().unwrap_or_default().to_string();
-        let version = page["metadata"]["resourceVersion"].as_str().unwrap_or_default().to_string();
-        for item in page["items"].as_array().into_iter().flatten() {
-            items.push(add_type_meta(item.clone(), &api_version, &kind));
-        }
-        continue_token = page["metadata"]["continue"].as_str().unwrap_or_default().to_string();
-        if continue_token.is_empty() {
-            return Ok((items, version));
-        }
+    let (mut items, mut version) = (Vec::new(), None);
+    let mut pages = list_pages::<ListPage>(client, path, JSON);
+    while let Some(page) = pages.try_next().await? {
+        items.extend(decode_items(&page).map_err(Failure::invalid_object)?);
+        version = page.metadata.resource_version;
     }
+    Ok((items, version.unwrap_or_default()))
+}
+
+fn decode_items(page: &ListPage) -> serde_json::Result<Vec<Value>> {
+    let kind = page.kind.strip_suffix("List").unwrap_or(&page.kind);
+    page.items().map(|text| Ok(add_type_meta(text.parse()?, &page.api_version, kind))).collect()
 }
 
 /// Adds `apiVersion` and `kind` to a list item that lacks them.
