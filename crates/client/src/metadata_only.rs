@@ -37,12 +37,15 @@ pub struct StoredVersion {
 
 impl StoredVersion {
     /// Parses a JSON object, stopping after its metadata.
-    pub(crate) fn from_json(object: &str) -> Result<Self, Error> {
+    ///
+    /// # Errors
+    ///
+    /// Fails if the metadata is missing or malformed.
+    pub fn from_json(object: &str) -> serde_json::Result<Self> {
         match iter_raw_fields(object).find(|(name, _)| *name == "metadata") {
             Some((_, metadata)) => serde_json::from_str(metadata),
             None => serde_json::from_str(object).map(|stored: MetadataEnvelope| stored.metadata),
         }
-        .map_err(Error::SerdeError)
     }
 }
 
@@ -117,7 +120,7 @@ async fn send_object<K: Resource + Clone>(
         .header(header::CONTENT_TYPE, "application/json")
         .body(object.0)
         .map_err(Error::HttpError)?;
-    StoredVersion::from_json(&api.raw.send(request).await?)
+    StoredVersion::from_json(&api.raw.send(request).await?).map_err(Error::SerdeError)
 }
 
 /// Deletes an object without decoding the response.
@@ -179,6 +182,7 @@ pub async fn patch<K: Resource + Clone>(
     patch: &Patch<impl Serialize>,
 ) -> Result<StoredVersion, Error> {
     StoredVersion::from_json(&send(api, name, None, field_manager, patch).await?)
+        .map_err(Error::SerdeError)
 }
 
 /// Patches the status subresource.
@@ -193,6 +197,7 @@ pub async fn patch_status<K: Resource + Clone>(
     patch: &Patch<impl Serialize>,
 ) -> Result<StoredVersion, Error> {
     StoredVersion::from_json(&send(api, name, Some("status"), field_manager, patch).await?)
+        .map_err(Error::SerdeError)
 }
 
 #[cfg(test)]

@@ -129,14 +129,6 @@ pub fn is_already_exists(error: &Error) -> bool {
     matches!(error, Error::Api(status) if status.is_already_exists())
 }
 
-/// Returns `true` if the resource version was compacted and the client must relist.
-pub fn is_expired(error: &Error) -> bool {
-    matches!(
-        error,
-        Error::Api(status) if status.code == 410 || matches!(&*status.reason, "Expired" | "Gone")
-    )
-}
-
 /// Returns `true` for connection errors, throttling and server errors, which are worth retrying.
 pub fn is_transient(error: &Error) -> bool {
     match error {
@@ -153,7 +145,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::fake_server::FakeServer;
+    use crate::{fake_server::FakeServer, untyped::Failure};
 
     fn api_error(code: u16, reason: &str) -> Error {
         Error::Api(Status::failure("m", reason).with_code(code).boxed())
@@ -177,8 +169,9 @@ mod tests {
             assert_eq!(is_not_found(&error), not_found, "{error}");
             assert_eq!(is_conflict(&error), conflict, "{error}");
             assert_eq!(is_already_exists(&error), exists, "{error}");
-            assert_eq!(is_expired(&error), expired, "{error}");
             assert_eq!(is_transient(&error), transient, "{error}");
+            let failure = Failure::from(error);
+            assert_eq!(failure.is_expired(), expired, "{failure}");
         }
     }
 

@@ -3,11 +3,10 @@
 
 use futures::StreamExt;
 use piecework_client::untyped::{
-    Failure, JSON, TABLE, WatchEvent, append_query,
+    Failure, JSON, TABLE, append_query,
     discovery::{Resource, Resources},
-    limits::{RECONNECT_DELAY, WATCH_IDLE_TIMEOUT},
     paging::list_pages,
-    watcher,
+    watcher::{self, Change},
 };
 use piecework_manifests::{json, yaml};
 use serde_json::Value;
@@ -244,43 +243,22 @@ async fn watch(
     context: &Context,
     path: &str,
     since: WatchStart,
-    accept: &str,
+    accept: &'static str,
     mut show: impl AsyncFnMut(Value) -> Result<(), Failure>,
 ) -> Result<(), Failure> {
     let printed_version = since.version;
     // A single object's version may already be compacted. A watch without a version starts from the
     // current state.
-    let mut version = if since.is_list_version { printed_version.clone() } else { String::new() };
-    loop {
-        let path = append_query(
-            path,
-            &[("watch", "true"), ("allowWatchBookmarks", "true"), ("resourceVersion", &version)],
-        );
-        let mut events = context.client.watch(&path, accept).await?;
-        let mut received_event = false;
-        // Reconnect after a long silence, because a dead host never closes the connection.
-        while let Ok(Some(event)) = tokio::time::timeout(WATCH_IDLE_TIMEOUT, events.next()).await {
-            received_event = true;
-            let event = event?;
-            let is_change = !matches!(event, WatchEvent::Bookmark(_));
-            let (WatchEvent::Added(object)
-            | WatchEvent::Modified(object)
-            | WatchEvent::Deleted(object)
-            | WatchEvent::Bookmark(object)) = event;
-            let newest = object["rows"][0]["object"]["metadata"]["resourceVersion"]
-                .as_str()
-                .or(object["metadata"]["resourceVersion"].as_str());
-            if let Some(newest) = newest {
-                version = newest.to_string();
-            }
-            if is_change && version != printed_version {
-                show(object).await?;
-            }
-        }
-        if !received_event {
-            tokio::time::sleep(RECONNECT_DELAY).await;
+    let version = if since.is_list_version { printed_version.as_str() } else { "" };
+    let mut changes = watcher::resume(&context.client, path, version, accept);
+    while let Some(change) = changes.next().await {
+        if let Change::Changed(object) | Change::Deleted(object) = change?
+            && watcher::find_version(&object) != Some(printed_version.as_str())
+        {
+            show(object).await?;
         }
     }
+    Ok(())
 }
 
 async fn print_objects(

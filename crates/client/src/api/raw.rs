@@ -39,7 +39,7 @@ pub(crate) struct RawApi {
     pub(crate) client: Client,
     pub(crate) request: Request,
     /// If set, requests ask for `PartialObjectMetadata` instead of full objects.
-    pub(super) metadata_only: bool,
+    pub(crate) metadata_only: bool,
 }
 
 impl RawApi {
@@ -62,16 +62,8 @@ impl RawApi {
         params: &WatchParams,
         version: &str,
     ) -> BoxFuture<'_, Result<EventStream>> {
-        let request = self.build_watch(params, version);
-        Box::pin(async move { Ok(self.client.request_events::<Value>(request?).await?.boxed()) })
-    }
-
-    pub(crate) fn build_watch(
-        &self,
-        params: &WatchParams,
-        version: &str,
-    ) -> Result<http::Request<Vec<u8>>> {
         let build = if self.metadata_only { Request::watch_metadata } else { Request::watch };
-        build(&self.request, params, version).map_err(Error::BuildRequest)
+        let request = build(&self.request, params, version).map_err(Error::BuildRequest);
+        Box::pin(async move { Ok(self.client.request_events::<Value>(request?).await?.boxed()) })
     }
 }

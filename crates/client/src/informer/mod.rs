@@ -16,35 +16,25 @@ mod reflector;
 #[cfg(test)]
 mod tests;
 
-use std::{convert::Infallible, fmt::Debug, sync::Arc, time::Duration};
+use std::{convert::Infallible, fmt::Debug, sync::Arc};
 
 use cache::StagedList;
 pub use cache::{Cache, Delta, object_key};
 use decoding::Decoder;
-use kube::{Resource, api::ListParams};
+use kube::{
+    Resource,
+    api::{ListParams, ObjectMeta},
+};
 pub use objects::PackingPolicy;
 use piecework_codec::Codec;
-use reflector::{Reflector, Sink};
+pub use reflector::RECONNECT_BACKOFF;
 use tokio::sync::SetOnce;
 
-use crate::{Api, backoff::RetryLimits};
-
-/// Objects per page of a list.
-pub const LIST_PAGE_SIZE: u32 = 500;
-/// Timeout for one page of a list.
-pub const LIST_TIMEOUT: Duration = Duration::from_secs(60);
-/// Timeout for establishing a watch.
-pub const WATCH_START_TIMEOUT: Duration = Duration::from_secs(30);
-/// The server-side watch timeout. A dead watch must be detected well before a Job's Pod
-/// expectations expire.
-pub const WATCH_TIMEOUT_SECONDS: u32 = 140;
-/// A watch that is idle for longer than its server-side timeout is considered dead.
-pub const WATCH_IDLE_TIMEOUT: Duration = Duration::from_secs(WATCH_TIMEOUT_SECONDS as u64 + 10);
-/// A watch that closes sooner than this without an event counts as a failure.
-pub const MIN_WATCH_DURATION: Duration = Duration::from_secs(1);
-/// Delays between failed lists and watches.
-pub const RECONNECT_BACKOFF: RetryLimits =
-    RetryLimits { base: Duration::from_millis(50), cap: Duration::from_secs(30) };
+use crate::{
+    Api,
+    metadata_only::StoredVersion,
+    untyped::{list_watch::Sink, paging::ListPage},
+};
 
 type Handler<K> = Box<dyn FnMut(&Delta<K>) + Send>;
 type BatchHandler<K> = Box<dyn FnMut(&[Delta<K>]) + Send>;
@@ -142,7 +132,7 @@ where
 
     /// Lists and watches until the future is dropped.
     pub async fn run(self) -> Infallible {
-        Reflector::start(self.api.raw.clone(), self.selectors.clone(), Box::new(self)).await
+        reflector::start(self.api.raw.clone(), self.selectors.clone(), Box::new(self)).await
     }
 
     fn decode(&self, text: &str) -> serde_json::Result<K> {
@@ -167,17 +157,19 @@ impl<K> Sink for Informer<K>
 where
     K: Resource + Clone + Codec + Debug + Send + Sync + 'static,
 {
-    fn stage(&mut self, text: &str) -> serde_json::Result<()> {
-        let object = Arc::new(self.decode(text)?);
-        let (key, mut changed) = self.cache.stage(object);
-        if !self.synced.initialized()
-            && self.cache.has_packing()
-            && let Some(object) = changed.take()
-        {
-            let deltas = self.cache.put(object);
-            self.notify(&deltas);
+    fn stage(&mut self, page: &ListPage) -> serde_json::Result<()> {
+        for text in page.items() {
+            let object = Arc::new(self.decode(text)?);
+            let (key, mut changed) = self.cache.stage(object);
+            if !self.synced.initialized()
+                && self.cache.has_packing()
+                && let Some(object) = changed.take()
+            {
+                let deltas = self.cache.put(object);
+                self.notify(&deltas);
+            }
+            self.staged.insert(key, changed);
         }
-        self.staged.insert(key, changed);
         Ok(())
     }
 
@@ -192,16 +184,19 @@ where
         let _ = self.synced.set(());
     }
 
-    fn put(&mut self, text: &str) -> serde_json::Result<Option<String>> {
+    fn apply(&mut self, text: &str, is_deleted: bool) -> serde_json::Result<Option<String>> {
+        if is_deleted {
+            let StoredVersion { name, namespace, resource_version } =
+                StoredVersion::from_json(text)?;
+            let key = object_key(&ObjectMeta { name, namespace, ..ObjectMeta::default() });
+            let deltas = self.cache.delete(&key);
+            self.notify(&deltas);
+            return Ok(resource_version);
+        }
         let object = self.decode(text)?;
         let version = object.meta().resource_version.clone();
         let deltas = self.cache.put(Arc::new(object));
         self.notify(&deltas);
         Ok(version)
-    }
-
-    fn delete(&mut self, key: &str) {
-        let deltas = self.cache.delete(key);
-        self.notify(&deltas);
     }
 }

@@ -10,7 +10,10 @@ use serde_json::{Value, json};
 use tokio::{sync::mpsc, time::Instant};
 
 use super::*;
-use crate::fake_server::{FakeServer, Fault, RecordedRequest};
+use crate::{
+    fake_server::{FakeServer, Fault, RecordedRequest},
+    untyped::limits::LIST_PAGE_SIZE,
+};
 
 fn pod(name: &str, uid: &str, node: &str) -> Value {
     json!({
@@ -296,7 +299,7 @@ async fn paginates_long_lists() {
         }
         let fixture = Fixture::start(server);
         fixture.cache.synced().await;
-        assert_eq!(fixture.cache.len() as u32, LIST_PAGE_SIZE * 2 + 1);
+        assert_eq!(fixture.cache.len(), LIST_PAGE_SIZE * 2 + 1);
         let lists: Vec<String> = fixture
             .server
             .requests()

@@ -1,11 +1,11 @@
-//! An untyped API client for requests, watches and log streams.
+//! An untyped API client for requests and byte streams.
 //!
 //! Objects are plain JSON values, and server warnings are passed to a reporter. Callers handle
 //! retries.
 
 use std::{collections::BTreeSet, sync::Arc};
 
-use futures::{AsyncBufRead, Stream, StreamExt};
+use futures::AsyncBufRead;
 use http::{Method, Request};
 use http_body_util::BodyExt;
 use kube::client::Body;
@@ -22,16 +22,6 @@ pub const JSON: &str = "application/json";
 pub const TABLE: &str = "application/json;as=Table;v=v1;g=meta.k8s.io,application/json";
 /// The media type of a JSON merge patch (RFC 7396).
 pub const MERGE_PATCH: &str = "application/merge-patch+json";
-
-/// A watch event.
-#[derive(Debug, Clone)]
-pub enum WatchEvent {
-    Added(Value),
-    Modified(Value),
-    Deleted(Value),
-    /// Carries only a resource version.
-    Bookmark(Value),
-}
 
 /// A handle to the API server. Cheap to clone.
 #[derive(Clone)]
@@ -152,37 +142,6 @@ impl ApiClient {
         }
     }
 
-    /// Opens a watch. `path` must include the query. An `ERROR` event ends the stream with its
-    /// Status.
-    ///
-    /// # Errors
-    ///
-    /// Fails if `path` is invalid or the request cannot be sent.
-    pub async fn watch(
-        &self,
-        path: &str,
-        accept: &str,
-    ) -> Result<impl Stream<Item = Result<WatchEvent, Failure>> + Send + Unpin + use<>, Failure>
-    {
-        let request = build_raw_request(Method::GET, path, accept, None)?;
-        let events = self.client.request_events::<Value>(request).await?;
-        Ok(Box::pin(events.map(|event: kube::Result<kube::core::WatchEvent<Value>>| {
-            match event.map_err(Failure::from)? {
-                kube::core::WatchEvent::Added(object) => Ok(WatchEvent::Added(object)),
-                kube::core::WatchEvent::Modified(object) => Ok(WatchEvent::Modified(object)),
-                kube::core::WatchEvent::Deleted(object) => Ok(WatchEvent::Deleted(object)),
-                kube::core::WatchEvent::Bookmark(bookmark) => {
-                    Ok(WatchEvent::Bookmark(serde_json::json!({
-                        "metadata": {"resourceVersion": bookmark.metadata.resource_version},
-                    })))
-                }
-                kube::core::WatchEvent::Error(status) => {
-                    Err(Failure::Status(serde_json::to_value(status).unwrap_or_default()))
-                }
-            }
-        })))
-    }
-
     /// Opens a raw byte stream, such as a Pod log.
     ///
     /// # Errors
@@ -192,7 +151,15 @@ impl ApiClient {
         &self,
         path: &str,
     ) -> Result<impl AsyncBufRead + Send + Unpin + use<>, Failure> {
-        let request = build_raw_request(Method::GET, path, "*/*", None)?;
+        self.open_stream_as(path, "*/*").await
+    }
+
+    pub(super) async fn open_stream_as(
+        &self,
+        path: &str,
+        accept: &str,
+    ) -> Result<impl AsyncBufRead + Send + Unpin + use<>, Failure> {
+        let request = build_raw_request(Method::GET, path, accept, None)?;
         Ok(Box::pin(self.client.request_stream(request).await?))
     }
 }

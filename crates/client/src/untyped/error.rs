@@ -77,6 +77,11 @@ impl Failure {
         matches!(self, Failure::Connection(_)) || matches!(self.code(), 410 | 429 | 500..)
     }
 
+    /// Returns `true` if a resource version or continue token is too old.
+    pub fn is_expired(&self) -> bool {
+        self.code() == 410 || self.has_reason("Expired") || self.has_reason("Gone")
+    }
+
     /// Returns `true` for a 404 Status.
     pub fn is_not_found(&self) -> bool {
         self.code() == 404

@@ -7,49 +7,39 @@
 use std::{io::ErrorKind, pin::Pin};
 
 use futures::{AsyncBufRead, AsyncBufReadExt};
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
-use kube::{Error, api::WatchParams, core::Status};
+use kube::{Error, core::Status};
 use serde::{Deserialize, de::Error as _};
 use serde_json::value::RawValue;
 
-use crate::{api::raw::RawApi, metadata_only::StoredVersion};
+use crate::metadata_only::StoredVersion;
 
 /// Line buffer capacity retained between events.
 const RETAINED_LINE_BYTES: usize = 16 << 10;
 
 #[derive(Debug, PartialEq)]
-pub(crate) enum DecodedEvent<K> {
-    /// Added or modified, with the decoder's result.
-    Put(K),
-    Deleted(Box<ObjectMeta>),
+pub(super) enum DecodedEvent<K> {
+    /// An object was added, modified or deleted. Holds the decoder's result.
+    Object(K),
     /// The resource version that the watch has reached.
     Bookmark(Option<String>),
 }
 
 /// An open watch.
-pub(crate) struct WatchReader {
+pub(super) struct WatchReader {
     body: Pin<Box<dyn AsyncBufRead + Send>>,
     line: String,
 }
 
 impl WatchReader {
-    pub(crate) async fn watch(
-        api: &RawApi,
-        parameters: &WatchParams,
-        version: &str,
-    ) -> Result<Self, Error> {
-        let request = api.build_watch(parameters, version)?;
-        Ok(WatchReader {
-            body: Box::pin(api.client.request_stream(request).await?),
-            line: String::new(),
-        })
+    pub(super) fn new(body: impl AsyncBufRead + Send + 'static) -> Self {
+        WatchReader { body: Box::pin(body), line: String::new() }
     }
 
     /// Returns the next event, or `None` when the stream ends, even mid-line. An `ERROR` event
-    /// becomes `Error::Api`.
-    pub(crate) async fn next<K>(
+    /// becomes `Error::Api`. `decoder` gets the object's text and whether it was deleted.
+    pub(super) async fn next<K>(
         &mut self,
-        mut decoder: impl FnMut(&str) -> serde_json::Result<K>,
+        mut decoder: impl FnMut(&str, bool) -> serde_json::Result<K>,
     ) -> Result<Option<DecodedEvent<K>>, Error> {
         while self.read_line().await? {
             match decode(self.line.trim_end(), &mut decoder) {
@@ -84,7 +74,7 @@ fn is_unexpected_eof(error: &(dyn std::error::Error + 'static)) -> bool {
 
 fn decode<K>(
     line: &str,
-    decoder: &mut impl FnMut(&str) -> serde_json::Result<K>,
+    decoder: &mut impl FnMut(&str, bool) -> serde_json::Result<K>,
 ) -> Result<DecodedEvent<K>, Error> {
     // Fast path for the usual field order, which avoids parsing the object twice.
     let split_fast = || {
@@ -99,12 +89,15 @@ fn decode<K>(
 
 fn decode_event<K>(
     (r#type, object): (&str, &str),
-    decoder: &mut impl FnMut(&str) -> serde_json::Result<K>,
+    decoder: &mut impl FnMut(&str, bool) -> serde_json::Result<K>,
 ) -> Result<DecodedEvent<K>, Error> {
     match r#type {
-        "ADDED" | "MODIFIED" => decoder(object).map(DecodedEvent::Put).map_err(Error::SerdeError),
-        "DELETED" => Ok(DecodedEvent::Deleted(Box::new(decode_metadata(object)?))),
-        "BOOKMARK" => Ok(DecodedEvent::Bookmark(decode_metadata(object)?.resource_version)),
+        "ADDED" | "MODIFIED" | "DELETED" => decoder(object, r#type == "DELETED")
+            .map(DecodedEvent::Object)
+            .map_err(Error::SerdeError),
+        "BOOKMARK" => StoredVersion::from_json(object)
+            .map(|stored| DecodedEvent::Bookmark(stored.resource_version))
+            .map_err(Error::SerdeError),
         "ERROR" => Err(serde_json::from_str(object).map_or_else(Error::SerdeError, Error::Api)),
         other => Err(Error::SerdeError(serde_json::Error::custom(format!(
             "unknown watch event type {other:?}"
@@ -129,12 +122,6 @@ fn split_event(line: &str) -> Result<(&str, &str), Error> {
     }
 }
 
-/// Decodes only the name, namespace and resource version.
-fn decode_metadata(object: &str) -> Result<ObjectMeta, Error> {
-    let StoredVersion { name, namespace, resource_version } = StoredVersion::from_json(object)?;
-    Ok(ObjectMeta { name, namespace, resource_version, ..ObjectMeta::default() })
-}
-
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
@@ -143,24 +130,22 @@ mod tests {
     use super::*;
     use crate::informer::decoding::decode_full;
 
-    fn events(text: &str) -> WatchReader {
-        WatchReader {
-            body: Box::pin(futures::io::Cursor::new(text.to_owned())),
-            line: String::new(),
-        }
+    async fn read(text: &str) -> Result<Option<DecodedEvent<(Value, bool)>>, Error> {
+        let mut reader = WatchReader::new(futures::io::Cursor::new(text.to_owned()));
+        reader.next(|text, is_deleted| Ok((decode_full(text)?, is_deleted))).await
     }
 
     #[tokio::test]
     async fn decodes_events_in_any_layout() {
-        let put = || Some(DecodedEvent::Put(json!({"a": {}})));
-        let named = Box::new(ObjectMeta { name: Some("p".into()), ..ObjectMeta::default() });
+        let put = || Some(DecodedEvent::Object((json!({"a": {}}), false)));
+        let deleted = json!({"metadata": {"name": "p"}, "spec": 7});
         let rows = [
             (r#"{"type":"ADDED","object":{"a":{}}}"#, put()),
             ("\n{ \"object\": {\"a\": {}}, \"type\": \"MODIFIED\" }\r\n", put()),
             (r#"{"type":"ADDED","object":{"a":{}},"more":{}}"#, put()),
             (
                 r#"{"type":"DELETED","object":{"metadata":{"name":"p"},"spec":7}}"#,
-                Some(DecodedEvent::Deleted(named)),
+                Some(DecodedEvent::Object((deleted, true))),
             ),
             (
                 r#"{"type":"BOOKMARK","object":{"metadata":{"resourceVersion":"9"}}}"#,
@@ -170,7 +155,7 @@ mod tests {
             ("", None),
         ];
         for (text, event) in rows {
-            assert_eq!(events(text).next::<Value>(decode_full).await.unwrap(), event, "{text}");
+            assert_eq!(read(text).await.unwrap(), event, "{text}");
         }
     }
 
@@ -189,8 +174,8 @@ mod tests {
         for sent in [&managed, &bare] {
             let line = format!(r#"{{"type":"ADDED","object":{sent}}}"#);
             assert_eq!(
-                events(&line).next::<Value>(decode_full).await.unwrap(),
-                Some(DecodedEvent::Put(bare.clone())),
+                read(&line).await.unwrap(),
+                Some(DecodedEvent::Object((bare.clone(), false))),
                 "{line}"
             );
         }
@@ -202,7 +187,7 @@ mod tests {
         {
             assert!(
                 matches!(
-                    events(text).next::<Value>(decode_full).await,
+                    read(text).await,
                     Err(Error::Api(status)) if status.code == 410
                 ),
                 "{text}"
@@ -211,10 +196,7 @@ mod tests {
         for text in
             ["{\"type\":\"NEW\",\"object\":{}}\n", "{\"type\":\"ADDED\",\"object\":{\n", "{}\n"]
         {
-            assert!(
-                matches!(events(text).next::<Value>(decode_full).await, Err(Error::SerdeError(_))),
-                "{text}"
-            );
+            assert!(matches!(read(text).await, Err(Error::SerdeError(_))), "{text}");
         }
     }
 }

@@ -3,13 +3,14 @@
 mod client;
 pub mod discovery;
 mod error;
-pub(crate) mod events;
+mod events;
 pub mod limits;
+pub mod list_watch;
 pub mod object;
 pub mod paging;
 mod reporter;
 pub mod watcher;
 
-pub use client::{ApiClient, JSON, MERGE_PATCH, TABLE, WatchEvent, append_query};
+pub use client::{ApiClient, JSON, MERGE_PATCH, TABLE, append_query};
 pub use error::Failure;
 pub use reporter::{Reporter, Silent};

@@ -1,13 +1,16 @@
 //! A list-and-watch stream that recovers from lost connections and expired resource versions.
 
-use std::{collections::VecDeque, pin::Pin};
-
-use futures::{Stream, StreamExt, TryStreamExt, stream};
+use futures::{
+    Stream, StreamExt, TryStreamExt,
+    stream::{self, BoxStream},
+};
 use serde_json::Value;
+use tokio::time::sleep;
 
 use super::{
-    ApiClient, Failure, JSON, WatchEvent, append_query,
-    limits::{RECONNECT_ATTEMPTS, RECONNECT_DELAY, WATCH_IDLE_TIMEOUT},
+    ApiClient, Failure, JSON,
+    limits::{RECONNECT_ATTEMPTS, RECONNECT_DELAY},
+    list_watch::{ListWatch, Progress, Sink},
     paging::{ListPage, list_pages},
 };
 
@@ -56,20 +59,6 @@ pub fn add_type_meta(item: Value, api_version: &str, kind: &str) -> Value {
     Value::Object(object)
 }
 
-type Watch = Pin<Box<dyn Stream<Item = Result<WatchEvent, Failure>> + Send>>;
-
-struct WatcherState {
-    client: ApiClient,
-    path: String,
-    /// `None` if a list is needed before watching.
-    version: Option<String>,
-    watch: Option<Watch>,
-    ready: VecDeque<Change>,
-    failures: u32,
-    /// The current watch has delivered at least one event.
-    received_event: bool,
-}
-
 /// Lists and then watches a collection. `path` may include selectors.
 ///
 /// The stream fails on a non-retryable error or after `RECONNECT_ATTEMPTS` consecutive retries.
@@ -77,102 +66,75 @@ pub fn follow(
     client: &ApiClient,
     path: &str,
 ) -> impl Stream<Item = Result<Change, Failure>> + Send + use<> {
-    let state = WatcherState {
-        client: client.clone(),
-        path: path.to_string(),
-        version: None,
-        watch: None,
-        ready: VecDeque::new(),
-        failures: 0,
-        received_event: true,
-    };
-    stream::try_unfold(state, |mut state| async move {
-        loop {
-            if let Some(change) = state.ready.pop_front() {
-                return Ok(Some((change, state)));
+    stream_changes(ListWatch::new(client.clone(), path.to_owned()), RECONNECT_ATTEMPTS)
+}
+
+/// Watches a collection after `version`, or from its current state if that is empty. The stream
+/// never lists, and ends with the first failure. `accept` is the media type of the objects.
+pub fn resume(
+    client: &ApiClient,
+    path: &str,
+    version: &str,
+    accept: &'static str,
+) -> BoxStream<'static, Result<Change, Failure>> {
+    let mut source = ListWatch::new(client.clone(), path.to_owned());
+    (source.version, source.accept) = (Some(version.to_owned()), (accept, accept));
+    stream_changes(source, 0)
+}
+
+/// Returns the resource version of a watched object, which may be wrapped in a Table.
+pub fn find_version(object: &Value) -> Option<&str> {
+    let candidates = [&object["rows"][0]["object"], object];
+    candidates.into_iter().find_map(|object| object["metadata"]["resourceVersion"].as_str())
+}
+
+fn stream_changes(source: ListWatch, retries: u32) -> BoxStream<'static, Result<Change, Failure>> {
+    stream::try_unfold((source, 0), move |(mut source, mut failures)| async move {
+        let mut next = NextChange::default();
+        while next.change.is_none() {
+            match source.step(&mut next).await {
+                Ok(Progress::Event) => failures = 0,
+                Ok(Progress::Closed { had_events: false }) => sleep(RECONNECT_DELAY).await,
+                Ok(_) => {}
+                Err(failure) if failure.is_retryable() && failures < retries => {
+                    failures += 1;
+                    if failures > 1 || !failure.is_expired() {
+                        sleep(RECONNECT_DELAY).await;
+                    }
+                }
+                Err(failure) => return Err(failure),
             }
-            state.step().await?;
         }
+        Ok(next.change.map(|change| (change, (source, failures))))
     })
     .boxed()
 }
 
-impl WatcherState {
-    async fn step(&mut self) -> Result<(), Failure> {
-        let Some(version) = self.version.clone() else {
-            match list(&self.client, &self.path).await {
-                Ok((items, version)) => {
-                    self.version = Some(version);
-                    self.ready.push_back(Change::Listed(items));
-                }
-                Err(failure) => self.handle_failure(failure).await?,
-            }
-            return Ok(());
-        };
-        let Some(watch) = &mut self.watch else {
-            let path = append_query(
-                &self.path,
-                &[
-                    ("watch", "true"),
-                    ("allowWatchBookmarks", "true"),
-                    ("resourceVersion", &version),
-                ],
-            );
-            match self.client.watch(&path, JSON).await {
-                Ok(watch) => {
-                    self.watch = Some(Box::pin(watch));
-                    self.received_event = false;
-                }
-                Err(failure) => self.handle_failure(failure).await?,
-            }
-            return Ok(());
-        };
-        // Reconnect after a long silence, because a dead host never closes the connection.
-        match tokio::time::timeout(WATCH_IDLE_TIMEOUT, watch.next()).await.unwrap_or(None) {
-            Some(Ok(event)) => {
-                self.failures = 0;
-                self.received_event = true;
-                let (object, change) = match event {
-                    WatchEvent::Bookmark(object) => (object, None),
-                    WatchEvent::Added(object) | WatchEvent::Modified(object) => {
-                        (object.clone(), Some(Change::Changed(object)))
-                    }
-                    WatchEvent::Deleted(object) => (object.clone(), Some(Change::Deleted(object))),
-                };
-                if let Some(version) = object["metadata"]["resourceVersion"].as_str() {
-                    self.version = Some(version.to_string());
-                }
-                self.ready.extend(change);
-            }
-            Some(Err(failure)) => {
-                self.watch = None;
-                self.handle_failure(failure).await?;
-            }
-            // Servers close watches periodically. Resume from the last version.
-            None => {
-                self.watch = None;
-                if !self.received_event {
-                    tokio::time::sleep(RECONNECT_DELAY).await;
-                }
-            }
-        }
+#[derive(Default)]
+struct NextChange {
+    staged: Vec<Value>,
+    change: Option<Change>,
+}
+
+impl Sink for NextChange {
+    fn stage(&mut self, page: &ListPage) -> serde_json::Result<()> {
+        self.staged.extend(decode_items(page)?);
         Ok(())
     }
 
-    /// Schedules a relist after a 410 and waits after other retryable errors. All remaining errors
-    /// are returned.
-    async fn handle_failure(&mut self, failure: Failure) -> Result<(), Failure> {
-        self.failures += 1;
-        if !failure.is_retryable() || self.failures > RECONNECT_ATTEMPTS {
-            return Err(failure);
-        }
-        if failure.code() == 410 {
-            self.version = None;
-            if self.failures == 1 {
-                return Ok(());
-            }
-        }
-        tokio::time::sleep(RECONNECT_DELAY).await;
-        Ok(())
+    fn discard_staged(&mut self) {
+        self.staged.clear();
+    }
+
+    fn commit_staged(&mut self) {
+        self.change = Some(Change::Listed(std::mem::take(&mut self.staged)));
+    }
+
+    fn apply(&mut self, text: &str, is_deleted: bool) -> serde_json::Result<Option<String>> {
+        let object: Value = text.parse()?;
+        let version = find_version(&object).map(str::to_owned);
+        self.change =
+            Some(if is_deleted { Change::Deleted(object) } else { Change::Changed(object) });
+        Ok(version)
     }
 }

@@ -9,9 +9,8 @@ use std::{sync::Arc, time::Duration};
 use http::StatusCode;
 use k8s_openapi::api::batch::v1::CronJob;
 use parking_lot::{Mutex, MutexGuard};
-use piecework_client::{path::escape, untyped::ApiClient};
+use piecework_client::{informer::decoding::decode_full, path::escape, untyped::ApiClient};
 use piecework_explain::queue::QueueView;
-use piecework_jobs::batch::decode;
 
 use self::{records::RecordCache, throttle::Throttle, watch::WatchCache};
 use super::{
@@ -46,7 +45,7 @@ impl Caches {
         namespace: Option<&str>,
     ) -> Result<Vec<Arc<JobEntry>>, ApiError> {
         let path = build_path("/apis/batch/v1", namespace, "jobs");
-        self.jobs.list(client, &path, "", |job| decode(job).map(JobEntry::from_job)).await
+        self.jobs.list(client, &path, "", |job| decode_full(job).map(JobEntry::from_job)).await
     }
 
     pub(super) async fn list_cron_jobs(
@@ -55,14 +54,16 @@ impl Caches {
         namespace: Option<&str>,
     ) -> Result<Vec<Arc<CronJob>>, ApiError> {
         let path = build_path("/apis/batch/v1", namespace, "cronjobs");
-        self.cron_jobs.list(client, &path, "", decode).await
+        self.cron_jobs.list(client, &path, "", decode_full).await
     }
 
     pub(super) async fn list_nodes(
         &self,
         client: &ApiClient,
     ) -> Result<Vec<Arc<NodeRow>>, ApiError> {
-        self.nodes.list(client, "/api/v1/nodes", "", |node| decode(node).map(NodeRow::new)).await
+        self.nodes
+            .list(client, "/api/v1/nodes", "", |node| decode_full(node).map(NodeRow::new))
+            .await
     }
 
     pub(super) async fn list_unfinished_pods(
@@ -72,7 +73,7 @@ impl Caches {
     ) -> Result<Vec<Arc<PodDemand>>, ApiError> {
         let path = build_path("/api/v1", namespace, "pods");
         let fields = "status.phase!=Succeeded,status.phase!=Failed";
-        self.pods.list(client, &path, fields, |pod| Ok(PodDemand::new(&decode(pod)?))).await
+        self.pods.list(client, &path, fields, |pod| Ok(PodDemand::new(&decode_full(pod)?))).await
     }
 }
 

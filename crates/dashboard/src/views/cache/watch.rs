@@ -5,13 +5,16 @@
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use futures::StreamExt;
 use parking_lot::Mutex;
-use piecework_client::untyped::{
-    ApiClient, Failure, JSON, WatchEvent, append_query,
-    limits::{LIST_PAGE_SIZE, RECONNECT_DELAY},
+use piecework_client::{
+    metadata_only::StoredVersion,
+    untyped::{
+        ApiClient, append_query,
+        limits::RECONNECT_DELAY,
+        list_watch::{ListWatch, Progress, Sink},
+        paging::ListPage,
+    },
 };
-use serde_json::Value;
 use tokio::{
     sync::{Notify, watch},
     task::AbortHandle,
@@ -24,9 +27,12 @@ use crate::ApiError;
 /// A watch is reopened after this much silence, because a dead host never closes the connection.
 const SILENCE_TIMEOUT: Duration = Duration::from_secs(75);
 
-type Summarize<T> = fn(&Value) -> Result<T, Failure>;
-/// The summaries by UID, or `None` until the collection has been listed.
-type Contents<T> = Option<Result<BTreeMap<String, Arc<T>>, ApiError>>;
+/// Converts the JSON text of an object.
+type Summarize<T> = fn(&str) -> serde_json::Result<T>;
+/// By namespace and name.
+type Summaries<T> = BTreeMap<(Option<String>, Option<String>), Arc<T>>;
+/// `None` until the collection has been listed.
+type Contents<T> = Option<Result<Summaries<T>, ApiError>>;
 
 /// The watched collections of one kind, by path.
 pub struct WatchCache<T>(Mutex<BTreeMap<String, Subscription<T>>>);
@@ -83,8 +89,10 @@ impl<T: Send + Sync + 'static> WatchCache<T> {
         subscriptions.retain(|_, subscription| !subscription.task.is_finished());
         let subscription = subscriptions.entry(path.clone()).or_insert_with(|| {
             let ((sender, contents), used) = (watch::channel(None), Arc::new(Notify::new()));
-            let reflector = Reflector { client: client.clone(), path, summarize, sender };
-            let task = tokio::spawn(reflector.run(used.clone())).abort_handle();
+            let mut source = ListWatch::new(client.clone(), path);
+            source.idle_timeout = SILENCE_TIMEOUT;
+            let summarizer = Summarizer { summarize, staged: Summaries::new(), sender };
+            let task = tokio::spawn(summarizer.run(source, used.clone())).abort_handle();
             Subscription { contents, used, task }
         });
         subscription.used.notify_one();
@@ -92,80 +100,62 @@ impl<T: Send + Sync + 'static> WatchCache<T> {
     }
 }
 
-struct Reflector<T> {
-    client: ApiClient,
-    path: String,
+struct Summarizer<T> {
     summarize: Summarize<T>,
+    staged: Summaries<T>,
     sender: watch::Sender<Contents<T>>,
 }
 
-impl<T> Reflector<T> {
+impl<T: Send + Sync> Summarizer<T> {
     /// Runs until the first failure, or until the summaries are no longer used.
-    async fn run(self, used: Arc<Notify>) {
-        match self.list().await {
-            Ok(version) => tokio::select! {
-                biased;
-                () = async { while timeout(IDLE_TIMEOUT, used.notified()).await.is_ok() {} } => {}
-                // The next read lists again, and reports the failure if it persists.
-                _ = self.follow(version) => {}
-            },
-            Err(error) => drop(self.sender.send_replace(Some(Err(error)))),
+    async fn run(mut self, mut source: ListWatch, used: Arc<Notify>) {
+        if let Err(failure) = source.step(&mut self).await {
+            self.sender.send_replace(Some(Err(failure.into())));
+            return;
         }
-    }
-
-    /// Summarizes one page at a time to bound memory use. Returns the resource version.
-    async fn list(&self) -> Result<String, ApiError> {
-        let (mut objects, mut token) = (BTreeMap::new(), String::new());
-        let limit = LIST_PAGE_SIZE.to_string();
-        loop {
-            let path = append_query(&self.path, &[("limit", &limit), ("continue", &token)]);
-            let page = timeout(SILENCE_TIMEOUT, self.client.get(&path)).await;
-            let page = page.map_err(|_| build_timeout_error())??;
-            for object in page["items"].as_array().into_iter().flatten() {
-                objects.insert(read_metadata(object, "uid"), Arc::new((self.summarize)(object)?));
+        let follow = async {
+            while let Ok(progress) = source.step(&mut self).await {
+                if progress != Progress::Event {
+                    sleep(RECONNECT_DELAY).await;
+                }
             }
-            token = read_metadata(&page, "continue");
-            if token.is_empty() {
-                self.sender.send_replace(Some(Ok(objects)));
-                return Ok(read_metadata(&page, "resourceVersion"));
-            }
-        }
-    }
-
-    async fn follow(&self, mut version: String) -> Result<(), ApiError> {
-        let path = append_query(&self.path, &[("watch", "true"), ("allowWatchBookmarks", "true")]);
-        loop {
-            let path = append_query(&path, &[("resourceVersion", &version)]);
-            let events = timeout(SILENCE_TIMEOUT, self.client.watch(&path, JSON)).await;
-            let mut events = events.map_err(|_| build_timeout_error())??;
-            while let Ok(Some(event)) = timeout(SILENCE_TIMEOUT, events.next()).await {
-                version = self.apply(&event?)?;
-            }
-            sleep(RECONNECT_DELAY).await;
-        }
-    }
-
-    /// Returns the event's resource version.
-    fn apply(&self, event: &WatchEvent) -> Result<String, Failure> {
-        let (object, summary) = match event {
-            WatchEvent::Added(object) | WatchEvent::Modified(object) => {
-                (object, Some((self.summarize)(object)?))
-            }
-            WatchEvent::Deleted(object) => (object, None),
-            WatchEvent::Bookmark(object) => return Ok(read_metadata(object, "resourceVersion")),
         };
-        self.sender.send_modify(|contents| {
-            let Some(Ok(objects)) = contents else { return };
-            let uid = read_metadata(object, "uid");
-            match summary {
-                Some(summary) => objects.insert(uid, Arc::new(summary)),
-                None => objects.remove(&uid),
-            };
-        });
-        Ok(read_metadata(object, "resourceVersion"))
+        tokio::select! {
+            biased;
+            () = async { while timeout(IDLE_TIMEOUT, used.notified()).await.is_ok() {} } => {}
+            // The next read lists again, and reports the failure if it persists.
+            () = follow => {}
+        }
     }
 }
 
-fn read_metadata(object: &Value, field: &str) -> String {
-    object["metadata"][field].as_str().unwrap_or_default().to_owned()
+impl<T: Send + Sync> Sink for Summarizer<T> {
+    fn stage(&mut self, page: &ListPage) -> serde_json::Result<()> {
+        for text in page.items() {
+            let StoredVersion { namespace, name, .. } = StoredVersion::from_json(text)?;
+            self.staged.insert((namespace, name), Arc::new((self.summarize)(text)?));
+        }
+        Ok(())
+    }
+
+    fn discard_staged(&mut self) {
+        self.staged.clear();
+    }
+
+    fn commit_staged(&mut self) {
+        self.sender.send_replace(Some(Ok(std::mem::take(&mut self.staged))));
+    }
+
+    fn apply(&mut self, text: &str, is_deleted: bool) -> serde_json::Result<Option<String>> {
+        let StoredVersion { namespace, name, resource_version } = StoredVersion::from_json(text)?;
+        let summary = if is_deleted { None } else { Some((self.summarize)(text)?) };
+        self.sender.send_modify(|contents| {
+            let Some(Ok(objects)) = contents else { return };
+            match summary {
+                Some(summary) => objects.insert((namespace, name), Arc::new(summary)),
+                None => objects.remove(&(namespace, name)),
+            };
+        });
+        Ok(resource_version)
+    }
 }
