@@ -224,7 +224,8 @@ fn actions_change_only_the_job_that_they_name() {
     let manifest = job("a", "", "Never", "true");
     ui.submit(&manifest, 200);
     let uid = k.jsonpath(&["job/a"], "{.metadata.uid}");
-    let act = |action: &str, body, status| ui.post(&format!("jobs/{uid}/{action}"), body, status);
+    let act =
+        |action: &str, body, status| ui.post(&format!("jobs/{uid}/{action}?name=a"), body, status);
     let read_spec = || k.jsonpath(&["job/a"], "{.spec.suspend} {.spec.parallelism}");
     act("suspend", json!({}), 200);
     act("scale", json!({"parallelism": 3}), 200);

@@ -88,7 +88,7 @@ pub fn refuse_sign_in(cause: &str) -> ApiError {
 ///
 /// # Errors
 ///
-/// Returns 400 if a path segment, namespace or Pod is not a valid object name.
+/// Returns 400 if a path segment, namespace, Job or Pod is not a valid object name.
 pub async fn validate_names(
     Query(query): Query<Vec<(String, String)>>,
     request: Request,
@@ -96,7 +96,7 @@ pub async fn validate_names(
 ) -> Result<Response, ApiError> {
     let mut names = Vec::from_iter(request.uri().path().split('/').skip(1));
     for (key, value) in &query {
-        if matches!(key.as_str(), "namespace" | "pod") && !value.is_empty() {
+        if matches!(key.as_str(), "namespace" | "name" | "pod") && !value.is_empty() {
             names.push(value);
         }
     }

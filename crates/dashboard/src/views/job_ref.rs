@@ -102,7 +102,8 @@ pub async fn resolve_with(
     }
 }
 
-async fn find_job(
+/// Gets a Job by name, if it exists.
+pub(crate) async fn find_job(
     client: &ApiClient,
     namespace: &str,
     name: &str,

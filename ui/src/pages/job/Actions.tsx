@@ -5,12 +5,13 @@ import { jobPath, post } from "../../api/client";
 import { usePermissions } from "../../api/session";
 import type { JobAction, JobRow } from "../../api/types";
 import { Button, ConfirmDialog, showError, showResult } from "../../components";
-import { jobUrl, navigate } from "../../router";
+import { jobUrl, navigate, withQuery } from "../../router";
 
 const MAX_PARALLELISM = 2 ** 31 - 1;
 
 async function perform(job: JobRow, action: JobAction, body?: object) {
-  const result = await post(`${jobPath(job.namespace, job.uid)}/${action}`, body);
+  const path = withQuery(`${jobPath(job.namespace, job.uid)}/${action}`, { name: job.name });
+  const result = await post(path, body);
   showResult(result);
   const [created] = result.created;
   if (created) navigate(jobUrl(created.namespace, created.name));
