@@ -59,14 +59,20 @@ export async function get<T>(path: string, signal?: AbortSignal): Promise<T> {
   return (await request(path, { signal })).json();
 }
 
-export async function post<T = ActionResult>(path: string, body: object = {}): Promise<T> {
+/** Sends a POST without refreshing the views. */
+export async function postQuery<T>(path: string, body: object): Promise<T> {
   const response = await request(path, {
     method: "POST",
     headers: { "Content-Type": "application/json" },
     body: JSON.stringify(body),
   });
-  actionCount.set(actionCount.get() + 1);
   return response.json();
+}
+
+export async function post<T = ActionResult>(path: string, body: object = {}): Promise<T> {
+  const result = await postQuery<T>(path, body);
+  actionCount.set(actionCount.get() + 1);
+  return result;
 }
 
 export const namespacePath = (namespace: string) => `/namespaces/${encodeURIComponent(namespace)}`;

@@ -274,3 +274,6 @@ export interface ActionResult {
   created: { namespace: string; name: string }[];
   warnings: string[];
 }
+
+/** POST /manifest */
+export type QuickJob = Record<"name" | "image" | "command" | "count" | "parallelism", string>;

@@ -3,6 +3,7 @@
 mod attempts;
 pub mod cache;
 mod cron_jobs;
+mod form_manifest;
 mod index_sets;
 mod job;
 pub mod job_ref;
@@ -30,6 +31,7 @@ pub fn routes() -> Router<Gateway> {
     Router::new()
         .merge(attempts::routes())
         .merge(cron_jobs::routes())
+        .merge(form_manifest::routes())
         .merge(job::routes())
         .merge(jobs::routes())
         .merge(log::routes())

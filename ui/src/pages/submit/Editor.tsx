@@ -3,6 +3,7 @@ import { useRef } from "preact/hooks";
 
 interface EditorProps {
   text: string;
+  readOnly: boolean;
   /** Line numbers start at 1. */
   errorLines: number[];
   inputRef: Ref<HTMLTextAreaElement>;
@@ -10,7 +11,7 @@ interface EditorProps {
 }
 
 /** A transparent text area over a layer with line numbers and error marks. */
-export function Editor({ text, errorLines, inputRef, onChange }: EditorProps) {
+export function Editor({ text, readOnly, errorLines, inputRef, onChange }: EditorProps) {
   const backdrop = useRef<HTMLDivElement>(null);
   return (
     <div class="editor mono">
@@ -35,6 +36,7 @@ export function Editor({ text, errorLines, inputRef, onChange }: EditorProps) {
         autocapitalize="off"
         wrap="off"
         value={text}
+        readOnly={readOnly}
         onInput={(event) => onChange(event.currentTarget.value)}
         onScroll={(event) => backdrop.current?.scrollTo(0, event.currentTarget.scrollTop)}
       />

@@ -1,13 +1,12 @@
-import { useRef, useState } from "preact/hooks";
-import { type ApiError, namespacePath, post, toApiError } from "../../api/client";
+import { useEffect, useRef, useState } from "preact/hooks";
+import { type ApiError, namespacePath, post, postQuery, toApiError } from "../../api/client";
 import { usePermissions, useSession } from "../../api/session";
-import type { ActionResult } from "../../api/types";
+import type { ActionResult, QuickJob } from "../../api/types";
 import { Button, Card, Notice, showError, showResult, showToast, Warnings } from "../../components";
 import { formatBytes } from "../../format";
 import { jobUrl, navigate, useTitle } from "../../router";
 import { Store, useStore } from "../../store";
 import { Editor, selectLine } from "./Editor";
-import { buildManifest, type QuickJob } from "./manifest";
 import { QuickForm } from "./QuickForm";
 import "./submit.css";
 
@@ -33,12 +32,28 @@ const draftStore = new Store<Draft>({
 const updateDraft = (changes: Partial<Draft>) =>
   draftStore.set({ ...draftStore.get(), ...changes });
 
+const fetchManifest = (job: QuickJob) => postQuery<string>("/manifest", job);
+
+/** The manifest of the last valid form, and the error of the current one. Unset at first. */
+function usePreview(job: QuickJob) {
+  const [preview, setPreview] = useState<{ text?: string; error?: ApiError }>();
+  useEffect(() => {
+    let current = true;
+    fetchManifest(job).then(
+      (text) => current && setPreview({ text }),
+      (error) => current && setPreview((old) => ({ ...old, error: toApiError(error) })),
+    );
+    return () => void (current = false);
+  }, [job]);
+  return preview;
+}
+
 export function SubmitPage() {
   useTitle("Submit a Job");
   const { defaultNamespace, namespaces } = useSession();
   const draft = useStore(draftStore);
   const namespace = draft.namespace ?? defaultNamespace;
-  const manifest = draft.edited ?? buildManifest(draft.job);
+  const preview = usePreview(draft.job);
   const disabledReason = usePermissions(namespace)("submit");
   const [reply, setReply] = useState<{ draft?: Draft; result?: ActionResult; error?: ApiError }>(
     {},
@@ -47,6 +62,8 @@ export function SubmitPage() {
 
   async function send(dryRun: boolean) {
     try {
+      // The preview may lag behind the last keystroke.
+      const manifest = draft.edited ?? (await fetchManifest(draft.job));
       const result = await post(`${namespacePath(namespace)}/submit`, { manifest, dryRun });
       const [first, ...others] = result.created;
       if (dryRun || !first) return setReply({ draft, result });
@@ -86,6 +103,9 @@ export function SubmitPage() {
               disabled={draft.edited !== undefined}
               onChange={(job) => updateDraft({ job })}
             />
+            {draft.edited === undefined && preview?.error && (
+              <Warnings warnings={[preview.error.message]} />
+            )}
             {draft.edited !== undefined && (
               <Button onClick={() => updateDraft({ edited: undefined })}>
                 Discard YAML edits and use the form
@@ -99,7 +119,8 @@ export function SubmitPage() {
           flush
         >
           <Editor
-            text={manifest}
+            text={draft.edited ?? preview?.text ?? ""}
+            readOnly={!preview}
             errorLines={current.error?.causes.flatMap((cause) => cause.line ?? []) ?? []}
             inputRef={editor}
             onChange={(edited) => updateDraft({ edited })}
