@@ -15,7 +15,7 @@ BUILD_DEBUG := $(CARGO) build $(WORKSPACE) --bin piecework --test reporting
 PREFIX ?= $(if $(filter 0,$(shell id -u)),/usr/local,$(HOME)/.local)
 
 .PHONY: help build demo check lint unit doc test e2e test-cluster test-machine soak leaks fuzz \
-	bench dist test-dist deny schema ui test-ui screenshots bench-ui
+	bench dist test-dist deny schema ui ui-types test-ui screenshots bench-ui
 .PHONY: install test-all book chart bench-suites
 
 help: ## List the targets
@@ -84,6 +84,10 @@ test-all: ## Also test clusters, Kubernetes, the CRI, other clients and 200 simu
 e2e: ## Run the tests that use real clients and containers
 	@scripts/setup build check run test test-all
 	$(CARGO) nextest run $(WORKSPACE) -E 'package(=piecework) & kind(test)'
+
+ui-types: ## Regenerate ui/src/api/types.ts from the dashboard's views
+	@scripts/setup build
+	UPDATE_TYPES=1 $(CARGO) test $(WORKSPACE) --lib typescript::
 
 ui: ## Rebuild the dashboard's bundle in crates/dashboard/assets
 	@scripts/setup ui

@@ -24,6 +24,7 @@ pub struct JobStatistics {
 /// The finished attempts of one container. A distribution without values is `None`.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
+#[cfg_attr(feature = "ts-rs", derive(ts_rs::TS), ts(optional_fields))]
 pub struct ContainerStatistics {
     pub name: String,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -37,6 +38,7 @@ pub struct ContainerStatistics {
 
 /// A summary of values. Percentiles can be up to 1 % too high; everything else is exact.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "ts-rs", derive(ts_rs::TS))]
 pub struct Distribution {
     pub count: u64,
     pub p50: f64,
@@ -48,6 +50,7 @@ pub struct Distribution {
 
 /// The number of values in `from..to`.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "ts-rs", derive(ts_rs::TS))]
 pub struct Bucket {
     pub from: f64,
     pub to: f64,

@@ -14,6 +14,7 @@ pub type JsonBody<T> = Result<Json<T>, JsonRejection>;
 
 /// A failed request, serialized as the front end's `ErrorBody`.
 #[derive(Clone, Debug, Serialize)]
+#[cfg_attr(test, derive(ts_rs::TS), ts(rename = "ErrorBody"))]
 pub struct ApiError {
     #[serde(skip)]
     pub status: StatusCode,
@@ -21,12 +22,14 @@ pub struct ApiError {
     pub reason: String,
     pub message: String,
     #[serde(skip_serializing_if = "Vec::is_empty")]
+    #[cfg_attr(test, ts(as = "Option<_>", optional))]
     pub causes: Vec<Cause>,
 }
 
 /// One problem in the input of a request.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 #[serde(default)]
+#[cfg_attr(test, derive(ts_rs::TS), ts(optional_fields))]
 pub struct Cause {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub field: Option<String>,

@@ -10,6 +10,7 @@ use crate::{ApiError, views::cache::Caches};
 /// What the dashboard is connected to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
+#[cfg_attr(test, derive(ts_rs::TS))]
 pub enum Mode {
     /// A running server.
     Server,

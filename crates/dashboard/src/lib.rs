@@ -10,6 +10,7 @@
 //! - `auth`, `peer`, `guard`: sign-in, and the checks that every request passes.
 //! - `views`: read-only summaries, one per page or panel.
 //! - `actions`: changes, made by the same code as the corresponding commands.
+//! - `typescript`: the test that generates the front end's types.
 
 mod actions;
 mod assets;
@@ -19,6 +20,8 @@ mod gateway;
 mod guard;
 mod peer;
 mod server;
+#[cfg(test)]
+mod typescript;
 mod views;
 
 pub use auth::Audience;

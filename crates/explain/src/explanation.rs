@@ -15,6 +15,7 @@ const MAX_PRINTED_GROUPS: usize = 5;
 /// `Display` renders a few lines, each ending in a newline, that are safe to print on a terminal.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "camelCase")]
+#[cfg_attr(feature = "ts-rs", derive(ts_rs::TS), ts(optional_fields))]
 pub struct Explanation {
     pub name: String,
     pub namespace: String,
@@ -35,6 +36,7 @@ pub struct Explanation {
 
 /// The state of a Job from a user's point of view.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[cfg_attr(feature = "ts-rs", derive(ts_rs::TS))]
 pub enum JobState {
     Suspended,
     /// No container is running.
@@ -49,6 +51,7 @@ pub enum JobState {
 
 /// One reason for a Job's state.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+#[cfg_attr(feature = "ts-rs", derive(ts_rs::TS))]
 pub struct StateReason {
     /// A CamelCase identifier, such as `Unschedulable`.
     pub reason: String,
@@ -58,6 +61,7 @@ pub struct StateReason {
 /// Failed attempts with the same reason and exit code.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "camelCase")]
+#[cfg_attr(feature = "ts-rs", derive(ts_rs::TS), ts(optional_fields))]
 pub struct FailureSummary {
     pub reason: String,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -76,6 +80,7 @@ pub struct FailureSummary {
 
 /// A work item that failed.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+#[cfg_attr(feature = "ts-rs", derive(ts_rs::TS), ts(optional_fields))]
 pub struct FailedItem {
     pub index: u32,
     #[serde(skip_serializing_if = "Option::is_none")]

@@ -1,279 +1,353 @@
-// The JSON that the gateway (crates/dashboard) serves under /ui/api. Times are RFC 3339 strings,
-// and optional fields are omitted rather than null.
-//
-// JOB stands for /namespaces/NAMESPACE/jobs/REF, where REF is a Job's name or UID.
+// Generated from crates/dashboard by `make ui-types`. Do not edit.
+// The JSON that the gateway serves under /ui/api. Times are RFC 3339 strings.
 
-/** The body of any response with an error status. 401 means that the browser is not signed in. */
-export interface ErrorBody {
-  /** A Kubernetes status reason, or `Unreachable` (502) if the API server does not respond. */
-  reason: string;
-  message: string;
-  causes?: { field?: string; line?: number; message: string }[];
-}
+/**
+ * The response to every action.
+ */
+export type ActionResult = { message: string, created: Array<CreatedJob>, warnings: Array<string>, };
 
-/** GET /session */
-export interface Session {
-  /** `history` has no server and is read-only. `run` ends with its `piecework run`. */
-  mode: "server" | "history" | "run";
-  server: string;
-  user: string;
-  version: string;
-  defaultNamespace: string;
-  /** Only the default one if the user cannot list namespaces. */
-  namespaces: string[];
-}
+export type Attempt = { id: string, index?: number, input?: string, pod: string, container: string, restart: number, node?: string, state: AttemptState, reason?: string, exitCode?: number, cpuSeconds?: number, peakMemoryBytes?: number, phases: Array<Phase>, };
+
+/**
+ * GET /namespaces/NAMESPACE/jobs/JOB/attempts, live and archived, newest first.
+ */
+export type AttemptList = { attempts: Array<Attempt>, hasMore: boolean, warnings: Array<string>, };
+
+/**
+ * The progress or result of an attempt.
+ */
+export type AttemptState = "Waiting" | "Running" | "Succeeded" | "Failed" | "Stopped";
+
+/**
+ * The number of values in `from..to`.
+ */
+export type Bucket = { from: number, to: number, count: number, };
+
+/**
+ * One problem in the input of a request.
+ */
+export type Cause = { field?: string,
+/**
+ * The line of the manifest, starting at 1.
+ */
+line?: number, message: string, };
+
+export type ContainerView = { requests: DeclaredResources, limits: DeclaredResources, name: string, durationSeconds?: Distribution,
+/**
+ * CPU time divided by duration.
+ */
+cpuCores?: Distribution, peakMemoryBytes?: Distribution, };
+
+export type CreatedJob = { namespace: string, name: string, };
+
+/**
+ * GET /cronjobs
+ */
+export type CronJobList = { cronJobs: Array<CronJobRow>, warnings: Warnings, };
+
+export type CronJobRow = { namespace: string, name: string, schedule: string, timeZone: string, suspended: boolean, concurrencyPolicy: string, nextRuns: Array<string>, recentJobs: Array<JobRow>, };
+
+export type DeclaredResources = { cpuCores?: number, memoryBytes?: number, };
+
+/**
+ * A Job, or a Pod without one, that holds devices on a node.
+ */
+export type DeviceHolder = { namespace: string,
+/**
+ * `Job` or `Pod`.
+ */
+kind: string, name: string, count: number,
+/**
+ * CDI names such as `nvidia.com/gpu=0`, once the node has reported them.
+ */
+devices: Array<string>, };
+
+/**
+ * One extended resource of a node.
+ */
+export type DeviceUsage = { node: string,
+/**
+ * Such as `nvidia.com/gpu`.
+ */
+resource: string,
+/**
+ * Unknown without the Node.
+ */
+total: number | null,
+/**
+ * The sum over `holders`.
+ */
+used: number, holders: Array<DeviceHolder>, };
+
+/**
+ * A summary of values. Percentiles can be up to 1 % too high; everything else is exact.
+ */
+export type Distribution = { count: number, p50: number, p95: number, max: number,
+/**
+ * Adjacent and equally wide, in ascending order.
+ */
+buckets: Array<Bucket>, };
+
+/**
+ * A failed request, serialized as the front end's `ErrorBody`.
+ */
+export type ErrorBody = {
+/**
+ * A Kubernetes status reason, or `Unreachable`.
+ */
+reason: string, message: string, causes?: Array<Cause>, };
+
+export type EventRow = { type: string, reason: string, object: string, message: string, count: number, time: string, };
+
+/**
+ * What a Job is doing or how it ended, why, and what to do next.
+ *
+ * `Display` renders a few lines, each ending in a newline, that are safe to print on a terminal.
+ */
+export type Explanation = { name: string, namespace: string, state: JobState,
+/**
+ * The Job's counters, such as `197 of 200 succeeded, 3 failed`.
+ */
+summary: string, causes: Array<StateReason>,
+/**
+ * Largest first.
+ */
+failures: Array<FailureSummary>,
+/**
+ * When the next Pod or container is expected to start after a back-off.
+ */
+nextRetry?: string,
+/**
+ * Deadlines, reruns, and information that was dropped or could not be read.
+ */
+notes: Array<string>,
+/**
+ * Shell commands that help.
+ */
+commands: Array<string>, };
+
+/**
+ * A work item that failed.
+ */
+export type FailedItem = { index: number, input?: string, };
+
+/**
+ * Failed attempts with the same reason and exit code.
+ */
+export type FailureSummary = { reason: string, exitCode?: number,
+/**
+ * The counts, reason and items as one sentence.
+ */
+message: string, attempts: number,
+/**
+ * The number of distinct items, or 0 unless the Job is Indexed.
+ */
+itemCount: number,
+/**
+ * The items with the lowest indexes.
+ */
+items: Array<FailedItem>,
+/**
+ * The Pod that wrote `last_lines`.
+ */
+pod: string, lastLines: Array<string>, };
+
+/**
+ * Sets of item indexes, such as `0-9,17,20-80:10`, where `:10` is a step. All but `all` are
+ * disjoint. Items in none of those have not started.
+ */
+export type IndexSets = { all: string, succeeded: string, failed: string, running: string, retrying: string, };
 
 export type JobAction = "suspend" | "resume" | "scale" | "rerun" | "cancel" | "delete";
 
-/** GET /namespaces/NAMESPACE/permissions */
-export type Permissions = Record<JobAction | "submit" | "trigger" | "suspendCronJob", boolean>;
-
-export type JobState =
-  "Suspended" | "Waiting" | "Running" | "Complete" | "Failed" | "Cancelled" | "Interrupted";
-
-export interface JobRow {
-  namespace: string;
-  name: string;
-  uid: string;
-  state: JobState;
-  /** The Job exists only in the history. */
-  archived: boolean;
-  cronJob?: string;
-  createdAt: string;
-  startedAt?: string;
-  finishedAt?: string;
-  completions?: number;
-  parallelism?: number;
-  succeeded: number;
-  /** Failed indexes if the Job tracks them, otherwise failed attempts. */
-  failed: number;
-  active: number;
-  /** Finished items per second. */
-  rate?: number;
-  etaSeconds?: number;
-}
-
-/** GET /jobs?namespace=&search=&state=&archived=true|false&limit= (newest first) */
-export interface JobList {
-  jobs: JobRow[];
-  /** Matches by state, before the `state` filter and the limit. */
-  counts: Partial<Record<JobState, number>>;
-  hasMore: boolean;
-  warnings: string[];
-}
-
-export interface FailureSummary {
-  reason: string;
-  exitCode?: number;
-  message: string;
-  attempts: number;
-  itemCount: number;
-  items: { index: number; input?: string }[];
-  pod: string;
-  lastLines: string[];
-}
-
-/** The output of `piecework why -o json`. */
-export interface Explanation {
-  state: JobState;
-  summary: string;
-  causes: { reason: string; message: string }[];
-  failures: FailureSummary[];
-  nextRetry?: string;
-  notes: string[];
-  commands: string[];
-}
+/**
+ * GET /namespaces/NAMESPACE/jobs/JOB, where JOB is a name or UID.
+ */
+export type JobDetail = { job: JobRow, explanation: Explanation, indexes?: IndexSets,
+/**
+ * The actions that suit the Job's state, regardless of permissions.
+ */
+actions: Array<JobAction>, related: Array<RelatedJob>, events: Array<EventRow>,
+/**
+ * YAML.
+ */
+manifest: string, warnings: Warnings, };
 
 /**
- * Sets of item indexes, such as `0-9,17,20-80:10`, where `:10` is a step. Items in no other set
- * than `all` have not started.
+ * GET /jobs, newest first.
  */
-export type IndexSets = Record<"all" | "succeeded" | "failed" | "running" | "retrying", string>;
-
-/** GET JOB. Its cost does not depend on the number of Pods. */
-export interface JobDetail {
-  job: JobRow;
-  explanation: Explanation;
-  /** Only for Indexed Jobs. */
-  indexes?: IndexSets;
-  /** The actions that suit the Job's state, regardless of permissions. */
-  actions: JobAction[];
-  related: {
-    relation: "after-success" | "after-failure" | "after-any" | "rerun-of" | "rerun";
-    name: string;
-    uid?: string;
-    state?: JobState;
-  }[];
-  events: {
-    type: string;
-    reason: string;
-    object: string;
-    message: string;
-    count: number;
-    time: string;
-  }[];
-  /** YAML. */
-  manifest: string;
-  warnings: string[];
-}
-
-export interface Distribution {
-  count: number;
-  p50: number;
-  p95: number;
-  max: number;
-  /** Adjacent, in ascending order. */
-  buckets: { from: number; to: number; count: number }[];
-}
-
-/** GET JOB/statistics: the finished attempts of each main container. */
-export interface JobStatistics {
-  containers: {
-    name: string;
-    durationSeconds?: Distribution;
-    /** CPU time divided by duration. */
-    cpuCores?: Distribution;
-    peakMemoryBytes?: Distribution;
-    requests: Partial<Resources>;
-    limits: Partial<Resources>;
-  }[];
-  warnings: string[];
-}
-
-export interface Attempt {
-  id: string;
-  index?: number;
-  input?: string;
-  pod: string;
-  container: string;
-  restart: number;
-  node?: string;
-  state: "Waiting" | "Running" | "Succeeded" | "Failed" | "Stopped";
-  reason?: string;
-  exitCode?: number;
-  cpuSeconds?: number;
-  peakMemoryBytes?: number;
-  /** In order. The last one has no end while it lasts. */
-  phases: {
-    phase: "back-off" | "queued" | "pulling" | "starting" | "running";
-    start: string;
-    end?: string;
-  }[];
-}
-
-/** GET JOB/attempts?index=&pod=&failed=true&limit= (live and archived, newest first) */
-export interface AttemptList {
-  attempts: Attempt[];
-  hasMore: boolean;
-  warnings: string[];
-}
-
-// GET JOB/log?attempt=ID&pod=&follow=true&tailLines= streams plain text. An `X-Log-Notice` header
-// says what is missing. `pod` is the attempt's Pod, which is needed to find it in a large Job. The
-// log of a waiting attempt is empty and ends at once.
-
-/** GET /cronjobs?namespace= */
-export interface CronJobList {
-  cronJobs: {
-    namespace: string;
-    name: string;
-    schedule: string;
-    /** An IANA name. */
-    timeZone: string;
-    suspended: boolean;
-    concurrencyPolicy: string;
-    nextRuns: string[];
-    /** Newest first, including archived ones. */
-    recentJobs: JobRow[];
-  }[];
-  warnings: string[];
-}
-
-export interface Resources {
-  cpuCores: number;
-  memoryBytes: number;
-  /** Counts by resource name, such as `nvidia.com/gpu`. */
-  devices?: Record<string, number>;
-}
-
-/** GET /nodes */
-export interface NodeList {
-  nodes: {
-    name: string;
-    ready: boolean;
-    /** Such as `Cordoned` or `DiskPressure`. */
-    problems: string[];
-    pods: number;
-    allocatable: Resources;
-    allocated: Resources;
-    used?: Resources;
-  }[];
-  /** Unscheduled Pods, grouped by owner. */
-  waiting: {
-    namespace: string;
-    kind: string;
-    name: string;
-    pods: number;
-    requests: Resources;
-    message: string;
-  }[];
-  warnings: string[];
-}
-
-/** GET /queue?namespace= */
-export interface Queue {
-  namespaces: NamespaceUsage[];
-  waiting: WaitingJob[];
-  omittedJobs: number;
-  devices: DeviceUsage[];
-  /** What could not be read. The affected values are null. */
-  notes: string[];
-}
-
-export interface NamespaceUsage {
-  name: string;
-  weight: number | null;
-  /** The fraction of `dominantResource` that the namespace holds, before weighting. */
-  share: number | null;
-  dominantResource: string | null;
-  runningJobs: number;
-  waitingJobs: number;
-  runningPods: number;
-  waitingPods: number;
-}
-
-export interface WaitingJob {
-  namespace: string;
-  name: string;
-  created: string | null;
-  runningPods: number;
-  waitingPods: number;
-  /** Completes "waits for". */
-  message: string;
-}
-
-export interface DeviceUsage {
-  node: string;
-  resource: string;
-  total: number | null;
-  used: number;
-  /** `devices` has CDI names, once the node has reported them. */
-  holders: { namespace: string; kind: string; name: string; count: number; devices: string[] }[];
-}
+export type JobList = { jobs: Array<JobRow>,
+/**
+ * Matches by state, before the `state` filter and the limit.
+ */
+counts: { [key in JobState]?: number }, hasMore: boolean, warnings: Warnings, };
 
 /**
- * The result of a POST to:
- * - JOB/suspend, JOB/resume, JOB/cancel, JOB/delete
- * - JOB/scale with `{parallelism}`
- * - JOB/rerun with `{failedOnly, memory?}`
- * - /namespaces/NAMESPACE/submit with `{manifest, dryRun}`
- * - /namespaces/NAMESPACE/cronjobs/NAME/trigger, /suspend and /resume
+ * A Job's identity, state and counters.
  */
-export interface ActionResult {
-  message: string;
-  created: { namespace: string; name: string }[];
-  warnings: string[];
-}
+export type JobRow = { namespace: string, name: string, uid: string, state: JobState, archived: boolean, cronJob?: string, createdAt: string, startedAt?: string, finishedAt?: string, completions?: number, parallelism?: number, succeeded: number,
+/**
+ * Failed indexes if the Job tracks them, otherwise failed attempts.
+ */
+failed: number, active: number,
+/**
+ * Finished items per second.
+ */
+rate?: number, etaSeconds?: number, };
 
-/** POST /manifest */
-export type QuickJob = Record<"name" | "image" | "command" | "count" | "parallelism", string>;
+/**
+ * The state of a Job from a user's point of view.
+ */
+export type JobState = "Suspended" | "Waiting" | "Running" | "Complete" | "Failed" | "Cancelled" | "Interrupted";
+
+/**
+ * GET /namespaces/NAMESPACE/jobs/JOB/statistics
+ */
+export type JobStatistics = { containers: Array<ContainerView>, warnings: Array<string>, };
+
+/**
+ * What the dashboard is connected to.
+ */
+export type Mode = "server" | "history" | "run";
+
+/**
+ * What a namespace holds and waits for.
+ */
+export type NamespaceUsage = { name: string,
+/**
+ * Unknown without the Namespace object.
+ */
+weight: number | null,
+/**
+ * The fraction of the cluster's `dominant_resource` that the namespace holds, from 0 to 1,
+ * before weighting. Unknown without Nodes.
+ */
+share: number | null,
+/**
+ * The resource of which the namespace holds the largest fraction, if it holds any.
+ */
+dominantResource: string | null,
+/**
+ * Jobs with a Pod on a node.
+ */
+runningJobs: number,
+/**
+ * Includes running Jobs whose other Pods wait.
+ */
+waitingJobs: number,
+/**
+ * Unfinished Pods on a node, including those without a Job.
+ */
+runningPods: number,
+/**
+ * Pods without a node.
+ */
+waitingPods: number,
+/**
+ * The number of waiting Jobs per reason.
+ */
+waitingFor: { [key in WaitReason]?: number }, };
+
+/**
+ * GET /nodes
+ */
+export type NodeList = { nodes: Array<NodeRow>, waiting: Array<WaitingGroup>, warnings: Warnings, };
+
+/**
+ * A node's condition and resources.
+ */
+export type NodeRow = { name: string, ready: boolean, problems: Array<string>, pods: number, allocatable: Resources, allocated: Resources, used?: Resources, };
+
+/**
+ * GET /namespaces/NAMESPACE/permissions
+ */
+export type Permissions = { suspend: boolean, resume: boolean, scale: boolean, cancel: boolean, delete: boolean, rerun: boolean, submit: boolean, trigger: boolean, suspendCronJob: boolean, };
+
+/**
+ * A part of an attempt. It has no end while it lasts.
+ */
+export type Phase = { phase: PhaseKind, start: string, end?: string, };
+
+export type PhaseKind = "back-off" | "queued" | "pulling" | "starting" | "running";
+
+/**
+ * The shares, waiting Jobs and devices of a cluster. Unknown values are serialized as `null`.
+ */
+export type Queue = {
+/**
+ * The namespaces with unfinished Jobs or Pods, by name.
+ */
+namespaces: Array<NamespaceUsage>,
+/**
+ * By namespace, then oldest first. If there are too many, each namespace and reason is
+ * represented by its oldest Jobs.
+ */
+waiting: Array<WaitingJob>,
+/**
+ * The number of waiting Jobs that are not listed.
+ */
+omittedJobs: number,
+/**
+ * By node, then resource.
+ */
+devices: Array<DeviceUsage>,
+/**
+ * Sentences that say what the caller could not read.
+ */
+notes: Array<string>, };
+
+/**
+ * The fields of the submit form, as typed. POST /manifest returns their YAML as a JSON string.
+ */
+export type QuickJob = { name: string, image: string, command: string, count: string, parallelism: string, };
+
+export type RelatedJob = { relation: `after-${'success' | 'failure' | 'any'}` | 'rerun-of' | 'rerun', name: string, uid?: string, state?: JobState, };
+
+export type Resources = { cpuCores: number, memoryBytes: number,
+/**
+ * The counts of extended resources, by name.
+ */
+devices?: { [key in string]: number }, };
+
+/**
+ * GET /session
+ */
+export type Session = { mode: Mode, server: string, user: string, version: string, defaultNamespace: string,
+/**
+ * Only the default one if the user cannot list namespaces.
+ */
+namespaces: Array<string>, };
+
+/**
+ * One reason for a Job's state.
+ */
+export type StateReason = {
+/**
+ * A CamelCase identifier, such as `Unschedulable`.
+ */
+reason: string, message: string, };
+
+/**
+ * What a Job waits for. If its Pods have different reasons, the first one here applies.
+ */
+export type WaitReason = "Gang" | "Reservation" | "Resource" | "Placement" | "Turn" | "Dependency" | "Quota" | "Suspension" | "Other";
+
+export type WaitingGroup = { pods: number,
+/**
+ * The sum over all Pods.
+ */
+requests: Resources, message: string, namespace: string, kind: string, name: string, };
+
+/**
+ * A Job that cannot run all the Pods that it wants.
+ */
+export type WaitingJob = { namespace: string, name: string, created: string | null, runningPods: number, waitingPods: number, reason: WaitReason,
+/**
+ * Completes "waits for", such as `2 nvidia.com/gpu` or `its turn`. May contain untrusted text.
+ */
+message: string, };
+
+/**
+ * Sentences that say what is missing from a view.
+ */
+export type Warnings = Array<string>;

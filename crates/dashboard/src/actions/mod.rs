@@ -37,14 +37,17 @@ pub fn routes() -> Router<Gateway> {
 
 type ActionResponse = Result<Json<ActionResult>, ApiError>;
 
+/// The response to every action.
 #[derive(Serialize)]
-struct ActionResult {
+#[cfg_attr(test, derive(ts_rs::TS))]
+pub(crate) struct ActionResult {
     message: String,
     created: Vec<CreatedJob>,
     warnings: Vec<String>,
 }
 
 #[derive(Serialize)]
+#[cfg_attr(test, derive(ts_rs::TS))]
 struct CreatedJob {
     namespace: String,
     name: String,

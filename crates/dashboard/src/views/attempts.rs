@@ -42,9 +42,11 @@ struct AttemptQuery {
     limit: Option<usize>,
 }
 
+/// GET /namespaces/NAMESPACE/jobs/JOB/attempts, live and archived, newest first.
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
-struct AttemptList {
+#[cfg_attr(test, derive(ts_rs::TS))]
+pub(crate) struct AttemptList {
     attempts: Vec<AttemptRow>,
     has_more: bool,
     warnings: Vec<String>,
@@ -52,6 +54,7 @@ struct AttemptList {
 
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
+#[cfg_attr(test, derive(ts_rs::TS), ts(rename = "Attempt", optional_fields))]
 struct AttemptRow {
     id: String,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -62,9 +65,11 @@ struct AttemptRow {
     container: String,
     restart: u32,
     #[serde(skip_serializing_if = "String::is_empty")]
+    #[cfg_attr(test, ts(as = "Option<_>", optional))]
     node: String,
     state: AttemptState,
     #[serde(skip_serializing_if = "String::is_empty")]
+    #[cfg_attr(test, ts(as = "Option<_>", optional))]
     reason: String,
     #[serde(skip_serializing_if = "Option::is_none")]
     exit_code: Option<i32>,

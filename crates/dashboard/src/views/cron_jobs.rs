@@ -30,15 +30,18 @@ struct CronJobQuery {
     namespace: String,
 }
 
+/// GET /cronjobs
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
-struct CronJobList {
+#[cfg_attr(test, derive(ts_rs::TS))]
+pub(crate) struct CronJobList {
     cron_jobs: Vec<CronJobRow>,
     warnings: Warnings,
 }
 
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
+#[cfg_attr(test, derive(ts_rs::TS))]
 struct CronJobRow {
     namespace: String,
     name: String,

@@ -18,7 +18,8 @@ use crate::{ApiError, Gateway, error::JsonBody};
 /// The fields of the submit form, as typed. POST /manifest returns their YAML as a JSON string.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct QuickJob {
+#[cfg_attr(test, derive(ts_rs::TS))]
+pub(crate) struct QuickJob {
     name: String,
     image: String,
     command: String,

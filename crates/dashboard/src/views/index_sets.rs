@@ -6,8 +6,10 @@ use piecework_explain::JobSnapshot;
 use piecework_reconcile::job::pods::{self, parse_pod_index};
 use serde::Serialize;
 
-/// Sets of item indexes. All but `all` are disjoint.
+/// Sets of item indexes, such as `0-9,17,20-80:10`, where `:10` is a step. All but `all` are
+/// disjoint. Items in none of those have not started.
 #[derive(Debug, Serialize)]
+#[cfg_attr(test, derive(ts_rs::TS))]
 pub struct IndexSets {
     all: String,
     succeeded: String,

@@ -36,21 +36,39 @@ const MAX_EVENTS: usize = 100;
 /// With more failed attempts, the first response does not wait for the server to group them.
 const MAX_AWAITED_FAILURES: u64 = 2000;
 
+/// GET /namespaces/NAMESPACE/jobs/JOB, where JOB is a name or UID.
 #[derive(Serialize)]
-struct JobDetail {
+#[cfg_attr(test, derive(ts_rs::TS), ts(optional_fields))]
+pub(crate) struct JobDetail {
     job: JobRow,
     explanation: Explanation,
     #[serde(skip_serializing_if = "Option::is_none")]
     indexes: Option<IndexSets>,
-    actions: Vec<&'static str>,
+    /// The actions that suit the Job's state, regardless of permissions.
+    actions: Vec<JobAction>,
     related: Vec<RelatedJob>,
     events: Vec<EventRow>,
+    /// YAML.
     manifest: String,
     warnings: Warnings,
 }
 
+#[derive(Serialize)]
+#[serde(rename_all = "lowercase")]
+#[cfg_attr(test, derive(ts_rs::TS))]
+enum JobAction {
+    Suspend,
+    Resume,
+    Scale,
+    Rerun,
+    Cancel,
+    Delete,
+}
+
 #[derive(Clone, Serialize)]
+#[cfg_attr(test, derive(ts_rs::TS), ts(optional_fields))]
 struct RelatedJob {
+    #[cfg_attr(test, ts(type = "`after-${'success' | 'failure' | 'any'}` | 'rerun-of' | 'rerun'"))]
     relation: &'static str,
     name: String,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -60,6 +78,7 @@ struct RelatedJob {
 }
 
 #[derive(Clone, Serialize)]
+#[cfg_attr(test, derive(ts_rs::TS))]
 struct EventRow {
     r#type: String,
     reason: String,
@@ -239,17 +258,18 @@ fn list_dependencies(snapshot: &JobSnapshot) -> Vec<RelatedJob> {
     related
 }
 
-fn select_actions(row: &JobRow, mode: Mode, can_cancel: bool) -> Vec<&'static str> {
+fn select_actions(row: &JobRow, mode: Mode, can_cancel: bool) -> Vec<JobAction> {
     if mode == Mode::History {
         return Vec::new();
     }
     let is_active = !row.archived && !row.has_ended();
     let actions = [
-        (if row.state == JobState::Suspended { "resume" } else { "suspend" }, is_active),
-        ("scale", is_active),
-        ("rerun", row.has_ended() && (row.archived || row.finished_at.is_some())),
-        ("cancel", is_active && can_cancel),
-        ("delete", !row.archived),
+        (JobAction::Suspend, is_active && row.state != JobState::Suspended),
+        (JobAction::Resume, is_active && row.state == JobState::Suspended),
+        (JobAction::Scale, is_active),
+        (JobAction::Rerun, row.has_ended() && (row.archived || row.finished_at.is_some())),
+        (JobAction::Cancel, is_active && can_cancel),
+        (JobAction::Delete, !row.archived),
     ];
     actions.into_iter().filter_map(|(action, applies)| applies.then_some(action)).collect()
 }
@@ -260,6 +280,8 @@ fn render_manifest(job: &Job) -> String {
 
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
+
     use super::*;
 
     #[test]
@@ -274,7 +296,8 @@ mod tests {
             (JobState::Running, true, ""),
         ] {
             let row = JobRow { state, archived, ..JobRow::from_record(&JobRecord::default()) };
-            assert_eq!(select_actions(&row, Mode::Server, true).join(" "), expected);
+            let expected = Vec::from_iter(expected.split_whitespace());
+            assert_eq!(json!(select_actions(&row, Mode::Server, true)), json!(expected));
             assert!(select_actions(&row, Mode::History, true).is_empty());
         }
     }

@@ -17,6 +17,7 @@ use serde::Serialize;
 /// A Job's identity, state and counters.
 #[derive(Clone, Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
+#[cfg_attr(test, derive(ts_rs::TS), ts(optional_fields))]
 pub struct JobRow {
     pub namespace: String,
     pub name: String,

@@ -39,10 +39,13 @@ struct JobQuery {
     limit: Option<usize>,
 }
 
+/// GET /jobs, newest first.
 #[derive(Default, Serialize)]
 #[serde(rename_all = "camelCase")]
-struct JobList {
+#[cfg_attr(test, derive(ts_rs::TS))]
+pub(crate) struct JobList {
     jobs: Vec<JobRow>,
+    /// Matches by state, before the `state` filter and the limit.
     counts: BTreeMap<JobState, usize>,
     has_more: bool,
     warnings: Warnings,

@@ -28,6 +28,7 @@ pub const UNFINISHED: &str = "status.phase!=Succeeded,status.phase!=Failed";
 
 /// The progress or result of an attempt.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[cfg_attr(test, derive(ts_rs::TS))]
 pub enum AttemptState {
     Waiting,
     Running,

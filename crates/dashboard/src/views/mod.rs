@@ -1,22 +1,22 @@
 //! Read-only summaries of API objects, one per page or panel.
 
-mod attempts;
+pub mod attempts;
 pub mod cache;
-mod cron_jobs;
-mod form_manifest;
+pub mod cron_jobs;
+pub mod form_manifest;
 mod index_sets;
-mod job;
+pub mod job;
 pub mod job_ref;
 mod job_row;
-mod jobs;
+pub mod jobs;
 mod live_attempts;
 mod log;
-mod nodes;
+pub mod nodes;
 mod phases;
 mod queue;
 mod rates;
-mod session;
-mod statistics;
+pub mod session;
+pub mod statistics;
 mod warnings;
 
 use axum::Router;

@@ -20,8 +20,10 @@ use crate::{ApiError, Gateway, Mode};
 const METRICS_PATH: &str = "/apis/metrics.k8s.io/v1beta1/nodes";
 const MAX_WAITING_GROUPS: usize = 200;
 
+/// GET /nodes
 #[derive(Default, Serialize)]
-struct NodeList {
+#[cfg_attr(test, derive(ts_rs::TS))]
+pub(crate) struct NodeList {
     nodes: Vec<NodeRow>,
     waiting: Vec<WaitingGroup>,
     warnings: Warnings,
@@ -29,6 +31,7 @@ struct NodeList {
 
 /// A node's condition and resources.
 #[derive(Clone, Default, Serialize)]
+#[cfg_attr(test, derive(ts_rs::TS), ts(optional_fields))]
 pub struct NodeRow {
     name: String,
     ready: bool,
@@ -41,6 +44,7 @@ pub struct NodeRow {
 }
 
 #[derive(Default, Serialize)]
+#[cfg_attr(test, derive(ts_rs::TS))]
 struct WaitingGroup {
     #[serde(flatten)]
     owner: PodOwner,
@@ -52,6 +56,7 @@ struct WaitingGroup {
 
 /// A Pod's controller, or else the Pod itself.
 #[derive(Clone, Default, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+#[cfg_attr(test, derive(ts_rs::TS))]
 struct PodOwner {
     namespace: String,
     kind: String,
@@ -71,12 +76,14 @@ pub struct PodDemand {
 
 #[derive(Clone, Default, Serialize)]
 #[serde(rename_all = "camelCase")]
+#[cfg_attr(test, derive(ts_rs::TS))]
 struct Resources {
     #[serde(rename = "cpuCores", serialize_with = "serialize_cores")]
     millicores: i64,
     memory_bytes: i64,
     /// The counts of extended resources, by name.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    #[cfg_attr(test, ts(as = "Option<_>", optional))]
     devices: BTreeMap<String, i64>,
 }
 

@@ -8,6 +8,7 @@ use super::live_attempts::ObservedAttempt;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "kebab-case")]
+#[cfg_attr(test, derive(ts_rs::TS))]
 enum PhaseKind {
     BackOff,
     Queued,
@@ -18,6 +19,7 @@ enum PhaseKind {
 
 /// A part of an attempt. It has no end while it lasts.
 #[derive(Debug, Serialize)]
+#[cfg_attr(test, derive(ts_rs::TS), ts(optional_fields))]
 pub struct Phase {
     phase: PhaseKind,
     start: Timestamp,

@@ -10,12 +10,43 @@ use axum::{
 use futures::{StreamExt, TryStreamExt};
 use piecework_client::untyped::{ApiClient, Failure};
 use piecework_jobs::history::HistoryClient;
+use serde::Serialize;
 use serde_json::{Value, json};
 
 use crate::{ApiError, Gateway, Mode};
 
 /// The number of recent records whose namespaces are offered without a server.
 const MAX_SCANNED_RECORDS: usize = 500;
+
+/// GET /session
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+#[cfg_attr(test, derive(ts_rs::TS))]
+pub(crate) struct Session {
+    mode: Mode,
+    server: String,
+    user: String,
+    version: &'static str,
+    default_namespace: String,
+    /// Only the default one if the user cannot list namespaces.
+    namespaces: BTreeSet<String>,
+}
+
+/// GET /namespaces/NAMESPACE/permissions
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+#[cfg_attr(test, derive(ts_rs::TS))]
+pub(crate) struct Permissions {
+    suspend: bool,
+    resume: bool,
+    scale: bool,
+    cancel: bool,
+    delete: bool,
+    rerun: bool,
+    submit: bool,
+    trigger: bool,
+    suspend_cron_job: bool,
+}
 
 /// Returns the routes of this view.
 pub fn routes() -> Router<Gateway> {
@@ -24,7 +55,7 @@ pub fn routes() -> Router<Gateway> {
         .route("/namespaces/{namespace}/permissions", get(get_permissions))
 }
 
-async fn get_session(State(gateway): State<Gateway>) -> Result<Json<Value>, ApiError> {
+async fn get_session(State(gateway): State<Gateway>) -> Result<Json<Session>, ApiError> {
     let client = gateway.api();
     let review = json!({"apiVersion": "authentication.k8s.io/v1", "kind": "SelfSubjectReview"});
     let (review, list) = tokio::join!(
@@ -39,14 +70,14 @@ async fn get_session(State(gateway): State<Gateway>) -> Result<Json<Value>, ApiE
         let items = list["items"].as_array().into_iter().flatten();
         namespaces.extend(items.filter_map(|item| Some(item["metadata"]["name"].as_str()?.into())));
     }
-    Ok(Json(json!({
-        "mode": gateway.mode,
-        "server": gateway.server,
-        "user": review["status"]["userInfo"]["username"].as_str().unwrap_or("unknown"),
-        "version": env!("CARGO_PKG_VERSION"),
-        "defaultNamespace": gateway.default_namespace,
-        "namespaces": namespaces,
-    })))
+    Ok(Json(Session {
+        mode: gateway.mode,
+        server: gateway.server,
+        user: review["status"]["userInfo"]["username"].as_str().unwrap_or("unknown").into(),
+        version: env!("CARGO_PKG_VERSION"),
+        default_namespace: gateway.default_namespace,
+        namespaces,
+    }))
 }
 
 fn ignore_refusal(result: Result<Value, Failure>) -> Result<Value, Failure> {
@@ -67,7 +98,7 @@ async fn list_archived_namespaces(client: &ApiClient) -> Result<Vec<String>, Fai
 async fn get_permissions(
     State(gateway): State<Gateway>,
     Path(namespace): Path<String>,
-) -> Result<Json<Value>, ApiError> {
+) -> Result<Json<Permissions>, ApiError> {
     let (create, patch, delete, get_cron_job, patch_cron_job) = tokio::try_join!(
         is_allowed(&gateway, &namespace, "create", "jobs"),
         is_allowed(&gateway, &namespace, "patch", "jobs"),
@@ -76,17 +107,17 @@ async fn get_permissions(
         is_allowed(&gateway, &namespace, "patch", "cronjobs"),
     )?;
     let can_start = gateway.mode.check_new_work().is_ok();
-    Ok(Json(json!({
-        "suspend": patch,
-        "resume": patch,
-        "scale": patch,
-        "cancel": patch,
-        "delete": delete,
-        "rerun": can_start && create,
-        "submit": can_start && create,
-        "trigger": can_start && create && get_cron_job,
-        "suspendCronJob": can_start && patch_cron_job,
-    })))
+    Ok(Json(Permissions {
+        suspend: patch,
+        resume: patch,
+        scale: patch,
+        cancel: patch,
+        delete,
+        rerun: can_start && create,
+        submit: can_start && create,
+        trigger: can_start && create && get_cron_job,
+        suspend_cron_job: can_start && patch_cron_job,
+    }))
 }
 
 async fn is_allowed(

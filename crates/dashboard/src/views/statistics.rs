@@ -27,13 +27,16 @@ pub fn routes() -> Router<Gateway> {
     Router::new().route("/namespaces/{namespace}/jobs/{job}/statistics", get(get_statistics))
 }
 
+/// GET /namespaces/NAMESPACE/jobs/JOB/statistics
 #[derive(Serialize)]
-struct StatisticsView {
+#[cfg_attr(test, derive(ts_rs::TS), ts(rename = "JobStatistics"))]
+pub(crate) struct StatisticsView {
     containers: Vec<ContainerView>,
     warnings: Vec<String>,
 }
 
 #[derive(Serialize)]
+#[cfg_attr(test, derive(ts_rs::TS))]
 struct ContainerView {
     #[serde(flatten)]
     statistics: ContainerStatistics,
@@ -43,6 +46,7 @@ struct ContainerView {
 
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
+#[cfg_attr(test, derive(ts_rs::TS), ts(optional_fields))]
 struct DeclaredResources {
     #[serde(skip_serializing_if = "Option::is_none")]
     cpu_cores: Option<f64>,

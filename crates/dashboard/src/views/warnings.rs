@@ -7,6 +7,7 @@ use crate::ApiError;
 
 /// Sentences that say what is missing from a view.
 #[derive(Clone, Debug, Default, Serialize)]
+#[cfg_attr(test, derive(ts_rs::TS))]
 pub struct Warnings(pub Vec<String>);
 
 impl Warnings {

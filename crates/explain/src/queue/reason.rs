@@ -19,6 +19,7 @@ use crate::{
 
 /// What a Job waits for. If its Pods have different reasons, the first one here applies.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+#[cfg_attr(feature = "ts-rs", derive(ts_rs::TS))]
 pub enum WaitReason {
     /// Room for all Pods of its gang at once.
     Gang,

@@ -10,6 +10,7 @@ use super::WaitReason;
 /// The shares, waiting Jobs and devices of a cluster. Unknown values are serialized as `null`.
 #[derive(Debug, Clone, Default, PartialEq, Serialize)]
 #[serde(rename_all = "camelCase")]
+#[cfg_attr(feature = "ts-rs", derive(ts_rs::TS), ts(rename = "Queue"))]
 pub struct QueueView {
     /// The namespaces with unfinished Jobs or Pods, by name.
     pub namespaces: Vec<NamespaceUsage>,
@@ -27,6 +28,7 @@ pub struct QueueView {
 /// What a namespace holds and waits for.
 #[derive(Debug, Clone, Default, PartialEq, Serialize)]
 #[serde(rename_all = "camelCase")]
+#[cfg_attr(feature = "ts-rs", derive(ts_rs::TS))]
 pub struct NamespaceUsage {
     pub name: String,
     /// Unknown without the Namespace object.
@@ -51,6 +53,7 @@ pub struct NamespaceUsage {
 /// A Job that cannot run all the Pods that it wants.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "camelCase")]
+#[cfg_attr(feature = "ts-rs", derive(ts_rs::TS))]
 pub struct WaitingJob {
     pub namespace: String,
     pub name: String,
@@ -65,6 +68,7 @@ pub struct WaitingJob {
 /// One extended resource of a node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "camelCase")]
+#[cfg_attr(feature = "ts-rs", derive(ts_rs::TS))]
 pub struct DeviceUsage {
     pub node: String,
     /// Such as `nvidia.com/gpu`.
@@ -79,6 +83,7 @@ pub struct DeviceUsage {
 /// A Job, or a Pod without one, that holds devices on a node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "camelCase")]
+#[cfg_attr(feature = "ts-rs", derive(ts_rs::TS))]
 pub struct DeviceHolder {
     pub namespace: String,
     /// `Job` or `Pod`.
