@@ -6,7 +6,7 @@
 //! - Requests: [`Api`], [`untyped`], [`patch`], [`metadata_only`], [`path`], [`owner`].
 //! - Controller machinery: [`informer`], [`workqueue`], [`recorder`], [`election`].
 //! - Time and retries: [`clock`], [`clock_jump`], [`backoff`].
-//! - Connections and diagnostics: [`throttle`], [`insecure_tls`], [`error_log`].
+//! - Connections and diagnostics: [`throttle`], [`error_log`].
 //!
 //! ```no_run
 //! use k8s_openapi::api::core::v1::Pod;
@@ -26,7 +26,6 @@ pub mod clock_jump;
 pub mod election;
 pub mod error_log;
 pub mod informer;
-pub mod insecure_tls;
 pub mod metadata_only;
 pub mod owner;
 pub mod patch;

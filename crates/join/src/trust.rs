@@ -9,7 +9,7 @@ use pem::{EncodeConfig, LineEnding, Pem};
 use piecework_api::bootstrap_token::{
     CLUSTER_INFO, CLUSTER_INFO_NAMESPACE, KUBECONFIG, SIGNATURE_PREFIX, Token,
 };
-use piecework_client::{Api, insecure_tls};
+use piecework_client::Api;
 use rustls::pki_types::{CertificateDer, pem::PemObject};
 use sha2::{Digest, Sha256};
 use x509_parser::prelude::{FromDer, X509Certificate};
@@ -113,7 +113,7 @@ pub(crate) async fn discover_ca(
         Error::Config("a bootstrap token is needed to join the cluster; pass --token-file".into())
     })?;
     // TLS is unverified here. The token signature authenticates the response.
-    let tls = insecure_tls::build_client_config()
+    let tls = piecework_tls::build_insecure_config()
         .map_err(|error| Error::Config(format!("TLS: {error}")))?;
     let api: Api<ConfigMap> =
         Api::namespaced(connection::build_client(server, tls, None), CLUSTER_INFO_NAMESPACE);

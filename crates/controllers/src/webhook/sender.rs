@@ -1,6 +1,6 @@
 //! Sends signed webhook requests.
 
-use std::{fmt::Debug, sync::Arc};
+use std::fmt::Debug;
 
 use futures::future::BoxFuture;
 use piecework_telemetry::format_error_chain;
@@ -57,17 +57,7 @@ impl WebhookSender for HttpSender {
 }
 
 async fn build_client() -> Result<Client, Box<dyn std::error::Error + Send + Sync>> {
-    let loaded = tokio::task::spawn_blocking(rustls_native_certs::load_native_certs).await?;
-    for error in &loaded.errors {
-        tracing::warn!(%error, "failed to load some of the host's CA certificates");
-    }
-    let mut roots = rustls::RootCertStore::empty();
-    roots.add_parsable_certificates(loaded.certs);
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
-    let tls = rustls::ClientConfig::builder_with_provider(provider)
-        .with_safe_default_protocol_versions()?
-        .with_root_certificates(roots)
-        .with_no_client_auth();
+    let tls = tokio::task::spawn_blocking(piecework_tls::load_host_config).await??;
     Ok(Client::builder()
         .tls_backend_preconfigured(tls)
         .redirect(Policy::none())

@@ -63,7 +63,7 @@ impl TlsSettings {
             .map(|(chain, key)| read_identity(chain, key, &provider))
             .collect::<Result<_, _>>()?;
         let verifier: Arc<dyn ServerCertVerifier> = if self.skip_verify {
-            Arc::new(NoVerifier(provider.signature_verification_algorithms))
+            Arc::new(piecework_tls::NoVerifier)
         } else {
             Arc::new(RegistryCertVerifier {
                 configured,
@@ -108,20 +108,17 @@ fn read_identity(
 }
 
 fn load_host_certificates() -> Vec<CertificateDer<'static>> {
-    let mut loaded = rustls_native_certs::load_native_certs();
-    for error in &loaded.errors {
-        tracing::warn!(%error, "failed to load some of the host's CA certificates");
-    }
+    let mut certificates = piecework_tls::load_host_certificates();
     // As in Go and OpenSSL, it takes both variables to replace the distribution's CAs.
     if std::env::var_os("SSL_CERT_FILE").is_some() != std::env::var_os("SSL_CERT_DIR").is_some() {
-        loaded.certs.extend(
+        certificates.extend(
             SYSTEM_BUNDLES
                 .iter()
                 .find_map(|path| read_certificates(Path::new(path)).ok())
                 .unwrap_or_default(),
         );
     }
-    loaded.certs
+    certificates
 }
 
 fn parse_certificate(der: &[u8]) -> Option<X509Certificate<'_>> {
@@ -233,50 +230,6 @@ impl ServerCertVerifier for RegistryCertVerifier {
 }
 
 type SignatureResult = Result<HandshakeSignatureValid, rustls::Error>;
-
-/// Accepts any server. Handshake signatures by an unauthenticated key prove nothing, and checking
-/// them would reject certificates that webpki cannot parse, such as X.509 v1.
-#[derive(Debug)]
-struct NoVerifier(WebPkiSupportedAlgorithms);
-
-impl ServerCertVerifier for NoVerifier {
-    fn verify_server_cert(
-        &self,
-        _: &CertificateDer<'_>,
-        _: &[CertificateDer<'_>],
-        _: &ServerName<'_>,
-        _: &[u8],
-        _: UnixTime,
-    ) -> Result<ServerCertVerified, rustls::Error> {
-        Ok(ServerCertVerified::assertion())
-    }
-
-    fn verify_tls12_signature(
-        &self,
-        _: &[u8],
-        _: &CertificateDer<'_>,
-        _: &DigitallySignedStruct,
-    ) -> SignatureResult {
-        Ok(HandshakeSignatureValid::assertion())
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        _: &[u8],
-        _: &CertificateDer<'_>,
-        _: &DigitallySignedStruct,
-    ) -> SignatureResult {
-        Ok(HandshakeSignatureValid::assertion())
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.0
-            .supported_schemes()
-            .into_iter()
-            .chain([SignatureScheme::ECDSA_NISTP521_SHA512])
-            .collect()
-    }
-}
 
 /// Presents the first client certificate from a CA that the server accepts.
 #[derive(Debug)]

@@ -1,7 +1,5 @@
 //! Downloads manifests, using the host's CA certificates and the proxy environment variables.
 
-use std::sync::Arc;
-
 use piecework_telemetry::format_error_chain;
 use reqwest::{Client, Url, redirect::Policy};
 
@@ -53,15 +51,8 @@ async fn fetch(url: Url) -> Result<String, BoxError> {
 
 /// With `https_only`, a redirect cannot downgrade the connection.
 fn build_client(https_only: bool) -> Result<Client, BoxError> {
-    let mut roots = rustls::RootCertStore::empty();
-    roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
-    let tls = rustls::ClientConfig::builder_with_provider(provider)
-        .with_safe_default_protocol_versions()?
-        .with_root_certificates(roots)
-        .with_no_client_auth();
     Ok(Client::builder()
-        .tls_backend_preconfigured(tls)
+        .tls_backend_preconfigured(piecework_tls::load_host_config()?)
         .https_only(https_only)
         .redirect(Policy::limited(MAX_DOWNLOAD_REDIRECTS))
         .referer(false)

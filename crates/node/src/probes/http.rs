@@ -16,7 +16,6 @@ use hyper_util::rt::TokioIo;
 use k8s_openapi::api::core::v1::HTTPGetAction;
 use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
 use piecework_api::version::GIT_VERSION;
-use piecework_client::insecure_tls;
 use rustls::pki_types::ServerName;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_rustls::TlsConnector;
@@ -170,7 +169,7 @@ async fn send_request(
     }
     let name = ServerName::try_from(target.host.clone())
         .map_err(|error| HandlerError::Internal(error.to_string()))?;
-    let config = insecure_tls::build_client_config()
+    let config = piecework_tls::build_insecure_config()
         .map_err(|error| HandlerError::Internal(error.to_string()))?;
     let stream = TlsConnector::from(Arc::new(config))
         .connect(name, stream)
