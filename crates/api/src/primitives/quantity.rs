@@ -200,6 +200,13 @@ pub fn canonicalize(text: &str) -> Result<String, QuantityError> {
     parse(text).map(|(quantity, format)| format_quantity(quantity, format))
 }
 
+/// Formats a size as an exact quantity, with a binary suffix if it is a multiple of 1024.
+pub fn format_bytes(bytes: impl Into<i128>) -> String {
+    let bytes: i128 = bytes.into();
+    let text = if bytes % 1024 == 0 { format!("{}Ki", bytes / 1024) } else { bytes.to_string() };
+    canonicalize(&text).unwrap_or(text)
+}
+
 /// Rounds a canonical quantity away from zero to thousandths, so `100u` becomes `1m`. Returns
 /// `None` if it needs no rounding or is invalid.
 pub fn round_to_milli(canonical: &str) -> Option<String> {

@@ -1,6 +1,6 @@
 //! Names of huge page resources, such as `hugepages-2Mi`.
 
-use crate::quantity::Quantity;
+use crate::quantity::{Quantity, format_bytes};
 
 /// The prefix of a huge page resource, which is followed by the page size.
 pub const RESOURCE_PREFIX: &str = "hugepages-";
@@ -15,12 +15,6 @@ pub fn parse_page_size(resource: &str) -> Option<u64> {
 /// Returns the resource name for pages of `page_bytes`.
 pub fn format_resource_name(page_bytes: u64) -> String {
     format!("{RESOURCE_PREFIX}{}", format_bytes(page_bytes))
-}
-
-/// Formats `bytes` as a quantity with a binary suffix.
-pub fn format_bytes(bytes: u64) -> String {
-    let amount = Quantity::from_value(i64::try_from(bytes).unwrap_or(i64::MAX));
-    crate::admission::quota::format_amount(RESOURCE_PREFIX, amount)
 }
 
 #[cfg(test)]

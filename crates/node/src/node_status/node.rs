@@ -170,7 +170,7 @@ impl NodeInfo {
         let mut ordinary_memory = self.host.memory_bytes.unsigned_abs();
         for (page_bytes, bytes) in &self.host.huge_pages {
             resources[huge_pages::format_resource_name(*page_bytes)] =
-                json!(huge_pages::format_bytes(*bytes));
+                json!(piecework_api::quantity::format_bytes(*bytes));
             ordinary_memory = ordinary_memory.saturating_sub(*bytes);
         }
         let mut allocatable = resources.clone();

@@ -7,7 +7,7 @@
 mod raised_limits;
 mod sizing;
 
-use piecework_api::quantity;
+use piecework_api::quantity::format_bytes;
 pub use raised_limits::MEMORY_RAISED;
 use raised_limits::RaisedLimits;
 pub(super) use sizing::resize_pods;
@@ -47,9 +47,4 @@ pub(super) fn record_kills(sync: &mut JobSync<'_>, snapshot: &JobSnapshot<'_>) -
 
 fn format_limit(container: &str, bytes: i64) -> String {
     format!("{container}={}", format_bytes(bytes))
-}
-
-fn format_bytes(bytes: i64) -> String {
-    let text = if bytes % 1024 == 0 { format!("{}Ki", bytes / 1024) } else { bytes.to_string() };
-    quantity::canonicalize(&text).unwrap_or(text)
 }
