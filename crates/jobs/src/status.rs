@@ -1,10 +1,11 @@
 //! Derives outcomes and status messages from Jobs and Pods.
 
 use k8s_openapi::api::{
-    batch::v1::Job,
+    batch::v1::{Job, JobCondition},
     core::v1::{ContainerState, Pod},
 };
 use piecework_api::{
+    history::JobOutcome,
     items::ItemIndexes,
     pod::{condition, container_statuses},
 };
@@ -12,23 +13,12 @@ use piecework_explain::startup::find_scheduling_holds;
 
 use crate::access::{job_spec, job_status};
 
-/// The final result of a Job.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum JobOutcome {
-    Complete,
-    /// The reason and message of the `Failed` condition.
-    Failed(String, String),
-    /// The Job was deleted before it finished.
-    Deleted,
-}
-
-/// Returns the Job's outcome, or `None` if it has not finished.
-pub fn determine_outcome(job: &Job) -> Option<JobOutcome> {
-    let text = |value: &Option<String>| value.clone().unwrap_or_default();
+/// Returns the Job's outcome with its condition, or `None` if it has not finished.
+pub fn determine_outcome(job: &Job) -> Option<(JobOutcome, &JobCondition)> {
     let conditions = job_status(job).conditions.iter().flatten();
     conditions.filter(|found| found.status == "True").find_map(|found| match found.type_.as_str() {
-        "Complete" => Some(JobOutcome::Complete),
-        "Failed" => Some(JobOutcome::Failed(text(&found.reason), text(&found.message))),
+        "Complete" => Some((JobOutcome::Complete, found)),
+        "Failed" => Some((JobOutcome::Failed, found)),
         _ => None,
     })
 }
@@ -177,14 +167,18 @@ mod tests {
         };
         for (job, expected) in [
             (with_condition("Complete", "True"), Some(JobOutcome::Complete)),
-            (with_condition("Failed", "True"), Some(JobOutcome::Failed("R".into(), "m".into()))),
+            (with_condition("Failed", "True"), Some(JobOutcome::Failed)),
             (with_condition("Failed", "False"), None),
             // Interim conditions are not terminal.
             (with_condition("FailureTarget", "True"), None),
             (with_condition("SuccessCriteriaMet", "True"), None),
             (json!({}), None),
         ] {
-            assert_eq!(determine_outcome(&batch::decode(&job).unwrap()), expected, "{job}");
+            let decoded = batch::decode(&job).unwrap();
+            let found = determine_outcome(&decoded).map(|(outcome, condition)| {
+                (outcome, condition.reason.as_deref(), condition.message.as_deref())
+            });
+            assert_eq!(found, expected.map(|outcome| (outcome, Some("R"), Some("m"))), "{job}");
         }
     }
 

@@ -9,7 +9,9 @@ use k8s_openapi::api::{
     batch::v1::Job,
     core::v1::{Event, Pod},
 };
-use piecework_api::{duration::format_human, extensions::DEPENDENCIES_MET_CONDITION};
+use piecework_api::{
+    duration::format_human, extensions::DEPENDENCIES_MET_CONDITION, history::JobOutcome,
+};
 use piecework_client::untyped::{ApiClient, Failure};
 use piecework_explain::text::{neutralize, quote};
 use piecework_images::ImageProblem;
@@ -21,8 +23,8 @@ use piecework_jobs::{
     output::{line_writer::LogItem, readers::LogReaders},
     rerun::add_archived_successes,
     status::{
-        JobOutcome, count_items, determine_outcome, find_main_state, find_startup_problems,
-        format_summary, to_count,
+        count_items, determine_outcome, find_main_state, find_startup_problems, format_summary,
+        to_count,
     },
     submit::{
         created::CreatedJob,
@@ -213,10 +215,10 @@ impl JobFollower {
                     Update::Deleted(deleted) => is_same(deleted),
                 };
                 if let Some(current) = change.into_existing().into_iter().find(is_same) {
-                    job.outcome = determine_outcome(&current);
+                    job.outcome = determine_outcome(&current).map(|(outcome, _)| outcome);
                     job.job = current;
                 } else if is_deleted && job.outcome.is_none() {
-                    job.outcome = Some(JobOutcome::Deleted);
+                    job.outcome = Some(JobOutcome::Interrupted);
                 }
                 self.print_status(index, progress);
             }
@@ -363,7 +365,7 @@ impl JobFollower {
                 let status = job_status(&job.job);
                 let counted = match job.outcome {
                     // Its last status may not have been observed.
-                    Some(JobOutcome::Deleted) => u64::MAX,
+                    Some(JobOutcome::Interrupted) => u64::MAX,
                     _ => to_count(status.succeeded) + to_count(status.failed),
                 };
                 self.observe_pods(index, pods, Some(counted), progress);
@@ -372,7 +374,8 @@ impl JobFollower {
         self.logs.stop_observing();
         // Use an idle timeout, so that slow readers still get all output. For a deleted Job use a
         // fixed deadline, because orphaned Pods may keep running.
-        let deleted = self.jobs.iter().any(|job| matches!(job.outcome, Some(JobOutcome::Deleted)));
+        let deleted =
+            self.jobs.iter().any(|job| matches!(job.outcome, Some(JobOutcome::Interrupted)));
         let start = tokio::time::Instant::now();
         while !self.logs.is_idle() {
             progress.wait_for_capacity().await?;
@@ -442,15 +445,17 @@ impl JobFollower {
     async fn summarize(&self, context: &Context, job: &FollowedJob) -> String {
         let object = &job.created.object;
         let title = object.qualified_name();
-        match &job.outcome {
-            Some(JobOutcome::Complete) => {
+        match determine_outcome(&job.job) {
+            Some((JobOutcome::Complete, _)) => {
                 let elapsed = format_human(self.started.elapsed().as_secs().cast_signed());
                 let items = count_items([&job.job].into_iter())
                     .filter(|counts| counts.total > 1)
                     .map(|counts| format!(": {} of {} succeeded", counts.succeeded, counts.total));
                 format!("{title} complete after {elapsed}{}", items.unwrap_or_default())
             }
-            Some(JobOutcome::Failed(reason, message)) => {
+            Some((JobOutcome::Failed, condition)) => {
+                let [reason, message] = [&condition.reason, &condition.message]
+                    .map(|text| text.as_deref().unwrap_or_default());
                 let namespace = object.namespace.as_str();
                 let arguments = self.format_server_flags(namespace);
                 let explaining = explain_job(context, namespace, &object.name, &arguments);
@@ -459,7 +464,7 @@ impl JobFollower {
                     _ => format!("{title} failed: {reason}: {message}"),
                 }
             }
-            Some(JobOutcome::Deleted) | None => format!("{title} was deleted before it finished"),
+            _ => format!("{title} was deleted before it finished"),
         }
     }
 }
