@@ -13,9 +13,10 @@ use piecework_api::{
     history::{Attempt, AttemptEntry, OutputState},
     pod::phase,
 };
-use piecework_client::untyped::{ApiClient, Failure, append_query, limits::LIST_PAGE_SIZE};
+use piecework_client::untyped::{ApiClient, Failure, JSON, paging::list_pages};
 use piecework_explain::text::count;
 use piecework_reconcile::job::conditions::is_finished;
+use serde_json::Value;
 
 use super::{
     sources::JobSources,
@@ -222,11 +223,10 @@ impl<'a, S: AttemptSink> JobLogReader<'a, S> {
 
     /// Converts each page at once, because the Pods of a large Job would take too much memory.
     async fn list_live(&self) -> Result<VecDeque<PodAttempt>, Failure> {
-        let (path, limit) = (self.sources.build_pods_path(), LIST_PAGE_SIZE.to_string());
-        let (mut attempts, mut token) = (Vec::new(), String::new());
-        loop {
-            let path = append_query(&path, &[("limit", &limit), ("continue", &token)]);
-            let page = match self.client.get(&path).await {
+        let mut pages = list_pages::<Value>(self.client, &self.sources.build_pods_path(), JSON);
+        let mut attempts = Vec::new();
+        while let Some(page) = pages.next().await {
+            let page = match page {
                 Err(failure) if failure.code() == 403 && self.sources.archive.is_some() => {
                     self.warn(&format!("showing archived attempts only: {failure}"));
                     break;
@@ -237,10 +237,6 @@ impl<'a, S: AttemptSink> JobLogReader<'a, S> {
                 let pod = &decode(pod)?;
                 self.note_running_item(pod);
                 attempts.extend(self.select_unprinted(pod));
-            }
-            token = page["metadata"]["continue"].as_str().unwrap_or_default().to_owned();
-            if token.is_empty() {
-                break;
             }
         }
         attempts.sort_by_key(|live| (live.attempt.index, live.attempt.created_at));
