@@ -118,10 +118,22 @@ fn build_plan(context: &Context, inputs: &ContainerInputs<'_>, spec: &ContainerS
         is_command: spec.is_command,
         umask: find_annotation(inputs.pod, UMASK_ANNOTATION).and_then(parse_umask),
         caller_directory: spec.find_caller_directory().map(Path::to_owned),
+        scratch_volumes: list_scratch_volumes(spec),
         has_terminal: spec.tty,
         awaits_client: spec.tty && spec.stdin_once,
         ..Plan::default()
     }
+}
+
+/// Leaves out those that contain a mount from the host, whose files the runner must not touch.
+fn list_scratch_volumes(spec: &ContainerSpec) -> Vec<String> {
+    let (private, shared): (Vec<_>, Vec<_>) =
+        spec.mounts.iter().partition(|mount| mount.pod_private);
+    (private.iter().filter(|mount| !mount.read_only).map(|mount| &mount.target))
+        .chain(&spec.image_volumes)
+        .filter(|target| !shared.iter().any(|mount| Path::new(&mount.target).starts_with(target)))
+        .cloned()
+        .collect()
 }
 
 /// Adds a batch's items, and gives `spec` a command and an environment that refer to their values.

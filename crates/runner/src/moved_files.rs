@@ -5,9 +5,10 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
-    fs::Metadata,
+    fs::{File, Metadata},
+    io::{BufReader, Read},
     os::unix::fs::MetadataExt,
-    path::{Path, PathBuf},
+    path::{Component, Path, PathBuf},
 };
 
 use piecework_runtime::ContainerSpec;
@@ -22,15 +23,15 @@ type Fingerprint = (u64, i64);
 /// The files that were in the caller's directory.
 pub struct CallerFiles<'a> {
     directory: &'a Path,
-    recorded_roots: BTreeSet<PathBuf>,
-    originals: BTreeMap<Fingerprint, Vec<PathBuf>>,
+    listed_directories: BTreeSet<PathBuf>,
+    originals: BTreeMap<Fingerprint, BTreeSet<PathBuf>>,
 }
 
 impl<'a> CallerFiles<'a> {
     /// Records the files nearest to the top of the caller's `directory`.
     pub fn new(directory: &'a Path) -> Self {
         let mut files =
-            Self { directory, recorded_roots: BTreeSet::new(), originals: BTreeMap::new() };
+            Self { directory, listed_directories: BTreeSet::new(), originals: BTreeMap::new() };
         files.record(directory);
         files
     }
@@ -43,14 +44,17 @@ impl<'a> CallerFiles<'a> {
     }
 
     fn record(&mut self, root: &Path) {
-        if !root.starts_with(self.directory) || !self.recorded_roots.insert(root.to_owned()) {
+        if !root.starts_with(self.directory)
+            || root.components().any(|part| part == Component::ParentDir)
+            || (root.is_dir() && !self.listed_directories.insert(root.to_owned()))
+        {
             return;
         }
         let (mut queue, mut budget) = (VecDeque::from([root.to_owned()]), MAX_RECORDED_ENTRIES);
         while let Some(path) = queue.pop_front() {
             let Ok(metadata) = path.symlink_metadata() else { continue };
             if let Some(fingerprint) = compute_fingerprint(&metadata) {
-                self.originals.entry(fingerprint).or_default().push(path);
+                self.originals.entry(fingerprint).or_default().insert(path);
             } else if metadata.is_dir() {
                 for entry in path.read_dir().into_iter().flatten().flatten().take(budget) {
                     queue.push_back(entry.path());
@@ -60,36 +64,67 @@ impl<'a> CallerFiles<'a> {
         }
     }
 
-    /// Returns the paths, in the container, of the recorded files that now exist only there.
-    pub fn find_moved(&self) -> Vec<PathBuf> {
-        let changes = match Path::new(ContainerSpec::WRITABLE_LAYER).exists() {
-            true => ContainerSpec::WRITABLE_LAYER,
-            // Over the CRI, the whole image must be searched.
-            false if self.originals.values().flatten().any(|path| !path.exists()) => "/",
-            false => return Vec::new(),
-        };
-        ([changes, "/dev/shm"].into_iter())
-            .flat_map(|root| WalkDir::new(root).same_file_system(true).into_iter().flatten())
-            .filter(|entry| entry.metadata().is_ok_and(|found| self.is_moved(entry.path(), &found)))
-            .map(|entry| {
-                Path::new("/").join(entry.path().strip_prefix(changes).unwrap_or(entry.path()))
-            })
-            .filter(|path| !path.starts_with(self.directory))
-            .collect()
+    /// Returns the recorded files that now exist only in the image or in `scratch_volumes`.
+    pub fn find_moved(&mut self, scratch_volumes: &[String]) -> Vec<PathBuf> {
+        if Path::new(ContainerSpec::WRITABLE_LAYER).exists() {
+            return self.search(ContainerSpec::WRITABLE_LAYER, scratch_volumes);
+        }
+        // Over the CRI the whole image must be searched, so do that once per deletion.
+        if self.originals.values().flatten().all(|path| path.exists()) {
+            return Vec::new();
+        }
+        let moved = self.search("/", scratch_volumes);
+        self.originals.values_mut().for_each(|paths| paths.retain(|path| path.exists()));
+        moved
     }
 
-    fn is_moved(&self, path: &Path, metadata: &Metadata) -> bool {
-        let fingerprint = compute_fingerprint(metadata);
-        let Some(originals) = fingerprint.and_then(|key| self.originals.get(&key)) else {
-            return false;
+    fn search(&self, image: &str, scratch_volumes: &[String]) -> Vec<PathBuf> {
+        let has_lost_original = |fingerprint: &Fingerprint| {
+            self.originals.get(fingerprint).into_iter().flatten().any(|path| !path.exists())
         };
-        // The shards of a data set often share a fingerprint, so a matching name takes precedence.
-        let has_same_name = |original: &PathBuf| original.file_name() == path.file_name();
-        let is_renamed = !originals.iter().any(has_same_name);
-        originals
-            .iter()
-            .any(|original| (is_renamed || has_same_name(original)) && !original.exists())
+        let mut moved: BTreeMap<Fingerprint, BTreeSet<PathBuf>> = BTreeMap::new();
+        for root in scratch_volumes.iter().map(String::as_str).chain([image]) {
+            for (fingerprint, path) in list_files(Path::new(root)) {
+                if has_lost_original(&fingerprint) {
+                    let path = Path::new("/").join(path.strip_prefix(image).unwrap_or(&path));
+                    moved.entry(fingerprint).or_default().insert(path);
+                }
+            }
+        }
+        // The original may have been renamed, or a file that looks alike may have been deleted.
+        let mut remaining = list_files(self.directory);
+        while !moved.values().all(BTreeSet::is_empty)
+            && let Some((fingerprint, kept)) = remaining.next()
+        {
+            if let Some(copies) = moved.get_mut(&fingerprint) {
+                let originals = &self.originals[&fingerprint];
+                copies.retain(|copy| {
+                    !can_be_source(&kept, copy, originals) || !has_same_contents(copy, &kept)
+                });
+            }
+        }
+        moved.into_values().flatten().collect()
     }
+}
+
+fn list_files(root: &Path) -> impl Iterator<Item = (Fingerprint, PathBuf)> {
+    (WalkDir::new(root).same_file_system(true).into_iter().flatten()).filter_map(|entry| {
+        Some((compute_fingerprint(&entry.metadata().ok()?)?, entry.into_path()))
+    })
+}
+
+/// Returns `false` if `kept` was there all along and `copy` is named after another original.
+fn can_be_source(kept: &Path, copy: &Path, originals: &BTreeSet<PathBuf>) -> bool {
+    let is_namesake = |path: &Path| path.file_name() == copy.file_name();
+    is_namesake(kept)
+        || !originals.contains(kept)
+        || !originals.iter().any(|path| is_namesake(path))
+}
+
+fn has_same_contents(left: &Path, right: &Path) -> bool {
+    let read =
+        |path| File::open(path).map(|file| BufReader::new(file).bytes().map_while(Result::ok));
+    read(left).is_ok_and(|left| read(right).is_ok_and(|right| left.eq(right)))
 }
 
 /// Returns `None` unless this is a regular file with contents to lose.

@@ -43,6 +43,8 @@ pub struct Plan {
     pub umask: Option<u32>,
     /// The working directory, if it is the only part of its parents that outlives the container.
     pub caller_directory: Option<PathBuf>,
+    /// The mount points of the writable volumes that vanish with the Pod.
+    pub scratch_volumes: Vec<String>,
     /// Whether stdio is a terminal, which the item is to control.
     pub has_terminal: bool,
     /// Delays the start until a client has attached to the terminal.

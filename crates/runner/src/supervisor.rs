@@ -148,8 +148,9 @@ impl<'a> Supervisor<'a> {
         self.has_leftovers = !kill_descendants();
         pipes.iter_mut().try_for_each(ItemPipes::copy)?;
         let mut exit = tree.build_exit();
-        let moved = self.caller_files.as_ref().map(CallerFiles::find_moved).unwrap_or_default();
-        let rescue = parents.and_then(|before| before.rescue(&moved));
+        let moved =
+            self.caller_files.as_mut().map(|files| files.find_moved(&self.plan.scratch_volumes));
+        let rescue = parents.and_then(|before| before.rescue(&moved.unwrap_or_default()));
         for incident in tree.incident.into_iter().chain(rescue) {
             let line = format!("piecework: {}\n", incident.message);
             match &mut pipes {

@@ -37,6 +37,9 @@ fn files_moved_into_the_image_are_rescued() {
         run="piecework run --image busybox --here --array 1 {batch}"
         mkdir -p tree/deep; echo 1 > a; echo 22 > tree/deep/b; echo 333 > c; ln -s /etc link
         exits 0 $run -- sh -c 'cp -p a /etc; tar c tree | tar x -C /etc; mv c /etc; mv /etc/c d'
+        echo 4444 > e; echo 5555 > f; touch -r e f; mkdir done ../shm
+        exits 0 $run -- sh -c 'cp -p e /etc/input; mv e done; rm f'
+        exits 0 $run --mount ../shm:/dev/shm -- mv done/e /dev/shm; grep 4444 ../shm/e
         [ ! -e rescued-* ]
         echo 'mv a /etc/renamed; mv tree link/; mv d /dev/shm' > script
         exits 1 $run -- sh script
@@ -134,10 +137,10 @@ fn files_that_are_moved_to_a_temporary_directory_are_rescued() {
         run='piecework run --image busybox --here'
         for name in .a b c d sub/e; do echo data > $name; done
         exits 1 $run -- mv .a ..
-        $run -- sh -c 'mkdir ../done; mv b ../done'
+        exits 1 $run -- sh -c 'mkdir ../done; mv b ../done'
         $run -- sh -c 'cat c > ../c; rm c'
         exits 1 $run --timeout 2s --grace-period 2 -- sh -c 'trap "" TERM; mv d ..; sleep 999'
-        (cd sub; $run -- mv e ../..)
+        (cd sub; exits 1 $run -- mv e ../..)
         [ $(find . -path '*/rescued-*' -type f -exec cat {} + | grep -c data) = 5 ]
         "#,
     );
