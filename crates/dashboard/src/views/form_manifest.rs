@@ -8,7 +8,7 @@ use piecework_jobs::{
         spec::{CommandSpec, ExecutionSpec},
     },
     caller::Caller,
-    fields::encode,
+    fields::{encode, escape},
 };
 use piecework_manifests::yaml;
 use serde::Deserialize;
@@ -37,10 +37,6 @@ async fn render_manifest(body: JsonBody<QuickJob>) -> Result<Json<String>, ApiEr
     let options = CommandSpec {
         name: Some(form.name.trim().to_owned()).filter(|name| !name.is_empty()),
         image: Some(form.image.trim().to_owned()),
-        command: match form.command.trim() {
-            "" => Vec::new(),
-            script => ["sh", "-c", script].map(String::from).into(),
-        },
         array: Some(ItemIndexes::from_count(parse_number("count", &form.count)?)),
         execution: ExecutionSpec {
             parallelism: Some(parse_number("parallelism", &form.parallelism)?),
@@ -50,6 +46,13 @@ async fn render_manifest(body: JsonBody<QuickJob>) -> Result<Json<String>, ApiEr
     };
     // The caller is empty, so the gateway's user, variables and directory cannot reach the Job.
     let (_, mut job) = command::build(&options, None, &Caller::default(), [0; 5])?;
+    // The script is added afterwards, because its braces are not placeholders.
+    let script = form.command.trim();
+    if let Some(pod) = job.spec.as_mut().and_then(|spec| spec.template.spec.as_mut())
+        && !script.is_empty()
+    {
+        pod.containers[0].command = Some(["sh", "-c", script].map(escape).into());
+    }
     if options.name.is_none() {
         // The same manifest can be submitted several times.
         (job.metadata.name, job.metadata.generate_name) = (None, Some("job-".into()));
@@ -89,11 +92,11 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn escapes_the_command_and_fills_placeholders() {
+    async fn escapes_the_command_and_keeps_its_braces() {
         let job = build_job(r#"echo "a: b" $$ {}"#).await;
         assert_eq!(
             job["spec"]["template"]["spec"]["containers"][0]["command"],
-            json!(["sh", "-c", r#"echo "a: b" $$$$ $(PIECEWORK_INDEX)"#])
+            json!(["sh", "-c", r#"echo "a: b" $$$$ {}"#])
         );
     }
 }

@@ -35,8 +35,7 @@ export function QuickForm({ job, disabled, onChange }: QuickFormProps) {
           />
         </label>
         <p id="command-hint" class="small muted">
-          Runs in a shell, once per item. The item's number is <code>{"{}"}</code> or{" "}
-          <code>$JOB_COMPLETION_INDEX</code>.
+          Runs in a shell, once per item. The item's number is <code>$JOB_COMPLETION_INDEX</code>.
         </p>
       </div>
       <div class="submit-pair">
