@@ -52,9 +52,12 @@ async fn open(
         .map_err(|message| LogUnavailable { code: 422, message })?;
     let directory = state.context.paths.container_logs(&pod, container);
     let files = list_attempts(&directory).await;
-    let selected = selection::select_attempt(&pod, container, query.wants_previous(), &files)?;
+    // The Pod may have changed since the client decided that its attempt is the previous one.
+    let has_requested = query.attempt.is_some_and(|requested| files.contains(&requested));
+    let previous = query.wants_previous() && !has_requested;
+    let selected = selection::select_attempt(&pod, container, previous, &files)?;
     let attempt = match query.attempt {
-        Some(requested) if files.contains(&requested) => requested,
+        Some(requested) if has_requested => requested,
         Some(requested) if requested < selected => {
             return Err(LogUnavailable {
                 code: 404,
