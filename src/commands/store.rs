@@ -97,6 +97,7 @@ async fn open(
         StoreLocation::Etcd(endpoints) => {
             EtcdStore::open(EtcdOptions {
                 create_if_missing,
+                convert_layout: false,
                 first_revision,
                 ..build_etcd_options(endpoints.clone(), flags)?
             })

@@ -185,6 +185,13 @@ async fn prepare_store(
             if version == LAYOUT_VERSION {
                 return Ok((pair.clone(), KeyLayout::new(&options.prefix, offset)));
             }
+            if !options.convert_layout {
+                return Err(Error::InvalidFormat(format!(
+                    "the store under {} has the older layout {version}; upgrade its servers first, \
+                     or use the release that they run",
+                    options.prefix
+                )));
+            }
             tracing::warn!(version, "converting the store in etcd; upgrade all other servers");
             (offset, pair.mod_revision)
         } else if options.create_if_missing {

@@ -83,6 +83,8 @@ pub struct EtcdOptions {
     pub first_revision: u64,
     /// Whether to create the store if it does not exist.
     pub create_if_missing: bool,
+    /// Whether to convert an older layout, which stops the servers that still use it.
+    pub convert_layout: bool,
     /// The maximum size of the history, which is kept entirely in memory.
     pub history_bytes: usize,
     /// The time source for history expiry.
@@ -99,6 +101,7 @@ impl EtcdOptions {
             instance,
             first_revision: 0,
             create_if_missing: true,
+            convert_layout: true,
             history_bytes: HISTORY_BYTES,
             clock: monotonic_clock(),
         }

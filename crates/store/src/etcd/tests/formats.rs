@@ -67,6 +67,9 @@ async fn writes_and_reads_version_2() {
 async fn converts_version_1_once() {
     let etcd = Etcd::start(1, None);
     put_directly(&Endpoints::new(&options(&etcd.urls(), "/p/")).unwrap(), &VERSION_1).await;
+    let copy_source = EtcdOptions { convert_layout: false, ..options(&etcd.urls(), "/p/") };
+    let refusal = EtcdStore::open(copy_source).await.err().unwrap();
+    assert!(refusal.to_string().contains("older layout 1"), "{refusal}");
     let (store, other) = tokio::join!(open(&etcd, "/p/"), open(&etcd, "/p/"));
     assert!(store.shared.format.value.starts_with(b"piecework store\nversion 2\noffset 100\n"));
     assert_eq!(describe_entries(&store).await, ["/old={} 228 228"]);
