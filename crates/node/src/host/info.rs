@@ -41,7 +41,7 @@ impl HostInfo {
             kernel: name.release().to_string_lossy().into_owned(),
             cpus: std::thread::available_parallelism()
                 .map_or(1, |count| i64::try_from(count.get()).unwrap_or(1)),
-            memory_bytes: Meminfo::current().map_or(0, |memory| memory.mem_total.cast_signed()),
+            memory_bytes: read_total_memory().cast_signed(),
             storage_bytes: rustix::fs::statvfs(data).map_or(0, |stat| {
                 i64::try_from(stat.f_blocks.saturating_mul(stat.f_frsize)).unwrap_or(i64::MAX)
             }),
@@ -71,6 +71,15 @@ fn parse_os_image(os_release: &str) -> String {
         .lines()
         .find_map(|line| line.strip_prefix("PRETTY_NAME="))
         .map_or_else(|| "Linux".to_owned(), |name| name.trim_matches('"').to_owned())
+}
+
+/// Returns bytes. `/proc/meminfo` can show a container's limit, but a sandbox may abridge it.
+fn read_total_memory() -> u64 {
+    Meminfo::current().map(|memory| memory.mem_total).unwrap_or_else(|error| {
+        tracing::warn!(%error, "failed to read /proc/meminfo; memory pressure will not evict Pods");
+        let host = rustix::system::sysinfo();
+        host.totalram * u64::from(host.mem_unit)
+    })
 }
 
 #[cfg(test)]
