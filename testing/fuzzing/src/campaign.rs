@@ -71,7 +71,7 @@ mod tests {
                 .map(|number| (format!("mutation {number}"), mutator.generate_input(number)));
             for (name, input) in seeds.chain(mutated) {
                 if let Err(reason) = check(&target, &input) {
-                    failures.push(format!("{name}: {reason}"));
+                    failures.push(format!("{}, {name}: {reason}", target.name));
                 }
             }
         }
