@@ -77,8 +77,18 @@ const BLOCKING_REASONS: [&str; 10] = [
     "StartError",
 ];
 
-/// Returns the problems that keep a Pod from running, as pairs of deduplication key and message.
-pub fn find_startup_problems(pod: &Pod) -> Vec<(String, String)> {
+/// Identifies a problem across the Pods of a Job, so that it is reported once.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub enum ProblemKey {
+    /// A failed pull or its backoff.
+    Image {
+        container: String,
+    },
+    Other(String),
+}
+
+/// Returns the problems that keep a Pod from running, with their messages.
+pub fn find_startup_problems(pod: &Pod) -> Vec<(ProblemKey, String)> {
     let name = pod.metadata.name.as_deref().unwrap_or_default();
     let mut problems = Vec::new();
     for container in container_statuses(pod) {
@@ -89,7 +99,7 @@ pub fn find_startup_problems(pod: &Pod) -> Vec<(String, String)> {
         {
             let cause = format_cause(reason, exit.message.as_deref().map(str::trim));
             problems.push((
-                format!("{}/StartError", container.name),
+                ProblemKey::Other(format!("{}/StartError", container.name)),
                 format!("pod/{name}: container {} did not start: {cause}", container.name),
             ));
         }
@@ -97,11 +107,13 @@ pub fn find_startup_problems(pod: &Pod) -> Vec<(String, String)> {
             && let Some(reason) = waiting.reason.as_deref()
             && BLOCKING_REASONS.contains(&reason)
         {
-            // Treat a pull failure and its backoff as one problem.
-            let kind = if reason.contains("Image") { "image" } else { reason };
+            let key = match reason.contains("Image") {
+                true => ProblemKey::Image { container: container.name.clone() },
+                false => ProblemKey::Other(format!("{}/{reason}", container.name)),
+            };
             let cause = format_cause(reason, waiting.message.as_deref());
             problems.push((
-                format!("{}/{kind}", container.name),
+                key,
                 format!("pod/{name}: container {} cannot start yet: {cause}", container.name),
             ));
         }
@@ -111,19 +123,15 @@ pub fn find_startup_problems(pod: &Pod) -> Vec<(String, String)> {
         && scheduled.reason.as_deref() == Some("Unschedulable")
     {
         let message = scheduled.message.as_deref().unwrap_or("no node has enough capacity");
+        // Counts of nodes and generated names do not make a new reason.
+        let unquoted = message.split('"').step_by(2).flat_map(str::chars);
         problems.push((
-            // Counts of nodes and generated names do not make a new reason.
-            message
-                .split('"')
-                .step_by(2)
-                .flat_map(str::chars)
-                .filter(|c| !c.is_numeric())
-                .collect(),
+            ProblemKey::Other(unquoted.filter(|c| !c.is_numeric()).collect()),
             format!("pod/{name} cannot be scheduled yet: {message}"),
         ));
     }
     for hold in find_scheduling_holds(pod) {
-        problems.push((hold.field, format!("pod/{name}: {}", hold.message)));
+        problems.push((ProblemKey::Other(hold.field), format!("pod/{name}: {}", hold.message)));
     }
     problems
 }
@@ -152,7 +160,7 @@ mod tests {
     use super::*;
     use crate::batch;
 
-    fn find_problems(pod: &serde_json::Value) -> Vec<(String, String)> {
+    fn find_problems(pod: &serde_json::Value) -> Vec<(ProblemKey, String)> {
         find_startup_problems(&batch::decode(pod).unwrap())
     }
 

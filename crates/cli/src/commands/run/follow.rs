@@ -23,8 +23,8 @@ use piecework_jobs::{
     output::{line_writer::LogItem, readers::LogReaders},
     rerun::add_archived_successes,
     status::{
-        count_items, determine_outcome, find_main_state, find_startup_problems, format_summary,
-        to_count,
+        ProblemKey, count_items, determine_outcome, find_main_state, find_startup_problems,
+        format_summary, to_count,
     },
     submit::{
         created::CreatedJob,
@@ -71,7 +71,7 @@ pub struct JobFollower {
     /// Why no item can start, if a command's image lacks its program.
     missing_program: Option<String>,
     /// The notices that were already printed, as pairs of Job position and deduplication key.
-    reported: BTreeSet<(usize, String)>,
+    reported: BTreeSet<(usize, ProblemKey)>,
     started: tokio::time::Instant,
 }
 
@@ -264,15 +264,15 @@ impl JobFollower {
             None if job_spec(&job.job).suspend == Some(true) => format!("{name} {SUSPENDED_HINT}"),
             None => return,
         };
-        self.report_once(index, &note, &note, progress);
+        self.report_once(index, ProblemKey::Other(note.clone()), &note, progress);
     }
 
     /// Prints `note` unless this Job already had one with the same key.
-    fn report_once(&mut self, index: usize, key: &str, note: &str, progress: &Progress) {
+    fn report_once(&mut self, index: usize, key: ProblemKey, note: &str, progress: &Progress) {
         if self.reported.len() >= MAX_STARTUP_NOTICES {
             self.reported.clear();
         }
-        if self.reported.insert((index, key.to_owned())) {
+        if self.reported.insert((index, key)) {
             progress.print_note(note);
         }
     }
@@ -284,7 +284,7 @@ impl JobFollower {
         let key: String = message.split('"').step_by(2).collect();
         self.report_once(
             index,
-            &key,
+            ProblemKey::Other(key),
             &format!("{name} cannot create a Pod yet: {message}"),
             progress,
         );
@@ -300,7 +300,7 @@ impl JobFollower {
         if blocks_startup && let Some(index) = self.logs.find_job(uid) {
             self.report_once(
                 index,
-                reason,
+                ProblemKey::Other(reason.into()),
                 &format!("pod/{name} cannot start yet: {message}"),
                 progress,
             );
@@ -337,17 +337,18 @@ impl JobFollower {
         {
             self.missing_program = exit.message.as_deref().map(neutralize);
         }
-        for (kind, message) in find_startup_problems(pod) {
+        for (key, message) in find_startup_problems(pod) {
+            let is_image = matches!(key, ProblemKey::Image { .. });
             // The `BlockerMonitor` is about to report it.
             if self.request.submit.is_ephemeral_server
-                && kind.ends_with("/image")
+                && is_image
                 && ImageProblem::parse(&message).is_final()
             {
                 continue;
             }
-            self.report_once(index, &kind, &message, progress);
-            if kind.ends_with("/image") && !self.request.submit.is_ephemeral_server {
-                self.report_once(index, "image", IMAGE_HINT, progress);
+            self.report_once(index, key, &message, progress);
+            if is_image && !self.request.submit.is_ephemeral_server {
+                self.report_once(index, ProblemKey::Other(IMAGE_HINT.into()), IMAGE_HINT, progress);
             }
         }
     }
