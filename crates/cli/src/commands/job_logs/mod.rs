@@ -23,7 +23,7 @@ use crate::{Context, options::LogsOptions};
 #[group(multiple = true, conflicts_with_all = ["selector", "previous"])]
 pub struct JobLogsOptions {
     /// Show every attempt of every container of the Job in index order, also after its deletion.
-    /// With --follow, continue until the Job ends.
+    /// With --follow, then show output as it arrives until the Job ends.
     #[arg(long)]
     pub all: bool,
     /// Like --all, for the item with this index only.
