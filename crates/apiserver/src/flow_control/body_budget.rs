@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 
 use crate::identity::Identity;
 
@@ -34,10 +34,6 @@ impl BodyBudget {
     pub(crate) fn reserve(&self, caller: &Identity) -> BodyReservation<'_> {
         BodyReservation { budget: self, sender: sender_key(caller), bytes: 0 }
     }
-
-    fn lock(&self) -> MutexGuard<'_, BodyUsage> {
-        self.0.lock()
-    }
 }
 
 /// Returns the fairness key of `identity`. ServiceAccounts are grouped by namespace, because its
@@ -54,7 +50,7 @@ impl BodyReservation<'_> {
     /// Reserves `bytes` more. Returns `false` if they exceed the budget.
     #[must_use]
     pub(crate) fn add(&mut self, bytes: usize) -> bool {
-        let mut usage = self.budget.lock();
+        let mut usage = self.budget.0.lock();
         let sender_bytes = usage.by_sender.get(&self.sender).copied().unwrap_or(0) + bytes;
         let fits = sender_bytes + usage.total + bytes <= BODY_BUDGET_BYTES;
         if fits && bytes > 0 {
@@ -68,7 +64,7 @@ impl BodyReservation<'_> {
 
 impl Drop for BodyReservation<'_> {
     fn drop(&mut self) {
-        let mut usage = self.budget.lock();
+        let mut usage = self.budget.0.lock();
         usage.total -= self.bytes;
         match usage.by_sender.get_mut(&self.sender) {
             Some(sender_bytes) if *sender_bytes > self.bytes => *sender_bytes -= self.bytes,
@@ -98,9 +94,9 @@ mod tests {
             assert_eq!(body.add(bytes), fits, "{user}: {bytes}");
             body
         });
-        assert_eq!(budget.lock().total, BODY_BUDGET_BYTES / 8 * 7);
+        assert_eq!(budget.0.lock().total, BODY_BUDGET_BYTES / 8 * 7);
         drop(bodies);
-        let usage = budget.lock();
+        let usage = budget.0.lock();
         assert_eq!((usage.total, usage.by_sender.len()), (0, 0));
     }
 }

@@ -9,7 +9,7 @@ use std::{collections::BTreeMap, sync::Arc};
 use axum::body::Body;
 use http::Response;
 use http_body_util::BodyExt;
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use piecework_api::status::Status;
 
 use super::Throttle;
@@ -100,7 +100,7 @@ impl LongRunningLimiter {
         limit: usize,
         label: &str,
     ) -> ApiResult<LongRunningPermit> {
-        let mut counts = self.lock();
+        let mut counts = self.0.lock();
         let total = counts.total;
         let user_counts = counts.users.entry(user).or_default();
         let caller_count = match total / limit {
@@ -120,17 +120,13 @@ impl LongRunningLimiter {
         counts.total += 1;
         Ok(LongRunningPermit { limiter: Arc::clone(self), client_id })
     }
-
-    fn lock(&self) -> MutexGuard<'_, OpenCounts> {
-        self.0.lock()
-    }
 }
 
 impl LongRunningPermit {
     /// Returns `n` such that this request's fair share is `1/n`. Users share equally, as do the
     /// clients of a user, but no request gets less than an even split.
     pub(crate) fn share_divisor(&self) -> usize {
-        let ([user, client], counts) = (self.client_id, self.limiter.lock());
+        let ([user, client], counts) = (self.client_id, self.limiter.0.lock());
         let divisor = |user_counts: &UserCounts| {
             Some(
                 counts.users.len()
@@ -148,7 +144,7 @@ impl LongRunningPermit {
 
 impl Drop for LongRunningPermit {
     fn drop(&mut self) {
-        let ([user, client], mut counts) = (self.client_id, self.limiter.lock());
+        let ([user, client], mut counts) = (self.client_id, self.limiter.0.lock());
         counts.total -= 1;
         let user_counts = counts.users.entry(user).or_default();
         let client_count = user_counts.clients.entry(client).or_default();
@@ -195,7 +191,7 @@ mod tests {
             [2, 1, 1, 0, 1].map(|times| times * GUARANTEED_OPEN_REQUESTS)
         );
         drop(permits);
-        assert!(limiter.lock().users.is_empty());
+        assert!(limiter.0.lock().users.is_empty());
     }
 
     #[tokio::test]

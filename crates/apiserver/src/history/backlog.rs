@@ -3,7 +3,7 @@
 use std::{collections::VecDeque, sync::Arc};
 
 use jiff::Timestamp;
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use piecework_api::{history::AttemptEntry, meta};
 use piecework_history::{AttemptSource, Origin};
 use piecework_json::Value;
@@ -108,7 +108,7 @@ impl Backlog {
     }
 
     pub(super) fn count(&self) -> usize {
-        self.lock().entries.len()
+        self.queue.lock().entries.len()
     }
 
     fn contains_owner(&self, recording: &Recording) -> bool {
@@ -117,7 +117,7 @@ impl Backlog {
 
     /// Returns the first entry, or the Job that must be recorded before it, with its position.
     fn find_next(&self) -> Option<(usize, Arc<BacklogEntry>)> {
-        let queue = self.lock();
+        let queue = self.queue.lock();
         let first = &queue.entries.front()?.recording;
         let position = queue.entries.iter().position(|other| first.depends_on(&other.recording));
         let position = position.unwrap_or(0);
@@ -125,13 +125,13 @@ impl Backlog {
     }
 
     fn any(&self, matches: impl Fn(&Recording) -> bool) -> bool {
-        self.lock().entries.iter().any(|entry| matches(&entry.recording))
+        self.queue.lock().entries.iter().any(|entry| matches(&entry.recording))
     }
 
     /// Appends a recording, or returns false if it does not fit.
     fn push(&self, recording: Recording, origin: Origin) -> bool {
         let bytes = serde_json::to_vec(&recording).map_or(0, |json| json.len());
-        let mut queue = self.lock();
+        let mut queue = self.queue.lock();
         let fits =
             queue.entries.len() < MAX_BACKLOG_ENTRIES && queue.bytes + bytes <= MAX_BACKLOG_BYTES;
         if fits {
@@ -142,12 +142,8 @@ impl Backlog {
     }
 
     fn remove(&self, position: usize) {
-        let mut queue = self.lock();
+        let mut queue = self.queue.lock();
         queue.bytes -= queue.entries.remove(position).map_or(0, |entry| entry.bytes);
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Queue> {
-        self.queue.lock()
     }
 }
 
@@ -183,7 +179,7 @@ impl History {
             };
             if is_transient(&result) {
                 // The next pass starts with another entry, in case only this one fails.
-                self.backlog.lock().entries.rotate_left(position + 1);
+                self.backlog.queue.lock().entries.rotate_left(position + 1);
                 return result;
             }
             self.backlog.remove(position);

@@ -146,7 +146,7 @@ impl DecodeCache {
     pub(crate) fn get_cached(&self, kind: &Kind, entry: &Entry) -> Option<Arc<DecodedObject>> {
         let id = (entry.mod_revision, entry.key.clone(), kind.definition);
         let size = entry.value.len() + entry.key.len();
-        let mut state = self.lock();
+        let mut state = self.0.lock();
         if let Some(cached) = state.newer.get(&id) {
             return Some(cached.clone());
         }
@@ -177,7 +177,7 @@ impl DecodeCache {
         // A real deletion is the common case and looks the same to all watchers, so it is cached.
         // For any other change, this cache key belongs to the new state.
         let is_deletion = change.entry.is_none();
-        if let Some(cached) = self.lock().newer.get(&id).filter(|_| is_deletion) {
+        if let Some(cached) = self.0.lock().newer.get(&id).filter(|_| is_deletion) {
             return Ok(cached.clone());
         }
         let mut object = self.peek(kind, previous)?;
@@ -194,7 +194,7 @@ impl DecodeCache {
             self.insert(id.clone(), &decoded);
             // Otherwise thousands of garbage-collected Pods would evict the running ones.
             let evicted = [(previous.mod_revision, previous.key.clone(), kind.definition), id]
-                .map(|deleted| self.lock().mark_superseded(deleted));
+                .map(|deleted| self.0.lock().mark_superseded(deleted));
             drop(evicted);
         }
         Ok(decoded)
@@ -205,7 +205,7 @@ impl DecodeCache {
     pub(crate) fn peek(&self, kind: &Kind, entry: &Entry) -> ApiResult<Value> {
         let id = (entry.mod_revision, entry.key.clone(), kind.definition);
         let cached = {
-            let state = self.lock();
+            let state = self.0.lock();
             state.newer.get(&id).or_else(|| state.older.get(&id)).cloned()
         };
         cached.map_or_else(|| keys::decode(kind, entry), |cached| Ok(cached.object.clone()))
@@ -229,7 +229,7 @@ impl DecodeCache {
         {
             Some(object)
         } else {
-            self.lock().pending.insert(buffer_address(value), PendingEntry::Uncommitted(object));
+            self.0.lock().pending.insert(buffer_address(value), PendingEntry::Uncommitted(object));
             None
         };
         PendingObject { cache: self, kind, value: value.clone(), replaces, uncached }
@@ -237,7 +237,7 @@ impl DecodeCache {
 
     /// Evicts objects that have not been used since the previous call.
     pub(crate) fn evict_unused(&self) {
-        let mut state = self.lock();
+        let mut state = self.0.lock();
         let evicted = state.rotate();
         let CacheState { older, superseded, backlog, .. } = &mut *state;
         superseded.retain(|id| older.contains_key(id));
@@ -247,13 +247,9 @@ impl DecodeCache {
     }
 
     fn insert(&self, id: CacheKey, decoded: &Arc<DecodedObject>) {
-        let evicted = self.lock().insert(id, decoded);
+        let evicted = self.0.lock().insert(id, decoded);
         // Free thousands of small allocations outside the lock.
         drop(evicted);
-    }
-
-    fn lock(&self) -> parking_lot::MutexGuard<'_, CacheState> {
-        self.0.lock()
     }
 }
 
@@ -386,7 +382,7 @@ impl PendingObject<'_> {
     }
 
     fn insert(&self, key: &str, revision: Revision, size: usize) -> Arc<DecodedObject> {
-        let mut state = self.cache.lock();
+        let mut state = self.cache.0.lock();
         let pending = state.pending.remove(&buffer_address(&self.value));
         let decoded = match pending {
             Some(mut pending) => pending.resolve(revision, size, &self.value),
@@ -419,7 +415,7 @@ impl PendingObject<'_> {
         if let Some(object) = self.uncached.take() {
             return object;
         }
-        match self.cache.lock().pending.remove(&buffer_address(&self.value)) {
+        match self.cache.0.lock().pending.remove(&buffer_address(&self.value)) {
             Some(PendingEntry::Uncommitted(object)) => object,
             // Should be unreachable: watchers cannot observe a failed write.
             Some(PendingEntry::Committed(decoded)) => decoded.object.clone(),
@@ -430,7 +426,7 @@ impl PendingObject<'_> {
 
 impl Drop for PendingObject<'_> {
     fn drop(&mut self) {
-        self.cache.lock().pending.remove(&buffer_address(&self.value));
+        self.cache.0.lock().pending.remove(&buffer_address(&self.value));
     }
 }
 
@@ -462,7 +458,7 @@ mod tests {
         assert_eq!(first.object["metadata"]["resourceVersion"], "1");
         assert_eq!(serde_json::from_slice::<Value>(&first.to_json()).unwrap(), first.object);
         cache.get(kind, &entry(2, MAX_CACHED_OBJECT_BYTES)).unwrap();
-        assert_eq!(cache.lock().newer.len(), 1, "oversized objects are not cached");
+        assert_eq!(cache.0.lock().newer.len(), 1, "oversized objects are not cached");
         for revision in 3..100 {
             cache.get(kind, &entry(revision, MAX_CACHED_OBJECT_BYTES - 100)).unwrap();
             cache.get(kind, &entry(3, MAX_CACHED_OBJECT_BYTES - 100)).unwrap();
@@ -471,7 +467,7 @@ mod tests {
             generation.values().map(|decoded| decoded.size).sum::<usize>()
         };
         {
-            let state = cache.lock();
+            let state = cache.0.lock();
             assert!(
                 sizes(&state.newer) + sizes(&state.older)
                     <= CACHE_CAPACITY_BYTES + MAX_CACHED_OBJECT_BYTES
@@ -488,7 +484,7 @@ mod tests {
         }
         cache.evict_unused();
         cache.evict_unused();
-        let state = cache.lock();
+        let state = cache.0.lock();
         assert_eq!((state.newer.len(), state.older.len(), state.bytes), (0, 0, 0));
     }
 
@@ -507,7 +503,7 @@ mod tests {
             insert(2 * number + 1, pod(json!({})));
         }
         assert_eq!(running.strong_count(), 1);
-        assert_eq!(cache.lock().newer.len(), MAX_BACKLOG_VERSIONS + 1);
+        assert_eq!(cache.0.lock().newer.len(), MAX_BACKLOG_VERSIONS + 1);
     }
 
     #[test]
@@ -590,7 +586,7 @@ mod tests {
         let failed = entry(9, 10);
         assert_eq!(cache.begin_write(kind, &failed.value, object()).into_object(), object());
         drop(cache.begin_write(kind, &failed.value, object()));
-        let state = cache.lock();
+        let state = cache.0.lock();
         assert_eq!(state.pending.len(), 0);
         assert_eq!(state.bytes, state.newer.values().map(|decoded| decoded.size).sum::<usize>());
     }

@@ -4,7 +4,7 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use piecework_reconcile::ownership;
 
 type MessageByReason = BTreeMap<&'static str, String>;
@@ -21,18 +21,14 @@ pub struct WriteCache {
 }
 
 impl WriteCache {
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<String, Option<u64>>> {
-        self.versions.lock()
-    }
-
     /// Records the resource version of a successful write.
     pub fn record(&self, stored: &ObjectMeta) {
-        self.lock().insert(ownership::uid(stored).to_owned(), ownership::revision(stored));
+        self.versions.lock().insert(ownership::uid(stored).to_owned(), ownership::revision(stored));
     }
 
     /// Returns `true` if a newer version than `cached` was written.
     pub fn is_stale(&self, cached: &ObjectMeta) -> bool {
-        let mut versions = self.lock();
+        let mut versions = self.versions.lock();
         let uid = ownership::uid(cached);
         match versions.get(uid) {
             Some(written) if *written > ownership::revision(cached) => true,
@@ -55,7 +51,7 @@ impl WriteCache {
 
     /// Removes all state for a deleted CronJob.
     pub fn forget(&self, uid: &str) {
-        self.lock().remove(uid);
+        self.versions.lock().remove(uid);
         self.reported.lock().remove(uid);
         self.set_unconfirmed_job(uid, None);
     }

@@ -7,7 +7,7 @@ use std::{collections::VecDeque, sync::Arc, time::Duration};
 use jiff::Timestamp;
 use k8s_openapi::api::{batch::v1::Job, core::v1::ConfigMap};
 use kube::Client;
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use piecework_api::{
     extensions::JobExtensions,
     items::{INPUTS_ANNOTATION, InputChunk, InputsError},
@@ -45,7 +45,7 @@ impl InputLoader {
         informers.jobs.informer.add_handler(move |delta: &Delta<Job>| {
             let job = delta.object();
             if matches!(delta, Delta::Deleted(_)) || conditions::is_finished(job) {
-                cache.lock().retain(|entry| entry.job_uid != ownership::uid(&job.metadata));
+                cache.0.lock().retain(|entry| entry.job_uid != ownership::uid(&job.metadata));
             }
         });
         loader
@@ -115,19 +115,15 @@ struct CachedChunk {
 }
 
 impl ChunkCache {
-    fn lock(&self) -> MutexGuard<'_, VecDeque<CachedChunk>> {
-        self.0.lock()
-    }
-
     fn get(&self, job_uid: &str) -> LoadedInputs {
-        let entries = self.lock();
+        let entries = self.0.lock();
         let of_job = entries.iter().filter(|entry| entry.job_uid == job_uid);
         let chunks = of_job.map(|entry| (entry.number, entry.chunk.clone())).collect();
         LoadedInputs { chunks, error: None }
     }
 
     fn insert(&self, job_uid: &str, number: usize, chunk: Arc<InputChunk>) {
-        let mut entries = self.lock();
+        let mut entries = self.0.lock();
         entries.push_front(CachedChunk { job_uid: job_uid.into(), number, chunk });
         entries.truncate(limits::INPUT_CACHE_CHUNKS);
         let (mut of_job, mut bytes) = (0, 0);
@@ -160,6 +156,6 @@ mod tests {
         assert!(cache.get("large").chunks.into_keys().eq(996..1000));
         assert_eq!(cache.get("small").chunks.len(), 1);
         (0..1000).for_each(|job| cache.insert(&job.to_string(), 0, chunk.clone()));
-        assert_eq!(cache.lock().len(), limits::INPUT_CACHE_BYTES / chunk.size());
+        assert_eq!(cache.0.lock().len(), limits::INPUT_CACHE_BYTES / chunk.size());
     }
 }

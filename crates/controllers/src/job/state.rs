@@ -5,7 +5,7 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use jiff::Timestamp;
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use piecework_reconcile::job::{Observation, Settings, TrackedState};
 
 /// The state of one Job. Most Jobs of a backlog expect nothing and have no failures, and need only
@@ -59,19 +59,15 @@ impl JobStates {
         JobStates { settings, by_uid: Arc::default() }
     }
 
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<Box<str>, StoredState>> {
-        self.by_uid.lock()
-    }
-
     fn update(&self, job_uid: &str, change: impl FnOnce(&mut TrackedState)) {
-        if let Some(stored) = self.lock().get_mut(job_uid) {
+        if let Some(stored) = self.by_uid.lock().get_mut(job_uid) {
             stored.update(&self.settings, change);
         }
     }
 
     /// Returns a copy of the Job's state, and starts tracking the Job if it is new.
     pub fn get_or_insert(&self, job_uid: &str) -> TrackedState {
-        let mut by_uid = self.lock();
+        let mut by_uid = self.by_uid.lock();
         match by_uid.entry(job_uid.into()).or_insert(StoredState::Idle(LastActivity::default())) {
             StoredState::Idle(activity) => activity.expand(&self.settings),
             StoredState::Full(state) => TrackedState::clone(state),
@@ -80,7 +76,7 @@ impl JobStates {
 
     /// Returns `true` if the Job's last Pod creation was rejected.
     pub fn was_rejected(&self, job_uid: &str) -> bool {
-        let by_uid = self.lock();
+        let by_uid = self.by_uid.lock();
         matches!(by_uid.get(job_uid), Some(StoredState::Full(state)) if state.creation_rejected)
     }
 
@@ -123,12 +119,12 @@ impl JobStates {
             }
             state.quota_blocked_until = None;
         };
-        self.lock().values_mut().for_each(|stored| stored.update(&self.settings, reset));
+        self.by_uid.lock().values_mut().for_each(|stored| stored.update(&self.settings, reset));
     }
 
     /// Stops tracking a deleted Job.
     pub fn forget(&self, job_uid: &str) {
-        self.lock().remove(job_uid);
+        self.by_uid.lock().remove(job_uid);
     }
 }
 
@@ -163,7 +159,7 @@ mod tests {
             expected.record(observation.clone());
             states.record("uid", observation);
             assert_eq!(states.get_or_insert("uid"), expected);
-            assert_eq!(matches!(states.lock()["uid"], StoredState::Idle(_)), is_idle);
+            assert_eq!(matches!(states.by_uid.lock()["uid"], StoredState::Idle(_)), is_idle);
         }
     }
 

@@ -341,7 +341,7 @@ impl VolumeController {
     async fn repeat_events(&self) {
         loop {
             tokio::time::sleep(limits::CLAIM_EVENT_PERIOD).await;
-            let last_events = std::mem::take(&mut *self.lock_last_events());
+            let last_events = std::mem::take(&mut *self.last_events.lock());
             self.dirty.add(last_events.into_keys().map(DirtyKey::Claim));
         }
     }
@@ -365,7 +365,7 @@ impl VolumeController {
             if let DirtyKey::Claim(key) = dirty_key
                 && self.storage.claims.get(key).is_none()
             {
-                self.lock_last_events().remove(key);
+                self.last_events.lock().remove(key);
             }
         }
         let (RelatedObjects { claims, volumes }, classes, nodes) =
@@ -427,10 +427,6 @@ impl VolumeController {
             }
             Ok(()) => Ok(()),
         }
-    }
-
-    fn lock_last_events(&self) -> parking_lot::MutexGuard<'_, BTreeMap<String, String>> {
-        self.last_events.lock()
     }
 
     async fn apply(&self, step: VolumeStep) -> Result<(), StepError> {
@@ -587,7 +583,7 @@ impl VolumeController {
     fn publish_event(&self, claim: &ObjectRef, warning: bool, reason: &str, message: String) {
         let (key, text) = (claim_key(claim), format!("{} {reason}: {message}", claim.uid));
         let Some(object) = self.storage.claims.get(&key) else { return };
-        if self.lock_last_events().insert(key, text.clone()).as_ref() == Some(&text) {
+        if self.last_events.lock().insert(key, text.clone()).as_ref() == Some(&text) {
             return;
         }
         let event_type = if warning { EventType::Warning } else { EventType::Normal };

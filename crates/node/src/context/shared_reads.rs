@@ -6,7 +6,7 @@
 
 use std::{collections::BTreeMap, future::Future, sync::Arc};
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use tokio::sync::{Mutex as AsyncMutex, OnceCell};
 
 /// Coalesced reads of one object kind, keyed by `namespace/name`.
@@ -41,7 +41,7 @@ impl<T: Clone> SharedReads<T> {
         read: impl Future<Output = Result<T, E>>,
     ) -> Result<T, E> {
         let (read_lock, shared_result) = {
-            let mut entries = self.lock();
+            let mut entries = self.0.lock();
             let reads = entries.entry(key.to_owned()).or_insert_with(|| PendingReads {
                 read_lock: Arc::default(),
                 next: Arc::default(),
@@ -60,7 +60,7 @@ impl<T: Clone> SharedReads<T> {
             }
             None => {}
         }
-        if let Some(reads) = self.lock().get_mut(key)
+        if let Some(reads) = self.0.lock().get_mut(key)
             && Arc::ptr_eq(&reads.next, &shared_result)
         {
             reads.next = Arc::default();
@@ -72,12 +72,6 @@ impl<T: Clone> SharedReads<T> {
     }
 }
 
-impl<T> SharedReads<T> {
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<String, PendingReads<T>>> {
-        self.0.lock()
-    }
-}
-
 /// Decrements the waiter count on drop, including on cancellation.
 struct WaiterGuard<'a, T> {
     reads: &'a SharedReads<T>,
@@ -86,7 +80,7 @@ struct WaiterGuard<'a, T> {
 
 impl<T> Drop for WaiterGuard<'_, T> {
     fn drop(&mut self) {
-        let mut entries = self.reads.lock();
+        let mut entries = self.reads.0.lock();
         let Some(reads) = entries.get_mut(self.key) else { return };
         reads.waiters -= 1;
         if reads.waiters == 0 {
@@ -128,7 +122,7 @@ mod tests {
             ((Ok(1), Ok(1)), 2),
             "both requests should share one fresh read"
         );
-        assert!(reads.lock().is_empty());
+        assert!(reads.0.lock().is_empty());
     }
 
     #[tokio::test]
@@ -139,6 +133,6 @@ mod tests {
             reads.get("a", async { Ok::<_, &str>(2) })
         );
         assert_eq!((failed, read), (Err("no"), Ok(2)));
-        assert!(reads.lock().is_empty());
+        assert!(reads.0.lock().is_empty());
     }
 }

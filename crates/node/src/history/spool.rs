@@ -12,7 +12,7 @@ use std::{
     sync::atomic::{AtomicU64, Ordering::Relaxed},
 };
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use piecework_api::history::OutputState;
 
 use super::{Report, output::Output};
@@ -52,7 +52,7 @@ impl Spool {
             match serde_json::from_slice::<Report>(&json) {
                 Ok(report) => {
                     spool.output_bytes.fetch_add(report.attempt.output_bytes, Relaxed);
-                    spool.lock().push_back(SpoolEntry { number, report });
+                    spool.entries.lock().push_back(SpoolEntry { number, report });
                 }
                 Err(_) => spool.remove_files(number),
             }
@@ -83,7 +83,7 @@ impl Spool {
                 "failed to spool an attempt; keeping it in memory"
             );
         }
-        self.lock().push_back(SpoolEntry { number, report });
+        self.entries.lock().push_back(SpoolEntry { number, report });
     }
 
     /// Copies `output`, and counts in `reserved` the bytes that it adds to the spool's size.
@@ -105,7 +105,7 @@ impl Spool {
 
     /// Opens the oldest entry without removing it.
     pub fn open_first(&self) -> Option<(Report, Output)> {
-        let SpoolEntry { number, mut report } = self.lock().front()?.clone();
+        let SpoolEntry { number, mut report } = self.entries.lock().front()?.clone();
         let attempt = &mut report.attempt;
         if attempt.output_bytes == 0 {
             return Some((report, Output::EMPTY));
@@ -126,7 +126,7 @@ impl Spool {
 
     /// Removes the oldest entry from the queue. Pass it to [`Self::erase`] afterwards.
     pub fn pop_first(&self) -> Option<SpoolEntry> {
-        self.lock().pop_front()
+        self.entries.lock().pop_front()
     }
 
     /// Removes the files of an entry that has left the queue.
@@ -137,14 +137,14 @@ impl Spool {
 
     /// Moves the oldest entry to the end, so that it cannot block the others.
     pub fn postpone_first(&self) {
-        let mut entries = self.lock();
+        let mut entries = self.entries.lock();
         let first = entries.pop_front();
         entries.extend(first);
     }
 
     /// Returns the number of entries.
     pub fn count(&self) -> usize {
-        self.lock().len()
+        self.entries.lock().len()
     }
 
     fn remove_files(&self, number: u64) {
@@ -159,9 +159,5 @@ impl Spool {
 
     fn output_path(&self, number: u64) -> PathBuf {
         self.directory.join(format!("{number}.zst"))
-    }
-
-    fn lock(&self) -> MutexGuard<'_, VecDeque<SpoolEntry>> {
-        self.entries.lock()
     }
 }

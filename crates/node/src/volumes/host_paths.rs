@@ -9,7 +9,7 @@ use std::{
     sync::Arc,
 };
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use tokio::{
     runtime::{Handle, RuntimeFlavor},
     sync::SetOnce,
@@ -70,7 +70,7 @@ impl HostPathChecker {
         path: &Path,
         probe: impl FnOnce(&Path) + Send + 'static,
     ) -> Result<Option<Arc<SetOnce<()>>>, String> {
-        let mut pending = self.lock();
+        let mut pending = self.0.lock();
         if let Some(done) = pending.get(path) {
             return Ok(Some(Arc::clone(done)));
         }
@@ -83,15 +83,11 @@ impl HostPathChecker {
         let (shared, owned_path) = (self.clone(), path.to_owned());
         let work = move || {
             probe(&owned_path);
-            let done = shared.lock().remove(&owned_path);
+            let done = shared.0.lock().remove(&owned_path);
             done.map(|done| done.set(()))
         };
         let started = std::thread::Builder::new().name("host-path".into()).spawn(work);
         Ok(started.ok().map(|_| Arc::clone(pending.entry(path.to_owned()).or_default())))
-    }
-
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<PathBuf, Arc<SetOnce<()>>>> {
-        self.0.lock()
     }
 }
 

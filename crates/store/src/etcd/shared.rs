@@ -10,7 +10,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use tokio::{
     sync::{Notify, watch},
     time::{Instant, timeout},
@@ -107,15 +107,11 @@ impl TransactionTracker {
         }
     }
 
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<Bytes, TransactionOutcome>> {
-        self.outcomes.lock()
-    }
-
     /// Tracks a new transaction until the returned guard is dropped.
     pub(super) fn track(self: &Arc<Self>, values: WrittenValues) -> TrackedTransaction {
         let number = self.next_sequence.fetch_add(1, Ordering::Relaxed);
         let id = Bytes::from(format!("{} {number}", self.instance));
-        self.lock().insert(id.clone(), TransactionOutcome::Pending(values));
+        self.outcomes.lock().insert(id.clone(), TransactionOutcome::Pending(values));
         TrackedTransaction { tracker: self.clone(), id }
     }
 
@@ -123,7 +119,7 @@ impl TransactionTracker {
     /// `track`.
     pub(super) fn mark_applied(&self, id: &[u8], revision: Revision) -> WrittenValues {
         let applied = TransactionOutcome::Applied(revision);
-        match self.lock().get_mut(id).map(|outcome| std::mem::replace(outcome, applied)) {
+        match self.outcomes.lock().get_mut(id).map(|outcome| std::mem::replace(outcome, applied)) {
             Some(TransactionOutcome::Pending(values)) => values,
             _ => WrittenValues::new(),
         }
@@ -131,7 +127,8 @@ impl TransactionTracker {
 
     /// Marks the outcome of all pending transactions as unknown, after changes were missed.
     pub(super) fn mark_all_unknown(&self) {
-        self.lock()
+        self.outcomes
+            .lock()
             .values_mut()
             .filter(|outcome| matches!(outcome, TransactionOutcome::Pending(_)))
             .for_each(|outcome| *outcome = TransactionOutcome::Unknown);
@@ -147,7 +144,7 @@ impl TrackedTransaction {
     /// Returns the transaction's revision if the cache has seen it. Fails with `TimedOut` if the
     /// outcome is unknown, because a retry could apply it twice.
     pub(super) fn revision(&self) -> Result<Option<Revision>, Error> {
-        match self.tracker.lock().get(&self.id) {
+        match self.tracker.outcomes.lock().get(&self.id) {
             Some(TransactionOutcome::Applied(revision)) => Ok(Some(*revision)),
             Some(TransactionOutcome::Unknown) => Err(Error::TimedOut(
                 "the outcome of the write is unknown: etcd's response and watch events were both \
@@ -161,6 +158,6 @@ impl TrackedTransaction {
 
 impl Drop for TrackedTransaction {
     fn drop(&mut self) {
-        self.tracker.lock().remove(&self.id);
+        self.tracker.outcomes.lock().remove(&self.id);
     }
 }

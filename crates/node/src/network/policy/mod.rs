@@ -12,7 +12,7 @@ mod tests;
 use std::{collections::BTreeSet, net::Ipv4Addr, sync::Arc};
 
 use k8s_openapi::api::core::v1::Pod;
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use piecework_api::pod::has_terminated;
 use piecework_client::informer::{Delta, Informer};
 use piecework_runtime::{ContainerState, SandboxStatus};
@@ -53,10 +53,6 @@ struct StartRequest {
 }
 
 impl PolicyEnforcer {
-    fn lock(&self) -> MutexGuard<'_, EnforcerState> {
-        self.state.lock()
-    }
-
     /// Updates the rules when the labels of one of this node's Pods change.
     pub fn watch_labels(self: &Arc<Self>, informer: &mut Informer<Pod>) {
         let enforcer = Arc::clone(self);
@@ -72,7 +68,7 @@ impl PolicyEnforcer {
 
     /// Registers the sandboxes of a previous run. Call this before the Pod informer starts.
     pub fn adopt(&self, sandboxes: &[SandboxStatus]) {
-        self.lock().local.extend(sandboxes.iter().filter_map(|sandbox| {
+        self.state.lock().local.extend(sandboxes.iter().filter_map(|sandbox| {
             Some((parse_address(sandbox)?, Endpoint { uid: sandbox.id.clone(), identity: None }))
         }));
     }
@@ -87,7 +83,7 @@ impl PolicyEnforcer {
         let pod = Arc::new(PodIdentity::from_pod(pod));
         let (reply, result) = oneshot::channel();
         {
-            let mut state = self.lock();
+            let mut state = self.state.lock();
             if let Some(address) = parse_address(sandbox) {
                 let (uid, identity) = (sandbox.id.clone(), Some(Arc::clone(&pod)));
                 state.local.retain(|_, endpoint| endpoint.uid != uid);
@@ -109,12 +105,12 @@ impl PolicyEnforcer {
 
     /// Drops the rules of a removed sandbox.
     pub fn forget(&self, uid: &str) {
-        self.lock().local.retain(|_, endpoint| endpoint.uid != uid);
+        self.state.lock().local.retain(|_, endpoint| endpoint.uid != uid);
         self.changed.notify_one();
     }
 
     fn mark_outdated(&self) {
-        self.lock().is_outdated = true;
+        self.state.lock().is_outdated = true;
         self.changed.notify_one();
     }
 }

@@ -157,7 +157,7 @@ impl PolicySyncer<'_> {
                 } => {}
             }
             let (requests, is_outdated) = {
-                let mut state = enforcer.lock();
+                let mut state = enforcer.state.lock();
                 self.reassigned.append(&mut state.reassigned);
                 (mem::take(&mut state.requests), mem::take(&mut state.is_outdated))
             };
@@ -306,7 +306,7 @@ impl PolicySyncer<'_> {
             .filter(|pod| !has_terminated(pod))
             .filter_map(|pod| Some((pod.metadata.uid.as_deref()?, pod)))
             .collect();
-        let mut state = self.network.policies.lock();
+        let mut state = self.network.policies.state.lock();
         for endpoint in state.local.values_mut() {
             if let Some(pod) = by_uid.get(endpoint.uid.as_str()) {
                 endpoint.identity = Some(Arc::new(PodIdentity::from_pod(pod)));

@@ -23,11 +23,10 @@ use std::{
     time::Duration,
 };
 
-use parking_lot::MutexGuard;
 use piecework_fs::remove_tree;
 use tokio::time::{Instant, timeout, timeout_at};
 
-use self::handle::{ContainerHandle, ShimReports};
+use self::handle::ContainerHandle;
 use super::{
     RuntimeState,
     cgroup::{CgroupLayout, hierarchy},
@@ -166,7 +165,7 @@ impl RuntimeState {
             let mut reports = handle::watch_reports(report_socket, self.spawner.idle())?;
             match timeout(compute_start_timeout(&handle.intent.spec), reports.changed()).await {
                 Ok(Ok(())) => {
-                    self.reports().insert(handle.intent.spec.id.clone(), reports);
+                    self.reports.lock().insert(handle.intent.spec.id.clone(), reports);
                 }
                 // The spawner died with the request. The container is unclaimed, so retrying is
                 // safe.
@@ -261,7 +260,7 @@ impl RuntimeState {
             overlay::discard(&intent.root);
             return Err(error).context(|| "write container.json".into());
         }
-        self.index().insert(spec.id.clone(), spec.sandbox.clone());
+        self.index.lock().insert(spec.id.clone(), spec.sandbox.clone());
         Ok(ContainerHandle { directory, intent })
     }
 
@@ -301,29 +300,17 @@ impl RuntimeState {
                 && let Ok(_container_guard) = lock.try_write()
             {
                 tmpfs::remove_records(&self.intents, &directory, &intent.spec.id)?;
-                self.index().remove(&intent.spec.id);
+                self.index.lock().remove(&intent.spec.id);
                 remove_tree(&directory).context(|| format!("delete {}", directory.display()))?;
             }
         }
         Ok(())
     }
 
-    fn index(&self) -> MutexGuard<'_, BTreeMap<String, String>> {
-        self.index.lock()
-    }
-
-    fn reports(&self) -> MutexGuard<'_, BTreeMap<String, ShimReports>> {
-        self.reports.lock()
-    }
-
-    fn waiters(&self) -> MutexGuard<'_, BTreeMap<String, (usize, Option<Exit>)>> {
-        self.waiters.lock()
-    }
-
     /// Finds a container by its id.
     pub(super) fn find_container(&self, id: &str) -> Result<ContainerHandle, Error> {
         let missing = || Error::NotFound(id.to_owned());
-        let cached = self.index().get(id).cloned();
+        let cached = self.index.lock().get(id).cloned();
         if let Some(sandbox) = cached {
             return ContainerHandle::open(self.directories.container(&sandbox, id)?)?
                 .ok_or_else(missing);
@@ -331,7 +318,7 @@ impl RuntimeState {
         for sandbox in list_names(&self.directories.sandboxes())? {
             if let Some(handle) = ContainerHandle::open(self.directories.container(&sandbox, id)?)?
             {
-                self.index().insert(id.to_owned(), sandbox);
+                self.index.lock().insert(id.to_owned(), sandbox);
                 return Ok(handle);
             }
         }
@@ -342,11 +329,11 @@ impl RuntimeState {
     pub(super) async fn wait_container(&self, id: &str) -> Result<Exit, Error> {
         let handle = self.find_container(id)?;
         let _registered = WaiterGuard::register(self, id);
-        let reports = self.reports().get(id).cloned();
+        let reports = self.reports.lock().get(id).cloned();
         let exited = handle.wait(&self.layout, reports).await;
-        self.reports().remove(id);
+        self.reports.lock().remove(id);
         // If the directory was removed concurrently, the exit was saved here.
-        let saved_exit = self.waiters().get(id).and_then(|(_, exit)| exit.clone());
+        let saved_exit = self.waiters.lock().get(id).and_then(|(_, exit)| exit.clone());
         saved_exit.map_or(exited, Ok)
     }
 
@@ -451,7 +438,7 @@ impl RuntimeState {
             if live.is_empty() { exited } else { terminate_all(self.host(), &directory, true)? };
         for (container, exit) in exits {
             // Save the exit for waiters before the record is deleted.
-            if let Some((_, saved_exit)) = self.waiters().get_mut(&container) {
+            if let Some((_, saved_exit)) = self.waiters.lock().get_mut(&container) {
                 *saved_exit = Some(exit);
             }
         }
@@ -459,9 +446,9 @@ impl RuntimeState {
         // as the kubelet does.
         cni::delete(&self.directories, id, &PinnedNamespaces::all(&directory).network_path())?;
         self.move_to_trash(id, &directory, record.and_then(|record| record.bridge_address()))?;
-        self.index().retain(|_, sandbox| sandbox != id);
+        self.index.lock().retain(|_, sandbox| sandbox != id);
         // A closed channel belongs to a shim that is gone.
-        self.reports().retain(|_, reports| reports.has_changed().is_ok());
+        self.reports.lock().retain(|_, reports| reports.has_changed().is_ok());
         Ok(Vec::new())
     }
 }
@@ -529,14 +516,14 @@ struct WaiterGuard<'a> {
 
 impl<'a> WaiterGuard<'a> {
     fn register(shared: &'a RuntimeState, id: &str) -> Self {
-        shared.waiters().entry(id.to_owned()).or_insert((0, None)).0 += 1;
+        shared.waiters.lock().entry(id.to_owned()).or_insert((0, None)).0 += 1;
         WaiterGuard { shared, id: id.to_owned() }
     }
 }
 
 impl Drop for WaiterGuard<'_> {
     fn drop(&mut self) {
-        let mut waiters = self.shared.waiters();
+        let mut waiters = self.shared.waiters.lock();
         if let Some((count, _)) = waiters.get_mut(&self.id) {
             *count -= 1;
             if *count == 0 {

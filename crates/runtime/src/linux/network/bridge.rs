@@ -57,7 +57,7 @@ impl Network {
 
     /// Repairs external changes to the bridge, if one was created.
     pub(super) fn restore_bridge(&self) -> Result<(), Error> {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         let (Some(subnet), Some(index)) = (state.subnet, state.bridge) else { return Ok(()) };
         let name = self.directories.bridge();
         let step = || format!("restore bridge {name}");

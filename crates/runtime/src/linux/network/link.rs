@@ -101,7 +101,7 @@ impl Network {
         };
         netlink.set_up(pod_index).context(step)?;
         let (subnet, services) = {
-            let state = self.state();
+            let state = self.state.lock();
             (state.subnet.ok_or_else(not_set_up_error)?, state.service_range)
         };
         netlink.add_address(pod_index, address, HOST_PREFIX).context(step)?;
@@ -124,7 +124,7 @@ impl Network {
         address: Ipv4Addr,
         host_netlink: &mut HostNetlink,
     ) -> Result<(), Error> {
-        let bridge = self.state().bridge.ok_or_else(not_set_up_error)?;
+        let bridge = self.state.lock().bridge.ok_or_else(not_set_up_error)?;
         let step = error_context(address);
         let netns = File::open("/proc/thread-self/ns/net").context(step)?;
         let host_veth = match link {
@@ -178,7 +178,7 @@ impl Network {
         if let Ok(Some(index)) =
             Netlink::open().and_then(|mut netlink| netlink.find_link_index(&host_veth))
         {
-            self.state().lingering.insert(address, (host_veth, index));
+            self.state.lock().lingering.insert(address, (host_veth, index));
             if let Some(file) = file {
                 self.retired.push(file);
             }
@@ -187,7 +187,7 @@ impl Network {
 
     /// Deletes any lingering interface with `address`, so that two namespaces never respond to it.
     pub(super) fn delete_lingering(&self, address: Ipv4Addr) {
-        let Some((host_veth, index)) = self.state().lingering.remove(&address) else { return };
+        let Some((host_veth, index)) = self.state.lock().lingering.remove(&address) else { return };
         // It is usually gone already, and its name or index may have been reused.
         let delete = |mut netlink: Netlink| {
             if netlink.find_link_index(&host_veth)? == Some(index) {

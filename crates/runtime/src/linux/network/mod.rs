@@ -104,17 +104,13 @@ impl Network {
         })
     }
 
-    fn state(&self) -> parking_lot::MutexGuard<'_, NetworkState> {
-        self.state.lock()
-    }
-
     /// Reserves `desired` or a free address, creating the bridge if needed.
     ///
     /// # Errors
     ///
     /// Fails if the bridge cannot be set up or no address is free.
     pub fn reserve(&self, desired: Option<Ipv4Addr>) -> Result<Ipv4Addr, Error> {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         let subnet = self.ensure_bridge(&mut state)?;
         let address = match desired {
             Some(address) => address,
@@ -137,7 +133,7 @@ impl Network {
 
     /// Returns whether a Service range has been configured.
     pub fn has_services(&self) -> bool {
-        self.state().service_range.is_some()
+        self.state.lock().service_range.is_some()
     }
 
     /// Creates the bridge if needed. An unused subnet that overlaps `service_range` is replaced.
@@ -146,7 +142,7 @@ impl Network {
     ///
     /// Fails if no subnet is free or the bridge cannot be set up.
     pub fn prepare(&self, service_range: AddressRange) -> Result<PodNetwork, Error> {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         state.service_range = Some(service_range);
         if let Some(subnet) = state.subnet
             && subnet.overlaps_range(service_range)
@@ -187,7 +183,7 @@ impl Network {
         if let Some(desired) = desired.filter(|desired| desired.prefix() > MAX_POD_PREFIX_LEN) {
             return Err(Error::Failed(format!("the network {desired} has no address for a Pod")));
         }
-        let mut state = self.state();
+        let mut state = self.state.lock();
         state.service_range = Some(service_range);
         let fits = |subnet: &Subnet| match desired {
             Some(desired) => *subnet == Subnet::from_range(desired),
@@ -261,7 +257,7 @@ impl Network {
     pub fn set_forwarding(&self, desired: &Forwarding) -> Result<(), Error> {
         let mut applied = self.applied.lock();
         let (subnet, bridge) = {
-            let state = self.state();
+            let state = self.state.lock();
             match (state.subnet, state.bridge) {
                 (Some(subnet), Some(bridge)) => (subnet, bridge),
                 _ => return Err(Error::Failed("the Pod network is not set up".into())),
@@ -313,7 +309,7 @@ impl Network {
         self.restore_filter()?;
         self.restore_bridge()?;
         let (subnet, bridge) = {
-            let state = self.state();
+            let state = self.state.lock();
             (state.subnet, state.bridge)
         };
         if bridge.is_some()
@@ -370,7 +366,7 @@ impl Network {
     /// The kernel deletes the interfaces along with their namespaces, in batches. Deleting each one
     /// here would hold the RTNL lock for 20 ms.
     pub fn release(&self, address: Ipv4Addr) {
-        self.state().used.remove(&address);
+        self.state.lock().used.remove(&address);
     }
 
     /// Deletes this data directory's veths that belong to no sandbox. `namespaces` holds the inode
@@ -385,7 +381,7 @@ impl Network {
     ) -> Result<(), Error> {
         // Earlier versions named every veth after its address.
         let mut expected: BTreeSet<String> =
-            self.state().used.iter().map(|address| self.directories.veth(*address)).collect();
+            self.state.lock().used.iter().map(|address| self.directories.veth(*address)).collect();
         expected.extend(namespaces.into_iter().map(|inode| self.directories.namespace_veth(inode)));
         delete_interfaces(&self.directories, &expected)
     }
@@ -409,7 +405,7 @@ impl Network {
     ///
     /// Fails if an interface or the nftables table cannot be deleted.
     pub fn remove(&self) -> Result<(), Error> {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         if state.used.is_empty() { self.tear_down(&mut state) } else { Ok(()) }
     }
 

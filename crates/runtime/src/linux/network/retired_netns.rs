@@ -6,7 +6,7 @@
 
 use std::{fs::File, mem::take, sync::Arc, time::Duration};
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 
 /// The number of namespaces at which a batch is closed.
 const MAX_RETIRED: usize = 64;
@@ -24,14 +24,10 @@ struct Batch {
 }
 
 impl RetiredNetns {
-    fn batch(&self) -> MutexGuard<'_, Batch> {
-        self.0.lock()
-    }
-
     /// Keeps `namespace` open for up to `MAX_DELAY`.
     pub fn push(self: &Arc<Self>, namespace: File) {
         let Ok(runtime) = tokio::runtime::Handle::try_current() else { return };
-        let mut batch = self.batch();
+        let mut batch = self.0.lock();
         batch.namespaces.push(namespace);
         if batch.namespaces.len() >= MAX_RETIRED {
             drop(batch);
@@ -48,7 +44,7 @@ impl RetiredNetns {
 
     /// Closes the namespaces, so that the kernel destroys them.
     pub fn close_all(&self) {
-        let batch = take(&mut *self.batch());
+        let batch = take(&mut *self.0.lock());
         if let Some(timer) = batch.timer {
             timer.abort();
         }
@@ -64,7 +60,7 @@ mod tests {
     async fn closes_full_and_expired_batches() {
         let retired = Arc::new(RetiredNetns::default());
         let push = || retired.push(File::open("/dev/null").unwrap());
-        let count = || retired.batch().namespaces.len();
+        let count = || retired.0.lock().namespaces.len();
         (1..MAX_RETIRED).for_each(|_| push());
         tokio::time::sleep(MAX_DELAY / 2).await;
         assert_eq!(count(), MAX_RETIRED - 1);

@@ -64,15 +64,11 @@ struct TrashState {
 }
 
 impl Trash {
-    fn state(&self) -> MutexGuard<'_, TrashState> {
-        self.state.lock()
-    }
-
     fn wait_while(
         &self,
         condition: impl FnMut(&mut TrashState) -> bool,
     ) -> MutexGuard<'_, TrashState> {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         self.cleared.wait_while(&mut state, condition);
         state
     }
@@ -136,12 +132,12 @@ impl RuntimeState {
         let (shared, directory, delay) =
             (Arc::downgrade(self), entry.directory.clone(), RETRY_DELAY * (1 << entry.retries));
         entry.retries += 1;
-        self.trash.state().deferred.push(entry);
+        self.trash.state.lock().deferred.push(entry);
         let retry_at = tokio::time::Instant::now() + delay;
         tokio::spawn(async move {
             tokio::time::sleep_until(retry_at).await;
             let Some(shared) = shared.upgrade() else { return };
-            let mut state = shared.trash.state();
+            let mut state = shared.trash.state.lock();
             if let Some(index) =
                 state.deferred.iter().position(|entry| entry.directory == directory)
             {
@@ -154,7 +150,7 @@ impl RuntimeState {
     /// Drains the queue.
     fn run_cleanup(self: &Arc<Self>) {
         loop {
-            let mut state = self.trash.state();
+            let mut state = self.trash.state.lock();
             state.current = None;
             let next = state.queue.pop_front();
             match &next {

@@ -23,7 +23,7 @@ use std::{
     time::Duration,
 };
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use crate::linux::process;
@@ -53,13 +53,9 @@ struct IdleShimsState {
 }
 
 impl IdleShims {
-    fn state(&self) -> MutexGuard<'_, IdleShimsState> {
-        self.0.lock()
-    }
-
     /// Adds a shim for up to `IDLE_TIMEOUT`. Requires a Tokio runtime.
     pub fn put(self: &Arc<Self>, shim: UnixStream) {
-        let mut state = self.state();
+        let mut state = self.0.lock();
         if state.drained || state.idle.len() >= MAX_IDLE {
             return;
         }
@@ -68,24 +64,24 @@ impl IdleShims {
         tokio::spawn(async move {
             tokio::time::sleep(IDLE_TIMEOUT).await;
             if let Some(shims) = shims.upgrade() {
-                shims.state().idle.retain(|(since, _)| since.elapsed() < IDLE_TIMEOUT);
+                shims.0.lock().idle.retain(|(since, _)| since.elapsed() < IDLE_TIMEOUT);
             }
         });
     }
 
     /// Assigns a container to an idle shim, if there is one, and returns its report socket.
     pub fn assign(&self, directory: &Path) -> Option<UnixStream> {
-        self.state().drained = false;
+        self.0.lock().drained = false;
         let request = [directory.as_os_str().as_bytes(), &[0]].concat();
         // Skip shims that have died.
-        std::iter::from_fn(|| self.state().idle.pop())
+        std::iter::from_fn(|| self.0.lock().idle.pop())
             .find_map(|(_, mut shim)| shim.write_all(&request).ok().map(|()| shim))
     }
 
     /// Shuts down all idle shims and blocks until they exit.
     pub fn drain(&self) {
         let shims = std::mem::replace(
-            &mut *self.state(),
+            &mut *self.0.lock(),
             IdleShimsState { idle: Vec::new(), drained: true },
         )
         .idle;

@@ -7,7 +7,7 @@ use std::{
     thread::JoinHandle,
 };
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 
 use super::committer::{Committer, CommitterRequest, Reply, transaction_bytes};
@@ -78,10 +78,6 @@ impl Drop for CommitterThread {
     }
 }
 
-fn lock(committer: &Mutex<Option<Box<Committer>>>) -> MutexGuard<'_, Option<Box<Committer>>> {
-    committer.lock()
-}
-
 impl CommitPath {
     pub(crate) fn start(committer: Committer, mode: CommitMode) -> Result<Self, Error> {
         Ok(match mode {
@@ -100,7 +96,7 @@ impl CommitPath {
                     .await
             }
             CommitPath::Caller(committer) => {
-                lock(committer).as_mut().ok_or(Error::Closed)?.commit_now(transaction)
+                committer.lock().as_mut().ok_or(Error::Closed)?.commit_now(transaction)
             }
         }
     }
@@ -117,7 +113,7 @@ impl CommitPath {
                     .await
             }
             CommitPath::Caller(committer) => {
-                lock(committer).as_mut().ok_or(Error::Closed)?.compact(revision)
+                committer.lock().as_mut().ok_or(Error::Closed)?.compact(revision)
             }
         }
     }
@@ -133,7 +129,7 @@ impl CommitPath {
         let CommitPath::Caller(committer) = self else {
             return Ok(());
         };
-        lock(committer).take().map_or(Ok(()), |mut committer| committer.close())
+        committer.lock().take().map_or(Ok(()), |mut committer| committer.close())
     }
 }
 
