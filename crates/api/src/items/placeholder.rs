@@ -1,7 +1,5 @@
 //! The values that a command can take from its item, spelled as in GNU parallel.
 
-use k8s_openapi::api::core::v1::{EnvVar, EnvVarSource, ObjectFieldSelector};
-
 use super::{COMPLETION_INDEX_ANNOTATION, INDEX_ANNOTATION, INPUT_ANNOTATION};
 
 /// A value that the Job controller puts in a Pod annotation. Examples are for `data/a.csv`.
@@ -55,16 +53,6 @@ impl Placeholder {
                 Self::ALL.into_iter().find(|placeholder| placeholder.annotation() == key)
             }
             _ => None,
-        }
-    }
-
-    /// Builds the variable that a container must declare to use the value as `$(VARIABLE)`.
-    pub fn to_env_var(self) -> EnvVar {
-        let field = ObjectFieldSelector { field_path: self.field_path(), api_version: None };
-        EnvVar {
-            name: self.variable().into(),
-            value_from: Some(EnvVarSource { field_ref: Some(field), ..EnvVarSource::default() }),
-            ..EnvVar::default()
         }
     }
 

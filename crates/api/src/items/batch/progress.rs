@@ -2,7 +2,7 @@
 
 use std::{fmt, time::Duration};
 
-use k8s_openapi::api::core::v1::{Pod, PodCondition};
+use k8s_openapi::api::core::v1::Pod;
 
 use super::{PROGRESS_CONDITION, assignment::parse_indexes};
 use crate::{items::ItemIndexes, pod::condition};
@@ -49,16 +49,6 @@ impl Progress {
             }
         }
         Some(progress)
-    }
-
-    /// Builds the condition, without timestamps.
-    pub fn to_condition(&self) -> PodCondition {
-        PodCondition {
-            type_: PROGRESS_CONDITION.into(),
-            status: "True".into(),
-            message: Some(self.to_string()),
-            ..PodCondition::default()
-        }
     }
 
     /// Returns the number of items that have a result.

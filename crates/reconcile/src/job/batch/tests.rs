@@ -4,10 +4,10 @@
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use k8s_openapi::api::batch::v1::JobSpec;
+use k8s_openapi::api::{batch::v1::JobSpec, core::v1::PodCondition};
 use piecework_api::items::{
     Inputs, ItemIndexes, MAX_LINE_BYTES,
-    batch::{Assignment, Progress},
+    batch::{Assignment, PROGRESS_CONDITION, Progress},
 };
 use proptest::prelude::*;
 
@@ -42,7 +42,12 @@ fn expect_batches(cluster: &mut TestCluster, expected: &[&str]) -> Vec<String> {
 fn report(cluster: &mut TestCluster, uid: &str, progress: &str) {
     cluster.start(uid);
     let mut pod = cluster.pods[uid].clone();
-    let condition = Progress::parse(progress).unwrap().to_condition();
+    let condition = PodCondition {
+        type_: PROGRESS_CONDITION.into(),
+        status: "True".into(),
+        message: Some(Progress::parse(progress).unwrap().to_string()),
+        ..PodCondition::default()
+    };
     pod.status.as_mut().unwrap().conditions = Some(vec![condition]);
     cluster.put(uid, pod);
 }
