@@ -25,13 +25,6 @@ pub struct NamespaceShare {
     pub weight: f64,
 }
 
-impl NamespaceShare {
-    /// Returns the share divided by the weight. The lowest gets freed capacity first.
-    pub fn weighted_share(&self) -> f64 {
-        self.share / self.weight
-    }
-}
-
 /// Returns the share of every namespace that has a pending or running Pod, by name.
 pub fn compute(
     nodes: &[impl Borrow<Node>],
