@@ -26,9 +26,19 @@ pub fn has_terminated(pod: &Pod) -> bool {
     is_terminal_phase(phase(pod))
 }
 
+/// Returns true if the Pod is neither terminated nor being deleted.
+pub fn is_active(pod: &Pod) -> bool {
+    pod.metadata.deletion_timestamp.is_none() && !has_terminated(pod)
+}
+
 /// Returns true if a Pod given as JSON is in a terminal phase.
 pub fn is_terminal_json(pod: &Value) -> bool {
     pod["status"]["phase"].as_str().is_some_and(is_terminal_phase)
+}
+
+/// Returns the Pod's priority, or 0 if it has none.
+pub fn priority(pod: &Pod) -> i32 {
+    pod.spec.as_ref().and_then(|spec| spec.priority).unwrap_or(0)
 }
 
 /// Returns true if an init container keeps running alongside the app containers.

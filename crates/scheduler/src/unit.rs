@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::Pod;
+pub use piecework_api::pod::priority;
 
 /// A single Pod, or the Pods that a gang needs to reach its quorum.
 pub(crate) struct Unit<'a> {
@@ -44,9 +45,4 @@ pub(crate) fn job_key(pod: &Pod) -> &str {
     let owner = meta.owner_references.iter().flatten().find(|owner| owner.controller == Some(true));
     let key = owner.map(|owner| &owner.uid).or(meta.uid.as_ref()).or(meta.name.as_ref());
     key.map_or("", String::as_str)
-}
-
-/// Returns the Pod's priority, or 0 if it has none.
-pub fn priority(pod: &Pod) -> i32 {
-    pod.spec.as_ref().and_then(|spec| spec.priority).unwrap_or(0)
 }

@@ -6,7 +6,10 @@
 use std::cmp::Reverse;
 
 use k8s_openapi::api::core::v1::Pod;
-use piecework_api::quantity::{Quantity, canonicalize};
+use piecework_api::{
+    pod::priority,
+    quantity::{Quantity, canonicalize},
+};
 
 use super::{
     signal::{Signal, format_binary},
@@ -48,10 +51,6 @@ impl EvictionCandidate {
             requested,
         }
     }
-}
-
-fn priority(pod: &Pod) -> i32 {
-    pod.spec.as_ref().and_then(|spec| spec.priority).unwrap_or(0)
 }
 
 /// Returns `true` if the Pod's priority exempts it from eviction.

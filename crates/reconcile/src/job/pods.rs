@@ -8,7 +8,7 @@ use k8s_openapi::{
     },
     apimachinery::pkg::apis::meta::v1::OwnerReference,
 };
-pub use piecework_api::pod::{has_terminated, is_ready, phase};
+pub use piecework_api::pod::{has_terminated, is_active, is_ready, phase};
 use piecework_api::{
     items::COMPLETION_INDEX_ANNOTATION, messages::kubelet::POD_REJECTED, pod::condition,
     strategy::CONTROLLER_UID_LABELS,
@@ -32,11 +32,6 @@ pub fn was_rejected(pod: &Pod) -> bool {
         .as_ref()
         .and_then(|status| status.message.as_deref())
         .is_some_and(|message| message.starts_with(POD_REJECTED))
-}
-
-/// Returns whether the Pod is neither terminated nor being deleted.
-pub fn is_active(pod: &Pod) -> bool {
-    !is_deleting(pod) && !has_terminated(pod)
 }
 
 /// Returns the status and transition time of the Ready condition.

@@ -2,12 +2,7 @@
 
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::Pod;
-use piecework_api::pod::{condition, has_terminated};
-
-/// Returns whether the Pod is neither finished nor being deleted.
-pub fn is_active(pod: &Pod) -> bool {
-    !has_terminated(pod) && pod.metadata.deletion_timestamp.is_none()
-}
+use piecework_api::pod::condition;
 
 /// Returns when the Pod will have been ready for `min_ready_seconds`, or `None` if it is not ready.
 pub fn compute_available_time(pod: &Pod, min_ready_seconds: i32) -> Option<Timestamp> {

@@ -4,8 +4,9 @@ mod availability;
 mod claim;
 mod template;
 
-pub use availability::{compute_available_time, find_next_available_time, is_active, is_available};
+pub use availability::{compute_available_time, find_next_available_time, is_available};
 pub use claim::{Claimed, claim};
+pub use piecework_api::pod::is_active;
 pub use template::{build_pod, compute_template_hash};
 
 /// Counts items as the `i32` that status fields use.
