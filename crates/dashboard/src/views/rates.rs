@@ -6,7 +6,7 @@ use jiff::{SignedDuration, Timestamp};
 use parking_lot::Mutex;
 use piecework_explain::JobState;
 
-use super::{cache::lock, job_row::JobRow};
+use super::job_row::JobRow;
 
 /// The period that a rate covers, unless that leaves fewer than [`MIN_SAMPLES`].
 const WINDOW: SignedDuration = SignedDuration::from_secs(20);
@@ -32,7 +32,7 @@ struct Progress {
 impl RateTracker {
     /// Records the progress of the Jobs, and sets their rates and remaining times.
     pub fn update<'a>(&self, rows: impl IntoIterator<Item = &'a mut JobRow>, now: Timestamp) {
-        let mut jobs = lock(&self.0);
+        let mut jobs = self.0.lock();
         jobs.retain(|_, progress| now.duration_since(progress.seen_at) < RETENTION);
         for row in rows {
             if row.has_ended() || row.state == JobState::Suspended {

@@ -8,7 +8,6 @@ use std::{sync::Arc, time::Duration};
 
 use http::StatusCode;
 use k8s_openapi::api::batch::v1::CronJob;
-use parking_lot::{Mutex, MutexGuard};
 use piecework_client::{informer::decoding::decode_full, path::escape, untyped::ApiClient};
 use piecework_explain::queue::QueueView;
 
@@ -105,8 +104,4 @@ pub(super) fn build_path(prefix: &str, namespace: Option<&str>, resource: &str) 
 
 fn build_timeout_error() -> ApiError {
     ApiError::new(StatusCode::BAD_GATEWAY, "Unreachable", "the server did not respond in time")
-}
-
-pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock()
 }

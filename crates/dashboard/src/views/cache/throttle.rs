@@ -9,7 +9,7 @@ use futures::{
 use parking_lot::Mutex;
 use tokio::time::{Instant, timeout};
 
-use super::{IDLE_TIMEOUT, build_timeout_error, lock};
+use super::{IDLE_TIMEOUT, build_timeout_error};
 use crate::ApiError;
 
 /// A result is reused for this multiple of the time that it took to read.
@@ -45,7 +45,7 @@ impl<T: Send + Sync + 'static> Throttle<T> {
         key: String,
         read: impl Future<Output = Result<T, ApiError>> + Send + 'static,
     ) -> ThrottledRead<T> {
-        let (mut reads, now) = (lock(&self.0), Instant::now());
+        let (mut reads, now) = (self.0.lock(), Instant::now());
         // A browser that times out must find the same read when it retries.
         reads.retain(|_, read| now < read.used_at + IDLE_TIMEOUT || read.result.peek().is_none());
         let spawn = || {

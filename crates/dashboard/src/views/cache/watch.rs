@@ -21,7 +21,7 @@ use tokio::{
     time::{sleep, timeout},
 };
 
-use super::{IDLE_TIMEOUT, build_timeout_error, lock};
+use super::{IDLE_TIMEOUT, build_timeout_error};
 use crate::ApiError;
 
 /// A watch is reopened after this much silence, because a dead host never closes the connection.
@@ -85,7 +85,7 @@ impl<T: Send + Sync + 'static> WatchCache<T> {
         path: String,
         summarize: Summarize<T>,
     ) -> watch::Receiver<Contents<T>> {
-        let mut subscriptions = lock(&self.0);
+        let mut subscriptions = self.0.lock();
         subscriptions.retain(|_, subscription| !subscription.task.is_finished());
         let subscription = subscriptions.entry(path.clone()).or_insert_with(|| {
             let ((sender, contents), used) = (watch::channel(None), Arc::new(Notify::new()));
