@@ -4,7 +4,6 @@ use std::sync::Arc;
 
 use k8s_openapi::api::batch::v1::Job;
 use kube::ResourceExt;
-use piecework_api::history::JobOutcome;
 use piecework_client::{
     path::escape,
     untyped::{ApiClient, Failure, watcher::list},
@@ -89,18 +88,6 @@ pub async fn delete_job(client: &ApiClient, job: &Job) -> Result<(), Failure> {
 pub fn decode<T: Codec>(object: &Value) -> Result<T, Failure> {
     piecework_codec::from_value(object)
         .map_err(|error| Failure::usage(format!("the server sent an invalid object: {error}")))
-}
-
-/// Returns `Complete` or `Failed` with that condition, or `None` if the Job has not finished.
-pub fn find_outcome(job: &Value) -> Option<(JobOutcome, &Value)> {
-    let conditions = job["status"]["conditions"].as_array()?.iter();
-    conditions.filter(|condition| condition["status"] == "True").find_map(|condition| {
-        match condition["type"].as_str()? {
-            "Complete" => Some((JobOutcome::Complete, condition)),
-            "Failed" => Some((JobOutcome::Failed, condition)),
-            _ => None,
-        }
-    })
 }
 
 /// Fetches and decodes all pages of a list.

@@ -5,6 +5,8 @@
 use std::pin::pin;
 
 use futures::{StreamExt, stream};
+use k8s_openapi::api::batch::v1::Job;
+use kube::ResourceExt;
 use piecework_api::history::JobOutcome;
 use piecework_client::untyped::{
     Failure,
@@ -14,8 +16,10 @@ use piecework_client::untyped::{
     watcher::{Change, follow},
 };
 use piecework_jobs::{
+    access::job_status,
     batch,
     history::{HistoryClient, parse_job},
+    status::{determine_outcome, to_count},
 };
 use piecework_manifests::json::format_pretty;
 use serde::Serialize;
@@ -51,20 +55,20 @@ struct JobResult {
 
 impl JobResult {
     /// Reads a Job, whose outcome is `otherwise` unless it has finished.
-    fn new(job: &Value, otherwise: JobOutcome) -> Self {
-        let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
-        let (outcome, condition) = batch::find_outcome(job).unwrap_or((otherwise, &Value::Null));
-        Self {
-            name: text(&job["metadata"]["name"]),
-            namespace: text(&job["metadata"]["namespace"]),
-            uid: text(&job["metadata"]["uid"]),
-            outcome,
-            reason: text(&condition["reason"]),
-            message: text(&condition["message"]),
-            succeeded: job["status"]["succeeded"].as_u64().unwrap_or(0),
-            failed: job["status"]["failed"].as_u64().unwrap_or(0),
+    fn decode(job: &Value, otherwise: JobOutcome) -> Result<Self, Failure> {
+        let job: Job = batch::decode(job)?;
+        let (outcome, condition) = determine_outcome(&job).unzip();
+        Ok(Self {
+            name: job.name_any(),
+            namespace: job.namespace().unwrap_or_default(),
+            uid: job.uid().unwrap_or_default(),
+            outcome: outcome.unwrap_or(otherwise),
+            reason: condition.and_then(|found| found.reason.clone()).unwrap_or_default(),
+            message: condition.and_then(|found| found.message.clone()).unwrap_or_default(),
+            succeeded: to_count(job_status(&job).succeeded),
+            failed: to_count(job_status(&job).failed),
             is_archived: false,
-        }
+        })
     }
 
     fn format_line(&self) -> String {
@@ -157,7 +161,7 @@ async fn find_jobs(
             Err(failure) if failure.is_not_found() => {
                 read_record(context, &object.namespace, &object.name).await?.ok_or(failure)?
             }
-            job => JobResult::new(&job?, JobOutcome::Active),
+            job => JobResult::decode(&job?, JobOutcome::Active)?,
         };
         jobs.push((object, job));
     }
@@ -175,9 +179,8 @@ async fn read_record(
 ) -> Result<Option<JobResult>, Failure> {
     let Some(history) = HistoryClient::discover(&context.client).await? else { return Ok(None) };
     let record = history.get(namespace, reference).await?;
-    Ok(record
-        .job
-        .map(|job| JobResult { is_archived: true, ..JobResult::new(&job, record.outcome) }))
+    let Some(job) = record.job else { return Ok(None) };
+    Ok(Some(JobResult { is_archived: true, ..JobResult::decode(&job, record.outcome)? }))
 }
 
 async fn wait_for_end(
@@ -219,11 +222,15 @@ async fn wait_for_update(
         let mut changes = pin!(follow(&context.client, &object.watch_path()));
         while let Some(change) = changes.next().await {
             let update = match change? {
-                Change::Listed(jobs) => jobs.first().map(|j| JobResult::new(j, JobOutcome::Active)),
-                Change::Changed(job) => Some(JobResult::new(&job, JobOutcome::Active)),
-                Change::Deleted(job) => Some(JobResult::new(&job, JobOutcome::Interrupted)),
+                Change::Listed(jobs) => {
+                    jobs.first().map(|j| JobResult::decode(j, JobOutcome::Active))
+                }
+                Change::Changed(job) => Some(JobResult::decode(&job, JobOutcome::Active)),
+                Change::Deleted(job) => Some(JobResult::decode(&job, JobOutcome::Interrupted)),
             };
-            let Some(update) = update.filter(|update| update.uid == job.uid) else { break };
+            let Some(update) = update.transpose()?.filter(|update| update.uid == job.uid) else {
+                break;
+            };
             if update.outcome != JobOutcome::Active {
                 return Ok(update);
             }

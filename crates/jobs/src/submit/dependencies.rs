@@ -8,7 +8,7 @@ use piecework_api::{
 use piecework_client::untyped::{ApiClient, Failure};
 use serde_json::{Value, json};
 
-use crate::{batch, history::HistoryClient};
+use crate::{batch, history::HistoryClient, status::determine_outcome};
 
 /// Returns a warning for each dependency that already has the wrong outcome. `jobs` must have
 /// their namespaces set, and may depend on each other.
@@ -69,12 +69,12 @@ async fn read_outcome(
     namespace: &str,
     name: &str,
 ) -> Result<JobOutcome, Failure> {
-    match client.get(&batch::job_path(namespace, name)).await {
+    match batch::get_job(client, namespace, name).await {
         Err(failure) if failure.is_not_found() => {
             let history = HistoryClient::discover(client).await?.ok_or(failure)?;
             Ok(history.get(namespace, name).await?.outcome)
         }
-        job => Ok(batch::find_outcome(&job?).map_or(JobOutcome::Active, |(outcome, _)| outcome)),
+        job => Ok(determine_outcome(&job?).map_or(JobOutcome::Active, |(outcome, _)| outcome)),
     }
 }
 
