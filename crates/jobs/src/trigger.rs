@@ -4,6 +4,7 @@
 //! succeeds, and the others apply the policy again.
 
 use k8s_openapi::api::batch::v1::{CronJob, Job};
+use kube::ResourceExt;
 use piecework_client::untyped::{ApiClient, Failure, watcher};
 use piecework_reconcile::cron::trigger::{build_job, find_active_jobs};
 use serde_json::{Value, json};
@@ -57,7 +58,7 @@ impl ManualRun<'_> {
             "Replace" => {
                 for job in find_active_jobs(&self.cron_job, &jobs) {
                     self.delete(job).await?;
-                    self.client.report(&format!("replaced job/{}", name(job)));
+                    self.client.report(&format!("replaced job/{}", job.name_any()));
                 }
             }
             // A scheduled run may have started since the first list.
@@ -80,7 +81,7 @@ impl ManualRun<'_> {
             Some(job) if self.policy() == "Forbid" => Err(Failure::usage(format!(
                 "job/{} is still active and the CronJob's concurrencyPolicy is Forbid; wait for \
                  that Job or cancel it",
-                name(job)
+                job.name_any()
             ))),
             _ => Ok(()),
         }
@@ -97,8 +98,4 @@ impl ManualRun<'_> {
             _ => Ok(()),
         }
     }
-}
-
-fn name(job: &Job) -> &str {
-    job.metadata.name.as_deref().unwrap_or_default()
 }
