@@ -2,7 +2,7 @@
 
 use serde_json::Value;
 
-use crate::origin::Origin;
+use crate::{fields::get_name, origin::Origin};
 
 /// An object and the place where it was written.
 #[derive(Debug, Clone)]
@@ -25,8 +25,7 @@ impl Document {
 
     /// Returns the name, or else `generateName`.
     pub fn name(&self) -> &str {
-        let metadata = &self.object["metadata"];
-        metadata["name"].as_str().or(metadata["generateName"].as_str()).unwrap_or_default()
+        get_name(&self.object)
     }
 
     /// Returns the namespace, if the object specifies one.

@@ -12,6 +12,7 @@ pub mod check;
 pub mod detached;
 pub mod document;
 pub mod error;
+mod fields;
 mod finding;
 pub mod gpus;
 pub mod json;

@@ -30,6 +30,7 @@ use crate::{
     apply::{ApplyOutcome, apply_one, remove_resource_version},
     document::Document,
     error::{INTERRUPTED, RunError},
+    fields::get_namespace,
     limits::INTERRUPTED_CREATION_TIMEOUT,
     services::{Services, is_service},
     stages::Stage,
@@ -87,7 +88,7 @@ impl<'a> Submission<'a> {
         let creates_namespace = documents.iter().any(|document| document.kind() == "Namespace");
         let mut jobs = Vec::new();
         for job in documents.iter_mut().map(|d| &mut d.object).filter(|object| is_job(object)) {
-            job["metadata"]["namespace"] = json!(resolve_namespace(job, request));
+            job["metadata"]["namespace"] = json!(get_namespace(job, &request.namespace));
             remove_resource_version(job);
             // The server explains what is wrong with a malformed one.
             if let Some(mut typed) = read_job(job) {
@@ -161,7 +162,7 @@ impl<'a> Submission<'a> {
     ) -> Result<(), RunError> {
         let Self { client, request, .. } = *self;
         let mut object = document.object.clone();
-        let namespace = resolve_namespace(&document.object, request);
+        let namespace = get_namespace(&document.object, &request.namespace);
         if inputs::is_chunk(&object) {
             return Ok(inputs::create(client, namespace, &object, &mut self.inputs).await?);
         }
@@ -209,7 +210,7 @@ impl<'a> Submission<'a> {
     }
 
     async fn post(&self, object: &Value, dry_run: &str) -> Result<Value, Failure> {
-        let namespace = resolve_namespace(object, self.request);
+        let namespace = get_namespace(object, &self.request.namespace);
         let path = append_query(
             &self.resources.find_for_object(object)?.collection_path(Some(namespace)),
             &[
@@ -284,11 +285,6 @@ async fn finish_creation(
         let _ = tokio::time::timeout(INTERRUPTED_CREATION_TIMEOUT, creating).await;
     }
     result
-}
-
-fn resolve_namespace<'a>(object: &'a Value, request: &'a SubmitRequest) -> &'a str {
-    let own = object["metadata"]["namespace"].as_str();
-    own.filter(|namespace| !namespace.is_empty()).unwrap_or(&request.namespace)
 }
 
 fn describe_rejection(failure: Failure) -> RunError {

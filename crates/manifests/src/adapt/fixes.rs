@@ -9,12 +9,11 @@ use serde_json::{Value, json};
 
 use super::{
     objects::{
-        CLAIM_KIND, add_object, build_claim, find_pod_spec, find_pod_spec_mut, get_namespace,
-        remove_field,
+        CLAIM_KIND, add_object, build_claim, find_pod_spec, find_pod_spec_mut, remove_field,
     },
     requests,
 };
-use crate::{document::Document, finding::Finding};
+use crate::{document::Document, fields::get_namespace, finding::Finding};
 
 /// Removes the blockers that can be removed safely, and describes each change. An empty result
 /// means that `documents` is unchanged.

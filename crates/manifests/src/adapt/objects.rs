@@ -24,10 +24,6 @@ pub(super) fn find_pod_spec_mut(object: &mut Value) -> Option<&mut Value> {
     object.pointer_mut(find_pod_spec_pointer(object)?)
 }
 
-pub(super) fn iter_items(list: &Value) -> impl Iterator<Item = &Value> {
-    list.as_array().into_iter().flatten()
-}
-
 /// Iterates over the objects in the list `parent[field]`.
 pub(super) fn iter_items_mut<'a>(
     parent: &'a mut Value,
@@ -41,15 +37,6 @@ pub(super) fn iter_items_mut<'a>(
 pub(super) fn remove_field(object: &mut Value, pointer: &str) -> Option<Value> {
     let (parent, key) = pointer.rsplit_once('/')?;
     object.pointer_mut(parent)?.as_object_mut()?.remove(&key.replace("~1", "/"))
-}
-
-pub(super) fn get_name(object: &Value) -> &str {
-    let metadata = &object["metadata"];
-    metadata["name"].as_str().or(metadata["generateName"].as_str()).unwrap_or_default()
-}
-
-pub(super) fn get_namespace<'a>(object: &'a Value, default: &'a str) -> &'a str {
-    object["metadata"]["namespace"].as_str().filter(|name| !name.is_empty()).unwrap_or(default)
 }
 
 /// Adds an object that is in no file, unless it was added before. Returns whether it is new.

@@ -9,8 +9,11 @@ use std::{
 
 use serde_json::{Value, json};
 
-use super::objects::{add_object, get_name, get_namespace};
-use crate::document::Document;
+use super::objects::add_object;
+use crate::{
+    document::Document,
+    fields::{get_name, get_namespace},
+};
 
 /// The size limit of a Secret in Kubernetes.
 const MAX_FILE_BYTES: u64 = 1 << 20;

@@ -8,10 +8,12 @@ use std::{collections::BTreeSet, path::Path};
 use serde_json::{Value, json};
 
 use super::objects::{
-    CLAIM_KIND, add_object, build_claim, find_pod_spec, find_pod_spec_mut, get_name, get_namespace,
-    iter_items, iter_items_mut,
+    CLAIM_KIND, add_object, build_claim, find_pod_spec, find_pod_spec_mut, iter_items_mut,
 };
-use crate::document::Document;
+use crate::{
+    document::Document,
+    fields::{get_name, get_namespace, items},
+};
 
 /// Volume types that are read-only whatever their mounts specify.
 const READ_ONLY_SOURCES: [&str; 5] = ["configMap", "downwardAPI", "image", "projected", "secret"];
@@ -82,7 +84,7 @@ fn resolve_directory(path: &Path) -> Result<String, String> {
 
 fn iter_volumes(documents: &[Document]) -> impl Iterator<Item = &Value> {
     let pods = documents.iter().filter_map(|document| find_pod_spec(&document.object));
-    pods.flat_map(|pod| iter_items(&pod["volumes"]))
+    pods.flat_map(|pod| items(&pod["volumes"]))
 }
 
 fn find_claim_name(volume: &Value) -> Option<&str> {
@@ -143,7 +145,7 @@ fn replace_in_pod(
 /// Returns the Pod names of a StatefulSet that has the claim template `name`.
 fn list_replicas_with_template(set: &Value, name: &str) -> Result<Vec<String>, String> {
     let spec = &set["spec"];
-    if !iter_items(&spec["volumeClaimTemplates"]).any(|template| get_name(template) == name) {
+    if !items(&spec["volumeClaimTemplates"]).any(|template| get_name(template) == name) {
         return Ok(Vec::new());
     }
     let first = spec["ordinals"]["start"].as_u64().unwrap_or(0);
@@ -211,7 +213,7 @@ fn could_bind(claim: &Value, volume: &Value) -> bool {
 
 fn describe_unknown_name(documents: &[Document], name: &str) -> String {
     let templates =
-        documents.iter().flat_map(|each| iter_items(&each.object["spec"]["volumeClaimTemplates"]));
+        documents.iter().flat_map(|each| items(&each.object["spec"]["volumeClaimTemplates"]));
     let names: BTreeSet<&str> = iter_volumes(documents)
         .filter_map(|volume| find_claim_name(volume).or(volume["name"].as_str()))
         .chain(templates.map(get_name))

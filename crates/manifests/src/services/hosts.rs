@@ -5,7 +5,7 @@ use piecework_client::{path::escape, untyped::ApiClient};
 use piecework_jobs::{fields::encode, submit::created::CreatedJob};
 use serde_json::Value;
 
-use super::lists::{items, list_containers};
+use crate::fields::{items, list_containers};
 
 /// Parts of the variable names, options and commands that a host name follows.
 const HOST_MARKERS: [&str; 4] = ["host", "addr", "server", "nslookup"];

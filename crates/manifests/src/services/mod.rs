@@ -3,14 +3,12 @@
 //! A service may need a Job in order to start, so no wait for readiness is unbounded.
 
 mod hosts;
-mod lists;
 mod remove;
 mod state;
 
 use std::time::Duration;
 
 use hosts::is_any_host_used;
-use lists::list_containers;
 use piecework_client::{
     clock::Clock,
     untyped::{ApiClient, Failure, Reporter, object::SelectedObject},
@@ -20,9 +18,12 @@ use serde_json::Value;
 use state::{Crash, ServiceState};
 use tokio::time::{Instant, sleep};
 
-use crate::limits::{
-    MAX_SERVICE_RESTARTS, SERVICE_MONITOR_INTERVAL, SERVICE_POLL_INTERVAL, SERVICE_READY_TIMEOUT,
-    SERVICE_SETTLE_DELAY, SERVICE_START_TIMEOUT,
+use crate::{
+    fields::list_containers,
+    limits::{
+        MAX_SERVICE_RESTARTS, SERVICE_MONITOR_INTERVAL, SERVICE_POLL_INTERVAL,
+        SERVICE_READY_TIMEOUT, SERVICE_SETTLE_DELAY, SERVICE_START_TIMEOUT,
+    },
 };
 
 /// Returns whether `object` keeps Pods running until it is deleted.

@@ -13,8 +13,10 @@ use piecework_jobs::{
 };
 use serde_json::{Value, json};
 
-use super::lists::items;
-use crate::limits::{SERVICE_LOG_LINES, SERVICE_STEADY_TIME};
+use crate::{
+    fields::items,
+    limits::{SERVICE_LOG_LINES, SERVICE_STEADY_TIME},
+};
 
 /// A workload and its Pods that are not being deleted.
 pub struct ServiceState {

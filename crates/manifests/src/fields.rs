@@ -1,0 +1,25 @@
+//! Reads common fields of objects that have not been validated.
+
+use serde_json::Value;
+
+/// Returns the name, or else `generateName`.
+pub fn get_name(object: &Value) -> &str {
+    let metadata = &object["metadata"];
+    metadata["name"].as_str().or(metadata["generateName"].as_str()).unwrap_or_default()
+}
+
+/// Returns the namespace, or `default` if it is absent or empty.
+pub fn get_namespace<'a>(object: &'a Value, default: &'a str) -> &'a str {
+    object["metadata"]["namespace"].as_str().filter(|name| !name.is_empty()).unwrap_or(default)
+}
+
+/// Returns the items of a list, or none if it is absent.
+pub fn items(list: &Value) -> impl Iterator<Item = &Value> {
+    list.as_array().into_iter().flatten()
+}
+
+/// Returns the init and main containers of a workload.
+pub fn list_containers(workload: &Value) -> impl Iterator<Item = &Value> {
+    let spec = &workload["spec"]["template"]["spec"];
+    items(&spec["initContainers"]).chain(items(&spec["containers"]))
+}
