@@ -7,7 +7,6 @@ use super::{
     template,
     text::{Description, format_controller, format_elapsed, format_scalar, format_time},
 };
-use crate::output::table::format_labels;
 
 /// The list of completed indexes is truncated at the first comma after this many characters.
 const MAX_INDEXES_LENGTH: usize = 50;
@@ -145,11 +144,6 @@ fn truncate_indexes(indexes: &str) -> String {
         Some(index) => format!("{},...", &indexes[..index]),
         None => indexes.to_string(),
     }
-}
-
-/// Formats labels or a node selector as comma-separated `key=value` pairs.
-pub fn join_labels(map: &Value) -> String {
-    format_labels(map)
 }
 
 #[cfg(test)]

@@ -3,11 +3,11 @@
 use serde_json::Value;
 
 use super::{
-    job::join_labels,
     template::{LivePod, describe_containers, describe_resources, format_tolerations},
     text::{Description, format_controller, format_scalar, format_time},
     volumes::describe_volumes,
 };
+use crate::output::table::format_labels;
 
 /// Writes a Pod's fields in kubectl's order.
 pub fn describe_pod(pod: &Value, out: &mut Description) {
@@ -74,7 +74,7 @@ pub fn describe_pod(pod: &Value, out: &mut Description) {
     describe_conditions(status, out);
     describe_volumes(0, &spec["volumes"], out);
     out.write_field(0, "QoS Class", format_scalar(&status["qosClass"]));
-    out.write_field(0, "Node-Selectors", join_labels(&spec["nodeSelector"]));
+    out.write_field(0, "Node-Selectors", format_labels(&spec["nodeSelector"]));
     out.write_list(0, "Tolerations", format_tolerations(&spec["tolerations"]));
 }
 

@@ -4,11 +4,11 @@ use serde_json::Value;
 
 use super::{
     environment::describe_environment,
-    job::join_labels,
     probes::describe_probes,
     text::{Description, format_scalar, format_time, to_sorted_pairs},
     volumes::describe_volumes,
 };
+use crate::output::table::format_labels;
 
 /// Writes the `Pod Template` section.
 pub fn describe_template(template: &Value, out: &mut Description) {
@@ -29,7 +29,7 @@ pub fn describe_template(template: &Value, out: &mut Description) {
     if let Some(class) = spec["priorityClassName"].as_str().filter(|name| !name.is_empty()) {
         out.write_field(1, "Priority Class Name", class);
     }
-    out.write_field(1, "Node-Selectors", join_labels(&spec["nodeSelector"]));
+    out.write_field(1, "Node-Selectors", format_labels(&spec["nodeSelector"]));
     out.write_list(1, "Tolerations", format_tolerations(&spec["tolerations"]));
 }
 
