@@ -220,11 +220,7 @@ fn resolve_namespace(namespace: Option<&str>) -> &str {
 
 /// Truncates to at most `limit` bytes, on a character boundary.
 fn truncate(text: &mut String, limit: usize) {
-    let mut end = limit.min(text.len());
-    while !text.is_char_boundary(end) {
-        end -= 1;
-    }
-    text.truncate(end);
+    text.truncate(piecework_api::text::truncate(text, limit).len());
 }
 
 #[cfg(test)]
