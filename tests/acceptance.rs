@@ -77,7 +77,9 @@ fn run(server: &Server, version: &str, program: &Path, golden: &Path) -> Result<
         )?;
         for (mark, text) in [("", &output.stdout), ("! ", &output.stderr)] {
             let text = String::from_utf8_lossy(text);
-            for line in text.lines().filter(|_| !exit_code_only) {
+            // kubectl also logs this when a busy host has merely not scheduled it.
+            let is_stable = |line: &&str| !line.contains("due to client-side throttling");
+            for line in text.lines().filter(|_| !exit_code_only).filter(is_stable) {
                 writeln!(actual, "{mark}{}", normalise(line, &server.url, &namespace))?;
             }
         }
