@@ -7,8 +7,8 @@ use std::{
 };
 
 use piecework_fixture::{
-    Kubectl, Server, find_kubectls, import_busybox, job, newest_kubectl, objects::wait_for_record,
-    text,
+    Kubectl, Server, eventually, find_kubectls, import_busybox, job, newest_kubectl,
+    objects::wait_for_record, text,
 };
 use piecework_harness::host_test;
 use serde_json::Value;
@@ -112,12 +112,17 @@ fn a_full_archive_disk_does_not_stop_jobs() {
     let disk = Tmpfs::mount(data.join("history"));
     let (server, kubectl) = start(&data, &[]);
     run_job(&kubectl, "before", "echo kept");
-    fs::write(disk.0.join("filler"), vec![0; 4 << 20]).unwrap_err();
-    run_job(&kubectl, "full", "seq 100000");
+    // Retention frees space when it empties the WAL, and a small record fits into that.
+    let mut names = (0..).map(|round| format!("full-{round}"));
+    let name = eventually(|| {
+        let name = names.next().unwrap();
+        fs::write(disk.0.join("filler"), vec![0; 4 << 20]).unwrap_err();
+        run_job(&kubectl, &name, "seq 100000");
+        let listed = text(&kubectl.output(&["get", "jobrecords"]));
+        if listed.contains("history may be incomplete") { Ok(name) } else { Err(listed) }
+    });
 
     assert_eq!(read_output(&kubectl, "before"), "kept\n");
-    let listed = text(&kubectl.output(&["get", "jobrecords"]));
-    assert!(listed.contains("history may be incomplete"), "{listed}");
     let metrics = kubectl.ok(&["get", "--raw", "/metrics"]);
     let failures =
         metrics.lines().find_map(|line| line.strip_prefix("piecework_history_failures_"));
@@ -125,7 +130,7 @@ fn a_full_archive_disk_does_not_stop_jobs() {
     assert_eq!(server.log().matches("Jobs continue, but history").count(), 1);
 
     fs::remove_file(disk.0.join("filler")).unwrap();
-    assert_eq!(kubectl.jsonpath(&["jobrecord/full"], "{.outcome}"), "Complete");
+    assert_eq!(kubectl.jsonpath(&["jobrecord", &name], "{.outcome}"), "Complete");
 }
 
 #[host_test(Root)]
