@@ -68,6 +68,11 @@ const JOB: Section = Section {
              `files-0` and one in `files-1`. Flag: `--each-line`.",
         ),
         (
+            items::PARAMETERS_ANNOTATION,
+            "The names of an item's values as a JSON array. Each input line is then a JSON array \
+             of strings. Flags: `--each`, `--each-row`.",
+        ),
+        (
             batch::BATCH_ANNOTATION,
             "How many items each Pod runs one after the other: a number or `auto`. Flag: \
              `--batch`.",

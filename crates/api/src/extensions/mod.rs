@@ -77,6 +77,7 @@ pub const AGENT_ANNOTATIONS: [&str; 4] = [
 pub const JOB_ANNOTATIONS: &[&str] = &[
     items::INDEXES_ANNOTATION,
     items::INPUTS_ANNOTATION,
+    items::PARAMETERS_ANNOTATION,
     items::batch::BATCH_ANNOTATION,
     items::RERUN_OF_ANNOTATION,
     AFTER_SUCCESS_ANNOTATION,

@@ -11,7 +11,10 @@ use super::{
 };
 use crate::{
     cron::annotations::{DAYLIGHT_SAVING, OBSERVED_SCHEDULE, SCHEDULE_CHANGED_AT},
-    items::{INDEXES_ANNOTATION, INPUTS_ANNOTATION, ItemIndexes, RERUN_OF_ANNOTATION, batch},
+    items::{
+        INDEXES_ANNOTATION, INPUTS_ANNOTATION, ItemIndexes, PARAMETERS_ANNOTATION,
+        RERUN_OF_ANNOTATION, batch,
+    },
     meta, names,
     quantity::Quantity,
     status::{FieldError, MAX_REPORTED_ERRORS},
@@ -23,6 +26,7 @@ const CRON_JOB_ANNOTATIONS: &[&str] = &[DAYLIGHT_SAVING, OBSERVED_SCHEDULE, SCHE
 const IMMUTABLE_ANNOTATIONS: &[&str] = &[
     INDEXES_ANNOTATION,
     INPUTS_ANNOTATION,
+    PARAMETERS_ANNOTATION,
     batch::BATCH_ANNOTATION,
     RERUN_OF_ANNOTATION,
     AFTER_SUCCESS_ANNOTATION,

@@ -7,6 +7,7 @@
 pub mod batch;
 mod indexes;
 mod inputs;
+mod parameters;
 mod placeholder;
 #[cfg(test)]
 mod tests;
@@ -15,6 +16,7 @@ pub use indexes::ItemIndexes;
 pub use inputs::{
     InputChunk, Inputs, InputsError, LINES_KEY, MAX_CHUNK_BYTES, MAX_CHUNKS, MAX_LINE_BYTES,
 };
+pub use parameters::Parameters;
 pub use placeholder::Placeholder;
 
 pub use crate::index_set::{IndexesError, MAX_INDEX, Position};
@@ -23,6 +25,8 @@ pub use crate::index_set::{IndexesError, MAX_INDEX, Position};
 pub const INDEXES_ANNOTATION: &str = "piecework.dev/indexes";
 /// On a Job: the ConfigMaps that hold its input lines. Item `n` gets line `n`, counted from 0.
 pub const INPUTS_ANNOTATION: &str = "piecework.dev/inputs";
+/// On a Job: the names of the values in each input line, such as `["rate","seed"]`.
+pub const PARAMETERS_ANNOTATION: &str = "piecework.dev/parameters";
 /// On a ConfigMap: marks it as a chunk of the named inputs.
 pub const INPUTS_LABEL: &str = "piecework.dev/inputs";
 /// On a Job: the UID of the Job that it reruns. Reruns of reruns name the original.
