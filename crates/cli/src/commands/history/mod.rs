@@ -4,9 +4,12 @@ mod tables;
 
 use clap::Args;
 use futures::{Stream, StreamExt, TryStreamExt};
-use piecework_api::history::JobRecord;
+use piecework_api::{history::JobRecord, items::Parameters};
 use piecework_client::untyped::Failure;
-use piecework_jobs::history::{AttemptFilter, HistoryClient, parse_job};
+use piecework_jobs::{
+    batch::decode,
+    history::{AttemptFilter, HistoryClient, parse_job},
+};
 use piecework_manifests::{json, yaml};
 use serde::Serialize;
 use serde_json::{Value, json};
@@ -135,7 +138,8 @@ async fn show_job(
     }
     terminal.write_line(&tables::format_summary(record, &reruns))?;
     let job = record.job.as_ref().unwrap_or(&Value::Null);
-    let rows = attempts.map_ok(|entry| tables::format_attempt(&entry.attempt, job));
+    let parameters = Parameters::from_job(&decode(job).unwrap_or_default());
+    let rows = attempts.map_ok(|entry| tables::format_attempt(&entry.attempt, job, &parameters));
     print_table(terminal, rows, "No matching attempts.").await
 }
 

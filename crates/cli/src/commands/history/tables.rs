@@ -4,7 +4,7 @@ use jiff::{SignedDuration, Timestamp};
 use piecework_api::{
     duration::format_human,
     history::{Attempt, JobOutcome, JobRecord, OutputState},
-    items::INPUTS_ANNOTATION,
+    items::Parameters,
 };
 use piecework_explain::text::{count, format_bytes, format_interval, neutralize, shorten};
 use serde_json::Value;
@@ -40,14 +40,17 @@ pub fn format_job(record: &JobRecord, show_namespace: bool, now: Timestamp) -> R
 }
 
 /// Returns a row of the table of attempts, with the columns that apply to `job`.
-pub fn format_attempt(attempt: &Attempt, job: &Value) -> Row {
+pub fn format_attempt(attempt: &Attempt, job: &Value, parameters: &Parameters) -> Row {
     let mut row = vec![if job["spec"]["completionMode"] == "Indexed" {
         ("INDEX", format_cell(attempt.index))
     } else {
         ("POD", format_cell(Some(&attempt.pod)))
     }];
-    if job["metadata"]["annotations"][INPUTS_ANNOTATION].is_string() {
-        let input = attempt.input.as_ref().map(|input| shorten(input, MAX_INPUT_BYTES));
+    if !parameters.names().is_empty() {
+        let input = attempt
+            .input
+            .as_ref()
+            .map(|input| shorten(&parameters.describe(input), MAX_INPUT_BYTES));
         row.push(("INPUT", format_cell(input)));
     }
     let pod = &job["spec"]["template"]["spec"];
