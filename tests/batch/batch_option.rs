@@ -29,7 +29,8 @@ fn each_item_has_its_own_exit_code_output_and_rerun() {
     let column = |name| page["items"].as_array().unwrap().iter().map(move |item| &item[name]);
     assert_eq!(Vec::from_iter(column("exitCode")), [0, 7, 0, 0, 0]);
     assert_eq!(BTreeSet::from_iter(column("pod").map(Value::as_str)).len(), 2);
-    assert_eq!(sort_lines(&workspace.expect(0, "logs job/a --failed").0), ["err b", "out b"]);
+    let (out, err) = workspace.expect(0, "logs job/a --failed");
+    assert!(out == "out b" && err.contains("err b\n"), "{out} {err}");
     assert_eq!(workspace.expect(0, "rerun a --failed -e FIXED=1").0, "out b");
 }
 

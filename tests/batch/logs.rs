@@ -46,8 +46,9 @@ fn long_output_is_complete_or_reported_as_truncated() {
 
         k.ok(&split("delete jobs --all --cascade=foreground"));
         assert!(cli.ok(&split("logs job/long")) == expected);
-        let noise = text(&cli.output(&split("logs noise --all --limit-bytes=1")));
-        assert!(noise.contains("is truncated"), "{noise}");
+        let noise = cli.output(&split("logs noise --all --limit-bytes=1"));
+        assert!(text(&noise).contains("is truncated"), "{}", text(&noise));
+        assert_eq!(noise.status.code(), Some(1));
     });
 }
 

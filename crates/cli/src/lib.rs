@@ -102,10 +102,10 @@ pub(crate) async fn run_with_context(
             if let Some(hint) = not_found_hint.filter(|_| reads_history && failure.is_not_found()) {
                 context.terminal.write_stderr_line(&hint);
             }
-            if matches!(failure, Failure::Rejected(_)) {
-                exit_code::EXIT_REJECTED
-            } else {
-                error_code
+            match failure {
+                Failure::Rejected(_) => exit_code::EXIT_REJECTED,
+                Failure::Incomplete(_) => exit_code::EXIT_FAILED,
+                _ => error_code,
             }
         }
     }

@@ -87,7 +87,10 @@ impl From<Failure> for ApiError {
                 });
                 combined.unwrap_or_else(|| Self::bad_request("the request failed"))
             }
-            Failure::Connection(_) | Failure::ClosedPipe | Failure::ClosedTerminal => {
+            Failure::Connection(_)
+            | Failure::Incomplete(_)
+            | Failure::ClosedPipe
+            | Failure::ClosedTerminal => {
                 Self::new(StatusCode::BAD_GATEWAY, "Unreachable", failure.to_string())
             }
         }

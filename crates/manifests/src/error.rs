@@ -32,7 +32,7 @@ impl RunError {
 impl From<Failure> for RunError {
     fn from(failure: Failure) -> Self {
         let exit_code = match &failure {
-            Failure::Connection(_) | Failure::ClosedPipe => FAILED,
+            Failure::Connection(_) | Failure::Incomplete(_) | Failure::ClosedPipe => FAILED,
             Failure::Status(_)
                 if failure.code() == 401 || failure.code() == 429 || failure.code() >= 500 =>
             {

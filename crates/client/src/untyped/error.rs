@@ -18,6 +18,9 @@ pub enum Failure {
     /// Bad input that exits with code 2 even from a kubectl-style command.
     #[error("error: {0}")]
     Rejected(String),
+    /// Output that was asked for is missing. Every command exits with code 1.
+    #[error("error: {0}")]
+    Incomplete(String),
     /// Multiple failures, printed one per line.
     #[error("{}", .0.iter().map(ToString::to_string).collect::<Vec<_>>().join("\n"))]
     Multiple(Vec<Failure>),

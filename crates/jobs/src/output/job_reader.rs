@@ -1,9 +1,10 @@
 //! Merges archived attempts with those of existing Pods, and copies their output to a sink.
 
 use std::{
-    cell::{Cell, RefCell},
+    cell::RefCell,
     collections::{BTreeMap, BTreeSet, VecDeque},
     future::ready,
+    sync::{Arc, OnceLock},
 };
 
 use futures::{StreamExt, TryStreamExt, stream};
@@ -11,6 +12,7 @@ use k8s_openapi::api::{batch::v1::Job, core::v1::Pod};
 use piecework_api::{
     attempts::{AttemptPhase, PodAttempt, PodItems, derive_attempts},
     history::{Attempt, AttemptEntry, OutputState},
+    items::ItemIndexes,
     pod::phase,
 };
 use piecework_client::untyped::{ApiClient, Failure, JSON, paging::list_pages};
@@ -19,8 +21,9 @@ use piecework_reconcile::job::conditions::is_finished;
 use serde_json::Value;
 
 use super::{
+    missing::{MissingOutput, NOT_RECORDED, SeenAttempts, UNREADABLE, describe_gap},
     sources::JobSources,
-    stream::{OutputStream, ReadOptions, open_archived, open_live},
+    stream::{Chunk, Gap, OutputStream, ReadOptions, open_archived, open_live},
 };
 use crate::{
     batch::decode, fields::owns, history::AttemptFilter, limits::MAX_LOG_STREAMS, watch::watch,
@@ -58,7 +61,10 @@ pub struct JobLogReader<'a, S> {
     printed: RefCell<BTreeSet<String>>,
     /// How many items of each batch have been read, by the UID of its Pod.
     read_items: RefCell<BTreeMap<String, u32>>,
-    read_errors: Cell<u64>,
+    /// The last observed state of the Job.
+    job: RefCell<Job>,
+    seen: RefCell<SeenAttempts>,
+    missing: RefCell<MissingOutput>,
 }
 
 impl<'a, S: AttemptSink> JobLogReader<'a, S> {
@@ -78,7 +84,9 @@ impl<'a, S: AttemptSink> JobLogReader<'a, S> {
             sink,
             printed: RefCell::default(),
             read_items: RefCell::default(),
-            read_errors: Cell::default(),
+            job: RefCell::new(sources.job.clone()),
+            seen: RefCell::default(),
+            missing: RefCell::default(),
         }
     }
 
@@ -148,14 +156,18 @@ impl<'a, S: AttemptSink> JobLogReader<'a, S> {
     }
 
     async fn wait_for_end(&self) -> Result<(), Failure> {
-        let is_active =
-            |job: &Job| job.metadata.uid == self.sources.job.metadata.uid && !is_finished(job);
+        let is_same = |job: &Job| job.metadata.uid == self.sources.job.metadata.uid;
         let mut changes = watch(self.client, &self.sources.build_watch_path());
-        while changes
+        while let Some(job) = changes
             .try_next()
             .await?
-            .is_some_and(|jobs| jobs.into_existing().iter().any(is_active))
-        {}
+            .and_then(|jobs| jobs.into_existing().into_iter().find(is_same))
+        {
+            self.job.replace(job);
+            if is_finished(&self.job.borrow()) {
+                break;
+            }
+        }
         Ok(())
     }
 
@@ -205,6 +217,7 @@ impl<'a, S: AttemptSink> JobLogReader<'a, S> {
     fn select_unprinted(&self, pod: &Pod) -> Vec<PodAttempt> {
         let batch = PodItems::from_pod(pod).filter(|_| self.sources.archive.is_some());
         let mut attempts = derive_attempts(pod);
+        self.note_attempts(pod, &attempts);
         attempts.retain(|live @ PodAttempt { attempt, .. }| {
             live.has_started()
                 && owns(&self.sources.job, pod)
@@ -215,6 +228,21 @@ impl<'a, S: AttemptSink> JobLogReader<'a, S> {
                 && !self.is_printed(attempt)
         });
         attempts
+    }
+
+    /// Notes the attempts whose output the logs of `pod` provide.
+    fn note_attempts(&self, pod: &Pod, attempts: &[PodAttempt]) {
+        let (job, mut seen) = (&self.sources.job, self.seen.borrow_mut());
+        match PodItems::from_pod(pod) {
+            _ if !owns(job, pod) => {}
+            None => attempts.iter().for_each(|live| seen.add(job, &live.attempt)),
+            Some(_) if self.sources.archive.is_some() => {}
+            Some(items) => {
+                for index in items.assignment.indexes.iter() {
+                    seen.add_item(Some(index), items.progress.succeeded.contains(index));
+                }
+            }
+        }
     }
 
     fn is_printed(&self, attempt: &Attempt) -> bool {
@@ -278,6 +306,7 @@ impl<'a, S: AttemptSink> JobLogReader<'a, S> {
     ///
     /// Fails if the sink is closed.
     pub async fn print_archived(&self, entry: &AttemptEntry) -> Result<(), Failure> {
+        self.seen.borrow_mut().add(&self.sources.job, &entry.attempt);
         if !self.printed.borrow_mut().insert(entry.attempt.id()) {
             return Ok(());
         }
@@ -287,15 +316,33 @@ impl<'a, S: AttemptSink> JobLogReader<'a, S> {
     }
 
     async fn copy(&self, attempt: &Attempt, output: OutputStream) -> Result<(), Failure> {
-        if let Some(failure) = self.sink.write(attempt, output).await? {
+        let first_gap = Arc::new(OnceLock::new());
+        let found = Arc::clone(&first_gap);
+        let output = output.inspect_ok(move |chunk| {
+            if let Chunk::Gap(gap) = chunk {
+                found.get_or_init(|| *gap);
+            }
+        });
+        if let Some(failure) = self.sink.write(attempt, output.boxed()).await? {
             self.record_failure(attempt, &failure);
+        } else if let Some(&gap) = first_gap.get()
+            && (gap != Gap::Unreported || self.expects_report(attempt))
+        {
+            self.missing.borrow_mut().add(attempt.index, describe_gap(gap));
         }
         Ok(())
     }
 
+    /// Returns `false` for an attempt that never ran, or that a successful one has replaced.
+    fn expects_report(&self, attempt: &Attempt) -> bool {
+        let is_completed = |index| ItemIndexes::completed(&self.job.borrow()).contains(index);
+        attempt.has_succeeded()
+            || (attempt.started_at.is_some() && !attempt.index.is_some_and(is_completed))
+    }
+
     /// Reports an unreadable attempt, which must not hide the following ones.
     fn record_failure(&self, attempt: &Attempt, failure: &Failure) {
-        self.read_errors.set(self.read_errors.get() + 1);
+        self.missing.borrow_mut().add(attempt.index, UNREADABLE);
         self.sink.report_unreadable(attempt, failure);
     }
 
@@ -303,38 +350,46 @@ impl<'a, S: AttemptSink> JobLogReader<'a, S> {
         self.client.report(&format!("Warning: {message}"));
     }
 
-    /// Ends the output and reports attempts that are missing entirely.
+    /// Notes the selected attempts that the Job's status or record counts but that were not found.
+    /// Call it after the last [`Self::print_existing`].
+    pub fn compare_with_status(&self) {
+        let (name, mut missing) = (&self.sources.name, self.missing.borrow_mut());
+        for index in self.seen.borrow().find_missing(&self.job.borrow(), &self.filter) {
+            missing.add(index, NOT_RECORDED);
+        }
+        let Some((_, record)) = &self.sources.archive else {
+            return self.warn(&format!(
+                "no history of job/{name} is available, so only its existing Pods are shown"
+            ));
+        };
+        if record.dropped.attempts > 0 {
+            let dropped = count(record.dropped.attempts, "attempt");
+            let note = format!("retention dropped {dropped} of job/{name} from the history");
+            if self.filter.index.is_some() || self.filter.failed {
+                self.warn(&note);
+            } else {
+                missing.notes.push(note);
+            }
+        }
+        if record.is_abandoned()
+            && (self.filter.index.is_none() || self.printed.borrow().is_empty())
+        {
+            missing.notes.push("its run was killed, and the next run archives the rest".into());
+        }
+    }
+
+    /// Ends the output.
     ///
     /// # Errors
     ///
-    /// Fails if any output could not be read.
+    /// Returns [`Failure::Incomplete`] if any output is missing. Fails if the sink is closed.
     pub fn finish(self) -> Result<(), Failure> {
         self.sink.finish()?;
         let name = &self.sources.name;
-        match self.sources.archive.as_ref().map(|(_, record)| record.dropped.attempts) {
-            Some(0) => {}
-            Some(dropped) => self.warn(&format!(
-                "retention dropped {} of job/{name} from the history",
-                count(dropped, "attempt")
-            )),
-            None => self.warn(&format!(
-                "no history of job/{name} is available, so only its existing Pods are shown"
-            )),
-        }
+        self.missing.take().ensure_empty(name)?;
         if self.printed.borrow().is_empty() {
-            if self.sources.archive.as_ref().is_some_and(|(_, record)| record.is_abandoned()) {
-                return Err(Failure::usage(format!(
-                    "no matching attempt of job/{name} is archived yet"
-                )));
-            }
             self.client.report(&format!("No matching attempts of job/{name}."));
         }
-        match self.read_errors.get() {
-            0 => Ok(()),
-            errors => Err(Failure::usage(format!(
-                "failed to read the output of {}",
-                count(errors, "attempt")
-            ))),
-        }
+        Ok(())
     }
 }

@@ -4,6 +4,7 @@ mod item_reader;
 pub mod job_reader;
 pub mod line_writer;
 mod log_reader;
+pub mod missing;
 mod prefix;
 pub mod readers;
 pub mod sources;

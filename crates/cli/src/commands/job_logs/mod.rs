@@ -1,12 +1,15 @@
 //! `logs job/NAME` across attempts: reads the history, and the Pods for whatever it lacks.
 //!
-//! Each attempt is printed once, and output that is missing is reported on stderr.
+//! Each attempt is printed once, and output that is missing fails the command.
 
 mod printer;
 
 use clap::Args;
 use futures::TryStreamExt;
-use piecework_api::history::{Attempt, AttemptEntry, ContainerRole, JobOutcome, JobRecord};
+use piecework_api::{
+    history::{Attempt, AttemptEntry, ContainerRole, JobOutcome, JobRecord},
+    items::Parameters,
+};
 use piecework_client::untyped::Failure;
 use piecework_jobs::{
     fields::{encode, uses_batches},
@@ -66,7 +69,7 @@ fn create_reader<'a>(
         })?),
         None => options.since.and_then(|age| context.clock.now().checked_sub(age).ok()),
     };
-    let read = ReadOptions {
+    let mut read = ReadOptions {
         since,
         timestamps: options.timestamps,
         tail_lines: options.tail.and_then(|tail| tail.try_into().ok()),
@@ -74,7 +77,12 @@ fn create_reader<'a>(
         retain_rotated: true,
         ..ReadOptions::default()
     };
-    let printer = Printer::new(&context.terminal, options, read.limit_bytes);
+    let parameters = Parameters::from_job(&sources.job);
+    let printer = Printer::new(&context.terminal, options, parameters, read.limit_bytes);
+    // As in kubectl, these options apply to the merged streams.
+    let is_filtered =
+        since.is_some() || read.timestamps || read.tail_lines.or(read.limit_bytes).is_some();
+    read.separate_streams = options.job.is_set() && !is_filtered && printer.separates_streams();
     Ok(JobLogReader::new(&context.client, sources, filter, read, printer))
 }
 
@@ -82,7 +90,7 @@ fn create_reader<'a>(
 ///
 /// # Errors
 ///
-/// Fails if the Job, index or container does not exist, or if output cannot be read.
+/// Fails if the Job, index or container does not exist, or if output is missing.
 pub async fn print_selected(context: &Context, options: &LogsOptions) -> Result<(), Failure> {
     let name =
         parse_job(options.target.as_deref().unwrap_or_default()).map_err(Failure::Rejected)?;
@@ -96,6 +104,7 @@ pub async fn print_selected(context: &Context, options: &LogsOptions) -> Result<
         // Pods can be removed before their logs are opened.
         reader.print_existing(true).await?;
     }
+    reader.compare_with_status();
     let result = reader.finish();
     if let Some((history, record)) = &sources.archive {
         if record.outcome == JobOutcome::Active && !sources.is_named_job && sources.name == name {
@@ -145,6 +154,7 @@ pub async fn print_if_archived(context: &Context, options: &LogsOptions) -> Resu
         )));
     } else if options.all_pods {
         reader.print_existing(true).await?;
+        reader.compare_with_status();
         return reader.finish().map(|()| true);
     }
     let attempts = list_example_pod(history, record).await?;

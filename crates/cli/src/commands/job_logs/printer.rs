@@ -4,16 +4,18 @@ use std::cell::Cell;
 
 use futures::TryStreamExt;
 use jiff::Timestamp;
-use piecework_api::history::Attempt;
+use piecework_api::{history::Attempt, items::Parameters};
 use piecework_client::untyped::Failure;
 use piecework_explain::text::neutralize;
 use piecework_jobs::{
     limits::MAX_LOG_LINE_BYTES,
     output::{
         job_reader::AttemptSink,
-        stream::{Chunk, Gap, OutputStream},
+        missing::describe_gap,
+        stream::{Chunk, OutputStream},
     },
 };
+use piecework_logs::Stream;
 use serde_json::json;
 
 use crate::{options::LogsOptions, terminal::Terminal};
@@ -32,6 +34,7 @@ enum Style {
 pub struct Printer<'a> {
     terminal: &'a Terminal,
     style: Style,
+    parameters: Parameters,
     limit_bytes: usize,
     /// The number of writers so far.
     started: Cell<u64>,
@@ -42,7 +45,12 @@ pub struct Printer<'a> {
 
 impl<'a> Printer<'a> {
     /// Chooses the style from `options` and the kind of stdout. The limit is for each attempt.
-    pub fn new(terminal: &'a Terminal, options: &LogsOptions, limit_bytes: Option<usize>) -> Self {
+    pub fn new(
+        terminal: &'a Terminal,
+        options: &LogsOptions,
+        parameters: Parameters,
+        limit_bytes: Option<usize>,
+    ) -> Self {
         let style = if options.job.output.is_some() {
             Style::Json
         } else if options.prefix || options.all_pods {
@@ -55,11 +63,17 @@ impl<'a> Printer<'a> {
         Printer {
             terminal,
             style,
+            parameters,
             limit_bytes: limit_bytes.unwrap_or(usize::MAX),
             started: Cell::default(),
             last_writer: Cell::default(),
             is_mid_line: Cell::default(),
         }
+    }
+
+    /// Returns `false` if the lines of stderr need a label or belong in the JSON.
+    pub fn separates_streams(&self) -> bool {
+        self.style == Style::Plain || (self.style == Style::Headers && !self.terminal.interactive)
     }
 
     fn start<'w>(&'w self, attempt: &'w Attempt) -> Result<AttemptWriter<'w>, Failure> {
@@ -86,7 +100,7 @@ impl<'a> Printer<'a> {
 
     /// Reports a problem with an attempt's output on stderr.
     fn warn(&self, attempt: &Attempt, problem: &str) {
-        let attempt = describe(attempt);
+        let attempt = describe(attempt, &self.parameters);
         self.terminal.write_stderr_line(&format!("Warning: the output of {attempt} {problem}"));
     }
 }
@@ -100,7 +114,8 @@ impl AttemptSink for Printer<'_> {
         let mut writer = self.start(attempt)?;
         loop {
             match output.try_next().await {
-                Ok(Some(Chunk::Data(_, text))) => writer.write(&text)?,
+                Ok(Some(Chunk::Data(Stream::Stderr, text))) => self.terminal.write_stderr(&text),
+                Ok(Some(Chunk::Data(Stream::Stdout, text))) => writer.write(&text)?,
                 Ok(Some(Chunk::Gap(gap))) => self.warn(attempt, describe_gap(gap)),
                 end => return writer.finish().map(|()| end.err()),
             }
@@ -195,29 +210,20 @@ impl AttemptWriter<'_> {
         let Attempt { index, pod, container, .. } = self.attempt;
         match (self.printer.style, index) {
             (Style::Plain | Style::Json, _) => None,
-            (Style::Headers, _) => Some(format!("==> {} <==\n", describe(self.attempt))),
+            (Style::Headers, _) => {
+                Some(format!("==> {} <==\n", describe(self.attempt, &self.printer.parameters)))
+            }
             (Style::Prefixes, Some(index)) => Some(format!("[{index} pod/{pod}/{container}] ")),
             (Style::Prefixes, None) => Some(format!("[pod/{pod}/{container}] ")),
         }
     }
 }
 
-fn describe_gap(gap: Gap) -> &'static str {
-    match gap {
-        Gap::Rotated | Gap::Truncated => {
-            "is truncated: its node deleted older lines to save disk space"
-        }
-        Gap::Unreported => "was not reported by its node",
-        Gap::Dropped => "was dropped by history retention",
-        Gap::Lost => "was lost to a full disk or a damaged file",
-    }
-}
-
 /// Returns, for example, `pod/zip-7-x2x4f/main (index 7, a.csv, exit 1)`.
-fn describe(attempt: &Attempt) -> String {
+fn describe(attempt: &Attempt, parameters: &Parameters) -> String {
     let details = [
         attempt.index.map(|index| format!("index {index}")),
-        attempt.input.clone(),
+        attempt.input.as_deref().map(|input| parameters.describe(input)),
         (attempt.restart > 0).then(|| format!("restart {}", attempt.restart)),
         attempt.exit_code.map(|code| format!("exit {code}")),
     ];

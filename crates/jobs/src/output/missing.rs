@@ -1,0 +1,159 @@
+//! Finds and names the items whose output is not whole.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use k8s_openapi::api::batch::v1::Job;
+use piecework_api::{
+    history::{Attempt, ContainerRole},
+    items::ItemIndexes,
+};
+use piecework_client::untyped::Failure;
+use piecework_explain::text::{count, shorten};
+use piecework_reconcile::job::conditions::is_finished;
+
+use super::stream::Gap;
+use crate::{
+    access::{job_status, pod_spec},
+    fields::is_command_job,
+    history::AttemptFilter,
+};
+
+/// A longer list of indexes is cut.
+const MAX_LIST_BYTES: usize = 1000;
+
+/// The problem of output whose attempt is known only from the Job's status.
+pub(crate) const NOT_RECORDED: &str = "is missing: neither the history nor a Pod has it";
+pub(crate) const UNREADABLE: &str = "could not be read";
+
+/// Returns the problem of output that has a gap. It continues "the output of ...".
+pub fn describe_gap(gap: Gap) -> &'static str {
+    match gap {
+        Gap::Rotated | Gap::Truncated => {
+            "is truncated: its node deleted older lines to save disk space"
+        }
+        Gap::Unreported => "was not reported by its node",
+        Gap::Dropped => "was dropped by history retention",
+        Gap::Lost => "was lost to a full disk or a damaged file",
+    }
+}
+
+/// What a reader could not deliver.
+#[derive(Default)]
+pub(crate) struct MissingOutput {
+    /// The indexes that have each problem. `None` is an attempt of a non-indexed Job.
+    items: BTreeMap<&'static str, Vec<Option<u32>>>,
+    /// Problems of the whole Job.
+    pub notes: Vec<String>,
+}
+
+impl MissingOutput {
+    /// `problem` continues "the output of ...".
+    pub fn add(&mut self, index: Option<u32>, problem: &'static str) {
+        self.items.entry(problem).or_default().push(index);
+    }
+
+    /// Fails with [`Failure::Incomplete`], which has a line for each problem, if there is any.
+    pub fn ensure_empty(self, job_name: &str) -> Result<(), Failure> {
+        let lines = self.items.into_iter().map(|(problem, items)| {
+            let indexes: ItemIndexes = items.iter().flatten().copied().collect();
+            let list = shorten(&indexes.to_string(), MAX_LIST_BYTES);
+            let subject = match indexes.len() {
+                0 => count(items.len() as u64, "attempt"),
+                1 => format!("item {list}"),
+                total => format!("{total} items ({list})"),
+            };
+            format!("the output of {subject} {problem}")
+        });
+        let lines = Vec::from_iter(lines.chain(self.notes)).join("\n  ");
+        if lines.is_empty() {
+            return Ok(());
+        }
+        Err(Failure::Incomplete(format!("the output of job/{job_name} is incomplete:\n  {lines}")))
+    }
+}
+
+/// Returns whether `attempt` can be the one for which the status of `job` counts a success. As in
+/// Kubernetes, a manifest's Pod can succeed while it is being stopped.
+pub(crate) fn explains_success(job: &Job, attempt: &Attempt) -> bool {
+    attempt.container_role == ContainerRole::Main
+        && (attempt.has_succeeded()
+            || (attempt.exit_code == Some(0) && !attempt.failed && !is_command_job(job)))
+}
+
+/// The attempts that a reader has found, to compare them with the Job's status.
+#[derive(Default)]
+pub(crate) struct SeenAttempts {
+    /// Whether each item has a successful attempt.
+    items: BTreeMap<Option<u32>, bool>,
+    /// The UIDs of the successful Pods of a non-indexed Job.
+    succeeded_pods: BTreeSet<String>,
+}
+
+impl SeenAttempts {
+    /// Adds an attempt. Repeating it has no effect.
+    pub fn add(&mut self, job: &Job, attempt: &Attempt) {
+        let has_succeeded = explains_success(job, attempt);
+        self.add_item(attempt.index, has_succeeded);
+        if has_succeeded && attempt.index.is_none() {
+            self.succeeded_pods.insert(attempt.pod_uid.clone());
+        }
+    }
+
+    pub fn add_item(&mut self, index: Option<u32>, has_succeeded: bool) {
+        *self.items.entry(index).or_default() |= has_succeeded;
+    }
+
+    /// Returns the index of each attempt that the status counts and `filter` selects, but that was
+    /// not seen. `job` must have been read before the attempts.
+    pub fn find_missing(&self, job: &Job, filter: &AttemptFilter) -> Vec<Option<u32>> {
+        let is_main = |name: &String| pod_spec(job).containers.iter().any(|c| c.name == *name);
+        let (status, mut missing) = (job_status(job), Vec::new());
+        if !filter.failed && filter.container.as_ref().is_none_or(is_main) {
+            let completed = ItemIndexes::completed(job);
+            missing.extend(completed.iter().map(Some).filter(|i| self.items.get(i) != Some(&true)));
+            if ItemIndexes::from_job(job).is_none() {
+                let succeeded = usize::try_from(status.succeeded.unwrap_or(0)).unwrap_or(0);
+                missing.resize(succeeded.saturating_sub(self.succeeded_pods.len()), None);
+            }
+        }
+        // The status does not say which container failed.
+        if filter.container.is_none() {
+            let failed = ItemIndexes::failed(job);
+            missing.extend(failed.iter().map(Some).filter(|i| !self.items.contains_key(i)));
+            if missing.is_empty() && self.items.is_empty() && is_finished(job) {
+                missing.resize(usize::try_from(status.failed.unwrap_or(0)).unwrap_or(0), None);
+            }
+        }
+        missing.retain(|index| filter.index.is_none() || filter.index == *index);
+        missing
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+    use crate::batch::decode;
+
+    #[test]
+    fn finds_items_that_only_the_status_knows() {
+        let job: Job = decode(&json!({
+            "spec": {"completionMode": "Indexed", "completions": 6, "template": {}},
+            "status": {"completedIndexes": "0-2", "failedIndexes": "3,4"},
+        }))
+        .unwrap();
+        let mut seen = SeenAttempts::default();
+        for (index, code) in [(0, 0), (1, 1), (3, 1)] {
+            let (index, exit_code, failed) = (Some(index), Some(code), code != 0);
+            seen.add(&job, &Attempt { index, exit_code, failed, ..Attempt::default() });
+        }
+        let find = |index, failed| {
+            seen.find_missing(&job, &AttemptFilter { index, failed, ..AttemptFilter::default() })
+        };
+        assert_eq!(find(None, false), [1, 2, 4].map(Some));
+        assert_eq!(find(None, true), [Some(4)]);
+        assert_eq!(find(Some(2), false), [Some(2)]);
+        assert!(find(Some(0), false).is_empty());
+    }
+}
