@@ -9,6 +9,7 @@ mod names;
 mod policies;
 mod records;
 mod replication;
+mod results;
 mod run;
 mod runner;
 mod shell;

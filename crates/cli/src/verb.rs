@@ -12,6 +12,7 @@ use crate::{
         history::{self, HistoryOptions},
         logs,
         queue::{self, QueueOptions},
+        results::{self, ResultsOptions},
         suspend::{self, SuspendOptions},
         top::{self, TopOptions},
         trigger::{self, TriggerOptions},
@@ -37,6 +38,8 @@ pub enum Verb {
     Delete(WithServer<DeleteOptions>),
     /// Wait until Jobs finish, or until objects meet a condition.
     Wait(WithServer<WaitOptions>),
+    /// Print the output of each item that succeeded, in input order.
+    Results(WithServer<ResultsOptions>),
     /// List past Jobs, or the attempts of one Job.
     History(WithServer<HistoryOptions>),
     /// Explain why a Job is waiting or has failed.
@@ -65,6 +68,7 @@ impl Verb {
             Self::Apply(verb) => &verb.server,
             Self::Delete(verb) => &verb.server,
             Self::Wait(verb) => &verb.server,
+            Self::Results(verb) => &verb.server,
             Self::History(verb) => &verb.server,
             Self::Why(verb) => &verb.server,
             Self::Queue(verb) => &verb.server,
@@ -104,6 +108,7 @@ impl Verb {
                 &options.scope,
                 &options.job,
             ),
+            Self::Results(verb) => JobQuery::new(Read, &verb.options.scope, [&verb.options.job]),
             Self::Why(verb) => JobQuery::new(Read, &verb.options.scope, [&verb.options.job]),
             Self::Suspend(verb) | Self::Resume(verb) => verb.options.build_job_query(),
             Self::Cancel(verb) => JobQuery::new(Control, &verb.options.scope, &verb.options.jobs),
@@ -118,7 +123,7 @@ impl Verb {
     pub fn works_offline(&self) -> bool {
         match self {
             Self::Wait(verb) => verb.options.condition.is_none(),
-            _ => matches!(self, Self::Logs(_) | Self::History(_) | Self::Why(_)),
+            _ => matches!(self, Self::Logs(_) | Self::Results(_) | Self::History(_) | Self::Why(_)),
         }
     }
 
@@ -155,6 +160,7 @@ impl Verb {
                 Some(condition) => wait::wait(context, condition, &verb.options).await?,
                 None => return wait_outcome::wait(context, &verb.options).await,
             },
+            Self::Results(verb) => results::results(context, verb.options).await?,
             Self::History(verb) => history::history(context, verb.options).await?,
             Self::Why(verb) => why::why(context, verb.options, &verb.server).await?,
             Self::Queue(verb) => queue::queue(context, verb.options).await?,

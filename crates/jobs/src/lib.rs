@@ -5,7 +5,7 @@
 //!
 //! - Creating: [`build`], [`submit`], [`rerun`], [`trigger`].
 //! - Changing: [`control`], [`batch`].
-//! - Reading: [`status`], [`watch`], [`output`], [`history`], [`queue`], [`snapshot`].
+//! - Reading: [`status`], [`watch`], [`output`], [`results`], [`history`], [`queue`], [`snapshot`].
 
 pub mod access;
 pub mod batch;
@@ -19,6 +19,7 @@ pub mod manifest;
 pub mod output;
 pub mod queue;
 pub mod rerun;
+pub mod results;
 pub mod snapshot;
 pub mod status;
 pub mod submit;

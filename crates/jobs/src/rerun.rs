@@ -29,6 +29,7 @@ use crate::{
     fields,
     history::{AttemptFilter, HistoryClient, identify_record},
     manifest::write_job,
+    output::sources::JobSources,
 };
 
 /// What to run again, and with which changes.
@@ -74,12 +75,11 @@ pub async fn plan<'a>(
     let source = JobSource::open(client, namespace).await?;
     let earlier = source.find(&spec.job).await?;
     earlier.ensure_finished()?;
-    let reruns = source.list_reruns(rerun::find_original_uid(&earlier.job)).await?;
-    let number = |found: &FoundJob| u64::from(rerun::split_name(&found.job).1);
+    let reruns = source.list_reruns(earlier.original_uid()).await?;
     let mut portion = Portion::All;
     if spec.failed_only {
         let mut later = Vec::new();
-        for found in reruns.iter().filter(|found| number(found) > number(&earlier)) {
+        for found in reruns.iter().filter(|found| found.number() > earlier.number()) {
             found.ensure_finished()?;
             later.push(found.job.clone());
         }
@@ -91,7 +91,7 @@ pub async fn plan<'a>(
         };
         portion = remaining;
     }
-    let name = (reruns.iter().map(number).max().unwrap_or(0) + 1..)
+    let name = (reruns.iter().map(FoundJob::number).max().unwrap_or(0) + 1..)
         .map(|number| rerun::format_name(&earlier.job, number))
         .find(|name| source.find_live(name).is_none())
         .unwrap_or_default();
@@ -102,10 +102,10 @@ pub async fn plan<'a>(
 }
 
 /// A Job from the API or from history.
-struct FoundJob {
-    job: Job,
+pub(crate) struct FoundJob {
+    pub job: Job,
     manifest: Value,
-    is_active: bool,
+    pub is_active: bool,
 }
 
 impl FoundJob {
@@ -113,6 +113,15 @@ impl FoundJob {
         restore_original_ttls(&mut manifest);
         let job = decode(&manifest)?;
         Ok(Self { is_active: !is_finished(&job), job, manifest })
+    }
+
+    /// Returns the rerun number, which is 0 for an original.
+    pub fn number(&self) -> u64 {
+        rerun::split_name(&self.job).1.into()
+    }
+
+    pub fn original_uid(&self) -> &str {
+        rerun::find_original_uid(&self.job)
     }
 
     fn ensure_finished(&self) -> Result<(), Failure> {
@@ -128,7 +137,7 @@ impl FoundJob {
 }
 
 /// The existing and the recorded Jobs of a namespace.
-struct JobSource<'a> {
+pub(crate) struct JobSource<'a> {
     client: &'a ApiClient,
     namespace: &'a str,
     /// All Jobs, because the API cannot select reruns by their annotation. They are decoded on
@@ -138,7 +147,7 @@ struct JobSource<'a> {
 }
 
 impl<'a> JobSource<'a> {
-    async fn open(client: &'a ApiClient, namespace: &'a str) -> Result<Self, Failure> {
+    pub async fn open(client: &'a ApiClient, namespace: &'a str) -> Result<Self, Failure> {
         let (live, _) = list(client, &jobs_path(namespace)).await?;
         let history = HistoryClient::discover(client).await?;
         Ok(Self { client, namespace, live, history })
@@ -150,7 +159,7 @@ impl<'a> JobSource<'a> {
             .find(|job| ["name", "uid"].iter().any(|key| job["metadata"][key] == reference))
     }
 
-    async fn find(&self, reference: &str) -> Result<FoundJob, Failure> {
+    pub async fn find(&self, reference: &str) -> Result<FoundJob, Failure> {
         match (self.find_live(reference), &self.history) {
             (Some(manifest), _) => FoundJob::new(manifest.clone()),
             (None, Some(history)) => {
@@ -166,7 +175,7 @@ impl<'a> JobSource<'a> {
                     if record.dropped.attempts > 0 {
                         self.client.report(&format!(
                             "Warning: retention dropped attempts of job/{}, so items that \
-                             succeeded may run again",
+                             succeeded may count as unfinished",
                             record.metadata.name
                         ));
                     }
@@ -180,7 +189,8 @@ impl<'a> JobSource<'a> {
         }
     }
 
-    async fn list_reruns(&self, original_uid: &str) -> Result<Vec<FoundJob>, Failure> {
+    /// Returns the reruns in the order of their numbers.
+    pub async fn list_reruns(&self, original_uid: &str) -> Result<Vec<FoundJob>, Failure> {
         let mut uids: BTreeSet<String> = self
             .live
             .iter()
@@ -202,7 +212,22 @@ impl<'a> JobSource<'a> {
         for uid in uids {
             reruns.push(self.find(&uid).await?);
         }
+        reruns.sort_by_key(FoundJob::number);
         Ok(reruns)
+    }
+
+    pub async fn locate_output(&self, job: Job) -> JobSources {
+        let uid = ownership::uid(&job.metadata);
+        let mut archive = None;
+        if let Some(history) = &self.history {
+            // The Pods stay readable while the history is unavailable.
+            match history.get(self.namespace, uid).await {
+                Ok(record) => archive = Some((history.clone(), record)),
+                Err(failure) => self.client.report(&format!("Warning: {failure}")),
+            }
+        }
+        let (name, is_named_job) = (job.name_any(), self.find_live(uid).is_some());
+        JobSources { namespace: self.namespace.into(), name, job, is_named_job, archive }
     }
 
     /// Returns copies of the input ConfigMaps that hold the items of `rerun`.
@@ -222,7 +247,7 @@ impl<'a> JobSource<'a> {
     }
 
     /// Prefers history, because a newer Job may have reused the ConfigMap's name.
-    async fn read_chunk(&self, job: &Job, name: &str, chunk: usize) -> Result<Value, Failure> {
+    pub async fn read_chunk(&self, job: &Job, name: &str, chunk: usize) -> Result<Value, Failure> {
         let uid = ownership::uid(&job.metadata);
         if let Some(history) = &self.history {
             let archived = history.get_inputs(&identify_record(self.namespace, uid), chunk).await;

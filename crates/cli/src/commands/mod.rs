@@ -10,6 +10,7 @@ pub mod image;
 pub mod job_logs;
 pub mod logs;
 pub mod queue;
+pub mod results;
 pub mod run;
 pub mod select;
 pub mod suspend;

@@ -1,0 +1,115 @@
+//! Writes results to `DIR/INDEX/stdout` and `DIR/INDEX/stderr`.
+//!
+//! A file gets its name only when it is whole, and an existing file is never changed.
+
+use std::{
+    fs::{self, File, Permissions},
+    io::{self, BufRead, BufReader, ErrorKind, Write},
+    os::unix::fs::PermissionsExt,
+    path::{Path, PathBuf},
+};
+
+use piecework_api::items::ItemIndexes;
+use piecework_client::untyped::Failure;
+use piecework_jobs::results::{ItemOutcome, ItemResult};
+use piecework_logs::Stream;
+use tempfile::NamedTempFile;
+
+/// Creates the directory. Fails if it has items other than `indexes`, which would pass for results.
+pub(super) fn prepare(root: &Path, indexes: &ItemIndexes) -> Result<(), Failure> {
+    let describe = |error| describe_error(root, error);
+    fs::create_dir_all(root).map_err(describe)?;
+    for entry in fs::read_dir(root).map_err(describe)? {
+        let entry = entry.map_err(describe)?;
+        let index = entry.file_name().to_string_lossy().parse::<u32>();
+        if index.is_ok_and(|index| !indexes.contains(index)) {
+            return Err(describe_conflict(&entry.path()));
+        }
+    }
+    Ok(())
+}
+
+/// The unfinished files of one item. Dropping them removes them.
+pub(super) struct ItemFiles {
+    directory: PathBuf,
+    stdout: NamedTempFile,
+    stderr: NamedTempFile,
+}
+
+impl ItemFiles {
+    /// Returns `None` if the item has not succeeded. Fails if a file suggests otherwise.
+    pub fn create(root: &Path, item: &ItemResult) -> Result<Option<Self>, Failure> {
+        let directory = root.join(item.index.to_string());
+        if item.outcome != ItemOutcome::Succeeded {
+            let stale = directory.join("stdout");
+            return if stale.exists() { Err(describe_conflict(&stale)) } else { Ok(None) };
+        }
+        let create = || {
+            tempfile::Builder::new()
+                .prefix(".partial-")
+                .permissions(Permissions::from_mode(0o666))
+                .tempfile_in(root)
+                .map_err(|error| describe_error(root, error))
+        };
+        Ok(Some(Self { directory, stdout: create()?, stderr: create()? }))
+    }
+
+    pub fn write(&mut self, stream: Stream, bytes: &[u8]) -> Result<(), Failure> {
+        let file = if stream == Stream::Stdout { &mut self.stdout } else { &mut self.stderr };
+        file.write_all(bytes).map_err(|error| describe_error(&self.directory, error))
+    }
+
+    /// Gives the files their names. `stdout` comes last, so it implies `stderr`.
+    pub fn commit(self) -> Result<(), Failure> {
+        let mut new = Vec::new();
+        for (file, name) in [(self.stderr, "stderr"), (self.stdout, "stdout")] {
+            let path = self.directory.join(name);
+            match have_same_bytes(&path, file.path()) {
+                Ok(true) => {}
+                Ok(false) => return Err(describe_conflict(&path)),
+                Err(error) if error.kind() == ErrorKind::NotFound => new.push((file, path)),
+                Err(error) => return Err(describe_error(&path, error)),
+            }
+        }
+        for (file, path) in new {
+            fs::create_dir_all(&self.directory)
+                .and_then(|()| persist(file, &path))
+                .map_err(|error| describe_error(&path, error))?;
+        }
+        Ok(())
+    }
+}
+
+fn persist(file: NamedTempFile, path: &Path) -> io::Result<()> {
+    if file.as_file().metadata()?.len() > 0 {
+        file.as_file().sync_data()?;
+    }
+    file.persist_noclobber(path)?;
+    Ok(())
+}
+
+fn have_same_bytes(left: &Path, right: &Path) -> io::Result<bool> {
+    let mut left = BufReader::new(File::open(left)?);
+    let mut right = BufReader::new(File::open(right)?);
+    loop {
+        let (a, b) = (left.fill_buf()?, right.fill_buf()?);
+        let length = a.len().min(b.len());
+        if length == 0 || a[..length] != b[..length] {
+            return Ok(a == b);
+        }
+        left.consume(length);
+        right.consume(length);
+    }
+}
+
+fn describe_conflict(path: &Path) -> Failure {
+    Failure::Rejected(format!(
+        "{} exists and does not match this Job's results; remove the earlier files or choose \
+         another --dir",
+        path.display()
+    ))
+}
+
+fn describe_error(path: &Path, error: io::Error) -> Failure {
+    Failure::Incomplete(format!("cannot write {}: {error}", path.display()))
+}

@@ -1,0 +1,84 @@
+//! The `results` command: one result for each item, as bytes, files or a table.
+
+mod directory;
+mod table;
+
+use std::path::PathBuf;
+
+use clap::Args;
+use piecework_api::items::Parameters;
+use piecework_client::untyped::Failure;
+use piecework_jobs::{history::parse_job, results::ResultReader};
+use piecework_logs::Stream;
+
+pub use self::table::TableFormat;
+use self::{directory::ItemFiles, table::ResultTable};
+use super::select::resolve_namespace;
+use crate::{Context, options::Scope};
+
+/// Options for `results`.
+#[derive(Debug, Clone, Args)]
+#[command(after_help = "Examples:
+  piecework results sweep > all.txt
+  piecework results sweep --dir out
+  piecework results sweep -o csv > sweep.csv")]
+pub struct ResultsOptions {
+    /// The Job: NAME, job/NAME or a UID. Its reruns are included.
+    #[arg(value_name = "JOB", value_parser = parse_job)]
+    pub job: String,
+    #[command(flatten)]
+    pub scope: Scope,
+    /// Write the files DIR/INDEX/stdout and DIR/INDEX/stderr.
+    #[arg(long, value_name = "DIR")]
+    pub dir: Option<PathBuf>,
+    /// Print a table with each item's parameters, outcome, usage and output.
+    #[arg(short, long, value_name = "FORMAT")]
+    pub output: Option<TableFormat>,
+}
+
+/// Runs the command.
+///
+/// # Errors
+///
+/// Returns [`Failure::Incomplete`], after printing what exists, unless every item has a whole
+/// result. Also fails if the Job does not exist, or if a request or a write fails.
+pub async fn results(context: &Context, options: ResultsOptions) -> Result<(), Failure> {
+    let (terminal, namespace) = (&context.terminal, resolve_namespace(context, &options.scope));
+    let mut reader = ResultReader::open(&context.client, namespace, &options.job).await?;
+    if let Some(path) = &options.dir {
+        directory::prepare(path, &reader.indexes)?;
+    }
+    let start = |format| ResultTable::start(terminal, format, Parameters::from_job(&reader.job));
+    let mut table = options.output.map(start).transpose()?;
+    let prints_bytes = options.dir.is_none() && table.is_none();
+    while let Some(item) = reader.next_item().await? {
+        let mut files = match &options.dir {
+            Some(path) => ItemFiles::create(path, &item)?,
+            None => None,
+        };
+        let write = |stream: Stream, bytes: &[u8]| -> Result<(), Failure> {
+            if let Some(files) = &mut files {
+                files.write(stream, bytes)?;
+            }
+            match (stream, &mut table) {
+                (Stream::Stdout, Some(table)) => table.add_output(bytes)?,
+                (Stream::Stdout, _) if prints_bytes => terminal.write(bytes)?,
+                (Stream::Stderr, _) if prints_bytes => terminal.write_stderr(bytes),
+                _ => {}
+            }
+            Ok(())
+        };
+        let is_whole = reader.copy_output(&item, write).await?;
+        if let Some(files) = files.filter(|_| is_whole) {
+            files.commit()?;
+        }
+        if let Some(table) = &mut table {
+            let input = reader.read_input(&item).await;
+            table.print_row(&item, input.as_deref(), is_whole)?;
+        }
+    }
+    if let Some(table) = table {
+        table.finish()?;
+    }
+    reader.finish()
+}

@@ -1,0 +1,64 @@
+//! The `results` command, and the exit code for missing output.
+
+use std::fs;
+
+use piecework_fixture::{Kubectl, Server, newest_kubectl};
+use piecework_harness::host_test;
+use serde_json::Value;
+
+use super::run::Workspace;
+
+#[host_test(Root)]
+fn collects_one_result_for_each_item_across_reruns() {
+    for batch in ["", "--batch 2"] {
+        let workspace = Workspace::new();
+        let read = |name: &str| fs::read_to_string(workspace.path("work/out").join(name)).ok();
+        workspace.write("lines", "a\nb\nc,\"\n");
+        workspace.write("task", r#"echo "$1$FIXED"; echo note >&2; [ "$1$FIXED" != b ]"#);
+        workspace.expect(1, &format!("run --name a --host --each-line lines {batch} -- sh task"));
+        let (out, err) = workspace.expect(1, "results a");
+        assert_eq!(out, "a\nc,\"\n");
+        assert!(err.contains("note\n") && err.contains("item 1 is missing: failed"), "{err}");
+        let table = workspace.expect(1, "results a -o csv --dir out").0;
+        assert!(table.starts_with("index,input,outcome,exit_code,attempts,"), "{table}");
+        assert!(
+            table.contains(",a\n1,b,Failed,1,1,") && table.ends_with(",\"c,\"\"\"\n"),
+            "{table}"
+        );
+        assert_eq!((read("0/stderr").as_deref(), read("1/stdout")), (Some("note\n"), None));
+
+        workspace.expect(0, "rerun a --failed -e FIXED=2");
+        assert_eq!(workspace.expect(0, "results a").0, "a\nb2\nc,\"\n");
+        workspace.expect(0, "results a --dir out");
+        assert_eq!(read("1/stdout").unwrap(), "b2\n");
+        workspace.write("out/2/stdout", "mine");
+        workspace.expect(2, "results a --dir out");
+        assert_eq!(read("2/stdout").unwrap(), "mine");
+    }
+}
+
+#[host_test(Root)]
+fn tables_encode_binary_output() {
+    let workspace = Workspace::new();
+    workspace.expect(0, r"run --name a --host -- printf '\377\n' > /dev/null");
+    assert_eq!(workspace.command("results a").output().unwrap().stdout, b"\xff\n");
+    let rows: Value = serde_json::from_str(&workspace.expect(0, "results a -o json").0).unwrap();
+    assert_eq!([&rows[0]["output_encoding"], &rows[0]["output"]], ["base64", "/wo="]);
+}
+
+#[host_test(Root)]
+fn names_items_whose_pods_are_gone_without_history() {
+    let workspace = Workspace::new();
+    let mut server = Server::start_in(&workspace.path("data"), &["--no-history"]);
+    let k = Kubectl::new(&newest_kubectl(), &server, "default");
+    workspace.expect(0, "submit --name a --image busybox --array 0-2 -- echo {}");
+    k.wait("condition=complete", "job/a");
+    assert_eq!(workspace.expect(0, "results a").0, "0\n1\n2\n");
+    k.ok(&["delete", "pods", "-l", "batch.kubernetes.io/job-completion-index=1"]);
+    for command in ["results a", "logs a --all"] {
+        let (out, err) = workspace.expect(1, command);
+        assert_eq!(out, "0\n2\n");
+        assert!(err.contains("item 1 is missing"), "{err}");
+    }
+    server.stop();
+}
