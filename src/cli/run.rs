@@ -7,7 +7,7 @@ use piecework_cli::{
     JobAccess, JobQuery, ServerFlags,
     job_options::{CommandOptions, PolicyOptions},
     options::Scope,
-    run::{AdaptOptions, ManifestFormat, ManifestSources, RerunSelection},
+    run::{AdaptOptions, ManifestFormat, ManifestSources, OutputOptions, RerunSelection},
 };
 
 use super::{
@@ -65,9 +65,8 @@ pub struct RunOptions {
     pub check: bool,
     #[command(flatten)]
     pub changes: AdaptOptions,
-    /// Start each line of output with its item's input or index.
-    #[arg(long)]
-    pub prefix: bool,
+    #[command(flatten)]
+    pub printing: OutputOptions,
     /// Show the run in the dashboard. On a terminal, it stays open afterwards until Ctrl-C.
     #[arg(long, conflicts_with_all = ["check", "dry_run"])]
     pub ui: bool,
@@ -102,9 +101,8 @@ pub struct RerunOptions {
     /// Follow the new Job to its end even if there is a server.
     #[arg(long)]
     pub attach: bool,
-    /// Start each line of output with its item's input or index.
-    #[arg(long)]
-    pub prefix: bool,
+    #[command(flatten)]
+    pub printing: OutputOptions,
     #[command(flatten)]
     pub target: TargetOptions,
     #[command(flatten)]

@@ -16,7 +16,7 @@ use piecework_apiserver::HistoryMode;
 use piecework_cli::{
     JobQuery, ServerFlags,
     job_options::CommandOptions,
-    run::{self, ManifestSources, RunRequest},
+    run::{self, ManifestSources, OutputOptions, RunRequest},
     terminal::Terminal,
 };
 use piecework_client::untyped::ApiClient;
@@ -82,7 +82,7 @@ pub async fn run(
         attach,
         check,
         changes,
-        prefix,
+        printing,
         ui,
         dashboard,
         target,
@@ -111,7 +111,7 @@ pub async fn run(
     let requesting =
         request_gpus(&mut workload, gpus, connection.as_ref(), local, &server, &target);
     unless_interrupted(requesting, &mut interrupts).await?;
-    let request = build_request(&target, &server, &caller, connection.as_ref(), prefix);
+    let request = build_request(&target, &server, &caller, connection.as_ref(), printing);
     let changes = Adaptations::from(changes);
     let check = Check {
         options: &changes,
@@ -187,7 +187,8 @@ pub async fn submit(options: SubmitOptions, mut caller: Caller) -> anyhow::Resul
     let requesting = request_gpus(&mut workload, gpus, connection.as_ref(), None, &server, &target);
     unless_interrupted(requesting, &mut interrupts).await?;
     let Some(connection) = connection else { return print_manifest(workload, &target) };
-    let mut request = build_request(&target, &server, &caller, Some(&connection), false);
+    let mut request =
+        build_request(&target, &server, &caller, Some(&connection), OutputOptions::default());
     request.submit.detach = true;
     let options = &Adaptations::default();
     let check = Check {
@@ -207,7 +208,7 @@ pub async fn submit(options: SubmitOptions, mut caller: Caller) -> anyhow::Resul
 ///
 /// Fails if the Job cannot be rerun, or if no server can be started or found.
 pub async fn rerun(options: RerunOptions, caller: Caller) -> anyhow::Result<u8> {
-    let RerunOptions { attach, prefix, target, selection, server, mut temporary } = options;
+    let RerunOptions { attach, printing, target, selection, server, mut temporary } = options;
     let (client, connection) = match &temporary.directory {
         Some(directory) => {
             // Items of a killed run may have succeeded since.
@@ -222,10 +223,14 @@ pub async fn rerun(options: RerunOptions, caller: Caller) -> anyhow::Result<u8> 
             (connection.client.clone(), Some(connection))
         }
     };
-    let mut request = build_request(&target, &server, &caller, connection.as_ref(), prefix);
+    let mut request = build_request(&target, &server, &caller, connection.as_ref(), printing);
     request.submit.detach = connection.is_some() && !attach;
-    if request.submit.detach && prefix {
-        return Err(RunError::rejected("--prefix needs the Job's output; add --attach").into());
+    if request.submit.detach
+        && let Some(flag) = printing.find_flag()
+    {
+        return Err(
+            RunError::rejected(format!("{flag} needs the Job's output; add --attach")).into()
+        );
     }
     let mut interrupts = signals::listen_for_interrupts()?.boxed_local();
     let preparing = run::prepare_rerun(client, &selection, &request);
@@ -296,7 +301,7 @@ async fn run_on_temporary_server(
     let shares_stdin =
         request.submit.caller.as_ref().is_some_and(|caller| workload.can_share_stdin(caller))
             && dashboard.is_none();
-    let config = ControlPlaneConfig {
+    let mut config = ControlPlaneConfig {
         image_dir: base.join("images"),
         history: options.history.to_config(&base, HistoryMode::Temporary),
         run_agent: true,
@@ -315,6 +320,10 @@ async fn run_on_temporary_server(
     };
     if config.history.is_some() {
         ephemeral.enable_recovery()?;
+    } else if workload.is_batched_command() && !request.output.line_buffer {
+        // Only an archive tells the items of a batch apart. This one is removed with the server.
+        config.history = Some(HistoryConfig::new(ephemeral.path(), HistoryMode::Temporary));
+        request.discards_history = true;
     }
     let jobs = request.submit.original_uids.clone();
     let mut control_plane = ControlPlane::start(config).await?;
@@ -366,7 +375,7 @@ fn build_request(
     server: &ServerFlags,
     caller: &Caller,
     connection: Option<&Connection>,
-    prefix: bool,
+    output: OutputOptions,
 ) -> RunRequest {
     let default = connection.map_or("default", |connection| connection.client.default_namespace());
     RunRequest {
@@ -381,7 +390,8 @@ fn build_request(
         server_flags: server.clone(),
         not_found_hint: connection.and_then(|connection| connection.not_found_hint.clone()),
         stdin_client: connection.map(|connection| connection.client.clone()),
-        prefix,
+        output,
+        discards_history: false,
     }
 }
 

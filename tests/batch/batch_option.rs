@@ -40,7 +40,7 @@ fn automatic_batches_retry_only_the_failed_item() {
     let options = "--image busybox --here --array 100-139 --batch auto -j2 --retries 1";
     let script = "echo {}; [ {} != 120 ] || ! mkdir failed-once";
     let (out, err) = workspace.expect(0, &format!("run {options} -- sh -c '{script}'"));
-    let expected = (100..=120).chain(120..140).map(|index| index.to_string());
+    let expected = (100..140).map(|index| index.to_string());
     assert_eq!(sort_lines(&out), Vec::from_iter(expected));
     assert!(err.ends_with("40 of 40 succeeded\n"), "{err}");
 }

@@ -6,6 +6,7 @@ mod control;
 mod items;
 mod logs;
 mod names;
+mod output;
 mod policies;
 mod records;
 mod replication;

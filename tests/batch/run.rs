@@ -174,8 +174,9 @@ fn next_run_archives_the_attempts_of_a_killed_run() {
     let pipe = workspace.path("work/pipe");
     assert!(Command::new("mkfifo").arg(&pipe).status().unwrap().success());
     let script = "case {} in 1) cat pipe;; 2) echo stuck; sleep 1000;; esac";
-    let mut child = workspace
-        .start(&format!("run --name a --image busybox --here --array 0-2 -j2 -- sh -c '{script}'"));
+    let mut child = workspace.start(&format!(
+        "run --name a --image busybox --here --array 0-2 -j2 --line-buffer -- sh -c '{script}'"
+    ));
     let mut writer = fs::File::create(pipe).unwrap();
     let explain = || text(&workspace.command("why a").output().unwrap());
     let check_progress = || explain().find("1 of 3 succeeded").ok_or(());
@@ -278,8 +279,9 @@ fn output_of_removed_pods_comes_from_history() {
 fn interrupted_items_that_exit_with_0_are_rerun() {
     let workspace = Workspace::new();
     let script = r#"[ $FIXED ] && exec echo again; trap "exit 0" INT; echo up; sleep 999 & wait"#;
-    let mut child =
-        workspace.start(&format!("run --name a --image busybox --array 0-1 -- sh -c '{script}'"));
+    let mut child = workspace.start(&format!(
+        "run --name a --image busybox --array 0-1 --line-buffer -- sh -c '{script}'"
+    ));
     signal::kill(Pid::from_raw(child.id() as i32), signal::SIGINT).unwrap();
     assert_eq!(child.wait().unwrap().code(), Some(130));
     let (out, _) = workspace.expect(0, "history a");

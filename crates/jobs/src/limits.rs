@@ -8,6 +8,12 @@ pub const LOG_QUEUE_CHUNKS: usize = 128;
 /// Log lines longer than this are read in chunks.
 pub const MAX_LOG_LINE_BYTES: usize = 64 << 10;
 
+/// Output of finished items that `run` keeps in memory. The rest waits in a temporary file.
+pub const SPOOL_MEMORY_BYTES: usize = 16 << 20;
+
+/// Output of a running item that `run` collects before it writes to the temporary file.
+pub const SPOOL_BLOCK_BYTES: usize = 128 << 10;
+
 /// Open and waiting log readers above which `run` stops observing new Pods.
 pub const MAX_PENDING_LOGS: usize = 4096;
 

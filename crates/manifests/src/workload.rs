@@ -130,6 +130,11 @@ impl Workload {
         self.decode_only_job().as_ref().is_some_and(fields::is_command_job)
     }
 
+    /// Returns whether this is one Job that was made from options, including `--batch`.
+    pub fn is_batched_command(&self) -> bool {
+        self.is_command() && self.jobs().any(|job| fields::uses_batches(&job))
+    }
+
     /// Returns whether a Job was built with `--host`.
     pub fn uses_host(&self) -> bool {
         self.jobs().any(|job| fields::uses_host(&job))

@@ -1,4 +1,4 @@
-//! Prints the items of a batch from history as they finish, each with its own prefix.
+//! Reads the items of a batch from history as they finish, each on its own.
 //!
 //! The container's log cannot serve this purpose, because it does not show where an item begins.
 
@@ -9,20 +9,19 @@ use piecework_explain::text::count;
 use tokio::sync::{Semaphore, watch};
 
 use super::{
-    line_writer::{LogItem, OutputQueue},
-    log_reader::{LogReader, LogSource},
-    prefix::PrefixStyle,
+    destination::{Destination, PodState},
+    line_writer::LogItem,
+    log_reader::LogSource,
 };
 use crate::{
     history::{AttemptFilter, HistoryClient},
     limits::LOG_ATTEMPTS,
 };
 
-/// Copies the output of one Pod's items to the queue, once and in order.
+/// Copies the output of one Pod's items to a destination, once and in order.
 pub struct ItemReader {
     source: LogSource,
-    queue: OutputQueue,
-    style: PrefixStyle,
+    destination: Destination,
     /// The position in the batch of the next item to print.
     next: u32,
     printed: u32,
@@ -30,11 +29,11 @@ pub struct ItemReader {
 
 impl ItemReader {
     /// Creates a reader of the items in `source.batch`.
-    pub fn new(source: LogSource, queue: OutputQueue, style: PrefixStyle) -> Self {
-        Self { source, queue, style, next: 0, printed: 0 }
+    pub fn new(source: LogSource, destination: Destination) -> Self {
+        Self { source, destination, next: 0, printed: 0 }
     }
 
-    /// Prints items as the number of `finished` ones grows, and the rest when that channel closes.
+    /// Prints items as `pod` shows them finished, and the rest when that channel closes.
     /// If the server keeps no history, follows the container's log instead.
     ///
     /// Holds one of `permits` only while reading, so that a slow batch does not block others.
@@ -42,20 +41,20 @@ impl ItemReader {
         mut self,
         client: &ApiClient,
         permits: &Semaphore,
-        mut finished: watch::Receiver<u32>,
+        mut pod: watch::Receiver<PodState>,
     ) {
         let mut permit = permits.acquire().await;
         if let Ok(None) = HistoryClient::discover(client).await {
-            let prefix = self.style.format(&self.source.attempt, None);
-            return LogReader::new(self.source, self.queue, prefix).follow(client, false).await;
+            drop(permit);
+            return self.destination.follow(client, permits, &self.source, false, pod).await;
         }
         let history = HistoryClient::new(client);
         let mut retries = 0;
         let expected = loop {
             drop(permit);
-            let has_ended = finished.changed().await.is_err();
+            let has_ended = pod.changed().await.is_err();
             permit = permits.acquire().await;
-            let expected = *finished.borrow_and_update();
+            let expected = pod.borrow_and_update().progress.count_finished();
             // The final read reports an error that persists.
             let _ = self.read(&history, expected, false).await;
             if has_ended && (self.next >= expected || retries == LOG_ATTEMPTS) {
@@ -71,7 +70,7 @@ impl ItemReader {
             Err(failure) => failure.to_string(),
         };
         let note = format!("failed to read the output of pod/{}: {cause}", self.source.attempt.pod);
-        self.queue.send(LogItem::Incomplete(note)).await;
+        self.destination.queue.send(LogItem::Incomplete(note)).await;
     }
 
     /// Prints the first `finished` items, up to one that its node has yet to report. The final read
@@ -102,10 +101,7 @@ impl ItemReader {
             if attempt.output == OutputState::Unreported || (!is_final && position != self.next) {
                 continue;
             }
-            let prefix = self.style.format_item(attempt);
-            LogReader::new(self.source.clone(), self.queue.clone(), prefix)
-                .replay(history, &entry)
-                .await;
+            self.destination.replay(history, &self.source, &entry).await;
             self.next = position + 1;
             self.printed += u32::from(position < finished);
         }

@@ -14,8 +14,14 @@ pub enum LogItem {
     Output(Stream, Vec<u8>),
     /// A notice that a log is incomplete.
     Incomplete(String),
+    /// The position of a Job, and items whose output is missing or not whole.
+    Missing(usize, Vec<u32>),
+    /// A reader is making progress without printing.
+    Activity,
     /// The reader has finished.
     Ended,
+    /// The collator has finished.
+    Collated,
 }
 
 /// The queue that all writers of a run share.
@@ -24,7 +30,8 @@ pub struct OutputQueue {
     sender: mpsc::Sender<LogItem>,
     /// Held while a line that is too long to buffer is partly written to stdout.
     stdout_turn: Arc<Mutex<()>>,
-    stdout_is_terminal: bool,
+    /// For stdout and stderr.
+    pub is_terminal: [bool; 2],
     /// Set if there is a single writer and no progress bar, so partial lines are sent at once.
     pub is_live: bool,
 }
@@ -32,8 +39,13 @@ pub struct OutputQueue {
 impl OutputQueue {
     /// Wraps `sender`. On a terminal, output that is not live ends in a newline, because the
     /// progress bar erases the last line.
-    pub fn new(sender: mpsc::Sender<LogItem>, stdout_is_terminal: bool, is_live: bool) -> Self {
-        Self { sender, stdout_turn: Arc::default(), stdout_is_terminal, is_live }
+    pub fn new(sender: mpsc::Sender<LogItem>, is_terminal: [bool; 2], is_live: bool) -> Self {
+        Self { sender, stdout_turn: Arc::default(), is_terminal, is_live }
+    }
+
+    /// Keeps the receiver from timing out. A full queue does so too.
+    pub fn report_activity(&self) {
+        let _ = self.sender.try_send(LogItem::Activity);
     }
 
     /// Queues an item, waiting for room.
@@ -61,10 +73,13 @@ impl LineWriter {
 
     /// Sends the lines that `bytes` completes.
     pub async fn write(&mut self, stream: Stream, bytes: &[u8]) {
+        if self.queue.is_live {
+            return self.queue.send(LogItem::Output(stream, bytes.to_vec())).await;
+        }
         for piece in bytes.split_inclusive(|byte| *byte == b'\n') {
             let (line, end) = (&mut self.partial_lines[stream as usize], piece.strip_suffix(b"\n"));
             line.extend_from_slice(end.unwrap_or(piece));
-            if end.is_some() || self.queue.is_live || line.len() > MAX_LOG_LINE_BYTES {
+            if end.is_some() || line.len() > MAX_LOG_LINE_BYTES {
                 self.release(stream, end.is_some());
             }
         }
@@ -73,12 +88,12 @@ impl LineWriter {
 
     fn release(&mut self, stream: Stream, ends_line: bool) {
         let is_exact =
-            stream == Stream::Stdout && self.prefix.is_empty() && !self.queue.stdout_is_terminal;
+            stream == Stream::Stdout && self.prefix.is_empty() && !self.queue.is_terminal[0];
         let last = self.ready.pop_if(|(last, _)| *last == stream);
         let mut bytes = last.map(|(_, bytes)| bytes).unwrap_or_default();
         bytes.extend_from_slice(self.prefix.as_bytes());
         bytes.append(&mut self.partial_lines[stream as usize]);
-        if ends_line || !(is_exact || self.queue.is_live) {
+        if ends_line || !is_exact {
             bytes.push(b'\n');
         }
         self.ready.push((stream, bytes));

@@ -11,7 +11,8 @@ use piecework_client::untyped::{
 };
 
 use super::{
-    line_writer::{LineWriter, LogItem, OutputQueue},
+    line_writer::{LineWriter, OutputQueue},
+    spool::SpooledOutput,
     stream::{Chunk, OutputStream, ReadOptions, open_archived, open_live},
 };
 use crate::{
@@ -42,27 +43,33 @@ impl LogSource {
     }
 }
 
-/// Copies an attempt's output to the queue once, even if it has to be opened several times.
-pub struct LogReader {
-    source: LogSource,
-    queue: OutputQueue,
-    writer: LineWriter,
+/// Where a [`LogReader`] writes.
+pub enum LogSink<'a> {
+    Lines(&'a mut LineWriter),
+    /// The queue is only told that the reader is active.
+    Spool(&'a mut SpooledOutput, &'a OutputQueue),
+}
+
+/// Copies an attempt's output to a sink once, even if it has to be opened several times.
+pub struct LogReader<'a> {
+    source: &'a LogSource,
+    sink: LogSink<'a>,
     /// Bytes of each stream read since the log was last opened.
     position: [u64; 2],
-    /// Bytes of each stream passed to the writer.
+    /// Bytes of each stream passed to the sink.
     written: [u64; 2],
     has_gap: bool,
 }
 
-impl LogReader {
-    /// Creates a reader that starts each line with `prefix`.
-    pub fn new(source: LogSource, queue: OutputQueue, prefix: String) -> Self {
-        let writer = LineWriter::new(queue.clone(), prefix);
-        Self { source, queue, writer, position: [0; 2], written: [0; 2], has_gap: false }
+impl<'a> LogReader<'a> {
+    /// Creates a reader. The caller finishes the sink.
+    pub fn new(source: &'a LogSource, sink: LogSink<'a>) -> Self {
+        Self { source, sink, position: [0; 2], written: [0; 2], has_gap: false }
     }
 
-    /// Follows the log to its end. `is_previous` is set if the container has since been restarted.
-    pub async fn follow(mut self, client: &ApiClient, is_previous: bool) {
+    /// Follows the log to its end, and returns a message if a part is missing. `is_previous` is set
+    /// if the container has since been restarted.
+    pub async fn follow(mut self, client: &ApiClient, is_previous: bool) -> Option<String> {
         let mut result = self.read_with_retries(client, is_previous).await;
         if let Err(failure) = &result
             && let Ok(found @ 1..) = self.resume_from_history(client).await
@@ -71,28 +78,30 @@ impl LogReader {
         {
             result = Ok(());
         }
-        self.finish(result).await;
+        let attempt = &self.source.attempt;
+        self.describe_problem(attempt.index.filter(|_| self.source.batch.is_empty()), result)
     }
 
-    /// Copies archived output.
-    pub async fn replay(mut self, history: &HistoryClient, entry: &AttemptEntry) {
+    /// Copies archived output, and returns a message if a part is missing.
+    pub async fn replay(mut self, history: &HistoryClient, entry: &AttemptEntry) -> Option<String> {
         let result = self.read_archived(history, entry).await;
-        self.finish(result).await;
+        self.describe_problem(entry.attempt.index, result)
     }
 
-    async fn finish(self, result: Result<(), Failure>) {
-        self.writer.finish().await;
+    fn describe_problem(&self, index: Option<u32>, result: Result<(), Failure>) -> Option<String> {
+        if result.is_ok() && !self.has_gap {
+            return None;
+        }
         let Attempt { pod, container, .. } = &self.source.attempt;
-        let subject = format!("pod/{pod}, container {container}");
-        let note = match result {
+        let item = index.map(|index| format!("item {index} in ")).unwrap_or_default();
+        let subject = format!("{item}pod/{pod}, container {container}");
+        Some(match result {
             Err(failure) => format!("failed to read the log of {subject}: {failure}"),
-            Ok(()) if self.has_gap => format!(
+            Ok(()) => format!(
                 "lines of {subject}, are missing: its log was rotated or removed before they were \
-                 read"
+                 read, or the node could not write them"
             ),
-            Ok(()) => return,
-        };
-        self.queue.send(LogItem::Incomplete(note)).await;
+        })
     }
 
     async fn read_with_retries(
@@ -178,7 +187,14 @@ impl LogReader {
             *position += bytes.len() as u64;
             if *position > *written {
                 *written = *position;
-                self.writer.write(stream, &bytes[repeated as usize..]).await;
+                let bytes = &bytes[repeated as usize..];
+                match &mut self.sink {
+                    LogSink::Lines(lines) => lines.write(stream, bytes).await,
+                    LogSink::Spool(output, queue) => {
+                        output.write(stream, bytes).await;
+                        queue.report_activity();
+                    }
+                }
             }
         }
         Ok(())

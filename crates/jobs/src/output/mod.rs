@@ -1,5 +1,7 @@
 //! Reads a Job's output from its Pods and from the history.
 
+mod collator;
+mod destination;
 mod item_reader;
 pub mod job_reader;
 pub mod line_writer;
@@ -8,4 +10,5 @@ pub mod missing;
 mod prefix;
 pub mod readers;
 pub mod sources;
+mod spool;
 pub mod stream;

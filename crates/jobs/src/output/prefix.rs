@@ -1,6 +1,6 @@
 //! The prefixes that name the source of each line of output.
 
-use piecework_api::history::Attempt;
+use piecework_api::{history::Attempt, items::Parameters};
 
 /// What a prefix consists of.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -25,8 +25,12 @@ impl PrefixStyle {
     }
 
     /// Like [`Self::format`], for the item of `attempt`.
-    pub fn format_item(self, attempt: &Attempt) -> String {
-        let item = attempt.input.clone().or(attempt.index.map(|index| index.to_string()));
+    pub fn format_item(self, attempt: &Attempt, parameters: &Parameters) -> String {
+        if self == Self::None {
+            return String::new();
+        }
+        let input = attempt.input.as_deref().map(|input| parameters.describe(input));
+        let item = input.or(attempt.index.map(|index| index.to_string()));
         self.format(attempt, item.as_deref())
     }
 }

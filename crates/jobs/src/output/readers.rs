@@ -1,6 +1,6 @@
 //! Merges the logs of all container attempts of a run into one queue.
 //!
-//! Each attempt is printed once. State is kept only for Pods that still exist.
+//! Each attempt is read once. State is kept for existing Pods, and a few bytes for each item.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -9,11 +9,11 @@ use std::{
 
 use futures::TryStreamExt;
 use jiff::Timestamp;
-use k8s_openapi::api::core::v1::Pod;
+use k8s_openapi::api::{batch::v1::Job, core::v1::Pod};
 use piecework_api::{
     attempts::{PodAttempt, PodItems, derive_attempts},
-    history::{Attempt, JobRecord},
-    items::ItemIndexes,
+    history::{Attempt, ContainerRole, JobRecord, OutputState},
+    items::{ItemIndexes, Parameters},
     pod::has_terminated,
 };
 use piecework_client::{
@@ -27,18 +27,45 @@ use tokio::{
 };
 
 use super::{
+    collator::{Collator, Ending},
+    destination::{CollatorHandle, Destination, PodState},
     item_reader::ItemReader,
     line_writer::{LogItem, OutputQueue},
-    log_reader::{LogReader, LogSource},
+    log_reader::LogSource,
     prefix::PrefixStyle,
+    spool::Spool,
 };
 use crate::{
+    access::{job_spec, job_status, pod_spec},
     fields::{has_terminal, is_command_job, is_single_command, uses_batches},
     history::{AttemptFilter, HistoryClient, identify_record},
-    limits::{LOG_QUEUE_CHUNKS, MAX_LOG_STREAMS, MAX_PENDING_LOGS},
+    limits::{LOG_QUEUE_CHUNKS, MAX_LOG_STREAMS, MAX_PENDING_LOGS, SPOOL_MEMORY_BYTES},
     status::is_parallel,
     submit::created::CreatedJob,
 };
+
+/// When the output of a command's items is printed. That of a manifest is always live.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum OutputOrder {
+    /// Each item as a whole when it has finished, unless there is only one.
+    Finished,
+    /// Each item as a whole, by index.
+    Input,
+    /// Each line when it is written.
+    Live,
+}
+
+impl OutputOrder {
+    fn collates(self, job: &Job) -> bool {
+        let pod = pod_spec(job);
+        (self == Self::Input || (self == Self::Finished && !is_single_command(job)))
+            && is_command_job(job)
+            && !has_terminal(job)
+            && job_spec(job).backoff_limit_per_index.is_some()
+            // The manifest from `--dry-run` may have been edited.
+            && pod.containers.len() == 1
+    }
+}
 
 #[derive(Clone, Default)]
 struct ObservedPod {
@@ -59,6 +86,8 @@ struct JobLogs {
     has_prefix: bool,
     /// The output arrives through the attached terminal instead.
     has_terminal: bool,
+    /// The items whose success was observed. Unused if a collator keeps track of them.
+    succeeded: BTreeSet<u32>,
     /// By UID.
     pods: BTreeMap<String, ObservedPod>,
     pod_count: u64,
@@ -91,7 +120,7 @@ impl JobLogs {
     async fn replay_missed(
         &self,
         client: &ApiClient,
-        queue: &OutputQueue,
+        destination: &Destination,
         listed: &BTreeSet<String>,
         created_until: Timestamp,
     ) -> Result<(), Failure> {
@@ -100,6 +129,7 @@ impl JobLogs {
         while let Some(entry) = entries.try_next().await? {
             let attempt = &entry.attempt;
             if attempt.started_at.is_none()
+                || attempt.container_role == ContainerRole::Child
                 || attempt.created_at > created_until
                 || listed.contains(&attempt.pod_uid)
                 || self.has_opened(attempt)
@@ -117,11 +147,38 @@ impl JobLogs {
                 attempt: attempt.clone(),
                 batch: ItemIndexes::default(),
             };
-            let prefix = self.prefix_style().format_item(attempt);
-            LogReader::new(source, queue.clone(), prefix).replay(&history, &entry).await;
+            destination.replay(&history, &source, &entry).await;
         }
         Ok(())
     }
+}
+
+/// Adds to `missing` the items whose output the history knows to be lost. Removes those whose
+/// success it has, because [`JobLogs::replay_missed`] prints them.
+async fn compare_with_history(
+    client: &ApiClient,
+    record: &JobRecord,
+    queue: &OutputQueue,
+    only_successes: bool,
+    missing: &mut BTreeSet<u32>,
+) -> Result<(), Failure> {
+    let Some(history) = HistoryClient::discover(client).await? else { return Ok(()) };
+    let mut entries = history.list_attempts(record, &AttemptFilter::default());
+    let mut last_lost = None;
+    while let Some(entry) = entries.try_next().await? {
+        queue.report_activity();
+        let (attempt, index) = (&entry.attempt, entry.attempt.index.unwrap_or(0));
+        let is_result = attempt.container_role == ContainerRole::Main && attempt.has_succeeded();
+        let is_printed =
+            is_result || (!only_successes && attempt.container_role != ContainerRole::Child);
+        if is_printed && attempt.output == OutputState::Lost {
+            missing.insert(index);
+            last_lost = Some(index);
+        } else if is_result && last_lost != Some(index) {
+            missing.remove(&index);
+        }
+    }
+    Ok(())
 }
 
 /// The log readers of a run. Jobs are identified by their position in the run.
@@ -129,8 +186,15 @@ pub struct LogReaders {
     client: ApiClient,
     jobs: Vec<JobLogs>,
     readers: JoinSet<()>,
-    /// Tells the [`ItemReader`] of each unfinished Pod how many items have finished. By UID.
-    finished_items: BTreeMap<String, watch::Sender<u32>>,
+    parameters: Vec<Arc<Parameters>>,
+    /// The channels to the readers that wait for updates of an unfinished Pod. By UID.
+    pod_states: BTreeMap<String, watch::Sender<PodState>>,
+    /// Passes the Job's status to the collator, if the run has one.
+    collated_job: Option<watch::Sender<Job>>,
+    /// Set until no more readers can start.
+    collator: Option<CollatorHandle>,
+    /// Empty once the collator has finished.
+    collator_task: JoinSet<()>,
     running: usize,
     permits: Arc<Semaphore>,
     queue: OutputQueue,
@@ -139,12 +203,13 @@ pub struct LogReaders {
 
 impl LogReaders {
     /// Creates an empty set of readers. Without `prefix`, only manifests that run several Pods get
-    /// line prefixes. `is_interactive` is set if the output goes to a terminal.
+    /// line prefixes. `is_terminal` describes stdout and stderr.
     pub fn new(
         client: &ApiClient,
         jobs: &[CreatedJob],
         prefix: bool,
-        is_interactive: bool,
+        order: OutputOrder,
+        is_terminal: [bool; 2],
     ) -> Self {
         let (sender, receiver) = mpsc::channel(LOG_QUEUE_CHUNKS);
         let track = |created: &CreatedJob| {
@@ -158,19 +223,61 @@ impl LogReaders {
                 ..JobLogs::default()
             }
         };
-        Self {
+        let only = jobs.first().filter(|_| jobs.len() == 1).map(|created| &created.job);
+        let collated = only.filter(|job| order.collates(job));
+        let is_live = !prefix && collated.is_none() && only.is_some_and(is_single_command);
+        let mut readers = Self {
             client: client.clone(),
             jobs: jobs.iter().map(track).collect(),
             readers: JoinSet::new(),
-            finished_items: BTreeMap::new(),
+            parameters: jobs.iter().map(|one| Arc::new(Parameters::from_job(&one.job))).collect(),
+            pod_states: BTreeMap::new(),
+            collated_job: None,
+            collator: None,
+            collator_task: JoinSet::new(),
             running: 0,
             permits: Arc::new(Semaphore::new(MAX_LOG_STREAMS)),
-            queue: OutputQueue::new(
-                sender,
-                is_interactive,
-                !prefix && matches!(jobs, [only] if is_single_command(&only.job)),
-            ),
+            queue: OutputQueue::new(sender, is_terminal, is_live),
             receiver,
+        };
+        if let Some(job) = collated {
+            readers.start_collator(job, order == OutputOrder::Input);
+        }
+        readers
+    }
+
+    fn start_collator(&mut self, job: &Job, keep_order: bool) {
+        let (attempts, received) = mpsc::channel(LOG_QUEUE_CHUNKS);
+        let (status, updates) = watch::channel(job.clone());
+        self.collated_job = Some(status);
+        self.collator = Some(CollatorHandle {
+            attempts,
+            spool: Arc::new(Spool::new(SPOOL_MEMORY_BYTES)),
+            has_retries: job_spec(job).backoff_limit_per_index > Some(0),
+        });
+        let queue = self.queue.clone();
+        let collator = Collator::new(job, queue.clone(), keep_order);
+        self.collator_task.spawn(async move {
+            let missing = collator.run(received, updates).await;
+            queue.send(LogItem::Missing(0, missing)).await;
+            queue.send(LogItem::Collated).await;
+        });
+    }
+
+    fn build_destination(&self, job: usize) -> Destination {
+        Destination {
+            queue: self.queue.clone(),
+            style: self.jobs[job].prefix_style(),
+            parameters: self.parameters[job].clone(),
+            uses_batches: self.jobs[job].uses_batches,
+            collator: self.collator.clone(),
+        }
+    }
+
+    /// Handles a new status of a Job.
+    pub fn observe_job(&self, job: &Job) {
+        if let Some(status) = &self.collated_job {
+            status.send_replace(job.clone());
         }
     }
 
@@ -197,24 +304,33 @@ impl LogReaders {
         logs.has_prefix |= !logs.is_command && logs.pod_count > 1;
         // The previous attempt may have exited before it was observed running.
         for found in derive_attempts(pod).into_iter().filter(PodAttempt::has_started) {
+            if self.collated_job.is_none() && found.attempt.container_role == ContainerRole::Main {
+                let succeeded = &mut self.jobs[job].succeeded;
+                if let Some(items) = &items {
+                    succeeded.extend(items.progress.succeeded.iter());
+                } else if found.attempt.exit_code == Some(0) {
+                    succeeded.insert(found.attempt.index.unwrap_or(0));
+                }
+            }
             let key = (found.attempt.container.clone(), found.attempt.restart);
             if !observed.opened.contains(&key) {
                 observed.opened.push(key);
                 self.open(job, found, items.as_ref());
             }
         }
-        if let Some(finished) = self.finished_items.get(uid) {
-            finished.send_replace(observed.result_count);
+        if let Some(state) = self.pod_states.get(uid) {
+            let progress = items.map(|items| items.progress).unwrap_or_default();
+            state.send_replace(PodState { progress, ending: Ending::from_pod(pod) });
         }
         if observed.is_finished {
-            self.finished_items.remove(uid);
+            self.pod_states.remove(uid);
         }
         self.jobs[job].pods.insert(uid.to_owned(), observed);
     }
 
     fn open(&mut self, job: usize, found: PodAttempt, items: Option<&PodItems>) {
         let logs = &self.jobs[job];
-        if logs.has_terminal {
+        if logs.has_terminal || (self.collated_job.is_some() && self.collator.is_none()) {
             return;
         }
         let PodAttempt { attempt, is_previous, .. } = found;
@@ -222,23 +338,22 @@ impl LogReaders {
             items.filter(|items| items.container == attempt.container && attempt.restart == 0);
         let batch = items.map(|items| items.assignment.indexes.clone()).unwrap_or_default();
         let source = LogSource { record: logs.record.clone(), attempt, batch };
-        let (style, queue, client) = (logs.prefix_style(), self.queue.clone(), self.client.clone());
-        if style != PrefixStyle::None && !source.batch.is_empty() {
-            let (sender, finished) = watch::channel(0);
-            self.finished_items.insert(source.attempt.pod_uid.clone(), sender);
-            let reader = ItemReader::new(source, queue, style);
-            let permits = self.permits.clone();
-            return self.spawn_without_permit(async move {
-                Box::pin(reader.follow(&client, &permits, finished)).await;
-            });
+        let destination = self.build_destination(job);
+        let is_collated = destination.find_collator(&source.attempt).is_some();
+        let splits_batch =
+            !source.batch.is_empty() && (is_collated || destination.style != PrefixStyle::None);
+        let (sender, pod) = watch::channel(PodState::default());
+        if is_collated || splits_batch {
+            self.pod_states.insert(source.attempt.pod_uid.clone(), sender);
         }
-        let prefix = if logs.uses_batches {
-            style.format(&source.attempt, None)
-        } else {
-            style.format_item(&source.attempt)
-        };
-        let reader = LogReader::new(source, queue, prefix);
-        self.spawn(async move { Box::pin(reader.follow(&client, is_previous)).await });
+        let (client, permits) = (self.client.clone(), self.permits.clone());
+        self.spawn(async move {
+            if splits_batch {
+                Box::pin(ItemReader::new(source, destination).follow(&client, &permits, pod)).await;
+            } else {
+                Box::pin(destination.follow(&client, &permits, &source, is_previous, pod)).await;
+            }
+        });
     }
 
     /// Handles a list of all the Job's Pods. Pods that were removed unobserved, as happens when
@@ -252,32 +367,67 @@ impl LogReaders {
         let logs = &mut self.jobs[job];
         let lost_track =
             logs.pods.iter().any(|(uid, pod)| !pod.is_finished && !listed.contains(uid));
-        self.finished_items.retain(|uid, _| listed.contains(uid) || !logs.pods.contains_key(uid));
+        self.pod_states.retain(|uid, _| listed.contains(uid) || !logs.pods.contains_key(uid));
         logs.pods.retain(|uid, _| listed.contains(uid));
         let (has_missed, until) = match final_count {
             Some(count) => (lost_track || logs.result_count < count, Timestamp::MAX),
             None => (before.pod_count > 0, logs.newest),
         };
         if has_missed && !logs.has_terminal {
-            let (client, queue) = (self.client.clone(), self.queue.clone());
+            let (client, destination) = (self.client.clone(), self.build_destination(job));
             self.spawn(async move {
-                if let Err(failure) = before.replay_missed(&client, &queue, &listed, until).await {
+                if let Err(failure) =
+                    before.replay_missed(&client, &destination, &listed, until).await
+                {
                     let note = format!("the output of removed Pods may be missing: {failure}");
-                    queue.send(LogItem::Incomplete(note)).await;
+                    destination.queue.send(LogItem::Incomplete(note)).await;
                 }
             });
         }
     }
 
+    /// Compares what was read of a finished Job with its `status` and its history, and reports the
+    /// difference as [`LogItem::Missing`]. Call it after the last [`Self::observe_all`].
+    pub fn verify(&mut self, job: usize, status: &Job) {
+        let (logs, is_collated) = (&self.jobs[job], self.collated_job.is_some());
+        // The collator checks the status, and gets the items of batches from the history.
+        if logs.has_terminal || (is_collated && logs.uses_batches) {
+            return;
+        }
+        let mut missing = BTreeSet::new();
+        if !is_collated {
+            missing.extend(ItemIndexes::completed(status).iter());
+            if logs.is_command && missing.is_empty() && job_status(status).succeeded > Some(0) {
+                missing.insert(0);
+            }
+            missing.retain(|index| !logs.succeeded.contains(index));
+        }
+        let (client, queue, record) =
+            (self.client.clone(), self.queue.clone(), logs.record.clone());
+        self.spawn(async move {
+            // A failing archive does not fail the run, because live logs show their gaps too.
+            let _ = compare_with_history(&client, &record, &queue, is_collated, &mut missing).await;
+            queue.send(LogItem::Missing(job, Vec::from_iter(missing))).await;
+        });
+    }
+
     /// Drops the state of a deleted Pod.
     pub fn forget(&mut self, job: usize, pod: &Pod) {
-        self.finished_items.remove(ownership::uid(&pod.metadata));
+        self.pod_states.remove(ownership::uid(&pod.metadata));
         self.jobs[job].pods.remove(ownership::uid(&pod.metadata));
     }
 
-    /// Tells the readers of unfinished batches that no more Pod updates will follow.
+    /// Tells the readers and the collator that no more Pod updates will follow.
     pub fn stop_observing(&mut self) {
-        self.finished_items.clear();
+        self.pod_states.clear();
+        self.collator = None;
+    }
+
+    /// Gives up on the open logs, such as those of a lost node, so that the collator prints what it
+    /// has and names the rest. Returns `false` if no collator is waiting for them.
+    pub fn abandon_readers(&mut self) -> bool {
+        self.readers.abort_all();
+        std::mem::take(&mut self.running) > 0 && !self.collator_task.is_empty()
     }
 
     /// Returns the Job that an existing Pod belongs to.
@@ -286,14 +436,6 @@ impl LogReaders {
     }
 
     fn spawn(&mut self, read: impl Future<Output = ()> + Send + 'static) {
-        let permits = self.permits.clone();
-        self.spawn_without_permit(async move {
-            let _permit = permits.acquire_owned().await;
-            read.await;
-        });
-    }
-
-    fn spawn_without_permit(&mut self, read: impl Future<Output = ()> + Send + 'static) {
         self.running += 1;
         let queue = self.queue.clone();
         self.readers.spawn(async move {
@@ -309,6 +451,8 @@ impl LogReaders {
         if matches!(item, LogItem::Ended) {
             self.running = self.running.saturating_sub(1);
             while self.readers.try_join_next().is_some() {}
+        } else if matches!(item, LogItem::Collated) {
+            self.collator_task.detach_all();
         }
         item
     }
@@ -320,7 +464,7 @@ impl LogReaders {
 
     /// Returns `true` if all readers have finished.
     pub fn is_idle(&self) -> bool {
-        self.running == 0
+        self.running == 0 && self.collator_task.is_empty()
     }
 
     /// Returns `true` until the deletion of every observed Pod has been observed too.
@@ -328,10 +472,10 @@ impl LogReaders {
         self.jobs.iter().any(|job| !job.pods.is_empty())
     }
 
-    /// Returns `false` while too many logs are waiting to be read. Unfinished batches do not
+    /// Returns `false` while too many logs are waiting to be read. Unfinished Pods do not
     /// count, because their readers need Pod updates to end.
     pub fn has_capacity(&self) -> bool {
-        self.running < MAX_PENDING_LOGS + self.finished_items.len()
+        self.running < MAX_PENDING_LOGS + self.pod_states.len()
     }
 }
 
@@ -365,7 +509,8 @@ mod tests {
         let respond = || async { json!({"groups": [{"name": GROUP}], "items": []}).to_string() };
         let router: axum::Router = axum::Router::new().fallback(respond);
         let client = ApiClient::new(kube::Client::new(router, "default"), Silent);
-        let mut readers = LogReaders::new(&client, &[], true, false);
+        let mut readers = LogReaders::new(&client, &[], true, OutputOrder::Live, [false; 2]);
+        readers.parameters.push(Arc::new(Parameters::from_job(&Job::default())));
         readers.jobs.push(JobLogs { has_prefix: true, ..JobLogs::default() });
         for number in 0..MAX_PENDING_LOGS {
             readers.observe(0, &build_batch(number, "Running"));

@@ -26,6 +26,11 @@ pub async fn submit_and_follow(
     progress: &mut Progress,
 ) -> u8 {
     let preparing = async {
+        if request.output.keep_order && !workload.is_command() {
+            return Err(RunError::rejected(
+                "--keep-order needs a Job made from options; use `piecework results` instead",
+            ));
+        }
         let stages = plan_stages(&workload.documents, &request.submit)?;
         let submission =
             Submission::prepare(&context.client, &request.submit, &mut workload, progress).await?;

@@ -11,9 +11,10 @@ use k8s_openapi::api::{
 };
 use piecework_api::{
     duration::format_human, extensions::DEPENDENCIES_MET_CONDITION, history::JobOutcome,
+    items::ItemIndexes,
 };
 use piecework_client::untyped::{ApiClient, Failure};
-use piecework_explain::text::{neutralize, quote};
+use piecework_explain::text::{count, neutralize, quote, shorten};
 use piecework_images::ImageProblem;
 use piecework_jobs::{
     access::{job_spec, job_status},
@@ -40,7 +41,7 @@ use super::{RunRequest, progress::Progress};
 use crate::{
     Context,
     commands::why::explain_job,
-    limits::{LOG_BATCH_CHUNKS, MAX_STARTUP_NOTICES},
+    limits::{LOG_BATCH_CHUNKS, MAX_MISSING_LIST_BYTES, MAX_STARTUP_NOTICES},
 };
 
 /// The reason in the status of a command whose program does not exist.
@@ -57,6 +58,20 @@ struct FollowedJob {
     /// The last status line printed for this Job.
     last_status_line: String,
     outcome: Option<JobOutcome>,
+    /// The items whose output is missing or not whole.
+    missing: Vec<u32>,
+}
+
+impl FollowedJob {
+    fn describe_missing(&self) -> String {
+        let name = self.created.object.qualified_name();
+        if ItemIndexes::from_job(&self.job).is_none() {
+            return format!("{name}: output is missing");
+        }
+        let items = ItemIndexes::from_iter(self.missing.iter().copied());
+        let list = shorten(&items.to_string(), MAX_MISSING_LIST_BYTES);
+        format!("{name}: output is missing for {}: {list}", count(items.len().into(), "item"))
+    }
 }
 
 /// Tracks the Jobs of a run, their Pods and their logs.
@@ -86,14 +101,16 @@ impl JobFollower {
                     job: created.job.clone(),
                     last_status_line: String::new(),
                     outcome: None,
+                    missing: Vec::new(),
                 })
                 .collect(),
             changes: watch_jobs(&context.client, jobs),
             logs: LogReaders::new(
                 &context.client,
                 jobs,
-                request.prefix,
-                context.terminal.stdout_is_terminal,
+                request.output.prefix,
+                request.output.to_order(),
+                [context.terminal.stdout_is_terminal, context.terminal.interactive],
             ),
             request: request.clone(),
             is_interactive: context.terminal.interactive,
@@ -176,7 +193,11 @@ impl JobFollower {
                 self.is_output_incomplete = true;
                 progress.print_note(&message);
             }
-            LogItem::Ended => {}
+            LogItem::Missing(job, items) => {
+                self.is_output_incomplete |= !items.is_empty();
+                self.jobs[job].missing.extend(items);
+            }
+            LogItem::Activity | LogItem::Ended | LogItem::Collated => {}
         }
     }
 
@@ -199,9 +220,16 @@ impl JobFollower {
         Ok(())
     }
 
-    /// Returns `true` if all Pods are gone and their logs have ended.
-    pub fn has_printed_all(&self) -> bool {
-        self.logs.is_idle() && !self.logs.has_pods()
+    /// Prints until all Pods are gone and their logs have ended, or stdout fails.
+    pub async fn print_remaining(&mut self, progress: &mut Progress) {
+        while self.logs.has_pods() || !self.logs.is_idle() {
+            if !self.logs.has_pods() {
+                self.logs.stop_observing();
+            }
+            if self.print_next(progress).await.is_err() {
+                return;
+            }
+        }
     }
 
     fn apply_update(&mut self, index: usize, update: WatchUpdate, progress: &mut Progress) {
@@ -216,6 +244,7 @@ impl JobFollower {
                 };
                 if let Some(current) = change.into_existing().into_iter().find(is_same) {
                     job.outcome = determine_outcome(&current).map(|(outcome, _)| outcome);
+                    self.logs.observe_job(&current);
                     job.job = current;
                 } else if is_deleted && job.outcome.is_none() {
                     job.outcome = Some(JobOutcome::Interrupted);
@@ -371,18 +400,20 @@ impl JobFollower {
                 };
                 self.observe_pods(index, pods, Some(counted), progress);
             }
+            self.logs.verify(index, &self.jobs[index].job);
         }
         self.logs.stop_observing();
         // Use an idle timeout, so that slow readers still get all output. For a deleted Job use a
         // fixed deadline, because orphaned Pods may keep running.
         let deleted =
             self.jobs.iter().any(|job| matches!(job.outcome, Some(JobOutcome::Interrupted)));
-        let start = tokio::time::Instant::now();
+        let mut start = tokio::time::Instant::now();
         while !self.logs.is_idle() {
             progress.wait_for_capacity().await?;
             let since = if deleted { start } else { tokio::time::Instant::now() };
             match tokio::time::timeout_at(since + LOG_DRAIN_TIMEOUT, self.logs.next()).await {
                 Ok(item) => self.print_item(item, progress),
+                Err(_) if self.logs.abandon_readers() => start = tokio::time::Instant::now(),
                 Err(_) => {
                     self.is_output_incomplete = true;
                     progress.print_note(&format!(
@@ -409,6 +440,9 @@ impl JobFollower {
         }
         for job in &self.jobs {
             progress.print_note(self.summarize(context, job).await.trim_end());
+            if !job.missing.is_empty() {
+                progress.print_note(&job.describe_missing());
+            }
         }
         if self.is_output_incomplete {
             progress
@@ -420,6 +454,9 @@ impl JobFollower {
 
     /// Prints how far each interrupted Job has come, and the command that continues it.
     pub async fn suggest_reruns(&self, progress: &Progress) {
+        if self.request.discards_history {
+            return;
+        }
         let discovering = timeout(CLEANUP_TIMEOUT, HistoryClient::discover(&self.client));
         let Ok(Ok(Some(history))) = discovering.await else { return };
         for FollowedJob { created: CreatedJob { object, uid, .. }, job, .. } in &self.jobs {

@@ -68,7 +68,7 @@ pub async fn stop(
             never = keep_printing(follower.as_mut(), progress) => match never {},
         };
         if let Some(follower) = &mut follower
-            && timeout(INTERRUPTED_OUTPUT_TIMEOUT, print_remaining(follower, progress))
+            && timeout(INTERRUPTED_OUTPUT_TIMEOUT, follower.print_remaining(progress))
                 .await
                 .is_err()
         {
@@ -97,8 +97,4 @@ async fn keep_printing(follower: Option<&mut JobFollower>, progress: &mut Progre
         while follower.print_next(progress).await.is_ok() {}
     }
     pending().await
-}
-
-async fn print_remaining(follower: &mut JobFollower, progress: &mut Progress) {
-    while !follower.has_printed_all() && follower.print_next(progress).await.is_ok() {}
 }

@@ -18,7 +18,7 @@ use std::pin::pin;
 use execute::submit_and_follow;
 use futures::{Stream, StreamExt, stream};
 use nix::sys::signal::Signal;
-use piecework_jobs::submit::request::SubmitRequest;
+use piecework_jobs::{output::readers::OutputOrder, submit::request::SubmitRequest};
 use piecework_manifests::{
     error::{FAILED, INTERRUPTED},
     workload::Workload,
@@ -30,6 +30,40 @@ use crate::{Context, ServerFlags, limits::INTERRUPTED_OUTPUT_TIMEOUT};
 pub use rerun::{RerunSelection, prepare_rerun};
 pub use workload::{AdaptOptions, ManifestFormat, ManifestSources, load_workload, print_workload};
 
+/// The options that choose how a run prints output.
+#[derive(Debug, Clone, Copy, Default, clap::Args)]
+pub struct OutputOptions {
+    /// Print the items' output in input order, not as they finish.
+    #[arg(short, long, conflicts_with = "line_buffer")]
+    pub keep_order: bool,
+    /// Print lines as they are written, mixing items and their retries.
+    #[arg(long)]
+    pub line_buffer: bool,
+    /// Start each line of output with its item's input or index.
+    #[arg(long, alias = "tag")]
+    pub prefix: bool,
+}
+
+impl OutputOptions {
+    /// Returns one of the flags that are set.
+    pub fn find_flag(self) -> Option<&'static str> {
+        let flags = [
+            (self.keep_order, "--keep-order"),
+            (self.line_buffer, "--line-buffer"),
+            (self.prefix, "--prefix"),
+        ];
+        flags.into_iter().find_map(|(is_set, flag)| is_set.then_some(flag))
+    }
+
+    fn to_order(self) -> OutputOrder {
+        match (self.keep_order, self.line_buffer) {
+            (true, _) => OutputOrder::Input,
+            (_, true) => OutputOrder::Live,
+            _ => OutputOrder::Finished,
+        }
+    }
+}
+
 /// The parameters of a run.
 #[derive(Clone, Default)]
 pub struct RunRequest {
@@ -38,8 +72,9 @@ pub struct RunRequest {
     pub server_flags: ServerFlags,
     /// Where else to look if the Job to rerun is not found.
     pub not_found_hint: Option<String>,
-    /// Start each line of output with its source.
-    pub prefix: bool,
+    pub output: OutputOptions,
+    /// Set if the server's history ends with the run, so that nothing can be rerun.
+    pub discards_history: bool,
     /// A client that can upgrade its connection, to forward standard input. Unset if the Job reads
     /// that directly.
     pub stdin_client: Option<kube::Client>,

@@ -1,0 +1,32 @@
+//! What `run` prints for several items.
+
+use piecework_fixture::text;
+use piecework_harness::host_test;
+
+use super::run::Workspace;
+
+#[host_test(Root)]
+fn keep_order_prints_the_bytes_of_each_last_attempt() {
+    for mode in ["", "--batch 2", "--no-history", "--no-history --batch 2"] {
+        let workspace = Workspace::new();
+        // Item 1 succeeds when it is retried, and item 3 never does.
+        let script = "printf x >> tries$1; printf $1; cat tries$1; echo err$1 >&2
+            case $1$(cat tries$1) in 1x|3*) exit 1;; 2x) head -c 300000 /dev/zero;; esac";
+        workspace.write("task", script);
+        let line = format!("run --host --array 1-4 -j4 --retries 1 -k {mode} -- sh task {{}}");
+        let (out, err) = workspace.expect(1, &line);
+        assert!(out == format!("1xx2x{}3xx4x", "\0".repeat(300_000)), "{mode}: {err}");
+        assert!(err.matches("err1\n").count() >= 2 && !err.contains("incomplete"), "{mode}: {err}");
+    }
+}
+
+#[host_test(Root)]
+fn output_that_cannot_be_buffered_or_written_fails_the_run() {
+    let workspace = Workspace::new();
+    let mut command = workspace.command("run --host --array 1,300000 -- head -c {} /dev/zero");
+    let output = command.env("TMPDIR", workspace.path("absent")).output().unwrap();
+    assert_eq!(output.status.code(), Some(1));
+    assert!(text(&output).contains("missing for 1 item: 300000"), "{}", text(&output));
+    let (_, err) = workspace.expect(1, "run --host --array 1-2 -- echo {} > /dev/full");
+    assert!(err.contains("cannot write to standard output"), "{err}");
+}
