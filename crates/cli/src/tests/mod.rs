@@ -103,7 +103,7 @@ async fn serve_log(
     axum::extract::RawQuery(query): axum::extract::RawQuery,
 ) -> String {
     if pod == GAP_POD {
-        return format!("{}\n", piecework_api::pod::LOG_GAP);
+        return format!("1970-01-01T00:00:00Z stderr F {}\n", piecework_api::pod::LOG_GAP);
     }
     if pod == LONG_LINE_POD {
         return long_line();

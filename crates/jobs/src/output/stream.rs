@@ -109,7 +109,14 @@ pub async fn open_live(
         source.consume_unpin(bytes.len());
         Ok((!bytes.is_empty()).then_some((bytes, source)))
     });
-    Ok(if is_cri { split_records(bytes.boxed()) } else { split_text(bytes.boxed()) })
+    Ok(if is_cri {
+        split_records(bytes.boxed())
+    } else if options.separate_streams {
+        // A kubelet marks no gaps.
+        bytes.map_ok(|bytes| Chunk::Data(Stream::Stdout, bytes)).boxed()
+    } else {
+        split_text(bytes.boxed())
+    })
 }
 
 /// Opens the output that the history has of an attempt.
@@ -169,7 +176,13 @@ fn split_records(log: ByteStream) -> OutputStream {
     transform(log, move |piece| {
         let mut chunks = Vec::new();
         records.push(&piece.unwrap_or_default(), |record| match record.content {
-            content if content == LOG_GAP.as_bytes() => chunks.push(Chunk::Gap(Gap::Rotated)),
+            // A program can print the text, but cannot choose its time.
+            content
+                if content == LOG_GAP.as_bytes()
+                    && record.timestamp() == Some(Timestamp::UNIX_EPOCH) =>
+            {
+                chunks.push(Chunk::Gap(Gap::Rotated))
+            }
             content if record.partial => append(&mut chunks, record.stream, &[content]),
             content => append(&mut chunks, record.stream, &[content, b"\n"]),
         });
@@ -247,8 +260,9 @@ mod tests {
 
     #[tokio::test]
     async fn finds_streams_and_gaps_across_chunks() {
-        let log = format!("T stdout F a\nT stderr F b\nT stderr F {LOG_GAP}\nT stdout P c\n");
-        check(split_records, &log, "a\nB\n#c").await;
+        let gap = format!("1970-01-01T00:00:00Z stderr F {LOG_GAP}");
+        let log = format!("T stdout F {LOG_GAP}\nT stderr F b\n{gap}\nT stdout P c\n");
+        check(split_records, &log, &format!("{LOG_GAP}\nB\n#c")).await;
         let text = format!("a{LOG_GAP}\n{LOG_GAP}\n\npie\npie");
         check(split_text, &text, &format!("a{LOG_GAP}\n#\npie\npie")).await;
     }
