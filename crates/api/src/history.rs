@@ -141,6 +141,9 @@ pub struct Attempt {
     pub restart: u32,
     /// Empty if the Pod was never scheduled.
     pub node: String,
+    /// The CDI names of the container's devices on that node.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub devices: Vec<String>,
     /// When the Pod was created.
     pub created_at: Timestamp,
     /// When the node received the Pod, if known.

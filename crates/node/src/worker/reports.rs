@@ -21,7 +21,12 @@ use crate::{
         paths::{Paths, build_log_path},
     },
     limits::REMOVED_POD_EXIT_TIMEOUT,
-    pod::{observed::SandboxState, step::PodAction, termination::running_attempts},
+    pod::{
+        devices,
+        observed::{ObservedPod, SandboxState},
+        step::PodAction,
+        termination::running_attempts,
+    },
 };
 
 /// The reporting progress of one Pod.
@@ -57,10 +62,15 @@ impl PodReports {
         }
     }
 
-    fn add_startup_times(&self, attempt: &mut Attempt, accepted_at: Timestamp) {
+    /// Adds the attempt's devices and startup times.
+    fn add_startup(&self, attempt: &mut Attempt, pod: Option<&Pod>, observed: &ObservedPod) {
+        if let Some(spec) = pod.and_then(|pod| pod.spec.as_ref()) {
+            let own = devices::select_for_container(spec, &attempt.container, &observed.devices);
+            attempt.devices = own.into_values().flatten().map(|device| device.name).collect();
+        }
         // A restarted agent accepts the Pod again, after its containers have started.
         let start = attempt.started_at.unwrap_or(attempt.finished_at);
-        attempt.accepted_at = Some(accepted_at).filter(|time| *time <= start);
+        attempt.accepted_at = Some(observed.accepted_at).filter(|time| *time <= start);
         if let Some(pull) = self.pulls.get(&(attempt.container.clone(), attempt.restart)) {
             attempt.pull_started_at = pull.started_at.get().copied();
             attempt.pull_finished_at = pull.finished_at.get().copied();
@@ -105,7 +115,7 @@ impl Worker {
     ) -> Option<Attempt> {
         let mut attempt = attempt::build_identity(job_pod, name, job_pod.containers.get(name)?, 0);
         attempt.started_at = Some(started_at);
-        self.reports.add_startup_times(&mut attempt, self.observed.accepted_at);
+        self.reports.add_startup(&mut attempt, self.desired.newest().as_deref(), &self.observed);
         Some(attempt)
     }
 
@@ -122,7 +132,7 @@ impl Worker {
         let mut attempts =
             attempt::build_unreported(&job_pod, pod, observed, &reports.reported, now);
         for attempt in &mut attempts {
-            reports.add_startup_times(attempt, observed.accepted_at);
+            reports.add_startup(attempt, pod, observed);
             reports.pulls.remove(&(attempt.container.clone(), attempt.restart));
             reports.reported.insert(attempt.container.clone(), attempt.restart + 1);
         }
