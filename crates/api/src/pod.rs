@@ -10,6 +10,8 @@ pub const APP_ARMOR_ANNOTATION_PREFIX: &str = "container.apparmor.security.beta.
 
 /// Marks lines lost to rotation in a container log (docs/operations.md).
 pub const LOG_GAP: &str = "piecework: here a part of this log was rotated away";
+/// Ends a container log of which some part could not be written.
+pub const LOG_LOSS: &str = "piecework: a part of this log was lost to a full or failing disk";
 
 /// Returns the Pod's phase, or `Pending` if it has none.
 pub fn phase(pod: &Pod) -> &str {

@@ -53,6 +53,8 @@ pub const HISTORY_DISCOVERY_PERIOD: Duration = Duration::from_secs(30);
 pub const MAX_SPOOLED_OUTPUT_BYTES: u64 = 1 << 30;
 /// Reports in the history spool. The server records further attempts from the Pod status.
 pub const MAX_SPOOLED_REPORTS: usize = 50_000;
+/// The size of the spool up to which short output is kept in memory if the disk is full.
+pub const MAX_SPOOL_MEMORY_BYTES: u64 = 32 << 20;
 /// The pause between two reads of a batch's journal, each of which may update the Pod's status.
 pub const BATCH_POLL_PERIOD: Duration = Duration::from_millis(250);
 /// Replaces [`BATCH_POLL_PERIOD`] after a read that found nothing new.

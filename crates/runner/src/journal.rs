@@ -6,14 +6,19 @@
 
 use std::{
     fs::File,
-    io::{self, Write},
+    io,
     ops::Range,
-    os::unix::fs::FileExt,
+    os::{fd::AsFd, unix::fs::FileExt},
     path::{Path, PathBuf},
 };
 
 use jiff::Timestamp;
+use nix::sys::{
+    signal::{SigSet, Signal},
+    signalfd::SignalFd,
+};
 use piecework_logs::{LogLine, Stream};
+use piecework_runtime::{HostProcess, full_disk};
 use rustix::{
     fs::{FallocateFlags, fallocate},
     time::{ClockId, clock_gettime},
@@ -156,6 +161,8 @@ pub fn free_output(file: &File, range: Range<u64>) -> u64 {
 /// Writes both files. It buffers nothing, because the container may be killed at any time.
 pub struct JournalWriter {
     journal: File,
+    /// The allocated space after the journal's last record.
+    reserved: Range<u64>,
     output: File,
     /// The stored output of the current item.
     stored: Range<u64>,
@@ -175,7 +182,14 @@ impl JournalWriter {
             File::options().write(true).open(&path).map_err(crate::add_path(&path))
         };
         let (journal, output) = (open(JOURNAL_FILE)?, open(OUTPUT_FILE)?);
-        Ok(JournalWriter { journal, output, stored: 0..0, is_output_lost: false, max_output_bytes })
+        Ok(JournalWriter {
+            journal,
+            reserved: 0..0,
+            output,
+            stored: 0..0,
+            is_output_lost: false,
+            max_output_bytes,
+        })
     }
 
     /// Records that the next item is about to start.
@@ -185,11 +199,15 @@ impl JournalWriter {
     /// Fails if the journal cannot be written.
     pub fn record_start(&mut self) -> io::Result<()> {
         (self.stored.start, self.is_output_lost) = (self.stored.end, false);
+        self.reserve_records()?;
         self.append(&Record::Start(read_wall_clock()))
     }
 
     /// Records output of the current item. A write error is reported with its exit.
     pub fn record_output(&mut self, stream: Stream, bytes: &[u8]) {
+        if self.is_output_lost {
+            return;
+        }
         let mut records = Vec::new();
         // Timestamps are made unique, as in a container's log.
         for (line, time) in bytes.split_inclusive(|byte| *byte == b'\n').zip(read_wall_clock()..) {
@@ -199,7 +217,8 @@ impl JournalWriter {
             let partial = content.len() == line.len();
             LogLine { time: &time, stream, partial, content }.write_to(&mut records);
         }
-        match self.output.write_all_at(&records, self.stored.end) {
+        let write = || self.output.write_all_at(&records, self.stored.end);
+        match full_disk::retry(write, pause_unless_stopping) {
             Ok(()) => self.stored.end += records.len() as u64,
             Err(_) => self.is_output_lost = true,
         }
@@ -222,11 +241,41 @@ impl JournalWriter {
         }))
     }
 
+    /// Allocates space for an item's records, so that a full disk cannot lose its result.
+    fn reserve_records(&mut self) -> io::Result<()> {
+        let (start, length) = (self.reserved.start, 2 * MAX_RECORD_BYTES);
+        if start + MAX_RECORD_BYTES < self.reserved.end {
+            return Ok(());
+        }
+        self.reserved.end = start + length;
+        let allocate = || {
+            fallocate(&self.journal, FallocateFlags::KEEP_SIZE, start, length)
+                .map_err(io::Error::from)
+        };
+        match full_disk::retry(allocate, pause_unless_stopping) {
+            Err(error) if full_disk::is_out_of_space(&error) => Err(error),
+            // Not every filesystem can allocate in advance.
+            _ => Ok(()),
+        }
+    }
+
     fn append(&mut self, record: &Record) -> io::Result<()> {
         let mut line = serde_json::to_vec(record)?;
         line.push(b'\n');
-        self.journal.write_all(&line).map_err(crate::add_path(Path::new(JOURNAL_FILE)))
+        let write = || self.journal.write_all_at(&line, self.reserved.start);
+        full_disk::retry(write, pause_unless_stopping)
+            .map_err(crate::add_path(Path::new(JOURNAL_FILE)))?;
+        self.reserved.start += line.len() as u64;
+        Ok(())
     }
+}
+
+/// Pauses between writes to a full disk. Returns `false` if a stop signal is pending, and leaves
+/// that to the supervisor.
+fn pause_unless_stopping() -> bool {
+    let signals = [Signal::SIGTERM, Signal::SIGINT, Signal::SIGHUP, HostProcess::ORPHANED_SIGNAL];
+    SignalFd::new(&SigSet::from_iter(signals))
+        .is_ok_and(|pending| full_disk::pause(Some(pending.as_fd())))
 }
 
 /// Returns the nanoseconds since the Unix epoch.

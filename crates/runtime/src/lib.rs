@@ -43,6 +43,7 @@ pub mod cri;
 mod devices;
 mod error;
 pub mod forwarding;
+pub mod full_disk;
 mod hooks;
 mod kernel_release;
 pub mod linux;

@@ -16,7 +16,7 @@ use http::{HeaderValue, header::CONTENT_TYPE};
 use piecework_api::{
     history::{AttemptEntry, ContainerRole, OutputState},
     items::batch::BatchSize,
-    pod::LOG_GAP,
+    pod::{LOG_GAP, LOG_LOSS},
 };
 use piecework_client::untyped::{ApiClient, Failure};
 use piecework_jobs::{
@@ -124,6 +124,7 @@ fn build_body(output: OutputStream) -> Body {
         ready(Ok(match chunk {
             Chunk::Data(_, bytes) => Some(bytes),
             Chunk::Gap(Gap::Rotated) => Some(format!("{LOG_GAP}\n").into_bytes()),
+            Chunk::Gap(Gap::Lost) => Some(format!("{LOG_LOSS}\n").into_bytes()),
             Chunk::Gap(_) => None,
         }))
     }))

@@ -12,7 +12,7 @@ use futures::{
 use jiff::Timestamp;
 use piecework_api::{
     history::{Attempt, AttemptEntry, JobRecord, OutputState},
-    pod::LOG_GAP,
+    pod::{LOG_GAP, LOG_LOSS},
 };
 use piecework_client::{
     path::escape,
@@ -34,7 +34,8 @@ pub enum Chunk {
     Gap(Gap),
 }
 
-/// Why output is missing. All but `Rotated` come first and mirror the archive's [`OutputState`].
+/// Why output is missing. All but `Rotated` mirror the archive's [`OutputState`] and come first,
+/// except that `Lost` comes last in a live log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Gap {
     /// The node deleted this part of the log before it was read.
@@ -183,6 +184,12 @@ fn split_records(log: ByteStream) -> OutputStream {
             {
                 chunks.push(Chunk::Gap(Gap::Rotated))
             }
+            content
+                if content == LOG_LOSS.as_bytes()
+                    && record.timestamp() == Some(Timestamp::UNIX_EPOCH) =>
+            {
+                chunks.push(Chunk::Gap(Gap::Lost))
+            }
             content if record.partial => append(&mut chunks, record.stream, &[content]),
             content => append(&mut chunks, record.stream, &[content, b"\n"]),
         });
@@ -190,7 +197,7 @@ fn split_records(log: ByteStream) -> OutputStream {
     })
 }
 
-/// Holds back an unfinished line only while it can still turn out to be [`LOG_GAP`].
+/// Holds back an unfinished line only while it can still turn out to mark a gap.
 fn split_text(text: ByteStream) -> OutputStream {
     let (mut held, mut starts_line) = (Vec::new(), true);
     transform(text, move |piece| {
@@ -199,7 +206,12 @@ fn split_text(text: ByteStream) -> OutputStream {
         for line in std::mem::take(&mut held).split_inclusive(|byte| *byte == b'\n') {
             if starts_line && line.strip_suffix(b"\n") == Some(LOG_GAP.as_bytes()) {
                 chunks.push(Chunk::Gap(Gap::Rotated));
-            } else if starts_line && piece.is_some() && LOG_GAP.as_bytes().starts_with(line) {
+            } else if starts_line && line.strip_suffix(b"\n") == Some(LOG_LOSS.as_bytes()) {
+                chunks.push(Chunk::Gap(Gap::Lost));
+            } else if starts_line
+                && piece.is_some()
+                && [LOG_GAP, LOG_LOSS].iter().any(|marker| marker.as_bytes().starts_with(line))
+            {
                 held = line.to_vec();
             } else {
                 append(&mut chunks, Stream::Stdout, &[line]);
@@ -263,6 +275,8 @@ mod tests {
         let gap = format!("1970-01-01T00:00:00Z stderr F {LOG_GAP}");
         let log = format!("T stdout F {LOG_GAP}\nT stderr F b\n{gap}\nT stdout P c\n");
         check(split_records, &log, &format!("{LOG_GAP}\nB\n#c")).await;
+        check(split_records, &format!("1970-01-01T00:00:00Z stderr F {LOG_LOSS}\n"), "#").await;
+        check(split_text, &format!("a\n{LOG_LOSS}\n"), "a\n#").await;
         let text = format!("a{LOG_GAP}\n{LOG_GAP}\n\npie\npie");
         check(split_text, &text, &format!("a{LOG_GAP}\n#\npie\npie")).await;
     }

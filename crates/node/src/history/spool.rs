@@ -14,15 +14,18 @@ use std::{
 
 use parking_lot::Mutex;
 use piecework_api::history::OutputState;
+use piecework_runtime::full_disk;
 
 use super::{Report, output::Output};
-use crate::limits::MAX_SPOOLED_REPORTS;
+use crate::limits::{MAX_SPOOL_MEMORY_BYTES, MAX_SPOOLED_REPORTS};
 
 /// A queued report. Its `output_bytes` is the size of its output file.
 #[derive(Clone)]
 pub struct SpoolEntry {
     number: u64,
     pub report: Report,
+    /// Replaces the output file if the disk was full.
+    unwritten: Option<Vec<u8>>,
 }
 
 /// A queue with many producers and one consumer.
@@ -52,7 +55,7 @@ impl Spool {
             match serde_json::from_slice::<Report>(&json) {
                 Ok(report) => {
                     spool.output_bytes.fetch_add(report.attempt.output_bytes, Relaxed);
-                    spool.entries.lock().push_back(SpoolEntry { number, report });
+                    spool.entries.lock().push_back(SpoolEntry { number, report, unwritten: None });
                 }
                 Err(_) => spool.remove_files(number),
             }
@@ -61,7 +64,7 @@ impl Spool {
     }
 
     /// Appends a report. Output that does not fit becomes `Lost`, and a report that cannot be
-    /// written is still queued in memory.
+    /// written is still queued in memory, as is short output.
     pub fn push(&self, mut report: Report, output: Output) {
         let attempt = &mut report.attempt;
         if self.count() >= MAX_SPOOLED_REPORTS {
@@ -69,11 +72,19 @@ impl Spool {
             return;
         }
         let number = self.next_number.fetch_add(1, Relaxed);
+        let inline = if let Output::Inline(bytes) = &output { Some(bytes.clone()) } else { None };
+        let mut unwritten = None;
         if let Err(error) = self.write_output(number, output, &mut attempt.output_bytes) {
             tracing::warn!(pod = attempt.pod, %error, "failed to spool output for the history");
             self.remove_files(number);
             self.output_bytes.fetch_sub(std::mem::take(&mut attempt.output_bytes), Relaxed);
-            attempt.output = OutputState::Lost;
+            let has_room = self.output_bytes.load(Relaxed) < MAX_SPOOL_MEMORY_BYTES;
+            unwritten = inline.filter(|_| has_room && full_disk::is_out_of_space(&error));
+            match &unwritten {
+                Some(bytes) => attempt.output_bytes = bytes.len() as u64,
+                None => attempt.output = OutputState::Lost,
+            }
+            self.output_bytes.fetch_add(attempt.output_bytes, Relaxed);
         }
         let json = serde_json::to_vec(&report).map_err(io::Error::from);
         if let Err(error) = json.and_then(|json| fs::write(self.report_path(number), json)) {
@@ -83,7 +94,7 @@ impl Spool {
                 "failed to spool an attempt; keeping it in memory"
             );
         }
-        self.entries.lock().push_back(SpoolEntry { number, report });
+        self.entries.lock().push_back(SpoolEntry { number, report, unwritten });
     }
 
     /// Copies `output`, and counts in `reserved` the bytes that it adds to the spool's size.
@@ -105,7 +116,10 @@ impl Spool {
 
     /// Opens the oldest entry without removing it.
     pub fn open_first(&self) -> Option<(Report, Output)> {
-        let SpoolEntry { number, mut report } = self.entries.lock().front()?.clone();
+        let SpoolEntry { number, mut report, unwritten } = self.entries.lock().front()?.clone();
+        if let Some(bytes) = unwritten {
+            return Some((report, Output::Inline(bytes)));
+        }
         let attempt = &mut report.attempt;
         if attempt.output_bytes == 0 {
             return Some((report, Output::EMPTY));

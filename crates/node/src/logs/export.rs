@@ -6,7 +6,7 @@ use std::{
     path::Path,
 };
 
-use piecework_runtime::log_rotation::COMPRESSION_LEVEL;
+use piecework_runtime::{full_disk, log_rotation::COMPRESSION_LEVEL};
 
 use super::segments::{self, Segment};
 
@@ -29,8 +29,11 @@ impl LogExport {
     ///
     /// # Errors
     ///
-    /// Fails if the log cannot be opened, with `NotFound` if it does not exist.
+    /// Fails if the log is incomplete or cannot be opened, with `NotFound` if it does not exist.
     pub fn open(path: &Path) -> io::Result<Self> {
+        if full_disk::is_incomplete(&path.metadata()?) {
+            return Err(io::Error::other("a part of it was lost to a full or failing disk"));
+        }
         let segments = segments::open_range(path, 0, usize::MAX)?;
         Ok(LogExport {
             truncated: segments.last().is_some_and(|last| last.id.number > segments.len() as u64),

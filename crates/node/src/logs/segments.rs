@@ -12,7 +12,10 @@ use std::{
     path::Path,
 };
 
-use piecework_runtime::log_rotation::{compressed_path, list_rotated, rotated_path};
+use piecework_runtime::{
+    full_disk,
+    log_rotation::{compressed_path, list_rotated, rotated_path},
+};
 use tokio::task::spawn_blocking;
 
 use crate::limits::{LOG_READ_BYTES, MAX_OPEN_LOG_FILES};
@@ -85,6 +88,7 @@ impl Segment {
 pub struct SegmentReader {
     pub id: SegmentId,
     pub is_compressed: bool,
+    file: File,
     source: Box<dyn Read + Send>,
 }
 
@@ -96,8 +100,16 @@ impl SegmentReader {
     /// See [`Segment::read_from`].
     pub async fn new(segment: Segment, offset: u64) -> io::Result<Self> {
         let Segment { id, is_compressed, .. } = segment;
-        let source = spawn_blocking(move || segment.read_from(offset)).await??;
-        Ok(SegmentReader { id, is_compressed, source })
+        let (source, file) =
+            spawn_blocking(move || (segment.read_from(offset), segment.file)).await?;
+        Ok(SegmentReader { id, is_compressed, file, source: source? })
+    }
+
+    /// Returns whether the log at `path`, which ends with this segment, has lost output. The open
+    /// file tells even if the log has been removed.
+    pub async fn has_lost_output(&mut self, path: &Path) -> bool {
+        let active = tokio::fs::metadata(path).await;
+        [active, self.file.metadata()].iter().flatten().any(full_disk::is_incomplete)
     }
 
     /// Returns the next chunk, or `None` at the current end of the file. Not cancel safe.

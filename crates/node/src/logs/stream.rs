@@ -6,7 +6,7 @@
 use std::{future::Future, io, path::Path};
 
 use bytes::Bytes;
-use piecework_api::pod::LOG_GAP;
+use piecework_api::pod::{LOG_GAP, LOG_LOSS};
 use piecework_logs::TextDecoder;
 use piecework_runtime::linux::watch::DirectoryWatch;
 use tokio::{
@@ -24,7 +24,8 @@ use crate::limits::{LOG_POLL_PERIOD, LOG_RETAIN_PERIOD, LOG_STALL_TIMEOUT};
 
 /// Sends the log to `output`. When following, continues until `exited` resolves and everything has
 /// been read. Stops early if the receiver is dropped. `budget` limits the files retained for
-/// [`LogOptions::whole`]. The line [`LOG_GAP`] stands for requested output that was deleted.
+/// [`LogOptions::whole`]. The line [`LOG_GAP`] stands for requested output that was deleted, and
+/// the last line is [`LOG_LOSS`] if some could not be written.
 ///
 /// # Errors
 ///
@@ -113,7 +114,13 @@ pub(super) async fn send_watched(
         // that may take hours.
         let rest = decoder.flush();
         let may_wait = rest.is_empty();
-        if !reader.send(rest).await? || decoder.is_at_limit() || has_exited || !options.follow {
+        if !reader.send(rest).await? || decoder.is_at_limit() {
+            return Ok(());
+        }
+        if has_exited || !options.follow {
+            if segment.has_lost_output(path).await {
+                reader.send(decoder.mark_gap(LOG_LOSS)).await?;
+            }
             return Ok(());
         }
         if !may_wait {

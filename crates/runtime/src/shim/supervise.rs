@@ -16,6 +16,7 @@ use rustix::{
     event::{PollFd, PollFlags, poll},
     io::retry_on_intr,
     pipe::fcntl_getpipe_size,
+    process::{WaitId, WaitIdOptions, waitid},
 };
 
 use super::{
@@ -30,7 +31,7 @@ use super::{
 };
 use crate::{
     ContainerSpec, Error, ExitUsage, attach_frames::FrameKind, clock, error::Context as _,
-    linux::process,
+    full_disk, linux::process,
 };
 
 /// Bytes read from a pipe at once (the kernel's default pipe size).
@@ -45,7 +46,8 @@ pub struct SupervisedContainer {
     outputs: Vec<OutputStream>,
     log: LogFile,
     log_failed: bool,
-    logs_partial_lines: bool,
+    is_command: bool,
+    waits_for_space: bool,
     /// A pidfd for the temporary server, until that process exits.
     owner: Option<OwnedFd>,
     attach_server: AttachServer,
@@ -95,7 +97,8 @@ impl SupervisedContainer {
             outputs: streams.outputs.into_iter().map(output).collect(),
             log,
             log_failed: false,
-            logs_partial_lines: spec.is_command,
+            is_command: spec.is_command,
+            waits_for_space: spec.is_command,
             owner,
             attach_server,
         }
@@ -109,7 +112,7 @@ impl SupervisedContainer {
                 Ok(0) => return CopyResult::Eof,
                 Ok(count) => {
                     output.records.push(&mut self.log, clock::now(), &buffer[..count]);
-                    if self.logs_partial_lines {
+                    if self.is_command {
                         output.records.finish(&mut self.log, clock::now());
                     }
                     self.attach_server.broadcast(output.kind, &buffer[..count]);
@@ -128,12 +131,25 @@ impl SupervisedContainer {
     /// Flushes the log. Errors must not stop supervision, and are logged only once because the
     /// shim's log is on the same disk.
     fn flush(&mut self) {
-        if let Err(error) = self.log.flush()
+        // A container that has failed or was evicted may itself be holding the space.
+        let wait = || {
+            self.waits_for_space
+                && !has_failed(&self.child)
+                && full_disk::pause(self.owner.as_ref().map(AsFd::as_fd))
+        };
+        if let Err(error) = self.log.flush(wait)
             && !std::mem::replace(&mut self.log_failed, true)
         {
             super::log_line(format_args!("shim: failed to write the log: {error}"));
         }
     }
+}
+
+/// Returns whether the child has ended with anything but exit code 0, without reaping it.
+fn has_failed(child: &Child) -> bool {
+    let options = WaitIdOptions::EXITED | WaitIdOptions::NOHANG | WaitIdOptions::NOWAIT;
+    let status = waitid(WaitId::PidFd(child.pidfd.as_fd()), options);
+    matches!(status, Ok(Some(status)) if status.exit_status() != Some(0))
 }
 
 /// Copies output until the init process exits, then drains the pipes.
@@ -143,7 +159,8 @@ impl SupervisedContainer {
 ///
 /// # Errors
 ///
-/// Fails if polling, reaping or `on_running` fails.
+/// Fails if polling, reaping or `on_running` fails, or if a command has lost output and its log
+/// cannot be marked. The container then counts as lost.
 pub fn run_until_exit(
     mut container: SupervisedContainer,
     report_delay: SignedDuration,
@@ -161,6 +178,7 @@ pub fn run_until_exit(
             && let Some(on_running) = on_running.take()
         {
             on_running()?;
+            container.flush();
         }
         let ready = wait(&container, remaining.map(SignedDuration::unsigned_abs))?;
         if container.oom.as_mut().is_some_and(|oom| oom.should_kill(ready.oom, ready.timed_out))
@@ -180,7 +198,10 @@ pub fn run_until_exit(
         for index in closed.into_iter().rev() {
             container.outputs.remove(index).records.finish(&mut container.log, clock::now());
         }
-        container.flush();
+        // The agent cannot stop a container whose start is unreported, so do not wait before then.
+        if on_running.is_none() || !container.waits_for_space {
+            container.flush();
+        }
         container.attach_server.serve(&ready.attach_sources);
         if container.attach_server.take_hangup() {
             let _ = process::send_signal(container.child.pidfd.as_fd(), libc::SIGHUP);
@@ -196,6 +217,7 @@ pub fn run_until_exit(
     let (exit_code, signal) =
         if oom_killed { (128 + libc::SIGKILL, Some(libc::SIGKILL)) } else { (exit_code, signal) };
     let finished_at = clock::now();
+    container.waits_for_space &= exit_code == 0;
     on_exit();
     for index in 0..container.outputs.len() {
         // Read at most the pipe's capacity, because another container may hold it and keep writing.
@@ -210,6 +232,9 @@ pub fn run_until_exit(
         container.outputs[index].records.finish(&mut container.log, clock::now());
     }
     container.flush();
+    if container.is_command {
+        container.log.mark_loss().context(|| "mark the log as incomplete".into())?;
+    }
     container.attach_server.broadcast_exit();
     Ok((ExitStatus { exit_code, signal, oom_killed, finished_at, usage }, container.attach_server))
 }

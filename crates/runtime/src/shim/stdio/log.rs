@@ -12,7 +12,10 @@ use std::{
 
 use jiff::{SignedDuration, Timestamp, fmt::temporal::DateTimePrinter};
 
-use crate::log_rotation::{DEFAULT_MAX_LOG_BYTES, MAX_FILE_BYTES, compact, rotate};
+use crate::{
+    full_disk,
+    log_rotation::{DEFAULT_MAX_LOG_BYTES, MAX_FILE_BYTES, compact, rotate},
+};
 
 /// A line above this many bytes is cut into partial records (16 KiB, as the CRI implementations
 /// do).
@@ -27,6 +30,8 @@ pub struct LogFile {
     size: u64,
     /// The file ends mid-record, and the buffer starts with the remainder.
     is_torn: bool,
+    /// Some records could not be written.
+    is_incomplete: bool,
     max_bytes: u64,
     /// The limit for the compressed files, in bytes.
     max_log_bytes: u64,
@@ -70,6 +75,7 @@ impl LogFile {
             buffer,
             size,
             is_torn: false,
+            is_incomplete: false,
             max_bytes,
             max_log_bytes,
             retry_rotation_at: 0,
@@ -77,13 +83,30 @@ impl LogFile {
         })
     }
 
-    /// Writes the buffered records, rotating first if needed.
+    /// Marks the active file if the log has lost output.
+    ///
+    /// # Errors
+    ///
+    /// Fails if readers cannot learn of the loss.
+    pub fn mark_loss(&self) -> io::Result<()> {
+        if self.is_incomplete { full_disk::mark_incomplete(&self.file) } else { Ok(()) }
+    }
+
+    /// Writes the buffered records, rotating first if needed. Until output has been lost, it waits
+    /// for space with `wait`; see [`full_disk::retry`].
     ///
     /// # Errors
     ///
     /// Fails if the write fails. Buffered records are then dropped, except for the remainder of a
-    /// partly written one.
-    pub fn flush(&mut self) -> io::Result<()> {
+    /// partly written one, and the log is marked as incomplete.
+    pub fn flush(&mut self, wait: impl Fn() -> bool) -> io::Result<()> {
+        let may_wait = !self.is_incomplete;
+        let result = self.write_buffer(|| may_wait && wait());
+        self.is_incomplete |= result.is_err();
+        result.and(self.mark_loss())
+    }
+
+    fn write_buffer(&mut self, wait: impl Fn() -> bool) -> io::Result<()> {
         if self.buffer.is_empty() {
             return Ok(());
         }
@@ -106,7 +129,8 @@ impl LogFile {
             }
         }
         while !self.buffer.is_empty() {
-            match self.file.write(&self.buffer).and_then(|count| {
+            let written = full_disk::retry(|| self.file.write(&self.buffer), &wait);
+            match written.and_then(|count| {
                 if count > 0 { Ok(count) } else { Err(io::ErrorKind::WriteZero.into()) }
             }) {
                 Ok(count) => {
@@ -206,7 +230,7 @@ mod tests {
             stream.push(&mut log, now, chunk);
         }
         stream.finish(&mut log, now);
-        log.flush().unwrap();
+        log.flush(|| false).unwrap();
         let text = std::fs::read_to_string(path).unwrap();
         let records = text.lines().enumerate().map(|(number, line)| {
             let rest = line
@@ -226,7 +250,7 @@ mod tests {
         let line = |number: usize| format!("line {number:03}\n");
         for number in 0..60 {
             stream.push(&mut log, Timestamp::UNIX_EPOCH, line(number).as_bytes());
-            log.flush().unwrap();
+            log.flush(|| false).unwrap();
             if number == 30 {
                 // Reopening continues the numbering.
                 log = LogFile::open_with(&path, 200, 300).unwrap();
@@ -267,12 +291,12 @@ mod tests {
             (0..4000).for_each(|_| {
                 log.push_record(Timestamp::UNIX_EPOCH, "stdout", true, line.as_bytes())
             });
-            assert!(log.flush().is_err());
+            assert!(log.flush(|| false).is_err());
         }
         let _ = content.read_to_end(&mut text);
         assert!(!text.ends_with(b"\n"));
         log.push_record(Timestamp::UNIX_EPOCH, "stdout", true, line.as_bytes());
-        log.flush().unwrap();
+        log.flush(|| false).unwrap();
         let _ = content.read_to_end(&mut text);
         assert_eq!(log.size, text.len() as u64);
         assert!(
@@ -281,6 +305,22 @@ mod tests {
                 .lines()
                 .all(|record| record.splitn(4, ' ').nth(3) == Some(&line))
         );
+    }
+
+    #[test]
+    fn loss_stays_marked_after_rotation() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("0.log");
+        let mut log = LogFile::open_with(&path, 100, 1000).unwrap();
+        let write = |log: &mut LogFile| {
+            log.push_record(Timestamp::UNIX_EPOCH, "stdout", true, b"x");
+            (log.flush(|| false).is_ok(), full_disk::is_incomplete(&path.metadata().unwrap()))
+        };
+        assert_eq!(write(&mut log), (true, false));
+        let writable = std::mem::replace(&mut log.file, File::open(&path).unwrap());
+        assert_eq!(write(&mut log), (false, true));
+        log.file = writable;
+        (0..5).for_each(|_| assert_eq!(write(&mut log), (true, true)));
     }
 
     #[test]

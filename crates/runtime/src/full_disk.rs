@@ -1,0 +1,79 @@
+//! Waits for space on a full disk, and marks logs from which output is missing.
+
+use std::{
+    fs::{File, Metadata, Permissions},
+    io::{self, ErrorKind},
+    os::{fd::BorrowedFd, unix::fs::PermissionsExt},
+    path::Path,
+    time::Duration,
+};
+
+use rustix::{
+    event::{PollFd, PollFlags, Timespec, poll},
+    fs::{StatVfsMountFlags, statvfs},
+};
+
+use crate::clock;
+
+/// How long a write waits for space.
+const SPACE_TIMEOUT: Duration = Duration::from_secs(30);
+const RETRY_PERIOD: Timespec = Timespec { tv_sec: 0, tv_nsec: 100_000_000 };
+/// Filesystems start to refuse writes slightly before their last block is used.
+const MIN_FREE_BYTES: u64 = 256 << 10;
+
+/// Returns whether `error` reports a full disk or an exhausted quota.
+pub fn is_out_of_space(error: &io::Error) -> bool {
+    matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded)
+}
+
+/// Returns whether `path` is on a writable filesystem that has run out of blocks or inodes.
+pub fn is_full(path: &Path) -> bool {
+    statvfs(path).is_ok_and(|disk| {
+        let free_bytes = disk.f_bavail.saturating_mul(disk.f_frsize);
+        // A total of zero means that there is no limit.
+        !disk.f_flag.contains(StatVfsMountFlags::RDONLY)
+            && ((disk.f_blocks > 0 && free_bytes < MIN_FREE_BYTES)
+                || (disk.f_files > 0 && disk.f_ffree == 0))
+    })
+}
+
+/// Repeats `write` while it fails for lack of space, for up to 30 seconds. `wait` is called before
+/// each repetition, and returns `false` to give up; see [`pause`].
+///
+/// # Errors
+///
+/// Returns the last error of `write`.
+pub fn retry<T>(
+    mut write: impl FnMut() -> io::Result<T>,
+    wait: impl Fn() -> bool,
+) -> io::Result<T> {
+    let deadline = clock::instant() + SPACE_TIMEOUT;
+    loop {
+        match write() {
+            Err(error) if is_out_of_space(&error) && clock::instant() < deadline && wait() => {}
+            result => return result,
+        }
+    }
+}
+
+/// Blocks until a write is worth repeating. Returns `false` if `interrupt` becomes readable.
+pub fn pause(interrupt: Option<BorrowedFd<'_>>) -> bool {
+    let mut fds = Vec::from_iter(interrupt.map(|fd| PollFd::from_borrowed_fd(fd, PollFlags::IN)));
+    !matches!(poll(&mut fds, Some(&RETRY_PERIOD)), Ok(1..))
+}
+
+/// Marks the active file of a log that has lost output. The mark is the sticky bit, which needs no
+/// space, has no other meaning for files, and lasts as long as the log.
+///
+/// # Errors
+///
+/// Fails if the file's mode cannot be changed.
+pub fn mark_incomplete(log: &File) -> io::Result<()> {
+    let mode = log.metadata()?.permissions().mode();
+    log.set_permissions(Permissions::from_mode(mode | libc::S_ISVTX))
+}
+
+/// Returns whether a file has the mark of [`mark_incomplete`].
+pub fn is_incomplete(log: &Metadata) -> bool {
+    log.permissions().mode() & libc::S_ISVTX != 0
+}
