@@ -206,6 +206,7 @@ fn container_survives_a_full_disk() {
     assert_eq!(String::from_utf8_lossy(&output.stdout), "alive\n");
     fs::remove_file(&filler).unwrap();
     k.wait("condition=complete", "job/late");
+    assert_eq!(k.ok(&["logs", "job/late"]).trim(), piecework_api::pod::LOG_LOSS);
     server.stop();
 }
 

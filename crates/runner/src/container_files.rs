@@ -32,6 +32,11 @@ impl PassedFiles {
         Self(list.split(',').filter_map(take).collect())
     }
 
+    /// Returns whether the runner is in a container rather than on the host.
+    pub fn is_in_container(&self) -> bool {
+        self.0.is_empty()
+    }
+
     /// Returns the path of a file that is either passed or mounted.
     pub fn locate(&self, name: &str) -> PathBuf {
         self.0.get(name).cloned().unwrap_or_else(|| Path::new(DIRECTORY).join(name))
@@ -48,7 +53,7 @@ pub struct OomCounter {
 impl OomCounter {
     /// Returns `None` if the container has no memory cgroup.
     pub fn open(files: &PassedFiles) -> Option<Self> {
-        let file = match files.0.is_empty() {
+        let file = match files.is_in_container() {
             true => OOM_COUNTER_PATHS.into_iter().find_map(|path| File::open(path).ok())?,
             false => File::open(files.0.get(HostProcess::OOM_FILE)?).ok()?,
         };

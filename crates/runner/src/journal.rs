@@ -108,12 +108,16 @@ pub enum ExitCause {
     ChildrenKilled,
     /// It exited with 0, but wrote files beside the caller's directory or moved them out of it.
     StrayFiles,
+    /// The node's disk had no space for the journal or for the container's files.
+    DiskFull,
+    /// The runner could not continue for another reason.
+    RunnerFailed,
 }
 
 impl ExitCause {
     /// Returns whether the program ran and ended before its timeout.
     pub fn is_own_exit(self) -> bool {
-        !matches!(self, Self::TimedOut | Self::StartError | Self::ProgramNotFound)
+        matches!(self, Self::Exited | Self::ChildrenKilled | Self::StrayFiles)
     }
 
     /// Returns the reason for a container's status or an attempt.
@@ -126,6 +130,8 @@ impl ExitCause {
             Self::ProgramNotFound => "ProgramNotFound",
             Self::ChildrenKilled => "ChildrenKilled",
             Self::StrayFiles => "StrayFiles",
+            Self::DiskFull => "DiskFull",
+            Self::RunnerFailed => "RunnerFailed",
         }
     }
 

@@ -10,7 +10,7 @@
 //! A single item needs no journal: the runner exits with its code. A batch exits with 0 if all
 //! items succeeded, and otherwise with 1. If an item is interrupted by the stop signal or runs out
 //! of memory, the runner instead exits with that item's code and records no result, because only
-//! the agent knows the reason.
+//! the agent knows the reason. The runner reports its own failures in the termination message.
 
 mod command;
 mod container_files;

@@ -1,16 +1,17 @@
 //! Runs a single item or a batch, and reports the results.
 
-use std::{ffi::OsString, io, os::fd::AsFd};
+use std::{ffi::OsString, io, os::fd::AsFd, path::Path};
 
 use nix::sys::{
     prctl,
     signal::SigSet,
     stat::{Mode, umask},
 };
+use piecework_runtime::full_disk;
 
 use crate::{
     container_files::{OomCounter, PassedFiles, TerminationMessage},
-    journal::{ExitCause, JournalWriter},
+    journal::{ExitCause, ItemExit, JournalWriter},
     output::ItemPipes,
     plan::{PLAN_FILE, PLAN_VARIABLE, Plan},
     supervisor::Supervisor,
@@ -41,15 +42,50 @@ pub fn run(command: &[OsString]) -> io::Result<u8> {
         terminal::release(plan.awaits_client)?;
     }
     let message = TerminationMessage::open(&files, plan.termination_message_path.as_deref());
-    let supervisor = Supervisor::new(&plan, command)?;
+    run_plan(command, &plan, &files, message.as_ref()).inspect_err(|error| {
+        let cause = match full_disk::is_out_of_space(error) {
+            true => ExitCause::DiskFull,
+            false => ExitCause::RunnerFailed,
+        };
+        // The file is in memory, so a full disk does not affect it.
+        if let Some(file) = &message {
+            file.take();
+            let _ = file.write(&cause.encode(&error.to_string()));
+        }
+    })
+}
+
+fn run_plan(
+    command: &[OsString],
+    plan: &Plan,
+    files: &PassedFiles,
+    message: Option<&TerminationMessage>,
+) -> io::Result<u8> {
+    let supervisor = Supervisor::new(plan, command)?;
     match plan.items.is_empty() {
-        true => run_once(supervisor, message),
-        false => run_batch(supervisor, &plan, &files, message),
+        true => run_once(supervisor, files, message),
+        false => run_batch(supervisor, plan, files, message),
     }
 }
 
-fn run_once(mut supervisor: Supervisor<'_>, message: Option<TerminationMessage>) -> io::Result<u8> {
+/// Fails if an item has failed while its container's filesystem, which is on the node's data disk,
+/// is full. If the item had a reason of its own, its next attempt shows that.
+fn check_disk(exit: &ItemExit, files: &PassedFiles) -> io::Result<()> {
+    let has_error = exit.cause == ExitCause::Exited && exit.code != 0;
+    if has_error && files.is_in_container() && full_disk::is_full(Path::new("/")) {
+        let message = format!("it exited with {} while the node's disk was full", exit.code);
+        return Err(io::Error::new(io::ErrorKind::StorageFull, message));
+    }
+    Ok(())
+}
+
+fn run_once(
+    mut supervisor: Supervisor<'_>,
+    files: &PassedFiles,
+    message: Option<&TerminationMessage>,
+) -> io::Result<u8> {
     let mut exit = supervisor.run_item(None, None)?;
+    check_disk(&exit, files)?;
     if let Some(file) = message.filter(|_| !exit.message.is_empty()) {
         exit.append_message(&file.take());
         file.write(&exit.cause.encode(&exit.message))?;
@@ -61,7 +97,7 @@ fn run_batch(
     mut supervisor: Supervisor<'_>,
     plan: &Plan,
     files: &PassedFiles,
-    message: Option<TerminationMessage>,
+    message: Option<&TerminationMessage>,
 ) -> io::Result<u8> {
     let mut journal = JournalWriter::open(|name| files.locate(name), plan.max_output_bytes)?;
     let logs = [
@@ -82,7 +118,10 @@ fn run_batch(
         {
             return Ok(exit.code.max(u8::from(!exit.has_succeeded())));
         }
-        exit.append_message(&message.as_ref().map(TerminationMessage::take).unwrap_or_default());
+        if plan.is_command {
+            check_disk(&exit, files)?;
+        }
+        exit.append_message(&message.map(TerminationMessage::take).unwrap_or_default());
         has_failures |= !exit.has_succeeded();
         missing_program =
             (exit.cause == ExitCause::ProgramNotFound).then(|| exit.cause.encode(&exit.message));

@@ -73,7 +73,8 @@ pub use spec::{
     Security,
 };
 pub use status::{
-    ContainerState, ContainerStats, ContainerStatus, Exit, ExitUsage, SandboxStatus, SandboxUsage,
+    ContainerState, ContainerStats, ContainerStatus, Exit, ExitUsage, NodeFault, SandboxStatus,
+    SandboxUsage,
 };
 
 /// Makes [`Runtime::signal_container`] send the image's stop signal. Only for runtimes that manage

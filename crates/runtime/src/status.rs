@@ -70,6 +70,9 @@ pub struct Exit {
     pub start_error: Option<String>,
     /// The shim vanished without recording an exit (`ContainerStatusUnknown`, 137).
     pub lost: bool,
+    /// The cause of a start error or a loss, if it is known to lie with the node.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub fault: Option<NodeFault>,
     pub started_at: Option<Timestamp>,
     pub finished_at: Timestamp,
     /// At most 4096 bytes.
@@ -77,6 +80,15 @@ pub struct Exit {
     /// Absent in records from earlier versions.
     #[serde(default)]
     pub usage: ExitUsage,
+}
+
+/// A failure of the node that ended a container or prevented its start.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum NodeFault {
+    DiskFull,
+    Rebooted,
+    /// No shim started, descriptors ran out, or the disk failed.
+    RuntimeFailed,
 }
 
 /// The resources that a container used over its lifetime. Unknown values are `None`.
@@ -98,6 +110,7 @@ impl Exit {
             oom_killed: false,
             start_error: Some(message),
             lost: false,
+            fault: None,
             started_at: None,
             finished_at,
             termination_message: String::new(),
@@ -113,6 +126,7 @@ impl Exit {
             oom_killed: false,
             start_error: None,
             lost: true,
+            fault: None,
             started_at,
             finished_at,
             termination_message: String::new(),

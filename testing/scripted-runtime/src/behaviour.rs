@@ -31,6 +31,7 @@ impl ScriptedExit {
             oom_killed: false,
             start_error: None,
             lost: false,
+            fault: None,
             started_at,
             finished_at,
             termination_message: String::new(),

@@ -4,6 +4,7 @@ mod everyday;
 mod host;
 mod image;
 mod input;
+mod node_faults;
 mod process_tree;
 
 use std::{

@@ -16,6 +16,7 @@ use crate::{
     pod::{
         attempt::{Attempt as ObservedAttempt, AttemptState},
         container_status::describe_exit,
+        fault,
         observed::{CANCELLED, ImageFailure, ImageState, ObservedContainer, ObservedPod},
         outcome::{self, DEADLINE_MESSAGE, SHUTDOWN_MESSAGE, SHUTDOWN_REASON},
         spec::{self, Role},
@@ -155,13 +156,18 @@ fn add_exit(
         .and_then(|pod| outcome::compute_deadline(pod, observed))
         .is_some_and(|deadline| exit.finished_at > deadline);
     let has_error = exit.exit_code != 0;
+    let is_cut_short = pod.is_some_and(|pod| fault::is_cut_short_by_shutdown(pod, run));
+    let fault = pod.and_then(|pod| fault::find(pod, &identity.container, run));
     let (reason, message, failed) = if identity.container_role == ContainerRole::Sidecar {
         (reason, &*message, has_error && !is_stopped_with_pod)
     } else if let Some(eviction) = &observed.evicted {
         ("Evicted", &*eviction.message, true)
+    } else if let Some(fault) = &fault {
+        // A loss is noticed late, so its time says nothing about the deadline.
+        (fault.reason, &*fault.message, true)
     } else if is_past_deadline || (run.was_stopped() && observed.deadline_exceeded) {
         ("DeadlineExceeded", DEADLINE_MESSAGE, true)
-    } else if run.interrupted && has_error {
+    } else if (run.interrupted && has_error) || is_cut_short {
         (SHUTDOWN_REASON, SHUTDOWN_MESSAGE, true)
     } else if run.was_stopped() && pod.is_none_or(spec::is_deleted) {
         // The server knows whether the Job still needed the Pod, and corrects `failed`.

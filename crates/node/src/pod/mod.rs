@@ -12,6 +12,7 @@ pub mod clock_jump;
 pub mod condition;
 pub mod container_status;
 pub mod devices;
+pub mod fault;
 pub mod forced_restart;
 pub mod initialization;
 #[cfg(test)]

@@ -11,7 +11,7 @@ use piecework_runtime::Exit;
 
 use super::{
     attempt::{AttemptState, HookState},
-    forced_restart, initialization,
+    fault, forced_restart, initialization,
     observed::{
         FAILED_MOUNT, Observation, ObservedContainer, ObservedPod, PodEviction, Rejection,
         StartFailure, VolumeState,
@@ -127,7 +127,14 @@ pub fn compute_final_outcome(
             message: Some(format!("{POD_REJECTED}: {message}")),
         });
     }
-    let natural = compute_natural_outcome(pod_spec, observed);
+    let is_cut_short = pod_spec.containers.iter().any(|container| {
+        let state = observed.containers.get(&container.name);
+        state
+            .and_then(ObservedContainer::newest_attempt)
+            .is_some_and(|(_, run)| fault::is_cut_short_by_shutdown(pod, run))
+    });
+    let natural = compute_natural_outcome(pod_spec, observed)
+        .map(|outcome| if is_cut_short { build_shutdown_outcome() } else { outcome });
     // Exit times are unreliable if the clock moved backwards.
     let overran = compute_deadline(pod, observed).is_some_and(|deadline| {
         (observed.deadline_exceeded && now < deadline)
@@ -191,11 +198,7 @@ pub fn build_eviction_observations(
 pub fn compute_natural_outcome(pod_spec: &PodSpec, observed: &ObservedPod) -> Option<PodOutcome> {
     let failed = PodOutcome { succeeded: false, reason: None, message: None };
     if has_failed_by_shutdown(pod_spec, observed) {
-        return Some(PodOutcome {
-            succeeded: false,
-            reason: Some(SHUTDOWN_REASON.into()),
-            message: Some(SHUTDOWN_MESSAGE.into()),
-        });
+        return Some(build_shutdown_outcome());
     }
     // Several exits can be observed at once, for example after an agent restart.
     if observed.stopping_since.is_none()
@@ -225,6 +228,14 @@ pub fn compute_natural_outcome(pod_spec: &PodSpec, observed: &ObservedPod) -> Op
         }
     }
     Some(PodOutcome { succeeded, ..failed })
+}
+
+fn build_shutdown_outcome() -> PodOutcome {
+    PodOutcome {
+        succeeded: false,
+        reason: Some(SHUTDOWN_REASON.into()),
+        message: Some(SHUTDOWN_MESSAGE.into()),
+    }
 }
 
 /// Whether a container that a host shutdown interrupted has failed and will not be restarted.

@@ -34,6 +34,7 @@ fn exit(code: i32, started_at: Option<Timestamp>, finished_at: Timestamp) -> Exi
         oom_killed: false,
         start_error: None,
         lost: false,
+        fault: None,
         started_at,
         finished_at,
         termination_message: String::new(),

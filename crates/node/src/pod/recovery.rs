@@ -153,6 +153,7 @@ fn find_reported_attempt(container: &ContainerStatus, now: Timestamp) -> Option<
             oom_killed: false,
             start_error: None,
             lost: true,
+            fault: None,
             started_at: state
                 .and_then(|state| state.running.as_ref())
                 .and_then(|running| running.started_at.as_ref())
@@ -174,6 +175,7 @@ fn to_exit(terminated: &ContainerStateTerminated, now: Timestamp) -> Exit {
         start_error: (terminated.reason.as_deref() == Some("StartError"))
             .then(|| terminated.message.clone().unwrap_or_default()),
         lost: terminated.reason.as_deref() == Some("ContainerStatusUnknown"),
+        fault: None,
         started_at: terminated.started_at.as_ref().map(|time| time.0),
         finished_at: terminated.finished_at.as_ref().map_or(now, |time| time.0),
         termination_message: terminated.message.clone().unwrap_or_default(),

@@ -13,7 +13,7 @@ use piecework_api::items::batch::PROGRESS_CONDITION;
 use super::{
     condition::{self, ConditionUpdate},
     container_status::{PodContext, RestartStatus, build_container_status, shorten_messages},
-    devices, initialization,
+    devices, fault, initialization,
     observed::{ObservedPod, SandboxState},
     outcome::{self, PodOutcome, StopReason},
     resources,
@@ -132,6 +132,18 @@ pub fn compute_status(pod: &Pod, observed: &ObservedPod, now: Timestamp) -> PodS
         all_statuses.for_each(|status| shorten_messages(status, share));
     }
     let mut updates = build_condition_updates(pod_spec, observed, &new, old);
+    if outcome.as_ref().is_some_and(|outcome| !outcome.succeeded)
+        && observed.evicted.is_none()
+        && updates.iter().all(|update| update.type_ != "DisruptionTarget")
+        && let Some(fault) = fault::find_in_pod(pod, observed)
+    {
+        let (reason, message) = (Some(fault.reason), Some(fault.message));
+        updates.push(ConditionUpdate {
+            reason,
+            message,
+            ..ConditionUpdate::new_true("DisruptionTarget")
+        });
+    }
     if let Some(progress) = observed.batch_progress.as_ref().filter(|_| !terminal) {
         let message = Some(progress.to_string());
         updates.push(ConditionUpdate { message, ..ConditionUpdate::new_true(PROGRESS_CONDITION) });

@@ -50,6 +50,7 @@ pub(super) fn exit(code: i32, started: i64, finished: i64) -> Exit {
         oom_killed: false,
         start_error: None,
         lost: false,
+        fault: None,
         started_at: Some(at(started)),
         finished_at: at(finished),
         termination_message: String::new(),

@@ -13,7 +13,7 @@ use crate::{
     batch::tracker::BatchTracker,
     history::job_pod::JobPod,
     limits::{BATCH_POLL_PERIOD, IDLE_BATCH_POLL_PERIOD},
-    pod::{observed::ObservedPod, spec},
+    pod::{fault, observed::ObservedPod, spec},
 };
 
 /// The state of a Pod's batch between two reads of its journal.
@@ -85,6 +85,12 @@ impl Worker {
 /// interrupted, in which case the Job controller decides.
 fn decide_last_result(pod: &Pod, observed: &ObservedPod, exit: &Attempt) -> Option<bool> {
     let run = observed.containers.get(&exit.container)?.attempts.get(&0)?;
+    let is_disrupted = run.interrupted
+        || observed.evicted.as_ref().is_some_and(|eviction| eviction.by_pressure)
+        || fault::find(pod, &exit.container, run).is_some();
+    if is_disrupted && exit.failed {
+        return None;
+    }
     let has_stopped_cleanly = exit.reason == STOPPED_REASON
         && exit.exit_code == Some(0)
         && !spec::has_flag(pod, FAIL_STOPPED_PODS_ANNOTATION);

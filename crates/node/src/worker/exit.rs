@@ -88,6 +88,7 @@ fn build_lost_exit(context: &Context) -> Exit {
         oom_killed: false,
         start_error: None,
         lost: true,
+        fault: None,
         started_at: None,
         finished_at: context.clock.now(),
         termination_message: String::new(),

@@ -476,6 +476,7 @@ fn build_exit(status: &proto::ContainerStatus, message: String) -> Exit {
         oom_killed: status.reason == "OOMKilled",
         start_error: None,
         lost: status.reason == "Unknown",
+        fault: None,
         started_at: to_timestamp(status.started_at),
         finished_at,
         termination_message: message,

@@ -36,8 +36,9 @@ use super::{
     user_namespace::UserNamespace,
 };
 use crate::{
-    ContainerSpec, Error, Exit, HookStage, HostProcess, clock,
+    ContainerSpec, Error, Exit, HookStage, HostProcess, NodeFault, clock,
     error::Context as _,
+    full_disk,
     hooks::ContainerHooks,
     linux::{
         cgroup::{CgroupLayout, hierarchy, usage},
@@ -188,6 +189,7 @@ fn claim_and_run(
                     || hierarchy::read_oom_kills(layout, &intent.cgroup) > 0,
                 start_error: None,
                 lost: false,
+                fault: None,
                 started_at: Some(started.started_at),
                 finished_at: status.finished_at,
                 termination_message: started
@@ -200,7 +202,10 @@ fn claim_and_run(
         }
         Err(error) => {
             kill_remaining_processes(&intent, layout);
-            Exit::start_error(error.to_string(), clock::now())
+            Exit {
+                fault: find_start_fault(&intent, &error),
+                ..Exit::start_error(error.to_string(), clock::now())
+            }
         }
     };
     // Do this first, because the exit record lets the agent give the devices to another Pod.
@@ -225,6 +230,17 @@ fn claim_and_run(
     let reusable =
         intent.has_private_pid_namespace() && exit.start_error.is_none() && exit.signal.is_none();
     recorded.map(|()| ContainerCompletion { liveness, reusable })
+}
+
+/// Returns the node's part in a start error. The child's errors are only text, so this also checks
+/// the disk.
+fn find_start_fault(intent: &StartIntent, error: &Error) -> Option<NodeFault> {
+    if matches!(error, Error::Io { source, .. } if full_disk::is_out_of_space(source))
+        || full_disk::is_full(&intent.root)
+    {
+        return Some(NodeFault::DiskFull);
+    }
+    error.is_transient().then_some(NodeFault::RuntimeFailed)
 }
 
 /// Notifies the agent of a new record. If the agent is down, it reads the records after restarting.

@@ -17,7 +17,7 @@ use tokio::io::AsyncReadExt;
 
 use super::overlay;
 use crate::{
-    ContainerState, Error, Exit, clock,
+    ContainerState, Error, Exit, NodeFault, clock,
     error::Context as _,
     hooks::ContainerHooks,
     linux::{
@@ -308,7 +308,10 @@ impl ContainerHandle {
         {
             records::write(
                 &self.directory.join(records::EXIT),
-                &Exit::start_error(reason, clock::now()),
+                &Exit {
+                    fault: Some(NodeFault::RuntimeFailed),
+                    ..Exit::start_error(reason, clock::now())
+                },
                 true,
             )
             .context(step)?;
@@ -454,7 +457,10 @@ fn mark_lost(directory: &Path, intent: &StartIntent, layout: &CgroupLayout) -> R
         tracing::warn!(container = intent.spec.id, %error, "failed to clean up a lost container");
     }
     overlay::discard(&intent.root);
-    let exit = Exit::lost(running.map(|running| running.started_at), clock::now());
+    let exit = Exit {
+        fault: (intent.boot != process::boot_id()).then_some(NodeFault::Rebooted),
+        ..Exit::lost(running.map(|running| running.started_at), clock::now())
+    };
     records::write(&directory.join(records::EXIT), &exit, true)
         .context(|| "write exit.json".into())?;
     Ok(exit)

@@ -1,0 +1,101 @@
+//! Tells failures of the node from failures of a command (spec/extensions.md, "Node faults").
+//!
+//! The Pod's condition, the attempt's reason and a batch's progress all derive from this decision.
+
+use k8s_openapi::api::core::v1::Pod;
+use piecework_api::extensions::FAIL_STOPPED_PODS_ANNOTATION;
+use piecework_runner::journal::ExitCause;
+use piecework_runtime::NodeFault;
+
+use super::{
+    attempt::{Attempt, AttemptState},
+    observed::ObservedPod,
+    spec,
+};
+
+/// Why the node could not run a command to its end.
+pub struct Fault {
+    pub reason: &'static str,
+    pub message: String,
+}
+
+/// Returns the fault that ended the latest attempt of one of the Pod's commands.
+pub fn find_in_pod(pod: &Pod, observed: &ObservedPod) -> Option<Fault> {
+    let mut containers = observed.containers.iter();
+    containers.find_map(|(name, state)| find(pod, name, state.newest_attempt()?.1))
+}
+
+/// Returns the fault that ended `run`, if the container `name` is a command.
+pub fn find(pod: &Pod, name: &str, run: &Attempt) -> Option<Fault> {
+    let AttemptState::Exited(exit) = &run.state else { return None };
+    let container = pod.spec.as_ref()?.containers.iter().find(|entry| entry.name == name)?;
+    // If the agent was stopping the container, its reason for that stands.
+    let has_other_cause = exit.exit_code == 0 || exit.oom_killed || run.termination.is_some();
+    if has_other_cause || !spec::is_command(pod, container) {
+        return None;
+    }
+    let (cause, text) = ExitCause::decode(&exit.termination_message);
+    let error = exit.start_error.as_deref().unwrap_or(text);
+    let (reason, message) = match (exit.fault, cause) {
+        (Some(NodeFault::DiskFull), _) | (_, ExitCause::DiskFull) => {
+            ("DiskFull", format!("The command needs space in the node's data directory: {error}"))
+        }
+        (Some(NodeFault::Rebooted), _) => ("NodeRebooted", "The node was rebooted".to_owned()),
+        (Some(NodeFault::RuntimeFailed), _) => ("RuntimeFailed", error.to_owned()),
+        _ if exit.lost => ("ContainerLost", "The container's shim recorded no exit".to_owned()),
+        (_, ExitCause::RunnerFailed) => ("RunnerFailed", error.to_owned()),
+        // The runner turns a signal that kills the item into an exit code.
+        _ => ("RunnerFailed", format!("The runner was killed by signal {}", exit.signal?)),
+    };
+    Some(Fault { reason, message })
+}
+
+/// Returns whether a host shutdown stopped `run`, in a Pod for which even exit code 0 then does not
+/// mean that the work is done.
+pub fn is_cut_short_by_shutdown(pod: &Pod, run: &Attempt) -> bool {
+    run.interrupted && run.was_stopped() && spec::has_flag(pod, FAIL_STOPPED_PODS_ANNOTATION)
+}
+
+#[cfg(test)]
+mod tests {
+    use piecework_api::extensions::COMMAND_ANNOTATION;
+    use piecework_runtime::Exit;
+    use serde_json::json;
+
+    use super::*;
+    use crate::pod::{
+        status::compute_status,
+        status_tests::{at, exit, observed, pod, run},
+    };
+
+    #[test]
+    fn only_node_faults_of_commands_are_disruptions() {
+        let report =
+            |cause: ExitCause| Exit { termination_message: cause.encode(""), ..exit(1, 0, 1) };
+        let (lost, unstarted) = (Exit::lost(None, at(1)), Exit::start_error("x".into(), at(1)));
+        for (ended, expected) in [
+            (exit(137, 0, 1), None),
+            (Exit { signal: Some(9), ..exit(137, 0, 1) }, Some("RunnerFailed")),
+            (Exit { signal: Some(9), oom_killed: true, ..exit(137, 0, 1) }, None),
+            (report(ExitCause::ProgramNotFound), None),
+            (report(ExitCause::DiskFull), Some("DiskFull")),
+            (unstarted.clone(), None),
+            (Exit { fault: Some(NodeFault::DiskFull), ..unstarted }, Some("DiskFull")),
+            (lost.clone(), Some("ContainerLost")),
+            (Exit { fault: Some(NodeFault::Rebooted), ..lost }, Some("NodeRebooted")),
+        ] {
+            let state = observed(vec![run("a", 0, AttemptState::Exited(ended))]);
+            let find_reason = |extra| {
+                let status = compute_status(&pod("Never", &["a"], extra), &state, at(2));
+                status
+                    .conditions?
+                    .into_iter()
+                    .find(|entry| entry.type_ == "DisruptionTarget")?
+                    .reason
+            };
+            let command = json!({"metadata": {"annotations": {COMMAND_ANNOTATION: "true"}}});
+            assert_eq!(find_reason(command).as_deref(), expected);
+            assert_eq!(find_reason(json!({})), None);
+        }
+    }
+}
