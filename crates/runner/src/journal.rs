@@ -58,7 +58,7 @@ pub struct ItemExit {
     /// The termination message or the start error.
     pub message: String,
     pub cpu_microseconds: Option<u64>,
-    /// The largest resident set of any one process.
+    /// The most memory that the item's processes needed at one time.
     pub peak_memory_bytes: Option<u64>,
     /// The offset at which this item's output ends and that of the next one starts.
     pub output_end: u64,

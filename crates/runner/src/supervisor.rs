@@ -18,7 +18,10 @@ use nix::sys::{
 use piecework_logs::Stream;
 use piecework_runtime::{
     HostProcess,
-    linux::process_tree::{kill_descendants, list_own_descendants},
+    linux::{
+        peak_memory::MemorySampler,
+        process_tree::{kill_descendants, list_own_descendants},
+    },
 };
 use rustix::{
     event::{PollFd, PollFlags, poll},
@@ -74,6 +77,7 @@ struct ProcessTree {
     kill_at: Option<Duration>,
     cpu_microseconds: u64,
     peak_resident_kib: i64,
+    memory: MemorySampler,
     incident: Option<Incident>,
 }
 
@@ -222,9 +226,17 @@ impl<'a> Supervisor<'a> {
         Ok(true)
     }
 
-    fn wait_for_event(&self, tree: &ProcessTree, pipes: Option<&ItemPipes<'_>>) -> io::Result<()> {
-        let deadline =
-            [tree.timeout_at, tree.stop_leftovers_at, tree.kill_at].into_iter().flatten().min();
+    fn wait_for_event(
+        &self,
+        tree: &mut ProcessTree,
+        pipes: Option<&ItemPipes<'_>>,
+    ) -> io::Result<()> {
+        // Outside a batch, the shim measures the item.
+        let sample_at = pipes.and_then(|_| compute_deadline(tree.memory.sample_if_due()));
+        let deadline = [tree.timeout_at, tree.stop_leftovers_at, tree.kill_at, sample_at]
+            .into_iter()
+            .flatten()
+            .min();
         let timeout = deadline
             .and_then(|deadline| deadline.saturating_sub(read_monotonic_clock()).try_into().ok());
         let sources = pipes.into_iter().flat_map(ItemPipes::readers).chain([self.signals.as_fd()]);
@@ -294,15 +306,16 @@ impl ProcessTree {
         }
     }
 
-    fn build_exit(&self) -> ItemExit {
+    fn build_exit(&mut self) -> ItemExit {
         // A child inherits the runner's peak, which hides a lower one of its own.
         let inherited_kib = getrusage(UsageWho::RUSAGE_SELF).map_or(0, |usage| usage.max_rss());
         let is_own_peak = self.peak_resident_kib > inherited_kib + RESIDENT_SET_TOLERANCE_KIB;
+        let process_peak = is_own_peak.then_some(self.peak_resident_kib.unsigned_abs() << 10);
         ItemExit {
             cause: self.cause,
             code: self.exit_code.unwrap_or(ABNORMAL_EXIT_CODE + SIGKILL as u8),
             cpu_microseconds: self.exit_code.map(|_| self.cpu_microseconds),
-            peak_memory_bytes: is_own_peak.then_some(self.peak_resident_kib.unsigned_abs() << 10),
+            peak_memory_bytes: self.memory.finish(process_peak, None),
             ..ItemExit::default()
         }
     }

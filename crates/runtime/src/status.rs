@@ -96,8 +96,7 @@ pub enum NodeFault {
 pub struct ExitUsage {
     /// User plus system time.
     pub cpu_microseconds: Option<u64>,
-    /// The most memory charged to the container's cgroup, including page cache. Without a cgroup,
-    /// the largest resident set of any one process.
+    /// The most memory that all processes needed at one time, without the page cache.
     pub peak_memory_bytes: Option<u64>,
 }
 

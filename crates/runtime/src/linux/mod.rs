@@ -11,6 +11,7 @@ pub mod cni;
 pub(crate) mod containers;
 pub mod features;
 pub(crate) mod network;
+pub mod peak_memory;
 pub mod privileges;
 pub mod probe;
 pub mod process;

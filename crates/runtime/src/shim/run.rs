@@ -36,13 +36,14 @@ use super::{
     user_namespace::UserNamespace,
 };
 use crate::{
-    ContainerSpec, Error, Exit, HookStage, HostProcess, NodeFault, clock,
+    ContainerSpec, Error, Exit, ExitUsage, HookStage, HostProcess, NodeFault, clock,
     error::Context as _,
     full_disk,
     hooks::ContainerHooks,
     linux::{
         cgroup::{CgroupLayout, hierarchy, usage},
         containers::overlay,
+        peak_memory::MemorySampler,
         process::ProcessIdentity,
         process_tree, rootless,
         shims::{liveness::LivenessGuard, pool},
@@ -177,16 +178,28 @@ fn claim_and_run(
             } else {
                 START_REPORT_DELAY
             };
-            let (status, server) =
-                supervise::run_until_exit(started.container, report_delay, record_start, || {
-                    kill_remaining_processes(&intent, layout)
-                })?;
+            let mut memory = MemorySampler::for_cgroup(layout, &intent.cgroup);
+            let (status, server) = supervise::run_until_exit(
+                started.container,
+                &mut memory,
+                report_delay,
+                record_start,
+                || kill_remaining_processes(&intent, layout),
+            )?;
             attach_server = Some(server);
+            let oom_killed =
+                status.oom_killed || hierarchy::read_oom_kills(layout, &intent.cgroup) > 0;
+            let charged = usage::read_at_exit(layout, &intent.cgroup);
+            let cpu_microseconds = charged.cpu_microseconds.or(status.usage.cpu_microseconds);
+            let peak_memory_bytes = match charged.peak_memory_bytes {
+                // The kernel reclaims the cache before it kills.
+                Some(peak) if oom_killed => Some(peak),
+                peak => memory.finish(status.usage.peak_memory_bytes, peak),
+            };
             Exit {
                 exit_code: status.exit_code,
                 signal: status.signal,
-                oom_killed: status.oom_killed
-                    || hierarchy::read_oom_kills(layout, &intent.cgroup) > 0,
+                oom_killed,
                 start_error: None,
                 lost: false,
                 fault: None,
@@ -197,7 +210,7 @@ fn claim_and_run(
                     .as_ref()
                     .map(scratch::read_termination_message)
                     .unwrap_or_default(),
-                usage: usage::read_at_exit(layout, &intent.cgroup, status.usage),
+                usage: ExitUsage { cpu_microseconds, peak_memory_bytes },
             }
         }
         Err(error) => {

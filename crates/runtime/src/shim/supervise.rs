@@ -30,8 +30,12 @@ use super::{
     },
 };
 use crate::{
-    ContainerSpec, Error, ExitUsage, attach_frames::FrameKind, clock, error::Context as _,
-    full_disk, linux::process,
+    ContainerSpec, Error, ExitUsage,
+    attach_frames::FrameKind,
+    clock,
+    error::Context as _,
+    full_disk,
+    linux::{peak_memory::MemorySampler, process},
 };
 
 /// Bytes read from a pipe at once (the kernel's default pipe size).
@@ -163,6 +167,7 @@ fn has_failed(child: &Child) -> bool {
 /// cannot be marked. The container then counts as lost.
 pub fn run_until_exit(
     mut container: SupervisedContainer,
+    memory: &mut MemorySampler,
     report_delay: SignedDuration,
     on_running: impl FnOnce() -> Result<(), Error>,
     on_exit: impl FnOnce(),
@@ -180,7 +185,8 @@ pub fn run_until_exit(
             on_running()?;
             container.flush();
         }
-        let ready = wait(&container, remaining.map(SignedDuration::unsigned_abs))?;
+        let ready =
+            wait(&container, remaining.map(SignedDuration::unsigned_abs), memory.sample_if_due())?;
         if container.oom.as_mut().is_some_and(|oom| oom.should_kill(ready.oom, ready.timed_out))
             || container.owner.take_if(|_| ready.owner_exited).is_some()
         {
@@ -260,7 +266,11 @@ struct PollEvents {
 }
 
 /// Polls all fds. `timeout`, if set, must be shorter than the other timeouts.
-fn wait(container: &SupervisedContainer, timeout: Option<Duration>) -> Result<PollEvents, Error> {
+fn wait(
+    container: &SupervisedContainer,
+    timeout: Option<Duration>,
+    next_sample: Duration,
+) -> Result<PollEvents, Error> {
     let mut fds = vec![PollFd::new(&container.child.pidfd, PollFlags::IN)];
     // Apply backpressure while a client's queue is full.
     let outputs =
@@ -281,7 +291,9 @@ fn wait(container: &SupervisedContainer, timeout: Option<Duration>) -> Result<Po
     let timeout = timeout.or_else(|| container.oom.as_ref()?.timeout());
     let timeout = timeout
         .or_else(|| container.attach_server.timeout())
-        .and_then(|timeout| timeout.try_into().ok());
+        .map_or(next_sample, |timeout| timeout.min(next_sample))
+        .try_into()
+        .ok();
     let count = retry_on_intr(|| poll(&mut fds, timeout.as_ref()))
         .context(|| "wait for the container".into())?;
     let [oom, listener, owner] =

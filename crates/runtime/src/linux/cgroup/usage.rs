@@ -49,11 +49,11 @@ pub fn read_cgroup(layout: &CgroupLayout, path: &str) -> Result<Option<SandboxUs
     Ok(Some(SandboxUsage { processes, memory_bytes, containers: BTreeMap::new() }))
 }
 
-/// Returns the lifetime usage of a container's cgroup. `fallback` supplies the counters that the
-/// host lacks, such as `memory.peak` before Linux 5.19.
+/// Returns the lifetime usage of a container's cgroup. The peak includes the page cache, and is
+/// missing on cgroup v2 before Linux 5.19.
 ///
 /// Each attempt has a new cgroup for these controllers, so the counters start at zero.
-pub fn read_at_exit(layout: &CgroupLayout, path: &str, fallback: ExitUsage) -> ExitUsage {
+pub fn read_at_exit(layout: &CgroupLayout, path: &str) -> ExitUsage {
     let file = match layout {
         CgroupLayout::V2 { .. } => "memory.peak",
         CgroupLayout::V1 { .. } | CgroupLayout::Absent => "memory.max_usage_in_bytes",
@@ -61,10 +61,7 @@ pub fn read_at_exit(layout: &CgroupLayout, path: &str, fallback: ExitUsage) -> E
     let peak = layout
         .directory("memory", path)
         .and_then(|directory| read_number(&directory.join(file)).ok()??.try_into().ok());
-    ExitUsage {
-        cpu_microseconds: read_cpu_microseconds(layout, path).or(fallback.cpu_microseconds),
-        peak_memory_bytes: peak.or(fallback.peak_memory_bytes),
-    }
+    ExitUsage { cpu_microseconds: read_cpu_microseconds(layout, path), peak_memory_bytes: peak }
 }
 
 /// Returns a cgroup's user plus system time, or `None` if it cannot be read.
@@ -99,6 +96,27 @@ pub(in crate::linux) fn read_working_set(
     Ok(Some(used.saturating_sub(parse_stat_field(&statistics, inactive)).max(0)))
 }
 
+/// Returns the bytes of a cgroup's anonymous and shared memory, and those of the caches that the
+/// kernel would reclaim under a limit.
+pub(in crate::linux) fn read_needed_and_cache(
+    layout: &CgroupLayout,
+    path: &str,
+) -> Option<(u64, u64)> {
+    let statistics =
+        fs::read_to_string(layout.directory("memory", path)?.join("memory.stat")).ok()?;
+    let sum = |names: &[&str]| -> u64 {
+        names.iter().map(|name| parse_stat_field(&statistics, name).unsigned_abs()).sum()
+    };
+    Some(match layout {
+        CgroupLayout::V2 { .. } => {
+            (sum(&["anon", "shmem"]), sum(&["active_file", "inactive_file", "slab_reclaimable"]))
+        }
+        CgroupLayout::V1 { .. } | CgroupLayout::Absent => {
+            (sum(&["total_rss", "total_shmem"]), sum(&["total_active_file", "total_inactive_file"]))
+        }
+    })
+}
+
 fn parse_stat_field(statistics: &str, name: &str) -> i64 {
     let line = statistics.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
     line.and_then(|number| number.trim().parse().ok()).unwrap_or(0)
@@ -122,16 +140,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn exit_usage_falls_back_for_each_missing_counter() {
+    fn exit_usage_omits_missing_counters() {
         let root = tempfile::tempdir().unwrap();
         let v2 = CgroupLayout::V2 { root: root.path().to_owned() };
-        let usage =
-            |cpu, peak| ExitUsage { cpu_microseconds: Some(cpu), peak_memory_bytes: Some(peak) };
-        assert_eq!(read_at_exit(&CgroupLayout::Absent, "/", usage(1, 2)), usage(1, 2));
+        let usage = |cpu, peak| ExitUsage { cpu_microseconds: cpu, peak_memory_bytes: peak };
+        assert_eq!(read_at_exit(&CgroupLayout::Absent, "/"), usage(None, None));
         fs::write(root.path().join("cpu.stat"), "usage_usec 30\nuser_usec 20\n").unwrap();
-        assert_eq!(read_at_exit(&v2, "/", usage(1, 2)), usage(30, 2));
+        assert_eq!(read_at_exit(&v2, "/"), usage(Some(30), None));
         fs::write(root.path().join("memory.peak"), "4096\n").unwrap();
-        assert_eq!(read_at_exit(&v2, "/", usage(1, 2)), usage(30, 4096));
+        assert_eq!(read_at_exit(&v2, "/"), usage(Some(30), Some(4096)));
     }
 
     #[test]
