@@ -37,6 +37,8 @@ pub const MAX_RECORD_BYTES: u64 = 32 << 10;
 const CAUSE_HEADER: &str = "piecework.dev/exit-cause: ";
 /// Output that is no longer needed is freed once it reaches this many bytes.
 const MIN_FREED_BYTES: u64 = 1 << 20;
+/// The hole that follows lost output. The agent looks for holes only in long output.
+const LOSS_HOLE_BYTES: u64 = 4 << 20;
 
 /// A line of the journal.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -204,6 +206,9 @@ impl JournalWriter {
     ///
     /// Fails if the journal cannot be written.
     pub fn record_start(&mut self) -> io::Result<()> {
+        if self.is_output_lost {
+            self.output.set_len(self.stored.end)?;
+        }
         (self.stored.start, self.is_output_lost) = (self.stored.end, false);
         self.reserve_records()?;
         self.append(&Record::Start(read_wall_clock()))
@@ -226,7 +231,12 @@ impl JournalWriter {
         let write = || self.output.write_all_at(&records, self.stored.end);
         match full_disk::retry(write, pause_unless_stopping) {
             Ok(()) => self.stored.end += records.len() as u64,
-            Err(_) => self.is_output_lost = true,
+            Err(_) => {
+                self.is_output_lost = true;
+                // A hole needs no space, and shows the loss even if no exit gets recorded.
+                let _ =
+                    self.output.set_len(self.stored.end + records.len() as u64 + LOSS_HOLE_BYTES);
+            }
         }
         let excess = self.stored.start..self.stored.end.saturating_sub(self.max_output_bytes);
         self.stored.start = free_output(&self.output, excess);
