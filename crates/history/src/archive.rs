@@ -12,7 +12,7 @@ use crate::{
     AttemptQuery, AttemptSource, DroppedRecords, JobSnapshot, Origin, OutputReader, OutputWriter,
     PageRequest, RecordQuery, Result, Retention, Scope, attempts, connection::Connection,
     database::Database, directory, failures, inputs, outputs, records, removal, retention,
-    runs::RunLocks, statistics::StatisticsCache,
+    runs::RunLocks, statistics::StatisticsCache, undecodable,
 };
 
 /// A handle to an archive. Clones are cheap and share their connections.
@@ -103,6 +103,19 @@ impl Archive {
             "the history archive was damaged and was replaced at {time:.0}; earlier records may \
              be missing"
         ))
+    }
+
+    /// Returns a warning if earlier reads have skipped undecodable rows of the Jobs in `scope`,
+    /// optionally only of those with a name or UID.
+    pub fn skip_notice(&self, scope: &Scope, reference: Option<&str>) -> Option<String> {
+        let names = undecodable::list_skipped(&self.database, scope, reference).ok()?;
+        (!names.is_empty()).then(|| {
+            format!(
+                "skipped history of job/{} that this version cannot decode; it is kept, and a \
+                 newer piecework may read it",
+                names.join(", job/")
+            )
+        })
     }
 
     /// Durably notes that something could not be recorded.
@@ -209,6 +222,11 @@ impl Archive {
     /// Erases the names that [`Archive::list_dropped`] returns for the same arguments.
     pub fn purge_dropped(&self, scope: &Scope, reference: Option<&str>) -> Result<()> {
         self.purge(&self.database.read(|db| removal::list_dropped_uids(db, scope, reference))?)
+    }
+
+    /// Erases the records in `scope` that lists omit because they cannot be decoded.
+    pub fn purge_undecodable(&self, scope: &Scope) -> Result<()> {
+        self.purge(&self.database.read(|db| undecodable::list_records(db, scope))?)
     }
 
     /// Returns whether the damaged archive that this one replaced is still on disk.

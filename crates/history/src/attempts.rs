@@ -98,7 +98,8 @@ pub(crate) fn upsert(
     output: &Content,
 ) -> Result<bool> {
     let id = attempt.id();
-    match find(db, job.id, &id)? {
+    let Some(old) = db.skip_undecodable(job.id, find(db, job.id, &id))? else { return Ok(false) };
+    match old {
         Some(old) if rank(&old.attempt, old.source) >= rank(&attempt, source) => return Ok(false),
         Some(old) => {
             delete(db, job, &old)?;
@@ -167,22 +168,24 @@ pub(crate) fn drop_row(db: &Connection, job: &mut JobRow, row: AttemptRow) -> Re
 pub(crate) fn drop_output(db: &Connection, job: &mut JobRow, row: AttemptRow) -> Result<()> {
     job.attempt_bytes -= outputs::delete(db, row.seq)?;
     job.snapshot.record.dropped.outputs += u64::from(row.attempt.output != OutputState::Dropped);
-    let attempt = Attempt { output: OutputState::Dropped, ..row.attempt };
-    db.execute("UPDATE attempts SET attempt = ? WHERE seq = ?", (Json(attempt), row.seq)).map(drop)
+    let sql = "UPDATE attempts SET attempt = json_set(attempt, '$.output', json(?)) WHERE seq = ?";
+    db.execute(sql, (Json(OutputState::Dropped), row.seq)).map(drop)
 }
 
 pub(crate) fn find(db: &Connection, job: i64, id: &str) -> Result<Option<AttemptRow>> {
     db.query_first(&format!("{SELECT} WHERE job = ? AND id = ?"), (job, id), AttemptRow::decode)
 }
 
-pub(crate) fn find_by_seq(db: &Connection, seq: i64) -> Result<Option<AttemptRow>> {
-    db.query_first(&format!("{SELECT} WHERE seq = ?"), [seq], AttemptRow::decode)
+pub(crate) fn find_by_seq(db: &Connection, job: i64, seq: i64) -> Result<Option<AttemptRow>> {
+    let row = db.query_first(&format!("{SELECT} WHERE seq = ?"), [seq], AttemptRow::decode);
+    Ok(db.skip_undecodable(job, row)?.flatten())
 }
 
 pub(crate) fn find_node(db: &Connection, job: i64, pod_uid: &str) -> Result<Option<String>> {
     // IDs start with the Pod UID and a dot, and '/' follows '.' in ASCII.
     let sql = "SELECT attempt ->> 'node' FROM attempts
-        WHERE job = ?1 AND id >= ?2 || '.' AND id < ?2 || '/' AND attempt ->> 'podUid' = ?2";
+        WHERE job = ?1 AND id >= ?2 || '.' AND id < ?2 || '/'
+        AND json_valid(attempt) AND attempt ->> 'podUid' = ?2";
     db.query_first(sql, (job, pod_uid), |row| row.get(0))
 }
 
@@ -201,7 +204,7 @@ pub(crate) fn list(db: &Connection, job: i64, query: &AttemptQuery) -> Result<Pa
          ORDER BY item, started, seq"
     ))?;
     let rows = statement.query((job, item, started, seq, last, &query.pod, &query.container))?;
-    read_page(db, rows, query)
+    read_page(db, job, rows, query)
 }
 
 pub(crate) fn list_newest(
@@ -225,17 +228,23 @@ pub(crate) fn list_newest(
     ))?;
     let (first, last) = query.item_bounds();
     let rows = statement.query((job, finished, seq, first, &query.pod, &query.container, last))?;
-    read_page(db, rows, query)
+    read_page(db, job, rows, query)
 }
 
 /// Reads rows that have the columns of an [`AttemptRow`], followed by two sort keys.
-fn read_page(db: &Connection, mut rows: Rows, query: &AttemptQuery) -> Result<Page<AttemptEntry>> {
+fn read_page(
+    db: &Connection,
+    job: i64,
+    mut rows: Rows,
+    query: &AttemptQuery,
+) -> Result<Page<AttemptEntry>> {
     let (mut items, mut bytes) = (Vec::new(), 0);
     while let Some(row) = rows.next()? {
         if query.page.is_full(items.len(), bytes) {
             return Ok(build_page(items, Some([row.get(3)?, row.get(4)?, row.get(0)?])));
         }
-        let entry = AttemptRow::decode(row)?.into_entry(db, query.inline_output)?;
+        let Some(row) = db.skip_undecodable(job, AttemptRow::decode(row))? else { continue };
+        let entry = row.into_entry(db, query.inline_output)?;
         bytes += estimate_entry_bytes(&entry);
         items.push(entry);
     }

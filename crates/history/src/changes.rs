@@ -77,7 +77,7 @@ impl Archive {
         let mut missing = Vec::new();
         for changes in batch.jobs.values() {
             match self.database.write(|db| apply_job(db, changes)) {
-                Err(Error::Gone(_)) => {}
+                Err(Error::Gone(_) | Error::InvalidRow(_)) => {}
                 other => missing.extend(other?),
             }
         }
@@ -162,7 +162,7 @@ fn add_change(
         }
     };
     let input_sql = "SELECT chunk, data FROM inputs WHERE seq = ?";
-    if let Some(row) = attempts::find_by_seq(db, seq)? {
+    if let Some(row) = attempts::find_by_seq(db, job, seq)? {
         let (source, entry) = (row.source, row.into_entry(db, true)?);
         bytes += attempts::estimate_entry_bytes(&entry);
         changes.attempts.push((entry, source));
@@ -187,7 +187,8 @@ fn apply_job(db: &Connection, changes: &JobChanges) -> Result<Vec<MissingOutput>
     for (entry, source) in &changes.attempts {
         attempts::upsert_entry(db, &mut job, entry, *source)?;
         if attempts::lacks_output(entry)
-            && let Some(stored) = attempts::find(db, job.id, &entry.attempt.id())?
+            && let Some(Some(stored)) =
+                db.skip_undecodable(job.id, attempts::find(db, job.id, &entry.attempt.id()))?
             && matches!(stored.attempt.output, OutputState::Unreported | OutputState::Lost)
         {
             missing.push(MissingOutput {

@@ -1,6 +1,8 @@
 //! One SQLite connection, and the encodings of its columns.
 
 use std::{
+    cell::RefCell,
+    collections::BTreeSet,
     fs::{self, Permissions},
     io::{self, Write},
     os::unix::fs::{MetadataExt, PermissionsExt},
@@ -37,6 +39,8 @@ pub(crate) struct Connection {
     /// `None` in memory.
     pub(crate) generation: Option<Generation>,
     inode: u64,
+    /// The Jobs for which the current operation has skipped a row.
+    pub(crate) skipped_jobs: RefCell<BTreeSet<i64>>,
 }
 
 impl Connection {
@@ -46,7 +50,12 @@ impl Connection {
             let sqlite = rusqlite::Connection::open_in_memory()?;
             sqlite.set_prepared_statement_cache_capacity(CACHED_STATEMENTS);
             create_schema(&sqlite, "'memory'")?;
-            return Ok(Connection { sqlite, generation: None, inode: 0 });
+            return Ok(Connection {
+                sqlite,
+                generation: None,
+                inode: 0,
+                skipped_jobs: RefCell::default(),
+            });
         };
         let _lock = directory::lock(root)?;
         let generation = Generation::find_current(root)?;
@@ -86,7 +95,12 @@ impl Connection {
             piecework_fs::private::make_directory(&generation.outputs())?;
         }
         let inode = fs::metadata(&path)?.ino();
-        Ok(Connection { sqlite, generation: Some(generation.clone()), inode })
+        Ok(Connection {
+            sqlite,
+            generation: Some(generation.clone()),
+            inode,
+            skipped_jobs: RefCell::default(),
+        })
     }
 
     /// Returns false once the database has been moved or deleted.
@@ -151,6 +165,20 @@ impl Connection {
         Ok(self.sqlite.prepare_cached(sql)?.exists(params)?)
     }
 
+    /// Returns `None` for a row of `job` that cannot be decoded, and notes that for readers.
+    pub(crate) fn skip_undecodable<T>(
+        &self,
+        job: i64,
+        decoded: std::result::Result<T, impl Into<Error>>,
+    ) -> Result<Option<T>> {
+        let decoded: Result<T> = decoded.map_err(Into::into);
+        if let Err(Error::InvalidRow(_)) = decoded {
+            self.skipped_jobs.borrow_mut().insert(job);
+            return Ok(None);
+        }
+        decoded.map(Some)
+    }
+
     /// Empties the WAL, or returns false if it is in use.
     pub(crate) fn truncate_wal(&self) -> Result<bool> {
         self.sqlite.busy_timeout(CHECKPOINT_TIMEOUT)?;
@@ -175,7 +203,7 @@ fn create_schema(sqlite: &rusqlite::Connection, id_expression: &str) -> rusqlite
     ))
 }
 
-/// A column that holds JSON. A row that cannot be decoded is removed as damaged, so this is not
+/// A column that holds JSON. A row that cannot be decoded is hidden from readers, so this is not
 /// for values whose structure users control.
 pub(crate) struct Json<T>(pub(crate) T);
 

@@ -1,6 +1,7 @@
 //! Transactions over one write connection and a pool of read connections.
 
 use std::{
+    collections::BTreeSet,
     fs::File,
     path::PathBuf,
     sync::atomic::{AtomicU64, Ordering},
@@ -13,7 +14,6 @@ use crate::{
     Error, Result,
     connection::Connection,
     directory::{self, Generation},
-    repair,
 };
 
 const MAX_IDLE_READERS: usize = 4;
@@ -22,6 +22,8 @@ const MAX_IDLE_READERS: usize = 4;
 pub(crate) struct Database {
     /// `None` in memory.
     pub(crate) directory: Option<PathBuf>,
+    /// The Jobs in which this handle has skipped an undecodable row.
+    pub(crate) skipped_jobs: Mutex<BTreeSet<i64>>,
     /// Held while waiting for `writer`, so that a loop of transactions cannot starve other threads.
     turnstile: Mutex<()>,
     writer: Mutex<Option<Connection>>,
@@ -65,7 +67,7 @@ impl Database {
         self.run(&mut writer, operation)
     }
 
-    /// Runs `operation`, and again after removing invalid rows or replacing a damaged database.
+    /// Runs `operation`, and again after replacing a damaged database.
     fn run<T>(
         &self,
         slot: &mut Option<Connection>,
@@ -76,12 +78,8 @@ impl Database {
             Some(db) => slot.insert(db),
             None => slot.insert(Connection::open(root)?),
         };
-        let result = match operation(db) {
-            Err(Error::InvalidRow(_)) => {
-                repair::remove_invalid_rows(db).and_then(|()| operation(db))
-            }
-            result => result,
-        };
+        let result = operation(db);
+        self.skipped_jobs.lock().extend(db.skipped_jobs.take());
         match (result, root, &db.generation) {
             (Err(Error::Damaged(cause)), Some(root), Some(generation)) => {
                 let lock = directory::lock(root)?;

@@ -22,8 +22,8 @@ pub enum Error {
     /// The database is corrupt. The next call uses a new one.
     #[error("the history archive is damaged: {0}")]
     Damaged(String),
-    /// A row cannot be decoded, although the database is intact.
-    #[error("the history archive has an invalid row: {0}")]
+    /// A row cannot be decoded, although the database is intact. Do not retry.
+    #[error("this version of piecework cannot decode a row of the history: {0}")]
     InvalidRow(String),
     /// The disk is full, failing or busy. A later call can succeed.
     #[error("the history archive is unavailable: {0}")]

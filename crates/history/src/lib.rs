@@ -19,12 +19,12 @@ mod outputs;
 mod query;
 mod records;
 mod removal;
-mod repair;
 mod retention;
 mod runs;
 mod statistics;
 #[cfg(test)]
 mod tests;
+mod undecodable;
 
 pub use archive::Archive;
 pub use changes::{ChangeBatch, Cursor, MissingOutput};

@@ -33,8 +33,11 @@ impl JobRow {
         Ok(JobRow { id: row.get(0)?, attempt_bytes: row.get(1)?, snapshot, recorded_at })
     }
 
+    /// Patches the stored JSON, which keeps the fields that this version does not know.
     pub(crate) fn save(&self, db: &Connection) -> Result<()> {
-        let sql = "UPDATE jobs SET attempt_bytes = ?, snapshot = ? WHERE id = ?";
+        let sql = "UPDATE jobs SET attempt_bytes = ?,
+            snapshot = json_patch(json_remove(snapshot, '$.record.metadata.labels'), ?)
+            WHERE id = ?";
         db.execute(sql, (self.attempt_bytes, Json(&self.snapshot), self.id)).map(drop)
     }
 }
@@ -49,7 +52,8 @@ pub(crate) fn load(db: &Connection, uid: &str) -> Result<JobRow> {
 }
 
 pub(crate) fn load_by_id(db: &Connection, id: i64) -> Result<Option<JobRow>> {
-    db.query_first(&format!("{SELECT} WHERE id = ? AND NOT removed"), [id], JobRow::decode)
+    let sql = format!("{SELECT} WHERE id = ? AND NOT removed");
+    Ok(db.skip_undecodable(id, db.query_first(&sql, [id], JobRow::decode))?.flatten())
 }
 
 /// Returns the compressed JSON of the Job.
@@ -120,7 +124,7 @@ fn insert(db: &Connection, snapshot: &JobSnapshot, now: Timestamp) -> Result<Job
     };
     db.execute(
         "INSERT INTO jobs (seq, snapshot, uid, name, namespace, namespace_uid, run, rerun_of,
-         created, recorded) VALUES (0, '', ?, ?, ?, ?, ?, ?, ?, ?)",
+         created, recorded) VALUES (0, '{}', ?, ?, ?, ?, ?, ?, ?, ?)",
         params![
             metadata.uid,
             metadata.name,
@@ -140,12 +144,14 @@ fn insert(db: &Connection, snapshot: &JobSnapshot, now: Timestamp) -> Result<Job
 
 pub(crate) fn find(db: &Connection, scope: &Scope, reference: &str) -> Result<Option<JobRecord>> {
     let sql = format!(
-        "{SELECT} WHERE {} AND (uid = ?4 OR name = ?4) AND NOT removed
+        "SELECT id FROM jobs WHERE {} AND (uid = ?4 OR name = ?4) AND NOT removed
          ORDER BY uid = ?4 DESC, {NEWEST_FIRST} LIMIT 1",
         Scope::SQL
     );
     let params = (&scope.namespace, scope.encode_uids(), scope.local, reference);
-    let Some(job) = db.query_first(&sql, params, JobRow::decode)? else { return Ok(None) };
+    let Some(id) = db.query_first(&sql, params, |row| row.get(0))? else { return Ok(None) };
+    // An older record with the same name must not stand in for an undecodable one.
+    let Some(job) = load_by_id(db, id)? else { return Ok(None) };
     let mut record = JobRecord { recorded_at: Some(job.recorded_at), ..job.snapshot.record };
     if let Some(manifest) = read_manifest(db, job.id)? {
         let json = zstd::decode_all(manifest.as_slice())?;
@@ -181,7 +187,8 @@ pub(crate) fn list(
     ])?;
     let (mut items, mut bytes) = (Vec::new(), 0);
     while let Some(row) = rows.next()? {
-        let record = JobRow::decode(row)?.snapshot.record;
+        let Some(job) = db.skip_undecodable(row.get(0)?, JobRow::decode(row))? else { continue };
+        let record = job.snapshot.record;
         if query.outcome.is_some_and(|outcome| outcome != record.outcome) || !filter(&record) {
             continue;
         }
@@ -195,8 +202,9 @@ pub(crate) fn list(
 }
 
 pub(crate) fn interrupt(db: &Connection, run: &str, now: Timestamp) -> Result<()> {
-    let sql = format!("{SELECT} WHERE run = ? AND ended IS NULL AND NOT removed");
-    for JobRow { mut snapshot, .. } in db.query_all(&sql, [run], JobRow::decode)? {
+    let sql = "SELECT id FROM jobs WHERE run = ? AND ended IS NULL";
+    for id in db.query_all(sql, [run], |row| row.get(0))? {
+        let Some(JobRow { mut snapshot, .. }) = load_by_id(db, id)? else { continue };
         snapshot.record.outcome = JobOutcome::Interrupted;
         snapshot.record.deleted_at.get_or_insert(now);
         merge(db, &snapshot, None, now)?;

@@ -72,7 +72,7 @@ impl Progress {
             "SELECT attempt FROM attempts {index} WHERE job = ? AND seq > ? AND from_agent"
         ))?;
         for row in statement.query_map([job.id, self.seq], |row| row.get::<_, Json<Attempt>>(0))? {
-            let Json(attempt) = row?;
+            let Some(Json(attempt)) = db.skip_undecodable(job.id, row)? else { continue };
             if self.counted.insert(hash_id(&attempt.id())) {
                 self.builder.add(&attempt);
             }

@@ -177,9 +177,9 @@ impl ArchiveExecutor {
         let message = error.to_string();
         match error {
             Error::NotFound(_) => Status::failure(404, "NotFound", message).into(),
-            Error::Gone(_) => build_gone_error(message),
+            Error::Gone(_) | Error::InvalidRow(_) => build_gone_error(message),
             Error::Invalid(_) => Status::bad_request(message).into(),
-            Error::Damaged(_) | Error::InvalidRow(_) | Error::Unavailable(_) => {
+            Error::Damaged(_) | Error::Unavailable(_) => {
                 self.count_failure(pool, &message);
                 Status::unavailable(message).into()
             }

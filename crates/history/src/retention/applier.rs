@@ -1,19 +1,21 @@
 //! Measures the archive and executes the retention plan in short transactions.
 
 use jiff::Timestamp;
+use piecework_api::history::JobOutcome;
 
 use super::{
     Retention,
     policy::{self, JobUsage},
 };
 use crate::{
-    Result,
+    JobSnapshot, Result,
     attempts::{self, AttemptRow},
-    connection::Connection,
+    connection::{Connection, Json},
     database::Database,
     directory::DiskSpace,
     records::{self, JobRow},
     removal::{self, BATCH_ROWS},
+    undecodable,
 };
 
 /// The size of a database without records, in bytes, which does not count towards the limit.
@@ -55,31 +57,38 @@ pub(crate) fn apply(database: &Database, retention: &Retention, now: Timestamp) 
     for (job, target) in plan.shrink {
         shrink(database, job, target as i64)?;
     }
-    for jobs in plan.remove.chunks(BATCH_ROWS as usize) {
+    let mut removable = Vec::new();
+    for job in plan.remove {
+        if !database.read(|db| undecodable::has_attempts(db, job))? {
+            removable.push(job);
+        }
+    }
+    for jobs in removable.chunks(BATCH_ROWS as usize) {
         database.write(|db| jobs.iter().try_for_each(|&job| removal::drop_record(db, job)))?;
     }
     removal::erase(database)
 }
 
+/// Omits undecodable records, which retention leaves alone.
 fn measure_jobs(db: &Connection) -> Result<Vec<JobUsage>> {
-    let sql = "SELECT id, ended,
-            snapshot ->> '$.record.outcome' = 'Failed'
-                OR snapshot ->> '$.record.totals.failedAttempts' > 0,
+    let sql = "SELECT id, ended, snapshot,
             ? + length(snapshot)
                 + coalesce((SELECT length(data) FROM manifests WHERE job = jobs.id), 0)
                 + coalesce((SELECT sum(length(data)) FROM inputs WHERE job = jobs.id), 0),
             attempt_bytes
         FROM jobs WHERE NOT removed";
-    db.query_all(sql, [RECORD_BYTES], |row| {
+    let jobs = db.query_all(sql, [RECORD_BYTES], |row| {
+        let Ok(Json(JobSnapshot { record, .. })) = row.get(2) else { return Ok(None) };
         let ended: Option<i64> = row.get(1)?;
-        Ok(JobUsage {
+        Ok(Some(JobUsage {
             id: row.get(0)?,
             ended_at: ended.and_then(|time| Timestamp::from_microsecond(time).ok()),
-            has_failures: row.get(2)?,
+            has_failures: record.outcome == JobOutcome::Failed || record.totals.failed_attempts > 0,
             fixed_bytes: row.get::<_, i64>(3)?.unsigned_abs(),
             attempt_bytes: row.get::<_, i64>(4)?.unsigned_abs(),
-        })
-    })
+        }))
+    })?;
+    Ok(jobs.into_iter().flatten().collect())
 }
 
 /// Returns the size of all records on disk, or `None` while that includes removed ones.
@@ -136,7 +145,7 @@ fn drop_batch(
     let Some(mut job) = records::load_by_id(db, job)? else { return Ok(true) };
     for &seq in batch {
         if job.attempt_bytes > target
-            && let Some(row) = attempts::find_by_seq(db, seq)?
+            && let Some(row) = attempts::find_by_seq(db, job.id, seq)?
         {
             action(db, &mut job, row)?;
         }

@@ -95,11 +95,14 @@ fn records_of_a_dead_run_become_interrupted() {
 }
 
 #[test]
-fn invalid_rows_are_removed_alone() {
-    // Retention reads the JSON in SQL, and lists decode it.
-    for (json, maintain) in [("{", false), ("{", true), ("7", false), ("7", true)] {
-        let (directory, archive) = open(u64::MAX);
-        add(&archive, "bad", []);
+fn undecodable_rows_are_skipped_reported_and_kept() {
+    for json in ["{", "7", r#"{"output": "Offloaded", "record": {"outcome": "Cancelled"}}"#] {
+        let (_directory, archive) = open(u64::MAX);
+        let count = |table: &str| -> i64 {
+            let sql = format!("SELECT count(*) FROM {table}");
+            archive.database.read(|db| db.query_value(&sql, [])).unwrap()
+        };
+        add(&archive, "bad", [attempt(2, false, b"x")]);
         add(&archive, "good", [attempt(0, true, b"x"), attempt(1, true, b"kept")]);
         for sql in [
             "UPDATE jobs SET snapshot = ? WHERE uid = 'bad'",
@@ -107,16 +110,30 @@ fn invalid_rows_are_removed_alone() {
         ] {
             archive.database.write(|db| db.execute(sql, [json])).unwrap();
         }
-        if maintain {
-            archive.maintain(NOW).unwrap();
-        }
         assert_eq!(list_uids(&archive, &Scope::ALL), ["good"]);
+        assert!(archive.skip_notice(&Scope::ALL, None).unwrap().contains("name-bad"));
+        assert_eq!(archive.skip_notice(&Scope::ALL, Some("good")), None);
         assert_eq!(archive.list_attempts("good", &AttemptQuery::default()).unwrap().items.len(), 1);
-        assert_eq!(read_output(&archive, "good", 1).1, b"kept");
-        add(&archive, "bad", []);
-        let reopened = Archive::open(directory.path(), Retention::default());
-        assert!(reopened.loss_notice(NOW).is_some() && reopened.damage_notice().is_none());
-        reopened.maintain(Timestamp::MAX).unwrap();
-        assert_eq!(reopened.loss_notice(NOW), None);
+        assert!(archive.skip_notice(&Scope::ALL, Some("good")).is_some());
+        archive.get_statistics("good").unwrap();
+        archive.read_changes(&Cursor::default()).unwrap();
+
+        add(&archive, "good", [attempt(0, true, b"again")]);
+        archive.record_job(&job("bad", JobOutcome::Failed), NOW).unwrap_err();
+        archive.maintain(Timestamp::MAX).unwrap();
+        assert_eq!(["jobs", "attempts", "outputs"].map(count), [2, 3, 3]);
+        archive.purge_undecodable(&Scope::ALL).unwrap();
+        assert_eq!(["jobs", "attempts", "outputs"].map(count), [1, 2, 2]);
     }
+}
+
+#[test]
+fn updates_keep_the_fields_of_a_newer_version() {
+    let archive = Archive::in_memory();
+    archive.record_job(&job("a", JobOutcome::Active), NOW).unwrap();
+    let sql = "UPDATE jobs SET snapshot = json_set(snapshot, '$.record.totals.joules', 7)";
+    archive.database.write(|db| db.execute(sql, [])).unwrap();
+    add(&archive, "a", [attempt(0, false, b"")]);
+    let sql = "SELECT snapshot ->> '$.record.totals.joules' FROM jobs";
+    assert_eq!(archive.database.read(|db| db.query_value::<i64>(sql, [])).unwrap(), 7);
 }

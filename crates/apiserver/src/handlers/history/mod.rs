@@ -98,7 +98,13 @@ async fn get(
         (Some(other), _) => attempts::list(request, uid, other == "log").await?,
     };
     let (executor, created) = (&request.history.executor, record.metadata.creation_timestamp);
-    let loss = executor.run(Pool::Read, move |archive| Ok(archive.loss_notice(created))).await?;
+    let uid = record.metadata.uid.clone();
+    let (loss, skipped) = executor
+        .run(Pool::Read, move |archive| {
+            Ok((archive.loss_notice(created), archive.skip_notice(&Scope::ALL, Some(&uid))))
+        })
+        .await?;
+    response::add_warnings(response.headers_mut(), skipped.as_slice());
     let warning = loss.or_else(|| executor.describe_failure(created));
     response::add_warnings(response.headers_mut(), warning.as_slice());
     if subresource.is_none() && record.is_abandoned() {
@@ -169,10 +175,11 @@ impl HistoryRequest<'_> {
     ) -> ApiResult<Vec<String>> {
         let (scope, reference) = (scope.clone(), reference.map(str::to_owned));
         let executor = &self.history.executor;
-        let (dropped, damage, loss) = executor
+        let (dropped, skipped, damage, loss) = executor
             .run(Pool::Read, move |archive| {
                 let dropped = archive.list_dropped(&scope, reference.as_deref())?;
-                Ok((dropped, archive.damage_notice(), archive.loss_notice(Timestamp::MIN)))
+                let skipped = archive.skip_notice(&scope, reference.as_deref());
+                Ok((dropped, skipped, archive.damage_notice(), archive.loss_notice(Timestamp::MIN)))
             })
             .await?;
         let dropped = (dropped.count > 0).then(|| {
@@ -184,7 +191,7 @@ impl HistoryRequest<'_> {
                 dropped.names.join(", ")
             )
         });
-        let gaps = [dropped, damage, loss, executor.describe_failure(Timestamp::MIN)];
+        let gaps = [dropped, skipped, damage, loss, executor.describe_failure(Timestamp::MIN)];
         Ok(gaps.into_iter().flatten().collect())
     }
 }

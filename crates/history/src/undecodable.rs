@@ -1,0 +1,46 @@
+//! Finds the rows that this version cannot decode.
+//!
+//! A newer version may have written them, so only a purge removes them.
+
+use piecework_api::history::Attempt;
+
+use crate::{
+    JobSnapshot, Result, Scope,
+    connection::{Connection, Json},
+    database::Database,
+};
+
+/// Returns up to five names of Jobs in which reads have skipped a row.
+pub(crate) fn list_skipped(
+    database: &Database,
+    scope: &Scope,
+    reference: Option<&str>,
+) -> Result<Vec<String>> {
+    let jobs: Vec<i64> = database.skipped_jobs.lock().iter().copied().collect();
+    if jobs.is_empty() {
+        return Ok(Vec::new());
+    }
+    let sql = format!(
+        "SELECT DISTINCT name FROM jobs WHERE {} AND (?4 IS NULL OR ?4 IN (uid, name))
+         AND jobs.id IN (SELECT value FROM json_each(?5)) AND NOT removed LIMIT 5",
+        Scope::SQL
+    );
+    let (uids, jobs) = (scope.encode_uids(), Json(jobs));
+    let params = (&scope.namespace, &uids, scope.local, reference, &jobs);
+    database.read(|db| db.query_all(&sql, params, |row| row.get(0)))
+}
+
+/// Returns the UIDs of the undecodable records in `scope`.
+pub(crate) fn list_records(db: &Connection, scope: &Scope) -> Result<Vec<String>> {
+    let sql = format!("SELECT uid, snapshot FROM jobs WHERE {} AND NOT removed", Scope::SQL);
+    let uids = db.query_all(&sql, (&scope.namespace, scope.encode_uids(), scope.local), |row| {
+        row.get::<_, Json<JobSnapshot>>(1).is_err().then(|| row.get::<_, String>(0)).transpose()
+    })?;
+    Ok(uids.into_iter().flatten().collect())
+}
+
+/// Returns whether a record has undecodable attempts.
+pub(crate) fn has_attempts(db: &Connection, job: i64) -> Result<bool> {
+    let sql = "SELECT attempt FROM attempts WHERE job = ?";
+    Ok(db.query_all(sql, [job], |row| Ok(row.get::<_, Json<Attempt>>(0).is_err()))?.contains(&true))
+}
