@@ -100,8 +100,8 @@ impl Archive {
     pub fn damage_notice(&self) -> Option<String> {
         let time = self.database.read(|db| Ok(db.replaced_at())).ok()??;
         Some(format!(
-            "the history archive was damaged and was replaced at {time:.0}; earlier records may \
-             be missing"
+            "the history archive was damaged and was rebuilt from its readable rows at \
+             {time:.0}; earlier records may be missing or incomplete"
         ))
     }
 

@@ -21,11 +21,12 @@ use serde::{Serialize, de::DeserializeOwned};
 use crate::{
     Error, Result,
     directory::{self, Generation},
+    salvage,
 };
 
 const SCHEMA_VERSION: i64 = 1;
 /// How long to wait for another process to finish its transaction.
-const BUSY_TIMEOUT: Duration = Duration::from_secs(5);
+pub(crate) const BUSY_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a checkpoint, which blocks writers, waits for readers.
 const CHECKPOINT_TIMEOUT: Duration = Duration::from_millis(20);
 const INDEXES: &str = include_str!("indexes.sql");
@@ -60,12 +61,14 @@ impl Connection {
         let _lock = directory::lock(root)?;
         let generation = Generation::find_current(root)?;
         match Self::open_generation(&generation) {
-            Err(Error::Damaged(cause)) => Self::open_generation(&generation.replace(&cause)?),
+            Err(Error::Damaged(cause)) => {
+                Self::open_generation(&salvage::replace(&generation, &cause)?)
+            }
             other => other,
         }
     }
 
-    fn open_generation(generation: &Generation) -> Result<Self> {
+    pub(crate) fn open_generation(generation: &Generation) -> Result<Self> {
         let path = generation.database();
         // The outputs directory is created last. SQLite would take a truncated file for a new one.
         let initialized = generation.outputs().exists();

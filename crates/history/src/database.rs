@@ -14,6 +14,7 @@ use crate::{
     Error, Result,
     connection::Connection,
     directory::{self, Generation},
+    salvage,
 };
 
 const MAX_IDLE_READERS: usize = 4;
@@ -41,7 +42,12 @@ impl Database {
     pub(crate) fn write<T>(&self, operation: impl Fn(&Connection) -> Result<T>) -> Result<T> {
         self.with_writer(|db| {
             self.writes.fetch_add(1, Ordering::SeqCst);
-            db.transact(Immediate, &operation)
+            db.transact(Immediate, |db| {
+                if !db.is_current() {
+                    return Err(Error::Damaged("it was replaced while a write waited".to_owned()));
+                }
+                operation(db)
+            })
         })
     }
 
@@ -83,7 +89,7 @@ impl Database {
         match (result, root, &db.generation) {
             (Err(Error::Damaged(cause)), Some(root), Some(generation)) => {
                 let lock = directory::lock(root)?;
-                generation.replace(&cause)?;
+                salvage::replace(generation, &cause)?;
                 drop(lock);
                 operation(slot.insert(Connection::open(Some(root))?))
             }

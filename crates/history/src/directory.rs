@@ -6,6 +6,7 @@
 //! N/replaced     exists if this generation replaced a damaged one
 //! N/incomplete   exists if single records or attempts were lost
 //! damaged/       the most recent damaged generation
+//! partial/       a generation that is being salvaged or restored
 //! runs/          one lock file per `piecework run`
 //! ```
 //!
@@ -22,7 +23,8 @@ use jiff::Timestamp;
 use piecework_fs::private::make_directory;
 
 const DAMAGED: &str = "damaged";
-const INCOMPLETE: &str = "incomplete";
+pub(crate) const INCOMPLETE: &str = "incomplete";
+const PARTIAL: &str = "partial";
 const REPLACED: &str = "replaced";
 
 /// Creates and locks the archive directory. Dropping the result unlocks it.
@@ -44,6 +46,16 @@ pub(crate) fn ignore_missing(result: io::Result<()>) -> io::Result<()> {
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
         other => other,
     }
+}
+
+/// Returns the numbers of the generations in ascending order.
+pub(crate) fn list_generations(root: &Path) -> io::Result<Vec<u64>> {
+    let mut numbers: Vec<u64> = Vec::new();
+    for entry in fs::read_dir(root)? {
+        numbers.extend(entry?.file_name().to_string_lossy().parse::<u64>());
+    }
+    numbers.sort_unstable();
+    Ok(numbers)
 }
 
 /// Returns whether a damaged generation is kept.
@@ -82,18 +94,14 @@ impl DiskSpace {
 /// One database and its output files.
 #[derive(Clone)]
 pub(crate) struct Generation {
-    root: PathBuf,
+    pub(crate) root: PathBuf,
     number: u64,
 }
 
 impl Generation {
     /// Finds or creates the current generation and moves older ones aside. Requires [`lock`].
     pub(crate) fn find_current(root: &Path) -> io::Result<Self> {
-        let mut numbers: Vec<u64> = Vec::new();
-        for entry in fs::read_dir(root)? {
-            numbers.extend(entry?.file_name().to_string_lossy().parse::<u64>());
-        }
-        numbers.sort_unstable();
+        let mut numbers = list_generations(root)?;
         let current = Generation { root: root.to_owned(), number: numbers.pop().unwrap_or(1) };
         make_directory(&current.path())?;
         for older in numbers {
@@ -104,14 +112,25 @@ impl Generation {
         Ok(current)
     }
 
-    /// Starts the next generation, unless another handle already has. Requires [`lock`].
-    pub(crate) fn replace(&self, cause: &str) -> io::Result<Self> {
-        if self.path().exists() {
-            let kept = self.root.join(DAMAGED);
-            tracing::error!(cause, kept = %kept.display(), "replacing the damaged history archive");
-            make_directory(&self.root.join((self.number + 1).to_string()))?;
-        }
-        Self::find_current(&self.root)
+    /// Lets `fill` write a generation, and then makes it current atomically. Requires [`lock`].
+    pub(crate) fn create_next(
+        root: &Path,
+        fill: impl FnOnce(&Self) -> crate::Result<()>,
+    ) -> crate::Result<Self> {
+        let number = list_generations(root)?.pop().unwrap_or(0) + 1;
+        let partial = Generation { root: root.join(PARTIAL), number };
+        ignore_missing(fs::remove_dir_all(&partial.root))?;
+        make_directory(&partial.path())?;
+        let created = fill(&partial).and_then(|()| {
+            for path in [partial.database(), partial.outputs(), partial.path()] {
+                File::open(path)?.sync_all()?;
+            }
+            fs::rename(partial.path(), root.join(number.to_string()))?;
+            File::open(root)?.sync_all()?;
+            Ok(Self::find_current(root)?)
+        });
+        let _ = fs::remove_dir_all(&partial.root);
+        created
     }
 
     pub(crate) fn replaced_at(&self) -> Option<Timestamp> {
@@ -144,7 +163,7 @@ impl Generation {
         fs::metadata(self.path().join(name)).ok()?.modified().ok()?.try_into().ok()
     }
 
-    fn path(&self) -> PathBuf {
+    pub(crate) fn path(&self) -> PathBuf {
         self.root.join(self.number.to_string())
     }
 

@@ -21,6 +21,7 @@ mod records;
 mod removal;
 mod retention;
 mod runs;
+mod salvage;
 mod statistics;
 #[cfg(test)]
 mod tests;

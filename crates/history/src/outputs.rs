@@ -223,6 +223,14 @@ pub(crate) fn open(db: &Connection, job_uid: &str, id: &str) -> Result<(Attempt,
     }
 }
 
+/// Returns the names of the files that a database refers to.
+pub(crate) fn list_files(sqlite: &rusqlite::Connection) -> Result<Vec<String>> {
+    let sql = "SELECT DISTINCT file FROM outputs
+        WHERE file IS NOT NULL AND file GLOB '*.zst' AND file NOT GLOB '*[^A-Za-z0-9.]*'";
+    let mut statement = sqlite.prepare(sql)?;
+    Ok(statement.query_map([], |row| row.get(0))?.collect::<rusqlite::Result<_>>()?)
+}
+
 /// Removes the files of uploads whose process died.
 pub(crate) fn remove_orphans(database: &Database) -> Result<()> {
     let Some(directory) = database.read(|db| Ok(db.output_directory()))? else { return Ok(()) };

@@ -21,16 +21,45 @@ fn damaged_database_is_replaced_with_a_lasting_notice() {
 }
 
 #[test]
+fn a_damaged_page_loses_only_its_rows() {
+    const PAGE_BYTES: usize = 4096;
+    // The first text is in a row of `attempts`, and the second in one of `outputs`.
+    for text in [r#""pod":"pod-50""#, "output-50 "] {
+        let (directory, archive) = open(u64::MAX);
+        let output = |index: u32| format!("output-{index:<500}").into_bytes();
+        add(&archive, "a", (0..100).map(|index| attempt(index, false, &output(index))));
+        start_upload(&archive, "b", 0, &[1; LARGE]).commit().unwrap();
+        drop(archive);
+        let path = directory.path().join("1/archive.db");
+        let mut file = fs::read(&path).unwrap();
+        let mut pages = file.chunks_mut(PAGE_BYTES);
+        pages.find(|page| String::from_utf8_lossy(page).contains(text)).unwrap().fill(0);
+        fs::write(path, file).unwrap();
+
+        let archive = Archive::open(directory.path(), Retention::default());
+        let query = AttemptQuery { inline_output: true, ..AttemptQuery::default() };
+        let mut whole = archive.list_attempts("a", &query).unwrap().items;
+        whole.retain(|entry| entry.attempt.output == OutputState::Complete);
+        assert!((80..100).contains(&whole.len()), "{}", whole.len());
+        assert!(whole.iter().all(|entry| entry.inline_output.is_some()));
+        assert!(archive.has_damaged_copy() && archive.loss_notice(NOW).is_some());
+        add(&archive, "c", [attempt(0, false, b"new")]);
+        archive.purge_damaged_copy().unwrap();
+        assert!(read_output(&archive, "b", 0).1 == [1; LARGE]);
+    }
+}
+
+#[test]
 fn all_handles_follow_a_replacement() {
     let (directory, archive) = open(u64::MAX);
     add(&archive, "old", []);
     let other = Archive::open(directory.path(), Retention::default());
     other.database.read(|_| Err::<(), _>(Error::Damaged("test".into()))).unwrap_err();
-    assert!(list_uids(&other, &Scope::ALL).is_empty());
+    assert_eq!(list_uids(&other, &Scope::ALL), ["old"]);
     add(&archive, "new", []);
     assert!(archive.damage_notice().is_some());
     drop(archive);
-    assert_eq!(list_uids(&other, &Scope::ALL), ["new"]);
+    assert_eq!(list_uids(&other, &Scope::ALL), ["new", "old"]);
 }
 
 #[test]

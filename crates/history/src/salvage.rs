@@ -1,0 +1,116 @@
+//! Replaces a damaged generation with a copy of its readable rows and outputs.
+//!
+//! The copy becomes current only when it is complete, so a crash or a full disk loses nothing.
+
+use std::fs;
+
+use rusqlite::{TransactionBehavior::Immediate, params_from_iter, types::ToSqlOutput};
+
+use crate::{
+    Result,
+    connection::{BUSY_TIMEOUT, Connection},
+    directory::{Generation, ignore_missing},
+    outputs,
+};
+
+/// The copied tables, each with its first column, by which it is sorted. Without `cursors`, peers
+/// send everything again.
+const TABLES: [(&str, &str); 8] = [
+    ("jobs", "id"),
+    ("manifests", "job"),
+    ("inputs", "seq"),
+    ("attempts", "seq"),
+    ("outputs", "attempt"),
+    ("dropped_attempts", "job"),
+    ("dropped_jobs", "id"),
+    ("purges", "seq"),
+];
+/// How many keys of a table to try in vain if the highest key is unknown.
+const MAX_BLIND_SEEKS: i64 = 1 << 20;
+/// Removes the rows whose parent is lost, marks lost outputs, and continues the change sequence.
+const RESTORE_CONSISTENCY: &str = "
+    DELETE FROM manifests WHERE job NOT IN (SELECT id FROM jobs);
+    DELETE FROM inputs WHERE job NOT IN (SELECT id FROM jobs);
+    DELETE FROM attempts WHERE job NOT IN (SELECT id FROM jobs);
+    DELETE FROM dropped_attempts WHERE job NOT IN (SELECT id FROM jobs);
+    DELETE FROM outputs WHERE attempt NOT IN (SELECT seq FROM attempts);
+    UPDATE attempts SET attempt = json_set(attempt, '$.output', 'Lost')
+        WHERE seq NOT IN (SELECT outputs.attempt FROM outputs) AND json_valid(attempt)
+        AND attempt ->> 'output' IN ('Complete', 'Truncated') AND attempt ->> 'outputBytes' > 0;
+    UPDATE archive SET seq = (SELECT max(seq) FROM (SELECT seq FROM archive
+        UNION ALL SELECT seq FROM jobs UNION ALL SELECT seq FROM attempts
+        UNION ALL SELECT seq FROM inputs UNION ALL SELECT seq FROM purges));";
+
+/// Starts the next generation, unless another handle already has. Requires the directory's lock.
+pub(crate) fn replace(damaged: &Generation, cause: &str) -> Result<Generation> {
+    if !damaged.path().exists() {
+        return Ok(Generation::find_current(&damaged.root)?);
+    }
+    tracing::error!(cause, "the history archive is damaged; copying its readable rows");
+    // Keeps writers out until the copy is current. If the damage prevents that, it stops them too.
+    let write_lock = rusqlite::Connection::open(damaged.database())?;
+    write_lock.busy_timeout(BUSY_TIMEOUT)?;
+    let _ = write_lock.execute_batch("BEGIN IMMEDIATE");
+    Generation::create_next(&damaged.root, |next| copy_generation(damaged, next))
+}
+
+fn copy_generation(damaged: &Generation, next: &Generation) -> Result<()> {
+    let source = rusqlite::Connection::open(damaged.database())?;
+    // With `writable_schema`, SQLite also reads a file that is shorter than its header says.
+    let _ = source.execute_batch("PRAGMA writable_schema = ON; PRAGMA cell_size_check = ON; BEGIN");
+    let last_key: Option<i64> =
+        source.query_row("SELECT seq FROM archive", [], |row| row.get(0)).ok();
+    let target = Connection::open_generation(next)?;
+    // A WAL would need as much space again.
+    target.query_value::<String>("PRAGMA journal_mode = DELETE", [])?;
+    let mut is_whole = damaged.last_loss_at().is_none();
+    target.transact(Immediate, |target| {
+        for (table, key) in TABLES {
+            is_whole &= copy_table(&source, target, table, key, last_key)?;
+        }
+        target.execute("UPDATE archive SET seq = ?", [last_key.unwrap_or(0)])?;
+        Ok(target.sqlite.execute_batch(RESTORE_CONSISTENCY)?)
+    })?;
+    for name in outputs::list_files(&target.sqlite)? {
+        let (from, to) = (damaged.outputs().join(&name), next.outputs().join(&name));
+        ignore_missing(fs::hard_link(from, to))?;
+    }
+    if is_whole { Ok(()) } else { target.record_loss() }
+}
+
+/// Copies the readable rows of a table, and returns whether those were all. A scan ends at a
+/// damaged page, so it is restarted at each following key until it is past that page.
+fn copy_table(
+    source: &rusqlite::Connection,
+    target: &Connection,
+    table: &str,
+    key: &str,
+    last_key: Option<i64>,
+) -> Result<bool> {
+    let sql = format!("SELECT * FROM {table} WHERE {key} >= ? ORDER BY {key}");
+    let columns = target.sqlite.prepare(&sql)?.column_count();
+    let Ok(mut select) = source.prepare(&sql) else { return Ok(false) };
+    let insert = format!("INSERT OR IGNORE INTO {table} VALUES ({})", vec!["?"; columns].join(","));
+    let (mut position, mut is_whole) = (0_i64, true);
+    for _ in 0..=last_key.unwrap_or(MAX_BLIND_SEEKS) {
+        let mut rows = select.query([position])?;
+        loop {
+            let row = match rows.next() {
+                Ok(Some(row)) => row,
+                Ok(None) => return Ok(is_whole),
+                Err(_) => break,
+            };
+            let values: rusqlite::Result<Vec<_>> =
+                (0..columns).map(|column| row.get_ref(column).map(ToSqlOutput::Borrowed)).collect();
+            match (row.get::<_, i64>(0), values) {
+                (Ok(found), Ok(values)) if last_key.is_none_or(|last| found <= last) => {
+                    is_whole &= target.execute(&insert, params_from_iter(values))? == 1;
+                    position = position.max(found);
+                }
+                _ => is_whole = false,
+            }
+        }
+        (position, is_whole) = (position.saturating_add(1), false);
+    }
+    Ok(false)
+}
