@@ -5,6 +5,7 @@ use std::{path::Path, time::Duration};
 use clap::Args;
 use piecework_apiserver::HistoryMode;
 use piecework_cli::options::parse_duration;
+use piecework_history::RetentionOverrides;
 
 use super::store::parse_limit;
 use crate::control_plane::history::HistoryConfig;
@@ -13,7 +14,8 @@ const SECONDS_PER_DAY: u64 = 24 * 60 * 60;
 
 #[derive(Debug, Clone, Default, Args)]
 pub struct HistoryFlags {
-    /// Keep the history of successful Jobs for this long, such as 12h or 30d [default: 30d].
+    /// Keep the history of successful Jobs for this long, such as 12h or 30d. A server stores its
+    /// history limits for later starts; those of a run govern only its own Jobs [default: 30d].
     #[arg(long, value_name = "DURATION", value_parser = parse_age, help_heading = "History")]
     pub history_max_age: Option<Duration>,
     /// Keep the history of Jobs with failures for this long [default: 90d, or --history-max-age if
@@ -36,9 +38,11 @@ impl HistoryFlags {
     /// Returns the configuration of the archive in `data_dir`, or `None` with `--no-history`.
     pub fn to_config(&self, data_dir: &Path, mode: HistoryMode) -> Option<HistoryConfig> {
         (!self.no_history).then(|| HistoryConfig {
-            max_age: self.history_max_age,
-            max_failure_age: self.history_max_failure_age,
-            max_bytes: self.history_max_size.map(|bytes| bytes as u64),
+            limits: RetentionOverrides {
+                max_age_seconds: self.history_max_age.map(|age| age.as_secs()),
+                max_failure_age_seconds: self.history_max_failure_age.map(|age| age.as_secs()),
+                max_bytes: self.history_max_size.map(|bytes| bytes as u64),
+            },
             ..HistoryConfig::new(data_dir, mode)
         })
     }

@@ -355,9 +355,8 @@ async fn run_on_temporary_server(
 /// Cleans up after killed runs, and returns the data directory.
 async fn prepare_data_dir(options: &TemporaryServerOptions) -> anyhow::Result<PathBuf> {
     let base = data_dir::prepare(options.directory.clone())?;
-    // `--no-history` does not apply to the Jobs of other runs.
-    let history = options.history.to_config(&base, HistoryMode::Temporary);
-    let history = history.unwrap_or_else(|| HistoryConfig::new(&base, HistoryMode::Temporary));
+    // The history flags do not apply to the Jobs of other runs.
+    let history = HistoryConfig::new(&base, HistoryMode::Temporary);
     ephemeral::collect_abandoned(&base, &history).await;
     Ok(base)
 }

@@ -3,82 +3,54 @@
 use std::{
     path::{Path, PathBuf},
     sync::Arc,
-    time::Duration,
 };
 
 use piecework_apiserver::{ApiServer, HistoryMode};
-use piecework_history::{Archive, Retention};
-
-/// The file, next to the archive, in which a server saves its limits for `piecework run`.
-const LIMITS_FILE: &str = "history-limits.json";
+use piecework_history::{Archive, Retention, RetentionOverrides};
 
 /// The location and retention of the history archive.
-///
-/// An unset limit has its default for a server. For `run`, it has the value that the directory's
-/// server last used.
 #[derive(Debug, Clone)]
 pub struct HistoryConfig {
     pub directory: PathBuf,
     pub mode: HistoryMode,
-    pub max_age: Option<Duration>,
-    pub max_failure_age: Option<Duration>,
-    pub max_bytes: Option<u64>,
+    /// A server stores these as the archive's limits. Those of `run` govern only its own records.
+    pub limits: RetentionOverrides,
 }
 
 impl HistoryConfig {
     /// Selects the archive of `data_dir`, with no limit set.
     pub fn new(data_dir: &Path, mode: HistoryMode) -> Self {
         let directory = data_dir.join("history");
-        Self { directory, mode, max_age: None, max_failure_age: None, max_bytes: None }
+        Self { directory, mode, limits: RetentionOverrides::default() }
     }
 
     /// Attaches the archive to `apiserver`. An unusable archive is logged, and does not prevent
     /// Jobs from running.
     pub async fn attach(&self, apiserver: &ApiServer) {
-        let archive = Archive::open(&self.directory, self.resolve_retention());
+        let archive = self.open_archive();
+        let max_age = archive.retention().max_age.as_secs();
+        if self.limits.max_failure_age_seconds.is_some_and(|age| age < max_age) {
+            tracing::warn!("--history-max-failure-age has no effect below --history-max-age");
+        }
         apiserver.set_history(Arc::new(archive), self.mode).await;
     }
 
-    /// Fills in the unset limits. A server also saves the result.
-    fn resolve_retention(&self) -> Retention {
-        let path = self.directory.with_file_name(LIMITS_FILE);
-        let saved = load_retention(&path).unwrap_or_default();
-        let is_server = self.mode == HistoryMode::Server;
-        let defaults = if is_server { Retention::default() } else { saved };
-        let retention = Retention {
-            max_age: self.max_age.unwrap_or(defaults.max_age),
-            max_failure_age: self.max_failure_age.unwrap_or(defaults.max_failure_age),
-            max_bytes: self.max_bytes.unwrap_or(defaults.max_bytes),
-        };
-        if self.max_failure_age.is_some_and(|age| age < retention.max_age) {
-            tracing::warn!("--history-max-failure-age has no effect below --history-max-age");
+    fn open_archive(&self) -> Archive {
+        if self.mode != HistoryMode::Server {
+            return Archive::open_for_run(&self.directory, self.limits);
         }
-        if is_server
-            && retention != saved
-            && let Err(error) = save_retention(&path, retention)
+        let stored = Retention::load(&self.directory)
+            .inspect_err(|error| tracing::warn!(%error, "failed to read the history limits"))
+            .ok();
+        let retention = self.limits.apply(stored.unwrap_or_default());
+        if stored != Some(retention)
+            && let Err(error) = retention.save(&self.directory)
         {
-            tracing::warn!(%error, "failed to save the history limits in {}", path.display());
+            let directory = self.directory.display();
+            tracing::warn!(%error, "failed to save the history limits in {directory}");
         }
-        retention
+        Archive::open(&self.directory, retention)
     }
-}
-
-fn load_retention(path: &Path) -> Option<Retention> {
-    let saved: serde_json::Value = serde_json::from_slice(&std::fs::read(path).ok()?).ok()?;
-    Some(Retention {
-        max_age: Duration::from_secs(saved["maxAgeSeconds"].as_u64()?),
-        max_failure_age: Duration::from_secs(saved["maxFailureAgeSeconds"].as_u64()?),
-        max_bytes: saved["maxBytes"].as_u64()?,
-    })
-}
-
-fn save_retention(path: &Path, retention: Retention) -> std::io::Result<()> {
-    let saved = serde_json::json!({
-        "maxAgeSeconds": retention.max_age.as_secs(),
-        "maxFailureAgeSeconds": retention.max_failure_age.as_secs(),
-        "maxBytes": retention.max_bytes,
-    });
-    piecework_fs::private::write(path, &saved.to_string())
 }
 
 #[cfg(test)]
@@ -86,15 +58,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn run_inherits_the_limits_of_the_server() {
+    fn only_flags_of_a_server_change_the_stored_limits() {
         let data = tempfile::tempdir().unwrap();
         let resolve = |mode, max_bytes| {
-            let config = HistoryConfig { max_bytes, ..HistoryConfig::new(data.path(), mode) };
-            config.resolve_retention().max_bytes
+            let limits = RetentionOverrides { max_bytes, ..Default::default() };
+            let config = HistoryConfig { limits, ..HistoryConfig::new(data.path(), mode) };
+            config.open_archive().retention().max_bytes
         };
         assert_eq!(resolve(HistoryMode::Server, Some(1 << 40)), 1 << 40);
         assert_eq!(resolve(HistoryMode::Temporary, Some(1 << 20)), 1 << 20);
         assert_eq!(resolve(HistoryMode::Temporary, None), 1 << 40);
-        assert_eq!(resolve(HistoryMode::Server, None), Retention::default().max_bytes);
+        assert_eq!(resolve(HistoryMode::Server, None), 1 << 40);
     }
 }

@@ -1,6 +1,9 @@
 //! [`Archive`], the entry point for recording and reading history.
 
-use std::{path::PathBuf, sync::Arc};
+use std::{
+    path::{Path, PathBuf},
+    sync::Arc,
+};
 
 use jiff::Timestamp;
 use piecework_api::{
@@ -10,9 +13,9 @@ use piecework_api::{
 
 use crate::{
     AttemptQuery, AttemptSource, DroppedRecords, JobSnapshot, Origin, OutputReader, OutputWriter,
-    PageRequest, RecordQuery, Result, Retention, Scope, attempts, connection::Connection,
-    database::Database, directory, failures, inputs, outputs, records, removal, retention,
-    runs::RunLocks, statistics::StatisticsCache, undecodable,
+    PageRequest, RecordQuery, Result, Retention, RetentionOverrides, Scope, attempts,
+    connection::Connection, database::Database, directory, failures, inputs, outputs, records,
+    removal, retention, runs::RunLocks, statistics::StatisticsCache, undecodable,
 };
 
 /// A handle to an archive. Clones are cheap and share their connections.
@@ -28,7 +31,9 @@ use crate::{
 #[derive(Clone)]
 pub struct Archive {
     pub(crate) database: Arc<Database>,
-    pub(crate) retention: Retention,
+    retention: Retention,
+    /// Set if this is the handle of a `piecework run`.
+    run_limits: Option<RetentionOverrides>,
     runs: Arc<RunLocks>,
     statistics: Arc<StatisticsCache>,
 }
@@ -38,7 +43,13 @@ impl Archive {
     /// Uses the archive in `directory`. The first operation creates it if necessary.
     pub fn open(directory: impl Into<PathBuf>, retention: Retention) -> Self {
         let database = Arc::new(Database::new(Some(directory.into())));
-        Archive { database, retention, runs: Arc::default(), statistics: Arc::default() }
+        Archive {
+            database,
+            retention,
+            run_limits: None,
+            runs: Arc::default(),
+            statistics: Arc::default(),
+        }
     }
 
     /// Creates a deterministic archive that does no I/O.
@@ -47,14 +58,23 @@ impl Archive {
         Archive {
             database,
             retention: Retention::default(),
+            run_limits: None,
             runs: Arc::default(),
             statistics: Arc::default(),
         }
     }
 
-    /// Returns the limits that [`Archive::maintain`] applies.
+    /// Like [`Archive::open`], with the archive's stored limits. `limits` are saved in the local
+    /// records that this handle writes, and govern only those.
+    pub fn open_for_run(directory: &Path, limits: RetentionOverrides) -> Self {
+        // `maintain` reports unreadable limits, and then removes nothing.
+        let stored = Retention::load(directory).unwrap_or_default();
+        Archive { run_limits: Some(limits), ..Archive::open(directory, stored) }
+    }
+
+    /// Returns the limits of the records that this handle writes.
     pub fn retention(&self) -> Retention {
-        self.retention
+        self.run_limits.unwrap_or_default().apply(self.retention)
     }
 
     /// Returns whether calls never wait for a disk, and so need no blocking thread.
@@ -68,7 +88,12 @@ impl Archive {
         if let Origin::Local(run) = &snapshot.origin {
             self.runs.hold(&self.database, run)?;
         }
-        self.database.write(|db| records::upsert(db, snapshot, now))
+        let limits = self.run_limits.filter(|limits| *limits != RetentionOverrides::default());
+        self.database.write(|db| {
+            records::upsert(db, snapshot, now)?;
+            let uid = &snapshot.record.metadata.uid;
+            limits.map_or(Ok(()), |limits| records::set_limits(db, uid, limits))
+        })
     }
 
     /// Returns the record with the UID `reference`, or else the newest with that name.
@@ -254,7 +279,12 @@ impl Archive {
     /// at startup and periodically. Other calls proceed meanwhile.
     pub fn maintain(&self, now: Timestamp) -> Result<()> {
         outputs::remove_orphans(&self.database)?;
-        retention::apply(&self.database, &self.retention, now)?;
+        let limits = match (&self.database.directory, self.run_limits) {
+            // A server may have raised them since the run began.
+            (Some(directory), Some(_)) => Retention::load(directory)?,
+            _ => self.retention,
+        };
+        retention::apply(&self.database, &limits, now)?;
         self.interrupt_abandoned_runs(now)
     }
 

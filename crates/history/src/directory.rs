@@ -6,6 +6,7 @@
 //! N/replaced     exists if this generation replaced a damaged one
 //! N/incomplete   exists if single records or attempts were lost
 //! damaged/       the most recent damaged generation
+//! limits.json    the retention limits, unless they are the defaults
 //! partial/       a generation that is being salvaged or restored
 //! runs/          one lock file per `piecework run`
 //! ```
@@ -71,6 +72,7 @@ pub(crate) fn remove_damaged(root: &Path) -> io::Result<()> {
 }
 
 /// The space on a filesystem, in bytes.
+#[derive(Clone, Copy)]
 pub(crate) struct DiskSpace {
     pub(crate) available: u64,
     /// What the archive tries to leave to others.

@@ -35,4 +35,4 @@ pub use query::{
     AttemptQuery, AttemptSource, DroppedRecords, JobSnapshot, MAX_PAGE_ITEMS, Origin, PageRequest,
     RecordQuery, Scope,
 };
-pub use retention::Retention;
+pub use retention::{Retention, RetentionOverrides};

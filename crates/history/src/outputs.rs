@@ -121,7 +121,9 @@ impl Write for OutputWriter {
     fn write(&mut self, data: &[u8]) -> io::Result<usize> {
         self.size += data.len() as u64;
         match &self.directory {
-            _ if self.size > self.archive.retention.max_bytes => self.discard(OutputState::Dropped),
+            _ if self.size > self.archive.retention().max_bytes => {
+                self.discard(OutputState::Dropped)
+            }
             Some(directory) if self.size > MAX_INLINE_OUTPUT_BYTES as u64 => {
                 // Retention restores the full reserve, which makes room for a retry.
                 let space = DiskSpace::measure(directory)?;

@@ -7,7 +7,7 @@ use piecework_api::history::{DroppedData, JobOutcome, JobRecord, JobTotals, Page
 use rusqlite::{Row, params};
 
 use crate::{
-    Error, JobSnapshot, Origin, RecordQuery, Result, Scope,
+    Error, JobSnapshot, Origin, RecordQuery, Result, RetentionOverrides, Scope,
     connection::{Connection, Json, compress},
     query::build_page,
     removal,
@@ -75,6 +75,13 @@ pub(crate) fn upsert(db: &Connection, snapshot: &JobSnapshot, now: Timestamp) ->
     let mut snapshot = snapshot.clone();
     let manifest = snapshot.record.job.take().map(|job| compress(job.to_string().as_bytes()));
     merge(db, &snapshot, manifest.transpose()?.as_deref(), now)
+}
+
+/// Saves the limits of a `piecework run` in one of its records.
+pub(crate) fn set_limits(db: &Connection, uid: &str, limits: RetentionOverrides) -> Result<()> {
+    let sql = "UPDATE jobs SET snapshot = json_set(snapshot, '$.limits', json(?))
+        WHERE uid = ? AND run IS NOT NULL";
+    db.execute(sql, (Json(limits), uid)).map(drop)
 }
 
 /// Combines `new`, whose manifest is passed separately, with the stored state.

@@ -51,9 +51,7 @@ pub(crate) fn apply(database: &Database, retention: &Retention, now: Timestamp) 
         generation.expire_damage(|time| retention.has_expired(time, true, now))?;
     }
     let disk = database.directory.as_deref().map(DiskSpace::measure).transpose()?;
-    let estimated = jobs.iter().map(JobUsage::bytes).sum();
-    let budget = retention.compute_budget(estimated, actual.unwrap_or(estimated), disk);
-    let plan = policy::plan(jobs, retention, budget, now);
+    let plan = policy::plan_archive(jobs, retention, actual, disk, now);
     for (job, target) in plan.shrink {
         shrink(database, job, target as i64)?;
     }
@@ -75,13 +73,17 @@ fn measure_jobs(db: &Connection) -> Result<Vec<JobUsage>> {
             ? + length(snapshot)
                 + coalesce((SELECT length(data) FROM manifests WHERE job = jobs.id), 0)
                 + coalesce((SELECT sum(length(data)) FROM inputs WHERE job = jobs.id), 0),
-            attempt_bytes
+            attempt_bytes, run,
+            coalesce(iif(json_valid(snapshot), snapshot -> 'limits', NULL), '{}')
         FROM jobs WHERE NOT removed";
     let jobs = db.query_all(sql, [RECORD_BYTES], |row| {
         let Ok(Json(JobSnapshot { record, .. })) = row.get(2) else { return Ok(None) };
+        let Ok(Json(limits)) = row.get(6) else { return Ok(None) };
         let ended: Option<i64> = row.get(1)?;
         Ok(Some(JobUsage {
             id: row.get(0)?,
+            run: row.get(5)?,
+            limits,
             ended_at: ended.and_then(|time| Timestamp::from_microsecond(time).ok()),
             has_failures: record.outcome == JobOutcome::Failed || record.totals.failed_attempts > 0,
             fixed_bytes: row.get::<_, i64>(3)?.unsigned_abs(),

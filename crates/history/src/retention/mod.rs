@@ -3,10 +3,16 @@
 mod applier;
 mod policy;
 
-use std::time::Duration;
+use std::{io, path::Path, time::Duration};
 
 pub(crate) use applier::apply;
+use piecework_fs::private;
+use serde::{Deserialize, Serialize};
 
+/// The archive's limits. They are outside the database, so that its damage cannot reset them.
+pub(crate) const LIMITS_FILE: &str = "limits.json";
+/// Where earlier versions kept the limits, next to the archive's directory.
+const LEGACY_LIMITS_FILE: &str = "history-limits.json";
 const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 
 /// How much history to keep.
@@ -23,5 +29,64 @@ pub struct Retention {
 impl Default for Retention {
     fn default() -> Self {
         Retention { max_age: 30 * DAY, max_failure_age: 90 * DAY, max_bytes: 10 << 30 }
+    }
+}
+
+impl Retention {
+    /// Reads the limits of the archive in `directory`, or returns the defaults if it has none.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the stored limits are unreadable or invalid.
+    pub fn load(directory: &Path) -> io::Result<Self> {
+        for path in [directory.join(LIMITS_FILE), directory.with_file_name(LEGACY_LIMITS_FILE)] {
+            if let Some(text) = private::read(&path)? {
+                let stored: RetentionOverrides = serde_json::from_str(&text).map_err(|error| {
+                    io::Error::other(format!("{} is invalid: {error}", path.display()))
+                })?;
+                return Ok(stored.apply(Retention::default()));
+            }
+        }
+        Ok(Retention::default())
+    }
+
+    /// Durably stores the limits with the archive in `directory`.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the directory cannot be written.
+    pub fn save(self, directory: &Path) -> io::Result<()> {
+        private::make_directory(directory)?;
+        private::write(&directory.join(LIMITS_FILE), &self.encode()?)
+    }
+
+    pub(crate) fn encode(self) -> io::Result<String> {
+        Ok(serde_json::to_string(&RetentionOverrides {
+            max_age_seconds: Some(self.max_age.as_secs()),
+            max_failure_age_seconds: Some(self.max_failure_age.as_secs()),
+            max_bytes: Some(self.max_bytes),
+        })?)
+    }
+}
+
+/// Replacements for some of the fields of a [`Retention`].
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct RetentionOverrides {
+    pub max_age_seconds: Option<u64>,
+    pub max_failure_age_seconds: Option<u64>,
+    pub max_bytes: Option<u64>,
+}
+
+impl RetentionOverrides {
+    /// Returns `base` with the limits that are set here.
+    pub fn apply(self, base: Retention) -> Retention {
+        Retention {
+            max_age: self.max_age_seconds.map_or(base.max_age, Duration::from_secs),
+            max_failure_age: self
+                .max_failure_age_seconds
+                .map_or(base.max_failure_age, Duration::from_secs),
+            max_bytes: self.max_bytes.unwrap_or(base.max_bytes),
+        }
     }
 }

@@ -3,11 +3,11 @@
 //! Space is divided by max-min fairness: all Jobs get the same share, and those that need less
 //! leave the rest to the others. A Job therefore loses data only when no other Job is larger.
 
-use std::{cmp::Reverse, time::Duration};
+use std::{cmp::Reverse, collections::BTreeMap, time::Duration};
 
 use jiff::Timestamp;
 
-use super::Retention;
+use super::{Retention, RetentionOverrides};
 use crate::directory::DiskSpace;
 
 /// The smallest share, in bytes. Below it, old records are removed so that new ones stay useful.
@@ -16,9 +16,12 @@ const MIN_SHARE_BYTES: u64 = 64 * 1024;
 const MIN_BUDGET_BYTES: u64 = 64 << 20;
 
 /// The size and age of one record.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Default)]
 pub(super) struct JobUsage {
     pub(super) id: i64,
+    /// The `piecework run` that wrote the record, and its flags.
+    pub(super) run: Option<String>,
+    pub(super) limits: RetentionOverrides,
     /// `None` while the Job is active.
     pub(super) ended_at: Option<Timestamp>,
     pub(super) has_failures: bool,
@@ -64,13 +67,53 @@ impl Retention {
     }
 }
 
-pub(super) fn plan(
-    mut jobs: Vec<JobUsage>,
+/// Fits each run that has a size limit into that, and then the archive into its own. `actual` is
+/// the size of all records on disk in bytes, if known.
+pub(super) fn plan_archive(
+    jobs: Vec<JobUsage>,
     limits: &Retention,
-    budget: u64,
+    actual: Option<u64>,
+    disk: Option<DiskSpace>,
     now: Timestamp,
 ) -> Plan {
+    let estimate = |jobs: &[JobUsage]| jobs.iter().map(JobUsage::bytes).sum::<u64>();
+    let overhead = actual.map_or(1.0, |actual| actual as f64 / estimate(&jobs).max(1) as f64);
+    let fit = |jobs: Vec<JobUsage>, max_bytes: u64| {
+        let (bytes, limits) = (estimate(&jobs), Retention { max_bytes, ..*limits });
+        let budget = limits.compute_budget(bytes, (bytes as f64 * overhead) as u64, disk);
+        plan(jobs, &limits, budget, now)
+    };
+    let (mut runs, mut shared) = (BTreeMap::<_, Vec<JobUsage>>::new(), Vec::new());
+    for job in jobs {
+        match job.limits.max_bytes {
+            Some(max_bytes) => runs.entry((job.run.clone(), max_bytes)).or_default().push(job),
+            None => shared.push(job),
+        }
+    }
+    let mut plans = Vec::new();
+    for ((_, max_bytes), jobs) in runs {
+        let own = fit(jobs.clone(), max_bytes);
+        // A run that may exceed the archive's size must not take that space from the others.
+        if max_bytes <= limits.max_bytes {
+            for job in jobs.into_iter().filter(|job| !own.remove.contains(&job.id)) {
+                let shrunk = own.shrink.iter().find(|(id, _)| *id == job.id);
+                let attempt_bytes = shrunk.map_or(job.attempt_bytes, |(_, bytes)| *bytes);
+                shared.push(JobUsage { attempt_bytes, ..job });
+            }
+        }
+        plans.push(own);
+    }
+    let mut combined = fit(shared, limits.max_bytes);
+    for own in plans {
+        combined.remove.extend(own.remove);
+        combined.shrink.extend(own.shrink);
+    }
+    combined
+}
+
+fn plan(mut jobs: Vec<JobUsage>, limits: &Retention, budget: u64, now: Timestamp) -> Plan {
     let is_expired = |job: &mut JobUsage| {
+        let limits = job.limits.apply(*limits);
         job.ended_at.is_some_and(|time| limits.has_expired(time, job.has_failures, now))
     };
     let mut remove: Vec<i64> = jobs.extract_if(.., is_expired).map(|job| job.id).collect();
@@ -131,7 +174,7 @@ mod tests {
 
     fn job(id: i64, fixed_bytes: u64, attempt_bytes: u64) -> JobUsage {
         let ended_at = Timestamp::from_second(id).ok();
-        JobUsage { id, ended_at, has_failures: false, fixed_bytes, attempt_bytes }
+        JobUsage { id, ended_at, fixed_bytes, attempt_bytes, ..JobUsage::default() }
     }
 
     fn fit(jobs: Vec<JobUsage>, budget: u64) -> Plan {

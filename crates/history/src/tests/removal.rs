@@ -98,3 +98,31 @@ fn purge_erases_stale_copies_in_pages_that_stay_in_use() {
     let contains = |text| String::from_utf8_lossy(&read_tree(directory.path())).contains(text);
     assert_eq!(["classified", "name-a", "public"].map(contains), [false, false, true]);
 }
+
+#[test]
+fn limits_of_a_run_govern_only_its_records_and_outlast_it() {
+    const DAY: u64 = 86_400;
+    let directory = tempfile::tempdir().unwrap();
+    Retention { max_bytes: 1 << 20, ..Retention::default() }.save(directory.path()).unwrap();
+    let plain = Archive::open_for_run(directory.path(), RetentionOverrides::default());
+    for (uid, max_age_seconds, max_bytes, bytes) in [
+        ("plain", None, None, LARGE),
+        ("long", Some(365 * DAY), None, LARGE),
+        ("large", None, Some(8 << 20), 2 << 20),
+        ("small", None, Some(50_000), LARGE),
+        ("short", Some(2), None, 1),
+    ] {
+        let limits = RetentionOverrides { max_age_seconds, max_bytes, ..Default::default() };
+        let run = Archive::open_for_run(directory.path(), limits);
+        let origin = Origin::Local(uid.into());
+        run.record_job(&JobSnapshot { origin, ..job(uid, JobOutcome::Complete) }, NOW).unwrap();
+        run.record_attempts(uid, &[attempt(0, false, &vec![7; bytes])], AttemptSource::Agent)
+            .unwrap();
+        run.maintain(Timestamp::from_second(3).unwrap()).unwrap();
+    }
+    let uids = ["small", "large", "long", "plain"];
+    assert_eq!(list_uids(&plain, &Scope::ALL), uids);
+    assert_eq!(uids.map(|uid| record(&plain, uid).dropped.outputs), [1, 0, 0, 0]);
+    plain.maintain(Timestamp::from_second(31 * DAY as i64).unwrap()).unwrap();
+    assert_eq!(list_uids(&plain, &Scope::ALL), ["long"]);
+}
