@@ -11,6 +11,7 @@ use std::{
 use anyhow::{Context, bail};
 use piecework_apiserver::pki::Pki;
 use piecework_client::clock::{Clock, SystemClock};
+use piecework_history::RestoreOutcome;
 use piecework_store::{
     EmbeddedOptions, EmbeddedStore, EtcdOptions, EtcdStore, Store, copy,
     embedded::{self, Attachment},
@@ -132,8 +133,21 @@ fn backup(options: &BackupOptions) -> anyhow::Result<()> {
                 .with_context(|| format!("failed to read {}", path.display()))?,
         ));
     }
-    embedded::backup(&directory.join("store"), &options.file, &attachments)?;
-    print_summary(&format!("backed up {} to {}", directory.display(), options.file.display()));
+    let mut records = None;
+    // The history is copied last, so it has the result of every item that the store counts.
+    embedded::backup(&directory.join("store"), &options.file, &attachments, |file| {
+        records = piecework_history::backup(&directory.join("history"), file).map_err(|error| {
+            piecework_store::Error::Backend(format!("failed to back up the history: {error}"))
+        })?;
+        Ok(())
+    })?;
+    let history = match records {
+        None => "which has no history".to_owned(),
+        Some(1) => "with the history and output of 1 Job".to_owned(),
+        Some(count) => format!("with the history and output of {count} Jobs"),
+    };
+    let (from, to) = (directory.display(), options.file.display());
+    print_summary(&format!("backed up {from}, {history}, to {to}"));
     Ok(())
 }
 
@@ -143,9 +157,15 @@ fn restore(options: RestoreOptions) -> anyhow::Result<()> {
     // No store commits a million writes per second, so the time in microseconds exceeds the
     // revision of any earlier restore.
     let min_revision = SystemClock.now().as_microsecond().max(0).cast_unsigned();
+    let mut history = RestoreOutcome::NotInBackup;
     let revision =
         embedded::restore(&options.file, &directory.join("store"), min_revision, |attachments| {
             restore_ca(&target, attachments)
+                .and_then(|()| {
+                    history = piecework_history::restore(&options.file, &directory.join("history"))
+                        .context("failed to restore the history")?;
+                    Ok(())
+                })
                 .map_err(|error| piecework_store::Error::Backend(format!("{error:#}")))
         })?;
     print_summary(&format!(
@@ -154,6 +174,17 @@ fn restore(options: RestoreOptions) -> anyhow::Result<()> {
         directory.display(),
         options.file.display()
     ));
+    print_summary(match history {
+        RestoreOutcome::Restored => "restored the history and output of Jobs up to the backup",
+        RestoreOutcome::KeptExisting => {
+            "kept the history that the data directory already has; to get that of the backup, \
+             restore into a new directory"
+        }
+        RestoreOutcome::NotInBackup => {
+            "warning: the backup has no history, so the attempts and output of earlier Jobs are \
+             missing; if you have the old data directory, replace `history` with its copy"
+        }
+    });
     Ok(())
 }
 

@@ -152,7 +152,10 @@ impl Archive {
     pub fn loss_notice(&self, since: Timestamp) -> Option<String> {
         let generation = self.database.read(|db| Ok(db.generation.clone())).ok()??;
         let time = generation.last_loss_at().filter(|time| *time >= since)?;
-        Some(format!("some history from before {time:.0} was lost to a failing or damaged archive"))
+        Some(format!(
+            "some history from before {time:.0} was lost to a failing or damaged archive, or was \
+             not in a restored backup"
+        ))
     }
 
     /// Adds attempts atomically. One that exists is replaced only by a more complete report.

@@ -8,6 +8,7 @@
 
 mod archive;
 mod attempts;
+mod backup;
 mod changes;
 mod connection;
 mod database;
@@ -28,6 +29,7 @@ mod tests;
 mod undecodable;
 
 pub use archive::Archive;
+pub use backup::{RestoreOutcome, backup, restore};
 pub use changes::{ChangeBatch, Cursor, MissingOutput};
 pub use error::{Error, Result};
 pub use outputs::{OutputReader, OutputWriter};

@@ -1,5 +1,6 @@
 //! Tests of the public interface, and their fixtures.
 
+mod backups;
 mod faults;
 mod formats;
 mod reading;

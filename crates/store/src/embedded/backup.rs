@@ -32,11 +32,18 @@ pub type Attachment = (String, String);
 
 /// Copies the store in `directory` to the new file `to` (mode 0600). The store may be in use.
 ///
+/// `add_history` gets the path of the unfinished copy, and may add the table `history_files`.
+///
 /// # Errors
 ///
 /// Returns [`Error::Backup`] if there is no store or `to` exists, and [`Error::Backend`] if reading
-/// or writing fails.
-pub fn backup(directory: &Path, to: &Path, attachments: &[Attachment]) -> Result<(), Error> {
+/// or writing fails. Errors from `add_history` are passed on.
+pub fn backup(
+    directory: &Path,
+    to: &Path,
+    attachments: &[Attachment],
+    add_history: impl FnOnce(&Path) -> Result<(), Error>,
+) -> Result<(), Error> {
     let source = directory.join(DATABASE_FILE);
     let sqlite_error =
         |cause: rusqlite::Error| Error::backend(&format!("back up {}", source.display()), cause);
@@ -78,6 +85,7 @@ pub fn backup(directory: &Path, to: &Path, attachments: &[Attachment]) -> Result
         };
         attach().map_err(sqlite_error)?;
         copy.close().map_err(|(_, cause)| sqlite_error(cause))?;
+        add_history(&partial)?;
         std::fs::File::open(&partial).and_then(|file| file.sync_all()).map_err(io_error)?;
         rename_durably(&partial, to).map_err(io_error)
     };
@@ -200,7 +208,8 @@ fn prepare_restored_database(
             .saturating_add(RESTORE_REVISION_BUMP.cast_signed())
             .max(min_revision.cast_signed());
         connection.execute("UPDATE counters SET value = ?1 WHERE name = 'reserved'", [bumped])?;
-        connection.execute_batch("DROP TABLE attachments;")?;
+        connection
+            .execute_batch("DROP TABLE attachments; DROP TABLE IF EXISTS history_files; VACUUM;")?;
         Ok(attachments)
     };
     let attachments = extract().map_err(&sqlite_error)?;
@@ -234,10 +243,12 @@ mod tests {
         let store = EmbeddedStore::open(&store_dir, EmbeddedOptions::default()).unwrap();
         let backed_up = set(&*store, "/k", "kept").await;
         let attachments = vec![("ca.crt".to_owned(), "text".to_owned())];
-        backup(&store_dir, &file, &attachments).unwrap();
+        backup(&store_dir, &file, &attachments, |_| Ok(())).unwrap();
         assert_eq!(std::fs::metadata(&file).unwrap().permissions().mode() & 0o777, 0o600);
         let lost = set(&*store, "/k", "lost").await;
-        assert!(backup(&store_dir, &file, &[]).unwrap_err().to_string().contains("exists"));
+        assert!(
+            backup(&store_dir, &file, &[], |_| Ok(())).unwrap_err().to_string().contains("exists")
+        );
 
         assert!(matches!(
             restore(&file, &restore_dir, 0, |_| Err(Error::Closed)),
@@ -303,7 +314,7 @@ mod tests {
         );
         assert!(!store_dir.join(DATABASE_FILE).exists());
         assert!(
-            backup(&store_dir, &directory.path().join("to"), &[])
+            backup(&store_dir, &directory.path().join("to"), &[], |_| Ok(()))
                 .unwrap_err()
                 .to_string()
                 .contains("does not contain a store")
@@ -318,7 +329,7 @@ mod tests {
         drop(EmbeddedStore::open(&store_dir, EmbeddedOptions::default()).unwrap());
         // Duplicate attachments fail after the database has been copied.
         let duplicates = vec![("ca.crt".to_owned(), "text".to_owned()); 2];
-        assert!(backup(&store_dir, &backups.join("monday"), &duplicates).is_err());
+        assert!(backup(&store_dir, &backups.join("monday"), &duplicates, |_| Ok(())).is_err());
         assert_eq!(std::fs::read_dir(&backups).unwrap().count(), 0);
     }
 }

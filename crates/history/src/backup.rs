@@ -1,0 +1,136 @@
+//! Copies an archive into a SQLite backup file, and back.
+//!
+//! The table `history_files` holds the files of one generation in chunks, because an output can
+//! exceed the size of a SQLite value.
+
+use std::{
+    fs::{File, OpenOptions},
+    io::{self, ErrorKind, Read, Write},
+    os::unix::fs::OpenOptionsExt,
+    path::{Component, Path},
+};
+
+use piecework_fs::private;
+use rusqlite::{Connection, OpenFlags};
+
+use crate::{
+    Archive, Error, Result, Retention,
+    database::Database,
+    directory::{self, Generation, INCOMPLETE},
+    outputs,
+    retention::LIMITS_FILE,
+};
+
+const CHUNK_BYTES: u64 = 1 << 20;
+
+/// What [`restore`] has done.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum RestoreOutcome {
+    Restored,
+    /// The directory already has an archive, which is unchanged.
+    KeptExisting,
+    /// The backup has no history. The new archive warns its readers of the gap.
+    NotInBackup,
+}
+
+/// Adds the archive in `root`, which may be in use, to the SQLite database `file`. Returns the
+/// number of records, or `None` if there is no archive.
+///
+/// # Errors
+///
+/// Fails if the archive cannot be read, or `file` and its directory cannot be written.
+pub fn backup(root: &Path, file: &Path) -> Result<Option<u32>> {
+    if !root.try_exists()? {
+        return Ok(None);
+    }
+    let snapshot = tempfile::NamedTempFile::new_in(std::path::absolute(file)?.with_file_name(""))?;
+    let generation = Database::new(Some(root.to_owned())).with_writer(|db| {
+        // This runs again if it finds damage.
+        snapshot.as_file().set_len(0)?;
+        db.execute("VACUUM INTO ?", [snapshot.path().to_string_lossy()])?;
+        Ok(db.generation.clone())
+    })?;
+    let Some(generation) = generation else { return Ok(None) };
+    let copy = Connection::open(snapshot.path())?;
+    let records =
+        copy.query_row("SELECT count(*) FROM jobs WHERE NOT removed", [], |row| row.get(0))?;
+
+    let target = Connection::open(file)?;
+    target.execute_batch(
+        "BEGIN; CREATE TABLE history_files (name TEXT NOT NULL, chunk INTEGER NOT NULL,
+            data BLOB NOT NULL, PRIMARY KEY (name, chunk))",
+    )?;
+    add_file(&target, "archive.db", snapshot.reopen()?)?;
+    add_file(&target, LIMITS_FILE, Retention::load(root)?.encode()?.as_bytes())?;
+    if generation.last_loss_at().is_some() {
+        add_file(&target, INCOMPLETE, io::empty())?;
+    }
+    for name in outputs::list_files(&copy)? {
+        match File::open(generation.outputs().join(&name)) {
+            // Retention or a purge has removed it since the snapshot. Readers will see it as lost.
+            Err(error) if error.kind() == ErrorKind::NotFound && generation.path().exists() => {}
+            output => add_file(&target, &format!("outputs/{name}"), output?)?,
+        }
+    }
+    target.execute_batch("COMMIT")?;
+    Ok(Some(records))
+}
+
+fn add_file(target: &Connection, name: &str, mut content: impl Read) -> Result<()> {
+    for chunk in 0_i64.. {
+        let mut data = Vec::new();
+        let length = content.by_ref().take(CHUNK_BYTES).read_to_end(&mut data)?;
+        target.execute("INSERT INTO history_files VALUES (?, ?, ?)", (name, chunk, data))?;
+        if (length as u64) < CHUNK_BYTES {
+            break;
+        }
+    }
+    Ok(())
+}
+
+/// Creates the archive in `root` from a file that [`backup`] has written. It can be repeated after
+/// an interruption.
+///
+/// # Errors
+///
+/// Fails if `file` is unreadable or invalid, or `root` cannot be written.
+pub fn restore(file: &Path, root: &Path) -> Result<RestoreOutcome> {
+    let source = Connection::open_with_flags(file, OpenFlags::SQLITE_OPEN_READ_ONLY)?;
+    let lock = directory::lock(root)?;
+    if !directory::list_generations(root)?.is_empty() {
+        return Ok(RestoreOutcome::KeptExisting);
+    }
+    if !source.prepare("SELECT 1 FROM sqlite_schema WHERE name = 'history_files'")?.exists([])? {
+        drop(lock);
+        Archive::open(root, Retention::default()).record_loss()?;
+        return Ok(RestoreOutcome::NotInBackup);
+    }
+    Generation::create_next(root, |generation| {
+        private::make_directory(&generation.outputs())?;
+        let mut names = source.prepare("SELECT DISTINCT name FROM history_files")?;
+        for name in names.query_map([], |row| row.get::<_, String>(0))? {
+            let name = name?;
+            let directory = if name == LIMITS_FILE { root.to_owned() } else { generation.path() };
+            extract_file(&source, &name, &directory)?;
+        }
+        Ok(())
+    })?;
+    Ok(RestoreOutcome::Restored)
+}
+
+fn extract_file(source: &Connection, name: &str, directory: &Path) -> Result<()> {
+    if !Path::new(name).components().all(|part| matches!(part, Component::Normal(_))) {
+        return Err(Error::Invalid(format!(
+            "the backup has a file with the invalid name {name:?}"
+        )));
+    }
+    let path = directory.join(name);
+    let mut file =
+        OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(path)?;
+    let mut chunks =
+        source.prepare("SELECT data FROM history_files WHERE name = ? ORDER BY chunk")?;
+    for data in chunks.query_map([name], |row| row.get::<_, Vec<u8>>(0))? {
+        file.write_all(&data?)?;
+    }
+    Ok(file.sync_all()?)
+}

@@ -1,0 +1,33 @@
+//! Backup and restore.
+
+use super::*;
+
+#[test]
+fn online_backup_has_records_outputs_and_limits() {
+    let ((source, archive), target) = (open(u64::MAX), tempfile::tempdir().unwrap());
+    let (file, root) = (target.path().join("backup"), target.path().join("history"));
+    let limits = Retention { max_bytes: 1 << 40, ..Retention::default() };
+    limits.save(source.path()).unwrap();
+    let large: Vec<u8> = (0..251).cycle().take(3 << 20).collect();
+    add(&archive, "a", [attempt(0, false, b"small")]);
+    start_upload(&archive, "a", 1, &large).commit().unwrap();
+    assert_eq!(backup(source.path(), &file).unwrap(), Some(1));
+
+    assert_eq!(restore(&file, &root).unwrap(), RestoreOutcome::Restored);
+    let restored = Archive::open_for_run(&root, RetentionOverrides::default());
+    assert_eq!(read_output(&restored, "a", 0).1, b"small");
+    assert!(read_output(&restored, "a", 1).1 == large);
+    assert_eq!((restored.retention(), restored.loss_notice(NOW)), (limits, None));
+    add(&restored, "b", []);
+    assert_eq!(restore(&file, &root).unwrap(), RestoreOutcome::KeptExisting);
+    assert_eq!(list_uids(&restored, &Scope::ALL), ["b", "a"]);
+}
+
+#[test]
+fn backup_without_history_leaves_a_notice_until_it_expires() {
+    let ((directory, archive), file) = (open(u64::MAX), tempfile::NamedTempFile::new().unwrap());
+    assert_eq!(restore(file.path(), directory.path()).unwrap(), RestoreOutcome::NotInBackup);
+    assert!(archive.loss_notice(NOW).unwrap().contains("backup"));
+    archive.maintain(Timestamp::MAX).unwrap();
+    assert_eq!(archive.loss_notice(NOW), None);
+}
