@@ -31,7 +31,7 @@ pub const RECORD_TIMEOUT: Duration = Duration::from_millis(500);
 /// Maximum recordings in progress. Further ones are counted as failures.
 pub const MAX_PENDING_RECORDINGS: u32 = 4096;
 /// Maximum threads of each [`Pool`], in the order of its variants.
-const POOL_THREADS: [usize; 5] = [4, 2, 4, 2, 2];
+const POOL_THREADS: [usize; 6] = [4, 2, 4, 4, 2, 2];
 /// Minimum time between two log messages about failures.
 const LOG_INTERVAL: Duration = Duration::from_secs(60);
 
@@ -40,8 +40,10 @@ const LOG_INTERVAL: Duration = Duration::from_secs(60);
 pub(crate) enum Pool {
     Read,
     Write,
-    /// One chunk of an upload or download.
-    Transfer,
+    /// One chunk of an output that is being stored, or the changes of a peer.
+    Upload,
+    /// One chunk of an output that is being read.
+    Download,
     /// Retention, syncs and purges.
     Maintenance,
     /// Reads of whole Jobs or outputs. Recording depends on `Read`, so they must not fill it.
@@ -189,7 +191,7 @@ impl ArchiveExecutor {
     fn count_failure(&self, pool: Pool, message: &str) {
         let failures = self.failures.inc() + 1;
         let mut log = self.failure_log.lock();
-        if pool == Pool::Write {
+        if matches!(pool, Pool::Write | Pool::Upload) {
             log.last_failed_write = Some(((self.clock)(), message.to_owned()));
         }
         if log.logged_at.is_none_or(|time| time.elapsed() >= LOG_INTERVAL) {
@@ -232,6 +234,17 @@ mod tests {
         assert!(executor.has_unsaved_loss.load(Ordering::SeqCst));
         assert!(executor.encode_metrics().contains("piecework_history_failures_total 3"));
         assert!(executor.describe_failure(Timestamp::MIN).unwrap().contains("not responding"));
+    }
+
+    #[tokio::test]
+    async fn a_failed_upload_is_a_failed_write() {
+        let clock = Arc::new(|| Timestamp::UNIX_EPOCH);
+        let executor = ArchiveExecutor::new(Arc::new(Archive::in_memory()), clock);
+        for (pool, warns) in [(Pool::Download, false), (Pool::Upload, true)] {
+            let fail = |_: &Archive| Err::<(), _>(Error::Unavailable("disk error".into()));
+            assert!(executor.run(pool, fail).await.is_err());
+            assert_eq!(executor.describe_failure(Timestamp::MIN).is_some(), warns);
+        }
     }
 
     #[tokio::test(start_paused = true)]

@@ -61,7 +61,7 @@ pub(super) fn stream_body(request: &HistoryRequest<'_>, reader: Box<dyn Read + S
             let length = reader.by_ref().take(CHUNK_BYTES as u64).read_to_end(&mut chunk)?;
             Ok((length > 0).then_some((chunk, reader)))
         };
-        async move { executor.run(Pool::Transfer, read).await }
+        async move { executor.run(Pool::Download, read).await }
     });
     request.exchange.request.abort_on_shutdown(Body::from_stream(chunks))
 }
@@ -103,16 +103,16 @@ pub(super) async fn upload(
 
     let job = uid.to_owned();
     let create = move |archive: &Archive| archive.create_output(&job, &attempt.id(), truncated);
-    let created = wait_for_progress(executor.run(Pool::Transfer, create)).await?;
+    let created = wait_for_progress(executor.run(Pool::Upload, create)).await?;
     let mut writer = created.map_err(report::stop_retries)?;
     let mut chunks = request.exchange.request.abort_on_shutdown(body).into_data_stream();
     while let Some(chunk) = wait_for_progress(chunks.next()).await? {
         let chunk = chunk
             .map_err(|error| Status::unavailable(format!("the upload was interrupted: {error}")))?;
         let write = move |_: &Archive| Ok(writer.write_all(&chunk).map(|()| writer)?);
-        writer = wait_for_progress(executor.run(Pool::Transfer, write)).await??;
+        writer = wait_for_progress(executor.run(Pool::Upload, write)).await??;
     }
-    let committed = executor.run(Pool::Transfer, move |_| writer.commit()).await;
+    let committed = executor.run(Pool::Upload, move |_| writer.commit()).await;
     committed.map_err(report::stop_retries)?;
     executor.written.notify_one();
     Ok(response::build_json(StatusCode::OK, &Status::ok(200)))

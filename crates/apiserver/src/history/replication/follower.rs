@@ -100,7 +100,7 @@ async fn pull(client: &PeerClient, executor: &ArchiveExecutor) -> PeerResult<()>
             return Ok(());
         }
         let apply = move |archive: &Archive| archive.apply_changes(&batch);
-        for output in executor.run(Pool::Transfer, apply).await? {
+        for output in executor.run(Pool::Upload, apply).await? {
             copy_output(client, executor, output).await?;
         }
         let peer = client.server_id.clone();
@@ -123,14 +123,14 @@ async fn copy_output(
     let MissingOutput { job_uid, attempt_id, truncated } = output;
     let mut response = client.get("output", &[("job", &job_uid), ("attempt", &attempt_id)]).await?;
     let create = move |archive: &Archive| archive.create_output(&job_uid, &attempt_id, truncated);
-    let mut writer = executor.run(Pool::Transfer, create).await?;
+    let mut writer = executor.run(Pool::Upload, create).await?;
     if response.status() == StatusCode::NO_CONTENT {
-        return Ok(executor.run(Pool::Transfer, move |_| writer.commit_as_lost()).await?);
+        return Ok(executor.run(Pool::Upload, move |_| writer.commit_as_lost()).await?);
     }
     while let Some(frame) = timeout(PEER_TIMEOUT, response.body_mut().frame()).await? {
         let chunk = frame?.into_data().unwrap_or_default();
         let write = move |_: &Archive| Ok(writer.write_all(&chunk).map(|()| writer)?);
-        writer = executor.run(Pool::Transfer, write).await?;
+        writer = executor.run(Pool::Upload, write).await?;
     }
-    Ok(executor.run(Pool::Transfer, move |_| writer.commit()).await?)
+    Ok(executor.run(Pool::Upload, move |_| writer.commit()).await?)
 }
