@@ -75,6 +75,9 @@ pub(super) async fn delete_collection(
             if is_everything {
                 archive.purge_damaged_copy()?;
             }
+            if selector.fields.name().is_none() {
+                archive.purge_undecodable(&scope)?;
+            }
             archive.purge_dropped(&scope, selector.fields.name())
         };
         request.history.executor.run(Pool::Maintenance, erase).await?;

@@ -103,12 +103,13 @@ pub(super) async fn list(request: &HistoryRequest<'_>) -> ApiResult<Response<Bod
     request.exchange.throttle.acquire_read_seat().await?;
     let (selector, scope) = (RecordSelector::parse(request)?, request.resolve_scope().await?);
     let page = selector.list(request, &scope, request.parse_page()?).await?;
-    let mut warnings = Vec::new();
-    if request.get_parameter("continue").is_none() {
-        let reference =
-            selector.find_required("metadata.name").or(selector.find_required("rerunOf"));
-        warnings = request.describe_gaps(&scope, reference.as_deref()).await?;
-    }
+    let reference = selector.find_required("metadata.name").or(selector.find_required("rerunOf"));
+    let warnings = if request.get_parameter("continue").is_none() {
+        request.describe_gaps(&scope, reference.as_deref()).await?
+    } else {
+        let read = move |archive: &Archive| Ok(archive.skip_notice(&scope, reference.as_deref()));
+        Vec::from_iter(request.history.executor.run(Pool::Read, read).await?)
+    };
     render_list(request, &page, warnings)
 }
 
