@@ -20,6 +20,10 @@ pub const MAX_INLINE_OUTPUT_BYTES: usize = 32 * 1024;
 pub const STOPPED_REASON: &str = "Stopped";
 /// Replaces [`STOPPED_REASON`] if the Pod was deleted because its Job was suspended.
 pub const SUSPENDED_REASON: &str = "Suspended";
+/// The label with the name of the Job whose Pod owns this Pod, directly or indirectly.
+pub const PARENT_JOB_LABEL: &str = "piecework.dev/parent-job";
+/// The label with the UID of the Job in [`PARENT_JOB_LABEL`].
+pub const PARENT_JOB_UID_LABEL: &str = "piecework.dev/parent-job-uid";
 
 /// The archived state of one Job.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
@@ -191,6 +195,12 @@ impl Attempt {
             && !matches!(&*self.reason, STOPPED_REASON | SUSPENDED_REASON)
     }
 
+    /// Gives the attempt the role [`ContainerRole::Child`], which has no item and never fails.
+    pub fn mark_child(&mut self) {
+        self.container_role = ContainerRole::Child;
+        (self.index, self.input, self.failed) = (None, None, false);
+    }
+
     /// Returns an identifier that is the same on every server.
     pub fn id(&self) -> String {
         let index = self.index.map(|index| format!(".{index}")).unwrap_or_default();
@@ -205,6 +215,8 @@ pub enum ContainerRole {
     Sidecar,
     #[default]
     Main,
+    /// Any container of a Pod that one of the Job's Pods owns. It is never the result of an item.
+    Child,
 }
 
 /// How much of an attempt's output the archive has.

@@ -125,6 +125,7 @@ static STRATEGIES: &[(&str, &str, KindStrategy)] = &[
                 Plugin::DefaultTolerations,
                 Plugin::ServiceAccount,
                 Plugin::TopologyLabels,
+                Plugin::ParentJob,
                 Plugin::LimitRanger,
                 Plugin::MountableSecrets,
             ],
@@ -305,6 +306,8 @@ pub(crate) enum Plugin {
     SingleDefaultPriority,
     /// Populates ServiceAccount token Secrets.
     TokenSecret,
+    /// Labels a Pod with the Job whose Pod owns it.
+    ParentJob,
     /// Copies the zone and region labels of the node.
     TopologyLabels,
     /// Sets the default StorageClass and the protection finalizer, and checks expansion.

@@ -201,6 +201,8 @@ const LABELS: Section = Section {
              rootless.",
         ),
         (items::INPUTS_LABEL, "ConfigMap: the name of the inputs that it is a part of."),
+        (piecework_api::history::PARENT_JOB_LABEL, "Pod: the Job whose Pod owns it."),
+        (piecework_api::history::PARENT_JOB_UID_LABEL, "Pod: the UID of that Job."),
     ],
 };
 

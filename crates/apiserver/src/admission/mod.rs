@@ -13,6 +13,7 @@ mod mountable_secrets;
 pub(crate) mod namespace_lifecycle;
 mod network_policies;
 mod node_ports;
+mod parent_job;
 mod persistent_volumes;
 mod pod_cidrs;
 mod pod_security;
@@ -210,6 +211,7 @@ pub(crate) async fn mutate(
             Plugin::ServiceAccount => {
                 namespace_defaults = service_account::mutate(review, object).await?
             }
+            Plugin::ParentJob => parent_job::mutate(review, object).await?,
             Plugin::TokenSecret => token_secret::mutate(review, object).await?,
             Plugin::TopologyLabels => {
                 let labels = topology_labels::read_from_node(

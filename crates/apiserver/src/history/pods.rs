@@ -3,7 +3,10 @@
 use std::sync::Arc;
 
 use piecework_api::{
-    history::{Attempt, AttemptEntry, STOPPED_REASON},
+    history::{
+        Attempt, AttemptEntry, ContainerRole, PARENT_JOB_LABEL, PARENT_JOB_UID_LABEL,
+        STOPPED_REASON,
+    },
     meta,
 };
 use piecework_history::{AttemptSource, Error};
@@ -46,20 +49,29 @@ const POD_FIELDS: Projection = Only(&[
 pub(crate) struct JobReference<'a> {
     pub(crate) name: &'a str,
     pub(crate) uid: &'a str,
+    /// Whether the Pod belongs to the Job only through another Pod.
+    is_child: bool,
 }
 
-/// Returns the Job that controls a Pod, or that orphaned it.
+/// Returns the Job that controls a Pod, whose Pod owns it, or that orphaned it.
 pub(crate) fn find_owner(pod: &Value) -> Option<JobReference<'_>> {
-    let Some(owner) = meta::controller(pod) else {
-        let labels = &pod["metadata"]["labels"];
-        return Some(JobReference {
-            name: labels["batch.kubernetes.io/job-name"].as_str()?,
-            uid: labels["batch.kubernetes.io/controller-uid"].as_str()?,
-        });
+    let labels = &pod["metadata"]["labels"];
+    let is_job = |owner: &Value| {
+        let [api_version, kind] =
+            ["apiVersion", "kind"].map(|field| owner[field].as_str().unwrap_or_default());
+        find_kind(api_version, kind)
+            .is_ok_and(|kind| KindStrategy::for_kind(kind).history == Some(HistoryRole::Job))
     };
-    let kind = find_kind(owner["apiVersion"].as_str()?, owner["kind"].as_str()?).ok()?;
-    (KindStrategy::for_kind(kind).history == Some(HistoryRole::Job))
-        .then_some(JobReference { name: owner["name"].as_str()?, uid: owner["uid"].as_str()? })
+    let (name, uid, is_child) = match meta::controller(pod) {
+        Some(owner) if is_job(owner) => (&owner["name"], &owner["uid"], false),
+        None if labels[PARENT_JOB_UID_LABEL].is_null() => (
+            &labels["batch.kubernetes.io/job-name"],
+            &labels["batch.kubernetes.io/controller-uid"],
+            false,
+        ),
+        _ => (&labels[PARENT_JOB_LABEL], &labels[PARENT_JOB_UID_LABEL], true),
+    };
+    Some(JobReference { name: name.as_str()?, uid: uid.as_str()?, is_child })
 }
 
 pub(super) fn decode_partial(entry: &Entry) -> Option<Value> {
@@ -111,7 +123,12 @@ impl History {
         let job = if has_succeeded { None } else { self.find_job_of(pod).await? };
         let entries: Vec<_> = unreported::derive(pod, event, job.as_ref(), self.storage.now())?
             .into_iter()
-            .map(|attempt| AttemptEntry { attempt, inline_output: None })
+            .map(|mut attempt| {
+                if owner.is_child {
+                    attempt.mark_child();
+                }
+                AttemptEntry { attempt, inline_output: None }
+            })
             .collect();
         if entries.is_empty() {
             return Ok(());
@@ -131,17 +148,25 @@ impl History {
         &self,
         namespace: &str,
         job_uid: &str,
-        entries: Vec<AttemptEntry>,
+        mut entries: Vec<AttemptEntry>,
         source: AttemptSource,
         job_name: Option<&str>,
     ) -> ApiResult<()> {
         let origin = self.resolve_origin(namespace).await?;
+        // Nodes classify the exit of a child like any other.
+        for AttemptEntry { attempt, .. } in &mut entries {
+            if attempt.container_role == ContainerRole::Child {
+                attempt.mark_child();
+            }
+        }
         let entries = Arc::new(entries);
         let write = |entries: Arc<Vec<AttemptEntry>>| {
             let (origin, uid) = (origin.clone(), job_uid.to_owned());
+            let namespace = namespace.to_owned();
             self.executor.run(Pool::Write, move |archive| {
                 // The author of a Pod can name a Job of another namespace as its owner.
-                if archive.get_summary(&uid)?.origin != origin {
+                let job = archive.get_summary(&uid)?;
+                if job.origin != origin || job.record.metadata.namespace != namespace {
                     return Err(Error::Gone(uid));
                 }
                 archive.record_attempts(&uid, &entries, source)

@@ -118,6 +118,34 @@ async fn attaching_an_archive_publishes_it_and_records_existing_jobs() {
 }
 
 #[tokio::test]
+async fn pods_owned_by_a_pod_count_towards_its_job_only_in_its_namespace() {
+    let (server, archive) = (server().await, Arc::new(Archive::in_memory()));
+    // All namespaces of a temporary server share one origin.
+    server.api.set_history(archive.clone(), HistoryMode::Temporary).await;
+    let job = server.post(JOBS, &job("spark")).await.expect(201);
+    let mut owner = server.post(PODS, &build_pod("driver", &job, None)).await.expect(201);
+    for name in ["child", "grandchild"] {
+        let mut child = build_pod(name, &owner, Some("a"));
+        child["metadata"]["ownerReferences"][0]["apiVersion"] = json!("v1");
+        child["metadata"]["ownerReferences"][0]["kind"] = json!("Pod");
+        owner = server.post(PODS, &child).await.expect(201);
+    }
+    let (mut forged, elsewhere) = (pod("forged"), "/api/v1/namespaces/kube-system/pods");
+    for field in ["labels", "ownerReferences"] {
+        forged["metadata"][field] = owner["metadata"][field].clone();
+    }
+    server.post(elsewhere, &forged).await.expect(201);
+    server.remove_now(elsewhere, "forged").await;
+    server.remove_now(PODS, "child").await;
+    server.remove_now(PODS, "grandchild").await;
+
+    let attempts = server.get(&format!("{RECORDS}/spark/attempts")).await.expect(200);
+    let attempts = attempts["items"].as_array().unwrap();
+    assert_eq!(attempts.len(), 2);
+    assert!(attempts.iter().all(|one| one["containerRole"] == "Child" && one["failed"] == false));
+}
+
+#[tokio::test]
 async fn every_removal_path_records_the_last_state() {
     let (server, archive) = server_with_archive().await;
     let names = ["plain", "finalized", "raw", "collection"];

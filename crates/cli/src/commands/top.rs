@@ -3,7 +3,7 @@
 use std::{cmp::Reverse, collections::BTreeMap};
 
 use clap::{Args, ValueEnum};
-use piecework_api::{metrics::Usage, quantity::Quantity};
+use piecework_api::{history::PARENT_JOB_LABEL, metrics::Usage, quantity::Quantity};
 use piecework_client::{
     path::escape,
     untyped::{Failure, append_query},
@@ -164,12 +164,15 @@ pub async fn top(context: &Context, options: TopOptions) -> Result<(), Failure> 
     terminal.write_result(&format_table(&rows, &options))
 }
 
-/// Returns one row for each object, ordered by name. A Job is the sum of its Pods.
+/// Returns one row for each object, ordered by name. A Job is the sum of its Pods and theirs.
 fn build_rows(subject: Subject, metrics: &Value) -> Vec<UsageRow> {
     let mut groups: BTreeMap<_, Vec<Usage>> = BTreeMap::new();
     for item in metrics["items"].as_array().into_iter().flatten() {
         let metadata = &item["metadata"];
         let name = match subject {
+            Subject::Jobs if metadata["labels"][JOB_NAME_LABEL].is_null() => {
+                &metadata["labels"][PARENT_JOB_LABEL]
+            }
             Subject::Jobs => &metadata["labels"][JOB_NAME_LABEL],
             Subject::Pods | Subject::Nodes => &metadata["name"],
         };

@@ -12,7 +12,7 @@ use std::{
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Pod;
 use piecework_api::{
-    history::{Attempt, ContainerRole},
+    history::{Attempt, ContainerRole, PARENT_JOB_UID_LABEL},
     items::{COMPLETION_INDEX_ANNOTATION, INDEX_ANNOTATION, INPUT_ANNOTATION},
 };
 use piecework_fs::{Durability, write_atomic};
@@ -31,7 +31,7 @@ use crate::{
 /// The file in the Pod's log directory. Container names have no dots, so it cannot collide.
 const FILE_NAME: &str = "job.json";
 
-/// A Pod that is, or was, controlled by a Job.
+/// A Pod that is, or was, controlled by a Job or owned by one of its Pods.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct JobPod {
     pub job_uid: String,
@@ -57,20 +57,28 @@ pub struct JobContainer {
     pub memory_limit_bytes: Option<u64>,
 }
 
-/// Returns the UID of the Job that controls the Pod.
+/// Returns the UID of the Job that controls the Pod, or whose Pod owns it.
 pub fn find_job_uid(pod: &Pod) -> Option<&str> {
+    let parent = || pod.metadata.labels.as_ref()?.get(PARENT_JOB_UID_LABEL).map(String::as_str);
+    find_controller_uid(pod).or_else(parent)
+}
+
+fn find_controller_uid(pod: &Pod) -> Option<&str> {
     let owners = pod.metadata.owner_references.as_ref()?;
     let owner = owners.iter().find(|owner| owner.controller == Some(true))?;
     (owner.kind == "Job" && owner.api_version == "batch/v1").then_some(&owner.uid)
 }
 
 impl JobPod {
-    /// Returns `None` unless a Job controls the Pod.
+    /// Returns `None` unless the Pod belongs to a Job.
     pub fn from_pod(pod: &Pod, paths: &Paths) -> Option<Self> {
         let (metadata, pod_spec) = (&pod.metadata, pod.spec.as_ref()?);
-        let annotation = |key: &str| metadata.annotations.as_ref()?.get(key);
+        // A child runs no item, even if it has copied the annotations of its owner.
+        let is_child = find_controller_uid(pod).is_none();
+        let annotation = |key: &str| metadata.annotations.as_ref()?.get(key).filter(|_| !is_child);
         let containers = spec::containers_with_roles(pod_spec).map(|(role, container)| {
             let role = match role {
+                _ if is_child => ContainerRole::Child,
                 Role::Init => ContainerRole::Init,
                 Role::Sidecar => ContainerRole::Sidecar,
                 Role::App | Role::Ephemeral => ContainerRole::Main,
@@ -90,7 +98,7 @@ impl JobPod {
                 .or_else(|| annotation(COMPLETION_INDEX_ANNOTATION))
                 .and_then(|index| index.parse().ok()),
             input: annotation(INPUT_ANNOTATION).cloned(),
-            batch_container: batch::find_container(pod).map(str::to_owned),
+            batch_container: batch::find_container(pod).filter(|_| !is_child).map(str::to_owned),
             containers: containers.collect(),
             log_directory: paths.pod_logs(pod),
         })

@@ -200,6 +200,7 @@ async fn list_example_pod(
     let mut latest: Option<Attempt> = None;
     while let Some(AttemptEntry { attempt, .. }) = entries.try_next().await? {
         match &latest {
+            _ if attempt.container_role == ContainerRole::Child => {}
             Some(latest) if latest.index != attempt.index => break,
             Some(_) if attempt.container_role != ContainerRole::Main => {}
             _ => latest = Some(attempt),
