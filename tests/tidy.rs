@@ -24,7 +24,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("scheduler", &["api", "codec"]),
     ("explain", &["api", "reconcile", "scheduler"]),
     ("store", &["telemetry"]),
-    ("history", &["api", "fs", "logs"]),
+    ("history", &["api", "codec", "fs", "logs"]),
     (
         "apiserver",
         &[

@@ -262,7 +262,7 @@ pub struct PageMetadata {
     pub continue_token: Option<String>,
 }
 
-/// The failed attempts of a Job that share a reason and an exit code.
+/// The failed attempts of a Job that share a reason, an exit code and a similar last error line.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct FailureGroup {
@@ -278,4 +278,15 @@ pub struct FailureGroup {
     pub example: Attempt,
     /// The last lines of the example's output.
     pub last_lines: Vec<String>,
+    /// The example's last error line, if the group was formed by it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub error_line: Option<String>,
+    /// Set if the attempts' error lines are rare ones, or were not compared because of a limit.
+    pub is_remainder: bool,
+    /// The node of all attempts, if others succeeded on another node or without `devices`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub node: Option<String>,
+    /// The devices that all attempts had, if others succeeded with other devices of `node`.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub devices: Vec<String>,
 }

@@ -58,7 +58,7 @@ pub struct StateReason {
     pub message: String,
 }
 
-/// Failed attempts with the same reason and exit code.
+/// Failed attempts with the same cause.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "camelCase")]
 #[cfg_attr(feature = "ts-rs", derive(ts_rs::TS), ts(optional_fields))]
@@ -122,7 +122,9 @@ impl fmt::Display for Explanation {
             lines.extend(failure.last_lines.iter().map(|line| format!("    | {line}")));
         }
         if let omitted @ 1.. = self.failures.len().saturating_sub(MAX_PRINTED_GROUPS) {
-            lines.push(format!("  and {}", count(omitted as u64, "more failure reason")));
+            let rest = self.failures[MAX_PRINTED_GROUPS..].iter().map(|failure| failure.attempts);
+            let attempts = count(rest.sum(), "failed attempt");
+            lines.push(format!("  and {attempts} with {}", count(omitted as u64, "other cause")));
         }
         lines.extend(self.notes.iter().map(|note| format!("  {note}")));
         for (position, command) in self.commands.iter().enumerate() {

@@ -3,6 +3,7 @@
 use piecework_api::{
     extensions::{DEPENDENCIES_MET_CONDITION, JobExtensions},
     history::{Attempt, FailureGroup, JobOutcome, OutputState},
+    items::Parameters,
 };
 
 use crate::{
@@ -44,9 +45,10 @@ pub fn explain(snapshot: &JobSnapshot, explanation: &mut Explanation) {
 
 fn summarize(snapshot: &JobSnapshot, group: &FailureGroup) -> FailureSummary {
     let example = &group.example;
+    let parameters = Parameters::from_job(&snapshot.job);
     let find_input = |index: u32| {
         let own = example.input.as_ref().filter(|_| example.index == Some(index));
-        snapshot.inputs.get(&index).or(own).cloned()
+        snapshot.inputs.get(&index).or(own).map(|input| parameters.describe(input))
     };
     let items: Vec<FailedItem> =
         group.indexes.iter().map(|&index| FailedItem { index, input: find_input(index) }).collect();
@@ -59,6 +61,17 @@ fn summarize(snapshot: &JobSnapshot, group: &FailureGroup) -> FailureSummary {
         let labels = format_list(&labels, group.items);
         format!("{} failed with {cause}: {labels}", count(group.items, "item"))
     };
+    if let Some(node) = &group.node {
+        message += &match group.devices.join(", ").as_str() {
+            "" => format!("; all on node {node}, while other nodes had successes"),
+            devices => {
+                format!("; all on {devices} of node {node}, while other devices had successes")
+            }
+        };
+    }
+    if group.is_remainder && group.attempts > 1 {
+        message += "; their errors may differ";
+    }
     let detail = example.message.trim();
     let job_message = snapshot.find_failure().and_then(|failure| failure.message.as_deref());
     if !detail.is_empty() && !job_message.is_some_and(|text| text.ends_with(detail)) {
@@ -79,6 +92,13 @@ fn summarize(snapshot: &JobSnapshot, group: &FailureGroup) -> FailureSummary {
             MAX_LINE_BYTES,
         ))
     };
+    let mut last_lines: Vec<String> = last_lines.iter().map(clean).collect();
+    // A stack trace, or stdout that was flushed at exit, can follow the error.
+    if let Some(error) = group.error_line.as_ref().map(clean)
+        && !last_lines.contains(&error)
+    {
+        last_lines = [vec![error, "...".to_owned()], last_lines].concat();
+    }
     FailureSummary {
         reason: example.reason.clone(),
         exit_code: example.exit_code,
@@ -87,7 +107,7 @@ fn summarize(snapshot: &JobSnapshot, group: &FailureGroup) -> FailureSummary {
         item_count: group.items,
         items,
         pod: example.pod.clone(),
-        last_lines: last_lines.iter().map(clean).collect(),
+        last_lines,
     }
 }
 

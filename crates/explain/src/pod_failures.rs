@@ -13,7 +13,7 @@ use piecework_reconcile::job::pods;
 /// The length of [`FailureGroup::indexes`].
 const MAX_INDEXES: usize = 10;
 
-/// Groups the latest failure of each Pod as the history API would, without log lines.
+/// Groups the latest failure of each Pod by reason and exit code, without log lines.
 pub fn group_pod_failures(job: &Job, pods: &[Pod]) -> Vec<FailureGroup> {
     let completed = ItemIndexes::completed(job);
     let unresolved = pods
@@ -37,7 +37,7 @@ fn build_group(attempts: Vec<Attempt>) -> Option<FailureGroup> {
         indexes: indexes.iter().take(MAX_INDEXES).collect(),
         all_indexes: indexes.to_string(),
         example: attempts.into_iter().max_by_key(|attempt| attempt.finished_at)?,
-        last_lines: Vec::new(),
+        ..FailureGroup::default()
     })
 }
 

@@ -235,3 +235,10 @@ fn missed_start_suggests_requests_that_fit() {
         (json!({"spec": spec, "status": status, "nodes": []}), "--memory AMOUNT"),
     ]);
 }
+
+#[test]
+fn shows_the_error_line_and_the_shared_device() {
+    let group = json!({"errorLine": "bad", "lastLines": ["bye"], "node": "n", "devices": ["g=1"]});
+    let input = json!({"failures": [group]});
+    check(&[(input.clone(), "all on g=1 of node n"), (input, "| bad\n    | ...\n    | bye")]);
+}

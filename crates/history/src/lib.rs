@@ -14,6 +14,7 @@ mod connection;
 mod database;
 mod directory;
 mod error;
+mod error_line;
 mod failures;
 mod inputs;
 mod outputs;

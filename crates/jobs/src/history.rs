@@ -218,7 +218,7 @@ impl HistoryClient {
         Ok(chunks.map_err(describe_read_error).boxed())
     }
 
-    /// Returns the failures grouped by reason and exit code, largest group first.
+    /// Returns the failures grouped by cause, largest group first.
     ///
     /// # Errors
     ///

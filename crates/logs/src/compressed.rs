@@ -4,7 +4,7 @@ use std::io::{self, BufRead, BufReader, Cursor, Read};
 
 use zstd::stream::raw::{DParameter, Decoder, InBuffer, Operation, OutBuffer};
 
-use crate::TextDecoder;
+use crate::{Stream, TextDecoder, TextOptions};
 
 /// The most bytes that one step of decompression produces.
 const CHUNK_BYTES: usize = 64 << 10;
@@ -100,7 +100,7 @@ impl<R: Read> Read for TextReader<R> {
 }
 
 /// Returns up to `count` lines from the last 16 KiB of a compressed log, without their newlines.
-/// Invalid UTF-8 is replaced.
+/// Invalid UTF-8 is replaced. Without a `stream`, both are read.
 ///
 /// Subtracts the decompressed bytes from `budget`, and returns `None` if that runs out.
 ///
@@ -109,11 +109,13 @@ impl<R: Read> Read for TextReader<R> {
 /// Fails if the data cannot be read or is damaged.
 pub fn read_last_lines(
     compressed: impl Read,
+    stream: Option<Stream>,
     count: usize,
     budget: &mut usize,
 ) -> io::Result<Option<Vec<String>>> {
     let (mut source, mut decompressor) = (BufReader::new(compressed), Decompressor::new()?);
-    let (mut decoder, mut tail) = (TextDecoder::default(), Vec::new());
+    let mut decoder = TextDecoder::new(TextOptions { stream, ..TextOptions::default() });
+    let mut tail = Vec::new();
     let mut append = |text: Vec<u8>| {
         tail.extend(text);
         tail.drain(..tail.len().saturating_sub(MAX_TAIL_BYTES));
@@ -144,7 +146,7 @@ mod tests {
         }
         let text = io::read_to_string(TextReader::new(&frames[..])?)?;
         assert!(text == "line\n".repeat(50_000) + "b\nac");
-        let read = |frames: &[u8], mut budget: usize| read_last_lines(frames, 3, &mut budget);
+        let read = |frames: &[u8], mut budget: usize| read_last_lines(frames, None, 3, &mut budget);
         assert_eq!(read(&frames, log.len())?.unwrap_or_default(), ["line", "b", "ac"]);
         assert_eq!(read(&frames, log.len() - 1)?, None);
         assert!(read(&frames[..frames.len() - 1], usize::MAX).is_err());

@@ -132,7 +132,7 @@ commands: Array<string>, };
 export type FailedItem = { index: number, input?: string, };
 
 /**
- * Failed attempts with the same reason and exit code.
+ * Failed attempts with the same cause.
  */
 export type FailureSummary = { reason: string, exitCode?: number,
 /**

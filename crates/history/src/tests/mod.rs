@@ -1,6 +1,7 @@
 //! Tests of the public interface, and their fixtures.
 
 mod backups;
+mod causes;
 mod faults;
 mod formats;
 mod reading;

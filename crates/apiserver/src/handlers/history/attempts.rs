@@ -80,7 +80,9 @@ pub(super) async fn list_failures(
     let (authorizer, caller) = (&exchange.state.authorizer, &exchange.request.caller);
     let mut warnings = Vec::new();
     if authz::check_access(authorizer, caller, &read_log).await?.is_none() {
-        groups.items.iter_mut().for_each(|group| group.last_lines.clear());
+        for group in &mut groups.items {
+            (group.last_lines, group.error_line) = (Vec::new(), None);
+        }
         warnings.push("output is omitted, because you cannot get jobrecords/log".to_owned());
     }
     let mut response = response::build_json(StatusCode::OK, &groups);
