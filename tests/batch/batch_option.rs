@@ -35,6 +35,24 @@ fn each_item_has_its_own_exit_code_output_and_rerun() {
 }
 
 #[host_test(Root)]
+fn max_fails_stops_a_sweep_and_a_rerun_runs_the_rest() {
+    for batch in ["", "--batch 10"] {
+        let workspace = Workspace::new();
+        workspace.write("lines", "ant\nbee\ncat\ndog\n");
+        workspace.write("task", r#"echo $1; [ $1 = dog ] || { echo "no $1 here" >&2; exit 3; }"#);
+        let options = format!("--name a --host --each-line lines {batch} -j1 --max-fails 2");
+        let (out, err) = workspace.expect(1, &format!("run {options} -- sh task"));
+        assert_eq!(sort_lines(&out), ["ant", "bee"]);
+        for part in ["--max-fails is 2", "2 items failed with", "2 items did not start"] {
+            assert!(err.contains(part), "{err}");
+        }
+        let (out, err) = workspace.expect(1, "rerun a --failed");
+        assert_eq!(sort_lines(&out), ["ant", "bee", "cat", "dog"]);
+        assert!(err.contains("--retries is 0"), "{err}");
+    }
+}
+
+#[host_test(Root)]
 fn automatic_batches_retry_only_the_failed_item() {
     let workspace = Workspace::new();
     let options = "--image busybox --here --array 100-139 --batch auto -j2 --retries 1";

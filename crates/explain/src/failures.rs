@@ -72,7 +72,9 @@ fn summarize(snapshot: &JobSnapshot, group: &FailureGroup) -> FailureSummary {
     if group.is_remainder && group.attempts > 1 {
         message += "; their errors may differ";
     }
-    let detail = example.message.trim();
+    // The node's message would repeat `--timeout` in the terms of Pods.
+    let is_timeout = example.reason == "DeadlineExceeded" && snapshot.is_from_options();
+    let detail = if is_timeout { "" } else { example.message.trim() };
     let job_message = snapshot.find_failure().and_then(|failure| failure.message.as_deref());
     if !detail.is_empty() && !job_message.is_some_and(|text| text.ends_with(detail)) {
         message += &format!("; {}", shorten(detail, MAX_LINE_BYTES));
@@ -135,7 +137,8 @@ fn describe_cause(snapshot: &JobSnapshot, attempt: &Attempt) -> String {
         }
         "DeadlineExceeded" => {
             let limit = pod.and_then(|pod| pod.active_deadline_seconds);
-            details.extend(limit.map(|seconds| format!("timeout {seconds}s")));
+            let name = if snapshot.is_from_options() { "--timeout" } else { "timeout" };
+            details.extend(limit.map(|seconds| format!("{name} {seconds}s")));
         }
         _ => {}
     }

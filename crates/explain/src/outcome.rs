@@ -1,8 +1,12 @@
 //! Determines a Job's state, and explains how it ended.
 
 use piecework_api::{
-    extensions::reason::DEPENDENCY_FAILED, history::JobOutcome, index_set::CompletionIndexes,
-    items::batch::BatchSize, pod::container_statuses,
+    extensions::reason::DEPENDENCY_FAILED,
+    history::JobOutcome,
+    index_set::CompletionIndexes,
+    items::{ItemIndexes, batch::BatchSize},
+    pod::container_statuses,
+    validation::MANY_COMPLETIONS_LIMIT,
 };
 use piecework_reconcile::job::{
     conditions::{COMPLETE, FAILED, is_finished},
@@ -85,6 +89,16 @@ pub fn explain(snapshot: &JobSnapshot, explanation: &mut Explanation) {
     let limit = describe_limit(snapshot, reason);
     let message = limit.as_deref().or(missed_start.as_deref()).or(failure.message.as_deref());
     explanation.add_cause(reason, message.unwrap_or_default());
+    if reason == "MaxFailedIndexesExceeded" {
+        let job = &snapshot.job;
+        let finished = ItemIndexes::completed(job).len() + ItemIndexes::failed(job).len();
+        let total = ItemIndexes::from_job(job).unwrap_or_default().len();
+        if let rest @ 1.. = total.saturating_sub(finished) {
+            explanation
+                .notes
+                .push(format!("{} did not start or finish.", count(rest.into(), "item")));
+        }
+    }
     scheduling::explain_missed_start(snapshot, explanation);
     if reason.ends_with("DeadlineExceeded") {
         waiting::explain_failed_creation(snapshot, explanation);
@@ -106,12 +120,24 @@ fn describe_limit(snapshot: &JobSnapshot, reason: &str) -> Option<String> {
     let spec = snapshot.job.spec.as_ref()?;
     Some(match reason {
         "BackoffLimitExceeded" => {
-            format!("no retries are left (backoffLimit is {})", spec.backoff_limit?)
+            format!(
+                "no retries are left ({})",
+                snapshot.format_retries("backoffLimit", spec.backoff_limit?)
+            )
         }
         "FailedIndexes" => format!(
-            "the failed items will not be retried (backoffLimitPerIndex is {})",
-            spec.backoff_limit_per_index?
+            "the failed items will not be retried ({})",
+            snapshot.format_retries("backoffLimitPerIndex", spec.backoff_limit_per_index?)
         ),
+        "MaxFailedIndexesExceeded" if snapshot.is_from_options() => {
+            match i64::from(spec.max_failed_indexes?) {
+                // Large Jobs have this limit without the option.
+                MANY_COMPLETIONS_LIMIT => {
+                    format!("more than {MANY_COMPLETIONS_LIMIT} items failed")
+                }
+                limit => format!("too many items failed (--max-fails is {})", limit + 1),
+            }
+        }
         "MaxFailedIndexesExceeded" => {
             format!("too many items failed (maxFailedIndexes is {})", spec.max_failed_indexes?)
         }

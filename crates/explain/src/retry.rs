@@ -70,7 +70,8 @@ fn find_backoff(snapshot: &JobSnapshot) -> Option<(String, Timestamp)> {
         });
         let (indexes, time) = per_index::find_indexes_in_backoff(spec, &newest, &settings, *now);
         let items = count(indexes.len() as u64, "item");
-        return Some((format!("{items} will run again (backoffLimitPerIndex is {limit})"), time?));
+        let limit = snapshot.format_retries("backoffLimitPerIndex", limit);
+        return Some((format!("{items} will run again ({limit})"), time?));
     }
     let (succeeded, mut failed): (Vec<&Pod>, Vec<&Pod>) =
         all.into_iter().partition(|pod| pods::has_succeeded(pod));
@@ -78,7 +79,8 @@ fn find_backoff(snapshot: &JobSnapshot) -> Option<(String, Timestamp)> {
     let record = backoff::compute_next_record(&BackoffRecord::default(), &failed, &succeeded, *now);
     let time = backoff::compute_retry_time(&record, &settings, *now)?;
     let failures = count(record.failures.into(), "failure");
-    Some((format!("{failures} in a row (backoffLimit is {})", spec.backoff_limit?), time))
+    let limit = snapshot.format_retries("backoffLimit", spec.backoff_limit?);
+    Some((format!("{failures} in a row ({limit})"), time))
 }
 
 /// Explains a container in `CrashLoopBackOff`.

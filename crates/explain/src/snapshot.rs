@@ -8,6 +8,7 @@ use k8s_openapi::api::{
     core::v1::{Event, Namespace, Node, Pod, ResourceQuota},
 };
 use piecework_api::{
+    extensions::COMMAND_ANNOTATION,
     history::{FailureGroup, JobRecord},
     pod::{node, phase},
 };
@@ -70,6 +71,16 @@ impl JobSnapshot {
 
     pub(crate) fn annotation(&self, key: &str) -> Option<&str> {
         self.job.metadata.annotations.as_ref()?.get(key).map(String::as_str)
+    }
+
+    /// Returns whether the Job was made from options, so that its user does not know its fields.
+    pub(crate) fn is_from_options(&self) -> bool {
+        self.annotation(COMMAND_ANNOTATION) == Some("true")
+    }
+
+    /// Formats the retry limit in `field` as the user has set it.
+    pub(crate) fn format_retries(&self, field: &str, limit: i32) -> String {
+        format!("{} is {limit}", if self.is_from_options() { "--retries" } else { field })
     }
 
     /// Returns the Job's condition of this type if it is true.

@@ -159,6 +159,7 @@ fn add_items(
     });
     (plan.items, plan.timeout) = (items.collect(), assignment.timeout);
     plan.reference_prefix = reference_prefix;
+    plan.max_fails = assignment.max_fails.map(u32::from);
     Ok(())
 }
 

@@ -31,6 +31,8 @@ pub struct Plan {
     /// This text, followed by the digit `n`, refers to an item's `n`th value.
     pub reference_prefix: String,
     pub timeout: Option<Duration>,
+    /// No further item starts after this many have failed.
+    pub max_fails: Option<u32>,
     /// The time between the stop signal and SIGKILL after a timeout.
     pub grace_period: Duration,
     pub stop_signal: i32,

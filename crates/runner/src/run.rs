@@ -104,7 +104,7 @@ fn run_batch(
         io::stdout().as_fd().try_clone_to_owned()?.into(),
         io::stderr().as_fd().try_clone_to_owned()?.into(),
     ];
-    let (oom_kills, mut has_failures) = (OomCounter::open(files), false);
+    let (oom_kills, mut failures) = (OomCounter::open(files), 0_u32);
     let mut missing_program = None;
     for item in &plan.items {
         if !supervisor.can_continue()? {
@@ -122,14 +122,17 @@ fn run_batch(
             check_disk(&exit, files)?;
         }
         exit.append_message(&message.map(TerminationMessage::take).unwrap_or_default());
-        has_failures |= !exit.has_succeeded();
+        failures += u32::from(!exit.has_succeeded());
         missing_program =
             (exit.cause == ExitCause::ProgramNotFound).then(|| exit.cause.encode(&exit.message));
         journal.record_exit(exit)?;
+        if plan.max_fails == Some(failures) {
+            break;
+        }
     }
     // Clients see this in the Pod's status, and need not wait for every batch to fail.
     if let Some((file, text)) = message.zip(missing_program) {
         file.write(&text)?;
     }
-    Ok(has_failures.into())
+    Ok(u8::from(failures > 0))
 }

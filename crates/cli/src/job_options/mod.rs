@@ -91,6 +91,9 @@ pub struct ExecutionOptions {
     /// Times to retry a failed item [default for a new Job: 0].
     #[arg(long, value_name = "N")]
     pub retries: Option<u16>,
+    /// Stop all items once N have failed.
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
+    pub max_fails: Option<u32>,
     /// Stop an attempt that runs longer than this, such as 30s or 2h.
     #[arg(long, value_name = "DURATION", value_parser = parse_timeout)]
     pub timeout: Option<Duration>,
@@ -255,6 +258,7 @@ impl From<ExecutionOptions> for ExecutionSpec {
             memory: options.memory,
             max_memory: options.max_memory,
             retries: options.retries,
+            max_fails: options.max_fails,
             timeout: options.timeout,
             grace_period: options.grace_period,
             env: options.env,

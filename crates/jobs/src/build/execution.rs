@@ -1,7 +1,7 @@
 //! Writes a Job's items and [`ExecutionSpec`] into its manifest.
 
 use k8s_openapi::api::{
-    batch::v1::Job,
+    batch::v1::{Job, JobSpec},
     core::v1::{Container, EnvVar},
 };
 use piecework_api::{
@@ -56,7 +56,8 @@ fn narrow<T>(name: &str, number: impl TryInto<T>) -> Result<T, Failure> {
 ///
 /// # Errors
 ///
-/// Fails if `--batch` has no items, or `--max-memory` no memory limit below it to start from.
+/// Fails if `--batch` or `--max-fails` has no items, or `--max-memory` no memory limit below it to
+/// start from.
 pub fn apply(job: &mut Job, options: &ExecutionSpec) -> Result<(), Failure> {
     if let Some(size) = options.batch {
         if job_spec(job).completion_mode.as_deref() != Some("Indexed") {
@@ -88,6 +89,9 @@ pub fn apply(job: &mut Job, options: &ExecutionSpec) -> Result<(), Failure> {
             None => spec.backoff_limit = Some(retries.into()),
         }
     }
+    if let Some(count) = options.max_fails {
+        set_max_fails(spec, count)?;
+    }
     if let Some(timeout) = options.timeout {
         pod_spec_mut(job).active_deadline_seconds = Some(narrow("--timeout", timeout.as_secs())?);
         set_annotation(job, TIMEOUT_EXCLUDES_STARTUP_ANNOTATION, "true");
@@ -108,6 +112,25 @@ pub fn apply(job: &mut Job, options: &ExecutionSpec) -> Result<(), Failure> {
         }
     }
     apply_memory_cap(job, options)
+}
+
+fn set_max_fails(spec: &mut JobSpec, count: u32) -> Result<(), Failure> {
+    if spec.backoff_limit_per_index.is_none() {
+        return Err(Failure::usage(
+            "--max-fails needs items that fail separately; use it with --each, --each-line, \
+             --each-row, --array or a manifest with backoffLimitPerIndex",
+        ));
+    }
+    let (items, count) = (i64::from(spec.completions.unwrap_or(0)), i64::from(count));
+    if items > MANY_COMPLETIONS && count > MANY_COMPLETIONS_LIMIT {
+        return Err(Failure::usage(format!(
+            "--max-fails can be at most {MANY_COMPLETIONS_LIMIT} with more than \
+             {MANY_COMPLETIONS} items"
+        )));
+    }
+    // The field is the number of failures that the Job survives.
+    spec.max_failed_indexes = Some(narrow("--max-fails", items.min(count - 1))?);
+    Ok(())
 }
 
 fn apply_to_container(container: &mut Container, options: &ExecutionSpec) {

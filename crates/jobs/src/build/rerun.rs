@@ -93,6 +93,11 @@ pub fn build(
         let copy = copy.map_err(|error| Failure::usage(error.to_string()))?;
         set_annotation(&mut job, INPUTS_ANNOTATION, copy.to_string());
     }
+    if let Some(items) = ItemIndexes::from_job(earlier).filter(|_| is_command_job(earlier)) {
+        // With the earlier `--max-fails`, the same items would stop the Job before the rest ran.
+        job_spec_mut(&mut job).max_failed_indexes = None;
+        execution::set_items(&mut job, &items)?;
+    }
     match portion {
         Portion::Items(items) if ItemIndexes::from_job(earlier).as_ref() != Some(items) => {
             // Its rules count and name completions of the whole Job.

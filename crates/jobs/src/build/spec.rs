@@ -42,6 +42,8 @@ pub struct ExecutionSpec {
     pub memory: Option<String>,
     pub max_memory: Option<String>,
     pub retries: Option<u16>,
+    /// The number of failed items, at least 1, that stops the Job.
+    pub max_fails: Option<u32>,
     pub timeout: Option<Duration>,
     pub grace_period: Option<Duration>,
     pub env: Vec<(String, String)>,

@@ -1,11 +1,12 @@
 //! The items of a batch, stored in its Pod's annotations.
 
-use std::time::Duration;
+use std::{num::NonZeroU32, time::Duration};
 
 use k8s_openapi::api::core::v1::Pod;
 
 use super::{
-    BATCH_INDEXES_ANNOTATION, BATCH_INPUTS_ANNOTATION, ITEM_TIMEOUT_ANNOTATION, MAX_BATCH_ITEMS,
+    BATCH_INDEXES_ANNOTATION, BATCH_INPUTS_ANNOTATION, BATCH_MAX_FAILS_ANNOTATION,
+    ITEM_TIMEOUT_ANNOTATION, MAX_BATCH_ITEMS,
 };
 use crate::items::ItemIndexes;
 
@@ -19,6 +20,8 @@ pub struct Assignment {
     pub inputs: Option<String>,
     /// How long each item may run, in whole seconds.
     pub timeout: Option<Duration>,
+    /// The number of failed items that is certain to fail the Job, so that no more need to start.
+    pub max_fails: Option<NonZeroU32>,
 }
 
 /// One item of an [`Assignment`].
@@ -37,6 +40,8 @@ pub enum AssignmentError {
     Inputs,
     #[error("annotation {ITEM_TIMEOUT_ANNOTATION} must be a positive number of seconds")]
     Timeout,
+    #[error("annotation {BATCH_MAX_FAILS_ANNOTATION} must be a positive number")]
+    MaxFails,
 }
 
 impl Assignment {
@@ -70,7 +75,9 @@ impl Assignment {
             Some(Ok(seconds @ 1..)) => Some(Duration::from_secs(seconds.into())),
             Some(_) => return Err(AssignmentError::Timeout),
         };
-        Ok(Some(Assignment { indexes, inputs: inputs.map(str::to_owned), timeout }))
+        let max_fails = get(BATCH_MAX_FAILS_ANNOTATION).map(str::parse::<NonZeroU32>).transpose();
+        let max_fails = max_fails.map_err(|_| AssignmentError::MaxFails)?;
+        Ok(Some(Assignment { indexes, inputs: inputs.map(str::to_owned), timeout, max_fails }))
     }
 
     /// Reads only the indexes of a Pod's assignment. Returns `None` if they are absent or invalid.
@@ -84,6 +91,9 @@ impl Assignment {
         annotations.insert(BATCH_INDEXES_ANNOTATION.into(), self.indexes.to_string());
         if let Some(inputs) = self.inputs {
             annotations.insert(BATCH_INPUTS_ANNOTATION.into(), inputs);
+        }
+        if let Some(count) = self.max_fails {
+            annotations.insert(BATCH_MAX_FAILS_ANNOTATION.into(), count.to_string());
         }
         if let Some(timeout) = self.timeout {
             annotations.insert(ITEM_TIMEOUT_ANNOTATION.into(), timeout.as_secs().to_string());

@@ -25,6 +25,8 @@ pub const BATCH_INDEXES_ANNOTATION: &str = "piecework.dev/batch-indexes";
 pub const BATCH_INPUTS_ANNOTATION: &str = "piecework.dev/batch-inputs";
 /// On a Pod: the seconds that each item may run. It replaces the Pod's `activeDeadlineSeconds`.
 pub const ITEM_TIMEOUT_ANNOTATION: &str = "piecework.dev/item-timeout-seconds";
+/// On a Pod: the number of failed items after which its batch ends.
+pub const BATCH_MAX_FAILS_ANNOTATION: &str = "piecework.dev/batch-max-fails";
 /// The Pod condition whose message is the batch's [`Progress`].
 pub const PROGRESS_CONDITION: &str = "piecework.dev/BatchProgress";
 /// The Job condition that lists the items that have failed and are being retried.

@@ -21,6 +21,7 @@ fn assignments_round_trip_through_a_pod() {
         indexes: "3,7,8".parse().unwrap(),
         inputs: Some("a/b.c\nd\r\n\n".into()),
         timeout: Some(Duration::from_secs(5)),
+        max_fails: "2".parse().ok(),
     };
     let mut pod = Pod::default();
     assert_eq!(Assignment::from_pod(&pod), Ok(None));
@@ -41,6 +42,7 @@ fn assignments_round_trip_through_a_pod() {
         (BATCH_INDEXES_ANNOTATION, "0-10000", AssignmentError::Indexes),
         (BATCH_INPUTS_ANNOTATION, "a\n", AssignmentError::Inputs),
         (ITEM_TIMEOUT_ANNOTATION, "0", AssignmentError::Timeout),
+        (BATCH_MAX_FAILS_ANNOTATION, "0", AssignmentError::MaxFails),
     ] {
         let mut pod = pod.clone();
         pod.metadata.annotations.as_mut().unwrap().insert(name.into(), value.into());

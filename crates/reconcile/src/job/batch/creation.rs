@@ -1,6 +1,6 @@
 //! Divides the waiting items among new Pods.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{collections::BTreeMap, num::NonZeroU32, time::Duration};
 
 use k8s_openapi::api::{
     batch::v1::{Job, JobSpec},
@@ -51,9 +51,10 @@ impl BatchBuilder<'_> {
         let size = self.choose_size(ledger, batches, &busy);
         let mut pods = Vec::new();
         for (failures, indexes) in group_waiting(ledger, &busy, count * size).into_iter().rev() {
+            let max_fails = self.count_fatal_failures(ledger, failures);
             let mut rest = &indexes[..];
             while pods.len() < count
-                && let Some(assignment) = self.assign(&rest[..size.min(rest.len())])
+                && let Some(assignment) = self.assign(&rest[..size.min(rest.len())], max_fails)
             {
                 let first = rest[0];
                 rest = &rest[assignment.indexes.len() as usize..];
@@ -64,6 +65,14 @@ impl BatchBuilder<'_> {
         // placeholders are empty.
         items::assign(self.job, self.extensions, self.inputs, &mut pods);
         pods
+    }
+
+    /// Returns how many more items with this many `failures` must fail to exceed
+    /// `maxFailedIndexes`, or `None` if they would be retried.
+    fn count_fatal_failures(&self, ledger: &ItemLedger, failures: i32) -> Option<NonZeroU32> {
+        self.spec.backoff_limit_per_index.filter(|limit| failures >= *limit)?;
+        let left = i64::from(self.spec.max_failed_indexes?) + 1 - ledger.progress.failed.len();
+        NonZeroU32::new(u32::try_from(left).ok()?)
     }
 
     fn choose_size(
@@ -86,7 +95,7 @@ impl BatchBuilder<'_> {
 
     /// Takes as many of the first `candidates` as fit in a Pod and have their input loaded. Returns
     /// `None` if there are none.
-    fn assign(&mut self, candidates: &[i32]) -> Option<Assignment> {
+    fn assign(&mut self, candidates: &[i32], max_fails: Option<NonZeroU32>) -> Option<Assignment> {
         let (mut items, mut text, mut bytes) = (Vec::<u32>::new(), String::new(), 0);
         for position in candidates.iter().copied().map(Position) {
             let item = self.extensions.find_item(position)?;
@@ -114,6 +123,7 @@ impl BatchBuilder<'_> {
             indexes: items.into_iter().collect(),
             inputs: self.extensions.inputs.is_some().then_some(text),
             timeout: timeout.map(|seconds| Duration::from_secs(seconds.unsigned_abs())),
+            max_fails,
         })
     }
 
