@@ -25,6 +25,7 @@
 mod blocker;
 mod explanation;
 mod failures;
+mod lost_nodes;
 mod outcome;
 mod placement;
 mod pod_failures;
@@ -64,6 +65,7 @@ pub fn explain(snapshot: &JobSnapshot) -> Explanation {
         notes: Vec::new(),
         commands: Vec::new(),
     };
+    lost_nodes::explain(snapshot, &mut explanation);
     match explanation.state {
         JobState::Suspended | JobState::Waiting | JobState::Running => {
             waiting::explain(snapshot, &mut explanation)

@@ -10,7 +10,7 @@ use k8s_openapi::api::{
 use piecework_api::{
     extensions::COMMAND_ANNOTATION,
     history::{FailureGroup, JobRecord},
-    pod::{node, phase},
+    pod::{has_terminated, is_ready, node, phase},
 };
 use piecework_reconcile::job::conditions;
 
@@ -58,6 +58,12 @@ impl JobSnapshot {
     pub fn needs_nodes(&self) -> bool {
         self.pods.iter().any(|pod| phase(pod) == "Pending" && node(pod).is_none())
             || scheduling::find_missed_start(self).is_some()
+    }
+
+    /// Returns whether a Pod looks like those of a lost node, which `nodes` can confirm.
+    pub fn may_have_lost_nodes(&self) -> bool {
+        let mut placed = self.pods.iter().filter(|pod| node(pod).is_some() && !has_terminated(pod));
+        placed.any(|pod| !is_ready(pod) || pod.metadata.deletion_timestamp.is_some())
     }
 
     /// Returns the condition that says why the Job failed or is about to.

@@ -242,3 +242,24 @@ fn shows_the_error_line_and_the_shared_device() {
     let input = json!({"failures": [group]});
     check(&[(input.clone(), "all on g=1 of node n"), (input, "| bad\n    | ...\n    | bye")]);
 }
+
+#[test]
+fn names_a_lost_node_and_its_items() {
+    let single = pod("Running", json!({"running": {}}));
+    let mut batch = single.clone();
+    batch["metadata"]["annotations"]["piecework.dev/batch-indexes"] = json!("1-4");
+    batch["metadata"]["deletionTimestamp"] = json!("2025-12-31T23:00:00Z");
+    batch["status"]["conditions"] =
+        json!([{"type": "piecework.dev/BatchProgress", "message": "succeeded=1 failed=2"}]);
+    let with_node = |ready: &str| {
+        let status = json!({"conditions": [{"type": "Ready", "status": ready}]});
+        json!({"pods": [single], "nodes": [{"metadata": {"name": "n"}, "status": status}]})
+    };
+    check(&[
+        (with_node("Unknown"), "is waiting"),
+        (with_node("Unknown"), "node n is not responding and holds 1 item: 1"),
+        (with_node("Unknown"), "Try: piecework delete node n"),
+        (with_node("True"), "!NodeLost"),
+        (json!({"pods": [batch]}), "holds 2 items: 3, 4"),
+    ]);
+}

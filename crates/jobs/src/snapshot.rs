@@ -188,6 +188,11 @@ impl SnapshotReader<'_> {
             self.snapshot.nodes = self.list_all("nodes", "/api/v1/nodes", "").await;
             let fields = "spec.nodeName!=,status.phase!=Succeeded,status.phase!=Failed";
             self.snapshot.placed_pods = self.list_all("node usage", "/api/v1/pods", fields).await;
+        } else if self.snapshot.may_have_lost_nodes() {
+            // Any starting Pod leads here, so users who cannot list nodes get no note.
+            let notes = self.snapshot.unreadable.len();
+            self.snapshot.nodes = self.list_all("nodes", "/api/v1/nodes", "").await;
+            self.snapshot.unreadable.truncate(notes);
         }
         if self.snapshot.placed_pods.as_ref().is_some_and(|pods| !pods.is_empty()) {
             let namespaces = self.list_all("share weights", "/api/v1/namespaces", "").await;
