@@ -8,7 +8,7 @@ import { FAILING_LINE } from "./support/workload";
 /** Each page, with texts that appear once it has loaded. */
 const PAGES = {
   "/": ["sweep"],
-  "/jobs/default/sweep": ["Show table", "Peak memory"],
+  "/jobs/default/sweep": ["back-off", "Median", "CPU time"],
   "/jobs/default/sweep/logs?index=5&search=rows": [FAILING_LINE],
   "/cronjobs": ["Asia/Tokyo"],
   "/nodes": ["Allocated"],

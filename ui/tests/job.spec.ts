@@ -27,12 +27,39 @@ test("explains a failed Job and charts its attempts", async ({ page, open }) => 
   await expect(region(page, "Events")).toContainText("FailedIndexes");
 
   await expect(region(page, "Timeline").getByRole("img")).toContainText(NODE_NAME);
-  await button(page, "Show table").click();
-  await expect(row(page, "Item 17")).toHaveText([/running/, /running/]);
-  await expect(region(page, "Timeline").getByRole("table")).toContainText("back-off");
+  await expect(region(page, "Timeline").getByTitle(/^Item 17:/)).toHaveCount(2);
+  await expect(region(page, "Timeline").getByTitle(/back-off/)).not.toHaveCount(0);
 
   await page.getByText("Manifest", { exact: true }).click();
   await expect(page.getByText("completionMode: Indexed")).toBeVisible();
+});
+
+test("pages and searches items, and opens the log of one", async ({ page, open }) => {
+  await open("/jobs/default/sweep");
+  const results = region(page, "Results");
+  await expect(row(page, "Item 8")).toContainText(/batch-8.csv.*Succeeded.*MiB/);
+  await button(results, "Next").click();
+  await expect(results.getByRole("link").first()).toHaveText("20");
+  await results.getByRole("searchbox").fill("failed batch-1");
+  await expect(results.getByRole("link")).toHaveText(["11", "17"]);
+  await button(results, "Peak memory").click();
+  await button(results, "Peak memory").click();
+  await expect(results.getByRole("link")).toHaveText(["17", "11"]);
+  await link(results, "Item 17").click();
+  await expect(page.getByRole("log")).toContainText(FAILING_LINE);
+});
+
+test("filters and sorts items by parameter", async ({ page, open, server, namespace }) => {
+  await server.runScript(
+    `submit -n ${namespace} --name grid --each size=10,9 --each seed=1,11`,
+    ":",
+  );
+  await server.run(`wait -n ${namespace} job/grid`);
+  await open(`/jobs/${namespace}/grid`);
+  const results = region(page, "Results");
+  await results.getByRole("searchbox").fill("seed=1");
+  await button(results, "size").click();
+  await expect(results.locator("td:nth-child(2)")).toHaveText(["9", "10"]);
 });
 
 test("links to the Job that another waits for", async ({ page, open }) => {

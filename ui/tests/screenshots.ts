@@ -25,7 +25,7 @@ test("jobs and logs", async ({ page, open }) => {
   await save(page, "jobs", 660);
 
   await link(page, "sweep").click();
-  await expect(button(page, "Show table")).toBeVisible();
+  await expect(page.getByText("back-off")).toBeVisible();
   await expect(button(page, "Delete")).toBeEnabled();
   const items = (await region(page, "Items").boundingBox())!;
   await save(page, "overview", Math.ceil(items.y + items.height) + 12);

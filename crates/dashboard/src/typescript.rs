@@ -41,6 +41,7 @@ fn committed_types_are_current() {
     types.visit::<views::attempts::AttemptList>();
     types.visit::<views::cron_jobs::CronJobList>();
     types.visit::<views::form_manifest::QuickJob>();
+    types.visit::<views::items::ItemList>();
     types.visit::<views::job::JobDetail>();
     types.visit::<views::jobs::JobList>();
     types.visit::<views::nodes::NodeList>();

@@ -158,6 +158,16 @@ pod: string, lastLines: Array<string>, };
  */
 export type IndexSets = { all: string, succeeded: string, failed: string, running: string, retrying: string, };
 
+/**
+ * GET /namespaces/NAMESPACE/jobs/JOB/items, one page of the items that have an attempt.
+ */
+export type ItemList = { parameters: Array<string>, items: Array<ItemRow>, matches: number, page: number, pages: number, warnings: Array<string>, };
+
+/**
+ * An item with its successful or else latest attempt. Without indexes, each Pod is an item.
+ */
+export type ItemRow = { index?: number, pod: string, values: Array<string>, node: string, state: AttemptState, detail: string, durationSeconds?: number, cpuSeconds?: number, peakMemoryBytes?: number, };
+
 export type JobAction = "suspend" | "resume" | "scale" | "rerun" | "cancel" | "delete";
 
 /**

@@ -157,7 +157,7 @@ pub fn describe_dropped(job: &ResolvedJob) -> Option<String> {
 }
 
 /// Reads the Pods that can have attempts which the history lacks.
-async fn read_live(
+pub(super) async fn read_live(
     client: &ApiClient,
     job: &ResolvedJob,
     filter: &AttemptFilter,

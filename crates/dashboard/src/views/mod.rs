@@ -5,6 +5,7 @@ pub mod cache;
 pub mod cron_jobs;
 pub mod form_manifest;
 mod index_sets;
+pub mod items;
 pub mod job;
 pub mod job_ref;
 mod job_row;
@@ -32,6 +33,7 @@ pub fn routes() -> Router<Gateway> {
         .merge(attempts::routes())
         .merge(cron_jobs::routes())
         .merge(form_manifest::routes())
+        .merge(items::routes())
         .merge(job::routes())
         .merge(jobs::routes())
         .merge(log::routes())

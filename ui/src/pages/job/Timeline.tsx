@@ -1,10 +1,10 @@
-// The latest attempts of a Job by node, as a chart or as a table.
+// The latest attempts of a Job by node.
 
-import { useMemo, useState } from "preact/hooks";
+import { useMemo } from "preact/hooks";
 import { jobPath } from "../../api/client";
 import { usePoll } from "../../api/poll";
 import type { AttemptList, JobRow } from "../../api/types";
-import { Button, Card, Icon, Warnings } from "../../components";
+import { Card, Icon, Warnings } from "../../components";
 import { formatDuration, formatTime, pluralize } from "../../format";
 import { navigate } from "../../router";
 import { useSize } from "../../size";
@@ -31,22 +31,17 @@ const LEGEND = [
 export function Timeline({ job, intervalMs, shownWarnings }: ChartSectionProps) {
   const path = `${jobPath(job.namespace, job.uid)}/attempts?limit=${MAX_ATTEMPTS}`;
   const { data, error } = usePoll<AttemptList>(path, { intervalMs });
-  const [asTable, setAsTable] = useState(false);
   // The Job is polled more often than its attempts, and must not render them again each time.
   const view = useMemo(() => {
     const layout = layOutTimeline(data?.attempts ?? [], Date.now());
-    const View = asTable ? AttemptTable : Chart;
-    return layout.nodes.length > 0 && <View job={job} layout={layout} />;
-  }, [data, asTable]);
+    return layout.nodes.length > 0 && <Chart job={job} layout={layout} />;
+  }, [data]);
 
   const controls = data && view && (
-    <>
-      <span class="small muted">
-        {data.hasMore && "Latest "}
-        {pluralize(data.attempts.length, "attempt")}
-      </span>
-      <Button onClick={() => setAsTable(!asTable)}>{asTable ? "Show chart" : "Show table"}</Button>
-    </>
+    <span class="small muted">
+      {data.hasMore && "Latest "}
+      {pluralize(data.attempts.length, "attempt")}
+    </span>
   );
   const emptyText = job.finishedAt ? "No attempts are on record." : "No attempts yet.";
   return (
@@ -85,7 +80,7 @@ function Chart({ job, layout }: ViewProps) {
         class="timeline-nodes"
         role="img"
         tabIndex={0}
-        aria-label="Attempts by node over time. The table has the same data."
+        aria-label="Attempts by node over time. The Results table lists the items."
       >
         {nodes.map(({ name, lanes }) => (
           <div key={name} class="timeline-row">
@@ -156,37 +151,5 @@ function Segment({ kind, style }: { kind: string; style?: Record<string, string>
       {kind === "failed" && <Icon name="cross" />}
       {kind === "running" && <Icon name="play" />}
     </span>
-  );
-}
-
-function AttemptTable({ job, layout }: ViewProps) {
-  const bars = layout.nodes.flatMap((node) => node.lanes.flat()).sort((a, b) => b.start - a.start);
-  return (
-    <div class="job-scroller">
-      <table>
-        <thead>
-          <tr>
-            <th>Attempt</th>
-            <th>Container</th>
-            <th>Node</th>
-            <th>Outcome</th>
-            <th>Phases</th>
-          </tr>
-        </thead>
-        <tbody>
-          {bars.map((bar) => (
-            <tr key={bar.attempt.id}>
-              <td>
-                <a href={attemptUrl(job, bar.attempt)}>{nameAttempt(bar.attempt)}</a>
-              </td>
-              <td>{bar.attempt.container}</td>
-              <td>{bar.attempt.node ?? "Not scheduled"}</td>
-              <td>{describeOutcome(bar.attempt)}</td>
-              <td>{describePhases(bar)}</td>
-            </tr>
-          ))}
-        </tbody>
-      </table>
-    </div>
   );
 }

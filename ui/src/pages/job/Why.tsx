@@ -45,8 +45,8 @@ export function Why({ job, explanation }: { job: JobRow; explanation: Explanatio
           ))}
         </div>
       </div>
-      {failures.slice(0, limit).map((failure) => (
-        <FailureGroup key={`${failure.reason}/${failure.exitCode}`} job={job} failure={failure} />
+      {failures.slice(0, limit).map((failure, position) => (
+        <FailureGroup key={position} job={job} failure={failure} />
       ))}
       {failures.length > limit && (
         <div>

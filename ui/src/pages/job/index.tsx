@@ -9,6 +9,7 @@ import { useTitle } from "../../router";
 import { Dependencies, Events, Manifest } from "./Details";
 import { Header } from "./Header";
 import { ItemGrid } from "./ItemGrid";
+import { ItemTable } from "./ItemTable";
 import { Statistics } from "./Statistics";
 import { Timeline } from "./Timeline";
 import { Why } from "./Why";
@@ -51,6 +52,7 @@ function JobView({ detail }: { detail: JobDetail }) {
       {indexes?.all && <ItemGrid job={job} indexes={indexes} onDrawn={() => setGridDrawn(true)} />}
       <Timeline job={job} intervalMs={intervalMs} shownWarnings={detail.warnings} />
       <Statistics job={job} intervalMs={intervalMs} shownWarnings={detail.warnings} />
+      <ItemTable job={job} intervalMs={intervalMs} />
       <Dependencies detail={detail} />
       <Events detail={detail} />
       <Manifest detail={detail} />

@@ -13,6 +13,7 @@ use piecework_explain::queue::QueueView;
 
 use self::{records::RecordCache, throttle::Throttle, watch::WatchCache};
 use super::{
+    items::ItemTable,
     job::Diagnosis,
     job_row::JobEntry,
     nodes::{NodeRow, PodDemand},
@@ -33,6 +34,7 @@ pub struct Caches {
     pods: WatchCache<PodDemand>,
     pub(super) records: RecordCache,
     pub(super) diagnoses: Throttle<Diagnosis>,
+    pub(super) items: Throttle<ItemTable>,
     pub(super) queues: Throttle<QueueView>,
     pub(super) rates: RateTracker,
 }

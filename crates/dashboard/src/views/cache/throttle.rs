@@ -39,6 +39,14 @@ impl<T> Default for Throttle<T> {
 }
 
 impl<T: Send + Sync + 'static> Throttle<T> {
+    /// Returns the last result whatever its age, for data that does not change under its key.
+    pub fn reuse(&self, key: &str) -> Option<Arc<T>> {
+        let mut reads = self.0.lock();
+        let read = reads.get_mut(key)?;
+        read.used_at = Instant::now();
+        read.result.peek()?.as_ref().ok().map(|(value, _)| Arc::clone(value))
+    }
+
     /// Starts `read`, unless an earlier one is running or can be reused. Failures are not reused.
     pub fn start(
         &self,

@@ -1,0 +1,281 @@
+//! The table of a Job's items. The gateway searches and sorts it, and a browser gets one page.
+
+use std::collections::BTreeMap;
+
+use axum::{
+    Json, Router,
+    extract::{Path, Query, State},
+    routing::get,
+};
+use futures::TryStreamExt;
+use jiff::Timestamp;
+use piecework_api::{
+    history::{ContainerRole, JobOutcome},
+    items::{ItemIndexes, Parameters},
+};
+use piecework_jobs::history::AttemptFilter;
+use piecework_reconcile::ownership;
+use serde::{Deserialize, Serialize};
+
+use super::{
+    attempts::read_live,
+    job_ref::{self, ResolvedJob},
+    live_attempts::{AttemptState, ObservedAttempt},
+};
+use crate::{ApiError, Gateway};
+
+const PAGE_ITEMS: usize = 20;
+const MAX_ITEMS: usize = 200_000;
+
+/// Returns the route of a Job's items.
+pub fn routes() -> Router<Gateway> {
+    Router::new().route("/namespaces/{namespace}/jobs/{job}/items", get(list_items))
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct ItemQuery {
+    /// Words that must all occur in a row. `NAME=VALUE` matches a parameter exactly.
+    search: String,
+    sort: Column,
+    /// The position of the parameter, for [`Column::Parameter`].
+    parameter: usize,
+    descending: bool,
+    /// Starts at 0.
+    page: usize,
+}
+
+#[derive(Clone, Copy, Default, Deserialize)]
+#[serde(rename_all = "lowercase")]
+enum Column {
+    #[default]
+    Item,
+    Parameter,
+    Outcome,
+    Duration,
+    Cpu,
+    Memory,
+    Node,
+}
+
+/// GET /namespaces/NAMESPACE/jobs/JOB/items, one page of the items that have an attempt.
+#[derive(Serialize)]
+#[cfg_attr(test, derive(ts_rs::TS))]
+pub(crate) struct ItemList {
+    parameters: Vec<String>,
+    items: Vec<ItemRow>,
+    matches: usize,
+    page: usize,
+    pages: usize,
+    warnings: Vec<String>,
+}
+
+/// An item with its successful or else latest attempt. Without indexes, each Pod is an item.
+#[derive(Clone, Serialize)]
+#[serde(rename_all = "camelCase")]
+#[cfg_attr(test, derive(ts_rs::TS), ts(optional_fields))]
+struct ItemRow {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    index: Option<u32>,
+    pod: String,
+    values: Vec<String>,
+    node: String,
+    state: AttemptState,
+    detail: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    duration_seconds: Option<f64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    cpu_seconds: Option<f64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    peak_memory_bytes: Option<u64>,
+}
+
+/// All rows of a Job, by index.
+pub struct ItemTable {
+    parameters: Vec<String>,
+    rows: Vec<ItemRow>,
+    warnings: Vec<String>,
+}
+
+/// Orders the attempts of an item. The highest one gives its row.
+#[derive(PartialEq, PartialOrd)]
+struct Precedence {
+    is_counted_success: bool,
+    pod_created_at: Timestamp,
+    restart: u32,
+    has_failed: bool,
+    is_finished: bool,
+}
+
+struct TableBuilder {
+    parameters: Parameters,
+    completed: ItemIndexes,
+    /// By index, or else by the name of the Pod.
+    rows: BTreeMap<Result<u32, String>, (Precedence, ItemRow)>,
+}
+
+async fn list_items(
+    State(gateway): State<Gateway>,
+    Path((namespace, reference)): Path<(String, String)>,
+    Query(query): Query<ItemQuery>,
+) -> Result<Json<ItemList>, ApiError> {
+    let job = job_ref::resolve(&gateway, &namespace, &reference).await?;
+    // The table of a finished Job is read again only if a late report changes its totals.
+    let record = job.archive.as_ref().map(|(_, record)| record);
+    let ended = record.filter(|record| record.outcome != JobOutcome::Active);
+    let key =
+        format!("{}/{:?}", ownership::uid(&job.job.metadata), ended.map(|record| &record.totals));
+    let table = match ended.and_then(|_| gateway.caches.items.reuse(&key)) {
+        Some(table) => table,
+        None => gateway.caches.items.start(key, read_table(gateway.clone(), job)).wait().await?,
+    };
+    Ok(Json(table.select(&query)))
+}
+
+async fn read_table(gateway: Gateway, job: ResolvedJob) -> Result<ItemTable, ApiError> {
+    let mut builder = TableBuilder {
+        parameters: Parameters::from_job(&job.job),
+        completed: ItemIndexes::completed(&job.job),
+        rows: BTreeMap::new(),
+    };
+    let (client, filter, mut warnings) = (gateway.api(), AttemptFilter::default(), Vec::new());
+    match read_live(&client, &job, &filter).await {
+        Ok(live) => live.attempts.into_iter().for_each(|observed| builder.add(observed)),
+        Err(failure) => warnings.push(format!("Running items are missing: {failure}")),
+    }
+    if let Some((history, record)) = &job.archive {
+        let mut attempts = history.list_attempts(record, &filter);
+        while let Some(entry) = attempts.try_next().await? {
+            if builder.rows.len() > MAX_ITEMS {
+                warnings.push(format!(
+                    "The table ends after {MAX_ITEMS} items. `piecework results -o csv` has all."
+                ));
+                break;
+            }
+            builder.add(ObservedAttempt::from_finished(entry.attempt));
+        }
+    }
+    Ok(builder.build(warnings))
+}
+
+impl TableBuilder {
+    fn add(&mut self, observed: ObservedAttempt) {
+        let is_finished = observed.is_finished();
+        let ObservedAttempt { attempt, state, .. } = observed;
+        match attempt.container_role {
+            ContainerRole::Main => {}
+            ContainerRole::Init if attempt.failed => {}
+            _ => return,
+        }
+        let precedence = Precedence {
+            is_counted_success: state == AttemptState::Succeeded
+                && attempt.index.is_some_and(|index| self.completed.contains(index)),
+            pod_created_at: attempt.created_at,
+            restart: attempt.restart,
+            has_failed: attempt.failed,
+            is_finished,
+        };
+        let key = attempt.index.ok_or_else(|| attempt.pod.clone());
+        if self.rows.get(&key).is_some_and(|(other, _)| *other > precedence) {
+            return;
+        }
+        let detail = match (attempt.reason.as_str(), attempt.exit_code) {
+            ("Error", Some(code)) => format!("exit code {code}"),
+            ("Completed" | "Stopped", _) => String::new(),
+            (reason, _) => reason.to_owned(),
+        };
+        let (start, end) = (attempt.started_at.filter(|_| is_finished), attempt.finished_at);
+        let row = ItemRow {
+            index: attempt.index,
+            pod: attempt.pod,
+            values: attempt.input.map(|input| self.parameters.decode(&input)).unwrap_or_default(),
+            node: attempt.node,
+            state,
+            detail,
+            duration_seconds: start.map(|start| end.duration_since(start).as_secs_f64()),
+            cpu_seconds: attempt.cpu_microseconds.map(|microseconds| microseconds as f64 / 1e6),
+            peak_memory_bytes: attempt.peak_memory_bytes,
+        };
+        self.rows.insert(key, (precedence, row));
+    }
+
+    fn build(self, warnings: Vec<String>) -> ItemTable {
+        let rows = self.rows.into_values().map(|(_, row)| row).collect();
+        ItemTable { parameters: self.parameters.names().to_vec(), rows, warnings }
+    }
+}
+
+impl ItemTable {
+    fn select(&self, query: &ItemQuery) -> ItemList {
+        let mut rows: Vec<&ItemRow> = self.rows.iter().collect();
+        for term in query.search.split_whitespace() {
+            let exact = term.split_once('=').and_then(|(name, value)| {
+                Some((self.parameters.iter().position(|known| known == name)?, value))
+            });
+            let term = term.to_lowercase();
+            rows.retain(|row| match exact {
+                Some((position, value)) => row.value(position) == value,
+                None => row.format_text().contains(&term),
+            });
+        }
+        let mut rows: Vec<_> =
+            rows.into_iter().map(|row| (row.build_sort_key(query), row)).collect();
+        rows.sort_by(|((a, a_text), _), ((b, b_text), _)| {
+            let order = a.unwrap_or(0.0).total_cmp(&b.unwrap_or(0.0)).then(a_text.cmp(b_text));
+            // Rows without a number come last in both directions.
+            b.is_some().cmp(&a.is_some()).then(if query.descending {
+                order.reverse()
+            } else {
+                order
+            })
+        });
+        let pages = rows.len().div_ceil(PAGE_ITEMS).max(1);
+        let page = query.page.min(pages - 1);
+        let shown = rows.iter().skip(page * PAGE_ITEMS).take(PAGE_ITEMS);
+        ItemList {
+            parameters: self.parameters.clone(),
+            items: shown.map(|&(_, row)| row.clone()).collect(),
+            matches: rows.len(),
+            page,
+            pages,
+            warnings: self.warnings.clone(),
+        }
+    }
+}
+
+impl ItemRow {
+    fn value(&self, position: usize) -> &str {
+        self.values.get(position).map_or("", String::as_str)
+    }
+
+    /// Returns what a search looks at, in lower case.
+    fn format_text(&self) -> String {
+        let Self { node, state, detail, .. } = self;
+        let name = self.index.map_or_else(|| self.pod.clone(), |index| index.to_string());
+        format!("{name} {} {state:?} {detail} {node}", self.values.join(" ")).to_lowercase()
+    }
+
+    fn build_sort_key(&self, query: &ItemQuery) -> (Option<f64>, &str) {
+        match query.sort {
+            Column::Item => (self.index.map(f64::from), self.pod.as_str()),
+            Column::Parameter => {
+                let value = self.value(query.parameter);
+                (value.parse().ok(), value)
+            }
+            Column::Outcome => {
+                let rank = match self.state {
+                    AttemptState::Failed => 0.0,
+                    AttemptState::Stopped => 1.0,
+                    AttemptState::Running => 2.0,
+                    AttemptState::Waiting => 3.0,
+                    AttemptState::Succeeded => 4.0,
+                };
+                (Some(rank), self.detail.as_str())
+            }
+            Column::Duration => (self.duration_seconds, ""),
+            Column::Cpu => (self.cpu_seconds, ""),
+            Column::Memory => (self.peak_memory_bytes.map(|bytes| bytes as f64), ""),
+            Column::Node => (None, self.node.as_str()),
+        }
+    }
+}
