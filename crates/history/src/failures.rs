@@ -129,7 +129,8 @@ fn find_last_successes(db: &Connection, job: i64) -> Result<BTreeMap<(Option<u32
     let sql = "SELECT item, container, max(finished) FROM attempts INDEXED BY attempts_in_order
         WHERE job = ?1 AND item IN (SELECT item FROM attempts INDEXED BY failed_attempts
             WHERE job = ?1 AND failed = 1 AND item >= 0)
-        AND NOT failed AND attempt ->> 'exitCode' = 0 GROUP BY item, container";
+        AND NOT failed AND json_valid(attempt) AND attempt ->> 'exitCode' = 0
+        GROUP BY item, container";
     let rows = db.query_all(sql, [job], |row| Ok(((row.get(0)?, row.get(1)?), row.get(2)?)))?;
     Ok(rows.into_iter().collect())
 }
@@ -156,7 +157,7 @@ fn collect_groups(
     )?;
     let mut groups = BTreeMap::<_, FailureGroup>::new();
     for row in statement.query_map([job], |row| row.get::<_, Json<Attempt>>(0))? {
-        let Json(attempt) = row?;
+        let Some(Json(attempt)) = db.skip_undecodable(job, row)? else { continue };
         let success = successes.get(&(attempt.index, attempt.container.clone()));
         if success.is_some_and(|&time| time >= attempt.finished_at.as_microsecond()) {
             continue;

@@ -144,6 +144,7 @@ fn undecodable_rows_are_skipped_reported_and_kept() {
         assert_eq!(archive.skip_notice(&Scope::ALL, Some("good")), None);
         assert_eq!(archive.list_attempts("good", &AttemptQuery::default()).unwrap().items.len(), 1);
         assert!(archive.skip_notice(&Scope::ALL, Some("good")).is_some());
+        archive.list_failures("good", &PageRequest::default()).unwrap();
         archive.get_statistics("good").unwrap();
         archive.read_changes(&Cursor::default()).unwrap();
 
