@@ -311,11 +311,15 @@ fn stopped_item_neither_overlaps_its_replacement_nor_succeeds() {
     fs::read(&pipe).unwrap();
     k.ok(&["delete", "pods", "--all", "--wait=false"]);
     fs::write(&pipe, "").unwrap();
+
+    fs::read(&pipe).unwrap();
+    workspace.expect(0, "cancel a");
+    fs::write(&pipe, "").unwrap();
     k.wait("condition=failed", "job/a");
-    assert_eq!(k.jsonpath(&["job", "a"], "{.status.failed}"), "1");
+    assert_eq!(k.jsonpath(&["job", "a"], "{.status.succeeded}{.status.failed}"), "");
     let attempts = list_attempts(&k, "default", "a");
-    let results = attempts.iter().map(|run| format!("{} {}", run["reason"], run["failed"]));
-    assert_eq!(Vec::from_iter(results), [r#""Suspended" false"#, r#""Stopped" true"#]);
+    assert!(attempts.iter().all(|run| run["interrupted"] == true && run["failed"] == false));
+    assert_eq!([&attempts[0]["reason"], &attempts[2]["reason"]], ["Suspended", "Cancelled"]);
     server.stop();
 }
 

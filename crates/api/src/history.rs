@@ -20,6 +20,8 @@ pub const MAX_INLINE_OUTPUT_BYTES: usize = 32 * 1024;
 pub const STOPPED_REASON: &str = "Stopped";
 /// Replaces [`STOPPED_REASON`] if the Pod was deleted because its Job was suspended.
 pub const SUSPENDED_REASON: &str = "Suspended";
+/// The reason of an attempt whose Job stopped waiting for its node.
+pub const NODE_LOST_REASON: &str = "NodeLost";
 /// The label with the name of the Job whose Pod owns this Pod, directly or indirectly.
 pub const PARENT_JOB_LABEL: &str = "piecework.dev/parent-job";
 /// The label with the UID of the Job in [`PARENT_JOB_LABEL`].
@@ -174,6 +176,9 @@ pub struct Attempt {
     /// Whether the attempt counts as a failure. A sidecar that is killed when its Pod finishes does
     /// not, and a container that exits with 0 after its deadline does.
     pub failed: bool,
+    /// Whether the attempt was ended from outside, and counts as neither a success nor a failure.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub interrupted: bool,
     /// User plus system time. `None` if the runtime does not report it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub cpu_microseconds: Option<u64>,
@@ -191,6 +196,7 @@ impl Attempt {
     /// exited with 0 and does not count as a failure.
     pub fn has_succeeded(&self) -> bool {
         !self.failed
+            && !self.interrupted
             && self.exit_code == Some(0)
             && !matches!(&*self.reason, STOPPED_REASON | SUSPENDED_REASON)
     }
@@ -199,6 +205,11 @@ impl Attempt {
     pub fn mark_child(&mut self) {
         self.container_role = ContainerRole::Child;
         (self.index, self.input, self.failed) = (None, None, false);
+    }
+
+    /// Makes the attempt count as neither a success nor a failure.
+    pub fn mark_interrupted(&mut self) {
+        (self.failed, self.interrupted) = (false, true);
     }
 
     /// Returns an identifier that is the same on every server.

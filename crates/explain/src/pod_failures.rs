@@ -4,7 +4,7 @@ use std::{cmp::Reverse, collections::BTreeMap};
 
 use k8s_openapi::api::{batch::v1::Job, core::v1::Pod};
 use piecework_api::{
-    attempts::{ItemState, PodItems, derive_attempts, identify_pod},
+    attempts::{ItemState, PodItems, derive_attempts, identify_pod, is_interrupted},
     history::{Attempt, FailureGroup},
     items::ItemIndexes,
 };
@@ -43,7 +43,7 @@ fn build_group(attempts: Vec<Attempt>) -> Option<FailureGroup> {
 
 /// The status of a batch names its failed items, but not their exit codes.
 fn list_failures(pod: &Pod) -> Vec<Attempt> {
-    let failure = find_failure(pod).filter(|_| !pods::has_succeeded(pod));
+    let failure = find_failure(pod).filter(|_| !pods::has_succeeded(pod) && !is_interrupted(pod));
     let Some(items) = PodItems::from_pod(pod) else { return Vec::from_iter(failure) };
     items.build_attempts(|state| match state {
         ItemState::Succeeded => None,

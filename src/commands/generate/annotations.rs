@@ -236,6 +236,10 @@ const OTHER_NAMES: Section = Section {
             extensions::STOP_SIGNAL_ANNOTATION,
             "The Pod annotation through which `run` passes on a signal such as `SIGINT`.",
         ),
+        (
+            piecework_api::attempts::INTERRUPTED_CONDITION,
+            "The Pod condition that tells an interrupted command from a failed one.",
+        ),
         (batch::PROGRESS_CONDITION, "The Pod condition that lists a batch's finished items."),
         (EXTERNAL_MANAGER, "The `spec.managedBy` that hands a Job to `piecework controllers`."),
         (volume_binding::PROVISIONER, "The provisioner of the built-in StorageClass."),

@@ -1,14 +1,16 @@
 //! Derives attempts from a Pod's status.
 
+mod interruption;
 mod pod_items;
 
+pub use interruption::{INTERRUPTED_CONDITION, is_command, is_interrupted};
 use k8s_openapi::api::core::v1::{Container, ContainerStateTerminated, ContainerStatus, Pod};
 pub use pod_items::{ItemState, PodItems};
 
 use crate::{
     history::{Attempt, ContainerRole},
     items::{COMPLETION_INDEX_ANNOTATION, INDEX_ANNOTATION, INPUT_ANNOTATION},
-    pod::{condition, container_statuses, is_sidecar, node},
+    pod::{condition, container_statuses, is_sidecar, node, phase},
     quantity::Quantity,
 };
 
@@ -76,7 +78,7 @@ pub fn derive_attempts(pod: &Pod) -> Vec<PodAttempt> {
         )
     });
     let main = spec.containers.iter().map(|container| (container, ContainerRole::Main));
-    let mut attempts = Vec::new();
+    let mut attempts = Vec::<PodAttempt>::new();
     for (container, container_role) in init.chain(main) {
         let attempt = Attempt {
             container: container.name.clone(),
@@ -86,6 +88,14 @@ pub fn derive_attempts(pod: &Pod) -> Vec<PodAttempt> {
         };
         let status = container_statuses(pod).find(|status| status.name == container.name);
         attempts.extend(read_status(status.unwrap_or(&ContainerStatus::default()), attempt));
+    }
+    if phase(pod) == "Failed" && is_interrupted(pod) {
+        for found in &mut attempts {
+            let is_main = found.attempt.container_role == ContainerRole::Main;
+            if found.phase != AttemptPhase::Previous && (is_main || found.attempt.failed) {
+                found.attempt.mark_interrupted();
+            }
+        }
     }
     attempts
 }

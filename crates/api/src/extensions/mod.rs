@@ -128,6 +128,8 @@ pub mod reason {
     pub const RUN_DEADLINE_EXCEEDED: &str = "RunDeadlineExceeded";
     /// The Job was cancelled.
     pub const CANCELLED: &str = "Cancelled";
+    /// Nodes repeatedly failed to run an item of a command.
+    pub const TOO_MANY_NODE_FAULTS: &str = "TooManyNodeFaults";
     /// An input ConfigMap is missing or malformed.
     pub const INPUTS_UNAVAILABLE: &str = "InputsUnavailable";
     /// A node ran the Pod of a batch as an ordinary Pod.

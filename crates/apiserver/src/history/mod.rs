@@ -8,6 +8,7 @@ pub(crate) mod executor;
 mod hooks;
 mod inputs;
 mod jobs;
+mod late_reports;
 mod maintenance;
 mod namespaces;
 pub(crate) mod pods;

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use piecework_api::{
+    extensions::COMMAND_ANNOTATION,
     history::{
         Attempt, AttemptEntry, ContainerRole, PARENT_JOB_LABEL, PARENT_JOB_UID_LABEL,
         STOPPED_REASON,
@@ -92,14 +93,14 @@ impl History {
         Ok(pod.map(|pod| pod.object.clone()).filter(|pod| meta::uid(pod) == uid))
     }
 
-    async fn find_job_of(&self, pod: &Value) -> ApiResult<Option<Value>> {
+    pub(super) async fn find_job_of(&self, pod: &Value) -> ApiResult<Option<Value>> {
         let Some(owner) = find_owner(pod) else { return Ok(None) };
         let job = self.find_job(meta::namespace(pod), owner.name).await?;
         Ok(job.filter(|job| meta::uid(job) == owner.uid))
     }
 
-    /// Corrects a reported attempt that the deletion of `pod` ended. It is not a failure if the Job
-    /// no longer needed the Pod, as after suspension or early success.
+    /// Completes a reported attempt that the deletion of `pod` stopped or kept from starting. The
+    /// report of a process that ended by itself is never changed.
     pub(crate) async fn classify_report(
         &self,
         pod: &Value,
@@ -108,7 +109,9 @@ impl History {
         if attempt.reason == STOPPED_REASON {
             stopped::classify(attempt, pod, self.find_job_of(pod).await?.as_ref());
         } else if attempt.failed
-            && stopped::was_deleting_at(pod, attempt.finished_at)
+            && attempt.exit_code.is_none()
+            && meta::is_deleting(pod)
+            && pod["metadata"]["annotations"][COMMAND_ANNOTATION] != "true"
             && let Some(job) = self.find_job_of(pod).await?
         {
             attempt.failed = stopped::is_needed(&job, pod);

@@ -1,10 +1,11 @@
-//! Classifies attempts that the deletion of their Pod ended (spec/history.md 2). Nodes cannot,
-//! because they do not read Jobs.
+//! Adds what only the Job can tell to attempts that the deletion of their Pod ended
+//! (spec/history.md 2): why it was deleted and, for a manifest, whether that counts as a failure.
 
 use jiff::Timestamp;
 use piecework_api::{
-    extensions::reason::CANCELLED,
+    extensions::{COMMAND_ANNOTATION, reason::CANCELLED},
     history::{Attempt, STOPPED_REASON, SUSPENDED_REASON},
+    items::batch::BATCH_INDEXES_ANNOTATION,
     meta,
 };
 use piecework_json::Value;
@@ -20,22 +21,34 @@ pub(super) fn was_deleting_at(pod: &Value, time: Timestamp) -> bool {
         .is_some_and(|end| time.as_second() >= end.as_second().saturating_sub(grace))
 }
 
+/// Returns whether the Job controller has yet to count the Pod.
+pub(super) fn is_tracked(pod: &Value) -> bool {
+    iter_array(&pod["metadata"]["finalizers"]).any(|name| *name == TRACKING_FINALIZER)
+}
+
+/// Returns whether the Pod runs a command or a batch, whose deletion is never a failure.
+fn is_requeued(pod: &Value) -> bool {
+    let annotations = &pod["metadata"]["annotations"];
+    annotations[COMMAND_ANNOTATION] == "true" || !annotations[BATCH_INDEXES_ANNOTATION].is_null()
+}
+
 /// Returns whether the Job is suspended, or was resumed while `pod` was terminating.
 fn was_suspended(job: &Value, pod: &Value) -> bool {
     let resumed = find_condition(job, "Suspended", "False");
     let resumed_at = resumed.and_then(|condition| parse_time(&condition["lastTransitionTime"]));
-    // Times are whole seconds, but a suspension also removes the finalizer before the Pod.
-    let is_tracked =
-        iter_array(&pod["metadata"]["finalizers"]).any(|name| *name == TRACKING_FINALIZER);
+    // Times are whole seconds, but a suspension also untracks the Pods of a manifest.
+    let is_counted = is_tracked(pod) && !is_requeued(pod);
     job["spec"]["suspend"] == true
         || find_condition(job, "Suspended", "True").is_some()
-        || (!is_tracked && resumed_at.is_some_and(|time| was_deleting_at(pod, time)))
+        || (!is_counted && resumed_at.is_some_and(|time| was_deleting_at(pod, time)))
 }
 
 /// Returns whether the loss of `pod` is a failure for its Job.
 pub(super) fn is_needed(job: &Value, pod: &Value) -> bool {
     let is_true = |type_| find_condition(job, type_, "True").is_some();
-    !was_suspended(job, pod)
+    let is_excused = is_requeued(pod) && meta::is_deleting(pod);
+    !is_excused
+        && !was_suspended(job, pod)
         && !meta::is_deleting(job)
         && !is_true("SuccessCriteriaMet")
         && !is_true("Complete")
@@ -43,14 +56,12 @@ pub(super) fn is_needed(job: &Value, pod: &Value) -> bool {
 
 /// Decides whether a stopped attempt is a failure, and sets the most specific reason.
 pub(super) fn classify(attempt: &mut Attempt, pod: &Value, job: Option<&Value>) {
-    attempt.failed = job.is_some_and(|job| is_needed(job, pod));
+    attempt.failed = !is_requeued(pod) && job.is_some_and(|job| is_needed(job, pod));
+    attempt.interrupted = !attempt.failed;
     let job = job.unwrap_or(&Value::Null);
     let read_reason = |object, type_| find_condition(object, type_, "True")?["reason"].as_str();
-    let reason = if attempt.failed {
-        read_reason(pod, "DisruptionTarget")
-            .or(read_reason(job, "FailureTarget").filter(|reason| *reason == CANCELLED))
-    } else {
-        was_suspended(job, pod).then_some(SUSPENDED_REASON)
-    };
+    let reason = read_reason(pod, "DisruptionTarget")
+        .or(read_reason(job, "FailureTarget").filter(|reason| *reason == CANCELLED))
+        .or(was_suspended(job, pod).then_some(SUSPENDED_REASON));
     attempt.reason = reason.unwrap_or(STOPPED_REASON).to_owned();
 }

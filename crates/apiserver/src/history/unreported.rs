@@ -3,9 +3,11 @@
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Pod;
 use piecework_api::{
-    attempts::{AttemptPhase, ItemState, PodAttempt, PodItems, derive_attempts},
-    history::{Attempt, ContainerRole, OutputState},
-    pod::node,
+    attempts::{
+        AttemptPhase, ItemState, PodAttempt, PodItems, derive_attempts, is_command, is_interrupted,
+    },
+    history::{Attempt, ContainerRole, NODE_LOST_REASON, OutputState},
+    pod::{condition, node, phase},
     status::Status,
 };
 use piecework_json::Value;
@@ -56,8 +58,7 @@ pub(super) fn derive(
     if !is_final {
         started.clear();
     }
-    let failed = has_reason(&pod) || job.is_some_and(|job| stopped::is_needed(job, stored));
-    started.extend(unstarted.map(|found| Attempt { failed, ..found.clone().resolve_reason(&pod) }));
+    started.extend(unstarted.map(|found| classify_unstarted(found.clone(), &pod, stored, job)));
     for attempt in started.iter_mut().filter(|attempt| attempt.reason.is_empty()) {
         attempt.reason = DELETED.to_owned();
     }
@@ -74,6 +75,7 @@ fn split_batch(pod: &Pod, container: Attempt) -> Vec<Attempt> {
         reason: reason.to_owned(),
         message: String::new(),
         failed: exit_code.is_none(),
+        interrupted: false,
         ..container.clone()
     };
     items.build_attempts(|state| match state {
@@ -84,19 +86,57 @@ fn split_batch(pod: &Pod, container: Attempt) -> Vec<Attempt> {
     })
 }
 
+/// Decides whether an attempt that never started has failed, and why.
+fn classify_unstarted(
+    found: PodAttempt,
+    pod: &Pod,
+    stored: &Value,
+    job: Option<&Value>,
+) -> Attempt {
+    let is_lost = found.phase == AttemptPhase::Waiting && was_abandoned(pod);
+    let mut attempt = found.resolve_reason(pod);
+    // The controller untracks a surplus Pod before it deletes it.
+    let is_surplus = node(pod).is_none() && !stopped::is_tracked(stored);
+    let is_needed = !is_surplus && job.is_some_and(|job| stopped::is_needed(job, stored));
+    attempt.failed = !is_interrupted(pod) && (has_reason(pod) || is_needed);
+    attempt.interrupted = !attempt.failed;
+    if is_lost {
+        attempt.reason = NODE_LOST_REASON.to_owned();
+    }
+    attempt
+}
+
+/// Given a container that has not terminated, returns whether the Pod was failed without its node.
+fn was_abandoned(pod: &Pod) -> bool {
+    let is_removed =
+        pod.metadata.deletion_timestamp.is_some() || condition(pod, "DisruptionTarget").is_some();
+    is_removed && phase(pod) == "Failed" && node(pod).is_some() && !has_reason(pod)
+}
+
 /// Decides whether an attempt that started has failed, and why.
 fn classify_run(found: PodAttempt, pod: &Pod, stored: &Value, job: Option<&Value>) -> Attempt {
     let Attempt { exit_code, finished_at, .. } = found.attempt;
-    // Times are whole seconds. A tie counts as stopped, so that no success is invented.
-    let was_stopped = exit_code.is_none() || stopped::was_deleting_at(stored, finished_at);
+    let was_stopped = if exit_code.is_none() {
+        true
+    } else if is_command(&pod.metadata) {
+        found.attempt.interrupted
+    } else {
+        // Other Pods have only times, in whole seconds. A tie must not invent a success.
+        stopped::was_deleting_at(stored, finished_at)
+    };
     if found.phase == AttemptPhase::Previous || (exit_code == Some(0) && !was_stopped) {
-        return Attempt { failed: exit_code != Some(0), ..found.attempt };
+        // A command that exits with 0 after its timeout has failed.
+        let is_overruled = is_command(&pod.metadata) && phase(pod) == "Failed";
+        return Attempt { failed: exit_code != Some(0) || is_overruled, ..found.attempt };
     }
     let mut run = found.resolve_reason(pod);
     if was_stopped && run.container_role != ContainerRole::Sidecar {
-        run.failed = true;
+        run.failed = !run.interrupted;
         if !has_reason(pod) {
             stopped::classify(&mut run, stored, job);
+        }
+        if exit_code.is_none() && was_abandoned(pod) {
+            run.reason = NODE_LOST_REASON.to_owned();
         }
     }
     run

@@ -169,13 +169,17 @@ async fn every_removal_path_records_the_last_state() {
 }
 
 #[tokio::test]
-async fn a_pod_that_never_ran_is_a_failure_unless_its_job_is_suspended() {
+async fn a_pod_that_never_ran_is_a_failure_only_if_its_job_counts_it() {
     let (server, _) = server_with_archive().await;
-    for (name, suspend) in [("active", false), ("suspended", true)] {
+    for (name, suspend) in [("active", false), ("suspended", true), ("surplus", false)] {
         let mut job = job(name);
         job["spec"]["suspend"] = json!(suspend);
         let job = server.post(JOBS, &job).await.expect(201);
-        server.post(PODS, &build_pod(name, &job, None)).await.expect(201);
+        let mut pod = build_pod(name, &job, None);
+        if name != "surplus" {
+            pod["metadata"]["finalizers"] = json!(["batch.kubernetes.io/job-tracking"]);
+        }
+        server.post(PODS, &pod).await.expect(201);
         let condition =
             json!({"type": "PodScheduled", "status": "False", "reason": "Unschedulable"});
         let status = json!({"status": {"conditions": [condition]}});
@@ -184,7 +188,7 @@ async fn a_pod_that_never_ran_is_a_failure_unless_its_job_is_suspended() {
         server.remove_now(PODS, name).await;
         let page = server.get(&format!("{RECORDS}/{name}/attempts")).await.expect(200);
         assert_eq!(page["items"][0]["reason"], "Unschedulable");
-        assert_eq!(page["items"][0]["failed"], !suspend);
+        assert_eq!(page["items"][0]["failed"], name == "active");
     }
 }
 
@@ -193,13 +197,40 @@ async fn a_container_stopped_by_suspension_is_not_a_failure() {
     let (server, _) = server_with_archive().await;
     let job = server.post(JOBS, &job("pi")).await.expect(201);
     let attempts = format!("/{}/attempts", get_uid(&job));
-    for (name, suspend) in [("deleted", false), ("suspended", true)] {
+    for (name, suspend, reason) in
+        [("deleted", false, "Stopped"), ("suspended", true, "Stopped"), ("exited", true, "Error")]
+    {
         let pod = server.post(PODS, &build_pod(name, &job, Some("a"))).await.expect(201);
         server.merge(&format!("{JOBS}/pi"), &json!({"spec": {"suspend": suspend}})).await;
         server.delete(&format!("{PODS}/{name}"), None).await.expect(200);
-        server.send_as("system:node:a", "POST", &attempts, build_report(&pod, "a")).await;
+        let report = build_report(&pod, "a").replace("Error", reason);
+        server.send_as("system:node:a", "POST", &attempts, report).await;
         let page = server.get(&format!("{RECORDS}{attempts}?pod={name}")).await.expect(200);
-        assert_eq!(page["items"][0]["failed"], !suspend);
+        assert_eq!(page["items"][0]["failed"], name != "suspended");
+    }
+}
+
+#[tokio::test]
+async fn a_late_report_of_a_lost_node_keeps_the_outcome() {
+    let (server, _) = server_with_archive().await;
+    let job = server.post(JOBS, &job("pi")).await.expect(201);
+    let attempts = format!("/{}/attempts", get_uid(&job));
+    for name in ["failed", "removed"] {
+        let mut pod = build_pod(name, &job, Some("a"));
+        pod["metadata"]["annotations"] = json!({"piecework.dev/command": "true"});
+        let pod = server.post(PODS, &pod).await.expect(201);
+        let target = json!({"type": "DisruptionTarget", "status": "True"});
+        let status = json!({"status": {"phase": "Failed", "conditions": [target]}});
+        server.merge(&format!("{PODS}/{name}/status"), &status).await.expect(200);
+        if name == "removed" {
+            server.remove_now(PODS, name).await;
+        }
+        let report = build_report(&pod, "a");
+        server.send_as("system:node:a", "POST", &attempts, report).await.expect(200);
+        let page = server.get(&format!("{RECORDS}{attempts}?pod={name}")).await.expect(200);
+        assert_eq!(page["items"][0]["reason"], "NodeLost");
+        assert_eq!(page["items"][0]["exitCode"], 3);
+        assert_eq!(page["items"][0]["failed"], false);
     }
 }
 

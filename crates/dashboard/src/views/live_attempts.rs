@@ -136,7 +136,11 @@ fn list_attempts(pod: &Pod) -> Vec<ObservedAttempt> {
         unstarted.truncate(usize::from(attempts.is_empty()));
         attempts.extend(unstarted.into_iter().map(|attempt| {
             let finished_at = attempt.accepted_at.unwrap_or(attempt.created_at);
-            ObservedAttempt::from_finished(Attempt { failed: true, finished_at, ..attempt })
+            ObservedAttempt::from_finished(Attempt {
+                failed: !attempt.interrupted,
+                finished_at,
+                ..attempt
+            })
         }));
     } else {
         let state = AttemptState::Waiting;

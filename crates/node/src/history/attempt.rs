@@ -16,7 +16,7 @@ use crate::{
     pod::{
         attempt::{Attempt as ObservedAttempt, AttemptState},
         container_status::describe_exit,
-        fault,
+        fault, interruption,
         observed::{CANCELLED, ImageFailure, ImageState, ObservedContainer, ObservedPod},
         outcome::{self, DEADLINE_MESSAGE, SHUTDOWN_MESSAGE, SHUTDOWN_REASON},
         spec::{self, Role},
@@ -89,6 +89,16 @@ pub fn build_unreported(
     }
     let unstarted = pod.and_then(|pod| build_unstarted(job_pod, pod, observed, now));
     attempts.extend(unstarted.filter(|attempt| !reported.contains_key(&attempt.container)));
+    if pod.is_some_and(|pod| interruption::is_interrupted(pod, observed)) {
+        for attempt in &mut attempts {
+            if attempt.failed || attempt.container_role == ContainerRole::Main {
+                if attempt.reason == "Completed" {
+                    attempt.reason = STOPPED_REASON.to_owned();
+                }
+                attempt.mark_interrupted();
+            }
+        }
+    }
     attempts
 }
 
@@ -170,7 +180,7 @@ fn add_exit(
     } else if (run.interrupted && has_error) || is_cut_short {
         (SHUTDOWN_REASON, SHUTDOWN_MESSAGE, true)
     } else if run.was_stopped() && pod.is_none_or(spec::is_deleted) {
-        // The server knows whether the Job still needed the Pod, and corrects `failed`.
+        // For a manifest, `failed` depends on the state of the Job, which the server applies.
         (STOPPED_REASON, if message.is_empty() { DELETED_MESSAGE } else { &*message }, true)
     } else {
         (reason, &*message, has_error)

@@ -3,7 +3,7 @@
 //! The Pod's condition, the attempt's reason and a batch's progress all derive from this decision.
 
 use k8s_openapi::api::core::v1::Pod;
-use piecework_api::extensions::FAIL_STOPPED_PODS_ANNOTATION;
+use piecework_api::{attempts::is_command, extensions::FAIL_STOPPED_PODS_ANNOTATION};
 use piecework_runner::journal::ExitCause;
 use piecework_runtime::NodeFault;
 
@@ -53,7 +53,9 @@ pub fn find(pod: &Pod, name: &str, run: &Attempt) -> Option<Fault> {
 /// Returns whether a host shutdown stopped `run`, in a Pod for which even exit code 0 then does not
 /// mean that the work is done.
 pub fn is_cut_short_by_shutdown(pod: &Pod, run: &Attempt) -> bool {
-    run.interrupted && run.was_stopped() && spec::has_flag(pod, FAIL_STOPPED_PODS_ANNOTATION)
+    run.interrupted
+        && run.was_stopped()
+        && (is_command(&pod.metadata) || spec::has_flag(pod, FAIL_STOPPED_PODS_ANNOTATION))
 }
 
 #[cfg(test)]

@@ -15,6 +15,7 @@ pub mod devices;
 pub mod fault;
 pub mod forced_restart;
 pub mod initialization;
+pub mod interruption;
 #[cfg(test)]
 mod lifecycle_tests;
 pub mod observed;

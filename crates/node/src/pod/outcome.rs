@@ -11,7 +11,7 @@ use piecework_runtime::Exit;
 
 use super::{
     attempt::{AttemptState, HookState},
-    fault, forced_restart, initialization,
+    fault, forced_restart, initialization, interruption,
     observed::{
         FAILED_MOUNT, Observation, ObservedContainer, ObservedPod, PodEviction, Rejection,
         StartFailure, VolumeState,
@@ -162,7 +162,8 @@ pub fn compute_final_outcome(
         }
         Some(StopReason::Finished | StopReason::HostShutdown) | None => natural,
         Some(_) => {
-            let fails_if_stopped = spec::has_flag(pod, FAIL_STOPPED_PODS_ANNOTATION);
+            let fails_if_stopped = interruption::is_interrupted(pod, observed)
+                || spec::has_flag(pod, FAIL_STOPPED_PODS_ANNOTATION);
             let succeeded = pod_spec.containers.iter().all(|container| {
                 let state = observed.containers.get(&container.name);
                 state.and_then(ObservedContainer::newest_attempt).is_some_and(|(_, attempt)| {

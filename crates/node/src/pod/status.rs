@@ -8,12 +8,15 @@ use k8s_openapi::{
     api::core::v1::{Container, ContainerStatus, HostIP, Pod, PodIP, PodSpec, PodStatus},
     apimachinery::pkg::apis::meta::v1::Time,
 };
-use piecework_api::items::batch::PROGRESS_CONDITION;
+use piecework_api::{
+    attempts::{INTERRUPTED_CONDITION, is_command},
+    items::batch::PROGRESS_CONDITION,
+};
 
 use super::{
     condition::{self, ConditionUpdate},
     container_status::{PodContext, RestartStatus, build_container_status, shorten_messages},
-    devices, fault, initialization,
+    devices, fault, initialization, interruption,
     observed::{ObservedPod, SandboxState},
     outcome::{self, PodOutcome, StopReason},
     resources,
@@ -147,6 +150,11 @@ pub fn compute_status(pod: &Pod, observed: &ObservedPod, now: Timestamp) -> PodS
     if let Some(progress) = observed.batch_progress.as_ref().filter(|_| !terminal) {
         let message = Some(progress.to_string());
         updates.push(ConditionUpdate { message, ..ConditionUpdate::new_true(PROGRESS_CONDITION) });
+    }
+    if is_command(&pod.metadata) && outcome.as_ref().is_some_and(|outcome| !outcome.succeeded) {
+        let status = interruption::is_interrupted(pod, observed);
+        updates
+            .push(ConditionUpdate { status, ..ConditionUpdate::new_true(INTERRUPTED_CONDITION) });
     }
     let existing = new.conditions.take().unwrap_or_default();
     new.conditions = Some(condition::merge(existing, updates, pod.metadata.generation, now));

@@ -13,7 +13,7 @@ use crate::{
     batch::tracker::BatchTracker,
     history::job_pod::JobPod,
     limits::{BATCH_POLL_PERIOD, IDLE_BATCH_POLL_PERIOD},
-    pod::{fault, observed::ObservedPod, spec},
+    pod::{observed::ObservedPod, spec},
 };
 
 /// The state of a Pod's batch between two reads of its journal.
@@ -44,7 +44,7 @@ impl Worker {
         let name = job_pod.batch_container.as_ref()?;
         let due_at = self.batch.due_at.take();
         let exit = attempts.iter().position(|attempt| job_pod.is_runner(attempt));
-        let container = match exit {
+        let mut container = match exit {
             Some(position) => attempts.remove(position),
             None => {
                 let started_at =
@@ -57,9 +57,14 @@ impl Worker {
         };
         let open = || Box::new(BatchTracker::new(self.context.paths.batch(&self.uid)));
         let pod = self.desired.newest();
+        let has_succeeded =
+            pod.and_then(|pod| decide_last_result(&pod, &self.observed, &container));
+        if has_succeeded == Some(true) && container.reason == STOPPED_REASON {
+            (container.failed, container.reason) = (false, "Completed".to_owned());
+        }
         Some(BatchRead {
             tracker: self.batch.tracker.take().unwrap_or_else(open),
-            has_succeeded: pod.and_then(|pod| decide_last_result(&pod, &self.observed, &container)),
+            has_succeeded,
             container,
             is_final: exit.is_some(),
         })
@@ -82,20 +87,17 @@ impl Worker {
 }
 
 /// Returns whether the item that ended with the container has succeeded, or `None` if it was
-/// interrupted, in which case the Job controller decides.
+/// stopped or interrupted.
 fn decide_last_result(pod: &Pod, observed: &ObservedPod, exit: &Attempt) -> Option<bool> {
-    let run = observed.containers.get(&exit.container)?.attempts.get(&0)?;
-    let is_disrupted = run.interrupted
-        || observed.evicted.as_ref().is_some_and(|eviction| eviction.by_pressure)
-        || fault::find(pod, &exit.container, run).is_some();
-    if is_disrupted && exit.failed {
+    if exit.interrupted {
         return None;
     }
+    let run = observed.containers.get(&exit.container)?.attempts.get(&0)?;
     let has_stopped_cleanly = exit.reason == STOPPED_REASON
         && exit.exit_code == Some(0)
         && !spec::has_flag(pod, FAIL_STOPPED_PODS_ANNOTATION);
     if !exit.failed || has_stopped_cleanly {
         return Some(true);
     }
-    (!run.was_stopped() && !spec::is_deleted(pod)).then_some(false)
+    (!run.was_stopped()).then_some(false)
 }

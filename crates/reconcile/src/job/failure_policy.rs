@@ -9,7 +9,7 @@ use k8s_openapi::api::{
     },
     core::v1::Pod,
 };
-use piecework_api::{gang, pod::condition};
+use piecework_api::{attempts::is_interrupted, gang, pod::condition};
 
 use super::{oom_kill, pods};
 
@@ -26,10 +26,10 @@ pub enum FailureAction {
     FailJob(String),
 }
 
-/// Returns the action of the first rule that matches `pod`. OOM retries and released gangs are
-/// ignored, whatever the rules say.
+/// Returns the action of the first rule that matches `pod`. OOM retries, released gangs and
+/// interrupted commands are ignored, whatever the rules say.
 pub fn evaluate(spec: &JobSpec, pod: &Pod) -> FailureAction {
-    if oom_kill::is_retried(spec, pod) || gang::is_released(pod) {
+    if oom_kill::is_retried(spec, pod) || gang::is_released(pod) || is_interrupted(pod) {
         return FailureAction::Ignore;
     }
     let Some(policy) = spec.pod_failure_policy.as_ref() else { return FailureAction::Count };
@@ -65,7 +65,11 @@ pub fn evaluate(spec: &JobSpec, pod: &Pod) -> FailureAction {
 /// Such a Pod is replaced without back-off. Other ignored failures keep theirs: no limit applies to
 /// them, so a program that always fails, or a node that rejects every Pod, would cause a tight
 /// loop. An OOM retry counts as a disruption, since the memory cap limits it.
+/// Interrupted commands have their own delay and limit.
 pub fn is_ignored_disruption(spec: &JobSpec, pod: &Pod) -> bool {
+    if is_interrupted(pod) {
+        return true;
+    }
     let disrupted = pods::is_deleting(pod)
         || oom_kill::is_retried(spec, pod)
         || condition(pod, "DisruptionTarget").is_some_and(|target| target.status == "True");

@@ -8,6 +8,7 @@ use k8s_openapi::api::{
     core::v1::{Container, EnvVar, EnvVarSource, ObjectFieldSelector, Pod},
 };
 use piecework_api::{
+    attempts::{is_command, is_interrupted},
     index_set::CompletionIndexes,
     items::{COMPLETION_INDEX_ANNOTATION, COMPLETION_INDEX_VARIABLE},
 };
@@ -67,9 +68,10 @@ impl IndexProgress {
                 .filter_map(|summary| summary.index)
                 .filter(|index| !self.failed.contains(*index)),
         );
-        let failures = uncounted
-            .iter()
-            .filter(|summary| summary.failed && !(ending && pods::is_deleting(summary.pod)));
+        // The node tells whether a command failed by itself.
+        let is_stopped = |pod: &Pod| ending && pods::is_deleting(pod) && !is_command(&pod.metadata);
+        let failures =
+            uncounted.iter().filter(|summary| summary.failed && !is_stopped(summary.pod));
         let exhausted = failures.filter(|summary| per_index::fails_index(spec, summary.pod));
         let failed = self.failed.union(
             exhausted
@@ -193,7 +195,9 @@ pub fn find_pods_awaiting_replacement<'a>(
     active: &CompletionIndexes,
 ) -> BTreeMap<i32, &'a Pod> {
     let needs_pod = |index: &i32| progress.is_unfinished(*index) && !active.contains(*index);
-    let failed = uncounted.iter().filter(|summary| summary.failed);
+    // A Pod without a count to pass on need not outlast a suspension.
+    let has_count = |pod: &Pod| !is_interrupted(pod) || IndexFailures::from_pod(pod).counted > 0;
+    let failed = uncounted.iter().filter(|summary| summary.failed && has_count(summary.pod));
     let mut ranked: Vec<(i32, u32, Timestamp, &'a str, &'a Pod)> = failed
         .filter_map(|summary| {
             let index = summary.index.filter(needs_pod)?;

@@ -22,6 +22,7 @@ pub mod failure_policy;
 pub mod gang_quota;
 pub mod indexed;
 pub mod items;
+mod node_faults;
 pub mod observed;
 pub mod oom;
 pub mod oom_kill;
@@ -51,6 +52,8 @@ mod extension_tests;
 mod index_audit;
 #[cfg(test)]
 mod indexed_scenario_tests;
+#[cfg(test)]
+mod interruption_tests;
 #[cfg(test)]
 mod invariant_tests;
 #[cfg(test)]

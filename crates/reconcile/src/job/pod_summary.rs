@@ -5,6 +5,7 @@
 
 use jiff::Timestamp;
 use k8s_openapi::api::{batch::v1::JobSpec, core::v1::Pod};
+use piecework_api::{attempts::is_command, pod::node};
 
 use super::{pods, replacement, state::TrackedState};
 use crate::ownership::{self, ObjectRef, TRACKING_FINALIZER};
@@ -43,6 +44,10 @@ impl<'a> PodSummary<'a> {
         let state = match pods::phase(pod) {
             "Succeeded" => PodState::Succeeded,
             "Failed" => PodState::Failed,
+            // It cannot be bound any more, so its item need not wait for the garbage collector.
+            _ if pods::is_deleting(pod) && node(pod).is_none() && is_command(&pod.metadata) => {
+                PodState::Failed
+            }
             _ if pods::is_deleting(pod) => PodState::Terminating,
             _ => PodState::Active,
         };

@@ -71,8 +71,8 @@ pub struct ScalingInput<'a> {
     pub indexes: Option<IndexState<'a>>,
     pub backoff: &'a BackoffRecord,
     pub settings: &'a Settings,
-    /// See `TrackedState::quota_blocked_until`.
-    pub quota_blocked_until: Option<Timestamp>,
+    /// No Pod is created before this time, because of a quota or a node fault.
+    pub blocked_until: Option<Timestamp>,
     pub quota_hold: Option<&'a QuotaHold>,
     pub now: Timestamp,
 }
@@ -109,9 +109,9 @@ pub fn plan_changes<'a>(input: &ScalingInput<'a>) -> PodChanges<'a> {
     if missing == 0 {
         return PodChanges::default();
     }
-    let quota_blocked_until = input.quota_blocked_until.filter(|until| *until > input.now);
-    if quota_blocked_until.is_some() {
-        return PodChanges { delayed_until: quota_blocked_until, ..PodChanges::default() };
+    let blocked_until = input.blocked_until.filter(|until| *until > input.now);
+    if blocked_until.is_some() {
+        return PodChanges { delayed_until: blocked_until, ..PodChanges::default() };
     }
     let batch = compute_batch_size(input.spec, missing);
     let waiting = input.indexes.as_ref().and_then(|indexes| indexes.waiting);

@@ -22,7 +22,7 @@ pub struct Progress {
     /// Items that exited with an error, timed out, could not start or died with the container.
     pub failed: ItemIndexes,
     /// The item that has started and has no result. An item that is interrupted because its Pod is
-    /// being stopped stays here, and the Job controller decides whether that is a failure.
+    /// being stopped stays here, and fails unless [`crate::attempts::is_interrupted`].
     pub running: Option<u32>,
     /// The total run time of the finished items, stored in whole milliseconds.
     pub elapsed: Duration,
@@ -56,7 +56,7 @@ impl Progress {
         self.succeeded.len() + self.failed.len()
     }
 
-    /// Returns the item without a result that fails when the Pod ends without having been deleted.
+    /// Returns the item without a result that fails when the Pod ends without being interrupted.
     ///
     /// That is the running item. If no item has started, it is the first of `assigned`, so that a
     /// Pod that cannot start is not replaced forever.

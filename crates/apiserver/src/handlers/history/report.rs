@@ -54,6 +54,7 @@ pub(super) async fn create(
                     history.classify_report(pod, &mut entry.attempt).await?;
                 }
             }
+            history.overrule_late_reports(uid, pod.as_ref(), &mut group).await?;
             any_pod = any_pod.or(pod);
             entries.append(&mut group);
         } else if was_behind {

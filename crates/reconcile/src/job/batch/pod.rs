@@ -5,9 +5,10 @@ use std::{collections::BTreeSet, time::Duration};
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::{batch::v1::JobSpec, core::v1::Pod};
 use piecework_api::{
+    attempts::is_interrupted,
     extensions::{JobExtensions, reason},
     items::batch::{Assignment, BATCH_ANNOTATION, Progress},
-    pod::{condition, node},
+    pod::node,
 };
 
 use crate::job::{
@@ -57,12 +58,13 @@ impl<'a> BatchPod<'a> {
         };
         let progress = progress.unwrap_or_default();
         let assigned = Assignment::read_indexes(pod).unwrap_or_default();
-        let interrupted =
-            progress.find_interrupted(&assigned).filter(|_| batch.has_ended && !was_deleted(pod));
+        let blamed = progress
+            .find_interrupted(&assigned)
+            .filter(|_| batch.has_ended && !is_interrupted(pod));
         for item in assigned.iter() {
             let list = if progress.succeeded.contains(item) {
                 &mut batch.succeeded
-            } else if progress.failed.contains(item) || interrupted == Some(item) {
+            } else if progress.failed.contains(item) || blamed == Some(item) {
                 &mut batch.failed
             } else {
                 &mut batch.remaining
@@ -95,12 +97,6 @@ impl<'a> BatchPod<'a> {
             JobOutcome::failure(reason::BATCH_UNSUPPORTED, &message)
         })
     }
-}
-
-/// The Pod garbage collector marks the Pods of a lost node as failed just before deleting them.
-fn was_deleted(pod: &Pod) -> bool {
-    let reason = condition(pod, "DisruptionTarget").and_then(|target| target.reason.as_deref());
-    pods::is_deleting(pod) || reason == Some("DeletionByPodGC")
 }
 
 fn compute_abandon_time(spec: &JobSpec, pod: &Pod) -> Option<Timestamp> {

@@ -100,8 +100,8 @@ impl<'a> JobSync<'a> {
         let mut decision = SyncDecision { event, ..SyncDecision::default() };
         let deadline = outcome::compute_deadline(self.spec, &self.status);
         let next_retry = ledger.find_next_retry();
-        let quota_delay = self.state.quota_blocked_until.filter(|until| *until > self.now);
-        for at in [deadline, next_retry, quota_delay].into_iter().flatten() {
+        let delay = self.find_creation_delay();
+        for at in [deadline, next_retry, delay].into_iter().flatten() {
             self.plan.requeue(at);
         }
         let desired = match suspend::is_suspended(self.spec) {
@@ -116,7 +116,7 @@ impl<'a> JobSync<'a> {
         let missing = desired.saturating_sub(occupied.count());
         // Items that share `backoffLimit` also share their back-off.
         let is_backing_off = next_retry.is_some() && self.spec.backoff_limit_per_index.is_none();
-        if missing == 0 || has_surplus || is_backing_off || quota_delay.is_some() {
+        if missing == 0 || has_surplus || is_backing_off || delay.is_some() {
             return decision;
         }
         let builder = BatchBuilder {

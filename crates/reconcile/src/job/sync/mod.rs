@@ -17,14 +17,16 @@ use k8s_openapi::{
     },
     apimachinery::pkg::apis::meta::v1::Time,
 };
-use piecework_api::{extensions::JobExtensions, time::truncate_to_seconds};
+use piecework_api::{attempts::is_command, extensions::JobExtensions, time::truncate_to_seconds};
 
 use super::{
     Plan, Stage, TrackedState, abort, backoff,
     count::PodTally,
     creation, deadlines,
     dependencies::{self, Readiness},
-    items, oom,
+    items,
+    node_faults::NodeFaults,
+    oom,
     outcome::{self, JobOutcome},
     pod_summary::{self, PodState, PodSummary},
     scaling,
@@ -43,6 +45,7 @@ pub(super) struct JobSync<'a> {
     pub extensions: JobExtensions,
     readiness: Readiness,
     deleting: bool,
+    node_faults: NodeFaults<'a>,
     /// Pod counts after the stages planned so far.
     live: LiveCounts,
     pub tally: PodTally,
@@ -108,6 +111,7 @@ impl<'a> JobSync<'a> {
             extensions: JobExtensions::from_job(job),
             readiness,
             deleting: job.metadata.deletion_timestamp.is_some(),
+            node_faults: NodeFaults::collect(owned),
             live: LiveCounts {
                 active: count(PodState::Active),
                 ready: owned.iter().filter(|summary| summary.ready).count(),
@@ -160,6 +164,7 @@ impl<'a> JobSync<'a> {
             Readiness::Never(failure) => Some(failure.clone()),
             Readiness::Ready if self.is_done(snapshot) => None,
             _ => abort::decide(self.job, &self.extensions, &self.state.inputs)
+                .or_else(|| self.node_faults.check_limit())
                 .or_else(|| self.check_deadlines()),
         }
     }
@@ -249,7 +254,7 @@ impl<'a> JobSync<'a> {
             }),
             backoff: &snapshot.backoff,
             settings: &settings,
-            quota_blocked_until: self.state.quota_blocked_until,
+            blocked_until: self.find_creation_delay(),
             quota_hold: self.state.quota_hold.as_ref(),
             now: self.now,
         });
@@ -264,6 +269,10 @@ impl<'a> JobSync<'a> {
         // triggers.
         let adopts = self.plan.stages.iter().any(|stage| matches!(stage, Stage::AdoptPods(_)));
         let surplus = if adopts { Vec::new() } else { changes.delete };
+        // A command may already have exited, so its Pod stays tracked until the node has reported.
+        let (commands, surplus): (Vec<PodSummary>, Vec<_>) =
+            surplus.into_iter().partition(|summary| is_command(&summary.pod.metadata));
+        self.plan_deletions(&commands, false);
         self.plan_deletions(&surplus, true);
         if let Some(until) = changes.delayed_until {
             self.plan.requeue(until);
@@ -282,6 +291,13 @@ impl<'a> JobSync<'a> {
             surplus_uids: surplus.iter().map(|summary| summary.uid.to_owned()).collect(),
             ..SyncDecision::default()
         }
+    }
+
+    /// Returns until when a quota or a node fault holds back all new Pods.
+    fn find_creation_delay(&self) -> Option<Timestamp> {
+        let settings = backoff::resolve_settings(self.job, &self.state.settings);
+        let quota = self.state.quota_blocked_until.filter(|until| *until > self.now);
+        quota.max(self.node_faults.find_retry_time(&settings, self.now))
     }
 
     fn plan_deletions(&mut self, victims: &[PodSummary<'_>], uncounted: bool) {

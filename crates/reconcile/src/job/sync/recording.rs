@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 
 use jiff::Timestamp;
 use k8s_openapi::api::batch::v1::JobStatus;
+use piecework_api::attempts::is_command;
 
 use super::{JobSync, SyncDecision};
 use crate::{
@@ -67,7 +68,11 @@ impl<'a> JobSync<'a> {
         // A finishing Job untracks all Pods. Otherwise only finished Pods are untracked, except
         // those whose failure count awaits a replacement (4.9.2).
         let candidates = if self.deleting || decision.outcome.is_some() {
-            pod_summary::collect_sorted(self.owned.iter().copied().filter(is_tracked))
+            // A command can still end by itself, so it waits for its node's decision.
+            let tracked = self.owned.iter().copied().filter(is_tracked);
+            pod_summary::collect_sorted(tracked.filter(|summary| {
+                self.deleting || summary.is_uncounted() || !is_command(&summary.pod.metadata)
+            }))
         } else {
             let waiting: BTreeSet<&str> = snapshot
                 .waiting

@@ -1,0 +1,68 @@
+//! Keeps a node that returns from changing outcomes that its Job has settled without it.
+
+use piecework_api::history::{Attempt, AttemptEntry, NODE_LOST_REASON};
+use piecework_history::{Archive, AttemptQuery, Error};
+use piecework_json::Value;
+
+use super::{
+    History,
+    executor::Pool,
+    unreported::{self, PodEvent},
+};
+use crate::error::ApiResult;
+
+impl History {
+    /// Gives the attempts that ended after the loss of their node the outcome of that loss. They
+    /// keep their exit codes and output. All `entries` are of `pod`, which is `None` if removed.
+    pub(crate) async fn overrule_late_reports(
+        &self,
+        job_uid: &str,
+        pod: Option<&Value>,
+        entries: &mut [AttemptEntry],
+    ) -> ApiResult<()> {
+        let lost = match (pod, entries.first()) {
+            (Some(pod), _) if pod["status"]["phase"] == "Failed" => {
+                let job = self.find_job_of(pod).await?;
+                let now = self.storage.now();
+                let mut attempts = unreported::derive(pod, PodEvent::Removed, job.as_ref(), now)?;
+                attempts.retain(|attempt| attempt.reason == NODE_LOST_REASON);
+                attempts
+            }
+            (None, Some(first)) => {
+                let (job, pod) = (job_uid.to_owned(), first.attempt.pod.clone());
+                let list = move |archive: &Archive| list_lost(archive, &job, pod);
+                self.executor.run(Pool::Read, list).await?
+            }
+            _ => return Ok(()),
+        };
+        for AttemptEntry { attempt, .. } in entries {
+            // The items of a batch run in ascending order.
+            let loss = lost.iter().find(|loss| {
+                (&loss.pod_uid, &loss.container) == (&attempt.pod_uid, &attempt.container)
+                    && (loss.restart, loss.index) <= (attempt.restart, attempt.index)
+            });
+            if let Some(loss) = loss {
+                (attempt.failed, attempt.interrupted) = (loss.failed, !loss.failed);
+                attempt.reason = NODE_LOST_REASON.to_owned();
+            }
+        }
+        Ok(())
+    }
+}
+
+fn list_lost(archive: &Archive, job_uid: &str, pod: String) -> Result<Vec<Attempt>, Error> {
+    let mut query = AttemptQuery { pod: Some(pod), ..AttemptQuery::default() };
+    let mut lost = Vec::new();
+    loop {
+        let page = match archive.list_attempts(job_uid, &query) {
+            Err(Error::NotFound(_)) => return Ok(lost),
+            page => page?,
+        };
+        let attempts = page.items.into_iter().map(|entry| entry.attempt);
+        lost.extend(attempts.filter(|attempt| attempt.reason == NODE_LOST_REASON));
+        query.page.continue_token = page.metadata.continue_token;
+        if query.page.continue_token.is_none() {
+            return Ok(lost);
+        }
+    }
+}

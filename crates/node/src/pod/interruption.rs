@@ -1,0 +1,35 @@
+//! Decides whether a command ended by itself or was interrupted (ADR 0055).
+//!
+//! The Pod's phase and condition, the progress of its batch and the report to the history all take
+//! this decision. A deletion that arrives after the exit does not change it.
+
+use k8s_openapi::api::core::v1::Pod;
+use piecework_api::attempts::is_command;
+
+use super::{attempt::AttemptState, fault, observed::ObservedPod, outcome, spec};
+
+/// Returns whether the Pod runs a command that was stopped, or kept from starting, through no
+/// fault of its own. Exceeding its timeout or its own limits is its fault.
+pub fn is_interrupted(pod: &Pod, observed: &ObservedPod) -> bool {
+    if !is_command(&pod.metadata) {
+        return false;
+    }
+    if let Some(rejection) = &observed.rejection {
+        // Other rejections would be repeated for every replacement.
+        return rejection.reason == "Evicted" || rejection.reason.starts_with("OutOf");
+    }
+    if let Some(eviction) = &observed.evicted {
+        return eviction.by_pressure;
+    }
+    let container = pod.spec.as_ref().and_then(|spec| spec.containers.first());
+    let newest = container.and_then(|first| observed.containers.get(&first.name)?.newest_attempt());
+    let Some((_, run)) = newest else {
+        return spec::is_deleted(pod) && !observed.deadline_exceeded;
+    };
+    let AttemptState::Exited(exit) = &run.state else { return false };
+    let has_timed_out = observed.deadline_exceeded
+        || outcome::compute_deadline(pod, observed).is_some_and(|end| exit.finished_at > end);
+    // A fault can be noticed late, so its time says nothing about the deadline.
+    fault::find_in_pod(pod, observed).is_some()
+        || (!has_timed_out && (run.was_stopped() || (run.interrupted && exit.exit_code != 0)))
+}

@@ -1,0 +1,98 @@
+//! A Job that runs a command takes each outcome from the node (ADR 0055).
+#![allow(clippy::unwrap_used)]
+
+use k8s_openapi::api::core::v1::PodCondition;
+use piecework_api::attempts::INTERRUPTED_CONDITION;
+
+use super::{extension_tests::annotate, test_cluster::TestCluster};
+
+/// Creates a Job without retries, which is Indexed if it has `items`.
+fn create_job(items: Option<i32>) -> TestCluster {
+    let mut cluster = TestCluster::with_job(|spec| {
+        spec.pod_replacement_policy = Some("Failed".into());
+        spec.backoff_limit = Some(0);
+        if items.is_some() {
+            spec.completion_mode = Some("Indexed".into());
+            (spec.completions, spec.parallelism) = (items, items);
+            (spec.backoff_limit, spec.backoff_limit_per_index) = (None, Some(0));
+        }
+    });
+    for (name, value) in [("command", "true"), ("backoff-base", "1s"), ("backoff-cap", "30s")] {
+        annotate(&mut cluster, name, value);
+    }
+    cluster
+}
+
+fn create_one_item_jobs() -> [TestCluster; 3] {
+    let mut batched = create_job(Some(1));
+    annotate(&mut batched, "batch", "2");
+    [create_job(None), create_job(Some(1)), batched]
+}
+
+fn fail_pod(cluster: &mut TestCluster, uid: &str, interrupted: &str) {
+    let mut pod = cluster.pods[uid].clone();
+    pod.status.as_mut().unwrap().conditions.get_or_insert_default().push(PodCondition {
+        type_: INTERRUPTED_CONDITION.into(),
+        status: interrupted.into(),
+        ..PodCondition::default()
+    });
+    cluster.put(uid, pod);
+    cluster.finish_pod(uid, 1);
+}
+
+#[test]
+fn exits_that_race_with_a_deletion_are_counted() {
+    let stops: [fn(&mut TestCluster); 3] = [
+        |cluster| annotate(cluster, "cancel", "true"),
+        |cluster| cluster.change_spec(|spec| spec.suspend = Some(true)),
+        |cluster| cluster.change_spec(|spec| spec.parallelism = Some(0)),
+    ];
+    for stop in stops {
+        let mut cluster = create_job(Some(4));
+        cluster.settle();
+        // The fourth Pod has no node.
+        let uids = [0, 1, 2].map(|index| cluster.active_with_index(index).remove(0));
+        uids.iter().for_each(|uid| cluster.start(uid));
+        stop(&mut cluster);
+        cluster.settle();
+        cluster.finish_pod(&uids[0], 0);
+        fail_pod(&mut cluster, &uids[1], "False");
+        fail_pod(&mut cluster, &uids[2], "True");
+        cluster.settle();
+        assert_eq!(cluster.counts(), (1, 1, 0, 0));
+        assert_eq!(cluster.status().failed_indexes.unwrap(), "1");
+        assert!(cluster.pods.is_empty());
+    }
+}
+
+#[test]
+fn preemption_uses_neither_retries_nor_time() {
+    for mut cluster in create_one_item_jobs() {
+        cluster.settle();
+        for _ in 0..20 {
+            let uid = cluster.active().remove(0);
+            cluster.start(&uid);
+            cluster.delete(&uid);
+            fail_pod(&mut cluster, &uid, "True");
+            cluster.settle();
+            assert_eq!(cluster.counts(), (0, 0, 1, 0));
+        }
+    }
+}
+
+#[test]
+fn repeated_node_faults_back_off_and_then_fail_the_job() {
+    for mut cluster in create_one_item_jobs() {
+        cluster.settle();
+        let delays = [(); 7].map(|()| {
+            let (uid, failed_at) = (cluster.active().remove(0), cluster.now);
+            fail_pod(&mut cluster, &uid, "True");
+            cluster.now = cluster.settle().unwrap_or(failed_at);
+            cluster.settle();
+            cluster.now.duration_since(failed_at).as_secs()
+        });
+        assert_eq!(delays, [1, 2, 4, 8, 16, 30, 0]);
+        assert_eq!(cluster.counts(), (0, 0, 0, 0));
+        assert_eq!(cluster.conditions().pop().unwrap(), "Failed/TooManyNodeFaults");
+    }
+}
