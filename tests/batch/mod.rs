@@ -3,6 +3,7 @@
 mod attempts;
 mod batch_option;
 mod control;
+mod interruptions;
 mod items;
 mod logs;
 mod names;

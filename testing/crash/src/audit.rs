@@ -97,7 +97,7 @@ pub fn check_outcome(job: &Job, shape: JobShape, lost: i32) -> Result<()> {
         JobShape::Indexed => ("Failed", 3 - lost / 2..=3, 2..=2 + lost),
         JobShape::Retried => ("Complete", 2..=2, 1..=1 + lost),
         JobShape::Restarted => ("Complete", 1..=1, 0..=lost),
-        JobShape::Batched => anyhow::bail!("a Job with batches does not count Pods"),
+        JobShape::Batched | JobShape::Command => anyhow::bail!("this Job is audited by its items"),
         JobShape::Endless => anyhow::bail!("an endless Job finished"),
     };
     let status = job.status.clone().unwrap_or_default();

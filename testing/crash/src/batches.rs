@@ -1,4 +1,4 @@
-//! Audits Jobs with batches (ADR 0050), which count the attempts of items instead of Pods.
+//! Audits Jobs with batches (ADR 0050) and commands (ADR 0055) by the attempts of their items.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -9,6 +9,7 @@ use std::{
 use anyhow::{Context, Result, ensure};
 use k8s_openapi::api::{batch::v1::Job, core::v1::Pod};
 use kube::ResourceExt;
+use piecework_api::attempts::is_command;
 
 use crate::audit::TRACKING_FINALIZER;
 
@@ -55,7 +56,8 @@ pub fn read_evidence(directory: &Path) -> Result<ItemEvidence> {
     Ok(evidence)
 }
 
-/// Checks a finished Job. `lost` counts the Pods whose shim was killed; each may fail one item.
+/// Checks a finished Job. `lost` counts the Pods whose shim was killed; each may fail one item,
+/// except in a command.
 ///
 /// # Errors
 ///
@@ -74,6 +76,9 @@ pub fn check_counts(job: &Job, pods: &[Pod], evidence: &ItemEvidence, lost: i32)
         exits == EXPECTED_EXITS.map(|(index, code)| (index, Some(code)))
             && (succeeded, failed) == (4, 3)
             && status.failed_indexes.as_deref() == Some("3")
+    } else if is_command(&job.metadata) {
+        // The one failure of item 1 may have been lost with its container.
+        succeeded == 4 && (2..=3).contains(&failed) && status.failed_indexes.as_deref() == Some("3")
     } else {
         let successes = BTreeSet::from_iter(exits.iter().filter(|(_, code)| *code == Some(0)));
         // A runner may outlive its shim, and then fail item 1 unnoticed.

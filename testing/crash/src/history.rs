@@ -67,6 +67,9 @@ async fn check_job(client: &Client, directory: &Path, user: &User) -> Result<usi
     if !items.is_empty() {
         check_items(client, job, &page.items, items, user).await?;
     }
+    if name.starts_with("Command-") {
+        check_outcomes(&record, &page.items)?;
+    }
     let full_log = workload::expected_log(find_line_count(&record).context("no manifest")?);
     // A node may not report on a Pod that no longer belongs to the Job.
     for (uid, evidence) in pods.iter().filter(|(uid, _)| !user.released_pods.contains(*uid)) {
@@ -91,6 +94,18 @@ async fn check_job(client: &Client, directory: &Path, user: &User) -> Result<usi
         }
     }
     Ok(page.items.len())
+}
+
+/// Checks that each item of a command succeeded at most once, and that the status agrees.
+fn check_outcomes(record: &JobRecord, attempts: &[Attempt]) -> Result<()> {
+    let status = &record.job.as_ref().context("no manifest")?["status"];
+    let successes = attempts.iter().filter(|run| run.has_succeeded()).filter_map(|run| run.index);
+    let failures = attempts.iter().filter(|run| run.failed).count();
+    ensure!(
+        successes.eq([0, 1, 2, 4]) && status["succeeded"] == 4 && status["failed"] == failures,
+        "the attempts {attempts:?} contradict the status {status}"
+    );
+    Ok(())
 }
 
 /// Compares the attempts of a Job with batches with the evidence, except in lost Pods.

@@ -294,7 +294,7 @@ impl User {
             pod.metadata.uid.as_ref().is_some_and(|uid| self.lost_pods.contains(uid))
         });
         let lost = lost.count().try_into()?;
-        if shape == JobShape::Batched {
+        if matches!(shape, JobShape::Batched | JobShape::Command) {
             let evidence = batches::read_evidence(&directory)?;
             self.stats.pods += pods.len();
             self.stats.items += evidence.len();

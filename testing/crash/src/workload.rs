@@ -26,15 +26,18 @@ pub enum JobShape {
     Endless,
     /// Five items in batches of three. One fails once, and one always.
     Batched,
+    /// The same items as a command, with or without batches. A lost container uses no retry.
+    Command,
 }
 
-const SHAPES: [JobShape; 6] = [
+const SHAPES: [JobShape; 7] = [
     JobShape::Plain,
     JobShape::Indexed,
     JobShape::Retried,
     JobShape::Restarted,
     JobShape::Endless,
     JobShape::Batched,
+    JobShape::Command,
 ];
 
 /// Appends a line to a per-Pod file on every start and exit. `first` succeeds exactly once per
@@ -95,7 +98,7 @@ pub fn generate_job(
                 "backoffLimitPerIndex": 1,
             })
         }
-        JobShape::Batched => json!({
+        JobShape::Batched | JobShape::Command => json!({
             "completions": 5,
             "parallelism": 2,
             "completionMode": "Indexed",
@@ -108,7 +111,11 @@ pub fn generate_job(
         }
     };
     spec["template"] = build_pod_template(
-        if shape == JobShape::Batched { batches::SCRIPT } else { SCRIPT },
+        if matches!(shape, JobShape::Batched | JobShape::Command) {
+            batches::SCRIPT
+        } else {
+            SCRIPT
+        },
         evidence,
         &[("SHAPE", &format!("{shape:?}")), ("LINES", &lines.to_string()), ("PAUSE", pause)],
     );
@@ -117,7 +124,11 @@ pub fn generate_job(
         spec["template"]["spec"]["restartPolicy"] = json!("OnFailure");
     }
     let mut annotations = short_backoff_annotations();
-    if shape == JobShape::Batched {
+    if shape == JobShape::Command {
+        annotations["piecework.dev/command"] = json!("true");
+        spec["podReplacementPolicy"] = json!("Failed");
+    }
+    if shape == JobShape::Batched || (shape == JobShape::Command && random.random_bool(0.5)) {
         annotations["piecework.dev/batch"] = json!("3");
     }
     serde_json::from_value(json!({

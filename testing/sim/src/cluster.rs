@@ -108,7 +108,7 @@ pub struct SimulatedCluster {
     pub webhooks: Arc<WebhookReceiver>,
     store: Option<Arc<EmbeddedStore>>,
     /// The Job history, if the seed uses it. It survives server crashes.
-    archive: Option<Arc<Archive>>,
+    pub archive: Option<Arc<Archive>>,
     controllers: Vec<Option<RunningComponent<()>>>,
     nodes: Vec<SimulatedNode>,
     /// The CDI directories of every node. Empty if nodes have no devices.

@@ -111,7 +111,7 @@ impl SimulatedHost {
         self.device_conflict.get().map(String::as_str)
     }
 
-    /// Returns the items of batches that have succeeded on this host.
+    /// Returns the items of batches and commands that have succeeded on this host.
     pub fn item_successes(&self) -> ItemSuccesses {
         self.item_successes.lock().clone()
     }
@@ -131,6 +131,19 @@ impl SimulatedHost {
         }
         let start = ContainerStart { container: spec.name.clone(), device_count };
         self.starts.lock().push(start);
+    }
+
+    /// Adds the item of a command to the successes once it exits with 0.
+    fn record_success(&self, spec: &ContainerSpec) {
+        let index = spec.env.iter().find(|(name, _)| name == "JOB_COMPLETION_INDEX");
+        let Some(index) = index.and_then(|(_, value)| value.parse::<i64>().ok()) else { return };
+        let (runtime, successes) = (self.scripted.clone(), Arc::clone(&self.item_successes));
+        let (id, pod_uid) = (spec.id.clone(), spec.sandbox.clone());
+        tokio::spawn(async move {
+            if runtime.wait_container(&id).await.is_ok_and(|exit| exit.exit_code == 0) {
+                successes.lock().insert((pod_uid, index));
+            }
+        });
     }
 
     /// Sets the script for containers with this name.
@@ -213,6 +226,8 @@ impl Runtime for SimulatedHost {
             if let Some((runner, script)) = batch {
                 let successes = Arc::clone(&self.item_successes);
                 tokio::spawn(runner.run(self.scripted.clone(), script, random, successes));
+            } else if spec.host.is_some() {
+                self.record_success(spec);
             }
         }
         Ok(status)

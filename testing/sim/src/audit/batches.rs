@@ -51,7 +51,7 @@ impl ItemResults {
         let is_collected = find_true_condition(pod, "DisruptionTarget")
             .is_some_and(|target| target["reason"] == "DeletionByPodGC");
         // A Pod that ends by itself fails its running item, or its first if none has started.
-        if is_terminal(pod) && !is_deleting(pod) && !is_collected {
+        if is_terminal(pod) && !is_deleting(pod) && !is_collected && !policy::is_interrupted(pod) {
             failed.extend(running);
             if succeeded.is_empty() && failed.is_empty() {
                 failed.extend(parse_indexes(&annotations["piecework.dev/batch-indexes"]).first());

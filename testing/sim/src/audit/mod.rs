@@ -27,6 +27,8 @@ use std::{
 };
 
 use job::JobRecord;
+#[cfg(test)]
+pub(crate) use object::parse_indexes;
 use object::{as_str, is_true, owner_job_uid};
 use piecework_store::{Change, Entry, Revision};
 use pod::PodRecord;

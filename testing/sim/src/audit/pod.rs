@@ -198,6 +198,7 @@ impl Audit {
         let exempt = out_of_range
             || policy::is_failure_ignored(job, pod)
             || is_oom_retry(job, pod)
+            || policy::is_interrupted(pod)
             || policy::is_gang_released(pod);
         let is_index_listed = |list: &str| {
             completion_index(pod)

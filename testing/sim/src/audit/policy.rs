@@ -30,6 +30,13 @@ pub fn is_gang_released(pod: &Value) -> bool {
         .is_some_and(|condition| condition["reason"] == "GangReleasedByScheduler")
 }
 
+/// Returns whether the Pod runs a command that was ended from outside (ADR 0055).
+pub fn is_interrupted(pod: &Value) -> bool {
+    let is_command = pod["metadata"]["annotations"]["piecework.dev/command"] == "true";
+    find_true_condition(pod, "piecework.dev/Interrupted").is_some()
+        || (is_command && pod["spec"]["nodeName"].is_null())
+}
+
 fn rule_matches(rule: &Value, pod: &Value) -> bool {
     let conditions = pod["status"]["conditions"].as_array();
     let has_condition = |pattern: &Value| {

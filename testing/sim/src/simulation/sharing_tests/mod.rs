@@ -1,10 +1,11 @@
-//! Scenarios for devices, fair share and gangs, observed at the runtime.
+//! Scenarios for devices, fair share, gangs and interruptions, observed at the runtime.
 //!
-//! Each check also runs on a cluster that lacks the feature, to show that it can fail.
+//! Each check of sharing also runs on a cluster that lacks the feature, to show that it can fail.
 #![allow(clippy::unwrap_used)]
 
 mod devices;
 mod fair_share;
 mod gangs;
+mod interruptions;
 mod scenario;
 mod starvation;

@@ -1,0 +1,107 @@
+//! Each item of a command has one outcome, however it is disturbed (ADR 0055).
+
+use piecework_history::AttemptQuery;
+use serde_json::{Value, json};
+
+use super::scenario::{Layout, Scenario};
+use crate::{
+    audit::{JOBS, parse_indexes},
+    cluster::Component,
+    random::Random,
+    workload::{PlannedJob, PodChange},
+};
+
+const NAME: &str = "sweep";
+const ITEMS: usize = 80;
+
+fn build_sweep(batch: Option<&str>, failures_per_thousand: u64) -> PlannedJob {
+    let mut job = PlannedJob::new("default", NAME, &[131, 473, 1709]);
+    job.script.failures_per_thousand = failures_per_thousand;
+    let mut annotations =
+        json!({"piecework.dev/command": "true", "piecework.dev/backoff-base": "1s"});
+    if let Some(size) = batch {
+        annotations["piecework.dev/batch"] = json!(size);
+    }
+    job.manifest["metadata"]["annotations"] = annotations;
+    job.manifest["spec"] = json!({
+        "completionMode": "Indexed", "completions": ITEMS, "parallelism": 3,
+        "backoffLimitPerIndex": 0, "podReplacementPolicy": "Failed",
+        "template": {"spec": {
+            "restartPolicy": "Never", "automountServiceAccountToken": false,
+            "hostIPC": true, "hostNetwork": true, "hostPID": true,
+            "containers": [
+                {"name": NAME, "image": "piecework.dev/host-process", "command": ["work"]},
+            ],
+        }},
+    });
+    job
+}
+
+fn find_job(scenario: &Scenario) -> &Value {
+    scenario.simulation.audit.list(JOBS).next().unwrap()
+}
+
+/// While the agent is down, items exit before it learns that their Pods are deleted.
+async fn disturb(scenario: &mut Scenario, round: u64, random: &mut Random) {
+    if round >= 4 {
+        scenario.simulation.crash(Component::Agent(0)).await.unwrap();
+    }
+    let users = &scenario.simulation.users;
+    match round % 4 {
+        0 => users.patch_job(NAME, &json!({"suspend": true})).await.unwrap(),
+        1 => users.patch_job(NAME, &json!({"parallelism": 1})).await.unwrap(),
+        2 => {
+            for _ in 0..10 {
+                // The chosen Pod can disappear meanwhile.
+                let _ = users.change_pod(NAME, random.between(0, 99), PodChange::Disrupt).await;
+            }
+        }
+        _ => scenario.simulation.cluster.reset_host(0),
+    }
+    scenario.advance(1).await;
+    scenario.simulation.restart(Component::Agent(0)).await.unwrap();
+    let spec = json!({"suspend": false, "parallelism": 3});
+    scenario.simulation.users.patch_job(NAME, &spec).await.unwrap();
+}
+
+#[test]
+fn status_and_history_match_what_the_items_did() {
+    // These seeds have a history.
+    for (seed, batch, failures) in
+        [(4, None, 0), (11, None, 300), (18, Some("5"), 0), (25, Some("5"), 300)]
+    {
+        Layout::new(seed).run(async |scenario| {
+            scenario.submit(build_sweep(batch, failures)).await;
+            let mut random = Random::new(seed, "disturbances", 0);
+            for round in 0..7 {
+                scenario.advance(2).await;
+                disturb(scenario, round, &mut random).await;
+            }
+            let read_status = |scenario: &Scenario| {
+                let status = &find_job(scenario)["status"];
+                ["completedIndexes", "failedIndexes"]
+                    .map(|list| Vec::from_iter(parse_indexes(&status[list])))
+            };
+            assert!(scenario.wait_until(|now| read_status(now).concat().len() == ITEMS).await);
+            let [completed, failed] = read_status(scenario);
+            assert_eq!(failed.is_empty(), failures == 0, "{failed:?}");
+
+            let cluster = &scenario.simulation.cluster;
+            let successes = cluster.hosts().flat_map(|host| host.item_successes());
+            let mut ledger = Vec::from_iter(successes.map(|(_, index)| index));
+            ledger.sort_unstable();
+            assert_eq!(ledger, completed, "a success was repeated or not counted");
+
+            let Some(archive) = &cluster.archive else { return };
+            let uid = find_job(scenario)["metadata"]["uid"].as_str().unwrap();
+            let mut recorded = [Vec::new(), Vec::new()];
+            for entry in archive.list_attempts(uid, &AttemptQuery::default()).unwrap().items {
+                let attempt = entry.attempt;
+                if attempt.failed || attempt.has_succeeded() {
+                    recorded[usize::from(attempt.failed)].push(i64::from(attempt.index.unwrap()));
+                }
+            }
+            assert_eq!(recorded, [completed, failed], "the history contradicts the status");
+        });
+    }
+}
