@@ -16,11 +16,11 @@ use super::{
 };
 
 const PLACEHOLDERS: &str = "\
-Placeholders in COMMAND, for the line data/a.csv:
+Placeholders in COMMAND, for the value data/a.csv:
   {}   data/a.csv    {/}   a.csv    {//}  data
   {.}  data/a        {/.}  a        {#}   the item's index, from 0
-The line is appended if there is no placeholder. With --array, {} is the index.
-In a script for `sh -c`, use \"$PIECEWORK_INPUT\" instead, or the shell runs the line as code.";
+{NAME} or {1} is one of several values, also as {NAME.} or {1/}. {{}} is a literal {}.
+Without a placeholder, the values are appended. Preview with --dry-run -o commands.";
 
 const RUN_EXAMPLES: &str = "\
 Examples:

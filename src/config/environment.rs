@@ -9,16 +9,14 @@ use std::{
 use super::suggest;
 
 const PREFIX: &str = "PIECEWORK_";
+/// The start of the variables that hold an item's values.
+const INPUT_PREFIX: &str = "PIECEWORK_INPUT_";
 
 /// Variables that have the prefix but another purpose.
 const RESERVED: &[&str] = &[
     // Set in the containers of an array Job.
     "INDEX",
     "INPUT",
-    "INPUT_BASENAME",
-    "INPUT_DIRNAME",
-    "INPUT_NO_EXT",
-    "INPUT_STEM",
     // Set for host processes and their `exec` sessions.
     "DEVICES",
     "ITEM_LD_AUDIT",
@@ -77,6 +75,7 @@ impl Environment {
             .filter_map(|(name, value)| Some((name.into_string().ok()?, value)))
             .filter(|(name, value)| {
                 name.strip_prefix(PREFIX).is_some_and(|suffix| !RESERVED.contains(&suffix))
+                    && !name.starts_with(INPUT_PREFIX)
                     && !value.is_empty()
                     && !is_service_link(name, value)
             });

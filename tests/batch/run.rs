@@ -102,7 +102,7 @@ fn bad_input_exits_2_and_starts_no_server() {
     let workspace = Workspace::new();
     for (line, fix) in [
         ("run --image busybox --array 5-1 -- true", "use 1-5"),
-        ("run --image busybox --each-line - -- true", "one item per line"),
+        ("run --image busybox -- echo ::: a b", "--each NAME=a,b"),
         ("run --image busybox --each-line absent -- true", "pass a readable file"),
         ("run --image busybox echo hello", "put -- before"),
         ("run --image busybox --after other -- true", "piecework submit"),

@@ -17,7 +17,7 @@ pub const SPOOL_BLOCK_BYTES: usize = 128 << 10;
 /// Open and waiting log readers above which `run` stops observing new Pods.
 pub const MAX_PENDING_LOGS: usize = 4096;
 
-/// Maximum size of the input of `--each-line`.
+/// Maximum size of a file of items, and of a grid.
 pub const MAX_INPUT_BYTES: usize = 256 << 20;
 
 /// The smallest `--memory`. Anything less is a missing unit, or `m` (milli) instead of `Mi`.

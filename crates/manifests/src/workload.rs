@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use k8s_openapi::api::batch::v1::Job;
+use k8s_openapi::api::{batch::v1::Job, core::v1::ConfigMap};
 use piecework_api::{
     extensions::OOM_MEMORY_CAP_ANNOTATION, items::RERUN_OF_ANNOTATION, kinds::explain_unsupported,
 };
@@ -10,9 +10,11 @@ use piecework_client::untyped::{Failure, Reporter};
 use piecework_explain::text::neutralize;
 use piecework_jobs::{
     access::{find_annotation, job_spec},
+    batch::decode,
     build::{
         command::{build, draw_name_suffix},
-        host, lines, portability,
+        host, portability, preview,
+        sources::{Grid, read_file},
         spec::CommandSpec,
     },
     caller::{Caller, StdinKind},
@@ -65,17 +67,34 @@ impl Workload {
         self.objects().find_map(|job| job["metadata"]["annotations"][RERUN_OF_ANNOTATION].as_str())
     }
 
-    /// Builds the Job for a command. Blocks while it reads the input of `--each-line`.
+    /// Builds the Job for a command, unless a source is empty. Blocks while it reads the sources.
     ///
     /// # Errors
     ///
     /// Fails if the input is unusable or the Job is invalid.
-    pub fn from_command(spec: &CommandSpec, caller: &Caller) -> Result<Self, Failure> {
-        let input = spec.each_line.as_deref().map(lines::read).transpose()?;
-        let (chunks, job) = build(spec, input.as_deref(), caller, draw_name_suffix())?;
+    pub fn from_command(spec: &CommandSpec, caller: &Caller) -> Result<Option<Self>, Failure> {
+        let grid = Grid::load(&spec.sources, &read_file)?;
+        if grid.as_ref().is_some_and(|grid| grid.count_items() == 0) {
+            return Ok(None);
+        }
+        let (chunks, job) = build(spec, grid.as_ref(), caller, draw_name_suffix())?;
         let objects =
             chunks.into_iter().map(|chunk| fields::encode(&chunk)).chain([fields::encode(&job)]);
-        Ok(Self::from_objects(objects.collect::<Result<_, _>>()?, true))
+        Ok(Some(Self::from_objects(objects.collect::<Result<_, _>>()?, true)))
+    }
+
+    /// Passes the command of each item to `print`, quoted for a shell.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a Job's inputs are not among the objects, or if `print` fails.
+    pub fn print_commands(
+        &self,
+        print: &mut dyn FnMut(String) -> Result<(), Failure>,
+    ) -> Result<(), Failure> {
+        let chunks = self.objects().filter(|object| inputs::is_chunk(object));
+        let chunks: Vec<ConfigMap> = chunks.map(decode::<ConfigMap>).collect::<Result<_, _>>()?;
+        self.jobs().try_for_each(|job| preview::print_commands(&job, &chunks, print))
     }
 
     /// Reads manifests, and reports what is left out. Blocks while it reads.

@@ -11,7 +11,7 @@ use std::{
 use k8s_openapi::api::core::v1::Container;
 use piecework_api::{
     extensions::{UMASK_ANNOTATION, parse_umask},
-    items::{Placeholder, batch::Assignment},
+    items::{Placeholder, batch::Assignment, raw_bytes},
 };
 use piecework_runner::{
     COMMAND, DIRECTORY,
@@ -110,7 +110,9 @@ async fn install_runner(context: &Context) -> Result<Vec<String>, String> {
 
 fn build_plan(context: &Context, inputs: &ContainerInputs<'_>, spec: &ContainerSpec) -> Plan {
     let grace_seconds = termination_grace_seconds(inputs.pod).max(MIN_GRACE_SECONDS);
+    let has_raw_bytes = spec.env.iter().any(|(name, _)| name == raw_bytes::VARIABLE);
     Plan {
+        raw_byte_base: has_raw_bytes.then_some(raw_bytes::BASE),
         grace_period: Duration::from_secs(grace_seconds.unsigned_abs()),
         stop_signal: stop_signal::select(inputs.container, &inputs.image.config),
         max_output_bytes: compute_output_limit(context.max_log_bytes),
@@ -179,7 +181,7 @@ fn insert_references(
                 used.push(found);
                 used.len() - 1
             });
-            (variable.value, variable.value_from) = (Some(format!("{prefix}{number}")), None);
+            (variable.value, variable.value_from) = (Some(format!("{prefix}{number};")), None);
         }
     }
     used

@@ -79,7 +79,8 @@ impl CommandTemplate {
         outputs: Option<[BorrowedFd<'_>; 2]>,
     ) -> Result<i32, StartError> {
         let substitute = |bytes: &Vec<u8>| match (str::from_utf8(bytes), item) {
-            (Ok(text), Some(item)) => to_c_string(plan.substitute(text, item)),
+            (Ok(text), Some(item)) => to_c_string(plan.restore_bytes(plan.substitute(text, item))),
+            (Ok(text), None) => to_c_string(plan.restore_bytes(text.to_owned())),
             _ => to_c_string(bytes.as_slice()),
         };
         let mut arguments: Vec<_> =

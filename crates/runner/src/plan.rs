@@ -28,8 +28,10 @@ pub const WITHHELD_PREFIX: &str = "PIECEWORK_ITEM_";
 pub struct Plan {
     /// In the order in which they run. Empty if the command runs once, without a batch.
     pub items: Vec<PlannedItem>,
-    /// This text, followed by the digit `n`, refers to an item's `n`th value.
+    /// This text, followed by `n` and a semicolon, refers to an item's `n`th value.
     pub reference_prefix: String,
+    /// If set, the character with this code plus `n` stands for the byte `n`, from 128 to 255.
+    pub raw_byte_base: Option<u32>,
     pub timeout: Option<Duration>,
     /// No further item starts after this many have failed.
     pub max_fails: Option<u32>,
@@ -58,7 +60,6 @@ pub struct Plan {
 pub struct PlannedItem {
     pub index: u32,
     pub input: Option<String>,
-    /// At most ten.
     pub values: Vec<String>,
 }
 
@@ -78,11 +79,27 @@ impl Plan {
         let mut parts = text.split(&self.reference_prefix);
         let mut result = parts.next().unwrap_or_default().to_owned();
         for part in parts {
-            match part.get(..1).and_then(|digit| item.values.get(digit.parse::<usize>().ok()?)) {
-                Some(value) => result.extend([value.as_str(), &part[1..]]),
+            let found = part.split_once(';').and_then(|(number, rest)| {
+                Some([item.values.get(number.parse::<usize>().ok()?)?.as_str(), rest])
+            });
+            match found {
+                Some(texts) => result.extend(texts),
                 None => result.extend([self.reference_prefix.as_str(), part]),
             }
         }
         result
+    }
+
+    /// Returns the bytes that `text` stands for. See [`Self::raw_byte_base`].
+    pub fn restore_bytes(&self, text: String) -> Vec<u8> {
+        let Some(base) = self.raw_byte_base else { return text.into_bytes() };
+        let mut bytes = Vec::with_capacity(text.len());
+        for character in text.chars() {
+            match u8::try_from(u32::from(character).wrapping_sub(base)) {
+                Ok(byte @ 128..) => bytes.push(byte),
+                _ => bytes.extend_from_slice(character.encode_utf8(&mut [0; 4]).as_bytes()),
+            }
+        }
+        bytes
     }
 }

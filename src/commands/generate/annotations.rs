@@ -6,7 +6,7 @@
 use piecework_api::{
     admission::{network_policy, quota},
     backoff_curve, cron, extensions,
-    items::{self, Placeholder, batch},
+    items::{self, PathPart, Placeholder, batch},
     node_labels, share_weight, volume_binding,
 };
 
@@ -44,7 +44,8 @@ fn render_pod_annotations() -> String {
          The Job controller gives each Pod its item in these. Read them with the downward API.\n\n\
          | Name | Placeholder on the command line | Example |\n|---|---|---|\n",
     );
-    for placeholder in Placeholder::ALL {
+    for placeholder in PathPart::ALL.map(Placeholder::Line).into_iter().chain([Placeholder::Index])
+    {
         let (name, token) = (placeholder.annotation(), placeholder.token());
         let example = placeholder.evaluate(0, Some("data/a.csv")).unwrap_or_default();
         text += &format!("| `{name}` | `{token}` | `{example}` |\n");

@@ -6,6 +6,7 @@ mod image;
 mod input;
 mod node_faults;
 mod process_tree;
+mod sources;
 mod usage;
 
 use std::{

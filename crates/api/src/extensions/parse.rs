@@ -14,7 +14,8 @@ use super::{
 use crate::{
     backoff_curve, duration,
     items::{
-        INDEXES_ANNOTATION, INPUTS_ANNOTATION, Inputs, ItemIndexes, Position, RERUN_OF_ANNOTATION,
+        INDEXES_ANNOTATION, INPUTS_ANNOTATION, Inputs, ItemIndexes, PARAMETERS_ANNOTATION,
+        Parameters, Position, RERUN_OF_ANNOTATION,
         batch::{BATCH_ANNOTATION, BatchSize},
     },
     names,
@@ -117,6 +118,7 @@ impl JobExtensions {
         for annotation in AGENT_ANNOTATIONS.into_iter().filter(|name| *name != UMASK_ANNOTATION) {
             reader.read(annotation, parse_flag);
         }
+        reader.read(PARAMETERS_ANNOTATION, Parameters::parse);
         let mut dependencies = Vec::new();
         for kind in DependencyKind::ALL {
             reader.read(kind.annotation(), |text| add_dependencies(&mut dependencies, kind, text));

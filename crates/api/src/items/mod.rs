@@ -9,6 +9,7 @@ mod indexes;
 mod inputs;
 mod parameters;
 mod placeholder;
+pub mod raw_bytes;
 #[cfg(test)]
 mod tests;
 
@@ -17,7 +18,7 @@ pub use inputs::{
     InputChunk, Inputs, InputsError, LINES_KEY, MAX_CHUNK_BYTES, MAX_CHUNKS, MAX_LINE_BYTES,
 };
 pub use parameters::Parameters;
-pub use placeholder::Placeholder;
+pub use placeholder::{PathPart, Placeholder};
 
 pub use crate::index_set::{IndexesError, MAX_INDEX, Position};
 

@@ -1,12 +1,14 @@
 //! The values that a command can take from its item, spelled as in GNU parallel.
 
-use super::{COMPLETION_INDEX_ANNOTATION, INDEX_ANNOTATION, INPUT_ANNOTATION};
+use super::{
+    COMPLETION_INDEX_ANNOTATION, INDEX_ANNOTATION, INPUT_ANNOTATION, parameters::decode_row,
+};
 
-/// A value that the Job controller puts in a Pod annotation. Examples are for `data/a.csv`.
+/// A part of a value that is a path. Examples are for `data/a.csv`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Placeholder {
+pub enum PathPart {
     /// `{}`: `data/a.csv`.
-    Input,
+    Whole,
     /// `{.}`: `data/a`.
     NoExtension,
     /// `{/}`: `a.csv`.
@@ -15,28 +17,98 @@ pub enum Placeholder {
     Dirname,
     /// `{/.}`: `a`.
     Stem,
+}
+
+impl PathPart {
+    /// Every part.
+    pub const ALL: [Self; 5] =
+        [Self::Whole, Self::NoExtension, Self::Basename, Self::Dirname, Self::Stem];
+
+    /// Returns what precedes the closing brace on a command line.
+    pub fn modifier(self) -> &'static str {
+        self.names().0
+    }
+
+    fn annotation_suffix(self) -> &'static str {
+        self.names().1
+    }
+
+    fn names(self) -> (&'static str, &'static str) {
+        match self {
+            Self::Whole => ("", ""),
+            Self::NoExtension => (".", "-no-ext"),
+            Self::Basename => ("/", "-basename"),
+            Self::Dirname => ("//", "-dirname"),
+            Self::Stem => ("/.", "-stem"),
+        }
+    }
+
+    fn extract(self, path: &str) -> &str {
+        match self {
+            Self::Whole => path,
+            Self::NoExtension => strip_extension(path),
+            Self::Basename => strip_directory(path),
+            Self::Dirname => find_directory(path),
+            Self::Stem => strip_extension(strip_directory(path)),
+        }
+    }
+}
+
+/// A value that the Job controller puts in a Pod annotation.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Placeholder {
+    /// A part of the input line.
+    Line(PathPart),
+    /// A part of one of the line's [`super::Parameters`], counted from 0.
+    Column(usize, PathPart),
     /// `{#}`: the item index. The only placeholder that an Indexed Job without inputs has.
     Index,
 }
 
 impl Placeholder {
-    /// Every placeholder.
-    pub const ALL: [Self; 6] =
-        [Self::Input, Self::NoExtension, Self::Basename, Self::Dirname, Self::Stem, Self::Index];
+    /// The whole input line.
+    pub const INPUT: Self = Self::Line(PathPart::Whole);
 
     /// Returns the spelling on a command line.
-    pub fn token(self) -> &'static str {
-        self.names().0
+    pub fn token(self) -> String {
+        match self {
+            Self::Line(part) => format!("{{{}}}", part.modifier()),
+            Self::Column(column, part) => format!("{{{}{}}}", column + 1, part.modifier()),
+            Self::Index => "{#}".into(),
+        }
     }
 
-    /// Returns the name of the environment variable.
-    pub fn variable(self) -> &'static str {
-        self.names().1
+    /// Returns the name of the environment variable, such as `PIECEWORK_INPUT_2_STEM`.
+    pub fn variable(self) -> String {
+        self.annotation().replace(".dev/", "_").replace('-', "_").to_uppercase()
     }
 
-    /// Returns the name of the Pod annotation.
-    pub fn annotation(self) -> &'static str {
-        self.names().2
+    /// Returns the name of the Pod annotation, such as `piecework.dev/input-2-stem`.
+    pub fn annotation(self) -> String {
+        match self {
+            Self::Line(part) => format!("{INPUT_ANNOTATION}{}", part.annotation_suffix()),
+            Self::Column(column, part) => {
+                format!("{INPUT_ANNOTATION}-{}{}", column + 1, part.annotation_suffix())
+            }
+            Self::Index => INDEX_ANNOTATION.into(),
+        }
+    }
+
+    /// Reverses [`Self::annotation`].
+    pub fn from_annotation(key: &str) -> Option<Self> {
+        if key == INDEX_ANNOTATION {
+            return Some(Self::Index);
+        }
+        let suffix = key.strip_prefix(INPUT_ANNOTATION)?;
+        PathPart::ALL.into_iter().find_map(|part| {
+            match suffix.strip_suffix(part.annotation_suffix())? {
+                "" => Some(Self::Line(part)),
+                number => {
+                    let number: usize = number.strip_prefix('-')?.parse().ok()?;
+                    Some(Self::Column(number.checked_sub(1)?, part))
+                }
+            }
+        })
     }
 
     /// Returns the downward API path of the annotation.
@@ -49,35 +121,22 @@ impl Placeholder {
     pub fn from_field_path(path: &str) -> Option<Self> {
         match path.strip_suffix("']")?.split_once("['")? {
             (_, COMPLETION_INDEX_ANNOTATION) => Some(Self::Index),
-            ("metadata.annotations", key) => {
-                Self::ALL.into_iter().find(|placeholder| placeholder.annotation() == key)
-            }
+            ("metadata.annotations", key) => Self::from_annotation(key),
             _ => None,
         }
     }
 
     /// Returns the value for an item, or `None` if it needs an input line and there is none.
+    /// A column that the line lacks is empty.
     pub fn evaluate(self, index: u32, input: Option<&str>) -> Option<String> {
-        let part = match self {
-            Self::Index => return Some(index.to_string()),
-            Self::Input => input?,
-            Self::NoExtension => strip_extension(input?),
-            Self::Basename => strip_directory(input?),
-            Self::Dirname => find_directory(input?),
-            Self::Stem => strip_extension(strip_directory(input?)),
-        };
-        Some(part.into())
-    }
-
-    fn names(self) -> (&'static str, &'static str, &'static str) {
-        match self {
-            Self::Input => ("{}", "PIECEWORK_INPUT", INPUT_ANNOTATION),
-            Self::NoExtension => ("{.}", "PIECEWORK_INPUT_NO_EXT", "piecework.dev/input-no-ext"),
-            Self::Basename => ("{/}", "PIECEWORK_INPUT_BASENAME", "piecework.dev/input-basename"),
-            Self::Dirname => ("{//}", "PIECEWORK_INPUT_DIRNAME", "piecework.dev/input-dirname"),
-            Self::Stem => ("{/.}", "PIECEWORK_INPUT_STEM", "piecework.dev/input-stem"),
-            Self::Index => ("{#}", "PIECEWORK_INDEX", INDEX_ANNOTATION),
-        }
+        Some(match self {
+            Self::Index => index.to_string(),
+            Self::Line(part) => part.extract(input?).to_owned(),
+            Self::Column(column, part) => {
+                let row = decode_row(input?).unwrap_or_default();
+                row.get(column).map_or("", |value| part.extract(value)).to_owned()
+            }
+        })
     }
 }
 

@@ -100,20 +100,30 @@ fn rejects_invalid_inputs() {
 #[test]
 fn evaluates_placeholders() {
     for expected in [
-        ["a/b/c.tar.gz", "a/b/c.tar", "c.tar.gz", "a/b", "c.tar", "7"],
-        ["a.d/c", "a.d/c", "c", "a.d", "c", "7"],
-        ["c.gz", "c", "c.gz", ".", "c", "7"],
-        ["/c", "/c", "c", "/", "c", "7"],
-        ["a/", "a/", "a", ".", "a", "7"],
-        ["a/b.d//", "a/b", "b.d", "a", "b", "7"],
-        [".rc", ".rc", ".rc", ".", ".rc", "7"],
-        ["a/.rc.gz", "a/.rc", ".rc.gz", "a", ".rc", "7"],
-        ["a/..", "a/..", "..", "a", "..", "7"],
-        ["/", "/", "/", "/", "/", "7"],
+        ["a/b/c.tar.gz", "a/b/c.tar", "c.tar.gz", "a/b", "c.tar"],
+        ["a.d/c", "a.d/c", "c", "a.d", "c"],
+        ["c.gz", "c", "c.gz", ".", "c"],
+        ["/c", "/c", "c", "/", "c"],
+        ["a/", "a/", "a", ".", "a"],
+        ["a/b.d//", "a/b", "b.d", "a", "b"],
+        [".rc", ".rc", ".rc", ".", ".rc"],
+        ["a/.rc.gz", "a/.rc", ".rc.gz", "a", ".rc"],
+        ["a/..", "a/..", "..", "a", ".."],
+        ["/", "/", "/", "/", "/"],
     ] {
-        let evaluate =
-            |placeholder: Placeholder| placeholder.evaluate(7, Some(expected[0])).unwrap();
-        assert_eq!(Placeholder::ALL.map(evaluate), expected);
+        let row = Parameters::encode(&["other", expected[0]]);
+        for (part, value) in PathPart::ALL.into_iter().zip(expected) {
+            for (placeholder, line) in [
+                (Placeholder::Line(part), expected[0]),
+                (Placeholder::Column(1, part), row.as_str()),
+            ] {
+                assert_eq!(placeholder.evaluate(7, Some(line)).unwrap(), value);
+                assert_eq!(
+                    Placeholder::from_field_path(&placeholder.field_path()),
+                    Some(placeholder)
+                );
+            }
+        }
     }
 }
 

@@ -1,16 +1,13 @@
 //! The command-line options that describe a Job.
 
+mod items;
 #[cfg(test)]
 mod tests;
 
 use std::{os::unix::fs::FileTypeExt, path::PathBuf, time::Duration};
 
 use clap::Args;
-use piecework_api::{
-    items::{ItemIndexes, batch::BatchSize},
-    names,
-    quantity::Quantity,
-};
+use piecework_api::{items::batch::BatchSize, names, quantity::Quantity};
 use piecework_images::reference::Reference;
 use piecework_jobs::{
     build::{
@@ -20,13 +17,14 @@ use piecework_jobs::{
     history::parse_job,
 };
 
+pub use self::items::ItemOptions;
 use crate::options::parse_duration;
 
 /// A Job that runs one command, once or for each item.
 #[derive(Debug, Clone, Default, PartialEq, Args)]
 #[command(next_help_heading = "Job")]
 pub struct CommandOptions {
-    /// The program and its arguments. No shell is involved [default: the image's command].
+    /// The program and its arguments, or the script of --shell [default: the image's command].
     #[arg(last = true, value_name = "COMMAND", help_heading = None::<&str>)]
     pub command: Vec<String>,
     /// Name of the Job [default: the program's name and a random suffix].
@@ -38,12 +36,6 @@ pub struct CommandOptions {
     /// Run on this machine as your shell would: with your user, directory, variables and files.
     #[arg(long)]
     pub host: bool,
-    /// Run once for each index, such as 0-99, 1,5,9 or 0-100:10.
-    #[arg(long, value_name = "RANGE", conflicts_with = "each_line")]
-    pub array: Option<ItemIndexes>,
-    /// Run once for each non-empty line of this file, or of standard input for -.
-    #[arg(long, value_name = "FILE")]
-    pub each_line: Option<String>,
     /// With --image, work in the current directory; files written there belong to you.
     #[arg(long, conflicts_with = "workdir")]
     pub here: bool,
@@ -60,6 +52,8 @@ pub struct CommandOptions {
     #[arg(short, long)]
     pub tty: bool,
     #[command(flatten)]
+    pub items: ItemOptions,
+    #[command(flatten)]
     pub execution: ExecutionOptions,
     #[command(flatten)]
     pub policies: PolicyOptions,
@@ -71,6 +65,7 @@ pub struct CommandOptions {
 pub struct ExecutionOptions {
     /// Items to run at once [default for a new Job: the number of CPUs].
     #[arg(short = 'j', long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
+    #[arg(alias = "jobs")]
     pub parallelism: Option<u32>,
     /// Run up to N items one after the other in each container, which they share; auto chooses N
     /// from their durations.
@@ -235,8 +230,9 @@ impl From<CommandOptions> for CommandSpec {
             name: options.name,
             image: options.image,
             host: options.host,
-            array: options.array,
-            each_line: options.each_line,
+            sources: options.items.sources,
+            shell: options.items.shell,
+            replace: options.items.replace,
             here: options.here,
             mount: options.mount,
             workdir: options.workdir,

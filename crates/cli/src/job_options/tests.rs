@@ -2,14 +2,17 @@
 #![allow(clippy::unwrap_used)]
 
 use clap::Parser;
-use k8s_openapi::api::batch::v1::Job;
+use k8s_openapi::api::{batch::v1::Job, core::v1::ConfigMap};
 use piecework_jobs::{
     access::{find_annotation, job_spec, main_container},
     batch::decode,
     build::{
         command::build,
         portability::check_portable,
+        preview::print_commands,
         rerun::{self, Portion},
+        sources::Grid,
+        spec::CommandSpec,
     },
     caller::Caller,
 };
@@ -23,11 +26,20 @@ struct CommandLine {
     options: CommandOptions,
 }
 
-fn try_build(line: &str, input: Option<&str>) -> Result<Job, String> {
-    let parsed = CommandLine::try_parse_from(["run"].into_iter().chain(line.split(' ')));
-    let options = parsed.map_err(|error| error.to_string())?.options.into();
+/// Splits `line` at spaces, except for a last word after ` => `. Every file contains `input`.
+fn build_objects(line: &str, input: &str) -> Result<(Vec<ConfigMap>, Job), String> {
+    let mut parts = line.split(" => ");
+    let words = parts.next().unwrap().split(' ').chain(parts);
+    let parsed = CommandLine::try_parse_from(["run"].into_iter().chain(words));
+    let options: CommandSpec = parsed.map_err(|error| error.to_string())?.options.into();
     let caller = Caller { cpus: 4, ..Caller::default() };
-    build(&options, input, &caller, [0; 5]).map(|(_, job)| job).map_err(|error| error.to_string())
+    Grid::load(&options.sources, &|_| Ok(input.into()))
+        .and_then(|grid| build(&options, grid.as_ref(), &caller, [0; 5]))
+        .map_err(|error| error.to_string())
+}
+
+fn try_build(line: &str, input: Option<&str>) -> Result<Job, String> {
+    build_objects(line, input.unwrap_or_default()).map(|(_, job)| job)
 }
 
 /// Builds the Job for a command line that is split at spaces.
@@ -46,6 +58,86 @@ fn translates_placeholders_and_escapes_the_rest() {
     ] {
         let job = build_job(&format!("--image i {line}"));
         assert_eq!(json!(main_container(&job).command), expected, "{line}");
+    }
+}
+
+#[test]
+fn expands_the_command_of_each_item() {
+    for (line, input, expected) in [
+        ("--array 1-2 --each x=a,b -- e", "", "e 1 a;e 1 b;e 2 a;e 2 b;"),
+        ("--each x=d/a.b --each-line f -- e {2} {x/.} {1//} {#}", "l", "e l a d 0;"),
+        ("--each-line f -- e", "a\r\n\r\n\n b \nc", "e a;e ' b ';e c;"),
+        ("--each-row f -- e {b} {a}", "\u{feff}a,b\r\n\"1\n2\",\r\n", r"e '' '1'$'\x0a''2';"),
+        ("--each-row f -- e", "a\tb\n1,2\t3", "e 1,2 3;"),
+        ("--each x=a -- e {{}} {{x}} {{.}} {{end}}", "", "e '{}' '{x}' '{{.}}' '{{end}}' a;"),
+        ("--each x=a -- e {print} ${x} {a,b} [a]{2}", "", "e '{print}' '${x}' '{a,b}' '[a]{2}' a;"),
+        (r#"--each x=1 -- e {"o":{},"p":{"x":{x}}}"#, "", r#"e '{"o":{},"p":{"x":1}}';"#),
+        ("--each x=a -I @ -- e {} {%} @.b", "", "e '{}' '{%}' a.b;"),
+        ("--each-line f -- sh -c {}", "a b", "sh -c 'a b';"),
+        ("--each-line f -- sh -c e sh ./{}", "a", "sh -c e sh ./a;"),
+        ("--each-line f --shell -- e {} | f > {.}.n", "a b.c", "e 'a b.c' | f > 'a b'.n;"),
+    ] {
+        let (chunks, job) = build_objects(&format!("--image i {line}"), input).unwrap();
+        let mut commands = String::new();
+        let mut print = |command: String| {
+            commands.extend([command.as_str(), ";"]);
+            Ok(())
+        };
+        print_commands(&job, &chunks, &mut print).unwrap();
+        assert_eq!(commands, expected, "{line}");
+    }
+}
+
+#[test]
+fn mistakes_in_items_show_the_right_spelling() {
+    for (line, input, expected) in [
+        ("--each rate=1 -- e {raet}", "", "use {rate}"),
+        ("--each x=1 --each x=2 -- e", "", "rename one"),
+        ("--each-line f -- e {file}", "a", "write {}"),
+        ("--each-line f -- e {2}", "a", "--each-row"),
+        ("--each-line f -- e {%}", "a", "--gpus"),
+        ("--each-line f -- e {=s/a/b/=}", "a", "--shell"),
+        ("--each-line f --colsep , -- e", "a", "--each-row"),
+        ("--each-line f -- e", "a\0b", "add -0"),
+        ("--each-row f -- e", "a,b\n1,2\n3\n", "row 3 has 1"),
+        ("--each-row f -- e", "a,b\n1,\"2\n3,4\n", "unclosed quote"),
+        (r#"--array 7 -- e {"opts":{}}"#, "", "{{}}"),
+        ("--each-line f -- env bash -o errexit -uc => e {}", "a", "--shell -- 'e {}'"),
+        ("--each-line f --shell -- sh -c 'e {}'", "a", "as an argument"),
+        ("--each-line f --shell -- e $(({} + 1))", "a", "integers"),
+        ("--each-line f --shell -- cat <<E\n{}\nE", "a", "$PIECEWORK_INPUT"),
+        ("--each-line f --shell -- awk '/{}/'", "a/b", "ENVIRON"),
+    ] {
+        let error = try_build(&format!("--image i {line}"), Some(input)).unwrap_err();
+        assert!(error.contains(expected), "{line}: {error}");
+    }
+}
+
+#[test]
+fn scripts_get_exact_values_and_fail_with_any_stage() {
+    let value = r#"a  'b" $(exit) `c` \n *; d"#;
+    for (script, code) in [
+        ("printf %s", 0),
+        ("printf %s '{}'", 0),
+        (r#"printf %s "$(printf %s "{}" | cat)""#, 0),
+        (r#"printf %s "`printf %s {}`""#, 0),
+        (r#"awk 'BEGIN { printf "%s", "{}" }'"#, 0),
+        ("# it's\n: <<E | cat\n' |\nE\nprintf %s {}", 0),
+        ("case a in a|b) printf %s {} 2>&1 | cat;; c|d) ;; esac | cat", 0),
+        ("f() { yes | head -$((0|1)); }; f >/dev/null && printf %s {}", 0),
+        ("while :; do echo; done | head -1 >/dev/null && printf %s {}", 0),
+        ("(printf %s {}; exit 3) | cat | cat", 3),
+    ] {
+        let line = format!("--image i --each-line f --shell -- => {script}");
+        let job = try_build(&line, Some(value)).unwrap();
+        let words = main_container(&job).command.iter().flatten();
+        let output = std::process::Command::new("env")
+            .args(words.map(|word| word.replace("$$", "$")))
+            .env("PIECEWORK_INPUT", value)
+            .output()
+            .unwrap();
+        assert_eq!(output.stdout, value.as_bytes(), "{script}: {output:?}");
+        assert_eq!(output.status.code(), Some(code), "{script}");
     }
 }
 

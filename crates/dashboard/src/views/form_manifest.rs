@@ -5,6 +5,7 @@ use piecework_api::items::ItemIndexes;
 use piecework_jobs::{
     build::{
         command,
+        sources::Source,
         spec::{CommandSpec, ExecutionSpec},
     },
     caller::Caller,
@@ -37,7 +38,7 @@ async fn render_manifest(body: JsonBody<QuickJob>) -> Result<Json<String>, ApiEr
     let options = CommandSpec {
         name: Some(form.name.trim().to_owned()).filter(|name| !name.is_empty()),
         image: Some(form.image.trim().to_owned()),
-        array: Some(ItemIndexes::from_count(parse_number("count", &form.count)?)),
+        sources: vec![Source::Array(ItemIndexes::from_count(parse_number("count", &form.count)?))],
         execution: ExecutionSpec {
             parallelism: Some(parse_number("parallelism", &form.parallelism)?),
             ..ExecutionSpec::default()

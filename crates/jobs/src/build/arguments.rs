@@ -1,50 +1,131 @@
-//! Turns placeholders into `$(VARIABLE)` references, which the node expands once, without a shell.
+//! Turns placeholders into references to variables, so that no value is ever parsed.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 
-use piecework_api::items::Placeholder;
-use piecework_client::untyped::Failure;
+use piecework_api::items::{PathPart, Placeholder};
 
-use super::spec::CommandSpec;
+use super::{
+    script,
+    sources::{Column, Grid, ValueClass},
+    spec::CommandSpec,
+    template::{TemplateParser, Token},
+};
 use crate::fields::escape;
 
-/// Returns the container's arguments and the variables that it must declare.
+/// Returns the container's arguments, and the variables that it must declare by name.
 ///
 /// # Errors
 ///
-/// Fails if `--array` is combined with a placeholder for part of a line.
-pub fn translate(options: &CommandSpec) -> Result<(Vec<String>, BTreeSet<Placeholder>), Failure> {
-    let mut arguments: Vec<String> = options.command.iter().map(|word| escape(word)).collect();
-    let mut used = BTreeSet::new();
-    if options.array.is_none() && options.each_line.is_none() {
-        return Ok((arguments, used));
-    }
-    for spelled in Placeholder::ALL {
-        let token = spelled.token();
-        for argument in arguments.iter_mut().filter(|argument| argument.contains(token)) {
-            let placeholder = match spelled {
-                _ if options.each_line.is_some() => spelled,
-                Placeholder::Input | Placeholder::Index => Placeholder::Index,
-                _ => {
-                    return Err(Failure::usage(format!(
-                        "{token} needs --each-line; with --array, use {{}} for the index"
-                    )));
-                }
-            };
-            *argument = argument.replace(token, &format_reference(placeholder));
-            used.insert(placeholder);
+/// Returns the right spelling for a placeholder that is unknown or would become code.
+pub fn translate(
+    options: &CommandSpec,
+    grid: Option<&Grid>,
+) -> Result<(Vec<String>, BTreeMap<String, Placeholder>), String> {
+    reject_source_separators(options)?;
+    let mut parser = build_parser(options, grid);
+    let script = [options.command.join(" ").trim_end().to_owned()];
+    let texts = if options.shell { &script[..] } else { &options.command[..] };
+    let mut words: Vec<Vec<Token>> =
+        texts.iter().map(|text| parser.parse(text)).collect::<Result<_, _>>()?;
+    let all_values = parser.select_all(PathPart::Whole);
+    let input_variable = Placeholder::INPUT.variable();
+    if words.iter().flatten().all(is_literal) {
+        if let Some(suspicion) = parser.suspicion {
+            return Err(suspicion);
+        }
+        if grid.is_some() && !(options.shell && script[0].contains(&input_variable)) {
+            if options.shell && script[0].ends_with([';', '&', '|']) {
+                return Err(
+                    "--shell would run the values as a command; write {} where they belong".into(),
+                );
+            }
+            words.push(all_values.clone());
         }
     }
-    if options.each_line.is_some() {
-        if used.is_empty() {
-            arguments.push(format_reference(Placeholder::Input));
+
+    let mut variables = BTreeMap::new();
+    for token in words.iter().flatten().chain(&all_values) {
+        if let Token::Value(placeholder, _) = *token {
+            variables.extend([placeholder, Placeholder::Index].map(|used| (used.variable(), used)));
         }
-        used.insert(Placeholder::Input);
     }
-    used.insert(Placeholder::Index);
-    Ok((arguments, used))
+    if let (Some(_), [Token::Value(only, _)]) = (grid, &all_values[..]) {
+        variables.insert(input_variable, *only);
+    }
+    let arguments = if options.shell { format_script(&words) } else { format_words(&words, texts) };
+    Ok((arguments?, variables))
 }
 
-fn format_reference(placeholder: Placeholder) -> String {
-    format!("$({})", placeholder.variable())
+fn build_parser<'a>(options: &'a CommandSpec, grid: Option<&Grid>) -> TemplateParser<'a> {
+    let select: fn(usize, PathPart) -> Placeholder = match grid {
+        None => |_, _| Placeholder::Index,
+        Some(grid) if grid.has_plain_lines() => |_, part| Placeholder::Line(part),
+        Some(_) => Placeholder::Column,
+    };
+    let columns = match grid {
+        Some(grid) => grid.columns().cloned().collect(),
+        None => vec![Column { name: None, class: ValueClass::Index }; options.sources.len()],
+    };
+    let replace = options.replace.as_deref().filter(|text| !text.is_empty());
+    TemplateParser { columns, select, replace, suspicion: None }
+}
+
+/// Rejects GNU parallel's `:::`, unless that program is the one to receive it.
+fn reject_source_separators(options: &CommandSpec) -> Result<(), String> {
+    let words = options.command.iter().take_while(|word| !word.ends_with("parallel"));
+    for word in words.filter(|_| options.replace.is_none()) {
+        let option = match word.as_str() {
+            ":::" => "--each NAME=a,b",
+            "::::" => "--each-line FILE",
+            ":::+" | "::::+" => "--each-row FILE",
+            _ => continue,
+        };
+        return Err(format!(
+            "{word} is not supported; put {option} before --, or add -I {{}} to pass it on as text"
+        ));
+    }
+    Ok(())
+}
+
+fn is_literal(token: &Token) -> bool {
+    matches!(token, Token::Literal(_))
+}
+
+fn format_script(words: &[Vec<Token>]) -> Result<Vec<String>, String> {
+    let tokens: Vec<Token> = words.join(&Token::Separator);
+    if !tokens.iter().any(is_literal) {
+        return Err("--shell needs a script after --; to run each value as a command, remove \
+                    --shell and use -- sh -c {}"
+            .into());
+    }
+    let text = script::write(&tokens)?;
+    Ok(["sh", "-c", script::LAUNCHER, "sh", text.as_str()].map(escape).into())
+}
+
+/// Writes `$(VARIABLE)` references, which the node expands once. `texts` are the words as typed.
+fn format_words(words: &[Vec<Token>], texts: &[String]) -> Result<Vec<String>, String> {
+    let is_input =
+        |token: &Token| matches!(token, Token::Value(_, class) if *class > ValueClass::Index);
+    let format_word = |tokens: &[Token]| {
+        String::from_iter(tokens.iter().map(|token| match token {
+            Token::Literal(character) => escape(&character.to_string()),
+            Token::Value(placeholder, _) => format!("$({})", placeholder.variable()),
+            Token::Separator => " ".to_owned(),
+        }))
+    };
+    let mut arguments = Vec::new();
+    for (number, word) in words.iter().enumerate() {
+        if !word.iter().any(is_literal) {
+            arguments.extend(word.split(|token| *token == Token::Separator).map(format_word));
+        } else if word.iter().any(is_input) && script::expects_script(&texts[..number]) {
+            return Err(format!(
+                "the shell would run the values in this script as code; to have them quoted, use \
+                 --shell -- '{}'",
+                texts[number].replace('\'', r"'\''")
+            ));
+        } else {
+            arguments.push(format_word(word));
+        }
+    }
+    Ok(arguments)
 }

@@ -5,7 +5,7 @@ use std::path::Path;
 use k8s_openapi::api::{
     batch::v1::{Job, JobSpec},
     core::v1::{
-        ConfigMap, Container, EmptyDirVolumeSource, EnvVarSource, HostPathVolumeSource,
+        ConfigMap, Container, EmptyDirVolumeSource, EnvVar, EnvVarSource, HostPathVolumeSource,
         ObjectFieldSelector, PodSpec, PodTemplateSpec, Volume, VolumeMount,
     },
 };
@@ -14,14 +14,15 @@ use piecework_api::{
     extensions, host_process,
     items::{
         COMPLETION_INDEX_ANNOTATION, INDEXES_ANNOTATION, INPUTS_ANNOTATION, Inputs, ItemIndexes,
-        Placeholder, batch::BATCH_ANNOTATION,
+        PARAMETERS_ANNOTATION, Parameters, Placeholder, batch::BATCH_ANNOTATION, raw_bytes,
     },
     names,
 };
 use piecework_client::untyped::Failure;
 
 use super::{
-    arguments, execution, lines,
+    arguments, execution,
+    sources::{Grid, Source},
     spec::{CommandSpec, ExecutionSpec, Mount, PolicySpec, parse_container_path},
     validate::validate,
 };
@@ -40,18 +41,18 @@ const SHARED_MEMORY_PATH: &str = "/dev/shm";
 /// The part of the program's name that a generated Job name keeps.
 const MAX_PROGRAM_NAME_BYTES: usize = 30;
 
-/// Returns the ConfigMaps that hold `input`, and the Job. `random` makes names unique.
+/// Returns the ConfigMaps that hold `grid`, and the Job. `random` makes names unique.
 ///
 /// # Errors
 ///
 /// Fails if the options are incomplete or describe an invalid Job.
 pub fn build(
     options: &CommandSpec,
-    input: Option<&str>,
+    grid: Option<&Grid>,
     caller: &Caller,
     random: [u8; 5],
 ) -> Result<(Vec<ConfigMap>, Job), Failure> {
-    let pod = build_pod_spec(options, caller)?;
+    let pod = build_pod_spec(options, grid, caller)?;
     let name = options.name.clone().unwrap_or_else(|| generate_name(options, random));
     let mut job = Job {
         metadata: ObjectMeta {
@@ -78,11 +79,18 @@ pub fn build(
         let root = UnixUser::default();
         set_user(&mut job, if options.host { &caller.user } else { &root });
     }
-    let (mut objects, mut items) = (Vec::new(), options.array.clone());
-    if let Some(input) = input {
+    let (mut objects, mut items) = (Vec::new(), None);
+    if let [Source::Array(indexes)] = &options.sources[..] {
+        items = Some(indexes.clone());
+    } else if let Some(grid) = grid {
         let (inputs, chunks) =
-            Inputs::split(&generate_inputs_name(&name, random), lines::split(input))
-                .map_err(|error| Failure::usage(format!("--each-line: {error}")))?;
+            Inputs::split(&generate_inputs_name(&name, random), grid.iter_lines())
+                .map_err(|error| Failure::usage(format!("cannot store the items: {error}")))?;
+        if !grid.has_plain_lines() {
+            let names = grid.list_names();
+            let names = Vec::from_iter(names.iter().map(String::as_str));
+            set_annotation(&mut job, PARAMETERS_ANNOTATION, Parameters::encode(&names));
+        }
         objects = chunks;
         set_annotation(&mut job, INPUTS_ANNOTATION, inputs.to_string());
         items = Some(ItemIndexes::from_count(inputs.line_count()));
@@ -100,9 +108,9 @@ pub fn build(
     };
     execution::apply(&mut job, &execution)?;
     if options.interactive || options.tty {
-        if !is_single_command(&job) || options.each_line.as_deref() == Some("-") {
+        if !is_single_command(&job) || options.sources.iter().any(Source::reads_stdin) {
             return Err(Failure::usage(
-                "--interactive and --tty need a single item; remove --array or --each-line",
+                "--interactive and --tty need a single item; remove --array and the --each options",
             ));
         }
         open_stdin(&mut job, options.tty);
@@ -140,7 +148,7 @@ pub(crate) fn select_node(job: &mut Job, hostname: &str) {
 pub fn find_flag(annotation: &str) -> Option<&'static str> {
     match annotation {
         INDEXES_ANNOTATION => Some("--array other than 0-N"),
-        INPUTS_ANNOTATION => Some("--each-line"),
+        INPUTS_ANNOTATION => Some("--each, --each-line or --each-row"),
         BATCH_ANNOTATION => Some("--batch"),
         extensions::OOM_MEMORY_CAP_ANNOTATION => Some("--max-memory"),
         _ => list_policies(&PolicySpec::default())
@@ -174,6 +182,7 @@ fn list_policies(options: &PolicySpec) -> [(&'static str, &'static str, Option<S
 
 fn generate_name(options: &CommandSpec, random: [u8; 5]) -> String {
     let program = options.command.first().or(options.image.as_ref());
+    let program = program.and_then(|script| script.split_whitespace().next());
     let program = program.and_then(|path| path.rsplit('/').next()).unwrap_or_default();
     let base: String = program
         .chars()
@@ -184,13 +193,17 @@ fn generate_name(options: &CommandSpec, random: [u8; 5]) -> String {
     names::generate(&format!("{base}-"), random)
 }
 
-fn build_pod_spec(options: &CommandSpec, caller: &Caller) -> Result<PodSpec, Failure> {
+fn build_pod_spec(
+    options: &CommandSpec,
+    grid: Option<&Grid>,
+    caller: &Caller,
+) -> Result<PodSpec, Failure> {
     let mut pod = PodSpec {
         restart_policy: Some("Never".into()),
         termination_grace_period_seconds: Some(GRACE_PERIOD_SECONDS),
         automount_service_account_token: Some(false),
         enable_service_links: Some(false),
-        containers: vec![build_container(options)?],
+        containers: vec![build_container(options, grid)?],
         ..PodSpec::default()
     };
     let directory = caller.directory.as_ref().and_then(|path| path.to_str());
@@ -257,7 +270,7 @@ fn add_volume(pod: &mut PodSpec, volume: Volume, path: &str, is_read_only: bool)
     pod.volumes.get_or_insert_default().push(volume);
 }
 
-fn build_container(options: &CommandSpec) -> Result<Container, Failure> {
+fn build_container(options: &CommandSpec, grid: Option<&Grid>) -> Result<Container, Failure> {
     let image = match &options.image {
         Some(image) => image.as_str(),
         None if !options.host => {
@@ -277,13 +290,13 @@ fn build_container(options: &CommandSpec) -> Result<Container, Failure> {
         image_pull_policy: Some("IfNotPresent".into()),
         ..Container::default()
     };
-    let (words, placeholders) = arguments::translate(options)?;
+    let (words, variables) = arguments::translate(options, grid).map_err(Failure::usage)?;
     if !words.is_empty() {
         let field =
             if options.command.is_empty() { &mut container.args } else { &mut container.command };
         *field = Some(words);
     }
-    for placeholder in placeholders {
+    for (variable, placeholder) in variables {
         let path = match placeholder {
             // Works on Kubernetes too. The Job controller substitutes other item indexes.
             Placeholder::Index => format!("metadata.annotations['{COMPLETION_INDEX_ANNOTATION}']"),
@@ -291,7 +304,11 @@ fn build_container(options: &CommandSpec) -> Result<Container, Failure> {
         };
         let field_ref = Some(ObjectFieldSelector { field_path: path, api_version: None });
         let source = EnvVarSource { field_ref, ..EnvVarSource::default() };
-        add_reference(&mut container, placeholder.variable(), source);
+        add_reference(&mut container, &variable, source);
+    }
+    if grid.is_some_and(Grid::has_raw_bytes) {
+        let (name, value) = (raw_bytes::VARIABLE.to_owned(), Some("true".to_owned()));
+        container.env.get_or_insert_default().push(EnvVar { name, value, value_from: None });
     }
     if let Some(directory) = options.workdir.as_ref().filter(|_| !options.host) {
         let path = parse_container_path(directory)

@@ -83,9 +83,7 @@ pub fn resolve_program(job: &mut Job, caller: &Caller) -> Result<Option<String>,
         _ if name.contains('/') && directory.join(&name).exists() => {
             "it is not an executable file; check its permissions".into()
         }
-        _ if name.contains(' ') => {
-            "command not found; for a shell command, use -- sh -c 'COMMAND'".into()
-        }
+        _ if name.contains(' ') => "command not found; for a shell command, add --shell".into(),
         _ if name.contains('/') => "no such file; check the path".into(),
         _ => "command not found; check its name and $PATH".into(),
     };

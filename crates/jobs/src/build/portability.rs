@@ -4,7 +4,7 @@ use k8s_openapi::api::{batch::v1::Job, core::v1::Container};
 use piecework_api::{
     backoff_curve::{BASE_ANNOTATION, CAP_ANNOTATION},
     extensions::{AGENT_ANNOTATIONS, GUARD_PROGRAM, PREFIX, PROGRAM_ANNOTATION},
-    items::RERUN_OF_ANNOTATION,
+    items::{PARAMETERS_ANNOTATION, RERUN_OF_ANNOTATION},
 };
 use piecework_client::untyped::Failure;
 
@@ -30,6 +30,8 @@ pub fn list_extensions(job: &Job) -> Vec<&str> {
         .filter(|key| key.starts_with(PREFIX) && !ADVISORY.contains(key))
         // These only refine standard fields, which still apply.
         .filter(|key| !AGENT_ANNOTATIONS.contains(key))
+        // The same options set the inputs.
+        .filter(|key| *key != PARAMETERS_ANNOTATION)
         .map(|key| find_flag(key).filter(|_| is_command_job(job)).unwrap_or(key))
         .chain(uses_host(job).then_some("--host"))
         .chain(has_terminal(job).then_some("--tty"))

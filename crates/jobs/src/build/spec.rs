@@ -2,12 +2,9 @@
 
 use std::time::Duration;
 
-use piecework_api::{
-    items::{ItemIndexes, batch::BatchSize},
-    quantity::Quantity,
-};
+use piecework_api::{items::batch::BatchSize, quantity::Quantity};
 
-use super::gpus::GpuRequest;
+use super::{gpus::GpuRequest, sources::Source};
 use crate::limits::MIN_MEMORY_BYTES;
 
 /// A Job that runs one command, once or for each item.
@@ -19,8 +16,9 @@ pub struct CommandSpec {
     pub name: Option<String>,
     pub image: Option<String>,
     pub host: bool,
-    pub array: Option<ItemIndexes>,
-    pub each_line: Option<String>,
+    pub sources: Vec<Source>,
+    pub shell: bool,
+    pub replace: Option<String>,
     pub here: bool,
     pub mount: Vec<Mount>,
     pub workdir: Option<String>,

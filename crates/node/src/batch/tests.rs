@@ -187,6 +187,6 @@ async fn forged_records_affect_only_assigned_items() {
 #[test]
 fn values_are_substituted_once() {
     let plan = Plan { reference_prefix: "@".into(), ..Plan::default() };
-    let item = PlannedItem { values: vec!["@1".into(), "b".into()], ..PlannedItem::default() };
-    assert_eq!(plan.substitute("a@0@11 @2@é@", &item), "a@1b1 @2@é@");
+    let item = PlannedItem { values: vec!["@1;".into(), "b".into()], ..PlannedItem::default() };
+    assert_eq!(plan.substitute("a@0;@1;1 @2;@é@", &item), "a@1;b1 @2;@é@");
 }

@@ -2,6 +2,8 @@
 //!
 //! A Pod is never created without its input. The plan asks for the chunk instead.
 
+use std::collections::BTreeSet;
+
 use k8s_openapi::api::{
     batch::v1::Job,
     core::v1::{Pod, PodSpec},
@@ -39,7 +41,7 @@ pub(super) fn assign(
             }
         }
         let annotations = placeholders.iter().filter_map(|placeholder| {
-            Some((placeholder.annotation().to_owned(), placeholder.evaluate(index, input)?))
+            Some((placeholder.annotation(), placeholder.evaluate(index, input)?))
         });
         pod.metadata.annotations.get_or_insert_default().extend(annotations);
         Some(())
@@ -49,13 +51,12 @@ pub(super) fn assign(
 }
 
 /// Returns the values that the Job's Pods get as annotations.
-fn find_placeholders(extensions: &JobExtensions, spec: &mut PodSpec) -> Vec<Placeholder> {
+fn find_placeholders(extensions: &JobExtensions, spec: &mut PodSpec) -> BTreeSet<Placeholder> {
     let has_items = extensions.indexes.is_some() || extensions.inputs.is_some();
-    let is_needed = |placeholder: &Placeholder| {
-        (has_items && matches!(placeholder, Placeholder::Index | Placeholder::Input))
-            || iter_field_paths(spec).any(|path| refers_to(path, placeholder.annotation()))
-    };
-    Placeholder::ALL.into_iter().filter(is_needed).collect()
+    let selected = iter_field_paths(spec)
+        .filter_map(|path| Placeholder::from_annotation(path.split('\'').nth(1)?));
+    let standard = [Placeholder::Index, Placeholder::INPUT].into_iter().filter(|_| has_items);
+    selected.chain(standard).collect()
 }
 
 /// Makes the containers see the item index wherever they would see the completion index.

@@ -3,7 +3,10 @@ use std::time::Duration;
 use piecework_json::{Value, json};
 
 use super::*;
-use crate::{extensions::validate_job, items::Placeholder};
+use crate::{
+    extensions::validate_job,
+    items::{PathPart, Placeholder},
+};
 
 #[test]
 fn parses_sizes() {
@@ -34,7 +37,7 @@ fn assignments_round_trip_through_a_pod() {
             .filter_map(|item| placeholder?.evaluate(item.index, item.input))
             .collect()
     };
-    assert_eq!(resolve(&Placeholder::Stem.field_path()), ["b", "d\r", ""]);
+    assert_eq!(resolve(&Placeholder::Line(PathPart::Stem).field_path()), ["b", "d\r", ""]);
     let label = "metadata.labels['batch.kubernetes.io/job-completion-index']";
     assert_eq!(resolve(label), ["3", "7", "8"]);
     assert!(resolve("metadata.name").is_empty());
@@ -72,7 +75,7 @@ fn find_invalid_fields(spec: Value) -> Vec<String> {
 
 #[test]
 fn rejects_conflicts_by_name() {
-    let input = json!({"fieldRef": {"fieldPath": Placeholder::Input.field_path()}});
+    let input = json!({"fieldRef": {"fieldPath": Placeholder::INPUT.field_path()}});
     let pod = json!({
         "restartPolicy": "OnFailure",
         "subdomain": "workers",

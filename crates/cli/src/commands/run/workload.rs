@@ -5,8 +5,12 @@ use std::path::PathBuf;
 use piecework_client::untyped::Failure;
 use piecework_jobs::caller::Caller;
 use piecework_manifests::{
-    adapt::Adaptations, error::RunError, json::format_pretty, read::read_on_thread,
-    workload::Workload, yaml,
+    adapt::Adaptations,
+    error::{COMPLETE, RunError},
+    json::format_pretty,
+    read::read_on_thread,
+    workload::Workload,
+    yaml,
 };
 use serde_json::json;
 
@@ -29,6 +33,7 @@ pub enum ManifestFormat {
     #[default]
     Yaml,
     Json,
+    Commands,
 }
 
 /// The options that change a manifest before it runs.
@@ -61,29 +66,35 @@ impl From<AdaptOptions> for Adaptations {
 ///
 /// # Errors
 ///
-/// Fails if both or neither are given, or if they are unreadable or invalid.
+/// Fails if both or neither are given, or if they are unreadable or invalid. An empty list of
+/// items ends the command too, but with the exit code [`COMPLETE`].
 pub async fn load_workload(
     sources: ManifestSources,
     options: CommandOptions,
     caller: Caller,
 ) -> Result<Workload, RunError> {
     let ManifestSources { files, recursive } = sources;
-    Ok(read_on_thread(move || match (files.first(), options == CommandOptions::default()) {
-        (Some(_), true) => Workload::read_manifests(&files, recursive, &Terminal::standard()),
-        (None, false) => Workload::from_command(&options.into(), &caller),
-        (Some(file), false) => Err(Failure::usage(format!(
-            "Job options cannot be combined with the manifest {file:?}; set them in that \
+    let workload =
+        read_on_thread(move || match (files.first(), options == CommandOptions::default()) {
+            (Some(_), true) => {
+                Workload::read_manifests(&files, recursive, &Terminal::standard()).map(Some)
+            }
+            (None, false) => Workload::from_command(&options.into(), &caller),
+            (Some(file), false) => Err(Failure::usage(format!(
+                "Job options cannot be combined with the manifest {file:?}; set them in that \
                  file, or put -- before {file:?} if it is the command"
-        ))),
-        (None, true) => Err(Failure::usage(
-            "nothing to run; pass a manifest file, or a command as in `--image busybox -- echo \
+            ))),
+            (None, true) => Err(Failure::usage(
+                "nothing to run; pass a manifest file, or a command as in `--image busybox -- echo \
                  hello`",
-        )),
-    })
-    .await?)
+            )),
+        })
+        .await?;
+    let message = "the input has no items, so there is nothing to run".to_owned();
+    workload.ok_or(RunError { message, exit_code: COMPLETE })
 }
 
-/// Prints the objects to stdout as a manifest. Those without a namespace get
+/// Prints the objects to stdout as a manifest, or their commands. Objects without a namespace get
 /// `namespace`.
 ///
 /// # Errors
@@ -94,13 +105,20 @@ pub fn print_workload(
     format: ManifestFormat,
     namespace: Option<&str>,
 ) -> Result<(), RunError> {
-    let objects = workload.export(namespace, &Terminal::standard())?;
-    let text = match (format, &objects[..]) {
-        (ManifestFormat::Yaml, all) => Vec::from_iter(all.iter().map(yaml::render)).join("---\n"),
-        (ManifestFormat::Json, [job]) => format_pretty(job),
-        (ManifestFormat::Json, all) => {
-            format_pretty(&json!({"apiVersion": "v1", "kind": "List", "items": all}))
+    let terminal = Terminal::standard();
+    let text = match format {
+        ManifestFormat::Commands => {
+            let mut print = |command: String| terminal.write_result(&format!("{command}\n"));
+            return Ok(workload.print_commands(&mut print)?);
         }
+        ManifestFormat::Yaml => {
+            let objects = workload.export(namespace, &terminal)?;
+            Vec::from_iter(objects.iter().map(yaml::render)).join("---\n")
+        }
+        ManifestFormat::Json => match &workload.export(namespace, &terminal)?[..] {
+            [job] => format_pretty(job),
+            all => format_pretty(&json!({"apiVersion": "v1", "kind": "List", "items": all})),
+        },
     };
-    Ok(Terminal::standard().write_result(&text)?)
+    Ok(terminal.write_result(&text)?)
 }

@@ -1,0 +1,111 @@
+//! The options that give a command its items.
+
+use clap::{
+    Arg, ArgMatches, Args, Command, FromArgMatches, builder::NonEmptyStringValueParser,
+    error::ErrorKind,
+};
+use piecework_api::items::ItemIndexes;
+use piecework_jobs::build::sources::Source;
+
+/// Options of GNU parallel, and what to use instead.
+const UNSUPPORTED: [(&str, &str); 10] = [
+    ("arg-file", "--each-line FILE"),
+    ("colsep", "--each-row FILE, for CSV or TSV with a header"),
+    ("header", "--each-row FILE, for CSV or TSV with a header"),
+    ("link", "--each-row FILE, with one column for each list"),
+    ("halt", "--max-fails N"),
+    ("joblog", "`piecework results JOB -o csv` afterwards"),
+    ("results", "`piecework results JOB --dir DIR` afterwards"),
+    ("resume", "`piecework rerun JOB --failed`"),
+    ("resume-failed", "`piecework rerun JOB --failed`"),
+    ("pipe", "split(1), and --each-line for the names of the parts"),
+];
+
+/// The sources of a command's items, and how their values enter the command.
+#[derive(Debug, Clone, Default, PartialEq)]
+pub struct ItemOptions {
+    /// In the order of the command line, which a derived parser does not keep.
+    pub sources: Vec<Source>,
+    pub shell: bool,
+    pub replace: Option<String>,
+}
+
+#[derive(Args)]
+#[command(next_help_heading = "Items")]
+struct ItemFlags {
+    /// Run once for each value, as {NAME}. Several sources form a grid.
+    #[arg(long, value_name = "NAME=A,B", value_parser = parse_values)]
+    each: Vec<Source>,
+    /// Run once for each non-empty line of this file, or of standard input for -.
+    #[arg(long, value_name = "FILE")]
+    each_line: Vec<String>,
+    /// Run once for each row of a CSV or TSV file, whose header has the names.
+    #[arg(long, value_name = "FILE")]
+    each_row: Vec<String>,
+    /// Run once for each index, such as 0-99, 1,5,9 or 0-100:10.
+    #[arg(long, value_name = "RANGE")]
+    array: Vec<ItemIndexes>,
+    /// The items of --each-line end with NUL, as from `find -print0`.
+    #[arg(short = '0', long, requires = "each_line")]
+    null: bool,
+    /// Run the command as a shell script, with every value quoted.
+    #[arg(long)]
+    shell: bool,
+    /// Use this text as the only placeholder, and leave all braces alone.
+    #[arg(short = 'I', long, value_name = "TEXT", value_parser = NonEmptyStringValueParser::new())]
+    replace: Option<String>,
+}
+
+impl Args for ItemOptions {
+    fn augment_args(command: Command) -> Command {
+        ItemFlags::augment_args(command).args(UNSUPPORTED.map(|(name, _)| {
+            Arg::new(name).long(name).num_args(0..=1).hide(true).help_heading("Unsupported")
+        }))
+    }
+
+    fn augment_args_for_update(command: Command) -> Command {
+        Self::augment_args(command)
+    }
+}
+
+impl FromArgMatches for ItemOptions {
+    fn from_arg_matches(matches: &ArgMatches) -> Result<Self, clap::Error> {
+        if let Some((name, fix)) = UNSUPPORTED.iter().find(|(name, _)| matches.contains_id(name)) {
+            let message = format!("--{name} is not supported; use {fix}\n");
+            return Err(clap::Error::raw(ErrorKind::UnknownArgument, message));
+        }
+        let ItemFlags { each, each_line, each_row, array, null, shell, replace } =
+            ItemFlags::from_arg_matches(matches)?;
+        let lines =
+            each_line.into_iter().map(|file| Source::Lines { file, is_null_separated: null });
+        let rows = each_row.into_iter().map(|file| Source::Rows { file });
+        let positions = |id: &str| matches.indices_of(id).into_iter().flatten();
+        let mut sources: Vec<(usize, Source)> = positions("each").zip(each).collect();
+        sources.extend(positions("each_line").zip(lines));
+        sources.extend(positions("each_row").zip(rows));
+        sources.extend(positions("array").zip(array.into_iter().map(Source::Array)));
+        sources.sort_by_key(|(position, _)| *position);
+        Ok(Self {
+            sources: sources.into_iter().map(|(_, source)| source).collect(),
+            shell,
+            replace,
+        })
+    }
+
+    fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {
+        *self = Self::from_arg_matches(matches)?;
+        Ok(())
+    }
+}
+
+fn parse_values(text: &str) -> Result<Source, &'static str> {
+    let is_name = |name: &str| {
+        name.starts_with(char::is_alphabetic)
+            && name.chars().all(|c| c.is_alphanumeric() || "_-.".contains(c))
+    };
+    let (name, values) = text
+        .split_once('=')
+        .filter(|(name, values)| is_name(name) && !values.is_empty())
+        .ok_or("expected a name and its values, such as rate=0.1,0.01")?;
+    Ok(Source::Values { name: name.into(), values: values.split(',').map(Into::into).collect() })
+}

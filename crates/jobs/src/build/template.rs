@@ -1,0 +1,184 @@
+//! Finds the placeholders in the words of a command, and tells them from other uses of braces.
+
+use piecework_api::items::{PathPart, Placeholder};
+
+use super::sources::{Column, ValueClass};
+
+/// Words that stand alone between braces in awk, sed and Go templates.
+const KEYWORDS: [&str; 12] = [
+    "print", "next", "nextfile", "exit", "getline", "break", "continue", "else", "end", "p", "d",
+    "q",
+];
+/// The current value in a Go template.
+const GO_TEMPLATE_DOT: &str = "{{.}}";
+
+/// A part of a word.
+#[derive(Debug, Clone, Copy, PartialEq)]
+pub(super) enum Token {
+    Literal(char),
+    Value(Placeholder, ValueClass),
+    /// The gap between the values that one `{}` stands for.
+    Separator,
+}
+
+/// Parses the words of one command.
+pub(super) struct TemplateParser<'a> {
+    /// Empty if the command has no items, and so no placeholders.
+    pub columns: Vec<Column>,
+    /// Returns the placeholder for a part of a column.
+    pub select: fn(usize, PathPart) -> Placeholder,
+    /// The value of `-I`.
+    pub replace: Option<&'a str>,
+    /// Describes braces that were probably meant as a placeholder if the command has no other.
+    pub suspicion: Option<String>,
+}
+
+impl TemplateParser<'_> {
+    /// Splits a word into tokens, or says how to correct it.
+    pub fn parse(&mut self, word: &str) -> Result<Vec<Token>, String> {
+        let (mut tokens, mut offset) = (Vec::new(), 0);
+        while let Some(next) = word[offset..].chars().next() {
+            let (before, rest) = word.split_at(offset);
+            let found = match self.replace {
+                _ if self.columns.is_empty() => None,
+                Some(text) => {
+                    rest.starts_with(text).then(|| (self.select_all(PathPart::Whole), text.len()))
+                }
+                None => self.parse_braces(before, rest)?,
+            };
+            let (found, length) =
+                found.unwrap_or_else(|| (vec![Token::Literal(next)], next.len_utf8()));
+            tokens.extend(found);
+            offset += length;
+        }
+        Ok(tokens)
+    }
+
+    /// Returns the tokens for all values of an item.
+    pub fn select_all(&self, part: PathPart) -> Vec<Token> {
+        let tokens =
+            (0..self.columns.len()).flat_map(|n| [Token::Separator, self.select_one(n, part)]);
+        tokens.skip(1).collect()
+    }
+
+    fn select_one(&self, column: usize, part: PathPart) -> Token {
+        Token::Value((self.select)(column, part), self.columns[column].class)
+    }
+
+    /// Returns the meaning of the braces at the start of `rest`, and their length in bytes.
+    fn parse_braces(
+        &mut self,
+        before: &str,
+        rest: &str,
+    ) -> Result<Option<(Vec<Token>, usize)>, String> {
+        let Some((body, after)) = rest.strip_prefix('{').and_then(|rest| rest.split_once('}'))
+        else {
+            return Ok(None);
+        };
+        if let Some(inner) = body.strip_prefix('{') {
+            if !after.starts_with('}') || inner.contains('{') {
+                return Ok(None);
+            }
+            let doubled = &rest[..inner.len() + 4];
+            let is_escape = doubled != GO_TEMPLATE_DOT && self.resolve(inner) != Ok(None);
+            let text = if is_escape { &doubled[1..doubled.len() - 1] } else { doubled };
+            return Ok(Some((text.chars().map(Token::Literal).collect(), doubled.len())));
+        }
+        if before.ends_with('$') && !body.is_empty() {
+            return Ok(None);
+        }
+        if body.is_empty() && is_json_value(before, after) {
+            let advice = "{} in JSON is ambiguous; write {1} for the item's value, or {{}} for an \
+                          empty object";
+            self.suspicion = Some(advice.into());
+            return Ok(None);
+        }
+        match self.resolve(body) {
+            Ok(Some(tokens)) => Ok(Some((tokens, body.len() + 2))),
+            _ if is_foreign_syntax(before) => Ok(None),
+            Ok(None) => {
+                if is_name(body) && !before.contains(['(', '"', '\'']) {
+                    self.suspicion = Some(format!(
+                        "{{{body}}} is not a placeholder; write {{}} where the item's value belongs"
+                    ));
+                }
+                Ok(None)
+            }
+            Err(problem) => {
+                Err(format!("{{{body}}} {problem}, or write {{{{{body}}}}} to pass it on as text"))
+            }
+        }
+    }
+
+    /// Interprets the text between two braces. Returns `None` if it is ordinary text.
+    fn resolve(&self, body: &str) -> Result<Option<Vec<Token>>, String> {
+        for part in PathPart::ALL {
+            let Some(name) = body.strip_suffix(part.modifier()) else { continue };
+            let column = self.find_column(name);
+            if column.is_none() && !name.is_empty() {
+                continue;
+            }
+            if part != PathPart::Whole && (self.select)(0, part) == Placeholder::Index {
+                return Err("needs --each-line; with --array, use {} for the index".into());
+            }
+            return Ok(Some(match column {
+                Some(column) => vec![self.select_one(column, part)],
+                None => self.select_all(part),
+            }));
+        }
+        let name = body.trim_end_matches(['.', '/']);
+        let has_names = self.columns.iter().any(|column| column.name.is_some());
+        let is_perl = body.trim_start_matches(char::is_numeric).starts_with('=');
+        Err(match body {
+            "#" => return Ok(Some(vec![Token::Value(Placeholder::Index, ValueClass::Index)])),
+            "%" => "(the job slot) is not supported; use --gpus 1 to give each item its own GPU, \
+                    {#} for its index"
+                .into(),
+            _ if is_perl && body.ends_with('=') => {
+                "(a Perl expression) is not supported; use {.}, {/}, {//}, {/.} or --shell".into()
+            }
+            ".." | "/.." | "./" | "+/" | "+." | "+.." | "##" => {
+                "is not supported; use {.}, {/}, {//}, {/.} or {#}".into()
+            }
+            _ if name.parse::<i32>().is_ok() || (has_names && is_name(name)) => format!(
+                "is not a value of these items; use {}, add values with --each or --each-row",
+                self.format_choices()
+            ),
+            _ => return Ok(None),
+        })
+    }
+
+    fn find_column(&self, name: &str) -> Option<usize> {
+        let named = self.columns.iter().position(|column| column.name.as_deref() == Some(name));
+        let numbered = name.parse::<usize>().ok().and_then(|number| number.checked_sub(1));
+        named.or(numbered.filter(|column| *column < self.columns.len()))
+    }
+
+    fn format_choices(&self) -> String {
+        let choices = self.columns.iter().enumerate().map(|(number, column)| match &column.name {
+            Some(name) => format!("{{{name}}}"),
+            None => format!("{{{}}}", number + 1),
+        });
+        Vec::from_iter(choices).join(" ")
+    }
+}
+
+fn is_name(text: &str) -> bool {
+    text.starts_with(char::is_alphabetic)
+        && text.ends_with(char::is_alphanumeric)
+        && text.chars().all(|c| c.is_alphanumeric() || "_-".contains(c))
+        && !KEYWORDS.contains(&text)
+}
+
+/// Recognizes the text before the braces in `[0-9]{4}`, `\d{4}`, `%{http_code}` and `HEAD@{2}`.
+fn is_foreign_syntax(before: &str) -> bool {
+    before.ends_with([']', ')', '%', '@', '^'])
+        || before.trim_end_matches(char::is_alphabetic).ends_with('\\')
+}
+
+/// Returns whether a value of a JSON object, outside any string, stands between the two texts.
+fn is_json_value(before: &str, after: &str) -> bool {
+    before.rsplit_once("\":").is_some_and(|(_, value)| value.split('"').count() % 2 == 1)
+        && before.trim_end().ends_with([':', '[', ','])
+        && after.trim_start().starts_with([',', ']', '}'])
+}
