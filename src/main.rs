@@ -16,8 +16,9 @@ fn main() -> ExitCode {
     if let Some(code) = process::bootstrap() {
         return code;
     }
-    let args = std::env::args_os().collect();
-    match config::parse(help::build_command(), args, &Environment::capture()) {
+    let args: Vec<_> = std::env::args_os().collect();
+    let command = help::summarize(help::build_command(), &args);
+    match config::parse(command, args, &Environment::capture()) {
         Ok(arguments) => commands::execute(arguments),
         Err(error) => error.exit(),
     }

@@ -5,11 +5,13 @@
 
 pub(super) mod examples;
 mod headings;
+mod summary;
 #[cfg(test)]
 mod tests;
 
 use clap::{Command, CommandFactory};
 
+pub use self::summary::summarize;
 use super::Arguments;
 
 /// The first line of a command's examples.

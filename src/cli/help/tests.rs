@@ -79,3 +79,23 @@ fn long_option_lists_have_headings() {
         }
     }
 }
+
+#[test]
+fn short_help_fits_one_screen_and_names_real_options() {
+    for name in ["run", "submit"] {
+        let [short, long] = ["-h", "--help"].map(|flag| {
+            let arguments = ["piecework", name, flag].map(Into::into);
+            let command = summarize(build_command(), &arguments);
+            command.try_get_matches_from(arguments).unwrap_err().to_string()
+        });
+        assert!(
+            short.lines().count() < 24 && short.lines().all(|line| line.len() <= 80),
+            "{short}"
+        );
+        assert!(long.contains("--webhook-secret"), "{long}");
+        let words = Vec::from_iter(long.split([' ', ',', '\n']));
+        for flag in short.split([' ', ',', '`']).filter(|word| word.starts_with('-')) {
+            assert!(words.contains(&flag), "`{name}` has no {flag}");
+        }
+    }
+}
