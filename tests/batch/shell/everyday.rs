@@ -1,17 +1,10 @@
 //! Runs everyday commands directly and through `run --host`, and compares all of their effects.
 
-use std::{
-    collections::BTreeMap,
-    fs,
-    io::Write,
-    net::TcpListener,
-    os::unix::fs::{MetadataExt, PermissionsExt},
-    path::PathBuf,
-};
+use std::{fs, io::Write, net::TcpListener, os::unix::fs::PermissionsExt};
 
 use piecework_harness::host_test;
 
-use super::{Account, Shell};
+use super::{Account, Shell, effects::Effects};
 
 /// Recreates the same files under the same paths for every run.
 const SETUP: &str = r#"rm -rf ~/work/case "$OTHER"; mkdir -p ~/work/case/project "$OTHER"
@@ -21,26 +14,6 @@ printf '../all: a.csv b.csv\n\tcat $^ > $@\n' > Makefile
 "#;
 
 const MUST_FAIL: &str = "# fails";
-
-#[derive(Debug, PartialEq)]
-struct Effects {
-    has_succeeded: bool,
-    stdout: String,
-    /// The mode, owner, link count and contents of each file.
-    files: BTreeMap<PathBuf, String>,
-}
-
-fn describe_file(entry: walkdir::DirEntry) -> (PathBuf, String) {
-    let file = entry.metadata().unwrap();
-    let contents =
-        file.is_file().then(|| fs::read(entry.path()).unwrap().escape_ascii().to_string());
-    let owner = (file.uid(), file.gid());
-    let target = fs::read_link(entry.path()).ok();
-    (
-        entry.into_path(),
-        format!("{:o} {owner:?} {} {target:?} {contents:?}", file.mode(), file.nlink()),
-    )
-}
 
 fn compare_with_shell(account: Account, options: &str) {
     let (shell, memory) = (Shell::new(account), tempfile::tempdir_in("/dev/shm").unwrap());
@@ -54,17 +27,8 @@ fn compare_with_shell(account: Account, options: &str) {
     let observe = |line: &str, prefix: &str| {
         let mut command = shell.enter(account);
         command.env("RUN", prefix).env("OTHER", &other).env("PORT", port.to_string());
-        // Background processes hold the pipes, so this waits for them too.
-        let output =
-            command.args(["bash", "-c", &format!("{SETUP}{line}\nexit")]).output().unwrap();
-        let entries =
-            [shell.path("home/work"), other.clone()].into_iter().flat_map(walkdir::WalkDir::new);
-        let effects = Effects {
-            has_succeeded: output.status.success(),
-            stdout: output.stdout.escape_ascii().to_string(),
-            files: entries.map(Result::unwrap).map(describe_file).collect(),
-        };
-        (effects, String::from_utf8(output.stderr).unwrap())
+        command.args(["bash", "-c", &format!("{SETUP}{line}\nexit")]);
+        Effects::observe(command, &[shell.path("home/work"), other.clone()])
     };
     let lines = include_str!("everyday.commands").lines();
     for line in lines.filter(|line| !line.is_empty() && !line.starts_with('#')) {

@@ -1,6 +1,8 @@
 //! Tests that a command does under piecework what it does in a shell.
 
+mod effects;
 mod everyday;
+mod gnu_parallel;
 mod host;
 mod image;
 mod input;
