@@ -167,6 +167,11 @@ fn sweep_guide_works() {
 }
 
 #[host_test(Root)]
+fn gnu_parallel_guide_works() {
+    check_as_root("docs/how-to/gnu-parallel.md", SHELL);
+}
+
+#[host_test(Root)]
 fn cron_guide_works() {
     check_as_root("docs/how-to/cron.md", SHELL_WITH_SERVER);
 }
