@@ -6,8 +6,6 @@ use std::time::Duration;
 pub const FIRST_POD_TIMEOUT: Duration = Duration::from_secs(20);
 /// Chunks of output that `run` prints between checks for Job and Pod updates.
 pub const LOG_BATCH_CHUNKS: usize = 64;
-/// Maximum length of the list of items whose output `run` could not print.
-pub const MAX_MISSING_LIST_BYTES: usize = 1024;
 /// Distinct startup problems that `run` remembers in order not to repeat them.
 pub const MAX_STARTUP_NOTICES: usize = 1024;
 /// How long `run` waits for Pods to be deleted after Ctrl-C.

@@ -56,6 +56,12 @@ pub fn is_single_command(job: &Job) -> bool {
     is_command_job(job) && job_spec(job).completions == Some(1)
 }
 
+/// Returns whether a failed item can run again, as with `--retries` or `--max-memory`.
+pub fn has_retries(job: &Job) -> bool {
+    job_spec(job).backoff_limit_per_index.or(job_spec(job).backoff_limit) > Some(0)
+        || find_annotation(job, piecework_api::extensions::OOM_MEMORY_CAP_ANNOTATION).is_some()
+}
+
 /// Returns whether a command Job reads the standard input of the process that follows it.
 pub fn reads_stdin(job: &Job) -> bool {
     is_single_command(job) && main_container(job).stdin == Some(true)

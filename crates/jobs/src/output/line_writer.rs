@@ -1,6 +1,9 @@
 //! Assembles one container's output into lines, so that containers never interleave within a line.
 
-use std::sync::Arc;
+use std::sync::{
+    Arc,
+    atomic::{AtomicUsize, Ordering},
+};
 
 use piecework_logs::Stream;
 use tokio::sync::{Mutex, OwnedMutexGuard, mpsc};
@@ -34,13 +37,25 @@ pub struct OutputQueue {
     pub is_terminal: [bool; 2],
     /// Set if there is a single writer and no progress bar, so partial lines are sent at once.
     pub is_live: bool,
+    live_writers: Arc<AtomicUsize>,
 }
 
 impl OutputQueue {
     /// Wraps `sender`. On a terminal, output that is not live ends in a newline, because the
     /// progress bar erases the last line.
     pub fn new(sender: mpsc::Sender<LogItem>, is_terminal: [bool; 2], is_live: bool) -> Self {
-        Self { sender, stdout_turn: Arc::default(), is_terminal, is_live }
+        Self {
+            sender,
+            stdout_turn: Arc::default(),
+            is_terminal,
+            is_live,
+            live_writers: Arc::default(),
+        }
+    }
+
+    /// Returns how many writers have sent live output to stdout.
+    pub fn count_live_writers(&self) -> usize {
+        self.live_writers.load(Ordering::Relaxed)
     }
 
     /// Keeps the receiver from timing out. A full queue does so too.
@@ -63,17 +78,28 @@ pub struct LineWriter {
     partial_lines: [Vec<u8>; 2],
     ready: Vec<(Stream, Vec<u8>)>,
     turn: Option<OwnedMutexGuard<()>>,
+    is_counted: bool,
 }
 
 impl LineWriter {
     /// Creates a writer that starts each line with `prefix`.
     pub fn new(queue: OutputQueue, prefix: String) -> Self {
-        Self { queue, prefix, partial_lines: Default::default(), ready: Vec::new(), turn: None }
+        Self {
+            queue,
+            prefix,
+            partial_lines: Default::default(),
+            ready: Vec::new(),
+            turn: None,
+            is_counted: false,
+        }
     }
 
     /// Sends the lines that `bytes` completes.
     pub async fn write(&mut self, stream: Stream, bytes: &[u8]) {
         if self.queue.is_live {
+            if stream == Stream::Stdout && !std::mem::replace(&mut self.is_counted, true) {
+                self.queue.live_writers.fetch_add(1, Ordering::Relaxed);
+            }
             return self.queue.send(LogItem::Output(stream, bytes.to_vec())).await;
         }
         for piece in bytes.split_inclusive(|byte| *byte == b'\n') {

@@ -12,8 +12,9 @@ use piecework_client::untyped::{
 
 use super::{
     line_writer::{LineWriter, OutputQueue},
+    missing::describe_gap,
     spool::SpooledOutput,
-    stream::{Chunk, OutputStream, ReadOptions, open_archived, open_live},
+    stream::{Chunk, Gap, OutputStream, ReadOptions, open_archived, open_live},
 };
 use crate::{
     history::{AttemptFilter, HistoryClient},
@@ -58,13 +59,13 @@ pub struct LogReader<'a> {
     position: [u64; 2],
     /// Bytes of each stream passed to the sink.
     written: [u64; 2],
-    has_gap: bool,
+    gap: Option<Gap>,
 }
 
 impl<'a> LogReader<'a> {
     /// Creates a reader. The caller finishes the sink.
     pub fn new(source: &'a LogSource, sink: LogSink<'a>) -> Self {
-        Self { source, sink, position: [0; 2], written: [0; 2], has_gap: false }
+        Self { source, sink, position: [0; 2], written: [0; 2], gap: None }
     }
 
     /// Follows the log to its end, and returns a message if a part is missing. `is_previous` is set
@@ -89,7 +90,7 @@ impl<'a> LogReader<'a> {
     }
 
     fn describe_problem(&self, index: Option<u32>, result: Result<(), Failure>) -> Option<String> {
-        if result.is_ok() && !self.has_gap {
+        if result.is_ok() && self.gap.is_none() {
             return None;
         }
         let Attempt { pod, container, .. } = &self.source.attempt;
@@ -97,10 +98,7 @@ impl<'a> LogReader<'a> {
         let subject = format!("{item}pod/{pod}, container {container}");
         Some(match result {
             Err(failure) => format!("failed to read the log of {subject}: {failure}"),
-            Ok(()) => format!(
-                "lines of {subject}, are missing: its log was rotated or removed before they were \
-                 read, or the node could not write them"
-            ),
+            Ok(()) => format!("the output of {subject}, {}", describe_gap(self.gap?)),
         })
     }
 
@@ -155,7 +153,7 @@ impl<'a> LogReader<'a> {
                     .nth(found as usize)
                     .is_some_and(|next| entry.attempt.index != Some(next))
                 {
-                    self.mark_gap();
+                    self.mark_gap(Gap::Unreported);
                 }
                 self.read_archived(&history, &entry).await?;
                 found += 1;
@@ -177,9 +175,12 @@ impl<'a> LogReader<'a> {
     /// Skips the bytes that an earlier read has written.
     async fn copy(&mut self, mut output: OutputStream) -> Result<(), Failure> {
         while let Some(chunk) = output.try_next().await? {
-            let Chunk::Data(stream, bytes) = chunk else {
-                self.mark_gap();
-                continue;
+            let (stream, bytes) = match chunk {
+                Chunk::Data(stream, bytes) => (stream, bytes),
+                Chunk::Gap(gap) => {
+                    self.mark_gap(gap);
+                    continue;
+                }
             };
             let (position, written) =
                 (&mut self.position[stream as usize], &mut self.written[stream as usize]);
@@ -201,8 +202,8 @@ impl<'a> LogReader<'a> {
     }
 
     /// After a gap, positions no longer identify what was written, so nothing more is skipped.
-    fn mark_gap(&mut self) {
-        self.has_gap = true;
+    fn mark_gap(&mut self, gap: Gap) {
+        self.gap = Some(gap);
         self.written = self.position;
     }
 }

@@ -39,7 +39,7 @@ pub fn describe_gap(gap: Gap) -> &'static str {
 
 /// What a reader could not deliver.
 #[derive(Default)]
-pub(crate) struct MissingOutput {
+pub struct MissingOutput {
     /// The indexes that have each problem. `None` is an attempt of a non-indexed Job.
     items: BTreeMap<&'static str, Vec<Option<u32>>>,
     /// Problems of the whole Job.
@@ -52,7 +52,11 @@ impl MissingOutput {
         self.items.entry(problem).or_default().push(index);
     }
 
-    /// Fails with [`Failure::Incomplete`], which has a line for each problem, if there is any.
+    /// Checks that nothing is missing.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`Failure::Incomplete`], which has a line for each problem.
     pub fn ensure_empty(self, job_name: &str) -> Result<(), Failure> {
         let lines = self.items.into_iter().map(|(problem, items)| {
             let indexes: ItemIndexes = items.iter().flatten().copied().collect();

@@ -37,7 +37,7 @@ use super::{
 };
 use crate::{
     access::{job_spec, job_status, pod_spec},
-    fields::{has_terminal, is_command_job, is_single_command, uses_batches},
+    fields::{has_retries, has_terminal, is_command_job, is_single_command, uses_batches},
     history::{AttemptFilter, HistoryClient, identify_record},
     limits::{LOG_QUEUE_CHUNKS, MAX_LOG_STREAMS, MAX_PENDING_LOGS, SPOOL_MEMORY_BYTES},
     status::is_parallel,
@@ -47,7 +47,8 @@ use crate::{
 /// When the output of a command's items is printed. That of a manifest is always live.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum OutputOrder {
-    /// Each item as a whole when it has finished, unless there is only one.
+    /// Each item as a whole when it has finished. A single item is live, unless its retries would
+    /// end up in a file or pipe.
     Finished,
     /// Each item as a whole, by index.
     Input,
@@ -56,9 +57,10 @@ pub enum OutputOrder {
 }
 
 impl OutputOrder {
-    fn collates(self, job: &Job) -> bool {
+    fn collates(self, job: &Job, stdout_is_terminal: bool) -> bool {
         let pod = pod_spec(job);
-        (self == Self::Input || (self == Self::Finished && !is_single_command(job)))
+        let is_live = is_single_command(job) && (stdout_is_terminal || !has_retries(job));
+        (self == Self::Input || (self == Self::Finished && !is_live))
             && is_command_job(job)
             && !has_terminal(job)
             && job_spec(job).backoff_limit_per_index.is_some()
@@ -224,7 +226,7 @@ impl LogReaders {
             }
         };
         let only = jobs.first().filter(|_| jobs.len() == 1).map(|created| &created.job);
-        let collated = only.filter(|job| order.collates(job));
+        let collated = only.filter(|job| order.collates(job, is_terminal[0]));
         let is_live = !prefix && collated.is_none() && only.is_some_and(is_single_command);
         let mut readers = Self {
             client: client.clone(),
@@ -241,7 +243,9 @@ impl LogReaders {
             receiver,
         };
         if let Some(job) = collated {
-            readers.start_collator(job, order == OutputOrder::Input);
+            // With `-j1`, a short output must not overtake a long one that is still being read.
+            let is_serial = job_spec(job).parallelism == Some(1);
+            readers.start_collator(job, order == OutputOrder::Input || is_serial);
         }
         readers
     }
@@ -253,7 +257,7 @@ impl LogReaders {
         self.collator = Some(CollatorHandle {
             attempts,
             spool: Arc::new(Spool::new(SPOOL_MEMORY_BYTES)),
-            has_retries: job_spec(job).backoff_limit_per_index > Some(0),
+            has_retries: has_retries(job),
         });
         let queue = self.queue.clone();
         let collator = Collator::new(job, queue.clone(), keep_order);
@@ -460,6 +464,13 @@ impl LogReaders {
     /// Returns `true` for a single command, whose output is passed on without waiting for lines.
     pub fn is_live(&self) -> bool {
         self.queue.is_live
+    }
+
+    /// Returns `true` if several attempts of a single command have written to a file or pipe.
+    pub fn has_repeated_stdout(&self) -> bool {
+        !self.queue.is_terminal[0]
+            && self.queue.count_live_writers() > 1
+            && self.jobs.iter().any(|job| job.pod_count > 1)
     }
 
     /// Returns `true` if all readers have finished.

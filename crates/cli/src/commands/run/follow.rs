@@ -14,14 +14,16 @@ use piecework_api::{
     items::ItemIndexes,
 };
 use piecework_client::untyped::{ApiClient, Failure};
-use piecework_explain::text::{count, neutralize, quote, shorten};
+use piecework_explain::text::{neutralize, quote};
 use piecework_images::ImageProblem;
 use piecework_jobs::{
     access::{job_spec, job_status},
-    fields::{find_program, is_command_job, is_single_command, owns, reads_stdin, uses_host},
+    fields::{
+        find_program, has_retries, is_command_job, is_single_command, owns, reads_stdin, uses_host,
+    },
     history::{HistoryClient, identify_record},
     limits::{CLEANUP_TIMEOUT, LOG_DRAIN_TIMEOUT},
-    output::{line_writer::LogItem, readers::LogReaders},
+    output::{line_writer::LogItem, missing::MissingOutput, readers::LogReaders},
     rerun::add_archived_successes,
     status::{
         ProblemKey, count_items, determine_outcome, find_main_state, find_startup_problems,
@@ -41,7 +43,7 @@ use super::{RunRequest, progress::Progress};
 use crate::{
     Context,
     commands::why::explain_job,
-    limits::{LOG_BATCH_CHUNKS, MAX_MISSING_LIST_BYTES, MAX_STARTUP_NOTICES},
+    limits::{LOG_BATCH_CHUNKS, MAX_STARTUP_NOTICES},
 };
 
 /// The reason in the status of a command whose program does not exist.
@@ -63,14 +65,13 @@ struct FollowedJob {
 }
 
 impl FollowedJob {
-    fn describe_missing(&self) -> String {
-        let name = self.created.object.qualified_name();
-        if ItemIndexes::from_job(&self.job).is_none() {
-            return format!("{name}: output is missing");
+    fn ensure_whole(&self) -> Result<(), Failure> {
+        let is_indexed = ItemIndexes::from_job(&self.job).is_some();
+        let mut missing = MissingOutput::default();
+        for &index in &self.missing {
+            missing.add(is_indexed.then_some(index), "is missing or partial");
         }
-        let items = ItemIndexes::from_iter(self.missing.iter().copied());
-        let list = shorten(&items.to_string(), MAX_MISSING_LIST_BYTES);
-        format!("{name}: output is missing for {}: {list}", count(items.len().into(), "item"))
+        missing.ensure_empty(&self.created.object.name)
     }
 }
 
@@ -440,16 +441,39 @@ impl JobFollower {
         }
         for job in &self.jobs {
             progress.print_note(self.summarize(context, job).await.trim_end());
-            if !job.missing.is_empty() {
-                progress.print_note(&job.describe_missing());
+            if let Err(failure) = job.ensure_whole() {
+                progress.print_note(&failure.to_string());
             }
         }
+        let reader = self.suggest_reader();
         if self.is_output_incomplete {
-            progress
-                .print_note("error: the output is incomplete; try `piecework logs job/NAME --all`");
+            progress.print_note(&format!("error: the output is incomplete; try `{reader}`"));
             return FAILED;
         }
+        if self.logs.has_repeated_stdout() && !self.request.output.line_buffer {
+            let problem =
+                format!("stdout has several attempts; `{reader}` prints the successful one");
+            // Without retries, a script has no reason to expect this.
+            if !self.jobs.iter().any(|job| has_retries(&job.job)) {
+                progress.print_note(&format!("error: {problem}"));
+                return FAILED;
+            }
+            progress.print_note(&format!("Warning: {problem}"));
+        }
         if self.jobs.iter().all(is_complete) { COMPLETE } else { FAILED }
+    }
+
+    /// Returns the command that prints the run's output again.
+    pub fn suggest_reader(&self) -> String {
+        match &self.jobs[..] {
+            [only] if is_command_job(&only.job) => {
+                let object = &only.created.object;
+                let flags = self.format_server_flags(&object.namespace);
+                let flags = String::from_iter(flags.iter().map(|word| format!(" {}", quote(word))));
+                format!("piecework results {}{flags}", object.name)
+            }
+            _ => "piecework logs job/NAME --all".to_owned(),
+        }
     }
 
     /// Prints how far each interrupted Job has come, and the command that continues it.

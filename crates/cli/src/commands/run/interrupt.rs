@@ -72,7 +72,8 @@ pub async fn stop(
                 .await
                 .is_err()
         {
-            progress.print_note("not all logs were printed");
+            let reader = follower.suggest_reader();
+            progress.print_note(&format!("not all logs were printed; try `{reader}`"));
         }
         match removed {
             Some(Ok(())) => {}
