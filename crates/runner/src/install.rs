@@ -54,7 +54,8 @@ fn copy_file(source: &Path, target: &Path) -> io::Result<()> {
     let mut original = File::open(source).map_err(add_path(source))?;
     let temporary = target.with_file_name("incomplete");
     let mut copy = File::create(&temporary)?;
-    io::copy(&mut original, &mut copy)?;
+    // A partial copy would keep the disk full.
+    io::copy(&mut original, &mut copy).inspect_err(|_| drop(fs::remove_file(&temporary)))?;
     copy.set_permissions(Permissions::from_mode(0o755))?;
     fs::rename(temporary, target)
 }
