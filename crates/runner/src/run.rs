@@ -88,7 +88,8 @@ fn run_once(
     check_disk(&exit, files)?;
     if let Some(file) = message.filter(|_| !exit.message.is_empty()) {
         exit.append_message(&file.take());
-        file.write(&exit.cause.encode(&exit.message))?;
+        // A missing explanation must not make a finished item run again.
+        let _ = file.write(&exit.cause.encode(&exit.message));
     }
     Ok(exit.code)
 }
@@ -132,7 +133,7 @@ fn run_batch(
     }
     // Clients see this in the Pod's status, and need not wait for every batch to fail.
     if let Some((file, text)) = message.zip(missing_program) {
-        file.write(&text)?;
+        let _ = file.write(&text);
     }
     Ok(u8::from(failures > 0))
 }

@@ -2,7 +2,7 @@
 
 use std::{
     fs::{File, Metadata, Permissions},
-    io::{self, ErrorKind},
+    io::{self, ErrorKind, Write},
     os::{fd::BorrowedFd, unix::fs::PermissionsExt},
     path::Path,
     time::Duration,
@@ -28,12 +28,15 @@ pub fn is_out_of_space(error: &io::Error) -> bool {
 
 /// Returns whether `path` is on a writable filesystem that has run out of blocks or inodes.
 pub fn is_full(path: &Path) -> bool {
+    // Root can still write to the reserved blocks.
+    let probe = || tempfile::tempfile_in(path)?.write_all(&vec![0; MIN_FREE_BYTES as usize]);
     statvfs(path).is_ok_and(|disk| {
         let free_bytes = disk.f_bavail.saturating_mul(disk.f_frsize);
         // A total of zero means that there is no limit.
         !disk.f_flag.contains(StatVfsMountFlags::RDONLY)
             && ((disk.f_blocks > 0 && free_bytes < MIN_FREE_BYTES)
                 || (disk.f_files > 0 && disk.f_ffree == 0))
+            && probe().is_err()
     })
 }
 
