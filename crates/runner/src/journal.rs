@@ -175,6 +175,8 @@ pub struct JournalWriter {
     /// The stored output of the current item.
     stored: Range<u64>,
     is_output_lost: bool,
+    /// The last error in writing the current item's output, even if a repetition succeeded.
+    write_error: Option<io::ErrorKind>,
     max_output_bytes: u64,
 }
 
@@ -196,6 +198,7 @@ impl JournalWriter {
             output,
             stored: 0..0,
             is_output_lost: false,
+            write_error: None,
             max_output_bytes,
         })
     }
@@ -210,6 +213,7 @@ impl JournalWriter {
             self.output.set_len(self.stored.end)?;
         }
         (self.stored.start, self.is_output_lost) = (self.stored.end, false);
+        self.write_error = None;
         self.reserve_records()?;
         self.append(&Record::Start(read_wall_clock()))
     }
@@ -228,7 +232,11 @@ impl JournalWriter {
             let partial = content.len() == line.len();
             LogLine { time: &time, stream, partial, content }.write_to(&mut records);
         }
-        let write = || self.output.write_all_at(&records, self.stored.end);
+        let write = || {
+            self.output
+                .write_all_at(&records, self.stored.end)
+                .inspect_err(|error| self.write_error = Some(error.kind()))
+        };
         match full_disk::retry(write, pause_unless_stopping) {
             Ok(()) => self.stored.end += records.len() as u64,
             Err(_) => {
@@ -240,6 +248,20 @@ impl JournalWriter {
         }
         let excess = self.stored.start..self.stored.end.saturating_sub(self.max_output_bytes);
         self.stored.start = free_output(&self.output, excess);
+    }
+
+    /// Checks that the disk has not spoiled the current item's result.
+    ///
+    /// # Errors
+    ///
+    /// Fails if output was lost, or if the item timed out after waiting for space.
+    pub(crate) fn check_output(&self, exit: &ItemExit) -> io::Result<()> {
+        match self.write_error {
+            Some(kind) if self.is_output_lost || exit.cause == ExitCause::TimedOut => {
+                Err(io::Error::new(kind, format!("its output could not be written: {kind}")))
+            }
+            _ => Ok(()),
+        }
     }
 
     /// Records the current item's result, after filling in its time and output.

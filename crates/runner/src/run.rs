@@ -120,6 +120,7 @@ fn run_batch(
             return Ok(exit.code.max(u8::from(!exit.has_succeeded())));
         }
         if plan.is_command {
+            journal.check_output(&exit)?;
             check_disk(&exit, files)?;
         }
         exit.append_message(&message.map(TerminationMessage::take).unwrap_or_default());

@@ -70,7 +70,7 @@ pub struct Exit {
     pub start_error: Option<String>,
     /// The shim vanished without recording an exit (`ContainerStatusUnknown`, 137).
     pub lost: bool,
-    /// The cause of a start error or a loss, if it is known to lie with the node.
+    /// The cause of a failure, if it is known to lie with the node.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub fault: Option<NodeFault>,
     pub started_at: Option<Timestamp>,
@@ -86,6 +86,8 @@ pub struct Exit {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum NodeFault {
     DiskFull,
+    /// A part of a command's output could not be written. Exit code 0 becomes 1.
+    OutputLost,
     Rebooted,
     /// No shim started, descriptors ran out, or the disk failed.
     RuntimeFailed,

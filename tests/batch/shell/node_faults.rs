@@ -39,3 +39,18 @@ fn killed_runner_does_not_fail_its_item() {
         "#,
     );
 }
+
+/// An item that fails ends the wait for space, which keeps this test short.
+#[host_test(Root)]
+fn item_that_loses_output_runs_again() {
+    let script = r#"
+        (eventually test -e failed; sleep 2; rm disk/filler) &
+        piecework run --name a --host --array 0-1 -j1 -- sh -c \
+            'test -e failed || { sh fill; echo first; touch failed; exit 3; }; echo whole' > copy
+        [ "$(xargs < copy)" = 'whole whole' ]
+        piecework history a -o json > attempts
+        grep DiskFull attempts
+        grep '"Lost"' attempts
+    "#;
+    Shell::new(Account::Root).check(&[SMALL_DISK, script].concat());
+}

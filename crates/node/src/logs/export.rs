@@ -6,6 +6,8 @@ use std::{
     path::Path,
 };
 
+use piecework_api::pod::LOG_LOSS;
+use piecework_logs::{TextDecoder, TextOptions};
 use piecework_runtime::{full_disk, log_rotation::COMPRESSION_LEVEL};
 
 use super::segments::{self, Segment};
@@ -20,6 +22,8 @@ const SMALL_FILE_BYTES: u64 = 256 << 10;
 pub struct LogExport {
     /// Whether rotation has deleted the beginning of the log.
     pub truncated: bool,
+    /// Whether a write to the log failed. The export then starts with the line [`LOG_LOSS`].
+    pub is_incomplete: bool,
     frame: Box<dyn Read + Send>,
     following: std::vec::IntoIter<Segment>,
 }
@@ -29,15 +33,19 @@ impl LogExport {
     ///
     /// # Errors
     ///
-    /// Fails if the log is incomplete or cannot be opened, with `NotFound` if it does not exist.
+    /// Fails if the log cannot be opened, with `NotFound` if it does not exist.
     pub fn open(path: &Path) -> io::Result<Self> {
-        if full_disk::is_incomplete(&path.metadata()?) {
-            return Err(io::Error::other("a part of it was lost to a full or failing disk"));
+        let is_incomplete = full_disk::is_incomplete(&path.metadata()?);
+        let mut notice = Vec::new();
+        if is_incomplete {
+            let mut decoder = TextDecoder::new(TextOptions { raw: true, ..TextOptions::default() });
+            notice = zstd::bulk::compress(&decoder.mark_gap(LOG_LOSS), COMPRESSION_LEVEL)?;
         }
         let segments = segments::open_range(path, 0, usize::MAX)?;
         Ok(LogExport {
             truncated: segments.last().is_some_and(|last| last.id.number > segments.len() as u64),
-            frame: Box::new(io::empty()),
+            is_incomplete,
+            frame: Box::new(Cursor::new(notice)),
             following: segments.into_iter(),
         })
     }

@@ -29,8 +29,9 @@ pub fn find_in_pod(pod: &Pod, observed: &ObservedPod) -> Option<Fault> {
 pub fn find(pod: &Pod, name: &str, run: &Attempt) -> Option<Fault> {
     let AttemptState::Exited(exit) = &run.state else { return None };
     let container = pod.spec.as_ref()?.containers.iter().find(|entry| entry.name == name)?;
-    // If the agent was stopping the container, its reason for that stands.
-    let has_other_cause = exit.exit_code == 0 || exit.oom_killed || run.termination.is_some();
+    // If the agent was stopping the container, that explains a signal or an error.
+    let is_stopped = run.termination.is_some() && exit.fault.is_none();
+    let has_other_cause = exit.exit_code == 0 || exit.oom_killed || is_stopped;
     if has_other_cause || !spec::is_command(pod, container) {
         return None;
     }
@@ -39,6 +40,9 @@ pub fn find(pod: &Pod, name: &str, run: &Attempt) -> Option<Fault> {
     let (reason, message) = match (exit.fault, cause) {
         (Some(NodeFault::DiskFull), _) | (_, ExitCause::DiskFull) => {
             ("DiskFull", format!("The command needs space in the node's data directory: {error}"))
+        }
+        (Some(NodeFault::OutputLost), _) => {
+            ("DiskFull", "Output was lost because the node's disk is full or failing".to_owned())
         }
         (Some(NodeFault::Rebooted), _) => ("NodeRebooted", "The node was rebooted".to_owned()),
         (Some(NodeFault::RuntimeFailed), _) => ("RuntimeFailed", error.to_owned()),

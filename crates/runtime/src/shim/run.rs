@@ -202,7 +202,7 @@ fn claim_and_run(
                 oom_killed,
                 start_error: None,
                 lost: false,
-                fault: None,
+                fault: status.fault,
                 started_at: Some(started.started_at),
                 finished_at: status.finished_at,
                 termination_message: started

@@ -30,7 +30,7 @@ use super::{
     },
 };
 use crate::{
-    ContainerSpec, Error, ExitUsage,
+    ContainerSpec, Error, ExitUsage, NodeFault,
     attach_frames::FrameKind,
     clock,
     error::Context as _,
@@ -71,6 +71,7 @@ pub struct ExitStatus {
     pub signal: Option<i32>,
     /// The container ran out of memory on cgroup v1, and counts as killed.
     pub oom_killed: bool,
+    pub fault: Option<NodeFault>,
     pub finished_at: Timestamp,
     /// As reported by wait4(2).
     pub usage: ExitUsage,
@@ -163,8 +164,7 @@ fn has_failed(child: &Child) -> bool {
 ///
 /// # Errors
 ///
-/// Fails if polling, reaping or `on_running` fails, or if a command has lost output and its log
-/// cannot be marked. The container then counts as lost.
+/// Fails if polling, reaping or `on_running` fails.
 pub fn run_until_exit(
     mut container: SupervisedContainer,
     memory: &mut MemorySampler,
@@ -238,11 +238,15 @@ pub fn run_until_exit(
         container.outputs[index].records.finish(&mut container.log, clock::now());
     }
     container.flush();
-    if container.is_command {
-        container.log.mark_loss().context(|| "mark the log as incomplete".into())?;
-    }
+    // A command's output is its result, so it has not succeeded without it.
+    let fault =
+        (container.is_command && container.log.is_incomplete()).then_some(NodeFault::OutputLost);
+    let exit_code = exit_code.max(i32::from(fault.is_some()));
     container.attach_server.broadcast_exit();
-    Ok((ExitStatus { exit_code, signal, oom_killed, finished_at, usage }, container.attach_server))
+    Ok((
+        ExitStatus { exit_code, signal, oom_killed, fault, finished_at, usage },
+        container.attach_server,
+    ))
 }
 
 /// Returns the time until the start must be reported, or `None` if that is due or the clock went

@@ -83,12 +83,12 @@ impl LogFile {
         })
     }
 
-    /// Marks the active file if the log has lost output.
-    ///
-    /// # Errors
-    ///
-    /// Fails if readers cannot learn of the loss.
-    pub fn mark_loss(&self) -> io::Result<()> {
+    /// Returns whether some records could not be written.
+    pub fn is_incomplete(&self) -> bool {
+        self.is_incomplete
+    }
+
+    fn mark_loss(&self) -> io::Result<()> {
         if self.is_incomplete { full_disk::mark_incomplete(&self.file) } else { Ok(()) }
     }
 
