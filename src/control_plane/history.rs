@@ -3,6 +3,7 @@
 use std::{
     path::{Path, PathBuf},
     sync::Arc,
+    time::Duration,
 };
 
 use piecework_apiserver::{ApiServer, HistoryMode};
@@ -39,11 +40,18 @@ impl HistoryConfig {
         if self.mode != HistoryMode::Server {
             return Archive::open_for_run(&self.directory, self.limits);
         }
-        let stored = Retention::load(&self.directory)
-            .inspect_err(|error| tracing::warn!(%error, "failed to read the history limits"))
-            .ok();
-        let retention = self.limits.apply(stored.unwrap_or_default());
-        if stored != Some(retention)
+        let stored = match Retention::load(&self.directory) {
+            Ok(stored) => stored,
+            Err(error) => {
+                tracing::warn!(%error, "failed to read the history limits; only flags limit it");
+                let age = Duration::MAX;
+                let unlimited =
+                    Retention { max_age: age, max_failure_age: age, max_bytes: u64::MAX };
+                return Archive::open(&self.directory, self.limits.apply(unlimited));
+            }
+        };
+        let retention = self.limits.apply(stored);
+        if stored != retention
             && let Err(error) = retention.save(&self.directory)
         {
             let directory = self.directory.display();
@@ -69,5 +77,7 @@ mod tests {
         assert_eq!(resolve(HistoryMode::Temporary, Some(1 << 20)), 1 << 20);
         assert_eq!(resolve(HistoryMode::Temporary, None), 1 << 40);
         assert_eq!(resolve(HistoryMode::Server, None), 1 << 40);
+        std::fs::write(data.path().join("history/limits.json"), "{").unwrap();
+        assert_eq!(resolve(HistoryMode::Server, None), u64::MAX);
     }
 }
