@@ -136,6 +136,20 @@ pub(crate) fn upsert(
     Ok(true)
 }
 
+/// Adds the stored attempts of a recreated record to its totals, and saves it.
+pub(crate) fn recount(db: &Connection, mut job: JobRow) -> Result<()> {
+    let sql = "SELECT coalesce(sum(size), 0) FROM outputs WHERE job = ?";
+    job.attempt_bytes = db.query_value(sql, [job.id])?;
+    let sql = "SELECT seq FROM attempts WHERE job = ?";
+    for seq in db.query_all(sql, [job.id], |row| row.get::<_, i64>(0))? {
+        if let Some(row) = find_by_seq(db, job.id, seq)? {
+            job.attempt_bytes += estimate_row_bytes(&row.attempt) as i64;
+            adjust_totals(&mut job, &row.attempt, u64::saturating_add);
+        }
+    }
+    job.save(db)
+}
+
 fn adjust_totals(job: &mut JobRow, attempt: &Attempt, adjust: fn(u64, u64) -> u64) {
     let totals = &mut job.snapshot.record.totals;
     totals.attempts = adjust(totals.attempts, 1);

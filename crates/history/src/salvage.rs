@@ -4,13 +4,19 @@
 
 use std::fs;
 
-use rusqlite::{TransactionBehavior::Immediate, params_from_iter, types::ToSqlOutput};
+use jiff::Timestamp;
+use piecework_api::{
+    history::{JobOutcome, JobRecord, JobTotals},
+    items::RERUN_OF_ANNOTATION,
+};
+use rusqlite::{ErrorCode, TransactionBehavior::Immediate, params_from_iter, types::ToSqlOutput};
+use serde_json::Value;
 
 use crate::{
-    Result,
+    Error, JobSnapshot, Origin, Result, attempts,
     connection::{BUSY_TIMEOUT, Connection},
     directory::{Generation, ignore_missing},
-    outputs,
+    outputs, records,
 };
 
 /// The copied tables, each with its first column, by which it is sorted. Without `cursors`, peers
@@ -27,7 +33,7 @@ const TABLES: [(&str, &str); 8] = [
 ];
 /// How many keys of a table to try in vain if the highest key is unknown.
 const MAX_BLIND_SEEKS: i64 = 1 << 20;
-/// Removes the rows whose parent is lost, marks lost outputs, and continues the change sequence.
+/// Removes the rows whose parent is lost, and marks lost outputs.
 const RESTORE_CONSISTENCY: &str = "
     DELETE FROM manifests WHERE job NOT IN (SELECT id FROM jobs);
     DELETE FROM inputs WHERE job NOT IN (SELECT id FROM jobs);
@@ -36,7 +42,8 @@ const RESTORE_CONSISTENCY: &str = "
     DELETE FROM outputs WHERE attempt NOT IN (SELECT seq FROM attempts);
     UPDATE attempts SET attempt = json_set(attempt, '$.output', 'Lost')
         WHERE seq NOT IN (SELECT outputs.attempt FROM outputs) AND json_valid(attempt)
-        AND attempt ->> 'output' IN ('Complete', 'Truncated') AND attempt ->> 'outputBytes' > 0;
+        AND attempt ->> 'output' IN ('Complete', 'Truncated') AND attempt ->> 'outputBytes' > 0;";
+const CONTINUE_SEQUENCE: &str = "
     UPDATE archive SET seq = (SELECT max(seq) FROM (SELECT seq FROM archive
         UNION ALL SELECT seq FROM jobs UNION ALL SELECT seq FROM attempts
         UNION ALL SELECT seq FROM inputs UNION ALL SELECT seq FROM purges));";
@@ -50,7 +57,7 @@ pub(crate) fn replace(damaged: &Generation, cause: &str) -> Result<Generation> {
     // Keeps writers out until the copy is current. If the damage prevents that, it stops them too.
     let write_lock = rusqlite::Connection::open(damaged.database())?;
     write_lock.busy_timeout(BUSY_TIMEOUT)?;
-    let _ = write_lock.execute_batch("BEGIN IMMEDIATE");
+    skip_damage(write_lock.execute_batch("BEGIN IMMEDIATE"))?;
     Generation::create_next(&damaged.root, |next| copy_generation(damaged, next))
 }
 
@@ -69,6 +76,8 @@ fn copy_generation(damaged: &Generation, next: &Generation) -> Result<()> {
             is_whole &= copy_table(&source, target, table, key, last_key)?;
         }
         target.execute("UPDATE archive SET seq = ?", [last_key.unwrap_or(0)])?;
+        target.sqlite.execute_batch(CONTINUE_SEQUENCE)?;
+        rebuild_records(&source, target)?;
         Ok(target.sqlite.execute_batch(RESTORE_CONSISTENCY)?)
     })?;
     for name in outputs::list_files(&target.sqlite)? {
@@ -89,16 +98,16 @@ fn copy_table(
 ) -> Result<bool> {
     let sql = format!("SELECT * FROM {table} WHERE {key} >= ? ORDER BY {key}");
     let columns = target.sqlite.prepare(&sql)?.column_count();
-    let Ok(mut select) = source.prepare(&sql) else { return Ok(false) };
+    let Some(mut select) = skip_damage(source.prepare(&sql))? else { return Ok(false) };
     let insert = format!("INSERT OR IGNORE INTO {table} VALUES ({})", vec!["?"; columns].join(","));
     let (mut position, mut is_whole) = (0_i64, true);
     for _ in 0..=last_key.unwrap_or(MAX_BLIND_SEEKS) {
         let mut rows = select.query([position])?;
         loop {
-            let row = match rows.next() {
-                Ok(Some(row)) => row,
-                Ok(None) => return Ok(is_whole),
-                Err(_) => break,
+            let row = match skip_damage(rows.next())? {
+                Some(Some(row)) => row,
+                Some(None) => return Ok(is_whole),
+                None => break,
             };
             let values: rusqlite::Result<Vec<_>> =
                 (0..columns).map(|column| row.get_ref(column).map(ToSqlOutput::Borrowed)).collect();
@@ -113,4 +122,61 @@ fn copy_table(
         (position, is_whole) = (position.saturating_add(1), false);
     }
     Ok(false)
+}
+
+/// Returns `None` for an error that damage can cause, and fails if a later try may succeed.
+fn skip_damage<T>(result: rusqlite::Result<T>) -> Result<Option<T>> {
+    match result.as_ref().err().and_then(|error| error.sqlite_error_code()) {
+        Some(
+            ErrorCode::DatabaseBusy
+            | ErrorCode::SystemIoFailure
+            | ErrorCode::OutOfMemory
+            | ErrorCode::CannotOpen
+            | ErrorCode::DiskFull,
+        ) => Ok(Some(result?)),
+        _ => Ok(result.ok()),
+    }
+}
+
+/// Recreates lost records from their manifests, so that their attempts stay reachable.
+fn rebuild_records(source: &rusqlite::Connection, target: &Connection) -> Result<()> {
+    let sql = "SELECT job FROM manifests WHERE job NOT IN (SELECT id FROM jobs)";
+    for id in target.query_all(sql, [], |row| row.get::<_, i64>(0))? {
+        let manifest = target.skip_undecodable(id, records::read_manifest(target, id))?.flatten();
+        let Some(record) = manifest.as_deref().and_then(summarize_manifest) else { continue };
+        // The index has a copy of the column. Without it, only administrators see the record.
+        let sql = "SELECT namespace_uid FROM jobs INDEXED BY jobs_by_namespace WHERE +id = ?";
+        let origin = skip_damage(source.query_row(sql, [id], |row| row.get::<_, String>(0)))?
+            .map_or_else(|| Origin::Local("salvaged".to_owned()), Origin::Namespace);
+        let (uid, created) = (record.metadata.uid.clone(), record.metadata.creation_timestamp);
+        match records::merge(target, &JobSnapshot { record, origin, revision: 0 }, None, created) {
+            Err(Error::Gone(_) | Error::InvalidRow(_)) => continue,
+            merged => merged?,
+        }
+        target.execute("UPDATE jobs SET id = ? WHERE uid = ?", (id, &uid))?;
+        attempts::recount(target, records::load(target, &uid)?)?;
+    }
+    Ok(())
+}
+
+fn summarize_manifest(compressed: &[u8]) -> Option<JobRecord> {
+    let job: Value = serde_json::from_slice(&zstd::decode_all(compressed).ok()?).ok()?;
+    let mut conditions = job["status"]["conditions"].as_array().into_iter().flatten();
+    let end = conditions.find_map(|condition| {
+        let outcome: JobOutcome = serde_json::from_value(condition["type"].clone()).ok()?;
+        let time: Timestamp = condition["lastTransitionTime"].as_str()?.parse().ok()?;
+        (condition["status"] == "True").then_some((outcome, time))
+    });
+    Some(JobRecord {
+        metadata: serde_json::from_value(job["metadata"].clone()).ok()?,
+        outcome: end.map_or(JobOutcome::Active, |(outcome, _)| outcome),
+        finished_at: end.map(|(_, time)| time),
+        rerun_of: job["metadata"]["annotations"][RERUN_OF_ANNOTATION].as_str().map(str::to_owned),
+        totals: JobTotals {
+            items: job["spec"]["completions"].as_u64(),
+            succeeded_items: job["status"]["succeeded"].as_u64().unwrap_or_default(),
+            ..JobTotals::default()
+        },
+        ..JobRecord::default()
+    })
 }

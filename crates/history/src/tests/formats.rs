@@ -60,3 +60,23 @@ fn reads_and_extends_version_1() {
     assert_eq!(list_uids(&archive, &Scope::ALL).len(), 3);
     assert_eq!(archive.damage_notice(), None);
 }
+
+#[test]
+fn lost_records_are_rebuilt_from_their_manifests() {
+    let directory = tempfile::tempdir().unwrap();
+    copy_tree(&locate_sample(1), directory.path());
+    let reopen = || Archive::open(directory.path(), Retention::default());
+    let summarize = |archive: Archive| {
+        let JobRecord { metadata, outcome, totals, .. } = record(&archive, "sample");
+        (archive.get_summary(&metadata.uid).unwrap().origin, metadata, outcome, totals)
+    };
+    let before = summarize(reopen());
+    let sql = "SELECT rootpage FROM sqlite_schema WHERE name = 'jobs'";
+    let page = reopen().database.read(|db| db.query_value::<i64>(sql, [])).unwrap();
+    let path = directory.path().join("1/archive.db");
+    let mut file = fs::read(&path).unwrap();
+    file.chunks_mut(4096).nth(page as usize - 1).unwrap().fill(0);
+    fs::write(path, file).unwrap();
+    assert_eq!(summarize(reopen()), before);
+    assert!(reopen().has_damaged_copy());
+}
