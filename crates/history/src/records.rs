@@ -33,10 +33,13 @@ impl JobRow {
         Ok(JobRow { id: row.get(0)?, attempt_bytes: row.get(1)?, snapshot, recorded_at })
     }
 
-    /// Patches the stored JSON, which keeps the fields that this version does not know.
+    /// Patches the stored JSON, which keeps the fields that this version does not know. A patch
+    /// cannot clear an optional field, so those are removed first.
     pub(crate) fn save(&self, db: &Connection) -> Result<()> {
         let sql = "UPDATE jobs SET attempt_bytes = ?,
-            snapshot = json_patch(json_remove(snapshot, '$.record.metadata.labels'), ?)
+            snapshot = json_patch(json_remove(snapshot, '$.record.metadata.labels',
+                '$.record.finishedAt', '$.record.cronJob', '$.record.failureReason',
+                '$.record.failedItems', '$.record.totals.items'), ?)
             WHERE id = ?";
         db.execute(sql, (self.attempt_bytes, Json(&self.snapshot), self.id)).map(drop)
     }
