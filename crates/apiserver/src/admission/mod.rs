@@ -211,7 +211,7 @@ pub(crate) async fn mutate(
             Plugin::ServiceAccount => {
                 namespace_defaults = service_account::mutate(review, object).await?
             }
-            Plugin::ParentJob => parent_job::mutate(review, object).await?,
+            Plugin::ParentJob => parent_job::mutate(review, object).await,
             Plugin::TokenSecret => token_secret::mutate(review, object).await?,
             Plugin::TopologyLabels => {
                 let labels = topology_labels::read_from_node(

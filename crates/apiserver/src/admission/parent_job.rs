@@ -10,7 +10,6 @@ use piecework_json::Value;
 
 use super::AdmissionReview;
 use crate::{
-    error::ApiResult,
     storage::lookup,
     strategy::{HistoryRole, KindStrategy},
 };
@@ -20,7 +19,7 @@ const MAX_OWNER_DEPTH: usize = 8;
 /// The longest label value. A Job with a manual selector can have a longer name.
 const MAX_LABEL_BYTES: usize = 63;
 
-pub(super) async fn mutate(review: &AdmissionReview<'_>, pod: &mut Value) -> ApiResult<()> {
+pub(super) async fn mutate(review: &AdmissionReview<'_>, pod: &mut Value) {
     let (mut object, mut has_passed_pod) = (pod.clone(), false);
     for _ in 0..MAX_OWNER_DEPTH {
         let first = || object["metadata"]["ownerReferences"].as_array()?.first();
@@ -33,7 +32,9 @@ pub(super) async fn mutate(review: &AdmissionReview<'_>, pod: &mut Value) -> Api
         if is_job && (!has_passed_pod || name.len() > MAX_LABEL_BYTES) {
             break;
         }
-        let owner = lookup::find(&review.admission.storage, kind, review.namespace, name).await?;
+        let owner = lookup::find(&review.admission.storage, kind, review.namespace, name).await;
+        // The labels are not worth refusing the Pod.
+        let owner = owner.ok().flatten();
         let Some(owner) = owner.filter(|owner| meta::uid(&owner.object) == uid) else { break };
         if is_job {
             pod["metadata"]["labels"][PARENT_JOB_LABEL] = Value::from(name.to_owned());
@@ -43,5 +44,4 @@ pub(super) async fn mutate(review: &AdmissionReview<'_>, pod: &mut Value) -> Api
         has_passed_pod |= role == Some(HistoryRole::Pod);
         object = owner.object.clone();
     }
-    Ok(())
 }
