@@ -119,7 +119,8 @@ fn backup(options: &BackupOptions) -> anyhow::Result<()> {
     if !has_embedded_store(&directory) {
         bail!(
             "{} does not contain a store; pass a server's data directory with --data-dir (to back \
-             up etcd, use `etcdctl snapshot save`)",
+             up etcd, use `etcdctl snapshot save`; to back up the results of `piecework run`, \
+             copy the directory `history` while nothing runs)",
             directory.display()
         );
     }
@@ -133,13 +134,14 @@ fn backup(options: &BackupOptions) -> anyhow::Result<()> {
                 .with_context(|| format!("failed to read {}", path.display()))?,
         ));
     }
-    let mut records = None;
+    let mut records = Ok(None);
     // The history is copied last, so it has the result of every item that the store counts.
     embedded::backup(&directory.join("store"), &options.file, &attachments, |file| {
-        records = piecework_history::backup(&directory.join("history"), file).map_err(|error| {
-            piecework_store::Error::Backend(format!("failed to back up the history: {error}"))
-        })?;
+        records = piecework_history::backup(&directory.join("history"), file);
         Ok(())
+    })?;
+    let records = records.with_context(|| {
+        format!("saved the store and CA to {}, but not the history", options.file.display())
     })?;
     let history = match records {
         None => "which has no history".to_owned(),

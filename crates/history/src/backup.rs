@@ -6,7 +6,7 @@
 use std::{
     fs::{File, OpenOptions},
     io::{self, ErrorKind, Read, Write},
-    os::unix::fs::OpenOptionsExt,
+    os::unix::fs::{MetadataExt, OpenOptionsExt},
     path::{Component, Path},
 };
 
@@ -38,19 +38,24 @@ pub enum RestoreOutcome {
 ///
 /// # Errors
 ///
-/// Fails if the archive cannot be read, or `file` and its directory cannot be written.
+/// Fails if the archive cannot be read, or `file` and its directory cannot be written. `file` is
+/// then unchanged.
 pub fn backup(root: &Path, file: &Path) -> Result<Option<u32>> {
     if !root.try_exists()? {
         return Ok(None);
     }
     let snapshot = tempfile::NamedTempFile::new_in(std::path::absolute(file)?.with_file_name(""))?;
-    let generation = Database::new(Some(root.to_owned())).with_writer(|db| {
-        // This runs again if it finds damage.
-        snapshot.as_file().set_len(0)?;
-        db.execute("VACUUM INTO ?", [snapshot.path().to_string_lossy()])?;
-        Ok(db.generation.clone())
-    })?;
-    let Some(generation) = generation else { return Ok(None) };
+    if root.metadata()?.uid() == snapshot.as_file().metadata()?.uid() {
+        // Salvages damage that no reader has met yet. Only the owner may, since it creates files.
+        let _ = Database::new(Some(root.to_owned())).read(|db| {
+            let verdict: String = db.query_value("PRAGMA quick_check(1)", [])?;
+            if verdict == "ok" { Ok(()) } else { Err(Error::Damaged(verdict)) }
+        });
+    }
+    let Some(number) = directory::list_generations(root)?.pop() else { return Ok(None) };
+    let generation = Generation { root: root.to_owned(), number };
+    Connection::open_with_flags(generation.database(), OpenFlags::SQLITE_OPEN_READ_WRITE)?
+        .execute("VACUUM INTO ?", [snapshot.path().to_string_lossy()])?;
     let copy = Connection::open(snapshot.path())?;
     let records =
         copy.query_row("SELECT count(*) FROM jobs WHERE NOT removed", [], |row| row.get(0))?;

@@ -97,7 +97,7 @@ impl DiskSpace {
 #[derive(Clone)]
 pub(crate) struct Generation {
     pub(crate) root: PathBuf,
-    number: u64,
+    pub(crate) number: u64,
 }
 
 impl Generation {
