@@ -17,7 +17,7 @@ use piecework_api::{
 };
 use piecework_client::untyped::{ApiClient, Failure, JSON, paging::list_pages};
 use piecework_explain::text::count;
-use piecework_reconcile::job::conditions::is_finished;
+use piecework_reconcile::job::conditions::{find_true, is_finished};
 use serde_json::Value;
 
 use super::{
@@ -26,7 +26,8 @@ use super::{
     stream::{Chunk, Gap, OutputStream, ReadOptions, open_archived, open_live},
 };
 use crate::{
-    batch::decode, fields::owns, history::AttemptFilter, limits::MAX_LOG_STREAMS, watch::watch,
+    access::job_status, batch::decode, fields::owns, history::AttemptFilter,
+    limits::MAX_LOG_STREAMS, watch::watch,
 };
 
 /// The destination of a [`JobLogReader`].
@@ -326,18 +327,25 @@ impl<'a, S: AttemptSink> JobLogReader<'a, S> {
         if let Some(failure) = self.sink.write(attempt, output.boxed()).await? {
             self.record_failure(attempt, &failure);
         } else if let Some(&gap) = first_gap.get()
-            && (gap != Gap::Unreported || self.expects_report(attempt))
+            && !self.is_harmless(attempt, gap)
         {
             self.missing.borrow_mut().add(attempt.index, describe_gap(gap));
         }
         Ok(())
     }
 
-    /// Returns `false` for an attempt that never ran, or that a successful one has replaced.
-    fn expects_report(&self, attempt: &Attempt) -> bool {
-        let is_completed = |index| ItemIndexes::completed(&self.job.borrow()).contains(index);
-        attempt.has_succeeded()
-            || (attempt.started_at.is_some() && !attempt.index.is_some_and(is_completed))
+    /// Returns whether the gap is in an attempt that never ran, or in one that was cut off and
+    /// whose work has succeeded since.
+    fn is_harmless(&self, attempt: &Attempt, gap: Gap) -> bool {
+        if attempt.has_succeeded() || !(gap == Gap::Unreported || attempt.interrupted) {
+            return false;
+        }
+        let job = self.job.borrow();
+        attempt.started_at.is_none()
+            || match attempt.index {
+                Some(index) => ItemIndexes::completed(&job).contains(index),
+                None => find_true(job_status(&job), "Complete").is_some(),
+            }
     }
 
     /// Reports an unreadable attempt, which must not hide the following ones.

@@ -81,7 +81,10 @@ impl MissingOutput {
 pub(crate) fn explains_success(job: &Job, attempt: &Attempt) -> bool {
     attempt.container_role == ContainerRole::Main
         && (attempt.has_succeeded()
-            || (attempt.exit_code == Some(0) && !attempt.failed && !is_command_job(job)))
+            || (attempt.exit_code == Some(0)
+                && !attempt.failed
+                && !attempt.interrupted
+                && !is_command_job(job)))
 }
 
 /// The attempts that a reader has found, to compare them with the Job's status.
