@@ -15,6 +15,7 @@ use piecework_api::{
     attempts::{AttemptPhase, PodAttempt, derive_attempts},
     history::{AttemptEntry, ContainerRole, OutputState},
     items::ItemIndexes,
+    pod::phase,
 };
 use piecework_client::untyped::{ApiClient, Failure, JSON, paging::list_pages};
 use serde_json::Value;
@@ -43,11 +44,15 @@ pub(super) struct FoundAttempt {
 }
 
 impl FoundAttempt {
+    pub fn has_started(&self) -> bool {
+        self.entry.attempt.started_at.is_some() || self.entry.attempt.exit_code.is_some()
+    }
+
     pub async fn open(&self, client: &ApiClient) -> Result<OutputStream, Failure> {
         let options =
             ReadOptions { separate_streams: true, retain_rotated: true, ..ReadOptions::default() };
         let attempt = &self.entry.attempt;
-        let needs_log = matches!(attempt.output, OutputState::Unreported | OutputState::Dropped);
+        let needs_log = !matches!(attempt.output, OutputState::Complete | OutputState::Truncated);
         match &self.sources.archive {
             Some((history, record)) if !(needs_log && self.has_log) => {
                 open_archived(history, record, &self.entry, options).await
@@ -152,7 +157,7 @@ async fn list_live(
                     && matches!(live.phase, AttemptPhase::Exited | AttemptPhase::Previous)
                 {
                     // A container can exit with 0 after its Pod's deadline.
-                    live.attempt.failed |= piecework_api::pod::phase(&pod) == "Failed";
+                    live.attempt.failed |= phase(&pod) == "Failed" && !live.attempt.interrupted;
                     attempts.entry(live.attempt.index).or_default().push(live);
                 }
             }

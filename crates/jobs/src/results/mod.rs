@@ -47,7 +47,7 @@ pub struct ItemResult {
     /// The item index. The completions of a non-indexed Job are numbered from 0.
     pub index: u32,
     pub outcome: ItemOutcome,
-    /// The number of known attempts.
+    /// The number of known attempts that started.
     pub attempts: usize,
     chosen: Option<FoundAttempt>,
 }
@@ -70,6 +70,8 @@ pub struct ResultReader<'a> {
     /// The Job and its later reruns, oldest first.
     cursors: Vec<AttemptCursor>,
     is_active: bool,
+    /// Whether an item so far has not succeeded.
+    has_remaining: bool,
     position: Position,
     /// The remaining items of a non-indexed Job that have succeeded or have an attempt.
     completions: VecDeque<ItemResult>,
@@ -123,6 +125,7 @@ impl<'a> ResultReader<'a> {
             source,
             cursors,
             is_active,
+            has_remaining: false,
             position: Position(0),
             completions: VecDeque::new(),
             chunk: None,
@@ -147,6 +150,7 @@ impl<'a> ResultReader<'a> {
             Some(item) => ItemResult { index, ..item },
             None => self.read_item(index).await?,
         };
+        self.has_remaining |= item.outcome != ItemOutcome::Succeeded;
         let problem = match item.outcome {
             ItemOutcome::Succeeded if item.chosen.is_some() => return Ok(Some(item)),
             ItemOutcome::Succeeded => NOT_RECORDED,
@@ -163,7 +167,7 @@ impl<'a> ResultReader<'a> {
         let (mut attempts, mut success, mut last, mut has_failed) = (0, None, None, false);
         for cursor in &mut self.cursors {
             let mut found = cursor.read_item(Some(index)).await?;
-            attempts += found.len();
+            attempts += found.iter().filter(|found| found.has_started()).count();
             has_failed |= cursor.failed.contains(index);
             if cursor.completed.contains(index) {
                 success = Some(found.into_iter().rfind(|found| found.is_success));
@@ -196,7 +200,7 @@ impl<'a> ResultReader<'a> {
         let (mut attempts, mut last_succeeded) = (0, 1);
         for cursor in &mut self.cursors {
             let found = cursor.read_item(None).await?;
-            attempts += found.len();
+            attempts += found.iter().filter(|found| found.has_started()).count();
             let (mut good, bad): (Vec<_>, Vec<_>) = found.into_iter().partition(|a| a.is_success);
             let succeeded = job_status(&cursor.sources.job).succeeded.unwrap_or(0);
             let counted = Vec::from_iter((0..succeeded).map(|_| good.pop()));
@@ -287,7 +291,13 @@ impl<'a> ResultReader<'a> {
     /// # Errors
     ///
     /// Returns [`Failure::Incomplete`] if a Job is unfinished or an item has no whole result.
-    pub fn finish(self) -> Result<(), Failure> {
-        self.missing.ensure_empty(&self.job.name_any())
+    pub fn finish(mut self) -> Result<(), Failure> {
+        let name = self.job.name_any();
+        if self.has_remaining && !self.is_active {
+            self.missing.notes.push(format!(
+                "try `piecework why {name}`, then `piecework rerun {name} --failed`"
+            ));
+        }
+        self.missing.ensure_empty(&name)
     }
 }
