@@ -5,7 +5,7 @@
 
 use k8s_openapi::api::batch::v1::Job;
 
-use super::{INPUTS_ANNOTATION, PARAMETERS_ANNOTATION};
+use super::{INPUTS_ANNOTATION, PARAMETERS_ANNOTATION, raw_bytes};
 
 /// The names of the values that each item of a Job has.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -61,12 +61,12 @@ impl Parameters {
     /// Returns one line for messages: `rate=0.1 seed=2`, or the plain line.
     pub fn describe(&self, input: &str) -> String {
         if !self.has_rows {
-            return input.to_owned();
+            return raw_bytes::escape(input);
         }
         let pairs = self.names.iter().zip(self.decode(input)).map(|(name, value)| {
             if self.names == [Self::LINE_NAME] { value } else { format!("{name}={value}") }
         });
-        Vec::from_iter(pairs).join(" ").replace('\n', "\\n")
+        raw_bytes::escape(&Vec::from_iter(pairs).join(" ")).replace('\n', "\\n")
     }
 }
 

@@ -23,6 +23,18 @@ pub fn encode(bytes: &[u8]) -> String {
     text
 }
 
+/// Shows each byte that [`encode`] has replaced as `\xNN`.
+pub fn escape(text: &str) -> String {
+    let mut shown = String::with_capacity(text.len());
+    for character in text.chars() {
+        match decode(character) {
+            Some(byte) => shown.extend(byte.escape_ascii().map(char::from)),
+            None => shown.push(character),
+        }
+    }
+    shown
+}
+
 /// Returns the byte that `character` stands for, if any.
 pub fn decode(character: char) -> Option<u8> {
     u8::try_from(u32::from(character).checked_sub(BASE)?).ok().filter(|byte| !byte.is_ascii())

@@ -4,7 +4,7 @@ use std::io::{self, Read, Seek, SeekFrom, Write};
 
 use base64::{Engine, prelude::BASE64_STANDARD};
 use clap::ValueEnum;
-use piecework_api::items::Parameters;
+use piecework_api::items::{Parameters, raw_bytes};
 use piecework_client::untyped::Failure;
 use piecework_jobs::results::ItemResult;
 use serde_json::{Value, json};
@@ -126,6 +126,7 @@ impl<'a> ResultTable<'a> {
     /// Returns the cells before `output_encoding`.
     fn build_cells(&self, item: &ItemResult, input: Option<&str>) -> Vec<Value> {
         let values = input.map(|input| self.parameters.decode(input)).unwrap_or_default();
+        let values = Vec::from_iter(values.iter().map(|value| raw_bytes::escape(value)));
         let attempt = item.attempt().cloned().unwrap_or_default();
         let duration = attempt.started_at.map(|start| attempt.finished_at.duration_since(start));
         let mut cells = vec![json!(item.index)];
