@@ -12,3 +12,5 @@ pub mod readers;
 pub mod sources;
 mod spool;
 pub mod stream;
+
+pub use spool::list_spool_directories;

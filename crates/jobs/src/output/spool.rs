@@ -25,13 +25,19 @@ pub struct Spool {
     memory: Arc<Semaphore>,
 }
 
+/// Returns the places for large temporary files, best first: `$TMPDIR`, or else `/var/tmp` before
+/// `/tmp`, which is often memory.
+pub fn list_spool_directories() -> Vec<PathBuf> {
+    match env::var_os("TMPDIR").filter(|path| !path.is_empty()) {
+        Some(directory) => vec![directory.into()],
+        None => vec!["/var/tmp".into(), "/tmp".into()],
+    }
+}
+
 impl Spool {
-    /// Creates a spool in `$TMPDIR`. Without that it prefers `/var/tmp`, as `/tmp` is often memory.
+    /// Creates a spool in one of [`list_spool_directories`].
     pub fn new(memory_bytes: usize) -> Self {
-        let directories = match env::var_os("TMPDIR").filter(|path| !path.is_empty()) {
-            Some(directory) => vec![directory.into()],
-            None => vec!["/var/tmp".into(), "/tmp".into()],
-        };
+        let directories = list_spool_directories();
         Self { directories, file: Mutex::default(), memory: Arc::new(Semaphore::new(memory_bytes)) }
     }
 

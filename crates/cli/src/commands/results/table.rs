@@ -6,7 +6,8 @@ use base64::{Engine, prelude::BASE64_STANDARD};
 use clap::ValueEnum;
 use piecework_api::items::{Parameters, raw_bytes};
 use piecework_client::untyped::Failure;
-use piecework_jobs::results::ItemResult;
+use piecework_jobs::{output::list_spool_directories, results::ItemResult};
+use rustix::fs::{Access, access};
 use serde_json::{Value, json};
 use tempfile::SpooledTempFile;
 
@@ -57,7 +58,7 @@ impl<'a> ResultTable<'a> {
             TableFormat::Csv => terminal.write_line(&format_record(&columns)?)?,
             TableFormat::Json => terminal.write(b"[")?,
         }
-        let output = SpooledTempFile::new(BLOCK_BYTES);
+        let output = create_buffer();
         Ok(Self { terminal, format, parameters, columns, has_rows: false, output })
     }
 
@@ -73,7 +74,7 @@ impl<'a> ResultTable<'a> {
         input: Option<&str>,
         is_whole: bool,
     ) -> Result<(), Failure> {
-        let mut output = std::mem::replace(&mut self.output, SpooledTempFile::new(BLOCK_BYTES));
+        let mut output = std::mem::replace(&mut self.output, create_buffer());
         let is_text = is_whole && contains_only_text(&mut output)?;
         let mut cells = self.build_cells(item, input);
         cells.push(json!(is_whole.then_some(if is_text { "utf-8" } else { "base64" })));
@@ -148,6 +149,16 @@ impl<'a> ResultTable<'a> {
             TableFormat::Csv => Ok(()),
             TableFormat::Json => self.terminal.write_line("\n]"),
         }
+    }
+}
+
+fn create_buffer() -> SpooledTempFile {
+    match list_spool_directories()
+        .iter()
+        .find(|path| access(path.as_path(), Access::WRITE_OK).is_ok())
+    {
+        Some(directory) => SpooledTempFile::new_in(BLOCK_BYTES, directory),
+        None => SpooledTempFile::new(BLOCK_BYTES),
     }
 }
 
