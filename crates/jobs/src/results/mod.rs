@@ -72,6 +72,8 @@ pub struct ResultReader<'a> {
     is_active: bool,
     /// Whether an item so far has not succeeded.
     has_remaining: bool,
+    /// Whether the result of a successful item is gone.
+    has_lost: bool,
     position: Position,
     /// The remaining items of a non-indexed Job that have succeeded or have an attempt.
     completions: VecDeque<ItemResult>,
@@ -126,6 +128,7 @@ impl<'a> ResultReader<'a> {
             cursors,
             is_active,
             has_remaining: false,
+            has_lost: false,
             position: Position(0),
             completions: VecDeque::new(),
             chunk: None,
@@ -159,6 +162,7 @@ impl<'a> ResultReader<'a> {
             ItemOutcome::Stopped => "is missing: stopped",
             ItemOutcome::NotStarted => "is missing: never started",
         };
+        self.has_lost |= item.outcome == ItemOutcome::Succeeded;
         self.missing.add(Some(index), problem);
         Ok(Some(item))
     }
@@ -270,7 +274,10 @@ impl<'a> ResultReader<'a> {
         loop {
             match output.try_next().await {
                 Ok(Some(Chunk::Data(stream, bytes))) => write(stream, &bytes)?,
-                Ok(Some(Chunk::Gap(gap))) => problem = Some(describe_gap(gap)),
+                Ok(Some(Chunk::Gap(gap))) => {
+                    self.has_lost = true;
+                    problem = Some(describe_gap(gap));
+                }
                 Ok(None) => break,
                 Err(failure) => {
                     let index = item.index;
@@ -296,6 +303,12 @@ impl<'a> ResultReader<'a> {
         if self.has_remaining && !self.is_active {
             self.missing.notes.push(format!(
                 "try `piecework why {name}`, then `piecework rerun {name} --failed`"
+            ));
+        }
+        if self.has_lost {
+            self.missing.notes.push(format!(
+                "`rerun --failed` skips items that succeeded; if their output is not on an \
+                 unreachable node or server, `piecework rerun {name}` runs all items again"
             ));
         }
         self.missing.ensure_empty(&name)
