@@ -92,6 +92,11 @@ fn expands_the_command_of_each_item() {
 fn mistakes_in_items_show_the_right_spelling() {
     for (line, input, expected) in [
         ("--each rate=1 -- e {raet}", "", "use {rate}"),
+        ("--each a.b=1 -- e {1} u@{a.c}", "", "use {a.b}"),
+        ("--each x=1 --each y=2 -- e [0-9]{2}", "", "{{2}}"),
+        (r#"--array 7 -- e {"seed":{}} {}"#, "", "{1}"),
+        ("--each-line f -- timeout 5 ssh h wc", "a;b", "as input"),
+        ("--each-line f -- => sort {} | tail", "a", "add --shell"),
         ("--each x=1 --each x=2 -- e", "", "rename one"),
         ("--each-line f -- e {file}", "a", "write {}"),
         ("--each-line f -- e {2}", "a", "--each-row"),
@@ -126,6 +131,7 @@ fn scripts_get_exact_values_and_fail_with_any_stage() {
         ("case a in a|b) printf %s {} 2>&1 | cat;; c|d) ;; esac | cat", 0),
         ("f() { yes | head -$((0|1)); }; f >/dev/null && printf %s {}", 0),
         ("while :; do echo; done | head -1 >/dev/null && printf %s {}", 0),
+        ("set -e; { printf %s {}; false; echo x; } | cat", 1),
         ("(printf %s {}; exit 3) | cat | cat", 3),
     ] {
         let line = format!("--image i --each-line f --shell -- => {script}");

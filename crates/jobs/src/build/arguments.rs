@@ -29,7 +29,13 @@ pub fn translate(
         texts.iter().map(|text| parser.parse(text)).collect::<Result<_, _>>()?;
     let all_values = parser.select_all(PathPart::Whole);
     let input_variable = Placeholder::INPUT.variable();
-    if words.iter().flatten().all(is_literal) {
+    let has_placeholder = !words.iter().flatten().all(is_literal);
+    if parser.has_empty_object && (parser.has_bare_placeholder || !has_placeholder) {
+        return Err("{} in JSON is ambiguous; write {1} for the item's value, or {{}} for an \
+                    empty object"
+            .into());
+    }
+    if !has_placeholder {
         if let Some(suspicion) = parser.suspicion {
             return Err(suspicion);
         }
@@ -67,7 +73,14 @@ fn build_parser<'a>(options: &'a CommandSpec, grid: Option<&Grid>) -> TemplatePa
         None => vec![Column { name: None, class: ValueClass::Index }; options.sources.len()],
     };
     let replace = options.replace.as_deref().filter(|text| !text.is_empty());
-    TemplateParser { columns, select, replace, suspicion: None }
+    TemplateParser {
+        columns,
+        select,
+        replace,
+        suspicion: None,
+        has_empty_object: false,
+        has_bare_placeholder: false,
+    }
 }
 
 /// Rejects GNU parallel's `:::`, unless that program is the one to receive it.
@@ -89,6 +102,11 @@ fn reject_source_separators(options: &CommandSpec) -> Result<(), String> {
 
 fn is_literal(token: &Token) -> bool {
     matches!(token, Token::Literal(_))
+}
+
+/// Recognizes a quoted command with a placeholder, which no later check of the program would see.
+fn is_command_line(word: &[Token]) -> bool {
+    word.contains(&Token::Literal(' ')) && !word.iter().all(is_literal)
 }
 
 fn format_script(words: &[Vec<Token>]) -> Result<Vec<String>, String> {
@@ -115,6 +133,14 @@ fn format_words(words: &[Vec<Token>], texts: &[String]) -> Result<Vec<String>, S
     };
     let mut arguments = Vec::new();
     for (number, word) in words.iter().enumerate() {
+        let has_text = word.iter().any(|token| matches!(token, Token::Value(_, ValueClass::Text)));
+        if has_text && script::forwards_to_shell(&texts[..number]) {
+            return Err(
+                "this command passes values with special characters to a shell; send them \
+                        as input instead, as in --shell -- 'printf %s {} | ssh HOST xargs -0 wc'"
+                    .into(),
+            );
+        }
         if !word.iter().any(is_literal) {
             arguments.extend(word.split(|token| *token == Token::Separator).map(format_word));
         } else if word.iter().any(is_input) && script::expects_script(&texts[..number]) {
@@ -123,6 +149,8 @@ fn format_words(words: &[Vec<Token>], texts: &[String]) -> Result<Vec<String>, S
                  --shell -- '{}'",
                 texts[number].replace('\'', r"'\''")
             ));
+        } else if number == 0 && is_command_line(word) {
+            return Err(format!("{:?} is not a program's name; add --shell", texts[0]));
         } else {
             arguments.push(format_word(word));
         }

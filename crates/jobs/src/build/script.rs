@@ -10,16 +10,21 @@ use super::{sources::ValueClass, template::Token};
 /// Runs its argument with `pipefail` where possible. It prefers bash, because dash may lack that.
 pub(super) const LAUNCHER: &str = concat!(
     "set -- '(set -o pipefail) 2>/dev/null && set -o pipefail; ",
-    "ignore_sigpipe() { return $(($? == 141 ? 0 : $?)); }; '\"$1\"; ",
+    "ignore_sigpipe() { exit $(($? == 141 ? 0 : $?)); }; '\"$1\"; ",
     "command -v bash >/dev/null && exec bash --norc -c \"$1\"; exec sh -c \"$1\"",
 );
 /// These surround a stage that writes to a pipe, so that a reader such as `head` may stop early.
-pub(super) const STAGE_WRAPPER: [&str; 2] = ["{ :; ( ", " ) || ignore_sigpipe; }"];
+/// Testing the status with `||` instead would turn off `set -e` in the stage.
+pub(super) const STAGE_WRAPPER: [&str; 2] = ["{ trap ignore_sigpipe EXIT; ( ", " ) ; exit $? ; }"];
 
 const SHELLS: [&str; 9] = ["sh", "bash", "dash", "ash", "ksh", "zsh", "fish", "csh", "tcsh"];
 const AWKS: [&str; 4] = ["awk", "gawk", "mawk", "nawk"];
 /// Commands that run their arguments as shell code.
-const EVALUATORS: [&str; 3] = ["eval", "trap", "ssh"];
+const EVALUATORS: [&str; 2] = ["eval", "trap"];
+/// Programs that pass the value of `-c` to a shell.
+const SHELL_WRAPPERS: [&str; 4] = ["su", "runuser", "flock", "script"];
+/// Programs that run the rest of their arguments as a command.
+const PREFIXES: [&str; 8] = ["env", "sudo", "timeout", "nice", "nohup", "exec", "xargs", "busybox"];
 /// Operators whose operands `[[` evaluates as expressions.
 const COMPARISONS: [&str; 6] = [" -eq ", " -ne ", " -lt ", " -le ", " -gt ", " -ge "];
 
@@ -28,6 +33,21 @@ pub(super) fn expects_script(words: &[String]) -> bool {
     find_options(words, &SHELLS, &['o', 'O']).is_some_and(|options| {
         options.iter().any(|option| !option.starts_with("--") && option.contains('c'))
     })
+}
+
+/// Returns whether a program such as `ssh` passes the word after `words` to a shell.
+pub(super) fn forwards_to_shell(words: &[String]) -> bool {
+    runs_any(words, &["ssh"])
+        || (runs_any(words, &SHELL_WRAPPERS) && words.last().is_some_and(|word| word == "-c"))
+}
+
+/// Returns whether the command that starts with `words` runs one of `programs`.
+fn runs_any(words: &[String], programs: &[&str]) -> bool {
+    let mut names =
+        words.iter().filter(|word| !word.contains('=')).filter_map(|word| word.rsplit('/').next());
+    let Some(first) = names.next() else { return false };
+    programs.contains(&first)
+        || (PREFIXES.contains(&first) && names.any(|name| programs.contains(&name)))
 }
 
 /// Returns the options of one of `programs` if the word after `words` is its first operand.
@@ -118,7 +138,9 @@ impl Scope {
                 self.compounds.push(self.start);
                 return self.end_command();
             }
-            (None, "then" | "else" | "elif" | "do" | "!" | "time") => return self.end_command(),
+            (None, "then" | "else" | "elif" | "do" | "!" | "time" | "-p") => {
+                return self.end_command();
+            }
             (None, "for" | "select" | "case") => self.compounds.push(self.start),
             (None, "fi" | "done" | "}") => self.start = self.compounds.pop().flatten(),
             (Some("case"), "in") => self.expects_pattern = true,
@@ -134,18 +156,20 @@ impl Scope {
         self.start = None;
     }
 
-    /// Returns whether another shell will parse the current word.
-    fn is_shell_code(&self) -> bool {
+    /// Returns whether a value in the current word would be parsed by a shell.
+    fn is_shell_code(&self, class: ValueClass) -> bool {
         let is_file = self.word.starts_with(['<', '>'])
             || self.words.last().is_some_and(|word| word.ends_with(['<', '>']));
-        let is_host = self.words == ["ssh"];
+        let is_forwarded = class == ValueClass::Text && forwards_to_shell(&self.words);
         let evaluates = self.words.first().is_some_and(|word| EVALUATORS.contains(&word.as_str()));
-        (evaluates && !is_file && !is_host) || expects_script(&self.words)
+        ((evaluates || is_forwarded) && !is_file) || expects_script(&self.words)
     }
 
     fn is_awk_program(&self) -> bool {
         let options = find_options(&self.words, &AWKS, &['v', 'F', 'f']);
-        options.is_some_and(|options| !options.contains(&"-f")) && !self.word.starts_with('-')
+        options.is_some_and(|options| !options.contains(&"-f"))
+            && !self.word.starts_with('-')
+            && runs_any(&self.words, &AWKS)
     }
 
     /// Returns whether the shell may evaluate a value as an expression, which can run commands.
@@ -186,17 +210,20 @@ impl ScriptWriter {
             Err(format!("--shell cannot quote a placeholder {place}; {fix}"))
         };
         let is_expression = scope.is_expression(rest);
-        let is_awk_text = class == ValueClass::Text && scope.is_awk_program();
+        let is_awk_text = class > ValueClass::Word && scope.is_awk_program();
         let is_in_string = scope.word.replace("\\\"", "").matches('"').count() % 2 == 1;
         let reference = match scope.quoting {
             _ if self.is_here_document => {
                 return refuse("in a here-document", &format!("write ${variable} there"));
             }
+            Quoting::Comment if rest.is_empty() => {
+                return refuse("in a final comment", "remove the comment");
+            }
             Quoting::Comment => String::new(),
             quoting if quoting != Quoting::Single && matches!(self.previous, Some('\\' | '$')) => {
                 return refuse("after \\ or $", "escape that character, or write {{}} for braces");
             }
-            _ if class > ValueClass::Index && scope.is_shell_code() => {
+            _ if class > ValueClass::Index && scope.is_shell_code(class) => {
                 return refuse(
                     "that another shell would run as code",
                     "pass it as an argument, as in sh -c 'echo \"$1\"' sh {}",
@@ -208,7 +235,11 @@ impl ScriptWriter {
                     "assign it first, as in x={}; echo \"${y:-$x}\"",
                 );
             }
-            Quoting::Single if is_awk_text && is_in_string => {
+            Quoting::Single if is_awk_text && is_in_string && class == ValueClass::Path => {
+                format!("'\"${{{variable}}}\"'")
+            }
+            // The `<` of `getline` binds more tightly than concatenation.
+            Quoting::Single if is_awk_text && is_in_string && !scope.word.contains("getline") => {
                 format!("\" ENVIRON[\"{variable}\"] \"")
             }
             _ if is_awk_text => {

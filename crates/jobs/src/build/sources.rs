@@ -36,6 +36,8 @@ pub(super) enum ValueClass {
     Integer,
     /// Letters, digits, `.`, `_` and `-`.
     Word,
+    /// Also other punctuation that means nothing to a shell.
+    Path,
     Text,
 }
 
@@ -45,6 +47,8 @@ impl ValueClass {
             Self::Integer
         } else if value.chars().all(|c| c.is_alphanumeric() || "._-".contains(c)) {
             Self::Word
+        } else if value.chars().all(|c| c.is_alphanumeric() || "._-/@:,=+%".contains(c)) {
+            Self::Path
         } else {
             Self::Text
         }

@@ -31,6 +31,10 @@ pub(super) struct TemplateParser<'a> {
     pub replace: Option<&'a str>,
     /// Describes braces that were probably meant as a placeholder if the command has no other.
     pub suspicion: Option<String>,
+    /// Whether `{}` has been taken for an empty JSON object.
+    pub has_empty_object: bool,
+    /// Whether `{}` has been taken for a placeholder.
+    pub has_bare_placeholder: bool,
 }
 
 impl TemplateParser<'_> {
@@ -85,17 +89,26 @@ impl TemplateParser<'_> {
             return Ok(Some((text.chars().map(Token::Literal).collect(), doubled.len())));
         }
         if before.ends_with('$') && !body.is_empty() {
+            if is_name(body) && self.find_column(body).is_some() {
+                self.suspicion = Some(format!(
+                    "${{{body}}} is a shell variable; write {{{body}}} for the value"
+                ));
+            }
             return Ok(None);
         }
         if body.is_empty() && is_json_value(before, after) {
-            let advice = "{} in JSON is ambiguous; write {1} for the item's value, or {{}} for an \
-                          empty object";
-            self.suspicion = Some(advice.into());
+            self.has_empty_object = true;
             return Ok(None);
         }
+        self.has_bare_placeholder |= body.is_empty();
+        let is_count = body.parse::<u32>().is_ok() && expects_count(before);
         match self.resolve(body) {
+            Ok(Some(_)) if is_count => Err(format!(
+                "{{{body}}} is ambiguous here; write {{{{{body}}}}} to pass it on as text, or use \
+                 {{}} or a name for the value"
+            )),
             Ok(Some(tokens)) => Ok(Some((tokens, body.len() + 2))),
-            _ if is_foreign_syntax(before) => Ok(None),
+            _ if is_count || is_foreign_syntax(before) => Ok(None),
             Ok(None) => {
                 if is_name(body) && !before.contains(['(', '"', '\'']) {
                     self.suspicion = Some(format!(
@@ -166,14 +179,21 @@ impl TemplateParser<'_> {
 fn is_name(text: &str) -> bool {
     text.starts_with(char::is_alphabetic)
         && text.ends_with(char::is_alphanumeric)
-        && text.chars().all(|c| c.is_alphanumeric() || "_-".contains(c))
+        && text.chars().all(|c| c.is_alphanumeric() || "_-.".contains(c))
+        && !text.contains("..")
         && !KEYWORDS.contains(&text)
 }
 
-/// Recognizes the text before the braces in `[0-9]{4}`, `\d{4}`, `%{http_code}` and `HEAD@{2}`.
+/// Recognizes the text before the braces in `[0-9]{4}`, `\d{4}` and `HEAD@{2}`.
+fn expects_count(before: &str) -> bool {
+    ["]", ")", r"\d", r"\w", r"\s", "HEAD@", "stash@"].iter().any(|end| before.ends_with(*end))
+}
+
+/// Recognizes the text before the braces in `%{http_code}`, `HEAD^{tree}` and `\input{file}`.
 fn is_foreign_syntax(before: &str) -> bool {
-    before.ends_with([']', ')', '%', '@', '^'])
-        || before.trim_end_matches(char::is_alphabetic).ends_with('\\')
+    let is_macro = before.trim_end_matches(char::is_alphabetic).ends_with('\\');
+    before.ends_with(['%', '^'])
+        || (is_macro && !before.ends_with(r"\t") && !before.ends_with(r"\n"))
 }
 
 /// Returns whether a value of a JSON object, outside any string, stands between the two texts.

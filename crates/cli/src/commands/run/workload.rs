@@ -90,7 +90,7 @@ pub async fn load_workload(
             )),
         })
         .await?;
-    let message = "the input has no items, so there is nothing to run".to_owned();
+    let message = "the input has no items, so there is nothing to run and no Job".to_owned();
     workload.ok_or(RunError { message, exit_code: COMPLETE })
 }
 
