@@ -30,16 +30,16 @@ impl PathPart {
     }
 
     fn annotation_suffix(self) -> &'static str {
-        self.names().1
+        &self.names().1[INPUT_ANNOTATION.len()..]
     }
 
     fn names(self) -> (&'static str, &'static str) {
         match self {
-            Self::Whole => ("", ""),
-            Self::NoExtension => (".", "-no-ext"),
-            Self::Basename => ("/", "-basename"),
-            Self::Dirname => ("//", "-dirname"),
-            Self::Stem => ("/.", "-stem"),
+            Self::Whole => ("", INPUT_ANNOTATION),
+            Self::NoExtension => (".", "piecework.dev/input-no-ext"),
+            Self::Basename => ("/", "piecework.dev/input-basename"),
+            Self::Dirname => ("//", "piecework.dev/input-dirname"),
+            Self::Stem => ("/.", "piecework.dev/input-stem"),
         }
     }
 
