@@ -167,10 +167,11 @@ fn add_exit(
         .is_some_and(|deadline| exit.finished_at > deadline);
     let has_error = exit.exit_code != 0;
     let is_cut_short = pod.is_some_and(|pod| fault::is_cut_short_by_shutdown(pod, run));
+    let eviction = pod.map_or(observed.evicted.as_ref(), |pod| fault::find_eviction(pod, observed));
     let fault = pod.and_then(|pod| fault::find(pod, &identity.container, run));
     let (reason, message, failed) = if identity.container_role == ContainerRole::Sidecar {
         (reason, &*message, has_error && !is_stopped_with_pod)
-    } else if let Some(eviction) = &observed.evicted {
+    } else if let Some(eviction) = eviction {
         ("Evicted", &*eviction.message, true)
     } else if let Some(fault) = &fault {
         // A loss is noticed late, so its time says nothing about the deadline.

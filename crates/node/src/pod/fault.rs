@@ -9,7 +9,7 @@ use piecework_runtime::NodeFault;
 
 use super::{
     attempt::{Attempt, AttemptState},
-    observed::ObservedPod,
+    observed::{ObservedPod, PodEviction},
     spec,
 };
 
@@ -62,6 +62,23 @@ pub fn is_cut_short_by_shutdown(pod: &Pod, run: &Attempt) -> bool {
         && (is_command(&pod.metadata) || spec::has_flag(pod, FAIL_STOPPED_PODS_ANNOTATION))
 }
 
+/// Returns the Pod's eviction, unless its commands had succeeded before node pressure stopped them.
+/// The agent sees an exit late if the output had to wait for space.
+pub fn find_eviction<'a>(pod: &Pod, observed: &'a ObservedPod) -> Option<&'a PodEviction> {
+    let eviction = observed.evicted.as_ref()?;
+    let had_succeeded =
+        pod.spec.iter().flat_map(|pod_spec| &pod_spec.containers).all(|container| {
+            let newest =
+                observed.containers.get(&container.name).and_then(|state| state.newest_attempt());
+            // Without the time of the stop, the exit may have been a reaction to it.
+            spec::is_command(pod, container)
+                && newest.is_some_and(|(_, run)| {
+                    run.exit_code() == Some(0) && run.termination.is_some() && !run.was_stopped()
+                })
+        });
+    (!(eviction.by_pressure && had_succeeded)).then_some(eviction)
+}
+
 #[cfg(test)]
 mod tests {
     use piecework_api::extensions::COMMAND_ANNOTATION;
@@ -70,9 +87,30 @@ mod tests {
 
     use super::*;
     use crate::pod::{
+        observed::Observation,
         status::compute_status,
-        status_tests::{at, exit, observed, pod, run},
+        status_tests::{at, exit, exited, observed, pod, run, running},
     };
+
+    #[test]
+    fn success_before_an_eviction_stands() {
+        let command = json!({"metadata": {"annotations": {COMMAND_ANNOTATION: "true"}}});
+        let pod = pod("Never", &["a"], command);
+        for (finished, phase) in [(1, "Succeeded"), (3, "Failed")] {
+            let state = observed(vec![
+                running("a", 0, 0),
+                Observation::Evicted(PodEviction { message: String::new(), by_pressure: true }),
+                Observation::TerminationBegan {
+                    container: "a".into(),
+                    attempt: 0,
+                    own_grace_seconds: None,
+                    at: at(2),
+                },
+                exited("a", 0, 0, 0, finished),
+            ]);
+            assert_eq!(compute_status(&pod, &state, at(4)).phase.as_deref(), Some(phase));
+        }
+    }
 
     #[test]
     fn only_node_faults_of_commands_are_disruptions() {

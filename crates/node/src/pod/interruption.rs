@@ -18,7 +18,7 @@ pub fn is_interrupted(pod: &Pod, observed: &ObservedPod) -> bool {
         // Other rejections would be repeated for every replacement.
         return rejection.reason == "Evicted" || rejection.reason.starts_with("OutOf");
     }
-    if let Some(eviction) = &observed.evicted {
+    if let Some(eviction) = fault::find_eviction(pod, observed) {
         return eviction.by_pressure;
     }
     let container = pod.spec.as_ref().and_then(|spec| spec.containers.first());

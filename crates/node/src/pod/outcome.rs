@@ -90,7 +90,7 @@ pub fn find_stop_reason(pod: &Pod, observed: &ObservedPod, now: Timestamp) -> Op
     if let Some(rejection) = &observed.rejection {
         return Some(StopReason::Rejected(rejection.clone()));
     }
-    if observed.evicted.is_some() {
+    if fault::find_eviction(pod, observed).is_some() {
         return Some(StopReason::Evicted);
     }
     if spec::is_deleted(pod) {

@@ -5,6 +5,7 @@
 //! because a pipe passed to another container may stay open indefinitely.
 
 use std::{
+    cell::OnceCell,
     fs::File,
     io::{self, Read},
     os::fd::{AsFd, OwnedFd},
@@ -52,6 +53,8 @@ pub struct SupervisedContainer {
     log_failed: bool,
     is_command: bool,
     waits_for_space: bool,
+    /// Set early if the process exits while its output waits for space.
+    finished_at: OnceCell<Timestamp>,
     /// A pidfd for the temporary server, until that process exits.
     owner: Option<OwnedFd>,
     attach_server: AttachServer,
@@ -104,6 +107,7 @@ impl SupervisedContainer {
             log_failed: false,
             is_command: spec.is_command,
             waits_for_space: spec.is_command,
+            finished_at: OnceCell::new(),
             owner,
             attach_server,
         }
@@ -138,8 +142,12 @@ impl SupervisedContainer {
     fn flush(&mut self) {
         // A container that has failed or was evicted may itself be holding the space.
         let wait = || {
+            let has_succeeded = peek_success(&self.child);
+            if has_succeeded.is_some() {
+                self.finished_at.get_or_init(clock::now);
+            }
             self.waits_for_space
-                && !has_failed(&self.child)
+                && has_succeeded != Some(false)
                 && full_disk::pause(self.owner.as_ref().map(AsFd::as_fd))
         };
         if let Err(error) = self.log.flush(wait)
@@ -150,11 +158,11 @@ impl SupervisedContainer {
     }
 }
 
-/// Returns whether the child has ended with anything but exit code 0, without reaping it.
-fn has_failed(child: &Child) -> bool {
+/// Returns whether the child has exited with 0, or `None` while it runs. Does not reap it.
+fn peek_success(child: &Child) -> Option<bool> {
     let options = WaitIdOptions::EXITED | WaitIdOptions::NOHANG | WaitIdOptions::NOWAIT;
     let status = waitid(WaitId::PidFd(child.pidfd.as_fd()), options);
-    matches!(status, Ok(Some(status)) if status.exit_status() != Some(0))
+    Some(status.ok()??.exit_status() == Some(0))
 }
 
 /// Copies output until the init process exits, then drains the pipes.
@@ -222,7 +230,7 @@ pub fn run_until_exit(
     let oom_killed = container.oom.as_ref().is_some_and(OomGroup::is_out_of_memory);
     let (exit_code, signal) =
         if oom_killed { (128 + libc::SIGKILL, Some(libc::SIGKILL)) } else { (exit_code, signal) };
-    let finished_at = clock::now();
+    let finished_at = *container.finished_at.get_or_init(clock::now);
     container.waits_for_space &= exit_code == 0;
     on_exit();
     for index in 0..container.outputs.len() {
