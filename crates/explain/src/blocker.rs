@@ -148,6 +148,9 @@ impl Blocker {
             | Cause::Suspended => "remove the field, or drop it with --adapt".into(),
             Cause::ZeroParallelism => "set it to 1 or more".into(),
             Cause::Quota => "raise the ResourceQuota, or request less".into(),
+            Cause::Unschedulable { has_taint: true } => {
+                "free disk space in the data directory or memory, or tolerate the taint".into()
+            }
             Cause::Unschedulable { .. } => {
                 "change the Pods so that they fit on this machine".into()
             }
