@@ -9,7 +9,7 @@ use axum::{
 };
 use piecework_api::{
     history::{Attempt, JobOutcome},
-    items::batch::BatchSize,
+    items::{Parameters, batch::BatchSize},
 };
 use piecework_client::{
     path::escape,
@@ -133,6 +133,7 @@ async fn list_attempts(
     for attempt in ended.map(|observed| &observed.attempt).chain(&archived.failures) {
         finished.entry(attempt.index).or_default().push(attempt);
     }
+    let parameters = Parameters::from_job(&job.job);
     let has_batches = BatchSize::from_job(&job.job).is_some();
     // Without indexes, a Pod's predecessor is known only if Pods run one at a time.
     let is_serial = !filter.failed && job.job.spec.is_some_and(|spec| spec.parallelism == Some(1));
@@ -144,7 +145,7 @@ async fn list_attempts(
         if has_batches {
             remove_shared_phases(attempt, &mut phases);
         }
-        build_row(observed, phases)
+        build_row(observed, phases, &parameters)
     });
     Ok(Json(AttemptList { attempts: rows.collect(), has_more, warnings }))
 }
@@ -254,12 +255,16 @@ fn select(attempts: &[ObservedAttempt], limit: usize) -> impl Iterator<Item = &O
     attempts.iter().skip(waiting.saturating_sub(room)).take(limit)
 }
 
-fn build_row(observed: &ObservedAttempt, phases: Vec<Phase>) -> AttemptRow {
+fn build_row(
+    observed: &ObservedAttempt,
+    phases: Vec<Phase>,
+    parameters: &Parameters,
+) -> AttemptRow {
     let attempt = observed.attempt.clone();
     AttemptRow {
         id: attempt.id(),
         index: attempt.index,
-        input: attempt.input,
+        input: attempt.input.map(|input| parameters.describe(&input)),
         pod: attempt.pod,
         container: attempt.container,
         restart: attempt.restart,

@@ -13,8 +13,9 @@ use piecework_api::{
     history::{ContainerRole, JobOutcome},
     items::{ItemIndexes, Parameters},
 };
+use piecework_explain::text::count;
 use piecework_jobs::history::AttemptFilter;
-use piecework_reconcile::ownership;
+use piecework_reconcile::{job::conditions, ownership};
 use serde::{Deserialize, Serialize};
 
 use super::{
@@ -110,6 +111,8 @@ struct Precedence {
 struct TableBuilder {
     parameters: Parameters,
     completed: ItemIndexes,
+    failed: ItemIndexes,
+    is_active: bool,
     /// By index, or else by the name of the Pod.
     rows: BTreeMap<Result<u32, String>, (Precedence, ItemRow)>,
 }
@@ -120,11 +123,14 @@ async fn list_items(
     Query(query): Query<ItemQuery>,
 ) -> Result<Json<ItemList>, ApiError> {
     let job = job_ref::resolve(&gateway, &namespace, &reference).await?;
-    // The table of a finished Job is read again only if a late report changes its totals.
+    // The table of a finished Job is read again only if the Job or its totals change.
     let record = job.archive.as_ref().map(|(_, record)| record);
     let ended = record.filter(|record| record.outcome != JobOutcome::Active);
-    let key =
-        format!("{}/{:?}", ownership::uid(&job.job.metadata), ended.map(|record| &record.totals));
+    let key = format!(
+        "{}/{:?}",
+        ownership::uid(&job.job.metadata),
+        ended.map(|record| (&record.totals, &job.job.metadata.resource_version))
+    );
     let table = match ended.and_then(|_| gateway.caches.items.reuse(&key)) {
         Some(table) => table,
         None => gateway.caches.items.start(key, read_table(gateway.clone(), job)).wait().await?,
@@ -136,6 +142,8 @@ async fn read_table(gateway: Gateway, job: ResolvedJob) -> Result<ItemTable, Api
     let mut builder = TableBuilder {
         parameters: Parameters::from_job(&job.job),
         completed: ItemIndexes::completed(&job.job),
+        failed: ItemIndexes::failed(&job.job),
+        is_active: !job.archived && !conditions::is_finished(&job.job),
         rows: BTreeMap::new(),
     };
     let (client, filter, mut warnings) = (gateway.api(), AttemptFilter::default(), Vec::new());
@@ -184,6 +192,16 @@ impl TableBuilder {
             ("Completed" | "Stopped", _) => String::new(),
             (reason, _) => reason.to_owned(),
         };
+        // The Job's status decides an item's outcome.
+        let is_unsuccessful = matches!(state, AttemptState::Failed | AttemptState::Stopped);
+        let (state, detail) = match attempt.index {
+            Some(index) if self.completed.contains(index) => {
+                (AttemptState::Succeeded, String::new())
+            }
+            Some(index) if self.failed.contains(index) => (AttemptState::Failed, detail),
+            Some(_) if self.is_active && is_unsuccessful => (AttemptState::Waiting, detail),
+            _ => (state, detail),
+        };
         let (start, end) = (attempt.started_at.filter(|_| is_finished), attempt.finished_at);
         let row = ItemRow {
             index: attempt.index,
@@ -199,7 +217,13 @@ impl TableBuilder {
         self.rows.insert(key, (precedence, row));
     }
 
-    fn build(self, warnings: Vec<String>) -> ItemTable {
+    fn build(self, mut warnings: Vec<String>) -> ItemTable {
+        let finished = self.completed.iter().chain(self.failed.iter());
+        let missing = finished.filter(|index| !self.rows.contains_key(&Ok(*index))).count();
+        if missing > 0 && self.rows.len() <= MAX_ITEMS {
+            let items = count(missing as u64, "finished item");
+            warnings.push(format!("The table lacks {items} whose attempts are not on record."));
+        }
         let rows = self.rows.into_values().map(|(_, row)| row).collect();
         ItemTable { parameters: self.parameters.names().to_vec(), rows, warnings }
     }

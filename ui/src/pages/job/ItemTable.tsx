@@ -59,7 +59,7 @@ export function ItemTable({ job, intervalMs }: Omit<ChartSectionProps, "shownWar
       onInput={(event) => update({ search: event.currentTarget.value })}
     />
   );
-  const emptyText = query.search ? "No started item matches." : "No item has started.";
+  const emptyText = query.search ? "No started item matches." : "No items are on record.";
   return (
     <>
       <Warnings warnings={data?.warnings} />
