@@ -143,15 +143,22 @@ fn compare_with_nodes(snapshot: &JobSnapshot, pod: &Pod, explanation: &mut Expla
 fn explain_constraints(spec: &PodSpec, nodes: &[NodeInfo], explanation: &mut Explanation) {
     let tolerations = spec.tolerations.as_deref().unwrap_or_default();
     let matching = nodes.iter().filter(|info| affinity::matches(spec, &info.node));
+    let mut is_disk_full = false;
     let tainted: Vec<String> = matching
         .filter_map(|info| {
             let taint = info.taints.iter().find(|taint| {
                 taint.effect != "PreferNoSchedule" && !taint::is_tolerated(taint, tolerations)
             })?;
+            is_disk_full |= taint.key == "node.kubernetes.io/disk-pressure";
             let value = taint.value.as_ref().map(|value| format!("={value}")).unwrap_or_default();
             Some(format!("{}{value}:{} on {}", taint.key, taint.effect, filter::name(&info.node)))
         })
         .collect();
+    if is_disk_full {
+        let note = "A node's disk is or was almost full. The node accepts Pods again once it has \
+                    had enough free space for 5 minutes.";
+        explanation.notes.push(note.into());
+    }
     if !tainted.is_empty() {
         let taints = format_list(&tainted, tainted.len() as u64);
         return explanation.add_cause("Taints", format!("the Pod does not tolerate {taints}"));
