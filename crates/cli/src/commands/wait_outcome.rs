@@ -75,7 +75,9 @@ impl JobResult {
         let Self { name, reason, message, .. } = self;
         match self.outcome {
             JobOutcome::Complete => format!("job.batch/{name} completed\n"),
-            JobOutcome::Failed => format!("job.batch/{name} failed: {reason}: {message}\n"),
+            JobOutcome::Failed => {
+                format!("job.batch/{name} failed: {reason}: {message}; see `piecework why`\n")
+            }
             _ => format!("job.batch/{name} was deleted or interrupted before it finished\n"),
         }
     }
