@@ -29,8 +29,13 @@ fn suspension_neither_repeats_successes_nor_hides_failures() {
         let script = "sleep 0.05; exit $((JOB_COMPLETION_INDEX % 2))";
         workspace.expect(0, &format!("submit {options} -- sh -c '{script}'"));
         let job = format!("job/{name}");
-        for suspend in [true, false].repeat(4) {
-            k.ok(&["patch", &job, "-p", &format!("spec: {{suspend: {suspend}}}")]);
+        let selector = format!("--field-selector=metadata.name={name}");
+        for count in [1, 5, 9, 13] {
+            let is_reached = |line: &str| line.parse::<u32>().is_ok_and(|done| done >= count);
+            k.watch_until(&["jobs", &selector], "{.status.succeeded}", is_reached).unwrap();
+            for suspend in [true, false] {
+                k.ok(&["patch", &job, "-p", &format!("spec: {{suspend: {suspend}}}")]);
+            }
         }
         k.wait("condition=failed", &job);
         assert_eq!(k.jsonpath(&[&job], "{.status.succeeded} {.status.failed}"), "20 20");

@@ -130,7 +130,7 @@ fn find_last_successes(db: &Connection, job: i64) -> Result<BTreeMap<(Option<u32
         WHERE job = ?1 AND item IN (SELECT item FROM attempts INDEXED BY failed_attempts
             WHERE job = ?1 AND failed = 1 AND item >= 0)
         AND NOT failed AND json_valid(attempt) AND attempt ->> 'exitCode' = 0
-        GROUP BY item, container";
+        AND attempt ->> 'interrupted' IS NOT 1 GROUP BY item, container";
     let rows = db.query_all(sql, [job], |row| Ok(((row.get(0)?, row.get(1)?), row.get(2)?)))?;
     Ok(rows.into_iter().collect())
 }

@@ -199,6 +199,8 @@ fn add_exit(identity: &Attempt, exit: &ItemExit) -> Attempt {
         reason: exit.cause.to_reason(exit.code.into()).to_owned(),
         message: truncate(message, STATUS_TEXT_BYTES).to_owned(),
         failed: !exit.has_succeeded(),
+        // It ended by itself, whatever happened to its container later.
+        interrupted: false,
         cpu_microseconds: exit.cpu_microseconds.filter(|time| *time <= MAX_USAGE),
         peak_memory_bytes: exit.peak_memory_bytes.filter(|size| *size <= MAX_USAGE),
         ..identity.clone()

@@ -59,7 +59,7 @@ impl<'a> NodeFaults<'a> {
             .and_then(|target| target.message.as_deref().or(target.reason.as_deref()));
         let message = format!(
             "An item was interrupted {count} times, last in Pod {} on node {} ({}): check the \
-             node, then rerun the Job",
+             node and how much the item writes, then rerun the Job",
             pod.metadata.name.as_deref().unwrap_or_default(),
             node(pod).unwrap_or_default(),
             cause.unwrap_or("its container was stopped or lost"),

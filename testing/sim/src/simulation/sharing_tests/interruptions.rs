@@ -73,7 +73,7 @@ fn status_and_history_match_what_the_items_did() {
         Layout::new(seed).run(async |scenario| {
             scenario.submit(build_sweep(batch, failures)).await;
             let mut random = Random::new(seed, "disturbances", 0);
-            for round in 0..7 {
+            for round in 0..8 {
                 scenario.advance(2).await;
                 disturb(scenario, round, &mut random).await;
             }
@@ -92,7 +92,7 @@ fn status_and_history_match_what_the_items_did() {
             ledger.sort_unstable();
             assert_eq!(ledger, completed, "a success was repeated or not counted");
 
-            let Some(archive) = &cluster.archive else { return };
+            let archive = cluster.archive.as_ref().expect("SCENARIO_SEED must be a multiple of 7");
             let uid = find_job(scenario)["metadata"]["uid"].as_str().unwrap();
             let mut recorded = [Vec::new(), Vec::new()];
             for entry in archive.list_attempts(uid, &AttemptQuery::default()).unwrap().items {
