@@ -3,11 +3,12 @@
 use std::{
     net::{IpAddr, Ipv4Addr, SocketAddr},
     path::PathBuf,
+    time::Duration,
 };
 
 use piecework_apiserver::{NodeLossTolerations, STORE_LIMIT_BYTES};
 use piecework_images::registry::RegistryConfig;
-use piecework_node::Housekeeping;
+use piecework_node::{EvictionOptions, Housekeeping};
 use piecework_runtime::{
     Rlimit,
     linux::{Lifetime, cni::CniPaths},
@@ -89,7 +90,14 @@ impl ControlPlaneConfig {
             controllers: Some(controllers),
             node_name: default_node_name(),
             registries: RegistryConfig::default(),
-            housekeeping: Housekeeping::default(),
+            housekeeping: Housekeeping {
+                // A user is waiting, and no other node can take the Pods.
+                eviction: EvictionOptions {
+                    transition: Duration::from_secs(10),
+                    ..EvictionOptions::default()
+                },
+                ..Housekeeping::default()
+            },
             extra_sans: Vec::new(),
             node_ip: None,
             agent_port: 0,

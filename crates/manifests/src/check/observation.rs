@@ -46,7 +46,8 @@ pub struct Activity {
 #[derive(Default)]
 pub struct Observation {
     pub activities: BTreeMap<Owner, Activity>,
-    /// The number of Pods that Jobs have counted as succeeded or failed.
+    /// The number of Pods that Jobs have counted as succeeded or failed, and at least 1 if any Pod
+    /// has failed.
     pub finished_pods: i64,
 }
 
@@ -88,6 +89,12 @@ impl Observation {
         }
         for job in list_typed(client, "/apis/batch/v1/jobs").await? {
             observation.observe_job(client, &job).await?;
+        }
+        if observation.finished_pods == 0 {
+            // Jobs do not count interrupted Pods.
+            let (failed, ..) =
+                list(client, "/api/v1/pods?fieldSelector=status.phase%3DFailed").await?;
+            observation.finished_pods = i64::from(!failed.is_empty());
         }
         Ok(observation)
     }
