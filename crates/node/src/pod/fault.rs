@@ -48,6 +48,8 @@ pub fn find(pod: &Pod, name: &str, run: &Attempt) -> Option<Fault> {
         (Some(NodeFault::RuntimeFailed), _) => ("RuntimeFailed", error.to_owned()),
         _ if exit.lost => ("ContainerLost", "The container's shim recorded no exit".to_owned()),
         (_, ExitCause::RunnerFailed) => ("RunnerFailed", error.to_owned()),
+        // The agent kills a command whose client has died. No one would feed another attempt.
+        _ if container.stdin_once == Some(true) => return None,
         // The runner turns a signal that kills the item into an exit code.
         _ => ("RunnerFailed", format!("The runner was killed by signal {}", exit.signal?)),
     };
