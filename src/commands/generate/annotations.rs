@@ -265,6 +265,7 @@ const INTERNAL: Section = Section {
             "piecework.dev/job-index-disruption-count",
             "Pod: how many ignored failures of its index were disruptions.",
         ),
+        (piecework_api::attempts::FAIL_ON_FAULT_ANNOTATION, "Pod: a node fault fails its item."),
         ("piecework.dev/oom-next-memory", "Pod: the memory limits of a retry after an OOM kill."),
         (
             piecework_api::gang::MIN_COUNT_ANNOTATION,

@@ -13,6 +13,8 @@ use crate::{
 /// The condition that a node writes together with the phase `Failed` of a command's Pod. It is
 /// `False` if the failure is the program's own.
 pub const INTERRUPTED_CONDITION: &str = "piecework.dev/Interrupted";
+/// On the Pod of an item that has met too many node faults: the next one is its own failure.
+pub const FAIL_ON_FAULT_ANNOTATION: &str = "piecework.dev/fail-on-node-fault";
 
 /// Returns whether the metadata is that of a Job or Pod that runs a command.
 pub fn is_command(metadata: &ObjectMeta) -> bool {

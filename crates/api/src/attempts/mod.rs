@@ -3,7 +3,9 @@
 mod interruption;
 mod pod_items;
 
-pub use interruption::{INTERRUPTED_CONDITION, is_command, is_interrupted};
+pub use interruption::{
+    FAIL_ON_FAULT_ANNOTATION, INTERRUPTED_CONDITION, is_command, is_interrupted,
+};
 use k8s_openapi::api::core::v1::{Container, ContainerStateTerminated, ContainerStatus, Pod};
 pub use pod_items::{ItemState, PodItems};
 

@@ -4,14 +4,15 @@
 //! this decision. A deletion that arrives after the exit does not change it.
 
 use k8s_openapi::api::core::v1::Pod;
-use piecework_api::attempts::is_command;
+use piecework_api::attempts::{FAIL_ON_FAULT_ANNOTATION, is_command};
 
 use super::{attempt::AttemptState, fault, observed::ObservedPod, outcome, spec};
 
 /// Returns whether the Pod runs a command that was stopped, or kept from starting, through no
 /// fault of its own. Exceeding its timeout or its own limits is its fault.
 pub fn is_interrupted(pod: &Pod, observed: &ObservedPod) -> bool {
-    if !is_command(&pod.metadata) {
+    let is_exhausted = spec::has_flag(pod, FAIL_ON_FAULT_ANNOTATION) && !spec::is_deleted(pod);
+    if !is_command(&pod.metadata) || is_exhausted {
         return false;
     }
     if let Some(rejection) = &observed.rejection {

@@ -2,7 +2,7 @@
 #![allow(clippy::unwrap_used)]
 
 use k8s_openapi::api::core::v1::PodCondition;
-use piecework_api::attempts::INTERRUPTED_CONDITION;
+use piecework_api::attempts::{FAIL_ON_FAULT_ANNOTATION, INTERRUPTED_CONDITION};
 
 use super::{extension_tests::annotate, test_cluster::TestCluster};
 
@@ -78,6 +78,21 @@ fn preemption_uses_neither_retries_nor_time() {
             assert_eq!(cluster.counts(), (0, 0, 1, 0));
         }
     }
+}
+
+#[test]
+fn an_item_that_keeps_causing_faults_fails_alone() {
+    let mut cluster = create_job(Some(2));
+    cluster.settle();
+    for attempt in 1..=7 {
+        let uid = cluster.active_with_index(0).remove(0);
+        let annotations = cluster.pods[&uid].metadata.annotations.as_ref().unwrap();
+        assert_eq!(annotations.contains_key(FAIL_ON_FAULT_ANNOTATION), attempt == 7);
+        fail_pod(&mut cluster, &uid, if attempt == 7 { "False" } else { "True" });
+        cluster.advance(30);
+        cluster.settle();
+    }
+    assert_eq!(cluster.counts(), (0, 1, 1, 0));
 }
 
 #[test]

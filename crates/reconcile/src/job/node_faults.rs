@@ -5,9 +5,9 @@
 use std::collections::BTreeMap;
 
 use jiff::Timestamp;
-use k8s_openapi::api::core::v1::Pod;
+use k8s_openapi::api::{batch::v1::JobSpec, core::v1::Pod};
 use piecework_api::{
-    attempts::is_interrupted,
+    attempts::{FAIL_ON_FAULT_ANNOTATION, is_interrupted},
     extensions::reason,
     pod::{condition, node},
 };
@@ -19,8 +19,10 @@ use super::{
     pods,
 };
 
-/// The faults of one item that fail its Job. With the delays of a command they take a minute.
+/// The faults that fail an item or its Job. With the delays of a command they take a minute.
 const MAX_FAULTS_PER_ITEM: u32 = 7;
+/// If more items than this keep meeting faults, they are unlikely to be the cause.
+const MAX_BLAMED_ITEMS: usize = 5;
 
 /// The number of faults and the latest affected Pod, by completion index.
 pub(super) struct NodeFaults<'a>(BTreeMap<Option<i32>, (u32, &'a Pod)>);
@@ -50,6 +52,23 @@ impl<'a> NodeFaults<'a> {
             times.into_iter().find(|at| at.duration_since(now) <= delay)?.checked_add(delay).ok()
         });
         times.max().filter(|at| *at > now)
+    }
+
+    /// Lets the last fault fail only its item, which may itself be filling the disk.
+    pub fn mark_last_attempts(&self, spec: &JobSpec, creations: &mut [Pod]) {
+        let is_last = |count: u32| count + 1 >= MAX_FAULTS_PER_ITEM;
+        let items = spec.completions.unwrap_or(1);
+        let blamed = self.0.values().filter(|(count, _)| is_last(*count)).count();
+        if items == 1 || blamed > MAX_BLAMED_ITEMS {
+            return;
+        }
+        for pod in creations {
+            let faults = self.0.get(&pods::parse_pod_index(pod, items));
+            if faults.is_some_and(|(count, _)| is_last(*count)) {
+                let annotations = pod.metadata.annotations.get_or_insert_default();
+                annotations.insert(FAIL_ON_FAULT_ANNOTATION.into(), "true".into());
+            }
+        }
     }
 
     /// Returns the Job's failure if an item has reached the limit.

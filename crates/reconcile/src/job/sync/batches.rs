@@ -129,6 +129,7 @@ impl<'a> JobSync<'a> {
         // If more are missing, the new Pods trigger the next sync.
         let count = scaling::compute_batch_size(self.spec, missing.min(MAX_BATCHES_PER_SYNC));
         decision.creations = builder.build_pods(count, ledger, batches);
+        self.node_faults.mark_last_attempts(self.spec, &mut decision.creations);
         decision
     }
 

@@ -224,6 +224,7 @@ impl<'a> JobSync<'a> {
         self.plan.needed_chunk =
             items::assign(self.job, &self.extensions, &self.state.inputs, &mut decision.creations);
         oom::resize_pods(self, &mut decision.creations);
+        self.node_faults.mark_last_attempts(self.spec, &mut decision.creations);
         // A work queue that is paused or still has Pods to create is not done; creations are empty
         // after a success.
         if self.is_done(snapshot) && decision.creations.is_empty() {
