@@ -193,6 +193,11 @@ impl Archive {
         })
     }
 
+    /// Returns the attempts of one Pod, without scanning those of the others.
+    pub fn list_pod_attempts(&self, job_uid: &str, pod_uid: &str) -> Result<Vec<Attempt>> {
+        self.database.read(|db| attempts::list_by_pod(db, records::load(db, job_uid)?.id, pod_uid))
+    }
+
     /// Returns the node that a Pod's attempts name, or `None` if it has no attempts.
     pub fn find_pod_node(&self, job_uid: &str, pod_uid: &str) -> Result<Option<String>> {
         self.database.read(|db| attempts::find_node(db, records::load(db, job_uid)?.id, pod_uid))

@@ -16,6 +16,9 @@ use crate::{
 /// The approximate size of an attempt's row and index entries, without its free text.
 /// Stored totals include it, so changing it needs a migration.
 const ROW_BYTES: usize = 700;
+/// Selects by Job and Pod UID. IDs start with that UID and a dot, and '/' follows '.' in ASCII.
+const OF_POD: &str = "job = ?1 AND id >= ?2 || '.' AND id < ?2 || '/'
+    AND json_valid(attempt) AND attempt ->> 'podUid' = ?2";
 pub(crate) const SELECT: &str = "SELECT seq, from_agent, attempt, item, started FROM attempts";
 
 pub(crate) struct AttemptRow {
@@ -195,12 +198,18 @@ pub(crate) fn find_by_seq(db: &Connection, job: i64, seq: i64) -> Result<Option<
     Ok(db.skip_undecodable(job, row)?.flatten())
 }
 
+pub(crate) fn list_by_pod(db: &Connection, job: i64, pod_uid: &str) -> Result<Vec<Attempt>> {
+    let sql = format!("SELECT seq FROM attempts WHERE {OF_POD}");
+    let mut attempts = Vec::new();
+    for seq in db.query_all(&sql, (job, pod_uid), |row| row.get(0))? {
+        attempts.extend(find_by_seq(db, job, seq)?.map(|row| row.attempt));
+    }
+    Ok(attempts)
+}
+
 pub(crate) fn find_node(db: &Connection, job: i64, pod_uid: &str) -> Result<Option<String>> {
-    // IDs start with the Pod UID and a dot, and '/' follows '.' in ASCII.
-    let sql = "SELECT attempt ->> 'node' FROM attempts
-        WHERE job = ?1 AND id >= ?2 || '.' AND id < ?2 || '/'
-        AND json_valid(attempt) AND attempt ->> 'podUid' = ?2";
-    db.query_first(sql, (job, pod_uid), |row| row.get(0))
+    let sql = format!("SELECT attempt ->> 'node' FROM attempts WHERE {OF_POD}");
+    db.query_first(&sql, (job, pod_uid), |row| row.get(0))
 }
 
 pub(crate) fn list(db: &Connection, job: i64, query: &AttemptQuery) -> Result<Page<AttemptEntry>> {

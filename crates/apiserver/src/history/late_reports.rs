@@ -1,7 +1,7 @@
 //! Keeps a node that returns from changing outcomes that its Job has settled without it.
 
-use piecework_api::history::{Attempt, AttemptEntry, NODE_LOST_REASON};
-use piecework_history::{Archive, AttemptQuery, Error};
+use piecework_api::history::{AttemptEntry, NODE_LOST_REASON};
+use piecework_history::{Archive, Error};
 use piecework_json::Value;
 
 use super::{
@@ -20,21 +20,23 @@ impl History {
         pod: Option<&Value>,
         entries: &mut [AttemptEntry],
     ) -> ApiResult<()> {
-        let lost = match (pod, entries.first()) {
+        let mut lost = match (pod, entries.first()) {
             (Some(pod), _) if pod["status"]["phase"] == "Failed" => {
                 let job = self.find_job_of(pod).await?;
                 let now = self.storage.now();
-                let mut attempts = unreported::derive(pod, PodEvent::Removed, job.as_ref(), now)?;
-                attempts.retain(|attempt| attempt.reason == NODE_LOST_REASON);
-                attempts
+                unreported::derive(pod, PodEvent::Removed, job.as_ref(), now)?
             }
             (None, Some(first)) => {
-                let (job, pod) = (job_uid.to_owned(), first.attempt.pod.clone());
-                let list = move |archive: &Archive| list_lost(archive, &job, pod);
+                let (job, pod) = (job_uid.to_owned(), first.attempt.pod_uid.clone());
+                let list = move |archive: &Archive| match archive.list_pod_attempts(&job, &pod) {
+                    Err(Error::NotFound(_)) => Ok(Vec::new()),
+                    result => result,
+                };
                 self.executor.run(Pool::Read, list).await?
             }
             _ => return Ok(()),
         };
+        lost.retain(|attempt| attempt.reason == NODE_LOST_REASON);
         for AttemptEntry { attempt, .. } in entries {
             // The items of a batch run in ascending order.
             let loss = lost.iter().find(|loss| {
@@ -47,22 +49,5 @@ impl History {
             }
         }
         Ok(())
-    }
-}
-
-fn list_lost(archive: &Archive, job_uid: &str, pod: String) -> Result<Vec<Attempt>, Error> {
-    let mut query = AttemptQuery { pod: Some(pod), ..AttemptQuery::default() };
-    let mut lost = Vec::new();
-    loop {
-        let page = match archive.list_attempts(job_uid, &query) {
-            Err(Error::NotFound(_)) => return Ok(lost),
-            page => page?,
-        };
-        let attempts = page.items.into_iter().map(|entry| entry.attempt);
-        lost.extend(attempts.filter(|attempt| attempt.reason == NODE_LOST_REASON));
-        query.page.continue_token = page.metadata.continue_token;
-        if query.page.continue_token.is_none() {
-            return Ok(lost);
-        }
     }
 }
