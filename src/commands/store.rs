@@ -117,10 +117,17 @@ fn resolve_data_dir(explicit: Option<PathBuf>) -> anyhow::Result<PathBuf> {
 fn backup(options: &BackupOptions) -> anyhow::Result<()> {
     let directory = resolve_data_dir(options.data_dir.clone())?;
     if !has_embedded_store(&directory) {
+        // Only `piecework run` leaves a history without a CA. A server on etcd has both.
+        if directory.join("history").is_dir() && !directory.join("pki").exists() {
+            let (from, to) = (directory.display(), options.file.display());
+            piecework_history::backup_standalone(&directory.join("history"), &options.file)
+                .with_context(|| format!("failed to back up {from} to {to}"))?;
+            print_summary(&format!("backed up the history of {from}, which has no store, to {to}"));
+            return Ok(());
+        }
         bail!(
             "{} does not contain a store; pass a server's data directory with --data-dir (to back \
-             up etcd, use `etcdctl snapshot save`; to back up the results of `piecework run`, \
-             copy the directory `history` while nothing runs)",
+             up etcd, use `etcdctl snapshot save`)",
             directory.display()
         );
     }
@@ -155,6 +162,16 @@ fn backup(options: &BackupOptions) -> anyhow::Result<()> {
 
 fn restore(options: RestoreOptions) -> anyhow::Result<()> {
     let directory = data_dir::prepare(Some(resolve_data_dir(options.data_dir)?))?;
+    if piecework_history::is_standalone_backup(&options.file) {
+        let (from, to) = (options.file.display(), directory.display());
+        let outcome = piecework_history::restore(&options.file, &directory.join("history"))
+            .with_context(|| format!("failed to restore {from}"))?;
+        if outcome == RestoreOutcome::KeptExisting {
+            bail!("{to} already has a history; restore into a new data directory");
+        }
+        print_summary(&format!("restored the history of {to} from {from}, which has no store"));
+        return Ok(());
+    }
     let target = ca_dir(&directory);
     // No store commits a million writes per second, so the time in microseconds exceeds the
     // revision of any earlier restore.

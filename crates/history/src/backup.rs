@@ -81,6 +81,32 @@ pub fn backup(root: &Path, file: &Path) -> Result<Option<u32>> {
     Ok(Some(records))
 }
 
+/// Like [`backup`], but creates `file` (mode 0600) with nothing else in it.
+///
+/// # Errors
+///
+/// Also fails if there is no archive or `file` exists.
+pub fn backup_standalone(root: &Path, file: &Path) -> Result<()> {
+    let directory = std::path::absolute(file)?.with_file_name("");
+    let partial = tempfile::NamedTempFile::new_in(&directory)?;
+    if backup(root, partial.path())?.is_none() {
+        return Err(Error::Invalid(format!("{} contains no history", root.display())));
+    }
+    let persisted = partial.persist_noclobber(file).map_err(|failure| {
+        Error::Invalid(format!("cannot create {}: {}", file.display(), failure.error))
+    })?;
+    persisted.sync_all()?;
+    Ok(File::open(directory)?.sync_all()?)
+}
+
+/// Returns whether `file` is readable and was written by [`backup_standalone`].
+pub fn is_standalone_backup(file: &Path) -> bool {
+    let sql = "SELECT group_concat(name) FROM sqlite_schema WHERE type = 'table'";
+    Connection::open_with_flags(file, OpenFlags::SQLITE_OPEN_READ_ONLY)
+        .and_then(|source| source.query_row(sql, [], |row| row.get::<_, String>(0)))
+        .is_ok_and(|tables| tables == "history_files")
+}
+
 fn add_file(target: &Connection, name: &str, mut content: impl Read) -> Result<()> {
     for chunk in 0_i64.. {
         let mut data = Vec::new();

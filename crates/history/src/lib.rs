@@ -30,7 +30,7 @@ mod tests;
 mod undecodable;
 
 pub use archive::Archive;
-pub use backup::{RestoreOutcome, backup, restore};
+pub use backup::{RestoreOutcome, backup, backup_standalone, is_standalone_backup, restore};
 pub use changes::{ChangeBatch, Cursor, MissingOutput};
 pub use error::{Error, Result};
 pub use outputs::{OutputReader, OutputWriter};

@@ -31,3 +31,19 @@ fn backup_without_history_leaves_a_notice_until_it_expires() {
     archive.maintain(Timestamp::MAX).unwrap();
     assert_eq!(archive.loss_notice(NOW), None);
 }
+
+#[test]
+fn standalone_backup_is_recognized_and_never_overwritten() {
+    let ((source, archive), target) = (open(u64::MAX), tempfile::tempdir().unwrap());
+    let (file, root) = (target.path().join("backup"), target.path().join("history"));
+    add(&archive, "a", []);
+    backup_standalone(source.path(), &file).unwrap();
+    add(&archive, "b", []);
+    backup_standalone(source.path(), &file).unwrap_err();
+    assert!(is_standalone_backup(&file));
+    assert_eq!(restore(&file, &root).unwrap(), RestoreOutcome::Restored);
+    assert_eq!(list_uids(&Archive::open(root, Retention::default()), &Scope::ALL), ["a"]);
+
+    rusqlite::Connection::open(&file).unwrap().execute_batch("CREATE TABLE changes (x)").unwrap();
+    assert!(!is_standalone_backup(&file));
+}
