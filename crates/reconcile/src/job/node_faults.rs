@@ -4,7 +4,7 @@
 
 use std::collections::BTreeMap;
 
-use jiff::Timestamp;
+use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::{batch::v1::JobSpec, core::v1::Pod};
 use piecework_api::{
     attempts::{FAIL_ON_FAULT_ANNOTATION, is_interrupted},
@@ -19,8 +19,11 @@ use super::{
     pods,
 };
 
-/// The faults that fail an item or its Job. With the delays of a command they take a minute.
+/// The faults that fail an item or its Job. The delays between them add up to a minute.
 const MAX_FAULTS_PER_ITEM: u32 = 7;
+/// Upper bounds on the Job's back-off, whose defaults would pause all items for ten minutes.
+const MAX_FIRST_DELAY: SignedDuration = SignedDuration::from_secs(1);
+const MAX_DELAY: SignedDuration = SignedDuration::from_secs(30);
 /// If more items than this keep meeting faults, they are unlikely to be the cause.
 const MAX_BLAMED_ITEMS: usize = 5;
 
@@ -45,8 +48,11 @@ impl<'a> NodeFaults<'a> {
 
     /// Returns until when the Job creates no Pods. Other items would meet the same fault.
     pub fn find_retry_time(&self, settings: &Settings, now: Timestamp) -> Option<Timestamp> {
+        let mut settings = settings.clone();
+        settings.backoff_base = settings.backoff_base.min(MAX_FIRST_DELAY);
+        settings.backoff_cap = settings.backoff_cap.min(MAX_DELAY);
         let times = self.0.values().filter_map(|&(count, pod)| {
-            let delay = backoff::compute_delay(count, settings);
+            let delay = backoff::compute_delay(count, &settings);
             // The node's clock can be ahead.
             let times = [pods::estimate_finish_time(pod), pods::creation_time(pod)];
             times.into_iter().find(|at| at.duration_since(now) <= delay)?.checked_add(delay).ok()
