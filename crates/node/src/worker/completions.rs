@@ -3,7 +3,10 @@
 use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::{Pod, PodStatus};
-use piecework_client::patch::{is_conflict, is_not_found};
+use piecework_client::{
+    error_log::format_api_error,
+    patch::{is_conflict, is_not_found},
+};
 use tokio::{task::JoinError, time::Instant};
 
 use super::Worker;
@@ -99,7 +102,10 @@ impl Worker {
                 }
                 (_, Err(error)) => {
                     // Expected if the Pod is gone; the watch will report that shortly.
-                    if is_not_found(&error) || is_conflict(&error) {
+                    let is_expected = is_not_found(&error) || is_conflict(&error);
+                    let is_repeated = self.status_gate.opens_at().is_some();
+                    let error = format_api_error(&error);
+                    if is_expected || is_repeated {
                         tracing::debug!(uid = %self.uid, %error, "failed to update Pod status");
                     } else {
                         tracing::warn!(
