@@ -71,11 +71,16 @@ impl Workload {
     ///
     /// # Errors
     ///
-    /// Fails if the input is unusable or the Job is invalid.
+    /// Fails if the input is unusable, the Job is invalid, or a named Job has no items.
     pub fn from_command(spec: &CommandSpec, caller: &Caller) -> Result<Option<Self>, Failure> {
         let grid = Grid::load(&spec.sources, &read_file)?;
         if grid.as_ref().is_some_and(|grid| grid.count_items() == 0) {
-            return Ok(None);
+            // `results NAME` and `--after NAME` would take an earlier Job for this one.
+            let Some(name) = &spec.name else { return Ok(None) };
+            return Err(Failure::usage(format!(
+                "cannot create job/{name}, because the input has no items; check the input, or \
+                 remove --name to allow an empty one"
+            )));
         }
         let (chunks, job) = build(spec, grid.as_ref(), caller, draw_name_suffix())?;
         let objects =

@@ -30,6 +30,7 @@ fn rerun_keeps_the_columns_of_a_wide_table() {
         [ "$(cat out)" = 'cat 21 | cat && echo 290 32' ]
         : | exits 0 piecework run --host --each-line - -- false
         grep 'nothing to run' err
+        : | exits 2 piecework run --name a --host --each-line - -- false
         "#,
     );
 }
