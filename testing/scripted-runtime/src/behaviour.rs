@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use jiff::Timestamp;
-use piecework_runtime::Exit;
+use piecework_runtime::{Exit, NodeFault};
 
 /// How a scripted container exits.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -21,6 +21,8 @@ pub enum ScriptedExit {
     StartError(String),
     /// The exit status was not recorded.
     Lost,
+    /// A command could not write its output to the full disk.
+    OutputLost,
 }
 
 impl ScriptedExit {
@@ -51,6 +53,10 @@ impl ScriptedExit {
                 exit.exit_code = 128 + libc::SIGKILL;
                 exit.signal = Some(libc::SIGKILL);
                 exit.oom_killed = true;
+            }
+            ScriptedExit::OutputLost => {
+                exit.exit_code = 1;
+                exit.fault = Some(NodeFault::OutputLost);
             }
             ScriptedExit::StartError(text) => return Exit::start_error(text.clone(), finished_at),
             ScriptedExit::Lost => return Exit::lost(started_at, finished_at),

@@ -149,6 +149,18 @@ impl Users {
         .map(drop)
     }
 
+    /// Deletes a Node.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the server is down or rejects the request.
+    #[cfg(test)]
+    pub async fn delete_node(&self, name: &str) -> Result<(), kube::Error> {
+        self.send(Method::DELETE, &format!("/api/v1/nodes/{name}"), JSON, &Value::Null)
+            .await
+            .map(drop)
+    }
+
     /// Deletes a Job with the given propagation policy.
     ///
     /// # Errors

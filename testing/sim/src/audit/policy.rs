@@ -33,8 +33,10 @@ pub fn is_gang_released(pod: &Value) -> bool {
 /// Returns whether the Pod runs a command that was ended from outside (ADR 0055).
 pub fn is_interrupted(pod: &Value) -> bool {
     let is_command = pod["metadata"]["annotations"]["piecework.dev/command"] == "true";
+    let has_lost_node = find_true_condition(pod, "DisruptionTarget")
+        .is_some_and(|condition| condition["reason"] == "DeletionByPodGC");
     find_true_condition(pod, "piecework.dev/Interrupted").is_some()
-        || (is_command && pod["spec"]["nodeName"].is_null())
+        || (is_command && (has_lost_node || pod["spec"]["nodeName"].is_null()))
 }
 
 fn rule_matches(rule: &Value, pod: &Value) -> bool {

@@ -1,6 +1,7 @@
 //! Each item of a command has one outcome, however it is disturbed (ADR 0055).
 
 use piecework_history::AttemptQuery;
+use piecework_scripted_runtime::ScriptedExit;
 use serde_json::{Value, json};
 
 use super::scenario::{Layout, Scenario};
@@ -12,7 +13,7 @@ use crate::{
 };
 
 const NAME: &str = "sweep";
-const ITEMS: usize = 80;
+const ITEMS: usize = 90;
 
 fn build_sweep(batch: Option<&str>, failures_per_thousand: u64) -> PlannedJob {
     let mut job = PlannedJob::new("default", NAME, &[131, 473, 1709]);
@@ -39,6 +40,66 @@ fn build_sweep(batch: Option<&str>, failures_per_thousand: u64) -> PlannedJob {
 
 fn find_job(scenario: &Scenario) -> &Value {
     scenario.simulation.audit.list(JOBS).next().unwrap()
+}
+
+/// Returns the completed and the failed items.
+fn read_status(scenario: &Scenario) -> [Vec<i64>; 2] {
+    let status = &find_job(scenario)["status"];
+    ["completedIndexes", "failedIndexes"].map(|list| Vec::from_iter(parse_indexes(&status[list])))
+}
+
+/// Returns an item's index for each time that its program has succeeded, in order.
+fn read_ledger(scenario: &Scenario) -> Vec<i64> {
+    let successes = scenario.simulation.cluster.hosts().flat_map(|host| host.item_successes());
+    let mut ledger = Vec::from_iter(successes.map(|(_, index)| index));
+    ledger.sort_unstable();
+    ledger
+}
+
+/// Returns the indexes of the successful and of the failed attempts.
+fn read_history(scenario: &Scenario) -> [Vec<i64>; 2] {
+    let cluster = &scenario.simulation.cluster;
+    let archive = cluster.archive.as_ref().expect("SCENARIO_SEED must be a multiple of 7");
+    let uid = find_job(scenario)["metadata"]["uid"].as_str().unwrap();
+    let mut recorded = [Vec::new(), Vec::new()];
+    for entry in archive.list_attempts(uid, &AttemptQuery::default()).unwrap().items {
+        let attempt = entry.attempt;
+        if attempt.failed || attempt.has_succeeded() {
+            recorded[usize::from(attempt.failed)].push(i64::from(attempt.index.unwrap()));
+        }
+    }
+    recorded
+}
+
+fn subtract(items: &[i64], others: &[i64]) -> Vec<i64> {
+    items.iter().copied().filter(|index| !others.contains(index)).collect()
+}
+
+fn merge(items: &[i64], others: &[i64]) -> Vec<i64> {
+    let mut all = [items, others].concat();
+    all.sort_unstable();
+    all
+}
+
+async fn fill_disk(scenario: &mut Scenario) {
+    assert!(scenario.wait_until(|now| now.count_running(NAME) > 0).await);
+    for host in scenario.simulation.cluster.hosts() {
+        for id in host.scripted.running() {
+            assert!(host.scripted.finish(&id, ScriptedExit::OutputLost));
+        }
+    }
+}
+
+/// Deletes the node while it is down, and waits until its Pods are gone.
+async fn lose_node(scenario: &mut Scenario) {
+    assert!(scenario.wait_until(|now| now.count_running(NAME) > 0).await);
+    scenario.simulation.crash(Component::Agent(0)).await.unwrap();
+    scenario.advance(1).await;
+    scenario.simulation.cluster.reset_host(0);
+    scenario.simulation.users.delete_node("node-1").await.unwrap();
+    let is_unbound = |pod: &&Value| pod["spec"]["nodeName"].is_null();
+    assert!(scenario.wait_until(|now| now.list_pods(NAME).iter().all(is_unbound)).await);
+    scenario.advance(2).await;
 }
 
 /// While the agent is down, items exit before it learns that their Pods are deleted.
@@ -72,36 +133,28 @@ fn status_and_history_match_what_the_items_did() {
     {
         Layout::new(seed).run(async |scenario| {
             scenario.submit(build_sweep(batch, failures)).await;
+            fill_disk(scenario).await;
+            lose_node(scenario).await;
+            // Only what the lost node had not written to a Pod's status may be repeated.
+            let (status, history) = (read_status(scenario), read_history(scenario));
+            let unreported = subtract(&read_ledger(scenario), &status[0]);
+            let uncounted = [0, 1].map(|list| subtract(&history[list], &status[list]));
+            scenario.simulation.restart(Component::Agent(0)).await.unwrap();
+
             let mut random = Random::new(seed, "disturbances", 0);
             for round in 0..8 {
                 scenario.advance(2).await;
                 disturb(scenario, round, &mut random).await;
             }
-            let read_status = |scenario: &Scenario| {
-                let status = &find_job(scenario)["status"];
-                ["completedIndexes", "failedIndexes"]
-                    .map(|list| Vec::from_iter(parse_indexes(&status[list])))
-            };
             assert!(scenario.wait_until(|now| read_status(now).concat().len() == ITEMS).await);
             let [completed, failed] = read_status(scenario);
             assert_eq!(failed.is_empty(), failures == 0, "{failed:?}");
 
-            let cluster = &scenario.simulation.cluster;
-            let successes = cluster.hosts().flat_map(|host| host.item_successes());
-            let mut ledger = Vec::from_iter(successes.map(|(_, index)| index));
-            ledger.sort_unstable();
-            assert_eq!(ledger, completed, "a success was repeated or not counted");
+            let expected = merge(&completed, &unreported);
+            assert_eq!(read_ledger(scenario), expected, "a success was repeated or not counted");
 
-            let archive = cluster.archive.as_ref().expect("SCENARIO_SEED must be a multiple of 7");
-            let uid = find_job(scenario)["metadata"]["uid"].as_str().unwrap();
-            let mut recorded = [Vec::new(), Vec::new()];
-            for entry in archive.list_attempts(uid, &AttemptQuery::default()).unwrap().items {
-                let attempt = entry.attempt;
-                if attempt.failed || attempt.has_succeeded() {
-                    recorded[usize::from(attempt.failed)].push(i64::from(attempt.index.unwrap()));
-                }
-            }
-            assert_eq!(recorded, [completed, failed], "the history contradicts the status");
+            let expected = [merge(&completed, &uncounted[0]), merge(&failed, &uncounted[1])];
+            assert_eq!(read_history(scenario), expected, "the history contradicts the status");
         });
     }
 }
