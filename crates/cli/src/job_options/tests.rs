@@ -106,6 +106,7 @@ fn mistakes_in_items_show_the_right_spelling() {
         ("--each-line f --colsep , -- e", "a", "--each-row"),
         ("--each-line f -- e", "a\0b", "add -0"),
         ("--each-row f -- e", "a,b\n1,2\n3\n", "row 3 has 1"),
+        ("--each-row f -- e", "1,2\n", "only one row"),
         ("--each-row f -- e", "a,b\n1,\"2\n3,4\n", "unclosed quote"),
         (r#"--array 7 -- e {"opts":{}}"#, "", "{{}}"),
         ("--each-line f -- env bash -o errexit -uc => e {}", "a", "--shell -- 'e {}'"),

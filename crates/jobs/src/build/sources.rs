@@ -281,6 +281,12 @@ fn parse_rows(bytes: &[u8], file: &str) -> Result<Table, String> {
         let record = record.map_err(|error| error.to_string())?;
         let (actual, expected) = (record.len(), table.columns.len());
         if record.as_slice() == b"\0" {
+            // A single row is more likely an item that lacks its header.
+            if number == 2 {
+                return Err(
+                    "the table has only one row; give it a header and at least one item".into()
+                );
+            }
             break;
         } else if record.as_slice().ends_with(b"\0") {
             return Err(format!("row {number} has an unclosed quote; write a quote as \"\"\"\""));
