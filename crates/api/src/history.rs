@@ -47,6 +47,9 @@ pub struct JobRecord {
     /// The name of the CronJob that controls the Job.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub cron_job: Option<String>,
+    /// The user who submitted the Job or its CronJob.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub submitter: Option<String>,
     /// The reason of the Job's `Failed` condition.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub failure_reason: Option<String>,

@@ -12,7 +12,7 @@
 //! | Reads | [`selector`], [`table`], [`metrics`], [`messages`] |
 //! | Values | [`quantity`], [`duration`], [`names`], [`cron`], [`index_set`], [`certificates`] |
 //! | Placement | [`affinity`], [`toleration`], [`host_port`], [`volume_binding`] |
-//! | Additions to the Job API | [`extensions`], [`items`], [`history`], [`statistics`] |
+//! | Additions to the Job API | [`extensions`], [`items`], [`history`], [`statistics`], [`usage`] |
 //! | Pod status | [`pod`], [`attempts`] |
 //!
 //! # Examples
@@ -74,6 +74,7 @@ pub mod status;
 pub mod strategy;
 pub mod supported;
 pub mod table;
+pub mod usage;
 pub mod validation;
 pub mod workload;
 

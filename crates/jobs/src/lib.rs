@@ -24,4 +24,5 @@ pub mod snapshot;
 pub mod status;
 pub mod submit;
 pub mod trigger;
+pub mod usage;
 pub mod watch;

@@ -48,6 +48,8 @@ pub const WEBHOOK_SECRET_ANNOTATION: &str = "piecework.dev/webhook-secret";
 pub const CANCEL_ANNOTATION: &str = "piecework.dev/cancel";
 /// If `true`, the CronJob that controls the Job counts it as active although it was not scheduled.
 pub const TRIGGERED_ANNOTATION: &str = "piecework.dev/triggered";
+/// The user to whom a workload or Pod is charged. Only the API server sets it.
+pub const SUBMITTER_ANNOTATION: &str = "piecework.dev/submitter";
 /// If `true`, a Pod's `activeDeadlineSeconds` counts from the start of its first container.
 pub const TIMEOUT_EXCLUDES_STARTUP_ANNOTATION: &str = "piecework.dev/timeout-excludes-startup";
 /// If `true`, a Pod that is stopped by its deletion fails even if its containers exit with 0.
