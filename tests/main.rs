@@ -25,6 +25,7 @@ mod rootless;
 mod run;
 mod server;
 mod sharing;
+mod team;
 mod upstream;
 
 fn main() {
