@@ -19,7 +19,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("telemetry", &[]),
     ("tls", &[]),
     ("streaming", &[]),
-    ("api", &["json"]),
+    ("api", &["codec", "json"]),
     ("reconcile", &["api", "codec", "json"]),
     ("scheduler", &["api", "codec"]),
     ("explain", &["api", "reconcile", "scheduler"]),

@@ -13,6 +13,7 @@
 //! | Values | [`quantity`], [`duration`], [`names`], [`cron`], [`index_set`], [`certificates`] |
 //! | Placement | [`affinity`], [`toleration`], [`host_port`], [`volume_binding`] |
 //! | Additions to the Job API | [`extensions`], [`items`], [`history`], [`statistics`], [`usage`] |
+//! | Members of a team server | [`team`] |
 //! | Pod status | [`pod`], [`attempts`] |
 //!
 //! # Examples
@@ -74,6 +75,7 @@ pub mod status;
 pub mod strategy;
 pub mod supported;
 pub mod table;
+pub mod team;
 pub mod usage;
 pub mod validation;
 pub mod workload;
